@@ -10,19 +10,6 @@ import (
 	"github.com/claviger/claviger/internal/faulttest"
 )
 
-// stalledArchive stops the thread that writes to it while it is shut.
-type stalledArchive struct {
-	memArchive
-	shut chan struct{} // nil: open
-}
-
-func (a *stalledArchive) Sync() error {
-	if a.shut != nil {
-		<-a.shut
-	}
-	return a.memArchive.Sync()
-}
-
 // commanded gives n a configuration of itself, boss and voters, and a committed entry, and returns boss's channel.
 func commanded(t *testing.T, n *testNode, boss ServerID, voters ...ServerID) *wireClient {
 	t.Helper()
@@ -42,7 +29,7 @@ func commanded(t *testing.T, n *testNode, boss ServerID, voters ...ServerID) *wi
 
 func TestOursHeartbeatRace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		archive := &stalledArchive{}
+		archive := &memArchive{}
 		n := newTestNet().open(t, ServerID{1}, "v:1", testKey(t), func(c *Config) {
 			c.Archive, c.Timeouts = archive, Timeouts{Heartbeat: time.Minute}
 		})
@@ -50,7 +37,7 @@ func TestOursHeartbeatRace(t *testing.T) {
 		old := commanded(t, n, a, c)
 		candidate := dialAs(n, c)
 		defer candidate.Close()
-		archive.shut = make(chan struct{})
+		answer := archive.hang()
 		beat, vote := make(chan wireReply, 1), make(chan wireReply, 1)
 		go func() { beat <- ask(t, old, frameAppend, &wireAppend{Header: header(a, "boss:1"), Term: 2}) }()
 		synctest.Wait() // its term is being stored, and that takes as long as the host likes
@@ -61,7 +48,7 @@ func TestOursHeartbeatRace(t *testing.T) {
 		if len(beat) != 0 || len(vote) != 0 {
 			t.Fatal("something was answered while the term was being stored")
 		}
-		close(archive.shut)
+		answer()
 		if rep := <-beat; !rep.OK || rep.Term != 2 {
 			t.Fatalf("the heartbeat: %+v", rep)
 		}

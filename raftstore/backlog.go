@@ -41,3 +41,12 @@ func (s *Store) apply(entry []byte, timeout time.Duration) (raft.ApplyFuture, er
 	b.bytes -= len(entry)
 	return f, nil
 }
+
+// lone reports whether nothing else is under way: neither waiting for raft, nor in
+// the log without being committed.
+func (s *Store) lone(logs []*raft.Log) bool {
+	entries, _ := s.logs.behind(s.raft.CommitIndex())
+	s.backlog.mu.Lock()
+	defer s.backlog.mu.Unlock()
+	return len(logs) == 1 && entries == 0 && s.backlog.entries <= 1
+}

@@ -23,7 +23,7 @@ type boot struct {
 	addr    string
 	clock   clock
 	machine *chaosMachine
-	disk    *chaosDisk
+	disk    *memArchive
 	key     secret.Key
 	dead    atomic.Bool
 	doomed  atomic.Bool // its disk is full: it ends at its next write
@@ -35,8 +35,7 @@ type boot struct {
 	opener  *Opener // follows its archive; in invariants
 	opened  int
 	votes   map[uint64]string
-	highest uint64 // term on disk
-	held    map[place]bool
+	highest uint64            // term on disk
 	log     map[uint64]uint64 // in its archive: index and term
 	covers  uint64            // index of the newest snapshot there
 	configs []storedConfig    // of that log and what is behind it, in order
@@ -93,7 +92,7 @@ func (w *world) count() int {
 // server opens a server that nobody knows of yet.
 func (w *world) server(number, slot int, id ServerID, key secret.Key, c clock) *boot {
 	b := &boot{w: w, number: number, slot: slot, id: id, clock: c, addr: fmt.Sprintf("slot-%d:1", slot), machine: newChaosMachine(w, number),
-		disk: newChaosDisk(w.stats), key: key, votes: map[uint64]string{}, held: map[place]bool{}, log: map[uint64]uint64{}}
+		disk: &memArchive{off: make(chan struct{}), late: func() { w.stats.count("slow sync") }}, key: key, votes: map[uint64]string{}, log: map[uint64]uint64{}}
 	w.open(b)
 	var err error
 	if b.opener, err = NewOpener(key, Chain{ClusterID: [32]byte{1}, Epoch: 1, Server: b.id}); err != nil {

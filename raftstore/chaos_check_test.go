@@ -67,7 +67,7 @@ func TestChaosComparesConfigurations(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			w := newWorld(t, 1, sound, newCounters())
-			b := &boot{w: w, votes: map[uint64]string{}, held: map[place]bool{}, log: map[uint64]uint64{}, highest: 9}
+			b := &boot{w: w, votes: map[uint64]string{}, log: map[uint64]uint64{}, highest: 9}
 			b.roots.Store(true)
 			w.leaders = map[uint64]int{1: 0, 2: 1}
 			for _, s := range c.archive {
@@ -114,7 +114,7 @@ func TestChaosLooksAtRecords(t *testing.T) {
 				b.roots.Store(id != 'U')
 				w.net.boots[ServerID{id}] = b
 			}
-			b := &boot{w: w, votes: map[uint64]string{}, held: map[place]bool{}, log: map[uint64]uint64{}}
+			b := &boot{w: w, votes: map[uint64]string{}, log: map[uint64]uint64{}}
 			for _, admitted := range []bool{true, false} {
 				b.roots.Store(admitted)
 				w.violations = nil

@@ -141,8 +141,8 @@ var faults = []fault{
 	{"slow disk", 3, func(w *world) func() {
 		b := w.target()
 		slow := w.ms(5, 6000)
-		b.disk.set(func() { b.disk.slow = slow })
-		return func() { b.disk.set(func() { b.disk.slow = 0 }) }
+		b.disk.slow(slow)
+		return func() { b.disk.slow(0) }
 	}},
 	{"full disk", 2, func(w *world) func() {
 		b := w.target()
@@ -150,7 +150,7 @@ var faults = []fault{
 			return nil
 		}
 		b.doomed.Store(true)
-		b.disk.set(func() { b.disk.full = true })
+		b.disk.breakDisk()
 		w.stats.count("disk full")
 		return func() { w.crash(b) } // most have stopped by themselves
 	}},
@@ -167,7 +167,7 @@ var faults = []fault{
 				b = w.target()
 			}
 		}
-		b.disk.set(func() { b.disk.slow = slow })
+		b.disk.slow(slow)
 		for range 4 {
 			for _, l := range w.live() {
 				if l != b && l.IsLeader() {
@@ -177,7 +177,7 @@ var faults = []fault{
 			}
 			time.Sleep(w.ms(50, 300))
 		}
-		return func() { b.disk.set(func() { b.disk.slow = 0 }) }
+		return func() { b.disk.slow(0) }
 	}},
 	{"compact", 2, func(w *world) func() {
 		for _, b := range w.live() {

@@ -64,7 +64,11 @@ func (w *world) acknowledged(b *boot, index uint64, entry []byte) {
 	if w.applied[index] != sum {
 		w.violateLocked("%.40q was acknowledged at index %d, where nobody has applied it", entry, index)
 	}
-	w.acks = append(w.acks, ack{index, l.Term, sum, string(entry[:min(len(entry), 40)])})
+	disks := map[*boot]int{}
+	for _, b := range w.boots {
+		disks[b] = b.disk.count()
+	}
+	w.acks = append(w.acks, ack{index, l.Term, sum, string(entry[:min(len(entry), 40)]), disks})
 }
 
 // check looks at everything after a round.
@@ -101,7 +105,7 @@ func (w *world) checkProgress(b *boot) {
 	b.reached = now
 }
 
-// checkAcks: what was acknowledged since the last look is on enough disks. Servers
+// checkAcks: what was acknowledged since the last look was on enough disks then. Servers
 // work on while the disks are read, so it is told how many entries were acknowledged
 // before that.
 func (w *world) checkAcks(until int) {
@@ -109,8 +113,8 @@ func (w *world) checkAcks(until int) {
 	defer w.mu.Unlock()
 	need := (w.founded-1)/2 + 1 // while a slot changes hands there is one voter less
 	for _, a := range w.acks[w.looked:until] {
-		if most := w.mostHolders(a.index); most < need {
-			w.violateLocked("the acknowledged entry %q of index %d is on %d disks only", a.text, a.index, most)
+		if most := w.mostHolders(a); most < need {
+			w.violateLocked("the entry %q of index %d was on %d disks only when it was acknowledged", a.text, a.index, most)
 		}
 	}
 	w.looked = until
@@ -240,9 +244,11 @@ func (w *world) checkEntry(b *boot, r Record) {
 	if _, led := w.leaders[r.Term]; !led && r.Index > 1 {
 		w.violateLocked("boot %d has an entry of term %d, which nobody has led", b.number, r.Term)
 	}
-	if !b.held[p] {
-		b.held[p] = true
-		w.holders[p]++
+	if w.holders[p] == nil {
+		w.holders[p] = map[*boot]int{}
+	}
+	if _, again := w.holders[p][b]; !again {
+		w.holders[p][b] = b.opened
 	}
 	w.mu.Unlock()
 	if raft.LogType(r.Type) == raft.LogConfiguration {
@@ -330,11 +336,17 @@ func (w *world) checkEnd() {
 	}
 }
 
-// mostHolders is how many boots have on disk the entry of the index, in the
-// term in which most have it; it needs mu.
-func (w *world) mostHolders(index uint64) (most int) {
+// mostHolders is how many boots had an entry on disk when it was acknowledged, in
+// the term in which most had it; it needs mu.
+func (w *world) mostHolders(a ack) (most int) {
 	for t := range w.leaders {
-		most = max(most, w.holders[place{index, t}])
+		have := 0
+		for b, record := range w.holders[place{a.index, t}] {
+			if record <= a.disks[b] {
+				have++
+			}
+		}
+		most = max(most, have)
 	}
 	return most
 }

@@ -5,12 +5,10 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"io"
 	"maps"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/claviger/claviger/internal/faulttest"
 )
@@ -148,114 +146,3 @@ func (m *chaosMachine) Restore(r io.Reader) error {
 	m.index, m.kv, m.admitted, m.former = next.index, next.kv, next.admitted, next.former
 	return nil
 }
-
-var errCrashed = errors.New("the machine is off")
-
-// chaosDisk is an archive directory on a disk of the chaos: it can be slow, full,
-// or of a machine that is off. What a recovery would find is kept.
-type chaosDisk struct {
-	stats *counters
-	off   chan struct{} // closed by a crash
-
-	mu      sync.Mutex
-	records [][]byte // all of them, also those dropped
-	synced  int      // so many are durable
-	cut     int
-	first   int
-	full    bool
-	dead    bool
-	slow    time.Duration
-}
-
-func newChaosDisk(stats *counters) *chaosDisk {
-	return &chaosDisk{stats: stats, off: make(chan struct{})}
-}
-
-// broken needs mu.
-func (d *chaosDisk) broken() error {
-	switch {
-	case d.dead:
-		return errCrashed
-	case d.full:
-		return errDisk
-	}
-	return nil
-}
-
-func (d *chaosDisk) Append(r []byte) error {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if err := d.broken(); err != nil {
-		return err
-	}
-	d.records = append(d.records, slices.Clone(r))
-	return nil
-}
-
-func (d *chaosDisk) Sync() error {
-	d.mu.Lock()
-	slow, upTo := d.slow, len(d.records)
-	d.mu.Unlock()
-	if slow > 0 {
-		d.stats.count("slow sync")
-		select {
-		case <-time.After(slow):
-		case <-d.off:
-		}
-	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if err := d.broken(); err != nil {
-		return err
-	}
-	d.synced = max(d.synced, upTo)
-	return nil
-}
-
-func (d *chaosDisk) Cut() error {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if err := d.broken(); err != nil {
-		return err
-	}
-	d.cut = len(d.records)
-	return nil
-}
-
-func (d *chaosDisk) Drop() error {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if err := d.broken(); err != nil {
-		return err
-	}
-	d.first = d.cut
-	return nil
-}
-
-func (d *chaosDisk) Close() error { return nil }
-
-func (d *chaosDisk) set(f func()) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	f()
-}
-
-// crash switches the machine off: what waits for the disk fails, and what was
-// not durable is lost.
-func (d *chaosDisk) crash() {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if !d.dead {
-		d.dead = true
-		close(d.off)
-	}
-}
-
-// durable is what is on the disk from record number from on.
-func (d *chaosDisk) durable(from int) [][]byte {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return slices.Clone(d.records[min(from, d.synced):d.synced])
-}
-
-func (d *chaosDisk) String() string { return fmt.Sprintf("%d records", d.synced) }

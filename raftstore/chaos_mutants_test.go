@@ -30,6 +30,7 @@ const (
 	commitUnclamped
 	bootsFromOldDisk   // a machine that starts again is the server that its disk tells of
 	votesOverASnapshot // a candidate takes entries and snapshots, and goes on being one
+	answersTooEarly    // answers of followers count before the leader has the entry on its disk
 )
 
 func TestChaosSeesWhatIsMissing(t *testing.T) {
@@ -55,6 +56,7 @@ func TestChaosSeesWhatIsMissing(t *testing.T) {
 		"heartbeats beside the main loop":       {heartbeatFastPath, 20, 0, pick("a vote before a heartbeat")},
 		"newest commit indexes, not clamped":    {commitUnclamped, 20, 5, pick("the leader alone until another leads")},
 		"snapshots for a candidate":             {votesOverASnapshot, 20, 5, pick("votes held over a snapshot")},
+		"answers before the disk":               {answersTooEarly, 50, 2, pick("slow disk", "isolate")},
 		"a server that starts from its disk":    {bootsFromOldDisk, 20, 5, pick("isolate", "crash and boot at once", "hears and is not heard", "hand over leadership")},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -90,6 +92,8 @@ func (m mutation) between(w *world, b *boot) func(*transport) raft.Transport {
 			t.growing.Unlock()
 			w.work.Go(f.forward)
 			return f
+		case answersTooEarly:
+			t.fence = newFence() // where nothing is ever ahead
 		}
 		return t
 	}

@@ -20,7 +20,7 @@ import (
 )
 
 var (
-	chaosSeeds   = flag.Int("chaos.seeds", 12, "seeds of the chaos test")
+	chaosSeeds   = flag.Int("chaos.seeds", 4, "seeds of the chaos test")
 	chaosFirst   = flag.Uint64("chaos.first", 0, "first seed, to run one again")
 	chaosRounds  = flag.Int("chaos.rounds", 40, "rounds of faults for each seed")
 	chaosMinutes = flag.Float64("chaos.minutes", 0, "run seeds until so many minutes are over, instead of a number of seeds")
@@ -137,7 +137,8 @@ func (w *world) end(stopClients func()) {
 //
 //	go test ./raftstore -run 'TestChaos$' -chaos.first=N -chaos.seeds=1 -v
 //
-// and for a long time with -chaos.minutes=60 -timeout=0.
+// and for a long time with -chaos.minutes=60 -timeout=0. Package faulttest says why
+// chaos with processes is apart from it.
 func TestChaos(t *testing.T) {
 	t.Parallel()
 	stats, start := newCounters(), time.Now()

@@ -140,14 +140,14 @@ func (w *world) voteFirst() func() {
 	votes := w.net.begin(&hazard{only: frameVote, block: loses, match: func(_, to *boot, _ bool) bool { return to == voter }})
 	moved := hand(first, second)
 	slow := w.ms(300, 1000)
-	voter.disk.set(func() { voter.disk.slow = slow })
+	voter.disk.slow(slow)
 	time.Sleep(w.ms(30, 100)) // its heartbeats are on their way
 	votes()
 	if moved && hand(second, first) {
 		w.stats.count("heartbeat overtaken by a vote")
 	}
 	late()
-	return func() { voter.disk.set(func() { voter.disk.slow = 0 }) }
+	return func() { voter.disk.slow(0) }
 }
 
 // grow opens two slots more, if this cluster grows and has not yet, and waits

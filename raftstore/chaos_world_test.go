@@ -99,7 +99,7 @@ type world struct {
 	states     map[uint64][32]byte // index: the machine
 	members    map[uint64][]Member
 	placed     map[place][32]byte
-	holders    map[place]int // boots that have the entry on disk
+	holders    map[place]map[*boot]int // boots that have the entry on disk, and the number of its record there
 	acks       []ack
 	looked     int               // so many of them checkAcks has seen
 	covered    map[uint64]string // index of a snapshot: its configuration
@@ -110,13 +110,14 @@ type ack struct {
 	term  uint64 // beyond all terms if it was not to be seen any more
 	entry [32]byte
 	text  string
+	disks map[*boot]int // so many records were durable then
 }
 
 func newWorld(t *testing.T, seed uint64, m mutation, stats *counters) *world {
 	w := &world{t: t, seed: seed, mutation: m, stats: stats, net: newChaosNet(seed, stats), dice: newDice(seed, 1),
 		start: time.Now(), leaders: map[uint64]int{}, applied: map[uint64][32]byte{},
 		chains: map[uint64][32]byte{}, states: map[uint64][32]byte{}, members: map[uint64][]Member{},
-		placed: map[place][32]byte{}, holders: map[place]int{}, covered: map[uint64]string{}}
+		placed: map[place][32]byte{}, holders: map[place]map[*boot]int{}, covered: map[uint64]string{}}
 	w.ctx, w.stop = context.WithCancel(context.Background())
 	w.founded = 3
 	switch size := w.dice.n(6); {

@@ -8,9 +8,10 @@ import "sync"
 // kills the process without running a defer; behind the fence the term may be
 // kept in memory instead, since nobody will ever hear of it.
 type fence struct {
-	once sync.Once
-	done chan struct{}
-	err  error // written before done is closed
+	once  sync.Once
+	done  chan struct{}
+	err   error // written before done is closed
+	ahead ahead // what may not be told yet
 }
 
 func newFence() *fence { return &fence{done: make(chan struct{})} }

@@ -28,9 +28,10 @@ var errNotTaken = errors.New("raftstore: the proposal was not taken")
 // A proposal that no leader has taken is tried again, with the next leader, for
 // as long as an election takes at most; then Submit says ErrNoQuorum, or
 // *NotLeaderError where a leader is known that cannot be reached from here. One
-// that may have been taken is never sent again: where the leader, or the
+// that may have been taken is never sent again: where another leader, or the
 // connection to it, was lost before its outcome was known, Submit says
-// ErrOutcomeUnknown. It says so, too, where the entry is known to be committed
+// ErrOutcomeUnknown. Where this server was the leader, it waits for the next one
+// and sees what came of the entry. It says so, too, where the entry is known to be committed
 // and its result is not known here: when this server caught up past it by a
 // snapshot.
 func (s *Store) Submit(ctx context.Context, entry []byte) (uint64, any, error) {
@@ -56,7 +57,7 @@ func (s *Store) submitOnce(ctx context.Context, entry []byte) (uint64, any, erro
 	if s.raft.State() != raft.Leader {
 		return s.forwards.submit(ctx, entry)
 	}
-	return s.commit(ctx, entry)
+	return s.submitHere(ctx, entry)
 }
 
 // usable refuses what this server must not answer, whoever leads.

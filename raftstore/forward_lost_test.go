@@ -72,7 +72,7 @@ func TestAnswerCutOffIsUnknown(t *testing.T) {
 		nodes := newTestNet().cluster(t, "a", "b", "c")
 		a, b := nodes[0], nodes[1]
 		follows(t, b, a)
-		a.trans.host = cutting{host: a.Store, t: a.trans}
+		a.take(cutting{host: a.Store, t: a.trans})
 		for _, e := range entries("once", 5) {
 			if got := <-submitting(t.Context(), b, e); !errors.Is(got.err, ErrOutcomeUnknown) {
 				t.Fatalf("%+v", got)
@@ -246,5 +246,106 @@ func TestBrokenServersRefuseSubmitAndRead(t *testing.T) {
 		if got := count(a.machine.list(), "x"); got != 0 {
 			t.Error("a refused entry was committed")
 		}
+	})
+}
+
+// mute is a leader that takes proposals and says nothing of them any more.
+type mute struct{ host }
+
+func (m mute) proposeFor(peer ServerID, entries [][]byte, fr *forwarded) error {
+	taken := *fr
+	taken.done = make(chan struct{})
+	fr.outcomes = make([]wireOutcome, len(entries))
+	return m.host.proposeFor(peer, entries, &taken)
+}
+
+// A leader that has lost its power closes no connection. What is with it is given up soon after the next leader is
+// known, and not when the patience with an election has ended.
+func TestSilenceOfADeadLeaderEndsWithTheNextOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		net := newTestNet()
+		nodes := net.cluster(t, "a", "b", "c")
+		a := nodes[0]
+		for _, n := range nodes[1:] {
+			follows(t, n, a)
+		}
+		a.take(mute{a.Store})
+		net.dropping(func(from, _ ServerID, _ []byte) bool { return from == a.id })
+		submits := map[*testNode]<-chan submitted{}
+		for _, n := range nodes[1:] {
+			submits[n] = submitting(t.Context(), n, "once")
+			unanswered(t, submits[n], "only the leader has it")
+		}
+		net.dropping(func(from, to ServerID, _ []byte) bool { return from == a.id || to == a.id })
+		for n, done := range submits {
+			eventually(t, "another leader is known", func() bool { id, _, ok := n.Leader(); return ok && id != a.id })
+			known := time.Now()
+			if got := <-done; !errors.Is(got.err, ErrOutcomeUnknown) {
+				t.Fatalf("%+v", got)
+			}
+			if d := time.Since(known); d > n.cfg.Timeouts.Heartbeat/2 {
+				t.Errorf("given up %v after the next leader was known", d)
+			}
+			if _, _, err := n.Submit(t.Context(), []byte("next")); err != nil {
+				t.Errorf("the next proposal: %v", err)
+			}
+			if d := time.Since(known); d > n.cfg.Timeouts.Heartbeat {
+				t.Errorf("the next proposal was answered %v after the next leader was known", d)
+			}
+			if got := count(n.machine.list(), "once"); got != 0 {
+				t.Errorf("the entry is in the log %d times: it was sent again", got)
+			}
+		}
+	})
+}
+
+// late is a leader that answers proposals once its gate is closed.
+type late struct {
+	host
+	gate chan struct{}
+}
+
+func (l late) proposeFor(peer ServerID, entries [][]byte, fr *forwarded) error {
+	taken := &forwarded{done: make(chan struct{})}
+	err := l.host.proposeFor(peer, entries, taken)
+	go func() {
+		<-taken.done
+		<-l.gate
+		fr.outcomes = taken.outcomes
+		close(fr.done)
+	}()
+	return err
+}
+
+// A follower does not hear its leader for a moment. What is with the leader is answered, although more is sent to it then.
+func TestLeaderHeardAgainAnswersAll(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		net := newTestNet()
+		nodes := net.cluster(t, "a", "b", "c")
+		a, b := nodes[0], nodes[1]
+		follows(t, b, a)
+		gate := make(chan struct{})
+		a.take(late{a.Store, gate})
+		first := submitting(t.Context(), b, "first")
+		unanswered(t, first, "the leader answers late")
+		net.dropping(func(_, to ServerID, _ []byte) bool {
+			if to == b.id {
+				time.Sleep(2 * b.cfg.Timeouts.Heartbeat)
+			}
+			return false
+		})
+		eventually(t, "no leader", func() bool { _, _, known := b.Leader(); return !known })
+		net.dropping(nil)
+		eventually(t, "the leader again", func() bool { id, _, known := b.Leader(); return known && id == a.id })
+		unanswered(t, first, "the leader answers late")
+		second := submitting(t.Context(), b, "second")
+		eventually(t, "both are with the leader", func() bool { return slices.Contains(a.machine.list(), "second") })
+		close(gate)
+		for _, done := range []<-chan submitted{first, second} {
+			if got := <-done; got.err != nil {
+				t.Error(got.err)
+			}
+		}
+		time.Sleep(time.Second) // for requests that are still held up
 	})
 }

@@ -67,10 +67,12 @@ func (s *Store) whileLeader(ctx context.Context, id ServerID) (context.Context, 
 	return ctx, cancel
 }
 
+// ended reports whether another stream must be opened. One that is retired may go
+// on: its peer would forget for another one what it has to answer.
 func (st *forwardStream) ended() bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	return st.broken != nil || !st.retired.IsZero()
+	return st.broken != nil
 }
 
 // send writes one frame. The forwarder's one goroutine calls it, and it takes
@@ -134,24 +136,53 @@ func (st *forwardStream) fail(err error) {
 	st.s.trans.release(st.conn)
 }
 
-// watch retires the stream when its peer is no longer the leader known here. An
-// answer that is on its way gets a moment to arrive; then what is in flight has
-// an unknown outcome.
+// watch retires the stream while its peer is not the leader known here. What is in
+// flight when that takes too long has an unknown outcome.
 func (st *forwardStream) watch() {
-	ctx, cancel := st.s.whileLeader(st.s.trans.ctx, st.peer)
-	defer cancel()
-	select {
-	case <-ctx.Done():
-	case <-st.over:
-		return
+	for {
+		news := st.s.leaders.news()
+		switch now, _, known := st.s.Leader(); {
+		case !known:
+			st.retire(st.s.patience()) // it may be heard again
+		case now != st.peer:
+			st.retire(st.s.cfg.Timeouts.Heartbeat / 2)
+		default:
+			st.resume()
+		}
+		select {
+		case <-news:
+		case <-st.over:
+			return
+		}
 	}
+}
+
+// retire sends nothing more, and gives an answer that is on its way this time to
+// arrive. Of two calls the earlier end counts: a leader that has lost its power
+// says nothing, and one that has lost its leadership has heard of the next one
+// by the time that this server has.
+func (st *forwardStream) retire(patience time.Duration) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	st.retired = time.Now()
+	until := time.Now()
 	if len(st.inflight) > 0 {
-		st.retired = st.retired.Add(st.s.patience())
+		until = until.Add(patience)
 	}
-	st.setDeadline()
+	if st.retired.IsZero() || until.Before(st.retired) {
+		st.retired = until
+		st.setDeadline()
+	}
+}
+
+// resume goes on where the leader was not heard for a moment. It is too late where
+// the end has come.
+func (st *forwardStream) resume() {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if time.Now().Before(st.retired) {
+		st.retired = time.Time{}
+		st.setDeadline()
+	}
 }
 
 // receive takes the answers until the stream ends.

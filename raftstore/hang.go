@@ -23,9 +23,11 @@ func (t *transport) mayLead() error {
 }
 
 // storingFor is how long entries have been on their way to the archive; 0 while there are none.
-func (s *Store) storingFor() time.Duration {
-	if begun := s.logs.storing.Load(); begun != nil {
-		return time.Since(*begun)
+func (s *Store) storingFor() (longest time.Duration) {
+	for _, begun := range []*time.Time{s.logs.storing.Load(), s.fence.ahead.since.Load()} {
+		if begun != nil {
+			longest = max(longest, time.Since(*begun))
+		}
 	}
-	return 0
+	return longest
 }

@@ -11,11 +11,11 @@ import (
 func TestLeaderWhoseDiskHangsIsReplaced(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		world, disk := newTestNet(), &gatedArchive{gate: make(chan struct{})}
+		world, disk := newTestNet(), &memArchive{}
 		world.archives["a"] = disk
 		nodes := world.cluster(t, "a", "b", "c")
 		a, others := nodes[0], nodes[1:]
-		disk.stuck.Store(true)
+		answer := disk.hang()
 		hangs := time.Now()
 		waits := submitting(t.Context(), a, "with the disk")
 		ctx, cancel := context.WithTimeout(t.Context(), 2*a.cfg.Timeouts.Disk)
@@ -33,7 +33,7 @@ func TestLeaderWhoseDiskHangsIsReplaced(t *testing.T) {
 			t.Errorf("the leader fell silent after %v: a slow disk is no broken one", d)
 		}
 		next := leaderOf(t, others...)
-		close(disk.gate)
+		answer()
 		<-waits
 		propose(t, next, "all of them")
 		eventually(t, "the one with the disk follows", func() bool { return a.AppliedIndex() == next.AppliedIndex() })
@@ -44,11 +44,11 @@ func TestLeaderWhoseDiskHangsIsReplaced(t *testing.T) {
 func TestLeaderWhoseDiskIsSlowStays(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		world, disk := newTestNet(), &slowArchive{}
+		world, disk := newTestNet(), &memArchive{}
 		world.archives["a"] = disk
 		a := world.cluster(t, "a", "b", "c")[0]
 		term := a.Term()
-		disk.pause.Store(int64(a.cfg.Timeouts.Disk / 2))
+		disk.slow(a.cfg.Timeouts.Disk / 2)
 		for range 5 {
 			propose(t, a, "slowly")
 		}

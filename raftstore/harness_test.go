@@ -12,8 +12,10 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -81,86 +83,6 @@ func (m *listMachine) Restore(r io.Reader) error {
 	return nil
 }
 
-var errDisk = errors.New("no space left on the test's disk")
-
-// memArchive remembers what it was given and fails on demand.
-type memArchive struct {
-	mu      sync.Mutex
-	records [][]byte // all of them, also those dropped
-	cut     int      // index of the first record after the last Cut
-	first   int      // index of the first record that is not dropped
-	synced  int
-	broken  bool
-	stuck   bool // Drop fails
-	closed  bool
-}
-
-func (a *memArchive) Append(r []byte) error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.broken {
-		return errDisk
-	}
-	a.records = append(a.records, slices.Clone(r))
-	return nil
-}
-
-func (a *memArchive) Sync() error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.broken {
-		return errDisk
-	}
-	a.synced = len(a.records)
-	return nil
-}
-
-func (a *memArchive) Cut() error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.broken {
-		return errDisk
-	}
-	a.cut = len(a.records)
-	return nil
-}
-
-func (a *memArchive) Drop() error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.stuck {
-		return errDisk
-	}
-	a.first = a.cut
-	return nil
-}
-
-// kept is what a recovery would find.
-func (a *memArchive) kept() [][]byte {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return slices.Clone(a.records[a.first:])
-}
-
-func (a *memArchive) Close() error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.closed = true
-	return nil
-}
-
-func (a *memArchive) breakDisk() {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.broken = true
-}
-
-func (a *memArchive) copy() [][]byte {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return slices.Clone(a.records)
-}
-
 // testNet connects stores by net.Pipe; it plays the authenticated channel: who
 // dials is who Serve is told.
 type testNet struct {
@@ -173,6 +95,9 @@ type testNet struct {
 	machines map[string]Machine  // by name; a listMachine where there is none
 	archives map[string]Archive  // by name; a memArchive where there is none
 	drop     func(from, to ServerID, request []byte) bool
+
+	handshake atomic.Int64 // how long a dial takes
+	age       atomic.Int64 // after which a channel ends; 0: never
 }
 
 // testConn is the dialling end of a channel, where the adversary sits.
@@ -216,7 +141,24 @@ type testNode struct {
 	machine *listMachine
 	archive *memArchive
 	key     secret.Key
+	taker   taker
 }
+
+// taker is what a server's peers ask of it, where a test may change what becomes of their proposals.
+type taker struct {
+	host
+	instead atomic.Pointer[host]
+}
+
+func (k *taker) proposeFor(peer ServerID, entries [][]byte, fr *forwarded) error {
+	if h := k.instead.Load(); h != nil {
+		return (*h).proposeFor(peer, entries, fr)
+	}
+	return k.host.proposeFor(peer, entries, fr)
+}
+
+// take lets h take the proposals of the server's peers from now on.
+func (n *testNode) take(h host) { n.taker.instead.Store(&h) }
 
 type testDialer struct {
 	net  *testNet
@@ -224,6 +166,7 @@ type testDialer struct {
 }
 
 func (d testDialer) Dial(_ context.Context, id ServerID, addr string) (net.Conn, error) {
+	time.Sleep(time.Duration(d.net.handshake.Load()))
 	d.net.mu.Lock()
 	defer d.net.mu.Unlock()
 	n := d.net.nodes[id]
@@ -231,6 +174,9 @@ func (d testDialer) Dial(_ context.Context, id ServerID, addr string) (net.Conn,
 		return nil, errors.New("connection refused")
 	}
 	a, b := d.net.pipes.Dial(d.self, id)
+	if age := d.net.age.Load(); age > 0 {
+		time.AfterFunc(time.Duration(age), func() { a.Close() })
+	}
 	go n.Serve(b, d.self)
 	return &testConn{a, d.net, d.self, id}, nil
 }
@@ -294,7 +240,10 @@ func (n *testNet) open(t *testing.T, id ServerID, addr string, key secret.Key, c
 		Archive: node.archive, ArchiveKey: key, Logger: testLogger()}
 	change(&cfg)
 	var err error
-	if node.Store, err = Open(cfg); err != nil {
+	if node.Store, err = open(cfg, func(t *transport) raft.Transport {
+		node.taker.host, t.host = t.host, &node.taker
+		return t
+	}); err != nil {
 		t.Fatal(err)
 	}
 	n.mu.Lock()

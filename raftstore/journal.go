@@ -8,6 +8,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -158,6 +159,8 @@ type journal struct {
 	fence   *fence
 	relaxed bool
 	took    func(time.Duration) // is told how long each write took; may be nil
+	due     bool                // a goroutine of work is about to sync
+	work    sync.WaitGroup
 
 	records, bytes atomic.Uint64 // written; read without mu, behind which the disk may be
 }
@@ -172,15 +175,57 @@ func (j *journal) fail(op string, err error) error {
 func (j *journal) write(recs ...Record) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
+	start := time.Now()
+	if err := j.appendAll(recs); err != nil {
+		return err
+	}
+	return j.syncSince(start)
+}
+
+// begin appends recs in order, and has them made durable while the caller goes on:
+// see ahead. It waits for the sync before, so that entries gather as long.
+func (j *journal) begin(recs ...Record) error {
+	if j.relaxed {
+		return j.write(recs...)
+	}
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if err := j.appendAll(recs); err != nil {
+		return err
+	}
+	j.fence.ahead.wrote()
+	if !j.due {
+		j.due = true
+		j.work.Go(j.settle)
+	}
+	return nil
+}
+
+// settle makes durable what begin has appended, if nobody else has done so meanwhile.
+func (j *journal) settle() {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.due = false
+	if since := j.fence.ahead.since.Load(); since != nil && j.fence.check() == nil {
+		_ = j.syncSince(*since) // the fence has the error
+	}
+}
+
+// appendAll needs mu.
+func (j *journal) appendAll(recs []Record) error {
 	if err := j.fence.check(); err != nil {
 		return err
 	}
-	start := time.Now()
 	for i := range recs {
 		if err := j.appendRecord(&recs[i], j.seal.associated()); err != nil {
 			return err
 		}
 	}
+	return nil
+}
+
+// syncSince ends a write that began at start; it needs mu.
+func (j *journal) syncSince(start time.Time) error {
 	err := j.sync(j.relaxed)
 	if j.took != nil {
 		j.took(time.Since(start))
@@ -212,6 +257,7 @@ func (j *journal) sync(skip bool) error {
 	if err := j.archive.Sync(); err != nil {
 		return j.fail("sync", err)
 	}
+	j.fence.ahead.synced()
 	return nil
 }
 
@@ -251,7 +297,9 @@ func (j *journal) drop() (kept, err error) {
 	return j.archive.Drop(), nil
 }
 
+// close comes after the last write.
 func (j *journal) close() error {
+	j.work.Wait()
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return errors.Join(j.archive.Sync(), j.archive.Close())

@@ -18,27 +18,48 @@ import (
 const (
 	leaseRounds = 8               // answers that may be missing
 	maxLease    = 3 * time.Second // a leader that is cut off gives up after this, however slow things were
-	leaseMemory = 0.99            // of the slowest answer, from one heartbeat to the next
+	leaseMemory = 0.98            // of the slowest answer, from one heartbeat to the next
+
+	beatsPerTimeout = 5               // see fresh
+	idleAfter       = 5 * time.Second // without entries a cluster has no work
 )
 
 // pulse is what a leader knows of the heartbeats to one peer. It must be made with newPulse.
 type pulse struct {
 	busy chan struct{} // holds a token while a heartbeat is on its way
 
-	mu   sync.Mutex
-	sent time.Time     // the newest heartbeat that was answered
-	term uint64        // of it
-	took time.Duration // the slowest answer of late
+	mu    sync.Mutex
+	sent  time.Time     // the newest heartbeat that was answered
+	term  uint64        // of it
+	stamp uint64        // of the round of reads before it was sent
+	took  time.Duration // the slowest answer of late
+	wrong bool          // the newest answer says that the peer does not follow
 }
 
 func newPulse() *pulse { return &pulse{busy: make(chan struct{}, 1)} }
 
 // answered notes an answer to a heartbeat.
-func (p *pulse) answered(sent time.Time, term uint64) {
+func (p *pulse) answered(sent time.Time, term, stamp uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.sent, p.term = sent, term
+	p.sent, p.term, p.stamp, p.wrong = sent, term, stamp, false
 	p.took = max(time.Since(sent), time.Duration(leaseMemory*float64(p.took)))
+}
+
+// refused notes an answer that is none to a leader.
+func (p *pulse) refused() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.wrong = true
+}
+
+// calm reports whether the peer follows, and has answered promptly of late: where
+// machines have more work than processors, each answer may be the one that keeps
+// a leader.
+func (p *pulse) calm(timeout time.Duration) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return !p.wrong && p.took < timeout/8 && time.Since(p.sent) < timeout/2
 }
 
 // stands reports whether the last answer may stand for one that is late.
@@ -48,15 +69,35 @@ func (p *pulse) stands(term uint64) bool {
 	return term == p.term && time.Since(p.sent) < min(leaseRounds*p.took, maxLease)
 }
 
+// fresh reports whether the last answer makes another heartbeat needless. The
+// library sends one every tenth to fifth of the timeout, which costs an idle
+// cluster most of its work. No answer is fresh to a round that began after its
+// heartbeat was sent.
+func (p *pulse) fresh(term, stamp uint64, timeout time.Duration) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return term == p.term && stamp == p.stamp && time.Since(p.sent) < timeout/beatsPerTimeout
+}
+
+// quiet reports whether requests to a peer that say nothing new may be left out.
+func (t *transport) quiet(p *pulse) bool {
+	busy := t.busy.Load()
+	return (busy == nil || time.Since(*busy) > idleAfter) && p.calm(t.timeouts.Heartbeat)
+}
+
 // onlyBeats reports whether raft sends args only to be heard.
 func onlyBeats(args *raft.AppendEntriesRequest) bool {
 	return len(args.Entries) == 0 && args.PrevLogEntry == 0 && args.LeaderCommitIndex == 0
 }
 
 // heartbeat sends one heartbeat at a time to a peer. It returns with the answer, or before, when the answer is late and the
-// last one stands for it.
+// last one stands for it. It sends none while nothing happens and the last answer is fresh.
 func (t *transport) heartbeat(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	p := t.pulse(id)
+	if t.quiet(p) && p.fresh(args.Term, t.acks.sent(), t.timeouts.Heartbeat) {
+		*resp = raft.AppendEntriesResponse{Term: args.Term, Success: true}
+		return nil
+	}
 	late := time.NewTimer(t.timeouts.Lease / 3)
 	defer late.Stop()
 	again := *args
@@ -79,10 +120,14 @@ func (t *transport) heartbeat(id raft.ServerID, target raft.ServerAddress, args 
 	got := make(chan answer, 1)
 	go func() {
 		defer func() { <-p.busy }()
-		sent := time.Now()
+		sent, stamp := time.Now(), t.acks.sent()
 		var a answer
-		if a.err = t.sendEntries(id, target, &again, &a.resp); a.err == nil && a.resp.Success && a.resp.Term == again.Term {
-			p.answered(sent, again.Term)
+		switch a.err = t.sendEntries(id, target, &again, &a.resp); {
+		case a.err != nil:
+		case a.resp.Success && a.resp.Term == again.Term:
+			p.answered(sent, again.Term, stamp)
+		default:
+			p.refused()
 		}
 		got <- a
 	}()

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hashicorp/raft"
 )
 
 // slowed delays every request between servers by what the result holds, as machines do that have no time for them.
@@ -51,5 +53,65 @@ func TestLeaseFollowsAnswers(t *testing.T) {
 			t.Errorf("it led for %v after it was cut off", took)
 		}
 		net.dropping(nil)
+	})
+}
+
+// A cluster without work says little, and a read does not wait for the next heartbeat.
+func TestIdleLeaderIsQuietAndReadsAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		net := newTestNet()
+		a := net.cluster(t, "a", "b", "c")[0]
+		propose(t, a, "x")
+		time.Sleep(2 * idleAfter)
+		term, sent := a.Term(), atomic.Int64{}
+		net.dropping(func(ServerID, ServerID, []byte) bool { sent.Add(1); return false })
+		const seconds = 100
+		time.Sleep(seconds * time.Second)
+		if n := sent.Load() / seconds; n < 20 || n > 50 {
+			t.Errorf("%d requests a second between three servers without work", n)
+		}
+		for range 100 {
+			time.Sleep(7 * time.Millisecond)
+			start := time.Now()
+			if err := a.SafeRead(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			if d := time.Since(start); d != 0 {
+				t.Fatalf("a read took %v", d)
+			}
+		}
+		if a.Term() != term {
+			t.Error("there was an election")
+		}
+	})
+}
+
+// Whoever leads next cannot reach the old leader, which still reaches everybody. It learns of the later term from a
+// heartbeat that is refused, and not when it says next what its peers know.
+func TestRefusedHeartbeatEndsALeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		net := newTestNet()
+		nodes := net.cluster(t, "a", "b", "c")
+		a, b := nodes[0], nodes[1]
+		for range 20 {
+			if !a.IsLeader() {
+				a, b = b, a
+			}
+			propose(t, a, "x")
+			time.Sleep(2 * idleAfter)
+			old := a.id // a request may still be under way when a is another one
+			net.dropping(func(_, to ServerID, _ []byte) bool { return to == old })
+			if _, err := b.trans.dispatch(&raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3}}, nil); err != nil {
+				t.Fatal(err)
+			}
+			eventually(t, "the next leader", b.IsLeader)
+			start := time.Now()
+			eventually(t, "the old one has heard", func() bool { return !a.IsLeader() })
+			if d := time.Since(start); d > a.cfg.Timeouts.Heartbeat/2 {
+				t.Errorf("it led for %v beside the next one", d)
+			}
+			net.dropping(nil)
+			time.Sleep(time.Second)
+		}
 	})
 }

@@ -28,7 +28,9 @@ type logStore struct {
 	// campaigns says whether this server is a candidate: see errCampaigning. It is
 	// asked on raft's main loop, where that cannot change meanwhile; nil: never.
 	campaigns func() bool
-	stale     bool // the entries are what a snapshot has overtaken: see DeleteRange
+	// ahead says whether entries need not be durable yet when they are stored; asked as campaigns. nil: never.
+	ahead func([]*raft.Log) bool
+	stale bool // the entries are what a snapshot has overtaken: see DeleteRange
 }
 
 // logEntry is an entry and how many bytes of data the log has had up to its end; only differences mean something.
@@ -123,7 +125,8 @@ func (s *logStore) within(index uint64) bool {
 // StoreLog stores one entry.
 func (s *logStore) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l}) }
 
-// StoreLogs archives the entries and only then shows them to readers.
+// StoreLogs archives the entries and only then shows them to readers. They are
+// durable when it returns, or when others may be told of them: see ahead.
 func (s *logStore) StoreLogs(logs []*raft.Log) error {
 	if len(logs) == 0 {
 		return nil
@@ -153,7 +156,11 @@ func (s *logStore) StoreLogs(logs []*raft.Log) error {
 		}
 		recs[i] = logRecord(l)
 	}
-	if err := s.journal.write(recs...); err != nil {
+	write := s.journal.write
+	if s.ahead != nil && s.ahead(logs) {
+		write = s.journal.begin
+	}
+	if err := write(recs...); err != nil {
 		return err
 	}
 	s.mu.Lock()

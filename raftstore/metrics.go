@@ -65,6 +65,7 @@ func (m *metrics) raft(s *Store) {
 	m.gauge("commit_index", "Highest index known to be committed.", func() float64 { return float64(s.raft.CommitIndex()) })
 	m.gauge("applied_index", "Last entry the machine has applied.", func() float64 { return float64(s.AppliedIndex()) })
 	m.gauge("snapshot_index", "Index up to which the newest snapshot here reaches; 0 without one.", func() float64 { return float64(s.snaps.newest()) })
+	m.gauge("snapshot_bytes", "Size of the newest snapshot here; 0 without one.", func() float64 { _, n := s.snaps.last(); return float64(n) })
 	m.gauge("members", "Servers in the configuration.", func() float64 { l, _ := s.Members(); return float64(len(l)) })
 	m.counter("leader_changes_total", "How often this server has seen another leader.", func() float64 { return float64(s.leaders.changes()) })
 	m.counter("read_rounds_total", "Rounds of acknowledgements that answered reads.", func() float64 { return float64(s.reads.count()) })

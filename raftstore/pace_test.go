@@ -10,6 +10,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // farDialer puts a way between two servers: what is written arrives later, in
@@ -62,8 +64,8 @@ func (d farDialer) carry(from, to net.Conn) {
 // startFar is testNet.start with a slow disk and a way to everybody.
 func (n *testNet) startFar(t *testing.T, name string, way time.Duration, pipelined bool) *testNode {
 	t.Helper()
-	disk := &slowArchive{}
-	disk.pause.Store(int64(time.Millisecond))
+	disk := &memArchive{}
+	disk.slow(time.Millisecond)
 	node := n.open(t, sha256.Sum256([]byte(name)), name+":1", testKey(t), func(c *Config) {
 		c.Timeouts = Timeouts{Heartbeat: time.Second, Election: time.Second, Lease: time.Second}
 		c.Dialer, c.Archive = farDialer{testDialer{n, c.ID}, way}, disk
@@ -129,7 +131,11 @@ func pace(t *testing.T, way time.Duration, writers int, pipelined bool) (commits
 // it has nothing to win, and far it must win. Time is the bubble's.
 func TestPipelinesKeepThePace(t *testing.T) {
 	t.Parallel()
-	for _, way := range []time.Duration{0, time.Millisecond, 10 * time.Millisecond} {
+	ways := []time.Duration{0, time.Millisecond, 10 * time.Millisecond}
+	if !atlength.Asked() {
+		ways = ways[1:2]
+	}
+	for _, way := range ways {
 		for _, writers := range []int{16, 256} {
 			single, piped := pace(t, way, writers, false), pace(t, way, writers, true)
 			t.Logf("way %v, %d writers: %d commits with single requests, %d with pipelines (%.2f)", way, writers, single, piped, float64(piped)/float64(single))

@@ -31,7 +31,7 @@ func (t *transport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAd
 		t.pipes.ended(peer, time.Now(), time.Now())
 		return nil, err
 	}
-	p := &pipeline{t: t, id: id, conn: c, begun: time.Now(), slots: make(chan struct{}, maxPipelined),
+	p := &pipeline{t: t, id: id, conn: c, begun: time.Now(), pulse: t.pulse(id), slots: make(chan struct{}, maxPipelined),
 		answered: make(chan raft.AppendFuture), over: make(chan struct{})}
 	go p.receive()
 	return p, nil
@@ -52,6 +52,8 @@ type pipeline struct {
 	id       raft.ServerID
 	conn     *peerConn
 	begun    time.Time
+	pulse    *pulse        // of the heartbeats beside it
+	said     said          // of the caller of AppendEntries alone
 	slots    chan struct{} // one token for each request in flight
 	answered chan raft.AppendFuture
 	over     chan struct{} // closed at the end
@@ -63,11 +65,12 @@ type pipeline struct {
 
 // pipelined is a request in flight, and raft's view of its answer.
 type pipelined struct {
-	start time.Time
-	size  int    // in bytes
-	stamp uint64 // of the round of reads when it was sent
-	args  *raft.AppendEntriesRequest
-	resp  *raft.AppendEntriesResponse
+	start   time.Time
+	size    int    // in bytes
+	stamp   uint64 // of the round of reads when it was sent
+	written uint64 // what must be durable before its answer counts
+	args    *raft.AppendEntriesRequest
+	resp    *raft.AppendEntriesResponse
 }
 
 // Error is nil: only answers become futures that raft sees.
@@ -82,11 +85,35 @@ func (f *pipelined) Request() *raft.AppendEntriesRequest { return f.args }
 // Response is the answer.
 func (f *pipelined) Response() *raft.AppendEntriesResponse { return f.resp }
 
+// said is what the last request on a pipeline has told the peer.
+type said struct {
+	at           time.Time
+	last, commit uint64
+}
+
+// again reports whether args tell the same once more. The library does that
+// every 20 to 40 ms while nothing happens. Now and then it is sent all the same:
+// a connection that the network has dropped is found before entries need it.
+// And so it is after a heartbeat that was refused, because the library looks for
+// a later term in these answers only.
+func (s *said) again(args *raft.AppendEntriesRequest, every time.Duration) bool {
+	now := said{time.Now(), args.PrevLogEntry + uint64(len(args.Entries)), args.LeaderCommitIndex}
+	if len(args.Entries) == 0 && now.last == s.last && now.commit == s.commit && now.at.Sub(s.at) < every {
+		return true
+	}
+	*s = now
+	return false
+}
+
 // AppendEntries sends a request; it waits while as many as may be are in flight.
+// What tells the peer nothing new gets no answer, and raft waits for none.
 func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
 	if err := errors.Join(p.t.mayLead(), p.t.mayTalkTo(p.conn.peer)); err != nil {
 		p.end(err)
 		return nil, err
+	}
+	if p.t.quiet(p.pulse) && p.said.again(args, p.t.timeouts.Heartbeat) {
+		return &pipelined{start: p.said.at, args: args, resp: resp}, p.reason()
 	}
 	payload, err := encodeAppend(args)
 	if err != nil {
@@ -97,7 +124,7 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 	case <-p.over:
 		return nil, p.reason()
 	}
-	f := &pipelined{start: time.Now(), size: len(payload), stamp: p.t.acks.sent(), args: args, resp: resp}
+	f := &pipelined{start: time.Now(), size: len(payload), stamp: p.t.acks.sent(), written: p.t.fence.ahead.written.Load(), args: args, resp: resp}
 	until, err := p.begin(f)
 	if err != nil {
 		return nil, err
@@ -210,6 +237,11 @@ func (p *pipeline) next() (*pipelined, error) {
 		return nil, fmt.Errorf("%w: an answer to nothing", ErrPeer)
 	}
 	f := p.inflight[0]
+	p.mu.Unlock()
+	if err := p.t.counts(f.args, rep, f.written); err != nil {
+		return nil, err
+	}
+	p.mu.Lock()
 	p.inflight = p.inflight[1:]
 	until := time.Time{}
 	if len(p.inflight) > 0 {
@@ -217,9 +249,6 @@ func (p *pipeline) next() (*pipelined, error) {
 	}
 	p.conn.SetReadDeadline(until)
 	p.mu.Unlock()
-	if err := p.t.fence.check(); err != nil {
-		return nil, err
-	}
 	p.t.told(p.id, f.args, rep, f.stamp)
 	*f.resp = raft.AppendEntriesResponse{Term: rep.Term, LastLog: rep.LastLog, Success: rep.OK, NoRetryBackoff: rep.NoRetryBackoff}
 	return f, nil

@@ -29,7 +29,7 @@ func openPiped(t *testing.T) *piped {
 	t.Helper()
 	conns := make(chan net.Conn, 8)
 	tr := newTransport(ServerID{1}, "a:1", scriptedDialer(conns), Timeouts{}.withDefaults(), newFence(), slog.New(slog.DiscardHandler))
-	tr.host = &Store{logs: &logStore{}} // of which a pipeline wants to know that no disk hangs
+	tr.host = &Store{logs: &logStore{}, fence: tr.fence} // of which a pipeline wants to know that no disk hangs
 	t.Cleanup(func() { tr.Close() })
 	x := &piped{t: t, tr: tr, peer: ServerID{2}}
 	var err error

@@ -3,6 +3,7 @@ package raftstore
 import (
 	"maps"
 	"sync"
+	"time"
 
 	"github.com/hashicorp/raft"
 )
@@ -13,6 +14,18 @@ type matched struct {
 	mu   sync.Mutex
 	term uint64
 	last map[ServerID]uint64
+
+	heard map[ServerID]time.Time // the last answer of each, whatever it says
+}
+
+// hear notes that peer has answered.
+func (m *matched) hear(peer ServerID) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.heard == nil {
+		m.heard = map[ServerID]time.Time{}
+	}
+	m.heard[peer] = time.Now()
 }
 
 // note takes in that peer has this leader's log up to index, in term.
@@ -32,6 +45,7 @@ func (m *matched) forget(peer ServerID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	delete(m.last, peer)
+	delete(m.heard, peer)
 }
 
 func (m *matched) in(term uint64) map[ServerID]uint64 {
@@ -47,10 +61,14 @@ func (m *matched) in(term uint64) map[ServerID]uint64 {
 // when it was sent: as an acknowledgement for reads, and for what it says of the
 // peer's log. Only one that is successful, and in the request's term, says anything.
 func (t *transport) told(id raft.ServerID, args *raft.AppendEntriesRequest, rep wireReply, stamp uint64) {
+	peer, err := ParseServerID(string(id))
+	if err == nil {
+		t.matched.hear(peer)
+	}
 	if !rep.OK || rep.Term != args.Term {
 		return
 	}
-	if peer, err := ParseServerID(string(id)); err == nil {
+	if err == nil {
 		t.matched.note(peer, args.Term, args.PrevLogEntry+uint64(len(args.Entries)))
 	}
 	t.acks.note(id, args.Term, stamp) // last: who waits for it looks at both
@@ -68,4 +86,20 @@ func (s *Store) Progress() map[ServerID]uint64 {
 	list := s.trans.matched.in(term)
 	maps.DeleteFunc(list, func(id ServerID, _ uint64) bool { return !s.hasMember(id) })
 	return list
+}
+
+// Answering is, on the leader, which of the other servers of the configuration have answered it within a time. It is nil elsewhere. Like
+// Progress it decides nothing.
+func (s *Store) Answering(within time.Duration) map[ServerID]bool {
+	if _, ok := s.leading(); !ok {
+		return nil
+	}
+	m, answers := &s.trans.matched, map[ServerID]bool{}
+	m.mu.Lock()
+	for id, at := range m.heard {
+		answers[id] = time.Since(at) <= within
+	}
+	m.mu.Unlock()
+	maps.DeleteFunc(answers, func(id ServerID, recent bool) bool { return !recent || !s.hasMember(id) })
+	return answers
 }

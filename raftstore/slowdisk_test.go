@@ -1,22 +1,10 @@
 package raftstore
 
 import (
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 )
-
-// slowArchive takes its time over every Sync.
-type slowArchive struct {
-	memArchive
-	pause atomic.Int64 // nanoseconds
-}
-
-func (a *slowArchive) Sync() error {
-	time.Sleep(time.Duration(a.pause.Load()))
-	return a.memArchive.Sync()
-}
 
 // A disk that is slow by the bubble's clock keeps nobody in a mutex: were one
 // held across a write, the clock would stand still and this test would hang.
@@ -25,14 +13,14 @@ func TestReadersOfTheLogDoNotWaitForTheDisk(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		disk := &slowArchive{}
+		disk := &memArchive{}
 		net.archives["a"] = disk
 		a := net.start(t, "a")
 		if err := a.Genesis(); err != nil {
 			t.Fatal(err)
 		}
 		eventually(t, "leads", a.IsLeader)
-		disk.pause.Store(int64(3 * time.Second))
+		disk.slow(3 * time.Second)
 		go a.Propose(t.Context(), []byte("x"))
 		go a.Compact(t.Context())
 		synctest.Wait()

@@ -6,41 +6,35 @@ import (
 	"net"
 	"reflect"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 )
 
-// gatedArchive is a disk that answers no Sync, once it is stuck, before the gate opens.
-type gatedArchive struct {
-	memArchive
-	stuck atomic.Bool
-	gate  chan struct{}
-}
-
-func (a *gatedArchive) Sync() error {
-	if a.stuck.Load() {
-		<-a.gate
-	}
-	return a.memArchive.Sync()
-}
-
 // stalled is a cluster whose leader's raft waits for its disk until the test releases it.
 func stalled(t *testing.T, names ...string) (leader *testNode, release func()) {
 	t.Helper()
-	world, disk := newTestNet(), &gatedArchive{gate: make(chan struct{})}
+	world, disk := newTestNet(), &memArchive{}
 	world.archives[names[0]] = disk
+	world.timeouts[names[0]] = Timeouts{Disk: time.Minute}
 	leader = world.cluster(t, names...)[0]
-	disk.stuck.Store(true)
-	done := submitting(t.Context(), leader, "waits for the disk")
+	answer := disk.hang()
+	waits := []<-chan submitted{submitting(t.Context(), leader, "waits for the disk")}
 	synctest.Wait()
-	return leader, func() {
-		close(disk.gate)
-		if got := <-done; got.err != nil {
-			t.Errorf("the entry that waited: %v", got.err)
-		}
+	if len(names) > 1 { // the disk alone keeps the first entry waiting, and raft with the next one
+		waits = append(waits, submitting(t.Context(), leader, "waits for raft"))
+		synctest.Wait()
 	}
+	release = sync.OnceFunc(func() {
+		answer()
+		for _, done := range waits {
+			if got := <-done; got.err != nil {
+				t.Errorf("an entry that waited: %v", got.err)
+			}
+		}
+	})
+	t.Cleanup(release)
+	return leader, release
 }
 
 // The attack: the host lets a server wait for its disk. A peer gives up, dials again and asks again; what it asked
@@ -105,11 +99,11 @@ func TestReadsDoNotWaitForTheDisk(t *testing.T) {
 func TestReadsOnASlowDiskKeepTheLeader(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		world, disk := newTestNet(), &slowArchive{}
+		world, disk := newTestNet(), &memArchive{}
 		world.archives["a"] = disk
 		a := world.cluster(t, "a", "b")[0] // with a third one a test that fails would wait in a mutex, and the clock with it
 		term := a.Term()
-		disk.pause.Store(int64(a.cfg.Timeouts.Disk / 3))
+		disk.slow(a.cfg.Timeouts.Disk / 3)
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 		defer cancel()
 		var work sync.WaitGroup
@@ -140,7 +134,7 @@ func TestReadsOnASlowDiskKeepTheLeader(t *testing.T) {
 		}
 		cancel()
 		work.Wait()
-		disk.pause.Store(0)
+		disk.slow(0)
 	})
 }
 

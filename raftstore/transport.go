@@ -37,7 +37,8 @@ type transport struct {
 	acks     *acks
 	matched  matched
 	pipes    pipes
-	batches  func(n int) // is told how many entries each request carries; may be nil
+	batches  func(n int)               // is told how many entries each request carries; may be nil
+	busy     atomic.Pointer[time.Time] // when entries were sent last
 	warned   onceIn
 
 	snapshotsOut, snapshotsIn atomic.Uint64
@@ -81,10 +82,11 @@ type host interface {
 
 type peerConn struct {
 	net.Conn
-	peer  ServerID
-	begun time.Time // when it was dialled
-	r     *bufio.Reader
-	w     *bufio.Writer
+	peer   ServerID
+	begun  time.Time // when it was dialled
+	shared bool      // it has been idle, for any request; guarded by the transport's mu
+	r      *bufio.Reader
+	w      *bufio.Writer
 }
 
 func newTransport(self ServerID, addr string, d Dialer, t Timeouts, f *fence, log *slog.Logger) *transport {
@@ -130,15 +132,26 @@ func (t *transport) sendEntries(id raft.ServerID, target raft.ServerAddress, arg
 	if err != nil {
 		return err
 	}
-	stamp := t.acks.sent()
+	stamp, written := t.acks.sent(), t.fence.ahead.written.Load()
 	rep, err := t.call(id, target, frameAppend, payload)
 	if err != nil {
+		return err
+	}
+	if err := t.counts(args, rep, written); err != nil {
 		return err
 	}
 	t.sentEntries(len(args.Entries))
 	t.told(id, args, rep, stamp)
 	*resp = raft.AppendEntriesResponse{Term: rep.Term, LastLog: rep.LastLog, Success: rep.OK, NoRetryBackoff: rep.NoRetryBackoff}
 	return nil
+}
+
+// counts waits until an answer to entries may count: see fence.settled.
+func (t *transport) counts(args *raft.AppendEntriesRequest, rep wireReply, written uint64) error {
+	if !rep.OK || len(args.Entries) == 0 {
+		return t.fence.check()
+	}
+	return t.fence.settled(t.ctx, written)
 }
 
 // RequestVote asks for a vote.
@@ -385,6 +398,7 @@ func (t *transport) put(c *peerConn) {
 	t.mu.Lock()
 	keep := !t.closed && t.open[c.peer][c] && len(t.idle[c.peer]) < maxIdlePerPeer
 	if keep {
+		c.shared = true
 		t.idle[c.peer] = append(t.idle[c.peer], c)
 	}
 	t.mu.Unlock()
@@ -394,7 +408,11 @@ func (t *transport) put(c *peerConn) {
 }
 
 func (t *transport) sentEntries(n int) {
-	if t.batches != nil && n > 0 {
+	if n == 0 {
+		return
+	}
+	t.busy.Store(new(time.Now()))
+	if t.batches != nil {
 		t.batches(n)
 	}
 }

@@ -34,8 +34,8 @@ func (w *warmer) run() {
 	w.cold = map[ServerID]coldPeer{}
 	for {
 		list, _, changed := w.t.members.list()
-		w.t.prune(time.Now().Add(-maxIdleAge))
 		w.dial(w.missing(list, time.Now()))
+		w.t.prune(time.Now().Add(-maxIdleAge)) // last: a heartbeat must not wait for a handshake
 		timer := time.NewTimer(warmEvery + rand.N(warmEvery/2))
 		select {
 		case <-changed:
@@ -115,11 +115,17 @@ func (t *transport) warm(m Member) error {
 	return nil
 }
 
-// connected reports whether any connection to peer is open, in use or idle.
+// connected reports whether a connection to peer is open, in use or idle, that any request may use and that is not about to be
+// replaced. Pipelines and streams do not count: when one of them ends, heartbeats must go on at once.
 func (t *transport) connected(peer ServerID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return len(t.open[peer]) > 0
+	for c := range t.open[peer] {
+		if c.shared && time.Since(c.begun) < maxIdleAge {
+			return true
+		}
+	}
+	return false
 }
 
 // prune closes idle connections dialled before old.

@@ -4,5 +4,9 @@
 //   - [History] is what clients saw. It must be one that the specification allows, such as [Registers].
 //   - [Outcome] compares what an attack came to with docs/attacks.md.
 //
-// Faults that only one system knows stay with its tests: messages of a protocol in raftstore, packets and processes in integration.
+// Chaos has two homes. In raftstore it runs in a bubble of testing/synctest: the adversary has every message in its hands, an hour takes
+// seconds, and a seed repeats a run. A bubble cannot have processes. So integration has the key nodes as processes, and the hosts that share a
+// database, in real time, with real disks and packets. There one type of process is started, heard and killed for all of them.
+//
+// Faults that only one system knows stay with its tests.
 package faulttest

@@ -5,43 +5,21 @@ import (
 	"crypto/ed25519"
 	"crypto/sha256"
 	"errors"
-	"path/filepath"
 	"testing"
-	"time"
 
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/state"
 	"github.com/claviger/claviger/raftstore"
 	"github.com/claviger/claviger/raftstore/archive/file"
 	"github.com/claviger/claviger/raftstore/history"
+	"github.com/claviger/claviger/raftstore/raftstoretest"
 )
 
 // stateStore is a store of one server over a real machine.
 func (w *world) stateStore(name byte, epoch uint64, m *state.Machine) *node {
 	w.t.Helper()
-	n := &node{id: raftstore.ServerID{name}}
-	archive, err := file.Create(w.root, n.id)
-	if err != nil {
-		w.t.Fatal(err)
-	}
-	n.dir = filepath.Join(w.root, n.id.String())
-	n.store, err = raftstore.Open(raftstore.Config{ID: n.id, Address: "host:1", ClusterID: clusterID, Epoch: epoch, Machine: m,
-		Dialer: dialer{w, n.id}, Archive: archive, ArchiveKey: w.key,
-		Timeouts:   raftstore.Timeouts{Heartbeat: 100 * time.Millisecond, Election: 100 * time.Millisecond, Lease: 100 * time.Millisecond},
-		Compaction: raftstore.Compaction{Threshold: 1 << 40, Trailing: 2, Interval: time.Hour}})
-	if err != nil {
-		w.t.Fatal(err)
-	}
-	w.t.Cleanup(func() { n.store.Shutdown() })
-	if err := n.store.Genesis(); err != nil {
-		w.t.Fatal(err)
-	}
-	w.retry(func() error {
-		if !n.store.IsLeader() {
-			return errors.New("nobody leads")
-		}
-		return nil
-	})
+	n := w.open(name, epoch, m, 2)
+	raftstoretest.Genesis(w.t, n.Store)
 	return n
 }
 
@@ -51,7 +29,7 @@ func (n *node) commit(t *testing.T, e state.Entry) any {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, result, err := n.store.Propose(t.Context(), raw)
+	_, result, err := n.Propose(t.Context(), raw)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -94,11 +72,19 @@ func TestArchiveToNewEpoch(t *testing.T) {
 	old.commit(t, admit(1, 1, 1))
 	old.commit(t, release(1, 1))
 	yesterday := w.copyDisk(old)
-	if err := old.store.Compact(t.Context()); err != nil {
+	if err := old.Compact(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	held := old.commit(t, release(1, 2)).(state.Released) // a client's receipt
-	index, chain := old.store.Chain()
+	var both []state.Joining
+	for leaf := range byte(2) {
+		j, err := state.Join(release(1, 2+leaf))
+		if err != nil {
+			t.Fatal(err)
+		}
+		both = append(both, j)
+	}
+	held := old.commit(t, state.Together(both)).(state.ReleasedTogether) // what the receipts of two clients say
+	index, chain := old.Chain()
 	w.stop(old)
 
 	list := []*history.History{w.inspect(yesterday, old.id), w.inspect(old.dir, old.id)}

@@ -10,6 +10,7 @@ import (
 	"github.com/claviger/claviger/raftstore"
 	"github.com/claviger/claviger/raftstore/archive/file"
 	"github.com/claviger/claviger/raftstore/history"
+	"github.com/claviger/claviger/raftstore/raftstoretest"
 )
 
 // undropped is an archive whose beginning is still there, as it is until a snapshot is durable.
@@ -19,7 +20,7 @@ func (undropped) Drop() error { return nil }
 
 // gated is a machine whose snapshots are written when the gate opens.
 type gated struct {
-	list
+	raftstoretest.List
 	begun, gate chan struct{}
 }
 
@@ -29,7 +30,7 @@ type gatedState struct {
 }
 
 func (m *gated) Snapshot() (io.WriterTo, error) {
-	w, err := m.list.Snapshot()
+	w, err := m.List.Snapshot()
 	return gatedState{w, m}, err
 }
 
@@ -48,18 +49,11 @@ func TestCheckpointThatIsCutLosesNothing(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	store, err := raftstore.Open(raftstore.Config{ID: id, Address: "host:1", ClusterID: clusterID, Epoch: 1, Machine: m,
-		Dialer: dialer{w, id}, Archive: undropped{archive}, ArchiveKey: w.key,
-		Compaction: raftstore.Compaction{Threshold: 1 << 40, Trailing: 10, Interval: time.Hour}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer store.Shutdown()
-	if err := store.Genesis(); err != nil {
-		t.Fatal(err)
-	}
+	store := w.Open(t, raftstore.Config{ID: id, Address: "host:1", ClusterID: clusterID, Epoch: 1, Machine: m,
+		Archive: undropped{archive}, ArchiveKey: w.key, Compaction: raftstore.Compaction{Threshold: 1 << 40, Trailing: 10, Interval: time.Hour}})
+	raftstoretest.Genesis(t, store)
 	commit := func(entry string) {
-		w.retry(func() error { _, _, err := store.Propose(t.Context(), []byte(entry)); return err })
+		raftstoretest.Eventually(t, entry, func() bool { _, ok := raftstoretest.Propose(t, []*raftstore.Store{store}, entry); return ok })
 	}
 	commit("before")
 	done := make(chan error, 1)

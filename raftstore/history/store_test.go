@@ -14,6 +14,7 @@ import (
 	"github.com/claviger/claviger/raftstore"
 	"github.com/claviger/claviger/raftstore/archive/file"
 	"github.com/claviger/claviger/raftstore/history"
+	"github.com/claviger/claviger/raftstore/raftstoretest"
 )
 
 // What a store acknowledged comes back from its archive: the entries, the
@@ -25,9 +26,9 @@ func TestReplayOfAStore(t *testing.T) {
 	n := w.found(1)[0]
 	check := func(what string, trimmed bool) {
 		t.Helper()
-		index, chain := n.store.Chain()
+		index, chain := n.Chain()
 		h := w.inspect(n.dir, n.id)
-		if h.Torn != nil || (h.Begin > 1) != trimmed || (h.Snapshot != nil) != trimmed || h.Term != n.store.Term() {
+		if h.Torn != nil || (h.Begin > 1) != trimmed || (h.Snapshot != nil) != trimmed || h.Term != n.Term() {
 			t.Fatalf("%s: begin %d, term %d, torn %v", what, h.Begin, h.Term, h.Torn)
 		}
 		if want := n.id.String() + "@host:1"; h.Vote != want || h.VoteTerm == 0 {
@@ -37,19 +38,19 @@ func TestReplayOfAStore(t *testing.T) {
 		if err != nil || len(servers) != 1 || servers[0] != (raftstore.Member{ID: n.id, Address: "host:1", Voter: true}) {
 			t.Errorf("%s: servers %v, %v", what, servers, err)
 		}
-		m := &list{}
+		m := &raftstoretest.List{}
 		got, err := h.Replay(m)
 		if err != nil || got.Applied != index || got.Chain != chain || got.Term != h.Term {
 			t.Fatalf("%s: %+v, %v; the store is at %d, %x", what, got, err, index, chain)
 		}
-		if !slices.Equal(m.all(), n.machine.all()) {
-			t.Fatalf("%s: %d entries of %d", what, len(m.all()), len(n.machine.all()))
+		if !slices.Equal(m.All(), n.machine.All()) {
+			t.Fatalf("%s: %d entries of %d", what, len(m.All()), len(n.machine.All()))
 		}
-		memory, err := history.Collect(told(n.store.Export(), nil), h.Chain)
+		memory, err := history.Collect(told(n.Export(), nil), h.Chain)
 		if err != nil {
 			t.Fatalf("%s, from memory: %v", what, err)
 		}
-		if again, err := memory.Replay(&list{}); err != nil || again != got {
+		if again, err := memory.Replay(&raftstoretest.List{}); err != nil || again != got {
 			t.Errorf("%s, from memory: %+v, %v", what, again, err)
 		}
 		if p := history.Compare([]*history.History{h, memory}).Pairs[0]; p.Relation != history.Equal || p.Part != 0 {
@@ -61,7 +62,7 @@ func TestReplayOfAStore(t *testing.T) {
 	}
 	check("whole", false)
 	for i := range 3 {
-		if err := n.store.Compact(t.Context()); err != nil {
+		if err := n.Compact(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		check("compacted", true)
@@ -93,11 +94,11 @@ func TestCollectWantsAllOfIt(t *testing.T) {
 	w := newWorld(t)
 	n := w.found(1)[0]
 	w.propose([]*node{n}, "one")
-	if err := n.store.Compact(t.Context()); err != nil {
+	if err := n.Compact(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	w.propose([]*node{n}, "two")
-	all, chain := n.store.Export(), raftstore.Chain{Epoch: 1, Server: n.id}
+	all, chain := n.Export(), raftstore.Chain{Epoch: 1, Server: n.id}
 	cut := errors.New("cut")
 	for name, c := range map[string]struct {
 		records []raftstore.Record
@@ -141,9 +142,9 @@ func compareStopped(t *testing.T) bool {
 	yesterday := w.copyDisk(lagging)
 
 	// The leader is cut off and takes entries that nobody else ever sees.
-	w.isolate(leader)
+	w.Isolate(leader.id)
 	for range 3 {
-		go leader.store.Propose(t.Context(), []byte("never acknowledged"))
+		go leader.Propose(t.Context(), []byte("never acknowledged"))
 	}
 	if !w.holds(leader, "never acknowledged") {
 		w.stop(all...)
@@ -194,11 +195,11 @@ func compareStopped(t *testing.T) bool {
 	if counts[history.Forked]+counts[history.Unknown]+counts[history.Unrelated] > 0 || counts[history.Diverged] == 0 {
 		t.Errorf("%v", counts)
 	}
-	m := newMachine()
+	m := &raftstoretest.List{}
 	if _, err := list[c.Newest].Replay(m); err != nil {
 		t.Fatal(err)
 	}
-	got := m.all()
+	got := m.All()
 	for i := range 20 {
 		if !slices.Contains(got, fmt.Sprint("first ", i)) || !slices.Contains(got, fmt.Sprint("second ", i)) {
 			t.Errorf("%d is missing", i)
@@ -211,8 +212,6 @@ func compareStopped(t *testing.T) bool {
 	return true
 }
 
-func newMachine() *list { return &list{} }
-
 // A follower that got a snapshot from its leader is replayed like the others.
 func TestInstalledSnapshot(t *testing.T) {
 	t.Parallel()
@@ -221,14 +220,14 @@ func TestInstalledSnapshot(t *testing.T) {
 	for i := range 40 {
 		w.propose([]*node{first}, fmt.Sprintf("entry %d", i))
 	}
-	if err := first.store.Compact(t.Context()); err != nil {
+	if err := first.Compact(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	second := w.start(2)
-	w.retry(func() error {
-		_, index := first.store.Members()
-		_, err := first.store.AddNonvoter(t.Context(), second.id, "host:1", index)
-		return err
+	raftstoretest.Eventually(t, "the second server is a member", func() bool {
+		_, index := first.Members()
+		_, err := first.AddNonvoter(t.Context(), second.id, "host:1", index)
+		return err == nil
 	})
 	w.propose([]*node{first}, "after")
 	w.settle([]*node{first, second})
@@ -238,9 +237,9 @@ func TestInstalledSnapshot(t *testing.T) {
 		t.Fatal("the follower got no snapshot")
 	}
 	for i, h := range list {
-		m := newMachine()
-		if _, err := h.Replay(m); err != nil || len(m.all()) != 41 || m.all()[40] != "after" {
-			t.Errorf("server %d: %d entries, %v", i+1, len(m.all()), err)
+		m := &raftstoretest.List{}
+		if _, err := h.Replay(m); err != nil || len(m.All()) != 41 || m.All()[40] != "after" {
+			t.Errorf("server %d: %d entries, %v", i+1, len(m.All()), err)
 		}
 	}
 	if c := history.Compare(list); c.Pairs[0].Relation != history.Equal && c.Pairs[0].Relation != history.Behind {
@@ -262,7 +261,7 @@ func TestArchiveAttacks(t *testing.T) {
 		w.propose([]*node{n}, fmt.Sprintf("entry %d", i))
 	}
 	early := records(t, n.dir)
-	if err := n.store.Compact(t.Context()); err != nil {
+	if err := n.Compact(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	for i := range 10 {
@@ -270,7 +269,7 @@ func TestArchiveAttacks(t *testing.T) {
 	}
 	w.stop(n)
 	late := records(t, n.dir) // begins at a checkpoint
-	want := n.machine.all()
+	want := n.machine.All()
 	other := newWorld(t)
 	other.key = w.key
 	stranger := other.found(2)[0]
@@ -288,7 +287,7 @@ func TestArchiveAttacks(t *testing.T) {
 			if err != nil || h.Torn != nil || h.Sequence != h.Begin+uint64(i)-1 {
 				t.Fatalf("cut after %d: %v", i, err)
 			}
-			m := newMachine()
+			m := &raftstoretest.List{}
 			switch _, err := h.Replay(m); {
 			case errors.Is(err, history.ErrIncomplete):
 				incomplete++
@@ -296,7 +295,7 @@ func TestArchiveAttacks(t *testing.T) {
 				t.Fatalf("cut after %d: %v", i, err)
 			default:
 				whole++
-				if got := m.all(); !slices.Equal(got, want[:len(got)]) {
+				if got := m.All(); !slices.Equal(got, want[:len(got)]) {
 					t.Fatalf("cut after %d: not a prefix", i)
 				}
 			}
@@ -385,9 +384,9 @@ func TestTornFiles(t *testing.T) {
 	if !errors.Is(h.Torn, file.ErrTorn) {
 		t.Errorf("torn: %v", h.Torn)
 	}
-	m := newMachine()
-	if _, err := h.Replay(m); err != nil || len(m.all()) < 8 {
-		t.Errorf("%d entries, %v", len(m.all()), err)
+	m := &raftstoretest.List{}
+	if _, err := h.Replay(m); err != nil || len(m.All()) < 8 {
+		t.Errorf("%d entries, %v", len(m.All()), err)
 	}
 	if _, err := history.Inspect(file.Records(filepath.Join(w.root, "nobody")), w.key, chainOf(n.id)); !errors.Is(err, history.ErrEmpty) || !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("no directory: %v", err)
@@ -397,11 +396,11 @@ func TestTornFiles(t *testing.T) {
 // A machine that stops by itself, or panics, ends the replay.
 func TestReplayOfAHaltedMachine(t *testing.T) {
 	t.Parallel()
-	for name, m := range map[string]raftstore.Machine{"says true": &halter{}, "says why": &erring{}, "panics": newMachine()} {
+	for name, m := range map[string]raftstore.Machine{"says true": &halter{}, "says why": &erring{}, "panics": &raftstoretest.List{}} {
 		w := newWorld(t)
 		n := w.found(1)[0]
 		w.propose([]*node{n}, "fine")
-		n.store.Propose(t.Context(), []byte("panic"))
+		n.Propose(t.Context(), []byte("panic"))
 		w.stop(n)
 		if got, err := w.inspect(n.dir, n.id).Replay(m); !errors.Is(err, history.ErrHalted) || got != (history.Replayed{}) {
 			t.Errorf("%s: %+v, %v", name, got, err)
@@ -410,7 +409,7 @@ func TestReplayOfAHaltedMachine(t *testing.T) {
 }
 
 type halter struct {
-	list
+	raftstoretest.List
 	halted bool
 }
 
@@ -418,7 +417,7 @@ func (m *halter) Apply(i uint64, e []byte) any { m.halted = string(e) == "panic"
 func (m *halter) Halted() bool                 { return m.halted }
 
 type erring struct {
-	list
+	raftstoretest.List
 	err error
 }
 
@@ -447,12 +446,12 @@ func FuzzInspect(f *testing.F) {
 				w.propose([]*node{n}, fmt.Sprintf("entry %d", i))
 			}
 			early = records(t, n.dir)
-			if err := n.store.Compact(t.Context()); err != nil {
+			if err := n.Compact(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			w.propose([]*node{n}, "late")
 			w.stop(n)
-			late, want = records(t, n.dir), n.machine.all()
+			late, want = records(t, n.dir), n.machine.All()
 		}
 		var all [][]byte
 		at := map[bool]int{}
@@ -476,11 +475,11 @@ func FuzzInspect(f *testing.F) {
 		if err != nil {
 			return
 		}
-		m := newMachine()
+		m := &raftstoretest.List{}
 		if _, err := h.Replay(m); err != nil {
 			return
 		}
-		if got := m.all(); !slices.Equal(got, want[:len(got)]) {
+		if got := m.All(); !slices.Equal(got, want[:len(got)]) {
 			t.Fatalf("%q", got)
 		}
 	})

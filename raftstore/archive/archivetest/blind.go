@@ -7,6 +7,8 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"github.com/claviger/claviger/raftstore/raftstoretest"
 )
 
 // Blind changes and hides the files of running stores, all of them, again and
@@ -23,14 +25,14 @@ func Blind(t *testing.T, k Kind) {
 			changed += vandalise(t, s.root, rnd)
 		}
 		want = append(want, acknowledge(t, servers, "after", 5)...)
-		leader := leading(t, servers)
+		leader := raftstoretest.Leader(t, servers)
 		switch i {
 		case 1:
 			if err := leader.Compact(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 		case 2: // the new server is sent a snapshot of this boot's memory
-			servers = append(servers, n.join(t, k, servers, boot{name: "d", key: 3}))
+			servers = append(servers, join(t, n, k, servers, boot{name: "d", key: 3}))
 		case 3:
 			if err := leader.TransferLeadership(t.Context()); err != nil {
 				t.Logf("leadership was not handed over: %v", err)
@@ -41,7 +43,7 @@ func Blind(t *testing.T, k Kind) {
 		t.Fatalf("only %d files were changed: the test does nothing", changed)
 	}
 	for _, s := range servers {
-		eventually(t, "every machine has all that was acknowledged", func() bool { return s.has(want) })
+		raftstoretest.Eventually(t, "every machine has all that was acknowledged", func() bool { return s.machine.Has(want) })
 		if s.Err() != nil {
 			t.Errorf("a store noticed its files: %v", s.Err())
 		}

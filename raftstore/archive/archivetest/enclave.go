@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/raftstore"
+	"github.com/claviger/claviger/raftstore/raftstoretest"
 )
 
 // Confined runs test again in a process that lives under rules from its begin,
@@ -101,7 +102,7 @@ func ConfinedStores(t *testing.T, k Kind, dir string) {
 	_, servers := found(t, k, confinedBoots(dir)...)
 	want := acknowledge(t, servers, "one", 3*confinedEntries)
 	for _, s := range servers {
-		eventually(t, "applied", func() bool { return s.has(want) })
+		raftstoretest.Eventually(t, "applied", func() bool { return s.machine.Has(want) })
 		if err := s.Compact(t.Context()); err != nil {
 			t.Fatal(err)
 		}
@@ -111,7 +112,7 @@ func ConfinedStores(t *testing.T, k Kind, dir string) {
 	}
 	want = append(want, acknowledge(t, servers[1:], "two", confinedEntries)...)
 	for _, s := range servers[1:] {
-		eventually(t, "applied", func() bool { return s.has(want) })
+		raftstoretest.Eventually(t, "applied", func() bool { return s.machine.Has(want) })
 	}
 	for _, s := range servers[1:] {
 		if err := s.Shutdown(); err != nil {

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/raftstore"
+	"github.com/claviger/claviger/raftstore/raftstoretest"
 )
 
 // storeFault is a fault of one server's disk, how a store meets it and what it calls it.
@@ -52,7 +53,7 @@ func storeWithFault(t *testing.T, k Kind, f storeFault, which int) {
 	victim := servers[which]
 	rest := slices.DeleteFunc(slices.Clone(servers), func(s *server) bool { return s == victim })
 	before := acknowledge(t, servers, "before", 15)
-	eventually(t, "the victim has what was acknowledged", func() bool { return victim.has(before) })
+	raftstoretest.Eventually(t, "the victim has what was acknowledged", func() bool { return victim.machine.Has(before) })
 	if th != nil {
 		if err := th.Refuse(f.rules); err != nil {
 			t.Fatal(err)
@@ -70,7 +71,7 @@ func storeWithFault(t *testing.T, k Kind, f storeFault, which int) {
 	after := acknowledge(t, rest, "after", 10)
 	want := slices.Concat(before, during, after)
 	for _, s := range rest {
-		eventually(t, "the others have all that was acknowledged", func() bool { return s.has(want) })
+		raftstoretest.Eventually(t, "the others have all that was acknowledged", func() bool { return s.machine.Has(want) })
 		if s.Err() != nil {
 			t.Errorf("a store with a sound disk has failed: %v", s.Err())
 		}

@@ -97,10 +97,22 @@ func (w *wire) Write(p []byte) (int, error) {
 	return w.Conn.Write(p)
 }
 
+func (w *wire) SetDeadline(t time.Time) error { return w.Conn.SetDeadline(w.soon(t)) }
+
+func (w *wire) SetReadDeadline(t time.Time) error { return w.Conn.SetReadDeadline(w.soon(t)) }
+
+// soon ends the wait for an answer that will not come. A busy machine has time for the others.
+func (w *wire) soon(t time.Time) time.Time {
+	if w.deaf.Load() {
+		return time.Now().Add(time.Second / 2)
+	}
+	return t
+}
+
 var lines = wires{conns: map[string]*wire{}}
 
 func (w *wires) options(root string) remote.Options {
-	return remote.Options{Timeout: 2 * time.Second, Dial: func(ctx context.Context, address string) (net.Conn, error) {
+	return remote.Options{Timeout: time.Minute, Dial: func(ctx context.Context, address string) (net.Conn, error) {
 		conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 		if err != nil {
 			return nil, err

@@ -1,0 +1,150 @@
+package raftstore
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+)
+
+var (
+	errDisk    = errors.New("no space left on the test's disk")
+	errCrashed = errors.New("the machine is off")
+)
+
+// memArchive is an archive in memory. Its disk can be slow, hang, be full, or belong to a machine that is off. What a recovery would find is
+// kept. The zero value is an empty one.
+type memArchive struct {
+	off  chan struct{} // closed by crash; nil where there is none
+	late func()        // hears of each slow Sync; may be nil
+
+	mu      sync.Mutex
+	records [][]byte // all of them, also those dropped
+	synced  int      // so many are durable
+	cut     int      // index of the first record after the last Cut
+	first   int      // index of the first record that is not dropped
+	fault   error    // of all that is written
+	stuck   bool     // Drop fails
+	closed  bool
+	pause   time.Duration // of every Sync
+	gate    chan struct{} // what every Sync waits for; nil: nothing
+}
+
+func (a *memArchive) Append(r []byte) error {
+	return a.write(func() { a.records = append(a.records, slices.Clone(r)) })
+}
+
+func (a *memArchive) Sync() error {
+	a.mu.Lock()
+	pause, gate, upTo := a.pause, a.gate, len(a.records)
+	a.mu.Unlock()
+	if gate != nil {
+		<-gate
+	}
+	if pause > 0 {
+		if a.late != nil {
+			a.late()
+		}
+		select {
+		case <-time.After(pause):
+		case <-a.off:
+		}
+	}
+	return a.write(func() { a.synced = max(a.synced, upTo) })
+}
+
+func (a *memArchive) Cut() error { return a.write(func() { a.cut = len(a.records) }) }
+
+func (a *memArchive) Drop() error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.stuck {
+		return errDisk
+	}
+	if a.fault == nil {
+		a.first = a.cut
+	}
+	return a.fault
+}
+
+func (a *memArchive) Close() error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.closed = true
+	return nil
+}
+
+func (a *memArchive) write(f func()) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.fault == nil {
+		f()
+	}
+	return a.fault
+}
+
+// slow lets every Sync take so long from now on.
+func (a *memArchive) slow(pause time.Duration) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.pause = pause
+}
+
+// hang lets every Sync wait from now on, until answer is called.
+func (a *memArchive) hang() (answer func()) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	gate := make(chan struct{})
+	a.gate = gate
+	return sync.OnceFunc(func() { close(gate) })
+}
+
+// breakDisk lets everything fail that writes.
+func (a *memArchive) breakDisk() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.fault == nil {
+		a.fault = errDisk
+	}
+}
+
+// crash switches the machine off: what waits for the disk fails, and what was not durable is lost.
+func (a *memArchive) crash() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.fault != errCrashed {
+		a.fault = errCrashed
+		close(a.off)
+	}
+}
+
+// copy is all that was ever written.
+func (a *memArchive) copy() [][]byte {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return slices.Clone(a.records)
+}
+
+// kept is what a recovery would find if nothing was lost.
+func (a *memArchive) kept() [][]byte {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return slices.Clone(a.records[a.first:])
+}
+
+// durable is what is on the disk from record number from on.
+func (a *memArchive) durable(from int) [][]byte {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return slices.Clone(a.records[min(from, a.synced):a.synced])
+}
+
+// count is how many records were ever durable.
+func (a *memArchive) count() int {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.synced
+}
+
+func (a *memArchive) String() string { return fmt.Sprintf("%d records", a.synced) }

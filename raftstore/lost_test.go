@@ -1,0 +1,83 @@
+package raftstore
+
+import (
+	"errors"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// A leader is deposed with an entry that nobody else has, with one that the next leader commits, and with one that comes
+// back in a snapshot or among very many equal ones. Whoever asked it hears what came of the first two, and each is in the log once.
+func TestSubmitOutlivesItsOwnLeadership(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		reaches, compacts bool
+		equal             int
+		want              error
+	}{
+		"many are equal to it":   {reaches: true, equal: maxCandidates, want: ErrOutcomeUnknown},
+		"nobody else has it":     {},
+		"the next leader has it": {reaches: true},
+		"a snapshot may have it": {reaches: true, compacts: true, want: ErrOutcomeUnknown},
+		"a snapshot without it":  {compacts: true, want: ErrOutcomeUnknown},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				net := newTestNet()
+				nodes := net.cluster(t, "a", "b", "c")
+				a, others := nodes[0], nodes[1:]
+				for _, n := range others {
+					follows(t, n, a)
+					n.raft.ReloadConfig(reloadTrailing(n, 1))
+				}
+				if c.reaches {
+					release := net.hold(a.id) // a is heard, and hears nothing
+					defer release()
+				} else {
+					net.split(a.id)
+				}
+				done := submitting(t.Context(), a, "mine")
+				unanswered(t, done, "nobody has answered the leader")
+				net.split(a.id)
+				next := leaderOf(t, others...)
+				for _, e := range entries("next", 10) {
+					propose(t, next, e)
+				}
+				for range c.equal {
+					propose(t, next, "mine")
+				}
+				if c.compacts {
+					for _, n := range others {
+						eventually(t, "both have all", func() bool { return n.AppliedIndex() == next.AppliedIndex() })
+						if err := n.Compact(t.Context()); err != nil {
+							t.Fatal(err)
+						}
+					}
+				}
+				net.hold(a.id)()
+				net.dropping(nil)
+				net.pipes.Cut(func(from, to ServerID) bool { return from == a.id || to == a.id })
+				got := <-done
+				if !errors.Is(got.err, c.want) || c.want == nil && got.err != nil {
+					t.Fatalf("%+v", got)
+				}
+				want := 1 + c.equal
+				if c.want != nil && !c.reaches {
+					want = 0
+				}
+				time.Sleep(time.Second)
+				for _, n := range nodes {
+					list := n.machine.list()
+					if count(list, "mine") != want {
+						t.Errorf("the entry is %d times in %q", count(list, "mine"), list)
+					}
+					if c.want == nil && got.result != 1+slices.Index(list, "mine") {
+						t.Errorf("the result is %v", got.result)
+					}
+				}
+			})
+		})
+	}
+}
