@@ -65,7 +65,7 @@ func (v *Verifier) verifyAzure(q *Quote, c *Collateral, now time.Time, opts []Op
 		return nil, refuse(StageSignature, hint, fmt.Errorf("%w: the TPM's quote does not bind the report data", ErrSignature))
 	}
 	claims.TEE, claims.QuoteVersion, claims.ReportData = q.TEE(), q.Version(), e.reportData
-	claims.Azure = &AzureClaims{PCRs: make(map[int][32]byte), UserData: e.report.UserData, VM: e.report.VM}
+	claims.Azure = &AzureClaims{PCRs: make(map[int][32]byte, len(quoted[azure.SHA256])), UserData: e.report.UserData, VM: e.report.VM}
 	for n, value := range quoted[azure.SHA256] {
 		claims.Azure.PCRs[n] = [32]byte(value)
 	}
@@ -171,8 +171,10 @@ func Revocable(q *Quote) ([32]byte, error) {
 	if err != nil {
 		return [32]byte{}, refuse(StageChain, "the quote must carry its PCK certificate chain", err)
 	}
-	return sha256.Sum256(chain.KeyBytes()), nil
+	return revocableOf(chain), nil
 }
+
+func revocableOf(chain *pck.Chain) [32]byte { return sha256.Sum256(chain.KeyBytes()) }
 
 func amdPlatform(e snp.Endorsement) (Platform, error) {
 	product, chip, err := snp.ReadEndorsement(e)

@@ -230,6 +230,7 @@ func TestBundle(t *testing.T) {
 		"empty":          "",
 		"null":           "null",
 		"list":           "[" + text + "]",
+		"no beginning":   text[strings.Index(text, `,"tcb_info"`):],
 		"no version":     strings.Replace(text, `"claviger_collateral":1,`, ``, 1),
 		"version 2":      strings.Replace(text, `"claviger_collateral":1`, `"claviger_collateral":2`, 1),
 		"unknown key":    strings.Replace(text, `"claviger_collateral":1`, `"claviger_collateral":1,"x":2`, 1),

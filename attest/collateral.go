@@ -3,10 +3,12 @@ package attest
 import (
 	"bytes"
 	"crypto/sha256"
+	"encoding/base64"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strconv"
 
 	"github.com/claviger/claviger/attest/snp"
 )
@@ -25,26 +27,71 @@ type Collateral struct {
 	AMDCRL []byte
 }
 
-// amdBundle is the file form of collateral for SEV-SNP.
-type amdBundle struct {
-	Version int    `json:"claviger_collateral"`
-	CRL     []byte `json:"amd_crl"`
+// form is the file form of collateral: JSON with a version, and then one string for each part. The documents are base64 and not
+// nested JSON, because their signatures cover their exact bytes.
+type form struct {
+	version string
+	parts   []part
 }
 
-const amdBundleVersion = 2
-
-// bundle is the file form of Collateral. The documents are base64 and not nested JSON, because their signatures cover
-// their exact bytes.
-type bundle struct {
-	Version         int    `json:"claviger_collateral"`
-	TCBInfo         []byte `json:"tcb_info"`
-	QEIdentity      []byte `json:"qe_identity"`
-	TCBSigningChain []byte `json:"tcb_signing_chain"`
-	PCKCRL          []byte `json:"pck_crl"`
-	RootCRL         []byte `json:"root_crl"`
+type part struct {
+	name string
+	of   func(*Collateral) *[]byte
 }
 
-const bundleVersion = 1
+var (
+	intelForm = form{"1", []part{
+		{"tcb_info", func(c *Collateral) *[]byte { return &c.TCBInfo }},
+		{"qe_identity", func(c *Collateral) *[]byte { return &c.QEIdentity }},
+		{"tcb_signing_chain", func(c *Collateral) *[]byte { return &c.TCBSigningChain }},
+		{"pck_crl", func(c *Collateral) *[]byte { return &c.PCKCRL }},
+		{"root_crl", func(c *Collateral) *[]byte { return &c.RootCRL }},
+	}}
+	amdForm = form{"2", []part{{"amd_crl", func(c *Collateral) *[]byte { return &c.AMDCRL }}}}
+)
+
+// What stands around and between the parts.
+const (
+	formBegin = `{"claviger_collateral":`
+	formEnd   = `}`
+)
+
+// read takes apart what write has made. Anything else is not ok.
+func (f *form) read(raw []byte) (c *Collateral, ok bool) {
+	rest, ok := bytes.CutPrefix(raw, []byte(formBegin+f.version))
+	if !ok {
+		return nil, false
+	}
+	c = new(Collateral)
+	for _, p := range f.parts {
+		var text []byte
+		if rest, ok = bytes.CutPrefix(rest, []byte(`,"`+p.name+`":"`)); !ok {
+			return nil, false
+		}
+		if text, rest, ok = bytes.Cut(rest, []byte(`"`)); !ok {
+			return nil, false
+		}
+		data, err := base64.StdEncoding.Strict().AppendDecode(nil, text)
+		if err != nil || base64.StdEncoding.EncodedLen(len(data)) != len(text) { // it skips line breaks
+			return nil, false
+		}
+		*p.of(c) = data
+	}
+	return c, string(rest) == formEnd
+}
+
+func (f *form) write(c *Collateral) []byte {
+	size := len(formBegin) + len(f.version) + len(formEnd)
+	for _, p := range f.parts {
+		size += len(`,"":""`) + len(p.name) + base64.StdEncoding.EncodedLen(len(*p.of(c)))
+	}
+	b := append(make([]byte, 0, size), formBegin+f.version...)
+	for _, p := range f.parts {
+		b = append(b, `,"`+p.name+`":"`...)
+		b = append(base64.StdEncoding.AppendEncode(b, *p.of(c)), '"')
+	}
+	return append(b, formEnd...)
+}
 
 // ParseCollateral decodes a one-file bundle, surrounding white space aside. It accepts only what Marshal writes, byte for
 // byte: unknown, missing, repeated, reordered or differently cased keys, trailing data, and parts over their limits are
@@ -57,31 +104,31 @@ func ParseCollateral(raw []byte) (*Collateral, error) {
 		return fail(fmt.Errorf("%d bytes, the limit is %d", len(raw), MaxCollateral))
 	}
 	raw = bytes.TrimSpace(raw)
-	var b bundle
-	if err := json.Unmarshal(raw, &b); err != nil {
+	c, ok := intelForm.read(raw)
+	if !ok {
+		c, ok = amdForm.read(raw)
+	}
+	if !ok {
+		return fail(malformed(raw))
+	}
+	if err := c.check(); err != nil {
 		return fail(err)
 	}
-	c := &Collateral{TCBInfo: b.TCBInfo, QEIdentity: b.QEIdentity, TCBSigningChain: b.TCBSigningChain, PCKCRL: b.PCKCRL, RootCRL: b.RootCRL}
-	switch b.Version {
-	case bundleVersion:
-	case amdBundleVersion:
-		var b amdBundle
-		if err := json.Unmarshal(raw, &b); err != nil {
-			return fail(err)
-		}
-		c.AMDCRL = b.CRL
-	default:
-		return fail(fmt.Errorf("version %d, not %d or %d", b.Version, bundleVersion, amdBundleVersion))
-	}
-	again, err := c.Marshal()
-	if err != nil {
-		return nil, err
-	}
-	// The comparison makes the strictness: whatever a lenient decoder forgave is not in the second encoding.
-	if !bytes.Equal(raw, again) {
-		return fail(errors.New("not in canonical form: white space, unknown, repeated or reordered keys"))
-	}
 	return c, nil
+}
+
+// malformed says what is wrong with a bundle that has neither form.
+func malformed(raw []byte) error {
+	var b struct {
+		Version int `json:"claviger_collateral"`
+	}
+	if err := json.Unmarshal(raw, &b); err != nil {
+		return err
+	}
+	if known := strconv.Itoa(b.Version); known != intelForm.version && known != amdForm.version {
+		return fmt.Errorf("version %d, not %s or %s", b.Version, intelForm.version, amdForm.version)
+	}
+	return errors.New("not in canonical form: white space, unknown, repeated, missing or reordered keys")
 }
 
 // Marshal encodes c as a one-file bundle: JSON, one line, a fixed order of keys. Equal collateral gives equal bytes.
@@ -89,14 +136,11 @@ func (c *Collateral) Marshal() ([]byte, error) {
 	if err := c.check(); err != nil {
 		return nil, refuse(StageParse, "fetch the collateral again", fmt.Errorf("%w: %w", ErrBundle, err))
 	}
-	var form any = bundle{bundleVersion, c.TCBInfo, c.QEIdentity, c.TCBSigningChain, c.PCKCRL, c.RootCRL}
+	f := &intelForm
 	if c.amd() {
-		form = amdBundle{amdBundleVersion, c.AMDCRL}
+		f = &amdForm
 	}
-	raw, err := json.Marshal(form)
-	if err != nil {
-		return nil, refuse(StageParse, "fetch the collateral again", fmt.Errorf("%w: %w", ErrBundle, err))
-	}
+	raw := f.write(c)
 	if len(raw) > MaxCollateral {
 		err := fmt.Errorf("%w: %d bytes, the limit is %d", ErrBundle, len(raw), MaxCollateral)
 		return nil, refuse(StageParse, "fetch the collateral again", err)

@@ -26,7 +26,7 @@ type CollateralReport struct {
 // comes as pckIssuer: PEM, PCK CA then root, as PCS serves it in SGX-PCK-CRL-Issuer-Chain and as PCKIssuer takes it from a
 // quote. It is untrusted too. AMD's list needs none: its root key signs it. Set.EarliestExpiry covers it and the parts, not the PCK certificate of any platform.
 func (v *Verifier) VerifyCollateral(c *Collateral, pckIssuer []byte, now time.Time, opts ...Option) (*CollateralReport, error) {
-	if v == nil || !v.root.usable() {
+	if v == nil || v.store == nil {
 		return nil, refuse(StageParse, "make the verifier with NewVerifier", ErrConfig)
 	}
 	if c.amd() && !now.IsZero() {

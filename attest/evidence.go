@@ -125,7 +125,7 @@ func parseEnvelope(raw []byte) (*Quote, error) {
 }
 
 func parseAzure(parts [][]byte) (*azureEvidence, error) {
-	e := &azureEvidence{message: parts[1], signature: parts[2], pcrs: make(azure.Bank)}
+	e := &azureEvidence{message: parts[1], signature: parts[2], pcrs: make(azure.Bank, azure.PCRs)}
 	pcrs, reportData := parts[3], parts[4]
 	if len(pcrs) != azure.PCRs*sha256.Size || len(reportData) != len(e.reportData) {
 		return nil, fmt.Errorf("%w: %d bytes of PCRs, %d of report data", ErrUnsupported, len(pcrs), len(reportData))
@@ -145,7 +145,7 @@ func parseAzure(parts [][]byte) (*azureEvidence, error) {
 		e.snp = snp.Endorsement{Leaf: parts[5], Issuer: parts[6]}
 		return e, nil
 	}
-	if e.td, err = Parse(parts[5]); err != nil {
+	if e.td, err = parseOwned(parts[5]); err != nil {
 		return nil, err
 	}
 	if e.td.tdx == nil {

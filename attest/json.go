@@ -1,99 +1,84 @@
 package attest
 
 import (
-	"encoding/hex"
 	"encoding/json"
-	"time"
 
 	"github.com/claviger/claviger/attest/snp"
 )
 
-// hexBytes is a byte string that JSON shows as lower-case hex.
-type hexBytes []byte
-
-// MarshalText encodes b as lower-case hex.
-func (b hexBytes) MarshalText() ([]byte, error) { return []byte(hex.EncodeToString(b)), nil }
-
-type claimsJSON struct {
-	TEE          TEE              `json:"tee"`
-	QuoteVersion int              `json:"quote_version"`
-	Root         rootJSON         `json:"root"`
-	Debug        bool             `json:"debug"`
-	ReportData   hexBytes         `json:"report_data"`
-	SGX          *SGXClaims       `json:"sgx,omitempty"`
-	TDX          *TDXClaims       `json:"tdx,omitempty"`
-	SNP          *SNPClaims       `json:"snp,omitempty"`
-	Azure        *AzureClaims     `json:"azure,omitempty"`
-	Platform     Platform         `json:"platform"`
-	TCB          TCBClaims        `json:"tcb"`
-	Collateral   CollateralClaims `json:"collateral"`
-}
-
-type rootJSON struct {
-	ID        hexBytes `json:"id"`
-	Name      string   `json:"name"`
-	Simulated bool     `json:"simulated"`
-}
+// Claims are written member by member and not by reflection: encoding/json would encode each part, and then read and copy it again
+// for every object that it lies in.
 
 // MarshalJSON encodes claims with snake-case names, bytes as hex and times as RFC 3339, for people and for other
 // programs. Nothing reads it back: claims come from verification only.
-func (c Claims) MarshalJSON() ([]byte, error) {
-	id := c.Root.ID()
-	return json.Marshal(claimsJSON{
-		TEE: c.TEE, QuoteVersion: c.QuoteVersion, Root: rootJSON{id[:], c.Root.Name, c.Root.Simulated},
-		Debug: c.Debug, ReportData: c.ReportData[:], SGX: c.SGX, TDX: c.TDX, SNP: c.SNP, Azure: c.Azure,
-		Platform: c.Platform, TCB: c.TCB, Collateral: c.Collateral,
+func (c Claims) MarshalJSON() ([]byte, error) { return marshal(c.write) }
+
+func (c *Claims) write(o *object) {
+	o.text("tee", string(c.TEE))
+	o.number("quote_version", int64(c.QuoteVersion))
+	o.object("root", func(o *object) {
+		id := c.Root.ID()
+		o.hex("id", id[:])
+		o.text("name", c.Root.Name)
+		o.truth("simulated", c.Root.Simulated)
 	})
+	o.truth("debug", c.Debug)
+	o.hex("report_data", c.ReportData[:])
+	if c.SGX != nil {
+		o.object("sgx", c.SGX.write)
+	}
+	if c.TDX != nil {
+		o.object("tdx", c.TDX.write)
+	}
+	if c.SNP != nil {
+		o.value("snp", c.SNP)
+	}
+	if c.Azure != nil {
+		o.value("azure", c.Azure)
+	}
+	o.object("platform", c.Platform.write)
+	o.object("tcb", c.TCB.write)
+	o.object("collateral", c.Collateral.write)
 }
 
 // MarshalJSON encodes the claims with bytes as hex.
-func (c SGXClaims) MarshalJSON() ([]byte, error) {
-	return json.Marshal(struct {
-		MREnclave    hexBytes `json:"mrenclave"`
-		MRSigner     hexBytes `json:"mrsigner"`
-		ISVProdID    uint16   `json:"isv_prod_id"`
-		ISVSVN       uint16   `json:"isv_svn"`
-		Attributes   hexBytes `json:"attributes"`
-		MiscSelect   uint32   `json:"misc_select"`
-		CPUSVN       hexBytes `json:"cpu_svn"`
-		ConfigID     hexBytes `json:"config_id"`
-		ConfigSVN    uint16   `json:"config_svn"`
-		ISVFamilyID  hexBytes `json:"isv_family_id"`
-		ISVExtProdID hexBytes `json:"isv_ext_prod_id"`
-	}{
-		c.MREnclave[:], c.MRSigner[:], c.ISVProdID, c.ISVSVN, c.Attributes[:], c.MiscSelect, c.CPUSVN[:],
-		c.ConfigID[:], c.ConfigSVN, c.ISVFamilyID[:], c.ISVExtProdID[:],
-	})
+func (c SGXClaims) MarshalJSON() ([]byte, error) { return marshal(c.write) }
+
+func (c *SGXClaims) write(o *object) {
+	o.hex("mrenclave", c.MREnclave[:])
+	o.hex("mrsigner", c.MRSigner[:])
+	o.number("isv_prod_id", int64(c.ISVProdID))
+	o.number("isv_svn", int64(c.ISVSVN))
+	o.hex("attributes", c.Attributes[:])
+	o.number("misc_select", int64(c.MiscSelect))
+	o.hex("cpu_svn", c.CPUSVN[:])
+	o.hex("config_id", c.ConfigID[:])
+	o.number("config_svn", int64(c.ConfigSVN))
+	o.hex("isv_family_id", c.ISVFamilyID[:])
+	o.hex("isv_ext_prod_id", c.ISVExtProdID[:])
 }
 
 // MarshalJSON encodes the claims with bytes as hex.
-func (c TDXClaims) MarshalJSON() ([]byte, error) {
-	var svn2, service hexBytes
+func (c TDXClaims) MarshalJSON() ([]byte, error) { return marshal(c.write) }
+
+func (c *TDXClaims) write(o *object) {
+	o.hex("mrtd", c.MRTD[:])
+	o.list("rtmr", len(c.RTMR), func(i int) { o.hexValue(c.RTMR[i][:]) })
+	o.hex("mrseam", c.MRSEAM[:])
+	o.hex("mrsignerseam", c.MRSignerSEAM[:])
+	o.hex("seam_attributes", c.SEAMAttributes[:])
+	o.hex("td_attributes", c.TDAttributes[:])
+	o.hex("xfam", c.XFAM[:])
+	o.hex("mrconfigid", c.MRConfigID[:])
+	o.hex("mrowner", c.MROwner[:])
+	o.hex("mrownerconfig", c.MROwnerConfig[:])
+	o.hex("tee_tcb_svn", c.TEETCBSVN[:])
 	if c.TEETCBSVN2 != nil {
-		svn2 = c.TEETCBSVN2[:]
+		o.hex("tee_tcb_svn_2", c.TEETCBSVN2[:])
 	}
 	if c.MRServiceTD != nil {
-		service = c.MRServiceTD[:]
+		o.hex("mrservicetd", c.MRServiceTD[:])
 	}
-	return json.Marshal(struct {
-		MRTD           hexBytes    `json:"mrtd"`
-		RTMR           [4]hexBytes `json:"rtmr"`
-		MRSEAM         hexBytes    `json:"mrseam"`
-		MRSignerSEAM   hexBytes    `json:"mrsignerseam"`
-		SEAMAttributes hexBytes    `json:"seam_attributes"`
-		TDAttributes   hexBytes    `json:"td_attributes"`
-		XFAM           hexBytes    `json:"xfam"`
-		MRConfigID     hexBytes    `json:"mrconfigid"`
-		MROwner        hexBytes    `json:"mrowner"`
-		MROwnerConfig  hexBytes    `json:"mrownerconfig"`
-		TEETCBSVN      hexBytes    `json:"tee_tcb_svn"`
-		TEETCBSVN2     hexBytes    `json:"tee_tcb_svn_2,omitempty"`
-		MRServiceTD    hexBytes    `json:"mrservicetd,omitempty"`
-	}{
-		c.MRTD[:], [4]hexBytes{c.RTMR[0][:], c.RTMR[1][:], c.RTMR[2][:], c.RTMR[3][:]}, c.MRSEAM[:], c.MRSignerSEAM[:],
-		c.SEAMAttributes[:], c.TDAttributes[:], c.XFAM[:], c.MRConfigID[:], c.MROwner[:], c.MROwnerConfig[:],
-		c.TEETCBSVN[:], svn2, service,
-	})
 }
 
 // MarshalJSON encodes the claims with the names of package snp.
@@ -119,74 +104,65 @@ func (c AzureClaims) MarshalJSON() ([]byte, error) {
 }
 
 // MarshalJSON encodes the platform with bytes as hex, and its ID beside them.
-func (p Platform) MarshalJSON() ([]byte, error) {
+func (p Platform) MarshalJSON() ([]byte, error) { return marshal(p.write) }
+
+func (p *Platform) write(o *object) {
 	id := p.ID()
+	o.hex("id", id[:])
 	if p.Product != "" {
-		return json.Marshal(struct {
-			ID      hexBytes    `json:"id"`
-			Product snp.Product `json:"product"`
-			ChipID  hexBytes    `json:"chip_id"`
-		}{id[:], p.Product, p.ChipID[:]})
+		o.text("product", string(p.Product))
+		o.hex("chip_id", p.ChipID[:])
+		return
 	}
-	return json.Marshal(struct {
-		ID     hexBytes `json:"id"`
-		FMSPC  hexBytes `json:"fmspc"`
-		PCEID  hexBytes `json:"pce_id"`
-		CPUSVN hexBytes `json:"cpu_svn"`
-		PCESVN uint16   `json:"pce_svn"`
-		PPID   hexBytes `json:"ppid"`
-		CA     string   `json:"ca"`
-	}{id[:], p.FMSPC[:], p.PCEID[:], p.CPUSVN[:], p.PCESVN, p.PPID[:], p.CA})
+	o.hex("fmspc", p.FMSPC[:])
+	o.hex("pce_id", p.PCEID[:])
+	o.hex("cpu_svn", p.CPUSVN[:])
+	o.number("pce_svn", int64(p.PCESVN))
+	o.hex("ppid", p.PPID[:])
+	o.text("ca", p.CA)
 }
 
 // MarshalJSON encodes the evaluation.
-func (c TCBClaims) MarshalJSON() ([]byte, error) {
-	return json.Marshal(struct {
-		Status           Status    `json:"status"`
-		Advisories       []string  `json:"advisories"`
-		Date             time.Time `json:"date,omitzero"`
-		EvaluationNumber int       `json:"evaluation_number"`
-		Platform         TCBPart   `json:"platform"`
-		QE               TCBPart   `json:"qe"`
-		Module           *TCBPart  `json:"module,omitempty"`
-	}{c.Status, notNil(c.Advisories), c.Date, c.EvaluationNumber, c.Platform, c.QE, c.Module})
+func (c TCBClaims) MarshalJSON() ([]byte, error) { return marshal(c.write) }
+
+func (c *TCBClaims) write(o *object) {
+	o.text("status", string(c.Status))
+	o.texts("advisories", c.Advisories)
+	o.timeIfAny("date", c.Date)
+	o.number("evaluation_number", int64(c.EvaluationNumber))
+	o.object("platform", c.Platform.write)
+	o.object("qe", c.QE.write)
+	if c.Module != nil {
+		o.object("module", c.Module.write)
+	}
 }
 
 // MarshalJSON encodes the evaluation of one part.
-func (p TCBPart) MarshalJSON() ([]byte, error) {
-	return json.Marshal(struct {
-		Status     Status    `json:"status"`
-		Date       time.Time `json:"date,omitzero"`
-		Advisories []string  `json:"advisories"`
-	}{p.Status, p.Date, notNil(p.Advisories)})
+func (p TCBPart) MarshalJSON() ([]byte, error) { return marshal(p.write) }
+
+func (p *TCBPart) write(o *object) {
+	o.text("status", string(p.Status))
+	o.timeIfAny("date", p.Date)
+	o.texts("advisories", p.Advisories)
 }
 
 // MarshalJSON encodes the claims about collateral.
-func (c CollateralClaims) MarshalJSON() ([]byte, error) {
-	return json.Marshal(struct {
-		EarliestExpiry      time.Time `json:"earliest_expiry"`
-		LatestIssue         time.Time `json:"latest_issue"`
-		TCBInfoIssueDate    time.Time `json:"tcb_info_issue_date"`
-		QEIdentityIssueDate time.Time `json:"qe_identity_issue_date"`
-		TCBEvaluation       int       `json:"tcb_evaluation"`
-		QEEvaluation        int       `json:"qe_evaluation"`
-		RootCRLIssueDate    time.Time `json:"root_crl_issue_date"`
-		PCKCRLIssueDate     time.Time `json:"pck_crl_issue_date"`
-		RootCRLNumber       string    `json:"root_crl_number"`
-		PCKCRLNumber        string    `json:"pck_crl_number"`
-		Hash                hexBytes  `json:"hash"`
-		AMDCRLIssueDate     time.Time `json:"amd_crl_issue_date,omitzero"`
-		AMDCRLNumber        string    `json:"amd_crl_number,omitempty"`
-	}{
-		c.EarliestExpiry, c.LatestIssue, c.TCBInfoIssueDate, c.QEIdentityIssueDate, c.TCBEvaluation, c.QEEvaluation,
-		c.RootCRLIssueDate, c.PCKCRLIssueDate, c.RootCRLNumber, c.PCKCRLNumber, c.Hash[:], c.AMDCRLIssueDate, c.AMDCRLNumber,
-	})
-}
+func (c CollateralClaims) MarshalJSON() ([]byte, error) { return marshal(c.write) }
 
-// notNil makes an absent list an empty one, which JSON shows as [] and not as null.
-func notNil(list []string) []string {
-	if list == nil {
-		return []string{}
+func (c *CollateralClaims) write(o *object) {
+	o.time("earliest_expiry", c.EarliestExpiry)
+	o.time("latest_issue", c.LatestIssue)
+	o.time("tcb_info_issue_date", c.TCBInfoIssueDate)
+	o.time("qe_identity_issue_date", c.QEIdentityIssueDate)
+	o.number("tcb_evaluation", int64(c.TCBEvaluation))
+	o.number("qe_evaluation", int64(c.QEEvaluation))
+	o.time("root_crl_issue_date", c.RootCRLIssueDate)
+	o.time("pck_crl_issue_date", c.PCKCRLIssueDate)
+	o.text("root_crl_number", c.RootCRLNumber)
+	o.text("pck_crl_number", c.PCKCRLNumber)
+	o.hex("hash", c.Hash[:])
+	o.timeIfAny("amd_crl_issue_date", c.AMDCRLIssueDate)
+	if c.AMDCRLNumber != "" {
+		o.text("amd_crl_number", c.AMDCRLNumber)
 	}
-	return list
 }

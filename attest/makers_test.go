@@ -82,6 +82,18 @@ func TestRevocable(t *testing.T) {
 	if of(b[attest.SGX]) == intel || of(b[attest.SNP]) != amd || intel == amd {
 		t.Error("machines of Intel's have one key, or those of AMD's have two authorities")
 	}
+	for tee, raw := range a { // read once, it is the same
+		q := must[*attest.Quote](t)(attest.ParseEvidence(raw))
+		for range 2 {
+			p, revocable, err := o.verifier.VerifyPlatform(q, o.now)
+			if err != nil || revocable != of(raw) || p != must[attest.Platform](t)(attest.PlatformOf(q)) {
+				t.Errorf("%s: %+v, %x, %v", tee, p, revocable, err)
+			}
+		}
+		if p, revocable, err := o.verifier.VerifyPlatform(q, o.now.AddDate(100, 0, 0)); err == nil || p != (attest.Platform{}) || revocable != [32]byte{} {
+			t.Errorf("%s, whose chain has expired: %+v, %x, %v", tee, p, revocable, err)
+		}
+	}
 	if _, err := attest.Revocable(nil); !errors.Is(err, attest.ErrInput) {
 		t.Errorf("nothing: %v", err)
 	}

@@ -41,6 +41,14 @@ func ParseEvidence(raw []byte) (*Quote, error) {
 // QuoteSize for buffers that are padded. A quote must carry its PCK certificate chain (certification data of type 5), else
 // ErrNoPCKChain. Structure only: nothing is verified.
 func Parse(raw []byte) (*Quote, error) {
+	if len(raw) <= MaxQuote {
+		raw = bytes.Clone(raw)
+	}
+	return parseOwned(raw)
+}
+
+// parseOwned is Parse for bytes that nobody else changes.
+func parseOwned(raw []byte) (*Quote, error) {
 	fail := func(err error) (*Quote, error) { return nil, refuse(StageParse, malformedHint(raw), err) }
 	if len(raw) > MaxQuote {
 		return fail(fmt.Errorf("%w: %d bytes, the limit is %d", ErrUnsupported, len(raw), MaxQuote))
@@ -48,7 +56,7 @@ func Parse(raw []byte) (*Quote, error) {
 	if len(raw) < sgx.HeaderSize {
 		return fail(fmt.Errorf("%w: %d bytes are no quote", ErrUnsupported, len(raw)))
 	}
-	q := &Quote{raw: append([]byte(nil), raw...)}
+	q := &Quote{raw: raw}
 	var err error
 	switch version := binary.LittleEndian.Uint16(raw); version {
 	case sgx.Version:

@@ -4,7 +4,6 @@ import (
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/sha256"
-	"crypto/x509"
 	"encoding/hex"
 )
 
@@ -45,25 +44,32 @@ func SimulatedRoot(key *ecdsa.PublicKey) Root {
 
 // ID is the SHA-256 of the root key's SubjectPublicKeyInfo. A root without a usable key has the zero ID.
 func (r Root) ID() [32]byte {
-	if !r.usable() {
+	point := r.point()
+	if point == nil {
 		return r.other
 	}
-	spki, err := x509.MarshalPKIXPublicKey(r.Key)
-	if err != nil {
-		return [32]byte{}
-	}
-	return sha256.Sum256(spki)
+	return sha256.Sum256(append([]byte(spkiHead), point...))
 }
+
+// spkiHead is what stands before the point in a SubjectPublicKeyInfo on P-256 (RFC 5480): the algorithm, and the type and size of
+// the bit string.
+const spkiHead = "\x30\x59\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07\x03\x42\x00"
 
 // genuine reports whether this is Intel's root.
 func (r Root) genuine() bool { return !r.Simulated && r.Key.Equal(IntelRoot().Key) }
 
 // usable reports whether the key is a point on P-256.
-func (r Root) usable() bool {
+func (r Root) usable() bool { return r.point() != nil }
+
+// point returns the key as an uncompressed point, nil if it is not on P-256.
+func (r Root) point() []byte {
 	//lint:ignore SA1019 Bytes panics on a key without coordinates
 	if r.Key == nil || r.Key.Curve != elliptic.P256() || r.Key.X == nil || r.Key.Y == nil {
-		return false
+		return nil
 	}
-	_, err := r.Key.Bytes() // refuses points that are not on the curve
-	return err == nil
+	point, err := r.Key.Bytes()
+	if err != nil {
+		return nil
+	}
+	return point
 }

@@ -135,19 +135,40 @@ func (v *Verifier) Verify(q *Quote, c *Collateral, now time.Time, opts ...Option
 // names. It proves nothing about the quote. It is for those who would do work for a platform before there is collateral to
 // verify with, such as fetching that: platforms that were made up end here. Revocation is not looked at.
 func (v *Verifier) VerifyChain(q *Quote, now time.Time) error {
+	_, err := v.chainOf(q, now)
+	return err
+}
+
+// VerifyPlatform is VerifyChain, and returns what PlatformOf and Revocable say of the quote, whose chain it reads but once.
+func (v *Verifier) VerifyPlatform(q *Quote, now time.Time) (p Platform, revocable [32]byte, err error) {
+	chain, err := v.chainOf(q, now)
+	if err != nil {
+		return Platform{}, [32]byte{}, err
+	}
+	if chain != nil {
+		return platform(chain), revocableOf(chain), nil
+	}
+	if p, err = PlatformOf(q); err != nil {
+		return Platform{}, [32]byte{}, err
+	}
+	revocable, err = Revocable(q)
+	return p, revocable, err
+}
+
+// chainOf returns the verified PCK chain inside the quote, or nil if AMD's certificates stand in its place and verify.
+func (v *Verifier) chainOf(q *Quote, now time.Time) (*pck.Chain, error) {
 	if err := v.checkQuote(q, now); err != nil {
-		return err
+		return nil, err
 	}
 	switch {
 	case q.amd != nil:
-		return v.verifyAMDChain(q.amd.report, q.amd.endorsement, now)
+		return nil, v.verifyAMDChain(q.amd.report, q.amd.endorsement, now)
 	case q.azure != nil && q.azure.td == nil:
-		return v.verifyAMDChain(q.azure.report.SNP, q.azure.snp, now)
+		return nil, v.verifyAMDChain(q.azure.report.SNP, q.azure.snp, now)
 	case q.azure != nil:
 		q = q.azure.td
 	}
-	_, err := v.verifyChain(q.parts().CertData, now)
-	return err
+	return v.verifyChain(q.parts().CertData, now)
 }
 
 // checkInput refuses what Verify cannot work with.
@@ -165,7 +186,7 @@ func (v *Verifier) checkInput(q *Quote, c *Collateral, now time.Time) error {
 }
 
 func (v *Verifier) checkQuote(q *Quote, now time.Time) error {
-	if v == nil || !v.root.usable() {
+	if v == nil || v.store == nil {
 		return refuse(StageParse, "make the verifier with NewVerifier", ErrConfig)
 	}
 	if q == nil || !q.dcap() && q.amd == nil && q.azure == nil || now.IsZero() {

@@ -37,7 +37,7 @@ type checker struct {
 }
 
 func (c Constraint) check(claims attest.Claims, now time.Time, node bool) error {
-	parsed, perr := parse(c.canonical)
+	parsed, perr := read(c.canonical)
 	if perr != nil { // the zero Constraint: nothing else gets here
 		return &Denied{[]Failure{{Clause: "constraint", Want: "a constraint", Got: "none", Hint: perr.Hint}}}
 	}
@@ -45,7 +45,7 @@ func (c Constraint) check(claims attest.Claims, now time.Time, node bool) error 
 		return &Denied{[]Failure{{Clause: governedToken, Want: "a constraint that names code", Got: c.canonical,
 			Hint: "only the cluster knows who satisfies its policy: ask it for a key or a verdict"}}}
 	}
-	k := &checker{clauses: parsed, claims: claims, now: now, node: node}
+	k := &checker{clauses: parsed.clauses, claims: claims, now: now, node: node}
 	if now.IsZero() {
 		k.fail("now", "the current time", "none", "the caller must supply a clock")
 	}

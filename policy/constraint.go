@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/claviger/claviger/internal/remember"
 )
 
 // MaxConstraint is the largest constraint text in bytes, as written and in
@@ -23,15 +25,42 @@ type Constraint struct {
 // to do: unknown, empty, repeated, malformed, missing and pointless tokens,
 // and texts beyond MaxConstraint.
 func ParseConstraint(text string) (Constraint, error) {
-	c, perr := parse(text)
+	p, perr := read(text)
 	if perr != nil {
 		return Constraint{}, perr
 	}
-	canonical := c.String()
-	if len(canonical) > MaxConstraint {
-		return Constraint{}, refuse("", ErrTooLong, "the canonical form has %d bytes, the limit is %d", len(canonical), MaxConstraint)
+	return p.constraint, nil
+}
+
+// parsed is what a text says. Nobody changes it.
+type parsed struct {
+	*clauses
+	constraint Constraint
+}
+
+// known holds what texts say. An enclave sends the same constraint with every request, and to parse it costs more than to check it.
+var known = remember.New[parsed](1024, maxKnown)
+
+// maxKnown bounds the texts that are remembered, in bytes. Longer ones name many alternatives.
+const maxKnown = 1 << 10
+
+// read parses a text, unless it is known.
+func read(text string) (parsed, *ParseError) {
+	if len(text) <= maxKnown {
+		if p, ok := known.Get(remember.Content{[]byte(text)}); ok {
+			return p, nil
+		}
 	}
-	return Constraint{canonical}, nil
+	c, perr := parse(text)
+	if perr != nil {
+		return parsed{}, perr
+	}
+	p := parsed{c, Constraint{c.String()}}
+	if n := len(p.constraint.canonical); n > MaxConstraint {
+		return parsed{}, refuse("", ErrTooLong, "the canonical form has %d bytes, the limit is %d", n, MaxConstraint)
+	}
+	known.Put(remember.Content{[]byte(text)}, p)
+	return p, nil
 }
 
 // String returns the canonical form: tokens in a fixed order separated by one
@@ -66,6 +95,9 @@ func (c Constraint) OtherMakers() bool {
 // Grace returns for how long after it was due to be updated a cluster goes by Intel's collateral, if c is a line of its node policy. Check does
 // not look at it: whoever verifies evidence does, with attest.WithGrace.
 func (c Constraint) Grace() time.Duration {
+	if !strings.Contains(c.canonical, graceToken) {
+		return 0
+	}
 	for _, token := range strings.Fields(c.canonical) {
 		if value, ok := strings.CutPrefix(token, graceToken+":"); ok {
 			if p, err := parsePeriod(value); err == nil {
@@ -105,7 +137,7 @@ func (c Constraint) Governed() (id [governedSize]byte, ok bool) {
 	return id, err == nil
 }
 
-// parse does the work of ParseConstraint.
+// parse reads the tokens of a text.
 func parse(text string) (*clauses, *ParseError) {
 	if len(text) > MaxConstraint {
 		return nil, refuse("", ErrTooLong, "%d bytes, the limit is %d", len(text), MaxConstraint)

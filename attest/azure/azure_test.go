@@ -103,6 +103,25 @@ func TestParseReport(t *testing.T) {
 	}
 }
 
+// What a caller does to a report does not reach the next one of the same VM, whose runtime data are not read again.
+func TestReportsShareNothing(t *testing.T) {
+	t.Parallel()
+	v := newVM(t)
+	for range 3 {
+		r, err := azure.ParseReport(v.tdx)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if !r.AK.Equal(&v.ak.PublicKey) || string(r.VM["secure-boot"]) != "true" || r.VM["more"] != nil || r.UserData[0] != 0 {
+			t.Fatalf("%+v", r)
+		}
+		r.AK.N.SetInt64(3)
+		copy(r.VM["secure-boot"], "nope")
+		r.VM["more"] = []byte("1")
+		r.UserData[0], r.RuntimeData[0] = 1, 'x'
+	}
+}
+
 // firstKey is the attestation key as the runtime data name it.
 func firstKey(raw []byte) string {
 	text := string(raw[runtimeAt+20:])

@@ -42,6 +42,21 @@ const (
 	SHA512 Algorithm = 0x0D
 )
 
+// size is that of a value in bytes, 0 for an algorithm that is not known.
+func (a Algorithm) size() int {
+	switch a {
+	case SHA1:
+		return 20
+	case SHA256:
+		return 32
+	case SHA384:
+		return 48
+	case SHA512:
+		return 64
+	}
+	return 0
+}
+
 // Selection are the PCRs of one bank that were quoted: bit n is PCR n.
 type Selection struct {
 	Algorithm Algorithm
@@ -146,11 +161,11 @@ func (q *Quote) pick(banks map[Algorithm]Bank) (map[Algorithm]Bank, error) {
 	h := sha256.New()
 	quoted := make(map[Algorithm]Bank)
 	for _, s := range q.Selections {
-		size, known := map[Algorithm]int{SHA1: 20, SHA256: 32, SHA384: 48, SHA512: 64}[s.Algorithm]
-		if !known || quoted[s.Algorithm] != nil {
+		size := s.Algorithm.size()
+		if size == 0 || quoted[s.Algorithm] != nil {
 			return nil, fmt.Errorf("%w: bank %#x, unknown or twice", ErrSelection, s.Algorithm)
 		}
-		quoted[s.Algorithm] = make(Bank)
+		quoted[s.Algorithm] = make(Bank, bits.OnesCount32(s.PCRs))
 		for rest := s.PCRs; rest != 0; rest &= rest - 1 {
 			n := bits.TrailingZeros32(rest)
 			value, ok := banks[s.Algorithm][n]

@@ -15,6 +15,7 @@ import (
 	"math/big"
 
 	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/internal/remember"
 )
 
 // MaxReport bounds a report in bytes. The TPM's buffer has 2600.
@@ -94,10 +95,11 @@ func ParseReport(raw []byte) (*Report, error) {
 	if len(bytes.TrimRight(rest, "\x00")) > 0 {
 		return nil, fmt.Errorf("%w: %d of them behind the runtime data", ErrTrailing, len(rest))
 	}
-	hashes := map[uint32]crypto.Hash{1: crypto.SHA256, 2: crypto.SHA384, 3: crypto.SHA512}
-	if r.Hash = hashes[hash]; r.Hash == 0 {
+	hashes := [...]crypto.Hash{1: crypto.SHA256, 2: crypto.SHA384, 3: crypto.SHA512}
+	if hash == 0 || hash >= uint32(len(hashes)) {
 		return nil, fmt.Errorf("%w: hash algorithm %d", ErrVersion, hash)
 	}
+	r.Hash = hashes[hash]
 	r.RuntimeData = bytes.Clone(data)
 	if err := r.readRuntimeData(); err != nil {
 		return nil, err
@@ -117,35 +119,66 @@ func ParseReport(raw []byte) (*Report, error) {
 	return r, nil
 }
 
+// said is what runtime data say.
+type said struct {
+	ak       *rsa.PublicKey
+	userData []byte
+	vm       map[string]json.RawMessage
+}
+
+// known holds what the runtime data of the latest VMs say. They stay as they are while a VM runs, and it shows them with every quote.
+var known = remember.New[*said](256, 4<<10)
+
 func (r *Report) readRuntimeData() error {
-	var data runtimeData
-	if err := json.Unmarshal(r.RuntimeData, &data); err != nil {
-		return fmt.Errorf("%w: %w", ErrRuntimeData, err)
+	content := remember.Content{r.RuntimeData}
+	s, ok := known.Get(content)
+	if !ok {
+		var err error
+		if s, err = parseRuntimeData(r.RuntimeData); err != nil {
+			return err
+		}
+		known.Put(content, s)
 	}
-	r.VM = data.VM
+	// Callers may change a report. It shares nothing with the next one.
+	r.AK, r.UserData = &rsa.PublicKey{N: new(big.Int).Set(s.ak.N), E: s.ak.E}, bytes.Clone(s.userData)
+	if s.vm != nil {
+		r.VM = make(map[string]json.RawMessage, len(s.vm))
+	}
+	for name, value := range s.vm {
+		r.VM[name] = bytes.Clone(value)
+	}
+	return nil
+}
+
+func parseRuntimeData(raw []byte) (*said, error) {
+	var data runtimeData
+	if err := json.Unmarshal(raw, &data); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrRuntimeData, err)
+	}
+	s := &said{vm: data.VM}
 	if data.UserData != nil {
 		var err error
-		if r.UserData, err = hex.DecodeString(*data.UserData); err != nil || len(r.UserData) != 64 {
-			return fmt.Errorf("%w: its user data are not 64 bytes in hexadecimal", ErrRuntimeData)
+		if s.userData, err = hex.DecodeString(*data.UserData); err != nil || len(s.userData) != 64 {
+			return nil, fmt.Errorf("%w: its user data are not 64 bytes in hexadecimal", ErrRuntimeData)
 		}
 	}
 	for _, key := range data.Keys {
 		if key.ID != "HCLAkPub" {
 			continue
 		}
-		if r.AK != nil {
-			return fmt.Errorf("%w: it names two attestation keys", ErrRuntimeData)
+		if s.ak != nil {
+			return nil, fmt.Errorf("%w: it names two attestation keys", ErrRuntimeData)
 		}
 		modulus, err := base64.RawURLEncoding.DecodeString(key.Modulus)
 		if err != nil || key.Type != "RSA" || key.Exponent != "AQAB" || len(modulus) < 256 || len(modulus) > 512 || modulus[0] < 0x80 {
-			return fmt.Errorf("%w: its attestation key is not RSA with 2048 to 4096 bits", ErrRuntimeData)
+			return nil, fmt.Errorf("%w: its attestation key is not RSA with 2048 to 4096 bits", ErrRuntimeData)
 		}
-		r.AK = &rsa.PublicKey{N: new(big.Int).SetBytes(modulus), E: 65537}
+		s.ak = &rsa.PublicKey{N: new(big.Int).SetBytes(modulus), E: 65537}
 	}
-	if r.AK == nil {
-		return fmt.Errorf("%w: it names no attestation key", ErrRuntimeData)
+	if s.ak == nil {
+		return nil, fmt.Errorf("%w: it names no attestation key", ErrRuntimeData)
 	}
-	return nil
+	return s, nil
 }
 
 // Vouched checks that the hardware vouches for the runtime data, and with it for the attestation key: reportData is that of

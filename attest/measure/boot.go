@@ -34,6 +34,8 @@ type Boot struct {
 	Memory uint64
 	// SecureBoot says that the firmware checks signatures. systemd's stub then starts its kernel without measuring it once more.
 	SecureBoot bool
+	// OldFirmware says that the firmware is EDK2's from before 2024.11. In a TDX guest it measures the end of its part into RTMR0 in place of RTMR1.
+	OldFirmware bool
 }
 
 // DiskStart is how many bytes of a disk hold its partition table.
@@ -77,10 +79,7 @@ func (b *Boot) Log() (*Log, error) {
 	if gpt == nil { // the firmware loads what the host gives it before it goes through its boot options
 		steps = append(steps, started)
 	}
-	steps = append(steps,
-		step{pcr: 4, kind: evAction, data: []byte("Calling EFI Application from Boot Option")},
-		step{pcr: 4, kind: evSeparator, data: make([]byte, 4)},
-		step{pcr: 5, kind: evSeparator, data: make([]byte, 4)})
+	steps = append(steps, firmwareSteps(b.Kind, b.OldFirmware)...)
 	if gpt != nil {
 		steps = append(steps, step{pcr: 5, kind: evGPT, data: gpt}, started)
 	}
@@ -88,10 +87,28 @@ func (b *Boot) Log() (*Log, error) {
 	if err != nil {
 		return nil, err
 	}
-	steps = append(append(steps, inner...),
-		step{pcr: 5, kind: evAction, data: []byte("Exit Boot Services Invocation")},
-		step{pcr: 5, kind: evAction, data: []byte("Exit Boot Services Returned with Success")})
-	return b.log(steps), nil
+	l := logOf(b.Kind, append(append(steps, inner...), leavingSteps()...))
+	if version := kernel.stubVersion(); version >= ownLoaderStub {
+		l.Unchecked = append(l.Unchecked, fmt.Sprintf("what systemd-stub %d measures is from its source, not from the log of a boot", version))
+	}
+	return l, nil
+}
+
+// firmwareSteps is what the firmware measures before it starts the first program of its boot options.
+func firmwareSteps(kind Kind, old bool) []step {
+	steps := []step{{pcr: 4, kind: evAction, data: []byte("Calling EFI Application from Boot Option")}}
+	if kind == RTMR && old {
+		return steps
+	}
+	return append(steps, step{pcr: 4, kind: evSeparator, data: make([]byte, 4)}, step{pcr: 5, kind: evSeparator, data: make([]byte, 4)})
+}
+
+// leavingSteps is what the firmware measures when Linux takes over.
+func leavingSteps() []step {
+	return []step{
+		{pcr: 5, kind: evAction, data: []byte("Exit Boot Services Invocation")},
+		{pcr: 5, kind: evAction, data: []byte("Exit Boot Services Returned with Success")},
+	}
 }
 
 // patched is the kernel with what QEMU writes into the header that Linux has for boot loaders (Documentation/arch/x86/boot.rst): where it puts
@@ -109,11 +126,8 @@ func (b *Boot) patched() ([]byte, error) {
 	if b.Initrd == nil {
 		return k, nil
 	}
-	const acpi = 0x28000                     // what QEMU keeps free for ACPI tables
-	low := min(b.Memory, uint64(0xB0000000)) // memory below 4 GiB of a q35 machine
-	if b.Memory >= 0xB0000000 {
-		low = 0x80000000
-	}
+	const acpi = 0x28000 // what QEMU keeps free for ACPI tables
+	low := lowMemory(b.Memory)
 	limit := uint64(binary.LittleEndian.Uint32(k[0x22C:]))
 	if k[0x236]&2 != 0 { // the kernel takes it above 4 GiB
 		limit = 1<<32 - 1
@@ -127,12 +141,12 @@ func (b *Boot) patched() ([]byte, error) {
 	return k, nil
 }
 
-// log puts the steps into the registers of the kind.
-func (b *Boot) log(steps []step) *Log {
-	l := &Log{Kind: b.Kind}
+// logOf puts the steps into the registers of the kind.
+func logOf(kind Kind, steps []step) *Log {
+	l := &Log{Kind: kind}
 	for _, s := range steps {
 		register := s.pcr
-		if b.Kind == RTMR { // UEFI 2.10, section 38.4.1
+		if kind == RTMR { // UEFI 2.10, section 38.4.1
 			if s.kind == evSeparator && s.pcr == 5 {
 				continue // one for the whole register
 			}
@@ -143,7 +157,7 @@ func (b *Boot) log(steps []step) *Log {
 		}
 		e := Event{Number: len(l.Events) + 1, Register: register, Type: s.kind, Digest: s.hash, Data: s.data}
 		if e.Digest == nil {
-			e.Digest = b.Kind.sum(s.data)
+			e.Digest = kind.sum(s.data)
 		}
 		if s.text != "" {
 			e.Data, e.subject = nil, s.text
@@ -196,7 +210,9 @@ func utf16Bytes(text string) []byte {
 const (
 	firstStub    = 252
 	firstStubTDX = 256
-	lastStub     = 257
+	lastStub     = 260
+	// ownLoaderStub is the first that loads its kernel without the firmware, which would measure it.
+	ownLoaderStub = 258
 )
 
 // stubSections are the sections that systemd's stub measures, in its order, and the version from which on it does.
@@ -206,12 +222,17 @@ var stubSections = []struct {
 }{
 	{".linux", 252}, {".osrel", 252}, {".cmdline", 252}, {".initrd", 252}, {".ucode", 256}, {".splash", 252}, {".dtb", 252}, {".uname", 253},
 	{".sbat", 254}, {".pcrpkey", 252}, {".profile", 257}, {".dtbauto", 257}, {".hwids", 257},
+	{".efifw", 258},
 }
 
 // stub is what systemd's stub and then its kernel measure.
 func (b *Boot) stub(image *program, linux []byte) ([]step, error) {
 	version := image.stubVersion()
-	if version < firstStub || version > lastStub || b.Kind == RTMR && version < firstStubTDX {
+	if version > lastStub {
+		return nil, fmt.Errorf("%w: it begins with systemd-stub %d. From version %d on the stub gives each machine a random secret in its initial file system, so PCR 9 and RTMR2 are different on each. Build the image with one up to version %d",
+			ErrImage, version, lastStub+1, lastStub)
+	}
+	if version < firstStub || b.Kind == RTMR && version < firstStubTDX {
 		return nil, fmt.Errorf("%w: it begins with systemd-stub %d. Known is what the versions %d to %d measure, from %d on in TDX guests. For others take the registers from the log of a first boot",
 			ErrImage, version, firstStub, lastStub, firstStubTDX)
 	}
@@ -235,7 +256,7 @@ func (b *Boot) stub(image *program, linux []byte) ([]step, error) {
 		cmdline = b.Cmdline
 		steps = append(steps, step{pcr: 12, kind: evIPL, data: utf16Bytes(strings.TrimSpace(cmdline)), text: "command line from the host"})
 	}
-	if !b.SecureBoot { // the firmware loads the kernel, and measures it again
+	if !b.SecureBoot && version < ownLoaderStub { // the firmware loads the kernel, and measures it again
 		inner, err := parseProgram(linux)
 		if err != nil {
 			return nil, err

@@ -2,51 +2,18 @@ package measure
 
 import (
 	"bytes"
-	"debug/pe"
 	"encoding/binary"
 	"encoding/hex"
 	"errors"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/claviger/claviger/internal/firmwaretest"
 )
 
 // part is a section of a program.
-type part struct {
-	name string
-	data []byte
-}
-
-// build makes an EFI program of sections. Nothing in it runs.
-func build(t testing.TB, parts ...part) []byte {
-	t.Helper()
-	const align, start = 0x200, 0x40
-	optional := pe.OptionalHeader64{Magic: 0x20B, FileAlignment: align, SectionAlignment: 0x1000, Subsystem: 10, NumberOfRvaAndSizes: 16, SizeOfHeaders: 0x600}
-	var b bytes.Buffer
-	b.Write(append([]byte("MZ"), make([]byte, start-2)...))
-	binary.LittleEndian.PutUint32(b.Bytes()[0x3C:], start)
-	b.WriteString("PE\x00\x00")
-	write := func(v any) {
-		if err := binary.Write(&b, binary.LittleEndian, v); err != nil {
-			t.Fatal(err)
-		}
-	}
-	write(pe.FileHeader{Machine: pe.IMAGE_FILE_MACHINE_AMD64, NumberOfSections: uint16(len(parts)), SizeOfOptionalHeader: uint16(binary.Size(optional))})
-	write(optional)
-	at := int(optional.SizeOfHeaders)
-	padded := func(n int) int { return (n + align - 1) &^ (align - 1) }
-	for i, p := range parts {
-		h := pe.SectionHeader32{VirtualSize: uint32(len(p.data)), VirtualAddress: uint32(0x1000 * (i + 1)), SizeOfRawData: uint32(padded(len(p.data))), PointerToRawData: uint32(at)}
-		copy(h.Name[:], p.name)
-		write(h)
-		at += padded(len(p.data))
-	}
-	b.Write(make([]byte, int(optional.SizeOfHeaders)-b.Len()))
-	for _, p := range parts {
-		b.Write(append(slices.Clone(p.data), make([]byte, padded(len(p.data))-len(p.data))...))
-	}
-	return b.Bytes()
-}
+type part = firmwaretest.Section
 
 const bootCmdline = "console=ttyS0 panic=-1 quiet"
 
@@ -54,9 +21,9 @@ const bootCmdline = "console=ttyS0 panic=-1 quiet"
 func image(t testing.TB, more ...part) []byte {
 	t.Helper()
 	file := func(name string) []byte { return readLog(t, "boot/"+name) }
-	return build(t, append([]part{
-		{".sdmagic", []byte("#### LoaderInfo: systemd-stub 257.13-1~deb13u1 ####")}, {".sbat", file("sbat")}, {".osrel", file("osrel")},
-		{".cmdline", []byte(bootCmdline)}, {".uname", []byte("6.12")}, {".linux", file("app.efi")}, {".initrd", file("initrd.gz")},
+	return firmwaretest.Program(append([]part{
+		{Name: ".sdmagic", Data: []byte("#### LoaderInfo: systemd-stub 257.13-1~deb13u1 ####")}, {Name: ".sbat", Data: file("sbat")}, {Name: ".osrel", Data: file("osrel")},
+		{Name: ".cmdline", Data: []byte(bootCmdline)}, {Name: ".uname", Data: []byte("6.12")}, {Name: ".linux", Data: file("app.efi")}, {Name: ".initrd", Data: file("initrd.gz")},
 	}, more...)...)
 }
 
@@ -143,6 +110,19 @@ func TestBootOfTDXGuest(t *testing.T) {
 	}
 }
 
+// A TDX guest under QEMU got its kernel from the host. Its firmware is an old one.
+func TestBootOfOldFirmware(t *testing.T) {
+	t.Parallel()
+	recorded := mustParse(t, readLog(t, "qemu-tdx.bin"))
+	l, err := (&Boot{Kind: RTMR, Kernel: readLog(t, "boot/app.efi"), Cmdline: "quiet", OldFirmware: true}).Log()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, want := digests(l, 1), digests(recorded, 1); len(want) != 4 || !slices.Equal(got[1:], want[1:]) || len(l.of(2)) != len(recorded.of(2)) {
+		t.Errorf("%q, want %q", got, want)
+	}
+}
+
 // A command line from the host shows, unless Secure Boot makes the stub ignore it.
 func TestCommandLineFromTheHost(t *testing.T) {
 	t.Parallel()
@@ -164,6 +144,34 @@ func TestCommandLineFromTheHost(t *testing.T) {
 	}
 }
 
+// From version 258 on, the stub loads its kernel itself, so the firmware does not measure it once more.
+func TestStubWithItsOwnLoader(t *testing.T) {
+	t.Parallel()
+	boot := func(version string) (*Log, error) {
+		kernel := bytes.Replace(image(t, part{Name: ".efifw", Data: []byte("firmware")}), []byte("systemd-stub 257"), []byte("systemd-stub "+version), 1)
+		return (&Boot{Kind: PCR, Kernel: kernel}).Log()
+	}
+	before, err := boot("257")
+	if err != nil || before.Unchecked != nil {
+		t.Fatal(err, before.Unchecked)
+	}
+	after, err := boot("260")
+	if err != nil || len(after.Unchecked) != 1 {
+		t.Fatal(err, after)
+	}
+	if got, want := digests(after, 4), digests(before, 4); len(want) != 4 || !slices.Equal(got[1:], want[1:3]) {
+		t.Errorf("PCR 4: %q, want %q without the last", got, want)
+	}
+	section := hex.EncodeToString(PCR.sum([]byte("firmware")))
+	if got := digests(after, 11); len(got) != len(digests(before, 11))+2 || got[len(got)-1] != section {
+		t.Errorf("PCR 11: %q", got)
+	}
+	// Later ones give each machine a secret of its own, which goes into a register.
+	if l, err := boot("261"); !errors.Is(err, ErrImage) || !strings.Contains(err.Error(), "secret") || l != nil {
+		t.Error(err)
+	}
+}
+
 func TestBadBoots(t *testing.T) {
 	t.Parallel()
 	good := image(t)
@@ -179,7 +187,7 @@ func TestBadBoots(t *testing.T) {
 		"half":                        {Boot{Kernel: good[:len(good)/2]}, ErrImage},
 		"headers alone":               {Boot{Kernel: good[:0x600]}, ErrImage},
 		"section larger than data":    {Boot{Kernel: large}, ErrImage},
-		"two command lines":           {Boot{Kernel: image(t, part{".cmdline", []byte("other")})}, ErrImage},
+		"two command lines":           {Boot{Kernel: image(t, part{Name: ".cmdline", Data: []byte("other")})}, ErrImage},
 		"newer stub":                  {Boot{Kernel: bytes.Replace(good, []byte("stub 257"), []byte("stub 999"), 1)}, ErrImage},
 		"other stub":                  {Boot{Kernel: bytes.Replace(good, []byte("systemd-stub"), []byte("another-stub"), 1)}, ErrImage},
 		"stub too old for TDX":        {Boot{Kind: RTMR, Kernel: bytes.Replace(good, []byte("stub 257"), []byte("stub 255"), 1)}, ErrImage},

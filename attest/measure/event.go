@@ -19,6 +19,7 @@ const (
 	evSeparator         EventType = 0x04
 	evEventTag          EventType = 0x06
 	evSCRTMVersion      EventType = 0x08
+	evPlatformConfig    EventType = 0x0A
 	evIPL               EventType = 0x0D
 	evVariableConfig    EventType = 0x80000001
 	evVariableBoot      EventType = 0x80000002
@@ -37,7 +38,7 @@ const (
 
 var typeNames = map[EventType]string{
 	0x00: "EV_PREBOOT_CERT", 0x01: "EV_POST_CODE", evNoAction: "EV_NO_ACTION", evSeparator: "EV_SEPARATOR", 0x05: "EV_ACTION", evEventTag: "EV_EVENT_TAG",
-	0x07: "EV_S_CRTM_CONTENTS", evSCRTMVersion: "EV_S_CRTM_VERSION", 0x09: "EV_CPU_MICROCODE", 0x0A: "EV_PLATFORM_CONFIG_FLAGS", 0x0B: "EV_TABLE_OF_DEVICES",
+	0x07: "EV_S_CRTM_CONTENTS", evSCRTMVersion: "EV_S_CRTM_VERSION", 0x09: "EV_CPU_MICROCODE", evPlatformConfig: "EV_PLATFORM_CONFIG_FLAGS", 0x0B: "EV_TABLE_OF_DEVICES",
 	0x0C: "EV_COMPACT_HASH", evIPL: "EV_IPL", 0x0E: "EV_IPL_PARTITION_DATA", 0x0F: "EV_NONHOST_CODE", 0x10: "EV_NONHOST_CONFIG", 0x11: "EV_NONHOST_INFO",
 	0x12: "EV_OMIT_BOOT_DEVICE_EVENTS", evVariableConfig: "EV_EFI_VARIABLE_DRIVER_CONFIG", evVariableBoot: "EV_EFI_VARIABLE_BOOT",
 	evApplication: "EV_EFI_BOOT_SERVICES_APPLICATION", evBootDriver: "EV_EFI_BOOT_SERVICES_DRIVER", evRuntimeDriver: "EV_EFI_RUNTIME_SERVICES_DRIVER",

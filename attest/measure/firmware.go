@@ -45,6 +45,9 @@ var (
 	}
 )
 
+// igvm is what an IGVM file begins with: the format for firmware together with a monitor that runs below the guest.
+const igvm = "IGVM"
+
 // firmware is an image of EDK2's for virtual machines: OVMF.
 type firmware struct {
 	raw   []byte
@@ -53,8 +56,11 @@ type firmware struct {
 
 func parseFirmware(raw []byte) (*firmware, error) {
 	const after, header = 32, 18 // the reset vector follows the table; each entry ends with its length and GUID
-	if len(raw) > MaxFirmware || len(raw) < pageSize || len(raw)%pageSize != 0 {
+	if len(raw) > MaxFirmware || len(raw) < pageSize || len(raw)%pageSize != 0 && string(raw[:4]) != igvm {
 		return nil, fmt.Errorf("%w: %d bytes; it has whole pages, up to %d bytes", ErrFirmware, len(raw), MaxFirmware)
+	}
+	if string(raw[:4]) == igvm {
+		return nil, fmt.Errorf("%w: this is an IGVM file, as for an SVSM such as COCONUT. Its measurement follows other rules: take the one that the builder of the file publishes", ErrUnsupported)
 	}
 	f := &firmware{raw: raw, table: make(map[guid][]byte)}
 	rest := raw[:len(raw)-after]

@@ -70,6 +70,8 @@ type Event struct {
 type Log struct {
 	Kind   Kind
 	Events []Event
+	// Unchecked says of events that were computed which ones no log of a machine has confirmed yet.
+	Unchecked []string
 
 	locality byte // that started the TPM; the first value of PCR 0
 }

@@ -82,8 +82,8 @@ type Config struct {
 	Fresh []string
 	// Clock tells how old the evidence of a peer's boot is; nil means time.Now.
 	Clock func() time.Time
-	// Verify judges the peer's evidence and returns the proof. It need not compare report data: this package does, on the
-	// proof's claims. An error refuses the peer, which is told the error's text; a *RefusedError chooses text and code.
+	// Verify judges the peer's evidence, which it must not change, and returns the proof. It need not compare report data: this
+	// package does, on the proof's claims. An error refuses the peer, which is told the error's text; a *RefusedError chooses text and code.
 	// Nil: no evidence is asked of the peer; a client then must set PeerKey, since it would trust anyone.
 	Verify func(ctx context.Context, hello Hello, ev Evidence) (*attest.Verified, error)
 	// PeerOptional lets a server accept a client that sends no evidence: Peer.Verified is nil then. Evidence that is sent must

@@ -1,14 +1,15 @@
 package ratls
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"net"
+	"sync"
 
 	"github.com/claviger/claviger/internal/canonical"
-	"github.com/claviger/claviger/internal/framing"
 )
 
 // kind is the first byte of a frame. A frame is kind(1) ‖ length(4, big endian) ‖ canonical CBOR array.
@@ -122,16 +123,26 @@ func decode(raw []byte, v any) error {
 	return nil
 }
 
+// buffers are for frames on their way. Evidence has some 20 KiB, and every handshake sends and receives some.
+var buffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
+
 // writeFrame sends v in one Write.
 func writeFrame(w io.Writer, k kind, v any) error {
-	body := encode(v)
-	if uint64(len(body)) > uint64(frameBounds[k]) {
-		return fmt.Errorf("%w: %d bytes to send, at most %d", ErrFrameSize, len(body), frameBounds[k])
+	b := buffers.Get().(*bytes.Buffer)
+	defer buffers.Put(b)
+	b.Reset()
+	b.Write(make([]byte, frameHeader))
+	if err := codec.MarshalToBuffer(v, b); err != nil {
+		panic(err) // the types are those above
 	}
-	out := make([]byte, frameHeader, frameHeader+len(body))
-	out[0] = byte(k)
-	binary.BigEndian.PutUint32(out[1:], uint32(len(body)))
-	_, err := w.Write(append(out, body...))
+	frame := b.Bytes()
+	size := len(frame) - frameHeader
+	if uint64(size) > uint64(frameBounds[k]) {
+		return fmt.Errorf("%w: %d bytes to send, at most %d", ErrFrameSize, size, frameBounds[k])
+	}
+	frame[0] = byte(k)
+	binary.BigEndian.PutUint32(frame[1:], uint32(size))
+	_, err := w.Write(frame)
 	return err
 }
 
@@ -148,10 +159,15 @@ func readFrame(r io.Reader, k kind, v any) error {
 	if n > frameBounds[got] {
 		return fmt.Errorf("%w: %d bytes, at most %d", ErrFrameSize, n, frameBounds[got])
 	}
-	body, err := framing.ReadN(r, int(n))
-	if err != nil {
+	b := buffers.Get().(*bytes.Buffer)
+	defer buffers.Put(b) // what is decoded shares no memory with it
+	b.Reset()
+	if _, err := io.CopyN(b, r, int64(n)); err == io.EOF { // the buffer grows with what arrives: a claimed length alone costs nothing
+		return fmt.Errorf("ratls: reading a frame: %w", io.ErrUnexpectedEOF)
+	} else if err != nil {
 		return fmt.Errorf("ratls: reading a frame: %w", err)
 	}
+	body := b.Bytes()
 	if got == kindRefuse {
 		var f refuse
 		if err := decode(body, &f); err != nil {

@@ -300,6 +300,6 @@ func (h *handshake) judge(ctx context.Context, f datedFrame, asked, required boo
 	if err := checkBound(verified.Claims().ReportData, h.hello.ReportData); err != nil {
 		return Peer{}, err
 	}
-	peer.Evidence, peer.ReportData, peer.Verified = ev.clone(), h.hello.ReportData, verified
+	peer.Evidence, peer.ReportData, peer.Verified = ev, h.hello.ReportData, verified
 	return peer, nil
 }

@@ -106,7 +106,9 @@ func (l *leaf) tlsConfig(cfg *Config) *tls.Config {
 		ClientAuth:             tls.RequireAnyClientCert,
 		InsecureSkipVerify:     true,
 		SessionTicketsDisabled: true,
-		VerifyConnection:       func(cs tls.ConnectionState) error { return l.verify(cs, cfg.PeerKey) },
+		// Evidence is of use only when all of it has arrived. In small records it would take five system calls instead of two.
+		DynamicRecordSizingDisabled: true,
+		VerifyConnection:            func(cs tls.ConnectionState) error { return l.verify(cs, cfg.PeerKey) },
 	}
 }
 

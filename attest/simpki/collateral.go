@@ -33,6 +33,15 @@ func (p *PKI) Collateral(tee attest.TEE, fmspc [6]byte, at time.Time) (*attest.C
 
 // CollateralFor is Collateral with the revocation list of a CA of choice.
 func (p *PKI) CollateralFor(tee attest.TEE, fmspc [6]byte, ca CA, at time.Time) (*attest.Collateral, error) {
+	return p.collateral(tee, fmspc, ca, at, false)
+}
+
+// EarlyCollateralFor is CollateralFor with the newest TCB recovery that is published, as Intel answers update=early. See Announce.
+func (p *PKI) EarlyCollateralFor(tee attest.TEE, fmspc [6]byte, ca CA, at time.Time) (*attest.Collateral, error) {
+	return p.collateral(tee, fmspc, ca, at, true)
+}
+
+func (p *PKI) collateral(tee attest.TEE, fmspc [6]byte, ca CA, at time.Time, early bool) (*attest.Collateral, error) {
 	switch tee {
 	case attest.SNP, attest.AzureSNP:
 		return p.amdCollateral(at)
@@ -49,7 +58,7 @@ func (p *PKI) CollateralFor(tee attest.TEE, fmspc [6]byte, ca CA, at time.Time) 
 		return nil, fmt.Errorf("%w: collateral of %s; this PKI serves from %s to %s", ErrTime, at.Format(timeFormat),
 			p.signing().cert.NotBefore.Format(timeFormat), p.signing().cert.NotAfter.Format(timeFormat))
 	}
-	e := p.until(at)
+	e := p.seen(at, early)
 	r := request{tee, fmspc, ca, issued, len(e.recoveries), len(e.revoked), e.script}
 	if c := p.remembered(r); c != nil {
 		return c, nil

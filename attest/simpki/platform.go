@@ -35,6 +35,9 @@ type PlatformConfig struct {
 	// TCB is the status that the platform evaluates to under the collateral in force when it is made; empty means
 	// UpToDate. Every status but the TDX relaunch ones can be asked for; see ModuleNow for those.
 	TCB attest.Status
+	// Missing is how many TCB recoveries the machine's firmware is behind: those count for it when they come into force. It is for
+	// platforms that are up to date today.
+	Missing int
 	// QE and Module are the statuses of the quoting enclaves and of the TDX module: UpToDate (also if empty), OutOfDate,
 	// Revoked or NotSupported.
 	QE, Module attest.Status
@@ -105,7 +108,7 @@ func (p *PKI) Platform(config PlatformConfig) (*Platform, error) {
 
 // fuse sets the SVNs that make the configured statuses.
 func (m *Platform) fuse(config PlatformConfig) (err error) {
-	if m.dials, err = dialsFor(config.TCB, m.pki.recoveries()); err != nil {
+	if m.dials, err = dialsFor(config.TCB, max(0, m.pki.recoveries()-config.Missing)); err != nil {
 		return err
 	}
 	m.qeSVN, err = componentSVN("quoting enclave", config.QE, qeTop, qeOld, qeRevoked, qeUnlisted)

@@ -8,7 +8,8 @@ import (
 
 // events are what a script did to the PKI, in the order it did them.
 type events struct {
-	recoveries []time.Time
+	recoveries []time.Time // when each was published: the date of its levels
+	inForce    []time.Time // when it counted for everybody
 	revoked    []revocation
 	script     int // set by until: how many events the whole script had
 }
@@ -66,14 +67,18 @@ func (p *PKI) revoke(r revocation) {
 // Recover performs a TCB recovery at the instant at: the evaluation number rises by one, a newer microcode becomes the
 // only level that is up to date, and platforms made before are out of date until PKI.Platform makes them again.
 // Recoveries come in order of time and number at most 100, else ErrConfig.
-func (p *PKI) Recover(at time.Time) error {
+func (p *PKI) Recover(at time.Time) error { return p.Announce(at, at) }
+
+// Announce publishes a TCB recovery that comes into force later, as Intel does: until then only EarlyCollateralFor has it. Firmware for it is
+// there at once. Rules as for Recover.
+func (p *PKI) Announce(published, inForce time.Time) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	n := len(p.events.recoveries)
-	if n >= 100 || n > 0 && at.Before(p.events.recoveries[n-1]) {
-		return fmt.Errorf("%w: TCB recovery at %s after %d others", ErrConfig, at.UTC().Format(time.RFC3339), n)
+	if n >= 100 || inForce.Before(published) || n > 0 && (published.Before(p.events.recoveries[n-1]) || inForce.Before(p.events.inForce[n-1])) {
+		return fmt.Errorf("%w: TCB recovery of %s, in force at %s, after %d others", ErrConfig, published.UTC().Format(time.RFC3339), inForce.UTC().Format(time.RFC3339), n)
 	}
-	p.events.recoveries = append(p.events.recoveries, at)
+	p.events.recoveries, p.events.inForce = append(p.events.recoveries, published), append(p.events.inForce, inForce)
 	return nil
 }
 
@@ -85,12 +90,15 @@ func (p *PKI) recoveries() int {
 }
 
 // until returns the events up to and including the instant at.
-func (p *PKI) until(at time.Time) (e events) {
+func (p *PKI) until(at time.Time) events { return p.seen(at, false) }
+
+// seen is until, with the recoveries that are published and not in force where early is asked for.
+func (p *PKI) seen(at time.Time, early bool) (e events) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	e.script = len(p.events.recoveries) + len(p.events.revoked)
-	for _, t := range p.events.recoveries {
-		if !t.After(at) {
+	for i, t := range p.events.recoveries {
+		if counts := p.events.inForce[i]; !counts.After(at) || early && !t.After(at) {
 			e.recoveries = append(e.recoveries, t)
 		}
 	}

@@ -64,7 +64,7 @@ func parseIdentity(v value) (*Identity, error) {
 	r.hex("attributesMask", id.AttributesMask[:])
 	r.hex("mrsigner", id.MRSigner[:])
 	id.ISVProdID = uint16(r.uint("isvprodid", 1<<16-1))
-	id.Levels = parseISVLevels(r, 1<<16-1)
+	id.Levels = parseISVLevels(&r, 1<<16-1)
 	if r.err != nil {
 		return nil, r.err
 	}

@@ -96,8 +96,10 @@ func parseInfo(v value) (*Info, error) {
 		return nil, fmt.Errorf("%w: TCB type %d", ErrUnsupported, tcbType)
 	}
 	info.EvaluationNumber = int(r.uint("tcbEvaluationDataNumber", 1<<31-1))
-	info.parseModules(r)
-	for i, member := range r.list("tcbLevels", maxLevels) {
+	info.parseModules(&r)
+	levels := r.list("tcbLevels", maxLevels)
+	info.Levels = make([]Level, 0, len(levels))
+	for i, member := range levels {
 		level, err := parseLevel(member, r.where.element("tcbLevels", i), info.ID, info.Version)
 		if err != nil {
 			return nil, err
@@ -143,14 +145,14 @@ func (info *Info) parseModules(r *reader) {
 		return
 	}
 	mr := newReader(module, r.where.member("tdxModule"))
-	info.Module = new(parseModule(mr))
+	info.Module = new(parseModule(&mr))
 	if r.err = cmp.Or(r.err, mr.err); r.err != nil || !hasIdentities {
 		return
 	}
 	for i, member := range r.list("tdxModuleIdentities", maxIdentities) {
 		mr := newReader(member, r.where.element("tdxModuleIdentities", i))
 		// Intel's library compares the id without regard to case.
-		m := ModuleLevel{ID: strings.ToUpper(mr.str("id")), Module: parseModule(mr), Levels: parseISVLevels(mr, 255)}
+		m := ModuleLevel{ID: strings.ToUpper(mr.str("id")), Module: parseModule(&mr), Levels: parseISVLevels(&mr, 255)}
 		slices.SortStableFunc(m.Levels, func(a, b ISVLevel) int { return cmp.Compare(b.ISVSVN, a.ISVSVN) })
 		if info.module(m.ID) != nil {
 			mr.fail("id", "is there twice")
@@ -180,7 +182,7 @@ func parseModule(r *reader) (m Module) {
 
 func parseLevel(v value, where *place, id string, version int) (Level, error) {
 	r := newReader(v, where)
-	level := Level{Date: r.time("tcbDate"), Status: parseStatus(r), Advisories: r.strings("advisoryIDs", maxAdvisories)}
+	level := Level{Date: r.time("tcbDate"), Status: parseStatus(&r), Advisories: r.strings("advisoryIDs", maxAdvisories)}
 	inner, _ := r.get("tcb", '{')
 	t := newReader(inner, r.where.member("tcb"))
 	if r.err != nil {
@@ -193,9 +195,9 @@ func parseLevel(v value, where *place, id string, version int) (Level, error) {
 		}
 		return level, t.err
 	}
-	parseComponents(t, "sgxtcbcomponents", &level.SGX)
+	parseComponents(&t, "sgxtcbcomponents", &level.SGX)
 	if id == TDX {
-		parseComponents(t, "tdxtcbcomponents", &level.TDX)
+		parseComponents(&t, "tdxtcbcomponents", &level.TDX)
 	}
 	return level, t.err
 }
@@ -218,9 +220,11 @@ func parseComponents(t *reader, key string, dst *[16]byte) {
 
 // parseISVLevels decodes the levels of an enclave or module, in the order of the document.
 func parseISVLevels(r *reader, limit uint64) (levels []ISVLevel) {
-	for i, m := range r.list("tcbLevels", maxLevels) {
+	list := r.list("tcbLevels", maxLevels)
+	levels = make([]ISVLevel, 0, len(list))
+	for i, m := range list {
 		l := newReader(m, r.where.element("tcbLevels", i))
-		level := ISVLevel{Date: l.time("tcbDate"), Status: parseStatus(l), Advisories: l.strings("advisoryIDs", maxAdvisories)}
+		level := ISVLevel{Date: l.time("tcbDate"), Status: parseStatus(&l), Advisories: l.strings("advisoryIDs", maxAdvisories)}
 		inner, _ := l.get("tcb", '{')
 		t := newReader(inner, l.where.member("tcb"))
 		level.ISVSVN = uint16(t.uint("isvsvn", limit))

@@ -46,9 +46,8 @@ func (d *decoder) release() {
 	if cap(d.slab) > 4096 || cap(d.open) > 1024 {
 		return
 	}
-	d.open, d.slab = d.open[:cap(d.open)], d.slab[:cap(d.slab)]
-	clear(d.open)
-	clear(d.slab)
+	clear(d.open[:cap(d.open)])
+	clear(d.slab) // no value lies behind its end
 	*d = decoder{open: d.open[:0], slab: d.slab[:0]}
 	decoders.Put(d)
 }
@@ -67,6 +66,7 @@ func (d *decoder) close(from int) {
 
 // decode reads the whole of data as one value, which is good until d is released or decodes again.
 func (d *decoder) decode(data []byte) (value, error) {
+	clear(d.slab)
 	d.data, d.pos, d.count, d.open, d.slab = data, 0, 0, d.open[:0], d.slab[:0]
 	if !utf8.Valid(data) {
 		return value{}, fmt.Errorf("%w: not UTF-8", ErrFormat)
@@ -287,8 +287,8 @@ type reader struct {
 	err    error
 }
 
-func newReader(v value, where *place) *reader {
-	r := &reader{object: v, where: where}
+func newReader(v value, where *place) reader {
+	r := reader{object: v, where: where}
 	if v.kind != '{' {
 		r.err = fmt.Errorf("%w: %s is not an object", ErrFormat, where)
 	}

@@ -8,7 +8,9 @@
 //
 // The package does not defend against a debugger or a memory dump: in an enclave
 // that is the hardware's part. Go may also have copied the bytes it was given
-// before New saw them; callers keep those copies short-lived.
+// before New saw them; callers keep those copies short-lived. A Key that derives
+// others keeps what HMAC has taken in of it; Destroy lets go of that, and does not
+// overwrite it.
 //
 // Derivation is HKDF-Expand of RFC 5869 with SHA-512 over a versioned, framed
 // label that includes the output's length; see Key.Derive.

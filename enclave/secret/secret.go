@@ -1,14 +1,16 @@
 package secret
 
 import (
-	"crypto/hkdf"
+	"crypto/hmac"
 	"crypto/rand"
 	"crypto/sha512"
 	"crypto/subtle"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash"
 	"sync"
+	"sync/atomic"
 )
 
 const (
@@ -53,6 +55,8 @@ type Key struct {
 type buf struct {
 	mu   sync.RWMutex
 	view func() []byte // the bytes themselves, never a copy; nil once destroyed
+	// mac is an HMAC under the key that nobody uses at the moment, or nil. A key that derives many others is taken in once.
+	mac atomic.Pointer[func() hash.Hash]
 }
 
 // own returns a Key that takes b over.
@@ -138,28 +142,52 @@ func (k Key) Derive(label string, n int) (Key, error) {
 	if len(label) < 1 || len(label) > MaxLabel {
 		return Key{}, fmt.Errorf("%w: %d bytes, want 1 to %d", ErrLabel, len(label), MaxLabel)
 	}
-	if n < 1 || n > MaxSize {
-		return Key{}, fmt.Errorf("%w: %d bytes asked for, want 1 to %d", ErrSize, n, MaxSize)
-	}
-	prk := k.Reveal()
-	defer clear(prk)
-	if len(prk) == 0 {
-		return Key{}, ErrZero
-	}
-	if len(prk) < MinDeriveSize {
-		return Key{}, fmt.Errorf("%w: deriving needs a key of at least %d bytes", ErrSize, MinDeriveSize)
-	}
 	info := make([]byte, 0, 6+len(deriveLabel)+len(label))
 	info = binary.BigEndian.AppendUint16(info, uint16(len(deriveLabel)))
 	info = append(info, deriveLabel...)
 	info = binary.BigEndian.AppendUint16(info, uint16(len(label)))
 	info = append(info, label...)
 	info = binary.BigEndian.AppendUint16(info, uint16(n))
-	out, err := hkdf.Expand(sha512.New, prk, string(info), n)
-	if err != nil {
-		return Key{}, fmt.Errorf("secret: derive: %w", err)
+	return k.Expand(info, n)
+}
+
+// Expand returns HKDF-Expand(SHA-512, PRK = k, info, n) of RFC 5869, n being 1..MaxSize. It is for formats that say so: Derive frames its
+// label and the length. It fails with ErrZero or ErrSize.
+func (k Key) Expand(info []byte, n int) (out Key, err error) {
+	if n < 1 || n > MaxSize {
+		return Key{}, fmt.Errorf("%w: %d bytes asked for, want 1 to %d", ErrSize, n, MaxSize)
 	}
-	return own(out), nil
+	k.read(func(prk []byte) {
+		switch {
+		case len(prk) == 0:
+			err = ErrZero
+		case len(prk) < MinDeriveSize:
+			err = fmt.Errorf("%w: deriving needs a key of at least %d bytes", ErrSize, MinDeriveSize)
+		default:
+			block := k.p.block(prk, info)
+			clear(block[n:])
+			out = own(block[:n:n])
+		}
+	})
+	return out, err
+}
+
+// block returns the first block of HKDF-Expand, which is MaxSize bytes long.
+func (b *buf) block(prk, info []byte) []byte {
+	mac := b.mac.Swap(nil)
+	if mac == nil {
+		made := hmac.New(sha512.New, prk)
+		view := func() hash.Hash { return made }
+		mac = &view
+	} else {
+		(*mac)().Reset()
+	}
+	h := (*mac)()
+	h.Write(info)
+	h.Write([]byte{1})
+	block := h.Sum(make([]byte, 0, sha512.Size))
+	b.mac.Store(mac)
+	return block
 }
 
 // Destroy overwrites the secret with zeroes; every copy of k is zero afterwards.
@@ -173,5 +201,6 @@ func (k Key) Destroy() {
 	if k.p.view != nil {
 		clear(k.p.view())
 		k.p.view = nil
+		k.p.mac.Store(nil)
 	}
 }

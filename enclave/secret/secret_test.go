@@ -2,6 +2,8 @@ package secret
 
 import (
 	"bytes"
+	"crypto/hkdf"
+	"crypto/sha512"
 	"encoding/hex"
 	"errors"
 	"strings"
@@ -159,6 +161,46 @@ func TestDeriveRefuses(t *testing.T) {
 	}
 	if d, err := mustNew(t, make([]byte, MinDeriveSize)).Derive("a", 1); err != nil || d.Len() != 1 {
 		t.Errorf("one byte of the shortest key: %v", err)
+	}
+}
+
+// Expand is that of crypto/hkdf, however often and by however many a key is used.
+func TestExpand(t *testing.T) {
+	t.Parallel()
+	ran := 0
+	for _, size := range []int{MinDeriveSize, 32, MaxSize} {
+		prk := bytes.Repeat([]byte{byte(size)}, size)
+		k := mustNew(t, prk)
+		var all sync.WaitGroup
+		for n := 1; n <= MaxSize; n++ {
+			info := bytes.Repeat([]byte{byte(n)}, 5*n)
+			want, err := hkdf.Expand(sha512.New, prk, string(info), n)
+			if err != nil {
+				t.Fatal(err)
+			}
+			ran++
+			all.Go(func() {
+				if got, err := k.Expand(info, n); err != nil || !bytes.Equal(got.Reveal(), want) {
+					t.Errorf("%d bytes of a key of %d: %x, %v; want %x", n, size, got.Reveal(), err, want)
+				}
+			})
+		}
+		all.Wait()
+		k.Destroy()
+		if got, err := k.Expand(nil, 1); !errors.Is(err, ErrZero) || !got.IsZero() {
+			t.Errorf("a destroyed key: %v", err)
+		}
+		if k.p.mac.Load() != nil {
+			t.Error("a destroyed key keeps its HMAC")
+		}
+	}
+	if ran != 3*MaxSize {
+		t.Fatalf("%d cases ran", ran)
+	}
+	for _, n := range []int{-1, 0, MaxSize + 1} {
+		if got, err := mustNew(t, make([]byte, 32)).Expand(nil, n); !errors.Is(err, ErrSize) || !got.IsZero() {
+			t.Errorf("%d bytes: %v", n, err)
+		}
 	}
 }
 

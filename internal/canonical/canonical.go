@@ -12,6 +12,7 @@ package canonical
 import (
 	"bytes"
 	"errors"
+	"sync"
 
 	"github.com/fxamacker/cbor/v2"
 )
@@ -21,7 +22,7 @@ var ErrEncoding = errors.New("not in its canonical encoding")
 
 // Codec encodes and decodes the messages of one format.
 type Codec struct {
-	cbor.EncMode
+	cbor.UserBufferEncMode
 	strict, open cbor.DecMode
 }
 
@@ -38,7 +39,7 @@ func newCodec(elements int, null cbor.NilContainersMode) *Codec {
 		DupMapKey: cbor.DupMapKeyEnforcedAPF, IndefLength: cbor.IndefLengthForbidden, TagsMd: cbor.TagsForbidden,
 		UTF8: cbor.UTF8RejectInvalid, MaxNestedLevels: 8, MaxArrayElements: elements, MaxMapPairs: 32,
 	}
-	c := &Codec{EncMode: must(enc.EncMode()), open: must(dec.DecMode())}
+	c := &Codec{UserBufferEncMode: must(enc.UserBufferEncMode()), open: must(dec.DecMode())}
 	dec.ExtraReturnErrors = cbor.ExtraDecErrorUnknownField
 	c.strict = must(dec.DecMode())
 	return c
@@ -68,10 +69,38 @@ func (c *Codec) UnmarshalFirst(raw []byte, v any) (rest []byte, err error) {
 	return rest, c.check(raw[:len(raw)-len(rest)], v)
 }
 
+// Marshal encodes v.
+func (c *Codec) Marshal(v any) (raw []byte, err error) {
+	err = c.encode(v, func(b []byte) { raw = append(make([]byte, 0, len(b)), b...) })
+	return raw, err
+}
+
 func (c *Codec) check(raw []byte, v any) error {
-	again, err := c.Marshal(v)
-	if err == nil && !bytes.Equal(raw, again) {
+	same := false
+	err := c.encode(v, func(b []byte) { same = bytes.Equal(raw, b) })
+	if err == nil && !same {
 		err = ErrEncoding
+	}
+	return err
+}
+
+// buffers are for encodings that are copied or compared.
+var buffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
+
+// maxKept is the size of the largest buffer that is used again.
+const maxKept = 1 << 20
+
+// encode calls use with the encoding of v, and wipes it then: it may be a secret.
+func (c *Codec) encode(v any, use func(b []byte)) error {
+	buffer := buffers.Get().(*bytes.Buffer)
+	buffer.Reset()
+	err := c.MarshalToBuffer(v, buffer)
+	if err == nil {
+		use(buffer.Bytes())
+	}
+	clear(buffer.Bytes())
+	if buffer.Cap() <= maxKept {
+		buffers.Put(buffer)
 	}
 	return err
 }

@@ -1,6 +1,7 @@
 package canonical
 
 import (
+	"bytes"
 	"encoding/hex"
 	"errors"
 	"strings"
@@ -70,6 +71,22 @@ func TestDecoding(t *testing.T) {
 		rest, err := c.UnmarshalFirst(append(b, 7), m)
 		if first := want == 0 || raw == "a20100038000"; (err == nil) != first || first && len(rest) != 1+len(b)-5 {
 			t.Errorf("%s before others: %x, %v", raw, rest, err)
+		}
+	}
+}
+
+// A message may be a secret: the buffer that it was encoded in keeps nothing of it.
+func TestBuffersAreWiped(t *testing.T) {
+	codec, m := New(16), message{Number: 1, Text: "a key of somebody"}
+	raw, err := codec.Marshal(m)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, raw := range [][]byte{raw, append([]byte{0xb9, 0, raw[0] & 0x1f}, raw[1:]...)} { // the second has a longer head
+		_ = codec.Unmarshal(raw, new(message))
+		b := buffers.Get().(*bytes.Buffer)
+		if kept := b.Bytes()[:b.Cap()]; bytes.Contains(kept, []byte(m.Text)) {
+			t.Errorf("%q is left", kept)
 		}
 	}
 }

@@ -75,7 +75,11 @@ func IsMalformed(err error) bool {
 
 // Fields returns a versioned label and the values, each with its length in front: no two lists share an encoding.
 func Fields(label string, values ...[]byte) []byte {
-	b := Append(nil, []byte(label))
+	size := 4 + len(label)
+	for _, v := range values {
+		size += 4 + len(v)
+	}
+	b := append(binary.BigEndian.AppendUint32(make([]byte, 0, size), uint32(len(label))), label...)
 	for _, v := range values {
 		b = Append(b, v)
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -83,6 +84,162 @@ func TestGivingUp(t *testing.T) {
 			t.Errorf("the batch of nobody went on: %v, %v", time.Since(start), err)
 		}
 	})
+}
+
+// A lonely call is carried out by its caller, whose goroutine and context do for it. While it runs, others go on without him.
+func TestCallersCarryTheirOwn(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		type key struct{}
+		own := 0
+		g := &Group[int, int]{Most: 4, Width: 1, Do: func(ctx context.Context, questions []int) ([]int, error) {
+			if ctx.Value(key{}) != nil {
+				own++
+			}
+			time.Sleep(time.Second)
+			return questions, nil
+		}}
+		mine := context.WithValue(t.Context(), key{}, "mine")
+		for range 3 {
+			if _, err := g.Call(mine, 1); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if own != 3 {
+			t.Errorf("%d of 3 lonely calls were carried out by their callers", own)
+		}
+		start, first := time.Now(), time.Duration(0)
+		go func() { _, _ = g.Call(mine, 1); first = time.Since(start) }()
+		synctest.Wait()
+		for range 2 {
+			go g.Call(mine, 1, 2, 3, 4)
+		}
+		synctest.Wait()
+		time.Sleep(time.Minute)
+		synctest.Wait()
+		if first != time.Second || own != 4 {
+			t.Errorf("the first caller was held for %v, and callers carried out %d", first, own)
+		}
+	})
+}
+
+// What nobody waits for any more is not begun.
+func TestQuestionsOfNobody(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var sizes []int
+		g := double(&sizes)
+		hasty, cancel := context.WithCancel(t.Context())
+		go g.Call(t.Context(), 0)
+		synctest.Wait()
+		go g.Call(hasty, 1, 2)
+		go g.Call(t.Context(), 3)
+		synctest.Wait()
+		cancel()
+		time.Sleep(time.Hour)
+		synctest.Wait()
+		if !slices.Equal(sizes, []int{1, 1}) {
+			t.Errorf("batches of %d", sizes)
+		}
+	})
+}
+
+// A call has questions in several batches, and one of them fails. Nobody waits for the others: what runs is ended, the rest is not begun.
+func TestAnErrorEndsTheCall(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		errFailed := errors.New("it failed")
+		begun, ended := 0, 0
+		var mu sync.Mutex
+		g := &Group[int, int]{Most: 2, Width: 2, Do: func(ctx context.Context, questions []int) ([]int, error) {
+			mu.Lock()
+			begun++
+			mu.Unlock()
+			if questions[0] == 0 {
+				time.Sleep(time.Second)
+				return nil, errFailed
+			}
+			<-ctx.Done()
+			mu.Lock()
+			defer mu.Unlock()
+			ended++
+			return nil, ctx.Err()
+		}}
+		go g.Call(t.Context(), 0, 0) // until both are under way, others wait
+		go g.Call(t.Context(), 0, 0)
+		synctest.Wait()
+		if _, err := g.Call(t.Context(), 0, 0, 1, 1, 1, 1); !errors.Is(err, errFailed) {
+			t.Errorf("the call: %v", err)
+		}
+		synctest.Wait()
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		if begun != 4 || ended != 1 || len(g.waiting) != 0 || g.running != 0 {
+			t.Errorf("%d batches were begun, %d ended with the call; %d questions wait, %d batches run", begun, ended, len(g.waiting), g.running)
+		}
+	})
+}
+
+// Batches are stuck with somebody who is gone. Others are begun beside them, and once the stuck ones end, there are as many as before.
+func TestStuckBatches(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		gone, running, most := true, 0, 0
+		var mu sync.Mutex
+		g := &Group[int, int]{Most: 4, Width: 2, Patience: time.Second, Do: func(_ context.Context, questions []int) ([]int, error) {
+			mu.Lock()
+			running++
+			most = max(most, running)
+			takes := time.Millisecond
+			if gone {
+				takes = time.Minute
+			}
+			mu.Unlock()
+			time.Sleep(takes)
+			mu.Lock()
+			running--
+			mu.Unlock()
+			return questions, nil
+		}}
+		calls := func(n int) (slowest time.Duration) {
+			start := time.Now()
+			var all sync.WaitGroup
+			for range n {
+				all.Go(func() { _, _ = g.Call(t.Context(), 1) })
+			}
+			all.Wait()
+			return time.Since(start)
+		}
+		for range 2 {
+			go g.Call(t.Context(), 1)
+		}
+		synctest.Wait()
+		gone = false
+		if took := calls(12); took != time.Second+3*time.Millisecond {
+			t.Errorf("callers behind stuck batches waited for %v", took)
+		}
+		time.Sleep(time.Hour)
+		most = 0
+		if took := calls(50); took > 20*time.Millisecond || most != 2 {
+			t.Errorf("afterwards 50 took %v, with %d batches at a time", took, most)
+		}
+		time.Sleep(time.Hour)
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		if g.running != 0 || g.watching {
+			t.Errorf("%d batches run without questions, and somebody watches: %t", g.running, g.watching)
+		}
+	})
+}
+
+func BenchmarkLonelyCall(b *testing.B) {
+	g := &Group[int, int]{Most: 4, Width: 2, Do: func(_ context.Context, questions []int) ([]int, error) { return questions, nil }}
+	b.ReportAllocs()
+	for b.Loop() {
+		if _, err := g.Call(b.Context(), 1); err != nil {
+			b.Fatal(err)
+		}
+	}
 }
 
 func TestErrorsReachAll(t *testing.T) {

@@ -26,12 +26,17 @@ func Refuse[Code ~string](w http.ResponseWriter, status int, code Code, detail s
 	Write(w, status, ProblemType, append(raw, '\n'))
 }
 
+// Values of headers that never change. All answers share them, so nobody writes to them.
+var (
+	noStore = []string{"no-store"}
+	noSniff = []string{"nosniff"}
+)
+
 // Write answers with a document that nobody keeps, nor takes for another kind.
 func Write(w http.ResponseWriter, status int, kind string, body []byte) {
 	h := w.Header()
 	h.Set("Content-Type", kind)
-	h.Set("Cache-Control", "no-store")
-	h.Set("X-Content-Type-Options", "nosniff")
+	h["Cache-Control"], h["X-Content-Type-Options"] = noStore, noSniff
 	w.WriteHeader(status)
 	_, _ = w.Write(body) // a client who went away is not an error
 }

@@ -81,8 +81,11 @@ func (s Server) Serve(ctx context.Context, l net.Listener) error {
 	return ctx.Err()
 }
 
-// End takes no more requests, lets those in progress finish for a while, and then cuts them off.
-func End(s *http.Server, within time.Duration) error {
+// End takes no more requests, lets those in progress finish for a while, and then cuts them off. The server is an http.Server, or one like it.
+func End(s interface {
+	Shutdown(context.Context) error
+	Close() error
+}, within time.Duration) error {
 	grace, cancel := context.WithTimeout(context.Background(), within)
 	defer cancel()
 	err := s.Shutdown(grace)

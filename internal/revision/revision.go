@@ -130,8 +130,11 @@ func absent(v reflect.Value) bool {
 	return v.IsZero() || v.Kind() == reflect.Slice && v.Len() == 0
 }
 
-// For returns v as a reader of that revision understands it. v itself stays as it is.
+// For returns v as a reader of that revision understands it. v itself stays as it is, and is returned where its type has nothing later.
 func For[T any](v T, reader uint64) (T, error) {
+	if Knows(reader, v) {
+		return v, nil
+	}
 	if err := cut(reflect.ValueOf(&v).Elem(), reader); err != nil {
 		var none T
 		return none, err

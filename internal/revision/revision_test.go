@@ -186,3 +186,33 @@ func TestTagOf(t *testing.T) {
 		}
 	}
 }
+
+// A reader that understands all of a type gets the value itself. Where that depends on the value, it is looked at.
+func TestLatest(t *testing.T) {
+	t.Parallel()
+	type plain struct {
+		Name string `json:"name"`
+		Next *plain `json:"next"`
+		Many []struct {
+			New int `json:"new" since:"3"`
+		} `json:"many"`
+	}
+	for _, tt := range []struct {
+		v    any
+		want uint64
+	}{{plain{}, 3}, {&plain{}, 3}, {[]plain{}, 3}, {[]byte{}, 1}, {time.Time{}, 1}, {leaf{}, math.MaxUint64}, {message{}, math.MaxUint64}, {order{}, math.MaxUint64},
+		{struct {
+			X int `since:"x"`
+		}{}, math.MaxUint64}} {
+		if got := latest(reflect.TypeOf(tt.v)); got != tt.want {
+			t.Errorf("%T: %d, want %d", tt.v, got, tt.want)
+		}
+	}
+	p := &plain{Name: "n"}
+	if got, err := For(p, 3); got != p || err != nil {
+		t.Errorf("a copy for a reader that understands all: %v", err)
+	}
+	if got, err := For(p, 2); got == p || err != nil {
+		t.Errorf("no copy for an older reader: %v", err)
+	}
+}

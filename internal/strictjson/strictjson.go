@@ -18,7 +18,7 @@ var ErrForm = errors.New("not strict JSON")
 
 // Check reports whether raw is one JSON value, nested at most depth deep, in which every object has each of its keys once.
 func Check(raw []byte, depth int) error {
-	return check(raw, depth, func(string) bool { return true })
+	return check(raw, depth, false)
 }
 
 // Decode reads one value into v. Members that v does not have are refused.
@@ -33,7 +33,7 @@ func DecodeOpen(raw []byte, depth int, v any) error {
 }
 
 func decode(raw []byte, depth int, v any, set func(*json.Decoder)) error {
-	if err := check(raw, depth, plain); err != nil {
+	if err := check(raw, depth, true); err != nil {
 		return err
 	}
 	dec := json.NewDecoder(bytes.NewReader(raw))
@@ -54,9 +54,13 @@ func plain(key string) bool {
 	return key != ""
 }
 
-func check(raw []byte, depth int, spelled func(key string) bool) error {
+// check holds a text to the rules of form; with members, its keys are those of structs.
+func check(raw []byte, depth int, members bool) error {
+	if inOrder(raw, depth, members) {
+		return nil
+	}
 	dec := json.NewDecoder(bytes.NewReader(raw))
-	if err := value(dec, depth, spelled); err != nil {
+	if err := value(dec, depth, members); err != nil {
 		if said := Explain(raw, err); said != err {
 			return fmt.Errorf("%w: %w", ErrForm, said)
 		}
@@ -69,7 +73,7 @@ func check(raw []byte, depth int, spelled func(key string) bool) error {
 }
 
 // value reads one value, in which containers may be nested depth deep.
-func value(dec *json.Decoder, depth int, spelled func(key string) bool) error {
+func value(dec *json.Decoder, depth int, members bool) error {
 	token, err := dec.Token()
 	if err != nil {
 		return err
@@ -84,11 +88,11 @@ func value(dec *json.Decoder, depth int, spelled func(key string) bool) error {
 	keys := map[string]bool{}
 	for dec.More() {
 		if open == '{' {
-			if err := member(dec, keys, spelled); err != nil {
+			if err := member(dec, keys, members); err != nil {
 				return err
 			}
 		}
-		if err := value(dec, depth-1, spelled); err != nil {
+		if err := value(dec, depth-1, members); err != nil {
 			return err
 		}
 	}
@@ -97,7 +101,7 @@ func value(dec *json.Decoder, depth int, spelled func(key string) bool) error {
 }
 
 // member reads a key of an object, whose keys so far are given.
-func member(dec *json.Decoder, keys map[string]bool, spelled func(key string) bool) error {
+func member(dec *json.Decoder, keys map[string]bool, members bool) error {
 	token, err := dec.Token()
 	if err != nil {
 		return err
@@ -106,7 +110,7 @@ func member(dec *json.Decoder, keys map[string]bool, spelled func(key string) bo
 	switch {
 	case keys[key]:
 		return fmt.Errorf("key %.40q stands twice", key)
-	case !spelled(key):
+	case members && !plain(key):
 		return fmt.Errorf("no member is called %.40q", key)
 	}
 	keys[key] = true

@@ -1,8 +1,10 @@
 package strictjson
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
+	"io"
 	"reflect"
 	"strings"
 	"testing"
@@ -138,4 +140,45 @@ func FuzzOpen(f *testing.F) {
 			t.Fatalf("%+v became %+v, %v", open, again, err)
 		}
 	})
+}
+
+// FuzzQuick: what the quick look finds in order is so at a closer one.
+func FuzzQuick(f *testing.F) {
+	for _, text := range []string{`{"a":1,"b":{"a":[{"a":null},{"a":true}]}}`, `{"a":1,"a":1}`, `{"a":1,"\u0061":1}`, ` [1e999, -0.5 ] `, nested(4), nested(5), `{"a":{"b":"\\"},"c":"\""}`,
+		`{"\xff":1,"\xfe":1}`, `{"a b":1}`, `{}{}`, `7`, "", strings.Repeat("9", 400), `{"a":"e","b":false}`} {
+		f.Add([]byte(text))
+	}
+	f.Fuzz(func(t *testing.T, raw []byte) {
+		for _, members := range []bool{true, false} {
+			if !inOrder(raw, 4, members) {
+				continue
+			}
+			dec := json.NewDecoder(bytes.NewReader(raw))
+			if err := value(dec, 4, members); err != nil {
+				t.Fatalf("%q is in order, and then: %v", raw, err)
+			}
+			if _, err := dec.Token(); err != io.EOF {
+				t.Fatalf("%q is in order, and then there is more: %v", raw, err)
+			}
+		}
+	})
+}
+
+// What clients send every time is found in order without a closer look, and takes no memory.
+func TestQuick(t *testing.T) {
+	for text, want := range map[string]bool{
+		`{"constraint":"C:00","name":"db","version":{"generation":1,"counter":0},"list":[true,null,-1.5,"\u00e9"]}`: true,
+		`{"a":{"x":1,"y":2},"b":{"x":1,"y":2}}`:  true,
+		`{"a":{"x":1,"x":2}}`:                    false,
+		`{"a":1e2}`:                              false, // looked at closely
+		"{" + strings.Repeat(`"a":[{`, 4) + "}]": false,
+	} {
+		raw := []byte(text)
+		if got := inOrder(raw, 4, true); got != want {
+			t.Errorf("%s: %v", text, got)
+		}
+		if n := testing.AllocsPerRun(100, func() { inOrder(raw, 4, true) }); n > 0 && want {
+			t.Errorf("%s takes %v allocations", text, n)
+		}
+	}
 }

@@ -183,7 +183,11 @@ func (s *Server) answer(tee attest.TEE, document Document, query url.Values, at 
 	if !s.knows(document, fmspc) {
 		return fail(http.StatusNotFound)
 	}
-	c, err := s.config.PKI.CollateralFor(tee, fmspc, ca, at)
+	serve := s.config.PKI.CollateralFor
+	if query.Get("update") == "early" {
+		serve = s.config.PKI.EarlyCollateralFor
+	}
+	c, err := serve(tee, fmspc, ca, at)
 	if err != nil {
 		return fail(http.StatusInternalServerError)
 	}

@@ -1,0 +1,54 @@
+package grub
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/fstest"
+)
+
+// A pipe has no end, and a device may have none. GRUB reads neither.
+func TestSpecialFiles(t *testing.T) {
+	t.Parallel()
+	m := machine(start)
+	m.Partitions[1].Files.(fstest.MapFS)["boot/initrd.img"].Mode = fs.ModeNamedPipe
+	if b, err := m.Boot(); !errors.Is(err, ErrUnsupported) || b != nil {
+		t.Errorf("%+v, %v", b, err)
+	}
+}
+
+// A file that GRUB finds, and that cannot be looked at here, is not taken for missing.
+func TestLinksThatLeaveThePartition(t *testing.T) {
+	t.Parallel()
+	directory := t.TempDir()
+	if err := os.Symlink("/boot", filepath.Join(directory, "marker")); err != nil {
+		t.Fatal(err)
+	}
+	root, err := os.OpenRoot(directory)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer root.Close()
+	m := machine("if search --file --set=x /marker; then echo found; fi\n" + start)
+	m.Partitions = append(m.Partitions, Partition{"hd0,gpt3", root.FS()})
+	m.Known = map[string]string{"1234": "hd0,gpt2"}
+	if b, err := m.Boot(); err == nil {
+		t.Errorf("%+v", b.Events)
+	}
+}
+
+// The files of a volume that nobody has given are not missing.
+func TestVolumesThatAreNotGiven(t *testing.T) {
+	t.Parallel()
+	for _, config := range []string{
+		"if [ -e (lvm/system-root)/font ]; then echo font; fi\n",
+		"search --fs-uuid --set=x --hint='lvmid/a/b' 5678\n",
+		"search --fs-uuid --set=x ABCD-1234\n", // GRUB's own partition has FAT, too
+	} {
+		if b, err := machine(config + start).Boot(); !errors.Is(err, ErrUnknown) || b != nil {
+			t.Errorf("%s: %+v, %v", config, b, err)
+		}
+	}
+}

@@ -1,0 +1,62 @@
+package grub
+
+import (
+	"bytes"
+	"compress/zlib"
+	"debug/elf"
+	"encoding/binary"
+	"errors"
+	"slices"
+	"testing"
+
+	"github.com/claviger/claviger/internal/firmwaretest"
+)
+
+func TestParseProgram(t *testing.T) {
+	t.Parallel()
+	for _, search := range []bool{false, true} {
+		p, err := ParseProgram(firmwaretest.GRUB("/EFI/debian", search, "normal", "tpm", "peimage"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if p.Prefix != "/EFI/debian" || !slices.Equal(p.Modules, []string{"normal", "tpm", "peimage"}) || p.Twice != search || !p.Stub() {
+			t.Errorf("%+v", p)
+		}
+	}
+	good := firmwaretest.GRUB("/EFI/debian", false, "normal", "tpm")
+	// A section that grows when it is read: as long as it says, from a few bytes.
+	var packed bytes.Buffer
+	if err := binary.Write(&packed, binary.LittleEndian, elf.Chdr64{Type: uint32(elf.COMPRESS_ZLIB), Size: 4, Addralign: 1}); err != nil {
+		t.Fatal(err)
+	}
+	w := zlib.NewWriter(&packed)
+	if _, err := w.Write([]byte("tpm\x00")); err != nil || w.Close() != nil {
+		t.Fatal(err)
+	}
+	section := append(make([]byte, 64), 1, 0, 0, 0, 1, 0, 0, 0, 0, 0)
+	compressed := slices.Concat(section[:len(section)-1], []byte{byte(elf.SHF_COMPRESSED >> 8)})
+	for name, raw := range map[string][]byte{
+		"compressed":      bytes.Replace(firmwaretest.GRUB("/EFI/debian", false, packed.String(), "normal", "tpm"), section, compressed, 1),
+		"nothing":         nil,
+		"half":            good[:len(good)/2],
+		"other program":   firmwaretest.Program(firmwaretest.Section{Name: ".text", Data: []byte("x")}),
+		"no modules":      firmwaretest.Program(firmwaretest.Section{Name: "mods", Data: []byte("x")}),
+		"no tpm":          firmwaretest.GRUB("/EFI/debian", false, "normal"),
+		"no directory":    firmwaretest.GRUB("", false, "normal", "tpm"),
+		"broken module":   bytes.Replace(good, []byte("\x7FELF"), []byte("none"), 1),
+		"module too long": bytes.Replace(good, []byte("\x03\x00\x00\x00\x14\x00"), []byte("\x03\x00\x00\x00\x14\xFF"), 1),
+	} {
+		if p, err := ParseProgram(raw); !errors.Is(err, ErrProgram) && !errors.Is(err, ErrUnsupported) || p != nil {
+			t.Errorf("%s: %+v, %v", name, p, err)
+		}
+	}
+}
+
+func FuzzParseProgram(f *testing.F) {
+	f.Add(firmwaretest.GRUB("/EFI/debian", true, "normal", "tpm"))
+	f.Fuzz(func(t *testing.T, raw []byte) {
+		if p, err := ParseProgram(raw); (p == nil) != (err != nil) {
+			t.Fatal(p, err)
+		}
+	})
+}

@@ -1,0 +1,65 @@
+package ratls
+
+import (
+	"context"
+	"crypto/ed25519"
+	"crypto/tls"
+	"errors"
+	"io"
+	"net"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// TestDatedFrameBounds: what cannot be the key or the date of a boot is refused before anybody calculates with it.
+func TestDatedFrameBounds(t *testing.T) {
+	t.Parallel()
+	const latest = 1 << 40
+	key := make([]byte, ed25519.PublicKeySize)
+	for name, c := range map[string]struct {
+		frame datedFrame
+		want  error
+	}{
+		"no key":             {datedFrame{Made: 1}, ErrFrame},
+		"a short key":        {datedFrame{Key: key[1:], Made: 1}, ErrFrame},
+		"a long key":         {datedFrame{Key: append(key[:len(key):len(key)], 0), Made: 1}, ErrFrame},
+		"no date there is":   {datedFrame{Key: key, Made: latest + 1}, ErrFrame},
+		"the latest, forged": {datedFrame{Key: key, Made: latest}, ErrUnbound},
+	} {
+		if got, err := c.frame.checkBoot([64]byte{1}, instant); !errors.Is(err, c.want) || got != [64]byte{} {
+			t.Errorf("%s: %x, %v", name, got, err)
+		}
+	}
+}
+
+// TestKeyBoundTimeOverAtTheLastByte: the last message of a client without evidence comes after its time. The handshake has succeeded, and the
+// connection is refused: it may have a deadline that ends the next read.
+func TestKeyBoundTimeOverAtTheLastByte(t *testing.T) {
+	t.Parallel()
+	b := newBed(t)
+	for _, late := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			cfg := &KeyBoundConfig{Attest: b.keyQuote("node"), HandshakeTimeout: time.Minute}
+			server := must(newKeyBound(context.Background(), cfg, RoleServer))
+			near, far := net.Pipe()
+			slow := &deaf{Conn: far}
+			writes := 0
+			slow.beforeWrite = func() time.Duration {
+				if writes++; writes == 1 || !late {
+					return 0 // the client's hello is in time
+				}
+				return DefaultTLSTimeout + time.Second
+			}
+			go func() {
+				io.Copy(io.Discard, tls.Client(slow, &tls.Config{InsecureSkipVerify: true}))
+				far.Close()
+			}()
+			conn, err := server.handshake(context.Background(), &deaf{Conn: near})
+			if late && (!errors.Is(err, ErrTimeout) || conn != nil) || !late && err != nil {
+				t.Errorf("late %t: %v, %v", late, conn, err)
+			}
+			near.Close()
+		})
+	}
+}

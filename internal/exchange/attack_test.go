@@ -1,0 +1,270 @@
+package exchange
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/internal/framing"
+)
+
+// asked is a request as a client writes it.
+func asked(id uint32, path, body string) []byte {
+	frame := append(begin(nil, kindRequest, http.Header{"A": {"b"}}, "POST", path, "node"), body...)
+	seal(frame, id)
+	return frame
+}
+
+func join(frames ...[]byte) []byte { return bytes.Join(frames, nil) }
+
+// changed is a request with one text in the place of another of the same length.
+func changed(from, to string) []byte {
+	return bytes.Replace(asked(1, "/", ""), []byte(from), []byte(to), 1)
+}
+
+// Whoever does not keep to the format or to the bounds loses the connection.
+func TestBadClients(t *testing.T) {
+	huge := framing.AppendHead(nil, kindRequest, int(kindRequest.most())+1)
+	headless := framing.AppendHead(nil, kindRequest, 8)
+	headless = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(headless, 1), 99)
+	var crowd []byte
+	for id := range uint32(MaxRequests + 1) {
+		crowd = append(crowd, asked(id+1, "/wait", "")...)
+	}
+	for name, tc := range map[string]struct {
+		say     []byte
+		answers int // at most, where there is a fault, and exactly else
+		after   time.Duration
+		silent  bool // it is no fault that a log should tell
+	}{
+		"a huge frame":            {say: huge},
+		"an unknown kind":         {say: small(9, 1)},
+		"a server's frame":        {say: small(kindPong, 1)},
+		"a short frame":           {say: append(framing.AppendHead(nil, kindPing, 2), 0, 0)},
+		"a long cancellation":     {say: append(framing.AppendHead(nil, kindCancel, 6), 0, 0, 0, 0, 0, 0)},
+		"HTTP/2":                  {say: []byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")},
+		"HTTP/1.1":                {say: []byte("GET / HTTP/1.1\r\nHost: a\r\n\r\n")},
+		"no head":                 {say: headless},
+		"id 0":                    {say: asked(0, "/", "")},
+		"the same request twice":  {say: join(asked(1, "/", ""), asked(1, "/", "")), answers: 1},
+		"an older id":             {say: join(asked(2, "/", ""), asked(1, "/", "")), answers: 1},
+		"one request too many":    {say: crowd},
+		"a line break":            {say: changed("b", "\n")},
+		"a header in small":       {say: changed("A", "a")},
+		"a header with a space":   {say: changed("A", " ")},
+		"a target without a path": {say: asked(1, "https://a", "")},
+		"a method in small":       {say: changed("POST", "post")},
+		"cancelled before asked":  {say: join(small(kindCancel, 7), asked(1, "/", "")), answers: 1, after: time.Minute + lingerTime, silent: true},
+		"half a head":             {say: huge[:3], after: 7 * time.Second, silent: true},
+		"half a request":          {say: asked(1, "/", "12345")[:30], after: 7 * time.Second, silent: true},
+		"one and a half":          {say: join(asked(1, "/", ""), asked(2, "/", "12345")[:30]), answers: 1, after: 7 * time.Second, silent: true},
+		"silence":                 {after: time.Minute + lingerTime, silent: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			in(t, func(w http.ResponseWriter, r *http.Request) {
+				if r.URL.Path == "/wait" {
+					<-r.Context().Done()
+				}
+			}, func(b *bench) {
+				conn, err := b.dial(b.Context(), "", "")
+				if err != nil {
+					b.Fatal(err)
+				}
+				defer conn.Close()
+				began := time.Now()
+				go conn.Write(tc.say)
+				answers := 0
+				for {
+					k, n, err := framing.ReadHead[kind](conn)
+					if err != nil {
+						break
+					}
+					if _, err := io.CopyN(io.Discard, conn, n); err != nil {
+						b.Fatal(err)
+					}
+					if k == kindAnswer {
+						answers++
+					}
+				}
+				if took := time.Since(began); answers > tc.answers || tc.silent && answers < tc.answers || took != tc.after {
+					b.Errorf("%d answers, and the end after %v", answers, took)
+				}
+				synctest.Wait()
+				if told := strings.Contains(b.log.String(), ErrFrame.Error()); told == tc.silent {
+					b.Errorf("the log says %q", b.log)
+				}
+			})
+		})
+	}
+}
+
+// A client that does not read ends after a while, and its requests with it.
+func TestDeafClient(t *testing.T) {
+	in(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(make([]byte, MaxBody)) }, func(b *bench) {
+		conn, err := b.dial(b.Context(), "", "")
+		if err != nil {
+			b.Fatal(err)
+		}
+		defer conn.Close()
+		if _, err := conn.Write(asked(1, "/", "")); err != nil {
+			b.Fatal(err)
+		}
+		time.Sleep(stepTime + time.Second)
+		synctest.Wait()
+		if len(b.server.conns) != 0 {
+			b.Error("the connection stays open")
+		}
+	})
+}
+
+// server answers a client by hand.
+func server(t *testing.T, say func(conn net.Conn), test func(b *bench)) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		b := &bench{T: t}
+		b.pool = NewPool(func(context.Context, string, string) (net.Conn, error) {
+			ours, theirs := net.Pipe()
+			b.dialed++
+			go func() {
+				defer theirs.Close()
+				say(theirs)
+			}()
+			return ours, nil
+		})
+		test(b)
+		b.pool.Retire()
+		time.Sleep(time.Minute) // for the other end
+	})
+}
+
+// answered is an answer as a server writes it.
+func answered(id uint32, status, body string) []byte {
+	frame := append(begin(nil, kindAnswer, nil, status), body...)
+	seal(frame, id)
+	return frame
+}
+
+// Nothing that a server says is taken for an answer unless it is one.
+func TestBadServers(t *testing.T) {
+	for name, tc := range map[string]struct {
+		say  []byte
+		want string
+	}{
+		"an answer":               {answered(1, "200", "x"), "200 x"},
+		"to another request":      {answered(2, "200", "x"), "nobody waits"},
+		"an interim answer":       {answered(1, "103", ""), "status"},
+		"a status too high":       {answered(1, "1000", ""), "status"},
+		"a word for a status":     {answered(1, "yes", ""), "status"},
+		"a client's frame":        {small(kindRequest, 1), "malformed"},
+		"half an answer":          {answered(1, "200", "x")[:12], "lost"},
+		"nothing":                 {nil, "lost"},
+		"a huge answer":           {framing.AppendHead(nil, kindAnswer, int(kindAnswer.most())+1), "malformed"},
+		"always the end":          {small(kindClosing, 0), "takes no more requests"},
+		"the end after an answer": {join(answered(1, "200", "x"), small(kindClosing, 1)), "200 x"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			server(t, func(conn net.Conn) {
+				if _, _, err := framing.ReadHead[kind](conn); err != nil {
+					return
+				}
+				go io.Copy(io.Discard, conn)
+				_, _ = conn.Write(tc.say)
+				time.Sleep(time.Second)
+			}, func(b *bench) {
+				if got := b.ask(b.Context(), "/", ""); !strings.Contains(got, tc.want) {
+					b.Errorf("%s, want %s", got, tc.want)
+				}
+			})
+		})
+	}
+}
+
+// A server that is gone without a word is noticed.
+func TestSilentServer(t *testing.T) {
+	server(t, func(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) }, func(b *bench) {
+		began := time.Now()
+		if got := b.ask(b.Context(), "/", ""); !strings.Contains(got, "silence") || time.Since(began) != pingTime+pongTime {
+			b.Errorf("after %v: %s", time.Since(began), got)
+		}
+	})
+}
+
+// A ping is answered while a request is at work, so the client goes on waiting.
+func TestSlowServer(t *testing.T) {
+	in(t, func(w http.ResponseWriter, r *http.Request) {
+		time.Sleep(5 * time.Minute)
+		echo(w, r)
+	}, func(b *bench) {
+		if got := b.ask(b.Context(), "/", "x"); got != "200 x" {
+			b.Error(got)
+		}
+	})
+}
+
+// FuzzFrames: no bytes make a server or a client panic or take more than they may, and what parses has one encoding.
+func FuzzFrames(f *testing.F) {
+	f.Add(asked(1, "/v1/keys", `{"name":"db"}`))
+	f.Add(answered(7, "200", "{}"))
+	f.Add(join(small(kindPing, 1), small(kindCancel, 2), small(kindClosing, 3)))
+	f.Add(changed("A", "\x00"))
+	f.Fuzz(func(t *testing.T, raw []byte) {
+		ours, theirs := net.Pipe()
+		defer ours.Close()
+		theirs.Close()
+		in := newInput(ours, time.Second)
+		in.Reset(bytes.NewReader(raw))
+		for {
+			k, id, contents, err := in.next(func(kind) bool { return true }, func(kind, int) {})
+			if err != nil {
+				return
+			}
+			for words := 1; words <= 3; words += 2 {
+				m, err := parse(contents, words)
+				if err != nil {
+					continue
+				}
+				if !fits(m.header) && len(contents) < MaxHead/4 {
+					t.Fatalf("an unusable header was taken: %q", m.header)
+				}
+				frame := append(begin(nil, k, m.header, m.words[:words]...), m.body...)
+				seal(frame, id)
+				again, err := parse(frame[framing.HeadSize+idSize:], words)
+				if err != nil || again.words != m.words || len(again.header) != len(m.header) || !bytes.Equal(again.body, m.body) {
+					t.Fatalf("%+v became %+v, %v", m, again, err)
+				}
+			}
+		}
+	})
+}
+
+// A client that asks and does not read keeps the server busy with no more than its share.
+func TestUnreadAnswers(t *testing.T) {
+	in(t, echo, func(b *bench) {
+		conn, err := b.dial(b.Context(), "", "")
+		if err != nil {
+			b.Fatal(err)
+		}
+		defer conn.Close()
+		var taken atomic.Uint32
+		go func() {
+			for id := uint32(1); id < 9*MaxRequests; id++ {
+				if _, err := conn.Write(asked(id, "/", "")); err != nil {
+					return
+				}
+				taken.Store(id)
+			}
+		}()
+		synctest.Wait()
+		if n := taken.Load(); n > MaxRequests+2 {
+			b.Errorf("%d answers wait for a client that reads none", n)
+		}
+	})
+}
