@@ -27,11 +27,11 @@ const (
 // accepted is accepted again, word for word, and changes nothing: an answer
 // that was lost must not look like a refusal.
 func (s *Service) Operate(ctx context.Context, req api.AdminRequest) (api.AdminReply, error) {
-	reply, err := s.operate(ctx, api.SignedAdmin{Statement: req.Statement, Approvals: req.Approvals}, req.Recipients)
+	reply, err := s.operate(ctx, api.SignedAdmin{Statement: req.Statement, Approvals: req.Approvals}, req.Recipients, req.States)
 	return reply, s.finish("operate", err)
 }
 
-func (s *Service) operate(ctx context.Context, signed api.SignedAdmin, recipients []string) (api.AdminReply, error) {
+func (s *Service) operate(ctx context.Context, signed api.SignedAdmin, recipients []string, states []byte) (api.AdminReply, error) {
 	if _, _, err := s.cluster(); err != nil {
 		return api.AdminReply{}, err
 	}
@@ -50,7 +50,10 @@ func (s *Service) operate(ctx context.Context, signed api.SignedAdmin, recipient
 	if st.Sequence == view.Sequence { // checkStatement: the very same
 		return reply, nil
 	}
-	reply.Index, err = s.commitStatement(ctx, signed, recipients)
+	if len(states) > 0 && view.Level < state.LevelQuotas { // builds of before halt at such an entry
+		return api.AdminReply{}, refuseStatement(stageContent, state.ErrOneState)
+	}
+	reply.Index, err = s.commitStatement(ctx, signed, recipients, states)
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Stage == stageContent { // Apply refused it: perhaps because it has been there
 		if view := s.machine.View(); wasLast(view, signed) {
 			reply.Index, err = view.Applied, nil
@@ -66,11 +69,14 @@ func wasLast(view state.View, signed api.SignedAdmin) bool {
 }
 
 // commitStatement proposes the statement; a rejection says which part was late.
-func (s *Service) commitStatement(ctx context.Context, signed api.SignedAdmin, recipients []string) (uint64, error) {
+func (s *Service) commitStatement(ctx context.Context, signed api.SignedAdmin, recipients []string, states []byte) (uint64, error) {
 	entry := state.Operate{Statement: signed.Statement, Approvals: signed.Approvals}
 	raw, err := state.Encode(&entry)
-	if len(recipients) > 0 {
+	switch {
+	case len(recipients) > 0:
 		raw, err = state.Encode(&state.HandOver{Operate: entry, Recipients: recipients})
+	case len(states) > 0:
+		raw, err = state.Encode(&state.OperateStates{Operate: entry, States: states})
 	}
 	if err != nil {
 		return 0, refuseStatement(stageForm, err)

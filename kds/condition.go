@@ -67,6 +67,14 @@ func (c *condition) admits(v *attest.Verified, now time.Time) error {
 	return c.rules.Admit(v, now)
 }
 
+// rule is admits to keep for later: it does not hold the policy, with all that was ever said of it. A call of admits needs no memory.
+func (c *condition) rule() func(*attest.Verified, time.Time) error {
+	if c.policy == nil {
+		return c.constraint.Check
+	}
+	return c.rules.Admit
+}
+
 // fresh returns nil if evidence may be bound as it is, or a *policy.Denied.
 func (c *condition) fresh(keyBound bool) error {
 	if c.policy == nil && keyBound {

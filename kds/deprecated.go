@@ -1,6 +1,7 @@
 package kds
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"log/slog"
@@ -105,13 +106,13 @@ func (a *Assessor) Now() time.Time {
 	return j.Now()
 }
 
-// Assess is evidence.Judge.Assess.
+// Assess is evidence.Judge.Assess. The bundle may change afterwards.
 func (a *Assessor) Assess(ctx context.Context, quote, bundle []byte, d Demand) (*Assessment, error) {
 	j, err := a.judge()
 	if err != nil {
 		return nil, err
 	}
-	made, err := j.Assess(ctx, quote, bundle, evidence.Demand(d))
+	made, err := j.Assess(ctx, quote, bytes.Clone(bundle), evidence.Demand(d))
 	if err != nil {
 		return nil, err
 	}

@@ -74,6 +74,32 @@ func TestReleasedNames(t *testing.T) {
 	}
 }
 
+// A program that was written for the first release may use the memory of a bundle again.
+func TestReleasedAssessorReadsEachBundle(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	judge := &Assessor{Machine: w.machine, Verifier: w.service.judge.Verifier(), Clock: func() time.Time { return w.clock }}
+	ev := w.evidence(w.platform("one", ""), app())
+	for version := uint64(1); version < 4; version++ {
+		if copy(ev.Collateral, w.bundle(w.clock)) != len(w.bundle(w.clock)) {
+			t.Fatal("the bundle has another size")
+		}
+		for range 2 {
+			a, err := judge.Assess(t.Context(), ev.Quote, ev.Collateral, ForChannel)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if err := a.Replicate(t.Context(), replica{w.store}, 1); err != nil {
+				t.Fatal(err)
+			}
+			if _, got := a.Collateral(); got != version {
+				t.Errorf("version %d decided, want %d", got, version)
+			}
+		}
+		w.clock = w.clock.AddDate(0, 0, 1)
+	}
+}
+
 func TestReleasedConfigRefused(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

@@ -383,7 +383,11 @@ func TestMetrics(t *testing.T) {
 // collateral: every one gets its key, and every receipt its own leaf.
 func TestConcurrentReleases(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	eachWay(t, concurrentReleases)
+}
+
+func concurrentReleases(t *testing.T, level uint64) {
+	w := newWorldAt(t, level)
 	ev := w.evidence(w.platform("one", ""), app())
 	const n = 32
 	var replies [n]api.KeyReply

@@ -17,13 +17,17 @@ import (
 // the record on every node, and there is no key.
 func TestRejectedRecordGivesNoKey(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	eachWay(t, rejectedRecordGivesNoKey)
+}
+
+func rejectedRecordGivesNoKey(t *testing.T, level uint64) {
+	w := newWorldAt(t, level)
 	ev := w.evidence(w.platform("one", ""), app())
 	w.release(ev, request())
 	day := w.clock
 	rounds := 0
 	w.store.before = func(e state.Entry) error {
-		if _, is := e.(*state.Release); !is {
+		if !releases(e) {
 			return nil
 		}
 		rounds++ // a TCB recovery is replicated just before each record
@@ -50,14 +54,18 @@ func TestRejectedRecordGivesNoKey(t *testing.T) {
 // A set moves once: the release decides again by the new set and succeeds.
 func TestReleaseDecidesAgain(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	eachWay(t, releaseDecidesAgain)
+}
+
+func releaseDecidesAgain(t *testing.T, level uint64) {
+	w := newWorldAt(t, level)
 	ev := w.evidence(w.platform("one", ""), app())
 	w.release(ev, request())
 	w.clock = w.clock.AddDate(0, 0, 2)
 	newer := w.evidence(w.platform("two", ""), app())
 	moved := false
 	w.store.before = func(e state.Entry) error {
-		if _, is := e.(*state.Release); is && !moved {
+		if releases(e) && !moved {
 			moved = true
 			w.release(newer, request()) // another enclave brings newer collateral in between
 		}

@@ -19,7 +19,7 @@ func TestPaceCountsReleases(t *testing.T) {
 	later.Version.Counter = 9
 	w.refused("a counter to come", ev, later, api.CodeNotFound)
 	w.store.before = func(e state.Entry) error {
-		if _, ok := e.(*state.ReleaseGoverned); !ok {
+		if !releases(e) {
 			return nil
 		}
 		w.store.before = nil

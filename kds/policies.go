@@ -45,10 +45,15 @@ func (s *Service) govern(ctx context.Context, req api.StatementRequest) (api.Sta
 			return api.StatementReply{}, refuseStatement(stageContent, err)
 		}
 	}
-	if err := s.machine.Try(entry); err != nil {
+	proposed, try := state.Entry(entry), func() error { return s.machine.Try(entry) }
+	if len(req.States) > 0 {
+		many := &state.GovernStates{Govern: *entry, States: req.States}
+		proposed, try = many, func() error { return many.Try(s.machine) }
+	}
+	if err := try(); err != nil {
 		return api.StatementReply{}, refuseStatement(stageOf(err), err)
 	}
-	done, err := state.Commit[state.Governed](ctx, s.store.Submit, entry)
+	done, err := state.Commit[state.Governed](ctx, s.store.Submit, proposed)
 	if err != nil {
 		return api.StatementReply{}, err
 	}

@@ -45,7 +45,12 @@ func (w *world) governs(st *govern.Statement, people ...governtest.Person) (api.
 // governed founds a cluster with team acme and its policy.
 func governed(t testing.TB, d *govern.Document) (*world, *api.Policy) {
 	t.Helper()
-	w := newWorld(t)
+	return governedAt(t, state.KnownLevel(), d)
+}
+
+func governedAt(t testing.TB, level uint64, d *govern.Document) (*world, *api.Policy) {
+	t.Helper()
+	w := newWorldAt(t, level)
 	w.operates(&api.Team{Name: "acme", Keys: [][]byte{alice.Wire()}, Policies: 5})
 	must[api.StatementReply](t)(w.governs(&govern.Statement{Kind: govern.Create, Document: d}, alice))
 	return w, w.policy("acme/orders")
@@ -198,10 +203,14 @@ func TestRotateAndRetire(t *testing.T) {
 // A release that was decided before a change of the policy is decided again by the new one.
 func TestAPolicyChangesBetweenCheckAndRelease(t *testing.T) {
 	t.Parallel()
-	w, p := governed(t, orders(3))
+	eachWay(t, aPolicyChangesBetweenCheckAndRelease)
+}
+
+func aPolicyChangesBetweenCheckAndRelease(t *testing.T, level uint64) {
+	w, p := governedAt(t, level, orders(3))
 	change := w.after(govern.Change, func(s *govern.Statement) { s.Document = orders(4) })
 	w.store.before = func(e state.Entry) error {
-		if _, ok := e.(*state.ReleaseGoverned); !ok {
+		if !releases(e) {
 			return nil
 		}
 		w.store.before = nil

@@ -59,6 +59,9 @@ func problemOf(err error) *api.Problem {
 		p.Stage = string(e.Stage)
 		return p
 	}
+	if e, ok := errors.AsType[*quotaError](err); ok {
+		return api.NewProblem(api.CodeQuota, e.Error())
+	}
 	if e, ok := errors.AsType[*policy.Denied](err); ok {
 		p := api.NewProblem(api.CodePolicyDenied, "the evidence is genuine, but the constraint does not allow it; each failed clause says what to do")
 		for _, f := range e.Failures {
@@ -67,8 +70,11 @@ func problemOf(err error) *api.Problem {
 		return p
 	}
 	if e, ok := errors.AsType[*state.Rejected](err); ok {
-		if errors.Is(e, state.ErrFull) {
+		switch {
+		case errors.Is(e, state.ErrFull):
 			return api.NewProblem(api.CodeInternal, "a limit of the cluster is reached; tell its operators")
+		case errors.Is(e, state.ErrQuota):
+			return api.NewProblem(api.CodeQuota, "the quota that all constraints share is used up on this node, and nothing was released; ask again in a moment")
 		}
 		return api.NewProblem(api.CodeStale, "policy or collateral changed during the request, and nothing was released; ask again")
 	}

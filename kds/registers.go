@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/derive"
@@ -24,6 +25,9 @@ type proposal struct {
 
 // entriesAtOnce is how many entries are under way while more steps gather.
 const entriesAtOnce = 2
+
+// entryPatience is how long they may keep others from the log: they may be on their way to a leader who is gone.
+const entryPatience = 100 * time.Millisecond
 
 // commitSteps makes one entry of steps that arrived together.
 func (s *Service) commitSteps(ctx context.Context, list []proposal) ([]state.StepResult, error) {
@@ -274,5 +278,5 @@ func (s *Service) countRegisters(ctx context.Context, req *api.RegisterCountRequ
 	n, r := s.machine.Registers(id, governed), s.machine.Register(id, name, governed)
 	return api.RegisterCount{ClusterID: view.ClusterID, Epoch: view.Epoch, Constraint: constraint.String(),
 		Registers: n.Registers, Unconfirmed: n.Unconfirmed, Removed: n.Removed, Limit: state.MaxRegistersOf,
-		Confirmed: r.Confirmed, Version: r.Version}, nil
+		Confirmed: r.Confirmed, Version: r.Version, Holds: r.Confirmed && !req.State.IsZero() && req.State == r.Digest}, nil
 }

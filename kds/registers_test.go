@@ -67,6 +67,15 @@ func TestRegisters(t *testing.T) {
 			t.Errorf("counted with name %q: %+v", name, n)
 		}
 	}
+	for digest, holds := range map[byte]bool{7: true, 8: false} {
+		req := api.RegisterCountRequest{Constraint: constraint, Name: "db", State: api.ID{digest}}
+		if n := must[api.RegisterCount](t)(w.service.CountRegisters(t.Context(), req)); n.Holds != holds {
+			t.Errorf("whether it holds %d: %+v", digest, n)
+		}
+	}
+	if _, err := w.service.CountRegisters(t.Context(), api.RegisterCountRequest{Constraint: constraint, State: api.ID{7}}); !errors.Is(err, &api.Problem{Code: api.CodeBadRequest}) {
+		t.Errorf("a state of no register: %v", err)
+	}
 	if _, err := w.steps(w.evidence(w.platform("one", attest.StatusUpToDate), app(func(r *sgx.Report) { r.MREnclave[0]++ })), constraint, read("db")); !errors.Is(err, &api.Problem{Code: api.CodePolicyDenied}) {
 		t.Errorf("another enclave: %v", err)
 	}
@@ -221,4 +230,16 @@ func (w *world) recover() {
 	must[state.Recovered](w.t)(state.Commit[state.Recovered](w.t.Context(), w.store.Submit, &state.RecoverPart{Data: snapshot.Bytes()}))
 	must[state.Committed](w.t)(state.Commit[state.Committed](w.t.Context(), w.store.Submit, &state.CommitRoots{Epoch: st.Epoch, IDs: w.secrets.GenerationIDs()}))
 	w.admit("b", st.Enclave[0])
+}
+
+func BenchmarkRegisters(b *testing.B) {
+	w := newWorld(b)
+	ev, version := w.evidence(w.platform("one", attest.StatusUpToDate), app()), uint64(0)
+	b.ReportAllocs()
+	for b.Loop() {
+		version++
+		if _, err := w.steps(ev, constraint, swap("db", version, 1)); err != nil {
+			b.Fatal(err)
+		}
+	}
 }

@@ -26,7 +26,7 @@ const attempts = 3
 // channel the request came over. Refusals are *api.Problem; with any error
 // the reply is zero.
 func (s *Service) Release(ctx context.Context, ev api.Evidence, req api.KeyRequest) (api.KeyReply, error) {
-	placed := false // in the pace of the policy; a decision that is made again keeps its place
+	placed := false // in the pace of the policy and the quotas; a decision that is made again keeps its place
 	reply, err := settle(ctx, s, func() (api.KeyReply, error) { return s.release(ctx, ev, req, &placed) })
 	return reply, s.finish("release", err)
 }
@@ -110,14 +110,18 @@ func (s *Service) release(ctx context.Context, ev api.Evidence, req api.KeyReque
 	defer key.Destroy()
 	// 4. Record: committed by a majority under unchanged policy, collateral
 	// and epoch, or there is no key.
-	if *placed = *placed || s.pace.allows(condition, a.Now()); !*placed {
-		return api.KeyReply{}, errPace
+	if err := s.ration(condition, a, claims.Platform, *placed); err != nil {
+		return api.KeyReply{}, err
 	}
-	receipt, err := s.record(ctx, view, a, condition, recordOf(view, a, ask, realm, version))
+	*placed = true
+	receipt, err := s.record(ctx, view, a, condition, recordOf(view, a, &claims, ask, realm, version))
 	if err != nil {
 		return api.KeyReply{}, err
 	}
 	s.seen.remember(condition, a, ev.KeyBound())
+	if asks := condition.binding.Text; s.judge.Unseen(a, asks) {
+		s.judge.See(a, asks, condition.rule())
+	}
 	// 5. Reply.
 	return api.KeyReply{
 		Key: key.Reveal(), Purpose: ask.purpose.String(), Constraint: ask.constraint.String(), Name: ask.name,
@@ -179,12 +183,12 @@ func resolve(view state.View, b condition, v api.Version) (api.Version, error) {
 }
 
 // params resolves the version and names the key.
-func (s *Service) params(view state.View, a ask, b condition, realm derive.Realm, v api.Version) (api.Version, secret.Key, derive.Params, error) {
+func (s *Service) params(view state.View, a ask, b condition, realm derive.Realm, v api.Version) (api.Version, derive.Root, derive.Params, error) {
 	v, err := resolve(view, b, v)
 	if err != nil {
-		return api.Version{}, secret.Key{}, derive.Params{}, err
+		return api.Version{}, derive.Root{}, derive.Params{}, err
 	}
-	root, err := s.secrets.root(v.Generation)
+	root, err := s.secrets.rootOf(view.ClusterID, v.Generation)
 	return v, root, derive.Params{
 		Realm: realm, Binding: b.binding, Name: a.name, Purpose: a.purpose, Counter: v.Counter,
 	}, err
@@ -195,13 +199,12 @@ func (s *Service) derive(view state.View, a ask, b condition, realm derive.Realm
 	if err != nil {
 		return api.Version{}, secret.Key{}, err
 	}
-	key, err := derive.Key(root, view.ClusterID, params)
+	key, err := root.Key(params)
 	return version, key, err
 }
 
 // recordOf says what is released, to whom, and by which decision.
-func recordOf(view state.View, a *evidence.Assessment, ask ask, realm derive.Realm, v api.Version) api.Record {
-	claims := a.Verified().Claims()
+func recordOf(view state.View, a *evidence.Assessment, claims *attest.Claims, ask ask, realm derive.Realm, v api.Version) api.Record {
 	_, collateral := a.Collateral()
 	return api.Record{
 		Label: api.RecordLabel, ClusterID: view.ClusterID, Epoch: view.Epoch, Realm: string(realm),
@@ -229,29 +232,26 @@ func (s *Service) record(ctx context.Context, view state.View, a *evidence.Asses
 		return nil, err
 	}
 	key, version := a.Collateral()
-	done, err := state.Commit[state.Released](ctx, s.store.Submit, b.entry(&state.Release{
+	at, err := s.commit(ctx, view, b.entry(&state.Release{
 		Epoch: view.Epoch, Generation: rec.Generation, NodePolicy: view.NodePolicy,
 		CollateralKey: key, CollateralVersion: version, Leaf: api.Commitment(opening, raw),
 	}, a, rec.Counter))
 	if err != nil {
 		return nil, err
 	}
-	head, err := s.notary.seal(s.machine, s.secrets.Identity(), view.ClusterID, view.Epoch, done)
-	if err != nil {
-		return nil, err
-	}
+	proof := at.proof(at.index)
 	r := &api.Receipt{
-		Record: raw, Opening: opening, Index: done.Index, TreeSize: head.Size, RootHash: head.Root,
-		Signature: head.signature, Epoch: view.Epoch, ClusterID: view.ClusterID, Proof: make([]api.ID, len(head.proof)),
+		Record: raw, Opening: opening, Index: at.index, TreeSize: at.Size, RootHash: at.Root,
+		Signature: at.signature, Epoch: view.Epoch, ClusterID: view.ClusterID, Proof: make([]api.ID, len(proof)),
 	}
-	for i, h := range head.proof {
+	for i, h := range proof {
 		r.Proof[i] = h
 	}
 	return r, nil
 }
 
 // measurement returns what identifies the code in a record: MRENCLAVE or MRTD, and of other machines all that does.
-func measurement(c attest.Claims) []byte {
+func measurement(c *attest.Claims) []byte {
 	if c.TEE == attest.TDX {
 		return c.TDX.MRTD[:]
 	}
@@ -290,7 +290,7 @@ func (s *Service) publicKey(ctx context.Context, req api.PublicKeyRequest) (api.
 	if err != nil {
 		return api.PublicKeyReply{}, err
 	}
-	public, err := derive.Public(root, view.ClusterID, params)
+	public, err := root.Public(params)
 	if err != nil {
 		return api.PublicKeyReply{}, err
 	}

@@ -6,9 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/derive"
 	"github.com/claviger/claviger/kds/state"
 )
 
@@ -34,8 +36,16 @@ var (
 type Secrets struct {
 	roots    []secret.Key // roots[0] is generation 1
 	ids      [][32]byte   // of the roots
+	logKeys  []secret.Key // of the roots: see opening
 	seed     secret.Key   // RFC 8032 seed of the identity key
 	identity identity
+	ready    atomic.Pointer[readyRoots]
+}
+
+// readyRoots are the roots as one cluster derives keys from them. What they share is done once.
+type readyRoots struct {
+	clusterID api.ID
+	roots     []derive.Root
 }
 
 // identity signs with the cluster identity key. The expanded key lives in a
@@ -74,7 +84,7 @@ func newSecrets(seed secret.Key, roots ...secret.Key) (*Secrets, error) {
 	if seed.Len() != ed25519.SeedSize || len(roots) == 0 || len(roots) > maxGenerations {
 		return nil, fmt.Errorf("%w: identity seed of %d bytes, %d generations", ErrSecrets, seed.Len(), len(roots))
 	}
-	ids := make([][32]byte, len(roots))
+	ids, logKeys := make([][32]byte, len(roots)), make([]secret.Key, len(roots))
 	for i, r := range roots {
 		if r.Len() != rootSize {
 			return nil, fmt.Errorf("%w: root of %d bytes, want %d", ErrSecrets, r.Len(), rootSize)
@@ -85,11 +95,14 @@ func newSecrets(seed secret.Key, roots ...secret.Key) (*Secrets, error) {
 		}
 		ids[i] = [32]byte(id.Reveal())
 		id.Destroy()
+		if logKeys[i], err = r.Derive(logKeyLabel, 32); err != nil {
+			return nil, err
+		}
 	}
 	raw := seed.Reveal()
 	defer clear(raw)
 	private := ed25519.NewKeyFromSeed(raw)
-	return &Secrets{roots: roots, ids: ids, seed: seed, identity: identity{
+	return &Secrets{roots: roots, ids: ids, logKeys: logKeys, seed: seed, identity: identity{
 		public: private.Public().(ed25519.PublicKey),
 		sign:   func(message []byte) []byte { return ed25519.Sign(private, message) },
 	}}, nil
@@ -134,19 +147,35 @@ func (s *Secrets) root(generation uint64) (secret.Key, error) {
 	return s.roots[generation-1], nil
 }
 
+// rootOf returns the root of a generation, as a cluster derives keys from it.
+func (s *Secrets) rootOf(clusterID api.ID, generation uint64) (derive.Root, error) {
+	if _, err := s.root(generation); err != nil {
+		return derive.Root{}, err
+	}
+	ready := s.ready.Load()
+	if ready == nil || ready.clusterID != clusterID {
+		ready = &readyRoots{clusterID, make([]derive.Root, len(s.roots))}
+		for i, root := range s.roots {
+			var err error
+			if ready.roots[i], err = derive.NewRoot(root, clusterID); err != nil {
+				return derive.Root{}, err
+			}
+		}
+		s.ready.Store(ready)
+	}
+	return ready.roots[generation-1], nil
+}
+
+// logKeyLabel derives the key of a root from which its openings are derived.
+const logKeyLabel = "claviger/log-key/v1"
+
 // opening is the key of one leaf's commitment: whoever holds it can check
 // that leaf and no other.
 func (s *Secrets) opening(generation uint64, request [16]byte) ([32]byte, error) {
-	root, err := s.root(generation)
-	if err != nil {
+	if _, err := s.root(generation); err != nil {
 		return [32]byte{}, err
 	}
-	logKey, err := root.Derive("claviger/log-key/v1", 32)
-	if err != nil {
-		return [32]byte{}, err
-	}
-	defer logKey.Destroy()
-	key, err := logKey.Derive("claviger/log-opening/v1/"+hex.EncodeToString(request[:]), 32)
+	key, err := s.logKeys[generation-1].Derive("claviger/log-opening/v1/"+hex.EncodeToString(request[:]), 32)
 	if err != nil {
 		return [32]byte{}, err
 	}

@@ -9,7 +9,9 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/derive"
 	"github.com/claviger/claviger/kds/state"
 )
 
@@ -46,6 +48,26 @@ func TestOpeningsAndArchiveKeysAreFrozen(t *testing.T) {
 	}
 	if _, err := new(Secrets).ArchiveKey(server); !errors.Is(err, ErrSecrets) {
 		t.Errorf("an archive key without roots: %v", err)
+	}
+}
+
+// Keys follow from the root and the cluster that are asked for, whatever was asked for before.
+func TestRootOfEachCluster(t *testing.T) {
+	t.Parallel()
+	s := sameIdentity(t, must[*Secrets](t)(GenerateSecrets()), 7, 8)
+	p := derive.Params{Realm: derive.Simulated, Binding: derive.Constraint("C:aa"), Name: "n", Purpose: derive.AES256, Counter: 1}
+	for _, cluster := range []api.ID{{1}, {2}, {1}} {
+		for i, root := range s.roots {
+			got := must[secret.Key](t)(must[derive.Root](t)(s.rootOf(cluster, uint64(i)+1)).Key(p))
+			if want := must[secret.Key](t)(derive.Key(root, cluster, p)); !got.Equal(want) {
+				t.Errorf("cluster %d, generation %d: another key", cluster[0], i+1)
+			}
+		}
+	}
+	for _, generation := range []uint64{0, 3} {
+		if _, err := s.rootOf(api.ID{1}, generation); !errors.Is(err, ErrSecrets) {
+			t.Errorf("a root of generation %d: %v", generation, err)
+		}
 	}
 }
 

@@ -74,6 +74,7 @@ type Config struct {
 	Store      Store
 	Judge      *evidence.Judge       // of this node; its machine is the one that Store applies to, its root that of the genesis manifest
 	Secrets    *Secrets              // of the cluster that the machine holds
+	Slot       string                // of this node, whose quota releases count against; empty: what all constraints share has no limit
 	Peers      func() Peers          // nil: Cluster shows no voters and no leader
 	Logger     *slog.Logger          // nil: silent
 	Registerer prometheus.Registerer // nil: metrics are not exported
@@ -114,12 +115,14 @@ type Service struct {
 	logger  *slog.Logger
 	metrics *metrics
 	founded atomic.Pointer[founded]
-	notary  notary
 	rules   *remember.Cache[*govern.Rules] // by the statement that they stand in
 	seen    evidenceUses
 	pace    pace
+	slot    string
+	quotas  quotas
 	leaves  func(from uint64) (first uint64, leaves [][32]byte)
 	steps   gather.Group[proposal, state.StepResult] // of registers, on their way into the log
+	records gather.Group[*recording, place]          // of releases, likewise
 }
 
 // founded is what a service has checked about the cluster it serves.
@@ -148,8 +151,10 @@ func New(c Config) (*Service, error) {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
 	service := &Service{Config: c, store: store, judge: judge, machine: judge.Machine(), secrets: c.Secrets,
-		peers: c.Peers, logger: c.Logger, metrics: m, rules: remember.New[*govern.Rules](rememberedRules, govern.MaxStatement), leaves: c.Leaves}
+		slot: c.Slot, peers: c.Peers, logger: c.Logger, metrics: m, rules: remember.New[*govern.Rules](rememberedRules, govern.MaxStatement), leaves: c.Leaves}
 	service.steps.Do, service.steps.Most, service.steps.Width = service.commitSteps, state.MaxSteps, entriesAtOnce
+	service.records.Do, service.records.Most, service.records.Width = service.commitReleases, state.MaxReleases, releaseEntries
+	service.steps.Patience, service.records.Patience = entryPatience, entryPatience
 	if c.Leaves == nil {
 		service.leaves = service.machine.Leaves
 	}
@@ -273,6 +278,11 @@ func (s *Service) describe(peers Peers) (api.Cluster, error) {
 		Level: view.Level, Ended: view.Ended, AdminSequence: view.Sequence, NodePolicyNow: view.NodePolicyText,
 		PolicySigned: view.NodePolicySigned, Tickets: make([]api.PendingTicket, 0, len(view.Tickets)),
 		GenerationIDs: make([]api.ID, 0, len(view.GenerationIDs)),
+	}
+	c.NextEvaluations = s.judge.Outlook()
+	if view.Level >= state.LevelQuotas {
+		c.ReleaseQuotas, _ = s.machine.ReleaseQuotas(s.slot, s.judge.Now())
+		c.ReleaseUse = s.machine.ReleaseUse(s.judge.Now())
 	}
 	for _, id := range view.GenerationIDs {
 		c.GenerationIDs = append(c.GenerationIDs, id)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/ed25519"
 	"errors"
+	"fmt"
 	"sync"
 	"testing"
 	"time"
@@ -50,11 +51,10 @@ func (s *store) Submit(ctx context.Context, raw []byte) (uint64, any, error) {
 	if s.err != nil {
 		return 0, nil, s.err
 	}
-	switch e.(type) {
-	case *state.Release:
-		s.kinds = append(s.kinds, "release")
-	case *state.PutCollateral:
+	if _, puts := e.(*state.PutCollateral); puts {
 		s.kinds = append(s.kinds, "put")
+	} else if releases(e) {
+		s.kinds = append(s.kinds, "release")
 	}
 	s.index++
 	result := s.machine.Apply(s.index, raw)
@@ -62,6 +62,25 @@ func (s *store) Submit(ctx context.Context, raw []byte) (uint64, any, error) {
 		return 0, nil, ErrNoQuorum
 	}
 	return s.index, result, ctx.Err()
+}
+
+// releases reports whether an entry records releases.
+func releases(e state.Entry) bool {
+	switch e.(type) {
+	case *state.Release, *state.ReleaseGoverned, *state.Releases, *state.Rationed:
+		return true
+	}
+	return false
+}
+
+// eachWay runs a test where every release is an entry of its own, and where they share entries.
+func eachWay(t *testing.T, test func(t *testing.T, level uint64)) {
+	for _, level := range []uint64{state.LevelBatches - 1, state.KnownLevel()} {
+		t.Run(fmt.Sprint("level ", level), func(t *testing.T) {
+			t.Parallel()
+			test(t, level)
+		})
+	}
 }
 
 func (s *store) Read(context.Context) error {

@@ -18,6 +18,7 @@ const (
 	AdminTeam       = "team"      // from feature level 5 on
 	AdminOperators  = "operators" // likewise
 	AdminRegisters  = "registers" // from feature level 6 on
+	AdminReleases   = "releases"  // from feature level 10 on
 )
 
 // ErrAdmin says that an admin statement is not one that operators should sign
@@ -38,7 +39,7 @@ type AdminStatement struct {
 }
 
 // AdminBody is what a statement does: *NodePolicyChange, *Ticket, *RemoveSlot,
-// *Stop, *Team, *OperatorsChange or *RegistersConfirmation.
+// *Stop, *Team, *OperatorsChange, *RegistersConfirmation or *ReleaseQuotas.
 type AdminBody interface {
 	AdminKind() string
 	Check() error // bounds, as far as they can be seen without the state
@@ -212,6 +213,8 @@ func (s *AdminStatement) Open() (AdminBody, error) {
 		body = new(OperatorsChange)
 	case AdminRegisters:
 		body = new(RegistersConfirmation)
+	case AdminReleases:
+		body = new(ReleaseQuotas)
 	default:
 		return nil, fmt.Errorf("%w: unknown kind %.40q", ErrAdmin, s.Kind)
 	}

@@ -62,6 +62,11 @@ type Cluster struct {
 	NodePolicyNow []string        `json:"node_policy"`                  // constraints in force; proved by PolicySigned
 	PolicySigned  []byte          `json:"node_policy_signed,omitempty"` // SignedAdmin, encoded, that put them in force; absent while they are the manifest's
 	Tickets       []PendingTicket `json:"tickets"`
+
+	NextEvaluations []NextEvaluation `json:"next_evaluations,omitempty" since:"8"` // by kind of platform
+
+	ReleaseQuotas ReleaseQuotas `json:"release_quotas,omitzero" since:"9"` // of each node; absent below level 10
+	ReleaseUse    []ReleaseUse  `json:"release_use,omitempty" since:"9"`   // of the nodes that have released keys for constraints
 }
 
 // Policy proves the node policy that the reply shows under the manifest that
@@ -103,8 +108,19 @@ func (c *Cluster) ForOldMandates() error {
 // form that a node gives it. It proves nothing; it keeps a node whose code is not
 // accepted any more from writing what it likes on the terminal of an operator.
 func (c *Cluster) CheckForm() error {
+	if len(c.NextEvaluations) > MaxNextEvaluations {
+		return fmt.Errorf("%w: %d evaluations", ErrMalformed, len(c.NextEvaluations))
+	}
+	for i := range c.NextEvaluations {
+		if err := c.NextEvaluations[i].check(); err != nil {
+			return err
+		}
+	}
 	if len(c.Members) > MaxMembers || len(c.Voters) > MaxMembers || len(c.NodePolicyNow) > MaxNodePolicy {
 		return fmt.Errorf("%w: %d members, %d voters, %d constraints", ErrMalformed, len(c.Members), len(c.Voters), len(c.NodePolicyNow))
+	}
+	if len(c.ReleaseUse) > MaxMembers || slices.ContainsFunc(c.ReleaseUse, func(u ReleaseUse) bool { return !ValidSlot(u.Slot) }) {
+		return fmt.Errorf("%w: use of %d quotas", ErrMalformed, len(c.ReleaseUse))
 	}
 	for _, m := range c.Members {
 		ok := ValidSlot(m.Slot) && ValidAddress(m.APIAddr) && (len(m.RTMR) == 0 || len(m.RTMR) == 4)
@@ -129,6 +145,8 @@ type AdminRequest struct {
 	Approvals []Approval `json:"approvals"` // of the operators, sorted by key
 	// Recipients are those whose hash the statement has: see OperatorsChange.Abridged.
 	Recipients []string `json:"recipients,omitempty" since:"6"`
+	// States is the list whose hash a RegistersConfirmation has: see EncodeStates.
+	States []byte `json:"states,omitempty" since:"9"`
 }
 
 // Check reports the first bound that the request breaks.
@@ -140,6 +158,9 @@ func (r *AdminRequest) Check() error {
 		return fmt.Errorf("%w: statement of %d bytes, limit %d", ErrTooLarge, len(r.Statement), MaxAdmin)
 	case len(r.Approvals) > MaxOperators:
 		return fmt.Errorf("%w: %d approvals, limit %d", ErrTooLarge, len(r.Approvals), MaxOperators)
+	}
+	if err := checkSize(r.States); err != nil {
+		return err
 	}
 	return checkBeside(r.Recipients)
 }

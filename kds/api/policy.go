@@ -10,6 +10,7 @@ import (
 const (
 	MaxPolicyStatement = 16 << 10 // bytes of a statement's text
 	MaxPolicyBody      = 64 << 10 // JSON body with a statement and its signatures
+	MaxStatesBody      = 96 << 10 // and with the states that it accepts
 	maxSignatures      = 16
 	maxSSHSignature    = 1 << 10
 )
@@ -19,6 +20,8 @@ const (
 type StatementRequest struct {
 	Statement  string   `json:"statement"`  // text that was signed, see package govern
 	Signatures [][]byte `json:"signatures"` // SSH signatures in binary, in any order
+	// States is the list whose hash the statement has, if it accepts several: see EncodeStates.
+	States []byte `json:"states,omitempty" since:"9"`
 }
 
 // Check reports the first bound that the request breaks.
@@ -36,7 +39,7 @@ func (r *StatementRequest) Check() error {
 			return fmt.Errorf("%w: signature of %d bytes, limit %d", ErrTooLarge, len(s), maxSSHSignature)
 		}
 	}
-	return nil
+	return checkSize(r.States)
 }
 
 // StatementReply says what has become of a statement.

@@ -31,12 +31,14 @@ const (
 	CodeInternal        Code = "internal"          // a fault of the service
 	CodeNodeOutdated    Code = "node_outdated"     // this node is older than the request needs; another may have been updated
 	CodeClientOutdated  Code = "client_outdated"   // the client is older than the answer needs
+	CodeQuota           Code = "quota_used"        // somebody has had as many keys as the operators' quotas allow for now; nothing was released
 )
 
 var statusOf = map[Code]int{
 	CodeBadRequest: 400, CodeTooLarge: 413, CodeEvidenceMissing: 401, CodeEvidenceRefused: 403,
 	CodePolicyDenied: 403, CodeNotFound: 404, CodeNotLeader: 307, CodeNoQuorum: 503, CodeBusy: 503, CodeStale: 409,
 	CodeHalted: 503, CodeInternal: 500, CodeStatement: 403, CodeEnded: 410, CodeNodeOutdated: 501, CodeClientOutdated: 406,
+	CodeQuota: 429,
 }
 
 // later has the codes that revision 1 does not know: when they came, and what
@@ -47,6 +49,7 @@ var later = map[Code]struct {
 }{
 	CodeNodeOutdated:   {2, CodeBadRequest},
 	CodeClientOutdated: {2, CodeBadRequest},
+	CodeQuota:          {9, CodeBusy},
 }
 
 // Since returns the revision that introduced the code.
@@ -72,7 +75,7 @@ func (c Code) Known() bool {
 // moment later.
 func (c Code) Retry() bool {
 	switch c {
-	case CodeNotLeader, CodeNoQuorum, CodeBusy, CodeStale, CodeHalted, CodeNodeOutdated:
+	case CodeNotLeader, CodeNoQuorum, CodeBusy, CodeStale, CodeHalted, CodeNodeOutdated, CodeQuota:
 		return true
 	}
 	return false

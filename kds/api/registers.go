@@ -115,7 +115,8 @@ type RegisterResult struct {
 // RegisterCountRequest asks how many registers a binding has; POST /v1/registers/count.
 type RegisterCountRequest struct {
 	Constraint string `json:"constraint" since:"5"`
-	Name       string `json:"name,omitempty"` // of one register: whether it is confirmed
+	Name       string `json:"name,omitempty"`           // of one register: whether it is confirmed
+	State      ID     `json:"state,omitzero" since:"9"` // with Name: whether the register holds this digest
 }
 
 // Check bounds the request before anything reads it.
@@ -125,32 +126,35 @@ func (r *RegisterCountRequest) Check() error {
 		return fmt.Errorf("%w: constraint of %d bytes, limit %d", ErrTooLarge, len(r.Constraint), MaxConstraint)
 	case r.Constraint == "" || r.Name != "" && !ValidName(r.Name):
 		return fmt.Errorf("%w: the constraint is empty, or no register can have the name", ErrMalformed)
+	case r.Name == "" && !r.State.IsZero():
+		return fmt.Errorf("%w: a state without the name of its register", ErrMalformed)
 	}
 	return nil
 }
 
 // RegisterCount says how many registers a binding has. The digests that they hold
-// are told to their owners only.
+// are told to their owners only. Others learn whether it is one that they know.
 type RegisterCount struct {
 	ClusterID   ID     `json:"cluster_id"`
 	Epoch       uint64 `json:"epoch"`
 	Constraint  string `json:"constraint"` // canonical
 	Registers   uint64 `json:"registers"`
-	Unconfirmed uint64 `json:"unconfirmed"` // of them
-	Removed     uint64 `json:"removed"`     // names that cannot be used again
-	Limit       uint64 `json:"limit"`       // registers that a binding may have
-	Confirmed   bool   `json:"confirmed"`   // the register that was asked about, or those that are still to come
-	Version     uint64 `json:"version"`     // of the register that was asked about; 0: it was never used
+	Unconfirmed uint64 `json:"unconfirmed"`               // of them
+	Removed     uint64 `json:"removed"`                   // names that cannot be used again
+	Limit       uint64 `json:"limit"`                     // registers that a binding may have
+	Confirmed   bool   `json:"confirmed"`                 // the register that was asked about, or those that are still to come
+	Version     uint64 `json:"version"`                   // of the register that was asked about; 0: it was never used
+	Holds       bool   `json:"holds,omitempty" since:"9"` // it is confirmed, and has the digest that was asked about
 }
 
 // RegistersConfirmation is the operators' word, after a recovery that lost entries,
 // that registers of constraints are right as they stand; or, with Accept, that one
-// register takes an earlier state of its store for the newest.
+// register, or each in a list, takes an earlier state of its store for the newest.
 type RegistersConfirmation struct {
 	_          struct{} `cbor:",toarray"`
 	Constraint string   `json:"constraint"`        // canonical; empty: all constraints
 	Name       string   `json:"name"`              // of the only register; empty: all of the constraint
-	Accept     ID       `json:"accept,omitzero"`   // digest of the state, which gets the register's next version
+	Accept     ID       `json:"accept,omitzero"`   // digest of the state, which gets the register's next version; without Name: see EncodeStates
 	Version    uint64   `json:"version,omitempty"` // with Accept: what the register holds now, and gives up
 }
 
@@ -162,19 +166,19 @@ func (c *RegistersConfirmation) Check() error {
 	switch {
 	case len(c.Constraint) > MaxConstraint || c.Name != "" && !ValidName(c.Name):
 		return fmt.Errorf("%w: a constraint of %d bytes, or a name that no register has", ErrAdmin, len(c.Constraint))
-	case c.Constraint == "" && c.Name != "":
+	case c.Constraint == "" && (c.Name != "" || !c.Accept.IsZero()):
 		return fmt.Errorf("%w: a register without its constraint", ErrAdmin)
 	case !ValidAcceptance(c.Name, c.Accept, c.Version):
-		return fmt.Errorf("%w: a state is accepted for one register, in place of the version that it holds", ErrAdmin)
+		return fmt.Errorf("%w: a state is accepted for one register, in place of the version that it holds, or a list of states", ErrAdmin)
 	}
 	return nil
 }
 
-// ValidAcceptance reports whether a statement can say this: that a register shall take a state in place of a version, or nothing of
-// the kind.
+// ValidAcceptance reports whether a statement can say this: that a register shall take a state in place of a version; without a name, that
+// registers shall take those of a list with this hash; or nothing of the kind.
 func ValidAcceptance(name string, state ID, version uint64) bool {
-	if state.IsZero() {
+	if state.IsZero() || name == "" {
 		return version == 0
 	}
-	return name != "" && version < math.MaxUint64
+	return version < math.MaxUint64
 }

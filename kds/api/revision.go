@@ -19,7 +19,10 @@ import (
 //	5  registers
 //	6  AdminRequest.Recipients
 //	7  what identifies code on machines of AMD's and on Azure, in Member and Build
-func KnownRevision() uint64 { return 7 }
+//	8  Cluster.NextEvaluations
+//	9  CodeQuota, the quotas for releases in Cluster, lists of accepted states, and
+//	   whether a register holds a state
+func KnownRevision() uint64 { return 9 }
 
 // Revision is a revision that an earlier release speaks. It stays as it is.
 //

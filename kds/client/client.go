@@ -32,6 +32,8 @@ type Client struct {
 	floor      time.Time
 	identity   ed25519.PublicKey
 	until      time.Time         // of the last node's collateral
+	age        time.Time         // see CollateralIssued
+	server     api.ID            // of the last node
 	nodePolicy api.NodePolicy    // the newest seen
 	preferred  string            // the endpoint that answered last, usually the leader
 	mute       map[string]bool   // configured endpoints whose last attempt gave no answer
@@ -60,14 +62,14 @@ func New(cfg Config) (*Client, error) {
 		c.boot = &ratls.Boot{Attest: cfg.Attest, Clock: c.cfg.Clock}
 	}
 	c.renewed = c.cfg.Clock()
-	c.transport = ratls.DialFunc(c.dial).HTTP2Transport()
+	c.transport = c.dialer(ProtocolFrames).FramesTransport(c.dialer(Protocol))
 	return c, nil
 }
 
 // Close ends calls in progress and closes the pool. Further calls fail with ErrClosed.
 func (c *Client) Close() error {
 	c.cancel()
-	c.transport.CloseIdleConnections()
+	c.transport.Renew() // also what is still busy with a call that was cut short ends with it
 	return nil
 }
 

@@ -290,7 +290,7 @@ func TestDeadEndpoints(t *testing.T) {
 // The cluster has no quorum for a while, or more to do than it can: the client waits, with growing pauses, and gets its key
 // when it is back.
 func TestWaitsForTheCluster(t *testing.T) {
-	for _, code := range []api.Code{api.CodeNoQuorum, api.CodeBusy} {
+	for _, code := range []api.Code{api.CodeNoQuorum, api.CodeBusy, api.CodeQuota} {
 		t.Run(string(code), func(t *testing.T) { waitsWhile(t, code) })
 	}
 }

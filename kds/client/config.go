@@ -13,8 +13,14 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Protocol is what a client opens its channels for; a node's API listener offers it.
-const Protocol = "app/1"
+// Protocols that a node's API listener offers.
+const (
+	// Protocol is HTTP/1.1 or HTTP/2.
+	Protocol = "app/1"
+	// ProtocolFrames carries the same requests and answers in frames, which cost less. Claviger's own clients open their channels for it, and
+	// for Protocol where a node does not know it. See kds/DESIGN.md.
+	ProtocolFrames = "app-frames/1"
+)
 
 // Defaults and limits.
 const (

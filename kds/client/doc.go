@@ -29,8 +29,9 @@
 // # Errors and retries
 //
 // The client repeats a request after lost connections, "not_leader", "no_quorum", "busy" and other temporary problems. It tries
-// all endpoints, with random pauses, until the caller's context ends. A refusal is final. It is an *api.Problem, and also a
-// *ratls.RefusedError if the node refused the handshake.
+// all endpoints, with random pauses, until the caller's context ends. So give every call a deadline: without one it waits for as
+// long as too few nodes answer. A refusal is final. It is an *api.Problem, and also a *ratls.RefusedError if the node refused the
+// handshake.
 //
 // An endpoint is not asked again in the same call if it does not prove to be a node of the cluster, reports an internal fault,
 // or says that its epoch has ended. When no endpoint is left, the call fails with their answers, and with [ErrNode] if one of

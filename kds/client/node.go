@@ -19,7 +19,9 @@ type node struct {
 	identity ed25519.PublicKey // determined by the cluster id
 	issued   time.Time         // latest signed time in its collateral
 	until    time.Time         // when the first part of that runs out
+	oldest   time.Time         // signed time of its oldest part; zero for AMD's
 	policy   api.NodePolicy    // that its evidence satisfies
+	server   api.ID            // of this boot
 }
 
 // refusedError is a refusal in the handshake by a node that had proved itself; anyone may send the same words before that.
@@ -48,8 +50,15 @@ func refusedBy(err error, r *ratls.RefusedError) error {
 	return &refusedError{err, p}
 }
 
-// dial opens a channel and proves its other end. The transport calls it for each connection of its pool.
-func (c *Client) dial(ctx context.Context, network, addr string) (*ratls.Conn, error) {
+// dialer opens channels for a protocol. The transport calls it for each connection of its pool.
+func (c *Client) dialer(protocol string) ratls.DialFunc {
+	return func(ctx context.Context, network, addr string) (*ratls.Conn, error) {
+		return c.dial(ctx, protocol, network, addr)
+	}
+}
+
+// dial opens a channel and proves its other end.
+func (c *Client) dial(ctx context.Context, protocol, network, addr string) (*ratls.Conn, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(c.ctx, func() { cancel(ErrClosed) })()
@@ -65,7 +74,7 @@ func (c *Client) dial(ctx context.Context, network, addr string) (*ratls.Conn, e
 	}
 	var proved *node
 	conn, err := ratls.Client(ctx, raw, &ratls.Config{
-		Protocols: []string{Protocol},
+		Protocols: []string{protocol},
 		ClusterID: c.cfg.ClusterID,
 		Epoch:     c.Epoch(),
 		Key:       c.key,
@@ -120,7 +129,8 @@ func (c *Client) judge(hello ratls.Hello, ev ratls.Evidence) (*attest.Verified, 
 		return nil, nil, err
 	}
 	collateral := verified.Claims().Collateral
-	return verified, &node{epoch: hello.Epoch, identity: statement.IdentityKey, issued: collateral.LatestIssue, until: collateral.EarliestExpiry, policy: shown}, nil
+	return verified, &node{epoch: hello.Epoch, identity: statement.IdentityKey, issued: collateral.LatestIssue, until: collateral.EarliestExpiry, oldest: collateral.Oldest(), policy: shown,
+		server: statement.Membership.ServerID}, nil
 }
 
 // policy is the node policy to judge a node by: the newest that this client has proof of. The operators of the pinned
@@ -157,6 +167,22 @@ func (c *Client) CollateralUntil() time.Time {
 	return c.until
 }
 
+// CollateralIssued is when Intel signed the oldest part of that collateral; zero before the first, and for AMD's, which is for weeks. A node
+// that starts is admitted by recent collateral only.
+func (c *Client) CollateralIssued() time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.age
+}
+
+// Server is the id of the last node that proved itself; zero before the first. Who asks one member by its address learns so whether
+// that one has answered.
+func (c *Client) Server() api.ID {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.server
+}
+
 func (c *Client) verify(ev ratls.Evidence, now time.Time, grace time.Duration) (*attest.Verified, error) {
 	quote, err := attest.ParseEvidence(ev.Quote)
 	if err != nil {
@@ -191,7 +217,7 @@ func (c *Client) met(n *node) {
 	c.mu.Lock()
 	rose := c.identity != nil && n.epoch > c.epoch
 	c.epoch = max(c.epoch, n.epoch)
-	c.identity, c.until = n.identity, n.until
+	c.identity, c.until, c.age, c.server = n.identity, n.until, n.oldest, n.server
 	if n.policy.Newer(c.nodePolicy) {
 		c.nodePolicy = n.policy
 	}

@@ -217,7 +217,7 @@ func (r *Register) Read(ctx context.Context) (version uint64, digest [32]byte, e
 }
 
 // Swap implements persist.Register. When the answer to a swap was lost, and others have swapped since, it returns ErrOutcome, however often
-// the same is asked.
+// the same is asked. While too few nodes answer it tries again until ctx ends; without a deadline it does not return before they do.
 func (r *Register) Swap(ctx context.Context, version uint64, digest [32]byte) error {
 	st := api.RegisterStep{Kind: api.RegisterSwap, Version: version, Digest: digest}
 	a, err := r.step(ctx, st)

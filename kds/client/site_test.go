@@ -24,6 +24,7 @@ import (
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/exchange"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/httpapi"
 )
@@ -173,7 +174,7 @@ var otherNodeConstraint = sim.Image{Kind: enclave.TDX, Name: "clavigerd", Versio
 type member struct {
 	addr    string
 	service *service
-	server  *http.Server
+	server  *exchange.Server
 	channel *ratls.Listener
 }
 
@@ -215,7 +216,7 @@ func (s *site) node(addr string, changes ...func(*nodeConfig)) *member {
 		handler = cfg.build(handler)
 	}
 	n.channel = ratls.NewListener(s.net.listen(addr), s.channelOf(cfg))
-	n.server = httpapi.Server(handler, slog.New(slog.DiscardHandler))
+	n.server = httpapi.InFrames(httpapi.Server(handler, slog.New(slog.DiscardHandler)), ProtocolFrames)
 	go n.server.Serve(n.channel)
 	s.nodes = append(s.nodes, n)
 	return n
@@ -244,7 +245,7 @@ func (s *site) channelOf(cfg nodeConfig) *ratls.Config {
 	}
 	attester := s.attester(cfg.machine, cfg.image)
 	channel := &ratls.Config{
-		Protocols: []string{Protocol}, ClusterID: cfg.cluster.id, Epoch: cfg.epoch, Key: cfg.key,
+		Protocols: []string{Protocol, ProtocolFrames}, ClusterID: cfg.cluster.id, Epoch: cfg.epoch, Key: cfg.key,
 		Attest: func(ctx context.Context, reportData [64]byte) (ratls.Evidence, error) {
 			ev, err := attester(ctx, reportData)
 			ev.Attachment = attachment

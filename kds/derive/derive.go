@@ -55,7 +55,7 @@ type Params struct {
 	Counter uint64 // from 1
 }
 
-func (p Params) check(root secret.Key, clusterID [32]byte) error {
+func (p Params) check() error {
 	if err := p.Realm.check(); err != nil {
 		return err
 	}
@@ -63,10 +63,6 @@ func (p Params) check(root secret.Key, clusterID [32]byte) error {
 		return fmt.Errorf("%w: the zero purpose", ErrPurpose)
 	}
 	switch {
-	case root.Len() < minRoot:
-		return fmt.Errorf("%w: root of %d bytes, want at least %d", ErrParams, root.Len(), minRoot)
-	case clusterID == [32]byte{}:
-		return fmt.Errorf("%w: zero cluster id", ErrParams)
 	case p.Binding.Kind > bindingPolicy || p.Binding.Text == "" || len(p.Binding.Text) > maxBound:
 		return fmt.Errorf("%w: binding of kind %d with %d bytes", ErrParams, p.Binding.Kind, len(p.Binding.Text))
 	case p.Name == "" || len(p.Name) > maxName:
@@ -86,25 +82,43 @@ func (p Params) info() ([]byte, error) {
 	})
 }
 
-// expand returns the L bytes of HKDF output, before any algorithm's own step.
-func expand(root secret.Key, clusterID [32]byte, p Params) ([]byte, error) {
-	if err := p.check(root, clusterID); err != nil {
-		return nil, err
-	}
-	info, err := p.info()
-	if err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrParams, err)
+// Root is a root generation of a cluster, from which any number of keys are derived. The part of the derivation that they share is done.
+// The zero Root derives nothing.
+type Root struct {
+	prk secret.Key // HKDF's
+}
+
+// NewRoot takes a root generation of at least 32 bytes.
+func NewRoot(root secret.Key, clusterID [32]byte) (Root, error) {
+	switch {
+	case root.Len() < minRoot:
+		return Root{}, fmt.Errorf("%w: root of %d bytes, want at least %d", ErrParams, root.Len(), minRoot)
+	case clusterID == [32]byte{}:
+		return Root{}, fmt.Errorf("%w: zero cluster id", ErrParams)
 	}
 	ikm := root.Reveal()
 	defer clear(ikm)
 	prk, err := hkdf.Extract(sha512.New, ikm, clusterID[:])
 	if err != nil {
-		return nil, fmt.Errorf("derive: extract: %w", err)
+		return Root{}, fmt.Errorf("derive: extract: %w", err)
 	}
 	defer clear(prk)
-	okm, err := hkdf.Expand(sha512.New, prk, string(info), p.Purpose.size)
+	key, err := secret.New(prk)
+	return Root{key}, err
+}
+
+// expand returns the L bytes of HKDF output, before any algorithm's own step.
+func (r Root) expand(p Params) (secret.Key, error) {
+	if err := p.check(); err != nil {
+		return secret.Key{}, err
+	}
+	info, err := p.info()
 	if err != nil {
-		return nil, fmt.Errorf("derive: expand: %w", err)
+		return secret.Key{}, fmt.Errorf("%w: %w", ErrParams, err)
+	}
+	okm, err := r.prk.Expand(info, p.Purpose.size)
+	if err != nil {
+		return secret.Key{}, fmt.Errorf("%w: %w", ErrParams, err)
 	}
 	return okm, nil
 }
@@ -113,18 +127,16 @@ func expand(root secret.Key, clusterID [32]byte, p Params) ([]byte, error) {
 // form of its purpose: the bytes themselves for raw and aes-256, the RFC 8032
 // seed for ed25519, the scalar for age, and for x25519 the private key that
 // HPKE DeriveKeyPair makes of the derived bytes (RFC 9180 section 7.1.3), as
-// SerializePrivateKey writes it. root is a root generation of at least 32
-// bytes; p.Realm must come from verified evidence.
-func Key(root secret.Key, clusterID [32]byte, p Params) (secret.Key, error) {
-	okm, err := expand(root, clusterID, p)
-	if err != nil {
-		return secret.Key{}, err
+// SerializePrivateKey writes it. p.Realm must come from verified evidence.
+func (r Root) Key(p Params) (secret.Key, error) {
+	okm, err := r.expand(p)
+	if err != nil || p.Purpose != X25519 {
+		return okm, err
 	}
-	defer clear(okm)
-	if p.Purpose != X25519 {
-		return secret.New(okm)
-	}
-	pair, err := hpke.DHKEM(ecdh.X25519()).DeriveKeyPair(okm)
+	defer okm.Destroy()
+	ikm := okm.Reveal()
+	defer clear(ikm)
+	pair, err := hpke.DHKEM(ecdh.X25519()).DeriveKeyPair(ikm)
 	if err != nil {
 		return secret.Key{}, fmt.Errorf("derive: x25519: %w", err)
 	}
@@ -138,11 +150,11 @@ func Key(root secret.Key, clusterID [32]byte, p Params) (secret.Key, error) {
 
 // Public derives the public half of the key that p names: 32 bytes for
 // x25519, ed25519 and age. Other purposes are ErrNoHalf.
-func Public(root secret.Key, clusterID [32]byte, p Params) ([]byte, error) {
+func (r Root) Public(p Params) ([]byte, error) {
 	if !p.Purpose.Asymmetric() {
 		return nil, fmt.Errorf("%w: %s", ErrNoHalf, p.Purpose)
 	}
-	key, err := Key(root, clusterID, p)
+	key, err := r.Key(p)
 	if err != nil {
 		return nil, err
 	}
@@ -159,4 +171,24 @@ func Public(root secret.Key, clusterID [32]byte, p Params) ([]byte, error) {
 		return nil, fmt.Errorf("derive: %s: %w", p.Purpose, err)
 	}
 	return private.PublicKey().Bytes(), nil
+}
+
+// Key is that of a Root, for a single key.
+func Key(root secret.Key, clusterID [32]byte, p Params) (secret.Key, error) {
+	r, err := NewRoot(root, clusterID)
+	if err != nil {
+		return secret.Key{}, err
+	}
+	defer r.prk.Destroy()
+	return r.Key(p)
+}
+
+// Public is that of a Root, for a single key.
+func Public(root secret.Key, clusterID [32]byte, p Params) ([]byte, error) {
+	r, err := NewRoot(root, clusterID)
+	if err != nil {
+		return nil, err
+	}
+	defer r.prk.Destroy()
+	return r.Public(p)
 }

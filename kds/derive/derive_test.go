@@ -125,6 +125,38 @@ func TestParamsRefused(t *testing.T) {
 	}
 }
 
+// A Root gives the keys that its root and cluster give alone, as often as it is asked. The zero Root gives none.
+func TestRoot(t *testing.T) {
+	t.Parallel()
+	for _, id := range [][32]byte{{1}, {2}} {
+		r, err := NewRoot(newRoot(t, 1), id)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, purpose := range []Purpose{X25519, Ed25519, X25519} {
+			p := base()
+			p.Purpose = purpose
+			want, err := Key(newRoot(t, 1), id, p)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got, err := r.Key(p); err != nil || !got.Equal(want) {
+				t.Errorf("cluster %d, %s: another key, %v", id[0], purpose, err)
+			}
+			half, err := Public(newRoot(t, 1), id, p)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got, err := r.Public(p); err != nil || !bytes.Equal(got, half) {
+				t.Errorf("cluster %d, %s: another public half, %v", id[0], purpose, err)
+			}
+		}
+	}
+	if k, err := (Root{}).Key(base()); !errors.Is(err, ErrParams) || !k.IsZero() {
+		t.Errorf("the zero root: %v; key usable: %v", err, !k.IsZero())
+	}
+}
+
 func TestParsePurpose(t *testing.T) {
 	t.Parallel()
 	for n, text := range map[int]string{1: "raw/1", 64: "raw/64", 32: "raw/32"} {
@@ -229,9 +261,13 @@ func TestInfoIsInjective(t *testing.T) {
 }
 
 func BenchmarkKey(b *testing.B) {
-	root, p := newRoot(b, 1), base()
-	for b.Loop() {
-		if _, err := Key(root, [32]byte{1}, p); err != nil {
+	b.ReportAllocs()
+	root, err := NewRoot(newRoot(b, 1), [32]byte{1})
+	if err != nil {
+		b.Fatal(err)
+	}
+	for p := base(); b.Loop(); {
+		if _, err := root.Key(p); err != nil {
 			b.Fatal(err)
 		}
 	}

@@ -19,6 +19,7 @@ type Assessment struct {
 	version  uint64               // of the set that decided; 0 while it is not replicated
 	offer    *state.PutCollateral // the set that decided, if the cluster did not hold it
 	unknown  error                // why nothing about this evidence may go into the log
+	facts    *quoteFacts
 }
 
 // Verified is the evidence.

@@ -58,6 +58,7 @@ type Config struct {
 	Machine  *state.Machine   // required: holds the replicated collateral
 	Verifier *attest.Verifier // required
 	Source   Source           // nil: only evidence and the replicated state supply collateral
+	Early    Source           // of Intel's next evaluation, for the outlook; nil: there is none
 	Clock    func() time.Time // required: local clock; never moves the time floor
 	Logger   *slog.Logger     // nil: silent
 }
@@ -73,6 +74,7 @@ type Judge struct {
 	clock    func() time.Time
 	logger   *slog.Logger
 	memory   memory
+	outlook  outlook
 	graces   atomic.Pointer[graceOf]
 }
 
@@ -102,7 +104,7 @@ func NewJudge(c Config) (*Judge, error) {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
-	return &Judge{machine: c.Machine, verifier: c.Verifier, source: c.Source, clock: c.Clock, logger: c.Logger, memory: newMemory()}, nil
+	return &Judge{machine: c.Machine, verifier: c.Verifier, source: c.Source, clock: c.Clock, logger: c.Logger, memory: newMemory(), outlook: outlook{early: c.Early}}, nil
 }
 
 // Machine is the state whose collateral decides.
@@ -122,13 +124,20 @@ func (j *Judge) Now() time.Time {
 }
 
 // Assess verifies a quote with the newest collateral there is. The bundle came
-// with the quote and may be nil. Errors are those of attest, api.ErrTooLarge
-// and ErrStale.
+// with the quote and may be nil. Its bytes must not change afterwards: the next
+// request of a channel shows the same memory, which is not read again. Errors are
+// those of attest, api.ErrTooLarge and ErrStale.
 func (j *Judge) Assess(ctx context.Context, quote, bundle []byte, d Demand) (*Assessment, error) {
 	if err := bounded(quote, bundle); err != nil {
 		return nil, err
 	}
-	h, err := j.open(quote)
+	now := j.Now()
+	if d == ForChannel {
+		if a := j.again(quote, bundle, now); a != nil {
+			return a, nil
+		}
+	}
+	h, err := j.open(quote, now)
 	if err != nil {
 		return nil, err
 	}
@@ -139,7 +148,8 @@ func (j *Judge) Assess(ctx context.Context, quote, bundle []byte, d Demand) (*As
 	if err := h.tryKnown(); err != nil {
 		return nil, err
 	}
-	for _, c := range append(j.own(ctx, h, quote, d), offered) {
+	own := j.own(ctx, h, quote, d)
+	for _, c := range append(own[:], offered) {
 		if err := h.try(c); err != nil {
 			return nil, err
 		}
@@ -151,6 +161,7 @@ func (j *Judge) Assess(ctx context.Context, quote, bundle []byte, d Demand) (*As
 	if d == ForRoots && j.source != nil && daily && h.now.Sub(issued(h.meta)) > RootsAge {
 		return nil, ErrStale
 	}
+	h.keep(own, offered, bundle)
 	return &h.Assessment, nil
 }
 

@@ -2,6 +2,7 @@ package evidence
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/singleflight"
@@ -15,7 +16,8 @@ import (
 const (
 	maxKinds   = state.MaxCollateralSets // kinds of platform remembered: only those that exist come this far, and Intel has fewer
 	maxRevoked = 4096                    // provisioning keys that a list named
-	maxQuotes  = 1024                    // of some 10 KiB
+	maxQuotes  = 4096                    // of some 10 KiB: as many as a node has channels
+	maxQuote   = 16 << 10                // bytes; larger evidence is read each time
 	maxBundles = 64                      // of some 100 KiB; platforms of one kind bring the same
 )
 
@@ -24,14 +26,16 @@ const (
 type quoteFacts struct {
 	quote     *attest.Quote
 	key       state.CollateralKey
-	revocable [32]byte // see attest.Revocable
+	machine   [32]byte                  // see attest.Platform.ID
+	revocable [32]byte                  // see attest.Revocable
+	judged    atomic.Pointer[judgement] // the last one; nil if there is none to go by
 }
 
 // memory is what a judge knows beside the replicated state.
 type memory struct {
 	// A client shows the same evidence with every request on its channel. What its
 	// bytes say is remembered, because reading them costs more than judging them.
-	quotes    *remember.Cache[quoteFacts]
+	quotes    *remember.Cache[*quoteFacts]
 	bundles   *remember.Cache[*candidate]
 	questions singleflight.Group
 	mu        sync.Mutex
@@ -53,7 +57,7 @@ type kept struct {
 }
 
 func newMemory() memory {
-	return memory{quotes: remember.New[quoteFacts](maxQuotes, api.MaxQuote), bundles: remember.New[*candidate](maxBundles, api.MaxCollateral)}
+	return memory{quotes: remember.New[*quoteFacts](maxQuotes, maxQuote), bundles: remember.New[*candidate](maxBundles, api.MaxCollateral)}
 }
 
 // of returns what is remembered for a kind of platform. The kept set is

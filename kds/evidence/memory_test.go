@@ -7,8 +7,9 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// The same evidence comes again with every request. It is not read again, and is
-// judged again: by the time, by the lists, by the collateral that has come since.
+// The same evidence comes again with every request. It is not verified again while the
+// replicated set decides, and is judged all the same: by the time, by the lists, by the
+// collateral that has come since.
 func TestFamiliarEvidenceIsJudgedAnew(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
@@ -17,8 +18,8 @@ func TestFamiliarEvidenceIsJudgedAnew(t *testing.T) {
 	for range 3 {
 		w.accept("again", q, bundle, ForChannel)
 	}
-	if s := w.judge.verifier.Stats(); s.Quotes.Misses != 1 || s.Quotes.Hits < 2 {
-		t.Errorf("signatures: %+v", s.Quotes)
+	if s := w.judge.verifier.Stats(); s.Quotes.Misses != 1 || s.Quotes.Hits != 1 { // by the bundle, and by the replicated set
+		t.Errorf("verified for three requests: %+v", s.Quotes)
 	}
 	changed := bytes.Clone(q)
 	changed[60] ^= 1 // in the report

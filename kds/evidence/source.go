@@ -27,7 +27,7 @@ const (
 // of earlier answers, and what it says now if it is due to be asked. A source
 // that is being asked already is waited for, by everybody whose decision hangs
 // on it. Its failure is not the request's: whatever made us ask decides.
-func (j *Judge) own(ctx context.Context, h *verification, quote []byte, d Demand) []*candidate {
+func (j *Judge) own(ctx context.Context, h *verification, quote []byte, d Demand) [2]*candidate {
 	kept, said := j.memory.of(h.key, h.known.Meta)
 	if j.source != nil && due(h, kept, said, d) {
 		c, err := j.ask(ctx, h, quote)
@@ -37,7 +37,7 @@ func (j *Judge) own(ctx context.Context, h *verification, quote []byte, d Demand
 			said.candidate = c
 		}
 	}
-	return []*candidate{kept.candidate, said.candidate}
+	return [2]*candidate{kept.candidate, said.candidate}
 }
 
 // due decides whether to ask the source. Where nothing is known it is asked by

@@ -23,18 +23,17 @@ type candidate struct {
 // that has verified so far.
 type verification struct {
 	Assessment
-	judge     *Judge
-	quote     *attest.Quote
-	revocable [32]byte         // see attest.Revocable
-	known     state.Collateral // the replicated set; of version 0 if there is none
-	refused   error            // why, while nothing has verified
-	grace     time.Duration    // that the operators give collateral
+	judge   *Judge
+	said    *quoteFacts
+	known   state.Collateral // the replicated set; of version 0 if there is none
+	refused error            // why, while nothing has verified
+	grace   time.Duration    // that the operators give collateral
+	ahead   bool             // a set was passed over for the clock, which is behind it: the set may do later
 }
 
 // open begins a verification, unless the platform is known to be revoked or was made
 // up: nobody makes our source ask for collateral of a platform that does not exist.
-func (j *Judge) open(raw []byte) (*verification, error) {
-	now := j.Now()
+func (j *Judge) open(raw []byte, now time.Time) (*verification, error) {
 	said, err := j.readQuote(raw, now)
 	if err != nil {
 		return nil, err
@@ -42,39 +41,40 @@ func (j *Judge) open(raw []byte) (*verification, error) {
 	if j.memory.isRevoked(said.revocable) {
 		return nil, &attest.Error{Stage: attest.StageRevocation, Err: errRevoked, Hint: "this node has seen the list that revokes the platform; use another machine"}
 	}
-	h := &verification{judge: j, quote: said.quote, revocable: said.revocable, grace: j.Grace()}
-	h.now, h.key = now, said.key
+	h := j.begin(said, now)
 	if tee := said.quote.TEE(); tee != attest.SGX && tee != attest.TDX && j.machine.Level() < state.LevelMakers {
 		h.unknown = &attest.Error{Stage: attest.StageParse, Err: fmt.Errorf("%w: some nodes of this cluster do not know evidence of %s", attest.ErrUnsupported, tee),
 			Hint: "update all nodes; 'claviger cluster status' shows who is behind"}
 	}
-	h.known, _ = j.machine.Collateral(h.key)
 	return h, nil
+}
+
+// begin gathers what a verification begins with.
+func (j *Judge) begin(said *quoteFacts, now time.Time) *verification {
+	h := &verification{judge: j, said: said, grace: j.Grace()}
+	h.now, h.key, h.facts = now, said.key, said
+	h.known, _ = j.machine.Collateral(h.key)
+	return h
 }
 
 // readQuote reads a quote, and verifies that its platform is under the root of trust
 // at the time now.
-func (j *Judge) readQuote(raw []byte, now time.Time) (quoteFacts, error) {
+func (j *Judge) readQuote(raw []byte, now time.Time) (*quoteFacts, error) {
 	if said, ok := j.memory.quotes.Get(remember.Content{raw}); ok {
 		return said, j.verifier.VerifyChain(said.quote, now)
 	}
 	q, err := attest.ParseEvidence(raw)
 	if err != nil {
-		return quoteFacts{}, err
+		return nil, err
 	}
-	if err := j.verifier.VerifyChain(q, now); err != nil {
-		return quoteFacts{}, err
-	}
-	platform, err := attest.PlatformOf(q)
+	platform, revocable, err := j.verifier.VerifyPlatform(q, now)
 	if err != nil {
-		return quoteFacts{}, err
+		return nil, err
 	}
-	said := quoteFacts{quote: q, key: state.CollateralKey{TEE: state.CollateralTEE(string(q.TEE())), FMSPC: platform.FMSPC, CA: platform.CA}}
+	said := &quoteFacts{quote: q, machine: platform.ID(), revocable: revocable,
+		key: state.CollateralKey{TEE: state.CollateralTEE(string(q.TEE())), FMSPC: platform.FMSPC, CA: platform.CA}}
 	if platform.Product != "" {
 		said.key.CA = string(platform.Product)
-	}
-	if said.revocable, err = attest.Revocable(q); err != nil {
-		return quoteFacts{}, err
 	}
 	j.memory.quotes.Put(remember.Content{raw}, said)
 	return said, nil
@@ -141,16 +141,17 @@ func (h *verification) early(c *candidate, m state.CollateralMeta) bool {
 // verify returns nil, and notes why, if the set does not do. Only a revocation
 // is an error: it refuses the evidence, and is remembered.
 func (h *verification) verify(c *candidate) (*attest.Verified, error) {
-	v, err := h.judge.verifier.Verify(h.quote, c.Collateral, h.now, attest.WithGrace(h.grace))
+	v, err := h.judge.verifier.Verify(h.said.quote, c.Collateral, h.now, attest.WithGrace(h.grace))
 	if err == nil {
 		return v, nil
 	}
 	// An expired list still names who was revoked.
-	if _, late := h.judge.verifier.Verify(h.quote, c.Collateral, h.now, attest.WithGrace(century)); revokes(late) {
-		h.judge.memory.revoke(h.revocable)
+	if _, late := h.judge.verifier.Verify(h.said.quote, c.Collateral, h.now, attest.WithGrace(century)); revokes(late) {
+		h.judge.memory.revoke(h.said.revocable)
 		h.keepGenuine(c)
 		return nil, late
 	}
+	h.ahead = h.ahead || errors.Is(err, attest.ErrClock)
 	h.passOver(err)
 	return nil, nil
 }
@@ -167,7 +168,7 @@ func revokes(err error) bool {
 // revoked platform cannot bring the list that revokes it into the replicated
 // state, because its evidence fails by that list.
 func (h *verification) keepGenuine(c *candidate) {
-	issuer, err := attest.PCKIssuer(h.quote)
+	issuer, err := attest.PCKIssuer(h.said.quote)
 	if err != nil && h.key.TEE != string(attest.SNP) { // AMD's lists need no issuer beside them
 		return
 	}

@@ -58,7 +58,7 @@ type Statement struct {
 	Counter  uint64    `json:"counter,omitempty"`  // of RotateKeys: the new one; of RetireKeys: the last to go
 	Proposal api.ID    `json:"proposal,omitzero"`  // of Reject: the hash of what is rejected
 	Register string    `json:"register,omitempty"` // of ConfirmRegisters: the name of the only one; absent: all
-	Accept   api.ID    `json:"accept,omitzero"`    // of ConfirmRegisters: the digest of a state that the register shall take
+	Accept   api.ID    `json:"accept,omitzero"`    // of ConfirmRegisters: the digest of a state that the register shall take; without Register: see AcceptsMany
 	Version  uint64    `json:"version,omitempty"`  // with Accept: what the register holds now, and gives up
 	Document *Document `json:"document,omitempty"` // of Create and Change
 }
@@ -136,8 +136,8 @@ func (s *Statement) check() error {
 	if s.Register != "" && (s.Kind != ConfirmRegisters || !api.ValidName(s.Register)) {
 		return bad("it names a register, and is not about any, or that is no name")
 	}
-	if !api.ValidAcceptance(s.Register, s.Accept, s.Version) {
-		return bad("a state is accepted for one register, in place of the version that it holds")
+	if !api.ValidAcceptance(s.Register, s.Accept, s.Version) || !s.Accept.IsZero() && s.Kind != ConfirmRegisters {
+		return bad("a state is accepted for one register, in place of the version that it holds, or a list of states")
 	}
 	if s.Kind == Read {
 		if s.Document != nil || s.Counter != 0 || !s.Proposal.IsZero() || !s.After.IsZero() {

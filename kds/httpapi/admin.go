@@ -5,7 +5,6 @@ import (
 	"log/slog"
 	"net/http"
 	"strings"
-	"time"
 
 	"github.com/gorilla/mux"
 	"github.com/prometheus/client_golang/prometheus"
@@ -14,27 +13,24 @@ import (
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
-// readyTimeout bounds one readiness probe.
-const readyTimeout = 2 * time.Second
-
 // Admin returns the handler of the operator's plain listener: GET /healthz answers 200 while the process serves at all,
-// GET /readyz answers 200 when ready returns nil and 503 with its text otherwise, GET /metrics exports gatherer. The host
-// reads all of it: nothing secret may be in ready's errors or in a metric.
+// GET /readyz answers 200 when ready returns nil and 503 with its text on one line otherwise, GET /metrics exports gatherer and the same
+// answer. An error of ready that is a [Lack] names the part. The host reads all of it: nothing secret may be in ready's errors or in a metric.
 func Admin(ready func(context.Context) error, gatherer prometheus.Gatherer, log *slog.Logger) http.Handler {
+	state, own := &readiness{ready: ready, log: log}, prometheus.NewRegistry()
+	own.MustRegister(state)
 	r := mux.NewRouter().SkipClean(true)
 	r.HandleFunc("/healthz", func(w http.ResponseWriter, _ *http.Request) {
 		httpserver.Write(w, http.StatusOK, "text/plain; charset=utf-8", []byte("ok\n"))
 	}).Methods(reads()...)
 	r.HandleFunc("/readyz", func(w http.ResponseWriter, r *http.Request) {
-		ctx, cancel := context.WithTimeout(r.Context(), readyTimeout)
-		defer cancel()
-		if err := ready(ctx); err != nil {
-			httpserver.Write(w, http.StatusServiceUnavailable, "text/plain; charset=utf-8", []byte(err.Error()+"\n"))
+		if text, _ := state.missing(r.Context()); text != "" {
+			httpserver.Write(w, http.StatusServiceUnavailable, "text/plain; charset=utf-8", []byte(text+"\n"))
 			return
 		}
 		httpserver.Write(w, http.StatusOK, "text/plain; charset=utf-8", []byte("ready\n"))
 	}).Methods(reads()...)
-	r.Handle("/metrics", promhttp.HandlerFor(gatherer, promhttp.HandlerOpts{
+	r.Handle("/metrics", promhttp.HandlerFor(prometheus.Gatherers{gatherer, own}, promhttp.HandlerOpts{
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelWarn),
 	})).Methods(reads()...)
 	r.MethodNotAllowedHandler = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

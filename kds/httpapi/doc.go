@@ -1,7 +1,7 @@
 // Package httpapi (for Claviger's own daemons) puts the key derivation service on HTTP: gorilla/mux routes, strict JSON in,
 // JSON or RFC 9457 problem documents out. It decides nothing about keys.
 //
-// It runs over attested channels (see [Server] and package ratls), or over TLS whose certificates hold evidence, as EGo makes them:
+// It runs over attested channels (see [Server], [InFrames] and package ratls), or over TLS whose certificates hold evidence, as EGo makes them:
 // who asks is read from the connection, never from the request. [Public] lists the endpoints that answer a client without evidence; every other route refuses one before its
 // body is read. A request reaches the [Service] only when its body is within the limit, is one JSON value without unknown
 // or repeated keys, and passes the bounds of its type.

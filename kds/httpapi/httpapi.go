@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"net"
 	"net/http"
 	"strings"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/internal/exchange"
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -97,7 +99,7 @@ var routes = []route{
 	{http.MethodPost, "/v1/attest", api.MaxAttestBody, (*handler).attest},
 	{http.MethodPost, "/v1/keys", api.MaxKeyBody, (*handler).release},
 	{http.MethodPost, "/v1/keys/public", api.MaxKeyBody, (*handler).publicKey},
-	{http.MethodPost, "/v1/policies", api.MaxPolicyBody, governed(Governor.Govern)},
+	{http.MethodPost, "/v1/policies", api.MaxStatesBody, governed(Governor.Govern)},
 	{http.MethodPost, "/v1/policies/list", api.MaxPolicyBody, governed(Governor.Policies)},
 	{http.MethodPost, "/v1/policies/usage", api.MaxPolicyBody, governed(Governor.Usage)},
 	{http.MethodGet, "/v1/policies/{id}", 0, (*handler).policy},
@@ -145,8 +147,15 @@ func newHandler(cfg Config) (*handler, error) {
 func (h *handler) serve(routes []route) http.Handler {
 	// SkipClean: no path is rewritten or redirected, so each endpoint has one spelling.
 	router := mux.NewRouter().SkipClean(true)
+	fixed := map[spot]http.Handler{}
 	for _, rt := range routes {
-		router.Handle(rt.path, h.endpoint(rt)).Methods(rt.methods()...)
+		endpoint := h.endpoint(rt)
+		router.Handle(rt.path, endpoint).Methods(rt.methods()...)
+		if !strings.Contains(rt.path, "{") {
+			for _, method := range rt.methods() {
+				fixed[spot{method, rt.path}] = endpoint
+			}
+		}
 	}
 	router.NotFoundHandler = h.refuseAll(http.StatusNotFound, "no such endpoint; GET /v1/openapi.json lists them")
 	wrongMethod := h.refuseAll(http.StatusMethodNotAllowed, "this endpoint has another method; GET /v1/openapi.json lists them")
@@ -154,8 +163,17 @@ func (h *handler) serve(routes []route) http.Handler {
 		w.Header().Set("Allow", strings.Join(allowed(router, r), ", "))
 		wrongMethod.ServeHTTP(w, r)
 	})
-	return h.negotiate(router)
+	return h.negotiate(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if endpoint := fixed[spot{r.Method, r.URL.Path}]; endpoint != nil {
+			endpoint.ServeHTTP(w, r)
+			return
+		}
+		router.ServeHTTP(w, r)
+	}))
 }
+
+// spot is where a request goes. The router tries one regular expression after another, so what has no variables is looked up first.
+type spot struct{ method, path string }
 
 // allowed are the methods of whatever the router has at the path of a request.
 func allowed(router *mux.Router, r *http.Request) (methods []string) {
@@ -177,16 +195,26 @@ func Server(h http.Handler, log *slog.Logger) *http.Server {
 	return s
 }
 
+// InFrames returns a server that does what s does, and also serves the channels of a protocol on which clients send the same requests in
+// frames. Package internal/exchange has the format.
+func InFrames(s *http.Server, protocol string) *exchange.Server {
+	return exchange.NewServer(s, func(c net.Conn) bool {
+		conn, ok := c.(*ratls.Conn)
+		return ok && conn.Peer().Protocol == protocol
+	})
+}
+
 // endpoint wraps a route in everything that is the same for all: time limit, evidence, body, panics, metrics. The
 // response is written in one place, after the service is done.
 func (h *handler) endpoint(rt route) http.Handler {
+	metrics := h.metrics.of(rt.name())
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		start := time.Now()
 		ctx, cancel := context.WithTimeout(r.Context(), h.timeout)
 		defer cancel()
 		reply, err := h.call(rt, w, r.WithContext(ctx))
 		code := h.respond(w, r, rt, reply, err)
-		h.metrics.observe(rt.name(), code, time.Since(start))
+		metrics.observe(code, time.Since(start))
 	})
 }
 

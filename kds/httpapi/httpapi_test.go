@@ -340,10 +340,13 @@ func TestNotLeader(t *testing.T) {
 // What another moment may cure says when to ask again.
 func TestPassingTrouble(t *testing.T) {
 	t.Parallel()
-	for _, code := range []api.Code{api.CodeNoQuorum, api.CodeBusy} {
+	for code, status := range map[api.Code]int{api.CodeNoQuorum: 503, api.CodeBusy: 503, api.CodeQuota: 429} {
 		s := newStand(t, func(context.Context) error { return api.NewProblem(code, "not now") })
-		w := s.ask("POST", "/v1/keys", keyBody, &attested)
-		wantProblem(t, w, 503, code)
+		r := httptest.NewRequest("POST", "/v1/keys", strings.NewReader(keyBody))
+		r.Header.Set(api.RevisionHeader, own)
+		w := httptest.NewRecorder()
+		s.handler.ServeHTTP(w, r.WithContext(ratls.NewContext(r.Context(), attested)))
+		wantProblem(t, w, status, code)
 		if w.Header().Get("Retry-After") != "1" {
 			t.Errorf("%s: Retry-After %q", code, w.Header().Get("Retry-After"))
 		}

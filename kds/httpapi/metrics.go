@@ -1,6 +1,8 @@
 package httpapi
 
 import (
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -35,9 +37,31 @@ func newMetrics(reg prometheus.Registerer) (*metrics, error) {
 	return m, nil
 }
 
-func (m *metrics) observe(route, code string, d time.Duration) {
-	m.requests.WithLabelValues(route, code).Inc()
-	m.seconds.WithLabelValues(route).Observe(d.Seconds())
+// routeMetrics are those of one route. They appear with its first request.
+type routeMetrics struct {
+	all   *metrics
+	route string
+	first sync.Once
+	ok    atomic.Pointer[prometheus.Counter] // of requests that were served
+	took  prometheus.Observer
+}
+
+func (m *metrics) of(route string) *routeMetrics { return &routeMetrics{all: m, route: route} }
+
+func (m *routeMetrics) observe(code string, d time.Duration) {
+	m.first.Do(func() { m.took = m.all.seconds.WithLabelValues(m.route) })
+	m.took.Observe(d.Seconds())
+	if code != codeOK {
+		m.all.requests.WithLabelValues(m.route, code).Inc()
+		return
+	}
+	ok := m.ok.Load()
+	if ok == nil {
+		counter := m.all.requests.WithLabelValues(m.route, code)
+		ok = &counter
+		m.ok.Store(ok)
+	}
+	(*ok).Inc()
 }
 
 // label bounds the label: a service that invents codes must not grow the metric without end.

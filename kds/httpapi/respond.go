@@ -78,7 +78,7 @@ func (h *handler) writeProblem(w http.ResponseWriter, r *http.Request, p *api.Pr
 		status = p.Code.Status()
 	}
 	switch status {
-	case http.StatusServiceUnavailable:
+	case http.StatusServiceUnavailable, http.StatusTooManyRequests:
 		w.Header().Set("Retry-After", "1")
 	case http.StatusUnauthorized: // HTTP wants a scheme named; this one is ours, and it is the channel's
 		w.Header().Set("WWW-Authenticate", `Attested-TLS protocol="claviger/1"`)
@@ -94,7 +94,7 @@ func (h *handler) writeProblem(w http.ResponseWriter, r *http.Request, p *api.Pr
 // refuse answers a request that reaches no route.
 func (h *handler) refuse(w http.ResponseWriter, r *http.Request, p *api.Problem) {
 	h.writeProblem(w, r, p)
-	h.metrics.observe("none", string(p.Code), 0)
+	h.metrics.of("none").observe(string(p.Code), 0)
 }
 
 // refuseAll answers requests that match no route.

@@ -12,8 +12,10 @@ import (
 
 // negotiate says the node's revision in every answer and the client's in the context. It refuses what needs a later node.
 func (h *handler) negotiate(next http.Handler) http.Handler {
+	own := []string{strconv.FormatUint(h.revision, 10)} // all answers share it
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set(api.RevisionHeader, strconv.FormatUint(h.revision, 10))
+		growStack()
+		w.Header()[api.RevisionHeader] = own
 		reader, err := api.ParseRevision(r.Header.Values(api.RevisionHeader))
 		needs, wrong := api.ParseRevision(r.Header.Values(api.NeedsHeader))
 		if err = errors.Join(err, wrong); err != nil {

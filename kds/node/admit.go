@@ -82,7 +82,7 @@ func refusalOf(err error) *frame.Refusal {
 func (a *admissions) redirect(c *ratls.Conn) {
 	id, addr, ok := a.replica.store.Load().Leader()
 	if !ok || id == a.replica.id {
-		frame.Refuse(c, &frame.Refusal{Retry: true, Text: "no leader is known; try again when a majority of the nodes is up"})
+		frame.Refuse(c, &frame.Refusal{Retry: true, Text: noLeaderText})
 		return
 	}
 	frame.Send(c, kindRedirect, joinRedirect{Addr: addr})

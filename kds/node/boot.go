@@ -48,6 +48,9 @@ func newBoot() (*boot, error) {
 // errOwnEvidence says that this node cannot prove itself to anybody.
 var errOwnEvidence = errors.New("node: no evidence of our own")
 
+// errOwnCollateral is one reason for that.
+var errOwnCollateral = errors.New("collateral of our own platform")
+
 // prover makes this node's evidence. The attachment is the membership statement
 // once there is one.
 type prover struct {
@@ -65,6 +68,7 @@ type prover struct {
 	bundle     *attest.Collateral
 	raw        []byte // bundle, encoded
 	fetched    time.Time
+	from       time.Time // the same by the Clock
 	until      time.Time // when the first part of bundle runs out; zero before there is one that fits a quote of ours
 	warned     time.Time // that this is soon
 }
@@ -143,8 +147,9 @@ func (p *prover) proveAlone(ctx context.Context, reportData [64]byte) (ratls.Evi
 func (p *prover) collateral(ctx context.Context, quote []byte) ([]byte, error) {
 	p.mu.Lock()
 	old, raw, age := p.bundle, p.raw, time.Since(p.fetched)
+	ended := !p.until.IsZero() && p.from.Before(p.until) && !p.now().Before(p.until) // since then, perhaps by a jump of the clock
 	p.mu.Unlock()
-	if old != nil && age < bundleAge {
+	if old != nil && age < bundleAge && !ended {
 		return raw, nil
 	}
 	done := p.fetches.DoChan("", func() (any, error) {
@@ -172,7 +177,7 @@ func (p *prover) collateral(ctx context.Context, quote []byte) ([]byte, error) {
 		p.log.Warn("collateral of our own platform could not be renewed; the bundle in hand serves", "reason", err)
 		return raw, nil
 	}
-	return nil, fmt.Errorf("%w: collateral of our own platform: %w", errOwnEvidence, err)
+	return nil, fmt.Errorf("%w: %w: %w", errOwnEvidence, errOwnCollateral, err)
 }
 
 func (p *prover) fetch(ctx context.Context, quote []byte) ([]byte, error) {
@@ -187,7 +192,7 @@ func (p *prover) fetch(ctx context.Context, quote []byte) ([]byte, error) {
 	until := p.runsOut(c, quote)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.bundle, p.raw, p.fetched, p.until = c, raw, time.Now(), until
+	p.bundle, p.raw, p.fetched, p.from, p.until = c, raw, time.Now(), p.now(), until
 	if left := until.Sub(p.now()); !until.IsZero() && left < collateralSoon && time.Since(p.warned) > 24*time.Hour {
 		p.warned = time.Now()
 		p.log.Warn("COLLATERAL RUNS OUT: from then on this node gives nobody keys. Its source has nothing newer; see 'claviger collateral show'", "until", until)

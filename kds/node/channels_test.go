@@ -123,6 +123,43 @@ func (h *hanging) get(ctx context.Context, quote []byte) (*attest.Collateral, er
 	return h.s.world.Collateral(ctx, quote)
 }
 
+// A site without a network goes on with collateral that has run out, as long as the node policy allows. Its files are still not read for each
+// connection.
+func TestOldCollateralIsKeptInHand(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t)
+		cfg := s.config("a", s.launch("machine-a", nodeImage))
+		cfg.ClusterID, cfg.Join = api.ID{1}, []string{"127.0.0.1:1"}
+		var carried *attest.Collateral
+		read := 0
+		cfg.Collateral = func(ctx context.Context, quote []byte) (c *attest.Collateral, err error) {
+			if read++; carried == nil {
+				carried, err = s.world.Collateral(ctx, quote)
+			}
+			return carried, err
+		}
+		verifier, err := attest.NewVerifier(attest.Config{Root: s.world.Root()})
+		if err != nil {
+			t.Fatal(err)
+		}
+		p := newProver(&cfg, newQuotes(cfg.TEE, prometheus.NewRegistry()), verifier, slog.New(slog.DiscardHandler))
+		p.grace = func() time.Duration { return 60 * 24 * time.Hour }
+		for _, after := range []time.Duration{0, 40 * 24 * time.Hour} {
+			time.Sleep(after)
+			read = 0
+			for range 10 {
+				if _, err := p.prove(t.Context(), [64]byte{1}); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if read != 1 || after > 0 && p.left() >= 0 {
+				t.Errorf("after %v: read %d times for 10 connections, %v left", after, read, p.left())
+			}
+		}
+	})
+}
+
 // The source of our own collateral hangs or fails: who has a bundle in force
 // goes on with it, who has none gives up when its context says so, and nobody
 // waits behind another.

@@ -36,6 +36,9 @@ type Config struct {
 	// Collateral fetches what Intel publishes for the platform of a quote. It may
 	// go through the host: collateral is signed.
 	Collateral func(ctx context.Context, quote []byte) (*attest.Collateral, error)
+	// EarlyCollateral is the same of Intel's next evaluation, which is published and not in force. It judges nobody; the node
+	// foretells with it who will be refused. Nil: it foretells nothing.
+	EarlyCollateral func(ctx context.Context, quote []byte) (*attest.Collateral, error)
 
 	// Slot names this node's place: see api.ValidSlot. Each boot is a new incarnation of it.
 	Slot string

@@ -2,9 +2,8 @@ package node
 
 import (
 	"bytes"
-	"context"
+	"crypto"
 	"crypto/tls"
-	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -12,15 +11,12 @@ import (
 	"net/http"
 	"strings"
 	"testing"
-	"time"
-	_ "unsafe" // for go:linkname
 
 	"github.com/edgelesssys/ego/attestation"
 
-	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/oereport"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/egotest"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/govern/governtest"
@@ -28,63 +24,22 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// EGo's helpers, of the version in go.mod: what enclave.CreateAttestationServerTLSConfig and CreateAttestationClientTLSConfig are made
-// of. Two functions of the enclave's runtime are played by the simulator: getRemoteReport and verifyRemoteReport. integration/ego runs
-// the same with EGo's public package.
-
-//go:linkname egoHashPublicKey github.com/edgelesssys/ego/internal/attestation.HashPublicKey
-func egoHashPublicKey(pub any) ([]byte, error)
-
-//go:linkname egoServerTLS github.com/edgelesssys/ego/internal/attestation.CreateAttestationServerTLSConfig
-func egoServerTLS(hash func(any) ([]byte, error), getRemoteReport func([]byte) ([]byte, error)) (*tls.Config, error)
-
-//go:linkname egoClientTLS github.com/edgelesssys/ego/internal/attestation.CreateAttestationClientTLSConfig
-func egoClientTLS(verifyRemoteReport func([]byte) (attestation.Report, error), opts struct{ IgnoreErr error }, verifyReport func(attestation.Report) error) *tls.Config
-
-// egoApp is an app that knows nothing of this module.
+// egoApp is an app that has EGo's own helpers and knows nothing of this module. integration/ego runs one under the limits of EGo.
 type egoApp struct {
-	s   *site
-	tee *sim.Enclave
+	t testing.TB
+	egotest.Runtime
 }
 
-func (a *egoApp) getRemoteReport(data []byte) ([]byte, error) {
-	var reportData [64]byte
-	copy(reportData[:], data)
-	quote, err := a.tee.Quote(context.Background(), reportData)
-	return oereport.Append(nil, quote), err
+func (s *site) egoApp(image sim.Image) *egoApp {
+	return &egoApp{s.t, egotest.On(s.launch("machine-app", image))}
 }
 
-func (a *egoApp) verifyRemoteReport(report []byte) (attestation.Report, error) {
-	raw, err := oereport.Parse(report)
+// certificate has the app's evidence.
+func (a *egoApp) certificate(hash egotest.Hash) tls.Certificate {
+	a.t.Helper()
+	cfg, err := a.ServerConfig(hash)
 	if err != nil {
-		return attestation.Report{}, err
-	}
-	collateral, err := a.s.world.Collateral(context.Background(), raw)
-	if err != nil {
-		return attestation.Report{}, err
-	}
-	verifier, err := attest.NewVerifier(attest.Config{Root: a.s.world.Root()})
-	if err != nil {
-		return attestation.Report{}, err
-	}
-	q, err := attest.Parse(raw)
-	if err != nil {
-		return attestation.Report{}, err
-	}
-	v, err := verifier.Verify(q, collateral, time.Now())
-	if err != nil {
-		return attestation.Report{}, err
-	}
-	c := v.Claims()
-	return attestation.Report{Data: c.ReportData[:], UniqueID: c.SGX.MREnclave[:], SignerID: c.SGX.MRSigner[:], SecurityVersion: uint(c.SGX.ISVSVN)}, nil
-}
-
-// certificate is the app's own, with its evidence.
-func (a *egoApp) certificate() tls.Certificate {
-	a.s.t.Helper()
-	cfg, err := egoServerTLS(egoHashPublicKey, a.getRemoteReport)
-	if err != nil {
-		a.s.t.Fatal(err)
+		a.t.Fatal(err)
 	}
 	return cfg.Certificates[0]
 }
@@ -92,7 +47,7 @@ func (a *egoApp) certificate() tls.Certificate {
 // client connects to nodes of the cluster's build, as EGo's documentation shows it, with a certificate of the app's.
 func (a *egoApp) client(certificates ...tls.Certificate) *http.Client {
 	node := nodeImage.MREnclave()
-	cfg := egoClientTLS(a.verifyRemoteReport, struct{ IgnoreErr error }{}, func(r attestation.Report) error {
+	cfg := a.ClientConfig(func(r attestation.Report) error {
 		if !bytes.Equal(r.UniqueID, node[:]) {
 			return errors.New("not the build that we trust")
 		}
@@ -100,7 +55,7 @@ func (a *egoApp) client(certificates ...tls.Certificate) *http.Client {
 	})
 	cfg.Certificates = certificates
 	transport := &http.Transport{TLSClientConfig: cfg}
-	a.s.t.Cleanup(transport.CloseIdleConnections)
+	a.t.Cleanup(transport.CloseIdleConnections)
 	return &http.Client{Transport: transport}
 }
 
@@ -177,8 +132,8 @@ func TestAppsWithEGosOwnHelpers(t *testing.T) {
 	url := "https://" + n.EGoAddr()
 	byKey, byChannel := s.policyWith(n, "ego", govern.FreshKey), s.policyWith(n, "strict", "")
 
-	app := &egoApp{s, s.launch("machine-app", appImage)}
-	own := app.certificate()
+	app := s.egoApp(appImage)
+	own := app.certificate(egotest.HashPublicKey)
 	var got answer
 	poll(t, "the listener is open", func() bool { // it waits for a quote of its own
 		var err error
@@ -207,7 +162,7 @@ func TestAppsWithEGosOwnHelpers(t *testing.T) {
 	refused("no certificate", app.client(), byKey, string(api.CodeEvidenceMissing))
 	other := appImage
 	other.Version = "of somebody else"
-	refused("other code", (&egoApp{s, s.launch("machine-app", other)}).client((&egoApp{s, s.launch("machine-app", other)}).certificate()), byKey, string(api.CodePolicyDenied))
+	refused("other code", app.client(s.egoApp(other).certificate(egotest.HashPublicKey)), byKey, string(api.CodePolicyDenied))
 
 	// Whatever else asks for evidence wants it for the channel: only keys are given by less.
 	for _, constraint := range []string{byKey, appImage.Constraint()} {
@@ -218,39 +173,19 @@ func TestAppsWithEGosOwnHelpers(t *testing.T) {
 	}
 
 	// Certificates are public: whoever connects to the app has its certificate, and not the key.
-	mallory := (&egoApp{s, s.launch("machine-of-mallory", other)}).certificate()
+	mallory := s.egoApp(other).certificate(egotest.HashPublicKey)
 	if got, err := post(t, app.client(tls.Certificate{Certificate: own.Certificate, PrivateKey: mallory.PrivateKey}), url, byKey); err == nil {
 		t.Errorf("a replayed certificate: %+v", got)
 	}
 	// Another enclave's evidence in a certificate for one's own key.
-	if got, err := post(t, app.client(transplanted(t, own)), url, byKey); err == nil {
+	another := app.certificate(func(any) ([]byte, error) { return egotest.HashPublicKey(own.PrivateKey.(crypto.Signer).Public()) })
+	if got, err := post(t, app.client(another), url, byKey); err == nil {
 		t.Errorf("another enclave's evidence: %+v", got)
 	}
 	// What EGo makes is no evidence on the channel of our own protocol.
 	if got, err := post(t, app.client(own), "https://"+n.APIAddr(), byKey); err == nil {
 		t.Errorf("on the attested listener: %+v", got)
 	}
-}
-
-// transplanted puts the report of a certificate into one for another key.
-func transplanted(t *testing.T, from tls.Certificate) tls.Certificate {
-	t.Helper()
-	leaf, err := x509.ParseCertificate(from.Certificate[0])
-	if err != nil {
-		t.Fatal(err)
-	}
-	cfg, err := egoServerTLS(egoHashPublicKey, func([]byte) ([]byte, error) {
-		for _, e := range leaf.Extensions {
-			if e.Id.String() == "1.3.6.1.4.1.311.105.1" {
-				return e.Value, nil
-			}
-		}
-		return nil, errors.New("no report")
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return cfg.Certificates[0]
 }
 
 // A TDX guest has nothing that EGo could verify, and says so before it starts.

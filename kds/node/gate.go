@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/ratls"
@@ -88,7 +89,11 @@ func (g *gate) node(ctx context.Context, constraints []string, ev ratls.Evidence
 	if err != nil {
 		return nil, err
 	}
-	return a.Verified(), nodepolicy.Check(constraints, a.Verified(), a.Now())
+	err = nodepolicy.Check(constraints, a.Verified(), a.Now())
+	if err == nil && g.judge.Unseen(a, evidence.ForNodes) {
+		g.judge.See(a, evidence.ForNodes, func(v *attest.Verified, now time.Time) error { return nodepolicy.Check(constraints, v, now) })
+	}
+	return a.Verified(), err
 }
 
 // peer judges one end of a raft/1 channel and remembers the outcome for the

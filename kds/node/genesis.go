@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"
@@ -56,6 +57,15 @@ func (n *Node) found(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// Check finds what a founding would refuse in what the operators have decided, before they come together for it.
+func (g *Genesis) Check(root attest.Root) error {
+	if err := g.checkRecipients(); err != nil {
+		return err
+	}
+	_, err := newManifest(g, root)
+	return err
 }
 
 // approve gets the operators' signatures over this enclave's statement.

@@ -94,7 +94,7 @@ func (s *site) launch(machine string, image sim.Image, options ...sim.MachineOpt
 }
 
 func (s *site) config(slot string, tee enclave.TEE) Config {
-	cfg := Config{TEE: tee, Root: s.world.Root(), Collateral: s.world.Collateral, Slot: slot, ClusterID: s.pins.ClusterID,
+	cfg := Config{TEE: tee, Root: s.world.Root(), Collateral: s.world.Collateral, EarlyCollateral: s.world.EarlyCollateral, Slot: slot, ClusterID: s.pins.ClusterID,
 		PeerListen: s.address(), APIListen: s.address(), AdminListen: "127.0.0.1:0", DataDir: s.t.TempDir(),
 		Timeouts: timeouts, Logger: testLog(), Clock: s.clock}
 	s.mu.Lock()
@@ -214,18 +214,7 @@ func (s *site) clientOf(app enclave.TEE, endpoints ...string) *client.Client {
 
 // attest makes the evidence of an app.
 func (s *site) attest(app enclave.TEE) func(context.Context, [64]byte) (ratls.Evidence, error) {
-	return func(ctx context.Context, reportData [64]byte) (ratls.Evidence, error) {
-		quote, err := app.Quote(ctx, reportData)
-		if err != nil {
-			return ratls.Evidence{}, err
-		}
-		collateral, err := s.world.Collateral(ctx, quote)
-		if err != nil {
-			return ratls.Evidence{}, err
-		}
-		raw, err := collateral.Marshal()
-		return ratls.Evidence{Quote: quote, Collateral: raw}, err
-	}
+	return ratls.Attester(app.Quote, s.world.Collateral)
 }
 
 func (s *site) endpoints() (list []string) {

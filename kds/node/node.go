@@ -38,6 +38,7 @@ const stopGrace = 3 * time.Second // for leadership transfer and open requests a
 type tuning struct {
 	channelAge     time.Duration // of a raft channel, after which both ends are judged anew
 	sweepEvery     time.Duration // between two looks at the members' last evidence
+	foretellEvery  time.Duration // between two looks at all machines by Intel's next evaluation
 	expelGrace     time.Duration // between a change of the node policy and the end of channels to members of code that it refuses
 	supersedeGrace time.Duration // of the leader's silence, after which a superseded boot asks its peers
 	paceBurst      int           // new boots of one slot in a row
@@ -49,7 +50,7 @@ type tuning struct {
 	aliveLook      time.Duration // of a survivor for a majority, before it takes part in a recovery
 }
 
-var defaultTuning = tuning{channelAge: 15 * time.Minute, sweepEvery: 10 * time.Minute, supersedeGrace: 3 * time.Second,
+var defaultTuning = tuning{channelAge: 15 * time.Minute, sweepEvery: 10 * time.Minute, foretellEvery: 10 * time.Minute, supersedeGrace: 3 * time.Second,
 	expelGrace: 15 * time.Second, paceBurst: 6, paceRefill: 5 * time.Second, reconcileEvery: time.Second, joinPatience: 5 * time.Second, reach: 10 * time.Second, aliveProbe: 500 * time.Millisecond, aliveLook: 5 * time.Second}
 
 // Node is one boot of one node. Each of its parts knows those that it needs, and
@@ -145,11 +146,16 @@ func (n *Node) assemble(verifier *attest.Verifier) error {
 	n.replica = &replica{id: n.boot.id, level: state.KnownLevel(), machine: state.New()}
 	newStateMetrics(n.registry, n.replica.view)
 
-	judge, err := evidence.NewJudge(evidence.Config{Machine: n.replica.machine, Verifier: verifier, Source: source(n.cfg.Collateral), Clock: n.cfg.Clock, Logger: log})
+	var early evidence.Source
+	if n.cfg.EarlyCollateral != nil {
+		early = source(n.cfg.EarlyCollateral)
+	}
+	judge, err := evidence.NewJudge(evidence.Config{Machine: n.replica.machine, Verifier: verifier, Source: source(n.cfg.Collateral), Early: early, Clock: n.cfg.Clock, Logger: log})
 	if err != nil {
 		return err
 	}
 	n.prover.grace = judge.Grace
+	n.registry.MustRegister(&figures{replica: n.replica, slot: n.cfg.Slot, outlook: judge.Outlook, now: judge.Now})
 	policies := &policies{replica: n.replica, log: log, tune: tune, least: n.cfg.MinNodePolicy, attach: n.prover.attach, changed: sweep}
 	channels := newChannels()
 	checks := &memberChecks{replica: n.replica, policies: policies, channels: channels, metrics: n.metrics, log: log, of: map[raftstore.ServerID]memberCheck{}}

@@ -74,6 +74,7 @@ func (s *site) restart(old *running, image sim.Image) *running {
 
 // load asks for keys without a pause until stop.
 type load struct {
+	constraint     string
 	stop           func()
 	sent, failed   atomic.Int64
 	longest        atomic.Int64 // nanoseconds from one answer to the next, over all clients
@@ -85,7 +86,12 @@ type load struct {
 // newLoad has several apps ask; each request may take as long as an app would wait.
 func newLoad(t *testing.T, s *site, clients int, wait time.Duration) *load {
 	t.Helper()
-	l := &load{}
+	return newLoadOf(t, s, appImage.Constraint(), clients, wait)
+}
+
+func newLoadOf(t *testing.T, s *site, constraint string, clients int, wait time.Duration) *load {
+	t.Helper()
+	l := &load{constraint: constraint}
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{}, clients)
 	l.last.Store(time.Now().UnixNano())
@@ -111,7 +117,7 @@ func (l *load) ask(ctx context.Context, c *client.Client, wait time.Duration) {
 	limited, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	start := time.Now()
-	k, _, err := c.Key(limited, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"})
+	k, _, err := c.Key(limited, api.KeyRequest{Constraint: l.constraint, Name: "db", Purpose: "aes-256"})
 	k.Destroy()
 	if ctx.Err() != nil {
 		return // cut off by the end of the test, not by the cluster

@@ -34,7 +34,7 @@ func BenchmarkPolicies(b *testing.B) {
 				v := s.visitor(leader.APIAddr(), verify)
 				calls[i] = func() error { return v.again(b.Context(), request())() }
 			}
-			took, rate := measure(b, calls, 2*time.Second)
+			took, rate, _ := measure(b, calls, 2*time.Second)
 			b.Logf("%6d policies, %-13s %3d callers: %6.0f/s, p50 %7.2f ms, p99 %7.2f ms", len(ids), name, callers, rate, percentile(took, 50), percentile(took, 99))
 		}
 	}

@@ -4,6 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+
+	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/kds/evidence"
+	"github.com/claviger/claviger/kds/httpapi"
 )
 
 var (
@@ -43,32 +47,59 @@ func (n *Node) readiness(context.Context) error {
 	case isClosed(n.ending.begun):
 		return ErrEnded
 	case store.Err() != nil:
-		return ErrStoreFailed
+		return &httpapi.Lack{Part: httpapi.PartDisk, Err: ErrStoreFailed}
 	case store.Halted() || n.replica.machine.Halted() != nil:
-		return errHalted
+		return &httpapi.Lack{Part: httpapi.PartBuild, Err: errHalted}
 	case !n.replica.votes():
 		return ErrNotReady
 	case !led:
-		return errNoLeader
+		return &httpapi.Lack{Part: httpapi.PartQuorum, Err: errNoLeader}
 	}
-	return n.prover.expired()
+	if err := n.prover.expired(); err != nil {
+		return &httpapi.Lack{Part: httpapi.PartCollateral, Err: err}
+	}
+	return nil
 }
 
 // waiting says what keeps this boot from a vote.
 func (n *Node) waiting() error {
 	if err := n.archives.fault(); err != nil {
-		return fmt.Errorf("%w, and cannot write its archive: %w", ErrNotReady, err)
+		return &httpapi.Lack{Part: httpapi.PartDisk, Err: fmt.Errorf("%w, and cannot write its archive: %w", ErrNotReady, err)}
 	}
 	switch {
 	case n.cfg.Genesis != nil:
-		return fmt.Errorf("%w: the cluster is not founded; the log says what that waits for", ErrNotReady)
+		return &httpapi.Lack{Part: httpapi.PartOperators, Err: fmt.Errorf("%w: the cluster is not founded; the log says what that waits for", ErrNotReady)}
 	case n.cfg.Recovery != nil:
-		return fmt.Errorf("%w: the cluster is not recovered; the log says what that waits for", ErrNotReady)
+		return &httpapi.Lack{Part: httpapi.PartOperators, Err: fmt.Errorf("%w: the cluster is not recovered; the log says what that waits for", ErrNotReady)}
 	case n.joiner.alone.Load():
-		return errAlone
+		return &httpapi.Lack{Part: httpapi.PartCluster, Err: errAlone}
 	}
-	if why := n.joiner.refused.Load(); why != nil {
-		return fmt.Errorf("%w: %w", ErrNotReady, *why)
+	why := n.joiner.refused.Load()
+	if why == nil {
+		return ErrNotReady
 	}
-	return ErrNotReady
+	return &httpapi.Lack{Part: partOf(*why), Err: fmt.Errorf("%w: %w", ErrNotReady, *why)}
+}
+
+// noLeaderText refuses a boot while nobody leads. The boot knows the reason by these words: members of released builds send them, too, and
+// no code.
+const noLeaderText = "no leader is known; try again when a majority of the nodes is up"
+
+// partOf says what a boot lacks that was not admitted.
+func partOf(why error) string {
+	switch {
+	case errors.Is(why, errOwnCollateral), errors.Is(why, evidence.ErrStale):
+		return httpapi.PartCollateral
+	case errors.Is(why, errOwnEvidence), errors.Is(why, ratls.ErrEvidence):
+		return httpapi.PartEvidence
+	}
+	if r, ok := errors.AsType[*ratls.RefusedError](why); ok && r.Code != ratls.CodeInternal {
+		return httpapi.PartEvidence
+	}
+	if r, ok := errors.AsType[*RefusedError](why); ok && r.Text == noLeaderText {
+		return httpapi.PartQuorum
+	} else if ok { // by a member, such as for want of a ticket
+		return httpapi.PartAdmission
+	}
+	return httpapi.PartCluster
 }

@@ -23,7 +23,7 @@ func TestCollateralThatRunsOutIsSaid(t *testing.T) {
 		t.Errorf("20 days without a source: %d %s, %s left", code, body, a.prover.left())
 	}
 	clock.days(20)
-	if code, body := readyz(t, a); code == http.StatusOK || !strings.Contains(body, "has run out 2") || a.prover.left() >= 0 {
+	if code, body := readyz(t, a); code == http.StatusOK || !strings.Contains(body, "has run out 2") || !strings.HasPrefix(body, "not ready: collateral: ") || a.prover.left() >= 0 {
 		t.Errorf("40 days without a source: %d %s, %s left", code, body, a.prover.left())
 	}
 }
@@ -41,13 +41,30 @@ func TestFaultsOfAJoinerAreNoLostMajority(t *testing.T) {
 	b := s.run(cfg)
 	poll(t, "it says what is missing, also after its patience", func() bool {
 		code, body := readyz(t, b)
-		return src.asked.Load() > 4 && code != http.StatusOK && strings.Contains(body, "collateral of our own platform: unreachable")
+		return src.asked.Load() > 4 && code != http.StatusOK && strings.HasPrefix(body, "not ready: collateral: ") && strings.Contains(body, "collateral of our own platform: unreachable")
 	})
 	cfg = s.config("c", s.launch("machine-c", nodeImage))
 	onDisk(&cfg).Store(true)
 	c := s.run(cfg)
 	poll(t, "it has tried to write", func() bool { return c.archives.fault() != nil })
-	if code, body := readyz(t, c); code == http.StatusOK || !strings.Contains(body, "cannot write its archive: ") {
+	if code, body := readyz(t, c); code == http.StatusOK || !strings.Contains(body, "cannot write its archive: ") || !strings.HasPrefix(body, "not ready: disk: ") {
 		t.Errorf("a full disk: %d %s", code, body)
 	}
+}
+
+// A boot that comes to a cluster without a majority waits for other nodes, and for no word of the operators.
+func TestABootWithoutALeaderLacksAQuorum(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	s.start("a", "b", "c")
+	b, c := s.slot("b"), s.slot("c")
+	for _, n := range []*running{b, c} {
+		n.Close()
+		<-n.done
+	}
+	again := s.run(s.config("c", s.launch("machine-c", nodeImage)))
+	poll(t, "it says that too few nodes are up", func() bool {
+		code, body := readyz(t, again)
+		return code != http.StatusOK && strings.HasPrefix(body, "not ready: quorum: ") && strings.Contains(body, noLeaderText)
+	})
 }

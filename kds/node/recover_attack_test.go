@@ -412,18 +412,7 @@ func (l *lostSite) clientAt(epoch uint64, endpoints ...string) *client.Client {
 	l.t.Helper()
 	app := l.launch("machine-app", appImage)
 	c, err := client.New(client.Config{ClusterID: l.pins.ClusterID, Endpoints: endpoints, Root: l.world.Root(), MinEpoch: epoch,
-		Attest: func(ctx context.Context, reportData [64]byte) (ratls.Evidence, error) {
-			quote, err := app.Quote(ctx, reportData)
-			if err != nil {
-				return ratls.Evidence{}, err
-			}
-			collateral, err := l.world.Collateral(ctx, quote)
-			if err != nil {
-				return ratls.Evidence{}, err
-			}
-			raw, err := collateral.Marshal()
-			return ratls.Evidence{Quote: quote, Collateral: raw}, err
-		}})
+		Attest: l.attest(app)})
 	if err != nil {
 		l.t.Fatal(err)
 	}

@@ -41,7 +41,7 @@ func BenchmarkRegisters(b *testing.B) {
 					for i := range calls {
 						calls[i] = scene.make(i)
 					}
-					took, rate := measure(b, calls, time.Second)
+					took, rate, _ := measure(b, calls, time.Second)
 					rates[scene.name] = rate
 					b.Logf("%-20s %7.0f/s, p50 %7.2f ms, p99 %7.2f ms", scene.name, rate, percentile(took, 50), percentile(took, 99))
 				}

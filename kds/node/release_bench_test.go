@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"slices"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -37,8 +38,10 @@ func (c constant) Release(context.Context, api.Evidence, api.KeyRequest) (api.Ke
 	return c.reply, nil
 }
 
+const overNew = "release over a new channel"
+
 // BenchmarkRelease asks the leader of three nodes for keys, over warm channels with one request each at a time, and over
-// new ones. Beside it, in turns: the same server with a service that answers a constant, the same after a Raft commit, which is
+// new ones, in HTTP/2 and in frames. Beside it, in turns: the same server with a service that answers a constant, the same after a Raft commit, which is
 // what no release can be faster than, and the commits alone of as many callers, with entries of the same kind. All of them, and the clients, share the processors.
 func BenchmarkRelease(b *testing.B) {
 	s := newSite(b)
@@ -46,28 +49,31 @@ func BenchmarkRelease(b *testing.B) {
 	leader := s.leader()
 	request := api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}
 	verify := s.verify()
-	visitor := func(address string) *visitor { return s.visitor(address, verify) }
+	var open []*visitor // of this scene: a node takes only so many connections from one address
+	keep := func(v *visitor) *visitor { open = append(open, v); return v }
+	framed := func(address string) *visitor { return keep(s.framed(address, verify)) }
+	visitor := func(address string) *visitor { return keep(s.visitor(address, verify)) }
 	reply, err := visitor(leader.APIAddr()).ask(b.Context(), request)
 	if err != nil {
 		b.Fatal(err)
 	}
+	steady := s.constantly(leader, constant{reply: reply})
 	scenes := []struct {
 		name string
 		make func(int) func() error // what caller i does again and again
 	}{
 		{"commit", func(int) func() error { return s.commits(leader) }},
-		{"constant", func() func(int) func() error {
-			address := s.constantly(leader, constant{reply: reply})
-			return func(int) func() error { return visitor(address).again(b.Context(), request) }
-		}()},
+		{"constant", func(int) func() error { return visitor(steady).again(b.Context(), request) }},
+		{"constant in frames", func(int) func() error { return framed(steady).again(b.Context(), request) }},
 		{"commit and constant", func() func(int) func() error {
 			address := s.constantly(leader, constant{reply: reply, commit: s.commits(leader)})
 			return func(int) func() error { return visitor(address).again(b.Context(), request) }
 		}()},
 		{"release", func(int) func() error { return visitor(leader.APIAddr()).again(b.Context(), request) }},
-		{"release over a new channel", func(int) func() error {
+		{"release in frames", func(int) func() error { return framed(leader.APIAddr()).again(b.Context(), request) }},
+		{overNew, func(int) func() error {
 			return func() error {
-				v := visitor(leader.APIAddr())
+				v := s.visitor(leader.APIAddr(), verify)
 				defer v.http.CloseIdleConnections()
 				_, err := v.ask(b.Context(), request)
 				return err
@@ -80,23 +86,33 @@ func BenchmarkRelease(b *testing.B) {
 			for b.Loop() {
 				for _, scene := range scenes {
 					calls := make([]func() error, callers)
+					if scene.name == overNew {
+						calls = calls[:min(callers, 240)] // a node lets 256 handshakes of one address wait
+					}
 					for i := range calls {
 						calls[i] = scene.make(i)
 					}
-					took, rate := measure(b, calls, 2*time.Second)
+					took, rate, used := measure(b, calls, 2*time.Second)
+					for _, v := range open {
+						v.http.CloseIdleConnections()
+					}
+					open = nil
 					rates[scene.name] = rate
-					b.Logf("%-26s %7.0f/s, p50 %7.2f ms, p99 %7.2f ms", scene.name, rate, percentile(took, 50), percentile(took, 99))
+					b.Logf("%-26s %7.0f/s, p50 %7.2f ms, p99 %7.2f ms, %4.0f µs of processor time each", scene.name, rate, percentile(took, 50), percentile(took, 99),
+						float64(used.Microseconds())/float64(len(took)))
 				}
 			}
 			b.ReportMetric(rates["release"]/rates["constant"], "of-constant")
+			b.ReportMetric(rates["release in frames"]/rates["constant in frames"], "of-constant-in-frames")
 			b.ReportMetric(rates["commit and constant"]/rates["constant"], "of-constant-at-most")
 			b.ReportMetric(0, "ns/op")
 		})
 	}
 }
 
-// measure runs all calls at once, again and again, after one of each that does not count.
-func measure(b *testing.B, calls []func() error, d time.Duration) (took []time.Duration, rate float64) {
+// measure runs all calls at once, again and again, after one of each that does not count. It also returns the processor time that this
+// process has used.
+func measure(b *testing.B, calls []func() error, d time.Duration) (took []time.Duration, rate float64, used time.Duration) {
 	var mu sync.Mutex
 	var warm, done sync.WaitGroup
 	begin := make(chan time.Time)
@@ -120,12 +136,21 @@ func measure(b *testing.B, calls []func() error, d time.Duration) (took []time.D
 		})
 	}
 	warm.Wait()
-	start := time.Now()
+	start, before := time.Now(), processorTime()
 	for range calls {
 		begin <- start
 	}
 	done.Wait()
-	return took, float64(len(took)) / time.Since(start).Seconds()
+	return took, float64(len(took)) / time.Since(start).Seconds(), processorTime() - before
+}
+
+// processorTime is what this process has used.
+func processorTime() time.Duration {
+	var used syscall.Rusage
+	if syscall.Getrusage(syscall.RUSAGE_SELF, &used) != nil {
+		return 0
+	}
+	return time.Duration(used.Utime.Nano() + used.Stime.Nano())
 }
 
 // percentile is in milliseconds.
@@ -163,8 +188,8 @@ func (s *site) constantly(n *running, service constant) string {
 		s.t.Fatal(err)
 	}
 	member := n.replica.member.Load()
-	server := httpapi.Server(handler, silent)
-	go server.Serve(ratls.NewListener(inner, &ratls.Config{Protocols: []string{protocolApp}, ClusterID: member.clusterID, Epoch: member.Epoch,
+	server := httpapi.InFrames(httpapi.Server(handler, silent), protocolFrames)
+	go server.Serve(ratls.NewListener(inner, &ratls.Config{Protocols: []string{protocolApp, protocolFrames}, ClusterID: member.clusterID, Epoch: member.Epoch,
 		Attest: n.prover.prove, Verify: s.verify(), PeerOptional: true}))
 	s.t.Cleanup(func() { server.Close() })
 	return inner.Addr().String()
@@ -198,9 +223,25 @@ type visitor struct {
 }
 
 func (s *site) visitor(address string, verify verifier) *visitor {
-	d := &ratls.Dialer{Config: &ratls.Config{Protocols: []string{protocolApp}, ClusterID: s.pins.ClusterID, Verify: verify,
+	return &visitor{&http.Client{Transport: s.dialer(protocolApp, verify).HTTP2Transport()}, "https://" + address + "/v1/keys"}
+}
+
+// framed is a visitor whose requests are in frames.
+func (s *site) framed(address string, verify verifier) *visitor {
+	return &visitor{&http.Client{Transport: s.dialer(protocolFrames, verify).FramesTransport(nil)}, "https://" + address + "/v1/keys"}
+}
+
+// dialer opens channels for an app of its own.
+func (s *site) dialer(protocol string, verify verifier) ratls.DialFunc {
+	d := &ratls.Dialer{Config: &ratls.Config{Protocols: []string{protocol}, ClusterID: s.pins.ClusterID, Verify: verify,
 		Attest: s.attest(s.launch("machine-app", appImage))}}
-	return &visitor{&http.Client{Transport: d.HTTP2Transport()}, "https://" + address + "/v1/keys"}
+	return func(ctx context.Context, network, addr string) (*ratls.Conn, error) {
+		c, err := d.DialContext(ctx, network, addr)
+		if err != nil {
+			return nil, err
+		}
+		return c.(*ratls.Conn), nil
+	}
 }
 
 func (v *visitor) ask(ctx context.Context, req api.KeyRequest) (reply api.KeyReply, err error) {

@@ -37,10 +37,17 @@ func (s *servers) drain() {
 	}
 }
 
+// server is an http.Server, or one like it.
+type server interface {
+	Serve(net.Listener) error
+	Shutdown(context.Context) error
+	Close() error
+}
+
 // serve runs a server until the node stops, or until drain is closed; then
 // requests in progress get stopGrace, or nothing after a Close. At the end it
 // closes done, if there is one.
-func (s *servers) serve(what string, srv *http.Server, l net.Listener, drain <-chan struct{}, done chan<- struct{}) {
+func (s *servers) serve(what string, srv server, l net.Listener, drain <-chan struct{}, done chan<- struct{}) {
 	ctx := s.life.ctx
 	s.running.Go(func() {
 		if err := srv.Serve(l); !errors.Is(err, http.ErrServerClosed) {
@@ -70,7 +77,7 @@ var apiBounds = httpserver.Bounds{Conns: 4096, PerSource: 2048}
 // before it, this boot is nobody's to ask.
 func (n *Node) serveAPI() error {
 	m, store := n.replica.member.Load(), n.replica.store.Load()
-	service, err := kds.New(kds.Config{Store: anywhere{store, n.survivors.fence}, Judge: n.gate.judge, Secrets: n.replica.secrets,
+	service, err := kds.New(kds.Config{Slot: n.cfg.Slot, Store: anywhere{store, n.survivors.fence}, Judge: n.gate.judge, Secrets: n.replica.secrets,
 		Peers: func() kds.Peers { return replicationOf(store) }, Logger: n.log, Registerer: n.registry, Leaves: n.ledger.leaves})
 	if err != nil {
 		return err
@@ -81,14 +88,14 @@ func (n *Node) serveAPI() error {
 	}
 	n.api.Store(&handler)
 	l := ratls.NewListener(apiBounds.Listen(n.listeners.api.open(), n.log), &ratls.Config{
-		Protocols: []string{protocolApp}, ClusterID: m.clusterID, Epoch: m.Epoch, Key: n.boot.key,
+		Protocols: []string{protocolApp, protocolFrames}, ClusterID: m.clusterID, Epoch: m.Epoch, Key: n.boot.key,
 		Attest: n.prover.proveToOlder, Boot: n.prover.boot, Clock: n.cfg.Clock, PeerOptional: true, OnRefused: n.refused,
 		Verify: func(ctx context.Context, hello ratls.Hello, ev ratls.Evidence) (*attest.Verified, error) {
 			v, err := service.Verify(ctx, api.Evidence{Quote: ev.Quote, Collateral: ev.Collateral, Binding: hello.ReportData})
 			return v, asRefusal(err)
 		},
 	})
-	n.servers.serve("api", httpapi.Server(handler, n.log), l, n.servers.draining, n.servers.drained)
+	n.servers.serve("api", httpapi.InFrames(httpapi.Server(handler, n.log), protocolFrames), l, n.servers.draining, n.servers.drained)
 	n.serveEGo(handler, service)
 	return nil
 }

@@ -43,6 +43,29 @@ func (s *sweeper) run(ctx context.Context) {
 	}
 }
 
+// foretellSimulated is for people who publish an evaluation on the simulator, and want to see what becomes of it.
+const foretellSimulated = 2 * time.Second
+
+// foretell looks ahead, from time to time, until ctx ends.
+func (n *Node) foretell(ctx context.Context) {
+	every := n.tune.foretellEvery
+	if n.cfg.Root.Simulated {
+		every = min(every, foretellSimulated)
+	}
+	tick := time.NewTicker(every)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+			limited, cancel := context.WithTimeout(ctx, sweepLimit)
+			n.gate.judge.Foretell(limited)
+			cancel()
+		}
+	}
+}
+
 // sweep judges the last evidence of every member by the collateral of now. It
 // closes the channels of those that are refused and raises an alarm. It never
 // changes the configuration: removing servers is for people, since a source of

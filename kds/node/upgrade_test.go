@@ -21,7 +21,7 @@ var (
 )
 
 // requestPatience is how long an app waits for one key during an upgrade.
-const requestPatience = 30 * time.Second
+const requestPatience = slow * 30 * time.Second
 
 func newImage() sim.Image {
 	v2 := nodeImage

@@ -4,12 +4,13 @@ import (
 	"github.com/claviger/claviger/kds/node/internal/frame"
 )
 
-// The protocols of the peer listener.
+// The protocols of the peer listener, and of the API's.
 const (
 	protocolJoin    = "join/1"
 	protocolRaft    = "raft/1"
 	protocolRecover = "recover/1"
 	protocolApp     = "app/1"
+	protocolFrames  = "app-frames/1" // the same requests and answers in frames
 )
 
 // ErrJoin wraps every fault of the join protocol.

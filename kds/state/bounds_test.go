@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"math/bits"
+	"slices"
 	"strings"
 	"testing"
 
@@ -55,6 +56,12 @@ func TestEntryBounds(t *testing.T) {
 		change(e)
 		return e
 	}
+	releases := func(n int, change func(*Releases)) *Releases {
+		e := together(t, release(1))
+		e.Leaves = slices.Repeat(e.Leaves, n)
+		change(e)
+		return e
+	}
 	signed := func(size int) *Govern {
 		return &Govern{Time: 1, Statement: []byte("s"), Signatures: [][]byte{make([]byte, size)}}
 	}
@@ -81,6 +88,17 @@ func TestEntryBounds(t *testing.T) {
 		"step, proof of epoch":  {steps(1, func(e *StepRegisters) { e.Steps[0].Epoch = 1 }), false},
 		"step, proof of none":   {steps(1, func(e *StepRegisters) { e.Steps[0].Kind = StepProve }), false},
 		"step, proof":           {steps(1, func(e *StepRegisters) { e.Steps[0].Kind, e.Steps[0].Epoch = StepProve, 1 }), true},
+
+		"releases":                 {releases(MaxReleases, func(*Releases) {}), true},
+		"releases, too many":       {releases(MaxReleases+1, func(*Releases) {}), false},
+		"releases, none":           {releases(0, func(*Releases) {}), false},
+		"releases, no decision":    {releases(1, func(e *Releases) { e.Decisions = nil }), false},
+		"releases, many decisions": {releases(1, func(e *Releases) { e.Decisions = append(e.Decisions, e.Decisions[0]) }), false},
+		"releases, another's":      {releases(1, func(e *Releases) { e.Leaves[0].Decision = 1 }), false},
+		"releases, zero leaf":      {releases(2, func(e *Releases) { e.Leaves[1].Leaf = [32]byte{} }), false},
+		"releases, epoch 0":        {releases(1, func(e *Releases) { e.Decisions[0].Basis.Epoch = 0 }), false},
+		"releases, use of none":    {releases(1, func(e *Releases) { e.Decisions[0].Use.Counter = 1 }), false},
+		"releases, no use":         {releases(1, func(e *Releases) { b := &e.Decisions[0].Basis; b.Policy, b.Last = [32]byte{1}, [32]byte{1} }), false},
 
 		"genesis":                    {first(func(*Genesis) {}), true},
 		"genesis, level 0":           {first(func(e *Genesis) { e.Level = 0 }), false},

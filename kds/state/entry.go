@@ -24,8 +24,9 @@ const MaxEntry = 96 << 10
 // registers, and the freshness of evidence in policies, level 7 the memory of what was
 // withdrawn, creations of policies that name their epoch, hashes of long recipients,
 // min_svn for builds that a policy names, and room that is kept for others, level 8
-// machines of AMD's and on Azure.
-const highestLevel = LevelMakers
+// machines of AMD's and on Azure, level 9 releases that share an entry, level 10 quotas for
+// releases, and statements that accept many registers.
+const highestLevel = LevelQuotas
 
 // KnownLevel returns the highest feature level of this build.
 func KnownLevel() uint64 { return highestLevel }
@@ -63,6 +64,10 @@ const (
 	LevelKeptRoom = 7
 	// LevelMakers is the feature level from which members and apps run on machines of AMD's and on Azure.
 	LevelMakers = 8
+	// LevelBatches is the feature level from which releases that arrive together are one entry.
+	LevelBatches = 9
+	// LevelQuotas is the feature level from which releases have quotas, and one statement can accept many registers.
+	LevelQuotas = 10
 )
 
 // Lengths of Admit.Measurement in bytes.
@@ -108,6 +113,10 @@ const (
 	kindRecoverMandated = 13
 	kindStepRegisters   = 14
 	kindHandOver        = 15
+	kindReleases        = 16
+	kindRationed        = 17
+	kindGovernStates    = 18
+	kindOperateStates   = 19
 )
 
 // Entry is one replicated change. Its implementations are in this package.
@@ -367,6 +376,14 @@ func newEntry(kind uint64) Entry {
 		return new(StepRegisters)
 	case kindHandOver:
 		return new(HandOver)
+	case kindReleases:
+		return new(Releases)
+	case kindRationed:
+		return new(Rationed)
+	case kindGovernStates:
+		return new(GovernStates)
+	case kindOperateStates:
+		return new(OperateStates)
 	}
 	return nil
 }

@@ -14,6 +14,7 @@ type frontier struct {
 	size  uint64
 	peaks [][32]byte
 	leaf  [32]byte // the newest, where this machine has appended it
+	head  [32]byte // the root; zero: it has not been computed
 }
 
 // valid reports whether the number of peaks belongs to the size.
@@ -30,20 +31,33 @@ const maxLeaves = 1<<62 - 1
 func (f frontier) append(leaf [32]byte) (frontier, [][32]byte) {
 	proof := slices.Clone(f.peaks)
 	slices.Reverse(proof)
-	peaks := slices.Clone(f.peaks)
-	node := tlog.RecordHash(leaf[:])
-	for range bits.TrailingZeros64(^f.size) {
-		last := len(peaks) - 1
-		node = tlog.NodeHash(peaks[last], node)
-		peaks = peaks[:last]
+	return f.grown([][32]byte{leaf}), proof
+}
+
+// grown returns the frontier with more leaves.
+func (f frontier) grown(leaves [][32]byte) frontier {
+	if len(leaves) == 0 {
+		return f
 	}
-	return frontier{f.size + 1, append(peaks, node), leaf}, proof
+	peaks := append(make([][32]byte, 0, len(f.peaks)+bits.Len(uint(len(leaves)))), f.peaks...)
+	for _, leaf := range leaves {
+		node := tlog.RecordHash(leaf[:])
+		for range bits.TrailingZeros64(^f.size) {
+			last := len(peaks) - 1
+			node = tlog.NodeHash(peaks[last], node)
+			peaks = peaks[:last]
+		}
+		f.size, peaks = f.size+1, append(peaks, node)
+	}
+	f = frontier{size: f.size, peaks: peaks, leaf: leaves[len(leaves)-1]}
+	f.head = f.root()
+	return f
 }
 
 // root returns the tree head; zero for an empty tree, which is never signed.
 func (f frontier) root() [32]byte {
-	if len(f.peaks) == 0 {
-		return [32]byte{}
+	if len(f.peaks) == 0 || f.head != [32]byte{} {
+		return f.head
 	}
 	node := tlog.Hash(f.peaks[len(f.peaks)-1])
 	for _, peak := range slices.Backward(f.peaks[:len(f.peaks)-1]) {

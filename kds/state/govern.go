@@ -66,32 +66,55 @@ func (e *ReleaseGoverned) check() error {
 	if e.Policy == [32]byte{} || e.Last == [32]byte{} {
 		return fmt.Errorf("%w: no policy", ErrEntry)
 	}
-	if u := &e.Use; u.Counter == 0 || u.Day > maxUnix/86400 || !slices.Contains(measurements[u.TEE], len(u.Measurement)) {
-		return fmt.Errorf("%w: it does not say who gets the key", ErrEntry)
+	if err := e.Use.check(); err != nil {
+		return err
 	}
 	return e.Release.check()
 }
 
-func (d *data) releaseGoverned(e *ReleaseGoverned) (any, error) {
-	p, ok := d.governed.get(e.Policy)
+func (u *Use) check() error {
+	if u.Counter == 0 || u.Day > maxUnix/86400 || !slices.Contains(measurements[u.TEE], len(u.Measurement)) {
+		return fmt.Errorf("%w: it does not say who gets the key", ErrEntry)
+	}
+	return nil
+}
+
+// inForce returns nil while a statement is the last that was carried out for a policy.
+func (d *data) inForce(policy, last [32]byte) error {
+	p, ok := d.governed.get(policy)
 	switch {
 	case !ok:
-		return nil, ErrPolicy
-	case p.Last != e.Last:
-		return nil, ErrPolicyMoved
+		return ErrPolicy
+	case p.Last != last:
+		return ErrPolicyMoved
 	}
-	released, err := d.release(&e.Release)
-	if err != nil {
+	return nil
+}
+
+func (d *data) releaseGoverned(e *ReleaseGoverned) (any, error) {
+	if err := d.inForce(e.Policy, e.Last); err != nil {
 		return nil, err
 	}
-	if uses, news := p.used(e.Use); news {
+	released, err := d.release(&e.Release)
+	if err == nil {
+		d.noteUse(e.Policy, e.Use)
+	}
+	return released, err
+}
+
+// noteUse remembers who has got a key of a policy.
+func (d *data) noteUse(policy [32]byte, u Use) {
+	p, ok := d.governed.get(policy)
+	if !ok {
+		return
+	}
+	if uses, news := p.used(u); news {
 		next := *p
 		next.Uses = uses
 		if d.level < LevelKeptRoom || next.size() <= d.governed.free(p, MaxGoverned) {
 			_ = d.governed.put(&next, MaxGoverned) // where there is no room, the use is not remembered
 		}
 	}
-	return released, nil
 }
 
 // approval is a signature with the key that made it.
@@ -114,7 +137,7 @@ func (e *Govern) signers() ([]approval, error) {
 }
 
 // govern takes signatures of a statement, and carries it out if they suffice.
-func (d *data) govern(e *Govern) (any, error) {
+func (d *data) govern(e *Govern, states []byte) (any, error) {
 	s, err := govern.Parse(e.Statement)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
@@ -131,6 +154,10 @@ func (d *data) govern(e *Govern) (any, error) {
 		return nil, fmt.Errorf("%w: a creation names its epoch from level %d on, and the cluster is at %d", ErrLevel, LevelCreationEpoch, d.level)
 	case s.Kind == govern.ConfirmRegisters && d.level < LevelRegisters:
 		return nil, fmt.Errorf("%w: there are no registers before feature level %d", ErrStatement, LevelRegisters)
+	case s.AcceptsMany() && d.level < LevelQuotas: // builds of before cannot read it
+		return nil, ErrOneState
+	case len(states) > 0 && !s.AcceptsMany():
+		return nil, errIdleStates
 	case [32]byte(s.Cluster) != [32]byte(d.clusterID):
 		return nil, fmt.Errorf("%w: it is of cluster %s", ErrStatement, s.Cluster)
 	case e.Time < d.floor:
@@ -170,7 +197,7 @@ func (d *data) govern(e *Govern) (any, error) {
 	var confirmed registers
 	if s.Kind == govern.ConfirmRegisters {
 		var already bool
-		if confirmed, already, err = d.confirmed(derive.Policy(p.ID), &word{s.Register, s.Accept, s.Version}, true); err != nil {
+		if confirmed, already, err = d.confirmed(derive.Policy(p.ID), &word{s.Register, s.Accept, s.Version, states}, true); err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrStatement, err)
 		}
 		if already {
@@ -209,7 +236,9 @@ func (d *data) govern(e *Govern) (any, error) {
 }
 
 // Try returns nil, or why Apply would reject a statement now. It changes nothing.
-func (m *Machine) Try(e *Govern) error {
+func (m *Machine) Try(e *Govern) error { return m.try(e) }
+
+func (m *Machine) try(e Entry) error {
 	m.mu.RLock()
 	d := m.d // a value: nothing that it leads to changes
 	m.mu.RUnlock()

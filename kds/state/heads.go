@@ -34,6 +34,13 @@ func NewHeads() *Heads { return &Heads{Machine: New()} }
 // Apply applies the entry and remembers the head after it.
 func (h *Heads) Apply(index uint64, entry []byte) any {
 	result := h.Machine.Apply(index, entry)
+	if many, ok := result.(ReleasedTogether); ok {
+		log := many.before
+		for i := range many.leaves {
+			log = log.grown(many.leaves[i : i+1])
+			h.roots = append(h.roots, log.root())
+		}
+	}
 	switch log := h.log(); log.size {
 	case h.end(): // no leaf more
 	case h.end() + 1:

@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -67,6 +68,7 @@ var (
 	ErrOvertaken   = errors.New("state: another statement about the policy came first; look at the policy again, then make and sign a new one")
 	ErrExpired     = errors.New("state: the statement has expired, or would stay open for too long")
 	ErrProposal    = errors.New("state: no such statement waits for approvals")
+	ErrQuota       = errors.New("state: the node has released as many keys for constraints as its quota allows for now")
 	ErrCounter     = errors.New("state: the keys have another counter")
 	ErrHalted      = errors.New("state: halted at an entry this build does not understand; update the node")
 	errIndex       = errors.New("state: entries must come with rising indexes")
@@ -146,7 +148,7 @@ type Head struct {
 	Root [32]byte
 }
 
-// View is a consistent copy of what is not per key.
+// View is what is not per key, at one moment. Its lists are those of the state: read only.
 type View struct {
 	Applied          uint64 // index of the last entry
 	Level            uint64 // feature level; 0 before genesis
@@ -206,6 +208,7 @@ type data struct {
 	collateral    sets
 	governed      policies
 	registers     registers
+	quotas        quotas
 	pending       *pending // a recovery that is not complete; nothing else is set then
 }
 
@@ -263,9 +266,22 @@ func (m *Machine) Apply(index uint64, entry []byte) (result any) {
 	case err != nil:
 		return &Rejected{err}
 	}
-	m.recent = m.recent.follow(m.d.log, e)
-	m.tail.follow(before.log, m.d.log)
+	m.follow(before.log, out)
 	return out
+}
+
+// follow remembers the leaves with which an entry has made the log longer.
+func (m *Machine) follow(before frontier, result any) {
+	now := m.d.log
+	if now.size == before.size {
+		return
+	}
+	leaves := [][32]byte{now.leaf}
+	if many, ok := result.(ReleasedTogether); ok {
+		leaves = many.leaves
+	}
+	m.recent = m.recent.follow(now, leaves)
+	m.tail.follow(now.size, leaves)
 }
 
 func (m *Machine) halt(index uint64, err error) error {
@@ -315,8 +331,14 @@ func (d *data) apply(e Entry, known uint64) (any, error) {
 		return d.release(e)
 	case *ReleaseGoverned:
 		return d.releaseGoverned(e)
+	case *Releases:
+		return d.record(e, math.MaxUint64), nil
+	case *Rationed:
+		return d.rationed(e)
 	case *Govern:
-		return d.govern(e)
+		return d.govern(e, nil)
+	case *GovernStates:
+		return d.govern(&e.Govern, e.States)
 	case *ShareOut:
 		return d.shareOut(e)
 	case *StepRegisters:
@@ -326,9 +348,11 @@ func (d *data) apply(e Entry, known uint64) (any, error) {
 	case *CommitRoots:
 		return d.commit(e)
 	case *Operate:
-		return d.operate(e, nil)
+		return d.operate(e, beside{})
 	case *HandOver:
-		return d.operate(&e.Operate, e.Recipients)
+		return d.operate(&e.Operate, beside{recipients: e.Recipients})
+	case *OperateStates:
+		return d.operate(&e.Operate, beside{states: e.States})
 	}
 	return nil, ErrKind
 }
@@ -463,19 +487,28 @@ func compareNumbers(a, b []byte) int {
 	return bytes.Compare(a, b)
 }
 
-func (d *data) release(e *Release) (any, error) {
+// allows returns nil while what a release was decided under is in force.
+func (d *data) allows(e *Release) error {
 	switch {
 	case e.Epoch != d.epoch:
-		return nil, ErrEpoch
+		return ErrEpoch
 	case e.NodePolicy != d.nodePolicy:
-		return nil, ErrNodePolicy
+		return ErrNodePolicy
 	case e.Generation == 0 || e.Generation > d.generation:
-		return nil, ErrGeneration
+		return ErrGeneration
 	case d.uncommitted():
-		return nil, ErrUncommitted
+		return ErrUncommitted
 	case !d.collateral.current(e.CollateralKey, e.CollateralVersion):
-		return nil, ErrCollateral
-	case d.log.size >= maxLeaves:
+		return ErrCollateral
+	}
+	return nil
+}
+
+func (d *data) release(e *Release) (any, error) {
+	if err := d.allows(e); err != nil {
+		return nil, err
+	}
+	if d.log.size >= maxLeaves {
 		return nil, ErrFull
 	}
 	next, proof := d.log.append(e.Leaf)
@@ -514,7 +547,7 @@ func (m *Machine) View() View {
 		Applied: d.applied, Level: d.level, ClusterID: d.clusterID, Manifest: d.manifest, IdentityKey: d.identity, RecoveryKey: orNil(d.recoveryKey),
 		Epoch: d.epoch, Generation: d.generation, GenerationIDs: orNil(d.roots), Ended: d.ended, Sequence: d.sequence,
 		NodePolicy: d.nodePolicy, NodePolicyText: d.policy, NodePolicySigned: orNil(d.policySigned), Operators: d.operators, LastStatement: d.lastStatement, Log: Head{d.log.size, d.log.root()},
-		Members: slices.Clone(d.members), Tickets: orNil(d.tickets), Removed: orNil(d.removed),
+		Members: d.members, Tickets: orNil(d.tickets), Removed: orNil(d.removed),
 	}
 	if d.pending != nil {
 		v.Recovering, v.Received = true, uint64(len(d.pending.received))

@@ -12,8 +12,8 @@ type ticket = api.Ticket
 
 // operate carries out one statement of the operators, if it is the next one for
 // this cluster and epoch and enough of them signed it. A rejected one uses no
-// sequence number up. The recipients beside it belong to a change of the operators.
-func (d *data) operate(e *Operate, beside []string) (any, error) {
+// sequence number up. What is beside it has to belong to it.
+func (d *data) operate(e *Operate, with beside) (any, error) {
 	s, err := api.ParseAdmin(e.Statement)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
@@ -30,20 +30,20 @@ func (d *data) operate(e *Operate, beside []string) (any, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
 	}
-	if _, ok := body.(*api.OperatorsChange); !ok && len(beside) > 0 {
-		return nil, fmt.Errorf("%w: recipients beside a statement of kind %s", ErrStatement, s.Kind)
+	if err := with.belongs(body); err != nil {
+		return nil, err
 	}
 	if err := d.operators.Check(e.Statement, e.Approvals); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
 	}
-	if err := d.perform(e, body, beside); err != nil {
+	if err := d.perform(e, body, with); err != nil {
 		return nil, err
 	}
 	d.sequence, d.lastStatement = d.sequence+1, sha256.Sum256(e.Statement)
 	return Operated{s.Sequence, s.Kind}, nil
 }
 
-func (d *data) perform(e *Operate, body api.AdminBody, beside []string) error {
+func (d *data) perform(e *Operate, body api.AdminBody, with beside) error {
 	switch b := body.(type) {
 	case *api.NodePolicyChange:
 		if b.Parent != d.nodePolicy {
@@ -63,7 +63,7 @@ func (d *data) perform(e *Operate, body api.AdminBody, beside []string) error {
 		if err != nil {
 			return fmt.Errorf("%w: %w", ErrStatement, err)
 		}
-		recipients, err := d.recipients(b, beside)
+		recipients, err := d.recipients(b, with.recipients)
 		if err != nil {
 			return err
 		}
@@ -91,7 +91,13 @@ func (d *data) perform(e *Operate, body api.AdminBody, beside []string) error {
 		if d.level < LevelRegisters {
 			break // likewise
 		}
-		return d.confirmConstraint(b)
+		return d.confirmConstraint(b, with.states)
+	case *api.ReleaseQuotas:
+		if d.level < LevelQuotas {
+			break // likewise
+		}
+		d.quotas.Set = *b
+		return nil
 	}
 	return fmt.Errorf("%w: unknown kind", ErrStatement)
 }
@@ -132,5 +138,6 @@ func (d *data) remove(slot string) error {
 	d.removed = keepLast(MaxRemoved, d.removed, append(slices.Clone(m.Former), m.ServerID)...)
 	d.expelled = keepLast(MaxRemoved, d.expelled, m.PlatformID)
 	d.tickets = without(d.tickets, func(t ticket) bool { return t.Slot == slot })
+	d.quotas.forget(slot)
 	return nil
 }

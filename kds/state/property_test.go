@@ -24,7 +24,7 @@ func genEntries(t testing.TB, rt *rapid.T) [][]byte {
 	}
 	for i := range rapid.IntRange(1, 40).Draw(rt, "length") {
 		var e Entry
-		switch rapid.IntRange(0, 20).Draw(rt, fmt.Sprintf("kind %d", i)) {
+		switch rapid.IntRange(0, 24).Draw(rt, fmt.Sprintf("kind %d", i)) {
 		case 0:
 			e = genesis(t)
 		case 1, 2, 3:
@@ -50,6 +50,13 @@ func genEntries(t testing.TB, rt *rapid.T) [][]byte {
 			e = genGovern(t, rt)
 		case 18, 19, 20:
 			e = genSteps(t, rt)
+		case 21, 22:
+			id := govern.Hash(creation(t, document(1)))
+			e = together(t, genReleases(rt, &Policy{ID: id, Last: id})...)
+		case 23, 24:
+			id := govern.Hash(creation(t, document(1)))
+			e = &Rationed{Slot: rapid.SampledFrom([]string{"a", "b"}).Draw(rt, "of"), Time: rapid.Int64Range(1, 3*day).Draw(rt, "at"),
+				Releases: *together(t, genReleases(rt, &Policy{ID: id, Last: id})...)}
 		case 10:
 			e = &RaiseLevel{Epoch: 1, Level: highestLevel}
 		case 11:
@@ -104,7 +111,9 @@ func genGovern(t testing.TB, rt *rapid.T) Entry {
 
 func genBody(rt *rapid.T) api.AdminBody {
 	slot := rapid.SampledFrom([]string{"a", "b", "c"}).Draw(rt, "slot")
-	switch rapid.IntRange(0, 14).Draw(rt, "body") {
+	switch rapid.IntRange(0, 15).Draw(rt, "body") {
+	case 15:
+		return &api.ReleaseQuotas{Machine: 1, Binding: 2, Constraints: 3}
 	case 14:
 		return &api.RegistersConfirmation{Constraint: "C:aa", Name: "db", Accept: api.ID{1}, Version: rapid.Uint64Max(2).Draw(rt, "version")}
 	case 13:
@@ -188,6 +197,7 @@ func TestPropertyDeterministic(t *testing.T) {
 func FuzzApply(f *testing.F) {
 	lost := recovery(f, run(f, genesis(f), put(1), admit()))
 	for _, e := range []Entry{genesis(f), put(1), admit(), release(1), &RaiseLevel{Epoch: 1, Level: 2}, commit(1, 1), commit(2, 1, 2), lost.entry(), lost.parts(MaxPart)[0],
+		together(f, release(1), releaseOf(&Policy{ID: [32]byte{1}, Last: [32]byte{1}}, 1, 1), release(2), release(1)), largest(MaxReleases),
 		&StepRegisters{Bases: []Basis{basis(run(f, genesis(f), put(1)))}, Steps: []RegisterStep{step(StepSwap, binding(f, "C:aa"), "db", 1, 1), step(StepProve, binding(f, "C:aa"), "db", 1, 1)}}} {
 		f.Add(encode(f, e))
 	}

@@ -1,7 +1,6 @@
 package state
 
 import (
-	"errors"
 	"math/bits"
 
 	"golang.org/x/mod/sumdb/tlog"
@@ -10,21 +9,20 @@ import (
 // maxRecent is how many leaves a recent remembers; each takes some 64 bytes.
 const maxRecent = 1 << 13
 
-var errNotRecent = errors.New("state: a hash from before what is remembered")
-
 // recent remembers the nodes of the tree that the newest leaves have completed,
 // so that a leaf can be proven under a later head than its own. It is memory of
 // this process and no state: another node may remember more or less.
 type recent struct {
 	first  uint64 // leaves that came before
 	size   uint64
+	start  int64               // tlog's count of the nodes that those leaves have completed
 	peaks  map[int64]tlog.Hash // of the tree of the first leaves, by tlog's index
 	hashes []tlog.Hash         // from the index that follows those
 }
 
 // newRecent remembers what comes after a log.
 func newRecent(f frontier) *recent {
-	r := &recent{first: f.size, size: f.size, peaks: map[int64]tlog.Hash{}}
+	r := &recent{first: f.size, size: f.size, start: tlog.StoredHashCount(int64(f.size)), peaks: make(map[int64]tlog.Hash, len(f.peaks))}
 	done := uint64(0)
 	for _, peak := range f.peaks {
 		level := bits.Len64(f.size-done) - 1
@@ -34,75 +32,95 @@ func newRecent(f frontier) *recent {
 	return r
 }
 
-// ReadHashes implements tlog.HashReader.
-func (r *recent) ReadHashes(indexes []int64) ([]tlog.Hash, error) {
-	start := tlog.StoredHashCount(int64(r.first))
-	out := make([]tlog.Hash, len(indexes))
-	for i, index := range indexes {
-		at := index - start
-		peak, known := r.peaks[index]
-		switch {
-		case known:
-			out[i] = peak
-		case at >= 0 && at < int64(len(r.hashes)):
-			out[i] = r.hashes[at]
-		default:
-			return nil, errNotRecent
-		}
+// hash returns that of a complete node, which has the leaves from n<<level on.
+func (r *recent) hash(level int, n uint64) (hash tlog.Hash, ok bool) {
+	index := tlog.StoredHashIndex(level, int64(n))
+	if at := index - r.start; at >= 0 && at < int64(len(r.hashes)) {
+		return r.hashes[at], true
 	}
-	return out, nil
+	hash, ok = r.peaks[index]
+	return hash, ok
 }
 
-// leafOf returns what an entry appends to the log, if it is a release.
-func leafOf(e Entry) (leaf [32]byte, ok bool) {
-	switch e := e.(type) {
-	case *Release:
-		return e.Leaf, true
-	case *ReleaseGoverned:
-		return e.Release.Leaf, true
+// room returns a list that takes n more. It doubles long lists, where append adds a quarter and so copies them more often.
+func room[T any](list []T, n int) []T {
+	if len(list)+n <= cap(list) {
+		return list
 	}
-	return leaf, false
+	return append(make([]T, 0, 2*len(list)+n), list...)
 }
 
-// follow takes in that the log is now f, after an entry that was accepted.
-func (r *recent) follow(f frontier, e Entry) *recent {
-	leaf, ok := leafOf(e)
-	if r != nil && f.size == r.size {
-		return r
-	}
-	if r == nil || !ok || f.size != r.size+1 || len(r.hashes) >= 2*maxRecent {
+// follow takes in that the log is now f, whose newest leaves are these. Where more have come, it begins anew.
+func (r *recent) follow(f frontier, leaves [][32]byte) *recent {
+	if r == nil || f.size != r.size+uint64(len(leaves)) || len(r.hashes) >= 2*maxRecent {
 		return newRecent(f)
 	}
-	more, err := tlog.StoredHashesForRecordHash(int64(r.size), tlog.RecordHash(leaf[:]), r)
-	if err != nil {
+	if !r.add(leaves) {
 		return newRecent(f)
 	}
-	r.hashes, r.size = append(r.hashes, more...), f.size
 	return r
+}
+
+// add takes in leaves, with the nodes that they complete.
+func (r *recent) add(leaves [][32]byte) bool {
+	r.hashes = room(r.hashes, 2*len(leaves))
+	for i := range leaves {
+		node := tlog.RecordHash(leaves[i][:])
+		r.hashes = append(r.hashes, node)
+		for level, n := 0, r.size; n&1 == 1; level, n = level+1, n>>1 {
+			left, ok := r.hash(level, n-1)
+			if !ok {
+				return false
+			}
+			node = tlog.NodeHash(left, node)
+			r.hashes = append(r.hashes, node)
+		}
+		r.size++
+	}
+	return true
 }
 
 // Prove returns the proof that a leaf is in the log that had size leaves. It is
 // not ok for leaves that came long ago, or before this process, and for logs that
 // are still to come.
+//
+// Deprecated: the result of a release proves it.
 func (m *Machine) Prove(index, size uint64) (proof [][32]byte, ok bool) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	return m.recent.prove(index, size)
 }
 
+// prove returns the audit path of RFC 6962, section 2.1.1.
 func (r *recent) prove(index, size uint64) (proof [][32]byte, ok bool) {
 	if r == nil || index < r.first || index >= size || size > r.size {
 		return nil, false
 	}
-	hashes, err := tlog.ProveRecord(int64(size), int64(index), r)
-	if err != nil {
-		return nil, false
-	}
-	proof = make([][32]byte, len(hashes))
-	for i, h := range hashes {
-		proof[i] = h
+	proof = make([][32]byte, 0, bits.Len64(size-1))
+	for level, last := 0, size-1; last > 0; level, index, last = level+1, index>>1, last>>1 {
+		if index == last && last&1 == 0 { // nothing beside it
+			continue
+		}
+		beside, ok := r.node(level, index^1, size)
+		if !ok {
+			return nil, false
+		}
+		proof = append(proof, beside)
 	}
 	return proof, true
+}
+
+// node is hash in the tree of so many leaves, whose last nodes may be incomplete.
+func (r *recent) node(level int, n, size uint64) (tlog.Hash, bool) {
+	if (n+1)<<level <= size {
+		return r.hash(level, n)
+	}
+	left, ok := r.node(level-1, 2*n, size)
+	if !ok || (2*n+1)<<(level-1) >= size {
+		return left, ok
+	}
+	right, ok := r.node(level-1, 2*n+1, size)
+	return tlog.NodeHash(left, right), ok
 }
 
 // Head returns the head of the release log, and the epoch that it belongs to.

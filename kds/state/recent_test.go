@@ -26,7 +26,7 @@ func TestProofsUnderLaterHeads(t *testing.T) {
 		r := newRecent(f)
 		for range 70 {
 			leaf := add()
-			if next := r.follow(f, &Release{Leaf: leaf}); next != r {
+			if next := r.follow(f, [][32]byte{leaf}); next != r {
 				t.Fatalf("from %d: it began anew at %d leaves", first, len(leaves))
 			}
 		}
@@ -68,17 +68,18 @@ func TestRecentIsBounded(t *testing.T) {
 	for i := range 3 * maxRecent {
 		leaf := [32]byte{byte(i), byte(i >> 8), byte(i >> 16), 1}
 		f, _ = f.append(leaf)
-		if r = r.follow(f, &Release{Leaf: leaf}); len(r.hashes) > 2*maxRecent+64 {
+		if r = r.follow(f, [][32]byte{leaf}); len(r.hashes) > 2*maxRecent+64 {
 			t.Fatalf("%d hashes after %d leaves", len(r.hashes), i)
 		}
 	}
 	if _, ok := r.prove(0, f.size); ok {
 		t.Error("the first leaf is still known")
 	}
-	if next := r.follow(frontier{}, &Recover{}); next == r || next.size != 0 {
+	if next := r.follow(frontier{}, [][32]byte{{1}}); next == r || next.size != 0 {
 		t.Error("it did not notice another log")
 	}
-	if same := r.follow(f, &PutCollateral{}); same != r {
+	m := Machine{d: data{log: f}, recent: r}
+	if m.follow(f, Put{}); m.recent != r || r.size != f.size {
 		t.Error("an entry without a leaf changes it")
 	}
 }

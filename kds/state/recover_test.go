@@ -254,7 +254,8 @@ func TestRecoveryAttacks(t *testing.T) {
 		"another state": func(p *plan) { p.snapshot = snap(t, rolledBack) },
 		"a state that fits but for its hash": func(p *plan) {
 			var s registersSnapshot
-			if err := api.UnmarshalCanonical(p.snapshot, MaxState, &s); err != nil {
+			rest, err := api.UnmarshalFirst(p.snapshot, MaxState, &s)
+			if err != nil {
 				t.Fatal(err)
 			}
 			s.Governed.State.Members[0].RaftAddr = "h:9"
@@ -262,7 +263,7 @@ func TestRecoveryAttacks(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			p.snapshot = raw
+			p.snapshot = append(raw, rest...)
 		},
 		"a former boot recovers":  func(p *plan) { p.statement.Enclave = [32]byte{2} },
 		"a flipped bit":           func(p *plan) { p.snapshot = bytes.Clone(p.snapshot); p.snapshot[len(p.snapshot)/2] ^= 1 },

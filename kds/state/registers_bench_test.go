@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"runtime"
+	"syscall"
 	"testing"
 	"time"
 
@@ -30,6 +31,44 @@ func BenchmarkRegisterStep(b *testing.B) {
 			}
 		})
 	}
+}
+
+// BenchmarkStepRegisters applies entries with steps of as many enclaves, each of which has one of 256 registers.
+func BenchmarkStepRegisters(b *testing.B) {
+	for _, n := range []int{1, 128} {
+		b.Run(fmt.Sprint(n), func(b *testing.B) {
+			m := run(b, genesis(b), put(1), admit())
+			by, id, entries := basis(m), binding(b, "C:aa"), make([][]byte, b.N)
+			for i := range entries {
+				e := &StepRegisters{Bases: []Basis{by}}
+				for j := range n {
+					at := i*n + j
+					e.Steps = append(e.Steps, step(StepSwap, id, fmt.Sprint("db", at%256), uint64(at/256)+1, 1))
+				}
+				entries[i] = encode(b, e)
+			}
+			index := m.Applied()
+			b.ReportAllocs()
+			b.ResetTimer()
+			before := processorTime()
+			for i, raw := range entries {
+				done, ok := m.Apply(index+uint64(i)+1, raw).(Stepped)
+				if !ok || done.Results[n-1].Err != nil {
+					b.Fatalf("%+v", done)
+				}
+			}
+			b.ReportMetric(float64((processorTime()-before).Nanoseconds())/float64(n*b.N), "cpu-ns/step")
+		})
+	}
+}
+
+// processorTime is what this process has used.
+func processorTime() time.Duration {
+	var used syscall.Rusage
+	if syscall.Getrusage(syscall.RUSAGE_SELF, &used) != nil {
+		return 0
+	}
+	return time.Duration(used.Utime.Nano() + used.Stime.Nano())
 }
 
 // numbered is the first swap of a register; every thousand belong to another binding.

@@ -16,11 +16,12 @@ import (
 const (
 	registersLabel   = "claviger/state/v5"
 	withdrawalsLabel = "claviger/state/v6"
+	quotasLabel      = "claviger/state/v7"
 )
 
-// registersSnapshot is the encoded form of data from LevelRegisters on. The policies
-// follow it, from LevelWithdrawals on each with its laterPolicy, and then the registers, in
-// records of fixed size.
+// registersSnapshot is the encoded form of data from LevelRegisters on. From LevelQuotas on the
+// quotas follow it. Then come the policies, from LevelWithdrawals on each with its laterPolicy, and
+// the registers, in records of fixed size.
 type registersSnapshot struct {
 	_        struct{} `cbor:",toarray"`
 	Label    string
@@ -40,10 +41,26 @@ type laterPolicy struct {
 }
 
 func registersLabelAt(level uint64) string {
-	if level < LevelWithdrawals {
+	switch {
+	case level < LevelWithdrawals:
 		return registersLabel
+	case level < LevelQuotas:
+		return withdrawalsLabel
 	}
-	return withdrawalsLabel
+	return quotasLabel
+}
+
+// maxQuotasSize bounds the encoded quotas in bytes.
+const maxQuotasSize = 8 << 10
+
+// encoded is the head with what follows it, up to the first policy.
+func (s *registersSnapshot) encoded(q *quotas) ([]byte, error) {
+	raw, err := api.MarshalCanonical(s)
+	if err != nil || s.Governed.State.Level < LevelQuotas {
+		return raw, err
+	}
+	more, err := api.MarshalCanonical(q)
+	return append(raw, more...), err
 }
 
 // arrayOfSeven is the first byte of the form, which no other has.
@@ -225,6 +242,12 @@ func parseRegisters(src *source, level uint64) (*data, error) {
 	} else if at < LevelRegisters || s.Label != registersLabelAt(at) {
 		return nil, fmt.Errorf("label %.40q at level %d", s.Label, at)
 	}
+	var q quotas
+	if s.Governed.State.Level >= LevelQuotas {
+		if err := src.value(maxQuotasSize, &q); err != nil {
+			return nil, err
+		}
+	}
 	d, err := s.Governed.data(func(p *Policy) error {
 		if err := src.value(maxGovernedSize, p); err != nil || s.Governed.State.Level < LevelWithdrawals {
 			return err
@@ -245,7 +268,12 @@ func parseRegisters(src *source, level uint64) (*data, error) {
 	if err := src.ended(); err != nil {
 		return nil, err
 	}
-	said, err := api.MarshalCanonical(s)
+	q.Uses = orNil(q.Uses)
+	if err := q.check(d); err != nil {
+		return nil, err
+	}
+	d.quotas = q
+	said, err := s.encoded(&q)
 	if err != nil {
 		return nil, err
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"slices"
 	"testing"
@@ -170,6 +171,42 @@ func restored(t testing.TB, m *Machine) *Machine {
 		t.Fatal("a restored machine writes another snapshot")
 	}
 	return next
+}
+
+// Steps of one entry change the rows that the entry has made in place. What a snapshot was taken of, before it or after, stays as it was.
+func TestStepsLeaveSnapshotsAlone(t *testing.T) {
+	t.Parallel()
+	m := run(t, genesis(t), put(1), admit())
+	id := binding(t, "C:aa")
+	var taken []io.WriterTo
+	var want [][]byte
+	for version := uint64(1); version < 8; version += 2 {
+		steps := []RegisterStep{step(StepSwap, id, "one", version, 1)}
+		for _, to := range []uint64{version, version + 1} {
+			for i := range 100 {
+				steps = append(steps, step(StepSwap, id, fmt.Sprint("db", i), to, byte(to)))
+			}
+		}
+		for _, r := range makes(t, m, basis(m), steps...) {
+			if r.Err != nil {
+				t.Fatal(r.Err)
+			}
+		}
+		w, err := m.Snapshot()
+		if err != nil {
+			t.Fatal(err)
+		}
+		taken, want = append(taken, w), append(want, snap(t, m))
+		if r := makes(t, m, basis(m), step(StepSwap, id, "one", version+1, 1)); r[0].Err != nil {
+			t.Fatal(r[0].Err)
+		}
+	}
+	for i, w := range taken {
+		var got bytes.Buffer
+		if _, err := w.WriteTo(&got); err != nil || !bytes.Equal(got.Bytes(), want[i]) || i > 0 && bytes.Equal(want[i], want[i-1]) {
+			t.Errorf("snapshot %d has changed since it was taken: %v", i, err)
+		}
+	}
 }
 
 // A step counts only while what it was decided under is in force, and one that does not harms no other in its entry.

@@ -17,15 +17,23 @@ const maxLeaf = 48
 
 // rows are sorted records without pointers. A tree with a node for each of a million
 // would take several times their own bytes, so a node has many. Like everything in
-// the state it is a value: a leaf never changes in place.
+// the state it is a value: a leaf that others may have never changes in place.
 type rows[R row] struct {
 	leaves tree // of []R, by the lowest key that belongs into them
 	count  int
+	own    map[*R]bool // the first rows of leaves that were made since begin, which nobody else has
 }
 
 // See tree.
-func (s *rows[R]) begin() { s.leaves.begin() }
-func (s *rows[R]) end()   { s.leaves.end() }
+func (s *rows[R]) begin() { s.leaves.begin(); s.own = map[*R]bool{} }
+func (s *rows[R]) end()   { s.leaves.end(); s.own = nil }
+
+// place puts a new leaf into the tree.
+func (s *rows[R]) place(where []byte, leaf []R) {
+	if s.leaves.put(where, leaf); s.own != nil {
+		s.own[&leaf[0]] = true
+	}
+}
 
 // leaf returns the rows among which a key belongs, and where they are.
 func (s *rows[R]) leaf(k *[keySize]byte) (at []byte, leaf []R) {
@@ -57,6 +65,10 @@ func (s *rows[R]) put(r R) {
 	k := r.key()
 	where, leaf := s.leaf(&k)
 	at, found := find(leaf, &k)
+	if found && s.own[&leaf[0]] {
+		leaf[at] = r
+		return
+	}
 	if found {
 		leaf = slices.Clone(leaf)
 		leaf[at] = r
@@ -67,12 +79,12 @@ func (s *rows[R]) put(r R) {
 	}
 	if len(leaf) > maxLeaf {
 		half := len(leaf) / 2
-		s.leaves.put(where, slices.Clone(leaf[:half]))
+		s.place(where, slices.Clone(leaf[:half]))
 		leaf = slices.Clone(leaf[half:])
 		k = leaf[0].key()
 		where = bytes.Clone(k[:])
 	}
-	s.leaves.put(where, leaf)
+	s.place(where, leaf)
 }
 
 // remove takes a row away, if it is there.

@@ -145,8 +145,9 @@ func (d *data) head() ([]byte, error) {
 		return api.MarshalCanonical(governed)
 	}
 	r := &d.registers
-	return api.MarshalCanonical(registersSnapshot{Label: registersLabelAt(d.level), Governed: governed, Lost: r.lost, Assured: r.assured,
-		Holders: uint64(r.holders.count), Cells: uint64(r.cells.count), Graves: uint64(r.graves.count)})
+	whole := registersSnapshot{Label: registersLabelAt(d.level), Governed: governed, Lost: r.lost, Assured: r.assured,
+		Holders: uint64(r.holders.count), Cells: uint64(r.cells.count), Graves: uint64(r.graves.count)}
+	return whole.encoded(&d.quotas)
 }
 
 // WriteTo writes the snapshot.

@@ -43,7 +43,8 @@ func TestRestoreRefusals(t *testing.T) {
 	wait := api.Ticket{Slot: "c", ServerID: [32]byte{7}, PlatformID: [32]byte{7}}
 	whole := func(f func(*governedSnapshot) any) []byte {
 		var s registersSnapshot
-		if err := api.UnmarshalCanonical(good, MaxSnapshot, &s); err != nil {
+		rest, err := api.UnmarshalFirst(good, MaxSnapshot, &s)
+		if err != nil {
 			t.Fatal(err)
 		}
 		changed := f(&s.Governed)
@@ -54,7 +55,7 @@ func TestRestoreRefusals(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return raw
+		return append(raw, rest...)
 	}
 	change := func(f func(*snapshot)) []byte {
 		return whole(func(s *governedSnapshot) any {

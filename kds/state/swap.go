@@ -83,11 +83,7 @@ func (e *StepRegisters) check() error {
 		return fmt.Errorf("%w: %d steps by %d decisions, want 1 to %d", ErrEntry, len(e.Steps), len(e.Bases), MaxSteps)
 	}
 	for i := range e.Bases {
-		b := &e.Bases[i]
-		if b.Epoch == 0 || b.Epoch > math.MaxUint32 || (b.Policy == [32]byte{}) != (b.Last == [32]byte{}) {
-			return fmt.Errorf("%w: a decision without an epoch, or about half a policy", ErrEntry)
-		}
-		if err := b.CollateralKey.check(); err != nil {
+		if err := e.Bases[i].check(); err != nil {
 			return err
 		}
 	}
@@ -98,6 +94,13 @@ func (e *StepRegisters) check() error {
 		}
 	}
 	return nil
+}
+
+func (b *Basis) check() error {
+	if b.Epoch == 0 || b.Epoch > math.MaxUint32 || (b.Policy == [32]byte{}) != (b.Last == [32]byte{}) {
+		return fmt.Errorf("%w: a decision without an epoch, or about half a policy", ErrEntry)
+	}
+	return b.CollateralKey.check()
 }
 
 // current returns nil while what a decision was made under is in force.
@@ -114,14 +117,7 @@ func (d *data) current(b *Basis) error {
 	case b.Policy == [32]byte{}:
 		return nil
 	}
-	p, ok := d.governed.get(b.Policy)
-	switch {
-	case !ok:
-		return ErrPolicy
-	case p.Last != b.Last:
-		return ErrPolicyMoved
-	}
-	return nil
+	return d.inForce(b.Policy, b.Last)
 }
 
 func (d *data) stepRegisters(e *StepRegisters) (any, error) {
@@ -130,8 +126,10 @@ func (d *data) stepRegisters(e *StepRegisters) (any, error) {
 		void[i] = d.current(&e.Bases[i])
 	}
 	d.registers.spares = d.level >= LevelKeptRoom
-	d.registers.begin()
-	defer d.registers.end()
+	if len(e.Steps) > 1 { // one alone has nothing to share
+		d.registers.begin()
+		defer d.registers.end()
+	}
 	out := Stepped{make([]StepResult, len(e.Steps))}
 	for i := range e.Steps {
 		s, r := &e.Steps[i], &out.Results[i]
@@ -145,12 +143,15 @@ func (d *data) stepRegisters(e *StepRegisters) (any, error) {
 }
 
 // confirmConstraint takes the operators' word on the registers of a constraint, or of all constraints.
-func (d *data) confirmConstraint(b *api.RegistersConfirmation) error {
+func (d *data) confirmConstraint(b *api.RegistersConfirmation, states []byte) error {
+	if b.Name == "" && !b.Accept.IsZero() && d.level < LevelQuotas { // builds of before cannot read it
+		return ErrOneState
+	}
 	if b.Constraint == "" {
 		d.registers.assured = d.epoch
 		return nil
 	}
-	next, _, err := d.confirmed(derive.Constraint(b.Constraint), &word{b.Name, b.Accept, b.Version}, false)
+	next, _, err := d.confirmed(derive.Constraint(b.Constraint), &word{b.Name, b.Accept, b.Version, states}, false)
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrStatement, err)
 	}
@@ -178,8 +179,9 @@ func (d *data) beginning(policy [32]byte, signed uint64) registers {
 // word is what people say of the registers of a binding, or of one with a name.
 type word struct {
 	name    string
-	accept  [32]byte // the state that the register shall take; zero: what it holds is right
+	accept  [32]byte // the state that the register shall take; zero: what it holds is right; without a name: hash of states
 	version uint64   // in place of this one
+	states  []byte   // see api.EncodeStates
 }
 
 // confirmed returns the registers after people have given their word on those of a
@@ -197,6 +199,10 @@ func (d *data) confirmed(b derive.Binding, w *word, governed bool) (next registe
 	}
 	next = d.registers
 	next.spares = d.level >= LevelKeptRoom
+	if w.name == "" && w.accept != [32]byte{} {
+		already, err = next.acceptAll(id, governed, d.epoch, w)
+		return next, already, err
+	}
 	h, _ := next.holder(id, governed)
 	already = next.vouched(&h) >= next.lost
 	var hash [32]byte

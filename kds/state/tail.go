@@ -12,20 +12,17 @@ type tail struct {
 	leaves [][32]byte
 }
 
-// follow takes in what an entry has made of the log: no entry appends more than one
-// leaf, and one that brings a whole log appends the last itself.
-func (t *tail) follow(before, now frontier) {
-	if now.size == before.size {
-		return
-	}
-	if now.size != t.first+uint64(len(t.leaves))+1 {
-		*t = tail{first: now.size - 1}
+// follow takes in that the log has so many leaves by now, of which these are the newest. An entry that brings a whole log appends the
+// last one itself.
+func (t *tail) follow(size uint64, leaves [][32]byte) {
+	if first := size - uint64(len(leaves)); first != t.first+uint64(len(t.leaves)) {
+		*t = tail{first: first}
 	}
 	if len(t.leaves) >= 2*maxTail {
 		t.first += maxTail
 		t.leaves = slices.Clone(t.leaves[maxTail:])
 	}
-	t.leaves = append(t.leaves, now.leaf)
+	t.leaves = append(room(t.leaves, len(leaves)), leaves...)
 }
 
 // Leaves returns the leaves of the release log that this machine has seen lately,

@@ -10,7 +10,8 @@ func TestTail(t *testing.T) {
 	grow := func(by uint64) {
 		before := frontier{size: size}
 		size += by
-		m.tail.follow(before, frontier{size: size, leaf: [32]byte{byte(size), byte(size >> 8)}})
+		m.d.log = frontier{size: size, leaf: [32]byte{byte(size), byte(size >> 8)}}
+		m.follow(before, nil)
 	}
 	want := func(from, first uint64, n int) {
 		t.Helper()

@@ -34,7 +34,7 @@ func TestNamesOfProofsAreOneLine(t *testing.T) {
 	}
 }
 
-// release is one more release, and the receipt that its app has kept.
+// release is one more release, in an entry with another one, and the receipt that its app has kept.
 func (w *world) release(before []state.Entry) (state.Entry, api.Receipt) {
 	w.t.Helper()
 	record, err := (&api.Record{Label: api.RecordLabel, ClusterID: w.id, Epoch: 1, Measurement: []byte{1}}).Marshal()
@@ -42,7 +42,15 @@ func (w *world) release(before []state.Entry) (state.Entry, api.Receipt) {
 		w.t.Fatal(err)
 	}
 	r := api.Receipt{Record: record, Opening: api.ID{5}, Epoch: 1, ClusterID: w.id}
-	entry := &state.Release{Epoch: 1, Generation: 1, NodePolicy: 1, CollateralKey: collateral, CollateralVersion: 1, Leaf: api.Commitment(r.Opening, record)}
+	var both []state.Joining
+	for _, leaf := range [][32]byte{api.Commitment(r.Opening, record), {1}} {
+		j, err := state.Join(&state.Release{Epoch: 1, Generation: 1, NodePolicy: 1, CollateralKey: collateral, CollateralVersion: 1, Leaf: leaf})
+		if err != nil {
+			w.t.Fatal(err)
+		}
+		both = append(both, j)
+	}
+	entry := state.Together(both)
 	m := state.New()
 	var last any
 	for i, e := range append(slices.Clone(before), state.Entry(entry)) {
@@ -52,12 +60,12 @@ func (w *world) release(before []state.Entry) (state.Entry, api.Receipt) {
 		}
 		last = m.Apply(uint64(i+1), raw)
 	}
-	at, ok := last.(state.Released)
-	if !ok {
+	at, ok := last.(state.ReleasedTogether)
+	if !ok || at.Results[0].Err != nil {
 		w.t.Fatalf("%+v", last)
 	}
-	r.Index, r.TreeSize, r.RootHash = at.Index, at.Size, at.Root
-	for _, h := range at.Proof {
+	r.Index, r.TreeSize, r.RootHash = at.Results[0].Index, at.Size, at.Root
+	for _, h := range at.Proofs()(r.Index) {
 		r.Proof = append(r.Proof, api.ID(h))
 	}
 	if r.Signature, err = api.SignCheckpoint(w.secrets.Identity(), w.id, 1, at.Size, at.Root); err != nil {

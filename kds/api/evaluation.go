@@ -1,0 +1,32 @@
+package api
+
+import (
+	"fmt"
+	"slices"
+	"time"
+)
+
+// MaxNextEvaluations is how many kinds of platform one reply describes.
+const MaxNextEvaluations = 32
+
+// NextEvaluation says what Intel's next TCB evaluation will do to machines of one kind that get keys today. It is about those that the
+// answering node has seen in the last 30 days. Nothing proves it.
+type NextEvaluation struct {
+	TEE        string    `json:"tee,omitempty" since:"8"`
+	FMSPC      string    `json:"fmspc,omitempty" since:"8"`      // the platform family, hex
+	Evaluation uint64    `json:"evaluation,omitempty" since:"8"` // its TCB evaluation data number
+	From       time.Time `json:"from,omitzero" since:"8"`        // about when it counts: a year after it was published
+	Machines   int       `json:"machines,omitempty" since:"8"`   // seen
+	Refused    int       `json:"refused,omitempty" since:"8"`    // of them
+	Slots      []string  `json:"slots,omitempty" since:"8"`      // whose nodes are among the refused
+	Status     []string  `json:"tcb_status,omitempty" since:"8"` // of the refused, by then
+	Advisories []string  `json:"advisories,omitempty" since:"8"` // that name the missing updates
+}
+
+func (e *NextEvaluation) check() error {
+	words := slices.Concat([]string{e.TEE, e.FMSPC}, e.Status, e.Advisories, e.Slots)
+	if len(words) > 1024 || slices.ContainsFunc(words, func(w string) bool { return !ValidName(w) }) || e.Refused > e.Machines || e.Refused < 0 {
+		return fmt.Errorf("%w: next evaluation of %.20q", ErrMalformed, e.FMSPC)
+	}
+	return nil
+}

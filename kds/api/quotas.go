@@ -1,0 +1,40 @@
+package api
+
+import "fmt"
+
+// ReleaseQuotas bound how many keys each node releases in a day, so that nobody fills the log of released keys. All of a day's keys may be
+// asked for at once; then they come back evenly, one by one. Anybody can make up constraints, so all constraints share one quota. Each policy
+// has its own, which only builds that it lets in can use.
+type ReleaseQuotas struct {
+	_           struct{} `cbor:",toarray"`
+	Machine     uint64   `json:"machine,omitempty" since:"9"`     // to one machine, for all its constraints together; and again for each policy
+	Binding     uint64   `json:"binding,omitempty" since:"9"`     // for one constraint or policy, to all machines
+	Constraints uint64   `json:"constraints,omitempty" since:"9"` // for all constraints together
+}
+
+// DefaultReleaseQuotas are in force until the operators say otherwise. 1,000 machines whose app restarts every ten seconds stay below them,
+// and so does one machine that asks for ten keys in every second.
+func DefaultReleaseQuotas() ReleaseQuotas {
+	return ReleaseQuotas{Machine: 1_000_000, Binding: 10_000_000, Constraints: 20_000_000}
+}
+
+// maxReleaseQuota is more than any node releases in a day.
+const maxReleaseQuota = 1_000_000_000_000
+
+// AdminKind returns AdminReleases.
+func (*ReleaseQuotas) AdminKind() string { return AdminReleases }
+
+// Check reports the first thing wrong.
+func (q *ReleaseQuotas) Check() error {
+	if q.Machine == 0 || q.Machine > q.Binding || q.Binding > q.Constraints || q.Constraints > maxReleaseQuota {
+		return fmt.Errorf("%w: quotas of %d releases for a machine, %d for a constraint or policy, and %d for all constraints: each is at least 1, at least the one before, and at most %d",
+			ErrAdmin, q.Machine, q.Binding, q.Constraints, uint64(maxReleaseQuota))
+	}
+	return nil
+}
+
+// ReleaseUse is how much of its quota for constraints a node has used.
+type ReleaseUse struct {
+	Slot string `json:"slot,omitempty" since:"9"`
+	Used uint64 `json:"used,omitempty" since:"9"` // releases of the last day that still count
+}

@@ -1,0 +1,81 @@
+package api
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+
+	"github.com/claviger/claviger/internal/framing"
+)
+
+// RevisionStates is the first that has lists of accepted states.
+const RevisionStates = 9
+
+// Limits of a list of accepted states.
+const (
+	MaxAcceptedStates = 512                          // it must fit one entry
+	MaxStates         = MaxAcceptedStates*(80) + 256 // bytes of the encoded list
+)
+
+// AcceptedState is the state of a restored backup that one register takes.
+type AcceptedState struct {
+	_        struct{} `cbor:",toarray"`
+	Register ID       // see RegisterName
+	State    ID       // digest; it gets the register's next version
+	Version  uint64   // what the register holds now, and gives up
+}
+
+// ErrStates says that a list of accepted states is none, or not the one that people have signed for.
+var ErrStates = errors.New("api: unusable list of accepted states")
+
+const statesLabel = "claviger/accepted-states/v1"
+
+// EncodeStates returns a list in its one form, and its hash. People sign the hash, and the list goes beside their statement.
+func EncodeStates(list []AcceptedState) (raw []byte, hash ID, err error) {
+	list = slices.Clone(list)
+	slices.SortFunc(list, func(a, b AcceptedState) int { return slices.Compare(a.Register[:], b.Register[:]) })
+	if err := checkStates(list); err != nil {
+		return nil, hash, err
+	}
+	raw, err = MarshalCanonical(list)
+	return raw, hashOfStates(raw), err
+}
+
+// OpenStates reads the list that has a hash.
+func OpenStates(raw []byte, hash ID) (list []AcceptedState, err error) {
+	if len(raw) == 0 {
+		return nil, fmt.Errorf("%w: it is missing", ErrStates)
+	}
+	if err := UnmarshalCanonical(raw, MaxStates, &list); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrStates, err)
+	}
+	if hashOfStates(raw) != hash {
+		return nil, fmt.Errorf("%w: it is another one than people have signed for", ErrStates)
+	}
+	return list, checkStates(list)
+}
+
+func hashOfStates(raw []byte) ID { return sha256.Sum256(framing.Fields(statesLabel, raw)) }
+
+func checkStates(list []AcceptedState) error {
+	if len(list) == 0 || len(list) > MaxAcceptedStates {
+		return fmt.Errorf("%w: %d states, want 1 to %d", ErrStates, len(list), MaxAcceptedStates)
+	}
+	for i := range list {
+		s := &list[i]
+		if s.Register.IsZero() || s.State.IsZero() || s.Version == math.MaxUint64 || i > 0 && slices.Compare(list[i-1].Register[:], s.Register[:]) >= 0 {
+			return fmt.Errorf("%w: state %d has no register or no digest, or is not in order", ErrStates, i+1)
+		}
+	}
+	return nil
+}
+
+// checkSize bounds a list that comes beside a statement.
+func checkSize(states []byte) error {
+	if len(states) > MaxStates {
+		return fmt.Errorf("%w: list of states of %d bytes, limit %d", ErrTooLarge, len(states), MaxStates)
+	}
+	return nil
+}

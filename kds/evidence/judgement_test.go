@@ -1,0 +1,132 @@
+package evidence
+
+import (
+	"bytes"
+	"runtime"
+	"sync"
+	"testing"
+	"unsafe"
+)
+
+// verifications counts what the judge has asked its verifier about quotes.
+func (w *world) verifications() uint64 {
+	s := w.judge.verifier.Stats().Quotes
+	return s.Hits + s.Misses
+}
+
+// A client's clock is ahead of the node's, and so is the set that it brings. The set counts from its issue on, also on a channel
+// whose evidence the node knows.
+func TestSetOfTomorrowCountsTomorrow(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, nil)
+	q := quote(t, w.platform("one"))
+	w.accept("today", q, w.bundle(), ForChannel)
+	w.pass(2 * day)
+	ahead := w.bundle()
+	w.pass(-2 * day)
+	for range 2 {
+		if _, version := w.accept("too early", q, ahead, ForChannel).Collateral(); version != 1 {
+			t.Errorf("decided by version %d", version)
+		}
+	}
+	w.pass(2 * day)
+	if _, version := w.accept("in time", q, ahead, ForChannel).Collateral(); version != 2 {
+		t.Errorf("decided by version %d", version)
+	}
+}
+
+// One boot's quote serves many channels, each with a copy of the same bundle. Another bundle is looked at.
+func TestSameEvidenceOnAnotherChannel(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, nil)
+	q, bundle := quote(t, w.platform("one")), w.bundle()
+	w.accept("replicates", q, bundle, ForChannel)
+	w.accept("is remembered", q, bundle, ForChannel)
+	before := w.verifications()
+	for range 2 {
+		w.accept("on another channel", bytes.Clone(q), bytes.Clone(bundle), ForChannel)
+	}
+	if after := w.verifications(); after != before {
+		t.Errorf("verified %d more times", after-before)
+	}
+	w.pass(day)
+	if _, version := w.accept("with a newer bundle", q, w.bundle(), ForChannel).Collateral(); version != 2 {
+		t.Errorf("decided by version %d", version)
+	}
+	if a, err := w.judge.Assess(t.Context(), q, []byte("{}"), ForChannel); err == nil || a != nil {
+		t.Errorf("a malformed bundle: %v", err)
+	}
+}
+
+// A channel does not keep the node from asking its source, which alone may know of a revocation.
+func TestWarmChannelAsksTheSource(t *testing.T) {
+	t.Parallel()
+	w, src := newSourcedWorld(t)
+	p := w.platform("one")
+	q := quote(t, p)
+	for range 3 {
+		w.accept("today", q, nil, ForChannel)
+	}
+	before := src.asked
+	w.pass(day + 1)
+	w.pki.Revoke(p, w.clock)
+	w.refuse("revoked", q, nil, ForChannel, "revocation")
+	if src.asked != before+1 {
+		t.Errorf("the source was asked %d times", src.asked-before)
+	}
+}
+
+// Many channels of one boot ask at once, while collateral changes. Each answer is by the set of before or after.
+func TestManyChannelsAtOnce(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, nil)
+	q, bundle := quote(t, w.platform("one")), w.bundle()
+	w.accept("replicates", q, bundle, ForChannel)
+	w.clock = w.clock.Add(day)
+	newer := w.bundle()
+	var channels sync.WaitGroup
+	for range 8 {
+		channels.Go(func() {
+			own, last := bytes.Clone(bundle), uint64(0)
+			for range 50 {
+				a, err := w.judge.Assess(t.Context(), q, own, ForChannel)
+				if err != nil {
+					t.Error(err)
+					return
+				}
+				_, version := a.Collateral()
+				if version < last || a.Verified().Claims().Collateral.Hash == [32]byte{} {
+					t.Errorf("version %d after %d", version, last)
+				}
+				last = version
+			}
+		})
+	}
+	w.accept("brings a newer set", quote(t, w.platform("two")), newer, ForChannel)
+	channels.Wait()
+	if _, version := w.accept("afterwards", q, bundle, ForChannel).Collateral(); version != 2 {
+		t.Errorf("decided by version %d", version)
+	}
+}
+
+// A bundle is known by where it lies. Its memory is freed, and another bundle comes to lie there: it is another one.
+func TestOtherBundleAtTheSamePlace(t *testing.T) {
+	t.Parallel()
+	seen, again := map[uintptr]identity{}, 0
+	for i := 0; again < 10; i++ {
+		if i == 1e5 {
+			t.Fatal("no memory was used again")
+		}
+		bundle := make([]byte, 60<<10)
+		at, here := uintptr(unsafe.Pointer(&bundle[0])), identityOf(bundle)
+		if before, known := seen[at]; known {
+			again++
+			if before == here {
+				t.Fatal("another bundle passes for the one before")
+			}
+		}
+		if seen[at] = here; i%50 == 0 {
+			runtime.GC()
+		}
+	}
+}

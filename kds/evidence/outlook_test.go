@@ -1,0 +1,147 @@
+package evidence
+
+import (
+	"context"
+	"encoding/binary"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/attest/simpki"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/state"
+	"github.com/claviger/claviger/policy"
+)
+
+// nowhere is a source that nobody asks.
+type nowhere struct{ Source }
+
+// Any genuine enclave may ask, so what is remembered of machines is bounded, and those that were silent for longest make room.
+func TestOutlookIsBounded(t *testing.T) { // not parallel: it counts allocations
+	start := time.Unix(1_800_000_000, 0)
+	at := func(machine int) *Assessment {
+		facts := &quoteFacts{machine: [32]byte{byte(machine), byte(machine >> 8), 1}}
+		return &Assessment{facts: facts, key: state.CollateralKey{TEE: "tdx", FMSPC: [6]byte{1}}, now: start.Add(time.Duration(machine) * time.Second)}
+	}
+	admits := func(*attest.Verified, time.Time) error { return nil }
+	var j Judge
+	if j.Unseen(at(0), "x") {
+		t.Error("without a source of the next evaluation there is nothing to remember")
+	}
+	j.outlook.early = nowhere{}
+	for i := range maxSightings + 10 {
+		if !j.Unseen(at(i), "x") {
+			t.Fatalf("machine %d is known", i)
+		}
+		j.See(at(i), "x", admits)
+	}
+	if n := len(j.outlook.seen); n != maxSightings*3/4+10 {
+		t.Errorf("%d are remembered", n)
+	}
+	for _, old := range []int{0, 9} {
+		if _, known := j.outlook.seen[sightingOf{at(old).facts.machine, "x"}]; known {
+			t.Errorf("machine %d was not forgotten", old)
+		}
+	}
+	last := at(maxSightings)
+	j.See(last, "x", admits)
+	if j.Unseen(last, "x") || !j.Unseen(last, "y") {
+		t.Error("a machine is seen once for each thing that it asks for")
+	}
+	if n := testing.AllocsPerRun(100, func() { j.Unseen(last, "x") }); n != 0 {
+		t.Errorf("each release of a key allocates %v times more", n)
+	}
+	if last.now = last.now.Add(lookAgain); !j.Unseen(last, "x") {
+		t.Error("the rule of an hour ago counts")
+	}
+	last.key = state.CollateralKey{TEE: "snp", CA: "Milan"}
+	if j.Unseen(last, "z") {
+		t.Error("AMD publishes no evaluations")
+	}
+}
+
+// One machine asks with constraints that it makes up. It displaces what is known of itself.
+func TestOneMachineTakesNoRoomOfOthers(t *testing.T) {
+	t.Parallel()
+	j, start := Judge{outlook: outlook{early: nowhere{}}}, time.Unix(1_800_000_000, 0)
+	see := func(machine byte, asks string, at int) {
+		facts := &quoteFacts{machine: [32]byte{machine}}
+		j.See(&Assessment{facts: facts, now: start.Add(time.Duration(at) * time.Second)}, asks, nil)
+	}
+	for machine := range byte(100) {
+		see(machine, ForNodes, 0)
+	}
+	for i := range 3 * maxSightings {
+		see(200, strconv.Itoa(i), i)
+	}
+	for machine := range byte(100) {
+		if _, known := j.outlook.seen[sightingOf{[32]byte{machine}, ForNodes}]; !known {
+			t.Fatalf("node %d is forgotten", machine)
+		}
+	}
+	if n := len(j.outlook.seen); n > maxSightings {
+		t.Errorf("%d are remembered", n)
+	}
+}
+
+// early publishes what Intel's next evaluation says.
+type early struct{ w *world }
+
+func (s early) Collateral(context.Context, []byte) (*attest.Collateral, error) {
+	return s.w.pki.EarlyCollateralFor(attest.SGX, simpki.DefaultFMSPC, simpki.PlatformCA, s.w.clock)
+}
+
+// admitted lets a judge see machines that were admitted as up to date.
+func (w *world) admitted(platforms ...*simpki.Platform) {
+	w.t.Helper()
+	rule := must[policy.Constraint](w.t)(policy.ParseConstraint("C:a1" + strings.Repeat("00", 31) + " SEC:SECURE"))
+	for _, p := range platforms {
+		w.judge.See(w.accept("admitted", quote(w.t, p), w.bundle(), ForChannel), "x", rule.Check)
+	}
+}
+
+// One machine was revoked since it got its keys. The others of its kind are foretold all the same.
+func TestOneMachineHidesNoOther(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, nil)
+	w.judge.outlook.early = early{w}
+	one, two := w.platform("one"), w.platform("two")
+	w.admitted(one, two)
+	w.pki.Revoke(one, w.clock)
+	if err := w.pki.Announce(w.clock, w.clock.AddDate(1, 0, 0)); err != nil {
+		t.Fatal(err)
+	}
+	w.judge.Foretell(t.Context())
+	if o := w.judge.Outlook(); len(o) != 1 || o[0].Machines != 1 || o[0].Refused != 1 {
+		t.Errorf("%+v", o)
+	}
+}
+
+// Whatever is foretold, clients take the reply that it stands in.
+func TestOutlookHasItsForm(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, nil)
+	w.judge.outlook.early = early{w}
+	unknown := must[*simpki.Platform](t)(w.pki.Platform(simpki.PlatformConfig{Name: "of no level", TCB: attest.StatusNotSupported, QE: attest.StatusNotSupported}))
+	w.admitted(unknown)
+	if err := w.pki.Announce(w.clock, w.clock.AddDate(1, 0, 0)); err != nil {
+		t.Fatal(err)
+	}
+	w.judge.Foretell(t.Context())
+	reply := api.Cluster{NextEvaluations: w.judge.Outlook()}
+	if err := reply.CheckForm(); err != nil || len(reply.NextEvaluations) != 1 || reply.NextEvaluations[0].Refused != 1 || reply.NextEvaluations[0].From.Before(w.clock) {
+		t.Errorf("%+v: %v", reply.NextEvaluations, err)
+	}
+}
+
+func BenchmarkSeeWhereFull(b *testing.B) {
+	j, n := Judge{outlook: outlook{early: nowhere{}}}, uint64(0)
+	a := &Assessment{facts: new(quoteFacts), key: state.CollateralKey{TEE: "tdx", FMSPC: [6]byte{1}}}
+	for b.Loop() {
+		n++
+		a.facts.machine, a.now = [32]byte(binary.BigEndian.AppendUint64(make([]byte, 24), n)), time.Unix(int64(n), 0)
+		j.See(a, "x", nil)
+	}
+}

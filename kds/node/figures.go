@@ -1,0 +1,83 @@
+package node
+
+import (
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/state"
+)
+
+// memberSilence is for how long a member that works never leaves its leader without an answer.
+const memberSilence = 5 * time.Second
+
+// figures are metrics with a label for each slot or owner.
+type figures struct {
+	replica *replica
+	slot    string
+	outlook func() []api.NextEvaluation
+	now     func() time.Time
+}
+
+var (
+	answersDesc = prometheus.NewDesc("claviger_node_member_answers", "On the leader, for each slot: 1 if its node has answered the leader in the last 5 seconds.", []string{"slot"}, nil)
+	usedDesc    = prometheus.NewDesc("claviger_node_registers", "Registers, by what they belong to.", []string{"owner"}, nil)
+	limitDesc   = prometheus.NewDesc("claviger_node_registers_limit", "How many registers there may be, by what they belong to.", []string{"owner"}, nil)
+	aheadDesc   = prometheus.NewDesc("claviger_node_next_evaluation_machines", "Machines that this node has seen and that Intel's next evaluation is known to judge.", nil, nil)
+	refusedDesc = prometheus.NewDesc("claviger_node_next_evaluation_refused", "Machines among them that get no keys by Intel's next evaluation.", nil, nil)
+	fromDesc    = prometheus.NewDesc("claviger_node_next_evaluation_timestamp_seconds", "About when the first of them is refused, in seconds since 1970; 0 if none is.", nil, nil)
+	quotaDesc   = prometheus.NewDesc("claviger_node_release_quota", "Keys for constraints that this node releases in a day at most; 0 below feature level 10, where there is no quota.", nil, nil)
+	spentDesc   = prometheus.NewDesc("claviger_node_release_quota_used", "How many of them are used.", nil, nil)
+	knownDesc   = prometheus.NewDesc("claviger_node_known_feature_level", "Highest feature level that this build knows.", nil, nil)
+)
+
+// Describe implements prometheus.Collector.
+func (f *figures) Describe(out chan<- *prometheus.Desc) {
+	for _, d := range []*prometheus.Desc{answersDesc, usedDesc, limitDesc, quotaDesc, spentDesc, knownDesc, aheadDesc, refusedDesc, fromDesc} {
+		out <- d
+	}
+}
+
+// Collect implements prometheus.Collector.
+func (f *figures) Collect(out chan<- prometheus.Metric) {
+	gauge := func(d *prometheus.Desc, v float64, labels ...string) {
+		out <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
+	}
+	gauge(knownDesc, float64(f.replica.level))
+	machines, refused, from := 0, 0, time.Time{}
+	for _, e := range f.outlook() {
+		machines, refused = machines+e.Machines, refused+e.Refused
+		if e.Refused > 0 && (from.IsZero() || e.From.Before(from)) {
+			from = e.From
+		}
+	}
+	gauge(aheadDesc, float64(machines))
+	gauge(refusedDesc, float64(refused))
+	if from.IsZero() {
+		from = time.Unix(0, 0)
+	}
+	gauge(fromDesc, float64(from.Unix()))
+	machine := f.replica.machine
+	constraints, policies := machine.RegisterUse()
+	for owner, u := range map[string]state.Used{"constraints": constraints, "policies": policies} {
+		gauge(usedDesc, float64(u.Registers), owner)
+		gauge(limitDesc, float64(u.Limit), owner)
+	}
+	quotas, free := machine.ReleaseQuotas(f.slot, f.now())
+	gauge(quotaDesc, float64(quotas.Constraints))
+	gauge(spentDesc, float64(quotas.Constraints-free))
+	s := f.replica.store.Load()
+	if s == nil {
+		return
+	}
+	if answering := s.Answering(memberSilence); answering != nil {
+		for _, m := range machine.View().Members {
+			answers := 0.0
+			if m.ServerID == f.replica.id || answering[m.ServerID] {
+				answers = 1
+			}
+			gauge(answersDesc, answers, m.Slot)
+		}
+	}
+}

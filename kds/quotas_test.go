@@ -1,0 +1,213 @@
+package kds
+
+import (
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/attest/sgx"
+	"github.com/claviger/claviger/attest/simpki"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/evidence"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/state"
+)
+
+// rationing is a cluster with a policy, whose service counts as the node in slot a, by these quotas.
+func rationing(t *testing.T, q api.ReleaseQuotas, limits ...govern.Limits) (*world, *api.Policy) {
+	t.Helper()
+	w, p := governed(t, orders(3, func(d *govern.Document) {
+		d.Approvers.Threshold = 1
+		for i := range limits {
+			d.Limits = &limits[i]
+		}
+	}))
+	w.release(w.evidence(w.platform("first", attest.StatusUpToDate), app()), bound(p)) // which brings the collateral
+	w.admit("a", 1)
+	w.restarts()
+	w.operates(&q)
+	return w, p
+}
+
+// restarts begins the node's process anew: what it has in memory is lost, and the state is there.
+func (w *world) restarts() {
+	w.t.Helper()
+	config := w.config()
+	config.Slot = "a"
+	w.service = must[*Service](w.t)(New(config))
+}
+
+// take asks as build n of a machine for a key of its own constraint.
+func (w *world) take(on *simpki.Platform, n int) error {
+	w.t.Helper()
+	r := app(func(r *sgx.Report) { r.MREnclave = [32]byte{0xee, byte(n >> 8), byte(n)} })
+	req := request()
+	req.Constraint = "C:" + hex.EncodeToString(r.MREnclave[:])
+	_, err := w.service.Release(w.t.Context(), w.evidence(on, r), req)
+	return err
+}
+
+// fills asks as one build after the other, until it is refused, and returns how many keys it got.
+func (w *world) fills(on *simpki.Platform) int {
+	w.t.Helper()
+	for n := 0; ; n++ {
+		err := w.take(on, n)
+		if errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
+			return n
+		}
+		if err != nil || n > 1000 {
+			w.t.Fatalf("key %d: %v", n, err)
+		}
+	}
+}
+
+// A stranger owns some machines, and makes a new build for each key, so that no constraint tells who it is. The log takes what the quota for
+// constraints has, and no more. The policy's apps get keys all the time, on the stranger's machines too, and so do newcomers with a constraint.
+// That the node restarts changes none of that.
+func TestStrangersCannotFillTheLog(t *testing.T) {
+	t.Parallel()
+	w, p := rationing(t, api.ReleaseQuotas{Machine: 100, Binding: 150, Constraints: 320})
+	before := w.machine.View().Log.Size
+	machines := make([]*simpki.Platform, 5)
+	for i := range machines {
+		machines[i] = w.platform(fmt.Sprint("stranger ", i), attest.StatusUpToDate)
+	}
+	const newcomers = 2 // a hundredth of a machine's quota, and one
+	for i, want := range []int{100, 100, 320 - 200 - 320/lastPart + 1, newcomers} {
+		if got := w.fills(machines[i]); got != want {
+			t.Errorf("machine %d of a stranger got %d keys, want %d", i, got, want)
+		}
+	}
+	for i, on := range machines[:4] {
+		w.release(w.evidence(on, app()), bound(p))
+		if err := w.take(on, i); !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
+			t.Errorf("machine %d again: %v", i, err)
+		}
+	}
+	if err := w.take(w.platform("newcomer", attest.StatusUpToDate), 0); err != nil {
+		t.Errorf("a newcomer: %v", err)
+	}
+	for range 40 {
+		w.restarts()
+		for _, on := range machines {
+			w.fills(on)
+		}
+	}
+	governed := uint64(4)
+	if grown := w.machine.View().Log.Size - before; grown != 320+governed {
+		t.Errorf("the log has grown by %d releases", grown)
+	}
+	w.release(w.evidence(machines[0], app()), bound(p))
+	use := must[api.Cluster](t)(w.service.Cluster(t.Context())).ReleaseUse
+	if len(use) != 1 || use[0] != (api.ReleaseUse{Slot: "a", Used: 320}) {
+		t.Errorf("the cluster shows %+v", use)
+	}
+	// A day later all of it has come back.
+	w.clock = w.clock.Add(24 * time.Hour)
+	if got := w.fills(machines[0]); got != 100 {
+		t.Errorf("%d keys on the next day", got)
+	}
+}
+
+// One constraint has a quota, whichever machines ask, and a policy has its own. Who is refused learns whose quota it was.
+func TestQuotasOfConstraintsAndPolicies(t *testing.T) {
+	t.Parallel()
+	w, p := rationing(t, api.ReleaseQuotas{Machine: 2, Binding: 3, Constraints: 100})
+	one, two := w.evidence(w.platform("one", attest.StatusUpToDate), app()), w.evidence(w.platform("two", attest.StatusUpToDate), app())
+	for _, req := range []api.KeyRequest{request(), bound(p)} {
+		who := "the constraint"
+		if req == bound(p) {
+			who = "policy acme/orders"
+		}
+		w.release(one, req)
+		w.release(one, req)
+		if p := w.refused("a third key for one machine", one, req, api.CodeQuota); !strings.HasPrefix(p.Detail, "this machine has had the 2 keys") || p.Status != 429 {
+			t.Errorf("%+v", p)
+		}
+		w.release(two, req)
+		if p := w.refused("a fourth key", two, req, api.CodeQuota); !strings.HasPrefix(p.Detail, who+" has had the 3 keys") || !strings.Contains(p.Detail, "claviger cluster quotas --binding") {
+			t.Errorf("%+v", p)
+		}
+	}
+	w.clock = w.clock.Add(12 * time.Hour) // half of a quota is back
+	w.release(one, request())
+	w.refused("one more", one, request(), api.CodeQuota)
+}
+
+// A machine that has used up its quota asks on. That takes nothing from the pace of the policy, so the next machine gets its key.
+func TestRefusedMachinesDoNotSlowAPolicy(t *testing.T) {
+	t.Parallel()
+	w, p := rationing(t, api.ReleaseQuotas{Machine: 1, Binding: 10, Constraints: 10}, govern.Limits{ReleasesPerMinute: 2})
+	one := w.evidence(w.platform("one", attest.StatusUpToDate), app())
+	w.release(one, bound(p))
+	for range 3 {
+		w.refused("a second key for one machine", one, bound(p), api.CodeQuota)
+	}
+	w.release(w.evidence(w.platform("two", attest.StatusUpToDate), app()), bound(p))
+	w.refused("a third one in a minute", w.evidence(w.platform("three", attest.StatusUpToDate), app()), bound(p), api.CodeBusy)
+}
+
+// The log names each machine that asks for too much, and does not grow with its requests.
+func TestRefusalsDoNotFillTheNodesLog(t *testing.T) {
+	t.Parallel()
+	w, _ := rationing(t, api.ReleaseQuotas{Machine: 100, Binding: 150, Constraints: 200})
+	var log strings.Builder
+	config := w.config()
+	config.Slot, config.Logger = "a", slog.New(slog.NewTextHandler(&log, nil))
+	w.service = must[*Service](t)(New(config))
+	for _, name := range []string{"has had all", "is kept out of the last part", "has hardly had any"} {
+		on := w.platform(name, attest.StatusUpToDate)
+		for range 6 {
+			w.fills(on)
+		}
+	}
+	if n := strings.Count(log.String(), "a quota for releases is used up"); n != 3 {
+		t.Errorf("%d lines for three machines: %s", n, log.String())
+	}
+}
+
+// Others use up what is left while a release is on its way into the log.
+func TestQuotaEndsDuringARelease(t *testing.T) {
+	t.Parallel()
+	w, _ := rationing(t, api.ReleaseQuotas{Machine: 100, Binding: 100, Constraints: 100})
+	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
+	w.store.before = func(e state.Entry) error {
+		if _, ok := e.(*state.Rationed); !ok {
+			return nil
+		}
+		w.store.before = nil
+		w.operates(&api.ReleaseQuotas{Machine: 1, Binding: 1, Constraints: 1})
+		return w.take(w.platform("two", attest.StatusUpToDate), 0)
+	}
+	reply, err := w.service.Release(t.Context(), ev, request())
+	if p, ok := errors.AsType[*api.Problem](err); !ok || p.Code != api.CodeQuota || !strings.HasPrefix(p.Detail, "everybody with a constraint") || reply.Key != nil {
+		t.Errorf("%v, with a key: %t", err, reply.Key != nil)
+	}
+}
+
+// Machines of AMD's that only their provider's key speaks for cannot be told apart. Together they have the quota of a constraint.
+func TestMachinesThatNobodyTellsApart(t *testing.T) {
+	t.Parallel()
+	w, _ := rationing(t, api.ReleaseQuotas{Machine: 2, Binding: 5, Constraints: 100})
+	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
+	a := must[*evidence.Assessment](t)(w.service.judge.Assess(t.Context(), ev.Quote, ev.Collateral, evidence.ForChannel))
+	known := attest.Platform{Product: "Genoa"}
+	known.ChipID[0] = 1
+	for want, on := range map[int]attest.Platform{2: known, 5: {Product: "Genoa"}} {
+		got := 0
+		for ; got < 10; got++ {
+			c := must[condition](t)(w.service.condition(must[ask](t)(parseAsk(nil, fmt.Sprintf("C:%064x", got+1), "db", "aes-256")).constraint))
+			if w.service.ration(c, a, on, false) != nil {
+				break
+			}
+		}
+		if got != want {
+			t.Errorf("%+v got %d keys, want %d", on, got, want)
+		}
+	}
+}

@@ -1,0 +1,142 @@
+package kds
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/state"
+)
+
+// held lets entries with releases wait until it is closed, and keeps them.
+type held struct {
+	gate    chan struct{}
+	mu      sync.Mutex
+	entries []int // by the number of their releases
+}
+
+func (h *held) before(e state.Entry) error {
+	if !releases(e) {
+		return nil
+	}
+	n := 1
+	if many, ok := e.(*state.Releases); ok {
+		n = len(many.Leaves)
+	}
+	h.mu.Lock()
+	h.entries = append(h.entries, n)
+	h.mu.Unlock()
+	<-h.gate
+	return nil
+}
+
+// sizes are those of the entries, the largest first.
+func (h *held) sizes() (n []int) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	n = slices.Sorted(slices.Values(h.entries))
+	slices.Reverse(n)
+	return n
+}
+
+// Releases that come while entries are under way are one entry with one signature. A policy changes meanwhile: what it decided is void, and
+// is decided again. The others have their keys, each with a receipt of its own.
+func TestReleasesShareAnEntry(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w, p := governed(t, orders(3))
+		ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
+		w.release(ev, request())
+		change := w.after(govern.Change, func(s *govern.Statement) { s.Document = orders(4) })
+		h := &held{gate: make(chan struct{})}
+		w.store.before = h.before
+
+		const first, others, shutOut = releaseEntries, 20, 5
+		replies, errs := make([]api.KeyReply, first+others+shutOut), make([]error, first+others+shutOut)
+		for i := range replies {
+			req := request()
+			if i >= first+others {
+				req = bound(p)
+			}
+			go func() { replies[i], errs[i] = w.service.Release(t.Context(), ev, req) }()
+			if i < first {
+				synctest.Wait()
+			}
+		}
+		synctest.Wait()
+		must[api.StatementReply](t)(w.governs(change, alice, bob))
+		close(h.gate)
+		synctest.Wait()
+
+		if got := h.sizes(); !slices.Equal(got, []int{others + shutOut, 1}) {
+			t.Errorf("entries with %d releases", got)
+		}
+		leaves, signatures := map[uint64]bool{}, map[string]int{}
+		for i := range replies {
+			if i >= first+others {
+				if !errors.Is(errs[i], &api.Problem{Code: api.CodePolicyDenied}) || replies[i].Key != nil {
+					t.Errorf("a build that is shut out on the way: %v", errs[i])
+				}
+				continue
+			}
+			if errs[i] != nil || !bytes.Equal(replies[i].Key, replies[0].Key) {
+				t.Fatalf("release %d: %v", i, errs[i])
+			}
+			if _, err := replies[i].CheckReceipt(w.secrets.Identity().Public(), w.id); err != nil {
+				t.Errorf("release %d: %v", i, err)
+			}
+			leaves[replies[i].Receipt.Index] = true
+			signatures[string(replies[i].Receipt.Signature)]++
+		}
+		if size := w.machine.View().Log.Size; len(leaves) != first+others || size != uint64(2+first+others) || len(signatures) != first+1 {
+			t.Errorf("%d leaves in a log of %d, %d signatures", len(leaves), size, len(signatures))
+		}
+	})
+}
+
+// Who gives up takes nobody along, and an entry that fails gives nobody a key.
+func TestAnEntryFailsForAll(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
+		w.release(ev, request())
+		h := &held{gate: make(chan struct{})}
+		w.store.before = h.before
+		hasty, giveUp := context.WithCancel(t.Context())
+		errs := make([]error, releaseEntries+3)
+		for i := range errs {
+			ctx := t.Context()
+			if i == len(errs)-1 {
+				ctx = hasty
+			}
+			go func() { _, errs[i] = w.service.Release(ctx, ev, request()) }()
+			synctest.Wait()
+		}
+		giveUp()
+		synctest.Wait()
+		if err := errs[len(errs)-1]; !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) {
+			t.Errorf("who gave up: %v", err)
+		}
+		w.store.mu.Lock()
+		w.store.err = ErrNoQuorum
+		w.store.mu.Unlock()
+		close(h.gate)
+		synctest.Wait()
+		for i, err := range errs[:len(errs)-1] {
+			if !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) {
+				t.Errorf("release %d: %v", i, err)
+			}
+		}
+		if got := h.sizes(); !slices.Equal(got, []int{2, 1}) {
+			t.Errorf("entries with %d releases", got)
+		}
+	})
+}

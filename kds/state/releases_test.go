@@ -1,0 +1,283 @@
+package state
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"math/bits"
+	"slices"
+	"strings"
+	"testing"
+
+	"golang.org/x/mod/sumdb/tlog"
+	"pgregory.net/rapid"
+
+	"github.com/claviger/claviger/kds/api"
+)
+
+// together joins releases to one entry.
+func together(t testing.TB, list ...Entry) *Releases {
+	t.Helper()
+	joining := make([]Joining, len(list))
+	for i, e := range list {
+		var err error
+		if joining[i], err = Join(e); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return Together(joining)
+}
+
+// genReleases draws releases of a constraint and of a policy. What some were decided under is not in force, and some are repeated.
+func genReleases(rt *rapid.T, p *Policy) (list []Entry) {
+	for i := range rapid.IntRange(1, 30).Draw(rt, "releases") {
+		if i > 0 && rapid.IntRange(0, 9).Draw(rt, "again") == 0 {
+			list = append(list, rapid.SampledFrom(list).Draw(rt, "which"))
+			continue
+		}
+		r := release(1)
+		r.Leaf = [32]byte{byte(i), 1}
+		switch rapid.IntRange(0, 12).Draw(rt, "fault") {
+		case 0:
+			r.Epoch = 2
+		case 1:
+			r.NodePolicy = 2
+		case 2:
+			r.Generation = rapid.Uint64Range(0, 2).Draw(rt, "generation")
+		case 3:
+			r.CollateralVersion = rapid.Uint64Range(0, 2).Draw(rt, "version")
+		case 4:
+			r.CollateralKey.CA = "processor"
+		}
+		if rapid.Bool().Draw(rt, "by constraint") {
+			list = append(list, r)
+			continue
+		}
+		e := releaseOf(p, rapid.Uint64Max(3).Draw(rt, "day"), rapid.ByteMax(3).Draw(rt, "build"))
+		e.Release = *r
+		switch rapid.IntRange(0, 9).Draw(rt, "other") {
+		case 0:
+			e.Policy = [32]byte{1}
+		case 1:
+			e.Last = [32]byte{1}
+		}
+		list = append(list, e)
+	}
+	return list
+}
+
+// Releases in one entry come to what they come to one by one: the same state, log and results, and each that counted is proven under the
+// one head.
+func TestPropertyTogetherAsAlone(t *testing.T) {
+	t.Parallel()
+	m := governed(t)
+	before, start, p := snap(t, m), m.Applied(), theirs(t, m)
+	rapid.Check(t, func(rt *rapid.T) {
+		alone, many := New(), NewHeads()
+		for _, m := range []interface{ Restore(io.Reader) error }{alone, many} {
+			if err := m.Restore(bytes.NewReader(before)); err != nil {
+				rt.Fatal(err)
+			}
+		}
+		list := genReleases(rt, p)
+		results := make([]any, len(list))
+		for i, e := range list {
+			results[i] = alone.Apply(start+uint64(i)+1, encode(t, e))
+		}
+		out, ok := many.Apply(start+uint64(len(list)), encode(t, together(t, list...))).(ReleasedTogether)
+		if !ok || len(out.Results) != len(list) {
+			rt.Fatalf("%+v", out)
+		}
+		if !bytes.Equal(snap(t, alone), snap(t, many.Machine)) {
+			rt.Fatal("the states differ")
+		}
+		first, leaves := alone.Leaves(0)
+		if f, l := many.Leaves(0); f != first || !slices.Equal(l, leaves) {
+			rt.Fatalf("leaves %x from %d, want %x from %d", l, f, leaves, first)
+		}
+		proofs := out.Proofs()
+		for i, r := range out.Results {
+			switch want := results[i].(type) {
+			case *Rejected:
+				if r != (ReleaseResult{Err: want.Err}) {
+					rt.Fatalf("release %d: %+v, alone %v", i, r, want)
+				}
+			case Released:
+				if r != (ReleaseResult{Index: want.Index}) {
+					rt.Fatalf("release %d: %+v, alone %+v", i, r, want)
+				}
+				if err := many.Check(want.Size, want.Root); err != nil {
+					rt.Fatalf("release %d has left no head: %v", i, err)
+				}
+				checkProof(rt, proofs(r.Index), out.Head, r.Index, leafOf(list[i]))
+				again, ok := many.Prove(r.Index, out.Size)
+				if !ok || !slices.Equal(again, proofs(r.Index)) {
+					rt.Fatalf("the machine proves release %d by %x", i, again)
+				}
+			default:
+				rt.Fatalf("%v", want)
+			}
+		}
+	})
+}
+
+func leafOf(e Entry) [32]byte {
+	if g, ok := e.(*ReleaseGoverned); ok {
+		return g.Release.Leaf
+	}
+	return e.(*Release).Leaf
+}
+
+func checkProof(t interface{ Fatalf(string, ...any) }, proof [][32]byte, head Head, index uint64, leaf [32]byte) {
+	hashes := make(tlog.RecordProof, len(proof))
+	for i, h := range proof {
+		hashes[i] = h
+	}
+	if err := tlog.CheckRecord(hashes, int64(head.Size), head.Root, int64(index), tlog.RecordHash(leaf[:])); err != nil {
+		t.Fatalf("leaf %d in a log of %d: %v", index, head.Size, err)
+	}
+}
+
+// Each release has its own result, whatever becomes of its neighbours. The order of the log is theirs.
+func TestReleasesHaveTheirOwnResults(t *testing.T) {
+	t.Parallel()
+	m := governed(t)
+	old := releaseOf(theirs(t, m), 5, 1)
+	accept(t, m, by(t, changing(t, m, document(4)), alice, bob))
+	good, late, moved := releaseOf(theirs(t, m), 5, 2), release(1), release(7)
+	late.Epoch, late.Leaf = 9, [32]byte{9}
+	first := release(1)
+	size := m.View().Log.Size
+	out := accept(t, m, together(t, first, old, late, good, moved, first)).(ReleasedTogether)
+	want := []ReleaseResult{{Index: size}, {Err: ErrPolicyMoved}, {Err: ErrEpoch}, {Index: size + 1}, {Err: ErrCollateral}, {Index: size + 2}}
+	if !slices.Equal(out.Results, want) || out.Size != size+3 || m.View().Log != out.Head {
+		t.Errorf("%+v, want %+v", out, want)
+	}
+	if uses := theirs(t, m).Uses; len(uses) != 1 || uses[0].Day != 5 || !bytes.Equal(uses[0].Measurement, good.Use.Measurement) {
+		t.Errorf("the policy was used by %+v", uses)
+	}
+	// An entry in which nothing counts is no fault of the log.
+	if out := accept(t, m, together(t, old, late)).(ReleasedTogether); out.Size != size+3 || out.Results[0].Err == nil || out.Results[1].Err == nil {
+		t.Errorf("%+v", out)
+	}
+	operate(t, m, &api.Stop{})
+	rejected(t, "after the end", m, together(t, first), ErrEnded)
+}
+
+// The last place in a log is for one.
+func TestReleasesFillTheLog(t *testing.T) {
+	t.Parallel()
+	m := run(t, genesis(t), put(1), admit())
+	almost := uint64(maxLeaves - 1)
+	m.d.log = frontier{size: almost, peaks: make([][32]byte, bits.OnesCount64(almost))}
+	out := accept(t, m, together(t, release(1), release(1))).(ReleasedTogether)
+	if out.Size != maxLeaves || out.Results[0].Err != nil || !errors.Is(out.Results[1].Err, ErrFull) {
+		t.Errorf("%+v", out)
+	}
+}
+
+// One that nobody could decode is refused before it joins the others.
+func TestJoinRefusesMalformed(t *testing.T) {
+	t.Parallel()
+	bad := func(change func(*ReleaseGoverned)) Entry {
+		e := releaseOf(&Policy{ID: [32]byte{1}, Last: [32]byte{1}}, 1, 1)
+		change(e)
+		return e
+	}
+	for name, e := range map[string]Entry{
+		"no release": put(1), "no leaf": &Release{Epoch: 1, CollateralKey: key}, "no collateral": &Release{Epoch: 1, Leaf: [32]byte{1}},
+		"no epoch":       bad(func(e *ReleaseGoverned) { e.Release.Epoch = 0 }),
+		"half a policy":  bad(func(e *ReleaseGoverned) { e.Last = [32]byte{} }),
+		"no policy":      bad(func(e *ReleaseGoverned) { e.Policy, e.Last = [32]byte{}, [32]byte{} }),
+		"nobody uses it": bad(func(e *ReleaseGoverned) { e.Use = Use{} }),
+		"a short build":  bad(func(e *ReleaseGoverned) { e.Use.Measurement = []byte{1} }),
+	} {
+		if _, err := Join(e); !errors.Is(err, ErrEntry) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+// largest is an entry of so many releases that are as different, and as long, as can be.
+func largest(n int) *Releases {
+	e := &Releases{}
+	for i := range n {
+		d := Decision{Generation: math.MaxUint64, Use: Use{Day: maxUnix / 86400, Counter: math.MaxUint64, TEE: "azure-snp", Measurement: make([]byte, lenAzure)}}
+		d.Basis = Basis{Epoch: math.MaxUint32, NodePolicy: math.MaxUint64, CollateralVersion: math.MaxUint64, Policy: [32]byte{byte(i), 1}, Last: [32]byte{1},
+			CollateralKey: CollateralKey{TEE: "sgx", FMSPC: [6]byte{0xff}, CA: "processor"}}
+		e.Decisions, e.Leaves = append(e.Decisions, d), append(e.Leaves, DecidedLeaf{Decision: uint64(i), Leaf: [32]byte{1}})
+	}
+	return e
+}
+
+// The number of releases bounds the bytes: who gathers them needs to look at nothing else.
+func TestReleasesFitAnEntry(t *testing.T) {
+	t.Parallel()
+	if _, err := Decode(encode(t, largest(MaxReleases))); err != nil {
+		t.Error(err)
+	}
+	if _, err := Encode(largest(MaxReleases + 1)); !errors.Is(err, ErrEntry) {
+		t.Errorf("one more: %v", err)
+	}
+	one := encode(t, together(t, slices.Repeat([]Entry{release(1)}, MaxReleases)...))
+	if len(one) > 300+38*MaxReleases {
+		t.Errorf("releases by one decision take %d bytes", len(one))
+	}
+}
+
+// A node of before halts at the entry, so nobody writes it until the level says that there is none.
+func TestReleasesNeedTheirLevel(t *testing.T) {
+	t.Parallel()
+	low := genesis(t)
+	low.Level = LevelBatches - 1
+	m := run(t, low, put(1), admit())
+	rejected(t, "together", m, together(t, release(1)), ErrLevel)
+	accept(t, m, release(1))
+	accept(t, m, &RaiseLevel{Epoch: 1, Level: LevelBatches})
+	accept(t, m, together(t, release(1)))
+
+	older := buildAt(LevelBatches - 1)
+	for i, e := range []Entry{low, commit(1, 1), put(1), admit()} {
+		older.Apply(uint64(i+1), encode(t, e))
+	}
+	if err, _ := older.Apply(9, encode(t, together(t, release(1)))).(error); !errors.Is(err, ErrHalted) || !errors.Is(err, ErrKind) {
+		t.Errorf("a build of before: %v", err)
+	}
+}
+
+// The format is for ever: a node that writes another one forks the log.
+func TestReleasesEncoding(t *testing.T) {
+	t.Parallel()
+	zeros := func(n int) string { return strings.Repeat("00", n) }
+	decision := func(policy, last, use string) string {
+		collateral := "83" + "63736778" + "46" + "01" + zeros(5) + "68706c6174666f726d" // sgx, the FMSPC, platform
+		return "83" + "86" + "01" + "01" + collateral + "01" + "5820" + policy + "5820" + last + "01" + use
+	}
+	leaf := func(decision string) string { return "82" + decision + "5820" + "0107" + zeros(30) }
+	want := "82" + "10" + "82" + // the kind, and two lists
+		"82" + decision(zeros(32), zeros(32), "84"+"00"+"00"+"60"+"40") + decision("ee"+zeros(31), "ff"+zeros(31), "84"+"05"+"01"+"63736778"+"5820"+"01"+zeros(31)) +
+		"83" + leaf("00") + leaf("01") + leaf("00")
+	governed := releaseOf(&Policy{ID: [32]byte{0xee}, Last: [32]byte{0xff}}, 5, 1)
+	if got := fmt.Sprintf("%x", encode(t, together(t, release(1), governed, release(1)))); got != want {
+		t.Errorf("%s, want\n%s", got, want)
+	}
+}
+
+func BenchmarkReleases(b *testing.B) {
+	for _, n := range []int{1, 128} {
+		b.Run(fmt.Sprint(n), func(b *testing.B) {
+			m := run(b, genesis(b), put(1), admit())
+			raw, index := encode(b, together(b, slices.Repeat([]Entry{release(1)}, n)...)), m.Applied()
+			b.ReportAllocs()
+			for b.Loop() {
+				index++
+				if err, bad := m.Apply(index, raw).(error); bad {
+					b.Fatal(err)
+				}
+			}
+			b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(n*b.N), "ns/release")
+		})
+	}
+}
