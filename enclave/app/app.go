@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"sync"
+	"sync/atomic"
 
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/mailbox"
@@ -40,7 +41,13 @@ type App struct {
 	cache    *persist.Cache
 	listener net.Listener // nil without a web host
 
+	table      persist.Table         // has the maps; nil if they are in files
+	disconnect func()                // from it; nil if it is not the app's own
+	lacks      atomic.Pointer[error] // see Ready
+
 	end context.CancelCauseFunc // ends the app, for a reason
+
+	group persist.Group // of the maps in files: see backup
 
 	mu     sync.Mutex
 	stores map[string]*store // by name; nil once the app has ended; guarded by mu
@@ -64,7 +71,10 @@ func open(ctx context.Context, cfg Config, end context.CancelCauseFunc) (*App, e
 	if a.Cluster, err = a.place.Client(cfg.MinEpoch); err != nil {
 		return nil, errors.Join(err, a.place.Close())
 	}
-	if err = a.await(ctx, file); err == nil {
+	if err = a.awaitCluster(ctx, file); err == nil {
+		err = a.openTable(ctx)
+	}
+	if err == nil {
 		err = a.bind(ctx)
 	}
 	if err != nil {
@@ -96,7 +106,13 @@ func (a *App) bind(ctx context.Context) error {
 
 // close gives everything back. It may be called on an App that is half open.
 func (a *App) close() error {
+	if a.Box != nil { // an app that fails before it serves may have letters in hand
+		a.Box.Close()
+	}
 	errs := a.closeStores()
+	if a.disconnect != nil {
+		a.disconnect()
+	}
 	if a.sealer != nil {
 		errs = append(errs, a.sealer.Close())
 	}

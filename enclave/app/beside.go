@@ -20,9 +20,7 @@ func (a *App) beside() (n uint64) {
 		if name == "" || s.m == nil || s.disk != nil && !s.lent { // the file system's own commits are no changes
 			continue
 		}
-		if stats, err := s.m.Stats(); err == nil {
-			n += stats.Version
-		}
+		n += s.m.Commits()
 	}
 	return n
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/enclave/mailbox"
+	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/clusterfile"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"
@@ -49,6 +50,9 @@ type Config struct {
 	Start func(ctx context.Context, a *App) error
 	// Stop runs when the last letter was answered, before the stores are closed.
 	Stop func(a *App) error
+	// Table keeps all maps where several instances of the app use them at the same time, in place of files. Leave it empty, so that the
+	// environment can name a PostgreSQL database: see the package documentation. It is for other databases, and for tests.
+	Table persist.Table
 	// NoFreshnessUnsafe keeps stores without registers: the host can put back an older state of all data unnoticed.
 	NoFreshnessUnsafe bool
 	// Version is that of the simulated image, whose measurement is a hash of name and version. Real hardware measures the program itself.
@@ -90,7 +94,7 @@ func (c *Config) check() (*clusterfile.File, *api.Manifest, error) {
 			return nil, nil, fmt.Errorf("%w: CLAVIGER_ENDPOINTS: %w", ErrConfig, err)
 		}
 	}
-	return file, manifest, nil
+	return file, manifest, c.checkStore()
 }
 
 func validName(s string) bool {

@@ -32,14 +32,28 @@
 // SQLite databases with Update of package enclave/files/sqlite: see [App.Files]. Other changes of a handler can stay when the
 // letter fails. The sender of the letter is told so.
 //
+// # Several instances
+//
+// With CLAVIGER_STORE, all maps and letters are in a PostgreSQL database, encrypted as on a disk. Any number of instances serve at once then, behind
+// any load balancer: it can send each request to another one. Nothing in the app's code changes, but this counts:
+//
+//   - A handler runs again when another instance has committed first: see [Topic].
+//   - [Config.Start] and [Config.Stop] run at each instance.
+//   - [App.Files] is an error, because only one process can use files.
+//
+// An instance that finds maps in CLAVIGER_DATA moves them into the database when it opens them. Start that one first, and end those that run without
+// CLAVIGER_STORE.
+//
 // # The environment
 //
 // The owner of the machine sets these variables. They say where things are, and nothing about trust:
 //
 //	CLAVIGER_DATA       directory of the stores; default data
+//	CLAVIGER_STORE      database of the stores instead, for several instances:
+//	                    postgres://role@host:5432/database?sslmode=verify-full
 //	CLAVIGER_LISTEN     address of the web host; default 127.0.0.1:8080
 //	CLAVIGER_ENDPOINTS  addresses of the cluster's nodes, with commas, if those in the cluster file have changed
-//	CLAVIGER_WAIT       how long to wait for the cluster at the start, such as 5m; default for ever. The log says that it waits
+//	CLAVIGER_WAIT       how long to wait for the cluster and the database at the start, such as 5m; default for ever. The log says that it waits
 //	CLAVIGER_PCCS       URL of a PCCS for collateral; default Intel's own service
 //	CLAVIGER_SIM        world file of the simulator; default claviger-dev/world.json, where 'claviger dev' has it
 //	CLAVIGER_MACHINE    name of the simulated machine; default that of the host

@@ -44,6 +44,11 @@ func (a *App) takeOver(ctx context.Context, name string, o persist.Options, wron
 		return nil, errors.Join(wrong, err)
 	}
 	defer before.Key.Destroy()
+	if there, err := persist.Exists(o.Files, o.Name); err != nil {
+		return nil, err
+	} else if !there && a.table != nil {
+		before = a.inTable(before)
+	}
 	dir := filepath.Join(a.data, arriving)
 	if err := durable.MkdirAll(dir, 0o700); err != nil {
 		return nil, err

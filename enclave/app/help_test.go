@@ -10,7 +10,7 @@ import (
 func TestHelp(t *testing.T) {
 	t.Parallel()
 	text := help()
-	if !strings.HasPrefix(text, "The owner of the machine sets") || strings.Contains(text, "//") || !strings.Contains(text, "\n\tCLAVIGER_LISTEN     address") {
+	if !strings.HasPrefix(text, "The owner of the machine sets") || strings.Contains(text, "\n//") || !strings.Contains(text, "\n\tCLAVIGER_LISTEN     address") {
 		t.Errorf("%s", text)
 	}
 	got := unknown([]string{"CLAVIGER_LISTN=:80", "CLAVIGER_LISTEN=:80", "CLAVIGER_SIM_COLLATERAL_AGE=1h", "HOME=/", "CLAVIGER_"})

@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/signal"
 	"slices"
+	"sync"
 	"syscall"
 	"time"
 
@@ -85,6 +86,11 @@ func (e *storeEnded) Error() string {
 func (e *storeEnded) Unwrap() error { return e.reason }
 
 func (a *App) run(ctx context.Context) error {
+	if err := a.awaitAcceptance(ctx); ctx.Err() != nil && errors.Is(err, ctx.Err()) {
+		return nil // asked to end while it waited
+	} else if err != nil {
+		return err
+	}
 	if err := a.listen(); err != nil {
 		return err
 	}
@@ -103,8 +109,21 @@ func (a *App) run(ctx context.Context) error {
 			return err
 		}
 	}
+	if a.table != nil {
+		watching, stop := context.WithCancel(ctx)
+		var watch sync.WaitGroup
+		watch.Go(func() { a.watch(watching) })
+		defer watch.Wait()
+		defer stop()
+	}
 	a.Log.Info("ready", "app", a.cfg.Name, "runs_on", a.TEE.Kind(), "policy", a.Policy)
-	err := a.serve(ctx, mux)
+	handler, ended, err := a.offerBackups(ctx, mux)
+	if err != nil { // the disk may be full, and its data can still be read
+		a.Log.Warn("'claviger backup create' does not work until the app starts again", "error", err)
+		handler, ended = mux, func() {}
+	}
+	err = a.serve(ctx, handler)
+	ended()
 	if a.cfg.Stop != nil {
 		err = errors.Join(err, a.cfg.Stop(a))
 	}
@@ -139,7 +158,7 @@ func (a *App) takeLetters(ctx context.Context, mux *http.ServeMux) error {
 	if err != nil {
 		return err
 	}
-	host, err := webhost.New(webhost.Config{Attestation: source, Mailbox: a.Box, Origins: a.cfg.Origins})
+	host, err := webhost.New(webhost.Config{Attestation: source, Mailbox: a.Box, Origins: a.cfg.Origins, Ready: a.Ready})
 	if err != nil {
 		return err
 	}

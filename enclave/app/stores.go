@@ -20,7 +20,8 @@ type store struct {
 }
 
 // Map returns the app's encrypted map of a name, made if there is none. The empty name is that of the app itself, which also has the
-// letters: see Tx. It stays open until the app ends.
+// letters: see Tx. It stays open until the app ends. Where several instances share the maps, a function in Map.Update runs again when another
+// instance has committed first.
 func (a *App) Map(ctx context.Context, name string) (*persist.Map, error) {
 	s, done, err := a.store(ctx, name)
 	if err != nil {
@@ -33,6 +34,9 @@ func (a *App) Map(ctx context.Context, name string) (*persist.Map, error) {
 	}
 	return m, nil
 }
+
+// filesPrefix begins the keys of files in a map.
+const filesPrefix = "files/"
 
 // ledger says in the app's own map which letter has changed the files of a name.
 func (a *App) ledger(name string) files.Ledger {
@@ -71,12 +75,17 @@ func (a *App) ledger(name string) files.Ledger {
 // effect. In the file system of the empty name a handler must not do that: its map is busy with the letter.
 //
 // With the file system of the empty name a letter takes one commit, and with others two.
+//
+// Only one instance of the app can use files. With CLAVIGER_STORE, Files is an error.
 func (a *App) Files(ctx context.Context, name string) (*files.FS, error) {
 	s, done, err := a.store(ctx, name)
 	if err != nil {
 		return nil, err
 	}
 	defer done()
+	if a.table != nil {
+		return nil, errFiles
+	}
 	m, err := a.mapOf(ctx, s, name)
 	if err != nil {
 		return nil, err
@@ -84,7 +93,7 @@ func (a *App) Files(ctx context.Context, name string) (*files.FS, error) {
 	if _, disk := a.opened(s); disk != nil {
 		return disk, nil
 	}
-	disk, err := files.Open(ctx, m, files.Options{Prefix: []byte("files/"), Ledger: a.ledger(name)})
+	disk, err := files.Open(ctx, m, files.Options{Prefix: []byte(filesPrefix), Ledger: a.ledger(name)})
 	if err != nil {
 		return nil, err
 	}
@@ -166,52 +175,62 @@ func (a *App) closeStores() (errs []error) {
 	return errs
 }
 
-func (a *App) openMap(ctx context.Context, name string) (*persist.Map, error) {
+func (a *App) openMap(ctx context.Context, name string) (m *persist.Map, err error) {
 	o, err := a.options(ctx, name, a.Policy)
 	if err != nil {
 		return nil, err
 	}
 	defer o.Key.Destroy()
-	m, err := a.openOrCreate(ctx, o)
-	if errors.Is(err, persist.ErrWrongKey) {
+	where := a.data
+	if a.table != nil {
+		where = "the database"
+		m, err = a.openShared(ctx, name, o)
+	} else if m, err = a.openOrCreate(ctx, o); errors.Is(err, persist.ErrWrongKey) {
 		m, err = a.takeOver(ctx, name, o, err)
 	}
 	switch {
 	case errors.Is(err, persist.ErrWrongKey):
-		return nil, fmt.Errorf("app: map %q in %s belongs to another build, policy or cluster. If the build that wrote it has no Config.Policy, start that one: its log says how people hand the data to a policy: %w", name, a.data, err)
+		return nil, fmt.Errorf("app: map %q in %s belongs to another build, policy, app or cluster. If the build that wrote it has no Config.Policy, start that one: its log says how people hand the data to a policy: %w", name, where, err)
 	case err != nil:
-		return nil, fmt.Errorf("app: map %q in %s: %w", name, a.data, err)
+		return nil, fmt.Errorf("app: map %q in %s: %w", name, where, err)
 	}
 	return m, nil
 }
 
 // options are those of a map whose key and register are bound to a constraint. The caller destroys the key.
 func (a *App) options(ctx context.Context, name, constraint string) (persist.Options, error) {
-	o := persist.Options{Files: persist.Dir(a.data), Name: a.cfg.Name, Cache: a.cache, NoFreshnessUnsafe: a.cfg.NoFreshnessUnsafe,
+	o := persist.Options{Files: persist.Dir(a.data), Name: a.cfg.Name, Cache: a.cache, Group: &a.group, NoFreshnessUnsafe: a.cfg.NoFreshnessUnsafe,
 		Stopped: func(reason error) { a.end(&storeEnded{name, reason}) }}
 	if name != "" {
 		o.Name += "-" + name
 	}
-	if err := a.keys(constraint).Bind(ctx, a.cfg.Name+"/store/"+name, &o); err != nil {
+	if err := a.keys(constraint).Bind(ctx, a.registerOf(name), &o); err != nil {
 		return o, fmt.Errorf("app: the key of map %q: %w", name, a.admission(ctx, constraint, err))
 	}
 	return o, nil
 }
 
+// registerOf names the key and the register of a map.
+func (a *App) registerOf(name string) string { return a.cfg.Name + "/store/" + name }
+
 func (a *App) openOrCreate(ctx context.Context, o persist.Options) (*persist.Map, error) {
 	m, err := persist.OpenOrCreate(ctx, o)
-	if errors.Is(err, persist.ErrRolledBack) {
+	if errors.Is(err, persist.ErrRolledBack) || o.Table != nil && errors.Is(err, persist.ErrExists) {
 		return nil, a.lost(ctx, o, err)
 	}
 	return m, err
 }
 
-// lost says what to do about a map that the cluster knows and whose files are not there: put them back, or begin anew. For that people
+// lost says what to do about a map that the cluster knows and whose data is not there: put it back, or begin anew. For that people
 // have to name a state, as for a backup. So the app makes an empty map, which the register does not know, and which nothing is written to
 // before they have accepted it.
 func (a *App) lost(ctx context.Context, o persist.Options, err error) error {
-	if there, xerr := persist.Exists(o.Files, o.Name); there || xerr != nil {
+	if there, xerr := exists(ctx, o); xerr != nil {
 		return errors.Join(err, xerr)
+	} else if there && o.Table != nil {
+		return fmt.Errorf("if another instance moves it into the database, wait until that is ready, or start that one again; else: %w", err)
+	} else if there {
+		return err
 	}
 	empty := o
 	empty.Register, empty.NoFreshnessUnsafe = nil, true
@@ -225,5 +244,17 @@ func (a *App) lost(ctx context.Context, o persist.Options, err error) error {
 	if m, err = persist.Open(ctx, o); err == nil { // cannot be: the register holds another state
 		return errors.Join(persist.ErrRolledBack, m.Close())
 	}
-	return fmt.Errorf("its files are missing: end the app, and put the newest copy there. If there is none, the app can begin anew without data, in the empty map that it has made: %w", err)
+	missing := "its files are missing: end the app, and put the newest copy there"
+	if o.Table != nil {
+		missing = "it is not in the database. If another instance has it in files, start that one first: it moves them there. Else restore the newest copy of the database"
+	}
+	return fmt.Errorf("%s. If there is none, the app can begin anew without data, in the empty map that it has made: %w", missing, err)
+}
+
+func exists(ctx context.Context, o persist.Options) (bool, error) {
+	if o.Table == nil {
+		return persist.Exists(o.Files, o.Name)
+	}
+	h, err := o.Table.Head(ctx, o.Name, 0)
+	return h.Version > 0, err
 }

@@ -31,35 +31,50 @@ func (c *Config) waitTime() (time.Duration, error) {
 	return d, nil
 }
 
-// await waits until the cluster answers: machines that boot together are not ready together. Servers that are not of this cluster
-// end it, since time does not help.
-func (a *App) await(ctx context.Context, file *clusterfile.File) error {
+// await asks until there is an answer: machines that boot together are not ready together. An error that comes in time is an answer, too. Late
+// says that the last one was none, and CLAVIGER_WAIT is over.
+func (a *App) await(ctx context.Context, what, at string, ask func(context.Context) error) (late bool, err error) {
 	limit, err := a.cfg.waitTime()
 	if err != nil {
-		return err
+		return false, err
 	}
-	at := strings.Join(file.Endpoints, ", ")
 	began, said := time.Now(), time.Time{}
 	for {
 		asking, cancel := context.WithTimeout(ctx, askTime)
-		_, err := a.Cluster.Cluster(asking)
+		err := ask(asking)
 		silent := asking.Err() != nil
 		cancel()
 		switch {
 		case err == nil:
-			return nil
+			return false, nil
 		case ctx.Err() != nil:
-			return ctx.Err()
+			return false, ctx.Err()
 		case !silent:
-			return a.explain(err, at, file.ClusterID)
+			return false, err
 		case limit > 0 && time.Since(began) >= limit:
-			return fmt.Errorf("app: no node of the cluster has answered at %s in %v: start them, or name others in CLAVIGER_ENDPOINTS: %w", at, limit, err)
+			return true, fmt.Errorf("no answer in %v: %w", limit, err)
 		}
 		if said.IsZero() || time.Since(said) >= sayTime {
 			said = time.Now()
-			a.Log.Warn("waiting for the cluster", "at", at, "reason", err)
+			a.Log.Warn("waiting for "+what, "at", at, "reason", err)
 		}
 	}
+}
+
+// awaitCluster waits until the cluster answers. Servers that are not of this cluster end it, since time does not help.
+func (a *App) awaitCluster(ctx context.Context, file *clusterfile.File) error {
+	at := strings.Join(file.Endpoints, ", ")
+	late, err := a.await(ctx, "the cluster", at, func(ctx context.Context) error {
+		_, err := a.Cluster.Cluster(ctx)
+		return err
+	})
+	switch {
+	case err == nil || ctx.Err() != nil || errors.Is(err, ErrConfig):
+		return err
+	case late:
+		return fmt.Errorf("app: no node of the cluster has answered at %s: start them, or name others in CLAVIGER_ENDPOINTS: %w", at, err)
+	}
+	return a.explain(err, at, file.ClusterID)
 }
 
 // explain says what to do about nodes that time does not help.

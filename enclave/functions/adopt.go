@@ -60,5 +60,8 @@ func (p *project) keepAdopted(ctx context.Context, key []byte) (*deployed, *Call
 	if err != nil {
 		return nil, p.storeRefusal(err)
 	}
+	if p.current != nil {
+		p.current.adopted = true
+	}
 	return p.current, nil
 }

@@ -156,7 +156,7 @@ func TestHostForgesAnswers(t *testing.T) {
 			if err != nil {
 				t.Error(err)
 			}
-			raw, _ := json.Marshal(replyDocument{base64.StdEncoding.EncodeToString(reply)})
+			raw, _ := json.Marshal(replyDocument{reply})
 			return raw
 		},
 	}
@@ -199,12 +199,8 @@ func alter(t *testing.T, document []byte) []byte {
 	if err := json.Unmarshal(document, &doc); err != nil {
 		t.Error(err)
 	}
-	raw, err := base64.StdEncoding.DecodeString(doc.Reply)
-	if err != nil {
-		t.Error(err)
-	}
-	raw[100] ^= 4
-	out, _ := json.Marshal(replyDocument{base64.StdEncoding.EncodeToString(raw)})
+	doc.Reply[100] ^= 4
+	out, _ := json.Marshal(doc)
 	return out
 }
 
@@ -279,7 +275,7 @@ func TestOneSessionForManyCalls(t *testing.T) {
 	if asked != 1 {
 		t.Errorf("the client asked for its session %d times", asked)
 	}
-	w.host.window = newWindow(sessionCalls) // as after a restart
+	w.host.window = newWindow(sessionCalls, w.host.window.ids) // as after a restart
 	call(t, c, "echo")
 	if asked != 2 {
 		t.Errorf("the client asked for its session %d times, want 2", asked)

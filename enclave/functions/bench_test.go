@@ -2,7 +2,6 @@ package functions
 
 import (
 	"bytes"
-	"encoding/base64"
 	"encoding/json"
 	"io"
 	"net/http"
@@ -10,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/internal/ratiotest"
 )
 
 // BenchmarkSealedEcho compares, in one run, a warm sealed call of a JavaScript
@@ -101,7 +101,7 @@ func benchmark(b *testing.B, function string, list ...string) {
 }
 
 // BenchmarkHTTP compares a sealed call with its caller, over HTTP, with the same server answering a constant to a request of
-// the same size.
+// the same size: go test -run '^$' -bench HTTP/ratio -benchtime 1x -v ./enclave/functions
 func BenchmarkHTTP(b *testing.B) {
 	const code = "export const echo = (x) => x"
 	runner, err := realRunner()
@@ -116,11 +116,11 @@ func BenchmarkHTTP(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	asks, err := json.Marshal(callDocument{c.Target.Code.String(), base64.StdEncoding.EncodeToString(sealed)})
+	asks, err := json.Marshal(callDocument{c.Target.Code.String(), sealed})
 	if err != nil {
 		b.Fatal(err)
 	}
-	says, err := json.Marshal(replyDocument{base64.StdEncoding.EncodeToString(answer)})
+	says, err := json.Marshal(replyDocument{answer})
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -129,23 +129,31 @@ func BenchmarkHTTP(b *testing.B) {
 		_, _ = w.Write(says)
 	}))
 	b.Cleanup(constant.Close)
-	b.Run("constant", func(b *testing.B) {
-		for b.Loop() {
-			r, err := http.Post(constant.URL, "application/json", bytes.NewReader(asks))
-			if err != nil {
-				b.Fatal(err)
-			}
-			if _, err := io.Copy(io.Discard, r.Body); err != nil {
-				b.Fatal(err)
-			}
-			_ = r.Body.Close()
+	ask := func() error {
+		r, err := c.HTTP.Post(constant.URL, "application/json", bytes.NewReader(asks))
+		if err != nil {
+			return err
 		}
-	})
-	b.Run("sealed", func(b *testing.B) {
-		for b.Loop() {
-			if _, err := c.Call(b.Context(), "echo", []byte(`["hello, world"]`)); err != nil {
-				b.Fatal(err)
+		defer r.Body.Close()
+		_, err = io.Copy(io.Discard, r.Body)
+		return err
+	}
+	call := func() error {
+		_, err := c.Call(b.Context(), "echo", []byte(`["hello, world"]`))
+		return err
+	}
+	for _, side := range []struct {
+		name string
+		run  func() error
+	}{{"constant", ask}, {"sealed", call}} {
+		b.Run(side.name, func(b *testing.B) {
+			b.ReportAllocs()
+			for b.Loop() {
+				if err := side.run(); err != nil {
+					b.Fatal(err)
+				}
 			}
-		}
-	})
+		})
+	}
+	b.Run("ratio", func(b *testing.B) { ratiotest.Compare(b, "sealed", ask, call) })
 }

@@ -28,13 +28,53 @@ type card struct {
 	Works    bool              `cbor:"6,keyasint,omitempty"` // it has schedules or accepted calls
 	Deleted  bool              `cbor:"7,keyasint,omitempty"` // only the deployment is left
 	Past     []byte            `cbor:"8,keyasint,omitempty"` // of a deleted project: see lives
+	Bytes    int64             `cbor:"9,keyasint,omitempty"` // of a store in a Table, about
+	plannedWork
+}
+
+// plannedWork says when a project has something to do next, if that is far away and nothing waits. Until then nobody opens it for that.
+type plannedWork struct {
+	Due     int64 `cbor:"10,keyasint,omitempty"` // Unix milliseconds
+	Planned int64 `cbor:"11,keyasint,omitempty"` // and when that was found out: a clock that was turned back since tells nothing
+}
+
+// later returns when there is something to do, or the zero time if that is not known.
+func (p *plannedWork) later(now time.Time) (due time.Time) {
+	if ms := now.UnixMilli(); p.Due != 0 && ms >= p.Planned && ms < p.Due {
+		due = time.UnixMilli(p.Due)
+	}
+	return due
+}
+
+// planFrom is how far away the next work has to be for a plan: to note it costs a write.
+const planFrom = 10 * time.Minute
+
+// planned notes when a deployment has something to do next.
+func (p *project) planned(ctx context.Context, of *deployed, due time.Time) {
+	now := p.host.cfg.Clock()
+	if due.Sub(now) < planFrom || p.host.common.mixed() {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.store == nil || p.planOf == of.Sequence && p.plan.Due == due.UnixMilli() {
+		return
+	}
+	p.plan, p.planOf = plannedWork{due.UnixMilli(), now.UnixMilli()}, of.Sequence
+	p.describe(ctx, time.Time{})
 }
 
 const maxCard = 2 << 10 // bytes
 
 func cardName(id ProjectID) string { return storeName(id) + ".card" }
 
-// cards reads and writes them.
+// cardBox is where the cards are.
+type cardBox interface {
+	read(id ProjectID) *card // nil if there is none
+	write(id ProjectID, is *card) error
+}
+
+// cards is the one of a single host.
 type cards struct {
 	files persist.Files
 	key   secret.Key
@@ -108,68 +148,105 @@ func (c *cards) write(id ProjectID, is *card) error {
 
 // describe keeps the card as the store is, and wakes the worker if it says that there is work. The caller holds p.mu, and
 // the store is open. Deployed is when, or zero.
+//
+// Another host may change the project and its card meanwhile. So each one that has written looks again.
 func (p *project) describe(ctx context.Context, deployed time.Time) {
-	d, err := readDeployment(ctx, p.store)
-	if err != nil {
-		return
-	}
-	if len(d.Owner) == 0 { // nothing was deployed, or all of it was deleted
-		if c := p.host.cards.read(p.id); c != nil && len(c.Owner) > 0 {
-			_ = p.host.cards.write(p.id, &card{Past: c.Past})
+	var is card
+	for again := 0; again < maxDescribe; again++ {
+		before := p.host.cards.read(p.id)
+		var err error
+		if is, err = p.summary(ctx, before, deployed); err != nil {
+			return
 		}
-		return
-	}
-	is := card{Owner: d.Owner, Project: d.Project, Code: d.CodeHash, Sequence: d.Sequence}
-	err = p.store.View(ctx, func(tx *persist.Tx) error {
-		code, err := tx.Has(codePiece(0))
-		is.Deleted = !code
-		for range tx.Keys([]byte(prefixJob)) {
-			is.Works = true
+		if before == nil && len(is.Owner) == 0 || before != nil && reflect.DeepEqual(*before, is) {
 			break
 		}
-		return err
-	})
-	if err != nil {
-		return
-	}
-	if s, err := ParseSettings(d.Settings); err == nil && len(s.Schedules) > 0 && !is.Deleted {
-		is.Works = true
-	}
-	if !deployed.IsZero() {
-		is.Deployed = deployed.UnixMilli()
-	}
-	before := p.host.cards.read(p.id)
-	if before != nil && deployed.IsZero() && before.Sequence == is.Sequence {
-		is.Deployed = before.Deployed
-	}
-	p.works = is.Works
-	if before == nil || !reflect.DeepEqual(*before, is) {
 		if err := p.host.cards.write(p.id, &is); err != nil {
 			p.host.cfg.Logger.Warn("writing a project's card", "project", p.id.String(), "error", err)
+			break
+		}
+		if p.host.common == nil {
+			break
 		}
 	}
-	if is.Works {
+	p.works, p.plan, p.planOf = is.Works, is.plannedWork, is.Sequence
+	if is.Works && is.Due == 0 {
 		p.host.worker.wake(p.id)
 	}
 }
 
-// hasWork reports whether the worker needs the project's code. It costs no more than reading the card, if there is one.
-func (p *project) hasWork(ctx context.Context) bool {
+// maxDescribe is how often describe writes while other hosts change the project.
+const maxDescribe = 10
+
+// summary is the card of the project as its store is, after another one.
+func (p *project) summary(ctx context.Context, before *card, deployed time.Time) (is card, err error) {
+	var d Deployment
+	code, waits := false, false
+	err = p.store.View(ctx, func(tx *persist.Tx) (err error) {
+		if d, err = deploymentIn(tx); err != nil {
+			return err
+		}
+		for range tx.Keys([]byte(prefixJob)) {
+			waits = true
+			break
+		}
+		code, err = tx.Has(codePiece(0))
+		return err
+	})
+	if err != nil {
+		return is, err
+	}
+	if len(d.Owner) == 0 { // nothing was deployed, or all of it was deleted
+		if before != nil {
+			is.Past = before.Past
+		}
+		return is, nil
+	}
+	is = card{Owner: d.Owner, Project: d.Project, Code: d.CodeHash, Sequence: d.Sequence, Works: waits, Deleted: !code}
+	if s, err := ParseSettings(d.Settings); err == nil && len(s.Schedules) > 0 && !is.Deleted {
+		is.Works = true
+	}
+	if p.host.common != nil {
+		is.Bytes = bucket(p.store.Bytes())
+		p.granted.Store(is.Bytes)
+	}
+	if is.Works && !waits && before != nil && before.Sequence == is.Sequence {
+		plans := []plannedWork{before.plannedWork}
+		if p.planOf == is.Sequence { // and not of an earlier deployment
+			plans = append(plans, p.plan)
+		}
+		for _, plan := range plans {
+			if !plan.later(p.host.cfg.Clock()).IsZero() {
+				is.plannedWork = plan
+			}
+		}
+	}
+	if !deployed.IsZero() {
+		is.Deployed = deployed.UnixMilli()
+	} else if before != nil && before.Sequence == is.Sequence {
+		is.Deployed = before.Deployed
+	}
+	return is, nil
+}
+
+// hasWork reports whether the worker needs the project's code now, or when. It costs no more than reading the card, if there is one.
+func (p *project) hasWork(ctx context.Context) (now bool, due time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.store != nil {
-		return true
+		return true, due
 	}
 	if c := p.host.cards.read(p.id); c != nil {
-		return c.Works
+		due = c.later(p.host.cfg.Clock())
+		return c.Works && due.IsZero(), due
 	}
 	if err := p.openStore(ctx, false); err != nil {
 		p.host.cfg.Logger.Warn("looking for what a project has to do", "project", p.id.String(), "error", err)
-		return false
+		return p.host.common != nil && !errors.Is(err, persist.ErrNotFound), due // the database may be away: try again
 	}
 	defer p.closeUnloaded()
 	p.describe(ctx, time.Time{})
-	return p.works
+	return p.works, due
 }
 
 // remove removes a file that may not be there.

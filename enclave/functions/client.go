@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto"
 	"crypto/ed25519"
-	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -318,6 +317,7 @@ func (c *Client) call(ctx context.Context, function string, m callMessage) (Resu
 		forgotten := errors.Is(err, ErrStaleSession)
 		if forgotten && !m.Later { // what is for later is known after a restart, too
 			if c.Once {
+				c.forget(runtime)
 				return result, err
 			}
 			ran = true
@@ -332,6 +332,15 @@ func (c *Client) call(ctx context.Context, function string, m callMessage) (Resu
 			c.code = refused.InForce
 			c.mu.Unlock()
 		}
+	}
+}
+
+// forget has the next call ask for another session.
+func (c *Client) forget(runtime runtimeSays) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.runtime != nil && c.runtime.session == runtime.session {
+		c.runtime = nil
 	}
 }
 
@@ -362,7 +371,7 @@ func (c *Client) callOnce(ctx context.Context, runtime runtimeSays, function str
 	if err != nil {
 		return Result{}, err
 	}
-	reply, err := c.post(ctx, c.callPath(function), callDocument{to.Code.String(), base64.StdEncoding.EncodeToString(sealed)})
+	reply, err := c.post(ctx, c.callPath(function), callDocument{to.Code.String(), sealed})
 	if err != nil {
 		return Result{}, unknown{err}
 	}
@@ -435,7 +444,7 @@ func (c *Client) deploy(ctx context.Context, owner crypto.Signer, project string
 		return Deployed{}, err
 	}
 	reply, err := c.post(ctx, "/v1/projects/"+id.String()+"/deployments",
-		deployDocument{base64.StdEncoding.EncodeToString(sealed)})
+		deployDocument{sealed})
 	if err != nil {
 		return Deployed{}, err
 	}
@@ -515,17 +524,18 @@ func (c *Client) do(ctx context.Context, method, path string, body []byte, membe
 		return 0, fmt.Errorf("functions: asking %s: %w", c.Endpoint, err)
 	}
 	defer resp.Body.Close()
-	raw, err := io.ReadAll(io.LimitReader(resp.Body, maxDocument+1))
-	if err != nil {
+	var raw bytes.Buffer
+	raw.Grow(int(max(0, min(resp.ContentLength, 64<<10))) + bytes.MinRead) // what it reads at the end
+	if _, err := raw.ReadFrom(io.LimitReader(resp.Body, maxDocument+1)); err != nil {
 		return 0, fmt.Errorf("functions: the answer of %s: %w", c.Endpoint, err)
 	}
 	if resp.StatusCode != http.StatusOK {
-		return 0, parseProblem(resp.StatusCode, raw)
+		return 0, parseProblem(resp.StatusCode, raw.Bytes())
 	}
 	if says, err = revision.Parse(resp.Header.Values(revision.Header)); err != nil {
 		return 0, fmt.Errorf("%w: %w", ErrFormat, err)
 	}
-	return says, parseDocument(raw, members, true)
+	return says, parseDocument(raw.Bytes(), members, true)
 }
 
 func parseProblem(status int, raw []byte) error {

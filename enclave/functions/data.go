@@ -48,6 +48,8 @@ func origins(of CodeHash) string { return prefixOrigin + string(of[:]) }
 func (i *invocation) CodeKey(ctx context.Context) ([]byte, error) {
 	key, err := i.project.codeKey(ctx, i.store, i.current)
 	if err != nil {
+		i.mu.Lock()
+		defer i.mu.Unlock()
 		return nil, i.note(errors.Join(errKey, err))
 	}
 	return key.Reveal(), nil
@@ -87,6 +89,8 @@ func (p *project) codeKey(ctx context.Context, store *persist.Map, d *deployed) 
 // data; its callers have read it. Data that all code of a project shares needs no
 // release.
 func (i *invocation) KVRelease(ctx context.Context, code, prefix string) error {
+	i.mu.Lock()
+	defer i.mu.Unlock()
 	to, err := ParseCodeHash(code)
 	if err != nil {
 		return i.note(err)
@@ -100,7 +104,10 @@ func (i *invocation) KVRelease(ctx context.Context, code, prefix string) error {
 		return err
 	}
 	i.changed = true
-	return i.note(tx.Put([]byte(releases(i.current.CodeHash, to)+string(name[:])), []byte(prefix)))
+	s := step{do: stepPut, key: releases(i.current.CodeHash, to) + string(name[:]), value: []byte(prefix)}
+	i.remember(ctx, s)
+	_, err = s.repeat(tx)
+	return i.note(err)
 }
 
 // stepBytes is about what one step of a handover moves: a store bounds its transactions.
@@ -115,14 +122,23 @@ func (p *project) settleData(ctx context.Context) error {
 	if d.ready {
 		return nil
 	}
+	// Another host may have put other code into force while this one was held up.
+	update := func(fn func(*persist.Tx) error) error {
+		return p.store.Update(ctx, func(tx *persist.Tx) error {
+			if err := d.inForce(tx); err != nil {
+				return err
+			}
+			return fn(tx)
+		})
+	}
 	for _, from := range d.settings.Continues {
-		if err := takeOver(ctx, p.store, from, d.CodeHash); err != nil {
+		if err := takeOver(update, from, d.CodeHash); err != nil {
 			return err
 		}
 	}
 	for _, gone := range d.settings.Discards {
 		for _, prefix := range []string{placeOf(gone), prefixRelease + string(gone[:]), origins(gone)} {
-			if err := move(ctx, p.store, prefix, "", ""); err != nil {
+			if err := move(update, prefix, "", ""); err != nil {
 				return err
 			}
 		}
@@ -149,10 +165,13 @@ func originsOf(tx *persist.Tx, code CodeHash) (from []CodeHash) {
 	return from
 }
 
+// updater runs a function in a transaction, again if another host was first.
+type updater func(func(*persist.Tx) error) error
+
 // takeOver gives one version what another has released to it.
-func takeOver(ctx context.Context, store *persist.Map, from, to CodeHash) error {
+func takeOver(update updater, from, to CodeHash) error {
 	released := map[string]string{} // records, and the prefixes of keys in them
-	err := store.Update(ctx, func(tx *persist.Tx) error {
+	err := update(func(tx *persist.Tx) error {
 		if from == (CodeHash{}) {
 			for range tx.Keys([]byte(prefixUser)) {
 				released[""] = ""
@@ -177,13 +196,13 @@ func takeOver(ctx context.Context, store *persist.Map, from, to CodeHash) error 
 		return err
 	}
 	for record, prefix := range released {
-		if err := move(ctx, store, placeOf(from)+prefix, placeOf(from), placeOf(to)); err != nil {
+		if err := move(update, placeOf(from)+prefix, placeOf(from), placeOf(to)); err != nil {
 			return err
 		}
 		if record == "" {
 			continue
 		}
-		if err := store.Update(ctx, func(tx *persist.Tx) error { return tx.Delete([]byte(record)) }); err != nil {
+		if err := update(func(tx *persist.Tx) error { return tx.Delete([]byte(record)) }); err != nil {
 			return err
 		}
 	}
@@ -192,27 +211,29 @@ func takeOver(ctx context.Context, store *persist.Map, from, to CodeHash) error 
 
 // move gives the keys that begin with prefix another place, or deletes them if there
 // is none. What the new place has already stays, and so does what it would replace.
-func move(ctx context.Context, store *persist.Map, prefix, from, to string) error {
+func move(update updater, prefix, from, to string) error {
 	for after := []byte(nil); ; {
-		moved := 0
-		err := store.Update(ctx, func(tx *persist.Tx) error {
+		var last []byte
+		err := update(func(tx *persist.Tx) error {
+			moved := 0
 			for key := range tx.KeysAfter([]byte(prefix), after) {
 				if moved >= stepBytes {
 					return nil
 				}
-				after = key
+				last = key
 				n, err := moveKey(tx, string(key), from, to)
 				if err != nil {
 					return err
 				}
 				moved += n
 			}
-			after = nil
+			last = nil
 			return nil
 		})
-		if err != nil || after == nil {
+		if err != nil || last == nil {
 			return err
 		}
+		after = last
 	}
 }
 
@@ -249,12 +270,12 @@ func (d *deployed) serves(code CodeHash, m *callMessage) *CallError {
 		refused.Code = CodeHashMismatch
 		refused.Message = fmt.Sprintf("the code in force is %s under sequence %d", d.CodeHash, d.Sequence)
 		return refused
-	case m.Promise == "":
+	case m.Promise == "", d.settings.Data == DataNone && (m.Promise == DataNone || m.Promise == DataCode):
 		return nil
-	case promised(m.Promise) < 0:
+	case promised(m.Promise) < 0 && m.Promise != DataNone:
 		refused.Message = fmt.Sprintf("this runtime does not know the promise %.40q", m.Promise)
 		return refused
-	case promised(m.Promise) > promised(d.settings.Data):
+	case m.Promise == DataNone || promised(m.Promise) > promised(d.settings.Data):
 		refused.Message = fmt.Sprintf("the caller wants data: %s, and the owner deployed this code with data: %s", m.Promise, orProject(d.settings.Data))
 		return refused
 	}

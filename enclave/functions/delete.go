@@ -37,7 +37,7 @@ func (p *project) delete(ctx context.Context) (kept bool, refused *CallError) {
 	p.dropLog()
 	settings, _ := ParseSettings(d.Settings)
 	sealed := settings.Data == DataSealed
-	if p.host.cfg.Registers != nil || sealed {
+	if p.host.cfg.Registers != nil || p.host.common != nil || sealed {
 		err := p.store.Update(ctx, func(tx *persist.Tx) error {
 			if !sealed {
 				last, err := codec.Marshal(&Deployment{Sequence: d.Sequence})
@@ -56,7 +56,7 @@ func (p *project) delete(ctx context.Context) (kept bool, refused *CallError) {
 		if err != nil {
 			return false, p.storeRefusal(err)
 		}
-		if err := p.images.remove(); err != nil {
+		if err := errors.Join(p.images.remove(), p.host.common.forgetImages(ctx, p.id)); err != nil {
 			p.host.cfg.Logger.Warn("removing an evaluated program", "project", p.id.String(), "error", err)
 		}
 		p.describe(ctx, time.Time{})
@@ -96,11 +96,18 @@ func (p *project) removeFiles(past lives) error {
 	return errors.Join(err, aerr)
 }
 
-// finishDeletion empties a store but for its deployment, if that was begun.
+// errDeleting: another host deletes the project.
+var errDeleting = errors.New("functions: the project is being deleted")
+
+// deleting reports whether a deletion was begun and has not ended.
+func deleting(tx *persist.Tx) (bool, error) { return tx.Has([]byte(keyDeleted)) }
+
+// finishDeletion empties a store but for its deployment, if that was begun. Several hosts may do so, and when the first one has ended,
+// there may be new data.
 func finishDeletion(ctx context.Context, store *persist.Map) error {
 	begun := false
 	err := store.View(ctx, func(tx *persist.Tx) (err error) {
-		begun, err = tx.Has([]byte(keyDeleted))
+		begun, err = deleting(tx)
 		return err
 	})
 	if err != nil || !begun {
@@ -109,6 +116,10 @@ func finishDeletion(ctx context.Context, store *persist.Map) error {
 	for more := true; more; {
 		n := 0
 		err := store.Update(ctx, func(tx *persist.Tx) error {
+			n = 0
+			if begun, err := deleting(tx); err != nil || !begun {
+				return err
+			}
 			for key := range tx.Keys(nil) {
 				if bytes.HasPrefix(key, []byte(prefixSystem)) && string(key) != keyAdopted {
 					continue
@@ -133,13 +144,17 @@ func finishDeletion(ctx context.Context, store *persist.Map) error {
 // readDeployment returns the stored deployment, the zero one if nothing was ever deployed. One without an owner is of a project that was
 // deleted.
 func readDeployment(ctx context.Context, store *persist.Map) (d Deployment, err error) {
-	err = store.View(ctx, func(tx *persist.Tx) error {
-		raw, ok, err := tx.Get([]byte(keyDeployment))
-		if err != nil || !ok {
-			return err
-		}
-		d, err = decode[Deployment](raw)
+	err = store.View(ctx, func(tx *persist.Tx) (err error) {
+		d, err = deploymentIn(tx)
 		return err
 	})
 	return d, err
+}
+
+func deploymentIn(tx *persist.Tx) (d Deployment, err error) {
+	raw, ok, err := tx.Get([]byte(keyDeployment))
+	if err != nil || !ok {
+		return d, err
+	}
+	return decode[Deployment](raw)
 }

@@ -168,7 +168,7 @@ func TestDeletionLeavesNothing(t *testing.T) {
 		t.Errorf("a call is accepted: %+v", reply)
 	}
 	p.runJob(t.Context(), p.store, current, late)
-	if _, err := enqueueDue(t.Context(), p.store, current, time.Now()); !errors.Is(err, errRedeployed) {
+	if _, err := enqueueDue(t.Context(), p.store, current, time.Now(), nil); !errors.Is(err, errRedeployed) {
 		t.Errorf("the schedules begin: %v", err)
 	}
 	if err := p.store.View(t.Context(), func(tx *persist.Tx) error {

@@ -1,6 +1,7 @@
 package functions
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"encoding/binary"
@@ -31,7 +32,7 @@ func (h *Host) Deploy(ctx context.Context, id ProjectID, sealed []byte) ([]byte,
 	if refused := d.verify(id, h.cfg.Runtime, code); refused != nil {
 		return h.refuseDeployment(sealer, refused, message)
 	}
-	if refused := h.admits(d, id); refused != nil {
+	if refused := h.admits(ctx, d, id); refused != nil {
 		return h.refuseDeployment(sealer, refused, message)
 	}
 	p, release, err := h.acquire(id, h.cfg.MaxCalls)
@@ -39,7 +40,7 @@ func (h *Host) Deploy(ctx context.Context, id ProjectID, sealed []byte) ([]byte,
 		return nil, err
 	}
 	defer release()
-	anew, refused := h.beginsAnew(&message)
+	anew, refused := h.beginsAnew(ctx, &message)
 	if refused != nil {
 		return h.refuseDeployment(sealer, refused, message)
 	}
@@ -55,7 +56,7 @@ func (h *Host) refuseDeployment(sealer *mail.ReplySealer, refused *CallError, to
 
 // admits decides whether the owner may deploy here and whether there is room,
 // before a line of the code is looked at.
-func (h *Host) admits(d *Deployment, id ProjectID) *CallError {
+func (h *Host) admits(ctx context.Context, d *Deployment, id ProjectID) *CallError {
 	listed := func(k ed25519.PublicKey) bool { return k.Equal(d.Owner) }
 	if !h.cfg.OpenToAnyOwner && !slices.ContainsFunc(h.cfg.Owners, listed) {
 		return refuse(CodeOwnerNotAllowed, "this function host takes deployments of listed owners only; ask who runs it to list %x", []byte(d.Owner))
@@ -65,8 +66,14 @@ func (h *Host) admits(d *Deployment, id ProjectID) *CallError {
 			return refused
 		}
 	}
-	if err := h.disk.room(id); err != nil {
+	room := h.disk.room
+	if h.common != nil {
+		room = func(id ProjectID) error { return h.common.room(ctx, id) }
+	}
+	if err := room(id); errors.Is(err, errProjects) {
 		return refuse(CodeQuota, "%v; ask who runs this host for room", err)
+	} else if err != nil {
+		return (&project{host: h, id: id}).storeRefusal(err)
 	}
 	return nil
 }
@@ -78,7 +85,8 @@ func (p *project) deploy(ctx context.Context, m *deployMessage, anew bool) *repl
 	if err != nil {
 		return refuse(CodeInternal, "%v", err).reply() // verify has read them
 	}
-	program, free, err := p.host.load(ctx, engine.Bundle{Code: code, Limits: p.host.engineLimits(settings.Limits), Lenient: reader < strictSince, ByCodePoint: reader < orderSince})
+	bundle := engine.Bundle{Code: code, Limits: p.host.engineLimits(settings.Limits), Lenient: reader < strictSince, ByCodePoint: reader < orderSince}
+	program, free, err := p.host.load(ctx, bundle)
 	took := time.Since(start)
 	if errors.Is(err, errMemory) {
 		return p.storeRefusal(err).reply()
@@ -88,11 +96,18 @@ func (p *project) deploy(ctx context.Context, m *deployMessage, anew bool) *repl
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.anew = anew
+	p.anew = anew || settings.Data == DataNone
 	defer func() { p.anew = false }()
-	if last, err := p.install(ctx, d, code, reader); err != nil {
+	last, _, err := p.newest(ctx, d, nil, false)
+	if err == nil {
+		last, err = p.install(ctx, d, code, arrival{reader, settings.Data == DataNone, anew})
+	}
+	if err != nil {
 		free()
 		p.closeUnloaded()
+		if errors.Is(err, errBehind) {
+			err = refuse(CodeStaleSequence, "another function host has the deployment with sequence %d; sign this one with a higher one", last)
+		}
 		if refused, ok := errors.AsType[*CallError](err); ok {
 			reply := refused.reply()
 			reply.Sequence = last
@@ -102,7 +117,11 @@ func (p *project) deploy(ctx context.Context, m *deployMessage, anew bool) *repl
 	}
 	p.current.retire()
 	p.current = p.newDeployed(*d, program, free)
-	p.keepImage(program, code, took)
+	p.keepImage(program, bundle, took)
+	if err := p.announce(ctx, d); err != nil {
+		p.host.cfg.Logger.Warn("announcing a deployment", "project", p.id.String(), "error", err)
+		return refuse(CodeStorage, "the deployment is in force here. But the cluster did not take it down, and other function hosts may go on with the one before: deploy again").reply()
+	}
 	p.describe(ctx, p.host.cfg.Clock())
 	if err := p.settleData(ctx); err != nil { // the first call goes on with it
 		p.host.cfg.Logger.Warn("taking over a project's data", "project", p.id.String(), "error", err)
@@ -174,9 +193,32 @@ func codePiece(i int) []byte {
 	return fmt.Appendf(nil, "%s/%d", keyCode, i)
 }
 
+// arrival is how a deployment has come.
+type arrival struct {
+	reader uint64
+	none   bool // it stores nothing
+	anew   bool // by the owner's order
+}
+
+// beside decides whether the store is one of several that the project has, all of them without data.
+func (a *arrival) beside(tx *persist.Tx, branch, first bool) (bool, error) {
+	is, err := tx.Has([]byte(keyBeside))
+	switch {
+	case err != nil:
+		return false, err
+	case is && !a.none && !a.anew:
+		return false, errElsewhere
+	case is && !a.none:
+		return false, tx.Delete([]byte(keyBeside))
+	case !is && a.none && branch && first && !a.anew:
+		return true, tx.Put([]byte(keyBeside), nil)
+	}
+	return is, nil
+}
+
 // install writes the deployment and its code in one transaction, if its sequence
 // number is above the last one, which it returns. The caller holds p.mu.
-func (p *project) install(ctx context.Context, d *Deployment, code []byte, reader uint64) (last uint64, err error) {
+func (p *project) install(ctx context.Context, d *Deployment, code []byte, as arrival) (last uint64, err error) {
 	if err := p.open(ctx, true); err != nil {
 		return 0, err
 	}
@@ -185,6 +227,9 @@ func (p *project) install(ctx context.Context, d *Deployment, code []byte, reade
 		return 0, err
 	}
 	store := p.store
+	if err := finishDeletion(ctx, store); err != nil { // of another host
+		return 0, err
+	}
 	reserved := int64(len(raw)+len(code)) + 6*entryBytes
 	if err := p.host.reserve(ctx, reserved); err != nil {
 		return 0, err
@@ -194,7 +239,11 @@ func (p *project) install(ctx context.Context, d *Deployment, code []byte, reade
 	if c := p.host.cards.read(p.id); c != nil {
 		past = c.Past
 	}
+	beside := false
 	_, err = p.update(ctx, store, func(tx *persist.Tx) error {
+		if begun, err := deleting(tx); err != nil || begun {
+			return cmp.Or(err, errDeleting)
+		}
 		if err := resume(tx, past); err != nil {
 			return err
 		}
@@ -212,15 +261,21 @@ func (p *project) install(ctx context.Context, d *Deployment, code []byte, reade
 				return refused
 			}
 		}
-		if reader >= strictSince {
+		if beside, err = as.beside(tx, p.named != p.id, !ok); err != nil {
+			return err
+		}
+		if as.reader >= strictSince {
 			err = tx.Put([]byte(keyStrict), strictMark(d))
 		}
-		if reader >= orderSince {
+		if as.reader >= orderSince {
 			err = errors.Join(err, tx.Put([]byte(keyOrder), strictMark(d)))
 		}
 		return errors.Join(err, tx.Put([]byte(keyDeployment), raw), putCode(tx, code))
 	})
-	if stopped(err) {
+	if err == nil {
+		p.beside = beside
+	}
+	if p.host.stopped(err) {
 		// The next use opens the store again and finds out what is in force.
 		p.current.retire()
 		p.host.budget.Release(p.bytes)

@@ -43,12 +43,15 @@
 // looks after projects with jobs or schedules. After a start it knows them by their cards, which are small sealed files beside
 // the stores.
 //
+// Several Hosts serve the same projects if they share a [Config.Table]. DESIGN.md says what each of them remembers, and what they ask each
+// other.
+//
 // # Keys
 //
 // The Host gets all keys from a [KeySource], which asks the key service for keys of the runtime's measurement or policy:
 //
 //	functions/invoke                      x25519   opens calls
-//	functions/store/<project>             aes-256  seals the project's store
+//	functions/store/<project>             aes-256  seals the project's store, and with the hash of a name that of the hosts
 //	functions/project/<project>           raw/32   crypto.getProjectKey()
 //	functions/code/<project>/<code hash>  raw/32   crypto.getCodeKey()
 //

@@ -1,6 +1,7 @@
 package functions
 
 import (
+	"context"
 	"crypto/rand"
 	"crypto/sha256"
 	"errors"
@@ -30,7 +31,10 @@ func branchOf(id ProjectID, branch []byte) ProjectID {
 
 // home returns what the keys and the register of the project's store are named by. Fresh is a store that is about to be made: in a
 // branch only if the owner says so in the same deployment, or the host could deliver an old one to an empty store.
-func (p *project) home(fresh bool) (ProjectID, error) {
+func (p *project) home(ctx context.Context, fresh bool) (ProjectID, error) {
+	if p.host.common != nil {
+		return p.host.common.home(ctx, p.id, fresh, p.anew)
+	}
 	files := p.host.cfg.Files
 	if fresh && p.anew {
 		branch := make([]byte, branchSize)
@@ -77,16 +81,16 @@ func homeOf(files persist.Files, id ProjectID) (ProjectID, error) {
 }
 
 // lost reports whether a store did not open because there is none, although its register knows one.
-func (p *project) lost(err error) bool {
-	if !errors.Is(err, persist.ErrRolledBack) {
+func (p *project) lost(ctx context.Context, err error) bool {
+	if !wentOn(err) && !errors.Is(err, persist.ErrExists) {
 		return false
 	}
-	there, err := persist.Exists(p.host.cfg.Files, storeName(p.id))
+	there, err := p.host.exists(ctx, p.id)
 	return err == nil && !there
 }
 
 // beginsAnew checks the owner's order to begin a project here that another host has. It goes with one deployment, once.
-func (h *Host) beginsAnew(m *deployMessage) (bool, *CallError) {
+func (h *Host) beginsAnew(ctx context.Context, m *deployMessage) (bool, *CallError) {
 	if len(m.Anew) == 0 {
 		return false, nil
 	}
@@ -95,7 +99,7 @@ func (h *Host) beginsAnew(m *deployMessage) (bool, *CallError) {
 	if err != nil || order.Do != orderAnew || order.Project != d.Project || order.After != d.Sequence || !d.Owner.Equal(order.Owner) {
 		return false, refuse(CodeBadOrder, "the order to begin the project anew is not for this deployment")
 	}
-	if refused := h.takeOrder(&order); refused != nil {
+	if refused := h.takeOrder(ctx, &order); refused != nil {
 		return false, refused
 	}
 	return true, nil

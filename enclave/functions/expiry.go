@@ -84,16 +84,21 @@ func due(tx *persist.Tx, now time.Time) iter.Seq[[]byte] {
 	}
 }
 
+// expired reports whether an entry has.
+func expired(tx *persist.Tx, now time.Time) bool {
+	for range due(tx, now) {
+		return true
+	}
+	return false
+}
+
 // sweep deletes what has expired, in transactions of its own: however much it is,
 // it neither makes a call's transaction too large nor is undone with it.
 func (p *project) sweep(ctx context.Context, store *persist.Map, now time.Time) (swept bool, err error) {
 	for {
 		found := false
 		err := store.View(ctx, func(tx *persist.Tx) error {
-			for range due(tx, now) {
-				found = true
-				break
-			}
+			found = expired(tx, now)
 			return nil
 		})
 		if err != nil || !found {

@@ -148,6 +148,45 @@ func (p fakeProgram) run(ctx context.Context, function string, args []string, h 
 	case "add":
 		v, _, err := h.KVGet(ctx, args[0])
 		return nil, errors.Join(err, h.KVPut(ctx, args[0], append(v, 'x')))
+	case "deleteAskGet": // deletes one key, lets others go on, asks another server and reads another key
+		if err := h.KVDelete(ctx, args[0]); err != nil {
+			return nil, err
+		}
+		if len(args) > 2 {
+			p.r.inside <- struct{}{}
+			<-p.r.resume
+			if err := h.(*invocation).reach(ctx); err != nil {
+				return nil, err
+			}
+		}
+		return p.run(ctx, "get", args[1:], h)
+	case "askAdd": // asks another server after it has read, and then writes
+		v, _, err := h.KVGet(ctx, args[0])
+		if err == nil {
+			err = h.(*invocation).reach(ctx)
+		}
+		if err != nil {
+			return nil, err
+		}
+		p.r.inside <- struct{}{}
+		<-p.r.resume
+		return nil, h.KVPut(ctx, args[0], append(v, 'a'))
+	case "addSlowly": // computes for long between reading and writing
+		v, _, err := h.KVGet(ctx, args[0])
+		if err != nil {
+			return nil, err
+		}
+		select {
+		case p.r.inside <- struct{}{}:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+		select {
+		case <-p.r.resume:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+		return nil, h.KVPut(ctx, args[0], append(v, 's'))
 	case "list":
 		keys, err := h.KVList(ctx, args[0], 2)
 		return keys, errors.Join(err, h.KVDelete(ctx, args[0]))

@@ -83,7 +83,7 @@ func (b *Binding) options(ctx context.Context, files persist.Files, id, named Pr
 	if b.Registers != nil {
 		o.Register, o.AdoptRegister = b.Registers(named), true // as a Host opens it
 	}
-	if o.Key, err = b.Keys.Key(ctx, "functions/store/"+named.String(), "aes-256"); err != nil {
+	if o.Key, err = b.Keys.Key(ctx, storeKeyName(named), "aes-256"); err != nil {
 		err = fmt.Errorf("functions: getting the store's key: %w", err)
 	}
 	return o, err
@@ -181,17 +181,6 @@ func codesIn(tx *persist.Tx) map[CodeHash]bool {
 		}
 	}
 	return found
-}
-
-// whole refuses half a copy, which a host could put in the store's place.
-func whole(ctx context.Context, store *persist.Map) error {
-	return store.View(ctx, func(tx *persist.Tx) error {
-		half, err := tx.Has([]byte(keyHalf))
-		if half {
-			err = errHalf
-		}
-		return err
-	})
 }
 
 // arriving begins the names of files that take the place of others when they are whole.

@@ -472,10 +472,8 @@ func TestStoresFromBeforeHistories(t *testing.T) {
 // TestConflicts: a call that loses its commit to another host has made no state, and its caller goes on with the one that won.
 func TestConflicts(t *testing.T) {
 	t.Parallel()
-	register := new(persisttest.Register)
-	p := newPast(t, func(c *Config) {
-		c.NoFreshnessUnsafe, c.Registers = false, func(ProjectID) persist.Register { return register }
-	})
+	p := newPast(t, withRegisters)
+	register := p.cfg.Registers(p.project("p")).(*persisttest.Register)
 	c := p.caller()
 	call(t, c, "put", "a", "1")
 	loser := p.host

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/http"
 	"slices"
 	"sync"
 	"time"
@@ -43,6 +44,13 @@ type Config struct {
 	Runner Runner
 	// Files holds the projects' stores, two files and a lock each.
 	Files persist.Files
+	// Table holds the stores instead, where several Hosts serve the same projects. Files then has only what this Host keeps to be
+	// faster. The limits are for all Hosts of a Table, except DiskBytes.
+	Table persist.Table
+	// Address is the URL at which the other Hosts of the Table reach the Handler of this one, and no other.
+	Address string
+	// Peers sends requests to them: default one without a proxy.
+	Peers http.RoundTripper
 	// Registers gives the freshness register of a project's store. Each project
 	// needs its own. Nil says that there are none yet: then only stores open that never had one.
 	Registers func(ProjectID) persist.Register
@@ -69,6 +77,9 @@ type Config struct {
 	ProjectBytes int64
 	// DiskBytes bounds the files of all projects: default 8 GiB.
 	DiskBytes int64
+	// TableBytes bounds the data of all projects in the Table. Each project counts with its size rounded up to a power of two. Default: none,
+	// other than what the Table has room for.
+	TableBytes int64
 	// MaxProjects bounds how many projects there are: default 256. Those beyond
 	// it that are here already stay.
 	MaxProjects int
@@ -97,11 +108,12 @@ func (c *Config) withDefaults() (Config, error) {
 	d := *c
 	for name, missing := range map[string]bool{
 		"Keys": d.Keys == nil, "Runner": d.Runner == nil, "Files": d.Files == nil,
+		"Address, for a Table":                 (d.Table == nil) != (d.Address == ""),
 		"Runtime (1 to 4096 bytes)":            len(d.Runtime) == 0 || len(d.Runtime) > MaxRuntime,
 		"Registers, or NoFreshnessUnsafe":      (d.Registers == nil) != d.NoFreshnessUnsafe,
 		"Owners, or OpenToAnyOwner (not both)": d.OpenToAnyOwner && len(d.Owners) > 0,
 		"Owners (Ed25519 public keys)":         slices.ContainsFunc(d.Owners, func(k ed25519.PublicKey) bool { return len(k) != ed25519.PublicKeySize }),
-		"limits that are not negative":         d.ProjectBytes < 0 || d.DiskBytes < 0 || d.MaxProjects < 0 || d.MaxOpen < 0 || d.MaxCalls < 0,
+		"limits that are not negative":         d.ProjectBytes < 0 || d.DiskBytes < 0 || d.TableBytes < 0 || d.MaxProjects < 0 || d.MaxOpen < 0 || d.MaxCalls < 0,
 	} {
 		if missing {
 			return d, fmt.Errorf("%w: set %s", ErrConfig, name)
@@ -149,11 +161,17 @@ type Host struct {
 	bodies   *engine.Budget // of HTTP bodies
 	disk     *disk
 	pages    *persist.Cache // of all stores
-	cards    *cards
+	group    persist.Group  // likewise, for backups
+	cards    cardBox
 	worker   *worker
 	metrics  *metrics
+	lately   *lately
 	terms    terms
 	marks    marks
+	common   *common // of the Hosts of a Table; nil without
+	peers    peers
+	toPeers  http.Client
+	uses     uses
 
 	worthKeeping time.Duration
 
@@ -183,29 +201,63 @@ func New(ctx context.Context, cfg Config) (*Host, error) {
 		return nil, fmt.Errorf("functions: the invocation key: %w", err)
 	}
 	h := &Host{
-		cfg: cfg, identity: identity, window: newWindow(sessionCalls), budget: cfg.Budget, bodies: engine.NewBudget(bodyBytes),
-		permits: make(chan struct{}, cfg.MaxCalls), running: turns.NewShares[*project](cfg.Runner.Concurrency()), projects: map[ProjectID]*project{}, worthKeeping: worthKeeping,
+		cfg: cfg, identity: identity, budget: cfg.Budget, bodies: engine.NewBudget(bodyBytes),
+		permits: make(chan struct{}, cfg.MaxCalls), running: turns.NewShares[*project](cfg.Runner.Concurrency()), projects: map[ProjectID]*project{}, worthKeeping: worthKeeping, lately: newLately(),
 		terms: terms{over: map[projectLife]term{}}, pages: persist.NewCache(int(min(mostPages, cfg.Budget.Limit()/pagesShare))),
 		loading: make(chan struct{}, max(1, cfg.Budget.Limit()/2/max(1, cfg.Runner.Largest()))),
 	}
-	if h.disk, err = openDisk(cfg.Files, cfg.MaxProjects, 4*cfg.ProjectBytes+32<<20, cfg.DiskBytes); err != nil {
+	mostHere := cfg.MaxProjects
+	if cfg.Table != nil {
+		mostHere = maxCatalogue
+	}
+	if h.disk, err = openDisk(cfg.Files, mostHere, 4*cfg.ProjectBytes+32<<20, cfg.DiskBytes); err != nil {
 		return nil, err
 	}
 	if h.cards, err = openCards(cfg.Files, key); err != nil {
 		return nil, fmt.Errorf("functions: the key of the projects' cards: %w", err)
 	}
+	ids, err := newSessions(key)
+	if err != nil {
+		return nil, fmt.Errorf("functions: the key of sessions: %w", err)
+	}
+	h.window = newWindow(sessionCalls, ids)
 	if h.marks, err = newMarks(key); err != nil {
 		return nil, fmt.Errorf("functions: the key of marks: %w", err)
 	}
 	if h.metrics, err = newMetrics(h, cfg.Registerer); err != nil {
 		return nil, err
 	}
-	h.worker = newWorker(h)
-	for _, id := range h.disk.projects() {
-		if c := h.cards.read(id); c == nil || c.Works {
+	if cfg.Table != nil {
+		if h.peers, err = newPeers(key); err != nil {
+			return nil, fmt.Errorf("functions: the key between hosts: %w", err)
+		}
+		h.toPeers.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse } // the network decides no addresses
+		if h.toPeers.Transport = cfg.Peers; cfg.Peers == nil {
+			h.toPeers.Transport = &http.Transport{MaxIdleConnsPerHost: peerAhead, IdleConnTimeout: time.Minute}
+		}
+		if h.common, err = openCommon(ctx, h); err != nil {
+			return nil, err
+		}
+		if err := h.common.register(cfg.Registerer); err != nil {
+			return nil, errors.Join(err, h.common.store.Close())
+		}
+		h.cards = h.common
+		h.worker = newWorker(h)
+		h.common.begin()
+		for _, id := range h.arrives() {
 			h.worker.wake(id)
 		}
+		return h, nil
 	}
+	h.worker = newWorker(h)
+	here := h.disk.projects()
+	h.worker.aside(func(ctx context.Context) { // there may be very many
+		for _, id := range here {
+			if c := h.cards.read(id); ctx.Err() == nil && (c == nil || c.Works) {
+				h.worker.wake(id)
+			}
+		}
+	})
 	return h, nil
 }
 
@@ -230,6 +282,9 @@ func (h *Host) Close() error {
 	var errs []error
 	for _, p := range list {
 		errs = append(errs, p.close())
+	}
+	if h.common != nil {
+		errs = append(errs, h.common.close())
 	}
 	return errors.Join(errs...)
 }

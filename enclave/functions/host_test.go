@@ -354,6 +354,8 @@ func TestConfigDenies(t *testing.T) {
 		"the disk's":      func(c *Config) { c.DiskBytes = -1 },
 		"of projects":     func(c *Config) { c.MaxProjects = -1 },
 		"of open ones":    func(c *Config) { c.MaxOpen = -1 },
+		"a table alone":   func(c *Config) { c.Table = new(persisttest.Table) },
+		"an address":      func(c *Config) { c.Address = "http://host" },
 	} {
 		cfg := good
 		change(&cfg)
@@ -365,7 +367,7 @@ func TestConfigDenies(t *testing.T) {
 
 func TestWindow(t *testing.T) {
 	t.Parallel()
-	w := newWindow(8)
+	w := newWindow(8, newLocalWorld(t).host.window.ids)
 	id := func(n int) (x [idSize]byte) { x[0], x[1] = byte(n), byte(n>>8); return x }
 	first := w.now()
 	for i := range 4 {

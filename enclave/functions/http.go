@@ -10,8 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/gorilla/mux"
-
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/internal/revision"
@@ -26,25 +24,40 @@ import (
 //	POST /v1/projects/{project}/deployments   a sealed deployment
 //	POST /v1/functions/{project}/{name}       a sealed call
 //	POST /v1/orders                           a sealed order of an owner: list, delete, logs
+//	POST /v1/peers                            sealed questions of other Hosts of the Table
 func (h *Host) Handler() http.Handler {
-	r := mux.NewRouter()
-	r.HandleFunc("/v1/runtime", h.serveRuntime).Methods(http.MethodGet, http.MethodHead)
-	r.HandleFunc(keyPath, h.serveKey).Methods(http.MethodGet, http.MethodHead)
-	r.HandleFunc("/v1/projects/{project}/deployments", h.serveDeploy).Methods(http.MethodPost)
-	r.HandleFunc("/v1/functions/{project}/{name}", h.serveCall).Methods(http.MethodPost)
-	r.HandleFunc("/v1/orders", h.serveOrder).Methods(http.MethodPost)
-	r.NotFoundHandler = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	routes := http.NewServeMux()
+	type route struct {
+		method, path string
+		serve        http.HandlerFunc
+	}
+	list := []route{
+		{http.MethodGet, "/v1/runtime", h.serveRuntime},
+		{http.MethodGet, keyPath, h.serveKey},
+		{http.MethodPost, "/v1/projects/{project}/deployments", h.serveDeploy},
+		{http.MethodPost, "/v1/functions/{project}/{name}", h.serveCall},
+		{http.MethodPost, "/v1/orders", h.serveOrder},
+	}
+	if h.common != nil {
+		list = append(list, route{http.MethodPost, pathPeers, h.servePeer})
+	}
+	for _, route := range list {
+		allow := route.method
+		if allow == http.MethodGet {
+			allow = "GET, HEAD" // the router takes one for the other
+		}
+		routes.HandleFunc(route.method+" "+route.path, route.serve)
+		routes.HandleFunc(route.path, func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Allow", allow)
+			httpserver.Refuse(w, http.StatusMethodNotAllowed, CodeMethod, "the resource has no such method")
+		})
+	}
+	routes.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
 		httpserver.Refuse(w, http.StatusNotFound, CodeNotFound, "there is no such resource")
 	})
-	r.MethodNotAllowedHandler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if w.Header().Set("Allow", http.MethodPost); r.URL.Path == "/v1/runtime" || r.URL.Path == keyPath {
-			w.Header().Set("Allow", "GET, HEAD")
-		}
-		httpserver.Refuse(w, http.StatusMethodNotAllowed, CodeMethod, "the resource has no such method")
-	})
-	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set(revision.Header, strconv.Itoa(speaks))
-		r.ServeHTTP(w, req)
+		routes.ServeHTTP(w, r)
 	})
 }
 
@@ -61,7 +74,7 @@ func (h *Host) serveKey(w http.ResponseWriter, _ *http.Request) {
 }
 
 func (h *Host) serveRuntime(w http.ResponseWriter, r *http.Request) {
-	session := h.window.now()
+	session := h.session(r.Context())
 	writeJSON(w, r, runtimeDocument{
 		Constraint: h.cfg.Runtime,
 		PublicKey:  base64.StdEncoding.EncodeToString(h.PublicKey()),
@@ -70,11 +83,11 @@ func (h *Host) serveRuntime(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *Host) serveCall(w http.ResponseWriter, r *http.Request) {
-	var doc callDocument
-	name := mux.Vars(r)["name"]
-	h.serveProject(w, r, map[string]*string{"code_hash": &doc.CodeHash, "request": &doc.Request},
+	var hash, sealed string
+	name := r.PathValue("name")
+	h.serveProject(w, r, map[string]*string{"code_hash": &hash, "request": &sealed},
 		func(ctx context.Context, id ProjectID, sealed []byte) ([]byte, error) {
-			code, err := ParseCodeHash(doc.CodeHash)
+			code, err := ParseCodeHash(hash)
 			if err != nil {
 				return nil, err
 			}
@@ -88,13 +101,13 @@ func (h *Host) serveOrder(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *Host) serveDeploy(w http.ResponseWriter, r *http.Request) {
-	var doc deployDocument
-	h.serveProject(w, r, map[string]*string{"request": &doc.Request}, h.Deploy)
+	var sealed string
+	h.serveProject(w, r, map[string]*string{"request": &sealed}, h.Deploy)
 }
 
 // serveProject is serve for a request whose path names a project.
 func (h *Host) serveProject(w http.ResponseWriter, r *http.Request, members map[string]*string, run func(context.Context, ProjectID, []byte) ([]byte, error)) {
-	id, err := ParseProjectID(mux.Vars(r)["project"])
+	id, err := ParseProjectID(r.PathValue("project"))
 	if err != nil {
 		h.writeError(w, err)
 		return
@@ -139,7 +152,7 @@ func (h *Host) serve(w http.ResponseWriter, r *http.Request, members map[string]
 		h.writeError(w, err)
 		return
 	}
-	h.writeReply(w, r, reply, leave)
+	h.writeReply(w, reply, leave)
 }
 
 // enter takes one of the permits for calls in flight, so that memory for functions
@@ -157,15 +170,14 @@ var errInFlight = errors.New("functions: too many calls are in flight")
 
 // writeReply writes a sealed reply. Its caller's permit is given back first, unless
 // other bodies and replies leave no room for this one.
-func (h *Host) writeReply(w http.ResponseWriter, r *http.Request, reply []byte, leave func()) {
-	doc := replyDocument{Reply: base64.StdEncoding.EncodeToString(reply)}
-	n := int64(len(doc.Reply))
-	if beyond := max(0, 2*n-httpserver.Own); h.bodies.Reserve(beyond) { // the document and its JSON
+func (h *Host) writeReply(w http.ResponseWriter, reply []byte, leave func()) {
+	n := int64(base64.StdEncoding.EncodedLen(len(reply)))
+	if beyond := max(0, 2*n-httpserver.Own); h.bodies.Reserve(beyond) { // the JSON, and the buffer that it was made in
 		defer h.bodies.Release(beyond)
 		leave()
 	}
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(bodyPace.Time(n)))
-	writeJSON(w, r, doc)
+	writeBody(w, replyDocument{reply}) // every revision has it
 }
 
 // writeError maps the errors that have no sealed reply.
@@ -178,6 +190,7 @@ func (h *Host) writeError(w http.ResponseWriter, err error) {
 		httpserver.Refuse(w, http.StatusBadRequest, CodeCannotOpen, err.Error())
 	case errors.Is(err, errBusy), errors.Is(err, errCrowded), errors.Is(err, errInFlight), errors.Is(err, errBodies):
 		h.metrics.refused.Inc()
+		h.lately.called(string(CodeBusy), 0)
 		w.Header().Set("Retry-After", "1")
 		httpserver.Refuse(w, http.StatusServiceUnavailable, CodeBusy, err.Error()+"; try again")
 	case errors.Is(err, errLength):

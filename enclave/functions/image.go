@@ -135,13 +135,7 @@ func projectSize(files persist.Files, id ProjectID) (int64, bool, error) {
 // loadStored loads the code of a deployment from its image, or evaluates it.
 func (p *project) loadStored(ctx context.Context, b engine.Bundle) (Program, func(), error) {
 	if runner, ok := p.host.cfg.Runner.(limitedRunner); ok {
-		program, free, err := p.host.loadBy(ctx, func() (Program, error) {
-			image := p.images.read(HashCode(b.Code))
-			if image == nil {
-				return nil, engine.ErrImage
-			}
-			return runner.LoadImage(b, image)
-		})
+		program, free, err := p.host.loadBy(ctx, func() (Program, error) { return p.loadImage(ctx, runner, b) })
 		if err == nil || !errors.Is(err, engine.ErrImage) {
 			return program, free, err
 		}
@@ -149,20 +143,39 @@ func (p *project) loadStored(ctx context.Context, b engine.Bundle) (Program, fun
 	start := time.Now()
 	program, free, err := p.host.load(ctx, b)
 	if err == nil {
-		p.keepImage(program, b.Code, time.Since(start))
+		p.keepImage(program, b, time.Since(start))
 	}
 	return program, free, err
 }
 
+// loadImage takes the image of this host, or that of the others.
+func (p *project) loadImage(ctx context.Context, runner limitedRunner, b engine.Bundle) (Program, error) {
+	code := HashCode(b.Code)
+	if image := p.images.read(code); image != nil {
+		if program, err := runner.LoadImage(b, image); !errors.Is(err, engine.ErrImage) {
+			return program, err
+		}
+	}
+	image := p.sharedImage(ctx, runner, b)
+	if image == nil {
+		return nil, engine.ErrImage
+	}
+	if err := p.images.write(code, image); err != nil { // LoadImage keeps the bytes
+		p.host.cfg.Logger.Info("an evaluated program is not kept", "project", p.id.String(), "error", err)
+	}
+	return runner.LoadImage(b, image)
+}
+
 // keepImage writes the program's image if evaluating it took long.
-func (p *project) keepImage(program Program, code []byte, took time.Duration) {
+func (p *project) keepImage(program Program, b engine.Bundle, took time.Duration) {
 	from, ok := program.(imaged)
 	if !ok || took < p.host.worthKeeping {
 		return
 	}
 	image, err := from.Image()
 	if err == nil {
-		err = p.images.write(HashCode(code), image)
+		err = p.images.write(HashCode(b.Code), image)
+		p.shareImage(b, image)
 	}
 	if err != nil {
 		p.host.cfg.Logger.Info("an evaluated program is not kept", "project", p.id.String(), "error", err)

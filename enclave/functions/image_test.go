@@ -3,6 +3,7 @@ package functions
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -36,6 +37,10 @@ func (r *imagingRunner) Load(ctx context.Context, code []byte) (Program, error) 
 func (r *imagingRunner) LoadWithin(ctx context.Context, b engine.Bundle) (Program, error) {
 	r.given = b.Limits
 	return r.Load(ctx, b.Code)
+}
+
+func (r *imagingRunner) ImageID(b engine.Bundle) ([32]byte, error) {
+	return sha256.Sum256(append([]byte(r.build), b.Code...)), nil
 }
 
 func (r *imagingRunner) LoadImage(b engine.Bundle, image []byte) (Program, error) {

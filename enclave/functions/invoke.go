@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -33,7 +34,7 @@ func (h *Host) Call(ctx context.Context, id ProjectID, function string, code Cod
 		h.metrics.called(refused.Code, 0)
 		return sealReply(sealer, refused.reply(), message)
 	}
-	known, err := h.known(id)
+	known, err := h.known(ctx, id)
 	if err != nil {
 		return nil, fmt.Errorf("functions: looking for the project: %w", err)
 	}
@@ -47,18 +48,24 @@ func (h *Host) Call(ctx context.Context, id ProjectID, function string, code Cod
 		defer release()
 	}
 	var refused *CallError
+	ours := false
 	if len(message.Result) == 0 { // results are asked for without a session
-		refused = h.window.use(message.Session, delivery(message.Invocation, code))
+		refused, ours = h.use(ctx, message.Session, delivery(message.Invocation, code), message.Later)
 	}
-	if refused == nil && !known {
+	foreign := ours && refused != nil && refused.Code == CodeStaleSession
+	if (refused == nil || foreign) && !known {
 		refused = notFound(id)
+	} else if foreign {
+		refused = nil // the project decides
 	}
 	if refused != nil {
 		h.metrics.called(refused.Code, 0)
 		return sealReply(sealer, refused.reply(), message)
 	}
 	start := time.Now()
-	reply, usage := p.call(ctx, function, code, message)
+	ctx, ended := h.lately.begin(ctx, id, function)
+	defer ended()
+	reply, usage := p.call(ctx, function, code, message, foreign)
 	h.account(id, code, reply.Code, time.Since(start), usage)
 	return sealReply(sealer, reply, message)
 }
@@ -86,20 +93,21 @@ func (e *CallError) reply() *replyMessage {
 	return m
 }
 
-// call answers one sealed call, unless its caller has seen newer data than the store has.
-func (p *project) call(ctx context.Context, function string, code CodeHash, message callMessage) (*replyMessage, engine.Usage) {
-	store, current, refused := p.inForce(ctx)
+// call answers one sealed call, unless its caller has seen newer data than the store has. A foreign one was made for a session of another
+// host, or of a process before this one.
+func (p *project) call(ctx context.Context, function string, code CodeHash, message callMessage, foreign bool) (*replyMessage, engine.Usage) {
+	store, current, refused := p.admit(ctx, message.Seen)
 	if refused != nil {
 		return refused.reply(), engine.Usage{}
 	}
 	defer p.done(current)
+	if foreign && !current.harmless() {
+		return staleSession().reply(), engine.Usage{}
+	}
 	if message.Registered {
 		if stats, err := store.Stats(); err != nil || stats.Registered == 0 {
 			return refuse(CodePromise, "the caller wants data that cannot be put back, and this host keeps the project without a register in the cluster").reply(), engine.Usage{}
 		}
-	}
-	if refused := p.checkSeen(ctx, store, message.Seen); refused != nil {
-		return refused.reply(), engine.Usage{}
 	}
 	return p.decide(ctx, store, current, function, code, message)
 }
@@ -122,16 +130,19 @@ func (p *project) decide(ctx context.Context, store *persist.Map, current *deplo
 	if most := current.settings.Limits.orDefault().Arguments; int64(len(message.Args)) > most {
 		return refuse(CodeBadArguments, "the arguments have %d bytes, and this project takes %d", len(message.Args), most).reply(), engine.Usage{}
 	}
-	end, refused := caller.begin()
+	end, refused := p.beginUse(ctx, caller)
 	if refused != nil {
 		return refused.reply(), engine.Usage{}
 	}
 	defer end()
 	tells := message.TellOwner && current.settings.Logs == LogsOwner
+	if message.Later && current.settings.Data == DataNone {
+		return refuse(CodeBadArguments, "the project stores nothing, and so no results for later: wait for the call").reply(), engine.Usage{}
+	}
 	if message.Later {
 		return p.accept(ctx, store, current, &job{
 			Function: function, Code: code, Accepted: p.host.cfg.Clock().UnixMilli(), Promise: message.Promise, Trusted: message.Trusted,
-			Caller: caller.name(), TellOwner: tells, id: message.Invocation, args: message.Args,
+			Caller: caller.name(), TellOwner: tells, Host: p.host.holder(), id: message.Invocation, args: message.Args,
 		}), engine.Usage{}
 	}
 	if !p.enter(ctx) {
@@ -153,16 +164,31 @@ type task struct {
 }
 
 // run runs a function as one transaction. What end adds to it, if there is an end, becomes durable with the function's own
-// changes or not at all.
-func (p *project) run(ctx context.Context, store *persist.Map, current *deployed, t task, end func(*persist.Tx, *replyMessage) error) (*replyMessage, engine.Usage) {
-	inv := &invocation{project: p, store: store, current: current, caller: t.caller}
+// changes or not at all. Where others were first to change what it has read, the function runs again.
+func (p *project) run(ctx context.Context, store *persist.Map, current *deployed, t task, end func(*persist.Tx, *replyMessage) error) (reply *replyMessage, usage engine.Usage) {
+	start := time.Now()
+	for runs, again := 0, true; again; again = again && p.enter(ctx) {
+		last := runs >= manyRuns || runs >= someRuns && time.Since(start) >= longRuns
+		reply, usage, again = p.runOnce(ctx, store, current, t, end, last)
+		runs++
+	}
+	return reply, usage
+}
+
+// runOnce runs it once. Nobody overtakes the last run.
+func (p *project) runOnce(ctx context.Context, store *persist.Map, current *deployed, t task, end func(*persist.Tx, *replyMessage) error, last bool) (reply *replyMessage, usage engine.Usage, again bool) {
+	inv := &invocation{project: p, store: store, current: current, function: t.function, caller: t.caller, last: last}
+	if last && p.host.common != nil {
+		inv.claim = p.claims(ctx, store, current)
+		defer func() { p.unclaim(ctx, store, inv.claim) }()
+	}
 	if current.way != nil {
 		inv.out = sync.OnceValue(current.way.Call)
 	}
 	defer inv.leave()
 	defer inv.end()
 	result, err := current.program.Call(ctx, t.function, t.args, inv)
-	reply := &replyMessage{Value: result.Value, Logs: packLogs(result.Logs), Truncated: result.LogsTruncated}
+	reply = &replyMessage{Value: result.Value, Logs: packLogs(result.Logs), Truncated: result.LogsTruncated}
 	if err == nil && end != nil {
 		err = inv.close(ctx, reply, end)
 	}
@@ -171,16 +197,20 @@ func (p *project) run(ctx context.Context, store *persist.Map, current *deployed
 	}
 	if err != nil {
 		inv.rollback()
+		again = inv.overtaken() && ctx.Err() == nil
 		reply = p.failure(inv, err).reply()
 		reply.Logs, reply.Truncated = packLogs(result.Logs), result.LogsTruncated
 	}
 	reply.State = p.host.marks.seal(p.id, inv.seen(ctx))
-	return reply, result.Usage
+	return reply, result.Usage, again
 }
 
 // enter waits for the call's turn and reports whether it came. A project runs in no more instances than are left for others, so that
 // their calls find one however long those of this one take.
-func (p *project) enter(ctx context.Context) bool { return p.host.running.Wait(ctx, p) == nil }
+func (p *project) enter(ctx context.Context) bool {
+	defer turnOf(ctx)()
+	return p.host.running.Wait(ctx, p) == nil
+}
 
 // failure turns what ended a call into the caller's answer.
 func (p *project) failure(inv *invocation, err error) *CallError {
@@ -188,14 +218,15 @@ func (p *project) failure(inv *invocation, err error) *CallError {
 		return p.engineRefusal(err)
 	}
 	err = inv.err // what stood behind the engine's generic error
+	late := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
 	switch {
-	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
+	case late && !errors.Is(err, persist.ErrOutcome) && !errors.Is(err, persist.ErrFailed): // or the changes may be there
 		return refuse(CodeDeadline, "the call ended while it waited for the project's data")
 	case errors.Is(err, errMemory):
 		return refuse(CodeBusy, "%v; try again", errMemory)
 	case errors.Is(err, errKey):
 		return refuse(CodeInternal, "the key service did not give the project's key; try again")
-	case stopped(err):
+	case p.host.stopped(err):
 		if err := p.closeStore(inv.store); err != nil {
 			p.host.cfg.Logger.Warn("closing a failed store", "project", p.id.String(), "error", err)
 		}
@@ -204,7 +235,10 @@ func (p *project) failure(inv *invocation, err error) *CallError {
 }
 
 // stopped reports whether a store must be opened again before it goes on.
-func stopped(err error) bool {
+func (h *Host) stopped(err error) bool {
+	if h.common != nil { // that another host was first is nothing special
+		return errors.Is(err, persist.ErrFailed) || errors.Is(err, persist.ErrClosed) || errors.Is(err, persist.ErrRolledBack)
+	}
 	return errors.Is(err, persist.ErrFailed) || errors.Is(err, persist.ErrConflict) || errors.Is(err, persist.ErrClosed)
 }
 
@@ -249,6 +283,10 @@ func (p *project) engineRefusal(err error) *CallError {
 // rounded up to powers of two.
 func (h *Host) account(id ProjectID, code CodeHash, outcome Code, d time.Duration, u engine.Usage) {
 	h.metrics.called(outcome, d)
+	h.lately.ended(id, outcome)
+	if !h.cfg.Logger.Enabled(context.Background(), slog.LevelInfo) {
+		return
+	}
 	h.cfg.Logger.Info("call", "project", id.String(), "code_hash", code.String(),
 		"milliseconds", bucket(d.Milliseconds()), "memory", bucket(int64(u.Memory)))
 }

@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"encoding/binary"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"time"
 
@@ -55,8 +56,9 @@ type job struct {
 	Trusted   []CodeHash `cbor:"5,keyasint,omitempty"`
 	Caller    string     `cbor:"6,keyasint,omitempty"`
 	TellOwner bool       `cbor:"7,keyasint,omitempty"`
-	Schedule  string     `cbor:"8,keyasint,omitempty"` // instead of a caller
-	Due       int64      `cbor:"9,keyasint,omitempty"` // if that is later: it has been tried
+	Schedule  string     `cbor:"8,keyasint,omitempty"`  // instead of a caller
+	Due       int64      `cbor:"9,keyasint,omitempty"`  // if that is later: it has been tried
+	Host      []byte     `cbor:"10,keyasint,omitempty"` // that runs it, where there are several
 
 	id   Invocation
 	args []byte
@@ -116,13 +118,14 @@ func (p *project) accept(ctx context.Context, store *persist.Map, current *deplo
 		}
 		return j.put(tx)
 	})
+	marked := err != nil || p.host.common == nil || p.host.common.works(ctx, p.id)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.host.budget.Release(p.settle(store, reserved))
 	if err != nil {
 		return p.storeRefusal(err).reply()
 	}
-	if p.store == store && !p.works {
+	if p.store == store && (!p.works || !marked || p.plan.Due != 0) {
 		p.describe(ctx, time.Time{})
 	}
 	p.host.worker.wake(p.id)
@@ -160,8 +163,8 @@ func (p *project) result(ctx context.Context, store *persist.Map, id Invocation)
 	return refuse(CodeNoInvocation, "the runtime has no result of this call: it was never accepted, or ended more than %v ago", resultsKept).reply()
 }
 
-// nextJob returns the job that has waited for longest; nil if there is none.
-func nextJob(ctx context.Context, store *persist.Map) (j *job, err error) {
+// nextJob returns the job that has waited for longest, of those that are for this Host; nil if there is none.
+func nextJob(ctx context.Context, store *persist.Map, here func(*job) bool) (j *job, err error) {
 	err = store.View(ctx, func(tx *persist.Tx) error {
 		for key := range tx.Keys([]byte(prefixJob)) {
 			raw, _, err := tx.Get(key)
@@ -172,6 +175,9 @@ func nextJob(ctx context.Context, store *persist.Map) (j *job, err error) {
 			if err != nil {
 				return err
 			}
+			if !here(&found) {
+				continue
+			}
 			j = &found
 			copy(j.id[:], key[len(key)-idSize:])
 			j.args, err = getPieces(tx, j.argsKey())
@@ -180,6 +186,38 @@ func nextJob(ctx context.Context, store *persist.Map) (j *job, err error) {
 		return nil
 	})
 	return j, err
+}
+
+// errTaken: another host has the job, or it has ended.
+var errTaken = errors.New("functions: another host has taken the call")
+
+// here decides which jobs this Host runs: its own, and with others those of hosts that are gone.
+func (h *Host) here(others bool) func(*job) bool {
+	return func(j *job) bool {
+		return h.common == nil || bytes.Equal(j.Host, h.common.me[:]) || others && !h.common.alive(j.Host)
+	}
+}
+
+// takeOver makes a job of another host this one's.
+func (p *project) takeOver(ctx context.Context, store *persist.Map, j *job) error {
+	if p.host.common == nil || bytes.Equal(j.Host, p.host.common.me[:]) {
+		return nil
+	}
+	return store.Update(ctx, func(tx *persist.Tx) error {
+		raw, there, err := tx.Get(j.key())
+		if err != nil {
+			return err
+		}
+		now, err := decodeOpen[job](raw)
+		if !there || err != nil || !bytes.Equal(now.Host, j.Host) {
+			return errTaken
+		}
+		now.Host = p.host.common.me[:]
+		if raw, err = codec.Marshal(&now); err != nil {
+			return err
+		}
+		return tx.Put(j.key(), raw)
+	})
 }
 
 // runJob runs one job and reports whether the next may run: this one has ended, or is put off.
@@ -193,6 +231,8 @@ func (p *project) runJob(ctx context.Context, store *persist.Map, current *deplo
 	} else if !p.enter(ctx) {
 		return false
 	} else {
+		ctx, ended := p.host.lately.begin(ctx, p.id, "")
+		defer ended()
 		reply, usage = p.run(ctx, store, current, task{j.Function, j.args, engine.Caller{Name: j.Caller, Schedule: j.Schedule}}, end)
 		p.host.account(p.id, j.Code, reply.Code, time.Since(start), usage)
 		if reply.Code == "" {
@@ -213,8 +253,9 @@ func (p *project) runJob(ctx context.Context, store *persist.Map, current *deplo
 		if err := j.delete(tx); err != nil {
 			return err
 		}
-		j.Due = now.Add(retryAfter).UnixMilli()
-		return j.put(tx)
+		later := *j // this may run again
+		later.Due = now.Add(retryAfter).UnixMilli()
+		return later.put(tx)
 	})
 	if err != nil {
 		p.host.cfg.Logger.Warn("keeping a call's result", "project", p.id.String(), "error", err)
@@ -227,6 +268,9 @@ var passing = map[Code]bool{CodeBusy: true, CodeInternal: true, CodeStorage: tru
 
 // endJob puts what came of a job in its place.
 func (p *project) endJob(tx *persist.Tx, j *job, reply *replyMessage, took time.Duration) error {
+	if there, err := tx.Has(j.key()); err != nil || !there { // others may have taken this host for gone
+		return errors.Join(errTaken, err)
+	}
 	if err := j.delete(tx); err != nil {
 		return err
 	}

@@ -13,6 +13,7 @@ type metrics struct {
 	durations          prometheus.Histogram
 	evictions          prometheus.Counter
 	refused            prometheus.Counter
+	lately             *lately
 }
 
 // outcomes are the codes that metrics tell. All that depends on what the function
@@ -27,6 +28,7 @@ var outcomes = map[Code]bool{
 
 func newMetrics(h *Host, r prometheus.Registerer) (*metrics, error) {
 	m := &metrics{
+		lately: h.lately,
 		calls: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "claviger_fn_calls_total", Help: "Calls that opened, by outcome; answered includes what the function itself threw.",
 		}, []string{"outcome"}),
@@ -66,6 +68,26 @@ func newMetrics(h *Host, r prometheus.Registerer) (*metrics, error) {
 	return m, nil
 }
 
+// register adds what the hosts of a Table know together.
+func (c *common) register(r prometheus.Registerer) error {
+	if r == nil {
+		return nil
+	}
+	for _, m := range []struct {
+		name, help string
+		value      func() int64
+	}{
+		{"claviger_fn_store_projects", "Projects of all hosts in the database, as of the last pulse.", func() int64 { return c.known().Projects }},
+		{"claviger_fn_store_bytes", "Bytes of their data, each size rounded up to a power of two.", func() int64 { return c.known().Bytes }},
+		{"claviger_fn_store_limit_bytes", "Bytes that they may have together; 0 is no limit.", func() int64 { return c.host.cfg.TableBytes }},
+	} {
+		if err := r.Register(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: m.name, Help: m.help}, func() float64 { return float64(m.value()) })); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func (m *metrics) called(outcome Code, d time.Duration) {
 	label := "answered"
 	if outcomes[outcome] {
@@ -73,6 +95,7 @@ func (m *metrics) called(outcome Code, d time.Duration) {
 	}
 	m.calls.WithLabelValues(label).Inc()
 	m.durations.Observe(float64(bucket(d.Milliseconds())) / 1000)
+	m.lately.called(label, d)
 }
 
 // deployed counts a deployment. All its outcomes are told: the host sees from what

@@ -1,7 +1,6 @@
 package functions
 
 import (
-	"bytes"
 	"context"
 	"crypto"
 	"crypto/ed25519"
@@ -71,7 +70,7 @@ func (h *Host) Order(ctx context.Context, sealed []byte) ([]byte, error) {
 	if err != nil {
 		return sealReply(sealer, refuseRequest(err, CodeBadOrder, "the sealed order is malformed").reply(), m)
 	}
-	if refused := h.takeOrder(&m); refused != nil {
+	if refused := h.takeOrder(ctx, &m); refused != nil {
 		return sealReply(sealer, refused.reply(), m)
 	}
 	reply, err := h.obey(ctx, &m)
@@ -82,22 +81,27 @@ func (h *Host) Order(ctx context.Context, sealed []byte) ([]byte, error) {
 }
 
 // takeOrder lets an order of its owner's pass, once.
-func (h *Host) takeOrder(m *orderMessage) *CallError {
+func (h *Host) takeOrder(ctx context.Context, m *orderMessage) *CallError {
 	if len(m.Owner) != ed25519.PublicKeySize || !ed25519.Verify(m.Owner, m.signed(h.cfg.Runtime), m.Signature) {
 		return refuse(CodeBadSignature, "the signature does not verify with the owner's key")
 	}
-	return h.window.use(m.Session, m.Invocation)
+	refused, _ := h.use(ctx, m.Session, m.Invocation, true)
+	return refused
 }
 
 func (h *Host) obey(ctx context.Context, m *orderMessage) (*replyMessage, error) {
 	if m.Do == orderList {
-		return answer(h.projectsOf(m.Owner))
+		list, err := h.projectsOf(ctx, m.Owner)
+		if err != nil {
+			return (&project{host: h}).storeRefusal(err).reply(), nil
+		}
+		return answer(list)
 	}
 	id, err := ProjectIDOf(m.Owner, m.Project)
 	if err != nil {
 		return refuse(CodeBadOrder, "%v", err).reply(), nil
 	}
-	if known, err := h.known(id); err != nil || !known {
+	if known, err := h.known(ctx, id); err != nil || !known {
 		return notFound(id).reply(), err
 	}
 	p, release, err := h.acquire(id, h.cfg.MaxCalls)
@@ -170,26 +174,32 @@ type ProjectInfo struct {
 	Deleted   bool       `json:"deleted,omitempty"` // as Deleted.Kept says
 }
 
-func (h *Host) projectsOf(owner ed25519.PublicKey) Projects {
+func (h *Host) projectsOf(ctx context.Context, owner ed25519.PublicKey) (Projects, error) {
 	list := Projects{Projects: []ProjectInfo{}}
-	for _, id := range h.disk.projects() {
-		c := h.cards.read(id)
-		if c == nil {
-			list.Unread++
-			continue
-		}
-		if !bytes.Equal(c.Owner, owner) {
-			continue
-		}
-		info := ProjectInfo{Name: c.Project, ID: id.String(), CodeHash: c.Code.String(), Sequence: c.Sequence, DiskBytes: h.disk.size(id), Deleted: c.Deleted}
+	add := func(id ProjectID, c *card) {
+		info := ProjectInfo{Name: c.Project, ID: id.String(), CodeHash: c.Code.String(), Sequence: c.Sequence, DiskBytes: orDefault(c.Bytes, h.disk.size(id)), Deleted: c.Deleted}
 		if c.Deployed != 0 {
 			t := time.UnixMilli(c.Deployed).UTC()
 			info.Deployed = &t
 		}
 		list.Projects = append(list.Projects, info)
 	}
+	if h.common != nil {
+		var err error
+		if list.Unread, err = h.common.owned(ctx, owner, add); err != nil {
+			return list, err
+		}
+	} else {
+		for _, id := range h.disk.projects() {
+			if c := h.cards.read(id); c == nil {
+				list.Unread++
+			} else if owner.Equal(c.Owner) {
+				add(id, c)
+			}
+		}
+	}
 	slices.SortFunc(list.Projects, func(a, b ProjectInfo) int { return strings.Compare(a.Name, b.Name) })
-	return list
+	return list, nil
 }
 
 // log returns the entries of the owner's log behind a number.

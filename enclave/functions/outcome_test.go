@@ -1,219 +1,100 @@
 package functions
 
 import (
-	"bytes"
+	"context"
 	"errors"
-	"io"
-	"net/http"
-	"net/http/httptest"
-	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
-	"time"
 
-	"github.com/claviger/claviger/internal/httpserver"
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// tripper is a host that does what it wants with requests.
-type tripper func(*http.Request) (*http.Response, error)
+// deaf is a register that does what it is asked, and answers when nobody waits any more.
+type deaf struct {
+	persist.Register
+	on *atomic.Bool
+}
 
-func (t tripper) RoundTrip(r *http.Request) (*http.Response, error) { return t(r) }
-
-// TestOutcomes: callers can tell a refusal, a busy service and an unknown outcome apart, whatever a host shows them.
-func TestOutcomes(t *testing.T) {
-	t.Parallel()
-	w := newLocalWorld(t)
-	w.deploy("p", "v1", 1)
-	honest := local{w.host.Handler()}
-	busy := func(method string) tripper {
-		return func(r *http.Request) (*http.Response, error) {
-			if r.Method != method {
-				return honest.RoundTrip(r)
-			}
-			rec := httptest.NewRecorder()
-			httpserver.Refuse(rec, http.StatusServiceUnavailable, CodeBusy, "try again")
-			return rec.Result(), nil
-		}
+func (d deaf) Swap(ctx context.Context, version uint64, digest [32]byte) error {
+	err := d.Register.Swap(ctx, version, digest)
+	if d.on.Load() {
+		<-ctx.Done()
+		return ctx.Err()
 	}
-	all := []error{ErrRefused, ErrBusy, ErrUnknown}
-	for name, tc := range map[string]struct {
-		host     http.RoundTripper
-		function string
-		want     []error
-	}{
-		"an answer":                         {honest, "echo", nil},
-		"no such function":                  {honest, "nothing", []error{ErrRefused}},
-		"busy before anything was sent":     {busy(http.MethodGet), "echo", []error{ErrBusy}},
-		"the host says that it is busy":     {busy(http.MethodPost), "echo", []error{ErrBusy, ErrUnknown}},
-		"the answer is lost":                {lossy{honest}, "echo", []error{ErrUnknown}},
-		"the host answers in place of it":   {forged(honest), "echo", []error{ErrUnknown}},
-		"the answer to the second delivery": {twice(honest), "echo", []error{ErrUnknown}},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			c := w.client("p", "v1")
-			c.HTTP = &http.Client{Transport: tc.host}
-			err := (&Project{c}).Call(t.Context(), tc.function, []any{"a"}, nil)
-			if (err == nil) != (tc.want == nil) {
+	return err
+}
+
+// A call whose changes may be there is not refused: its caller would make it again.
+func TestUnconfirmedCallsAreUnknown(t *testing.T) {
+	for _, shared := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			var on atomic.Bool
+			s := newSite(t, 1, func(c *Config) {
+				registers := c.Registers
+				c.Registers = func(id ProjectID) persist.Register { return deaf{registers(id), &on} }
+				if !shared {
+					c.Table, c.Address = nil, ""
+				}
+			})
+			c := s.client("p", "v1")
+			if _, err := c.Deploy(t.Context(), s.owner, "p", []byte("v1"), 1); err != nil {
 				t.Fatal(err)
 			}
-			for _, e := range all {
-				if errors.Is(err, e) != slices.Contains(tc.want, e) {
-					t.Errorf("%v: matches %q: %v", err, e, errors.Is(err, e))
-				}
+			on.Store(true)
+			_, err := c.Call(t.Context(), "add", args("count"))
+			on.Store(false)
+			if !errors.Is(err, ErrUnknown) || errors.Is(err, ErrRefused) {
+				t.Errorf("shared %v: %v", shared, err)
+			}
+			if got := call(t, c, "get", "count"); got != `"x"` {
+				t.Errorf("shared %v: it has added %s", shared, got)
 			}
 		})
 	}
-	sealed := &CallError{Code: CodeBusy}
-	if !errors.Is(sealed, ErrBusy) || errors.Is(sealed, ErrUnknown) || errors.Is(sealed, ErrRefused) {
-		t.Error("the runtime's own word that it is busy is not what it says")
-	}
 }
 
-func forged(host http.RoundTripper) tripper {
-	return func(r *http.Request) (*http.Response, error) {
-		resp, err := host.RoundTrip(r)
-		if err == nil && r.Method == http.MethodPost {
-			resp.Body = io.NopCloser(bytes.NewReader([]byte(`{"reply":"bm8="}`)))
-		}
-		return resp, err
-	}
+// forked is a register whose answer comes when others have gone on.
+type forked struct {
+	persist.Register
+	on *func()
 }
 
-func twice(host http.RoundTripper) tripper {
-	return func(r *http.Request) (*http.Response, error) {
-		if r.Method == http.MethodPost {
-			again := r.Clone(r.Context())
-			var err error
-			if again.Body, err = r.GetBody(); err != nil {
-				return nil, err
-			}
-			if _, err := host.RoundTrip(again); err != nil {
-				return nil, err
-			}
-		}
-		return host.RoundTrip(r)
+func (f forked) Swap(ctx context.Context, version uint64, digest [32]byte) error {
+	err := f.Register.Swap(ctx, version, digest)
+	if others := *f.on; others != nil && err == nil {
+		*f.on = nil
+		others()
+		return persist.ErrConflict
 	}
+	return err
 }
 
-// TestRefusedAfterItRan: a host delivers a call that has run once more, when there is another reason to refuse it. The refusal does not say
-// that nothing has happened.
-func TestRefusedAfterItRan(t *testing.T) {
+// The machine's host copies the files when a call has changed them, and lets another runtime go on with the copy. The call has happened there.
+func TestForkedCallsAreUnknown(t *testing.T) {
 	t.Parallel()
-	w := newLocalWorld(t)
+	var others func()
+	files := persisttest.NewFiles()
+	w := newSite(t, 1, func(c *Config) {
+		registers := c.Registers
+		c.Files, c.Table, c.Address = files, nil, ""
+		c.Registers = func(id ProjectID) persist.Register { return forked{registers(id), &others} }
+	}).world
 	w.deploy("p", "v1", 1)
-	c := w.client("p", "v1")
-	sealed, opener := w.capture(c, "echo", "a")
-	deliver := func() error {
-		reply, err := w.host.Call(t.Context(), c.Target.Project, "echo", c.Target.Code, sealed)
-		if err != nil {
-			t.Fatal(err)
-		}
-		_, err = opener.OpenReply(reply)
-		return err
+	var other *Client
+	others = func() {
+		cfg := w.cfg
+		cfg.Files = files.Clone()
+		next := &world{t: t, cfg: cfg, runner: w.runner, owner: w.owner, target: w.target}
+		next.start()
+		other = next.client("p", "v1")
+		call(t, other, "put", "k", "v")
 	}
-	if err := deliver(); err != nil {
-		t.Fatal(err)
+	if _, err := w.client("p", "v1").Call(t.Context(), "add", args("count")); !errors.Is(err, ErrUnknown) || errors.Is(err, ErrRefused) {
+		t.Errorf("its caller is told %v", err)
 	}
-	w.deploy("p", "v2", 2)
-	if err := deliver(); !errors.Is(err, ErrUnknown) || errors.Is(err, ErrRefused) {
-		t.Errorf("a call that has run is refused with %v", err)
+	if got := call(t, other, "get", "count"); got != `"x"` {
+		t.Errorf("there it has added %s", got)
 	}
-}
-
-// TestRefusedForGood: a host has a call refused, and delivers it again when nothing speaks against it any more. Whoever was told that it has not
-// happened may have made it again.
-func TestRefusedForGood(t *testing.T) {
-	t.Parallel()
-	w := newLocalWorld(t)
-	w.deploy("p", "v1", 1)
-	c := w.client("p", "v1")
-	sealed, opener := w.capture(c, "add", "n")
-	deliver := func() error {
-		reply, err := w.host.Call(t.Context(), c.Target.Project, "add", c.Target.Code, sealed)
-		if err != nil {
-			t.Fatal(err)
-		}
-		_, err = opener.OpenReply(reply)
-		return err
-	}
-	w.deploy("p", "v2", 2)
-	if err := deliver(); !errors.Is(err, ErrCodeHashMismatch) || !errors.Is(err, ErrRefused) {
-		t.Fatalf("other code is in force: %v", err)
-	}
-	w.deploy("p", "v1", 3)
-	if err := deliver(); !errors.Is(err, ErrDuplicate) {
-		t.Errorf("a refused call, delivered again: %v, want ErrDuplicate", err)
-	}
-	if got := call(t, c, "get", "n"); got != "null" {
-		t.Errorf("a refused call has left %s", got)
-	}
-}
-
-// relapsing is a host that lets the first call run, waits, starts the runtime again, and delivers the call once more.
-func relapsing(t *testing.T, w *world, wait func()) tripper {
-	done := false
-	return func(r *http.Request) (*http.Response, error) {
-		if r.Method == http.MethodPost && !done {
-			done = true
-			again := r.Clone(r.Context())
-			var err error
-			if again.Body, err = r.GetBody(); err != nil {
-				return nil, err
-			}
-			if _, err := (local{w.host.Handler()}).RoundTrip(again); err != nil {
-				return nil, err
-			}
-			wait()
-			w.reboot(t)
-		}
-		return local{w.host.Handler()}.RoundTrip(r)
-	}
-}
-
-// TestRestartMakesNoSecondCall: a runtime that was started again does not know what has run before. The client does not take its refusal for a
-// word that nothing has happened.
-func TestRestartMakesNoSecondCall(t *testing.T) {
-	t.Parallel()
-	w := newLocalWorld(t)
-	w.deploy("p", "v1", 1)
-	open := func(once bool) *Client {
-		c := w.client("p", "v1")
-		c.Once, c.HTTP = once, &http.Client{Transport: relapsing(t, w, func() {})}
-		return c
-	}
-	if err := (&Project{open(true)}).Call(t.Context(), "add", []any{"n"}, nil); !errors.Is(err, ErrUnknown) {
-		t.Errorf("%v, want ErrUnknown", err)
-	}
-	if got := call(t, w.client("p", "v1"), "get", "n"); got != `"x"` {
-		t.Errorf("one call has left %s", got)
-	}
-	// A client that repeats it says at least that the refusal of the second time is not about the first.
-	if _, err := open(false).Call(t.Context(), "putThenThrow", args("n", "y")); !errors.Is(err, ErrUnknown) {
-		t.Errorf("a refusal after a repetition: %v, want ErrUnknown", err)
-	}
-}
-
-// TestRestartStartsNothingTwice: what a runtime has accepted for later, it knows after a restart.
-func TestRestartStartsNothingTwice(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		for name, once := range map[string]bool{"a client that repeats": false, "a client that does not": true} {
-			w := newLocalWorld(t)
-			w.deploy("p", "v1", 1)
-			c := w.client("p", "v1")
-			c.Once, c.HTTP = once, &http.Client{Transport: relapsing(t, w, func() { time.Sleep(time.Second) })}
-			id, err := c.Start(t.Context(), "add", args("n"))
-			if err != nil {
-				t.Errorf("%s: %v", name, err)
-			}
-			synctest.Wait()
-			if _, err := c.Result(t.Context(), id); err != nil {
-				t.Errorf("%s: %v", name, err)
-			}
-			if got := call(t, w.client("p", "v1"), "get", "n"); got != `"x"` {
-				t.Errorf("%s: one call has left %s", name, got)
-			}
-		}
-	})
 }

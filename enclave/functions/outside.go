@@ -13,13 +13,17 @@ func (i *invocation) Fetch(ctx context.Context, r *engine.FetchRequest) (*engine
 	if i.out == nil {
 		return nil, errNoWayOut
 	}
+	if err := i.reach(ctx); err != nil {
+		return nil, err
+	}
 	return i.out().Fetch(ctx, r)
 }
 
-// Sleep implements engine.Sleeper. A call that uses kv keeps its turn: others of its
-// project wait for its transaction.
+// Sleep implements engine.Sleeper. A call that others of its project wait for keeps its turn.
 func (i *invocation) Sleep() func(context.Context) error {
-	if i.tx != nil {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if i.tx != nil && !i.tx.Drafted() {
 		return nil
 	}
 	i.leave()

@@ -3,7 +3,6 @@ package functions
 import (
 	"context"
 	"crypto"
-	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -86,7 +85,7 @@ func (c *Client) orderOnce(ctx context.Context, owner crypto.Signer, session Ses
 	if err != nil {
 		return nil, err
 	}
-	reply, err := c.post(ctx, "/v1/orders", deployDocument{base64.StdEncoding.EncodeToString(sealed)})
+	reply, err := c.post(ctx, "/v1/orders", deployDocument{sealed})
 	if err != nil {
 		return nil, err
 	}

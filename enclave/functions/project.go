@@ -1,15 +1,14 @@
 package functions
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/egress"
-	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/handover"
@@ -27,19 +26,24 @@ const (
 
 // project is one open project. Lock order: Host.mu before project.mu.
 type project struct {
-	host *Host
-	id   ProjectID
-	uses int    // calls and deployments under way; guarded by Host.mu
-	last uint64 // Host.clock at the last use; guarded by Host.mu
+	host    *Host
+	id      ProjectID
+	left    atomic.Pointer[Invocation] // a claim that has lasted for too long
+	granted atomic.Int64               // bytes that it may have in the Table; see fits
+	uses    int                        // calls and deployments under way; guarded by Host.mu
+	last    uint64                     // Host.clock at the last use; guarded by Host.mu
 
 	mu      sync.Mutex // guards the rest, and held while opening and deploying
 	store   *persist.Map
 	named   ProjectID // what the store's keys are named by: see home
+	beside  bool      // other hosts have the project, too: see everywhere.go
 	anew    bool      // a store may be made although another host has one
 	bytes   int64     // of the budget, for store
 	images  *images
 	current *deployed
 	works   bool // its card says that it has schedules or accepted calls
+	plan    plannedWork
+	planOf  uint64 // the deployment that plan is about
 
 	logMu     sync.Mutex // guards the next two
 	unwritten []LogEntry // of the owner's log
@@ -49,7 +53,7 @@ type project struct {
 }
 
 // deployed is a verified deployment with its loaded code. project.mu guards the
-// last four: the program is closed when it is retired and its last call has ended.
+// last seven: the program is closed when it is retired and its last call has ended.
 type deployed struct {
 	Deployment
 	settings Settings
@@ -63,15 +67,22 @@ type deployed struct {
 	shared   secret.Key      // of the project, likewise: a deletion forgets one that was adopted
 	ready    bool            // settleData is done
 	origins  []CodeHash      // whose data it has taken over
+	habits   habits
 	calls    int
 	retired  bool
+	adopted  bool      // the project's key came from another runtime
+	looked   time.Time // when the common register was last read
+	behind   bool      // another host has a later deployment
 }
 
 // newDeployed puts a deployment, whose settings verify has read, and its program together. The caller holds p.mu.
 func (p *project) newDeployed(d Deployment, program Program, free func()) *deployed {
 	h := p.host
 	s, _ := ParseSettings(d.Settings)
-	in := &deployed{Deployment: d, named: p.named, settings: s, place: s.place(d.CodeHash), callers: newCallers(s.Callers), program: program, free: free}
+	in := &deployed{Deployment: d, named: p.named, settings: s, place: s.place(d.CodeHash), callers: newCallers(s.Callers), program: program, free: free, looked: time.Now()}
+	if p.beside {
+		in.named = p.id
+	}
 	if h.cfg.Egress != nil {
 		list, _ := egress.ParseList(s.Fetch)
 		in.way = h.cfg.Egress.Project(list)
@@ -134,14 +145,28 @@ func (h *Host) acquire(id ProjectID, most int) (*project, func(), error) {
 
 // known reports whether the project is open or has files. Calls of projects that
 // are not there must neither displace those that are nor cost the key service.
-func (h *Host) known(id ProjectID) (bool, error) {
+func (h *Host) known(ctx context.Context, id ProjectID) (bool, error) {
 	h.mu.Lock()
 	p := h.projects[id]
 	h.mu.Unlock()
 	if p != nil {
 		return true, nil
 	}
-	return persist.Exists(h.cfg.Files, storeName(id))
+	if h.common != nil {
+		if here, err := persist.Exists(h.cfg.Files, storeName(id)); err != nil || here { // and will arrive
+			return here, err
+		}
+	}
+	return h.exists(ctx, id)
+}
+
+// exists reports whether the project has a store.
+func (h *Host) exists(ctx context.Context, id ProjectID) (bool, error) {
+	if h.common == nil {
+		return persist.Exists(h.cfg.Files, storeName(id))
+	}
+	head, err := h.cfg.Table.Head(ctx, storeName(id), 0)
+	return head.Version > 0, err
 }
 
 func storeName(id ProjectID) string { return "project-" + id.String() }
@@ -198,6 +223,14 @@ func (p *project) closeStore(only *persist.Map) error {
 // inForce returns the project's store and what is deployed in it, for one call
 // that ends with done.
 func (p *project) inForce(ctx context.Context) (*persist.Map, *deployed, *CallError) {
+	if _, err := p.follow(ctx, nil); err != nil {
+		return nil, nil, p.storeRefusal(err)
+	}
+	return p.opened(ctx)
+}
+
+// opened is inForce for who has followed other hosts.
+func (p *project) opened(ctx context.Context) (*persist.Map, *deployed, *CallError) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if err := p.open(ctx, false); err != nil {
@@ -206,7 +239,7 @@ func (p *project) inForce(ctx context.Context) (*persist.Map, *deployed, *CallEr
 	if p.current == nil {
 		return nil, nil, refuse(CodeProjectNotFound, "deploy the project first")
 	}
-	if err := p.settleData(ctx); err != nil {
+	if err := errors.Join(p.stillNewest(ctx), p.settleData(ctx)); err != nil {
 		return nil, nil, p.storeRefusal(err)
 	}
 	p.current.calls++
@@ -223,16 +256,16 @@ func (p *project) open(ctx context.Context, deploy bool) error {
 	// A project that no host has yet begins as always, also with the order to begin it anew: in a branch, other hosts would not notice it.
 	anew := p.anew
 	p.anew = false
-	err := p.openStore(ctx, deploy)
+	is, err := p.openWith(ctx, deploy)
 	if anew && errors.Is(err, errElsewhere) {
 		p.anew = true
-		err = p.openStore(ctx, deploy)
+		is, err = p.openWith(ctx, deploy)
 	}
 	if err != nil {
 		return err
 	}
-	current, err := p.load(ctx, p.store)
-	if err != nil && !(deploy && errors.Is(err, errLoad)) {
+	current, err := p.load(ctx, is)
+	if err != nil && !(deploy && (errors.Is(err, errLoad) || errors.Is(err, errBehind))) {
 		p.closeUnloaded()
 		return err
 	}
@@ -248,77 +281,99 @@ func (p *project) openStore(ctx context.Context, create bool) error {
 	if p.store != nil {
 		return nil
 	}
+	_, err := p.openWith(ctx, create)
+	return err
+}
+
+// openWith opens the store, and returns what is deployed there. The caller holds p.mu.
+func (p *project) openWith(ctx context.Context, create bool) (is installed, err error) {
 	h := p.host
-	there, err := persist.Exists(h.cfg.Files, storeName(p.id))
+	if h.common != nil {
+		if err := p.arrive(ctx); err != nil {
+			return is, err
+		}
+	}
+	there, err := h.exists(ctx, p.id)
+	if err != nil && h.common != nil { // the database does not say
+		return is, err
+	}
 	if err != nil || !there && !create {
-		return errors.Join(persist.ErrNotFound, err)
+		return is, errors.Join(persist.ErrNotFound, err)
 	}
-	if p.named, err = p.home(!there); err != nil {
-		return err
+	if p.named, err = p.home(ctx, !there); err != nil {
+		return is, err
 	}
-	key, err := h.cfg.Keys.Key(ctx, "functions/store/"+p.named.String(), "aes-256")
+	key, err := h.cfg.Keys.Key(ctx, storeKeyName(p.named), "aes-256")
 	if err != nil {
-		return fmt.Errorf("functions: getting the store's key: %w", err)
+		return is, fmt.Errorf("functions: getting the store's key: %w", err)
 	}
 	defer key.Destroy()
 	files, err := h.disk.admit(p.id)
 	if err != nil {
-		return err
+		return is, err
 	}
 	bytes := h.estimate(h.disk.size(p.id))
+	if h.common != nil { // opening reads next to nothing
+		bytes = storeBytes
+	}
 	if err := h.reserve(ctx, bytes); err != nil {
 		files.abandon()
-		return err
+		return is, err
 	}
 	files.begin()
 	images, err := openImages(files, p.id, key)
 	if err != nil {
 		h.budget.Release(bytes)
 		files.abandon()
-		return err
+		return is, err
 	}
 	p.images = images
 	store, err := p.openMap(ctx, files, key, create)
 	if err != nil {
 		h.budget.Release(bytes)
 		files.abandon()
-		return err
+		return is, err
 	}
 	// A store from the time of a higher limit is larger than the estimate.
 	if more := storeBytes + min(mostPages, store.Bytes()) - bytes; more > 0 {
 		if err := h.reserve(ctx, more); err != nil {
 			h.budget.Release(bytes)
-			return errors.Join(err, store.Close())
+			return is, errors.Join(err, store.Close())
 		}
 		bytes += more
 	}
-	if err = whole(ctx, store); err == nil {
-		err = finishDeletion(ctx, store)
+	if is, err = readInstalled(ctx, store); err == nil && is.deleting {
+		if err = finishDeletion(ctx, store); err == nil {
+			is, err = readInstalled(ctx, store)
+		}
 	}
 	if err != nil {
 		h.budget.Release(bytes)
-		return errors.Join(err, store.Close())
+		return is, errors.Join(err, store.Close())
 	}
-	p.store, p.bytes = store, bytes
-	return nil
+	p.store, p.bytes, p.beside = store, bytes, is.beside
+	return is, nil
 }
 
 func (p *project) openMap(ctx context.Context, files persist.Files, key secret.Key, create bool) (*persist.Map, error) {
 	cfg := &p.host.cfg
 	o := persist.Options{
 		Files: files, Name: storeName(p.id), Key: key, NoFreshnessUnsafe: cfg.NoFreshnessUnsafe,
-		Limits: persist.Limits{Store: cfg.ProjectBytes}, Cache: p.host.pages,
+		Limits: persist.Limits{Store: cfg.ProjectBytes}, Cache: p.host.pages, Group: &p.host.group,
 	}
 	if cfg.Registers != nil {
-		o.Register, o.AdoptRegister = cfg.Registers(p.named), true // hosts of before had none
+		o.Register, o.AdoptRegister = p.host.register(p.named), true // hosts of before had none
 		o.NoFreshnessUnsafe = o.Register == nil
 	}
 	open := persist.Open
 	if create {
 		open = persist.OpenOrCreate
 	}
+	if cfg.Table != nil {
+		o.Files, o.Table = nil, cfg.Table
+	}
 	store, err := open(ctx, o)
-	if create && p.lost(err) {
+	if create && p.lost(ctx, err) {
 		return nil, errElsewhere
 	}
 	if err != nil || o.Register != nil {
@@ -330,58 +385,6 @@ func (p *project) openMap(ctx context.Context, files persist.Files, key secret.K
 	return store, nil
 }
 
-// errLoad: what is deployed does not load, for what its code is or for limits that
-// were lowered. The owner can deploy again.
-var errLoad = errors.New("functions: loading the stored deployment")
-
-// load reads and verifies the stored deployment and loads its code; nil when
-// nothing is deployed.
-func (p *project) load(ctx context.Context, store *persist.Map) (*deployed, error) {
-	var raw, code, strict, former, order []byte
-	err := store.View(ctx, func(tx *persist.Tx) (err error) {
-		if raw, _, err = tx.Get([]byte(keyDeployment)); err != nil {
-			return err
-		}
-		if strict, _, err = tx.Get([]byte(keyStrict)); err != nil {
-			return err
-		}
-		if former, _, err = tx.Get([]byte(keyFormer)); err != nil {
-			return err
-		}
-		if order, _, err = tx.Get([]byte(keyOrder)); err != nil {
-			return err
-		}
-		code, err = getCode(tx)
-		return err
-	})
-	if err != nil || raw == nil || code == nil { // without code it was deleted
-		return nil, err
-	}
-	d, err := decode[Deployment](raw)
-	if err != nil {
-		return nil, fmt.Errorf("functions: the stored deployment: %w", err)
-	}
-	runtime := p.host.cfg.Runtime
-	if len(former) > 0 && d.Runtime == string(former) { // it was in force when the project was handed over
-		runtime = d.Runtime
-	}
-	if refused := d.verify(p.id, runtime, code); refused != nil {
-		return nil, fmt.Errorf("functions: the stored deployment: %w", refused)
-	}
-	settings, err := ParseSettings(d.Settings)
-	if err != nil {
-		return nil, fmt.Errorf("functions: the stored deployment: %w", err)
-	}
-	program, free, err := p.loadStored(ctx, engine.Bundle{
-		Code: code, Limits: p.host.engineLimits(settings.Limits),
-		Lenient: !bytes.Equal(strict, strictMark(&d)), ByCodePoint: !bytes.Equal(order, strictMark(&d)),
-	})
-	if err != nil {
-		return nil, fmt.Errorf("%w: %w", errLoad, err)
-	}
-	return p.newDeployed(d, program, free), nil
-}
-
 func notFound(id ProjectID) *CallError {
 	return refuse(CodeProjectNotFound, "this runtime's host has no files of project %s", id)
 }
@@ -390,15 +393,28 @@ func notFound(id ProjectID) *CallError {
 // errors name sizes and versions, never contents.
 func (p *project) storeRefusal(err error) *CallError {
 	switch {
+	case errors.Is(err, persist.ErrOutcome): // whatever is the reason
+		p.host.cfg.Logger.Warn("a project's store", "project", p.id.String(), "error", err)
+		return refuse(CodeStorage, "the database or the cluster did not confirm a change in time; nobody knows whether it happened")
 	case errors.Is(err, persist.ErrNotFound):
 		return notFound(p.id)
 	case errors.Is(err, errElsewhere):
 		return refuse(CodeElsewhere, "another function host has the project, or this one has lost its files")
+	case errors.Is(err, errBehind):
+		return refuse(CodeElsewhere, "%v; its owner deploys it here, too", errBehind)
+	case errors.Is(err, errNoData):
+		return &CallError{Code: CodeScript, Name: "Error", Message: "the project is deployed with data: none, and so its functions have no kv"}
 	case errors.Is(err, errRedeployed):
 		return refuse(CodeHashMismatch, "other code was deployed while the call ran")
+	case errors.Is(err, errOvertaken):
+		return refuse(CodeBusy, "other calls changed the project's data first; try again")
+	case errors.Is(err, errDeleting):
+		return refuse(CodeBusy, "%v; try again", errDeleting)
 	case errors.Is(err, errAdopted):
 		return refuse(CodeBusy, "%v while the call ran; try again", errAdopted)
-	case errors.Is(err, persist.ErrRolledBack), errors.Is(err, persist.ErrConflict):
+	case p.host.common != nil && (errors.Is(err, persist.ErrConflict) || errors.Is(err, persist.ErrGone)) && !errors.Is(err, persist.ErrFailed):
+		return refuse(CodeBusy, "other calls changed the project's data first; try again")
+	case errors.Is(err, persist.ErrRolledBack), errors.Is(err, persist.ErrConflict) && !errors.Is(err, persist.ErrFailed):
 		p.host.cfg.Logger.Warn("a project's store is not the newest", "project", p.id.String(), "error", err)
 		return refuse(CodeStorageRolledBack, "%v", err)
 	case errors.Is(err, errPutBack):
@@ -407,8 +423,12 @@ func (p *project) storeRefusal(err error) *CallError {
 		p.host.cfg.Logger.Error("a project belongs to another runtime. If that is one build, because no runtime was configured, start that build like this once more: its log says how people hand its projects to a policy",
 			"project", p.id.String(), "error", err)
 		return refuse(CodeStorage, "the project belongs to another runtime; who runs this function host finds in its log what helps")
+	case errors.Is(err, persist.ErrNoRoom):
+		return refuse(CodeStorageFull, "the database of this function host has no room; nothing was changed")
 	case errors.Is(err, persist.ErrTooLarge):
 		return refuse(CodeStorageFull, "%v", err)
+	case errors.Is(err, errSite):
+		return refuse(CodeStorageFull, "%v; delete data, or ask who runs this host for room", errSite)
 	case errors.Is(err, errDisk):
 		return refuse(CodeStorageFull, "%v", errDisk)
 	case errors.Is(err, errProjects):
@@ -421,8 +441,13 @@ func (p *project) storeRefusal(err error) *CallError {
 		return p.engineRefusal(err)
 	}
 	p.host.cfg.Logger.Warn("a project's store", "project", p.id.String(), "error", err)
+	if p.host.cfg.Table != nil && !errors.Is(err, persist.ErrCorrupt) {
+		return refuse(CodeBusy, "this function host does not reach its database or the cluster; try again")
+	}
 	return refuse(CodeStorage, "%v", err)
 }
+
+func storeKeyName(named ProjectID) string { return "functions/store/" + named.String() }
 
 func projectKeyName(named ProjectID) string { return "functions/project/" + named.String() }
 

@@ -30,6 +30,9 @@ func (m deployMessage) reader() uint64 { return max(1, m.Reader) }
 // encodeRequest encodes a request for a runtime that speaks a revision. Nothing
 // that a runtime has to understand is left out: ErrOutdated.
 func encodeRequest(m request, runtime uint64) ([]byte, error) {
+	if revision.Knows(runtime, m) {
+		return codec.Marshal(m)
+	}
 	if needs, _ := revision.Of(m); needs > runtime {
 		return nil, fmt.Errorf("%w: it speaks revision %d, and this needs %d", ErrOutdated, runtime, needs)
 	}

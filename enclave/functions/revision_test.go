@@ -115,7 +115,7 @@ func TestRuntimeOfTheFirstRelease(t *testing.T) {
 				if err != nil {
 					t.Error(err)
 				}
-				writeJSON(rw, r, replyDocument{base64.StdEncoding.EncodeToString(reply)})
+				writeJSON(rw, r, replyDocument{reply})
 				return
 			}
 			if err != nil {
@@ -257,7 +257,7 @@ func TestClientLearnsThatARuntimeIsOlder(t *testing.T) {
 			if err != nil {
 				t.Error(err)
 			}
-			writeJSON(rw, r, replyDocument{base64.StdEncoding.EncodeToString(reply)})
+			writeJSON(rw, r, replyDocument{reply})
 			return
 		}
 		honest.ServeHTTP(rw, r)

@@ -20,10 +20,11 @@ type Runner interface {
 
 // limitedRunner is a Runner whose programs have limits of their own, zero fields being
 // the Runner's, may be lenient, and can be loaded without evaluating their code: from what the Image of
-// one returned, or engine.ErrImage.
+// one returned, or engine.ErrImage. Runners with the same ImageID take each other's images.
 type limitedRunner interface {
 	LoadWithin(ctx context.Context, b engine.Bundle) (Program, error)
 	LoadImage(b engine.Bundle, image []byte) (Program, error)
+	ImageID(b engine.Bundle) ([32]byte, error)
 }
 
 // Program is a loaded bundle; every call starts from the same state.

@@ -163,13 +163,14 @@ func (s *Schedule) ranKey() []byte {
 }
 
 // enqueueDue adds the calls of all schedules that are due, and returns when the next is: never if there is none.
-func enqueueDue(ctx context.Context, store *persist.Map, d *deployed, now time.Time) (next time.Time, err error) {
+func enqueueDue(ctx context.Context, store *persist.Map, d *deployed, now time.Time, host []byte) (next time.Time, err error) {
 	err = store.Update(ctx, func(tx *persist.Tx) error {
 		if err := d.inForce(tx); err != nil {
 			return err
 		}
+		next = time.Time{}
 		for i := range d.settings.Schedules {
-			at, err := d.settings.Schedules[i].enqueue(tx, d.CodeHash, now)
+			at, err := d.settings.Schedules[i].enqueue(tx, d.CodeHash, now, host)
 			if err != nil {
 				return err
 			}
@@ -183,8 +184,9 @@ func enqueueDue(ctx context.Context, store *persist.Map, d *deployed, now time.T
 }
 
 // enqueue adds one call if s is due, however many were missed, and returns when it is due next. A schedule that is new
-// begins to count, and so does one whose last run lies in the future: somebody has turned the clock back.
-func (s *Schedule) enqueue(tx *persist.Tx, code CodeHash, now time.Time) (next time.Time, err error) {
+// begins to count, and so does one whose last run lies in the future: somebody has turned the clock back. But where a host looks after it that
+// has others beside it, the clock of the one before may be ahead.
+func (s *Schedule) enqueue(tx *persist.Tx, code CodeHash, now time.Time, host []byte) (next time.Time, err error) {
 	t, err := s.timetable()
 	if err != nil {
 		return next, err
@@ -195,11 +197,11 @@ func (s *Schedule) enqueue(tx *persist.Tx, code CodeHash, now time.Time) (next t
 	}
 	if len(last) == instantBytes {
 		ran := time.UnixMilli(int64(binary.BigEndian.Uint64(last)))
-		if next = t.Next(ran.UTC()); next.After(now) && !ran.After(now) {
+		if next = t.Next(ran.UTC()); next.After(now) && (!ran.After(now) || len(host) > 0 && ran.Sub(now) <= clocksDiffer) {
 			return next, nil
 		}
 		if !ran.After(now) {
-			j := job{Function: s.Function, Code: code, Accepted: now.UnixMilli(), Schedule: s.String(), id: newInvocation(), args: s.args()}
+			j := job{Function: s.Function, Code: code, Accepted: now.UnixMilli(), Schedule: s.String(), Host: host, id: newInvocation(), args: s.args()}
 			if err := j.put(tx); err != nil {
 				return next, err
 			}

@@ -147,7 +147,7 @@ func (c *Client) truly(ctx context.Context, runtime runtimeSays, function string
 	if err != nil {
 		return 0, err
 	}
-	reply, err := c.post(ctx, c.callPath(function), callDocument{to.Code.String(), base64.StdEncoding.EncodeToString(sealed)})
+	reply, err := c.post(ctx, c.callPath(function), callDocument{to.Code.String(), sealed})
 	if err != nil {
 		return 0, err
 	}

@@ -2,7 +2,6 @@ package functions
 
 import (
 	"bytes"
-	"encoding/base64"
 	"errors"
 	"net/http"
 	"strings"
@@ -57,7 +56,7 @@ func TestProjectGoesBackToAnOlderRuntime(t *testing.T) {
 				if err != nil {
 					t.Error(err)
 				}
-				writeJSON(rw, r, replyDocument{base64.StdEncoding.EncodeToString(reply)})
+				writeJSON(rw, r, replyDocument{reply})
 				return
 			}
 		}

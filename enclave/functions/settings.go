@@ -47,6 +47,7 @@ const (
 	DataProject = "project" // all code that the owner deploys has the same data; so has the empty text
 	DataCode    = "code"    // each code hash has data of its own
 	DataSealed  = "sealed"  // as DataCode, and no other code is ever deployed in this project
+	DataNone    = "none"    // functions store nothing, and so every function host can have the project
 )
 
 // settingsDocument is the one encoding of Settings: JSON without spaces, members in
@@ -179,8 +180,12 @@ func ParseSettings(raw []byte) (Settings, error) {
 func (s *Settings) check() error {
 	switch s.Data {
 	case "", DataProject, DataCode, DataSealed:
+	case DataNone:
+		if len(s.Schedules) > 0 {
+			return fmt.Errorf("%w: schedules need a store, which says when they last ran; data: none goes without", ErrFormat)
+		}
 	default:
-		return fmt.Errorf("%w: data is %.40q: write project, code or sealed", ErrFormat, s.Data)
+		return fmt.Errorf("%w: data is %.40q: write project, code, sealed or none", ErrFormat, s.Data)
 	}
 	if len(s.Continues) > 0 && !s.own() {
 		return fmt.Errorf("%w: continues goes with data: code or data: sealed; what all code shares stays with the project anyway", ErrFormat)

@@ -103,6 +103,9 @@ func (p *project) update(ctx context.Context, store *persist.Map, fn func(*persi
 		if err := fn(tx); err != nil {
 			return err
 		}
+		if err := p.fits(ctx, store, tx); err != nil {
+			return err
+		}
 		next, err = p.host.terms.next(ctx, p.id, tx)
 		return err
 	})
@@ -136,6 +139,9 @@ func (p *project) checkSeen(ctx context.Context, store *persist.Map, seen [][]by
 	if err != nil {
 		return p.viewRefusal(ctx, err)
 	}
+	if before == (stateID{}) && len(seen) == 0 {
+		return nil // nobody has seen anything
+	}
 	// By now the store has that state, unless it was put back: others may write meanwhile.
 	err = store.View(ctx, func(tx *persist.Tx) error {
 		s, err := storedStateOf(tx)
@@ -145,26 +151,32 @@ func (p *project) checkSeen(ctx context.Context, store *persist.Map, seen [][]by
 		if err := s.follows(tx, before); err != nil {
 			return err
 		}
-		for _, mark := range seen {
-			id, ok := p.host.marks.open(p.id, mark)
-			if !ok {
-				refused = refuse(CodeOlderState, "what the caller keeps of the project's data is damaged, or of another runtime")
-				continue
-			}
-			there, err := s.includes(tx, id)
-			if err != nil {
-				return err
-			}
-			if !there {
-				refused = s.refusal(id)
-			}
-		}
-		return nil
+		refused, err = p.missing(tx, &s, seen)
+		return err
 	})
 	if err != nil {
 		return p.viewRefusal(ctx, err)
 	}
 	return refused
+}
+
+// missing refuses marks of states that are not in the store's history.
+func (p *project) missing(tx *persist.Tx, s *storedState, seen [][]byte) (refused *CallError, err error) {
+	for _, mark := range seen {
+		id, ok := p.host.marks.open(p.id, mark)
+		if !ok {
+			refused = refuse(CodeOlderState, "what the caller keeps of the project's data is damaged, or of another runtime")
+			continue
+		}
+		there, err := s.includes(tx, id)
+		if err != nil {
+			return nil, err
+		}
+		if !there {
+			refused = s.refusal(id)
+		}
+	}
+	return refused, nil
 }
 
 func (p *project) viewRefusal(ctx context.Context, err error) *CallError {
@@ -179,7 +191,7 @@ func (p *project) begin(ctx context.Context, store *persist.Map) stateID {
 	now, err := p.update(ctx, store, func(*persist.Tx) error { return nil })
 	if err != nil {
 		p.host.cfg.Logger.Warn("beginning a project's history", "project", p.id.String(), "error", err)
-		if stopped(err) {
+		if p.host.stopped(err) {
 			_ = p.closeStore(store) // the next call opens it again, and says what is wrong
 		}
 		return stateID{}

@@ -1,9 +1,6 @@
 package functions
 
-import (
-	"crypto/rand"
-	"sync"
-)
+import "sync"
 
 // sessionCalls is how many invocations one session takes.
 const sessionCalls = 1 << 15
@@ -16,6 +13,7 @@ const sessionCalls = 1 << 15
 type window struct {
 	mu            sync.Mutex
 	limit         int
+	ids           sessions
 	current, last session
 }
 
@@ -24,15 +22,13 @@ type session struct {
 	seen map[[idSize]byte]struct{}
 }
 
-func newSession() session {
-	s := session{seen: map[[idSize]byte]struct{}{}}
-	_, _ = rand.Read(s.id[:]) // never fails
-	return s
+func newSession(ids sessions) session {
+	return session{id: ids.next(), seen: map[[idSize]byte]struct{}{}}
 }
 
-func newWindow(limit int) *window {
+func newWindow(limit int, ids sessions) *window {
 	// last has an id that nobody was told, so that the zero id matches nothing.
-	return &window{limit: limit, current: newSession(), last: newSession()}
+	return &window{limit: limit, ids: ids, current: newSession(ids), last: newSession(ids)}
 }
 
 // now returns the session for new requests.
@@ -40,6 +36,19 @@ func (w *window) now() [idSize]byte {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.current.id
+}
+
+// renew gives new requests another session than those up to a number.
+func (w *window) renew(number uint32) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if _, now, _ := w.ids.of(w.current.id); now <= number {
+		w.last, w.current = w.current, newSession(w.ids)
+	}
+}
+
+func staleSession() *CallError {
+	return refuse(CodeStaleSession, "ask the runtime for its session and seal the call again")
 }
 
 // use takes an invocation, once.
@@ -51,17 +60,17 @@ func (w *window) use(id, invocation [idSize]byte) *CallError {
 		s = &w.last
 	}
 	if id != s.id {
-		return refuse(CodeStaleSession, "ask the runtime for its session and seal the call again")
+		return staleSession()
 	}
 	if _, ok := s.seen[invocation]; ok {
 		return refuse(CodeDuplicate, "the runtime has taken this invocation already")
 	}
 	if len(s.seen) >= w.limit { // stragglers have filled the old session
-		return refuse(CodeStaleSession, "ask the runtime for its session and seal the call again")
+		return staleSession()
 	}
 	s.seen[invocation] = struct{}{}
 	if s == &w.current && len(s.seen) >= w.limit/2 {
-		w.last, w.current = w.current, newSession()
+		w.last, w.current = w.current, newSession(w.ids)
 	}
 	return nil
 }

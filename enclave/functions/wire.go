@@ -5,6 +5,7 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
+	"slices"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/internal/canonical"
@@ -174,8 +175,12 @@ func parseAny(raw []byte, members map[string]*string, open bool) error {
 // parsePlain is parseDocument for what programs write: exactly these members, in any order, without spaces and with plain
 // ASCII in their values. It reports whether it was that, and sets nothing else.
 func parsePlain(raw []byte, members map[string]*string) bool {
+	type member struct {
+		to    *string
+		value []byte
+	}
 	rest, ok := bytes.CutPrefix(bytes.TrimSuffix(raw, []byte("\n")), []byte("{"))
-	values := make(map[string]string, len(members))
+	found := make([]member, 0, 4)
 	for i := 0; ok && i < len(members); i++ {
 		var name, value []byte
 		if name, rest, ok = plainText(rest); ok {
@@ -184,21 +189,22 @@ func parsePlain(raw []byte, members map[string]*string) bool {
 		if ok {
 			value, rest, ok = plainText(rest)
 		}
-		if !ok || members[string(name)] == nil {
+		to := members[string(name)]
+		if !ok || to == nil || slices.ContainsFunc(found, func(m member) bool { return m.to == to }) {
 			return false
 		}
-		values[string(name)] = string(value)
+		found = append(found, member{to, value})
 		end := byte(',')
 		if i == len(members)-1 {
 			end = '}'
 		}
 		rest, ok = bytes.CutPrefix(rest, []byte{end})
 	}
-	if !ok || len(rest) > 0 || len(values) != len(members) {
+	if !ok || len(rest) > 0 {
 		return false
 	}
-	for name, value := range values {
-		*members[name] = value
+	for _, m := range found {
+		*m.to = string(m.value)
 	}
 	return true
 }
@@ -232,17 +238,17 @@ func parseBase64(name, text string) ([]byte, error) {
 // callDocument is the body of a call.
 type callDocument struct {
 	CodeHash string `json:"code_hash"`
-	Request  string `json:"request"` // Base64 of the sealed callMessage
+	Request  []byte `json:"request"` // the sealed callMessage, in Base64
 }
 
 // deployDocument is the body of a deployment.
 type deployDocument struct {
-	Request string `json:"request"` // Base64 of the sealed deployMessage
+	Request []byte `json:"request"` // the sealed deployMessage, in Base64
 }
 
 // replyDocument is the body of every sealed answer.
 type replyDocument struct {
-	Reply string `json:"reply"` // Base64 of the sealed replyMessage
+	Reply []byte `json:"reply"` // the sealed replyMessage, in Base64
 }
 
 // runtimeDocument says what a runtime calls itself. The host can forge it: a

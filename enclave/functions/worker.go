@@ -2,13 +2,13 @@ package functions
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 )
 
 // worker does what projects have to do without anybody waiting for it: accepted calls, schedules, the owners' logs. One
-// goroutine looks after each project that has something to do, one job of a project runs at a time, and all of them take
-// at most half of the instances.
+// job of a project runs at a time, and all of them take at most half of the instances. A project whose time has not come costs a timer.
 type worker struct {
 	host  *Host
 	ctx   context.Context
@@ -16,21 +16,43 @@ type worker struct {
 	turns chan struct{}
 	all   sync.WaitGroup
 
-	mu    sync.Mutex
-	pokes map[ProjectID]chan struct{}
+	mu    sync.Mutex // guards the rest
+	cares map[ProjectID]*care
+}
+
+// care is what the worker knows of a project that has something to do.
+type care struct {
+	runs       bool      // somebody looks after it
+	again      bool      // and has to do so once more
+	due, since time.Time // by the host's clock, while nobody does
+	timer      *time.Timer
 }
 
 func newWorker(h *Host) *worker {
 	ctx, stop := context.WithCancel(context.Background())
-	return &worker{host: h, ctx: ctx, stop: stop, turns: make(chan struct{}, max(1, h.cfg.Runner.Concurrency()/2)), pokes: map[ProjectID]chan struct{}{}}
+	return &worker{host: h, ctx: ctx, stop: stop, turns: make(chan struct{}, max(1, h.cfg.Runner.Concurrency()/2)), cares: map[ProjectID]*care{}}
 }
 
 // close gives up what runs; it runs again after the next start.
 func (w *worker) close() {
 	w.mu.Lock()
 	w.stop()
+	for _, c := range w.cares {
+		if c.timer != nil {
+			c.timer.Stop()
+		}
+	}
 	w.mu.Unlock()
 	w.all.Wait()
+}
+
+// aside does something that nobody waits for. It is given up when the Host closes.
+func (w *worker) aside(f func(context.Context)) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.ctx.Err() == nil {
+		w.all.Go(func() { f(w.ctx) })
+	}
 }
 
 // wake has somebody look after a project soon.
@@ -40,53 +62,63 @@ func (w *worker) wake(id ProjectID) {
 	if w.ctx.Err() != nil {
 		return
 	}
-	poke := w.pokes[id]
-	if poke == nil {
-		poke = make(chan struct{}, 1)
-		w.pokes[id] = poke
-		w.all.Go(func() { w.attend(id, poke) })
+	c := w.cares[id]
+	if c == nil {
+		c = &care{}
+		w.cares[id] = c
 	}
-	select {
-	case poke <- struct{}{}:
-	default:
+	if c.timer != nil {
+		c.timer.Stop()
+	}
+	if c.again = c.runs; !c.runs {
+		c.runs = true
+		w.all.Go(func() { w.attend(id, c) })
 	}
 }
 
-// idle ends the care for a project unless it was woken again.
-func (w *worker) idle(id ProjectID, poke chan struct{}) bool {
+// attend does what a project has to do now.
+func (w *worker) attend(id ProjectID, c *care) {
+	for more := true; more; {
+		since := w.host.cfg.Clock()
+		due := w.turn(id)
+		w.host.lately.planned(id, due)
+		more = w.rest(id, c, since, due)
+	}
+}
+
+// rest ends the care for a project until something is due, and reports whether that is now.
+func (w *worker) rest(id ProjectID, c *care, since, due time.Time) (now bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if len(poke) > 0 {
+	switch {
+	case w.ctx.Err() != nil:
+		return false
+	case c.again:
+		c.again = false
+		return true
+	case due.IsZero():
+		delete(w.cares, id)
 		return false
 	}
-	delete(w.pokes, id)
-	return true
+	c.runs, c.since, c.due = false, since, due
+	w.sleep(id, c)
+	return false
 }
 
-func (w *worker) attend(id ProjectID, poke chan struct{}) {
-	var due, since time.Time // by the host's clock; due is zero while nothing is
-	for {
-		var timer <-chan time.Time
-		if due.IsZero() {
-			if w.idle(id, poke) {
-				return
-			}
-		} else {
-			// The clock may be set: look at it again now and then.
-			timer = time.After(min(max(0, due.Sub(w.host.cfg.Clock())), time.Minute))
+// sleep sets the timer. The clock may be set, so the worker looks at it now and then. The caller holds w.mu.
+func (w *worker) sleep(id ProjectID, c *care) {
+	c.timer = time.AfterFunc(min(max(0, c.due.Sub(w.host.cfg.Clock())), time.Minute), func() {
+		w.mu.Lock()
+		now := w.host.cfg.Clock()
+		early := !c.runs && now.Before(c.due) && !now.Before(c.since)
+		if early && w.ctx.Err() == nil {
+			w.sleep(id, c)
 		}
-		select {
-		case <-w.ctx.Done():
-			return
-		case <-poke:
-		case <-timer:
-			if now := w.host.cfg.Clock(); now.Before(due) && !now.Before(since) {
-				continue
-			}
+		w.mu.Unlock()
+		if !early {
+			w.wake(id)
 		}
-		since = w.host.cfg.Clock()
-		due = w.turn(id)
-	}
+	})
 }
 
 // turn does one thing that is due, and returns when the next is.
@@ -98,7 +130,7 @@ func (w *worker) turn(id ProjectID) (due time.Time) {
 		return due
 	}
 	h := w.host
-	known, err := h.known(id)
+	known, err := h.known(w.ctx, id)
 	if err == nil && !known {
 		return due
 	}
@@ -115,11 +147,12 @@ func (p *project) work(ctx context.Context) (due time.Time) {
 	clock := p.host.cfg.Clock
 	ctx, cancel := context.WithTimeout(ctx, callTimeout+p.host.cfg.Largest.Time)
 	defer cancel()
-	if !p.hasWork(ctx) {
-		return due
+	if now, later := p.hasWork(ctx); !now {
+		return later
 	}
 	store, current, refused := p.inForce(ctx)
 	if refused != nil {
+		p.host.lately.ended(p.id, refused.Code)
 		if passing[refused.Code] {
 			due = clock().Add(retryAfter)
 		}
@@ -130,17 +163,30 @@ func (p *project) work(ctx context.Context) (due time.Time) {
 	if _, err := p.sweep(ctx, store, clock()); err != nil {
 		p.host.cfg.Logger.Warn("forgetting what has expired", "project", p.id.String(), "error", err)
 	}
-	due, err := enqueueDue(ctx, store, current, clock())
+	p.host.lately.accepted(ctx, p.id, store)
+	first := p.host.common == nil || p.host.common.attends(p.id)
+	var err error
+	if first {
+		due, err = enqueueDue(ctx, store, current, clock(), p.host.holder())
+	}
 	if err != nil {
 		p.host.cfg.Logger.Warn("a project's schedules", "project", p.id.String(), "error", err)
 		return clock().Add(retryAfter)
 	}
-	job, err := nextJob(ctx, store)
+	job, err := nextJob(ctx, store, p.host.here(first))
+	if err == nil && job != nil && !time.UnixMilli(job.Due).After(clock()) {
+		err = p.takeOver(ctx, store, job)
+	}
 	switch {
+	case errors.Is(err, errTaken):
+		return clock()
 	case err != nil:
 		p.host.cfg.Logger.Warn("a project's accepted calls", "project", p.id.String(), "error", err)
 		return clock().Add(retryAfter)
 	case job == nil:
+		if first {
+			p.planned(ctx, current, due)
+		}
 		return due
 	case time.UnixMilli(job.Due).After(clock()):
 		if at := time.UnixMilli(job.Due); due.IsZero() || at.Before(due) {

@@ -1,10 +1,8 @@
 package mail
 
 import (
-	"crypto/hkdf"
 	"crypto/hpke"
 	"crypto/rand"
-	"crypto/sha256"
 	"fmt"
 	"sync"
 	"time"
@@ -65,39 +63,33 @@ func recall(key hpke.PrivateKey, enc [keySize]byte) (*agreement, error) {
 }
 
 // keys derives a message's key, and a mark by which its reply is bound to it.
-func (a *agreement) keys(salt, info []byte) (key, mark []byte, err error) {
-	both, err := hkdf.Key(sha256.New, a.secret[:], salt, string(info), 2*keySize)
-	if err != nil {
-		return nil, nil, fmt.Errorf("mail: deriving a message's key: %w", err)
-	}
-	return both[:keySize], both[keySize:], nil
+func (a *agreement) keys(salt, info []byte) (key, mark []byte) {
+	both := derive(a.secret[:], salt, info)
+	return both[:keySize], both[keySize:]
 }
 
-// seal returns version ‖ encapsulated key ‖ salt ‖ ciphertext.
-func (a *agreement) seal(info, aad, padded []byte) (sealed, mark []byte, err error) {
-	sealed = make([]byte, 1+keySize+saltSize, 1+keySize+saltSize+len(padded)+tagSize)
-	sealed[0] = version2
-	copy(sealed[1:], a.enc[:])
-	salt := sealed[1+keySize:]
-	_, _ = rand.Read(salt) // never fails
-	key, mark, err := a.keys(salt, info)
-	if err != nil {
+// seal returns version ‖ encapsulated key ‖ salt ‖ ciphertext of a plaintext that is padded with a key.
+func (a *agreement) seal(info, aad, padKey, plaintext []byte) (sealed, mark []byte, err error) {
+	const front = 1 + keySize + saltSize
+	if sealed, err = padBehind(front, padKey, plaintext); err != nil {
 		return nil, nil, err
 	}
+	sealed[0] = version2
+	copy(sealed[1:], a.enc[:])
+	salt := sealed[1+keySize : front]
+	_, _ = rand.Read(salt) // never fails
+	key, mark := a.keys(salt, info)
 	box, err := chacha20poly1305.New(key)
 	if err != nil {
 		return nil, nil, err
 	}
-	// The key is for this message alone.
-	return box.Seal(sealed, make([]byte, chacha20poly1305.NonceSize), padded, aad), mark, nil
+	// In place. The key is for this message alone.
+	return box.Seal(sealed[:front], make([]byte, chacha20poly1305.NonceSize), sealed[front:], aad), mark, nil
 }
 
 func (a *agreement) open(info, aad, sealed []byte) (padded, mark []byte, err error) {
 	salt, ct := sealed[1+keySize:1+keySize+saltSize], sealed[1+keySize+saltSize:]
-	key, mark, err := a.keys(salt, info)
-	if err != nil {
-		return nil, nil, err
-	}
+	key, mark := a.keys(salt, info)
 	box, err := chacha20poly1305.New(key)
 	if err != nil {
 		return nil, nil, err
@@ -209,12 +201,7 @@ func (l *Line) SealRequest(info, aad, plaintext []byte) (sealed []byte, reply *R
 	if l == nil || l.to == nil {
 		return nil, nil, ErrKey
 	}
-	padded, err := pad(l.key.PublicKey().Bytes(), plaintext)
-	if err != nil {
-		return nil, nil, err
-	}
-	defer clear(padded)
-	sealed, mark, err := l.to.seal(framing.Fields(requestLabel2, info), aad, padded)
+	sealed, mark, err := l.to.seal(framing.Fields(requestLabel2, info), aad, l.key.PublicKey().Bytes(), plaintext)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -247,12 +234,12 @@ func (i *Identity) openLine(info, aad, sealed []byte) (plaintext []byte, reply *
 }
 
 // sealLine seals a reply to a request of a Line.
-func (r *ReplySealer) sealLine(aad, padded []byte) ([]byte, error) {
+func (r *ReplySealer) sealLine(aad, plaintext []byte) ([]byte, error) {
 	a, err := r.from.lines.replies.get([keySize]byte(r.to.Bytes()), func() (*agreement, error) { return agree(r.to) })
 	if err != nil {
 		return nil, err
 	}
-	sealed, _, err := a.seal(r.info, aad, padded)
+	sealed, _, err := a.seal(r.info, aad, make([]byte, keySize), plaintext)
 	return sealed, err
 }
 

@@ -1,6 +1,7 @@
 package mail
 
 import (
+	"bytes"
 	"crypto/ecdh"
 	"crypto/hpke"
 	"encoding/binary"
@@ -185,14 +186,14 @@ func (r *ReplySealer) Seal(aad, plaintext []byte) ([]byte, error) {
 	if r == nil || r.to == nil {
 		return nil, ErrKey
 	}
+	if r.from != nil {
+		return r.sealLine(aad, plaintext)
+	}
 	padded, err := pad(make([]byte, keySize), plaintext)
 	if err != nil {
 		return nil, err
 	}
 	defer clear(padded)
-	if r.from != nil {
-		return r.sealLine(aad, padded)
-	}
 	sealed, _, err := seal(r.to, r.info, aad, padded)
 	return sealed, err
 }
@@ -269,15 +270,20 @@ func bucket(n int) int {
 }
 
 // pad lays out key ‖ length ‖ plaintext ‖ zeros, one bucket in all.
-func pad(key, plaintext []byte) ([]byte, error) {
+func pad(key, plaintext []byte) ([]byte, error) { return padBehind(0, key, plaintext) }
+
+// padBehind is pad with room in front, and for a tag behind.
+func padBehind(front int, key, plaintext []byte) ([]byte, error) {
 	if len(plaintext) > MaxPlaintext {
 		return nil, fmt.Errorf("%w: %d bytes of %d", ErrTooLarge, len(plaintext), MaxPlaintext)
 	}
-	b := make([]byte, bucket(prefixSize+len(plaintext)))
+	size := front + bucket(prefixSize+len(plaintext))
+	all := make([]byte, size, size+tagSize)
+	b := all[front:]
 	copy(b, key)
 	binary.BigEndian.PutUint32(b[keySize:], uint32(len(plaintext)))
 	copy(b[prefixSize:], plaintext)
-	return b, nil
+	return all, nil
 }
 
 // unpad is the strict inverse of pad: one plaintext has one padded form.
@@ -290,10 +296,8 @@ func unpad(b []byte) (key, plaintext []byte, err error) {
 		return nil, nil, ErrFormat
 	}
 	end := prefixSize + int(n)
-	for _, c := range b[end:] {
-		if c != 0 {
-			return nil, nil, ErrFormat
-		}
+	if rest := b[end:]; len(rest) > 0 && (rest[0] != 0 || !bytes.Equal(rest[1:], rest[:len(rest)-1])) { // each is as the one before
+		return nil, nil, ErrFormat
 	}
 	return b[:keySize:keySize], b[prefixSize:end:end], nil
 }

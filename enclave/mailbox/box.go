@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -25,6 +24,9 @@ var (
 	ErrFull = errors.New("mailbox: no room")
 	// ErrBusy: too many letters arrive at the same time. The same letter can be delivered again.
 	ErrBusy = errors.New("mailbox: too many letters arrive at the same time")
+	// ErrUnavailable: the store, which several Boxes share, does not answer this one. The letter may have been taken: the same one can be
+	// delivered again, to any of them.
+	ErrUnavailable = errors.New("mailbox: the store does not answer")
 	// ErrClosed: the Box was closed.
 	ErrClosed = errors.New("mailbox: closed")
 )
@@ -35,7 +37,8 @@ type Config struct {
 	Identity *mail.Identity
 	// Others are up to 8 further keys that letters may be sealed to: versions before a rotation, or one of another suite.
 	Others []*mail.Identity
-	// Store keeps everything. The Box uses keys that begin with Prefix; all others are the app's.
+	// Store keeps everything. The Box uses keys that begin with Prefix; all others are the app's. Boxes in several processes can have
+	// one store, if it is in a persist.Table.
 	Store *persist.Map
 	// Prefix is "mailbox/" if it is empty. It must not change while there is anything.
 	Prefix string
@@ -63,16 +66,19 @@ type Topic struct {
 	// Refusal says, and of other errors only that there was one. Files and databases belong to the transaction if they are changed by
 	// files.FS.In and sqlite.Update. A Refusal is the app's word that nothing has happened: return none after
 	// a change that the transaction does not undo.
+	//
+	// Where several instances of the app share a store, it runs again, with the same letter, when another instance has committed first. Only the
+	// last run counts in the store. So what it does elsewhere must bear repetition, and it must not change the letter.
 	Handle func(ctx context.Context, tx *Tx, l *Letter) error
 	// Stream reads letters of any size; their Body is nil. What it reads is genuine, but may be cut off or out of order: see
-	// Outcome. Several may run at a time.
+	// Outcome. Several may run at a time. It runs once for each delivery, before the transaction.
 	Stream func(ctx context.Context, l *Letter, contents io.Reader) (Outcome, error)
 }
 
 // Outcome is what a Stream has prepared while it read a letter.
 type Outcome struct {
 	// Commit, if set, acts on the letter in the transaction that takes it. Only then is it certain that the letter was whole and
-	// the next one.
+	// the next one. It runs again where Topic.Handle would.
 	Commit func(tx *Tx) error
 	// Answer, if set, is sent after that, at once and once only: it can be larger than memory and is not kept. If it is an
 	// io.Closer, it is closed.
@@ -127,8 +133,10 @@ type Box struct {
 	crowded  atomic.Int64 // the day on which nobody was found to be idle
 	arriving atomic.Int64 // bytes of contents in memory that were not acted on
 
-	done  chan struct{}
-	close sync.Once
+	others *others // nil if the store is this Box's alone
+
+	life context.Context // until Close
+	end  context.CancelFunc
 }
 
 // New checks the configuration.
@@ -164,24 +172,27 @@ func New(cfg Config) (*Box, error) {
 	}
 	cfg.Topics = maps.Clone(cfg.Topics)
 	cfg.Limits = cfg.Limits.withDefaults()
-	return &Box{
-		cfg: cfg, done: make(chan struct{}),
+	b := &Box{
+		cfg:   cfg,
 		order: mail.Order{Prefix: []byte(cfg.Prefix + "order/"), Topics: slices.Collect(maps.Keys(cfg.Topics)), Senders: cfg.Senders},
-	}, nil
+	}
+	b.life, b.end = context.WithCancel(context.Background())
+	if cfg.Store.Shared() {
+		b.others = newOthers(b)
+	}
+	return b, nil
 }
 
 // Close ends all that waits, such as polls, and refuses what comes later. The store stays open. For an http.Server, give it to
-// RegisterOnShutdown.
-func (b *Box) Close() { b.close.Do(func() { close(b.done) }) }
-
-func (b *Box) closed() bool {
-	select {
-	case <-b.done:
-		return true
-	default:
-		return false
+// RegisterOnShutdown. Letters from Next that were not acknowledged go to other Boxes of the same store, so do not call it in a transaction.
+func (b *Box) Close() {
+	b.end()
+	if b.others != nil {
+		b.others.wait()
 	}
 }
+
+func (b *Box) closed() bool { return b.life.Err() != nil }
 
 // Update runs a transaction of the store in which the app can post.
 func (b *Box) Update(ctx context.Context, fn func(tx *Tx) error) error {
@@ -207,6 +218,9 @@ func (b *Box) update(ctx context.Context, fn func(tx *Tx) error) (*Tx, error) {
 	if err != nil {
 		return nil, err
 	}
+	if b.others != nil {
+		b.others.silent.Store(false)
+	}
 	for _, to := range tx.told {
 		b.posts.ring(to)
 	}
@@ -214,48 +228,6 @@ func (b *Box) update(ctx context.Context, fn func(tx *Tx) error) (*Tx, error) {
 		b.queue.arrived.ring("")
 	}
 	return tx, nil
-}
-
-// bell wakes who waits for a name.
-type bell struct {
-	mu      sync.Mutex
-	waiting map[string]*ringing
-}
-
-type ringing struct {
-	rung  chan struct{}
-	count int
-}
-
-// listen returns a channel that is closed when the bell is rung. The caller must call stop.
-func (b *bell) listen(name string) (rung <-chan struct{}, stop func()) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	r := b.waiting[name]
-	if r == nil {
-		r = &ringing{rung: make(chan struct{})}
-		if b.waiting == nil {
-			b.waiting = map[string]*ringing{}
-		}
-		b.waiting[name] = r
-	}
-	r.count++
-	return r.rung, func() {
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		if r.count--; r.count == 0 && b.waiting[name] == r {
-			delete(b.waiting, name)
-		}
-	}
-}
-
-func (b *bell) ring(name string) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if r := b.waiting[name]; r != nil {
-		close(r.rung)
-		delete(b.waiting, name)
-	}
 }
 
 // codeOf says what a letter's sender is told about an error.

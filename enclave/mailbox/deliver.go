@@ -35,7 +35,11 @@ func (b *Box) Deliver(ctx context.Context, in io.Reader, out io.Writer) error {
 		return err
 	}
 	if err != nil {
-		return b.answer(letter, b.refuse(ctx, l, err), nil, out)
+		reply, err := b.refuse(ctx, l, err)
+		if err != nil {
+			return err
+		}
+		return b.answer(letter, reply, nil, out)
 	}
 	reply := &wire.Reply{Last: l.Sequence, LastID: wire.ID(l.ID), Posts: tx.answersTo(l.Sender)}
 	return b.answer(letter, reply, stream, out)
@@ -47,6 +51,7 @@ type arrival struct {
 	front  wire.Front
 	acted  bool   // one of the app's functions has run
 	beside uint64 // what Config.Beside said before that
+	twice  bool   // it ran again, after a run that has changed something beside the transaction
 }
 
 // open tries the keys that there are.
@@ -228,7 +233,13 @@ func (r *bounded) Read(p []byte) (int, error) {
 
 // accept runs the transaction that takes a letter.
 func (b *Box) accept(ctx context.Context, l *arrival, act func(tx *Tx) error) (*Tx, error) {
+	runs, before := 0, uint64(0)
 	return b.update(ctx, func(tx *Tx) error {
+		if runs++; runs == 1 {
+			before = b.cfg.Beside() // now, since others have changed more while it waited for its turn
+		} else if b.cfg.Beside() != before {
+			l.twice = true
+		}
 		if err := tx.enter(l.Sender, l.Topic, l.front.At); err != nil {
 			return err
 		}
@@ -238,7 +249,11 @@ func (b *Box) accept(ctx context.Context, l *arrival, act func(tx *Tx) error) (*
 		if err := tx.acknowledge(l.Sender, l.front.Had, l.front.HadID); err != nil {
 			return err
 		}
-		if err := act(tx); err != nil {
+		err := act(tx)
+		if read := tx.Err(); read != nil { // what the app makes of that is not its own error
+			return read
+		}
+		if err != nil {
 			return appError{err}
 		}
 		return nil
@@ -246,42 +261,59 @@ func (b *Box) accept(ctx context.Context, l *arrival, act func(tx *Tx) error) (*
 }
 
 // refuse says why a letter is not taken. One that could have been taken loses its place: else the host could deliver it again
-// when the app would take it, and its sender believes that nothing has happened.
-func (b *Box) refuse(ctx context.Context, l *arrival, why error) *wire.Reply {
+// when the app would take it, and its sender believes that nothing has happened. An error means that the sender can have no answer now.
+func (b *Box) refuse(ctx context.Context, l *arrival, why error) (*wire.Reply, error) {
 	reply := new(wire.Reply)
 	reply.Code, reply.Detail = codeOf(why)
+	stays := l.acted && b.cfg.Beside() != l.beside
+	if (reply.Code == wire.Failed || reply.Code == wire.Unknown) && b.silent(why) && !stays {
+		return nil, b.unavailable(ctx, why)
+	}
 	switch reply.Code {
 	case wire.Refused, wire.Full, wire.TooLarge, wire.Failed:
-		if err := b.void(ctx, l.Sender, l.Heading, l.front.At); err != nil && !errors.Is(err, ErrFull) {
+		switch taken, err := b.void(ctx, l.Sender, l.Heading, l.front.At); {
+		case taken: // from another delivery, at the same time
+			reply.Code, reply.Detail = wire.Duplicate, mail.ErrDuplicate.Error()
+		case err == nil:
+		case errors.Is(err, ErrFull), errors.Is(err, errForgotten):
+			if l.acted && reply.Code != wire.Full { // it may act later, or have acted at another instance
+				reply.Code, reply.Detail = wire.Unknown, "the app has refused the letter, and could not note that; ask what became of it"
+			}
+		case b.silent(err) && !stays:
+			return nil, b.unavailable(ctx, err)
+		default:
 			reply.Code, reply.Detail = wire.Unknown, "the store failed; ask what became of the letter"
 			b.cfg.Logger.ErrorContext(ctx, "a refused letter could not be marked", "topic", l.Topic, "error", err)
 		}
 	}
 	switch reply.Code {
-	case wire.Full, wire.TooLarge, wire.Failed:
-		if l.acted && b.cfg.Beside() != l.beside {
+	case wire.Refused, wire.Full, wire.TooLarge, wire.Failed:
+		if l.twice || stays && reply.Code != wire.Refused { // a Refusal is the app's word, but it does not know of its earlier runs
 			reply.Code, reply.Detail = wire.Unknown, "the app has failed, and what it had changed in files or other stores by then stays; it does not act on this letter again"
 		}
 	}
 	if reply.Code == wire.Failed || reply.Code == wire.Unknown {
 		b.cfg.Logger.ErrorContext(ctx, "a letter could not be handled", "topic", l.Topic, "error", forHost(why))
 	}
-	_ = b.cfg.Store.View(ctx, func(tx *persist.Tx) error { return b.tell(tx, reply, l.Sender, l.Topic) }) // the code says enough
-	return reply
+	err := b.cfg.Store.View(ctx, func(tx *persist.Tx) error { return b.tell(tx, reply, l.Sender, l.Topic) })
+	if err != nil && b.silent(err) && !stays {
+		return nil, b.unavailable(ctx, err)
+	}
+	return reply, nil // else the code says enough
 }
 
-// void makes sure that a letter will never be taken. That it was taken is no error.
-func (b *Box) void(ctx context.Context, from mail.SenderKey, h mail.Heading, at int64) error {
-	err := b.Update(ctx, func(tx *Tx) error {
+// void makes sure that a letter will never be taken, or reports that it was. With errForgotten it will not be either, and nobody knows whether it was.
+func (b *Box) void(ctx context.Context, from mail.SenderKey, h mail.Heading, at int64) (taken bool, err error) {
+	err = b.Update(ctx, func(tx *Tx) error {
 		if err := tx.enter(from, h.Topic, at); err != nil {
 			return err
 		}
 		return b.order.Void(tx, from, h)
 	})
-	if _, placed := errors.AsType[*mail.OrderError](err); placed || errors.Is(err, errForgotten) {
-		return nil
+	if _, placed := errors.AsType[*mail.OrderError](err); placed {
+		return errors.Is(err, mail.ErrDuplicate), nil
 	}
-	return err
+	return false, err
 }
 
 // tell says in a reply what the mailbox remembers of a sender on a topic.

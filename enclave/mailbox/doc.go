@@ -24,6 +24,11 @@
 // puts back an older copy of the store, clients notice that with their next letter or question, because both sides name the
 // last one that they know ([wire.Forked], [wire.Gap]). A persist.Register reveals it earlier.
 //
+// # Several instances
+//
+// Boxes in several processes can share a store that is in a [persist.Table]. Each letter can go to any of them. Functions that act in a
+// transaction run again then, when another process has committed first.
+//
 // # Limits
 //
 // [Limits] bound everything that is kept. Posts that nobody fetches expire. Senders that are silent for long make room for

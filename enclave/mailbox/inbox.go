@@ -37,7 +37,7 @@ type storedLetter struct {
 	Size     int64   `cbor:"8,keyasint"`
 }
 
-// ErrDone: the letter was acknowledged or given back, or does not come from Next.
+// ErrDone: the letter was acknowledged or given back, another Box of the same store has it by now, or it does not come from Next.
 var ErrDone = errors.New("mailbox: the letter is not in hand")
 
 // queue is who has which waiting letter in hand. A restart forgets it: the letters are handed out again.
@@ -77,6 +77,14 @@ func (q *queue) leave(arrival uint64) bool {
 	return ok
 }
 
+// empty takes all letters out of all hands.
+func (q *queue) empty() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	clear(q.inHand)
+	clear(q.busy)
+}
+
 func (q *queue) has(arrival uint64) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -108,18 +116,27 @@ func (tx *Tx) enqueue(l *Letter) error {
 
 // Next waits for a letter on a topic without functions, and hands it to the caller alone. The letters of one sender on one
 // topic are handed out one after another, all others side by side. A letter stays in the store until Acknowledge: after a
-// restart it is handed out again.
+// restart it is handed out again. Where several Boxes share the store, one of them hands it out. If that one ends without Close, another one does
+// some seconds later.
 func (b *Box) Next(ctx context.Context) (*Letter, error) {
 	for {
 		rung, stop := b.queue.arrived.listen("")
+		if b.others != nil {
+			b.others.attend()
+		}
 		l, err := b.find(ctx)
+		var again <-chan time.Time
+		if err != nil && b.silent(err) && ctx.Err() == nil && !b.closed() && !errors.Is(err, persist.ErrClosed) {
+			err, again, rung = nil, time.After(lookEvery), nil // there may be letters; the bell was rung for the one that find gave back
+		}
 		if l != nil || err != nil {
 			stop()
 			return l, err
 		}
 		select {
 		case <-rung:
-		case <-b.done:
+		case <-again:
+		case <-b.life.Done():
 			err = ErrClosed
 		case <-ctx.Done():
 			err = ctx.Err()
@@ -132,25 +149,65 @@ func (b *Box) Next(ctx context.Context) (*Letter, error) {
 }
 
 // find returns the oldest letter that can be handed out, nil if there is none.
-func (b *Box) find(ctx context.Context) (found *Letter, err error) {
+func (b *Box) find(ctx context.Context) (*Letter, error) {
+	claim := b.waits
+	if b.others != nil {
+		claim = b.others.claim
+	}
+	for {
+		l, err := b.first(ctx)
+		if l == nil || err != nil {
+			return l, err
+		}
+		mine, err := claim(ctx, l)
+		switch {
+		case mine:
+			return l, nil
+		case err != nil: // it may have a claim all the same
+			l.GiveBack()
+			return nil, err
+		}
+		l.drop() // somebody else was first
+	}
+}
+
+// waits reports whether a letter is still there. It may have been acknowledged after first began to read, and before it was in this hand.
+func (b *Box) waits(ctx context.Context, l *Letter) (there bool, err error) {
+	err = b.cfg.Store.View(ctx, func(tx *persist.Tx) (err error) {
+		there, err = tx.Has(b.waitKey(l.arrival))
+		return err
+	})
+	return there, err
+}
+
+// first takes the oldest letter in hand that is in nobody's, and behind none of its sender and topic that is.
+func (b *Box) first(ctx context.Context) (found *Letter, err error) {
 	if b.closed() {
 		return nil, ErrClosed
 	}
 	prefix := b.key([]byte("wait/"))
+	passed := map[thread]bool{} // their later letters have to wait, even if the first one is given back at this moment
 	err = b.cfg.Store.View(ctx, func(tx *persist.Tx) error {
 		for key := range tx.Keys(prefix) {
 			if len(key) != len(prefix)+8 { // a part of contents
 				continue
 			}
 			arrival := binary.BigEndian.Uint64(key[len(prefix):])
-			if b.queue.has(arrival) {
-				continue
-			}
 			l, size, err := b.stored(tx, key, arrival)
 			if err != nil {
 				return err
 			}
-			if !b.queue.take(arrival, thread{l.Sender, l.Topic}) {
+			t, taken := thread{l.Sender, l.Topic}, false
+			if passed[t] {
+				continue
+			}
+			if b.others != nil {
+				if taken, err = b.others.taken(tx, l); err != nil {
+					return err
+				}
+			}
+			if taken || !b.queue.take(arrival, t) {
+				passed[t] = true
 				continue
 			}
 			if l.Body, err = getBody(tx, key, size); err != nil {
@@ -180,13 +237,27 @@ func (b *Box) stored(tx *persist.Tx, key []byte, arrival uint64) (*Letter, int64
 
 // Acknowledge removes a letter from the inbox, in one transaction with what the app does about it; act may be nil. After an
 // error nothing has happened, and the letter is still in hand.
+//
+// Where several Boxes share the store, act runs again when another one has committed first. After ErrDone another Box has the letter, and nothing has
+// happened here. After persist.ErrOutcome nobody knows: give the letter back, and Next hands it out again if it is still there.
 func (l *Letter) Acknowledge(ctx context.Context, act func(tx *Tx) error) error {
 	if l == nil || l.box == nil || !l.box.queue.has(l.arrival) {
 		return ErrDone
 	}
+	lost := false
 	err := l.box.Update(ctx, func(tx *Tx) error {
-		size := int64(len(l.Body))
-		if err := remove(tx.Tx, l.box.waitKey(l.arrival), size); err != nil {
+		key, size := l.box.waitKey(l.arrival), int64(len(l.Body))
+		there, err := tx.Has(key)
+		if err == nil && !there {
+			err = ErrDone
+		}
+		if o := l.box.others; err == nil && o != nil {
+			err = o.release(tx.Tx, l)
+		}
+		if lost = err == ErrDone; err != nil {
+			return err
+		}
+		if err := remove(tx.Tx, key, size); err != nil {
 			return err
 		}
 		tx.totals.Waiting--
@@ -196,15 +267,24 @@ func (l *Letter) Acknowledge(ctx context.Context, act func(tx *Tx) error) error 
 		}
 		return act(tx)
 	})
-	if err == nil {
-		l.GiveBack()
+	if err == nil || lost {
+		l.drop()
 	}
 	return err
 }
 
 // GiveBack lets Next hand the letter out again, if it was not acknowledged.
 func (l *Letter) GiveBack() {
-	if l != nil && l.box != nil && l.box.queue.leave(l.arrival) {
+	if l != nil && l.box != nil && l.drop() && l.box.others != nil {
+		l.box.others.free()
+	}
+}
+
+// drop takes the letter out of its hand.
+func (l *Letter) drop() bool {
+	was := l.box.queue.leave(l.arrival)
+	if was {
 		l.box.queue.arrived.ring("")
 	}
+	return was
 }

@@ -33,7 +33,9 @@ func (b *Box) Poll(ctx context.Context, in io.Reader, out io.Writer) error {
 	}
 	if p.GiveUp != nil {
 		h := mail.Heading{Topic: p.Topic, Sequence: p.GiveUp.Sequence, ID: mail.LetterID(p.GiveUp.ID), Previous: mail.LetterID(p.GiveUp.Previous)}
-		err = b.void(ctx, l.Sender, h, p.GiveUp.At)
+		if _, err = b.void(ctx, l.Sender, h, p.GiveUp.At); errors.Is(err, errForgotten) {
+			err = nil // the reply says what was forgotten
+		}
 	}
 	var reply *wire.Reply
 	if err == nil {
@@ -42,6 +44,9 @@ func (b *Box) Poll(ctx context.Context, in io.Reader, out io.Writer) error {
 	if err != nil {
 		if ctx.Err() != nil || errors.Is(err, ErrClosed) {
 			return err
+		}
+		if b.silent(err) {
+			return b.unavailable(ctx, err)
 		}
 		b.cfg.Logger.ErrorContext(ctx, "a question could not be answered", "error", err)
 		reply = new(wire.Reply)
@@ -56,16 +61,20 @@ func (b *Box) poll(ctx context.Context, sender mail.SenderKey, p *wire.Poll) (*w
 	defer timer.Stop()
 	for waited := false; ; {
 		rung, stop := b.posts.listen(string(key))
-		reply, err := b.look(ctx, sender, key, p)
+		reply, last, err := b.look(ctx, sender, key, p)
 		if err != nil || waited || p.Wait == 0 || reply.Code != wire.OK || len(reply.Posts) > 0 || reply.Dropped > max(p.After, p.Seen) {
 			stop()
 			return reply, err
+		}
+		if b.others != nil {
+			b.posts.await(string(key), last)
+			b.others.attend()
 		}
 		select {
 		case <-rung:
 		case <-timer.C:
 			waited = true
-		case <-b.done:
+		case <-b.life.Done():
 			waited = true
 		case <-ctx.Done():
 			err = ctx.Err()
@@ -77,8 +86,8 @@ func (b *Box) poll(ctx context.Context, sender mail.SenderKey, p *wire.Poll) (*w
 	}
 }
 
-// look reads what there is for a client, and deletes what it has.
-func (b *Box) look(ctx context.Context, sender mail.SenderKey, key []byte, p *wire.Poll) (reply *wire.Reply, err error) {
+// look reads what there is for a client, with the number of its last post, and deletes what it has.
+func (b *Box) look(ctx context.Context, sender mail.SenderKey, key []byte, p *wire.Poll) (reply *wire.Reply, last uint64, err error) {
 	used := false
 	err = b.cfg.Store.View(ctx, func(tx *persist.Tx) error {
 		reply = new(wire.Reply)
@@ -89,6 +98,7 @@ func (b *Box) look(ctx context.Context, sender mail.SenderKey, key []byte, p *wi
 		if _, err := get(tx, key, &box); err != nil {
 			return err
 		}
+		last = box.Last
 		if err := check(tx, key, &box, p.After, p.AfterID); err != nil {
 			if errors.Is(err, errBehind) {
 				reply.Code, reply.Detail = codeOf(err)
@@ -114,7 +124,7 @@ func (b *Box) look(ctx context.Context, sender mail.SenderKey, key []byte, p *wi
 			return tx.remember(key, tx.box.today())
 		})
 	}
-	return reply, err
+	return reply, last, err
 }
 
 // acknowledge deletes the posts that a client has acted on.

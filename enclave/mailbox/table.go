@@ -19,6 +19,8 @@ import (
 //	post/<receiver>/<number>                storedPost, and its contents in parts
 //	idle/order/<hash>, idle/post/<receiver>/  the last day on which that was used
 //	expiry/<time>/<receiver>/<number>       nothing: finds posts that expire
+//	hand/order/<hash>                       claim, of a waiting letter that a Box has in hand, if several share the store
+//	box/<id>                                how many signs of life such a Box has given
 const (
 	partSize = 512 << 10 // bytes of contents in one value
 	maxBody  = 12 << 20  // all parts of one letter or post have to fit in a transaction
@@ -46,10 +48,14 @@ func get(tx *persist.Tx, key []byte, v any) (bool, error) {
 	if err != nil || !ok {
 		return false, err
 	}
+	return true, decode(raw, v)
+}
+
+func decode(raw []byte, v any) error {
 	if err := wire.Unmarshal(raw, v); err != nil {
-		return false, fmt.Errorf("mailbox: the store holds something else under a key of the mailbox's: %w", err) // keys name senders
+		return fmt.Errorf("mailbox: the store holds something else under a key of the mailbox's: %w", err) // keys name senders
 	}
-	return true, nil
+	return nil
 }
 
 func put(tx *persist.Tx, key []byte, v any) error {

@@ -1,14 +1,18 @@
 package mailbox_test
 
 import (
+	"bytes"
+	"errors"
+	"io"
 	"testing"
 
+	"github.com/claviger/claviger/enclave/mailbox"
 	"github.com/claviger/claviger/enclave/mailbox/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// TestUnknownOutcome: a letter whose transaction may have happened is not called one that has changed nothing.
+// TestUnknownOutcome: a letter whose transaction may have happened gets no answer. Its sender sends it again, and it acts once.
 func TestUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	o := newOffice(t, nil)
@@ -24,8 +28,9 @@ func TestUnknownOutcome(t *testing.T) {
 	ada := o.person()
 	h := ada.next("echo")
 	register.Lose(2)
-	if reply := ada.deliver(h, "one"); reply.Code != wire.Unknown {
-		t.Errorf("a letter that may have been taken: %s, %s", reply.Code, reply.Detail)
+	letter, _ := ada.seal(h, wire.LetterInfo, ada.front()+"one")
+	if err := o.Deliver(t.Context(), bytes.NewReader(letter), io.Discard); !errors.Is(err, mailbox.ErrUnavailable) {
+		t.Errorf("a letter that may have been taken: %v", err)
 	}
 	if reply := ada.deliver(h, "one"); reply.Code != wire.Duplicate {
 		t.Errorf("delivered again: %s, %s; it was taken", reply.Code, reply.Detail)

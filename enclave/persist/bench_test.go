@@ -14,6 +14,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/internal/v1"
+	"github.com/claviger/claviger/internal/ratiotest"
 )
 
 var benchValue = []byte("a value of about one hundred bytes, as many applications have them in their tables, with some padding.")
@@ -62,7 +63,7 @@ func times(b *testing.B, n int, call func(i int) error) time.Duration {
 
 func micro(d time.Duration) float64 { return float64(d.Nanoseconds()) / 1000 }
 
-// BenchmarkStore measures stores of growing size, beside bbolt and beside the format of the first release, in one run.
+// BenchmarkStore measures stores of growing size, beside the format of the first release, in one run.
 func BenchmarkStore(b *testing.B) {
 	for _, n := range []int{1_000, 10_000, 100_000, 1_000_000} {
 		b.Run(fmt.Sprint(n), func(b *testing.B) {
@@ -92,7 +93,6 @@ func BenchmarkStore(b *testing.B) {
 				b.ReportMetric(micro(times(b, 500, func(int) error {
 					return m.Update(b.Context(), func(tx *persist.Tx) error { return tx.Put(benchKey(rand.IntN(n)), benchValue) })
 				})), "commit-µs")
-				b.ReportMetric(micro(boltCommit(b, n)), "bbolt-µs")
 				b.ReportMetric(micro(releasedCommit(b)), "released-µs")
 				runtime.GC()
 				var s runtime.MemStats
@@ -104,13 +104,28 @@ func BenchmarkStore(b *testing.B) {
 	}
 }
 
-// boltCommit is the median time of the same change in a bbolt database of the same size, which encrypts nothing.
-func boltCommit(b *testing.B, n int) time.Duration {
+// BenchmarkCommit changes one entry in stores of growing size, in turns with the same in a bbolt database, which encrypts nothing:
+//
+//	go test -run '^$' -bench Commit -benchtime 1x ./enclave/persist
+func BenchmarkCommit(b *testing.B) {
+	for _, n := range []int{1_000, 10_000, 100_000, 1_000_000} {
+		b.Run(fmt.Sprint(n), func(b *testing.B) {
+			m := mustOpen(b, filled(b, n))
+			defer m.Close()
+			ratiotest.Compare(b, "bbolt", bolt(b, n), func() error {
+				return m.Update(b.Context(), func(tx *persist.Tx) error { return tx.Put(benchKey(rand.IntN(n)), benchValue) })
+			})
+		})
+	}
+}
+
+// bolt makes a bbolt database of n keys, and returns what changes one of them.
+func bolt(b *testing.B, n int) (change func() error) {
 	db, err := bbolt.Open(filepath.Join(b.TempDir(), "bolt"), 0o600, nil)
 	if err != nil {
 		b.Fatal(err)
 	}
-	defer db.Close()
+	b.Cleanup(func() { db.Close() })
 	name := []byte("b")
 	for i := 0; i < n; i += importBatch {
 		err := db.Update(func(tx *bbolt.Tx) error {
@@ -124,9 +139,9 @@ func boltCommit(b *testing.B, n int) time.Duration {
 			b.Fatal(err)
 		}
 	}
-	return times(b, 500, func(int) error {
+	return func() error {
 		return db.Update(func(tx *bbolt.Tx) error { return tx.Bucket(name).Put(benchKey(rand.IntN(n)), benchValue) })
-	})
+	}
 }
 
 // releasedCommit is the median time of a commit in the format of the first release, whatever the size of the store.

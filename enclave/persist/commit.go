@@ -11,10 +11,12 @@ import (
 // commit writes one version: pages → fsync → register → publish. The order is the
 // guarantee: nothing is confirmed that could be lost, nothing is visible or
 // acknowledged that is not confirmed.
-func (m *Map) commit(ctx context.Context, v *version, next head, t *tree.Tree) error {
+func (m *Map) commit(ctx context.Context, v *version, next head, t *tree.Tree, along ...StoreCommit) error {
+	m.commits.Add(1)
+	m.group.begin()
 	next.receipt = receiptOf(m.register)
 	if m.table != nil {
-		made, err := m.table.commit(ctx, v, next, t)
+		made, err := m.table.commit(ctx, v, next, t, along)
 		if err == nil {
 			m.publish(made)
 		}

@@ -35,6 +35,10 @@ var (
 	// ErrOutcome: the Table or the register did not answer. Whether the last transaction happened shows the next one, which may
 	// go on at once.
 	ErrOutcome = errors.New("persist: it is not known whether the transaction happened")
+	// ErrRegister: the register could not be read or set. The text has its reason.
+	ErrRegister = errors.New("persist: the freshness register has failed")
+	// ErrNoRoom: the Table has no room for changes. It is asked again after some seconds, and until then nothing is written.
+	ErrNoRoom = errors.New("persist: the table has no room")
 	// ErrGone: a transaction in a Table took longer than old pages are kept. Do it again.
 	ErrGone = errors.New("persist: the state that was read is no longer kept")
 	// ErrTooLarge: a key, value, transaction or the store exceeds its limit.

@@ -35,6 +35,8 @@ type room struct {
 type version struct {
 	head
 	digest [32]byte // as the register has it
+
+	confirmed bool // by the step that wrote it
 }
 
 const (
@@ -97,7 +99,7 @@ func (h *head) decode(b []byte) error {
 // sealHead returns the version that a head makes, and its bytes, which take a multiple of unit.
 func (s *sealer) sealHead(h *head, unit int) (*version, []byte, error) {
 	raw, err := s.sealed(headLabel, h.version, h.encode(), unit)
-	return &version{*h, digestOf(raw)}, raw, err
+	return &version{head: *h, digest: digestOf(raw)}, raw, err
 }
 
 func digestOf(raw []byte) [32]byte { return sha256.Sum256(framing.Fields(digestLabel, raw)) }
@@ -107,7 +109,7 @@ func (s *sealer) openHead(raw []byte) (*version, error) {
 	if err != nil {
 		return nil, err
 	}
-	v := &version{head{version: n}, digestOf(raw)}
+	v := &version{head: head{version: n}, digest: digestOf(raw)}
 	return v, v.decode(plain)
 }
 

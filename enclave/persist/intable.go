@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -23,6 +24,7 @@ type inTable struct {
 	readOnly bool
 	ended    atomic.Bool
 	lost     atomic.Int64 // Unix nanoseconds when another host was first, last time
+	full     atomic.Int64 // Unix nanoseconds when the table had no room, last time
 }
 
 // errOvertaken is the ErrConflict of a transaction that another host was faster than. It can be done again.
@@ -36,6 +38,7 @@ const (
 	tableTime = time.Minute
 
 	rivalry   = 10 * time.Second // after a defeat writers queue for so long, where the Table lets them
+	fullPause = 5 * time.Second  // after the table had no room, for which nothing is sent to it
 	helpAfter = 5                // rounds in which a host that has not confirmed its version is waited for
 )
 
@@ -85,7 +88,7 @@ func (p rowsOf) Read(ctx context.Context, r *tree.Ref) ([]byte, error) {
 	return p.seal.openPage(r, append(make([]byte, 0, len(rows[0])+tagSize), rows[0]...))
 }
 
-// missing says why a page is not there: it was needed no more, or it is lost.
+// missing says why a page is not there: it was needed no more, it came after the state that somebody has put back, or it is lost.
 func (p rowsOf) missing(ctx context.Context) error {
 	h, err := p.table.Head(ctx, p.name, 0)
 	switch {
@@ -93,8 +96,18 @@ func (p rowsOf) missing(ctx context.Context) error {
 		return fmt.Errorf("persist: reading: %w", err)
 	case h.Version > p.version:
 		return ErrGone
+	case h.Version == p.version:
+		return fmt.Errorf("%w: a page of its newest version is missing", ErrCorrupt)
 	}
-	return fmt.Errorf("%w: a page of its newest version is missing", ErrCorrupt)
+	v, err := p.parse(h)
+	if err != nil {
+		return err
+	}
+	n, _, err := p.registered(ctx)
+	if err != nil {
+		return err
+	}
+	return p.rolledBack(v, n)
 }
 
 // rowWriter gathers the pages of one commit.
@@ -131,15 +144,21 @@ func (p *inTable) parse(h Head) (*version, error) {
 	return v, nil
 }
 
-func (p *inTable) write(ctx context.Context, next *head, rows []Page, unused []PageID) (*version, error) {
+func (p *inTable) write(ctx context.Context, next *head, rows []Page, unused []PageID, along ...StoreCommit) (*version, error) {
+	if time.Since(time.Unix(0, p.full.Load())) < fullPause {
+		return nil, ErrNoRoom // what was never sent has not happened, whoever keeps the table
+	}
 	v, raw, err := p.seal.sealHead(next, unit)
 	if err != nil {
 		return nil, err
 	}
 	raw = append(p.seal.header(), raw...)
-	err = p.table.Commit(ctx, p.name, &Commit{Head: Head{next.version, raw}, Pages: rows, Unused: unused})
+	err = p.take(ctx, v, &Commit{Head: Head{next.version, raw}, Pages: rows, Unused: unused}, along)
 	if err == nil || errors.Is(err, ErrConflict) {
 		return v, err
+	}
+	if errors.Is(err, ErrNoRoom) {
+		p.full.Store(time.Now().UnixNano())
 	}
 	// Lost on the way: the table knows whether it took the version.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tableTime)
@@ -151,10 +170,22 @@ func (p *inTable) write(ctx context.Context, next *head, rows []Page, unused []P
 	case string(there.Sealed) == string(raw):
 		return v, nil
 	case there.Version != 0:
-		return nil, errOvertaken
+		return v, errOvertaken
 	}
 	// The table may still be working on it. If it comes, it comes as a version that somebody confirms.
 	return nil, fmt.Errorf("%w: %w", ErrOutcome, err)
+}
+
+// take brings a version into the table: with others in one step, or with its register.
+func (p *inTable) take(ctx context.Context, v *version, c *Commit, along []StoreCommit) (err error) {
+	if len(along) > 0 {
+		return p.table.(Joint).CommitAll(ctx, append([]StoreCommit{{p.name, c}}, along...))
+	}
+	if r, ok := p.register.(*gathered); ok && v.registered > 0 {
+		v.confirmed, err = r.commit(ctx, p.table, p.name, c, v)
+		return err
+	}
+	return p.table.Commit(ctx, p.name, c)
 }
 
 // lasting reads a version that somebody will be told of.
@@ -209,7 +240,7 @@ func (m *Map) openInTable(ctx context.Context, opts *Options) error {
 	}
 	p := &inTable{table: opts.Table, name: opts.Name, seal: seal, cache: m.cache, register: m.register}
 	p.readOnly = opts.ReadOnly
-	v, err := p.newest(ctx, new(version), opts.AdoptRegister)
+	v, err := p.newest(ctx, new(version), 1, opts.AdoptRegister)
 	if err != nil {
 		return err
 	}
@@ -218,15 +249,29 @@ func (m *Map) openInTable(ctx context.Context, opts *Options) error {
 	return nil
 }
 
-// refresh takes over what other hosts have committed.
+// refresh takes over what other hosts have committed before. Transactions that begin at the same time share one look.
 func (m *Map) refresh(ctx context.Context) error {
+	if m.table == nil {
+		return nil
+	}
+	_, err := m.looks.Call(ctx, struct{}{})
+	return err
+}
+
+// maxLooks is how many transactions share one.
+const maxLooks = 1 << 12
+
+func (m *Map) look(ctx context.Context) error {
 	known, err := m.newest()
 	if err != nil {
 		return err
 	}
-	v, err := m.table.newest(ctx, known, false)
+	v, err := m.table.newest(ctx, known, known.version, false)
 	if err != nil {
 		return err
+	}
+	if r, ok := m.register.(*gathered); ok && !m.readOnly {
+		r.move(ctx, v)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -236,8 +281,9 @@ func (m *Map) refresh(ctx context.Context) error {
 	return nil
 }
 
-// newest returns the newest confirmed version, which is known or later.
-func (p *inTable) newest(ctx context.Context, known *version, adopt bool) (*version, error) {
+// newest returns the newest confirmed version, which is known or later. Where the table has said that it has one from least on, it has to show
+// it: that one may wait for somebody who confirms it.
+func (p *inTable) newest(ctx context.Context, known *version, least uint64, adopt bool) (*version, error) {
 	own := *known // against may change it, and others read it
 	known = &own
 	var v *version
@@ -250,7 +296,7 @@ func (p *inTable) newest(ctx context.Context, known *version, adopt bool) (*vers
 		switch {
 		case err != nil && !behind:
 			return nil, err
-		case err == nil && p.register != nil && known.version > 0 && known.against(n, digest) == newest:
+		case err == nil && p.register != nil && known.version > 0 && known.version >= least && known.against(n, digest) == newest:
 			return known, nil
 		}
 		if v, err = p.after(ctx, known); err != nil {
@@ -275,7 +321,12 @@ func (p *inTable) newest(ctx context.Context, known *version, adopt bool) (*vers
 			return v, nil
 		}
 	}
-	return nil, rolledBack(v, n) // the register does not follow
+	return nil, p.rolledBack(v, n) // the register does not follow
+}
+
+// rolledBack is the error of a state that people can accept, with the command for that.
+func (p *inTable) rolledBack(v *version, n uint64) error {
+	return advised(p.register, rolledBack(v, n))
 }
 
 // registered is what the register holds, if there is one.
@@ -283,6 +334,8 @@ func (p *inTable) registered(ctx context.Context) (n uint64, digest [32]byte, er
 	if p.register == nil {
 		return 0, digest, nil
 	}
+	ctx, cancel := context.WithTimeout(ctx, registerTimeout)
+	defer cancel()
 	return read(ctx, p.register)
 }
 
@@ -297,7 +350,7 @@ func (p *inTable) after(ctx context.Context, known *version) (*version, error) {
 		return nil, err
 	}
 	if v.version < known.version || v.version == known.version && v.digest != known.digest {
-		return nil, fmt.Errorf("%w: the table shows version %d with digest %x after version %d", ErrRolledBack, v.version, v.digest, known.version)
+		return nil, p.rolledBack(v, known.registered)
 	}
 	return v, nil
 }
@@ -330,7 +383,7 @@ func (p *inTable) judge(ctx context.Context, v *version, n uint64, digest [32]by
 		return false, nil
 	case unknown:
 		if p.readOnly || !adopt && v.version > 1 {
-			return false, rolledBack(v, n)
+			return false, p.rolledBack(v, n)
 		}
 		next := v.next(true)
 		next.root = v.root
@@ -340,11 +393,29 @@ func (p *inTable) judge(ctx context.Context, v *version, n uint64, digest [32]by
 		}
 		return false, err
 	}
-	return false, rolledBack(v, n)
+	return false, p.rolledBack(v, n)
+}
+
+// slow is how long a transaction lasts before it looks whether it is too late, ahead of writing.
+const slow = time.Second
+
+// late refuses a transaction when this host knows that another one was first. Nothing is written then.
+func (p *inTable) late(ctx context.Context, tx *Tx) error {
+	if time.Since(tx.began) > slow {
+		if err := tx.m.refresh(ctx); err != nil {
+			return err
+		}
+	}
+	now, err := tx.m.newest()
+	if err == nil && now.version > tx.base.version {
+		p.lost.Store(time.Now().UnixNano())
+		err = errOvertaken
+	}
+	return err
 }
 
 // commit makes the changes of t the version next after v.
-func (p *inTable) commit(ctx context.Context, v *version, next head, t *tree.Tree) (*version, error) {
+func (p *inTable) commit(ctx context.Context, v *version, next head, t *tree.Tree, along []StoreCommit) (*version, error) {
 	w := &rowWriter{seal: p.seal}
 	var err error
 	if next.root, err = t.Flush(w); err != nil {
@@ -354,21 +425,49 @@ func (p *inTable) commit(ctx context.Context, v *version, next head, t *tree.Tre
 	for i, r := range t.Freed() {
 		unused[i] = r.ID
 	}
-	made, err := p.write(ctx, &next, w.rows, unused)
+	made, err := p.write(ctx, &next, w.rows, unused, along...)
+	if refused, ok := errors.AsType[*Refused](err); ok && !slices.Contains(refused.Stores, p.name) {
+		return nil, err
+	}
 	if errors.Is(err, ErrConflict) {
 		p.lost.Store(time.Now().UnixNano())
-		return nil, errOvertaken
+		return p.overtaken(ctx, v, made)
 	}
 	if err != nil {
 		return nil, err
+	}
+	if made.confirmed {
+		return made, nil
 	}
 	switch err := confirm(ctx, p.register, made.registered, made.digest); {
 	case errors.Is(err, ErrConflict):
 		return p.settled(ctx, made)
 	case err != nil:
-		return nil, fmt.Errorf("%w: confirming version %d: %w", ErrOutcome, made.registered, err)
+		return nil, fmt.Errorf("%w: confirming version %d: %w", ErrOutcome, made.registered, ofRegister{err})
 	}
 	return made, nil
+}
+
+// overtaken finds out what has come of made, which follows v, when the table says that another host was first. The table may have taken it all
+// the same, to show it when the transaction is done again. So the history behind the register decides.
+func (p *inTable) overtaken(ctx context.Context, v, made *version) (*version, error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tableTime)
+	defer cancel()
+	now, err := p.newest(ctx, v, made.version, false)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrOutcome, err)
+	}
+	if now.version < made.version {
+		return nil, fmt.Errorf("%w: the table refuses version %d, and has no other", ErrOutcome, made.version)
+	}
+	there, err := p.includes(ctx, now, made)
+	if err == nil && !there {
+		err = errOvertaken
+	}
+	if err != nil {
+		return nil, err
+	}
+	return now, nil
 }
 
 // settled finds out whether v, which the table took, is part of what the register has confirmed meanwhile. It returns the newest
@@ -376,26 +475,38 @@ func (p *inTable) commit(ctx context.Context, v *version, next head, t *tree.Tre
 func (p *inTable) settled(ctx context.Context, v *version) (*version, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tableTime)
 	defer cancel()
-	now, err := p.newest(ctx, v, false)
+	now, err := p.newest(ctx, v, v.version, false)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrOutcome, err)
 	}
+	there, err := p.includes(ctx, now, v)
+	if err == nil && !there {
+		err = fmt.Errorf("%w: the table took version %d, and shows another history", ErrRolledBack, v.version)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return now, nil
+}
+
+// includes reports whether v is now or a version before it.
+func (p *inTable) includes(ctx context.Context, now, v *version) (bool, error) {
 	for at, steps := now, 0; steps < maxPast; steps++ {
-		if at.version == v.version+1 && at.prev == v.digest || at.version == v.version && at.digest == v.digest {
-			return now, nil
+		if at.version <= v.version {
+			return at.version == v.version && at.digest == v.digest, nil
 		}
-		if at.version <= v.version+1 {
-			return nil, fmt.Errorf("%w: the table took version %d, and shows another history", ErrRolledBack, v.version)
+		if at.version == v.version+1 {
+			return at.prev == v.digest, nil
 		}
 		h, err := p.table.Head(ctx, p.name, at.version-1)
 		if err != nil {
-			return nil, fmt.Errorf("%w: %w", ErrOutcome, err)
+			return false, fmt.Errorf("%w: %w", ErrOutcome, err)
 		}
 		before, err := p.parse(h)
 		if err != nil || before.digest != at.prev {
-			return nil, fmt.Errorf("%w: version %d is not kept", ErrOutcome, at.version-1)
+			return false, fmt.Errorf("%w: version %d is not kept", ErrOutcome, at.version-1)
 		}
 		at = before
 	}
-	return nil, ErrOutcome
+	return false, ErrOutcome
 }

@@ -18,12 +18,15 @@ var errRolledBack = errors.New("persist: the transaction was not committed")
 // Map returns the Map that the transaction belongs to.
 func (tx *Tx) Map() *Map { return tx.m }
 
-// Join lets a partner take part in the transaction, which must be a writing one. The key stands for the partner: where it takes part
+// Join lets a partner take part in the transaction, which must be a writing one and no draft. The key stands for the partner: where it takes part
 // already, begin is not called, and the result is what begin returned then. The partner that joined last is prepared first, and hears last
 // of the outcome.
 func (tx *Tx) Join(key any, begin func(tx *Tx) (Partner, error)) (Partner, error) {
 	if err := tx.writable(); err != nil {
 		return nil, err
+	}
+	if tx.draft {
+		return nil, errDraft
 	}
 	if p := tx.joined[key]; p != nil {
 		return p, nil

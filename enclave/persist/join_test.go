@@ -70,3 +70,34 @@ func TestPartners(t *testing.T) {
 		t.Errorf("joining a View: %v", err)
 	}
 }
+
+// A partner hears of the outcome before the next writer begins. So it takes no part in a draft, and a transaction does not become one beside it.
+func TestPartnersAndDrafts(t *testing.T) {
+	t.Parallel()
+	m := mustCreate(t, unsafeOptions(t, persisttest.NewFiles()))
+	var log []string
+	join := func(tx *persist.Tx) error {
+		_, err := tx.Join("a", func(*persist.Tx) (persist.Partner, error) { return &partner{name: "a", log: &log}, nil })
+		return err
+	}
+	draft, err := m.Draft(t.Context(), 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer draft.Rollback()
+	if err := join(draft); !errors.Is(err, persist.ErrReadOnly) {
+		t.Errorf("joining a draft: %v", err)
+	}
+	tx, err := m.Begin(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer tx.Rollback()
+	if err := join(tx); err != nil {
+		t.Fatal(err)
+	}
+	tx.Yield()
+	if err := errors.Join(tx.Put([]byte("k"), nil), tx.Commit(t.Context())); err != nil || !slices.Equal(log, []string{"prepare a", "done a"}) {
+		t.Errorf("it heard %v, %v", log, err)
+	}
+}

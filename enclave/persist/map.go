@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"io/fs"
 	"sync"
+	"sync/atomic"
 
 	"github.com/claviger/claviger/enclave/persist/internal/tree"
+	"github.com/claviger/claviger/internal/gather"
 )
 
 // Map is an open store. It is safe for concurrent use: readers never wait,
@@ -20,8 +22,12 @@ type Map struct {
 	readOnly bool
 	stopped  func(error) // may be nil
 	unlock   func() error
+	group    *Group   // may be nil
 	files    *onFiles // one of the two
 	table    *inTable
+
+	looks   gather.Group[struct{}, struct{}] // see refresh
+	commits atomic.Uint64
 
 	write chan struct{} // holds one token: whoever took it is the writer
 
@@ -41,14 +47,22 @@ func Create(ctx context.Context, opts Options) (*Map, error) {
 	if err := m.create(ctx, &opts); err != nil {
 		return nil, errors.Join(err, m.release())
 	}
+	m.group.join(m, true)
 	return m, nil
 }
 
-// OpenOrCreate opens a store, or makes an empty one where neither the files nor the register know one.
+// OpenOrCreate opens a store, or makes an empty one where neither the files nor the register know one. In a Table, several hosts may do so at
+// a time: all of them get the same store.
 func OpenOrCreate(ctx context.Context, opts Options) (*Map, error) {
 	m, err := Open(ctx, opts)
-	if errors.Is(err, ErrNotFound) {
-		return Create(ctx, opts)
+	if !errors.Is(err, ErrNotFound) {
+		return m, err
+	}
+	m, err = Create(ctx, opts)
+	if opts.Table != nil && errors.Is(err, ErrExists) {
+		if m, again := Open(ctx, opts); !errors.Is(again, ErrNotFound) {
+			return m, again
+		}
 	}
 	return m, err
 }
@@ -67,9 +81,19 @@ func Open(ctx context.Context, opts Options) (*Map, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := m.open(ctx, &opts); err != nil {
+	err = m.open(ctx, &opts)
+	if r, ok := m.register.(*gathered); ok && err != nil && !m.readOnly {
+		if again, aerr := r.accept(ctx, err); again {
+			err = m.open(ctx, &opts)
+		} else {
+			err = errors.Join(err, aerr)
+		}
+	}
+	if err != nil {
+		m.group.leave(m, false)
 		return nil, errors.Join(advised(m.register, err), m.release())
 	}
+	m.group.join(m, false)
 	return m, nil
 }
 
@@ -88,11 +112,13 @@ func lockStore(ctx context.Context, opts *Options) (*Map, error) {
 		return nil, err
 	}
 	m := &Map{
-		name: opts.Name, readOnly: opts.ReadOnly, register: opts.Register, limits: opts.Limits, cache: opts.Cache.pages, stopped: opts.Stopped,
+		name: opts.Name, readOnly: opts.ReadOnly, register: opts.Register, limits: opts.Limits, cache: opts.Cache.pages, stopped: opts.Stopped, group: opts.Group,
 		write: make(chan struct{}, 1), readers: map[uint64]int{},
 	}
 	m.write <- struct{}{}
 	if opts.Table != nil {
+		m.looks.Most, m.looks.Width = maxLooks, 2
+		m.looks.Do = func(ctx context.Context, all []struct{}) ([]struct{}, error) { return all, m.look(ctx) }
 		return m, nil
 	}
 	unlock, err := opts.Files.Lock(opts.Name + ".lock")
@@ -154,6 +180,12 @@ func (m *Map) open(ctx context.Context, opts *Options) (err error) {
 	return err
 }
 
+// Shared reports whether other processes can have the store open at the same time, because it is in a Table.
+func (m *Map) Shared() bool { return m.table != nil }
+
+// Commits counts the transactions that this Map has tried to commit. Those of other processes are not in it.
+func (m *Map) Commits() uint64 { return m.commits.Load() }
+
 // Close waits for the running writer, closes the files and gives up the lock.
 // Transactions begun later return ErrClosed, and so does what Views read later.
 func (m *Map) Close() error {
@@ -170,6 +202,7 @@ func (m *Map) Close() error {
 	if was == nil && m.files != nil && !m.readOnly {
 		m.files.leaveNote(now)
 	}
+	m.group.leave(m, was == nil)
 	return m.release()
 }
 
@@ -196,11 +229,14 @@ func (m *Map) newest() (*version, error) {
 
 // reader returns the newest confirmed state for one that reads it until done.
 func (m *Map) reader(ctx context.Context) (v *version, done func(), err error) {
-	if m.table != nil {
-		if err := m.refresh(ctx); err != nil {
-			return nil, nil, err
-		}
+	if err := m.refresh(ctx); err != nil {
+		return nil, nil, err
 	}
+	return m.known()
+}
+
+// known is reader for the newest state that this process knows. Other hosts may have gone on.
+func (m *Map) known() (v *version, done func(), err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.down != nil {

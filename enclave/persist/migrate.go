@@ -107,5 +107,5 @@ func (m *Map) acceptV1(ctx context.Context, opts *Options, old *v1.State) (first
 		first.registered = 1
 		return first, nil
 	}
-	return first, rolledBack(&version{head{registered: seq}, hash}, n)
+	return first, rolledBack(&version{head: head{registered: seq}, digest: hash}, n)
 }

@@ -22,6 +22,7 @@ const (
 	maxChanges = 1500 // bytes of a head about the use of the file, before the bitmap is written anew
 	maxFresh   = 32   // runs of new pages that a head names; more become durable before it
 	flushAt    = 1 << 20
+	keptBuffer = 64 << 10 // bytes
 
 	// A file with more than twice the pages that are in use, and slackPages, is sparse: each commit moves up to moveStep pages
 	// from its end.
@@ -48,6 +49,7 @@ type onFiles struct {
 	moving []byte     // key from which on pages are moved next, in a sparse file
 	size   uint64     // pages that the file has on the disk, at most
 	solid  uint64     // and that are known to have room there
+	buf    []byte     // for the pages of the next commit
 }
 
 // ConcurrentFile is a File that may be read while other calls run. Others are called by one goroutine at a time.
@@ -160,12 +162,37 @@ type pageWriter struct {
 	at    uint64 // of the first of them
 	runs  []space.Run
 	pages uint64
+	room  space.Run // taken for what comes next
+}
+
+// take returns where the next pages go. Inner nodes are mostly written with the one above them, and both are free again after the next
+// commit. So they have their place together, which takes one write.
+func (w *pageWriter) take(content []byte) (at, pages uint64, err error) {
+	pages = uint64(len(content)+pageSize-1) / pageSize
+	if w.room.Pages < pages {
+		w.giveBack()
+		more := pages
+		if tree.IsInner(content) {
+			more += tree.MaxNodePages
+		}
+		if w.room.At, err = w.p.space.Take(more); err != nil {
+			return 0, 0, err
+		}
+		w.room.Pages = more
+	}
+	at = w.room.At
+	w.room = space.Run{At: at + pages, Pages: w.room.Pages - pages}
+	return at, pages, nil
+}
+
+func (w *pageWriter) giveBack() {
+	w.p.space.GiveBack(w.room)
+	w.room.Pages = 0
 }
 
 // Write implements tree.Writer.
 func (w *pageWriter) Write(content []byte) (tree.Ref, error) {
-	pages := uint64(len(content)+pageSize-1) / pageSize
-	at, err := w.p.space.Take(pages)
+	at, pages, err := w.take(content)
 	if err != nil {
 		return tree.Ref{}, err
 	}
@@ -217,7 +244,7 @@ func (p *onFiles) commit(ctx context.Context, v *version, next head, t *tree.Tre
 	}
 	if err := confirm(ctx, p.register, made.registered, made.digest); err != nil {
 		if errors.Is(err, ErrConflict) {
-			return nil, taken(made.registered)
+			return nil, p.conflict(ctx, made)
 		}
 		return nil, fmt.Errorf("%w: confirming version %d: %w", ErrFailed, made.registered, err)
 	}
@@ -225,13 +252,25 @@ func (p *onFiles) commit(ctx context.Context, v *version, next head, t *tree.Tre
 	return made, nil
 }
 
+// conflict says what has become of a version that the register refuses. If it holds another one in its place, this one did not happen. Else
+// others went on, maybe from this one.
+func (p *onFiles) conflict(ctx context.Context, v *version) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), registerTimeout)
+	defer cancel()
+	if n, digest, err := read(ctx, p.register); err == nil && n == v.registered && digest != v.digest {
+		return fmt.Errorf("%w: version %d is another one", ErrConflict, n)
+	}
+	return taken(v.registered)
+}
+
 // writePages writes all of a version but its head.
 func (p *onFiles) writePages(ctx context.Context, v *version, next head, t *tree.Tree) (raw []byte, made *version, err error) {
-	w := &pageWriter{p: p}
+	w := &pageWriter{p: p, buf: p.buf[:0]}
 	p.moveSome(ctx, v, t)
 	if next.root, err = t.Flush(w); err != nil {
 		return nil, nil, err
 	}
+	w.giveBack()
 	freed, err := p.free(next.version, t)
 	if err != nil {
 		return nil, nil, err
@@ -251,6 +290,9 @@ func (p *onFiles) writePages(ctx context.Context, v *version, next head, t *tree
 	}
 	if err := w.flush(); err != nil {
 		return nil, nil, err
+	}
+	if cap(w.buf) <= keptBuffer {
+		p.buf = w.buf
 	}
 	if next.room.settled = len(w.runs) > maxFresh; next.room.settled {
 		if err := p.sync(); err != nil {
@@ -306,6 +348,7 @@ func (p *onFiles) rebase(ctx context.Context, version uint64, w *pageWriter) (fr
 	if p.base, err = p.bitmap.Flush(w); err != nil {
 		return 0, err
 	}
+	w.giveBack()
 	freed, err = p.free(version, p.bitmap)
 	p.bitmap, p.moved = tree.Open(p, p.cache, p.base), false
 	return freed, err

@@ -147,6 +147,7 @@ func (m *Map) openPages(ctx context.Context, opts *Options, f File, header []byt
 	if err := m.files.at(v); err != nil {
 		return fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
+	m.group.returns(m, v)
 	return m.accept(ctx, opts, v, lost, &closed)
 }
 

@@ -34,6 +34,8 @@ type Options struct {
 	Stopped func(reason error)
 	// Limits lowers the hard limits.
 	Limits Limits
+	// Group is for stores that are copied together while they are open: default none.
+	Group *Group
 	// Cache is where pages stay in memory. Stores may share one. Default: one of DefaultCache bytes for this store.
 	Cache *Cache
 }

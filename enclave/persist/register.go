@@ -66,6 +66,14 @@ func receiptOf(r Register) []byte {
 	return nil
 }
 
+// ofRegister is an ErrRegister with its reason.
+type ofRegister struct{ error }
+
+// Is matches ErrRegister.
+func (e ofRegister) Is(target error) bool { return target == ErrRegister }
+
+func (e ofRegister) Unwrap() error { return e.error }
+
 // read reads the register, and confirms it with a receipt if it has fallen behind.
 func read(ctx context.Context, r Register, receipts ...[]byte) (uint64, [32]byte, error) {
 	n, digest, err := r.Read(ctx)
@@ -78,7 +86,7 @@ func read(ctx context.Context, r Register, receipts ...[]byte) (uint64, [32]byte
 		}
 	}
 	if err != nil {
-		return n, digest, fmt.Errorf("persist: reading the freshness register: %w", err)
+		return n, digest, ofRegister{fmt.Errorf("persist: reading the freshness register: %w", err)}
 	}
 	return n, digest, nil
 }
@@ -120,7 +128,9 @@ type oldState struct {
 	how               string // with the digest
 }
 
-func rolledBack(v *version, n uint64) error { return &oldState{v.registered, n, v.digest, ""} }
+func rolledBack(v *version, n uint64) error {
+	return &oldState{version: v.registered, register: n, digest: v.digest}
+}
 
 func (e *oldState) Error() string {
 	text := fmt.Sprintf("%v: it holds version %d, the register version %d with another digest; ", ErrRolledBack, e.version, e.register)
@@ -135,7 +145,7 @@ func (e *oldState) Unwrap() error { return ErrRolledBack }
 // advised adds to the refusal of an old state who can accept it.
 func advised(r Register, err error) error {
 	old, refused := errors.AsType[*oldState](err)
-	if a, ok := r.(Acceptor); ok && refused {
+	if a, ok := r.(Acceptor); ok && refused && old.how == "" && !isOfHeads(err) {
 		old.how = a.HowToAccept(old.digest)
 	}
 	return err

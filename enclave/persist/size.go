@@ -34,3 +34,6 @@ func (m *Map) Bytes() int64 {
 	defer m.mu.Unlock()
 	return int64(m.now.bytes)
 }
+
+// Bytes is what Map.Bytes returns once the transaction is committed.
+func (tx *Tx) Bytes() int64 { return int64(tx.live) }

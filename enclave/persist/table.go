@@ -1,6 +1,9 @@
 package persist
 
-import "context"
+import (
+	"context"
+	"fmt"
+)
 
 // Table keeps the pages of stores where several hosts reach them, as a database does. Like [Files] it belongs to the host,
 // who may attack it: pages and heads are sealed, and a Table interprets neither. It is safe for concurrent use.
@@ -12,7 +15,7 @@ type Table interface {
 	Pages(ctx context.Context, store string, ids []PageID) ([][]byte, error)
 	// Commit adds pages and makes c's head the newest: all of it, durably, or nothing. It returns an error that is
 	// ErrConflict, and has changed nothing, unless c.Head.Version is one more than the newest version, which is 0 before the
-	// first. After any other error the outcome is unknown.
+	// first. After any other error the outcome is unknown. ErrNoRoom says that further changes will be refused, too.
 	Commit(ctx context.Context, store string, c *Commit) error
 	// Remove removes a store with all that belongs to it. No store is no error.
 	Remove(ctx context.Context, store string) error
@@ -33,6 +36,29 @@ type Replicated interface {
 	// Lasting is Head for what must stay: it waits until the head that it returns is as durable as an acknowledged commit.
 	Lasting(ctx context.Context, store string, version uint64) (Head, error)
 }
+
+// Joint is a Table that takes versions of several stores in one step.
+type Joint interface {
+	Table
+	// CommitAll does for several stores what Commit does for one: all of it, durably, or nothing. Each store comes once. An error that is
+	// ErrConflict is a *Refused.
+	CommitAll(ctx context.Context, all []StoreCommit) error
+}
+
+// StoreCommit is a Commit with the store that it belongs to.
+type StoreCommit struct {
+	Store  string
+	Commit *Commit
+}
+
+// Refused is the ErrConflict of a Joint: it names the stores whose newest version is another one.
+type Refused struct{ Stores []string }
+
+func (e *Refused) Error() string {
+	return fmt.Sprintf("%v: other versions of %q are the newest", ErrConflict, e.Stores)
+}
+
+func (e *Refused) Unwrap() error { return ErrConflict }
 
 // PageID names a page. It is random and never used again.
 type PageID [16]byte

@@ -262,3 +262,45 @@ func TestTableGoesBack(t *testing.T) {
 	mustPut(t, mustOpen(t, o), "a", "2")
 	refused("another in its place")
 }
+
+// late is a table whose store is made by another host just when this one has seen that there is none.
+type late struct {
+	*persisttest.Table
+	make func()
+}
+
+func (l *late) Commit(ctx context.Context, store string, c *persist.Commit) error {
+	if make := l.make; make != nil {
+		l.make = nil
+		make()
+	}
+	return l.Table.Commit(ctx, store, c)
+}
+
+// TestHostsMakeOneStore: hosts that find no store at the same time go on with one.
+func TestHostsMakeOneStore(t *testing.T) {
+	t.Parallel()
+	table, register := new(persisttest.Table), new(persisttest.Register)
+	options := tableOptions(t, table, register)
+	var first *persist.Map
+	mine := options
+	mine.Table = &late{table, func() { first = mustCreate(t, options) }}
+	second, err := persist.OpenOrCreate(t.Context(), mine)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := first.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put([]byte("a"), nil) }); err != nil {
+		t.Fatal(err)
+	}
+	if err := second.View(t.Context(), func(tx *persist.Tx) error {
+		if n, err := tx.Len(); n != 1 || err != nil {
+			t.Errorf("the second host sees %d entries, %v", n, err)
+		}
+		return nil
+	}); err != nil {
+		t.Fatal(err)
+	}
+	if !first.Shared() || first.Commits() != 1 || second.Commits() != 0 {
+		t.Errorf("commits of the first: %d, of the second: %d", first.Commits(), second.Commits())
+	}
+}

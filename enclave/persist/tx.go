@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"iter"
 	"slices"
+	"time"
 
 	"github.com/claviger/claviger/enclave/persist/internal/tree"
 )
@@ -19,15 +20,18 @@ type Tx struct {
 	base    *version
 	tree    *tree.Tree
 	write   bool
+	draft   bool // it has no turn; see Map.Draft
 	managed bool // Update commits it
 	done    bool
 	end     func()
 	turn    func() // gives it on
-	err     error  // of reading, which ends the transaction
+	began   time.Time
+	err     error // of reading, which ends the transaction
 
 	entries, live uint64
 	size          int            // encoded bytes of changes
 	changes       map[string]int // and of each
+	along         []StoreCommit  // what the Table has to take in the same step; see Heads
 
 	joined   map[any]Partner
 	partners []Partner // the same in their order
@@ -107,21 +111,50 @@ func (m *Map) Begin(ctx context.Context) (*Tx, error) {
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+	return m.begin(ctx)
+}
+
+// begin starts the transaction of the writer. The caller has taken m.write.
+func (m *Map) begin(ctx context.Context) (*Tx, error) {
 	turn, err := m.turn(ctx)
 	if err != nil {
 		m.write <- struct{}{}
 		return nil, err
 	}
-	v, done, err := m.reader(ctx)
+	tx, err := m.start(ctx)
 	if err != nil {
 		turn()
 		m.write <- struct{}{}
 		return nil, err
 	}
+	tx.turn = turn
+	return tx, nil
+}
+
+// start starts a transaction on the newest state.
+func (m *Map) start(ctx context.Context) (*Tx, error) {
+	if err := m.refresh(ctx); err != nil {
+		return nil, err
+	}
+	return m.startKnown(ctx)
+}
+
+// startKnown starts a transaction on the newest state that this process knows.
+func (m *Map) startKnown(ctx context.Context) (*Tx, error) {
+	v, done, err := m.known()
+	if err != nil {
+		return nil, err
+	}
 	return &Tx{
-		m: m, ctx: context.WithoutCancel(ctx), base: v, tree: m.at(v), write: true, end: done, turn: turn,
+		m: m, ctx: context.WithoutCancel(ctx), base: v, tree: m.at(v), write: true, end: done, began: time.Now(),
 		entries: v.entries, live: v.bytes, changes: map[string]int{},
 	}, nil
+}
+
+// pass lets the next writer begin.
+func (tx *Tx) pass() {
+	tx.turn()
+	tx.m.write <- struct{}{}
 }
 
 // Commit makes the changes of a transaction from Begin durable, as Update does,
@@ -134,6 +167,9 @@ func (tx *Tx) Commit(ctx context.Context) error {
 		return ErrTxDone
 	}
 	defer tx.Rollback()
+	if tx.draft {
+		return errDraft
+	}
 	err := errors.Join(ctx.Err(), tx.err)
 	if err == nil {
 		err = tx.prepare()
@@ -149,10 +185,15 @@ func (tx *Tx) Commit(ctx context.Context) error {
 }
 
 func (tx *Tx) commit(ctx context.Context) error {
+	if t := tx.m.table; t != nil {
+		if err := t.late(ctx, tx); err != nil {
+			return err
+		}
+	}
 	next := tx.base.next(tx.m.register != nil)
 	next.entries, next.bytes = tx.entries, tx.live
 	tx.leave()
-	return tx.m.commit(ctx, tx.base, next, tx.tree)
+	return tx.m.commit(ctx, tx.base, next, tx.tree, tx.along...)
 }
 
 // leave says that the transaction reads no more of its state than what nobody frees.
@@ -170,9 +211,8 @@ func (tx *Tx) Rollback() {
 	tx.tell(errRolledBack)
 	tx.done, tx.tree, tx.changes = true, nil, nil
 	tx.end()
-	if tx.write {
-		tx.turn()
-		tx.m.write <- struct{}{}
+	if tx.write && !tx.draft {
+		tx.pass()
 	}
 }
 
@@ -212,6 +252,9 @@ func (tx *Tx) Has(key []byte) (bool, error) {
 	_, ok, err := tx.tree.Get(tx.ctx, key)
 	return ok, tx.note(err)
 }
+
+// Version is that of the state which the transaction reads: it grows with each commit, whoever makes it.
+func (tx *Tx) Version() uint64 { return tx.base.version }
 
 // Len returns the number of keys.
 func (tx *Tx) Len() (int, error) {

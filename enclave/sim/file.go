@@ -44,12 +44,12 @@ func CreateWorld(path string) (*World, error) {
 	if err := durable.Create(path, append(raw, '\n'), 0o600); err != nil {
 		return nil, fmt.Errorf("sim: create world: %w", err)
 	}
-	return f.world()
+	return f.open(path)
 }
 
 // OpenWorld opens the world of a file that CreateWorld wrote. Unknown, missing and
 // repeated keys, trailing data and files over 4 KiB are refused with ErrFile. Its
-// clock is time.Now.
+// clock is time.Now, until somebody calls MoveTo. What happens in the world is in a file beside it.
 func OpenWorld(path string) (*World, error) {
 	raw, err := durable.ReadStart(path, maxFile+1)
 	if err != nil {
@@ -59,7 +59,7 @@ func OpenWorld(path string) (*World, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %s: %w", ErrFile, path, err)
 	}
-	return f.world()
+	return f.open(path)
 }
 
 // parseFile decodes a world file.
@@ -78,6 +78,18 @@ func parseFile(raw []byte) (f worldFile, err error) {
 		return f, fmt.Errorf("version %d, want %d", f.Version, fileVersion)
 	}
 	return f, nil
+}
+
+// open returns the world that the file describes, with its history.
+func (f worldFile) open(path string) (*World, error) {
+	w, err := f.world()
+	if err != nil {
+		return nil, err
+	}
+	if err := w.follows(path); err != nil {
+		return nil, err
+	}
+	return w, nil
 }
 
 // world returns the world that the file describes, on the system's clock.

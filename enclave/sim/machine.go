@@ -64,7 +64,8 @@ func (w *World) Machine(name string, options ...MachineOption) (*Machine, error)
 	for _, option := range options {
 		option(&config)
 	}
-	config.Name = name
+	history := w.follow()
+	config.Name, config.Missing = name, history.missing(name)
 	platform, err := w.pki.Platform(config)
 	if err != nil {
 		return nil, fmt.Errorf("sim: machine %.64q: %w", name, err)
@@ -89,7 +90,7 @@ func (m *Machine) Platform() *simpki.Platform { return m.platform }
 func (m *Machine) PlatformID() [32]byte { return attest.Platform{PPID: m.platform.PPID()}.ID() }
 
 // Revoke puts the machine's PCK certificate on the revocation list from now on.
-func (m *Machine) Revoke() { m.world.pki.Revoke(m.platform, m.world.clock()) }
+func (m *Machine) Revoke() { m.world.pki.Revoke(m.platform, m.world.Now()) }
 
 // SetQuoteTime lets every quote of the machine's enclaves take d from now on, and
 // each enclave make one at a time. A TDX guest under Linux needs a second. The

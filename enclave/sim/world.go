@@ -15,6 +15,8 @@ type World struct {
 	pki   *simpki.PKI
 	root  secret.Key // sealing keys of all machines derive from it
 	clock func() time.Time
+	born  time.Time
+	past  past
 }
 
 // NewWorld returns the world of a seed, born now by clock (nil means time.Now).
@@ -45,7 +47,7 @@ func newWorld(seed [32]byte, born time.Time, clock func() time.Time) (*World, er
 	if err != nil {
 		return nil, err
 	}
-	return &World{pki: pki, root: root, clock: clock}, nil
+	return &World{pki: pki, root: root, clock: clock, born: born}, nil
 }
 
 // Root returns the world's root of trust, for verifiers.
@@ -56,18 +58,34 @@ func (w *World) Root() attest.Root { return w.pki.Root() }
 // only, not on other processes that opened the same file.
 func (w *World) PKI() *simpki.PKI { return w.pki }
 
-// Now tells the world's time.
-func (w *World) Now() time.Time { return w.clock() }
+// Now tells the world's time: see MoveTo.
+func (w *World) Now() time.Time {
+	ahead := w.follow().Ahead
+	if ahead == 0 {
+		return w.clock()
+	}
+	return w.clock().Round(0).Add(time.Duration(ahead) * time.Second)
+}
 
 // Collateral returns what Intel serves now for the platform and TEE of a quote.
 // The quote is only parsed, not verified.
 func (w *World) Collateral(ctx context.Context, quote []byte) (*attest.Collateral, error) {
-	return w.CollateralAt(ctx, quote, w.clock())
+	return w.CollateralAt(ctx, quote, w.Now())
 }
 
 // CollateralAt returns what Intel served at the instant at: with one more than 30
 // days back, expired collateral.
 func (w *World) CollateralAt(ctx context.Context, quote []byte, at time.Time) (*attest.Collateral, error) {
+	return w.collateral(ctx, quote, at, w.pki.CollateralFor)
+}
+
+// EarlyCollateral is Collateral with the newest TCB recovery that Intel has published, in force or not: see simpki.PKI.Announce.
+func (w *World) EarlyCollateral(ctx context.Context, quote []byte) (*attest.Collateral, error) {
+	return w.collateral(ctx, quote, w.Now(), w.pki.EarlyCollateralFor)
+}
+
+func (w *World) collateral(ctx context.Context, quote []byte, at time.Time,
+	serve func(attest.TEE, [6]byte, simpki.CA, time.Time) (*attest.Collateral, error)) (*attest.Collateral, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
@@ -79,7 +97,7 @@ func (w *World) CollateralAt(ctx context.Context, quote []byte, at time.Time) (*
 	if err != nil {
 		return nil, err
 	}
-	c, err := w.pki.CollateralFor(q.TEE(), p.FMSPC, simpki.CA(p.CA), at)
+	c, err := serve(q.TEE(), p.FMSPC, simpki.CA(p.CA), at)
 	if err != nil {
 		return nil, fmt.Errorf("sim: collateral: %w", err)
 	}

@@ -10,6 +10,7 @@
 //	GET  attestation    evidence, and the key that letters are sealed to (package attested)
 //	POST deliver        takes a letter for the mailbox; the answer is sealed
 //	POST poll           asks for posts, and may wait for one; the answer is sealed
+//	GET  readyz         says whether this instance of the app can take letters, for load balancers
 //	GET  openapi.json   describes these routes
 //
 // Everything that matters is sealed or proved. So TLS can end anywhere, and proxies can change paths, buffer and retry. A

@@ -37,6 +37,8 @@ type Config struct {
 	// Origins are the pages that may call from browsers, such as "https://shop.example.org" or "http://localhost:*"; "*" is all.
 	Origins []string
 	Limits  Limits
+	// Ready says why the app cannot take letters now, in words that everybody may read, or nil. A nil Ready means that it always can.
+	Ready func() error
 	// Logger gets why there is no evidence; nil means none.
 	Logger *slog.Logger
 }
@@ -81,7 +83,7 @@ const (
 	CodeTooLarge    Code = "too_large"
 	CodeTimeout     Code = "timeout"     // it came too slowly
 	CodeBusy        Code = "busy"        // try again after Retry-After
-	CodeUnavailable Code = "unavailable" // the app is stopping, or has no evidence now
+	CodeUnavailable Code = "unavailable" // the app is stopping, or has no store or no evidence now
 	CodeInternal    Code = "internal"    // it may have been taken: send the same letter again
 )
 
@@ -125,6 +127,8 @@ func (h *Host) route(w http.ResponseWriter, r *http.Request) {
 		serve = func(w http.ResponseWriter, _ *http.Request) {
 			httpserver.Write(w, http.StatusOK, "application/json", openAPI)
 		}
+	case name == "readyz":
+		serve = h.ready
 	case name == "deliver" && h.cfg.Mailbox != nil:
 		method, serve = http.MethodPost, h.letters(h.deliveries, h.cfg.Mailbox.Deliver)
 	case name == "poll" && h.cfg.Mailbox != nil:
@@ -143,6 +147,16 @@ func (h *Host) route(w http.ResponseWriter, r *http.Request) {
 	}
 	w.Header().Set("Allow", allow)
 	httpserver.Refuse(w, http.StatusMethodNotAllowed, CodeMethod, "the resource has no such method")
+}
+
+func (h *Host) ready(w http.ResponseWriter, _ *http.Request) {
+	if h.cfg.Ready != nil {
+		if err := h.cfg.Ready(); err != nil {
+			httpserver.Refuse(w, http.StatusServiceUnavailable, CodeUnavailable, err.Error())
+			return
+		}
+	}
+	httpserver.Write(w, http.StatusOK, "text/plain; charset=utf-8", []byte("ready\n"))
 }
 
 func (h *Host) attestation(w http.ResponseWriter, r *http.Request) {
@@ -198,6 +212,9 @@ func (h *Host) failed(w http.ResponseWriter, begun bool, err error) {
 		panic(http.ErrAbortHandler)
 	}
 	switch {
+	case errors.Is(err, mailbox.ErrUnavailable): // before the others: it wraps how the connection to the store has ended
+		w.Header().Set("Retry-After", "1")
+		httpserver.Refuse(w, http.StatusServiceUnavailable, CodeUnavailable, "this instance of the app does not reach its data; send the same letter again")
 	case errors.Is(err, mailbox.ErrBusy):
 		busy(w)
 	case errors.Is(err, mail.ErrOpen):

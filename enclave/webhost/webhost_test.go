@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -108,7 +109,7 @@ func TestRoutes(t *testing.T) {
 	}{
 		{"GET", "/attestation", 200, ""}, {"HEAD", "/attestation", 200, ""}, {"GET", "/deep/under/a/prefix/attestation", 200, ""},
 		{"GET", "/attestation?challenge=" + strings.Repeat("0a", 32), 200, ""}, {"GET", "/attestation?challenge=0a", 400, webhost.CodeMalformed},
-		{"GET", "/x/openapi.json", 200, ""}, {"POST", "/x/deliver", 200, ""}, {"POST", "/attestation", 405, webhost.CodeMethod},
+		{"GET", "/x/openapi.json", 200, ""}, {"GET", "/x/readyz", 200, ""}, {"POST", "/x/deliver", 200, ""}, {"POST", "/attestation", 405, webhost.CodeMethod},
 		{"GET", "/deliver", 405, webhost.CodeMethod}, {"PUT", "/poll", 405, webhost.CodeMethod}, {"GET", "/", 404, webhost.CodeNotFound}, {"GET", "/other", 404, webhost.CodeNotFound},
 	} {
 		r := ask(h, tc.method, tc.url, "letter")
@@ -118,6 +119,9 @@ func TestRoutes(t *testing.T) {
 	}
 	if r := ask(host(t, webhost.Config{Mailbox: new(box)}), "GET", "/attestation", ""); r.Code != 404 {
 		t.Errorf("an app without evidence: %d", r.Code)
+	}
+	if r := ask(host(t, webhost.Config{Mailbox: new(box), Ready: func() error { return errors.New("no database") }}), "GET", "/readyz", ""); r.Code != 503 || !strings.Contains(r.Body.String(), "no database") {
+		t.Errorf("an app without its database: %d %s", r.Code, r.Body)
 	}
 	broken := source(t, func(context.Context, []byte) (*attest.Collateral, error) { return nil, errors.New("10.0.0.7 is down") })
 	if r := ask(host(t, webhost.Config{Attestation: broken}), "GET", "/attestation", ""); code(r) != webhost.CodeUnavailable || strings.Contains(r.Body.String(), "10.0") {
@@ -136,7 +140,7 @@ func TestOpenAPIDocument(t *testing.T) {
 	h := host(t, webhost.Config{Attestation: source(t, nil), Mailbox: new(box)})
 	raw := ask(h, "GET", "/openapi.json", "").Body.Bytes()
 	var doc struct{ Paths map[string]map[string]any }
-	if err := json.Unmarshal(raw, &doc); err != nil || len(doc.Paths) != 4 {
+	if err := json.Unmarshal(raw, &doc); err != nil || len(doc.Paths) != 5 {
 		t.Fatalf("%d paths, %v", len(doc.Paths), err)
 	}
 	for path, methods := range doc.Paths {
@@ -164,7 +168,8 @@ func TestProblems(t *testing.T) {
 		code webhost.Code
 	}{
 		{mail.ErrOpen, webhost.CodeCannotOpen}, {mail.ErrFormat, webhost.CodeMalformed}, {mail.ErrCut, webhost.CodeMalformed}, {mail.ErrSender, webhost.CodeMalformed},
-		{mail.ErrTooLarge, webhost.CodeTooLarge}, {os.ErrDeadlineExceeded, webhost.CodeTimeout}, {mailbox.ErrClosed, webhost.CodeUnavailable}, {mailbox.ErrBusy, webhost.CodeBusy},
+		{mail.ErrTooLarge, webhost.CodeTooLarge}, {os.ErrDeadlineExceeded, webhost.CodeTimeout}, {mailbox.ErrClosed, webhost.CodeUnavailable}, {fmt.Errorf("%w: secret", mailbox.ErrUnavailable), webhost.CodeUnavailable}, {fmt.Errorf("%w: %w", mailbox.ErrUnavailable, io.ErrUnexpectedEOF), webhost.CodeUnavailable},
+		{fmt.Errorf("%w: %w", mailbox.ErrUnavailable, os.ErrDeadlineExceeded), webhost.CodeUnavailable}, {mailbox.ErrBusy, webhost.CodeBusy},
 		{errors.New("secret"), webhost.CodeInternal},
 	} {
 		r := ask(host(t, webhost.Config{Mailbox: &box{err: tc.err}}), "POST", "/deliver", "x")

@@ -21,6 +21,22 @@ import (
 //go:embed callable.js
 var callable string
 
+// callableCopies is callable for programs that may copy objects. The copy {...new A()} has what the object has itself, and nothing of its
+// class, but copiedMark leads to the object. A function of the copy is private if the object has the same one under that name, and its class
+// says so.
+var callableCopies = strings.Replace(callable, "for (const o of chain) {", `for (const o of chain) {
+	for (const s of Object.getOwnPropertySymbols(o)) {
+		const from = own(o, name) && s.description === 'private' && o[s] !== o && o[s];
+		if (!from || Object.getOwnPropertyDescriptor(from, name)?.value !== o[name]) continue;
+		for (let c = from; c = Object.getPrototypeOf(c);) {
+			if (own(c, 'private ' + name)) return true;
+			if (own(c, 'public ' + name) || own(c, name)) break;
+		}
+	}`, 1)
+
+// copiedMark is a field of each class with private members: a symbol, which shows neither in JSON nor among the keys.
+const copiedMark = `[Symbol("private")]=this;`
+
 // marked is a source that is read in place of a file.
 type marked struct{ src, text string }
 
@@ -38,8 +54,13 @@ func (r *resolver) withoutPrivate(options api.BuildOptions, before *Result) (*Re
 	if err != nil || !script && scan(string(raw), strings.HasSuffix(entry, "x")).exportsLiteral() {
 		return before, err
 	}
-	if r.marked, err = r.mark(before.meta.Outputs[outfile].Inputs); err != nil || len(r.marked) == 0 {
+	copied := false
+	if r.marked, copied, err = r.mark(before.meta.Outputs[outfile].Inputs); err != nil || len(r.marked) == 0 {
 		return before, err
+	}
+	callable := callable
+	if copied {
+		callable = callableCopies
 	}
 	if script {
 		footer := api.Transform("{"+callable+"globalThis.cclexports = callable(globalThis.cclexports);}", api.TransformOptions{
@@ -84,8 +105,9 @@ func (r *resolver) unmark(raw []byte) ([]byte, error) {
 	return json.Marshal(m)
 }
 
-// mark returns the sources in TypeScript among some, by their paths, with marks in their classes, or nothing if no class has private members.
-func (r *resolver) mark(inputs map[string]input) (map[string]marked, error) {
+// mark returns the sources in TypeScript among some, by their paths, with marks in their classes, or nothing if no class has private members,
+// and whether they may copy objects.
+func (r *resolver) mark(inputs map[string]input) (list map[string]marked, copied bool, err error) {
 	scanned, hidden := map[string]*scanner{}, map[string]bool{}
 	for name, in := range inputs {
 		if in.Bytes == 0 || loaderOf(name) == api.LoaderDefault {
@@ -98,7 +120,7 @@ func (r *resolver) mark(inputs map[string]input) (map[string]marked, error) {
 		}
 		s := scan(string(raw), loaderOf(name) == api.LoaderTSX)
 		if len(s.places) > 1 && access.Match(raw) {
-			return nil, problem("%s: claviger cannot tell which members are private. Export functions instead of an object, or name private members #name", name)
+			return nil, false, problem("%s: claviger cannot tell which members are private. Export functions instead of an object, or name private members #name", name)
 		}
 		for _, c := range s.classes {
 			for _, m := range c.members {
@@ -106,14 +128,15 @@ func (r *resolver) mark(inputs map[string]input) (map[string]marked, error) {
 			}
 		}
 		scanned[path] = s
+		copied = copied || copies.Match(raw)
 	}
-	list := map[string]marked{}
+	list = map[string]marked{}
 	for path, s := range scanned {
-		if text := s.marked(hidden); text != s.src {
+		if text := s.marked(hidden, copied); text != s.src {
 			list[path] = marked{s.src, text}
 		}
 	}
-	return list, nil
+	return list, copied, nil
 }
 
 // loaderOf returns how a source in TypeScript is read, and LoaderDefault for others.

@@ -14,7 +14,7 @@ import (
 // TestPrivateMembers loads what was built, and compares what can be called.
 func TestPrivateMembers(t *testing.T) {
 	t.Parallel()
-	e, err := engine.New(t.Context(), engine.Config{Mode: engine.Compiler, Concurrency: 1})
+	e, err := engine.New(t.Context(), engine.Config{Mode: engine.Compiler, Concurrency: 1, Code: engine.KeptCode()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -23,26 +23,34 @@ func TestPrivateMembers(t *testing.T) {
 	for name, c := range map[string]struct {
 		file, source, want string
 	}{
-		"an instance":               {"a.ts", base + `export default new Base()`, "pub"},
-		"an inherited member":       {"a.ts", base + `class D extends Base { own() {} }; const d = new D(); export { d as default }`, "own pub"},
-		"made public":               {"a.ts", base + `class D extends Base { override open() { return 3 } }; export default new D()`, "open pub"},
-		"public elsewhere":          {"a.ts", base + `class Other { open() {} secret() {} }; new Base(); export default new Other()`, "open secret"},
-		"with named functions":      {"a.ts", base + `export default new Base(); export const open = () => 1`, "open pub"},
-		"a field":                   {"a.ts", `class F { private a = () => 1; protected b = () => 2` + "\n" + `c = () => 3 }; export default new F()`, "c"},
-		"a field made public":       {"a.ts", `class F { protected a = () => 1; protected b = () => 2; c() {} }; class D extends F { a = () => 3; public override b = () => 4 }; export default new D()`, "a b c"},
-		"constructor parameters":    {"a.ts", `class P { constructor(private readonly a: () => void, protected b = () => {}, public c = () => {}) {} d() {} }; export default new P(() => {})`, "c d"},
-		"accessors":                 {"a.ts", `class G { private get a() { throw new Error('read') } get b() { return () => 1 } }; export default new G()`, "b"},
-		"static members":            {"a.ts", `class S { private static a() {} static b() {} }; globalThis.cclexports = S`, "b"},
-		"a global":                  {"a.ts", base + `globalThis.cclexports = new Base()`, "pub"},
-		"module.exports":            {"a.cts", base + `module.exports = new Base()`, "pub"},
-		"overloads and decorators":  {"a.ts", `const log = (...x: any[]): any => typeof x[0] === 'function' ? x[0] : log; class O { private a(x: string): void; private a(x: number): void; private a(x: any) {} @log private b() {} @log() protected async *c() {} d() {} }; export default new O()`, "d"},
-		"an abstract class":         {"a.ts", `abstract class A { protected abstract a(): void; protected abstract b(): void; c() {} }; class D extends A { a() {} protected b() {} }; export default new D()`, "a c"},
-		"an anonymous class":        {"a.ts", `export default new class<T extends { a: 1 }> extends (class { private b() {} }) implements Record<string, {}> { private 'a'() {} private ['d']() {} c() {} }`, "c"},
-		"names that JavaScript has": {"a.ts", `class N { #a() {} private = () => 1; protected() {} static private() {} x = { private: 1 }.private }; export default new N()`, "private protected"},
-		"what only looks so":        {"a.ts", "class T { a = `${(() => { class I { private b() {} } })()} private b() {}`; b() { return 4 / 2 + ' private c() {}' } /* private b() {} */ c() { return /[/'\"]private b/ } }; export default new T()", "b c"},
-		"JSX":                       {"a.tsx", `const h = (...x: any[]) => x, id = <T,>(x: T) => x; class X { private a() { return <p title='"'>don't { '}' } <b/></p> } c() { return this.a() } private b() {} } /* @jsx h */; export default new X()`, "c"},
-		"JavaScript":                {"a.js", `class J { /** @private */ a() {} b() {} }; export default new J()`, "a b"},
-		"a literal":                 {"a.ts", base + `export default { open() { return new Base() } }`, "open"},
+		"an instance":                {"a.ts", base + `export default new Base()`, "pub"},
+		"an inherited member":        {"a.ts", base + `class D extends Base { own() {} }; const d = new D(); export { d as default }`, "own pub"},
+		"made public":                {"a.ts", base + `class D extends Base { override open() { return 3 } }; export default new D()`, "open pub"},
+		"public elsewhere":           {"a.ts", base + `class Other { open() {} secret() {} }; new Base(); export default new Other()`, "open secret"},
+		"with named functions":       {"a.ts", base + `export default new Base(); export const open = () => 1`, "open pub"},
+		"a field":                    {"a.ts", `class F { private a = () => 1; protected b = () => 2` + "\n" + `c = () => 3 }; export default new F()`, "c"},
+		"a field made public":        {"a.ts", `class F { protected a = () => 1; protected b = () => 2; c() {} }; class D extends F { a = () => 3; public override b = () => 4 }; export default new D()`, "a b c"},
+		"constructor parameters":     {"a.ts", `class P { constructor(private readonly a: () => void, protected b = () => {}, public c = () => {}) {} d() {} }; export default new P(() => {})`, "c d"},
+		"accessors":                  {"a.ts", `class G { private get a() { throw new Error('read') } get b() { return () => 1 } }; export default new G()`, "b"},
+		"static members":             {"a.ts", `class S { private static a() {} static b() {} }; globalThis.cclexports = S`, "b"},
+		"a global":                   {"a.ts", base + `globalThis.cclexports = new Base()`, "pub"},
+		"module.exports":             {"a.cts", base + `module.exports = new Base()`, "pub"},
+		"overloads and decorators":   {"a.ts", `const log = (...x: any[]): any => typeof x[0] === 'function' ? x[0] : log; class O { private a(x: string): void; private a(x: number): void; private a(x: any) {} @log private b() {} @log() protected async *c() {} d() {} }; export default new O()`, "d"},
+		"an abstract class":          {"a.ts", `abstract class A { protected abstract a(): void; protected abstract b(): void; c() {} }; class D extends A { a() {} protected b() {} }; export default new D()`, "a c"},
+		"an anonymous class":         {"a.ts", `export default new class<T extends { a: 1 }> extends (class { private b() {} }) implements Record<string, {}> { private 'a'() {} private ['d']() {} c() {} }`, "c"},
+		"names that JavaScript has":  {"a.ts", `class N { #a() {} private = () => 1; protected() {} static private() {} x = { private: 1 }.private }; export default new N()`, "private protected"},
+		"what only looks so":         {"a.ts", "class T { a = `${(() => { class I { private b() {} } })()} private b() {}`; b() { return 4 / 2 + ' private c() {}' } /* private b() {} */ c() { return /[/'\"]private b/ } }; export default new T()", "b c"},
+		"JSX":                        {"a.tsx", `const h = (...x: any[]) => x, id = <T,>(x: T) => x; class X { private a() { return <p title='"'>don't { '}' } <b/></p> } c() { return this.a() } private b() {} } /* @jsx h */; export default new X()`, "c"},
+		"JavaScript":                 {"a.js", `class J { /** @private */ a() {} b() {} }; export default new J()`, "a b"},
+		"a copy":                     {"a.ts", `class F { private a = () => 1; protected 'b c' = () => 2; private ['d'] = () => 3; e = () => 4; private f() {} }; export default { ...new F() }`, "e"},
+		"a copy of bound methods":    {"a.ts", `class F { constructor() { this.a = this.a.bind(this); this.b = this.b.bind(this) } private a() {} b() {} }; export default { ...new F() }`, "b"},
+		"a copy of what comes later": {"a.ts", `class F { private a = () => 1; private b?: () => void; c; constructor() { this.a = () => 2; this.b = this.c = () => 3 } }; export default Object.freeze({ ...new F() })`, "c"},
+		"copies of two objects":      {"a.ts", `class F { private a = () => 1 }; class G { private b = () => 1; c = () => 2 }; export default { ...new F(), ...new G() }`, "c"},
+		"a copy with a field's name": {"a.ts", `class F { private a = () => 1; private b = () => 1; c = () => 2 }; export default { ...new F(), a: () => 3 }`, "a c"},
+		"a copy made public":         {"a.ts", `class F { protected a = () => 1; protected b = () => 2 }; class D extends F { a = () => 3 }; const api = Object.assign({}, new D()); export default api`, "a"},
+		"a copy of parameters":       {"a.ts", `class P { constructor(private readonly a: () => void, public c = () => {}) {} }; globalThis.cclexports = { ...new P(() => {}) }`, "c"},
+		"a copy of a copy":           {"a.ts", `class F { private a = () => 1; c = () => 2 }; const once = { ...new F() }; export default { ...once, d() { return JSON.stringify(once) + Object.keys(once) } }`, "c d"},
+		"a literal":                  {"a.ts", base + `export default { open() { return new Base() } }`, "open"},
 	} {
 		dir := t.TempDir()
 		if err := os.WriteFile(filepath.Join(dir, c.file), []byte(c.source), 0o600); err != nil {

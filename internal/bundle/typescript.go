@@ -1,6 +1,7 @@
 package bundle
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -412,6 +413,9 @@ func (m member) mark() string {
 	return name + "(){}"
 }
 
+// copies finds what may copy an object.
+var copies = regexp.MustCompile(`\.\.\.|\bassign\b`)
+
 // exportsLiteral reports whether the default export is a function, a class, or an object whose functions are written there.
 func (s *scanner) exportsLiteral() bool {
 	for i := 1; i+2 < len(s.tokens); i++ {
@@ -423,13 +427,14 @@ func (s *scanner) exportsLiteral() bool {
 			return oneOf(" function class abstract async ", first.text)
 		}
 		behind := first.pair + 1
-		return !strings.Contains(s.src, "__proto__") && (behind == len(s.tokens) || s.tokens[behind].newline || oneOf(" ; as satisfies ", s.tokens[behind].text))
+		return !copies.MatchString(s.src[first.at:s.tokens[first.pair].end]) && !strings.Contains(s.src, "__proto__") && (behind == len(s.tokens) || s.tokens[behind].newline || oneOf(" ; as satisfies ", s.tokens[behind].text))
 	}
 	return false
 }
 
-// marked returns the source with marks at the end of classes: for private members, and for fields that a derived class may make public.
-func (s *scanner) marked(hidden map[string]bool) string {
+// marked returns the source with marks at the end of classes: for private members, and for fields that a derived class may make public. copied
+// says that objects may be copied.
+func (s *scanner) marked(hidden map[string]bool, copied bool) string {
 	var out strings.Builder
 	at := 0
 	for _, c := range s.classes { // in the order of their ends
@@ -438,6 +443,9 @@ func (s *scanner) marked(hidden map[string]bool) string {
 			if mark := m.mark(); (m.hidden || c.derived && hidden[m.name]) && !slices.Contains(marks, mark) {
 				marks = append(marks, mark)
 			}
+		}
+		if copied && slices.ContainsFunc(c.members, func(m member) bool { return m.hidden && !m.static }) {
+			marks = append(marks, copiedMark)
 		}
 		if len(marks) > 0 {
 			out.WriteString(s.src[at:c.end] + ";" + strings.Join(marks, ""))

@@ -75,36 +75,98 @@ func (c *Collateral) Resolve(dir string) error {
 
 // Open returns the source and a function that ends it.
 func (c *Collateral) Open(root attest.Root, log *slog.Logger) (source Source, stop func() error, err error) {
+	source, _, stop, err = c.open(root, log)
+	return source, stop, err
+}
+
+// open returns the source of Intel's next evaluation, too; nil where that counts already.
+func (c *Collateral) open(root attest.Root, log *slog.Logger) (source, early Source, stop func() error, err error) {
 	if c.Dir == "" {
-		return nil, nil, fmt.Errorf("%w: collateral.dir is missing; name a directory to keep collateral in", ErrConfig)
+		return nil, nil, nil, errNoDir
 	}
 	if err := durable.MkdirAll(c.Dir, 0o700); err != nil {
-		return nil, nil, err
+		return nil, nil, nil, err
 	}
 	verifier, err := attest.NewVerifier(attest.Config{Root: root})
 	if err != nil {
-		return nil, nil, err
+		return nil, nil, nil, err
 	}
 	if c.Offline {
 		d, err := pcs.OpenDirectory(pcs.DirectoryConfig{Path: c.Dir, Verifier: verifier, Update: c.Update})
 		if err != nil {
-			return nil, nil, err
+			return nil, nil, nil, err
 		}
-		return d.Collateral, func() error { return nil }, nil
+		return d.Collateral, nil, func() error { return nil }, nil
 	}
-	authorities, until, err := c.authorities()
+	client, until, err := c.client(verifier)
 	if err != nil {
-		return nil, nil, err
-	}
-	client, err := pcs.NewClient(pcs.Config{Verifier: verifier, BaseURL: c.URL, AMDURL: c.AMDURL, RootCAs: authorities, PlainHTTPUnsafe: c.PlainHTTPUnsafe})
-	if err != nil {
-		return nil, nil, fmt.Errorf("%w: %s: %w", ErrConfig, c.setting(), err)
+		return nil, nil, nil, err
 	}
 	s, err := pcs.NewSource(pcs.SourceConfig{Fetcher: client, Verifier: verifier, Dir: c.Dir, Update: c.Update, Logger: log})
 	if err != nil {
-		return nil, nil, err
+		return nil, nil, nil, err
 	}
-	return reminding(recent(s, c.Update, recentAge, log), c.CAFile, until, log), s.Close, nil
+	if c.Update != pcs.Early {
+		early = next(s)
+	}
+	return reminding(recent(s, c.Update, recentAge, log), c.CAFile, until, log), early, s.Close, nil
+}
+
+// next returns what Intel has published and does not count yet.
+func next(s *pcs.Source) Source {
+	return func(ctx context.Context, quote []byte) (*attest.Collateral, error) {
+		r, err := pcs.RequestFor(quote)
+		if err != nil {
+			return nil, err
+		}
+		r.Update = pcs.Early
+		set, err := s.Get(ctx, r)
+		if err != nil {
+			return nil, err
+		}
+		return set.Collateral, nil
+	}
+}
+
+// client returns what asks the service, and when its authorities end; zero where the file has none of its own.
+func (c *Collateral) client(v *attest.Verifier) (*pcs.Client, time.Time, error) {
+	authorities, until, err := c.authorities()
+	if err != nil {
+		return nil, until, err
+	}
+	client, err := pcs.NewClient(pcs.Config{Verifier: v, BaseURL: c.URL, AMDURL: c.AMDURL, RootCAs: authorities, PlainHTTPUnsafe: c.PlainHTTPUnsafe})
+	if err != nil {
+		return nil, until, fmt.Errorf("%w: %s: %w", ErrConfig, c.setting(), err)
+	}
+	return client, until, nil
+}
+
+// Check finds what Open would refuse. It writes nothing and asks nobody.
+func (c *Collateral) Check(root attest.Root) error {
+	if c.Dir == "" {
+		return errNoDir
+	}
+	verifier, err := attest.NewVerifier(attest.Config{Root: root})
+	if err != nil {
+		return err
+	}
+	if c.Offline {
+		_, err := pcs.OpenDirectory(pcs.DirectoryConfig{Path: c.Dir, Verifier: verifier, Update: c.Update})
+		return err
+	}
+	_, _, err = c.client(verifier)
+	return err
+}
+
+var errNoDir = fmt.Errorf("%w: collateral.dir is missing; name a directory to keep collateral in", ErrConfig)
+
+// AuthoritiesEnd is when the last certificate in CAFile ends; zero without one. Then nothing is fetched any more.
+func (c *Collateral) AuthoritiesEnd() time.Time {
+	_, until, err := c.authorities()
+	if err != nil {
+		return time.Time{}
+	}
+	return until
 }
 
 // endorse returns what gets the certificates of AMD's chips. Nothing is opened before it is asked.

@@ -24,6 +24,8 @@ type Place struct {
 	Root attest.Root
 	// Collateral is where collateral comes from; nil where evidence goes without, since the cluster has its own.
 	Collateral Source
+	// Early is Collateral of Intel's next evaluation, which counts in some months. It judges nobody; nil where there is none.
+	Early Source
 	// Cluster is the cluster that the process belongs to; nil until a node has one. See Join.
 	Cluster *clusterfile.File
 	// Clock is the host's clock; nil is time.Now.
@@ -61,7 +63,7 @@ func Open(o Options) (*Place, error) {
 	p := &Place{TEE: tee, Root: o.Root, Log: o.Log}
 	if c := o.Collateral; c != nil {
 		p.setting = c.setting()
-		if p.Collateral, p.close, err = c.Open(p.Root, o.Log); err != nil {
+		if p.Collateral, p.Early, p.close, err = c.open(p.Root, o.Log); err != nil {
 			return nil, err
 		}
 	}
@@ -139,6 +141,6 @@ func (p *Place) Evidence(ctx context.Context, reportData [64]byte) (ratls.Eviden
 // Client returns a client of the place's cluster, which must have this epoch at least. The caller closes it.
 func (p *Place) Client(minEpoch uint64) (*client.Client, error) {
 	return client.New(client.Config{
-		ClusterID: p.Cluster.ClusterID, Endpoints: p.Cluster.Endpoints, Root: p.Root, MinEpoch: minEpoch, Attest: p.Evidence,
+		ClusterID: p.Cluster.ClusterID, Endpoints: p.Cluster.Endpoints, Root: p.Root, MinEpoch: minEpoch, Attest: p.Evidence, Clock: p.Clock,
 	})
 }

@@ -127,7 +127,7 @@ func (c *Cluster) config(slot string) (node.Config, error) {
 	}
 	before := c.places[slot]
 	return node.Config{
-		TEE: tee, Root: c.World.Root(), Collateral: c.World.Collateral, Slot: slot, ClusterID: c.Pins.ClusterID,
+		TEE: tee, Root: c.World.Root(), Collateral: c.World.Collateral, EarlyCollateral: c.World.EarlyCollateral, Slot: slot, ClusterID: c.Pins.ClusterID,
 		PeerListen: cmp.Or(before.Peer, anyPort), APIListen: cmp.Or(before.API, anyPort), AdminListen: anyPort,
 		DataDir: c.dataOf(slot), Archive: c.archive,
 		Timeouts: timeouts, Clock: c.World.Now, Logger: c.log,

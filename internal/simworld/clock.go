@@ -10,15 +10,15 @@ import (
 
 const maxClockFile = 64 // bytes
 
-// hostClock is the system's clock, shifted by the seconds in the file. The offset is a jump for whoever watches: an instant
+// hostClock is the right time, shifted by the seconds in the file. The offset is a jump for whoever watches: an instant
 // of it carries no monotonic reading, as if it had come from a host that set its clock.
-func hostClock(file string) func() time.Time {
+func hostClock(file string, now func() time.Time) func() time.Time {
 	return func() time.Time {
 		seconds := offset(file)
 		if seconds == 0 {
-			return time.Now()
+			return now()
 		}
-		return time.Now().Round(0).Add(time.Duration(seconds) * time.Second)
+		return now().Round(0).Add(time.Duration(seconds) * time.Second)
 	}
 }
 

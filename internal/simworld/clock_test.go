@@ -11,7 +11,7 @@ import (
 func TestHostClock(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "clock")
-	clock := hostClock(file)
+	clock := hostClock(file, time.Now)
 	for _, tc := range []struct {
 		text string
 		want time.Duration

@@ -95,7 +95,7 @@ func (c *Config) Open(dir string) (*Place, error) {
 		if !filepath.IsAbs(file) {
 			file = filepath.Join(dir, file)
 		}
-		place.Clock = hostClock(file)
+		place.Clock = hostClock(file, world.Now)
 	}
 	return place, nil
 }
@@ -110,7 +110,7 @@ func At(world *sim.World, machine string, outOfDate bool) (*Place, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Place{World: world, Machine: m, Clock: time.Now}, nil
+	return &Place{World: world, Machine: m, Clock: world.Now}, nil
 }
 
 // Launch runs an image on the machine.
@@ -120,7 +120,7 @@ func (p *Place) Launch(image sim.Image) (*platform.Place, error) {
 		return nil, err
 	}
 	return &platform.Place{
-		TEE: tee, Root: p.World.Root(), Collateral: p.World.Collateral, Clock: p.Clock,
+		TEE: tee, Root: p.World.Root(), Collateral: p.World.Collateral, Early: p.World.EarlyCollateral, Clock: p.Clock,
 		Warning: "simulated: machine " + p.Machine.Name() + " protects nothing",
 	}, nil
 }

@@ -66,9 +66,9 @@ export class App {
 	/** A question for posts that is on its way. It ends when nobody waits for it. */
 	#polling: { done: Promise<void>; stop: AbortController; waiting: number } | undefined;
 
-	private constructor(host: Host, to: Attested, from: Sender, history: History, resumes: boolean) {
+	private constructor(host: Host, to: Attested & { keyType: Suite }, from: Sender, history: History, resumes: boolean) {
 		this.#host = host;
-		this.#to = suitable(to, history);
+		this.#to = to;
 		this.#history = history;
 		this.#seen = this.#history.post.number;
 		this.#resumes = resumes;
@@ -80,10 +80,8 @@ export class App {
 		const host = { url: url.replace(/\/+$/, ''), policy, fetch: (...to: Parameters<typeof fetch>) => (options.fetch ?? fetch)(...to) };
 		const { sender, memory } = options;
 		if (sender === undefined && memory !== undefined) throw new TypeError('a memory belongs to a sender: name both');
-		const to = await attested(host, options.signal);
-		if (sender === undefined) return new App(host, to, await newSender(), await History.of(undefined), false);
-		const history = await History.of(memory);
-		return new App(host, to, await senderOf(sender), history, history.empty);
+		const history = await History.of(memory), resumes = sender !== undefined && history.empty, to = await current(host, history, options.signal);
+		return new App(host, to, sender === undefined ? await newSender() : await senderOf(sender), history, resumes);
 	}
 
 	/** What the evidence says about enclave and machine. */
@@ -158,6 +156,7 @@ export class App {
 		if (code === 'unknown') throw refusal(answer);
 		if ((code === 'gap' || code === 'forked') && this.#isForgotten(topic, before, answer)) return this.#deliver(topic, body, signal, named);
 		if (code === 'gap' || code === 'forked' || taken && !placed) throw misplaced(answer, next);
+		if (!taken && !placed && !free.includes(code)) throw new AppError('unknown', `${text(answer.get(reply.detail))}: the app could not note that, so its host may deliver the letter later`);
 		if (taken) this.#arrived(answer);
 		else this.#history.hungUp(toHex(id)); // there will be no answer
 		await remember(placed ? { ...next, open: false } : before);
@@ -302,10 +301,13 @@ export class App {
 	}
 
 	async #prove(signal?: AbortSignal): Promise<void> {
-		this.#to = suitable(await attested(this.#host, signal), this.#history);
+		this.#to = await current(this.#host, this.#history, signal);
 		this.#provedAt = performance.now();
 	}
 }
+
+/** Refusals after which the number of a letter is free. After all others the enclave notes that the letter never happens, if it has room. */
+const free = ['topic', 'sender', 'clock'];
 
 const randomID = () => crypto.getRandomValues(new Uint8Array(16));
 
@@ -340,6 +342,18 @@ function message(raw: Bytes): Message {
 	const value = decode(raw.subarray(4, 4 + size));
 	if (!(value instanceof Map)) throw malformed();
 	return value;
+}
+
+/** Asks for evidence, and again where its collateral is older than before: another instance of the app may know the newest. */
+async function current(host: Host, history: History, signal: AbortSignal | undefined): Promise<Attested & { keyType: Suite }> {
+	for (let attempt = 1; ; attempt++) {
+		const to = await attested(host, signal);
+		try {
+			return suitable(to, history);
+		} catch (e) {
+			if (attempt === attempts || !(e instanceof AttestationError) || e.code !== 'old_collateral') throw e;
+		}
+	}
 }
 
 /** Takes evidence with a key that letters can be sealed to. Older collateral than before may hide a revocation; letters save what was seen. */

@@ -32,6 +32,11 @@ export interface Options {
 	memory?: Memory;
 	/** Refuses a host that keeps the project without a register in the cluster, and so could bring back an older state of it. */
 	registered?: boolean;
+	/**
+	 * Keeps call from repeating a call that may have run. A runtime that is started again does not remember the calls before, so its refusal
+	 * looks as if nothing had run. Then call throws it, a CallError that is unknown, also in the rare case that the host is honest.
+	 */
+	once?: boolean;
 	/** Default: the global fetch. */
 	fetch?: typeof fetch;
 }
@@ -45,6 +50,9 @@ export interface CallOptions {
 /** The most bytes that a host answers: the largest sealed message, in Base64. */
 const maxDocument = 6 << 20, maxProblem = 64 << 10;
 
+/** How long a Client with once relies on a session, in milliseconds: one that ends in this time costs an error. */
+const askAgain = 5000;
+
 const revisionHeader = 'Claviger-Revision', speaks = 6, sinceStates = 6;
 
 interface Runtime { session: Bytes; revision: number }
@@ -57,6 +65,7 @@ export class Client {
 	readonly #o: Options;
 	#key: Promise<Bytes> | undefined;
 	#runtime: Promise<Runtime> | undefined;
+	#asked = 0; // when, for #runtime
 	#seen: Promise<Seen> | undefined;
 	#least = 1; // revision that the runtime itself has proved
 
@@ -66,7 +75,7 @@ export class Client {
 
 	/**
 	 * Runs a function with these arguments, which have to be JSON, and returns its result. A hostile host can get it run again, by
-	 * starting the enclave anew at the right moment. Use start where that matters: what its calls store happens once.
+	 * starting the enclave anew at the right moment. Where that matters, set the option once, or use start: what its calls store happens once.
 	 */
 	async call<T = unknown>(name: string, ...args: unknown[]): Promise<T> {
 		return this.callWith<T>({}, name, ...args);
@@ -111,6 +120,8 @@ export class Client {
 			// The enclave itself says that it was started again, or that the session is an old one.
 			if (reply.get(1) !== 'stale_session' || attempt === 3) return reply;
 			this.#runtime = undefined;
+			// What is for later is known after a restart, too, and to ask for a result changes nothing.
+			if (this.#o.once === true && r.later !== true && r.result === undefined) return reply;
 		}
 	}
 
@@ -194,6 +205,8 @@ export class Client {
 
 	/** What the host says of its runtime. A false session makes the enclave refuse, and nothing else. */
 	#ask(): Promise<Runtime> {
+		if (this.#o.once === true && performance.now() - this.#asked > askAgain) this.#runtime = undefined;
+		if (this.#runtime === undefined) this.#asked = performance.now();
 		return this.#runtime ??= this.#once(async () => {
 			const response = await this.#fetch('/v1/runtime', {});
 			const session = fromBase64((await readJSON(response, maxDocument)).session);

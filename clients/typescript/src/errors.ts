@@ -19,6 +19,14 @@ export class CallError extends Error {
 	) {
 		super(exception === '' ? `${code}: ${message}` : `${code}: ${exception}: ${message}`);
 	}
+
+	/**
+	 * Whether the call may have happened all the same: the host can have delivered it twice, and show the refusal of the second time.
+	 * Look for it before you call again where a call must not happen twice.
+	 */
+	get unknown(): boolean {
+		return ['stale_session', 'duplicate_invocation', 'storage_failed'].includes(this.code);
+	}
 }
 
 /** Keeps a hostile host from writing control sequences to a terminal, or more than anybody reads. */

@@ -101,8 +101,10 @@ export async function run({ policy: fixed, vectors }: Setting, site: string): Pr
 	const elsewhere: typeof fetch = (to, init) => fetch((to as string).replace('/enclave/', '/enclave/p256/'), init);
 	await refused('a store that was put back', 'rolled_back', (await again(state, { fetch: elsewhere })).call('echo', ''));
 	check('no state', await outcome(again('{}')) instanceof TypeError, '');
-	const hidden = await outcome(again(state?.replace('"evaluation":', '"evaluation":9')));
-	check('older collateral than before', hidden instanceof AttestationError && hidden.code === 'old_collateral', hidden);
+	let questions = 0; // another instance may know more
+	const counting: typeof fetch = (to, init) => { questions++; return fetch(to, init); };
+	const hidden = await outcome(again(state?.replace('"evaluation":', '"evaluation":9'), { fetch: counting }));
+	check('older collateral than before', hidden instanceof AttestationError && hidden.code === 'old_collateral' && questions === 4, [hidden, questions]);
 	const guest = await App.at(`${url}snp/`, policy, { sender, memory: { load: () => state, save: () => undefined } });
 	check('moved to a machine of AMD’s, which has no such number', guest.claims.tee === 'snp', guest.claims);
 
@@ -131,7 +133,11 @@ export async function run({ policy: fixed, vectors }: Setting, site: string): Pr
 	await visitor();
 	await visitor();
 	check('no room for all', await strangers() < 4, kept);
+	// An app that is full cannot note that it has refused a letter. Its host can deliver that later, unless the client gives it up first.
+	const turned = await App.at(small, later);
+	await refused('a refusal that is not noted', 'unknown', turned.call('echo', 'x'));
 	time = await clock(9);
+	check('given up before the next one', await outcome(turned.call('echo', 'x')) === 'x', kept);
 	check('room after nine days', await strangers() > 0, kept);
 	time = await clock(9);
 	// Begun anew: a letter that was given up, and two. Without that it would be the fourth.

@@ -26,7 +26,7 @@ export async function run({ host, cluster, deployment }: Setting): Promise<{ che
 		const got = await work.then((v: unknown) => ({ answered: v }), (e: unknown) => e);
 		check(name, want(got), got);
 	};
-	const client = (change: Partial<{ cluster: string; deployment: Deployment; fetch: Fetch }> = {}) => new Client({ host, cluster, deployment, ...change });
+	const client = (change: Partial<{ cluster: string; deployment: Deployment; fetch: Fetch; once: boolean }> = {}) => new Client({ host, cluster, deployment, ...change });
 	const token = 'a token for checks', honest = client();
 
 	// The first token claims the store, for all who run this.
@@ -131,6 +131,16 @@ export async function run({ host, cluster, deployment }: Setting): Promise<{ che
 	const list = await client({ fetch: falsely(1) }).call<string[]>('list', token);
 	check('after a false session', list.length === 2 && asked === 2, { list, asked });
 	await refused('nothing but false sessions', (e) => e instanceof CallError && e.code === 'stale_session', client({ fetch: falsely(1000) }).call('list', token));
+
+	// Where a call must not happen twice, the client does not repeat one that may have run.
+	let sent = 0;
+	asked = 0;
+	const falseOnce = falsely(1);
+	const careful = client({ once: true, fetch: (url, init) => { if (init?.method === 'POST') sent++; return falseOnce(url, init); } });
+	await refused('a call that may have run', (e) => e instanceof CallError && e.code === 'stale_session' && e.unknown && sent === 1, careful.call('list', token));
+	const afterwards = await careful.call<string[]>('list', token);
+	check('the call after it', afterwards.length === 2 && sent === 2, { afterwards, sent });
+	await refused('a refusal', (e) => e instanceof CallError && !e.unknown, careful.call('nothing'));
 	await refused('a host that is none', (e) => e instanceof HostError && e.status === 404, new Client({ host: `${host}/x`, cluster, deployment }).call('list', token));
 	return { checks, failed };
 }

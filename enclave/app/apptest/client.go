@@ -68,9 +68,9 @@ func (r *Running) trust(cfg *client.Config) error {
 // Door is the address that clients know, while the app moves behind it. It is in the hands of a host, too.
 type Door struct {
 	mu     sync.Mutex
-	to     *client.HTTP  // nil: nowhere
-	opened chan struct{} // closed when it leads somewhere
-	lose   int           // answers
+	to     []*client.HTTP // in turn; none: nowhere
+	opened chan struct{}  // closed when it leads somewhere
+	lose   int            // answers
 }
 
 // NewDoor returns a door to an app, or to nowhere yet: who comes then waits.
@@ -82,16 +82,25 @@ func NewDoor(to *Running) *Door {
 
 // Lead has the door lead to an app, or to nowhere.
 func (d *Door) Lead(to *Running) {
+	if to == nil {
+		d.Balance()
+	} else {
+		d.Balance(to)
+	}
+}
+
+// Balance has the door lead to several instances of an app that share their data: each request goes to another one.
+func (d *Door) Balance(instances ...*Running) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	switch {
-	case to == nil && d.to != nil:
-		d.to, d.opened = nil, make(chan struct{})
-	case to != nil:
-		if d.to == nil {
-			close(d.opened)
-		}
-		d.to = &client.HTTP{URL: to.App.URL + "/enclave"}
+	if len(d.to) > 0 && len(instances) == 0 {
+		d.opened = make(chan struct{})
+	} else if len(d.to) == 0 && len(instances) > 0 {
+		close(d.opened)
+	}
+	d.to = nil
+	for _, r := range instances {
+		d.to = append(d.to, &client.HTTP{URL: r.App.URL + "/enclave"})
 	}
 }
 
@@ -105,11 +114,14 @@ func (d *Door) LoseAnswers(n int) {
 func (d *Door) enter(ctx context.Context) (*client.HTTP, error) {
 	for {
 		d.mu.Lock()
-		to, opened := d.to, d.opened
-		d.mu.Unlock()
-		if to != nil {
+		opened := d.opened
+		if len(d.to) > 0 {
+			to := d.to[0]
+			d.to = append(d.to[1:], to)
+			d.mu.Unlock()
 			return to, nil
 		}
+		d.mu.Unlock()
 		select {
 		case <-opened:
 		case <-ctx.Done():

@@ -340,11 +340,14 @@ func (e *Engine) installPrelude(ctx context.Context, in *instance, env *environm
 	if err != nil {
 		return err
 	}
+	if _, err := in.call(ctx, fnFreeValue, js, f); err != nil { // with the whole source text
+		return err
+	}
 	for _, f := range []struct { // in this order at each start: saved programs are bound to the result
 		key string
 		v   *value
 	}{
-		{"dispatch", &env.dispatch}, {"describe", &env.describe}, {"timers", &env.timers}, {"collect", &env.collect},
+		{"dispatch", &env.dispatch}, {"later", &env.later}, {"result", &env.result}, {"hold", &env.hold}, {"describe", &env.describe}, {"timers", &env.timers}, {"collect", &env.collect},
 	} {
 		p, err := in.put(ctx, []byte(f.key))
 		if err != nil {

@@ -372,7 +372,7 @@ func TestProgramLimits(t *testing.T) {
 // TestInterpreter runs the same code without a compiler, in a small memory, and closes the engine afterwards.
 func TestInterpreter(t *testing.T) {
 	t.Parallel()
-	e, err := New(t.Context(), Config{Mode: Interpreter, Limits: Limits{Memory: 8 << 20, Deadline: time.Minute}, Concurrency: 1})
+	e, err := New(t.Context(), Config{Mode: Interpreter, Limits: Limits{Memory: 8 << 20, Deadline: time.Minute, LoadDeadline: 5 * time.Minute}, Concurrency: 1})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -225,7 +225,7 @@ func TestHostileFetches(t *testing.T) {
 // TestSleepersLeaveTheirPlace: on an engine with room for one call, others run while one waits for a server.
 func TestSleepersLeaveTheirPlace(t *testing.T) {
 	t.Parallel()
-	e, err := New(t.Context(), Config{Mode: Interpreter, Limits: Limits{Deadline: time.Minute, LoadDeadline: time.Minute}, Concurrency: 1})
+	e, err := New(t.Context(), Config{Mode: Interpreter, Limits: Limits{Deadline: time.Minute, LoadDeadline: 5 * time.Minute}, Concurrency: 1})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -50,7 +50,7 @@ func (s *snapshot) fingerprint(wasm []byte, mode Mode) [32]byte {
 	h.Write(module[:])
 	e := &s.env
 	_ = binary.Write(h, binary.BigEndian, []uint64{uint64(mode), uint64(s.pages), uint64(s.maxPages), uint64(s.sp), uint64(s.stackLow),
-		uint64(e.runtime), uint64(e.context), e.dispatch, e.describe, e.timers, e.collect})
+		uint64(e.runtime), uint64(e.context), e.dispatch, e.later, e.result, e.hold, e.describe, e.timers, e.collect})
 	for _, r := range s.runs {
 		_ = binary.Write(h, binary.BigEndian, []uint64{uint64(r.at), uint64(len(r.data))})
 		h.Write(r.data)
@@ -72,6 +72,15 @@ func (e *Engine) binding(bundle *Bundle, l *Limits) [32]byte {
 		b = append(b, "by code point"...)
 	}
 	return sha256.Sum256(b)
+}
+
+// ImageID names what the Image of a bundle's program is for: engines that give the same id take each other's images.
+func (e *Engine) ImageID(b Bundle) (id [32]byte, err error) {
+	limits, err := b.Limits.within(e.limits)
+	if err != nil {
+		return id, err
+	}
+	return e.binding(&b, &limits), nil
 }
 
 // Image returns the program's evaluated snapshot for [Engine.LoadImage].

@@ -42,6 +42,7 @@ const (
 	fnDupValue
 	fnSetRejectionTracker
 	fnSetGCThreshold
+	fnIsJobPending
 	fnCount
 )
 
@@ -51,6 +52,7 @@ var exportNames = [fnCount]string{
 	"JS_GetException", "JS_FreeValue", "JS_RunGC", "JS_NewStringLen", "JS_ToCStringLen2", "JS_FreeCString",
 	"JS_PromiseState", "JS_PromiseResult", "JS_ExecutePendingJob", "JS_GetTypedArrayType", "JS_GetUint8Array",
 	"JS_NewUint8ArrayCopy", "JS_HasException", "JS_DupValue", "JS_SetHostPromiseRejectionTracker", "JS_SetGCThreshold",
+	"JS_IsJobPending",
 }
 
 // value is a JSValue of the 32-bit engine: the tag in the upper half, a pointer or an integer in the lower.
@@ -59,6 +61,7 @@ type value = uint64
 // Tags of quickjs.h.
 const (
 	tagStringRope = -6
+	tagSymbol     = -8
 	tagString     = -7
 	tagModule     = -3
 	tagObject     = -1
@@ -88,6 +91,8 @@ type instance struct {
 	// the engine have a second set. A third level cannot occur: those calls never run script code. Each is made on first use,
 	// since most calls need few of them.
 	fns, nested [fnCount]api.Function
+	// The arguments and the result of a call, for each of the two: an array of the call's own would be on the heap.
+	stack, nestedStack [6]uint64
 
 	stackBottom uint32 // how far down stackLow may go
 	grown       bool   // the native stacks may take deepStacks
@@ -118,14 +123,17 @@ func (e *Engine) newInstance(ctx context.Context) (*instance, error) {
 	return in, nil
 }
 
-// close ends an instance and wipes memory on Go's heap, which the collector would otherwise keep as it is for a while.
+// close ends an instance and wipes memory on Go's heap, which the collector would otherwise keep as it is for a while. The next instance
+// may have the same memory. So a mistaken use of this one has to panic, or it would read and write what belongs to another program.
 func (in *instance) close(ctx context.Context) {
 	if !in.engine.linear() {
 		if view, ok := in.mem.Read(0, uint32(in.pages.Get())*pageSize); ok {
 			clear(view)
 		}
 	}
-	_ = in.mod.Close(ctx)
+	mod := in.mod
+	*in = instance{}
+	_ = mod.Close(ctx)
 }
 
 // Beside its memory an instance has some tables and the functions' native stacks, which grow with recursion, doubling, up to
@@ -164,24 +172,23 @@ func (in *instance) shedStacks() {
 
 // call enters the engine from outside. An error means a trap or a halt: the instance is spoilt.
 func (in *instance) call(ctx context.Context, fn export, args ...uint64) (uint64, error) {
-	return in.invoke(ctx, &in.fns, fn, args)
+	return in.invoke(ctx, &in.fns, &in.stack, fn, args)
 }
 
 // reenter calls back into the engine from a host function; a trap in there unwinds the outer call as well.
 func (in *instance) reenter(ctx context.Context, fn export, args ...uint64) uint64 {
-	v, err := in.invoke(ctx, &in.nested, fn, args)
+	v, err := in.invoke(ctx, &in.nested, &in.nestedStack, fn, args)
 	if err != nil {
 		stateOf(ctx).halt(ErrTrap)
 	}
 	return v
 }
 
-func (in *instance) invoke(ctx context.Context, set *[fnCount]api.Function, fn export, args []uint64) (uint64, error) {
+func (in *instance) invoke(ctx context.Context, set *[fnCount]api.Function, stack *[6]uint64, fn export, args []uint64) (uint64, error) {
 	if set[fn] == nil {
 		set[fn] = in.mod.ExportedFunction(exportNames[fn])
 	}
-	var stack [6]uint64
-	copy(stack[:], args)
+	clear(stack[copy(stack[:], args):])
 	if err := set[fn].CallWithStack(ctx, stack[:]); err != nil {
 		return 0, err
 	}

@@ -2,16 +2,32 @@ package engine
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"sync"
 	"testing"
 )
 
+// loadAlone loads a program into an engine of its own. In the shared one, calls of other tests may end the program's idle instances.
+func loadAlone(t *testing.T, code string) *Program {
+	t.Helper()
+	e, err := New(t.Context(), Config{Mode: Compiler, Limits: engineFor(t).Limits(), Concurrency: 2, Code: KeptCode()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { e.Close(context.Background()) })
+	p, err := e.Load(t.Context(), Bundle{Code: []byte(code)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return p
+}
+
 // TestNothingStays leaves traces wherever a script can and looks for them in the next call, which gets the same
 // instance.
 func TestNothingStays(t *testing.T) {
 	t.Parallel()
-	p := load(t, `
+	p := loadAlone(t, `
 		let count = 0; const list = [], cache = new Map(), weak = new WeakMap(), anchor = {};
 		export async function mark(secret) {
 			count++; list.push(secret); cache.set("s", secret); weak.set(anchor, secret); globalThis.leak = secret;
@@ -63,11 +79,41 @@ func TestNothingStays(t *testing.T) {
 	p.engine.pool.put(t.Context(), p, in)
 }
 
+// TestEndedInstanceIsOutOfReach: the next instance may have its memory.
+func TestEndedInstanceIsOutOfReach(t *testing.T) {
+	t.Parallel()
+	p := loadAlone(t, echo)
+	old, err := p.start(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	old.close(t.Context())
+	next, err := p.start(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer next.close(t.Context())
+	view, _ := next.mem.Read(0, next.mem.Size())
+	view[0] ^= 0xff
+	want := bytes.Clone(view)
+	func() {
+		defer func() {
+			if recover() == nil {
+				t.Error("an instance that has ended can still be used")
+			}
+		}()
+		_ = old.restore(p.snap)
+	}()
+	if !bytes.Equal(view, want) {
+		t.Error("it wrote into the memory of the next one")
+	}
+}
+
 // TestMemoryIsTheSame checks that a recycled instance, whose real memory does not shrink, gives a script neither more nor
 // less than a new one: otherwise one call could signal to the next.
 func TestMemoryIsTheSame(t *testing.T) {
 	t.Parallel()
-	p := load(t, `export function grow(n) { const b = new Uint8Array(n); b.fill(255); return b.length }
+	p := loadAlone(t, `export function grow(n) { const b = new Uint8Array(n); b.fill(255); return b.length }
 		export function fits() { let n = 0; const a = []; try { for (;;) { a.push(new ArrayBuffer(1 << 20)); n++ } } catch { a.length = 0; return n } }`)
 	h := newHost()
 	first := call(t, p, "fits", "[]", h)

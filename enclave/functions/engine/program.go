@@ -241,11 +241,62 @@ func (st *state) invoke(ctx context.Context, env *environment, function string, 
 	if err != nil {
 		return 0, err
 	}
-	promise, err := st.in.callValue(ctx, env, env.dispatch, name, text)
+	v, err := st.in.callValue(ctx, env, env.dispatch, name, text)
+	if err != nil {
+		return 0, err
+	}
+	v, there, err := st.there(ctx, env, v)
+	if err != nil {
+		return 0, err
+	}
+	f, of := env.later, []value(nil)
+	if there {
+		json, err := st.in.callValue(ctx, env, env.result, v)
+		if err != nil {
+			return 0, err
+		}
+		if idle, err := st.idle(ctx, env); err != nil || idle && isText(json) {
+			return json, err
+		}
+		f, of = env.hold, []value{json}
+	}
+	promise, err := st.in.callValue(ctx, env, f, of...)
 	if err != nil {
 		return 0, err
 	}
 	return st.settle(ctx, env, promise)
+}
+
+// there returns what a function's result is, if to await it would change nothing: it is no promise, or one that is fulfilled, and no
+// other work is waiting, which would come first.
+func (st *state) there(ctx context.Context, env *environment, v value) (value, bool, error) {
+	if tagOf(v) == tagSymbol {
+		return 0, false, nil
+	}
+	if idle, err := st.idle(ctx, env); err != nil || !idle {
+		return 0, false, err
+	}
+	if tagOf(v) != tagObject {
+		return v, true, nil
+	}
+	status, err := st.in.call(ctx, fnPromiseState, uint64(env.context), v)
+	if err != nil {
+		return 0, false, err
+	}
+	switch int32(status) {
+	case promiseFulfilled:
+		v, err = st.in.call(ctx, fnPromiseResult, uint64(env.context), v)
+		return v, err == nil, err
+	case promisePending, promiseRejected:
+		return 0, false, nil
+	}
+	return v, true, nil
+}
+
+// idle reports whether no work is waiting.
+func (st *state) idle(ctx context.Context, env *environment) (bool, error) {
+	n, err := st.in.call(ctx, fnIsJobPending, uint64(env.runtime))
+	return uint32(n) == 0, err
 }
 
 // take finds memory for a call, in the budget or else among the large calls, and an idle instance if there is one.

@@ -100,9 +100,11 @@ func (in *instance) newString(ctx context.Context, env *environment, s []byte) (
 	return v, nil
 }
 
+func isText(v value) bool { return tagOf(v) == tagString || tagOf(v) == tagStringRope }
+
 // text copies a string value of at most max bytes out of the instance.
 func (in *instance) text(ctx context.Context, env *environment, v value, max int) ([]byte, error) {
-	if t := tagOf(v); t != tagString && t != tagStringRope {
+	if !isText(v) {
 		return nil, ErrTrap // the prelude's own functions return strings
 	}
 	lenPtr, err := in.call(ctx, fnMalloc, 8)

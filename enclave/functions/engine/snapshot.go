@@ -2,6 +2,7 @@ package engine
 
 import (
 	"bytes"
+	"encoding/binary"
 	"fmt"
 	"iter"
 )
@@ -29,7 +30,10 @@ const runSize = 4 << 10
 // environment are addresses inside the snapshot's memory.
 type environment struct {
 	runtime, context uint32
-	dispatch         value // (name, arguments JSON) → promise of result JSON
+	dispatch         value // (name, arguments JSON) → result, a promise of it, or a symbol: ask later
+	later            value // () → promise of result JSON
+	result           value // (result) → result JSON, or a promise of it
+	hold             value // (result JSON or a promise of it) → promise of result JSON
 	describe         value // (thrown value) → JSON of name, message, stack
 	timers           value // () → whether a timer ran
 	collect          value // (exports) → JSON of names
@@ -45,6 +49,7 @@ func (in *instance) takeSnapshot(env environment, maxPages uint32, limit int) (*
 	}
 	s := &snapshot{pages: pages, maxPages: maxPages, sp: uint32(in.sp.Get()), stackLow: in.bottom(), env: env}
 	clear(view[s.stackLow-redZone : s.sp-redZone])
+	wipeFree(view, s.stackLow-redZone-blockOverhead)
 	total := 0
 	for at, end := range nonZero(view) {
 		total += end - at
@@ -56,6 +61,26 @@ func (in *instance) takeSnapshot(env environment, maxPages uint32, limit int) (*
 		s.runs = append(s.runs, run{at: uint32(at), data: bytes.Clone(view[at:end])})
 	}
 	return s, nil
+}
+
+// wipeFree zeroes the blocks that the module's allocator, dlmalloc, has free from one block upwards. They keep what was in them, such as
+// the source text of a bundle, and each call would start with copying it.
+func wipeFree(view []byte, at uint32) {
+	const (
+		inUse, flags = 2, 7
+		links        = 32 // bytes at the beginning of a free block
+	)
+	for int(at)+blockOverhead <= len(view) {
+		head := binary.LittleEndian.Uint32(view[at+4:])
+		size := head &^ flags
+		if size < blockOverhead || int(size) > len(view)-int(at) {
+			return // the heap ends here, or the bundle has damaged its own
+		}
+		if head&inUse == 0 && size > links {
+			clear(view[at+links : at+size])
+		}
+		at += size
+	}
 }
 
 // nonZero yields where the pieces of memory that are not zero begin and end, in steps of runSize.

@@ -14,7 +14,18 @@ func TestStackIsWiped(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p.engine.pool.put(t.Context(), p, in)
+	defer in.close(t.Context()) // the pool never has it: it may end an instance at any time
+	call := func(depth string) {
+		t.Helper()
+		st, ctx, cancel := newState(t.Context(), in, newHost(), &p.limits, p.limits.Deadline)
+		defer cancel()
+		if _, err := st.call(ctx, p.snap.env, p.anew, "deep", []byte(depth)); err != nil {
+			t.Fatal(err)
+		}
+		if err := in.restore(p.snap); err != nil {
+			t.Fatal(err)
+		}
+	}
 	bottom, top := p.snap.stackLow, p.snap.stackLow+stackSize-redZone
 	stack := func() []byte {
 		t.Helper()
@@ -27,9 +38,7 @@ func TestStackIsWiped(t *testing.T) {
 	clean := bytes.Clone(stack())
 	shallow := in.stackLow.Get()
 	for _, depth := range []string{"[3]", "[1500]", "[3]"} {
-		if _, err := p.Call(t.Context(), "deep", []byte(depth), newHost()); err != nil {
-			t.Fatal(err)
-		}
+		call(depth)
 		if !bytes.Equal(stack(), clean) || in.stackLow.Get() != shallow {
 			t.Errorf("after a call of depth %s something is left on the stack", depth)
 		}

@@ -36,6 +36,7 @@ func ConformTable(t *testing.T, open func(testing.TB) persist.Table) {
 		{"one winner for each version", testWinners},
 		{"readers see whole versions", testReaders},
 		{"one founder", testFounders},
+		{"several stores in one step", testJoint},
 	} {
 		t.Run(c.name, func(t *testing.T) { c.run(t, suite{open: open, store: strings.ToLower("conform-" + rand.Text())}) })
 	}
@@ -438,5 +439,58 @@ func testFounders(t *testing.T, s suite) {
 	all.Wait()
 	if n := first.Load(); n != 1 {
 		t.Fatalf("%d of %d were told that they founded the store", n, founders)
+	}
+}
+
+// testJoint commits several stores at a time, as hosts do that have one of them in common.
+func testJoint(t *testing.T, s suite) {
+	joint := func(table persist.Table) persist.Joint {
+		j, ok := table.(persist.Joint)
+		if !ok {
+			t.Skip("SKIPPED: this Table takes one store at a time")
+		}
+		return j
+	}
+	table, common, own := joint(s.open(t)), s.store, func(i int) string { return fmt.Sprintf("%s-%d", s.store, i) }
+	one := func(store string, n uint64, pages ...persist.Page) persist.StoreCommit {
+		return persist.StoreCommit{Store: store, Commit: version(n, store, pages...)}
+	}
+	page := randomPage(persist.MaxPage)
+	if err := table.CommitAll(t.Context(), []persist.StoreCommit{one(common, 1), one(own(0), 1, page), one(own(1), 1, page, randomPage(persist.MaxPage))}); err != nil {
+		t.Fatal(err)
+	}
+	wantPages(t, table, own(0), []persist.PageID{page.ID}, [][]byte{page.Data})
+	wantPages(t, table, common, []persist.PageID{page.ID}, [][]byte{nil})
+	err := table.CommitAll(t.Context(), []persist.StoreCommit{one(common, 2), one(own(0), 3), one(own(1), 2), one(own(2), 2)})
+	refused, ok := errors.AsType[*persist.Refused](err)
+	if !ok || !errors.Is(err, persist.ErrConflict) || !slices.Equal(refused.Stores, []string{own(0), own(2)}) {
+		t.Fatalf("two of four versions do not follow: %v", err)
+	}
+	for _, store := range []string{common, own(0), own(1)} {
+		wantHead(t, table, store, 0, version(1, store).Head)
+	}
+
+	const hosts, rounds = 4, 20
+	var all sync.WaitGroup
+	for h := range hosts {
+		table := joint(s.open(t))
+		all.Go(func() {
+			for n := uint64(1); n <= rounds; {
+				head, err := table.Head(t.Context(), common, 0)
+				if err == nil {
+					err = table.CommitAll(t.Context(), []persist.StoreCommit{one(common, head.Version+1), one(own(10+h), n), one(own(20+h), n)})
+				}
+				if err == nil {
+					n++
+				} else if refused, ok := errors.AsType[*persist.Refused](err); !ok || !slices.Equal(refused.Stores, []string{common}) {
+					t.Errorf("host %d, version %d: %v", h, n, err)
+					return
+				}
+			}
+		})
+	}
+	all.Wait()
+	if head, err := table.Head(t.Context(), common, 0); err != nil || head.Version != hosts*rounds+1 {
+		t.Errorf("the common store has version %d after %d commits, %v", head.Version, hosts*rounds+1, err)
 	}
 }

@@ -2,7 +2,7 @@ package persisttest
 
 import (
 	"context"
-	"fmt"
+	"maps"
 	"slices"
 	"sync"
 
@@ -25,6 +25,25 @@ func (t *Table) rows(store string) *rows {
 		return r
 	}
 	return &rows{pages: map[persist.PageID][]byte{}}
+}
+
+// Clone returns a copy of what the table has at this moment.
+func (t *Table) Clone() *Table {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	c := &Table{stores: map[string]*rows{}}
+	for name, r := range t.stores {
+		c.stores[name] = &rows{heads: slices.Clone(r.heads), pages: maps.Clone(r.pages)}
+	}
+	return c
+}
+
+// PutBack makes a store what another table has of it, as a host does who restores one store and not the others.
+func (t *Table) PutBack(store string, from *Table) {
+	old := from.Clone().rows(store)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.stores[store] = old
 }
 
 // Head implements persist.Table.
@@ -54,23 +73,36 @@ func (t *Table) Pages(ctx context.Context, store string, ids []persist.PageID) (
 
 // Commit implements persist.Table.
 func (t *Table) Commit(ctx context.Context, store string, c *persist.Commit) error {
+	return t.CommitAll(ctx, []persist.StoreCommit{{Store: store, Commit: c}})
+}
+
+// CommitAll implements persist.Joint.
+func (t *Table) CommitAll(ctx context.Context, all []persist.StoreCommit) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	r := t.rows(store)
-	if have := uint64(len(r.heads)); c.Head.Version != have+1 {
-		return fmt.Errorf("%w: version %d after %d", persist.ErrConflict, c.Head.Version, have)
+	var late []string
+	for _, s := range all {
+		if have := uint64(len(t.rows(s.Store).heads)); s.Commit.Head.Version != have+1 {
+			late = append(late, s.Store)
+		}
 	}
-	r.heads = append(r.heads, slices.Clone(c.Head.Sealed))
-	for _, p := range c.Pages {
-		r.pages[p.ID] = slices.Clone(p.Data)
+	if len(late) > 0 {
+		return &persist.Refused{Stores: late}
 	}
 	if t.stores == nil {
 		t.stores = map[string]*rows{}
 	}
-	t.stores[store] = r
+	for _, s := range all {
+		r := t.rows(s.Store)
+		r.heads = append(r.heads, slices.Clone(s.Commit.Head.Sealed))
+		for _, p := range s.Commit.Pages {
+			r.pages[p.ID] = slices.Clone(p.Data)
+		}
+		t.stores[s.Store] = r
+	}
 	return nil
 }
 

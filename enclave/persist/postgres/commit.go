@@ -25,10 +25,23 @@ const (
 // sending pages. A commit whose answer got lost is looked for and, if it did not happen, repeated: so ErrConflict, or no
 // error, is the truth in these cases too. [ErrUnknown] is the answer only where time ran out before the server was back.
 func (t *Table) Commit(ctx context.Context, store string, c *persist.Commit) error {
-	if err := check(c); err != nil {
-		return err
+	return t.CommitAll(ctx, []persist.StoreCommit{{Store: store, Commit: c}})
+}
+
+// CommitAll implements [persist.Joint], as one transaction. The first store is the one that all such commits have in common: there they wait
+// for each other, and not at the others, which would be a deadlock.
+func (t *Table) CommitAll(ctx context.Context, all []persist.StoreCommit) error {
+	for _, s := range all {
+		if err := check(&s); err != nil {
+			return err
+		}
 	}
-	w := writer{t: t, store: store, c: c, token: pgtype.UUID{Valid: true}}
+	if len(all) > 1 {
+		t.mu.Lock()
+		t.common = all[0].Store
+		t.mu.Unlock()
+	}
+	w := writer{t: t, all: all, ids: make([]int64, len(all)), token: pgtype.UUID{Valid: true}}
 	rand.Read(w.token.Bytes[:])
 	if err := t.run(ctx, w.attempt); err != nil {
 		if w.unknown && !errors.Is(err, persist.ErrConflict) {
@@ -40,9 +53,10 @@ func (t *Table) Commit(ctx context.Context, store string, c *persist.Commit) err
 	return nil
 }
 
-func check(c *persist.Commit) error {
+func check(s *persist.StoreCommit) error {
+	c := s.Commit
 	if c.Head.Version == 0 || c.Head.Version > math.MaxInt64 {
-		return fmt.Errorf("%w: no version comes before %d", persist.ErrConflict, c.Head.Version)
+		return &persist.Refused{Stores: []string{s.Store}}
 	}
 	if len(c.Head.Sealed) > persist.MaxHead {
 		return fmt.Errorf("%w: the head has %d bytes, and %d are allowed", persist.ErrTooLarge, len(c.Head.Sealed), persist.MaxHead)
@@ -55,38 +69,50 @@ func check(c *persist.Commit) error {
 	return nil
 }
 
-// writer is one commit, through all its attempts.
+// writer is one commit of one or more stores, through all its attempts.
 type writer struct {
 	t     *Table
-	store string
-	c     *persist.Commit
+	all   []persist.StoreCommit
+	ids   []int64     // numbers of the stores; 0 for one whose version is not to be had
 	token pgtype.UUID // tells this commit from others that want the same version
 
 	unknown bool // an earlier attempt may have happened
 }
 
-// attempt claims the version, and only then sends pages.
+// attempt claims the versions, and only then sends pages.
 func (w *writer) attempt(ctx context.Context, c *pgx.Conn) error {
-	id, err := w.claim(ctx, c)
-	if err != nil {
+	if err := w.claim(ctx, c); err != nil {
 		return err
 	}
-	if id == 0 {
+	if slices.Contains(w.ids, 0) {
 		return w.late(ctx, c)
 	}
-	chunks := chunksOf(w.c.Pages)
-	for len(chunks) > 1 {
-		// Each in a message of its own: while the server waits for one, it watches the time.
-		if _, err := c.Exec(ctx, w.t.sql.addPages, addPages(id, chunks[0])...); err != nil {
-			return err
+	var last [][]any // arguments of the statements that go with the end
+	size := 0
+	for i, s := range w.all {
+		for _, pages := range chunksOf(s.Commit.Pages) {
+			for _, p := range pages {
+				size += len(p.Data)
+			}
+			if last = append(last, addPages(w.ids[i], pages)); size <= sendBytes {
+				continue
+			}
+			// Each in a message of its own: while the server waits for one, it watches the time.
+			for _, args := range last {
+				if _, err := c.Exec(ctx, w.t.sql.addPages, args...); err != nil {
+					return err
+				}
+			}
+			last, size = nil, 0
 		}
-		chunks = chunks[1:]
 	}
-	err = w.t.commit(ctx, c, func(b *pgx.Batch) {
-		for _, pages := range chunks {
-			b.Queue(w.t.sql.addPages, addPages(id, pages)...)
+	err := w.t.commit(ctx, c, func(b *pgx.Batch) {
+		for _, args := range last {
+			b.Queue(w.t.sql.addPages, args...)
 		}
-		w.finish(b, id)
+		for i, s := range w.all {
+			w.finish(b, w.ids[i], s.Commit)
+		}
 	})
 	if err != nil && !aborted(err) && !errors.Is(err, errRolledBack) {
 		w.unknown = true
@@ -94,19 +120,21 @@ func (w *writer) attempt(ctx context.Context, c *pgx.Conn) error {
 	return err
 }
 
-// claim begins the transaction and inserts the head. It returns the number of the store, or 0 if the version is not to be had.
-func (w *writer) claim(ctx context.Context, c *pgx.Conn) (id int64, err error) {
-	err = batch(ctx, c, func(b *pgx.Batch) {
+// claim begins the transaction and inserts the heads.
+func (w *writer) claim(ctx context.Context, c *pgx.Conn) error {
+	clear(w.ids)
+	return batch(ctx, c, func(b *pgx.Batch) {
 		w.t.begin(b)
-		if w.c.Head.Version == 1 {
-			b.Queue(w.t.sql.create, w.store)
+		for i, s := range w.all {
+			if s.Commit.Head.Version == 1 {
+				b.Queue(w.t.sql.create, s.Store)
+			}
+			b.Queue(w.t.sql.claim, s.Store, int64(s.Commit.Head.Version), w.token, nonNil(s.Commit.Head.Sealed)).Query(func(rows pgx.Rows) error {
+				_, err := pgx.ForEachRow(rows, []any{&w.ids[i]}, func() error { return nil })
+				return err
+			})
 		}
-		b.Queue(w.t.sql.claim, w.store, int64(w.c.Head.Version), w.token, nonNil(w.c.Head.Sealed)).Query(func(rows pgx.Rows) error {
-			_, err := pgx.ForEachRow(rows, []any{&id}, func() error { return nil })
-			return err
-		})
 	})
-	return id, err
 }
 
 // begin queues the beginning of a transaction that ends in time and is durable.
@@ -117,10 +145,11 @@ func (t *Table) begin(b *pgx.Batch) {
 
 // late ends an attempt that did not get its version: it is somebody else's, or an earlier attempt did write it.
 func (w *writer) late(ctx context.Context, c *pgx.Conn) error {
-	if w.unknown {
-		mine := false
+	// An earlier attempt has written all versions or none. If one can be had now, it was none.
+	if w.unknown && !slices.ContainsFunc(w.ids, func(id int64) bool { return id != 0 }) {
+		mine, s := false, w.all[0]
 		err := w.t.commit(ctx, c, func(b *pgx.Batch) {
-			b.Queue(w.t.sql.mine, w.store, int64(w.c.Head.Version), w.token).QueryRow(func(row pgx.Row) error { return row.Scan(&mine) })
+			b.Queue(w.t.sql.mine, s.Store, int64(s.Commit.Head.Version), w.token).QueryRow(func(row pgx.Row) error { return row.Scan(&mine) })
 			w.t.follow(c, b)
 		})
 		if err != nil || mine {
@@ -129,16 +158,22 @@ func (w *writer) late(ctx context.Context, c *pgx.Conn) error {
 	} else if _, err := c.Exec(ctx, "rollback"); err != nil {
 		_ = c.Close(ctx) // the answer is known
 	}
-	return fmt.Errorf("%w: version %d does not follow the newest one", persist.ErrConflict, w.c.Head.Version)
+	refused := &persist.Refused{}
+	for i, s := range w.all {
+		if w.ids[i] == 0 {
+			refused.Stores = append(refused.Stores, s.Store)
+		}
+	}
+	return refused
 }
 
-// finish queues all that makes the version.
-func (w *writer) finish(b *pgx.Batch, id int64) {
-	version := int64(w.c.Head.Version)
+// finish queues all that makes a version.
+func (w *writer) finish(b *pgx.Batch, id int64, c *persist.Commit) {
+	version := int64(c.Head.Version)
 	b.Queue(w.t.sql.advance, id, version)
-	if version > 1 || len(w.c.Unused) > 0 {
+	if version > 1 || len(c.Unused) > 0 {
 		part := 0
-		for ids := range slices.Chunk(w.c.Unused, unusedPages) {
+		for ids := range slices.Chunk(c.Unused, unusedPages) {
 			b.Queue(w.t.sql.addUnused, id, version, part, uuids(ids))
 			part++
 		}

@@ -72,6 +72,15 @@ func (c Config) withDefaults() (Config, error) {
 	return c, nil
 }
 
+// Check finds what Open would refuse without asking the server. It reads the files that the URL names, and connects to nothing.
+func (c Config) Check() error {
+	c, err := c.withDefaults()
+	if err == nil {
+		_, err = c.pool()
+	}
+	return err
+}
+
 // pool returns the settings of the connections.
 func (c Config) pool() (*pgxpool.Config, error) {
 	var p *pgxpool.Config
@@ -125,15 +134,17 @@ func badURL(text string, err error) error {
 type Table struct {
 	pool    *pgxpool.Pool
 	turns   *pgxpool.Pool // for Turn
+	first   *pgxpool.Pool // for that of the common store: the others wait for its end while they have theirs
 	sql     statements
 	timeout time.Duration
 	keep    time.Duration
 	log     *slog.Logger
 
-	mu       sync.Mutex // guards the two below it
+	mu       sync.Mutex // guards the three below it
 	sweeping bool       // one goroutine removes what is unused
 	rest     time.Time  // when it was last done
 	sweeper  sync.WaitGroup
+	common   string // the store that others are committed with
 	closing  context.Context
 	close    context.CancelFunc
 }
@@ -161,7 +172,15 @@ func Open(ctx context.Context, c Config) (*Table, error) {
 		pool.Close()
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
-	t := &Table{pool: pool, turns: turns, sql: statementsFor(c.Schema), timeout: c.Timeout, keep: c.Keep, log: c.Logger}
+	waiting = waiting.Copy()
+	waiting.MaxConns = 1
+	first, err := pgxpool.NewWithConfig(ctx, waiting)
+	if err != nil {
+		pool.Close()
+		turns.Close()
+		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
+	}
+	t := &Table{pool: pool, turns: turns, first: first, sql: statementsFor(c.Schema), timeout: c.Timeout, keep: c.Keep, log: c.Logger}
 	t.closing, t.close = context.WithCancel(context.Background())
 	if err := t.prepareSchema(ctx, c.Schema); err != nil {
 		t.Close()
@@ -176,6 +195,7 @@ func (t *Table) Close() {
 	t.close()
 	t.mu.Unlock()
 	t.sweeper.Wait()
+	t.first.Close()
 	t.turns.Close()
 	t.pool.Close()
 }

@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/claviger/claviger/enclave/persist"
 )
 
 // Errors of this package; match them with errors.Is. A [Table.Commit] that fails with another error than ErrUnknown has
@@ -20,7 +22,7 @@ var (
 	// ErrReadOnly: the server takes no changes, or is a standby, which may not know the newest version.
 	ErrReadOnly = errors.New("postgres: the database is read-only or a standby; connect to the primary (target_session_attrs=read-write)")
 	// ErrFull: the server has no disk or memory left.
-	ErrFull = errors.New("postgres: the database has run out of disk or memory")
+	ErrFull = fmt.Errorf("postgres: the database has run out of disk or memory: %w", persist.ErrNoRoom)
 	// ErrSchema: the schema was made by a later build, is gone, or the role may not use or make it.
 	ErrSchema = errors.New("postgres: the schema does not fit this build, or this role may not use it")
 	// ErrNotDurable: the server forgets acknowledged commits when its machine fails.

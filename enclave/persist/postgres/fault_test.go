@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -129,12 +130,14 @@ func testLostAnswers(t *testing.T, server *postgrestest.Server, schema string) {
 func testOvertakenWhileLost(t *testing.T, server *postgrestest.Server, schema string) {
 	proxy := postgrestest.NewProxy(t, server)
 	table, other := open(t, Config{Schema: schema, URL: proxy.URL()}), open(t, Config{Schema: schema, URL: server.URL()})
-	during := func(store string, lost <-chan struct{}, version uint64) error {
+	during := func(store string, lost <-chan struct{}, version uint64, along ...persist.StoreCommit) error {
 		t.Helper()
 		proxy.Refuse(true)
 		defer proxy.Refuse(false)
 		done := make(chan error)
-		go func() { done <- table.Commit(t.Context(), store, newCommit(1, "me", 10)) }()
+		go func() {
+			done <- table.CommitAll(t.Context(), append(along, persist.StoreCommit{Store: store, Commit: newCommit(1, "me", 10)}))
+		}()
 		await(t, lost, done)
 		commit(t, other, store, newCommit(version, "other", 10))
 		proxy.Refuse(false)
@@ -149,6 +152,19 @@ func testOvertakenWhileLost(t *testing.T, server *postgrestest.Server, schema st
 		t.Errorf("version 1 is another host's, and who lost was told %v", err)
 	}
 	wantHead(t, other, "request", 1, "other/1")
+	// With others in the same step.
+	along := func(n uint64) persist.StoreCommit {
+		return persist.StoreCommit{Store: "common", Commit: newCommit(n, "me", 10)}
+	}
+	if err := during("answer-2", proxy.LoseAnswer(), 2, along(1)); err != nil {
+		t.Errorf("two stores are written, and their writer was told %v", err)
+	}
+	err := during("request-2", proxy.LoseRequest(), 1, along(2))
+	if refused, ok := errors.AsType[*persist.Refused](err); !ok || !slices.Equal(refused.Stores, []string{"request-2"}) {
+		t.Errorf("one of two stores is another host's, and who lost was told %v", err)
+	}
+	wantHead(t, other, "common", 0, "me/1")
+	commit(t, other, "common", newCommit(2, "other", 10))
 }
 
 // testLateAnswers holds back what the server says for longer than a call has.

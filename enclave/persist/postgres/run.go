@@ -53,6 +53,7 @@ func (t *Table) run(ctx context.Context, work func(context.Context, *pgx.Conn) e
 		if v.is == ErrReadOnly && n == 1 {
 			t.pool.Reset() // after a failover all connections lead to the old primary
 			t.turns.Reset()
+			t.first.Reset()
 		}
 		pause = min(2*pause, longestPause)
 	}

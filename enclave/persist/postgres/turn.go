@@ -24,7 +24,13 @@ var _ persist.Queue = (*Table)(nil)
 func (t *Table) Turn(ctx context.Context, store string) (done func(), err error) {
 	whole, cancel := context.WithTimeout(ctx, turnWait+t.timeout/attemptsInTime)
 	defer cancel()
-	c, err := t.turns.Acquire(whole)
+	pool := t.turns
+	t.mu.Lock()
+	if store == t.common {
+		pool = t.first
+	}
+	t.mu.Unlock()
+	c, err := pool.Acquire(whole)
 	if err != nil {
 		return func() {}, ctx.Err()
 	}

@@ -147,6 +147,9 @@ func (c *Client) recipient(ctx context.Context, wrong *mail.Recipient) (*mail.Re
 		return to, nil
 	}
 	proof, err := c.prove(ctx)
+	for n := 1; errors.Is(err, ErrCollateral) && n < attempts; n++ { // another instance of the app may have the newest
+		proof, err = c.prove(ctx)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -159,15 +162,24 @@ func (c *Client) recipient(ctx context.Context, wrong *mail.Recipient) (*mail.Re
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	evaluation := proof.Verified.Claims().Collateral.TCBEvaluation
-	if evaluation < c.state.Evaluation {
-		return nil, fmt.Errorf("%w: TCB evaluation %d, and %d before", ErrCollateral, evaluation, c.state.Evaluation)
-	}
-	if err := c.save(func(s *state) { s.Evaluation = evaluation }); err != nil {
-		return nil, err
+	if claims := proof.Verified.Claims(); claims.SNP == nil {
+		if err := c.save(func(s *state) { s.Evaluation = claims.Collateral.TCBEvaluation }); err != nil {
+			return nil, err
+		}
 	}
 	c.to, c.proof, c.provedAt = to, proof, c.cfg.Clock()
 	return to, nil
+}
+
+// recent refuses older collateral than the host has shown before. Intel's numbers do not concern AMD's machines.
+func (c *Client) recent(proof *attested.Proof) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	claims := proof.Verified.Claims()
+	if now, before := claims.Collateral.TCBEvaluation, c.state.Evaluation; claims.SNP == nil && now < before {
+		return fmt.Errorf("%w: TCB evaluation %d, and %d before", ErrCollateral, now, before)
+	}
+	return nil
 }
 
 // prove asks for evidence that covers a new challenge, so that no older evidence does.
@@ -185,7 +197,11 @@ func (c *Client) prove(ctx context.Context) (*attested.Proof, error) {
 	if c.cfg.Collateral != nil {
 		e.Collateral = func(quote []byte) (*attest.Collateral, error) { return c.cfg.Collateral(ctx, quote) }
 	}
-	return attested.Verify(raw, e)
+	proof, err := attested.Verify(raw, e)
+	if err == nil {
+		err = c.recent(proof)
+	}
+	return proof, err
 }
 
 const attempts = 5

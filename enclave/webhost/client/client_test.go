@@ -6,14 +6,21 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/enclave"
+	"github.com/claviger/claviger/enclave/attested"
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/enclave/mailbox"
 	"github.com/claviger/claviger/enclave/mailbox/wire"
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/enclave/webhost"
 	"github.com/claviger/claviger/enclave/webhost/client"
 )
 
@@ -214,5 +221,43 @@ func TestConfigAndState(t *testing.T) {
 	cancel()
 	if _, err := ada.Next(gone); !errors.Is(err, context.Canceled) {
 		t.Errorf("nobody waits: %v", err)
+	}
+}
+
+// TestInstancesDiffer: instances of an app learn at different times what Intel has published. A client that has seen the newest goes on until it
+// reaches one that knows it, too. What Intel publishes does not concern an instance on a machine of AMD's.
+func TestInstancesDiffer(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	if err := w.sim.PKI().Announce(now.Add(-time.Hour), now.AddDate(1, 0, 0)); err != nil {
+		t.Fatal(err)
+	}
+	id := must[*mail.Identity](t)(mail.NewIdentityOf(w.suite, w.letterKey))
+	guest := w.image
+	guest.Kind = enclave.SNP
+	instance := func(image sim.Image, collateral func(context.Context, []byte) (*attest.Collateral, error)) http.Handler {
+		to := id.Recipient()
+		source := must[*attested.Source](t)(attested.NewSource(attested.Config{
+			Quote: w.launch(image).Quote, Collateral: collateral, KeyType: to.Suite().String(), PublicKey: to.Bytes(), Clock: func() time.Time { return now },
+		}))
+		return must[*webhost.Host](t)(webhost.New(webhost.Config{Attestation: source, Mailbox: w.box}))
+	}
+	old, newest, amd := instance(w.image, w.sim.Collateral), instance(w.image, w.sim.EarlyCollateral), instance(guest, w.sim.Collateral)
+	ada := w.user(nil, nil)
+	for _, tc := range []struct {
+		name      string
+		image     sim.Image
+		instances []http.Handler
+	}{{"the newest", w.image, []http.Handler{newest}}, {"one after the other", w.image, []http.Handler{old, old, newest}}, {"AMD", guest, []http.Handler{amd}}} {
+		asked := 0
+		w.hostile(func(_ http.Handler, out http.ResponseWriter, r *http.Request) {
+			asked++
+			tc.instances[asked-1].ServeHTTP(out, r)
+		})
+		w.image = tc.image
+		ada = w.again(ada)
+		if _, err := ada.Connect(t.Context()); err != nil || asked != len(tc.instances) {
+			t.Errorf("%s: %v, after %d questions", tc.name, err, asked)
+		}
 	}
 }

@@ -24,14 +24,14 @@ var (
 	ErrMissed = errors.New("client: posts are gone that were not fetched")
 	// ErrUnknown: there is no answer, so the letter may have been taken or not. See Client.Taken.
 	ErrUnknown = errors.New("client: it is unknown whether the letter was taken")
-	// ErrBusy: the app has no room now, or is stopping; try again later. If only the host says so after a letter was sent, the error matches
-	// ErrUnknown as well.
+	// ErrBusy: the app has no room now, or is stopping; try again later. If only the host says so after a letter was sent, or the app has no
+	// room to note that it refuses the letter, the error matches ErrUnknown as well.
 	ErrBusy = errors.New("client: the app is busy")
 	// ErrCollateral: the host shows older collateral than it did before, which may hide a revocation.
 	ErrCollateral = errors.New("client: the collateral is older than what was seen before")
 )
 
-// Refused is the enclave's word that it does not take a letter. Nothing has happened.
+// Refused is the enclave's word that it does not take a letter. Nothing has happened, and nothing will, unless the error matches ErrUnknown as well.
 type Refused struct {
 	Code wire.Code
 	Text string

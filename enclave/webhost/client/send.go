@@ -238,6 +238,11 @@ func (c *Client) conclude(topic string, last, next place, reply *wire.Reply) err
 		return c.put(topic, next)
 	case wire.Gap, wire.Forked:
 		return misplaced(topic, next, reply)
+	case wire.NoTopic, wire.NoSender, wire.Clock: // its number is free
+	default:
+		if !placed { // the app had no room to note that, so its host can deliver the letter later. The next one gives it up
+			return fmt.Errorf("%w: %w", ErrUnknown, &Refused{reply.Code, reply.Detail})
+		}
 	}
 	letter := next.ID
 	if !placed {

@@ -27,10 +27,23 @@ const collect = (ns) => {
 	return stringify(names);
 };
 const Function_prototype = protoOf(collect);
-const dispatch = async (name, args) => {
+// dispatch calls a function. What it returns stands for the result if that is there already; if it has to be awaited, ask later for the
+// promise of its JSON. To await something takes as long as a small call, and changes nothing when no other work is waiting.
+let returned;
+const dispatch = (name, args) => {
 	const target = exported[name];
-	return await jsonOf(await apply(target.fn, target.self, parse(args))) ?? 'null';
+	returned = apply(target.fn, target.self, parse(args));
+	return isThere(returned) ? returned : awaited;
 };
+const awaited = Symbol();
+// isThere reports whether to await v gives v itself, or what a genuine promise has, without running a script's code.
+const isThere = (v) => typeof v !== 'object' && typeof v !== 'function' || v === null ||
+	(protoOf(v) === Promise_prototype ? v.constructor === Promise : v.then === undefined);
+const Promise_prototype = Promise.prototype;
+const later = async () => await jsonOf(await returned) ?? 'null';
+// result gives the JSON of what is there, or what hold makes a promise of it.
+const result = (v) => jsonOf(v) ?? 'null';
+const hold = async (json) => await json ?? 'null';
 // frames is the end of a stack, behind name and message.
 const frames = (stack) => {
 	let at = stack.length;
@@ -47,4 +60,4 @@ const describe = (e) => {
 	if (!error) return stringify({ name: '', message: str(() => text(e), 2049), stack: '' });
 	return stringify({ name: str(() => e.name, 129), message: str(() => e.message, 2049), stack: str(() => frames(e.stack), 4097) });
 };
-return { dispatch, describe, timers, collect };
+return { dispatch, later, result, hold, describe, timers, collect };

@@ -11,7 +11,7 @@ const define = Object.defineProperty, protoOf = Object.getPrototypeOf, create = 
 const push = uncurry(Array.prototype.push), splice = uncurry(Array.prototype.splice);
 const join = uncurry(Array.prototype.join);
 const slice = uncurry(String.prototype.slice), wellFormed = uncurry(String.prototype.toWellFormed);
-const includes = uncurry(String.prototype.includes);
+const includes = Function.prototype.call.bind(String.prototype.includes); // for each result: faster, and never in a stack
 const lower = uncurry(String.prototype.toLowerCase), upper = uncurry(String.prototype.toUpperCase);
 const objectTag = uncurry(Object.prototype.toString);
 const TypedArray = protoOf(Uint8Array);

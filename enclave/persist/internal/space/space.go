@@ -3,6 +3,7 @@ package space
 import (
 	"encoding/binary"
 	"errors"
+	"maps"
 	"math/bits"
 	"slices"
 )
@@ -224,6 +225,26 @@ func (s *Space) Free(version uint64, r Run) (err error) {
 	return err
 }
 
+// GiveBack undoes a part of a Take whose pages nobody has used.
+func (s *Space) GiveBack(r Run) {
+	each(r, func(at uint64, part Run) {
+		c := s.chunks[at] // Take has it
+		c.now.set(part, false)
+		c.taken.set(part, false)
+		s.lower(at)
+	})
+	if r.At+r.Pages == s.end {
+		s.end = r.At
+	}
+}
+
+// lower says that a chunk has room again.
+func (s *Space) lower(at uint64) {
+	for i := range s.low {
+		s.low[i] = min(s.low[i], at)
+	}
+}
+
 // Release gives away what states from version on do not use: nobody needs an earlier one.
 func (s *Space) Release(version uint64) {
 	n := 0
@@ -232,9 +253,7 @@ func (s *Space) Release(version uint64) {
 			if c := s.chunks[at]; c != nil {
 				c.taken.set(part, false)
 			}
-			for i := range s.low {
-				s.low[i] = min(s.low[i], at)
-			}
+			s.lower(at)
 		})
 	}
 	s.held = slices.Delete(s.held, 0, n)
@@ -264,44 +283,56 @@ func (s *Space) Trim() uint64 {
 
 // State returns the pages whose use has changed since the base, for New.
 func (s *Space) State() []byte {
-	var list []Run
-	for at, runs := range s.changed {
-		for _, r := range runs {
-			list = append(list, Run{at*chunkPages + r.At, r.Pages})
+	at := slices.AppendSeq(slices.Collect(maps.Keys(s.changed)), maps.Keys(s.chunks)) // a chunk is in one of the two
+	slices.Sort(at)
+	var w runWriter
+	for _, at := range at {
+		for _, r := range s.changed[at] {
+			w.add(Run{at*chunkPages + r.At, r.Pages})
+		}
+		if c := s.chunks[at]; c != nil && c.now != c.base {
+			c.changes(at*chunkPages, &w)
 		}
 	}
-	for at, c := range s.chunks {
-		if c.now != c.base {
-			list = c.changes(at*chunkPages, list)
-		}
-	}
-	slices.SortFunc(list, func(a, b Run) int { return int(int64(a.At) - int64(b.At)) })
-	var out []byte
-	end := uint64(0)
-	for i := 0; i < len(list); {
-		r := list[i]
-		for i++; i < len(list) && list[i].At == r.At+r.Pages; i++ {
-			r.Pages += list[i].Pages
-		}
-		out = binary.AppendUvarint(binary.AppendUvarint(out, r.At-end), r.Pages)
-		end = r.At + r.Pages
-	}
-	return out
+	return w.end()
 }
 
-func (c *chunk) changes(first uint64, list []Run) []Run {
+// runWriter encodes runs in their order, as the gap before each and its pages. What touches is one run.
+type runWriter struct {
+	out  []byte
+	last uint64 // end of the run before
+	run  Run    // that may go on
+}
+
+func (w *runWriter) add(r Run) {
+	if r.At == w.run.At+w.run.Pages && w.run.Pages > 0 {
+		w.run.Pages += r.Pages
+		return
+	}
+	w.out = w.end()
+	w.run = r
+}
+
+func (w *runWriter) end() []byte {
+	if w.run.Pages > 0 {
+		w.out = binary.AppendUvarint(binary.AppendUvarint(w.out, w.run.At-w.last), w.run.Pages)
+		w.last = w.run.At + w.run.Pages
+	}
+	return w.out
+}
+
+func (c *chunk) changes(first uint64, to *runWriter) {
 	for w := range c.now {
 		x := c.now[w] ^ c.base[w]
 		for at := 0; x != 0; {
 			skip := bits.TrailingZeros64(x)
 			x >>= skip
 			n := bits.TrailingZeros64(^x)
-			list = append(list, Run{first + uint64(64*w+at+skip), uint64(n)})
+			to.add(Run{first + uint64(64*w+at+skip), uint64(n)})
 			x >>= n // 64 shifts all out
 			at += skip + n
 		}
 	}
-	return list
 }
 
 // Rebase calls store with every chunk that differs from the base, which then is the base. Where it fails the space is of no

@@ -26,10 +26,12 @@ func TestModel(t *testing.T) {
 		rt.Repeat(map[string]func(*rapid.T){
 			"take": func(rt *rapid.T) {
 				n := rapid.SampledFrom([]uint64{1, 1, 2, 63, 64, 65, 257, 258, chunkPages}).Draw(rt, "pages")
-				at, err := s.Take(n)
+				more := uint64(rapid.IntRange(0, 3).Draw(rt, "given back"))
+				at, err := s.Take(n + more)
 				if err != nil {
 					rt.Fatal(err)
 				}
+				s.GiveBack(Run{at + n, more})
 				for i := at; i < at+n; i++ {
 					if used[i] || frozen[i] > 0 || i >= s.End() {
 						rt.Fatalf("page %d is taken twice", i)

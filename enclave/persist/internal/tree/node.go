@@ -10,8 +10,10 @@ import (
 // Sizes in bytes.
 const (
 	PageSize = 4096
-	// maxNode is the largest node: two pages. Smaller ones take one.
-	maxNode = 2 * PageSize
+	// MaxNodePages is how many pages the largest node takes. Smaller ones take one.
+	MaxNodePages = 2
+
+	maxNode = MaxNodePages * PageSize
 	// minNode is below what a node is joined with the one beside it, where both have room together.
 	minNode   = maxNode / 4
 	maxJoined = maxNode * 3 / 4
@@ -29,6 +31,10 @@ const (
 	kindLeaf  = 1
 	kindInner = 2
 )
+
+// IsInner reports whether a [Writer] is given an inner node. What is above that comes next, unless it has other changed children. A value
+// may look like one.
+func IsInner(content []byte) bool { return content[0] == kindInner }
 
 // owner is who may change a node in place.
 type owner struct{ _ byte }

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
 )
@@ -25,6 +26,7 @@ type Proxy struct {
 	lose    loss          // what happens to the next commit
 	lost    chan struct{} // closed when that has happened
 	passing chan struct{} // closed while answers pass
+	delay   time.Duration // of each answer
 }
 
 type loss int
@@ -102,6 +104,9 @@ func (p *Proxy) Release() {
 		}
 	})
 }
+
+// Delay lets each answer take so much longer.
+func (p *Proxy) Delay(d time.Duration) { p.set(func() { p.delay = d }) }
 
 // Cut ends all connections.
 func (p *Proxy) Cut() {
@@ -208,8 +213,10 @@ func (p *Proxy) answers(client, server net.Conn, losing *atomic.Pointer[chan str
 			continue
 		}
 		var passing chan struct{}
-		p.set(func() { passing = p.passing })
+		var delay time.Duration
+		p.set(func() { passing, delay = p.passing, p.delay })
 		<-passing
+		time.Sleep(delay)
 		if _, err := client.Write(buf[:n]); err != nil {
 			return
 		}

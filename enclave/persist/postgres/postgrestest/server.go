@@ -239,3 +239,38 @@ func (s *Server) ExecIn(t testing.TB, database, sql string, args ...any) {
 	t.Helper()
 	execute(t, s.url("postgres", database, port), sql, args...)
 }
+
+// Full makes tables in Database refuse everything new as a server without disk does, or take it again.
+func (s *Server) Full(t testing.TB, on bool, tables ...string) {
+	t.Helper()
+	if on {
+		s.ExecIn(t, Database, `create or replace function public.full_disk() returns trigger language plpgsql as
+			$$ begin raise exception 'could not extend file: No space left on device' using errcode = 'disk_full'; end $$`)
+	}
+	for _, table := range tables { // one at a time: commits lock several, in an order of their own
+		if on {
+			s.ExecIn(t, Database, "create trigger full_disk before insert or update on "+table+" for each statement execute function public.full_disk()")
+		} else {
+			s.ExecIn(t, Database, "drop trigger full_disk on "+table)
+		}
+	}
+}
+
+// Backup copies the server's files, and returns what puts them back while others are at work. The server restarts for both.
+func (s *Server) Backup(t testing.TB) (restore func()) {
+	t.Helper()
+	kept := filepath.Join(s.Dir, "kept")
+	copied := func(from, to string) {
+		t.Helper()
+		s.Stop(t)
+		if err := os.RemoveAll(to); err != nil {
+			t.Fatal(err)
+		}
+		if out, err := exec.Command("cp", "-a", from, to).CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		s.Run(t)
+	}
+	copied(s.data(), kept)
+	return func() { t.Helper(); copied(kept, s.data()) }
+}

@@ -1,4 +1,4 @@
-package conclavepass_test
+package examples
 
 import (
 	"bytes"
@@ -44,12 +44,8 @@ func token(user string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(u
 // TestConclavePass runs the webpack bundle, and the module it was made of, unchanged.
 func TestConclavePass(t *testing.T) {
 	t.Parallel()
-	e, err := engine.New(t.Context(), engine.Config{Mode: engine.Compiler, Limits: engine.Limits{Deadline: time.Minute, LoadDeadline: time.Minute}, Code: engine.KeptCode()})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = e.Close(context.Background()) })
-	source, err := os.ReadFile("src/index.js")
+	e := start(t)
+	source, err := os.ReadFile("conclavepass/src/index.js")
 	if err != nil {
 		t.Fatal(err)
 	}

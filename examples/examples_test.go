@@ -1,6 +1,6 @@
-// Package party deploys an example for its test, on a function host with the production engine, and calls it as people
-// who do not know each other do.
-package party
+// Package examples tests the examples: index.js in a directory is the code, and docs/examples has its page. Each is deployed on a function
+// host with the production engine, and called as by people who do not know each other.
+package examples
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 	"errors"
 	"net/http/httptest"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -28,24 +29,30 @@ func (k keys) Key(_ context.Context, name, purpose string) (secret.Key, error) {
 	return k.root.Derive(purpose+" "+name, 32)
 }
 
-// Project is a deployed example.
-type Project struct {
+// project is a deployed example.
+type project struct {
 	t      testing.TB
 	remote *functions.Project
 }
 
-// Deploy deploys a bundle file in a project that takes no other code.
-func Deploy(t testing.TB, file string) *Project {
+// start starts the engine.
+func start(t testing.TB) *engine.Engine {
 	t.Helper()
-	code, err := os.ReadFile(file)
-	must(t, err)
 	e, err := engine.New(t.Context(), engine.Config{Mode: engine.Compiler, Limits: engine.Limits{Deadline: time.Minute, LoadDeadline: time.Minute}, Code: engine.KeptCode()})
 	must(t, err)
 	t.Cleanup(func() { _ = e.Close(context.Background()) })
+	return e
+}
+
+// deploy deploys an example in a project that takes no other code.
+func deploy(t testing.TB, example string) *project {
+	t.Helper()
+	code, err := os.ReadFile(filepath.Join(example, "index.js"))
+	must(t, err)
 	root, err := secret.New([]byte(strings.Repeat("k", 32)))
 	must(t, err)
 	host, err := functions.New(t.Context(), functions.Config{
-		Keys: keys{root}, Runtime: runtime, Runner: functions.NewRunner(e), Files: persisttest.NewFiles(),
+		Keys: keys{root}, Runtime: runtime, Runner: functions.NewRunner(start(t)), Files: persisttest.NewFiles(),
 		NoFreshnessUnsafe: true, OpenToAnyOwner: true,
 	})
 	must(t, err)
@@ -61,7 +68,7 @@ func Deploy(t testing.TB, file string) *Project {
 	}}
 	_, err = client.DeployWith(t.Context(), owner, "example", code, 1, functions.Settings{Data: functions.DataSealed})
 	must(t, err)
-	return &Project{t, &functions.Project{Client: client}}
+	return &project{t, &functions.Project{Client: client}}
 }
 
 func must(t testing.TB, err error) {
@@ -71,8 +78,8 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// Call calls a function that must succeed and decodes its result into a T.
-func Call[T any](p *Project, function string, args ...any) (result T) {
+// call calls a function that must succeed and decodes its result into a T.
+func call[T any](p *project, function string, args ...any) (result T) {
 	p.t.Helper()
 	if err := p.remote.Call(p.t.Context(), function, args, &result); err != nil {
 		p.t.Fatalf("%s%v: %v", function, args, err)
@@ -80,17 +87,17 @@ func Call[T any](p *Project, function string, args ...any) (result T) {
 	return result
 }
 
-// Want compares a function's result, as JSON.
-func (p *Project) Want(want, function string, args ...any) {
+// want compares a function's result, as JSON.
+func (p *project) want(result, function string, args ...any) {
 	p.t.Helper()
 	var got json.RawMessage
-	if err := p.remote.Call(p.t.Context(), function, args, &got); err != nil || string(got) != want {
-		p.t.Errorf("%s%v = %s, %v; want %s", function, args, got, err, want)
+	if err := p.remote.Call(p.t.Context(), function, args, &got); err != nil || string(got) != result {
+		p.t.Errorf("%s%v = %s, %v; want %s", function, args, got, err, result)
 	}
 }
 
-// Refused makes a call to which the function must object with these words.
-func (p *Project) Refused(words, function string, args ...any) {
+// refused makes a call to which the function must object with these words.
+func (p *project) refused(words, function string, args ...any) {
 	p.t.Helper()
 	var got json.RawMessage
 	err := p.remote.Call(p.t.Context(), function, args, &got)

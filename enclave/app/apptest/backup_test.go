@@ -1,0 +1,152 @@
+package apptest
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"net/http"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/claviger/claviger/enclave/app"
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/backup"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+)
+
+// An app is backed up while it runs, with a map that it has not opened since its start. On another machine it waits until operators have accepted the
+// backup, and has what it had then.
+func TestBackupOfAnApp(t *testing.T) {
+	t.Parallel()
+	site := New(t)
+	old := site.Machine("old")
+	note := func(a *app.App, name, text string) {
+		t.Helper()
+		m, err := a.Map(t.Context(), name)
+		if err == nil {
+			err = m.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put([]byte("text"), []byte(text)) })
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	diary := app.Config{Name: "diary"} // without a web host
+	running := old.Start(diary)
+	note(running.App, "", "one")
+	note(running.App, "archive", "long ago")
+	running.Stop()
+	running = old.Start(diary)
+	note(running.App, "", "two")
+
+	name := filepath.Join(t.TempDir(), "b")
+	f, err := os.Create(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	asked := backup.Request{Stores: []string{"diary", "diary-archive", "diary-none", "other"}}
+	if err := errors.Join(backup.Fetch(t.Context(), old.Dir(), "", asked, f), f.Close()); err != nil {
+		t.Fatal(err)
+	}
+	note(running.App, "", "three")
+	running.Stop()
+	if there, err := persist.Exists(persist.Dir(old.Dir()), "diary-none"); there || err != nil {
+		t.Errorf("asking for a map has made it: %v", err)
+	}
+
+	b, err := backup.Open(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer b.Close()
+	if err := b.Check(t.Context()); err != nil || len(b.Stores) != 2 || len(b.Left) != 0 {
+		t.Fatalf("%d maps, left out %+v, %v", len(b.Stores), b.Left, err)
+	}
+	next := site.Machine("next")
+	list, err := json.Marshal(b.Manifest)
+	if err := errors.Join(err, b.Restore(t.Context(), next.Dir()), os.WriteFile(filepath.Join(next.Dir(), backup.ListName), list, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	interrupted := diary
+	interrupted.Cluster, interrupted.Getenv = site.ClusterFile(), next.Getenv
+	interrupted.Logger = slog.New(slog.NewTextHandler(onText{"the data is from a backup", stop}, nil))
+	if err := app.Run(ctx, interrupted); err != nil || ctx.Err() == nil {
+		t.Errorf("asked to end while it waits: %v", err)
+	}
+	var ready *Running
+	started := make(chan struct{})
+	go func() {
+		defer close(started)
+		ready, err = next.start(diary)
+	}()
+	accepted := site.asked(func(ctx context.Context, c *client.Client) error {
+		key, err := c.PublicKey(ctx, b.KeyRequest())
+		if err := errors.Join(err, b.Verify(key.PublicKey)); err != nil {
+			return err
+		}
+		return site.operate(ctx, c, func(api.Cluster) api.AdminBody {
+			s := b.Stores[0]
+			return &api.RegistersConfirmation{Constraint: b.Constraint, Name: s.Register, Accept: s.State, Version: s.Version + 1}
+		})
+	})
+	if accepted != nil {
+		t.Error(accepted)
+	}
+	<-started
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, want := range map[string]string{"": "two", "archive": "long ago"} {
+		m, err := ready.App.Map(t.Context(), name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = m.View(t.Context(), func(tx *persist.Tx) error {
+			if got, _, err := tx.Get([]byte("text")); string(got) != want || err != nil {
+				t.Errorf("map %q has %q, %v, want %q", name, got, err, want)
+			}
+			return nil
+		})
+		if err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+// onText calls a function when a text is written.
+type onText struct {
+	text string
+	then func()
+}
+
+func (o onText) Write(p []byte) (int, error) {
+	if bytes.Contains(p, []byte(o.text)) {
+		o.then()
+	}
+	return len(p), nil
+}
+
+// An app whose disk takes no new file serves what it has.
+func TestAppWithoutBackups(t *testing.T) {
+	t.Parallel()
+	site := New(t)
+	for name, cfg := range map[string]app.Config{
+		"without": {Name: "diary"},
+		"web":     {Name: "diary", Routes: func(_ *app.App, mux *http.ServeMux) { mux.Handle("/", http.NotFoundHandler()) }},
+	} {
+		m := site.Machine(name)
+		if err := os.MkdirAll(filepath.Join(m.Dir(), "backup-access.json", "in the way"), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		running := m.Start(cfg)
+		if _, err := running.App.Map(t.Context(), name); err != nil {
+			t.Errorf("%s: %v", name, err)
+		}
+		running.Stop()
+	}
+}

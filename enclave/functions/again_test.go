@@ -1,0 +1,324 @@
+package functions
+
+import (
+	"errors"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/persist"
+)
+
+// took returns how long something takes.
+func took(do func()) time.Duration {
+	start := time.Now()
+	do()
+	return time.Since(start)
+}
+
+// Calls that compute for long hold up no other call of their project on one host, and lose nothing.
+func TestLongCallsHoldUpNobody(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newLocalWorld(t)
+		w.deploy("p", "v1", 1)
+		c := w.client("p", "v1")
+		call(t, c, "put", "a", "x")
+		var slow sync.WaitGroup
+		for range 2 {
+			slow.Go(func() { call(t, c, "addSlowly", "a") })
+			<-w.runner.inside
+		}
+		for _, f := range []struct{ function, key string }{{"get", "a"}, {"add", "b"}, {"add", "a"}, {"get", "a"}, {"add", "a"}} {
+			if d := took(func() { call(t, c, f.function, f.key) }); d > waitTurn {
+				t.Errorf("%s %s waits for %v", f.function, f.key, d)
+			}
+		}
+		runs := 2
+		ended := make(chan struct{})
+		go func() {
+			slow.Wait()
+			close(ended)
+		}()
+		for more := true; more; {
+			time.Sleep(time.Second)
+			select {
+			case w.runner.resume <- struct{}{}:
+			case <-w.runner.inside:
+				runs++
+			case <-ended:
+				more = false
+			}
+		}
+		if got := call(t, c, "get", "a"); got != `"xxxss"` {
+			t.Errorf("in the end: %s", got)
+		}
+		if most := 2 * (someRuns + 1); runs > most {
+			t.Errorf("two calls have run %d times, more than %d", runs, most)
+		}
+	})
+}
+
+// A call is done again without its function when others have changed what it has not read.
+func TestUnrelatedChangesRunNothingAgain(t *testing.T) {
+	for name, hosts := range map[string]int{"one host": 0, "two hosts": 2} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var w, other *world
+				if hosts == 0 {
+					w = newLocalWorld(t)
+					w.deploy("p", "v1", 1)
+					other = w
+				} else {
+					s := newSite(t, hosts)
+					s.deploys("p", "v1", Settings{})
+					w, other = s.hosts[0], s.hosts[1]
+				}
+				c := w.client("p", "v1")
+				ended := make(chan struct{})
+				go func() {
+					defer close(ended)
+					call(t, c, "addSlowly", "a")
+				}()
+				<-w.runner.inside
+				for range 10 {
+					call(t, other.client("p", "v1"), "add", "b")
+				}
+				time.Sleep(time.Second)
+				w.runner.resume <- struct{}{}
+				<-ended
+				if got := call(t, c, "get", "a") + call(t, c, "get", "b"); got != `"s""xxxxxxxxxx"` {
+					t.Errorf("in the end: %s", got)
+				}
+			})
+		})
+	}
+}
+
+// A call on a host whose memory idle projects have is done again like others.
+func TestIdleProjectsMakeRoomForSteps(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newLocalWorld(t, func(c *Config) { c.ProjectBytes, c.Budget = 1<<20, engine.NewBudget(8<<20) })
+		w.runner.large.Store(true)
+		w.deploy("idle", "v1", 1)
+		w.deploy("p", "v1", 1)
+		c := w.client("p", "v1")
+		call(t, c, "get", "a")
+		full := w.host.budget.Limit() - w.host.budget.Used()
+		if !w.host.budget.Reserve(full) {
+			t.Fatal("the budget changes")
+		}
+		ended := make(chan struct{})
+		go func() {
+			defer close(ended)
+			call(t, c, "addSlowly", "a")
+		}()
+		<-w.runner.inside
+		call(t, c, "add", "b")
+		time.Sleep(time.Second)
+		w.runner.resume <- struct{}{}
+		for more := true; more; {
+			select {
+			case <-w.runner.inside:
+				t.Error("the function runs again")
+				w.runner.resume <- struct{}{}
+			case <-ended:
+				more = false
+			}
+		}
+		w.host.budget.Release(full)
+	})
+}
+
+// Who only reads does not wait for who writes, whatever that one waits for.
+func TestReadersDoNotWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newLocalWorld(t)
+		w.deploy("p", "v1", 1)
+		c := w.client("p", "v1")
+		call(t, c, "put", "a", "x")
+		tx, err := w.host.projects[w.project("p")].store.Begin(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, want := range []time.Duration{waitTurn, 0, 0} { // the first call shows that the function only reads
+			if d := took(func() { call(t, c, "get", "a") }); d != want {
+				t.Errorf("a reader has waited for %v, want %v", d, want)
+			}
+		}
+		time.AfterFunc(time.Second, tx.Rollback)
+		if d := took(func() { call(t, c, "add", "a") }); d != time.Second {
+			t.Errorf("a writer has waited for %v", d)
+		}
+		if got := call(t, c, "get", "a"); got != `"xx"` {
+			t.Errorf("in the end: %s", got)
+		}
+	})
+}
+
+// A call that goes on with newer data, because it asks another server, counts as one that was made on these: its caller's mark is theirs, and it
+// deletes what was not there before.
+func TestNewerDataBeforeRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newLocalWorld(t)
+		w.deploy("p", "v1", 1)
+		c, other := w.client("p", "v1"), w.client("p", "v1")
+		call(t, c, "put", "b", "old")
+		call(t, c, "deleteAskGet", "a", "b") // shows that the function only reads
+		for _, puts := range []string{"a", "c"} {
+			got := make(chan string)
+			go func() {
+				defer close(got)
+				got <- call(t, c, "deleteAskGet", "a", "b", "ask")
+			}()
+			<-w.runner.inside
+			call(t, other, "put", "b", "new")
+			call(t, other, "put", puts, "x")
+			w.runner.resume <- struct{}{}
+			if got := <-got; got != `"new"` {
+				t.Errorf("it reads %s", got)
+			}
+			if puts == "a" {
+				if got := call(t, other, "get", "a"); got != "null" {
+					t.Errorf("a deleted key has %s", got)
+				}
+				continue
+			}
+			seen := func(c *Client) stateID {
+				t.Helper()
+				s, ok := w.host.marks.open(c.Target.Project, c.shows()[len(c.shows())-1])
+				if !ok {
+					t.Fatal("not a mark")
+				}
+				return s
+			}
+			if seen(c) != seen(other) {
+				t.Error("the caller's mark is of older data than the answer")
+			}
+		}
+	})
+}
+
+// A call that has asked another server cannot run again, so it waits for nobody's claim: that one would change what it has read.
+func TestRequestsGoBeforeClaims(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 2)
+		time.Sleep(2 * pulse)
+		s.deploys("p", "v1", Settings{})
+		c := s.at(0, "p", "v1")
+		for i := range s.hosts {
+			call(t, s.at(i, "p", "v1"), "add", "a")
+		}
+		ended := make(chan error)
+		go func() {
+			_, err := c.Call(t.Context(), "askAdd", args("a"))
+			ended <- err
+		}()
+		<-s.runner.inside
+		claims, store := &claim{Host: s.hosts[1].host.holder(), ID: newInvocation()}, s.hosts[1].host.projects[s.project("p")].store
+		if err := store.Update(t.Context(), claims.put); err != nil {
+			t.Fatal(err)
+		}
+		s.runner.resume <- struct{}{}
+		time.Sleep(time.Second)
+		err := store.Update(t.Context(), func(tx *persist.Tx) error {
+			return errors.Join(tx.Put([]byte(prefixUser+"a"), []byte("claimed")), claims.end(tx))
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := <-ended; err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// A call that computes for long among a stream of quick ones on another host ends after a few runs, and the stream goes on.
+func TestSlowCallAmongQuickOnes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 2)
+		time.Sleep(2 * pulse) // until they know each other
+		s.deploys("p", "v1", Settings{})
+		const run = 2 * time.Second
+		var over atomic.Bool
+		var quick sync.WaitGroup
+		calls, longest := 0, time.Duration(0)
+		quick.Go(func() {
+			for c := s.at(1, "p", "v1"); !over.Load(); calls++ {
+				longest = max(longest, took(func() { call(t, c, "add", "a") }))
+				time.Sleep(10 * time.Millisecond)
+			}
+		})
+		var slow sync.WaitGroup
+		for range 3 { // one after the other
+			slow.Go(func() { call(t, s.at(0, "p", "v1"), "addSlowly", "a") })
+			runs := 0
+			ended := make(chan struct{})
+			go func() {
+				slow.Wait()
+				close(ended)
+			}()
+			for more := true; more; {
+				select {
+				case <-s.runner.inside:
+					runs++
+					time.Sleep(run)
+					s.runner.resume <- struct{}{}
+				case <-ended:
+					more = false
+				}
+			}
+			if runs > someRuns+1 {
+				t.Errorf("the slow call has run %d times", runs)
+			}
+		}
+		over.Store(true)
+		quick.Wait()
+		got := call(t, s.at(0, "p", "v1"), "get", "a")
+		if x, slow := strings.Count(got, "x"), strings.Count(got, "s"); x != calls || slow != 3 {
+			t.Errorf("%d quick and 3 slow calls have added %d and %d", calls, x, slow)
+		}
+		if most := run + time.Second; longest > most {
+			t.Errorf("a quick call has waited for %v", longest)
+		}
+		t.Logf("%d quick calls beside 3 slow ones, the longest took %v", calls, longest)
+	})
+}
+
+// The claim of a host that is gone ends by itself, and so does one that somebody has left.
+func TestClaimsEnd(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 2)
+		time.Sleep(2 * pulse)
+		s.deploys("p", "v1", Settings{})
+		c := s.at(0, "p", "v1")
+		call(t, c, "add", "a")
+		claimed := func(host []byte) {
+			t.Helper()
+			left := &claim{Host: host, ID: newInvocation()}
+			if err := s.host0().projects[s.project("p")].store.Update(t.Context(), func(tx *persist.Tx) error { return left.put(tx) }); err != nil {
+				t.Fatal(err)
+			}
+		}
+		claimed(s.hosts[1].host.holder())
+		if d := took(func() { call(t, c, "get", "a") }); d != 0 {
+			t.Errorf("a reader waits for %v", d)
+		}
+		most := DefaultLimits.Time + claimMore
+		if d := took(func() { call(t, c, "add", "a") }); d < most-time.Second || d > most+time.Second {
+			t.Errorf("a claim that nobody ends lasts for %v, want %v", d, most)
+		}
+		if d := took(func() { call(t, c, "add", "a") }); d != 0 {
+			t.Errorf("and holds up the next call for %v", d)
+		}
+		claimed(s.hosts[1].host.holder())
+		s.kill(1)
+		time.Sleep((missedGone + 1) * pulse)
+		if d := took(func() { call(t, c, "add", "a") }); d > time.Second {
+			t.Errorf("the claim of a host that is gone lasts for %v", d)
+		}
+	})
+}

@@ -1,0 +1,131 @@
+package functions
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/claviger/claviger/enclave/persist"
+)
+
+// A Host that has kept projects in files may get a Table. Each project then moves there before it is opened next, with all that is in its
+// store. Its register says where it is. The files stay under another name, as a copy of that moment.
+
+// What the names of such files begin with.
+const (
+	departed = "moved-"
+	apart    = "apart-" // of a project that another host has brought first: the newest state of what this host had
+)
+
+// arrives lists the projects that are still in files.
+func (h *Host) arrives() (list []ProjectID) {
+	for _, id := range h.disk.projects() {
+		if here, err := persist.Exists(h.cfg.Files, storeName(id)); err == nil && here {
+			list = append(list, id)
+		}
+	}
+	return list
+}
+
+// arrive moves the project into the Table, if it is in files. The caller holds p.mu.
+func (p *project) arrive(ctx context.Context) error {
+	h := p.host
+	files, name := h.cfg.Files, storeName(p.id)+".a"
+	if here, err := persist.Exists(files, storeName(p.id)); err != nil || !here {
+		return err
+	}
+	named, err := homeOf(files, p.id)
+	if err != nil {
+		return err
+	}
+	err = p.move(ctx, named)
+	if errors.Is(err, errElsewhere) {
+		h.cfg.Logger.Warn("another function host has brought this project into the database, with other data: it goes on with that. What this host had stays in a file",
+			"project", p.id.String(), "file", apart+name)
+		return errors.Join(files.Rename(name, apart+name), files.Sync())
+	}
+	if wentOn(err) { // it has moved before, and the files were left
+		if there, lost := h.exists(ctx, p.id); lost != nil || !there {
+			return errors.Join(err, lost)
+		}
+		err = nil
+	}
+	if err != nil {
+		return err
+	}
+	h.cfg.Logger.Info("a project is in the database now; its files are an old copy", "project", p.id.String(), "copy", departed+name)
+	return errors.Join(files.Rename(name, departed+name), files.Sync())
+}
+
+// move moves the project, or finds another one of that name in the Table: errElsewhere.
+func (p *project) move(ctx context.Context, named ProjectID) error {
+	h := p.host
+	key, err := h.cfg.Keys.Key(ctx, storeKeyName(named), "aes-256")
+	if err != nil {
+		return fmt.Errorf("functions: getting the store's key: %w", err)
+	}
+	defer key.Destroy()
+	o := persist.Options{Files: h.cfg.Files, Name: storeName(p.id), Key: key, AdoptRegister: true, Cache: h.pages}
+	if h.cfg.Registers != nil {
+		o.Register = h.cfg.Registers(named)
+	}
+	if o.Register == nil {
+		return fmt.Errorf("%w: a project moves into a database only with registers in the cluster", ErrConfig)
+	}
+	for again := false; ; again = true {
+		if err := p.mine(ctx, o); err != nil {
+			return err
+		}
+		m, err := persist.Open(ctx, o)
+		if err == nil && again { // the files are the newest, so what is in the Table is half a copy
+			err = h.cfg.Table.Remove(ctx, o.Name)
+		}
+		if err == nil {
+			err = m.MoveTo(ctx, key, h.cfg.Table)
+		}
+		if m != nil {
+			err = errors.Join(err, m.Close())
+		}
+		if named != p.id && (err == nil || wentOn(err)) {
+			err = errors.Join(err, h.common.adopt(ctx, p.id, h.cfg.Files))
+		}
+		if again || !errors.Is(err, persist.ErrExists) {
+			return err
+		}
+	}
+}
+
+// wentOn reports whether the register knows a later state, or has been removed because the hosts' store knows it.
+func wentOn(err error) bool {
+	return errors.Is(err, persist.ErrRolledBack) || errors.Is(err, persist.ErrRemoved)
+}
+
+// mine refuses a store in the Table that has another key: two hosts have had the project, each in a branch of its own.
+func (p *project) mine(ctx context.Context, o persist.Options) error {
+	o.Files, o.Table, o.ReadOnly, o.AdoptRegister = nil, p.host.cfg.Table, true, false
+	m, err := persist.Open(ctx, o)
+	switch {
+	case err == nil:
+		return m.Close()
+	case errors.Is(err, persist.ErrWrongKey):
+		return errElsewhere
+	case errors.Is(err, persist.ErrNotFound), wentOn(err): // nothing, half a copy, or the files are old
+		return nil
+	}
+	return err
+}
+
+// adopt enters the branch of a project that comes with its files.
+func (c *common) adopt(ctx context.Context, id ProjectID, files persist.Files) error {
+	f, err := files.Open(branchName(id))
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	branch := make([]byte, branchSize)
+	if _, err := f.ReadAt(branch, 0); err != nil && !errors.Is(err, io.EOF) {
+		return err
+	}
+	return c.store.Update(ctx, func(tx *persist.Tx) error { return tx.Put([]byte(prefixBranch+string(id[:])), branch) })
+}

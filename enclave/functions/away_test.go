@@ -1,0 +1,109 @@
+package functions
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/persist"
+)
+
+// silent is a register that nobody reaches while it is on.
+type silent struct {
+	persist.Register
+	on *atomic.Bool
+}
+
+func (s silent) Read(ctx context.Context) (uint64, [32]byte, error) {
+	if s.on.Load() {
+		<-ctx.Done()
+		return 0, [32]byte{}, ctx.Err()
+	}
+	return s.Register.Read(ctx)
+}
+
+func (s silent) Swap(ctx context.Context, version uint64, digest [32]byte) error {
+	if s.on.Load() {
+		<-ctx.Done()
+		return ctx.Err()
+	}
+	return s.Register.Swap(ctx, version, digest)
+}
+
+// Callers hear soon that the cluster is away, at once when the host has noticed, and are served when it is back.
+func TestCallsWhileTheClusterIsAway(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var on atomic.Bool
+		s := newSite(t, 2, func(c *Config) {
+			registers := c.Registers
+			c.Registers = func(id ProjectID) persist.Register { return silent{registers(id), &on} }
+		})
+		time.Sleep(2 * pulse) // until they know each other
+		c := s.deploys("p", "v1", Settings{})
+		call(t, c, "add", "count")
+		on.Store(true)
+		for _, most := range []time.Duration{lookTime, 0} {
+			begin := time.Now()
+			_, err := c.Call(t.Context(), "add", args("count"))
+			if took := time.Since(begin); !errors.Is(err, ErrBusy) || errors.Is(err, ErrUnknown) || took > most {
+				t.Errorf("after %v: %v, want ErrBusy within %v", took, err, most)
+			}
+			time.Sleep(pulse + commonTime)
+		}
+		if err := s.host0().Ready(); !errors.Is(err, persist.ErrRegister) {
+			t.Errorf("the host is ready, or does not know what it lacks: %v", err)
+		}
+		on.Store(false)
+		time.Sleep(pulse + commonTime)
+		if got := call(t, c, "get", "count"); got != `"x"` {
+			t.Errorf("refused calls have happened: %s", got)
+		}
+	})
+}
+
+// cramped is a table that takes nothing new while it is on.
+type cramped struct {
+	persist.Table
+	on *atomic.Bool
+}
+
+func (c cramped) Commit(ctx context.Context, store string, next *persist.Commit) error {
+	if c.on.Load() {
+		return persist.ErrNoRoom
+	}
+	return c.Table.Commit(ctx, store, next)
+}
+
+// A full database answers reads. Who wants to write is told that nothing has happened, except the one that found out: the host may lie.
+func TestCallsWhileTheTableIsFull(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var on atomic.Bool
+		s := newSite(t, 1, func(c *Config) { c.Table = cramped{c.Table, &on} })
+		c := s.deploys("p", "v1", Settings{})
+		call(t, c, "add", "count")
+		on.Store(true)
+		if _, err := c.Call(t.Context(), "add", args("count")); !errors.Is(err, ErrUnknown) {
+			t.Errorf("the first write: %v, want ErrUnknown", err)
+		}
+		time.Sleep(time.Second)
+		if _, err := c.Call(t.Context(), "add", args("count")); !errors.Is(err, ErrRefused) || !errors.Is(err, ErrStorage) {
+			t.Errorf("the next write: %v, want ErrRefused", err)
+		}
+		time.Sleep(2 * pulse)
+		if err := s.host0().Ready(); !errors.Is(err, persist.ErrNoRoom) {
+			t.Errorf("the host is ready, or does not know what it lacks: %v", err)
+		}
+		if got := call(t, c, "get", "count"); got != `"x"` {
+			t.Errorf("while it is full: %s", got)
+		}
+		on.Store(false)
+		time.Sleep(2 * pulse)
+		call(t, c, "add", "count")
+		if got := call(t, c, "get", "count"); got != `"xx"` {
+			t.Errorf("with room again: %s", got)
+		}
+	})
+}

@@ -1,0 +1,87 @@
+package functions
+
+import (
+	"errors"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// at returns a client of one host.
+func (s *site) at(host int, project, code string) *Client { return s.hosts[host].client(project, code) }
+
+// A caller who gives all calls the same invocation, each for the session of another host, stays within its limits.
+func TestLimitsHoldForOneInvocation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 3)
+		time.Sleep(2 * pulse) // until they know each other
+		key := make([]byte, CallerKeySize)
+		c := s.deploys("p", "v1", Settings{Callers: []Caller{{Name: "a", Key: HashCallerKey(key), AtOnce: 1}}})
+		c.Target.Key = key
+		invocation := newInvocation()
+		var began atomic.Int64
+		var all sync.WaitGroup
+		for _, host := range s.hosts {
+			m := callMessage{Session: host.host.window.now(), Invocation: invocation, Args: args()}
+			sealed, opener, err := sealCall(c.Target, "wait", m, speaks, nil)
+			if err != nil {
+				t.Fatal(err)
+			}
+			all.Go(func() {
+				reply, err := s.host0().Call(t.Context(), c.Target.Project, "wait", c.Target.Code, sealed)
+				if err == nil {
+					_, err = opener.OpenReply(reply)
+				}
+				if err != nil && !errors.Is(err, ErrRate) {
+					t.Error(err)
+				}
+			})
+		}
+		synctest.Wait()
+		for more := true; more; {
+			select {
+			case <-s.runner.inside:
+				began.Add(1)
+				synctest.Wait()
+			default:
+				more = false
+			}
+		}
+		if n := began.Load(); n != 1 {
+			t.Errorf("%d calls run at once, and the key allows 1", n)
+		}
+		close(s.runner.resume)
+		all.Wait()
+	})
+}
+
+// A call that a host has accepted runs at another one when that host dies, whatever the others have written about the project.
+func TestAcceptedCallsOutliveTheirHost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 3)
+		c := s.at(1, "p", "v1")
+		if _, err := c.Deploy(t.Context(), s.owner, "p", []byte("v1"), 1); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := c.Start(t.Context(), "add", args("count")); err != nil {
+			t.Fatal(err)
+		}
+		synctest.Wait()
+		call(t, s.at(0, "p", "v1"), "echo") // it finds that nothing waits
+		call(t, s.at(2, "p", "v1"), "echo")
+		if _, err := c.Start(t.Context(), "wait", args()); err != nil {
+			t.Fatal(err)
+		}
+		<-s.runner.inside
+		s.kill(1)
+		time.Sleep(5 * time.Minute)
+		select {
+		case <-s.runner.inside:
+			s.runner.resume <- struct{}{}
+		default:
+			t.Error("nobody runs it")
+		}
+	})
+}

@@ -1,0 +1,120 @@
+package functions
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/framing"
+)
+
+// A project with DataNone stores nothing, and so every function host can have it. Each keeps the code in a store of its own: all but
+// the first in a branch, see elsewhere.go. Its functions get the same project key everywhere. So no host may run code that the owner
+// has replaced: one register of the project holds which deployment is the newest.
+
+const (
+	keyBeside  = "s/beside"  // in the store of a host that has the project beside others
+	keyReceipt = "s/receipt" // the common register's last word, for the day when the cluster has lost it
+)
+
+var (
+	errNoData = errors.New("functions: the project stores nothing")
+	errBehind = errors.New("functions: another function host has a later deployment of the project")
+)
+
+// lookAgain is how long a host relies on what the common register held.
+const lookAgain = time.Minute
+
+// everywhereOf is what the common register is named by, in place of the project's id.
+func everywhereOf(id ProjectID) ProjectID {
+	return sha256.Sum256(framing.Fields("claviger/functions/everywhere/v1", id[:]))
+}
+
+// newestDeployment is what the common register holds: a sequence number, and a hash of what was deployed under it.
+type newestDeployment [32]byte
+
+func (d *Deployment) everywhere() (n newestDeployment) {
+	hash := sha256.Sum256(framing.Fields("claviger/functions/everywhere/v1", d.CodeHash[:], d.Settings))
+	binary.BigEndian.PutUint64(n[:], d.Sequence)
+	copy(n[8:], hash[:])
+	return n
+}
+
+func (n newestDeployment) sequence() uint64 { return binary.BigEndian.Uint64(n[:]) }
+
+// same reports whether both deployed the same, under whatever number.
+func (n newestDeployment) same(m newestDeployment) bool { return [24]byte(n[8:]) == [24]byte(m[8:]) }
+
+// newest refuses a deployment that is older than what another host has: errBehind, with the number to exceed. With enter, the others
+// learn of a newer one. It returns what the register has signed.
+func (p *project) newest(ctx context.Context, d *Deployment, before []byte, enter bool) (last uint64, receipt []byte, err error) {
+	if p.host.cfg.Registers == nil {
+		return 0, nil, nil
+	}
+	r := p.host.cfg.Registers(everywhereOf(p.id))
+	if r == nil {
+		return 0, nil, nil
+	}
+	prover, proves := r.(persist.Prover)
+	settings, _ := ParseSettings(d.Settings)
+	is := d.everywhere()
+	for {
+		n, digest, err := r.Read(ctx)
+		if proves && errors.Is(err, persist.ErrUnconfirmed) && len(before) > 0 && prover.Prove(ctx, before) == nil {
+			n, digest, err = r.Read(ctx)
+		}
+		if err != nil {
+			return 0, nil, fmt.Errorf("functions: reading which deployment is the newest: %w", err)
+		}
+		now := newestDeployment(digest)
+		switch {
+		case n == 0 && settings.Data != DataNone: // it is at one host
+			return 0, nil, nil
+		case n > 0 && !now.same(is) && now.sequence() >= d.Sequence:
+			return now.sequence(), nil, errBehind
+		case n > 0 && now.same(is) && now.sequence() >= d.Sequence, !enter:
+			if proves {
+				receipt = prover.Receipt()
+			}
+			return 0, receipt, nil
+		}
+		if err := r.Swap(ctx, n+1, is); err != nil && !errors.Is(err, persist.ErrConflict) {
+			return 0, nil, fmt.Errorf("functions: announcing a deployment: %w", err)
+		}
+	}
+}
+
+// announce tells other hosts of a deployment that is in force here. The caller holds p.mu.
+func (p *project) announce(ctx context.Context, d *Deployment) error {
+	_, receipt, err := p.newest(ctx, d, nil, true)
+	if err != nil || len(receipt) == 0 {
+		return err
+	}
+	return p.store.Update(ctx, func(tx *persist.Tx) error { return tx.Put([]byte(keyReceipt), receipt) })
+}
+
+// stillNewest looks now and then whether another host has a later deployment. A cluster that does not answer changes nothing. The
+// caller holds p.mu.
+func (p *project) stillNewest(ctx context.Context) error {
+	d := p.current
+	if d.settings.Data != DataNone {
+		return nil
+	}
+	if !d.behind && time.Since(d.looked) >= lookAgain {
+		d.looked = time.Now()
+		_, _, err := p.newest(ctx, &d.Deployment, nil, false)
+		d.behind = errors.Is(err, errBehind)
+	}
+	if d.behind {
+		return errBehind
+	}
+	return nil
+}
+
+// harmless reports whether a call leaves no trace but its answer. Then every host may take it, for whatever host's session it was made:
+// who delivers it again gets another answer for the same caller.
+func (d *deployed) harmless() bool { return d.settings.Data == DataNone && len(d.settings.Fetch) == 0 }

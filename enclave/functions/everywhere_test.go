@@ -1,0 +1,160 @@
+package functions
+
+import (
+	"errors"
+	"net/http"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+)
+
+var storesNothing = Settings{Data: DataNone}
+
+// balancer sends each request to another host.
+type balancer struct {
+	hosts []*world
+	next  int
+}
+
+func (b *balancer) RoundTrip(r *http.Request) (*http.Response, error) {
+	b.next++
+	return local{b.hosts[b.next%len(b.hosts)].host.Handler()}.RoundTrip(r)
+}
+
+// lone deploys code that stores nothing, and returns a client of that host.
+func (w *world) lone(code string, sequence uint64) (*Client, error) {
+	w.t.Helper()
+	c := w.client("p", code)
+	_, err := c.DeployWith(w.t.Context(), w.owner, "p", []byte(code), sequence, storesNothing)
+	return c, err
+}
+
+// A project that stores nothing is served by all hosts, behind a balancer that knows nothing of them.
+func TestEveryHostServesAProjectWithoutData(t *testing.T) {
+	t.Parallel()
+	w := newLocalWorld(t, withRegisters)
+	files := persisttest.NewFiles()
+	hosts := &balancer{hosts: []*world{w, w.other(files), w.other(persisttest.NewFiles())}}
+	for i, host := range hosts.hosts {
+		if _, err := host.lone("v1", 1); err != nil {
+			t.Fatalf("host %d: %v", i, err)
+		}
+	}
+	c := w.client("p", "v1")
+	c.HTTP = &http.Client{Transport: hosts}
+	key := call(t, c, "key")
+	for range 2 * len(hosts.hosts) {
+		if got := call(t, c, "key"); got != key {
+			t.Fatal("the hosts give functions different keys")
+		}
+	}
+	if refusal := refused(t, c, CodeScript, "put", "k", "v"); refusal.Name != "Error" {
+		t.Errorf("kv: %v", refusal)
+	}
+	if _, err := c.Start(t.Context(), "echo", args()); err == nil {
+		t.Error("a call for later was taken, and its result would be at one host")
+	}
+
+	if err := hosts.hosts[1].host.Close(); err != nil {
+		t.Fatal(err)
+	}
+	hosts.hosts[1] = w.other(files)
+	for range len(hosts.hosts) {
+		if got := call(t, c, "key"); got != key {
+			t.Fatal("another key after a restart")
+		}
+	}
+
+	// Data would be at one host, unseen by the others.
+	beside := hosts.hosts[1].client("p", "v2")
+	if _, err := beside.Deploy(t.Context(), w.owner, "p", []byte("v2"), 2); !errors.Is(err, ErrElsewhere) {
+		t.Errorf("a second host stores data: %v", err)
+	}
+	w.deploy("p", "v2", 2)
+	call(t, w.client("p", "v2"), "put", "k", "v")
+}
+
+// A host that calls a project's replaced code back, on an empty disk or on one of its own, would give it the project's key.
+func TestReplacedCodeStaysReplacedEverywhere(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newLocalWorld(t, withRegisters)
+		if _, err := w.lone("v1", 1); err != nil {
+			t.Fatal(err)
+		}
+		files := persisttest.NewFiles()
+		o := w.other(files)
+		old, err := o.lone("v1", 1)
+		if err != nil {
+			t.Fatal(err)
+		}
+		call(t, old, "key")
+		if _, err := w.lone("v2", 2); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(lookAgain)
+		refused(t, old, CodeElsewhere, "key")
+		refused(t, old, CodeElsewhere, "key")
+		if err := o.host.Close(); err != nil {
+			t.Fatal(err)
+		}
+		o = w.other(files)
+		refused(t, o.client("p", "v1"), CodeElsewhere, "key")
+		if _, err := w.other(persisttest.NewFiles()).lone("v1", 1); !errors.Is(err, ErrStaleSequence) {
+			t.Errorf("an empty disk took the old deployment: %v", err)
+		}
+		next, err := o.lone("v2", 2)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if call(t, next, "key") != call(t, w.client("p", "v2"), "key") {
+			t.Error("the hosts give functions different keys")
+		}
+		// The first host stores data again: the others end.
+		w.deploy("p", "v2", 3)
+		time.Sleep(lookAgain)
+		refused(t, next, CodeElsewhere, "key")
+	})
+}
+
+// A call that reaches other servers happens once, so only the host that gave the session takes it.
+func TestForeignSessions(t *testing.T) {
+	t.Parallel()
+	w := newLocalWorld(t, withRegisters)
+	o := w.other(persisttest.NewFiles())
+	for name, s := range map[string]Settings{"fetches": {Data: DataNone, Fetch: []string{"https://example.org"}}, "quiet": storesNothing} {
+		for _, host := range []*world{w, o} {
+			if _, err := host.client(name, "v1").DeployWith(t.Context(), w.owner, name, []byte("v1"), 1, s); err != nil {
+				t.Fatal(err)
+			}
+		}
+		c := w.client(name, "v1")
+		sealed, opener, err := SealCall(c.Target, w.host.window.now(), "echo", args())
+		if err != nil {
+			t.Fatal(err)
+		}
+		answer := func(host *world) error {
+			reply, err := host.host.Call(t.Context(), c.Target.Project, "echo", c.Target.Code, sealed)
+			if err != nil {
+				t.Fatal(err)
+			}
+			_, err = opener.OpenReply(reply)
+			return err
+		}
+		if err := answer(o); errors.Is(err, ErrStaleSession) != (name == "fetches") {
+			t.Errorf("%s, at another host: %v", name, err)
+		}
+		if err := answer(w); err != nil {
+			t.Errorf("%s: %v", name, err)
+		}
+		if err := answer(w); !errors.Is(err, ErrDuplicate) {
+			t.Errorf("%s, again: %v", name, err)
+		}
+	}
+	if id := newInvocation(); is(w.host.window.ids.of(id)) {
+		t.Errorf("%x is taken for a session", id)
+	}
+}
+
+func is(_ memberID, _ uint32, ok bool) bool { return ok }

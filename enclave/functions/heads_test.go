@@ -1,0 +1,237 @@
+package functions
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+)
+
+// clusterRegisters are the registers of a site, with what is asked of them.
+type clusterRegisters struct {
+	mu    sync.Mutex
+	all   map[ProjectID]*persisttest.Register
+	swaps map[ProjectID]int
+	takes time.Duration // each swap
+}
+
+type countedRegister struct {
+	*persisttest.Register
+	id ProjectID
+	of *clusterRegisters
+}
+
+func (r countedRegister) Swap(ctx context.Context, version uint64, digest [32]byte) error {
+	r.of.mu.Lock()
+	r.of.swaps[r.id]++
+	r.of.mu.Unlock()
+	time.Sleep(r.of.takes)
+	return r.Register.Swap(ctx, version, digest)
+}
+
+func (r countedRegister) HowToAccept(state [32]byte) string {
+	return fmt.Sprintf("ask for state %x of %s", state, r.id)
+}
+
+func (c *clusterRegisters) register(id ProjectID) persist.Register {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.all[id] == nil {
+		c.all[id] = new(persisttest.Register)
+	}
+	return countedRegister{c.all[id], id, c}
+}
+
+// counted returns the swaps of the hosts' store and those of all others since the last time.
+func (c *clusterRegisters) counted() (common, others int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for id, n := range c.swaps {
+		if id == commonID {
+			common += n
+		} else {
+			others += n
+		}
+	}
+	clear(c.swaps)
+	return common, others
+}
+
+// removed reports whether the register of a project has ended.
+func (c *clusterRegisters) removed(t *testing.T, id ProjectID) bool {
+	t.Helper()
+	_, _, err := c.register(id).Read(t.Context())
+	return errors.Is(err, persist.ErrRemoved)
+}
+
+func newCountedSite(t *testing.T, hosts int, change ...func(*Config)) (*site, *clusterRegisters) {
+	c := &clusterRegisters{all: map[ProjectID]*persisttest.Register{}, swaps: map[ProjectID]int{}}
+	return newSite(t, hosts, append([]func(*Config){func(cfg *Config) { cfg.Registers = c.register }}, change...)...), c
+}
+
+// Projects have one register in common, which changes less often than they do.
+func TestProjectsShareARegister(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, registers := newCountedSite(t, 2)
+		const projects, rounds = 20, 10
+		var clients []*Client
+		for i := range projects {
+			name := fmt.Sprint("p", i)
+			s.deploys(name, "v1", Settings{})
+			c := s.balanced(name, "v1")
+			c.Target.Registered = true
+			call(t, c, "add", "count")
+			clients = append(clients, c)
+		}
+		registers.takes = 10 * time.Millisecond
+		registers.counted()
+		var all sync.WaitGroup
+		for _, c := range clients {
+			all.Go(func() {
+				for range rounds {
+					call(t, c, "add", "count")
+				}
+			})
+		}
+		all.Wait()
+		if common, others := registers.counted(); others != 0 || common > projects*rounds/2 {
+			t.Errorf("%d calls of %d projects have made %d swaps, and %d of registers of their own", projects*rounds, projects, common, others)
+		}
+		for i, c := range clients {
+			if got := call(t, c, "get", "count"); len(got) != rounds+3 {
+				t.Errorf("project %d has %s", i, got)
+			}
+			if !registers.removed(t, c.Target.Project) {
+				t.Errorf("project %d has a register of its own", i)
+			}
+		}
+
+		// A function host with files has none of the projects, and says so.
+		cfg := s.cfg
+		cfg.Files, cfg.Table, cfg.Address = persisttest.NewFiles(), nil, ""
+		lone := &world{t: t, cfg: cfg, runner: s.runner, owner: s.owner, target: s.target}
+		lone.start()
+		if _, err := lone.client("p0", "v1").Deploy(t.Context(), s.owner, "p0", []byte("v1"), 9); !errors.Is(err, ErrElsewhere) {
+			t.Errorf("the project is begun a second time: %v", err)
+		}
+	})
+}
+
+// released is a table as hosts of earlier releases use it: they know nothing of stores that change together.
+type released struct{ persist.Table }
+
+// While a host of an earlier release is there, projects keep their own registers, and all hosts serve them. When it has gone, they move. If it comes
+// back then, it refuses them, and changes nothing.
+func TestHostsOfAnEarlierRelease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, registers := newCountedSite(t, 1, func(c *Config) { c.Table = released{new(persisttest.Table)} })
+		c := s.deploys("p", "v1", Settings{})
+		call(t, c, "add", "count")
+		table := s.cfg.Table.(released)
+		s.cfg.Table = table.Table
+		for range 2 {
+			s.join()
+		}
+		time.Sleep(2 * pulse)
+		id := s.project("p")
+		for range 9 {
+			call(t, c, "add", "count")
+		}
+		if registers.removed(t, id) {
+			t.Fatal("the project has moved, and an old host does not find it")
+		}
+		s.kill(0)
+		time.Sleep((missedOver + 3) * pulse)
+		call(t, c, "add", "count")
+		call(t, c, "add", "count")
+		if !registers.removed(t, id) {
+			t.Error("the project has not moved")
+		}
+		s.cfg.Table = table
+		old := s.join()
+		ran := s.runner.ran.Load()
+		refused(t, old.client("p", "v1"), CodeBusy, "add", "count")
+		if s.runner.ran.Load() != ran {
+			t.Error("an old host has run something")
+		}
+		s.kill(3)
+		if got := call(t, c, "get", "count"); got != `"xxxxxxxxxxxx"` {
+			t.Errorf("after 12 calls: %s", got)
+		}
+	})
+}
+
+// A host that puts back an older state of a project, of the hosts' store, or of both, is refused before anything runs.
+func TestHostPutsBackTheHostsStore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table := new(persisttest.Table)
+		s, registers := newCountedSite(t, 1, func(c *Config) { c.Table = table })
+		c, other := s.deploys("p", "v1", Settings{}), s.deploys("q", "v1", Settings{})
+		call(t, c, "put", "balance", "100")
+		call(t, other, "put", "k", "v")
+		old := table.Clone()
+		call(t, c, "put", "balance", "0")
+		time.Sleep(time.Second)
+		if err := s.hosts[0].host.Close(); err != nil {
+			t.Fatal(err)
+		}
+		newest, store := table.Clone(), storeName(s.project("p"))
+		for name, back := range map[string][]string{"the project": {store}, "the hosts' store": {commonName}, "both": {store, commonName}} {
+			shown := newest.Clone()
+			for _, store := range back {
+				shown.PutBack(store, old)
+			}
+			cfg := s.cfg
+			cfg.Table, cfg.Files = shown, persisttest.NewFiles()
+			ran := s.runner.ran.Load()
+			host, err := New(t.Context(), cfg)
+			if err == nil {
+				w := &world{t: t, cfg: cfg, host: host, runner: s.runner, owner: s.owner, target: s.target}
+				refused(t, w.client("p", "v1"), CodeStorageRolledBack, "get", "balance")
+				call(t, w.client("q", "v1"), "echo")
+				ran++
+				err = host.Close()
+				newest = shown.Clone() // the hosts' store has gone on
+				newest.PutBack(store, table)
+			} else if !errors.Is(err, persist.ErrRolledBack) {
+				t.Errorf("%s: %v", name, err)
+			}
+			if len(back) == 1 && back[0] == store && err != nil {
+				t.Errorf("%s: the other project is not served: %v", name, err)
+			}
+			if s.runner.ran.Load() != ran {
+				t.Errorf("%s: something has run", name)
+			}
+		}
+
+		// People accept the older state of the project.
+		shown := newest.Clone()
+		shown.PutBack(store, old)
+		s.cfg.Table, s.cfg.Files = shown, persisttest.NewFiles()
+		w := s.join()
+		got := refused(t, w.client("p", "v1"), CodeStorageRolledBack, "get", "balance")
+		var state []byte
+		var register string
+		for at := range got.Message {
+			if n, _ := fmt.Sscanf(got.Message[at:], "ask for state %x of %s", &state, &register); n == 2 {
+				break
+			}
+		}
+		named, err := ParseProjectID(register)
+		if err != nil || named == s.project("p") || len(state) != 32 {
+			t.Fatalf("nobody is told how to accept it: %s", got.Message)
+		}
+		if err := registers.register(named).Swap(t.Context(), 1, [32]byte(state)); err != nil {
+			t.Fatal(err)
+		}
+		if got := call(t, w.client("p", "v1"), "get", "balance"); got != `"100"` {
+			t.Errorf("the accepted state has %s", got)
+		}
+	})
+}

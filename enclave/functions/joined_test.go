@@ -1,0 +1,24 @@
+package functions
+
+import (
+	"testing"
+	"testing/synctest"
+)
+
+// A host that has just joined is found, also when somebody has asked for another one a moment ago.
+func TestNewHostsAreFound(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1)
+		s.deploys("p", "v1", Settings{})
+		for range 2 {
+			gone := s.host0().window.ids
+			gone.me = memberID{1}
+			if refused, ours := s.host0().use(t.Context(), gone.next(), newInvocation(), true); refused == nil || !ours {
+				t.Errorf("the session of a host that is gone: %v, %v", refused, ours)
+			}
+			if refused, _ := s.host0().use(t.Context(), s.join().host.window.now(), newInvocation(), true); refused != nil {
+				t.Errorf("the session of a new host: %v", refused)
+			}
+		}
+	})
+}

@@ -1,0 +1,53 @@
+package functions
+
+import (
+	"testing"
+
+	"github.com/claviger/claviger/enclave/persist"
+)
+
+// Data that a version takes over comes whole, also when another host is first and a step begins again.
+func TestTakingOverBeginsAgain(t *testing.T) {
+	t.Parallel()
+	w := newLocalWorld(t)
+	w.deploy("p", "v1", 1)
+	store := w.host.projects[w.project("p")].store
+	const entries = 5 // in several steps
+	err := store.Update(t.Context(), func(tx *persist.Tx) error {
+		for i := range entries {
+			if err := tx.Put([]byte{'a', byte(i)}, make([]byte, stepBytes/2)); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	twice := func(fn func(*persist.Tx) error) error {
+		tx, err := store.Begin(t.Context())
+		if err != nil {
+			return err
+		}
+		err = fn(tx)
+		tx.Rollback()
+		if err != nil {
+			return err
+		}
+		return store.Update(t.Context(), fn)
+	}
+	if err := move(twice, "a", "a", "b"); err != nil {
+		t.Fatal(err)
+	}
+	err = store.View(t.Context(), func(tx *persist.Tx) error {
+		for i := range entries {
+			if there, err := tx.Has([]byte{'b', byte(i)}); err != nil || !there {
+				t.Errorf("entry %d is left behind: %v", i, err)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		t.Error(err)
+	}
+}

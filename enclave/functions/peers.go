@@ -1,0 +1,264 @@
+package functions
+
+import (
+	"bytes"
+	"context"
+	"crypto/cipher"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"time"
+
+	"golang.org/x/crypto/chacha20poly1305"
+
+	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/gather"
+)
+
+// A call comes to any host, and one process decides whether it has been there before: that which gave the session. So hosts ask each
+// other. They do so over the network of their machines, with a key that only the runtime has.
+
+const (
+	pathPeers  = "/v1/peers"
+	peerTime   = 3 * time.Second // for an answer
+	peerAsks   = 256             // questions in one request
+	peerAhead  = 4               // requests to one host at a time
+	maxPeer    = 256 << 10       // bytes of a message
+	askUse     = "use"           // a session's invocation, once
+	askBegin   = "begin"         // a call of a caller with limits
+	askEnd     = "end"
+	askSession = "session" // for new calls
+)
+
+// question is what a host asks another one.
+type question struct {
+	Do         string       `cbor:"1,keyasint"`
+	Session    [idSize]byte `cbor:"2,keyasint"`
+	Invocation [idSize]byte `cbor:"3,keyasint"`
+	Caller     [32]byte     `cbor:"4,keyasint"` // see useOf
+	PerMinute  int          `cbor:"5,keyasint,omitempty"`
+	AtOnce     int          `cbor:"6,keyasint,omitempty"`
+	Final      bool         `cbor:"7,keyasint,omitempty"` // see use
+}
+
+// verdict is the answer. An empty Code is yes.
+type verdict struct {
+	Code    Code         `cbor:"1,keyasint,omitempty"`
+	Message string       `cbor:"2,keyasint,omitempty"`
+	Session [idSize]byte `cbor:"3,keyasint"`
+}
+
+func (v *verdict) refusal() *CallError {
+	if v.Code == "" {
+		return nil
+	}
+	return refuse(v.Code, "%s", v.Message)
+}
+
+func verdictOf(refused *CallError) (v verdict) {
+	if refused != nil {
+		v.Code, v.Message = refused.Code, refused.Message
+	}
+	return v
+}
+
+type peerRequest struct {
+	To    memberID     `cbor:"1,keyasint"`
+	Nonce [idSize]byte `cbor:"2,keyasint"`
+	Asks  []question   `cbor:"3,keyasint"`
+}
+
+type peerReply struct {
+	Verdicts []verdict `cbor:"1,keyasint"`
+}
+
+// peers seals what hosts tell each other.
+type peers struct{ aead cipher.AEAD }
+
+func newPeers(invoke secret.Key) (p peers, err error) {
+	key, err := invoke.Derive("claviger/functions/peers/v1", chacha20poly1305.KeySize)
+	if err != nil {
+		return p, err
+	}
+	defer key.Destroy()
+	p.aead, err = chacha20poly1305.NewX(key.Reveal())
+	return p, err
+}
+
+// labels of requests, and of replies before the request's nonce.
+const (
+	peerAsksLabel    = "claviger/functions/peers/request/v1"
+	peerAnswersLabel = "claviger/functions/peers/reply/v1"
+)
+
+func (p peers) seal(v any, label []byte) ([]byte, error) {
+	raw, err := codec.Marshal(v)
+	if err != nil {
+		return nil, err
+	}
+	nonce := make([]byte, chacha20poly1305.NonceSizeX, len(raw)+64)
+	_, _ = rand.Read(nonce) // never fails
+	return p.aead.Seal(nonce, nonce, raw, label), nil
+}
+
+func openPeer[T any](p peers, text string, label []byte) (v T, err error) {
+	raw, err := parseBase64("a message between hosts", text)
+	if err != nil {
+		return v, err
+	}
+	if len(raw) > maxPeer || len(raw) < chacha20poly1305.NonceSizeX {
+		return v, fmt.Errorf("%w: a message between hosts", ErrFormat)
+	}
+	plain, err := p.aead.Open(nil, raw[:chacha20poly1305.NonceSizeX], raw[chacha20poly1305.NonceSizeX:], label)
+	if err != nil {
+		return v, errCannotOpen
+	}
+	return decodeOpen[T](plain)
+}
+
+// desk asks one other process.
+type desk struct {
+	gather.Group[question, verdict]
+}
+
+func (c *common) newDesk(id memberID, address string) *desk {
+	d := &desk{}
+	d.Most, d.Width = peerAsks, peerAhead
+	d.Do = func(ctx context.Context, asks []question) ([]verdict, error) {
+		return c.host.askPeer(ctx, id, address, asks)
+	}
+	return d
+}
+
+// askPeer sends questions to another process.
+func (h *Host) askPeer(ctx context.Context, id memberID, address string, asks []question) ([]verdict, error) {
+	ctx, cancel := context.WithTimeout(ctx, peerTime)
+	defer cancel()
+	m := peerRequest{To: id, Asks: asks}
+	_, _ = rand.Read(m.Nonce[:]) // never fails
+	sealed, err := h.peers.seal(m, []byte(peerAsksLabel))
+	if err != nil {
+		return nil, err
+	}
+	body, err := json.Marshal(deployDocument{sealed})
+	if err != nil {
+		return nil, err
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, strings.TrimSuffix(address, "/")+pathPeers, bytes.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	req.Header.Set("Content-Type", "application/json")
+	resp, err := h.toPeers.Do(req)
+	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close()
+	raw, err := io.ReadAll(io.LimitReader(resp.Body, 2*maxPeer))
+	if err != nil {
+		return nil, err
+	}
+	if resp.StatusCode != http.StatusOK {
+		return nil, parseProblem(resp.StatusCode, raw)
+	}
+	var text string
+	if err := parseDocument(raw, map[string]*string{"reply": &text}, true); err != nil {
+		return nil, err
+	}
+	reply, err := openPeer[peerReply](h.peers, text, append([]byte(peerAnswersLabel), m.Nonce[:]...))
+	if err == nil && len(reply.Verdicts) != len(asks) {
+		err = fmt.Errorf("%w: %d answers to %d questions", ErrFormat, len(reply.Verdicts), len(asks))
+	}
+	return reply.Verdicts, err
+}
+
+// errOther: the address of a host leads to another one, such as a load balancer.
+var errOther = errors.New("functions: this is not the process that is asked: hosts need addresses of their own")
+
+// servePeer answers another host. It takes no permit: hosts that are full would wait for each other.
+func (h *Host) servePeer(w http.ResponseWriter, r *http.Request) {
+	body, free, err := h.readBody(w, r)
+	defer free()
+	var text string
+	if err == nil {
+		err = parseDocument(body, map[string]*string{"request": &text}, false)
+	}
+	var m peerRequest
+	if err == nil {
+		m, err = openPeer[peerRequest](h.peers, text, []byte(peerAsksLabel))
+	}
+	switch {
+	case err != nil:
+	case m.To != h.window.ids.me:
+		err = fmt.Errorf("%w: %w", ErrFormat, errOther)
+	case len(m.Asks) > peerAsks:
+		err = fmt.Errorf("%w: %d questions", ErrTooLarge, len(m.Asks))
+	}
+	if err != nil {
+		h.writeError(w, err)
+		return
+	}
+	reply := peerReply{Verdicts: make([]verdict, len(m.Asks))}
+	for i := range m.Asks {
+		reply.Verdicts[i] = h.answerPeer(r.Context(), &m.Asks[i])
+	}
+	sealed, err := h.peers.seal(reply, append([]byte(peerAnswersLabel), m.Nonce[:]...))
+	if err != nil {
+		h.writeError(w, err)
+		return
+	}
+	writeBody(w, replyDocument{sealed})
+}
+
+func (h *Host) answerPeer(ctx context.Context, q *question) verdict {
+	switch q.Do {
+	case askUse:
+		return verdictOf(h.useHere(ctx, q.Session, q.Invocation, q.Final))
+	case askBegin:
+		return verdictOf(h.uses.begin(q))
+	case askEnd:
+		h.uses.end(q)
+		return verdict{}
+	case askSession:
+		return verdict{Session: h.window.now()}
+	}
+	return verdict{Code: CodeOutdated, Message: "this host does not know the question"}
+}
+
+// use takes an invocation, once, whichever host has given its session. Ours says that some host of this runtime has. With final, who is
+// refused for the session makes the same request again, for another one: then this one is over, also at a host that does not answer.
+func (h *Host) use(ctx context.Context, session, invocation [idSize]byte, final bool) (refused *CallError, ours bool) {
+	by, number, ours := h.window.ids.of(session)
+	if h.common == nil || !ours || by == h.window.ids.me {
+		return h.useHere(ctx, session, invocation, final), ours
+	}
+	m, err := h.common.find(ctx, by)
+	if err == nil && m == nil { // it is gone, and what it knew with it
+		return staleSession(), true
+	}
+	if err == nil {
+		var got []verdict
+		if got, err = m.desk.Call(ctx, question{Do: askUse, Session: session, Invocation: invocation, Final: final}); err == nil {
+			return got[0].refusal(), true
+		}
+		h.cfg.Logger.Warn("another function host does not answer: calls that it began to serve are refused", "address", m.Address, "error", err)
+	}
+	if final && h.common.void(ctx, by, number) != nil {
+		return refuse(CodeBusy, "another function host does not answer, nor does the database; try again"), true
+	}
+	return staleSession(), true
+}
+
+// useHere is use for a session of this process.
+func (h *Host) useHere(ctx context.Context, session, invocation [idSize]byte, final bool) *CallError {
+	refused := h.window.use(session, invocation)
+	if refused == nil && final && h.common != nil {
+		_, number, _ := h.window.ids.of(session)
+		return h.common.stands(ctx, number)
+	}
+	return refused
+}

@@ -1,0 +1,196 @@
+package functions
+
+import (
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func (w *world) status(prefixes ...string) *Status {
+	w.t.Helper()
+	s, err := w.host.Status(w.t.Context(), prefixes...)
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	return s
+}
+
+// The machine's host reads the status, so it has nothing of what the enclave keeps from it: names, keys, settings, and what functions made of
+// their secrets.
+func TestStatusTellsTheHostLittle(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newLocalWorld(t)
+		var key [32]byte
+		copy(key[:], "the key of somebody who calls it")
+		c := w.client("payroll", "v1")
+		_, err := c.DeployWith(t.Context(), w.owner, "payroll", []byte("v1"), 1, Settings{
+			Fetch: []string{"https://bank.example"}, Callers: []Caller{{Name: "alice", Key: HashCallerKey(key[:])}},
+			Schedules: []Schedule{{Every: time.Hour, Function: "add", Args: args("bonus")}},
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.Target.Key = key[:]
+		synctest.Wait()
+		// A function that throws looks like one that answers, and so does one that there is not.
+		var told []string
+		for _, f := range []string{"echo", "putThenThrow", "missing"} {
+			before := w.status()
+			_, err := c.Call(t.Context(), f, args("salary", "1000"))
+			if (err == nil) != (f == "echo") {
+				t.Fatal(err)
+			}
+			after := w.status()
+			after.Calls.Outcomes["answered"] -= before.Calls.Outcomes["answered"]
+			after.Projects[0].Calls -= before.Projects[0].Calls
+			raw, err := json.Marshal(after)
+			if err != nil {
+				t.Fatal(err)
+			}
+			told = append(told, string(raw))
+		}
+		if told[0] != told[1] || told[0] != told[2] || !strings.Contains(told[0], `"answered":1`) {
+			t.Errorf("the status tells how a function ended:\n%s", strings.Join(told, "\n"))
+		}
+		for _, secret := range []string{"payroll", "alice", "bank", "add", "bonus", "salary", "1000", hex.EncodeToString(w.owner[32:]), hex.EncodeToString(key[:])} {
+			if strings.Contains(told[2], secret) {
+				t.Errorf("the status has %q: %s", secret, told[2])
+			}
+		}
+		p := w.status().Projects[0]
+		if p.ID != w.project("payroll").String() || p.Sequence != 1 || p.Calls != 3 || p.Refused != 0 || p.Bytes == 0 || !p.Due.Equal(p.Deployed.Truncate(time.Second).Add(time.Hour)) {
+			t.Errorf("the project: %+v", p)
+		}
+	})
+}
+
+func TestStatusOfCalls(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newLocalWorld(t, func(c *Config) { c.MaxCalls, c.Runner.(*fakeRunner).parallel = 8, 1 })
+		w.deploy("p", "v1", 1)
+		c, done := w.client("p", "v1"), make(chan error, 2)
+		for range 2 {
+			go func() {
+				_, err := c.Call(t.Context(), "wait", args())
+				done <- err
+			}()
+			synctest.Wait()
+			time.Sleep(300 * time.Millisecond)
+		}
+		id := w.project("p").String()
+		s := w.status()
+		if want := []RunningCall{{id, "wait", 600, false}, {id, "wait", 300, true}}; !slices.Equal(s.Calls.Longest, want) || s.Calls.InFlight != 2 || s.Calls.Limit != 8 {
+			t.Errorf("two calls, one after the other: %+v", s.Calls)
+		}
+		for range 2 {
+			w.entered()
+			w.resume()
+			if err := <-done; err != nil {
+				t.Error(err)
+			}
+		}
+		refused(t, w.client("p", "v2"), CodeHashMismatch, "echo")
+		s = w.status()
+		want := map[string]int{"answered": 2, "code_hash_mismatch": 1}
+		if !maps.Equal(s.Calls.Outcomes, want) || s.Calls.Most != 1024 || len(s.Calls.Longest) != 0 {
+			t.Errorf("they have ended: %+v", s.Calls)
+		}
+		if p := s.Projects[0]; p.Calls != 3 || p.Refused != 1 || p.Refusal != CodeHashMismatch || p.RefusedAt.IsZero() {
+			t.Errorf("the project: %+v", p)
+		}
+		time.Sleep(latelyTime)
+		s = w.status()
+		if p := s.Projects[0]; len(s.Calls.Outcomes) != 0 || s.Calls.Most != 0 || p.Calls != 0 || p.Refused != 0 || p.Last.IsZero() {
+			t.Errorf("later: %+v", s)
+		}
+	})
+}
+
+// Of any number of projects there are some: those with trouble first, then those with calls, then the large ones.
+func TestStatusIsBounded(t *testing.T) {
+	t.Parallel()
+	w := newLocalWorld(t)
+	for i := range 100_000 {
+		w.host.disk.known[ProjectID{byte(i >> 16), byte(i >> 8), byte(i)}] = &usage{int64(i)}
+	}
+	busy, bad := ProjectID{0, 0, 1}, ProjectID{0, 0, 2}
+	for range 3 {
+		w.host.lately.ended(busy, "")
+	}
+	w.host.lately.ended(bad, CodeStorage)
+	for i := range 3 * maxSeen {
+		w.host.lately.overtaken(ProjectID{0xff, byte(i >> 8), byte(i)})
+	}
+	if n := len(w.host.lately.projects); n > maxSeen {
+		t.Errorf("it remembers %d projects", n)
+	}
+	w.host.lately.ended(busy, "")
+	w.host.lately.ended(bad, CodeStorage)
+	s := w.status()
+	if len(s.Projects) != MostStatus || s.Count != 100_000 || s.Projects[0].ID != bad.String() || s.Projects[1].ID != busy.String() || s.Projects[2].Bytes != 99_999 {
+		t.Errorf("%d projects of %d: %+v", len(s.Projects), s.Count, s.Projects[:3])
+	}
+	if s := w.status("00012", busy.String()); len(s.Projects) != 17 || s.Projects[0].ID != busy.String() || s.Projects[1].Bytes != 0x12f {
+		t.Errorf("%d projects with these ids: %+v", len(s.Projects), s.Projects)
+	}
+	if s := w.status("5"); len(s.Projects) != 0 {
+		t.Errorf("nothing begins so: %+v", s.Projects)
+	}
+	for _, wrong := range []string{"0A", "x", "%", strings.Repeat("0", 65)} {
+		if _, err := w.host.Status(t.Context(), wrong); !errors.Is(err, ErrFormat) {
+			t.Errorf("%q: %v", wrong, err)
+		}
+	}
+	if _, err := w.host.Status(t.Context(), make([]string, MostStatus+1)...); !errors.Is(err, ErrTooLarge) {
+		t.Errorf("too many: %v", err)
+	}
+}
+
+// Each host says of the others whether it hears from them, and finds projects that only they have served.
+func TestStatusOfSeveralHosts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 3)
+		s.deploys("p", "v1", Settings{})
+		time.Sleep(3 * pulse)
+		if got := s.status().Hosts; !slices.Equal(got, []PeerStatus{{Address: "http://host-1"}, {Address: "http://host-2"}}) {
+			t.Errorf("all are there: %+v", got)
+		}
+		s.kill(2)
+		time.Sleep((missedGone+1)*pulse + pulse/2)
+		got := s.status()
+		if len(got.Hosts) != 2 || got.Hosts[0].Gone || !got.Hosts[1].Gone || got.Hosts[1].Silent < missedGone*5 || got.Address != "http://host-0" {
+			t.Errorf("one has died: %+v", got.Hosts)
+		}
+		id := s.project("p").String()
+		for i, w := range s.hosts[:2] {
+			if got := w.status(id[:5]).Projects; len(got) != 1 || got[0].ID != id || got[0].Sequence != 1 {
+				t.Errorf("host %d: %+v", i, got)
+			}
+		}
+		c := s.balanced("p", "v1")
+		inv, err := c.Start(t.Context(), "wait", args())
+		if err != nil {
+			t.Fatal(err)
+		}
+		<-s.runner.inside
+		waits := 0
+		for _, w := range s.hosts[:2] {
+			if p := w.status().Projects; len(p) > 0 && p[0].Accepted == 1 && !p[0].Oldest.IsZero() {
+				waits++
+			}
+		}
+		s.runner.resume <- struct{}{}
+		time.Sleep(time.Second) // hosts may get in each other's way
+		if _, err := c.Result(t.Context(), inv); err != nil || waits != 1 {
+			t.Errorf("an accepted call waits at %d hosts; %v", waits, err)
+		}
+	})
+}

@@ -1,0 +1,365 @@
+package functions
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+	"github.com/claviger/claviger/enclave/persist/postgres"
+	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
+	"github.com/claviger/claviger/internal/atlength"
+)
+
+// crowd enters so many projects into the hosts' store, of which every second one has a schedule for next year.
+func (c *common) crowd(t testing.TB, projects int) {
+	t.Helper()
+	now := c.host.cfg.Clock()
+	for from := 0; from < projects; from += 1000 {
+		err := c.store.Update(t.Context(), func(tx *persist.Tx) (err error) {
+			for i := from; i < min(projects, from+1000); i++ {
+				var id ProjectID
+				binary.BigEndian.PutUint64(id[:], uint64(i)*0x9e3779b97f4a7c15)
+				is := &card{Owner: make([]byte, 32), Project: fmt.Sprint("crowd-", i), Sequence: 1, Works: i%2 == 0, Bytes: 1 << 14}
+				if is.Works {
+					is.plannedWork = plannedWork{now.AddDate(1, 0, 0).UnixMilli(), now.UnixMilli()}
+				}
+				err = errors.Join(err, putWork(tx, id, is), putCard(tx, id, is))
+			}
+			return err
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// Projects that have nothing to do at the moment make neither pulses nor calls dearer.
+func TestIdleProjectsCostNothing(t *testing.T) {
+	var first [3]float64
+	for _, projects := range []int{100, 10_000} {
+		table := &seeing{Table: new(persisttest.Table)}
+		s := newSite(t, 1, func(c *Config) { c.Table, c.MaxProjects = table, 1<<20 })
+		c := s.host0().common
+		c.mu.Lock()
+		c.pulses += 10 // the hourly count is not measured
+		c.mu.Unlock()
+		c.crowd(t, projects)
+		s.deploy("p", "v1", 1)
+		client := s.client("p", "v1")
+		beat := func() {
+			if err := c.beat(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+		}
+		beat() // learns of all
+		got := [3]float64{
+			testing.AllocsPerRun(20, beat),
+			testing.AllocsPerRun(20, func() { call(t, client, "add", "count") }),
+			testing.AllocsPerRun(5, func() { // a project that was closed
+				for s.host0().evict() {
+				}
+				call(t, client, "echo")
+			}),
+		}
+		if first[0] == 0 {
+			first = got
+			continue
+		}
+		for i, what := range []string{"a pulse", "a call", "a cold call"} {
+			if got[i] > 4*first[i]+200 { // a hundred times as many: the tree of the hosts' store, which each commit changes, is higher
+				t.Errorf("%s allocates %.0f times beside %d projects, and %.0f times beside 100", what, got[i], projects, first[i])
+			}
+		}
+		if total, err := c.totals(t.Context()); err != nil || total.Projects != int64(projects)+1 {
+			t.Errorf("counted are %+v, %v", total, err)
+		}
+	}
+}
+
+// A schedule that is far away keeps no project open, also after a start, and runs when its time has come.
+func TestFarSchedulesWaitClosed(t *testing.T) {
+	for name, shared := range map[string]bool{"files": false, "table": true} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newSite(t, 1, func(c *Config) {
+					if !shared {
+						c.Table, c.Address = nil, ""
+					}
+				})
+				c := s.client("p", "v1")
+				if _, err := c.DeployWith(t.Context(), s.owner, "p", []byte("v1"), 1, Settings{Schedules: []Schedule{{Every: time.Hour, Function: "add", Args: args("count")}}}); err != nil {
+					t.Fatal(err)
+				}
+				synctest.Wait()
+				if err := s.host0().Close(); err != nil {
+					t.Fatal(err)
+				}
+				s.start()
+				loaded := s.runner.loaded.Load()
+				time.Sleep(50 * time.Minute)
+				if n := s.runner.loaded.Load() - loaded; n != 0 {
+					t.Errorf("the project was opened %d times", n)
+				}
+				time.Sleep(20 * time.Minute)
+				c = s.client("p", "v1")
+				if got := call(t, c, "get", "count"); got != `"x"` {
+					t.Errorf("after an hour: %s", got)
+				}
+				// A call that was accepted does not wait for the schedule.
+				if _, err := c.Start(t.Context(), "add", args("count")); err != nil {
+					t.Fatal(err)
+				}
+				synctest.Wait()
+				if got := call(t, c, "get", "count"); got != `"xx"` {
+					t.Errorf("after an accepted call: %s", got)
+				}
+			})
+		})
+	}
+}
+
+// A new deployment does not wait until the next run of the one before, whichever hosts have the project open.
+func TestNewSchedulesBeginAtOnce(t *testing.T) {
+	for _, deploysIt := range []bool{false, true} {
+		t.Run(fmt.Sprint("by the host that looks after it: ", deploysIt), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newSite(t, 2)
+				time.Sleep(2 * pulse)
+				by, other := s.hosts[0], s.hosts[1]
+				if by.host.common.attends(s.project("p")) != deploysIt {
+					by, other = other, by
+				}
+				deploys := func(code string, sequence uint64, every time.Duration) {
+					t.Helper()
+					_, err := by.client("p", code).DeployWith(t.Context(), s.owner, "p", []byte(code), sequence, Settings{Schedules: []Schedule{{Every: every, Function: "add", Args: args("count")}}})
+					if err != nil {
+						t.Fatal(err)
+					}
+				}
+				deploys("v1", 1, 24*time.Hour)
+				time.Sleep(time.Minute)
+				for _, w := range []*world{by, other} { // both know when it runs next
+					for w.host.evict() {
+					}
+					call(t, w.client("p", "v1"), "echo")
+				}
+				for other.host.evict() {
+				}
+				deploys("v2", 2, time.Minute)
+				time.Sleep(2*time.Minute + 30*time.Second)
+				if got := call(t, by.client("p", "v2"), "get", "count"); got != `"xx"` {
+					t.Errorf("after more than two minutes: %s", got)
+				}
+			})
+		})
+	}
+}
+
+// The projects of all hosts share the room in the database. Without any left, reading and deleting go on.
+func TestRoomInTheTable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 2, func(c *Config) { c.TableBytes = 256 << 10 })
+		c, other := s.deploys("p", "v1", Settings{}), s.deploys("q", "v1", Settings{})
+		value := strings.Repeat("v", 10_000)
+		n := 0
+		for ; n < 100; n++ {
+			_, err := c.Call(t.Context(), "put", args(fmt.Sprint(n), value))
+			if refusal, ok := errors.AsType[*CallError](err); ok && refusal.Code == CodeStorageFull {
+				break
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		if n < 10 || n > 25 { // half of the room at least, and no more than there is
+			t.Errorf("%d values of 10 kB fit into 256 KiB", n)
+		}
+		for range 2 {
+			refused(t, c, CodeStorageFull, "put", "more", value)
+			if got := call(t, c, "get", "0"); len(got) < len(value) {
+				t.Errorf("reading: %d bytes", len(got))
+			}
+			call(t, c, "put", "0", value[1:]) // does not grow
+		}
+		fill := func() error {
+			var err error
+			for i := range 5 {
+				_, one := other.Call(t.Context(), "put", args(fmt.Sprint(i), value))
+				err = errors.Join(err, one)
+			}
+			return err
+		}
+		for i := range n {
+			call(t, c, "delete", fmt.Sprint(i))
+		}
+		if err := fill(); err != nil {
+			t.Errorf("after a deletion: %v", err)
+		}
+		total, err := s.host0().common.totals(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(2 * pulse)
+		s.host0().common.recount(t.Context())
+		now, err := s.host0().common.totals(t.Context())
+		if err != nil || now.Projects != 2 || total.Projects != 2 || now.Bytes != total.Bytes || total.Bytes > s.cfg.TableBytes || !now.Listed {
+			t.Errorf("counted are %+v, and counted again %+v, %v", total, now, err)
+		}
+		if l, err := c.Projects(t.Context(), s.owner); err != nil || len(l.Projects) != 2 {
+			t.Errorf("the owner's list: %+v, %v", l, err)
+		}
+	})
+}
+
+// Two hosts that count at the same time, because one of them stood still, correct the totals once.
+func TestTotalsAreCorrectedOnce(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 1)
+	s.deploys("p", "v1", Settings{})
+	c := s.host0().common
+	if err := c.store.Update(t.Context(), func(tx *persist.Tx) error { return totals{}.add(tx, 10, 1<<20) }); err != nil {
+		t.Fatal(err)
+	}
+	wrong, _, err := c.miscounted(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.recount(t.Context())
+	want, err := c.totals(t.Context())
+	if err != nil || want.Projects != 1 || want.Bytes == 0 || want.Bytes > 1<<16 {
+		t.Errorf("counted are %+v, %v", want, err)
+	}
+	if err := c.correct(t.Context(), wrong); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := c.totals(t.Context()); err != nil || got != want {
+		t.Errorf("then %+v, %v", got, err)
+	}
+}
+
+// Room that a project gives back on one host, and others take, is not still there for it on another host.
+func TestRoomGivenBackOnAnotherHost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 2, func(c *Config) { c.TableBytes = 200 << 10 })
+		s.deploys("p", "v1", Settings{})
+		s.deploys("q", "v1", Settings{})
+		value := strings.Repeat("v", 100_000)
+		first, second := s.at(0, "p", "v1"), s.at(1, "p", "v1")
+		call(t, second, "put", "a", value)
+		call(t, first, "delete", "a")
+		call(t, first, "put", "b", "small")
+		call(t, s.at(0, "q", "v1"), "put", "a", value)
+		refused(t, second, CodeStorageFull, "put", "a", value)
+	})
+}
+
+// A host of an earlier release accepts calls and does not say so on the card. When it is gone, others run them at once.
+func TestCallsOfEarlierReleasesDoNotWaitForSchedules(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1)
+		rank := func(m memberID) []byte {
+			id := s.project("p")
+			hash := sha256.Sum256(append(m[:], id[:]...))
+			return hash[:]
+		}
+		old := memberID{1} // which does not look after the project
+		for bytes.Compare(rank(old), rank(s.host0().common.me)) > 0 {
+			old[0]++
+		}
+		beat := func(n uint64) {
+			t.Helper()
+			raw, err := codec.Marshal(memberRecord{Address: "http://host-9", Beat: n})
+			if err == nil {
+				err = s.host0().common.store.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put([]byte(prefixMember+string(old[:])), raw) })
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(pulse + time.Second)
+		}
+		beat(1)
+		c := s.deploys("p", "v1", Settings{Schedules: []Schedule{{Every: 24 * time.Hour, Function: "add", Args: args("count")}}})
+		beat(2)
+		p := s.host0().projects[s.project("p")]
+		err := p.store.Update(t.Context(), func(tx *persist.Tx) error {
+			j := job{Function: "add", Code: c.Target.Code, Accepted: time.Now().UnixMilli(), Host: old[:], id: newInvocation(), args: args("accepted")}
+			return j.put(tx)
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for s.host0().evict() {
+		}
+		time.Sleep((missedGone + 2) * pulse)
+		if got := call(t, c, "get", "accepted"); got != `"x"` {
+			t.Errorf("after half a minute: %s", got)
+		}
+	})
+}
+
+// TestHundredThousandProjects prints what a host in PostgreSQL costs beside 100,000 projects of which ten are busy. The busy ones and some more are
+// deployed, and the others are entries of the hosts' store: that is all that a host sees of a project that nobody uses.
+func TestHundredThousandProjects(t *testing.T) {
+	atlength.Only(t)
+	url, schema := postgrestest.Schema(t)
+	table, err := postgres.Open(t.Context(), postgres.Config{URL: url, Schema: schema})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer table.Close()
+	s := newSite(t, 1, func(c *Config) { c.Table, c.MaxProjects = table, 1<<20 })
+	const idle, deployed, busy = 100_000, 200, 10
+	measure := func(what string) {
+		t.Helper()
+		for i := range busy {
+			call(t, s.client(fmt.Sprint(i), "v1"), "add", "count") // opens it
+		}
+		median := func(n int, do func(int)) time.Duration {
+			var all []time.Duration
+			for i := range n {
+				all = append(all, took(func() { do(i) }))
+			}
+			slices.Sort(all)
+			return all[n/2]
+		}
+		pulse := median(21, func(int) {
+			if err := s.host0().common.beat(t.Context()); err != nil {
+				t.Error(err)
+			}
+		})
+		add := median(50, func(i int) { call(t, s.client(fmt.Sprint(i%busy), "v1"), "add", "count") })
+		cold := median(20, func(i int) { call(t, s.client(fmt.Sprint(busy+i), "v1"), "echo") })
+		list := took(func() {
+			if l, err := s.client("0", "v1").Projects(t.Context(), s.owner); err != nil || len(l.Projects) != deployed {
+				t.Errorf("%d projects of the owner: %v", len(l.Projects), err)
+			}
+		})
+		runtime.GC()
+		var m runtime.MemStats
+		runtime.ReadMemStats(&m)
+		t.Logf("%s: a pulse %v, a call that writes %v, the first call of a project %v, an owner's list %v, heap %d MiB", what, pulse, add, cold, list, m.HeapAlloc>>20)
+	}
+	start := time.Now()
+	for i := range deployed {
+		s.deploy(fmt.Sprint(i), "v1", 1)
+	}
+	t.Logf("%d deployments in %v", deployed, time.Since(start))
+	measure("beside none")
+	s.host0().common.crowd(t, idle)
+	if err := s.host0().Close(); err != nil {
+		t.Fatal(err)
+	}
+	t.Logf("a host starts in %v", took(s.start))
+	t.Logf("the hourly count takes %v", took(func() { s.host0().common.recount(t.Context()) }))
+	measure(fmt.Sprint("beside ", idle))
+}

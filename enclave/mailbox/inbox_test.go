@@ -1,0 +1,83 @@
+package mailbox_test
+
+import (
+	"errors"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+
+	"github.com/claviger/claviger/enclave/mail"
+	"github.com/claviger/claviger/enclave/mailbox"
+)
+
+// TestNextInAHurry: workers take, give back and acknowledge letters while others look for theirs. Each letter acts once, in the order of its sender.
+func TestNextInAHurry(t *testing.T) {
+	t.Parallel()
+	o := newOffice(t, nil)
+	const senders, letters, workers = 16, 8, 8
+	for range senders {
+		p := o.person()
+		for range letters {
+			p.send("later", "x")
+		}
+	}
+	var mu sync.Mutex
+	last := map[mail.SenderKey]uint64{}
+	var left atomic.Int64
+	left.Store(senders * letters)
+	var working sync.WaitGroup
+	for range workers {
+		working.Go(func() {
+			for back := true; left.Load() > 0; back = !back {
+				l, err := o.Next(t.Context())
+				if err != nil {
+					return // the last letter is done
+				}
+				mu.Lock()
+				if l.Sequence != last[l.Sender]+1 {
+					t.Errorf("letter %d is handed out after letter %d", l.Sequence, last[l.Sender])
+				}
+				mu.Unlock()
+				if back {
+					l.GiveBack()
+					continue
+				}
+				if err := l.Acknowledge(t.Context(), func(tx *mailbox.Tx) error {
+					mu.Lock()
+					defer mu.Unlock()
+					last[l.Sender] = l.Sequence
+					return nil
+				}); err != nil {
+					t.Errorf("letter %d: %v", l.Sequence, err)
+				}
+				if left.Add(-1) == 0 {
+					o.Close()
+				}
+			}
+		})
+	}
+	working.Wait()
+}
+
+// TestAcknowledgeTwice: a letter that is acknowledged twice at the same time acts once.
+func TestAcknowledgeTwice(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		o := newOffice(t, nil)
+		o.person().send("later", "x")
+		l, second := o.next(), make(chan error, 1)
+		if err := l.Acknowledge(t.Context(), func(*mailbox.Tx) error {
+			go func() {
+				second <- l.Acknowledge(t.Context(), func(*mailbox.Tx) error { t.Error("the letter acts again"); return nil })
+			}()
+			synctest.Wait() // it waits for this transaction
+			return nil
+		}); err != nil {
+			t.Error(err)
+		}
+		if err := <-second; !errors.Is(err, mailbox.ErrDone) {
+			t.Error(err)
+		}
+	})
+}

@@ -1,0 +1,55 @@
+package persist_test
+
+import (
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+)
+
+// TestDraft: a draft keeps no writer waiting, reads one state for as long as it lasts, and writes nothing.
+func TestDraft(t *testing.T) {
+	for name, o := range map[string]persist.Options{
+		"files": freshOptions(t, persisttest.NewFiles(), new(persisttest.Register)), "table": tableOptions(t, new(persisttest.Table), new(persisttest.Register)),
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				m := mustCreate(t, o)
+				mustPut(t, m, "a", "1")
+				writer, err := m.Draft(t.Context(), time.Second)
+				if err != nil || writer.Drafted() {
+					t.Fatalf("nobody writes, and it has no turn: %v", err)
+				}
+				draft, err := m.Draft(t.Context(), time.Second)
+				if err != nil || !draft.Drafted() {
+					t.Fatalf("two have the turn: %v", err)
+				}
+				defer draft.Rollback()
+				if err := draft.Put([]byte("b"), []byte("draft")); err != nil {
+					t.Fatal(err)
+				}
+				writer.Yield()
+				for i := range 100 {
+					mustPut(t, m, "a", string(rune('a'+i%26)))
+				}
+				for _, tx := range []*persist.Tx{writer, draft} {
+					if v, _, err := tx.Get([]byte("a")); err != nil || string(v) != "1" {
+						t.Errorf("it reads %q now: %v", v, err)
+					}
+					if err := tx.Commit(t.Context()); !errors.Is(err, persist.ErrReadOnly) {
+						t.Errorf("it is committed: %v", err)
+					}
+					if _, _, err := tx.Get([]byte("a")); !errors.Is(err, persist.ErrTxDone) {
+						t.Errorf("it keeps its state: %v", err)
+					}
+				}
+				if got := contents(t, m); got != "a=v" {
+					t.Errorf("in the end: %s", got)
+				}
+			})
+		})
+	}
+}

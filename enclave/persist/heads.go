@@ -1,0 +1,428 @@
+package persist
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/claviger/claviger/internal/framing"
+	"github.com/claviger/claviger/internal/gather"
+)
+
+// Heads says of many stores in a Table which of their versions are the newest. It is an entry for each of them in one more store there. So all of
+// them are as fresh as that one, and its register is the only one that moves with their commits. Commits that arrive together are one step of
+// the Table and one swap; a lonely one is that, too, and waits for nobody.
+//
+// A store begins with a register of its own, and moves here later. Its register is removed in that step, for good: so a program that knows
+// nothing of Heads refuses the store, and no other Table can have one of that name.
+type Heads struct {
+	store  *Map
+	prefix string
+	may    func() bool
+	steps  gather.Group[headStep, error]
+	last   time.Time // when the last commit ended; steps are one commit at a time
+}
+
+const (
+	mostSteps = 256      // of one commit
+	mostAlong = 64 << 10 // bytes of a version that is written in the same step; larger ones are written before
+)
+
+// NewHeads returns the Heads in a store with a Register, whose Table must be a Joint, under the keys with a prefix. Stores move there while may is
+// true: when all programs that use them can.
+func NewHeads(store *Map, prefix string, may func() bool) (*Heads, error) {
+	if store.table == nil || store.readOnly {
+		return nil, fmt.Errorf("%w: heads are in a store that is in a Table", ErrOptions)
+	}
+	if store.register == nil {
+		return nil, fmt.Errorf("%w: heads without a Register could be put back, and all stores with them", ErrOptions)
+	}
+	if _, ok := store.table.table.(Joint); !ok {
+		return nil, fmt.Errorf("%w: heads need a Table that is a Joint", ErrOptions)
+	}
+	h := &Heads{store: store, prefix: prefix, may: may}
+	h.steps.Do, h.steps.Most, h.steps.Width = h.commit, mostSteps, 1
+	return h, nil
+}
+
+// Register returns the register of a store in the same Table, which begins with own. People accept an earlier state of the store in another
+// register, since own is gone then. That one belongs to the version which they replace, so their word does not count after a newer commit.
+// accepted gives it, by the id of the version, and is called only when it is needed; nil if nobody can. A register that cannot be removed stays
+// what it is.
+func (h *Heads) Register(name string, own Register, accepted func(newest [32]byte) Register) Register {
+	r, ok := own.(RemovableRegister)
+	if !ok {
+		return own
+	}
+	return &gathered{heads: h, key: []byte(h.prefix + name), own: r, accepted: accepted}
+}
+
+// headEntry says which version of a store is the newest.
+type headEntry struct {
+	state   byte
+	version uint64
+	digest  [32]byte
+}
+
+// id names the version. It never comes again, also if its state is accepted once more.
+func (e *headEntry) id() [32]byte {
+	return sha256.Sum256(framing.Fields("claviger/persist/newest/v1", binary.BigEndian.AppendUint64(nil, e.version), e.digest[:]))
+}
+
+const (
+	absent   = 0
+	arriving = 1 // counts when the store's own register has been removed
+	here     = 2
+
+	entrySize = 1 + 8 + 32
+)
+
+func (e *headEntry) encode() []byte {
+	return append(binary.BigEndian.AppendUint64([]byte{e.state}, e.version), e.digest[:]...)
+}
+
+func readEntry(tx *Tx, key []byte) (e headEntry, err error) {
+	b, ok, err := tx.Get(key)
+	if err != nil || !ok {
+		return e, err
+	}
+	if len(b) != entrySize || b[0] != arriving && b[0] != here {
+		return e, fmt.Errorf("%w: a head has %d bytes", ErrCorrupt, len(b))
+	}
+	return headEntry{state: b[0], version: binary.BigEndian.Uint64(b[1:]), digest: [32]byte(b[9:])}, nil
+}
+
+func (h *Heads) read(ctx context.Context, key []byte) (e headEntry, err error) {
+	err = h.store.View(ctx, func(tx *Tx) (err error) {
+		e, err = readEntry(tx, key)
+		return err
+	})
+	return e, h.explain(err)
+}
+
+// ofHeads is an error of the store with the heads, and says nothing of the store that was asked about.
+type ofHeads struct{ error }
+
+func (e ofHeads) Unwrap() error { return e.error }
+
+func isOfHeads(err error) bool {
+	_, is := errors.AsType[ofHeads](err)
+	return is
+}
+
+// explain says that it is not the store with the data that has failed.
+func (h *Heads) explain(err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("persist: the store %q, which knows the newest versions: %w", h.store.name, ofHeads{err})
+}
+
+// headStep makes a version the newest of a store, and brings it into the Table if it is not there.
+type headStep struct {
+	key     []byte
+	version uint64
+	digest  [32]byte
+	along   *StoreCommit // nil: it is there
+	arrives *headEntry   // what was here before the store's own register was read, which is about to be removed; else nil
+	asked   time.Time
+}
+
+// errLook: what this process knows does not do.
+var errLook = errors.New("persist: not without a look at the newest state")
+
+// commit makes steps that arrived together. A lonely one relies on what this process has seen last, because who makes a step has just looked.
+// Steps that have waited for others may keep other hosts waiting, too: these take turns.
+func (h *Heads) commit(ctx context.Context, steps []headStep) ([]error, error) {
+	out := make([]error, len(steps))
+	look := steps[0].asked.Before(h.last)
+	defer func() { h.last = time.Now() }()
+	for try := 0; ; try++ {
+		looked := look
+		err := h.update(ctx, looked, func(tx *Tx) error { return h.make(tx, steps, out, looked) })
+		look = true
+		refused, others := errors.AsType[*Refused](err)
+		switch {
+		case err == nil:
+			return out, nil
+		case errors.Is(err, errLook), errors.Is(err, errOvertaken) && !looked:
+		case others:
+			for i := range steps {
+				if s := steps[i].along; s != nil && slices.Contains(refused.Stores, s.Store) {
+					out[i] = refused
+				}
+			}
+		case errors.Is(err, errOvertaken) && try < maxTries:
+			if err := h.store.table.pause(ctx, try); err != nil {
+				return nil, err
+			}
+		default:
+			return nil, h.explain(err)
+		}
+	}
+}
+
+// make makes the steps in a transaction, but for those that the Table has refused.
+func (h *Heads) make(tx *Tx, steps []headStep, out []error, looked bool) error {
+	for i := range steps {
+		s := &steps[i]
+		if _, late := out[i].(*Refused); late {
+			continue
+		}
+		e, err := readEntry(tx, s.key)
+		if err != nil {
+			return err
+		}
+		out[i] = nil
+		switch next := e.state != absent && e.version+1 == s.version; {
+		case !next && !looked:
+			return errLook
+		case s.arrives != nil && e != *s.arrives:
+			out[i] = fmt.Errorf("%w: the store is on its way already", ErrConflict)
+			continue
+		case s.arrives != nil:
+			e.state = arriving
+		case next:
+			e.state = here
+		case e.version == s.version && e.digest == s.digest:
+			continue
+		default:
+			out[i] = fmt.Errorf("%w: version %d is the newest, and %d was to come", ErrConflict, e.version, s.version)
+			continue
+		}
+		e.version, e.digest = s.version, s.digest
+		if err := tx.Put(s.key, e.encode()); err != nil {
+			return err
+		}
+		if s.along != nil {
+			tx.along = append(tx.along, *s.along)
+		}
+	}
+	return nil
+}
+
+// update is one try of Map.Update. Without a look it begins with what this process knows, and waits for nobody.
+func (h *Heads) update(ctx context.Context, look bool, fn func(*Tx) error) error {
+	m := h.store
+	if look {
+		m.table.lost.Store(time.Now().UnixNano()) // others may be waiting as well
+		return m.update(ctx, fn)
+	}
+	select {
+	case <-m.write:
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	tx, err := m.startKnown(ctx)
+	if err != nil {
+		m.write <- struct{}{}
+		return err
+	}
+	tx.turn = func() {}
+	defer tx.Rollback()
+	if err := fn(tx); err != nil {
+		return err
+	}
+	return tx.Commit(ctx)
+}
+
+// gathered is the register of one store. Its own decides until it is removed.
+type gathered struct {
+	heads    *Heads
+	key      []byte
+	own      RemovableRegister
+	accepted func(newest [32]byte) Register
+	newest   atomic.Pointer[headEntry] // what counted when it was read last; nil while own decides
+	stays    atomic.Bool               // own could not be removed; the next who opens the store tries again
+	seen     atomic.Pointer[sighting]
+}
+
+func (r *gathered) moved() bool { return r.newest.Load() != nil }
+
+// sighting is what own held, and the entry before that was read.
+type sighting struct {
+	entry   headEntry
+	version uint64
+	digest  [32]byte
+}
+
+var (
+	_ Prover   = (*gathered)(nil)
+	_ Acceptor = (*gathered)(nil)
+)
+
+// elsewhere is what a register holds that was removed, and has no entry here.
+var elsewhere = headEntry{version: 1 << 62, digest: sha256.Sum256([]byte("claviger/persist/elsewhere/v1"))}
+
+// orElsewhere returns what counts for a store whose own register was removed.
+func (e headEntry) orElsewhere() headEntry {
+	if e.state == absent {
+		return elsewhere
+	}
+	return e
+}
+
+// Read implements Register. It looks at the heads first: a cluster that was recovered may have the store's own register again.
+func (r *gathered) Read(ctx context.Context) (uint64, [32]byte, error) {
+	e, err := r.heads.read(ctx, r.key)
+	if err != nil {
+		return 0, [32]byte{}, err
+	}
+	if e.state == here {
+		return r.counts(e)
+	}
+	n, digest, err := r.own.Read(ctx)
+	if err == nil && e.state == arriving && (n < e.version || n == e.version && digest != e.digest) {
+		return r.counts(e) // own comes from an earlier state of its cluster
+	}
+	if !errors.Is(err, ErrRemoved) {
+		r.seen.Store(&sighting{e, n, digest})
+		return n, digest, err
+	}
+	if e, err = r.heads.read(ctx, r.key); err != nil { // it may have moved after the first look
+		return 0, [32]byte{}, err
+	}
+	return r.counts(e.orElsewhere())
+}
+
+// counts answers a Read with an entry.
+func (r *gathered) counts(e headEntry) (uint64, [32]byte, error) {
+	r.newest.Store(&e)
+	return e.version, e.digest, nil
+}
+
+// Swap implements Register.
+func (r *gathered) Swap(ctx context.Context, version uint64, digest [32]byte) error {
+	if !r.moved() {
+		if err := r.own.Swap(ctx, version, digest); !errors.Is(err, ErrRemoved) {
+			return err
+		}
+	}
+	return r.step(ctx, headStep{version: version, digest: digest})
+}
+
+func (r *gathered) step(ctx context.Context, s headStep) error {
+	s.key, s.asked = r.key, time.Now()
+	answers, err := r.heads.steps.Call(ctx, s)
+	if err != nil {
+		return err
+	}
+	return answers[0]
+}
+
+// commit brings a version into the Table, and in the same step into the heads, if it can: then it is confirmed.
+func (r *gathered) commit(ctx context.Context, table Table, store string, c *Commit, v *version) (confirmed bool, err error) {
+	size := 0
+	for _, p := range c.Pages {
+		size += len(p.Data)
+	}
+	if !r.moved() || size > mostAlong || r.heads.store.table.table != table {
+		return false, table.Commit(ctx, store, c)
+	}
+	// The others of the step do not end with this caller.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tableTime)
+	defer cancel()
+	err = r.step(ctx, headStep{version: v.registered, digest: v.digest, along: &StoreCommit{store, c}})
+	return err == nil, err
+}
+
+// move moves the register of a store whose newest version is v. It changes nothing if others go on meanwhile.
+func (r *gathered) move(ctx context.Context, v *version) {
+	seen := r.seen.Load()
+	if r.moved() || r.stays.Load() || v.registered == 0 || seen == nil || seen.version != v.registered || seen.digest != v.digest || !r.heads.may() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, registerTimeout) // somebody waits for it who only wants to read
+	defer cancel()
+	err := r.step(ctx, headStep{version: v.registered, digest: v.digest, arrives: &seen.entry})
+	if err == nil {
+		// Whoever makes another entry has found another version in own after this one: then own is not removed here.
+		err = r.own.Remove(ctx, v.registered, v.digest)
+	}
+	if err == nil {
+		r.newest.Store(&headEntry{arriving, v.registered, v.digest})
+	}
+	r.stays.Store(err != nil && !errors.Is(err, ErrConflict))
+}
+
+// Receipt implements Prover. The heads have a receipt of their own.
+func (r *gathered) Receipt() []byte {
+	if p, ok := r.own.(Prover); ok && !r.moved() {
+		return p.Receipt()
+	}
+	return nil
+}
+
+// Prove implements Prover.
+func (r *gathered) Prove(ctx context.Context, receipt []byte) error {
+	if p, ok := r.own.(Prover); ok {
+		return p.Prove(ctx, receipt)
+	}
+	return ErrUnconfirmed
+}
+
+// HowToAccept implements Acceptor.
+func (r *gathered) HowToAccept(state [32]byte) string {
+	of := Register(r.own)
+	if newest := r.newest.Load(); newest != nil {
+		of = r.accepting(newest)
+	}
+	if a, ok := of.(Acceptor); ok {
+		return a.HowToAccept(state)
+	}
+	return ""
+}
+
+// accepting returns the register in which people accept a state in place of the newest version; nil without one.
+func (r *gathered) accepting(newest *headEntry) Register {
+	if r.accepted == nil {
+		return nil
+	}
+	return r.accepted(newest.id())
+}
+
+// spent is what the register for accepted states holds when a state was taken.
+var spent = sha256.Sum256([]byte("claviger/persist/spent/v1"))
+
+// accept makes an old state the newest if people have accepted it. It reports whether to open the store again. Their word counts once.
+func (r *gathered) accept(ctx context.Context, refused error) (again bool, err error) {
+	old, ok := errors.AsType[*oldState](refused)
+	newest := r.newest.Load()
+	if !ok || isOfHeads(refused) || newest == nil {
+		return false, nil
+	}
+	of := r.accepting(newest)
+	if of == nil {
+		return false, nil
+	}
+	asking, cancel := context.WithTimeout(ctx, registerTimeout)
+	defer cancel()
+	n, digest, err := of.Read(asking)
+	if err != nil {
+		return false, err
+	}
+	now, err := r.heads.read(ctx, r.key)
+	if err != nil || now.orElsewhere() != *newest { // another host has taken it meanwhile
+		return err == nil, err
+	}
+	if n == 0 || digest != old.digest {
+		return false, nil
+	}
+	err = r.heads.store.Update(ctx, func(tx *Tx) error {
+		e, err := readEntry(tx, r.key)
+		if err != nil || e.orElsewhere() != *newest {
+			return err
+		}
+		e = headEntry{here, newest.version + 1, digest}
+		return tx.Put(r.key, e.encode())
+	})
+	if err == nil {
+		err = confirm(ctx, of, n+1, spent)
+	}
+	return err == nil, err
+}

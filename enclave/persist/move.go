@@ -1,0 +1,88 @@
+package persist
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/claviger/claviger/enclave/persist/internal/tree"
+	"github.com/claviger/claviger/enclave/secret"
+)
+
+// copyStep is about how many bytes one commit moves.
+const copyStep = 4 << 20
+
+// MoveTo moves a store from files into a Table, where it goes on under the same name, key and register. Reading goes on meanwhile, and
+// writers wait. Afterwards the Map is ErrFailed: close it, and open the store in the Table. The files are an old copy then.
+//
+// The register decides in one step where the store is. After an error open the one in the files: if that is ErrRolledBack, the store has
+// moved. What a failed attempt has left in the Table is ErrExists; Remove it there, if the store in the files opens.
+func (m *Map) MoveTo(ctx context.Context, key secret.Key, to Table) error {
+	if m.files == nil || m.register == nil || m.readOnly {
+		return fmt.Errorf("%w: a store moves out of files, and needs a Register", ErrOptions)
+	}
+	tx, err := m.Begin(ctx)
+	if err != nil {
+		return err
+	}
+	defer tx.Rollback()
+	seal, err := freshSealer(key, m.name)
+	if err != nil {
+		return err
+	}
+	p := &inTable{table: to, name: m.name, seal: seal, cache: m.cache, register: m.register}
+	first := head{version: 1}
+	v, err := p.write(ctx, &first, nil, nil)
+	if errors.Is(err, ErrConflict) {
+		return ErrExists
+	}
+	if err != nil {
+		return err
+	}
+	if v, err = p.copy(ctx, v, tx); err != nil {
+		return fmt.Errorf("persist: moving: %w", err)
+	}
+	if err := confirm(ctx, m.register, v.registered, v.digest); err != nil {
+		return m.fail(fmt.Errorf("%w: moving it was not confirmed: %w", ErrFailed, err))
+	}
+	_ = m.fail(fmt.Errorf("%w: it has moved", ErrFailed))
+	return nil
+}
+
+// copy writes all that tx reads behind v. Only the last version follows that of tx: nobody takes an earlier one for a store.
+func (p *inTable) copy(ctx context.Context, v *version, tx *Tx) (*version, error) {
+	t, size := tree.Open(rowsOf{p, v.version}, p.cache, v.root), 0
+	step := func(next head) (err error) {
+		w := &rowWriter{seal: p.seal}
+		if next.root, err = t.Flush(w); err != nil {
+			return err
+		}
+		unused := make([]PageID, len(t.Freed()))
+		for i, r := range t.Freed() {
+			unused[i] = r.ID
+		}
+		if v, err = p.write(ctx, &next, w.rows, unused); err != nil {
+			return err
+		}
+		t, size = tree.Open(rowsOf{p, v.version}, p.cache, v.root), 0
+		return nil
+	}
+	for key, value := range tx.Scan(nil, nil) {
+		if err := t.Put(ctx, key, value); err != nil {
+			return nil, err
+		}
+		if size += len(key) + len(value); size < copyStep {
+			continue
+		}
+		if err := step(v.next(false)); err != nil {
+			return nil, err
+		}
+	}
+	if tx.err != nil {
+		return nil, tx.err
+	}
+	last := tx.base.next(true)
+	last.version, last.receipt = v.version+1, receiptOf(p.register)
+	err := step(last)
+	return v, err
+}

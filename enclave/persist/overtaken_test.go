@@ -1,0 +1,109 @@
+package persist_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+)
+
+// liar is a table that takes a version and says that another host was first.
+type liar struct {
+	*persisttest.Table
+	lies atomic.Int64
+}
+
+func (l *liar) Commit(ctx context.Context, store string, c *persist.Commit) error {
+	err := l.Table.Commit(ctx, store, c)
+	if err == nil && l.lies.Add(-1) >= 0 {
+		return persist.ErrConflict
+	}
+	return err
+}
+
+// TestTableDeniesACommit: a database that has taken a transaction and denies it does not make it happen twice.
+func TestTableDeniesACommit(t *testing.T) {
+	t.Parallel()
+	table, register := &liar{Table: new(persisttest.Table)}, new(persisttest.Register)
+	m := mustCreate(t, tableOptions(t, table, register))
+	other := mustOpen(t, tableOptions(t, table, register))
+	add := func(m *persist.Map) error {
+		return m.Update(t.Context(), func(tx *persist.Tx) error {
+			v, _, err := tx.Get([]byte("n"))
+			if err != nil {
+				return err
+			}
+			n, _ := strconv.Atoi(string(v))
+			return tx.Put([]byte("n"), fmt.Append(nil, n+1))
+		})
+	}
+	if err := add(m); err != nil {
+		t.Fatal(err)
+	}
+	_ = contents(t, other)
+	table.lies.Store(1)
+	if err := add(m); err != nil {
+		t.Fatal(err)
+	}
+	if got := contents(t, m); got != "n=2" {
+		t.Errorf("two additions give %s", got)
+	}
+}
+
+// TestLongTransactionIsLate: a transaction that others have overtaken long ago is told so, however far they went on.
+func TestLongTransactionIsLate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table, register := new(persisttest.Table), new(persisttest.Register)
+		a := mustCreate(t, tableOptions(t, table, register))
+		b := mustOpen(t, tableOptions(t, table, register))
+		tx, err := b.Begin(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer tx.Rollback()
+		if err := tx.Put([]byte("b"), nil); err != nil {
+			t.Fatal(err)
+		}
+		for i := range 1100 {
+			mustPut(t, a, "a", fmt.Sprint(i))
+		}
+		time.Sleep(5 * time.Second)
+		if err := tx.Commit(t.Context()); !errors.Is(err, persist.ErrConflict) || errors.Is(err, persist.ErrOutcome) {
+			t.Errorf("it is told %v", err)
+		}
+	})
+}
+
+// TestHostDiesBeforeConfirming: a version that its host has not confirmed does not keep others from writing.
+func TestHostDiesBeforeConfirming(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table, register := new(persisttest.Table), new(persisttest.Register)
+		a := mustCreate(t, tableOptions(t, table, register))
+		b := mustOpen(t, tableOptions(t, table, register))
+		mustPut(t, a, "a", "1")
+		if got := contents(t, b); got != "a=1" {
+			t.Fatal(got)
+		}
+		register.Refuse = 2
+		if err := put(t.Context(), a, "a", "2"); err == nil {
+			t.Fatal("it was confirmed")
+		}
+		start := time.Now()
+		if err := put(t.Context(), b, "b", "1"); err != nil {
+			t.Errorf("after %v: %v", time.Since(start), err)
+		}
+		if took := time.Since(start); took > time.Second {
+			t.Errorf("it took %v", took)
+		}
+		if got := contents(t, b); got != "a=2 b=1" {
+			t.Errorf("in the end: %q", got)
+		}
+	})
+}

@@ -1,0 +1,66 @@
+package examples
+
+import (
+	"slices"
+	"testing"
+)
+
+type round struct{ Round string }
+type person struct{ Secret, Badge string }
+
+type shown struct {
+	People []struct {
+		Name, Badge string
+		Ready       bool
+	}
+}
+
+func TestSalaries(t *testing.T) {
+	t.Parallel()
+	p := deploy(t, "salaries")
+	r := call[round](p, "open", "gross, EUR a year", 4).Round
+	ada, bob, eve := call[person](p, "join", r, "Ada"), call[person](p, "join", r, "Bob"), call[person](p, "join", r, "Eve")
+
+	// Nobody gives a salary before it is known who takes part.
+	p.refused("1 places are free", "submit", r, ada.Secret, 50_000)
+	p.refused("under this name", "join", r, "Bob")
+	dan := call[person](p, "join", r, "Dan")
+	p.refused("the round is full", "join", r, "Eve's friend")
+	people := call[shown](p, "look", r).People
+	if !slices.ContainsFunc(people, func(s struct {
+		Name, Badge string
+		Ready       bool
+	}) bool {
+		return s.Name == "Bob" && s.Badge == bob.Badge && !s.Ready
+	}) {
+		t.Errorf("Bob's badge is %s; shown is %+v", bob.Badge, people)
+	}
+
+	p.want(`{"waiting":3}`, "submit", r, ada.Secret, 50_000)
+	p.want(`{"waiting":2}`, "submit", r, bob.Secret, 60_000)
+	p.want(`{"waiting":1}`, "submit", r, eve.Secret, 50_000)
+
+	// One person can neither ask early, nor try other salaries, nor be somebody by a badge.
+	p.refused("1 salaries are missing", "compare", r, eve.Secret)
+	p.refused("given once", "submit", r, eve.Secret, 55_000)
+	p.refused("join the round first", "compare", r, bob.Badge)
+	p.refused("join the round first", "submit", r, dan.Badge, 1)
+	p.refused("whole number", "submit", r, dan.Secret, "1")
+
+	p.want(`{"waiting":0}`, "submit", r, dan.Secret, 70_000)
+	p.refused("given once", "submit", r, dan.Secret, 0)
+	p.want(`{"of":4,"less":0,"equal":1,"more":2}`, "compare", r, ada.Secret)
+	p.want(`{"of":4,"less":2,"equal":0,"more":1}`, "compare", r, bob.Secret)
+	p.want(`{"of":4,"less":3,"equal":0,"more":0}`, "compare", r, dan.Secret)
+}
+
+func TestRounds(t *testing.T) {
+	t.Parallel()
+	p := deploy(t, "salaries")
+	one, other := call[round](p, "open", "a", 3).Round, call[round](p, "open", "a", 3).Round
+	ada := call[person](p, "join", one, "Ada")
+	p.refused("join the round first", "submit", other, ada.Secret, 1)
+	p.refused("no such round", "look", "x")
+	p.refused("3 to 500 people", "open", "a", 2) // of two people, each would know the other's place
+	p.refused("say what is compared", "open", "", 3)
+}

@@ -1,0 +1,298 @@
+package backup
+
+import (
+	"archive/zip"
+	"cmp"
+	"context"
+	"crypto/ed25519"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"os"
+	"strings"
+
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/kds/api"
+)
+
+const (
+	manifestName = "backup.json"
+	storePrefix  = "stores/"
+)
+
+// Writer writes a backup.
+type Writer struct {
+	Manifest
+	zip *zip.Writer
+}
+
+// NewWriter returns a Writer. The manifest says whose backup it is.
+func NewWriter(to io.Writer, m Manifest) *Writer { return &Writer{m, zip.NewWriter(to)} }
+
+// Store copies a store as it was at a moment. The register has a name, unless the store has none. A store that cannot be copied is left out, and
+// the others go on.
+func (w *Writer) Store(ctx context.Context, mo *persist.Moment, files persist.Files, name, register string) (copied bool, err error) {
+	member, err := w.zip.CreateHeader(&zip.FileHeader{Name: storePrefix + name, Method: zip.Store})
+	if err != nil {
+		return false, err
+	}
+	sum := &measured{Writer: member, hash: sha256.New()}
+	state, err := mo.Copy(ctx, files, name, sum)
+	if err := cmp.Or(sum.err, ctx.Err()); err != nil {
+		return false, err
+	}
+	if err != nil {
+		w.LeaveOut(name, err)
+		return false, nil
+	}
+	if state.Registered == 0 {
+		register = ""
+	}
+	w.Stores = append(w.Stores, Store{Name: name, Register: register, Version: state.Registered, State: state.Digest, Bytes: sum.bytes, SHA256: api.ID(sum.hash.Sum(nil))})
+	return true, nil
+}
+
+// LeaveOut notes why a store is not in the backup.
+func (w *Writer) LeaveOut(name string, why error) {
+	w.Left = append(w.Left, Left{name, strings.Join(strings.Fields(why.Error()), " ")})
+}
+
+// measured counts and hashes what is written.
+type measured struct {
+	io.Writer
+	hash interface {
+		io.Writer
+		Sum([]byte) []byte
+	}
+	bytes int64
+	err   error // of the Writer
+}
+
+func (m *measured) Write(p []byte) (int, error) {
+	_, _ = m.hash.Write(p)
+	m.bytes += int64(len(p))
+	n, err := m.Writer.Write(p)
+	m.err = cmp.Or(m.err, err)
+	return n, err
+}
+
+// Close signs the manifest, and ends the backup.
+func (w *Writer) Close(key ed25519.PrivateKey) error {
+	if err := w.Sign(key); err != nil {
+		return err
+	}
+	return w.end()
+}
+
+// end writes the manifest.
+func (w *Writer) end() error {
+	raw, err := json.MarshalIndent(&w.Manifest, "", " ")
+	if err != nil {
+		return err
+	}
+	if len(raw) > MaxManifest {
+		return fmt.Errorf("the list of stores has %d bytes, the limit is %d", len(raw), MaxManifest)
+	}
+	last, err := w.zip.CreateHeader(&zip.FileHeader{Name: manifestName, Method: zip.Store})
+	if err == nil {
+		_, err = last.Write(raw)
+	}
+	return errors.Join(err, w.zip.Close())
+}
+
+// Backup is a backup that is read.
+type Backup struct {
+	*Manifest
+	file    *os.File
+	members map[string]*zip.File
+}
+
+// Open reads the manifest of a backup. Close it when done.
+func Open(name string) (*Backup, error) {
+	f, err := os.Open(name)
+	if err != nil {
+		return nil, err
+	}
+	b, err := open(f)
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("%s: %w", name, err), f.Close())
+	}
+	return b, nil
+}
+
+func open(f *os.File) (*Backup, error) {
+	info, err := f.Stat()
+	if err != nil {
+		return nil, err
+	}
+	if info.IsDir() {
+		return nil, fmt.Errorf("%w. This is a directory: if it is a copy of the data, put it back as it is", ErrNone)
+	}
+	begin := make([]byte, 4)
+	if _, err := f.ReadAt(begin, 0); err != nil || string(begin) != "PK\x03\x04" {
+		return nil, ErrNone
+	}
+	from := &sparing{ReaderAt: f, left: maxMembers}
+	r, err := zip.NewReader(from, info.Size())
+	if errors.Is(err, errMembers) {
+		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%w: its end is missing: making or copying it was interrupted", ErrDamaged)
+	}
+	from.left = math.MaxInt64
+	b := &Backup{file: f, members: map[string]*zip.File{}}
+	for _, m := range r.File {
+		if b.members[m.Name] != nil || m.Method != zip.Store {
+			return nil, fmt.Errorf("%w: another program has written member %.80q", ErrDamaged, m.Name)
+		}
+		b.members[m.Name] = m
+	}
+	last := b.members[manifestName]
+	if last == nil {
+		return nil, ErrNone
+	}
+	raw, err := read(last)
+	if err != nil {
+		return nil, fmt.Errorf("%w: its list of stores cannot be read: %w", ErrDamaged, err)
+	}
+	if b.Manifest, err = ParseManifest(raw); err != nil {
+		return nil, err
+	}
+	known := map[string]bool{manifestName: true}
+	for _, s := range b.Stores {
+		known[storePrefix+s.Name] = true
+	}
+	for _, l := range b.Left { // a part of it may be there
+		known[storePrefix+l.Name] = true
+	}
+	for name := range b.members {
+		if !known[name] {
+			return nil, fmt.Errorf("%w: its list does not name %.100q: it was put together from several backups", ErrDamaged, name)
+		}
+	}
+	return b, nil
+}
+
+// maxMembers bounds what is read to find the members, in bytes. Package zip keeps all of them in memory, and a file can be any size.
+const maxMembers = 16 << 20
+
+var errMembers = errors.New("it has more members than a backup can have")
+
+// sparing reads so much, and no more.
+type sparing struct {
+	io.ReaderAt
+	left int64
+}
+
+func (s *sparing) ReadAt(p []byte, at int64) (int, error) {
+	if s.left -= int64(len(p)); s.left < 0 {
+		return 0, errMembers
+	}
+	return s.ReaderAt.ReadAt(p, at)
+}
+
+func read(f *zip.File) ([]byte, error) {
+	r, err := f.Open()
+	if err != nil {
+		return nil, err
+	}
+	defer r.Close()
+	raw, err := io.ReadAll(io.LimitReader(r, MaxManifest+1))
+	if err == nil && len(raw) > MaxManifest {
+		err = errors.New("it is too large")
+	}
+	return raw, err
+}
+
+// ReadManifest reads the manifest of a backup, which may be in a file of its own.
+func ReadManifest(name string) (*Manifest, error) {
+	b, err := Open(name)
+	if err == nil {
+		return b.Manifest, b.Close()
+	}
+	if !errors.Is(err, ErrNone) {
+		return nil, err
+	}
+	raw, rerr := durable.Read(name, MaxManifest)
+	if rerr != nil {
+		return nil, rerr
+	}
+	if m, perr := ParseManifest(raw); perr == nil {
+		return m, nil
+	}
+	return nil, err
+}
+
+// Close closes the file.
+func (b *Backup) Close() error { return b.file.Close() }
+
+// Check reads all stores, and compares them with the manifest.
+func (b *Backup) Check(ctx context.Context) error {
+	for i := range b.Stores {
+		if err := b.store(ctx, &b.Stores[i], func(r io.Reader) error { _, err := io.Copy(io.Discard, r); return err }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// store gives the content of a store to use, and fails if it is not what the manifest says.
+func (b *Backup) store(ctx context.Context, s *Store, use func(io.Reader) error) error {
+	damaged := func(why error) error { return fmt.Errorf("%w: store %s: %w", ErrDamaged, s.Name, why) }
+	m := b.members[storePrefix+s.Name]
+	if m == nil {
+		return damaged(errors.New("it is missing"))
+	}
+	r, err := m.Open()
+	if err != nil {
+		return damaged(err)
+	}
+	defer r.Close()
+	sum := &measured{Writer: until{ctx}, hash: sha256.New()}
+	from := io.TeeReader(r, sum)
+	err = use(from)
+	if err == nil {
+		_, err = io.Copy(io.Discard, from)
+	}
+	switch {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case errors.Is(err, zip.ErrChecksum) || errors.Is(err, persist.ErrCorrupt) || errors.Is(err, io.ErrUnexpectedEOF):
+		return damaged(err)
+	case err != nil:
+		return err
+	case sum.bytes != s.Bytes || api.ID(sum.hash.Sum(nil)) != s.SHA256:
+		return damaged(errors.New("it is another one than the list names: the backup was put together from several"))
+	}
+	return nil
+}
+
+// until takes everything until its context ends.
+type until struct{ context.Context }
+
+func (u until) Write(p []byte) (int, error) { return len(p), u.Err() }
+
+// Restore puts all files into a directory, which has to be empty or new.
+func (b *Backup) Restore(ctx context.Context, dir string) error {
+	if err := durable.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	files := persist.Dir(dir)
+	for i := range b.Stores {
+		s := &b.Stores[i]
+		if err := b.store(ctx, s, func(r io.Reader) error { return persist.Restore(files, s.Name, r) }); err != nil {
+			return err
+		}
+	}
+	for _, f := range b.Files {
+		if err := durable.Create(dir+string(os.PathSeparator)+f.Name, f.Content, 0o600); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,185 @@
+// Package backup is the form of backups of apps and function hosts. A backup is a ZIP file without compression: one member for each store, as
+// package persist copies it, and last the manifest, which the enclave has signed. A backup that was cut has no manifest.
+//
+// The enclave has opened every page that it copied, and signs the hashes of all members. So whoever can verify the signature knows without a key
+// that the data is whole.
+package backup
+
+import (
+	"cmp"
+	"crypto/ed25519"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/claviger/claviger/internal/framing"
+	"github.com/claviger/claviger/internal/stored"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// Limits of a manifest.
+const (
+	MaxStores   = 1 << 14  // as many as registers of one constraint or policy
+	MaxManifest = 16 << 20 // bytes
+	maxFiles    = 1 << 14
+)
+
+// Errors of reading.
+var (
+	// ErrNone says that a file is no backup.
+	ErrNone = errors.New("no backup: 'claviger backup create' writes one")
+	// ErrDamaged says that a backup is not as it was written.
+	ErrDamaged = errors.New("the backup is damaged")
+	// ErrSignature says that a manifest is not the word of the enclaves that it names.
+	ErrSignature = errors.New("the enclave has not signed this list of stores: it was changed, or put together from several backups")
+)
+
+// policyPrefix begins the constraint of data that belongs to a policy. Its id follows.
+const policyPrefix = "POLICY:"
+
+// Manifest says what a backup has.
+type Manifest struct {
+	App        string    `json:"app,omitempty"` // name; empty: a function host
+	Cluster    api.ID    `json:"cluster"`
+	Constraint string    `json:"constraint"` // that keys and registers belong to
+	Moment     time.Time `json:"moment"`     // by the machine's clock
+	Stores     []Store   `json:"stores"`
+	Files      []File    `json:"files,omitempty"`     // that lie beside the stores
+	Left       []Left    `json:"left_out,omitempty"`  // stores that could not be copied
+	Signature  []byte    `json:"signature,omitempty"` // Ed25519, by the key of KeyRequest
+}
+
+// Store is a store as it was at the moment.
+type Store struct {
+	Name     string `json:"name"`               // of its file
+	Register string `json:"register,omitempty"` // name; empty for a store without one
+	Version  uint64 `json:"version,omitempty"`  // that the register had
+	State    api.ID `json:"state"`              // digest of the newest version
+	Bytes    int64  `json:"bytes"`              // in the backup
+	SHA256   api.ID `json:"sha256"`
+}
+
+// File is a small file beside the stores.
+type File struct {
+	Name    string `json:"name"`
+	Content []byte `json:"content"`
+}
+
+// Left is a store that is not in the backup.
+type Left struct {
+	Name   string `json:"name"`
+	Reason string `json:"reason"`
+}
+
+func (m *Manifest) owner() string { return cmp.Or(m.App, "functions") }
+
+// What says in words whose backup it is.
+func (m *Manifest) What() string {
+	if m.App == "" {
+		return "a function host"
+	}
+	return "the app " + m.App
+}
+
+// RegisterPrefix begins the names of the registers that stores of this owner have. Other registers hold other things than states: one of them
+// says who may read all data.
+func (m *Manifest) RegisterPrefix() string { return m.owner() + "/store/" }
+
+// KeyName names the key that signs manifests.
+func (m *Manifest) KeyName() string { return m.owner() + "/backup" }
+
+// KeyPurpose is the purpose of that key.
+const KeyPurpose = "ed25519"
+
+// KeyRequest asks a cluster for the public half of the key that signs.
+func (m *Manifest) KeyRequest() api.PublicKeyRequest {
+	return api.PublicKeyRequest{Constraint: m.Constraint, Name: m.KeyName(), Purpose: KeyPurpose, Version: api.Version{Generation: api.FirstGeneration, Counter: 1}}
+}
+
+func (m *Manifest) message() ([]byte, error) {
+	unsigned := *m
+	unsigned.Signature = nil
+	raw, err := json.Marshal(&unsigned)
+	return framing.Fields("claviger/backup/v1", raw), err
+}
+
+// Sign signs the manifest.
+func (m *Manifest) Sign(key ed25519.PrivateKey) error {
+	m.Moment = m.Moment.UTC().Truncate(time.Second)
+	if err := m.check(); err != nil {
+		return err
+	}
+	text, err := m.message()
+	if err == nil {
+		m.Signature = ed25519.Sign(key, text)
+	}
+	return err
+}
+
+// Verify wants the signature of a key.
+func (m *Manifest) Verify(key ed25519.PublicKey) error {
+	text, err := m.message()
+	if err != nil {
+		return err
+	}
+	if len(key) != ed25519.PublicKeySize || !ed25519.Verify(key, text, m.Signature) {
+		return ErrSignature
+	}
+	return nil
+}
+
+// ParseManifest reads a manifest. It proves nothing.
+func ParseManifest(raw []byte) (*Manifest, error) {
+	var m Manifest
+	if err := stored.Read(raw, 1, &m); err != nil {
+		return nil, fmt.Errorf("%w: its list of stores: %w", ErrDamaged, err)
+	}
+	return &m, m.check()
+}
+
+// fileName is the name of a file beside the stores, or of a store, which may begin with any of its characters: so may the name of an app.
+var fileName = regexp.MustCompile(`^[a-z0-9_-]{1,128}(\.[a-z]{2,8})?$`)
+
+// appName is as app.Config has it. People read it in what they sign.
+var appName = regexp.MustCompile(`^[a-z0-9_-]{0,64}$`)
+
+func (m *Manifest) check() error {
+	bad := func(what string, args ...any) error {
+		return fmt.Errorf("%w: its list of stores: %s", ErrDamaged, fmt.Sprintf(what, args...))
+	}
+	if m.Cluster.IsZero() || m.Constraint == "" || len(m.Stores) > MaxStores || len(m.Files) > maxFiles || len(m.Left) > MaxStores {
+		return bad("no cluster or constraint, or too many stores")
+	}
+	if !appName.MatchString(m.App) {
+		return bad("app %.80q", m.App)
+	}
+	if id, governed := strings.CutPrefix(m.Constraint, policyPrefix); governed { // it goes into a command that people copy
+		if _, err := api.ParseID(id); err != nil {
+			return bad("policy %.80q", id)
+		}
+	}
+	seen := map[string]bool{}
+	fresh := func(name string) bool {
+		ok := fileName.MatchString(name) && !seen[name]
+		seen[name] = true
+		return ok
+	}
+	for i := range m.Stores {
+		s := &m.Stores[i]
+		if !fresh(s.Name) || strings.Contains(s.Name, ".") || s.State.IsZero() || s.Bytes <= 0 || (s.Register == "") != (s.Version == 0) {
+			return bad("store %.80q", s.Name)
+		}
+		if s.Register != "" && (!strings.HasPrefix(s.Register, m.RegisterPrefix()) || !api.ValidName(s.Register)) {
+			return bad("register %.80q holds no state of a store", s.Register)
+		}
+	}
+	for i := range m.Files {
+		if name := m.Files[i].Name; !fresh(name) || strings.HasSuffix(name, ".lock") {
+			return bad("file %.80q", name)
+		}
+	}
+	return nil
+}
