@@ -52,18 +52,7 @@ func chaosEvidence(world *sim.World, machine string, image sim.Image, quoteTime 
 	if err != nil {
 		return nil, err
 	}
-	return func(ctx context.Context, reportData [64]byte) (ratls.Evidence, error) {
-		quote, err := tee.Quote(ctx, reportData)
-		if err != nil {
-			return ratls.Evidence{}, err
-		}
-		collateral, err := world.Collateral(ctx, quote)
-		if err != nil {
-			return ratls.Evidence{}, err
-		}
-		bundle, err := collateral.Marshal()
-		return ratls.Evidence{Quote: quote, Collateral: bundle}, err
-	}, nil
+	return ratls.Attester(tee.Quote, world.Collateral), nil
 }
 
 // clientOf makes a client of some endpoints.

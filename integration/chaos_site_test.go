@@ -3,7 +3,6 @@
 package integration
 
 import (
-	"bufio"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -86,17 +85,13 @@ type seat struct {
 
 // boot is one process.
 type boot struct {
+	process
 	seat    *seat
 	n       int
-	cmd     *exec.Cmd
 	started time.Time
 	killed  atomic.Bool
 	ready   atomic.Bool
 	stopped atomic.Bool // SIGSTOP
-	done    chan struct{}
-
-	mu   sync.Mutex
-	tail []string
 }
 
 const chaosDisk = 128 // MiB for each slot
@@ -262,39 +257,25 @@ func (e *seat) startWith(config string, args ...string) error {
 	if err != nil {
 		return err
 	}
-	b := &boot{seat: e, n: n, started: time.Now(), done: make(chan struct{})}
+	b := &boot{seat: e, n: n, started: time.Now()}
 	b.cmd = exec.Command(filepath.Join(e.site.bin, "clavigerd-sim"), append(args, config)...)
 	b.cmd.Dir = e.site.dir
 	b.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} // in plain mode there is nothing else to end it with us
-	stderr, err := b.cmd.StderrPipe()
-	if err != nil {
-		return err
+	b.each = func(line string) { b.line(line, log) }
+	b.ended = func(err error) {
+		log.Close()
+		b.judge(err)
 	}
-	if err := e.place.do(b.cmd.Start); err != nil {
+	if err := b.launch(b.cmd.StderrPipe, func() error { return e.place.do(b.cmd.Start) }); err != nil {
 		return err
 	}
 	e.proc = b
-	go b.follow(stderr, log)
 	return nil
 }
 
-// follow reads the log to its end and then judges how the process ended.
-func (b *boot) follow(stderr io.Reader, log *os.File) {
-	defer close(b.done)
-	defer log.Close()
-	for scan := bufio.NewScanner(stderr); scan.Scan(); {
-		b.line(scan.Text(), log)
-	}
-	err := b.cmd.Wait()
-	b.ended(err)
-}
-
+// line looks for what must not be in a log, and counts what may be.
 func (b *boot) line(text string, log io.Writer) {
 	fmt.Fprintln(log, text)
-	b.mu.Lock()
-	b.tail = append(b.tail, text)
-	b.tail = b.tail[max(0, len(b.tail)-60):]
-	b.mu.Unlock()
 	s := b.seat.site
 	switch {
 	case strings.Contains(text, "msg=ready ") && !b.ready.Swap(true):
@@ -320,12 +301,12 @@ func (b *boot) line(text string, log io.Writer) {
 // chaosSuperseded is what a boot says that ends because a newer one has its slot.
 const chaosSuperseded = "a newer boot has this slot"
 
-// ended decides whether the process was allowed to end.
-func (b *boot) ended(err error) {
+// judge decides whether the process was allowed to end.
+func (b *boot) judge(err error) {
 	if b.killed.Load() {
 		return
 	}
-	text := b.text()
+	text := b.tail()
 	switch {
 	case strings.Contains(text, chaosSuperseded) && time.Now().Unix()-b.seat.slot.cloned.Load() < 300:
 	case b.seat.mustNotJoin.Load():
@@ -335,24 +316,8 @@ func (b *boot) ended(err error) {
 	}
 }
 
-func (b *boot) text() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return strings.Join(b.tail, "\n")
-}
-
 // lives reports whether a process of the seat runs, stopped or not.
-func (e *seat) lives() bool {
-	if e.proc == nil {
-		return false
-	}
-	select {
-	case <-e.proc.done:
-		return false
-	default:
-		return true
-	}
-}
+func (e *seat) lives() bool { return e.proc != nil && e.proc.lives() }
 
 func (e *seat) isReady() bool { return e.lives() && e.proc.ready.Load() }
 
@@ -362,10 +327,10 @@ func (e *seat) awaitReady(limit time.Duration) error {
 			return nil
 		}
 		if !e.lives() {
-			return fmt.Errorf("%s ended before it was ready:\n%s", e.name, e.proc.text())
+			return fmt.Errorf("%s ended before it was ready:\n%s", e.name, e.proc.tail())
 		}
 	}
-	return fmt.Errorf("%s is not ready after %v:\n%s", e.name, limit, e.proc.text())
+	return fmt.Errorf("%s is not ready after %v:\n%s", e.name, limit, e.proc.tail())
 }
 
 // kill is kill -9.
@@ -374,8 +339,7 @@ func (e *seat) kill() {
 		return
 	}
 	e.proc.killed.Store(true)
-	_ = e.proc.cmd.Process.Kill() // it may just have ended
-	<-e.proc.done
+	e.proc.kill()
 }
 
 // stop is a graceful end.

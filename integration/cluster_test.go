@@ -61,7 +61,7 @@ func (w *world) functions(t *testing.T) {
 }
 
 // configured returns the value behind the first occurrence of key in a configuration file.
-func configured(t *testing.T, name, key string) string {
+func configured(t testing.TB, name, key string) string {
 	t.Helper()
 	raw, err := os.ReadFile(name)
 	if err != nil {

@@ -3,12 +3,67 @@ package integration
 import (
 	"context"
 	"io"
+	"io/fs"
 	"os"
 	"os/exec"
+	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/claviger/claviger/internal/commandtest"
 )
+
+// TestDaemonsCheckTheirConfiguration: what 'claviger sim init' writes is right for the one start that is due, and not for the others.
+func TestDaemonsCheckTheirConfiguration(t *testing.T) {
+	t.Parallel()
+	tour := filepath.Join(t.TempDir(), "tour")
+	ask := func(want int, name string, args ...string) string {
+		t.Helper()
+		cmd := exec.CommandContext(t.Context(), binary(t, name), args...)
+		out, err := cmd.CombinedOutput()
+		if cmd.ProcessState == nil {
+			t.Fatal(err)
+		}
+		if code := cmd.ProcessState.ExitCode(); code != want {
+			t.Errorf("%s %v: exit code %d, want %d\n%s", name, args, code, want, out)
+		}
+		return string(out)
+	}
+	ask(0, "claviger", "sim", "init", tour)
+	before := filesBelow(t, tour)
+	ask(0, "clavigerd-sim", "--genesis", "--check", filepath.Join(tour, "a.yaml"))
+	for name, file := range map[string]string{"clavigerd-sim": "b.yaml", "claviger-fn-sim": "fn.yaml"} {
+		if out := ask(2, name, "--check", filepath.Join(tour, file)); !strings.Contains(out, "cluster.json does not exist") || !strings.Contains(out, file+":") {
+			t.Errorf("%s: %s", file, out)
+		}
+	}
+	guest := filepath.Join(tour, "guest.yaml")
+	if err := os.WriteFile(guest, []byte("policy: nonsense\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if out := ask(2, "claviger-guest", "--check", guest); !strings.Contains(out, "guest.yaml:1: policy: ") || !strings.Contains(out, "cluster.json") {
+		t.Error(out)
+	}
+	archive := filepath.Join(tour, "archive.yaml")
+	if err := os.WriteFile(archive, []byte("listen: 127.0.0.1:0\ndata: archives\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	ask(0, "claviger-archive", "--check", archive)
+	if after := filesBelow(t, tour); len(after) != len(before)+2 {
+		t.Errorf("the checks have written: %v", after)
+	}
+}
+
+func filesBelow(t *testing.T, dir string) (list []string) {
+	t.Helper()
+	if err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
+		list = append(list, path)
+		return err
+	}); err != nil {
+		t.Fatal(err)
+	}
+	return list
+}
 
 // TestDaemonsSayWhatIsWrong looks at every command and flag of the binaries that run as services.
 func TestDaemonsSayWhatIsWrong(t *testing.T) {

@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // requirement matches the line by which a module below this one names it. A replace directive beside it hides the version from everybody who
@@ -54,6 +56,7 @@ func TestModulesNameAVersionThatExists(t *testing.T) {
 
 // TestSQLiteBuildsWithWhatItRequires: others get enclave/files/sqlite together with the version that it names, and not with this checkout.
 func TestSQLiteBuildsWithWhatItRequires(t *testing.T) {
+	atlength.Only(t) // it compiles half of the tree anew
 	t.Parallel()
 	dir, old := filepath.Join("..", "enclave", "files", "sqlite"), t.TempDir()
 	mod, err := os.ReadFile(filepath.Join(dir, "go.mod"))

@@ -17,7 +17,7 @@ import (
 )
 
 // cells are the first two cells of the rows of the tables in one section of a guide.
-func cells(t *testing.T, page, section string) (rows [][2]string) {
+func cells(t testing.TB, page, section string) (rows [][2]string) {
 	t.Helper()
 	raw, err := os.ReadFile(filepath.Join("..", "docs", page))
 	if err != nil {
@@ -36,7 +36,7 @@ func cells(t *testing.T, page, section string) (rows [][2]string) {
 var quoted = regexp.MustCompile("`([a-z_]+)`")
 
 // documentedMetrics are those in docs/operations.md, where `_x` has the subsystem of the name before it.
-func documentedMetrics(t *testing.T) map[string]bool {
+func documentedMetrics(t testing.TB) map[string]bool {
 	t.Helper()
 	names := map[string]bool{}
 	for _, row := range cells(t, "operations.md", "Looking") {
@@ -82,6 +82,12 @@ func (w *world) metricsAreDocumented() {
 	for name := range have {
 		if !documented[name] {
 			w.t.Errorf("docs/operations.md does not describe %s", name)
+		}
+	}
+	for name := range watchedMetrics(w.t) {
+		// Function hosts are in the test of package fnd, and these nodes have no certificate.
+		if !have[name] && !strings.HasPrefix(name, "claviger_fn_") && name != "claviger_certificate_left_seconds" {
+			w.t.Errorf("an alert or the dashboard asks for %s, which no node exports", name)
 		}
 	}
 	if len(have) < 30 {

@@ -1,19 +1,17 @@
 package integration
 
 import (
-	"bufio"
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -40,6 +38,13 @@ func TestMain(m *testing.M) {
 	if code, inside := laboratory(); inside {
 		os.Exit(code)
 	}
+	if order := os.Getenv(hostVariable); order != "" {
+		if err := storeHost(context.Background(), order); err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			os.Exit(1)
+		}
+		return
+	}
 	atlength.AtOnce(4)
 	code := m.Run()
 	if binaries.dir != "" {
@@ -51,13 +56,13 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-func binary(t *testing.T, name string) string {
+func binary(t testing.TB, name string) string {
 	t.Helper()
 	binaries.once.Do(func() {
 		if binaries.dir, binaries.err = os.MkdirTemp("", "claviger-integration-"); binaries.err != nil {
 			return
 		}
-		build := exec.Command("go", "build", "-ldflags=-w", "-o", binaries.dir, "./cmd/...")
+		build := exec.Command("go", "build", "-ldflags=-s -w", "-o", binaries.dir, "./cmd/...")
 		build.Dir = ".."
 		if out, err := build.CombinedOutput(); err != nil {
 			binaries.err = fmt.Errorf("go build ./cmd/...: %w\n%s", err, out)
@@ -71,13 +76,13 @@ func binary(t *testing.T, name string) string {
 
 // world is a directory that claviger sim init made, with the processes started from it.
 type world struct {
-	t     *testing.T
+	t     testing.TB
 	dir   string
 	env   []string // of the daemons; nil: that of the test
 	nodes map[string]*process
 }
 
-func newWorld(t *testing.T) *world {
+func newWorld(t testing.TB) *world {
 	t.Helper()
 	w := &world{t: t, dir: t.TempDir(), nodes: map[string]*process{}}
 	w.claviger("sim", "init", w.dir, "--port", fmt.Sprint(freePorts(t)))
@@ -85,7 +90,7 @@ func newWorld(t *testing.T) *world {
 }
 
 // freePorts returns a base such that the ports that sim init uses above it are this test's until it ends.
-func freePorts(t *testing.T) int {
+func freePorts(t testing.TB) int {
 	t.Helper()
 	base, mark, err := nodetest.Ports(1, 2, 3, 101, 102, 103, 201, 202, 203, 301, 302)
 	if err != nil {
@@ -127,95 +132,38 @@ func (w *world) claviger(args ...string) string {
 	return r.stdout
 }
 
-// process is a daemon that runs.
-type process struct {
-	cmd   *exec.Cmd
-	lines chan string // standard error, line by line; closed at its end
-	done  chan struct{}
-	mu    sync.Mutex
-	log   bytes.Buffer
-}
-
 // start starts a daemon and waits until a line of its log contains ready.
 func (w *world) start(ready string, args ...string) *process {
 	w.t.Helper()
-	cmd := exec.Command(binary(w.t, args[0]), args[1:]...)
-	cmd.Dir, cmd.Env = w.dir, w.env
-	stderr, err := cmd.StderrPipe()
-	if err != nil {
+	p, seen := &process{cmd: exec.Command(binary(w.t, args[0]), args[1:]...)}, make(chan struct{})
+	p.cmd.Dir, p.cmd.Env = w.dir, w.env
+	see := sync.OnceFunc(func() { close(seen) })
+	p.each = func(line string) {
+		if strings.Contains(line, ready) {
+			see()
+		}
+	}
+	if err := p.launch(p.cmd.StderrPipe, p.cmd.Start); err != nil {
 		w.t.Fatal(err)
 	}
-	if err := cmd.Start(); err != nil {
-		w.t.Fatal(err)
-	}
-	p := &process{cmd: cmd, lines: make(chan string, 64), done: make(chan struct{})}
-	go p.follow(stderr)
 	w.t.Cleanup(func() {
 		p.kill()
 		if w.t.Failed() {
 			w.t.Logf("log of %s:\n%s", strings.Join(args, " "), p.tail())
 		}
 	})
-	limit := time.After(patience)
-	for {
-		select {
-		case line, ok := <-p.lines:
-			if !ok {
-				w.t.Fatalf("%s ended before it was ready:\n%s", strings.Join(args, " "), p.tail())
-			}
-			if strings.Contains(line, ready) {
-				go func() { // nobody reads on: do not block the daemon
-					for range p.lines {
-					}
-				}()
-				return p
-			}
-		case <-limit:
-			w.t.Fatalf("%s is not ready:\n%s", strings.Join(args, " "), p.tail())
-		}
-	}
-}
-
-func (p *process) follow(stderr io.Reader) {
-	defer close(p.lines)
-	for scan := bufio.NewScanner(stderr); scan.Scan(); {
-		p.mu.Lock()
-		fmt.Fprintln(&p.log, scan.Text())
-		p.mu.Unlock()
-		p.lines <- scan.Text()
-	}
-}
-
-func (p *process) tail() string {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	text := p.log.String()
-	return text[max(0, len(text)-4000):]
-}
-
-// kill is kill -9.
-func (p *process) kill() {
-	_ = p.cmd.Process.Kill() // it may have ended
-	p.wait()
-}
-
-// stop asks the process to end and returns its exit code.
-func (p *process) stop(t *testing.T) int {
-	t.Helper()
-	if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil {
-		t.Fatal(err)
-	}
-	p.wait()
-	return p.cmd.ProcessState.ExitCode()
-}
-
-func (p *process) wait() {
 	select {
+	case <-seen:
 	case <-p.done:
-	default:
-		_ = p.cmd.Wait() // the exit code is in ProcessState
-		close(p.done)
+		select {
+		case <-seen:
+		default:
+			w.t.Fatalf("%s ended before it was ready:\n%s", strings.Join(args, " "), p.tail())
+		}
+	case <-time.After(patience):
+		w.t.Fatalf("%s is not ready:\n%s", strings.Join(args, " "), p.tail())
 	}
+	return p
 }
 
 // node starts a key node.

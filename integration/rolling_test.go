@@ -41,7 +41,7 @@ func TestRollingUpdate(t *testing.T) {
 
 	// c was forgotten: its node leaves by itself, and does not come back as it was.
 	w.claviger("cluster", "policy", "--sim", "world.json", "--remove", before[0], "--key", "operator.key")
-	w.nodes["c"].wait()
+	<-w.nodes["c"].done
 	if code, log := w.nodes["c"].cmd.ProcessState.ExitCode(), w.nodes["c"].tail(); code != 3 || !strings.Contains(log, "the node policy no longer accepts this code") {
 		t.Errorf("the node of the old build ended with exit code %d:\n%s", code, log)
 	}
@@ -80,10 +80,8 @@ func (w *world) image(slot, version string) {
 // end stops a node, if it runs.
 func (w *world) end(slot string) {
 	w.t.Helper()
-	select {
-	case <-w.nodes[slot].done:
+	if !w.nodes[slot].lives() {
 		return
-	default:
 	}
 	if code := w.nodes[slot].stop(w.t); code != 0 {
 		w.t.Errorf("node %s stopped with exit code %d:\n%s", slot, code, w.nodes[slot].tail())

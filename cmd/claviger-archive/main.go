@@ -36,7 +36,13 @@ What it stores is sealed by the nodes, and it is trusted with nothing: it can lo
 neither read nor change it. Who reaches its port can fill its disk. A node whose server goes away stops serving and keeps
 its root secrets in memory: stop the nodes first, and do not let a majority depend on one server.`,
 		"  claviger-archive /etc/claviger/archive.yaml\n  claviger-archive list 127.0.0.1:7400",
-		func(ctx context.Context, file string) error { return serve(ctx, s, file) })
+		func(ctx context.Context, file string) error { return serve(ctx, s, file) },
+		func(file string) error {
+			return daemon.Check(s, file, func(c *Config) daemon.Log { return c.Log }, func(c *Config, f *daemon.Faults) {
+				f.Listen("listen", c.Listen)
+				f.Directory("data", c.Data)
+			})
+		})
 	cmd.AddCommand(listCommand(s), readCommand(s))
 	return cli.Run(ctx, cmd, s, args)
 }

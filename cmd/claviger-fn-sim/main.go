@@ -10,6 +10,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/daemon"
 	"github.com/claviger/claviger/cmd/internal/fnd"
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/simworld"
 )
 
@@ -33,8 +34,20 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 	cmd := daemon.Command("claviger-fn-sim CONFIG", "A function runtime on the simulator",
 		"Runs functions on a simulated machine, with keys from the cluster in the configuration's cluster file.",
 		"  claviger sim init tour\n  claviger-fn-sim tour/fn.yaml",
-		func(ctx context.Context, file string) error { return start(ctx, s, file) })
+		func(ctx context.Context, file string) error { return start(ctx, s, file) },
+		func(file string) error { return check(s, file) })
 	return cli.Run(ctx, cmd, s, args)
+}
+
+func check(s *cli.Streams, file string) error {
+	return daemon.Check(s, file, func(c *config) daemon.Log { return c.Log }, func(c *config, f *daemon.Faults) {
+		place, err := c.Sim.Open(c.dir)
+		if err != nil {
+			f.Add("sim", err)
+			return
+		}
+		c.Config.Check(f, fnd.Platform{Place: &platform.Place{Root: place.World.Root()}})
+	})
 }
 
 func start(ctx context.Context, s *cli.Streams, file string) error {

@@ -27,7 +27,8 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 The binary must be built with the id of its cluster in it. Outside an enclave it refuses to start. To try things without
 hardware use claviger-fn-sim or 'claviger dev'.`,
 		"  go build -ldflags \"-X main.clusterID=$(jq -r .cluster_id cluster.json)\" ./cmd/claviger-fn\n  claviger-fn /etc/claviger/fn.yaml",
-		func(ctx context.Context, file string) error { return start(ctx, s, file) })
+		func(ctx context.Context, file string) error { return start(ctx, s, file) },
+		func(file string) error { return fnd.Check(s, file, clusterID) })
 	return cli.Run(ctx, cmd, s, args)
 }
 

@@ -11,6 +11,8 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/spf13/cobra"
+
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/guest"
 )
@@ -29,6 +31,14 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 It runs as root. /etc/claviger/cluster.json says which cluster to trust, and has to be part of the measured image.
 
 Exit codes: 0 done, 1 refused or failed, 2 wrong usage.`
+	help, check := root.RunE, ""
+	root.Flags().StringVar(&check, "check", "", "say what is wrong with a configuration `file` and the files that it names, and end; writes nothing, asks nobody")
+	root.RunE = func(cmd *cobra.Command, args []string) error {
+		if check == "" {
+			return help(cmd, args)
+		}
+		return (&guest.Hardware{Pinned: clusterID}).Check(s, check)
+	}
 	return cli.Run(ctx, root, s, args)
 }
 

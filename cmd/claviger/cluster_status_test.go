@@ -30,9 +30,9 @@ func claviger(t *testing.T, env []string, args ...string) (code int, stdout, std
 	return commandtest.Run(run).Output(t, env, args...)
 }
 
-// A cluster that has lost its majority looks to each of its members as if only the leader were missing. The status says what it is.
-func TestStatusOfALostMajority(t *testing.T) {
-	t.Parallel()
+// startCluster starts three simulated nodes, and returns what the command needs to find them.
+func startCluster(t *testing.T) (*sim.World, *story.Cluster, []string) {
+	t.Helper()
 	dir := t.TempDir()
 	name := filepath.Join(dir, "world.json")
 	world, err := sim.CreateWorld(name)
@@ -43,11 +43,17 @@ func TestStatusOfALostMajority(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer c.Close()
+	t.Cleanup(func() { c.Close() })
 	if err := c.File().Create(filepath.Join(dir, "cluster.json")); err != nil {
 		t.Fatal(err)
 	}
-	env := []string{connect.SimVariable + "=" + name}
+	return world, c, []string{connect.SimVariable + "=" + name}
+}
+
+// A cluster that has lost its majority looks to each of its members as if only the leader were missing. The status says what it is.
+func TestStatusOfALostMajority(t *testing.T) {
+	t.Parallel()
+	_, c, env := startCluster(t)
 	if code, out, errs := claviger(t, env, "cluster", "status", "--wait", "3", "--timeout", "1m"); code != 0 || !strings.Contains(out, "3 of 3 slots, which survive the loss of 1") {
 		t.Fatalf("exit code %d, %s%s", code, out, errs)
 	}
@@ -102,13 +108,41 @@ func TestStatusOfALostMajority(t *testing.T) {
 	if _, out, _ := claviger(t, env, "cluster", "status"); !strings.Contains(out, "THE MAJORITY IS GONE: only a answers") || !strings.Contains(out, "docs/recovery.md") {
 		t.Error(out)
 	}
-	code, _, errs := claviger(t, env, "key", "public", "--timeout", "8s", "--name", "x", "--age", "--constraint", "C:"+strings.Repeat("ab", 32))
-	if code != 1 || !strings.Contains(errs, "waiting for the cluster to answer; giving up after 8s") || !strings.Contains(errs, "docs/recovery.md") {
+	code, _, errs := claviger(t, env, "key", "public", "--timeout", "4s", "--name", "x", "--age", "--constraint", "C:"+strings.Repeat("ab", 32))
+	if code != 1 || !strings.Contains(errs, "waiting for the cluster to answer; giving up after 4s") || !strings.Contains(errs, "docs/recovery.md") {
 		t.Errorf("exit code %d, %s", code, errs)
 	}
-	code, _, errs = claviger(t, env, "cluster", "status", "--wait", "4", "--timeout", "8s")
+	code, _, errs = claviger(t, env, "cluster", "status", "--wait", "4", "--timeout", "4s")
 	if code != 1 || !strings.Contains(errs, "3 of 4 nodes vote") {
 		t.Errorf("exit code %d, %s", code, errs)
+	}
+}
+
+// A question to a node ends when nobody listens there any more, and not before.
+func TestWhileOpen(t *testing.T) {
+	t.Parallel()
+	open, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer open.Close()
+	closed, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	closed.Close()
+	lives, cancel := connect.WhileOpen(t.Context(), open.Addr().String())
+	defer cancel()
+	ends, cancel := connect.WhileOpen(t.Context(), closed.Addr().String())
+	defer cancel()
+	if conn, err := open.Accept(); err != nil { // it has looked
+		t.Error(err)
+	} else {
+		conn.Close()
+	}
+	<-ends.Done()
+	if lives.Err() != nil {
+		t.Error("the question to a node that listens has ended")
 	}
 }
 

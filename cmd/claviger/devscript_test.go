@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -16,6 +17,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/internal/clusterfile"
 	"github.com/claviger/claviger/kds/node/nodetest"
 )
 
@@ -55,6 +57,30 @@ func awaitPort(ts *testscript.TestScript, _ bool, args []string) {
 	})
 }
 
+// awaitOut REGEXP COMMAND… repeats a command until its output matches, or with ! until it does not, and leaves that for stdout.
+func awaitOut(ts *testscript.TestScript, not bool, args []string) {
+	want, err := regexp.Compile(args[0])
+	ts.Check(err)
+	poll(ts, func() error {
+		ts.Check(ts.Exec(args[1], args[2:]...))
+		if out := ts.ReadFile("stdout"); want.MatchString(out) == not {
+			return fmt.Errorf("the output of %s does not become one that matches %s (%t): %s", strings.Join(args[1:], " "), args[0], !not, out)
+		}
+		return nil
+	})
+}
+
+// today NAME [MONTHS DAYS] sets a variable to this day, or one that comes later.
+func today(ts *testscript.TestScript, _ bool, args []string) {
+	var later [2]int
+	for i, text := range args[1:] {
+		var err error
+		later[i], err = strconv.Atoi(text)
+		ts.Check(err)
+	}
+	ts.Setenv(args[0], time.Now().UTC().AddDate(0, later[0], later[1]).Format(time.DateOnly))
+}
+
 // awaitHost PORT waits for a function runtime. Before it answers it gets keys, which are leaves of the log.
 func awaitHost(ts *testscript.TestScript, _ bool, args []string) {
 	poll(ts, func() error {
@@ -88,6 +114,20 @@ func sameKey(ts *testscript.TestScript, neg bool, args []string) {
 // constraintOf FILE NAME sets a variable to the constraint that a key is bound to.
 func constraintOf(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Setenv(args[1], readDerived(ts, args[0]).Constraint)
+}
+
+// nodeOf FILE NAME sets a variable to the first node of a cluster file.
+func nodeOf(ts *testscript.TestScript, _ bool, args []string) {
+	file, err := clusterfile.Read(ts.MkAbs(args[0]))
+	ts.Check(err)
+	ts.Setenv(args[1], file.Endpoints[0])
+}
+
+// strictly FILE NAME sets a variable to the constraint that a command has printed, for machines without known vulnerabilities.
+func strictly(ts *testscript.TestScript, _ bool, args []string) {
+	var printed struct{ Constraint string }
+	ts.Check(json.Unmarshal([]byte(ts.ReadFile(args[0])), &printed))
+	ts.Setenv(args[1], strings.Replace(printed.Constraint, "SEC:STALE", "SEC:SECURE", 1))
 }
 
 // ageMatch RECIPIENT IDENTITY encrypts to one and decrypts with the other, as two people would.

@@ -52,7 +52,7 @@ func TestGuest(t *testing.T) {
 		s.run(0, append([]string{"policy", "propose", "orders.yaml", "--key", "erin"}, on...)...)
 	}
 	allow("1")
-	bound := strings.TrimSpace(s.quiet(0, append([]string{"policy", "show", "acme/orders", "--constraint"}, on...)...))
+	bound := strings.TrimSpace(s.answer(append([]string{"policy", "show", "acme/orders", "--constraint"}, on...)...))
 	disk := func(code int, machine, version, command string, more ...string) string {
 		t.Helper()
 		args := append([]string{"disk", command, "disk.img", guestDisk}, more...)

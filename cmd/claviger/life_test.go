@@ -63,7 +63,7 @@ func TestLife(t *testing.T) {
 	}
 	policyOf("1")
 	run(0, "policy", "propose", "orders.yaml", "--key", "erin")
-	bound := strings.TrimSpace(s.quiet(0, append([]string{"policy", "show", "acme/orders", "--constraint"}, on...)...))
+	bound := strings.TrimSpace(s.answer(append([]string{"policy", "show", "acme/orders", "--constraint"}, on...)...))
 	derive := func(code int, machine, version string, more ...string) []byte {
 		t.Helper()
 		args := append([]string{"key", "derive", "--machine", machine, "--image", "orders", "--image-version", version, "--name", "db", "--purpose", "aes-256", "--constraint", bound}, more...)
@@ -72,7 +72,7 @@ func TestLife(t *testing.T) {
 			return nil
 		}
 		var d derived
-		if err := json.Unmarshal([]byte(s.quiet(0, append(append(args, on...), "--json")...)), &d); err != nil {
+		if err := json.Unmarshal([]byte(s.answer(append(append(args, on...), "--json")...)), &d); err != nil {
 			t.Fatal(err)
 		}
 		key, err := hex.DecodeString(d.Key)

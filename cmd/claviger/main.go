@@ -9,6 +9,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/app"
 	"github.com/claviger/claviger/cmd/claviger/internal/attest"
+	"github.com/claviger/claviger/cmd/claviger/internal/backup"
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/claviger/internal/console"
@@ -67,6 +68,7 @@ Exit codes: 0 done, 1 refused or failed, 2 wrong usage.`,
 		measure.Command(s),
 		store.Command(s),
 		app.Command(s),
+		backup.Command(s),
 		fn.Command(s),
 		quote.BenchCommand(s),
 		versionCommand(s),

@@ -39,24 +39,8 @@ type recoverySite struct {
 	procs      map[string]*exec.Cmd
 }
 
-// buildNode puts clavigerd-sim beside the commands of testscript.Main, which are on the path and go with the test.
-var buildNode = sync.OnceValue(func() error {
-	claviger, err := exec.LookPath("claviger")
-	if err != nil {
-		return err
-	}
-	out, err := exec.Command("go", "build", "-ldflags=-w", "-o", filepath.Dir(claviger), "../clavigerd-sim").CombinedOutput()
-	if err != nil {
-		return fmt.Errorf("%w: %s", err, out)
-	}
-	return nil
-})
-
 func newRecoverySite(t *testing.T) *recoverySite {
 	t.Helper()
-	if err := buildNode(); err != nil {
-		t.Fatal(err)
-	}
 	s := &recoverySite{t: t, dir: t.TempDir(), ports: map[string][3]int{}, relay: map[string]*relay{}, procs: map[string]*exec.Cmd{}}
 	t.Cleanup(s.kill)
 	world, err := sim.CreateWorld(s.path("world.json"))
@@ -118,7 +102,7 @@ func (s *recoverySite) foundWith(others ...string) {
 		ClusterID string `json:"cluster_id"`
 	}
 	statement := []string{"cluster", "approve", "--root", "root.pem", "--statement", "data/a/genesis/genesis-statement.json"}
-	if err := json.Unmarshal([]byte(s.quiet(0, append(statement, "--json")...)), &view); err != nil {
+	if err := json.Unmarshal([]byte(s.answer(append(statement, "--json")...)), &view); err != nil {
 		s.t.Fatal(err)
 	}
 	s.quiet(0, append(statement, "--cluster-id", view.ClusterID, "--key", "alice.key", "--key", "carol.key")...)
@@ -220,6 +204,19 @@ func (s *recoverySite) quiet(code int, args ...string) string {
 	out, _ := cmd.CombinedOutput()
 	if got := cmd.ProcessState.ExitCode(); got != code {
 		s.t.Fatalf("claviger %s: exit code %d, want %d\n%s", strings.Join(args, " "), got, code, out)
+	}
+	return string(out)
+}
+
+// answer returns what a command that succeeds prints for programs. On standard error it may say that the cluster lets it wait.
+func (s *recoverySite) answer(args ...string) string {
+	s.t.Helper()
+	cmd := exec.Command("claviger", args...)
+	var errs bytes.Buffer
+	cmd.Dir, cmd.Stderr = s.dir, &errs
+	out, err := cmd.Output()
+	if err != nil {
+		s.t.Fatalf("claviger %s: %v\n%s%s", strings.Join(args, " "), err, out, &errs)
 	}
 	return string(out)
 }
@@ -326,7 +323,7 @@ func (s *recoverySite) keyOf(generation string) string {
 func (s *recoverySite) derive(args ...string) string {
 	s.t.Helper()
 	var d derived
-	out := s.quiet(0, append([]string{"key", "derive", "--json", "--sim", "world.json", "--machine", "app", "--image", "orders", "--name", "db", "--purpose", "aes-256"}, args...)...)
+	out := s.answer(append([]string{"key", "derive", "--json", "--sim", "world.json", "--machine", "app", "--image", "orders", "--name", "db", "--purpose", "aes-256"}, args...)...)
 	if err := json.Unmarshal([]byte(out), &d); err != nil || d.Key == "" {
 		s.t.Fatalf("%v: %s", err, out)
 	}
@@ -396,7 +393,7 @@ func (s *recoverySite) rollBack(slot, from string) {
 func (s *recoverySite) members() []api.Member {
 	s.t.Helper()
 	var reply api.Cluster
-	if err := json.Unmarshal([]byte(s.quiet(0, "cluster", "status", "--json", "--sim", "world.json")), &reply); err != nil {
+	if err := json.Unmarshal([]byte(s.answer("cluster", "status", "--json", "--sim", "world.json")), &reply); err != nil {
 		s.t.Fatal(err)
 	}
 	return reply.Members

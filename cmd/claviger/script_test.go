@@ -23,11 +23,14 @@ import (
 	"github.com/claviger/claviger/attest/sgx"
 	"github.com/claviger/claviger/attest/simpki"
 	"github.com/claviger/claviger/attest/tdx"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/simnode"
+	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/internal/atlength"
 )
 
 func TestMain(m *testing.M) {
-	commands := map[string]func(){"claviger": main}
+	commands := map[string]func(){"claviger": main, "clavigerd-sim": func() { cli.Main(simnode.Run) }}
 	addCommands(commands)
 	if commands[filepath.Base(os.Args[0])] == nil { // scripts start this binary under such a name
 		atlength.AtOnce(4)
@@ -39,15 +42,17 @@ func TestMain(m *testing.M) {
 // TestScripts runs the command line as a user does; each script is a story with good and bad input.
 func TestScripts(t *testing.T) {
 	t.Parallel()
+	cache := cacheWithEngine(t)
 	testscript.Run(t, testscript.Params{
 		Dir:                 filepath.Join("testdata", "script"),
+		Setup:               func(env *testscript.Env) error { env.Setenv("XDG_CACHE_HOME", cache); return nil },
 		RequireExplicitExec: true,
 		RequireUniqueNames:  true,
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			"evidence": mintEvidence, "mangle": mangle, "json": checkJSON, "code": checkCode,
-			"freeport": freePort, "await": awaitFile, "awaitport": awaitPort, "awaithost": awaitHost, "samekey": sameKey,
-			"makestore": makeStore, "damage": damage, "constraint": constraintOf, "agematch": ageMatch, "guide": guide,
-			"simquote": simQuote, "sshkey": sshKey, "sshsign": sshSignFile, "jsonfield": jsonField, "tokennonce": tokenNonce, "jwtlib": jwtLibrary, "line": line, "blank": blank,
+			"freeport": freePort, "await": awaitFile, "awaitport": awaitPort, "awaithost": awaitHost, "awaitout": awaitOut, "samekey": sameKey,
+			"makestore": makeStore, "damage": damage, "constraint": constraintOf, "strictly": strictly, "nodeof": nodeOf, "agematch": ageMatch, "guide": guide,
+			"simquote": simQuote, "sshkey": sshKey, "sshsign": sshSignFile, "jsonfield": jsonField, "tokennonce": tokenNonce, "jwtlib": jwtLibrary, "line": line, "today": today, "blank": blank,
 		},
 		Condition: func(name string) (bool, error) {
 			if name != "cryptsetup" {
@@ -56,6 +61,21 @@ func TestScripts(t *testing.T) {
 			return withoutDisks() == "", nil
 		},
 	})
+}
+
+// cacheWithEngine is a cache for scripts, which have no home. It has the compiled JavaScript engine of this user: a second of processor time for
+// each cluster that a script starts.
+func cacheWithEngine(t *testing.T) string {
+	t.Helper()
+	cache, code := t.TempDir(), engine.KeptCode()
+	if code == "" {
+		return cache
+	}
+	place := filepath.Join(cache, "claviger", "engine")
+	if err := errors.Join(os.MkdirAll(code, 0o700), os.Mkdir(filepath.Dir(place), 0o700), os.Symlink(code, place)); err != nil {
+		t.Log(err) // they compile it
+	}
+	return cache
 }
 
 // line FILE NAME makes a variable of what a command has printed.

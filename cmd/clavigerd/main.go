@@ -35,7 +35,8 @@ changes nothing, and ends.
 
 Outside an enclave it refuses to start. To try things without hardware use clavigerd-sim or 'claviger dev'.`,
 		"  clavigerd /etc/claviger/node.yaml\n  clavigerd --genesis /etc/claviger/node.yaml",
-		func(ctx context.Context, file string) error { return start(ctx, s, file, &begin) })
+		func(ctx context.Context, file string) error { return start(ctx, s, file, &begin) },
+		func(file string) error { return check(s, file, &begin) })
 	begin.Register(cmd.Flags())
 	return cli.Run(ctx, cmd, s, args)
 }
@@ -45,11 +46,32 @@ func start(ctx context.Context, s *cli.Streams, file string, begin *kdsd.ModeFla
 	if err != nil {
 		return err
 	}
-	var pinned api.ID
-	if clusterID != "" {
-		if pinned, err = api.ParseID(clusterID); err != nil {
-			return fmt.Errorf("this binary was built with a malformed cluster id: %w", err)
-		}
+	pinned, err := pinnedID()
+	if err != nil {
+		return err
 	}
 	return kdsd.Start(ctx, s, file, attest.Root{}, pinned, mode)
+}
+
+func check(s *cli.Streams, file string, begin *kdsd.ModeFlags) error {
+	mode, err := begin.Mode()
+	if err != nil {
+		return err
+	}
+	pinned, err := pinnedID()
+	if err != nil {
+		return err
+	}
+	return kdsd.Check(s, file, pinned, mode)
+}
+
+// pinnedID returns the cluster id that the binary pins, or zero.
+func pinnedID() (id api.ID, err error) {
+	if clusterID == "" {
+		return id, nil
+	}
+	if id, err = api.ParseID(clusterID); err != nil {
+		err = fmt.Errorf("this binary was built with a malformed cluster id: %w", err)
+	}
+	return id, err
 }

@@ -12,7 +12,9 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/kds/api"
@@ -44,13 +46,18 @@ func (s *site) crowd() error {
 	return group.Wait()
 }
 
-func (s *site) config() client.Config {
-	return client.Config{ClusterID: s.cluster, Endpoints: []string{s.at(101), s.at(102), s.at(103)}, Root: s.world.Root()}
+// config is that of an app, or without a TEE that of somebody else. The nodes get collateral by themselves.
+func (s *site) config(tee enclave.TEE) client.Config {
+	c := client.Config{ClusterID: s.cluster, Endpoints: []string{s.at(101), s.at(102), s.at(103)}, Root: s.world.Root()}
+	if tee != nil {
+		c.Attest = ratls.Attester(tee.Quote, func(context.Context, []byte) (*attest.Collateral, error) { return nil, nil })
+	}
+	return c
 }
 
 // runtimeKey asks a node for the key that calls of functions are sealed to.
 func (s *site) runtimeKey(ctx context.Context, clock func() time.Time) (api.PublicKeyReply, error) {
-	config := s.config()
+	config := s.config(nil)
 	config.Clock, config.Endpoints = clock, config.Endpoints[:1]
 	c, err := client.New(config)
 	if err != nil {
@@ -71,12 +78,7 @@ func (s *site) app(ctx context.Context, i int) error {
 	if err != nil {
 		return err
 	}
-	config := s.config()
-	config.Attest = func(ctx context.Context, data [64]byte) (ratls.Evidence, error) {
-		quote, err := tee.Quote(ctx, data)
-		return ratls.Evidence{Quote: quote}, err
-	}
-	c, err := client.New(config)
+	c, err := client.New(s.config(tee))
 	if err != nil {
 		return err
 	}

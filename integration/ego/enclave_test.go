@@ -12,11 +12,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/oereport"
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/egotest"
 )
 
 // The calls that EGo adds, as in its enclave/ert.go and edgelessrt's src/ertlibc/syscall.cpp. Those that verify local reports (1002)
@@ -78,20 +78,18 @@ func (g *guest) remoteReport(a arguments) answer {
 	if g.host.enclave == nil {
 		return answer{value: resultUnsupported}
 	}
-	var data [enclave.ReportDataSize]byte
-	if a[1] > uint64(len(data)) {
+	if a[1] > enclave.ReportDataSize {
 		return answer{value: resultInvalidParameter}
 	}
-	given, err := g.memory.read(a[0], int(a[1]))
+	data, err := g.memory.read(a[0], int(a[1]))
 	if err != nil {
 		return answer{errno: unix.EFAULT}
 	}
-	copy(data[:], given)
-	quote, err := g.host.enclave.Quote(context.Background(), data)
+	report, err := egotest.On(g.host.enclave).RemoteReport(data)
 	if err != nil {
 		return answer{value: resultPlatformError}
 	}
-	return g.give(oereport.Append(nil, quote), a[4], a[5])
+	return g.give(report, a[4], a[5])
 }
 
 // verifyEvidence takes a report and its size, and where to put the claims and their number. The product's verifier plays Open
@@ -104,8 +102,8 @@ func (g *guest) verifyEvidence(a arguments) answer {
 	if err != nil {
 		return answer{errno: unix.EFAULT}
 	}
-	c, err := verified(g.host.enclave.Machine().World(), report)
-	if err != nil {
+	r, err := egotest.On(g.host.enclave).VerifyRemoteReport(report)
+	if err != nil || r.Debug {
 		return answer{value: resultVerifyFailed}
 	}
 	const remote = 2
@@ -113,9 +111,9 @@ func (g *guest) verifyEvidence(a arguments) answer {
 		name  string
 		value []byte
 	}{
-		{"attributes", []byte{remote, 0, 0, 0}}, {"unique_id", c.SGX.MREnclave[:]}, {"signer_id", c.SGX.MRSigner[:]},
-		{"security_version", binary.LittleEndian.AppendUint32(nil, uint32(c.SGX.ISVSVN))}, {"sgx_report_data", c.ReportData[:]},
-		{"product_id", binary.LittleEndian.AppendUint16(make([]byte, 0, 16), c.SGX.ISVProdID)}, {"tcb_status", make([]byte, 4)}, // up to date
+		{"attributes", []byte{remote, 0, 0, 0}}, {"unique_id", r.UniqueID}, {"signer_id", r.SignerID},
+		{"security_version", binary.LittleEndian.AppendUint32(nil, uint32(r.SecurityVersion))}, {"sgx_report_data", r.Data},
+		{"product_id", r.ProductID}, {"tcb_status", make([]byte, 4)}, // up to date
 	}
 	// An array of oe_claim_t: name, value, size. What they point to comes behind it.
 	const claimSize = 24
@@ -139,34 +137,6 @@ func (g *guest) verifyEvidence(a arguments) answer {
 		g.end(err)
 	}
 	return answer{}
-}
-
-// verified returns what a genuine report of a platform that is up to date says.
-func verified(world *sim.World, report []byte) (attest.Claims, error) {
-	raw, err := oereport.Parse(report)
-	if err != nil {
-		return attest.Claims{}, err
-	}
-	quote, err := attest.Parse(raw)
-	if err != nil {
-		return attest.Claims{}, err
-	}
-	collateral, err := world.Collateral(context.Background(), raw)
-	if err != nil {
-		return attest.Claims{}, err
-	}
-	verifier, err := attest.NewVerifier(attest.Config{Root: world.Root()})
-	if err != nil {
-		return attest.Claims{}, err
-	}
-	v, err := verifier.Verify(quote, collateral, world.Now())
-	if err != nil {
-		return attest.Claims{}, err
-	}
-	if c := v.Claims(); c.SGX != nil && !c.Debug && c.TCB.Status == attest.StatusUpToDate {
-		return c, nil
-	}
-	return attest.Claims{}, errors.New("not an enclave on a platform that is up to date")
 }
 
 // localReport is what the processor says of the enclave. It costs no quote, so it comes from a machine that makes quotes at once.

@@ -18,6 +18,7 @@ import (
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/egotest"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/govern"
@@ -57,8 +58,19 @@ func TestEGosHelpers(t *testing.T) {
 	}
 
 	s.start("app", plainApp, 0, "serving", "serve", s.at(402))
+	own, err := policy.ParseConstraint(plainApp.Constraint())
+	if err != nil {
+		t.Fatal(err)
+	}
 	var seen attest.Claims
-	d, err := ratls.NewKeyBoundDialer(t.Context(), &ratls.KeyBoundConfig{Verify: s.verify(&seen)})
+	d, err := ratls.NewKeyBoundDialer(t.Context(), &ratls.KeyBoundConfig{Verify: func(ctx context.Context, _ ratls.KeyBoundHello, quote []byte) (*attest.Verified, error) {
+		v, err := egotest.Verify(ctx, s.world, quote)
+		if err != nil {
+			return nil, err
+		}
+		seen = v.Claims()
+		return v, own.Check(v, s.world.Now())
+	}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -70,34 +82,6 @@ func TestEGosHelpers(t *testing.T) {
 	said, err := io.ReadAll(resp.Body)
 	if err != nil || string(said) != "hello from EGo" || seen.SGX == nil || seen.SGX.MREnclave != plainApp.MREnclave() {
 		t.Errorf("a client of the app: %q, %v, enclave %+v", said, err, seen.SGX)
-	}
-}
-
-// verify is how a client judges the evidence of an enclave that serves it.
-func (s *site) verify(seen *attest.Claims) func(context.Context, ratls.KeyBoundHello, []byte) (*attest.Verified, error) {
-	return func(ctx context.Context, _ ratls.KeyBoundHello, raw []byte) (*attest.Verified, error) {
-		verifier, err := attest.NewVerifier(attest.Config{Root: s.world.Root()})
-		if err != nil {
-			return nil, err
-		}
-		quote, err := attest.Parse(raw)
-		if err != nil {
-			return nil, err
-		}
-		collateral, err := s.world.Collateral(ctx, raw)
-		if err != nil {
-			return nil, err
-		}
-		v, err := verifier.Verify(quote, collateral, s.world.Now())
-		if err != nil {
-			return nil, err
-		}
-		constraint, err := policy.ParseConstraint(plainApp.Constraint())
-		if err != nil {
-			return nil, err
-		}
-		*seen = v.Claims()
-		return v, constraint.Check(v, s.world.Now())
 	}
 }
 
@@ -147,14 +131,8 @@ func (s *site) keyOf(ctx context.Context, constraint string) []byte {
 
 func (s *site) client(tee enclave.TEE) *client.Client {
 	s.t.Helper()
-	config := s.config()
+	config := s.config(tee)
 	config.Endpoints = config.Endpoints[:1]
-	if tee != nil {
-		config.Attest = func(ctx context.Context, reportData [64]byte) (ratls.Evidence, error) {
-			quote, err := tee.Quote(ctx, reportData)
-			return ratls.Evidence{Quote: quote}, err
-		}
-	}
 	c, err := client.New(config)
 	if err != nil {
 		s.t.Fatal(err)

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -24,6 +25,9 @@ func (s *Streams) ReadFile(name string, limit int64) ([]byte, error) {
 	return raw, err
 }
 
+// firstRead is how many bytes of a file are read at first: most evidence and collateral is smaller.
+const firstRead = 8 << 10
+
 // ReadStart is ReadFile for the first n bytes of a file, which may have more.
 func (s *Streams) ReadStart(name string, n int64) ([]byte, error) {
 	in := s.In
@@ -38,11 +42,11 @@ func (s *Streams) ReadStart(name string, n int64) ([]byte, error) {
 		defer f.Close()
 		in = f
 	}
-	raw, err := io.ReadAll(io.LimitReader(in, n))
-	if err != nil {
+	raw := bytes.NewBuffer(make([]byte, 0, min(n, firstRead)+bytes.MinRead))
+	if _, err := raw.ReadFrom(io.LimitReader(in, n)); err != nil {
 		return nil, fmt.Errorf("read %s: %w", name, err)
 	}
-	return raw, nil
+	return raw.Bytes(), nil
 }
 
 // ReadText is ReadFile for text, however an editor has saved it: see package saved.

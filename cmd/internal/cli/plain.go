@@ -13,10 +13,23 @@ type plain struct{ w io.Writer }
 
 // Write takes whole strings, as package fmt writes them.
 func (p plain) Write(b []byte) (int, error) {
+	if ordinary(b) {
+		return p.w.Write(b)
+	}
 	if _, err := io.WriteString(p.w, Plain(string(b))); err != nil {
 		return 0, err
 	}
 	return len(b), nil
+}
+
+// ordinary reports whether b is ASCII that no terminal obeys: nearly all output is.
+func ordinary(b []byte) bool {
+	for _, c := range b {
+		if c > '~' || c < ' ' && c != '\n' && c != '\t' {
+			return false
+		}
+	}
+	return true
 }
 
 // Plain writes what a terminal would obey as \u001b and so on, and leaves everything else as it is. JSON stays the same JSON.

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/saved"
 	"github.com/claviger/claviger/internal/threads"
@@ -100,6 +102,19 @@ func (c *Certificate) tell() {
 	c.log.Info("the certificate for the public address", "file", c.chain, "names", leaf.DNSNames, "expires", leaf.NotAfter)
 }
 
+// pair reads the files for once.
+func (c *Certificate) pair() (*tls.Certificate, error) {
+	chain, key, err := c.files()
+	if err != nil {
+		return nil, err
+	}
+	pair, err := tls.X509KeyPair(chain, key)
+	if err != nil {
+		return nil, fmt.Errorf("%s and %s: %w", c.chain, c.key, err)
+	}
+	return &pair, nil
+}
+
 func (c *Certificate) files() (chain, key []byte, err error) {
 	if chain, err = readPEM(c.chain); err == nil {
 		key, err = readPEM(c.key)
@@ -120,4 +135,26 @@ func readPEM(name string) ([]byte, error) {
 		return nil, fmt.Errorf("%w: %s: %w", ErrConfig, name, err)
 	}
 	return text, nil
+}
+
+// End is when the certificate ends that serves now; zero while there is none.
+func (c *Certificate) End() time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.current == nil {
+		return time.Time{}
+	}
+	return c.current.Leaf.NotAfter
+}
+
+// ShowEnd exports how long a certificate lasts, by what it is for. It is 0 where there is none.
+func ShowEnd(r prometheus.Registerer, use string, end func() time.Time) {
+	r.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "claviger_certificate_left_seconds", Help: "Until a certificate ends; 0 where there is none.", ConstLabels: prometheus.Labels{"use": use},
+	}, func() float64 {
+		if at := end(); !at.IsZero() {
+			return time.Until(at).Seconds()
+		}
+		return 0
+	}))
 }

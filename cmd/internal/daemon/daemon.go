@@ -115,7 +115,7 @@ func Load[T any, P interface {
 // Path makes a configured path absolute.
 func Path(key, path, dir string) (string, error) {
 	if path == "" {
-		return "", fmt.Errorf("%w: %s is missing; write a path", ErrConfig, key)
+		return "", At(key, fmt.Errorf("%w: %s is missing; write a path", ErrConfig, key))
 	}
 	return cli.Below(dir, path), nil
 }
@@ -124,16 +124,21 @@ func Path(key, path, dir string) (string, error) {
 func Address(key, value string) error {
 	host, port, err := net.SplitHostPort(value)
 	if err != nil || port == "" || len(value) > 256 || strings.ContainsAny(host, " \t") {
-		return fmt.Errorf("%w: %s %q is not host:port", ErrConfig, key, value)
+		return At(key, fmt.Errorf("%w: %s %q is not host:port", ErrConfig, key, value))
 	}
 	return nil
 }
 
-// Command returns the root command of a daemon: NAME CONFIG. Start blocks until ctx ends or the daemon fails.
-func Command(use, short, long, example string, start func(ctx context.Context, file string) error) *cobra.Command {
-	return &cobra.Command{
+// Command returns the root command of a daemon: NAME CONFIG. Start blocks until ctx ends or the daemon fails. With --check the command calls
+// check instead, which says what start would find wrong: see [Check].
+func Command(use, short, long, example string, start func(ctx context.Context, file string) error, check func(file string) error) *cobra.Command {
+	checks := false
+	cmd := &cobra.Command{
 		Use: use, Short: short, Long: long, Example: example, Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if checks {
+				return check(args[0])
+			}
 			// Logrotate, closed terminals and a log whose reader has ended must not take a node and its keys away.
 			signal.Ignore(syscall.SIGHUP, syscall.SIGPIPE)
 			err := start(cmd.Context(), args[0])
@@ -146,6 +151,8 @@ func Command(use, short, long, example string, start func(ctx context.Context, f
 			return ended{err}
 		},
 	}
+	cmd.Flags().BoolVar(&checks, "check", false, "say what is wrong with the configuration and the files that it names, and end; opens no port, writes nothing, asks nobody")
+	return cmd
 }
 
 // ended is why a daemon ends. In JSON it is a line of the log.

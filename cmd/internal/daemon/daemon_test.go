@@ -198,7 +198,7 @@ func TestStopping(t *testing.T) {
 		"failed by itself":           {broken, broken},
 	} {
 		ctx, cancel := context.WithCancel(t.Context())
-		cmd := Command("d CONFIG", "", "", "", func(context.Context, string) error { cancel(); return c.err })
+		cmd := Command("d CONFIG", "", "", "", func(context.Context, string) error { cancel(); return c.err }, nil)
 		cmd.SetArgs([]string{"file"})
 		cmd.SilenceErrors, cmd.SilenceUsage = true, true
 		if err := cmd.ExecuteContext(ctx); !errors.Is(err, c.want) {
@@ -215,7 +215,7 @@ func TestSignalsThatEndNoDaemon(t *testing.T) {
 			t.Error("the daemon ends at SIGHUP or SIGPIPE")
 		}
 		return nil
-	})
+	}, nil)
 	cmd.SetArgs([]string{"file"})
 	if err := cmd.ExecuteContext(t.Context()); err != nil {
 		t.Error(err)
@@ -239,7 +239,7 @@ func TestLogInJSON(t *testing.T) {
 		}
 		log.Info("ready", "server", id, "api", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 7}, "nobody", (*net.TCPAddr)(nil), "error", io.EOF)
 		return errors.New("the disk is gone")
-	})
+	}, nil)
 	if code := cli.Run(t.Context(), cmd, s, []string{file}); code != 1 {
 		t.Errorf("exit code %d", code)
 	}

@@ -40,7 +40,7 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 			return err
 		}
 		return kdsd.Start(ctx, s, file, root, api.ID{}, mode)
-	})
+	}, noCheck)
 	begin.Register(node.Flags())
 
 	cluster := ""
@@ -50,12 +50,15 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 			return err
 		}
 		return fnd.Start(ctx, s, file, root, cluster)
-	})
+	}, noCheck)
 	fn.Flags().StringVar(&cluster, "cluster-id", "", "the `id` that a released binary has compiled in")
 
 	group.AddCommand(node, fn, probeCommand(s), askCommand(s), serveCommand(s))
 	return cli.Run(ctx, group, s, args)
 }
+
+// noCheck is for the released binaries.
+func noCheck(string) error { return errors.ErrUnsupported }
 
 const maxRootFile = 4096 // bytes
 

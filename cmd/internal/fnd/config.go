@@ -20,10 +20,17 @@ type Config struct {
 	// machine's host could read TLS outside the enclave as well.
 	Listen struct {
 		API   string `yaml:"api"`   // owners and callers
-		Admin string `yaml:"admin"` // /healthz, /readyz, /metrics
+		Admin string `yaml:"admin"` // /healthz, /readyz, /metrics, /status
 	} `yaml:"listen"`
 	// Data is the directory of the projects' encrypted stores. Moving a project to another machine is moving its files.
 	Data string `yaml:"data"`
+	// Store is the URL of a PostgreSQL database, postgres://role@host:5432/database?sslmode=verify-full, that has the projects' stores
+	// instead of Data. All hosts with the same Store and Runtime serve the same projects. The password stands in the URL, in the file that
+	// passfile= names there, or in PGPASSWORD. Data has then only what makes this host faster.
+	Store string `yaml:"store"`
+	// Address is the URL at which the other hosts of the Store reach listen.api of this host, and no other: not that of a load balancer.
+	// Default http:// and listen.api, if that names one address.
+	Address string `yaml:"address"`
 	// Cluster is the cluster file: which cluster to ask for keys, and where to start looking for it.
 	Cluster string `yaml:"cluster"`
 	// Runtime says what the keys of the projects are bound to: nothing is this very build, whose successor cannot open them, unless
@@ -67,7 +74,8 @@ type Limits struct {
 	SnapshotMiB int `yaml:"snapshot_mib"` // what one bundle may leave in memory once it is evaluated; default 24, or down to 8 where memory_mib is small
 	ProjectMiB  int `yaml:"project_mib"`  // data of one project, which may be larger than memory; default 64
 	DiskMiB     int `yaml:"disk_mib"`     // files of all projects; default 8192
-	Projects    int `yaml:"projects"`     // how many there may be; default 256
+	StoreMiB    int `yaml:"store_mib"`    // data of all projects of all hosts in the Store; default no other limit than the database's own
+	Projects    int `yaml:"projects"`     // how many there may be, of all hosts together if they share a Store; default 256
 
 	// The most that a project may ask for, for each of its calls. What it does not ask for is the default.
 	CallMemoryMiB int `yaml:"call_memory_mib"` // default 64
@@ -96,6 +104,7 @@ func (l *Limits) check() error {
 		{"memory_mib", &l.MemoryMiB, 32, 1 << 20, 512},
 		{"project_mib", &l.ProjectMiB, 1, 16 << 10, 64},
 		{"disk_mib", &l.DiskMiB, 1, 1 << 24, 8192},
+		{"store_mib", &l.StoreMiB, 0, 1 << 30, 0},
 		{"projects", &l.Projects, 1, 1 << 20, 256},
 		{"snapshot_mib", &l.SnapshotMiB, 1, 64, snapshot},
 		{"call_memory_mib", &l.CallMemoryMiB, 64, 512, 64},
@@ -148,25 +157,28 @@ func (c *Config) Resolve(dir string) error {
 		return err
 	}
 	if c.MaxCalls < 0 || c.MaxCalls > 4096 {
-		return fmt.Errorf("%w: max_calls %d: write 1 to 4096", daemon.ErrConfig, c.MaxCalls)
+		return daemon.At("max_calls", fmt.Errorf("%w: max_calls %d: write 1 to 4096", daemon.ErrConfig, c.MaxCalls))
 	}
 	if _, err := c.mode(); err != nil {
-		return err
+		return daemon.At("engine", err)
 	}
 	if _, err := c.access(); err != nil {
-		return err
+		return daemon.At("owners", err)
 	}
 	if _, err := runtimeOf(c.Runtime); err != nil {
-		return err
+		return daemon.At("runtime", err)
 	}
 	if _, err := c.Fetch.Permissions(); err != nil {
-		return err
+		return daemon.At("fetch", err)
 	}
 	if err := c.Limits.check(); err != nil {
+		return daemon.At("limits", err)
+	}
+	if _, err := c.shared(); err != nil {
 		return err
 	}
 	if err := checkOrigins(c.CORS); err != nil {
-		return err
+		return daemon.At("cors", err)
 	}
 	for _, p := range []struct {
 		key  string
@@ -177,7 +189,7 @@ func (c *Config) Resolve(dir string) error {
 			return err
 		}
 	}
-	return c.Collateral.Resolve(dir)
+	return daemon.At("collateral", c.Collateral.Resolve(dir))
 }
 
 func (c *Config) mode() (engine.Mode, error) {

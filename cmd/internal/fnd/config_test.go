@@ -109,3 +109,35 @@ func TestRuntimeNamesNoOtherCode(t *testing.T) {
 		}
 	}
 }
+
+// TestSharedStore: other hosts must reach this one, and a URL that is refused does not show its password.
+func TestSharedStore(t *testing.T) {
+	t.Parallel()
+	for _, good := range []struct{ listen, store, address, want string }{
+		{"0.0.0.0:1", "", "", ""},
+		{"10.0.0.7:1", "postgres://db/x", "", "http://10.0.0.7:1"},
+		{"0.0.0.0:1", "postgresql://db/x", "http://fn-7:1", "http://fn-7:1"},
+	} {
+		c := valid()
+		c.Listen.API, c.Store, c.Address = good.listen, good.store, good.address
+		if s, err := c.shared(); err != nil || s.Address != good.want || s.Store != good.store {
+			t.Errorf("%+v: %+v, %v", good, s, err)
+		}
+	}
+	for _, bad := range []struct{ listen, store, address, names string }{
+		{"10.0.0.7:1", "", "http://fn-7:1", "store"},
+		{"0.0.0.0:1", "postgres://db/x", "", "address"},
+		{"[::]:1", "postgres://db/x", "", "address"},
+		{":1", "postgres://db/x", "", "address"},
+		{"10.0.0.7:1", "postgres://db/x", "fn-7:1", "address"},
+		{"10.0.0.7:1", "postgres://db/x", "http://fn-7:1?x", "address"},
+		{"10.0.0.7:1", "mysql://me:hidden@db/x", "", "store"},
+		{"10.0.0.7:1", "/var/lib/hidden", "", "store"},
+	} {
+		c := valid()
+		c.Listen.API, c.Store, c.Address = bad.listen, bad.store, bad.address
+		if err := c.Resolve("/x"); !errors.Is(err, daemon.ErrConfig) || !strings.Contains(err.Error(), bad.names) || strings.Contains(err.Error(), "hidden") {
+			t.Errorf("%+v: %v, want ErrConfig that names %s", bad, err, bad.names)
+		}
+	}
+}

@@ -27,6 +27,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/egress"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/postgres"
 	"github.com/claviger/claviger/internal/clusterfile"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/platform"
@@ -59,6 +60,7 @@ type Params struct {
 	Fetch    egress.Permissions
 	Resolver egress.Resolver // nil: the machine's
 	CORS     []string        // origins; see Config
+	Shared   Shared
 
 	NoFreshnessUnsafe bool // see Config
 	Log               *slog.Logger
@@ -84,6 +86,7 @@ type Service struct {
 	registry *prometheus.Registry
 	origins  []string
 	log      *slog.Logger
+	table    *postgres.Table // nil: the stores are files
 
 	bound      *bound
 	registered atomic.Bool // the cluster has registers
@@ -125,7 +128,7 @@ func Open(ctx context.Context, p Params) (*Service, error) {
 	if err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
-	s.bound = &bound{build: build, runtime: cmp.Or(configured, build)}
+	s.bound = &bound{build: build, runtime: cmp.Or(configured, build), shared: p.Shared.Store != ""}
 	ask := func(ctx context.Context) (json.RawMessage, error) {
 		return keyStatement(ctx, s.client, s.bound.runtime)
 	}
@@ -135,22 +138,34 @@ func Open(ctx context.Context, p Params) (*Service, error) {
 	}
 	s.Constraint = s.bound.runtime
 	s.keys = platform.Keys{Cluster: s.client, Constraint: s.Constraint}
-	if err == nil && s.bound.hands() {
+	if err == nil {
+		err = s.awaitAcceptance(ctx, &p) // an old state does not move
+	}
+	if err == nil && s.bound.hands() && p.Shared.Store == "" {
 		err = s.handOver(ctx, &p)
+	}
+	if err == nil {
+		s.table, err = p.Shared.open(ctx, &p)
 	}
 	if err != nil {
 		return nil, errors.Join(s.bound.admission(err), s.Close())
 	}
 	keyCtx, cancel := context.WithTimeout(ctx, keyTimeout)
 	defer cancel()
+	var table persist.Table
+	if s.table != nil {
+		table = s.table
+	}
 	s.host, err = functions.New(keyCtx, functions.Config{
+		Table: table, Address: p.Shared.Address,
 		Keys: &s.keys, Runtime: s.Constraint, KeyStatement: statement, Runner: functions.NewRunner(s.engine),
 		Files: persist.Dir(p.Data), Registers: s.registers(p.NoFreshnessUnsafe), NoFreshnessUnsafe: p.NoFreshnessUnsafe,
-		MaxCalls: p.MaxCalls, Logger: p.Log,
+		MaxCalls: p.MaxCalls, Logger: p.Log, Clock: p.Platform.Clock,
 		Largest: largest,
-		Egress:  egress.New(egress.Config{Permissions: p.Fetch, Resolver: p.Resolver}),
+		Egress:  egress.New(egress.Config{Permissions: p.Fetch, Resolver: p.Resolver, Clock: p.Platform.Clock}),
 		Owners:  p.Access.Owners, OpenToAnyOwner: p.Access.Anyone, Budget: budget, Registerer: s.registry,
 		ProjectBytes: int64(p.Limits.ProjectMiB) << 20, DiskBytes: int64(p.Limits.DiskMiB) << 20, MaxProjects: p.Limits.Projects,
+		TableBytes: int64(p.Limits.StoreMiB) << 20,
 	})
 	if err != nil {
 		return nil, errors.Join(s.bound.admission(err), s.Close())
@@ -166,6 +181,9 @@ func (s *Service) Close() error {
 	var errs []error
 	if s.host != nil {
 		errs = append(errs, s.host.Close())
+	}
+	if s.table != nil {
+		s.table.Close()
 	}
 	if s.engine != nil {
 		errs = append(errs, s.engine.Close(context.Background()))
@@ -202,7 +220,7 @@ func Run(ctx context.Context, c *Config, p Platform, log *slog.Logger) error {
 	params := Params{Platform: p, Data: c.Data, MaxCalls: c.MaxCalls, Limits: c.Limits, Runtime: c.Runtime, CORS: c.CORS, Log: log, NoFreshnessUnsafe: c.NoFreshnessUnsafe}
 	file, err := clusterfile.ReadPinned(c.Cluster, p.Pinned)
 	if errors.Is(err, fs.ErrNotExist) {
-		return cli.Usagef("%s does not exist; copy the cluster file here, or found a cluster with clavigerd --genesis", c.Cluster)
+		return errNoCluster(c.Cluster)
 	}
 	if err != nil {
 		return err
@@ -223,6 +241,9 @@ func Run(ctx context.Context, c *Config, p Platform, log *slog.Logger) error {
 		return &cli.UsageError{Err: err}
 	}
 	if params.Access, err = c.access(); err != nil {
+		return &cli.UsageError{Err: err}
+	}
+	if params.Shared, err = c.shared(); err != nil {
 		return &cli.UsageError{Err: err}
 	}
 	if c.NoFreshnessUnsafe {
@@ -251,11 +272,15 @@ func Run(ctx context.Context, c *Config, p Platform, log *slog.Logger) error {
 	params.registry = prometheus.NewRegistry()
 	d := newFrontend(file.Endpoints, c.CORS, log)
 	params.Waiting, params.Moving = d.waits, d.moving.Store
+	if err := durable.MkdirAll(c.Data, 0o700); err != nil {
+		return err
+	}
+	d.offerBackups(c.Data, admin.Addr(), file.ClusterID)
 	return d.serve(ctx, listener, admin, params.registry, func(ctx context.Context) (*Service, error) {
 		s, err := Open(ctx, params)
 		if err == nil {
 			s.bound.advise(log)
-			log.Info("ready", "api", listener.Addr(), "constraint", s.Constraint, "cluster", file.ClusterID)
+			log.Info("ready", "api", listener.Addr(), "admin", admin.Addr(), "constraint", s.Constraint, "cluster", file.ClusterID)
 		}
 		return s, err
 	})

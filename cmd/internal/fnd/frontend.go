@@ -19,6 +19,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/daemon"
 	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/kds/httpapi"
 )
@@ -54,8 +55,11 @@ type frontend struct {
 	endpoints string
 	log       *slog.Logger
 	closed    http.Handler
+	started   time.Time
 	open      atomic.Pointer[Service]
-	moving    atomic.Bool // projects, to a policy
+	door      *backup.Door                 // nil without backups
+	moving    atomic.Bool                  // projects, to a policy
+	outage    atomic.Pointer[httpapi.Lack] // of the cluster, while the service is open
 
 	mu     sync.Mutex
 	reason error     // the last one
@@ -63,7 +67,7 @@ type frontend struct {
 }
 
 func newFrontend(endpoints, origins []string, log *slog.Logger) *frontend {
-	f := &frontend{endpoints: strings.Join(endpoints, ", "), log: log}
+	f := &frontend{endpoints: strings.Join(endpoints, ", "), log: log, started: time.Now()}
 	f.closed = allowOrigins(origins, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Retry-After", "5")
 		httpserver.Refuse(w, http.StatusServiceUnavailable, functions.CodeUnavailable, "this function host is starting; try again, or another host")
@@ -78,14 +82,25 @@ func (f *frontend) waits(err error) {
 	f.reason = err
 	if time.Since(f.said) >= sayTime {
 		f.said = time.Now()
+		if errors.Is(err, errDatabase) {
+			f.log.Warn("waiting for the database", "reason", err)
+			return
+		}
+		if errors.Is(err, backup.ErrNotAccepted) {
+			f.log.Warn("waiting for people", "reason", err)
+			return
+		}
 		f.log.Warn("waiting for the cluster", "at", f.endpoints, "reason", err)
 	}
 }
 
-// ready reports whether calls are taken.
+// ready reports whether calls are taken, and stored data can be written.
 func (f *frontend) ready(context.Context) error {
-	if f.open.Load() != nil {
-		return nil
+	if s := f.open.Load(); s != nil {
+		if out := f.outage.Load(); out != nil {
+			return out
+		}
+		return s.reaches()
 	}
 	if f.moving.Load() {
 		return errors.New("the projects move to the policy that operators have named; the log says how far they are")
@@ -93,9 +108,15 @@ func (f *frontend) ready(context.Context) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.reason == nil {
-		return errors.New("starting: the cluster has not given the runtime its keys yet")
+		return &httpapi.Lack{Part: httpapi.PartCluster, Err: errors.New("starting: the cluster has not given the runtime its keys yet")}
 	}
-	return fmt.Errorf("waiting for the cluster at %s: %w", f.endpoints, f.reason)
+	if errors.Is(f.reason, backup.ErrNotAccepted) {
+		return &httpapi.Lack{Part: httpapi.PartOperators, Err: f.reason}
+	}
+	if errors.Is(f.reason, errDatabase) {
+		return &httpapi.Lack{Part: httpapi.PartDatabase, Err: fmt.Errorf("waiting for %w", f.reason)}
+	}
+	return &httpapi.Lack{Part: httpapi.PartCluster, Err: fmt.Errorf("waiting for the cluster at %s: %w", f.endpoints, f.reason)}
 }
 
 // ServeHTTP implements http.Handler.
@@ -107,8 +128,25 @@ func (f *frontend) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	f.closed.ServeHTTP(w, r)
 }
 
+// lingers returns a context that ends after ctx, when callers have gone to the hosts that stay.
+func (f *frontend) lingers(ctx context.Context) (context.Context, context.CancelFunc) {
+	later, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
+	end := context.AfterFunc(ctx, func() {
+		if s := f.open.Load(); s != nil {
+			s.host.Leave(later)
+		}
+		cancel(context.Cause(ctx))
+	})
+	return later, func() {
+		end()
+		cancel(nil)
+	}
+}
+
 // serve runs both listeners, and the service as soon as it opens, until ctx ends or one of them fails.
 func (f *frontend) serve(ctx context.Context, listener, admin net.Listener, registry *prometheus.Registry, open func(context.Context) (*Service, error)) error {
+	ctx, stop := f.lingers(ctx)
+	defer stop()
 	requests := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "claviger_fn_http_requests_total", Help: "Requests to the function API by method and HTTP status.",
 	}, []string{"method", "code"})
@@ -125,10 +163,15 @@ func (f *frontend) serve(ctx context.Context, listener, admin net.Listener, regi
 	group.Go(func() error {
 		return daemon.Serve(ctx, listener, promhttp.InstrumentHandlerCounter(requests, f), f.log)
 	})
-	group.Go(func() error { return daemon.Serve(ctx, admin, httpapi.Admin(f.ready, registry, f.log), f.log) })
+	group.Go(func() error {
+		return daemon.Serve(ctx, admin, f.withBackups(f.withStatus(httpapi.Admin(f.ready, registry, f.log))), f.log)
+	})
 	group.Go(func() error {
 		s, err := open(ctx)
 		f.open.Store(s)
+		if err == nil && s.client != nil {
+			f.watch(ctx, s.decides)
+		}
 		return err
 	})
 	err := group.Wait()

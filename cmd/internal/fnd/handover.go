@@ -29,6 +29,7 @@ type bound struct {
 	build   string // constraint of the running code
 	runtime string // what callers pin
 	heir    string // the policy that operators have named for the build; may be empty
+	shared  bool   // the projects are in a database, whose hosts would have to go on together: they stay with the build
 }
 
 // hands reports whether the build's own projects have to go to the runtime.
@@ -48,7 +49,7 @@ func (s *Service) bind(ctx context.Context, configured string) (changed bool) {
 	if err != nil && !tooEarly(err) {
 		s.log.Warn("the cluster does not say whether this build's own projects were handed to a policy: they stay as they are until the next start", "error", err)
 	}
-	if configured != "" || b.heir == "" {
+	if configured != "" || b.heir == "" || b.shared {
 		return false
 	}
 	b.runtime = b.heir
@@ -141,6 +142,9 @@ func remember(data, constraint string) error {
 // advise says what operators do for the next build, if this one is the only one that can open the projects.
 func (b *bound) advise(log *slog.Logger) {
 	switch {
+	case b.runtime == b.build && b.shared:
+		log.Warn("only this very build can open the projects in the database, and operators cannot hand them to a policy. Start hosts of a policy with another database, and let the owner of each project move it there",
+			"command", "claviger fn move --from URL-OF-THIS-HOST")
 	case b.runtime == b.build:
 		code, _, _ := strings.Cut(b.build, " SEC:")
 		log.Warn("only this very build can open the projects' data. To let the next build open it, create a policy that names this build, let the cluster's operators hand the projects to it, and start this host again",

@@ -1,7 +1,9 @@
 package fnd
 
 import (
+	"bytes"
 	"errors"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -31,6 +33,26 @@ func TestRememberedRuntime(t *testing.T) {
 		}
 		if got, err := remembered(dir); got != "" || !errors.Is(err, daemon.ErrConfig) || !strings.Contains(err.Error(), "delete the file") {
 			t.Errorf("%.80q: %q, %v", text, got, err)
+		}
+	}
+}
+
+// TestAdvice: a host whose next build could not open its projects says what helps. Hosts of a database cannot hand projects over.
+func TestAdvice(t *testing.T) {
+	t.Parallel()
+	policy := "POLICY:" + strings.Repeat("91", 32)
+	for name, c := range map[string]struct {
+		bound
+		want, not string
+	}{
+		"a build with files":      {bound{build: "C:1", runtime: "C:1"}, "claviger cluster registers", "fn move"},
+		"a build with a database": {bound{build: "C:1", runtime: "C:1", heir: policy, shared: true}, "claviger fn move", "claviger cluster registers"},
+		"a policy":                {bound{build: "C:1", runtime: policy, shared: true}, "", "claviger"},
+	} {
+		var log bytes.Buffer
+		c.advise(slog.New(slog.NewTextHandler(&log, nil)))
+		if got := log.String(); !strings.Contains(got, c.want) || strings.Contains(got, c.not) {
+			t.Errorf("%s: %s", name, got)
 		}
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"os"
+	"regexp"
 	"runtime"
 	"strings"
 	"testing"
@@ -79,6 +81,7 @@ func TestServe(t *testing.T) {
 	}{
 		{at[1] + "/healthz", "ok", http.StatusOK},
 		{at[1] + "/readyz", "waiting for the cluster at kds.example:7443: connection refused", http.StatusServiceUnavailable},
+		{at[1] + "/status", `"ready":false,"missing":"cluster","reason":"not ready: cluster: waiting for the cluster at kds.example:7443: connection refused"`, http.StatusOK},
 		{at[0] + "/v1/runtime", `"code":"unavailable"`, http.StatusServiceUnavailable},
 	} {
 		if status, body := get(web.Get("http://" + c.url)); status != c.status || !strings.Contains(body, c.says) {
@@ -112,6 +115,14 @@ func TestServe(t *testing.T) {
 			t.Errorf("%s: %d %s", path, status, body)
 		}
 	}
+	for query, want := range map[string]string{"": `"ready":true`, "?project=0a&project=1": `"projects":[]`, "?project=0A": "hexadecimal digits"} {
+		if _, body := get(web.Get("http://" + at[1] + "/status" + query)); !strings.Contains(body, want) {
+			t.Errorf("/status%s: %s", query, body)
+		}
+	}
+	if status, _ := get(web.Post("http://"+at[1]+"/status", "application/json", strings.NewReader("{}"))); status != http.StatusMethodNotAllowed {
+		t.Errorf("a POST to /status: %d", status)
+	}
 	_, metrics := get(web.Get("http://" + at[1] + "/metrics"))
 	for _, line := range []string{
 		"claviger_fn_memory_limit_bytes 5.36870912e+08", "claviger_fn_calls_in_flight 0", "claviger_fn_instances_ended_total 0",
@@ -120,6 +131,19 @@ func TestServe(t *testing.T) {
 		if !strings.Contains(metrics, line+"\n") {
 			t.Errorf("/metrics lacks %q", line)
 		}
+	}
+	dashboard, err := os.ReadFile("../../../deploy/monitoring/dashboard.json")
+	if err != nil {
+		t.Fatal(err)
+	}
+	asked := regexp.MustCompile(`claviger_fn_[a-z_]+`).FindAllString(string(dashboard), -1)
+	for _, name := range asked {
+		if !strings.Contains(metrics, "\n"+name+"{") && !strings.Contains(metrics, "\n"+name+" ") {
+			t.Errorf("the dashboard asks for %s, which a function host does not export", name)
+		}
+	}
+	if len(asked) < 5 {
+		t.Errorf("the dashboard asks for %q only", asked)
 	}
 	for _, c := range idle {
 		c.Close()

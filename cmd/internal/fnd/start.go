@@ -3,12 +3,10 @@ package fnd
 import (
 	"context"
 	"errors"
-	"fmt"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/daemon"
-	"github.com/claviger/claviger/kds/api"
 )
 
 // Start is claviger-fn behind its flags: it runs the function host that the configuration file describes, with the TEE of
@@ -19,9 +17,9 @@ func Start(ctx context.Context, s *cli.Streams, file string, root attest.Root, p
 	if err != nil {
 		return err
 	}
-	id, err := api.ParseID(pinned)
+	id, err := pin(pinned)
 	if err != nil {
-		return fmt.Errorf("this binary pins no cluster: build it with -ldflags \"-X main.clusterID=<64 hex digits>\": %w", err)
+		return err
 	}
 	place, err := daemon.OpenPlace(file, root, &c.Collateral, log, "claviger-fn-sim")
 	if err != nil {

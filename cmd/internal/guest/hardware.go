@@ -3,19 +3,24 @@
 package guest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"path/filepath"
+	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
+	"github.com/claviger/claviger/cmd/internal/daemon"
 	"github.com/claviger/claviger/internal/clusterfile"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/policy"
 )
 
 // configFile is where the configuration is if no flag names another one.
@@ -52,17 +57,7 @@ func (h *Hardware) Open(context.Context) (*platform.Place, string, error) {
 	if err != nil && (h.config != configFile || !errors.Is(err, fs.ErrNotExist)) {
 		return nil, "", &cli.UsageError{Err: err}
 	}
-	pinned, err := h.pinned(c.ClusterID)
-	if err != nil {
-		return nil, "", err
-	}
-	if c.Cluster == "" {
-		c.Cluster = "cluster.json"
-	}
-	file, err := clusterfile.ReadPinned(cli.Below(filepath.Dir(h.config), c.Cluster), pinned)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, "", cli.Usagef("%w: put the cluster file of your operators there, it says where keys come from", err)
-	}
+	file, err := h.cluster(&c)
 	if err != nil {
 		return nil, "", err
 	}
@@ -79,6 +74,47 @@ func (h *Hardware) Open(context.Context) (*platform.Place, string, error) {
 		return nil, "", &cli.UsageError{Err: err}
 	}
 	return place, c.Policy, nil
+}
+
+// cluster reads the cluster file of a configuration.
+func (h *Hardware) cluster(c *Config) (*clusterfile.File, error) {
+	pinned, err := h.pinned(c.ClusterID)
+	if err != nil {
+		return nil, err
+	}
+	file, err := clusterfile.ReadPinned(cli.Below(filepath.Dir(h.config), cmp.Or(c.Cluster, "cluster.json")), pinned)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, cli.Usagef("%w: put the cluster file of your operators there, it says where keys come from", err)
+	}
+	return file, err
+}
+
+// Resolve implements daemon.Config. Open resolves by itself: it does with less.
+func (c *Config) Resolve(dir string) error {
+	if c.Collateral == nil {
+		return nil
+	}
+	return daemon.At("collateral", c.Collateral.Resolve(dir))
+}
+
+// Check prints what the commands would find wrong with a configuration, wherever it runs. It writes nothing and asks nobody.
+func (h *Hardware) Check(s *cli.Streams, name string) error {
+	return daemon.Check(s, name, func(*Config) daemon.Log { return daemon.Log{} }, func(c *Config, f *daemon.Faults) {
+		at := Hardware{Pinned: h.Pinned, config: name}
+		p := platform.Place{Root: attest.IntelRoot()}
+		file, err := at.cluster(c)
+		if err == nil {
+			err = p.Join(file)
+		}
+		f.Add("cluster", err)
+		if c.Policy != "" {
+			_, err := policy.ReadConstraint(c.Policy)
+			f.Add("policy", err)
+		}
+		if c.Collateral != nil && c.Collateral.Dir != "" {
+			f.Collateral(c.Collateral, p.Root, time.Now())
+		}
+	})
 }
 
 // pinned returns the cluster id that the binary or the configuration pins, or zero.

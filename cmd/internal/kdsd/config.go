@@ -111,7 +111,7 @@ type Genesis struct {
 // Resolve checks c and makes its paths absolute, relative ones starting from dir.
 func (c *Config) Resolve(dir string) error {
 	if !api.ValidSlot(c.Slot) {
-		return fmt.Errorf("%w: slot %q: use 1 to %d of a-z, 0-9 and '-'", daemon.ErrConfig, c.Slot, api.MaxSlot)
+		return daemon.At("slot", fmt.Errorf("%w: slot %q: use 1 to %d of a-z, 0-9 and '-'", daemon.ErrConfig, c.Slot, api.MaxSlot))
 	}
 	for _, a := range []struct{ key, value string }{
 		{"listen.peer", c.Listen.Peer}, {"listen.api", c.Listen.API}, {"listen.admin", c.Listen.Admin},
@@ -121,21 +121,26 @@ func (c *Config) Resolve(dir string) error {
 		}
 	}
 	if err := c.resolvePublic(dir); err != nil {
-		return err
+		return daemon.At("listen.public", err)
 	}
 	if err := c.advertise(); err != nil {
-		return err
+		return daemon.At("advertise", err)
 	}
 	if len(c.Join) > api.MaxMembers {
-		return fmt.Errorf("%w: join has %d addresses, at most %d", daemon.ErrConfig, len(c.Join), api.MaxMembers)
+		return daemon.At("join", fmt.Errorf("%w: join has %d addresses, at most %d", daemon.ErrConfig, len(c.Join), api.MaxMembers))
 	}
-	for _, a := range append([]string{c.Advertise.Peer, c.Advertise.API}, c.Join...) {
-		if err := daemon.Address("advertise or join", a); err != nil {
+	for _, a := range []struct{ key, value string }{{"advertise.peer", c.Advertise.Peer}, {"advertise.api", c.Advertise.API}} {
+		if err := daemon.Address(a.key, a.value); err != nil {
+			return err
+		}
+	}
+	for _, a := range c.Join {
+		if err := daemon.Address("join", a); err != nil {
 			return err
 		}
 	}
 	if err := c.checkArchive(); err != nil {
-		return err
+		return daemon.At("archive", err)
 	}
 	for _, p := range []struct {
 		key  string
@@ -149,7 +154,7 @@ func (c *Config) Resolve(dir string) error {
 	if c.Recovery != nil {
 		c.Recovery.resolve(dir)
 	}
-	return c.Collateral.Resolve(dir)
+	return daemon.At("collateral", c.Collateral.Resolve(dir))
 }
 
 // advertise completes the addresses that others are told, and refuses those that lead nobody here.

@@ -10,8 +10,12 @@ import (
 	"log/slog"
 	"path/filepath"
 	"slices"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/daemon"
 	"github.com/claviger/claviger/internal/clusterfile"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/platform"
@@ -37,10 +41,14 @@ type Platform struct {
 // Run runs the node until ctx ends.
 func Run(ctx context.Context, c *Config, p Platform, mode Mode, log *slog.Logger) error {
 	nc := node.Config{
-		TEE: p.TEE, Root: p.Root, Collateral: p.Collateral, Slot: c.Slot, Join: c.Join,
+		TEE: p.TEE, Root: p.Root, Collateral: p.Collateral, EarlyCollateral: p.Early, Slot: c.Slot, Join: c.Join,
 		PeerListen: c.Listen.Peer, APIListen: c.Listen.API, AdminListen: c.Listen.Admin, EGoListen: c.Listen.EGo,
 		PeerAdvertise: c.Advertise.Peer, APIAdvertise: c.Advertise.API,
 		DataDir: c.Data, Archive: c.makeArchive(), NoFsyncUnsafe: c.Fsync == fsyncRelaxed, Clock: p.Clock, Logger: log,
+		Registry: prometheus.NewRegistry(),
+	}
+	if end := c.Collateral.AuthoritiesEnd(); !end.IsZero() {
+		daemon.ShowEnd(nc.Registry, "pccs", func() time.Time { return end })
 	}
 	if nc.NoFsyncUnsafe {
 		log.Warn("fsync is relaxed: if a majority of the nodes is lost at once, recovery may miss what clients were told is done")
@@ -68,7 +76,7 @@ func Run(ctx context.Context, c *Config, p Platform, mode Mode, log *slog.Logger
 	if err != nil {
 		return err
 	}
-	defer c.servePublic(ctx, n.PublicAPI(), log)()
+	defer c.servePublic(ctx, n.PublicAPI(), nc.Registry, log)()
 	if err = n.Run(ctx); errors.Is(err, node.ErrRehearsed) {
 		return nil
 	}
@@ -112,19 +120,28 @@ func (c *Config) ApproveByFile(log *slog.Logger) func(context.Context, *node.Sta
 	return files.Approve
 }
 
-// found describes the cluster to found, once: an existing cluster file means that it has been founded.
+// found prepares the cluster to found.
 func (c *Config) found(p Platform, mode Mode, log *slog.Logger) (*node.Genesis, error) {
-	if c.Genesis == nil {
-		return nil, cli.Usagef("--genesis needs a genesis section in the configuration")
-	}
-	if _, err := clusterfile.Read(c.Cluster); !errors.Is(err, fs.ErrNotExist) {
-		return nil, cli.Usagef("%s exists: this cluster has been founded; start without --genesis to join it, or move the file away", c.Cluster)
+	g, err := c.plan(p, mode, log)
+	if err != nil {
+		return nil, err
 	}
 	draft, err := durable.Begin(c.Cluster, 0o600) // before people come together for it
 	if err != nil {
 		return nil, cli.Usagef("cluster: the cluster file could not be written once the cluster is founded: %w", err)
 	}
 	draft.Drop()
+	return g, nil
+}
+
+// plan describes the cluster to found, once: an existing cluster file means that it has been founded. It writes nothing.
+func (c *Config) plan(p Platform, mode Mode, log *slog.Logger) (*node.Genesis, error) {
+	if c.Genesis == nil {
+		return nil, cli.Usagef("--genesis needs a genesis section in the configuration")
+	}
+	if _, err := clusterfile.Read(c.Cluster); !errors.Is(err, fs.ErrNotExist) {
+		return nil, cli.Usagef("%s exists: this cluster has been founded; start without --genesis to join it, or move the file away", c.Cluster)
+	}
 	operators, err := c.Genesis.operators()
 	if err != nil {
 		return nil, &cli.UsageError{Err: err}

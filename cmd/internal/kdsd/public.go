@@ -9,6 +9,8 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/daemon"
 )
@@ -52,7 +54,7 @@ const publicPause = 10 * time.Second
 
 // servePublic serves what is public beside a node, if the configuration asks for it. It holds no vote up: without its certificate or its
 // port the node goes on, and this is tried again. The caller stops it and waits for it.
-func (c *Config) servePublic(ctx context.Context, h http.Handler, log *slog.Logger) (stop func()) {
+func (c *Config) servePublic(ctx context.Context, h http.Handler, metrics prometheus.Registerer, log *slog.Logger) (stop func()) {
 	if c.Listen.Public == "" {
 		return func() {}
 	}
@@ -62,6 +64,7 @@ func (c *Config) servePublic(ctx context.Context, h http.Handler, log *slog.Logg
 		if certificate, err = daemon.OpenCertificate(c.Public.Certificate, c.Public.Key, log); err != nil {
 			log.Error("THE CERTIFICATE IS MISSING: nobody can connect to listen.public until public.certificate and public.key are there; the node goes on", "reason", err)
 		}
+		daemon.ShowEnd(metrics, "public", certificate.End)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/claviger/claviger/cmd/internal/daemon"
 )
 
@@ -52,14 +54,17 @@ func TestPublicServerHoldsNothingUp(t *testing.T) {
 	defer taken.Close()
 	c := listening("10.0.0.1:7101", "10.0.0.1:7201")
 	c.Listen.Public, c.Public.Certificate, c.Public.Key = taken.Addr().String(), "none.pem", "none.key"
-	log := make(lines, 8)
-	stop := c.servePublic(t.Context(), http.NotFoundHandler(), slog.New(slog.NewTextHandler(log, nil)))
+	log, metrics := make(lines, 8), prometheus.NewRegistry()
+	stop := c.servePublic(t.Context(), http.NotFoundHandler(), metrics, slog.New(slog.NewTextHandler(log, nil)))
 	for _, want := range []string{"THE CERTIFICATE IS MISSING", "the node goes on, and tries again"} {
 		if line := <-log; !strings.Contains(line, want) {
 			t.Errorf("%s; want %q", line, want)
 		}
 	}
 	stop()
+	if shown, err := metrics.Gather(); err != nil || len(shown) != 1 || shown[0].GetName() != "claviger_certificate_left_seconds" || shown[0].Metric[0].GetGauge().GetValue() != 0 {
+		t.Errorf("the missing certificate does not show: %v, %v", shown, err)
+	}
 }
 
 // lines is a log that a test waits for.

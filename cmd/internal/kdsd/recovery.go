@@ -104,8 +104,24 @@ func exists(name string) bool {
 	return err == nil
 }
 
-// recover describes the recovery of the cluster in the cluster file.
+// recover prepares the recovery of the cluster in the cluster file.
 func (c *Config) recover(p Platform, mode Mode, log *slog.Logger) (*node.Recovery, api.ID, error) {
+	r, id, err := c.recovery(p, mode)
+	if err != nil {
+		return nil, api.ID{}, err
+	}
+	files, err := node.NewRecoveryFiles(filepath.Join(c.Data, "recovery"), tell(log))
+	if err != nil {
+		return nil, api.ID{}, err
+	}
+	if r.Approve = files.Approve; mode == Rehearse || c.Recovery.needsShares() {
+		r.Shares = files.Shares
+	}
+	return r, id, nil
+}
+
+// recovery describes it, and writes nothing.
+func (c *Config) recovery(p Platform, mode Mode) (*node.Recovery, api.ID, error) {
 	if c.Recovery == nil {
 		return nil, api.ID{}, cli.Usagef("--recover and --rehearse need a recovery section in the configuration")
 	}
@@ -141,13 +157,6 @@ func (c *Config) recover(p Platform, mode Mode, log *slog.Logger) (*node.Recover
 	}
 	if r.Records = c.records(p); r.Records == nil {
 		return nil, api.ID{}, cli.Usagef("archives of the kind %q cannot be read by this binary", c.Archive)
-	}
-	files, err := node.NewRecoveryFiles(filepath.Join(c.Data, "recovery"), tell(log))
-	if err != nil {
-		return nil, api.ID{}, err
-	}
-	if r.Approve = files.Approve; shares {
-		r.Shares = files.Shares
 	}
 	if mode == Rehearse { // of archives and survivors only the roots beside them are read
 		r.Rehearse, r.Archives, r.Survivors = true, nil, nil

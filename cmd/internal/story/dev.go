@@ -54,6 +54,7 @@ type DevOptions struct {
 	SnapshotMiB int              // see fnd.Limits, as the next
 	ProjectMiB  int
 	Log         *slog.Logger
+	Waiting     func(error) // is told again and again why the function host has to wait, as for people who accept its restored backup; see fnd.Params
 }
 
 // DefaultPublic is where what is public is served, or at any other port if that one is taken.
@@ -149,7 +150,7 @@ func (d *Dev) start(ctx context.Context, o *DevOptions, listener net.Listener, p
 		return err
 	}
 	stores := filepath.Join(o.Dir, "data", "fn-"+file.ClusterID.String()[:16])
-	if d.host, err = startFunctionHost(ctx, d.cluster, devMachine, stores, listener, permitted, o.Log, func(p *fnd.Params) { p.Limits = o.limits() }); err != nil {
+	if d.host, err = startFunctionHost(ctx, d.cluster, devMachine, stores, listener, permitted, o.Log, func(p *fnd.Params) { p.Limits, p.Waiting = o.limits(), o.Waiting }); err != nil {
 		return err
 	}
 	d.Functions, d.Runtime = d.host.URL, d.host.Constraint

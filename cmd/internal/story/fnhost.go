@@ -61,16 +61,23 @@ func startFunctionHost(ctx context.Context, c *Cluster, machine, dir string, lis
 	for _, change := range options {
 		change(&params)
 	}
+	if params.Shared.Store != "" {
+		params.Shared.Address = "http://" + listener.Addr().String()
+	}
 	service, err := fnd.Open(ctx, params)
 	if err != nil {
 		return nil, err
+	}
+	handler, err := service.HandlerWithBackups(&params, listener.Addr())
+	if err != nil {
+		return nil, errors.Join(err, service.Close())
 	}
 	life, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	h := &FunctionHost{
 		URL: "http://" + listener.Addr().String(), Constraint: service.Constraint,
 		service: service, cancel: cancel, done: make(chan error, 1),
 	}
-	go func() { h.done <- daemon.Serve(life, listener, service.Handler(), log) }()
+	go func() { h.done <- daemon.Serve(life, listener, handler, log) }()
 	return h, nil
 }
 

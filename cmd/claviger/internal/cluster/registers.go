@@ -13,6 +13,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/app"
 	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/state"
 )
@@ -24,12 +25,14 @@ whose data is newer does that by itself when it is opened. Let every store open 
 To confirm means: what the register holds is the newest. Data that is newer than that is refused from then on, and so ask first who wrote any.
 
 A store that was restored from a backup is refused, because its host could have put old files back. When its disk is lost and the backup is all
-that there is, --accept lets one register take the state with the digest that the refusal names. What was stored after it is lost for good.`
+that there is, --accept-all lets the registers of all its stores take their states from the backup, and --accept lets one register take the state
+with the digest that the refusal names. What was stored after it is lost for good.`
 
 type registersFlags struct {
 	statementFlags
 	constraint, name string
 	accept           StateFlag
+	acceptAll        string // file
 	every, confirm   bool
 }
 
@@ -43,9 +46,13 @@ Operators confirm the registers of constraints. Those of a policy are its approv
 		Example: `  claviger cluster registers --constraint C:4fe6… --cluster cluster.json
   claviger cluster registers --constraint C:4fe6… --name orders --confirm --key alice.key --cluster cluster.json
   claviger cluster registers --every-constraint --confirm --key alice.key --cluster cluster.json
+  claviger cluster registers --accept-all data/backup.json --key alice.key --cluster cluster.json
   claviger cluster registers --constraint C:4fe6… --name orders --accept 91c0… --key alice.key --cluster cluster.json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if f.acceptAll != "" {
+				return f.acceptBackup(cmd, s)
+			}
 			if err := f.check(); err != nil {
 				return err
 			}
@@ -71,6 +78,7 @@ Operators confirm the registers of constraints. Those of a policy are its approv
 	flags.BoolVar(&f.every, "every-constraint", false, "with --confirm: the registers of all constraints; those of policies that exist are their approvers' to confirm")
 	flags.BoolVar(&f.confirm, "confirm", false, "say that they hold the newest")
 	flags.Var(&f.accept, "accept", AcceptHelp)
+	flags.StringVar(&f.acceptAll, "accept-all", "", AcceptAllHelp)
 	f.register(s, flags)
 	return cmd
 }
@@ -116,6 +124,36 @@ func (f *registersFlags) body(cmd *cobra.Command) (*api.RegistersConfirmation, e
 	now, err := countRegisters(cmd, &f.cluster, f.constraint, f.name)
 	b.Version = now.Version
 	return b, err
+}
+
+// acceptBackup lets the registers of all stores in a backup take their states.
+func (f *registersFlags) acceptBackup(cmd *cobra.Command, s *cli.Streams) error {
+	if f.constraint != "" || f.name != "" || f.every || f.signs() {
+		return cli.Usagef("--accept-all goes without --constraint, --name, --accept and --confirm: the backup names its registers")
+	}
+	m, err := backup.ReadManifest(f.acceptAll)
+	if err != nil {
+		return err
+	}
+	c, err := cli.ParseConstraint(f.acceptAll, m.Constraint)
+	if err != nil {
+		return err
+	}
+	if id, governed := c.Governed(); governed {
+		return cli.Usagef("its registers are for the approvers of a policy: claviger policy registers %x --accept-all %s", id, f.acceptAll)
+	}
+	var a *Acceptance
+	err = f.cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) (err error) {
+		a, err = AcceptAll(ctx, v, m)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	f.states = a.States
+	return f.run(cmd, s, func(api.Cluster, *api.Manifest) (api.AdminBody, []string, error) {
+		return &api.RegistersConfirmation{Constraint: c.String(), Accept: a.Hash}, append([]string{"for the registers of " + c.String()}, a.Says...), nil
+	})
 }
 
 func (f *registersFlags) signs() bool { return f.confirm || f.accept.Given() }
@@ -170,6 +208,9 @@ func RegistersText(name, owner string, accept api.ID, version uint64) []string {
 		heir, hands = "all projects of function hosts", true
 	}
 	switch {
+	case name == "" && !accept.IsZero():
+		return []string{"the registers of " + owner + " take the states of a backup, whose list has hash " + accept.String(),
+			"to see the list and to sign, give the command that made this statement, with the same backup: --accept-all BACKUP"}
 	case hands && !accept.IsZero():
 		return []string{fmt.Sprintf("hands %s, build %s, to policy %s", heir, owner, accept),
 			"EVERY build that this policy lets in can READ all of it: see 'claviger policy show " + accept.String() + "'"}

@@ -37,6 +37,7 @@ type statementFlags struct {
 	cluster    connect.Flags
 	keys, with []string
 	out        string
+	states     []byte // beside the statement: see api.EncodeStates
 }
 
 func (f *statementFlags) register(s *cli.Streams, flags *pflag.FlagSet) {
@@ -102,7 +103,7 @@ func (f *statementFlags) prepare(now api.Cluster, m *api.Manifest, body api.Admi
 	if ch.whole, err = api.NewAdmin(now.ClusterID, ch.Epoch, ch.Sequence, body); err != nil {
 		return nil, err
 	}
-	ch.request.Statement = ch.whole
+	ch.request.Statement, ch.request.States = ch.whole, f.states
 	if c, ok := body.(*api.OperatorsChange); ok && now.Level >= api.LevelRecipients {
 		body, ch.request.Recipients = c.Abridged()
 		ch.request.Statement, err = api.NewAdmin(now.ClusterID, ch.Epoch, ch.Sequence, body)

@@ -1,9 +1,11 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -15,6 +17,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/evidence"
 )
 
 func clusterStatusCommand(s *cli.Streams) *cobra.Command {
@@ -59,6 +62,7 @@ type View struct {
 func Status(ctx context.Context, v *connect.View) *View {
 	seen := &View{Cluster: v.FromLeader(ctx)}
 	seen.Health = healthOf(ctx, v, seen.Members)
+	seen.NextEvaluations = mergeEvaluations(seen.Health)
 	voters, voting := 0, 0
 	for i, m := range seen.Members {
 		if seen.Health[i].Answers {
@@ -66,7 +70,7 @@ func Status(ctx context.Context, v *connect.View) *View {
 		}
 		if m.Voter {
 			voters++
-			if seen.Health[i].Answers {
+			if seen.Health[i].counts() {
 				voting++
 			}
 		}
@@ -99,12 +103,55 @@ func stillLed(ctx context.Context, v *connect.View) bool {
 	return err == nil && slices.ContainsFunc(now.Members, func(m api.Member) bool { return m.Leader })
 }
 
+// mergeEvaluations keeps for each kind of platform what the member says that has seen the most machines which will be refused. Members know
+// those that have asked them.
+func mergeEvaluations(health []MemberHealth) []api.NextEvaluation {
+	most := map[string]api.NextEvaluation{}
+	for _, h := range health {
+		for _, e := range h.next {
+			kind := e.TEE + e.FMSPC
+			if old, known := most[kind]; !known || e.Refused > old.Refused || e.Refused == old.Refused && e.Machines > old.Machines {
+				most[kind] = e
+			}
+		}
+	}
+	return slices.SortedFunc(maps.Values(most), func(a, b api.NextEvaluation) int {
+		return cmp.Or(b.Refused-a.Refused, strings.Compare(a.TEE+a.FMSPC, b.TEE+b.FMSPC))
+	})
+}
+
+// writeEvaluation says who gets no keys soon.
+func writeEvaluation(table cli.Rows, e *api.NextEvaluation) {
+	if e.Refused == 0 {
+		return
+	}
+	advisories := ""
+	if len(e.Advisories) > 0 {
+		advisories = " (" + strings.Join(e.Advisories, ", ") + ")"
+	}
+	table.Add("SOON", "From about %s, %d of %d machines get no keys: by Intel's evaluation %d their TCB is %s%s. Update their firmware before", e.From.Format("2 January 2006"),
+		e.Refused, e.Machines, e.Evaluation, strings.Join(e.Status, ", "), advisories)
+	if len(e.Slots) > 0 {
+		table.Add("", "among them the nodes %s, which then cannot start again", strings.Join(e.Slots, ", "))
+	}
+}
+
 // MemberHealth is what a member has proved.
 type MemberHealth struct {
 	Slot       string     `json:"slot"`
 	Answers    bool       `json:"answers"`
+	Alone      bool       `json:"alone,omitempty"` // it answers, and follows no leader although there is one
 	Collateral *time.Time `json:"collateral_until,omitempty"`
+	Issued     *time.Time `json:"collateral_issued,omitempty"` // its oldest part; absent for AMD's, which is for weeks
+
+	next []api.NextEvaluation
 }
+
+// counts reports whether the cluster has the node's vote. One whose disk has failed answers here, and nobody else.
+func (h *MemberHealth) counts() bool { return h.Answers && !h.Alone }
+
+// electionTime is longer than most elections. A member follows nobody meanwhile.
+const electionTime = time.Second
 
 // healthOf asks members at the same time, in as long as one of them may take.
 func healthOf(ctx context.Context, v *connect.View, members []api.Member) []MemberHealth {
@@ -112,23 +159,42 @@ func healthOf(ctx context.Context, v *connect.View, members []api.Member) []Memb
 	defer cancel()
 	all := make([]MemberHealth, len(members))
 	var asked sync.WaitGroup
+	led := slices.ContainsFunc(members, leads)
 	for i, m := range members {
-		asked.Go(func() { all[i] = memberHealthOf(ctx, v, m) })
+		asked.Go(func() { all[i] = memberHealthOf(ctx, v, m, led) })
 	}
 	asked.Wait()
 	return all
 }
 
-// memberHealthOf asks a member, which must prove to be one.
-func memberHealthOf(ctx context.Context, v *connect.View, m api.Member) MemberHealth {
+func leads(m api.Member) bool { return m.Leader }
+
+// memberHealthOf asks a member, which must prove to be that one: an address may lead to several.
+func memberHealthOf(ctx context.Context, v *connect.View, m api.Member, led bool) MemberHealth {
 	h := MemberHealth{Slot: m.Slot}
 	c, err := v.Ask(v.Client.NodePolicy(), m.APIAddr)
 	if err != nil {
 		return h
 	}
 	defer c.Close()
-	if _, err := c.Cluster(ctx); err == nil {
-		h.Answers, h.Collateral = true, new(c.CollateralUntil())
+	ctx, cancel := connect.WhileOpen(ctx, m.APIAddr)
+	defer cancel()
+	ask := func() {
+		if reply, err := c.Cluster(ctx); err == nil && c.Server() == m.ServerID {
+			h.Answers, h.Collateral, h.next = true, new(c.CollateralUntil()), reply.NextEvaluations
+			if at := c.CollateralIssued(); !at.IsZero() {
+				h.Issued = &at
+			}
+			h.Alone = led && !slices.ContainsFunc(reply.Members, leads)
+		}
+	}
+	if ask(); !h.Alone {
+		return h
+	}
+	select {
+	case <-time.After(electionTime):
+		ask()
+	case <-ctx.Done():
 	}
 	return h
 }
@@ -140,9 +206,25 @@ func (h *MemberHealth) write(table cli.Rows) {
 	switch {
 	case !h.Answers:
 		table.Add("", "          DOES NOT ANSWER")
+	case h.Alone:
+		table.Add("", "          FOLLOWS NO LEADER: its disk is full or broken, or the other nodes do not reach it. /readyz on its admin address says which")
 	case time.Until(*h.Collateral) < collateralSoon:
 		table.Add("", "          COLLATERAL RUNS OUT: %d days left, then it gives nobody keys; see whether it reaches its source of collateral", collateral.DaysLeft(*h.Collateral, time.Now()))
 	}
+}
+
+// collateralOld is how many days old the newest collateral is that a member has shown, where it is too old to admit a node by; else 0.
+func (c *View) collateralOld(now time.Time) int {
+	var newest time.Time
+	for _, h := range c.Health {
+		if h.Issued != nil && h.Issued.After(newest) {
+			newest = *h.Issued
+		}
+	}
+	if newest.IsZero() || now.Sub(newest) <= evidence.RootsAge {
+		return 0
+	}
+	return int(now.Sub(newest) / (24 * time.Hour))
 }
 
 func (c *View) write(w io.Writer) {
@@ -162,13 +244,21 @@ func (c *View) write(w io.Writer) {
 		table.Add("", "%q", text)
 	}
 	table.Add("log", "%d releases, head %s", c.LogSize, c.LogRoot)
-	voters := 0
+	for _, u := range c.ReleaseUse {
+		if quota := c.ReleaseQuotas.Constraints; u.Used > quota/2 {
+			table.Add("quota", "NODE %s HAS RELEASED %d OF %d KEYS for constraints that its quota has for a day. At the end of it, apps with a constraint wait, and those with a policy do not. The node's log says who asks for so many", u.Slot, u.Used, quota)
+		}
+	}
+	voters, lack := 0, "ANSWER"
 	var silent []string
 	for i, m := range c.Members {
 		if m.Voter {
 			voters++
-			if !c.Health[i].Answers {
+			if !c.Health[i].counts() {
 				silent = append(silent, m.Slot)
+			}
+			if c.Health[i].Alone {
+				lack = "VOTE"
 			}
 		}
 	}
@@ -176,16 +266,22 @@ func (c *View) write(w io.Writer) {
 	case c.Majority == nil && len(silent) == 0:
 		table.Add("voters", "%d of %d slots, which survive the loss of %d", voters, len(c.Members), c.Survives)
 	case c.Majority == nil && 2*len(silent) >= voters:
-		table.Add("voters", "%d of %d slots. NO ANSWER FROM %s, and yet somebody leads: the cluster works, and their API addresses cannot be reached from here", voters, len(c.Members), strings.Join(silent, ", "))
+		table.Add("voters", "%d of %d slots. NO %s FROM %s, and yet somebody leads: the cluster works, and their API addresses cannot be reached from here", voters, len(c.Members), lack, strings.Join(silent, ", "))
 	case c.Majority == nil && c.Survives > 0:
-		table.Add("voters", "%d of %d slots. NO ANSWER FROM %s: the others survive the loss of %d", voters, len(c.Members), strings.Join(silent, ", "), c.Survives)
+		table.Add("voters", "%d of %d slots. NO %s FROM %s: the others survive the loss of %d", voters, len(c.Members), lack, strings.Join(silent, ", "), c.Survives)
 	case c.Majority == nil:
-		table.Add("voters", "%d of %d slots. NO ANSWER FROM %s: the next loss stops the cluster, and can take its keys", voters, len(c.Members), strings.Join(silent, ", "))
+		table.Add("voters", "%d of %d slots. NO %s FROM %s: the next loss stops the cluster, and can take its keys", voters, len(c.Members), lack, strings.Join(silent, ", "))
 	case *c.Majority:
 		table.Add("voters", "%d of %d slots; nobody leads at the moment: ask again", voters, len(c.Members))
 	default:
 		table.Add("voters", "%d of %d slots. THE MAJORITY IS GONE: only %s answers, so nothing is written and no key is released.", voters, len(c.Members), strings.Join(c.Answering, ", "))
 		table.Add("", "A node that was restarted cannot join without a majority. If the others are not just cut off, go on with %s", connect.RecoveryPage)
+	}
+	if days := c.collateralOld(time.Now()); days > 0 {
+		table.Add("collateral", "IS %d DAYS OLD, so a node that starts now is not admitted: restart none, and see why the nodes do not reach its source", days)
+	}
+	for i := range c.NextEvaluations {
+		writeEvaluation(table, &c.NextEvaluations[i])
 	}
 	for i, m := range c.Members {
 		writeMember(table, m)

@@ -114,9 +114,26 @@ func (f *Flags) Open() (*Target, error) {
 	return t, nil
 }
 
+// Now is the time in the simulated world, or that of this machine.
+func (t *Target) Now() time.Time {
+	if t.World == nil {
+		return time.Now()
+	}
+	return t.World.Now()
+}
+
+// Now is the time where the cluster of the flags is.
+func (f *Flags) Now() time.Time {
+	t, err := f.Open()
+	if err != nil {
+		return time.Now()
+	}
+	return t.Now()
+}
+
 // Client returns a client that shows no evidence, or that of a simulated enclave.
 func (t *Target) Client(tee enclave.TEE) (*client.Client, error) {
-	config := client.Config{ClusterID: t.File.ClusterID, Endpoints: t.File.Endpoints, Root: t.Root, MinEpoch: t.epoch}
+	config := client.Config{ClusterID: t.File.ClusterID, Endpoints: t.File.Endpoints, Root: t.Root, MinEpoch: t.epoch, Clock: t.Now}
 	if tee != nil {
 		config.Attest = simworld.Attest(t.World, tee)
 	}
@@ -191,7 +208,7 @@ func (v *View) Ask(nodePolicy uint64, endpoints ...string) (*client.Client, erro
 	if v.Client != nil {
 		epoch = max(epoch, v.Client.Epoch())
 	}
-	return client.New(client.Config{ClusterID: t.File.ClusterID, Endpoints: endpoints, Root: t.Root, MinEpoch: epoch,
+	return client.New(client.Config{ClusterID: t.File.ClusterID, Endpoints: endpoints, Root: t.Root, MinEpoch: epoch, Clock: t.Now,
 		MinNodePolicy: nodePolicy, AnyMember: v.any})
 }
 
@@ -266,19 +283,57 @@ const DevDirectory = "claviger-dev"
 
 // FromLeader asks the leader, who knows more, if it can be reached; else the first answer does.
 func (v *View) FromLeader(ctx context.Context) api.Cluster {
-	i := slices.IndexFunc(v.Now.Members, func(m api.Member) bool { return m.Leader })
-	if i < 0 || v.Now.Members[i].Lag != nil {
-		return v.Now
-	}
 	ctx, cancel := context.WithTimeout(ctx, LeaderPatience)
 	defer cancel()
-	c, err := v.Ask(v.Client.NodePolicy(), v.Now.Members[i].APIAddr)
-	if err != nil {
-		return v.Now
+	now := v.Now
+	if leaderOf(now) < 0 {
+		now = v.fromFollower(ctx)
 	}
-	defer c.Close()
-	if reply, err := c.Cluster(ctx); err == nil {
+	i := leaderOf(now)
+	if i < 0 || now.Members[i].Lag != nil {
+		return now
+	}
+	if reply, err := v.cluster(ctx, now.Members[i].APIAddr); err == nil {
 		return reply
 	}
+	return now
+}
+
+func leaderOf(c api.Cluster) int {
+	return slices.IndexFunc(c.Members, func(m api.Member) bool { return m.Leader })
+}
+
+// followerPatience bounds the wait for members that may all have ended.
+const followerPatience = 2 * time.Second
+
+// fromFollower asks all members, and returns the first answer that names a leader; without one, what is known. A member whose disk has failed,
+// or that is cut off from the others, knows no leader.
+func (v *View) fromFollower(ctx context.Context) api.Cluster {
+	ctx, cancel := context.WithTimeout(ctx, followerPatience)
+	defer cancel()
+	replies := make(chan api.Cluster, len(v.Now.Members))
+	for _, m := range v.Now.Members {
+		go func() {
+			reply, _ := v.cluster(ctx, m.APIAddr) // an error names nobody
+			replies <- reply
+		}()
+	}
+	for range v.Now.Members {
+		if reply := <-replies; leaderOf(reply) >= 0 {
+			return reply
+		}
+	}
 	return v.Now
+}
+
+// cluster asks the member at an address.
+func (v *View) cluster(ctx context.Context, address string) (api.Cluster, error) {
+	c, err := v.Ask(v.Client.NodePolicy(), address)
+	if err != nil {
+		return api.Cluster{}, err
+	}
+	defer c.Close()
+	ctx, cancel := WhileOpen(ctx, address)
+	defer cancel()
+	return c.Cluster(ctx)
 }

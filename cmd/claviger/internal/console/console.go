@@ -1,4 +1,4 @@
-// Package console has 'claviger console', a page that shows a cluster and its policies.
+// Package console has 'claviger console', a page that shows a cluster, its policies and function hosts, and what waits for what.
 package console
 
 import (
@@ -23,21 +23,26 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-//go:embed console/index.html console/console.css console/console.js
+//go:embed console/index.html console/console.css console/*.js
 var consoleFiles embed.FS
 
 // Command returns the group with all its commands.
 func Command(s *cli.Streams) *cobra.Command {
 	f := &consoleFlags{}
 	cmd := &cobra.Command{
-		Use: "console", Short: "Show the cluster and its policies in your browser",
-		Long: `Serves a page on this machine and prints its address: the health of the cluster, its members and their collateral, the policies of your teams,
-what waits for approvals, and who would gain or lose access by it. The command talks to the cluster and verifies what it says; the browser sees
-the result. The page changes nothing: it shows the commands that do.
+		Use: "console", Short: "Show the cluster, its policies and function hosts in your browser",
+		Long: `Serves a page on this machine and prints its address. Faults stand at the top: each cause once, with all that waits for it and what to do. Below
+are function hosts, calls, projects, the cluster with its members and their collateral, and the policies of your teams. For a change of a policy,
+the page shows which apps would gain or lose access. The command verifies the answers of the cluster. The page changes nothing: it shows the
+commands that do.
+
+With --functions, the page shows function hosts. Give the admin address of each. Nothing proves the answers of a host, so the reasons
+that it gives are in quotation marks. Hosts know only the ids of projects. With --deployment, the page shows a project's name.
 
 With --key, your SSH key signs once a day that you want to read. Policies are shown to members of their team and to their approvers.`,
 		Example: `  claviger console --cluster cluster.json
-  claviger console --cluster cluster.json --team acme --key ~/.ssh/id_ed25519`,
+  claviger console --cluster cluster.json --team acme --key ~/.ssh/id_ed25519
+  claviger console --cluster cluster.json --functions http://10.0.0.7:7402 --functions http://10.0.0.8:7402`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return f.run(cmd.Context(), s) },
 	}
@@ -45,6 +50,8 @@ With --key, your SSH key signs once a day that you want to read. Policies are sh
 	cmd.Flags().StringVar(&f.listen, "listen", "127.0.0.1:0", "`address` on this machine to serve the page at")
 	cmd.Flags().StringVar(&f.key, "key", "", "`file` of your SSH key")
 	cmd.Flags().StringArrayVar(&f.teams, "team", nil, "`name` of a team whose policies are shown; may be repeated")
+	cmd.Flags().StringArrayVar(&f.functions, "functions", nil, "`URL` of a function host's admin address, such as http://10.0.0.7:7402; may be repeated")
+	cmd.Flags().StringArrayVar(&f.deployments, "deployment", nil, "`file` deployment.json of a project, whose name the page shows then; may be repeated")
 	return cmd
 }
 
@@ -52,6 +59,8 @@ type consoleFlags struct {
 	cluster     connect.Flags
 	listen, key string
 	teams       []string
+	functions   []string // admin addresses of function hosts
+	deployments []string // files
 }
 
 func (f *consoleFlags) run(ctx context.Context, s *cli.Streams) error {
@@ -69,7 +78,10 @@ func (f *consoleFlags) run(ctx context.Context, s *cli.Streams) error {
 	if _, err := f.cluster.Open(); err != nil {
 		return err
 	}
-	reader := newConsoleReader(s, f)
+	reader, err := newConsoleReader(s, f)
+	if err != nil {
+		return err
+	}
 	for _, team := range f.teams { // who signs may have to type or touch something: now, and not when the page asks
 		if _, _, err := reader.Session(ctx, team); err != nil {
 			return err
@@ -86,7 +98,7 @@ func (f *consoleFlags) run(ctx context.Context, s *cli.Streams) error {
 	if s.JSON {
 		err = s.PrintJSON(out)
 	} else {
-		_, err = fmt.Fprintf(s.Out, "%s\n\nOpen it in a browser. Who has this address sees what you see. Interrupt to stop.\n", out.URL)
+		_, err = fmt.Fprintf(s.Out, "%s\n\nOpen it in a browser. Anybody with this address sees what you see. Interrupt to stop.\n", out.URL)
 	}
 	if err != nil {
 		return errors.Join(err, l.Close())
@@ -117,6 +129,9 @@ func consoleHandler(reader *consoleReader, host, secret string) http.Handler {
 	}
 	router := mux.NewRouter()
 	router.Handle("/data/cluster", data(reader.clusterNow)).Methods(http.MethodGet)
+	router.Handle("/data/functions", data(reader.functions)).Methods(http.MethodGet)
+	router.Handle("/data/projects", data(reader.projects)).Methods(http.MethodGet)
+	router.Handle("/data/waits", data(reader.waits)).Methods(http.MethodGet)
 	router.Handle("/data/policies", data(reader.policies)).Methods(http.MethodGet)
 	router.Handle("/data/policies/{team}/{name}", data(reader.policy)).Methods(http.MethodGet)
 	files, err := fs.Sub(consoleFiles, "console")

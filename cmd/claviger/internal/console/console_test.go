@@ -14,7 +14,11 @@ import (
 func TestConsoleSecret(t *testing.T) {
 	t.Parallel()
 	s := &cli.Streams{Out: io.Discard, Err: io.Discard}
-	h := consoleHandler(newConsoleReader(s, &consoleFlags{cluster: connect.Flags{Streams: s, Cluster: "no-such-file", Timeout: 1}}), "127.0.0.1:7", "secret")
+	reader, err := newConsoleReader(s, &consoleFlags{cluster: connect.Flags{Streams: s, Cluster: "no-such-file", Timeout: 1}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	h := consoleHandler(reader, "127.0.0.1:7", "secret")
 	for _, c := range []struct {
 		method, path, host, authorization string
 		code                              int
@@ -28,6 +32,11 @@ func TestConsoleSecret(t *testing.T) {
 		{"GET", "/data/cluster", "127.0.0.1:7", "Bearer secre", 403, "last character"},
 		{"GET", "/data/policies", "127.0.0.1:7", "Basic secret", 403, "last character"},
 		{"GET", "/data/policies/acme/orders", "127.0.0.1:7", "", 403, "last character"},
+		{"GET", "/data/functions", "127.0.0.1:7", "", 403, "last character"},
+		{"GET", "/data/projects?find=a", "127.0.0.1:7", "", 403, "last character"},
+		{"GET", "/data/waits", "127.0.0.1:7", "", 403, "last character"},
+		{"GET", "/data/functions", "127.0.0.1:7", "Bearer secret", 200, `"hosts":[]`},
+		{"GET", "/data/projects?find=a", "127.0.0.1:7", "Bearer secret", 200, `"projects":[]`},
 		{"GET", "/data/cluster", "127.0.0.1:7", "Bearer secret", 200, `{"problem":"no-such-file does not exist`},
 		{"POST", "/data/cluster", "127.0.0.1:7", "Bearer secret", 405, ""},
 		{"GET", "/../console.go", "127.0.0.1:7", "", 301, ""},

@@ -5,6 +5,10 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"time"
 
 	"github.com/gorilla/mux"
 
@@ -20,14 +24,34 @@ import (
 type consoleReader struct {
 	policy.Reader
 	teams []string
+	hosts *hosts
+	names map[string]string // of projects, by id
+
+	mu   sync.Mutex
+	last site // guarded by mu
 }
 
-func newConsoleReader(s *cli.Streams, f *consoleFlags) *consoleReader {
+// note keeps a part of what was found out, for waits.
+func (r *consoleReader) note(change func(*site)) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	change(&r.last)
+}
+
+func newConsoleReader(s *cli.Streams, f *consoleFlags) (*consoleReader, error) {
+	hosts, err := newHosts(f.functions)
+	if err != nil {
+		return nil, err
+	}
+	names, err := projectNames(f.deployments)
+	if err != nil {
+		return nil, err
+	}
 	silent := *s
 	silent.Err = io.Discard
-	r := &consoleReader{Reader: policy.Reader{Streams: s, Cluster: f.cluster, Key: f.key}, teams: f.teams}
+	r := &consoleReader{Reader: policy.Reader{Streams: s, Cluster: f.cluster, Key: f.key}, teams: f.teams, hosts: hosts, names: names}
 	r.Cluster.Streams = &silent
-	return r
+	return r, nil
 }
 
 func (r *consoleReader) clusterNow(req *http.Request) (any, error) {
@@ -40,7 +64,38 @@ func (r *consoleReader) clusterNow(req *http.Request) (any, error) {
 		out.Health = out.Cluster.Health
 		return nil
 	})
+	if req.Context().Err() == nil { // or the browser has gone, and this says nothing about the cluster
+		r.note(func(s *site) { s.cluster, s.clusterErr = out.Cluster, err })
+	}
 	return out, err
+}
+
+// functions says how the function hosts are, and their projects.
+func (r *consoleReader) functions(req *http.Request) (any, error) {
+	all := r.hosts.ask(req.Context(), nil)
+	if req.Context().Err() == nil {
+		r.note(func(s *site) { s.hosts = all })
+	}
+	return map[string]any{"hosts": all, "projects": projectsOf(all, r.names), "refusals": refusalsOf(all)}, nil
+}
+
+// projects looks for some by name or id.
+func (r *consoleReader) projects(req *http.Request) (any, error) {
+	found := []projectView{}
+	if prefixes, some := wanted(req.URL.Query().Get("find"), r.names); some {
+		found = projectsOf(r.hosts.ask(req.Context(), prefixes), r.names)
+		found = slices.DeleteFunc(found, func(p projectView) bool { // a host may say more than it is asked
+			return len(prefixes) > 0 && !slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(p.ID, prefix) })
+		})
+	}
+	return map[string]any{"projects": found}, nil
+}
+
+// waits says what waits for what, as far as the page has asked.
+func (r *consoleReader) waits(*http.Request) (any, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return map[string]any{"waits": r.last.waits(time.Now(), r.names)}, nil
 }
 
 // teamPolicies is a team on the page.
@@ -51,16 +106,57 @@ type teamPolicies struct {
 }
 
 func (r *consoleReader) policies(req *http.Request) (any, error) {
-	teams := []teamPolicies{}
+	teams, unread := []teamPolicies{}, ""
 	for _, team := range r.teams {
 		list, err := r.List(req.Context(), team)
 		t := teamPolicies{Team: team, Policies: list}
 		if err != nil {
 			t.Problem = cli.Plain(err.Error())
+			unread = "Team " + team + ": " + t.Problem
 		}
 		teams = append(teams, t)
 	}
-	return map[string]any{"teams": teams}, nil
+	changes, err := r.changes(req.Context(), teams)
+	if err != nil {
+		unread = cli.Plain(err.Error())
+	}
+	if req.Context().Err() == nil {
+		r.note(func(s *site) { s.changes, s.unread = changes, unread })
+	}
+	return map[string]any{"teams": teams}, err
+}
+
+// mostChanges bounds the policies that are looked into for whom they wait.
+const mostChanges = 20
+
+// changes says whom open statements wait for.
+func (r *consoleReader) changes(ctx context.Context, teams []teamPolicies) (all []change, err error) {
+	var open []string
+	for _, t := range teams {
+		for _, p := range t.Policies {
+			if p.Open > 0 && len(open) < mostChanges {
+				open = append(open, p.Name)
+			}
+		}
+	}
+	if len(open) == 0 {
+		return nil, nil
+	}
+	err = r.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+		for _, name := range open {
+			p, events, err := policy.Inspect(ctx, v, name)
+			if err != nil {
+				return err
+			}
+			life, err := policy.LifeOf(&p, events, v.Now.Level)
+			if err != nil {
+				return err
+			}
+			all = append(all, changesOf(life)...)
+		}
+		return nil
+	})
+	return all, err
 }
 
 // policy shows a policy, and what each change that waits would do.

@@ -2,6 +2,8 @@
 package dev
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"io"
 
@@ -11,6 +13,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/fn"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/story"
+	"github.com/claviger/claviger/internal/backup"
 )
 
 func DemoCommand(s *cli.Streams) *cobra.Command {
@@ -47,7 +50,17 @@ without a version are those of a new generation then, and the old ones stay.`,
 			if o.Largest, o.SnapshotMiB, o.ProjectMiB, err = limits.Parse(); err != nil {
 				return err
 			}
+			said := ""
+			o.Waiting = func(err error) {
+				if text := cli.OneLine(err.Error()); text != said && errors.Is(err, backup.ErrNotAccepted) {
+					said = text
+					fmt.Fprintf(s.Err, "The cluster runs. Its function host waits: %s\n", text)
+				}
+			}
 			d, err := story.StartDev(cmd.Context(), o)
+			if said != "" && errors.Is(err, context.Canceled) {
+				return nil // interrupted while it waited
+			}
 			if err != nil {
 				return err
 			}

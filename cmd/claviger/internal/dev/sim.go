@@ -31,7 +31,8 @@ var nodeTemplate string
 var fnTemplate string
 
 func SimCommand(s *cli.Streams) *cobra.Command {
-	return cli.Group("sim", "Prepare a simulated world to try things in, and play its Intel and its enclaves", simInitCommand(s), simPCSCommand(s), simQuoteCommand(s))
+	return cli.Group("sim", "Prepare a simulated world to try things in, and play its Intel and its enclaves", simInitCommand(s), simPCSCommand(s), simQuoteCommand(s),
+		simEvaluationCommand(s), simUpdateCommand(s), simDayCommand(s))
 }
 
 // simNode is what a node's configuration file is made from.
@@ -109,7 +110,7 @@ func simRemove(dir string, port int) error {
 	if taken := portsInUse(port); len(taken) > 0 {
 		return fmt.Errorf("something listens on port %s, perhaps nodes of the world in %s: stop it first, or choose other ports with --port; nothing was deleted", portList(taken), dir)
 	}
-	for _, name := range []string{"world.json", "cluster.json", "operator.key", "a.yaml", "b.yaml", "c.yaml", "fn.yaml", "data"} {
+	for _, name := range []string{"world.json", "world-history.json", "cluster.json", "operator.key", "a.yaml", "b.yaml", "c.yaml", "fn.yaml", "data"} {
 		if err := os.RemoveAll(filepath.Join(dir, name)); err != nil {
 			return err
 		}

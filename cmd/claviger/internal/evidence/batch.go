@@ -120,10 +120,10 @@ func (r *request) answer(now time.Time) (a answer) {
 
 // verifyBatch answers each line in order.
 func verifyBatch(ctx context.Context, s *cli.Streams, name string) error {
-	return lines.Answer(ctx, s, name, func(_ int, raw []byte, unread error) func() (any, bool) {
-		r := new(request)
+	return lines.Answer(ctx, s, name, func(line lines.Line) func() (any, bool) {
+		r, unread := new(request), line.Err
 		if unread == nil {
-			unread = json.Unmarshal(raw, r)
+			unread = json.Unmarshal(line.Raw, r)
 		}
 		return func() (any, bool) {
 			if unread != nil {

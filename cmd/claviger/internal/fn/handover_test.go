@@ -3,6 +3,7 @@ package fn
 import (
 	"bytes"
 	"encoding/hex"
+	"encoding/json"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -12,6 +13,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/fnd"
 	"github.com/claviger/claviger/cmd/internal/story"
 	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/simworld"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
@@ -100,6 +102,28 @@ func (f *functionHosts) build(version, files, runtime string) (*story.FunctionHo
 	return host, log
 }
 
+// list makes a backup of a running host, and returns its list of stores.
+func (f *functionHosts) list(files string) []byte {
+	f.t.Helper()
+	var raw bytes.Buffer
+	if err := backup.Fetch(f.t.Context(), filepath.Join(f.dir, files), "", backup.Request{}, &raw); err != nil {
+		f.t.Fatal(err)
+	}
+	name := filepath.Join(f.t.TempDir(), "b")
+	if err := os.WriteFile(name, raw.Bytes(), 0o600); err != nil {
+		f.t.Fatal(err)
+	}
+	m, err := backup.ReadManifest(name)
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	list, err := json.Marshal(m)
+	if err != nil || len(m.Stores) != 1 {
+		f.t.Fatalf("%d stores, %v", len(m.Stores), err)
+	}
+	return list
+}
+
 // TestProjectsGoWhereOperatorsSay: the machine's host offers a policy of its own, another build, and the files of before the handover. None of
 // them gets the projects. The policy that operators have named does.
 func TestProjectsGoWhereOperatorsSay(t *testing.T) {
@@ -115,6 +139,7 @@ func TestProjectsGoWhereOperatorsSay(t *testing.T) {
 	}
 	f.fn(0, "deploy")
 	f.fn(0, "call", "add", `"my long token"`, `"example.org"`, `"ada"`, `"hunter2"`)
+	whole := f.list("fn")
 	f.stop(host)
 	f.copy("fn", "old")
 
@@ -149,6 +174,10 @@ func TestProjectsGoWhereOperatorsSay(t *testing.T) {
 	attack("a policy of the host's", "1", "POLICY:"+evil.String())
 	attack("another build", "2", "")
 
+	// The files are from a backup that belongs to the build, and nothing has changed since.
+	if err := os.WriteFile(filepath.Join(f.dir, "fn", backup.ListName), whole, 0o600); err != nil {
+		t.Fatal(err)
+	}
 	h, log := f.build("1", "fn", "")
 	f.stop(h)
 	if h.Constraint != "POLICY:"+good.String() || !strings.Contains(log.String(), "moved=1") {

@@ -10,6 +10,7 @@ import (
 	"io"
 	"os"
 	"runtime"
+	"time"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
@@ -19,9 +20,17 @@ const Max = 64 << 10
 
 var errUnjudged = errors.New("lines could not be judged; their output lines have stage \"input\" and say why")
 
-// Judge gets line n, or why it cannot be read, and returns what answers it. It is called for one line after the other, and what it returns by
-// many goroutines. The answer is encoded as JSON.
-type Judge func(n int, raw []byte, unread error) func() (answer any, unjudged bool)
+// Line is a line of input.
+type Line struct {
+	N       int       // from 1 on
+	Raw     []byte    // until the judge returns
+	Err     error     // why it cannot be read
+	Arrived time.Time // what the sender did before it sent the line was done by then
+}
+
+// Judge gets a line and returns what answers it. It is called for one line after the other, and what it returns by many goroutines.
+// The answer is encoded as JSON.
+type Judge func(Line) func() (answer any, unjudged bool)
 
 // Answer answers every line of a file; - is standard input. Before its end it stops only when it can neither read nor write, and at once when
 // ctx ends. Lines that could not be judged make an error at the end.
@@ -70,7 +79,7 @@ func (b *batch) answer(ctx context.Context) error {
 	queue := make(chan chan *answered, 4*workers) // in the order of the lines; bounds what is in memory
 	go func() {
 		defer close(queue)
-		failed = b.ask(ctx, queue, make(chan struct{}, workers))
+		failed = b.ask(ctx, queue, workers)
 	}()
 	unjudged := 0
 	for next := range queue {
@@ -94,9 +103,37 @@ func (b *batch) answer(ctx context.Context) error {
 	return failed
 }
 
-// ask reads the lines and has each judged by a goroutine of its own, as many at a time as busy has room for.
-func (b *batch) ask(ctx context.Context, queue chan<- chan *answered, busy chan struct{}) error {
-	lines := bufio.NewReaderSize(b.in, Max)
+// arrivals notes when the last bytes of its reader arrived.
+type arrivals struct {
+	io.Reader
+	last time.Time
+}
+
+func (a *arrivals) Read(b []byte) (int, error) {
+	n, err := a.Reader.Read(b)
+	a.last = time.Now()
+	return n, err
+}
+
+// job is a line to answer.
+type job struct {
+	decide func() (any, bool)
+	next   chan<- *answered
+}
+
+// ask reads the lines and has them judged by so many goroutines.
+func (b *batch) ask(ctx context.Context, queue chan<- chan *answered, workers int) error {
+	jobs := make(chan job)
+	defer close(jobs)
+	for range workers {
+		go func() {
+			for j := range jobs {
+				j.next <- encode(j.decide())
+			}
+		}()
+	}
+	in := &arrivals{Reader: b.in}
+	lines := bufio.NewReaderSize(in, Max)
 	if err := skipMark(lines); err != nil {
 		return fmt.Errorf("%s: %w", b.name, err)
 	}
@@ -110,18 +147,14 @@ func (b *batch) ask(ctx context.Context, queue chan<- chan *answered, busy chan 
 		case err == nil && len(bytes.TrimSpace(raw)) == 0:
 			continue
 		}
-		decide := b.judge(n, raw, err)
+		decide := b.judge(Line{n, raw, err, in.last})
 		next := make(chan *answered, 1)
 		select {
 		case queue <- next:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		busy <- struct{}{} // a place gets free: judging waits for files at most
-		go func() {
-			next <- encode(decide())
-			<-busy
-		}()
+		jobs <- job{decide, next} // a worker gets free: judging waits for files at most
 	}
 }
 

@@ -3,6 +3,7 @@ package measure
 import (
 	"encoding/hex"
 	"fmt"
+	"path/filepath"
 	"strings"
 
 	"github.com/claviger/claviger/attest"
@@ -40,17 +41,30 @@ func (f *flags) computeTDX(s *cli.Streams, image string) (*view, error) {
 		}
 		v.add("MRTD", mrtd)
 		tokens = append(tokens, fmt.Sprintf("TD:%x", mrtd))
+		if f.machineLog != "" {
+			rtmr0, err := f.rtmr0(s, v, firmware)
+			if err != nil {
+				return nil, err
+			}
+			tokens = append(tokens, fmt.Sprintf("RTMR0:%x", rtmr0))
+		}
 	}
-	if image != "" {
+	if f.files(image) {
 		l, err := f.boot(s, image)
 		if err != nil {
 			return nil, err
 		}
 		rest := answer(l, nil, f.events)
-		v.Registers = append(v.Registers, rest.Registers...)
+		v.Registers, v.Unchecked = append(v.Registers, rest.Registers...), append(v.Unchecked, rest.Unchecked...)
 		for _, r := range rest.Registers {
 			tokens = append(tokens, r.Name+":"+r.Value)
 		}
+	}
+	if f.acpi != "" && f.machineLog == "" {
+		return nil, cli.Usagef("--machine-log is missing: RTMR0 has more than the ACPI tables")
+	}
+	if f.firmware == "" && f.machineLog != "" {
+		return nil, cli.Usagef("--firmware is missing: RTMR0 has a part of it")
 	}
 	if f.firmware == "" {
 		v.Unnamed = "it needs MRTD: give the firmware with --firmware"
@@ -58,6 +72,39 @@ func (f *flags) computeTDX(s *cli.Streams, image string) (*view, error) {
 	}
 	v.name(tokens)
 	return v, nil
+}
+
+// rtmr0 computes RTMR0, and notes in the answer which events come from the log.
+func (f *flags) rtmr0(s *cli.Streams, v *view, firmware []byte) ([]byte, error) {
+	if f.machineMemory == 0 {
+		return nil, cli.Usagef("--machine-memory is missing: RTMR0 has the memory of the machine")
+	}
+	log, err := readLog(s, f.machineLog)
+	if err != nil {
+		return nil, err
+	}
+	p := measure.Platform{Firmware: firmware, Memory: f.machineMemory << 20, Log: log, OldFirmware: f.oldFirmware}
+	for _, name := range []string{"table-loader", "acpi/rsdp", "acpi/tables"} {
+		if f.acpi == "" {
+			break
+		}
+		data, err := s.ReadFile(filepath.Join(f.acpi, name, "raw"), measure.MaxACPI)
+		if err != nil {
+			return nil, err
+		}
+		p.ACPI = append(p.ACPI, data)
+	}
+	l, taken, err := p.RTMR0()
+	if err != nil {
+		return nil, err
+	}
+	rest := answer(l, nil, f.events)
+	v.Registers = append(v.Registers, rest.Registers...)
+	v.Unchecked = append(v.Unchecked, l.Unchecked...)
+	for _, e := range taken {
+		v.Taken = append(v.Taken, *shown(&e))
+	}
+	return l.Replay()[0], nil
 }
 
 func (f *flags) computeSNP(s *cli.Streams, image string) (*view, error) {
@@ -93,18 +140,19 @@ func (f *flags) computeSNP(s *cli.Streams, image string) (*view, error) {
 }
 
 func (f *flags) computeAzure(s *cli.Streams, image string) (*view, error) {
-	if image == "" || f.disk == "" {
-		return nil, cli.Usagef("PCRs follow from a unified kernel image and the disk that it is on: name the image, and --disk")
+	if !f.files(image) || f.disk == "" {
+		return nil, cli.Usagef("PCRs follow from a unified kernel image and the disk that it is on: name the image, and --disk. For an image that GRUB boots, name its partitions with --partition")
 	}
 	l, err := f.boot(s, image)
 	if err != nil {
 		return nil, err
 	}
-	if f.phase != "none" {
+	if f.phase != "none" && f.partitions == nil { // systemd measures the phases in unified kernel images alone
 		l.Start(f.phase)
 	}
 	// PCR 12 and 9 show a command line or extensions that the host has added. PCR 4 and 11 stay the same then.
 	v, values := answer(l, nil, f.events), l.Replay()
+	v.Unchecked = append(v.Unchecked, "the PCRs were compared with logs of other virtual machines with a TPM, not with one from Azure")
 	var tokens []string
 	for _, n := range []int{4, 8, 9, 11, 12} {
 		if values[n] == nil {
@@ -135,10 +183,14 @@ func (f *flags) computeAzure(s *cli.Streams, image string) (*view, error) {
 
 // boot is the log to be expected of a machine that starts the image.
 func (f *flags) boot(s *cli.Streams, image string) (*measure.Log, error) {
-	b := measure.Boot{Kind: measure.RTMR, Cmdline: f.cmdline, Memory: f.memory << 20, SecureBoot: f.secureBoot}
+	kind := measure.RTMR
 	if f.kind == azure {
-		b.Kind = measure.PCR
+		kind = measure.PCR
 	}
+	if f.partitions != nil {
+		return f.grub(s, kind)
+	}
+	b := measure.Boot{Kind: kind, Cmdline: f.cmdline, Memory: f.memory << 20, SecureBoot: f.secureBoot, OldFirmware: f.oldFirmware}
 	var err error
 	if b.Kernel, err = s.ReadFile(image, measure.MaxImage); err != nil {
 		return nil, err

@@ -23,7 +23,7 @@ func (f *flags) replay(s *cli.Streams, image string) (*view, error) {
 	}
 	var good *measure.Log
 	switch {
-	case image != "":
+	case f.files(image):
 		if f.kind == "" {
 			f.kind = map[measure.Kind]string{measure.PCR: azure, measure.RTMR: tdx}[l.Kind]
 		}
@@ -135,7 +135,7 @@ func named(constraint string, kind measure.Kind) map[int][]byte {
 
 // answer puts registers and differences together.
 func answer(l *measure.Log, differences []measure.Difference, events bool) *view {
-	v := &view{}
+	v := &view{Unchecked: l.Unchecked}
 	values := l.Replay()
 	for _, d := range differences {
 		values[d.Register] = d.Got

@@ -39,6 +39,9 @@ type view struct {
 	Constraint string     `json:"constraint,omitempty"`
 	Unnamed    string     `json:"unnamed,omitempty"` // why there is no constraint
 	Policy     string     `json:"policy,omitempty"`  // the lines for a policy
+
+	Taken     []event  `json:"taken,omitempty"`     // events that --machine-log gave
+	Unchecked []string `json:"unchecked,omitempty"` // what no log of such a machine has confirmed yet
 }
 
 // Kinds of machines, as for 'claviger here'.
@@ -54,10 +57,17 @@ type flags struct {
 
 	kind, firmware, initrd, cmdline, disk string
 	memory                                uint64 // MiB
-	secureBoot, oldHost                   bool
+	secureBoot, oldHost, oldFirmware      bool
 	cpus                                  int
 	cpu, hypervisor, phase                string
 	features                              uint64
+
+	machineLog    string
+	machineMemory uint64 // MiB
+	acpi          string
+
+	partitions []string // NAME=DIRECTORY
+	known      []string // QUESTION=ANSWER about a boot by GRUB
 }
 
 // Command returns 'claviger measure'.
@@ -68,9 +78,13 @@ func Command(s *cli.Streams) *cobra.Command {
 		Long: `Computes what evidence of a machine will show that starts with these files, and prints the constraint and the lines for a policy. IMAGE is a
 unified kernel image, or a kernel. The files must be those that the machine gets, byte for byte.
 
-  --kind tdx    MRTD from the firmware; RTMR1 and RTMR2 from the image. The firmware starts it from --disk, or gets it from QEMU's -kernel
+  --kind tdx    MRTD from the firmware; RTMR1 and RTMR2 from the image. The firmware starts it from --disk, or gets it from QEMU's -kernel.
+                RTMR0 with --machine-log, as far as it does not follow from the firmware and --machine-memory
   --kind snp    the launch measurement from firmware, image and processors, with QEMU's kernel-hashes=on
   --kind azure  PCRs of the virtual TPM for a unified kernel image on --disk
+
+An image that GRUB boots has no single file. Mount its partitions, and name them with --partition in place of IMAGE. The command follows GRUB through its
+configuration to the default entry. Where that depends on something that no file decides, the command stops and names the line. Answer it with --known.
 
 With --log the command replays the event log of a machine. On a TDX guest the log is in /sys/firmware/acpi/tables/data/CCEL, with a virtual TPM in
 /sys/kernel/security/tpm0/binary_bios_measurements. Where a register is not as expected, it names the first event that can be behind that. What was
@@ -82,6 +96,8 @@ A log is the word of the machine that wrote it. Only evidence proves its registe
 Exit code 0 means that no register differs.`,
 		Example: `  claviger measure node.efi --kind tdx --firmware OVMF.fd --disk node.raw
   claviger measure vmlinuz --kind snp --firmware OVMF.fd --initrd initrd.img --cmdline 'console=ttyS0' --cpus 4 --cpu EPYC-Milan
+  claviger measure --kind azure --disk disk.raw --secure-boot --partition hd0,gpt1=/mnt --partition hd0,gpt15=/mnt/boot/efi \
+    --known 'fwsetup --is-supported=0'
   claviger measure --log CCEL --good-log CCEL.before
   claviger measure --log CCEL --constraint 'TD:… RTMR1:… RTMR2:…'`,
 		Args: cobra.MaximumNArgs(1),
@@ -93,9 +109,15 @@ Exit code 0 means that no register differs.`,
 	set.StringVar(&f.initrd, "initrd", "", "`file` with the initial file system of a kernel alone")
 	set.StringVar(&f.cmdline, "cmdline", "", "command `line` of a kernel alone, or one that the host gives to a unified kernel image")
 	set.StringVar(&f.disk, "disk", "", "`file` with the disk that the firmware starts the image from; its partition table is measured")
+	set.StringArrayVar(&f.partitions, "partition", nil, "`NAME=DIRECTORY` of a partition that GRUB finds, such as hd0,gpt1=/mnt; once for each")
+	set.StringArrayVar(&f.known, "known", nil, "`QUESTION=ANSWER` that GRUB's configuration asks: a command and its exit code, a variable and its value, or the UUID of a file system and its partition")
 	set.Uint64Var(&f.memory, "memory", 0, "`MiB` of memory, for a kernel alone under EDK2 from before 2025.05, which sees what QEMU writes into it")
+	set.StringVar(&f.machineLog, "machine-log", "", "`file` with the event log of a boot on a machine of the same kind, for RTMR0 (TDX)")
+	set.Uint64Var(&f.machineMemory, "machine-memory", 0, "`MiB` of memory that the machine has, for RTMR0 (TDX)")
+	set.StringVar(&f.acpi, "acpi", "", "`directory` with the ACPI tables of the machine, for RTMR0 (TDX): a copy of /sys/firmware/qemu_fw_cfg/by_name/etc")
 	set.BoolVar(&f.secureBoot, "secure-boot", false, "the machine has Secure Boot")
 	set.BoolVar(&f.oldHost, "old-host", false, "the TDX host runs Intel's patches from before TDX was in Linux; its guests have another MRTD")
+	set.BoolVar(&f.oldFirmware, "old-firmware", false, "the firmware is EDK2 from before 2024.11, as in Ubuntu 24.04; its TDX guests have another RTMR0 and RTMR1")
 	set.IntVar(&f.cpus, "cpus", 1, "`number` of virtual processors (SEV-SNP)")
 	set.StringVar(&f.cpu, "cpu", "EPYC-Milan", "`model` of processor that QEMU is told (SEV-SNP): "+strings.Join(measure.CPUs(), ", "))
 	set.StringVar(&f.hypervisor, "hypervisor", string(measure.QEMU), "`name` of the hypervisor (SEV-SNP): qemu, ec2 or gce")
@@ -116,13 +138,15 @@ func (f *flags) run(s *cli.Streams, image string) error {
 	var v *view
 	var err error
 	switch {
-	case image != "" && f.goodLog != "":
+	case f.files(image) && f.goodLog != "":
 		return cli.Usagef("give either an image or --good-log")
+	case image != "" && f.partitions != nil:
+		return cli.Usagef("give either an image or --partition")
 	case f.log != "":
 		v, err = f.replay(s, image)
 	case f.goodLog != "" || f.constraint != "" || f.evidence != "" && f.kind != azure:
 		return cli.Usagef("--log is missing: the event log of the machine that differs")
-	case image == "" && f.firmware == "":
+	case !f.files(image) && f.firmware == "":
 		return cli.Usagef("name an image, --firmware or --log")
 	default:
 		v, err = f.compute(s, image)
@@ -169,6 +193,12 @@ func (v *view) write(w io.Writer) {
 	}
 	if v.Unnamed != "" {
 		table.Add("constraint", "none: %s", v.Unnamed)
+	}
+	for _, e := range v.Taken {
+		table.Add("from the log", "%s", &e)
+	}
+	for _, u := range v.Unchecked {
+		table.Add("not checked", "%s", u)
 	}
 	if v.Policy != "" {
 		fmt.Fprintf(w, "\nIn a policy:\n%s", v.Policy)

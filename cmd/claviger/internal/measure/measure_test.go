@@ -102,3 +102,69 @@ func TestWrongUsage(t *testing.T) {
 		}
 	}
 }
+
+// A disk with GRUB, whose configuration asks the firmware a question.
+func TestGRUB(t *testing.T) {
+	t.Parallel()
+	system, own := t.TempDir(), t.TempDir()
+	for name, data := range map[string]string{
+		filepath.Join(own, "EFI/BOOT/BOOTX64.EFI"): string(firmwaretest.GRUB("/EFI/debian", false, "normal", "tpm")),
+		filepath.Join(own, "EFI/debian/grub.cfg"):  "search.fs_uuid 1234 root\nconfigfile /grub.cfg\n",
+		filepath.Join(system, "grub.cfg"):          "if fwsetup --is-supported; then echo yes; fi\nmenuentry x { linux /vmlinuz quiet; }\n",
+		filepath.Join(system, "vmlinuz"):           "kernel",
+		filepath.Join(own, "disk"):                 string(make([]byte, 512)) + "EFI PART" + string(make([]byte, 64)) + "\x02" + string(make([]byte, 7)) + "\x80\x00\x00\x00\x80" + string(make([]byte, 40000)),
+	} {
+		if err := os.MkdirAll(filepath.Dir(name), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(name, []byte(data), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	args := []string{"--json", "--kind", "azure", "--events", "--disk", filepath.Join(own, "disk"), "--partition", "hd0,gpt1=" + own, "--partition", "hd0,gpt2=" + system}
+	if _, text, problem, code := run(t, args...); code != cli.ExitFailed || text != "" || !strings.Contains(problem, "grub.cfg, line 1") || !strings.Contains(problem, "--known") {
+		t.Errorf("%d, %s, %s", code, text, problem)
+	}
+	v, _, problem, code := run(t, append(args, "--known", "fwsetup --is-supported=0")...)
+	var names []string
+	for _, r := range v.Registers {
+		names = append(names, r.Name)
+	}
+	if code != cli.ExitDone || strings.Join(names, " ") != "PCR4 PCR5 PCR8 PCR9 PCR11 PCR12" || len(v.Registers[2].Events) != 8 || !strings.Contains(v.Unnamed, "PCR8:"+v.Registers[2].Value) || len(v.Unchecked) != 1 {
+		t.Errorf("%d, %s, %+v", code, problem, v)
+	}
+	for _, wrong := range [][]string{{"--known", "x"}, {"--partition", "x"}, {"--partition", "hd0,gpt3=/none/none"}} {
+		if _, _, problem, code := run(t, append(args, wrong...)...); code != cli.ExitUsage {
+			t.Errorf("%q: %d, %s", wrong, code, problem)
+		}
+	}
+}
+
+func TestRTMR0(t *testing.T) {
+	t.Parallel()
+	firmware, log := filepath.Join(t.TempDir(), "OVMF.fd"), recorded("qemu-tdx.bin")
+	if err := os.WriteFile(firmware, firmwaretest.Image(true), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	args := []string{"--json", recorded("boot/app.efi"), "--kind", "tdx", "--firmware", firmware, "--machine-log", log, "--old-firmware"}
+	v, _, problem, code := run(t, append(args, "--machine-memory", "8192")...)
+	if code != cli.ExitDone || len(v.Registers) != 4 || v.Registers[1].Name != "RTMR0" || !strings.Contains(v.Constraint, "RTMR0:"+v.Registers[1].Value) || len(v.Taken) != 12 || v.Unchecked != nil {
+		t.Errorf("%d, %s, %+v", code, problem, v)
+	}
+	etc := t.TempDir()
+	for _, name := range []string{"table-loader/raw", "acpi/rsdp/raw", "acpi/tables/raw"} {
+		if err := os.MkdirAll(filepath.Dir(filepath.Join(etc, name)), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(filepath.Join(etc, name), []byte(name), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	other, _, problem, code := run(t, append(args, "--machine-memory", "8192", "--acpi", etc)...)
+	if code != cli.ExitDone || len(other.Taken) != 9 || len(other.Unchecked) != 1 || other.Registers[1].Value == v.Registers[1].Value {
+		t.Errorf("%d, %s, %+v", code, problem, other)
+	}
+	if _, _, problem, code := run(t, args...); code != cli.ExitUsage || !strings.Contains(problem, "--machine-memory") {
+		t.Errorf("%d, %s", code, problem)
+	}
+}

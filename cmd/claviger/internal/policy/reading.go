@@ -41,7 +41,7 @@ func (r *Reader) Session(ctx context.Context, team string) (statement string, si
 		return "", nil, err
 	}
 	text, err := (&govern.Statement{Claviger: govern.Label, Kind: govern.Read, Cluster: c.ClusterID, Epoch: c.Epoch, Name: team,
-		Expires: time.Now().UTC().Format(time.DateOnly)}).Marshal()
+		Expires: r.Cluster.Now().UTC().Format(time.DateOnly)}).Marshal()
 	if err != nil {
 		return "", nil, err
 	}

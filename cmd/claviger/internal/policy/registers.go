@@ -3,19 +3,21 @@ package policy
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/spf13/cobra"
 
 	clustercmd "github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
 
 func policyRegistersCommand(s *cli.Streams) *cobra.Command {
 	var f StepFlags
-	var name string
+	var name, acceptAll string
 	var confirm bool
 	var accept clustercmd.StateFlag
 	cmd := &cobra.Command{
@@ -25,11 +27,18 @@ func policyRegistersCommand(s *cli.Streams) *cobra.Command {
 It takes as many approvers as a change of the policy, which stays as it is.` + HowToApprove,
 		Example: `  claviger policy registers acme/orders --cluster cluster.json
   claviger policy registers acme/orders --confirm --key ~/.ssh/id_ed25519 --cluster cluster.json
+  claviger policy registers acme/orders --accept-all data/backup.json --key ~/.ssh/id_ed25519 --cluster cluster.json
   claviger policy registers acme/orders --name orders --accept 91c0… --key ~/.ssh/id_ed25519 --cluster cluster.json`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := errors.Join(clustercmd.CheckRegisterName(name), accept.Check(name, confirm)); err != nil {
 				return err
+			}
+			if acceptAll != "" {
+				if name != "" || confirm || accept.Given() {
+					return cli.Usagef("--accept-all goes without --name, --accept and --confirm: the backup names its registers")
+				}
+				return f.acceptBackup(cmd, s, args[0], acceptAll)
 			}
 			if !confirm && !accept.Given() {
 				if len(f.keys) > 0 || f.out != "" {
@@ -50,6 +59,7 @@ It takes as many approvers as a change of the policy, which stays as it is.` + H
 	flags.StringVar(&name, "name", "", "`name` of one register")
 	flags.BoolVar(&confirm, "confirm", false, "say that they hold the newest")
 	flags.Var(&accept, "accept", clustercmd.AcceptHelp)
+	flags.StringVar(&acceptAll, "accept-all", "", clustercmd.AcceptAllHelp)
 	f.Register(s, flags)
 	return cmd
 }
@@ -73,6 +83,66 @@ func (f *StepFlags) aboutRegisters(ctx context.Context, v *connect.View, which, 
 		st.Version = now.Version
 	}
 	return st, nil
+}
+
+// acceptBackup lets the registers of all stores in a backup take their states. Who comes after the first approver signs the same statement.
+func (f *StepFlags) acceptBackup(cmd *cobra.Command, s *cli.Streams, which, file string) error {
+	m, err := backup.ReadManifest(file)
+	if err != nil {
+		return err
+	}
+	return f.Run(cmd, s, func(ctx context.Context, v *connect.View) (*govern.Statement, []string, error) {
+		p, err := v.Client.Policy(ctx, which)
+		if err != nil {
+			return nil, nil, err
+		}
+		if m.Constraint != "POLICY:"+p.ID.String() {
+			return nil, nil, cli.Usagef("%s is a backup of %s, whose data belongs to %s and not to policy %s", file, m.What(), m.Constraint, p.Name)
+		}
+		a, err := clustercmd.AcceptAll(ctx, v, m)
+		if err != nil {
+			return nil, nil, err
+		}
+		f.states = a.States
+		for _, open := range p.Open {
+			if st, err := govern.Parse([]byte(open.Statement)); err == nil && st.AcceptsMany() && st.Accept == a.Hash && !st.Expired(f.cluster.Now()) {
+				return st, a.Says, nil
+			}
+		}
+		st, err := f.Following(govern.ConfirmRegisters, &p)
+		if err != nil {
+			return nil, nil, err
+		}
+		st.Name, st.Accept = p.Name, a.Hash
+		return st, a.Says, nil
+	})
+}
+
+// addStates brings the list of a backup to a statement that accepts it and was signed elsewhere. It returns what people have accepted.
+func (f *StepFlags) addStates(ctx context.Context, st *govern.Statement, file string) ([]string, error) {
+	switch {
+	case !st.AcceptsMany():
+		return nil, cli.Usagef("--accept-all is for a statement that accepts a backup, and this one does not")
+	case file == "":
+		return nil, cli.Usagef("the statement accepts a backup: name the same one with --accept-all")
+	}
+	m, err := backup.ReadManifest(file)
+	if err != nil {
+		return nil, err
+	}
+	var a *clustercmd.Acceptance
+	err = f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
+		a, err = clustercmd.AcceptAll(ctx, v, m)
+		return err
+	})
+	switch {
+	case err != nil:
+		return nil, err
+	case a.Hash != st.Accept:
+		return nil, fmt.Errorf("%s is another backup than the statement accepts, or a store has changed since: look again, and sign a new statement", file)
+	}
+	f.states = a.States
+	return a.Says, nil
 }
 
 func showPolicyRegisters(cmd *cobra.Command, s *cli.Streams, cluster *connect.Flags, which, name string) error {

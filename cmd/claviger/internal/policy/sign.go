@@ -39,6 +39,7 @@ type StepFlags struct {
 	keys    []string
 	out     string
 	expires string
+	states  []byte // beside the statement: see api.EncodeStates
 }
 
 func (f *StepFlags) Register(s *cli.Streams, flags *pflag.FlagSet) {
@@ -63,6 +64,7 @@ type step struct {
 
 	text     []byte
 	document *govern.Document
+	backup   bool // see govern.Statement.AcceptsMany
 }
 
 // openFor is how long a statement stays open if nobody says otherwise.
@@ -70,7 +72,7 @@ const openFor = 14 * 24 * time.Hour
 
 // lastDay is when a statement expires.
 func (f *StepFlags) lastDay() (string, error) {
-	now := time.Now()
+	now := f.cluster.Now()
 	if f.expires == "" {
 		return now.Add(openFor).UTC().Format(time.DateOnly), nil
 	}
@@ -109,7 +111,7 @@ func (f *StepFlags) Run(cmd *cobra.Command, s *cli.Streams, make func(context.Co
 }
 
 func newStep(text []byte, st *govern.Statement, says []string) *step {
-	v := &step{Name: st.Subject(), Kind: string(st.Kind), Statement: govern.Hash(text).String(), Says: says, text: text, document: st.Document}
+	v := &step{Name: st.Subject(), Kind: string(st.Kind), Statement: govern.Hash(text).String(), Says: says, text: text, document: st.Document, backup: st.AcceptsMany()}
 	if !st.Policy.IsZero() {
 		v.Policy = st.Policy.String()
 	}
@@ -151,7 +153,7 @@ func (f *StepFlags) submit(ctx context.Context, s *cli.Streams, v *step, signatu
 	}
 	if len(signatures) > 0 {
 		err := f.cluster.Believe(ctx, func(ctx context.Context, c *connect.View) error {
-			reply, err := c.Client.Govern(ctx, api.StatementRequest{Statement: string(v.text), Signatures: signatures})
+			reply, err := c.Client.Govern(ctx, api.StatementRequest{Statement: string(v.text), Signatures: signatures, States: f.states})
 			v.Policy, v.Done, v.Missing = reply.Policy.String(), reply.Done, reply.Missing
 			return connect.Unreached(err)
 		})
@@ -169,10 +171,16 @@ func (v *step) next(key string) string {
 		return fmt.Sprintf("The policy exists. Keys are bound to it by the constraint POLICY:%s", v.Policy)
 	case v.Done:
 		return "It has been carried out."
+	case v.Missing > 0 && v.backup:
+		return fmt.Sprintf("It waits for %d more. They give the same command with the same backup, and with their --key.", v.Missing)
 	case v.Missing > 0:
 		return fmt.Sprintf("It waits for %d more: claviger policy approve %s --proposal %s --key %s", v.Missing, v.Name, v.Statement, key)
 	case v.File != "":
-		return fmt.Sprintf("Nothing was signed. Sign the file with\n  ssh-keygen -Y sign -n %s -f KEY %s\nand send it with\n  claviger policy submit %s %s.sig", govern.Namespace, v.File, v.File, v.File)
+		with := ""
+		if v.backup {
+			with = " --accept-all BACKUP"
+		}
+		return fmt.Sprintf("Nothing was signed. Sign the file with\n  ssh-keygen -Y sign -n %s -f KEY %s\nand send it with\n  claviger policy submit %s %s.sig%s", govern.Namespace, v.File, v.File, v.File, with)
 	}
 	return strings.TrimSuffix("Nothing was signed. If this is what you want, give the same command with --key "+key, " …") + "."
 }

@@ -229,6 +229,7 @@ rejected it cannot sign it any more.` + HowToApprove,
 
 func policySubmitCommand(s *cli.Streams) *cobra.Command {
 	var f StepFlags
+	var acceptAll string
 	cmd := &cobra.Command{
 		Use: "submit STATEMENT SIGNATURE...", Short: "Take signatures that were made elsewhere to the cluster",
 		Long: `Takes a statement, as --out wrote it, and files that 'ssh-keygen -Y sign -n claviger-v1 -f KEY STATEMENT' made. Everybody may submit: what
@@ -262,9 +263,16 @@ counts is the signatures.`,
 				}
 				signatures = append(signatures, signature)
 			}
-			return f.submit(cmd.Context(), s, newStep(text, st, ExplainStep(st, nil)), signatures)
+			says := ExplainStep(st, nil)
+			if st.AcceptsMany() || acceptAll != "" {
+				if says, err = f.addStates(cmd.Context(), st, acceptAll); err != nil {
+					return err
+				}
+			}
+			return f.submit(cmd.Context(), s, newStep(text, st, says), signatures)
 		},
 	}
 	f.cluster.Register(s, cmd.Flags())
+	cmd.Flags().StringVar(&acceptAll, "accept-all", "", "`file` of the backup, or its list backup.json, for a statement that accepts it")
 	return cmd
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
@@ -19,14 +20,16 @@ type batchLine struct {
 	ID json.RawMessage `json:"id"` // anything; it comes back as it is
 	collateral.Files
 	At json.RawMessage `json:"at"`
+
+	arrived time.Time
 }
 
 // batch judges the lines of a file.
 func (j *Judge) batch(ctx context.Context, name string) error {
-	return lines.Answer(ctx, j.s, name, func(n int, raw []byte, unread error) func() (any, bool) {
-		decide := always(Refused(fmt.Errorf("line %d: %w", n, unread)))
-		if unread == nil {
-			decide = j.line(n, raw)
+	return lines.Answer(ctx, j.s, name, func(in lines.Line) func() (any, bool) {
+		decide := always(Refused(fmt.Errorf("line %d: %w", in.N, in.Err)))
+		if in.Err == nil {
+			decide = j.line(in)
 		}
 		return func() (any, bool) {
 			v := decide()
@@ -39,10 +42,10 @@ func always(v *Verdict) func() *Verdict { return func() *Verdict { return v } }
 
 // line returns what judges a line. A line that names standard input is judged here: the lines come from there, too, or
 // another one names it, and each gets what is left in the order of the lines.
-func (j *Judge) line(n int, raw []byte) func() *Verdict {
-	line := new(batchLine)
-	if err := api.DecodeJSON(raw, lines.Max, line); err != nil {
-		return always(Refused(fmt.Errorf("line %d is not one JSON object with the known keys: %w", n, err)))
+func (j *Judge) line(in lines.Line) func() *Verdict {
+	line := &batchLine{arrived: in.Arrived}
+	if err := api.DecodeJSON(in.Raw, lines.Max, line); err != nil {
+		return always(Refused(fmt.Errorf("line %d is not one JSON object with the known keys: %w", in.N, err)))
 	}
 	decide := func() *Verdict {
 		v := j.judgeLine(line)
@@ -76,7 +79,7 @@ func (j *Judge) judgeLine(line *batchLine) *Verdict {
 	if err != nil {
 		return Refused(err)
 	}
-	collateral, err := line.Parts(j.base, j.kept.read)
+	collateral, err := line.Parts(j.base, func(name string, as *files.Form[[]byte]) ([]byte, error) { return j.kept.read(name, as, line.arrived) })
 	if err != nil {
 		return Refused(err)
 	}

@@ -257,7 +257,7 @@ func TestCollateralIsReadOnce(t *testing.T) {
 		reads = 0
 		var all sync.WaitGroup
 		for range times {
-			all.Go(func() { k.read(name, as) })
+			all.Go(func() { k.read(name, as, time.Now()) })
 		}
 		all.Wait()
 		return reads
@@ -267,11 +267,11 @@ func TestCollateralIsReadOnce(t *testing.T) {
 		t.Errorf("an old file is read %d times", n)
 	}
 	writeAged(t, name, []byte("four"))
-	if raw, err := k.read(name, as); string(raw) != "four" || err != nil {
+	if raw, err := k.read(name, as, time.Now()); string(raw) != "four" || err != nil {
 		t.Errorf("after a change: %q %v", raw, err)
 	}
 	writeAged(t, name, []byte("bad"))
-	if _, err := k.read(name, as); err == nil || len(k.files) != 0 {
+	if _, err := k.read(name, as, time.Now()); err == nil || len(k.files) != 0 {
 		t.Errorf("an error is kept: %v", err)
 	}
 	if err := os.WriteFile(name, []byte("new"), 0o600); err != nil {
@@ -279,6 +279,18 @@ func TestCollateralIsReadOnce(t *testing.T) {
 	}
 	if n := ask(3); n != 3 {
 		t.Errorf("a file that has just changed is read %d times for 3", n)
+	}
+	// Lines that arrived together look once. One that arrives later looks again.
+	writeAged(t, name, []byte("old"))
+	arrived := time.Now()
+	for range 2 {
+		if raw, err := k.read(name, as, arrived); string(raw) != "old" || err != nil {
+			t.Errorf("%q %v", raw, err)
+		}
+		writeAged(t, name, []byte("changed"))
+	}
+	if raw, err := k.read(name, as, time.Now()); string(raw) != "changed" || err != nil {
+		t.Errorf("after a change: %q %v", raw, err)
 	}
 	// What is kept is bounded.
 	for i := range 2*maxKept/(1<<20) + 3 {
@@ -288,7 +300,7 @@ func TestCollateralIsReadOnce(t *testing.T) {
 		if err := errors.Join(os.Truncate(name, 1<<20), os.Chtimes(name, old, old)); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := k.read(name, as); err != nil || k.size > maxKept || len(k.files) > maxKept/(1<<20) {
+		if _, err := k.read(name, as, time.Now()); err != nil || k.size > maxKept || len(k.files) > maxKept/(1<<20) {
 			t.Fatalf("%d files of %d bytes are kept: %v", len(k.files), k.size, err)
 		}
 	}

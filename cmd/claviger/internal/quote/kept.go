@@ -34,17 +34,23 @@ type keptName struct {
 type keptFile struct {
 	info fs.FileInfo // before it was read
 	read func() ([]byte, error)
+	seen time.Time // when it was found unchanged; guarded by keptFiles.mu
 }
 
-// read is files.Read for files that are named again and again. Nobody may change what it returns.
-func (k *keptFiles) read(name string, as *files.Form[[]byte]) ([]byte, error) {
+// read is files.Read for files that are named again and again, as they were at the time since or later. Nobody may change what it
+// returns.
+func (k *keptFiles) read(name string, as *files.Form[[]byte], since time.Time) ([]byte, error) {
+	if f := k.unchanged(keptName{name, as}, since); f != nil {
+		return f.read()
+	}
 	fresh := func() ([]byte, error) { return files.Read(k.s, name, *as) }
+	now := time.Now()
 	info, err := os.Stat(name)
 	if err != nil || !info.Mode().IsRegular() || time.Since(info.ModTime()) < settled {
 		return fresh()
 	}
 	key := keptName{name, as}
-	raw, err := k.find(key, info, fresh).read()
+	raw, err := k.find(key, info, now, fresh).read()
 	if err != nil { // the next one may be allowed to read it
 		k.mu.Lock()
 		defer k.mu.Unlock()
@@ -53,17 +59,29 @@ func (k *keptFiles) read(name string, as *files.Form[[]byte]) ([]byte, error) {
 	return raw, err
 }
 
-// find returns the file that info describes. Whoever comes first reads it, and the others wait.
-func (k *keptFiles) find(name keptName, info fs.FileInfo, fresh func() ([]byte, error)) *keptFile {
+// unchanged returns a file that somebody has looked at since then, so that nobody needs to look again: of lines that arrive together
+// the first one does. It returns nil if there is none.
+func (k *keptFiles) unchanged(name keptName, since time.Time) *keptFile {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if f := k.files[name]; f != nil && !f.seen.Before(since) {
+		return f
+	}
+	return nil
+}
+
+// find returns the file that info describes, as of now. Whoever comes first reads it, and the others wait.
+func (k *keptFiles) find(name keptName, info fs.FileInfo, now time.Time, fresh func() ([]byte, error)) *keptFile {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if f := k.files[name]; f != nil && os.SameFile(f.info, info) && f.info.Size() == info.Size() && f.info.ModTime().Equal(info.ModTime()) {
+		f.seen = now
 		return f
 	}
 	if k.size += info.Size(); k.files == nil || k.size > maxKept {
 		k.files, k.size = map[keptName]*keptFile{}, info.Size()
 	}
-	f := &keptFile{info, sync.OnceValues(fresh)}
+	f := &keptFile{info, sync.OnceValues(fresh), now}
 	k.files[name] = f
 	return f
 }

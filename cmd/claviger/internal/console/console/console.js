@@ -1,10 +1,13 @@
 // @ts-check
-// The page of 'claviger console'. Whatever the cluster or people say becomes text: nothing here makes markup of a string.
+// The page of 'claviger console': the cluster and its policies. What waits stands above, and function hosts have a file of their own.
+import { searches, showFunctions } from './functions.js';
+import { ask, el, fill, Gone, keep, list, part, short, table, when } from './page.js';
+import { showWaits } from './waits.js';
 
 /** @typedef {{tee: string, measurement: string, rtmr?: string[], host_data?: string, pcrs?: Record<string, string>}} Build */
 /** @typedef {Build & {slot: string, api_addr: string, voter: boolean, leader: boolean, lag?: number, tcb_status: string, level: number}} Member */
 /** @typedef {{cluster_id: string, epoch: number, node_policy_version: number, node_policy: string[], log_size: number, log_root: string, ended?: boolean, majority?: boolean, survives_loss_of: number, members: Member[]}} Cluster */
-/** @typedef {{slot: string, answers: boolean, collateral_until?: string}} Health */
+/** @typedef {{slot: string, answers: boolean, alone?: boolean, collateral_until?: string}} Health */
 /** @typedef {{clause: string, alternative?: string, want: string, got: string}} Failure */
 /** @typedef {Build & {tcb_status: string, last: string, releases: number, svn?: number, failures?: Failure[]}} Evidence */
 /** @typedef {{lose: Evidence[], gain: Evidence[], keep: Evidence[], more: number, missing?: string[]}} Trial */
@@ -12,60 +15,9 @@
 /** @typedef {{id: string, name: string, constraint: string, counter: number, retired: number, says: string[], history: LifeEvent[], open: LifeEvent[]}} Policy */
 /** @typedef {{name: string, open: number, counter: number, accepted: number}} PolicyLine */
 
-const secret = location.hash.slice(1);
 const refreshEvery = 15_000;
+const lateAfter = 60_000; // an answer waits for as long as somebody has not typed the passphrase of their key
 const day = 86_400_000;
-
-/**
- * @template T
- * @param {string} path
- * @returns {Promise<T>}
- */
-async function ask(path) {
-	const reply = await fetch(path, { headers: { Authorization: `Bearer ${secret}` } });
-	if (!reply.ok) throw new Error(await reply.text());
-	/** @type {unknown} */
-	const raw = await reply.json();
-	const data = /** @type {T & {problem?: string}} */ (raw);
-	if (data.problem) throw new Error(data.problem);
-	return data;
-}
-
-/** @param {string} id */
-function part(id) {
-	const found = document.getElementById(id);
-	if (!found) throw new Error(`the page has no ${id}`);
-	return found;
-}
-
-/**
- * Makes an element. Strings among its children become text.
- * @param {string} name
- * @param {string} look
- * @param {...(Node | string)} children
- */
-function el(name, look, ...children) {
-	const e = document.createElement(name);
-	if (look) e.className = look;
-	e.append(...children);
-	return e;
-}
-
-/**
- * @param {string} title
- * @param {string[]} heads
- * @param {(Node | string)[][]} rows
- */
-function table(title, heads, rows) {
-	return el('table', '', el('caption', '', title), el('thead', '', el('tr', '', ...heads.map((h) => el('th', '', h)))),
-		el('tbody', '', ...rows.map((cells) => el('tr', '', ...cells.map((c) => el('td', '', c))))));
-}
-
-/** @param {string[]} lines */
-const list = (lines) => el('ul', '', ...lines.map((line) => el('li', '', line)));
-
-/** @param {string} text */
-const short = (text) => el('code', '', text.length > 20 ? `${text.slice(0, 16)}…` : text);
 
 /**
  * Tells builds apart: a measurement of firmware or of a paravisor is that of many.
@@ -75,9 +27,6 @@ const code = (b) => el('span', '', `${b.tee} `, short(b.measurement),
 	...[...(b.rtmr ?? []).slice(1, 3).map((value, i) => ({ name: `RTMR${i + 1}`, value })), { name: 'HOST_DATA', value: b.host_data ?? '' },
 		...Object.entries(b.pcrs ?? {}).map(([n, value]) => ({ name: `PCR${n}`, value }))]
 		.filter(({ value }) => /[^0]/.test(value)).flatMap(({ name, value }) => [` ${name} `, short(value)]));
-
-/** @param {string | undefined} time */
-const when = (time) => time ? `${new Date(time).toISOString().slice(0, 16).replace('T', ' ')} UTC` : '';
 
 /** @param {string | undefined} until */
 function daysLeft(until) {
@@ -93,11 +42,11 @@ async function showCluster() {
 	const state = c.ended ? el('strong', 'bad', 'ended by the operators')
 		: c.majority === false ? el('strong', 'bad', 'THE MAJORITY IS GONE: no key is released')
 		: leader ? el('strong', 'good', 'serving') : el('strong', 'bad', 'nobody leads at the moment');
-	part('cluster').replaceChildren(
+	fill('cluster',
 		el('h2', '', 'Cluster ', short(c.cluster_id)),
 		el('p', '', state, `, epoch ${c.epoch}, ${voters} voters, which survive the loss of ${c.survives_loss_of}. ${c.log_size} entries in the log of key releases.`),
 		table('Members', ['slot', 'role', 'behind by', 'code', 'TCB at admission', 'collateral'], c.members.map((m) => [
-			m.slot, m.leader ? 'leader' : m.voter ? 'voter' : el('span', 'bad', 'does not vote'), m.lag === undefined ? 'unknown' : String(m.lag),
+			m.slot, m.leader ? 'leader' : !m.voter ? el('span', 'bad', 'does not vote') : health.find((h) => h.slot === m.slot)?.alone ? el('span', 'bad', 'follows no leader') : 'voter', m.lag === undefined ? 'unknown' : String(m.lag),
 			code(m), el('span', m.tcb_status === 'UpToDate' ? '' : 'bad', m.tcb_status), daysLeft(health.find((h) => h.slot === m.slot)?.collateral_until),
 		])),
 		el('h3', '', `Node policy, version ${c.node_policy_version}`), list(c.node_policy));
@@ -106,11 +55,11 @@ async function showCluster() {
 async function showPolicies() {
 	/** @type {{teams: {team: string, policies: PolicyLine[], problem?: string}[]}} */
 	const { teams } = await ask('/data/policies');
-	part('policies').replaceChildren(...teams.flatMap((t) => [
+	fill('policies', ...teams.flatMap((t) => [
 		el('h2', '', `Policies of ${t.team}`),
 		t.problem ? el('p', 'bad', t.problem) : table('', ['policy', 'waiting for approvals', 'statements', 'key counter'], t.policies.map((p) => {
-			const open = el('button', '', p.name);
-			open.addEventListener('click', () => void guarded(() => showPolicy(p.name)));
+			const open = keep(p.name, el('button', '', p.name));
+			open.addEventListener('click', () => void guarded('policy', () => showPolicy(p.name)));
 			return [open, p.open ? el('span', 'bad', String(p.open)) : 'none', String(p.accepted), String(p.counter)];
 		})),
 	]));
@@ -141,32 +90,74 @@ async function showPolicy(name) {
 					: effect.lose.length + effect.gain.length + effect.keep.length ? '' : 'Nobody has got keys of this policy since the nodes started.'] : []),
 			el('p', '', 'To approve it: ', el('code', '', `claviger policy approve ${p.name} --proposal ${o.statement} --key YOUR_KEY`)));
 	});
-	part('policy').replaceChildren(
+	fill('policy',
 		el('h2', '', p.name), el('p', '', 'Ask for its keys with ', el('code', '', p.constraint)), list(p.says),
 		...(problem ? [el('p', 'bad', problem)] : []), ...waiting,
 		table('History', ['', 'when', 'what', 'signed by'], p.history.toReversed().map((e) => [String(e.number ?? ''), when(e.time), list([e.kind, ...e.says]), e.signed.join(', ')])));
 }
 
-/** @param {() => Promise<void>} show */
-async function guarded(show) {
+/** Parts of the page that have been answered once. */
+const answered = new Set();
+
+/**
+ * Shows a part. While there is no newer answer, the old one stays, and the page says so.
+ * @param {string} id
+ * @param {() => Promise<void>} show
+ */
+async function guarded(id, show) {
+	const { dataset } = part(id), problem = part('problem');
+	const old = (/** @type {string} */ why) => {
+		dataset['old'] = `${dataset['at'] ? `No newer answer since ${dataset['at']}` : 'No answer yet'}${why}`;
+	};
+	const late = setTimeout(() => old(". The terminal of 'claviger console' may ask for your key."), lateAfter);
+	let lost = '';
 	try {
 		await show();
-		part('problem').hidden = true;
+		answered.add(id);
+		delete dataset['old'];
+		dataset['at'] = now();
 	} catch (e) {
-		part('problem').textContent = e instanceof Error ? e.message : String(e);
-		part('problem').hidden = false;
+		const why = e instanceof Error ? e.message : String(e);
+		if (e instanceof Gone) lost = why;
+		old(lost ? '.' : `: ${why}`);
+	}
+	clearTimeout(late);
+	if (problem.textContent !== lost) problem.textContent = lost;
+	problem.hidden = !lost;
+}
+
+const now = () => `${new Date().toISOString().slice(11, 19)} UTC`;
+
+async function waits() {
+	try {
+		await showWaits(answered.has('cluster') && answered.has('hosts') && !document.querySelector('[data-old]'));
+		part('time').textContent = `As of ${now()}`;
+	} catch { // guarded has said it
 	}
 }
 
-async function refresh() {
-	await guarded(async () => {
-		await showCluster();
-		await showPolicies();
-	});
-	document.body.dataset['ready'] = 'yes';
-	setTimeout(() => void refresh(), refreshEvery);
+/**
+ * Shows a part again and again. One that does not answer holds up no other.
+ * @param {string} id
+ * @param {() => Promise<void>} show
+ */
+async function follow(id, show) {
+	await guarded(id, show);
+	await waits();
+	setTimeout(() => void follow(id, show), refreshEvery);
 }
 
-await refresh();
+// The address has the secret, so links inside the page would lose it.
+part('parts').append(...[['hosts', 'Hosts'], ['calls', 'Calls'], ['projects', 'Projects'], ['cluster', 'Cluster'], ['policies', 'Policies']].map(([id = '', name = '']) => {
+	const go = el('button', '', name);
+	go.addEventListener('click', () => {
+		part(id).tabIndex = -1;
+		part(id).focus();
+	});
+	return go;
+}));
+searches((show) => void guarded('found', show));
+await Promise.all([follow('cluster', showCluster), follow('hosts', showFunctions), follow('policies', showPolicies)]);
 const first = document.querySelector('#policies button');
 if (first instanceof HTMLElement) first.click();
+document.body.dataset['ready'] = 'yes';

@@ -1,19 +1,14 @@
-package hosts
+package integration
 
 import (
-	"bufio"
 	"context"
 	"encoding/json"
 	"flag"
 	"fmt"
-	"io"
 	"log/slog"
 	"math"
 	"math/rand/v2"
-	"os"
-	"os/exec"
 	"path/filepath"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -27,32 +22,31 @@ import (
 	"github.com/claviger/claviger/internal/simcluster"
 )
 
+// Many hosts work on one encrypted store in one database, while they are killed. Process chaos (chaos_test.go) is about the key nodes: its
+// clients have no store, and its faults are those of a cluster.
+//
+//	go test -v ./integration -run TestHostsAreKilled -args -hosts=16 -hosts.time=1m
 var (
-	hosts    = flag.Int("hosts", 6, "processes that work on the store at a time")
-	duration = flag.Duration("time", 4*time.Second, "how long they do")
-	keys     = flag.Int("keys", 4, "values that they replace")
+	hosts     = flag.Int("hosts", 6, "processes that work on the store at a time")
+	hostsTime = flag.Duration("hosts.time", 4*time.Second, "how long they do")
+	hostsKeys = flag.Int("hosts.keys", 4, "values that they replace")
 )
 
 const hostVariable = "CLAVIGER_TEST_HOST"
 
-func TestMain(m *testing.M) {
-	if raw := os.Getenv(hostVariable); raw != "" {
-		if err := host(context.Background(), raw); err != nil {
-			fmt.Fprintln(os.Stderr, err)
-			os.Exit(1)
-		}
-		return
-	}
-	os.Exit(m.Run())
-}
-
 // TestHostsAreKilled lets enclaves on many hosts replace values in one store while one after the other is killed and started
-// again. What each has seen must be the history of one store: nothing that was acknowledged is lost, nothing stale is read.
+// again. What each has seen must be the history of one store: nothing that was acknowledged is lost, nothing stale is read. So it is where the
+// values are in several stores that share a register.
 func TestHostsAreKilled(t *testing.T) {
 	atlength.Only(t)
+	t.Run("one store", func(t *testing.T) { killHosts(t, false) })
+	t.Run("one register", func(t *testing.T) { killHosts(t, true) })
+}
+
+func killHosts(t *testing.T, heads bool) {
 	dir := t.TempDir()
 	server := postgrestest.Start(t, "max_connections=300")
-	o := order{World: filepath.Join(dir, "world.json"), Cluster: filepath.Join(dir, "cluster.json"), Database: server.URL(), Schema: "hosts", Machine: "first", Keys: *keys}
+	o := hostOrder{World: filepath.Join(dir, "world.json"), Cluster: filepath.Join(dir, "cluster.json"), Database: server.URL(), Schema: "hosts", Machine: "first", Keys: *hostsKeys, Heads: heads}
 	world, err := sim.CreateWorld(o.World)
 	if err != nil {
 		t.Fatal(err)
@@ -65,14 +59,16 @@ func TestHostsAreKilled(t *testing.T) {
 	if err := cluster.File().Create(o.Cluster); err != nil {
 		t.Fatal(err)
 	}
-	m, err := openStore(t.Context(), &o, true)
+	stores, err := openStores(t.Context(), &o)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer m.Close()
-	h := &history{t: t}
+	for _, m := range stores {
+		defer m.Close()
+	}
+	h := &hostHistory{t: t}
 	var running sync.WaitGroup
-	end, cancel := context.WithTimeout(t.Context(), *duration)
+	end, cancel := context.WithTimeout(t.Context(), *hostsTime)
 	defer cancel()
 	for i := range *hosts {
 		running.Go(func() { h.keepAlive(end, o, fmt.Sprintf("host-%d", i)) })
@@ -81,8 +77,8 @@ func TestHostsAreKilled(t *testing.T) {
 	h.check()
 }
 
-// history is what all hosts have told.
-type history struct {
+// hostHistory is what all hosts have told.
+type hostHistory struct {
 	t       testing.TB
 	told    faulttest.History // by the machine's own clock, not that of History
 	mu      sync.Mutex
@@ -93,60 +89,40 @@ type history struct {
 }
 
 // keepAlive runs a host until ctx ends, kills it now and then, and starts it again.
-func (h *history) keepAlive(ctx context.Context, o order, machine string) {
-	o.Machine = machine
-	raw, err := json.Marshal(o)
-	if err != nil {
-		h.t.Error(err)
-		return
-	}
+func (h *hostHistory) keepAlive(ctx context.Context, o hostOrder, machine string) {
 	for ctx.Err() == nil {
-		life, kill := context.WithTimeout(ctx, time.Second/2+rand.N(*duration/2))
-		cmd := exec.CommandContext(life, os.Args[0])
-		cmd.Env = append(os.Environ(), hostVariable+"="+string(raw))
-		var errs strings.Builder
-		cmd.Stderr = &errs
-		out, err := cmd.StdoutPipe()
-		if err == nil {
-			err = cmd.Start()
-		}
-		if err != nil {
+		listen, gone := h.listener()
+		if err := o.live(ctx, machine, time.Second/2+rand.N(*hostsTime/2), listen); err != nil {
 			h.t.Error(err)
-			kill()
 			return
 		}
-		h.listen(out)
-		if err := cmd.Wait(); life.Err() == nil {
-			h.t.Errorf("%s ended by itself: %v\n%s", machine, err, errs.String())
-		}
-		kill()
+		gone()
 	}
 }
 
-// listen takes down what a host tells until it is gone. An operation without an end may have happened at any time from its beginning on.
-func (h *history) listen(out io.Reader) {
-	lines := bufio.NewScanner(out)
-	var begun *step
+// listener takes down what a host tells, until it is gone. An operation without an end may have happened at any time from its beginning on.
+func (h *hostHistory) listener() (listen func(pid int, line string), gone func()) {
+	var begun *hostStep
 	h.mu.Lock()
 	h.client++
 	client := h.client
 	h.mu.Unlock()
-	add := func(s *step, end int64) {
+	add := func(s *hostStep, end int64) {
 		call := faulttest.Call{Key: fmt.Sprint(begun.Key), Value: begun.Write}
 		if begun.Write != "" {
 			call.Op = faulttest.Swap
 		}
 		h.told.Add(porcupine.Operation{ClientId: client, Input: call, Call: begun.At, Output: faulttest.Answer{Value: s.Found, Known: !s.Unknown}, Return: end})
 	}
-	for lines.Scan() {
-		s := new(step)
-		if json.Unmarshal(lines.Bytes(), s) != nil {
-			break // killed while it wrote
+	listen = func(_ int, line string) {
+		s := new(hostStep)
+		if json.Unmarshal([]byte(line), s) != nil {
+			return // killed while it wrote
 		}
 		switch {
 		case s.Begins:
 			begun = s
-			continue
+			return
 		case s.Refused != "":
 			h.mu.Lock()
 			h.refused++
@@ -161,15 +137,17 @@ func (h *history) listen(out io.Reader) {
 		}
 		begun = nil
 	}
-	h.mu.Lock()
-	h.kills++
-	h.mu.Unlock()
-	if begun != nil && begun.Write != "" {
-		add(&step{Unknown: true}, math.MaxInt64)
+	return listen, func() {
+		h.mu.Lock()
+		h.kills++
+		h.mu.Unlock()
+		if begun != nil && begun.Write != "" {
+			add(&hostStep{Unknown: true}, math.MaxInt64)
+		}
 	}
 }
 
-func (h *history) check() {
+func (h *hostHistory) check() {
 	h.t.Helper()
 	acknowledged, ops := 0, h.told.Operations()
 	for _, o := range ops {

@@ -1,4 +1,4 @@
-package hosts
+package integration
 
 import (
 	"bufio"
@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -20,16 +21,19 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// order is what a host process gets to know.
-type order struct {
+// hostOrder is what a host process gets to know.
+type hostOrder struct {
 	World, Cluster, Database, Schema, Machine string
+	App                                       bool // the host is an instance of an app
 	Keys                                      int
+	Heads                                     bool          // each value is in a store of its own, and all of them share a register
+	Functions                                 bool          // the host serves functions
+	Clock                                     time.Duration // by which its clock is ahead, where it serves functions
+	Stores                                    int           // of a host that writes to that many; see BenchmarkRegisters
 }
 
-const image = "ledger"
-
-// step is one line of what a host tells of its operations: that it begins one, or what came of it.
-type step struct {
+// hostStep is one line of what a host tells of its operations: that it begins one, or what came of it.
+type hostStep struct {
 	At      int64  // nanoseconds of the machine's monotonic clock, which all processes share
 	Op      int    // counts the operations of a process
 	Begins  bool   `json:",omitempty"`
@@ -40,7 +44,7 @@ type step struct {
 	Refused string `json:",omitempty"` // nothing has happened, and why
 }
 
-func now() int64 {
+func monotonic() int64 {
 	var t unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &t); err != nil {
 		panic(err)
@@ -48,30 +52,39 @@ func now() int64 {
 	return t.Nano()
 }
 
-// host is one process: an enclave that reads and replaces values until it is killed.
-func host(ctx context.Context, raw string) error {
-	var o order
+// storeHost is one process: an enclave that reads and replaces values until it is killed.
+func storeHost(ctx context.Context, raw string) error {
+	var o hostOrder
 	if err := json.Unmarshal([]byte(raw), &o); err != nil {
 		return err
 	}
-	m, err := openStore(ctx, &o, false)
+	if o.App {
+		return appHost(ctx, &o)
+	}
+	if o.Functions {
+		return functionHost(ctx, &o)
+	}
+	if o.Stores > 0 {
+		return writeStores(ctx, &o)
+	}
+	stores, err := openStores(ctx, &o)
 	if err != nil {
 		return err
 	}
 	out := bufio.NewWriter(os.Stdout)
-	tell := func(s step) error { return errors.Join(json.NewEncoder(out).Encode(s), out.Flush()) }
+	tell := func(s hostStep) error { return errors.Join(json.NewEncoder(out).Encode(s), out.Flush()) }
 	for n := 1; ctx.Err() == nil; n++ {
-		s := step{Op: n, Key: rand.IntN(o.Keys)}
+		s := hostStep{Op: n, Key: rand.IntN(o.Keys)}
 		if rand.IntN(3) > 0 {
 			s.Write = fmt.Sprintf("%s.%d.%d", o.Machine, os.Getpid(), n)
 		}
-		s.At, s.Begins = now(), true
+		s.At, s.Begins = monotonic(), true
 		if err := tell(s); err != nil {
 			return err
 		}
 		s.Begins = false
-		s.Found, err = act(ctx, m, s.Key, s.Write)
-		s.At = now()
+		s.Found, err = replaceValue(ctx, stores[s.Key%len(stores)], s.Key, s.Write)
+		s.At = monotonic()
 		switch {
 		case err == nil:
 		case s.Write == "" || errors.Is(err, persist.ErrConflict):
@@ -86,7 +99,8 @@ func host(ctx context.Context, raw string) error {
 	return nil
 }
 
-func act(ctx context.Context, m *persist.Map, key int, write string) (found string, err error) {
+// replaceValue reads a value, and writes another one if there is one.
+func replaceValue(ctx context.Context, m *persist.Map, key int, write string) (found string, err error) {
 	name := fmt.Appendf(nil, "value/%d", key)
 	look := func(tx *persist.Tx) error {
 		v, _, err := tx.Get(name)
@@ -100,8 +114,8 @@ func act(ctx context.Context, m *persist.Map, key int, write string) (found stri
 	return found, err
 }
 
-// openStore opens the store as an enclave on a machine of its own does, with a key and a register of the cluster.
-func openStore(ctx context.Context, o *order, create bool) (*persist.Map, error) {
+// openStores opens the store, or one for each value, as an enclave on a machine of its own does, with a key and a register of the cluster.
+func openStores(ctx context.Context, o *hostOrder) ([]*persist.Map, error) {
 	world, err := sim.OpenWorld(o.World)
 	if err != nil {
 		return nil, err
@@ -110,7 +124,7 @@ func openStore(ctx context.Context, o *order, create bool) (*persist.Map, error)
 	if err != nil {
 		return nil, err
 	}
-	tee, err := machine.Launch(sim.App(image))
+	tee, err := machine.Launch(sim.App("ledger"))
 	if err != nil {
 		return nil, err
 	}
@@ -124,12 +138,8 @@ func openStore(ctx context.Context, o *order, create bool) (*persist.Map, error)
 	if err != nil {
 		return nil, err
 	}
-	constraint := sim.App(image).Constraint()
+	constraint := sim.App("ledger").Constraint()
 	key, _, err := c.Key(ctx, api.KeyRequest{Constraint: constraint, Name: "ledger", Purpose: "aes-256"})
-	if err != nil {
-		return nil, err
-	}
-	register, err := c.Register(constraint, "ledger")
 	if err != nil {
 		return nil, err
 	}
@@ -137,9 +147,30 @@ func openStore(ctx context.Context, o *order, create bool) (*persist.Map, error)
 	if err != nil {
 		return nil, err
 	}
-	options := persist.Options{Table: table, Name: "ledger", Key: key, Register: register}
-	if create {
-		return persist.Create(ctx, options)
+	open := func(name string, heads *persist.Heads) (*persist.Map, error) {
+		own, err := c.Register(constraint, name)
+		if err != nil {
+			return nil, err
+		}
+		options := persist.Options{Table: table, Name: name, Key: key, Register: own}
+		if heads != nil {
+			options.Register = heads.Register(name, own, nil)
+		}
+		return persist.OpenOrCreate(ctx, options)
 	}
-	return persist.Open(ctx, options)
+	ledger, err := open("ledger", nil)
+	if err != nil || !o.Heads {
+		return []*persist.Map{ledger}, err
+	}
+	heads, err := persist.NewHeads(ledger, "", func() bool { return true })
+	if err != nil {
+		return nil, err
+	}
+	stores := make([]*persist.Map, o.Keys)
+	for i := range stores {
+		if stores[i], err = open(fmt.Sprintf("ledger-%d", i), heads); err != nil {
+			return nil, err
+		}
+	}
+	return stores, nil
 }

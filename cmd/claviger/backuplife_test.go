@@ -1,0 +1,123 @@
+package main
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/internal/atlength"
+)
+
+// TestBackupLife: a function host is backed up while it serves, its machine is lost, and people accept the backup on another one. What they type is
+// in testdata/backuplife.txt.
+func TestBackupLife(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	claviger, err := exec.LookPath("claviger")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := exec.LookPath("ssh-keygen"); err != nil {
+		t.Skip("ssh-keygen is not installed")
+	}
+	if out, err := exec.Command("go", "build", "-ldflags=-w", "-o", filepath.Dir(claviger), "../claviger-fn-sim").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	d := &developer{recoverySite: &recoverySite{t: t, dir: t.TempDir()}, env: []string{connect.SimVariable + "=claviger-dev/world.json"}}
+	d.begins("claviger dev --functions 127.0.0.1:0 --public 127.0.0.1:0", "Interrupt to stop")
+	write := func(name, text string) {
+		if err := os.WriteFile(d.path(name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	write("fn.yaml", hostFile)
+	host, _ := d.runsHost()
+	told := toldCommand.FindAllString(host.out.String(), -1)
+	if len(told) != 3 {
+		t.Fatalf("the host names other commands than to write a policy, to create it, and to hand the projects to it: %q", told)
+	}
+	host.interrupt()
+	for _, who := range []string{"alice", "bob"} {
+		d.types(0, "ssh-keygen -q -t ed25519 -N '' -C "+who+" -f "+who)
+	}
+	d.types(0, "claviger cluster team ops --member alice.pub --key claviger-dev/dev-operator.key")
+	d.types(0, strings.NewReplacer("TEAM", "ops", "--approver KEY.pub", "--approver alice.pub --approver bob.pub --threshold 2").Replace(told[0]))
+	id := policyID.FindStringSubmatch(d.types(0, strings.ReplaceAll(told[1], "KEY", "alice")))
+	if id == nil {
+		t.Fatal("nobody says what the policy's id is")
+	}
+	write("fn.yaml", hostFile+"runtime: POLICY:"+id[1]+"\n")
+	d.transcript.Reset()
+
+	d.say("A function host with two projects. Two approvers of the policy ops/functions decide about its data.")
+	host, url := d.runsHost()
+	for _, project := range []string{"pw", "other"} {
+		d.quiet(0, "fn", "init", project, "--host", url)
+		if out, err := d.shell("sed -i 's/^runtime: .*/runtime: POLICY:" + id[1] + "/' " + project + "/project.yaml").CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		d.types(0, "claviger fn deploy --dir "+project)
+	}
+	d.types(0, `claviger fn call --dir pw add '"my long token"' '"example.org"' '"ada"' '"hunter2"'`)
+
+	d.say("A backup while it serves.")
+	d.types(0, "claviger backup create data monday.backup")
+	d.types(0, "claviger backup check monday.backup")
+	d.types(0, `claviger fn call --dir pw add '"my long token"' '"example.com"' '"ada"' '"hunter3"'`)
+	d.types(2, "claviger backup create data monday.backup")
+
+	d.say("The machine is lost, and with it the last call. The backup is all that there is.")
+	host.interrupt()
+	if err := os.Rename(d.path("data"), d.path("lost")); err != nil {
+		t.Fatal(err)
+	}
+	d.types(1, "claviger backup create lost tuesday.backup")
+	restored := d.types(0, "claviger backup restore monday.backup data")
+	accept := ""
+	for line := range strings.Lines(restored) {
+		if strings.Contains(line, "--accept-all") {
+			accept = strings.TrimSpace(line)
+		}
+	}
+	d.types(0, "sed -i 's/machine: fn-1/machine: fn-2/' fn.yaml")
+	host = d.begins("claviger-fn-sim fn.yaml", "waiting for people")
+	for line := range strings.Lines(host.out.String()) {
+		if strings.Contains(line, "waiting for people") {
+			d.transcript.WriteString(line)
+		}
+	}
+
+	d.say("The approvers read what is lost, and sign. The host goes on by itself.")
+	d.types(0, accept)
+	for _, step := range []struct { // alice's key is on another machine; she types the same again below, which changes nothing
+		line, says string
+	}{
+		{accept + " --out accept.json", "claviger policy submit accept.json accept.json.sig --accept-all BACKUP"},
+		{"ssh-keygen -Y sign -n claviger-v1 -f alice accept.json", ""},
+		{"claviger policy submit accept.json accept.json.sig", "name the same one with --accept-all"},
+		{"claviger policy submit accept.json accept.json.sig --accept-all data/backup.json", "It waits for 1 more"},
+	} {
+		if out, _ := d.shell(step.line).CombinedOutput(); !strings.Contains(string(out), step.says) {
+			t.Errorf("%s: %s", step.line, out)
+		}
+	}
+	d.types(0, accept+" --key alice")
+	if strings.Contains(host.out.String(), "msg=ready") {
+		t.Error("the host serves before all have signed")
+	}
+	d.types(0, accept+" --key bob")
+	d.until("the host to serve", func() bool { return hostReady.MatchString(host.out.String()) })
+	url = "http://" + hostReady.FindStringSubmatch(host.out.String())[1]
+	d.types(0, "sed -i 's,^host: .*,host: "+url+",' pw/project.yaml")
+
+	d.say("The project serves again. Whoever has seen newer data is told.")
+	d.types(1, `claviger fn call --dir pw list '"my long token"'`)
+	if got := d.types(0, `claviger fn call --dir pw --accept-older-state-unsafe list '"my long token"'`); !strings.HasSuffix(got, "[\"example.org\"]\n") {
+		t.Errorf("the backup has %s", got)
+	}
+	host.interrupt()
+	d.matches("testdata/backuplife.txt")
+}

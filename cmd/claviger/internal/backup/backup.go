@@ -1,0 +1,382 @@
+// Package backup has 'claviger backup': backups of running apps and function hosts.
+package backup
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	neturl "net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/backup"
+	"github.com/claviger/claviger/internal/durable"
+)
+
+// Command returns the group with all its commands.
+func Command(s *cli.Streams) *cobra.Command {
+	return cli.Group("backup", "Back up a running app or function host, and restore it", createCommand(s), checkCommand(s), restoreCommand(s))
+}
+
+// view is what people read of a backup.
+type view struct {
+	File       string           `json:"file"`
+	Of         string           `json:"of"`
+	Constraint string           `json:"constraint"`
+	Moment     time.Time        `json:"moment"`
+	Stores     int              `json:"stores"`
+	Bytes      int64            `json:"bytes"`
+	LeftOut    []backup.Left    `json:"left_out,omitempty"`
+	Signed     *bool            `json:"signed,omitempty"`  // by the enclave; absent if no cluster was asked
+	Changed    []cluster.Behind `json:"changed,omitempty"` // stores that have changed since
+	Directory  string           `json:"directory,omitempty"`
+	Next       []string         `json:"next"`
+}
+
+func viewOf(file string, m *backup.Manifest) *view {
+	v := &view{File: file, Of: m.What(), Constraint: m.Constraint, Moment: m.Moment, Stores: len(m.Stores), LeftOut: m.Left}
+	for i := range m.Stores {
+		v.Bytes += m.Stores[i].Bytes
+	}
+	return v
+}
+
+func (v *view) write(w io.Writer) {
+	rows := cli.Rows{W: w}
+	rows.Add("backup", "%s", v.File)
+	rows.Add("of", "%s, %s", v.Of, v.Constraint)
+	rows.Add("moment", "%s", v.Moment.Format(time.RFC3339))
+	rows.Add("stores", "%d, whole, %d bytes", v.Stores, v.Bytes)
+	for _, l := range v.LeftOut {
+		rows.Add("LEFT OUT", "%s: %s", l.Name, l.Reason)
+	}
+	if v.Signed != nil {
+		rows.Add("signature", "by the enclave, which has read every page")
+		rows.Add("changed since", "%d stores", len(v.Changed))
+	}
+	if v.Directory != "" {
+		rows.Add("restored to", "%s", v.Directory)
+	}
+	fmt.Fprintln(w)
+	for _, line := range v.Next {
+		fmt.Fprintln(w, cli.OneLine(line))
+	}
+}
+
+// complete is the error of a backup that lacks something.
+func (v *view) complete() error {
+	if len(v.LeftOut) > 0 {
+		return fmt.Errorf("%s can be restored, but %d stores are not in it", v.File, len(v.LeftOut))
+	}
+	return nil
+}
+
+func createCommand(s *cli.Streams) *cobra.Command {
+	var url string
+	cmd := &cobra.Command{
+		Use: "create DIR FILE", Short: "Write all stores of a running app or function host into one file",
+		Long: `Asks the process that has its data in DIR for a backup, on the machine where it runs. DIR is data in the configuration of a function host, and
+CLAVIGER_DATA of an app. Calls go on. All stores are copied as they are at one moment. The file is encrypted like the stores, and the enclave signs
+what is in it. It is read back before it gets its name.
+
+A store that is damaged, or older than the cluster knows, is left out. Then the exit code is 1, and the others can be restored.`,
+		Example: `  claviger backup create data /backups/2026-12-24.backup
+  claviger backup create data /backups/2026-12-24.backup --url http://127.0.0.1:17402`,
+		Args: cobra.ExactArgs(2),
+		RunE: func(cmd *cobra.Command, args []string) error { return create(cmd.Context(), s, args[0], args[1], url) },
+	}
+	cmd.Flags().StringVar(&url, "url", "", "`URL` of the function host's listen.admin, or of the app, if you reach it at another address, as in a container")
+	return cmd
+}
+
+func create(ctx context.Context, s *cli.Streams, dir, file, url string) error {
+	if info, err := os.Stat(file); err == nil && info.IsDir() {
+		return cli.Usagef("%s is a directory: name a new file for the backup, behind the directory of the data", file)
+	}
+	if _, err := os.Lstat(file); err == nil {
+		return cli.Usagef("%s exists: name a new file", file)
+	}
+	if at, err := neturl.Parse(url); url != "" && (err != nil || at.Host == "" || at.Scheme != "http" && at.Scheme != "https") {
+		return cli.Usagef("--url %s: write it like http://127.0.0.1:17402", url)
+	}
+	names, err := storesIn(dir)
+	if err != nil {
+		return err
+	}
+	draft, err := durable.Begin(file, 0o600)
+	if errors.Is(err, fs.ErrNotExist) {
+		return cli.Usagef("%s: there is no directory %s", file, filepath.Dir(file))
+	}
+	if err != nil {
+		return err
+	}
+	defer draft.Drop()
+	err = backup.Fetch(ctx, dir, url, backup.Request{Stores: names}, draft)
+	if errors.Is(err, backup.ErrNotRunning) {
+		return fmt.Errorf("%w\n%s is not backed up. If nothing runs there, copy the whole directory. If it runs in a container, name its address with --url", err, dir)
+	}
+	if err != nil {
+		return fmt.Errorf("there is no backup: %w", err)
+	}
+	b, err := backup.Open(draft.Name())
+	if err != nil {
+		return fmt.Errorf("there is no backup: %w", err)
+	}
+	defer b.Close()
+	if err := b.Check(ctx); err != nil {
+		return fmt.Errorf("there is no backup: %w", err)
+	}
+	if err := draft.Create(); err != nil {
+		return err
+	}
+	v := viewOf(file, b.Manifest)
+	v.Next = []string{"To restore it: claviger backup restore " + file + " DIR"}
+	if err := s.Print(v, v.write); err != nil {
+		return err
+	}
+	return v.complete()
+}
+
+// storesIn returns the names of the stores whose files are in a directory.
+func storesIn(dir string) (names []string, err error) {
+	entries, err := os.ReadDir(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, cli.Usagef("%s does not exist: name the data directory of an app or a function host", dir)
+	}
+	for _, e := range entries {
+		if name, ok := strings.CutSuffix(e.Name(), ".a"); ok {
+			names = append(names, name)
+		}
+	}
+	return names, err
+}
+
+func checkCommand(s *cli.Streams) *cobra.Command {
+	var f connect.Flags
+	cmd := &cobra.Command{
+		Use: "check FILE", Short: "Find out whether a backup is whole, without touching anything",
+		Long: `Reads the whole backup, and compares it with the hashes in its list of stores. With a cluster it also verifies that the enclave has signed this
+list. The enclave signs only what it could open, so no key is needed to know that every page is genuine. Then the command says how many stores have
+changed since.`,
+		Example: "  claviger backup check 2026-12-24.backup --cluster cluster.json",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			ctx := cmd.Context()
+			b, err := backup.Open(args[0])
+			if err != nil {
+				return err
+			}
+			defer b.Close()
+			if err := b.Check(ctx); err != nil {
+				return err
+			}
+			v := viewOf(args[0], b.Manifest)
+			v.Next = []string{"Nobody has verified who made it: name the cluster with --cluster"}
+			if f.Cluster != "" || connect.WorldFile(s, f.Sim) != "" {
+				err := f.Believe(ctx, func(ctx context.Context, c *connect.View) (err error) {
+					v.Changed, err = cluster.Compare(ctx, c, b.Manifest)
+					return err
+				})
+				if err != nil {
+					return err
+				}
+				v.Signed, v.Next = new(true), []string{"It can be restored."}
+				if len(v.Changed) > 0 {
+					v.Next = []string{"It can be restored. People must then accept that the changes since are lost."}
+				}
+			}
+			if err := s.Print(v, v.write); err != nil {
+				return err
+			}
+			return v.complete()
+		},
+	}
+	f.Register(s, cmd.Flags())
+	return cmd
+}
+
+func restoreCommand(s *cli.Streams) *cobra.Command {
+	var replace bool
+	cmd := &cobra.Command{
+		Use: "restore FILE DIR", Short: "Put the stores of a backup into a directory",
+		Long: `Checks the backup, and puts its files into DIR, which must be empty or new. No process starts with a part of them. With --replace, a
+directory that is there is kept under another name. Give the command as the user that the process runs as.
+
+Stores that have changed since the backup stay closed until people accept that the changes are lost. The command says how.`,
+		Example: "  claviger backup restore 2026-12-24.backup data",
+		Args:    cobra.ExactArgs(2),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			ctx := cmd.Context()
+			b, err := backup.Open(args[0])
+			if err != nil {
+				return err
+			}
+			defer b.Close()
+			if err := b.Check(ctx); err != nil {
+				return err
+			}
+			dir := filepath.Clean(args[1])
+			old, err := restore(ctx, b, dir, replace)
+			if err != nil {
+				return err
+			}
+			v := viewOf(args[0], b.Manifest)
+			v.Directory, v.Next = dir, next(b.Manifest, dir)
+			if old != "" {
+				v.Next = append(v.Next, "What was in "+dir+" is in "+old+".")
+			}
+			if err := s.Print(v, v.write); err != nil {
+				return err
+			}
+			return v.complete()
+		},
+	}
+	cmd.Flags().BoolVar(&replace, "replace", false, "put the backup in the place of a directory that is there, and rename that one")
+	return cmd
+}
+
+// place says what is where a backup shall go.
+type place int
+
+const (
+	missing place = iota
+	empty
+	full // and may be moved away
+)
+
+func look(ctx context.Context, dir string, replace bool) (place, error) {
+	entries, err := os.ReadDir(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return missing, nil
+	}
+	if err != nil {
+		return 0, err
+	}
+	if !slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return !ofDisk(e) }) {
+		return empty, nil
+	}
+	if !replace {
+		return 0, cli.Usagef("%s is not empty: name a new directory, or keep what is there under another name with --replace", dir)
+	}
+	inUse := cli.Usagef("a process has the stores in %s open: end it first", dir)
+	if backup.Running(ctx, dir) { // it may have no store open at this moment
+		return 0, inUse
+	}
+	names, err := storesIn(dir)
+	if err != nil {
+		return 0, err
+	}
+	for _, name := range names {
+		unlock, err := persist.Dir(dir).Lock(name + ".lock")
+		if errors.Is(err, persist.ErrLocked) {
+			return 0, inUse
+		}
+		if err != nil {
+			return 0, err
+		}
+		if err := unlock(); err != nil {
+			return 0, err
+		}
+	}
+	return full, nil
+}
+
+// ofDisk reports whether a new disk that is mounted has an entry already.
+func ofDisk(e fs.DirEntry) bool { return e.IsDir() && e.Name() == "lost+found" }
+
+// restore puts a backup into a directory. What was there stays in place until all is there, and then has the name that restore returns.
+func restore(ctx context.Context, b *backup.Backup, dir string, replace bool) (old string, err error) {
+	if real, err := filepath.EvalSymlinks(dir); err == nil { // the link stays
+		dir = real
+	}
+	there, err := look(ctx, dir, replace)
+	if err != nil {
+		return "", err
+	}
+	if there == empty { // it may be a mounted disk, and belong to the user of a service
+		return "", fill(ctx, b, dir)
+	}
+	if base := filepath.Base(dir); base == "." || base == ".." {
+		return "", cli.Usagef("you are in the directory that would be replaced: go to another one, and name it from there")
+	}
+	if err := durable.MkdirAll(filepath.Dir(dir), 0o700); err != nil {
+		return "", err
+	}
+	work, err := os.MkdirTemp(filepath.Dir(dir), ".restoring-*")
+	if err != nil {
+		return "", err
+	}
+	defer os.RemoveAll(work)
+	if err := fill(ctx, b, work); err != nil {
+		return "", err
+	}
+	if there == full {
+		if _, err := look(ctx, dir, replace); err != nil { // again: copying takes time
+			return "", err
+		}
+		old = dir + ".before-" + time.Now().UTC().Format("20060102T150405Z")
+		if err := durable.Rename(dir, old); err != nil {
+			return "", err
+		}
+	}
+	if err := durable.Rename(work, dir); err != nil {
+		if old != "" {
+			err = errors.Join(err, os.Rename(old, dir))
+		}
+		return "", err
+	}
+	return old, nil
+}
+
+// fill puts a backup into an empty directory. If it fails, the directory is empty again.
+func fill(ctx context.Context, b *backup.Backup, dir string) (err error) {
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, wipe(dir))
+		}
+	}()
+	list := filepath.Join(dir, backup.ListName)
+	if err := durable.Create(list, []byte(backup.Unfinished), 0o644); err != nil {
+		return err
+	}
+	if err := b.Restore(ctx, dir); err != nil {
+		return err
+	}
+	raw, err := json.MarshalIndent(b.Manifest, "", " ")
+	if err != nil {
+		return err
+	}
+	return durable.Replace(list, append(raw, '\n'), 0o644)
+}
+
+func wipe(dir string) error {
+	entries, err := os.ReadDir(dir)
+	for _, e := range entries {
+		if !ofDisk(e) {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
+		}
+	}
+	return err
+}
+
+// next says what to do with restored files.
+func next(m *backup.Manifest, dir string) []string {
+	who := "the cluster's operators accept"
+	if strings.HasPrefix(m.Constraint, "POLICY:") {
+		who = "the approvers of the policy accept"
+	}
+	return []string{"Start " + m.What() + " with its data in " + dir + ". If anything has changed since the backup, it waits until " + who + " the loss:",
+		"  " + m.AcceptCommand(filepath.Join(dir, backup.ListName))}
+}

@@ -1,0 +1,148 @@
+package backup
+
+import (
+	"bytes"
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/backup"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// oneStore returns a backup of one store, and the directory that it is from.
+func oneStore(t *testing.T) (b *backup.Backup, dir string) {
+	t.Helper()
+	dir = t.TempDir()
+	key, err := secret.New(make([]byte, 32))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var group persist.Group
+	m, err := persist.OpenOrCreate(t.Context(), persist.Options{Files: persist.Dir(dir), Name: "notes", Key: key, NoFreshnessUnsafe: true, Group: &group})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer m.Close()
+	mo, err := group.Moment()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer mo.End()
+	var raw bytes.Buffer
+	w := backup.NewWriter(&raw, backup.Manifest{App: "notes", Cluster: api.ID{1}, Constraint: "C:aa", Moment: mo.Time})
+	_, err = w.Store(t.Context(), mo, persist.Dir(dir), "notes", "")
+	name := filepath.Join(t.TempDir(), "b")
+	if err := errors.Join(err, w.Close(ed25519.NewKeyFromSeed(make([]byte, 32))), os.WriteFile(name, raw.Bytes(), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	if b, err = backup.Open(name); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { b.Close() })
+	return b, dir
+}
+
+// names returns what is in a directory.
+func names(t *testing.T, dir string) string {
+	t.Helper()
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var list []string
+	for _, e := range entries {
+		list = append(list, e.Name())
+	}
+	return strings.Join(list, " ")
+}
+
+// TestWhereABackupGoes: a backup goes into new and empty directories, mounted disks included. Whatever fails or is interrupted, what was there
+// is still there.
+func TestWhereABackupGoes(t *testing.T) {
+	t.Parallel()
+	b, running := oneStore(t)
+	at := t.TempDir()
+	in := func(name string) string { return filepath.Join(at, name) }
+	err := errors.Join(os.MkdirAll(in("disk/lost+found"), 0o700), os.Mkdir(in("empty"), 0o700), os.Symlink("empty", in("link")), os.Mkdir(in("full"), 0o700),
+		os.WriteFile(in("full/precious"), nil, 0o600))
+	if err != nil {
+		t.Fatal(err)
+	}
+	interrupted, stop := context.WithCancel(t.Context())
+	stop()
+	for _, name := range []string{"disk", "link", "new", "full"} {
+		if old, err := restore(interrupted, b, in(name), true); old != "" || !errors.Is(err, context.Canceled) {
+			t.Errorf("%s, interrupted: %q, %v", name, old, err)
+		}
+	}
+	if got := names(t, at) + ", " + names(t, in("disk")) + names(t, in("empty")) + ", " + names(t, in("full")); got != "disk empty full link, lost+found, precious" {
+		t.Errorf("after interruptions: %s", got)
+	}
+	if _, err := restore(t.Context(), b, in("full"), false); !isUsage(err) {
+		t.Errorf("a directory with something in it: %v", err)
+	}
+	for _, name := range []string{"disk", "link", "below/new", "full"} {
+		old, err := restore(t.Context(), b, in(name), true)
+		if err != nil || (old != "") != (name == "full") {
+			t.Errorf("%s: %q, %v", name, old, err)
+			continue
+		}
+		if got := strings.Replace(names(t, in(name)), "lost+found ", "", 1); got != "backup.json notes.a" {
+			t.Errorf("%s has %s", name, got)
+		}
+		if old != "" && names(t, old) != "precious" {
+			t.Errorf("%s has %s", old, names(t, old))
+		}
+	}
+	if info, err := os.Lstat(in("link")); err != nil || info.Mode()&os.ModeSymlink == 0 {
+		t.Errorf("the link: %v, %v", info, err)
+	}
+	unlock, err := persist.Dir(running).Lock("notes.lock")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := restore(t.Context(), b, running, true); !isUsage(err) || !strings.Contains(err.Error(), "open") {
+		t.Errorf("the directory of a running process: %v", err)
+	}
+	if err := unlock(); err != nil {
+		t.Error(err)
+	}
+}
+
+func isUsage(err error) bool {
+	_, usage := errors.AsType[*cli.UsageError](err)
+	return usage
+}
+
+// TestWrongWaysToAsk: each refusal names its cause.
+func TestWrongWaysToAsk(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	file := filepath.Join(dir, "text")
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct{ dir, file, url, want string }{
+		{dir, file, "", "exists"},
+		{file, dir, "", "is a directory"},
+		{dir + "/none", dir + "/b", "", "does not exist"},
+		{dir, dir + "/none/b", "", "there is no directory"},
+		{dir, dir + "/b", "127.0.0.1:17402", "http://"},
+		{dir, dir + "/b", "", "no running app or function host"},
+	} {
+		if err := create(t.Context(), &cli.Streams{}, c.dir, c.file, c.url); err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%+v: %v", c, err)
+		}
+	}
+	if got := names(t, dir); got != "text" {
+		t.Errorf("left behind: %s", got)
+	}
+}

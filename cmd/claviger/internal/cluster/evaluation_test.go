@@ -1,0 +1,41 @@
+package cluster
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/kds/api"
+)
+
+// Of what members say of Intel's next evaluation, people read the worst, in one sentence with a date.
+func TestNextEvaluationInTheStatus(t *testing.T) {
+	t.Parallel()
+	from := time.Date(2027, 2, 13, 0, 0, 0, 0, time.UTC)
+	at := func(fmspc string, refused, machines int, slots ...string) api.NextEvaluation {
+		return api.NextEvaluation{TEE: "tdx", FMSPC: fmspc, Evaluation: 21, From: from, Machines: machines, Refused: refused, Slots: slots,
+			Status: []string{"OutOfDate"}, Advisories: []string{"INTEL-SA-01314"}}
+	}
+	v := seen(3)
+	v.Health[0].next = []api.NextEvaluation{at("00806f050000", 2, 30), at("90c06f000000", 0, 4)}
+	v.Health[1].next = []api.NextEvaluation{at("00806f050000", 7, 22, "b")}
+	v.NextEvaluations = mergeEvaluations(v.Health)
+	if len(v.NextEvaluations) != 2 || v.NextEvaluations[0].Refused != 7 {
+		t.Fatalf("%+v", v.NextEvaluations)
+	}
+	for i := range v.Health {
+		v.Health[i].Collateral = new(time.Now().Add(1000 * time.Hour))
+	}
+	var text strings.Builder
+	v.write(&text)
+	v.NextEvaluations = []api.NextEvaluation{{Evaluation: 21, From: from, Machines: 1, Refused: 1, Status: []string{"SWHardeningNeeded"}}} // and no advisory
+	var bare strings.Builder
+	v.write(&bare)
+	if out := bare.String(); !strings.Contains(out, "their TCB is SWHardeningNeeded. Update") {
+		t.Error(out)
+	}
+	if out := text.String(); !strings.Contains(out, "From about 13 February 2027, 7 of 22 machines get no keys: by Intel's evaluation 21 their TCB is OutOfDate (INTEL-SA-01314)") ||
+		!strings.Contains(out, "among them the nodes b,") || strings.Count(out, "SOON") != 1 {
+		t.Error(out)
+	}
+}

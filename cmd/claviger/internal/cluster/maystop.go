@@ -1,0 +1,217 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+)
+
+func clusterMayStopCommand(s *cli.Streams) *cobra.Command {
+	var cluster connect.Flags
+	var wait bool
+	most := 1
+	cmd := &cobra.Command{
+		Use: "may-stop SLOT", Short: "Say whether a node may be stopped without harm",
+		Long: `Says whether the node of a slot may be stopped. It may if the cluster has a leader, every other node votes, answers, follows
+that leader and has the log, and these are more than half of the voters. Each node is asked itself, and must prove that it is that node. A node that leads
+hands leadership over when it gets SIGTERM, so it may be stopped, too.
+
+Exit code 0 means yes. 1 means no, or that the cluster could not be asked: then do not stop the node. 2 means a wrong command line.
+
+With --wait the command waits for the yes, up to --timeout. Nothing is reserved: stop one node after the other, and let one program
+decide which. It says no while collateral is too old to admit a node by. Whether a stopped node satisfies the node policy when it starts again,
+it cannot know.`,
+		Example: `  claviger cluster may-stop a --cluster cluster.json && systemctl restart clavigerd
+  claviger cluster may-stop a --cluster cluster.json --wait --timeout 10m
+  claviger cluster may-stop a --cluster cluster.json --max-unavailable 2    # of five nodes, when one is broken`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if most < 1 || most > api.MaxMembers {
+				return cli.Usagef("--max-unavailable %d: write how many nodes may be away at the same time, 1 to %d, the one to stop included", most, api.MaxMembers)
+			}
+			if wait {
+				return awaitStop(cmd.Context(), &cluster, args[0], most)
+			}
+			return answerStop(cmd.Context(), &cluster, args[0], most)
+		},
+	}
+	cluster.Register(s, cmd.Flags())
+	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the node may be stopped")
+	cmd.Flags().IntVar(&most, "max-unavailable", most, "accept that this `number` of nodes is away at the same time, the one to stop included")
+	return cmd
+}
+
+// Stop is whether the node of a slot may be stopped.
+type Stop struct {
+	Slot     string     `json:"slot"`
+	May      bool       `json:"may_stop"`
+	Reason   stopReason `json:"reason"`
+	Text     string     `json:"text,omitempty"` // the reason for people, and what to wait for
+	Leads    bool       `json:"leads"`
+	Away     []string   `json:"away"`             // other slots whose node does not count now
+	Survives int        `json:"survives_loss_of"` // so many more nodes after the stop
+}
+
+// stopReason is the reason for programs.
+type stopReason string
+
+const (
+	stopFine     stopReason = "ready"
+	stopEnded    stopReason = "ended"     // the epoch: the roots are in the processes only
+	stopNoLeader stopReason = "no_leader" // nothing can be decided now
+	stopChange   stopReason = "membership_changes"
+	stopSilent   stopReason = "no_answer"
+	stopBehind   stopReason = "behind"
+	stopMajority stopReason = "majority" // would be lost
+
+	stopCollateral stopReason = "collateral_old" // so it would not be admitted when it starts again
+)
+
+// farBehind is a lag that a node does not have under load, in entries. It catches up with so many in less than an election takes.
+const farBehind = 1000
+
+// answerStop prints the answer, and ends with the exit code that belongs to it.
+func answerStop(ctx context.Context, f *connect.Flags, slot string, most int) error {
+	return f.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+		now, err := MayStop(Status(ctx, v), slot, most)
+		if err != nil {
+			return err
+		}
+		if err := f.Streams.Print(now, now.write); err != nil || now.May {
+			return err
+		}
+		return cli.Ended(cli.ExitFailed)
+	})
+}
+
+// awaitStop returns when the node may be stopped, or when the time is up.
+func awaitStop(ctx context.Context, f *connect.Flags, slot string, most int) error {
+	ctx, cancel, err := f.Limited(ctx)
+	if err != nil {
+		return err
+	}
+	defer cancel()
+	look := *f
+	look.Streams = &cli.Streams{Env: f.Streams.Env, Err: f.Streams.Err, JSON: true} // what is waited for is said here
+	for said := ""; ; {
+		var now Stop
+		err := look.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
+			now, err = MayStop(Status(ctx, v), slot, most)
+			return err
+		})
+		text := now.Text
+		if _, usage := errors.AsType[*cli.UsageError](err); usage {
+			return err
+		} else if err != nil {
+			text = err.Error()
+		} else if now.May {
+			return f.Streams.Print(now, now.write)
+		}
+		if text != said && !f.Streams.JSON {
+			said = text
+			fmt.Fprintf(f.Streams.Err, "waiting, up to %s: %s\n", f.Timeout, cli.Plain(text))
+		}
+		select {
+		case <-time.After(stopInterval):
+		case <-ctx.Done():
+			return fmt.Errorf("after %s, do not stop %s: %s", f.Timeout, slot, text)
+		}
+	}
+}
+
+// stopInterval is between two looks of who waits.
+const stopInterval = time.Second
+
+// MayStop decides by what the members have shown. At most so many nodes may be away at the same time, the one of slot included.
+func MayStop(c *View, slot string, most int) (Stop, error) {
+	m, err := memberIn(c.Cluster, slot)
+	if err != nil {
+		return Stop{}, err
+	}
+	answer := Stop{Slot: slot, Leads: m.Leader, Away: []string{}}
+	no := func(reason stopReason, format string, args ...any) (Stop, error) {
+		answer.Reason, answer.Text = reason, fmt.Sprintf(format, args...)
+		return answer, nil
+	}
+	left, joining, silent, alone, behind := 0, []string{}, []string{}, []string{}, []string{} // left: voters that count without the node
+	for i, o := range c.Members {
+		switch {
+		case o.Slot == slot:
+			continue
+		case !o.Voter:
+			joining = append(joining, o.Slot)
+		case !c.Health[i].Answers:
+			silent = append(silent, o.Slot)
+		case c.Health[i].Alone: // its lag does not grow while nobody writes
+			alone = append(alone, o.Slot)
+		case o.Lag == nil || *o.Lag > farBehind:
+			behind = append(behind, o.Slot)
+		default:
+			left++
+		}
+	}
+	answer.Away = append(answer.Away, slices.Concat(joining, silent, alone, behind)...)
+	slices.Sort(answer.Away)
+	leaving := slices.DeleteFunc(slices.Clone(c.Voters), func(id api.ID) bool {
+		return slices.ContainsFunc(c.Members, func(m api.Member) bool { return m.ServerID == id })
+	})
+	if !m.Voter && len(leaving) > 0 {
+		leaving = leaving[1:] // its own older start, which votes until this one does
+	}
+	answer.Survives = max(0, left-len(c.Voters)/2-1)
+	led := slices.ContainsFunc(c.Members, func(m api.Member) bool { return m.Leader && m.Lag != nil })
+	old := c.collateralOld(time.Now())
+	wait := waitFor(joining, silent, alone, behind)
+	switch away := len(answer.Away) + len(leaving); {
+	case c.Ended:
+		return no(stopEnded, "the operators have ended this epoch, and a recovery takes the roots from a node that still runs; see %s", connect.RecoveryPage)
+	case !led:
+		return no(stopNoLeader, "no leader answers; wait for an election. If that lasts, most nodes are gone or cut off: stop none that still runs, and see %s", connect.RecoveryPage)
+	case left <= len(c.Voters)/2:
+		return no(stopMajority, "without it %d of %d voters are left, and the cluster needs %d%s", left, len(c.Voters), len(c.Voters)/2+1, wait)
+	case old > 0 && m.Voter && !slices.ContainsFunc(c.Health, func(h MemberHealth) bool { return h.Slot == slot && !h.counts() }):
+		return no(stopCollateral, "it would not be admitted when it starts again, because the newest collateral is %d days old. See why the nodes do not reach its source", old)
+	case away < most:
+		answer.May, answer.Reason = true, stopFine
+		return answer, nil
+	case len(silent)+len(alone) > 0:
+		return no(stopSilent, "another node is away%s", wait)
+	case len(joining)+len(leaving) > 0:
+		return no(stopChange, "the membership changes; wait until every node votes, and no older start of one%s", wait)
+	}
+	return no(stopBehind, "another node is behind%s", wait)
+}
+
+// waitFor names the nodes that must come back first.
+func waitFor(joining, silent, alone, behind []string) (text string) {
+	for _, p := range []struct {
+		what  string
+		slots []string
+	}{{"an answer from", silent}, {"the vote of", joining}, {"the disk or the network of", alone}, {"the log to reach", behind}} {
+		if len(p.slots) > 0 {
+			text += "; wait for " + p.what + " " + strings.Join(p.slots, ", ")
+		}
+	}
+	return text
+}
+
+func (a *Stop) write(w io.Writer) {
+	switch {
+	case !a.May:
+		fmt.Fprintf(w, "no: do not stop %s: %s\n", a.Slot, a.Text)
+	case a.Leads:
+		fmt.Fprintf(w, "yes: %s may be stopped; it leads, and hands over when it gets SIGTERM. The others survive the loss of %d\n", a.Slot, a.Survives)
+	default:
+		fmt.Fprintf(w, "yes: %s may be stopped. The others survive the loss of %d\n", a.Slot, a.Survives)
+	}
+}

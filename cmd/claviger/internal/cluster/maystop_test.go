@@ -1,0 +1,107 @@
+package cluster
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// seen is a cluster of n healthy nodes, a, b and so on, of which a leads.
+func seen(n int) *View {
+	c := &View{}
+	for i := range n {
+		id, slot := api.ID{byte(i + 1)}, string(rune('a'+i))
+		c.Members = append(c.Members, api.Member{Slot: slot, ServerID: id, Voter: true, Leader: i == 0, Lag: new(uint64(3))})
+		c.Health = append(c.Health, MemberHealth{Slot: slot, Answers: true})
+		c.Voters = append(c.Voters, id)
+	}
+	return c
+}
+
+func TestMayStop(t *testing.T) {
+	t.Parallel()
+	silent := func(slots ...int) func(*View) {
+		return func(c *View) {
+			for _, i := range slots {
+				c.Health[i].Answers = false
+			}
+		}
+	}
+	// The node of a slot has started again and does not vote yet; its older start still does.
+	joins := func(i int) func(*View) {
+		return func(c *View) { c.Members[i].Voter, c.Voters[i] = false, api.ID{99} }
+	}
+	aged := func(days int) func(*View) {
+		return func(c *View) {
+			for i := range c.Health {
+				c.Health[i].Issued = new(time.Now().AddDate(0, 0, -days))
+			}
+		}
+	}
+	for name, c := range map[string]struct {
+		nodes int
+		as    func(*View)
+		slot  string
+		most  int
+		want  stopReason
+		says  string
+	}{
+		"a follower":                                {3, nil, "b", 1, stopFine, ""},
+		"the leader":                                {3, nil, "a", 1, stopFine, ""},
+		"itself does not answer":                    {3, silent(1), "b", 1, stopFine, ""},
+		"the only node":                             {1, nil, "a", 1, stopMajority, "0 of 1 voters"},
+		"one of two":                                {2, nil, "b", 1, stopMajority, "1 of 2 voters"},
+		"another of three is silent":                {3, silent(2), "b", 3, stopMajority, "wait for an answer from c"},
+		"another of three follows no leader":        {3, func(c *View) { c.Health[2].Alone = true }, "b", 3, stopMajority, "the disk or the network of c"},
+		"another of five follows no leader":         {5, func(c *View) { c.Health[2].Alone = true }, "b", 1, stopSilent, "the disk or the network of c"},
+		"another of five is silent":                 {5, silent(2), "b", 1, stopSilent, "wait for an answer from c"},
+		"another of five is broken, and that is so": {5, silent(2), "b", 2, stopFine, ""},
+		"two others of five are silent":             {5, silent(2, 3), "b", 5, stopMajority, "wait for an answer from c, d"},
+		"another of five joins":                     {5, joins(4), "b", 1, stopChange, "the vote of e"},
+		"itself joins":                              {5, joins(1), "b", 1, stopFine, ""},
+		"itself joins, and another":                 {5, func(c *View) { joins(1)(c); joins(2)(c) }, "b", 1, stopChange, "the vote of c"},
+		"a removed slot still votes":                {5, func(c *View) { c.Members, c.Health = c.Members[:4], c.Health[:4] }, "b", 1, stopChange, "older start"},
+		"another is behind":                         {5, func(c *View) { c.Members[3].Lag = new(uint64(farBehind + 1)) }, "b", 1, stopBehind, "reach d"},
+		"another has told nothing":                  {5, func(c *View) { c.Members[3].Lag = nil }, "b", 1, stopBehind, "reach d"},
+		"nobody leads":                              {3, func(c *View) { c.Members[0].Leader = false }, "b", 1, stopNoLeader, "election"},
+		"the leader's word is missing":              {3, func(c *View) { c.Members[0].Lag = nil }, "b", 1, stopNoLeader, "election"},
+		"collateral is a week old":                  {3, aged(7), "b", 3, stopCollateral, "7 days old"},
+		"collateral is a day old":                   {3, aged(1), "b", 1, stopFine, ""},
+		"one node has recent collateral":            {3, func(c *View) { aged(7)(c); c.Health[2].Issued = new(time.Now()) }, "b", 1, stopFine, ""},
+		"old collateral, and it is away already":    {3, func(c *View) { aged(7)(c); silent(1)(c) }, "b", 1, stopFine, ""},
+		"the epoch has ended":                       {3, func(c *View) { c.Ended = true }, "b", 1, stopEnded, "roots"},
+	} {
+		v := seen(c.nodes)
+		if c.as != nil {
+			c.as(v)
+		}
+		got, err := MayStop(v, c.slot, c.most)
+		if err != nil || got.Reason != c.want || got.May != (c.want == stopFine) || !strings.Contains(got.Text, c.says) || got.May != (got.Text == "") {
+			t.Errorf("%s: %+v, %v", name, got, err)
+		}
+	}
+	if got, err := MayStop(seen(5), "b", 1); err != nil || got.Survives != 1 || got.Leads || got.Away == nil {
+		t.Errorf("%+v, %v", got, err)
+	}
+	v := seen(5)
+	silent(4, 2)(v)
+	if got, err := MayStop(v, "a", 3); err != nil || !slices.Equal(got.Away, []string{"c", "e"}) || !got.Leads || got.May {
+		t.Errorf("%+v, %v", got, err)
+	}
+	if _, err := MayStop(seen(3), "x", 1); err == nil || !isUsage(err) {
+		t.Errorf("a slot that does not exist: %v", err)
+	}
+	if got, err := MayStop(&View{}, "", 1); err == nil || got.May {
+		t.Errorf("nothing: %+v, %v", got, err)
+	}
+}
+
+func isUsage(err error) bool {
+	_, ok := errors.AsType[*cli.UsageError](err)
+	return ok
+}

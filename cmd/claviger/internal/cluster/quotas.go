@@ -1,0 +1,67 @@
+package cluster
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/state"
+)
+
+func clusterQuotasCommand(s *cli.Streams) *cobra.Command {
+	var f statementFlags
+	var set api.ReleaseQuotas
+	cmd := &cobra.Command{
+		Use: "quotas", Short: "Set how many keys a node releases in a day, as an operator",
+		Long: `Each release of a key is recorded for good. Quotas keep strangers with genuine enclaves from filling that log. A quota is the number of keys that
+one node releases in a day. Clients can use it up at once. It then refills evenly, over a day. Clients that are refused wait and ask again.
+
+Anybody can invent constraints, so all constraints share one quota. Each policy has its own, and only builds that the policy lets in can use it.
+A quota that you do not name stays as it is. 'claviger cluster status' shows a shared quota that is used above half.` + howToSign,
+		Example: `  claviger cluster quotas --machine 50000 --cluster cluster.json
+  claviger cluster quotas --machine 50000 --cluster cluster.json --key operator.key`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			named := 0
+			for name, keys := range map[string]uint64{"machine": set.Machine, "binding": set.Binding, "constraints": set.Constraints} {
+				if !cmd.Flags().Changed(name) {
+					continue
+				}
+				if named++; keys == 0 {
+					return cli.Usagef("--%s 0: a quota is at least 1", name)
+				}
+			}
+			if named == 0 {
+				return cli.Usagef("name a quota with --machine, --binding or --constraints")
+			}
+			return f.run(cmd, s, func(now api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
+				if now.Level < state.LevelQuotas {
+					return nil, nil, fmt.Errorf("quotas need feature level %d, and the cluster is at %d; update all nodes first", state.LevelQuotas, now.Level)
+				}
+				quotas := changedQuotas(now.ReleaseQuotas, set)
+				if err := quotas.Check(); err != nil {
+					return nil, nil, &cli.UsageError{Err: err}
+				}
+				return &quotas, []string{
+					fmt.Sprintf("in a day, each node releases up to %d keys to one machine", quotas.Machine),
+					fmt.Sprintf("up to %d for one constraint or policy", quotas.Binding),
+					fmt.Sprintf("and up to %d for all constraints together", quotas.Constraints),
+				}, nil
+			})
+		},
+	}
+	flags := cmd.Flags()
+	flags.Uint64Var(&set.Machine, "machine", 0, "`keys` for one machine: for all its constraints together, and again for each policy")
+	flags.Uint64Var(&set.Binding, "binding", 0, "`keys` for one constraint or policy, on all machines")
+	flags.Uint64Var(&set.Constraints, "constraints", 0, "`keys` for all constraints together")
+	f.register(s, flags)
+	return cmd
+}
+
+// changedQuotas are those in force, with what is set in place of them.
+func changedQuotas(now, set api.ReleaseQuotas) api.ReleaseQuotas {
+	return api.ReleaseQuotas{Machine: cmp.Or(set.Machine, now.Machine), Binding: cmp.Or(set.Binding, now.Binding), Constraints: cmp.Or(set.Constraints, now.Constraints)}
+}

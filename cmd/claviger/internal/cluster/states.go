@@ -1,0 +1,139 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/backup"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/state"
+)
+
+// AcceptAllHelp says what the flag is for, in both commands that have it.
+const AcceptAllHelp = "accept all stores of a restored backup with one statement: `file` of the backup, or its list backup.json"
+
+// Behind is a store of a backup that has changed since.
+type Behind struct {
+	Register string `json:"register"`
+	Version  uint64 `json:"version"` // that the register holds now
+	Lost     uint64 `json:"lost"`    // versions since the backup; 0 if the register holds another history
+
+	state api.ID
+}
+
+// asksAtOnce is how many registers are asked for at a time.
+const asksAtOnce = 16
+
+// Compare wants the signature of the enclave that made a backup, and returns the stores that have changed since, in the order of their registers.
+func Compare(ctx context.Context, v *connect.View, m *backup.Manifest) ([]Behind, error) {
+	if m.Cluster != v.Now.ClusterID {
+		return nil, fmt.Errorf("the backup belongs to cluster %s, and this is cluster %s", m.Cluster, v.Now.ClusterID)
+	}
+	key, err := v.Client.PublicKey(ctx, m.KeyRequest())
+	if err != nil {
+		return nil, fmt.Errorf("asking for the key that signs backups of %s: %w", m.Constraint, connect.Unreached(err))
+	}
+	if err := m.Verify(key.PublicKey); err != nil {
+		return nil, err
+	}
+	now := make([]api.RegisterCount, len(m.Stores))
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(asksAtOnce)
+	for i := range m.Stores {
+		if m.Stores[i].Register == "" {
+			continue
+		}
+		ask := api.RegisterCountRequest{Constraint: m.Constraint, Name: m.Stores[i].Register}
+		if v.Now.Level >= state.LevelQuotas { // nodes of before do not know the question, and accept no lists
+			ask.State = m.Stores[i].State
+		}
+		group.Go(func() (err error) {
+			now[i], err = v.Client.CountRegisters(ctx, ask)
+			return connect.Unreached(err)
+		})
+	}
+	if err := group.Wait(); err != nil {
+		return nil, err
+	}
+	return changed(m.Stores, now, v.Now.Level >= state.LevelQuotas), nil
+}
+
+// changed returns the stores that have changed since, by what their registers hold now. One that people have accepted already has not. Exact says
+// that the nodes were asked for the state, too. After a loss of entries that people have confirmed, a register can hold an earlier version than the
+// backup has, or the same of another history: the store does not open with it either.
+func changed(stores []backup.Store, now []api.RegisterCount, exact bool) (behind []Behind) {
+	for i := range stores {
+		s, n := &stores[i], &now[i]
+		if !n.Holds && (n.Version > s.Version || exact && n.Confirmed) {
+			behind = append(behind, Behind{s.Register, n.Version, n.Version - min(n.Version, s.Version), s.State})
+		}
+	}
+	slices.SortFunc(behind, func(a, b Behind) int { return cmp.Compare(a.Register, b.Register) })
+	return behind
+}
+
+// Acceptance is what people sign to accept a backup.
+type Acceptance struct {
+	States []byte // see api.EncodeStates
+	Hash   api.ID
+	Says   []string
+}
+
+// AcceptAll makes a list of the states that registers have to take after a backup was restored.
+func AcceptAll(ctx context.Context, v *connect.View, m *backup.Manifest) (*Acceptance, error) {
+	if v.Now.Level < state.LevelQuotas {
+		return nil, cli.Usagef("the cluster is at feature level %d, and accepts one store at a time with --name and --accept. From level %d on, after an update of all nodes, --accept-all is for all stores",
+			v.Now.Level, state.LevelQuotas)
+	}
+	behind, err := Compare(ctx, v, m)
+	if err != nil {
+		return nil, err
+	}
+	if len(behind) == 0 {
+		return nil, cli.Usagef("no store has changed since this backup, or all are accepted, so there is nothing to accept: start %s", m.What())
+	}
+	return accepting(m, behind)
+}
+
+// accepting makes the list of the first stores, as many as one statement takes.
+func accepting(m *backup.Manifest, behind []Behind) (a *Acceptance, err error) {
+	taken := behind[:min(len(behind), api.MaxAcceptedStates)]
+	more, others := len(behind)-len(taken), ": the others have not changed since"
+	if len(taken) == len(m.Stores) || more > 0 {
+		others = ""
+	}
+	a = &Acceptance{Says: []string{
+		fmt.Sprintf("accepts the backup of %s from %s, for %d of %d stores%s", m.What(), m.Moment.Format(time.RFC3339), len(taken), len(m.Stores), others),
+		"ALL that was stored there after the backup is lost for good, also what was stored in the restored data since:",
+	}}
+	list := make([]api.AcceptedState, len(taken))
+	for i, b := range taken {
+		list[i] = api.AcceptedState{Register: api.RegisterName(b.Register), State: b.state, Version: b.Version}
+		a.Says = append(a.Says, b.Register+" "+b.gives())
+	}
+	if more > 0 {
+		a.Says = append(a.Says, fmt.Sprintf("%d stores are left: give the same command again after this one", more))
+	}
+	a.States, a.Hash, err = api.EncodeStates(list)
+	return a, err
+}
+
+// gives says what a register gives up for the backup.
+func (b *Behind) gives() string {
+	switch {
+	case b.Version == 0:
+		return "holds nothing, and begins with the backup"
+	case b.Lost == 0:
+		return fmt.Sprintf("gives up version %d, which is of another history than the backup", b.Version)
+	case b.Lost == 1:
+		return "gives up its last change"
+	}
+	return fmt.Sprintf("gives up its last %d changes", b.Lost)
+}

@@ -1,0 +1,80 @@
+package cluster
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/internal/backup"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// A backup has more stores than one statement takes. The same command, given again, accepts the others.
+func TestBackupsThatNeedSeveralStatements(t *testing.T) {
+	t.Parallel()
+	const stores = 2*api.MaxAcceptedStates + 3
+	m := &backup.Manifest{App: "notes"}
+	now, at := make([]api.RegisterCount, stores), map[api.ID]int{}
+	for i := range stores {
+		s := backup.Store{Register: fmt.Sprint("notes/store/", i), Version: 5, State: api.ID{byte(i >> 8), byte(i), 1}}
+		m.Stores = append(m.Stores, s)
+		now[i].Version, now[i].Confirmed, at[api.RegisterName(s.Register)] = 7, true, i
+	}
+	now[0].Version, now[0].Holds = 5, true // has not changed since
+	for i, want := range []int{api.MaxAcceptedStates, api.MaxAcceptedStates, 2, 0} {
+		behind := changed(m.Stores, now, true)
+		if len(behind) == 0 {
+			if want != 0 {
+				t.Errorf("statement %d: nothing is left", i+1)
+			}
+			break
+		}
+		a, err := accepting(m, behind)
+		if err != nil {
+			t.Fatal(err)
+		}
+		list, err := api.OpenStates(a.States, a.Hash)
+		if err != nil || len(list) != want || !strings.Contains(a.Says[0], fmt.Sprintf("for %d of %d stores", want, stores)) {
+			t.Fatalf("statement %d accepts %d stores, want %d, %v: %s", i+1, len(list), want, err, a.Says[0])
+		}
+		for _, s := range list { // what the cluster does
+			n := &now[at[s.Register]]
+			n.Version, n.Holds = n.Version+1, s.State == m.Stores[at[s.Register]].State
+		}
+	}
+}
+
+// A host waits for each register that holds another state than the backup. So people can accept each of them, also where a recovery has left an
+// earlier version, which people have confirmed.
+func TestRegistersBehindABackup(t *testing.T) {
+	t.Parallel()
+	m := &backup.Manifest{App: "notes"}
+	var now []api.RegisterCount
+	for _, c := range []struct {
+		now  api.RegisterCount
+		says string // empty: there is nothing to accept
+	}{
+		{api.RegisterCount{Confirmed: true, Version: 5, Holds: true}, ""},
+		{api.RegisterCount{Version: 4}, ""}, // the store's receipt confirms it
+		{api.RegisterCount{Confirmed: true}, "holds nothing"},
+		{api.RegisterCount{Confirmed: true, Version: 4}, "gives up version 4"},
+		{api.RegisterCount{Confirmed: true, Version: 5}, "gives up version 5"},
+		{api.RegisterCount{Confirmed: true, Version: 6}, "gives up its last change"},
+	} {
+		s := backup.Store{Register: fmt.Sprint("notes/store/", len(now)), Version: 5, State: api.ID{1}}
+		m.Stores, now = append(m.Stores, s), append(now, c.now)
+		behind := changed([]backup.Store{s}, []api.RegisterCount{c.now}, true)
+		if len(behind) == 0 && c.says == "" {
+			continue
+		}
+		if len(behind) != 1 || c.says == "" || !strings.HasPrefix(behind[0].gives(), c.says) {
+			t.Errorf("%+v: %+v, want %q", c.now, behind, c.says)
+		}
+	}
+	if behind := changed(m.Stores, now, false); len(behind) != 1 || behind[0].Version != 6 {
+		t.Errorf("nodes that do not compare states: %+v", behind)
+	}
+	if behind := changed([]backup.Store{{Name: "without"}}, make([]api.RegisterCount, 1), true); len(behind) != 0 {
+		t.Errorf("a store without a register: %+v", behind)
+	}
+}

@@ -1,0 +1,32 @@
+package connect
+
+import (
+	"context"
+	"errors"
+	"net"
+	"syscall"
+	"time"
+)
+
+// closedAfter is longer than a node takes to answer that is well.
+const closedAfter = time.Second / 2
+
+// WhileOpen returns a context that ends when nobody listens at an address. A client tries such an address again until its time is over,
+// because the node may be about to start. Who wants to know how a cluster is now need not wait for that.
+func WhileOpen(ctx context.Context, address string) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	go func() {
+		select {
+		case <-time.After(closedAfter):
+		case <-ctx.Done():
+			return
+		}
+		conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+		if err == nil {
+			conn.Close()
+		} else if errors.Is(err, syscall.ECONNREFUSED) {
+			cancel()
+		}
+	}()
+	return ctx, cancel
+}

@@ -1,0 +1,54 @@
+package console
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/policy"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// change is a statement about a policy that waits for signatures.
+type change struct {
+	policy, statement string
+	says              []string
+	needs             int      // more signatures
+	missing           []string // whose signatures can still come
+}
+
+// changesOf says whom the open statements of a policy wait for.
+func changesOf(life *policy.Life) (all []change) {
+	if life.Document == nil {
+		return nil
+	}
+	for _, open := range life.Open {
+		c := change{policy: life.Name, statement: open.Statement, says: open.Says, needs: int(life.Document.Approvers.Threshold)}
+		for _, text := range life.Document.Approvers.Keys {
+			key, err := govern.ParseKey(text)
+			if err != nil {
+				continue
+			}
+			print := key.Fingerprint()
+			is := func(who string) bool { return who == print || strings.HasSuffix(who, "("+print+")") } // a comment stands before it
+			switch {
+			case slices.ContainsFunc(open.Signed, is):
+				c.needs--
+			case !slices.ContainsFunc(open.Rejected, is):
+				name := key.Comment
+				if name == "" {
+					name = print
+				}
+				c.missing = append(c.missing, name)
+			}
+		}
+		all = append(all, c)
+	}
+	return all
+}
+
+func (c *change) wait() wait {
+	return wait{gradeAsks, fmt.Sprintf("A change of the policy %s waits for %s.", c.policy, count(max(1, c.needs), "more signature", "more signatures")),
+		"It can come from " + strings.Join(c.missing, " or ") + ".", c.says, "Read the change below. To approve it:",
+		fmt.Sprintf("claviger policy approve %s --proposal %s --key YOUR_KEY", c.policy, c.statement)}
+}

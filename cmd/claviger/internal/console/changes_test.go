@@ -1,0 +1,51 @@
+package console
+
+import (
+	"crypto/ed25519"
+	"encoding/json"
+	"slices"
+	"strings"
+	"testing"
+
+	"golang.org/x/crypto/ssh"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/policy"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// A change waits for those approvers who have not decided, whatever the comments of keys say.
+func TestChangesOf(t *testing.T) {
+	t.Parallel()
+	var keys, prints []string
+	for i, comment := range []string{"alice", "bob", "carol", ""} {
+		key, err := ssh.NewPublicKey(ed25519.NewKeyFromSeed([]byte(strings.Repeat(string(rune('a'+i)), 32))).Public())
+		if err != nil {
+			t.Fatal(err)
+		}
+		keys = append(keys, strings.TrimSpace(string(ssh.MarshalAuthorizedKey(key)))+" "+comment)
+		prints = append(prints, ssh.FingerprintSHA256(key))
+	}
+	raw, err := json.Marshal(map[string]any{
+		"name": "acme/orders", "document": govern.Document{Approvers: govern.Approvers{Threshold: 3, Keys: keys}},
+		"open": []any{map[string]any{
+			"statement": "9f", "says": []string{"raises min_svn"}, "signed": []string{"(" + prints[1] + ") (" + prints[0] + ")"}, "rejected": []string{prints[2]},
+		}},
+	})
+	var life policy.Life
+	if err == nil {
+		err = json.Unmarshal(raw, &life)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	got := changesOf(&life)
+	if len(got) != 1 || got[0].needs != 2 || !slices.Equal(got[0].missing, []string{"bob", prints[3]}) {
+		t.Fatalf("%+v", got)
+	}
+	if w := got[0].wait(); !strings.Contains(w.What, "acme/orders waits for 2 more signatures") || !strings.Contains(w.Command, "--proposal 9f") {
+		t.Errorf("%+v", w)
+	}
+	if got := changesOf(&policy.Life{}); got != nil {
+		t.Errorf("of nothing: %+v", got)
+	}
+}

@@ -1,0 +1,123 @@
+// @ts-check
+// The parts of the page about function hosts, their projects and calls.
+import { ago, ask, bytes, count, el, fill, keep, part, short, span, table, when } from './page.js';
+
+/** @typedef {{used: number, limit: number}} Share */
+/** @typedef {{project_id: string, function?: string, milliseconds: number, waits?: boolean}} Running */
+/** @typedef {{in_flight: number, limit: number, period_seconds: number, outcomes: Record<string, number> | null, p50_ms: number, p99_ms: number, longest: Running[] | null}} Calls */
+/** @typedef {{release?: string, revision?: string, started?: string, ready: boolean, missing?: string, address?: string, calls: Calls, memory: Share, disk: Share, project_count: number}} Status */
+/** @typedef {{at: string, problem?: string, older?: boolean, status?: Status}} Host */
+/** @typedef {{project_id: string, name?: string, hosts: string[], disk_bytes: number, sequence?: number, deployed?: string, deleted?: boolean, calls: number, refused?: number, last_call?: string, last_refusal?: string, last_refused?: string, due?: string, accepted_waiting?: number, waiting_since?: string}} Project */
+/** @typedef {{code: string, calls: number, means?: string}} Refusal */
+
+/** @param {string} at */
+const nameOf = (at) => at.replace(/^https?:\/\//, '');
+
+/** @param {Host} h */
+function state({ problem, status: s }) {
+	if (problem || !s) return el('span', 'bad', 'does not answer');
+	return s.ready ? el('span', 'good', 'ready') : el('span', 'bad', `not ready: ${s.missing ?? ''}`);
+}
+
+/** @param {Host[]} hosts */
+function showHosts(hosts) {
+	const ready = hosts.filter((h) => h.status?.ready).length;
+	fill('hosts', el('h2', '', 'Function hosts'),
+		el('p', '', `${ready} of ${hosts.length} are ready. The hosts say so themselves, and what follows about calls and projects. Nothing proves it.`),
+		table('', ['host', 'state', 'calls now', 'p50, p99', 'memory', 'disk', 'release', 'started'], hosts.map((h) => {
+			const s = h.status;
+			if (!s || h.older) return [nameOf(h.at), state(h), '', '', '', '', s ? 'an earlier one, which says no more' : '', ''];
+			const { calls: c } = s;
+			return [nameOf(h.at), state(h), el('span', c.limit && c.in_flight >= c.limit ? 'bad' : '', `${c.in_flight} of ${c.limit}`), c.p99_ms ? `${span(c.p50_ms)}, ${span(c.p99_ms)}` : '',
+				s.memory.limit ? `${bytes(s.memory.used)} of ${bytes(s.memory.limit)}` : '', s.disk.limit ? `${bytes(s.disk.used)} of ${bytes(s.disk.limit)}` : '',
+				`${s.release ?? ''} ${(s.revision ?? '').slice(0, 7)}`, ago(s.started)];
+		})));
+}
+
+/** @param {Project} p */
+function byItself({ due, accepted_waiting: waiting, waiting_since: since }) {
+	return [due ? `next ${ago(due)}` : '', waiting ? `${waiting > 1 ? `up to ${waiting} accepted calls wait, the first` : '1 accepted call waits,'} ${ago(since)}` : ''].filter(Boolean).join('; ');
+}
+
+/**
+ * @param {Project[]} projects
+ * @param {string} none
+ */
+function showProjects(projects, none) {
+	const shown = 10, more = projects.length - shown;
+	fill('found', projects.length ? projectTable(projects.slice(0, shown)) : el('p', '', none),
+		...(more > 0 ? [keep('more', el('details', '', el('summary', '', `${more} more`), projectTable(projects.slice(shown))))] : []));
+}
+
+/** @param {Project[]} projects */
+function projectTable(projects) {
+	return table('', ['project', 'calls in 10 min', 'refused', 'by itself', 'size', 'deployment'], projects.map((p) => [
+		el('span', '', ...(p.name ? [el('strong', '', p.name), ' '] : []), short(p.project_id)),
+		`${p.calls.toLocaleString('en')}${p.last_call ? `, the last ${ago(p.last_call)}` : ''}`, p.refused ? el('span', 'bad', `${p.refused.toLocaleString('en')}, the last ${ago(p.last_refused)}: ${p.last_refusal ?? ''}`) : '',
+		byItself(p), bytes(p.disk_bytes), p.deleted ? 'deleted' : p.sequence ? `${p.sequence}${p.deployed ? `, ${when(p.deployed).slice(0, 10)}` : ''}` : '',
+	]));
+}
+
+/**
+ * @param {Host[]} hosts
+ * @param {Refusal[]} refusals
+ * @param {Project[]} projects
+ */
+function showCalls(hosts, refusals, projects) {
+	const all = hosts.flatMap((h) => h.status && !h.older ? [{ at: nameOf(h.at), calls: h.status.calls }] : []);
+	const answered = all.reduce((n, { calls: c }) => n + (c.outcomes?.['answered'] ?? 0), 0);
+	const rate = all.reduce((n, { calls: c }) => n + (c.outcomes?.['answered'] ?? 0) / Math.max(1, c.period_seconds), 0);
+	const half = Math.max(0, ...all.map(({ calls: c }) => c.p50_ms));
+	const running = all.flatMap(({ at, calls: c }) => (c.longest ?? []).map((r) => ({ ...r, at }))).sort((a, b) => b.milliseconds - a.milliseconds);
+	const names = new Map(projects.map((p) => [p.project_id, p.name]));
+	fill('calls', el('h2', '', 'Calls'),
+		el('p', '', `${count(answered, 'call was', 'calls were')} answered in the last ten minutes, ${rate.toFixed(1)} a second.${half && answered > 1 ? ` Half of them took up to ${span(half)}.` : ''} What functions answer, an error too, is not told.`),
+		refusals.length ? table('Refused in the last ten minutes', ['reason', 'calls', ''], refusals.map((r) => [el('code', '', r.code), r.calls.toLocaleString('en'), r.means ?? ''])) : el('p', '', 'None was refused.'),
+		running.length ? table('Running for longest', ['project', 'function', 'for', 'at'], running.slice(0, 5).map((r) => [
+			names.get(r.project_id) ?? short(r.project_id), r.function ?? 'called by the project itself', `${span(r.milliseconds)}${r.waits ? ', waits for its turn' : ''}`, r.at,
+		])) : el('p', '', 'None is running.'));
+}
+
+const find = /** @type {HTMLInputElement} */ (part('find'));
+
+async function look() {
+	const text = find.value.trim();
+	/** @type {{projects: Project[]}} */
+	const { projects } = await ask(`/data/projects?find=${encodeURIComponent(text)}`);
+	if (text === find.value.trim()) showProjects(projects, 'No host has such a project.'); // or a later answer counts
+}
+
+export async function showFunctions() {
+	/** @type {{hosts: Host[], projects: Project[], refusals: Refusal[]}} */
+	const { hosts, projects, refusals } = await ask('/data/functions');
+	part('projects').hidden = !hosts.length;
+	if (!hosts.length) {
+		fill('hosts', el('h2', '', 'Function hosts'), el('p', '', 'To see function hosts, their projects and calls, start the command with ', el('code', '', '--functions http://ADMIN-ADDRESS'), ' for each.'));
+		return;
+	}
+	showHosts(hosts);
+	showCalls(hosts, refusals, projects);
+	part('total').textContent = totalOf(hosts, projects.length);
+	if (find.value.trim()) await look();
+	else showProjects(projects, 'There is no project.');
+}
+
+/**
+ * Says how many projects there are, if more than the page shows.
+ * @param {Host[]} hosts
+ * @param {number} shown
+ */
+function totalOf(hosts, shown) {
+	const counts = hosts.flatMap(({ status: s }) => s ? [{ n: s.project_count, shared: !!s.address }] : []);
+	const total = Math.max(0, ...counts.filter((c) => c.shared).map((c) => c.n)) + counts.reduce((sum, c) => sum + (c.shared ? 0 : c.n), 0); // hosts of one database have the same ones
+	return total > shown ? `There are ${total.toLocaleString('en')}. Here are those with trouble, then the busy ones, then the large ones.` : '';
+}
+
+/** @param {(show: () => Promise<void>) => unknown} guarded */
+export function searches(guarded) {
+	let timer = 0;
+	find.addEventListener('input', () => {
+		clearTimeout(timer);
+		timer = setTimeout(() => guarded(find.value.trim() ? look : showFunctions), 300);
+	});
+}

@@ -1,0 +1,369 @@
+package console
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
+	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/evidence"
+	"github.com/claviger/claviger/kds/httpapi"
+)
+
+// Grades of a wait.
+const (
+	gradeStops = "stops" // something does not work
+	gradeHarms = "harms" // it works, and would not survive the next fault, or not for all
+	gradeAsks  = "asks"  // a person has to decide
+)
+
+// wait is a cause, with all that waits for it. A symptom is named once, under its cause.
+type wait struct {
+	Grade   string   `json:"grade"`
+	What    string   `json:"what"`
+	Why     string   `json:"why,omitempty"`
+	For     []string `json:"for,omitempty"` // who waits for it
+	Do      string   `json:"do,omitempty"`
+	Command string   `json:"command,omitempty"`
+}
+
+// site is what was found out last. A part that is nil was not asked, or has not answered yet.
+type site struct {
+	cluster    *cluster.View
+	clusterErr error
+	hosts      []hostView
+	changes    []change
+	unread     string // why some changes may be missing
+}
+
+const (
+	soon      = 7 * 24 * time.Hour // before collateral ends
+	clocksOff = time.Minute
+	patience  = 10 * time.Minute // with accepted calls that have not ended
+	longTurn  = 5 * time.Second  // for a call to wait for its turn
+)
+
+// waits says what waits for what, the worst cause first.
+func (s *site) waits(now time.Time, names map[string]string) []wait {
+	all, down := s.clusterWaits()
+	if !down {
+		all = append(all, s.databaseWaits()...)
+	}
+	outage := slices.IndexFunc(all, func(w wait) bool { return len(w.For) > 0 })
+	all = append(all, s.hostWaits(down)...)
+	if !down && s.cluster != nil {
+		all = append(all, memberWaits(s.cluster, now)...)
+		if s.unread != "" {
+			all = append(all, wait{gradeHarms, "This page cannot read all policies.", s.unread, nil, "Changes may wait for your signature, and are not shown here.", ""})
+		}
+	}
+	projects := projectsOf(s.hosts, names)
+	if outage >= 0 {
+		refused, waiting := 0, 0
+		for i := range projects {
+			p := &projects[i]
+			if p.Accepted > 0 {
+				waiting++
+			}
+			if p.sick() && ofOutage[p.Refusal] {
+				refused++
+				p.Refused = 0
+			}
+			p.Accepted, p.Overtaken = 0, 0
+		}
+		if refused > 0 {
+			all[outage].For = append(all[outage].For, count(refused, "project whose calls are refused", "projects whose calls are refused"))
+		}
+		if waiting > 0 {
+			all[outage].For = append(all[outage].For, "accepted calls of "+count(waiting, "project", "projects"))
+		}
+	}
+	all = append(all, projectWaits(projects, now)...)
+	for _, c := range s.changes {
+		all = append(all, c.wait())
+	}
+	slices.SortStableFunc(all, func(a, b wait) int { return rankOf(a.Grade) - rankOf(b.Grade) })
+	for i := range all {
+		all[i].Why = sentence(all[i].Why)
+	}
+	return append([]wait{}, all...)
+}
+
+// sentence makes the text of an error one.
+func sentence(text string) string {
+	if text = strings.TrimSpace(text); text == "" {
+		return ""
+	}
+	first, size := utf8.DecodeRuneInString(text)
+	text = string(unicode.ToUpper(first)) + text[size:]
+	if !strings.HasSuffix(text, ".") && !strings.HasSuffix(text, "…") {
+		text += "."
+	}
+	return text
+}
+
+func rankOf(grade string) int {
+	return slices.Index([]string{gradeStops, gradeHarms, gradeAsks}, grade)
+}
+
+func count(n int, one, many string) string {
+	if n == 1 {
+		return "1 " + one
+	}
+	return fmt.Sprintf("%d %s", n, many)
+}
+
+// lacking returns the hosts that are not ready for want of one of these parts.
+func (s *site) lacking(parts ...string) (names []string) {
+	for _, h := range s.hosts {
+		if h.Status != nil && !h.Status.Ready && slices.Contains(parts, h.Status.Missing) {
+			names = append(names, "function host "+h.name())
+		}
+	}
+	return names
+}
+
+// clusterWaits reports whether the cluster is the reason why hosts are not ready.
+func (s *site) clusterWaits() (all []wait, down bool) {
+	status := "claviger cluster status"
+	waiting := s.lacking(httpapi.PartCluster, httpapi.PartQuorum, httpapi.PartDatabase) // a host without the cluster cannot tell them apart at once
+	c := s.cluster
+	switch {
+	case s.clusterErr != nil:
+		w := wait{gradeStops, "The cluster does not answer this machine.", s.clusterErr.Error(), waiting, "Look at the nodes, and at the network to them.", status}
+		if slices.ContainsFunc(s.hosts, func(h hostView) bool { return h.Status != nil && h.Status.Ready && !h.Older }) {
+			w.Grade, w.Do = gradeHarms, "Function hosts reach it. Look at the network between this machine and the nodes."
+			return []wait{w}, false
+		}
+		return []wait{w}, true
+	case c == nil:
+		return nil, false
+	case c.Ended:
+		return []wait{{gradeStops, "The operators have ended this epoch of the cluster. It writes nothing any more.", "", waiting,
+			"Go on with the cluster file of the recovered cluster.", ""}}, true
+	case c.Majority != nil && !*c.Majority:
+		return []wait{{gradeStops, "Most nodes of the cluster are gone. It releases no key and writes nothing.", "No answer from " + strings.Join(silent(c), ", ") + ".",
+			append(waiting, "apps that ask for keys"),
+			"End no node that still runs: its memory may have the last copy of the keys. Repair the machines or the network. If most nodes have ended, read docs/recovery.md before you start any.", status}}, true
+	case c.Majority != nil:
+		return []wait{{gradeHarms, "Nobody leads the cluster at the moment.", "The nodes elect a leader. This takes a second.", waiting, "", ""}}, true
+	case len(waiting) > 0 && len(s.lacking(httpapi.PartDatabase)) < len(waiting):
+		return []wait{{gradeStops, "Function hosts do not reach the cluster, and it works.", s.reasonOf(httpapi.PartCluster, httpapi.PartQuorum),
+			s.lacking(httpapi.PartCluster, httpapi.PartQuorum), "Look at the network between these machines and the nodes.", ""}}, false
+	}
+	return nil, false
+}
+
+// silent returns the slots of the voters that the cluster does without.
+func silent(c *cluster.View) (slots []string) {
+	for i, m := range c.Members {
+		if h := c.Health[i]; m.Voter && (!h.Answers || h.Alone) {
+			slots = append(slots, m.Slot)
+		}
+	}
+	return slots
+}
+
+// reasonOf is what the first host says that lacks one of these parts.
+func (s *site) reasonOf(parts ...string) string {
+	for _, h := range s.hosts {
+		if h.Status != nil && !h.Status.Ready && slices.Contains(parts, h.Status.Missing) {
+			return h.said(strings.TrimPrefix(h.Status.Reason, "not ready: "+h.Status.Missing+": "))
+		}
+	}
+	return ""
+}
+
+func (s *site) databaseWaits() []wait {
+	waiting := s.lacking(httpapi.PartDatabase)
+	if len(waiting) == 0 {
+		return nil
+	}
+	w := wait{gradeStops, "The database does not answer the function hosts.", s.reasonOf(httpapi.PartDatabase), waiting,
+		"Look at the database that their configuration names in store, and at the network to it. On one of their machines, type:", "pg_isready -d 'URL IN store'"}
+	if slices.ContainsFunc(s.hosts, func(h hostView) bool { return h.Status != nil && h.Status.Ready && h.Status.Address != "" }) {
+		w.What = "Function hosts do not reach the database, and others do."
+	}
+	return []wait{w}
+}
+
+// hostWaits is about single hosts. Without the cluster, it does not say that they are busy. One host that has no database, or says so, hides
+// nothing about the others.
+func (s *site) hostWaits(down bool) (all []wait) {
+	known := map[string]bool{} // names of machines
+	var gone []string
+	silentFor := map[string]int{}
+	for _, h := range s.hosts {
+		known[hostname(h.At)] = true
+		st := h.Status
+		if st == nil {
+			all = append(all, wait{gradeStops, "Nothing answers at " + h.name() + ".", h.Problem, nil,
+				"The function host has ended, or its admin address cannot be reached from here. On its machine, type:", "systemctl status claviger-fn"})
+			continue
+		}
+		known[hostname(st.Address)] = true
+		for _, p := range st.Hosts {
+			if p.Gone {
+				silentFor[p.Address] = max(silentFor[p.Address], p.Silent)
+			}
+		}
+		if !st.Ready && !slices.Contains([]string{httpapi.PartCluster, httpapi.PartQuorum, httpapi.PartDatabase}, st.Missing) {
+			all = append(all, wait{gradeStops, "The function host " + h.name() + " is not ready.", h.said(strings.TrimPrefix(st.Reason, "not ready: ")), nil, "Its log says more:", "journalctl -u claviger-fn -n 50"})
+		}
+		if st.Ready && !down {
+			all = append(all, h.load()...)
+		}
+		if h.ahead.Abs() > clocksOff {
+			side := "ahead of"
+			if h.ahead < 0 {
+				side = "behind"
+			}
+			all = append(all, wait{gradeHarms, fmt.Sprintf("The clock of %s is %v %s that of this machine.", h.name(), h.ahead.Abs().Round(time.Second), side),
+				"Schedules go by the clock of the host.", nil, "On both machines, type:", "timedatectl"})
+		}
+	}
+	for _, address := range slices.Sorted(maps.Keys(silentFor)) {
+		if !known[hostname(address)] {
+			gone = append(gone, fmt.Sprintf("%q, for %d seconds", address, silentFor[address]))
+		}
+	}
+	if len(gone) > 0 {
+		all = append(all, wait{gradeHarms, "Function hosts give no sign of life.", strings.Join(gone, "; "), nil,
+			"The others have taken over their work. On their machines, type:", "systemctl status claviger-fn"})
+	}
+	return all
+}
+
+func hostname(address string) string {
+	u, err := url.Parse(address)
+	if err != nil {
+		return ""
+	}
+	return u.Hostname()
+}
+
+// load says whether the host has room.
+func (v *hostView) load() (all []wait) {
+	c, disk := &v.Status.Calls, v.Status.Disk
+	if busy := c.Outcomes[string(functions.CodeBusy)]; busy > 0 || c.Limit > 0 && c.InFlight >= c.Limit {
+		all = append(all, wait{gradeHarms, "The function host " + v.name() + " has no room for more calls.", fmt.Sprintf("%d of %d calls are in flight.", c.InFlight, c.Limit),
+			[]string{count(busy, "call that was refused as busy lately", "calls that were refused as busy lately")},
+			"See below which calls run for long. More hosts, or a higher max_calls in the configuration, make room.", ""})
+	} else if i := slices.IndexFunc(c.Longest, func(r functions.RunningCall) bool { return r.Waits && r.Millis > longTurn.Milliseconds() }); i >= 0 {
+		all = append(all, wait{gradeHarms, "Calls at " + v.name() + " wait long for their turn.", "All instances of functions are in use. See below which calls run for long.",
+			[]string{fmt.Sprintf("a call of project %.12s…, for %d seconds", c.Longest[i].Project, c.Longest[i].Millis/1000)}, "", ""})
+	}
+	if disk.Limit > 0 && disk.Used > disk.Limit/20*19 {
+		all = append(all, wait{gradeHarms, "The projects' part of the disk of " + v.name() + " is full.", fmt.Sprintf("They take %d of %d MiB.", disk.Used>>20, disk.Limit>>20), nil,
+			"Raise limits.disk_mib in the configuration, or delete projects.", ""})
+	}
+	return all
+}
+
+// memberWaits is about nodes of a cluster that works.
+func memberWaits(c *cluster.View, now time.Time) (all []wait) {
+	next := fmt.Sprintf("The cluster works, and survives the loss of %d more.", c.Survives)
+	if c.Survives == 0 {
+		next = "The cluster works. The next loss stops it, and can take its keys."
+	}
+	var newest time.Time
+	for i, m := range c.Members {
+		h := c.Health[i]
+		if h.Issued != nil {
+			newest = latest(newest, *h.Issued)
+		}
+		switch {
+		case !h.Answers:
+			all = append(all, wait{gradeHarms, "Node " + m.Slot + " does not answer.", next, nil,
+				"Look at its machine. If its process has ended, start it again. If it runs, end it only after a yes from:", "claviger cluster may-stop " + m.Slot})
+		case h.Alone:
+			all = append(all, wait{gradeHarms, "Node " + m.Slot + " follows no leader.", next, nil,
+				"Its disk is full or broken, or the other nodes do not reach it. Its admin address says which:", "curl http://ADMIN-ADDRESS/readyz"})
+		case h.Collateral != nil && h.Collateral.Sub(now) < soon:
+			w := wait{gradeHarms, fmt.Sprintf("Node %s waits for collateral. What it has ends in %s.", m.Slot, count(collateral.DaysLeft(*h.Collateral, now), "day", "days")),
+				"Without collateral in force, it gives nobody keys.", nil, "Its log says why the source does not answer. To try it by hand:", "claviger collateral fetch"}
+			if !h.Collateral.After(now) {
+				w.Grade, w.What = gradeStops, "Node "+m.Slot+" waits for collateral. What it had has ended, and it gives nobody keys."
+			}
+			all = append(all, w)
+		}
+	}
+	if !newest.IsZero() && now.Sub(newest) > evidence.RootsAge {
+		all = append(all, wait{gradeHarms, fmt.Sprintf("The newest collateral is %d days old.", int(now.Sub(newest)/(24*time.Hour))), "A node that starts now is not admitted.",
+			nil, "Restart no node. Their logs say why the source does not answer. To try it by hand:", "claviger collateral fetch"})
+	}
+	for _, e := range c.NextEvaluations {
+		if e.Refused > 0 {
+			all = append(all, evaluationWait(&e))
+		}
+	}
+	return all
+}
+
+func evaluationWait(e *api.NextEvaluation) wait {
+	w := wait{gradeHarms, fmt.Sprintf("From about %s, %d of %d machines get no keys.", e.From.Format("2 January 2006"), e.Refused, e.Machines),
+		fmt.Sprintf("By Intel's evaluation %d their TCB is %s", e.Evaluation, strings.Join(e.Status, ", ")), nil, "Update their firmware before.", ""}
+	if len(e.Advisories) > 0 {
+		w.Why += " (" + strings.Join(e.Advisories, ", ") + ")"
+	}
+	w.Why += "."
+	for _, slot := range e.Slots {
+		w.For = append(w.For, "node "+slot)
+	}
+	return w
+}
+
+// fault is a refusal that somebody can mend.
+type fault struct {
+	Grade, Means, Do string
+}
+
+const byLimits = "Its owner can ask for more in project.yaml, up to the limits in the host's configuration."
+
+// faults has the refusals that are not the caller's own doing.
+var faults = map[functions.Code]fault{
+	functions.CodeStorage:           {gradeStops, "The disk, the database or the cluster did not take a change", "The log of the function host has the reason."},
+	functions.CodeStorageRolledBack: {gradeStops, "Somebody has put back an older state of the data", "Put the newest one back. If it is lost, read docs/backups.md."},
+	functions.CodeStorageFull:       {gradeHarms, "The data have reached a limit", "Its owner deletes data, or you raise limits.project_mib or limits.disk_mib."},
+	functions.CodeInternal:          {gradeHarms, "The runtime has failed", "The log of the function host has the reason."},
+	functions.CodeBusy:              {gradeHarms, "There was no room for more calls", "See which calls run for long."},
+	functions.CodeDeadline:          {gradeHarms, "Calls took longer than they may", byLimits},
+	functions.CodeMemory:            {gradeHarms, "Calls needed more memory than they may", byLimits},
+	functions.CodeSnapshot:          {gradeHarms, "The code keeps more in memory than it may", byLimits},
+}
+
+// ofOutage has the refusals that come of a cluster or a database that is away.
+var ofOutage = map[functions.Code]bool{functions.CodeStorage: true, functions.CodeBusy: true, functions.CodeDeadline: true, functions.CodeInternal: true}
+
+// projectWaits is about single projects.
+func projectWaits(projects []projectView, now time.Time) (all []wait) {
+	by := map[functions.Code][]string{}
+	for i := range projects {
+		p := &projects[i]
+		if p.sick() {
+			by[p.Refusal] = append(by[p.Refusal], fmt.Sprintf("project %s: %d of %d calls", p.title(), p.Refused, p.Calls))
+		}
+		if p.Accepted > 0 && now.Sub(p.Oldest) > patience {
+			all = append(all, wait{gradeHarms, fmt.Sprintf("Accepted calls of project %s wait since %s UTC.", p.title(), p.Oldest.UTC().Format("15:04")), "", []string{fmt.Sprintf("up to %d calls", p.Accepted)},
+				"One runs after the other. The log of its function host says whether they fail.", ""})
+		}
+		if p.Overtaken > 10 && 4*p.Overtaken > p.Calls {
+			all = append(all, wait{gradeHarms, "Calls of project " + p.title() + " wait for commits of other hosts.", "They change the same data at the same time.", []string{fmt.Sprintf("%d commits that came too late", p.Overtaken)},
+				"Let the load balancer send the calls of a project to one host. Their path has its id.", ""})
+		}
+	}
+	for _, code := range slices.SortedFunc(maps.Keys(by), func(a, b functions.Code) int { return cmp.Compare(a, b) }) {
+		f := faults[code]
+		all = append(all, wait{f.Grade, f.Means + ": " + string(code) + ".", "", by[code], f.Do, ""})
+	}
+	return all
+}

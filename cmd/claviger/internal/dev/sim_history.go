@@ -1,0 +1,104 @@
+package dev
+
+import (
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/enclave/sim"
+)
+
+// happened is what a command has had happen in a world.
+type happened struct {
+	World    string   `json:"world"`
+	Day      string   `json:"day,omitempty"` // from which it counts, or that it is now
+	Machines []string `json:"machines,omitempty"`
+
+	says string
+}
+
+// historyCommand has something happen in a world, which every process that has it open follows.
+func historyCommand(s *cli.Streams, cmd *cobra.Command, happen func(*sim.World, []string) (happened, error)) *cobra.Command {
+	var name string
+	cmd.Flags().StringVar(&name, "sim", "", "world `file` of the simulator; default $"+connect.SimVariable)
+	cmd.RunE = func(_ *cobra.Command, args []string) error {
+		file := connect.WorldFile(s, name)
+		if file == "" {
+			return cli.Usagef("--sim is missing; 'claviger sim init' makes a world")
+		}
+		world, err := sim.OpenWorld(file)
+		if err != nil {
+			return &cli.UsageError{Err: err}
+		}
+		out, err := happen(world, args)
+		if err != nil {
+			return err
+		}
+		out.World = file
+		return s.Print(out, func(w io.Writer) { fmt.Fprintln(w, out.says) })
+	}
+	return cmd
+}
+
+func simEvaluationCommand(s *cli.Streams) *cobra.Command {
+	var from string
+	cmd := historyCommand(s, &cobra.Command{
+		Use: "evaluation", Short: "Have the simulated Intel publish its next TCB evaluation",
+		Long: `Intel publishes each TCB evaluation about a year before it counts. From then on 'claviger cluster status' says which machines will get no
+keys. Give them their firmware with 'claviger sim update', and move the calendar with 'claviger sim day'.`,
+		Example: "  claviger sim evaluation --sim claviger-dev/world.json\n  claviger sim evaluation --from 2027-12-14",
+		Args:    cobra.NoArgs,
+	}, func(w *sim.World, _ []string) (happened, error) {
+		day := w.Now().AddDate(1, 0, 0)
+		if from != "" {
+			var err error
+			if day, err = parseDay("--from", from); err != nil {
+				return happened{}, err
+			}
+		}
+		text := day.UTC().Format(time.DateOnly)
+		return happened{Day: text, says: fmt.Sprintf("Intel's next evaluation counts from %s on. Machines that have had no update until then are out of date.", text)}, w.PublishEvaluation(day)
+	})
+	cmd.Flags().StringVar(&from, "from", "", "`day` from which it counts, such as 2027-12-14; default a year from now")
+	return cmd
+}
+
+func simUpdateCommand(s *cli.Streams) *cobra.Command {
+	return historyCommand(s, &cobra.Command{
+		Use: "update MACHINE...", Short: "Give simulated machines the newest firmware",
+		Long: `Only enclaves that start afterwards have it, because a machine restarts for new firmware. The key nodes of 'claviger dev' run on the machines
+kds-a, kds-b and kds-c, and its function host runs on fn-1.`,
+		Example: "  claviger sim update laptop server",
+		Args:    cobra.MinimumNArgs(1),
+	}, func(w *sim.World, machines []string) (happened, error) {
+		return happened{Machines: machines, says: fmt.Sprintf("The newest firmware is on %s. Restart the enclaves there.", strings.Join(machines, ", "))}, w.UpdateFirmware(machines...)
+	})
+}
+
+func simDayCommand(s *cli.Streams) *cobra.Command {
+	return historyCommand(s, &cobra.Command{
+		Use: "day DAY", Short: "Move the calendar of a simulated world to a later day",
+		Long:    `Everything in the world follows within a second: the simulated Intel, key nodes and apps that run, and commands. Time never goes back.`,
+		Example: "  claviger sim day 2027-12-14",
+		Args:    cobra.ExactArgs(1),
+	}, func(w *sim.World, args []string) (happened, error) {
+		day, err := parseDay("the day", args[0])
+		if err != nil {
+			return happened{}, err
+		}
+		return happened{Day: args[0], says: "It is " + args[0] + "."}, w.MoveTo(day)
+	})
+}
+
+func parseDay(what, text string) (time.Time, error) {
+	day, err := time.Parse(time.DateOnly, text)
+	if err != nil {
+		return day, cli.Usagef("%s: %.40q: write it like 2027-12-14", what, text)
+	}
+	return day, nil
+}

@@ -1,0 +1,133 @@
+package daemon
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/commandtest"
+)
+
+type served struct {
+	Listen struct {
+		API   string `yaml:"api"`
+		Admin string `yaml:"admin"`
+	} `yaml:"listen"`
+	Data   string `yaml:"data"`
+	Public struct {
+		Certificate string `yaml:"certificate"`
+		Key         string `yaml:"key"`
+	} `yaml:"public"`
+	Log Log `yaml:"log"`
+}
+
+func (s *served) Resolve(dir string) (err error) {
+	if err := Address("listen.api", s.Listen.API); err != nil {
+		return err
+	}
+	s.Data, err = Path("data", s.Data, dir)
+	return err
+}
+
+func TestCheck(t *testing.T) {
+	t.Parallel()
+	run := commandtest.Run(func(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
+		s := &cli.Streams{Env: env, In: stdin, Out: stdout, Err: stderr}
+		return cli.Run(ctx, Command("d CONFIG", "", "", "", func(context.Context, string) error {
+			t.Error("started")
+			return nil
+		}, func(file string) error {
+			return Check(s, file, func(c *served) Log { return c.Log }, func(c *served, f *Faults) {
+				f.Listen("listen.api", c.Listen.API)
+				f.Listen("listen.admin", c.Listen.Admin)
+				f.Directory("data", c.Data)
+				if c.Public.Certificate != "" {
+					f.Certificate("public", c.Public.Certificate, c.Public.Key, time.Now())
+				}
+			})
+		}), s, args)
+	})
+	dir := t.TempDir()
+	file := filepath.Join(dir, "d.yaml")
+	if err := os.WriteFile(filepath.Join(dir, "taken"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for name, c := range map[string]struct {
+		text string
+		code int
+		want []string // of the answer
+	}{
+		"right":                         {"listen: {api: '127.0.0.1:1', admin: '[::1]:0'}\ndata: new/below\n", 0, []string{"d.yaml: ok\n"}},
+		"free ports":                    {"listen: {api: '127.0.0.1:0', admin: '127.0.0.1:0'}\ndata: data\n", 0, []string{": ok"}},
+		"a log in JSON is none here":    {"listen: {api: ':1'}\ndata: data\nlog: {format: json}\n", 0, []string{"d.yaml: ok\n"}},
+		"an address that is not here":   {"listen:\n  api: 192.0.2.7:1\ndata: data\n", 2, []string{"d.yaml:2: listen.api: 192.0.2.7:1: this machine has no such address"}},
+		"a port that does not exist":    {"listen:\n  api: ':99999'\ndata: data\n", 2, []string{"d.yaml:2: listen.api: "}},
+		"one address twice, and a file": {"listen:\n  api: :1\n  admin: :1\ndata: taken/x\n", 2, []string{"d.yaml:3: listen.admin: :1 is the address of listen.api, too", "d.yaml:4: data: "}},
+		"a key that is refused":         {"data: data\nlisten:\n  api: nowhere\n", 2, []string{"d.yaml:3: listen.api: "}},
+		"a key that is missing":         {"listen:\n  api: :1\n", 2, []string{"d.yaml: data: ", "data is missing"}},
+		"a key that does not exist":     {"listen: {api: ':1'}\ndata: data\nfoo: 1\n", 2, []string{"line 3"}},
+		"a port twice":                  {"listen:\n  api: 0.0.0.0:1\n  admin: 127.0.0.1:1\ndata: data\n", 2, []string{"d.yaml:3: listen.admin: 127.0.0.1:1 is the address of listen.api, too: that is 0.0.0.0:1"}},
+		"a port at two addresses":       {"listen: {api: '127.0.0.1:1', admin: '127.0.0.2:1'}\ndata: data\n", 0, []string{"d.yaml: ok\n"}},
+		"a port of IPv4 and of IPv6":    {"listen: {api: '0.0.0.0:1', admin: '[::1]:1'}\ndata: data\n", 0, []string{"d.yaml: ok\n"}},
+		"no certificate":                {"listen: {api: ':1'}\ndata: data\npublic: {certificate: /nowhere/a.pem, key: /nowhere/b.pem}\n", 0, []string{"d.yaml: ok\n", "d.yaml:3: warning: public: ", "a.pem"}},
+		"nothing":                       {"", 2, []string{"d.yaml: "}},
+	} {
+		if err := os.WriteFile(file, []byte(c.text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		code, out, errs := run.Output(t, nil, "--check", file)
+		if code != c.code || errs != "" {
+			t.Errorf("%s: exit code %d, %s%s", name, code, out, errs)
+		}
+		for _, want := range c.want {
+			if !strings.Contains(out, want) {
+				t.Errorf("%s: %q is missing in %s", name, want, out)
+			}
+		}
+		if lines := strings.Count(out, "\n"); lines != max(1, strings.Count(strings.Join(c.want, "\n"), "d.yaml")) {
+			t.Errorf("%s: %d lines: %s", name, lines, out)
+		}
+		var told Checked
+		if code, out, _ := run.Output(t, nil, "--check", "--json", file); code != c.code || json.Unmarshal([]byte(out), &told) != nil || told.OK != (code == 0) || (len(told.Faults) == 0) != told.OK {
+			t.Errorf("%s: exit code %d, %s", name, code, out)
+		}
+	}
+	if code, out, _ := run.Output(t, nil, "--check", filepath.Join(dir, "missing.yaml")); code != 2 || !strings.Contains(out, "does not exist") {
+		t.Errorf("exit code %d, %s", code, out)
+	}
+	if list, err := os.ReadDir(dir); err != nil || len(list) != 2 {
+		t.Errorf("a check has written: %v, %v", list, err)
+	}
+}
+
+func TestAt(t *testing.T) {
+	t.Parallel()
+	if At("a", nil) != nil {
+		t.Error("an error out of nothing")
+	}
+	why := errors.New("why")
+	e, ok := errors.AsType[*keyed](At("a", At("a.b", why)))
+	if !ok || e.key != "a.b" || !errors.Is(e, why) || e.Error() != "why" {
+		t.Errorf("%+v", e)
+	}
+}
+
+// A check as another user than root sees what it may not write.
+func TestCheckOfAForeignDirectory(t *testing.T) {
+	t.Parallel()
+	if os.Getuid() == 0 {
+		t.Skip("SKIPPED: root may write everywhere")
+	}
+	var f Faults
+	f.Directory("data", "/data-of-others")
+	if len(f.list) != 1 {
+		t.Errorf("%+v", f.list)
+	}
+}

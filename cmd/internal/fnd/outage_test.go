@@ -1,0 +1,69 @@
+package fnd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// A host that serves says when the cluster has gone, and when it is back. An election is no outage.
+func TestOutageOfTheCluster(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		f := newFrontend([]string{"kds.example:7443"}, nil, slog.New(slog.DiscardHandler))
+		f.open.Store(&Service{})
+		var now atomic.Pointer[error]
+		go f.watch(t.Context(), func(context.Context) error { return *now.Load() })
+		for _, c := range []struct {
+			err  error
+			wait time.Duration
+			want string
+		}{
+			{nil, 15 * time.Second, ""},
+			{errors.New("refused"), lookEvery, ""},
+			{errors.New("refused"), lookEvery, "not ready: cluster: the cluster does not answer at kds.example:7443"},
+			{api.NewProblem(api.CodeNoQuorum, "too few"), lookEvery, "not ready: quorum: too few nodes"},
+			{nil, lookEvery, ""},
+		} {
+			now.Store(&c.err)
+			time.Sleep(c.wait)
+			synctest.Wait()
+			err := f.ready(t.Context())
+			if (err == nil) != (c.want == "") || err != nil && !strings.HasPrefix(err.Error(), c.want) {
+				t.Errorf("%v: %v, want %q", c.err, err, c.want)
+			}
+		}
+	})
+}
+
+// A host names the part that is missing, and none when it ends.
+func TestLackOf(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		err  error
+		want string
+	}{
+		{fmt.Errorf("beat: %w", persist.ErrRegister), "not ready: cluster: calls are refused as busy until the cluster answers"},
+		{fmt.Errorf("beat: %w", persist.ErrNoRoom), "not ready: database: calls that write data are refused until the database has room"},
+		{fmt.Errorf("beat: %w", persist.ErrRolledBack), "not ready: operators: the database was put back to an older state"},
+		{errors.New("refused"), "not ready: database: calls are refused as busy until the database answers"},
+		{functions.ErrLeaving, "functions: this host is about to end"},
+	} {
+		if got := lackOf(c.err); got == nil || !strings.HasPrefix(got.Error(), c.want) {
+			t.Errorf("%v: %v, want %q", c.err, got, c.want)
+		}
+	}
+	if err := lackOf(nil); err != nil {
+		t.Error(err)
+	}
+}

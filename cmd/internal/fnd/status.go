@@ -1,0 +1,66 @@
+package fnd
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/internal/httpserver"
+	"github.com/claviger/claviger/internal/origin"
+	"github.com/claviger/claviger/kds/httpapi"
+)
+
+// statusTime bounds what a status waits for: the database, where hosts share one.
+const statusTime = 2 * time.Second
+
+// withStatus adds GET /status to the admin listener. It answers with a [functions.Status]. Its parameter project may be repeated, and is what the
+// ids of the wanted projects begin with.
+func (f *frontend) withStatus(admin http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/status" {
+			admin.ServeHTTP(w, r)
+			return
+		}
+		if r.Method != http.MethodGet && r.Method != http.MethodHead {
+			w.Header().Set("Allow", "GET, HEAD")
+			httpserver.Write(w, http.StatusMethodNotAllowed, "text/plain; charset=utf-8", []byte("this is for reading: GET or HEAD\n"))
+			return
+		}
+		s, err := f.status(r.Context(), r.URL.Query()["project"])
+		var raw []byte
+		if err == nil {
+			raw, err = json.Marshal(s)
+		}
+		if err != nil {
+			httpserver.Write(w, http.StatusBadRequest, "text/plain; charset=utf-8", []byte(err.Error()+"\n"))
+			return
+		}
+		httpserver.Write(w, http.StatusOK, "application/json", append(raw, '\n'))
+	})
+}
+
+func (f *frontend) status(ctx context.Context, projects []string) (*functions.Status, error) {
+	ctx, cancel := context.WithTimeout(ctx, statusTime)
+	defer cancel()
+	s := &functions.Status{Now: time.Now().UTC(), Projects: []functions.ProjectStatus{}}
+	if open := f.open.Load(); open != nil {
+		var err error
+		if s, err = open.host.Status(ctx, projects...); err != nil {
+			return nil, err
+		}
+	}
+	s.Release, s.Revision, s.Started = origin.Release, origin.Read().Revision, f.started.UTC().Truncate(time.Second)
+	err := f.ready(ctx)
+	if s.Ready = err == nil; s.Ready {
+		return s, nil
+	}
+	s.Reason, s.Missing = strings.Join(strings.Fields(err.Error()), " "), "other"
+	if l, ok := errors.AsType[*httpapi.Lack](err); ok {
+		s.Missing = l.Part
+	}
+	return s, nil
+}

@@ -1,0 +1,97 @@
+package fnd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"net/url"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/internal/daemon"
+	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/postgres"
+	"github.com/claviger/claviger/kds/httpapi"
+)
+
+// schema keeps the projects' stores apart from those of apps in the same database.
+const schema = "claviger_functions"
+
+// Shared says where the stores are of projects that several hosts serve.
+type Shared struct {
+	Store   string // URL of a database; nothing: in Data
+	Address string // see Config
+}
+
+// errDatabase marks what the database, and not the cluster, is the reason for.
+var errDatabase = errors.New("the database")
+
+// open connects to the database, and waits for it as for the cluster. It returns nil where there is none.
+func (s *Shared) open(ctx context.Context, p *Params) (*postgres.Table, error) {
+	if s.Store == "" {
+		return nil, nil
+	}
+	return await(ctx, p.Waiting, func(ctx context.Context) (*postgres.Table, error) {
+		t, err := postgres.Open(ctx, postgres.Config{URL: s.Store, Schema: schema, Logger: p.Log})
+		if err != nil {
+			return nil, fmt.Errorf("%w: %w", errDatabase, err)
+		}
+		return t, nil
+	})
+}
+
+// shared checks what a configuration says of other hosts.
+func (c *Config) shared() (s Shared, err error) {
+	s = Shared{c.Store, c.Address}
+	if c.Store == "" {
+		if c.Address != "" {
+			return s, fmt.Errorf("%w: address is for hosts that share a store: write store, too", daemon.ErrConfig)
+		}
+		if c.Limits.StoreMiB != 0 {
+			return s, fmt.Errorf("%w: limits.store_mib is for hosts that share a store: write store, too, or disk_mib", daemon.ErrConfig)
+		}
+		return s, nil
+	}
+	if !strings.HasPrefix(c.Store, "postgres://") && !strings.HasPrefix(c.Store, "postgresql://") { // it may have a password
+		return s, fmt.Errorf("%w: store: write postgres://role@host:5432/database?sslmode=verify-full", daemon.ErrConfig)
+	}
+	if s.Address == "" {
+		host, _, err := net.SplitHostPort(c.Listen.API)
+		if ip, bad := netip.ParseAddr(host); err != nil || host == "" || bad == nil && ip.IsUnspecified() {
+			return s, fmt.Errorf("%w: address is missing: write the URL at which the other function hosts reach this one, such as http://10.0.0.7:7401", daemon.ErrConfig)
+		}
+		s.Address = "http://" + c.Listen.API
+	}
+	u, err := url.Parse(s.Address)
+	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.RawQuery != "" || u.User != nil {
+		return s, fmt.Errorf("%w: address %.100q is no URL such as http://10.0.0.7:7401", daemon.ErrConfig, s.Address)
+	}
+	return s, nil
+}
+
+// reaches says what is missing where calls are refused as busy.
+func (s *Service) reaches() error {
+	if s.table == nil {
+		return nil
+	}
+	return lackOf(s.host.Ready())
+}
+
+// lackOf says which part a host misses that has not given a sign of life.
+func lackOf(err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, functions.ErrLeaving):
+		return err
+	case errors.Is(err, persist.ErrRolledBack):
+		return &httpapi.Lack{Part: httpapi.PartOperators, Err: fmt.Errorf("%w was put back to an older state: bring the newest one, or accept this one and restart all function hosts: %w", errDatabase, err)}
+	case errors.Is(err, persist.ErrRegister):
+		return &httpapi.Lack{Part: httpapi.PartCluster, Err: fmt.Errorf("calls are refused as busy until the cluster answers: %w", err)}
+	case errors.Is(err, persist.ErrNoRoom):
+		return &httpapi.Lack{Part: httpapi.PartDatabase, Err: fmt.Errorf("calls that write data are refused until %w has room: %w", errDatabase, err)}
+	}
+	return &httpapi.Lack{Part: httpapi.PartDatabase, Err: fmt.Errorf("calls are refused as busy until %w answers: %w", errDatabase, err)}
+}

@@ -1,0 +1,61 @@
+package kdsd
+
+import (
+	"errors"
+	"log/slog"
+	"path/filepath"
+	"time"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/daemon"
+	"github.com/claviger/claviger/internal/clusterfile"
+	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// Check is clavigerd --check: it prints what Start would find wrong, wherever it runs.
+func Check(s *cli.Streams, file string, pinned api.ID, mode Mode) error {
+	return daemon.Check(s, file, func(c *Config) daemon.Log { return c.Log }, func(c *Config, f *daemon.Faults) {
+		root := attest.IntelRoot()
+		f.Collateral(&c.Collateral, root, time.Now())
+		c.Check(f, Platform{Place: &platform.Place{Root: root}, Pinned: pinned}, mode)
+	})
+}
+
+// Check notes what a start in the mode would find wrong. Of the place only the root of trust counts.
+func (c *Config) Check(f *daemon.Faults, p Platform, mode Mode) {
+	f.Listen("listen.peer", c.Listen.Peer)
+	f.Listen("listen.api", c.Listen.API)
+	f.Listen("listen.admin", c.Listen.Admin)
+	f.Listen("listen.ego", c.Listen.EGo)
+	f.ListenLater("listen.public", c.Listen.Public)
+	if c.Public.Certificate != "" {
+		f.Certificate("public.certificate", c.Public.Certificate, c.Public.Key, time.Now())
+	}
+	f.Directory("data", c.Data)
+	switch mode {
+	case Found, FoundDoomed:
+		f.Directory("cluster", filepath.Dir(c.Cluster))
+		g, err := c.plan(p, mode, slog.New(slog.DiscardHandler))
+		if err == nil {
+			err = g.Check(p.Root)
+		}
+		f.Add("genesis", err)
+		return
+	case Recover, Rehearse:
+		_, _, err := c.recovery(p, mode)
+		f.Add("recovery", err)
+	default:
+		if len(c.Join) == 0 {
+			f.Add("join", errors.New("join is missing: a node that joins a cluster needs the peer address of at least one member"))
+		}
+		if _, err := c.pin(p.Pinned); err != nil {
+			f.Add("cluster", err)
+			return
+		}
+	}
+	if file, err := clusterfile.Read(c.Cluster); err == nil {
+		f.Add("cluster", p.Join(file))
+	}
+}

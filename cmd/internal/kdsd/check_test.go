@@ -1,0 +1,55 @@
+package kdsd
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// What a start of clavigerd on hardware would refuse, it says on any machine.
+func TestCheckOfANode(t *testing.T) {
+	t.Parallel()
+	mode := Join
+	run := clitest.Program(func(s *cli.Streams) *cobra.Command {
+		return &cobra.Command{Use: "check FILE", Args: cobra.ExactArgs(1), RunE: func(_ *cobra.Command, args []string) error { return Check(s, args[0], api.ID{}, mode) }}
+	})
+	dir := t.TempDir()
+	file := filepath.Join(dir, "node.yaml")
+	const good = "slot: a\nlisten: {peer: '127.0.0.1:7101', api: '127.0.0.1:7201', admin: '127.0.0.1:7301'}\ndata: data\ncluster: cluster.json\ncollateral: {dir: collateral}\n"
+	genesis := "genesis:\n  name: production\n  node_policy: ['TD:" + strings.Repeat("ab", 48) + " RTMR1:" + strings.Repeat("cd", 48) + " RTMR2:" + strings.Repeat("ef", 48) + " SEC:SECURE']\n" +
+		"  operators:\n    threshold: 1\n    keys: ['" + strings.Repeat("d7", 32) + "']\n"
+	for _, c := range []struct {
+		name string
+		mode Mode
+		text string
+		want string // empty: nothing is wrong
+	}{
+		{"no cluster file", Join, good, "node.yaml:4: cluster: "},
+		{"nobody to join", Join, good, "node.yaml: join: "},
+		{"founding", FoundDoomed, good + genesis, ""},
+		{"founding without shares", Found, good + genesis, "genesis.operators.recipients is missing"},
+		{"founding with nothing", FoundDoomed, good, "genesis section"},
+		{"too high a threshold", FoundDoomed, good + strings.Replace(genesis, "threshold: 1", "threshold: 2", 1), "node.yaml:6: genesis: "},
+		{"a policy for debug enclaves", FoundDoomed, good + strings.Replace(genesis, "SEC:SECURE", "SEC:INSECURE", 1), "debug enclaves"},
+		{"no collateral", FoundDoomed, strings.Replace(good, "{dir: collateral}", "{}", 1) + genesis, "node.yaml:5: collateral: "},
+		{"a folder without a network that is missing", FoundDoomed, strings.Replace(good, "{dir: collateral}", "{dir: collateral, offline: true}", 1) + genesis, "node.yaml:5: collateral: "},
+		{"a recovery from nothing", Recover, good, "recovery section"},
+	} {
+		clitest.Write(t, file, c.text)
+		mode = c.mode
+		code, out, errs := run.Output(t, nil, "check", file)
+		if errs != "" || (code == 0) != (c.want == "") || !strings.Contains(out, c.want) {
+			t.Errorf("%s: exit code %d, %s%s", c.name, code, out, errs)
+		}
+	}
+	if list, err := os.ReadDir(dir); err != nil || len(list) != 1 {
+		t.Errorf("a check has written: %v, %v", list, err)
+	}
+}

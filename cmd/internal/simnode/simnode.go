@@ -1,0 +1,132 @@
+// Package simnode is clavigerd-sim, for its command and for tests that start nodes from their own binary.
+package simnode
+
+import (
+	"context"
+	"crypto/ed25519"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/daemon"
+	"github.com/claviger/claviger/cmd/internal/kdsd"
+	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/simcluster"
+	"github.com/claviger/claviger/internal/simworld"
+	"github.com/claviger/claviger/kds/node"
+)
+
+// config is a node's configuration and where it is simulated.
+type config struct {
+	kdsd.Config `yaml:",inline"`
+	Sim         simworld.Config `yaml:"sim"`
+	// OperatorKey is a file with the seed of the one simulated operator, 64 hex digits. Read only with --genesis; without it
+	// operators approve by file, as they do for clavigerd.
+	OperatorKey string `yaml:"operator_key"`
+
+	dir string
+}
+
+func (c *config) Resolve(dir string) error {
+	c.dir = dir
+	c.OperatorKey = cli.Below(dir, c.OperatorKey)
+	c.Archives = map[string]kdsd.Archive{"bolt": simcluster.BoltArchive}
+	return c.Config.Resolve(dir)
+}
+
+// Run runs clavigerd-sim, as cli.Main wants it.
+func Run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
+	s := &cli.Streams{Env: env, In: stdin, Out: stdout, Err: stderr}
+	var begin kdsd.ModeFlags
+	cmd := daemon.Command("clavigerd-sim CONFIG", "A key node on the simulator",
+		`Runs a key node on a simulated machine. It joins the cluster in the configuration's cluster file; with --genesis, once,
+it founds one and writes that file. The operator's signature is made with the key in the file operator_key; without one
+the node waits for people, who sign with 'claviger cluster approve'. The shares of the recovery key, which belong into the hands
+of as many people, lie below data/shares: in the clear, unless genesis.operators.recipients names whom to encrypt them to.
+
+With --recover it brings the cluster back from what the configuration's recovery section names, nodes that still live and archives,
+with the operators: see 'claviger cluster recover'. With --rehearse it sees that the shares work, changes nothing, and ends.`,
+		"  claviger sim init tour\n  clavigerd-sim --genesis tour/a.yaml\n  clavigerd-sim tour/b.yaml",
+		func(ctx context.Context, file string) error { return start(ctx, s, file, &begin) },
+		func(file string) error { return check(s, file, &begin) })
+	begin.Register(cmd.Flags())
+	return cli.Run(ctx, cmd, s, args)
+}
+
+func start(ctx context.Context, s *cli.Streams, file string, begin *kdsd.ModeFlags) error {
+	mode, err := begin.Mode()
+	if err != nil {
+		return err
+	}
+	c, log, err := daemon.Load(s, file, func(c *config) daemon.Log { return c.Log })
+	if err != nil {
+		return err
+	}
+	place, err := c.Sim.Start(c.dir, simworld.NodeImage)
+	if err != nil {
+		return &cli.UsageError{Err: err}
+	}
+	p := kdsd.Platform{Place: place, Records: map[string]node.Records{"bolt": simcluster.BoltRecords}}
+	if mode.Founds() && c.Genesis != nil { // without the section kdsd refuses, and says so
+		if p.Approve, err = approver(c, place.Root, log); err != nil {
+			return &cli.UsageError{Err: err}
+		}
+		p.Shares = kdsd.WriteShares(filepath.Join(c.Data, "shares"), log)
+	}
+	log.Warn(place.Warning)
+	return kdsd.Run(ctx, &c.Config, p, mode, log)
+}
+
+func check(s *cli.Streams, file string, begin *kdsd.ModeFlags) error {
+	mode, err := begin.Mode()
+	if err != nil {
+		return err
+	}
+	return daemon.Check(s, file, func(c *config) daemon.Log { return c.Log }, func(c *config, f *daemon.Faults) {
+		place, err := c.Sim.Open(c.dir)
+		if err != nil {
+			f.Add("sim", err)
+			return
+		}
+		p := kdsd.Platform{Place: &platform.Place{Root: place.World.Root()}, Records: map[string]node.Records{"bolt": simcluster.BoltRecords}}
+		if mode.Founds() && c.Genesis != nil {
+			_, err := approver(c, p.Root, slog.New(slog.DiscardHandler))
+			f.Add("operator_key", err)
+			p.Shares = kdsd.WriteShares("", nil) // is not called
+		}
+		c.Config.Check(f, p, mode)
+	})
+}
+
+// approver signs with the key in the configuration or, without one, leaves the genesis to people and files as clavigerd does.
+func approver(c *config, root attest.Root, log *slog.Logger) (func(context.Context, *node.Statement) ([]node.Approval, error), error) {
+	if c.OperatorKey == "" {
+		return c.ApproveByFile(log), nil
+	}
+	key, err := readOperator(c.OperatorKey)
+	if err != nil {
+		return nil, err
+	}
+	return node.ApproveWith(root, time.Now, key), nil
+}
+
+var errOperator = errors.New("operator_key")
+
+func readOperator(name string) (ed25519.PrivateKey, error) {
+	raw, err := (&cli.Streams{}).ReadText(name, 4096)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", errOperator, err)
+	}
+	seed, err := hex.DecodeString(strings.TrimSpace(string(raw)))
+	if err != nil || len(seed) != ed25519.SeedSize {
+		return nil, fmt.Errorf("%w: %s does not hold 64 hex digits", errOperator, name)
+	}
+	return ed25519.NewKeyFromSeed(seed), nil
+}

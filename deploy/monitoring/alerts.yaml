@@ -1,0 +1,174 @@
+# Alerts of Claviger's nodes and function hosts, for Prometheus:
+#
+#   rule_files: [alerts.yaml]
+#   scrape_configs:
+#     - job_name: claviger        # the rules want this name, or one that begins with it
+#       static_configs: [{targets: ['kds-a.internal:7301', 'kds-b.internal:7301', 'fn.internal:7402']}]
+#
+# One job for each cluster. Each text names the cause, and what to type.
+groups:
+  - name: claviger
+    rules:
+      - alert: ClavigerMajorityGone
+        # Of the targets that were nodes in the last week, none leads, and none follows a leader. One that is missing says nothing about the others.
+        expr: count by (job) (up and on (job, instance) last_over_time(claviger_raft_leader[7d])) unless on (job) (claviger_raft_leader == 1) unless on (job) (claviger_ready == 1 and on (job, instance) claviger_raft_leader)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: No node of the cluster has a leader, so nothing is written and no key is released
+          description: Most nodes are gone or cut off, or Prometheus reaches none of them. End no process of a node that still runs, because its memory may have the last copy of the keys. Type 'claviger cluster status', and repair the network or the machines. If most nodes have ended, read docs/recovery.md before you start or stop any.
+
+      - alert: ClavigerMemberSilent
+        expr: claviger_node_member_answers == 0
+        for: 5m # a machine that starts again for an update takes less
+        labels: {severity: critical}
+        annotations:
+          summary: The node in slot {{ $labels.slot }} does not answer its leader
+          description: Stop no other node until it is back. Look at its machine and its log. If its process has ended, start it again. If it runs, its memory has the keys, so end it only when 'claviger cluster may-stop {{ $labels.slot }}' says yes.
+
+      - alert: ClavigerDown
+        expr: up{job=~"claviger.*"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Nothing answers at {{ $labels.instance }}
+          description: The process has ended, or its admin address cannot be reached from here. Type 'systemctl status clavigerd', or claviger-fn, on that machine.
+
+      - alert: ClavigerNotReady
+        expr: claviger_missing == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is not ready: {{ $labels.part }}"
+          description: "The reason is on one line: curl http://{{ $labels.instance }}/readyz. The table of docs/operations.md says what to look at."
+
+      - alert: ClavigerStoreFailed
+        expr: claviger_raft_failed == 1
+        labels: {severity: critical}
+        annotations:
+          summary: The store of {{ $labels.instance }} has stopped by itself
+          description: Its disk is full or broken, or its archive server is away. The keys are in the memory of this process, so do not end it before 'claviger cluster may-stop SLOT' says yes. Then repair the disk, and start the node again.
+
+      - alert: ClavigerHalted
+        expr: claviger_raft_halted == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is older than the cluster, and serves nothing"
+          description: It has met a log entry that its build does not know. Install the build of the other nodes, and start it again. 'claviger cluster status' shows the feature level.
+
+      - alert: ClavigerCloneAlarm
+        expr: increase(claviger_node_clone_alarms_total[15m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: Two machines claim one slot of the cluster
+          description: If you did not start a second process, somebody runs a copy of your machine. The log of {{ $labels.instance }} says CLONE ALARM, with the slot. Find the machine, or type 'claviger cluster remove SLOT'.
+
+      - alert: ClavigerUnfitMember
+        expr: increase(claviger_node_unfit_member_alarms_total[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: The platform of a node is revoked, or behind the node policy
+          description: The log of {{ $labels.instance }} says UNFIT MEMBER, with the reason. This alert ends after an hour, also if nothing has changed. Update the firmware of that machine, or replace it.
+
+      - alert: ClavigerCollateralOld
+        # Intel issues it for 30 days, and a node is admitted by that of the last three.
+        expr: claviger_node_collateral_left_seconds < 27 * 86400 and claviger_node_collateral_left_seconds >= 7 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has had no newer collateral for days"
+          description: While that lasts, a node that restarts is not admitted again, so restart none. The log says why the source does not answer. 'claviger collateral fetch' tries it by hand.
+
+      - alert: ClavigerCollateralEnds
+        expr: claviger_node_collateral_left_seconds < 7 * 86400 and claviger_node_collateral_left_seconds != 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ if gt $value 0.0 }}The collateral of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}{{ else }}The collateral of {{ $labels.instance }} has ended, and it gives nobody keys{{ end }}"
+          description: A node without collateral in force gives nobody keys. The log says why the source of collateral does not answer. 'claviger collateral fetch' tries it by hand, and 'claviger collateral import' takes a file from elsewhere.
+
+      - alert: ClavigerNextEvaluation
+        expr: claviger_node_next_evaluation_refused > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Machines that get keys today and get none by Intel's next evaluation: {{ $value }}"
+          description: "'claviger cluster status' says from when, which updates are missing, and whether nodes of the cluster are among them. Update the firmware of these machines before. The log of {{ $labels.instance }} says the same."
+
+      - alert: ClavigerCertificateEnds
+        expr: claviger_certificate_left_seconds < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "A certificate ({{ $labels.use }}) of {{ $labels.instance }} {{ if gt $value 0.0 }}ends in {{ $value | humanizeDuration }}{{ else }}has ended, or is missing{{ end }}"
+          description: "public: renew the files of public.certificate; the node reads them again. pccs: name the new certificate of the PCCS in collateral.ca_file, and restart the nodes one by one."
+
+      - alert: ClavigerRegistersFull
+        expr: claviger_node_registers / claviger_node_registers_limit > 0.9
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: There is hardly room for more registers of {{ $labels.owner }}
+          description: New stores are refused when it is used up. 'claviger cluster registers' counts those of a policy or a constraint. Delete stores that nobody needs with the app that made them, which removes their registers.
+
+      - alert: ClavigerReleaseQuota
+        expr: claviger_node_release_quota_used / claviger_node_release_quota > 0.5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has released {{ $value | humanizePercentage }} of the keys for constraints that its quota has for a day"
+          description: When it is used up, apps with a constraint wait for keys, and those with a policy do not. Look for an app that restarts without end, or for a stranger who fills the log. The log of {{ $labels.instance }} names machines that have used up their own quota. 'claviger cluster quotas' changes the quotas, and a policy for your app gives it a quota of its own.
+
+      - alert: ClavigerReleasesRefused
+        expr: rate(claviger_kds_requests_total{operation="release", code="quota_used"}[15m]) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses keys, because a quota is used up"
+          description: The log of {{ $labels.instance }} says whose, and which machine asks. If that is an app of yours, see why it asks so often, or raise the quota with 'claviger cluster quotas'. If it is not, nothing is to be done.
+
+      - alert: ClavigerMemberBehind
+        expr: claviger_raft_peer_lag > 10000
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Server {{ $labels.peer }} is {{ $value }} entries behind
+          description: Its disk or its network is slow. It does not help to survive the loss of another node. 'claviger cluster status' shows its slot.
+
+      - alert: ClavigerLeaderChanges
+        expr: max by (job) (increase(claviger_raft_leader_changes_total[15m])) > 5
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster changes its leader again and again
+          description: The network between the nodes, or the disks of most of them, are slow at times. Compare claviger_raft_archive_write_seconds and claviger_raft_commit_seconds of the nodes.
+
+      - alert: ClavigerNoQuorum
+        # An election refuses some requests, too. The node is ready again after that.
+        expr: sum by (job, instance) (rate(claviger_kds_requests_total{code="no_quorum"}[5m])) > 0 and on (job, instance) claviger_ready == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses requests, because too few nodes answer it"
+          description: It is cut off from the others, or most nodes are gone. Apps that know other nodes go there. Type 'claviger cluster status' on its machine and on another one, and compare.
+
+      - alert: ClavigerQuotesRefused
+        expr: rate(claviger_node_quotes_refused_total[15m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} turns connections away, because its TEE makes quotes too slowly"
+          description: Apps of an older build want a quote for each connection, and so do peers whose clock is far off. Update the apps, and compare the clocks.
+
+      - alert: ClavigerFunctionData
+        # The first of its kind makes the counter, so it has no increase.
+        expr: increase(claviger_fn_calls_total{outcome=~"storage_failed|storage_rolled_back"}[15m]) > 0 or (claviger_fn_calls_total{outcome=~"storage_failed|storage_rolled_back"} unless claviger_fn_calls_total offset 15m)
+        labels: {severity: critical}
+        annotations:
+          summary: "Functions of {{ $labels.instance }} cannot use their data: {{ $labels.outcome }}"
+          description: "storage_rolled_back: somebody has put back an older state of the files or of the database. Put the newest one back. If it is lost, read docs/backups.md. storage_failed: the disk or the database refuses. The log of {{ $labels.instance }} names the project and the reason."
+
+      - alert: ClavigerUpdateUnfinished
+        expr: min by (job) (claviger_node_known_feature_level) > max by (job) (claviger_node_feature_level)
+        for: 6h
+        labels: {severity: info}
+        annotations:
+          summary: The cluster keeps to an older feature level than its nodes know
+          description: A slot is held by a node of an older build, which may be off. 'claviger cluster status' shows the level of each. Update that node, or type 'claviger cluster remove SLOT'.

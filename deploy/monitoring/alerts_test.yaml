@@ -1,0 +1,196 @@
+# promtool test rules alerts_test.yaml
+rule_files: [alerts.yaml]
+evaluation_interval: 1m
+tests:
+  - name: a healthy cluster says nothing
+    interval: 1m
+    input_series:
+      - {series: 'up{job="claviger", instance="a:7301"}', values: 1x60}
+      - {series: 'claviger_ready{job="claviger", instance="a:7301"}', values: 1x60}
+      - {series: 'claviger_missing{job="claviger", instance="a:7301", part="quorum"}', values: 0x60}
+      - {series: 'claviger_raft_leader{job="claviger", instance="a:7301"}', values: 1x60}
+      - {series: 'claviger_raft_leader{job="claviger", instance="b:7301"}', values: 0x60}
+      - {series: 'claviger_raft_failed{job="claviger", instance="a:7301"}', values: 0x60}
+      - {series: 'claviger_raft_halted{job="claviger", instance="a:7301"}', values: 0x60}
+      - {series: 'claviger_raft_peer_lag{job="claviger", instance="a:7301", peer="5b1d"}', values: 0+7x60}
+      - {series: 'claviger_raft_leader_changes_total{job="claviger", instance="a:7301"}', values: 0 0 0 1x57}
+      - {series: 'claviger_node_member_answers{job="claviger", instance="a:7301", slot="b"}', values: 1x60}
+      - {series: 'claviger_node_clone_alarms_total{job="claviger", instance="a:7301"}', values: 0x60}
+      - {series: 'claviger_node_unfit_member_alarms_total{job="claviger", instance="a:7301"}', values: 0x60}
+      - {series: 'claviger_node_quotes_refused_total{job="claviger", instance="a:7301"}', values: 3x60}
+      - {series: 'claviger_node_collateral_left_seconds{job="claviger", instance="a:7301"}', values: 2505600x60}
+      - {series: 'claviger_node_collateral_left_seconds{job="claviger", instance="new:7301"}', values: 0x60}
+      - {series: 'claviger_certificate_left_seconds{job="claviger", instance="a:7301", use="public"}', values: 5000000x60}
+      - {series: 'claviger_node_registers{job="claviger", instance="a:7301", owner="policies"}', values: 5000x60}
+      - {series: 'claviger_node_registers_limit{job="claviger", instance="a:7301", owner="policies"}', values: 1048576x60}
+      - {series: 'claviger_kds_requests_total{job="claviger", instance="a:7301", operation="release", code="ok"}', values: 0+100x60}
+      - {series: 'claviger_kds_requests_total{job="claviger", instance="a:7301", operation="release", code="quota_used"}', values: 0x30 5x30} # one client, for a moment
+      - {series: 'claviger_node_release_quota{job="claviger", instance="a:7301"}', values: 20000000x60}
+      - {series: 'claviger_node_release_quota_used{job="claviger", instance="a:7301"}', values: 9000000x60}
+      - {series: 'claviger_node_release_quota{job="claviger", instance="b:7301"}', values: 0x60} # before its level
+      - {series: 'claviger_node_release_quota_used{job="claviger", instance="b:7301"}', values: 0x60}
+      - {series: 'claviger_kds_requests_total{job="claviger", instance="a:7301", operation="release", code="no_quorum"}', values: 0x44 1x4 2x4 3x8} # elections of an update
+      - {series: 'claviger_node_feature_level{job="claviger", instance="a:7301"}', values: 8x60}
+      - {series: 'claviger_node_known_feature_level{job="claviger", instance="a:7301"}', values: 9x60}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 59m, exp_samples: []}
+
+  - name: a node dies, and its leader names the slot
+    interval: 1m
+    input_series:
+      - {series: 'up{job="claviger", instance="b:7301"}', values: 1x10 0x20}
+      - {series: 'claviger_raft_leader{job="claviger", instance="a:7301"}', values: 1x60}
+      - {series: 'claviger_node_member_answers{job="claviger", instance="a:7301", slot="b"}', values: 1x10 0x20}
+      - {series: 'claviger_node_member_answers{job="claviger", instance="a:7301", slot="c"}', values: 1x6 0x3 1x20} # starts again for an update
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 10m, exp_samples: []}
+      - expr: count by (alertname, slot, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="ClavigerDown", instance="b:7301"}', value: 1}
+          - {labels: '{alertname="ClavigerMemberSilent", instance="a:7301", slot="b"}', value: 1}
+
+  - name: the majority is gone
+    interval: 1m
+    input_series:
+      - {series: 'up{job="claviger", instance="a:7301"}', values: 1x30}
+      - {series: 'claviger_ready{job="claviger", instance="a:7301"}', values: 1x5 0x20}
+      - {series: 'claviger_ready{job="claviger", instance="fn:7402"}', values: 1x30} # a function host tells nothing about the nodes
+      - {series: 'claviger_raft_leader{job="claviger", instance="a:7301"}', values: 1x5 0x20}
+      - {series: 'claviger_missing{job="claviger", instance="a:7301", part="quorum"}', values: 0x5 1x20}
+      - {series: 'claviger_raft_leader{job="claviger-test", instance="x:7301"}', values: 1x30}
+      - {series: 'claviger_kds_requests_total{job="claviger", instance="a:7301", operation="release", code="no_quorum"}', values: 0x5 0+5x20}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="ClavigerMajorityGone", job="claviger"}', value: 1}
+          - {labels: '{alertname="ClavigerNoQuorum", job="claviger"}', value: 1}
+          - {labels: '{alertname="ClavigerNotReady", job="claviger"}', value: 1}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: ClavigerNotReady
+        exp_alerts:
+          - exp_labels: {job: claviger, instance: 'a:7301', part: quorum, severity: warning}
+            exp_annotations:
+              summary: "a:7301 is not ready: quorum"
+              description: "The reason is on one line: curl http://a:7301/readyz. The table of docs/operations.md says what to look at."
+
+  - name: Prometheus does not reach the leader, and the others follow it
+    interval: 1m
+    input_series:
+      - {series: 'up{job="claviger", instance="a:7301"}', values: 1x5 0x40}
+      - {series: 'up{job="claviger", instance="b:7301"}', values: 1x45}
+      - {series: 'claviger_raft_leader{job="claviger", instance="a:7301"}', values: 1x5 stale}
+      - {series: 'claviger_ready{job="claviger", instance="a:7301"}', values: 1x5 stale}
+      - {series: 'claviger_raft_leader{job="claviger", instance="b:7301"}', values: 0x45}
+      - {series: 'claviger_ready{job="claviger", instance="b:7301"}', values: 1x45}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{labels: '{alertname="ClavigerDown"}', value: 1}]
+
+  - name: all nodes end at the same time, and one starts again
+    interval: 1m
+    input_series:
+      - {series: 'up{job="claviger", instance="a:7301"}', values: 1x5 0x40}
+      - {series: 'up{job="claviger", instance="b:7301"}', values: 1x5 0x5 1x35}
+      - {series: 'claviger_raft_leader{job="claviger", instance="a:7301"}', values: 1x5 stale}
+      - {series: 'claviger_raft_leader{job="claviger", instance="b:7301"}', values: 0x5 stale}
+      - {series: 'claviger_ready{job="claviger", instance="b:7301"}', values: 1x5 stale _x5 0x33}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="ClavigerDown", instance="a:7301"}', value: 1}
+          - {labels: '{alertname="ClavigerMajorityGone"}', value: 1}
+
+  - name: the source of collateral is away, for four days, for weeks, and for too long
+    interval: 1m
+    input_series: # of each a part only: hours say as much as weeks, and take less time to test
+      - {series: 'claviger_node_collateral_left_seconds{job="claviger", instance="a:7301"}', values: 2400000x60 2200000x100 600000x30 -3600x30}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 59m, exp_samples: []}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 150m
+        exp_samples: [{labels: '{alertname="ClavigerCollateralOld"}', value: 1}]
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 180m
+        exp_samples: [{labels: '{alertname="ClavigerCollateralEnds"}', value: 1}]
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 215m
+        exp_samples: [{labels: '{alertname="ClavigerCollateralEnds"}', value: 1}]
+    alert_rule_test:
+      - eval_time: 215m
+        alertname: ClavigerCollateralEnds
+        exp_alerts:
+          - exp_labels: {job: claviger, instance: 'a:7301', severity: critical}
+            exp_annotations:
+              summary: The collateral of a:7301 has ended, and it gives nobody keys
+              description: A node without collateral in force gives nobody keys. The log says why the source of collateral does not answer. 'claviger collateral fetch' tries it by hand, and 'claviger collateral import' takes a file from elsewhere.
+
+  - name: what one number says
+    interval: 1m
+    input_series:
+      - {series: 'claviger_raft_failed{job="claviger", instance="a:7301"}', values: 1x60}
+      - {series: 'claviger_raft_halted{job="claviger", instance="b:7301"}', values: 1x60}
+      - {series: 'claviger_node_clone_alarms_total{job="claviger", instance="a:7301"}', values: 0x50 1x10}
+      - {series: 'claviger_node_unfit_member_alarms_total{job="claviger", instance="a:7301"}', values: 0x50 1x10}
+      - {series: 'claviger_certificate_left_seconds{job="claviger", instance="a:7301", use="public"}', values: 86400x60}
+      - {series: 'claviger_node_registers{job="claviger", instance="a:7301", owner="constraints"}', values: 500000x60}
+      - {series: 'claviger_node_registers_limit{job="claviger", instance="a:7301", owner="constraints"}', values: 524288x60}
+      - {series: 'claviger_raft_peer_lag{job="claviger", instance="a:7301", peer="5b1d"}', values: 20000x60}
+      - {series: 'claviger_raft_leader_changes_total{job="claviger", instance="a:7301"}', values: 0+1x60}
+      - {series: 'claviger_node_quotes_refused_total{job="claviger", instance="a:7301"}', values: 0+1x60}
+      - {series: 'claviger_node_next_evaluation_refused{job="claviger", instance="a:7301"}', values: 7x70}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 60m
+        exp_samples:
+          - {labels: '{alertname="ClavigerCertificateEnds"}', value: 1}
+          - {labels: '{alertname="ClavigerCloneAlarm"}', value: 1}
+          - {labels: '{alertname="ClavigerHalted"}', value: 1}
+          - {labels: '{alertname="ClavigerLeaderChanges"}', value: 1}
+          - {labels: '{alertname="ClavigerMemberBehind"}', value: 1}
+          - {labels: '{alertname="ClavigerNextEvaluation"}', value: 1}
+          - {labels: '{alertname="ClavigerQuotesRefused"}', value: 1}
+          - {labels: '{alertname="ClavigerRegistersFull"}', value: 1}
+          - {labels: '{alertname="ClavigerStoreFailed"}', value: 1}
+          - {labels: '{alertname="ClavigerUnfitMember"}', value: 1}
+
+  - name: strangers fill the log, until their quota is used up
+    interval: 1m
+    input_series:
+      - {series: 'claviger_node_release_quota{job="claviger", instance="a:7301"}', values: 20000000x60}
+      - {series: 'claviger_node_release_quota_used{job="claviger", instance="a:7301"}', values: 0+1000000x20 20000000x60}
+      - {series: 'claviger_kds_requests_total{job="claviger", instance="a:7301", operation="release", code="quota_used"}', values: 0x20 0+1000x60}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 15m, exp_samples: []}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 17m
+        exp_samples: [{labels: '{alertname="ClavigerReleaseQuota"}', value: 1}]
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 55m
+        exp_samples: [{labels: '{alertname="ClavigerReleaseQuota"}', value: 1}, {labels: '{alertname="ClavigerReleasesRefused"}', value: 1}]
+
+  - name: a database comes back at an older state, and one call notices
+    interval: 1m
+    input_series:
+      - {series: 'claviger_fn_calls_total{job="claviger", instance="fn:7402", outcome="answered"}', values: 0+9x60}
+      - {series: 'claviger_fn_calls_total{job="claviger", instance="fn:7402", outcome="storage_rolled_back"}', values: _x20 1x40}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 19m, exp_samples: []}
+      - expr: count by (alertname, instance, outcome) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="ClavigerFunctionData", instance="fn:7402", outcome="storage_rolled_back"}', value: 1}]
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 50m, exp_samples: []}
+
+  - name: a slot holds up the feature level
+    interval: 1m
+    input_series:
+      - {series: 'claviger_node_feature_level{job="claviger", instance="a:7301"}', values: 8x400}
+      - {series: 'claviger_node_known_feature_level{job="claviger", instance="a:7301"}', values: 9x400}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 6h10m
+        exp_samples: [{labels: '{alertname="ClavigerUpdateUnfinished"}', value: 1}]
