@@ -33,8 +33,9 @@ func BenchmarkRegisters(b *testing.B) {
 	}
 	for _, callers := range []int{1, 16, 256} {
 		b.Run(fmt.Sprint(callers), func(b *testing.B) {
-			rates := map[string]float64{}
+			all := rounds{}
 			for b.Loop() {
+				rates := map[string]float64{}
 				for _, scene := range scenes {
 					round++
 					calls := make([]func() error, callers)
@@ -45,10 +46,10 @@ func BenchmarkRegisters(b *testing.B) {
 					rates[scene.name] = rate
 					b.Logf("%-20s %7.0f/s, p50 %7.2f ms, p99 %7.2f ms", scene.name, rate, percentile(took, 50), percentile(took, 99))
 				}
+				all.add("commits/swap", rates["commit"]/rates["swap, one enclave"])
+				all.add("commits/swap-of-many", rates["commit"]/rates["swap, many enclaves"])
 			}
-			b.ReportMetric(rates["commit"]/rates["swap, one enclave"], "commits/swap")
-			b.ReportMetric(rates["commit"]/rates["swap, many enclaves"], "commits/swap-of-many")
-			b.ReportMetric(0, "ns/op")
+			all.report(b)
 		})
 	}
 }

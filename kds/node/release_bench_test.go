@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"net"
 	"net/http"
 	"slices"
@@ -82,8 +83,9 @@ func BenchmarkRelease(b *testing.B) {
 	}
 	for _, callers := range []int{1, 16, 256} {
 		b.Run(fmt.Sprint(callers), func(b *testing.B) {
-			rates := map[string]float64{}
+			all := rounds{}
 			for b.Loop() {
+				rates, p50 := map[string]float64{}, map[string]float64{}
 				for _, scene := range scenes {
 					calls := make([]func() error, callers)
 					if scene.name == overNew {
@@ -97,17 +99,34 @@ func BenchmarkRelease(b *testing.B) {
 						v.http.CloseIdleConnections()
 					}
 					open = nil
-					rates[scene.name] = rate
-					b.Logf("%-26s %7.0f/s, p50 %7.2f ms, p99 %7.2f ms, %4.0f µs of processor time each", scene.name, rate, percentile(took, 50), percentile(took, 99),
+					rates[scene.name], p50[scene.name] = rate, percentile(took, 50)
+					b.Logf("%-26s %7.0f/s, p50 %7.2f ms, p99 %7.2f ms, %4.0f µs of processor time each", scene.name, rate, p50[scene.name], percentile(took, 99),
 						float64(used.Microseconds())/float64(len(took)))
 				}
+				all.add("of-constant", rates["release"]/rates["constant"])
+				all.add("of-constant-in-frames", rates["release in frames"]/rates["constant in frames"])
+				all.add("in-frames-of-constant", rates["release in frames"]/rates["constant"])
+				all.add("of-constant-at-most", rates["commit and constant"]/rates["constant"])
+				all.add("ms-beyond-commit", p50["release in frames"]-p50["commit"])
 			}
-			b.ReportMetric(rates["release"]/rates["constant"], "of-constant")
-			b.ReportMetric(rates["release in frames"]/rates["constant in frames"], "of-constant-in-frames")
-			b.ReportMetric(rates["commit and constant"]/rates["constant"], "of-constant-at-most")
-			b.ReportMetric(0, "ns/op")
+			all.report(b)
 		})
 	}
+}
+
+// rounds has the figure of each round of a benchmark, by unit.
+type rounds map[string][]float64
+
+func (r rounds) add(unit string, figure float64) { r[unit] = append(r[unit], figure) }
+
+// report gives the median of each unit as a metric, and logs its range.
+func (r rounds) report(b *testing.B) {
+	for _, unit := range slices.Sorted(maps.Keys(r)) {
+		all := slices.Sorted(slices.Values(r[unit]))
+		b.ReportMetric(all[len(all)/2], unit)
+		b.Logf("%s: median %.2f, from %.2f to %.2f", unit, all[len(all)/2], all[0], all[len(all)-1])
+	}
+	b.ReportMetric(0, "ns/op")
 }
 
 // measure runs all calls at once, again and again, after one of each that does not count. It also returns the processor time that this
