@@ -67,9 +67,21 @@ type headEntry struct {
 	state   byte
 	version uint64
 	digest  [32]byte
+	lead    uint64 // of the heads, when the entry was written
 }
 
-// id names the version. It never comes again, also if its state is accepted once more.
+// leadOf is how far the register of the heads is ahead of their version. Only an accepted backup changes that. It grows by more than the number
+// of versions that are lost.
+func leadOf(tx *Tx) uint64 { return tx.base.registered - tx.base.version }
+
+// then returns the entry of the next version. After a backup of the heads it skips all numbers that the lost versions may have had, as a register
+// does. Otherwise a lost version, or a transaction that began on one, would count as the next.
+func (e headEntry) then(tx *Tx, digest [32]byte) headEntry {
+	lost := int64(leadOf(tx) - e.lead) // negative if a recovered cluster has lost entries
+	return headEntry{here, e.version + 1 + uint64(max(lost, -lost)), digest, leadOf(tx)}
+}
+
+// id names the version. A state that is accepted once more has another one.
 func (e *headEntry) id() [32]byte {
 	return sha256.Sum256(framing.Fields("claviger/persist/newest/v1", binary.BigEndian.AppendUint64(nil, e.version), e.digest[:]))
 }
@@ -79,11 +91,15 @@ const (
 	arriving = 1 // counts when the store's own register has been removed
 	here     = 2
 
-	entrySize = 1 + 8 + 32
+	entrySize = 1 + 8 + 32 // and 8 for a lead that is not 0
 )
 
 func (e *headEntry) encode() []byte {
-	return append(binary.BigEndian.AppendUint64([]byte{e.state}, e.version), e.digest[:]...)
+	b := append(binary.BigEndian.AppendUint64([]byte{e.state}, e.version), e.digest[:]...)
+	if e.lead != 0 {
+		b = binary.BigEndian.AppendUint64(b, e.lead)
+	}
+	return b
 }
 
 func readEntry(tx *Tx, key []byte) (e headEntry, err error) {
@@ -91,10 +107,14 @@ func readEntry(tx *Tx, key []byte) (e headEntry, err error) {
 	if err != nil || !ok {
 		return e, err
 	}
-	if len(b) != entrySize || b[0] != arriving && b[0] != here {
+	if len(b) != entrySize && len(b) != entrySize+8 || b[0] != arriving && b[0] != here {
 		return e, fmt.Errorf("%w: a head has %d bytes", ErrCorrupt, len(b))
 	}
-	return headEntry{state: b[0], version: binary.BigEndian.Uint64(b[1:]), digest: [32]byte(b[9:])}, nil
+	e = headEntry{state: b[0], version: binary.BigEndian.Uint64(b[1:]), digest: [32]byte(b[9:])}
+	if len(b) > entrySize {
+		e.lead = binary.BigEndian.Uint64(b[entrySize:])
+	}
+	return e, nil
 }
 
 func (h *Heads) read(ctx context.Context, key []byte) (e headEntry, err error) {
@@ -186,16 +206,15 @@ func (h *Heads) make(tx *Tx, steps []headStep, out []error, looked bool) error {
 			out[i] = fmt.Errorf("%w: the store is on its way already", ErrConflict)
 			continue
 		case s.arrives != nil:
-			e.state = arriving
+			e = headEntry{arriving, s.version, s.digest, leadOf(tx)}
 		case next:
-			e.state = here
+			e = e.then(tx, s.digest)
 		case e.version == s.version && e.digest == s.digest:
 			continue
 		default:
 			out[i] = fmt.Errorf("%w: version %d is the newest, and %d was to come", ErrConflict, e.version, s.version)
 			continue
 		}
-		e.version, e.digest = s.version, s.digest
 		if err := tx.Put(s.key, e.encode()); err != nil {
 			return err
 		}
@@ -345,7 +364,7 @@ func (r *gathered) move(ctx context.Context, v *version) {
 		err = r.own.Remove(ctx, v.registered, v.digest)
 	}
 	if err == nil {
-		r.newest.Store(&headEntry{arriving, v.registered, v.digest})
+		r.newest.Store(&headEntry{state: arriving, version: v.registered, digest: v.digest})
 	}
 	r.stays.Store(err != nil && !errors.Is(err, ErrConflict))
 }
@@ -418,7 +437,7 @@ func (r *gathered) accept(ctx context.Context, refused error) (again bool, err e
 		if err != nil || e.orElsewhere() != *newest {
 			return err
 		}
-		e = headEntry{here, newest.version + 1, digest}
+		e = newest.then(tx, digest)
 		return tx.Put(r.key, e.encode())
 	})
 	if err == nil {

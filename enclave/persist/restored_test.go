@@ -1,0 +1,81 @@
+package persist_test
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+	"testing/synctest"
+
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+)
+
+// restore puts back a backup of the whole table, with the store a in it, and people accept it.
+func (g *gatherer) restore(table, backup *persisttest.Table) {
+	g.t.Helper()
+	table.PutBack("heads", backup)
+	table.PutBack("a", backup)
+	letTake(g.t, g.top, refused(g.t, g.options("heads", g.top)))
+}
+
+// TestLostChangesStayLost: people have accepted a backup of the whole table. The next version of a store may have been on its way when the backup was
+// made, so it counts if the table has it. The host cannot bring back what came after that one.
+func TestLostChangesStayLost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table := new(persisttest.Table)
+		g := newGatherer(t, table)
+		m := mustCreate(t, g.at(g.mustHost(), "a"))
+		var past []*persisttest.Table
+		for i := range 4 {
+			mustPut(t, m, "v", fmt.Sprint(i))
+			past = append(past, table.Clone())
+		}
+		for range 2 { // the same backup can be needed again
+			g.restore(table, past[0])
+			table.PutBack("a", past[1])
+			m = mustOpen(t, g.at(g.mustHost(), "a"))
+			for _, lost := range past[2:] {
+				table.PutBack("a", lost)
+				refused(t, g.at(g.mustHost(), "a"))
+			}
+			table.PutBack("a", past[1])
+			mustPut(t, m, "w", "new")
+			if got := contents(t, mustOpen(t, g.at(g.mustHost(), "a"))); got != "v=1 w=new" {
+				t.Errorf("it has %s", got)
+			}
+			past = append(past, table.Clone())
+		}
+	})
+}
+
+// TestWriterFromBeforeARestore: the host stops a process in the middle of a transaction. It lets the process go on when the store has had as many
+// commits after a restore as the restore has lost. The transaction does not replace these commits.
+func TestWriterFromBeforeARestore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table := new(persisttest.Table)
+		g := newGatherer(t, table)
+		m := mustCreate(t, g.at(g.mustHost(), "a"))
+		mustPut(t, m, "v", "backup")
+		backup := table.Clone()
+		mustPut(t, m, "v", "lost")
+		tx, err := m.Begin(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer tx.Rollback()
+		if err := tx.Put([]byte("late"), nil); err != nil {
+			t.Fatal(err)
+		}
+
+		g.restore(table, backup)
+		h := g.mustHost()
+		mustPut(t, mustOpen(t, g.at(h, "a")), "v", "confirmed")
+		mustPut(t, mustCreate(t, g.at(h, "b")), "the heads", "go on")
+		if err := tx.Commit(t.Context()); !errors.Is(err, persist.ErrRolledBack) {
+			t.Errorf("the transaction of before: %v", err)
+		}
+		if got := contents(t, mustOpen(t, g.at(g.mustHost(), "a"))); got != "v=confirmed" {
+			t.Errorf("it has %s", got)
+		}
+	})
+}
