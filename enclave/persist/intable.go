@@ -291,6 +291,7 @@ func (p *inTable) newest(ctx context.Context, known *version, least uint64, adop
 	for round := range maxRounds {
 		var digest [32]byte
 		var err error
+		before := n
 		n, digest, err = p.registered(ctx)
 		behind := errors.Is(err, ErrUnconfirmed) && !p.readOnly
 		switch {
@@ -313,6 +314,11 @@ func (p *inTable) newest(ctx context.Context, known *version, least uint64, adop
 			}
 			continue
 		}
+		if round > 0 && n > before { // others commit faster than this host asks, so the table may never show what the register has held
+			if held := p.held(ctx, v, n, digest); held != nil && held.version >= max(least, known.version) {
+				return held, nil
+			}
+		}
 		done, err := p.judge(ctx, v, n, digest, adopt)
 		if err != nil {
 			return nil, err
@@ -322,6 +328,21 @@ func (p *inTable) newest(ctx context.Context, known *version, least uint64, adop
 		}
 	}
 	return nil, p.rolledBack(v, n) // the register does not follow
+}
+
+// held returns the version before v that the register has held, or nil if the table does not show it.
+func (p *inTable) held(ctx context.Context, v *version, n uint64, digest [32]byte) *version {
+	if v.registered <= n || v.registered-n >= v.version {
+		return nil
+	}
+	h, err := p.table.Head(ctx, p.name, v.version-(v.registered-n))
+	if err != nil {
+		return nil
+	}
+	if v, err = p.parse(h); err != nil || v.against(n, digest) != newest {
+		return nil
+	}
+	return v
 }
 
 // rolledBack is the error of a state that people can accept, with the command for that.

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -104,6 +106,44 @@ func TestHostDiesBeforeConfirming(t *testing.T) {
 		}
 		if got := contents(t, b); got != "a=2 b=1" {
 			t.Errorf("in the end: %q", got)
+		}
+	})
+}
+
+// far is a table that a question takes long to reach.
+type far struct{ *persisttest.Table }
+
+func (f far) Head(ctx context.Context, store string, version uint64) (persist.Head, error) {
+	time.Sleep(10 * time.Millisecond)
+	return f.Table.Head(ctx, store, version)
+}
+
+// TestSlowHostBesideABusyOne: others commit several times while a host asks the table once. That host reads all that was confirmed before, and does
+// not take the store for an old one.
+func TestSlowHostBesideABusyOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table, register := new(persisttest.Table), new(persisttest.Register)
+		busy := mustCreate(t, tableOptions(t, table, register))
+		var confirmed atomic.Int64
+		ctx, stop := context.WithCancel(t.Context())
+		var writing sync.WaitGroup
+		defer writing.Wait()
+		defer stop()
+		writing.Go(func() {
+			for ctx.Err() == nil {
+				mustPut(t, busy, "n", fmt.Sprint(confirmed.Load()+1))
+				confirmed.Add(1)
+				time.Sleep(3 * time.Millisecond)
+			}
+		})
+		slow := mustOpen(t, tableOptions(t, far{table}, register))
+		for range 3 {
+			time.Sleep(10 * time.Millisecond)
+			before := confirmed.Load()
+			got := contents(t, slow)
+			if n, err := strconv.ParseInt(strings.TrimPrefix(got, "n="), 10, 64); err != nil || n < before {
+				t.Errorf("it reads %s after %d commits", got, before)
+			}
 		}
 	})
 }
