@@ -242,6 +242,7 @@ func (o *others) claim(ctx context.Context, l *Letter) (mine bool, err error) {
 			return err
 		}
 		o.seen.Store(true)
+		o.attend()      // the goroutine may have ended while this transaction waited
 		if b.closed() { // else leave waits for this transaction
 			return ErrClosed
 		}

@@ -591,3 +591,28 @@ func TestOthersChangeBeside(t *testing.T) {
 		}
 	})
 }
+
+// TestNextBehindALongTransaction: an instance that had to wait for its store before it got a letter still gives signs of life, and keeps the letter.
+func TestNextBehindALongTransaction(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		branches := newBranches(t, 2, nil)
+		a, b := branches[0], branches[1]
+		a.person().send("later", "x")
+		go func() {
+			if err := a.store.Update(t.Context(), func(*persist.Tx) error { time.Sleep(3500 * time.Millisecond); return nil }); err != nil {
+				t.Error(err)
+			}
+		}()
+		synctest.Wait()
+		l := a.next()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if _, err := b.Next(ctx); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("another instance gets the letter, too: %v", err)
+		}
+		if err := l.Acknowledge(t.Context(), nil); err != nil {
+			t.Error(err)
+		}
+	})
+}
