@@ -342,15 +342,15 @@ func restore(ctx context.Context, b *backup.Backup, dir string, replace bool) (o
 
 // fill puts a backup into an empty directory. If it fails, the directory is empty again.
 func fill(ctx context.Context, b *backup.Backup, dir string) (err error) {
+	list := filepath.Join(dir, backup.ListName)
+	if err := durable.Create(list, []byte(backup.Unfinished), 0o644); err != nil {
+		return err // another restore may have been first: its files stay
+	}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, wipe(dir))
 		}
 	}()
-	list := filepath.Join(dir, backup.ListName)
-	if err := durable.Create(list, []byte(backup.Unfinished), 0o644); err != nil {
-		return err
-	}
 	if err := b.Restore(ctx, dir); err != nil {
 		return err
 	}

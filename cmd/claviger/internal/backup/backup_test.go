@@ -146,3 +146,19 @@ func TestWrongWaysToAsk(t *testing.T) {
 		t.Errorf("left behind: %s", got)
 	}
 }
+
+// TestTwoRestoresAtOnce: both commands have found the directory empty. The later one takes nothing away from the first.
+func TestTwoRestoresAtOnce(t *testing.T) {
+	t.Parallel()
+	b, _ := oneStore(t)
+	dir := t.TempDir()
+	if err := fill(t.Context(), b, dir); err != nil {
+		t.Fatal(err)
+	}
+	if err := fill(t.Context(), b, dir); !errors.Is(err, os.ErrExist) {
+		t.Errorf("the later one: %v", err)
+	}
+	if got := names(t, dir); got != "backup.json notes.a" {
+		t.Errorf("the directory has %q", got)
+	}
+}
