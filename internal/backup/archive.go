@@ -58,7 +58,8 @@ func (w *Writer) Store(ctx context.Context, mo *persist.Moment, files persist.Fi
 
 // LeaveOut notes why a store is not in the backup.
 func (w *Writer) LeaveOut(name string, why error) {
-	w.Left = append(w.Left, Left{name, strings.Join(strings.Fields(why.Error()), " ")})
+	reason := strings.ToValidUTF8(why.Error(), "?") // other bytes do not come back from JSON as they were signed
+	w.Left = append(w.Left, Left{name, strings.Join(strings.Fields(reason), " ")})
 }
 
 // measured counts and hashes what is written.

@@ -15,6 +15,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/claviger/claviger/enclave/persist"
@@ -361,7 +362,12 @@ func TestDoor(t *testing.T) {
 	during := func() {}
 	var fails error
 	handler := http.Handler(http.NotFoundHandler())
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { handler.ServeHTTP(w, r) }))
+	var serving sync.RWMutex // read while a request is served
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		serving.RLock()
+		defer serving.RUnlock()
+		handler.ServeHTTP(w, r)
+	}))
 	defer server.Close()
 	if err := Fetch(t.Context(), dir, "", Request{}, io.Discard); !errors.Is(err, ErrNotRunning) {
 		t.Errorf("nothing runs there: %v", err)
@@ -424,7 +430,9 @@ func TestDoor(t *testing.T) {
 	if err := fetch(closed); err == nil || strings.Contains(err.Error(), "the process") {
 		t.Errorf("a disk that takes no backup: %v", err)
 	}
+	serving.Lock() // the client has given up before the door has ended that backup
 	during, fails = func() {}, errors.New("the disk has failed")
+	serving.Unlock()
 	if err := fetch(io.Discard); err == nil || !strings.Contains(err.Error(), "the disk has failed") {
 		t.Errorf("a backup that fails on the way: %v", err)
 	}
@@ -433,5 +441,19 @@ func TestDoor(t *testing.T) {
 	}
 	if raw, err := os.ReadFile(filepath.Join(dir, accessName)); err != nil || !strings.Contains(string(raw), "http://127.0.0.1:7/backup") {
 		t.Errorf("a listener for all addresses: %s, %v", raw, err)
+	}
+}
+
+// The reason why a store is left out may name a path that is not UTF-8. The signature holds all the same.
+func TestReasonOfAnyBytes(t *testing.T) {
+	t.Parallel()
+	var raw bytes.Buffer
+	w := NewWriter(&raw, Manifest{App: "shop", Cluster: api.ID{1}, Constraint: "C:aa"})
+	w.LeaveOut("shop", errors.New("open /srv/caf\xe9/shop.a: input/output error"))
+	if err := w.Close(signer); err != nil {
+		t.Fatal(err)
+	}
+	if err := check(keep(t, "b", raw.Bytes())); err != nil {
+		t.Error(err)
 	}
 }
