@@ -116,12 +116,12 @@ func (a *App) run(ctx context.Context) error {
 		defer watch.Wait()
 		defer stop()
 	}
-	a.Log.Info("ready", "app", a.cfg.Name, "runs_on", a.TEE.Kind(), "policy", a.Policy)
 	handler, ended, err := a.offerBackups(ctx, mux)
 	if err != nil { // the disk may be full, and its data can still be read
 		a.Log.Warn("'claviger backup create' does not work until the app starts again", "error", err)
 		handler, ended = mux, func() {}
 	}
+	a.Log.Info("ready", "app", a.cfg.Name, "runs_on", a.TEE.Kind(), "policy", a.Policy)
 	err = a.serve(ctx, handler)
 	ended()
 	if a.cfg.Stop != nil {

@@ -39,8 +39,11 @@ func TestBackupOfAnApp(t *testing.T) {
 	note(running.App, "", "one")
 	note(running.App, "archive", "long ago")
 	running.Stop()
-	running = old.Start(diary)
+	again, serves := diary, make(chan struct{}) // Start returns a moment before the app takes backups
+	again.Logger = slog.New(slog.NewTextHandler(onText{"msg=ready", func() { close(serves) }}, nil))
+	running = old.Start(again)
 	note(running.App, "", "two")
+	<-serves
 
 	name := filepath.Join(t.TempDir(), "b")
 	f, err := os.Create(name)
