@@ -5,7 +5,8 @@
 // by other means that a connection is in frames; package ratls names a protocol in its handshake.
 //
 // What is carried is one whole message: method, target, host, headers and body, or status, headers and body. There are no streams,
-// trailers or upgrades. The headers Date and Content-Length are those of HTTP's own framing, and are left out.
+// trailers or upgrades. The headers Date and Content-Length are those of HTTP's own framing, and are left out. A handler ends a
+// connection with the header "Connection: close", as in HTTP/2: requests that have arrived are still answered.
 //
 // # Format
 //

@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -167,6 +168,9 @@ func (c *serverConn) answer(j *job, w *writer) {
 	}
 	j.cancel()
 	w.WriteHeader(http.StatusOK)
+	if slices.Contains(w.header["Connection"], "close") { // the client hears of it before it has this answer
+		c.drain()
+	}
 	c.mu.Lock() // the client may send its next request as soon as it has this answer
 	delete(c.running, j.id)
 	c.held -= len(j.raw)

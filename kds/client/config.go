@@ -72,7 +72,8 @@ type Config struct {
 	Net func(ctx context.Context, network, addr string) (net.Conn, error)
 	// AttemptTimeout bounds one attempt at one endpoint; zero means DefaultAttemptTimeout.
 	AttemptTimeout time.Duration
-	// Reattest is the age of connections at which they are replaced; zero means DefaultReattest.
+	// Reattest is the age of connections at which they are replaced; zero means DefaultReattest. Nodes end an enclave's connection
+	// after 15 minutes in any case.
 	Reattest time.Duration
 }
 

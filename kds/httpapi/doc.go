@@ -6,6 +6,9 @@
 // body is read. A request reaches the [Service] only when its body is within the limit, is one JSON value without unknown
 // or repeated keys, and passes the bounds of its type.
 //
+// An enclave's channel ends with the first answer after 15 minutes, so the enclave has to show evidence again. A channel that is still
+// open after 20 minutes gets "busy" in place of answers.
+//
 // Every answer says the revision of the API that the node speaks, and a reply has only what its client knows: package api says how
 // the API grows.
 //

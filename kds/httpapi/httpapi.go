@@ -191,6 +191,9 @@ func allowed(router *mux.Router, r *http.Request) (methods []string) {
 // ratls.Listener: handlers find the peer through its ConnContext.
 func Server(h http.Handler, log *slog.Logger) *http.Server {
 	s := httpserver.Server{Handler: h, Log: log, Quiet: true, Read: 15 * time.Second, Write: 30 * time.Second, Idle: 2 * time.Minute}.New()
+	s.ConnContext = func(ctx context.Context, _ net.Conn) context.Context {
+		return context.WithValue(ctx, openedKey{}, time.Now())
+	}
 	ratls.ConfigureServer(s) // HTTP/1.1 and HTTP/2, and the peer in the context
 	return s
 }
@@ -225,6 +228,9 @@ func (h *handler) call(rt route, w http.ResponseWriter, r *http.Request) (reply 
 			reply, err = nil, panicError(v)
 		}
 	}()
+	if err := checkAge(r.Context(), w); err != nil {
+		return nil, err
+	}
 	if !h.public[rt.name()] {
 		if _, err := evidence(r.Context()); err != nil {
 			return nil, err

@@ -1,0 +1,64 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// A client that never renews its channels has to show evidence again, and none of its requests fails for that.
+func TestNodeEndsOldChannels(t *testing.T) {
+	for name, transport := range map[string]func(c *Client) *ratls.Transport{
+		"frames":   func(c *Client) *ratls.Transport { return c.transport },
+		"HTTP/2":   func(c *Client) *ratls.Transport { return c.dialer(Protocol).HTTP2Transport() },
+		"HTTP/1.1": func(c *Client) *ratls.Transport { return c.dialer(Protocol).HTTP1Transport() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inSite(t, func(s *site) {
+				var p protocols
+				s.node("a:1", p.node)
+				c := s.client([]string{"a:1"}) // its clock stands still
+				c.transport = transport(c)
+				for i := range 25 { // for 20 minutes
+					if got := p.ask(s, c); len(got) != 1 {
+						s.Errorf("call %d takes %d requests", i, len(got))
+					}
+					time.Sleep(50 * time.Second)
+				}
+				if d := s.net.dialled(); len(d) != 2 {
+					s.Errorf("%d handshakes", len(d))
+				}
+			})
+		})
+	}
+}
+
+// A channel that is kept open by requests which reach no endpoint gets no key in the end.
+func TestOldChannelGetsNoKey(t *testing.T) {
+	inSite(t, func(s *site) {
+		s.node("a:1")
+		c := s.client([]string{"a:1"})
+		for range 25 {
+			res, _, err := c.send(s.Context(), "a:1", http.MethodGet, "/none", encoded{})
+			if err != nil {
+				s.Fatal(err)
+			}
+			res.Body.Close()
+			time.Sleep(50 * time.Second)
+		}
+		ask := func(ctx context.Context) error {
+			return c.attempt(ctx, "a:1", call{http.MethodPost, "/v1/keys", keyRequest, new(api.KeyReply), func(uint64) error { return nil }})
+		}
+		if p, ok := errors.AsType[*api.Problem](ask(s.Context())); !ok || fateOf(p) != later {
+			s.Errorf("on the old channel: %v", p)
+		}
+		if err := ask(s.Context()); err != nil || len(s.net.dialled()) != 2 {
+			s.Errorf("after %d handshakes: %v", len(s.net.dialled()), err)
+		}
+	})
+}
