@@ -2,6 +2,7 @@ package grub
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -27,16 +28,19 @@ func init() { // the commands run others, so the table cannot be made in one exp
 		"menuentry": menuEntry, "submenu": menuEntry, "setparams": setParams, "shift": shift, "return": leave, "break": leave, "continue": leave,
 		"search": search, "search.fs_uuid": searchOne, "search.fs_label": searchOne, "search.file": searchOne,
 		"linux": linux, "linuxefi": linux, "initrd": initrd, "initrdefi": initrd, "loadfont": loadFont, "blscfg": blsCfg,
-		"true": always(true), "false": always(false),
-	}
-	// They measure nothing, and change nothing that a configuration could see.
-	for _, name := range []string{"echo", "terminal_input", "terminal_output", "serial", "terminfo", "clear", "sleep", "save_env", "background_color", "play"} {
-		commands[name] = always(true)
+		"true": always(true), "false": always(false), "echo": always(true), "clear": always(true), "sleep": always(true),
 	}
 	for name, sets := range asks {
 		commands[name] = func(r *run, c call) (value, error) {
 			reason := "the outcome of " + quote(strings.Join(append([]string{name}, c.args...), " "))
+			if name == "play" && len(c.args) == 1 {
+				return value{}, fmt.Errorf("%w: a tune from a file", ErrUnsupported)
+			}
+			r.saved = r.saved || name == "save_env"
 			for _, variable := range sets(c.args) {
+				if slices.Contains([]string{"prefix", "lang", "locale_dir", "theme"}, variable) { // see set
+					return value{}, fmt.Errorf("%w: the variable %s from %s", ErrUnsupported, variable, name)
+				}
 				r.env[variable] = value{unknown: reason}
 			}
 			return value{unknown: reason}, nil
@@ -49,6 +53,7 @@ var asks = map[string]func(args []string) []string{
 	"fwsetup": none, "keystatus": none, "cpuid": none, "hwmatch": func([]string) []string { return []string{"match"} },
 	"gptpriority": func(args []string) []string { return args[min(2, len(args)):] },
 	"smbios":      options, "probe": options, "regexp": options,
+	"terminal_input": none, "terminal_output": none, "serial": none, "terminfo": none, "save_env": none, "background_color": none, "play": none,
 }
 
 // quote makes one word of a text, for GRUB and for the shell that people copy it to.
@@ -71,7 +76,13 @@ func options(args []string) (names []string) {
 }
 
 func always(ok bool) func(*run, call) (value, error) {
-	return func(*run, call) (value, error) { return exit(ok), nil }
+	return func(*run, call) (value, error) { return truth(ok), nil }
+}
+
+// ignored is missing for the commands that succeed without their file.
+func ignored(err error) (value, error) {
+	_, err = missing(err)
+	return exit(true), err
 }
 
 func set(r *run, c call) (value, error) {
@@ -130,6 +141,9 @@ func loadEnv(r *run, c call) (value, error) {
 		}
 		args = args[1:]
 	}
+	if r.saved {
+		return value{}, fmt.Errorf("%w: load_env after save_env, which changes the file", ErrUnsupported)
+	}
 	events := r.boot.Events
 	raw, err := r.open(file)
 	if err != nil {
@@ -165,7 +179,7 @@ func source(r *run, c call) (value, error) {
 		return exit(false), nil
 	}
 	if _, err := r.stat(args[0]); err != nil {
-		return missing(err)
+		return ignored(err)
 	}
 	return exit(true), r.config(args[0])
 }
@@ -177,7 +191,7 @@ func configFile(r *run, c call) (value, error) {
 		return exit(false), nil
 	}
 	if _, err := r.stat(args[0]); err != nil {
-		return missing(err)
+		return ignored(err)
 	}
 	inner, err := r.within()
 	if err != nil {
@@ -200,8 +214,12 @@ func insmod(r *run, c call) (value, error) {
 	if r.machine.Program.has(args[0]) {
 		return exit(true), nil
 	}
-	if _, err := r.stat(r.env["prefix"].text + "/x86_64-efi/" + args[0] + ".mod"); err != nil {
-		return missing(err)
+	file := args[0]
+	if strings.IndexAny(file, "/(") != 0 {
+		file = r.env["prefix"].text + "/x86_64-efi/" + file + ".mod"
+	}
+	if _, err := r.stat(file); err != nil {
+		return ignored(err)
 	}
 	return value{}, fmt.Errorf("%w: GRUB reads its module %s from the disk", ErrUnsupported, args[0])
 }
@@ -300,7 +318,10 @@ func leave(r *run, c call) (value, error) {
 			return r.status, nil
 		}
 		n, ok := number(args, 0)
-		return exit(ok && n == 0), nil
+		if !ok {
+			return failed, nil
+		}
+		return value{text: strconv.Itoa(n)}, nil
 	case "continue":
 		r.again = true
 	default:
@@ -350,7 +371,7 @@ func search(r *run, c call) (value, error) {
 	if id == "" { // --set took the last word
 		id, variable = variable, "root"
 	}
-	return r.search(kind == "--file" || kind == "-f", id, variable, hints)
+	return r.search(kind == "--file" || kind == "-f", kind == "--label" || kind == "-l", id, variable, hints)
 }
 
 // searchOne is search in the form that grub-install writes: what, variable, hints.
@@ -363,10 +384,10 @@ func searchOne(r *run, c call) (value, error) {
 	if len(args) > 1 {
 		variable = args[1]
 	}
-	return r.search(c.name == "search.file", args[0], variable, args[min(2, len(args)):])
+	return r.search(c.name == "search.file", c.name == "search.fs_label", args[0], variable, args[min(2, len(args)):])
 }
 
-func (r *run) search(file bool, id, variable string, hints []string) (value, error) {
+func (r *run) search(file, label bool, id, variable string, hints []string) (value, error) {
 	found := ""
 	for _, p := range r.machine.Partitions {
 		if !file {
@@ -385,7 +406,8 @@ func (r *run) search(file bool, id, variable string, hints []string) (value, err
 		found = p.Name
 	}
 	if !file {
-		found = r.partition(id, hints)
+		found = r.partition(label, id, hints)
+		r.ids[volume{found, label}] = id
 		if found == "" {
 			return value{}, fmt.Errorf("%w: which partition has the file system %s", ErrUnknown, id)
 		}
@@ -396,9 +418,15 @@ func (r *run) search(file bool, id, variable string, hints []string) (value, err
 	return exit(found != ""), nil
 }
 
+// volume stands for the label of a partition, or for its UUID.
+type volume struct {
+	partition string
+	label     bool
+}
+
 // partition is the one that has a file system: as the caller says, as a hint says, or the only one beside GRUB's own. A hint at a volume of LVM, RAID
-// or encryption says that it is none of the partitions, and one with FAT may be GRUB's own.
-func (r *run) partition(id string, hints []string) string {
+// or encryption says that it is none of the partitions, and one with FAT may be GRUB's own. A partition has only one UUID, and one label.
+func (r *run) partition(label bool, id string, hints []string) string {
 	if name, ok := r.machine.Known[id]; ok {
 		return name
 	}
@@ -411,9 +439,9 @@ func (r *run) partition(id string, hints []string) string {
 			others = append(others, p.Name)
 		}
 	}
-	volume := func(hint string) bool { return strings.Contains(hint, "/") }
+	logical := func(hint string) bool { return strings.Contains(hint, "/") }
 	fat := len(id) == len("ABCD-1234") && id[4] == '-'
-	if len(others) == 1 && !fat && !slices.ContainsFunc(hints, volume) {
+	if len(others) == 1 && !fat && !slices.ContainsFunc(hints, logical) && cmp.Or(r.ids[volume{others[0], label}], id) == id {
 		return others[0]
 	}
 	return ""

@@ -57,9 +57,13 @@ type Boot struct {
 
 // Boot follows GRUB from its first configuration file to the kernel of the default entry. Nobody chooses another one at the menu.
 func (m *Machine) Boot() (*Boot, error) {
-	r := &run{machine: m, scope: &scope{env: map[string]value{}, exported: map[string]bool{"root": true, "prefix": true}}, functions: map[string]function{}}
+	r := &run{machine: m, scope: &scope{env: map[string]value{}, exported: map[string]bool{"root": true, "prefix": true}}, functions: map[string]function{},
+		ids: map[volume]string{}}
 	for name, text := range environment {
 		r.env[name], r.exported[name] = value{text: text}, true
+	}
+	for _, name := range []string{"cmdpath", "fw_path", "lockdown", "shim_lock"} {
+		r.env[name], r.exported[name] = value{unknown: "the firmware and the version of GRUB"}, true
 	}
 	r.env["root"] = value{text: m.Start}
 	directory := "(" + m.Start + ")" + m.Program.Prefix
@@ -101,7 +105,7 @@ func (r *run) place(name string) (*Partition, string, error) {
 			return nil, "", fs.ErrInvalid
 		}
 	} else {
-		root := r.env["root"]
+		root := r.variable("root")
 		if root.unknown != "" {
 			return nil, "", fmt.Errorf("%w: %s", ErrUnknown, root.unknown)
 		}

@@ -23,14 +23,17 @@ type script struct {
 	text  string
 }
 
-// newScript reads a configuration file. GRUB leaves out the lines that begin with #, also within strings and blocks.
+// newScript reads a configuration file. GRUB leaves out carriage returns, and the lines that begin with #, also within strings and blocks.
 func newScript(name string, raw []byte) (*script, error) {
 	if len(raw) > maxScript {
 		return nil, fmt.Errorf("%w: %s has %d bytes, at most %d are read", ErrScript, name, len(raw), maxScript)
 	}
+	if slices.Contains(raw, 0) {
+		return nil, fmt.Errorf("%w: %s has a zero byte", ErrScript, name)
+	}
 	s := &script{name: name}
 	var b strings.Builder
-	for i, line := range strings.SplitAfter(string(raw), "\n") {
+	for i, line := range strings.SplitAfter(strings.ReplaceAll(string(raw), "\r", ""), "\n") {
 		if !strings.HasPrefix(line, "#") {
 			b.WriteString(line)
 			s.lines = append(s.lines, i+1)
@@ -56,6 +59,7 @@ const (
 	literal  partKind = iota
 	variable          // $name, which is split at blanks
 	quoted            // "$name", which is not
+	wildcard          // * or ? without quotes
 )
 
 // part is a piece of a word: text, or the name of a variable.
@@ -200,6 +204,10 @@ func (p *parser) word() error {
 				return err
 			}
 			w = append(w, part{variable, name})
+		case '*', '?':
+			plain = false
+			flush()
+			w = append(w, part{wildcard, string(c)})
 		default:
 			text.WriteByte(c)
 		}
@@ -309,6 +317,9 @@ func (p *parser) list() ([]statement, error) {
 			continue
 		}
 		if p.next.mark != "" || reserved[p.next.bare] {
+			if len(all) == 0 && p.depth > 1 { // only a whole file may be empty
+				return nil, p.unexpected()
+			}
 			return all, nil
 		}
 		s, err := p.statement()
@@ -333,6 +344,9 @@ func (p *parser) expect(what string) error {
 func (p *parser) statement() (statement, error) {
 	switch kind := p.next.bare; kind {
 	case "if", "for", "while", "until", "function":
+		if kind == "function" && p.depth > 1 {
+			return statement{}, p.errorf(p.next.at, "a function within a block")
+		}
 		s := statement{at: p.next.at, kind: kind}
 		err := p.advance()
 		if err == nil {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -71,11 +72,13 @@ type run struct {
 	text      int // bytes
 	read      int64
 	depth     int
-	loops     int  // that run
-	breaks    int  // how many of them end
-	again     bool // the last of them goes on with its next round
-	returned  bool // from a function
-	loaded    bool // a kernel
+	loops     int               // that run
+	breaks    int               // how many of them end
+	again     bool              // the last of them goes on with its next round
+	returned  bool              // from a function
+	loaded    bool              // a kernel
+	saved     bool              // save_env has changed a file
+	ids       map[volume]string // that searches have found
 }
 
 // placed is an error with the line that it comes from.
@@ -117,7 +120,7 @@ func (r *run) config(name string) error {
 		return err
 	}
 	if !strings.HasPrefix(name, "(") {
-		name = "(" + r.env["root"].text + ")" + name
+		name = "(" + r.variable("root").text + ")" + name
 	}
 	before := map[string]value{}
 	for variable, text := range map[string]string{"config_file": name, "config_directory": name[:max(strings.LastIndexByte(name, '/'), 0)]} {
@@ -204,7 +207,9 @@ func (r *run) statement(s *script, c *statement) error {
 			return err
 		}
 		for _, w := range words {
-			r.env[c.name] = value{text: w}
+			if err := r.set(c.name, w); err != nil {
+				return r.fail(s, c.at, err)
+			}
 			if err := r.list(s, c.then); err != nil {
 				return err
 			}
@@ -262,17 +267,32 @@ func (r *run) command(s *script, c *statement) error {
 		return r.fail(s, c.at, err)
 	}
 	if known, ok := r.machine.Known[strings.Join(args, " ")]; ok && status.unknown != "" {
-		status = value{text: known}
+		code, err := strconv.ParseUint(known, 10, 31)
+		if err != nil {
+			return r.fail(s, c.at, fmt.Errorf("%w: %s is an exit code, and %q is none", ErrUnknown, status.unknown, known))
+		}
+		status = value{text: strconv.FormatUint(code, 10)}
 	}
 	if invert && status.unknown == "" {
-		status = exit(status.text != "0")
+		status = truth(status.text != "0")
 	}
 	r.status = status
 	return nil
 }
 
+// failed is the status of a command that ends with an error. Its number differs between file systems and versions.
+var failed = value{text: "failed"}
+
 // exit is the status of a command that succeeds or not.
 func exit(ok bool) value {
+	if ok {
+		return truth(true)
+	}
+	return failed
+}
+
+// truth is the status of a test.
+func truth(ok bool) value {
 	if ok {
 		return value{text: "0"}
 	}
@@ -304,41 +324,62 @@ func (r *run) call(c call) (value, error) {
 func (r *run) expand(s *script, at int, words []word) ([]string, error) {
 	var args []string
 	for _, w := range words {
-		current, any := "", false // an argument that is being put together
-		for _, p := range w {
-			if p.kind == literal {
-				current, any = current+p.text, true
-				continue
-			}
-			values, err := r.values(p)
-			if err != nil {
-				return nil, r.fail(s, at, err)
-			}
-			for i, rest := range values {
-				if err := r.spend(valueSize + len(rest)); err != nil {
-					return nil, r.fail(s, at, err)
-				}
-				if i > 0 {
-					args, current = append(args, current), ""
-				}
-				if p.kind == quoted {
-					current, any = current+rest, true
-					continue
-				}
-				for rest != "" {
-					end := strings.IndexAny(rest+" ", blanks)
-					current, any = current+rest[:end], true
-					if rest = strings.TrimLeft(rest[end:], blanks); rest != "" {
-						args, current = append(args, current), ""
-					}
-				}
-			}
+		more, pattern, err := r.arguments(w)
+		if err == nil && pattern && r.machine.Program.has("regexp") && slices.ContainsFunc(more, isPattern) {
+			err = fmt.Errorf("%w: a pattern for names of files", ErrUnsupported)
 		}
-		if any {
-			args = append(args, current)
+		if err != nil {
+			return nil, r.fail(s, at, err)
 		}
+		args = append(args, more...)
 	}
 	return args, nil
+}
+
+// isPattern reports whether GRUB's module regexp would put names of files in the place of an argument without quotes.
+func isPattern(arg string) bool {
+	return strings.ContainsAny(arg, "*?") && strings.ContainsAny(arg[:1], "/(*")
+}
+
+// arguments are those that a word stands for. Wild says that one has * or ? without quotes.
+func (r *run) arguments(w word) (args []string, wild bool, err error) {
+	current, any := "", false // an argument that is being put together
+	for _, p := range w {
+		if p.kind == literal || p.kind == wildcard {
+			current, any, wild = current+p.text, true, wild || p.kind == wildcard
+			continue
+		}
+		values, err := r.values(p)
+		if err != nil {
+			return nil, false, err
+		}
+		for i, text := range values {
+			if err := r.spend(valueSize + len(text)); err != nil {
+				return nil, false, err
+			}
+			if i > 0 {
+				args, current = append(args, current), ""
+			}
+			if p.kind == quoted {
+				current, any = current+text, true
+				continue
+			}
+			first := true
+			for field := range strings.FieldsFuncSeq(text, func(c rune) bool { return strings.ContainsRune(blanks, c) }) {
+				if !first {
+					if err := r.spend(valueSize); err != nil {
+						return nil, false, err
+					}
+					args, current = append(args, current), ""
+				}
+				current, any, first, wild = current+field, true, false, wild || strings.ContainsAny(field, "*?")
+			}
+		}
+	}
+	if any {
+		args = append(args, current)
+	}
+	return args, wild, nil
 }
 
 // blanks separate arguments.
@@ -358,6 +399,11 @@ func (r *run) values(p part) ([]string, error) {
 
 func (r *run) variable(name string) value {
 	switch {
+	case name == "?" && r.status == failed:
+		if known, ok := r.machine.Known[name]; ok {
+			return value{text: known}
+		}
+		return value{unknown: "the number of GRUB's error"}
 	case name == "?":
 		return r.status
 	case name == "#":
@@ -379,6 +425,9 @@ func (r *run) variable(name string) value {
 
 // set gives a variable a value. Some of them make GRUB read files.
 func (r *run) set(name, text string) error {
+	if inner, ok := strings.CutPrefix(text, "("); ok && name == "root" && strings.HasSuffix(inner, ")") {
+		text = strings.TrimSuffix(inner, ")")
+	}
 	r.env[name] = value{text: text}
 	switch name {
 	case "prefix":
@@ -390,8 +439,10 @@ func (r *run) set(name, text string) error {
 		}
 		short, _, _ := strings.Cut(language, "_")
 		for _, name := range []string{language, short} {
-			if _, err := r.stat(directory + "/" + name + ".mo"); name != "" && !errors.Is(err, fs.ErrNotExist) {
-				return fmt.Errorf("%w: messages in the language %s", ErrUnsupported, language)
+			for _, ending := range []string{".mo", ".mo.gz", ".gmo"} {
+				if _, err := r.stat(directory + "/" + name + ending); name != "" && !errors.Is(err, fs.ErrNotExist) {
+					return fmt.Errorf("%w: messages in the language %s", ErrUnsupported, language)
+				}
 			}
 		}
 	case "theme":
@@ -416,7 +467,11 @@ func (r *run) menu() error {
 		return fmt.Errorf("%w: the default entry depends on %s", ErrUnknown, choice.unknown)
 	}
 	first, rest := cutChoice(choice.text)
-	e := r.entries[r.find(first)]
+	n := r.find(first)
+	if strings.IndexAny(first, "0123456789") == 0 && n != r.numbered(leading(first)) {
+		return fmt.Errorf("%w: the default entry %q. Some versions of GRUB take it for a number, and others for a name", ErrUnsupported, first)
+	}
+	e := r.entries[n]
 	chosen := strings.ReplaceAll(e.id, ">", ">>")
 	if before := r.env["chosen"].text; before != "" {
 		chosen = before + ">" + chosen
@@ -431,9 +486,7 @@ func (r *run) menu() error {
 		r.scope = inner
 		defer func() { r.scope = outer }()
 	}
-	if rest != "" {
-		r.env["default"] = value{text: rest}
-	}
+	r.env["default"] = value{text: rest}
 	r.params = e.args
 	if err := r.source(e.source); err != nil {
 		return err
@@ -467,8 +520,13 @@ func (r *run) find(choice string) int {
 			return i
 		}
 	}
-	if n, err := strconv.ParseUint(choice, 0, 31); err == nil && int(n) < len(r.entries) {
-		return int(n)
+	return r.numbered(leading(choice))
+}
+
+// numbered returns the number of an entry if there is such an entry, and otherwise that of the first.
+func (r *run) numbered(n int64) int {
+	if n < 0 || n >= int64(len(r.entries)) {
+		return 0
 	}
-	return 0
+	return int(n)
 }

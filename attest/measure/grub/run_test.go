@@ -99,7 +99,7 @@ func TestLanguage(t *testing.T) {
 		{"function f {\n echo $1 $#\n shift\n echo $1\n return\n echo never\n}\nf a b; echo $?", "f a b|echo a 2|shift|echo b|return|echo 0"},
 		{"# not measured\nload_env\necho $saved_entry $empty.", "load_env|echo first ."},
 		{"if [ -s $prefix/none ]; then echo a; fi", "[ -s (hd0,gpt2)/boot/grub/none ]"},
-		{"insmod ext2; insmod missing; echo $?", "insmod ext2|insmod missing|echo 1"},
+		{"insmod ext2; insmod missing; echo $?", "insmod ext2|insmod missing|echo 0"},
 		{"if [ 2 -gt 10 ]; then echo a; fi; if [ 3 -le 3 ]; then echo b; fi", "[ 2 -gt 10 ]|[ 3 -le 3 ]|echo b"},
 		{"if [ \\( a = b -o a = a \\) -a c ]; then echo b; fi", "[ ( a = b -o a = a ) -a c ]|echo b"},
 		{"echo \\\n a", "echo a"},

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"regexp"
 	"strconv"
 	"strings"
 )
@@ -11,14 +12,14 @@ import (
 // test is the command [, whose last argument is then ]. GRUB reads its arguments from left to right: -a binds tighter than -o.
 func test(r *run, c call) (value, error) {
 	args := c.args
-	if c.name == "[" {
-		args = args[:max(len(args)-1, 0)]
+	if n := len(args) - 1; n >= 0 && args[n] == "]" {
+		args = args[:n]
 	}
 	ok, rest, err := r.test(args, 0)
 	if err == nil && len(rest) > 0 {
 		err = fmt.Errorf("%w: ) in a test without (", ErrScript)
 	}
-	return exit(ok), err
+	return truth(ok), err
 }
 
 func (r *run) test(args []string, depth int) (ok bool, rest []string, err error) {
@@ -36,6 +37,9 @@ func (r *run) test(args []string, depth int) (ok bool, rest []string, err error)
 			}
 			if strings.HasPrefix(args[1], "-nt") || strings.HasPrefix(args[1], "-ot") {
 				return false, nil, fmt.Errorf("%w: a comparison of the times of files", ErrUnsupported)
+			}
+			if args[1] == "-pgt" || args[1] == "-plt" {
+				return false, nil, fmt.Errorf("%w: a comparison with %s", ErrUnsupported, args[1])
 			}
 		}
 		if len(args) > 1 {
@@ -110,14 +114,12 @@ func compare(a, operator, b string) (holds, known bool) {
 	return false, false
 }
 
+// leadingNumber is one as C writes it, at the start of a text.
+var leadingNumber = regexp.MustCompile(`^-?(0x[0-9a-fA-F]+|0[0-7]+|[1-9][0-9]*)`)
+
 // leading is the number that a text begins with, or 0.
 func leading(s string) int64 {
-	s = strings.TrimLeft(s, " \t\n")
-	end := 0
-	for end < len(s) && (s[end] >= '0' && s[end] <= '9' || end == 0 && s[end] == '-') {
-		end++
-	}
-	n, _ := strconv.ParseInt(s[:end], 10, 64) // a text without a number is 0 for GRUB too
+	n, _ := strconv.ParseInt(leadingNumber.FindString(strings.TrimLeft(s, blanks)), 0, 64) // a text without a number is 0 for GRUB too
 	return n
 }
 

@@ -1,0 +1,98 @@
+package grub
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// GRUB does something here that the files do not decide, or that is not followed. A guess would give registers that no machine has.
+func TestNoGuesses(t *testing.T) {
+	t.Parallel()
+	for config, want := range map[string]error{
+		// GRUB's grammar has no empty lists, and functions only at the top.
+		"if true; then fi":                       ErrScript,
+		"function f {\n}":                        ErrScript,
+		"menuentry x { }":                        ErrScript,
+		"if true; then function f { true; }; fi": ErrScript,
+		"echo a\x00b":                            ErrScript,
+
+		"if [ -f $cmdpath/more.cfg ]; then true; fi":  ErrUnknown,
+		`if [ "$lockdown" != y ]; then true; fi`:      ErrUnknown,
+		`if [ "$shim_lock" != y ]; then true; fi`:     ErrUnknown,
+		"if background_color 44,0,30; then clear; fi": ErrUnknown,
+		"load_env -f /none; echo $?":                  ErrUnknown,
+		"if serial --unit=0; then true; fi":           ErrUnknown,
+		"search --fs-uuid --set=x 5678":               ErrUnknown, // the only other partition has 1234
+
+		"for f in /boot/*; do echo $f; done":                      ErrUnsupported,
+		"x='/boot/vmlinu?'; echo $x":                              ErrUnsupported,
+		"insmod /boot/initrd.img":                                 ErrUnsupported,
+		"play /boot/initrd.img":                                   ErrUnsupported,
+		"probe --set=prefix --label hd0":                          ErrUnsupported,
+		"x=1; save_env x; load_env":                               ErrUnsupported,
+		"[ a2 -pgt a1 ]":                                          ErrUnsupported,
+		"set lang=de_DE":                                          ErrUnsupported,
+		"set default=1.0; menuentry 1.0 { linux /boot/vmlinuz; }": ErrUnsupported,
+	} {
+		m := machine(config+start, "boot/grub/grubenv", "# GRUB Environment Block\n", "boot/grub/locale/de.mo.gz", "messages")
+		m.Program.Modules = append(m.Program.Modules, "regexp")
+		if b, err := m.Boot(); !errors.Is(err, want) || b != nil {
+			t.Errorf("%s: %v", config, err)
+		}
+	}
+	m := machine("if cpuid -l; then true; fi" + start)
+	m.Known = map[string]string{"cpuid -l": "yes"}
+	if b, err := m.Boot(); !errors.Is(err, ErrUnknown) || b != nil {
+		t.Errorf("a word for an exit code: %v", err)
+	}
+}
+
+// The commands are those that GRUB runs. The rules of the language were compared with grub-emu 2.06.
+func TestAsGRUBDoes(t *testing.T) {
+	t.Parallel()
+	for config, want := range map[string]string{
+		"echo a\r\necho b\r":                                 "echo b",
+		"x=' b '; echo $x a$x":                               "echo b ab",
+		"echo '/boot/*' /boot/\\* a*":                        "echo /boot/* /boot/* a*",
+		"set root=(hd0,gpt2); echo $root":                    "echo hd0,gpt2",
+		"if [ 0x10 -eq 020 -a 020 -eq 16 ]; then echo y; fi": "echo y",
+		"if [ a = b; then true; else echo n; fi":             "echo n",
+		"function f { return 3; }\nf; echo $?":               "echo 3",
+		"source /none; echo $?":                              "echo 0",
+		"echo $cmdpath":                                      "echo (hd0,gpt1)/EFI/BOOT",
+		"search --label --set=x boot; echo $x":               "echo hd0,gpt2",
+		"probe --set=root x; [ -f /boot/vmlinuz ]; echo $?":  "echo 0",
+	} {
+		m := machine(config + start)
+		m.Program.Modules = append(m.Program.Modules, "regexp")
+		m.Known = map[string]string{"cmdpath": "(hd0,gpt1)/EFI/BOOT", "root": "hd0,gpt2"}
+		b, err := m.Boot()
+		if err != nil {
+			t.Errorf("%q: %v", config, err)
+		} else if !slices.ContainsFunc(b.Events, func(e Event) bool { return e.Command && string(e.Data) == want }) {
+			t.Errorf("%q does not run %q", config, want)
+		}
+	}
+}
+
+// The number that chose a submenu does not choose within it, also where the submenu sees all variables.
+func TestDefaultEndsAtItsMenu(t *testing.T) {
+	t.Parallel()
+	m := machine("set default=1\nmenuentry a { true; }\nsubmenu b { menuentry c { linux /boot/vmlinuz c; }; menuentry d { linux /boot/vmlinuz d; }; }\n")
+	m.Program.Modules = append(m.Program.Modules, "blscfg")
+	if b := must(t, m); b.Cmdline != "BOOT_IMAGE=/boot/vmlinuz c" {
+		t.Error(b.Cmdline)
+	}
+}
+
+// These configurations must not keep the command busy.
+func TestConfigurationsEnd(t *testing.T) {
+	t.Parallel()
+	for _, config := range []string{"true; while do done", "x='a '\n" + strings.Repeat("x=\"$x$x\"\n", 20) + "echo $x"} {
+		if _, err := machine(config + start).Boot(); !errors.Is(err, ErrScript) {
+			t.Errorf("%.30s: %v", config, err)
+		}
+	}
+}
