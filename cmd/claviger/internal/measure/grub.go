@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/claviger/claviger/attest/measure"
@@ -34,6 +35,9 @@ func (f *flags) grub(s *cli.Streams, kind measure.Kind) (_ *measure.Log, err err
 		name, directory, ok := strings.Cut(text, "=")
 		if !ok || name == "" {
 			return nil, cli.Usagef("--partition %s: it takes NAME=DIRECTORY, such as hd0,gpt1=/mnt", text)
+		}
+		if slices.ContainsFunc(b.Partitions, func(p grub.Partition) bool { return p.Name == name }) {
+			return nil, cli.Usagef("--partition %s: %s is named twice", text, name)
 		}
 		root, err := os.OpenRoot(directory) // links in the image must not lead to files of this machine
 		if errors.Is(err, os.ErrNotExist) {

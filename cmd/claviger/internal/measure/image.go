@@ -60,9 +60,6 @@ func (f *flags) computeTDX(s *cli.Streams, image string) (*view, error) {
 			tokens = append(tokens, r.Name+":"+r.Value)
 		}
 	}
-	if f.acpi != "" && f.machineLog == "" {
-		return nil, cli.Usagef("--machine-log is missing: RTMR0 has more than the ACPI tables")
-	}
 	if f.firmware == "" && f.machineLog != "" {
 		return nil, cli.Usagef("--firmware is missing: RTMR0 has a part of it")
 	}

@@ -134,7 +134,28 @@ Exit code 0 means that no register differs.`,
 	return cmd
 }
 
+// needless refuses flags that would change nothing. Their user would take the answer for one that has them.
+func (f *flags) needless() error {
+	machine := f.machineLog != "" || f.machineMemory != 0 || f.acpi != ""
+	switch {
+	case machine && (f.kind != tdx || f.log != ""):
+		return cli.Usagef("--machine-log, --machine-memory and --acpi compute RTMR0: give them with --kind tdx, and without --log")
+	case machine && f.machineLog == "":
+		return cli.Usagef("--machine-log is missing: RTMR0 has more than memory and ACPI tables")
+	case f.partitions == nil && f.known != nil:
+		return cli.Usagef("--partition is missing: --known answers questions of GRUB")
+	case f.partitions != nil && f.kind == snp:
+		return cli.Usagef("the launch measurement of SEV-SNP has nothing that GRUB loads: name a kernel in place of --partition")
+	case f.partitions != nil && (f.cmdline != "" || f.initrd != "" || f.memory != 0):
+		return cli.Usagef("--cmdline, --initrd and --memory are for a kernel alone; with --partition, GRUB's configuration decides")
+	}
+	return nil
+}
+
 func (f *flags) run(s *cli.Streams, image string) error {
+	if err := f.needless(); err != nil {
+		return err
+	}
 	var v *view
 	var err error
 	switch {

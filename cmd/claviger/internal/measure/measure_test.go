@@ -168,3 +168,27 @@ func TestRTMR0(t *testing.T) {
 		t.Errorf("%d, %s", code, problem)
 	}
 }
+
+// A flag that would change nothing is refused: its user would take the answer for one that has it.
+func TestFlagsWithoutEffect(t *testing.T) {
+	t.Parallel()
+	firmware, log, kernel := filepath.Join(t.TempDir(), "OVMF.fd"), recorded("qemu-tdx.bin"), recorded("boot/app.efi")
+	if err := os.WriteFile(firmware, firmwaretest.Image(true), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	partition := "hd0,gpt1=" + t.TempDir()
+	for _, args := range [][]string{
+		{"--kind", "snp", "--firmware", firmware, "--partition", partition},
+		{"--kind", "snp", "--firmware", firmware, "--machine-log", log},
+		{"--kind", "tdx", "--firmware", firmware, kernel, "--machine-memory", "8192"},
+		{"--kind", "tdx", "--firmware", firmware, kernel, "--known", "a=0"},
+		{"--kind", "tdx", "--log", log, "--firmware", firmware, "--machine-log", log, "--machine-memory", "8192"},
+		{"--kind", "tdx", "--disk", log, "--partition", partition, "--cmdline", "quiet"},
+		{"--kind", "tdx", "--disk", log, "--partition", partition, "--initrd", kernel},
+		{"--kind", "tdx", "--disk", log, "--partition", partition, "--partition", partition},
+	} {
+		if _, text, problem, code := run(t, args...); code != cli.ExitUsage || text != "" {
+			t.Errorf("%q: %d, %s, %s", args, code, text, problem)
+		}
+	}
+}
