@@ -177,7 +177,11 @@ func TestQuick(t *testing.T) {
 		if got := inOrder(raw, 4, true); got != want {
 			t.Errorf("%s: %v", text, got)
 		}
-		if n := testing.AllocsPerRun(100, func() { inOrder(raw, 4, true) }); n > 0 && want {
+		if !want {
+			continue
+		}
+		// Without json.Valid: its pool forgets at random under the race detector.
+		if n := testing.AllocsPerRun(100, func() { (&quick{raw: raw, members: true}).value(4) }); n > 0 {
 			t.Errorf("%s takes %v allocations", text, n)
 		}
 	}
