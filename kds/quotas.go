@@ -77,7 +77,7 @@ func (s *spenders) of(who spender, now time.Time, quota uint64) *spending {
 		s.new[who] = u
 	}
 	if passed := now.Sub(u.since).Seconds(); passed > 0 {
-		u.used, u.since = max(0, u.used-passed*float64(quota)/secondsOfQuota), now
+		u.used, u.since = max(0, min(u.used, float64(quota))-passed*float64(quota)/secondsOfQuota), now
 	}
 	return u
 }

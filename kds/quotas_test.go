@@ -139,6 +139,23 @@ func TestQuotasOfConstraintsAndPolicies(t *testing.T) {
 	w.refused("one more", one, request(), api.CodeQuota)
 }
 
+// Operators lower the quotas after a flood, far below what was used. Keys come back within a day all the same.
+func TestLoweredQuotasComeBack(t *testing.T) {
+	t.Parallel()
+	w, _ := rationing(t, api.ReleaseQuotas{Machine: 20, Binding: 20, Constraints: 100})
+	on := w.platform("one", attest.StatusUpToDate)
+	ev := w.evidence(on, app())
+	for range 20 {
+		w.release(ev, request())
+	}
+	w.operates(&api.ReleaseQuotas{Machine: 2, Binding: 2, Constraints: 2})
+	w.refused("at once", ev, request(), api.CodeQuota)
+	w.clock = w.clock.Add(24 * time.Hour)
+	w.release(ev, request())
+	w.release(ev, request())
+	w.refused("a third key", ev, request(), api.CodeQuota)
+}
+
 // A machine that has used up its quota asks on. That takes nothing from the pace of the policy, so the next machine gets its key.
 func TestRefusedMachinesDoNotSlowAPolicy(t *testing.T) {
 	t.Parallel()

@@ -48,9 +48,11 @@ func (q *quotas) inForce() api.ReleaseQuotas {
 	return q.Set
 }
 
-// at returns what is used at a time. An earlier one than before brings nothing back.
+// at returns what is used at a time. An earlier one than before brings nothing back. All of a quota is back within a day, also where it was
+// lowered below what is used.
 func (u NodeUse) at(now int64, quota uint64) NodeUse {
 	if now > u.Since {
+		u.Used = min(u.Used, quota*day)
 		u.Used -= min(u.Used, uint64(min(now-u.Since, day))*quota)
 		u.Since = now
 	}

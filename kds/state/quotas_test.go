@@ -157,6 +157,19 @@ func TestOperatorsSetQuotas(t *testing.T) {
 	rejected(t, "no member", m, strangers(t, "b", now, 1), ErrSlot)
 }
 
+// A node proposes nothing while its quota is used up. So a quota that falls far below what was used must come back without any entry.
+func TestLoweredQuotaComesBack(t *testing.T) {
+	t.Parallel()
+	m, now := rationing(t)
+	counted(t, m, strangers(t, "a", now, 24))
+	operate(t, m, &api.ReleaseQuotas{Machine: 1, Binding: 1, Constraints: 2})
+	for after, want := range map[int64]uint64{0: 0, day/2 - 1: 0, day / 2: 1, day: 2, 100 * day: 2} {
+		if _, free := m.ReleaseQuotas("a", time.Unix(now+after, 0)); free != want {
+			t.Errorf("%d keys after %d seconds, want %d", free, after, want)
+		}
+	}
+}
+
 // Builds of before neither count nor have anything to say about quotas, and a state of their level is theirs.
 func TestQuotasNeedTheirLevel(t *testing.T) {
 	t.Parallel()
