@@ -40,7 +40,8 @@ const (
 type quotas struct {
 	mu       sync.Mutex
 	machines spenders
-	bindings spenders
+	bindings spenders // constraints
+	policies spenders // apart from them, because made-up constraints must not displace a policy
 }
 
 // spender is a machine, or a constraint or policy.
@@ -101,16 +102,16 @@ func (s *Service) ration(b condition, a *evidence.Assessment, on attest.Platform
 	if on.Product != "" && on.ChipID == (attest.Platform{}).ChipID { // one id for all machines of a provider
 		own = set.Binding
 	}
-	machine, binding := spender{which: platform}, spender{}
+	q := &s.quotas
+	machine, binding, among := spender{which: platform}, spender{}, &q.bindings
 	if b.policy != nil {
-		machine.policy, binding.policy = b.policy.ID, b.policy.ID
+		machine.policy, binding.policy, among = b.policy.ID, b.policy.ID, &q.policies
 	} else {
 		binding.which = sha256.Sum256([]byte(b.binding.Text))
 	}
-	q := &s.quotas
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	one, all := q.machines.of(machine, a.Now(), own), q.bindings.of(binding, a.Now(), set.Binding)
+	one, all := q.machines.of(machine, a.Now(), own), among.of(binding, a.Now(), set.Binding)
 	switch {
 	case one.used+1 > float64(own):
 		return s.spent(one, &quotaError{"this machine", own, "machine"}, platform)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"github.com/claviger/claviger/attest/sgx"
 	"github.com/claviger/claviger/attest/simpki"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/derive"
 	"github.com/claviger/claviger/kds/evidence"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/state"
@@ -154,6 +156,19 @@ func TestLoweredQuotasComeBack(t *testing.T) {
 	w.release(ev, request())
 	w.release(ev, request())
 	w.refused("a third key", ev, request(), api.CodeQuota)
+}
+
+// A stranger makes up constraints until the node forgets the oldest. The node still knows what a policy has had.
+func TestConstraintsDoNotDisplacePolicies(t *testing.T) {
+	t.Parallel()
+	w, p := rationing(t, api.ReleaseQuotas{Machine: 1, Binding: 1, Constraints: 100})
+	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
+	w.release(ev, bound(p))
+	a := must[*evidence.Assessment](t)(w.service.judge.Assess(t.Context(), ev.Quote, ev.Collateral, evidence.ForChannel))
+	for i := range 2*maxSpenders + 1 {
+		_ = w.service.ration(condition{binding: derive.Constraint(strconv.Itoa(i))}, a, attest.Platform{}, false) // refusals cost nothing
+	}
+	w.refused("a second key of the policy", w.evidence(w.platform("two", attest.StatusUpToDate), app()), bound(p), api.CodeQuota)
 }
 
 // A machine that has used up its quota asks on. That takes nothing from the pace of the policy, so the next machine gets its key.
