@@ -28,6 +28,7 @@ type quoteFacts struct {
 	key       state.CollateralKey
 	machine   [32]byte                  // see attest.Platform.ID
 	revocable [32]byte                  // see attest.Revocable
+	large     bool                      // beyond maxQuote
 	judged    atomic.Pointer[judgement] // the last one; nil if there is none to go by
 }
 

@@ -53,10 +53,11 @@ type sighting struct {
 // lookAgain is how long the rule counts by which a machine was admitted.
 const lookAgain = time.Hour
 
-// Unseen reports whether See has something new to learn. It costs less than to call See each time.
+// Unseen reports whether See has something new to learn. It costs less than to call See each time. Evidence of more than 16 KiB is not
+// kept, because anybody can pad a quote.
 func (j *Judge) Unseen(a *Assessment, asks string) bool {
 	o := &j.outlook
-	if o.early == nil || a.facts == nil || a.key.FMSPC == [6]byte{} {
+	if o.early == nil || a.facts == nil || a.facts.large || a.key.FMSPC == [6]byte{} {
 		return false
 	}
 	o.mu.Lock()

@@ -1,6 +1,7 @@
 package evidence
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"strconv"
@@ -83,6 +84,25 @@ func TestOneMachineTakesNoRoomOfOthers(t *testing.T) {
 	}
 	if n := len(j.outlook.seen); n > maxSightings {
 		t.Errorf("%d are remembered", n)
+	}
+}
+
+// The certificates in a quote may have any white space behind them, which no signature covers. Such evidence is not kept for a month.
+func TestOutlookKeepsNoPaddedEvidence(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, nil)
+	w.judge.outlook.early = nowhere{}
+	q := quote(t, w.platform("one"))
+	if !w.judge.Unseen(w.accept("as it is", q, w.bundle(), ForChannel), "x") {
+		t.Error("a quote of the usual size is not kept")
+	}
+	const signatureSize = 48 + 384 // behind header and report
+	for _, at := range []int{signatureSize, bytes.Index(q, []byte("-----BEGIN")) - 4} {
+		binary.LittleEndian.PutUint32(q[at:], binary.LittleEndian.Uint32(q[at:])+maxQuote)
+	}
+	q = append(q, bytes.Repeat([]byte(" "), maxQuote)...)
+	if w.judge.Unseen(w.accept("padded", q, w.bundle(), ForChannel), "x") {
+		t.Errorf("a quote of %d bytes is kept", len(q))
 	}
 }
 

@@ -71,7 +71,7 @@ func (j *Judge) readQuote(raw []byte, now time.Time) (*quoteFacts, error) {
 	if err != nil {
 		return nil, err
 	}
-	said := &quoteFacts{quote: q, machine: platform.ID(), revocable: revocable,
+	said := &quoteFacts{quote: q, machine: platform.ID(), revocable: revocable, large: len(raw) > maxQuote,
 		key: state.CollateralKey{TEE: state.CollateralTEE(string(q.TEE())), FMSPC: platform.FMSPC, CA: platform.CA}}
 	if platform.Product != "" {
 		said.key.CA = string(platform.Product)
