@@ -36,6 +36,8 @@ type outlook struct {
 	mu   sync.Mutex
 	seen map[sightingOf]sighting // guarded by mu
 	next []api.NextEvaluation    // guarded by mu; never changed in place
+
+	begun, shown uint64 // calls of Foretell so far, and the one that next is of; guarded by mu
 }
 
 // sightingOf is a machine, and what it asks for: the same machine may satisfy one policy and not another.
@@ -127,7 +129,8 @@ func (j *Judge) Foretell(ctx context.Context) {
 		}
 		kinds[s.facts.key][k] = s
 	}
-	before := o.next
+	o.begun++
+	before, look := o.next, o.begun
 	o.mu.Unlock()
 	next := []api.NextEvaluation{}
 	for key, seen := range kinds {
@@ -156,7 +159,9 @@ func (j *Judge) Foretell(ctx context.Context) {
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.next = next
+	if look > o.shown { // a later call may have ended first
+		o.next, o.shown = next, look
+	}
 }
 
 func refusedBy(list []api.NextEvaluation) (n int) {

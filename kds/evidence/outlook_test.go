@@ -6,7 +6,10 @@ import (
 	"encoding/binary"
 	"strconv"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/claviger/claviger/attest"
@@ -137,6 +140,42 @@ func TestOneMachineHidesNoOther(t *testing.T) {
 	if o := w.judge.Outlook(); len(o) != 1 || o[0].Machines != 1 || o[0].Refused != 1 {
 		t.Errorf("%+v", o)
 	}
+}
+
+// slowOnce is a source whose first answer is late.
+type slowOnce struct {
+	Source
+	asked *atomic.Bool
+}
+
+func (s slowOnce) Collateral(ctx context.Context, quote []byte) (*attest.Collateral, error) {
+	if !s.asked.Swap(true) {
+		time.Sleep(time.Second)
+	}
+	return s.Source.Collateral(ctx, quote)
+}
+
+// A look at the machines waits for its source, and a later look knows more machines. The later one stands.
+func TestTheLaterLookStands(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, nil)
+		w.judge.outlook.early = slowOnce{early{w}, new(atomic.Bool)}
+		one, two := w.platform("one"), w.platform("two")
+		w.admitted(one)
+		if err := w.pki.Announce(w.clock, w.clock.AddDate(1, 0, 0)); err != nil {
+			t.Fatal(err)
+		}
+		var looks sync.WaitGroup
+		looks.Go(func() { w.judge.Foretell(t.Context()) })
+		synctest.Wait()
+		w.admitted(two)
+		w.judge.Foretell(t.Context())
+		looks.Wait()
+		if o := w.judge.Outlook(); len(o) != 1 || o[0].Machines != 2 {
+			t.Errorf("%+v", o)
+		}
+	})
 }
 
 // Whatever is foretold, clients take the reply that it stands in.
