@@ -30,10 +30,10 @@ var errNotTaken = errors.New("raftstore: the proposal was not taken")
 // *NotLeaderError where a leader is known that cannot be reached from here. One
 // that may have been taken is never sent again: where another leader, or the
 // connection to it, was lost before its outcome was known, Submit says
-// ErrOutcomeUnknown. Where this server was the leader, it waits for the next one
-// and sees what came of the entry. It says so, too, where the entry is known to be committed
+// ErrOutcomeUnknown. It says so, too, where the entry is known to be committed
 // and its result is not known here: when this server caught up past it by a
-// snapshot.
+// snapshot. Where this server was the leader, it waits for the next one and sees
+// what came of the entry.
 func (s *Store) Submit(ctx context.Context, entry []byte) (uint64, any, error) {
 	if err := checkEntrySize(entry); err != nil {
 		return 0, nil, err
