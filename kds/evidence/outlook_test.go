@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
+	"log/slog"
 	"strconv"
 	"strings"
 	"sync"
@@ -192,6 +193,63 @@ func TestOutlookHasItsForm(t *testing.T) {
 	reply := api.Cluster{NextEvaluations: w.judge.Outlook()}
 	if err := reply.CheckForm(); err != nil || len(reply.NextEvaluations) != 1 || reply.NextEvaluations[0].Refused != 1 || reply.NextEvaluations[0].From.Before(w.clock) {
 		t.Errorf("%+v: %v", reply.NextEvaluations, err)
+	}
+}
+
+// A warning comes once, outlasts an outage of the source, and ends when its machines are forgotten.
+func TestLifeOfAWarning(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, nil)
+	var log strings.Builder
+	w.judge.outlook.early, w.judge.logger = early{w}, slog.New(slog.NewTextHandler(&log, nil))
+	foretell := func(when string, kinds, warnings int) {
+		t.Helper()
+		w.judge.Foretell(t.Context())
+		if o, n := w.judge.Outlook(), strings.Count(log.String(), "REFUSES MACHINES"); len(o) != kinds || n != warnings {
+			t.Errorf("%s: %d warnings, %+v", when, n, o)
+		}
+	}
+	p := w.platform("one")
+	w.admitted(p)
+	foretell("the evaluation in force is the newest", 0, 0)
+	if err := w.pki.Announce(w.clock, w.clock.AddDate(1, 0, 0)); err != nil {
+		t.Fatal(err)
+	}
+	foretell("announced", 1, 1)
+	foretell("nothing new", 1, 1)
+
+	w.judge.outlook.early = &source{err: errDown}
+	other := *w.accept("a machine of another kind", quote(t, p), w.bundle(), ForChannel)
+	other.facts = &quoteFacts{quote: other.facts.quote, key: state.CollateralKey{TEE: "sgx", FMSPC: [6]byte{9}}}
+	w.judge.See(&other, "x", nil)
+	foretell("the source is down", 1, 1)
+	w.pass(seenFor)
+	foretell("the last moment", 1, 1)
+	w.pass(time.Second)
+	foretell("forgotten", 0, 1)
+}
+
+// A machine that was updated shows other evidence, which counts at once.
+func TestNewEvidenceIsUnseen(t *testing.T) {
+	t.Parallel()
+	j := Judge{outlook: outlook{early: nowhere{}}}
+	j.See(&Assessment{facts: new(quoteFacts), key: sgxKind}, "x", nil)
+	if !j.Unseen(&Assessment{facts: new(quoteFacts), key: sgxKind}, "x") {
+		t.Error("the evidence of before counts")
+	}
+}
+
+// The first level that a machine has not reached gives the day, in whichever order the levels stand.
+func TestInForce(t *testing.T) {
+	t.Parallel()
+	set := &attest.Collateral{TCBInfo: []byte(`{"tcbInfo":{
+		"tcbLevels":[{"tcbDate":"2026-01-01T00:00:00Z"},{"tcbDate":"2023-01-01T00:00:00Z"}],
+		"tdxModuleIdentities":[{"tcbLevels":[{"tcbDate":"2025-01-01T00:00:00Z"}]}]}}`)}
+	year := func(y int) time.Time { return time.Date(y, 1, 1, 0, 0, 0, 0, time.UTC) }
+	for reached, want := range map[int]time.Time{2022: year(2024), 2023: year(2026), 2025: year(2027), 2026: {}} {
+		if got := inForce(set, year(reached)); !got.Equal(want) {
+			t.Errorf("a TCB of %d is refused from %v, want %v", reached, got, want)
+		}
 	}
 }
 

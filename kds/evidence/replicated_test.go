@@ -58,10 +58,18 @@ func TestIntelWaitsForNobody(t *testing.T) {
 	w.accept("SGX at the level before", quote(t, w.platform("one")), w.bundle(), ForChannel)
 }
 
+// AMD's evidence counts as soon as all nodes know it.
+func TestAMDCountsFromItsLevel(t *testing.T) {
+	t.Parallel()
+	w := newWorldAt(t, state.LevelMakers, nil)
+	list := must[*attest.Collateral](t)(w.pki.Collateral(attest.SNP, simpki.DefaultFMSPC, w.clock))
+	w.accept("a guest", must[[]byte](t)(w.platform("one").QuoteSNP(snp.Report{})), must[[]byte](t)(list.Marshal()), ForChannel)
+}
+
 // A revoked machine of AMD's cannot replicate the list that revokes it either.
 func TestAMDListThatRevokesIsPending(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, nil)
+	w := newWorldAt(t, state.LevelMakers, nil) // the first level that knows AMD
 	guest := must[[]byte](t)(w.platform("one").QuoteSNP(snp.Report{}))
 	w.pki.RevokeAMD(w.clock)
 	list := must[*attest.Collateral](t)(w.pki.Collateral(attest.SNP, simpki.DefaultFMSPC, w.clock))
