@@ -8,6 +8,7 @@ import (
 	"crypto/sha256"
 	"crypto/x509"
 	"encoding/json"
+	"strings"
 	"testing"
 	"time"
 
@@ -234,6 +235,33 @@ func TestRootID(t *testing.T) {
 		}
 		if got := r.ID(); got != want {
 			t.Errorf("%s: %x, want %x", r.Name, got, want)
+		}
+	}
+}
+
+// Each byte is escaped as encoding/json does it, also when it is the only such byte of a text.
+func TestEachByteOfAText(t *testing.T) {
+	t.Parallel()
+	for c := range 256 {
+		text := string([]byte{'a', byte(c)})
+		got, err := marshal(func(o *object) { o.text("t", text) })
+		if want, _ := json.Marshal(map[string]string{"t": text}); err != nil || !bytes.Equal(got, want) {
+			t.Errorf("%q: %s, want %s; %v", text, got, want, err)
+		}
+	}
+}
+
+// A bundle that is refused names the cause.
+func TestMalformedBundleNamesTheCause(t *testing.T) {
+	t.Parallel()
+	for raw, want := range map[string]string{
+		`{"claviger_collateral":`:   "unexpected end",
+		`{"claviger_collateral":9}`: "version 9",
+		`{"claviger_collateral":1}`: "not in canonical form",
+		`{"claviger_collateral":2}`: "not in canonical form",
+	} {
+		if _, err := ParseCollateral([]byte(raw)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: %v, want %q", raw, err, want)
 		}
 	}
 }

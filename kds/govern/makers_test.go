@@ -4,7 +4,12 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/attest/simpki"
+	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/attest/tdx"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/policy"
 )
@@ -76,4 +81,43 @@ func TestWordsOfOtherMakers(t *testing.T) {
 			t.Errorf("%s makes no difference: %s", reflect.TypeFor[govern.SNP]().Field(i).Name, text)
 		}
 	}
+}
+
+// An alternative that lets in any kernel does not name the code of a guest.
+func TestAnyKernelIsNotKnown(t *testing.T) {
+	t.Parallel()
+	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
+	pki := must(simpki.New(simpki.Config{Seed: [32]byte{1}, Now: now.AddDate(0, -1, 0)}))
+	platform, verifier := must(pki.Platform(simpki.PlatformConfig{Name: "one"})), must(attest.NewVerifier(attest.Config{Root: pki.Root()}))
+	verified := func(tee attest.TEE, raw []byte) *attest.Verified {
+		return must(verifier.Verify(must(attest.ParseEvidence(raw)), must(pki.Collateral(tee, simpki.DefaultFMSPC, now)), now))
+	}
+	register, m := [48]byte{0xa1}, "a1"+strings.Repeat("00", 47)
+	td := verified(attest.TDX, must(platform.QuoteTDX(tdx.Body{TDAttributes: [8]byte{3: 0x10}, MRTD: register, RTMR: [4][48]byte{1: register, 2: register}})))
+	guest := verified(attest.SNP, must(platform.QuoteSNP(snp.Report{Measurement: register})))
+	for name, c := range map[string]struct {
+		allow    govern.Alternative
+		evidence *attest.Verified
+		known    bool
+	}{
+		"a TD with its kernel":    {govern.Alternative{TDX: &govern.TDX{MRTD: m, RTMR1: m, RTMR2: m}}, td, true},
+		"a TD with any kernel":    {govern.Alternative{TDX: &govern.TDX{MRTD: m, FirmwareOnly: true}}, td, false},
+		"a guest with its kernel": {govern.Alternative{SNP: &govern.SNP{Measurement: m, KernelHashes: true}}, guest, true},
+		"a guest with any kernel": {govern.Alternative{SNP: &govern.SNP{Measurement: m, FirmwareOnly: true}}, guest, false},
+	} {
+		rules := (&govern.Document{Allow: []govern.Alternative{c.allow}}).Enforce()
+		if err := rules.Admit(c.evidence, now); err != nil || rules.Knows(c.evidence, now) != c.known {
+			t.Errorf("%s: known is not %t, or %v", name, c.known, err)
+		}
+		if rules.Knows(&attest.Verified{}, now) {
+			t.Errorf("%s: known without evidence", name)
+		}
+	}
+}
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
 }
