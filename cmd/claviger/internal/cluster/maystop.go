@@ -152,7 +152,7 @@ func MayStop(c *View, slot string, most int) (Stop, error) {
 			joining = append(joining, o.Slot)
 		case !c.Health[i].Answers:
 			silent = append(silent, o.Slot)
-		case c.Health[i].Alone: // its lag does not grow while nobody writes
+		case c.Health[i].Alone, c.Health[i].Stuck: // its lag does not grow while nobody writes
 			alone = append(alone, o.Slot)
 		case o.Lag == nil || *o.Lag > farBehind:
 			behind = append(behind, o.Slot)
@@ -179,7 +179,7 @@ func MayStop(c *View, slot string, most int) (Stop, error) {
 		return no(stopNoLeader, "no leader answers; wait for an election. If that lasts, most nodes are gone or cut off: stop none that still runs, and see %s", connect.RecoveryPage)
 	case left <= len(c.Voters)/2:
 		return no(stopMajority, "without it %d of %d voters are left, and the cluster needs %d%s", left, len(c.Voters), len(c.Voters)/2+1, wait)
-	case old > 0 && m.Voter && !slices.ContainsFunc(c.Health, func(h MemberHealth) bool { return h.Slot == slot && !h.counts() }):
+	case old > 0 && m.Voter && !slices.ContainsFunc(c.Health, func(h MemberHealth) bool { return h.Slot == slot && !h.Counts() }):
 		return no(stopCollateral, "it would not be admitted when it starts again, because the newest collateral is %d days old. See why the nodes do not reach its source", old)
 	case away < most:
 		answer.May, answer.Reason = true, stopFine

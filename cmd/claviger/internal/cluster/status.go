@@ -62,6 +62,7 @@ type View struct {
 func Status(ctx context.Context, v *connect.View) *View {
 	seen := &View{Cluster: v.FromLeader(ctx)}
 	seen.Health = healthOf(ctx, v, seen.Members)
+	seen.findStuck(ctx, v)
 	seen.NextEvaluations = mergeEvaluations(seen.Health)
 	voters, voting := 0, 0
 	for i, m := range seen.Members {
@@ -70,7 +71,7 @@ func Status(ctx context.Context, v *connect.View) *View {
 		}
 		if m.Voter {
 			voters++
-			if seen.Health[i].counts() {
+			if seen.Health[i].Counts() {
 				voting++
 			}
 		}
@@ -141,14 +142,15 @@ type MemberHealth struct {
 	Slot       string     `json:"slot"`
 	Answers    bool       `json:"answers"`
 	Alone      bool       `json:"alone,omitempty"` // it answers, and follows no leader although there is one
+	Stuck      bool       `json:"stuck,omitempty"` // it follows the leader, and takes none of the entries that it lacks
 	Collateral *time.Time `json:"collateral_until,omitempty"`
 	Issued     *time.Time `json:"collateral_issued,omitempty"` // its oldest part; absent for AMD's, which is for weeks
 
 	next []api.NextEvaluation
 }
 
-// counts reports whether the cluster has the node's vote. One whose disk has failed answers here, and nobody else.
-func (h *MemberHealth) counts() bool { return h.Answers && !h.Alone }
+// Counts reports whether the cluster has the node's vote. One whose disk has failed answers here, and nobody else.
+func (h *MemberHealth) Counts() bool { return h.Answers && !h.Alone && !h.Stuck }
 
 // electionTime is longer than most elections. A member follows nobody meanwhile.
 const electionTime = time.Second
@@ -208,6 +210,8 @@ func (h *MemberHealth) write(table cli.Rows) {
 		table.Add("", "          DOES NOT ANSWER")
 	case h.Alone:
 		table.Add("", "          FOLLOWS NO LEADER: its disk is full or broken, or the other nodes do not reach it. /readyz on its admin address says which")
+	case h.Stuck:
+		table.Add("", "          TAKES NO ENTRIES: its disk or its archive server hangs, or is very slow")
 	case time.Until(*h.Collateral) < collateralSoon:
 		table.Add("", "          COLLATERAL RUNS OUT: %d days left, then it gives nobody keys; see whether it reaches its source of collateral", collateral.DaysLeft(*h.Collateral, time.Now()))
 	}
@@ -254,10 +258,10 @@ func (c *View) write(w io.Writer) {
 	for i, m := range c.Members {
 		if m.Voter {
 			voters++
-			if !c.Health[i].counts() {
+			if !c.Health[i].Counts() {
 				silent = append(silent, m.Slot)
 			}
-			if c.Health[i].Alone {
+			if c.Health[i].Alone || c.Health[i].Stuck {
 				lack = "VOTE"
 			}
 		}

@@ -91,7 +91,7 @@ func awaited(ctx context.Context, f *connect.Flags, voters int) (missing, err er
 	}
 	var silent []string
 	for i, h := range healthOf(ctx, &connect.View{Target: t, Client: c}, now.Members) {
-		if now.Members[i].Voter && !h.counts() {
+		if now.Members[i].Voter && !h.Counts() {
 			silent = append(silent, fmt.Sprintf("%s at %s", h.Slot, now.Members[i].APIAddr))
 		}
 	}

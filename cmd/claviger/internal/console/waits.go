@@ -166,7 +166,7 @@ func (s *site) clusterWaits() (all []wait, down bool) {
 // silent returns the slots of the voters that the cluster does without.
 func silent(c *cluster.View) (slots []string) {
 	for i, m := range c.Members {
-		if h := c.Health[i]; m.Voter && (!h.Answers || h.Alone) {
+		if m.Voter && !c.Health[i].Counts() {
 			slots = append(slots, m.Slot)
 		}
 	}
@@ -288,6 +288,9 @@ func memberWaits(c *cluster.View, now time.Time) (all []wait) {
 		case h.Alone:
 			all = append(all, wait{gradeHarms, "Node " + m.Slot + " follows no leader.", next, nil,
 				"Its disk is full or broken, or the other nodes do not reach it. Its admin address says which:", "curl http://ADMIN-ADDRESS/readyz"})
+		case h.Stuck:
+			all = append(all, wait{gradeHarms, "Node " + m.Slot + " takes no entries of the log.", next, nil,
+				"Its disk or its archive server hangs, or is very slow. Repair that. End the node only after a yes from:", "claviger cluster may-stop " + m.Slot})
 		case h.Collateral != nil && h.Collateral.Sub(now) < soon:
 			w := wait{gradeHarms, fmt.Sprintf("Node %s waits for collateral. What it has ends in %s.", m.Slot, count(collateral.DaysLeft(*h.Collateral, now), "day", "days")),
 				"Without collateral in force, it gives nobody keys.", nil, "Its log says why the source does not answer. To try it by hand:", "claviger collateral fetch"}

@@ -51,7 +51,8 @@ func TestWaits(t *testing.T) {
 	t.Parallel()
 	clock := host("fn-1", "")
 	clock.ahead = -5 * time.Minute
-	old, ended := members(""), members("")
+	old, ended, stuck := members(""), members(""), members("")
+	stuck.Health[2].Stuck = true
 	old.Health[1].Collateral, ended.Health[1].Collateral = new(night.Add(50*time.Hour)), new(night.Add(-time.Hour))
 	for i := range old.Health {
 		old.Health[i].Issued = new(night.Add(-100 * time.Hour))
@@ -78,6 +79,7 @@ func TestWaits(t *testing.T) {
 			s.Projects = []functions.ProjectStatus{{ID: projectB, Accepted: 8, Oldest: night.Add(-time.Hour)}}
 		})}}, "stops Function hosts do not reach the database, and others do: function host fn-1:7402, 1 project whose calls are refused, accepted calls of 1 project"},
 		"a node":               {site{cluster: members("b"), hosts: []hostView{host("fn-1", "")}}, "harms Node b does not answer"},
+		"a disk that hangs":    {site{cluster: stuck}, "harms Node c takes no entries"},
 		"collateral":           {site{cluster: old}, "harms Node b waits for collateral. What it has ends in 2 days; harms The newest collateral is 4 days old"},
 		"collateral has ended": {site{cluster: ended}, "stops Node b waits for collateral"},
 		"a host": {site{cluster: members(""), hosts: []hostView{{At: "http://fn-1:7402", Problem: "refused"}, host("fn-2", "", func(s *functions.Status) {

@@ -7,7 +7,7 @@ import { showWaits } from './waits.js';
 /** @typedef {{tee: string, measurement: string, rtmr?: string[], host_data?: string, pcrs?: Record<string, string>}} Build */
 /** @typedef {Build & {slot: string, api_addr: string, voter: boolean, leader: boolean, lag?: number, tcb_status: string, level: number}} Member */
 /** @typedef {{cluster_id: string, epoch: number, node_policy_version: number, node_policy: string[], log_size: number, log_root: string, ended?: boolean, majority?: boolean, survives_loss_of: number, members: Member[]}} Cluster */
-/** @typedef {{slot: string, answers: boolean, alone?: boolean, collateral_until?: string}} Health */
+/** @typedef {{slot: string, answers: boolean, alone?: boolean, stuck?: boolean, collateral_until?: string}} Health */
 /** @typedef {{clause: string, alternative?: string, want: string, got: string}} Failure */
 /** @typedef {Build & {tcb_status: string, last: string, releases: number, svn?: number, failures?: Failure[]}} Evidence */
 /** @typedef {{lose: Evidence[], gain: Evidence[], keep: Evidence[], more: number, missing?: string[]}} Trial */
@@ -35,6 +35,16 @@ function daysLeft(until) {
 	return el('span', days < 7 ? 'bad' : '', days < 0 ? 'has run out' : `${days} days left`);
 }
 
+/**
+ * @param {Member} m
+ * @param {Health | undefined} h
+ */
+function role(m, h) {
+	if (m.leader) return 'leader';
+	const fault = !m.voter ? 'does not vote' : h?.alone ? 'follows no leader' : h?.stuck ? 'takes no entries' : '';
+	return fault ? el('span', 'bad', fault) : 'voter';
+}
+
 async function showCluster() {
 	/** @type {{cluster: Cluster, health: Health[]}} */
 	const { cluster: c, health } = await ask('/data/cluster');
@@ -46,7 +56,7 @@ async function showCluster() {
 		el('h2', '', 'Cluster ', short(c.cluster_id)),
 		el('p', '', state, `, epoch ${c.epoch}, ${voters} voters, which survive the loss of ${c.survives_loss_of}. ${c.log_size} entries in the log of key releases.`),
 		table('Members', ['slot', 'role', 'behind by', 'code', 'TCB at admission', 'collateral'], c.members.map((m) => [
-			m.slot, m.leader ? 'leader' : !m.voter ? el('span', 'bad', 'does not vote') : health.find((h) => h.slot === m.slot)?.alone ? el('span', 'bad', 'follows no leader') : 'voter', m.lag === undefined ? 'unknown' : String(m.lag),
+			m.slot, role(m, health.find((h) => h.slot === m.slot)), m.lag === undefined ? 'unknown' : String(m.lag),
 			code(m), el('span', m.tcb_status === 'UpToDate' ? '' : 'bad', m.tcb_status), daysLeft(health.find((h) => h.slot === m.slot)?.collateral_until),
 		])),
 		el('h3', '', `Node policy, version ${c.node_policy_version}`), list(c.node_policy));

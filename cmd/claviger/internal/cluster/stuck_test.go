@@ -1,0 +1,47 @@
+package cluster
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/kds/api"
+)
+
+// A lag that never falls is a node that writes nothing. Under load, the lag of a node that is well rises and falls.
+func TestANodeThatStaysBehind(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		lag        func(look uint64) *uint64 // of c, which was 3
+		stuck, may bool
+	}{
+		"it catches up":            {func(uint64) *uint64 { return new(uint64(0)) }, false, true},
+		"load":                     {func(look uint64) *uint64 { return new(3 + look%7) }, false, true},
+		"a quiet cluster":          {func(uint64) *uint64 { return new(uint64(3)) }, true, false},
+		"the others write":         {func(look uint64) *uint64 { return new(3 + look) }, true, false},
+		"the leader leads no more": {func(uint64) *uint64 { return nil }, false, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			v, looks := seen(3), uint64(0)
+			v.markStuck(t.Context(), func() []api.Member {
+				looks++
+				now := seen(3).Members
+				now[0].Lag, now[1].Lag, now[2].Lag = new(uint64(0)), new(uint64(0)), c.lag(looks)
+				return now
+			})
+			got, err := MayStop(v, "b", 1)
+			if err != nil || got.May != c.may || v.Health[2].Stuck != c.stuck || v.Health[1].Stuck {
+				t.Errorf("%s: %+v, %v, %+v", name, got, err, v.Health)
+			}
+			for i := range v.Health {
+				v.Health[i].Collateral = new(time.Now().Add(1000 * time.Hour))
+			}
+			var text strings.Builder
+			v.write(&text)
+			if out := text.String(); strings.Contains(out, "NO VOTE FROM c") != c.stuck || strings.Contains(out, "TAKES NO ENTRIES") != c.stuck {
+				t.Errorf("%s: %s", name, out)
+			}
+		})
+	}
+}
