@@ -168,7 +168,9 @@ func MayStop(c *View, slot string, most int) (Stop, error) {
 	if !m.Voter && len(leaving) > 0 {
 		leaving = leaving[1:] // its own older start, which votes until this one does
 	}
-	answer.Survives = max(0, left-len(c.Voters)/2-1)
+	// A node that joins can get its vote between this answer and its stop.
+	voters := max(len(c.Voters), len(c.Members)-len(joining))
+	answer.Survives = max(0, left-voters/2-1)
 	led := slices.ContainsFunc(c.Members, func(m api.Member) bool { return m.Leader && m.Lag != nil })
 	old := c.collateralOld(time.Now())
 	wait := waitFor(joining, silent, alone, behind)
@@ -177,8 +179,8 @@ func MayStop(c *View, slot string, most int) (Stop, error) {
 		return no(stopEnded, "the operators have ended this epoch, and a recovery takes the roots from a node that still runs; see %s", connect.RecoveryPage)
 	case !led:
 		return no(stopNoLeader, "no leader answers; wait for an election. If that lasts, most nodes are gone or cut off: stop none that still runs, and see %s", connect.RecoveryPage)
-	case left <= len(c.Voters)/2:
-		return no(stopMajority, "without it %d of %d voters are left, and the cluster needs %d%s", left, len(c.Voters), len(c.Voters)/2+1, wait)
+	case left <= voters/2:
+		return no(stopMajority, "without it %d of %d voters are left, and the cluster needs %d%s", left, voters, voters/2+1, wait)
 	case old > 0 && m.Voter && !slices.ContainsFunc(c.Health, func(h MemberHealth) bool { return h.Slot == slot && !h.Counts() }):
 		return no(stopCollateral, "it would not be admitted when it starts again, because the newest collateral is %d days old. See why the nodes do not reach its source", old)
 	case away < most:

@@ -36,10 +36,15 @@ func TestMayStop(t *testing.T) {
 	joins := func(i int) func(*View) {
 		return func(c *View) { c.Members[i].Voter, c.Voters[i] = false, api.ID{99} }
 	}
+	// The last slot is new, and does not vote yet.
+	added := func(c *View) {
+		last := len(c.Members) - 1
+		c.Members[last].Voter, c.Voters = false, c.Voters[:last]
+	}
 	aged := func(days int) func(*View) {
 		return func(c *View) {
 			for i := range c.Health {
-				c.Health[i].Issued = new(time.Now().AddDate(0, 0, -days))
+				c.Health[i].Issued = new(time.Now().UTC().AddDate(0, 0, -days))
 			}
 		}
 	}
@@ -64,6 +69,10 @@ func TestMayStop(t *testing.T) {
 		"two others of five are silent":             {5, silent(2, 3), "b", 5, stopMajority, "wait for an answer from c, d"},
 		"another of five joins":                     {5, joins(4), "b", 1, stopChange, "the vote of e"},
 		"itself joins":                              {5, joins(1), "b", 1, stopFine, ""},
+		"itself joins a cluster of three":           {3, joins(1), "b", 1, stopFine, ""},
+		"a new slot gets its vote soon":             {4, func(c *View) { added(c); silent(2)(c) }, "d", 2, stopMajority, "2 of 4 voters"},
+		"a new slot, and all others are well":       {4, added, "d", 1, stopFine, ""},
+		"the second node gets its vote soon":        {2, added, "b", 1, stopMajority, "1 of 2 voters"},
 		"itself joins, and another":                 {5, func(c *View) { joins(1)(c); joins(2)(c) }, "b", 1, stopChange, "the vote of c"},
 		"a removed slot still votes":                {5, func(c *View) { c.Members, c.Health = c.Members[:4], c.Health[:4] }, "b", 1, stopChange, "older start"},
 		"another is behind":                         {5, func(c *View) { c.Members[3].Lag = new(uint64(farBehind + 1)) }, "b", 1, stopBehind, "reach d"},
