@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 // A script restarts a cluster of three by the exit codes alone.
@@ -22,22 +23,21 @@ func TestMayStopOfACluster(t *testing.T) {
 	if code, out, errs := claviger(t, env, "cluster", "may-stop", "b"); code != 1 || !strings.HasPrefix(out, "no: do not stop b") || strings.Contains(errs, "exit") {
 		t.Errorf("exit code %d, %s%s", code, out, errs)
 	}
-	code, out, errs := claviger(t, env, "cluster", "may-stop", "b", "--json")
+	// The node c may have led, and a busy machine has elections of its own.
 	var no struct {
 		May    *bool `json:"may_stop"`
 		Reason string
 		Away   []string
 	}
-	if err := json.Unmarshal([]byte(out), &no); err != nil || code != 1 || no.May == nil || *no.May || no.Reason != "majority" || !slices.Equal(no.Away, []string{"c"}) {
-		t.Errorf("exit code %d, %s%s, %v", code, out, errs, err)
+	for end := time.Now().Add(2 * time.Minute); no.Reason != "majority" || !slices.Equal(no.Away, []string{"c"}); {
+		code, out, errs := claviger(t, env, "cluster", "may-stop", "b", "--json")
+		if err := json.Unmarshal([]byte(out), &no); err != nil || code != 1 || no.May == nil || *no.May || time.Now().After(end) {
+			t.Fatalf("exit code %d, %s%s, %v", code, out, errs, err)
+		}
 	}
-	if code, _, errs := claviger(t, env, "cluster", "may-stop", "b", "--wait", "--timeout", "2s"); code != 1 || !strings.Contains(errs, "wait for an answer from c") {
-		t.Errorf("exit code %d, %s", code, errs)
-	}
+	comesToSay(t, env, 1, "after 2s, do not stop b: without it 1 of 3 voters are left, and the cluster needs 2; wait for an answer from c", "cluster", "may-stop", "b", "--wait", "--timeout", "2s")
 	// The broken node itself may be stopped and started.
-	if code, out, errs := claviger(t, env, "cluster", "may-stop", "c"); code != 0 {
-		t.Errorf("exit code %d, %s%s", code, out, errs)
-	}
+	comesToSay(t, env, 0, "yes: c", "cluster", "may-stop", "c")
 	if err := c.Start(t.Context(), "c"); err != nil {
 		t.Fatal(err)
 	}

@@ -117,10 +117,13 @@ func awaitStop(ctx context.Context, f *connect.Flags, slot string, most int) err
 		} else if now.May {
 			return f.Streams.Print(now, now.write)
 		}
+		if said != "" && ctx.Err() != nil {
+			text = said // a look that was cut short takes every node for silent
+		}
 		if text != said && !f.Streams.JSON {
-			said = text
 			fmt.Fprintf(f.Streams.Err, "waiting, up to %s: %s\n", f.Timeout, cli.Plain(text))
 		}
+		said = text
 		select {
 		case <-time.After(stopInterval):
 		case <-ctx.Done():
