@@ -87,7 +87,10 @@ func (f *Faults) Directory(key, path string) {
 		info, err := os.Stat(at)
 		switch {
 		case errors.Is(err, fs.ErrNotExist) && at != filepath.Dir(at):
-			continue
+			if _, missing := os.Lstat(at); missing != nil {
+				continue
+			}
+			err = fmt.Errorf("%s is a link that leads nowhere", at)
 		case err == nil && !info.IsDir():
 			err = fmt.Errorf("%s is not a directory", at)
 		case err == nil:
@@ -138,20 +141,12 @@ func (f *Faults) listens(key, address string) error {
 	return fmt.Errorf("%s: this machine has no such address", address)
 }
 
-// overlap reports whether one port cannot serve both hosts. An empty one is every address of the machine, 0.0.0.0 every one of IPv4.
+// overlap reports whether one port cannot serve both hosts. Go listens on every address of IPv4 and IPv6 for an empty one, 0.0.0.0 and [::].
 func overlap(a, b string) bool {
 	x, errX := netip.ParseAddr(strings.Replace(a, "localhost", "127.0.0.1", 1))
 	y, errY := netip.ParseAddr(strings.Replace(b, "localhost", "127.0.0.1", 1))
 	x, y = x.Unmap(), y.Unmap()
-	switch {
-	case a == b, a == "", b == "":
-		return true
-	case errX != nil || errY != nil: // another name
-		return false
-	case x.Is4() == y.Is4():
-		return x == y || x.IsUnspecified() || y.IsUnspecified()
-	}
-	return x.Is6() && x.IsUnspecified() || y.Is6() && y.IsUnspecified()
+	return a == b || a == "" || b == "" || x.IsUnspecified() || y.IsUnspecified() || errX == nil && errY == nil && x == y
 }
 
 // Certificate warns of a certificate that does not serve, or has ended. The process starts without it, and reads it when it is there.

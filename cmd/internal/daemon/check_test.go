@@ -59,6 +59,9 @@ func TestCheck(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "taken"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
+	if err := os.Symlink(filepath.Join(dir, "unmounted", "data"), filepath.Join(dir, "link")); err != nil {
+		t.Fatal(err)
+	}
 	for name, c := range map[string]struct {
 		text string
 		code int
@@ -75,7 +78,8 @@ func TestCheck(t *testing.T) {
 		"a key that does not exist":     {"listen: {api: ':1'}\ndata: data\nfoo: 1\n", 2, []string{"line 3"}},
 		"a port twice":                  {"listen:\n  api: 0.0.0.0:1\n  admin: 127.0.0.1:1\ndata: data\n", 2, []string{"d.yaml:3: listen.admin: 127.0.0.1:1 is the address of listen.api, too: that is 0.0.0.0:1"}},
 		"a port at two addresses":       {"listen: {api: '127.0.0.1:1', admin: '127.0.0.2:1'}\ndata: data\n", 0, []string{"d.yaml: ok\n"}},
-		"a port of IPv4 and of IPv6":    {"listen: {api: '0.0.0.0:1', admin: '[::1]:1'}\ndata: data\n", 0, []string{"d.yaml: ok\n"}},
+		"a port of IPv4 and of IPv6":    {"listen: {api: '0.0.0.0:1', admin: '[::1]:1'}\ndata: data\n", 2, []string{"d.yaml:1: listen.admin: [::1]:1 is the address of listen.api, too"}},
+		"a link to a disk that is away": {"listen: {api: ':1'}\ndata: link/below\n", 2, []string{"d.yaml:2: data: ", "leads nowhere"}},
 		"no certificate":                {"listen: {api: ':1'}\ndata: data\npublic: {certificate: /nowhere/a.pem, key: /nowhere/b.pem}\n", 0, []string{"d.yaml: ok\n", "d.yaml:3: warning: public: ", "a.pem"}},
 		"nothing":                       {"", 2, []string{"d.yaml: "}},
 	} {
@@ -102,7 +106,7 @@ func TestCheck(t *testing.T) {
 	if code, out, _ := run.Output(t, nil, "--check", filepath.Join(dir, "missing.yaml")); code != 2 || !strings.Contains(out, "does not exist") {
 		t.Errorf("exit code %d, %s", code, out)
 	}
-	if list, err := os.ReadDir(dir); err != nil || len(list) != 2 {
+	if list, err := os.ReadDir(dir); err != nil || len(list) != 3 {
 		t.Errorf("a check has written: %v, %v", list, err)
 	}
 }

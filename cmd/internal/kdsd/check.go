@@ -2,7 +2,9 @@ package kdsd
 
 import (
 	"errors"
+	"fmt"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"time"
 
@@ -36,7 +38,11 @@ func (c *Config) Check(f *daemon.Faults, p Platform, mode Mode) {
 	f.Directory("data", c.Data)
 	switch mode {
 	case Found, FoundDoomed:
-		f.Directory("cluster", filepath.Dir(c.Cluster))
+		if _, err := os.Stat(filepath.Dir(c.Cluster)); err != nil { // a start makes none for it
+			f.Add("cluster", fmt.Errorf("the cluster file could not be written: %w", err))
+		} else {
+			f.Directory("cluster", filepath.Dir(c.Cluster))
+		}
 		g, err := c.plan(p, mode, slog.New(slog.DiscardHandler))
 		if err == nil {
 			err = g.Check(p.Root)

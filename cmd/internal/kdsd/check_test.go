@@ -40,6 +40,8 @@ func TestCheckOfANode(t *testing.T) {
 		{"a policy for debug enclaves", FoundDoomed, good + strings.Replace(genesis, "SEC:SECURE", "SEC:INSECURE", 1), "debug enclaves"},
 		{"no collateral", FoundDoomed, strings.Replace(good, "{dir: collateral}", "{}", 1) + genesis, "node.yaml:5: collateral: "},
 		{"a folder without a network that is missing", FoundDoomed, strings.Replace(good, "{dir: collateral}", "{dir: collateral, offline: true}", 1) + genesis, "node.yaml:5: collateral: "},
+		{"founding into a folder that is missing", FoundDoomed, strings.Replace(good, "cluster.json", "missing/cluster.json", 1) + genesis, "node.yaml:4: cluster: "},
+		{"an address with a hyphen from a word processor", FoundDoomed, good + "join: ['kds\u2011b:7101']\n" + genesis, "node.yaml:6: join: "},
 		{"a recovery from nothing", Recover, good, "recovery section"},
 	} {
 		clitest.Write(t, file, c.text)

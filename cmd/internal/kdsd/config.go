@@ -116,7 +116,7 @@ func (c *Config) Resolve(dir string) error {
 	for _, a := range []struct{ key, value string }{
 		{"listen.peer", c.Listen.Peer}, {"listen.api", c.Listen.API}, {"listen.admin", c.Listen.Admin},
 	} {
-		if err := daemon.Address(a.key, a.value); err != nil {
+		if err := nodeAddress(a.key, a.value); err != nil {
 			return err
 		}
 	}
@@ -130,12 +130,12 @@ func (c *Config) Resolve(dir string) error {
 		return daemon.At("join", fmt.Errorf("%w: join has %d addresses, at most %d", daemon.ErrConfig, len(c.Join), api.MaxMembers))
 	}
 	for _, a := range []struct{ key, value string }{{"advertise.peer", c.Advertise.Peer}, {"advertise.api", c.Advertise.API}} {
-		if err := daemon.Address(a.key, a.value); err != nil {
+		if err := nodeAddress(a.key, a.value); err != nil {
 			return err
 		}
 	}
 	for _, a := range c.Join {
-		if err := daemon.Address("join", a); err != nil {
+		if err := nodeAddress("join", a); err != nil {
 			return err
 		}
 	}
@@ -155,6 +155,15 @@ func (c *Config) Resolve(dir string) error {
 		c.Recovery.resolve(dir)
 	}
 	return daemon.At("collateral", c.Collateral.Resolve(dir))
+}
+
+// nodeAddress checks a host:port as kds/node does, so that --check finds what a start would.
+func nodeAddress(key, value string) error {
+	err := daemon.Address(key, value)
+	if err == nil && !api.ValidAddress(value) {
+		err = daemon.At(key, fmt.Errorf("%w: %s %+q: write host:port in visible ASCII characters", daemon.ErrConfig, key, value))
+	}
+	return err
 }
 
 // advertise completes the addresses that others are told, and refuses those that lead nobody here.

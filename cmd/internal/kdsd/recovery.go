@@ -139,8 +139,11 @@ func (c *Config) recovery(p Platform, mode Mode) (*node.Recovery, api.ID, error)
 	if mode == Recover && len(dirs)+len(c.Recovery.Survivors) == 0 {
 		return nil, api.ID{}, cli.Usagef("recovery.archives is empty; list the data directories of all old nodes, or live ones in recovery.survivors")
 	}
+	if n := len(c.Recovery.Survivors); mode == Recover && n > node.MaxSurvivors {
+		return nil, api.ID{}, cli.Usagef("recovery.survivors has %d addresses, at most %d", n, node.MaxSurvivors)
+	}
 	for _, addr := range c.Recovery.Survivors {
-		if err := daemon.Address("recovery.survivors", addr); err != nil {
+		if err := nodeAddress("recovery.survivors", addr); err != nil {
 			return nil, api.ID{}, &cli.UsageError{Err: err}
 		}
 	}
