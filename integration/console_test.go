@@ -161,7 +161,7 @@ func TestConsoleInAnOutage(t *testing.T) {
 	}
 	until("All works. Nothing waits.")
 	database.Stop(t)
-	until("The database does not answer the function hosts.", "function host "+admin, "pg_isready")
+	until("Function hosts cannot use the database.", "function host "+admin, "pg_isready")
 	w.nodes["b"].kill()
 	w.nodes["c"].kill()
 	until("Most nodes of the cluster are gone.", "No answer from b, c.", "function host "+admin, "claviger cluster status")

@@ -276,7 +276,8 @@ func (c *View) write(w io.Writer) {
 	case c.Majority == nil:
 		table.Add("voters", "%d of %d slots. NO %s FROM %s: the next loss stops the cluster, and can take its keys", voters, len(c.Members), lack, strings.Join(silent, ", "))
 	case *c.Majority:
-		table.Add("voters", "%d of %d slots; nobody leads at the moment: ask again", voters, len(c.Members))
+		table.Add("voters", "%d of %d slots; nobody leads at the moment, so no key is released: ask again", voters, len(c.Members))
+		table.Add("", "If this lasts, the disks of most nodes are full or broken, or the nodes do not reach each other. /readyz of each says which. End no node")
 	default:
 		table.Add("voters", "%d of %d slots. THE MAJORITY IS GONE: only %s answers, so nothing is written and no key is released.", voters, len(c.Members), strings.Join(c.Answering, ", "))
 		table.Add("", "A node that was restarted cannot join without a majority. If the others are not just cut off, go on with %s", connect.RecoveryPage)

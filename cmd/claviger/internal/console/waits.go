@@ -155,7 +155,10 @@ func (s *site) clusterWaits() (all []wait, down bool) {
 			append(waiting, "apps that ask for keys"),
 			"End no node that still runs: its memory may have the last copy of the keys. Repair the machines or the network. If most nodes have ended, read docs/recovery.md before you start any.", status}}, true
 	case c.Majority != nil:
-		return []wait{{gradeHarms, "Nobody leads the cluster at the moment.", "The nodes elect a leader. This takes a second.", waiting, "", ""}}, true
+		return []wait{{gradeStops, "Nobody leads the cluster. It releases no key and writes nothing.",
+			"An election ends within seconds. If this lasts, the disks of most nodes are full or broken, or the nodes do not reach each other.",
+			append(waiting, "apps that ask for keys"),
+			"End no node: its memory may have the last copy of the keys. The admin address of each says what it lacks:", "curl http://ADMIN-ADDRESS/readyz"}}, true
 	case len(waiting) > 0 && len(s.lacking(httpapi.PartDatabase)) < len(waiting):
 		return []wait{{gradeStops, "Function hosts do not reach the cluster, and it works.", s.reasonOf(httpapi.PartCluster, httpapi.PartQuorum),
 			s.lacking(httpapi.PartCluster, httpapi.PartQuorum), "Look at the network between these machines and the nodes.", ""}}, false
@@ -188,10 +191,10 @@ func (s *site) databaseWaits() []wait {
 	if len(waiting) == 0 {
 		return nil
 	}
-	w := wait{gradeStops, "The database does not answer the function hosts.", s.reasonOf(httpapi.PartDatabase), waiting,
-		"Look at the database that their configuration names in store, and at the network to it. On one of their machines, type:", "pg_isready -d 'URL IN store'"}
+	w := wait{gradeStops, "Function hosts cannot use the database.", s.reasonOf(httpapi.PartDatabase), waiting,
+		"Their configuration names it in store. If it has no room, give it disk or memory. If it does not answer, look at it and at the network to it. On one of their machines, type:", "pg_isready -d 'URL IN store'"}
 	if slices.ContainsFunc(s.hosts, func(h hostView) bool { return h.Status != nil && h.Status.Ready && h.Status.Address != "" }) {
-		w.What = "Function hosts do not reach the database, and others do."
+		w.What = "Some function hosts cannot use the database, and others can."
 	}
 	return []wait{w}
 }
@@ -309,6 +312,24 @@ func memberWaits(c *cluster.View, now time.Time) (all []wait) {
 			all = append(all, evaluationWait(&e))
 		}
 	}
+	return append(all, quotaWaits(c)...)
+}
+
+// quotaWaits is about the quota that all constraints share. The cluster does not tell how those of single machines are used.
+func quotaWaits(c *cluster.View) (all []wait) {
+	quota := c.ReleaseQuotas.Constraints
+	for _, u := range c.ReleaseUse {
+		if u.Used <= quota/2 {
+			continue
+		}
+		w := wait{gradeHarms, fmt.Sprintf("Node %s has released %d of %d keys that its quota for constraints has for a day.", u.Slot, u.Used, quota),
+			"When it is used up, apps with a constraint wait for keys. Apps with a policy do not.", nil,
+			"The node's log says which machines ask for so many. To raise the quota:", "claviger cluster quotas --constraints NUMBER --key YOUR_KEY"}
+		if u.Used >= quota-quota/8 { // the rest is for machines that have had few keys
+			w.Grade, w.Why, w.For = gradeStops, "It refuses machines that have had many keys. Apps with a policy get theirs.", []string{"apps with a constraint"}
+		}
+		all = append(all, w)
+	}
 	return all
 }
 
@@ -336,7 +357,7 @@ const byLimits = "Its owner can ask for more in project.yaml, up to the limits i
 var faults = map[functions.Code]fault{
 	functions.CodeStorage:           {gradeStops, "The disk, the database or the cluster did not take a change", "The log of the function host has the reason."},
 	functions.CodeStorageRolledBack: {gradeStops, "Somebody has put back an older state of the data", "Put the newest one back. If it is lost, read docs/backups.md."},
-	functions.CodeStorageFull:       {gradeHarms, "The data have reached a limit", "Its owner deletes data, or you raise limits.project_mib or limits.disk_mib."},
+	functions.CodeStorageFull:       {gradeHarms, "The data have reached a limit", "Its owner deletes data, or you raise limits.project_mib, disk_mib or store_mib."},
 	functions.CodeInternal:          {gradeHarms, "The runtime has failed", "The log of the function host has the reason."},
 	functions.CodeBusy:              {gradeHarms, "There was no room for more calls", "See which calls run for long."},
 	functions.CodeDeadline:          {gradeHarms, "Calls took longer than they may", byLimits},
@@ -344,8 +365,10 @@ var faults = map[functions.Code]fault{
 	functions.CodeSnapshot:          {gradeHarms, "The code keeps more in memory than it may", byLimits},
 }
 
-// ofOutage has the refusals that come of a cluster or a database that is away.
-var ofOutage = map[functions.Code]bool{functions.CodeStorage: true, functions.CodeBusy: true, functions.CodeDeadline: true, functions.CodeInternal: true}
+// ofOutage has the refusals that come of a cluster or a database that is away or full.
+var ofOutage = map[functions.Code]bool{
+	functions.CodeStorage: true, functions.CodeStorageFull: true, functions.CodeBusy: true, functions.CodeDeadline: true, functions.CodeInternal: true,
+}
 
 // projectWaits is about single projects.
 func projectWaits(projects []projectView, now time.Time) (all []wait) {

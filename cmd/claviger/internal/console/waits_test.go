@@ -70,14 +70,14 @@ func TestWaits(t *testing.T) {
 		"no cluster for this machine": {site{clusterErr: errors.New("refused"), hosts: []hostView{host("fn-1", "")}}, "harms The cluster does not answer this machine"},
 		"no cluster for a host":       {site{cluster: members(""), hosts: []hostView{host("fn-1", "cluster"), host("fn-2", "")}}, "stops Function hosts do not reach the cluster: function host fn-1:7402"},
 		"no database": {site{cluster: members(""), hosts: []hostView{host("fn-1", "database"), host("fn-2", "database", failing(functions.CodeStorage))}},
-			"stops The database does not answer: function host fn-1:7402, function host fn-2:7402, 1 project whose calls are refused"},
+			"stops Function hosts cannot use the database: function host fn-1:7402, function host fn-2:7402, 1 project whose calls are refused"},
 		"no database for a host": {site{hosts: []hostView{host("fn-1", "database"), host("fn-2", "", failing(functions.CodeMemory))}},
-			"stops Function hosts do not reach the database, and others do: function host fn-1:7402; harms Calls needed more memory than they may: project passwords: 3 of 9 calls"},
+			"stops Some function hosts cannot use the database, and others can: function host fn-1:7402; harms Calls needed more memory than they may: project passwords: 3 of 9 calls"},
 		"no database, and worse": {site{hosts: []hostView{host("fn-1", "database", failing(functions.CodeStorageRolledBack))}},
-			"stops The database does not answer: function host fn-1:7402; stops Somebody has put back an older state of the data: project passwords: 3 of 9 calls"},
+			"stops Function hosts cannot use the database: function host fn-1:7402; stops Somebody has put back an older state of the data: project passwords: 3 of 9 calls"},
 		"no database for a host, and its projects": {site{hosts: []hostView{host("fn-1", "database", failing(functions.CodeStorage)), host("fn-2", "", func(s *functions.Status) {
 			s.Projects = []functions.ProjectStatus{{ID: projectB, Accepted: 8, Oldest: night.Add(-time.Hour)}}
-		})}}, "stops Function hosts do not reach the database, and others do: function host fn-1:7402, 1 project whose calls are refused, accepted calls of 1 project"},
+		})}}, "stops Some function hosts cannot use the database, and others can: function host fn-1:7402, 1 project whose calls are refused, accepted calls of 1 project"},
 		"a node":               {site{cluster: members("b"), hosts: []hostView{host("fn-1", "")}}, "harms Node b does not answer"},
 		"a disk that hangs":    {site{cluster: stuck}, "harms Node c takes no entries"},
 		"collateral":           {site{cluster: old}, "harms Node b waits for collateral. What it has ends in 2 days; harms The newest collateral is 4 days old"},
@@ -90,7 +90,7 @@ func TestWaits(t *testing.T) {
 		"busy": {site{hosts: []hostView{host("fn-1", "", func(s *functions.Status) { s.Calls.InFlight, s.Calls.Outcomes = 64, map[string]int{"busy": 2} })}},
 			"harms The function host fn-1:7402 has no room: 2 calls that were refused as busy lately"},
 		"busy, beside a host without a database": {site{hosts: []hostView{host("fn-1", "database"), host("fn-2", "", func(s *functions.Status) { s.Calls.InFlight, s.Calls.Outcomes = 64, map[string]int{"busy": 2} })}},
-			"stops Function hosts do not reach the database, and others do: function host fn-1:7402; harms The function host fn-2:7402 has no room: 2 calls that were refused as busy lately"},
+			"stops Some function hosts cannot use the database, and others can: function host fn-1:7402; harms The function host fn-2:7402 has no room: 2 calls that were refused as busy lately"},
 		"turns": {site{hosts: []hostView{host("fn-1", "", func(s *functions.Status) {
 			s.Calls.Longest = []functions.RunningCall{{Project: projectB, Millis: 60_000}, {Project: projectA, Millis: 7000, Waits: true}}
 		})}}, "harms Calls at fn-1:7402 wait long for their turn: a call of project aa0000000000…, for 7 seconds"},
@@ -163,5 +163,34 @@ func TestSentence(t *testing.T) {
 	}
 	if got := fmt.Sprint(count(1, "call", "calls"), count(0, "call", "calls")); got != "1 call0 calls" {
 		t.Error(got)
+	}
+}
+
+// The page does not call these states healthy, or send people after another cause.
+func TestWaitsNameTheCause(t *testing.T) {
+	t.Parallel()
+	leaderless := members("")
+	leaderless.Members[0].Leader, leaderless.Majority = false, new(true)
+	quota := func(used uint64) *cluster.View {
+		c := members("")
+		c.ReleaseQuotas.Constraints, c.ReleaseUse = 1000, []api.ReleaseUse{{Slot: "a", Used: 10}, {Slot: "b", Used: used}}
+		return c
+	}
+	full := host("fn-1", "database", failing(functions.CodeStorageFull), func(s *functions.Status) {
+		s.Reason = "not ready: database: calls that write data are refused until the database has room"
+	})
+	for name, c := range map[string]struct {
+		site
+		grade, says, not string
+	}{
+		"all nodes answer, and none leads": {site{cluster: leaderless}, gradeStops, "disks", "takes a second"},
+		"half of a quota":                  {site{cluster: quota(600)}, gradeHarms, "Node b has released 600 of 1000 keys", "Node a"},
+		"a quota is used up":               {site{cluster: quota(1000)}, gradeStops, "claviger cluster quotas", "Node a"},
+		"the database is full":             {site{cluster: members(""), hosts: []hostView{full}}, gradeStops, "has room", "does not answer"},
+	} {
+		all := c.waits(night, nil)
+		if text := fmt.Sprint(all); len(all) != 1 || all[0].Grade != c.grade || !strings.Contains(text, c.says) || strings.Contains(text, c.not) {
+			t.Errorf("%s: %s", name, text)
+		}
 	}
 }
