@@ -98,7 +98,7 @@ func (h *hosts) askOne(ctx context.Context, at string, projects []string) hostVi
 		err = fmt.Errorf("HTTP status %d: %q", code, said(string(raw)))
 	}
 	s := &functions.Status{}
-	if err == nil && json.Unmarshal(raw, s) != nil {
+	if err == nil && (json.Unmarshal(raw, s) != nil || !encodes(s)) {
 		err = errors.New("the answer is not that of a function host; is this the address in listen.admin?")
 	}
 	if err != nil {
@@ -113,6 +113,12 @@ func (h *hosts) askOne(ctx context.Context, at string, projects []string) hostVi
 	tidy(s)
 	v.Status = s
 	return v
+}
+
+// encodes reports whether a status can be passed on to the page. Go reads times that it refuses to write, such as one in the zone +24:00.
+func encodes(s *functions.Status) bool {
+	_, err := json.Marshal(s)
+	return err == nil
 }
 
 // askReady asks a host of an earlier release.

@@ -185,3 +185,19 @@ func TestProjectNames(t *testing.T) {
 		}
 	}
 }
+
+// Go reads some times that it refuses to write. One of them would take the answers of all hosts from the page.
+func TestHostWithAnImpossibleTime(t *testing.T) {
+	t.Parallel()
+	h, err := newHosts([]string{"http://odd:1"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	h.web.Transport = roads{"odd:1": func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprint(w, `{"ready": true, "started": "2026-01-01T00:00:00+24:00"}`)
+	}}
+	got := h.ask(t.Context(), nil)
+	if _, err := json.Marshal(got); err != nil || got[0].Problem == "" {
+		t.Errorf("%+v, %v", got, err)
+	}
+}
