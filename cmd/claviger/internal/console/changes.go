@@ -15,6 +15,7 @@ type change struct {
 	says              []string
 	needs             int      // more signatures
 	missing           []string // whose signatures can still come
+	backup            bool     // it accepts one
 }
 
 // changesOf says whom the open statements of a policy wait for.
@@ -23,7 +24,7 @@ func changesOf(life *policy.Life) (all []change) {
 		return nil
 	}
 	for _, open := range life.Open {
-		c := change{policy: life.Name, statement: open.Statement, says: open.Says, needs: int(life.Document.Approvers.Threshold)}
+		c := change{policy: life.Name, statement: open.Statement, says: open.Says, backup: open.Backup, needs: int(life.Document.Approvers.Threshold)}
 		for _, text := range life.Document.Approvers.Keys {
 			key, err := govern.ParseKey(text)
 			if err != nil {
@@ -48,7 +49,10 @@ func changesOf(life *policy.Life) (all []change) {
 }
 
 func (c *change) wait() wait {
+	command := fmt.Sprintf("claviger policy approve %s --proposal %s --key YOUR_KEY", c.policy, c.statement)
+	if c.backup {
+		command = fmt.Sprintf("claviger policy registers %s --accept-all BACKUP --key YOUR_KEY", c.policy)
+	}
 	return wait{gradeAsks, fmt.Sprintf("A change of the policy %s waits for %s.", c.policy, count(max(1, c.needs), "more signature", "more signatures")),
-		"It can come from " + strings.Join(c.missing, " or ") + ".", c.says, "Read the change below. To approve it:",
-		fmt.Sprintf("claviger policy approve %s --proposal %s --key YOUR_KEY", c.policy, c.statement)}
+		"It can come from " + strings.Join(c.missing, " or ") + ".", c.says, "Read the change below. To approve it:", command}
 }

@@ -45,6 +45,13 @@ func TestChangesOf(t *testing.T) {
 	if w := got[0].wait(); !strings.Contains(w.What, "acme/orders waits for 2 more signatures") || !strings.Contains(w.Command, "--proposal 9f") {
 		t.Errorf("%+v", w)
 	}
+	// The cluster takes a signature for a backup only with the list of its stores.
+	if err := json.Unmarshal([]byte(`{"open": [{"accepts_backup": true}]}`), &life); err != nil {
+		t.Fatal(err)
+	}
+	if w := changesOf(&life)[0].wait(); w.Command != "claviger policy registers acme/orders --accept-all BACKUP --key YOUR_KEY" {
+		t.Errorf("%+v", w)
+	}
 	if got := changesOf(&policy.Life{}); got != nil {
 		t.Errorf("of nothing: %+v", got)
 	}

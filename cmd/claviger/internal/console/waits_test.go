@@ -103,7 +103,7 @@ func TestWaits(t *testing.T) {
 		})}}, "harms Calls of project bb0000000000… wait for commits of other hosts: 20 commits that came too late; harms Accepted calls of project passwords wait since 02:00 UTC: up to 8 calls"},
 		"no policies":              {site{cluster: members(""), unread: "denied"}, "harms This page cannot read all policies"},
 		"no policies in an outage": {site{cluster: members("bc"), unread: "denied"}, "stops Most nodes of the cluster are gone: apps that ask for keys"},
-		"a policy": {site{cluster: members("b"), changes: []change{{"acme/orders", "9f", []string{"raises min_svn"}, 1, []string{"bob", "carol"}}}},
+		"a policy": {site{cluster: members("b"), changes: []change{{"acme/orders", "9f", []string{"raises min_svn"}, 1, []string{"bob", "carol"}, false}}},
 			"harms Node b does not answer; asks A change of the policy acme/orders waits for 1 more signature: raises min_svn"},
 	} {
 		var got []string

@@ -37,6 +37,7 @@ type lifeEvent struct {
 	Signed    []string   `json:"signed"` // the approvers' keys
 	Rejected  []string   `json:"rejected,omitempty"`
 	Expires   string     `json:"expires,omitempty"`
+	Backup    bool       `json:"accepts_backup,omitempty"` // of one that waits: it is signed with --accept-all
 }
 
 func policyHistoryCommand(s *cli.Streams) *cobra.Command {
@@ -108,7 +109,8 @@ func LifeOf(p *api.Policy, events []govern.Event, level uint64) (*Life, error) {
 		if err != nil {
 			return nil, err
 		}
-		open := lifeEvent{Kind: string(st.Kind), Statement: govern.Hash(text).String(), Says: explainProposal(st, now, level), Expires: st.Expires, Signed: []string{}}
+		open := lifeEvent{Kind: string(st.Kind), Statement: govern.Hash(text).String(), Says: explainProposal(st, now, level), Expires: st.Expires, Signed: []string{},
+			Backup: st.AcceptsMany()}
 		for _, raw := range o.Signatures {
 			key, err := govern.Verify(text, raw)
 			if err != nil {

@@ -11,7 +11,7 @@ import { showWaits } from './waits.js';
 /** @typedef {{clause: string, alternative?: string, want: string, got: string}} Failure */
 /** @typedef {Build & {tcb_status: string, last: string, releases: number, svn?: number, failures?: Failure[]}} Evidence */
 /** @typedef {{lose: Evidence[], gain: Evidence[], keep: Evidence[], more: number, missing?: string[]}} Trial */
-/** @typedef {{kind: string, statement: string, says: string[], signed: string[], rejected?: string[], expires?: string, time?: string, number?: number}} LifeEvent */
+/** @typedef {{kind: string, statement: string, says: string[], signed: string[], rejected?: string[], expires?: string, accepts_backup?: boolean, time?: string, number?: number}} LifeEvent */
 /** @typedef {{id: string, name: string, constraint: string, counter: number, retired: number, says: string[], history: LifeEvent[], open: LifeEvent[]}} Policy */
 /** @typedef {{name: string, open: number, counter: number, accepted: number}} PolicyLine */
 
@@ -98,7 +98,8 @@ async function showPolicy(name) {
 			...(effect ? [affected('LOSES access', 'bad', effect.lose), affected('Gains access', 'good', effect.gain), affected('Keeps access', '', effect.keep),
 				effect.missing ? el('p', 'bad', `No answer from ${effect.missing.join(', ')}: whoever got keys there may lose access, too.`)
 					: effect.lose.length + effect.gain.length + effect.keep.length ? '' : 'Nobody has got keys of this policy since the nodes started.'] : []),
-			el('p', '', 'To approve it: ', el('code', '', `claviger policy approve ${p.name} --proposal ${o.statement} --key YOUR_KEY`)));
+			el('p', '', 'To approve it: ', el('code', '', o.accepts_backup ? `claviger policy registers ${p.name} --accept-all BACKUP --key YOUR_KEY`
+				: `claviger policy approve ${p.name} --proposal ${o.statement} --key YOUR_KEY`)));
 	});
 	fill('policy',
 		el('h2', '', p.name), el('p', '', 'Ask for its keys with ', el('code', '', p.constraint)), list(p.says),
