@@ -12,6 +12,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -179,7 +180,11 @@ func TestConsoleWhoseAnswerWaits(t *testing.T) {
 		t.Skip("chromium is not installed")
 	}
 	files := http.FileServer(http.Dir("../cmd/claviger/internal/console/console"))
+	var gone atomic.Bool
 	page := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if gone.Load() {
+			panic(http.ErrAbortHandler)
+		}
 		switch r.URL.Path {
 		case "/data/policies":
 			<-r.Context().Done()
@@ -207,6 +212,15 @@ func TestConsoleWhoseAnswerWaits(t *testing.T) {
 		})`, &says))
 	if err != nil || !strings.Contains(says, "may ask for your key") {
 		t.Errorf("the page says %q, %v", says, err)
+	}
+	// Nor does its last verdict stay when the command has ended.
+	gone.Store(true)
+	err = b.eval(`new Promise((done) => {
+		const look = () => document.getElementById('summary').textContent.startsWith('No answer') ? done() : setTimeout(look, 5000);
+		look();
+	})`, nil)
+	if err != nil {
+		t.Error(err)
 	}
 }
 

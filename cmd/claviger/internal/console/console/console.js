@@ -143,7 +143,10 @@ async function waits() {
 	try {
 		await showWaits(answered.has('cluster') && answered.has('hosts') && !document.querySelector('[data-old]'));
 		part('time').textContent = `As of ${now()}`;
-	} catch { // guarded has said it
+	} catch { // guarded has said why
+		const summary = part('summary'), text = 'No answer. What follows is old.';
+		if (summary.textContent !== text) summary.textContent = text;
+		summary.className = 'bad';
 	}
 }
 
