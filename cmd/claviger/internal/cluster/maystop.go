@@ -175,7 +175,7 @@ func MayStop(c *View, slot string, most int) (Stop, error) {
 	voters := max(len(c.Voters), len(c.Members)-len(joining))
 	answer.Survives = max(0, left-voters/2-1)
 	led := slices.ContainsFunc(c.Members, func(m api.Member) bool { return m.Leader && m.Lag != nil })
-	old := c.collateralOld(time.Now())
+	old := c.collateralOld(c.now())
 	wait := waitFor(joining, silent, alone, behind)
 	switch away := len(answer.Away) + len(leaving); {
 	case c.Ended:

@@ -80,6 +80,7 @@ func TestMayStop(t *testing.T) {
 		"nobody leads":                              {3, func(c *View) { c.Members[0].Leader = false }, "b", 1, stopNoLeader, "election"},
 		"the leader's word is missing":              {3, func(c *View) { c.Members[0].Lag = nil }, "b", 1, stopNoLeader, "election"},
 		"collateral is a week old":                  {3, aged(7), "b", 3, stopCollateral, "7 days old"},
+		"a week later in a simulated world":         {3, func(c *View) { aged(0)(c); c.Ahead = 7 * 24 * time.Hour }, "b", 3, stopCollateral, "7 days old"},
 		"collateral is a day old":                   {3, aged(1), "b", 1, stopFine, ""},
 		"one node has recent collateral":            {3, func(c *View) { aged(7)(c); c.Health[2].Issued = new(time.Now()) }, "b", 1, stopFine, ""},
 		"old collateral, and it is away already":    {3, func(c *View) { aged(7)(c); silent(1)(c) }, "b", 1, stopFine, ""},

@@ -56,11 +56,14 @@ type View struct {
 	Majority  *bool          `json:"majority,omitempty"`  // where nobody leads; false: too few of the voters are left
 	Survives  int            `json:"survives_loss_of"`    // so many of the voters that answer
 	Health    []MemberHealth `json:"health"`              // in the order of the members
+
+	// Ahead is how far the calendar of a simulated world is before the clock of this machine.
+	Ahead time.Duration `json:"-"`
 }
 
 // Status asks the leader and then everybody: a member knows of the others only whether one leads.
 func Status(ctx context.Context, v *connect.View) *View {
-	seen := &View{Cluster: v.FromLeader(ctx)}
+	seen := &View{Cluster: v.FromLeader(ctx), Ahead: time.Until(v.Target.Now()).Round(time.Second)}
 	seen.Health = healthOf(ctx, v, seen.Members)
 	seen.findStuck(ctx, v)
 	seen.NextEvaluations = mergeEvaluations(seen.Health)
@@ -87,6 +90,9 @@ func Status(ctx context.Context, v *connect.View) *View {
 	}
 	return seen
 }
+
+// now is the time where the cluster is.
+func (c *View) now() time.Time { return time.Now().Add(c.Ahead) }
 
 // beliefTime is longer than a member believes in a leader, itself included, who has lost the majority.
 const beliefTime = 3 * time.Second
@@ -204,7 +210,7 @@ func memberHealthOf(ctx context.Context, v *connect.View, m api.Member, led bool
 // collateralSoon is when people must look why nodes get no newer collateral: Intel issues it for 30 days, and nodes ask all the time.
 const collateralSoon = 7 * 24 * time.Hour
 
-func (h *MemberHealth) write(table cli.Rows) {
+func (h *MemberHealth) write(table cli.Rows, now time.Time) {
 	switch {
 	case !h.Answers:
 		table.Add("", "          DOES NOT ANSWER")
@@ -212,8 +218,8 @@ func (h *MemberHealth) write(table cli.Rows) {
 		table.Add("", "          FOLLOWS NO LEADER: its disk is full or broken, or the other nodes do not reach it. /readyz on its admin address says which")
 	case h.Stuck:
 		table.Add("", "          TAKES NO ENTRIES: its disk or its archive server hangs, or is very slow")
-	case time.Until(*h.Collateral) < collateralSoon:
-		table.Add("", "          COLLATERAL RUNS OUT: %d days left, then it gives nobody keys; see whether it reaches its source of collateral", collateral.DaysLeft(*h.Collateral, time.Now()))
+	case h.Collateral.Sub(now) < collateralSoon:
+		table.Add("", "          COLLATERAL RUNS OUT: %d days left, then it gives nobody keys; see whether it reaches its source of collateral", collateral.DaysLeft(*h.Collateral, now))
 	}
 }
 
@@ -282,7 +288,7 @@ func (c *View) write(w io.Writer) {
 		table.Add("voters", "%d of %d slots. THE MAJORITY IS GONE: only %s answers, so nothing is written and no key is released.", voters, len(c.Members), strings.Join(c.Answering, ", "))
 		table.Add("", "A node that was restarted cannot join without a majority. If the others are not just cut off, go on with %s", connect.RecoveryPage)
 	}
-	if days := c.collateralOld(time.Now()); days > 0 {
+	if days := c.collateralOld(c.now()); days > 0 {
 		table.Add("collateral", "IS %d DAYS OLD, so a node that starts now is not admitted: restart none, and see why the nodes do not reach its source", days)
 	}
 	for i := range c.NextEvaluations {
@@ -290,7 +296,7 @@ func (c *View) write(w io.Writer) {
 	}
 	for i, m := range c.Members {
 		writeMember(table, m)
-		c.Health[i].write(table)
+		c.Health[i].write(table, c.now())
 	}
 	for _, t := range c.Tickets {
 		table.Add("ticket "+t.Slot, "server %s on platform %.16s…, not used yet", fmt.Sprintf("%.16s…", t.ServerID), t.PlatformID)

@@ -58,10 +58,11 @@ func (r *consoleReader) clusterNow(req *http.Request) (any, error) {
 	out := struct {
 		Cluster *cluster.View          `json:"cluster"`
 		Health  []cluster.MemberHealth `json:"health"`
+		Now     time.Time              `json:"now"` // where the cluster is
 	}{}
 	err := r.Cluster.Look(req.Context(), func(ctx context.Context, v *connect.View) error {
 		out.Cluster = cluster.Status(ctx, v)
-		out.Health = out.Cluster.Health
+		out.Health, out.Now = out.Cluster.Health, v.Target.Now()
 		return nil
 	})
 	if req.Context().Err() == nil { // or the browser has gone, and this says nothing about the cluster

@@ -61,7 +61,7 @@ func (s *site) waits(now time.Time, names map[string]string) []wait {
 	outage := slices.IndexFunc(all, func(w wait) bool { return len(w.For) > 0 })
 	all = append(all, s.hostWaits(down)...)
 	if !down && s.cluster != nil {
-		all = append(all, memberWaits(s.cluster, now)...)
+		all = append(all, memberWaits(s.cluster, now.Add(s.cluster.Ahead))...)
 		if s.unread != "" {
 			all = append(all, wait{gradeHarms, "This page cannot read all policies.", s.unread, nil, "Changes may wait for your signature, and are not shown here.", ""})
 		}

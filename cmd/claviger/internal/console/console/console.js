@@ -28,10 +28,13 @@ const code = (b) => el('span', '', `${b.tee} `, short(b.measurement),
 		...Object.entries(b.pcrs ?? {}).map(([n, value]) => ({ name: `PCR${n}`, value }))]
 		.filter(({ value }) => /[^0]/.test(value)).flatMap(({ name, value }) => [` ${name} `, short(value)]));
 
-/** @param {string | undefined} until */
-function daysLeft(until) {
+/**
+ * @param {string | undefined} until
+ * @param {string} today
+ */
+function daysLeft(until, today) {
 	if (!until) return el('span', 'bad', 'does not answer');
-	const days = Math.floor((Date.parse(until) - Date.now()) / day);
+	const days = Math.floor((Date.parse(until) - Date.parse(today)) / day);
 	return el('span', days < 7 ? 'bad' : '', days < 0 ? 'has run out' : `${days} days left`);
 }
 
@@ -46,8 +49,8 @@ function role(m, h) {
 }
 
 async function showCluster() {
-	/** @type {{cluster: Cluster, health: Health[]}} */
-	const { cluster: c, health } = await ask('/data/cluster');
+	/** @type {{cluster: Cluster, health: Health[], now: string}} */
+	const { cluster: c, health, now: today } = await ask('/data/cluster');
 	const leader = c.members.some((m) => m.leader), voters = c.members.filter((m) => m.voter).length;
 	const state = c.ended ? el('strong', 'bad', 'ended by the operators')
 		: c.majority === false ? el('strong', 'bad', 'THE MAJORITY IS GONE: no key is released')
@@ -57,7 +60,7 @@ async function showCluster() {
 		el('p', '', state, `, epoch ${c.epoch}, ${voters} voters, which survive the loss of ${c.survives_loss_of}. ${c.log_size} entries in the log of key releases.`),
 		table('Members', ['slot', 'role', 'behind by', 'code', 'TCB at admission', 'collateral'], c.members.map((m) => [
 			m.slot, role(m, health.find((h) => h.slot === m.slot)), m.lag === undefined ? 'unknown' : String(m.lag),
-			code(m), el('span', m.tcb_status === 'UpToDate' ? '' : 'bad', m.tcb_status), daysLeft(health.find((h) => h.slot === m.slot)?.collateral_until),
+			code(m), el('span', m.tcb_status === 'UpToDate' ? '' : 'bad', m.tcb_status), daysLeft(health.find((h) => h.slot === m.slot)?.collateral_until, today),
 		])),
 		el('h3', '', `Node policy, version ${c.node_policy_version}`), list(c.node_policy));
 }
