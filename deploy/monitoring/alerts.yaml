@@ -16,7 +16,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No node of the cluster has a leader, so nothing is written and no key is released
-          description: Most nodes are gone or cut off, or Prometheus reaches none of them. End no process of a node that still runs, because its memory may have the last copy of the keys. Type 'claviger cluster status', and repair the network or the machines. If most nodes have ended, read docs/recovery.md before you start or stop any.
+          description: Most nodes are gone or cut off, or Prometheus reaches none of them. End no process of a node that still runs, because its memory may have the last copy of the keys. Type 'claviger cluster status', and repair the network, the machines or their disks. If most nodes have ended, read docs/recovery.md before you start or stop any.
 
       - alert: ClavigerMemberSilent
         expr: claviger_node_member_answers == 0
@@ -133,6 +133,15 @@ groups:
           summary: Server {{ $labels.peer }} is {{ $value }} entries behind
           description: Its disk or its network is slow. It does not help to survive the loss of another node. 'claviger cluster status' shows its slot.
 
+      - alert: ClavigerMemberStuck
+        # Such a node answers its leader and is ready. A quiet cluster leaves it only a few entries behind.
+        expr: (claviger_raft_applied_index and on (job, instance) claviger_ready == 1) < on (job) group_left () max by (job) (claviger_raft_applied_index offset 2m and on (job, instance) claviger_ready offset 2m == 1)
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} takes no entries of the log"
+          description: Its disk or its archive server hangs, or is very slow. Stop no other node until it is back. The keys are in the memory of this process, so end it only when 'claviger cluster may-stop SLOT' says yes. 'claviger cluster status' shows its slot.
+
       - alert: ClavigerLeaderChanges
         expr: max by (job) (increase(claviger_raft_leader_changes_total[15m])) > 5
         labels: {severity: warning}
@@ -164,6 +173,14 @@ groups:
         annotations:
           summary: "Functions of {{ $labels.instance }} cannot use their data: {{ $labels.outcome }}"
           description: "storage_rolled_back: somebody has put back an older state of the files or of the database. Put the newest one back. If it is lost, read docs/backups.md. storage_failed: the disk or the database refuses. The log of {{ $labels.instance }} names the project and the reason."
+
+      - alert: ClavigerFunctionStoreFull
+        expr: max by (job) (claviger_fn_store_bytes / (claviger_fn_store_limit_bytes > 0)) > 0.9
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Projects have taken {{ $value | humanizePercentage }} of their room in the database
+          description: When it is used up, calls that need more room are refused as storage_full. 'claviger console --functions URL' shows the large projects. Let their owners delete data, or raise limits.store_mib on all function hosts.
 
       - alert: ClavigerUpdateUnfinished
         expr: min by (job) (claviger_node_known_feature_level) > max by (job) (claviger_node_feature_level)

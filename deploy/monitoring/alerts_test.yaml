@@ -194,3 +194,33 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 6h10m
         exp_samples: [{labels: '{alertname="ClavigerUpdateUnfinished"}', value: 1}]
+
+  - name: the disk of a follower hangs in a quiet cluster, and the node says that it is ready
+    interval: 1m
+    input_series:
+      - {series: 'claviger_ready{job="claviger", instance="a:7301"}', values: 1x30}
+      - {series: 'claviger_ready{job="claviger", instance="b:7301"}', values: 1x30}
+      - {series: 'claviger_ready{job="claviger", instance="c:7301"}', values: 1x30}
+      - {series: 'claviger_ready{job="claviger", instance="old:7301"}', values: 0x30} # of the epoch before
+      - {series: 'claviger_raft_applied_index{job="claviger", instance="a:7301"}', values: 0+10x10 101x20}
+      - {series: 'claviger_raft_applied_index{job="claviger", instance="b:7301"}', values: 0 7+10x9 101x20} # a little later
+      - {series: 'claviger_raft_applied_index{job="claviger", instance="c:7301"}', values: 0+10x10 100x20}
+      - {series: 'claviger_raft_applied_index{job="claviger", instance="old:7301"}', values: 5000x30}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 12m, exp_samples: []}
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="ClavigerMemberStuck", instance="c:7301"}', value: 1}]
+
+  - name: projects fill their room, on a host without a limit for the database too
+    interval: 1m
+    input_series:
+      - {series: 'claviger_fn_store_bytes{job="claviger", instance="fn:7402"}', values: 80x20 95x20}
+      - {series: 'claviger_fn_store_limit_bytes{job="claviger", instance="fn:7402"}', values: 100x41}
+      - {series: 'claviger_fn_store_bytes{job="claviger-test", instance="x:7402"}', values: 95x41}
+      - {series: 'claviger_fn_store_limit_bytes{job="claviger-test", instance="x:7402"}', values: 0x41}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 20m, exp_samples: []}
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{labels: '{alertname="ClavigerFunctionStoreFull", job="claviger"}', value: 1}]
