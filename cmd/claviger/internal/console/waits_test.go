@@ -186,7 +186,7 @@ func TestWaitsNameTheCause(t *testing.T) {
 		"all nodes answer, and none leads": {site{cluster: leaderless}, gradeStops, "disks", "takes a second"},
 		"half of a quota":                  {site{cluster: quota(600)}, gradeHarms, "Node b has released 600 of 1000 keys", "Node a"},
 		"a quota is used up":               {site{cluster: quota(1000)}, gradeStops, "claviger cluster quotas", "Node a"},
-		"the database is full":             {site{cluster: members(""), hosts: []hostView{full}}, gradeStops, "has room", "does not answer"},
+		"the database is full":             {site{cluster: members(""), hosts: []hostView{full}}, gradeStops, "has room", "The database does not answer"},
 	} {
 		all := c.waits(night, nil)
 		if text := fmt.Sprint(all); len(all) != 1 || all[0].Grade != c.grade || !strings.Contains(text, c.says) || strings.Contains(text, c.not) {
