@@ -137,14 +137,13 @@ func readPEM(name string) ([]byte, error) {
 	return text, nil
 }
 
-// End is when the certificate ends that serves now; zero while there is none.
+// End is when the certificate ends that a caller would get now; zero while there is none.
 func (c *Certificate) End() time.Time {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.current == nil {
+	current, err := c.get(nil)
+	if err != nil {
 		return time.Time{}
 	}
-	return c.current.Leaf.NotAfter
+	return current.Leaf.NotAfter
 }
 
 // ShowEnd exports how long a certificate lasts, by what it is for. It is 0 where there is none.

@@ -101,6 +101,10 @@ func TestRenewedCertificate(t *testing.T) {
 		t.Errorf("half-way: certificate %d, %s", got, &log)
 	}
 	write(t, key, kb)
+	now = now.Add(2 * lookAgain)
+	if end := c.End(); end.Before(now.AddDate(0, 2, 0)) {
+		t.Errorf("renewed, and nobody has connected since: the metric says %v", end)
+	}
 	if got := serial(); got != 2 {
 		t.Errorf("renewed: certificate %d", got)
 	}
