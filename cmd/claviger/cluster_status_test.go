@@ -83,12 +83,10 @@ func TestStatusOfALostMajority(t *testing.T) {
 	if err := c.Kill("c"); err != nil {
 		t.Fatal(err)
 	}
-	if code, out, errs := claviger(t, env, "cluster", "status"); code != 0 || !strings.Contains(out, "3 of 3 slots. NO ANSWER FROM c: the next loss stops the cluster") || strings.Count(out, "DOES NOT ANSWER") != 1 {
-		t.Errorf("exit code %d, %s%s", code, out, errs)
+	if out := comesToSay(t, env, 0, "3 of 3 slots. NO ANSWER FROM c: the next loss stops the cluster", "cluster", "status"); strings.Count(out, "DOES NOT ANSWER") != 1 {
+		t.Error(out)
 	}
-	if code, _, errs := claviger(t, env, "cluster", "status", "--wait", "3", "--timeout", "2s"); code != 1 || !strings.Contains(errs, "2 of 3 nodes vote and answer; no answer from c at ") {
-		t.Errorf("exit code %d, %s", code, errs)
-	}
+	comesToSay(t, env, 1, "2 of 3 nodes vote and answer; no answer from c at ", "cluster", "status", "--wait", "3", "--timeout", "2s")
 	if err := c.Kill("b"); err != nil {
 		t.Fatal(err)
 	}
@@ -105,17 +103,13 @@ func TestStatusOfALostMajority(t *testing.T) {
 			t.Errorf("%s", out)
 		}
 	}
-	if _, out, _ := claviger(t, env, "cluster", "status"); !strings.Contains(out, "THE MAJORITY IS GONE: only a answers") || !strings.Contains(out, "docs/recovery.md") {
+	if out := comesToSay(t, env, 0, "THE MAJORITY IS GONE: only a answers", "cluster", "status"); !strings.Contains(out, "docs/recovery.md") {
 		t.Error(out)
 	}
-	code, _, errs := claviger(t, env, "key", "public", "--timeout", "4s", "--name", "x", "--age", "--constraint", "C:"+strings.Repeat("ab", 32))
-	if code != 1 || !strings.Contains(errs, "waiting for the cluster to answer; giving up after 4s") || !strings.Contains(errs, "docs/recovery.md") {
-		t.Errorf("exit code %d, %s", code, errs)
+	if out := comesToSay(t, env, 1, "docs/recovery.md", "key", "public", "--timeout", "4s", "--name", "x", "--age", "--constraint", "C:"+strings.Repeat("ab", 32)); !strings.Contains(out, "waiting for the cluster to answer; giving up after 4s") {
+		t.Error(out)
 	}
-	code, _, errs = claviger(t, env, "cluster", "status", "--wait", "4", "--timeout", "4s")
-	if code != 1 || !strings.Contains(errs, "3 of 4 nodes vote") {
-		t.Errorf("exit code %d, %s", code, errs)
-	}
+	comesToSay(t, env, 1, "3 of 4 nodes vote", "cluster", "status", "--wait", "4", "--timeout", "4s")
 }
 
 // A question to a node ends when nobody listens there any more, and not before.

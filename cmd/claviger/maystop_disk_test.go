@@ -83,9 +83,9 @@ func clusterWithDisk(t *testing.T, disk func(raftstore.Archive) raftstore.Archiv
 	return n, env
 }
 
-// comesToSay gives a command until it ends with a code and says a text. An entry takes time to reach a node, and a busy machine may need
-// another election.
-func comesToSay(t *testing.T, env []string, want int, text string, args ...string) {
+// comesToSay gives a command until it ends with a code and says a text, and returns what it said. An entry takes time to reach a node,
+// and a busy machine may need another election, or more time than the command has.
+func comesToSay(t *testing.T, env []string, want int, text string, args ...string) string {
 	t.Helper()
 	code, out, errs := -1, "", ""
 	for end := time.Now().Add(2 * time.Minute); (code != want || !strings.Contains(out+errs, text)) && time.Now().Before(end); {
@@ -94,6 +94,7 @@ func comesToSay(t *testing.T, env []string, want int, text string, args ...strin
 	if code != want || !strings.Contains(out+errs, text) {
 		t.Errorf("%q: exit code %d, %s%s", args, code, out, errs)
 	}
+	return out + errs
 }
 
 // A node whose disk is full answers questions, and its log lags by a few entries only while nobody writes. Who stops another one of three has
