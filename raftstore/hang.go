@@ -22,6 +22,9 @@ func (t *transport) mayLead() error {
 	return errDiskHangs
 }
 
+// DiskHangs reports whether entries have been on their way to the archive for Timeouts.Disk or longer. This server then takes no more.
+func (s *Store) DiskHangs() bool { return s.storingFor() >= s.trans.timeouts.Disk }
+
 // storingFor is how long entries have been on their way to the archive; 0 while there are none.
 func (s *Store) storingFor() (longest time.Duration) {
 	for _, begun := range []*time.Time{s.logs.storing.Load(), s.fence.ahead.since.Load()} {

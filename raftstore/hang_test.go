@@ -33,6 +33,9 @@ func TestLeaderWhoseDiskHangsIsReplaced(t *testing.T) {
 			t.Errorf("the leader fell silent after %v: a slow disk is no broken one", d)
 		}
 		next := leaderOf(t, others...)
+		if !a.DiskHangs() || next.DiskHangs() {
+			t.Errorf("the disk hangs: %t, and that of the next leader: %t", a.DiskHangs(), next.DiskHangs())
+		}
 		answer()
 		<-waits
 		propose(t, next, "all of them")

@@ -19,9 +19,10 @@ var (
 
 	errAlone = fmt.Errorf("%w, and none of the nodes in join answers as a member. If most nodes have ended or were restarted at the same time, "+
 		"the majority is gone: %s", ErrNotReady, lostMajority)
-	errStopping = errors.New("not ready: the node is stopping")
-	errHalted   = errors.New("not ready: this build does not understand an entry of the log; update it")
-	errNoLeader = errors.New("not ready: no leader is known. If that lasts, a majority of the nodes is gone or cut off: " + lostMajority)
+	errDiskHangs = errors.New("not ready: a write to the archive does not end, so this node takes no entries; look at its disk or its archive server")
+	errStopping  = errors.New("not ready: the node is stopping")
+	errHalted    = errors.New("not ready: this build does not understand an entry of the log; update it")
+	errNoLeader  = errors.New("not ready: no leader is known. If that lasts, a majority of the nodes is gone or cut off: " + lostMajority)
 )
 
 // lostMajority is what to do then.
@@ -48,6 +49,8 @@ func (n *Node) readiness(context.Context) error {
 		return ErrEnded
 	case store.Err() != nil:
 		return &httpapi.Lack{Part: httpapi.PartDisk, Err: ErrStoreFailed}
+	case store.DiskHangs():
+		return &httpapi.Lack{Part: httpapi.PartDisk, Err: errDiskHangs}
 	case store.Halted() || n.replica.machine.Halted() != nil:
 		return &httpapi.Lack{Part: httpapi.PartBuild, Err: errHalted}
 	case !n.replica.votes():

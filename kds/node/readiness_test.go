@@ -3,8 +3,12 @@ package node
 import (
 	"net/http"
 	"strings"
+	"sync"
 	"testing"
 	"time"
+
+	"github.com/claviger/claviger/raftstore"
+	"github.com/claviger/claviger/raftstore/archive/file"
 )
 
 // A node whose source of collateral is away goes on until what it has runs out. Then nobody can verify it, and it says so before that.
@@ -67,4 +71,41 @@ func TestABootWithoutALeaderLacksAQuorum(t *testing.T) {
 		code, body := readyz(t, again)
 		return code != http.StatusOK && strings.HasPrefix(body, "not ready: quorum: ") && strings.Contains(body, noLeaderText)
 	})
+}
+
+// hangingDisk is an archive whose writes wait while the test holds the lock.
+type hangingDisk struct {
+	raftstore.Archive
+	held *sync.Mutex
+}
+
+func (d hangingDisk) Sync() error {
+	d.held.Lock()
+	defer d.held.Unlock()
+	return d.Archive.Sync()
+}
+
+// A follower whose disk hangs still hears its leader. It is not ready, because the cluster cannot count on it.
+func TestAFollowerWhoseDiskHangsIsNotReady(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	s.start("a", "b")
+	var held sync.Mutex
+	cfg := s.config("c", s.launch("machine-c", nodeImage))
+	cfg.Archive = func(dir string, id raftstore.ServerID) (raftstore.Archive, error) {
+		a, err := file.Create(dir, id)
+		return hangingDisk{a, &held}, err
+	}
+	c := s.run(cfg)
+	s.awaitReady(c)
+	held.Lock()
+	answer := sync.OnceFunc(held.Unlock)
+	defer answer()
+	poll(t, "an entry for its disk", func() bool { return s.commits(s.leader())() == nil })
+	poll(t, "it names the disk", func() bool {
+		code, body := readyz(t, c)
+		return code != http.StatusOK && strings.HasPrefix(body, "not ready: disk: a write to the archive does not end")
+	})
+	answer()
+	poll(t, "it is ready again", func() bool { code, _ := readyz(t, c); return code == http.StatusOK })
 }
