@@ -52,7 +52,7 @@ const planFrom = 10 * time.Minute
 // planned notes when a deployment has something to do next.
 func (p *project) planned(ctx context.Context, of *deployed, due time.Time) {
 	now := p.host.cfg.Clock()
-	if due.Sub(now) < planFrom || p.host.common.mixed() {
+	if due.Sub(now) < planFrom {
 		return
 	}
 	p.mu.Lock()

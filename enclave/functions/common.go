@@ -38,8 +38,6 @@ type memberRecord struct {
 	Address string `cbor:"1,keyasint"`
 	Beat    uint64 `cbor:"2,keyasint"`           // counts its pulses
 	Void    uint32 `cbor:"3,keyasint,omitempty"` // its sessions up to this one are over; see Host.use
-	Heads   bool   `cbor:"4,keyasint,omitempty"` // it finds the newest versions of projects in the hosts' store
-	Counts  bool   `cbor:"5,keyasint,omitempty"` // it counts changes of work
 }
 
 // member is a process as this one knows it.
@@ -64,7 +62,6 @@ type common struct {
 	mine     works // what this Host looks after
 	counters []byte
 	shared   [32]byte // the processes among which that was shared
-	pulses   int
 	total    totals
 	trouble  error // why the last pulse failed
 	leaving  bool
@@ -91,7 +88,7 @@ func openCommon(ctx context.Context, h *Host) (*common, error) {
 	}
 	c := &common{host: h, store: store, me: h.window.ids.me, members: map[memberID]*member{}}
 	if _, joint := h.cfg.Table.(persist.Joint); joint && o.Register != nil {
-		if c.heads, err = persist.NewHeads(store, prefixHead, c.gathers); err != nil {
+		if c.heads, err = persist.NewHeads(store, prefixHead, func() bool { return true }); err != nil {
 			return nil, errors.Join(err, store.Close())
 		}
 	}
@@ -154,8 +151,6 @@ func (c *common) beat(ctx context.Context) error {
 	defer cancel()
 	c.mu.Lock()
 	joined, known := c.joined, c.counters
-	c.pulses++
-	again := c.pulses%countAgain == 2 && c.first([]byte(keyTotals)) == c.me
 	c.mu.Unlock()
 	var there map[memberID]memberRecord
 	var news changedWorks
@@ -175,7 +170,7 @@ func (c *common) beat(ctx context.Context) error {
 		if !known && joined { // the others have taken this process for gone, and told so to those who had its sessions
 			is.Void = c.host.window.ids.made.Load()
 		}
-		there[c.me] = memberRecord{c.host.cfg.Address, is.Beat + 1, is.Void, c.heads != nil, true}
+		there[c.me] = memberRecord{c.host.cfg.Address, is.Beat + 1, is.Void}
 		raw, err := codec.Marshal(there[c.me])
 		if err != nil {
 			return err
@@ -185,9 +180,6 @@ func (c *common) beat(ctx context.Context) error {
 	if err == nil {
 		c.host.window.renew(there[c.me].Void)
 		c.learn(there, news, true)
-	}
-	if err == nil && again {
-		c.host.worker.aside(c.recount)
 	}
 	return err
 }
@@ -202,7 +194,7 @@ func look(tx *persist.Tx, known []byte) (there map[memberID]memberRecord, news c
 		}
 		there[memberID(key[len(prefixMember):])] = r
 	}
-	news, err = newWorks(tx, there, known)
+	news, err = newWorks(tx, known)
 	return there, news, err
 }
 

@@ -25,16 +25,3 @@ func (h *Host) register(named ProjectID) persist.Register {
 	}
 	return h.common.heads.Register(string(named[:]), own, func(newest [32]byte) persist.Register { return h.cfg.Registers(acceptedOf(named, newest)) })
 }
-
-// gathers reports whether all hosts know that the hosts' store can say which versions are the newest. One that is gone counts until it is
-// forgotten: it may be an older one that comes back.
-func (c *common) gathers() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, m := range c.members {
-		if !m.Heads {
-			return false
-		}
-	}
-	return c.joined
-}

@@ -123,50 +123,6 @@ func TestProjectsShareARegister(t *testing.T) {
 	})
 }
 
-// released is a table as hosts of earlier releases use it: they know nothing of stores that change together.
-type released struct{ persist.Table }
-
-// While a host of an earlier release is there, projects keep their own registers, and all hosts serve them. When it has gone, they move. If it comes
-// back then, it refuses them, and changes nothing.
-func TestHostsOfAnEarlierRelease(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s, registers := newCountedSite(t, 1, func(c *Config) { c.Table = released{new(persisttest.Table)} })
-		c := s.deploys("p", "v1", Settings{})
-		call(t, c, "add", "count")
-		table := s.cfg.Table.(released)
-		s.cfg.Table = table.Table
-		for range 2 {
-			s.join()
-		}
-		time.Sleep(2 * pulse)
-		id := s.project("p")
-		for range 9 {
-			call(t, c, "add", "count")
-		}
-		if registers.removed(t, id) {
-			t.Fatal("the project has moved, and an old host does not find it")
-		}
-		s.kill(0)
-		time.Sleep((missedOver + 3) * pulse)
-		call(t, c, "add", "count")
-		call(t, c, "add", "count")
-		if !registers.removed(t, id) {
-			t.Error("the project has not moved")
-		}
-		s.cfg.Table = table
-		old := s.join()
-		ran := s.runner.ran.Load()
-		refused(t, old.client("p", "v1"), CodeBusy, "add", "count")
-		if s.runner.ran.Load() != ran {
-			t.Error("an old host has run something")
-		}
-		s.kill(3)
-		if got := call(t, c, "get", "count"); got != `"xxxxxxxxxxxx"` {
-			t.Errorf("after 12 calls: %s", got)
-		}
-	})
-}
-
 // A host that puts back an older state of a project, of the hosts' store, or of both, is refused before anything runs.
 func TestHostPutsBackTheHostsStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -37,7 +37,7 @@ func TestDeletionsEndWithTheNextDeployment(t *testing.T) {
 			s := newSite(t, 1, func(c *Config) { c.Table = table })
 			id := s.project("p")
 			table.store = storeName(id)
-			s.cfg.Table = table.Table
+			s.cfg.Table = struct{ persist.Table }{table.Table} // no Joint, like that of the first host
 			s.join()
 			s.deploy("p", "v1", 1)
 			err := s.host0().projects[id].store.Update(t.Context(), func(tx *persist.Tx) (err error) {

@@ -8,7 +8,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/claviger/claviger/enclave/persist"
@@ -32,8 +31,8 @@ type changedWorks struct {
 	parts    map[int]map[ProjectID]uint64
 }
 
-// newWorks reads the parts that have changed since counters were read. Hosts of earlier releases do not count.
-func newWorks(tx *persist.Tx, there map[memberID]memberRecord, known []byte) (n changedWorks, err error) {
+// newWorks reads the parts that have changed since counters were read.
+func newWorks(tx *persist.Tx, known []byte) (n changedWorks, err error) {
 	n.parts = map[int]map[ProjectID]uint64{}
 	if n.total, err = totalsIn(tx); err != nil {
 		return n, err
@@ -42,9 +41,6 @@ func newWorks(tx *persist.Tx, there map[memberID]memberRecord, known []byte) (n 
 		return n, err
 	}
 	all := len(known) != countersSize || len(n.counters) != countersSize
-	for _, m := range there {
-		all = all || !m.Counts
-	}
 	for part := range workParts {
 		at := 4 * part
 		if !all && bytes.Equal(known[at:at+4], n.counters[at:at+4]) {
@@ -96,21 +92,6 @@ func count(tx *persist.Tx, part int) error {
 	return tx.Put([]byte(keyCounters), counters)
 }
 
-// mixed reports whether a host of an earlier release is there, or was lately. It accepts calls and leaves the time on a project's card as it is.
-func (c *common) mixed() bool {
-	if c == nil {
-		return false
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, m := range c.members {
-		if !m.Counts {
-			return true
-		}
-	}
-	return false
-}
-
 // present names the processes that are there. The caller holds c.mu.
 func (c *common) present() [32]byte {
 	ids := [][]byte{c.me[:]}
@@ -155,14 +136,11 @@ func (c *common) share(n changedWorks, left bool) {
 const (
 	keyTotals   = "n"
 	prefixOwner = "o/" // then an owner's key and a project: nobody looks through all cards for a list
-	countAgain  = 720  // pulses, an hour: hosts of earlier releases change cards and count nothing
 )
 
 type totals struct {
 	Projects int64 `cbor:"1,keyasint"`
 	Bytes    int64 `cbor:"2,keyasint"`
-	Listed   bool  `cbor:"3,keyasint,omitempty"` // all projects are with their owners
-	Counted  int64 `cbor:"4,keyasint,omitempty"` // how often they were corrected
 }
 
 func totalsIn(tx *persist.Tx) (t totals, err error) {
@@ -227,16 +205,9 @@ func listKey(owner ed25519.PublicKey, id []byte) []byte {
 // owned calls f with the cards of an owner's projects, and returns how many it cannot read.
 func (c *common) owned(ctx context.Context, owner ed25519.PublicKey, f func(ProjectID, *card)) (unread int, err error) {
 	err = c.store.View(ctx, func(tx *persist.Tx) error {
-		t, err := totalsIn(tx)
-		if err != nil {
-			return err
-		}
-		from, size := listKey(owner, nil), len(listKey(owner, nil))
-		if !t.Listed { // the first count is not over
-			from, size = []byte(prefixCard), len(prefixCard)
-		}
+		from := listKey(owner, nil)
 		for key := range tx.Keys(from) {
-			if key = key[size:]; len(key) != len(ProjectID{}) {
+			if key = key[len(from):]; len(key) != len(ProjectID{}) {
 				continue
 			}
 			raw, _, err := tx.Get([]byte(prefixCard + string(key)))
@@ -252,67 +223,6 @@ func (c *common) owned(ctx context.Context, owner ed25519.PublicKey, f func(Proj
 		return nil
 	})
 	return unread, err
-}
-
-// recount corrects the totals by what they were wrong at one moment, and lists of owners. Others go on meanwhile.
-func (c *common) recount(ctx context.Context) {
-	wrong, missing, err := c.miscounted(ctx)
-	for ids := range slices.Chunk(slices.Collect(maps.Keys(missing)), sweepBatch) {
-		if err == nil {
-			err = c.store.Update(ctx, func(tx *persist.Tx) (err error) {
-				for _, id := range ids { // another owner cannot have the project: its id is a hash of the owner's key
-					err = errors.Join(err, list(tx, id, nil, missing[id]))
-				}
-				return err
-			})
-		}
-	}
-	if err == nil {
-		err = c.correct(ctx, wrong)
-	}
-	if err != nil {
-		c.host.cfg.Logger.Warn("counting the projects in the database", "error", err)
-	}
-}
-
-// miscounted returns what has to be added to the totals, and the projects that are not with their owners.
-func (c *common) miscounted(ctx context.Context) (wrong totals, missing map[ProjectID]ed25519.PublicKey, err error) {
-	missing = map[ProjectID]ed25519.PublicKey{}
-	err = c.store.View(ctx, func(tx *persist.Tx) error {
-		now, err := totalsIn(tx)
-		if err != nil {
-			return err
-		}
-		listed := map[string]bool{}
-		for key := range tx.Keys([]byte(prefixOwner)) {
-			listed[string(key)] = true
-		}
-		wrong = totals{-now.Projects, -now.Bytes, now.Listed, now.Counted}
-		for key, raw := range tx.Prefix([]byte(prefixCard)) {
-			is, _ := decodeOpen[card](raw)
-			wrong.Projects, wrong.Bytes = wrong.Projects+1, wrong.Bytes+is.Bytes
-			if id := key[len(prefixCard):]; len(id) == len(ProjectID{}) && len(is.Owner) > 0 && !listed[string(listKey(is.Owner, id))] {
-				missing[ProjectID(id)] = is.Owner
-			}
-		}
-		return nil
-	})
-	return wrong, missing, err
-}
-
-// correct adds what was wrong, unless another host has corrected the totals since: this one may have stood still.
-func (c *common) correct(ctx context.Context, wrong totals) error {
-	if wrong.Projects == 0 && wrong.Bytes == 0 && wrong.Listed {
-		return nil
-	}
-	return c.store.Update(ctx, func(tx *persist.Tx) error {
-		now, err := totalsIn(tx)
-		if err != nil || now.Counted != wrong.Counted {
-			return err
-		}
-		raw, err := codec.Marshal(totals{now.Projects + wrong.Projects, now.Bytes + wrong.Bytes, true, now.Counted + 1})
-		return errors.Join(err, tx.Put([]byte(keyTotals), raw))
-	})
 }
 
 // totals returns what all projects in the Table are together.

@@ -1,8 +1,6 @@
 package functions
 
 import (
-	"bytes"
-	"crypto/sha256"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -50,9 +48,6 @@ func TestIdleProjectsCostNothing(t *testing.T) {
 		table := &seeing{Table: new(persisttest.Table)}
 		s := newSite(t, 1, func(c *Config) { c.Table, c.MaxProjects = table, 1<<20 })
 		c := s.host0().common
-		c.mu.Lock()
-		c.pulses += 10 // the hourly count is not measured
-		c.mu.Unlock()
 		c.crowd(t, projects)
 		s.deploy("p", "v1", 1)
 		client := s.client("p", "v1")
@@ -209,42 +204,17 @@ func TestRoomInTheTable(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(2 * pulse)
-		s.host0().common.recount(t.Context())
-		now, err := s.host0().common.totals(t.Context())
-		if err != nil || now.Projects != 2 || total.Projects != 2 || now.Bytes != total.Bytes || total.Bytes > s.cfg.TableBytes || !now.Listed {
-			t.Errorf("counted are %+v, and counted again %+v, %v", total, now, err)
+		var bytes int64
+		for _, name := range []string{"p", "q"} {
+			bytes += s.host0().cards.read(s.project(name)).Bytes
+		}
+		if total.Projects != 2 || total.Bytes != bytes || total.Bytes > s.cfg.TableBytes {
+			t.Errorf("counted are %+v, and the cards have %d bytes", total, bytes)
 		}
 		if l, err := c.Projects(t.Context(), s.owner); err != nil || len(l.Projects) != 2 {
 			t.Errorf("the owner's list: %+v, %v", l, err)
 		}
 	})
-}
-
-// Two hosts that count at the same time, because one of them stood still, correct the totals once.
-func TestTotalsAreCorrectedOnce(t *testing.T) {
-	t.Parallel()
-	s := newSite(t, 1)
-	s.deploys("p", "v1", Settings{})
-	c := s.host0().common
-	if err := c.store.Update(t.Context(), func(tx *persist.Tx) error { return totals{}.add(tx, 10, 1<<20) }); err != nil {
-		t.Fatal(err)
-	}
-	wrong, _, err := c.miscounted(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	c.recount(t.Context())
-	want, err := c.totals(t.Context())
-	if err != nil || want.Projects != 1 || want.Bytes == 0 || want.Bytes > 1<<16 {
-		t.Errorf("counted are %+v, %v", want, err)
-	}
-	if err := c.correct(t.Context(), wrong); err != nil {
-		t.Fatal(err)
-	}
-	if got, err := c.totals(t.Context()); err != nil || got != want {
-		t.Errorf("then %+v, %v", got, err)
-	}
 }
 
 // Room that a project gives back on one host, and others take, is not still there for it on another host.
@@ -260,50 +230,6 @@ func TestRoomGivenBackOnAnotherHost(t *testing.T) {
 		call(t, first, "put", "b", "small")
 		call(t, s.at(0, "q", "v1"), "put", "a", value)
 		refused(t, second, CodeStorageFull, "put", "a", value)
-	})
-}
-
-// A host of an earlier release accepts calls and does not say so on the card. When it is gone, others run them at once.
-func TestCallsOfEarlierReleasesDoNotWaitForSchedules(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := newSite(t, 1)
-		rank := func(m memberID) []byte {
-			id := s.project("p")
-			hash := sha256.Sum256(append(m[:], id[:]...))
-			return hash[:]
-		}
-		old := memberID{1} // which does not look after the project
-		for bytes.Compare(rank(old), rank(s.host0().common.me)) > 0 {
-			old[0]++
-		}
-		beat := func(n uint64) {
-			t.Helper()
-			raw, err := codec.Marshal(memberRecord{Address: "http://host-9", Beat: n})
-			if err == nil {
-				err = s.host0().common.store.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put([]byte(prefixMember+string(old[:])), raw) })
-			}
-			if err != nil {
-				t.Fatal(err)
-			}
-			time.Sleep(pulse + time.Second)
-		}
-		beat(1)
-		c := s.deploys("p", "v1", Settings{Schedules: []Schedule{{Every: 24 * time.Hour, Function: "add", Args: args("count")}}})
-		beat(2)
-		p := s.host0().projects[s.project("p")]
-		err := p.store.Update(t.Context(), func(tx *persist.Tx) error {
-			j := job{Function: "add", Code: c.Target.Code, Accepted: time.Now().UnixMilli(), Host: old[:], id: newInvocation(), args: args("accepted")}
-			return j.put(tx)
-		})
-		if err != nil {
-			t.Fatal(err)
-		}
-		for s.host0().evict() {
-		}
-		time.Sleep((missedGone + 2) * pulse)
-		if got := call(t, c, "get", "accepted"); got != `"x"` {
-			t.Errorf("after half a minute: %s", got)
-		}
 	})
 }
 
@@ -360,6 +286,5 @@ func TestHundredThousandProjects(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Logf("a host starts in %v", took(s.start))
-	t.Logf("the hourly count takes %v", took(func() { s.host0().common.recount(t.Context()) }))
 	measure(fmt.Sprint("beside ", idle))
 }

@@ -1,3 +1,0 @@
-package functions
-
-import ()
