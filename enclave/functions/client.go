@@ -314,6 +314,12 @@ func (c *Client) call(ctx context.Context, function string, m callMessage) (Resu
 			err = unknown{err}
 		}
 		refused, _ := errors.AsType[*CallError](err)
+		other := refused != nil && refused.Code != CodePromise && c.Target.accepts(refused.InForce)
+		if other {
+			c.mu.Lock()
+			c.code = refused.InForce
+			c.mu.Unlock()
+		}
 		forgotten := errors.Is(err, ErrStaleSession)
 		if forgotten && !m.Later { // what is for later is known after a restart, too
 			if c.Once {
@@ -323,14 +329,8 @@ func (c *Client) call(ctx context.Context, function string, m callMessage) (Resu
 			ran = true
 		}
 		again = forgotten || errors.Is(err, ErrOutdated)
-		other := errors.Is(err, ErrCodeHashMismatch) && c.Target.accepts(refused.InForce)
 		if !again && !other || refused == nil || attempt == attempts {
 			return result, err
-		}
-		if other {
-			c.mu.Lock()
-			c.code = refused.InForce
-			c.mu.Unlock()
 		}
 	}
 }

@@ -163,8 +163,8 @@ type CallError struct {
 	// LogsTruncated: some lines were cut or dropped, as the last ones say.
 	LogsTruncated bool
 	// InForce is the deployed code when the call was refused because of it, before
-	// anything ran: ErrCodeHashMismatch and ErrPromise. Runtimes from before revision 3
-	// do not say it.
+	// anything ran: ErrCodeHashMismatch, ErrPromise, and ErrStaleSession from another host
+	// of a project without data. Runtimes from before revision 3 do not say it.
 	InForce CodeHash
 }
 

@@ -52,8 +52,8 @@ func (h *Host) Call(ctx context.Context, id ProjectID, function string, code Cod
 	if len(message.Result) == 0 { // results are asked for without a session
 		refused, ours = h.use(ctx, message.Session, delivery(message.Invocation, code), message.Later)
 	}
-	foreign := ours && refused != nil && refused.Code == CodeStaleSession
-	if (refused == nil || foreign) && !known {
+	foreign := known && ours && refused != nil && refused.Code == CodeStaleSession
+	if refused == nil && !known {
 		refused = notFound(id)
 	} else if foreign {
 		refused = nil // the project decides
@@ -94,9 +94,12 @@ func (e *CallError) reply() *replyMessage {
 }
 
 // call answers one sealed call, unless its caller has seen newer data than the store has. A foreign one was made for a session of another
-// host, or of a process before this one.
+// host, or of a process before this one. It was not taken here and may run there, so no refusal may say that it has not happened.
 func (p *project) call(ctx context.Context, function string, code CodeHash, message callMessage, foreign bool) (*replyMessage, engine.Usage) {
 	store, current, refused := p.admit(ctx, message.Seen)
+	if refused != nil && foreign {
+		refused = refused.untaken()
+	}
 	if refused != nil {
 		return refused.reply(), engine.Usage{}
 	}
@@ -104,12 +107,22 @@ func (p *project) call(ctx context.Context, function string, code CodeHash, mess
 	if foreign && !current.harmless() {
 		return staleSession().reply(), engine.Usage{}
 	}
+	if foreign && current.CodeHash != code { // the code that the call is for may store something
+		return current.serves(code, &message).untaken().reply(), engine.Usage{}
+	}
 	if message.Registered {
 		if stats, err := store.Stats(); err != nil || stats.Registered == 0 {
 			return refuse(CodePromise, "the caller wants data that cannot be put back, and this host keeps the project without a register in the cluster").reply(), engine.Usage{}
 		}
 	}
 	return p.decide(ctx, store, current, function, code, message)
+}
+
+// untaken turns a refusal into one for the session, which leaves open whether the call has happened.
+func (e *CallError) untaken() *CallError {
+	stale := staleSession()
+	stale.Message, stale.InForce = fmt.Sprintf("%s. This host also says %s: %s", stale.Message, e.Code, e.Message), e.InForce
+	return stale
 }
 
 // decide decides what becomes of a call, and runs it unless its caller does not wait.

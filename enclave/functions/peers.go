@@ -247,8 +247,8 @@ func (h *Host) use(ctx context.Context, session, invocation [idSize]byte, final 
 		}
 		h.cfg.Logger.Warn("another function host does not answer: calls that it began to serve are refused", "address", m.Address, "error", err)
 	}
-	if final && h.common.void(ctx, by, number) != nil {
-		return refuse(CodeBusy, "another function host does not answer, nor does the database; try again"), true
+	if final && h.common.void(ctx, by, number) != nil { // the other host may have taken it, or may take it later
+		return refuse(CodeStorage, "another function host does not answer, nor does the database; nobody knows whether the request has happened"), true
 	}
 	return staleSession(), true
 }
