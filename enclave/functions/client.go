@@ -305,11 +305,11 @@ func (c *Client) call(ctx context.Context, function string, m callMessage) (Resu
 	const attempts = 3
 	again, ran := false, false // ran: perhaps
 	for attempt := 1; ; attempt++ {
+		var result Result
 		runtime, err := c.currentRuntime(ctx, again)
-		if err != nil {
-			return Result{}, err
+		if err == nil {
+			result, err = c.callOnce(ctx, runtime, function, m)
 		}
-		result, err := c.callOnce(ctx, runtime, function, m)
 		if err != nil && ran {
 			err = unknown{err}
 		}
@@ -321,13 +321,11 @@ func (c *Client) call(ctx context.Context, function string, m callMessage) (Resu
 			c.mu.Unlock()
 		}
 		forgotten := errors.Is(err, ErrStaleSession)
-		if forgotten && !m.Later { // what is for later is known after a restart, too
-			if c.Once {
-				c.forget(runtime)
-				return result, err
-			}
-			ran = true
+		if forgotten && c.Once && !m.Later { // what is for later is known after a restart, too
+			c.forget(runtime)
+			return result, err
 		}
+		ran = ran || forgotten
 		again = forgotten || errors.Is(err, ErrOutdated)
 		if !again && !other || refused == nil || attempt == attempts {
 			return result, err

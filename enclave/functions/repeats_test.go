@@ -217,3 +217,37 @@ func TestRestartStartsNothingTwice(t *testing.T) {
 		}
 	})
 }
+
+// TestFailureOfARepetitionIsUnknown: the first delivery has run, and the client repeats the call for another session. Whatever fails then, the
+// caller is not told that nothing has happened.
+func TestFailureOfARepetitionIsUnknown(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newLocalWorld(t)
+		w.deploy("p", "v1", 1)
+		c := w.client("p", "v1")
+		host, posted := relapsing(t, w, func() {}), false
+		c.HTTP = &http.Client{Transport: tripper(func(r *http.Request) (*http.Response, error) {
+			if posted {
+				return nil, errAway
+			}
+			posted = r.Method == http.MethodPost
+			return host(r)
+		})}
+		if _, err := c.Call(t.Context(), "add", args("n")); !errors.Is(err, ErrUnknown) {
+			t.Errorf("the host gives no other session: %v, want ErrUnknown", err)
+		}
+
+		c = w.client("p", "v1")
+		c.Once, c.HTTP = true, &http.Client{Transport: relapsing(t, w, func() {
+			synctest.Wait()
+			w.deploy("p", "v2", 2)
+		})}
+		if _, err := c.Start(t.Context(), "add", args("n")); !errors.Is(err, ErrUnknown) {
+			t.Errorf("an accepted call is refused the second time: %v, want ErrUnknown", err)
+		}
+		if got := call(t, w.client("p", "v2"), "get", "n"); got != `"xx"` {
+			t.Errorf("two calls have left %s", got)
+		}
+	})
+}
