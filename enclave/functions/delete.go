@@ -35,20 +35,11 @@ func (p *project) delete(ctx context.Context) (kept bool, refused *CallError) {
 	p.current.retire()
 	p.current = nil
 	p.dropLog()
-	settings, _ := ParseSettings(d.Settings)
-	sealed := settings.Data == DataSealed
-	if p.host.cfg.Registers != nil || p.host.common != nil || sealed {
-		err := p.store.Update(ctx, func(tx *persist.Tx) error {
-			if !sealed {
-				last, err := codec.Marshal(&Deployment{Sequence: d.Sequence})
-				if err != nil {
-					return err
-				}
-				if err := tx.Put([]byte(keyDeployment), last); err != nil {
-					return err
-				}
-			}
-			return errors.Join(deletePieces(tx, keyCode), tx.Put([]byte(keyDeleted), nil))
+	if settings, _ := ParseSettings(d.Settings); p.host.cfg.Registers != nil || p.host.common != nil || settings.Data == DataSealed {
+		sealed := false
+		err := p.store.Update(ctx, func(tx *persist.Tx) (err error) {
+			sealed, err = beginDeletion(tx)
+			return err
 		})
 		if err == nil {
 			err = finishDeletion(ctx, p.store)
@@ -71,6 +62,22 @@ func (p *project) delete(ctx context.Context) (kept bool, refused *CallError) {
 		return false, p.storeRefusal(err)
 	}
 	return false, nil
+}
+
+// beginDeletion ends the deployment that the transaction finds: another host may have just put it into force.
+func beginDeletion(tx *persist.Tx) (sealed bool, err error) {
+	d, err := deploymentIn(tx)
+	if err != nil {
+		return false, err
+	}
+	settings, _ := ParseSettings(d.Settings)
+	if sealed = settings.Data == DataSealed; !sealed {
+		last, err := codec.Marshal(&Deployment{Sequence: d.Sequence})
+		if err = errors.Join(err, tx.Put([]byte(keyDeployment), last)); err != nil {
+			return false, err
+		}
+	}
+	return sealed, errors.Join(deletePieces(tx, keyCode), tx.Put([]byte(keyDeleted), nil))
 }
 
 // removeFiles removes what the machine has of the project but for its past, which the card says before anything is gone. The

@@ -1,0 +1,81 @@
+package functions
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+
+	"github.com/claviger/claviger/enclave/persist"
+)
+
+// heldRegister lets something happen after each look at it.
+type heldRegister struct {
+	persist.Register
+	after func()
+}
+
+// Read implements persist.Register.
+func (r heldRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
+	defer r.after()
+	return r.Register.Read(ctx)
+}
+
+// atEachLook runs a test on a site once for each look of the second host at the project "p". The test calls hold with what the first host does
+// while the second one stands still at that look.
+func atEachLook(t *testing.T, test func(t *testing.T, s *site, hold func(meanwhile func()))) {
+	for look, held := int64(1), true; held; look++ {
+		held = false
+		synctest.Test(t, func(t *testing.T) {
+			s := newSite(t, 1, func(c *Config) { c.Table = struct{ persist.Table }{c.Table} }) // each project keeps its register
+			var left atomic.Int64
+			var meanwhile func()
+			registers := s.cfg.Registers
+			s.cfg.Registers = func(id ProjectID) persist.Register {
+				return heldRegister{registers(id), func() {
+					if id == s.project("p") && left.Add(-1) == 0 {
+						held = true
+						meanwhile()
+					}
+				}}
+			}
+			s.join()
+			test(t, s, func(f func()) {
+				meanwhile = f
+				left.Store(look)
+			})
+		})
+		if !held && look == 1 {
+			t.Fatal("the second host has never looked")
+		}
+	}
+}
+
+// A deletion ends the deployment that is in force when it commits, also if another host has just put that one into force. Otherwise the
+// deployment could be delivered again, and a sealed project could get other code.
+func TestDeletionBesideADeployment(t *testing.T) {
+	atEachLook(t, func(t *testing.T, s *site, hold func(func())) {
+		first, second := s.at(0, "p", "v2"), s.at(1, "p", "v1")
+		s.deploy("p", "v1", 1)
+		call(t, second, "echo")
+		deploy := func() error {
+			_, err := first.DeployWith(t.Context(), s.owner, "p", []byte("v2"), 2, Settings{Data: DataSealed})
+			return err
+		}
+		deployed := false
+		hold(func() { deployed = deploy() == nil })
+		if _, err := second.Delete(t.Context(), s.owner, "p"); err != nil {
+			t.Fatal(err)
+		}
+		if !deployed {
+			return
+		}
+		if err := deploy(); !errors.Is(err, ErrStaleSequence) {
+			t.Errorf("the deployment is delivered again: %v", err)
+		}
+		if _, err := first.Deploy(t.Context(), s.owner, "p", []byte("v3"), 3); !errors.Is(err, ErrSealed) {
+			t.Errorf("other code in a sealed project: %v", err)
+		}
+	})
+}
