@@ -132,20 +132,20 @@ func finishDeletion(ctx context.Context, store *persist.Map) error {
 					continue
 				}
 				if n++; n > sweepBatch {
-					break
+					return nil
 				}
 				if err := tx.Delete(key); err != nil {
 					return err
 				}
 			}
-			return nil
+			return tx.Delete([]byte(keyDeleted)) // in a later transaction it could be the mark of another deletion
 		})
 		if err != nil {
 			return err
 		}
 		more = n > sweepBatch
 	}
-	return store.Update(ctx, func(tx *persist.Tx) error { return tx.Delete([]byte(keyDeleted)) })
+	return nil
 }
 
 // readDeployment returns the stored deployment, the zero one if nothing was ever deployed. One without an owner is of a project that was

@@ -79,3 +79,31 @@ func TestDeletionBesideADeployment(t *testing.T) {
 		}
 	})
 }
+
+// A host that is late with one deletion does not end the next one before its data is gone.
+func TestLateHostEndsNoOtherDeletion(t *testing.T) {
+	atEachLook(t, func(t *testing.T, s *site, hold func(func())) {
+		s.deploy("p", "v1", 1)
+		var stores [2]*persist.Map
+		for i := range stores {
+			call(t, s.at(i, "p", "v1"), "echo")
+			stores[i] = s.hosts[i].host.projects[s.project("p")].store
+		}
+		key := []byte(prefixUser + "k")
+		begin := func() error { // a project with data, whose deletion begins
+			return stores[0].Update(t.Context(), func(tx *persist.Tx) error { return errors.Join(tx.Put(key, nil), tx.Put([]byte(keyDeleted), nil)) })
+		}
+		err := begin()
+		var others error
+		hold(func() { others = errors.Join(finishDeletion(t.Context(), stores[0]), begin()) })
+		err = errors.Join(err, finishDeletion(t.Context(), stores[1]), finishDeletion(t.Context(), stores[0]))
+		there := false
+		err = errors.Join(err, others, stores[0].View(t.Context(), func(tx *persist.Tx) (err error) {
+			there, err = tx.Has(key)
+			return err
+		}))
+		if err != nil || there {
+			t.Errorf("data of a deleted project is there: %v, %v", there, err)
+		}
+	})
+}
