@@ -107,3 +107,34 @@ func TestLateHostEndsNoOtherDeletion(t *testing.T) {
 		}
 	})
 }
+
+// Calls that were under way at another host leave neither data nor lines of the log in a deleted project.
+func TestDeletedProjectsStayEmpty(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 2)
+		settings := Settings{Data: DataSealed, Logs: LogsOwner}
+		s.deploys("p", "v1", settings)
+		first, second := s.at(0, "p", "v1"), s.at(1, "p", "v1")
+		second.Target.TellOwner = true
+		done := make(chan error)
+		go func() {
+			_, err := second.Call(t.Context(), "wait", args())
+			done <- err
+		}()
+		s.entered()
+		if _, err := first.Delete(t.Context(), s.owner, "p"); err != nil {
+			t.Fatal(err)
+		}
+		s.resume()
+		if err := <-done; !errors.Is(err, ErrRefused) {
+			t.Errorf("a call that writes after the deletion: %v", err)
+		}
+		s.hosts[1].host.evict() // which writes the log
+		if lines, err := first.OwnerLog(t.Context(), s.owner, "p", 0); err != nil || len(lines) > 0 {
+			t.Errorf("the log of a deleted project: %+v, %v", lines, err)
+		}
+		if got := call(t, s.deploys("p", "v1", settings), "get", "late"); got != "null" {
+			t.Errorf("the next instance of the project finds %s", got)
+		}
+	})
+}

@@ -37,7 +37,11 @@ func (d *deployed) inForce(tx *persist.Tx) error {
 	if now, err := decode[Deployment](raw); err != nil || now.Sequence != d.Sequence || now.CodeHash != d.CodeHash {
 		return errRedeployed
 	}
-	return nil
+	code, err := tx.Has(codePiece(0)) // a sealed project keeps its deployment when it is deleted
+	if err == nil && !code {
+		err = errRedeployed
+	}
+	return err
 }
 
 // userKey returns the place in the store of a key that the functions use.

@@ -160,7 +160,13 @@ func (p *project) flushLog(ctx context.Context, store *persist.Map) {
 	if len(entries) == 0 {
 		return
 	}
-	if err := store.Update(ctx, func(tx *persist.Tx) error { return putLog(tx, entries) }); err != nil {
+	err := store.Update(ctx, func(tx *persist.Tx) error {
+		if code, err := tx.Has(codePiece(0)); err != nil || !code { // the project was deleted, and its log with it
+			return err
+		}
+		return putLog(tx, entries)
+	})
+	if err != nil {
 		p.host.cfg.Logger.Warn("writing the owner's log", "project", p.id.String(), "error", err)
 	}
 }
