@@ -38,7 +38,7 @@ func (p *project) delete(ctx context.Context) (kept bool, refused *CallError) {
 	if settings, _ := ParseSettings(d.Settings); p.host.cfg.Registers != nil || p.host.common != nil || settings.Data == DataSealed {
 		sealed := false
 		err := p.store.Update(ctx, func(tx *persist.Tx) (err error) {
-			sealed, err = beginDeletion(tx)
+			sealed, err = p.beginDeletion(ctx, tx)
 			return err
 		})
 		if err == nil {
@@ -65,12 +65,17 @@ func (p *project) delete(ctx context.Context) (kept bool, refused *CallError) {
 }
 
 // beginDeletion ends the deployment that the transaction finds: another host may have just put it into force.
-func beginDeletion(tx *persist.Tx) (sealed bool, err error) {
+func (p *project) beginDeletion(ctx context.Context, tx *persist.Tx) (sealed bool, err error) {
 	d, err := deploymentIn(tx)
 	if err != nil {
 		return false, err
 	}
 	settings, _ := ParseSettings(d.Settings)
+	if settings.Data == DataNone {
+		if err := p.withdraw(ctx, tx, &d); err != nil {
+			return false, err
+		}
+	}
 	if sealed = settings.Data == DataSealed; !sealed {
 		last, err := codec.Marshal(&Deployment{Sequence: d.Sequence})
 		if err = errors.Join(err, tx.Put([]byte(keyDeployment), last)); err != nil {

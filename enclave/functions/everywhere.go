@@ -23,7 +23,7 @@ const (
 
 var (
 	errNoData = errors.New("functions: the project stores nothing")
-	errBehind = errors.New("functions: another function host has a later deployment of the project")
+	errBehind = errors.New("functions: another function host has a later deployment of the project, or has deleted it")
 )
 
 // lookAgain is how long a host relies on what the common register held.
@@ -63,14 +63,10 @@ func (p *project) newest(ctx context.Context, d *Deployment, before []byte, ente
 	settings, _ := ParseSettings(d.Settings)
 	is := d.everywhere()
 	for {
-		n, digest, err := r.Read(ctx)
-		if proves && errors.Is(err, persist.ErrUnconfirmed) && len(before) > 0 && prover.Prove(ctx, before) == nil {
-			n, digest, err = r.Read(ctx)
-		}
+		n, now, err := readNewest(ctx, r, before)
 		if err != nil {
-			return 0, nil, fmt.Errorf("functions: reading which deployment is the newest: %w", err)
+			return 0, nil, err
 		}
-		now := newestDeployment(digest)
 		switch {
 		case n == 0 && settings.Data != DataNone: // it is at one host
 			return 0, nil, nil
@@ -84,6 +80,43 @@ func (p *project) newest(ctx context.Context, d *Deployment, before []byte, ente
 		}
 		if err := r.Swap(ctx, n+1, is); err != nil && !errors.Is(err, persist.ErrConflict) {
 			return 0, nil, fmt.Errorf("functions: announcing a deployment: %w", err)
+		}
+	}
+}
+
+// readNewest reads the common register. Before is its last receipt, if there is one.
+func readNewest(ctx context.Context, r persist.Register, before []byte) (version uint64, now newestDeployment, err error) {
+	version, now, err = r.Read(ctx)
+	if prover, ok := r.(persist.Prover); ok && errors.Is(err, persist.ErrUnconfirmed) && len(before) > 0 && prover.Prove(ctx, before) == nil {
+		version, now, err = r.Read(ctx)
+	}
+	if err != nil {
+		return 0, newestDeployment{}, fmt.Errorf("functions: reading which deployment is the newest: %w", err)
+	}
+	return version, now, nil
+}
+
+// withdraw ends a deployment without data at all hosts, and any later one with it. Otherwise a host with an empty disk would take it again.
+func (p *project) withdraw(ctx context.Context, tx *persist.Tx, d *Deployment) error {
+	if p.host.cfg.Registers == nil {
+		return nil
+	}
+	r := p.host.cfg.Registers(everywhereOf(p.id))
+	before, _, err := tx.Get([]byte(keyReceipt))
+	if r == nil || err != nil {
+		return err
+	}
+	for {
+		n, now, err := readNewest(ctx, r, before)
+		if err != nil {
+			return err
+		}
+		none := (&Deployment{Sequence: max(d.Sequence, now.sequence())}).everywhere() // no code has the zero hash
+		if now == none {
+			return nil
+		}
+		if err := r.Swap(ctx, n+1, none); !errors.Is(err, persist.ErrConflict) {
+			return err
 		}
 	}
 }

@@ -158,3 +158,33 @@ func TestForeignSessions(t *testing.T) {
 }
 
 func is(_ memberID, _ uint32, ok bool) bool { return ok }
+
+// A host that delivers the deployment of a deleted project again, to an empty disk, would give its code the project's key.
+func TestDeletedCodeStaysDeletedEverywhere(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newLocalWorld(t, withRegisters)
+		c, err := w.lone("v1", 1)
+		if err != nil {
+			t.Fatal(err)
+		}
+		beside, err := w.other(persisttest.NewFiles()).lone("v1", 1)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := c.Delete(t.Context(), w.owner, "p"); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := w.other(persisttest.NewFiles()).lone("v1", 1); !errors.Is(err, ErrStaleSequence) {
+			t.Errorf("an empty disk took the deleted deployment: %v", err)
+		}
+		time.Sleep(lookAgain)
+		refused(t, beside, CodeElsewhere, "key")
+		if _, err := beside.Delete(t.Context(), w.owner, "p"); err != nil {
+			t.Fatal(err)
+		}
+		if c, err = w.lone("v1", 2); err != nil {
+			t.Fatal(err)
+		}
+		call(t, c, "key")
+	})
+}
