@@ -300,7 +300,10 @@ func (p *project) openWith(ctx context.Context, create bool) (is installed, err 
 	if err != nil || !there && !create {
 		return is, errors.Join(persist.ErrNotFound, err)
 	}
-	if p.named, err = p.home(ctx, !there); err != nil {
+	if p.named, err = p.home(ctx, !there); err == nil && !there && h.common != nil {
+		err = h.common.takeRoom(ctx, p.id)
+	}
+	if err != nil {
 		return is, err
 	}
 	key, err := h.cfg.Keys.Key(ctx, storeKeyName(p.named), "aes-256")

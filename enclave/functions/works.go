@@ -244,15 +244,31 @@ func (c *common) known() totals {
 // room reports whether there is room for a project.
 func (c *common) room(ctx context.Context, id ProjectID) error {
 	return c.store.View(ctx, func(tx *persist.Tx) error {
-		t, err := totalsIn(tx)
-		if err != nil || t.Projects < int64(c.host.cfg.MaxProjects) {
-			return err
-		}
-		if there, err := tx.Has([]byte(prefixCard + string(id[:]))); err != nil || there {
-			return err
-		}
-		return fmt.Errorf("%w: %d", errProjects, c.host.cfg.MaxProjects)
+		_, err := c.counted(tx, id)
+		return err
 	})
+}
+
+// takeRoom counts a project whose store is about to be made, by an empty card. The store stays also if its first deployment fails.
+func (c *common) takeRoom(ctx context.Context, id ProjectID) error {
+	return c.store.Update(ctx, func(tx *persist.Tx) error {
+		if there, err := c.counted(tx, id); err != nil || there {
+			return err
+		}
+		return putCard(tx, id, &card{})
+	})
+}
+
+// counted reports whether a project has a card. It refuses one without a card if there is no room for another project.
+func (c *common) counted(tx *persist.Tx, id ProjectID) (bool, error) {
+	if there, err := tx.Has([]byte(prefixCard + string(id[:]))); err != nil || there {
+		return there, err
+	}
+	t, err := totalsIn(tx)
+	if err == nil && t.Projects >= int64(c.host.cfg.MaxProjects) {
+		err = fmt.Errorf("%w: %d", errProjects, c.host.cfg.MaxProjects)
+	}
+	return false, err
 }
 
 // errSite: the projects of all hosts have as much as they may.
@@ -288,7 +304,7 @@ func (p *project) fits(ctx context.Context, store *persist.Map, tx *persist.Tx) 
 			return errSite
 		}
 		granted, is.Bytes = size, size
-		if !there { // the first deployment writes a card when it is in force
+		if !there { // it comes from files, and describe writes its card
 			return nil
 		}
 		return putCard(tx, p.id, &is)

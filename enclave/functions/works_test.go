@@ -1,12 +1,14 @@
 package functions
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -15,6 +17,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/persist/postgres"
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
+	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/atlength"
 )
 
@@ -287,4 +290,37 @@ func TestHundredThousandProjects(t *testing.T) {
 	}
 	t.Logf("a host starts in %v", took(s.start))
 	measure(fmt.Sprint("beside ", idle))
+}
+
+// Each store in the database counts as a project: also if its first deployment has failed, and if hosts have looked for room at the same time.
+func TestEveryStoreCountsAsAProject(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const most = 2
+		for name, code := range map[string]string{"deployments that fail": strings.Repeat("v", 30_000), "deployments at the same time": "v1"} {
+			s := newSite(t, 2, func(c *Config) { c.MaxProjects, c.ProjectBytes, c.Keys = most, 20_000, slowKeys{c.Keys} })
+			var all sync.WaitGroup
+			for i := range 3 * most {
+				project := fmt.Sprint("p", i)
+				all.Go(func() { _, _ = s.at(i%2, project, code).Deploy(t.Context(), s.owner, project, []byte(code), 1) })
+			}
+			all.Wait()
+			stores := 0
+			for i := range 3 * most {
+				if there, err := s.host0().exists(t.Context(), s.project(fmt.Sprint("p", i))); err != nil || there {
+					stores++
+				}
+			}
+			if stores != most {
+				t.Errorf("%s: %d stores, and there is room for %d", name, stores, most)
+			}
+		}
+	})
+}
+
+// slowKeys take a second for each key.
+type slowKeys struct{ KeySource }
+
+func (k slowKeys) Key(ctx context.Context, name, purpose string) (secret.Key, error) {
+	time.Sleep(time.Second)
+	return k.KeySource.Key(ctx, name, purpose)
 }
