@@ -215,6 +215,7 @@ func (c *common) learn(there map[memberID]memberRecord, news changedWorks, pulse
 	for id := range c.members {
 		if _, ok := there[id]; !ok {
 			delete(c.members, id)
+			c.host.uses.gone(id)
 			left = true
 		}
 	}
@@ -226,8 +227,10 @@ func (c *common) learn(there map[memberID]memberRecord, news changedWorks, pulse
 		case m.Beat != r.Beat:
 			m.Beat, m.missed = r.Beat, 0
 		case pulsed:
-			m.missed++
-			left = left || m.missed == missedGone
+			if m.missed++; m.missed == missedGone {
+				c.host.uses.gone(id)
+				left = true
+			}
 		}
 	}
 	c.joined = c.joined || pulsed

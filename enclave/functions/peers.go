@@ -43,6 +43,7 @@ type question struct {
 	PerMinute  int          `cbor:"5,keyasint,omitempty"`
 	AtOnce     int          `cbor:"6,keyasint,omitempty"`
 	Final      bool         `cbor:"7,keyasint,omitempty"` // see use
+	By         memberID     `cbor:"8,keyasint"`           // the process that runs the call of a caller with limits
 }
 
 // verdict is the answer. An empty Code is yes.

@@ -3,6 +3,7 @@ package functions
 import (
 	"context"
 	"crypto/sha256"
+	"maps"
 	"sync"
 	"time"
 
@@ -29,8 +30,14 @@ type uses struct {
 type use struct {
 	perMinute int
 	calls     *rate.Limiter
-	flying    map[[idSize]byte]time.Time // since when: a host that dies does not say that its calls have ended
+	flying    map[[idSize]byte]begun
 	last      time.Time
+}
+
+// begun is a call in flight. Its end may never be told.
+type begun struct {
+	by    memberID
+	since time.Time
 }
 
 // begin lets a call begin, or says why not. To ask twice counts once.
@@ -41,7 +48,7 @@ func (u *uses) begin(q *question) *CallError {
 	is := u.list[q.Caller]
 	if is == nil {
 		u.forget(now)
-		is = &use{flying: map[[idSize]byte]time.Time{}}
+		is = &use{flying: map[[idSize]byte]begun{}}
 		if u.list == nil {
 			u.list = map[[32]byte]*use{}
 		}
@@ -51,8 +58,8 @@ func (u *uses) begin(q *question) *CallError {
 	if is.perMinute != q.PerMinute {
 		is.perMinute, is.calls = q.PerMinute, rate.NewLimiter(rate.Limit(float64(q.PerMinute)/60), q.PerMinute)
 	}
-	for id, since := range is.flying {
-		if now.Sub(since) > usesKept {
+	for id, call := range is.flying {
+		if now.Sub(call.since) > usesKept {
 			delete(is.flying, id)
 		}
 	}
@@ -66,7 +73,7 @@ func (u *uses) begin(q *question) *CallError {
 		return refuse(CodeRate, "the caller has made the %d calls a minute that its key allows; try again", q.PerMinute)
 	}
 	if q.AtOnce > 0 {
-		is.flying[q.Invocation] = now
+		is.flying[q.Invocation] = begun{q.By, now}
 	}
 	return nil
 }
@@ -76,6 +83,15 @@ func (u *uses) end(q *question) {
 	defer u.mu.Unlock()
 	if is := u.list[q.Caller]; is != nil {
 		delete(is.flying, q.Invocation)
+	}
+}
+
+// gone ends the calls of a process that has left or died.
+func (u *uses) gone(by memberID) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	for _, is := range u.list {
+		maps.DeleteFunc(is.flying, func(_ [idSize]byte, call begun) bool { return call.by == by })
 	}
 }
 
@@ -104,22 +120,30 @@ func (p *project) beginUse(ctx context.Context, caller *callerUse) (end func(), 
 	if c == nil || caller == nil || caller.AtOnce == 0 && caller.PerMinute == 0 {
 		return caller.begin()
 	}
-	q := question{Do: askBegin, Invocation: newInvocation(), Caller: useOf(p.id, caller.Key), PerMinute: caller.PerMinute, AtOnce: caller.AtOnce}
+	q := question{Do: askBegin, Invocation: newInvocation(), Caller: useOf(p.id, caller.Key), PerMinute: caller.PerMinute, AtOnce: caller.AtOnce, By: c.me}
 	m := c.counts(q.Caller)
 	if m == nil {
 		return func() { p.host.uses.end(&q) }, p.host.uses.begin(&q)
 	}
-	got, err := m.desk.Call(ctx, q)
+	ask := func(ctx context.Context, do string) ([]verdict, error) {
+		ctx, cancel := context.WithTimeout(ctx, peerTime)
+		defer cancel()
+		q := q
+		q.Do = do
+		return m.desk.Call(ctx, q)
+	}
+	tellEnd := func(ctx context.Context) {
+		if q.AtOnce > 0 {
+			_, _ = ask(ctx, askEnd) // or it ends after usesKept
+		}
+	}
+	ctx = context.WithoutCancel(ctx) // a caller who gives up must not leave it open whether the call counts
+	got, err := ask(ctx, askBegin)
 	if err != nil { // until the others notice that it is gone, each counts by itself
+		p.host.worker.aside(tellEnd) // only the answer may have been lost
 		return caller.begin()
 	}
-	return func() {
-		if q.Do = askEnd; q.AtOnce > 0 { // before the caller hears of it, and begins the next one
-			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), peerTime)
-			defer cancel()
-			_, _ = m.desk.Call(ctx, q)
-		}
-	}, got[0].refusal()
+	return func() { tellEnd(ctx) }, got[0].refusal() // before the caller hears of it, and begins the next one
 }
 
 // counts returns the process that counts for a caller, nil for this one.
