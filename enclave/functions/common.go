@@ -243,22 +243,32 @@ func (c *common) find(ctx context.Context, id memberID) (*member, error) {
 	defer cancel()
 	for again := false; ; again = true {
 		c.mu.Lock()
-		m, known := c.members[id], c.counters
+		m := c.members[id]
 		c.mu.Unlock()
 		if m != nil || again {
 			return m, nil
 		}
-		var there map[memberID]memberRecord
-		var news changedWorks
-		err := c.store.View(ctx, func(tx *persist.Tx) (err error) {
-			there, news, err = look(tx, known)
-			return err
-		})
-		if err != nil {
+		if err := c.refresh(ctx); err != nil {
 			return nil, err
 		}
+	}
+}
+
+// refresh learns of the others between two pulses.
+func (c *common) refresh(ctx context.Context) error {
+	c.mu.Lock()
+	known := c.counters
+	c.mu.Unlock()
+	var there map[memberID]memberRecord
+	var news changedWorks
+	err := c.store.View(ctx, func(tx *persist.Tx) (err error) {
+		there, news, err = look(tx, known)
+		return err
+	})
+	if err == nil {
 		c.learn(there, news, false)
 	}
+	return err
 }
 
 // alive reports whether a process has given a sign of life lately.

@@ -22,3 +22,15 @@ func TestNewHostsAreFound(t *testing.T) {
 		}
 	})
 }
+
+// A host that is stopped right after its successor has started sends its callers there.
+func TestLeavingForANewHost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1)
+		next := s.join()
+		s.host0().Leave(t.Context())
+		if s.host0().session(t.Context()) != next.host.window.now() {
+			t.Error("the host ends, and its callers have its session")
+		}
+	})
+}

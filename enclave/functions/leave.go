@@ -12,7 +12,7 @@ var ErrLeaving = errors.New("functions: this host is about to end")
 // Leave makes callers go on with the other Hosts of the Table, and returns when a Client has had the time to: Close then ends no session
 // that one relies on. Until then the Host serves as before. Without other Hosts there is nothing to do.
 func (h *Host) Leave(ctx context.Context) {
-	if h.common == nil || !h.common.leave() {
+	if h.common == nil || !h.common.leave(ctx) {
 		return
 	}
 	timer := time.NewTimer(askAgain + peerTime)
@@ -23,8 +23,11 @@ func (h *Host) Leave(ctx context.Context) {
 	}
 }
 
-// leave reports whether others stay.
-func (c *common) leave() bool {
+// leave reports whether others stay. The successor of this process may have started since the last pulse.
+func (c *common) leave(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, peerTime)
+	defer cancel()
+	_ = c.refresh(ctx) // or the last pulse counts
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.leaving = len(c.others()) > 0
