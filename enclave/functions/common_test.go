@@ -85,3 +85,30 @@ func TestAcceptedCallsOutliveTheirHost(t *testing.T) {
 		}
 	})
 }
+
+// One call fails to load what another host has deployed. A call beside it, or a schedule, is not told that there is no project.
+func TestFailedLoadHidesNoProject(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 2)
+	s.deploy("p", "v1", 1)
+	call(t, s.at(1, "p", "v1"), "echo")
+	s.deploy("p", "v2", 2)
+	p, release, err := s.hosts[1].host.acquire(s.project("p"), 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer release()
+	s.runner.fail.Store(true)
+	if _, err := p.follow(t.Context(), nil); err == nil {
+		t.Fatal("the code has loaded")
+	}
+	s.runner.fail.Store(false)
+	_, current, refused := p.opened(t.Context())
+	if refused != nil {
+		t.Fatal(refused)
+	}
+	defer p.done(current)
+	if current.Sequence != 2 {
+		t.Errorf("deployment %d is in force", current.Sequence)
+	}
+}

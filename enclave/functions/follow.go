@@ -40,15 +40,20 @@ func (p *project) follow(ctx context.Context, seen func(*persist.Tx) error) (loo
 	if p.store != store || p.current != current {
 		return false, nil
 	}
+	return false, p.reload(ctx)
+}
+
+// reload loads what is deployed in the open store. After an error nothing is loaded. The caller holds p.mu.
+func (p *project) reload(ctx context.Context) error {
 	p.current.retire()
 	p.current = nil
-	is, err := readInstalled(ctx, store)
+	is, err := readInstalled(ctx, p.store)
 	if err != nil {
-		return false, err
+		return err
 	}
 	p.beside = is.beside
 	p.current, err = p.load(ctx, is)
-	return false, err
+	return err
 }
 
 // admit is inForce for a call, and refuses callers who have seen newer data than the store has.

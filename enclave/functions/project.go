@@ -233,7 +233,11 @@ func (p *project) inForce(ctx context.Context) (*persist.Map, *deployed, *CallEr
 func (p *project) opened(ctx context.Context) (*persist.Map, *deployed, *CallError) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if err := p.open(ctx, false); err != nil {
+	load := func(ctx context.Context) error { return p.open(ctx, false) }
+	if p.host.common != nil && p.store != nil && p.current == nil { // another call may have failed to load what is deployed
+		load = p.reload
+	}
+	if err := load(ctx); err != nil {
 		return nil, nil, p.storeRefusal(err)
 	}
 	if p.current == nil {
