@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -14,9 +15,12 @@ import (
 
 // withRegisters gives each project a register in the cluster, which stays when the project is deleted.
 func withRegisters(c *Config) {
+	var mu sync.Mutex
 	registers := map[ProjectID]persist.Register{}
 	c.NoFreshnessUnsafe = false
 	c.Registers = func(id ProjectID) persist.Register {
+		mu.Lock()
+		defer mu.Unlock()
 		if registers[id] == nil {
 			registers[id] = new(persisttest.Register)
 		}

@@ -59,8 +59,9 @@ func TestStatusTellsTheHostLittle(t *testing.T) {
 		if told[0] != told[1] || told[0] != told[2] || !strings.Contains(told[0], `"answered":1`) {
 			t.Errorf("the status tells how a function ended:\n%s", strings.Join(told, "\n"))
 		}
+		shown := strings.ReplaceAll(told[2], w.project("payroll").String(), "") // random digits can spell "add" and "1000"
 		for _, secret := range []string{"payroll", "alice", "bank", "add", "bonus", "salary", "1000", hex.EncodeToString(w.owner[32:]), hex.EncodeToString(key[:])} {
-			if strings.Contains(told[2], secret) {
+			if strings.Contains(shown, secret) {
 				t.Errorf("the status has %q: %s", secret, told[2])
 			}
 		}
