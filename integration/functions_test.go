@@ -171,9 +171,13 @@ func TestFunctionHostsAreKilled(t *testing.T) {
 	caller := func() *functions.Client {
 		return &functions.Client{Endpoint: "http://site", HTTP: &http.Client{Transport: site.balancer, Timeout: time.Minute}, Target: target, Once: true}
 	}
-	if _, err := caller().DeployWith(t.Context(), owner, "ledger", []byte(callsLedger), 1, functions.Settings{}); err != nil {
-		t.Fatal(err)
-	}
+	insist(t, func() error {
+		_, err := caller().DeployWith(t.Context(), owner, "ledger", []byte(callsLedger), 1, functions.Settings{})
+		if errors.Is(err, functions.ErrStaleSequence) { // the host was killed after it had deployed
+			return nil
+		}
+		return err
+	})
 	var told tally
 	var calling sync.WaitGroup
 	during, end := context.WithTimeout(t.Context(), *hostsTime)
@@ -190,6 +194,18 @@ func TestFunctionHostsAreKilled(t *testing.T) {
 		*hosts, site.kills.Load(), told.done, told.failed, told.longest.Round(time.Millisecond), told.violations, told.reasons())
 	if told.done < 20 {
 		t.Error("too little has happened to mean anything")
+	}
+}
+
+// insist does something until it succeeds, because hosts may be killed meanwhile.
+func insist(t *testing.T, do func() error) {
+	t.Helper()
+	limit := time.Now().Add(patience)
+	for err := do(); err != nil; err = do() {
+		if time.Now().After(limit) {
+			t.Fatal(err)
+		}
+		time.Sleep(100 * time.Millisecond)
 	}
 }
 
@@ -339,18 +355,13 @@ func (a *tally) check(t *testing.T, c *functions.Client) {
 		for _, o := range calls {
 			args, _ := json.Marshal([]any{caller, o.number})
 			var times int
-			var err error
-			for range 20 {
-				var r functions.Result
-				if r, err = c.Call(t.Context(), "times", args); err == nil {
-					err = json.Unmarshal(r.Value, &times)
-					break
+			insist(t, func() error {
+				r, err := c.Call(t.Context(), "times", args)
+				if err != nil {
+					return err
 				}
-				time.Sleep(100 * time.Millisecond)
-			}
-			if err != nil {
-				t.Fatal(err)
-			}
+				return json.Unmarshal(r.Value, &times)
+			})
 			if times > 1 || o.done && times != 1 || o.never && times != 0 {
 				a.violations++
 				t.Errorf("VIOLATION: call %d of %s, %+v, has happened %d times", o.number, caller, o, times)

@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -20,11 +18,6 @@ func TestSiteScheduleOfAKilledHost(t *testing.T) {
 	const hosts = 3
 	began, answer := make(chan int, 16), make(chan struct{})
 	s := startDaemonSite(t)
-	// The hosts' clock says that the next minute is near.
-	ahead := 50 - time.Now().Second()
-	if err := os.WriteFile(filepath.Join(s.dir, "clock"), fmt.Append(nil, ahead), 0o600); err != nil {
-		t.Fatal(err)
-	}
 	// Each host lets functions call a server of its own, so a request says which one runs the function.
 	var services []string
 	for i := range hosts {
@@ -48,13 +41,30 @@ export async function look() {
 	}
 	throw new Error('no server answers');
 }`, strings.Join(services, "', '"))
-	next := time.Now().Add(time.Duration(ahead)*time.Second + 10*time.Second).UTC()
-	c := s.deploy(t, "report", code, functions.Settings{Fetch: services, Schedules: []functions.Schedule{{Cron: fmt.Sprintf("%d * * * *", next.Minute()), Function: "look"}}})
-	first := <-began
+	c, first := s.client(t, "report", code), -1
+	for sequence := uint64(1); first < 0; sequence++ {
+		// The hosts' clock says that the next minute is near. A busy machine can miss it, and then deploys for another minute.
+		now := time.Now()
+		ahead := (110 - now.Second()) % 60
+		s.write("clock", fmt.Sprint(ahead))
+		minute := now.Add(time.Duration(ahead)*time.Second + 10*time.Second).UTC().Minute()
+		settings := functions.Settings{Fetch: services, Schedules: []functions.Schedule{{Cron: fmt.Sprintf("%d * * * *", minute), Function: "look"}}}
+		if _, err := c.DeployWith(t.Context(), s.owner, "report", []byte(code), sequence, settings); err != nil {
+			t.Fatal(err)
+		}
+		select {
+		case first = <-began:
+		case <-time.After(time.Minute):
+			if sequence == 3 {
+				t.Fatal("the schedule does not run")
+			}
+		}
+	}
 	t.Logf("host %d runs it and is killed", first)
 	s.set(fmt.Sprintf("fn-%d", first), "")
 	s.daemon[fmt.Sprintf("fn-%d", first)].kill()
 	begin := time.Now()
+	s.await(t, "another host runs it", func() bool { return len(began) > 0 })
 	second := <-began
 	t.Logf("host %d runs it again after %v", second, time.Since(begin).Round(time.Second))
 	close(answer)
