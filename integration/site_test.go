@@ -29,12 +29,14 @@ import (
 type daemonSite struct {
 	*world
 	*balancer
-	server *postgrestest.Server
-	store  string            // URL of the database
-	api    map[string]string // addresses, also of hosts that are off
-	admin  map[string]string
-	daemon map[string]*process
-	owner  ed25519.PrivateKey
+	server  *postgrestest.Server
+	store   string            // URL of the database; empty: hosts that start keep their projects in files
+	runtime string            // what the keys of hosts are bound to; empty: their build
+	image   string            // of hosts that start: another one has other measurements
+	api     map[string]string // addresses, also of hosts that are off
+	admin   map[string]string
+	daemon  map[string]*process
+	owner   ed25519.PrivateKey
 }
 
 // startDaemonSite starts the cluster and the database. Hosts come with host.
@@ -60,15 +62,18 @@ func (s *daemonSite) host(t *testing.T, name, program, more string) {
 	if s.admin[name] == "" {
 		s.api[name], s.admin[name] = address(t), address(t)
 	}
+	if s.store != "" {
+		more += fmt.Sprintf("store: %q\n", s.store)
+	}
 	file := name + ".yaml"
 	s.write(file, fmt.Sprintf(`listen: {api: %s, admin: %s}
 data: data/%s
-store: %q
 cluster: cluster.json
+runtime: %q
 open_to_any_owner: true
 log: {level: info, format: text}
-sim: {world: world.json, machine: %s, clock: clock}
-%s`, s.api[name], s.admin[name], name, s.store, name, more))
+sim: {world: world.json, machine: %s, clock: clock, image: %q}
+%s`, s.api[name], s.admin[name], name, s.runtime, name, s.image, more))
 	p := s.start("msg=ready", cmp.Or(program, "claviger-fn-sim"), file)
 	s.daemon[name] = p
 	s.mu.Lock()
@@ -93,7 +98,7 @@ func (s *daemonSite) client(t *testing.T, project, code string) *functions.Clien
 		t.Fatal(err)
 	}
 	defer c.Close()
-	key, err := c.PublicKey(t.Context(), functions.KeyRequest(simworld.RuntimeImage.Constraint()))
+	key, err := c.PublicKey(t.Context(), functions.KeyRequest(cmp.Or(s.runtime, simworld.RuntimeImage.Constraint())))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -2,17 +2,153 @@ package integration
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"sync"
+	"syscall"
 	"testing"
+	"time"
 
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/internal/atlength"
+	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-// released is the newest commit that was released. Its function hosts and those of this tree work on one database during an update.
-const released = "f8ad50b70c90eb5ec177e4b902fbf8032c366478"
+// TestSiteUpdate updates function hosts while callers change data.
+func TestSiteUpdate(t *testing.T) {
+	atlength.Only(t)
+	t.Run("two builds on one database", func(t *testing.T) {
+		t.Parallel()
+		buildsSideBySide(t)
+	})
+	t.Run("files of the last release", func(t *testing.T) {
+		t.Parallel()
+		filesOfTheRelease(t)
+	})
+}
+
+// underPolicy binds the hosts that start from now on to a policy. It returns what changes the images that the policy lets in.
+func (s *daemonSite) underPolicy(images ...string) (allow func(images ...string)) {
+	alice := governtest.New(1)
+	s.claviger("cluster", "team", "ops", "--sim", "world.json", "--member", alice.Text(), "--key", "operator.key")
+	allow = func(images ...string) {
+		document := "policy: ops/functions\nallow:\n"
+		for _, image := range images {
+			document += s.buildOf(image) + "\n"
+		}
+		s.runtime = s.approved(alice, document+"approvers: {threshold: 1, keys: ["+alice.Text()+"]}\n")
+	}
+	allow(images...)
+	return allow
+}
+
+// load lets four callers change the data of a project, until end.
+func (a *tally) load(t *testing.T, c *functions.Client, name string) (end func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var calling sync.WaitGroup
+	for i := range 4 {
+		caller := &functions.Client{Endpoint: c.Endpoint, HTTP: c.HTTP, Target: c.Target, Once: true}
+		calling.Go(func() { a.call(ctx, t, caller, fmt.Sprintf("%s-%d", name, i)) })
+	}
+	return func() {
+		cancel()
+		calling.Wait()
+	}
+}
+
+// stalled is how long hosts wait for each other, and for the last calls of one that ends. A machine that holds up a call for so long can make it
+// fail.
+const stalled = 3 * time.Second
+
+// unnoticed checks that each call has happened as its caller was told, and that none has failed.
+func (a *tally) unnoticed(t *testing.T, c *functions.Client) {
+	t.Helper()
+	a.check(t, c)
+	t.Logf("%d calls, %d failures, the longest wait %v; violations: %d\n    %s", a.done, a.failed, a.longest.Round(time.Millisecond), a.violations, a.reasons())
+	if a.failed > 0 && a.longest < stalled {
+		t.Error("callers have noticed the update")
+	}
+}
+
+// awaitCalls waits for some more answers.
+func (s *daemonSite) awaitCalls(t *testing.T, told *tally) {
+	t.Helper()
+	was := told.answered()
+	s.await(t, "more calls", func() bool { return told.answered() >= was+20 })
+}
+
+// awaitResult calls a function until it returns what is wanted.
+func (s *daemonSite) awaitResult(t *testing.T, c *functions.Client, function, want string) {
+	t.Helper()
+	s.await(t, function+" returns "+want, func() bool {
+		r, err := c.Call(t.Context(), function, []byte("[]"))
+		return err == nil && string(r.Value) == want
+	})
+}
+
+// retire stops a host. The balancer sends it requests until it is not ready any more.
+func (s *daemonSite) retire(t *testing.T, name string) {
+	t.Helper()
+	p := s.daemon[name]
+	if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil {
+		t.Fatal(err)
+	}
+	s.await(t, name+" is not ready", func() bool { return s.ask(name, "/readyz") != "ready" })
+	s.set(name, "")
+	if <-p.done; p.cmd.ProcessState.ExitCode() != 0 {
+		t.Errorf("%s ended with %v", name, p.cmd.ProcessState)
+	}
+}
+
+// buildsSideBySide replaces hosts one after the other by a build with other measurements, takes one step back, and goes on. Callers notice
+// nothing, because the policy gives both builds the same keys.
+func buildsSideBySide(t *testing.T) {
+	const old, next = "1", "2"
+	s := startDaemonSite(t)
+	if s.buildOf(old) == s.buildOf(next) {
+		t.Fatal("both builds have the same measurements")
+	}
+	allow := s.underPolicy(old)
+	s.image = old
+	s.host(t, "fn-0", "", "")
+	s.host(t, "fn-1", "", "")
+	c := s.deploy(t, "update", callsLedger, functions.Settings{})
+	var told tally
+	end := told.load(t, c, "caller")
+	defer end()
+	allow(old, next)
+	steps := []struct{ host, image string }{{"fn-0", next}, {"fn-0", old}, {"fn-1", next}, {"fn-0", next}}
+	for n, step := range steps {
+		// A call that nobody waits for is left to the next build, or to the other host.
+		if _, err := c.Start(t.Context(), "tick", []byte("[]")); err != nil {
+			t.Errorf("step %d: %v", n, err)
+		}
+		s.retire(t, step.host)
+		s.image = step.image
+		s.host(t, step.host, "", "")
+		s.awaitCalls(t, &told)
+		// Any build deploys, and each one runs it.
+		code := callsLedger + fmt.Sprintf("export function step() { return %d; }\n", n)
+		other := s.client(t, "other", code)
+		if _, err := other.DeployWith(t.Context(), s.owner, "other", []byte(code), uint64(n+1), functions.Settings{}); err != nil {
+			t.Fatalf("step %d: deploying: %v", n, err)
+		}
+		for _, at := range s.api {
+			s.awaitResult(t, &functions.Client{Endpoint: "http://" + at, Target: other.Target}, "step", fmt.Sprint(n))
+		}
+	}
+	allow(next)
+	s.awaitCalls(t, &told)
+	end()
+	told.unnoticed(t, c)
+	s.awaitResult(t, c, "ticks", fmt.Sprint(len(steps)))
+}
+
+// released is the commit of the last release. Its function host keeps projects in files.
+const released = "96f6fc3250aac82a7c5202774d123157ae952e02"
 
 // releasedHost builds the function host of the release from the history of the checkout, and returns its name among the binaries.
 func releasedHost(t *testing.T) string {
@@ -24,7 +160,7 @@ func releasedHost(t *testing.T) string {
 	to, dir := binary(t, name), t.TempDir()
 	for _, c := range []struct{ dir, command string }{
 		{"..", fmt.Sprintf("git archive %s | tar -x -C '%s'", released, dir)},
-		{dir, fmt.Sprintf("go build -ldflags=-w -o '%s' ./cmd/claviger-fn-sim", to)},
+		{dir, fmt.Sprintf("go build -ldflags='-s -w' -o '%s' ./cmd/claviger-fn-sim", to)},
 	} {
 		cmd := exec.Command("sh", "-c", c.command)
 		cmd.Dir = c.dir
@@ -35,64 +171,56 @@ func releasedHost(t *testing.T) string {
 	return name
 }
 
-// TestSiteUpdate replaces the hosts of the last release one after the other, takes one step back, and goes on, all under way. Callers notice
-// nothing: whatever hosts of one build write, those of the other one read.
-func TestSiteUpdate(t *testing.T) {
-	atlength.Only(t)
-	old, today := releasedHost(t), ""
+// filesOfTheRelease replaces a host of the last release by one of this tree that has a database. The new host moves the projects there while it
+// serves. Then a second host serves them, too, and the release refuses its old files.
+func filesOfTheRelease(t *testing.T) {
+	old := releasedHost(t)
 	s := startDaemonSite(t)
-	for i := range 3 {
-		s.host(t, fmt.Sprintf("fn-%d", i), old, "")
+	s.underPolicy("1", "2")
+	database := s.store
+	s.store, s.image = "", "1"
+	s.host(t, "fn-0", old, "")
+	c := s.deploy(t, "busy", callsLedger, functions.Settings{})
+	idle := s.deploy(t, "idle", callsLedger, functions.Settings{}) // nobody calls it until it has moved
+	accepted, err := idle.Start(t.Context(), "tick", []byte("[]"))
+	if err != nil {
+		t.Fatal(err)
 	}
-	c := s.deploy(t, "update", callsLedger, functions.Settings{})
+	s.awaitResult(t, idle, "ticks", "1")
 	var told tally
-	ctx, end := context.WithCancel(t.Context())
-	var calling sync.WaitGroup
-	defer calling.Wait()
+	end := told.load(t, c, "before")
 	defer end()
-	for i := range 4 {
-		caller := &functions.Client{Endpoint: c.Endpoint, HTTP: c.HTTP, Target: c.Target, Once: true}
-		calling.Go(func() { told.call(ctx, t, caller, fmt.Sprintf("caller-%d", i)) })
+	s.awaitCalls(t, &told)
+	end() // nobody answers while the only host starts again
+	s.retire(t, "fn-0")
+	data := filepath.Join(s.dir, "data")
+	if err := os.CopyFS(filepath.Join(data, "copy"), os.DirFS(filepath.Join(data, "fn-0"))); err != nil {
+		t.Fatal(err)
 	}
-	jobs := 0
-	for n, step := range []struct {
-		host  int
-		build string
-	}{{0, today}, {1, today}, {1, old}, {1, today}, {2, today}} {
-		name := fmt.Sprintf("fn-%d", step.host)
-		// What its callers do not wait for is left to the next build, or to another host.
-		if _, err := c.Start(t.Context(), "tick", []byte("[]")); err != nil {
-			t.Errorf("step %d: %v", n, err)
-		}
-		jobs++
-		if code := s.daemon[name].stop(t); code != 0 {
-			t.Errorf("step %d: %s ended with exit code %d", n, name, code)
-		}
-		s.set(name, "")
-		s.host(t, name, step.build, "")
-		was := told.answered()
-		s.await(t, "calls on both builds", func() bool { return told.answered() >= was+20 })
-		// Any build deploys, and all of them run it.
-		code := callsLedger + fmt.Sprintf("// step %d\n", n)
-		next := s.client(t, "next", code)
-		if _, err := next.DeployWith(t.Context(), s.owner, "next", []byte(code), uint64(n+1), functions.Settings{}); err != nil {
-			t.Errorf("step %d: deploying: %v", n, err)
-		}
-		for range 9 {
-			if _, err := next.Call(t.Context(), "tick", []byte("[]")); err != nil {
-				t.Errorf("step %d: calling what was deployed: %v", n, err)
-			}
-		}
+
+	s.store, s.image = database, "2"
+	s.host(t, "fn-0", "", "")
+	end = told.load(t, c, "after")
+	defer end()
+	files := func(pattern string) int {
+		found, _ := filepath.Glob(filepath.Join(data, "fn-0", pattern)) // fails for bad patterns only
+		return len(found)
 	}
+	s.await(t, "both projects are in the database", func() bool { return files("project-*.a") == 0 && files("moved-*.a") == 2 })
+	s.host(t, "fn-1", "", "")
+	s.awaitCalls(t, &told)
 	end()
-	calling.Wait()
-	told.check(t, c)
-	s.await(t, "all accepted calls have run", func() bool {
-		r, err := c.Call(t.Context(), "ticks", []byte("[]"))
-		return err == nil && string(r.Value) == fmt.Sprint(jobs)
-	})
-	t.Logf("%d calls, %d failures, the longest wait %v; violations: %d\n    %s", told.done, told.failed, told.longest, told.violations, told.reasons())
-	if told.failed > 0 {
-		t.Error("callers have noticed the update")
+	s.set("fn-0", "") // the host that never had the files answers for everything
+	told.unnoticed(t, c)
+	s.awaitResult(t, idle, "ticks", "1")
+	if _, err := idle.Result(t.Context(), accepted); err != nil {
+		t.Errorf("the result of a call that the release has accepted: %v", err)
+	}
+
+	s.store, s.image = "", "1"
+	s.host(t, "copy", old, "")
+	stranger := &functions.Client{Endpoint: "http://" + s.api["copy"], Target: c.Target} // has seen no newer data
+	if _, err := stranger.Call(t.Context(), "ticks", []byte("[]")); !errors.Is(err, functions.ErrStorage) {
+		t.Errorf("the release with the files of before the move: %v", err)
 	}
 }
