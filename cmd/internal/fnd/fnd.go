@@ -280,6 +280,7 @@ func Run(ctx context.Context, c *Config, p Platform, log *slog.Logger) error {
 		s, err := Open(ctx, params)
 		if err == nil {
 			s.bound.advise(log)
+			d.open.Store(s) // scripts call as soon as they read the next line
 			log.Info("ready", "api", listener.Addr(), "admin", admin.Addr(), "constraint", s.Constraint, "cluster", file.ClusterID)
 		}
 		return s, err
