@@ -57,8 +57,8 @@ const revisionHeader = 'Claviger-Revision', speaks = 6, sinceStates = 6;
 
 interface Runtime { session: Bytes; revision: number }
 
-/** What a sealed request asks for: a call, one whose result is asked for later, or such a result. */
-interface Request { name: string; args: Bytes; invocation: Bytes; later?: boolean; result?: Bytes }
+/** What a sealed request asks for: a call, one whose result is asked for later, or such a result. A repeated one may have run before. */
+interface Request { name: string; args: Bytes; invocation: Bytes; later?: boolean; result?: Bytes; repeated?: boolean }
 
 /** Calls the functions of one project. The page seals each call, and the enclave seals its answer. */
 export class Client {
@@ -83,19 +83,20 @@ export class Client {
 
 	/** Is call with options. */
 	async callWith<T = unknown>(options: CallOptions, name: string, ...args: unknown[]): Promise<T> {
-		return result<T>(await this.#send(options, request(name, args)), options);
+		const r = request(name, args);
+		return result<T>(await this.#send(options, r), r, options);
 	}
 
 	/**
-	 * Has the runtime take a call and run it by itself, and returns what to ask result with. Without an answer of the enclave
-	 * the call may have been taken: the error's invocation says which it is.
+	 * Has the runtime take a call and run it by itself, and returns what to ask result with. Without an answer of the enclave, or with one
+	 * that is unknown, the call may have been taken: the error's invocation says which it is.
 	 */
 	async start(name: string, ...args: unknown[]): Promise<string> {
 		const r = { ...request(name, args), later: true }, invocation = toHex(r.invocation);
 		try {
-			refusal(await this.#send({}, r), {});
+			refusal(await this.#send({}, r), r, {});
 		} catch (e) {
-			throw e instanceof CallError ? e : Object.assign(e as Error, { invocation });
+			throw e instanceof CallError && !e.unknown ? e : Object.assign(e as Error, { invocation });
 		}
 		return invocation;
 	}
@@ -103,7 +104,7 @@ export class Client {
 	/** What came of a call from start, for a day; a CallError with the code "not_ended" until it has ended. */
 	async result<T = unknown>(invocation: string, options: CallOptions = {}): Promise<T> {
 		const r = { ...request('result', []), result: fromHex(invocation, 16, 'an invocation') };
-		return result<T>(await this.#send(options, r), options);
+		return result<T>(await this.#send(options, r), r, options);
 	}
 
 	/**
@@ -122,6 +123,7 @@ export class Client {
 			this.#runtime = undefined;
 			// What is for later is known after a restart, too, and to ask for a result changes nothing.
 			if (this.#o.once === true && r.later !== true && r.result === undefined) return reply;
+			r.repeated = true;
 		}
 	}
 
@@ -237,18 +239,20 @@ function request(name: string, args: unknown[]): Request {
 }
 
 /** Tells the log, and throws what the enclave refuses. */
-function refusal(reply: Map<number, Value>, options: CallOptions): void {
+function refusal(reply: Map<number, Value>, r: Request, options: CallOptions): void {
 	const lines = reply.get(6), logs: LogLine[] = [];
 	for (const line of Array.isArray(lines) ? lines : []) {
 		if (line instanceof Map) logs.push({ level: text(line.get(1)), text: text(line.get(2)) });
 	}
 	logs.forEach((line) => options.onLog?.(line));
 	const code = text(reply.get(1));
-	if (code !== '') throw new CallError(code, text(reply.get(3)), text(reply.get(4)), text(reply.get(5)), logs);
+	if (code === '') return;
+	const e = new CallError(code, text(reply.get(3)), text(reply.get(4)), text(reply.get(5)), logs);
+	throw r.repeated === true ? Object.defineProperty(e, 'unknown', { value: true }) : e; // the refusal says nothing of the first time
 }
 
-function result<T>(reply: Map<number, Value>, options: CallOptions): T {
-	refusal(reply, options);
+function result<T>(reply: Map<number, Value>, r: Request, options: CallOptions): T {
+	refusal(reply, r, options);
 	const value = reply.get(2);
 	if (!(value instanceof Uint8Array)) throw new TypeError('the reply is malformed');
 	return JSON.parse(new TextDecoder().decode(value)) as T;

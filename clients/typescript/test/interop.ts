@@ -141,6 +141,9 @@ export async function run({ host, cluster, deployment }: Setting): Promise<{ che
 	const afterwards = await careful.call<string[]>('list', token);
 	check('the call after it', afterwards.length === 2 && sent === 2, { afterwards, sent });
 	await refused('a refusal', (e) => e instanceof CallError && !e.unknown, careful.call('nothing'));
+	asked = 0;
+	await refused('a refusal of a repeated call', (e) => e instanceof CallError && e.code === 'function_not_found' && e.unknown, client({ fetch: falsely(1) }).call('nothing'));
+	await refused('a call for later that may have been taken', (e) => e instanceof CallError && e.unknown && 'invocation' in e, client({ once: true, fetch: falsely(1000) }).start('list', token));
 	await refused('a host that is none', (e) => e instanceof HostError && e.status === 404, new Client({ host: `${host}/x`, cluster, deployment }).call('list', token));
 	return { checks, failed };
 }
