@@ -265,3 +265,14 @@ func TestMalformedBundleNamesTheCause(t *testing.T) {
 		}
 	}
 }
+
+// The provider stands in the claims of a machine that has one, and in no others.
+func TestProviderInJSON(t *testing.T) {
+	t.Parallel()
+	for _, provider := range []string{"", "AWS"} {
+		raw, err := json.Marshal(SNPClaims{Provider: provider})
+		if err != nil || bytes.Contains(raw, []byte(`"provider"`)) != (provider != "") {
+			t.Errorf("%q: %s, %v", provider, raw, err)
+		}
+	}
+}

@@ -1,0 +1,46 @@
+package attest
+
+import (
+	"crypto/sha256"
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/attest/azure"
+	"github.com/claviger/claviger/attest/sgx"
+	"github.com/claviger/claviger/attest/snp"
+)
+
+// One part of the wrong size is enough for a refusal.
+func TestSizesOfAzureParts(t *testing.T) {
+	t.Parallel()
+	const pcrs = azure.PCRs * sha256.Size
+	for _, size := range [][2]int{{pcrs - 1, 64}, {pcrs, 63}} {
+		_, err := parseAzure([][]byte{nil, nil, nil, make([]byte, size[0]), make([]byte, size[1]), nil})
+		if !errors.Is(err, ErrUnsupported) || !strings.Contains(err.Error(), "bytes of PCRs") {
+			t.Errorf("%v: %v", size, err)
+		}
+	}
+}
+
+// Evidence of just the least or the largest size is not refused for its size.
+func TestSizesAtTheLimits(t *testing.T) {
+	t.Parallel()
+	envelope := make([]byte, MaxQuote)
+	copy(envelope, envelopeLabel)
+	for _, raw := range [][]byte{make([]byte, sgx.HeaderSize), make([]byte, MaxQuote), envelope} {
+		_, err := ParseEvidence(raw)
+		if err == nil || strings.Contains(err.Error(), "the limit is") || strings.Contains(err.Error(), "bytes are no quote") {
+			t.Errorf("%d bytes: %v", len(raw), err)
+		}
+	}
+}
+
+// A caller who changes its claims changes those of nobody else.
+func TestCloneOfAProcessor(t *testing.T) {
+	t.Parallel()
+	c := Claims{SNP: &SNPClaims{Report: snp.Report{CPU: new(snp.CPU)}}}
+	if got := c.clone().SNP.CPU; got == nil || got == c.SNP.CPU {
+		t.Errorf("the copy has the processor %p, the original %p", got, c.SNP.CPU)
+	}
+}
