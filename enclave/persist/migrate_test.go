@@ -34,7 +34,7 @@ func released(t testing.TB, files *persisttest.Files, register *persisttest.Regi
 		}
 	}
 	confirm()
-	for i := range 40 {
+	for i := range releasedCommits {
 		if i == 30 {
 			if err := errors.Join(w.Compact(f[1]), f[0].Truncate(0)); err != nil {
 				t.Fatal(err)
@@ -48,8 +48,15 @@ func released(t testing.TB, files *persisttest.Files, register *persisttest.Regi
 	if err := errors.Join(f[0].Sync(), f[1].Sync(), files.Sync()); err != nil {
 		t.Fatal(err)
 	}
+	return releasedAfter(releasedCommits)
+}
+
+const releasedCommits = 40
+
+// releasedAfter is what the store of released holds after n commits, of which there are at least three.
+func releasedAfter(n int) string {
 	var list []string
-	for i := 37; i < 40; i++ {
+	for i := n - 3; i < n; i++ {
 		list = append(list, fmt.Sprintf("%02d=%s", i, strings.Repeat(fmt.Sprint(i%10), 150*i)))
 	}
 	return strings.Join(list, " ")

@@ -28,7 +28,12 @@ func FuzzOpen(f *testing.F) {
 	f.Add(files.Bytes("store.a")[:3*page], []byte(nil))
 	f.Add([]byte("CLVPRST1"), []byte("CLVPRST2"))
 	old := persisttest.NewFiles()
-	want := released(f, old, new(persisttest.Register))
+	released(f, old, new(persisttest.Register))
+	written := []string{"", "a=1", "a=2"}
+	for n := 3; n <= releasedCommits; n++ { // without a register, a file that lacks its end is an earlier state
+		written = append(written, releasedAfter(n))
+	}
+	f.Add(old.Bytes("store.b")[:len(old.Bytes("store.b"))-1], []byte{})
 	f.Add(old.Bytes("store.a"), old.Bytes("store.b"))
 	f.Add(old.Bytes("store.b"), []byte{})
 	f.Fuzz(func(t *testing.T, a, b []byte) {
@@ -43,7 +48,7 @@ func FuzzOpen(f *testing.F) {
 			return
 		}
 		defer m.Close()
-		if got := contents(t, m); got != "" && got != "a=1" && got != "a=2" && got != want {
+		if got := contents(t, m); !slices.Contains(written, got) {
 			t.Fatalf("%.80q", got)
 		}
 		mustPut(t, m, "more", "")
