@@ -451,7 +451,10 @@ func (t *translator) property(m mode) {
 	if !t.accept("{") {
 		t.fail()
 	}
-	for t.next() != '}' && !t.bad {
+	for c := t.next(); c != '}' && !t.bad; c = t.next() { // the name is copied as it is
+		if letter := c | 0x20; (letter < 'a' || letter > 'z') && (c < '0' || c > '9') && c != '_' && c != '=' {
+			t.fail()
+		}
 	}
 	if text := string(t.in[start:t.pos]); t.expands(m) {
 		for _, about := range []string{"Lu}", "Ll}", "Lt}", "case_Letter}", "Case", "Lower", "Upper"} {

@@ -89,7 +89,8 @@ func TestWork(t *testing.T) {
 
 // FuzzTranslate: any text ends, within its bounds, and in ASCII where it changes.
 func FuzzTranslate(f *testing.F) {
-	for _, text := range []string{`(?i:é\k<a>[a-\u{10FFFF}\q{`, `(?<\ud835\udcd1>a)|(?<\u{1d4d1}>b)`, `[[\p{L}--[a]]&&\q{x|yz}]`, "(?i:\xed\xa0\x80\\", `(?i:[\c]\c)`} {
+	for _, text := range []string{`(?i:é\k<a>[a-\u{10FFFF}\q{`, `(?<\ud835\udcd1>a)|(?<\u{1d4d1}>b)`, `[[\p{L}--[a]]&&\q{x|yz}]`, "(?i:\xed\xa0\x80\\", `(?i:[\c]\c)`,
+		`[[\p{éL}--[a]]&&\q{x|yz}]`} {
 		f.Add([]byte(text), byte(0))
 		f.Add([]byte(text), byte(255))
 	}
