@@ -219,10 +219,11 @@ func TestLifeOfAWarning(t *testing.T) {
 	foretell("nothing new", 1, 1)
 
 	w.judge.outlook.early = &source{err: errDown}
+	foretell("the source is down", 1, 1)
 	other := *w.accept("a machine of another kind", quote(t, p), w.bundle(), ForChannel)
 	other.facts = &quoteFacts{quote: other.facts.quote, key: state.CollateralKey{TEE: "sgx", FMSPC: [6]byte{9}}}
 	w.judge.See(&other, "x", nil)
-	foretell("the source is down", 1, 1)
+	foretell("nothing is known of the other kind", 1, 1)
 	w.pass(seenFor)
 	foretell("the last moment", 1, 1)
 	w.pass(time.Second)
