@@ -44,6 +44,7 @@ type memberRecord struct {
 type member struct {
 	memberRecord
 	missed int // pulses of this process in which the other one showed no sign of life
+	spared int // pulses for which it is not the scribe
 	desk   *desk
 }
 
@@ -91,6 +92,7 @@ func openCommon(ctx context.Context, h *Host) (*common, error) {
 		if c.heads, err = persist.NewHeads(store, prefixHead, func() bool { return true }); err != nil {
 			return nil, errors.Join(err, store.Close())
 		}
+		c.heads.HandOver(c.scribe)
 	}
 	if err := c.beat(ctx); err != nil {
 		return nil, errors.Join(fmt.Errorf("functions: joining the other hosts: %w", err), store.Close())
@@ -221,6 +223,9 @@ func (c *common) learn(there map[memberID]memberRecord, news changedWorks, pulse
 	}
 	for id, r := range there {
 		m := c.members[id]
+		if m != nil && pulsed {
+			m.spared = max(0, m.spared-1)
+		}
 		switch {
 		case m == nil || m.Address != r.Address:
 			c.members[id] = &member{memberRecord: r, desk: c.newDesk(id, r.Address)}
@@ -291,10 +296,15 @@ func (c *common) attends(id ProjectID) bool {
 
 // first returns the process that all others leave something to. When one comes or goes, only its share changes hands. The caller holds
 // c.mu.
-func (c *common) first(what []byte) (best memberID) {
+func (c *common) first(what []byte) memberID {
+	return c.firstOf(what, func(*member) bool { return true })
+}
+
+// firstOf is first among the processes that fit.
+func (c *common) firstOf(what []byte, fits func(*member) bool) (best memberID) {
 	most := uint64(0)
 	for id, m := range c.members {
-		if m.missed >= missedGone && id != c.me {
+		if (m.missed >= missedGone || !fits(m)) && id != c.me {
 			continue
 		}
 		hash := sha256.Sum256(append(id[:], what...))

@@ -233,7 +233,7 @@ func New(ctx context.Context, cfg Config) (*Host, error) {
 		}
 		h.toPeers.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse } // the network decides no addresses
 		if h.toPeers.Transport = cfg.Peers; cfg.Peers == nil {
-			h.toPeers.Transport = &http.Transport{MaxIdleConnsPerHost: peerAhead, IdleConnTimeout: time.Minute}
+			h.toPeers.Transport = &http.Transport{MaxIdleConnsPerHost: 2 * peerAhead, IdleConnTimeout: time.Minute}
 		}
 		if h.common, err = openCommon(ctx, h); err != nil {
 			return nil, err

@@ -96,6 +96,7 @@ func (e *CallError) reply() *replyMessage {
 // call answers one sealed call, unless its caller has seen newer data than the store has. A foreign one was made for a session of another
 // host, or of a process before this one. It was not taken here and may run there, so no refusal may say that it has not happened.
 func (p *project) call(ctx context.Context, function string, code CodeHash, message callMessage, foreign bool) (*replyMessage, engine.Usage) {
+	came := persist.Now()
 	store, current, refused := p.admit(ctx, message.Seen)
 	if refused != nil && foreign {
 		refused = refused.untaken()
@@ -115,7 +116,7 @@ func (p *project) call(ctx context.Context, function string, code CodeHash, mess
 			return refuse(CodePromise, "the caller wants data that cannot be put back, and this host keeps the project without a register in the cluster").reply(), engine.Usage{}
 		}
 	}
-	return p.decide(ctx, store, current, function, code, message)
+	return p.decide(ctx, store, current, function, code, message, came)
 }
 
 // untaken turns a refusal into one for the session, which leaves open whether the call has happened.
@@ -126,7 +127,7 @@ func (e *CallError) untaken() *CallError {
 }
 
 // decide decides what becomes of a call, and runs it unless its caller does not wait.
-func (p *project) decide(ctx context.Context, store *persist.Map, current *deployed, function string, code CodeHash, message callMessage) (*replyMessage, engine.Usage) {
+func (p *project) decide(ctx context.Context, store *persist.Map, current *deployed, function string, code CodeHash, message callMessage, came persist.Instant) (*replyMessage, engine.Usage) {
 	if len(message.Result) > 0 { // of a call that named its code itself
 		if len(message.Result) != idSize {
 			return refuse(CodeBadArguments, "an invocation has %d bytes", idSize).reply(), engine.Usage{}
@@ -162,7 +163,7 @@ func (p *project) decide(ctx context.Context, store *persist.Map, current *deplo
 		return refuse(CodeDeadline, "the call waited too long for others of the project").reply(), engine.Usage{}
 	}
 	start, by := time.Now(), engine.Caller{Name: caller.name()}
-	reply, usage := p.run(ctx, store, current, task{function, message.Args, by}, nil)
+	reply, usage := p.run(ctx, store, current, task{function, message.Args, by, came}, nil)
 	if tells {
 		p.tell(entryOf(function, code, reply, p.host.cfg.Clock(), time.Since(start), by))
 	}
@@ -174,6 +175,7 @@ type task struct {
 	function string
 	args     []byte
 	caller   engine.Caller
+	came     persist.Instant // its first run needs no newer data than those of this instant; zero: the newest
 }
 
 // run runs a function as one transaction. What end adds to it, if there is an end, becomes durable with the function's own
@@ -184,13 +186,14 @@ func (p *project) run(ctx context.Context, store *persist.Map, current *deployed
 		last := runs >= manyRuns || runs >= someRuns && time.Since(start) >= longRuns
 		reply, usage, again = p.runOnce(ctx, store, current, t, end, last)
 		runs++
+		t.came = persist.Instant{}
 	}
 	return reply, usage
 }
 
 // runOnce runs it once. Nobody overtakes the last run.
 func (p *project) runOnce(ctx context.Context, store *persist.Map, current *deployed, t task, end func(*persist.Tx, *replyMessage) error, last bool) (reply *replyMessage, usage engine.Usage, again bool) {
-	inv := &invocation{project: p, store: store, current: current, function: t.function, caller: t.caller, last: last}
+	inv := &invocation{project: p, store: store, current: current, function: t.function, caller: t.caller, came: t.came, last: last}
 	if last && p.host.common != nil {
 		inv.claim = p.claims(ctx, store, current)
 		defer func() { p.unclaim(ctx, store, inv.claim) }()

@@ -233,7 +233,7 @@ func (p *project) runJob(ctx context.Context, store *persist.Map, current *deplo
 	} else {
 		ctx, ended := p.host.lately.begin(ctx, p.id, "")
 		defer ended()
-		reply, usage = p.run(ctx, store, current, task{j.Function, j.args, engine.Caller{Name: j.Caller, Schedule: j.Schedule}}, end)
+		reply, usage = p.run(ctx, store, current, task{function: j.Function, args: j.args, caller: engine.Caller{Name: j.Caller, Schedule: j.Schedule}}, end)
 		p.host.account(p.id, j.Code, reply.Code, time.Since(start), usage)
 		if reply.Code == "" {
 			return true

@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/crypto/chacha20poly1305"
 
+	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/gather"
 )
@@ -27,11 +28,13 @@ const (
 	peerTime   = 3 * time.Second // for an answer
 	peerAsks   = 256             // questions in one request
 	peerAhead  = 4               // requests to one host at a time
-	maxPeer    = 256 << 10       // bytes of a message
 	askUse     = "use"           // a session's invocation, once
 	askBegin   = "begin"         // a call of a caller with limits
 	askEnd     = "end"
 	askSession = "session" // for new calls
+
+	maxPeer  = persist.MaxMessage + 1<<10 // bytes of a request
+	maxReply = 512 << 10                  // bytes of the document with a reply
 )
 
 // question is what a host asks another one.
@@ -68,13 +71,15 @@ func verdictOf(refused *CallError) (v verdict) {
 }
 
 type peerRequest struct {
-	To    memberID     `cbor:"1,keyasint"`
-	Nonce [idSize]byte `cbor:"2,keyasint"`
-	Asks  []question   `cbor:"3,keyasint"`
+	To      memberID     `cbor:"1,keyasint"`
+	Nonce   [idSize]byte `cbor:"2,keyasint"`
+	Asks    []question   `cbor:"3,keyasint"`
+	Commits []byte       `cbor:"9,keyasint,omitempty"` // for the scribe
 }
 
 type peerReply struct {
 	Verdicts []verdict `cbor:"1,keyasint"`
+	Commits  []byte    `cbor:"9,keyasint,omitempty"`
 }
 
 // peers seals what hosts tell each other.
@@ -137,44 +142,48 @@ func (c *common) newDesk(id memberID, address string) *desk {
 
 // askPeer sends questions to another process.
 func (h *Host) askPeer(ctx context.Context, id memberID, address string, asks []question) ([]verdict, error) {
-	ctx, cancel := context.WithTimeout(ctx, peerTime)
-	defer cancel()
-	m := peerRequest{To: id, Asks: asks}
-	_, _ = rand.Read(m.Nonce[:]) // never fails
-	sealed, err := h.peers.seal(m, []byte(peerAsksLabel))
-	if err != nil {
-		return nil, err
-	}
-	body, err := json.Marshal(deployDocument{sealed})
-	if err != nil {
-		return nil, err
-	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, strings.TrimSuffix(address, "/")+pathPeers, bytes.NewReader(body))
-	if err != nil {
-		return nil, err
-	}
-	req.Header.Set("Content-Type", "application/json")
-	resp, err := h.toPeers.Do(req)
-	if err != nil {
-		return nil, err
-	}
-	defer resp.Body.Close()
-	raw, err := io.ReadAll(io.LimitReader(resp.Body, 2*maxPeer))
-	if err != nil {
-		return nil, err
-	}
-	if resp.StatusCode != http.StatusOK {
-		return nil, parseProblem(resp.StatusCode, raw)
-	}
-	var text string
-	if err := parseDocument(raw, map[string]*string{"reply": &text}, true); err != nil {
-		return nil, err
-	}
-	reply, err := openPeer[peerReply](h.peers, text, append([]byte(peerAnswersLabel), m.Nonce[:]...))
+	reply, err := h.exchange(ctx, address, peerRequest{To: id, Asks: asks})
 	if err == nil && len(reply.Verdicts) != len(asks) {
 		err = fmt.Errorf("%w: %d answers to %d questions", ErrFormat, len(reply.Verdicts), len(asks))
 	}
 	return reply.Verdicts, err
+}
+
+// exchange sends a request to another process, and returns the reply that belongs to it.
+func (h *Host) exchange(ctx context.Context, address string, m peerRequest) (reply peerReply, err error) {
+	ctx, cancel := context.WithTimeout(ctx, peerTime)
+	defer cancel()
+	_, _ = rand.Read(m.Nonce[:]) // never fails
+	sealed, err := h.peers.seal(m, []byte(peerAsksLabel))
+	if err != nil {
+		return reply, err
+	}
+	body, err := json.Marshal(deployDocument{sealed})
+	if err != nil {
+		return reply, err
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, strings.TrimSuffix(address, "/")+pathPeers, bytes.NewReader(body))
+	if err != nil {
+		return reply, err
+	}
+	req.Header.Set("Content-Type", "application/json")
+	resp, err := h.toPeers.Do(req)
+	if err != nil {
+		return reply, err
+	}
+	defer resp.Body.Close()
+	raw, err := io.ReadAll(io.LimitReader(resp.Body, maxReply))
+	if err != nil {
+		return reply, err
+	}
+	if resp.StatusCode != http.StatusOK {
+		return reply, parseProblem(resp.StatusCode, raw)
+	}
+	var text string
+	if err := parseDocument(raw, map[string]*string{"reply": &text}, true); err != nil {
+		return reply, err
+	}
+	return openPeer[peerReply](h.peers, text, append([]byte(peerAnswersLabel), m.Nonce[:]...))
 }
 
 // errOther: the address of a host leads to another one, such as a load balancer.
@@ -199,11 +208,15 @@ func (h *Host) servePeer(w http.ResponseWriter, r *http.Request) {
 	case len(m.Asks) > peerAsks:
 		err = fmt.Errorf("%w: %d questions", ErrTooLarge, len(m.Asks))
 	}
+	var reply peerReply
+	if err == nil {
+		reply.Commits, err = h.common.commitFor(r.Context(), m.Commits)
+	}
 	if err != nil {
 		h.writeError(w, err)
 		return
 	}
-	reply := peerReply{Verdicts: make([]verdict, len(m.Asks))}
+	reply.Verdicts = make([]verdict, len(m.Asks))
 	for i := range m.Asks {
 		reply.Verdicts[i] = h.answerPeer(r.Context(), &m.Asks[i])
 	}

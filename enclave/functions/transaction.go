@@ -62,6 +62,7 @@ type invocation struct {
 	current  *deployed
 	function string
 	caller   engine.Caller
+	came     persist.Instant // see task
 	out      func() *egress.Call
 	last     bool // it was overtaken so often that it has to win now
 	claim    *claim
@@ -109,6 +110,9 @@ func (i *invocation) begin(ctx context.Context) (*persist.Tx, error) {
 // open begins a transaction, with the turn to write unless that seems to be for nothing.
 func (i *invocation) open(ctx context.Context) (*persist.Tx, error) {
 	is := i.current.habits.of(i.function)
+	if !i.reached.Load() { // or another server may have told it of later changes
+		ctx = persist.Since(ctx, i.came)
+	}
 	switch {
 	case i.claim != nil: // others wait for this call without a turn
 		return i.store.Draft(ctx, 0)

@@ -30,7 +30,7 @@ func (m *Map) Draft(ctx context.Context, patience time.Duration) (*Tx, error) {
 			return nil, ctx.Err()
 		}
 	}
-	tx, err := m.start(ctx)
+	tx, err := m.start(ctx, false)
 	if err == nil {
 		tx.draft, tx.turn = true, func() {}
 	}

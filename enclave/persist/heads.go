@@ -26,6 +26,9 @@ type Heads struct {
 	may    func() bool
 	steps  gather.Group[headStep, error]
 	last   time.Time // when the last commit ended; steps are one commit at a time
+
+	to     func() Courier // nil: this process makes all its steps; see HandOver
+	handed gather.Group[handedStep, byte]
 }
 
 const (
@@ -155,6 +158,14 @@ type headStep struct {
 
 // errLook: what this process knows does not do.
 var errLook = errors.New("persist: not without a look at the newest state")
+
+// here makes steps in this process, and returns the outcome of each.
+func (h *Heads) here(ctx context.Context, steps ...headStep) ([]error, error) {
+	for i := range steps {
+		steps[i].asked = time.Now()
+	}
+	return h.steps.Call(ctx, steps...)
+}
 
 // commit makes steps that arrived together. A lonely one relies on what this process has seen last, because who makes a step has just looked.
 // Steps that have waited for others may keep other hosts waiting, too: these take turns.
@@ -326,12 +337,8 @@ func (r *gathered) Swap(ctx context.Context, version uint64, digest [32]byte) er
 }
 
 func (r *gathered) step(ctx context.Context, s headStep) error {
-	s.key, s.asked = r.key, time.Now()
-	answers, err := r.heads.steps.Call(ctx, s)
-	if err != nil {
-		return err
-	}
-	return answers[0]
+	s.key = r.key
+	return r.heads.step(ctx, s)
 }
 
 // commit brings a version into the Table, and in the same step into the heads, if it can: then it is confirmed.

@@ -42,10 +42,13 @@ const (
 	helpAfter = 5                // rounds in which a host that has not confirmed its version is waited for
 )
 
+// rivals reports whether other hosts write as well.
+func (p *inTable) rivals() bool { return time.Since(time.Unix(0, p.lost.Load())) < rivalry }
+
 // turn waits for this host's turn to write, if others write as well.
 func (m *Map) turn(ctx context.Context) (done func(), err error) {
 	if m.table != nil {
-		if q, ok := m.table.table.(Queue); ok && time.Since(time.Unix(0, m.table.lost.Load())) < rivalry {
+		if q, ok := m.table.table.(Queue); ok && m.table.rivals() {
 			return q.Turn(ctx, m.name)
 		}
 	}
@@ -240,7 +243,7 @@ func (m *Map) openInTable(ctx context.Context, opts *Options) error {
 	}
 	p := &inTable{table: opts.Table, name: opts.Name, seal: seal, cache: m.cache, register: m.register}
 	p.readOnly = opts.ReadOnly
-	v, err := p.newest(ctx, new(version), 1, opts.AdoptRegister)
+	v, err := p.newest(ctx, new(version), wanted{least: 1, adopt: opts.AdoptRegister})
 	if err != nil {
 		return err
 	}
@@ -249,41 +252,15 @@ func (m *Map) openInTable(ctx context.Context, opts *Options) error {
 	return nil
 }
 
-// refresh takes over what other hosts have committed before. Transactions that begin at the same time share one look.
-func (m *Map) refresh(ctx context.Context) error {
-	if m.table == nil {
-		return nil
-	}
-	_, err := m.looks.Call(ctx, struct{}{})
-	return err
+// wanted says which version does for the caller of newest.
+type wanted struct {
+	least uint64 // the table has said that it has a version from this one on, and has to show it: that one may wait for somebody who confirms it
+	adopt bool   // see Options.AdoptRegister
+	reads bool   // nobody writes on it, so it does not matter that the next one is under way
 }
 
-// maxLooks is how many transactions share one.
-const maxLooks = 1 << 12
-
-func (m *Map) look(ctx context.Context) error {
-	known, err := m.newest()
-	if err != nil {
-		return err
-	}
-	v, err := m.table.newest(ctx, known, known.version, false)
-	if err != nil {
-		return err
-	}
-	if r, ok := m.register.(*gathered); ok && !m.readOnly {
-		r.move(ctx, v)
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if v.version > m.now.version || v.version == m.now.version && v.registered > m.now.registered { // another reader may have come further
-		m.now = v
-	}
-	return nil
-}
-
-// newest returns the newest confirmed version, which is known or later. Where the table has said that it has one from least on, it has to show
-// it: that one may wait for somebody who confirms it.
-func (p *inTable) newest(ctx context.Context, known *version, least uint64, adopt bool) (*version, error) {
+// newest returns the newest confirmed version, which is known or later.
+func (p *inTable) newest(ctx context.Context, known *version, want wanted) (*version, error) {
 	own := *known // against may change it, and others read it
 	known = &own
 	var v *version
@@ -297,8 +274,12 @@ func (p *inTable) newest(ctx context.Context, known *version, least uint64, adop
 		switch {
 		case err != nil && !behind:
 			return nil, err
-		case err == nil && p.register != nil && known.version > 0 && known.version >= least && known.against(n, digest) == newest:
+		case err == nil && p.register != nil && known.version > 0 && known.version >= want.least && known.against(n, digest) == newest:
 			return known, nil
+		case err == nil && want.reads && round == 0 && known.registered > 0 && n > known.registered:
+			if held := p.held(ctx, known.version+n-known.registered, n, digest); held != nil {
+				return held, nil
+			}
 		}
 		if v, err = p.after(ctx, known); err != nil {
 			return nil, err
@@ -314,12 +295,13 @@ func (p *inTable) newest(ctx context.Context, known *version, least uint64, adop
 			}
 			continue
 		}
-		if round > 0 && n > before { // others commit faster than this host asks, so the table may never show what the register has held
-			if held := p.held(ctx, v, n, digest); held != nil && held.version >= max(least, known.version) {
+		// Others commit faster than this host asks, so the table may never show what the register has held.
+		if round > 0 && n > before && v.registered > n && v.registered-n < v.version {
+			if held := p.held(ctx, v.version-(v.registered-n), n, digest); held != nil && held.version >= max(want.least, known.version) {
 				return held, nil
 			}
 		}
-		done, err := p.judge(ctx, v, n, digest, adopt)
+		done, err := p.judge(ctx, v, n, digest, want.adopt)
 		if err != nil {
 			return nil, err
 		}
@@ -330,16 +312,14 @@ func (p *inTable) newest(ctx context.Context, known *version, least uint64, adop
 	return nil, p.rolledBack(v, n) // the register does not follow
 }
 
-// held returns the version before v that the register has held, or nil if the table does not show it.
-func (p *inTable) held(ctx context.Context, v *version, n uint64, digest [32]byte) *version {
-	if v.registered <= n || v.registered-n >= v.version {
-		return nil
-	}
-	h, err := p.table.Head(ctx, p.name, v.version-(v.registered-n))
+// held returns a version if the register has held it, and the table shows it. Otherwise it returns nil.
+func (p *inTable) held(ctx context.Context, number, n uint64, digest [32]byte) *version {
+	h, err := p.table.Head(ctx, p.name, number)
 	if err != nil {
 		return nil
 	}
-	if v, err = p.parse(h); err != nil || v.against(n, digest) != newest {
+	v, err := p.parse(h)
+	if err != nil || v.against(n, digest) != newest {
 		return nil
 	}
 	return v
@@ -423,7 +403,7 @@ const slow = time.Second
 // late refuses a transaction when this host knows that another one was first. Nothing is written then.
 func (p *inTable) late(ctx context.Context, tx *Tx) error {
 	if time.Since(tx.began) > slow {
-		if err := tx.m.refresh(ctx); err != nil {
+		if err := tx.m.refresh(ctx, true); err != nil {
 			return err
 		}
 	}
@@ -474,7 +454,7 @@ func (p *inTable) commit(ctx context.Context, v *version, next head, t *tree.Tre
 func (p *inTable) overtaken(ctx context.Context, v, made *version) (*version, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tableTime)
 	defer cancel()
-	now, err := p.newest(ctx, v, made.version, false)
+	now, err := p.newest(ctx, v, wanted{least: made.version})
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrOutcome, err)
 	}
@@ -496,7 +476,7 @@ func (p *inTable) overtaken(ctx context.Context, v, made *version) (*version, er
 func (p *inTable) settled(ctx context.Context, v *version) (*version, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tableTime)
 	defer cancel()
-	now, err := p.newest(ctx, v, v.version, false)
+	now, err := p.newest(ctx, v, wanted{least: v.version})
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrOutcome, err)
 	}

@@ -26,13 +26,14 @@ type Map struct {
 	files    *onFiles // one of the two
 	table    *inTable
 
-	looks   gather.Group[struct{}, struct{}] // see refresh
+	looks   gather.Group[bool, struct{}] // see refresh
 	commits atomic.Uint64
 
 	write chan struct{} // holds one token: whoever took it is the writer
 
 	mu      sync.Mutex
 	now     *version       // the newest confirmed state; guarded by mu
+	looked  Instant        // now has all commits from before it; guarded by mu
 	readers map[uint64]int // Views by the version that they read; guarded by mu
 	down    error          // why the Map no longer serves: ErrFailed, ErrConflict or ErrClosed; guarded by mu
 }
@@ -117,8 +118,7 @@ func lockStore(ctx context.Context, opts *Options) (*Map, error) {
 	}
 	m.write <- struct{}{}
 	if opts.Table != nil {
-		m.looks.Most, m.looks.Width = maxLooks, 2
-		m.looks.Do = func(ctx context.Context, all []struct{}) ([]struct{}, error) { return all, m.look(ctx) }
+		m.looks.Do, m.looks.Most, m.looks.Width = m.look, maxLooks, 2
 		return m, nil
 	}
 	unlock, err := opts.Files.Lock(opts.Name + ".lock")
@@ -229,7 +229,7 @@ func (m *Map) newest() (*version, error) {
 
 // reader returns the newest confirmed state for one that reads it until done.
 func (m *Map) reader(ctx context.Context) (v *version, done func(), err error) {
-	if err := m.refresh(ctx); err != nil {
+	if err := m.refresh(ctx, false); err != nil {
 		return nil, nil, err
 	}
 	return m.known()

@@ -121,7 +121,7 @@ func (m *Map) begin(ctx context.Context) (*Tx, error) {
 		m.write <- struct{}{}
 		return nil, err
 	}
-	tx, err := m.start(ctx)
+	tx, err := m.start(ctx, true)
 	if err != nil {
 		turn()
 		m.write <- struct{}{}
@@ -132,8 +132,8 @@ func (m *Map) begin(ctx context.Context) (*Tx, error) {
 }
 
 // start starts a transaction on the newest state.
-func (m *Map) start(ctx context.Context) (*Tx, error) {
-	if err := m.refresh(ctx); err != nil {
+func (m *Map) start(ctx context.Context, writes bool) (*Tx, error) {
+	if err := m.refresh(ctx, writes); err != nil {
 		return nil, err
 	}
 	return m.startKnown(ctx)
