@@ -90,7 +90,10 @@ func TestSizes(t *testing.T) {
 		for kind, n := range share {
 			want += n * predict(points[kind], part, 3)
 		}
-		t.Logf("%-14s the model says %.3f, and it is %.3f: %+.0f %%", partNames[part], want, got[part], 100*(want/got[part]-1))
+		// Few writes share few commits. Writes to one project share none.
+		most := want + share[2]*(predict(points[3], part, 3)-predict(points[2], part, 3))
+		t.Logf("%-14s it is %.3f; the model says %.3f (%+.0f %%), and %.3f (%+.0f %%) for writes that share no commits", partNames[part], got[part],
+			want, 100*(want/got[part]-1), most, 100*(most/got[part]-1))
 	}
 }
 

@@ -24,9 +24,11 @@ func TestSiteUpdate(t *testing.T) {
 		t.Parallel()
 		buildsSideBySide(t)
 	})
-	t.Run("files of the last release", func(t *testing.T) {
+	t.Run("the last release", func(t *testing.T) {
 		t.Parallel()
-		filesOfTheRelease(t)
+		old := releasedHost(t)
+		t.Run("its files", func(t *testing.T) { filesOfTheRelease(t, old) })
+		t.Run("on the same database", func(t *testing.T) { besideTheRelease(t, old) })
 	})
 }
 
@@ -147,8 +149,8 @@ func buildsSideBySide(t *testing.T) {
 	s.awaitResult(t, c, "ticks", fmt.Sprint(len(steps)))
 }
 
-// released is the commit of the last release. Its function host keeps projects in files.
-const released = "96f6fc3250aac82a7c5202774d123157ae952e02"
+// released is the commit of the last release.
+const released = "6d3b55e2708bf5e2d5184f86ae5514f68d679604"
 
 // releasedHost builds the function host of the release from the history of the checkout, and returns its name among the binaries.
 func releasedHost(t *testing.T) string {
@@ -173,8 +175,7 @@ func releasedHost(t *testing.T) string {
 
 // filesOfTheRelease replaces a host of the last release by one of this tree that has a database. The new host moves the projects there while it
 // serves. Then a second host serves them, too, and the release refuses its old files.
-func filesOfTheRelease(t *testing.T) {
-	old := releasedHost(t)
+func filesOfTheRelease(t *testing.T, old string) {
 	s := startDaemonSite(t)
 	s.underPolicy("1", "2")
 	database := s.store
@@ -223,4 +224,28 @@ func filesOfTheRelease(t *testing.T) {
 	if _, err := stranger.Call(t.Context(), "ticks", []byte("[]")); !errors.Is(err, functions.ErrStorage) {
 		t.Errorf("the release with the files of before the move: %v", err)
 	}
+}
+
+// besideTheRelease replaces two hosts of the last release by hosts of this tree, while both kinds write to the same projects.
+func besideTheRelease(t *testing.T, old string) {
+	s := startDaemonSite(t)
+	s.underPolicy("1", "2")
+	s.image = "1"
+	s.host(t, "old-0", old, "")
+	s.host(t, "old-1", old, "")
+	c := s.deploy(t, "busy", callsLedger, functions.Settings{})
+	var told tally
+	end := told.load(t, c, "caller")
+	defer end()
+	s.image = "2"
+	for i := range 2 {
+		s.host(t, fmt.Sprint("new-", i), "", "")
+		s.awaitCalls(t, &told)
+	}
+	for i := range 2 {
+		s.retire(t, fmt.Sprint("old-", i))
+		s.awaitCalls(t, &told)
+	}
+	end()
+	told.unnoticed(t, c)
 }

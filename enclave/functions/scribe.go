@@ -45,7 +45,7 @@ func (c *common) spare(m *member, why error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if m.spared == 0 && !errors.Is(why, errNoScribe) {
-		c.host.cfg.Logger.Warn("the function host that commits for all does not answer: another one takes over", "address", m.Address, "error", why)
+		c.host.cfg.Logger.Info("the function host that commits for all gave no answer: the next one is asked for a while", "address", m.Address, "error", why)
 	}
 	m.spared = scribePulses
 }

@@ -647,7 +647,7 @@ func whatACallAsks(t *testing.T, as func(*counts) persist.Table) {
 		for _, want := range []struct {
 			function             string
 			reads, swaps, commit int64
-		}{{"echo", 1, 0, 0}, {"get", 2, 0, 0}, {"add", 2, 1, 1}} {
+		}{{"echo", 1, 0, 0}, {"get", 1, 0, 0}, {"add", 1, 1, 1}} {
 			for range 2 { // hosts
 				reads, swaps, commits := by.reads.Load(), by.swaps.Load(), by.commits.Load()
 				call(t, c, want.function, "count")

@@ -1,0 +1,136 @@
+package functions
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// scribeIndex says which host makes the commits of the others.
+func (s *site) scribeIndex() int {
+	time.Sleep(pulse + time.Second) // all know each other
+	return slices.IndexFunc(s.hosts, func(w *world) bool { return w != nil && w.host.common.scribe() == nil })
+}
+
+// Writers wait as long with many hosts as with one. Only the cluster takes time here.
+func TestWritesKeepTheirPace(t *testing.T) {
+	const projects, rounds = 16, 10
+	took := map[int]time.Duration{}
+	for _, hosts := range []int{1, 8} {
+		synctest.Test(t, func(t *testing.T) {
+			s, registers := newCountedSite(t, hosts)
+			var clients []*Client
+			for i := range projects {
+				c := s.deploys(fmt.Sprint("p", i), "v1", Settings{})
+				for range hosts { // a project opens under a mutex, where fake time stands still
+					call(t, c, "add", "count")
+				}
+				clients = append(clients, c)
+			}
+			s.scribeIndex()
+			registers.takes = 10 * time.Millisecond
+			start := time.Now()
+			var all sync.WaitGroup
+			for _, c := range clients {
+				all.Go(func() {
+					for range rounds {
+						call(t, c, "add", "count")
+					}
+				})
+			}
+			all.Wait()
+			took[hosts] = time.Since(start)
+			registers.takes = 0
+			for i, c := range clients {
+				if got := call(t, c, "get", "count"); len(got) != hosts+rounds+2 {
+					t.Errorf("project %d has %s", i, got)
+				}
+			}
+		})
+	}
+	if took[8] > took[1]*5/4 {
+		t.Errorf("the same writes take %v with one host, and %v with eight", took[1], took[8])
+	}
+}
+
+// roundTrip is a function as an http.RoundTripper.
+type roundTrip func(*http.Request) (*http.Response, error)
+
+func (f roundTrip) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
+
+// Callers notice nothing when the scribe fails. Hosts try it once, go on to the next one, and come back when it is well.
+func TestScribeFails(t *testing.T) {
+	type fault func(r *http.Request, deliver func() (*http.Response, error)) (*http.Response, error)
+	var recorded []byte
+	for name, fails := range map[string]fault{
+		"it hangs": func(r *http.Request, _ func() (*http.Response, error)) (*http.Response, error) {
+			<-r.Context().Done()
+			return nil, r.Context().Err()
+		},
+		"its answer is lost": func(_ *http.Request, deliver func() (*http.Response, error)) (*http.Response, error) {
+			_, _ = deliver()
+			return nil, io.ErrUnexpectedEOF
+		},
+		"the network repeats an earlier yes": func(*http.Request, func() (*http.Response, error)) (*http.Response, error) {
+			return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(bytes.NewReader(recorded))}, nil
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var broken atomic.Bool
+				var asked atomic.Int64
+				var scribe string
+				s, _ := newCountedSite(t, 3, func(c *Config) {
+					peers := c.Peers
+					c.Peers = roundTrip(func(r *http.Request) (*http.Response, error) {
+						if r.URL.Host != scribe || r.ContentLength < 1000 { // questions are shorter
+							return peers.RoundTrip(r)
+						}
+						asked.Add(1)
+						if broken.Load() {
+							return fails(r, func() (*http.Response, error) { return peers.RoundTrip(r) })
+						}
+						resp, err := peers.RoundTrip(r)
+						if err == nil {
+							recorded, err = io.ReadAll(resp.Body)
+							resp.Body = io.NopCloser(bytes.NewReader(recorded))
+						}
+						return resp, err
+					})
+				})
+				c := s.deploys("p", "v1", Settings{})
+				scribe = fmt.Sprint("host-", s.scribeIndex())
+				calls := 0
+				write := func(when string, want int64) {
+					t.Helper()
+					asked.Store(0)
+					for range 6 {
+						call(t, c, "add", "count")
+						calls++
+					}
+					if n := asked.Load(); n != want {
+						t.Errorf("%s, the scribe was asked %d times", when, n)
+					}
+					for range 3 {
+						if got := call(t, c, "get", "count"); len(got) != calls+2 {
+							t.Errorf("%s, %d calls have made %s", when, calls, got)
+						}
+					}
+				}
+				write("at first", 4)
+				broken.Store(true)
+				write("while it fails", 2)
+				broken.Store(false)
+				time.Sleep((scribePulses + 1) * pulse)
+				write("afterwards", 4)
+			})
+		})
+	}
+}

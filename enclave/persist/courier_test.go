@@ -1,0 +1,209 @@
+package persist_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+)
+
+// handsOver returns a host that gives its commits to a courier.
+func (g *gatherer) handsOver(c persist.Courier) *persist.Heads {
+	h := g.mustHost()
+	h.HandOver(func() persist.Courier { return c })
+	return h
+}
+
+// countUp adds one to the key n. Some versions are too large to go with their step.
+func countUp(ctx context.Context, m *persist.Map, padding int) error {
+	return m.Update(ctx, func(tx *persist.Tx) error {
+		v, _, err := tx.Get([]byte("n"))
+		n, _ := strconv.Atoi(string(v))
+		return errors.Join(err, tx.Put([]byte("n"), fmt.Append(nil, n+1)), tx.Put([]byte("large"), []byte(strings.Repeat("x", padding))))
+	})
+}
+
+// TestHostsShareSwaps: commits of several hosts are one commit of the heads if one host makes them.
+func TestHostsShareSwaps(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGatherer(t, new(persisttest.Table))
+		scribe := g.mustHost()
+		var all []*persist.Map
+		for i := range 16 {
+			all = append(all, mustCreate(t, g.at(g.handsOver(scribe.Serve), fmt.Sprint(i))))
+			mustPut(t, all[i], "a", "b")
+		}
+		g.top.takes = 10 * time.Millisecond
+		g.top.swaps.Store(0)
+		var writers sync.WaitGroup
+		for _, m := range all {
+			writers.Go(func() {
+				for i := range 10 {
+					mustPut(t, m, "a", fmt.Sprint(i))
+				}
+			})
+		}
+		writers.Wait()
+		if n := g.top.swaps.Load(); n > 21 {
+			t.Errorf("160 commits of 16 hosts have made %d swaps", n)
+		}
+		for i := range all {
+			if got := contents(t, mustOpen(t, g.at(g.mustHost(), fmt.Sprint(i)))); got != "a=9" {
+				t.Errorf("store %d has %s", i, got)
+			}
+		}
+	})
+}
+
+// TestNetworkTreatsCommitsAsItLikes: it loses messages and answers, and delivers messages twice, late, and to other hosts. Each commit happens once.
+func TestNetworkTreatsCommitsAsItLikes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const hosts, stores, rounds = 3, 3, 20
+		g := newGatherer(t, new(persisttest.Table))
+		scribes := []*persist.Heads{g.mustHost(), g.mustHost()}
+		var mu sync.Mutex
+		var recorded [][]byte
+		var again sync.WaitGroup
+		random := rand.New(rand.NewPCG(1, 2))
+		network := func(ctx context.Context, message []byte) ([]byte, error) {
+			mu.Lock()
+			recorded = append(recorded, message)
+			fate, to, old, delay := random.IntN(5), scribes[random.IntN(2)], recorded[random.IntN(len(recorded))], time.Duration(random.IntN(3000))*time.Microsecond
+			mu.Unlock()
+			for _, m := range [][]byte{old, message} {
+				again.Go(func() {
+					time.Sleep(delay)
+					if _, err := scribes[0].Serve(ctx, m); err != nil {
+						t.Error(err)
+					}
+				})
+			}
+			if fate == 0 {
+				return nil, errLine
+			}
+			answer, err := to.Serve(ctx, message)
+			if fate == 1 {
+				return nil, errLine
+			}
+			return answer, err
+		}
+		for i := range stores {
+			mustPut(t, mustCreate(t, g.at(g.mustHost(), fmt.Sprint(i))), "n", "0")
+		}
+		g.top.takes = time.Millisecond
+		var all sync.WaitGroup
+		for range hosts {
+			h := g.handsOver(network)
+			for i := range stores {
+				m := mustOpen(t, g.at(h, fmt.Sprint(i)))
+				all.Go(func() {
+					for range rounds {
+						if err := countUp(t.Context(), m, 70_000*(i/2)); err != nil {
+							t.Errorf("store %d: %v", i, err)
+						}
+					}
+				})
+			}
+		}
+		all.Wait()
+		again.Wait()
+		swaps := g.top.swaps.Load()
+		for _, m := range recorded {
+			if _, err := scribes[1].Serve(t.Context(), m); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if len(recorded) < rounds || g.top.swaps.Load() != swaps {
+			t.Errorf("%d old messages have made %d commits", len(recorded), g.top.swaps.Load()-swaps)
+		}
+		for i := range stores {
+			if got := contents(t, mustOpen(t, g.at(g.mustHost(), fmt.Sprint(i)))); !strings.HasSuffix(got, fmt.Sprintf(" n=%d", hosts*rounds)) {
+				t.Errorf("store %d has …%s", i, got[len(got)-5:])
+			}
+		}
+	})
+}
+
+// TestScribeSeesAnotherTable: the database shows the host that commits a copy. The commit is confirmed there, so the other history ends.
+func TestScribeSeesAnotherTable(t *testing.T) {
+	t.Parallel()
+	table := new(persisttest.Table)
+	g := newGatherer(t, table)
+	mustPut(t, mustCreate(t, g.at(g.mustHost(), "a")), "v", "0")
+	var scribe *persist.Heads
+	m := mustOpen(t, g.at(g.handsOver(func(ctx context.Context, message []byte) ([]byte, error) { return scribe.Serve(ctx, message) }), "a"))
+	g.table = table.Clone()
+	scribe = g.mustHost()
+	mustPut(t, m, "v", "1")
+	if err := m.View(t.Context(), func(*persist.Tx) error { return nil }); !errors.Is(err, persist.ErrRolledBack) {
+		t.Errorf("the table without the commit is read: %v", err)
+	}
+	if got := contents(t, mustOpen(t, g.at(scribe, "a"))); got != "v=1" {
+		t.Errorf("the confirmed commit is lost: %s", got)
+	}
+}
+
+// TestOnlyYesConfirms: after any other answer, the host makes the commit itself.
+func TestOnlyYesConfirms(t *testing.T) {
+	t.Parallel()
+	for _, answer := range [][]byte{nil, {0}, {3}, {200}, {1, 1}} {
+		g := newGatherer(t, new(persisttest.Table))
+		var asked atomic.Bool
+		m := mustCreate(t, g.at(g.handsOver(func(context.Context, []byte) ([]byte, error) {
+			asked.Store(true)
+			return answer, nil
+		}), "a"))
+		mustPut(t, m, "v", "1")
+		if got := contents(t, mustOpen(t, g.at(g.mustHost(), "a"))); got != "v=1" || !asked.Load() {
+			t.Errorf("after the answer %v the store has %q; the other host was asked: %t", answer, got, asked.Load())
+		}
+	}
+}
+
+// TestLargestMessage: the most commits of the largest size that is handed over fit into one message.
+func TestLargestMessage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGatherer(t, new(persisttest.Table))
+		scribe := g.mustHost()
+		var largest atomic.Int64
+		h := g.handsOver(func(ctx context.Context, message []byte) ([]byte, error) {
+			if n := int64(len(message)); n > 1<<20 {
+				largest.Store(n)
+			}
+			answer, err := scribe.Serve(ctx, message)
+			if err != nil {
+				t.Error(err)
+			}
+			return answer, err
+		})
+		var all []*persist.Map
+		for i := range 50 {
+			all = append(all, mustCreate(t, g.at(h, fmt.Sprint(i))))
+			mustPut(t, all[i], "a", "b")
+		}
+		g.top.takes = 10 * time.Millisecond
+		var writers sync.WaitGroup
+		for _, m := range all {
+			writers.Go(func() { mustPut(t, m, "a", strings.Repeat("x", 62<<10)) })
+		}
+		writers.Wait()
+		if largest.Load() == 0 {
+			t.Error("no message was large")
+		}
+		for _, bad := range [][]byte{nil, {0xff}, make([]byte, persist.MaxMessage+1), []byte("\x81\xa1\x18\x63\x01")} {
+			if answer, err := scribe.Serve(t.Context(), bad); err == nil {
+				t.Errorf("the message %.8x gets the answer %v", bad, answer)
+			}
+		}
+	})
+}

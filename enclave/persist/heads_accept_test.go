@@ -1,0 +1,152 @@
+package persist_test
+
+import (
+	"errors"
+	"math/rand/v2"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+)
+
+// TestAcceptedUnderHeads: a backup of the whole table goes on by one word for all its stores, and that of a single store by a word for it, which
+// counts once.
+func TestAcceptedUnderHeads(t *testing.T) {
+	t.Parallel()
+	table := new(persisttest.Table)
+	g := newGatherer(t, table)
+	for _, name := range []string{"a", "b"} {
+		m := mustCreate(t, g.at(g.mustHost(), name))
+		mustPut(t, m, "v", "1")
+		m.Close()
+	}
+	backup := table.Clone()
+	change := func(name, value string) {
+		m := mustOpen(t, g.at(g.mustHost(), name))
+		mustPut(t, m, "v", value)
+		m.Close()
+	}
+	change("a", "2")
+	change("b", "2")
+	wants := func(name, want string) {
+		t.Helper()
+		m := mustOpen(t, g.at(g.mustHost(), name))
+		if got := contents(t, m); got != "v="+want {
+			t.Errorf("%s has %s, want %s", name, got, want)
+		}
+		m.Close()
+	}
+
+	// One store.
+	table.PutBack("a", backup)
+	g.accept("a")
+	wants("a", "1")
+	wants("b", "2")
+	change("a", "3")
+	newest := table.Clone()
+	table.PutBack("a", backup)
+	refused(t, g.at(g.mustHost(), "a"))
+
+	// All of them.
+	g.table = backup
+	letTake(t, g.top, refused(t, g.options("heads", g.top)))
+	wants("a", "1")
+	wants("b", "1")
+	change("a", "4")
+	g.table = newest
+	refused(t, g.options("heads", g.top))
+}
+
+// TestAcceptedForOneVersion: the word for an earlier state of a store is for the version that was the newest then. A host that shows the newest
+// again instead, and goes on with it, cannot use the word later.
+func TestAcceptedForOneVersion(t *testing.T) {
+	t.Parallel()
+	table := new(persisttest.Table)
+	g := newGatherer(t, table)
+	m := mustCreate(t, g.at(g.mustHost(), "a"))
+	mustPut(t, m, "v", "1")
+	old := table.Clone()
+	mustPut(t, m, "v", "2")
+	newest := table.Clone()
+
+	table.PutBack("a", old)
+	g.accept("a")
+	table.PutBack("a", newest)
+	m = mustOpen(t, g.at(g.mustHost(), "a"))
+	mustPut(t, m, "v", "3")
+	table.PutBack("a", old)
+	refused(t, g.at(g.mustHost(), "a"))
+}
+
+// TestHostsTakeAnAcceptedState: hosts that find an accepted state at the same time all go on with it.
+func TestHostsTakeAnAcceptedState(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for range 20 {
+			table := new(persisttest.Table)
+			g := newGatherer(t, table)
+			m := mustCreate(t, g.at(g.mustHost(), "a"))
+			mustPut(t, m, "v", "1")
+			old := table.Clone()
+			mustPut(t, m, "v", "2")
+			table.PutBack("a", old)
+			g.accept("a")
+			accepted := func([32]byte) persist.Register { return slowRegister{g.register(g.accepting)} }
+			var all sync.WaitGroup
+			for range 3 {
+				o := g.options("a", g.mustHost().Register("a", g.register("a"), accepted))
+				all.Go(func() {
+					time.Sleep(rand.N(10 * time.Millisecond))
+					if m, err := persist.Open(t.Context(), o); err != nil {
+						t.Error(err)
+					} else if got := contents(t, m); got != "v=1" {
+						t.Errorf("it has %s", got)
+					}
+				})
+			}
+			all.Wait()
+		}
+	})
+}
+
+// TestRecoveredRegisterOfAStoreThatMoved: a store has moved, and nothing was written since. A cluster that forgets the removal, and more, does not
+// lead it back.
+func TestRecoveredRegisterOfAStoreThatMoved(t *testing.T) {
+	t.Parallel()
+	table := new(persisttest.Table)
+	g := newGatherer(t, table)
+	g.may.Store(false)
+	m := mustCreate(t, g.at(g.mustHost(), "a"))
+	mustPut(t, m, "v", "1")
+	old, before := table.Clone(), new(persisttest.Register)
+	n, digest, err := g.register("a").Read(t.Context())
+	for i := range n {
+		err = errors.Join(err, before.Swap(t.Context(), i+1, digest))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	mustPut(t, m, "v", "2")
+	g.may.Store(true)
+	mustOpen(t, g.at(g.mustHost(), "a")).Close()
+	m = mustOpen(t, g.at(g.mustHost(), "a"))
+	if got := contents(t, m); got != "v=2" {
+		t.Fatalf("it has %s", got)
+	}
+	if _, _, err := g.register("a").Read(t.Context()); !errors.Is(err, persist.ErrRemoved) {
+		t.Fatalf("it has not moved: %v", err)
+	}
+
+	g.own["a"] = before
+	newest := table.Clone()
+	table.PutBack("a", old)
+	refused(t, g.at(g.mustHost(), "a"))
+	table.PutBack("a", newest)
+	m = mustOpen(t, g.at(g.mustHost(), "a"))
+	mustPut(t, m, "v", "3")
+	if got := contents(t, m); got != "v=3" {
+		t.Errorf("it goes on with %s", got)
+	}
+}

@@ -1,0 +1,82 @@
+package persist_test
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+)
+
+func valueOf(ctx context.Context, t *testing.T, m *persist.Map) (value string) {
+	t.Helper()
+	err := m.View(ctx, func(tx *persist.Tx) error {
+		v, _, err := tx.Get([]byte("v"))
+		value = string(v)
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return value
+}
+
+// TestSince: a transaction sees all commits from before its Instant, and asks for later ones only if it has to ask anyway.
+func TestSince(t *testing.T) {
+	t.Parallel()
+	g := newGatherer(t, new(persisttest.Table))
+	writer := mustCreate(t, g.at(g.mustHost(), "a"))
+	mustPut(t, writer, "v", "0")
+	h := g.mustHost()
+	m, other := mustOpen(t, g.at(h, "a")), mustCreate(t, g.at(h, "b"))
+	valueOf(t.Context(), t, m)
+	mustPut(t, writer, "v", "1")
+	since := persist.Since(t.Context(), persist.Now())
+	if got := valueOf(since, t, m); got != "1" {
+		t.Errorf("a commit from before the instant is missing: %s", got)
+	}
+	mustPut(t, writer, "v", "2")
+	if got := valueOf(since, t, m); got != "1" {
+		t.Errorf("it has looked a second time: %s", got)
+	}
+	if got := valueOf(persist.Since(t.Context(), persist.Instant{}), t, m); got != "2" {
+		t.Errorf("without an instant: %s", got)
+	}
+
+	// A look for an early instant is a whole one, because later transactions rely on it.
+	early := persist.Now()
+	valueOf(t.Context(), t, other) // the heads are as new as that instant now
+	mustPut(t, writer, "v", "3")
+	late := persist.Now()
+	valueOf(persist.Since(t.Context(), early), t, m)
+	if got := valueOf(persist.Since(t.Context(), late), t, m); got != "3" {
+		t.Errorf("after a look for an earlier instant: %s", got)
+	}
+}
+
+// TestReadersDoNotWaitForWriters: while a commit of another host waits for the register, readers get the version before it at once.
+func TestReadersDoNotWaitForWriters(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGatherer(t, new(persisttest.Table))
+		writer := mustCreate(t, g.at(g.mustHost(), "a"))
+		mustPut(t, writer, "v", "0")
+		reader := mustOpen(t, g.at(g.mustHost(), "a"))
+		g.top.takes = time.Second
+		mustPut(t, writer, "v", "1")
+		done := make(chan error)
+		go func() { done <- put(t.Context(), writer, "v", "2") }()
+		synctest.Wait()
+		start := time.Now()
+		if got := valueOf(t.Context(), t, reader); got != "1" || time.Since(start) > 0 {
+			t.Errorf("the reader gets %s after %v", got, time.Since(start))
+		}
+		if err := <-done; err != nil {
+			t.Fatal(err)
+		}
+		if got := valueOf(t.Context(), t, reader); got != "2" {
+			t.Errorf("after the commit: %s", got)
+		}
+	})
+}
