@@ -96,7 +96,7 @@ func (d *Door) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if !d.busy.CompareAndSwap(false, true) {
-		httpserver.Refuse(w, http.StatusConflict, "busy", "another backup is being made: wait for its end")
+		httpserver.Refuse(w, http.StatusConflict, "busy", "another backup is being made, or the stores move into a database: wait for its end")
 		return
 	}
 	defer d.busy.Store(false)
@@ -146,8 +146,8 @@ func (b *begun) Write(p []byte) (int, error) {
 // ErrNotRunning says that no process answers for a data directory.
 var ErrNotRunning = errors.New("no running app or function host has its data there")
 
-// ask sends a request to the process that has its data in a directory, or says with ErrNotRunning that there is none.
-func ask(ctx context.Context, dir, url, method string, body io.Reader) (*http.Response, error) {
+// accessTo reads how the process is reached that has its data in a directory.
+func accessTo(dir, url string) (*access, error) {
 	raw, err := durable.Read(filepath.Join(dir, accessName), 4<<10)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("%w: it has no %s", ErrNotRunning, accessName)
@@ -162,11 +162,25 @@ func ask(ctx context.Context, dir, url, method string, body io.Reader) (*http.Re
 	if url != "" {
 		a.URL = strings.TrimSuffix(url, "/") + Path
 	}
+	return &a, nil
+}
+
+// ask sends a request to the process that has its data in a directory, or says with ErrNotRunning that there is none.
+func ask(ctx context.Context, dir, url, method string, body io.Reader) (*http.Response, error) {
+	a, err := accessTo(dir, url)
+	if err != nil {
+		return nil, err
+	}
 	req, err := http.NewRequestWithContext(ctx, method, a.URL, body)
 	if err != nil {
 		return nil, err
 	}
 	req.Header.Set("Authorization", "Bearer "+a.Token)
+	return a.send(ctx, req, contentType)
+}
+
+// send sends a request whose answer is of a kind.
+func (a *access) send(ctx context.Context, req *http.Request, kind string) (*http.Response, error) {
 	client := http.Client{
 		Transport:     &http.Transport{DisableCompression: true, DisableKeepAlives: true},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -178,7 +192,7 @@ func ask(ctx context.Context, dir, url, method string, body io.Reader) (*http.Re
 	if err != nil {
 		return nil, fmt.Errorf("%w: nothing answers at %s", ErrNotRunning, a.URL)
 	}
-	if res.StatusCode == http.StatusNotFound || res.StatusCode == http.StatusOK && res.Header.Get("Content-Type") != contentType {
+	if res.StatusCode == http.StatusNotFound || res.StatusCode == http.StatusOK && res.Header.Get("Content-Type") != kind {
 		return nil, errors.Join(fmt.Errorf("%w: another process answers at %s", ErrNotRunning, a.URL), res.Body.Close())
 	}
 	return res, nil
