@@ -40,6 +40,9 @@ func (p *project) arrive(ctx context.Context) error {
 		return err
 	}
 	err = p.move(ctx, named)
+	if errors.Is(err, errElsewhere) && h.storesNothing(ctx, p.id) { // many hosts may have such a project
+		err = nil
+	}
 	if errors.Is(err, errElsewhere) {
 		h.cfg.Logger.Warn("another function host has brought this project into the database, with other data: it goes on with that. What this host had stays in a file",
 			"project", p.id.String(), "file", apart+name)
@@ -51,6 +54,9 @@ func (p *project) arrive(ctx context.Context) error {
 		}
 		err = nil
 	}
+	if err == nil {
+		err = h.common.expect(ctx, p.id, h.fileCards.read(p.id))
+	}
 	if err != nil {
 		return err
 	}
@@ -61,18 +67,11 @@ func (p *project) arrive(ctx context.Context) error {
 // move moves the project, or finds another one of that name in the Table: errElsewhere.
 func (p *project) move(ctx context.Context, named ProjectID) error {
 	h := p.host
-	key, err := h.cfg.Keys.Key(ctx, storeKeyName(named), "aes-256")
+	o, err := h.fileOptions(ctx, p.id, named)
 	if err != nil {
-		return fmt.Errorf("functions: getting the store's key: %w", err)
+		return err
 	}
-	defer key.Destroy()
-	o := persist.Options{Files: h.cfg.Files, Name: storeName(p.id), Key: key, AdoptRegister: true, Cache: h.pages}
-	if h.cfg.Registers != nil {
-		o.Register = h.cfg.Registers(named)
-	}
-	if o.Register == nil {
-		return fmt.Errorf("%w: a project moves into a database only with registers in the cluster", ErrConfig)
-	}
+	defer o.Key.Destroy()
 	for again := false; ; again = true {
 		if err := p.mine(ctx, o); err != nil {
 			return err
@@ -82,7 +81,7 @@ func (p *project) move(ctx context.Context, named ProjectID) error {
 			err = h.cfg.Table.Remove(ctx, o.Name)
 		}
 		if err == nil {
-			err = m.MoveTo(ctx, key, h.cfg.Table)
+			err = m.MoveTo(ctx, o.Key, h.cfg.Table)
 		}
 		if m != nil {
 			err = errors.Join(err, m.Close())
@@ -94,6 +93,65 @@ func (p *project) move(ctx context.Context, named ProjectID) error {
 			return err
 		}
 	}
+}
+
+var errNoRegisters = fmt.Errorf("%w: a project moves into a database only with registers in the cluster", ErrConfig)
+
+// fileOptions are those of a project's store in files. The caller destroys the key.
+func (h *Host) fileOptions(ctx context.Context, id, named ProjectID) (o persist.Options, err error) {
+	o = persist.Options{Files: h.cfg.Files, Name: storeName(id), AdoptRegister: true, Cache: h.pages}
+	if h.cfg.Registers != nil {
+		o.Register = h.cfg.Registers(named)
+	}
+	if o.Register == nil {
+		return o, errNoRegisters
+	}
+	if o.Key, err = h.cfg.Keys.Key(ctx, storeKeyName(named), "aes-256"); err != nil {
+		return o, fmt.Errorf("functions: getting the store's key: %w", err)
+	}
+	return o, nil
+}
+
+// deploymentInFiles reads the deployment from a project's files. It fails unless they are the newest state.
+func (h *Host) deploymentInFiles(ctx context.Context, id ProjectID) (Deployment, error) {
+	named, err := homeOf(h.cfg.Files, id)
+	if err != nil {
+		return Deployment{}, err
+	}
+	o, err := h.fileOptions(ctx, id, named)
+	if err != nil {
+		return Deployment{}, err
+	}
+	defer o.Key.Destroy()
+	m, err := persist.Open(ctx, o)
+	if err != nil {
+		return Deployment{}, err
+	}
+	d, err := readDeployment(ctx, m)
+	return d, errors.Join(err, m.Close())
+}
+
+// storesNothing reports whether the files of a project have a deployment without data.
+func (h *Host) storesNothing(ctx context.Context, id ProjectID) bool {
+	d, err := h.deploymentInFiles(ctx, id)
+	settings, _ := ParseSettings(d.Settings)
+	return err == nil && settings.Data == DataNone
+}
+
+// expect gives a project that has arrived a card, while its files still say that it has to be looked after. Otherwise a crash would leave a
+// project that nobody lists, and whose schedules nobody runs. The card says that there is work: the next look at the store corrects it.
+func (c *common) expect(ctx context.Context, id ProjectID, had *card) error {
+	is := card{}
+	if had != nil {
+		is = *had
+	}
+	is.Works, is.plannedWork = true, plannedWork{}
+	return c.store.Update(ctx, func(tx *persist.Tx) error {
+		if there, err := tx.Has([]byte(prefixCard + string(id[:]))); err != nil || there {
+			return err
+		}
+		return errors.Join(putWork(tx, id, &is), putCard(tx, id, &is))
+	})
 }
 
 // wentOn reports whether the register knows a later state, or has been removed because the hosts' store knows it.

@@ -35,7 +35,7 @@ func (h *Host) Deploy(ctx context.Context, id ProjectID, sealed []byte) ([]byte,
 	if refused := h.admits(ctx, d, id); refused != nil {
 		return h.refuseDeployment(sealer, refused, message)
 	}
-	p, release, err := h.acquire(id, h.cfg.MaxCalls)
+	p, release, err := h.serving(ctx, id, h.cfg.MaxCalls)
 	if err != nil {
 		return nil, err
 	}

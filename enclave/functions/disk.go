@@ -119,6 +119,13 @@ func (d *disk) rewrite(ids []ProjectID) error {
 	return errors.Join(d.files.Rename(fresh, catalogue), d.files.Sync())
 }
 
+// allow changes how many projects there may be.
+func (d *disk) allow(projects int) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.most = projects
+}
+
 // room reports whether the project may be here: it is, or there is room for
 // another.
 func (d *disk) room(id ProjectID) error {

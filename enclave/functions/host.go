@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -151,34 +152,41 @@ func orDefault[T int | int64](v, d T) T {
 
 // Host is the runtime inside the enclave. It is safe for concurrent use.
 type Host struct {
-	cfg      Config
-	identity *mail.Identity
-	window   *window
-	permits  chan struct{}           // one token per call in flight
-	running  *turns.Shares[*project] // instances, for calls that run
-	budget   *engine.Budget
-	loading  chan struct{}  // programs that are being loaded, as many as half of the budget has room for
-	bodies   *engine.Budget // of HTTP bodies
-	disk     *disk
-	pages    *persist.Cache // of all stores
-	group    persist.Group  // likewise, for backups
-	cards    cardBox
-	worker   *worker
-	metrics  *metrics
-	lately   *lately
-	terms    terms
-	marks    marks
-	common   *common // of the Hosts of a Table; nil without
-	peers    peers
-	toPeers  http.Client
-	uses     uses
-
-	worthKeeping time.Duration
+	process
+	cfg     Config
+	group   persist.Group // of all stores, for backups
+	cards   cardBox
+	worker  *worker
+	common  *common // of the Hosts of a Table; nil without
+	peers   peers
+	toPeers http.Client
+	uses    uses
+	moving  atomic.Pointer[moving] // set in both Hosts by MoveTo
 
 	mu       sync.Mutex // guards the rest
 	projects map[ProjectID]*project
 	clock    uint64 // counts uses of projects
 	closed   bool
+}
+
+// process is what a Host shares with its successor: see MoveTo.
+type process struct {
+	identity  *mail.Identity
+	window    *window
+	permits   chan struct{}           // one token per call in flight
+	running   *turns.Shares[*project] // instances, for calls that run
+	budget    *engine.Budget
+	loading   chan struct{}  // programs that are being loaded, as many as half of the budget has room for
+	bodies    *engine.Budget // of HTTP bodies
+	disk      *disk
+	pages     *persist.Cache // of all stores
+	fileCards *cards
+	metrics   *metrics
+	lately    *lately
+	terms     *terms
+	marks     marks
+
+	worthKeeping time.Duration
 }
 
 // pagesShare is the part of the budget that the pages of stores may have in memory. Each store has reserved as much as it could have there.
@@ -200,12 +208,12 @@ func New(ctx context.Context, cfg Config) (*Host, error) {
 	if err != nil {
 		return nil, fmt.Errorf("functions: the invocation key: %w", err)
 	}
-	h := &Host{
-		cfg: cfg, identity: identity, budget: cfg.Budget, bodies: engine.NewBudget(bodyBytes),
-		permits: make(chan struct{}, cfg.MaxCalls), running: turns.NewShares[*project](cfg.Runner.Concurrency()), projects: map[ProjectID]*project{}, worthKeeping: worthKeeping, lately: newLately(),
-		terms: terms{over: map[projectLife]term{}}, pages: persist.NewCache(int(min(mostPages, cfg.Budget.Limit()/pagesShare))),
+	h := &Host{cfg: cfg, projects: map[ProjectID]*project{}, process: process{
+		identity: identity, budget: cfg.Budget, bodies: engine.NewBudget(bodyBytes),
+		permits: make(chan struct{}, cfg.MaxCalls), running: turns.NewShares[*project](cfg.Runner.Concurrency()), worthKeeping: worthKeeping, lately: newLately(),
+		terms: &terms{over: map[projectLife]term{}}, pages: persist.NewCache(int(min(mostPages, cfg.Budget.Limit()/pagesShare))),
 		loading: make(chan struct{}, max(1, cfg.Budget.Limit()/2/max(1, cfg.Runner.Largest()))),
-	}
+	}}
 	mostHere := cfg.MaxProjects
 	if cfg.Table != nil {
 		mostHere = maxCatalogue
@@ -213,7 +221,7 @@ func New(ctx context.Context, cfg Config) (*Host, error) {
 	if h.disk, err = openDisk(cfg.Files, mostHere, 4*cfg.ProjectBytes+32<<20, cfg.DiskBytes); err != nil {
 		return nil, err
 	}
-	if h.cards, err = openCards(cfg.Files, key); err != nil {
+	if h.fileCards, err = openCards(cfg.Files, key); err != nil {
 		return nil, fmt.Errorf("functions: the key of the projects' cards: %w", err)
 	}
 	ids, err := newSessions(key)
@@ -227,6 +235,12 @@ func New(ctx context.Context, cfg Config) (*Host, error) {
 	if h.metrics, err = newMetrics(h, cfg.Registerer); err != nil {
 		return nil, err
 	}
+	return h.start(ctx, key, func() error { return nil })
+}
+
+// start joins the other Hosts, if there is a Table, and begins the work that nobody waits for. Joined comes between the two, and can call it off.
+func (h *Host) start(ctx context.Context, key secret.Key, joined func() error) (_ *Host, err error) {
+	cfg := &h.cfg
 	if cfg.Table != nil {
 		if h.peers, err = newPeers(key); err != nil {
 			return nil, fmt.Errorf("functions: the key between hosts: %w", err)
@@ -238,18 +252,25 @@ func New(ctx context.Context, cfg Config) (*Host, error) {
 		if h.common, err = openCommon(ctx, h); err != nil {
 			return nil, err
 		}
-		if err := h.common.register(cfg.Registerer); err != nil {
-			return nil, errors.Join(err, h.common.store.Close())
+		if err = joined(); err == nil {
+			err = h.common.register(cfg.Registerer)
+		}
+		if err != nil {
+			h.common.stop = func() {} // it has not begun
+			return nil, errors.Join(err, h.common.close())
 		}
 		h.cards = h.common
 		h.worker = newWorker(h)
+		if m := h.moving.Load(); m != nil {
+			m.begin()
+		}
 		h.common.begin()
 		for _, id := range h.arrives() {
 			h.worker.wake(id)
 		}
 		return h, nil
 	}
-	h.worker = newWorker(h)
+	h.cards, h.worker = h.fileCards, newWorker(h)
 	here := h.disk.projects()
 	h.worker.aside(func(ctx context.Context) { // there may be very many
 		for _, id := range here {
@@ -280,6 +301,9 @@ func (h *Host) Close() error {
 	}
 	h.mu.Unlock()
 	var errs []error
+	if m := h.moving.Load(); m != nil && m.to == h {
+		errs = append(errs, m.from.Close())
+	}
 	for _, p := range list {
 		errs = append(errs, p.close())
 	}

@@ -130,6 +130,7 @@ func (h *Host) serve(w http.ResponseWriter, r *http.Request, members map[string]
 		h.writeError(w, err)
 		return
 	}
+	defer h.moving.Load().await(r.Context(), r.PathValue("project"))()
 	leave, err := h.enter()
 	if err != nil {
 		h.writeError(w, err)

@@ -42,7 +42,7 @@ func (h *Host) Call(ctx context.Context, id ProjectID, function string, code Cod
 	if known {
 		var release func()
 		// As many of the permits as are left for others, at most half.
-		if p, release, err = h.acquire(id, max(1, min(h.cfg.MaxCalls/2, 1+cap(h.permits)-len(h.permits)))); err != nil {
+		if p, release, err = h.serving(ctx, id, max(1, min(h.cfg.MaxCalls/2, 1+cap(h.permits)-len(h.permits)))); err != nil {
 			return nil, err
 		}
 		defer release()

@@ -33,7 +33,7 @@ func (h *Host) reserve(ctx context.Context, n int64) error {
 		if n > h.budget.Limit() {
 			return errMemory
 		}
-		if !h.cfg.Runner.Trim(ctx) && !h.evict() {
+		if !h.cfg.Runner.Trim(ctx) && !h.evict() && !h.moving.Load().evict() {
 			return errMemory
 		}
 	}

@@ -104,7 +104,7 @@ func (h *Host) obey(ctx context.Context, m *orderMessage) (*replyMessage, error)
 	if known, err := h.known(ctx, id); err != nil || !known {
 		return notFound(id).reply(), err
 	}
-	p, release, err := h.acquire(id, h.cfg.MaxCalls)
+	p, release, err := h.serving(ctx, id, h.cfg.MaxCalls)
 	if err != nil {
 		return nil, err
 	}
@@ -184,21 +184,24 @@ func (h *Host) projectsOf(ctx context.Context, owner ed25519.PublicKey) (Project
 		}
 		list.Projects = append(list.Projects, info)
 	}
-	if h.common != nil {
+	inFiles := h.moving.Load().staying()
+	if h.common == nil {
+		inFiles = h.disk.projects()
+	} else {
 		var err error
 		if list.Unread, err = h.common.owned(ctx, owner, add); err != nil {
 			return list, err
 		}
-	} else {
-		for _, id := range h.disk.projects() {
-			if c := h.cards.read(id); c == nil {
-				list.Unread++
-			} else if owner.Equal(c.Owner) {
-				add(id, c)
-			}
+	}
+	for _, id := range inFiles {
+		if c := h.fileCards.read(id); c == nil {
+			list.Unread++
+		} else if owner.Equal(c.Owner) {
+			add(id, c)
 		}
 	}
-	slices.SortFunc(list.Projects, func(a, b ProjectInfo) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortStableFunc(list.Projects, func(a, b ProjectInfo) int { return strings.Compare(a.Name, b.Name) })
+	list.Projects = slices.CompactFunc(list.Projects, func(a, b ProjectInfo) bool { return a.ID == b.ID }) // one has moved meanwhile
 	return list, nil
 }
 

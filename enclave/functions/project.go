@@ -123,6 +123,11 @@ func (h *Host) acquire(id ProjectID, most int) (*project, func(), error) {
 	if h.closed {
 		return nil, nil, errClosed
 	}
+	if m := h.moving.Load(); m != nil && m.from == h {
+		if err := m.refuses(id); err != nil {
+			return nil, nil, err
+		}
+	}
 	p := h.projects[id]
 	if p == nil {
 		if len(h.projects) >= h.cfg.MaxOpen && !h.closeIdle() {
@@ -157,7 +162,11 @@ func (h *Host) known(ctx context.Context, id ProjectID) (bool, error) {
 			return here, err
 		}
 	}
-	return h.exists(ctx, id)
+	there, err := h.exists(ctx, id)
+	if m := h.moving.Load(); !there && m != nil && m.from == h { // the request began before the move
+		return m.to.known(ctx, id)
+	}
+	return there, err
 }
 
 // exists reports whether the project has a store.

@@ -231,7 +231,7 @@ func (i *invocation) write(ctx context.Context) error {
 	if err := i.project.fits(ctx, i.store, i.tx); err != nil {
 		return err
 	}
-	terms := &i.project.host.terms
+	terms := i.project.host.terms
 	next, err := terms.next(ctx, i.project.id, i.tx)
 	if err != nil {
 		return err

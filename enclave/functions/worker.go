@@ -130,11 +130,19 @@ func (w *worker) turn(id ProjectID) (due time.Time) {
 		return due
 	}
 	h := w.host
+	if m := h.moving.Load(); m != nil && m.to == h {
+		if m.wait(w.ctx, id); m.stays(id) { // the former Host looks after it
+			return due
+		}
+	}
 	known, err := h.known(w.ctx, id)
 	if err == nil && !known {
 		return due
 	}
 	p, release, err := h.acquire(id, max(1, h.cfg.MaxCalls/2))
+	if errors.Is(err, errMoved) {
+		return due
+	}
 	if err != nil {
 		return h.cfg.Clock().Add(retryAfter)
 	}

@@ -1,0 +1,238 @@
+package functions
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+)
+
+// newSiteWithFiles is a site whose only host has files yet, and the table that it can move to.
+func newSiteWithFiles(t *testing.T, change ...func(*Config)) (*site, *persisttest.Table) {
+	s := newSite(t, 1, append(change, func(c *Config) { c.Table, c.Address = nil, "" })...)
+	return s, new(persisttest.Table)
+}
+
+// moveTo gives the host a table. Clients that were made before still ask the former Host.
+func (w *world) moveTo(table persist.Table, address string) {
+	w.t.Helper()
+	next, err := w.host.MoveTo(w.t.Context(), table, address, func() error { return nil })
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	w.host, w.cfg.Table, w.cfg.Address, w.cfg.Registerer = next, table, address, nil
+	w.t.Cleanup(func() { next.Close() })
+}
+
+func (w *world) moveAll() {
+	w.t.Helper()
+	for _, id := range w.host.InFiles() {
+		if err := w.host.MoveProject(w.t.Context(), id); err != nil {
+			w.t.Error(err)
+		}
+	}
+	if left := w.host.InFiles(); len(left) > 0 {
+		w.t.Errorf("left in files: %v", left)
+	}
+}
+
+// A host moves into a table with its sessions: a client that never repeats a call goes on, and a call of before does not run again.
+func TestHostMovesWhileItServes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, table := newSiteWithFiles(t, func(c *Config) { c.Registerer = prometheus.NewRegistry() })
+		c := s.deploys("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
+		c.Once = true
+		s.deploys("idle", "v1", Settings{})
+		late := s.client("p", "v1") // its requests have reached the former Host before the move
+		m := callMessage{Session: s.host0().window.now(), Invocation: newInvocation(), Args: args("count")}
+		if err := s.deliver(c.Target, "add", m); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(70 * time.Second)
+		served := func(when, count string) {
+			t.Helper()
+			call(t, c, "add", "count")
+			if got := call(t, late, "get", "count"); got != count {
+				t.Errorf("%s: %s", when, got)
+			}
+			if err := s.deliver(c.Target, "add", m); !errors.Is(err, ErrDuplicate) {
+				t.Errorf("%s, a call of before: %v", when, err)
+			}
+			if list, err := c.Projects(t.Context(), s.owner); err != nil || len(list.Projects) != 3 || list.Projects[0].Deployed == nil {
+				t.Errorf("%s, the owner's projects: %+v, %v", when, list, err)
+			}
+		}
+		s.moveTo(table, "http://host-0")
+		s.deploys("new", "v1", Settings{})
+		if n := len(s.host0().InFiles()); n != 2 {
+			t.Errorf("%d projects are in files", n)
+		}
+		time.Sleep(time.Minute)
+		served("from files", `"xx"`)
+		call(t, c, "echo") // and it has a session that is good for some seconds
+		s.moveAll()
+		served("from the table", `"xxx"`)
+		s.join()
+		time.Sleep(2 * time.Minute)
+		if got := call(t, s.at(1, "p", "v1"), "get", "ticks"); got != `"xxxx"` {
+			t.Errorf("in four minutes the schedule has run %s", got)
+		}
+		call(t, s.at(1, "idle", "v1"), "echo")
+	})
+}
+
+// A long call holds up only the move of its own project. More callers wait for that than a project may have in flight, and none is refused.
+func TestCallsWaitForTheirProjectOnly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, table := newSiteWithFiles(t, func(c *Config) { c.MaxCalls = 8 })
+		c, other := s.deploys("p", "v1", Settings{}), s.deploys("q", "v1", Settings{})
+		var all sync.WaitGroup
+		all.Go(func() { call(t, c, "addSlowly", "count") })
+		s.entered()
+		s.moveTo(table, "http://host-0")
+		all.Go(func() {
+			if err := s.host0().MoveProject(t.Context(), s.project("p")); err != nil {
+				t.Error(err)
+			}
+		})
+		synctest.Wait()
+		const crowd = 20
+		for range crowd {
+			all.Go(func() { call(t, c, "add", "count") })
+		}
+		all.Go(func() {
+			if _, err := c.OwnerLog(t.Context(), s.owner, "p", 0); err != nil {
+				t.Errorf("an order: %v", err)
+			}
+		})
+		synctest.Wait()
+		call(t, other, "add", "count")
+		s.resume()
+		all.Wait()
+		if got := call(t, c, "get", "count"); len(got) != crowd+3 || got[1] != 's' {
+			t.Errorf("after all calls: %s", got)
+		}
+		if left := s.host0().InFiles(); len(left) != 1 || left[0] != s.project("q") {
+			t.Errorf("in files: %v", left)
+		}
+	})
+}
+
+// fragile is a table that fails after some commits.
+type fragile struct {
+	*persisttest.Table
+	left atomic.Int64 // commits
+}
+
+func (f *fragile) Commit(ctx context.Context, store string, c *persist.Commit) error {
+	if f.left.Add(-1) < 0 {
+		return persist.ErrNoRoom
+	}
+	return f.Table.Commit(ctx, store, c)
+}
+
+func (f *fragile) CommitAll(ctx context.Context, all []persist.StoreCommit) error {
+	if f.left.Add(-1) < 0 {
+		return persist.ErrNoRoom
+	}
+	return f.Table.CommitAll(ctx, all)
+}
+
+func newFragile(table *persisttest.Table, commits int64) *fragile {
+	f := &fragile{Table: table}
+	f.left.Store(commits)
+	return f
+}
+
+const manyCommits = 1 << 40
+
+// A move that is called off leaves the host as it was. A project that finds no room is served from its files, and moves later.
+func TestMoveThatFails(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, empty := newSiteWithFiles(t, func(c *Config) { c.Registerer = prometheus.NewRegistry() })
+		c := s.deploys("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
+		table := newFragile(empty, manyCommits)
+		if _, err := s.host0().MoveTo(t.Context(), table, "http://host-0", func() error { return errAway }); !errors.Is(err, errAway) {
+			t.Fatalf("called off: %v", err)
+		}
+		call(t, c, "add", "count")
+		s.moveTo(table, "http://host-0")
+		table.left.Store(1) // half a copy
+		if err := s.host0().MoveProject(t.Context(), s.project("p")); !errors.Is(err, persist.ErrNoRoom) {
+			t.Errorf("without room: %v", err)
+		}
+		call(t, c, "add", "count")
+		time.Sleep(70 * time.Second)
+		table.left.Store(manyCommits)
+		time.Sleep(2 * pulse)
+		s.moveAll()
+		if count, ticks := call(t, c, "get", "count"), call(t, c, "get", "ticks"); count != `"xx"` || ticks != `"x"` {
+			t.Errorf("calls have added %s, and the schedule %s", count, ticks)
+		}
+		if _, err := s.host0().MoveTo(t.Context(), table, "http://host-0", nil); !errors.Is(err, ErrConfig) {
+			t.Errorf("a second move: %v", err)
+		}
+		if _, err := newLocalWorld(t).host.MoveTo(t.Context(), table, "http://host-1", nil); !errors.Is(err, errNoRegisters) {
+			t.Errorf("a host without registers: %v", err)
+		}
+	})
+}
+
+// The process ends after any commit of a move. After its next start the project is in the table, and its schedule runs although nobody calls.
+func TestMoveEndsAtAnyStep(t *testing.T) {
+	for commits, whole := int64(0), false; !whole && !t.Failed(); commits++ {
+		synctest.Test(t, func(t *testing.T) {
+			s, empty := newSiteWithFiles(t)
+			c := s.deploys("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
+			call(t, c, "add", "count")
+			table := newFragile(empty, manyCommits)
+			s.moveTo(table, "http://host-0")
+			synctest.Wait()
+			table.left.Store(commits)
+			_ = s.host0().MoveProject(t.Context(), s.project("p"))
+			whole = table.left.Load() >= 0
+			_ = s.host0().Close()
+			s.cfg.Table = empty
+			s.start()
+			time.Sleep(5*time.Minute + 10*time.Second)
+			if count, ticks := call(t, c, "get", "count"), call(t, c, "get", "ticks"); count != `"x"` || ticks != `"xxxxx"` {
+				t.Errorf("after %d commits: calls have added %s, and the schedule %s", commits, count, ticks)
+			}
+			if left := s.host0().InFiles(); len(left) > 0 {
+				t.Errorf("after %d commits: left in files: %v", commits, left)
+			}
+		})
+	}
+}
+
+// Two hosts have the same project without data. Both move, and no file is kept apart, because nothing is lost.
+func TestTwoHostsBringAProjectWithoutData(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, table := newSiteWithFiles(t)
+		hosts := []*world{s.world, s.other(persisttest.NewFiles())}
+		for _, w := range hosts {
+			if _, err := w.lone("v1", 1); err != nil {
+				t.Fatal(err)
+			}
+		}
+		key := call(t, s.client("p", "v1"), "key")
+		for i, w := range []*world{hosts[1], hosts[0]} {
+			w.moveTo(table, "http://host-"+string(rune('1'-i)))
+			w.moveAll()
+			if there, err := persist.Exists(w.cfg.Files, apart+storeName(s.project("p"))); err != nil || there {
+				t.Errorf("a file is kept apart: %v", err)
+			}
+			if call(t, w.client("p", "v1"), "key") != key {
+				t.Error("functions get another key")
+			}
+		}
+	})
+}
