@@ -200,7 +200,7 @@ var house = map[string]rule{
 	"cmd/claviger/internal/backup":     group("cmd/claviger/internal/cluster"),
 	"cmd/claviger/internal/console":    group("cmd/claviger/internal/cluster", "cmd/claviger/internal/collateral", "cmd/claviger/internal/policy"),
 	"cmd/claviger/internal/key":        group("cmd/claviger/internal/policy"),
-	"cmd/claviger/internal/store":      group("cmd/claviger/internal/key"),
+	"cmd/claviger/internal/store":      group("cmd/claviger/internal/key", "cmd/internal/fnd"),
 	"cmd/claviger/internal/attest":     group(),
 	"cmd/claviger/internal/evidence":   group(),
 	"cmd/claviger/internal/here":       group("cmd/claviger/internal/policy"),
