@@ -26,7 +26,8 @@ type Config struct {
 	Data string `yaml:"data"`
 	// Store is the URL of a PostgreSQL database, postgres://role@host:5432/database?sslmode=verify-full, that has the projects' stores
 	// instead of Data. All hosts with the same Store and Runtime serve the same projects. The password stands in the URL, in the file that
-	// passfile= names there, or in PGPASSWORD. Data has then only what makes this host faster.
+	// passfile= names there, or in PGPASSWORD. Data has then only what makes this host faster. Without Store, the database counts that
+	// 'claviger store move' has noted in Data.
 	Store string `yaml:"store"`
 	// Address is the URL at which the other hosts of the Store reach listen.api of this host, and no other: not that of a load balancer.
 	// Default http:// and listen.api, if that names one address.
@@ -65,6 +66,8 @@ type Config struct {
 	CORS []string `yaml:"cors"`
 	// Log says how to log.
 	Log daemon.Log `yaml:"log"`
+
+	moved bool // Store is from the note in Data
 }
 
 // Limits bound what projects take of the machine. Zero means the default. Running calls need memory beside memory_mib: two
@@ -174,9 +177,6 @@ func (c *Config) Resolve(dir string) error {
 	if err := c.Limits.check(); err != nil {
 		return daemon.At("limits", err)
 	}
-	if _, err := c.shared(); err != nil {
-		return err
-	}
 	if err := checkOrigins(c.CORS); err != nil {
 		return daemon.At("cors", err)
 	}
@@ -188,6 +188,12 @@ func (c *Config) Resolve(dir string) error {
 		if *p.path, err = daemon.Path(p.key, *p.path, dir); err != nil {
 			return err
 		}
+	}
+	if err := c.recall(); err != nil {
+		return daemon.At("data", err)
+	}
+	if _, err := c.shared(); err != nil {
+		return err
 	}
 	return daemon.At("collateral", c.Collateral.Resolve(dir))
 }

@@ -13,9 +13,9 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"path/filepath"
 	"runtime"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -87,9 +87,7 @@ type Service struct {
 	origins  []string
 	log      *slog.Logger
 	table    *postgres.Table // nil: the stores are files
-
-	bound      *bound
-	registered atomic.Bool // the cluster has registers
+	bound    *bound
 }
 
 // Open starts the engine and gets the runtime's invocation key from the cluster.
@@ -276,10 +274,14 @@ func Run(ctx context.Context, c *Config, p Platform, log *slog.Logger) error {
 		return err
 	}
 	d.offerBackups(c.Data, admin.Addr(), file.ClusterID)
+	d.config = c
 	return d.serve(ctx, listener, admin, params.registry, func(ctx context.Context) (*Service, error) {
 		s, err := Open(ctx, params)
 		if err == nil {
 			s.bound.advise(log)
+			if c.moved {
+				log.Info("the projects are in the database that 'claviger store move' has named", "file", filepath.Join(c.Data, storeFile))
+			}
 			d.open.Store(s) // scripts call as soon as they read the next line
 			log.Info("ready", "api", listener.Addr(), "admin", admin.Addr(), "constraint", s.Constraint, "cluster", file.ClusterID)
 		}

@@ -61,6 +61,9 @@ type frontend struct {
 	moving    atomic.Bool                  // projects, to a policy
 	outage    atomic.Pointer[httpapi.Lack] // of the cluster, while the service is open
 
+	moves  sync.Mutex // held while the projects move into a database, which replaces the service
+	config *Config    // guarded by moves; nil: they cannot move
+
 	mu     sync.Mutex
 	reason error     // the last one
 	said   time.Time // in the log
@@ -164,7 +167,7 @@ func (f *frontend) serve(ctx context.Context, listener, admin net.Listener, regi
 		return daemon.Serve(ctx, listener, promhttp.InstrumentHandlerCounter(requests, f), f.log)
 	})
 	group.Go(func() error {
-		return daemon.Serve(ctx, admin, f.withBackups(f.withStatus(httpapi.Admin(f.ready, registry, f.log))), f.log)
+		return daemon.Serve(ctx, admin, f.withMoves(ctx, f.withBackups(f.withStatus(httpapi.Admin(f.ready, registry, f.log)))), f.log)
 	})
 	group.Go(func() error {
 		s, err := open(ctx)
@@ -175,6 +178,8 @@ func (f *frontend) serve(ctx context.Context, listener, admin net.Listener, regi
 		return err
 	})
 	err := group.Wait()
+	f.moves.Lock()
+	defer f.moves.Unlock()
 	if s := f.open.Load(); s != nil {
 		err = errors.Join(err, s.Close())
 	}

@@ -3,6 +3,7 @@ package fnd
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions"
@@ -21,12 +22,13 @@ func (s *Service) registers(without bool) func(functions.ProjectID) persist.Regi
 	if without {
 		return nil
 	}
+	var registered atomic.Bool // the cluster has registers
 	return func(id functions.ProjectID) persist.Register {
 		r, err := s.keys.Register("functions/store/" + id.String())
 		if err != nil {
 			return noRegister{err}
 		}
-		if s.registered.Load() {
+		if registered.Load() {
 			return r
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), askTime)
@@ -35,7 +37,7 @@ func (s *Service) registers(without bool) func(functions.ProjectID) persist.Regi
 			s.log.Warn("the cluster has no registers yet: update all of its nodes; until then this machine's host can put back older data", "project", id.String())
 			return nil
 		} else if err == nil {
-			s.registered.Store(true)
+			registered.Store(true)
 		}
 		return r
 	}

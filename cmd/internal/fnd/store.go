@@ -1,18 +1,24 @@
 package fnd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"net/netip"
 	"net/url"
+	"path/filepath"
 	"strings"
+	"syscall"
 
 	"github.com/claviger/claviger/cmd/internal/daemon"
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/postgres"
+	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/stored"
 	"github.com/claviger/claviger/kds/httpapi"
 )
 
@@ -42,6 +48,43 @@ func (s *Shared) open(ctx context.Context, p *Params) (*postgres.Table, error) {
 	})
 }
 
+// storeFile lies in the data directory of a host that was moved into a database while it served. The configuration may be read-only, so this file
+// takes the place of Config.Store where that is empty. It has the password if the URL has it.
+const (
+	storeFile    = "store.json"
+	maxStoreFile = 32 << 10 // bytes
+)
+
+// storeNote is its content. It keeps to the rules of package stored.
+type storeNote struct {
+	Store   string `json:"store"`
+	Address string `json:"address,omitempty"`
+}
+
+// recall fills in the database that the host was moved into. A note that cannot be read ends the start: the files beside it are old.
+func (c *Config) recall() error {
+	if c.Store != "" {
+		return nil
+	}
+	name := filepath.Join(c.Data, storeFile)
+	raw, err := durable.Read(name, maxStoreFile)
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
+		return nil
+	}
+	var note storeNote
+	if err == nil && (stored.Read(raw, 1, &note) != nil || note.Store == "") {
+		err = errors.New("it is damaged") // the parser's words may show the password
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %s does not say which database has the projects: write store into the configuration: %w", daemon.ErrConfig, name, err)
+	}
+	c.Store, c.Address, c.moved = note.Store, cmp.Or(c.Address, note.Address), true
+	return nil
+}
+
+// errNoAddress: listen.api does not say it either.
+var errNoAddress = errors.New("address is missing")
+
 // shared checks what a configuration says of other hosts.
 func (c *Config) shared() (s Shared, err error) {
 	s = Shared{c.Store, c.Address}
@@ -60,7 +103,7 @@ func (c *Config) shared() (s Shared, err error) {
 	if s.Address == "" {
 		host, _, err := net.SplitHostPort(c.Listen.API)
 		if ip, bad := netip.ParseAddr(host); err != nil || host == "" || bad == nil && ip.IsUnspecified() {
-			return s, fmt.Errorf("%w: address is missing: write the URL at which the other function hosts reach this one, such as http://10.0.0.7:7401", daemon.ErrConfig)
+			return s, fmt.Errorf("%w: %w: write the URL at which the other function hosts reach this one, such as http://10.0.0.7:7401", daemon.ErrConfig, errNoAddress)
 		}
 		s.Address = "http://" + c.Listen.API
 	}

@@ -1,0 +1,160 @@
+package store
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	neturl "net/url"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/fnd"
+	"github.com/claviger/claviger/internal/backup"
+)
+
+const (
+	maxURL   = 8 << 10     // bytes
+	maxLeft  = 1000        // projects that the result names; the host's log has all
+	sayEvery = time.Second // between two lines of progress, and two tries while the host is busy
+)
+
+func moveCommand(s *cli.Streams) *cobra.Command {
+	var order fnd.MoveOrder
+	var url string
+	cmd := &cobra.Command{
+		Use: "move DIR [DATABASE]", Short: "Move a running function host from its files into PostgreSQL",
+		Long: `Moves all projects of the function host that has its data in DIR into a database, while the host serves. Give the command on the host's
+machine. DATABASE is a URL, like store in the host's configuration. With - in its place, the URL is read from standard input, so that no list of
+processes shows its password. The host makes the connection: PGPASSWORD and the files that the URL names are those of the host's process.
+
+The host tries the database first, and stays as it is if that fails. Then it notes the URL in DIR/store.json for its next start, and moves one
+project after the other. Calls of a project wait while it is copied. There is no way back to files.
+
+The exit code is 0 when all projects are in the database. After an interruption or an error, give the command again. It needs no DATABASE then.`,
+		Example: `  claviger store move data - --address http://10.0.0.7:7401 <database.url
+  claviger store move data 'postgres://claviger@db.example/claviger?sslmode=verify-full&passfile=/var/lib/claviger-fn/pgpass'`,
+		Args: cobra.RangeArgs(1, 2),
+		RunE: func(cmd *cobra.Command, args []string) (err error) {
+			if at, err := neturl.Parse(url); url != "" && (err != nil || at.Host == "" || at.Scheme != "http" && at.Scheme != "https") {
+				return cli.Usagef("--url: write it like http://127.0.0.1:17402. It is the function host's, not the database's")
+			}
+			if isDatabase(args[0]) {
+				return cli.Usagef("name the host's data directory first, and then the database")
+			}
+			if len(args) > 1 {
+				if order.Store, err = databaseURL(s, args[1]); err != nil {
+					return err
+				}
+			}
+			return move(cmd.Context(), s, args[0], url, &order)
+		},
+	}
+	cmd.Flags().StringVar(&order.Address, "address", "", "`URL` at which other function hosts reach this one; default its listen.api, if that names one address")
+	cmd.Flags().BoolVar(&order.WithoutPolicy, "without-policy", false, "also move projects that only the running build can open; no later build will")
+	cmd.Flags().StringVar(&url, "url", "", "`URL` of the function host's listen.admin, if you reach it at another address, as in a container")
+	return cmd
+}
+
+func isDatabase(text string) bool {
+	return strings.HasPrefix(text, "postgres://") || strings.HasPrefix(text, "postgresql://")
+}
+
+// databaseURL reads the argument. No error repeats it.
+func databaseURL(s *cli.Streams, text string) (string, error) {
+	if text == "-" {
+		raw, err := s.ReadText(text, maxURL)
+		if err != nil {
+			return "", err
+		}
+		text = strings.TrimSpace(string(raw))
+	}
+	if !isDatabase(text) || len(text) > maxURL {
+		return "", cli.Usagef("write the database like postgres://role@host:5432/database?sslmode=verify-full")
+	}
+	return text, nil
+}
+
+// moved is the result of the command.
+type moved struct {
+	Moved int               `json:"moved"` // by this command
+	Left  []fnd.LeftProject `json:"left,omitempty"`
+
+	last fnd.MoveNews
+	left int
+	said time.Time
+}
+
+// hear takes a line of the host.
+func (m *moved) hear(progress io.Writer, news fnd.MoveNews) {
+	if news.Begun && !m.last.Begun {
+		fmt.Fprintf(progress, "the host has the database, also after its next start; projects in files: %d\n", news.Of)
+		m.said = time.Now()
+	}
+	m.last, m.Moved = news, news.Moved
+	if news.Left != nil {
+		if m.left++; m.left <= maxLeft {
+			m.Left = append(m.Left, *news.Left)
+		}
+	}
+	if news.Begun && time.Since(m.said) >= sayEvery {
+		fmt.Fprintf(progress, "%d of %d projects have moved\n", news.Moved, news.Of)
+		m.said = time.Now()
+	}
+}
+
+func (m *moved) write(w io.Writer) {
+	rows := cli.Rows{W: w}
+	rows.Add("moved", "%d of %d projects", m.Moved, m.last.Of)
+	for _, l := range m.Left {
+		rows.Add("NOT MOVED", "%s: %s", cli.OneLine(l.Project), cli.OneLine(l.Reason))
+	}
+	if m.last.Reason == "" && m.left == 0 {
+		fmt.Fprintln(w, "\nAll projects are in the database. Further hosts can start with the same store. Back up the database from now on.")
+	}
+}
+
+func move(ctx context.Context, s *cli.Streams, dir, url string, order *fnd.MoveOrder) error {
+	var m moved
+	give := func() error {
+		return backup.Give(ctx, dir, url, fnd.MovePath, order, func(news fnd.MoveNews) { m.hear(s.Err, news) })
+	}
+	err := give()
+	if errors.Is(err, backup.ErrBusy) {
+		fmt.Fprintf(s.Err, "waiting: %v\n", err)
+	}
+	for errors.Is(err, backup.ErrBusy) {
+		select {
+		case <-time.After(sayEvery):
+		case <-ctx.Done():
+		}
+		err = give()
+	}
+	switch {
+	case errors.Is(err, backup.ErrNotRunning) && url == "" && backup.Running(ctx, dir):
+		return fmt.Errorf("the process with its data in %s cannot move while it serves. Update it if it is a function host of release 0.5.0 or earlier", dir)
+	case errors.Is(err, backup.ErrNotRunning):
+		return fmt.Errorf("%w\nStart the function host of %s. If it runs in a container, name its address with --url", err, dir)
+	case !m.last.Ended && ctx.Err() != nil:
+		return errors.New("interrupted. The host goes on with a move that it has begun: give the command again to see its end")
+	case !m.last.Ended && (err == nil || m.last.Begun):
+		return errors.New("the function host has stopped answering. Start it if it has ended, and give the command again")
+	case !m.last.Ended:
+		return err
+	case !m.last.Begun:
+		return fmt.Errorf("nothing was changed: %s", m.last.Reason)
+	}
+	if err := s.Print(&m, m.write); err != nil {
+		return err
+	}
+	if m.last.Reason != "" {
+		return fmt.Errorf("the move has stopped; give the command again when this is mended: %s", m.last.Reason)
+	}
+	if m.left > 0 {
+		return fmt.Errorf("projects that are not in the database: %d. Mend the cause, and give the command again", m.left)
+	}
+	return nil
+}
