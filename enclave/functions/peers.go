@@ -45,8 +45,9 @@ type question struct {
 	Caller     [32]byte     `cbor:"4,keyasint"` // see useOf
 	PerMinute  int          `cbor:"5,keyasint,omitempty"`
 	AtOnce     int          `cbor:"6,keyasint,omitempty"`
-	Final      bool         `cbor:"7,keyasint,omitempty"` // see use
-	By         memberID     `cbor:"8,keyasint"`           // the process that runs the call of a caller with limits
+	Final      bool         `cbor:"7,keyasint,omitempty"`  // see use
+	By         memberID     `cbor:"8,keyasint"`            // the process that runs the call of a caller with limits
+	Number     uint64       `cbor:"20,keyasint,omitempty"` // of that call there: see numbers. Release 0.5.0 sends none
 }
 
 // verdict is the answer. An empty Code is yes.

@@ -4,7 +4,9 @@ import (
 	"context"
 	"crypto/sha256"
 	"maps"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -23,8 +25,56 @@ func useOf(id ProjectID, caller [32]byte) [32]byte { return sha256.Sum256(append
 
 // uses counts for all hosts.
 type uses struct {
-	mu   sync.Mutex
-	list map[[32]byte]*use
+	asked atomic.Uint64 // calls of this process that others have counted
+
+	mu    sync.Mutex
+	list  map[[32]byte]*use
+	heard map[memberID]*numbers
+}
+
+// numbers knows which calls of another process it has heard of. The network can deliver a question again, or a beginning after its end.
+type numbers struct {
+	top  uint64
+	seen [numbersKept / 64]uint64 // a bit for each of the last numbers up to top
+	last time.Time
+}
+
+const (
+	numbersKept = 1 << 15 // a question that more than these have overtaken is refused
+	maxHeard    = 1 << 10 // processes
+)
+
+// first notes a number, and reports whether it is new.
+func (h *numbers) first(n uint64) bool {
+	if n <= h.top && h.top-n >= numbersKept {
+		return false
+	}
+	for h.top = max(h.top, n-min(n, numbersKept)); h.top < n; {
+		h.top++
+		h.seen[h.top%numbersKept/64] &^= 1 << (h.top % 64)
+	}
+	word, bit := &h.seen[n%numbersKept/64], uint64(1)<<(n%64)
+	was := *word
+	*word |= bit
+	return was&bit == 0
+}
+
+// first reports whether this is the first question about a call. The caller holds u.mu.
+func (u *uses) first(q *question) bool {
+	if q.Number == 0 {
+		return true
+	}
+	if u.heard == nil {
+		u.heard = map[memberID]*numbers{}
+	}
+	if u.heard[q.By] == nil {
+		if len(u.heard) >= maxHeard {
+			delete(u.heard, slices.MinFunc(slices.Collect(maps.Keys(u.heard)), func(a, b memberID) int { return u.heard[a].last.Compare(u.heard[b].last) }))
+		}
+		u.heard[q.By] = new(numbers)
+	}
+	u.heard[q.By].last = time.Now()
+	return u.heard[q.By].first(q.Number)
 }
 
 type use struct {
@@ -46,6 +96,12 @@ func (u *uses) begin(q *question) *CallError {
 	defer u.mu.Unlock()
 	now := time.Now()
 	is := u.list[q.Caller]
+	if !u.first(q) {
+		if is != nil && !is.flying[q.Invocation].since.IsZero() {
+			return nil
+		}
+		return refuse(CodeBusy, "the network between function hosts has repeated or delayed a question; try again")
+	}
 	if is == nil {
 		u.forget(now)
 		is = &use{flying: map[[idSize]byte]begun{}}
@@ -81,6 +137,7 @@ func (u *uses) begin(q *question) *CallError {
 func (u *uses) end(q *question) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+	u.first(q) // its beginning may still be under way
 	if is := u.list[q.Caller]; is != nil {
 		delete(is.flying, q.Invocation)
 	}
@@ -125,6 +182,7 @@ func (p *project) beginUse(ctx context.Context, caller *callerUse) (end func(), 
 	if m == nil {
 		return func() { p.host.uses.end(&q) }, p.host.uses.begin(&q)
 	}
+	q.Number = p.host.uses.asked.Add(1)
 	ask := func(ctx context.Context, do string) ([]verdict, error) {
 		ctx, cancel := context.WithTimeout(ctx, peerTime)
 		defer cancel()

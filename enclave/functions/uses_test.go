@@ -1,8 +1,11 @@
 package functions
 
 import (
+	"bytes"
 	"errors"
+	"io"
 	"net/http"
+	"net/http/httptest"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -57,4 +60,57 @@ func TestCallsEndAfterALostAnswer(t *testing.T) {
 		synctest.Wait()
 		call(t, client(counts), "echo")
 	})
+}
+
+// The network delivers questions between hosts again, or late. They neither use up a caller's calls nor keep it out.
+func TestQuestionsAboutCallersCountOnce(t *testing.T) {
+	for name, late := range map[string]bool{"again": false, "late": true} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s, client, counts, other := oneAtOnce(t)
+				s.deploys("p", "v1", Settings{Callers: []Caller{{Name: "a", Key: HashCallerKey(client(0).Target.Key), AtOnce: 1, PerMinute: 3}}})
+				h := s.hosts[other].host
+				network := h.toPeers.Transport
+				var begin []byte // the first question
+				h.toPeers.Transport = transport(func(r *http.Request) (*http.Response, error) {
+					if begin != nil {
+						return network.RoundTrip(r)
+					}
+					body, _ := r.GetBody()
+					if begin, _ = io.ReadAll(body); late {
+						return nil, errors.New("no answer")
+					}
+					return network.RoundTrip(r)
+				})
+				call(t, client(other), "echo")
+				synctest.Wait()
+				for _, after := range []time.Duration{0, 2 * usesKept} {
+					time.Sleep(after)
+					for range 3 {
+						resp, err := network.RoundTrip(httptest.NewRequest(http.MethodPost, s.hosts[counts].cfg.Address+pathPeers, bytes.NewReader(begin)))
+						if err != nil || resp.StatusCode != http.StatusOK {
+							t.Fatalf("the question has not arrived: %v", err)
+						}
+					}
+					call(t, client(counts), "echo")
+					call(t, client(other), "echo")
+				}
+			})
+		})
+	}
+}
+
+func TestNumbersAreNewOnce(t *testing.T) {
+	var heard numbers
+	for i, step := range []struct {
+		number uint64
+		first  bool
+	}{
+		{3, true}, {1, true}, {3, false}, {1, false}, {numbersKept + 1, true}, {1, false}, {2, true}, {3, false}, {numbersKept + 3, true},
+		{1 << 60, true}, {1<<60 - numbersKept + 1, true}, {1<<60 - numbersKept, false}, {5, false},
+	} {
+		if got := heard.first(step.number); got != step.first {
+			t.Errorf("step %d: %d is new: %v", i, step.number, got)
+		}
+	}
 }
