@@ -6,8 +6,10 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/framing"
 )
@@ -24,6 +26,7 @@ const (
 var (
 	errNoData = errors.New("functions: the project stores nothing")
 	errBehind = errors.New("functions: another function host has a later deployment of the project, or has deleted it")
+	errCutOff = errors.New("functions: the cluster does not say whether the project's code has been replaced")
 )
 
 // lookAgain is how long a host relies on what the common register held.
@@ -130,24 +133,72 @@ func (p *project) announce(ctx context.Context, d *Deployment) error {
 	return p.store.Update(ctx, func(tx *persist.Tx) error { return tx.Put([]byte(keyReceipt), receipt) })
 }
 
-// stillNewest looks now and then whether another host has a later deployment. A cluster that does not answer changes nothing. The
+// stillNewest looks now and then whether another host has a later deployment. Without an answer the code does not run: errCutOff. The
 // caller holds p.mu.
 func (p *project) stillNewest(ctx context.Context) error {
 	d := p.current
 	if d.settings.Data != DataNone {
 		return nil
 	}
-	if !d.behind && time.Since(d.looked) >= lookAgain {
-		d.looked = time.Now()
-		_, _, err := p.newest(ctx, &d.Deployment, nil, false)
-		d.behind = errors.Is(err, errBehind)
+	relies := lookAgain
+	if errors.Is(d.doubt, errCutOff) { // calls are refused at once for a while, or each would wait in vain
+		relies = pulse
 	}
-	if d.behind {
-		return errBehind
+	if !errors.Is(d.doubt, errBehind) && time.Since(d.looked) >= relies {
+		d.doubt, d.looked = p.lookForNewer(ctx, &d.Deployment), time.Now()
 	}
-	return nil
+	return d.doubt
+}
+
+// lookForNewer returns errBehind, errCutOff or nil. The answer is for all calls, so it does not end with the one that asks. The caller holds p.mu.
+func (p *project) lookForNewer(ctx context.Context, d *Deployment) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lookTime)
+	defer cancel()
+	var receipt []byte
+	err := p.store.View(ctx, func(tx *persist.Tx) (err error) {
+		receipt, _, err = tx.Get([]byte(keyReceipt))
+		return err
+	})
+	if err == nil {
+		_, _, err = p.newest(ctx, d, receipt, false)
+	}
+	if err == nil || errors.Is(err, errBehind) {
+		return err
+	}
+	p.host.cfg.Logger.Warn("calls of a project without data are refused as busy until the cluster answers", "project", p.id.String(), "error", err)
+	return errCutOff
 }
 
 // harmless reports whether a call leaves no trace but its answer. Then every host may take it, for whatever host's session it was made:
 // who delivers it again gets another answer for the same caller.
 func (d *deployed) harmless() bool { return d.settings.Data == DataNone && len(d.settings.Fetch) == 0 }
+
+// wishes is what a call for another host's session has tried, and a harmless deployment does not have.
+type wishes struct{ kv, fetch atomic.Bool }
+
+type wishesKey struct{}
+
+// wishesOf returns those of the call that ctx belongs to.
+func wishesOf(ctx context.Context) *wishes {
+	if w, ok := ctx.Value(wishesKey{}).(*wishes); ok {
+		return w
+	}
+	return new(wishes)
+}
+
+// callForOther is call for another host's session. That host may have the same code with other settings, such as data, and may run the call. So
+// an answer that comes from the settings here leaves the outcome open. A caller who relies on DataNone is refused by every host with data.
+func (p *project) callForOther(ctx context.Context, function string, code CodeHash, message callMessage) (*replyMessage, engine.Usage) {
+	var w wishes
+	reply, usage := p.call(context.WithValue(ctx, wishesKey{}, &w), function, code, message, true)
+	ofCode := !w.kv.Load() && (reply.Code == "" || reply.Code == CodeScript || reply.Code == CodeFunctionNotFound)
+	switch {
+	case w.fetch.Load():
+		return refuse(CodeScript, "the project's settings here allow no fetch").untaken().reply(), usage
+	case ofCode, message.Promise == DataNone, reply.Code == CodeStaleSession:
+		return reply, usage
+	}
+	refused := &CallError{Code: reply.Code, Message: reply.Message}
+	copy(refused.InForce[:], reply.InForce)
+	return refused.untaken().reply(), usage
+}

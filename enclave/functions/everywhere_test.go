@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
@@ -50,6 +51,7 @@ func TestEveryHostServesAProjectWithoutData(t *testing.T) {
 			t.Fatal("the hosts give functions different keys")
 		}
 	}
+	c.Target.Promise = DataNone
 	if refusal := refused(t, c, CodeScript, "put", "k", "v"); refusal.Name != "Error" {
 		t.Errorf("kv: %v", refusal)
 	}
@@ -186,5 +188,41 @@ func TestDeletedCodeStaysDeletedEverywhere(t *testing.T) {
 			t.Fatal(err)
 		}
 		call(t, c, "key")
+	})
+}
+
+// A host that is cut off from the cluster cannot know whether its code was replaced. It says that it is busy, and goes on when it knows.
+func TestCutOffHostRunsNoCodeWithoutData(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newLocalWorld(t, withRegisters)
+		if _, err := w.lone("v1", 1); err != nil {
+			t.Fatal(err)
+		}
+		network, registers := new(unsteady), w.cfg.Registers
+		w.cfg.Registers = func(id ProjectID) persist.Register { return cutRegister{registers(id), network} }
+		old, err := w.other(persisttest.NewFiles()).lone("v1", 1)
+		if err != nil {
+			t.Fatal(err)
+		}
+		network.away.Store(true)
+		call(t, old, "key")
+		time.Sleep(lookAgain)
+		refused(t, old, CodeBusy, "key")
+		network.away.Store(false)
+		time.Sleep(pulse)
+		call(t, old, "key")
+
+		network.away.Store(true)
+		if _, err := w.lone("v2", 2); err != nil {
+			t.Fatal(err)
+		}
+		for range 3 {
+			time.Sleep(lookAgain)
+			refused(t, old, CodeBusy, "key")
+			refused(t, old, CodeBusy, "key")
+		}
+		network.away.Store(false)
+		time.Sleep(pulse)
+		refused(t, old, CodeElsewhere, "key")
 	})
 }

@@ -104,3 +104,45 @@ func TestNextVersionAtAnotherHost(t *testing.T) {
 		t.Errorf("it runs %s", got)
 	}
 }
+
+// The owner has deployed the same code with data at one host, and without at another. A call runs at the first, and is delivered to the second,
+// too. Its caller must not hear from there that it has not happened, and make it again.
+func TestSameCodeWithAndWithoutData(t *testing.T) {
+	t.Parallel()
+	w := newLocalWorld(t, withRegisters)
+	w.deploy("p", "v1", 1)
+	o, key := w.other(persisttest.NewFiles()), make([]byte, CallerKeySize)
+	c := o.client("p", "v1")
+	none := Settings{Data: DataNone, Callers: []Caller{{Name: "a", Key: HashCallerKey(key), Functions: []string{"add", "fetch", "result"}}}}
+	if _, err := c.DeployWith(t.Context(), w.owner, "p", []byte("v1"), 2, none); err != nil {
+		t.Fatal(err)
+	}
+	c.Target.Key = key
+	var accepted Invocation
+	for _, tc := range []struct {
+		name, function string
+		later          bool
+	}{{"kv", "add", false}, {"fetch", "fetch", false}, {"another list of callers", "delete", false}, {"for later", "add", true}} {
+		m := callMessage{Session: w.host.window.now(), Invocation: newInvocation(), Args: args("count"), Later: tc.later}
+		if err := w.deliver(c.Target, tc.function, m); err != nil {
+			t.Fatal(err)
+		}
+		if err := o.deliver(c.Target, tc.function, m); !errors.Is(err, ErrUnknown) || errors.Is(err, ErrRefused) {
+			t.Errorf("%s: the caller of a call that has run is told: %v", tc.name, err)
+		}
+		accepted = m.Invocation
+	}
+	if _, err := c.Result(t.Context(), accepted); !errors.Is(err, ErrElsewhere) {
+		t.Errorf("the result of a call that was accepted: %v", err)
+	}
+
+	// No host with data runs the call of a caller who relies on data: none. So that caller learns what is wrong.
+	c.Target.Promise = DataNone
+	m := callMessage{Session: w.host.window.now(), Invocation: newInvocation(), Args: args("count")}
+	if err := w.deliver(c.Target, "add", m); !errors.Is(err, ErrPromise) {
+		t.Errorf("with data: %v", err)
+	}
+	if err := o.deliver(c.Target, "add", m); !errors.Is(err, ErrRefused) {
+		t.Errorf("without data: %v", err)
+	}
+}

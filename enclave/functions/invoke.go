@@ -65,7 +65,13 @@ func (h *Host) Call(ctx context.Context, id ProjectID, function string, code Cod
 	start := time.Now()
 	ctx, ended := h.lately.begin(ctx, id, function)
 	defer ended()
-	reply, usage := p.call(ctx, function, code, message, foreign)
+	var reply *replyMessage
+	var usage engine.Usage
+	if foreign {
+		reply, usage = p.callForOther(ctx, function, code, message)
+	} else {
+		reply, usage = p.call(ctx, function, code, message, false)
+	}
 	h.account(id, code, reply.Code, time.Since(start), usage)
 	return sealReply(sealer, reply, message)
 }

@@ -135,7 +135,7 @@ func (p *project) accept(ctx context.Context, store *persist.Map, current *deplo
 // result answers with the reply to an earlier call.
 func (p *project) result(ctx context.Context, store *persist.Map, id Invocation) *replyMessage {
 	var raw []byte
-	waits := false
+	waits, beside := false, false
 	var now stateID
 	err := store.View(ctx, func(tx *persist.Tx) (err error) {
 		if now, err = p.look(tx); err != nil {
@@ -143,6 +143,9 @@ func (p *project) result(ctx context.Context, store *persist.Map, id Invocation)
 		}
 		for key := range tx.Keys([]byte(prefixJob)) {
 			waits = waits || bytes.HasSuffix(key, id[:])
+		}
+		if beside, err = tx.Has([]byte(keyBeside)); err != nil {
+			return err
 		}
 		raw, err = getPieces(tx, resultKey(id))
 		return err
@@ -159,6 +162,8 @@ func (p *project) result(ctx context.Context, store *persist.Map, id Invocation)
 		return &reply
 	case waits:
 		return refuse(CodePending, "the call has not ended; ask again").reply()
+	case beside:
+		return refuse(CodeElsewhere, "this function host has the project without data; only the one with its data knows the call").reply()
 	}
 	return refuse(CodeNoInvocation, "the runtime has no result of this call: it was never accepted, or ended more than %v ago", resultsKept).reply()
 }

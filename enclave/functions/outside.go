@@ -10,6 +10,7 @@ var errNoWayOut = &engine.FetchError{Reason: "the operator of this function host
 
 // Fetch implements engine.Fetcher. The engine calls it from several goroutines.
 func (i *invocation) Fetch(ctx context.Context, r *engine.FetchRequest) (*engine.FetchResponse, error) {
+	wishesOf(ctx).fetch.Store(true)
 	if i.out == nil {
 		return nil, errNoWayOut
 	}

@@ -72,7 +72,7 @@ type deployed struct {
 	retired  bool
 	adopted  bool      // the project's key came from another runtime
 	looked   time.Time // when the common register was last read
-	behind   bool      // another host has a later deployment
+	doubt    error     // what that has shown: see stillNewest
 }
 
 // newDeployed puts a deployment, whose settings verify has read, and its program together. The caller holds p.mu.
@@ -418,6 +418,8 @@ func (p *project) storeRefusal(err error) *CallError {
 		return refuse(CodeElsewhere, "another function host has the project, or this one has lost its files")
 	case errors.Is(err, errBehind):
 		return refuse(CodeElsewhere, "%v; its owner deploys it here, too", errBehind)
+	case errors.Is(err, errCutOff):
+		return refuse(CodeBusy, "%v; try again, or another host", errCutOff)
 	case errors.Is(err, errNoData):
 		return &CallError{Code: CodeScript, Name: "Error", Message: "the project is deployed with data: none, and so its functions have no kv"}
 	case errors.Is(err, errRedeployed):

@@ -89,6 +89,7 @@ func (i *invocation) begin(ctx context.Context) (*persist.Tx, error) {
 		return i.tx, nil
 	}
 	if i.current.settings.Data == DataNone {
+		wishesOf(ctx).kv.Store(true)
 		return nil, i.note(errNoData)
 	}
 	tx, err := i.fresh(ctx, i.open)
