@@ -34,6 +34,8 @@ var (
 const (
 	crowdShare = 4                    // requests that have waited get this part of the permits
 	moveAgain  = 2 * time.Millisecond // between two looks whether a project is still in use
+	holdTime   = time.Second          // how long new calls wait for those in flight, in one try
+	holdPause  = 4 * time.Second      // between two tries
 )
 
 // MoveTo returns a Host that keeps stores in a Table, and takes the place of h, which keeps them in files. Address is as in Config. Send further
@@ -162,8 +164,10 @@ func (h *Host) InFiles() []ProjectID {
 // ErrNoTable says that a project was not touched, because the Host does not reach its Table or the registers. No other project can move either.
 var ErrNoTable = errors.New("functions: the database or the cluster does not answer")
 
-// MoveProject moves a project from the Files into the Table, unless it is there. Its calls in flight end first, and new ones wait. After an error,
-// a project that was served from its files still is, if they are its newest state. Then call it again.
+// MoveProject moves a project from the Files into the Table, unless it is there. Its calls in flight end first, and new ones wait. They are let
+// in again while a long call goes on, unless such calls follow each other for longer than one may last.
+//
+// After an error, a project that was served from its files still is, if they are its newest state. Then call it again.
 //
 // If another Host has brought other data of the project before, these count. The files stay under a name that begins with "apart-".
 func (h *Host) MoveProject(ctx context.Context, id ProjectID) error {
@@ -174,16 +178,26 @@ func (h *Host) MoveProject(ctx context.Context, id ProjectID) error {
 		return fmt.Errorf("%w: %w", ErrNoTable, err)
 	}
 	m := h.moving.Load()
-	if m == nil || !m.hold(id) {
-		return h.bring(ctx, id, false)
+	for start := time.Now(); m != nil && m.hold(id); {
+		warm, err := m.drain(ctx, id, time.Since(start) > h.cfg.Largest.orDefault().Time)
+		if err == nil {
+			return m.give(ctx, id, warm)
+		}
+		if m.release(id, true); !errors.Is(err, errCrowded) {
+			return err
+		}
+		if err := wait(ctx, holdPause); err != nil {
+			return err
+		}
 	}
-	warm, err := m.drain(ctx, id)
-	stays := err != nil
-	if err == nil {
-		err = h.bring(ctx, id, warm)
-	}
-	if err != nil && !stays {
-		_, old := h.deploymentInFiles(ctx, id)
+	return h.bring(ctx, id, false)
+}
+
+// give moves a project that is held and closed, and releases it at the Host that can serve it.
+func (m *moving) give(ctx context.Context, id ProjectID, warm bool) error {
+	err, stays := m.to.bring(ctx, id, warm), false
+	if err != nil {
+		_, old := m.to.deploymentInFiles(ctx, id)
 		stays = old == nil
 	}
 	m.release(id, stays)
@@ -219,9 +233,10 @@ func (m *moving) release(id ProjectID, stays bool) {
 	}
 }
 
-// drain closes a project at the former Host when nobody uses it any more. Warm says that it was open there.
-func (m *moving) drain(ctx context.Context, id ProjectID) (warm bool, err error) {
-	for h := m.from; err == nil; err = wait(ctx, moveAgain) {
+// drain closes a project at the former Host when nobody uses it any more. Warm says that it was open there. Unless it insists, it gives up
+// after holdTime: errCrowded.
+func (m *moving) drain(ctx context.Context, id ProjectID, insist bool) (warm bool, err error) {
+	for h, start := m.from, time.Now(); err == nil; err = wait(ctx, moveAgain) {
 		h.mu.Lock()
 		p := h.projects[id]
 		idle := p != nil && p.uses == 0
@@ -234,6 +249,9 @@ func (m *moving) drain(ctx context.Context, id ProjectID) (warm bool, err error)
 		}
 		if idle {
 			return true, p.close()
+		}
+		if !insist && time.Since(start) >= holdTime {
+			return false, errCrowded
 		}
 	}
 	return false, err

@@ -126,6 +126,28 @@ func TestCallsWaitForTheirProjectOnly(t *testing.T) {
 	})
 }
 
+// While a long call keeps a project from moving, its other calls wait only for a moment.
+func TestLongCallHoldsUpOnlyTheMove(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, table := newSiteWithFiles(t, func(c *Config) { c.Largest.Time = time.Minute })
+		c := s.deploys("p", "v1", Settings{})
+		var all sync.WaitGroup
+		all.Go(func() { call(t, c, "sleep") })
+		s.entered()
+		s.moveTo(table, "http://host-0")
+		all.Go(s.moveAll)
+		for range 30 {
+			time.Sleep(700 * time.Millisecond)
+			start := time.Now()
+			if call(t, c, "add", "count"); time.Since(start) > holdTime+moveAgain {
+				t.Errorf("a call has waited for %v", time.Since(start))
+			}
+		}
+		s.resume()
+		all.Wait()
+	})
+}
+
 // fragile is a table that fails after some commits.
 type fragile struct {
 	*persisttest.Table
