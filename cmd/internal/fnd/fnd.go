@@ -13,7 +13,6 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
-	"path/filepath"
 	"runtime"
 	"strings"
 	"time"
@@ -275,13 +274,11 @@ func Run(ctx context.Context, c *Config, p Platform, log *slog.Logger) error {
 	}
 	d.offerBackups(c.Data, admin.Addr(), file.ClusterID)
 	d.config = c
+	c.tellStore(log)
 	return d.serve(ctx, listener, admin, params.registry, func(ctx context.Context) (*Service, error) {
 		s, err := Open(ctx, params)
 		if err == nil {
 			s.bound.advise(log)
-			if c.moved {
-				log.Info("the projects are in the database that 'claviger store move' has named", "file", filepath.Join(c.Data, storeFile))
-			}
 			d.open.Store(s) // scripts call as soon as they read the next line
 			log.Info("ready", "api", listener.Addr(), "admin", admin.Addr(), "constraint", s.Constraint, "cluster", file.ClusterID)
 		}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"net"
 	"net/netip"
 	"net/url"
@@ -80,6 +81,19 @@ func (c *Config) recall() error {
 	}
 	c.Store, c.Address, c.moved = note.Store, cmp.Or(c.Address, note.Address), true
 	return nil
+}
+
+// tellStore says in the log where the projects are, if the configuration misleads about that.
+func (c *Config) tellStore(log *slog.Logger) {
+	if c.moved {
+		log.Info("the projects are in the database that 'claviger store move' has named", "file", filepath.Join(c.Data, storeFile))
+	}
+	if c.Store != "" {
+		return
+	}
+	if gone, _ := projectFiles(c.Data, "moved-project-"); len(gone) > 0 {
+		log.Error("projects of this directory have moved into a database, and this host does not serve them: write store into the configuration", "projects", len(gone))
+	}
 }
 
 // errNoAddress: listen.api does not say it either.

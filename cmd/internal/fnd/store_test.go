@@ -1,0 +1,55 @@
+package fnd
+
+import (
+	"errors"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/internal/daemon"
+)
+
+// A host that was moved starts on its database, or not at all. The configuration comes before the note.
+func TestStartAfterAMove(t *testing.T) {
+	t.Parallel()
+	const database, address = "postgres://role:secret@db/x", "http://10.0.0.7:7401"
+	data := t.TempDir()
+	resolve := func(change func(*Config)) (*Config, error) {
+		c := valid()
+		c.Data = data
+		change(&c)
+		return &c, c.Resolve("/x")
+	}
+	if err := note(data, storeNote{database, address}); err != nil {
+		t.Fatal(err)
+	}
+	if c, err := resolve(func(c *Config) { c.Limits.StoreMiB = 1 }); err != nil || c.Store != database || c.Address != address {
+		t.Errorf("with the note: %q at %q, %v", c.Store, c.Address, err)
+	}
+	if c, err := resolve(func(c *Config) { c.Address = "http://new:1" }); err != nil || c.Store != database || c.Address != "http://new:1" {
+		t.Errorf("with an address: %q at %q, %v", c.Store, c.Address, err)
+	}
+	for _, damaged := range []string{"", "{}", `{"store": "` + database, `{"store": "secret"}`, strings.Repeat(" ", maxStoreFile+1)} {
+		if err := os.WriteFile(filepath.Join(data, storeFile), []byte(damaged), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := resolve(func(*Config) {}); !errors.Is(err, daemon.ErrConfig) || strings.Contains(err.Error(), "secret") {
+			t.Errorf("with the note %.40q: %v", damaged, err)
+		}
+	}
+	if c, err := resolve(func(c *Config) { c.Store, c.Address = "postgres://new/x", address }); err != nil || c.Store != "postgres://new/x" {
+		t.Errorf("with a store: %q, %v", c.Store, err)
+	}
+
+	// Somebody has deleted the note.
+	if err := os.Rename(filepath.Join(data, storeFile), filepath.Join(data, "moved-project-"+strings.Repeat("ab", 32)+".a")); err != nil {
+		t.Fatal(err)
+	}
+	c, err := resolve(func(*Config) {})
+	var log strings.Builder
+	if c.tellStore(slog.New(slog.NewTextHandler(&log, nil))); err != nil || !strings.Contains(log.String(), "level=ERROR") {
+		t.Errorf("without the note: %v, and the log has %q", err, log.String())
+	}
+}
