@@ -5,10 +5,73 @@ import (
 	"fmt"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
+
+// A host with files gets a table, and serves on: with all data, code, keys, schedules and accepted calls, and what callers have seen.
+// Then other hosts join.
+func TestProjectsMoveIntoTheTable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1)
+		table := s.cfg.Table
+		if err := s.host0().Close(); err != nil {
+			t.Fatal(err)
+		}
+		files := persisttest.NewFiles()
+		s.cfg.Files, s.cfg.Table, s.cfg.Address = files, nil, ""
+		s.start()
+		c := s.deploys("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
+		anew := s.deploys("q", "v1", Settings{})
+		call(t, anew, "put", "k", "v")
+		call(t, c, "add", "count")
+		key := call(t, c, "key")
+		ended, err := c.Start(t.Context(), "add", args("count"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(150 * time.Second)
+		before := files.Clone()
+		if err := s.host0().Close(); err != nil {
+			t.Fatal(err)
+		}
+
+		s.cfg.Table, s.cfg.Address = table, "http://host-0"
+		s.start()
+		if got := call(t, c, "get", "count"); got != `"xx"` {
+			t.Errorf("at once: %s", got)
+		}
+		synctest.Wait()
+		if left := s.host0().arrives(); len(left) > 0 {
+			t.Errorf("left in files: %v", left)
+		}
+		s.join()
+		time.Sleep(2*time.Minute + 10*time.Second)
+		for range 3 {
+			if got := call(t, c, "get", "ticks"); got != `"xxxx"` {
+				t.Errorf("the schedule has run %s", got)
+			}
+			if call(t, c, "key") != key {
+				t.Error("functions get another key")
+			}
+			if _, err := c.Result(t.Context(), ended); err != nil {
+				t.Errorf("the result of before: %v", err)
+			}
+			if got := call(t, anew, "get", "k"); got != `"v"` {
+				t.Errorf("the other project has %s", got)
+			}
+		}
+
+		// The files of before are old, here and on another host.
+		cfg := s.cfg
+		cfg.Files, cfg.Table, cfg.Address = before, nil, ""
+		old := &world{t: t, cfg: cfg, runner: s.runner, owner: s.owner, target: s.target}
+		old.start()
+		refused(t, old.client("p", "v1"), CodeStorage, "get", "count")
+	})
+}
 
 // Two hosts have had the same project, each with data of its own. When both get the table, the data of neither is removed.
 func TestTwoHostsBringOneProject(t *testing.T) {

@@ -1,0 +1,52 @@
+package functions
+
+import (
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// Hosts come and go while callers are served, and no call fails: also not with clients that never repeat one.
+func TestHostsLeave(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 2)
+		s.deploys("p", "v1", Settings{})
+		end := time.Now().Add(5 * time.Minute)
+		var callers sync.WaitGroup
+		var calls atomic.Int64
+		for range 4 {
+			callers.Go(func() {
+				c := s.balanced("p", "v1")
+				c.Once = true
+				for time.Now().Before(end) {
+					if _, err := c.Call(t.Context(), "add", args("count")); err != nil {
+						t.Errorf("after %v: %v", time.Until(end), err)
+						return
+					}
+					calls.Add(1)
+					time.Sleep(time.Second)
+				}
+			})
+		}
+		for i := range 5 {
+			s.join()
+			time.Sleep(2 * pulse)
+			leaving := s.hosts[i].host
+			leaving.Leave(t.Context())
+			s.mu.Lock()
+			s.hosts[i] = nil // the balancer sends it nothing more
+			s.mu.Unlock()
+			synctest.Wait() // as a server ends: when nobody is served any more
+			if err := leaving.Close(); err != nil {
+				t.Error(err)
+			}
+		}
+		callers.Wait()
+		c := s.balanced("p", "v1")
+		if got := call(t, c, "get", "count"); int64(len(got)-2) != calls.Load() {
+			t.Errorf("%d calls have added %d", calls.Load(), len(got)-2)
+		}
+	})
+}

@@ -1,0 +1,136 @@
+package functions
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+)
+
+// unsteady is a table that does not answer, or shows an older state.
+type unsteady struct {
+	persist.Table
+	away atomic.Bool
+	old  atomic.Pointer[persisttest.Table]
+}
+
+var errAway = errors.New("no answer")
+
+func (u *unsteady) Head(ctx context.Context, store string, version uint64) (persist.Head, error) {
+	if u.away.Load() {
+		return persist.Head{}, errAway
+	}
+	if old := u.old.Load(); old != nil {
+		return old.Head(ctx, store, version)
+	}
+	return u.Table.Head(ctx, store, version)
+}
+
+func (u *unsteady) Commit(ctx context.Context, store string, c *persist.Commit) error {
+	if u.away.Load() {
+		return errAway
+	}
+	return u.Table.Commit(ctx, store, c)
+}
+
+// CommitAll implements persist.Joint.
+func (u *unsteady) CommitAll(ctx context.Context, all []persist.StoreCommit) error {
+	if u.away.Load() {
+		return errAway
+	}
+	return u.Table.(persist.Joint).CommitAll(ctx, all)
+}
+
+// A host that does not reach the database says that it is busy, harms nobody, and goes on when the database is back. One that is shown an
+// older state says so, and does not go on with it.
+func TestDatabaseAwayOrOld(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table := &unsteady{Table: new(persisttest.Table)}
+		s := newSite(t, 2, func(c *Config) { c.Table = table })
+		c := s.deploys("p", "v1", Settings{})
+		call(t, c, "add", "count")
+		old := table.Table.(*persisttest.Table).Clone()
+		call(t, c, "add", "count")
+		table.away.Store(true)
+		for range 4 {
+			// One host has all that the call reads, and learns only from its commit.
+			if _, err := c.Call(t.Context(), "add", args("count")); !errors.Is(err, ErrBusy) && !errors.Is(err, ErrUnknown) {
+				t.Errorf("without the database: %v", err)
+			}
+		}
+		time.Sleep(2 * pulse)
+		if err := s.hosts[0].host.Ready(); !errors.Is(err, errAway) {
+			t.Errorf("ready: %v", err)
+		}
+		table.away.Store(false)
+		time.Sleep(2 * pulse)
+		if err := s.hosts[0].host.Ready(); err != nil {
+			t.Errorf("ready: %v", err)
+		}
+		for range 2 {
+			call(t, c, "add", "count")
+		}
+		if got := call(t, c, "get", "count"); got != `"xxxx"` {
+			t.Errorf("after the database was away: %s", got)
+		}
+		call(t, s.client("p", "v1"), "add", "count") // at the first host
+		table.old.Store(old)
+		for range 2 {
+			refused(t, s.hosts[1].client("p", "v1"), CodeStorageRolledBack, "add", "count")
+		}
+		cfg := s.cfg
+		cfg.Files = persisttest.NewFiles()
+		if _, err := New(t.Context(), cfg); !errors.Is(err, persist.ErrRolledBack) {
+			t.Errorf("a host that begins with the older state: %v", err)
+		}
+		table.old.Store(nil)
+		time.Sleep(2 * pulse) // a host may have found that state with its pulse, and refuses calls until the next
+		for range 2 {
+			if got := call(t, c, "get", "count"); got != `"xxxxx"` {
+				t.Errorf("after an older state: %s", got)
+			}
+		}
+	})
+}
+
+// cutRegister does not answer while the table does not.
+type cutRegister struct {
+	persist.Register
+	by *unsteady
+}
+
+// Read implements persist.Register.
+func (r cutRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
+	if r.by.away.Load() {
+		return 0, [32]byte{}, errAway
+	}
+	return r.Register.Read(ctx)
+}
+
+// A schedule goes on after database and cluster were away, also if nobody had the project open.
+func TestSchedulesWaitForTheDatabase(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table := &unsteady{Table: new(persisttest.Table)}
+		s := newSite(t, 2, func(c *Config) {
+			registers := c.Registers
+			c.Table, c.Registers = table, func(id ProjectID) persist.Register { return cutRegister{registers(id), table} }
+		})
+		c := s.deploys("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("count")}}})
+		time.Sleep(time.Minute + 10*time.Second)
+		for _, w := range s.hosts {
+			w.host.evict()
+		}
+		table.away.Store(true)
+		time.Sleep(5 * time.Minute)
+		table.away.Store(false)
+		time.Sleep(2 * time.Minute)
+		if got := call(t, c, "get", "count"); len(got) < 3+2 { // what was missed runs once
+			t.Errorf("it has run %s", got)
+		}
+	})
+}

@@ -1,0 +1,134 @@
+package functions
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"sync"
+	"testing"
+
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+)
+
+// site is several hosts on one table, behind a balancer that sends each request to another one.
+type site struct {
+	*world
+	mu       sync.Mutex
+	hosts    []*world // nil: it is gone
+	requests int
+	cut      map[string]bool // hosts that others do not reach
+}
+
+func newSite(t testing.TB, hosts int, change ...func(*Config)) *site {
+	t.Helper()
+	s := &site{cut: map[string]bool{}}
+	var mu sync.Mutex
+	registers := map[ProjectID]persist.Register{}
+	s.world = newLocalWorld(t, append([]func(*Config){func(c *Config) {
+		c.NoFreshnessUnsafe, c.Table, c.Peers, c.Address = false, new(persisttest.Table), peersOf{s}, "http://host-0"
+		c.Registers = func(id ProjectID) persist.Register {
+			mu.Lock()
+			defer mu.Unlock()
+			if registers[id] == nil {
+				registers[id] = new(persisttest.Register)
+			}
+			return registers[id]
+		}
+	}}, change...)...)
+	s.hosts = []*world{s.world}
+	for range hosts - 1 {
+		s.join()
+	}
+	return s
+}
+
+// join adds a host.
+func (s *site) join() *world {
+	s.t.Helper()
+	cfg := s.cfg
+	s.mu.Lock()
+	cfg.Files, cfg.Address = persisttest.NewFiles(), fmt.Sprintf("http://host-%d", len(s.hosts))
+	s.mu.Unlock()
+	w := &world{t: s.t, cfg: cfg, runner: s.runner, owner: s.owner, target: s.target}
+	w.start()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.hosts = append(s.hosts, w)
+	return w
+}
+
+// kill ends a host without a word to the others.
+func (s *site) kill(i int) {
+	s.mu.Lock()
+	w := s.hosts[i]
+	s.hosts[i] = nil
+	s.mu.Unlock()
+	w.host.common.stop()
+	w.host.worker.close()
+}
+
+func (s *site) host(i int) http.Handler {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if i >= len(s.hosts) || s.hosts[i] == nil {
+		return nil
+	}
+	return s.hosts[i].host.Handler()
+}
+
+// RoundTrip implements http.RoundTripper for clients.
+func (s *site) RoundTrip(r *http.Request) (*http.Response, error) {
+	for {
+		s.mu.Lock()
+		s.requests++
+		i := s.requests % len(s.hosts)
+		s.mu.Unlock()
+		if h := s.host(i); h != nil {
+			return local{h}.RoundTrip(r)
+		}
+	}
+}
+
+// peersOf leads hosts to each other.
+type peersOf struct{ *site }
+
+func (p peersOf) RoundTrip(r *http.Request) (*http.Response, error) {
+	var i int
+	if _, err := fmt.Sscanf(r.URL.Host, "host-%d", &i); err != nil {
+		return nil, err
+	}
+	p.mu.Lock()
+	cut := p.cut[r.URL.Host]
+	p.mu.Unlock()
+	if h := p.host(i); h != nil && !cut {
+		return local{h}.RoundTrip(r)
+	}
+	return nil, errors.New("no route to host")
+}
+
+// balanced returns a client of all hosts.
+func (s *site) balanced(project, code string) *Client {
+	c := s.client(project, code)
+	c.HTTP = &http.Client{Transport: s}
+	return c
+}
+
+func (s *site) deploys(project, code string, settings Settings) *Client {
+	s.t.Helper()
+	c := s.balanced(project, code)
+	d, err := c.DeployWith(s.t.Context(), s.owner, project, []byte(code), 1, settings)
+	if errors.Is(err, ErrStaleSequence) {
+		_, err = c.DeployWith(s.t.Context(), s.owner, project, []byte(code), d.Sequence+1, settings)
+	}
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return c
+}
+
+func (s *site) host0() *Host { return s.hosts[0].host }
+
+type transport func(*http.Request) (*http.Response, error)
+
+func (f transport) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
