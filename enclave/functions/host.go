@@ -162,6 +162,8 @@ type Host struct {
 	toPeers http.Client
 	uses    uses
 	moving  atomic.Pointer[moving] // set in both Hosts by MoveTo
+	routed  sync.Once
+	handler http.Handler
 
 	mu       sync.Mutex // guards the rest
 	projects map[ProjectID]*project

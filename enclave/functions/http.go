@@ -26,6 +26,11 @@ import (
 //	POST /v1/orders                           a sealed order of an owner: list, delete, logs
 //	POST /v1/peers                            sealed questions of other Hosts of the Table
 func (h *Host) Handler() http.Handler {
+	h.routed.Do(func() { h.handler = h.routes() })
+	return h.handler
+}
+
+func (h *Host) routes() http.Handler {
 	routes := http.NewServeMux()
 	type route struct {
 		method, path string
