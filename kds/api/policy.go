@@ -10,7 +10,7 @@ import (
 const (
 	MaxPolicyStatement = 16 << 10 // bytes of a statement's text
 	MaxPolicyBody      = 64 << 10 // JSON body with a statement and its signatures
-	MaxStatesBody      = 96 << 10 // and with the states that it accepts
+	MaxStatesBody      = 96 << 10 // and with up to MaxAcceptedStates states; for more see MaxLongListBody
 	maxSignatures      = 16
 	maxSSHSignature    = 1 << 10
 )

@@ -22,7 +22,8 @@ import (
 //	8  Cluster.NextEvaluations
 //	9  CodeQuota, the quotas for releases in Cluster, lists of accepted states, and
 //	   whether a register holds a state
-func KnownRevision() uint64 { return 9 }
+//	10 lists of up to MaxLongList accepted states
+func KnownRevision() uint64 { return 10 }
 
 // Revision is a revision that an earlier release speaks. It stays as it is.
 //

@@ -7,6 +7,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/claviger/claviger/internal/canonical"
 	"github.com/claviger/claviger/internal/framing"
 )
 
@@ -15,9 +16,16 @@ const RevisionStates = 9
 
 // Limits of a list of accepted states.
 const (
-	MaxAcceptedStates = 512                          // it must fit one entry
-	MaxStates         = MaxAcceptedStates*(80) + 256 // bytes of the encoded list
+	MaxAcceptedStates = 512                          // at feature level 10, where it must fit one entry
+	MaxStates         = MaxAcceptedStates*(80) + 256 // bytes of such a list
+
+	MaxLongList     = 1 << 14                              // states from feature level 11 on: all registers that a binding can have
+	MaxLongStates   = MaxLongList*80 + 256                 // bytes of such a list
+	MaxLongListBody = MaxAdminBody + (MaxLongStates+2)/3*4 // JSON body of a statement with it
 )
+
+// statesCodec reads longer arrays than codec does.
+var statesCodec = canonical.New(MaxLongList)
 
 // AcceptedState is the state of a restored backup that one register takes.
 type AcceptedState struct {
@@ -48,11 +56,14 @@ func OpenStates(raw []byte, hash ID) (list []AcceptedState, err error) {
 	if len(raw) == 0 {
 		return nil, fmt.Errorf("%w: it is missing", ErrStates)
 	}
-	if err := UnmarshalCanonical(raw, MaxStates, &list); err != nil {
+	if err := checkSize(raw); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrStates, err)
 	}
 	if hashOfStates(raw) != hash {
 		return nil, fmt.Errorf("%w: it is another one than people have signed for", ErrStates)
+	}
+	if err := decoding(statesCodec.Unmarshal(raw, &list)); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrStates, err)
 	}
 	return list, checkStates(list)
 }
@@ -60,8 +71,8 @@ func OpenStates(raw []byte, hash ID) (list []AcceptedState, err error) {
 func hashOfStates(raw []byte) ID { return sha256.Sum256(framing.Fields(statesLabel, raw)) }
 
 func checkStates(list []AcceptedState) error {
-	if len(list) == 0 || len(list) > MaxAcceptedStates {
-		return fmt.Errorf("%w: %d states, want 1 to %d", ErrStates, len(list), MaxAcceptedStates)
+	if len(list) == 0 || len(list) > MaxLongList {
+		return fmt.Errorf("%w: %d states, want 1 to %d", ErrStates, len(list), MaxLongList)
 	}
 	for i := range list {
 		s := &list[i]
@@ -74,8 +85,8 @@ func checkStates(list []AcceptedState) error {
 
 // checkSize bounds a list that comes beside a statement.
 func checkSize(states []byte) error {
-	if len(states) > MaxStates {
-		return fmt.Errorf("%w: list of states of %d bytes, limit %d", ErrTooLarge, len(states), MaxStates)
+	if len(states) > MaxLongStates {
+		return fmt.Errorf("%w: list of states of %d bytes, limit %d", ErrTooLarge, len(states), MaxLongStates)
 	}
 	return nil
 }

@@ -68,7 +68,7 @@ func (d *data) admit(e *Admit) (any, error) {
 }
 
 // keepLast appends and forgets the oldest beyond limit; list stays as it is.
-func keepLast(limit int, list [][32]byte, more ...[32]byte) [][32]byte {
+func keepLast[T any](limit int, list []T, more ...T) []T {
 	out := slices.Concat(list, more)
 	return slices.Clone(out[max(0, len(out)-limit):])
 }

@@ -25,8 +25,8 @@ const MaxEntry = 96 << 10
 // withdrawn, creations of policies that name their epoch, hashes of long recipients,
 // min_svn for builds that a policy names, and room that is kept for others, level 8
 // machines of AMD's and on Azure, level 9 releases that share an entry, level 10 quotas for
-// releases, and statements that accept many registers.
-const highestLevel = LevelQuotas
+// releases, and statements that accept many registers, level 11 lists of states that come in parts.
+const highestLevel = LevelLongLists
 
 // KnownLevel returns the highest feature level of this build.
 func KnownLevel() uint64 { return highestLevel }
@@ -68,6 +68,8 @@ const (
 	LevelBatches = 9
 	// LevelQuotas is the feature level from which releases have quotas, and one statement can accept many registers.
 	LevelQuotas = 10
+	// LevelLongLists is the feature level from which one statement can accept all registers of a binding.
+	LevelLongLists = 11
 )
 
 // Lengths of Admit.Measurement in bytes.
@@ -117,6 +119,7 @@ const (
 	kindRationed        = 17
 	kindGovernStates    = 18
 	kindOperateStates   = 19
+	kindStatesPart      = 20
 )
 
 // Entry is one replicated change. Its implementations are in this package.
@@ -384,6 +387,8 @@ func newEntry(kind uint64) Entry {
 		return new(GovernStates)
 	case kindOperateStates:
 		return new(OperateStates)
+	case kindStatesPart:
+		return new(StatesPart)
 	}
 	return nil
 }
@@ -457,6 +462,8 @@ func (e *Recover) check() error {
 		limit = largestGoverned
 	case e.Level < LevelKeptRoom:
 		limit = LargestState
+	case e.Level < LevelLongLists:
+		limit = largestKept
 	}
 	switch {
 	case e.Level < 2:

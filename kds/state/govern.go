@@ -236,13 +236,10 @@ func (d *data) govern(e *Govern, states []byte) (any, error) {
 }
 
 // Try returns nil, or why Apply would reject a statement now. It changes nothing.
-func (m *Machine) Try(e *Govern) error { return m.try(e) }
-
-func (m *Machine) try(e Entry) error {
-	m.mu.RLock()
-	d := m.d // a value: nothing that it leads to changes
-	m.mu.RUnlock()
-	_, err := d.apply(e, m.level)
+//
+// Deprecated: use Plan.
+func (m *Machine) Try(e *Govern) error {
+	_, _, err := m.Plan(e)
 	return err
 }
 

@@ -209,6 +209,7 @@ type data struct {
 	governed      policies
 	registers     registers
 	quotas        quotas
+	lists         lists
 	pending       *pending // a recovery that is not complete; nothing else is set then
 }
 
@@ -338,7 +339,9 @@ func (d *data) apply(e Entry, known uint64) (any, error) {
 	case *Govern:
 		return d.govern(e, nil)
 	case *GovernStates:
-		return d.govern(&e.Govern, e.States)
+		return d.governStates(e)
+	case *StatesPart:
+		return d.statesPart(e)
 	case *ShareOut:
 		return d.shareOut(e)
 	case *StepRegisters:
@@ -352,7 +355,7 @@ func (d *data) apply(e Entry, known uint64) (any, error) {
 	case *HandOver:
 		return d.operate(&e.Operate, beside{recipients: e.Recipients})
 	case *OperateStates:
-		return d.operate(&e.Operate, beside{states: e.States})
+		return d.operateStates(e)
 	}
 	return nil, ErrKind
 }

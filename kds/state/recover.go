@@ -133,7 +133,7 @@ func (p *pending) complete(known uint64) (*data, error) {
 	}
 	s := p.statement
 	d.level, d.epoch, d.generation, d.ended = p.entry.Level, s.Epoch, s.Generation, false
-	d.founding, d.founder, d.tickets = true, s.Enclave, nil
+	d.founding, d.founder, d.tickets, d.lists = true, s.Enclave, nil, nil
 	d.governed = d.governed.settled()
 	if s.AcceptsEntries() && d.level >= LevelRegisters { // registers may have been further in what is lost
 		d.registers.lost = s.Epoch

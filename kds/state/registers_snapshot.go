@@ -17,11 +17,12 @@ const (
 	registersLabel   = "claviger/state/v5"
 	withdrawalsLabel = "claviger/state/v6"
 	quotasLabel      = "claviger/state/v7"
+	listsLabel       = "claviger/state/v8"
 )
 
 // registersSnapshot is the encoded form of data from LevelRegisters on. From LevelQuotas on the
-// quotas follow it. Then come the policies, from LevelWithdrawals on each with its laterPolicy, and
-// the registers, in records of fixed size.
+// quotas follow it, and from LevelLongLists on the lists. Then come the policies, from LevelWithdrawals
+// on each with its laterPolicy, and the registers, in records of fixed size.
 type registersSnapshot struct {
 	_        struct{} `cbor:",toarray"`
 	Label    string
@@ -46,20 +47,26 @@ func registersLabelAt(level uint64) string {
 		return registersLabel
 	case level < LevelQuotas:
 		return withdrawalsLabel
+	case level < LevelLongLists:
+		return quotasLabel
 	}
-	return quotasLabel
+	return listsLabel
 }
 
 // maxQuotasSize bounds the encoded quotas in bytes.
 const maxQuotasSize = 8 << 10
 
 // encoded is the head with what follows it, up to the first policy.
-func (s *registersSnapshot) encoded(q *quotas) ([]byte, error) {
+func (s *registersSnapshot) encoded(q *quotas, l lists) ([]byte, error) {
 	raw, err := api.MarshalCanonical(s)
 	if err != nil || s.Governed.State.Level < LevelQuotas {
 		return raw, err
 	}
 	more, err := api.MarshalCanonical(q)
+	if raw = append(raw, more...); err != nil || s.Governed.State.Level < LevelLongLists {
+		return raw, err
+	}
+	more, err = api.MarshalCanonical(l)
 	return append(raw, more...), err
 }
 
@@ -248,6 +255,15 @@ func parseRegisters(src *source, level uint64) (*data, error) {
 			return nil, err
 		}
 	}
+	var l lists
+	if s.Governed.State.Level >= LevelLongLists {
+		if err := src.value(maxListsSize, &l); err != nil {
+			return nil, err
+		}
+		if err := l.check(); err != nil {
+			return nil, err
+		}
+	}
 	d, err := s.Governed.data(func(p *Policy) error {
 		if err := src.value(maxGovernedSize, p); err != nil || s.Governed.State.Level < LevelWithdrawals {
 			return err
@@ -272,8 +288,8 @@ func parseRegisters(src *source, level uint64) (*data, error) {
 	if err := q.check(d); err != nil {
 		return nil, err
 	}
-	d.quotas = q
-	said, err := s.encoded(&q)
+	d.quotas, d.lists = q, orNil(l)
+	said, err := s.encoded(&q, l)
 	if err != nil {
 		return nil, err
 	}

@@ -13,9 +13,10 @@ import (
 // Bounds in bytes: of the snapshot of a cluster, and of any, also of one whose
 // recovery has received a part of such a snapshot.
 const (
-	largestState    = largestGoverned + keptRoom + maxRegisterBytes + 1<<10
+	largestState    = largestKept + maxListsSize
 	largestSnapshot = largestState + 2*MaxEntry
 
+	largestKept     = largestGoverned + keptRoom + maxRegisterBytes + 1<<10     // below LevelLongLists
 	largestGoverned = MaxState + MaxGoverned + MaxTeams*(api.MaxTeamKeys+1)<<10 // below LevelRegisters
 )
 
@@ -24,7 +25,7 @@ const (
 	// LargestState bounds what there is below LevelKeptRoom.
 	//
 	// Deprecated: use SnapshotLimit.
-	LargestState = largestState - keptRoom - MaxRegisters/2*cellBytes - MaxRemovedRegisters/2*graveBytes
+	LargestState = largestKept - keptRoom - MaxRegisters/2*cellBytes - MaxRemovedRegisters/2*graveBytes
 	// Deprecated: see LargestState.
 	LargestSnapshot = LargestState + 2*MaxEntry
 	// MaxState bounds what there is below LevelPolicies.
@@ -147,7 +148,7 @@ func (d *data) head() ([]byte, error) {
 	r := &d.registers
 	whole := registersSnapshot{Label: registersLabelAt(d.level), Governed: governed, Lost: r.lost, Assured: r.assured,
 		Holders: uint64(r.holders.count), Cells: uint64(r.cells.count), Graves: uint64(r.graves.count)}
-	return whole.encoded(&d.quotas)
+	return whole.encoded(&d.quotas, d.lists)
 }
 
 // WriteTo writes the snapshot.

@@ -4,13 +4,14 @@ import (
 	"fmt"
 
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
 )
 
 // GovernStates is Govern for a statement that accepts the states of a list: see api.EncodeStates. All registers take theirs, or none does.
 type GovernStates struct {
 	_      struct{} `cbor:",toarray"`
 	Govern Govern
-	States []byte
+	States []byte // empty: they have come in parts, see StatesPart
 }
 
 // OperateStates is Operate for such a statement.
@@ -20,10 +21,17 @@ type OperateStates struct {
 	States  []byte
 }
 
-func (*GovernStates) kind() uint64   { return kindGovernStates }
-func (*GovernStates) needs() uint64  { return LevelQuotas }
-func (*OperateStates) kind() uint64  { return kindOperateStates }
-func (*OperateStates) needs() uint64 { return LevelQuotas }
+func (*GovernStates) kind() uint64     { return kindGovernStates }
+func (e *GovernStates) needs() uint64  { return needsOfStates(e.States) }
+func (*OperateStates) kind() uint64    { return kindOperateStates }
+func (e *OperateStates) needs() uint64 { return needsOfStates(e.States) }
+
+func needsOfStates(raw []byte) uint64 {
+	if len(raw) == 0 {
+		return LevelLongLists
+	}
+	return LevelQuotas
+}
 
 func (e *GovernStates) check() error {
 	if err := checkStates(e.States); err != nil {
@@ -40,8 +48,8 @@ func (e *OperateStates) check() error {
 }
 
 func checkStates(raw []byte) error {
-	if len(raw) == 0 || len(raw) > api.MaxStates {
-		return fmt.Errorf("%w: a list of states of %d bytes, want 1 to %d", ErrEntry, len(raw), api.MaxStates)
+	if len(raw) > api.MaxStates {
+		return fmt.Errorf("%w: a list of states of %d bytes, limit %d", ErrEntry, len(raw), api.MaxStates)
 	}
 	return nil
 }
@@ -70,14 +78,70 @@ func (b *beside) belongs(body api.AdminBody) error {
 }
 
 // Try returns nil, or why Apply would reject the statement now. It changes nothing.
-func (e *GovernStates) Try(m *Machine) error { return m.try(e) }
+//
+// Deprecated: use Machine.Plan.
+func (e *GovernStates) Try(m *Machine) error {
+	_, _, err := m.Plan(e)
+	return err
+}
+
+// accepts is the hash of the list that the statement accepts, if it is such a statement.
+func (e *GovernStates) accepts() (hash [32]byte) {
+	if s, err := govern.Parse(e.Govern.Statement); err == nil && s.AcceptsMany() {
+		hash = s.Accept
+	}
+	return hash
+}
+
+func (e *OperateStates) accepts() (hash [32]byte) {
+	s, err := api.ParseAdmin(e.Operate.Statement)
+	if err != nil {
+		return hash
+	}
+	body, err := s.Open()
+	if c, ok := body.(*api.RegistersConfirmation); err == nil && ok && c.Name == "" {
+		hash = c.Accept
+	}
+	return hash
+}
+
+// governStates keeps a list that came in parts until the statement is carried out, so the next approver's node need not send it again.
+func (d *data) governStates(e *GovernStates) (any, error) {
+	hash := e.accepts()
+	states, err := d.lists.whole(hash, e.States)
+	if err != nil {
+		return nil, err
+	}
+	result, err := d.govern(&e.Govern, states)
+	if g, _ := result.(Governed); g.Done {
+		d.lists = d.lists.without(hash)
+	}
+	return result, err
+}
+
+func (d *data) operateStates(e *OperateStates) (any, error) {
+	hash := e.accepts()
+	states, err := d.lists.whole(hash, e.States)
+	if err != nil {
+		return nil, err
+	}
+	result, err := d.operate(&e.Operate, beside{states: states})
+	if err == nil {
+		d.lists = d.lists.without(hash)
+	}
+	return result, err
+}
 
 // acceptAll lets registers of a binding take the states of a list. Each state is in place of the version that people have read about, so the list
 // counts once. It reports whether all of that has been done.
-func (s *registers) acceptAll(id [32]byte, governed bool, epoch uint64, w *word) (already bool, err error) {
+func (s *registers) acceptAll(id [32]byte, governed bool, epoch, level uint64, w *word) (already bool, err error) {
 	list, err := api.OpenStates(w.states, w.accept)
 	if err != nil {
 		return false, err
+	}
+	if len(list) > api.MaxAcceptedStates && level < LevelLongLists { // builds of before cannot read it
+		return false, fmt.Errorf("%w: one statement accepts more than %d registers from level %d on, and the cluster is at %d; update all nodes first",
+			ErrLevel, api.MaxAcceptedStates, LevelLongLists, level)
 	}
 	already = true
 	for i := range list {

@@ -200,7 +200,7 @@ func (d *data) confirmed(b derive.Binding, w *word, governed bool) (next registe
 	next = d.registers
 	next.spares = d.level >= LevelKeptRoom
 	if w.name == "" && w.accept != [32]byte{} {
-		already, err = next.acceptAll(id, governed, d.epoch, w)
+		already, err = next.acceptAll(id, governed, d.epoch, d.level, w)
 		return next, already, err
 	}
 	h, _ := next.holder(id, governed)

@@ -1,0 +1,174 @@
+package state
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/derive"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// stores are the states of so many stores, by the names of their registers.
+func stores(n int) map[string]byte {
+	all := map[string]byte{}
+	for i := range n {
+		all[fmt.Sprint("store", i)] = byte(i%100 + 1)
+	}
+	return all
+}
+
+// planned returns the parts of a statement's list, and the statement.
+func planned(t *testing.T, m *Machine, e Entry) (parts []Entry, last Entry) {
+	t.Helper()
+	_, plan, err := m.Plan(e)
+	if err != nil || len(plan) == 0 {
+		t.Fatalf("%d entries, %v", len(plan), err)
+	}
+	return plan[:len(plan)-1], plan[len(plan)-1]
+}
+
+func acceptEach(t *testing.T, m *Machine, entries []Entry) {
+	t.Helper()
+	for _, e := range entries {
+		accept(t, m, e)
+	}
+}
+
+// One statement accepts all registers that a policy can have. A node that begins from a snapshot in the middle ends with the same state.
+func TestLongestListInParts(t *testing.T) {
+	t.Parallel()
+	if api.MaxLongList != MaxRegistersOf {
+		t.Errorf("a list has %d states, and a binding %d registers", api.MaxLongList, MaxRegistersOf)
+	}
+	m, all := governed(t), stores(MaxRegistersOf)
+	id, err := derive.Registers(derive.Simulated, derive.Policy(theirs(t, m).ID))
+	if err != nil {
+		t.Fatal(err)
+	}
+	states, hash := listed(t, 0, all)
+	word := following(t, m, govern.ConfirmRegisters, func(s *govern.Statement) { s.Accept = hash })
+	parts, last := planned(t, m, &GovernStates{Govern: *by(t, word, alice, bob), States: states})
+	acceptEach(t, m, parts[:7])
+	rejected(t, "half of the list", m, last, api.ErrStates)
+	rejected(t, "a part out of order", m, parts[8], ErrParts)
+	late := restored(t, m)
+	for _, m := range []*Machine{m, late} {
+		acceptEach(t, m, parts[5:]) // another node has sent some of them, too
+		if n := m.Registers(id, true); n.Registers != 0 {
+			t.Fatalf("parts alone have made %d registers", n.Registers)
+		}
+		if got := accept(t, m, last).(Governed); !got.Done || len(m.d.lists) != 0 {
+			t.Errorf("%+v, and %d lists are kept", got, len(m.d.lists))
+		}
+		rejected(t, "the statement again", m, last, ErrParts)
+	}
+	if !bytes.Equal(snap(t, m), snap(t, late)) {
+		t.Error("two nodes have different states")
+	}
+	for name, digest := range all {
+		holding(t, late, id, name, true, 1, digest)
+	}
+}
+
+// Apply does not trust the node that has proposed the parts.
+func TestAttacksOnListsInParts(t *testing.T) {
+	t.Parallel()
+	m, one := run(t, genesis(t), put(1), admit()), binding(t, "C:aa")
+	states, hash := listed(t, 0, stores(2000))
+	word := signed(statement(t, m, &api.RegistersConfirmation{Constraint: "C:aa", Accept: hash}))
+	whole := &OperateStates{Operate: *word, States: states}
+	parts, last := planned(t, m, whole)
+	rejected(t, "no parts", m, last, ErrParts)
+	acceptEach(t, m, parts)
+
+	forged := *parts[1].(*StatesPart)
+	forged.Data = bytes.Clone(forged.Data)
+	forged.Data[40] ^= 1
+	accept(t, m, &forged)
+	rejected(t, "a part that nobody has signed for", m, last, api.ErrStates)
+	again, _ := planned(t, m, whole)
+	if len(again) != 1 {
+		t.Errorf("%d parts mend one", len(again))
+	}
+	acceptEach(t, m, again)
+
+	stranger := *word
+	stranger.Approvals = api.Approve(stranger.Statement, operatorKeys[2])
+	rejected(t, "a stranger's signature", m, &OperateStates{Operate: stranger}, ErrStatement)
+	rejected(t, "a statement that accepts no list", m, &OperateStates{Operate: *signed(statement(t, m, &api.Stop{}))}, ErrParts)
+	makes(t, m, basis(m), step(StepSwap, one, "store1999", 1, 200))
+	rejected(t, "a store has changed after the parts", m, last, ErrRegister)
+	if n := m.Registers(one, false); n.Registers != 1 {
+		t.Errorf("refused statements have left %d registers", n.Registers)
+	}
+	holding(t, m, one, "store1999", false, 1, 200)
+	if next := after(t, m, ""); len(m.d.lists) != 1 || len(next.d.lists) != 0 {
+		t.Errorf("%d lists before a recovery, and %d after it", len(m.d.lists), len(next.d.lists))
+	}
+}
+
+// Lists without a statement give way. A snapshot has room for the most that can wait.
+func TestListsAreBounded(t *testing.T) {
+	t.Parallel()
+	m, data := run(t, genesis(t)), make([]byte, MaxPart)
+	for i := range byte(maxLists + 1) {
+		for place := range uint64(maxParts) {
+			accept(t, m, &StatesPart{List: [32]byte{i + 1}, Place: place, Data: data})
+		}
+	}
+	rejected(t, "a part of the list that gave way", m, &StatesPart{List: [32]byte{1}, Place: 1, Data: data}, ErrParts)
+	full := restored(t, m).d.lists
+	if len(full) != maxLists {
+		t.Errorf("%d lists are kept", len(full))
+	}
+	for name, e := range map[string]*StatesPart{
+		"no hash": {Data: data}, "no data": {List: [32]byte{1}}, "too long": {List: [32]byte{1}, Data: append(data, 0)},
+		"too many": {List: [32]byte{1}, Place: maxParts, Data: data},
+	} {
+		if _, err := Encode(e); !errors.Is(err, ErrEntry) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+	small := list{Hash: [32]byte{1}, Parts: [][]byte{{1}}}
+	for name, bad := range map[string]lists{
+		"twice": {small, small}, "empty": {{Hash: [32]byte{1}}}, "too many parts": {{Hash: [32]byte{1}, Parts: slices.Repeat(small.Parts, maxParts+1)}},
+	} {
+		m.d.lists = bad
+		if err := New().Restore(bytes.NewReader(snap(t, m))); !errors.Is(err, ErrSnapshot) {
+			t.Errorf("a snapshot with a list %s: %v", name, err)
+		}
+	}
+}
+
+// At level 10 this build applies entries as release 0.5.0 does, and that release reads its snapshots.
+func TestLongListsWaitForTheirLevel(t *testing.T) {
+	t.Parallel()
+	before := genesis(t)
+	before.Level = LevelLongLists - 1
+	m := run(t, before, put(1), admit())
+	accepting := func(n int) *OperateStates {
+		states, hash := listed(t, 0, stores(n))
+		return &OperateStates{Operate: *signed(statement(t, m, &api.RegistersConfirmation{Constraint: "C:aa", Accept: hash})), States: states}
+	}
+	part := &StatesPart{List: [32]byte{1}, Data: []byte{1}}
+	rejected(t, "a part", m, part, ErrLevel)
+	rejected(t, "one state too many, which fits the entry", m, accepting(api.MaxAcceptedStates+1), ErrLevel)
+	rejected(t, "a statement after parts", m, &OperateStates{Operate: accepting(1).Operate}, ErrLevel)
+	if _, plan, err := m.Plan(accepting(1000)); !errors.Is(err, ErrLevel) || plan != nil {
+		t.Errorf("%d entries, %v", len(plan), err)
+	}
+	older := buildAt(LevelLongLists - 1)
+	if err := older.Restore(bytes.NewReader(snap(t, m))); err != nil {
+		t.Fatal(err)
+	}
+	if err, _ := next(t, older, part).(error); !errors.Is(err, ErrHalted) {
+		t.Errorf("a build that knows no parts: %v", err)
+	}
+	accept(t, m, &RaiseLevel{Epoch: 1, Level: LevelLongLists})
+	m = restored(t, m)
+	accept(t, m, accepting(api.MaxAcceptedStates+1))
+}
