@@ -27,7 +27,9 @@ const (
 // accepted is accepted again, word for word, and changes nothing: an answer
 // that was lost must not look like a refusal.
 func (s *Service) Operate(ctx context.Context, req api.AdminRequest) (api.AdminReply, error) {
-	reply, err := s.operate(ctx, api.SignedAdmin{Statement: req.Statement, Approvals: req.Approvals}, req.Recipients, req.States)
+	reply, err := settle(ctx, s, func() (api.AdminReply, error) {
+		return s.operate(ctx, api.SignedAdmin{Statement: req.Statement, Approvals: req.Approvals}, req.Recipients, req.States)
+	})
 	return reply, s.finish("operate", err)
 }
 
@@ -35,6 +37,11 @@ func (s *Service) operate(ctx context.Context, signed api.SignedAdmin, recipient
 	if _, _, err := s.cluster(); err != nil {
 		return api.AdminReply{}, err
 	}
+	end, err := s.listTurn(ctx, states)
+	if err != nil {
+		return api.AdminReply{}, err
+	}
+	defer end()
 	if err := s.store.Read(ctx); err != nil { // sequence and epoch are compared with the newest
 		return api.AdminReply{}, err
 	}
@@ -71,13 +78,20 @@ func wasLast(view state.View, signed api.SignedAdmin) bool {
 // commitStatement proposes the statement; a rejection says which part was late.
 func (s *Service) commitStatement(ctx context.Context, signed api.SignedAdmin, recipients []string, states []byte) (uint64, error) {
 	entry := state.Operate{Statement: signed.Statement, Approvals: signed.Approvals}
-	raw, err := state.Encode(&entry)
+	proposed := state.Entry(&entry)
 	switch {
 	case len(recipients) > 0:
-		raw, err = state.Encode(&state.HandOver{Operate: entry, Recipients: recipients})
+		proposed = &state.HandOver{Operate: entry, Recipients: recipients}
 	case len(states) > 0:
-		raw, err = state.Encode(&state.OperateStates{Operate: entry, States: states})
+		_, plan, err := s.machine.Plan(&state.OperateStates{Operate: entry, States: states})
+		if err != nil {
+			return 0, refuseStatement(stageContent, err)
+		}
+		if proposed, err = s.commitParts(ctx, plan); err != nil {
+			return 0, err
+		}
 	}
+	raw, err := state.Encode(proposed)
 	if err != nil {
 		return 0, refuseStatement(stageForm, err)
 	}
@@ -85,7 +99,7 @@ func (s *Service) commitStatement(ctx context.Context, signed api.SignedAdmin, r
 	if err != nil {
 		return 0, err
 	}
-	if r, ok := errors.AsType[*state.Rejected](asError(result)); ok {
+	if r, ok := errors.AsType[*state.Rejected](asError(result)); ok && len(states) == 0 { // with states, the next plan says why
 		return 0, refuseStatement(stageContent, r.Err)
 	}
 	return index, asError(result)

@@ -25,6 +25,11 @@ func (s *Service) govern(ctx context.Context, req api.StatementRequest) (api.Sta
 	if err := req.Check(); err != nil {
 		return api.StatementReply{}, err
 	}
+	end, err := s.listTurn(ctx, req.States)
+	if err != nil {
+		return api.StatementReply{}, err
+	}
+	defer end()
 	if err := s.store.Read(ctx); err != nil { // it is compared with the newest
 		return api.StatementReply{}, err
 	}
@@ -45,19 +50,30 @@ func (s *Service) govern(ctx context.Context, req api.StatementRequest) (api.Sta
 			return api.StatementReply{}, refuseStatement(stageContent, err)
 		}
 	}
-	proposed, try := state.Entry(entry), func() error { return s.machine.Try(entry) }
+	proposed := state.Entry(entry)
 	if len(req.States) > 0 {
-		many := &state.GovernStates{Govern: *entry, States: req.States}
-		proposed, try = many, func() error { return many.Try(s.machine) }
+		proposed = &state.GovernStates{Govern: *entry, States: req.States}
 	}
-	if err := try(); err != nil {
-		return api.StatementReply{}, refuseStatement(stageOf(err), err)
-	}
-	done, err := state.Commit[state.Governed](ctx, s.store.Submit, proposed)
+	done, err := s.commitGovern(ctx, proposed)
 	if err != nil {
 		return api.StatementReply{}, err
 	}
 	return api.StatementReply{ClusterID: view.ClusterID, Policy: done.Policy, Done: done.Done, Missing: done.Missing}, nil
+}
+
+// commitGovern commits a statement about a policy, unless Apply would reject it or change nothing.
+func (s *Service) commitGovern(ctx context.Context, e state.Entry) (state.Governed, error) {
+	result, plan, err := s.machine.Plan(e)
+	if err != nil {
+		return state.Governed{}, refuseStatement(stageOf(err), err)
+	}
+	if len(plan) == 0 {
+		return result.(state.Governed), nil
+	}
+	if e, err = s.commitParts(ctx, plan); err != nil {
+		return state.Governed{}, err
+	}
+	return state.Commit[state.Governed](ctx, s.store.Submit, e)
 }
 
 // ordered verifies signatures and gives them their one order.

@@ -123,6 +123,7 @@ type Service struct {
 	leaves  func(from uint64) (first uint64, leaves [][32]byte)
 	steps   gather.Group[proposal, state.StepResult] // of registers, on their way into the log
 	records gather.Group[*recording, place]          // of releases, likewise
+	listing chan struct{}                            // see listTurn
 }
 
 // founded is what a service has checked about the cluster it serves.
@@ -151,7 +152,8 @@ func New(c Config) (*Service, error) {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
 	service := &Service{Config: c, store: store, judge: judge, machine: judge.Machine(), secrets: c.Secrets,
-		slot: c.Slot, peers: c.Peers, logger: c.Logger, metrics: m, rules: remember.New[*govern.Rules](rememberedRules, govern.MaxStatement), leaves: c.Leaves}
+		slot: c.Slot, peers: c.Peers, logger: c.Logger, metrics: m, rules: remember.New[*govern.Rules](rememberedRules, govern.MaxStatement), leaves: c.Leaves,
+		listing: make(chan struct{}, 1)}
 	service.steps.Do, service.steps.Most, service.steps.Width = service.commitSteps, state.MaxSteps, entriesAtOnce
 	service.records.Do, service.records.Most, service.records.Width = service.commitReleases, state.MaxReleases, releaseEntries
 	service.steps.Patience, service.records.Patience = entryPatience, entryPatience

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/gorilla/mux"
@@ -95,11 +96,11 @@ var routes = []route{
 	{http.MethodGet, "/v1/log/leaves/{from}", 0, (*handler).logLeaves},
 	{http.MethodGet, "/v1/openapi.json", 0, (*handler).openAPI},
 	{http.MethodGet, pathKeySet, 0, (*handler).keySet},
-	{http.MethodPost, "/v1/admin/statements", api.MaxAdminBody, (*handler).operate},
+	{http.MethodPost, "/v1/admin/statements", api.MaxLongListBody, (*handler).operate},
 	{http.MethodPost, "/v1/attest", api.MaxAttestBody, (*handler).attest},
 	{http.MethodPost, "/v1/keys", api.MaxKeyBody, (*handler).release},
 	{http.MethodPost, "/v1/keys/public", api.MaxKeyBody, (*handler).publicKey},
-	{http.MethodPost, "/v1/policies", api.MaxStatesBody, governed(Governor.Govern)},
+	{http.MethodPost, "/v1/policies", api.MaxLongListBody, governed(Governor.Govern)},
 	{http.MethodPost, "/v1/policies/list", api.MaxPolicyBody, governed(Governor.Policies)},
 	{http.MethodPost, "/v1/policies/usage", api.MaxPolicyBody, governed(Governor.Usage)},
 	{http.MethodGet, "/v1/policies/{id}", 0, (*handler).policy},
@@ -114,7 +115,8 @@ type handler struct {
 	timeout  time.Duration
 	metrics  *metrics
 	public   map[string]bool
-	revision uint64 // of the API that this node speaks
+	revision uint64       // of the API that this node speaks
+	shared   atomic.Int64 // bytes of sharedRoom that are taken
 }
 
 // New returns the handler of the API. It is safe for concurrent use.
@@ -239,23 +241,12 @@ func (h *handler) call(rt route, w http.ResponseWriter, r *http.Request) (reply 
 	if r.URL.RawQuery != "" && rt.path != pathKeySet {
 		return nil, api.NewProblem(api.CodeBadRequest, "this endpoint takes no query parameters; remove them")
 	}
-	body, err := readBody(w, r, rt.limit)
+	body, free, err := h.readBody(w, r, rt.limit)
+	defer free()
 	if err != nil {
 		return nil, err
 	}
 	return rt.serve(h, r, body)
-}
-
-// readBody reads at most limit bytes. Reading less than a client announced closes the connection.
-func readBody(w http.ResponseWriter, r *http.Request, limit int) ([]byte, error) {
-	body, err := httpserver.ReadBody(w, r, int64(limit), nil)
-	if errors.Is(err, httpserver.ErrTooLarge) {
-		return nil, tooLarge(limit)
-	}
-	if err != nil {
-		return nil, api.NewProblem(api.CodeBadRequest, httpserver.ErrCut.Error())
-	}
-	return body, nil
 }
 
 // evidence takes the client's evidence from its channel. Only what the channel has verified counts.
@@ -318,7 +309,7 @@ func (h *handler) attest(r *http.Request, body []byte) (any, error) {
 
 func (h *handler) operate(r *http.Request, body []byte) (any, error) {
 	var req api.AdminRequest
-	if err := h.decode(r.Context(), body, api.MaxAdminBody, &req); err != nil {
+	if err := h.decode(r.Context(), body, api.MaxLongListBody, &req); err != nil {
 		return nil, err
 	}
 	return h.service.Operate(r.Context(), req)

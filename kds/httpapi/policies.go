@@ -37,7 +37,7 @@ func governed[Request any, Checked interface {
 			return nil, err
 		}
 		var req Request
-		if err := h.decode(r.Context(), body, api.MaxStatesBody, Checked(&req)); err != nil {
+		if err := h.decode(r.Context(), body, api.MaxLongListBody, Checked(&req)); err != nil {
 			return nil, err
 		}
 		return call(g, r.Context(), req)

@@ -1,0 +1,44 @@
+package httpapi
+
+import (
+	"errors"
+	"net/http"
+
+	"github.com/claviger/claviger/internal/httpserver"
+	"github.com/claviger/claviger/kds/api"
+)
+
+const (
+	// ownRoom is how many bytes of a body each request may have in memory.
+	ownRoom = api.MaxAttestBody
+	// sharedRoom is how many bytes all requests together may have beyond that. Only statements with a long list of states need any, and everybody
+	// can send such a body.
+	sharedRoom = 32 << 20
+)
+
+// readBody reads at most limit bytes. Reading less than a client announced closes the connection. The caller calls free when it is done with the
+// body, also after an error.
+func (h *handler) readBody(w http.ResponseWriter, r *http.Request, limit int) (body []byte, free func(), err error) {
+	var reserve func(int64) bool
+	free = func() {}
+	if limit > ownRoom {
+		size, taken := int64(httpserver.Own), int64(0)
+		free = func() { h.shared.Add(-taken) }
+		reserve = func(more int64) bool {
+			size += more
+			more = max(0, size-ownRoom) - taken
+			taken += more
+			return more == 0 || h.shared.Add(more) <= sharedRoom
+		}
+	}
+	body, err = httpserver.ReadBody(w, r, int64(limit), reserve)
+	switch {
+	case errors.Is(err, httpserver.ErrTooLarge):
+		err = tooLarge(limit)
+	case errors.Is(err, httpserver.ErrNoRoom):
+		err = api.NewProblem(api.CodeBusy, "other long requests take the room of this node, and nothing has changed; ask another node or try again")
+	case err != nil:
+		err = api.NewProblem(api.CodeBadRequest, httpserver.ErrCut.Error())
+	}
+	return body, free, err
+}

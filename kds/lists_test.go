@@ -1,0 +1,174 @@
+package kds
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/govern/governtest"
+	"github.com/claviger/claviger/kds/state"
+)
+
+// longParts is how many parts a longList has.
+const longStores, longParts = 3000, 4
+
+// longList lets registers that were never used take a digest.
+func longList(t *testing.T, digest byte) (states []byte, hash api.ID) {
+	t.Helper()
+	list := make([]api.AcceptedState, longStores)
+	for i := range list {
+		list[i] = api.AcceptedState{Register: api.RegisterName(fmt.Sprint("store", i)), State: api.ID{digest}}
+	}
+	states, hash, err := api.EncodeStates(list)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return states, hash
+}
+
+// writes wants so many entries in the log from what work does.
+func (w *world) writes(name string, want uint64, work func()) {
+	w.t.Helper()
+	before := w.machine.Applied()
+	work()
+	if got := w.machine.Applied() - before; got != want {
+		w.t.Errorf("%s: %d entries, want %d", name, got, want)
+	}
+}
+
+func (w *world) registersOf(constraint string) uint64 {
+	w.t.Helper()
+	return must[api.RegisterCount](w.t)(w.service.CountRegisters(w.t.Context(), api.RegisterCountRequest{Constraint: constraint})).Registers
+}
+
+// Each approver signs once. Whoever has the list and has seen the signatures gets nothing more into the log.
+func TestApproversAcceptALongList(t *testing.T) {
+	t.Parallel()
+	w, p := governed(t, orders(3))
+	states, hash := longList(t, 1)
+	other, _ := longList(t, 2)
+	request := func(cluster api.ID, states []byte, people ...governtest.Person) api.StatementRequest {
+		text := must[[]byte](t)(w.after(govern.ConfirmRegisters, func(s *govern.Statement) { s.Claviger, s.Cluster, s.Accept = govern.Label, cluster, hash }).Marshal())
+		return api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, people...), States: states}
+	}
+	refused := func(name string, req api.StatementRequest) {
+		t.Helper()
+		w.writes(name, 0, func() {
+			if _, err := w.service.Govern(t.Context(), req); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
+				t.Errorf("%s: %v", name, err)
+			}
+		})
+	}
+	copies := func(name string, entries uint64, req api.StatementRequest, done bool) {
+		t.Helper()
+		w.writes(name, entries, func() {
+			var all sync.WaitGroup
+			for range 4 {
+				all.Go(func() {
+					if reply, err := w.service.Govern(t.Context(), req); err != nil || reply.Done != done {
+						t.Errorf("%s: %+v, %v", name, reply, err)
+					}
+				})
+			}
+			all.Wait()
+		})
+	}
+	refused("a stranger", request(w.id, states, mallory))
+	refused("another list", request(w.id, other, alice, bob))
+	refused("half of the list", request(w.id, states[:len(states)/2], alice, bob))
+	refused("another cluster", request(api.ID{1}, states, alice, bob))
+	copies("the first signature", longParts+1, request(w.id, states, alice), false)
+	refused("a signature of somebody who has not seen the list", request(w.id, nil, bob))
+	if n := w.registersOf(bound(p).Constraint); n != 0 {
+		t.Errorf("one of two signatures has made %d registers", n)
+	}
+	copies("the second signature", 1, request(w.id, states, bob), true)
+	if n := w.registersOf(bound(p).Constraint); n != longStores {
+		t.Errorf("%d registers", n)
+	}
+	copies("both again", 0, request(w.id, states, alice, bob), true)
+	must[api.RegisterReply](t)(w.steps(w.evidence(w.platform("one", attest.StatusUpToDate), app()), bound(p).Constraint, swap("store7", 2, 9)))
+	refused("both again, after a store has changed", request(w.id, states, alice, bob))
+}
+
+// A run that is cut off changes no register, and the same request finishes it.
+func TestLongListIsInterrupted(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	states, hash := longList(t, 1)
+	req := signed(t, w.id, 1, 1, &api.RegistersConfirmation{Constraint: constraint, Accept: hash})
+	req.States = states
+	w.store.before = func(e state.Entry) error {
+		if part, ok := e.(*state.StatesPart); ok && part.Place == 2 {
+			return ErrNoQuorum
+		}
+		return nil
+	}
+	if _, err := w.service.Operate(t.Context(), req); !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) || w.registersOf(constraint) != 0 {
+		t.Fatalf("%v, with %d registers", err, w.registersOf(constraint))
+	}
+	w.store.before = nil
+	for _, entries := range []uint64{longParts - 2 + 1, 0} { // the second time, the answer was lost
+		w.writes("the same request", entries, func() { must[api.AdminReply](t)(w.service.Operate(t.Context(), req)) })
+	}
+	if n := w.registersOf(constraint); n != longStores {
+		t.Errorf("%d registers", n)
+	}
+}
+
+// Something happens between the last part and the statement.
+func TestLongListIsOvertaken(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		meanwhile func(w *world)
+		says      string // empty: it is accepted
+		registers uint64
+	}{
+		"a store changes": {func(w *world) {
+			w.outcomes(w.evidence(w.platform("one", attest.StatusUpToDate), app()), swap("store7", 1, 9))
+		}, "holds another version", 1},
+		"other lists take its place": {func(w *world) {
+			for i := range byte(20) {
+				must[state.PartKept](w.t)(state.Commit[state.PartKept](w.t.Context(), w.store.Submit, &state.StatesPart{List: [32]byte{i + 1}, Data: []byte{1}}))
+			}
+		}, "", longStores},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w := newWorld(t)
+			states, hash := longList(t, 1)
+			req := signed(t, w.id, 1, 1, &api.RegistersConfirmation{Constraint: constraint, Accept: hash})
+			req.States = states
+			w.store.before = func(e state.Entry) error {
+				if _, ok := e.(*state.OperateStates); ok {
+					w.store.before = nil
+					c.meanwhile(w)
+				}
+				return nil
+			}
+			_, err := w.service.Operate(t.Context(), req)
+			if (err == nil) != (c.says == "") || err != nil && !strings.Contains(err.Error(), c.says) || w.registersOf(constraint) != c.registers {
+				t.Errorf("%v, with %d registers", err, w.registersOf(constraint))
+			}
+		})
+	}
+}
+
+// Nodes of release 0.5.0 would halt at a part.
+func TestLongListAtLevelTen(t *testing.T) {
+	t.Parallel()
+	w := newWorldAt(t, state.LevelLongLists-1)
+	states, hash := longList(t, 1)
+	req := signed(t, w.id, 1, 1, &api.RegistersConfirmation{Constraint: constraint, Accept: hash})
+	req.States = states
+	w.writes("a long list", 0, func() {
+		if _, err := w.service.Operate(t.Context(), req); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) || !strings.Contains(err.Error(), "update all nodes") {
+			t.Error(err)
+		}
+	})
+}
