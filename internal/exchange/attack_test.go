@@ -268,3 +268,23 @@ func TestUnreadAnswers(t *testing.T) {
 		}
 	})
 }
+
+// A server that reads nothing keeps no caller beyond the end of its context, whatever the size of the request.
+func TestDeafServer(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		for _, size := range []int{0, MaxBody} {
+			ours, theirs := net.Pipe()
+			b := &bench{T: t, pool: NewPool(func(context.Context, string, string) (net.Conn, error) { return ours, nil })}
+			for range 2 { // the first one writes, and the second waits for its turn
+				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+				begun := time.Now()
+				if got := b.ask(ctx, "/", strings.Repeat("x", size)); got != "error: "+context.DeadlineExceeded.Error() || time.Since(begun) != time.Second {
+					t.Errorf("%d bytes: %s after %v", size, got, time.Since(begun))
+				}
+				cancel()
+			}
+			theirs.Close()
+		}
+	})
+}

@@ -16,7 +16,6 @@ const (
 	pongTime   = 15 * time.Second // for the answer
 	restTime   = time.Minute      // without a request, after which a client hangs up
 	answerTime = 30 * time.Second // from the first byte of an answer to its last
-	inline     = 32 << 10         // bytes that a connection takes at once, unless its other end is stuck
 )
 
 var (
@@ -145,11 +144,7 @@ func (c *clientConn) send(ctx context.Context, frame []byte) ([]byte, error) {
 	c.spent = c.spent || id == 1<<32-1
 	c.mu.Unlock()
 	seal(frame, id)
-	if len(frame) <= inline {
-		c.write(frame)
-	} else {
-		go c.write(bytes.Clone(frame)) // the caller may have gone before it is written
-	}
+	go c.write(bytes.Clone(frame)) // a write of any size can hang, and the caller may have gone before it ends
 	select {
 	case <-w.done:
 		return w.answer, w.err

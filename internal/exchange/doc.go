@@ -1,5 +1,5 @@
 // Package exchange carries HTTP requests and their answers in frames, between programs of this project. A server and its clients spend
-// less on them than on HTTP/2: each message is written at once, and waits for no goroutine of its own.
+// less on them than on HTTP/2: each message is written at once, in one frame.
 //
 // A [Server] is an http.Server that also serves connections in frames, with the same handler. A [Pool] is their client. Both ends know
 // by other means that a connection is in frames; package ratls names a protocol in its handshake.

@@ -20,6 +20,7 @@ const (
 	dialTime = 30 * time.Second // that a connection may take which its callers wait for no more
 	slowDial = 5 * time.Second  // after which who comes next does not wait for it
 	tries    = 4                // connections on which a request is sent whose servers do not take it
+	maxKept  = 32 << 10         // bytes of a buffer that is used again
 )
 
 // Pool sends requests on connections in frames. Requests to one address share a connection, as far as MaxRequests goes. It is safe for
@@ -82,7 +83,7 @@ func (p *Pool) Do(r *http.Request, body []byte) (*http.Response, error) {
 		method = http.MethodGet
 	}
 	*frame = append(begin((*frame)[:0], kindRequest, r.Header, method, r.URL.RequestURI(), host), body...)
-	if len(*frame) <= inline {
+	if len(*frame) <= maxKept {
 		defer frames.Put(frame)
 	}
 	for range tries {
