@@ -1,0 +1,214 @@
+package mailbox_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/mail"
+	"github.com/claviger/claviger/enclave/mailbox"
+	"github.com/claviger/claviger/enclave/mailbox/wire"
+	"github.com/claviger/claviger/enclave/persist"
+)
+
+// TestNextAtSeveralInstances: workers of all instances share the letters that wait. No letter is in two hands, nor two of one sender.
+func TestNextAtSeveralInstances(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		branches := newBranches(t, 2, nil)
+		const senders, letters = 4, 6
+		people := make([]*person, senders)
+		for i := range people {
+			people[i] = branches[0].person()
+			for n := range letters {
+				people[i].at(branches[n%2]).send("later", fmt.Sprint(n))
+			}
+		}
+		var mu sync.Mutex
+		inHand, left := map[mail.SenderKey]bool{}, senders*letters
+		ctx, done := context.WithCancel(t.Context())
+		defer done()
+		var working sync.WaitGroup
+		for i := range 6 {
+			b := branches[i%2]
+			working.Go(func() {
+				for {
+					l, err := b.Next(ctx)
+					if err != nil {
+						return
+					}
+					mu.Lock()
+					if inHand[l.Sender] {
+						t.Errorf("letter %s is handed out beside another one of its sender", l.Body)
+					}
+					inHand[l.Sender] = true
+					mu.Unlock()
+					time.Sleep(rand.N(20 * time.Second)) // longer than it takes to give up somebody who is silent
+					mu.Lock()
+					inHand[l.Sender] = false
+					back := rand.IntN(4) == 0
+					mu.Unlock()
+					if back {
+						l.GiveBack()
+						continue
+					}
+					if err := l.Acknowledge(ctx, func(tx *mailbox.Tx) error { return note(ctx, tx, l) }); err != nil {
+						t.Error(err)
+					}
+					mu.Lock()
+					if left--; left == 0 {
+						done()
+					}
+					mu.Unlock()
+				}
+			})
+		}
+		working.Wait()
+		for _, p := range people {
+			if got := branches[1].text(p); got != "0 1 2 3 4 5 " {
+				t.Errorf("letters have acted as %q", got)
+			}
+		}
+		for _, b := range branches {
+			b.Close()
+		}
+		if err := branches[0].store.View(t.Context(), func(tx *persist.Tx) error {
+			for _, prefix := range []string{"mailbox/hand/", "mailbox/box/", "mailbox/wait/"} {
+				for key := range tx.Keys([]byte(prefix)) {
+					t.Errorf("%q is left", key)
+				}
+			}
+			return nil
+		}); err != nil {
+			t.Fatal(err)
+		}
+	})
+}
+
+// TestInstanceIsGone: the letters of an instance that gives no sign of life go to another one. If it was only cut off, it cannot act on them.
+func TestInstanceIsGone(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		branches := newBranches(t, 2, nil)
+		a, b := branches[0], branches[1]
+		ada := a.person()
+		ada.send("later", "1")
+		ada.send("later", "2")
+		lost := a.next()
+		a.line.cut.Store(true)
+		start := time.Now()
+		l := b.next()
+		if took := time.Since(start); string(l.Body) != "1" || took > 15*time.Second {
+			t.Errorf("after %v: %q", took, l.Body)
+		}
+		a.line.cut.Store(false)
+		act := func(tx *mailbox.Tx) error { return tx.Answer(lost, []byte("from who was cut off")) }
+		if err := lost.Acknowledge(t.Context(), act); !errors.Is(err, mailbox.ErrDone) {
+			t.Errorf("an instance acts on a letter that another one has: %v", err)
+		}
+		if err := l.Acknowledge(t.Context(), func(tx *mailbox.Tx) error { return tx.Answer(l, []byte("done")) }); err != nil {
+			t.Error(err)
+		}
+		if l := a.next(); string(l.Body) != "2" {
+			t.Errorf("%q", l.Body)
+		}
+		if reply := ada.poll(wire.Poll{}); bodies(reply.Posts) != "done" {
+			t.Errorf("%+v", reply)
+		}
+		// Who ends in good order keeps nobody waiting.
+		start = time.Now()
+		a.Close()
+		if l, took := b.next(), time.Since(start); string(l.Body) != "2" || took > time.Second {
+			t.Errorf("after %v: %q", took, l.Body)
+		}
+	})
+}
+
+// TestGoneWhileBusy: letters of an instance that is gone do not wait until the others have nothing to do, nor until one of them waits for long.
+func TestGoneWhileBusy(t *testing.T) {
+	t.Parallel()
+	for name, work := range map[string]func(b *branch) *mailbox.Letter{
+		"busy with letters of strangers": func(b *branch) *mailbox.Letter {
+			l := b.next()
+			time.Sleep(3300 * time.Millisecond)
+			return l
+		},
+		"asks now and then": func(b *branch) *mailbox.Letter {
+			ctx, cancel := context.WithTimeout(b.t.Context(), time.Second/10)
+			defer cancel()
+			l, _ := b.Next(ctx)
+			time.Sleep(3300 * time.Millisecond)
+			return l
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				branches := newBranches(t, 2, nil)
+				a, b := branches[0], branches[1]
+				a.person().send("later", "ada's")
+				a.next()
+				a.line.cut.Store(true)
+				for range 10 {
+					if strings.HasPrefix(name, "busy") {
+						b.person().send("later", "a stranger's")
+						b.person().send("later", "a stranger's")
+					}
+					if l := work(b); l != nil && string(l.Body) == "ada's" {
+						return
+					} else if l != nil {
+						if err := l.Acknowledge(t.Context(), nil); err != nil {
+							t.Error(err)
+						}
+					}
+				}
+				t.Errorf("after 33 s nobody has the letter of an instance that is gone")
+			})
+		})
+	}
+}
+
+// TestNextWhereNothingCanBeWritten: a database without room can be read. Next asks it once in a second, and gets the letter when there is room.
+func TestNextWhereNothingCanBeWritten(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		b := newBranches(t, 1, nil)[0]
+		b.person().send("later", "x")
+		b.line.full.Store(5)
+		start := time.Now()
+		if l, took := b.next(), time.Since(start); string(l.Body) != "x" || took < 5*time.Second || took > 10*time.Second {
+			t.Errorf("after %v: %q", took, l.Body)
+		}
+	})
+}
+
+// TestNextBehindALongTransaction: an instance that had to wait for its store before it got a letter still gives signs of life, and keeps the letter.
+func TestNextBehindALongTransaction(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		branches := newBranches(t, 2, nil)
+		a, b := branches[0], branches[1]
+		a.person().send("later", "x")
+		go func() {
+			if err := a.store.Update(t.Context(), func(*persist.Tx) error { time.Sleep(3500 * time.Millisecond); return nil }); err != nil {
+				t.Error(err)
+			}
+		}()
+		synctest.Wait()
+		l := a.next()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if _, err := b.Next(ctx); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("another instance gets the letter, too: %v", err)
+		}
+		if err := l.Acknowledge(t.Context(), nil); err != nil {
+			t.Error(err)
+		}
+	})
+}

@@ -1,0 +1,191 @@
+package mailbox_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/mailbox"
+	"github.com/claviger/claviger/enclave/mailbox/wire"
+	"github.com/claviger/claviger/enclave/persist"
+)
+
+// TestRefusedHereTakenThere: while one instance refuses a letter, another one takes it. Its sender is not told that nothing has happened.
+func TestRefusedHereTakenThere(t *testing.T) {
+	t.Parallel()
+	first, taken := true, make(chan struct{})
+	refusing := make(chan struct{})
+	branches := newBranches(t, 2, func(c *mailbox.Config) {
+		c.Topics["moody"] = mailbox.Topic{Stream: func(_ context.Context, _ *mailbox.Letter, in io.Reader) (mailbox.Outcome, error) {
+			if first {
+				first = false
+				close(refusing)
+				<-taken
+				return mailbox.Outcome{}, &mailbox.Refusal{Text: "no"}
+			}
+			return mailbox.Outcome{}, nil
+		}}
+	})
+	p := branches[0].person()
+	h := p.next("moody")
+	replies := make(chan *wire.Reply)
+	go func() { replies <- p.deliver(h, "x") }()
+	<-refusing
+	q := *p
+	if reply := q.at(branches[1]).deliver(h, "x"); reply.Code != wire.OK {
+		t.Errorf("the second delivery: %+v", reply)
+	}
+	close(taken)
+	if reply := <-replies; reply.Code != wire.Duplicate || reply.LastID != wire.ID(h.ID) || reply.LastVoid {
+		t.Errorf("the first delivery: %+v", reply)
+	}
+}
+
+// TestRefusalIsNotNoted: a letter is refused, and by then the store has no room to note that, or has forgotten that another instance took the letter.
+// Its sender is not told that nothing has happened, nor that nothing will.
+func TestRefusalIsNotNoted(t *testing.T) {
+	t.Parallel()
+	for name, forgotten := range map[string]bool{"no room": false, "forgotten": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			now, first := time.Unix(1_800_000_000, 0), true
+			refusing, refuse := make(chan struct{}), make(chan struct{})
+			branches := newBranches(t, 2, func(c *mailbox.Config) {
+				c.Limits.Remembered = 1
+				c.Clock = func() time.Time { return now }
+				c.Topics["moody"] = mailbox.Topic{Stream: func(context.Context, *mailbox.Letter, io.Reader) (o mailbox.Outcome, err error) {
+					if first {
+						first = false
+						close(refusing)
+						<-refuse
+						err = &mailbox.Refusal{Text: "no"}
+					}
+					return o, err
+				}}
+			})
+			p := branches[0].person()
+			h := p.next("moody")
+			replies := make(chan *wire.Reply)
+			go func() { replies <- p.deliver(h, "x") }()
+			<-refusing
+			there := branches[1]
+			if forgotten {
+				q := *p
+				if reply := q.at(there).deliver(h, "x"); reply.Code != wire.OK {
+					t.Errorf("the second delivery: %+v", reply)
+				}
+				now = now.AddDate(0, 0, 9)
+				there.now = now
+			}
+			there.person().send("moody", "a stranger's")
+			close(refuse)
+			if reply := <-replies; reply.Code != wire.Unknown {
+				t.Errorf("the first delivery: %+v", reply)
+			}
+		})
+	}
+}
+
+// TestOvertaken: when another instance commits first, what acts in the transaction runs again. A stream cannot be read again, and is not.
+func TestOvertaken(t *testing.T) {
+	t.Parallel()
+	var b *branch
+	runs, reads := 0, 0
+	overtake := func(tx *mailbox.Tx, l *mailbox.Letter) error {
+		if runs++; runs%2 == 1 {
+			if err := b.store.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put([]byte("other"), []byte{byte(runs)}) }); err != nil {
+				return err
+			}
+		}
+		return errors.Join(note(t.Context(), tx, l), tx.Answer(l, fmt.Append(nil, "run ", runs)))
+	}
+	branches := newBranches(t, 2, func(c *mailbox.Config) {
+		c.Topics["handled"] = mailbox.Topic{Handle: func(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error { return overtake(tx, l) }}
+		c.Topics["streamed"] = mailbox.Topic{Stream: func(_ context.Context, l *mailbox.Letter, in io.Reader) (mailbox.Outcome, error) {
+			reads++
+			body, err := io.ReadAll(in)
+			l.Body = body
+			return mailbox.Outcome{Commit: func(tx *mailbox.Tx) error { return overtake(tx, l) }}, err
+		}}
+	})
+	b = branches[1]
+	p := branches[0].person()
+	for i, topic := range []string{"handled", "streamed"} {
+		if reply := p.send(topic, topic); runs != 2*(i+1) || bodies(reply.Posts) != fmt.Sprint("run ", runs) {
+			t.Errorf("%s: %d runs, %+v", topic, runs, reply.Posts)
+		}
+	}
+	if got := b.text(p); got != "handled streamed " || reads != 1 {
+		t.Errorf("%q, after reading the stream %d times", got, reads)
+	}
+}
+
+// TestRunAgainBeside: a run that was overtaken has changed something elsewhere, and the next one refuses the letter. Its sender is not told that
+// nothing has happened.
+func TestRunAgainBeside(t *testing.T) {
+	t.Parallel()
+	var b *branch
+	changes := uint64(0)
+	branches := newBranches(t, 2, func(c *mailbox.Config) {
+		c.Beside = func() uint64 { return changes }
+		c.Topics["last chair"] = mailbox.Topic{Handle: func(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error {
+			if sold, err := tx.Has([]byte("sold")); err != nil || sold {
+				return errors.Join(err, &mailbox.Refusal{Text: "sold out"})
+			}
+			if string(l.Body) == "paid" {
+				changes++
+			}
+			if err := b.store.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put([]byte("sold"), nil) }); err != nil {
+				return err
+			}
+			return tx.Put([]byte("sold"), l.Body)
+		}}
+	})
+	b = branches[1]
+	for body, want := range map[string]wire.Code{"paid": wire.Unknown, "not paid": wire.Refused} {
+		p := branches[0].person()
+		if reply := p.deliver(p.next("last chair"), body); reply.Code != want || !reply.LastVoid {
+			t.Errorf("%s: %+v", body, reply)
+		}
+		if err := b.store.Update(t.Context(), func(tx *persist.Tx) error { return tx.Delete([]byte("sold")) }); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// TestOthersChangeBeside: what others have changed elsewhere, while the letter waited for its turn, is not from an earlier run.
+func TestOthersChangeBeside(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var changes atomic.Uint64
+		var b *branch
+		branches := newBranches(t, 2, func(c *mailbox.Config) {
+			c.Beside = changes.Load
+			c.Topics["last chair"] = mailbox.Topic{Handle: func(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error {
+				if sold, err := tx.Has([]byte("sold")); err != nil || sold {
+					return errors.Join(err, &mailbox.Refusal{Text: "sold out"})
+				}
+				return b.store.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put([]byte("sold"), nil) })
+			}}
+		})
+		a, replies := branches[0], make(chan *wire.Reply, 1)
+		b = branches[1]
+		p := a.person()
+		if err := a.store.Update(t.Context(), func(*persist.Tx) error {
+			go func() { replies <- p.deliver(p.next("last chair"), "x") }()
+			synctest.Wait()
+			changes.Add(1)
+			return nil
+		}); err != nil {
+			t.Fatal(err)
+		}
+		if reply := <-replies; reply.Code != wire.Refused {
+			t.Errorf("%+v", reply)
+		}
+	})
+}
