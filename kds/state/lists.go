@@ -28,8 +28,9 @@ const (
 	// maxLists is how many lists the state keeps. The one that has had no part for the longest time gives way.
 	maxLists = 8
 	maxParts = (api.MaxLongStates + MaxPart - 1) / MaxPart // of a list
-	// maxListsSize bounds the encoded lists in bytes.
-	maxListsSize = maxLists*(maxParts*(MaxPart+8)+64) + 8
+	// Bounds of one encoded list and of all, in bytes.
+	maxListSize  = maxParts*(MaxPart+8) + 64
+	maxListsSize = maxLists * maxListSize
 )
 
 // list is what has arrived of a list of accepted states.
@@ -65,6 +66,15 @@ func (d *data) statesPart(e *StatesPart) (any, error) {
 	}
 	d.lists = keepLast(maxLists, d.lists.without(e.List), list{Hash: e.List, Parts: parts})
 	return PartKept{}, nil
+}
+
+// keptLists returns the lists that a snapshot has room for. The largest snapshot has room for one. The others borrow that of the registers beyond
+// MaxRegisters, as long as there are none.
+func (d *data) keptLists() lists {
+	if len(d.lists) > 1 && d.registers.cells.count > MaxRegisters {
+		return keepLast(1, d.lists)
+	}
+	return d.lists
 }
 
 func (l lists) parts(hash [32]byte) [][]byte {

@@ -125,6 +125,14 @@ func TestListsAreBounded(t *testing.T) {
 	if len(full) != maxLists {
 		t.Errorf("%d lists are kept", len(full))
 	}
+	if borrowed := maxListsSize - maxListSize; borrowed > (mostRegisters-MaxRegisters)*cellBytes {
+		t.Errorf("lists borrow %d bytes that registers do not have", borrowed)
+	}
+	crowded := &Machine{level: m.level, d: m.d}
+	crowded.d.registers.cells.count = MaxRegisters + 1
+	if accept(t, crowded, put(1)); len(crowded.d.lists) != 1 || crowded.d.lists[0].Hash != full[maxLists-1].Hash {
+		t.Errorf("%d lists are kept where registers need the room", len(crowded.d.lists))
+	}
 	for name, e := range map[string]*StatesPart{
 		"no hash": {Data: data}, "no data": {List: [32]byte{1}}, "too long": {List: [32]byte{1}, Data: append(data, 0)},
 		"too many": {List: [32]byte{1}, Place: maxParts, Data: data},

@@ -267,6 +267,7 @@ func (m *Machine) Apply(index uint64, entry []byte) (result any) {
 	case err != nil:
 		return &Rejected{err}
 	}
+	m.d.lists = m.d.keptLists()
 	m.follow(before.log, out)
 	return out
 }

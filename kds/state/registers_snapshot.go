@@ -289,6 +289,9 @@ func parseRegisters(src *source, level uint64) (*data, error) {
 		return nil, err
 	}
 	d.quotas, d.lists = q, orNil(l)
+	if len(d.keptLists()) != len(l) {
+		return nil, ErrFull
+	}
 	said, err := s.encoded(&q, l)
 	if err != nil {
 		return nil, err

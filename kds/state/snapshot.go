@@ -13,7 +13,7 @@ import (
 // Bounds in bytes: of the snapshot of a cluster, and of any, also of one whose
 // recovery has received a part of such a snapshot.
 const (
-	largestState    = largestKept + maxListsSize
+	largestState    = largestKept + maxListSize // see keptLists
 	largestSnapshot = largestState + 2*MaxEntry
 
 	largestKept     = largestGoverned + keptRoom + maxRegisterBytes + 1<<10     // below LevelLongLists
