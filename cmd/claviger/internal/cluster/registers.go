@@ -142,9 +142,14 @@ func (f *registersFlags) acceptBackup(cmd *cobra.Command, s *cli.Streams) error 
 	if id, governed := c.Governed(); governed {
 		return cli.Usagef("its registers are for the approvers of a policy: claviger policy registers %x --accept-all %s", id, f.acceptAll)
 	}
+	begun, err := f.begunLists(s)
+	if err != nil {
+		return err
+	}
+	AllowForStores(cmd, &f.cluster, m)
 	var a *Acceptance
 	err = f.cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) (err error) {
-		a, err = AcceptAll(ctx, v, m)
+		a, err = AcceptAll(ctx, v, m, begun...)
 		return err
 	})
 	if err != nil {
@@ -154,6 +159,26 @@ func (f *registersFlags) acceptBackup(cmd *cobra.Command, s *cli.Streams) error 
 	return f.run(cmd, s, func(api.Cluster, *api.Manifest) (api.AdminBody, []string, error) {
 		return &api.RegistersConfirmation{Constraint: c.String(), Accept: a.Hash}, append([]string{"for the registers of " + c.String()}, a.Says...), nil
 	})
+}
+
+// begunLists returns the hashes of the lists that the statements of --with accept.
+func (f *registersFlags) begunLists(s *cli.Streams) (hashes []api.ID, err error) {
+	signed, err := f.others(s)
+	if err != nil {
+		return nil, err
+	}
+	for _, theirs := range signed {
+		st, err := api.ParseAdmin(theirs.Statement)
+		if err != nil {
+			continue // gather says so
+		}
+		if body, err := st.Open(); err == nil {
+			if c, ok := body.(*api.RegistersConfirmation); ok {
+				hashes = append(hashes, c.Accept)
+			}
+		}
+	}
+	return hashes, nil
 }
 
 func (f *registersFlags) signs() bool { return f.confirm || f.accept.Given() }

@@ -37,7 +37,8 @@ type statementFlags struct {
 	cluster    connect.Flags
 	keys, with []string
 	out        string
-	states     []byte // beside the statement: see api.EncodeStates
+	states     []byte             // beside the statement: see api.EncodeStates
+	theirs     []api.AdminRequest // of --with, once they are read
 }
 
 func (f *statementFlags) register(s *cli.Streams, flags *pflag.FlagSet) {
@@ -147,11 +148,12 @@ func (f *statementFlags) sign(ctx context.Context, s *cli.Streams, c *client.Cli
 // gather adds the signatures of --with and --key. One that is not good is an error: it would be missed at the worst time.
 func (f *statementFlags) gather(s *cli.Streams, ch *change) error {
 	signed := ceremony.Signatures{Operators: ch.operators, Message: ch.request.Statement}
+	others, err := f.others(s)
+	if err != nil {
+		return err
+	}
 	for i, name := range f.with {
-		theirs, err := readSignatures(s, name)
-		if err != nil {
-			return err
-		}
+		theirs := others[i]
 		if i == 0 && bytes.Equal(theirs.Statement, ch.whole) {
 			signed.Message, ch.request.Statement, ch.request.Recipients = ch.whole, ch.whole, nil
 		}
@@ -175,13 +177,25 @@ func (f *statementFlags) gather(s *cli.Streams, ch *change) error {
 	return nil
 }
 
+// others returns what the files of --with hold. Each is read once, because it may be a pipe.
+func (f *statementFlags) others(s *cli.Streams) ([]api.AdminRequest, error) {
+	for _, name := range f.with[len(f.theirs):] {
+		r, err := readSignatures(s, name)
+		if err != nil {
+			return nil, err
+		}
+		f.theirs = append(f.theirs, r)
+	}
+	return f.theirs, nil
+}
+
 // readSignatures reads a file that --out wrote.
 func readSignatures(s *cli.Streams, name string) (r api.AdminRequest, err error) {
-	raw, err := s.ReadText(name, api.MaxAdminBody)
+	raw, err := s.ReadText(name, api.MaxLongListBody)
 	if err != nil {
 		return r, err
 	}
-	if err := api.DecodeJSON(raw, api.MaxAdminBody, &r); err != nil {
+	if err := api.DecodeJSON(raw, api.MaxLongListBody, &r); err != nil {
 		return r, fmt.Errorf("%s: %w: %w", name, errStatement, err)
 	}
 	return r, nil

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
@@ -29,7 +30,14 @@ type Behind struct {
 }
 
 // asksAtOnce is how many registers are asked for at a time.
-const asksAtOnce = 16
+const asksAtOnce = 64
+
+// AllowForStores makes the default of --timeout longer: the cluster is asked about each store of a backup.
+func AllowForStores(cmd *cobra.Command, f *connect.Flags, m *backup.Manifest) {
+	if !cmd.Flags().Changed("timeout") {
+		f.Timeout += time.Duration(len(m.Stores)/100) * time.Second
+	}
+}
 
 // Compare wants the signature of the enclave that made a backup, and returns the stores that have changed since, in the order of their registers.
 func Compare(ctx context.Context, v *connect.View, m *backup.Manifest) ([]Behind, error) {
@@ -86,8 +94,8 @@ type Acceptance struct {
 	Says   []string
 }
 
-// AcceptAll makes a list of the states that registers have to take after a backup was restored.
-func AcceptAll(ctx context.Context, v *connect.View, m *backup.Manifest) (*Acceptance, error) {
+// AcceptAll makes a list of the states that registers have to take after a backup was restored. Begun are the hashes of lists that others have signed for.
+func AcceptAll(ctx context.Context, v *connect.View, m *backup.Manifest, begun ...api.ID) (*Acceptance, error) {
 	if v.Now.Level < state.LevelQuotas {
 		return nil, cli.Usagef("the cluster is at feature level %d, and accepts one store at a time with --name and --accept. From level %d on, after an update of all nodes, --accept-all is for all stores",
 			v.Now.Level, state.LevelQuotas)
@@ -99,12 +107,34 @@ func AcceptAll(ctx context.Context, v *connect.View, m *backup.Manifest) (*Accep
 	if len(behind) == 0 {
 		return nil, cli.Usagef("no store has changed since this backup, or all are accepted, so there is nothing to accept: start %s", m.What())
 	}
-	return accepting(m, behind)
+	return acceptingAt(v.Now.Level, m, behind, begun)
 }
 
-// accepting makes the list of the first stores, as many as one statement takes.
-func accepting(m *backup.Manifest, behind []Behind) (a *Acceptance, err error) {
-	taken := behind[:min(len(behind), api.MaxAcceptedStates)]
+// acceptingAt makes the longest list that a feature level takes. But people may have begun to sign a short one, before an update of the cluster or
+// with an older command. Then they finish that one.
+func acceptingAt(level uint64, m *backup.Manifest, behind []Behind, begun []api.ID) (*Acceptance, error) {
+	short, err := accepting(m, behind, api.MaxAcceptedStates)
+	if err != nil || len(behind) <= api.MaxAcceptedStates {
+		return short, err
+	}
+	if level < state.LevelLongLists {
+		short.Says = append(short.Says, fmt.Sprintf("the cluster is at feature level %d. From level %d on, after an update of all nodes, one statement accepts all stores",
+			level, state.LevelLongLists))
+		return short, nil
+	}
+	long, err := accepting(m, behind, api.MaxLongList)
+	if err == nil && slices.Contains(begun, short.Hash) && !slices.Contains(begun, long.Hash) {
+		return short, nil
+	}
+	return long, err
+}
+
+// sumFrom is the number of stores from which the beginning of a list has left the screen at its end.
+const sumFrom = 20
+
+// accepting makes the list of the first stores, up to so many.
+func accepting(m *backup.Manifest, behind []Behind, most int) (a *Acceptance, err error) {
+	taken := behind[:min(len(behind), most)]
 	more, others := len(behind)-len(taken), ": the others have not changed since"
 	if len(taken) == len(m.Stores) || more > 0 {
 		others = ""
@@ -114,9 +144,14 @@ func accepting(m *backup.Manifest, behind []Behind) (a *Acceptance, err error) {
 		"ALL that was stored there after the backup is lost for good, also what was stored in the restored data since:",
 	}}
 	list := make([]api.AcceptedState, len(taken))
+	var lost uint64
 	for i, b := range taken {
+		lost += b.Lost
 		list[i] = api.AcceptedState{Register: api.RegisterName(b.Register), State: b.state, Version: b.Version}
 		a.Says = append(a.Says, b.Register+" "+b.gives())
+	}
+	if len(taken) >= sumFrom {
+		a.Says = append(a.Says, fmt.Sprintf("in all, %d stores go back to %s, and %d changes are lost for good", len(taken), m.Moment.Format(time.RFC3339), lost))
 	}
 	if more > 0 {
 		a.Says = append(a.Says, fmt.Sprintf("%d stores are left: give the same command again after this one", more))

@@ -7,9 +7,10 @@ import (
 
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/state"
 )
 
-// A backup has more stores than one statement takes. The same command, given again, accepts the others.
+// A backup has more stores than one statement takes at level 10. The same command, given again, accepts the others.
 func TestBackupsThatNeedSeveralStatements(t *testing.T) {
 	t.Parallel()
 	const stores = 2*api.MaxAcceptedStates + 3
@@ -29,7 +30,7 @@ func TestBackupsThatNeedSeveralStatements(t *testing.T) {
 			}
 			break
 		}
-		a, err := accepting(m, behind)
+		a, err := acceptingAt(state.LevelQuotas, m, behind, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -76,5 +77,34 @@ func TestRegistersBehindABackup(t *testing.T) {
 	}
 	if behind := changed([]backup.Store{{Name: "without"}}, make([]api.RegisterCount, 1), true); len(behind) != 0 {
 		t.Errorf("a store without a register: %+v", behind)
+	}
+}
+
+// From level 11 on, one statement takes all stores. A short list that people have begun to sign is finished all the same.
+func TestOneStatementForAllStores(t *testing.T) {
+	t.Parallel()
+	m := &backup.Manifest{Stores: make([]backup.Store, 3000)}
+	behind := make([]Behind, len(m.Stores))
+	for i := range behind {
+		behind[i] = Behind{Register: fmt.Sprint("functions/store/", i), Version: 7, Lost: 2, state: api.ID{1}}
+	}
+	accepts := func(level uint64, want int, last string, begun ...api.ID) api.ID {
+		t.Helper()
+		a, err := acceptingAt(level, m, behind, begun)
+		if err != nil {
+			t.Fatal(err)
+		}
+		list, err := api.OpenStates(a.States, a.Hash)
+		if err != nil || len(list) != want || len(a.Says) < want || !strings.Contains(a.Says[len(a.Says)-1], last) {
+			t.Errorf("level %d: %d stores, want %d, %v: %s", level, len(list), want, err, a.Says[len(a.Says)-1])
+		}
+		return a.Hash
+	}
+	short := accepts(state.LevelQuotas, api.MaxAcceptedStates, "From level 11 on, after an update of all nodes")
+	long := accepts(state.LevelLongLists, 3000, "6000 changes are lost for good", api.ID{9})
+	accepts(state.LevelLongLists, api.MaxAcceptedStates, "2488 stores are left", short)
+	accepts(state.LevelLongLists, 3000, "in all, 3000 stores", short, long)
+	if api.MaxLongList < backup.MaxStores {
+		t.Errorf("a backup has up to %d stores, and a list %d", backup.MaxStores, api.MaxLongList)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -91,6 +92,7 @@ func (f *StepFlags) acceptBackup(cmd *cobra.Command, s *cli.Streams, which, file
 	if err != nil {
 		return err
 	}
+	clustercmd.AllowForStores(cmd, &f.cluster, m)
 	return f.Run(cmd, s, func(ctx context.Context, v *connect.View) (*govern.Statement, []string, error) {
 		p, err := v.Client.Policy(ctx, which)
 		if err != nil {
@@ -99,15 +101,20 @@ func (f *StepFlags) acceptBackup(cmd *cobra.Command, s *cli.Streams, which, file
 		if m.Constraint != "POLICY:"+p.ID.String() {
 			return nil, nil, cli.Usagef("%s is a backup of %s, whose data belongs to %s and not to policy %s", file, m.What(), m.Constraint, p.Name)
 		}
-		a, err := clustercmd.AcceptAll(ctx, v, m)
+		var waiting []*govern.Statement
+		var begun []api.ID
+		for _, open := range p.Open {
+			if st, err := govern.Parse([]byte(open.Statement)); err == nil && st.AcceptsMany() && !st.Expired(f.cluster.Now()) {
+				waiting, begun = append(waiting, st), append(begun, st.Accept)
+			}
+		}
+		a, err := clustercmd.AcceptAll(ctx, v, m, begun...)
 		if err != nil {
 			return nil, nil, err
 		}
 		f.states = a.States
-		for _, open := range p.Open {
-			if st, err := govern.Parse([]byte(open.Statement)); err == nil && st.AcceptsMany() && st.Accept == a.Hash && !st.Expired(f.cluster.Now()) {
-				return st, a.Says, nil
-			}
+		if at := slices.Index(begun, a.Hash); at >= 0 {
+			return waiting[at], a.Says, nil
 		}
 		st, err := f.Following(govern.ConfirmRegisters, &p)
 		if err != nil {
@@ -119,7 +126,7 @@ func (f *StepFlags) acceptBackup(cmd *cobra.Command, s *cli.Streams, which, file
 }
 
 // addStates brings the list of a backup to a statement that accepts it and was signed elsewhere. It returns what people have accepted.
-func (f *StepFlags) addStates(ctx context.Context, st *govern.Statement, file string) ([]string, error) {
+func (f *StepFlags) addStates(cmd *cobra.Command, st *govern.Statement, file string) ([]string, error) {
 	switch {
 	case !st.AcceptsMany():
 		return nil, cli.Usagef("--accept-all is for a statement that accepts a backup, and this one does not")
@@ -130,9 +137,10 @@ func (f *StepFlags) addStates(ctx context.Context, st *govern.Statement, file st
 	if err != nil {
 		return nil, err
 	}
+	clustercmd.AllowForStores(cmd, &f.cluster, m)
 	var a *clustercmd.Acceptance
-	err = f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
-		a, err = clustercmd.AcceptAll(ctx, v, m)
+	err = f.cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) (err error) {
+		a, err = clustercmd.AcceptAll(ctx, v, m, st.Accept)
 		return err
 	})
 	switch {

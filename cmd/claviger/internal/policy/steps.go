@@ -265,7 +265,7 @@ counts is the signatures.`,
 			}
 			says := ExplainStep(st, nil)
 			if st.AcceptsMany() || acceptAll != "" {
-				if says, err = f.addStates(cmd.Context(), st, acceptAll); err != nil {
+				if says, err = f.addStates(cmd, st, acceptAll); err != nil {
 					return err
 				}
 			}
