@@ -30,7 +30,7 @@ export interface Post {
 	done: () => Promise<void>;
 }
 
-const attempts = 4, pollSeconds = 40;
+const attempts = 4, pollSeconds = 40, daySeconds = 86_400;
 
 /** The age in milliseconds at which evidence is asked for anew: what is known of a machine may change. */
 const renewAfter = 3_600_000;
@@ -40,7 +40,7 @@ const info = { letter: 'claviger/mailbox/letter/v1', poll: 'claviger/mailbox/pol
 /** The members of the messages in letters and answers; enclave/DESIGN.md has them all. */
 const front = { had: 1, hadID: 2, at: 3 };
 const poll = { after: 1, afterID: 2, wait: 3, topic: 4, seen: 5, giveUp: 6 };
-const reply = { code: 1, detail: 2, last: 3, lastID: 4, posts: 5, dropped: 6, droppedID: 7, forgotten: 9, idle: 10 };
+const reply = { code: 1, detail: 2, last: 3, lastID: 4, posts: 5, dropped: 6, droppedID: 7, lastVoid: 8, forgotten: 9, idle: 10 };
 const one = { number: 1, id: 2, topic: 3, answers: 4, posted: 5, body: 6 };
 
 type Message = Map<number, Value>;
@@ -141,9 +141,8 @@ export class App {
 		const { topics } = this.#history, before = await this.#last(topic, signal), id = randomID();
 		named(toHex(id));
 		const next: Place = { sequence: (before?.sequence ?? 0) + 1, id, previous: before?.id ?? noID, at: this.#seconds(), open: true };
-		const remember = (place: Place | undefined) => {
-			if (place === undefined) topics.delete(topic);
-			else topics.set(topic, place);
+		const remember = (place: Place) => {
+			topics.set(topic, place);
 			return this.#history.save();
 		};
 		await remember(next).catch((e: unknown) => {
@@ -152,14 +151,19 @@ export class App {
 			throw e;
 		});
 		const answer = await this.#exchange('deliver', info.letter, { topic, ...next }, () => concat(this.#front(), body), signal);
-		const code = text(answer.get(reply.code)), taken = code === '' || code === 'duplicate', placed = isLast(answer, next);
+		const code = text(answer.get(reply.code)), placed = isLast(answer, next);
+		// Whatever the code: the host may show the refusal of a second delivery, by another build.
+		const taken = placed && answer.get(reply.lastVoid) !== true;
 		if (code === 'unknown') throw refusal(answer);
 		if ((code === 'gap' || code === 'forked') && this.#isForgotten(topic, before, answer)) return this.#deliver(topic, body, signal, named);
-		if (code === 'gap' || code === 'forked' || taken && !placed) throw misplaced(answer, next);
-		if (!taken && !placed && !free.includes(code)) throw new AppError('unknown', `${text(answer.get(reply.detail))}: the app could not note that, so its host may deliver the letter later`);
+		if (code === 'gap' || code === 'forked' || !placed && (code === '' || code === 'duplicate')) throw misplaced(answer, next);
+		if (!placed) {
+			const cause = refusal(answer);
+			throw new AppError('unknown', `${cause.message}: the app has not noted that, so its host may deliver the letter later`, { cause });
+		}
 		if (taken) this.#arrived(answer);
 		else this.#history.hungUp(toHex(id)); // there will be no answer
-		await remember(placed ? { ...next, open: false } : before);
+		await remember({ ...next, open: false });
 		if (!taken) throw refusal(answer);
 	}
 
@@ -171,9 +175,12 @@ export class App {
 			return typeof sequence === 'number' && id instanceof Uint8Array ? { sequence, id: new Uint8Array(id), previous: noID, at: this.#seconds(), open: false } : undefined;
 		}
 		if (last?.open !== true) return last;
-		const letter = new Map<number, Value>([[1, last.sequence], [2, last.id], [3, last.previous], [4, last.at]]);
+		const now = this.#seconds(), at = last.at > now + daySeconds ? now : last.at; // the clock was wrong, and the enclave takes nothing of that day
+		const letter = new Map<number, Value>([[1, last.sequence], [2, last.id], [3, last.previous], [4, at]]);
 		const answer = await this.#ask([...question, [poll.giveUp, letter]], signal);
-		if (!answer.has(reply.last) && this.#mayForget(answer, last.at)) return undefined;
+		// A first letter of a day that the enclave has forgotten is never taken, and nothing was confirmed that a rollback could hide.
+		const tooOld = last.sequence === 1 && last.at < Number(answer.get(reply.forgotten) ?? 0);
+		if (!answer.has(reply.last) && (tooOld || this.#mayForget(answer, last.at))) return undefined;
 		if (!isLast(answer, last)) throw misplaced(answer, last);
 		return { ...last, open: false };
 	}
@@ -305,9 +312,6 @@ export class App {
 		this.#provedAt = performance.now();
 	}
 }
-
-/** Refusals after which the number of a letter is free. After all others the enclave notes that the letter never happens, if it has room. */
-const free = ['topic', 'sender', 'clock'];
 
 const randomID = () => crypto.getRandomValues(new Uint8Array(16));
 

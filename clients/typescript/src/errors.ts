@@ -49,10 +49,11 @@ export class AppError extends Error {
 	override name = 'AppError';
 
 	constructor(
-		/** Such as refused, topic, too_large, unknown (it may have been taken) and rolled_back. */
+		/** Such as refused, topic, too_large, unknown (it may have been taken; a refusal that the app has not noted is its cause) and rolled_back. */
 		readonly code: string,
 		message: string,
+		options?: ErrorOptions,
 	) {
-		super(`${code}: ${message}`);
+		super(`${code}: ${message}`, options);
 	}
 }

@@ -39,7 +39,16 @@ export async function run({ policy: fixed, vectors }: Setting, site: string): Pr
 	check('at once', many.every((b, i) => text(b) === `call ${i}`), many.map(text));
 	await refused('a refusal', 'refused', app.call('deny', ''));
 	check('after a refusal', text(await app.call('echo', 'again')) === 'again', '');
-	await refused('no topic', 'topic', app.send('nothing', ''));
+	// A refusal for the topic or the time is not noted, so the host can deliver the letter later.
+	const unnoted = await outcome(app.send('nothing', ''));
+	check('no topic', unnoted instanceof AppError && unnoted.code === 'unknown' && (unnoted.cause as AppError).code === 'topic', unnoted);
+	await refused('no second letter while the first cannot be given up', 'topic', app.send('nothing', ''));
+	let ahead = 0;
+	const hasty = await App.at(url, { ...fixed, now: () => new Date(now + ahead) });
+	ahead = 5 * 86_400_000;
+	await refused('a clock that is ahead', 'unknown', hasty.send('echo', ''));
+	ahead = 0;
+	check('the clock is set right', await outcome(hasty.call('echo', 'x')) === 'x', '');
 	const id = await app.send('later', 'a question'), post = await app.next();
 	check('a post that comes later', post.answers === id && text(post.body) === 'an answer' && post.topic === 'later', post);
 

@@ -32,8 +32,8 @@ var (
 )
 
 // Refused is the enclave's word that it does not take a letter. Nothing has happened, and nothing will, unless the error matches ErrUnknown as well.
-// The codes NoTopic, NoSender and Clock promise less: the enclave notes nothing, so its host can deliver the letter again until the next one on the
-// topic is taken.
+// It does so where the enclave has not noted its refusal, as with the codes NoTopic, NoSender and Clock. Then the host can deliver the letter again,
+// until Client.Taken or the next letter on the topic has given it up.
 type Refused struct {
 	Code wire.Code
 	Text string

@@ -15,7 +15,7 @@ import (
 )
 
 // Send delivers a letter and returns its id once the enclave says that it has taken it. What the app posts in answer comes with
-// Next. After ErrUnknown, Taken tells; after a *Refused nothing has happened.
+// Next. After ErrUnknown, Taken tells; after any other *Refused nothing has happened.
 func (c *Client) Send(ctx context.Context, topic string, body []byte) (mail.LetterID, error) {
 	return c.send(ctx, topic, false, c.whole(body))
 }
@@ -205,7 +205,7 @@ func (c *Client) attempt(ctx context.Context, topic string, last place, call boo
 			return h.ID, again, err
 		}
 	}
-	return h.ID, false, c.conclude(topic, last, next, reply)
+	return h.ID, false, c.conclude(topic, next, reply)
 }
 
 // write keeps the place of a letter before it leaves.
@@ -224,31 +224,21 @@ func (c *Client) write(topic string, next place, call bool) error {
 }
 
 // conclude keeps what became of a letter, and returns why it was not taken.
-func (c *Client) conclude(topic string, last, next place, reply *wire.Reply) error {
+func (c *Client) conclude(topic string, next place, reply *wire.Reply) error {
 	placed := reply.Last == next.Sequence && id(reply.LastID) == next.ID
 	next.Open, next.Void = false, reply.LastVoid
-	switch reply.Code {
-	case wire.Unknown:
+	switch code := reply.Code; {
+	case code == wire.Unknown:
 		return fmt.Errorf("%w: %s", ErrUnknown, reply.Detail)
-	case wire.OK, wire.Duplicate:
-		if !placed { // a duplicate of another letter
-			return misplaced(topic, next, reply)
-		}
+	case code == wire.Gap, code == wire.Forked, !placed && (code == wire.OK || code == wire.Duplicate): // or a duplicate of another letter
+		return misplaced(topic, next, reply)
+	case !placed: // the app has not noted its refusal, so its host can deliver the letter later. The next one gives it up
+		return fmt.Errorf("%w: %w", ErrUnknown, &Refused{reply.Code, reply.Detail})
+	case !reply.LastVoid: // whatever the code: the host may show the refusal of a second delivery, by another build
 		c.arrived(reply.Posts)
 		return c.put(topic, next)
-	case wire.Gap, wire.Forked:
-		return misplaced(topic, next, reply)
-	case wire.NoTopic, wire.NoSender, wire.Clock: // its number is free
-	default:
-		if !placed { // the app had no room to note that, so its host can deliver the letter later. The next one gives it up
-			return fmt.Errorf("%w: %w", ErrUnknown, &Refused{reply.Code, reply.Detail})
-		}
 	}
-	letter := next.ID
-	if !placed {
-		next = last
-	}
-	if err := c.put(topic, next, letter); err != nil {
+	if err := c.put(topic, next, next.ID); err != nil {
 		return err
 	}
 	return &Refused{reply.Code, reply.Detail}
@@ -326,11 +316,15 @@ func (c *Client) settle(ctx context.Context, topic string) (place, error) {
 		return last, nil
 	}
 	open := &wire.Letter{Sequence: last.Sequence, ID: wire.ID(last.ID), Previous: wire.ID(last.Previous), At: last.At}
+	if c.ahead(last) { // the enclave takes nothing of that day
+		open.At = c.cfg.Clock().Unix()
+	}
 	reply, err := c.ask(ctx, wire.Poll{Topic: topic, GiveUp: open, Seen: noPosts})
 	if err != nil {
 		return last, err
 	}
-	if reply.Last == 0 && c.mayForget(reply, last.At, last.At) {
+	// A first letter of a day that the enclave has forgotten is never taken, and nothing was confirmed that a rollback could hide.
+	if reply.Last == 0 && (c.mayForget(reply, last.At, last.At) || last.Sequence == 1 && last.At < reply.Forgotten) {
 		return place{}, c.put(topic, place{})
 	}
 	if reply.Last != last.Sequence || id(reply.LastID) != last.ID {
@@ -339,6 +333,9 @@ func (c *Client) settle(ctx context.Context, topic string) (place, error) {
 	last.Open, last.Void = false, reply.LastVoid
 	return last, c.put(topic, last)
 }
+
+// ahead reports whether a letter is dated more than a day from now: the clock was wrong, and has been set right.
+func (c *Client) ahead(letter place) bool { return letter.At > c.cfg.Clock().Unix()+24*60*60 }
 
 // misplaced says whose memory is older.
 func misplaced(topic string, here place, reply *wire.Reply) error {
@@ -350,7 +347,8 @@ func misplaced(topic string, here place, reply *wire.Reply) error {
 }
 
 // Taken reports whether the enclave has taken the last letter on a topic, which is unknown after ErrUnknown and may be after a
-// restart. A letter that was not taken never will be, so that it is safe to send the same again.
+// restart. A letter that was not taken never will be, so that it is safe to send the same again. Where the enclave cannot promise that, the
+// error matches ErrUnknown.
 func (c *Client) Taken(ctx context.Context, topic string) (bool, error) {
 	leave, err := c.enter(ctx, topic)
 	if err != nil {
@@ -361,8 +359,14 @@ func (c *Client) Taken(ctx context.Context, topic string) (bool, error) {
 	before := c.state.Topics[topic]
 	c.mu.Unlock()
 	last, err := c.settle(ctx, topic)
-	if err == nil && last.Sequence < before.Sequence {
+	switch _, refused := errors.AsType[*Refused](err); {
+	case refused: // the question, and not the letter
+		err = fmt.Errorf("%w: %w", ErrUnknown, err)
+	case err != nil:
+	case last.Sequence < before.Sequence:
 		err = fmt.Errorf("%w: the enclave has forgotten this sender since", ErrUnknown)
+	case last.Sequence == 1 && last.Void && c.ahead(last):
+		err = fmt.Errorf("%w: it is dated in the future, and the enclave may have forgotten this sender by then", ErrUnknown)
 	}
 	return err == nil && last.Sequence > 0 && !last.Void, err
 }

@@ -1,0 +1,165 @@
+package client_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/mail"
+	"github.com/claviger/claviger/enclave/mailbox"
+	"github.com/claviger/claviger/enclave/mailbox/wire"
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/enclave/webhost/client"
+)
+
+// shop is an app that takes orders, a host that keeps letters, and a customer. The times are those of a bubble.
+type shop struct {
+	t     *testing.T
+	cfg   mailbox.Config
+	host  *keeper
+	ada   *client.Client
+	wrong time.Duration // how far her clock is ahead
+	acted int
+}
+
+func newShop(t *testing.T) *shop {
+	s, id := &shop{t: t}, must[*mail.Identity](t)(mail.NewIdentity(must[secret.Key](t)(secret.Random(32))))
+	options := persist.Options{Files: persisttest.NewFiles(), Name: "a", Key: must[secret.Key](t)(secret.Random(32)), NoFreshnessUnsafe: true}
+	s.cfg = mailbox.Config{Identity: id, Store: must[*persist.Map](t)(persist.Create(t.Context(), options)),
+		Topics: map[string]mailbox.Topic{"orders": {Handle: func(context.Context, *mailbox.Tx, *mailbox.Letter) error { s.acted++; return nil }}}}
+	s.host = &keeper{courier: &courier{}}
+	s.run(func(*mailbox.Config) {})
+	s.ada = must[*client.Client](t)(client.New(client.Config{Host: s.host, Recipient: id.Recipient(), Clock: func() time.Time { return time.Now().Add(s.wrong) }}))
+	return s
+}
+
+// run starts the app on its store, as another build or with another clock.
+func (s *shop) run(change func(*mailbox.Config)) {
+	cfg := s.cfg
+	change(&cfg)
+	s.host.box = must[*mailbox.Box](s.t)(mailbox.New(cfg))
+}
+
+func (s *shop) order() error {
+	_, err := s.ada.Send(s.t.Context(), "orders", nil)
+	return err
+}
+
+// deliver gives a letter to the app behind its sender's back.
+func (s *shop) deliver(letter []byte) {
+	if err := s.host.box.Deliver(s.t.Context(), bytes.NewReader(letter), io.Discard); err != nil {
+		s.t.Error(err)
+	}
+}
+
+// unnoted are the ways in which a host has a letter refused without a trace in the store.
+var unnoted = map[wire.Code]func(*mailbox.Config){
+	wire.NoTopic:  func(c *mailbox.Config) { c.Topics = map[string]mailbox.Topic{"other": {}} },
+	wire.NoSender: func(c *mailbox.Config) { c.Senders = func(mail.SenderKey) bool { return false } },
+	wire.Clock:    func(c *mailbox.Config) { c.Clock = func() time.Time { return time.Now().AddDate(0, 0, -3) } },
+}
+
+// The host has a letter refused by an older build or a wrong clock, and keeps it for later. The sender is not told that nothing has happened.
+func TestHostKeepsARefusedLetter(t *testing.T) {
+	t.Parallel()
+	for code, refusing := range unnoted {
+		for name, replayed := range map[string]bool{"the host delivers it later": true, "the client gives it up": false} {
+			t.Run(string(code)+"/"+name, func(t *testing.T) {
+				t.Parallel()
+				synctest.Test(t, func(t *testing.T) {
+					s := newShop(t)
+					s.run(refusing)
+					if err := s.order(); !isRefused(err, code) || !errors.Is(err, client.ErrUnknown) {
+						t.Errorf("the refusal: %v", err)
+					}
+					kept := s.host.letter
+					if _, err := s.ada.Taken(t.Context(), "orders"); !errors.Is(err, client.ErrUnknown) {
+						t.Errorf("while the letter cannot be given up: %v", err)
+					}
+					if err := s.order(); !isRefused(err, code) || errors.Is(err, client.ErrUnknown) || !bytes.Equal(kept, s.host.letter) {
+						t.Errorf("a second letter has left the client: %v", err)
+					}
+					s.run(func(*mailbox.Config) {})
+					if replayed {
+						s.deliver(kept)
+					}
+					if taken, err := s.ada.Taken(t.Context(), "orders"); taken != replayed || err != nil {
+						t.Errorf("taken: %t, %v", taken, err)
+					}
+					s.deliver(kept)
+					if err, want := s.order(), map[bool]int{false: 1, true: 2}[replayed]; err != nil || s.acted != want {
+						t.Errorf("%d letters have acted, want %d: %v", s.acted, want, err)
+					}
+				})
+			})
+		}
+	}
+}
+
+// twice is a host that gives each letter to the app, and shows the answer of another build.
+type twice struct {
+	*keeper
+	shop     *shop
+	refusing func(*mailbox.Config)
+}
+
+func (h twice) Deliver(ctx context.Context, letter io.Reader) (io.ReadCloser, error) {
+	raw, err := io.ReadAll(letter)
+	if err != nil {
+		return nil, err
+	}
+	h.shop.deliver(raw)
+	h.shop.run(h.refusing)
+	return h.courier.Deliver(ctx, bytes.NewReader(raw))
+}
+
+// The refusal of a letter that has acted already is none.
+func TestHostShowsARefusalOfATakenLetter(t *testing.T) {
+	t.Parallel()
+	for code, refusing := range unnoted {
+		s := newShop(t)
+		s.ada = must[*client.Client](t)(client.New(client.Config{Host: twice{s.host, s, refusing}, Recipient: s.cfg.Identity.Recipient()}))
+		if err := s.order(); err != nil || s.acted != 1 {
+			t.Errorf("%s: the letter has acted %d times: %v", code, s.acted, err)
+		}
+	}
+}
+
+// A sender whose clock was wrong goes on when it is right.
+func TestClockIsSetRight(t *testing.T) {
+	t.Parallel()
+	const year = 365 * 24 * time.Hour
+	for name, wrong := range map[string]time.Duration{"ahead": year, "behind": -year} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				s := newShop(t)
+				s.run(func(c *mailbox.Config) { c.Limits.Remembered = 1 })
+				for range 2 { // the app forgets somebody, and refuses letters of before
+					stranger := must[*client.Client](t)(client.New(client.Config{Host: s.host, Recipient: s.cfg.Identity.Recipient()}))
+					must[mail.LetterID](t)(stranger.Send(t.Context(), "orders", nil))
+					time.Sleep(9 * 24 * time.Hour)
+				}
+				s.wrong, s.acted = wrong, 0
+				for range 2 {
+					if err := s.order(); !isRefused(err, wire.Clock) {
+						t.Errorf("with a wrong clock: %v", err)
+					}
+				}
+				s.wrong = 0
+				if _, err := s.ada.Taken(t.Context(), "orders"); !errors.Is(err, client.ErrUnknown) { // the app does not remember this sender on that day
+					t.Errorf("the letter of another year: %v", err)
+				}
+				if err := s.order(); err != nil || s.acted != 1 {
+					t.Errorf("%d letters have acted: %v", s.acted, err)
+				}
+			})
+		})
+	}
+}
