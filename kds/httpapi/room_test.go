@@ -2,7 +2,8 @@ package httpapi
 
 import (
 	"context"
-	"encoding/json"
+	"errors"
+	"log/slog"
 	"net/http"
 	"strings"
 	"sync"
@@ -12,20 +13,19 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Strangers send many of the longest bodies at once. These share a bounded room, and shorter requests need none of it.
+// Strangers send many long bodies at once. These share a bounded room, and shorter requests need none of it.
 func TestLongBodiesShareTheirRoom(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		const path = "/v1/admin/statements"
-		body := func(states int) string {
-			raw, err := json.Marshal(api.AdminRequest{Statement: []byte{1}, States: make([]byte, states)})
-			if err != nil {
-				t.Fatal(err)
-			}
-			return string(raw)
+		const path, short, beyond = "/v1/admin/statements", `{"statement":"AAAA"}`, 1000
+		release := make(chan struct{})
+		h, err := newHandler(Config{Service: &fake{do: func(context.Context) error { <-release; return nil }}, Logger: slog.New(slog.DiscardHandler)})
+		if err != nil {
+			t.Fatal(err)
 		}
-		long, short, release := body(api.MaxLongStates), body(api.MaxStates), make(chan struct{})
-		s := newStand(t, func(context.Context) error { <-release; return nil })
+		const others = sharedRoom - 5*beyond/2 // they leave room for two
+		h.shared.Store(others)
+		s, long := &stand{handler: h.serve(routes)}, short+strings.Repeat(" ", ownRoom+beyond-len(short))
 		var all sync.WaitGroup
 		served := func(body string) {
 			all.Go(func() {
@@ -35,15 +35,18 @@ func TestLongBodiesShareTheirRoom(t *testing.T) {
 			})
 			synctest.Wait()
 		}
-		for range sharedRoom / (len(long) - ownRoom) {
-			served(long)
-		}
+		served(long)
+		served(long)
 		wantProblem(t, s.ask("POST", path, long, nil), http.StatusServiceUnavailable, api.CodeBusy)
 		served(short)
 		close(release)
 		all.Wait()
-		served(long)
+		if taken := h.shared.Load(); taken != others {
+			t.Errorf("%d bytes are taken after the requests have ended", taken)
+		}
 		wantProblem(t, s.ask("POST", path, strings.Repeat(" ", api.MaxLongListBody+1), nil), http.StatusRequestEntityTooLarge, api.CodeTooLarge)
-		wantProblem(t, s.ask("POST", path, body(api.MaxLongStates+1), nil), http.StatusRequestEntityTooLarge, api.CodeTooLarge)
+		if err := (&api.AdminRequest{Statement: []byte{1}, States: make([]byte, api.MaxLongStates+1)}).Check(); !errors.Is(err, api.ErrTooLarge) {
+			t.Errorf("a list that is too long: %v", err)
+		}
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/derive"
 	"github.com/claviger/claviger/kds/govern"
@@ -44,7 +45,11 @@ func TestLongestListInParts(t *testing.T) {
 	if api.MaxLongList != MaxRegistersOf {
 		t.Errorf("a list has %d states, and a binding %d registers", api.MaxLongList, MaxRegistersOf)
 	}
-	m, all := governed(t), stores(MaxRegistersOf)
+	n := 3000
+	if atlength.Asked() {
+		n = MaxRegistersOf
+	}
+	m, all := governed(t), stores(n)
 	id, err := derive.Registers(derive.Simulated, derive.Policy(theirs(t, m).ID))
 	if err != nil {
 		t.Fatal(err)
@@ -52,12 +57,12 @@ func TestLongestListInParts(t *testing.T) {
 	states, hash := listed(t, 0, all)
 	word := following(t, m, govern.ConfirmRegisters, func(s *govern.Statement) { s.Accept = hash })
 	parts, last := planned(t, m, &GovernStates{Govern: *by(t, word, alice, bob), States: states})
-	acceptEach(t, m, parts[:7])
+	acceptEach(t, m, parts[:2])
 	rejected(t, "half of the list", m, last, api.ErrStates)
-	rejected(t, "a part out of order", m, parts[8], ErrParts)
+	rejected(t, "a part out of order", m, parts[3], ErrParts)
 	late := restored(t, m)
 	for _, m := range []*Machine{m, late} {
-		acceptEach(t, m, parts[5:]) // another node has sent some of them, too
+		acceptEach(t, m, parts[1:]) // another node has sent some of them, too
 		if n := m.Registers(id, true); n.Registers != 0 {
 			t.Fatalf("parts alone have made %d registers", n.Registers)
 		}
