@@ -1,0 +1,136 @@
+package postgres
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
+)
+
+// directAndPooled runs a test on a new schema, with and without PgBouncer in transaction mode.
+func directAndPooled(t *testing.T, test func(t *testing.T, table *Table, schema string)) {
+	for _, name := range []string{"direct", "pooled"} {
+		t.Run(name, func(t *testing.T) {
+			url, schema := postgrestest.Schema(t)
+			if name == "pooled" {
+				url = postgrestest.Shared(t).Pooler(t) + "&default_query_exec_mode=cache_describe"
+			}
+			table := open(t, Config{URL: url, Schema: schema})
+			table.rest = never
+			test(t, table, schema)
+		})
+	}
+}
+
+// A snapshot keeps its pages and heads after hosts have deleted them, and does not see what comes later.
+func TestSnapshotOutlastsUnusedPages(t *testing.T) {
+	directAndPooled(t, func(t *testing.T, table *Table, schema string) {
+		ctx := t.Context()
+		first := newCommit(1, "me", 100)
+		for _, store := range []string{"b", "a-1", "a"} {
+			commit(t, table, store, first)
+		}
+		s, err := table.Snapshot(ctx)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer s.Close()
+		second := newCommit(2, "me", 10)
+		second.Unused = ids(first.Pages)
+		commit(t, table, "a", second)
+		commit(t, table, "later", first)
+		age(t, table, schema, "1 day")
+		if err := errors.Join(table.sweep(ctx), table.Remove(ctx, "b")); err != nil {
+			t.Fatal(err)
+		}
+		if gone, err := table.Pages(ctx, "a", second.Unused); err != nil || gone[0] != nil {
+			t.Fatalf("the page is still there: %v", err)
+		}
+
+		for after, want := range map[string]string{"": "[a a-1]", "a-1": "[b]", "b": "[]"} {
+			if names, err := s.Stores(ctx, after, 2); err != nil || fmt.Sprint(names) != want {
+				t.Errorf("after %q: %v, %v", after, names, err)
+			}
+		}
+		heads, err := s.Heads(ctx, []persist.StoreVersion{{Store: "later"}, {Store: "a"}, {Store: "a", Version: 2}, {Store: "b", Version: 1}})
+		if got := fmt.Sprint(heads); err != nil || got != fmt.Sprint([]persist.Head{{}, first.Head, {}, first.Head}) {
+			t.Errorf("heads: %v, %v", got, err)
+		}
+		old, new := first.Pages[0].ID, second.Pages[0].ID
+		pages, err := s.Pages(ctx, []persist.StorePage{{Store: "a", ID: new}, {Store: "a", ID: old}, {Store: "later", ID: old}, {Store: "b", ID: old}})
+		if err != nil || len(pages) != 4 || pages[0] != nil || len(pages[1]) != 100 || pages[2] != nil || len(pages[3]) != 100 {
+			t.Errorf("pages: %v, %v", pages, err)
+		}
+	})
+}
+
+// A snapshot whose connection has broken does not go on with a later state.
+func TestSnapshotEndsWithItsConnection(t *testing.T) {
+	url, schema := postgrestest.Schema(t)
+	table := open(t, Config{URL: url, Schema: schema})
+	s, err := table.Snapshot(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	if err := s.(*long).c.PgConn().Conn().Close(); err != nil {
+		t.Fatal(err)
+	}
+	for range 2 {
+		if _, err := s.Stores(t.Context(), "", 1); !errors.Is(err, ErrUnavailable) {
+			t.Errorf("got %v", err)
+		}
+	}
+}
+
+// A schema gets all stores or none, with their versions. Stores of others stay.
+func TestFill(t *testing.T) {
+	directAndPooled(t, func(t *testing.T, table *Table, schema string) {
+		ctx := t.Context()
+		commit(t, table, "other", newCommit(1, "other", 0))
+		mine := func(store string) bool { return store != "other" }
+		early, waste, last := newCommit(0, "", 10), newCommit(0, "", 10), newCommit(7, "me", 20)
+		fill := func(then func() error) error {
+			return table.Fill(ctx, mine, func(put func([]persist.StoreCommit) error) error {
+				return errors.Join(put([]persist.StoreCommit{{Store: "a", Commit: early}, {Store: "left-out", Commit: waste}}), put(nil),
+					put([]persist.StoreCommit{{Store: "a", Commit: last}, {Store: "empty", Commit: newCommit(1, "me", 0)}}), then())
+			})
+		}
+		interrupted := errors.New("interrupted")
+		err := fill(func() error {
+			wantHead(t, table, "a", 0, "")
+			if err := fill(nil); !errors.Is(err, ErrUnavailable) {
+				t.Errorf("two at a time: %v", err)
+			}
+			return interrupted
+		})
+		if !errors.Is(err, interrupted) {
+			t.Fatal(err)
+		}
+		if got := rows(t, table, schema); got["store"] != 1 || got["page"] != 0 {
+			t.Errorf("an interrupted restore has left %v", got)
+		}
+		if err := fill(func() error { return nil }); err != nil {
+			t.Fatal(err)
+		}
+		wantHead(t, table, "a", 0, "me/7")
+		wantHead(t, table, "empty", 0, "me/1")
+		wantHead(t, table, "other", 0, "other/1")
+		if pages, err := table.Pages(ctx, "a", slices.Concat(ids(early.Pages), ids(last.Pages))); err != nil || len(pages[0]) != 10 || len(pages[1]) != 20 {
+			t.Errorf("pages: %v, %v", pages, err)
+		}
+		commit(t, table, "a", newCommit(8, "host", 0))
+		if err := table.sweep(ctx); err != nil {
+			t.Fatal(err)
+		}
+		if got := rows(t, table, schema); got["store"] != 3 || got["page"] != 2 {
+			t.Errorf("a store without a head has left %v", got)
+		}
+		if err := fill(nil); !errors.Is(err, persist.ErrExists) {
+			t.Errorf("a schema that has stores: %v", err)
+		}
+	})
+}

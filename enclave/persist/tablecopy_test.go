@@ -1,0 +1,394 @@
+package persist_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+	"github.com/claviger/claviger/enclave/secret"
+)
+
+// showing is a table whose snapshots are what a test wants.
+type showing struct {
+	*persisttest.Table
+	change    func(shown *persisttest.Table) // what a snapshot has
+	pages     func(asked []persist.StorePage, rows [][]byte)
+	after     func() // is called when a snapshot has been taken
+	questions int
+}
+
+func (s *showing) Snapshot(ctx context.Context) (persist.Snapshot, error) {
+	shown := s.Clone()
+	if s.change != nil {
+		s.change(shown)
+	}
+	if s.after != nil {
+		s.after()
+	}
+	of, err := shown.Snapshot(ctx)
+	return shownRows{of, s}, err
+}
+
+type shownRows struct {
+	persist.Snapshot
+	of *showing
+}
+
+func (s shownRows) Heads(ctx context.Context, asked []persist.StoreVersion) ([]persist.Head, error) {
+	s.of.questions++
+	return s.Snapshot.Heads(ctx, asked)
+}
+
+func (s shownRows) Pages(ctx context.Context, asked []persist.StorePage) ([][]byte, error) {
+	s.of.questions++
+	rows, err := s.Snapshot.Pages(ctx, asked)
+	if s.of.pages != nil {
+		s.of.pages(asked, rows)
+	}
+	return rows, err
+}
+
+// copying is a site whose stores are copied.
+type copying struct {
+	*gatherer
+	shown  *showing
+	common *persist.Map
+	heads  *persist.Heads // nil: each store keeps its register
+	maps   map[string]*persist.Map
+}
+
+// newCopying makes stores with one entry each.
+func newCopying(t *testing.T, withHeads bool, names ...string) *copying {
+	c := &copying{shown: &showing{Table: new(persisttest.Table)}, maps: map[string]*persist.Map{}}
+	c.gatherer = newGatherer(t, c.shown)
+	if withHeads {
+		c.start()
+	}
+	for _, name := range names {
+		c.maps[name] = mustCreate(t, c.of(name))
+		mustPut(t, c.maps[name], "k", "first")
+	}
+	return c
+}
+
+func (c *copying) start() {
+	var err error
+	c.common = mustOpen(c.t, c.options("heads", c.top))
+	if c.heads, err = persist.NewHeads(c.common, "r/", c.may.Load); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+func (c *copying) of(name string) persist.Options {
+	if c.heads == nil {
+		return c.options(name, c.register(name))
+	}
+	return c.options(name, c.heads.Register(name, c.register(name), nil))
+}
+
+// copy returns a copy, and what it says of each store.
+func (c *copying) copy(expected ...string) (raw []byte, stores map[string]persist.CopiedStore, err error) {
+	var out bytes.Buffer
+	_, list, err := (&persist.TableCopy{
+		Table: c.shown, Common: c.common,
+		Expected: func(*persist.Tx) ([]string, error) { return slices.Clone(expected), nil },
+		Owns:     func(name string) bool { return name != "heads" },
+		Register: func(name string) (persist.Register, error) { return c.of(name).Register, nil },
+		Key:      func(_ context.Context, name string) (secret.Key, error) { return c.of(name).Key, nil },
+	}).Copy(c.t.Context(), &out)
+	stores = map[string]persist.CopiedStore{}
+	for _, s := range list {
+		stores[s.Name] = s
+	}
+	return out.Bytes(), stores, err
+}
+
+// restored copies the site, and goes on with the copy after people have accepted the states that have a register. Between runs before they do.
+func (c *copying) restored(between func()) map[string]persist.CopiedStore {
+	c.t.Helper()
+	raw, stores, err := c.copy()
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	between()
+	c.shown = &showing{Table: new(persisttest.Table)}
+	c.table = c.shown
+	err = c.shown.Fill(c.t.Context(), nil, func(put func([]persist.StoreCommit) error) error {
+		_, err := persist.RestoreRows(bytes.NewReader(raw), put)
+		return err
+	})
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	for name, s := range stores {
+		switch {
+		case s.Registered == 0:
+		case name == "heads":
+			letTake(c.t, c.top, s.Digest)
+		default:
+			letTake(c.t, c.register(name), s.Digest)
+		}
+	}
+	if c.heads != nil {
+		c.start()
+	}
+	return stores
+}
+
+func (c *copying) value(name, key string) (value string) {
+	c.t.Helper()
+	m := mustOpen(c.t, c.of(name))
+	err := errors.Join(m.Check(c.t.Context()), m.View(c.t.Context(), func(tx *persist.Tx) error {
+		raw, _, err := tx.Get([]byte(key))
+		value = string(raw)
+		return err
+	}))
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return value
+}
+
+func inBothModes(t *testing.T, test func(t *testing.T, withHeads bool)) {
+	for name, withHeads := range map[string]bool{"heads": true, "registers": false} {
+		t.Run(name, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { test(t, withHeads) }) })
+	}
+}
+
+// A number is written to one store and then to another. A copy never has it in the second one only.
+func TestTableCopyWhileOthersCommit(t *testing.T) {
+	inBothModes(t, func(t *testing.T, withHeads bool) {
+		c := newCopying(t, withHeads, "a", "b", "large")
+		large := strings.Repeat("x", 100_000)
+		for i := range 60 { // more than one question asks for, and nodes below the root
+			mustPut(t, c.maps["large"], fmt.Sprint("v", i), large, fmt.Sprintf("%0900d", i), "")
+		}
+		n := 0
+		write := func() {
+			n++
+			mustPut(t, c.maps["a"], "k", fmt.Sprintf("%04d", n))
+			mustPut(t, c.maps["b"], "k", fmt.Sprintf("%04d", n))
+		}
+		var atMoment string
+		c.shown.change = func(shown *persisttest.Table) { // after the registers were asked, and before the moment
+			write()
+			shown.PutBack("a", c.shown.Table)
+			shown.PutBack("b", c.shown.Table)
+			shown.PutBack("heads", c.shown.Table)
+			atMoment = fmt.Sprintf("%04d", n)
+		}
+		c.shown.after = write
+		c.shown.pages = func([]persist.StorePage, [][]byte) { write() }
+		stores := c.restored(write)
+		if a, b := c.value("a", "k"), c.value("b", "k"); a != atMoment || b != atMoment || c.value("large", "v59") != large {
+			t.Errorf("the stores have %s and %s, and had %s at the moment", a, b, atMoment)
+		}
+		for name, s := range stores {
+			if s.Err != nil || (s.Registered > 0) != (name == "heads" || !withHeads) {
+				t.Errorf("%s: %+v", name, s)
+			}
+		}
+		mustPut(t, mustOpen(t, c.of("a")), "k", "goes on")
+	})
+}
+
+// A store that had a register of its own is used after the copy. That removes its register for good, and the restored heads have to know the store.
+func TestTableCopyMovesRegistersFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCopying(t, false, "idle")
+		c.start()
+		stores := c.restored(func() { mustPut(t, mustOpen(t, c.of("idle")), "k", "lost") })
+		if got := c.value("idle", "k"); got != "first" || stores["idle"].Registered != 0 {
+			t.Errorf("it has %q: %+v", got, stores["idle"])
+		}
+	})
+}
+
+// The table shows states that are not the confirmed ones. The store is left out, or its confirmed state is copied, and the other store is whole.
+func TestTableCopyDoesNotBelieveTheTable(t *testing.T) {
+	// unconfirmed returns the table with one more version of the victim, whose writer died before the register.
+	unconfirmed := func(c *copying) *persisttest.Table {
+		fork := c.shown.Clone()
+		n, digest, err := c.of("victim").Register.Read(c.t.Context())
+		r := new(persisttest.Register)
+		for i := uint64(1); i <= n; i++ {
+			err = errors.Join(err, r.Swap(c.t.Context(), i, digest))
+		}
+		if err != nil {
+			c.t.Fatal(err)
+		}
+		o := c.options("victim", r)
+		o.Table = fork
+		mustPut(c.t, mustOpen(c.t, o), "k", "never confirmed")
+		return fork
+	}
+	showInstead := func(c *copying, other *persisttest.Table) {
+		c.shown.change = func(shown *persisttest.Table) { shown.PutBack("victim", other) }
+	}
+	for name, attack := range map[string]struct {
+		do                   func(c *copying)
+		withHeads, registers error // nil: the confirmed state is copied
+	}{
+		"an old state in the snapshot only": {func(c *copying) {
+			old := c.shown.Clone()
+			mustPut(c.t, c.maps["victim"], "k", "second")
+			showInstead(c, old)
+		}, persist.ErrRolledBack, persist.ErrRolledBack},
+		"an old state": {func(c *copying) {
+			old := c.shown.Clone()
+			mustPut(c.t, c.maps["victim"], "k", "second")
+			c.shown.PutBack("victim", old)
+		}, persist.ErrRolledBack, persist.ErrRolledBack},
+		"a version that nobody confirms": {func(c *copying) { showInstead(c, unconfirmed(c)) }, nil, persist.ErrRolledBack},
+		"the version that lost against the confirmed one": {func(c *copying) {
+			showInstead(c, unconfirmed(c))
+			mustPut(c.t, c.maps["victim"], "k", "second")
+		}, persist.ErrRolledBack, persist.ErrRolledBack},
+		"no such store": {func(c *copying) {
+			c.shown.change = func(shown *persisttest.Table) { _ = shown.Remove(c.t.Context(), "victim") }
+		}, persist.ErrNotFound, persist.ErrNotFound},
+		"another store in its place": {func(c *copying) {
+			other := newCopying(c.t, false, "victim")
+			showInstead(c, other.shown.Table)
+		}, persist.ErrRolledBack, persist.ErrRolledBack},
+		"a changed page": {func(c *copying) {
+			c.shown.pages = func(asked []persist.StorePage, rows [][]byte) {
+				if i := slices.IndexFunc(asked, func(p persist.StorePage) bool { return p.Store == "victim" }); i >= 0 {
+					rows[i][0] ^= 1
+				}
+			}
+		}, persist.ErrCorrupt, persist.ErrCorrupt},
+		"a missing page": {func(c *copying) {
+			c.shown.pages = func(asked []persist.StorePage, rows [][]byte) {
+				if i := slices.IndexFunc(asked, func(p persist.StorePage) bool { return p.Store == "victim" }); i >= 0 {
+					rows[i] = nil
+				}
+			}
+		}, persist.ErrCorrupt, persist.ErrCorrupt},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBothModes(t, func(t *testing.T, withHeads bool) {
+				c, want := newCopying(t, withHeads, "other", "victim"), attack.registers
+				if withHeads {
+					want = attack.withHeads
+				}
+				attack.do(c)
+				_, stores, err := c.copy("victim", "never-made")
+				if _, named := stores["never-made"]; err != nil || named || !errors.Is(stores["victim"].Err, want) || stores["victim"].Name == "" {
+					t.Fatalf("%+v, %v; want %v", stores, err, want)
+				}
+				c.restored(func() {})
+				if want == nil && c.value("victim", "k") != "first" || c.value("other", "k") != "first" {
+					t.Error("the copy has another state")
+				}
+				if h, _ := c.shown.Head(t.Context(), "victim", 0); (h.Version > 0) != (want == nil) {
+					t.Errorf("the copy has version %d of the victim", h.Version)
+				}
+			})
+		})
+	}
+}
+
+// Old heads with the old stores that they name are a whole state, and are no copy of today. Nor are heads whose register has failed.
+func TestTableCopyWantsTheNewestHeads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCopying(t, true, "a")
+		old := c.shown.Clone()
+		c.top.Refuse = 1000
+		if err := put(t.Context(), c.maps["a"], "k", "never confirmed"); err == nil {
+			t.Fatal("a commit without the register")
+		}
+		fork := c.shown.Clone()
+		c.top.Refuse = 0
+		c.shown.PutBack("a", old)
+		c.shown.PutBack("heads", old)
+		c.start()
+		mustPut(t, mustOpen(t, c.of("a")), "k", "second")
+		for name, other := range map[string]*persisttest.Table{"old": old, "unconfirmed": fork} {
+			c.shown.change = func(shown *persisttest.Table) {
+				shown.PutBack("a", other)
+				shown.PutBack("heads", other)
+			}
+			if raw, _, err := c.copy(); !errors.Is(err, persist.ErrRolledBack) || len(raw) > 0 {
+				t.Errorf("%s heads: %d bytes, %v", name, len(raw), err)
+			}
+		}
+	})
+}
+
+// Stores that are made while a copy begins get a later moment. If that goes on, they are named.
+func TestTableCopyWhileStoresAreMade(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, made := newCopying(t, false, "a"), 0
+		for _, most := range []int{3, 100} {
+			c.shown.after = func() {
+				if made++; made <= most {
+					mustCreate(t, c.of(fmt.Sprint("new-", made)))
+				}
+			}
+			_, stores, err := c.copy()
+			left := 0
+			for _, s := range stores {
+				if s.Err != nil {
+					left++
+				}
+			}
+			if err != nil || len(stores) < 4 || left != most/100 {
+				t.Errorf("%d stores, %d of them left out: %v", len(stores), left, err)
+			}
+		}
+	})
+}
+
+// The questions to the table grow with the bytes, and not with the stores.
+func TestTableCopyOfManyStores(t *testing.T) {
+	t.Parallel()
+	const stores = 600
+	c := newCopying(t, true)
+	var making sync.WaitGroup
+	for first := range 20 {
+		making.Go(func() {
+			for i := first; i < stores; i += 20 {
+				mustPut(t, mustCreate(t, c.of(fmt.Sprint(i))), "k", fmt.Sprint(i))
+			}
+		})
+	}
+	making.Wait()
+	shown := c.shown
+	if got := c.restored(func() {}); len(got) != stores+1 || shown.questions > stores/20 {
+		t.Errorf("%d stores with %d questions", len(got), shown.questions)
+	}
+	if got := c.value("599", "k"); got != "599" {
+		t.Errorf("the last store has %q", got)
+	}
+}
+
+// A copy that is cut, goes on behind its end, or has other records is refused.
+func TestRestoreRowsRefuses(t *testing.T) {
+	t.Parallel()
+	raw, _, err := newCopying(t, true, "a").copy()
+	if err != nil {
+		t.Fatal(err)
+	}
+	bad := [][]byte{
+		append(bytes.Clone(raw), 0), []byte("P\xff\xff\xff\xff"), []byte("S\x00\x00\x00\x02.."), []byte("X\x00\x00\x00\x00"),
+		[]byte("H\x00\x00\x00\x09\x00\x00\x00\x00\x00\x00\x00\x01xE\x00\x00\x00\x00"),                   // of no store
+		[]byte("S\x00\x00\x00\x01aH\x00\x00\x00\x09\x00\x00\x00\x00\x00\x00\x00\x00xE\x00\x00\x00\x00"), // version 0
+	}
+	for size := len(raw) - 1; size >= 0; size -= 7 {
+		bad = append(bad, raw[:size])
+	}
+	for _, b := range bad {
+		if _, err := persist.RestoreRows(bytes.NewReader(b), func([]persist.StoreCommit) error { return nil }); !errors.Is(err, persist.ErrCorrupt) {
+			t.Fatalf("%d bytes, %.40q: %v", len(b), b, err)
+		}
+	}
+}
