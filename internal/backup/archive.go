@@ -22,6 +22,7 @@ import (
 const (
 	manifestName = "backup.json"
 	storePrefix  = "stores/"
+	databaseName = "database"
 )
 
 // Writer writes a backup.
@@ -32,6 +33,14 @@ type Writer struct {
 
 // NewWriter returns a Writer. The manifest says whose backup it is.
 func NewWriter(to io.Writer, m Manifest) *Writer { return &Writer{m, zip.NewWriter(to)} }
+
+// Fits refuses more stores in files than a manifest lists. Ask before the first one is copied.
+func (w *Writer) Fits(stores int) error {
+	if stores > MaxStores {
+		return fmt.Errorf("a backup has up to %d stores in files, and here are %d: move them into a database", MaxStores, stores)
+	}
+	return nil
+}
 
 // Store copies a store as it was at a moment. The register has a name, unless the store has none. A store that cannot be copied is left out, and
 // the others go on.
@@ -165,11 +174,15 @@ func open(f *os.File) (*Backup, error) {
 		return nil, err
 	}
 	known := map[string]bool{manifestName: true}
-	for _, s := range b.Stores {
-		known[storePrefix+s.Name] = true
-	}
-	for _, l := range b.Left { // a part of it may be there
-		known[storePrefix+l.Name] = true
+	if b.Database != nil {
+		known[databaseName] = true
+	} else {
+		for _, s := range b.Stores {
+			known[storePrefix+s.Name] = true
+		}
+		for _, l := range b.Left { // a part of it may be there
+			known[storePrefix+l.Name] = true
+		}
 	}
 	for name := range b.members {
 		if !known[name] {
@@ -180,7 +193,7 @@ func open(f *os.File) (*Backup, error) {
 }
 
 // maxMembers bounds what is read to find the members, in bytes. Package zip keeps all of them in memory, and a file can be any size.
-const maxMembers = 16 << 20
+const maxMembers = 64 << 20
 
 var errMembers = errors.New("it has more members than a backup can have")
 
@@ -234,6 +247,9 @@ func (b *Backup) Close() error { return b.file.Close() }
 
 // Check reads all stores, and compares them with the manifest.
 func (b *Backup) Check(ctx context.Context) error {
+	if b.Database != nil {
+		return b.rows(ctx, func([]persist.StoreCommit) error { return nil })
+	}
 	for i := range b.Stores {
 		if err := b.store(ctx, &b.Stores[i], func(r io.Reader) error { _, err := io.Copy(io.Discard, r); return err }); err != nil {
 			return err
@@ -244,8 +260,13 @@ func (b *Backup) Check(ctx context.Context) error {
 
 // store gives the content of a store to use, and fails if it is not what the manifest says.
 func (b *Backup) store(ctx context.Context, s *Store, use func(io.Reader) error) error {
-	damaged := func(why error) error { return fmt.Errorf("%w: store %s: %w", ErrDamaged, s.Name, why) }
-	m := b.members[storePrefix+s.Name]
+	return b.member(ctx, storePrefix+s.Name, "store "+s.Name, s.Bytes, s.SHA256, use)
+}
+
+// member is store for any member. What names it for people.
+func (b *Backup) member(ctx context.Context, name, what string, bytes int64, hash api.ID, use func(io.Reader) error) error {
+	damaged := func(why error) error { return fmt.Errorf("%w: %s: %w", ErrDamaged, what, why) }
+	m := b.members[name]
 	if m == nil {
 		return damaged(errors.New("it is missing"))
 	}
@@ -267,7 +288,7 @@ func (b *Backup) store(ctx context.Context, s *Store, use func(io.Reader) error)
 		return damaged(err)
 	case err != nil:
 		return err
-	case sum.bytes != s.Bytes || api.ID(sum.hash.Sum(nil)) != s.SHA256:
+	case sum.bytes != bytes || api.ID(sum.hash.Sum(nil)) != hash:
 		return damaged(errors.New("it is another one than the list names: the backup was put together from several"))
 	}
 	return nil
@@ -280,6 +301,9 @@ func (u until) Write(p []byte) (int, error) { return len(p), u.Err() }
 
 // Restore puts all files into a directory, which has to be empty or new.
 func (b *Backup) Restore(ctx context.Context, dir string) error {
+	if b.Database != nil {
+		return errors.New("the backup is of a database, and goes into one")
+	}
 	if err := durable.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -246,7 +247,6 @@ func TestBadBackups(t *testing.T) {
 		bad[at] ^= 1
 		refused(fmt.Sprintf("byte %d is another one", at), bad, ErrDamaged, "store shop")
 	}
-	refused("many members", members(t, whole), ErrDamaged, "more members")
 	if _, err := Open(t.TempDir()); !errors.Is(err, ErrNone) || !strings.Contains(err.Error(), "directory") {
 		t.Errorf("a directory: %v", err)
 	}
@@ -294,6 +294,19 @@ func TestBadBackups(t *testing.T) {
 	}
 	forged.Constraint = "POLICY:" + api.ID{1}.String()
 	if err := forged.Sign(signer); err != nil {
+		t.Error(err)
+	}
+}
+
+// The members of a file are not read without a bound.
+func TestTooManyMembers(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	whole, err := os.ReadFile("testdata/0.5.0.backup")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := check(keep(t, "bad", members(t, whole))); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), "more members") {
 		t.Error(err)
 	}
 }

@@ -37,7 +37,7 @@ type access struct {
 const outcomeTrailer = "Claviger-Backup-Failed"
 
 // maxRequest bounds the names of stores in a request, in bytes.
-const maxRequest = 4 << 20
+const maxRequest = 32 << 20
 
 // Request asks for a backup.
 type Request struct {

@@ -1,5 +1,6 @@
 // Package backup is the form of backups of apps and function hosts. A backup is a ZIP file without compression: one member for each store, as
-// package persist copies it, and last the manifest, which the enclave has signed. A backup that was cut has no manifest.
+// package persist copies it, and last the manifest, which the enclave has signed. A backup that was cut has no manifest. The stores of a database are
+// one member, and the manifest lists only those that have a register of their own. So it stays small with any number of projects.
 //
 // The enclave has opened every page that it copied, and signs the hashes of all members. So whoever can verify the signature knows without a key
 // that the data is whole.
@@ -22,9 +23,15 @@ import (
 
 // Limits of a manifest.
 const (
-	MaxStores   = 1 << 14  // as many as registers of one constraint or policy
-	MaxManifest = 16 << 20 // bytes
-	maxFiles    = 1 << 14
+	MaxStores   = 1 << 18   // that it lists
+	MaxManifest = 256 << 20 // bytes
+	maxFiles    = MaxStores + 16
+)
+
+// Version 2 is that of manifests which release 0.5.0 cannot read: with a database, or with a longer list than firstMost. The others have no version.
+const (
+	newestVersion = 2
+	firstMost     = 1 << 14
 )
 
 // Errors of reading.
@@ -42,11 +49,13 @@ const policyPrefix = "POLICY:"
 
 // Manifest says what a backup has.
 type Manifest struct {
-	App        string    `json:"app,omitempty"` // name; empty: a function host
+	Version    uint64    `json:"version,omitempty"` // of the format; see package stored
+	App        string    `json:"app,omitempty"`     // name; empty: a function host
 	Cluster    api.ID    `json:"cluster"`
-	Constraint string    `json:"constraint"` // that keys and registers belong to
-	Moment     time.Time `json:"moment"`     // by the machine's clock
-	Stores     []Store   `json:"stores"`
+	Constraint string    `json:"constraint"`          // that keys and registers belong to
+	Moment     time.Time `json:"moment"`              // by the machine's clock
+	Database   *Database `json:"database,omitempty"`  // nil: the stores are files
+	Stores     []Store   `json:"stores"`              // of a database, only those with a register of their own
 	Files      []File    `json:"files,omitempty"`     // that lie beside the stores
 	Left       []Left    `json:"left_out,omitempty"`  // stores that could not be copied
 	Signature  []byte    `json:"signature,omitempty"` // Ed25519, by the key of KeyRequest
@@ -58,8 +67,17 @@ type Store struct {
 	Register string `json:"register,omitempty"` // name; empty for a store without one
 	Version  uint64 `json:"version,omitempty"`  // that the register had
 	State    api.ID `json:"state"`              // digest of the newest version
-	Bytes    int64  `json:"bytes"`              // in the backup
-	SHA256   api.ID `json:"sha256"`
+	Bytes    int64  `json:"bytes,omitzero"`     // of its member; none in a database
+	SHA256   api.ID `json:"sha256,omitzero"`
+}
+
+// Database is the member with the stores of a database.
+type Database struct {
+	Schema string   `json:"schema,omitempty"` // of PostgreSQL; empty for another kind of table
+	Stores int      `json:"stores"`
+	Bytes  int64    `json:"bytes"`
+	SHA256 api.ID   `json:"sha256"`
+	Others []string `json:"others,omitempty"` // stores with a name that the app could have, which belong to another app or build
 }
 
 // File is a small file beside the stores.
@@ -78,10 +96,26 @@ func (m *Manifest) owner() string { return cmp.Or(m.App, "functions") }
 
 // What says in words whose backup it is.
 func (m *Manifest) What() string {
-	if m.App == "" {
+	switch {
+	case m.App != "":
+		return "the app " + m.App
+	case m.Database == nil:
 		return "a function host"
+	case m.Database.Stores == 2: // one is the hosts' own
+		return "the function hosts with 1 project"
 	}
-	return "the app " + m.App
+	return fmt.Sprintf("the function hosts with %d projects", m.Database.Stores-1)
+}
+
+// Size returns how many stores the backup has, and their bytes.
+func (m *Manifest) Size() (stores int, bytes int64) {
+	if d := m.Database; d != nil {
+		return d.Stores, d.Bytes
+	}
+	for i := range m.Stores {
+		bytes += m.Stores[i].Bytes
+	}
+	return len(m.Stores), bytes
 }
 
 // RegisterPrefix begins the names of the registers that stores of this owner have. Other registers hold other things than states: one of them
@@ -109,6 +143,9 @@ func (m *Manifest) message() ([]byte, error) {
 // Sign signs the manifest.
 func (m *Manifest) Sign(key ed25519.PrivateKey) error {
 	m.Moment = m.Moment.UTC().Truncate(time.Second)
+	if m.Database != nil || max(len(m.Stores), len(m.Files), len(m.Left)) > firstMost {
+		m.Version = newestVersion
+	}
 	if err := m.check(); err != nil {
 		return err
 	}
@@ -134,7 +171,9 @@ func (m *Manifest) Verify(key ed25519.PublicKey) error {
 // ParseManifest reads a manifest. It proves nothing.
 func ParseManifest(raw []byte) (*Manifest, error) {
 	var m Manifest
-	if err := stored.Read(raw, 1, &m); err != nil {
+	if err := stored.Read(raw, newestVersion, &m); errors.Is(err, stored.ErrLater) {
+		return nil, err
+	} else if err != nil {
 		return nil, fmt.Errorf("%w: its list of stores: %w", ErrDamaged, err)
 	}
 	return &m, m.check()
@@ -161,6 +200,9 @@ func (m *Manifest) check() error {
 			return bad("policy %.80q", id)
 		}
 	}
+	if d := m.Database; d != nil && (d.Stores <= 0 || d.Stores < len(m.Stores) || d.Bytes <= 0 || len(m.Files) > 0 || len(d.Others) > MaxStores) {
+		return bad("its database")
+	}
 	seen := map[string]bool{}
 	fresh := func(name string) bool {
 		ok := fileName.MatchString(name) && !seen[name]
@@ -169,7 +211,7 @@ func (m *Manifest) check() error {
 	}
 	for i := range m.Stores {
 		s := &m.Stores[i]
-		if !fresh(s.Name) || strings.Contains(s.Name, ".") || s.State.IsZero() || s.Bytes <= 0 || (s.Register == "") != (s.Version == 0) {
+		if !fresh(s.Name) || strings.Contains(s.Name, ".") || s.State.IsZero() || (s.Bytes > 0) != (m.Database == nil) || (s.Register == "") != (s.Version == 0) {
 			return bad("store %.80q", s.Name)
 		}
 		if s.Register != "" && (!strings.HasPrefix(s.Register, m.RegisterPrefix()) || !api.ValidName(s.Register)) {

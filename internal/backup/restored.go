@@ -82,20 +82,27 @@ func Await(ctx context.Context, dir string, h *Home, waiting func(error)) error 
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
-	register := func(name string) (persist.Register, error) { return h.Register(m.Constraint, name) }
 	left := m.Stores
-	for {
-		still, err := behind(ctx, left, register)
-		switch {
-		case err != nil: // the cluster does not answer
-		case len(still) == 0:
-			return durable.Remove(name)
-		default:
-			left = still
-			err = fmt.Errorf("%w: %d of %d stores. If nothing newer is left, people accept that with one statement: %s. Removing %s opens the others only",
-				ErrNotAccepted, len(left), len(m.Stores), m.AcceptCommand(name), name)
+	err = poll(ctx, waiting, func() error {
+		still, err := h.behind(ctx, m, left)
+		if err != nil || len(still) == 0 { // the cluster does not answer, or all is accepted
+			return err
 		}
-		if waiting == nil {
+		left = still
+		return fmt.Errorf("%w: %d of %d stores. If nothing newer is left, people accept that with one statement: %s. Removing %s opens the others only",
+			ErrNotAccepted, len(left), len(m.Stores), m.AcceptCommand(name), name)
+	})
+	if err != nil {
+		return err
+	}
+	return durable.Remove(name)
+}
+
+// poll asks until there is no error.
+func poll(ctx context.Context, waiting func(error), ask func() error) error {
+	for {
+		err := ask()
+		if err == nil || waiting == nil {
 			return err
 		}
 		waiting(err)
@@ -108,12 +115,12 @@ func Await(ctx context.Context, dir string, h *Home, waiting func(error)) error 
 }
 
 // behind returns the stores whose registers hold other states.
-func behind(ctx context.Context, stores []Store, register func(name string) (persist.Register, error)) (left []Store, err error) {
+func (h *Home) behind(ctx context.Context, m *Manifest, stores []Store) (left []Store, err error) {
 	for _, s := range stores {
 		if s.Register == "" {
 			continue
 		}
-		r, err := register(s.Register)
+		r, err := h.Register(m.Constraint, s.Register)
 		if err != nil {
 			return nil, err
 		}

@@ -2,6 +2,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -39,16 +40,21 @@ type view struct {
 	Stores     int              `json:"stores"`
 	Bytes      int64            `json:"bytes"`
 	LeftOut    []backup.Left    `json:"left_out,omitempty"`
-	Signed     *bool            `json:"signed,omitempty"`  // by the enclave; absent if no cluster was asked
-	Changed    []cluster.Behind `json:"changed,omitempty"` // stores that have changed since
+	Others     []string         `json:"of_other_apps,omitempty"` // stores in the database with a name that the app could have
+	Signed     *bool            `json:"signed,omitempty"`        // by the enclave; absent if no cluster was asked
+	Changed    []cluster.Behind `json:"changed,omitempty"`       // stores that have changed since
 	Directory  string           `json:"directory,omitempty"`
+	Database   string           `json:"database,omitempty"` // that it was restored to, without role and password
 	Next       []string         `json:"next"`
+
+	common bool // one register stands for all projects
 }
 
 func viewOf(file string, m *backup.Manifest) *view {
-	v := &view{File: file, Of: m.What(), Constraint: m.Constraint, Moment: m.Moment, Stores: len(m.Stores), LeftOut: m.Left}
-	for i := range m.Stores {
-		v.Bytes += m.Stores[i].Bytes
+	v := &view{File: file, Of: m.What(), Constraint: m.Constraint, Moment: m.Moment, LeftOut: m.Left}
+	v.Stores, v.Bytes = m.Size()
+	if m.Database != nil {
+		v.Others, v.common = m.Database.Others, m.App == ""
 	}
 	return v
 }
@@ -62,12 +68,19 @@ func (v *view) write(w io.Writer) {
 	for _, l := range v.LeftOut {
 		rows.Add("LEFT OUT", "%s: %s", l.Name, l.Reason)
 	}
+	for _, name := range v.Others {
+		rows.Add("not copied", "%s: it belongs to another app, or to another build", name)
+	}
 	if v.Signed != nil {
 		rows.Add("signature", "by the enclave, which has read every page")
-		rows.Add("changed since", "%d stores", len(v.Changed))
+		if v.common && len(v.Changed) > 0 {
+			rows.Add("changed since", "the hosts' store, which stands for all projects")
+		} else {
+			rows.Add("changed since", "%d stores", len(v.Changed))
+		}
 	}
-	if v.Directory != "" {
-		rows.Add("restored to", "%s", v.Directory)
+	if to := cmp.Or(v.Directory, v.Database); to != "" {
+		rows.Add("restored to", "%s", to)
 	}
 	fmt.Fprintln(w)
 	for _, line := range v.Next {
@@ -91,6 +104,8 @@ func createCommand(s *cli.Streams) *cobra.Command {
 CLAVIGER_DATA of an app. Calls go on. All stores are copied as they are at one moment. The file is encrypted like the stores, and the enclave signs
 what is in it. It is read back before it gets its name.
 
+Where several hosts or instances share a database, ask any one of them. The backup has the stores of all.
+
 A store that is damaged, or older than the cluster knows, is left out. Then the exit code is 1, and the others can be restored.`,
 		Example: `  claviger backup create data /backups/2026-12-24.backup
   claviger backup create data /backups/2026-12-24.backup --url http://127.0.0.1:17402`,
@@ -102,6 +117,9 @@ A store that is damaged, or older than the cluster knows, is left out. Then the 
 }
 
 func create(ctx context.Context, s *cli.Streams, dir, file, url string) error {
+	if isDatabase(dir) || isDatabase(file) {
+		return cli.Usagef("name the data directory of a running host or instance, and not the database: its enclave reads the database")
+	}
 	if info, err := os.Stat(file); err == nil && info.IsDir() {
 		return cli.Usagef("%s is a directory: name a new file for the backup, behind the directory of the data", file)
 	}
@@ -142,11 +160,19 @@ func create(ctx context.Context, s *cli.Streams, dir, file, url string) error {
 		return err
 	}
 	v := viewOf(file, b.Manifest)
-	v.Next = []string{"To restore it: claviger backup restore " + file + " DIR"}
+	v.Next = []string{"To restore it: " + restoreLine(file, b.Manifest)}
 	if err := s.Print(v, v.write); err != nil {
 		return err
 	}
 	return v.complete()
+}
+
+// restoreLine is the command that restores a backup.
+func restoreLine(file string, m *backup.Manifest) string {
+	if m.Database != nil {
+		return "claviger backup restore " + file + " postgres://ROLE@HOST/DATABASE"
+	}
+	return "claviger backup restore " + file + " DIR"
 }
 
 // storesIn returns the names of the stores whose files are in a directory.
@@ -210,20 +236,31 @@ changed since.`,
 func restoreCommand(s *cli.Streams) *cobra.Command {
 	var replace bool
 	cmd := &cobra.Command{
-		Use: "restore FILE DIR", Short: "Put the stores of a backup into a directory",
+		Use: "restore FILE DIR|URL", Short: "Put the stores of a backup into a directory, or into a database",
 		Long: `Checks the backup, and puts its files into DIR, which must be empty or new. No process starts with a part of them. With --replace, a
 directory that is there is kept under another name. Give the command as the user that the process runs as.
 
+A backup of a database goes into the PostgreSQL database at URL, which must have none of its stores. That is one transaction: if it is interrupted,
+nothing is there. Give the role that the hosts use. Put its password into PGPASSWORD or ~/.pgpass, because all users of a machine can read
+the arguments of a command.
+
 Stores that have changed since the backup stay closed until people accept that the changes are lost. The command says how.`,
-		Example: "  claviger backup restore 2026-12-24.backup data",
-		Args:    cobra.ExactArgs(2),
+		Example: `  claviger backup restore 2026-12-24.backup data
+  claviger backup restore 2026-12-24.backup 'postgres://claviger@db.example/claviger?sslmode=verify-full'`,
+		Args: cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
+			if isDatabase(args[0]) {
+				return cli.Usagef("name the file of the backup first, and then the database")
+			}
 			b, err := backup.Open(args[0])
 			if err != nil {
 				return err
 			}
 			defer b.Close()
+			if b.Database != nil || isDatabase(args[1]) {
+				return restoreDatabase(ctx, s, b, args[0], args[1], replace)
+			}
 			if err := b.Check(ctx); err != nil {
 				return err
 			}
@@ -373,10 +410,14 @@ func wipe(dir string) error {
 
 // next says what to do with restored files.
 func next(m *backup.Manifest, dir string) []string {
-	who := "the cluster's operators accept"
-	if strings.HasPrefix(m.Constraint, "POLICY:") {
-		who = "the approvers of the policy accept"
-	}
-	return []string{"Start " + m.What() + " with its data in " + dir + ". If anything has changed since the backup, it waits until " + who + " the loss:",
+	return []string{"Start " + m.What() + " with its data in " + dir + ". If anything has changed since the backup, it waits until " + deciders(m) + " accept the loss:",
 		"  " + m.AcceptCommand(filepath.Join(dir, backup.ListName))}
+}
+
+// deciders are the people who accept a backup.
+func deciders(m *backup.Manifest) string {
+	if strings.HasPrefix(m.Constraint, "POLICY:") {
+		return "the approvers of the policy"
+	}
+	return "the cluster's operators"
 }

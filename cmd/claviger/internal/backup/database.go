@@ -1,0 +1,78 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/postgres"
+	"github.com/claviger/claviger/internal/backup"
+)
+
+// isDatabase reports whether an argument names a database. It may have a password then, so no message shows it.
+func isDatabase(arg string) bool {
+	return strings.HasPrefix(arg, "postgres://") || strings.HasPrefix(arg, "postgresql://")
+}
+
+// restoreDatabase puts a backup into the database at a URL.
+func restoreDatabase(ctx context.Context, s *cli.Streams, b *backup.Backup, file, to string, replace bool) error {
+	switch {
+	case b.Database == nil:
+		return cli.Usagef("%s has stores in files: restore it into a directory. They move into a database when %s starts with one", file, b.What())
+	case !isDatabase(to):
+		return cli.Usagef("%s is the backup of a database, and goes into one: %s", file, restoreLine(file, b.Manifest))
+	case replace:
+		return cli.Usagef("--replace is for directories: name a new database, and keep the old one until all is well")
+	}
+	config := postgres.Config{URL: to, Schema: b.Database.Schema}
+	if err := config.Check(); err != nil {
+		return &cli.UsageError{Err: err}
+	}
+	if err := b.Check(ctx); err != nil {
+		return err
+	}
+	table, err := postgres.Open(ctx, config)
+	if err != nil {
+		return fmt.Errorf("nothing was restored: %w", err)
+	}
+	defer table.Close()
+	switch err := b.Fill(ctx, table, file); {
+	case errors.Is(err, persist.ErrExists):
+		return cli.Usagef("the database has stores of %s already: name a new database (%v)", kindOf(b.Manifest), err)
+	case errors.Is(err, postgres.ErrUnknown):
+		return fmt.Errorf("the database has all of the backup, or nothing: give the command again, which is refused if all is there: %w", err)
+	case err != nil:
+		return fmt.Errorf("nothing was restored: %w", err)
+	}
+	v := viewOf(file, b.Manifest)
+	v.Database = placeOf(to) + ", schema " + table.Schema()
+	v.Next = []string{
+		"Stop all processes that still use the old database. Start " + kindOf(b.Manifest) + " with this one. Nothing is served until " + deciders(b.Manifest) +
+			" accept the loss of all changes since the backup:",
+		"  " + b.AcceptCommand(file),
+	}
+	if err := s.Print(v, v.write); err != nil {
+		return err
+	}
+	return v.complete()
+}
+
+func kindOf(m *backup.Manifest) string {
+	if m.App == "" {
+		return "function hosts"
+	}
+	return m.What()
+}
+
+// placeOf is the URL of a database without role, password and parameters.
+func placeOf(text string) string {
+	u, err := url.Parse(text)
+	if err != nil || strings.Contains(u.Path+u.RawQuery+u.Fragment, "@") { // a password with a / or ? in it
+		return "the database"
+	}
+	return u.Scheme + "://" + u.Host + u.Path
+}

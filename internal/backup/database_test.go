@@ -1,0 +1,253 @@
+package backup
+
+import (
+	"archive/zip"
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/atlength"
+	"github.com/claviger/claviger/internal/stored"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// site is a machine whose stores are in a table.
+type site struct {
+	*machine
+	table *persisttest.Table
+}
+
+func newSite(t *testing.T) *site {
+	s := &site{&machine{t: t, registers: map[string]*persisttest.Register{"shop/store/": {}, "shop/store/log": {}}}, new(persisttest.Table)}
+	s.start()
+	return s
+}
+
+func (s *site) start() {
+	s.open = nil
+	for _, name := range []string{"shop", "shop-log"} {
+		o := s.options(name)
+		o.Files, o.Table = nil, s.table
+		m, err := persist.OpenOrCreate(s.t.Context(), o)
+		if err != nil {
+			s.t.Fatal(err)
+		}
+		s.open = append(s.open, m)
+	}
+}
+
+func (s *site) backup() []byte {
+	s.t.Helper()
+	var out bytes.Buffer
+	w := NewWriter(&out, Manifest{App: "shop", Cluster: api.ID{1}, Constraint: "C:aa"})
+	_, err := w.Table(s.t.Context(), &Table{RegisterOf: registerOf, TableCopy: persist.TableCopy{
+		Table: s.table, Owns: w.mayHave,
+		Expected: func(*persist.Tx) ([]string, error) { return nil, nil },
+		Register: func(name string) (persist.Register, error) { return s.options(name).Register, nil },
+		Key:      func(_ context.Context, name string) (secret.Key, error) { return s.options(name).Key, nil },
+	}})
+	if err := errors.Join(err, w.Close(signer)); err != nil {
+		s.t.Fatal(err)
+	}
+	return out.Bytes()
+}
+
+func opened(t *testing.T, raw []byte) *Backup {
+	t.Helper()
+	b, err := Open(keep(t, "b", raw))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { b.Close() })
+	return b
+}
+
+// Processes on a restored database wait until all its stores are accepted. One that looks late does not wait for what the others have done since.
+func TestRestoredDatabaseWaitsForPeople(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, ctx := newSite(t), t.Context()
+		s.put("old")
+		b := opened(t, s.backup())
+		s.put("new")
+		if err := b.Fill(ctx, s.table, "b"); !errors.Is(err, persist.ErrExists) {
+			t.Errorf("into the database that it is from: %v", err)
+		}
+		home := &Home{App: "shop", Cluster: api.ID{1}, Constraints: []string{"C:aa"}}
+		home.Register = func(_, name string) (persist.Register, error) { return s.registers[name], nil }
+		for file, said := range map[string]string{"/backups/monday.backup": "monday.backup", "x; reboot": anyFile} {
+			s.table = new(persisttest.Table)
+			if err := b.Fill(ctx, s.table, file); err != nil {
+				t.Fatal(err)
+			}
+			if err := AwaitTable(ctx, s.table, home, nil); !errors.Is(err, ErrNotAccepted) || !strings.HasSuffix(err.Error(), "claviger cluster registers --accept-all "+said) {
+				t.Errorf("%s: %v", file, err)
+			}
+		}
+		if err := AwaitTable(ctx, s.table, &Home{App: "shop", Cluster: api.ID{2}}, nil); err == nil || !strings.Contains(err.Error(), "belongs to cluster") {
+			t.Errorf("in another cluster: %v", err)
+		}
+		if err := AwaitTable(ctx, s.table, &Home{App: "other"}, nil); err != nil {
+			t.Errorf("another app in the database: %v", err)
+		}
+		late := make(chan error, 1)
+		go func() { late <- AwaitTable(ctx, s.table, home, func(error) {}) }()
+		synctest.Wait()
+		for _, store := range b.Stores {
+			if err := AwaitTable(ctx, s.table, home, nil); !errors.Is(err, ErrNotAccepted) {
+				t.Errorf("before %s is accepted: %v", store.Name, err)
+			}
+			if err := s.registers[store.Register].Swap(ctx, store.Version+2, store.State); err != nil {
+				t.Fatal(err)
+			}
+		}
+		s.start() // as release 0.5.0 does, which knows no list in a database
+		s.put("later")
+		if err := <-late; err != nil {
+			t.Error(err)
+		}
+		if h, err := s.table.Head(ctx, listIn("shop"), 0); err != nil || h.Version != 0 {
+			t.Errorf("the list is still there: %v", err)
+		}
+	})
+}
+
+// A backup of a database that is damaged or mixed is refused, and leaves nothing in the database.
+func TestBadBackupsOfADatabase(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	s.put("old")
+	monday := s.backup()
+	s.put("new")
+	tuesday := opened(t, s.backup())
+	mixed := func(change func(*Manifest)) []byte { // Monday's rows with Tuesday's list
+		var out bytes.Buffer
+		w := NewWriter(&out, *tuesday.Manifest)
+		change(&w.Manifest)
+		if err := errors.Join(w.zip.Copy(opened(t, monday).members[databaseName]), w.end()); err != nil {
+			t.Fatal(err)
+		}
+		return out.Bytes()
+	}
+	bad := map[string][]byte{
+		"mixed": mixed(func(*Manifest) {}),
+		"of another app": mixed(func(m *Manifest) {
+			m.App, m.Stores, m.Database = "other", nil, opened(t, monday).Database
+		}),
+	}
+	for at := 60; at < int(tuesday.Database.Bytes); at += 97 {
+		raw := bytes.Clone(monday)
+		raw[at] ^= 1
+		bad[fmt.Sprint("byte ", at)] = raw
+	}
+	for name, raw := range bad {
+		b, table := opened(t, raw), new(persisttest.Table)
+		if err := b.Check(t.Context()); !errors.Is(err, ErrDamaged) {
+			t.Errorf("%s: checking: %v", name, err)
+		}
+		err := b.Fill(t.Context(), table, "b")
+		if h, _ := table.Head(t.Context(), "shop", 0); !errors.Is(err, ErrDamaged) || h.Version != 0 {
+			t.Errorf("%s: restoring: version %d, %v", name, h.Version, err)
+		}
+	}
+	fitting := mixed(func(m *Manifest) { m.Database = opened(t, monday).Database })
+	if err := check(keep(t, "b", fitting)); !errors.Is(err, ErrSignature) {
+		t.Errorf("mixed, with a list that fits: %v", err)
+	}
+	if err := tuesday.Fill(t.Context(), broken{}, "b"); !errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, ErrDamaged) {
+		t.Errorf("a database that goes away: %v", err)
+	}
+	if err := tuesday.Restore(t.Context(), t.TempDir()); err == nil {
+		t.Error("a database is restored into a directory")
+	}
+}
+
+// broken is a database whose connection ends.
+type broken struct{}
+
+func (broken) Fill(_ context.Context, _ func(string) bool, read func(func([]persist.StoreCommit) error) error) error {
+	return read(func([]persist.StoreCommit) error { return io.ErrUnexpectedEOF })
+}
+
+// A backup that release 0.5.0 has written is read. Backups of files have no member that it does not know, so its signature check passes. Backups
+// of a database tell it to update.
+func TestBackupsOfTheRelease(t *testing.T) {
+	t.Parallel()
+	raw, err := os.ReadFile("testdata/0.5.0.backup")
+	if err := errors.Join(err, check("testdata/0.5.0.backup")); err != nil {
+		t.Fatal(err)
+	}
+	b, m := opened(t, raw), &machine{t: t, dir: t.TempDir()}
+	if err := b.Restore(t.Context(), m.dir); err != nil {
+		t.Fatal(err)
+	}
+	o := m.options("shop-log")
+	o.Register, o.NoFreshnessUnsafe = nil, true
+	store, err := persist.Open(t.Context(), o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer store.Close()
+	err = store.View(t.Context(), func(tx *persist.Tx) error {
+		text, _, err := tx.Get([]byte("text"))
+		if string(text) != "of 0.5.0" {
+			t.Errorf("it has %q", text)
+		}
+		return err
+	})
+	if err != nil {
+		t.Error(err)
+	}
+	then, err := read(b.members[manifestName])
+	if err := errors.Join(err, b.Sign(signer)); err != nil {
+		t.Fatal(err)
+	}
+	if now, err := json.MarshalIndent(b.Manifest, "", " "); err != nil || !bytes.Equal(now, then) {
+		t.Errorf("the same list is written as %s: %v", now, err)
+	}
+	list, err := read(opened(t, newSite(t).backup()).members[manifestName])
+	if err := errors.Join(err, stored.Read(list, 1, &struct{}{})); !errors.Is(err, stored.ErrLater) {
+		t.Errorf("the list of a database, for release 0.5.0: %v", err)
+	}
+}
+
+// More projects in files than release 0.5.0 took are written and read, and the longest list fits the bounds of a reader. More than that are refused
+// before the first one is copied.
+func TestManyStoresInFiles(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	var out bytes.Buffer
+	w := NewWriter(&out, Manifest{Cluster: api.ID{1}, Constraint: "C:aa"})
+	if w.Fits(100_000) != nil || w.Fits(MaxStores+1) == nil {
+		t.Error("the limit is elsewhere")
+	}
+	const stores = firstMost + 1
+	for i := range stores {
+		s := Store{Name: fmt.Sprintf("project-%064x", i), Register: fmt.Sprintf("functions/store/%064x", i), Version: 1, State: api.ID{1}, Bytes: 1, SHA256: api.ID{2}}
+		if _, err := w.zip.CreateHeader(&zip.FileHeader{Name: storePrefix + s.Name}); err != nil {
+			t.Fatal(err)
+		}
+		w.Stores = append(w.Stores, s)
+	}
+	if err := w.Close(signer); err != nil {
+		t.Fatal(err)
+	}
+	b := opened(t, out.Bytes())
+	if len(b.Stores) != stores || b.Version != newestVersion {
+		t.Errorf("%d stores in a list of version %d", len(b.Stores), b.Version)
+	}
+	const zip64 = 28 // bytes that a member has more in a large file
+	list, members := int(b.members[manifestName].UncompressedSize64), out.Len()-bytes.Index(out.Bytes(), []byte("PK\x01\x02"))
+	if 2*list/stores*MaxStores > MaxManifest || (members/stores+zip64)*MaxStores > maxMembers {
+		t.Errorf("%d stores take %d bytes in the list, and %d as members", stores, list, members)
+	}
+}
