@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/clusterfile"
 	"github.com/claviger/claviger/internal/httpserver"
@@ -65,15 +66,19 @@ func (a *App) awaitAcceptance(ctx context.Context) error {
 	}
 	home.Register = func(constraint, name string) (persist.Register, error) { return a.keys(constraint).Register(name) }
 	var said time.Time
-	return backup.Await(ctx, a.data, &home, func(err error) {
+	waiting := func(err error) {
 		if time.Since(said) >= sayAgain {
 			said = time.Now()
 			a.Log.Warn("waiting for people, or for the cluster", "reason", err)
 		}
-	})
+	}
+	if err := backup.Await(ctx, a.data, &home, waiting); err != nil || a.table == nil {
+		return err
+	}
+	return backup.AwaitTable(ctx, a.table, &home, waiting)
 }
 
-// backup writes a backup of all maps in files. Those whose files are there are opened for it.
+// backup writes a backup of all maps. Those whose files are there are opened for it, which moves them if the app has a database.
 func (a *App) backup(ctx context.Context, asked *backup.Request, to io.Writer) error {
 	file, err := clusterfile.Parse(a.cfg.Cluster)
 	if err != nil {
@@ -85,6 +90,9 @@ func (a *App) backup(ctx context.Context, asked *backup.Request, to io.Writer) e
 		return fmt.Errorf("app: the key that signs backups: %w", a.admission(ctx, a.Policy, err))
 	}
 	defer seed.Destroy()
+	if err := w.Fits(len(asked.Stores)); err != nil {
+		return err
+	}
 	for _, stored := range asked.Stores {
 		name, ok := a.mapIn(stored)
 		if there, err := persist.Exists(persist.Dir(a.data), stored); !ok || !there && err == nil { // else opening would make one
@@ -94,6 +102,23 @@ func (a *App) backup(ctx context.Context, asked *backup.Request, to io.Writer) e
 			w.LeaveOut(stored, err)
 		}
 	}
+	copyMaps := a.backupFiles
+	if a.table != nil {
+		copyMaps = a.backupTable
+	}
+	if err := copyMaps(ctx, w); err != nil {
+		return err
+	}
+	if err := w.Close(ed25519.NewKeyFromSeed(seed.Reveal())); err != nil {
+		return err
+	}
+	stores, _ := w.Size()
+	a.Log.Info("a backup was made", "maps", stores, "left_out", len(w.Left))
+	return nil
+}
+
+// backupFiles copies the open maps.
+func (a *App) backupFiles(ctx context.Context, w *backup.Writer) error {
 	mo, err := a.group.Moment()
 	if err != nil {
 		return err
@@ -113,13 +138,73 @@ func (a *App) backup(ctx context.Context, asked *backup.Request, to io.Writer) e
 		}
 	}
 	if len(w.Stores)+len(w.Left) == 0 {
-		return errors.New("the app has no data in files. Maps in a database are in the backup of the database")
+		return errors.New("the app has no data")
 	}
-	if err := w.Close(ed25519.NewKeyFromSeed(seed.Reveal())); err != nil {
+	return nil
+}
+
+// backupTable copies the maps in the database, also those that only other instances have open.
+func (a *App) backupTable(ctx context.Context, w *backup.Writer) error {
+	own, err := a.place.Constraint(ctx)
+	if err != nil {
 		return err
 	}
-	a.Log.Info("a backup was made", "maps", len(w.Stores), "left_out", len(w.Left))
-	return nil
+	registerOf := func(stored string) string {
+		name, _ := a.mapIn(stored)
+		return a.registerOf(name)
+	}
+	t := backup.Table{RegisterOf: registerOf}
+	t.Table, t.Expected = a.table, func(*persist.Tx) ([]string, error) { return a.knownMaps(), nil }
+	t.Owns = func(stored string) bool {
+		_, ok := a.mapIn(stored)
+		return ok
+	}
+	t.Register = func(stored string) (persist.Register, error) {
+		if a.cfg.NoFreshnessUnsafe {
+			return nil, nil
+		}
+		return a.keys(a.Policy).Register(registerOf(stored))
+	}
+	t.Key = func(ctx context.Context, stored string) (secret.Key, error) {
+		if name, _ := a.mapIn(stored); own != a.Policy {
+			_ = a.touch(ctx, name) // a map of this very build moves to the policy. If it does not, the copy says so
+		}
+		return a.keys(a.Policy).Key(ctx, registerOf(stored), "aes-256")
+	}
+	// The app "shop" shares the database with "shop-admin". A map of its own has a register that was used.
+	t.Foreign = func(s persist.CopiedStore) bool {
+		if a.cfg.NoFreshnessUnsafe || !errors.Is(s.Err, persist.ErrWrongKey) {
+			return false
+		}
+		return a.unused(ctx, a.Policy, registerOf(s.Name)) && a.unused(ctx, own, registerOf(s.Name))
+	}
+	_, err = w.Table(ctx, &t)
+	return err
+}
+
+// unused reports whether a register is known to hold nothing.
+func (a *App) unused(ctx context.Context, constraint, register string) bool {
+	r, err := a.keys(constraint).Register(register)
+	if err != nil {
+		return false
+	}
+	n, _, err := r.Read(ctx)
+	return err == nil && n == 0
+}
+
+// knownMaps names the stores that the database cannot hide from this instance: those that it has open, and the app's own, whose register tells.
+func (a *App) knownMaps() (stored []string) {
+	if !a.cfg.NoFreshnessUnsafe {
+		stored = append(stored, a.fileOf(""))
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for name, s := range a.stores {
+		if s.m != nil {
+			stored = append(stored, a.fileOf(name))
+		}
+	}
+	return stored
 }
 
 // touch opens a map, if it is closed. The app does not have it itself by that.

@@ -14,14 +14,11 @@ import (
 	"github.com/claviger/claviger/internal/backup"
 )
 
-// errInTable refuses a backup of stores that the Host does not have alone.
-var errInTable = errors.New("the projects' stores are in a database, whose own log and copies are their backup")
-
 // Backup adds all projects to a backup, as they are at one moment, and goes on to serve calls. A project that does not open is left out, with the
 // reason.
 func (h *Host) Backup(ctx context.Context, w *backup.Writer) error {
 	if h.common != nil {
-		return errInTable
+		return h.backupTable(ctx, w)
 	}
 	mo, err := h.group.Moment()
 	if err != nil {
@@ -31,6 +28,9 @@ func (h *Host) Backup(ctx context.Context, w *backup.Writer) error {
 	w.Moment = mo.Time
 	var there []byte
 	ids := h.disk.projects() // those of later are not part of the moment
+	if err := w.Fits(len(ids)); err != nil {
+		return err
+	}
 	slices.SortFunc(ids, func(a, b ProjectID) int { return slices.Compare(a[:], b[:]) })
 	for _, id := range ids {
 		name := storeName(id)

@@ -18,10 +18,6 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// inDatabase says how stores in a database are backed up.
-const inDatabase = "the projects' stores are in PostgreSQL, whose own backup loses no confirmed call: archive its log, and copy it with 'pg_basebackup -D DIR'. " +
-	"One consistent state without the log is 'pg_dump --schema=" + schema + " --format=custom --file=FILE DATABASE'"
-
 // offerBackups lets whoever can read the data directory take backups over the admin listener. Without it the host serves all the same: the disk may
 // be full, and its data can still be read.
 func (f *frontend) offerBackups(data string, admin net.Addr, cluster api.ID) {
@@ -64,19 +60,30 @@ func (s *Service) awaitAcceptance(ctx context.Context, p *Params) error {
 	if p.Shared.Store != "" {
 		return nil
 	}
-	home := backup.Home{Cluster: p.Platform.Cluster.ClusterID, Constraints: []string{s.Constraint}}
+	home := s.home(p)
 	if s.bound.hands() {
 		home.Constraints = append(home.Constraints, s.bound.build)
 	}
-	home.Register = func(constraint, name string) (persist.Register, error) { return s.client.Register(constraint, name) }
-	return backup.Await(ctx, p.Data, &home, p.Waiting)
+	return backup.Await(ctx, p.Data, home, p.Waiting)
+}
+
+// awaitDatabase is awaitAcceptance for a backup that was restored into the database.
+func (s *Service) awaitDatabase(ctx context.Context, p *Params) error {
+	if s.table == nil {
+		return nil
+	}
+	return backup.AwaitTable(ctx, s.table, s.home(p), p.Waiting)
+}
+
+func (s *Service) home(p *Params) *backup.Home {
+	return &backup.Home{
+		Cluster: p.Platform.Cluster.ClusterID, Constraints: []string{s.Constraint},
+		Register: func(constraint, name string) (persist.Register, error) { return s.client.Register(constraint, name) },
+	}
 }
 
 // backup writes a backup of all projects.
 func (s *Service) backup(ctx context.Context, data string, cluster api.ID, to io.Writer) error {
-	if s.table != nil {
-		return errors.New(inDatabase)
-	}
 	w := backup.NewWriter(to, backup.Manifest{Cluster: cluster, Constraint: s.Constraint})
 	seed, err := (&platform.Keys{Cluster: s.client, Constraint: s.Constraint, Counter: 1}).Key(ctx, w.KeyName(), backup.KeyPurpose)
 	if err != nil {
@@ -87,15 +94,17 @@ func (s *Service) backup(ctx context.Context, data string, cluster api.ID, to io
 		return err
 	}
 	raw, err := durable.Read(filepath.Join(data, runtimeFile), maxRuntimeFile)
-	if err == nil {
-		w.Files = append(w.Files, backup.File{Name: runtimeFile, Content: raw})
-	} else if !errors.Is(err, fs.ErrNotExist) {
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
+	}
+	if err == nil && s.table == nil { // hosts of a database name their runtime in the configuration
+		w.Files = append(w.Files, backup.File{Name: runtimeFile, Content: raw})
 	}
 	if err := w.Close(ed25519.NewKeyFromSeed(seed.Reveal())); err != nil {
 		return err
 	}
-	s.log.Info("a backup was made", "stores", len(w.Stores), "left_out", len(w.Left))
+	stores, _ := w.Size()
+	s.log.Info("a backup was made", "stores", stores, "left_out", len(w.Left))
 	return nil
 }
 

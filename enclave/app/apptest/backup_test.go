@@ -9,10 +9,12 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/claviger/claviger/enclave/app"
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
@@ -151,5 +153,53 @@ func TestAppWithoutBackups(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 		running.Stop()
+	}
+}
+
+// One instance backs up the maps that all have in the database. It names a file system that stays in its folder, and the map of another app.
+func TestBackupOfAnAppInADatabase(t *testing.T) {
+	t.Parallel()
+	site, table := New(t), new(persisttest.Table)
+	asked := site.Machine("asked")
+	running := asked.Start(app.Config{Name: "diary"})
+	disk, err := running.App.Files(t.Context(), "photos")
+	if err == nil {
+		err = disk.WriteFile("cat", []byte("meow"), 0o600)
+	}
+	if _, merr := running.App.Map(t.Context(), "in-files"); err != nil || merr != nil {
+		t.Fatal(err, merr)
+	}
+	running.Stop()
+	for name, only := range map[string]string{"diary": "elsewhere", "diary-admin": ""} {
+		if _, err := site.Machine(name).Start(app.Config{Name: name, Table: table}).App.Map(t.Context(), only); err != nil {
+			t.Fatal(err)
+		}
+	}
+	serves := make(chan struct{})
+	asked.Start(app.Config{Name: "diary", Table: table, Logger: slog.New(slog.NewTextHandler(onText{"msg=ready", func() { close(serves) }}, nil))})
+	<-serves
+
+	name := filepath.Join(t.TempDir(), "b")
+	f, err := os.Create(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(backup.Fetch(t.Context(), asked.Dir(), "", backup.Request{Stores: []string{"diary-photos", "diary-in-files"}}, f), f.Close()); err != nil {
+		t.Fatal(err)
+	}
+	b, err := backup.Open(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer b.Close()
+	var registers []string
+	for _, s := range b.Stores {
+		registers = append(registers, s.Register)
+	}
+	if err := b.Check(t.Context()); err != nil || !slices.Equal(registers, []string{"diary/store/elsewhere", "diary/store/in-files"}) {
+		t.Errorf("it has %q: %v", registers, err)
+	}
+	if len(b.Left) != 1 || b.Left[0].Name != "diary-photos" || !slices.Equal(b.Database.Others, []string{"diary-admin"}) {
+		t.Errorf("left out %+v, of others %q", b.Left, b.Database.Others)
 	}
 }

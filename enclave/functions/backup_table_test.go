@@ -1,0 +1,132 @@
+package functions
+
+import (
+	"bytes"
+	"crypto/ed25519"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+	"github.com/claviger/claviger/internal/backup"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// backupOf makes a backup at a host, and reads it.
+func backupOf(t *testing.T, h *Host) *backup.Backup {
+	t.Helper()
+	var out bytes.Buffer
+	w, file := backup.NewWriter(&out, backup.Manifest{Cluster: api.ID{1}, Constraint: testRuntime}), filepath.Join(t.TempDir(), "b")
+	if err := h.Backup(t.Context(), w); err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(w.Close(ed25519.NewKeyFromSeed(make([]byte, 32))), os.WriteFile(file, out.Bytes(), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	b, err := backup.Open(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { b.Close() })
+	return b
+}
+
+// inFiles returns a host that has had a project in files, and has ended.
+func (s *site) inFiles(project string) *world {
+	s.t.Helper()
+	cfg := s.cfg
+	cfg.Files, cfg.Table, cfg.Address = persisttest.NewFiles(), nil, ""
+	w := &world{t: s.t, cfg: cfg, runner: s.runner, owner: s.owner, target: s.target}
+	w.start()
+	w.deploy(project, "v1", 1)
+	call(s.t, w.client(project, "v1"), "put", "k", project)
+	if err := w.host.Close(); err != nil {
+		s.t.Fatal(err)
+	}
+	w.cfg.Table, w.cfg.Address = s.cfg.Table, "http://with-files"
+	return w
+}
+
+// One host backs up the projects of all: also one that came from files and was never used since, and one that began anew. One register stands for all
+// of them after a restore.
+func TestBackupOfASite(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, registers := newCountedSite(t, 2)
+		call(t, s.deploys("plain", "v1", Settings{}), "put", "k", "plain")
+		s.inFiles("anew") // and that host is lost
+		c := s.balanced("anew", "v1")
+		if _, err := c.DeployAnew(t.Context(), s.owner, "anew", []byte("v1"), 2, Settings{}); err != nil {
+			t.Fatal(err)
+		}
+		call(t, c, "put", "k", "anew")
+		moved := s.inFiles("moved")
+		moved.start()
+		synctest.Wait()
+
+		b := backupOf(t, s.hosts[1].host)
+		if b.Database.Stores != 4 || len(b.Left) != 0 || len(b.Stores) != 1 || b.Stores[0].Register != storeKeyName(commonID) {
+			t.Fatalf("%d stores, with registers %+v, left out %+v", b.Database.Stores, b.Stores, b.Left)
+		}
+		projects := []string{"plain", "anew", "moved"}
+		for _, project := range projects {
+			call(t, s.balanced(project, "v1"), "put", "k", "lost")
+		}
+		for _, w := range append(s.hosts, moved) {
+			if err := w.host.Close(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		table := new(persisttest.Table)
+		n, _, err := registers.register(commonID).Read(t.Context())
+		if err := errors.Join(err, b.Fill(t.Context(), table, "b"), registers.register(commonID).Swap(t.Context(), n+1, b.Stores[0].State)); err != nil {
+			t.Fatal(err)
+		}
+		s.cfg.Table, s.hosts = table, nil
+		s.join()
+		for _, project := range projects {
+			if got := call(t, s.balanced(project, "v1"), "get", "k"); got != `"`+project+`"` {
+				t.Errorf("%s has %s", project, got)
+			}
+			call(t, s.balanced(project, "v1"), "put", "k", "goes on")
+		}
+	})
+}
+
+// A backup names the projects that it lacks: one that the database hides, and one whose files do not move, at whichever host it is made.
+func TestBackupOfASiteNamesWhatItLacks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1)
+		s.deploys("whole", "v1", Settings{})
+		s.deploys("hidden", "v1", Settings{})
+		hidden, stuck := storeName(s.project("hidden")), storeName(s.project("stuck"))
+		if err := s.cfg.Table.Remove(t.Context(), hidden); err != nil {
+			t.Fatal(err)
+		}
+		w := s.inFiles("stuck")
+		disk := w.cfg.Files.(*persisttest.Files)
+		whole := disk.Bytes(stuck + ".a")
+		disk.Set(stuck+".a", whole[:100])
+		w.start()
+		synctest.Wait()
+		lacks := func(h *Host, want map[string]string) {
+			t.Helper()
+			b := backupOf(t, h)
+			for _, l := range b.Left {
+				if want[l.Name] == "" || !strings.Contains(l.Reason, want[l.Name]) {
+					t.Errorf("left out: %+v", l)
+				}
+			}
+			if len(b.Left) != len(want) || b.Database.Stores+len(b.Left) != 4 {
+				t.Errorf("%d stores, left out %+v", b.Database.Stores, b.Left)
+			}
+		}
+		lacks(s.host0(), map[string]string{hidden: "missing in the database", stuck: "files of the host at http://with-files"})
+		lacks(w.host, map[string]string{hidden: "missing in the database", stuck: "files of this host"})
+		disk.Set(stuck+".a", whole)
+		lacks(w.host, map[string]string{hidden: "missing in the database"})
+		lacks(s.host0(), map[string]string{hidden: "missing in the database"})
+	})
+}
