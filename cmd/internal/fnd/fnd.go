@@ -144,6 +144,9 @@ func Open(ctx context.Context, p Params) (*Service, error) {
 	if err == nil {
 		s.table, err = p.Shared.open(ctx, &p)
 	}
+	if err == nil {
+		err = s.awaitDatabase(ctx, &p)
+	}
 	if err != nil {
 		return nil, errors.Join(s.bound.admission(err), s.Close())
 	}
