@@ -2,6 +2,7 @@ package persist
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -237,7 +238,7 @@ func RestoreRows(from io.Reader, put func([]StoreCommit) error) (stores int, err
 		switch {
 		case kind == recordEnd && len(body) == 0:
 			if _, err := in.ReadByte(); err != io.EOF {
-				return 0, errors.Join(fmt.Errorf("%w: the copy goes on behind its end", ErrCorrupt), err)
+				return 0, cmp.Or(err, fmt.Errorf("%w: the copy goes on behind its end", ErrCorrupt))
 			}
 			return stores, nil
 		case kind == recordStore && checkName(string(body)) == nil:

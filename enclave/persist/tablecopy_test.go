@@ -19,10 +19,11 @@ import (
 // showing is a table whose snapshots are what a test wants.
 type showing struct {
 	*persisttest.Table
-	change    func(shown *persisttest.Table) // what a snapshot has
-	pages     func(asked []persist.StorePage, rows [][]byte)
-	after     func() // is called when a snapshot has been taken
-	questions int
+	change     func(shown *persisttest.Table) // what a snapshot has
+	pages      func(asked []persist.StorePage, rows [][]byte)
+	after      func() // is called when a snapshot has been taken
+	onlyNewest bool   // heads of earlier versions are gone
+	questions  int
 }
 
 func (s *showing) Snapshot(ctx context.Context) (persist.Snapshot, error) {
@@ -44,7 +45,13 @@ type shownRows struct {
 
 func (s shownRows) Heads(ctx context.Context, asked []persist.StoreVersion) ([]persist.Head, error) {
 	s.of.questions++
-	return s.Snapshot.Heads(ctx, asked)
+	heads, err := s.Snapshot.Heads(ctx, asked)
+	for i, a := range asked {
+		if newest, _ := s.Snapshot.Heads(ctx, []persist.StoreVersion{{Store: a.Store}}); s.of.onlyNewest && heads[i].Version != newest[0].Version {
+			heads[i] = persist.Head{}
+		}
+	}
+	return heads, err
 }
 
 func (s shownRows) Pages(ctx context.Context, asked []persist.StorePage) ([][]byte, error) {
@@ -212,24 +219,65 @@ func TestTableCopyMovesRegistersFirst(t *testing.T) {
 	})
 }
 
+// unconfirmed returns the table with one more version of the victim, whose writer died before the register.
+func (c *copying) unconfirmed() *persisttest.Table {
+	fork := c.shown.Clone()
+	n, digest, err := c.of("victim").Register.Read(c.t.Context())
+	r := new(persisttest.Register)
+	for i := uint64(1); i <= n; i++ {
+		err = errors.Join(err, r.Swap(c.t.Context(), i, digest))
+	}
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	o := c.options("victim", r)
+	o.Table = fork
+	mustPut(c.t, mustOpen(c.t, o), "k", "never confirmed")
+	return fork
+}
+
+// A host died long ago between the table and the heads, and the version before its own is gone. The copy confirms that version, as any host would.
+func TestTableCopyConfirmsWhatADeadHostLeft(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCopying(t, true, "victim")
+		c.shown.PutBack("victim", c.unconfirmed())
+		c.shown.onlyNewest = true
+		stores := c.restored(func() {
+			if _, digest, err := c.of("victim").Register.Read(t.Context()); err != nil || digest != mustHead(t, c.shown, "victim").State() {
+				t.Errorf("the heads do not name it: %v", err)
+			}
+		})
+		if got := c.value("victim", "k"); got != "never confirmed" {
+			t.Errorf("it has %q: %+v", got, stores)
+		}
+	})
+}
+
+func mustHead(t *testing.T, table persist.Table, store string) persist.Head {
+	t.Helper()
+	h, err := table.Head(t.Context(), store, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return h
+}
+
+// A store whose register cannot move to the heads is copied with that register, which people accept beside that of the heads.
+func TestTableCopyOfAStoreThatKeepsItsRegister(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCopying(t, true, "gathered")
+		c.may.Store(false)
+		m := mustCreate(t, c.of("apart"))
+		mustPut(t, m, "k", "first")
+		stores := c.restored(func() { mustPut(t, m, "k", "lost") })
+		if got := c.value("apart", "k"); got != "first" || stores["apart"].Registered == 0 || stores["gathered"].Registered != 0 {
+			t.Errorf("it has %q: %+v", got, stores)
+		}
+	})
+}
+
 // The table shows states that are not the confirmed ones. The store is left out, or its confirmed state is copied, and the other store is whole.
 func TestTableCopyDoesNotBelieveTheTable(t *testing.T) {
-	// unconfirmed returns the table with one more version of the victim, whose writer died before the register.
-	unconfirmed := func(c *copying) *persisttest.Table {
-		fork := c.shown.Clone()
-		n, digest, err := c.of("victim").Register.Read(c.t.Context())
-		r := new(persisttest.Register)
-		for i := uint64(1); i <= n; i++ {
-			err = errors.Join(err, r.Swap(c.t.Context(), i, digest))
-		}
-		if err != nil {
-			c.t.Fatal(err)
-		}
-		o := c.options("victim", r)
-		o.Table = fork
-		mustPut(c.t, mustOpen(c.t, o), "k", "never confirmed")
-		return fork
-	}
 	showInstead := func(c *copying, other *persisttest.Table) {
 		c.shown.change = func(shown *persisttest.Table) { shown.PutBack("victim", other) }
 	}
@@ -247,9 +295,9 @@ func TestTableCopyDoesNotBelieveTheTable(t *testing.T) {
 			mustPut(c.t, c.maps["victim"], "k", "second")
 			c.shown.PutBack("victim", old)
 		}, persist.ErrRolledBack, persist.ErrRolledBack},
-		"a version that nobody confirms": {func(c *copying) { showInstead(c, unconfirmed(c)) }, nil, persist.ErrRolledBack},
+		"a version that nobody confirms": {func(c *copying) { showInstead(c, c.unconfirmed()) }, nil, persist.ErrRolledBack},
 		"the version that lost against the confirmed one": {func(c *copying) {
-			showInstead(c, unconfirmed(c))
+			showInstead(c, c.unconfirmed())
 			mustPut(c.t, c.maps["victim"], "k", "second")
 		}, persist.ErrRolledBack, persist.ErrRolledBack},
 		"no such store": {func(c *copying) {
@@ -289,7 +337,7 @@ func TestTableCopyDoesNotBelieveTheTable(t *testing.T) {
 				if want == nil && c.value("victim", "k") != "first" || c.value("other", "k") != "first" {
 					t.Error("the copy has another state")
 				}
-				if h, _ := c.shown.Head(t.Context(), "victim", 0); (h.Version > 0) != (want == nil) {
+				if h := mustHead(t, c.shown, "victim"); (h.Version > 0) != (want == nil) {
 					t.Errorf("the copy has version %d of the victim", h.Version)
 				}
 			})
