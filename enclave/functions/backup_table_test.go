@@ -74,6 +74,7 @@ func TestBackupOfASite(t *testing.T) {
 		for _, project := range projects {
 			call(t, s.balanced(project, "v1"), "put", "k", "lost")
 		}
+		s.deploys("later", "v1", Settings{})
 		for _, w := range append(s.hosts, moved) {
 			if err := w.host.Close(); err != nil {
 				t.Fatal(err)
@@ -91,6 +92,13 @@ func TestBackupOfASite(t *testing.T) {
 				t.Errorf("%s has %s", project, got)
 			}
 			call(t, s.balanced(project, "v1"), "put", "k", "goes on")
+		}
+		c = s.balanced("later", "v1")
+		if _, err := c.DeployWith(t.Context(), s.owner, "later", []byte("v1"), 2, Settings{}); !errors.Is(err, ErrElsewhere) {
+			t.Errorf("a project from after the backup: %v", err)
+		}
+		if _, err := c.DeployAnew(t.Context(), s.owner, "later", []byte("v1"), 2, Settings{}); err != nil {
+			t.Error(err)
 		}
 	})
 }

@@ -183,6 +183,9 @@ func AwaitTable(ctx context.Context, table persist.Table, h *Home, waiting func(
 	if err == nil {
 		err = h.takes(m)
 	}
+	if errors.Is(err, ErrDamaged) {
+		err = fmt.Errorf("%w: restore it again, into a new database", err)
+	}
 	if err != nil {
 		return fmt.Errorf("looking for a restored backup in the database: %w", err)
 	}

@@ -136,6 +136,7 @@ func TestWrongWaysToAsk(t *testing.T) {
 		{dir + "/none", dir + "/b", "", "does not exist"},
 		{dir, dir + "/none/b", "", "there is no directory"},
 		{dir, dir + "/b", "127.0.0.1:17402", "http://"},
+		{"postgres://role@/db", dir + "/b", "", "and not the database"},
 		{dir, dir + "/b", "", "no running app or function host"},
 	} {
 		if err := create(t.Context(), &cli.Streams{}, c.dir, c.file, c.url); err == nil || !strings.Contains(err.Error(), c.want) {
@@ -160,5 +161,34 @@ func TestTwoRestoresAtOnce(t *testing.T) {
 	}
 	if got := names(t, dir); got != "backup.json notes.a" {
 		t.Errorf("the directory has %q", got)
+	}
+}
+
+// TestWrongPlacesForADatabase: each refusal names its cause, and nothing shows a password. None of them connects.
+func TestWrongPlacesForADatabase(t *testing.T) {
+	t.Parallel()
+	files, _ := oneStore(t)
+	database := &backup.Backup{Manifest: &backup.Manifest{App: "notes", Database: &backup.Database{}}}
+	const url = "postgres://role:hunter2@db.invalid/notes"
+	for _, c := range []struct {
+		b       *backup.Backup
+		to      string
+		replace bool
+		want    string
+	}{
+		{files, url, false, "into a directory"},
+		{database, "host=db.invalid password=hunter2", false, "postgres://ROLE@HOST/DATABASE"},
+		{database, url, true, "--replace is for directories"},
+		{database, "postgres://role:hunter2%@db.invalid/notes", false, "URL cannot be read"},
+	} {
+		err := restoreDatabase(t.Context(), &cli.Streams{}, c.b, "b", c.to, c.replace)
+		if !isUsage(err) || !strings.Contains(err.Error(), c.want) || strings.Contains(err.Error(), "hunter2") {
+			t.Errorf("%s: %v", c.to, err)
+		}
+	}
+	for _, url := range []string{url, "postgres://db.invalid/notes?password=hunter2", "postgres://role:12/hunter2@db.invalid/notes"} {
+		if got := placeOf(url); strings.Contains(got, "hunter2") {
+			t.Errorf("%s is shown as %s", url, got)
+		}
 	}
 }

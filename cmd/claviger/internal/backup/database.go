@@ -42,7 +42,7 @@ func restoreDatabase(ctx context.Context, s *cli.Streams, b *backup.Backup, file
 	defer table.Close()
 	switch err := b.Fill(ctx, table, file); {
 	case errors.Is(err, persist.ErrExists):
-		return cli.Usagef("the database has stores of %s already: name a new database (%v)", kindOf(b.Manifest), err)
+		return cli.Usagef("schema %s has stores of %s already, and nothing was changed: name a new database", table.Schema(), kindOf(b.Manifest))
 	case errors.Is(err, postgres.ErrUnknown):
 		return fmt.Errorf("the database has all of the backup, or nothing: give the command again, which is refused if all is there: %w", err)
 	case err != nil:
