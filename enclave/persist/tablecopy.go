@@ -62,8 +62,8 @@ func (c *TableCopy) Copy(ctx context.Context, to io.Writer) (moment time.Time, s
 	return t.time, stores, nil
 }
 
-// wanted is a page that has to be copied.
-type wanted struct {
+// uncopied is a page that has to be copied.
+type uncopied struct {
 	tree.Below
 	of *state
 }
@@ -76,7 +76,7 @@ func (t *tableMoment) copy(ctx context.Context, stores []*state, w *recorder) er
 		for size := 0; from > 0 && len(todo)-from < pagesAtOne && size < copyStep; size += int(todo[from].Ref.Pages) * pageSize {
 			from--
 		}
-		var below []wanted
+		var below []uncopied
 		below, err = t.copyPages(ctx, todo[from:], w)
 		todo = append(todo[:from], below...)
 	}
@@ -89,7 +89,7 @@ func (t *tableMoment) copy(ctx context.Context, stores []*state, w *recorder) er
 }
 
 // roots opens the heads of stores, and returns the pages that they lead to.
-func (t *tableMoment) roots(ctx context.Context, stores []*state) (roots []wanted, err error) {
+func (t *tableMoment) roots(ctx context.Context, stores []*state) (roots []uncopied, err error) {
 	asked := make([]StoreVersion, len(stores))
 	for i, s := range stores {
 		asked[i] = StoreVersion{s.Name, s.version}
@@ -123,14 +123,14 @@ func (t *tableMoment) roots(ctx context.Context, stores []*state) (roots []wante
 			err = fmt.Errorf("%w: the database shows another head than a moment ago", ErrCorrupt)
 		}
 		if s.head, s.Err = heads[i].Sealed, err; err == nil && !v.root.IsZero() {
-			roots = append(roots, wanted{tree.Below{Ref: v.root}, s})
+			roots = append(roots, uncopied{tree.Below{Ref: v.root}, s})
 		}
 	}
 	return roots, nil
 }
 
 // copyPages writes pages, and returns those that they lead to. A page that is not as it was written ends its store.
-func (t *tableMoment) copyPages(ctx context.Context, pages []wanted, w *recorder) (below []wanted, err error) {
+func (t *tableMoment) copyPages(ctx context.Context, pages []uncopied, w *recorder) (below []uncopied, err error) {
 	asked := make([]StorePage, len(pages))
 	for i := range pages {
 		asked[i] = StorePage{pages[i].of.Name, pages[i].Ref.ID}
@@ -155,7 +155,7 @@ func (t *tableMoment) copyPages(ctx context.Context, pages []wanted, w *recorder
 			continue
 		}
 		for _, b := range more {
-			below = append(below, wanted{b, s})
+			below = append(below, uncopied{b, s})
 		}
 		if err := w.of(s.Name, recordPage, p.Ref.ID[:], rows[i]); err != nil {
 			return nil, err
