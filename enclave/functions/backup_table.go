@@ -1,6 +1,7 @@
 package functions
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -60,9 +61,9 @@ const comingAtOnce = 8192
 // backupTable adds the projects of all hosts to a backup, with the hosts' store.
 func (h *Host) backupTable(ctx context.Context, w *backup.Writer) error {
 	named := map[string]bool{} // in the backup, or as left out
-	for _, id := range h.arrives() {
-		if _, err := h.openForBackup(ctx, id); ctx.Err() != nil {
-			return ctx.Err()
+	for _, id := range h.InFiles() {
+		if err := h.MoveProject(ctx, id); ctx.Err() != nil || errors.Is(err, ErrNoTable) {
+			return cmp.Or(ctx.Err(), err)
 		} else if err != nil {
 			named[storeName(id)] = true
 			w.LeaveOut(storeName(id), fmt.Errorf("it is in the files of this host, and has not moved into the database: %w", err))

@@ -138,3 +138,30 @@ func TestBackupOfASiteNamesWhatItLacks(t *testing.T) {
 		lacks(s.host0(), map[string]string{hidden: "missing in the database"})
 	})
 }
+
+// A host has got a database while it serves, and its project has not moved yet. Another host names it. The host itself moves it, and goes on to serve it.
+func TestBackupDuringAMove(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1)
+		w := s.inFiles("p")
+		w.cfg.Table, w.cfg.Address = nil, ""
+		w.start()
+		call(t, w.client("p", "v1"), "get", "k")
+		next, err := w.host.MoveTo(t.Context(), s.cfg.Table, "http://with-files", func() error { return nil })
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer next.Close()
+		synctest.Wait()
+		if b := backupOf(t, s.host0()); len(b.Left) != 1 || b.Database.Stores != 1 {
+			t.Errorf("at another host: %d stores, left out %+v", b.Database.Stores, b.Left)
+		}
+		if b := backupOf(t, next); len(b.Left) != 0 || b.Database.Stores != 2 {
+			t.Errorf("at the host: %d stores, left out %+v", b.Database.Stores, b.Left)
+		}
+		w.host = next
+		if got := call(t, w.client("p", "v1"), "get", "k"); got != `"p"` {
+			t.Errorf("it has %s", got)
+		}
+	})
+}

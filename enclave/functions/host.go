@@ -254,7 +254,10 @@ func (h *Host) start(ctx context.Context, key secret.Key, joined func() error) (
 		if h.common, err = openCommon(ctx, h); err != nil {
 			return nil, err
 		}
-		if err = joined(); err == nil {
+		if err = h.announce(ctx); err == nil {
+			err = joined()
+		}
+		if err == nil {
 			err = h.common.register(cfg.Registerer)
 		}
 		if err != nil {

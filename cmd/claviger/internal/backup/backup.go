@@ -211,6 +211,7 @@ changed since.`,
 			v := viewOf(args[0], b.Manifest)
 			v.Next = []string{"Nobody has verified who made it: name the cluster with --cluster"}
 			if f.Cluster != "" || connect.WorldFile(s, f.Sim) != "" {
+				cluster.AllowForStores(cmd, &f, b.Manifest)
 				err := f.Believe(ctx, func(ctx context.Context, c *connect.View) (err error) {
 					v.Changed, err = cluster.Compare(ctx, c, b.Manifest)
 					return err
