@@ -219,7 +219,9 @@ func (h *Heads) make(tx *Tx, steps []headStep, out []error, looked bool) error {
 		case s.arrives != nil:
 			e = headEntry{arriving, s.version, s.digest, leadOf(tx)}
 		case next:
-			e = e.then(tx, s.digest)
+			if e = e.then(tx, s.digest); e.version != s.version { // the writer has to read its number: the next version builds on it
+				out[i] = fmt.Errorf("%w: version %d has become version %d after a restore", ErrConflict, s.version, e.version)
+			}
 		case e.version == s.version && e.digest == s.digest:
 			continue
 		default:

@@ -2,6 +2,7 @@ package persist_test
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -79,4 +80,35 @@ func TestReadersDoNotWaitForWriters(t *testing.T) {
 			t.Errorf("after the commit: %s", got)
 		}
 	})
+}
+
+// TestSinceAfterARestore: the first commit after a restore skips numbers. A writer that shares a look with that commit goes on from the right one.
+func TestSinceAfterARestore(t *testing.T) {
+	t.Parallel()
+	for _, padding := range []int{0, 70_000} {
+		for _, hands := range []bool{false, true} {
+			table := new(persisttest.Table)
+			g := newGatherer(t, table)
+			m := mustCreate(t, g.at(g.mustHost(), "a"))
+			mustPut(t, m, "n", "0")
+			backup := table.Clone()
+			mustPut(t, m, "n", "lost")
+			g.table = backup
+			letTake(t, g.top, refused(t, g.options("heads", g.top)))
+			h := g.mustHost()
+			if hands {
+				h = g.handsOver(h.Serve)
+			}
+			m = mustOpen(t, g.at(h, "a"))
+			since := persist.Since(t.Context(), persist.Now())
+			for range 2 {
+				if err := countUp(since, m, padding); err != nil {
+					t.Errorf("with %d bytes: %v", padding, err)
+				}
+			}
+			if got := contents(t, mustOpen(t, g.at(g.mustHost(), "a"))); !strings.HasSuffix(got, " n=2") {
+				t.Errorf("with %d bytes, the store has …%s", padding, got[len(got)-5:])
+			}
+		}
+	}
 }
