@@ -319,7 +319,7 @@ func (p *inTable) held(ctx context.Context, number, n uint64, digest [32]byte) *
 		return nil
 	}
 	v, err := p.parse(h)
-	if err != nil || v.against(n, digest) != newest {
+	if err != nil || v.version != number || v.against(n, digest) != newest {
 		return nil
 	}
 	return v

@@ -2,6 +2,7 @@ package persist_test
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -110,5 +111,28 @@ func TestSinceAfterARestore(t *testing.T) {
 				t.Errorf("with %d bytes, the store has …%s", padding, got[len(got)-5:])
 			}
 		}
+	}
+}
+
+// onlyNewest is a table that shows the newest head, whichever is asked for.
+type onlyNewest struct{ *persisttest.Table }
+
+func (o onlyNewest) Head(ctx context.Context, store string, _ uint64) (persist.Head, error) {
+	return o.Table.Head(ctx, store, 0)
+}
+
+// TestReaderFromBeforeARestore: a reader knows a version that people have given up. It does not go on with that one, whatever the table shows.
+func TestReaderFromBeforeARestore(t *testing.T) {
+	t.Parallel()
+	table, r := new(persisttest.Table), new(persisttest.Register)
+	o := tableOptions(t, onlyNewest{table}, r)
+	m := mustCreate(t, o)
+	backup := table.Clone()
+	mustPut(t, m, "v", "lost")
+	table.PutBack(o.Name, backup)
+	letTake(t, r, refused(t, o))
+	mustPut(t, mustOpen(t, o), "v", "new")
+	if err := m.View(t.Context(), func(*persist.Tx) error { return nil }); !errors.Is(err, persist.ErrRolledBack) {
+		t.Errorf("the version that was given up is read: %v", err)
 	}
 }
