@@ -121,6 +121,7 @@ func readEntry(tx *Tx, key []byte) (e headEntry, err error) {
 }
 
 func (h *Heads) read(ctx context.Context, key []byte) (e headEntry, err error) {
+	ctx = Since(ctx, Instant{}) // a register tells what it holds now
 	err = h.store.View(ctx, func(tx *Tx) (err error) {
 		e, err = readEntry(tx, key)
 		return err

@@ -41,7 +41,6 @@ func (m *Map) refresh(ctx context.Context, writes bool) error {
 		if fresh && !(writes && m.table.rivals()) { // a writer that has waited for another host knows that there is news
 			return nil
 		}
-		ctx = Since(ctx, Instant{}) // others rely on this look, and the register may be a Map as well
 	}
 	_, err := m.looks.Call(ctx, writes)
 	return err

@@ -136,3 +136,24 @@ func TestReaderFromBeforeARestore(t *testing.T) {
 		t.Errorf("the version that was given up is read: %v", err)
 	}
 }
+
+// TestSinceAndALateWriter: a writer that has saved its look comes too late. It finds that out, and reports no rollback.
+func TestSinceAndALateWriter(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGatherer(t, new(persisttest.Table))
+		scribe := g.mustHost()
+		other := mustCreate(t, g.at(scribe, "a"))
+		mustPut(t, other, "n", "0")
+		m := mustOpen(t, g.at(g.handsOver(scribe.Serve), "a"))
+		since := persist.Since(t.Context(), persist.Now())
+		valueOf(since, t, m)
+		mustPut(t, other, "n", "1")
+		mustPut(t, other, "n", "2")
+		if err := countUp(since, m, 0); err != nil {
+			t.Fatal(err)
+		}
+		if got := contents(t, other); got != "large= n=3" {
+			t.Errorf("it has %s", got)
+		}
+	})
+}
