@@ -111,7 +111,8 @@ func (i *invocation) begin(ctx context.Context) (*persist.Tx, error) {
 // open begins a transaction, with the turn to write unless that seems to be for nothing.
 func (i *invocation) open(ctx context.Context) (*persist.Tx, error) {
 	is := i.current.habits.of(i.function)
-	if !i.reached.Load() { // or another server may have told it of later changes
+	// Another server may have told the call of later changes. And a writer that asks one cannot run again if its data turn out to be old.
+	if !i.reached.Load() && (is.reads || len(i.current.settings.Fetch) == 0) {
 		ctx = persist.Since(ctx, i.came)
 	}
 	switch {

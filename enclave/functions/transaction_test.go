@@ -1,0 +1,32 @@
+package functions
+
+import (
+	"testing"
+	"testing/synctest"
+)
+
+// A call that asks another server cannot run again. So it begins with the newest data, and not with those that admitted it.
+func TestRequestsBeginWithTheNewestData(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 2)
+		s.deploys("p", "v1", Settings{Fetch: []string{"https://api.example"}})
+		call(t, s.at(0, "p", "v1"), "add", "a")
+		before, err := s.host0().projects[s.project("p")].store.Begin(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		ended := make(chan error)
+		go func() {
+			_, err := s.at(0, "p", "v1").Call(t.Context(), "askAdd", args("a"))
+			ended <- err
+		}()
+		synctest.Wait() // it is admitted, and waits for the writer before it
+		call(t, s.at(1, "p", "v1"), "add", "a")
+		before.Rollback()
+		s.entered()
+		s.resume()
+		if err := <-ended; err != nil {
+			t.Error(err)
+		}
+	})
+}
