@@ -389,7 +389,7 @@ func TestManyTerms(t *testing.T) {
 	p.edit("p", func(tx *persist.Tx) error {
 		for range maxTerms + 50 {
 			r := terms{over: map[projectLife]term{}} // another process
-			s, err := r.next(t.Context(), p.project("p"), tx)
+			s, err := r.next(t.Context(), p.project("p"), nil, tx)
 			if err != nil {
 				return err
 			}

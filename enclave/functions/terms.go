@@ -64,7 +64,7 @@ func (r *terms) note(project ProjectID, s stateID, there bool) {
 }
 
 // next gives the store the state that a transaction makes: the last thing that the transaction does.
-func (r *terms) next(ctx context.Context, id ProjectID, tx *persist.Tx) (next stateID, err error) {
+func (r *terms) next(ctx context.Context, id ProjectID, store *persist.Map, tx *persist.Tx) (next stateID, err error) {
 	if err := ctx.Err(); err != nil { // nothing will be written
 		return next, err
 	}
@@ -73,7 +73,7 @@ func (r *terms) next(ctx context.Context, id ProjectID, tx *persist.Tx) (next st
 		return next, err
 	}
 	is := r.of(id, s.life())
-	if err := s.follows(tx, is.seen); err != nil {
+	if err := s.follows(tx, is.seen); err != nil && !(errors.Is(err, errPutBack) && tooLate(store, tx)) {
 		return next, err
 	}
 	if is.id == [idSize]byte{} {
@@ -83,6 +83,12 @@ func (r *terms) next(ctx context.Context, id ProjectID, tx *persist.Tx) (next st
 		r.note(id, next, false)
 	}
 	return next, err
+}
+
+// tooLate reports whether this process knows of a commit of another host after the transaction began. Then its own commit is refused.
+func tooLate(store *persist.Map, tx *persist.Tx) bool {
+	now, err := store.Stats()
+	return err == nil && now.Version > tx.Version()
 }
 
 // follows refuses a store that is behind what this process has seen in it.
@@ -106,7 +112,7 @@ func (p *project) update(ctx context.Context, store *persist.Map, fn func(*persi
 		if err := p.fits(ctx, store, tx); err != nil {
 			return err
 		}
-		next, err = p.host.terms.next(ctx, p.id, tx)
+		next, err = p.host.terms.next(ctx, p.id, store, tx)
 		return err
 	})
 	if err != nil {

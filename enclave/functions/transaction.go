@@ -234,7 +234,7 @@ func (i *invocation) write(ctx context.Context) error {
 		return err
 	}
 	terms := i.project.host.terms
-	next, err := terms.next(ctx, i.project.id, i.tx)
+	next, err := terms.next(ctx, i.project.id, i.store, i.tx)
 	if err != nil {
 		return err
 	}

@@ -30,3 +30,25 @@ func TestRequestsBeginWithTheNewestData(t *testing.T) {
 		}
 	})
 }
+
+// A reader sees the commit of another host while a writer is under way. That writer is late, and nobody has put back anything.
+func TestLateWriterReportsNoRollback(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 2)
+		s.deploys("p", "v1", Settings{})
+		call(t, s.at(0, "p", "v1"), "add", "a")
+		call(t, s.at(0, "p", "v1"), "get", "b") // shows that the function only reads
+		ended := make(chan error)
+		go func() {
+			_, err := s.at(0, "p", "v1").Call(t.Context(), "addSlowly", args("a"))
+			ended <- err
+		}()
+		s.entered()
+		call(t, s.at(1, "p", "v1"), "add", "b")
+		call(t, s.at(0, "p", "v1"), "get", "b")
+		s.resume()
+		if err := <-ended; err != nil {
+			t.Error(err)
+		}
+	})
+}
