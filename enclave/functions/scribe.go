@@ -14,15 +14,25 @@ import (
 const (
 	scribeOf     = "commits" // what the hash is about
 	scribePulses = 3         // for which a process is not asked again after it has failed
+	scribeTries  = 2         // processes that a host passes over, before it takes the fault for its own
 )
 
 // errNoScribe: the process does not make the commits of others. It is of an older release, or has no registers.
 var errNoScribe = errors.New("functions: this host makes no commits for others")
 
-// scribe returns the way to the process that makes the commits, or nil if it is this one.
+// scribe returns the way to the process that makes the commits, or nil if this one makes its own.
 func (c *common) scribe() persist.Courier {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	spared := 0
+	for _, m := range c.members {
+		if m.spared > 0 {
+			spared++
+		}
+	}
+	if spared >= scribeTries {
+		return nil
+	}
 	id := c.firstOf([]byte(scribeOf), func(m *member) bool { return m.spared == 0 })
 	m := c.members[id]
 	if m == nil || id == c.me {

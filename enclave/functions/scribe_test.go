@@ -2,6 +2,7 @@ package functions
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"fmt"
 	"io"
 	"net/http"
@@ -133,4 +134,40 @@ func TestScribeFails(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A host whose requests to all others get lost stops trying them one after the other.
+func TestNoScribeIsReached(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var cut atomic.Bool
+		s, _ := newCountedSite(t, 12, func(c *Config) {
+			peers := c.Peers
+			c.Peers = transport(func(r *http.Request) (*http.Response, error) {
+				if !cut.Load() {
+					return peers.RoundTrip(r)
+				}
+				<-r.Context().Done()
+				return nil, r.Context().Err()
+			})
+		})
+		s.deploys("p", "v1", Settings{})
+		s.scribeIndex()
+		rank := func(w *world) []byte {
+			hash := sha256.Sum256(append(w.host.common.me[:], scribeOf...))
+			return hash[:]
+		}
+		last := slices.MinFunc(s.hosts, func(a, b *world) int { return bytes.Compare(rank(a), rank(b)) })
+		c := last.client("p", "v1")
+		call(t, c, "add", "count")
+		cut.Store(true)
+		waited := 0
+		for range 20 {
+			if took(func() { call(t, c, "add", "count") }) >= peerTime {
+				waited++
+			}
+		}
+		if waited != 2 {
+			t.Errorf("%d of 20 calls have waited for another host", waited)
+		}
+	})
 }
