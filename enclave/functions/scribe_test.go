@@ -61,11 +61,6 @@ func TestWritesKeepTheirPace(t *testing.T) {
 	}
 }
 
-// roundTrip is a function as an http.RoundTripper.
-type roundTrip func(*http.Request) (*http.Response, error)
-
-func (f roundTrip) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
-
 // Callers notice nothing when the scribe fails. Hosts try it once, go on to the next one, and come back when it is well.
 func TestScribeFails(t *testing.T) {
 	type fault func(r *http.Request, deliver func() (*http.Response, error)) (*http.Response, error)
@@ -90,7 +85,7 @@ func TestScribeFails(t *testing.T) {
 				var scribe string
 				s, _ := newCountedSite(t, 3, func(c *Config) {
 					peers := c.Peers
-					c.Peers = roundTrip(func(r *http.Request) (*http.Response, error) {
+					c.Peers = transport(func(r *http.Request) (*http.Response, error) {
 						if r.URL.Host != scribe || r.ContentLength < 1000 { // questions are shorter
 							return peers.RoundTrip(r)
 						}
