@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -18,7 +19,7 @@ type clusterRegisters struct {
 	mu    sync.Mutex
 	all   map[ProjectID]*persisttest.Register
 	swaps map[ProjectID]int
-	takes time.Duration // each swap
+	takes atomic.Int64 // nanoseconds of each swap; pulses read it at any time
 }
 
 type countedRegister struct {
@@ -31,7 +32,7 @@ func (r countedRegister) Swap(ctx context.Context, version uint64, digest [32]by
 	r.of.mu.Lock()
 	r.of.swaps[r.id]++
 	r.of.mu.Unlock()
-	time.Sleep(r.of.takes)
+	time.Sleep(time.Duration(r.of.takes.Load()))
 	return r.Register.Swap(ctx, version, digest)
 }
 
@@ -89,7 +90,7 @@ func TestProjectsShareARegister(t *testing.T) {
 			call(t, c, "add", "count")
 			clients = append(clients, c)
 		}
-		registers.takes = 10 * time.Millisecond
+		registers.takes.Store(int64(10 * time.Millisecond))
 		registers.counted()
 		var all sync.WaitGroup
 		for _, c := range clients {

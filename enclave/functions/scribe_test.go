@@ -36,7 +36,7 @@ func TestWritesKeepTheirPace(t *testing.T) {
 				clients = append(clients, c)
 			}
 			s.scribeIndex()
-			registers.takes = 10 * time.Millisecond
+			registers.takes.Store(int64(10 * time.Millisecond))
 			start := time.Now()
 			var all sync.WaitGroup
 			for _, c := range clients {
@@ -48,7 +48,7 @@ func TestWritesKeepTheirPace(t *testing.T) {
 			}
 			all.Wait()
 			took[hosts] = time.Since(start)
-			registers.takes = 0
+			registers.takes.Store(0)
 			for i, c := range clients {
 				if got := call(t, c, "get", "count"); len(got) != hosts+rounds+2 {
 					t.Errorf("project %d has %s", i, got)
