@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"bytes"
 	"errors"
 	"net/http"
 
@@ -14,6 +15,9 @@ const (
 	// sharedRoom is how many bytes all requests together may have beyond that. Only statements with a long list of states need any, and everybody
 	// can send such a body.
 	sharedRoom = 32 << 20
+	// maxCommas bounds the members of a body that is long because of its list, which is one text in base64. A member of three bytes takes a
+	// hundred times as much memory when it is decoded.
+	maxCommas = 1 << 10
 )
 
 // readBody reads at most limit bytes. Reading less than a client announced closes the connection. The caller calls free when it is done with the
@@ -39,6 +43,8 @@ func (h *handler) readBody(w http.ResponseWriter, r *http.Request, limit int) (b
 		err = api.NewProblem(api.CodeBusy, "other long requests take the room of this node, and nothing has changed; ask another node or try again")
 	case err != nil:
 		err = api.NewProblem(api.CodeBadRequest, httpserver.ErrCut.Error())
+	case limit > ownRoom && len(body) > api.MaxAdminBody && bytes.Count(body, []byte{','}) > maxCommas:
+		err = api.NewProblem(api.CodeTooLarge, "the body has too many members; only its list of states may be long")
 	}
 	return body, free, err
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"net/http"
+	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -49,4 +50,27 @@ func TestLongBodiesShareTheirRoom(t *testing.T) {
 			t.Errorf("a list that is too long: %v", err)
 		}
 	})
+}
+
+// A stranger fills a long body with empty members, each of which would take far more memory than its three bytes. The test counts all memory of
+// the process, so it runs alone.
+func TestLongBodiesOfManyMembers(t *testing.T) {
+	h, err := New(Config{Service: &fake{}, Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	const members = api.MaxLongListBody/3 - 20
+	for path, body := range map[string]string{
+		"/v1/admin/statements": `{"statement":"AAAA","approvals":[` + strings.Repeat(`{},`, members) + `{}]}`,
+		"/v1/policies":         `{"signatures":[` + strings.Repeat(`"",`, members) + `""]}`,
+	} {
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		w := (&stand{handler: h}).ask("POST", path, body, nil)
+		runtime.ReadMemStats(&after)
+		if used := after.TotalAlloc - before.TotalAlloc; used > 8*api.MaxLongListBody {
+			t.Errorf("%s: a body of %d bytes has taken %d", path, len(body), used)
+		}
+		wantProblem(t, w, http.StatusRequestEntityTooLarge, api.CodeTooLarge)
+	}
 }
