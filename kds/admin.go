@@ -37,14 +37,14 @@ func (s *Service) operate(ctx context.Context, signed api.SignedAdmin, recipient
 	if _, _, err := s.cluster(); err != nil {
 		return api.AdminReply{}, err
 	}
+	if err := s.store.Read(ctx); err != nil { // sequence and epoch are compared with the newest
+		return api.AdminReply{}, err
+	}
 	end, err := s.listTurn(ctx, states)
 	if err != nil {
 		return api.AdminReply{}, err
 	}
 	defer end()
-	if err := s.store.Read(ctx); err != nil { // sequence and epoch are compared with the newest
-		return api.AdminReply{}, err
-	}
 	view, _, err := s.cluster()
 	if err != nil {
 		return api.AdminReply{}, err

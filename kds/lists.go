@@ -8,6 +8,7 @@ import (
 )
 
 // listTurn lets a node work on one long list of states at a time. Else each of many copies of a request would write the whole list to the log.
+// Everybody can ask for the turn, so it must not include a wait for other nodes before the signatures are checked.
 func (s *Service) listTurn(ctx context.Context, states []byte) (end func(), err error) {
 	if len(states) <= api.MaxStates {
 		return func() {}, nil

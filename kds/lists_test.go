@@ -159,6 +159,38 @@ func TestLongListIsOvertaken(t *testing.T) {
 	}
 }
 
+// A stranger's long list waits for the leader's answer. Meanwhile the node takes the operators' list.
+func TestStrangerKeepsNoTurn(t *testing.T) {
+	t.Parallel()
+	junk := make([]byte, api.MaxStates+1)
+	for name, stranger := range map[string]func(w *world) error{
+		"operate": func(w *world) error {
+			_, err := w.service.Operate(w.t.Context(), api.AdminRequest{Statement: []byte{1}, States: junk})
+			return err
+		},
+		"govern": func(w *world) error {
+			_, err := w.service.Govern(w.t.Context(), api.StatementRequest{Statement: "x", Signatures: [][]byte{{1}}, States: junk})
+			return err
+		},
+	} {
+		w := newWorld(t)
+		states, hash := longList(t, 1)
+		req := signed(t, w.id, 1, 1, &api.RegistersConfirmation{Constraint: constraint, Accept: hash})
+		req.States = states
+		w.store.onRead = func() {
+			w.store.onRead = nil
+			if len(w.service.listing) > 0 {
+				t.Errorf("%s: the stranger has the turn while it waits", name)
+				return
+			}
+			must[api.AdminReply](t)(w.service.Operate(t.Context(), req))
+		}
+		if err := stranger(w); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) || w.registersOf(constraint) != longStores {
+			t.Errorf("%s: %v, with %d registers", name, err, w.registersOf(constraint))
+		}
+	}
+}
+
 // Nodes of release 0.5.0 would halt at a part.
 func TestLongListAtLevelTen(t *testing.T) {
 	t.Parallel()

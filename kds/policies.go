@@ -25,14 +25,14 @@ func (s *Service) govern(ctx context.Context, req api.StatementRequest) (api.Sta
 	if err := req.Check(); err != nil {
 		return api.StatementReply{}, err
 	}
+	if err := s.store.Read(ctx); err != nil { // it is compared with the newest
+		return api.StatementReply{}, err
+	}
 	end, err := s.listTurn(ctx, req.States)
 	if err != nil {
 		return api.StatementReply{}, err
 	}
 	defer end()
-	if err := s.store.Read(ctx); err != nil { // it is compared with the newest
-		return api.StatementReply{}, err
-	}
 	view, _, err := s.live()
 	if err != nil {
 		return api.StatementReply{}, err
