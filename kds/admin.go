@@ -99,7 +99,8 @@ func (s *Service) commitStatement(ctx context.Context, signed api.SignedAdmin, r
 	if err != nil {
 		return 0, err
 	}
-	if r, ok := errors.AsType[*state.Rejected](asError(result)); ok && len(states) == 0 { // with states, the next plan says why
+	_, planned := proposed.(*state.OperateStates) // then the next plan says why it was rejected
+	if r, ok := errors.AsType[*state.Rejected](asError(result)); ok && !planned {
 		return 0, refuseStatement(stageContent, r.Err)
 	}
 	return index, asError(result)

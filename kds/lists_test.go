@@ -191,6 +191,19 @@ func TestStrangerKeepsNoTurn(t *testing.T) {
 	}
 }
 
+// Recipients and states never belong to one statement. That is a refusal, and no reason to propose it again.
+func TestStatesBesideRecipients(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	req := signed(t, w.id, 1, 1, &api.RegistersConfirmation{Constraint: constraint})
+	req.Recipients, req.States = []string{"somebody"}, []byte{1}
+	w.writes("both", 1, func() {
+		if _, err := w.service.Operate(t.Context(), req); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
+			t.Error(err)
+		}
+	})
+}
+
 // Nodes of release 0.5.0 would halt at a part.
 func TestLongListAtLevelTen(t *testing.T) {
 	t.Parallel()
