@@ -158,8 +158,8 @@ export class App {
 		if ((code === 'gap' || code === 'forked') && this.#isForgotten(topic, before, answer)) return this.#deliver(topic, body, signal, named);
 		if (code === 'gap' || code === 'forked' || !placed && (code === '' || code === 'duplicate')) throw misplaced(answer, next);
 		if (!placed) {
-			const cause = refusal(answer);
-			throw new AppError('unknown', `${cause.message}: the app has not noted that, so its host may deliver the letter later`, { cause });
+			const why = `${text(answer.get(reply.detail))}: the app has not noted that, so its host may deliver the letter later`;
+			throw new AppError(neverNoted.includes(code) ? code : 'unknown', why, true);
 		}
 		if (taken) this.#arrived(answer);
 		else this.#history.hungUp(toHex(id)); // there will be no answer
@@ -312,6 +312,9 @@ export class App {
 		this.#provedAt = performance.now();
 	}
 }
+
+/** Refusals that the enclave never notes. Their errors keep the code, which tells a program what to mend. */
+const neverNoted = ['topic', 'sender', 'clock'];
 
 const randomID = () => crypto.getRandomValues(new Uint8Array(16));
 

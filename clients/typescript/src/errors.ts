@@ -49,11 +49,12 @@ export class AppError extends Error {
 	override name = 'AppError';
 
 	constructor(
-		/** Such as refused, topic, too_large, unknown (it may have been taken; a refusal that the app has not noted is its cause) and rolled_back. */
+		/** Such as refused, topic, too_large, unknown and rolled_back. */
 		readonly code: string,
 		message: string,
-		options?: ErrorOptions,
+		/** Whether the app may have acted on the message, or may do so later. Look for it before you send a message again. */
+		readonly unknown: boolean = code === 'unknown',
 	) {
-		super(`${code}: ${message}`, options);
+		super(`${code}: ${message}`);
 	}
 }

@@ -23,9 +23,9 @@ export async function run({ policy: fixed, vectors }: Setting, site: string): Pr
 		if (!ok) failed.push(`${name}: ${got instanceof Error ? `${got.name}: ${got.message}` : JSON.stringify(got)}`);
 	};
 	const outcome = (work: Promise<unknown>) => work.then((v) => v instanceof Uint8Array ? text(v) : v, (e: unknown) => e);
-	const refused = async (name: string, code: string, work: Promise<unknown>) => {
+	const refused = async (name: string, code: string, work: Promise<unknown>, unknown = code === 'unknown') => {
 		const got = await outcome(work);
-		check(name, (got instanceof AppError || got instanceof HostError) && got.code === code, got);
+		check(name, (got instanceof AppError && got.unknown === unknown || got instanceof HostError) && got.code === code, got);
 	};
 
 	for (const kind of ['', 'p256/', 'snp/', 'azure-snp/', 'azure-tdx/']) {
@@ -40,13 +40,12 @@ export async function run({ policy: fixed, vectors }: Setting, site: string): Pr
 	await refused('a refusal', 'refused', app.call('deny', ''));
 	check('after a refusal', text(await app.call('echo', 'again')) === 'again', '');
 	// A refusal for the topic or the time is not noted, so the host can deliver the letter later.
-	const unnoted = await outcome(app.send('nothing', ''));
-	check('no topic', unnoted instanceof AppError && unnoted.code === 'unknown' && (unnoted.cause as AppError).code === 'topic', unnoted);
+	await refused('no topic', 'topic', app.send('nothing', ''), true);
 	await refused('no second letter while the first cannot be given up', 'topic', app.send('nothing', ''));
 	let ahead = 0;
 	const hasty = await App.at(url, { ...fixed, now: () => new Date(now + ahead) });
 	ahead = 5 * 86_400_000;
-	await refused('a clock that is ahead', 'unknown', hasty.send('echo', ''));
+	await refused('a clock that is ahead', 'clock', hasty.send('echo', ''), true);
 	ahead = 0;
 	check('the clock is set right', await outcome(hasty.call('echo', 'x')) === 'x', '');
 	const id = await app.send('later', 'a question'), post = await app.next();
