@@ -22,11 +22,14 @@ func TestOrdersAreTheOperators(t *testing.T) {
 		t.Fatal(err, other)
 	}
 	var followed atomic.Int64
-	orders := WithOrders(door, path, func(order *string, say func(int)) {
+	orders, err := WithOrders(door, dir, path, func(order *string, say func(int)) {
 		followed.Add(1)
 		say(len(*order))
 		say(0)
 	}, http.NotFoundHandler())
+	if _, other := WithOrders[int, int](door, strangers, path, nil, nil); err != nil || other != nil {
+		t.Fatal(err, other)
+	}
 	server.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var wire bytes.Buffer
 		_ = r.Header.Write(&wire)
@@ -44,7 +47,7 @@ func TestOrdersAreTheOperators(t *testing.T) {
 	}
 
 	if err := give(strangers, password); !errors.Is(err, ErrNotRunning) {
-		t.Errorf("with another token: %v", err)
+		t.Errorf("with another secret: %v", err)
 	}
 	for _, body := range []string{"", `"plain"`, strings.Repeat("x", maxOrder+1)} {
 		w := httptest.NewRecorder()
@@ -59,5 +62,99 @@ func TestOrdersAreTheOperators(t *testing.T) {
 	door.busy.Store(false)
 	if err := give(dir, password); err != nil || !slices.Equal(lines, []int{len(password), 0}) || followed.Load() != 1 {
 		t.Errorf("the operator's order: %v, lines %v, %d orders followed", err, lines, followed.Load())
+	}
+}
+
+// tapped is a Door with orders, and a network that keeps what it carries.
+type tapped struct {
+	dir      string
+	orders   http.Handler
+	followed atomic.Int64
+	stranger atomic.Pointer[http.HandlerFunc] // answers in the Door's place
+	last     atomic.Pointer[[]byte]           // order
+	token    atomic.Pointer[string]
+}
+
+const tappedPath = "/work"
+
+func newTapped(t *testing.T) *tapped {
+	n, server := &tapped{dir: t.TempDir()}, httptest.NewUnstartedServer(nil)
+	door, err := NewDoor(n.dir, server.Listener.Addr(), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if n.orders, err = WithOrders(door, n.dir, tappedPath, func(_ *string, say func(int)) { say(int(n.followed.Add(1))) }, door); err != nil {
+		t.Fatal(err)
+	}
+	server.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		if token, shown := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer "); shown {
+			n.token.Store(&token)
+		} else {
+			n.last.Store(&body)
+		}
+		r.Body = io.NopCloser(bytes.NewReader(body))
+		if stranger := n.stranger.Load(); stranger != nil {
+			(*stranger)(w, r)
+			return
+		}
+		n.orders.ServeHTTP(w, r)
+	})
+	server.Start()
+	t.Cleanup(server.Close)
+	return n
+}
+
+func (n *tapped) give(t *testing.T) (lines int, err error) {
+	err = Give(t.Context(), n.dir, "", tappedPath, new("the password"), func(int) { lines++ })
+	return lines, err
+}
+
+// deliver gives the Door what the network has kept or made.
+func (n *tapped) deliver(order []byte) *httptest.ResponseRecorder {
+	w := httptest.NewRecorder()
+	n.orders.ServeHTTP(w, httptest.NewRequest(http.MethodPost, tappedPath, bytes.NewReader(order)))
+	return w
+}
+
+// Running and Fetch show the token of backups to whoever has the port. With it, nobody reads or gives an order.
+func TestTokenOfBackupsIsNoKeyToOrders(t *testing.T) {
+	t.Parallel()
+	n := newTapped(t)
+	if _, err := n.give(t); err != nil || !Running(t.Context(), n.dir) {
+		t.Fatal(err)
+	}
+	key := orderKey(*n.token.Load(), tappedPath)
+	if order, err := key.Open(nil, nil, *n.last.Load(), nil); err == nil {
+		t.Errorf("the network reads %s", order)
+	}
+	if n.deliver(key.Seal(nil, nil, []byte(`"its own"`), nil)); n.followed.Load() != 1 {
+		t.Error("the network has given an order")
+	}
+	if fileName.MatchString(secretName) {
+		t.Error("a backup can bring a secret that its maker knows")
+	}
+}
+
+// An order that has failed does not happen later, when nobody wants it any more. And only the process itself says what came of an order.
+func TestOrdersAndAnswersCountOnce(t *testing.T) {
+	t.Parallel()
+	n := newTapped(t)
+	var answer atomic.Pointer[[]byte]
+	n.stranger.Store(new(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		if answer.Load() == nil {
+			answer.Store(new(n.deliver(*n.last.Load()).Body.Bytes()))
+		}
+		w.Header().Set("Content-Type", linesType)
+		_, _ = w.Write(*answer.Load())
+	})))
+	if lines, err := n.give(t); err != nil || lines != 1 {
+		t.Fatal(lines, err)
+	}
+	if n.deliver(*n.last.Load()); n.followed.Load() != 1 {
+		t.Error("an order was followed again")
+	}
+	if lines, err := n.give(t); err == nil || lines > 0 {
+		t.Errorf("the answer to an earlier order: %d lines, %v", lines, err)
 	}
 }

@@ -166,9 +166,8 @@ func (f *frontend) serve(ctx context.Context, listener, admin net.Listener, regi
 	group.Go(func() error {
 		return daemon.Serve(ctx, listener, promhttp.InstrumentHandlerCounter(requests, f), f.log)
 	})
-	group.Go(func() error {
-		return daemon.Serve(ctx, admin, f.withMoves(ctx, f.withBackups(f.withStatus(httpapi.Admin(f.ready, registry, f.log)))), f.log)
-	})
+	forOperators := f.withMoves(ctx, f.withBackups(f.withStatus(httpapi.Admin(f.ready, registry, f.log))))
+	group.Go(func() error { return daemon.Serve(ctx, admin, forOperators, f.log) })
 	group.Go(func() error {
 		s, err := open(ctx)
 		f.open.Store(s)

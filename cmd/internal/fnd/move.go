@@ -54,7 +54,7 @@ func (f *frontend) withMoves(ctx context.Context, admin http.Handler) http.Handl
 	if f.door == nil || f.config == nil {
 		return admin
 	}
-	return backup.WithOrders(f.door, MovePath, func(o *MoveOrder, say func(MoveNews)) {
+	with, err := backup.WithOrders(f.door, f.config.Data, MovePath, func(o *MoveOrder, say func(MoveNews)) {
 		f.moves.Lock()
 		defer f.moves.Unlock()
 		var news MoveNews
@@ -68,6 +68,11 @@ func (f *frontend) withMoves(ctx context.Context, admin http.Handler) http.Handl
 		}
 		say(news)
 	}, admin)
+	if err != nil {
+		f.log.Warn("'claviger store move' does not work until this function host starts again", "error", err)
+		return admin
+	}
+	return with
 }
 
 // overTo returns a service with the database of the order. After an error the host is as it was. The caller holds f.moves.

@@ -135,7 +135,7 @@ func move(ctx context.Context, s *cli.Streams, dir, url string, order *fnd.MoveO
 	}
 	switch {
 	case errors.Is(err, backup.ErrNotRunning) && url == "" && backup.Running(ctx, dir):
-		return fmt.Errorf("the process with its data in %s cannot move while it serves. Update it if it is a function host of release 0.5.0 or earlier", dir)
+		return fmt.Errorf("the process with its data in %s cannot move while it serves. Update it if it is a function host of release 0.5.0 or earlier. Otherwise its log says why", dir)
 	case errors.Is(err, backup.ErrNotRunning):
 		return fmt.Errorf("%w\nStart the function host of %s. If it runs in a container, name its address with --url", err, dir)
 	case !m.last.Ended && ctx.Err() != nil:
