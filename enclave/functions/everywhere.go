@@ -155,13 +155,11 @@ func (p *project) lookForNewer(ctx context.Context, d *Deployment) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lookTime)
 	defer cancel()
 	var receipt []byte
-	err := p.store.View(ctx, func(tx *persist.Tx) (err error) {
+	_ = p.store.View(ctx, func(tx *persist.Tx) (err error) { // a store that has stopped is no reason to refuse calls that need none
 		receipt, _, err = tx.Get([]byte(keyReceipt))
 		return err
 	})
-	if err == nil {
-		_, _, err = p.newest(ctx, d, receipt, false)
-	}
+	_, _, err := p.newest(ctx, d, receipt, false)
 	if err == nil || errors.Is(err, errBehind) {
 		return err
 	}

@@ -7,7 +7,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
@@ -198,8 +197,8 @@ func TestCutOffHostRunsNoCodeWithoutData(t *testing.T) {
 		if _, err := w.lone("v1", 1); err != nil {
 			t.Fatal(err)
 		}
-		network, registers := new(unsteady), w.cfg.Registers
-		w.cfg.Registers = func(id ProjectID) persist.Register { return cutRegister{registers(id), network} }
+		network := new(unsteady)
+		cutOffBy(network)(&w.cfg)
 		old, err := w.other(persisttest.NewFiles()).lone("v1", 1)
 		if err != nil {
 			t.Fatal(err)
@@ -224,5 +223,25 @@ func TestCutOffHostRunsNoCodeWithoutData(t *testing.T) {
 		network.away.Store(false)
 		time.Sleep(pulse)
 		refused(t, old, CodeElsewhere, "key")
+	})
+}
+
+// The owner's log is written while the cluster is away, and that stops the store. The project goes on when the cluster is back.
+func TestProjectWithoutDataOutlivesItsStore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		network := new(unsteady)
+		w := newLocalWorld(t, withRegisters, cutOffBy(network))
+		c := w.client("p", "v1")
+		if _, err := c.DeployWith(t.Context(), w.owner, "p", []byte("v1"), 1, Settings{Data: DataNone, Logs: LogsOwner}); err != nil {
+			t.Fatal(err)
+		}
+		c.Target.TellOwner = true
+		network.away.Store(true)
+		call(t, c, "echo")
+		time.Sleep(lookAgain)
+		refused(t, c, CodeBusy, "echo")
+		network.away.Store(false)
+		time.Sleep(pulse)
+		call(t, c, "echo")
 	})
 }

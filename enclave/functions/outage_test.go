@@ -112,6 +112,22 @@ func (r cutRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
 	return r.Register.Read(ctx)
 }
 
+// Swap implements persist.Register.
+func (r cutRegister) Swap(ctx context.Context, version uint64, digest [32]byte) error {
+	if r.by.away.Load() {
+		return errAway
+	}
+	return r.Register.Swap(ctx, version, digest)
+}
+
+// cutOffBy makes all registers of a host cutRegisters.
+func cutOffBy(network *unsteady) func(*Config) {
+	return func(c *Config) {
+		registers := c.Registers
+		c.Registers = func(id ProjectID) persist.Register { return cutRegister{registers(id), network} }
+	}
+}
+
 // A schedule goes on after database and cluster were away, also if nobody had the project open.
 func TestSchedulesWaitForTheDatabase(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
