@@ -200,7 +200,9 @@ func (m *moving) give(ctx context.Context, id ProjectID, warm bool) error {
 		_, old := m.to.deploymentInFiles(ctx, id)
 		stays = old == nil
 	}
-	m.release(id, stays)
+	if m.release(id, stays); err != nil && !stays { // it may have no card in the Table, and then nobody knows of its schedules
+		m.to.worker.wake(id)
+	}
 	return err
 }
 

@@ -258,3 +258,39 @@ func TestTwoHostsBringAProjectWithoutData(t *testing.T) {
 		}
 	})
 }
+
+// stalling is a table that does something before each commit of a project.
+type stalling struct {
+	*persisttest.Table
+	before func()
+}
+
+func (s *stalling) Commit(ctx context.Context, store string, c *persist.Commit) error {
+	if store != commonName {
+		s.before()
+	}
+	return s.Table.Commit(ctx, store, c)
+}
+
+// The cluster goes away while a project is copied, so nobody knows where it is. Its schedule goes on by itself when the cluster is back.
+func TestScheduleGoesOnAfterAnOutageInTheMove(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		network := new(unsteady)
+		s, table := newSiteWithFiles(t, cutOffBy(network))
+		c := s.deploys("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
+		s.moveTo(&stalling{table, sync.OnceFunc(func() { network.away.Store(true) })}, "http://host-0")
+		synctest.Wait()
+		if err := s.host0().MoveProject(t.Context(), s.project("p")); !errors.Is(err, errAway) {
+			t.Errorf("without the cluster: %v", err)
+		}
+		time.Sleep(10 * time.Second)
+		network.away.Store(false)
+		time.Sleep(3 * time.Minute)
+		if left := s.host0().InFiles(); len(left) > 0 {
+			t.Errorf("left in files: %v", left)
+		}
+		if got := call(t, c, "get", "ticks"); got != `"xxx"` {
+			t.Errorf("in three minutes the schedule has run %s", got)
+		}
+	})
+}
