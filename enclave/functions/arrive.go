@@ -40,7 +40,7 @@ func (p *project) arrive(ctx context.Context) error {
 		return err
 	}
 	err = p.move(ctx, named)
-	if errors.Is(err, errElsewhere) && h.storesNothing(ctx, p.id) { // many hosts may have such a project
+	if errors.Is(err, errElsewhere) && h.losesNothing(ctx, p.id) { // many hosts may have such a project
 		err = nil
 	}
 	if errors.Is(err, errElsewhere) {
@@ -131,11 +131,12 @@ func (h *Host) deploymentInFiles(ctx context.Context, id ProjectID) (Deployment,
 	return d, errors.Join(err, m.Close())
 }
 
-// storesNothing reports whether the files of a project have a deployment without data.
-func (h *Host) storesNothing(ctx context.Context, id ProjectID) bool {
+// losesNothing reports whether the files of a project have a deployment without data, and the Table the same code or a later deployment.
+func (h *Host) losesNothing(ctx context.Context, id ProjectID) bool {
 	d, err := h.deploymentInFiles(ctx, id)
 	settings, _ := ParseSettings(d.Settings)
-	return err == nil && settings.Data == DataNone
+	there := h.common.read(id)
+	return err == nil && settings.Data == DataNone && (there == nil || there.Code == d.CodeHash || there.Sequence > d.Sequence)
 }
 
 // expect gives a project that has arrived a card, while its files still say that it has to be looked after. Otherwise a crash would leave a

@@ -294,3 +294,24 @@ func TestScheduleGoesOnAfterAnOutageInTheMove(t *testing.T) {
 		}
 	})
 }
+
+// A host whose code without data is newer than that in the table does not pass that over in silence.
+func TestOlderCodeWithoutDataIsInTheTable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, table := newSiteWithFiles(t)
+		behind := s.other(persisttest.NewFiles())
+		if _, err := behind.lone("v1", 1); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := s.lone("v2", 2); err != nil {
+			t.Fatal(err)
+		}
+		behind.moveTo(table, "http://host-1")
+		behind.moveAll()
+		s.moveTo(table, "http://host-0")
+		s.moveAll()
+		if there, err := persist.Exists(s.cfg.Files, apart+storeName(s.project("p"))); err != nil || !there {
+			t.Errorf("the newer code counts as moved: %v", err)
+		}
+	})
+}

@@ -183,7 +183,7 @@ func (s *Service) moveProjects(ctx context.Context, data string, say func(MoveNe
 	}
 	ids, err = projectFiles(data, apartFile) // also those of an earlier command, and of a start
 	for _, id := range ids {
-		leave(id, fmt.Sprintf("another host has brought other data of it, which counts. Ask the project's owner, and then take %s%s.a out of the data directory", apartFile, id))
+		leave(id, fmt.Sprintf("another host has brought other data or older code of it, which counts. Ask the project's owner, and then take %s%s.a out of the data directory", apartFile, id))
 	}
 	return news, err
 }
