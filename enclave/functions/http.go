@@ -135,7 +135,12 @@ func (h *Host) serve(w http.ResponseWriter, r *http.Request, members map[string]
 		h.writeError(w, err)
 		return
 	}
-	defer h.moving.Load().await(r.Context(), r.PathValue("project"))()
+	done, err := h.moving.Load().await(r.Context(), r.PathValue("project"))
+	if err != nil {
+		h.writeError(w, err)
+		return
+	}
+	defer done()
 	leave, err := h.enter()
 	if err != nil {
 		h.writeError(w, err)
@@ -194,7 +199,7 @@ func (h *Host) writeError(w http.ResponseWriter, err error) {
 		httpserver.Refuse(w, http.StatusRequestEntityTooLarge, CodeTooLarge, err.Error())
 	case errors.Is(err, errCannotOpen):
 		httpserver.Refuse(w, http.StatusBadRequest, CodeCannotOpen, err.Error())
-	case errors.Is(err, errBusy), errors.Is(err, errCrowded), errors.Is(err, errInFlight), errors.Is(err, errBodies):
+	case errors.Is(err, errBusy), errors.Is(err, errCrowded), errors.Is(err, errInFlight), errors.Is(err, errBodies), errors.Is(err, errHeld):
 		h.metrics.refused.Inc()
 		h.lately.called(string(CodeBusy), 0)
 		w.Header().Set("Retry-After", "1")

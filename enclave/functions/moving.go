@@ -19,11 +19,16 @@ import (
 // moving is what the two Hosts know of each other. Lock order: Host.mu before moving.mu.
 type moving struct {
 	from, to *Host
-	crowd    chan struct{} // one token per request that has waited for its project, and runs now
 
 	mu sync.Mutex
-	// The projects of the former Host. While one moves, it has a channel, which is closed after that.
-	stay map[ProjectID]chan struct{}
+	// The projects of the former Host. While one moves, it has a hold.
+	stay map[ProjectID]*hold
+}
+
+// hold is where requests wait for one project.
+type hold struct {
+	over  chan struct{} // closed at its end
+	crowd chan struct{} // one token per request that has waited, and runs now
 }
 
 var (
@@ -32,7 +37,7 @@ var (
 )
 
 const (
-	crowdShare = 4                    // requests that have waited get this part of the permits
+	crowdShare = 4                    // requests that have waited for a project get this part of the permits
 	moveAgain  = 2 * time.Millisecond // between two looks whether a project is still in use
 	holdTime   = time.Second          // how long new calls wait for those in flight, in one try
 	holdPause  = 4 * time.Second      // between two tries
@@ -61,7 +66,7 @@ func (h *Host) MoveTo(ctx context.Context, table persist.Table, address string, 
 	defer key.Destroy()
 	next := &Host{process: h.process, cfg: h.cfg, projects: map[ProjectID]*project{}}
 	next.cfg.Table, next.cfg.Address = table, address
-	next.moving.Store(&moving{from: h, to: next, crowd: make(chan struct{}, max(1, h.cfg.MaxCalls/crowdShare)), stay: map[ProjectID]chan struct{}{}})
+	next.moving.Store(&moving{from: h, to: next, stay: map[ProjectID]*hold{}})
 	return next.start(ctx, key, decide)
 }
 
@@ -105,34 +110,49 @@ func (m *moving) stays(id ProjectID) bool { return !errors.Is(m.refuses(id), err
 // evict is Host.evict for both Hosts, which share a budget.
 func (m *moving) evict() bool { return m != nil && (m.from.evict() || m.to.evict()) }
 
-// wait waits while a project moves, and reports whether it had to.
-func (m *moving) wait(ctx context.Context, id ProjectID) bool {
+// held returns the hold of a project that moves, nil for others. Nil has none.
+func (m *moving) held(id ProjectID) *hold {
+	if m == nil {
+		return nil
+	}
 	m.mu.Lock()
-	held := m.stay[id]
-	m.mu.Unlock()
-	if held == nil {
-		return false
+	defer m.mu.Unlock()
+	return m.stay[id]
+}
+
+// wait waits while a project moves.
+func (m *moving) wait(ctx context.Context, id ProjectID) {
+	if held := m.held(id); held != nil {
+		select {
+		case <-held.over:
+		case <-ctx.Done():
+		}
 	}
-	select {
-	case <-held:
-	case <-ctx.Done():
-	}
-	return true
 }
 
 // await lets a request wait while the project in its path moves, before it takes a permit. Those that have waited go on a few at a time, until
-// done: all at once they would be refused as too many.
-func (m *moving) await(ctx context.Context, project string) (done func()) {
-	if m != nil {
-		if id, err := ParseProjectID(project); err == nil && m.wait(ctx, id) {
-			select {
-			case m.crowd <- struct{}{}:
-				return func() { <-m.crowd }
-			case <-ctx.Done():
-			}
-		}
+// done: all at once they would be refused as too many. After the time that a request may take, it is errHeld.
+func (m *moving) await(ctx context.Context, project string) (done func(), err error) {
+	var held *hold
+	if id, err := ParseProjectID(project); err == nil {
+		held = m.held(id)
 	}
-	return func() {}
+	if held == nil {
+		return func() {}, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTimeout+m.to.cfg.Largest.Time)
+	defer cancel()
+	select {
+	case <-held.over:
+	case <-ctx.Done():
+		return nil, errHeld
+	}
+	select {
+	case held.crowd <- struct{}{}:
+		return func() { <-held.crowd }, nil
+	case <-ctx.Done():
+		return nil, errHeld
+	}
 }
 
 // serving is acquire for a request, at whichever of the two Hosts has the project.
@@ -145,10 +165,8 @@ func (h *Host) serving(ctx context.Context, id ProjectID, most int) (*project, f
 		switch {
 		case errors.Is(err, errMoved):
 			return h.moving.Load().to.acquire(id, most)
-		case !errors.Is(err, errHeld):
+		case !errors.Is(err, errHeld), ctx.Err() != nil:
 			return p, release, err
-		case ctx.Err() != nil:
-			return nil, nil, fmt.Errorf("%w: %w", errCrowded, err)
 		}
 		h.moving.Load().wait(ctx, id)
 	}
@@ -212,20 +230,20 @@ func (m *moving) hold(id ProjectID) bool {
 		m.mu.Lock()
 		held, stays := m.stay[id]
 		if stays && held == nil {
-			m.stay[id] = make(chan struct{})
+			m.stay[id] = &hold{make(chan struct{}), make(chan struct{}, max(1, m.to.cfg.MaxCalls/crowdShare))}
 		}
 		m.mu.Unlock()
 		if held == nil {
 			return stays
 		}
-		<-held
+		<-held.over
 	}
 }
 
 // release ends hold.
 func (m *moving) release(id ProjectID, stays bool) {
 	m.mu.Lock()
-	close(m.stay[id])
+	close(m.stay[id].over)
 	if m.stay[id] = nil; !stays {
 		delete(m.stay, id)
 	}

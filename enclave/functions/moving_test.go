@@ -315,3 +315,53 @@ func TestOlderCodeWithoutDataIsInTheTable(t *testing.T) {
 		}
 	})
 }
+
+// Callers do not wait for ever for a copy that does not end.
+func TestCallsGiveUpOnAStalledMove(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, table := newSiteWithFiles(t)
+		c := s.deploys("p", "v1", Settings{})
+		on := make(chan struct{})
+		s.moveTo(&stalling{table, func() { <-on }}, "http://host-0")
+		var all sync.WaitGroup
+		all.Go(s.moveAll)
+		synctest.Wait()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		if _, err := c.Call(ctx, "add", args("count")); !errors.Is(err, ErrBusy) || ctx.Err() != nil {
+			t.Errorf("while the copy stalls: %v, %v", err, ctx.Err())
+		}
+		close(on)
+		all.Wait()
+		call(t, c, "add", "count")
+	})
+}
+
+// Long calls that have waited for one project do not hold up those that have waited for another.
+func TestCrowdsDoNotWaitForEachOther(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, table := newSiteWithFiles(t, func(c *Config) { c.MaxCalls = crowdShare })
+		slow, quick := s.deploys("slow", "v1", Settings{}), s.deploys("quick", "v1", Settings{})
+		s.moveTo(&stalling{table, func() { time.Sleep(time.Second) }}, "http://host-0")
+		var all sync.WaitGroup
+		move := func(c *Client) {
+			all.Go(func() {
+				if err := s.host0().MoveProject(t.Context(), c.Target.Project); err != nil {
+					t.Error(err)
+				}
+			})
+			synctest.Wait()
+		}
+		move(slow)
+		all.Go(func() { call(t, slow, "sleep") })
+		s.entered()
+		move(quick)
+		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+		defer cancel()
+		if _, err := quick.Call(ctx, "echo", args()); err != nil || ctx.Err() != nil {
+			t.Errorf("beside a long call of another project: %v, %v", err, ctx.Err())
+		}
+		s.resume()
+		all.Wait()
+	})
+}
