@@ -365,3 +365,24 @@ func TestCrowdsDoNotWaitForEachOther(t *testing.T) {
 		all.Wait()
 	})
 }
+
+// The status has a project's deployment and its next work, at whichever of the two Hosts it is.
+func TestStatusWhileTheHostMoves(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, table := newSiteWithFiles(t)
+		s.deploys("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
+		whole := func(when string) {
+			t.Helper()
+			synctest.Wait()
+			if is, err := s.host0().Status(t.Context()); err != nil || len(is.Projects) != 1 || is.Projects[0].Sequence != 1 || is.Projects[0].Due.IsZero() {
+				t.Errorf("%s: %+v, %v", when, is, err)
+			}
+		}
+		whole("before")
+		s.moveTo(table, "http://host-0")
+		whole("in files")
+		s.moveAll()
+		time.Sleep(70 * time.Second)
+		whole("in the table")
+	})
+}

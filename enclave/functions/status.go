@@ -115,6 +115,9 @@ func (h *Host) Status(ctx context.Context, prefixes ...string) (*Status, error) 
 	cards := h.cardsOf(ctx, list)
 	s.Projects = make([]ProjectStatus, len(list))
 	for i, p := range list {
+		if m := h.moving.Load(); m != nil && m.stays(p.id) {
+			cards[i] = h.fileCards.read(p.id)
+		}
 		if c := cards[i]; c != nil {
 			p.Sequence, p.Deleted, p.Bytes = c.Sequence, c.Deleted, orDefault(c.Bytes, p.Bytes)
 			if c.Deployed != 0 {

@@ -81,7 +81,9 @@ func (w *worker) attend(id ProjectID, c *care) {
 	for more := true; more; {
 		since := w.host.cfg.Clock()
 		due := w.turn(id)
-		w.host.lately.planned(id, due)
+		if m := w.host.moving.Load(); m == nil || m.stays(id) == (m.from == w.host) { // or the other Host knows
+			w.host.lately.planned(id, due)
+		}
 		more = w.rest(id, c, since, due)
 	}
 }
