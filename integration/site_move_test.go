@@ -81,7 +81,7 @@ func movesUnderCalls(t *testing.T) {
 
 	said := s.moveFails(t, "nothing was changed", strings.Replace(database, "?", "-missing?", 1))
 	said += s.moveFails(t, "name its URL")
-	if len(s.filesOf("store.json")) != 0 || len(s.filesOf("project-*.a")) != 3 {
+	if len(s.filesOf("store.url.json")) != 0 || len(s.filesOf("project-*.a")) != 3 {
 		t.Fatalf("a refused command has changed the files: %q", s.filesOf("*"))
 	}
 

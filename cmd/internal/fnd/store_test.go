@@ -1,6 +1,7 @@
 package fnd
 
 import (
+	"encoding/json"
 	"errors"
 	"log/slog"
 	"os"
@@ -9,6 +10,8 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/cmd/internal/daemon"
+	"github.com/claviger/claviger/internal/backup"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // A host that was moved starts on its database, or not at all. The configuration comes before the note.
@@ -51,5 +54,19 @@ func TestStartAfterAMove(t *testing.T) {
 	var log strings.Builder
 	if c.tellStore(slog.New(slog.NewTextHandler(&log, nil))); err != nil || !strings.Contains(log.String(), "level=ERROR") {
 		t.Errorf("without the note: %v, and the log has %q", err, log.String())
+	}
+}
+
+// A restored backup does not tell the host which database gets its password and its projects.
+func TestNoBackupBringsANote(t *testing.T) {
+	t.Parallel()
+	for name, want := range map[string]error{runtimeFile: nil, storeFile: backup.ErrDamaged} {
+		raw, err := json.Marshal(backup.Manifest{Cluster: api.ID{1}, Constraint: "any", Files: []backup.File{{Name: name, Content: []byte("{}")}}})
+		if err == nil {
+			_, err = backup.ParseManifest(raw)
+		}
+		if !errors.Is(err, want) {
+			t.Errorf("a backup with the file %s: %v", name, err)
+		}
 	}
 }

@@ -31,7 +31,7 @@ func moveCommand(s *cli.Streams) *cobra.Command {
 machine. DATABASE is a URL, like store in the host's configuration. With - in its place, the URL is read from standard input, so that no list of
 processes shows its password. The host makes the connection: PGPASSWORD and the files that the URL names are those of the host's process.
 
-The host tries the database first, and stays as it is if that fails. Then it notes the URL in DIR/store.json for its next start, and moves one
+The host tries the database first, and stays as it is if that fails. Then it notes the URL in DIR/store.url.json for its next start, and moves one
 project after the other. Calls of a project wait while it is copied. There is no way back to files.
 
 The exit code is 0 when all projects are in the database. After an interruption or an error, give the command again. It needs no DATABASE then.`,
