@@ -113,7 +113,7 @@ func (m *moved) write(w io.Writer) {
 		rows.Add("NOT MOVED", "%s: %s", cli.OneLine(l.Project), cli.OneLine(l.Reason))
 	}
 	if m.last.Reason == "" && m.left == 0 {
-		fmt.Fprintln(w, "\nAll projects are in the database. Further hosts can start with the same store. Back up the database from now on.")
+		fmt.Fprintln(w, "\nAll projects are in the database. Further hosts can start with the same store and runtime. Back up the database from now on.")
 	}
 }
 
@@ -137,7 +137,7 @@ func move(ctx context.Context, s *cli.Streams, dir, url string, order *fnd.MoveO
 	case errors.Is(err, backup.ErrNotRunning) && url == "" && backup.Running(ctx, dir):
 		return fmt.Errorf("the process with its data in %s cannot move while it serves. Update it if it is a function host of release 0.5.0 or earlier. Otherwise its log says why", dir)
 	case errors.Is(err, backup.ErrNotRunning):
-		return fmt.Errorf("%w\nStart the function host of %s. If it runs in a container, name its address with --url", err, dir)
+		return fmt.Errorf("%w\nStart the function host of %s. If it runs, check that this is its data directory, or name its listen.admin with --url", err, dir)
 	case !m.last.Ended && ctx.Err() != nil:
 		return errors.New("interrupted. The host goes on with a move that it has begun: give the command again to see its end")
 	case !m.last.Ended && (err == nil || m.last.Begun):
