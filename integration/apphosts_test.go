@@ -15,6 +15,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -118,6 +119,7 @@ func (b anyInstance) RoundTrip(r *http.Request) (*http.Response, error) {
 // correspondent is a client that sends numbered letters.
 type correspondent struct {
 	*client.Client
+	answers *atomic.Int64        // of all correspondents
 	letters map[string][]outcome // by topic
 	said    map[string]int       // errors
 	longest map[string]time.Duration
@@ -166,6 +168,9 @@ func (c *correspondent) write(ctx context.Context, t *testing.T) {
 			c.disorder++
 		}
 		c.longest[topic] = max(c.longest[topic], time.Since(begin).Round(time.Millisecond))
+		if err == nil {
+			c.answers.Add(1)
+		}
 		if o.done {
 			last[topic] = n
 		}
@@ -268,18 +273,19 @@ func TestAppHostsAreKilled(t *testing.T) {
 	web := &http.Client{Transport: anyInstance{site.balancer}}
 	people := make([]*correspondent, 2**hosts)
 	during, enough := context.WithCancel(t.Context())
+	defer writing.Wait()
 	defer enough()
+	var answers atomic.Int64
 	for i := range people {
 		c, err := client.New(client.Config{Host: &client.HTTP{URL: "http://site/enclave", Client: web}, Verifier: verifier, Constraint: constraint})
 		if err != nil {
 			t.Fatal(err)
 		}
-		people[i] = &correspondent{Client: c, letters: map[string][]outcome{}, said: map[string]int{}, longest: map[string]time.Duration{}}
+		people[i] = &correspondent{Client: c, answers: &answers, letters: map[string][]outcome{}, said: map[string]int{}, longest: map[string]time.Duration{}}
 		writing.Go(func() { people[i].write(during, t) })
 	}
 	time.Sleep(*hostsTime / 2)
-	site.server.Crash(t)
-	site.standby.Exec(t, "select pg_promote()")
+	failovers := site.database.fail(grows(t, func() int { return int(answers.Load()) }, len(people)))
 	time.Sleep(*hostsTime / 2)
 	for late := time.Now().Add(5 * *hostsTime); site.kills.Load() < int64(*hosts) && time.Now().Before(late); { // a busy machine starts them slowly
 		time.Sleep(100 * time.Millisecond)
@@ -299,8 +305,8 @@ func TestAppHostsAreKilled(t *testing.T) {
 		}
 		disorder, doubles = disorder+c.disorder, doubles+c.doubles
 	}
-	t.Logf("%d instances, killed %d times, one failover: letters %v, failures %v, the longest waits %v; violations of order: %d, of at-most-once: %d",
-		*hosts+1, site.kills.Load(), letters, failures, longest, disorder, doubles)
+	t.Logf("%d instances, killed %d times, %s: letters %v, failures %v, the longest waits %v; violations of order: %d, of at-most-once: %d",
+		*hosts+1, site.kills.Load(), failovers, letters, failures, longest, disorder, doubles)
 	if letters[atOnce] < 10 || letters[streamed] < 10 || letters[later] < 10 || site.kills.Load() == 0 {
 		t.Error("too little has happened to mean anything")
 	}

@@ -54,23 +54,26 @@ type balancer struct {
 // functionSite is a cluster of one node, a database with a standby, and function hosts.
 type functionSite struct {
 	*balancer
-	server, standby *postgrestest.Server
-	world           *sim.World
-	cluster         *simcluster.Cluster
-	order           hostOrder // of its hosts
-	end             func()
+	database failing
+	server   *postgrestest.Server // where it does not fail
+	world    *sim.World
+	cluster  *simcluster.Cluster
+	order    hostOrder // of its hosts
+	end      func()
 }
 
 // startFunctionSite starts a site whose hosts are killed and started again, or not.
 func startFunctionSite(t *testing.T, hosts int, kill bool) *functionSite {
 	t.Helper()
 	dir := t.TempDir()
-	s := &functionSite{balancer: &balancer{hosts: map[string]string{}, pids: map[string]int{}}, server: postgrestest.Start(t, "max_connections=500")}
-	o := hostOrder{Functions: true, World: filepath.Join(dir, "world.json"), Cluster: filepath.Join(dir, "cluster.json"), Database: s.server.URL() + "&pool_max_conns=4", Schema: "functions"}
+	s := &functionSite{balancer: &balancer{hosts: map[string]string{}, pids: map[string]int{}}}
 	if kill {
-		s.standby = s.server.Follow(t)
-		o.Database = postgrestest.Both(s.server, s.standby) + "&pool_max_conns=4"
+		s.database = startFailing(t)
+	} else {
+		s.server = postgrestest.Start(t, "max_connections=500")
+		s.database.url = s.server.URL() + "&pool_max_conns=4"
 	}
+	o := hostOrder{Functions: true, World: filepath.Join(dir, "world.json"), Cluster: filepath.Join(dir, "cluster.json"), Database: s.database.url, Schema: "functions"}
 	var err error
 	if s.world, err = sim.CreateWorld(o.World); err != nil {
 		t.Fatal(err)
@@ -112,6 +115,16 @@ func wrongClock(host int) time.Duration {
 		return 0
 	}
 	return time.Minute * time.Duration(1-2*(host/4%2))
+}
+
+// wrongClocks is how many of the first hosts have one.
+func wrongClocks(hosts int) (n int) {
+	for i := range hosts {
+		if wrongClock(i) != 0 {
+			n++
+		}
+	}
+	return n
 }
 
 func (b *balancer) set(machine, at string) {
@@ -159,7 +172,7 @@ func (b *balancer) try(r *http.Request) (*http.Response, error) {
 
 // TestFunctionHostsAreKilled lets callers change data through a balancer while one function host after the other is killed and started
 // again, and the database fails over. Each call happens once if it was acknowledged, and once at most in any case; those of one caller
-// happen in their order.
+// happen in their order. One host in four has a wrong clock, and a schedule runs no more often for that.
 func TestFunctionHostsAreKilled(t *testing.T) {
 	atlength.Only(t)
 	site := startFunctionSite(t, *hosts, true)
@@ -171,8 +184,10 @@ func TestFunctionHostsAreKilled(t *testing.T) {
 	caller := func() *functions.Client {
 		return &functions.Client{Endpoint: "http://site", HTTP: &http.Client{Transport: site.balancer, Timeout: time.Minute}, Target: target, Once: true}
 	}
+	begin := time.Now()
 	insist(t, func() error {
-		_, err := caller().DeployWith(t.Context(), owner, "ledger", []byte(callsLedger), 1, functions.Settings{})
+		settings := functions.Settings{Schedules: []functions.Schedule{{Cron: "* * * * *", Function: "tick"}}}
+		_, err := caller().DeployWith(t.Context(), owner, "ledger", []byte(callsLedger), 1, settings)
 		if errors.Is(err, functions.ErrStaleSequence) { // the host was killed after it had deployed
 			return nil
 		}
@@ -180,18 +195,22 @@ func TestFunctionHostsAreKilled(t *testing.T) {
 	})
 	var told tally
 	var calling sync.WaitGroup
-	during, end := context.WithTimeout(t.Context(), *hostsTime)
+	during, end := context.WithCancel(t.Context())
+	defer calling.Wait()
 	defer end()
 	for i := range 2 * *hosts {
 		calling.Go(func() { told.call(during, t, caller(), fmt.Sprintf("caller-%d", i)) })
 	}
 	time.Sleep(*hostsTime / 2)
-	site.server.Crash(t)
-	site.standby.Exec(t, "select pg_promote()")
+	failovers := site.database.fail(grows(t, told.answered, 2**hosts))
+	time.Sleep(*hostsTime / 2)
+	end()
 	calling.Wait()
+	kills := site.kills.Load()
 	told.check(t, caller())
-	t.Logf("%d hosts, killed %d times, one failover: %d calls, %d failures, the longest wait %v; violations: %d\n    %s",
-		*hosts, site.kills.Load(), told.done, told.failed, told.longest.Round(time.Millisecond), told.violations, told.reasons())
+	told.checkSchedule(t, caller(), begin)
+	t.Logf("%d hosts, %d with a clock that is a minute off, killed %d times, %s: %d calls, %d failures, the longest wait %v; violations: %d\n    %s",
+		*hosts, wrongClocks(*hosts), kills, failovers, told.done, told.failed, told.longest.Round(time.Millisecond), told.violations, told.reasons())
 	if told.done < 20 {
 		t.Error("too little has happened to mean anything")
 	}
@@ -367,5 +386,28 @@ func (a *tally) check(t *testing.T, c *functions.Client) {
 				t.Errorf("VIOLATION: call %d of %s, %+v, has happened %d times", o.number, caller, o, times)
 			}
 		}
+	}
+}
+
+// checkSchedule looks how often a schedule for each minute has run: once at most for each minute that has begun on the clock of any host.
+func (a *tally) checkSchedule(t *testing.T, c *functions.Client, deployed time.Time) {
+	t.Helper()
+	var runs int64
+	insist(t, func() error {
+		r, err := c.Call(t.Context(), "ticks", []byte("[]"))
+		if err != nil {
+			return err
+		}
+		return json.Unmarshal(r.Value, &runs)
+	})
+	var behind, ahead time.Duration
+	for i := range *hosts {
+		behind, ahead = min(behind, wrongClock(i)), max(ahead, wrongClock(i))
+	}
+	minutes := time.Now().Add(ahead).Unix()/60 - deployed.Add(behind).Unix()/60
+	t.Logf("the schedule has run %d times, and %d minutes have begun on the clocks of the hosts", runs, minutes)
+	if runs > minutes {
+		a.violations++
+		t.Error("VIOLATION: the schedule has run twice for one minute")
 	}
 }

@@ -5,5 +5,7 @@
 // and always starts one. Such a server lives in a temporary directory, answers on a socket there alone, and ends with the
 // test. Where there are no programs either, tests are skipped.
 //
+// [StartPatroni] starts three servers under Patroni, for tests in which nobody but Patroni promotes a standby.
+//
 // The programs refuse to run as root. When the tests do, on Linux, the server runs as the user postgres or nobody.
 package postgrestest

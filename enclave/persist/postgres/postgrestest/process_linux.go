@@ -43,6 +43,11 @@ func asUser(t testing.TB, dir string) *syscall.SysProcAttr {
 	return attributes
 }
 
+// politely returns the attributes for a program that must stop others when the tests are killed: it gets SIGTERM then.
+func politely(as *syscall.SysProcAttr) *syscall.SysProcAttr {
+	return &syscall.SysProcAttr{Credential: as.Credential, Pdeathsig: syscall.SIGTERM}
+}
+
 // Small returns the URL of a new database that has only some megabytes of disk. That takes a file system of its own, which only
 // root can make; others are skipped.
 func (s *Server) Small(t testing.TB, megabytes int) string {

@@ -18,6 +18,8 @@ func asUser(t testing.TB, _ string) *syscall.SysProcAttr {
 	return nil
 }
 
+func politely(as *syscall.SysProcAttr) *syscall.SysProcAttr { return as }
+
 // Small returns the URL of a new database that has only some megabytes of disk, where such a disk can be made: not here.
 func (s *Server) Small(t testing.TB, _ int) string {
 	t.Helper()
