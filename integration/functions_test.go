@@ -211,6 +211,9 @@ func TestFunctionHostsAreKilled(t *testing.T) {
 	told.checkSchedule(t, caller(), begin)
 	t.Logf("%d hosts, %d with a clock that is a minute off, killed %d times, %s: %d calls, %d failures, the longest wait %v; violations: %d\n    %s",
 		*hosts, wrongClocks(*hosts), kills, failovers, told.done, told.failed, told.longest.Round(time.Millisecond), told.violations, told.reasons())
+	if strings.Contains(told.reasons(), string(functions.CodeStorageRolledBack)) {
+		t.Error("callers were told of an older state of the database, and the failover has lost nothing")
+	}
 	if told.done < 20 {
 		t.Error("too little has happened to mean anything")
 	}

@@ -79,7 +79,7 @@ func (p rowsOf) Read(ctx context.Context, r *tree.Ref) ([]byte, error) {
 	if p.ended.Load() {
 		return nil, ErrClosed
 	}
-	rows, err := p.table.Pages(ctx, p.name, []PageID{r.ID})
+	rows, err := p.page(ctx, r.ID)
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("persist: reading: %w", err)
@@ -281,7 +281,7 @@ func (p *inTable) newest(ctx context.Context, known *version, want wanted) (*ver
 				return held, nil
 			}
 		}
-		if v, err = p.after(ctx, known); err != nil {
+		if v, err = p.after(ctx, known, n, digest); err != nil {
 			return nil, err
 		}
 		if behind { // a receipt of an earlier version would make the register believe in less than was confirmed
@@ -341,16 +341,12 @@ func (p *inTable) registered(ctx context.Context) (n uint64, digest [32]byte, er
 }
 
 // after returns the newest version of the table, which cannot be before one that is known.
-func (p *inTable) after(ctx context.Context, known *version) (*version, error) {
-	h, err := p.table.Head(ctx, p.name, 0)
-	if err != nil {
-		return nil, fmt.Errorf("persist: reading: %w", err)
-	}
-	v, err := p.parse(h)
+func (p *inTable) after(ctx context.Context, known *version, n uint64, digest [32]byte) (*version, error) {
+	v, err := p.newestHead(ctx, known, n, digest)
 	if err != nil {
 		return nil, err
 	}
-	if v.version < known.version || v.version == known.version && v.digest != known.digest {
+	if !v.follows(known) {
 		return nil, p.rolledBack(v, known.registered)
 	}
 	return v, nil
