@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"log/slog"
+	"maps"
 	"sync"
 	"time"
 
@@ -42,6 +43,42 @@ type quotas struct {
 	machines spenders
 	bindings spenders // constraints
 	policies spenders // apart from them, because made-up constraints must not displace a policy
+
+	refusedMachines, refusedBindings refusals
+}
+
+// refusals say who was refused lately for a quota of their own.
+type refusals map[*spending]refusal
+
+type refusal struct {
+	at time.Time
+	by api.ReleaseQuotas
+}
+
+// lately is as long as the alarm for refused keys looks back.
+const lately = 15 * time.Minute
+
+// note remembers a refusal, of api.MaxAtQuota spenders at most.
+func (r *refusals) note(who *spending, by api.ReleaseQuotas, now time.Time) {
+	if *r == nil {
+		*r = refusals{}
+	}
+	if _, known := (*r)[who]; known || r.count(by, now) < api.MaxAtQuota {
+		(*r)[who] = refusal{now, by}
+	}
+}
+
+// count forgets the refusals that are old, or by other quotas than today's, and counts the rest.
+func (r refusals) count(set api.ReleaseQuotas, now time.Time) int {
+	maps.DeleteFunc(r, func(_ *spending, last refusal) bool { return last.by != set || now.Sub(last.at) > lately })
+	return len(r)
+}
+
+// atQuota counts the machines, and the constraints and policies, that were refused lately. Anybody may ask, so it names nobody.
+func (q *quotas) atQuota(set api.ReleaseQuotas, now time.Time) (machines, bindings int) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.refusedMachines.count(set, now), q.refusedBindings.count(set, now)
 }
 
 // spender is a machine, or a constraint or policy.
@@ -114,12 +151,14 @@ func (s *Service) ration(b condition, a *evidence.Assessment, on attest.Platform
 	one, all := q.machines.of(machine, a.Now(), own), among.of(binding, a.Now(), set.Binding)
 	switch {
 	case one.used+1 > float64(own):
+		q.refusedMachines.note(one, set, a.Now())
 		return s.spent(one, &quotaError{"this machine", own, "machine"}, platform)
 	case all.used+1 > float64(set.Binding):
 		name := "the constraint"
 		if b.policy != nil {
 			name = "policy " + b.policy.Name
 		}
+		q.refusedBindings.note(all, set, a.Now())
 		return s.spent(all, &quotaError{name, set.Binding, "binding"}, platform)
 	case b.policy == nil && free < set.Constraints/lastPart && one.used > float64(own)/newcomer:
 		return s.spent(one, sharedQuota(set), platform)

@@ -243,3 +243,39 @@ func TestMachinesThatNobodyTellsApart(t *testing.T) {
 		}
 	}
 }
+
+// Operators see how many were refused for a quota of their own, until that is long ago or the quotas are others.
+func TestTheNodeReportsWhoIsAtQuota(t *testing.T) {
+	t.Parallel()
+	w, _ := rationing(t, api.ReleaseQuotas{Machine: 2, Binding: 3, Constraints: 100})
+	want := func(when string, machines, bindings int) {
+		t.Helper()
+		if r := must[api.Cluster](t)(w.service.Cluster(t.Context())).Node; r.MachinesAtQuota != machines || r.BindingsAtQuota != bindings {
+			t.Errorf("%s: %+v, want %d machines and %d constraints", when, r, machines, bindings)
+		}
+	}
+	one, two := w.evidence(w.platform("one", attest.StatusUpToDate), app()), w.evidence(w.platform("two", attest.StatusUpToDate), app())
+	w.release(one, request())
+	w.release(one, request())
+	want("before a refusal", 0, 0)
+	w.refused("a third key", one, request(), api.CodeQuota)
+	w.refused("and again", one, request(), api.CodeQuota)
+	want("one machine", 1, 0)
+	w.release(two, request())
+	w.refused("a fourth key", two, request(), api.CodeQuota)
+	want("and its constraint", 1, 1)
+	w.clock = w.clock.Add(lately + time.Second)
+	want("later", 0, 0)
+	w.refused("once more", one, request(), api.CodeQuota)
+	want("once more", 1, 0)
+	w.operates(&api.ReleaseQuotas{Machine: 20, Binding: 30, Constraints: 100})
+	want("with higher quotas", 0, 0)
+
+	var many refusals
+	for range 2 * api.MaxAtQuota {
+		many.note(new(spending), api.ReleaseQuotas{}, w.clock)
+	}
+	if len(many) != api.MaxAtQuota {
+		t.Errorf("%d refusals are kept", len(many))
+	}
+}

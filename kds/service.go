@@ -81,6 +81,8 @@ type Config struct {
 	// Leaves returns leaves of the release log that are at hand, from an index on or
 	// from a later one, which comes first; nil: the Leaves of the machine.
 	Leaves func(from uint64) (first uint64, leaves [][32]byte)
+	// Report says how the disk and the certificates of this node are; nil: Cluster says nothing of them.
+	Report func() api.NodeReport
 
 	// Deprecated: set Store.
 	Replica Replica
@@ -120,6 +122,7 @@ type Service struct {
 	pace    pace
 	slot    string
 	quotas  quotas
+	report  func() api.NodeReport // may be nil
 	leaves  func(from uint64) (first uint64, leaves [][32]byte)
 	steps   gather.Group[proposal, state.StepResult] // of registers, on their way into the log
 	records gather.Group[*recording, place]          // of releases, likewise
@@ -153,7 +156,7 @@ func New(c Config) (*Service, error) {
 	}
 	service := &Service{Config: c, store: store, judge: judge, machine: judge.Machine(), secrets: c.Secrets,
 		slot: c.Slot, peers: c.Peers, logger: c.Logger, metrics: m, rules: remember.New[*govern.Rules](rememberedRules, govern.MaxStatement), leaves: c.Leaves,
-		listing: make(chan struct{}, 1)}
+		listing: make(chan struct{}, 1), report: c.Report}
 	service.steps.Do, service.steps.Most, service.steps.Width = service.commitSteps, state.MaxSteps, entriesAtOnce
 	service.records.Do, service.records.Most, service.records.Width = service.commitReleases, state.MaxReleases, releaseEntries
 	service.steps.Patience, service.records.Patience = entryPatience, entryPatience
@@ -282,9 +285,13 @@ func (s *Service) describe(peers Peers) (api.Cluster, error) {
 		GenerationIDs: make([]api.ID, 0, len(view.GenerationIDs)),
 	}
 	c.NextEvaluations = s.judge.Outlook()
+	if s.report != nil {
+		c.Node = s.report()
+	}
 	if view.Level >= state.LevelQuotas {
 		c.ReleaseQuotas, _ = s.machine.ReleaseQuotas(s.slot, s.judge.Now())
 		c.ReleaseUse = s.machine.ReleaseUse(s.judge.Now())
+		c.Node.MachinesAtQuota, c.Node.BindingsAtQuota = s.quotas.atQuota(c.ReleaseQuotas, s.judge.Now())
 	}
 	for _, id := range view.GenerationIDs {
 		c.GenerationIDs = append(c.GenerationIDs, id)

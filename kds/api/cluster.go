@@ -67,6 +67,8 @@ type Cluster struct {
 
 	ReleaseQuotas ReleaseQuotas `json:"release_quotas,omitzero" since:"9"` // of each node; absent below level 10
 	ReleaseUse    []ReleaseUse  `json:"release_use,omitempty" since:"9"`   // of the nodes that have released keys for constraints
+
+	Node NodeReport `json:"node,omitzero" since:"10"` // of the node that answers
 }
 
 // Policy proves the node policy that the reply shows under the manifest that
@@ -121,6 +123,9 @@ func (c *Cluster) CheckForm() error {
 	}
 	if len(c.ReleaseUse) > MaxMembers || slices.ContainsFunc(c.ReleaseUse, func(u ReleaseUse) bool { return !ValidSlot(u.Slot) }) {
 		return fmt.Errorf("%w: use of %d quotas", ErrMalformed, len(c.ReleaseUse))
+	}
+	if err := c.Node.check(); err != nil {
+		return err
 	}
 	for _, m := range c.Members {
 		ok := ValidSlot(m.Slot) && ValidAddress(m.APIAddr) && (len(m.RTMR) == 0 || len(m.RTMR) == 4)

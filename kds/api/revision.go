@@ -22,7 +22,7 @@ import (
 //	8  Cluster.NextEvaluations
 //	9  CodeQuota, the quotas for releases in Cluster, lists of accepted states, and
 //	   whether a register holds a state
-//	10 lists of up to MaxLongList accepted states
+//	10 lists of up to MaxLongList accepted states, and Cluster.Node
 func KnownRevision() uint64 { return 10 }
 
 // Revision is a revision that an earlier release speaks. It stays as it is.

@@ -84,6 +84,9 @@ type Config struct {
 	// follows pointers in it, must not be reachable inside a TEE.
 	Archive func(dataDir string, id raftstore.ServerID) (raftstore.Archive, error)
 
+	// Certificates says when those end that the process uses beside this node, for operators. Nil: it has none.
+	Certificates func() []api.CertificateEnd
+
 	// NoFsyncUnsafe acknowledges before the archive is durable: see raftstore.Config.
 	NoFsyncUnsafe bool
 

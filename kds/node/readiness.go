@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/evidence"
 	"github.com/claviger/claviger/kds/httpapi"
 )
@@ -62,6 +63,20 @@ func (n *Node) readiness(context.Context) error {
 		return &httpapi.Lack{Part: httpapi.PartCollateral, Err: err}
 	}
 	return nil
+}
+
+// report is what operators learn of this node with the description of the cluster. They need no way to its admin address for that.
+func (n *Node) report() (r api.NodeReport) {
+	switch store := n.replica.store.Load(); {
+	case store.Err() != nil:
+		r.Disk = api.DiskFailed
+	case store.DiskHangs():
+		r.Disk = api.DiskHangs
+	}
+	if n.cfg.Certificates != nil {
+		r.Certificates = n.cfg.Certificates()
+	}
+	return r
 }
 
 // waiting says what keeps this boot from a vote.

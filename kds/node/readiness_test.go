@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/raftstore"
 	"github.com/claviger/claviger/raftstore/archive/file"
 )
@@ -106,6 +107,9 @@ func TestAFollowerWhoseDiskHangsIsNotReady(t *testing.T) {
 		code, body := readyz(t, c)
 		return code != http.StatusOK && strings.HasPrefix(body, "not ready: disk: a write to the archive does not end")
 	})
+	if r := c.report(); r.Disk != api.DiskHangs {
+		t.Errorf("it reports %+v", r)
+	}
 	answer()
 	poll(t, "it is ready again", func() bool { code, _ := readyz(t, c); return code == http.StatusOK })
 }
