@@ -10,12 +10,10 @@ import (
 	"log/slog"
 	"path/filepath"
 	"slices"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/daemon"
 	"github.com/claviger/claviger/internal/clusterfile"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/platform"
@@ -47,9 +45,8 @@ func Run(ctx context.Context, c *Config, p Platform, mode Mode, log *slog.Logger
 		DataDir: c.Data, Archive: c.makeArchive(), NoFsyncUnsafe: c.Fsync == fsyncRelaxed, Clock: p.Clock, Logger: log,
 		Registry: prometheus.NewRegistry(),
 	}
-	if end := c.Collateral.AuthoritiesEnd(); !end.IsZero() {
-		daemon.ShowEnd(nc.Registry, "pccs", func() time.Time { return end })
-	}
+	public := c.openCertificate(log)
+	nc.Certificates = c.showCertificates(public, nc.Registry)
 	if nc.NoFsyncUnsafe {
 		log.Warn("fsync is relaxed: if a majority of the nodes is lost at once, recovery may miss what clients were told is done")
 	}
@@ -76,7 +73,7 @@ func Run(ctx context.Context, c *Config, p Platform, mode Mode, log *slog.Logger
 	if err != nil {
 		return err
 	}
-	defer c.servePublic(ctx, n.PublicAPI(), nc.Registry, log)()
+	defer c.servePublic(ctx, n.PublicAPI(), public, log)()
 	if err = n.Run(ctx); errors.Is(err, node.ErrRehearsed) {
 		return nil
 	}

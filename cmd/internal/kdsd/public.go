@@ -13,6 +13,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/daemon"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // resolvePublic checks the two addresses that a node may do without.
@@ -49,22 +50,46 @@ func here(address string) bool {
 	return host == "localhost" || err == nil && ip.Unmap().IsLoopback()
 }
 
+// openCertificate returns that of listen.public; nil if the configuration names none.
+func (c *Config) openCertificate(log *slog.Logger) *daemon.Certificate {
+	if c.Public.Certificate == "" {
+		return nil
+	}
+	certificate, err := daemon.OpenCertificate(c.Public.Certificate, c.Public.Key, log)
+	if err != nil {
+		log.Error("THE CERTIFICATE IS MISSING: nobody can connect to listen.public until public.certificate and public.key are there; the node goes on", "reason", err)
+	}
+	return certificate
+}
+
+// showCertificates exports when the node's certificates end, and returns what says the same to the console.
+func (c *Config) showCertificates(public *daemon.Certificate, metrics prometheus.Registerer) func() []api.CertificateEnd {
+	pccs := c.Collateral.AuthoritiesEnd()
+	if !pccs.IsZero() {
+		daemon.ShowEnd(metrics, api.CertificatePCCS, func() time.Time { return pccs })
+	}
+	if public != nil {
+		daemon.ShowEnd(metrics, api.CertificatePublic, public.End)
+	}
+	return func() (all []api.CertificateEnd) {
+		if !pccs.IsZero() {
+			all = append(all, api.CertificateEnd{Use: api.CertificatePCCS, Until: pccs})
+		}
+		if public != nil {
+			all = append(all, api.CertificateEnd{Use: api.CertificatePublic, Until: public.End()})
+		}
+		return all
+	}
+}
+
 // publicPause is between two attempts to serve what is public.
 const publicPause = 10 * time.Second
 
 // servePublic serves what is public beside a node, if the configuration asks for it. It holds no vote up: without its certificate or its
 // port the node goes on, and this is tried again. The caller stops it and waits for it.
-func (c *Config) servePublic(ctx context.Context, h http.Handler, metrics prometheus.Registerer, log *slog.Logger) (stop func()) {
+func (c *Config) servePublic(ctx context.Context, h http.Handler, certificate *daemon.Certificate, log *slog.Logger) (stop func()) {
 	if c.Listen.Public == "" {
 		return func() {}
-	}
-	var certificate *daemon.Certificate
-	if c.Public.Certificate != "" {
-		var err error
-		if certificate, err = daemon.OpenCertificate(c.Public.Certificate, c.Public.Key, log); err != nil {
-			log.Error("THE CERTIFICATE IS MISSING: nobody can connect to listen.public until public.certificate and public.key are there; the node goes on", "reason", err)
-		}
-		daemon.ShowEnd(metrics, "public", certificate.End)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})

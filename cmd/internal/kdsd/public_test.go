@@ -55,7 +55,12 @@ func TestPublicServerHoldsNothingUp(t *testing.T) {
 	c := listening("10.0.0.1:7101", "10.0.0.1:7201")
 	c.Listen.Public, c.Public.Certificate, c.Public.Key = taken.Addr().String(), "none.pem", "none.key"
 	log, metrics := make(lines, 8), prometheus.NewRegistry()
-	stop := c.servePublic(t.Context(), http.NotFoundHandler(), metrics, slog.New(slog.NewTextHandler(log, nil)))
+	logger := slog.New(slog.NewTextHandler(log, nil))
+	certificate := c.openCertificate(logger)
+	if ends := c.showCertificates(certificate, metrics)(); len(ends) != 1 || ends[0].Use != "public" || !ends[0].Until.IsZero() {
+		t.Errorf("the node reports %+v", ends)
+	}
+	stop := c.servePublic(t.Context(), http.NotFoundHandler(), certificate, logger)
 	for _, want := range []string{"THE CERTIFICATE IS MISSING", "the node goes on, and tries again"} {
 		if line := <-log; !strings.Contains(line, want) {
 			t.Errorf("%s; want %q", line, want)

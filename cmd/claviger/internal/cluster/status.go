@@ -64,6 +64,7 @@ type View struct {
 // Status asks the leader and then everybody: a member knows of the others only whether one leads.
 func Status(ctx context.Context, v *connect.View) *View {
 	seen := &View{Cluster: v.FromLeader(ctx), Ahead: time.Until(v.Target.Now()).Round(time.Second)}
+	seen.Node = api.NodeReport{} // Health has that of each member
 	seen.Health = healthOf(ctx, v, seen.Members)
 	seen.findStuck(ctx, v)
 	seen.NextEvaluations = mergeEvaluations(seen.Health)
@@ -152,6 +153,8 @@ type MemberHealth struct {
 	Collateral *time.Time `json:"collateral_until,omitempty"`
 	Issued     *time.Time `json:"collateral_issued,omitempty"` // its oldest part; absent for AMD's, which is for weeks
 
+	Node api.NodeReport `json:"node,omitzero"` // what it says of itself; nothing before release 0.6.0
+
 	next []api.NextEvaluation
 }
 
@@ -190,6 +193,7 @@ func memberHealthOf(ctx context.Context, v *connect.View, m api.Member, led bool
 	ask := func() {
 		if reply, err := c.Cluster(ctx); err == nil && c.Server() == m.ServerID {
 			h.Answers, h.Collateral, h.next = true, new(c.CollateralUntil()), reply.NextEvaluations
+			h.Node = reply.Node
 			if at := c.CollateralIssued(); !at.IsZero() {
 				h.Issued = &at
 			}
@@ -214,6 +218,10 @@ func (h *MemberHealth) write(table cli.Rows, now time.Time) {
 	switch {
 	case !h.Answers:
 		table.Add("", "          DOES NOT ANSWER")
+	case h.Node.Disk == api.DiskHangs:
+		table.Add("", "          TAKES NO ENTRIES: a write to its disk or its archive server does not end")
+	case h.Alone && h.Node.Disk == api.DiskFailed:
+		table.Add("", "          FOLLOWS NO LEADER: its disk is full or broken, or its archive server is away")
 	case h.Alone:
 		table.Add("", "          FOLLOWS NO LEADER: its disk is full or broken, or the other nodes do not reach it. /readyz on its admin address says which")
 	case h.Stuck:
@@ -221,6 +229,31 @@ func (h *MemberHealth) write(table cli.Rows, now time.Time) {
 	case h.Collateral.Sub(now) < collateralSoon:
 		table.Add("", "          COLLATERAL RUNS OUT: %d days left, then it gives nobody keys; see whether it reaches its source of collateral", collateral.DaysLeft(*h.Collateral, now))
 	}
+	for _, c := range h.Node.Certificates {
+		if ends := CertificateEnds(c, time.Now()); ends != "" {
+			table.Add("", "          RENEW ITS CERTIFICATE (%s): it %s", c.Use, ends)
+		}
+	}
+	if r := h.Node; r.MachinesAtQuota+r.BindingsAtQuota > 0 {
+		table.Add("", "          REFUSES KEYS, because quotas are used up: of machines %d, of constraints or policies %d. Its log says whose", r.MachinesAtQuota, r.BindingsAtQuota)
+	}
+}
+
+// certificateSoon is when the alarm for certificates begins.
+const certificateSoon = 14 * 24 * time.Hour
+
+// CertificateEnds says what is wrong with a certificate, such as "has ended". It is empty while there is time. Certificates go by the real
+// calendar, also in a simulated world.
+func CertificateEnds(c api.CertificateEnd, now time.Time) string {
+	switch {
+	case c.Until.IsZero():
+		return "is missing"
+	case !c.Until.After(now):
+		return "has ended"
+	case c.Until.Sub(now) < certificateSoon:
+		return "ends on " + c.Until.UTC().Format("2 January 2006 at 15:04 UTC")
+	}
+	return ""
 }
 
 // collateralOld is how many days old the newest collateral is that a member has shown, where it is too old to admit a node by; else 0.

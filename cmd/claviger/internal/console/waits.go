@@ -12,10 +12,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
-	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/enclave/functions"
-	"github.com/claviger/claviger/kds/api"
-	"github.com/claviger/claviger/kds/evidence"
 	"github.com/claviger/claviger/kds/httpapi"
 )
 
@@ -62,6 +59,7 @@ func (s *site) waits(now time.Time, names map[string]string) []wait {
 	all = append(all, s.hostWaits(down)...)
 	if !down && s.cluster != nil {
 		all = append(all, memberWaits(s.cluster, now.Add(s.cluster.Ahead))...)
+		all = append(all, certificateWaits(s.cluster, now)...)
 		if s.unread != "" {
 			all = append(all, wait{gradeHarms, "This page cannot read all policies.", s.unread, nil, "Changes may wait for your signature, and are not shown here.", ""})
 		}
@@ -150,6 +148,10 @@ func (s *site) clusterWaits() (all []wait, down bool) {
 	case c.Ended:
 		return []wait{{gradeStops, "The operators have ended this epoch of the cluster. It writes nothing any more.", "", waiting,
 			"Go on with the cluster file of the recovered cluster.", ""}}, true
+	case c.Majority != nil && disksStop(c):
+		return []wait{{gradeStops, "Too few nodes can write to their disks. The cluster releases no key and writes nothing.", diskFaults(c),
+			append(waiting, "apps that ask for keys"),
+			"End no node: its memory may have the last copy of the keys. Repair the disks or the archive servers. If most nodes have failed for good, read docs/recovery.md.", status}}, true
 	case c.Majority != nil && !*c.Majority:
 		return []wait{{gradeStops, "Most nodes of the cluster are gone. It releases no key and writes nothing.", "No answer from " + strings.Join(silent(c), ", ") + ".",
 			append(waiting, "apps that ask for keys"),
@@ -270,80 +272,6 @@ func (v *hostView) load() (all []wait) {
 			"Raise limits.disk_mib in the configuration, or delete projects.", ""})
 	}
 	return all
-}
-
-// memberWaits is about nodes of a cluster that works.
-func memberWaits(c *cluster.View, now time.Time) (all []wait) {
-	next := fmt.Sprintf("The cluster works, and survives the loss of %d more.", c.Survives)
-	if c.Survives == 0 {
-		next = "The cluster works. The next loss stops it, and can take its keys."
-	}
-	var newest time.Time
-	for i, m := range c.Members {
-		h := c.Health[i]
-		if h.Issued != nil {
-			newest = latest(newest, *h.Issued)
-		}
-		switch {
-		case !h.Answers:
-			all = append(all, wait{gradeHarms, "Node " + m.Slot + " does not answer.", next, nil,
-				"Look at its machine. If its process has ended, start it again. If it runs, end it only after a yes from:", "claviger cluster may-stop " + m.Slot})
-		case h.Alone:
-			all = append(all, wait{gradeHarms, "Node " + m.Slot + " follows no leader.", next, nil,
-				"Its disk is full or broken, or the other nodes do not reach it. Its admin address says which:", "curl http://ADMIN-ADDRESS/readyz"})
-		case h.Stuck:
-			all = append(all, wait{gradeHarms, "Node " + m.Slot + " takes no entries of the log.", next, nil,
-				"Its disk or its archive server hangs, or is very slow. Repair that. End the node only after a yes from:", "claviger cluster may-stop " + m.Slot})
-		case h.Collateral != nil && h.Collateral.Sub(now) < soon:
-			w := wait{gradeHarms, fmt.Sprintf("Node %s waits for collateral. What it has ends in %s.", m.Slot, count(collateral.DaysLeft(*h.Collateral, now), "day", "days")),
-				"Without collateral in force, it gives nobody keys.", nil, "Its log says why the source does not answer. To try it by hand:", "claviger collateral fetch"}
-			if !h.Collateral.After(now) {
-				w.Grade, w.What = gradeStops, "Node "+m.Slot+" waits for collateral. What it had has ended, and it gives nobody keys."
-			}
-			all = append(all, w)
-		}
-	}
-	if !newest.IsZero() && now.Sub(newest) > evidence.RootsAge {
-		all = append(all, wait{gradeHarms, fmt.Sprintf("The newest collateral is %d days old.", int(now.Sub(newest)/(24*time.Hour))), "A node that starts now is not admitted.",
-			nil, "Restart no node. Their logs say why the source does not answer. To try it by hand:", "claviger collateral fetch"})
-	}
-	for _, e := range c.NextEvaluations {
-		if e.Refused > 0 {
-			all = append(all, evaluationWait(&e))
-		}
-	}
-	return append(all, quotaWaits(c)...)
-}
-
-// quotaWaits is about the quota that all constraints share. The cluster does not tell how those of single machines are used.
-func quotaWaits(c *cluster.View) (all []wait) {
-	quota := c.ReleaseQuotas.Constraints
-	for _, u := range c.ReleaseUse {
-		if u.Used <= quota/2 {
-			continue
-		}
-		w := wait{gradeHarms, fmt.Sprintf("Node %s has released %d of %d keys that its quota for constraints has for a day.", u.Slot, u.Used, quota),
-			"When it is used up, apps with a constraint wait for keys. Apps with a policy do not.", nil,
-			"The node's log says which machines ask for so many. To raise the quota:", "claviger cluster quotas --constraints NUMBER --key YOUR_KEY"}
-		if u.Used >= quota-quota/8 { // the rest is for machines that have had few keys
-			w.Grade, w.Why, w.For = gradeStops, "It refuses machines that have had many keys. Apps with a policy get theirs.", []string{"apps with a constraint"}
-		}
-		all = append(all, w)
-	}
-	return all
-}
-
-func evaluationWait(e *api.NextEvaluation) wait {
-	w := wait{gradeHarms, fmt.Sprintf("From about %s, %d of %d machines get no keys.", e.From.Format("2 January 2006"), e.Refused, e.Machines),
-		fmt.Sprintf("By Intel's evaluation %d their TCB is %s", e.Evaluation, strings.Join(e.Status, ", ")), nil, "Update their firmware before.", ""}
-	if len(e.Advisories) > 0 {
-		w.Why += " (" + strings.Join(e.Advisories, ", ") + ")"
-	}
-	w.Why += "."
-	for _, slot := range e.Slots {
-		w.For = append(w.For, "node "+slot)
-	}
-	return w
 }
 
 // fault is a refusal that somebody can mend.

@@ -179,10 +179,35 @@ func TestWaitsNameTheCause(t *testing.T) {
 	full := host("fn-1", "database", failing(functions.CodeStorageFull), func(s *functions.Status) {
 		s.Reason = "not ready: database: calls that write data are refused until the database has room"
 	})
+	// reporting is a cluster whose last members say this of themselves.
+	reporting := func(reports ...api.NodeReport) *cluster.View {
+		c := members("")
+		c.ReleaseQuotas = api.ReleaseQuotas{Machine: 5, Binding: 50, Constraints: 500}
+		for i, r := range reports {
+			h := &c.Health[len(c.Health)-len(reports)+i]
+			h.Node, h.Alone = r, r.Disk != ""
+		}
+		return c
+	}
+	certificate := func(use string, until time.Time) api.NodeReport {
+		return api.NodeReport{Certificates: []api.CertificateEnd{{Use: use, Until: until}, {Use: api.CertificatePublic, Until: night.AddDate(0, 0, 15)}}}
+	}
+	hangs, failed, soon := api.NodeReport{Disk: api.DiskHangs}, api.NodeReport{Disk: api.DiskFailed}, certificate(api.CertificatePCCS, night.AddDate(0, 0, 13))
+	noDisks, noNodes := reporting(hangs, failed), members("ab")
+	noDisks.Majority, noNodes.Health[2].Node = new(true), hangs
 	for name, c := range map[string]struct {
 		site
 		grade, says, not string
 	}{
+		"a disk hangs":                     {site{cluster: reporting(hangs)}, gradeHarms, "The disk of node c hangs.", "do not reach"},
+		"a disk has failed":                {site{cluster: reporting(failed)}, gradeHarms, "The disk of node c is full or broken.", "do not reach"},
+		"most disks":                       {site{cluster: noDisks}, gradeStops, "The disk of node b hangs. The disk of node c is full or broken.", "do not reach"},
+		"most nodes, and a disk":           {site{cluster: noNodes}, gradeStops, "Most nodes of the cluster are gone", "disk"},
+		"a certificate of two nodes":       {site{cluster: reporting(soon, soon)}, gradeHarms, "PCCS ends on 14 January 2026 at 03:00 UTC. Without it, nodes get no newer collateral. [node b node c]", "browsers"},
+		"a certificate has ended":          {site{cluster: reporting(certificate(api.CertificatePublic, night))}, gradeStops, "for browsers has ended", "PCCS"},
+		"a certificate is missing":         {site{cluster: reporting(certificate(api.CertificatePublic, time.Time{}))}, gradeStops, "for browsers is missing", "ended"},
+		"a machine at two nodes":           {site{cluster: reporting(api.NodeReport{MachinesAtQuota: 1}, api.NodeReport{MachinesAtQuota: 1})}, gradeHarms, "1 machine has used up its quota of 5 keys", "--binding"},
+		"many policies":                    {site{cluster: reporting(api.NodeReport{BindingsAtQuota: api.MaxAtQuota})}, gradeHarms, "At least 100 constraints or policies have used up their quota of 50", "--machine"},
 		"all nodes answer, and none leads": {site{cluster: leaderless}, gradeStops, "disks", "takes a second"},
 		"half of a quota":                  {site{cluster: quota(600)}, gradeHarms, "Node b has released 600 of 1000 keys", "Node a"},
 		"a quota is used up":               {site{cluster: quota(1000)}, gradeStops, "claviger cluster quotas", "Node a"},

@@ -7,7 +7,7 @@ import { showWaits } from './waits.js';
 /** @typedef {{tee: string, measurement: string, rtmr?: string[], host_data?: string, pcrs?: Record<string, string>}} Build */
 /** @typedef {Build & {slot: string, api_addr: string, voter: boolean, leader: boolean, lag?: number, tcb_status: string, level: number}} Member */
 /** @typedef {{cluster_id: string, epoch: number, node_policy_version: number, node_policy: string[], log_size: number, log_root: string, ended?: boolean, majority?: boolean, survives_loss_of: number, members: Member[]}} Cluster */
-/** @typedef {{slot: string, answers: boolean, alone?: boolean, stuck?: boolean, collateral_until?: string}} Health */
+/** @typedef {{slot: string, answers: boolean, alone?: boolean, stuck?: boolean, node?: {disk?: string}, collateral_until?: string}} Health */
 /** @typedef {{clause: string, alternative?: string, want: string, got: string}} Failure */
 /** @typedef {Build & {tcb_status: string, last: string, releases: number, svn?: number, failures?: Failure[]}} Evidence */
 /** @typedef {{lose: Evidence[], gain: Evidence[], keep: Evidence[], more: number, missing?: string[]}} Trial */
@@ -43,6 +43,7 @@ function daysLeft(until, today) {
  * @param {Health | undefined} h
  */
 function role(m, h) {
+	if (h?.node?.disk) return el('span', 'bad', h.node.disk === 'hangs' ? 'its disk hangs' : 'its disk has failed');
 	if (m.leader) return 'leader';
 	const fault = !m.voter ? 'does not vote' : h?.alone ? 'follows no leader' : h?.stuck ? 'takes no entries' : '';
 	return fault ? el('span', 'bad', fault) : 'voter';

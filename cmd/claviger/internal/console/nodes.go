@@ -1,0 +1,188 @@
+package console
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/evidence"
+)
+
+// memberWaits is about nodes of a cluster that works.
+func memberWaits(c *cluster.View, now time.Time) (all []wait) {
+	next := fmt.Sprintf("The cluster works, and survives the loss of %d more.", c.Survives)
+	if c.Survives == 0 {
+		next = "The cluster works. The next loss stops it, and can take its keys."
+	}
+	var newest time.Time
+	for i, m := range c.Members {
+		h := c.Health[i]
+		if h.Issued != nil {
+			newest = latest(newest, *h.Issued)
+		}
+		switch {
+		case !h.Answers:
+			all = append(all, wait{gradeHarms, "Node " + m.Slot + " does not answer.", next, nil,
+				"Look at its machine. If its process has ended, start it again. If it runs, end it only after a yes from:", "claviger cluster may-stop " + m.Slot})
+		case h.Node.Disk == api.DiskHangs:
+			all = append(all, wait{gradeHarms, "The disk of node " + m.Slot + " hangs.", "A write to its archive does not end. " + next, nil,
+				"Repair its disk, or its archive server if it has one. The node then goes on by itself. End it only after a yes from:", "claviger cluster may-stop " + m.Slot})
+		case h.Node.Disk == api.DiskFailed:
+			all = append(all, wait{gradeHarms, "The disk of node " + m.Slot + " is full or broken.", "It cannot write its archive, and serves nothing. " + next, nil,
+				"Repair its disk, or its archive server if it has one. Then restart the node, after a yes from:", "claviger cluster may-stop " + m.Slot})
+		case h.Alone:
+			all = append(all, wait{gradeHarms, "Node " + m.Slot + " follows no leader.", next, nil,
+				"Its disk is full or broken, or the other nodes do not reach it. Its admin address says which:", "curl http://ADMIN-ADDRESS/readyz"})
+		case h.Stuck:
+			all = append(all, wait{gradeHarms, "Node " + m.Slot + " takes no entries of the log.", next, nil,
+				"Its disk or its archive server hangs, or is very slow. Repair that. End the node only after a yes from:", "claviger cluster may-stop " + m.Slot})
+		case h.Collateral != nil && h.Collateral.Sub(now) < soon:
+			w := wait{gradeHarms, fmt.Sprintf("Node %s waits for collateral. What it has ends in %s.", m.Slot, count(collateral.DaysLeft(*h.Collateral, now), "day", "days")),
+				"Without collateral in force, it gives nobody keys.", nil, "Its log says why the source does not answer. To try it by hand:", "claviger collateral fetch"}
+			if !h.Collateral.After(now) {
+				w.Grade, w.What = gradeStops, "Node "+m.Slot+" waits for collateral. What it had has ended, and it gives nobody keys."
+			}
+			all = append(all, w)
+		}
+	}
+	if !newest.IsZero() && now.Sub(newest) > evidence.RootsAge {
+		all = append(all, wait{gradeHarms, fmt.Sprintf("The newest collateral is %d days old.", int(now.Sub(newest)/(24*time.Hour))), "A node that starts now is not admitted.",
+			nil, "Restart no node. Their logs say why the source does not answer. To try it by hand:", "claviger collateral fetch"})
+	}
+	for _, e := range c.NextEvaluations {
+		if e.Refused > 0 {
+			all = append(all, evaluationWait(&e))
+		}
+	}
+	return slices.Concat(all, quotaWaits(c), ownQuotaWaits(c))
+}
+
+// disksStop reports whether disks are why the cluster does not work: the voters that answer would be enough, and those with a disk are not.
+func disksStop(c *cluster.View) bool {
+	voters, answer, write := 0, 0, 0
+	for i, m := range c.Members {
+		if h := &c.Health[i]; m.Voter {
+			voters++
+			if h.Answers {
+				answer++
+			}
+			if h.Answers && h.Node.Disk == "" {
+				write++
+			}
+		}
+	}
+	return 2*answer > voters && 2*write <= voters
+}
+
+// diskFaults says which nodes cannot write.
+func diskFaults(c *cluster.View) string {
+	var all []string
+	for _, h := range c.Health {
+		switch {
+		case !h.Answers:
+			all = append(all, "Node "+h.Slot+" does not answer.")
+		case h.Node.Disk == api.DiskHangs:
+			all = append(all, "The disk of node "+h.Slot+" hangs.")
+		case h.Node.Disk != "":
+			all = append(all, "The disk of node "+h.Slot+" is full or broken.")
+		}
+	}
+	return strings.Join(all, " ")
+}
+
+// certificateUses has the certificates of a node.
+var certificateUses = []struct{ use, name, lost, do, command string }{
+	{api.CertificatePublic, "The certificate for browsers", "Without it, browsers and curl cannot read what is public. Apps still get keys.",
+		"Renew the files that public.certificate and public.key name. The node reads them again by itself. If certbot keeps them, type on its machine:", "certbot renew"},
+	{api.CertificatePCCS, "The certificate of the PCCS", "Without it, nodes get no newer collateral.",
+		"Renew it at the PCCS, and copy it to the file that collateral.ca_file names. Then restart the nodes one by one, each after a yes from:", "claviger cluster may-stop SLOT"},
+}
+
+// certificateWaits names a certificate once, with all nodes that have it.
+func certificateWaits(c *cluster.View, now time.Time) (all []wait) {
+	for _, u := range certificateUses {
+		for _, h := range c.Health {
+			for _, end := range h.Node.Certificates {
+				ends := cluster.CertificateEnds(end, now)
+				if end.Use != u.use || ends == "" {
+					continue
+				}
+				w := wait{gradeHarms, u.name + " " + ends + ".", u.lost, nil, u.do, u.command}
+				if !end.Until.After(now) {
+					w.Grade = gradeStops
+				}
+				i := slices.IndexFunc(all, func(other wait) bool { return other.What == w.What })
+				if i < 0 {
+					i, all = len(all), append(all, w)
+				}
+				all[i].For = append(all[i].For, "node "+h.Slot)
+			}
+		}
+	}
+	return all
+}
+
+// ownQuotaWaits is about the quotas of single machines, constraints and policies. An app asks several nodes, so their counts are not added up.
+func ownQuotaWaits(c *cluster.View) (all []wait) {
+	for _, q := range []struct {
+		flag, one, many string
+		quota           uint64
+		spent           func(*api.NodeReport) int
+	}{
+		{"machine", "machine has used up its", "machines have used up their", c.ReleaseQuotas.Machine, func(r *api.NodeReport) int { return r.MachinesAtQuota }},
+		{"binding", "constraint or policy has used up its", "constraints or policies have used up their", c.ReleaseQuotas.Binding, func(r *api.NodeReport) int { return r.BindingsAtQuota }},
+	} {
+		most, slots := 0, []string{}
+		for _, h := range c.Health {
+			if n := q.spent(&h.Node); n > 0 {
+				most, slots = max(most, n), append(slots, h.Slot)
+			}
+		}
+		if most == 0 {
+			continue
+		}
+		what := fmt.Sprintf("%s quota of %d keys a day.", count(most, q.one, q.many), q.quota)
+		if most >= api.MaxAtQuota {
+			what = "At least " + what
+		}
+		all = append(all, wait{gradeHarms, what, "Keys were refused in the last 15 minutes, by node " + strings.Join(slots, ", ") + ". Others get their keys.", nil,
+			"The node's log says who asks, after 'a quota for releases is used up'. If it is a stranger, do nothing. If it is your app, see why it asks so often, or raise the quota:",
+			"claviger cluster quotas --" + q.flag + " NUMBER --key YOUR_KEY"})
+	}
+	return all
+}
+
+// quotaWaits is about the quota that all constraints share.
+func quotaWaits(c *cluster.View) (all []wait) {
+	quota := c.ReleaseQuotas.Constraints
+	for _, u := range c.ReleaseUse {
+		if u.Used <= quota/2 {
+			continue
+		}
+		w := wait{gradeHarms, fmt.Sprintf("Node %s has released %d of %d keys that its quota for constraints has for a day.", u.Slot, u.Used, quota),
+			"When it is used up, apps with a constraint wait for keys. Apps with a policy do not.", nil,
+			"The node's log says which machines ask for so many. To raise the quota:", "claviger cluster quotas --constraints NUMBER --key YOUR_KEY"}
+		if u.Used >= quota-quota/8 { // the rest is for machines that have had few keys
+			w.Grade, w.Why, w.For = gradeStops, "It refuses machines that have had many keys. Apps with a policy get theirs.", []string{"apps with a constraint"}
+		}
+		all = append(all, w)
+	}
+	return all
+}
+
+func evaluationWait(e *api.NextEvaluation) wait {
+	w := wait{gradeHarms, fmt.Sprintf("From about %s, %d of %d machines get no keys.", e.From.Format("2 January 2006"), e.Refused, e.Machines),
+		fmt.Sprintf("By Intel's evaluation %d their TCB is %s", e.Evaluation, strings.Join(e.Status, ", ")), nil, "Update their firmware before.", ""}
+	if len(e.Advisories) > 0 {
+		w.Why += " (" + strings.Join(e.Advisories, ", ") + ")"
+	}
+	w.Why += "."
+	for _, slot := range e.Slots {
+		w.For = append(w.For, "node "+slot)
+	}
+	return w
+}
