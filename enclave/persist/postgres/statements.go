@@ -31,9 +31,10 @@ func statementsFor(schema string) statements {
 			from (select) one
 			left join SCHEMA.store s on s.name = $1
 			left join SCHEMA.head h on h.store = s.id and h.version = case when $2::bigint = 0 then s.version else $2::bigint end`),
-		pages: in(`select pg_is_in_recovery(), asked.n, p.data
-			from unnest($2::uuid[]) with ordinality asked (id, n)
-			left join SCHEMA.page p on p.store = (select id from SCHEMA.store where name = $1) and p.id = asked.id`),
+		// A subquery looks up each page by its whole key. For a join, a server whose stores are mostly small would read all pages of the store.
+		pages: in(`select pg_is_in_recovery(), asked.n,
+			(select p.data from SCHEMA.page p where p.store = (select id from SCHEMA.store where name = $1) and p.id = asked.id)
+			from unnest($2::uuid[]) with ordinality asked (id, n)`),
 
 		// For this transaction only. A client that is gone must not keep a version from others, and an acknowledged
 		// commit is on the disk of the server, whatever the role's default is. Warnings are heard: see Table.commit.
@@ -61,7 +62,9 @@ func statementsFor(schema string) statements {
 		due: in(`with turn as materialized (select pg_try_advisory_xact_lock(hashtextextended('claviger/unused/' || $3::text, 0)) as mine)
 			select store, version, part, pages from SCHEMA.unused where (select mine from turn) and since < now() - $1::text::interval
 			order by since limit $2 for update of unused skip locked`),
-		dropPages:  in(`delete from SCHEMA.page where store = $1 and id = any($2::uuid[])`),
+		// By the whole key, as in pages.
+		dropPages: in(`delete from SCHEMA.page where ctid = any(array(
+			select (select p.ctid from SCHEMA.page p where p.store = $1 and p.id = asked.id) from unnest($2::uuid[]) asked (id)))`),
 		dropUnused: in(`delete from SCHEMA.unused where store = $1 and version = $2 and part = $3`),
 		// A head goes after the pages that the next version needed no more, so it is there as long as its version is whole.
 		dropHeads: in(`delete from SCHEMA.head where store = $1 and version < (
