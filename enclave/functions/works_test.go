@@ -2,8 +2,10 @@ package functions
 
 import (
 	"context"
+	"crypto/ed25519"
 	"encoding/binary"
 	"errors"
+	"flag"
 	"fmt"
 	"runtime"
 	"slices"
@@ -12,6 +14,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/jackc/pgx/v5"
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
@@ -236,8 +240,12 @@ func TestRoomGivenBackOnAnotherHost(t *testing.T) {
 	})
 }
 
-// TestHundredThousandProjects prints what a host in PostgreSQL costs beside 100,000 projects of which ten are busy. The busy ones and some more are
-// deployed, and the others are entries of the hosts' store: that is all that a host sees of a project that nobody uses.
+var deployedProjects = flag.Int("projects.deployed", 200, "how many projects TestHundredThousandProjects really deploys, from 200 to 100000")
+
+// TestHundredThousandProjects prints what a host in PostgreSQL costs beside 100,000 projects of which ten are busy. Some are deployed, and the
+// others are entries of the hosts' store: that is all that a host sees of a project that nobody uses. This deploys all:
+//
+//	CLAVIGER_TEST_ALL=1 go test -v -timeout 2h ./enclave/functions -run TestHundredThousandProjects -args -projects.deployed=100000
 func TestHundredThousandProjects(t *testing.T) {
 	atlength.Only(t)
 	url, schema := postgrestest.Schema(t)
@@ -247,7 +255,7 @@ func TestHundredThousandProjects(t *testing.T) {
 	}
 	defer table.Close()
 	s := newSite(t, 1, func(c *Config) { c.Table, c.MaxProjects = table, 1<<20 })
-	const idle, deployed, busy = 100_000, 200, 10
+	const all, deployed, busy = 100_000, 200, 10
 	measure := func(what string) {
 		t.Helper()
 		for i := range busy {
@@ -284,12 +292,47 @@ func TestHundredThousandProjects(t *testing.T) {
 	}
 	t.Logf("%d deployments in %v", deployed, time.Since(start))
 	measure("beside none")
-	s.host0().common.crowd(t, idle)
+	s.deployMore(t, deployed, *deployedProjects, url, schema)
+	s.host0().common.crowd(t, all-max(deployed, *deployedProjects))
 	if err := s.host0().Close(); err != nil {
 		t.Fatal(err)
 	}
 	t.Logf("a host starts in %v", took(s.start))
-	measure(fmt.Sprint("beside ", idle))
+	measure(fmt.Sprint("among ", all))
+}
+
+// deployMore deploys projects until there are so many, a hundred for each owner. It prints the cost of each tenth of them.
+func (s *site) deployMore(t *testing.T, from, to int, url, schema string) {
+	t.Helper()
+	if to <= from {
+		return
+	}
+	database, err := pgx.Connect(t.Context(), url)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer database.Close(t.Context())
+	defer func(first ed25519.PrivateKey) { s.owner = first }(s.owner)
+	part, start := max(1, (to-from)/10), time.Now()
+	for i := range to - from {
+		if i%100 == 0 {
+			s.owner = ed25519.NewKeyFromSeed(fmt.Appendf(nil, "%032d", i))
+		}
+		if s.deploy(fmt.Sprint(i), "v1", 1); (i+1)%part > 0 {
+			continue
+		}
+		each := time.Since(start) / time.Duration(part)
+		var size int64
+		const tables = "select sum(pg_total_relation_size(format('%I.%I', schemaname, tablename)))::bigint from pg_tables where schemaname = $1"
+		if err := database.QueryRow(t.Context(), tables, schema).Scan(&size); err != nil {
+			t.Fatal(err)
+		}
+		runtime.GC()
+		var m runtime.MemStats
+		runtime.ReadMemStats(&m)
+		t.Logf("%d projects: %v for each, database %d MiB, heap %d MiB, %d goroutines", from+i+1, each.Round(10*time.Microsecond), size>>20, m.HeapAlloc>>20, runtime.NumGoroutine())
+		start = time.Now()
+	}
 }
 
 // Each store in the database counts as a project: also if its first deployment has failed, and if hosts have looked for room at the same time.
