@@ -18,12 +18,8 @@ func memberWaits(c *cluster.View, now time.Time) (all []wait) {
 	if c.Survives == 0 {
 		next = "The cluster works. The next loss stops it, and can take its keys."
 	}
-	var newest time.Time
 	for i, m := range c.Members {
 		h := c.Health[i]
-		if h.Issued != nil {
-			newest = latest(newest, *h.Issued)
-		}
 		switch {
 		case !h.Answers:
 			all = append(all, wait{gradeHarms, "Node " + m.Slot + " does not answer.", next, nil,
@@ -40,25 +36,49 @@ func memberWaits(c *cluster.View, now time.Time) (all []wait) {
 		case h.Stuck:
 			all = append(all, wait{gradeHarms, "Node " + m.Slot + " takes no entries of the log.", next, nil,
 				"Its disk or its archive server hangs, or is very slow. Repair that. End the node only after a yes from:", "claviger cluster may-stop " + m.Slot})
-		case h.Collateral != nil && h.Collateral.Sub(now) < soon:
-			w := wait{gradeHarms, fmt.Sprintf("Node %s waits for collateral. What it has ends in %s.", m.Slot, count(collateral.DaysLeft(*h.Collateral, now), "day", "days")),
-				"Without collateral in force, it gives nobody keys.", nil, "Its log says why the source does not answer. To try it by hand:", "claviger collateral fetch"}
-			if !h.Collateral.After(now) {
-				w.Grade, w.What = gradeStops, "Node "+m.Slot+" waits for collateral. What it had has ended, and it gives nobody keys."
-			}
-			all = append(all, w)
 		}
 	}
-	if !newest.IsZero() && now.Sub(newest) > evidence.RootsAge {
-		all = append(all, wait{gradeHarms, fmt.Sprintf("The newest collateral is %d days old.", int(now.Sub(newest)/(24*time.Hour))), "A node that starts now is not admitted.",
-			nil, "Restart no node. Their logs say why the source does not answer. To try it by hand:", "claviger collateral fetch"})
-	}
+	all = append(all, collateralWaits(c, now)...)
 	for _, e := range c.NextEvaluations {
 		if e.Refused > 0 {
 			all = append(all, evaluationWait(&e))
 		}
 	}
 	return slices.Concat(all, quotaWaits(c), ownQuotaWaits(c))
+}
+
+// collateralWaits is one cause, because nodes have the same source as a rule.
+func collateralWaits(c *cluster.View, now time.Time) []wait {
+	var newest, first time.Time
+	var slots []string
+	for _, h := range c.Health {
+		if h.Issued != nil {
+			newest = latest(newest, *h.Issued)
+		}
+		if h.Collateral != nil && h.Collateral.Sub(now) < soon {
+			if slots = append(slots, h.Slot); first.IsZero() || h.Collateral.Before(first) {
+				first = *h.Collateral
+			}
+		}
+	}
+	w := wait{Grade: gradeHarms, Do: "The log of a node says why the source does not answer. To try it by hand:", Command: "claviger collateral fetch"}
+	if !newest.IsZero() && now.Sub(newest) > evidence.RootsAge {
+		w.What, w.Why = fmt.Sprintf("The newest collateral is %d days old.", int(now.Sub(newest)/(24*time.Hour))), "Restart no node, because it is not admitted now."
+	}
+	if len(slots) > 0 {
+		who, ends := "Node "+slots[0]+" waits", "It ends in "+count(collateral.DaysLeft(first, now), "day", "days")+"."
+		if len(slots) > 1 {
+			who = "Nodes " + strings.Join(slots, ", ") + " wait"
+		}
+		if !first.After(now) {
+			w.Grade, ends = gradeStops, "It has ended."
+		}
+		w.What, w.Why = who+" for collateral. "+ends, strings.TrimSpace("A node without collateral in force gives nobody keys. "+w.What+" "+w.Why)
+	}
+	if w.What == "" {
+		return nil
+	}
+	return []wait{w}
 }
 
 // disksStop reports whether disks are why the cluster does not work: the voters that answer would be enough, and those with a disk are not.

@@ -54,7 +54,9 @@ func TestWaits(t *testing.T) {
 	old, ended, stuck := members(""), members(""), members("")
 	stuck.Health[2].Stuck = true
 	old.Health[1].Collateral, ended.Health[1].Collateral = new(night.Add(50*time.Hour)), new(night.Add(-time.Hour))
+	aged, all := members(""), members("")
 	for i := range old.Health {
+		aged.Health[i].Issued, all.Health[i].Collateral = new(night.Add(-100*time.Hour)), new(night.Add(time.Duration(100-25*i)*time.Hour))
 		old.Health[i].Issued = new(night.Add(-100 * time.Hour))
 	}
 	for name, c := range map[string]struct {
@@ -80,7 +82,9 @@ func TestWaits(t *testing.T) {
 		})}}, "stops Some function hosts cannot use the database, and others can: function host fn-1:7402, 1 project whose calls are refused, accepted calls of 1 project"},
 		"a node":               {site{cluster: members("b"), hosts: []hostView{host("fn-1", "")}}, "harms Node b does not answer"},
 		"a disk that hangs":    {site{cluster: stuck}, "harms Node c takes no entries"},
-		"collateral":           {site{cluster: old}, "harms Node b waits for collateral. What it has ends in 2 days; harms The newest collateral is 4 days old"},
+		"collateral":           {site{cluster: old}, "harms Node b waits for collateral. It ends in 2 days"},
+		"old collateral":       {site{cluster: aged}, "harms The newest collateral is 4 days old"},
+		"collateral of all":    {site{cluster: all}, "harms Nodes a, b, c wait for collateral. It ends in 2 days"},
 		"collateral has ended": {site{cluster: ended}, "stops Node b waits for collateral"},
 		"a host": {site{cluster: members(""), hosts: []hostView{{At: "http://fn-1:7402", Problem: "refused"}, host("fn-2", "", func(s *functions.Status) {
 			s.Hosts = []functions.PeerStatus{{Address: "http://fn-1:7401", Gone: true, Silent: 20}, {Address: "http://fn-3:7401", Gone: true, Silent: 25}, {Address: "http://fn-4:7401"}}
