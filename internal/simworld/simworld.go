@@ -6,9 +6,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"time"
 
+	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
@@ -28,6 +30,8 @@ type Config struct {
 	// Clock is a file with the offset of this host's clock in seconds, such as -86400, read anew whenever the time is asked for:
 	// to see what a host that sets its clock can do. Empty, or a file that is missing or holds no number: the system's clock.
 	Clock string `yaml:"clock"`
+	// NoCollateral names a file. While it exists, this machine does not reach the source of collateral.
+	NoCollateral string `yaml:"no_collateral"`
 	// QuoteTime is how long the machine takes for a quote, one at a time: 1s is what a TDX guest needs. Empty or 0: no time.
 	QuoteTime time.Duration `yaml:"quote_time"`
 }
@@ -67,6 +71,8 @@ type Place struct {
 	Machine *sim.Machine
 	// Clock is the host's clock. The simulated Intel keeps its own time, as Intel does.
 	Clock func() time.Time
+
+	noCollateral string // see Config
 }
 
 // Open opens the world file, relative to dir, and the machine.
@@ -74,11 +80,7 @@ func (c *Config) Open(dir string) (*Place, error) {
 	if c.World == "" || c.Machine == "" {
 		return nil, fmt.Errorf("%w: the keys sim.world and sim.machine are needed; run 'claviger sim init' for an example", ErrConfig)
 	}
-	path := c.World
-	if !filepath.IsAbs(path) {
-		path = filepath.Join(dir, path)
-	}
-	world, err := sim.OpenWorld(path)
+	world, err := sim.OpenWorld(below(dir, c.World))
 	if err != nil {
 		return nil, err
 	}
@@ -91,13 +93,34 @@ func (c *Config) Open(dir string) (*Place, error) {
 	}
 	place.Machine.SetQuoteTime(c.QuoteTime)
 	if c.Clock != "" {
-		file := c.Clock
-		if !filepath.IsAbs(file) {
-			file = filepath.Join(dir, file)
-		}
-		place.Clock = hostClock(file, world.Now)
+		place.Clock = hostClock(below(dir, c.Clock), world.Now)
+	}
+	if c.NoCollateral != "" {
+		place.noCollateral = below(dir, c.NoCollateral)
 	}
 	return place, nil
+}
+
+func below(dir, path string) string {
+	if filepath.IsAbs(path) {
+		return path
+	}
+	return filepath.Join(dir, path)
+}
+
+type source = func(ctx context.Context, quote []byte) (*attest.Collateral, error)
+
+// reached is a source of collateral as this machine reaches it.
+func (p *Place) reached(fetch source) source {
+	if p.noCollateral == "" {
+		return fetch
+	}
+	return func(ctx context.Context, quote []byte) (*attest.Collateral, error) {
+		if _, err := os.Stat(p.noCollateral); err == nil {
+			return nil, fmt.Errorf("the simulated source of collateral does not answer while %s exists", p.noCollateral)
+		}
+		return fetch(ctx, quote)
+	}
 }
 
 // At returns a place on a machine of a world that is already open.
@@ -120,7 +143,7 @@ func (p *Place) Launch(image sim.Image) (*platform.Place, error) {
 		return nil, err
 	}
 	return &platform.Place{
-		TEE: tee, Root: p.World.Root(), Collateral: p.World.Collateral, Early: p.World.EarlyCollateral, Clock: p.Clock,
+		TEE: tee, Root: p.World.Root(), Collateral: p.reached(p.World.Collateral), Early: p.reached(p.World.EarlyCollateral), Clock: p.Clock,
 		Warning: "simulated: machine " + p.Machine.Name() + " protects nothing",
 	}, nil
 }
