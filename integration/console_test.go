@@ -119,26 +119,13 @@ func TestConsoleInAnOutage(t *testing.T) {
 	w.start("msg=ready", "claviger-fn-sim", "fn.yaml")
 	w.awaitVoters(3)
 	admin := configured(t, file, "admin: ")
-	var url struct{ URL string }
-	console := exec.CommandContext(t.Context(), binary(t, "claviger"), "console", "--json", "--sim", "world.json", "--functions", "http://"+admin)
-	console.Dir = w.dir
-	out, err := console.StdoutPipe()
-	if err == nil {
-		err = console.Start()
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = console.Wait() })
-	if err := json.NewDecoder(out).Decode(&url); err != nil {
-		t.Fatal(err)
-	}
+	url := w.startConsole(admin)
 	b, err := openBrowser(t.Context(), t)
 	if err == nil {
 		err = b.size(360, 740, "dark")
 	}
 	if err == nil {
-		err = b.do("Page.navigate", map[string]any{"url": url.URL}, nil)
+		err = b.do("Page.navigate", map[string]any{"url": url}, nil)
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -42,13 +42,20 @@ type daemonSite struct {
 // startDaemonSite starts the cluster and the database. Hosts come with host.
 func startDaemonSite(t *testing.T) *daemonSite {
 	t.Helper()
+	s := newDaemonSite(t)
+	s.node("a", "--genesis")
+	return s
+}
+
+// newDaemonSite starts only the database.
+func newDaemonSite(t *testing.T) *daemonSite {
+	t.Helper()
 	s := &daemonSite{
 		balancer: &balancer{hosts: map[string]string{}, pids: map[string]int{}}, server: postgrestest.Start(t, "max_connections=200"),
 		api: map[string]string{}, admin: map[string]string{}, daemon: map[string]*process{},
 	}
 	s.store = s.server.URL()
 	s.world = newWorld(t)
-	s.node("a", "--genesis")
 	var err error
 	if _, s.owner, err = ed25519.GenerateKey(nil); err != nil {
 		t.Fatal(err)

@@ -1,0 +1,198 @@
+package integration
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/http"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// night is a site with all that watches it. The archive server of node c stands for its disk.
+type night struct {
+	*daemonSite
+	archive    *process
+	prometheus string // URL
+	console    string // URL, with the secret
+}
+
+func startNight(t *testing.T) *night {
+	t.Helper()
+	if _, err := exec.LookPath("prometheus"); err != nil {
+		t.Skip("SKIPPED: there is no Prometheus (Debian: prometheus)")
+	}
+	n, archive := &night{daemonSite: newDaemonSite(t)}, address(t)
+	n.write("archive.yaml", fmt.Sprintf("listen: %s\ndata: archives\nlog: {format: text}\n", archive))
+	n.archive = n.start("msg=ready", "claviger-archive", "archive.yaml")
+	n.certify(t, 90*24*time.Hour)
+	n.edit("b", "listen:\n", "public: {certificate: fullchain.pem, key: privkey.pem}\nlisten:\n  public: "+address(t)+"\n")
+	n.edit("c", "archive: bolt", "archive_server: "+archive+"\narchive: remote")
+	for _, flags := range [][]string{{"a", "--genesis"}, {"b"}, {"c"}} {
+		slot := flags[0]
+		n.edit(slot, "sim: {", "sim: {no_collateral: no-collateral, ")
+		n.node(slot, flags[1:]...)
+		n.admin[slot] = configured(t, filepath.Join(n.dir, slot+".yaml"), "admin: ")
+	}
+	n.awaitVoters(3)
+	n.host(t, "fn-0", "", "")
+	n.host(t, "fn-1", "", "")
+	n.startPrometheus(t)
+	n.console = n.startConsole(n.admin["fn-0"], n.admin["fn-1"])
+	insist(t, func() error {
+		var up struct{ Data struct{ Result []any } }
+		if err := getJSON(n.prometheus+"/api/v1/query?query=up==1", "", &up); err != nil || len(up.Data.Result) != len(n.admin) {
+			return fmt.Errorf("%d daemons answer Prometheus: %v", len(up.Data.Result), err)
+		}
+		if v := n.look(t); len(v.alerts)+len(v.causes)+len(v.notReady) > 0 {
+			return fmt.Errorf("nothing has failed yet:\n%s", v)
+		}
+		return nil
+	})
+	return n
+}
+
+func (n *night) startPrometheus(t *testing.T) {
+	t.Helper()
+	rules, err := filepath.Abs(filepath.Join(monitoring, "alerts.yaml"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	n.write("prometheus.yaml", fmt.Sprintf(`global: {scrape_interval: 3s, evaluation_interval: 1s}
+rule_files: [%q]
+scrape_configs: [{job_name: claviger, static_configs: [{targets: ['%s']}]}]
+`, rules, strings.Join(slices.Sorted(maps.Values(n.admin)), "', '")))
+	at := address(t)
+	p := &process{cmd: exec.Command("prometheus", "--config.file=prometheus.yaml", "--storage.tsdb.path=prometheus", "--web.listen-address="+at)}
+	p.cmd.Dir = n.dir
+	if err := p.launch(p.cmd.StderrPipe, p.cmd.Start); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(p.kill)
+	n.prometheus = "http://" + at
+}
+
+// startConsole runs 'claviger console' for function hosts at these admin addresses, and returns the address of its page.
+func (w *world) startConsole(hosts ...string) string {
+	w.t.Helper()
+	console := exec.CommandContext(w.t.Context(), binary(w.t, "claviger"), "console", "--json", "--sim", "world.json")
+	for _, admin := range hosts {
+		console.Args = append(console.Args, "--functions", "http://"+admin)
+	}
+	console.Dir = w.dir
+	out, err := console.StdoutPipe()
+	if err == nil {
+		err = console.Start()
+	}
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	w.t.Cleanup(func() { _ = console.Wait() })
+	var page struct{ URL string }
+	if err := json.NewDecoder(out).Decode(&page); err != nil {
+		w.t.Fatal(err)
+	}
+	return page.URL
+}
+
+// nightView is what operators see at one moment.
+type nightView struct {
+	alerts   []nightAlert
+	causes   []nightCause
+	notReady map[string]string // what /readyz says, by daemon
+}
+
+type nightAlert struct {
+	State       string
+	Labels      map[string]string
+	Annotations struct{ Summary string }
+}
+
+func (a nightAlert) String() string {
+	return fmt.Sprintf("%s (%s): %s", a.Labels["alertname"], a.State, a.Annotations.Summary)
+}
+
+type nightCause struct {
+	What, Why, Do, Command string
+	For                    []string
+}
+
+const noAnswer = "(no answer)"
+
+// look asks Prometheus, the daemons, and the console as its page does.
+func (n *night) look(t *testing.T) nightView {
+	t.Helper()
+	var console struct{ Waits []nightCause }
+	page, secret, _ := strings.Cut(n.console, "#")
+	for _, part := range []string{"cluster", "functions", "waits"} {
+		if err := getJSON(page+"data/"+part, secret, &console); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var prometheus struct{ Data struct{ Alerts []nightAlert } }
+	if err := getJSON(n.prometheus+"/api/v1/alerts", "", &prometheus); err != nil {
+		t.Fatal(err)
+	}
+	v := nightView{prometheus.Data.Alerts, console.Waits, map[string]string{}}
+	for name := range n.admin {
+		if says := n.ask(name, "/readyz"); strings.HasPrefix(says, "not ready") {
+			v.notReady[name] = says
+		} else if says != "ready" {
+			v.notReady[name] = noAnswer
+		}
+	}
+	return v
+}
+
+func getJSON(url, secret string, into any) error {
+	req, err := http.NewRequest(http.MethodGet, url, nil)
+	if err != nil {
+		return err
+	}
+	if secret != "" {
+		req.Header.Set("Authorization", "Bearer "+secret)
+	}
+	resp, err := (&http.Client{Timeout: patience}).Do(req)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	return json.NewDecoder(resp.Body).Decode(into)
+}
+
+// since leaves out what earlier failures have left behind. Causes are known by their advice, because their figures change.
+func (v nightView) since(before nightView) nightView {
+	v.alerts = slices.DeleteFunc(v.alerts, func(a nightAlert) bool {
+		return slices.ContainsFunc(before.alerts, func(old nightAlert) bool { return maps.Equal(old.Labels, a.Labels) })
+	})
+	v.causes = slices.DeleteFunc(v.causes, func(c nightCause) bool {
+		return slices.ContainsFunc(before.causes, func(old nightCause) bool { return old.Do == c.Do })
+	})
+	return v
+}
+
+func (v nightView) String() string {
+	var lines []string
+	for _, a := range v.alerts {
+		lines = append(lines, "alert:   "+a.String())
+	}
+	slices.Sort(lines)
+	for _, c := range v.causes {
+		lines = append(lines, "console: "+strings.TrimSpace(c.What+" "+c.Why))
+		if len(c.For) > 0 {
+			lines = append(lines, "         for "+strings.Join(c.For, ", "))
+		}
+		lines = append(lines, "         "+strings.TrimSpace(c.Do+" "+c.Command))
+	}
+	for _, name := range slices.Sorted(maps.Keys(v.notReady)) {
+		lines = append(lines, "/readyz: "+name+": "+v.notReady[name])
+	}
+	if len(v.notReady) == 0 {
+		lines = append(lines, "/readyz: all are ready")
+	}
+	return strings.Join(lines, "\n")
+}
