@@ -22,14 +22,20 @@ func TestSiteUpdate(t *testing.T) {
 	atlength.Only(t)
 	t.Run("two builds on one database", func(t *testing.T) {
 		t.Parallel()
-		buildsSideBySide(t)
+		buildsSideBySide(t, "")
 	})
-	t.Run("the last release", func(t *testing.T) {
+	t.Run("files of an earlier release", func(t *testing.T) {
 		t.Parallel()
-		old := releasedHost(t)
-		t.Run("its files", func(t *testing.T) { filesOfTheRelease(t, old) })
-		t.Run("on the same database", func(t *testing.T) { besideTheRelease(t, old) })
+		filesOfTheRelease(t)
 	})
+}
+
+// TestSiteUpdateFromTheRelease updates hosts of the last release to this tree.
+func TestSiteUpdateFromTheRelease(t *testing.T) {
+	atlength.Only(t)
+	old := releasedHost(t, lastRelease)
+	t.Run("side by side on one database", func(t *testing.T) { buildsSideBySide(t, old) })
+	t.Run("backups meanwhile", func(t *testing.T) { backupsOfAnUpdate(t, old) })
 }
 
 // underPolicy binds the hosts that start from now on to a policy. It returns what changes the images that the policy lets in.
@@ -106,17 +112,18 @@ func (s *daemonSite) retire(t *testing.T, name string) {
 }
 
 // buildsSideBySide replaces hosts one after the other by a build with other measurements, takes one step back, and goes on. Callers notice
-// nothing, because the policy gives both builds the same keys.
-func buildsSideBySide(t *testing.T) {
+// nothing, because the policy gives both builds the same keys. The old build is a program among the binaries; empty: today's.
+func buildsSideBySide(t *testing.T, oldProgram string) {
 	const old, next = "1", "2"
+	program := map[string]string{old: oldProgram}
 	s := startDaemonSite(t)
 	if s.buildOf(old) == s.buildOf(next) {
 		t.Fatal("both builds have the same measurements")
 	}
 	allow := s.underPolicy(old)
 	s.image = old
-	s.host(t, "fn-0", "", "")
-	s.host(t, "fn-1", "", "")
+	s.host(t, "fn-0", oldProgram, "")
+	s.host(t, "fn-1", oldProgram, "")
 	c := s.deploy(t, "update", callsLedger, functions.Settings{})
 	var told tally
 	end := told.load(t, c, "caller")
@@ -130,7 +137,7 @@ func buildsSideBySide(t *testing.T) {
 		}
 		s.retire(t, step.host)
 		s.image = step.image
-		s.host(t, step.host, "", "")
+		s.host(t, step.host, program[step.image], "")
 		s.awaitCalls(t, &told)
 		// Any build deploys, and each one runs it.
 		code := callsLedger + fmt.Sprintf("export function step() { return %d; }\n", n)
@@ -149,11 +156,14 @@ func buildsSideBySide(t *testing.T) {
 	s.awaitResult(t, c, "ticks", fmt.Sprint(len(steps)))
 }
 
-// released is the commit of the last release.
-const released = "6d3b55e2708bf5e2d5184f86ae5514f68d679604"
+// Commits of releases.
+const (
+	filesRelease = "96f6fc3250aac82a7c5202774d123157ae952e02" // its function host keeps projects in files only
+	lastRelease  = "6d3b55e2708bf5e2d5184f86ae5514f68d679604"
+)
 
-// releasedHost builds the function host of the release from the history of the checkout, and returns its name among the binaries.
-func releasedHost(t *testing.T) string {
+// releasedHost builds the function host of a release from the history of the checkout, and returns its name among the binaries.
+func releasedHost(t *testing.T, released string) string {
 	t.Helper()
 	if err := exec.Command("git", "cat-file", "-e", released+"^{commit}").Run(); err != nil {
 		t.Skipf("SKIPPED: this checkout has no commit %.7s: fetch the whole history", released)
@@ -173,9 +183,10 @@ func releasedHost(t *testing.T) string {
 	return name
 }
 
-// filesOfTheRelease replaces a host of the last release by one of this tree that has a database. The new host moves the projects there while it
+// filesOfTheRelease replaces a host of an earlier release by one of this tree that has a database. The new host moves the projects there while it
 // serves. Then a second host serves them, too, and the release refuses its old files.
-func filesOfTheRelease(t *testing.T, old string) {
+func filesOfTheRelease(t *testing.T) {
+	old := releasedHost(t, filesRelease)
 	s := startDaemonSite(t)
 	s.underPolicy("1", "2")
 	database := s.store
@@ -226,26 +237,43 @@ func filesOfTheRelease(t *testing.T, old string) {
 	}
 }
 
-// besideTheRelease replaces two hosts of the last release by hosts of this tree, while both kinds write to the same projects.
-func besideTheRelease(t *testing.T, old string) {
+// backupsOfAnUpdate takes backups of a host with files while the policy lets in two builds: under load, and while the old build ends. Each one is
+// whole, or there is none. The new build serves from the last one on another machine, when the policy has shut the old build out.
+func backupsOfAnUpdate(t *testing.T, oldProgram string) {
 	s := startDaemonSite(t)
-	s.underPolicy("1", "2")
-	s.image = "1"
-	s.host(t, "old-0", old, "")
-	s.host(t, "old-1", old, "")
-	c := s.deploy(t, "busy", callsLedger, functions.Settings{})
+	allow := s.underPolicy("1")
+	s.store, s.image = "", "1"
+	s.host(t, "fn-0", oldProgram, "")
+	c := s.deploy(t, "ledger", callsLedger, functions.Settings{})
 	var told tally
 	end := told.load(t, c, "caller")
 	defer end()
-	s.image = "2"
-	for i := range 2 {
-		s.host(t, fmt.Sprint("new-", i), "", "")
-		s.awaitCalls(t, &told)
-	}
-	for i := range 2 {
-		s.retire(t, fmt.Sprint("old-", i))
-		s.awaitCalls(t, &told)
-	}
+	s.awaitCalls(t, &told)
+	allow("1", "2")
+	s.claviger("backup", "create", "data/fn-0", "load.backup")
 	end()
+	s.claviger("backup", "create", "data/fn-0", "last.backup")
+	racing := make(chan result)
+	go func() { racing <- s.run("claviger", "backup", "create", "data/fn-0", "racing.backup") }()
+	s.retire(t, "fn-0")
+	whole := []string{"load.backup", "last.backup"}
+	if r := <-racing; r.code == 0 {
+		whole = append(whole, "racing.backup")
+	} else if _, err := os.Stat(filepath.Join(s.dir, "racing.backup")); err == nil {
+		t.Errorf("a backup has failed, and left its file: %s", r.stderr)
+	}
+	allow("2")
+	for _, name := range whole {
+		s.claviger("backup", "check", name)
+	}
+	damaged := []byte(textOf(t, filepath.Join(s.dir, "last.backup")))
+	damaged[len(damaged)/2] ^= 1
+	s.write("damaged.backup", string(damaged))
+	if r := s.run("claviger", "backup", "restore", "damaged.backup", "data/fn-1"); r.code == 0 {
+		t.Fatalf("a damaged backup is restored: %s", r.stdout)
+	}
+	s.claviger("backup", "restore", "last.backup", "data/fn-1")
+	s.image = "2"
+	s.host(t, "fn-1", "", "")
 	told.unnoticed(t, c)
 }
