@@ -227,6 +227,9 @@ func (s *site) hostWaits(down bool) (all []wait) {
 		if st.Ready && !down {
 			all = append(all, h.load()...)
 		}
+		if s.cluster != nil && !h.Older { // hosts follow the calendar of a simulated world
+			h.ahead -= s.cluster.Ahead
+		}
 		if h.ahead.Abs() > clocksOff {
 			side := "ahead of"
 			if h.ahead < 0 {
