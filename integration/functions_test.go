@@ -272,6 +272,7 @@ func (b *balancer) keepAlive(ctx context.Context, t testing.TB, o hostOrder, mac
 		b.set(machine, "")
 		if _, ended := errors.AsType[*exec.ExitError](err); ended {
 			t.Log(err)
+			time.Sleep(time.Second) // as systemd waits
 		} else if err != nil {
 			t.Error(err)
 			return

@@ -50,13 +50,19 @@ func StartPatroni(t testing.TB, settings string, address func() string) *Patroni
 	p, etcd := &Patroni{etcd: create(t, nil)}, address()
 	t.Cleanup(func() { p.remove(t) })
 	client, peer := "http://"+etcd, "http://"+address()
-	p.etcd.process = p.etcd.spawn(t, p.etcd.tool("etcd", "--data-dir="+p.etcd.data(), "--listen-client-urls="+client, "--advertise-client-urls="+client,
-		"--listen-peer-urls="+peer, "--initial-advertise-peer-urls="+peer, "--initial-cluster=default="+peer))
+	server, section := p.etcd.tool("etcd", "--data-dir="+p.etcd.data(), "--listen-client-urls="+client, "--advertise-client-urls="+client,
+		"--listen-peer-urls="+peer, "--initial-advertise-peer-urls="+peer, "--initial-cluster=default="+peer), "etcd3"
+	// With etcd3, a primary of this version that thaws can overwrite the lock of its successor. Confirmed commits are lost then:
+	// https://github.com/patroni/patroni/pull/2689. The older API of etcd compares first.
+	if version, _ := p.etcd.tool("patroni", "--version").Output(); strings.TrimSpace(string(version)) == "patroni 3.0.2" {
+		server.Args, section = append(server.Args, "--enable-v2"), "etcd"
+	}
+	p.etcd.process = p.etcd.spawn(t, server)
 	p.await(t, "etcd answers", func() bool { return answers(client + "/health") })
 	for _, name := range []string{"db-a", "db-b", "db-c"} {
 		m := &Member{Name: name, files: create(t, nil), database: address(), api: address()}
 		p.Members = append(p.Members, m)
-		text := fmt.Sprintf(memberFile, m.Name, m.api, etcd, m.database, m.files.Dir, m.files.programs, strings.ReplaceAll(settings, "\n", "\n    "))
+		text := fmt.Sprintf(memberFile, m.Name, m.api, etcd, m.database, m.files.Dir, m.files.programs, strings.ReplaceAll(settings, "\n", "\n    "), section)
 		if err := os.WriteFile(m.file(), []byte(text), 0o644); err != nil {
 			t.Fatal(err)
 		}
@@ -73,7 +79,7 @@ func StartPatroni(t testing.TB, settings string, address func() string) *Patroni
 const memberFile = `scope: claviger
 name: %[1]s
 restapi: {listen: '%[2]s', connect_address: '%[2]s'}
-etcd3: {host: '%[3]s'}
+%[8]s: {host: '%[3]s'}
 watchdog: {mode: 'off'}
 postgresql:
   listen: '%[4]s'
