@@ -175,6 +175,10 @@ func (v nightView) since(before nightView) nightView {
 	return v
 }
 
+func (v nightView) alerted(text string) bool {
+	return slices.ContainsFunc(v.alerts, func(a nightAlert) bool { return strings.Contains(a.String(), text) })
+}
+
 func (v nightView) String() string {
 	var lines []string
 	for _, a := range v.alerts {

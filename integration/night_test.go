@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -24,6 +23,7 @@ type failure struct {
 	cause, mend func() // without mend it lasts
 	goesOn      func() // what clients do meanwhile; may be nil
 	alert       string
+	lingers     bool   // the alert looks back, and outlasts the failure
 	console     string // the one cause that it adds
 	at, readyz  string // a daemon, and how its answer begins
 }
@@ -53,7 +53,7 @@ func TestTenFailures(t *testing.T) {
 		}
 		f.mend()
 		insist(t, func() error {
-			if now = n.look(t).since(before); len(now.causes)+len(now.notReady) > 0 {
+			if now = n.look(t).since(before); len(now.causes)+len(now.notReady) > 0 || !f.lingers && now.alerted(f.alert) {
 				return fmt.Errorf("%s is mended, and still:\n%s", f.name, now)
 			}
 			return nil
@@ -65,7 +65,7 @@ func TestTenFailures(t *testing.T) {
 func (f *failure) isIn(v nightView) error {
 	ready, lacks := v.notReady[f.at]
 	switch {
-	case !slices.ContainsFunc(v.alerts, func(a nightAlert) bool { return strings.Contains(a.String(), f.alert) }):
+	case !v.alerted(f.alert):
 		return fmt.Errorf("%s: no alert says %q:\n%s", f.name, f.alert, v)
 	case len(v.causes) != 1 || !strings.Contains(v.causes[0].What+" "+v.causes[0].Why, f.console) || v.causes[0].Do == "":
 		return fmt.Errorf("%s: the console does not have %q as its one cause, with what to do:\n%s", f.name, f.console, v)
@@ -119,7 +119,7 @@ func (n *night) failures(t *testing.T) []failure {
 	}, {
 		name:  "a machine has used up its quota",
 		cause: quota("1"), goesOn: asks, mend: quota("1000"),
-		alert: "refuses keys, because a quota is used up", console: "1 machine has used up its quota",
+		alert: "refuses keys, because a quota is used up", lingers: true, console: "1 machine has used up its quota",
 	}, {
 		name:  "Intel publishes its next evaluation",
 		cause: func() { n.claviger("sim", "evaluation", "--sim", "world.json") }, goesOn: asks,
