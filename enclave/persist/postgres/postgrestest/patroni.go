@@ -139,10 +139,9 @@ func (p *Patroni) Whole(t testing.TB) (primary *Member) {
 // Switchover hands the role of the primary to the synchronous standby, with the command that operators type.
 func (p *Patroni) Switchover(t testing.TB) {
 	t.Helper()
-	from, to := p.Whole(t), p.with("synchronous")
-	if to == nil {
-		t.Fatalf("there is no synchronous standby:\n%s", p.logs())
-	}
+	from := p.Whole(t)
+	var to *Member
+	p.await(t, "a member is the synchronous standby", func() bool { to = p.with("synchronous"); return to != nil })
 	out, err := from.files.tool("patronictl", "-c", from.file(), "switchover", "--candidate", to.Name, "--force").CombinedOutput()
 	if err != nil {
 		t.Fatalf("patronictl switchover: %v\n%s", err, out)
