@@ -263,6 +263,31 @@ func TestHostCutsStreams(t *testing.T) {
 	}
 }
 
+// TestHostDropsAStreamedAnswer: it delivers the letter twice, and shows only the second answer. That must not pass for an empty stream.
+func TestHostDropsAStreamedAnswer(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	ada := w.user(nil, nil)
+	w.stream(ada, 1)
+	w.hostile(func(next http.Handler, out http.ResponseWriter, r *http.Request) {
+		letter, _ := io.ReadAll(r.Body)
+		for _, to := range []http.ResponseWriter{httptest.NewRecorder(), out} {
+			r.Body = io.NopCloser(bytes.NewReader(letter))
+			next.ServeHTTP(to, r)
+		}
+	})
+	back, err := ada.Stream(t.Context(), "count", io.NewSectionReader(zeroAt{}, 0, 1000))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer back.Close()
+	if n, err := io.Copy(io.Discard, back); !errors.Is(err, client.ErrAnswerLost) {
+		t.Errorf("%d bytes of 1000 came back: %v", n, err)
+	}
+	w.hostile(nil)
+	w.stream(ada, 5)
+}
+
 // TestHostPutsTheStoreBack: clients notice with the next letter or question, also after a restart of their own.
 func TestHostPutsTheStoreBack(t *testing.T) {
 	t.Parallel()

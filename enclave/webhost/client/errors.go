@@ -24,6 +24,8 @@ var (
 	ErrMissed = errors.New("client: posts are gone that were not fetched")
 	// ErrUnknown: there is no answer, so the letter may have been taken or not. See Client.Taken.
 	ErrUnknown = errors.New("client: it is unknown whether the letter was taken")
+	// ErrAnswerLost: the letter was taken, and what the app has streamed back did not arrive. The app does not keep it.
+	ErrAnswerLost = errors.New("client: the letter was taken, but its streamed answer is lost")
 	// ErrBusy: the app has no room now, or is stopping; try again later. If only the host says so after a letter was sent, or the app has no
 	// room to note that it refuses the letter, the error matches ErrUnknown as well.
 	ErrBusy = errors.New("client: the app is busy")

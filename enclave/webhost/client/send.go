@@ -68,7 +68,8 @@ func (c *Client) whole(body []byte) delivery {
 // Stream delivers contents of any size, and returns what the app streams back. The caller reads that to io.EOF, which says that
 // nothing is missing, and closes it. An app that streams nothing back posts its answer, if it has one.
 //
-// Contents that are an io.Seeker are sent again when that helps; others only once.
+// Contents that are an io.Seeker are sent again when that helps; others only once. If the app has taken the letter and its first answer
+// got lost, reading fails with ErrAnswerLost.
 func (c *Client) Stream(ctx context.Context, topic string, contents io.Reader) (io.ReadCloser, error) {
 	var back *stream
 	again, first := rewind(contents), true
@@ -123,6 +124,11 @@ type stream struct {
 
 func (s *stream) Close() error { return s.body.Close() }
 
+// lost is the stream of a letter that an earlier delivery has brought.
+type lost struct{}
+
+func (lost) Read([]byte) (int, error) { return 0, ErrAnswerLost }
+
 // upload seals contents while they are sent.
 func (c *Client) upload(ctx context.Context, to *mail.Recipient, h mail.Heading, contents io.Reader) (*wire.Reply, *stream, error) {
 	in, out := io.Pipe()
@@ -146,6 +152,9 @@ func (c *Client) upload(ctx context.Context, to *mail.Recipient, h mail.Heading,
 	if err != nil {
 		body.Close()
 		return nil, nil, err
+	}
+	if reply.Code != wire.OK { // an app streams back only to the delivery that it takes
+		return reply, &stream{lost{}, body}, nil
 	}
 	return reply, &stream{rest, body}, nil
 }
