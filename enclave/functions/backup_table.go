@@ -1,6 +1,7 @@
 package functions
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -107,7 +108,8 @@ type census struct {
 	coming   map[string]string       // the address of the host with its files, by the name of a store
 }
 
-// read returns the stores of all projects that have a card. A project gets one before its store is made.
+// read returns the stores of all projects that have a card. A project gets an empty one before its store is made. That card stays if the cluster
+// refuses the store, so it counts only with an entry in the heads.
 func (c *census) read(tx *persist.Tx) (stores []string, err error) {
 	idIn := func(key []byte, prefix string) (id ProjectID) {
 		if copy(id[:], key[len(prefix):]); len(key) != len(prefix)+len(id) {
@@ -123,8 +125,21 @@ func (c *census) read(tx *persist.Tx) (stores []string, err error) {
 	for key, at := range tx.Prefix([]byte(prefixComing)) {
 		c.coming[storeName(idIn(key, prefixComing))] = string(at)
 	}
-	for key := range tx.Keys([]byte(prefixCard)) {
-		stores = append(stores, storeName(idIn(key, prefixCard)))
+	empty, bad := codec.Marshal(&card{})
+	if bad != nil {
+		return nil, bad
+	}
+	for key, is := range tx.Prefix([]byte(prefixCard)) {
+		store, made := storeName(idIn(key, prefixCard)), true
+		if bytes.Equal(is, empty) {
+			named := c.named(store)
+			if made, bad = tx.Has([]byte(prefixHead + string(named[:]))); bad != nil {
+				return nil, bad
+			}
+		}
+		if made {
+			stores = append(stores, store)
+		}
 	}
 	return stores, err
 }

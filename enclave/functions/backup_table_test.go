@@ -165,3 +165,28 @@ func TestBackupDuringAMove(t *testing.T) {
 		}
 	})
 }
+
+// A deployment is refused, because the project is at a host that does not belong to the site. The site lacks nothing then. Otherwise any owner could
+// let all its backups fail.
+func TestBackupAfterARefusedDeployment(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1)
+		s.inFiles("apart")
+		if _, err := s.balanced("apart", "v1").DeployWith(t.Context(), s.owner, "apart", []byte("v1"), 2, Settings{}); !errors.Is(err, ErrElsewhere) {
+			t.Fatal(err)
+		}
+		if b := backupOf(t, s.host0()); len(b.Left) != 0 {
+			t.Errorf("left out %+v", b.Left)
+		}
+
+		// A project whose card is as empty is still missed, because the heads know it.
+		s.deploys("hidden", "v1", Settings{})
+		id := s.project("hidden")
+		if err := errors.Join(s.host0().cards.write(id, &card{}), s.cfg.Table.Remove(t.Context(), storeName(id))); err != nil {
+			t.Fatal(err)
+		}
+		if b := backupOf(t, s.host0()); len(b.Left) != 1 || b.Left[0].Name != storeName(id) {
+			t.Errorf("left out %+v", b.Left)
+		}
+	})
+}
