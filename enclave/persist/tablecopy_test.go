@@ -345,6 +345,34 @@ func TestTableCopyDoesNotBelieveTheTable(t *testing.T) {
 	}
 }
 
+// A store comes under the heads after the copy has looked at it, and before the moment. The snapshot has these heads, and hides what they name.
+func TestTableCopyBelievesTheHeadsOfTheMoment(t *testing.T) {
+	for want, before := range map[error][]string{persist.ErrNotFound: nil, persist.ErrRolledBack: {"victim"}} {
+		synctest.Test(t, func(t *testing.T) {
+			c, snapshots := newCopying(t, false, before...), 0
+			old := c.shown.Clone()
+			c.start()
+			c.may.Store(false)
+			c.shown.change = func(shown *persisttest.Table) {
+				if snapshots++; snapshots == 2 {
+					c.may.Store(true)
+					m, err := persist.OpenOrCreate(t.Context(), c.of("victim"))
+					if err != nil {
+						t.Fatal(err)
+					}
+					defer m.Close()
+					mustPut(t, m, "k", "second")
+					shown.PutBack("heads", c.shown.Table)
+				}
+				shown.PutBack("victim", old)
+			}
+			if _, stores, err := c.copy("victim"); err != nil || !errors.Is(stores["victim"].Err, want) {
+				t.Errorf("%+v, %v; want %v", stores["victim"], err, want)
+			}
+		})
+	}
+}
+
 // Old heads with the old stores that they name are a whole state, and are no copy of today. Nor are heads whose register has failed.
 func TestTableCopyWantsTheNewestHeads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

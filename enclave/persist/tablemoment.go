@@ -238,14 +238,21 @@ func (t *tableMoment) judge(ctx context.Context, common *Tx, name string, h Head
 		return err
 	}
 	w := t.before[name]
-	s, err := t.named(ctx, common, r, w, name, h)
+	e, err := entryOf(common, r)
+	if err != nil {
+		return err
+	}
+	var s *state
+	if e.state == here || e.state == arriving && w != nil && w.moved {
+		s, err = t.named(ctx, e, w, name, h)
+	}
 	switch {
 	case err != nil:
 		return err
 	case s != nil:
 	case r == nil && h.Version > 0: // nobody knows more than the table
 		s = stateIn(name, h)
-	case w == nil, w.unused && h.Version > 0:
+	case w == nil, w.unused && h.Version > 0, e.state == here && (w.unused || w.err == nil && !w.moved): // it was made, or has moved, since the witness
 		t.unseen = append(t.unseen, name)
 		return nil
 	case w.unused:
@@ -271,16 +278,17 @@ func (t *tableMoment) judge(ctx context.Context, common *Tx, name string, h Head
 	return nil
 }
 
-// named returns the version that the heads name at the moment. It is nil if they do not decide about the store, or if the snapshot lacks that version.
-func (t *tableMoment) named(ctx context.Context, common *Tx, r Register, w *witness, name string, h Head) (*state, error) {
+// entryOf returns what the heads of the moment say of the store with a register.
+func entryOf(common *Tx, r Register) (headEntry, error) {
 	g, ok := r.(*gathered)
 	if !ok || common == nil {
-		return nil, nil
+		return headEntry{}, nil
 	}
-	e, err := readEntry(common, g.key)
-	if err != nil || e.state != here && (e.state != arriving || w == nil || !w.moved) {
-		return nil, err
-	}
+	return readEntry(common, g.key)
+}
+
+// named returns the version that an entry of the heads names. It is nil if the snapshot lacks that version.
+func (t *tableMoment) named(ctx context.Context, e headEntry, w *witness, name string, h Head) (*state, error) {
 	s := stateIn(name, h)
 	if s.Digest != e.digest && h.Version > 1 { // a large commit is in the table before it is in the heads
 		heads, err := t.heads(ctx, StoreVersion{name, h.Version - 1})
