@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"runtime"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -168,6 +169,18 @@ func TestBadBackupsOfADatabase(t *testing.T) {
 	}
 	if err := tuesday.Restore(t.Context(), t.TempDir()); err == nil {
 		t.Error("a database is restored into a directory")
+	}
+}
+
+// A list of very many empty entries is refused before they take forty times its size in memory.
+func TestListOfEmptyEntries(t *testing.T) {
+	raw := []byte(`{"stores":[` + strings.Repeat("{},", maxCommas+1) + `{}]}`)
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	_, err := ParseManifest(raw)
+	runtime.ReadMemStats(&after)
+	if took := after.TotalAlloc - before.TotalAlloc; !errors.Is(err, ErrDamaged) || took > 10*uint64(len(raw)) {
+		t.Errorf("%d bytes of memory for a list of %d: %v", took, len(raw), err)
 	}
 }
 

@@ -7,6 +7,7 @@
 package backup
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/ed25519"
 	"encoding/json"
@@ -26,6 +27,7 @@ const (
 	MaxStores   = 1 << 18   // that it lists
 	MaxManifest = 256 << 20 // bytes
 	maxFiles    = MaxStores + 16
+	maxCommas   = 12 * MaxStores // an empty entry has three bytes, and takes forty times that in memory
 )
 
 // Version 2 is that of manifests which release 0.5.0 cannot read: with a database, or with a longer list than firstMost. The others have no version.
@@ -170,6 +172,9 @@ func (m *Manifest) Verify(key ed25519.PublicKey) error {
 
 // ParseManifest reads a manifest. It proves nothing.
 func ParseManifest(raw []byte) (*Manifest, error) {
+	if bytes.Count(raw, []byte(",")) > maxCommas {
+		return nil, fmt.Errorf("%w: its list of stores has too many entries", ErrDamaged)
+	}
 	var m Manifest
 	if err := stored.Read(raw, newestVersion, &m); errors.Is(err, stored.ErrLater) {
 		return nil, err
