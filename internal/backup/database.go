@@ -107,7 +107,12 @@ func (b *Backup) Fill(ctx context.Context, to Filler, file string) error {
 	if err != nil {
 		return err
 	}
-	return to.Fill(ctx, b.mayHave, func(put func([]persist.StoreCommit) error) error {
+	others := slices.Sorted(slices.Values(b.Database.Others))
+	inTheWay := func(store string) bool { // the app "shop" is restored beside "shop-admin"
+		_, other := slices.BinarySearch(others, store)
+		return b.mayHave(store) && !other && (store == listIn(b.App) || !strings.HasSuffix(store, "."+ListName))
+	}
+	return to.Fill(ctx, inTheWay, func(put func([]persist.StoreCommit) error) error {
 		if err := b.rows(ctx, put); err != nil {
 			return err
 		}

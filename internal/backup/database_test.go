@@ -172,6 +172,22 @@ func TestBadBackupsOfADatabase(t *testing.T) {
 	}
 }
 
+// The apps shop and shop-admin have shared a database. Their backups go into a new one in any order.
+func TestRestoreBesideAnotherApp(t *testing.T) {
+	t.Parallel()
+	b := opened(t, newSite(t).backup())
+	b.Database.Others = []string{"shop-admin"}
+	for there, want := range map[string]error{"shop-admin": nil, listIn("shop-admin"): nil, "shop-unknown": persist.ErrExists, listIn("shop"): persist.ErrExists} {
+		table := new(persisttest.Table)
+		if err := table.Commit(t.Context(), there, &persist.Commit{Head: persist.Head{Version: 1, Sealed: []byte("head")}}); err != nil {
+			t.Fatal(err)
+		}
+		if err := b.Fill(t.Context(), table, "b"); !errors.Is(err, want) {
+			t.Errorf("beside %s: %v", there, err)
+		}
+	}
+}
+
 // A list of very many empty entries is refused before they take forty times its size in memory.
 func TestListOfEmptyEntries(t *testing.T) {
 	raw := []byte(`{"stores":[` + strings.Repeat("{},", maxCommas+1) + `{}]}`)
