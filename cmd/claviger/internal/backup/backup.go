@@ -117,7 +117,7 @@ A store that is damaged, or older than the cluster knows, is left out. Then the 
 }
 
 func create(ctx context.Context, s *cli.Streams, dir, file, url string) error {
-	if isDatabase(dir) || isDatabase(file) {
+	if isDatabase(dir) || isDatabase(file) || isDatabase(url) {
 		return cli.Usagef("name the data directory of a running host or instance, and not the database: its enclave reads the database")
 	}
 	if info, err := os.Stat(file); err == nil && info.IsDir() {
@@ -200,6 +200,9 @@ changed since.`,
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
+			if isDatabase(args[0]) {
+				return cli.Usagef("name the file of a backup, and not a database")
+			}
 			b, err := backup.Open(args[0])
 			if err != nil {
 				return err

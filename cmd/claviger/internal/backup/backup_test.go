@@ -137,11 +137,16 @@ func TestWrongWaysToAsk(t *testing.T) {
 		{dir, dir + "/none/b", "", "there is no directory"},
 		{dir, dir + "/b", "127.0.0.1:17402", "http://"},
 		{"postgres://role@/db", dir + "/b", "", "and not the database"},
+		{dir, dir + "/b", "postgres://role:hunter2@/db", "and not the database"},
 		{dir, dir + "/b", "", "no running app or function host"},
 	} {
 		if err := create(t.Context(), &cli.Streams{}, c.dir, c.file, c.url); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%+v: %v", c, err)
 		}
+	}
+	check := checkCommand(&cli.Streams{})
+	if err := check.RunE(check, []string{"postgres://role:hunter2@/db"}); !isUsage(err) || strings.Contains(err.Error(), "hunter2") {
+		t.Errorf("checking a database: %v", err)
 	}
 	if got := names(t, dir); got != "text" {
 		t.Errorf("left behind: %s", got)

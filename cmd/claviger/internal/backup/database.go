@@ -42,7 +42,7 @@ func restoreDatabase(ctx context.Context, s *cli.Streams, b *backup.Backup, file
 	defer table.Close()
 	switch err := b.Fill(ctx, table, file); {
 	case errors.Is(err, persist.ErrExists):
-		return cli.Usagef("schema %s has stores of %s already, and nothing was changed: name a new database", table.Schema(), kindOf(b.Manifest))
+		return cli.Usagef("the database has stores of %s already, and nothing was changed: name a new database (%v)", kindOf(b.Manifest), err)
 	case errors.Is(err, postgres.ErrUnknown):
 		return fmt.Errorf("the database has all of the backup, or nothing: give the command again, which is refused if all is there: %w", err)
 	case err != nil:
@@ -51,8 +51,8 @@ func restoreDatabase(ctx context.Context, s *cli.Streams, b *backup.Backup, file
 	v := viewOf(file, b.Manifest)
 	v.Database = placeOf(to) + ", schema " + table.Schema()
 	v.Next = []string{
-		"Stop all processes that still use the old database. Start " + kindOf(b.Manifest) + " with this one. Nothing is served until " + deciders(b.Manifest) +
-			" accept the loss of all changes since the backup:",
+		"Stop all processes that still use the old database. Start " + kindOf(b.Manifest) + " with this one. If anything has changed since the backup, nothing is served until " +
+			deciders(b.Manifest) + " accept the loss:",
 		"  " + b.AcceptCommand(file),
 	}
 	if err := s.Print(v, v.write); err != nil {
