@@ -139,6 +139,26 @@ func TestBackupOfASiteNamesWhatItLacks(t *testing.T) {
 	})
 }
 
+// A host is lost with a project in its files. Backups name the project until another host takes that address.
+func TestBackupAfterTheLossOfAHostWithFiles(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1)
+		w := s.inFiles("lost")
+		w.cfg.Files.(*persisttest.Files).Set(storeName(s.project("lost"))+".a", []byte("damaged"))
+		for _, left := range []int{1, 0} {
+			w.start()
+			synctest.Wait()
+			if err := w.host.Close(); err != nil {
+				t.Fatal(err)
+			}
+			if b := backupOf(t, s.host0()); len(b.Left) != left {
+				t.Errorf("left out %+v, want %d", b.Left, left)
+			}
+			w.cfg.Files = persisttest.NewFiles()
+		}
+	})
+}
+
 // A host has got a database while it serves, and its project has not moved yet. Another host names it. The host itself moves it, and goes on to serve it.
 func TestBackupDuringAMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
