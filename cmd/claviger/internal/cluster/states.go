@@ -153,6 +153,9 @@ func accepting(m *backup.Manifest, behind []Behind, most int) (a *Acceptance, er
 	if len(taken) >= sumFrom {
 		a.Says = append(a.Says, fmt.Sprintf("in all, %d stores go back to %s, and %d changes are lost for good", len(taken), m.Moment.Format(time.RFC3339), lost))
 	}
+	if len(m.Left) > 0 {
+		a.Says = append(a.Says, fmt.Sprintf("%d stores are NOT in this backup, and do not come back with it: 'claviger backup check' names them", len(m.Left)))
+	}
 	if more > 0 {
 		a.Says = append(a.Says, fmt.Sprintf("%d stores are left: give the same command again after this one", more))
 	}

@@ -104,7 +104,9 @@ func TestOneStatementForAllStores(t *testing.T) {
 	long := accepts(state.LevelLongLists, 3000, "6000 changes are lost for good", api.ID{9})
 	accepts(state.LevelLongLists, api.MaxAcceptedStates, "2488 stores are left", short)
 	accepts(state.LevelLongLists, 3000, "in all, 3000 stores", short, long)
-	if api.MaxLongList < backup.MaxStores {
-		t.Errorf("a backup has up to %d stores, and a list %d", backup.MaxStores, api.MaxLongList)
+	if api.MaxLongList < state.MaxRegistersOf {
+		t.Errorf("a policy has up to %d registers, and a list %d", state.MaxRegistersOf, api.MaxLongList)
 	}
+	m.Left = make([]backup.Left, 2) // signers learn of them
+	accepts(state.LevelLongLists, 3000, "2 stores are NOT in this backup")
 }
