@@ -2,6 +2,8 @@ package integration
 
 import (
 	"context"
+	"crypto/ed25519"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -15,6 +17,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/kds/govern/governtest"
+	"github.com/claviger/claviger/kds/state"
 )
 
 // TestSiteUpdate updates function hosts while callers change data.
@@ -30,10 +33,12 @@ func TestSiteUpdate(t *testing.T) {
 	})
 }
 
-// TestSiteUpdateFromTheRelease updates hosts of the last release to this tree.
+// TestSiteUpdateFromTheRelease updates nodes and hosts of the last release to this tree.
 func TestSiteUpdateFromTheRelease(t *testing.T) {
 	atlength.Only(t)
-	old := releasedHost(t, lastRelease)
+	programs := ofRelease(t, lastRelease, "claviger-fn-sim", "clavigerd-sim")
+	old := programs[0]
+	t.Run("nodes", func(t *testing.T) { nodesOfTheRelease(t, programs[1]) })
 	t.Run("side by side on one database", func(t *testing.T) { buildsSideBySide(t, old) })
 	t.Run("backups meanwhile", func(t *testing.T) { backupsOfAnUpdate(t, old) })
 }
@@ -162,31 +167,74 @@ const (
 	lastRelease  = "6d3b55e2708bf5e2d5184f86ae5514f68d679604"
 )
 
-// releasedHost builds the function host of a release from the history of the checkout, and returns its name among the binaries.
-func releasedHost(t *testing.T, released string) string {
+// ofRelease builds programs of a release from the history of the checkout, and returns their names among the binaries.
+func ofRelease(t *testing.T, released string, programs ...string) (names []string) {
 	t.Helper()
 	if err := exec.Command("git", "cat-file", "-e", released+"^{commit}").Run(); err != nil {
 		t.Skipf("SKIPPED: this checkout has no commit %.7s: fetch the whole history", released)
 	}
-	name := "claviger-fn-sim-" + released[:7]
-	to, dir := binary(t, name), t.TempDir()
-	for _, c := range []struct{ dir, command string }{
-		{"..", fmt.Sprintf("git archive %s | tar -x -C '%s'", released, dir)},
-		{dir, fmt.Sprintf("go build -ldflags='-s -w' -o '%s' ./cmd/claviger-fn-sim", to)},
-	} {
-		cmd := exec.Command("sh", "-c", c.command)
-		cmd.Dir = c.dir
+	run := func(dir, command string) {
+		cmd := exec.Command("sh", "-c", command)
+		cmd.Dir = dir
 		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("%s: %v\n%s", c.command, err, out)
+			t.Fatalf("%s: %v\n%s", command, err, out)
 		}
 	}
-	return name
+	dir := t.TempDir()
+	run("..", fmt.Sprintf("git archive %s | tar -x -C '%s'", released, dir))
+	for _, program := range programs {
+		name := program + "-" + released[:7]
+		run(dir, fmt.Sprintf("go build -ldflags='-s -w' -o '%s' ./cmd/%s", binary(t, name), program))
+		names = append(names, name)
+	}
+	return names
+}
+
+// nodesOfTheRelease replaces the nodes of a cluster one after the other, while a function host commits and an app asks for its key.
+func nodesOfTheRelease(t *testing.T, oldNode string) {
+	w := newWorld(t)
+	w.nodes["a"] = w.start("msg=ready", oldNode, "--genesis", "a.yaml")
+	for _, slot := range []string{"b", "c"} {
+		w.nodes[slot] = w.start("msg=ready", oldNode, slot+".yaml")
+	}
+	w.awaitVoters(3)
+	s := &daemonSite{world: w, balancer: &balancer{hosts: map[string]string{}, pids: map[string]int{}},
+		api: map[string]string{}, admin: map[string]string{}, daemon: map[string]*process{}, owner: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))}
+	s.host(t, "fn-0", "", "")
+	c := s.deploy(t, "ledger", callsLedger, functions.Settings{})
+	level := func() uint64 {
+		var status struct {
+			Level uint64 `json:"level"`
+		}
+		if err := json.Unmarshal([]byte(w.claviger("cluster", "status", "--sim", "world.json", "--json")), &status); err != nil {
+			t.Fatal(err)
+		}
+		return status.Level
+	}
+	before := level()
+	var told tally
+	end, stopAsking := told.load(t, c, "caller"), w.ask(w.key("laptop"))
+	defer end()
+	for _, slot := range []string{"b", "a", "c"} {
+		if now := level(); now != before || now == 0 {
+			t.Errorf("with a node of the release, the feature level has gone from %d to %d", before, now)
+		}
+		w.end(slot)
+		w.node(slot)
+		w.awaitVoters(3)
+		s.awaitCalls(t, &told)
+	}
+	s.await(t, "the feature level of this tree", func() bool { return level() == state.KnownLevel() })
+	s.awaitCalls(t, &told)
+	end()
+	told.check(t, c)
+	t.Logf("level %d to %d: %d keys, %d calls, %d failures; violations: %d", before, level(), stopAsking(), told.done, told.failed, told.violations)
 }
 
 // filesOfTheRelease replaces a host of an earlier release by one of this tree that has a database. The new host moves the projects there while it
 // serves. Then a second host serves them, too, and the release refuses its old files.
 func filesOfTheRelease(t *testing.T) {
-	old := releasedHost(t, filesRelease)
+	old := ofRelease(t, filesRelease, "claviger-fn-sim")[0]
 	s := startDaemonSite(t)
 	s.underPolicy("1", "2")
 	database := s.store
