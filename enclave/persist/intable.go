@@ -79,38 +79,62 @@ func (p rowsOf) Read(ctx context.Context, r *tree.Ref) ([]byte, error) {
 	if p.ended.Load() {
 		return nil, ErrClosed
 	}
-	rows, err := p.page(ctx, r.ID)
-	switch {
-	case err != nil:
-		return nil, fmt.Errorf("persist: reading: %w", err)
-	case len(rows) != 1 || rows[0] == nil:
-		return nil, p.missing(ctx)
-	case len(rows[0]) > MaxPage:
-		return nil, fmt.Errorf("%w: a page of %d bytes", ErrCorrupt, len(rows[0]))
+	page, err := p.page(ctx, r.ID)
+	if err == nil && page == nil {
+		page, err = p.missing(ctx, r.ID)
 	}
-	return p.seal.openPage(r, append(make([]byte, 0, len(rows[0])+tagSize), rows[0]...))
+	if err != nil {
+		return nil, err
+	}
+	if len(page) > MaxPage {
+		return nil, fmt.Errorf("%w: a page of %d bytes", ErrCorrupt, len(page))
+	}
+	return p.seal.openPage(r, append(make([]byte, 0, len(page)+tagSize), page...))
 }
 
-// missing says why a page is not there: it was needed no more, it came after the state that somebody has put back, or it is lost.
-func (p rowsOf) missing(ctx context.Context) error {
+// page returns nil if the table does not have it.
+func (p *inTable) page(ctx context.Context, id PageID) ([]byte, error) {
+	rows, err := p.table.Pages(ctx, p.name, []PageID{id})
+	if err != nil {
+		return nil, fmt.Errorf("persist: reading: %w", err)
+	}
+	if len(rows) != 1 {
+		return nil, nil
+	}
+	return rows[0], nil
+}
+
+// missing says why a page is not there: it was needed no more, it came after the state that somebody has put back, or it is lost. If only a
+// replaced primary lacks the page, missing returns it.
+func (p rowsOf) missing(ctx context.Context, id PageID) ([]byte, error) {
 	h, err := p.table.Head(ctx, p.name, 0)
+	if err != nil {
+		return nil, fmt.Errorf("persist: reading: %w", err)
+	}
+	shown := h.Version
+	if shown <= p.version && p.mayBeReplaced() {
+		if h, err = p.ofPrimary(ctx); err != nil {
+			return nil, err
+		}
+		if page, err := p.page(ctx, id); err != nil || page != nil {
+			return page, err
+		}
+	}
 	switch {
-	case err != nil:
-		return fmt.Errorf("persist: reading: %w", err)
-	case h.Version > p.version:
-		return ErrGone
+	case h.Version > p.version, h.Version == p.version && shown < p.version: // in the second case, the replaced primary may have answered again
+		return nil, ErrGone
 	case h.Version == p.version:
-		return fmt.Errorf("%w: a page of its newest version is missing", ErrCorrupt)
+		return nil, fmt.Errorf("%w: a page of its newest version is missing", ErrCorrupt)
 	}
 	v, err := p.parse(h)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	n, _, err := p.registered(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return p.rolledBack(v, n)
+	return nil, p.rolledBack(v, n)
 }
 
 // rowWriter gathers the pages of one commit.

@@ -15,6 +15,16 @@ func (p *inTable) mayBeReplaced() bool {
 	return replicated && !p.readOnly
 }
 
+// ofPrimary reads the newest head from a server that proves to be the primary. A restored database cannot prove that while it is read-only or
+// has no standby, so the error says what was seen.
+func (p *inTable) ofPrimary(ctx context.Context) (Head, error) {
+	h, err := p.lasting(ctx, 0)
+	if err != nil {
+		return h, fmt.Errorf("persist: the database shows an old state or lacks data, and confirms no write: it may be a replaced primary, or a restored backup: %w", err)
+	}
+	return h, nil
+}
+
 // newestHead reads the newest head of the table, which should be neither before known nor before what the register holds.
 func (p *inTable) newestHead(ctx context.Context, known *version, n uint64, digest [32]byte) (*version, error) {
 	h, err := p.table.Head(ctx, p.name, 0)
@@ -25,8 +35,8 @@ func (p *inTable) newestHead(ctx context.Context, known *version, n uint64, dige
 	if !p.mayBeReplaced() || err == nil && v.follows(known) && (p.register == nil || new(*v).against(n, digest) != stale) {
 		return v, err
 	}
-	if h, err = p.lasting(ctx, 0); err != nil {
-		return nil, fmt.Errorf("persist: reading: %w", err)
+	if h, err = p.ofPrimary(ctx); err != nil {
+		return nil, err
 	}
 	return p.parse(h)
 }
@@ -34,16 +44,4 @@ func (p *inTable) newestHead(ctx context.Context, known *version, n uint64, dige
 // follows reports whether v may be known or a later version.
 func (v *version) follows(known *version) bool {
 	return v.version > known.version || v.version == known.version && v.digest == known.digest
-}
-
-// page reads a page. The answer has a nil if the table does not have it.
-func (p *inTable) page(ctx context.Context, id PageID) ([][]byte, error) {
-	rows, err := p.table.Pages(ctx, p.name, []PageID{id})
-	if err != nil || len(rows) == 1 && rows[0] != nil || !p.mayBeReplaced() {
-		return rows, err
-	}
-	if _, err := p.lasting(ctx, 0); err != nil {
-		return nil, err
-	}
-	return p.table.Pages(ctx, p.name, []PageID{id})
 }

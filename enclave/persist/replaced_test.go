@@ -16,6 +16,7 @@ type replaced struct {
 	*persisttest.Table
 	old   atomic.Pointer[persisttest.Table]
 	stays atomic.Bool // nobody stops the old primary
+	mixed atomic.Bool // Lasting has a connection to the new primary, and the others still lead to the old one
 }
 
 func (r *replaced) reader() *persisttest.Table {
@@ -37,7 +38,9 @@ func (r *replaced) Lasting(ctx context.Context, store string, version uint64) (p
 	if r.stays.Load() {
 		return persist.Head{}, errAway
 	}
-	r.old.Store(nil)
+	if !r.mixed.Load() {
+		r.old.Store(nil)
+	}
 	return r.Table.Head(ctx, store, version)
 }
 
@@ -54,7 +57,8 @@ func TestReplacedPrimaryIsNoRollback(t *testing.T) {
 
 	table.old.Store(before)
 	table.stays.Store(true)
-	if err := reader.View(t.Context(), func(*persist.Tx) error { return nil }); !errors.Is(err, errAway) || errors.Is(err, persist.ErrRolledBack) {
+	if err := reader.View(t.Context(), func(*persist.Tx) error { return nil }); !errors.Is(err, errAway) || errors.Is(err, persist.ErrRolledBack) ||
+		!strings.Contains(err.Error(), "old state") {
 		t.Errorf("while only the old primary answers: %v", err)
 	}
 	table.stays.Store(false)
@@ -74,4 +78,38 @@ func TestReplacedPrimaryIsNoRollback(t *testing.T) {
 
 	table.PutBack(options.Name, before)
 	wantOpen(t, options, persist.ErrRolledBack)
+}
+
+// A host has several connections, and some of them can lead to the old primary while others have found the new one.
+func TestAMissingPageIsJudgedByThePrimary(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		happens func(table *replaced, before *persisttest.Table, store string)
+		want    error
+	}{
+		"two servers answer": {func(table *replaced, before *persisttest.Table, _ string) {
+			table.old.Store(before)
+			table.mixed.Store(true)
+		}, persist.ErrGone},
+		"a backup is put back": {func(table *replaced, before *persisttest.Table, store string) {
+			table.PutBack(store, before)
+		}, persist.ErrRolledBack},
+	} {
+		table := &replaced{Table: new(persisttest.Table)}
+		options := tableOptions(t, table, new(persisttest.Register))
+		writer := mustCreate(t, options)
+		reader, before := mustOpen(t, options), table.Clone()
+		mustPut(t, writer, "large", strings.Repeat("x", 100_000))
+		err := reader.View(t.Context(), func(tx *persist.Tx) error {
+			c.happens(table, before, options.Name)
+			_, _, err := tx.Get([]byte("large"))
+			if !errors.Is(err, c.want) {
+				t.Errorf("%s: %v", name, err)
+			}
+			return err
+		})
+		if err == nil {
+			t.Errorf("%s: no error", name)
+		}
+	}
 }
