@@ -220,7 +220,7 @@ func (h *MemberHealth) write(table cli.Rows, now time.Time) {
 		table.Add("", "          DOES NOT ANSWER")
 	case h.Node.Disk == api.DiskHangs:
 		table.Add("", "          TAKES NO ENTRIES: a write to its disk or its archive server does not end")
-	case h.Alone && h.Node.Disk == api.DiskFailed:
+	case h.Node.Disk == api.DiskFailed:
 		table.Add("", "          FOLLOWS NO LEADER: its disk is full or broken, or its archive server is away")
 	case h.Alone:
 		table.Add("", "          FOLLOWS NO LEADER: its disk is full or broken, or the other nodes do not reach it. /readyz on its admin address says which")

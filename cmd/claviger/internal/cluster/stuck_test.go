@@ -45,3 +45,19 @@ func TestANodeThatStaysBehind(t *testing.T) {
 		})
 	}
 }
+
+// When the disks of most nodes have failed, nobody leads. The status still says whose they are.
+func TestAFailedDiskIsNamedWithoutALeader(t *testing.T) {
+	t.Parallel()
+	v := seen(3)
+	v.Members[0].Leader, v.Majority = false, new(true)
+	for i := range v.Health {
+		v.Health[i].Collateral = new(time.Now().Add(1000 * time.Hour))
+	}
+	v.Health[1].Node.Disk, v.Health[2].Node.Disk = api.DiskFailed, api.DiskFailed
+	var text strings.Builder
+	v.write(&text)
+	if strings.Count(text.String(), "its disk is full or broken") != 2 {
+		t.Error(text.String())
+	}
+}
