@@ -52,9 +52,7 @@ func (c *Certificate) get(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 	c.looking = c.looking || due
 	c.mu.Unlock()
 	if due {
-		if err := c.look(); err != nil && !none { // half of it may be there: whoever renews it writes two files
-			c.log.Warn("the renewed certificate cannot be used; the one before still serves", "reason", err)
-		}
+		c.renew(none)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -62,6 +60,13 @@ func (c *Certificate) get(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 		return nil, errNoCertificate
 	}
 	return c.current, nil
+}
+
+// renew is for the caller that has set looking. With none, there was no certificate before.
+func (c *Certificate) renew(none bool) {
+	if err := c.look(); err != nil && !none { // half of it may be there: whoever renews it writes two files
+		c.log.Warn("the renewed certificate cannot be used; the one before still serves", "reason", err)
+	}
 }
 
 var errNoCertificate = errors.New("there is no certificate for the public address yet")
@@ -144,6 +149,20 @@ func (c *Certificate) End() time.Time {
 		return time.Time{}
 	}
 	return current.Leaf.NotAfter
+}
+
+// LastEnd is End for callers that must not wait for the disk. A renewal shows in a later call.
+func (c *Certificate) LastEnd() time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.looking && c.clock().Sub(c.looked) >= lookAgain {
+		c.looking = true
+		go c.renew(c.current == nil)
+	}
+	if c.current == nil {
+		return time.Time{}
+	}
+	return c.current.Leaf.NotAfter
 }
 
 // ShowEnd exports how long a certificate lasts, by what it is for. It is 0 where there is none.

@@ -20,6 +20,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -118,6 +119,26 @@ func TestRenewedCertificate(t *testing.T) {
 	if _, err := OpenCertificate(chain, key, slog.Default()); !errors.Is(err, ErrConfig) {
 		t.Errorf("a large file: %v", err)
 	}
+}
+
+// However often strangers ask for the end, the files are read only now and then.
+func TestLastEnd(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		dir, end := t.TempDir(), time.Now().AddDate(0, 3, 0)
+		c, _ := OpenCertificate(filepath.Join(dir, "c"), filepath.Join(dir, "k"), slog.New(slog.DiscardHandler))
+		chain, key := pair(t, 1, end)
+		write(t, c.chain, chain)
+		write(t, c.key, key)
+		for _, want := range []time.Time{{}, end} {
+			c.LastEnd()
+			synctest.Wait()
+			if got := c.LastEnd(); !got.Equal(want) {
+				t.Errorf("%v, want %v", got, want)
+			}
+			time.Sleep(lookAgain)
+		}
+	})
 }
 
 // Strangers are served over TLS as every client speaks it.

@@ -76,7 +76,7 @@ func (c *Config) showCertificates(public *daemon.Certificate, metrics prometheus
 			all = append(all, api.CertificateEnd{Use: api.CertificatePCCS, Until: pccs})
 		}
 		if public != nil {
-			all = append(all, api.CertificateEnd{Use: api.CertificatePublic, Until: public.End()})
+			all = append(all, api.CertificateEnd{Use: api.CertificatePublic, Until: public.LastEnd()})
 		}
 		return all
 	}

@@ -7,10 +7,12 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/claviger/claviger/cmd/internal/daemon"
+	"github.com/claviger/claviger/internal/threads"
 )
 
 // The public address has a certificate, or is behind somebody who has one. Configurations of before have neither.
@@ -69,6 +71,28 @@ func TestPublicServerHoldsNothingUp(t *testing.T) {
 	stop()
 	if shown, err := metrics.Gather(); err != nil || len(shown) != 1 || shown[0].GetName() != "claviger_certificate_left_seconds" || shown[0].Metric[0].GetGauge().GetValue() != 0 {
 		t.Errorf("the missing certificate does not show: %v, %v", shown, err)
+	}
+}
+
+// Every client asks for the description of the cluster, which has the certificates. It does not wait for a disk that hangs.
+func TestCertificatesAreReportedWithoutTheDisk(t *testing.T) {
+	c := listening("10.0.0.1:7101", "10.0.0.1:7201")
+	c.Public.Certificate, c.Public.Key = "none.pem", "none.key"
+	report := c.showCertificates(c.openCertificate(slog.New(slog.DiscardHandler)), prometheus.NewRegistry())
+	hangs := make(chan struct{})
+	for range threads.Holding {
+		go threads.HoldFor(func() error { hangs <- struct{}{}; <-t.Context().Done(); return nil })
+		<-hangs
+	}
+	reported := make(chan int, 1)
+	go func() { reported <- len(report()) }()
+	select {
+	case n := <-reported:
+		if n != 1 {
+			t.Errorf("%d certificates", n)
+		}
+	case <-time.After(30 * time.Second):
+		t.Error("the report waits for the disk")
 	}
 }
 
