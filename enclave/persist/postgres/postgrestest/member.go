@@ -77,6 +77,7 @@ func signal(pids []int, s syscall.Signal) {
 func (m *Member) processes() (pids []int) {
 	dir, _ := filepath.EvalSymlinks(m.files.Dir)
 	all, _ := filepath.Glob("/proc/[0-9]*") // fails for bad patterns only
+	defer readAs(m.files.as)()
 	for _, proc := range all {
 		if at, err := os.Readlink(proc + "/cwd"); err != nil || dir == "" || !strings.HasPrefix(at+"/", dir+"/") {
 			continue

@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"syscall"
 	"testing"
@@ -46,6 +47,21 @@ func asUser(t testing.TB, dir string) *syscall.SysProcAttr {
 // politely returns the attributes for a program that must stop others when the tests are killed: it gets SIGTERM then.
 func politely(as *syscall.SysProcAttr) *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Credential: as.Credential, Pdeathsig: syscall.SIGTERM}
+}
+
+// readAs lets this goroutine use files as the user of a server, until undo is called. Root in a container lacks CAP_SYS_PTRACE, and /proc then
+// hides from it where the processes of other users work.
+func readAs(as *syscall.SysProcAttr) (undo func()) {
+	if as.Credential == nil {
+		return func() {}
+	}
+	runtime.LockOSThread()
+	become := func(uid, gid int) { _, _ = syscall.Setfsgid(gid), syscall.Setfsuid(uid) } // they report no failure
+	become(int(as.Credential.Uid), int(as.Credential.Gid))
+	return func() {
+		become(os.Geteuid(), os.Getegid())
+		runtime.UnlockOSThread()
+	}
 }
 
 // Small returns the URL of a new database that has only some megabytes of disk. That takes a file system of its own, which only

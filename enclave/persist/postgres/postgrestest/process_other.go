@@ -20,6 +20,8 @@ func asUser(t testing.TB, _ string) *syscall.SysProcAttr {
 
 func politely(as *syscall.SysProcAttr) *syscall.SysProcAttr { return as }
 
+func readAs(*syscall.SysProcAttr) (undo func()) { return func() {} }
+
 // Small returns the URL of a new database that has only some megabytes of disk, where such a disk can be made: not here.
 func (s *Server) Small(t testing.TB, _ int) string {
 	t.Helper()
