@@ -3,6 +3,7 @@ package functions
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -85,8 +86,8 @@ func TestCallsWhileTheTableIsFull(t *testing.T) {
 		c := s.deploys("p", "v1", Settings{})
 		call(t, c, "add", "count")
 		on.Store(true)
-		if _, err := c.Call(t.Context(), "add", args("count")); !errors.Is(err, ErrUnknown) {
-			t.Errorf("the first write: %v, want ErrUnknown", err)
+		if _, err := c.Call(t.Context(), "add", args("count")); !errors.Is(err, ErrUnknown) || !strings.Contains(err.Error(), "no room") {
+			t.Errorf("the first write: %v, want ErrUnknown with its cause", err)
 		}
 		time.Sleep(time.Second)
 		if _, err := c.Call(t.Context(), "add", args("count")); !errors.Is(err, ErrRefused) || !errors.Is(err, ErrStorage) {

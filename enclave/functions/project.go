@@ -411,6 +411,9 @@ func (p *project) storeRefusal(err error) *CallError {
 	switch {
 	case errors.Is(err, persist.ErrOutcome): // whatever is the reason
 		p.host.cfg.Logger.Warn("a project's store", "project", p.id.String(), "error", err)
+		if errors.Is(err, persist.ErrNoRoom) { // the database may lie
+			return refuse(CodeStorage, "the database says that it has no room; nobody knows whether the change happened")
+		}
 		return refuse(CodeStorage, "the database or the cluster did not confirm a change in time; nobody knows whether it happened")
 	case errors.Is(err, persist.ErrNotFound):
 		return notFound(p.id)
