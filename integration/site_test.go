@@ -130,8 +130,11 @@ func (s *daemonSite) deploy(t *testing.T, project, code string, settings functio
 }
 
 // ask reads from the admin listener of a host.
-func (s *daemonSite) ask(host, path string) string {
-	resp, err := http.Get("http://" + s.admin[host] + path)
+func (s *daemonSite) ask(host, path string) string { return bodyOf("http://" + s.admin[host] + path) }
+
+// bodyOf returns the answer to a GET, or why there is none.
+func bodyOf(url string) string {
+	resp, err := http.Get(url)
 	if err != nil {
 		return err.Error()
 	}
