@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"net/url"
 	"os/exec"
+	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -42,13 +43,15 @@ export async function nothing() {}
 export async function ticks() { return await kv.get('ticks', 'json') ?? 0; }
 `
 
-// balancer sends each request to any host that is there.
+// balancer sends each request to any host that is there, unless its project has a home.
 type balancer struct {
 	mu    sync.Mutex
 	hosts map[string]string // by machine
 	pids  map[string]int
 	kills atomic.Int64
 	least int // hosts that serve at any time: others are killed
+
+	homes map[string]int // by project: the number of the host that gets all its calls
 }
 
 // functionSite is a cluster of one node, a database with a standby, and function hosts.
@@ -157,11 +160,15 @@ func (b *balancer) try(r *http.Request) (*http.Response, error) {
 	for _, at := range b.hosts {
 		all = append(all, at)
 	}
+	n, home := b.homes[path.Base(path.Dir(r.URL.Path))]
 	b.mu.Unlock()
 	if len(all) == 0 {
 		return nil, errNoHost
 	}
-	at, err := url.Parse(all[rand.IntN(len(all))])
+	if slices.Sort(all); !home {
+		n = rand.Int()
+	}
+	at, err := url.Parse(all[n%len(all)])
 	if err != nil {
 		return nil, err
 	}

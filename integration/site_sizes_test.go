@@ -71,6 +71,12 @@ func TestSizes(t *testing.T) {
 			}
 			points[kind][hosts] = s.load(t, fmt.Sprintf("%-6d %-20s", hosts, k.name), idle, clients, func() int { return kind })
 		}
+		if hosts > 1 { // as deploy/haproxy does it
+			s.byProject(clients)
+			s.load(t, fmt.Sprintf("%-6d %-20s", hosts, "writes, at home"), idle, clients, func() int { return 2 })
+			s.load(t, fmt.Sprintf("%-6d %-20s", hosts, "one project, at home"), idle, clients, func() int { return 3 })
+			s.byProject(nil)
+		}
 	}
 	s.daemon["fn-4"].stop(t)
 	s.set("fn-4", "")
@@ -94,6 +100,16 @@ func TestSizes(t *testing.T) {
 		most := want + share[2]*(predict(points[3], part, 3)-predict(points[2], part, 3))
 		t.Logf("%-14s it is %.3f; the model says %.3f (%+.0f %%), and %.3f (%+.0f %%) for writes that share no commits", partNames[part], got[part],
 			want, 100*(want/got[part]-1), most, 100*(most/got[part]-1))
+	}
+}
+
+// byProject gives each of the projects a home, which gets all its calls.
+func (b *balancer) byProject(projects []*functions.Client) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.homes = map[string]int{}
+	for i, c := range projects {
+		b.homes[c.Target.Project.String()] = i
 	}
 }
 
@@ -141,11 +157,12 @@ func (s *daemonSite) load(t *testing.T, title string, idle cost, clients []*func
 				for time.Now().Before(until) {
 					k := callKinds[next()]
 					_, err := clients[i%k.projects].Call(context.Background(), k.function, []byte("[]"))
-					if err != nil && !errors.Is(err, functions.ErrBusy) {
+					if err == nil {
+						done.Add(1)
+					} else if !errors.Is(err, functions.ErrBusy) {
 						t.Error(err)
 						return
 					}
-					done.Add(1)
 				}
 			})
 		}
