@@ -164,7 +164,7 @@ func buildsSideBySide(t *testing.T, oldProgram string) {
 // Commits of releases.
 const (
 	filesRelease = "96f6fc3250aac82a7c5202774d123157ae952e02" // its function host keeps projects in files only
-	lastRelease  = "6d3b55e2708bf5e2d5184f86ae5514f68d679604"
+	lastRelease  = "01d1ee4ea39f9bd58c00d752ed5cb1bd16bc79cb"
 )
 
 // ofRelease builds programs of a release from the history of the checkout, and returns their names among the binaries.

@@ -18,7 +18,7 @@ import (
 
 // Build says what a binary is and what it was built from.
 type Build struct {
-	Release  string `json:"release"` // as the change log names it: 0.5.0, or 0.6.0-dev on the way to the next one
+	Release  string `json:"release"` // as the change log names it: 0.6.0, or 0.7.0-dev on the way to the next one
 	Version  string `json:"version"` // as the go command names it
 	Revision string `json:"revision,omitempty"`
 	Modified bool   `json:"modified,omitempty"`
