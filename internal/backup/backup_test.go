@@ -470,3 +470,27 @@ func TestReasonOfAnyBytes(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// A made-up backup puts no other files into a data directory than a function host keeps beside its stores. With an accessName, the next
+// 'claviger backup create' would take its backup from a stranger.
+func TestBackupPlantsNoFiles(t *testing.T) {
+	t.Parallel()
+	project := "project-" + strings.Repeat("ab", 32)
+	for name, want := range map[string]error{
+		"runtime": nil, "projects": nil, "projects.json": nil, project + ".branch": nil,
+		accessName: ErrDamaged, secretName: ErrDamaged, ListName: ErrDamaged, "cluster.json": ErrDamaged, "pgpass": ErrDamaged,
+		project + ".lock": ErrDamaged, "../runtime": ErrDamaged, "runtime\n": ErrDamaged,
+	} {
+		var raw bytes.Buffer
+		if err := NewWriter(&raw, Manifest{Cluster: api.ID{1}, Constraint: "C:aa", Files: []File{{name, []byte("{}")}}}).end(); err != nil {
+			t.Fatal(err)
+		}
+		b, err := Open(keep(t, "b", raw.Bytes()))
+		if err == nil {
+			err = errors.Join(b.Restore(t.Context(), t.TempDir()), b.Close())
+		}
+		if !errors.Is(err, want) {
+			t.Errorf("a backup with the file %q: %v", name, err)
+		}
+	}
+}

@@ -184,8 +184,12 @@ func ParseManifest(raw []byte) (*Manifest, error) {
 	return &m, m.check()
 }
 
-// fileName is the name of a file beside the stores, or of a store, which may begin with any of its characters: so may the name of an app.
-var fileName = regexp.MustCompile(`^[a-z0-9_-]{1,128}(\.[a-z]{2,8})?$`)
+// storeName is the name of a store, which may begin with any of its characters: so may the name of an app.
+var storeName = regexp.MustCompile(`^[a-z0-9_-]{1,128}$`)
+
+// fileName names the files that a function host keeps beside its stores. A restore verifies no signature, so any other name would let a made-up
+// backup write files that processes and commands believe. A further name needs a new version of the manifest.
+var fileName = regexp.MustCompile(`^(runtime|projects|projects\.json|project-[0-9a-f]{64}\.branch)$`)
 
 // appName is as app.Config has it. People read it in what they sign.
 var appName = regexp.MustCompile(`^[a-z0-9_-]{0,64}$`)
@@ -209,14 +213,14 @@ func (m *Manifest) check() error {
 		return bad("its database")
 	}
 	seen := map[string]bool{}
-	fresh := func(name string) bool {
-		ok := fileName.MatchString(name) && !seen[name]
+	fresh := func(form *regexp.Regexp, name string) bool {
+		ok := form.MatchString(name) && !seen[name]
 		seen[name] = true
 		return ok
 	}
 	for i := range m.Stores {
 		s := &m.Stores[i]
-		if !fresh(s.Name) || strings.Contains(s.Name, ".") || s.State.IsZero() || (s.Bytes > 0) != (m.Database == nil) || (s.Register == "") != (s.Version == 0) {
+		if !fresh(storeName, s.Name) || s.State.IsZero() || (s.Bytes > 0) != (m.Database == nil) || (s.Register == "") != (s.Version == 0) {
 			return bad("store %.80q", s.Name)
 		}
 		if s.Register != "" && (!strings.HasPrefix(s.Register, m.RegisterPrefix()) || !api.ValidName(s.Register)) {
@@ -224,7 +228,7 @@ func (m *Manifest) check() error {
 		}
 	}
 	for i := range m.Files {
-		if name := m.Files[i].Name; !fresh(name) || strings.HasSuffix(name, ".lock") {
+		if name := m.Files[i].Name; !fresh(fileName, name) {
 			return bad("file %.80q", name)
 		}
 	}

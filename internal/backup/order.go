@@ -29,7 +29,7 @@ import (
 // a secret that is never sent: neither the network nor a stranger who has taken the port of an ended process can read or make them. The token of
 // backups would not do, because requests show it.
 
-// secretName is the file in the data directory that has the secret. A process writes it at each start. No backup can bring a file with two dots.
+// secretName is the file in the data directory that has the secret. A process writes it at each start. No backup can bring it: see fileName.
 const secretName = "orders.access.key"
 
 const (

@@ -131,9 +131,6 @@ func TestTokenOfBackupsIsNoKeyToOrders(t *testing.T) {
 	if n.deliver(key.Seal(nil, nil, []byte(`"its own"`), nil)); n.followed.Load() != 1 {
 		t.Error("the network has given an order")
 	}
-	if fileName.MatchString(secretName) {
-		t.Error("a backup can bring a secret that its maker knows")
-	}
 }
 
 // An order that has failed does not happen later, when nobody wants it any more. And only the process itself says what came of an order.

@@ -50,7 +50,7 @@ func (s *Shared) open(ctx context.Context, p *Params) (*postgres.Table, error) {
 }
 
 // storeFile lies in the data directory of a host that was moved into a database while it served. The configuration may be read-only, so this file
-// takes the place of Config.Store where that is empty. It has the password if the URL has it. No backup can bring a file with two dots:
+// takes the place of Config.Store where that is empty. It has the password if the URL has it. No backup can bring this file, because
 // its maker would choose the database.
 const (
 	storeFile    = "store.url.json"
