@@ -19,10 +19,10 @@ import (
 // that host's address. Without them a backup at another host would lack these projects, and not say so.
 const prefixComing = "coming/"
 
-// announce says which projects this Host has in files, in place of what it said at its last start.
-func (h *Host) announce(ctx context.Context) error {
+// announce says which projects this Host is going to bring from its files, in place of what it said before.
+func (h *Host) announce(ctx context.Context, coming []ProjectID) error {
 	here := map[string]bool{}
-	for _, id := range h.arrives() {
+	for _, id := range coming {
 		here[prefixComing+string(id[:])] = true
 	}
 	changes := slices.Collect(maps.Keys(here))

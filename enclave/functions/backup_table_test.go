@@ -2,6 +2,7 @@ package functions
 
 import (
 	"bytes"
+	"context"
 	"crypto/ed25519"
 	"errors"
 	"os"
@@ -206,6 +207,28 @@ func TestBackupAfterARefusedDeployment(t *testing.T) {
 			t.Fatal(err)
 		}
 		if b := backupOf(t, s.host0()); len(b.Left) != 1 || b.Left[0].Name != storeName(id) {
+			t.Errorf("left out %+v", b.Left)
+		}
+	})
+}
+
+// A move that is called off leaves the host outside of the site. The site's backups do not miss its projects.
+func TestBackupAfterAMoveWasCalledOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1)
+		w := s.inFiles("p")
+		w.cfg.Table, w.cfg.Address = nil, ""
+		w.start()
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		_, err := w.host.MoveTo(ctx, s.cfg.Table, "http://with-files", func() error {
+			cancel() // its time is up, too
+			return errAway
+		})
+		if !errors.Is(err, errAway) {
+			t.Fatal(err)
+		}
+		if b := backupOf(t, s.host0()); len(b.Left) != 0 {
 			t.Errorf("left out %+v", b.Left)
 		}
 	})

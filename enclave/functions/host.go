@@ -254,13 +254,16 @@ func (h *Host) start(ctx context.Context, key secret.Key, joined func() error) (
 		if h.common, err = openCommon(ctx, h); err != nil {
 			return nil, err
 		}
-		if err = h.announce(ctx); err == nil {
+		if err = h.announce(ctx, h.arrives()); err == nil {
 			err = joined()
 		}
 		if err == nil {
 			err = h.common.register(cfg.Registerer)
 		}
 		if err != nil {
+			if h.moving.Load() != nil {
+				h.callOff(ctx)
+			}
 			h.common.stop = func() {} // it has not begun
 			return nil, errors.Join(err, h.common.close())
 		}

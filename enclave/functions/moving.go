@@ -49,7 +49,9 @@ const (
 // New projects begin in the Table. The others are served from their files until MoveProject moves them.
 //
 // Decide is called when the Table has taken this process as one of its Hosts. It has to make sure that the next start has the Table, too. After an
-// error, also one of decide, h goes on as before. Calls of MoveTo must not overlap with each other, or with Backup or Close.
+// error, also one of decide, h goes on as before. But the registers may know this Table then, and refuse any other.
+//
+// Calls of MoveTo must not overlap with each other, or with Backup or Close.
 func (h *Host) MoveTo(ctx context.Context, table persist.Table, address string, decide func() error) (*Host, error) {
 	switch {
 	case h.common != nil || h.moving.Load() != nil:
@@ -68,6 +70,15 @@ func (h *Host) MoveTo(ctx context.Context, table persist.Table, address string, 
 	next.cfg.Table, next.cfg.Address = table, address
 	next.moving.Store(&moving{from: h, to: next, stay: map[ProjectID]*hold{}})
 	return next.start(ctx, key, decide)
+}
+
+// callOff takes back what a successor has announced that does not begin. Otherwise all backups of the other Hosts would miss these projects.
+func (h *Host) callOff(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), commonTime)
+	defer cancel()
+	if err := h.announce(ctx, nil); err != nil {
+		h.cfg.Logger.Warn("backups of the database may name this host's projects as left out, until 'claviger store move' has moved them", "error", err)
+	}
 }
 
 // begin leaves to the former Host only the projects that it has now.
