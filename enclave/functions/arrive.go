@@ -40,8 +40,8 @@ func (p *project) arrive(ctx context.Context) error {
 		return err
 	}
 	err = p.move(ctx, named)
-	if errors.Is(err, errElsewhere) && h.losesNothing(ctx, p.id) { // many hosts may have such a project
-		err = nil
+	if errors.Is(err, errElsewhere) {
+		err = h.losesNothing(ctx, p.id)
 	}
 	if errors.Is(err, errElsewhere) {
 		h.cfg.Logger.Warn("another function host has brought this project into the database, with other data: it goes on with that. What this host had stays in a file",
@@ -122,6 +122,25 @@ func (h *Host) deploymentInFiles(ctx context.Context, id ProjectID) (Deployment,
 	if err != nil {
 		return Deployment{}, err
 	}
+	return deploymentAt(ctx, o)
+}
+
+// deploymentInTable reads the deployment from a project's store in the Table, and changes nothing.
+func (h *Host) deploymentInTable(ctx context.Context, id ProjectID) (Deployment, error) {
+	named, err := h.common.home(ctx, id, false, false)
+	if err != nil {
+		return Deployment{}, err
+	}
+	o, err := h.fileOptions(ctx, id, named)
+	if err != nil {
+		return Deployment{}, err
+	}
+	o.Files, o.Table, o.Register, o.ReadOnly, o.AdoptRegister = nil, h.cfg.Table, h.register(named), true, false
+	return deploymentAt(ctx, o)
+}
+
+// deploymentAt reads the deployment from a store that is not open. It destroys the key.
+func deploymentAt(ctx context.Context, o persist.Options) (Deployment, error) {
 	defer o.Key.Destroy()
 	m, err := persist.Open(ctx, o)
 	if err != nil {
@@ -131,12 +150,18 @@ func (h *Host) deploymentInFiles(ctx context.Context, id ProjectID) (Deployment,
 	return d, errors.Join(err, m.Close())
 }
 
-// losesNothing reports whether the files of a project have a deployment without data, and the Table the same code or a later deployment.
-func (h *Host) losesNothing(ctx context.Context, id ProjectID) bool {
+// losesNothing returns errElsewhere unless the files of a project have a deployment without data, and the Table has the same code and settings
+// or a later deployment. Many hosts may have such a project.
+func (h *Host) losesNothing(ctx context.Context, id ProjectID) error {
 	d, err := h.deploymentInFiles(ctx, id)
-	settings, _ := ParseSettings(d.Settings)
-	there := h.common.read(id)
-	return err == nil && settings.Data == DataNone && (there == nil || there.Code == d.CodeHash || there.Sequence > d.Sequence)
+	if settings, _ := ParseSettings(d.Settings); err != nil || settings.Data != DataNone {
+		return errElsewhere
+	}
+	there, err := h.deploymentInTable(ctx, id)
+	if wentOn(err) || err == nil && there.Sequence <= d.Sequence && !there.everywhere().same(d.everywhere()) {
+		return errElsewhere
+	}
+	return err
 }
 
 // expect gives a project that has arrived a card, while its files still say that it has to be looked after. Otherwise a crash would leave a

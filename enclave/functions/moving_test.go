@@ -176,7 +176,8 @@ func newFragile(table *persisttest.Table, commits int64) *fragile {
 
 const manyCommits = 1 << 40
 
-// A move that is called off leaves the host as it was. A project that finds no room is served from its files, and moves later.
+// A move that is called off leaves the host as it was, but only the same table takes it later. A project that finds no room is served from its
+// files, and moves later.
 func TestMoveThatFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, empty := newSiteWithFiles(t, func(c *Config) { c.Registerer = prometheus.NewRegistry() })
@@ -184,6 +185,9 @@ func TestMoveThatFails(t *testing.T) {
 		table := newFragile(empty, manyCommits)
 		if _, err := s.host0().MoveTo(t.Context(), table, "http://host-0", func() error { return errAway }); !errors.Is(err, errAway) {
 			t.Fatalf("called off: %v", err)
+		}
+		if _, err := s.host0().MoveTo(t.Context(), new(persisttest.Table), "http://host-0", nil); !errors.Is(err, persist.ErrExists) {
+			t.Fatalf("into another table after that: %v", err)
 		}
 		call(t, c, "add", "count")
 		s.moveTo(table, "http://host-0")
@@ -295,25 +299,35 @@ func TestScheduleGoesOnAfterAnOutageInTheMove(t *testing.T) {
 	})
 }
 
-// A host whose code without data is newer than that in the table does not pass that over in silence.
+// A host whose deployment without data is newer than that in the table does not pass that over in silence, unless both are the same.
 func TestOlderCodeWithoutDataIsInTheTable(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s, table := newSiteWithFiles(t)
-		behind := s.other(persisttest.NewFiles())
-		if _, err := behind.lone("v1", 1); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := s.lone("v2", 2); err != nil {
-			t.Fatal(err)
-		}
-		behind.moveTo(table, "http://host-1")
-		behind.moveAll()
-		s.moveTo(table, "http://host-0")
-		s.moveAll()
-		if there, err := persist.Exists(s.cfg.Files, apart+storeName(s.project("p"))); err != nil || !there {
-			t.Errorf("the newer code counts as moved: %v", err)
-		}
-	})
+	limited := storesNothing
+	limited.Limits.Time = time.Second
+	for name, newer := range map[string]struct {
+		code     string
+		settings Settings
+		apart    bool
+	}{"other code": {"v2", storesNothing, true}, "other settings": {"v1", limited, true}, "the same": {"v1", storesNothing, false}} {
+		synctest.Test(t, func(t *testing.T) {
+			s, table := newSiteWithFiles(t)
+			behind := s.other(persisttest.NewFiles())
+			if _, err := behind.lone("v1", 1); err != nil {
+				t.Fatal(err)
+			}
+			c := s.client("p", newer.code)
+			if _, err := c.DeployWith(t.Context(), s.owner, "p", []byte(newer.code), 2, newer.settings); err != nil {
+				t.Fatal(err)
+			}
+			behind.moveTo(table, "http://host-1")
+			behind.moveAll()
+			s.moveTo(table, "http://host-0")
+			s.moveAll()
+			_, refused := c.Call(t.Context(), "echo", args())
+			if there, err := persist.Exists(s.cfg.Files, apart+storeName(s.project("p"))); err != nil || there != newer.apart || there != (refused != nil) {
+				t.Errorf("%s: kept apart: %v, %v; a call: %v", name, there, err, refused)
+			}
+		})
+	}
 }
 
 // Callers do not wait for ever for a copy that does not end.
