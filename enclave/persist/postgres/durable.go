@@ -19,6 +19,8 @@ var (
 	// errAlone: a cancel request ends the wait for a synchronous standby, and pgx sends one when the time is up. The transaction is
 	// committed then, and a failover would take it away.
 	errAlone = fmt.Errorf("%w: the server committed without its standby", ErrUnavailable)
+	// errUnanswered: the server has answered all of a transaction but its commit.
+	errUnanswered = errors.New("no answer to a commit: look whether the server waits for a standby in synchronous_standby_names")
 )
 
 // warned marks a connection on which the server has given a warning.
@@ -56,6 +58,8 @@ func (t *Table) commit(ctx context.Context, c *pgx.Conn, queue func(*pgx.Batch))
 		return nil
 	case err == nil:
 		return errRolledBack
+	case errors.Is(ctx.Err(), context.DeadlineExceeded) && !aborted(err):
+		return fmt.Errorf("%w: %w", errUnanswered, err)
 	}
 	return err
 }

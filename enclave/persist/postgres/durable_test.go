@@ -3,6 +3,7 @@ package postgres
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -73,8 +74,8 @@ func TestCommitsWaitForTheStandby(t *testing.T) {
 	}
 
 	standby.Stop(t)
-	if err := short.Commit(t.Context(), "short", newCommit(2, "me", 10)); !errors.Is(err, ErrUnknown) {
-		t.Errorf("a commit that the standby lacks: got %v, want ErrUnknown", err)
+	if err := short.Commit(t.Context(), "short", newCommit(2, "me", 10)); !errors.Is(err, ErrUnknown) || !strings.Contains(err.Error(), "standby") {
+		t.Errorf("a commit that the standby lacks: got %v, want ErrUnknown with the cause", err)
 	}
 	wantHead(t, short, "short", 0, "me/2") // this is what must not pass for an answer
 	if h, err := short.Lasting(t.Context(), "short", 2); !errors.Is(err, ErrUnavailable) || h.Version != 0 {

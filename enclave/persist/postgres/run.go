@@ -36,7 +36,8 @@ func (t *Table) run(ctx context.Context, work func(context.Context, *pgx.Conn) e
 			return persist.ErrClosed
 		}
 		v := judge(err, broken)
-		if _, ok := errors.AsType[*pgconn.PgError](err); ok {
+		// Later attempts may wait for the locks of a commit that has no answer.
+		if _, said := errors.AsType[*pgconn.PgError](err); errors.Is(err, errUnanswered) || said && !errors.Is(told, errUnanswered) {
 			told = err
 		} else if told != nil {
 			err = fmt.Errorf("%w; before that: %w", err, told)
