@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 	"github.com/claviger/claviger/internal/atlength"
 )
 
@@ -81,6 +82,16 @@ func movesUnderCalls(t *testing.T) {
 
 	said := s.moveFails(t, "nothing was changed", strings.Replace(database, "?", "-missing?", 1))
 	said += s.moveFails(t, "name its URL")
+	note := filepath.Join(s.dir, "data/fn-0/store.url.json")
+	if err := os.Mkdir(note, 0o700); err != nil { // the host joins the database, and cannot note that
+		t.Fatal(err)
+	}
+	said += s.moveFails(t, "again with the same database", database)
+	if err := os.RemoveAll(note); err != nil {
+		t.Fatal(err)
+	}
+	s.server.Exec(t, "create database "+postgrestest.Database+"2 owner "+postgrestest.Role)
+	said += s.moveFails(t, "have had another database", strings.Replace(database, "?", "2?", 1))
 	if len(s.filesOf("store.url.json")) != 0 || len(s.filesOf("project-*.a")) != 3 {
 		t.Fatalf("a refused command has changed the files: %q", s.filesOf("*"))
 	}

@@ -121,7 +121,7 @@ func note(data string, n storeNote) error {
 	name := filepath.Join(data, storeFile)
 	if err := durable.Replace(name, append(raw, '\n'), 0o600); err != nil {
 		_ = os.Remove(name) // only the last step may have failed
-		return fmt.Errorf("noting the database for the next start: %w", err)
+		return fmt.Errorf("noting the database for the next start: %w. Mend that, and give the command again with the same database. Do not delete that database: hosts of this runtime refuse any other now", err)
 	}
 	return nil
 }
@@ -139,7 +139,7 @@ func (s *Service) successor(ctx context.Context, to Shared, decide func() error)
 	next := *s
 	if next.host, err = s.host.MoveTo(joining, table, to.Address, decide); err != nil {
 		table.Close()
-		if errors.Is(err, persist.ErrRolledBack) {
+		if errors.Is(err, persist.ErrRolledBack) || errors.Is(err, persist.ErrExists) { // the latter in an empty database
 			err = fmt.Errorf("hosts of this runtime have had another database, or a newer state of this one: name that database: %w", err)
 		}
 		return nil, err
@@ -183,7 +183,7 @@ func (s *Service) moveProjects(ctx context.Context, data string, say func(MoveNe
 	}
 	ids, err = projectFiles(data, apartFile) // also those of an earlier command, and of a start
 	for _, id := range ids {
-		leave(id, fmt.Sprintf("another host has brought other data or older code of it, which counts. Ask the project's owner, and then take %s%s.a out of the data directory", apartFile, id))
+		leave(id, fmt.Sprintf("another host has brought other data or an older deployment of it, which counts. Ask the project's owner, and then take %s%s.a out of the data directory", apartFile, id))
 	}
 	return news, err
 }

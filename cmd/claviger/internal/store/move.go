@@ -145,7 +145,7 @@ func move(ctx context.Context, s *cli.Streams, dir, url string, order *fnd.MoveO
 	case !m.last.Ended:
 		return err
 	case !m.last.Begun:
-		return fmt.Errorf("nothing was changed: %s", m.last.Reason)
+		return fmt.Errorf("nothing was changed at the host: %s", m.last.Reason)
 	}
 	if err := s.Print(&m, m.write); err != nil {
 		return err
