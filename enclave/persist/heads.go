@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -16,7 +17,7 @@ import (
 
 // Heads says of many stores in a Table which of their versions are the newest. It is an entry for each of them in one more store there. So all of
 // them are as fresh as that one, and its register is the only one that moves with their commits. Commits that arrive together are one step of
-// the Table and one swap; a lonely one is that, too, and waits for nobody.
+// the Table and one swap; a lonely one is that, too, and waits for nobody. With a Table of a type that Go cannot compare, a commit takes two steps.
 //
 // A store begins with a register of its own, and moves here later. Its register is removed in that step, for good: so a program that knows
 // nothing of Heads refuses the store, and no other Table can have one of that name.
@@ -350,7 +351,7 @@ func (r *gathered) commit(ctx context.Context, table Table, store string, c *Com
 	for _, p := range c.Pages {
 		size += len(p.Data)
 	}
-	if !r.moved() || size > mostAlong || r.heads.store.table.table != table {
+	if !r.moved() || size > mostAlong || !reflect.ValueOf(table).Comparable() || r.heads.store.table.table != table {
 		return false, table.Commit(ctx, store, c)
 	}
 	// The others of the step do not end with this caller.

@@ -150,3 +150,18 @@ func TestRecoveredRegisterOfAStoreThatMoved(t *testing.T) {
 		t.Errorf("it goes on with %s", got)
 	}
 }
+
+// labelled is a Table that Go cannot compare.
+type labelled struct {
+	*persisttest.Table
+	labels []string
+}
+
+func TestHeadsInATableThatCannotBeCompared(t *testing.T) {
+	t.Parallel()
+	g := newGatherer(t, labelled{new(persisttest.Table), []string{"a"}})
+	mustPut(t, mustCreate(t, g.at(g.mustHost(), "a")), "v", "1")
+	if got := contents(t, mustOpen(t, g.at(g.mustHost(), "a"))); got != "v=1" {
+		t.Errorf("it has %s", got)
+	}
+}
