@@ -157,3 +157,29 @@ func TestSinceAndALateWriter(t *testing.T) {
 		}
 	})
 }
+
+// reading is a register that reads a Map with the context that it is given, as one does that is kept there.
+type reading struct {
+	*persisttest.Register
+	read func(context.Context)
+}
+
+func (r reading) Read(ctx context.Context) (uint64, [32]byte, error) {
+	r.read(ctx)
+	return r.Register.Read(ctx)
+}
+
+// TestSinceEndsAtTheRegister: later transactions rely on a look. So a register in another Map does not answer from an earlier one.
+func TestSinceEndsAtTheRegister(t *testing.T) {
+	t.Parallel()
+	o := tableOptions(t, new(persisttest.Table), new(persisttest.Register))
+	writer, kept := mustCreate(t, o), mustOpen(t, o)
+	var got string
+	m := mustCreate(t, tableOptions(t, new(persisttest.Table), reading{new(persisttest.Register), func(ctx context.Context) { got = valueOf(ctx, t, kept) }}))
+	since := persist.Since(t.Context(), persist.Now())
+	valueOf(since, t, kept)
+	mustPut(t, writer, "v", "new")
+	if valueOf(since, t, m); got != "new" {
+		t.Errorf("the register has read %q", got)
+	}
+}

@@ -76,6 +76,7 @@ func (e ofRegister) Unwrap() error { return e.error }
 
 // read reads the register, and confirms it with a receipt if it has fallen behind.
 func read(ctx context.Context, r Register, receipts ...[]byte) (uint64, [32]byte, error) {
+	ctx = Since(ctx, Instant{}) // the register may be in a Map as well, and later transactions rely on its answer
 	n, digest, err := r.Read(ctx)
 	if p, ok := r.(Prover); ok && errors.Is(err, ErrUnconfirmed) {
 		for _, receipt := range receipts {
