@@ -254,19 +254,22 @@ func (m *Map) createInTable(ctx context.Context, opts *Options) error {
 }
 
 func (m *Map) openInTable(ctx context.Context, opts *Options) error {
+	p := &inTable{table: opts.Table, name: opts.Name, cache: m.cache, register: m.register, readOnly: opts.ReadOnly}
 	h, err := opts.Table.Head(ctx, opts.Name, 0)
 	if err != nil {
 		return fmt.Errorf("persist: opening: %w", err)
 	}
+	if h.Version == 0 && p.mayBeReplaced() && !p.neverMade(ctx) {
+		if h, err = p.ofPrimary(ctx); err != nil {
+			return err
+		}
+	}
 	if h.Version == 0 {
 		return ErrNotFound
 	}
-	seal, err := readHeader(h.Sealed, opts.Key, opts.Name)
-	if err != nil {
+	if p.seal, err = readHeader(h.Sealed, opts.Key, opts.Name); err != nil {
 		return err
 	}
-	p := &inTable{table: opts.Table, name: opts.Name, seal: seal, cache: m.cache, register: m.register}
-	p.readOnly = opts.ReadOnly
 	v, err := p.newest(ctx, new(version), wanted{least: 1, adopt: opts.AdoptRegister})
 	if err != nil {
 		return err

@@ -25,6 +25,12 @@ func (p *inTable) ofPrimary(ctx context.Context) (Head, error) {
 	return h, nil
 }
 
+// neverMade reports whether the register says that no such store was ever confirmed.
+func (p *inTable) neverMade(ctx context.Context) bool {
+	n, _, err := p.registered(ctx)
+	return p.register != nil && err == nil && n == 0
+}
+
 // newestHead reads the newest head of the table, which should be neither before known nor before what the register holds.
 func (p *inTable) newestHead(ctx context.Context, known *version, n uint64, digest [32]byte) (*version, error) {
 	h, err := p.table.Head(ctx, p.name, 0)

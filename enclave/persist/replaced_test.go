@@ -113,3 +113,24 @@ func TestAMissingPageIsJudgedByThePrimary(t *testing.T) {
 		}
 	}
 }
+
+// The replaced primary knows nothing of a store that was made after the failover.
+func TestANewStoreIsNotAbsent(t *testing.T) {
+	t.Parallel()
+	table := &replaced{Table: new(persisttest.Table)}
+	options := tableOptions(t, table, new(persisttest.Register))
+	table.stays.Store(true)
+	wantOpen(t, options, persist.ErrNotFound) // the register says so, and the table need not write
+	mustPut(t, mustCreate(t, options), "a", "1")
+
+	table.old.Store(new(persisttest.Table))
+	wantOpen(t, options, errAway)
+	table.stays.Store(false)
+	if got := contents(t, mustOpen(t, options)); got != "a=1" {
+		t.Errorf("when the new primary is found: %s", got)
+	}
+	if err := table.Remove(t.Context(), options.Name); err != nil {
+		t.Fatal(err)
+	}
+	wantOpen(t, options, persist.ErrNotFound)
+}
