@@ -111,8 +111,8 @@ func (p rowsOf) missing(ctx context.Context, id PageID) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("persist: reading: %w", err)
 	}
-	shown := h.Version
-	if shown <= p.version && p.mayBeReplaced() {
+	shown := h.Sealed
+	if h.Version <= p.version && p.mayBeReplaced() {
 		if h, err = p.ofPrimary(ctx); err != nil {
 			return nil, err
 		}
@@ -121,7 +121,7 @@ func (p rowsOf) missing(ctx context.Context, id PageID) ([]byte, error) {
 		}
 	}
 	switch {
-	case h.Version > p.version, h.Version == p.version && shown < p.version: // in the second case, the replaced primary may have answered again
+	case h.Version > p.version, h.Version == p.version && string(shown) != string(h.Sealed): // in the second case, the replaced primary may have answered again
 		return nil, ErrGone
 	case h.Version == p.version:
 		return nil, fmt.Errorf("%w: a page of its newest version is missing", ErrCorrupt)

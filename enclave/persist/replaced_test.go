@@ -134,3 +134,25 @@ func TestANewStoreIsNotAbsent(t *testing.T) {
 	}
 	wantOpen(t, options, persist.ErrNotFound)
 }
+
+// The replaced primary has taken a commit that no standby got. The new primary has another version with that number, and nothing is damaged.
+func TestAReplacedPrimaryWithItsOwnVersion(t *testing.T) {
+	t.Parallel()
+	table := &replaced{Table: new(persisttest.Table)}
+	options := tableOptions(t, table, nil)
+	options.NoFreshnessUnsafe = true
+	writer := mustCreate(t, options)
+	reader, old := mustOpen(t, options), table.Clone()
+	mustPut(t, writer, "large", strings.Repeat("x", 100_000))
+	options.Table = old
+	mustPut(t, mustOpen(t, options), "a", "never confirmed")
+	err := reader.View(t.Context(), func(tx *persist.Tx) error {
+		table.old.Store(old)
+		table.mixed.Store(true)
+		_, _, err := tx.Get([]byte("large"))
+		return err
+	})
+	if !errors.Is(err, persist.ErrGone) {
+		t.Error(err)
+	}
+}
