@@ -68,19 +68,7 @@ func Status(ctx context.Context, v *connect.View) *View {
 	seen.Health = healthOf(ctx, v, seen.Members)
 	seen.findStuck(ctx, v)
 	seen.NextEvaluations = mergeEvaluations(seen.Health)
-	voters, voting := 0, 0
-	for i, m := range seen.Members {
-		if seen.Health[i].Answers {
-			seen.Answering = append(seen.Answering, m.Slot)
-		}
-		if m.Voter {
-			voters++
-			if seen.Health[i].Counts() {
-				voting++
-			}
-		}
-	}
-	seen.Survives = max(0, voting-voters/2-1)
+	voters, voting := seen.count()
 	switch {
 	case 2*voting <= voters:
 		if !stillLed(ctx, v) {
@@ -90,6 +78,29 @@ func Status(ctx context.Context, v *connect.View) *View {
 		seen.Majority = new(true)
 	}
 	return seen
+}
+
+// count sets Answering and Survives, and returns how many members are voters, and how many of these count.
+func (c *View) count() (voters, voting int) {
+	writing := 0 // without a leader, a node with a bad disk is neither Alone nor Stuck
+	for i, m := range c.Members {
+		h := &c.Health[i]
+		if h.Answers {
+			c.Answering = append(c.Answering, m.Slot)
+		}
+		if !m.Voter {
+			continue
+		}
+		voters++
+		if h.Counts() {
+			voting++
+			if h.Node.Disk == "" {
+				writing++
+			}
+		}
+	}
+	c.Survives = max(0, writing-voters/2-1)
+	return voters, voting
 }
 
 // now is the time where the cluster is.
