@@ -49,7 +49,9 @@ func (c *common) crowd(t testing.TB, projects int) {
 }
 
 // Projects that have nothing to do at the moment make neither pulses nor calls dearer.
-func TestIdleProjectsCostNothing(t *testing.T) {
+func TestIdleProjectsCostNothing(t *testing.T) { synctest.Test(t, idleProjectsCostNothing) }
+
+func idleProjectsCostNothing(t *testing.T) {
 	var first [3]float64
 	for _, projects := range []int{100, 10_000} {
 		table := &seeing{Table: new(persisttest.Table)}
@@ -63,7 +65,8 @@ func TestIdleProjectsCostNothing(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		beat() // learns of all
+		beat()          // learns of all
+		synctest.Wait() // and so does the worker, whose allocations would count
 		got := [3]float64{
 			testing.AllocsPerRun(20, beat),
 			testing.AllocsPerRun(20, func() { call(t, client, "add", "count") }),
