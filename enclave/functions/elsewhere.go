@@ -80,6 +80,20 @@ func homeOf(files persist.Files, id ProjectID) (ProjectID, error) {
 	return branchOf(id, branch), nil
 }
 
+// atPrimary reports whether the primary has the store of a project that has a card. A primary that a failover has replaced lacks the newest
+// projects. The question is a write, so invented projects do not get that far.
+func (c *common) atPrimary(ctx context.Context, table persist.Replicated, id ProjectID) (there bool, err error) {
+	err = c.store.View(ctx, func(tx *persist.Tx) (err error) {
+		there, err = tx.Has([]byte(prefixCard + string(id[:])))
+		return err
+	})
+	if err != nil || !there {
+		return false, err
+	}
+	head, err := table.Lasting(ctx, storeName(id), 0)
+	return head.Version > 0, err
+}
+
 // lost reports whether a store did not open because there is none, although its register knows one.
 func (p *project) lost(ctx context.Context, err error) bool {
 	if !wentOn(err) && !errors.Is(err, persist.ErrExists) {

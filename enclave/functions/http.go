@@ -204,6 +204,10 @@ func (h *Host) writeError(w http.ResponseWriter, err error) {
 		h.lately.called(string(CodeBusy), 0)
 		w.Header().Set("Retry-After", "1")
 		httpserver.Refuse(w, http.StatusServiceUnavailable, CodeBusy, err.Error()+"; try again")
+	case errors.Is(err, errUnreached): // without the cause, which may name addresses of the site
+		h.lately.called(string(CodeBusy), 0)
+		w.Header().Set("Retry-After", "1")
+		httpserver.Refuse(w, http.StatusServiceUnavailable, CodeBusy, errUnreached.Error())
 	case errors.Is(err, errLength):
 		httpserver.Refuse(w, http.StatusLengthRequired, CodeBadRequest, err.Error())
 	case errors.Is(err, errTimeout):

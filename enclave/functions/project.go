@@ -149,7 +149,7 @@ func (h *Host) acquire(id ProjectID, most int) (*project, func(), error) {
 }
 
 // known reports whether the project is open or has files. Calls of projects that
-// are not there must neither displace those that are nor cost the key service.
+// are not there must neither displace those that are nor cost the key service more than the look that all calls share.
 func (h *Host) known(ctx context.Context, id ProjectID) (bool, error) {
 	h.mu.Lock()
 	p := h.projects[id]
@@ -166,6 +166,9 @@ func (h *Host) known(ctx context.Context, id ProjectID) (bool, error) {
 	if m := h.moving.Load(); !there && m != nil && m.from == h { // the request began before the move
 		return m.to.known(ctx, id)
 	}
+	if err != nil && h.common != nil {
+		return false, fmt.Errorf("%w: %w", errUnreached, err)
+	}
 	return there, err
 }
 
@@ -175,6 +178,9 @@ func (h *Host) exists(ctx context.Context, id ProjectID) (bool, error) {
 		return persist.Exists(h.cfg.Files, storeName(id))
 	}
 	head, err := h.cfg.Table.Head(ctx, storeName(id), 0)
+	if table, ok := h.cfg.Table.(persist.Replicated); ok && err == nil && head.Version == 0 {
+		return h.common.atPrimary(ctx, table, id)
+	}
 	return head.Version > 0, err
 }
 

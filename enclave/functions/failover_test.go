@@ -1,0 +1,58 @@
+package functions
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+)
+
+// failedOver is a table whose replaced primary answers, and has no projects.
+type failedOver struct {
+	*persisttest.Table
+	old    atomic.Bool // Head asks the replaced primary
+	stays  atomic.Bool // and so does Lasting
+	writes atomic.Int64
+}
+
+func (f *failedOver) Head(ctx context.Context, store string, version uint64) (persist.Head, error) {
+	if f.old.Load() && strings.HasPrefix(store, "project-") {
+		return persist.Head{}, nil
+	}
+	return f.Table.Head(ctx, store, version)
+}
+
+func (f *failedOver) Lasting(ctx context.Context, store string, version uint64) (persist.Head, error) {
+	f.writes.Add(1)
+	if f.stays.Load() {
+		return persist.Head{}, errors.New("no standby answers")
+	}
+	return f.Table.Head(ctx, store, version)
+}
+
+// A project was deployed after a failover. A host that still reaches the replaced primary does not say that there is no such project.
+func TestANewProjectIsNotAbsent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table := &failedOver{Table: new(persisttest.Table)}
+		s := newSite(t, 1, func(c *Config) { c.Table = table })
+		call(t, s.deploys("p", "v1", Settings{}), "add", "a")
+		c := s.join().client("p", "v1")
+		table.old.Store(true)
+		table.stays.Store(true)
+		if _, err := c.Call(t.Context(), "get", args("a")); !errors.Is(err, ErrBusy) {
+			t.Errorf("while only the replaced primary answers: %v", err)
+		}
+		before := table.writes.Load()
+		refused(t, s.at(1, "invented", "v1"), CodeProjectNotFound, "get", "a")
+		if table.writes.Load() != before {
+			t.Error("an invented project makes the database write")
+		}
+		table.stays.Store(false)
+		call(t, c, "get", "a")
+	})
+}
