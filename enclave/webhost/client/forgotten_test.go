@@ -3,6 +3,8 @@ package client_test
 import (
 	"context"
 	"errors"
+	"io"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -144,5 +146,48 @@ func TestPostThatWasFetchedLate(t *testing.T) {
 			t.Errorf("somebody has got the place of ada, who was there three days ago: %v", err)
 		}
 		fetch("second")
+	})
+}
+
+// counting is a Host that counts its answers to letters, and those that were closed.
+type counting struct {
+	client.Host
+	answers, closed int
+}
+
+func (c *counting) Deliver(ctx context.Context, letter io.Reader) (io.ReadCloser, error) {
+	body, err := c.Host.Deliver(ctx, letter)
+	if err != nil {
+		return nil, err
+	}
+	c.answers++
+	return counted{body, &c.closed}, nil
+}
+
+type counted struct {
+	io.ReadCloser
+	closed *int
+}
+
+func (c counted) Close() error { *c.closed++; return c.ReadCloser.Close() }
+
+// A sender whom the app has forgotten delivers its letter a second time. The first answer must not keep its connection. This Host returns from
+// Deliver before it has read anything.
+func TestStreamOfAForgottenSenderClosesBothAnswers(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newSmall(t)
+		host := &counting{Host: s}
+		ada := must[*client.Client](t)(client.New(client.Config{Host: host, Recipient: s.cfg.Identity.Recipient()}))
+		must[mail.LetterID](t)(ada.Send(t.Context(), "note", nil))
+		for range 2 { // the second crowd takes her place, and then falls silent itself
+			s.strangers(4)
+			time.Sleep(9 * 24 * time.Hour)
+		}
+		*host = counting{Host: s}
+		must[io.ReadCloser](t)(ada.Stream(t.Context(), "note", strings.NewReader("x"))).Close()
+		if host.answers != 2 || host.closed != 2 {
+			t.Errorf("%d of %d answers are closed, want both of 2", host.closed, host.answers)
+		}
 	})
 }

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"errors"
@@ -81,6 +82,9 @@ func (c *Client) Stream(ctx context.Context, topic string, contents io.Reader) (
 				}
 			}
 			first = false
+			if back != nil { // of a delivery that the app has refused
+				back.Close()
+			}
 			reply, back, err = c.upload(ctx, to, h, contents)
 			return err
 		})
@@ -143,12 +147,17 @@ func (c *Client) upload(ctx context.Context, to *mail.Recipient, h mail.Heading,
 	if err != nil {
 		return nil, nil, err
 	}
+	answer := bufio.NewReader(body)
+	if _, err := answer.Peek(1); err != nil { // Deliver may return before the letter has begun
+		body.Close()
+		return nil, nil, fmt.Errorf("client: the host gives no answer: %w", err)
+	}
 	var opener *mail.Answers
 	select {
 	case opener = <-answers:
 	default: // who could read the letter cannot have answered yet
 	}
-	reply, rest, err := readAnswer(opener, body)
+	reply, rest, err := readAnswer(opener, answer)
 	if err != nil {
 		body.Close()
 		return nil, nil, err
