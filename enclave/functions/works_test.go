@@ -246,9 +246,8 @@ func TestRoomGivenBackOnAnotherHost(t *testing.T) {
 var deployedProjects = flag.Int("projects.deployed", 200, "how many projects TestHundredThousandProjects really deploys, from 200 to 100000")
 
 // TestHundredThousandProjects prints what a host in PostgreSQL costs beside 100,000 projects of which ten are busy. Some are deployed, and the
-// others are entries of the hosts' store: that is all that a host sees of a project that nobody uses. This deploys all:
-//
-//	CLAVIGER_TEST_ALL=1 go test -v -timeout 2h ./enclave/functions -run TestHundredThousandProjects -args -projects.deployed=100000
+// others are entries of the hosts' store: that is all that a host sees of a project that nobody uses. docs/sizes.md has the command that
+// deploys all.
 func TestHundredThousandProjects(t *testing.T) {
 	atlength.Only(t)
 	url, schema := postgrestest.Schema(t)
