@@ -83,6 +83,11 @@ func homeOf(files persist.Files, id ProjectID) (ProjectID, error) {
 // atPrimary reports whether the primary has the store of a project that has a card. A primary that a failover has replaced lacks the newest
 // projects. The question is a write, so invented projects do not get that far.
 func (c *common) atPrimary(ctx context.Context, table persist.Replicated, id ProjectID) (there bool, err error) {
+	if err := c.host.away(); err != nil {
+		return false, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, lookTime)
+	defer cancel()
 	err = c.store.View(ctx, func(tx *persist.Tx) (err error) {
 		there, err = tx.Has([]byte(prefixCard + string(id[:])))
 		return err

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
@@ -54,5 +55,27 @@ func TestANewProjectIsNotAbsent(t *testing.T) {
 		}
 		table.stays.Store(false)
 		call(t, c, "get", "a")
+	})
+}
+
+// A call of an invented project holds a permit. While the cluster is away, it waits no longer than other calls.
+func TestInventedProjectWhileTheClusterIsAway(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var on atomic.Bool
+		s := newSite(t, 1, func(c *Config) {
+			registers := c.Registers
+			c.Table = &failedOver{Table: new(persisttest.Table)}
+			c.Registers = func(id ProjectID) persist.Register { return silent{registers(id), &on} }
+		})
+		c := s.client("invented", "v1")
+		on.Store(true)
+		for _, most := range []time.Duration{lookTime, 0} {
+			begin := time.Now()
+			_, err := c.Call(t.Context(), "get", args("a"))
+			if took := time.Since(begin); !errors.Is(err, ErrBusy) || took > most {
+				t.Errorf("after %v: %v, want ErrBusy within %v", took, err, most)
+			}
+			time.Sleep(pulse + commonTime)
+		}
 	})
 }
