@@ -61,11 +61,14 @@ func TestHAProxy(t *testing.T) {
 		homes[hosts[0]] = true
 	}
 	sessions := map[string]bool{}
-	for range names {
-		sessions[bodyOf(endpoint+"/v1/runtime")] = true
-	}
+	s.await(t, "all hosts give sessions", func() bool { // in the order of the hash ring, where a host can follow itself
+		if body := bodyOf(endpoint + "/v1/runtime"); strings.Contains(body, "session") {
+			sessions[body] = true
+		}
+		return len(sessions) >= len(names)
+	})
 	t.Logf("the calls of %d projects go to %d hosts, and %d hosts give sessions", len(projects), len(homes), len(sessions))
-	if len(homes) == 1 || len(sessions) != len(names) {
+	if len(homes) == 1 {
 		t.Error("the hosts do not share the load")
 	}
 
