@@ -152,6 +152,7 @@ func TestRenewal(t *testing.T) {
 			get()
 			time.Sleep(time.Second)
 		}
+		time.Sleep(time.Minute) // an attempt is four requests, and the last attempt may have just begun
 		if n := b.count(pcsserver.TCBInfo) - before; n < 4 || n > 12 || n%4 != 0 {
 			t.Errorf("%d requests in ten minutes", n)
 		}
