@@ -25,8 +25,9 @@ const MaxEntry = 96 << 10
 // withdrawn, creations of policies that name their epoch, hashes of long recipients,
 // min_svn for builds that a policy names, and room that is kept for others, level 8
 // machines of AMD's and on Azure, level 9 releases that share an entry, level 10 quotas for
-// releases, and statements that accept many registers, level 11 lists of states that come in parts.
-const highestLevel = LevelLongLists
+// releases, and statements that accept many registers, level 11 lists of states that come in parts,
+// level 12 nodes that move with a join key.
+const highestLevel = LevelMoves
 
 // KnownLevel returns the highest feature level of this build.
 func KnownLevel() uint64 { return highestLevel }
@@ -70,6 +71,8 @@ const (
 	LevelQuotas = 10
 	// LevelLongLists is the feature level from which one statement can accept all registers of a binding.
 	LevelLongLists = 11
+	// LevelMoves is the feature level from which a node with a join key can take its slot on another machine.
+	LevelMoves = 12
 )
 
 // Lengths of Admit.Measurement in bytes.
