@@ -8,6 +8,9 @@
 // what is launched on it; the measurements are hashes of the image, as they would
 // be on hardware, and Launch returns an enclave.TEE.
 //
+// A world has a history: Intel's next evaluation, a later day, and a provider's
+// new firmware for VMs, which changes their measurements (World.UpdateVMFirmware).
+//
 // Evidence from here verifies on the production path under the simulated root,
 // and only there. Whoever has the world file can mint any evidence and derive any
 // sealing key: it protects nothing. The production daemons do not link this

@@ -35,6 +35,10 @@ type history struct {
 	Ahead       int64          `json:"ahead"`       // seconds that the world's clock is ahead of this machine's
 	Evaluations []string       `json:"evaluations"` // days from which Intel's next TCB evaluations count, in their order
 	Firmware    map[string]int `json:"firmware"`    // by machine: how many of these evaluations its firmware knows
+
+	// The provider's updates of the firmware of VMs: how many all machines have had, and the machines that have had more.
+	VMFirmware   uint16            `json:"vm_firmware,omitempty"`
+	VMFirmwareOf map[string]uint16 `json:"vm_firmware_of,omitempty"`
 }
 
 // past follows the history of one world.
@@ -54,6 +58,9 @@ func (h *history) check() error {
 		if _, err := time.Parse(time.DateOnly, day); err != nil || i > 0 && h.Evaluations[i-1] >= day {
 			return fmt.Errorf("evaluation of %.20q", day)
 		}
+	}
+	if newest := h.newestVMFirmware(); newest > maxVMFirmware {
+		return fmt.Errorf("%d updates of the firmware of VMs", newest)
 	}
 	for machine, known := range h.Firmware {
 		if known < 0 || known > len(h.Evaluations) {
@@ -197,7 +204,7 @@ func (w *World) PublishEvaluation(from time.Time) error {
 	})
 }
 
-// UpdateFirmware gives machines the newest firmware. It counts for enclaves that are launched from then on, on a value that World.Machine
+// UpdateFirmware gives machines the newest firmware of Intel's, which changes no measurement. It counts for enclaves that are launched from then on, on a value that World.Machine
 // returns from then on: a machine restarts for it.
 func (w *World) UpdateFirmware(machines ...string) error {
 	return w.change(func(h *history) error {

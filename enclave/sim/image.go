@@ -33,6 +33,9 @@ type Image struct {
 	ProdID  uint16       // ISVPRODID; SGX only
 	SVN     uint16       // ISVSVN; SGX only
 	Debug   bool         // the host can read the memory; policies deny it unless they ask for it
+	// Firmware counts the provider's updates of the firmware below a VM. Machine.Launch sets it to the machine's: see
+	// World.UpdateVMFirmware. Set it yourself to compute the measurements of a later firmware. SGX has none.
+	Firmware uint16
 }
 
 // App returns the image that the command line plays under a name alone, as in
@@ -40,9 +43,10 @@ type Image struct {
 // Image without a version is another program.
 func App(name string) Image { return Image{Kind: enclave.SGX, Name: name, Version: "1"} }
 
-// firmware stands for the virtual firmware of simulated TDs: one build for all of
-// them, as in a cloud. MRTD measures no more than that.
-const firmware = "claviger simulated firmware 1"
+// firmware stands for the virtual firmware of the image's VM. MRTD measures no more than that.
+func (i Image) firmware() string {
+	return fmt.Sprint("claviger simulated firmware ", int(i.Firmware)+1)
+}
 
 // measured returns the framed bytes that a measurement hashes.
 func measured(register string, parts ...string) []byte {
@@ -61,7 +65,7 @@ func (i Image) MRSigner() [32]byte { return sha256.Sum256(measured("MRSIGNER", i
 
 // MRTD is the measurement of the TD's firmware: the same for every image, which is
 // why it alone proves little.
-func (i Image) MRTD() [48]byte { return sha512.Sum384(measured("MRTD", firmware)) }
+func (i Image) MRTD() [48]byte { return sha512.Sum384(measured("MRTD", i.firmware())) }
 
 // RTMR returns run-time measurement register n, 0 to 3, of the image's TD: 0 the
 // firmware's configuration, 1 the kernel (here: the program's name), 2 its command
@@ -69,7 +73,7 @@ func (i Image) MRTD() [48]byte { return sha512.Sum384(measured("MRTD", firmware)
 // (nothing). Another n panics.
 func (i Image) RTMR(n int) [48]byte {
 	return [4][48]byte{
-		sha512.Sum384(measured("RTMR0", firmware)),
+		sha512.Sum384(measured("RTMR0", i.firmware())),
 		sha512.Sum384(measured("RTMR1", i.Name)),
 		sha512.Sum384(measured("RTMR2", i.Name, i.Version)),
 	}[n]

@@ -97,10 +97,15 @@ func (m *Machine) Revoke() { m.world.pki.Revoke(m.platform, m.world.Now()) }
 // default is 0: as fast as it can, side by side.
 func (m *Machine) SetQuoteTime(d time.Duration) { m.quoting.Store(int64(d)) }
 
-// Launch starts an image. It fails with ErrImage.
+// Launch starts an image. A VM gets the firmware that the machine has now. It fails with ErrImage.
 func (m *Machine) Launch(image Image) (*Enclave, error) {
 	if err := image.check(); err != nil {
 		return nil, err
+	}
+	image.Firmware = 0
+	if image.Kind != enclave.SGX {
+		history := m.world.follow()
+		image.Firmware = history.vmFirmware(m.Name())
 	}
 	return &Enclave{machine: m, image: image, device: turns.New(1)}, nil
 }
@@ -118,7 +123,7 @@ var _ enclave.TEE = (*Enclave)(nil)
 // hardware. Image().Kind says which quotes it makes.
 func (e *Enclave) Kind() enclave.Kind { return enclave.Sim }
 
-// Image returns the image that was launched.
+// Image returns the image that was launched, with the firmware that it got.
 func (e *Enclave) Image() Image { return e.image }
 
 // Machine returns the machine that the enclave runs on.

@@ -13,16 +13,18 @@ import (
 	"github.com/claviger/claviger/enclave"
 )
 
-// paravisor stands for what runs below a simulated VM on Azure: one build for all of them.
-const paravisor = "claviger simulated paravisor 1"
+// paravisor stands for the firmware below a simulated VM on Azure.
+func (i Image) paravisor() string {
+	return fmt.Sprint("claviger simulated paravisor ", int(i.Firmware)+1)
+}
 
 // Measurement is what SEV-SNP measures at the launch of the image's guest. On Azure that is the paravisor: the same for every
 // image. Elsewhere it covers kernel, initial file system and command line.
 func (i Image) Measurement() [48]byte {
 	if i.Kind == enclave.SNP {
-		return sha512.Sum384(measured("MEASUREMENT", firmware, i.Name, i.Version))
+		return sha512.Sum384(measured("MEASUREMENT", i.firmware(), i.Name, i.Version))
 	}
-	return sha512.Sum384(measured("MEASUREMENT", paravisor))
+	return sha512.Sum384(measured("MEASUREMENT", i.paravisor()))
 }
 
 // PCR returns register n of the virtual TPM that an image's VM on Azure has: 4 the boot loader with the kernel (here: the program's
@@ -57,6 +59,9 @@ func (i Image) otherMakers() []string {
 // guest returns the SEV-SNP report of the image.
 func (i Image) guest(reportData [enclave.ReportDataSize]byte) snp.Report {
 	r := snp.Report{Measurement: i.Measurement(), ReportData: reportData, PlatformInfo: snp.PlatformECC | snp.PlatformAliasCheck}
+	if i.Kind == enclave.AzureSNP { // one key signs the id blocks of all paravisors, and their version never falls
+		r.IDKeyDigest, r.GuestSVN = sha512.Sum384(measured("ID_KEY_DIGEST", "paravisor")), uint32(i.Firmware)+1
+	}
 	if i.Debug {
 		r.Policy |= snp.PolicyDebug
 	}

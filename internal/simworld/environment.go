@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/platform"
 )
@@ -34,6 +35,11 @@ func FromEnvironment(getenv func(string) string, image sim.Image) (*platform.Pla
 	if tcb != "up-to-date" && tcb != "out-of-date" {
 		return nil, fmt.Errorf("CLAVIGER_SIM_TCB is %.40q; write out-of-date or up-to-date", tcb)
 	}
+	kind := getenv("CLAVIGER_SIM_KIND")
+	if err := checkKind(kind); err != nil {
+		return nil, fmt.Errorf("CLAVIGER_SIM_KIND %w", err)
+	}
+	image.Kind = cmp.Or(enclave.Kind(kind), image.Kind)
 	machine, err := At(world, name, tcb == "out-of-date")
 	if err != nil {
 		return nil, fmt.Errorf("CLAVIGER_MACHINE: %w", err)

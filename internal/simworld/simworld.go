@@ -3,6 +3,7 @@
 package simworld
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,6 +26,9 @@ type Config struct {
 	Machine string `yaml:"machine"`
 	// Image is the version of the daemon's image; empty means 1. Another version has another measurement, as another build would.
 	Image string `yaml:"image"`
+	// Kind is the TEE that the daemon runs in: sgx, tdx, snp, azure-snp or azure-tdx. Empty means tdx for a node and sgx for a
+	// function host. All but sgx are VMs: 'claviger sim firmware' changes their measurements, and Image stands for their kernel.
+	Kind string `yaml:"kind"`
 	// OutOfDateTCB gives the machine a platform that has missed updates, to see it refused.
 	OutOfDateTCB bool `yaml:"out_of_date_tcb"`
 	// Clock is a file with the offset of this host's clock in seconds, such as -86400, read anew whenever the time is asked for:
@@ -58,6 +62,7 @@ func (c *Config) Start(dir string, image sim.Image) (*platform.Place, error) {
 	if c.Image != "" {
 		image.Version = c.Image
 	}
+	image.Kind = cmp.Or(enclave.Kind(c.Kind), image.Kind)
 	p, err := place.Launch(image)
 	if errors.Is(err, sim.ErrImage) {
 		err = fmt.Errorf("%w: sim.image: %w", ErrConfig, err)
@@ -80,6 +85,9 @@ func (c *Config) Open(dir string) (*Place, error) {
 	if c.World == "" || c.Machine == "" {
 		return nil, fmt.Errorf("%w: the keys sim.world and sim.machine are needed; run 'claviger sim init' for an example", ErrConfig)
 	}
+	if err := checkKind(c.Kind); err != nil {
+		return nil, fmt.Errorf("%w: sim.kind %w", ErrConfig, err)
+	}
 	world, err := sim.OpenWorld(below(dir, c.World))
 	if err != nil {
 		return nil, err
@@ -99,6 +107,14 @@ func (c *Config) Open(dir string) (*Place, error) {
 		place.noCollateral = below(dir, c.NoCollateral)
 	}
 	return place, nil
+}
+
+// checkKind accepts the kinds that the simulator plays, and "" for the default.
+func checkKind(kind string) error {
+	if kind != "" && (sim.Image{Kind: enclave.Kind(kind)}).Constraint() == "" {
+		return fmt.Errorf("is %.40q; write sgx, tdx, snp, azure-snp or azure-tdx", kind)
+	}
+	return nil
 }
 
 func below(dir, path string) string {

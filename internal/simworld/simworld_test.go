@@ -6,7 +6,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/platform"
 )
 
 // TestQuoteTime: the setting reaches the machine, and what Linux would not wait for is refused.
@@ -29,5 +31,26 @@ func TestQuoteTime(t *testing.T) {
 		if _, err := place.TEE.Quote(t.Context(), [64]byte{}); err != nil || time.Since(start) < d {
 			t.Errorf("a quote of %v: %v after %v", d, err, time.Since(start))
 		}
+	}
+}
+
+// TestKind: daemons and apps run in the TEE that the setting names.
+func TestKind(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	world := filepath.Join(dir, "world.json")
+	if _, err := sim.CreateWorld(world); err != nil {
+		t.Fatal(err)
+	}
+	for kind, want := range map[string]enclave.Kind{"": enclave.SGX, "tdx": enclave.TDX, "azure-snp": enclave.AzureSNP, "sim": "", "TDX": ""} {
+		check := func(p *platform.Place, err error) {
+			t.Helper()
+			if (err != nil) != (want == "") || err == nil && p.TEE.(*sim.Enclave).Image().Kind != want {
+				t.Errorf("kind %q: %v", kind, err)
+			}
+		}
+		check((&Config{World: world, Machine: "m", Kind: kind}).Start(dir, RuntimeImage))
+		env := map[string]string{"CLAVIGER_SIM": world, "CLAVIGER_MACHINE": "m", "CLAVIGER_SIM_KIND": kind}
+		check(FromEnvironment(func(name string) string { return env[name] }, sim.App("orders")))
 	}
 }

@@ -32,7 +32,7 @@ var fnTemplate string
 
 func SimCommand(s *cli.Streams) *cobra.Command {
 	return cli.Group("sim", "Prepare a simulated world to try things in, and play its Intel and its enclaves", simInitCommand(s), simPCSCommand(s), simQuoteCommand(s),
-		simEvaluationCommand(s), simUpdateCommand(s), simDayCommand(s))
+		simEvaluationCommand(s), simUpdateCommand(s), simFirmwareCommand(s), simDayCommand(s))
 }
 
 // simNode is what a node's configuration file is made from.

@@ -18,6 +18,7 @@ type happened struct {
 	World    string   `json:"world"`
 	Day      string   `json:"day,omitempty"` // from which it counts, or that it is now
 	Machines []string `json:"machines,omitempty"`
+	Firmware uint16   `json:"firmware,omitempty"` // the provider's update, counted from 1
 
 	says string
 }
@@ -70,9 +71,9 @@ keys. Give them their firmware with 'claviger sim update', and move the calendar
 
 func simUpdateCommand(s *cli.Streams) *cobra.Command {
 	return historyCommand(s, &cobra.Command{
-		Use: "update MACHINE...", Short: "Give simulated machines the newest firmware",
+		Use: "update MACHINE...", Short: "Give simulated machines the firmware that Intel's newest evaluation demands",
 		Long: `Only enclaves that start afterwards have it, because a machine restarts for new firmware. The key nodes of 'claviger dev' run on the machines
-kds-a, kds-b and kds-c, and its function host runs on fn-1.`,
+kds-a, kds-b and kds-c, and its function host runs on fn-1. No measurement changes: 'claviger sim firmware' does that.`,
 		Example: "  claviger sim update laptop server",
 		Args:    cobra.MinimumNArgs(1),
 	}, func(w *sim.World, machines []string) (happened, error) {

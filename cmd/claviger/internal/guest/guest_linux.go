@@ -48,7 +48,7 @@ func Become(args, env []string) {
 	}
 }
 
-// simGuest is a simulated TDX guest.
+// simGuest is a simulated confidential VM.
 type simGuest struct {
 	s       *cli.Streams
 	cluster connect.Flags
@@ -57,11 +57,12 @@ type simGuest struct {
 
 // Register implements guest.Source.
 func (g *simGuest) Register(cmd *cobra.Command) {
-	g.cluster.Streams, g.image.Kind = g.s, "tdx"
+	g.cluster.Streams = g.s
 	flags := cmd.Flags()
 	flags.StringVar(&g.cluster.Sim, "sim", "", "world `file` of the simulator; default $"+connect.SimVariable+"; without it "+guestProgram+" takes over, for a real TDX guest")
 	flags.StringVar(&g.cluster.Cluster, "cluster", "", "cluster `file` that pins the cluster id; default cluster.json beside --sim")
 	flags.StringVar(&g.image.Machine, "machine", "", "`name` of the simulated machine that the guest runs on")
+	flags.StringVar(&g.image.Kind, "kind", "tdx", "`kind` of the simulated guest: tdx, snp, azure-snp or azure-tdx")
 	flags.StringVar(&g.image.Image.Name, "image", "", "`name` of the guest's image")
 	flags.StringVar(&g.image.Image.Version, "image-version", "1", "`version` of the image: another one has another measurement")
 	flags.BoolVar(&g.image.OutOfDate, "out-of-date-tcb", false, "give the machine firmware that has missed an update")

@@ -1,0 +1,64 @@
+package sim
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+)
+
+const maxVMFirmware = 1000 // updates in one world
+
+// UpdateVMFirmware plays a provider that replaces the firmware of VMs: MRTD changes on TDX, and MEASUREMENT on SEV-SNP. Azure's
+// paravisor on AMD keeps its signer and gets a higher GUEST_SVN. A VM that runs keeps its firmware until it is launched again. The old
+// firmware never comes back.
+//
+// Without names, all machines get a new firmware. Named machines get the newest firmware that another machine has, or a new one if one
+// of them has the newest already. The result is the Image.Firmware of their VMs. It fails with ErrHistory.
+func (w *World) UpdateVMFirmware(machines ...string) (firmware uint16, err error) {
+	err = w.change(func(h *history) error {
+		firmware = h.newestVMFirmware()
+		if firmware >= maxVMFirmware {
+			return fmt.Errorf("%w: more than %d updates of the firmware", ErrHistory, maxVMFirmware)
+		}
+		if len(machines) == 0 {
+			firmware++
+			h.VMFirmware, h.VMFirmwareOf = firmware, nil
+			return nil
+		}
+		if slices.ContainsFunc(machines, func(name string) bool { return h.vmFirmware(name) == firmware }) {
+			firmware++
+		}
+		updated := map[string]uint16{} // readers hold the old map
+		maps.Copy(updated, h.VMFirmwareOf)
+		for _, name := range machines {
+			if name == "" || len(name) > MaxField {
+				return fmt.Errorf("%w: a machine's name has 1 to %d bytes", ErrHistory, MaxField)
+			}
+			updated[name] = firmware
+		}
+		h.VMFirmwareOf = updated
+		return nil
+	})
+	if err != nil {
+		return 0, err
+	}
+	return firmware, nil
+}
+
+// NextVMFirmware returns the Image.Firmware that no machine has yet, and that the provider installs next.
+func (w *World) NextVMFirmware() uint16 {
+	h := w.follow()
+	return h.newestVMFirmware() + 1
+}
+
+func (h *history) vmFirmware(machine string) uint16 {
+	return max(h.VMFirmware, h.VMFirmwareOf[machine])
+}
+
+func (h *history) newestVMFirmware() uint16 {
+	newest := h.VMFirmware
+	for _, firmware := range h.VMFirmwareOf {
+		newest = max(newest, firmware)
+	}
+	return newest
+}
