@@ -74,6 +74,7 @@ var house = map[string]rule{
 	"internal/origin":                {pure: true},
 	"internal/httpserver":            {},
 	"internal/atlength":              {},
+	"internal/atlength/tier":         {may: []string{"internal/atlength"}},
 	"internal/faulttest":             {},
 	"internal/egotest":               {may: []string{"attest", "attest/oereport"}, sim: true},
 	"internal/firmwaretest":          {pure: true},
