@@ -19,6 +19,9 @@ var errMemory = errors.New("functions: the memory is in use")
 const (
 	entryBytes = 96       // persist's account of one entry beside its key and value
 	storeBytes = 64 << 10 // of an open store beside its entries
+	// shareStep is the unit of a store's share of the budget: one page. The host sees the budget's sum, and must not learn the length of a
+	// stored value from it. The share is rounded down, because storeBytes has room for the rest.
+	shareStep = 4 << 10
 	// mostPages is what one store counts at most: the rest of a larger one stays on the disk.
 	mostPages = 64 << 20
 	// expansion is how many times larger a store may be in memory than in its
@@ -96,13 +99,16 @@ func (p *project) settle(store *persist.Map, reserved int64) (left int64) {
 	if p.store != store {
 		return reserved
 	}
-	now := storeBytes + min(mostPages, store.Bytes())
+	now := storeBytes + min(mostPages, store.Bytes())&^(shareStep-1)
 	if now <= p.bytes {
 		p.host.budget.Release(p.bytes - now)
 		p.bytes = now
 		return reserved
 	}
-	grown := min(now-p.bytes, reserved)
+	if lacking := now - p.bytes - reserved; lacking > 0 && p.host.budget.Reserve(lacking) { // a few bytes may have filled a page
+		reserved += lacking
+	}
+	grown := min(now-p.bytes, reserved&^(shareStep-1))
 	p.bytes += grown
 	return reserved - grown
 }

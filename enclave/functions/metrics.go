@@ -54,7 +54,7 @@ func newMetrics(h *Host, r prometheus.Registerer) (*metrics, error) {
 	}
 	for _, c := range []prometheus.Collector{
 		m.calls, m.deployments, m.durations, m.evictions, m.refused,
-		gauge("claviger_fn_memory_bytes", "Bytes of the memory budget in use.", h.budget.Used),
+		gauge("claviger_fn_memory_bytes", "Bytes of the memory budget in use, rounded up to MiB.", func() int64 { return (h.budget.Used() + 1<<20 - 1) &^ (1<<20 - 1) }),
 		gauge("claviger_fn_memory_limit_bytes", "Bytes of the memory budget.", h.budget.Limit),
 		gauge("claviger_fn_body_bytes", "Bytes of request and reply bodies held beyond each connection's own.", h.bodies.Used),
 		gauge("claviger_fn_calls_in_flight", "Calls and deployments in flight.", func() int64 { return int64(len(h.permits)) }),

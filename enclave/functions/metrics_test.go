@@ -1,6 +1,7 @@
 package functions
 
 import (
+	"strconv"
 	"strings"
 	"testing"
 
@@ -57,7 +58,7 @@ claviger_fn_projects_closed_total 0
 		switch f.GetName() {
 		case "claviger_fn_memory_bytes":
 			seen++
-			if v := f.GetMetric()[0].GetGauge().GetValue(); v != float64(w.host.budget.Used()) || v <= 0 {
+			if v := f.GetMetric()[0].GetGauge().GetValue(); v <= 0 || int64(v)%(1<<20) != 0 || (int64(v)-w.host.budget.Used())>>20 != 0 {
 				t.Errorf("memory in use is given as %v", v)
 			}
 		case "claviger_fn_call_duration_seconds":
@@ -73,5 +74,46 @@ claviger_fn_projects_closed_total 0
 	}
 	if _, err := New(t.Context(), w.cfg); err == nil {
 		t.Error("metrics that cannot be registered go unnoticed")
+	}
+}
+
+// The padding of calls and pages hides the length of a stored secret from the host. The metrics must hide it too.
+func TestMetricsDoNotMeasureSecrets(t *testing.T) {
+	registry := prometheus.NewPedanticRegistry()
+	w := newWorld(t, func(c *Config) { c.Registerer = registry })
+	w.deploy("p", "v1", 1)
+	c := w.client("p", "v1")
+	memory := func() float64 {
+		families, err := registry.Gather()
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, f := range families {
+			if f.GetName() == "claviger_fn_memory_bytes" {
+				return f.GetMetric()[0].GetGauge().GetValue()
+			}
+		}
+		return 0
+	}
+	call(t, c, "put", "first", "the project is open now")
+	call(t, c, "put", "second", "and has settled")
+	grows := func(key string, length int) float64 {
+		before := memory()
+		call(t, c, "put", key, strings.Repeat("x", length))
+		return memory() - before
+	}
+	before := w.host.budget.Used()
+	if short, long := grows("a", 7), grows("b", 20); short != long {
+		t.Errorf("passwords of 7 and 20 letters let the metric grow by %v and %v bytes", short, long)
+	}
+	// A host that can deploy moves the sum to the edge of a MiB. So the sum itself must move in pages.
+	for length := 100; length < 3000; length += 300 {
+		grows(strconv.Itoa(length), length)
+		if grown := w.host.budget.Used() - before; grown%shareStep != 0 {
+			t.Fatalf("the budget in use has grown by %d bytes", grown)
+		}
+	}
+	if grown := w.host.budget.Used() - before; grown < 3*shareStep {
+		t.Errorf("14 KiB of values count as %d bytes", grown)
 	}
 }
