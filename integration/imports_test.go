@@ -87,6 +87,9 @@ var house = map[string]rule{
 		"enclave", "enclave/ego", "enclave/persist", "enclave/seal", "enclave/secret", "enclave/tdxguest"}},
 	"internal/handover": {may: []string{"enclave/persist", "kds/api"}},
 
+	"internal/keylife":             {may: []string{"enclave/secret", "kds/api", "kds/client"}},
+	"internal/keylife/keylifetest": {may: []string{"enclave/secret", "internal/keylife"}},
+
 	"attest":                  {may: []string{"attest/azure", "attest/snp", "attest/internal/dcap", "attest/sgx", "attest/tdx", "attest/pck", "attest/tcb"}, pure: true},
 	"attest/internal/dcap":    {pure: true},
 	"attest/snp":              {pure: true},

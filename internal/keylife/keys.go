@@ -1,0 +1,83 @@
+package keylife
+
+import (
+	"context"
+	"strings"
+	"sync"
+
+	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+)
+
+// Keys is the Source of one constraint in a cluster.
+type Keys struct {
+	cluster    *client.Client
+	constraint string
+
+	mu      sync.Mutex
+	live    Span
+	asked   uint64 // questions of Refresh
+	answers uint64 // the number of the question whose answer is in live
+}
+
+var _ Source = (*Keys)(nil)
+
+// New returns the keys of a canonical constraint. It asks nothing: call Refresh before Live.
+func New(cluster *client.Client, constraint string) *Keys {
+	return &Keys{cluster: cluster, constraint: constraint, live: First}
+}
+
+// Constraint is what the keys are bound to.
+func (k *Keys) Constraint() string { return k.constraint }
+
+// Live implements Source.
+func (k *Keys) Live() Span {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.live
+}
+
+// Refresh implements Source. The versions can fall: a recovery that loses entries can lose a rotation.
+func (k *Keys) Refresh(ctx context.Context) (Span, error) {
+	id, governed := strings.CutPrefix(k.constraint, "POLICY:")
+	if !governed {
+		return First, nil
+	}
+	k.mu.Lock()
+	k.asked++
+	question := k.asked
+	k.mu.Unlock()
+	p, err := k.cluster.Policy(ctx, id)
+	if err != nil {
+		return Span{}, err
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if question > k.answers {
+		k.live, k.answers = Span{p.Retired + 1, p.Counter}, question
+	}
+	return k.live, nil
+}
+
+// At implements Source.
+func (k *Keys) At(ctx context.Context, name, purpose string, version uint64) (secret.Key, error) {
+	key, _, err := k.cluster.Key(ctx, api.KeyRequest{
+		Constraint: k.constraint, Name: name, Purpose: purpose, Version: api.Version{Generation: api.FirstGeneration, Counter: version},
+	})
+	return key, err
+}
+
+// Key implements Unversioned with the newest version that Live knows.
+func (k *Keys) Key(ctx context.Context, name, purpose string) (secret.Key, error) {
+	return k.At(ctx, name, purpose, k.Live().Newest)
+}
+
+// Held implements Source.
+func (k *Keys) Held(context.Context, Holder) (uint64, error) { return 0, ErrNoHolds }
+
+// Hold implements Source.
+func (k *Keys) Hold(context.Context, Holder, uint64) error { return ErrNoHolds }
+
+// Pin implements Source.
+func (k *Keys) Pin(context.Context, string, uint64) (uint64, error) { return 0, ErrNoHolds }
