@@ -168,7 +168,7 @@ func (a *admissions) claim(ctx context.Context, c *ratls.Conn, req joinRequest) 
 		return fail(err)
 	}
 	if holder.ServerID != joiner { // else nobody loses anything, and the listener may be a member's already
-		if err := reach(ctx, c, req.RaftAddr, a.slots.tune.reach); err != nil {
+		if err := reach(ctx, a.peers.prover.cfg, c, req.RaftAddr, a.slots.tune.reach); err != nil {
 			return fail(err)
 		}
 	}

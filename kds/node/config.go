@@ -97,6 +97,8 @@ type Config struct {
 	Logger *slog.Logger // nil: nothing is logged
 	// Registry receives the metrics and is what the admin listener exports; nil means a private one.
 	Registry *prometheus.Registry
+
+	network network // nil means TCP
 }
 
 // Genesis is what the operators decide once.

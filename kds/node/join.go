@@ -146,7 +146,7 @@ func (j *joiner) via(ctx context.Context, addr string) error {
 
 // at asks one member; next is set when it is not the leader.
 func (j *joiner) at(ctx context.Context, addr string) (next string, err error) {
-	raw, err := (&net.Dialer{Timeout: joinDial}).DialContext(ctx, "tcp", addr)
+	raw, err := j.cfg.dial(ctx, addr, joinDial)
 	if err != nil {
 		return "", err
 	}

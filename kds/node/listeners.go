@@ -22,19 +22,19 @@ func openListeners(c *Config, answer func(net.Conn)) (_ *listeners, err error) {
 			d.close()
 		}
 	}()
-	if d.peer, err = openPending(c.PeerListen, answer); err != nil {
+	if d.peer, err = openPending(c, c.PeerListen, answer); err != nil {
 		return nil, fmt.Errorf("node: peer listener: %w", err)
 	}
-	if d.api, err = openPending(c.APIListen, nil); err != nil {
+	if d.api, err = openPending(c, c.APIListen, nil); err != nil {
 		return nil, fmt.Errorf("node: api listener: %w", err)
 	}
 	if c.EGoListen != "" {
-		if d.ego, err = openPending(c.EGoListen, nil); err != nil {
+		if d.ego, err = openPending(c, c.EGoListen, nil); err != nil {
 			return nil, fmt.Errorf("node: ego listener: %w", err)
 		}
 	}
 	if c.AdminListen != "" {
-		if d.admin, err = net.Listen("tcp", c.AdminListen); err != nil {
+		if d.admin, err = c.listen(c.AdminListen); err != nil {
 			return nil, fmt.Errorf("node: admin listener: %w", err)
 		}
 	}
@@ -43,8 +43,8 @@ func openListeners(c *Config, answer func(net.Conn)) (_ *listeners, err error) {
 	return d, nil
 }
 
-func openPending(addr string, answer func(net.Conn)) (*pendingListener, error) {
-	l, err := net.Listen("tcp", addr)
+func openPending(c *Config, addr string, answer func(net.Conn)) (*pendingListener, error) {
+	l, err := c.listen(addr)
 	if err != nil {
 		return nil, err
 	}

@@ -33,7 +33,7 @@ func (p *peers) Dial(ctx context.Context, id raftstore.ServerID, addr string) (n
 		return nil, errUnjoined
 	}
 	key := [32]byte(id)
-	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
+	conn, err := p.prover.cfg.dial(ctx, addr, 0)
 	if err != nil {
 		return nil, err
 	}

@@ -34,10 +34,10 @@ var errNoProof = errors.New("node: no proof of the joiner's key at its peer addr
 // reach connects to the peer address that the joiner has named over its attested
 // channel. What is found there is for this node's log alone: the host of a slot
 // chooses the address, and must not learn from us who listens in our network.
-func reach(ctx context.Context, c *ratls.Conn, addr string, limit time.Duration) error {
+func reach(ctx context.Context, cfg *Config, c *ratls.Conn, addr string, limit time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	conn, err := (&net.Dialer{Timeout: joinDial}).DialContext(ctx, "tcp", addr)
+	conn, err := cfg.dial(ctx, addr, joinDial)
 	if err == nil {
 		defer conn.Close()
 		if string(c.Peer().Evidence.Attachment) == reachLabel {

@@ -220,7 +220,7 @@ type recoveringBoot struct {
 }
 
 func (r recoveringBoot) Dial(ctx context.Context, addr string, key *[32]byte) (*ratls.Conn, error) {
-	raw, err := (&net.Dialer{Timeout: joinDial}).DialContext(ctx, "tcp", addr)
+	raw, err := r.cfg.dial(ctx, addr, joinDial)
 	if err != nil {
 		return nil, err
 	}
