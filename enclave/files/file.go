@@ -273,7 +273,8 @@ type Part struct {
 // Commit writes several pieces, up to MaxAtomic bytes in all, and makes them
 // durable, with all that was written before. They appear and survive a crash
 // together; after an error none was written. Of pieces that overlap the last one
-// counts. A database can commit with it without a journal.
+// counts. A database can commit with it without a journal. Readers of the file may
+// see the pieces before Commit returns: keep them out with a lock, as SQLite does.
 func (f *File) Commit(parts []Part) error {
 	return f.do("write", func() error {
 		if err := f.writable(); err != nil {

@@ -17,6 +17,7 @@ type Transaction interface {
 // Ledger is a Map whose transactions can change the file system, beside those of the Map that it lies in.
 type Ledger struct {
 	// Map returns that Map, which must be open. Open calls it only if a crash came between a transaction and its files.
+	// If that Map is in a database, Open may then write to it: do not call Open inside one of its transactions.
 	Map func(context.Context) (*persist.Map, error)
 	// Key is where the Map says which transaction was the last. Each file system needs its own, and nothing else may write it.
 	Key []byte
@@ -40,7 +41,9 @@ func (f *FS) In(tx Transaction) (*FS, error) {
 
 // joint is a transaction of a Map that changes a file system. Its changes gather in a layer of their own.
 //
-// In the Map of the file system they are written with the rest of the transaction. With another Map, the ledger, there are two commits.
+// Others see nothing of that layer before Done, which shows it and updates their open files in one step.
+//
+// In the Map of the file system the changes are written with the rest of the transaction. With another Map, the ledger, there are two commits.
 // The first writes them beside the files, under keyJoint. The second is that of the transaction, which puts the token of the first into
 // the ledger. So the ledger decides: see finish. The file system's next commit moves the changes to their places.
 type joint struct {
@@ -49,7 +52,8 @@ type joint struct {
 	same         bool          // the transaction is one of the file system's Map
 	ended        chan struct{} // closed when it has
 
-	frozen  *frozen // what the transaction writes, if same
+	frozen  *frozen // what the transaction writes, if same; set under mu
+	token   token   // of that commit
 	noted   int     // records under keyJoint
 	turn    bool    // nobody else may commit until the ledger has decided
 	skipped bool    // some space waits to be freed; guarded by mu
@@ -205,15 +209,10 @@ func (j *joint) Prepare() error {
 	case none:
 		return nil
 	case j.same:
-		f, err := s.freeze(j.make)
-		if err == errFull {
-			err = fmt.Errorf("%w: the files that one transaction changes", persist.ErrTooLarge)
-		}
-		if err != nil {
+		if err := j.freeze(); err != nil {
 			return err
 		}
-		j.frozen = f
-		return s.write(j.tx, f, newToken())
+		return s.write(j.tx, j.frozen, j.token)
 	}
 	<-s.turn
 	j.turn = true
@@ -222,6 +221,47 @@ func (j *joint) Prepare() error {
 		return err
 	}
 	return j.tx.Put(s.ledger.Key, s.tried[:])
+}
+
+// freeze collects what the transaction writes: the changes of others so far, and its own over them. Others go on seeing only the former.
+func (j *joint) freeze() error {
+	s, own := j.outer, j.inner.active
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.down != nil {
+		return s.down
+	}
+	if s.active.size > 0 && s.active.size+own.size > s.pace.most {
+		return fmt.Errorf("%w: the files that one transaction changes", persist.ErrTooLarge)
+	}
+	all := &layer{tree: s.active.tree.Clone(), size: s.active.size}
+	own.tree.Ascend(func(c change) bool {
+		all.set(c)
+		return true
+	})
+	j.frozen, j.token = &frozen{changes: all, kept: s.active, next: s.next, counts: true}, newToken()
+	if s.active.tree.Len() > 0 {
+		s.frozen = s.active
+	}
+	s.active = newLayer()
+	s.disarm()
+	return nil
+}
+
+// published returns errJoint if tx shows the transaction already. Memory and open files fit the Map again after Done, which comes next.
+func (j *joint) published(tx *persist.Tx) error {
+	if j == nil || j.frozen == nil {
+		return nil
+	}
+	raw, _, err := tx.Get([]byte(j.outer.versionKey()))
+	if err != nil {
+		return err
+	}
+	now, err := parseSuper(raw)
+	if err == nil && now.token == j.token {
+		return errJoint
+	}
+	return err
 }
 
 // note writes the changes beside the files.
@@ -270,12 +310,20 @@ func (o *op) reopen() error {
 // Done implements persist.Partner.
 func (j *joint) Done(outcome error) {
 	s := j.outer
-	if j.frozen != nil {
-		s.thaw(j.frozen, outcome)
-	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	j.inner.down = persist.ErrTxDone
+	if j.frozen != nil {
+		s.thawLocked(j.frozen, outcome)
+	}
+	if j.frozen != nil && outcome == nil {
+		o := &op{view: view{store: s}}
+		if err := j.make(o); err != nil {
+			s.down = err
+		}
+		o.changes = nil // the Map has them: only open files need them
+		o.apply()
+	}
 	if s.down == nil && unknown(outcome) && (j.frozen != nil || j.noted > 0) {
 		s.down = fmt.Errorf("files: the file system must be opened again, the outcome of a transaction is unknown: %w", outcome)
 	}
@@ -308,22 +356,14 @@ func (s *store) finish() error {
 	if s.ledger.Map == nil {
 		return fmt.Errorf("%w: Ledger: a crash interrupted a transaction of another map that changes these files, and only that map knows whether it happened", ErrOptions)
 	}
-	ledger, err := s.ledger.Map(s.ctx)
-	if err != nil {
-		return err
-	}
-	var last []byte
-	err = ledger.View(s.ctx, func(tx *persist.Tx) (err error) {
-		last, _, err = tx.Get(s.ledger.Key)
-		return err
-	})
+	happened, err := s.decide()
 	if err != nil {
 		return err
 	}
 	o := &op{view: view{store: s}}
 	err = s.m.View(s.ctx, func(tx *persist.Tx) error {
 		for key, record := range tx.Prefix([]byte(s.prefix + string(byte(keyJoint)))) {
-			if string(last) == string(s.token[:]) {
+			if happened {
 				if err := o.redo(record); err != nil {
 					return err
 				}
@@ -337,6 +377,33 @@ func (s *store) finish() error {
 		s.arm(nil)
 	}
 	return err
+}
+
+// decide asks the ledger whether the noted transaction has happened. The answer is final.
+func (s *store) decide() (happened bool, err error) {
+	ledger, err := s.ledger.Map(s.ctx)
+	if err != nil {
+		return false, err
+	}
+	look := func(tx *persist.Tx) error {
+		last, _, err := tx.Get(s.ledger.Key)
+		happened = string(last) == string(s.token[:])
+		return err
+	}
+	// A Map in files stops after an unknown outcome, so its answer is final. It must not be written here: the caller may be in one of
+	// its transactions.
+	if err := ledger.View(s.ctx, look); err != nil || happened || !ledger.Shared() {
+		return happened, err
+	}
+	// The commit may still be on its way to the database. It loses against this one, or this one sees it.
+	err = ledger.Update(s.ctx, func(tx *persist.Tx) error {
+		if err := look(tx); err != nil || happened {
+			return err
+		}
+		fence := newToken()
+		return tx.Put(s.ledger.Key, fence[:])
+	})
+	return happened, err
 }
 
 func (s *store) jointKey(i int) string {

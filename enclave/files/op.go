@@ -18,6 +18,15 @@ type view struct {
 	tx *persist.Tx
 }
 
+// use lays the view over a state of the Map.
+func (v *view) use(tx *persist.Tx) error {
+	v.tx = tx
+	if err := v.store.joint.published(tx); err != nil {
+		return err
+	}
+	return v.follow()
+}
+
 // get returns the value of a key, or nil. It must not be changed.
 func (v *view) get(key string) ([]byte, error) {
 	for s := v.store; s != nil; s = s.outer {

@@ -114,6 +114,17 @@ func (s *store) versionKey() string { return s.prefix + string(byte(keyVersion))
 
 // read runs fn on one consistent state.
 func (s *store) read(fn func(*view) error) error {
+	for {
+		if err := s.tryRead(fn); err != errJoint {
+			return err
+		}
+		if err := s.await(); err != nil {
+			return err
+		}
+	}
+}
+
+func (s *store) tryRead(fn func(*view) error) error {
 	defer s.enter()()
 	var lock sync.Locker = s.mu.RLocker()
 	if s.outer != nil {
@@ -126,8 +137,7 @@ func (s *store) read(fn func(*view) error) error {
 	}
 	v := view{store: s}
 	return s.m.View(s.ctx, func(tx *persist.Tx) error {
-		v.tx = tx
-		if err := v.follow(); err != nil {
+		if err := v.use(tx); err != nil {
 			return err
 		}
 		return fn(&v)
@@ -198,8 +208,7 @@ func (s *store) try(fn func(*op) error) (*op, error) {
 func (s *store) prepare(fn func(*op) error) (*op, error) {
 	o := &op{view: view{store: s}}
 	err := s.m.View(s.ctx, func(tx *persist.Tx) error {
-		o.tx = tx
-		if err := o.follow(); err != nil {
+		if err := o.use(tx); err != nil {
 			return err
 		}
 		return fn(o)
@@ -258,7 +267,7 @@ func (s *store) commit() error {
 // take waits for the turn to commit what is in memory, or more.
 func (s *store) take(more bool) error {
 	s.mu.RLock()
-	busy := s.joint != nil && s.joint.same && (more || s.active.tree.Len() > 0)
+	busy := s.joint != nil && s.joint.same && (more || s.unsynced())
 	s.mu.RUnlock()
 	if busy { // the Map takes no other transaction before this one has ended; the caller may be in it
 		if err := s.await(); err != nil {
@@ -268,6 +277,10 @@ func (s *store) take(more bool) error {
 	<-s.turn
 	return nil
 }
+
+// unsynced reports whether changes are not durable yet. A transaction of the Map takes frozen changes along without the turn. The caller
+// holds mu.
+func (s *store) unsynced() bool { return s.active.tree.Len() > 0 || s.frozen != nil }
 
 // updateNow runs fn and makes its changes durable, with all before them. When that
 // fails, fn has not happened.
@@ -315,7 +328,7 @@ func (s *store) commitWith(also func(*op) error) error {
 func (s *store) commitInTurn(also func(*op) error) error {
 	if also == nil {
 		s.mu.RLock()
-		err, none := s.down, s.active.tree.Len() == 0
+		err, none := s.down, !s.unsynced()
 		s.mu.RUnlock()
 		if err != nil || none {
 			return err // without waiting for other writers of the Map
@@ -437,10 +450,7 @@ func (s *store) freeze(also func(*op) error) (*frozen, error) {
 		o.apply()
 		f.counts = !o.noted
 	}
-	if s.timer != nil {
-		s.timer.Stop()
-		s.timer = nil
-	}
+	s.disarm()
 	if f.changes.tree.Len() == 0 {
 		return nil, nil
 	}
@@ -453,6 +463,10 @@ func (s *store) freeze(also func(*op) error) (*frozen, error) {
 func (s *store) thaw(f *frozen, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.thawLocked(f, err)
+}
+
+func (s *store) thawLocked(f *frozen, err error) {
 	s.frozen = nil
 	if err == nil {
 		if f.counts {
@@ -491,6 +505,14 @@ func (s *store) arm(last error) {
 			defer func() { s.turn <- struct{}{} }()
 			_ = s.commitInTurn(nil)
 		})
+	}
+}
+
+// disarm cancels the commit that arm has planned.
+func (s *store) disarm() {
+	if s.timer != nil {
+		s.timer.Stop()
+		s.timer = nil
 	}
 }
 
@@ -548,9 +570,7 @@ func (s *store) close() error {
 	if s.down == nil {
 		s.down = fs.ErrClosed
 	}
-	if s.timer != nil {
-		s.timer.Stop()
-	}
+	s.disarm()
 	s.mu.Unlock()
 	s.turn <- struct{}{}
 	if !again {

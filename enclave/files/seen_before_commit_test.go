@@ -1,0 +1,192 @@
+package files_test
+
+import (
+	"errors"
+	"os"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+
+	"github.com/claviger/claviger/enclave/files"
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+)
+
+// slowFullDisk takes its time for one write, and refuses it then.
+type slowFullDisk struct {
+	persist.Files
+	meanwhile atomic.Pointer[func()]
+}
+
+type slowFullFile struct {
+	persist.File
+	disk *slowFullDisk
+}
+
+var errSlowFull = errors.New("no space left on device")
+
+func (d *slowFullDisk) Open(name string) (persist.File, error) {
+	f, err := d.Files.Open(name)
+	return slowFullFile{f, d}, err
+}
+
+func (d *slowFullDisk) Create(name string) (persist.File, error) {
+	f, err := d.Files.Create(name)
+	return slowFullFile{f, d}, err
+}
+
+func (f slowFullFile) ReadsAtAnyTime() bool { return true } // as the files of persist.Dir
+
+func (f slowFullFile) WriteAt(p []byte, off int64) (int, error) {
+	if act := f.disk.meanwhile.Swap(nil); act != nil {
+		(*act)()
+		return 0, errSlowFull
+	}
+	return f.File.WriteAt(p, off)
+}
+
+// failSlowly runs a transaction whose commit fails. While the disk takes its time, another goroutine acts. That one may wait for the end.
+// The caller is in a synctest bubble.
+func failSlowly(t *testing.T, disk *slowFullDisk, m *persist.Map, f *files.FS, change func(*files.FS) error, other func()) {
+	t.Helper()
+	done := make(chan struct{})
+	disk.meanwhile.Store(new(func() {
+		go func() {
+			defer close(done)
+			other()
+		}()
+		synctest.Wait() // it has ended, or waits
+	}))
+	err := m.Update(t.Context(), func(tx *persist.Tx) error {
+		in, err := f.In(tx)
+		if err != nil {
+			return err
+		}
+		return change(in)
+	})
+	if !errors.Is(err, errSlowFull) || errors.Is(err, persist.ErrFailed) {
+		t.Fatalf("the transaction should have failed for certain: %v", err)
+	}
+	<-done
+}
+
+func onSlowDisk(t *testing.T) (*slowFullDisk, *persist.Map, *files.FS) {
+	t.Helper()
+	disk := &slowFullDisk{Files: persisttest.NewFiles()}
+	m, err := persist.Create(t.Context(), options(t, disk))
+	check(t, err)
+	t.Cleanup(func() { m.Close() })
+	f := open(t, m, quiet)
+	t.Cleanup(func() { f.Close() })
+	return disk, m, f
+}
+
+func TestOthersDoNotSeeACommitThatFails(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk, m, f := onSlowDisk(t)
+		check(t, f.WriteFile("balance", []byte("0"), 0o600), f.Sync())
+		var seen []byte
+		failSlowly(t, disk, m, f,
+			func(in *files.FS) error { return in.WriteFile("balance", []byte("100"), 0o600) },
+			func() { seen, _ = f.ReadFile("balance") })
+		if string(seen) != "0" {
+			t.Errorf("somebody else has read %q, of a transaction that never happened", seen)
+		}
+	})
+}
+
+func TestAFailedCommitLeavesOpenFilesWhole(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk, m, f := onSlowDisk(t)
+		check(t, f.WriteFile("log", []byte("first\nsecond\n"), 0o600), f.Sync())
+		var log *files.File
+		var opened error
+		failSlowly(t, disk, m, f,
+			func(in *files.FS) error { return in.Truncate("log", 0) },
+			func() { log, opened = f.OpenFile("log", os.O_WRONLY|os.O_APPEND, 0) })
+		check(t, opened)
+		_, err := log.WriteString("third\n")
+		check(t, err, log.Sync(), log.Close(), f.Close())
+
+		again := open(t, m, quiet)
+		defer again.Close()
+		if got, err := again.ReadFile("log"); string(got) != "first\nsecond\nthird\n" {
+			t.Errorf("three lines were synced, and nothing has removed any. The file has %q, %v", got, err)
+		}
+	})
+}
+
+func TestNoSyncedWriteGoesToAFileThatNeverWas(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk, m, f := onSlowDisk(t)
+		var log *files.File
+		var opened error
+		failSlowly(t, disk, m, f,
+			func(in *files.FS) error { return in.WriteFile("log", nil, 0o600) },
+			func() { log, opened = f.OpenFile("log", os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600) })
+		check(t, opened)
+		_, err := log.WriteString("mine\n")
+		check(t, err, log.Sync(), log.Close())
+		if got, err := f.ReadFile("log"); string(got) != "mine\n" {
+			t.Errorf("a line was written and synced. The file has %q, %v", got, err)
+		}
+	})
+}
+
+// A slow commit holds up nobody who uses other files, or only reads. Files that are opened meanwhile follow the transaction afterwards.
+func TestOthersGoOnDuringACommit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		register := new(heldSwap)
+		o := options(t, persisttest.NewFiles())
+		o.Register, o.NoFreshnessUnsafe = register, false
+		m, err := persist.Create(t.Context(), o)
+		check(t, err)
+		defer m.Close()
+		f := open(t, m, quiet)
+		defer f.Close()
+		check(t, f.WriteFile("log", []byte("first\nsecond\n"), 0o600))
+
+		var log *files.File
+		register.meanwhile = func() {
+			if got, err := f.ReadFile("log"); string(got) != "first\nsecond\n" {
+				t.Errorf("during the commit: %q, %v", got, err)
+			}
+			log, err = f.OpenFile("log", os.O_WRONLY|os.O_APPEND, 0)
+			check(t, err, f.WriteFile("other", []byte("mine"), 0o600))
+		}
+		read := make(chan []byte, 1)
+		check(t, m.Update(t.Context(), func(tx *persist.Tx) error {
+			// This partner hears of the outcome first: the Map shows the transaction then, and the file system does not know it yet.
+			_, err := tx.Join("early", func(*persist.Tx) (persist.Partner, error) {
+				return whenDone(func() {
+					go func() {
+						got, _ := f.ReadFile("log")
+						read <- got
+					}()
+					synctest.Wait()
+				}), nil
+			})
+			check(t, err)
+			in, err := f.In(tx)
+			check(t, err)
+			return in.Truncate("log", int64(len("first\n")))
+		}))
+		if got := <-read; string(got) != "first\n" {
+			t.Errorf("between the commit and its end: %q", got)
+		}
+		_, err = log.WriteString("third\n")
+		check(t, err, log.Close(), f.Close())
+		again := open(t, m, quiet)
+		defer again.Close()
+		for name, want := range map[string]string{"log": "first\nthird\n", "other": "mine"} {
+			if got, err := again.ReadFile(name); string(got) != want {
+				t.Errorf("%s has %q, %v", name, got, err)
+			}
+		}
+	})
+}
+
+type whenDone func()
+
+func (whenDone) Prepare() error { return nil }
+func (f whenDone) Done(error)   { f() }
