@@ -82,10 +82,12 @@ func (p *Publisher) Publish(ctx context.Context, nodes []Node) (*Published, erro
 		return nil, err
 	}
 	place, dir := &Place{name: p.Dir}, epochDir(heads[0].Epoch)
-	if newest, err := place.latest(ctx); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	named, err := place.latest(ctx)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
-	} else if newest > heads[0].Epoch { // servers of an old majority may live on
-		return nil, fmt.Errorf("%w of epoch %d, which is published: those that answer are of epoch %d, which has ended", ErrSilent, newest, heads[0].Epoch)
+	}
+	if named > heads[0].Epoch { // servers of an old majority may live on
+		return nil, fmt.Errorf("%w of epoch %d, which is published: those that answer are of epoch %d, which has ended", ErrSilent, named, heads[0].Epoch)
 	}
 	have, err := p.have(ctx, place, heads[0].Epoch)
 	if err != nil {
@@ -104,7 +106,8 @@ func (p *Publisher) Publish(ctx context.Context, nodes []Node) (*Published, erro
 		}
 	}
 	out := &Published{Epoch: newest.Epoch, Size: newest.N, Root: api.ID(newest.Hash), New: newest.N - have.N}
-	if out.New == 0 && (p.Witnesses == nil || p.Witnesses.Satisfied([]byte(newest.note.Note))) {
+	// A publisher may have ended between the head and the file latest. Watchers follow only that file.
+	if out.New == 0 && named == newest.Epoch && (p.Witnesses == nil || p.Witnesses.Satisfied([]byte(newest.note.Note))) {
 		return out, nil
 	}
 	if p.Witnesses != nil {

@@ -46,6 +46,8 @@ type Recovered struct {
 	From uint64 // the epoch before
 	Kept int64  // leaves of its log with which the new one begins
 	Lost int64  // leaves of it that are gone, of all that were published
+	// LostBetween counts further leaves that are gone: epochs between the two have published them, and the watcher has not seen those.
+	LostBetween int64
 }
 
 // Look reads the newest head and checks that its log goes on from what was seen last; the zero head: nothing was. An error that matches
@@ -74,18 +76,10 @@ func (w *Watcher) Look(ctx context.Context, seen api.LogHead) (*Sight, error) {
 	switch {
 	case last.Epoch == 0:
 	case last.Epoch < epoch:
-		before, old, err := w.open(ctx, last.Epoch) // it may have grown after the last look
-		if err == nil {
-			err = follows(old, before, last)
-		}
-		if err != nil {
+		if out.Recovered, err = w.recovered(ctx, last, epochLog{now, log}); err != nil {
 			return nil, err
 		}
-		kept, err := common(old, log, min(before.N, now.N))
-		if err != nil {
-			return nil, err
-		}
-		out.New, out.Recovered = now.N-min(kept, last.N), &Recovered{last.Epoch, kept, before.N - kept}
+		out.New = now.N - min(out.Recovered.Kept, last.N)
 	default:
 		if err := follows(log, now, last); err != nil {
 			return nil, err
@@ -93,6 +87,52 @@ func (w *Watcher) Look(ctx context.Context, seen api.LogHead) (*Sight, error) {
 		out.New = now.N - last.N
 	}
 	return out, nil
+}
+
+// epochLog is the published log of one epoch.
+type epochLog struct {
+	head
+	hashes tlog.HashReader
+}
+
+// recovered compares the log of a new epoch with all that were published since the last look.
+func (w *Watcher) recovered(ctx context.Context, last head, now epochLog) (*Recovered, error) {
+	before, old, err := w.open(ctx, last.Epoch) // it may have grown after the last look
+	if err == nil {
+		err = follows(old, before, last)
+	}
+	if err != nil {
+		return nil, err
+	}
+	kept, err := common(old, now.hashes, min(before.N, now.N))
+	if err != nil {
+		return nil, err
+	}
+	r := &Recovered{From: last.Epoch, Kept: kept, Lost: before.N - kept}
+	counted := []epochLog{now, {before, old}}
+	for epoch := last.Epoch + 1; epoch < now.Epoch && ctx.Err() == nil; epoch++ { // the cluster has signed both ends
+		between, hashes, err := w.open(ctx, epoch)
+		if errors.Is(err, fs.ErrNotExist) { // no publisher has seen that epoch
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+		var shared int64 // leaves that are kept, or counted as lost already
+		for _, other := range counted {
+			n, err := common(hashes, other.hashes, min(between.N, other.N))
+			if err != nil {
+				return nil, err
+			}
+			shared = max(shared, n)
+		}
+		r.LostBetween += between.N - shared
+		counted = append(counted, epochLog{between, hashes})
+	}
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	return r, nil
 }
 
 // follows refuses a head whose log does not go on from the one that was seen.

@@ -94,7 +94,11 @@ func (f *watchFlags) run(ctx context.Context, s *cli.Streams, log string) error 
 			}
 		}
 		if r := sight.Recovered; r != nil {
-			return fmt.Errorf("%w: epoch %d goes on from epoch %d without its newest %d releases, of %d", errRecovered, sight.Epoch, r.From, r.Lost, r.Kept+r.Lost)
+			err := fmt.Errorf("%w: epoch %d goes on from epoch %d without its newest %d releases, of %d", errRecovered, sight.Epoch, r.From, r.Lost, r.Kept+r.Lost)
+			if r.LostBetween > 0 {
+				err = fmt.Errorf("%w, and without %d releases of the epochs between them", err, r.LostBetween)
+			}
+			return err
 		}
 		return nil
 	})
