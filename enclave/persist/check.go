@@ -21,6 +21,11 @@ type Stats struct {
 	FileBytes  int64  `json:"file_bytes"` // on the disk; 0 in a Table
 	UsedBytes  int64  `json:"used_bytes"` // of them in use
 	Digest     string `json:"digest"`     // of this state, in hexadecimal: by it people can accept it as the newest
+
+	// Versions of the key; see KeyVersions. They are 0 for a store that was never rotated and was opened with Options.Key.
+	KeyVersion      uint64 `json:"key_version,omitempty"`       // the one that opens the store
+	FirstKeyVersion uint64 `json:"first_key_version,omitempty"` // the one that the store was made with
+	OlderPages      bool   `json:"older_pages,omitempty"`       // Map.Rekey has not finished
 }
 
 // Stats returns the size of the newest confirmed state.
@@ -33,6 +38,8 @@ func (m *Map) Stats() (Stats, error) {
 		Version: v.version, Registered: v.registered, Entries: int64(v.entries), Bytes: int64(v.bytes),
 		FileBytes: int64(v.room.end) * pageSize, UsedBytes: int64(v.room.used) * pageSize,
 		Digest: hex.EncodeToString(v.digest[:]),
+
+		KeyVersion: v.seal.version, FirstKeyVersion: v.seal.first, OlderPages: len(v.seal.older) > 0,
 	}, nil
 }
 
@@ -75,7 +82,7 @@ func (p *onFiles) checkUse(ctx context.Context, v *version, seen *space.Census) 
 
 func (p *onFiles) compare(ctx context.Context, v *version, seen *space.Census) (free, idle uint64, err error) {
 	seen.Add(space.Run{Pages: firstPages})
-	bitmap := tree.Open(p, p.cache, v.room.bitmap)
+	bitmap := tree.Open(filePages{p, v.seal}, p.cache, v.room.bitmap)
 	if _, err := bitmap.Walk(ctx, func(r *tree.Ref) bool { seen.Add(runOf(r)); return true }); err != nil {
 		return 0, 0, err
 	}
@@ -113,16 +120,8 @@ func (f *memory) Size() (int64, error)      { return int64(len(f.data)), nil }
 func (f *memory) Close() error              { return nil }
 
 // showV1 reads a store of the first format without changing it.
-func (m *Map) showV1(ctx context.Context, opts *Options, old *v1.State) error {
-	first, err := m.acceptV1(ctx, opts, old)
-	if err != nil {
-		return err
-	}
-	seal, err := freshSealer(opts.Key, opts.Name)
-	if err != nil {
-		return err
-	}
-	m.files = newOnFiles(opts, new(memory), seal)
+func (m *Map) showV1(ctx context.Context, opts *Options, first head, old *v1.State) error {
+	m.files = newOnFiles(opts, new(memory), first.seal)
 	v, err := m.files.found(measure(first, old), fill(ctx, old))
 	if err != nil {
 		return err

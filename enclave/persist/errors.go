@@ -27,6 +27,8 @@ var (
 	ErrRemoved = errors.New("persist: the register was removed; its name cannot be used again")
 	// ErrWrongKey: the store was made under another key.
 	ErrWrongKey = v1.ErrWrongKey
+	// ErrRetired comes with ErrWrongKey if the store may be under a version of its key that [KeyVersions] no longer gives.
+	ErrRetired = errors.New("the version of its key is retired")
 	// ErrLocked: another Map on this machine has the store open.
 	ErrLocked = errors.New("persist: the store is open elsewhere on this machine")
 	// ErrConflict: another writer advanced the register, and the Map must be opened again. Unless the error is ErrFailed as well,

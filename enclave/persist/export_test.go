@@ -31,3 +31,19 @@ func Whole(ctx context.Context, m *Map) error {
 	}
 	return nil
 }
+
+// Forge commits a change whose head claims to follow a state that the register holds, and closes the store.
+func Forge(ctx context.Context, m *Map, registered uint64, prev [32]byte, key, value string) error {
+	defer m.Close()
+	tx, err := m.Begin(ctx)
+	if err != nil {
+		return err
+	}
+	defer tx.Rollback()
+	if err := tx.Put([]byte(key), []byte(value)); err != nil {
+		return err
+	}
+	next := tx.base.next(false)
+	next.registered, next.prev = registered, prev
+	return m.commit(ctx, tx.base, next, tx.tree)
+}

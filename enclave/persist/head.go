@@ -19,6 +19,7 @@ type head struct {
 	bytes      uint64 // accounted
 	receipt    []byte // the register's, of an earlier version
 	room       room   // in files only
+	seal       *sealer
 }
 
 // room says how a version uses its file.
@@ -65,10 +66,11 @@ func (h *head) encode() []byte {
 
 const fixedHead = 8 + 32 + 2*tree.RefSize + 4*8 + 1
 
+var errHeadFormat = fmt.Errorf("%w: a head of another format", ErrCorrupt)
+
 func (h *head) decode(b []byte) error {
-	malformed := fmt.Errorf("%w: a head of another format", ErrCorrupt)
 	if len(b) < fixedHead {
-		return malformed
+		return errHeadFormat
 	}
 	h.registered = binary.BigEndian.Uint64(b)
 	copy(h.prev[:], b[8:])
@@ -83,22 +85,22 @@ func (h *head) decode(b []byte) error {
 	b = b[tree.RefSize+1:]
 	for _, list := range []*[]byte{&h.receipt, &h.room.changes, &h.room.fresh} {
 		if len(b) < 2 || int(binary.BigEndian.Uint16(b)) > len(b)-2 {
-			return malformed
+			return errHeadFormat
 		}
 		n := 2 + int(binary.BigEndian.Uint16(b))
 		*list, b = b[2:n:n], b[n:]
 	}
 	for _, c := range b {
 		if c != 0 {
-			return malformed
+			return errHeadFormat
 		}
 	}
 	return nil
 }
 
-// sealHead returns the version that a head makes, and its bytes, which take a multiple of unit.
-func (s *sealer) sealHead(h *head, unit int) (*version, []byte, error) {
-	raw, err := s.sealed(headLabel, h.version, h.encode(), unit)
+// sealed returns the version that a head makes, and its bytes, which take a multiple of unit.
+func (h *head) sealed(unit int) (*version, []byte, error) {
+	raw, err := h.seal.sealed(headLabel, h.version, append(h.seal.appendKeys(nil), h.encode()...), unit)
 	return &version{head: *h, digest: digestOf(raw)}, raw, err
 }
 
@@ -109,13 +111,18 @@ func (s *sealer) openHead(raw []byte) (*version, error) {
 	if err != nil {
 		return nil, err
 	}
-	v := &version{head: head{version: n}, digest: digestOf(raw)}
+	if label, labelled := labelOf(raw); labelled {
+		if s, plain, err = s.readKeys(label, plain); err != nil {
+			return nil, err
+		}
+	}
+	v := &version{head: head{version: n, seal: s}, digest: digestOf(raw)}
 	return v, v.decode(plain)
 }
 
 // next is the head that follows v, as far as it is known before its pages are written.
 func (v *version) next(registered bool) head {
-	h := head{version: v.version + 1, prev: v.digest, entries: v.entries, bytes: v.bytes}
+	h := head{version: v.version + 1, prev: v.digest, entries: v.entries, bytes: v.bytes, seal: v.seal}
 	if registered {
 		h.registered = v.registered + 1
 	}

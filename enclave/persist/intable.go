@@ -18,7 +18,7 @@ import (
 type inTable struct {
 	table    Table
 	name     string
-	seal     *sealer
+	keys     *storeKeys
 	cache    *tree.Cache
 	register Register
 	readOnly bool
@@ -71,7 +71,7 @@ func (p *inTable) pause(ctx context.Context, try int) error {
 // rowsOf are the pages of one version.
 type rowsOf struct {
 	*inTable
-	version uint64
+	of *version
 }
 
 // Read implements tree.Pages.
@@ -89,7 +89,7 @@ func (p rowsOf) Read(ctx context.Context, r *tree.Ref) ([]byte, error) {
 	if len(page) > MaxPage {
 		return nil, fmt.Errorf("%w: a page of %d bytes", ErrCorrupt, len(page))
 	}
-	return p.seal.openPage(r, append(make([]byte, 0, len(page)+tagSize), page...))
+	return p.of.seal.openPage(r, append(make([]byte, 0, len(page)+tagSize), page...))
 }
 
 // page returns nil if the table does not have it.
@@ -112,7 +112,7 @@ func (p rowsOf) missing(ctx context.Context, id PageID) ([]byte, error) {
 		return nil, fmt.Errorf("persist: reading: %w", err)
 	}
 	shown := h.Sealed
-	if h.Version <= p.version && p.mayBeReplaced() {
+	if h.Version <= p.of.version && p.mayBeReplaced() {
 		if h, err = p.ofPrimary(ctx); err != nil {
 			return nil, err
 		}
@@ -121,12 +121,12 @@ func (p rowsOf) missing(ctx context.Context, id PageID) ([]byte, error) {
 		}
 	}
 	switch {
-	case h.Version > p.version, h.Version == p.version && string(shown) != string(h.Sealed): // in the second case, the replaced primary may have answered again
+	case h.Version > p.of.version, h.Version == p.of.version && string(shown) != string(h.Sealed): // in the second case, the replaced primary may have answered again
 		return nil, ErrGone
-	case h.Version == p.version:
+	case h.Version == p.of.version:
 		return nil, fmt.Errorf("%w: a page of its newest version is missing", ErrCorrupt)
 	}
-	v, err := p.parse(h)
+	v, err := p.parse(ctx, h)
 	if err != nil {
 		return nil, err
 	}
@@ -154,14 +154,14 @@ func (w *rowWriter) Write(content []byte) (tree.Ref, error) {
 }
 
 // parse opens a row's head, which begins with the store's header.
-func (p *inTable) parse(h Head) (*version, error) {
+func (p *inTable) parse(ctx context.Context, h Head) (*version, error) {
 	if len(h.Sealed) < headerSize || len(h.Sealed) > MaxHead {
 		return nil, fmt.Errorf("%w: a head of %d bytes", ErrCorrupt, len(h.Sealed))
 	}
-	if string(h.Sealed[:headerSize]) != string(p.seal.header()) {
+	if string(h.Sealed[:headerSize]) != string(p.keys.header) {
 		return nil, fmt.Errorf("%w: another store has taken its place", ErrRolledBack)
 	}
-	v, err := p.seal.openHead(h.Sealed[headerSize:])
+	v, err := p.keys.openHead(ctx, h.Sealed[headerSize:])
 	if err != nil {
 		return nil, err
 	}
@@ -175,11 +175,11 @@ func (p *inTable) write(ctx context.Context, next *head, rows []Page, unused []P
 	if time.Since(time.Unix(0, p.full.Load())) < fullPause {
 		return nil, ErrNoRoom // what was never sent has not happened, whoever keeps the table
 	}
-	v, raw, err := p.seal.sealHead(next, unit)
+	v, raw, err := next.sealed(unit)
 	if err != nil {
 		return nil, err
 	}
-	raw = append(p.seal.header(), raw...)
+	raw = slices.Concat(p.keys.header, raw)
 	err = p.take(ctx, v, &Commit{Head: Head{next.version, raw}, Pages: rows, Unused: unused}, along)
 	if err == nil || errors.Is(err, ErrConflict) {
 		return v, err
@@ -224,12 +224,12 @@ func (p *inTable) lasting(ctx context.Context, version uint64) (Head, error) {
 }
 
 func (m *Map) createInTable(ctx context.Context, opts *Options) error {
-	seal, err := freshSealer(opts.Key, opts.Name)
+	seal, err := opts.freshSealer(ctx)
 	if err != nil {
 		return err
 	}
-	p := &inTable{table: opts.Table, name: opts.Name, seal: seal, cache: m.cache, register: m.register}
-	first := head{version: 1}
+	p := &inTable{table: opts.Table, name: opts.Name, keys: keysOf(seal, opts.Keys), cache: m.cache, register: m.register}
+	first := head{version: 1, seal: seal}
 	if m.register != nil {
 		first.registered = 1
 	}
@@ -248,7 +248,7 @@ func (m *Map) createInTable(ctx context.Context, opts *Options) error {
 	} else if err != nil {
 		return fmt.Errorf("persist: the store was made but not confirmed: %w", err)
 	}
-	m.table = p
+	m.table, m.keys = p, p.keys
 	m.publish(v)
 	return nil
 }
@@ -267,14 +267,17 @@ func (m *Map) openInTable(ctx context.Context, opts *Options) error {
 	if h.Version == 0 {
 		return ErrNotFound
 	}
-	if p.seal, err = readHeader(h.Sealed, opts.Key, opts.Name); err != nil {
+	if p.keys, err = readHeader(h.Sealed, opts); err != nil {
+		return err
+	}
+	if _, err := p.parse(ctx, h); errors.Is(err, ErrWrongKey) || isKeyFailure(err) { // whatever the register says
 		return err
 	}
 	v, err := p.newest(ctx, new(version), wanted{least: 1, adopt: opts.AdoptRegister})
 	if err != nil {
 		return err
 	}
-	m.table = p
+	m.table, m.keys = p, p.keys
 	m.publish(v)
 	return nil
 }
@@ -345,7 +348,7 @@ func (p *inTable) held(ctx context.Context, number, n uint64, digest [32]byte) *
 	if err != nil {
 		return nil
 	}
-	v, err := p.parse(h)
+	v, err := p.parse(ctx, h)
 	if err != nil || v.version != number || v.against(n, digest) != newest {
 		return nil
 	}
@@ -389,13 +392,16 @@ func (p *inTable) judge(ctx context.Context, v *version, n uint64, digest [32]by
 	case newest:
 		return true, nil
 	case pending:
+		if err := p.checkFollows(ctx, v, n); err != nil {
+			return false, err
+		}
 		if p.readOnly {
 			return true, nil
 		}
 		// Its host has not confirmed it, maybe because the table has not either. A register that is ahead of the table would refuse the store.
 		if h, err := p.lasting(ctx, v.version); err != nil {
 			return false, fmt.Errorf("persist: reading: %w", err)
-		} else if same, err := p.parse(h); err != nil || same.digest != v.digest {
+		} else if same, err := p.parse(ctx, h); err != nil || same.digest != v.digest {
 			return false, nil
 		}
 		err := confirm(ctx, p.register, v.registered, v.digest)
@@ -420,6 +426,22 @@ func (p *inTable) judge(ctx context.Context, v *version, n uint64, digest [32]by
 	return false, p.rolledBack(v, n)
 }
 
+// checkFollows refuses an unconfirmed version that the holder of an old key may have made up.
+func (p *inTable) checkFollows(ctx context.Context, v *version, n uint64) error {
+	var before Head
+	if p.keys.versions != nil && v.version > 1 {
+		var err error
+		if before, err = p.table.Head(ctx, p.name, v.version-1); err != nil {
+			return fmt.Errorf("persist: reading: %w", err)
+		}
+	}
+	ok, err := p.keys.mayFollow(ctx, v, before.Sealed[min(headerSize, len(before.Sealed)):])
+	if err == nil && !ok {
+		err = p.rolledBack(v, n)
+	}
+	return err
+}
+
 // slow is how long a transaction lasts before it looks whether it is too late, ahead of writing.
 const slow = time.Second
 
@@ -440,7 +462,7 @@ func (p *inTable) late(ctx context.Context, tx *Tx) error {
 
 // commit makes the changes of t the version next after v.
 func (p *inTable) commit(ctx context.Context, v *version, next head, t *tree.Tree, along []StoreCommit) (*version, error) {
-	w := &rowWriter{seal: p.seal}
+	w := &rowWriter{seal: next.seal}
 	var err error
 	if next.root, err = t.Flush(w); err != nil {
 		return nil, err
@@ -526,7 +548,7 @@ func (p *inTable) includes(ctx context.Context, now, v *version) (bool, error) {
 		if err != nil {
 			return false, fmt.Errorf("%w: %w", ErrOutcome, err)
 		}
-		before, err := p.parse(h)
+		before, err := p.parse(ctx, h)
 		if err != nil || before.digest != at.prev {
 			return false, fmt.Errorf("%w: version %d is not kept", ErrOutcome, at.version-1)
 		}

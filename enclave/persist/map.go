@@ -25,6 +25,7 @@ type Map struct {
 	group    *Group   // may be nil
 	files    *onFiles // one of the two
 	table    *inTable
+	keys     *storeKeys
 
 	looks   gather.Group[bool, struct{}] // see refresh
 	commits atomic.Uint64
@@ -270,7 +271,7 @@ func (m *Map) publish(v *version) (oldest uint64) {
 // at returns the contents of a version.
 func (m *Map) at(v *version) *tree.Tree {
 	if m.files != nil {
-		return tree.Open(m.files, m.cache, v.root)
+		return tree.Open(filePages{m.files, v.seal}, m.cache, v.root)
 	}
-	return tree.Open(rowsOf{m.table, v.version}, m.cache, v.root)
+	return tree.Open(rowsOf{m.table, v}, m.cache, v.root)
 }

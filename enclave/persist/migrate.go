@@ -7,6 +7,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/persist/internal/tree"
 	"github.com/claviger/claviger/enclave/persist/internal/v1"
+	"github.com/claviger/claviger/enclave/secret"
 )
 
 // openV1 opens a store in the format of the first release and moves it into the present one. The new file replaces the first one in
@@ -32,16 +33,23 @@ func (m *Map) openV1(ctx context.Context, opts *Options, files [2]File) error {
 			in[i] = f
 		}
 	}
-	old, err := v1.Read(in, opts.Key, opts.Name)
+	var old *v1.State
+	var seal *sealer
+	err = opts.tryKeys(ctx, func(key secret.Key, version uint64) (err error) {
+		if old, err = v1.Read(in, key, opts.Name); err == nil {
+			seal, err = freshSealer(key, version, opts.Name)
+		}
+		return err
+	})
 	if err != nil {
 		return err
-	}
-	if opts.ReadOnly {
-		return m.showV1(ctx, opts, old)
 	}
 	first, err := m.acceptV1(ctx, opts, old)
 	if err != nil {
 		return err
+	}
+	if first.seal = seal; opts.ReadOnly {
+		return m.showV1(ctx, opts, first, old)
 	}
 	v, err := m.found(opts, measure(first, old), fill(ctx, old))
 	if err != nil {

@@ -1,6 +1,7 @@
 package persist
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,7 +14,8 @@ import (
 const copyStep = 4 << 20
 
 // MoveTo moves a store from files into a Table, where it goes on under the same name, key and register. Reading goes on meanwhile, and
-// writers wait. Afterwards the Map is ErrFailed: close it, and open the store in the Table. The files are an old copy then.
+// writers wait. Afterwards the Map is ErrFailed: close it, and open the store in the Table. The files are an old copy then. A store with
+// Options.Keys gets the newest version, and needs no key here.
 //
 // The register decides in one step where the store is. After an error open the one in the files: if that is ErrRolledBack, the store has
 // moved. What a failed attempt has left in the Table is ErrExists; Remove it there, if the store in the files opens.
@@ -26,12 +28,15 @@ func (m *Map) MoveTo(ctx context.Context, key secret.Key, to Table) error {
 		return err
 	}
 	defer tx.Rollback()
-	seal, err := freshSealer(key, m.name)
+	seal, err := (&Options{Name: m.name, Key: key, Keys: m.keys.versions}).freshSealer(ctx)
 	if err != nil {
 		return err
 	}
-	p := &inTable{table: to, name: m.name, seal: seal, cache: m.cache, register: m.register}
-	first := head{version: 1}
+	seal.version = cmp.Or(seal.version, tx.base.seal.version)
+	seal.first = tx.base.seal.first
+	seal.labelled = seal.first != seal.version
+	p := &inTable{table: to, name: m.name, keys: keysOf(seal, m.keys.versions), cache: m.cache, register: m.register}
+	first := head{version: 1, seal: seal}
 	v, err := p.write(ctx, &first, nil, nil)
 	if errors.Is(err, ErrConflict) {
 		return ErrExists
@@ -51,9 +56,9 @@ func (m *Map) MoveTo(ctx context.Context, key secret.Key, to Table) error {
 
 // copy writes all that tx reads behind v. Only the last version follows that of tx: nobody takes an earlier one for a store.
 func (p *inTable) copy(ctx context.Context, v *version, tx *Tx) (*version, error) {
-	t, size := tree.Open(rowsOf{p, v.version}, p.cache, v.root), 0
+	t, size := tree.Open(rowsOf{p, v}, p.cache, v.root), 0
 	step := func(next head) (err error) {
-		w := &rowWriter{seal: p.seal}
+		w := &rowWriter{seal: next.seal}
 		if next.root, err = t.Flush(w); err != nil {
 			return err
 		}
@@ -64,7 +69,7 @@ func (p *inTable) copy(ctx context.Context, v *version, tx *Tx) (*version, error
 		if v, err = p.write(ctx, &next, w.rows, unused); err != nil {
 			return err
 		}
-		t, size = tree.Open(rowsOf{p, v.version}, p.cache, v.root), 0
+		t, size = tree.Open(rowsOf{p, v}, p.cache, v.root), 0
 		return nil
 	}
 	for key, value := range tx.Scan(nil, nil) {
@@ -82,7 +87,7 @@ func (p *inTable) copy(ctx context.Context, v *version, tx *Tx) (*version, error
 		return nil, tx.err
 	}
 	last := tx.base.next(true)
-	last.version, last.receipt = v.version+1, receiptOf(p.register)
+	last.version, last.receipt, last.seal = v.version+1, receiptOf(p.register), v.seal
 	err := step(last)
 	return v, err
 }

@@ -1,6 +1,7 @@
 package persist
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -37,11 +38,11 @@ type onFiles struct {
 	many  bool
 	ended atomic.Bool
 
-	seal     *sealer
 	cache    *tree.Cache
 	register Register
 
 	// The writer's own.
+	seal   *sealer
 	space  *space.Space
 	bitmap *tree.Tree // base of space
 	base   tree.Ref   // its root
@@ -75,8 +76,19 @@ func (p *onFiles) exclusively() func() {
 	return p.once.Unlock
 }
 
+// Read implements tree.Pages for the writer.
+func (p *onFiles) Read(ctx context.Context, r *tree.Ref) ([]byte, error) {
+	return filePages{p, p.seal}.Read(ctx, r)
+}
+
+// filePages are the pages of one version.
+type filePages struct {
+	*onFiles
+	seal *sealer
+}
+
 // Read implements tree.Pages.
-func (p *onFiles) Read(_ context.Context, r *tree.Ref) ([]byte, error) {
+func (p filePages) Read(_ context.Context, r *tree.Ref) ([]byte, error) {
 	size := int(r.Pages) * pageSize
 	if size > MaxPage {
 		return nil, fmt.Errorf("%w: a page of %d bytes", ErrCorrupt, size)
@@ -126,6 +138,7 @@ func (p *onFiles) sync() error {
 
 // at makes p ready to write what follows v.
 func (p *onFiles) at(v *version) (err error) {
+	p.seal = cmp.Or(v.seal, p.seal) // a new file has no version yet
 	p.bitmap, p.base, p.moved = tree.Open(p, p.cache, v.room.bitmap), v.room.bitmap, false
 	p.space, err = space.New(func(chunk uint64) ([]byte, error) { return chunksOf(p.bitmap)(chunk) }, v.room.end, v.room.changes)
 	return err
@@ -265,6 +278,8 @@ func (p *onFiles) conflict(ctx context.Context, v *version) error {
 
 // writePages writes all of a version but its head.
 func (p *onFiles) writePages(ctx context.Context, v *version, next head, t *tree.Tree) (raw []byte, made *version, err error) {
+	next.seal = cmp.Or(next.seal, p.seal)
+	p.seal = next.seal
 	w := &pageWriter{p: p, buf: p.buf[:0]}
 	p.moveSome(ctx, v, t)
 	if next.root, err = t.Flush(w); err != nil {
@@ -309,7 +324,7 @@ func (p *onFiles) writePages(ctx context.Context, v *version, next head, t *tree
 			return nil, nil, err
 		}
 	}
-	made, raw, err = p.seal.sealHead(&next, pageSize)
+	made, raw, err = next.sealed(pageSize)
 	return raw, made, err
 }
 
@@ -421,7 +436,11 @@ func (p *onFiles) moveSome(ctx context.Context, v *version, t *tree.Tree) {
 
 func (p *onFiles) move(ctx context.Context, v *version, t *tree.Tree, from []byte, budget int) (next []byte, err error) {
 	limit := v.room.used + v.room.used/8 + slackPages/8
-	away := func(r *tree.Ref) bool { return r.At+uint64(r.Pages) > limit }
+	return p.rewrite(ctx, t, from, budget, func(r *tree.Ref) bool { return r.At+uint64(r.Pages) > limit })
+}
+
+// rewrite is tree.Move. The bitmap's turn comes after the last key.
+func (p *onFiles) rewrite(ctx context.Context, t *tree.Tree, from []byte, budget int, away func(*tree.Ref) bool) (next []byte, err error) {
 	if next, err = t.Move(ctx, from, budget, away); next != nil {
 		return next, err
 	}
@@ -444,18 +463,18 @@ const (
 
 // leaveNote may fail, and the note may be lost: it only helps.
 func (p *onFiles) leaveNote(v *version) {
-	raw, err := p.seal.sealed(noteLabel, v.version, append(v.digest[:], framing.Fields("", receiptOf(p.register))...), pageSize)
+	raw, err := v.seal.sealed(noteLabel, v.version, append(v.digest[:], framing.Fields("", receiptOf(p.register))...), pageSize)
 	if err == nil {
 		_ = p.writeAt(raw, notePage)
 	}
 }
 
-func (p *onFiles) readNote() (n note) {
+func (p *onFiles) readNote(seal *sealer) (n note) {
 	raw := make([]byte, pageSize)
 	if p.readAt(raw, notePage) != nil {
 		return note{}
 	}
-	version, plain, err := p.seal.unsealed(noteLabel, raw)
+	version, plain, err := seal.unsealed(noteLabel, raw)
 	const head = 32 + 4 + 4 // digest, empty label, size
 	if err != nil || len(plain) < head {
 		return note{}

@@ -1,9 +1,12 @@
 package persist
 
 import (
+	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/claviger/claviger/enclave/persist/internal/space"
 	"github.com/claviger/claviger/enclave/persist/internal/tree"
@@ -30,6 +33,9 @@ func (m *Map) createFile(ctx context.Context, opts *Options) error {
 	if m.register != nil {
 		first.registered = 1
 	}
+	if first.seal, err = opts.freshSealer(ctx); err != nil {
+		return err
+	}
 	v, err := m.found(opts, first, func(*tree.Tree) error { return nil })
 	if err != nil {
 		return err
@@ -46,15 +52,11 @@ const fresh = ".new"
 
 // found writes a whole new file with what fill puts into it.
 func (m *Map) found(opts *Options, first head, fill func(*tree.Tree) error) (*version, error) {
-	seal, err := freshSealer(opts.Key, opts.Name)
-	if err != nil {
-		return nil, err
-	}
 	f, err := opts.Files.Create(opts.Name + fresh)
 	if err != nil {
 		return nil, fmt.Errorf("persist: creating: %w", err)
 	}
-	m.files = newOnFiles(opts, f, seal)
+	m.files, m.keys = newOnFiles(opts, f, first.seal), keysOf(first.seal, opts.Keys)
 	v, err := m.files.found(first, fill)
 	if err != nil {
 		_ = f.Truncate(0) // the disk may be full
@@ -78,7 +80,7 @@ func (p *onFiles) found(first head, fill func(*tree.Tree) error) (*version, erro
 	if _, err := p.space.Take(firstPages); err != nil {
 		return nil, err
 	}
-	if err := p.writeAt(append(p.seal.header(), make([]byte, firstPages*pageSize-headerSize)...), 0); err != nil {
+	if err := p.writeAt(append(p.seal.header, make([]byte, firstPages*pageSize-headerSize)...), 0); err != nil {
 		return nil, err
 	}
 	t := tree.Open(p, p.cache, tree.Ref{})
@@ -125,22 +127,22 @@ func (m *Map) openFile(ctx context.Context, opts *Options) error {
 }
 
 func (m *Map) openPages(ctx context.Context, opts *Options, f File, header []byte) error {
-	seal, err := readHeader(header, opts.Key, opts.Name)
+	keys, err := readHeader(header, opts)
 	if err != nil {
 		return err
 	}
-	m.files = newOnFiles(opts, f, seal)
+	m.files, m.keys = newOnFiles(opts, f, nil), keys
 	size, err := f.Size()
 	if err != nil {
 		return err
 	}
 	m.files.size = uint64(size) / pageSize
 	m.files.solid = m.files.size
-	closed := m.files.readNote()
-	v, lost, err := m.files.newest(ctx)
+	v, lost, err := m.files.newest(ctx, keys)
 	if err != nil {
 		return err
 	}
+	closed := m.files.readNote(cmp.Or(lost, v).seal)
 	if closed.version > v.version {
 		return fmt.Errorf("%w: its newest version does not authenticate", ErrCorrupt)
 	}
@@ -152,37 +154,51 @@ func (m *Map) openPages(ctx context.Context, opts *Options, f File, header []byt
 }
 
 // newest returns the newest whole version of a file. A later one that a crash cut short is lost: nobody was told of it.
-func (p *onFiles) newest(ctx context.Context) (v, lost *version, err error) {
-	var heads []*version
-	for page := uint64(1); page <= 2; page++ {
-		raw := make([]byte, pageSize)
-		if err := p.readAt(raw, page); err != nil {
-			if errors.Is(err, ErrCorrupt) { // cut
-				continue
+func (p *onFiles) newest(ctx context.Context, keys *storeKeys) (v, lost *version, err error) {
+	heads, err := p.sealedHeads()
+	if err != nil {
+		return nil, nil, err
+	}
+	var refused error
+	for _, raw := range heads { // the key of the older one is asked for only if it is needed: it may be retired
+		h, err := keys.openHead(ctx, raw)
+		if err == nil {
+			if err = p.whole(ctx, h); err == nil {
+				return h, lost, nil
 			}
-			return nil, nil, err
+			lost = cmp.Or(lost, h)
 		}
-		h, err := p.seal.openHead(raw)
-		if err != nil || 1+h.version%2 != page {
-			continue
-		}
-		heads = append(heads, h)
-	}
-	if len(heads) == 2 && heads[0].version < heads[1].version {
-		heads[0], heads[1] = heads[1], heads[0]
-	}
-	for i, h := range heads {
-		err := p.whole(ctx, h)
+		_, labelled := labelOf(raw)
 		switch {
-		case err == nil:
-			return h, lost, nil
+		case errors.Is(err, ErrWrongKey) && !labelled: // a torn head has no label either
+			refused = err
 		case !errors.Is(err, ErrCorrupt):
 			return nil, nil, err
-		case i == 0:
-			lost = h
+		case refused == nil:
+			refused = fmt.Errorf("no version of it is whole: %w", err)
 		}
 	}
-	return nil, nil, fmt.Errorf("%w: no version of it is whole", ErrCorrupt)
+	return nil, nil, cmp.Or(refused, fmt.Errorf("%w: no version of it is whole", ErrCorrupt))
+}
+
+// sealedHeads reads what looks like heads, the one that claims to be newer first.
+func (p *onFiles) sealedHeads() (heads [][]byte, err error) {
+	claims := func(raw []byte) uint64 {
+		_, rest := splitLabel(raw)
+		return binary.BigEndian.Uint64(rest)
+	}
+	for page := uint64(1); page <= 2; page++ {
+		raw := make([]byte, pageSize)
+		switch err := p.readAt(raw, page); {
+		case errors.Is(err, ErrCorrupt): // cut
+		case err != nil:
+			return nil, err
+		case claims(raw) > 0 && 1+claims(raw)%2 == page:
+			heads = append(heads, raw)
+		}
+	}
+	slices.SortFunc(heads, func(a, b []byte) int { return cmp.Compare(claims(b), claims(a)) })
+	return heads, nil
 }
 
 // whole finds out whether all pages of a version reached the disk before a crash. Those of earlier versions did.
@@ -203,7 +219,7 @@ func (p *onFiles) whole(ctx context.Context, v *version) error {
 		return false
 	}
 	for _, root := range []tree.Ref{v.root, v.room.bitmap} {
-		if _, err := tree.Open(p, p.cache, root).Walk(ctx, fresh); err != nil {
+		if _, err := tree.Open(filePages{p, v.seal}, p.cache, root).Walk(ctx, fresh); err != nil {
 			if errors.Is(err, tree.ErrNode) {
 				err = fmt.Errorf("%w: %w", ErrCorrupt, err)
 			}
@@ -269,7 +285,17 @@ func (m *Map) freshness(ctx context.Context, v, lost *version, closed *note) (f 
 	if lost != nil && lost.against(n, digest) == newest { // no crash: it was confirmed, and so it was whole
 		return stale, n, fmt.Errorf("%w: pages of its newest version do not authenticate", ErrCorrupt)
 	}
-	return v.against(n, digest), n, nil
+	if f = v.against(n, digest); f != pending {
+		return f, n, nil
+	}
+	before := make([]byte, pageSize)
+	if err := m.files.readAt(before, 1+(v.version+1)%2); err != nil && !errors.Is(err, ErrCorrupt) {
+		return stale, n, err
+	}
+	if ok, err := m.keys.mayFollow(ctx, v, before); !ok {
+		return stale, n, err
+	}
+	return pending, n, nil
 }
 
 func openFiles(opts *Options) (both [2]File, err error) {

@@ -19,6 +19,8 @@ type Options struct {
 	// Key is the store's key, at least 32 bytes, uniformly random. The Map
 	// derives what it needs and does not keep it.
 	Key secret.Key
+	// Keys is set instead of Key for a store whose key can be rotated. The Map keeps it.
+	Keys KeyVersions
 	// Register is the store's freshness. Each store needs its own.
 	Register Register
 	// NoFreshnessUnsafe must be set when Register is nil. It accepts that the
@@ -56,7 +58,10 @@ func (o *Options) check() error {
 	if err := checkName(o.Name); err != nil {
 		return err
 	}
-	if o.Key.Len() < 32 {
+	if o.Keys != nil && !o.Key.IsZero() {
+		return fmt.Errorf("%w: set Key or Keys, not both", ErrOptions)
+	}
+	if o.Keys == nil && o.Key.Len() < 32 {
 		return fmt.Errorf("%w: Key needs at least 32 bytes", ErrOptions)
 	}
 	if (o.Register == nil) != o.NoFreshnessUnsafe {

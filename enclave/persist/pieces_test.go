@@ -46,7 +46,7 @@ func TestFileInPieces(t *testing.T) {
 		if err := o.check(); err != nil {
 			t.Fatal(err)
 		}
-		seal, err := freshSealer(key, "store")
+		seal, err := freshSealer(key, 0, "store")
 		if err != nil {
 			t.Fatal(err)
 		}

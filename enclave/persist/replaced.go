@@ -37,14 +37,14 @@ func (p *inTable) newestHead(ctx context.Context, known *version, n uint64, dige
 	if err != nil {
 		return nil, fmt.Errorf("persist: reading: %w", err)
 	}
-	v, err := p.parse(h)
+	v, err := p.parse(ctx, h)
 	if !p.mayBeReplaced() || err == nil && v.follows(known) && (p.register == nil || new(*v).against(n, digest) != stale) {
 		return v, err
 	}
 	if h, err = p.ofPrimary(ctx); err != nil {
 		return nil, err
 	}
-	return p.parse(h)
+	return p.parse(ctx, h)
 }
 
 // follows reports whether v may be known or a later version.

@@ -8,6 +8,7 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"fmt"
+	"slices"
 
 	"golang.org/x/crypto/chacha20poly1305"
 
@@ -16,14 +17,37 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// sealer seals and opens the pages and heads of one store. Its keys are derived from the caller's key and the random id of the
-// store, so nothing of two stores opens under each other even when the caller uses one key for both.
+// sealer seals and opens the pages and heads of one version of a store. Its keys are derived from the caller's key and the random id of the
+// store, so nothing of two stores opens under each other even when the caller uses one key for both. A sealer never changes.
 type sealer struct {
-	name    string
-	storeID [32]byte
-	keyID   [16]byte // tells a wrong key from damage
-	mac     []byte
-	aead    cipher.AEAD
+	name       string
+	storeID    [32]byte
+	header     []byte // the store's, which its first key has made
+	madeHeader bool   // this is that key
+
+	keyID   keyID
+	version uint64 // of the caller's key; 0 if the caller does not count
+	pageKey
+
+	// A store whose key was rotated has labelled heads, with these.
+	labelled bool
+	first    uint64    // the version that the store began with
+	era      uint8     // marks the pages under this key
+	older    []pageKey // of the eras before, the last one first, while pages of them are left
+}
+
+// keyID tells a wrong key from damage.
+type keyID [16]byte
+
+// pageKey seals pages and heads.
+type pageKey struct {
+	raw  []byte
+	aead cipher.AEAD
+}
+
+func newPageKey(raw []byte) (pageKey, error) {
+	aead, err := chacha20poly1305.NewX(raw)
+	return pageKey{raw, aead}, err
 }
 
 // magic begins a store's header. That of the first format ends with another digit.
@@ -32,10 +56,13 @@ const magic = "CLVPRST2"
 const (
 	headerSize = len(magic) + 32 + 16 + 32 // magic, store id, key id, tag
 	tagSize    = 16
+
+	maxOlderKeys = 7
 )
 
-func newSealer(key secret.Key, name string, storeID [32]byte) (*sealer, error) {
-	s := &sealer{name: name, storeID: storeID}
+// newSealer returns the sealer of a store that begins with this key.
+func newSealer(key secret.Key, version uint64, name string, storeID [32]byte) (*sealer, error) {
+	s := &sealer{name: name, storeID: storeID, madeHeader: true, version: version, first: version}
 	derive := func(label string, size int) ([]byte, error) {
 		k, err := key.Derive(label+"/"+hex.EncodeToString(storeID[:]), size)
 		if err != nil {
@@ -48,53 +75,50 @@ func newSealer(key secret.Key, name string, storeID [32]byte) (*sealer, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer clear(data)
 	id, err := derive("claviger/persist/key-id/v2", len(s.keyID))
 	if err != nil {
 		return nil, err
 	}
-	copy(s.keyID[:], id)
-	if s.mac, err = derive("claviger/persist/header/v2", sha256.Size); err != nil {
+	s.keyID = keyID(id)
+	mac, err := derive("claviger/persist/header/v2", sha256.Size)
+	if err != nil {
 		return nil, err
 	}
-	s.aead, err = chacha20poly1305.NewX(data)
+	defer clear(mac)
+	s.header = slices.Concat([]byte(magic), s.storeID[:], s.keyID[:])
+	m := hmac.New(sha256.New, mac)
+	m.Write(framing.Fields("claviger/persist/header/v2", []byte(s.name), s.header))
+	s.header = slices.Clip(m.Sum(s.header))
+	s.pageKey, err = newPageKey(data)
 	return s, err
 }
 
 // freshSealer is that of a new store.
-func freshSealer(key secret.Key, name string) (*sealer, error) {
+func freshSealer(key secret.Key, version uint64, name string) (*sealer, error) {
 	var id [32]byte
 	if _, err := rand.Read(id[:]); err != nil {
 		return nil, err
 	}
-	return newSealer(key, name, id)
+	return newSealer(key, version, name, id)
 }
 
-// header returns what a store begins with.
-func (s *sealer) header() []byte {
-	b := append(append([]byte(magic), s.storeID[:]...), s.keyID[:]...)
-	m := hmac.New(sha256.New, s.mac)
-	m.Write(framing.Fields("claviger/persist/header/v2", []byte(s.name), b))
-	return m.Sum(b)
+// after returns s as the sealer that follows one with an older key.
+func (s *sealer) after(old *sealer) *sealer {
+	next := *s
+	next.labelled, next.first, next.era = true, old.first, (old.era+1)%tree.Eras
+	next.older = append([]pageKey{old.pageKey}, old.older...)
+	return &next
 }
 
-// readHeader returns the sealer of the store that a header begins.
-func readHeader(raw []byte, key secret.Key, name string) (*sealer, error) {
-	if len(raw) < headerSize || string(raw[:len(magic)]) != magic {
-		return nil, fmt.Errorf("%w: no header", ErrCorrupt)
-	}
-	s, err := newSealer(key, name, [32]byte(raw[len(magic):]))
-	if err != nil {
-		return nil, err
-	}
-	if !hmac.Equal(s.keyID[:], raw[len(magic)+32:][:len(s.keyID)]) {
-		return nil, ErrWrongKey
-	}
-	if !hmac.Equal(s.header(), raw[:headerSize]) {
-		return nil, fmt.Errorf("%w: the header is not that of %q", ErrCorrupt, name)
-	}
-	return s, nil
+// withoutOlder returns s for a store that has no older pages any more.
+func (s *sealer) withoutOlder() *sealer {
+	next := *s
+	next.older = nil
+	return &next
 }
+
+// outdated reports whether a page is under an older key.
+func (s *sealer) outdated(r *tree.Ref) bool { return r.Era != s.era }
 
 // sealPage seals a page in place. The tag goes behind it, where room must be.
 func (s *sealer) sealPage(page []byte) (r tree.Ref, err error) {
@@ -103,6 +127,7 @@ func (s *sealer) sealPage(page []byte) (r tree.Ref, err error) {
 	}
 	out := s.aead.Seal(page[:0], pageNonce(&r), page, nil)
 	copy(r.Tag[:], out[len(page):])
+	r.Era = s.era
 	return r, nil
 }
 
@@ -113,41 +138,125 @@ func pageNonce(r *tree.Ref) []byte {
 
 // openPage opens a page in place. Room for the tag must be behind it.
 func (s *sealer) openPage(r *tree.Ref, sealed []byte) ([]byte, error) {
-	page, err := s.aead.Open(sealed[:0], pageNonce(r), append(sealed, r.Tag[:]...), nil)
+	aead := s.aead
+	if back := int((s.era - r.Era) % tree.Eras); back > len(s.older) {
+		return nil, fmt.Errorf("%w: a page is under a key that the store does not have", ErrCorrupt)
+	} else if back > 0 {
+		aead = s.older[back-1].aead
+	}
+	page, err := aead.Open(sealed[:0], pageNonce(r), append(sealed, r.Tag[:]...), nil)
 	if err != nil {
 		return nil, fmt.Errorf("%w: a page does not authenticate", ErrCorrupt)
 	}
 	return page, nil
 }
 
-// sealed returns plain with its version before it and zeros behind it, so that it takes a multiple of unit, sealed under a
-// label.
-func (s *sealer) sealed(label string, version uint64, plain []byte, unit int) ([]byte, error) {
-	const head = 8 + chacha20poly1305.NonceSizeX
+// keyLabel stands before a head in the clear, and names its key.
+type keyLabel struct {
+	version uint64
+	id      keyID
+}
+
+const (
+	labelMagic = "CLVPRST3" // no store has so many versions that an unlabelled head begins like this
+	labelSize  = len(labelMagic) + 8 + len(keyID{})
+	sealedHead = 8 + chacha20poly1305.NonceSizeX // version, nonce
+)
+
+func labelOf(raw []byte) (l keyLabel, labelled bool) {
+	if len(raw) < labelSize || string(raw[:len(labelMagic)]) != labelMagic {
+		return l, false
+	}
+	return keyLabel{binary.BigEndian.Uint64(raw[len(labelMagic):]), keyID(raw[len(labelMagic)+8:])}, true
+}
+
+// splitLabel returns the label of a sealed head, which may be empty, and the rest.
+func splitLabel(raw []byte) (label, rest []byte) {
+	if _, labelled := labelOf(raw); labelled {
+		return raw[:labelSize], raw[labelSize:]
+	}
+	return nil, raw
+}
+
+// sealed returns plain with its version before it and zeros behind it, so that it takes a multiple of unit, sealed for a purpose.
+func (s *sealer) sealed(purpose string, version uint64, plain []byte, unit int) ([]byte, error) {
+	var label []byte
+	if s.labelled {
+		label = append(binary.BigEndian.AppendUint64([]byte(labelMagic), s.version), s.keyID[:]...)
+	}
+	head := len(label) + sealedHead
 	size := (head + len(plain) + tagSize + unit - 1) / unit * unit
-	b := binary.BigEndian.AppendUint64(make([]byte, 0, size), version)
-	nonce := b[8:head]
+	b := binary.BigEndian.AppendUint64(append(make([]byte, 0, size), label...), version)
+	nonce := b[len(b):head]
 	if _, err := rand.Read(nonce); err != nil {
 		return nil, err
 	}
 	text := append(plain, make([]byte, size-head-len(plain)-tagSize)...)
-	return s.aead.Seal(b[:head], nonce, text, s.bind(label, version)), nil
+	return s.aead.Seal(b[:head], nonce, text, s.bind(purpose, version, label)), nil
 }
 
-func (s *sealer) bind(label string, version uint64) []byte {
-	return framing.Fields(label, []byte(s.name), s.storeID[:], binary.BigEndian.AppendUint64(nil, version))
+// bind is the associated data. A later key cannot verify the header's own tag, so a labelled head covers the header.
+func (s *sealer) bind(purpose string, version uint64, label []byte) []byte {
+	fields := [][]byte{[]byte(s.name), s.storeID[:], binary.BigEndian.AppendUint64(nil, version)}
+	if label != nil {
+		fields = append(fields, label, s.header)
+	}
+	return framing.Fields(purpose, fields...)
 }
 
 // unsealed is the inverse of sealed.
-func (s *sealer) unsealed(label string, raw []byte) (version uint64, plain []byte, err error) {
-	const head = 8 + chacha20poly1305.NonceSizeX
-	if len(raw) < head+tagSize {
+func (s *sealer) unsealed(purpose string, raw []byte) (version uint64, plain []byte, err error) {
+	return s.unsealedBy(s.aead, purpose, raw)
+}
+
+func (s *sealer) unsealedBy(aead cipher.AEAD, purpose string, raw []byte) (version uint64, plain []byte, err error) {
+	label, raw := splitLabel(raw)
+	if len(raw) < sealedHead+tagSize {
 		return 0, nil, fmt.Errorf("%w: cut short", ErrCorrupt)
 	}
 	version = binary.BigEndian.Uint64(raw)
-	plain, err = s.aead.Open(nil, raw[8:head], raw[head:], s.bind(label, version))
+	plain, err = aead.Open(nil, raw[8:sealedHead], raw[sealedHead:], s.bind(purpose, version, label))
 	if err != nil {
 		return 0, nil, fmt.Errorf("%w: a head does not authenticate", ErrCorrupt)
 	}
 	return version, plain, nil
+}
+
+// opens reports whether one of the sealer's keys opens a head.
+func (s *sealer) opens(raw []byte) bool {
+	return slices.ContainsFunc(append([]pageKey{s.pageKey}, s.older...), func(k pageKey) bool {
+		_, _, err := s.unsealedBy(k.aead, headLabel, raw)
+		return err == nil
+	})
+}
+
+// appendKeys encodes what a labelled head says about keys, before everything else.
+func (s *sealer) appendKeys(b []byte) []byte {
+	if !s.labelled {
+		return b
+	}
+	b = append(binary.BigEndian.AppendUint64(b, s.first), s.era, byte(len(s.older)))
+	for _, k := range s.older {
+		b = append(b, k.raw...)
+	}
+	return b
+}
+
+// readKeys is the inverse of appendKeys, for the sealer that has opened the head.
+func (s *sealer) readKeys(label keyLabel, b []byte) (of *sealer, rest []byte, err error) {
+	const fixed, size = 8 + 1 + 1, chacha20poly1305.KeySize
+	if len(b) < fixed || b[8] >= tree.Eras || b[9] > maxOlderKeys || len(b) < fixed+int(b[9])*size {
+		return nil, nil, errHeadFormat
+	}
+	next := *s
+	next.labelled, next.version, next.first, next.era, next.older = true, label.version, binary.BigEndian.Uint64(b), b[8], nil
+	end := fixed + int(b[9])*size
+	for raw := range slices.Chunk(b[fixed:end], size) {
+		k, err := newPageKey(raw)
+		if err != nil {
+			return nil, nil, err
+		}
+		next.older = append(next.older, k)
+	}
+	return &next, b[end:], nil
 }

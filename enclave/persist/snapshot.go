@@ -41,8 +41,7 @@ type Moment struct {
 type kept struct {
 	v    *version
 	head []byte // sealed
-	seal *sealer
-	lost error // why there is no copy
+	lost error  // why there is no copy
 
 	in   *Map         // that keeps the pages; nil while the store is closed
 	last [32]byte     // newest version when it was closed
@@ -105,7 +104,7 @@ func (mo *Moment) keep(m *Map) {
 		return
 	}
 	// The next commit writes the other head, and the one after it has not begun.
-	k := &kept{v: v, head: make([]byte, pageSize), seal: m.files.seal, in: m}
+	k := &kept{v: v, head: make([]byte, pageSize), in: m}
 	if k.lost = m.files.readAt(k.head, 1+v.version%2); k.lost == nil && digestOf(k.head) != v.digest {
 		k.lost = fmt.Errorf("%w: the head of its newest version is not as it was written", ErrCorrupt)
 	}
@@ -201,6 +200,7 @@ func (mo *Moment) forget(name string) {
 type Copied struct {
 	Registered uint64 // 0 for a store without a register
 	Digest     [32]byte
+	KeyVersion uint64 // that opens the copy, as in Stats
 }
 
 // Copy writes a store as it was at the moment, for [Restore], and lets go of it. Files are where it lies. The store must have been open at the
@@ -225,7 +225,7 @@ func (mo *Moment) Copy(ctx context.Context, files Files, name string, to io.Writ
 		err = k.lost
 	}
 	mo.forget(name)
-	return Copied{k.v.registered, k.v.digest}, err
+	return Copied{k.v.registered, k.v.digest, k.v.seal.version}, err
 }
 
 func (k *kept) copy(ctx context.Context, files Files, name string, to io.Writer) error {
@@ -234,11 +234,11 @@ func (k *kept) copy(ctx context.Context, files Files, name string, to io.Writer)
 		return err
 	}
 	defer f.Close()
-	c := &copier{onFiles: onFiles{file: f, seal: k.seal}, to: to}
+	c := &copier{onFiles: onFiles{file: f, seal: k.v.seal}, to: to}
 	if _, err := to.Write(binary.BigEndian.AppendUint64(nil, k.v.room.end)); err != nil {
 		return err
 	}
-	first := append(k.seal.header(), make([]byte, pageSize-headerSize)...)
+	first := append(k.v.seal.header, make([]byte, pageSize-headerSize)...)
 	if err := errors.Join(c.put(0, first), c.put(1+k.v.version%2, k.head)); err != nil {
 		return err
 	}

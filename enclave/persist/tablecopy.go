@@ -53,7 +53,7 @@ func (c *TableCopy) Copy(ctx context.Context, to io.Writer) (moment time.Time, s
 			if s.Err != nil && c.Common != nil && s.Name == c.Common.name { // the others cannot be opened without it
 				return time.Time{}, nil, fmt.Errorf("persist: the store %q, which knows the newest versions: %w", s.Name, s.Err)
 			}
-			stores, s.seal, s.head = append(stores, s.CopiedStore), nil, nil
+			stores, s.keys, s.seal, s.head = append(stores, s.CopiedStore), nil, nil, nil
 		}
 	}
 	if err := errors.Join(w.record(recordEnd, nil, nil), w.to.Flush()); err != nil {
@@ -98,35 +98,46 @@ func (t *tableMoment) roots(ctx context.Context, stores []*state) (roots []uncop
 	if err != nil {
 		return nil, err
 	}
-	err = inParallel(ctx, len(stores), func(ctx context.Context, i int) error {
-		s := stores[i]
-		if s.seal != nil {
-			return nil
-		}
-		key, err := t.Key(ctx, s.Name)
-		if err != nil {
-			return err
-		}
-		defer key.Destroy()
-		s.seal, s.Err = readHeader(heads[i].Sealed, key, s.Name)
-		return nil
+	opened := make([]*version, len(stores))
+	err = inParallel(ctx, len(stores), func(ctx context.Context, i int) (err error) {
+		opened[i], err = t.openHead(ctx, stores[i], heads[i])
+		return err
 	})
 	if err != nil {
 		return nil, err
 	}
-	for i, s := range stores {
-		if s.Err != nil {
-			continue
-		}
-		v, err := (&inTable{seal: s.seal}).parse(heads[i])
-		if err == nil && (v.digest != s.Digest || v.version != s.version) {
-			err = fmt.Errorf("%w: the database shows another head than a moment ago", ErrCorrupt)
-		}
-		if s.head, s.Err = heads[i].Sealed, err; err == nil && !v.root.IsZero() {
-			roots = append(roots, uncopied{tree.Below{Ref: v.root}, s})
+	for i, v := range opened {
+		if v != nil && !v.root.IsZero() {
+			roots = append(roots, uncopied{tree.Below{Ref: v.root}, stores[i]})
 		}
 	}
 	return roots, nil
+}
+
+// openHead proves that a head is the one to be copied. If it is not, the store gets the reason, and the version is nil. An error concerns all stores.
+func (t *tableMoment) openHead(ctx context.Context, s *state, h Head) (*version, error) {
+	if s.keys == nil {
+		o, err := t.options(ctx, s.Name)
+		if err != nil {
+			return nil, err
+		}
+		defer o.Key.Destroy()
+		if s.keys, s.Err = readHeader(h.Sealed, &o); s.Err != nil {
+			return nil, nil
+		}
+	}
+	v, err := (&inTable{keys: s.keys}).parse(ctx, h)
+	if isKeyFailure(err) {
+		return nil, err
+	}
+	if err == nil && (v.digest != s.Digest || v.version != s.version) {
+		err = fmt.Errorf("%w: the database shows another head than a moment ago", ErrCorrupt)
+	}
+	if s.Err = err; err != nil {
+		return nil, nil
+	}
+	s.head, s.seal, s.KeyVersion = h.Sealed, v.seal, v.seal.version
+	return v, nil
 }
 
 // copyPages writes pages, and returns those that they lead to. A page that is not as it was written ends its store.

@@ -57,8 +57,21 @@ type TableCopy struct {
 	Register func(store string) (Register, error)
 	// Key returns Options.Key of a store. Copy destroys it.
 	Key func(ctx context.Context, store string) (secret.Key, error)
+	// Keys returns Options.Keys of a store. It is set instead of Key.
+	Keys func(store string) KeyVersions
 	// AdoptRegister is as in Options.
 	AdoptRegister bool
+}
+
+// options returns the options of a store, but for its register. The caller destroys the key.
+func (c *TableCopy) options(ctx context.Context, store string) (o Options, err error) {
+	o = Options{Table: c.Table, Name: store, AdoptRegister: c.AdoptRegister}
+	if c.Keys != nil {
+		o.Keys = c.Keys(store)
+	} else {
+		o.Key, err = c.Key(ctx, store)
+	}
+	return o, err
 }
 
 const (
@@ -98,8 +111,9 @@ type witness struct {
 type state struct {
 	CopiedStore
 	version uint64
-	seal    *sealer // nil until the store's key was needed
-	head    []byte  // while it is copied
+	keys    *storeKeys // nil until the store's key was needed
+	head    []byte     // while it is copied
+	seal    *sealer    // of that head
 }
 
 // find takes snapshots until one needs no further witness. The caller closes the last one, unless there is an error.
@@ -197,7 +211,7 @@ func (t *tableMoment) readCommon(ctx context.Context, w *witness) (*Tx, error) {
 		return nil, err
 	}
 	t.states = append(t.states, w.stateOf(v))
-	pages := snapshotPages{t.snapshot, w.in.seal}
+	pages := snapshotPages{t.snapshot, v.seal}
 	return &Tx{m: t.Common, ctx: ctx, base: v, tree: tree.Open(pages, t.Common.cache, v.root), entries: v.entries, end: func() {}}, nil
 }
 
@@ -301,7 +315,7 @@ func (t *tableMoment) named(ctx context.Context, e headEntry, w *witness, name s
 		return nil, nil
 	}
 	if w != nil && w.in != nil && w.newest.digest == e.digest {
-		s.seal = w.in.seal
+		s.keys = w.in.keys
 	}
 	return s, nil
 }
@@ -320,7 +334,7 @@ func failed(name string, err error) *state {
 
 // ofAll reports whether an error says nothing about a single store: the next one would fail as well.
 func ofAll(ctx context.Context, err error) bool {
-	return ctx.Err() != nil || errors.Is(err, ErrRegister) && (isOfHeads(err) || !errors.Is(err, ErrUnconfirmed) && !errors.Is(err, ErrRemoved))
+	return ctx.Err() != nil || isKeyFailure(err) || errors.Is(err, ErrRegister) && (isOfHeads(err) || !errors.Is(err, ErrUnconfirmed) && !errors.Is(err, ErrRemoved))
 }
 
 // open opens a store as any host does. That confirms a version which a dead host has left, and moves the store's register to the heads. Otherwise
@@ -340,12 +354,13 @@ func (t *tableMoment) open(ctx context.Context, name string) (*witness, error) {
 	case h.Version == 0:
 		w = absence(ctx, r)
 	default:
-		key, err := t.Key(ctx, name)
+		o, err := t.options(ctx, name)
 		if err != nil {
 			return nil, err
 		}
-		defer key.Destroy()
-		w = opened(ctx, Options{Table: t.Table, Name: name, Key: key, Register: r, NoFreshnessUnsafe: r == nil, AdoptRegister: t.AdoptRegister, Cache: NewCache(0)})
+		defer o.Key.Destroy()
+		o.Register, o.NoFreshnessUnsafe, o.Cache = r, r == nil, NewCache(0)
+		w = opened(ctx, o)
 	}
 	if w.err != nil && ofAll(ctx, w.err) {
 		return nil, fmt.Errorf("persist: %s: %w", name, w.err)
@@ -395,7 +410,7 @@ func witnessOf(ctx context.Context, m *Map) (*witness, error) {
 
 // confirms returns the version in a head, if it is the one that the witness has seen, or a later one that the register has confirmed.
 func (w *witness) confirms(ctx context.Context, h Head) (*version, error) {
-	v, err := w.in.parse(h)
+	v, err := w.in.parse(ctx, h)
 	switch {
 	case err != nil:
 		return nil, err
@@ -412,7 +427,7 @@ func (w *witness) confirms(ctx context.Context, h Head) (*version, error) {
 
 // stateOf returns the state of a store that has a register of its own, or none.
 func (w *witness) stateOf(v *version) *state {
-	s := &state{CopiedStore: CopiedStore{Name: w.in.name, Copied: Copied{Digest: v.digest}}, version: v.version, seal: w.in.seal}
+	s := &state{CopiedStore: CopiedStore{Name: w.in.name, Copied: Copied{Digest: v.digest}}, version: v.version, keys: w.in.keys}
 	if w.in.register != nil {
 		s.Registered = v.registered
 	}

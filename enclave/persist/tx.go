@@ -184,7 +184,7 @@ func (tx *Tx) Commit(ctx context.Context) error {
 	return err
 }
 
-func (tx *Tx) commit(ctx context.Context) error {
+func (tx *Tx) commit(ctx context.Context) (err error) {
 	if t := tx.m.table; t != nil {
 		if err := t.late(ctx, tx); err != nil {
 			return err
@@ -192,6 +192,9 @@ func (tx *Tx) commit(ctx context.Context) error {
 	}
 	next := tx.base.next(tx.m.register != nil)
 	next.entries, next.bytes = tx.entries, tx.live
+	if next.seal, err = tx.m.keys.forCommit(ctx, next.seal); err != nil {
+		return err
+	}
 	tx.leave()
 	return tx.m.commit(ctx, tx.base, next, tx.tree, tx.along...)
 }

@@ -10,8 +10,12 @@ type Ref struct {
 	ID    [16]byte // random, of this page alone
 	Tag   [16]byte // authenticates the content
 	At    uint64   // where it is, as whoever keeps it counts; below 1<<40
-	Pages uint16   // how many pages of PageSize it takes there
+	Pages uint16   // how many pages of PageSize it takes there; below 1<<12
+	Era   uint8    // which key of its store has sealed it; below Eras
 }
+
+// Eras is how many keys references can tell apart.
+const Eras = 1 << 4
 
 // IsZero reports whether r leads nowhere.
 func (r *Ref) IsZero() bool { return *r == Ref{} }
@@ -24,7 +28,7 @@ func (r *Ref) Append(b []byte) []byte {
 	b = append(append(b, r.ID[:]...), r.Tag[:]...)
 	b = append(b, byte(r.At>>32))
 	b = binary.BigEndian.AppendUint32(b, uint32(r.At))
-	return binary.BigEndian.AppendUint16(b, r.Pages)
+	return binary.BigEndian.AppendUint16(b, uint16(r.Era)<<12|r.Pages)
 }
 
 // ReadRef decodes the RefSize bytes at the beginning of b.
@@ -33,7 +37,7 @@ func ReadRef(b []byte) (r Ref) {
 	copy(r.ID[:], b)
 	copy(r.Tag[:], b[16:])
 	r.At = uint64(b[32])<<32 | uint64(binary.BigEndian.Uint32(b[33:]))
-	r.Pages = binary.BigEndian.Uint16(b[37:])
+	r.Era, r.Pages = b[37]>>4, binary.BigEndian.Uint16(b[37:])&(1<<12-1)
 	return r
 }
 

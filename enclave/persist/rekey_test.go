@@ -1,0 +1,406 @@
+package persist_test
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+	"github.com/claviger/claviger/enclave/secret"
+)
+
+// rotatingKeys are the versions of one key.
+type rotatingKeys struct {
+	mu             sync.Mutex
+	oldest, newest uint64
+	away           error // the answer to every question
+}
+
+func firstKeys() *rotatingKeys { return &rotatingKeys{oldest: 1, newest: 1} }
+
+func (k *rotatingKeys) set(oldest, newest uint64) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.oldest, k.newest = oldest, newest
+}
+
+func (k *rotatingKeys) Known() (uint64, uint64) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.oldest, k.newest
+}
+
+func (k *rotatingKeys) Ask(context.Context) (uint64, uint64, error) {
+	oldest, newest := k.Known()
+	return oldest, newest, k.away
+}
+
+func (k *rotatingKeys) Key(_ context.Context, version uint64) (secret.Key, error) {
+	if oldest, newest := k.Known(); version < oldest || version > newest || k.away != nil {
+		return secret.Key{}, errors.Join(fmt.Errorf("no version %d", version), k.away)
+	}
+	sum := sha256.Sum256(fmt.Append(nil, version))
+	return secret.New(sum[:])
+}
+
+// inBothPlaces runs a test with a store in a file, and with one in a table.
+func inBothPlaces(t *testing.T, test func(t *testing.T, o persist.Options, keys *rotatingKeys)) {
+	for _, place := range []string{"file", "table"} {
+		t.Run(place, func(t *testing.T) {
+			t.Parallel()
+			keys := firstKeys()
+			o := persist.Options{Name: "store", Keys: keys, Register: new(persisttest.Register), Files: persisttest.NewFiles()}
+			if place == "table" {
+				o.Files, o.Table = nil, new(persisttest.Table)
+			}
+			test(t, o, keys)
+		})
+	}
+}
+
+// copyOf returns the options of a copy of the store as it is now. The register is the same.
+func copyOf(o persist.Options) persist.Options {
+	if o.Table != nil {
+		o.Table = o.Table.(*persisttest.Table).Clone()
+	} else {
+		o.Files = o.Files.(*persisttest.Files).Clone()
+	}
+	return o
+}
+
+// fillMixed writes small values, and values with pages of their own, and returns the contents.
+func fillMixed(t *testing.T, m *persist.Map, entries int) string {
+	var kv []string
+	for i := range entries {
+		kv = append(kv, fmt.Sprintf("%06d", i), strings.Repeat(string(rune('a'+i%26)), []int{10, 1500, 9000}[i%3]))
+	}
+	mustPut(t, m, kv...)
+	return contents(t, m)
+}
+
+func mustRekey(t *testing.T, m *persist.Map, version uint64) {
+	t.Helper()
+	if err := m.Rekey(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if s, err := m.Stats(); err != nil || s.KeyVersion != version || s.FirstKeyVersion != 1 || s.OlderPages {
+		t.Fatalf("after Rekey: %+v, %v; want version %d", s, err, version)
+	}
+}
+
+func wantWhole(t *testing.T, o persist.Options, want string) {
+	t.Helper()
+	m := mustOpen(t, o)
+	defer m.Close()
+	check := m.Check
+	if o.Files != nil {
+		check = func(ctx context.Context) error { return persist.Whole(ctx, m) }
+	}
+	if err := check(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if contents(t, m) != want {
+		t.Fatal("the store has other contents")
+	}
+}
+
+// Check reads every page with the keys that the head has, and after Rekey that is only the newest.
+func TestRekeyLeavesNoOldPage(t *testing.T) {
+	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
+		m := mustCreate(t, o)
+		want := fillMixed(t, m, 900)
+		for version := uint64(2); version <= 20; version++ { // more than there are eras
+			keys.set(version-1, version)
+			mustRekey(t, m, version)
+		}
+		commits := m.Commits()
+		if mustRekey(t, m, 20); m.Commits() != commits {
+			t.Error("Rekey writes although nothing is old")
+		}
+		m.Close()
+		keys.set(20, 20)
+		wantWhole(t, o, want)
+	})
+}
+
+func TestFirstCommitAfterARotationUsesTheNewKey(t *testing.T) {
+	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
+		m := mustCreate(t, o)
+		fillMixed(t, m, 30)
+		keys.set(1, 2)
+		mustPut(t, m, "later", "secret")
+		want := contents(t, m)
+		m.Close()
+
+		shutOut := copyOf(o)
+		shutOut.Keys, shutOut.Register, shutOut.NoFreshnessUnsafe = firstKeys(), nil, true
+		wantOpen(t, shutOut, persist.ErrWrongKey)
+
+		keys.set(2, 2) // retired by force before Rekey: the head carries the key of the old pages
+		wantWhole(t, o, want)
+	})
+}
+
+func TestMoreRotationsThanAHeadHasRoomFor(t *testing.T) {
+	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
+		m := mustCreate(t, o)
+		fillMixed(t, m, 30)
+		for version := uint64(2); version <= 12; version++ {
+			keys.set(1, version)
+			mustPut(t, m, fmt.Sprint("k", version), strings.Repeat("v", 3000))
+		}
+		want := contents(t, m)
+		mustRekey(t, m, 12)
+		m.Close()
+		keys.set(12, 12)
+		wantWhole(t, o, want)
+	})
+}
+
+// Released programs give one key, and the store does not say which version that was.
+func TestStoreOfAnUnknownKeyVersion(t *testing.T) {
+	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
+		keys.set(1, 5)
+		released := o
+		released.Keys = nil
+		released.Key, _ = keys.Key(t.Context(), 3)
+		m := mustCreate(t, released)
+		want := fillMixed(t, m, 9)
+		m.Close()
+
+		m = mustOpen(t, o)
+		if s, _ := m.Stats(); s.KeyVersion != 3 || s.FirstKeyVersion != 3 {
+			t.Errorf("%+v", s)
+		}
+		m.Close()
+		keys.set(3, 3)
+		m = mustOpen(t, o)
+		mustPut(t, m, "000000", strings.Repeat("a", 10))
+		m.Close()
+		wantWhole(t, released, want) // without a rotation the format stays
+
+		keys.set(4, 5)
+		wantOpen(t, o, persist.ErrRetired)
+	})
+}
+
+func TestRefusalsAroundARotation(t *testing.T) {
+	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
+		m := mustCreate(t, o)
+		want := fillMixed(t, m, 30)
+		before := copyOf(o)
+		keys.set(1, 2)
+		keys.away = errors.New("the cluster is away")
+		if err := put(t.Context(), m, "k", "v"); !errors.Is(err, keys.away) {
+			t.Errorf("a commit without the new key: %v", err)
+		}
+		keys.away = nil
+		mustRekey(t, m, 2)
+		m.Close()
+
+		wantOpen(t, before, persist.ErrRolledBack) // the host shows the old store
+		keys.set(2, 2)
+		wantOpen(t, before, persist.ErrRetired)
+		keys.set(1, 1) // a recovery has lost the rotation
+		wantOpen(t, o, persist.ErrWrongKey)
+		keys.set(3, 3)
+		wantOpen(t, o, persist.ErrRetired)
+
+		keys.set(1, 2)
+		keys.away = errors.New("the cluster is away")
+		if _, err := persist.Open(t.Context(), o); !errors.Is(err, keys.away) || errors.Is(err, persist.ErrWrongKey) {
+			t.Errorf("without the cluster: %v", err)
+		}
+		keys.away = nil
+		wantWhole(t, o, want)
+	})
+}
+
+// A build that was shut out has version 1, and the host tells it what the register holds. It makes up the next version.
+func TestOldKeyCannotMakeUpTheNextVersion(t *testing.T) {
+	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
+		m := mustCreate(t, o)
+		mustPut(t, m, "owner", "alice")
+		forged := copyOf(o)
+		keys.set(1, 2)
+		mustRekey(t, m, 2)
+		m.Close()
+		n, digest, err := o.Register.Read(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		thief := forged
+		thief.Keys, thief.Register, thief.NoFreshnessUnsafe = firstKeys(), nil, true
+		if err := persist.Forge(t.Context(), mustOpen(t, thief), n+1, digest, "owner", "mallory"); err != nil {
+			t.Fatal(err)
+		}
+		wantOpen(t, forged, persist.ErrRolledBack)
+		wantWhole(t, o, "owner=alice")
+	})
+}
+
+// A process dies between its commit and the swap, and the keys are rotated before the next start.
+func TestUnconfirmedVersionUnderAnOldKey(t *testing.T) {
+	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
+		m := mustCreate(t, o)
+		keys.set(1, 2)
+		o.Register.(*persisttest.Register).Refuse = 2
+		if err := put(t.Context(), m, "k", "v"); err == nil {
+			t.Fatal("the register was to refuse")
+		}
+		m.Close()
+		keys.set(1, 3)
+		wantWhole(t, o, "k=v")
+	})
+}
+
+func TestPowerLossDuringRekey(t *testing.T) {
+	t.Parallel()
+	random := rand.New(rand.NewPCG(1, 2))
+	for at, finished := 1, false; !finished; at++ {
+		keys, files := firstKeys(), persisttest.NewFiles()
+		o := persist.Options{Name: "store", Keys: keys, Register: new(persisttest.Register), Files: files}
+		m := mustCreate(t, o)
+		want := fillMixed(t, m, 330)
+		keys.set(1, 2)
+		files.FailAt(at, true)
+		if finished = m.Rekey(t.Context()) == nil; finished && at < 8 {
+			t.Fatalf("Rekey ends after %d operations", at)
+		}
+		o.Files = files.Crash(random.IntN)
+		m = mustOpen(t, o)
+		mustRekey(t, m, 2)
+		m.Close()
+		keys.set(2, 2)
+		wantWhole(t, o, want)
+	}
+}
+
+func TestRekeyOnAFullDisk(t *testing.T) {
+	t.Parallel()
+	keys, disk := firstKeys(), &smallDisk{persisttest.NewFiles(), 4 << 20}
+	o := persist.Options{Name: "store", Keys: keys, Register: new(persisttest.Register), Files: disk}
+	m := mustCreate(t, o)
+	for n := 0; put(t.Context(), m, fmt.Sprintf("%08d", n), strings.Repeat("x", 9000)) == nil; n++ {
+	}
+	want := contents(t, m)
+	keys.set(1, 2)
+	if err := m.Rekey(t.Context()); !errors.Is(err, errFull) || errors.Is(err, persist.ErrFailed) {
+		t.Fatalf("on the full disk: %v", err)
+	}
+	if contents(t, m) != want {
+		t.Fatal("the store has changed")
+	}
+	disk.room += 2 << 20 // room for one step, and not for a second copy
+	mustRekey(t, m, 2)
+	m.Close()
+	wantWhole(t, o, want)
+}
+
+func TestRekeyBesideReadersAndWriters(t *testing.T) {
+	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
+		o.Cache = persist.NewCache(0)
+		first := mustCreate(t, o)
+		want, second := fillMixed(t, first, 900), first
+		if o.Table != nil {
+			second = mustOpen(t, o) // another host
+		}
+		err := first.View(t.Context(), func(old *persist.Tx) error {
+			keys.set(1, 2)
+			var all sync.WaitGroup
+			for _, m := range []*persist.Map{first, second} {
+				all.Go(func() {
+					if err := m.Rekey(t.Context()); err != nil {
+						t.Error(err)
+					}
+				})
+			}
+			for i := range 40 {
+				if mustPut(t, second, fmt.Sprintf("z%02d", i), "v"); i == 20 {
+					keys.set(1, 3)
+				}
+				want += fmt.Sprintf(" z%02d=v", i)
+			}
+			all.Wait()
+			if value, _, err := old.Get([]byte("000899")); err != nil || len(value) != 9000 {
+				t.Errorf("a reader from before the rotation: %d bytes, %v", len(value), err)
+			}
+			return nil
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		mustRekey(t, first, 3)
+		first.Close()
+		keys.set(3, 3)
+		wantWhole(t, o, want)
+	})
+}
+
+func TestCopiesInTheMiddleOfARotation(t *testing.T) {
+	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
+		o.Group = new(persist.Group)
+		m := mustCreate(t, o)
+		fillMixed(t, m, 30)
+		keys.set(1, 2)
+		mustPut(t, m, "later", "v")
+		want, restored := contents(t, m), o
+		var raw bytes.Buffer
+		var copied persist.Copied
+		var err error
+		if o.Table == nil {
+			mo, _ := o.Group.Moment()
+			defer mo.End()
+			mustRekey(t, m, 2)
+			if copied, err = mo.Copy(t.Context(), o.Files, o.Name, &raw); err == nil {
+				restored.Files = persisttest.NewFiles()
+				err = persist.Restore(restored.Files, o.Name, &raw)
+			}
+		} else {
+			var stores []persist.CopiedStore
+			_, stores, err = (&persist.TableCopy{
+				Table: o.Table, Expected: func(*persist.Tx) ([]string, error) { return nil, nil }, Owns: func(string) bool { return true },
+				Register: func(string) (persist.Register, error) { return o.Register, nil }, Keys: func(string) persist.KeyVersions { return keys },
+			}).Copy(t.Context(), &raw)
+			if err != nil || len(stores) != 1 {
+				t.Fatal(stores, err)
+			}
+			table := new(persisttest.Table)
+			copied, restored.Table = stores[0].Copied, table
+			err = table.Fill(t.Context(), nil, func(put func([]persist.StoreCommit) error) error {
+				_, err := persist.RestoreRows(&raw, put)
+				return err
+			})
+		}
+		if err != nil || copied.KeyVersion != 2 {
+			t.Fatalf("%+v, %v", copied, err)
+		}
+		keys.set(2, 2)
+		restored.Group, restored.Register, restored.NoFreshnessUnsafe = nil, nil, true
+		wantWhole(t, restored, want)
+	})
+}
+
+func TestMoveAfterARotation(t *testing.T) {
+	t.Parallel()
+	keys := firstKeys()
+	o := persist.Options{Name: "store", Keys: keys, Register: new(persisttest.Register), Files: persisttest.NewFiles()}
+	m := mustCreate(t, o)
+	want, table := fillMixed(t, m, 30), new(persisttest.Table)
+	keys.set(1, 2)
+	if err := m.MoveTo(t.Context(), secret.Key{}, table); err != nil {
+		t.Fatal(err)
+	}
+	keys.set(2, 2)
+	o.Files, o.Table = nil, table
+	mustRekey(t, mustOpen(t, o), 2)
+	wantWhole(t, o, want)
+}
