@@ -243,6 +243,15 @@ func (q *Quote) Azure() (paravisor []byte, pcrs map[int][]byte) {
 	return q.azure.report.SNP.Measurement[:], q.azure.pcrs
 }
 
+// Paravisor returns the parsed report of the paravisor below a VM on Azure's AMD machines, nil for other kinds. Nothing is verified. It
+// shares memory with q: read only.
+func (q *Quote) Paravisor() *snp.Report {
+	if q.azure == nil || q.azure.td != nil {
+		return nil
+	}
+	return q.azure.report.SNP
+}
+
 // dcap reports whether the evidence is a quote of Intel's alone.
 func (q *Quote) dcap() bool { return q.sgx != nil || q.tdx != nil }
 

@@ -45,7 +45,7 @@ var ground = []string{
 // groups are the commands of claviger.
 var groups = []string{
 	"cmd/internal/cli", "cmd/claviger/internal/app", "cmd/claviger/internal/attest", "cmd/claviger/internal/backup", "cmd/claviger/internal/cluster", "cmd/claviger/internal/collateral",
-	"cmd/claviger/internal/console", "cmd/claviger/internal/dev", "cmd/claviger/internal/evidence", "cmd/claviger/internal/fn", "cmd/claviger/internal/guest", "cmd/claviger/internal/here", "cmd/claviger/internal/key",
+	"cmd/claviger/internal/console", "cmd/claviger/internal/dev", "cmd/claviger/internal/evidence", "cmd/claviger/internal/firmware", "cmd/claviger/internal/fn", "cmd/claviger/internal/guest", "cmd/claviger/internal/here", "cmd/claviger/internal/key",
 	"cmd/claviger/internal/log", "cmd/claviger/internal/measure", "cmd/claviger/internal/policy", "cmd/claviger/internal/quote", "cmd/claviger/internal/store",
 }
 
@@ -77,6 +77,7 @@ var house = map[string]rule{
 	"internal/atlength/tier":         {may: []string{"internal/atlength"}},
 	"internal/faulttest":             {},
 	"internal/egotest":               {may: []string{"attest", "attest/oereport"}, sim: true},
+	"internal/gcefirmware":           {pure: true, random: true},
 	"internal/firmwaretest":          {pure: true},
 	"internal/ratiotest":             {},
 	"internal/commandtest":           {},
@@ -198,9 +199,10 @@ var house = map[string]rule{
 	"cmd/claviger/internal/files":      {may: []string{"attest", "attest/paste", "cmd/internal/cli", "raftstore/archive/file"}},
 	"cmd/claviger/internal/connect":    {may: []string{"*", "cmd/internal/cli"}, sim: true},
 	"cmd/claviger/internal/collateral": group(),
+	"cmd/claviger/internal/firmware":   group(),
 	"cmd/claviger/internal/quote":      group("cmd/claviger/internal/collateral"),
-	"cmd/claviger/internal/cluster":    group("cmd/claviger/internal/collateral", "cmd/claviger/internal/quote", "cmd/internal/kdsd"),
-	"cmd/claviger/internal/policy":     group("cmd/claviger/internal/collateral", "cmd/claviger/internal/quote", "cmd/claviger/internal/cluster"),
+	"cmd/claviger/internal/cluster":    group("cmd/claviger/internal/firmware", "cmd/claviger/internal/collateral", "cmd/claviger/internal/quote", "cmd/internal/kdsd"),
+	"cmd/claviger/internal/policy":     group("cmd/claviger/internal/firmware", "cmd/claviger/internal/collateral", "cmd/claviger/internal/quote", "cmd/claviger/internal/cluster"),
 	"cmd/claviger/internal/backup":     group("cmd/claviger/internal/cluster"),
 	"cmd/claviger/internal/console":    group("cmd/claviger/internal/cluster", "cmd/claviger/internal/collateral", "cmd/claviger/internal/policy"),
 	"cmd/claviger/internal/key":        group("cmd/claviger/internal/policy"),

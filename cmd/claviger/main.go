@@ -15,6 +15,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/console"
 	"github.com/claviger/claviger/cmd/claviger/internal/dev"
 	"github.com/claviger/claviger/cmd/claviger/internal/evidence"
+	"github.com/claviger/claviger/cmd/claviger/internal/firmware"
 	"github.com/claviger/claviger/cmd/claviger/internal/fn"
 	"github.com/claviger/claviger/cmd/claviger/internal/guest"
 	"github.com/claviger/claviger/cmd/claviger/internal/here"
@@ -66,6 +67,7 @@ Exit codes: 0 done, 1 refused or failed, 2 wrong usage.`,
 		evidence.Command(s),
 		here.Command(s),
 		measure.Command(s),
+		firmware.Command(s),
 		store.Command(s),
 		app.Command(s),
 		backup.Command(s),

@@ -81,7 +81,8 @@ func (d *Document) OtherMakers() bool {
 // errNoBuild says that a constraint names more or less than one build.
 var errNoBuild = errors.New("the constraint names more or less than one build")
 
-// AlternativeOf returns the alternative for the one build that an inline constraint names, as policy.Of makes it.
+// AlternativeOf returns the alternative for the one build that an inline constraint names, as policy.Of makes it. For a VM on
+// Azure, whose PCRs name the build, the signer of the paravisor with a least version may stand for its measurement.
 func AlternativeOf(c policy.Constraint) (a Alternative, err error) {
 	values, pcrs := make(map[string]string), make(PCRs)
 	for _, token := range strings.Fields(c.String()) {
@@ -103,6 +104,9 @@ func AlternativeOf(c policy.Constraint) (a Alternative, err error) {
 		a.SGX = &SGX{Enclave: values["C"]}
 	case values["TD"] != "":
 		a.TDX = &TDX{MRTD: values["TD"], RTMR1: values["RTMR1"], RTMR2: values["RTMR2"]}
+	case values["SNPKEY"] != "" && len(pcrs) > 0:
+		least, _ := strconv.ParseUint(values["GUESTSVN"], 10, 16) // 0 if there is none
+		a.SNP = &SNP{IDKey: values["SNPKEY"], MinGuestSVN: uint16(least)}
 	case values["SNP"] != "":
 		a.SNP = &SNP{Measurement: values["SNP"], HostData: values["HOSTDATA"]}
 		_, a.SNP.KernelHashes = values["KERNEL_HASHES"]

@@ -18,6 +18,7 @@ import (
 func TestAlternativeOf(t *testing.T) {
 	t.Parallel()
 	m, r := strings.Repeat("a1", 48), strings.Repeat("b2", 32)
+	pcrs := " PCR4:" + r + " PCR8:" + r + " PCR9:" + r + " PCR11:" + r + " PCR12:" + r
 	for text, one := range map[string]bool{
 		"C:" + r: true,
 		"TD:" + m + " RTMR1:" + m + " RTMR2:" + m:                                               true,
@@ -25,6 +26,8 @@ func TestAlternativeOf(t *testing.T) {
 		"SNP:" + m + " KERNEL_HASHES HOSTDATA:" + r + " VMPL:1":                                 true,
 		"SNP:" + m + " PCR4:" + r + " PCR8:" + r + " PCR9:" + r + " PCR11:" + r + " PCR12:" + r: true,
 		"TD:" + m + " PCR4:" + r + " PCR8:" + r + " PCR9:" + r + " PCR11:" + r + " PCR12:" + r:  true,
+		"SNPKEY:" + m + " GUESTSVN:4" + pcrs:                                                    true,
+		"SNPKEY:" + m + " SNP:" + m + pcrs:                                                      false,
 		"C:" + r + " SEC:SECURE":                                                                false,
 		"C:" + r + " C:" + strings.Repeat("c3", 32):                                             false,
 		"S:" + r + " PROD:1":                                                                    false,

@@ -2,17 +2,21 @@ package dev
 
 import (
 	"cmp"
+	"crypto/sha512"
 	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/gcefirmware"
 )
 
 func simFirmwareCommand(s *cli.Streams) *cobra.Command {
-	return historyCommand(s, &cobra.Command{
+	var announce string
+	cmd := historyCommand(s, &cobra.Command{
 		Use: "firmware [MACHINE...]", Short: "Have the simulated provider replace the firmware of VMs",
 		Long: `A VM that starts afterwards has another measurement: MRTD on TDX, MEASUREMENT on SEV-SNP. Azure's paravisor on AMD keeps its signer and
 gets a higher version. SGX enclaves do not change. The old firmware never comes back.
@@ -20,11 +24,39 @@ gets a higher version. SGX enclaves do not change. The old firmware never comes 
 Without names, all machines get a new firmware. Named machines get the newest firmware that another machine has, or a new one if one of them
 has the newest already.
 
+With --announce no machine changes. The provider signs its next firmware as Google does, for 'claviger firmware'.
+
 Nodes run in TDX guests. A function host runs in a VM with 'sim: {kind: tdx}' in its configuration, and an app with CLAVIGER_SIM_KIND=tdx.`,
-		Example: "  claviger sim firmware --sim tour/world.json\n  claviger sim firmware kds-a fn-1",
+		Example: "  claviger sim firmware --sim tour/world.json\n  claviger sim firmware kds-a fn-1\n  claviger sim firmware --announce next.binarypb",
 	}, func(w *sim.World, machines []string) (happened, error) {
+		if announce != "" && len(machines) > 0 {
+			return happened{}, cli.Usagef("--announce is for all machines; name none")
+		}
+		if announce != "" {
+			return announceFirmware(w, announce)
+		}
 		firmware, err := w.UpdateVMFirmware(machines...)
 		where := cmp.Or(strings.Join(machines, ", "), "all machines")
 		return happened{Machines: machines, Firmware: firmware, says: fmt.Sprintf("Firmware update %d is on %s. VMs get it at their next start.", firmware, where)}, err
 	})
+	cmd.Flags().StringVar(&announce, "announce", "", "write the signed endorsement of the next firmware for TDX to this `file`")
+	return cmd
+}
+
+// announceFirmware writes the endorsement of the next firmware. Simulated SEV-SNP guests are not in it: their measurement covers the kernel.
+func announceFirmware(w *sim.World, file string) (happened, error) {
+	next := w.NextVMFirmware()
+	key, certificate, err := w.PKI().FirmwareSigner(gcefirmware.SignerName)
+	if err != nil {
+		return happened{}, err
+	}
+	mrtd := sim.Image{Firmware: next}.MRTD()
+	raw, err := gcefirmware.Sign(&gcefirmware.Firmware{
+		Signed: w.Now(), Digest: sha512.Sum384(mrtd[:]), // there is no file of a simulated firmware
+		TDX: gcefirmware.Launches{SVN: uint32(next) + 1, Values: []gcefirmware.Launch{{Measurement: mrtd}}},
+	}, key, certificate, w.PKI().RootCertificate())
+	if err != nil {
+		return happened{}, err
+	}
+	return happened{Firmware: next, says: fmt.Sprintf("Firmware update %d is announced in %s. No machine has it yet.", next, file)}, files.Replace(file, raw)
 }

@@ -40,6 +40,17 @@ type view struct {
 	Unnamed    string            `json:"unnamed,omitempty"`    // why there is no constraint
 	Policy     string            `json:"policy,omitempty"`     // the lines for a policy
 	Kinds      []platform.Report `json:"kinds"`                // all that was looked for
+
+	BySigner *bySigner `json:"by_signer,omitempty"` // on Azure's AMD machines
+
+	vm bool
+}
+
+// bySigner names the same code on every later firmware of the same signer. It is for policies and node policies.
+type bySigner struct {
+	Constraint string `json:"constraint"`
+	Policy     string `json:"policy,omitempty"`
+	Trust      string `json:"trust"`
 }
 
 type flags struct {
@@ -60,7 +71,8 @@ func Command(s *cli.Streams) *cobra.Command {
 evidence, and verifies that with what the makers publish now. Where something is missing, it names the step that mends it.
 
 It prints the constraint that exactly the code satisfies which runs here, and the lines for a policy. Run it on a machine that you trust for
-the moment: the constraint lets in what runs there.
+the moment: the constraint lets in what runs there. Restart a new VM once before, because its first boot can change what is measured.
+On Azure's AMD machines it also prints both with the signer of the paravisor in place of its measurement.
 
 With --sim it plays a machine of the simulator.
 
@@ -213,12 +225,20 @@ func (v *view) judge(ctx context.Context, r *platform.Report, root attest.Root, 
 		v.Unnamed = err.Error()
 		return
 	}
-	v.Constraint = c.String()
-	if a, err := govern.AlternativeOf(c); err == nil {
-		if text, err := policycmd.AllowText(a); err == nil {
-			v.Policy = text
-		}
+	v.Constraint, v.Policy, v.vm = c.String(), policyLines(c), q.SGX() == nil
+	if c, signed := policycmd.BySigner(q); signed {
+		v.BySigner = &bySigner{c.String(), policyLines(c), policycmd.SignerTrust}
 	}
+}
+
+// policyLines is empty for a constraint that no policy can have, such as that of a machine in debug mode.
+func policyLines(c policy.Constraint) string {
+	a, err := govern.AlternativeOf(c)
+	if err != nil {
+		return ""
+	}
+	text, _ := policycmd.AllowText(a) // empty beside an error
+	return text
 }
 
 func (v *view) verify(ctx context.Context, q *attest.Quote, quote []byte, root attest.Root, source platform.Source) error {
@@ -267,6 +287,15 @@ func (v *view) write(w io.Writer) {
 	table.Add("constraint", "%s", v.Constraint)
 	if v.Policy != "" {
 		fmt.Fprintf(w, "\nIn a policy:\n%s", v.Policy)
+	}
+	if v.vm {
+		fmt.Fprint(w, "\nBind keys to a policy, never to this constraint. The provider's next firmware changes it, and such keys are then lost.\n")
+	}
+	if b := v.BySigner; b != nil {
+		fmt.Fprintf(w, "\nOr name the paravisor by its signer. Then nobody waits when Azure updates it.\n%s\n\nIn the node policy:\n%s\n", b.Trust, b.Constraint)
+		if b.Policy != "" {
+			fmt.Fprintf(w, "\nIn a policy:\n%s", b.Policy)
+		}
 	}
 }
 

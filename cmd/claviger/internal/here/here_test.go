@@ -35,6 +35,9 @@ func TestSimulatedPlaces(t *testing.T) {
 		if _, err := policy.ParseConstraint(v.Constraint); err != nil || !v.Verified || !v.Simulated || !strings.HasPrefix(v.Policy, "allow:\n") {
 			t.Errorf("%s: %+v, %v", kind, v, err)
 		}
+		if b := v.BySigner; (b != nil) != (kind == "azure-snp") || b != nil && !strings.Contains(b.Policy, "min_guest_svn: 1") {
+			t.Errorf("%s: by its signer: %+v", kind, b)
+		}
 		if raw, err := os.ReadFile(report); err != nil || !json.Valid(raw) || !bytes.Contains(raw, []byte(`"quote"`)) {
 			t.Errorf("%s: report %s, %v", kind, raw, err)
 		}

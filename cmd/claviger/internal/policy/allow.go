@@ -50,13 +50,22 @@ func buildOf(where, text string) (a govern.Alternative, err error) {
 
 // allow is the policy in force with one more build.
 func (f *StepFlags) allow(ctx context.Context, v *connect.View, which string, build govern.Alternative) (*govern.Statement, []string, error) {
+	return f.allowMore(ctx, v, which, func(*govern.Document) ([]govern.Alternative, error) { return []govern.Alternative{build}, nil })
+}
+
+// allowMore is the policy in force with the builds that choose returns for it.
+func (f *StepFlags) allowMore(ctx context.Context, v *connect.View, which string, choose func(*govern.Document) ([]govern.Alternative, error)) (*govern.Statement, []string, error) {
 	p, events, err := Inspect(ctx, v, which)
 	if err != nil {
 		return nil, nil, err
 	}
 	old := govern.InForce(events)
+	builds, err := choose(old)
+	if err != nil {
+		return nil, nil, err
+	}
 	d := *old
-	d.Allow = append(slices.Clone(old.Allow), build)
+	d.Allow = slices.Concat(old.Allow, builds)
 	if err := d.Check(); err != nil {
 		return nil, nil, &cli.UsageError{Err: err}
 	}

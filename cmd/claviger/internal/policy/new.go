@@ -20,6 +20,7 @@ type policyNewFlags struct {
 	quotes, builds, approvers []string
 	threshold                 uint64
 	signer, kernelHashes      bool
+	firmwareSigner            bool
 }
 
 func policyNewCommand(s *cli.Streams) *cobra.Command {
@@ -29,6 +30,10 @@ func policyNewCommand(s *cli.Streams) *cobra.Command {
 		Long: `Prints a policy in YAML. Each --from-quote adds the code that made the quote: an SGX enclave by MRENCLAVE, or with --signer every build
 that its signer signs as the same product, from its security version on; a TD by MRTD, RTMR1 and RTMR2. The quote is not verified here:
 compare the measurements with a build that you trust. --allow names a build by its measurements, as logs and refusals do.
+
+With --firmware-signer a VM on Azure's AMD machines is named by its PCRs and by the signer of its paravisor, from the paravisor's version on.
+It then does not wait for approvers when Azure updates the paravisor.
+` + SignerTrust + `
 
 A policy may begin without any code. Its id is known once the cluster has it, and an app that has the id in its measured bytes can
 only be measured then.`,
@@ -46,6 +51,9 @@ only be measured then.`,
 					return err
 				}
 				d.Approvers.Keys = append(d.Approvers.Keys, key.String())
+			}
+			if f.firmwareSigner && len(f.quotes) == 0 {
+				return cli.Usagef("--firmware-signer needs --from-quote: the quote names the signer")
 			}
 			for _, name := range f.quotes {
 				a, err := f.alternative(s, name)
@@ -83,6 +91,7 @@ only be measured then.`,
 	flags.StringArrayVar(&f.builds, "allow", nil, "`build` that shall get keys: C:<mrenclave>, or TD:<mrtd> RTMR1:<…> RTMR2:<…>; may be repeated")
 	flags.BoolVar(&f.kernelHashes, "kernel-hashes", false, "the host adds the hashes of kernel, initial file system and command line to the measurements of SEV-SNP guests (QEMU: kernel-hashes=on)")
 	flags.BoolVar(&f.signer, "signer", false, "name SGX enclaves by signer, product and security version")
+	flags.BoolVar(&f.firmwareSigner, "firmware-signer", false, "name the paravisor of VMs on Azure's AMD machines by its signer and least version")
 	return cmd
 }
 
@@ -106,6 +115,15 @@ func (f *policyNewFlags) alternative(s *cli.Streams, name string) (a govern.Alte
 	c, err := policy.Of(q, f.kernelHashes)
 	if err != nil {
 		return a, fmt.Errorf("%s: %w", name, err)
+	}
+	switch bySigner, signed := BySigner(q); {
+	case f.firmwareSigner && !signed:
+		return a, cli.Usagef("--firmware-signer: %s shows no signed firmware; only VMs on Azure's AMD machines have one. Name this build with --allow", name)
+	case f.firmwareSigner:
+		c = bySigner
+		fmt.Fprintf(s.Err, "%s: the policy names the paravisor by its signer.\n%s\n", name, SignerTrust)
+	case signed:
+		fmt.Fprintf(s.Err, "%s: this VM waits for the approvers after each update of Azure's paravisor. --firmware-signer names its signer instead.\n%s\n", name, SignerTrust)
 	}
 	return govern.AlternativeOf(c)
 }

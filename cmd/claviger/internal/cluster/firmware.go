@@ -1,0 +1,74 @@
+package cluster
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/cmd/claviger/internal/firmware"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+)
+
+func clusterFirmwareCommand(s *cli.Streams) *cobra.Command {
+	var f policyFlags
+	var next firmware.Flags
+	cmd := &cobra.Command{
+		Use: "firmware ENDORSEMENT", Short: "Let nodes in with a firmware that Google has signed, as an operator",
+		Long: `Verifies Google's launch endorsement in a file, and makes a statement that adds this firmware to the node policy. Do it before the firmware
+arrives, and no node is refused for it.
+
+` + firmware.HowItExtends + howToSign,
+		Example: `  claviger cluster firmware next.binarypb --cluster cluster.json --key alice.key --out firmware.json
+  claviger cluster firmware next.binarypb --cluster cluster.json --key bob.key --with firmware.json`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			target, err := f.cluster.Open()
+			if err != nil {
+				return err
+			}
+			return f.run(cmd, s, func(c api.Cluster, m *api.Manifest) (api.AdminBody, []string, error) {
+				now, err := c.Policy(m)
+				if err != nil {
+					return nil, nil, err
+				}
+				added, about, err := next.Extend(s, args[0], target.World, firmwareEntries(now.Constraints))
+				if err != nil {
+					return nil, nil, err
+				}
+				for _, e := range added {
+					f.add = append(f.add, firmwareTokens[e.TEE]+e.Firmware+" "+e.Build)
+				}
+				body, says, err := f.change(c, m)
+				return body, append(about, says...), err
+			})
+		},
+	}
+	f.register(s, cmd.Flags())
+	next.Register(cmd.Flags())
+	return cmd
+}
+
+var firmwareTokens = map[attest.TEE]string{attest.TDX: "TD:", attest.SNP: "SNP:"}
+
+// firmwareEntries returns the parts of canonical constraints that could run on Google's firmware. Build is the constraint without its
+// firmware of that kind.
+func firmwareEntries(constraints []string) (entries []firmware.Entry) {
+	for _, text := range constraints {
+		for _, tee := range []attest.TEE{attest.TDX, attest.SNP} {
+			if strings.Contains(text, " PCR") || tee == attest.SNP && strings.Contains(text, "KERNEL_HASHES") {
+				continue
+			}
+			tokens := strings.Fields(text)
+			rest := slices.DeleteFunc(slices.Clone(tokens), func(t string) bool { return strings.HasPrefix(t, firmwareTokens[tee]) })
+			for _, token := range tokens {
+				if value, ok := strings.CutPrefix(token, firmwareTokens[tee]); ok {
+					entries = append(entries, firmware.Entry{TEE: tee, Firmware: value, Build: strings.Join(rest, " "), RTMR0: strings.Contains(text, "RTMR0:")})
+				}
+			}
+		}
+	}
+	return entries
+}

@@ -1,0 +1,155 @@
+// Package firmware has the command 'claviger firmware', which verifies Google's endorsement of a firmware. 'policy firmware' and
+// 'cluster firmware' use it to let that firmware in.
+package firmware
+
+import (
+	"crypto/x509"
+	"encoding/hex"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/gcefirmware"
+)
+
+// Command returns 'claviger firmware'.
+func Command(s *cli.Streams) *cobra.Command {
+	var world connect.Flags
+	var root rootFlag
+	cmd := &cobra.Command{
+		Use: "firmware ENDORSEMENT", Short: "Verify Google's signed endorsement of a firmware, and show its measurements",
+		Long: `Reads a launch endorsement from a file, and verifies it against Google's root. Nothing is fetched. Google publishes the files in
+gs://gce_tcb_integrity/ovmf_x64_csm/tdx and …/sevsnp, named by their measurements.
+
+An endorsement says that Google has built the firmware. An old one stays valid, so compare its day and its security version.
+
+'claviger policy firmware' lets the firmware into a policy, and 'claviger cluster firmware' into the node policy.`,
+		Example: "  claviger firmware next.binarypb\n  claviger firmware next.binarypb --sim tour/world.json",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(_ *cobra.Command, args []string) error {
+			w, err := world.World()
+			if err != nil {
+				return err
+			}
+			e, err := root.verify(s, args[0], w)
+			if err != nil {
+				return err
+			}
+			return s.Print(e, e.write)
+		},
+	}
+	world.Streams = s
+	cmd.Flags().StringVar(&world.Sim, "sim", "", "world `file` of the simulator, whose provider stands for Google; default $"+connect.SimVariable)
+	root.register(cmd.Flags())
+	return cmd
+}
+
+// endorsement is a verified one.
+type endorsement struct {
+	Signer    string    `json:"signer"` // in words
+	Simulated bool      `json:"simulated,omitempty"`
+	Signed    time.Time `json:"signed"`
+	Digest    string    `json:"sha384"` // of the firmware's file
+	Launches  []launch  `json:"launches"`
+}
+
+// launch is the measurement for VMs of one kind and size.
+type launch struct {
+	TEE         attest.TEE `json:"tee"`
+	SVN         uint32     `json:"svn"`
+	Memory      uint32     `json:"memory_gib,omitempty"` // TDX; 0 is any
+	VCPUs       uint32     `json:"vcpus,omitempty"`      // SEV-SNP
+	Measurement string     `json:"measurement"`
+}
+
+func (l launch) size() string {
+	switch {
+	case l.TEE == attest.SNP:
+		return fmt.Sprintf("%d vCPUs", l.VCPUs)
+	case l.Memory == 0:
+		return "any memory"
+	}
+	return fmt.Sprintf("%d GiB", l.Memory)
+}
+
+func (e *endorsement) write(w io.Writer) {
+	table := cli.Rows{W: w}
+	table.Add("signed", "by %s on %s", e.Signer, e.Signed.Format(time.DateOnly))
+	table.Add("firmware", "SHA-384 %s", e.Digest)
+	for _, l := range e.Launches {
+		table.Add(string(l.TEE), "%s  security version %d, %s", l.Measurement, l.SVN, l.size())
+	}
+}
+
+// rootFlag names the file of another root than the one that is built in.
+type rootFlag string
+
+const maxRootFile = 16 << 10
+
+func (f *rootFlag) register(flags *pflag.FlagSet) {
+	flags.StringVar((*string)(f), "root", "", "`file` with a root certificate to trust in place of the one that is built in, "+gcefirmware.RootURL)
+}
+
+// certificate returns the root to trust, nil for Google's, and says in words who signs below it.
+func (f rootFlag) certificate(s *cli.Streams, world *sim.World) (root *x509.Certificate, signer string, err error) {
+	switch {
+	case f == "" && world == nil:
+		return nil, "Google", nil
+	case f == "":
+		root, err = x509.ParseCertificate(world.PKI().RootCertificate())
+		return root, "the SIMULATED provider", err
+	}
+	der, err := s.ReadFile(string(f), maxRootFile)
+	if err != nil {
+		return nil, "", err
+	}
+	if block, _ := pem.Decode(der); block != nil {
+		der = block.Bytes
+	}
+	if root, err = x509.ParseCertificate(der); err != nil {
+		return nil, "", cli.Usagef("--root: %s is no certificate in DER or PEM: %w", f, err)
+	}
+	if gcefirmware.IsGoogleRoot(der) {
+		return root, "Google", nil
+	}
+	return root, fmt.Sprintf("a key below the root in %s, which is NOT Google's known root,", f), nil
+}
+
+// verify reads an endorsement. In a simulated world, its provider stands for Google.
+func (f rootFlag) verify(s *cli.Streams, name string, world *sim.World) (*endorsement, error) {
+	root, signer, err := f.certificate(s, world)
+	if err != nil {
+		return nil, err
+	}
+	raw, err := s.ReadFile(name, gcefirmware.MaxSize)
+	if err != nil {
+		return nil, err
+	}
+	simulated := world != nil && f == ""
+	fw, err := gcefirmware.Verify(raw, root, (&connect.Target{World: world}).Now())
+	switch {
+	case errors.Is(err, gcefirmware.ErrRoot):
+		return nil, fmt.Errorf("%s: %w. If Google has a new root, fetch it from pki.goog and name it with --root", name, err)
+	case err != nil && simulated:
+		return nil, fmt.Errorf("%s: %w. In a simulated world, only endorsements of 'claviger sim firmware --announce' count", name, err)
+	case err != nil:
+		return nil, fmt.Errorf("%s: %w", name, err)
+	}
+	e := &endorsement{Signer: signer, Simulated: simulated, Signed: fw.Signed, Digest: hex.EncodeToString(fw.Digest[:])}
+	for _, v := range fw.TDX.Values {
+		e.Launches = append(e.Launches, launch{TEE: attest.TDX, SVN: fw.TDX.SVN, Memory: v.Size, Measurement: hex.EncodeToString(v.Measurement[:])})
+	}
+	for _, v := range fw.SNP.Values {
+		e.Launches = append(e.Launches, launch{TEE: attest.SNP, SVN: fw.SNP.SVN, VCPUs: v.Size, Measurement: hex.EncodeToString(v.Measurement[:])})
+	}
+	return e, nil
+}

@@ -1,0 +1,34 @@
+package policy
+
+import (
+	"fmt"
+	"math"
+	"strings"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/policy"
+)
+
+// SignerTrust says whom one trusts by the constraint of BySigner.
+const SignerTrust = `By that you trust the owner of this key, on Azure Microsoft, with your keys: every paravisor that it signs with this version or a later one
+is let in, and nobody of yours approves it. A policy can never lower the version, so take the lowest that your VMs have.
+Use it in policies and in the node policy. Never use it as a key's own constraint: that key ends when Microsoft changes its signer.`
+
+// BySigner returns policy.Of for a VM on Azure's AMD machines, with the paravisor's signer and its least version in place of its measurement.
+// It is false for other evidence, and for a paravisor that nobody has signed.
+func BySigner(q *attest.Quote) (policy.Constraint, bool) {
+	r := q.Paravisor()
+	if r == nil || r.IDKeyDigest == [48]byte{} || r.GuestSVN > math.MaxUint16 {
+		return policy.Constraint{}, false
+	}
+	exact, err := policy.Of(q, false)
+	if err != nil {
+		return policy.Constraint{}, false
+	}
+	signer := fmt.Sprintf("SNPKEY:%x", r.IDKeyDigest)
+	if r.GuestSVN > 0 {
+		signer += fmt.Sprintf(" GUESTSVN:%d", r.GuestSVN)
+	}
+	c, err := policy.ParseConstraint(strings.Replace(exact.String(), fmt.Sprintf("SNP:%x", r.Measurement), signer, 1))
+	return c, err == nil
+}
