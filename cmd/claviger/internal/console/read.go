@@ -3,6 +3,7 @@ package console
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"slices"
@@ -117,7 +118,11 @@ func (r *consoleReader) policies(req *http.Request) (any, error) {
 		}
 		teams = append(teams, t)
 	}
-	changes, err := r.changes(req.Context(), teams)
+	open, leftOut := withOpenChanges(teams)
+	if unread == "" {
+		unread = leftOut
+	}
+	changes, err := r.changes(req.Context(), open)
 	if err != nil {
 		unread = cli.Plain(err.Error())
 	}
@@ -130,16 +135,24 @@ func (r *consoleReader) policies(req *http.Request) (any, error) {
 // mostChanges bounds the policies that are looked into for whom they wait.
 const mostChanges = 20
 
-// changes says whom open statements wait for.
-func (r *consoleReader) changes(ctx context.Context, teams []teamPolicies) (all []change, err error) {
-	var open []string
+// withOpenChanges returns the names of the first policies that have open statements. If there are more, leftOut says so.
+func withOpenChanges(teams []teamPolicies) (open []string, leftOut string) {
 	for _, t := range teams {
 		for _, p := range t.Policies {
-			if p.Open > 0 && len(open) < mostChanges {
+			if p.Open > 0 {
 				open = append(open, p.Name)
 			}
 		}
 	}
+	if len(open) <= mostChanges {
+		return open, ""
+	}
+	return open[:mostChanges], fmt.Sprintf("%d policies have open changes, and this page looks into the first %d. The list of policies shows the others, from %s on.",
+		len(open), mostChanges, open[mostChanges])
+}
+
+// changes says whom the open statements of these policies wait for.
+func (r *consoleReader) changes(ctx context.Context, open []string) (all []change, err error) {
 	if len(open) == 0 {
 		return nil, nil
 	}
