@@ -16,6 +16,7 @@ import (
 // Admin returns the handler of the operator's plain listener: GET /healthz answers 200 while the process serves at all,
 // GET /readyz answers 200 when ready returns nil and 503 with its text on one line otherwise, GET /metrics exports gatherer and the same
 // answer. An error of ready that is a [Lack] names the part. The host reads all of it: nothing secret may be in ready's errors or in a metric.
+// Browsers get the metrics only by an IP address or a private name, because of DNS rebinding.
 func Admin(ready func(context.Context) error, gatherer prometheus.Gatherer, log *slog.Logger) http.Handler {
 	state, own := &readiness{ready: ready, log: log}, prometheus.NewRegistry()
 	own.MustRegister(state)
@@ -37,5 +38,5 @@ func Admin(ready func(context.Context) error, gatherer prometheus.Gatherer, log 
 		w.Header().Set("Allow", strings.Join(reads(), ", "))
 		httpserver.Write(w, http.StatusMethodNotAllowed, "text/plain; charset=utf-8", []byte("this is for reading: GET or HEAD\n"))
 	})
-	return r
+	return httpserver.RefuseRebinding(r, "/healthz", "/readyz")
 }

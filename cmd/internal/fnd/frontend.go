@@ -167,6 +167,7 @@ func (f *frontend) serve(ctx context.Context, listener, admin net.Listener, regi
 		return daemon.Serve(ctx, listener, promhttp.InstrumentHandlerCounter(requests, f), f.log)
 	})
 	forOperators := f.withMoves(ctx, f.withBackups(f.withStatus(httpapi.Admin(f.ready, registry, f.log))))
+	forOperators = httpserver.RefuseRebinding(forOperators, "/healthz", "/readyz")
 	group.Go(func() error { return daemon.Serve(ctx, admin, forOperators, f.log) })
 	group.Go(func() error {
 		s, err := open(ctx)

@@ -1,0 +1,42 @@
+package httpserver
+
+import (
+	"net/http"
+	"net/netip"
+	"net/url"
+	"slices"
+	"strings"
+)
+
+// privateZones are reserved names: nobody can register a name in them.
+var privateZones = []string{".localhost", ".internal", ".local", ".home.arpa"}
+
+// RefuseRebinding protects a plain listener without a login from DNS rebinding: a web page points its own name at the listener's address,
+// and then reads the answers. Browsers must name the listener by its address, or by a name that strangers cannot have. Other programs,
+// such as Prometheus, may use any name. The paths in open answer everybody.
+func RefuseRebinding(next http.Handler, open ...string) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if plainBrowser(r.Header) && publicName(r.Host) && !slices.Contains(open, r.URL.Path) {
+			Write(w, http.StatusMisdirectedRequest, "text/plain; charset=utf-8",
+				[]byte("in a browser, open this page by the server's IP address: a public name could be that of a hostile page\n"))
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// plainBrowser reports whether a browser has sent a request to a name without TLS. Browsers add Accept-Language to every request, and a
+// page can change it but not remove it. They send Sec-Fetch-Mode only over TLS or to loopback, and a page cannot add it. Node.js sends both.
+func plainBrowser(h http.Header) bool {
+	return len(h.Values("Accept-Language")) > 0 && len(h.Values("Sec-Fetch-Mode")) == 0
+}
+
+// publicName reports whether a stranger could own the name in a Host header.
+func publicName(host string) bool {
+	name := strings.ToLower((&url.URL{Host: host}).Hostname())
+	if _, err := netip.ParseAddr(name); err == nil {
+		return false
+	}
+	name = strings.TrimSuffix(name, ".")
+	return strings.Contains(name, ".") && !slices.ContainsFunc(privateZones, func(zone string) bool { return strings.HasSuffix(name, zone) })
+}
