@@ -109,13 +109,11 @@ func (a *App) run(ctx context.Context) error {
 			return err
 		}
 	}
-	if a.table != nil {
-		watching, stop := context.WithCancel(ctx)
-		var watch sync.WaitGroup
-		watch.Go(func() { a.watch(watching) })
-		defer watch.Wait()
-		defer stop()
-	}
+	watching, stop := context.WithCancel(ctx)
+	var watch sync.WaitGroup
+	watch.Go(func() { a.watchWrites(watching) })
+	defer watch.Wait()
+	defer stop()
 	handler, ended, err := a.offerBackups(ctx, mux)
 	if err != nil { // the disk may be full, and its data can still be read
 		a.Log.Warn("'claviger backup create' does not work until the app starts again", "error", err)

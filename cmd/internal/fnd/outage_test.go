@@ -13,7 +13,9 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/outage"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/httpapi"
 )
 
 // A host that serves says when the cluster has gone, and when it is back. An election is no outage.
@@ -23,17 +25,17 @@ func TestOutageOfTheCluster(t *testing.T) {
 		f := newFrontend([]string{"kds.example:7443"}, nil, slog.New(slog.DiscardHandler))
 		f.open.Store(&Service{})
 		var now atomic.Pointer[error]
-		go f.watch(t.Context(), func(context.Context) error { return *now.Load() })
+		go f.watch(t.Context(), func(context.Context) *httpapi.Lack { return outage.OfCluster(*now.Load()) })
 		for _, c := range []struct {
 			err  error
 			wait time.Duration
 			want string
 		}{
-			{nil, 15 * time.Second, ""},
-			{errors.New("refused"), lookEvery, ""},
-			{errors.New("refused"), lookEvery, "not ready: cluster: the cluster does not answer at kds.example:7443"},
-			{api.NewProblem(api.CodeNoQuorum, "too few"), lookEvery, "not ready: quorum: too few nodes"},
-			{nil, lookEvery, ""},
+			{nil, outage.Every * 3 / 2, ""},
+			{errors.New("refused"), outage.Every, ""},
+			{errors.New("refused"), outage.Every, "not ready: cluster: the cluster does not answer at kds.example:7443"},
+			{api.NewProblem(api.CodeNoQuorum, "too few"), outage.Every, "not ready: quorum: too few nodes"},
+			{nil, outage.Every, ""},
 		} {
 			now.Store(&c.err)
 			time.Sleep(c.wait)

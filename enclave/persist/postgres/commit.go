@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
@@ -44,13 +45,23 @@ func (t *Table) CommitAll(ctx context.Context, all []persist.StoreCommit) error 
 	w := writer{t: t, all: all, ids: make([]int64, len(all)), token: pgtype.UUID{Valid: true}}
 	rand.Read(w.token.Bytes[:])
 	if err := t.run(ctx, w.attempt); err != nil {
+		if errors.Is(err, ErrFull) {
+			t.full.Store(new(time.Now()))
+		}
 		if w.unknown && !errors.Is(err, persist.ErrConflict) {
 			return fmt.Errorf("%w: %w", ErrUnknown, err)
 		}
 		return err
 	}
+	t.full.Store(nil)
 	t.tidy()
 	return nil
+}
+
+// RecentlyFull reports whether the server has refused a commit with ErrFull in the last 30 seconds, and has taken none since.
+func (t *Table) RecentlyFull() bool {
+	at := t.full.Load()
+	return at != nil && time.Since(*at) < 30*time.Second
 }
 
 func check(s *persist.StoreCommit) error {

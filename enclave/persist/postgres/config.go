@@ -12,6 +12,7 @@ import (
 	"net/url"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -139,6 +140,8 @@ type Table struct {
 	timeout time.Duration
 	keep    time.Duration
 	log     *slog.Logger
+
+	full atomic.Pointer[time.Time] // when a commit was last refused with ErrFull; nil after one that succeeded
 
 	mu       sync.Mutex // guards the three below it
 	sweeping bool       // one goroutine removes what is unused

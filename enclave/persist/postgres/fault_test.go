@@ -393,8 +393,12 @@ func testFullDisk(t *testing.T, server *postgrestest.Server, schema string) {
 			t.Fatalf("page %d of %d is gone", i, len(got))
 		}
 	}
+	wasFull := table.RecentlyFull()
 	server.ExecIn(t, "small", "drop table ballast")
 	commit(t, table, "s", newCommit(last+1, "me", persist.MaxPage))
+	if !wasFull || table.RecentlyFull() {
+		t.Errorf("RecentlyFull is %t on the full disk, and %t after a commit", wasFull, table.RecentlyFull())
+	}
 }
 
 // TestFailover loses the machine of the primary while hosts commit, and goes on with its standby.
