@@ -84,9 +84,11 @@ var house = map[string]rule{
 	"internal/origins":               {},
 	"internal/gather":                {},
 	"internal/tsm":                   {},
-	"internal/platform": {may: []string{"attest/snp", "enclave/azurevm", "enclave/snpguest", "internal/clusterfile", "attest", "attest/paste", "attest/pcs", "attest/ratls", "kds/api", "kds/client",
+	"internal/platform": {may: []string{"attest/snp", "enclave/azurevm", "enclave/snpguest", "internal/addressbook", "internal/clusterfile", "attest", "attest/paste", "attest/pcs", "attest/ratls", "kds/api", "kds/client",
 		"enclave", "enclave/ego", "enclave/persist", "enclave/seal", "enclave/secret", "enclave/tdxguest"}},
-	"internal/handover": {may: []string{"enclave/persist", "kds/api"}},
+	"internal/addressbook": {may: []string{"kds/api"}},
+	"internal/outage":      {may: []string{"kds/api", "kds/client", "kds/httpapi"}},
+	"internal/handover":    {may: []string{"enclave/persist", "kds/api"}},
 
 	"internal/keylife":             {may: []string{"enclave/secret", "kds/api", "kds/client"}},
 	"internal/keylife/keylifetest": {may: []string{"enclave/secret", "internal/keylife"}},
@@ -118,7 +120,7 @@ var house = map[string]rule{
 	"kds/state":   {may: []string{"kds/api", "kds/derive", "kds/govern"}, pure: true},
 	"kds/govern":  {may: []string{"attest", "policy", "kds/api", "kds/derive"}, pure: true},
 	"kds/httpapi": {may: []string{"kds/api", "attest/ratls"}},
-	"kds/client":  {may: []string{"attest", "attest/ear", "attest/ratls", "enclave/persist", "enclave/secret", "internal/clusterfile", "kds/api", "kds/derive", "kds/govern", "policy"}},
+	"kds/client":  {may: []string{"attest", "attest/ear", "attest/ratls", "enclave/persist", "enclave/secret", "internal/addressbook", "internal/clusterfile", "kds/api", "kds/derive", "kds/govern", "policy"}},
 	"kds/tiles":   {may: []string{"kds/api"}},
 	"kds/node":    {may: []string{"*"}},
 

@@ -67,7 +67,7 @@ func open(ctx context.Context, cfg Config, end context.CancelCauseFunc) (*App, e
 	if a.place, err = cfg.findPlace(file, manifest, a.data); err != nil {
 		return nil, err
 	}
-	a.TEE = a.place.TEE
+	a.TEE, a.place.Data = a.place.TEE, a.data
 	if a.Cluster, err = a.place.Client(cfg.MinEpoch); err != nil {
 		return nil, errors.Join(err, a.place.Close())
 	}

@@ -5,12 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"path/filepath"
 	"time"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/seal"
+	"github.com/claviger/claviger/internal/addressbook"
 	"github.com/claviger/claviger/internal/clusterfile"
 	"github.com/claviger/claviger/internal/tsm"
 	"github.com/claviger/claviger/kds/client"
@@ -28,6 +30,8 @@ type Place struct {
 	Early Source
 	// Cluster is the cluster that the process belongs to; nil until a node has one. See Join.
 	Cluster *clusterfile.File
+	// Data is the data directory of the process, where its client remembers the members' addresses; empty if there is none.
+	Data string
 	// Clock is the host's clock; nil is time.Now.
 	Clock func() time.Time
 	// Warning is what people have to be told about the place; empty if there is nothing.
@@ -140,7 +144,9 @@ func (p *Place) Evidence(ctx context.Context, reportData [64]byte) (ratls.Eviden
 
 // Client returns a client of the place's cluster, which must have this epoch at least. The caller closes it.
 func (p *Place) Client(minEpoch uint64) (*client.Client, error) {
-	return client.New(client.Config{
-		ClusterID: p.Cluster.ClusterID, Endpoints: p.Cluster.Endpoints, Root: p.Root, MinEpoch: minEpoch, Attest: p.Evidence, Clock: p.Clock,
-	})
+	cfg := client.Config{ClusterID: p.Cluster.ClusterID, Endpoints: p.Cluster.Endpoints, Root: p.Root, MinEpoch: minEpoch, Attest: p.Evidence, Clock: p.Clock}
+	if p.Data != "" {
+		cfg.MembersFile = filepath.Join(p.Data, addressbook.MembersFile)
+	}
+	return client.New(cfg)
 }

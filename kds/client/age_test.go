@@ -22,7 +22,7 @@ func TestNodeEndsOldChannels(t *testing.T) {
 			inSite(t, func(s *site) {
 				var p protocols
 				s.node("a:1", p.node)
-				c := s.client([]string{"a:1"}) // its clock stands still
+				c := s.client([]string{"a:1"}, noMembers) // its clock stands still
 				c.transport = transport(c)
 				for i := range 25 { // for 20 minutes
 					if got := p.ask(s, c); len(got) != 1 {

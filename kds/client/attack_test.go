@@ -185,7 +185,7 @@ func TestRolledBackEpoch(t *testing.T) {
 		ask := func(endpoint string) error {
 			ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
 			defer cancel()
-			c.prefer(endpoint)
+			c.endpoints.prefer(endpoint)
 			_, _, err := c.Key(ctx, keyRequest)
 			return err
 		}
@@ -385,7 +385,7 @@ func TestRefusalByImpostor(t *testing.T) {
 		}()
 		s.node("b:1")
 		c := s.client([]string{"impostor:1", "b:1"})
-		c.prefer("impostor:1")
+		c.endpoints.prefer("impostor:1")
 		if _, _, err := c.Key(s.Context(), keyRequest); err != nil {
 			s.Errorf("an impostor ended the call: %v", err)
 		}

@@ -26,6 +26,8 @@ type Client struct {
 	ctx       context.Context // ends with Close
 	cancel    context.CancelFunc
 	revision  uint64 // of the API that this client understands
+	endpoints *endpoints
+	follower  follower
 
 	mu         sync.Mutex // guards what follows
 	epoch      uint64
@@ -35,8 +37,6 @@ type Client struct {
 	age        time.Time         // see CollateralIssued
 	server     api.ID            // of the last node
 	nodePolicy api.NodePolicy    // the newest seen
-	preferred  string            // the endpoint that answered last, usually the leader
-	mute       map[string]bool   // configured endpoints whose last attempt gave no answer
 	renewed    time.Time         // when the pool was last emptied
 	revisions  map[string]uint64 // of the API that the node at an endpoint speaks, as it has shown
 	desks      map[string]*desk  // of registers, by constraint
@@ -55,13 +55,14 @@ func New(cfg Config) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Client{cfg: cfg.withDefaults(), verifier: verifier, key: key, epoch: cfg.MinEpoch, mute: map[string]bool{},
+	c := &Client{cfg: cfg.withDefaults(), verifier: verifier, key: key, epoch: cfg.MinEpoch, endpoints: newEndpoints(cfg.Endpoints),
 		revision: api.KnownRevision(), revisions: map[string]uint64{}}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	if cfg.Attest != nil {
 		c.boot = &ratls.Boot{Attest: cfg.Attest, Clock: c.cfg.Clock}
 	}
 	c.renewed = c.cfg.Clock()
+	c.recallMembers()
 	c.transport = c.dialer(ProtocolFrames).FramesTransport(c.dialer(Protocol))
 	return c, nil
 }
@@ -69,6 +70,7 @@ func New(cfg Config) (*Client, error) {
 // Close ends calls in progress and closes the pool. Further calls fail with ErrClosed.
 func (c *Client) Close() error {
 	c.cancel()
+	c.follower.stop()
 	c.transport.Renew() // also what is still busy with a call that was cut short ends with it
 	return nil
 }

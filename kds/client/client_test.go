@@ -121,7 +121,7 @@ func TestAFaultOfOneNodeIsNotFinal(t *testing.T) {
 		broken, sound := s.node("a:1"), s.node("b:1")
 		broken.service.before = func(context.Context) error { return errors.New("a fault of this node") }
 		c := s.client([]string{"a:1", "b:1"})
-		c.prefer("a:1")
+		c.endpoints.prefer("a:1")
 		for range 2 {
 			if _, _, err := c.Key(s.Context(), keyRequest); err != nil {
 				s.Error(err)
@@ -352,7 +352,7 @@ func TestSilentEndpoint(t *testing.T) {
 		defer s.silent("a:1").Close()
 		s.node("b:1")
 		c := s.client([]string{"a:1", "b:1"})
-		c.prefer("a:1")
+		c.endpoints.prefer("a:1")
 		start := time.Now()
 		if _, _, err := c.Key(s.Context(), keyRequest); err != nil {
 			s.Fatal(err)
@@ -371,7 +371,7 @@ func TestSilentNodeIsNotPreferredForEver(t *testing.T) {
 		s.node("b:1")
 		s.node("c:1")
 		c := s.client([]string{"a:1", "b:1", "c:1"})
-		c.prefer("a:1")
+		c.endpoints.prefer("a:1")
 		for i := range 20 {
 			ctx, cancel := context.WithTimeout(s.Context(), 2*time.Second)
 			_, _, err := c.Key(ctx, keyRequest)
@@ -394,7 +394,7 @@ func TestConnectionLostInCall(t *testing.T) {
 		}
 		s.node("b:1")
 		c := s.client([]string{"a:1", "b:1"})
-		c.prefer("a:1")
+		c.endpoints.prefer("a:1")
 		if _, _, err := c.Key(s.Context(), keyRequest); err != nil {
 			s.Fatal(err)
 		}

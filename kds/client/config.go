@@ -10,6 +10,7 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/internal/addressbook"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -52,6 +53,12 @@ type Config struct {
 	ClusterID api.ID
 	// Endpoints are API addresses, host:port, in any order. They need not be all nodes, and are not trusted. Required.
 	Endpoints []string
+	// MembersFile is where the client keeps the addresses that it learns from the members. With it, a process finds the cluster after a
+	// restart even if all Endpoints are gone. The file is not trusted either, and counts only while Endpoints stay the same. If it cannot
+	// be written, the client goes on and tries again later. Empty: the addresses are in memory only.
+	MembersFile string
+	// NoMembers keeps the client from learning the members' addresses. It then asks only Endpoints, and the leader that one of them names.
+	NoMembers bool
 	// Root of trust for the nodes' evidence; the manifest must name the same one. Required.
 	Root attest.Root
 	// MinEpoch is the lowest epoch to accept: the highest that the app saw before, if it keeps it. See Client.Epoch.
@@ -87,20 +94,11 @@ func (c *Config) check() error {
 		return fmt.Errorf("%w: %d endpoints, want 1 to %d", ErrConfig, len(c.Endpoints), MaxEndpoints)
 	}
 	for _, e := range c.Endpoints {
-		if !validEndpoint(e) {
+		if !addressbook.Valid(e) {
 			return fmt.Errorf("%w: endpoint %q is not host:port", ErrConfig, e)
 		}
 	}
 	return nil
-}
-
-// validEndpoint also bounds what a node's hint may make us dial.
-func validEndpoint(addr string) bool {
-	if !api.ValidAddress(addr) {
-		return false
-	}
-	host, port, err := net.SplitHostPort(addr)
-	return err == nil && host != "" && port != ""
 }
 
 func (c Config) withDefaults() Config {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/internal/addressbook"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"
 )
@@ -90,7 +91,7 @@ func TestConfigDefaults(t *testing.T) {
 		t.Errorf("%+v", c)
 	}
 	for addr, good := range map[string]bool{"a:1": true, "[::1]:1": true, ":1": false, "a:": false, "a": false, "": false, "a b:1": false} {
-		if validEndpoint(addr) != good {
+		if addressbook.Valid(addr) != good {
 			t.Errorf("endpoint %q", addr)
 		}
 	}
@@ -155,7 +156,7 @@ func TestHints(t *testing.T) {
 		"another refusal":    {&api.Problem{Code: api.CodeBusy, Leader: &api.Leader{APIAddr: "z:1"}}, "b:1"},
 		"no refusal, a loss": {errors.New("lost"), "b:1"},
 	} {
-		tr := newTour([]string{"a:1", "b:1", "c:1"})
+		tr := newTour([]string{"a:1", "b:1", "c:1"}, nil)
 		tr.barred["x:1"] = true
 		tr.next()
 		tr.failed("a:1", tt.err)
@@ -163,7 +164,7 @@ func TestHints(t *testing.T) {
 			t.Errorf("%s: %s after %v", name, got, pause)
 		}
 	}
-	tr := newTour([]string{"a:1"})
+	tr := newTour([]string{"a:1"}, nil)
 	var asked []string
 	for i := range maxHops + 2 {
 		at, _, _ := tr.next()
@@ -178,7 +179,7 @@ func TestHints(t *testing.T) {
 // Each endpoint is asked once in a round. One that the last round followed a hint to is not asked twice.
 func TestRounds(t *testing.T) {
 	t.Parallel()
-	tr := newTour([]string{"a:1", "b:1"})
+	tr := newTour([]string{"a:1", "b:1"}, nil)
 	tr.next()
 	tr.failed("a:1", notLeader("b:1"))
 	for i, want := range []struct {
@@ -212,10 +213,10 @@ func TestEnded(t *testing.T) {
 // The endpoint that answered last comes first, once, and those that gave no answer come last.
 func TestOrder(t *testing.T) {
 	t.Parallel()
-	c := &Client{cfg: Config{Endpoints: []string{"a:1", "b:1", "c:1"}}, mute: map[string]bool{}}
+	c := newEndpoints([]string{"a:1", "b:1", "c:1"})
 	for range 20 {
 		c.preferred, c.mute = "b:1", map[string]bool{"a:1": true}
-		if got := c.order(); !slices.Equal(got, []string{"b:1", "c:1", "a:1"}) {
+		if got, _ := c.order(); !slices.Equal(got, []string{"b:1", "c:1", "a:1"}) {
 			t.Fatalf("order %v", got)
 		}
 	}
@@ -224,7 +225,7 @@ func TestOrder(t *testing.T) {
 		t.Errorf("preferred %q, mute %v", c.preferred, c.mute)
 	}
 	c.putLast("b:1")
-	if got := c.order(); c.preferred != "" || len(got) != 3 {
+	if got, _ := c.order(); c.preferred != "" || len(got) != 3 {
 		t.Errorf("preferred %q, order %v", c.preferred, got)
 	}
 	if c.putLast("leader:1"); c.mute["leader:1"] {

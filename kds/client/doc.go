@@ -41,6 +41,12 @@
 // Nodes can be older or newer than the client; package api explains how. If a request needs a newer node, it goes to one that
 // is updated already. While there is none, it fails with [ErrOutdated].
 //
+// # Addresses
+//
+// After its first answer, the client asks for the members' addresses every 15 seconds, until it is closed. So it keeps the cluster
+// while the nodes are replaced one by one. [Config].MembersFile keeps the addresses over a restart. They are hints only: a node
+// proves itself at a learned address as at any other.
+//
 // # What the client cannot see
 //
 //   - a newer collateral set that the host withholds, while the old one is valid

@@ -61,7 +61,7 @@ func (s *site) newestPolicy() {
 	if _, err := c.Cluster(t.Context()); err != nil { // either of them; now make sure of the new one
 		t.Fatal(err)
 	}
-	c.prefer("new:1")
+	c.endpoints.prefer("new:1")
 	if _, err := c.Cluster(t.Context()); err != nil || c.NodePolicy() != 2 {
 		t.Fatalf("a node that shows the operators' newest word: policy version %d, %v", c.NodePolicy(), err)
 	}
@@ -70,8 +70,7 @@ func (s *site) newestPolicy() {
 	if _, err := only.Cluster(t.Context()); !errors.Is(err, ErrNode) {
 		t.Errorf("a node of older code, where version 2 was seen: %v", err)
 	}
-	c.cfg.Endpoints = []string{"old:1"}
-	c.prefer("old:1")
+	c.endpoints = newEndpoints([]string{"old:1"})
 	if _, err := c.Cluster(t.Context()); !errors.Is(err, ErrNode) {
 		t.Errorf("the same client, led back to older code: %v", err)
 	}
@@ -172,7 +171,7 @@ func TestWordsOfANodeStayOnOneLine(t *testing.T) {
 // A node whose epoch the operators have ended is left alone: another may be of the epoch that follows, and answers.
 func TestAnEndedNodeIsLeftAlone(t *testing.T) {
 	err := api.NewProblem(api.CodeEnded, "over")
-	tour := newTour([]string{"ended:1", "next:1"})
+	tour := newTour([]string{"ended:1", "next:1"}, nil)
 	for range 2 {
 		if e, _, ok := tour.next(); ok && e == "ended:1" {
 			tour.failed(e, err)
@@ -200,7 +199,7 @@ func TestAnEndedNodeIsLeftAloneFromTheHandshakeOn(t *testing.T) {
 		})
 		s.node("next:1")
 		c := s.client([]string{"ended:1", "next:1"})
-		c.prefer("ended:1")
+		c.endpoints.prefer("ended:1")
 		if _, _, err := c.Key(s.Context(), keyRequest); err != nil {
 			s.Error(err)
 		}

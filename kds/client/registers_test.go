@@ -124,7 +124,7 @@ func TestLostAnswerOfASwap(t *testing.T) {
 		}
 		a.service.holds, b.service.holds = answer, answer
 		c := s.client([]string{"a:1", "b:1"})
-		c.prefer("a:1")
+		c.endpoints.prefer("a:1")
 		r, err := c.Register(appImage.Constraint(), "db")
 		if err != nil {
 			s.Fatal(err)
@@ -138,7 +138,7 @@ func TestLostAnswerOfASwap(t *testing.T) {
 				s.Errorf("nothing was lost: %v", err)
 			}
 		}
-		c.prefer("a:1")
+		c.endpoints.prefer("a:1")
 		for range 3 { // a store asks again
 			if err := r.Swap(s.Context(), 7, [32]byte{1}); !errors.Is(err, ErrOutcome) || errors.Is(err, persist.ErrConflict) {
 				s.Errorf("others have swapped since: %v", err)
@@ -161,7 +161,7 @@ func TestSwapsGather(t *testing.T) {
 			return held(api.RegisterDone, st.Version)(st)
 		}
 		n.service.before = func(context.Context) error { time.Sleep(time.Second); return nil }
-		c := s.client([]string{"a:1"})
+		c := s.client([]string{"a:1"}, noMembers)
 		var all sync.WaitGroup
 		for i := range 100 {
 			r, err := c.Register(appImage.Constraint(), fmt.Sprint(i))
@@ -197,7 +197,7 @@ func TestWhetherALostSwapWasMade(t *testing.T) {
 						s.node("b:1").service.holds = held(api.RegisterConflict, now)
 					}
 					c := s.client(endpoints)
-					c.prefer("a:1")
+					c.endpoints.prefer("a:1")
 					r, err := c.Register(appImage.Constraint(), "db")
 					if err != nil {
 						s.Fatal(err)

@@ -6,10 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net/http"
 	"net/http/httptrace"
-	"slices"
 	"time"
 
 	"github.com/claviger/claviger/attest/ratls"
@@ -104,6 +102,15 @@ func (c *Client) do(ctx context.Context, cl call) error { return c.try(ctx, cl, 
 
 // try is do, and tells of each attempt that failed.
 func (c *Client) try(ctx context.Context, cl call, failed func(error)) error {
+	err := c.ask(ctx, cl, failed)
+	if err == nil {
+		c.follow(ctx, cl)
+	}
+	return err
+}
+
+// ask goes from endpoint to endpoint until one of them ends the call.
+func (c *Client) ask(ctx context.Context, cl call, failed func(error)) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(c.ctx, func() { cancel(ErrClosed) })()
@@ -114,7 +121,7 @@ func (c *Client) try(ctx context.Context, cl call, failed func(error)) error {
 		return fmt.Errorf("%w: a client of any member may look at the cluster and submit statements, and nothing else", ErrConfig)
 	}
 	c.renew()
-	t := newTour(c.order())
+	t := newTour(c.endpoints.order())
 	for {
 		endpoint, pause, ok := t.next()
 		if !ok {
@@ -125,14 +132,14 @@ func (c *Client) try(ctx context.Context, cl call, failed func(error)) error {
 		}
 		err := c.attempt(ctx, endpoint, cl)
 		if err == nil {
-			c.prefer(endpoint)
+			c.endpoints.prefer(endpoint)
 			return nil
 		}
 		if fateOf(err) == final {
 			return err
 		}
 		failed(err)
-		c.putLast(endpoint)
+		c.endpoints.putLast(endpoint)
 		if ctx.Err() != nil {
 			t.cut(endpoint, err)
 			return ended(ctx, t.failures())
@@ -250,47 +257,5 @@ func (c *Client) renew() {
 	c.mu.Unlock()
 	if due {
 		c.transport.Renew()
-	}
-}
-
-// order is the preferred endpoint, then the configured ones in random order, so that clients spread; last come those that gave
-// no answer when they were asked last. A call that has less time than an attempt may take gets to one endpoint that is
-// silent, and calls that each began with the same one would never get past it.
-func (c *Client) order() []string {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	var out, last []string
-	if c.preferred != "" {
-		out = append(out, c.preferred)
-	}
-	for _, i := range rand.Perm(len(c.cfg.Endpoints)) {
-		switch e := c.cfg.Endpoints[i]; {
-		case e == c.preferred:
-		case c.mute[e]:
-			last = append(last, e)
-		default:
-			out = append(out, e)
-		}
-	}
-	return append(out, last...)
-}
-
-// prefer begins the next calls with an endpoint that has answered.
-func (c *Client) prefer(endpoint string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.preferred = endpoint
-	delete(c.mute, endpoint)
-}
-
-// putLast ends the next tours with an endpoint that has not answered.
-func (c *Client) putLast(endpoint string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.preferred == endpoint {
-		c.preferred = ""
-	}
-	if slices.Contains(c.cfg.Endpoints, endpoint) { // not every address that a node names
-		c.mute[endpoint] = true
 	}
 }

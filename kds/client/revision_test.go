@@ -172,16 +172,16 @@ func TestRollingUpdateOfTheAPI(t *testing.T) {
 				if err := today.released(s, addr); err != nil {
 					s.Errorf("%d updated: an app of the first release at %s: %v", updated, addr, err)
 				}
-				today.prefer(addr)
+				today.endpoints.prefer(addr)
 				if _, _, err := today.Key(s.Context(), keyRequest); err != nil {
 					s.Errorf("%d updated: an app of today at %s: %v", updated, addr, err)
 				}
-				later.prefer(addr)
+				later.endpoints.prefer(addr)
 				if _, err := later.keyOf(s, laterRequest{KeyRequest: keyRequest}); err != nil {
 					s.Errorf("%d updated: a later app at %s: %v", updated, addr, err)
 				}
 				newest.take()
-				later.prefer(addr)
+				later.endpoints.prefer(addr)
 				if _, err := later.keyOf(s, laterRequest{KeyRequest: keyRequest, Trace: "t"}); err != nil {
 					s.Errorf("%d updated: a later app with a hint at %s: %v", updated, addr, err)
 				}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/claviger/claviger/internal/addressbook"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -13,6 +14,9 @@ import (
 // rounds, and out of turn the leader that a node named.
 type tour struct {
 	all    []string
+	spare  []string // probably gone: see endpoints.order
+	heard  bool     // a node has answered in this round
+	spared bool     // this round has had its turn at spare
 	round  []string // not yet asked in this round
 	hint   string
 	hops   int // hints followed in this round
@@ -21,8 +25,8 @@ type tour struct {
 	barred map[string]bool  // did not prove to be a node
 }
 
-func newTour(endpoints []string) *tour {
-	return &tour{all: endpoints, round: slices.Clone(endpoints), errs: map[string]error{}, barred: map[string]bool{}}
+func newTour(endpoints, spare []string) *tour {
+	return &tour{all: endpoints, spare: spare, round: slices.Clone(endpoints), errs: map[string]error{}, barred: map[string]bool{}}
 }
 
 // next returns the endpoint to ask after pause, or false when none is left.
@@ -33,16 +37,26 @@ func (t *tour) next() (endpoint string, pause time.Duration, ok bool) {
 		t.round = slices.DeleteFunc(t.round, func(e string) bool { return e == endpoint })
 		return endpoint, 0, true
 	}
+	// An address that is gone may take a whole attempt's time. So an election is waited for without them, but a long outage is not.
+	if len(t.round) == 0 && !t.spared && (!t.heard || t.pause == lastPause) {
+		t.round, t.spared = t.unbarred(t.spare), true
+	}
 	if len(t.round) == 0 {
-		t.round = slices.DeleteFunc(slices.Clone(t.all), func(e string) bool { return t.barred[e] })
+		t.hops, t.heard, t.spared = 0, false, false
+		if t.round = t.unbarred(t.all); len(t.round) == 0 {
+			t.round, t.spared = t.unbarred(t.spare), true
+		}
 		if len(t.round) == 0 {
 			return "", 0, false
 		}
-		t.hops = 0
 		pause = t.backoff()
 	}
 	endpoint, t.round = t.round[0], t.round[1:]
 	return endpoint, pause, true
+}
+
+func (t *tour) unbarred(endpoints []string) []string {
+	return slices.DeleteFunc(slices.Clone(endpoints), func(e string) bool { return t.barred[e] })
 }
 
 // backoff doubles up to lastPause, with half of it at random: clients that failed together must not return together.
@@ -59,11 +73,12 @@ func (t *tour) failed(endpoint string, err error) {
 		return
 	}
 	p, ok := errors.AsType[*api.Problem](err)
+	t.heard = t.heard || ok
 	if !ok || p.Code != api.CodeNotLeader || p.Leader == nil || t.hops >= maxHops {
 		return
 	}
 	// A hint is only an address: whoever answers there proves itself like any other.
-	if to := p.Leader.APIAddr; to != endpoint && validEndpoint(to) && !t.barred[to] {
+	if to := p.Leader.APIAddr; to != endpoint && addressbook.Valid(to) && !t.barred[to] {
 		t.hint = to
 	}
 }

@@ -11,7 +11,7 @@ import (
 // An attempt that the caller's own deadline cuts short must not hide what the endpoint had said before.
 func TestCutAttemptKeepsTheReason(t *testing.T) {
 	t.Parallel()
-	tr := newTour([]string{"a:1", "b:1"})
+	tr := newTour([]string{"a:1", "b:1"}, nil)
 	tr.failed("a:1", api.NewProblem(api.CodeNoQuorum, "too few nodes"))
 	tr.cut("a:1", context.DeadlineExceeded)
 	tr.cut("b:1", context.Canceled)

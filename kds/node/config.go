@@ -62,7 +62,7 @@ type Config struct {
 	// by the operators; a host that keeps a server of an older day alive could
 	// lead a node to it, unless somebody remembers the version, as with MinEpoch.
 	MinNodePolicy uint64
-	// Join lists peer addresses to ask for admission.
+	// Join lists peer addresses to ask for admission. The node also asks the peers that it knew last, which it keeps in DataDir.
 	Join []string
 
 	// PeerListen and APIListen are host:port of the attested listeners, AdminListen

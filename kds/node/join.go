@@ -49,13 +49,16 @@ func (j *joiner) join(ctx context.Context) error {
 	for {
 		hopeless := true // one address of a host's making must not stop us from asking the next
 		var said error   // by a member, which counts for more than a machine that is off
-		for _, addr := range j.cfg.Join {
+		for _, addr := range j.addresses() {
 			err := j.via(ctx, addr)
 			if err == nil {
 				return nil
 			}
 			if errors.Is(err, ErrSuperseded) || errors.Is(err, kds.ErrRoots) { // this boot holds what nobody must
 				return err
+			}
+			if j.peerIsGone(addr, err) {
+				continue
 			}
 			last, hopeless = err, hopeless && final(err)
 			if fromMember(err) {

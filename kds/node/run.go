@@ -29,6 +29,7 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 	n.metrics.rejoin.Set(time.Since(n.started).Seconds())
 	close(life.ready)
+	life.work.Go(func() { n.rememberPeers(life.ctx) })
 	life.work.Go(func() {
 		if why := n.departure.await(life.ctx, n.survivors.fence.done); why != nil {
 			life.cancel(why)

@@ -228,6 +228,7 @@ func Run(ctx context.Context, c *Config, p Platform, log *slog.Logger) error {
 	if err := p.Join(file); err != nil {
 		return cli.Usagef("%s: %w", c.Cluster, err)
 	}
+	p.Data = c.Data
 	if params.Mode, err = c.mode(); err != nil {
 		return &cli.UsageError{Err: err}
 	}

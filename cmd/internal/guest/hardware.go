@@ -35,6 +35,8 @@ type Config struct {
 	ClusterID string `yaml:"cluster_id"`
 	// Policy is what keys are bound to: POLICY:<id> for every image that people let in. Empty: exactly this image.
 	Policy string `yaml:"policy"`
+	// Data is a directory that outlives a restart. The guest remembers the members' addresses there. It need not be measured or secret.
+	Data string `yaml:"data"`
 	// Collateral is where an SEV-SNP guest gets the certificate of its chip, if its host gives none. Others need no such section.
 	Collateral *platform.Collateral `yaml:"collateral"`
 }
@@ -72,6 +74,9 @@ func (h *Hardware) Open(context.Context) (*platform.Place, string, error) {
 	}
 	if err := place.Join(file); err != nil {
 		return nil, "", &cli.UsageError{Err: err}
+	}
+	if c.Data != "" {
+		place.Data = cli.Below(filepath.Dir(h.config), c.Data)
 	}
 	return place, c.Policy, nil
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/addressbook"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/durable"
 )
@@ -334,8 +335,19 @@ func look(ctx context.Context, dir string, replace bool) (place, error) {
 	return full, nil
 }
 
-// ofDisk reports whether a new disk that is mounted has an entry already.
-func ofDisk(e fs.DirEntry) bool { return e.IsDir() && e.Name() == "lost+found" }
+// ofDisk reports whether an entry belongs to the machine, and is no data: a restore leaves it alone.
+func ofDisk(e fs.DirEntry) bool {
+	return e.IsDir() && e.Name() == "lost+found" || e.Name() == addressbook.MembersFile
+}
+
+// keepMembers copies the members' addresses into the directory that replaces another. The cluster file may name only nodes that are gone.
+func keepMembers(from, to string) error {
+	raw, err := durable.Read(filepath.Join(from, addressbook.MembersFile), addressbook.MaxFile)
+	if err != nil {
+		return nil // the process could not use them either
+	}
+	return durable.Replace(filepath.Join(to, addressbook.MembersFile), raw, 0o644)
+}
 
 // restore puts a backup into a directory. What was there stays in place until all is there, and then has the name that restore returns.
 func restore(ctx context.Context, b *backup.Backup, dir string, replace bool) (old string, err error) {
@@ -365,6 +377,9 @@ func restore(ctx context.Context, b *backup.Backup, dir string, replace bool) (o
 	}
 	if there == full {
 		if _, err := look(ctx, dir, replace); err != nil { // again: copying takes time
+			return "", err
+		}
+		if err := keepMembers(dir, work); err != nil {
 			return "", err
 		}
 		old = dir + ".before-" + time.Now().UTC().Format("20060102T150405Z")

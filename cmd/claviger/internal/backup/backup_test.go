@@ -13,6 +13,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/addressbook"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -114,6 +115,23 @@ func TestWhereABackupGoes(t *testing.T) {
 	}
 	if err := unlock(); err != nil {
 		t.Error(err)
+	}
+}
+
+// The remembered addresses of the members are no data. They make no directory full, and a restore keeps them.
+func TestRestoreKeepsTheMembers(t *testing.T) {
+	t.Parallel()
+	b, _ := oneStore(t)
+	dir := filepath.Join(t.TempDir(), "data")
+	members := filepath.Join(dir, addressbook.MembersFile)
+	if err := errors.Join(os.Mkdir(dir, 0o700), os.WriteFile(members, []byte("addresses"), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	for _, replace := range []bool{false, true} {
+		old, err := restore(t.Context(), b, dir, replace)
+		if got, _ := os.ReadFile(members); err != nil || (old != "") != replace || string(got) != "addresses" {
+			t.Errorf("replace %t: %q, %v; the file has %q", replace, old, err, got)
+		}
 	}
 }
 

@@ -209,7 +209,7 @@ func (v *View) Ask(nodePolicy uint64, endpoints ...string) (*client.Client, erro
 		epoch = max(epoch, v.Client.Epoch())
 	}
 	return client.New(client.Config{ClusterID: t.File.ClusterID, Endpoints: endpoints, Root: t.Root, MinEpoch: epoch, Clock: t.Now,
-		MinNodePolicy: nodePolicy, AnyMember: v.any})
+		MinNodePolicy: nodePolicy, AnyMember: v.any, NoMembers: true})
 }
 
 // Bounded returns a context that ends after the timeout of the flags, for a command that asks the cluster alone.

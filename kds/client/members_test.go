@@ -1,0 +1,130 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/kds/api"
+)
+
+// names has a node name the members. The first one leads.
+func (n *member) names(addresses ...string) *member {
+	n.service.describe = func(c *api.Cluster) {
+		for i, a := range addresses {
+			c.Members = append(c.Members, api.Member{Slot: fmt.Sprint("s", i), Incarnation: 1, ServerID: api.ID{byte(i + 1)}, APIAddr: a, Voter: true, Leader: i == 0})
+		}
+	}
+	return n
+}
+
+// noMembers is also for tests that count requests.
+func noMembers(c *Config) { c.NoMembers = true }
+
+func (s *site) askPublicKey(c *Client) error {
+	ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
+	defer cancel()
+	_, err := c.PublicKey(ctx, api.PublicKeyRequest{Constraint: appImage.Constraint(), Name: "k", Purpose: "x25519"})
+	return err
+}
+
+func (s *site) mustAnswer(c *Client) {
+	s.Helper()
+	if err := s.askPublicKey(c); err != nil {
+		s.Fatal(err)
+	}
+}
+
+func TestIdleClientFollowsTheMembers(t *testing.T) {
+	inSite(t, func(s *site) {
+		old := s.node("n0:1").names("n0:1", "n1:1")
+		c := s.client([]string{"n0:1"})
+		s.mustAnswer(c)
+		for i := 1; i <= 3; i++ {
+			time.Sleep(2 * followEvery)
+			own := fmt.Sprintf("n%d:1", i)
+			next := s.node(own).names(own, fmt.Sprintf("n%d:1", i+1))
+			old.stop()
+			old = next
+		}
+		s.mustAnswer(c)
+	})
+}
+
+func TestMembersOutliveARestart(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "members.json")
+	inSite(t, func(s *site) {
+		keep := func(c *Config) { c.MembersFile = file }
+		a := s.node("a:1").names("a:1", "d:1")
+		s.node("d:1").names("d:1")
+		c := s.client([]string{"a:1"}, keep)
+		s.mustAnswer(c)
+		c.Close()
+		a.stop()
+		if err := s.askPublicKey(s.client([]string{"a:1"})); !errors.Is(err, context.DeadlineExceeded) {
+			s.Errorf("without the file: %v", err)
+		}
+		s.mustAnswer(s.client([]string{"a:1"}, keep))
+	})
+}
+
+// The host puts a node of other code at a member's address.
+func TestLearnedAddressProvesItself(t *testing.T) {
+	inSite(t, func(s *site) {
+		a := s.node("a:1").names("a:1", "d:1")
+		leaky := s.node("d:1", func(c *nodeConfig) { c.image = otherImage })
+		c := s.client([]string{"a:1"})
+		s.mustAnswer(c)
+		time.Sleep(followEvery)
+		a.stop()
+		if err := s.askPublicKey(c); !errors.Is(err, ErrNode) || leaky.service.count() != 0 {
+			s.Errorf("%v, after %d requests to the other code", err, leaky.service.count())
+		}
+	})
+}
+
+func TestNoMembers(t *testing.T) {
+	inSite(t, func(s *site) {
+		a := s.node("a:1").names("a:1", "d:1")
+		c := s.client([]string{"a:1"}, noMembers)
+		if _, err := c.Cluster(s.Context()); err != nil {
+			s.Fatal(err)
+		}
+		time.Sleep(2 * followEvery)
+		a.stop()
+		if err := s.askPublicKey(c); err == nil || a.service.count() != 1 || slices.Contains(s.net.dialled(), "d:1") {
+			s.Errorf("%v, after %d requests and connections to %v", err, a.service.count(), s.net.dialled())
+		}
+	})
+}
+
+// An election does not send a call to addresses that are gone. Silence of all members does, and so does a long outage.
+func TestSpareEndpoints(t *testing.T) {
+	t.Parallel()
+	e := newEndpoints([]string{"gone:1"})
+	e.setMembers([]string{"d:1"})
+	e.putLast("gone:1")
+	turnOfSpare := func(err error) int {
+		tr := newTour(e.order())
+		for turn := range 100 {
+			endpoint, _, _ := tr.next()
+			if endpoint == "gone:1" {
+				return turn
+			}
+			tr.failed(endpoint, err)
+		}
+		return -1
+	}
+	for want, err := range map[int]error{1: errors.New("connection refused"), 8: api.NewProblem(api.CodeNoQuorum, "an election")} {
+		if got := turnOfSpare(err); got != want {
+			t.Errorf("%v: the spare endpoint has turn %d, want %d", err, got, want)
+		}
+	}
+	if got := turnOfSpare(ErrNode); got != 1 {
+		t.Errorf("an impostor: the spare endpoint has turn %d", got)
+	}
+}

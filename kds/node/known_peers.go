@@ -1,0 +1,51 @@
+package node
+
+import (
+	"context"
+	"path/filepath"
+	"slices"
+
+	"github.com/claviger/claviger/internal/addressbook"
+	"github.com/claviger/claviger/kds/api"
+)
+
+func (c *Config) peerBook(clusterID api.ID) addressbook.Book {
+	return addressbook.Book{File: filepath.Join(c.DataDir, addressbook.PeersFile), ClusterID: clusterID, Configured: c.Join}
+}
+
+// rememberPeers keeps the addresses of the other members in the data directory, until ctx ends. The next boot needs them if all nodes
+// in Config.Join have been replaced.
+func (n *Node) rememberPeers(ctx context.Context) {
+	s, book := n.replica.store.Load(), n.cfg.peerBook(n.replica.view().ClusterID)
+	for {
+		changed := s.MembersChanged()
+		members, _ := s.Members()
+		var others []string
+		for _, m := range members {
+			if m.ID != n.replica.id {
+				others = append(others, m.Address)
+			}
+		}
+		if len(others) > 0 {
+			if err := book.Save(others); err != nil {
+				n.log.Warn("the peers' addresses are not on this disk; the next start knows only those in join", "reason", err)
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-changed:
+		}
+	}
+}
+
+// addresses returns where to ask for admission: Config.Join, then the peers of an earlier boot. A member proves itself at any address.
+func (j *joiner) addresses() []string {
+	known := slices.DeleteFunc(j.cfg.peerBook(j.cfg.ClusterID).Load(), func(addr string) bool { return slices.Contains(j.cfg.Join, addr) })
+	return slices.Concat(j.cfg.Join, known)
+}
+
+// peerIsGone reports whether no member has answered at a remembered address. That must not hide what the configured ones say.
+func (j *joiner) peerIsGone(addr string, err error) bool {
+	return !slices.Contains(j.cfg.Join, addr) && !fromMember(err)
+}
