@@ -166,7 +166,7 @@ var house = map[string]rule{
 	"enclave/persist/internal/tree":      {pure: true},
 	"enclave/seal":                       {may: []string{"enclave/internal/stream", "enclave", "enclave/secret", "attest", "policy", "kds/api"}},
 	"enclave/persist/persisttest":        {may: []string{"enclave/persist"}},
-	"enclave/functions":                  {may: []string{"attest", "enclave/functions/egress", "enclave/functions/engine", "enclave/internal/turns", "enclave/mail", "enclave/persist", "enclave/secret", "internal/backup", "internal/handover", "kds/api", "kds/client", "policy"}},
+	"enclave/functions":                  {may: []string{"attest", "enclave/functions/egress", "enclave/functions/engine", "enclave/internal/turns", "enclave/mail", "enclave/persist", "enclave/secret", "internal/backup", "internal/handover", "internal/keylife", "kds/api", "kds/client", "policy"}},
 	"enclave/functions/engine":           {may: []string{"enclave/functions/engine/locale", "enclave/functions/engine/meter", "enclave/functions/engine/pattern", "enclave/functions/engine/webcrypto", "enclave/functions/engine/weburl", "enclave/internal/turns"}},
 	"enclave/functions/engine/locale":    {},
 	"enclave/functions/engine/meter":     {},

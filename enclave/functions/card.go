@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/enclave/secret"
 )
 
 // A card says what is in a project's store without the store being opened: to its owner, who wants a list, and to the
@@ -77,18 +76,15 @@ type cardBox interface {
 // cards is the one of a single host.
 type cards struct {
 	files persist.Files
-	key   secret.Key
-	mu    sync.Mutex
+	keys  invocationKeys
+
+	mu       sync.Mutex // guards the files, and the rest
+	old      oldKeys
+	oldUnder *invocationKey // the newest key when old was saved
 }
 
-// openCards derives the key from that of the runtime's invocations.
-func openCards(files persist.Files, invoke secret.Key) (*cards, error) {
-	key, err := invoke.Derive("claviger/functions/card/v1", 32)
-	return &cards{files: files, key: key}, err
-}
-
-func (c *cards) aead() (cipher.AEAD, error) {
-	block, err := aes.NewCipher(c.key.Reveal())
+func newCardCipher(key []byte) (cipher.AEAD, error) {
+	block, err := aes.NewCipher(key)
 	if err != nil {
 		return nil, err
 	}
@@ -99,51 +95,66 @@ func (c *cards) aead() (cipher.AEAD, error) {
 func (c *cards) read(id ProjectID) *card {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	f, err := c.files.Open(cardName(id))
-	if err != nil {
-		return nil
+	sealed, _ := c.readFile(cardName(id))
+	if found, under := openSealed[card](c.keys.All(), sealed, id[:]); under != nil {
+		return &found
 	}
-	defer f.Close()
-	size, err := f.Size()
-	if err != nil || size > maxCard {
-		return nil
-	}
-	sealed := make([]byte, size)
-	if _, err := f.ReadAt(sealed, 0); err != nil {
-		return nil
-	}
-	aead, err := c.aead()
-	if err != nil {
-		return nil
-	}
-	raw, err := aead.Open(nil, nil, sealed, id[:])
-	if err != nil {
-		return nil
-	}
-	found, err := decodeOpen[card](raw)
-	if err != nil {
-		return nil
-	}
-	return &found
+	return c.pastUnderOldKey(id, sealed)
 }
 
 func (c *cards) write(id ProjectID, is *card) error {
-	raw, err := codec.Marshal(is)
-	if err != nil {
-		return err
-	}
-	aead, err := c.aead()
-	if err != nil {
-		return err
-	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	f, err := c.files.Create(cardName(id))
+	if err := c.writeFile(cardName(id), c.keys.Newest(), is, id[:]); err != nil {
+		return err
+	}
+	return c.files.Sync()
+}
+
+// readFile returns a card or the old keys, sealed. A file that is missing or too large is nil without an error.
+func (c *cards) readFile(name string) ([]byte, error) {
+	f, err := c.files.Open(name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	size, err := f.Size()
+	if err != nil || size == 0 || size > maxCard+2*maxOldKeys*oldKeySize {
+		return nil, err
+	}
+	sealed := make([]byte, size)
+	if _, err := f.ReadAt(sealed, 0); err != nil {
+		return nil, err
+	}
+	return sealed, nil
+}
+
+// openSealed opens what readFile has returned, and says with which key. That is nil if none fits.
+func openSealed[T any](keys []*invocationKey, sealed, label []byte) (v T, under *invocationKey) {
+	for _, key := range keys {
+		if raw, err := key.cards.Open(nil, nil, sealed, label); err == nil {
+			if v, err = decodeOpen[T](raw); err == nil {
+				return v, key
+			}
+		}
+	}
+	return v, nil
+}
+
+func (c *cards) writeFile(name string, key *invocationKey, v any, label []byte) error {
+	raw, err := codec.Marshal(v)
 	if err != nil {
 		return err
 	}
-	_, err = f.WriteAt(aead.Seal(nil, nil, raw, id[:]), 0)
-	return errors.Join(err, f.Sync(), f.Close(), c.files.Sync())
+	f, err := c.files.Create(name)
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteAt(key.cards.Seal(nil, nil, raw, label), 0)
+	return errors.Join(err, f.Sync(), f.Close())
 }
 
 // describe keeps the card as the store is, and wakes the worker if it says that there is work. The caller holds p.mu, and

@@ -20,6 +20,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/internal/revision"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // Target is what a caller pins: all of it comes from sources it trusts, none of
@@ -28,6 +29,8 @@ type Target struct {
 	// RuntimeKey is the raw X25519 public key that the key service states, under
 	// the cluster's signature, for ("functions/invoke", x25519) of root generation 1 under Runtime.
 	RuntimeKey []byte
+	// KeyVersion is the counter in that statement, if it is known. Each rotation of a policy's keys adds one.
+	KeyVersion uint64
 	// Runtime is the runtime's canonical constraint.
 	Runtime string
 	// Project and Code say which function's owner and code the caller means.
@@ -239,12 +242,19 @@ type Client struct {
 	// host that lets a call run, starts the runtime again and delivers the call once more gets a refusal that looks as if nothing had
 	// run. With Once that is ErrUnknown, also in the rare case that the host is honest. Open sets it.
 	Once bool
+	// AskKey sends KeyRequest to the cluster. With it, a Client follows the rotations of a runtime under a policy: it asks before a request
+	// if it has not for a minute, and when the host cannot open a request. While the cluster does not answer, requests go to the last
+	// key. Without AskKey they go to Target.RuntimeKey until that is retired. Open sets it.
+	AskKey func(context.Context) (api.PublicKeyReply, error)
+
+	newest askedKey
 
 	mu      sync.Mutex
 	runtime *runtimeSays
 	asked   time.Time // when it was asked for
 	code    CodeHash  // the accepted code that was last in force, if that is known
 	line    *mail.Line
+	lineKey []byte    // that line goes to
 	until   time.Time // when line is given up
 	seen    []string  // marks of the newest states of the project's data
 	over    []string  // marks that newer ones stand for
@@ -252,23 +262,23 @@ type Client struct {
 }
 
 // currentLine returns what to seal with for a runtime, nil for one that is older than lines.
-func (c *Client) currentLine(runtime uint64) (*mail.Line, error) {
+func (c *Client) currentLine(runtime uint64, key []byte) (*mail.Line, error) {
 	if runtime < 4 {
 		return nil, nil
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.line != nil && time.Now().Before(c.until) {
+	if c.line != nil && bytes.Equal(c.lineKey, key) && time.Now().Before(c.until) {
 		return c.line, nil
 	}
-	to, err := mail.ParseRecipient(c.Target.RuntimeKey)
+	to, err := mail.ParseRecipient(key)
 	if err != nil {
 		return nil, fmt.Errorf("functions: the runtime's key: %w", err)
 	}
 	if c.line, err = mail.NewLine(to); err != nil {
 		return nil, err
 	}
-	c.until = time.Now().Add(mail.LineTime)
+	c.lineKey, c.until = key, time.Now().Add(mail.LineTime)
 	return c.line, nil
 }
 
@@ -361,26 +371,40 @@ func (c *Client) callOnce(ctx context.Context, runtime runtimeSays, function str
 		}
 		speaks = max(speaks, sinceStates) // the runtime itself says if it is older
 	}
-	line, err := c.currentLine(runtime.revision)
+	var answer *replyMessage
+	sent := false
+	err = c.withKey(ctx, func(key []byte) error {
+		line, err := c.currentLine(runtime.revision, key)
+		if err != nil {
+			return err
+		}
+		to.RuntimeKey = key
+		sealed, opener, err := sealCall(to, function, m, speaks, line)
+		if err != nil {
+			return err
+		}
+		sent = true
+		answer, err = c.postCall(ctx, function, to.Code, sealed, opener)
+		return err
+	})
+	if err != nil && sent {
+		err = unknown{err}
+	}
 	if err != nil {
 		return Result{}, err
-	}
-	sealed, opener, err := sealCall(to, function, m, speaks, line)
-	if err != nil {
-		return Result{}, err
-	}
-	reply, err := c.post(ctx, c.callPath(function), callDocument{to.Code.String(), sealed})
-	if err != nil {
-		return Result{}, unknown{err}
-	}
-	answer, err := openReply(opener.reply, reply)
-	if err != nil {
-		return Result{}, unknown{err}
 	}
 	if err := c.learn(m.Seen, answer); err != nil {
 		return Result{}, unknown{err}
 	}
 	return answer.result()
+}
+
+func (c *Client) postCall(ctx context.Context, function string, code CodeHash, sealed []byte, opener *CallOpener) (*replyMessage, error) {
+	reply, err := c.post(ctx, c.callPath(function), callDocument{code.String(), sealed})
+	if err != nil {
+		return nil, err
+	}
+	return openReply(opener.reply, reply)
 }
 
 // Deploy signs code as the owner and deploys it under a sequence number. It
@@ -437,16 +461,19 @@ func (c *Client) deploy(ctx context.Context, owner crypto.Signer, project string
 			return Deployed{}, err
 		}
 	}
-	sealed, opener, err := sealDeployment(c.Target.RuntimeKey, m, runtime.revision)
-	if err != nil {
-		return Deployed{}, err
-	}
-	reply, err := c.post(ctx, "/v1/projects/"+id.String()+"/deployments",
-		deployDocument{sealed})
-	if err != nil {
-		return Deployed{}, err
-	}
-	return opener.Open(reply)
+	var deployed Deployed
+	err = c.withKey(ctx, func(key []byte) error {
+		sealed, opener, err := sealDeployment(key, m, runtime.revision)
+		if err != nil {
+			return err
+		}
+		reply, err := c.post(ctx, "/v1/projects/"+id.String()+"/deployments", deployDocument{sealed})
+		if err == nil {
+			deployed, err = opener.Open(reply)
+		}
+		return err
+	})
+	return deployed, err
 }
 
 // runtimeSays is what a host says of its runtime. A false session makes the runtime
@@ -471,7 +498,11 @@ func (c *Client) currentRuntime(ctx context.Context, again bool) (runtimeSays, e
 	c.asked = time.Now()
 	var doc runtimeDocument
 	members := map[string]*string{"constraint": &doc.Constraint, "public_key": &doc.PublicKey, "session": &doc.Session}
-	says, err := c.do(ctx, http.MethodGet, "/v1/runtime", nil, members)
+	path := "/v1/runtime"
+	if version := c.knownKey().version; version > 1 {
+		path += "?" + versionParameter + "=" + strconv.FormatUint(version, 10)
+	}
+	says, err := c.do(ctx, http.MethodGet, path, nil, members)
 	if err != nil {
 		return runtimeSays{}, err
 	}

@@ -20,9 +20,9 @@ import (
 // sequence number above the one in force, and it loads. The first deployment makes
 // the project's store.
 func (h *Host) Deploy(ctx context.Context, id ProjectID, sealed []byte) ([]byte, error) {
-	body, sealer, err := h.identity.OpenRequest(deployInfo(h.cfg.Runtime, id), nil, sealed)
+	body, sealer, err := h.invocation.openRequest(ctx, deployInfo(h.cfg.Runtime, id), sealed)
 	if err != nil {
-		return nil, openError(err)
+		return nil, err
 	}
 	message, err := parseRequest[deployMessage](body)
 	if err != nil {
@@ -235,16 +235,16 @@ func (p *project) install(ctx context.Context, d *Deployment, code []byte, as ar
 		return 0, err
 	}
 	defer func() { p.host.budget.Release(p.settle(store, reserved)) }()
-	var past []byte
-	if c := p.host.cards.read(p.id); c != nil {
-		past = c.Past
+	var past, markKeys []byte
+	if c := p.host.cards.read(p.id); c != nil && len(c.Past) > 0 {
+		past, markKeys = c.Past, p.host.fileCards.oldMarkKeys()
 	}
 	beside := false
 	_, err = p.update(ctx, store, func(tx *persist.Tx) error {
 		if begun, err := deleting(tx); err != nil || begun {
 			return cmp.Or(err, errDeleting)
 		}
-		if err := resume(tx, past); err != nil {
+		if err := errors.Join(resume(tx, past), keepMarkKeys(tx, markKeys)); err != nil {
 			return err
 		}
 		old, ok, err := tx.Get([]byte(keyDeployment))

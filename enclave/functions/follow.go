@@ -64,6 +64,7 @@ func (p *project) admit(ctx context.Context, seen [][]byte) (store *persist.Map,
 	if err := p.host.away(); err != nil {
 		return nil, nil, refuse(CodeBusy, "%v", err)
 	}
+	behind := p.host.marks.catchUp(ctx, p.id, seen)
 	var older *CallError
 	looking, cancel := context.WithTimeout(ctx, lookTime)
 	defer cancel()
@@ -85,6 +86,9 @@ func (p *project) admit(ctx context.Context, seen [][]byte) (store *persist.Map,
 	}
 	if older != nil {
 		p.done(current)
+		if behind != nil { // the mark may be under a key that this host has not got yet
+			older = refuse(CodeBusy, "%v", errUnreached)
+		}
 	}
 	return store, current, older
 }

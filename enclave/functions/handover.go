@@ -8,6 +8,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/handover"
+	"github.com/claviger/claviger/internal/keylife"
 )
 
 // HeirRegister is the register by which people hand the projects of a runtime that is one build to a policy. It belongs to the constraint of the
@@ -49,15 +50,11 @@ func (h *Handover) Run(ctx context.Context) (moved, left int, err error) {
 	if err != nil {
 		return 0, 0, fmt.Errorf("functions: reading the catalogue of projects: %w", err)
 	}
-	invoke, err := h.To.Keys.Key(ctx, keyInvoke, "x25519")
-	if err != nil {
-		return 0, 0, fmt.Errorf("functions: getting the invocation key: %w", err)
-	}
-	defer invoke.Destroy()
-	described, err := openCards(h.Files, invoke)
+	invocation, err := getInvocationKeys(ctx, keylife.Of(h.To.Keys))
 	if err != nil {
 		return 0, 0, err
 	}
+	described := &cards{files: h.Files, keys: invocation}
 	for _, id := range ids {
 		if described.read(id) != nil { // the new runtime has opened it
 			continue

@@ -19,9 +19,9 @@ import (
 	"github.com/claviger/claviger/enclave/functions/egress"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/internal/turns"
-	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/keylife"
 )
 
 // KeySource gives the runtime the keys that the key service binds to its own
@@ -158,7 +158,6 @@ type Host struct {
 	cards   cardBox
 	worker  *worker
 	common  *common // of the Hosts of a Table; nil without
-	peers   peers
 	toPeers http.Client
 	uses    uses
 	moving  atomic.Pointer[moving] // set in both Hosts by MoveTo
@@ -173,20 +172,22 @@ type Host struct {
 
 // process is what a Host shares with its successor: see MoveTo.
 type process struct {
-	identity  *mail.Identity
-	window    *window
-	permits   chan struct{}           // one token per call in flight
-	running   *turns.Shares[*project] // instances, for calls that run
-	budget    *engine.Budget
-	loading   chan struct{}  // programs that are being loaded, as many as half of the budget has room for
-	bodies    *engine.Budget // of HTTP bodies
-	disk      *disk
-	pages     *persist.Cache // of all stores
-	fileCards *cards
-	metrics   *metrics
-	lately    *lately
-	terms     *terms
-	marks     marks
+	keys       keylife.Source
+	invocation invocationKeys
+	stopWatch  func() // ends the watch over keys
+	window     *window
+	permits    chan struct{}           // one token per call in flight
+	running    *turns.Shares[*project] // instances, for calls that run
+	budget     *engine.Budget
+	loading    chan struct{}  // programs that are being loaded, as many as half of the budget has room for
+	bodies     *engine.Budget // of HTTP bodies
+	disk       *disk
+	pages      *persist.Cache // of all stores
+	fileCards  *cards
+	metrics    *metrics
+	lately     *lately
+	terms      *terms
+	marks      marks
 
 	worthKeeping time.Duration
 }
@@ -201,17 +202,17 @@ func New(ctx context.Context, cfg Config) (*Host, error) {
 	if err != nil {
 		return nil, err
 	}
-	key, err := cfg.Keys.Key(ctx, keyInvoke, "x25519")
-	if err != nil {
-		return nil, fmt.Errorf("functions: getting the invocation key: %w", err)
+	keys := keylife.Of(cfg.Keys)
+	if _, err := keys.Refresh(ctx); err != nil {
+		return nil, fmt.Errorf("functions: asking for the versions of the keys: %w", err)
 	}
-	defer key.Destroy()
-	identity, err := mail.NewIdentity(key)
+	invocation, err := getInvocationKeys(ctx, keys)
 	if err != nil {
-		return nil, fmt.Errorf("functions: the invocation key: %w", err)
+		return nil, err
 	}
 	h := &Host{cfg: cfg, projects: map[ProjectID]*project{}, process: process{
-		identity: identity, budget: cfg.Budget, bodies: engine.NewBudget(bodyBytes),
+		keys: keys, invocation: invocation, fileCards: &cards{files: cfg.Files, keys: invocation}, marks: marks{invocation},
+		window: newWindow(sessionCalls, newSessions(invocation)), budget: cfg.Budget, bodies: engine.NewBudget(bodyBytes),
 		permits: make(chan struct{}, cfg.MaxCalls), running: turns.NewShares[*project](cfg.Runner.Concurrency()), worthKeeping: worthKeeping, lately: newLately(),
 		terms: &terms{over: map[projectLife]term{}}, pages: persist.NewCache(int(min(mostPages, cfg.Budget.Limit()/pagesShare))),
 		loading: make(chan struct{}, max(1, cfg.Budget.Limit()/2/max(1, cfg.Runner.Largest()))),
@@ -223,30 +224,21 @@ func New(ctx context.Context, cfg Config) (*Host, error) {
 	if h.disk, err = openDisk(cfg.Files, mostHere, 4*cfg.ProjectBytes+32<<20, cfg.DiskBytes); err != nil {
 		return nil, err
 	}
-	if h.fileCards, err = openCards(cfg.Files, key); err != nil {
-		return nil, fmt.Errorf("functions: the key of the projects' cards: %w", err)
-	}
-	ids, err := newSessions(key)
-	if err != nil {
-		return nil, fmt.Errorf("functions: the key of sessions: %w", err)
-	}
-	h.window = newWindow(sessionCalls, ids)
-	if h.marks, err = newMarks(key); err != nil {
-		return nil, fmt.Errorf("functions: the key of marks: %w", err)
-	}
 	if h.metrics, err = newMetrics(h, cfg.Registerer); err != nil {
 		return nil, err
 	}
-	return h.start(ctx, key, func() error { return nil })
+	h.stopWatch = h.watchKeys(cfg.Logger)
+	if _, err := h.start(ctx, func() error { return nil }); err != nil {
+		h.stopWatch()
+		return nil, err
+	}
+	return h, nil
 }
 
 // start joins the other Hosts, if there is a Table, and begins the work that nobody waits for. Joined comes between the two, and can call it off.
-func (h *Host) start(ctx context.Context, key secret.Key, joined func() error) (_ *Host, err error) {
+func (h *Host) start(ctx context.Context, joined func() error) (_ *Host, err error) {
 	cfg := &h.cfg
 	if cfg.Table != nil {
-		if h.peers, err = newPeers(key); err != nil {
-			return nil, fmt.Errorf("functions: the key between hosts: %w", err)
-		}
 		h.toPeers.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse } // the network decides no addresses
 		if h.toPeers.Transport = cfg.Peers; cfg.Peers == nil {
 			h.toPeers.Transport = &http.Transport{MaxIdleConnsPerHost: 2 * peerAhead, IdleConnTimeout: time.Minute}
@@ -290,15 +282,16 @@ func (h *Host) start(ctx context.Context, key secret.Key, joined func() error) (
 	return h, nil
 }
 
-// PublicKey returns the raw X25519 key that calls are sealed to. Clients do not
+// PublicKey returns the newest raw X25519 key that calls are sealed to. Clients do not
 // take it from here but from the key service.
-func (h *Host) PublicKey() []byte { return h.identity.Recipient().Bytes() }
+func (h *Host) PublicKey() []byte { return h.invocation.Newest().identity.Recipient().Bytes() }
 
 var errClosed = errors.New("functions: the runtime is shutting down")
 
 // Close closes all projects' stores. Calls in flight end first; later ones fail. Those whose callers do not wait run again
 // after the next start.
 func (h *Host) Close() error {
+	h.stopWatch()
 	h.worker.close()
 	h.mu.Lock()
 	h.closed = true

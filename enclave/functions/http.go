@@ -25,6 +25,8 @@ import (
 //	POST /v1/functions/{project}/{name}       a sealed call
 //	POST /v1/orders                           a sealed order of an owner: list, delete, logs
 //	POST /v1/peers                            sealed questions of other Hosts of the Table
+//
+// Both GET routes take ?key_version=N, by which a client tells the host of a rotation that it may not have noticed yet.
 func (h *Host) Handler() http.Handler {
 	h.routed.Do(func() { h.handler = h.routes() })
 	return h.handler
@@ -70,15 +72,21 @@ const keyPath = "/v1/runtime/key"
 
 // serveKey relays the key service's statement to callers who cannot ask for it. It
 // proves itself, and they believe nothing else about the key.
-func (h *Host) serveKey(w http.ResponseWriter, _ *http.Request) {
-	if len(h.cfg.KeyStatement) == 0 {
+func (h *Host) serveKey(w http.ResponseWriter, r *http.Request) {
+	h.invocation.catchUp(r)
+	statement := h.invocation.Newest().statement
+	if statement == nil {
+		statement = h.cfg.KeyStatement
+	}
+	if len(statement) == 0 {
 		httpserver.Refuse(w, http.StatusNotFound, CodeNotFound, "this function host has no statement of the key service to relay")
 		return
 	}
-	writeBody(w, h.cfg.KeyStatement)
+	writeBody(w, statement)
 }
 
 func (h *Host) serveRuntime(w http.ResponseWriter, r *http.Request) {
+	h.invocation.catchUp(r)
 	session := h.session(r.Context())
 	writeJSON(w, r, runtimeDocument{
 		Constraint: h.cfg.Runtime,

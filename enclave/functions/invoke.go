@@ -10,12 +10,11 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
-	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
 // errCannotOpen: a request is not sealed to this runtime for what it came with.
-var errCannotOpen = errors.New("functions: the request does not open: it was altered, sealed for another function, project, code or runtime, or to another key")
+var errCannotOpen = errors.New("functions: the request does not open: it was altered, sealed for another function, project, code or runtime, or to another key, such as a retired one")
 
 // Call answers one sealed call of a function, with what came beside it in the
 // clear. An error is for the host's eyes and means that nothing ran; every other
@@ -24,9 +23,9 @@ func (h *Host) Call(ctx context.Context, id ProjectID, function string, code Cod
 	if err := checkFunction(function); err != nil {
 		return nil, err
 	}
-	body, sealer, err := h.identity.OpenRequest(callInfo(h.cfg.Runtime, id, function, code), nil, sealed)
+	body, sealer, err := h.invocation.openRequest(ctx, callInfo(h.cfg.Runtime, id, function, code), sealed)
 	if err != nil {
-		return nil, openError(err)
+		return nil, err
 	}
 	message, err := parseRequest[callMessage](body)
 	if err != nil {
@@ -82,13 +81,6 @@ func (h *Host) Call(ctx context.Context, id ProjectID, function string, code Cod
 func delivery(invocation [idSize]byte, code CodeHash) [idSize]byte {
 	sum := sha256.Sum256(append(code[:], invocation[:]...))
 	return [idSize]byte(sum[:idSize])
-}
-
-func openError(err error) error {
-	if errors.Is(err, mail.ErrOpen) {
-		return errCannotOpen
-	}
-	return fmt.Errorf("%w: %w", ErrFormat, err)
 }
 
 func (e *CallError) reply() *replyMessage {

@@ -13,7 +13,7 @@ func TestNewHostsAreFound(t *testing.T) {
 		for range 2 {
 			gone := s.host0().window.ids
 			gone.me = memberID{1}
-			if refused, ours := s.host0().use(t.Context(), gone.next(), newInvocation(), true); refused == nil || !ours {
+			if refused, ours := s.host0().use(t.Context(), gone.next().id, newInvocation(), true); refused == nil || !ours {
 				t.Errorf("the session of a host that is gone: %v, %v", refused, ours)
 			}
 			if refused, _ := s.host0().use(t.Context(), s.join().host.window.now(), newInvocation(), true); refused != nil {

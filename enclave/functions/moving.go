@@ -61,15 +61,10 @@ func (h *Host) MoveTo(ctx context.Context, table persist.Table, address string, 
 	case h.cfg.Registers == nil || h.cfg.Registers(commonID) == nil:
 		return nil, errNoRegisters
 	}
-	key, err := h.cfg.Keys.Key(ctx, keyInvoke, "x25519")
-	if err != nil {
-		return nil, fmt.Errorf("functions: getting the invocation key: %w", err)
-	}
-	defer key.Destroy()
 	next := &Host{process: h.process, cfg: h.cfg, projects: map[ProjectID]*project{}}
 	next.cfg.Table, next.cfg.Address = table, address
 	next.moving.Store(&moving{from: h, to: next, stay: map[ProjectID]*hold{}})
-	return next.start(ctx, key, decide)
+	return next.start(ctx, decide)
 }
 
 // callOff takes back what a successor has announced that does not begin. Otherwise all backups of the other Hosts would miss these projects.

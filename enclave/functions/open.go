@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/internal/durable"
@@ -42,6 +43,7 @@ type Project struct {
 }
 
 // Open reads the files, and asks the cluster for the key that only the trusted runtimes have. It does not ask the host.
+// The Project follows rotations of that key; see Client.AskKey.
 func Open(ctx context.Context, o Options) (*Project, error) {
 	to, err := o.target()
 	if err != nil {
@@ -50,17 +52,29 @@ func Open(ctx context.Context, o Options) (*Project, error) {
 	if o.Host == "" {
 		return nil, fmt.Errorf("%w: Host is missing: name the URL of the function host", ErrConfig)
 	}
-	cluster, err := client.Open(o.Cluster, client.Config{Root: o.Root})
+	key, err := o.askKey(ctx, to.Runtime)
 	if err != nil {
 		return nil, err
 	}
-	defer cluster.Close()
-	key, err := cluster.PublicKey(ctx, KeyRequest(to.Runtime))
+	to.RuntimeKey, to.KeyVersion = key.PublicKey, key.Version.Counter
+	c := &Client{Endpoint: o.Host, Target: to, Once: true}
+	c.AskKey = func(ctx context.Context) (api.PublicKeyReply, error) { return o.askKey(ctx, to.Runtime) }
+	c.newest.at = time.Now()
+	return &Project{c}, nil
+}
+
+// askKey keeps no connection, because a Project is never closed.
+func (o *Options) askKey(ctx context.Context, runtime string) (api.PublicKeyReply, error) {
+	cluster, err := client.Open(o.Cluster, client.Config{Root: o.Root})
 	if err != nil {
-		return nil, fmt.Errorf("functions: asking the cluster for the runtime's key: %w", err)
+		return api.PublicKeyReply{}, err
 	}
-	to.RuntimeKey = key.PublicKey
-	return &Project{&Client{Endpoint: o.Host, Target: to, Once: true}}, nil
+	defer cluster.Close()
+	key, err := cluster.PublicKey(ctx, KeyRequest(runtime))
+	if err != nil {
+		return api.PublicKeyReply{}, fmt.Errorf("functions: asking the cluster for the runtime's key: %w", err)
+	}
+	return key, nil
 }
 
 // maxTargetFile is the size of a deployment file, in bytes.

@@ -62,9 +62,9 @@ func orderInfo(runtime string) []byte {
 
 // Order answers one sealed order, as Call does.
 func (h *Host) Order(ctx context.Context, sealed []byte) ([]byte, error) {
-	body, sealer, err := h.identity.OpenRequest(orderInfo(h.cfg.Runtime), nil, sealed)
+	body, sealer, err := h.invocation.openRequest(ctx, orderInfo(h.cfg.Runtime), sealed)
 	if err != nil {
-		return nil, openError(err)
+		return nil, err
 	}
 	m, err := parseRequest[orderMessage](body)
 	if err != nil {

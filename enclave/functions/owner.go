@@ -73,23 +73,26 @@ func (c *Client) orderOnce(ctx context.Context, owner crypto.Signer, session Ses
 	if err != nil {
 		return nil, err
 	}
-	to, err := mail.ParseRecipient(c.Target.RuntimeKey)
-	if err != nil {
-		return nil, fmt.Errorf("functions: the runtime's key: %w", err)
-	}
 	body, err := codec.Marshal(m)
 	if err != nil {
 		return nil, err
 	}
-	sealed, opener, err := mail.SealRequest(to, orderInfo(c.Target.Runtime), nil, body)
-	if err != nil {
-		return nil, err
-	}
-	reply, err := c.post(ctx, "/v1/orders", deployDocument{sealed})
-	if err != nil {
-		return nil, err
-	}
-	answer, err := openReply(opener, reply)
+	var answer *replyMessage
+	err = c.withKey(ctx, func(key []byte) error {
+		to, err := mail.ParseRecipient(key)
+		if err != nil {
+			return fmt.Errorf("functions: the runtime's key: %w", err)
+		}
+		sealed, opener, err := mail.SealRequest(to, orderInfo(c.Target.Runtime), nil, body)
+		if err != nil {
+			return err
+		}
+		reply, err := c.post(ctx, "/v1/orders", deployDocument{sealed})
+		if err == nil {
+			answer, err = openReply(opener, reply)
+		}
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}

@@ -3,7 +3,6 @@ package functions
 import (
 	"bytes"
 	"context"
-	"crypto/cipher"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
@@ -16,7 +15,6 @@ import (
 	"golang.org/x/crypto/chacha20poly1305"
 
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/gather"
 )
 
@@ -83,36 +81,24 @@ type peerReply struct {
 	Commits  []byte    `cbor:"9,keyasint,omitempty"`
 }
 
-// peers seals what hosts tell each other.
-type peers struct{ aead cipher.AEAD }
-
-func newPeers(invoke secret.Key) (p peers, err error) {
-	key, err := invoke.Derive("claviger/functions/peers/v1", chacha20poly1305.KeySize)
-	if err != nil {
-		return p, err
-	}
-	defer key.Destroy()
-	p.aead, err = chacha20poly1305.NewX(key.Reveal())
-	return p, err
-}
-
 // labels of requests, and of replies before the request's nonce.
 const (
 	peerAsksLabel    = "claviger/functions/peers/request/v1"
 	peerAnswersLabel = "claviger/functions/peers/reply/v1"
 )
 
-func (p peers) seal(v any, label []byte) ([]byte, error) {
+// sealPeer seals what hosts tell each other.
+func sealPeer(key *invocationKey, v any, label []byte) ([]byte, error) {
 	raw, err := codec.Marshal(v)
 	if err != nil {
 		return nil, err
 	}
 	nonce := make([]byte, chacha20poly1305.NonceSizeX, len(raw)+64)
 	_, _ = rand.Read(nonce) // never fails
-	return p.aead.Seal(nonce, nonce, raw, label), nil
+	return key.peers.Seal(nonce, nonce, raw, label), nil
 }
 
-func openPeer[T any](p peers, text string, label []byte) (v T, err error) {
+func openPeer[T any](key *invocationKey, text string, label []byte) (v T, err error) {
 	raw, err := parseBase64("a message between hosts", text)
 	if err != nil {
 		return v, err
@@ -120,7 +106,7 @@ func openPeer[T any](p peers, text string, label []byte) (v T, err error) {
 	if len(raw) > maxPeer || len(raw) < chacha20poly1305.NonceSizeX {
 		return v, fmt.Errorf("%w: a message between hosts", ErrFormat)
 	}
-	plain, err := p.aead.Open(nil, raw[:chacha20poly1305.NonceSizeX], raw[chacha20poly1305.NonceSizeX:], label)
+	plain, err := key.peers.Open(nil, raw[:chacha20poly1305.NonceSizeX], raw[chacha20poly1305.NonceSizeX:], label)
 	if err != nil {
 		return v, errCannotOpen
 	}
@@ -150,12 +136,25 @@ func (h *Host) askPeer(ctx context.Context, id memberID, address string, asks []
 	return reply.Verdicts, err
 }
 
-// exchange sends a request to another process, and returns the reply that belongs to it.
-func (h *Host) exchange(ctx context.Context, address string, m peerRequest) (reply peerReply, err error) {
+// exchange sends a request to another process, and returns the reply that belongs to it. A host that has noticed a rotation first refuses
+// the old key. Then the request goes again, as the network could repeat it.
+func (h *Host) exchange(ctx context.Context, address string, m peerRequest) (peerReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, peerTime)
 	defer cancel()
 	_, _ = rand.Read(m.Nonce[:]) // never fails
-	sealed, err := h.peers.seal(m, []byte(peerAsksLabel))
+	key := h.invocation.Newest()
+	reply, err := h.exchangeUnder(ctx, key, address, m)
+	if p, ok := errors.AsType[*Problem](err); ok && p.Code == CodeCannotOpen {
+		_ = h.invocation.Refresh(ctx) // after an error the refusal stands, unless somebody else has got the key
+		if newest := h.invocation.Newest(); newest != key {
+			return h.exchangeUnder(ctx, newest, address, m)
+		}
+	}
+	return reply, err
+}
+
+func (h *Host) exchangeUnder(ctx context.Context, key *invocationKey, address string, m peerRequest) (reply peerReply, err error) {
+	sealed, err := sealPeer(key, m, []byte(peerAsksLabel))
 	if err != nil {
 		return reply, err
 	}
@@ -184,7 +183,21 @@ func (h *Host) exchange(ctx context.Context, address string, m peerRequest) (rep
 	if err := parseDocument(raw, map[string]*string{"reply": &text}, true); err != nil {
 		return reply, err
 	}
-	return openPeer[peerReply](h.peers, text, append([]byte(peerAnswersLabel), m.Nonce[:]...))
+	return openPeer[peerReply](key, text, append([]byte(peerAnswersLabel), m.Nonce[:]...))
+}
+
+// openPeerRequest takes the newest key only: a build that a rotation has shut out still has the older ones.
+func (h *Host) openPeerRequest(ctx context.Context, text string) (m peerRequest, key *invocationKey, err error) {
+	key = h.invocation.Newest()
+	if m, err = openPeer[peerRequest](key, text, []byte(peerAsksLabel)); !errors.Is(err, errCannotOpen) {
+		return m, key, err
+	}
+	if err := h.invocation.refresh(ctx); err != nil {
+		return m, nil, err
+	}
+	key = h.invocation.Newest()
+	m, err = openPeer[peerRequest](key, text, []byte(peerAsksLabel))
+	return m, key, err
 }
 
 // errOther: the address of a host leads to another one, such as a load balancer.
@@ -199,8 +212,9 @@ func (h *Host) servePeer(w http.ResponseWriter, r *http.Request) {
 		err = parseDocument(body, map[string]*string{"request": &text}, false)
 	}
 	var m peerRequest
+	var key *invocationKey
 	if err == nil {
-		m, err = openPeer[peerRequest](h.peers, text, []byte(peerAsksLabel))
+		m, key, err = h.openPeerRequest(r.Context(), text)
 	}
 	switch {
 	case err != nil:
@@ -221,7 +235,7 @@ func (h *Host) servePeer(w http.ResponseWriter, r *http.Request) {
 	for i := range m.Asks {
 		reply.Verdicts[i] = h.answerPeer(r.Context(), &m.Asks[i])
 	}
-	sealed, err := h.peers.seal(reply, append([]byte(peerAnswersLabel), m.Nonce[:]...))
+	sealed, err := sealPeer(key, reply, append([]byte(peerAnswersLabel), m.Nonce[:]...))
 	if err != nil {
 		h.writeError(w, err)
 		return
@@ -248,6 +262,12 @@ func (h *Host) answerPeer(ctx context.Context, q *question) verdict {
 // refused for the session makes the same request again, for another one: then this one is over, also at a host that does not answer.
 func (h *Host) use(ctx context.Context, session, invocation [idSize]byte, final bool) (refused *CallError, ours bool) {
 	by, number, ours := h.window.ids.of(session)
+	if !ours && !h.window.has(session) { // another host may have noticed a rotation first
+		if h.invocation.refresh(ctx) != nil && final && h.common != nil {
+			return refuse(CodeStorage, "the session may be another function host's, and the cluster does not answer; nobody knows whether the request has happened"), false
+		}
+		by, number, ours = h.window.ids.of(session)
+	}
 	if h.common == nil || !ours || by == h.window.ids.me {
 		return h.useHere(ctx, session, invocation, final), ours
 	}
@@ -272,7 +292,10 @@ func (h *Host) use(ctx context.Context, session, invocation [idSize]byte, final 
 func (h *Host) useHere(ctx context.Context, session, invocation [idSize]byte, final bool) *CallError {
 	refused := h.window.use(session, invocation)
 	if refused == nil && final && h.common != nil {
-		_, number, _ := h.window.ids.of(session)
+		_, number, newest := h.invocation.Newest().readSession(session)
+		if !newest { // a host that has seen a retirement cannot tell whose the session is, and refuses it without ending it
+			return staleSession()
+		}
 		return h.common.stands(ctx, number)
 	}
 	return refused

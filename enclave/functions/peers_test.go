@@ -7,8 +7,6 @@ import (
 	"net/http"
 	"strings"
 	"testing"
-
-	"github.com/claviger/claviger/enclave/secret"
 )
 
 // Who is not of the runtime can neither ask hosts nor answer them. Nor can the network use an answer twice.
@@ -46,13 +44,7 @@ func TestPeersAreTheRuntime(t *testing.T) {
 	if _, err := one.askPeer(t.Context(), two.window.ids.me, "http://host-0", fresh()); err == nil || !strings.Contains(err.Error(), errOther.Error()) {
 		t.Errorf("another host answers: %v", err)
 	}
-	key, err := secret.Random(32)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if one.peers, err = newPeers(key); err != nil { // as a stranger has them
-		t.Fatal(err)
-	}
+	one.invocation.Newest().peers = newLocalWorld(t, func(c *Config) { c.Keys = newKeys(t, 'm') }).host.invocation.Newest().peers // as a stranger has it
 	if _, err := one.askPeer(t.Context(), two.window.ids.me, "http://host-1", fresh()); err == nil || !strings.Contains(err.Error(), string(CodeCannotOpen)) {
 		t.Errorf("a stranger asks: %v", err)
 	}

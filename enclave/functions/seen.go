@@ -23,6 +23,8 @@ type savedStates struct {
 	Project string   `json:"project_id"`
 	Runtime string   `json:"runtime_key"` // Base64
 	States  []string `json:"states"`      // Base64
+	// Constraint stays when the key is rotated. Releases up to 7247d04 do not write it.
+	Constraint string `json:"runtime,omitempty"`
 }
 
 const savedVersion = 1
@@ -36,15 +38,15 @@ const maxSaved = 16 << 10
 func (c *Client) ExportState() ([]byte, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	doc := savedStates{Project: c.Target.Project.String(), Runtime: base64.StdEncoding.EncodeToString(c.Target.RuntimeKey), States: []string{}}
+	doc := savedStates{Project: c.Target.Project.String(), Runtime: base64.StdEncoding.EncodeToString(c.knownKey().public), States: []string{}, Constraint: c.Target.Runtime}
 	for _, s := range c.seen {
 		doc.States = append(doc.States, base64.StdEncoding.EncodeToString([]byte(s)))
 	}
 	return json.Marshal(doc)
 }
 
-// ImportState adds what ExportState has returned to what the Client knows. What it says of another runtime's key is left out:
-// that runtime has stores of its own. A document about another project is refused.
+// ImportState adds what ExportState has returned to what the Client knows. What it says of another runtime is left out: that runtime
+// has stores of its own. A rotation of the keys makes no other runtime. A document about another project is refused.
 func (c *Client) ImportState(saved []byte) error {
 	if len(saved) > maxSaved {
 		return fmt.Errorf("%w: saved states have up to %d bytes", ErrTooLarge, maxSaved)
@@ -71,11 +73,14 @@ func (c *Client) ImportState(saved []byte) error {
 		}
 		states = append(states, string(mark))
 	}
-	if !bytes.Equal(key, c.Target.RuntimeKey) {
-		return nil
-	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	// An old document does not say whether its key is an earlier version of this one. In doubt the marks stay: the runtime refuses foreign ones aloud.
+	known := c.knownKey()
+	rotated := rotates(c.Target.Runtime) && (doc.Constraint == c.Target.Runtime || doc.Constraint == "" && known.version > 1)
+	if !rotated && !bytes.Equal(key, known.public) {
+		return nil
+	}
 	for _, s := range states {
 		c.add(s)
 	}
@@ -143,15 +148,15 @@ func (c *Client) truly(ctx context.Context, runtime runtimeSays, function string
 	}
 	to := c.Target
 	to.Promise, to.Key = "", nil
-	sealed, opener, err := sealCall(to, function, callMessage{Invocation: newInvocation(), Args: []byte("[]")}, 2, nil)
-	if err != nil {
-		return 0, err
-	}
-	reply, err := c.post(ctx, c.callPath(function), callDocument{to.Code.String(), sealed})
-	if err != nil {
-		return 0, err
-	}
-	m, err := openReply(opener.reply, reply)
+	var m *replyMessage
+	err := c.withKey(ctx, func(key []byte) error {
+		to.RuntimeKey = key
+		sealed, opener, err := sealCall(to, function, callMessage{Invocation: newInvocation(), Args: []byte("[]")}, 2, nil)
+		if err == nil {
+			m, err = c.postCall(ctx, function, to.Code, sealed, opener)
+		}
+		return err
+	})
 	if err != nil {
 		return 0, err
 	}

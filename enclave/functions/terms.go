@@ -169,7 +169,10 @@ func (p *project) checkSeen(ctx context.Context, store *persist.Map, seen [][]by
 // missing refuses marks of states that are not in the store's history.
 func (p *project) missing(tx *persist.Tx, s *storedState, seen [][]byte) (refused *CallError, err error) {
 	for _, mark := range seen {
-		id, ok := p.host.marks.open(p.id, mark)
+		id, ok, err := p.host.marks.openIn(tx, p.id, mark)
+		if err != nil {
+			return nil, err
+		}
 		if !ok {
 			refused = refuse(CodeOlderState, "what the caller keeps of the project's data is damaged, or of another runtime")
 			continue

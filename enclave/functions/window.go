@@ -18,32 +18,40 @@ type window struct {
 }
 
 type session struct {
-	id   [idSize]byte
-	seen map[[idSize]byte]struct{}
-}
-
-func newSession(ids sessions) session {
-	return session{id: ids.next(), seen: map[[idSize]byte]struct{}{}}
+	id      [idSize]byte
+	number  uint32 // among those of this process
+	version uint64 // of the key that the id is under
+	seen    map[[idSize]byte]struct{}
 }
 
 func newWindow(limit int, ids sessions) *window {
 	// last has an id that nobody was told, so that the zero id matches nothing.
-	return &window{limit: limit, ids: ids, current: newSession(ids), last: newSession(ids)}
+	return &window{limit: limit, ids: ids, current: ids.next(), last: ids.next()}
 }
 
-// now returns the session for new requests.
+// now returns the session for new requests. It is under the newest key, so that other hosts know it after a retirement.
 func (w *window) now() [idSize]byte {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if w.current.version != w.ids.keys.Newest().version {
+		w.last, w.current = w.current, w.ids.next()
+	}
 	return w.current.id
+}
+
+// has reports whether a session is one of the two.
+func (w *window) has(id [idSize]byte) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return id == w.current.id || id == w.last.id
 }
 
 // renew gives new requests another session than those up to a number.
 func (w *window) renew(number uint32) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if _, now, _ := w.ids.of(w.current.id); now <= number {
-		w.last, w.current = w.current, newSession(w.ids)
+	if w.current.number <= number {
+		w.last, w.current = w.current, w.ids.next()
 	}
 }
 
@@ -70,7 +78,7 @@ func (w *window) use(id, invocation [idSize]byte) *CallError {
 	}
 	s.seen[invocation] = struct{}{}
 	if s == &w.current && len(s.seen) >= w.limit/2 {
-		w.last, w.current = w.current, newSession(w.ids)
+		w.last, w.current = w.current, w.ids.next()
 	}
 	return nil
 }

@@ -6,7 +6,6 @@ package fnd
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -29,6 +28,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/postgres"
 	"github.com/claviger/claviger/internal/clusterfile"
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
@@ -126,12 +126,16 @@ func Open(ctx context.Context, p Params) (*Service, error) {
 		return nil, errors.Join(err, s.Close())
 	}
 	s.bound = &bound{build: build, runtime: cmp.Or(configured, build), shared: p.Shared.Store != ""}
-	ask := func(ctx context.Context) (json.RawMessage, error) {
-		return keyStatement(ctx, s.client, s.bound.runtime)
+	ask := func(ctx context.Context) (api.PublicKeyReply, error) { // any answer shows that the cluster is there, and knows the runtime
+		key, err := s.client.PublicKey(ctx, functions.KeyRequest(s.bound.runtime))
+		if err != nil {
+			err = fmt.Errorf("asking the cluster for the runtime's public key: %w", err)
+		}
+		return key, err
 	}
-	statement, err := await(ctx, p.Waiting, ask)
+	_, err = await(ctx, p.Waiting, ask)
 	if err == nil && s.bind(ctx, configured) {
-		statement, err = await(ctx, p.Waiting, ask)
+		_, err = await(ctx, p.Waiting, ask)
 	}
 	s.Constraint = s.bound.runtime
 	s.keys = platform.Keys{Cluster: s.client, Constraint: s.Constraint}
@@ -158,7 +162,7 @@ func Open(ctx context.Context, p Params) (*Service, error) {
 	}
 	s.host, err = functions.New(keyCtx, functions.Config{
 		Table: table, Address: p.Shared.Address,
-		Keys: &s.keys, Runtime: s.Constraint, KeyStatement: statement, Runner: functions.NewRunner(s.engine),
+		Keys: keylife.New(s.client, s.Constraint), Runtime: s.Constraint, Runner: functions.NewRunner(s.engine),
 		Files: persist.Dir(p.Data), Registers: s.registers(p.NoFreshnessUnsafe), NoFreshnessUnsafe: p.NoFreshnessUnsafe,
 		MaxCalls: p.MaxCalls, Logger: p.Log, Clock: p.Platform.Clock,
 		Largest: largest,

@@ -100,6 +100,9 @@ func fnDeploy(ctx context.Context, s *cli.Streams, f *fnFlags, sequence uint64, 
 	d := &deployed{fnDeployment: fnDeployment{
 		Project: p.Project, ProjectID: id.String(), CodeHash: c.Target.Code.String(), Runtime: p.Runtime, Sequence: answer.Sequence,
 	}, size: len(code)}
+	if c.Target.KeyVersion > 1 {
+		d.KeyVersion = c.Target.KeyVersion
+	}
 	d.promise(settings, answer.Origins)
 	if before != nil && before.ProjectID == d.ProjectID {
 		d.rest = before.rest

@@ -13,6 +13,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -21,6 +22,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/internal/stored"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // Command returns the group with all its commands.
@@ -59,6 +61,8 @@ type fnDeployment struct {
 	CodeHash  string `json:"code_hash"`
 	Runtime   string `json:"runtime"`
 	Sequence  uint64 `json:"sequence"`
+	// KeyVersion is the least version of the runtime's key that browsers take from a host, after a rotation.
+	KeyVersion uint64 `json:"key_version,omitempty"`
 
 	// What the owner promises about the data that functions store, if there is a promise: as in project.yaml, and whose data the
 	// code may have taken over.
@@ -171,22 +175,21 @@ func (f *fnFlags) source(s *cli.Streams) (*fnProject, *fnCode, functions.Setting
 
 // runtimeKey asks the cluster for the public key that sealed calls go to: only a runtime that satisfies the constraint can
 // get the private half. It does not come from the function host, which could answer with a key of its own.
-func (f *fnFlags) runtimeKey(ctx context.Context, runtime string) ([]byte, error) {
+func (f *fnFlags) runtimeKey(ctx context.Context, runtime string) (reply api.PublicKeyReply, err error) {
 	t, err := f.cluster.Open()
 	if err != nil {
-		return nil, err
+		return reply, err
 	}
 	c, err := t.Client(nil)
 	if err != nil {
-		return nil, err
+		return reply, err
 	}
 	defer c.Close()
 	defer connect.Patiently(f.cluster.Streams, "the cluster to answer", f.cluster.Timeout)()
-	reply, err := c.PublicKey(ctx, functions.KeyRequest(runtime))
-	if err != nil {
-		return nil, fmt.Errorf("the cluster did not name the runtime's key: %w", connect.Unreached(err))
+	if reply, err = c.PublicKey(ctx, functions.KeyRequest(runtime)); err != nil {
+		return reply, fmt.Errorf("the cluster did not name the runtime's key: %w", connect.Unreached(err))
 	}
-	return reply.PublicKey, nil
+	return reply, nil
 }
 
 // client returns a client of functions on a host. The target lacks the runtime's key.
@@ -195,10 +198,21 @@ func (f *fnFlags) client(ctx context.Context, host string, to functions.Target) 
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" {
 		return nil, cli.Usagef("the function host %q is no URL: write http:// or https:// before it, as in %s", host, DefaultHost)
 	}
-	if to.RuntimeKey, err = f.runtimeKey(ctx, to.Runtime); err != nil {
+	key, err := f.runtimeKey(ctx, to.Runtime)
+	if err != nil {
 		return nil, err
 	}
-	return &functions.Client{Endpoint: host, Target: to, Once: true, HTTP: &http.Client{Transport: patientHost{&f.cluster, http.DefaultTransport}}}, nil
+	to.RuntimeKey, to.KeyVersion = key.PublicKey, key.Version.Counter
+	asked := time.Now()
+	return &functions.Client{
+		Endpoint: host, Target: to, Once: true, HTTP: &http.Client{Transport: patientHost{&f.cluster, http.DefaultTransport}},
+		AskKey: func(ctx context.Context) (api.PublicKeyReply, error) {
+			if time.Since(asked) < time.Second { // the Client asks before its first request
+				return key, nil
+			}
+			return f.runtimeKey(ctx, to.Runtime)
+		},
+	}, nil
 }
 
 // callee returns the host to call. Callers have deployment.json, and project.yaml only if they are the owner.

@@ -1,0 +1,392 @@
+package functions
+
+import (
+	"context"
+	"crypto/ecdh"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/keylife"
+	"github.com/claviger/claviger/internal/keylife/keylifetest"
+	"github.com/claviger/claviger/kds/api"
+)
+
+const governedRuntime = "POLICY:1"
+
+// governed is a cluster with a policy, as hosts and callers see it.
+type governed struct {
+	*keylifetest.Policy
+	away atomic.Bool
+}
+
+func newGoverned() *governed { return &governed{Policy: keylifetest.NewPolicy("p")} }
+
+// governedKeys is the view of one process.
+type governedKeys struct {
+	*keylifetest.Keys
+	cluster *governed
+}
+
+func (g *governed) configure(c *Config) {
+	c.Keys, c.Runtime = governedKeys{g.Keys(), g}, governedRuntime
+}
+
+// Key gives stores one key for ever: these tests are about the invocation key.
+func (governedKeys) Key(ctx context.Context, name, purpose string) (secret.Key, error) {
+	return keylifetest.NewPolicy("p").Keys().Key(ctx, name, purpose)
+}
+
+func (k governedKeys) Refresh(ctx context.Context) (keylife.Span, error) {
+	if k.cluster.away.Load() {
+		return keylife.Span{}, errors.New("away")
+	}
+	return k.Keys.Refresh(ctx)
+}
+
+func (governedKeys) Statement(_ context.Context, _ string, version uint64) (json.RawMessage, error) {
+	return json.Marshal(version)
+}
+
+func (g *governed) publicKey(ctx context.Context) (reply api.PublicKeyReply, err error) {
+	keys := g.Keys()
+	key, err := keys.Key(ctx, keyInvoke, "x25519")
+	if err != nil {
+		return reply, err
+	}
+	private, err := ecdh.X25519().NewPrivateKey(key.Reveal())
+	if err != nil {
+		return reply, err
+	}
+	return api.PublicKeyReply{PublicKey: private.PublicKey().Bytes(), Version: api.Version{Counter: keys.Live().Newest}}, nil
+}
+
+// caller returns a client that has asked the cluster just now, and never asks again.
+func (g *governed) caller(w *world) *Client {
+	w.t.Helper()
+	key, err := g.publicKey(w.t.Context())
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	w.target.Runtime, w.target.RuntimeKey, w.target.KeyVersion = governedRuntime, key.PublicKey, key.Version.Counter
+	c := w.client("p", "v1")
+	c.Once = true
+	c.HTTP.Transport = transport(func(r *http.Request) (*http.Response, error) { return local{w.host.Handler()}.RoundTrip(r) })
+	return c
+}
+
+func (g *governed) world(t *testing.T) *world {
+	w := newLocalWorld(t, g.configure)
+	g.caller(w)
+	w.deploy("p", "v1", 1)
+	return w
+}
+
+func (g *governed) site(t *testing.T) *site {
+	s := newSite(t, 1, g.configure)
+	g.caller(s.world)
+	g.configure(&s.cfg)
+	s.join()
+	s.deploy("p", "v1", 1)
+	return s
+}
+
+// retire rotates, lets the host finish that, and retires the old versions.
+func (g *governed) retire(w *world) {
+	w.t.Helper()
+	g.Rotate()
+	time.Sleep(time.Minute)
+	for _, id := range w.host.disk.projects() {
+		p, release, err := w.host.acquire(id, 1)
+		if err != nil {
+			w.t.Fatal(err)
+		}
+		p.mu.Lock()
+		err = p.leaveOldInvocationKeys(w.t.Context())
+		p.mu.Unlock()
+		release()
+		if err != nil {
+			w.t.Fatal(err)
+		}
+	}
+	if err := g.Retire(); err != nil {
+		w.t.Fatal(err)
+	}
+	time.Sleep(time.Minute)
+}
+
+// resumed returns a new caller that knows what an earlier one has seen.
+func (g *governed) resumed(w *world, saved []byte) *Client {
+	w.t.Helper()
+	c := g.caller(w)
+	if err := c.ImportState(saved); err != nil || len(c.shows()) != 1 {
+		w.t.Fatalf("%d marks, %v", len(c.shows()), err)
+	}
+	return c
+}
+
+func cannotOpen(err error) bool {
+	p, ok := errors.AsType[*Problem](err)
+	return ok && p.Code == CodeCannotOpen
+}
+
+func TestCallsFollowARotationAndARetirement(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGoverned()
+		w := g.world(t)
+		old, asking := g.caller(w), g.caller(w)
+		asking.AskKey = g.publicKey
+		call(t, asking, "add", "n")
+		g.Rotate()
+		newer := g.caller(w)
+		newer.Target.KeyVersion = 0 // as a client of 7247d04, it tells the host nothing
+		call(t, newer, "add", "n")
+		call(t, old, "add", "n")
+
+		g.RetireUnsafe()
+		time.Sleep(6 * time.Second)
+		if _, err := old.Call(t.Context(), "add", args("n")); !cannotOpen(err) || !strings.Contains(err.Error(), "AskKey") {
+			t.Errorf("a call to the retired key: %v", err)
+		}
+		asking.AcceptOlderStateUnsafe() // nobody has kept the key of its mark
+		call(t, asking, "add", "n")
+		if got := call(t, g.caller(w), "get", "n"); got != `"xxxx"` {
+			t.Errorf("four calls have added %s", got)
+		}
+	})
+}
+
+// A build that was shut out has the old key. A client must leave that key although the host still takes it.
+func TestClientsLeaveAnOldKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGoverned()
+		w := g.world(t)
+		shutOut := w.host.invocation.Newest().identity
+		c := g.caller(w)
+		asked, readable := 0, false
+		c.AskKey = func(ctx context.Context) (api.PublicKeyReply, error) {
+			if asked++; g.away.Load() {
+				return api.PublicKeyReply{}, errors.New("away")
+			}
+			return g.publicKey(ctx)
+		}
+		c.HTTP.Transport = transport(func(r *http.Request) (*http.Response, error) {
+			var doc callDocument
+			if body, _ := r.GetBody(); json.NewDecoder(body).Decode(&doc) == nil {
+				_, _, err := shutOut.OpenRequest(callInfo(governedRuntime, c.Target.Project, "echo", c.Target.Code), nil, doc.Request)
+				readable = err == nil
+			}
+			return local{w.host.Handler()}.RoundTrip(r)
+		})
+		call(t, c, "echo")
+		call(t, c, "echo")
+		if !readable || asked != 1 {
+			t.Fatalf("before the rotation: readable %v, %d questions", readable, asked)
+		}
+		g.Rotate()
+		time.Sleep(keyTime + time.Second)
+		if call(t, c, "echo"); readable {
+			t.Error("the old key opens a call a minute after the rotation")
+		}
+		g.away.Store(true)
+		time.Sleep(keyTime + time.Second)
+		if call(t, c, "echo"); readable || asked != 3 {
+			t.Errorf("without the cluster: readable %v, %d questions", readable, asked)
+		}
+	})
+}
+
+// The host runs a request, and says that it did not open. The client sends it again to the new key.
+func TestAFalseRefusalRunsNothingTwice(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGoverned()
+		w := g.world(t)
+		c := g.caller(w)
+		c.AskKey = g.publicKey
+		call(t, c, "echo")
+		g.Rotate()
+		lied := false
+		c.HTTP.Transport = transport(func(r *http.Request) (*http.Response, error) {
+			resp, err := local{w.host.Handler()}.RoundTrip(r)
+			if r.Method == http.MethodPost && !lied {
+				lied = true
+				lie := httptest.NewRecorder()
+				w.host.writeError(lie, errCannotOpen)
+				return lie.Result(), nil
+			}
+			return resp, err
+		})
+		if _, err := c.Call(t.Context(), "add", args("n")); !errors.Is(err, ErrDuplicate) {
+			t.Errorf("the second copy: %v", err)
+		}
+		if got := call(t, c, "get", "n"); got != `"x"` {
+			t.Errorf("one call has added %s", got)
+		}
+	})
+}
+
+func TestANewKeyWithoutTheClusterIsBusy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGoverned()
+		w := g.world(t)
+		g.Rotate()
+		g.away.Store(true)
+		if _, err := g.caller(w).Call(t.Context(), "echo", args()); !errors.Is(err, ErrBusy) {
+			t.Error(err)
+		}
+	})
+}
+
+func TestTheStatementFollowsARotation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGoverned()
+		w := g.world(t)
+		shows := func(query string, want int) {
+			t.Helper()
+			rec := httptest.NewRecorder()
+			w.host.Handler().ServeHTTP(rec, httptest.NewRequest(http.MethodGet, keyPath+query, nil))
+			if rec.Body.String() != fmt.Sprintln(want) {
+				t.Errorf("%q: version %s, want %d", query, rec.Body, want)
+			}
+		}
+		shows("", 1)
+		g.Rotate()
+		shows("?key_version=2", 2)
+		shows("?key_version=99", 2)
+		shows("?key_version=x", 2)
+		g.Rotate()
+		time.Sleep(6 * time.Second)
+		shows("", 3)
+	})
+}
+
+func TestMarksOutliveTheirKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGoverned()
+		w := g.world(t)
+		first := g.caller(w)
+		call(t, first, "add", "n")
+		early, _ := first.ExportState()
+		older := w.cfg.Files.(*persisttest.Files).Clone()
+		call(t, first, "add", "n")
+		late, _ := first.ExportState()
+		released := []byte(strings.Replace(string(late), `,"runtime":"`+governedRuntime+`"`, "", 1)) // as 7247d04 writes it
+		if len(released) == len(late) {
+			t.Fatalf("%s", late)
+		}
+		for range 2 {
+			g.retire(w)
+			w.reboot(t)
+		}
+		for _, saved := range [][]byte{late, released} {
+			call(t, g.resumed(w, saved), "get", "n")
+		}
+		if c := w.host.cards.read(w.project("p")); c == nil || c.Sequence != 1 {
+			t.Errorf("the card: %+v", c)
+		}
+
+		// The same on a host that has put back older files before the rotations.
+		g = newGoverned()
+		g.configure(&w.cfg)
+		w.cfg.Files = older
+		w.reboot(t)
+		g.retire(w)
+		w.reboot(t)
+		call(t, g.resumed(w, early), "get", "n")
+		if e := refused(t, g.resumed(w, late), CodeOlderState, "get", "n"); !strings.Contains(e.Message, "older copy") {
+			t.Error(e)
+		}
+	})
+}
+
+func TestThePastOfADeletedProjectOutlivesItsKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGoverned()
+		w := g.world(t)
+		c := g.caller(w)
+		call(t, c, "add", "n")
+		saved, _ := c.ExportState()
+		if _, err := c.Delete(t.Context(), w.owner, "p"); err != nil {
+			t.Fatal(err)
+		}
+		for range 2 {
+			w.reboot(t) // no list names the project any more
+			g.retire(w)
+		}
+		w.reboot(t)
+		c = g.resumed(w, saved)
+		w.deploy("p", "v1", 2)
+		call(t, c, "add", "n")
+	})
+}
+
+func TestHostsNoticeARotationAtDifferentTimes(t *testing.T) {
+	// Each case ends before a host would ask the cluster by itself.
+	for name, f := range map[string]func(t *testing.T, g *governed, s *site, early, late *Host){
+		"a session of the early host": func(t *testing.T, _ *governed, s *site, early, _ *Host) {
+			m := callMessage{Session: early.window.now(), Invocation: newInvocation(), Args: args("n"), Later: true}
+			if refused, _ := s.hosts[1].host.use(t.Context(), m.Session, m.Invocation, true); refused != nil {
+				t.Error(refused)
+			}
+			if refused, _ := early.use(t.Context(), m.Session, m.Invocation, true); refused == nil || refused.Code != CodeDuplicate {
+				t.Errorf("again: %v", refused)
+			}
+		},
+		"the same without the cluster": func(t *testing.T, g *governed, _ *site, early, late *Host) {
+			g.away.Store(true)
+			if refused, _ := late.use(t.Context(), early.window.now(), newInvocation(), true); refused == nil || refused.Code != CodeStorage {
+				t.Error(refused)
+			}
+		},
+		"a session of the late host": func(t *testing.T, _ *governed, _ *site, early, late *Host) {
+			session := late.window.now()
+			if refused, _ := early.use(t.Context(), session, newInvocation(), false); refused != nil {
+				t.Error(refused)
+			}
+			if refused, _ := early.use(t.Context(), session, newInvocation(), true); refused == nil || refused.Code != CodeStaleSession {
+				t.Errorf("an order for a session under the old key: %v", refused)
+			}
+		},
+		"the late host asks": func(t *testing.T, _ *governed, _ *site, early, late *Host) {
+			if _, err := late.askPeer(t.Context(), early.window.ids.me, "http://host-0", []question{{Do: askSession}}); err != nil {
+				t.Error(err)
+			}
+		},
+		"a shut-out build asks": func(t *testing.T, _ *governed, _ *site, early, late *Host) {
+			_, err := late.exchangeUnder(t.Context(), late.invocation.Newest(), "http://host-0", peerRequest{To: early.window.ids.me})
+			if !cannotOpen(err) {
+				t.Error(err)
+			}
+		},
+		"a mark of the early host": func(t *testing.T, _ *governed, s *site, _, _ *Host) {
+			at0, at1 := s.at(0, "p", "v1"), s.at(1, "p", "v1")
+			call(t, at0, "get", "n")
+			at1.seen = at0.seen
+			if call(t, at1, "get", "n"); len(at0.seen) != 1 {
+				t.Error("there was no mark")
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				g := newGoverned()
+				s := g.site(t)
+				early, late := s.hosts[0].host, s.hosts[1].host
+				g.Rotate()
+				if err := early.invocation.Refresh(t.Context()); err != nil || late.invocation.Newest().version != 1 {
+					t.Fatal(err)
+				}
+				f(t, g, s, early, late)
+			})
+		})
+	}
+}
