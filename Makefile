@@ -1,6 +1,6 @@
 # A few obvious targets; everything here is also a plain go command.
 
-.PHONY: build release repeat test race vet demo ci clean
+.PHONY: build release repeat test test-long test-release race vet demo ci ci-release clean
 
 build:
 	go build -o bin/ ./cmd/...
@@ -12,11 +12,18 @@ release:
 repeat:
 	deploy/repeat
 
+# The three tiers of tests; see CONTRIBUTING.md. Many tests wait, so four packages run at a time.
 test:
-	go test ./...
+	go test -vet=off -p 4 ./...
+
+test-long:
+	go run ./internal/atlength/tier long
+
+test-release:
+	go run ./internal/atlength/tier release
 
 race:
-	go test -race ./attest/... ./policy/... ./kds/... ./raftstore/... ./enclave/...
+	bash .ci/release race
 
 vet:
 	go vet ./...
@@ -27,6 +34,9 @@ demo:
 
 ci:
 	bash .ci/run
+
+ci-release:
+	bash .ci/release
 
 clean:
 	rm -rf bin dist

@@ -1,10 +1,10 @@
 // Tier runs one tier of the tests, and fails if a test is forgotten. Package atlength defines the tiers.
 //
 //	go run ./internal/atlength/tier short|long|release
-//	go run ./internal/atlength/tier short|all ARGUMENTS...
+//	go run ./internal/atlength/tier short|long|all ARGUMENTS...
 //
 // The first form runs all tests of a tier in the module of the working directory. The second form passes its arguments to go test:
-// short skips the other tiers, and all skips none. With -v, the logs of passing tests are printed too.
+// short skips both other tiers, long skips the release tier, and all skips none. With -v, passing tests print their logs too.
 //
 // A test may be skipped for two reasons only: a later tier runs it, or skips.txt names what it lacks. A run without tests fails.
 package main
@@ -35,7 +35,7 @@ const (
 // variable has the value of atlength.Variable for each tier.
 var variable = map[tier]string{short: "", long: atlength.Long, release: "1", all: "1"}
 
-var errUsage = errors.New("usage: tier short|long|release, or tier short|all ARGUMENTS_OF_GO_TEST")
+var errUsage = errors.New("usage: tier short|long|release, or tier short|long|all ARGUMENTS_OF_GO_TEST")
 
 func main() {
 	if err := run(".", os.Args[1:], os.Stdout); err != nil {
@@ -64,7 +64,7 @@ func run(dir string, args []string, out io.Writer) error {
 			return fmt.Errorf("the %s tier has no tests", chosen)
 		}
 		args = append([]string{"-count=1", "-vet=off", "-timeout=40m"}, selection(wanted)...)
-	case whole || chosen != short && chosen != all:
+	case whole || chosen != short && chosen != long && chosen != all:
 		return errUsage
 	}
 
