@@ -79,18 +79,20 @@ func TestRootsAreForAdmittedNodesOnly(t *testing.T) {
 // node code, and a member whose evidence fails the pinned policy.
 func TestJoinerRefusesForeignMembers(t *testing.T) {
 	t.Parallel()
-	ours, theirs := newSite(t), newSite(t)
-	ours.start("a")
-	evil := theirs.start("a")[0]
-	cfg := ours.config("b", ours.launch("machine-b", nodeImage))
-	cfg.Join = []string{evil.PeerAddr()}
-	if err := ours.refused(cfg); !errors.Is(err, ratls.ErrClusterID) {
-		t.Errorf("a foreign cluster: %v", err)
-	}
-	// With a good address behind the bad one the node still gets in.
-	cfg = ours.config("b", ours.launch("machine-b", nodeImage))
-	cfg.Join = append([]string{evil.PeerAddr()}, cfg.Join...)
-	ours.awaitReady(ours.run(cfg))
+	inFakeTime(t, func(t *testing.T) {
+		ours, theirs := newSite(t), newSite(t)
+		ours.start("a")
+		evil := theirs.start("a")[0]
+		cfg := ours.config("b", ours.launch("machine-b", nodeImage))
+		cfg.Join = []string{evil.PeerAddr()}
+		if err := ours.refused(cfg); !errors.Is(err, ratls.ErrClusterID) {
+			t.Errorf("a foreign cluster: %v", err)
+		}
+		// With a good address behind the bad one the node still gets in.
+		cfg = ours.config("b", ours.launch("machine-b", nodeImage))
+		cfg.Join = append([]string{evil.PeerAddr()}, cfg.Join...)
+		ours.awaitReady(ours.run(cfg))
+	})
 }
 
 // dialRaft opens raft/1 to a node with the evidence given.

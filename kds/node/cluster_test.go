@@ -22,50 +22,52 @@ import (
 // same key, the crashed node's return as a new server, a graceful stop.
 func TestClusterLife(t *testing.T) {
 	t.Parallel()
-	s := newSite(t)
-	s.start("a", "b", "c")
-	c := s.client(s.endpoints()...)
-	first := s.key(c)
-	if len(first) != 32 {
-		t.Fatalf("a key of %d bytes", len(first))
-	}
-	checkMembers(t, s, 3)
-
-	crashed := s.leader()
-	crashed.Close()
-	if err := <-crashed.done; !errors.Is(err, ErrClosed) {
-		t.Fatalf("Run after Close: %v", err)
-	}
-	start := time.Now()
-	if again := s.key(c); !bytes.Equal(first, again) {
-		t.Fatal("another key after the leader's crash")
-	}
-	t.Logf("the same key %v after the leader's crash", time.Since(start).Round(time.Millisecond))
-
-	// The same machine boots again: another server, the next incarnation.
-	back := s.run(s.config(crashed.slot, s.launch("machine-"+crashed.slot, nodeImage)))
-	s.awaitReady(back)
-	s.nodes = slices.DeleteFunc(s.nodes, func(n *running) bool { return n == crashed })
-	checkMembers(t, s, 3)
-	members, _ := s.leader().replica.store.Load().Members()
-	if !contains(members, back.ServerID()) || contains(members, crashed.ServerID()) || len(members) != 3 {
-		t.Fatalf("the configuration after the rejoin: %v", members)
-	}
-	for _, m := range s.leader().replica.machine.View().Members {
-		if m.Slot == crashed.slot && m.Incarnation != 2 {
-			t.Fatalf("slot %s is at incarnation %d", m.Slot, m.Incarnation)
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		s.start("a", "b", "c")
+		c := s.client(s.endpoints()...)
+		first := s.key(c)
+		if len(first) != 32 {
+			t.Fatalf("a key of %d bytes", len(first))
 		}
-	}
+		checkMembers(t, s, 3)
 
-	// A graceful stop of the leader hands over; then the key is still the same.
-	leader := s.leader()
-	leader.stop()
-	if err := <-leader.done; err != nil {
-		t.Fatalf("a graceful stop: %v", err)
-	}
-	if again := s.key(c); !bytes.Equal(first, again) {
-		t.Fatal("another key after the leader's stop")
-	}
+		crashed := s.leader()
+		crashed.Close()
+		if err := <-crashed.done; !errors.Is(err, ErrClosed) {
+			t.Fatalf("Run after Close: %v", err)
+		}
+		start := time.Now()
+		if again := s.key(c); !bytes.Equal(first, again) {
+			t.Fatal("another key after the leader's crash")
+		}
+		t.Logf("the same key %v after the leader's crash", time.Since(start).Round(time.Millisecond))
+
+		// The same machine boots again: another server, the next incarnation.
+		back := s.run(s.config(crashed.slot, s.launch("machine-"+crashed.slot, nodeImage)))
+		s.awaitReady(back)
+		s.nodes = slices.DeleteFunc(s.nodes, func(n *running) bool { return n == crashed })
+		checkMembers(t, s, 3)
+		members, _ := s.leader().replica.store.Load().Members()
+		if !contains(members, back.ServerID()) || contains(members, crashed.ServerID()) || len(members) != 3 {
+			t.Fatalf("the configuration after the rejoin: %v", members)
+		}
+		for _, m := range s.leader().replica.machine.View().Members {
+			if m.Slot == crashed.slot && m.Incarnation != 2 {
+				t.Fatalf("slot %s is at incarnation %d", m.Slot, m.Incarnation)
+			}
+		}
+
+		// A graceful stop of the leader hands over; then the key is still the same.
+		leader := s.leader()
+		leader.stop()
+		if err := <-leader.done; err != nil {
+			t.Fatalf("a graceful stop: %v", err)
+		}
+		if again := s.key(c); !bytes.Equal(first, again) {
+			t.Fatal("another key after the leader's stop")
+		}
+	})
 }
 
 // checkMembers asks every node for its view until all show n voters.
@@ -140,30 +142,32 @@ func TestStoreErrorsKeepTheirMeaning(t *testing.T) {
 
 func TestNoQuorumIsQuickAndTyped(t *testing.T) {
 	t.Parallel()
-	s := newSite(t)
-	s.start("a", "b", "c")
-	leader := s.leader()
-	s.key(s.client(leader.APIAddr()))
-	for _, n := range s.nodes {
-		if n != leader {
-			n.Close()
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		s.start("a", "b", "c")
+		leader := s.leader()
+		s.key(s.client(leader.APIAddr()))
+		for _, n := range s.nodes {
+			if n != leader {
+				n.Close()
+			}
 		}
-	}
-	poll(t, "the leader has noticed", func() bool {
-		return errors.Is(translate(leader.replica.store.Load().SafeRead(t.Context())), kds.ErrNoQuorum)
+		poll(t, "the leader has noticed", func() bool {
+			return errors.Is(translate(leader.replica.store.Load().SafeRead(t.Context())), kds.ErrNoQuorum)
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), slow*4*time.Second)
+		defer cancel()
+		start := time.Now()
+		k, _, err := s.client(leader.APIAddr()).Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"})
+		if !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) || !k.IsZero() {
+			t.Fatalf("without a quorum: key %v, error %v", !k.IsZero(), err)
+		}
+		err = translate(leader.replica.store.Load().SafeRead(t.Context()))
+		if err == nil {
+			t.Fatal("a read without a quorum")
+		}
+		t.Logf("refused after %v: %v", time.Since(start).Round(time.Millisecond), err)
 	})
-	ctx, cancel := context.WithTimeout(t.Context(), slow*4*time.Second)
-	defer cancel()
-	start := time.Now()
-	k, _, err := s.client(leader.APIAddr()).Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"})
-	if !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) || !k.IsZero() {
-		t.Fatalf("without a quorum: key %v, error %v", !k.IsZero(), err)
-	}
-	err = translate(leader.replica.store.Load().SafeRead(t.Context()))
-	if err == nil {
-		t.Fatal("a read without a quorum")
-	}
-	t.Logf("refused after %v: %v", time.Since(start).Round(time.Millisecond), err)
 }
 
 func TestAdminListener(t *testing.T) {
@@ -218,32 +222,34 @@ func TestNotReadyBeforePromotion(t *testing.T) {
 // the older boot stops by itself.
 func TestCloneAlarm(t *testing.T) {
 	t.Parallel()
-	s := newSite(t)
-	s.tune = func(n *Node) { n.tune.supersedeGrace, n.tune.aliveProbe = 200*time.Millisecond, patience }
-	s.start("a", "b", "c")
-	leader := s.leader()
-	var old *running
-	for _, n := range s.nodes {
-		if n != leader {
-			old = n
-			break
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		s.tune = func(n *Node) { n.tune.supersedeGrace, n.tune.aliveProbe = 200*time.Millisecond, patience }
+		s.start("a", "b", "c")
+		leader := s.leader()
+		var old *running
+		for _, n := range s.nodes {
+			if n != leader {
+				old = n
+				break
+			}
 		}
-	}
-	clone := s.run(s.config(old.slot, s.launch("machine-"+old.slot, nodeImage)))
-	s.awaitReady(clone)
-	poll(t, "one clone alarm", func() bool { return counterValue(t, leader, "claviger_node_clone_alarms_total") == 1 })
-	select {
-	case err := <-old.done:
-		if !errors.Is(err, ErrSuperseded) {
-			t.Errorf("the older boot ended with %v", err)
+		clone := s.run(s.config(old.slot, s.launch("machine-"+old.slot, nodeImage)))
+		s.awaitReady(clone)
+		poll(t, "one clone alarm", func() bool { return counterValue(t, leader, "claviger_node_clone_alarms_total") == 1 })
+		select {
+		case err := <-old.done:
+			if !errors.Is(err, ErrSuperseded) {
+				t.Errorf("the older boot ended with %v", err)
+			}
+		case <-time.After(patience):
+			t.Error("the older boot goes on")
 		}
-	case <-time.After(patience):
-		t.Error("the older boot goes on")
-	}
-	members, _ := leader.replica.store.Load().Members()
-	if contains(members, old.ServerID()) || !contains(members, clone.ServerID()) {
-		t.Errorf("the configuration holds the older boot: %v", members)
-	}
+		members, _ := leader.replica.store.Load().Members()
+		if contains(members, old.ServerID()) || !contains(members, clone.ServerID()) {
+			t.Errorf("the configuration holds the older boot: %v", members)
+		}
+	})
 }
 
 // A claim on the leader's own slot is served by the next leader.

@@ -342,32 +342,34 @@ func TestRevokedMemberIsCutOff(t *testing.T) {
 // With GRACE in the node policy, a node whose source is down goes on showing itself by the bundle in hand for as long as the others take it.
 func TestNodesShowThemselvesInTheGrace(t *testing.T) {
 	t.Parallel()
-	s, clock := movedSite(t)
-	c, err := policy.ParseConstraint(nodeImage.Constraint() + " GRACE:P14D")
-	if err != nil {
-		t.Fatal(err)
-	}
-	s.policy = []string{c.String()}
-	src := &switched{s: s}
-	cfg := s.config("a", s.launch("machine-a", nodeImage))
-	cfg.Collateral = src.get
-	s.genesis(&cfg)
-	a := s.run(cfg)
-	s.awaitReady(a)
-	s.key(s.client(a.APIAddr()))
-	src.down.Store(true)
-	past := 0
-	for _, day := range []int{20, 35, 50} { // in force, in the grace, after it
-		clock.days(day - past)
-		past = day
-		a.prover.mu.Lock()
-		a.prover.fetched = time.Now().Add(-time.Hour) // a bundle serves for a minute without another look, and this test takes seconds
-		a.prover.mu.Unlock()
-		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-		_, err := s.client(a.APIAddr()).Cluster(ctx)
-		cancel()
-		if (err == nil) != (day < 44) {
-			t.Errorf("day %d: %v", day, err)
+	inFakeTime(t, func(t *testing.T) {
+		s, clock := movedSite(t)
+		c, err := policy.ParseConstraint(nodeImage.Constraint() + " GRACE:P14D")
+		if err != nil {
+			t.Fatal(err)
 		}
-	}
+		s.policy = []string{c.String()}
+		src := &switched{s: s}
+		cfg := s.config("a", s.launch("machine-a", nodeImage))
+		cfg.Collateral = src.get
+		s.genesis(&cfg)
+		a := s.run(cfg)
+		s.awaitReady(a)
+		s.key(s.client(a.APIAddr()))
+		src.down.Store(true)
+		past := 0
+		for _, day := range []int{20, 35, 50} { // in force, in the grace, after it
+			clock.days(day - past)
+			past = day
+			a.prover.mu.Lock()
+			a.prover.fetched = time.Now().Add(-time.Hour) // a bundle serves for a minute without another look, and this test takes seconds
+			a.prover.mu.Unlock()
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+			_, err := s.client(a.APIAddr()).Cluster(ctx)
+			cancel()
+			if (err == nil) != (day < 44) {
+				t.Errorf("day %d: %v", day, err)
+			}
+		}
+	})
 }

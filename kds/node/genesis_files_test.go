@@ -14,60 +14,62 @@ import (
 // new cluster.
 func TestApprovalsArriveOneByOne(t *testing.T) {
 	t.Parallel()
-	s := newSite(t)
-	second, stranger := ed25519.NewKeyFromSeed([]byte("the second operator has 32 bytes")), ed25519.NewKeyFromSeed([]byte("a stranger's seed of 32 bytes!!!"))
-	cfg := s.config("a", s.launch("machine-a", nodeImage))
-	s.genesis(&cfg)
-	cfg.Genesis.Operators.Threshold = 2
-	cfg.Genesis.Operators.Keys = append(cfg.Genesis.Operators.Keys, second.Public().(ed25519.PublicKey))
-	dir, written, reasons := t.TempDir(), make(chan string, 1), make(chan error, 1)
-	files := NewGenesisFiles(dir, func(path string) { written <- path })
-	files.Waiting = func(reason error) { reasons <- reason }
-	cfg.Genesis.Approve = files.Approve
-	r := s.run(cfg)
-	raw, err := os.ReadFile(<-written)
-	if err != nil {
-		t.Fatal(err)
-	}
-	var st Statement
-	if err := json.Unmarshal(raw, &st); err != nil {
-		t.Fatal(err)
-	}
-	message, err := st.Message()
-	if err != nil {
-		t.Fatal(err)
-	}
-	bring := func(mark string, content any) {
-		t.Helper()
-		raw, err := json.Marshal(content)
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		second, stranger := ed25519.NewKeyFromSeed([]byte("the second operator has 32 bytes")), ed25519.NewKeyFromSeed([]byte("a stranger's seed of 32 bytes!!!"))
+		cfg := s.config("a", s.launch("machine-a", nodeImage))
+		s.genesis(&cfg)
+		cfg.Genesis.Operators.Threshold = 2
+		cfg.Genesis.Operators.Keys = append(cfg.Genesis.Operators.Keys, second.Public().(ed25519.PublicKey))
+		dir, written, reasons := t.TempDir(), make(chan string, 1), make(chan error, 1)
+		files := NewGenesisFiles(dir, func(path string) { written <- path })
+		files.Waiting = func(reason error) { reasons <- reason }
+		cfg.Genesis.Approve = files.Approve
+		r := s.run(cfg)
+		raw, err := os.ReadFile(<-written)
 		if err != nil {
 			t.Fatal(err)
 		}
-		tmp := filepath.Join(dir, "new")
-		if err := os.WriteFile(tmp, append([]byte(mark), raw...), 0o600); err != nil {
+		var st Statement
+		if err := json.Unmarshal(raw, &st); err != nil {
 			t.Fatal(err)
 		}
-		if err := os.Rename(tmp, filepath.Join(dir, ApprovalsFile)); err != nil {
+		message, err := st.Message()
+		if err != nil {
 			t.Fatal(err)
 		}
-	}
-	by := func(k ed25519.PrivateKey, message []byte) []Approval {
-		return []Approval{{Key: k.Public().(ed25519.PublicKey), Signature: ed25519.Sign(k, message)}}
-	}
-	for _, step := range []struct {
-		content any
-		says    string
-	}{
-		{"soon", ApprovalsFile},
-		{by(stranger, message), "0 of 2"},
-		{by(s.operator, message), "1 of 2"},
-		{[]int{1}, ApprovalsFile},
-	} {
-		bring("\ufeff", step.content)
-		if reason := <-reasons; !strings.Contains(reason.Error(), step.says) {
-			t.Errorf("%v: the node waits because of %v", step.content, reason)
+		bring := func(mark string, content any) {
+			t.Helper()
+			raw, err := json.Marshal(content)
+			if err != nil {
+				t.Fatal(err)
+			}
+			tmp := filepath.Join(dir, "new")
+			if err := os.WriteFile(tmp, append([]byte(mark), raw...), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			if err := os.Rename(tmp, filepath.Join(dir, ApprovalsFile)); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	bring("", by(second, message))
-	s.awaitReady(r)
+		by := func(k ed25519.PrivateKey, message []byte) []Approval {
+			return []Approval{{Key: k.Public().(ed25519.PublicKey), Signature: ed25519.Sign(k, message)}}
+		}
+		for _, step := range []struct {
+			content any
+			says    string
+		}{
+			{"soon", ApprovalsFile},
+			{by(stranger, message), "0 of 2"},
+			{by(s.operator, message), "1 of 2"},
+			{[]int{1}, ApprovalsFile},
+		} {
+			bring("\ufeff", step.content)
+			if reason := <-reasons; !strings.Contains(reason.Error(), step.says) {
+				t.Errorf("%v: the node waits because of %v", step.content, reason)
+			}
+		}
+		bring("", by(second, message))
+		s.awaitReady(r)
+	})
 }

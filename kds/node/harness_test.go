@@ -6,10 +6,12 @@ import (
 	"encoding/json"
 	"errors"
 	"log/slog"
+	"net"
 	"os"
 	"strconv"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/claviger/claviger/attest"
@@ -17,6 +19,7 @@ import (
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/atlength"
+	"github.com/claviger/claviger/internal/faulttest"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/node/nodetest"
@@ -36,6 +39,7 @@ func TestMain(m *testing.M) {
 // site is one simulated world with the operator of one cluster in it.
 type site struct {
 	t         testing.TB
+	memory    *faulttest.Network // nil in real time
 	world     *sim.World
 	operator  ed25519.PrivateKey
 	policy    []string
@@ -55,12 +59,33 @@ type running struct {
 	stop context.CancelFunc
 }
 
+// networks has the network of each test that runs in fake time.
+var networks sync.Map
+
+// inFakeTime runs a test in a bubble of synctest, where elections and time-outs take no real time. The nodes and clients of its sites
+// talk through memory, so the test cannot use sockets.
+func inFakeTime(t *testing.T, test func(*testing.T)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		networks.Store(t, new(faulttest.Network))
+		t.Cleanup(func() {
+			networks.Delete(t)
+			time.Sleep(patience) // goroutines that only wait for a time-out end
+		})
+		test(t)
+	})
+}
+
 func newSite(t testing.TB) *site {
-	sites <- struct{}{}
-	t.Cleanup(func() { <-sites }) // after the nodes, whose cleanups come later
+	found, _ := networks.Load(t)
+	memory, _ := found.(*faulttest.Network)
+	if memory == nil {
+		sites <- struct{}{}
+		t.Cleanup(func() { <-sites }) // after the nodes, whose cleanups come later
+	}
 	seed := [32]byte{1}
 	copy(seed[1:], t.Name())
-	return &site{t: t, world: sim.NewWorld(seed, nil), operator: ed25519.NewKeyFromSeed(make([]byte, 32)), policy: []string{nodeImage.Constraint()}, openSlots: api.MaxOpenSlots}
+	return &site{t: t, memory: memory, world: sim.NewWorld(seed, nil), operator: ed25519.NewKeyFromSeed(make([]byte, 32)), policy: []string{nodeImage.Constraint()}, openSlots: api.MaxOpenSlots}
 }
 
 // timeouts are laxer than the defaults: tests share two cores with others.
@@ -97,6 +122,9 @@ func (s *site) config(slot string, tee enclave.TEE) Config {
 	cfg := Config{TEE: tee, Root: s.world.Root(), Collateral: s.world.Collateral, EarlyCollateral: s.world.EarlyCollateral, Slot: slot, ClusterID: s.pins.ClusterID,
 		PeerListen: s.address(), APIListen: s.address(), AdminListen: "127.0.0.1:0", DataDir: s.t.TempDir(),
 		Timeouts: timeouts, Logger: testLog(), Clock: s.clock}
+	if s.memory != nil {
+		cfg.network = s.memory
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, n := range s.nodes {
@@ -108,12 +136,23 @@ func (s *site) config(slot string, tee enclave.TEE) Config {
 // address is the site's alone until the test ends, whether a node listens there or not: restart uses it again.
 func (s *site) address() string {
 	s.t.Helper()
+	if s.memory != nil {
+		return s.memory.Address().String()
+	}
 	port, mark, err := nodetest.Port()
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	s.t.Cleanup(func() { mark.Close() })
 	return "127.0.0.1:" + strconv.Itoa(port)
+}
+
+// dial connects to a node of the site.
+func (s *site) dial(ctx context.Context, network, addr string) (net.Conn, error) {
+	if s.memory != nil {
+		return s.memory.DialContext(ctx, network, addr)
+	}
+	return new(net.Dialer).DialContext(ctx, network, addr)
 }
 
 func (s *site) genesis(cfg *Config) {
@@ -204,7 +243,7 @@ func (s *site) client(endpoints ...string) *client.Client {
 
 func (s *site) clientOf(app enclave.TEE, endpoints ...string) *client.Client {
 	s.t.Helper()
-	c, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: endpoints, Root: s.world.Root(), Clock: s.clock, Attest: s.attest(app)})
+	c, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: endpoints, Root: s.world.Root(), Clock: s.clock, Net: s.dial, Attest: s.attest(app)})
 	if err != nil {
 		s.t.Fatal(err)
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"net"
 	"testing"
 	"time"
 
@@ -19,7 +18,7 @@ func dialJoin(t testing.TB, n *Node, member *running) *ratls.Conn {
 	t.Helper()
 	var c *ratls.Conn
 	poll(t, "a channel to a member", func() bool {
-		raw, err := net.Dial("tcp", member.PeerAddr())
+		raw, err := n.cfg.dial(t.Context(), member.PeerAddr(), 0)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -125,35 +124,37 @@ func TestMalformedJoinRequests(t *testing.T) {
 // A cluster takes MaxSlots slots and no more, however many genuine enclaves a host runs.
 func TestSlotsAreBounded(t *testing.T) {
 	t.Parallel()
-	s := newSite(t)
-	a := s.start("a")[0]
-	for i := range MaxSlots - 1 { // admitted, never finished: the slots are taken all the same
-		slot := "s" + string(rune('0'+i))
-		n, err := New(s.config(slot, s.launch("machine-"+slot, nodeImage)))
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer n.Close()
-		c := dialJoin(t, n, a)
-		if err := frame.Send(c, kindRequest, joinRequest{Version: 1, Slot: slot, RaftAddr: n.listeners.peerAddr, APIAddr: n.listeners.apiAddr, Level: state.KnownLevel()}); err != nil {
-			t.Fatal(err)
-		}
-		var g joinGrant
-		err = frame.Expect(c, kindGrant, &g)
-		for r, ok := errors.AsType[*frame.Refusal](err); ok && r.Retry; r, ok = errors.AsType[*frame.Refusal](err) {
-			c = dialJoin(t, n, a) // the one before may still be winding up
-			frame.Send(c, kindRequest, joinRequest{Version: 1, Slot: slot, RaftAddr: n.listeners.peerAddr, APIAddr: n.listeners.apiAddr, Level: state.KnownLevel()})
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		a := s.start("a")[0]
+		for i := range MaxSlots - 1 { // admitted, never finished: the slots are taken all the same
+			slot := "s" + string(rune('0'+i))
+			n, err := New(s.config(slot, s.launch("machine-"+slot, nodeImage)))
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer n.Close()
+			c := dialJoin(t, n, a)
+			if err := frame.Send(c, kindRequest, joinRequest{Version: 1, Slot: slot, RaftAddr: n.listeners.peerAddr, APIAddr: n.listeners.apiAddr, Level: state.KnownLevel()}); err != nil {
+				t.Fatal(err)
+			}
+			var g joinGrant
 			err = frame.Expect(c, kindGrant, &g)
+			for r, ok := errors.AsType[*frame.Refusal](err); ok && r.Retry; r, ok = errors.AsType[*frame.Refusal](err) {
+				c = dialJoin(t, n, a) // the one before may still be winding up
+				frame.Send(c, kindRequest, joinRequest{Version: 1, Slot: slot, RaftAddr: n.listeners.peerAddr, APIAddr: n.listeners.apiAddr, Level: state.KnownLevel()})
+				err = frame.Expect(c, kindGrant, &g)
+			}
+			if err != nil {
+				t.Fatalf("slot %s: %v", slot, err)
+			}
+			c.Close()
 		}
-		if err != nil {
-			t.Fatalf("slot %s: %v", slot, err)
+		poll(t, "the last admission is over", func() bool { return len(a.admissions.turn) == 0 })
+		if err := s.refused(s.config("one-more", s.launch("machine-more", nodeImage))); err == nil {
+			t.Error("one more slot was given")
 		}
-		c.Close()
-	}
-	poll(t, "the last admission is over", func() bool { return len(a.admissions.turn) == 0 })
-	if err := s.refused(s.config("one-more", s.launch("machine-more", nodeImage))); err == nil {
-		t.Error("one more slot was given")
-	}
+	})
 }
 
 func FuzzJoinMessages(f *testing.F) {

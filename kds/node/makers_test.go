@@ -9,6 +9,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/state"
 )
@@ -24,85 +25,89 @@ func of(kind enclave.Kind, image sim.Image) sim.Image {
 // Each node of a cluster runs on a machine of another kind. An app moves from one kind to the next, asks a node of yet another kind each
 // time, and reads what it has written before.
 func TestNodesAndAppsOfAllKinds(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
-	s := newSite(t)
-	s.policy, s.openSlots = nil, 2
-	var apps []sim.Image
-	for _, kind := range kinds {
-		s.policy = append(s.policy, of(kind, nodeImage).Constraint())
-		apps = append(apps, of(kind, appImage))
-	}
-	for i, kind := range kinds {
-		slot := string(rune('a' + i))
-		tee := s.launch("machine-"+slot, of(kind, nodeImage))
-		cfg := s.config(slot, tee)
-		if i == 0 {
-			s.genesis(&cfg)
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		s.policy, s.openSlots = nil, 2
+		var apps []sim.Image
+		for _, kind := range kinds {
+			s.policy = append(s.policy, of(kind, nodeImage).Constraint())
+			apps = append(apps, of(kind, appImage))
 		}
-		n := s.run(cfg)
-		if i > int(s.openSlots) { // the operators name the machine
-			s.operate(s.client(s.endpoints()...), &api.Ticket{Slot: slot, ServerID: api.ID(n.ServerID()), PlatformID: s.platformOf(tee)})
-		}
-		s.awaitReady(n)
-	}
-	checkMembers(t, s, len(kinds))
-	now, err := s.client(s.endpoints()...).Cluster(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, m := range now.Members {
-		if want := kinds[m.Slot[0]-'a']; m.TEE != string(want) || (len(m.PCRs) > 0) != strings.HasPrefix(m.TEE, "azure-") || (len(m.RTMR) > 0) != (want == enclave.TDX) {
-			t.Errorf("member %s on %s: %+v", m.Slot, want, m)
-		}
-	}
-
-	constraint := s.policyWith(s.leader(), "moving", "", apps...)
-	files, open, before := persisttest.NewFiles(), persist.Create, ""
-	for i, app := range apps {
-		tee := s.launch("machine-app-"+string(app.Kind), app)
-		c := s.clientOf(tee, s.nodes[(i+1)%len(kinds)].APIAddr())
-		key, reply, err := c.Key(t.Context(), api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"})
-		if err != nil {
-			t.Fatalf("the app on %s: %v", app.Kind, err)
-		}
-		record, err := reply.CheckReceipt(s.pins.IdentityKey, s.pins.ClusterID)
-		if err != nil || record.TEE != string(app.Kind) || api.ID(record.Platform) != s.platformOf(tee) {
-			t.Errorf("the receipt for the app on %s: %+v, %v", app.Kind, record, err)
-		}
-		register, err := c.Register(constraint, "db")
-		if err != nil {
-			t.Fatal(err)
-		}
-		m, err := open(t.Context(), persist.Options{Files: files, Name: "db", Key: key, Register: register})
-		if err != nil {
-			t.Fatalf("the app on %s opens its data: %v", app.Kind, err)
-		}
-		err = m.View(t.Context(), func(tx *persist.Tx) error {
-			got, _, err := tx.Get([]byte("k"))
-			if string(got) != before {
-				t.Errorf("the app on %s reads %q, want %q", app.Kind, got, before)
+		for i, kind := range kinds {
+			slot := string(rune('a' + i))
+			tee := s.launch("machine-"+slot, of(kind, nodeImage))
+			cfg := s.config(slot, tee)
+			if i == 0 {
+				s.genesis(&cfg)
 			}
-			return err
-		})
+			n := s.run(cfg)
+			if i > int(s.openSlots) { // the operators name the machine
+				s.operate(s.client(s.endpoints()...), &api.Ticket{Slot: slot, ServerID: api.ID(n.ServerID()), PlatformID: s.platformOf(tee)})
+			}
+			s.awaitReady(n)
+		}
+		checkMembers(t, s, len(kinds))
+		now, err := s.client(s.endpoints()...).Cluster(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
-		before = string(app.Kind)
-		write(t, m, before)
-		if err := m.Close(); err != nil {
-			t.Fatal(err)
+		for _, m := range now.Members {
+			if want := kinds[m.Slot[0]-'a']; m.TEE != string(want) || (len(m.PCRs) > 0) != strings.HasPrefix(m.TEE, "azure-") || (len(m.RTMR) > 0) != (want == enclave.TDX) {
+				t.Errorf("member %s on %s: %+v", m.Slot, want, m)
+			}
 		}
-		open = persist.Open
-	}
-	other := s.launch("machine-app-snp", sim.Image{Kind: enclave.SNP, Name: "another app", Version: "1"})
-	if _, _, err := s.clientOf(other, s.endpoints()...).Key(t.Context(), api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"}); err == nil {
-		t.Error("another app has got the key")
-	}
+
+		constraint := s.policyWith(s.leader(), "moving", "", apps...)
+		files, open, before := persisttest.NewFiles(), persist.Create, ""
+		for i, app := range apps {
+			tee := s.launch("machine-app-"+string(app.Kind), app)
+			c := s.clientOf(tee, s.nodes[(i+1)%len(kinds)].APIAddr())
+			key, reply, err := c.Key(t.Context(), api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"})
+			if err != nil {
+				t.Fatalf("the app on %s: %v", app.Kind, err)
+			}
+			record, err := reply.CheckReceipt(s.pins.IdentityKey, s.pins.ClusterID)
+			if err != nil || record.TEE != string(app.Kind) || api.ID(record.Platform) != s.platformOf(tee) {
+				t.Errorf("the receipt for the app on %s: %+v, %v", app.Kind, record, err)
+			}
+			register, err := c.Register(constraint, "db")
+			if err != nil {
+				t.Fatal(err)
+			}
+			m, err := open(t.Context(), persist.Options{Files: files, Name: "db", Key: key, Register: register})
+			if err != nil {
+				t.Fatalf("the app on %s opens its data: %v", app.Kind, err)
+			}
+			err = m.View(t.Context(), func(tx *persist.Tx) error {
+				got, _, err := tx.Get([]byte("k"))
+				if string(got) != before {
+					t.Errorf("the app on %s reads %q, want %q", app.Kind, got, before)
+				}
+				return err
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			before = string(app.Kind)
+			write(t, m, before)
+			if err := m.Close(); err != nil {
+				t.Fatal(err)
+			}
+			open = persist.Open
+		}
+		other := s.launch("machine-app-snp", sim.Image{Kind: enclave.SNP, Name: "another app", Version: "1"})
+		if _, _, err := s.clientOf(other, s.endpoints()...).Key(t.Context(), api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"}); err == nil {
+			t.Error("another app has got the key")
+		}
+	})
 }
 
 // A cluster of an earlier release goes on to give keys while its nodes are updated one by one. Other kinds of machines have to wait until the
 // last one is.
 func TestOtherKindsWaitForAnUpdate(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	s := newSite(t)
 	older := func(n *Node) { n.replica.level, n.tune.reconcileEvery = state.LevelMakers-1, 50*time.Millisecond }

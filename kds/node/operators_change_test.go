@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -52,147 +51,151 @@ func successors(t *testing.T, n int) (keys []ed25519.PrivateKey, people []age.Id
 // the cluster, and when it is lost the new ones bring it back.
 func TestOperatorsHandOver(t *testing.T) {
 	t.Parallel()
-	l := newLostSite(t)
-	l.found("a", "b")
-	app := l.client(l.endpoints()...)
-	before, _ := l.keyOf(app, 0)
-	old := l.keys
-	submit := func(body api.AdminBody, keys ...ed25519.PrivateKey) error {
-		v := l.leader().replica.machine.View()
-		raw, err := api.NewAdmin(v.ClusterID, v.Epoch, v.Sequence+1, body)
-		if err != nil {
+	inFakeTime(t, func(t *testing.T) {
+		l := newLostSite(t)
+		l.found("a", "b")
+		app := l.client(l.endpoints()...)
+		before, _ := l.keyOf(app, 0)
+		old := l.keys
+		submit := func(body api.AdminBody, keys ...ed25519.PrivateKey) error {
+			v := l.leader().replica.machine.View()
+			raw, err := api.NewAdmin(v.ClusterID, v.Epoch, v.Sequence+1, body)
+			if err != nil {
+				t.Fatal(err)
+			}
+			_, err = app.Operate(t.Context(), api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, keys...)})
+			return err
+		}
+		keys, people, change := successors(t, 3)
+		if err := submit(change, keys[0], keys[1]); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
+			t.Errorf("strangers make themselves operators: %v", err)
+		}
+		if err := submit(change, old[0], old[1]); err != nil {
 			t.Fatal(err)
 		}
-		_, err = app.Operate(t.Context(), api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, keys...)})
-		return err
-	}
-	keys, people, change := successors(t, 3)
-	if err := submit(change, keys[0], keys[1]); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
-		t.Errorf("strangers make themselves operators: %v", err)
-	}
-	if err := submit(change, old[0], old[1]); err != nil {
-		t.Fatal(err)
-	}
-	newer := nodeImage
-	newer.Version = "2"
-	both := []string{nodeImage.Constraint(), newer.Constraint()}
-	slices.Sort(both)
-	policy := &api.NodePolicyChange{Parent: 1, Constraints: both}
-	if err := submit(policy, old[0], old[1]); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
-		t.Errorf("the operators of before still sign: %v", err)
-	}
-	if err := submit(policy, keys[0], keys[2]); err != nil {
-		t.Fatal(err)
-	}
-
-	// New apps, and nodes that join, follow the operators from the manifest on.
-	again, _ := l.keyOf(l.client(l.endpoints()...), 0)
-	if !bytes.Equal(before, again) {
-		t.Error("another key")
-	}
-	l.awaitReady(l.run(l.config("c", l.launch("machine-c", newer))))
-	l.showsOldApps()
-
-	// Every node has the shares on its disk, each for one pair of eyes.
-	var shares []kds.Share
-	for i, id := range people {
-		for _, n := range l.nodes {
-			names := filepath.Join(n.cfg.DataDir, SharesDir(1), "share-*.age")
-			poll(t, "the shares are written", func() bool { files, _ := filepath.Glob(names); return len(files) == 3 })
+		newer := nodeImage
+		newer.Version = "2"
+		both := []string{nodeImage.Constraint(), newer.Constraint()}
+		slices.Sort(both)
+		policy := &api.NodePolicyChange{Parent: 1, Constraints: both}
+		if err := submit(policy, old[0], old[1]); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
+			t.Errorf("the operators of before still sign: %v", err)
 		}
-		name := filepath.Join(l.nodes[0].cfg.DataDir, SharesDir(1), "share-"+string(rune('1'+i))+"-"+hex.EncodeToString(change.Operators.Keys[i][:4])+".age")
-		shares = append(shares, openShare(t, name, id))
-	}
-	wrapped := func(n *running) (name string) {
-		poll(t, "the roots are wrapped to the new key", func() bool {
-			files, _ := filepath.Glob(filepath.Join(n.cfg.DataDir, "roots-1-*-*.wrapped"))
-			name = slices.Concat(files, []string{""})[0]
-			return name != ""
-		})
-		return name
-	}
-	files := []string{wrapped(l.nodes[0]), wrapped(l.nodes[1]), wrapped(l.nodes[2])}
-	l.settled()
-	dead := l.crash()
-
-	r := l.recovery(dead)
-	r.Wrapped = files
-	r.Shares = l.returnShares(shares[0], shares[2])
-	if err := l.refusedRecovery("a", r); err == nil {
-		t.Error("the operators of before recover the cluster")
-	}
-	l.keys = keys
-	r = l.recovery(dead)
-	r.Wrapped = files
-	r.Shares = l.returnShares(shares[1], shares[2])
-	approve := r.Approve
-	r.Approve = func(ctx context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
-		if o := report.Archive(report.Newest).Operators; o == nil || o.Threshold != 2 || len(o.Keys) != 3 || o.Keys[0] != api.ID(change.Operators.Keys[0]) {
-			t.Errorf("the report names the operators %+v", o)
+		if err := submit(policy, keys[0], keys[2]); err != nil {
+			t.Fatal(err)
 		}
-		return approve(ctx, report, refused)
-	}
-	first := l.recoverOn("a", r)
-	l.awaitReady(first)
-	if got, _ := l.keyOf(l.client(first.APIAddr()), 1); !bytes.Equal(got, before) {
-		t.Error("the recovered cluster has another key")
-	}
-	if v := first.replica.machine.View(); v.Operators.Equal(&api.Operators{}) || !v.Operators.Equal(&change.Operators) {
-		t.Errorf("the operators of the new epoch: %+v", v.Operators)
-	}
+
+		// New apps, and nodes that join, follow the operators from the manifest on.
+		again, _ := l.keyOf(l.client(l.endpoints()...), 0)
+		if !bytes.Equal(before, again) {
+			t.Error("another key")
+		}
+		l.awaitReady(l.run(l.config("c", l.launch("machine-c", newer))))
+		l.showsOldApps()
+
+		// Every node has the shares on its disk, each for one pair of eyes.
+		var shares []kds.Share
+		for i, id := range people {
+			for _, n := range l.nodes {
+				names := filepath.Join(n.cfg.DataDir, SharesDir(1), "share-*.age")
+				poll(t, "the shares are written", func() bool { files, _ := filepath.Glob(names); return len(files) == 3 })
+			}
+			name := filepath.Join(l.nodes[0].cfg.DataDir, SharesDir(1), "share-"+string(rune('1'+i))+"-"+hex.EncodeToString(change.Operators.Keys[i][:4])+".age")
+			shares = append(shares, openShare(t, name, id))
+		}
+		wrapped := func(n *running) (name string) {
+			poll(t, "the roots are wrapped to the new key", func() bool {
+				files, _ := filepath.Glob(filepath.Join(n.cfg.DataDir, "roots-1-*-*.wrapped"))
+				name = slices.Concat(files, []string{""})[0]
+				return name != ""
+			})
+			return name
+		}
+		files := []string{wrapped(l.nodes[0]), wrapped(l.nodes[1]), wrapped(l.nodes[2])}
+		l.settled()
+		dead := l.crash()
+
+		r := l.recovery(dead)
+		r.Wrapped = files
+		r.Shares = l.returnShares(shares[0], shares[2])
+		if err := l.refusedRecovery("a", r); err == nil {
+			t.Error("the operators of before recover the cluster")
+		}
+		l.keys = keys
+		r = l.recovery(dead)
+		r.Wrapped = files
+		r.Shares = l.returnShares(shares[1], shares[2])
+		approve := r.Approve
+		r.Approve = func(ctx context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
+			if o := report.Archive(report.Newest).Operators; o == nil || o.Threshold != 2 || len(o.Keys) != 3 || o.Keys[0] != api.ID(change.Operators.Keys[0]) {
+				t.Errorf("the report names the operators %+v", o)
+			}
+			return approve(ctx, report, refused)
+		}
+		first := l.recoverOn("a", r)
+		l.awaitReady(first)
+		if got, _ := l.keyOf(l.client(first.APIAddr()), 1); !bytes.Equal(got, before) {
+			t.Error("the recovered cluster has another key")
+		}
+		if v := first.replica.machine.View(); v.Operators.Equal(&api.Operators{}) || !v.Operators.Equal(&change.Operators) {
+			t.Errorf("the operators of the new epoch: %+v", v.Operators)
+		}
+	})
 }
 
 // Operators hand over twice before the leader has made the shares of the first time. The shares keep the threshold of the
 // statement that names their recipients, and the names of its operators: who has left opens nothing alone.
 func TestSharesOfAnEarlierHandover(t *testing.T) {
 	t.Parallel()
-	l := newLostSite(t)
-	l.tune = func(n *Node) { l.net.attach(n); n.tune.reconcileEvery = time.Hour } // the test looks, not the leader
-	l.found("a")
-	n := l.nodes[0]
-	submit := func(body api.AdminBody, keys ...ed25519.PrivateKey) {
-		t.Helper()
-		v := n.replica.machine.View()
-		raw, err := api.NewAdmin(v.ClusterID, v.Epoch, v.Sequence+1, body)
+	inFakeTime(t, func(t *testing.T) {
+		l := newLostSite(t)
+		l.tune = func(n *Node) { l.net.attach(n); n.tune.reconcileEvery = time.Hour } // the test looks, not the leader
+		l.found("a")
+		n := l.nodes[0]
+		submit := func(body api.AdminBody, keys ...ed25519.PrivateKey) {
+			t.Helper()
+			v := n.replica.machine.View()
+			raw, err := api.NewAdmin(v.ClusterID, v.Epoch, v.Sequence+1, body)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if _, err := l.client(l.endpoints()...).Operate(t.Context(), api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, keys...)}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		keys, people, change := successors(t, 3) // two of three
+		submit(change, l.keys[0], l.keys[1])
+		submit(&api.OperatorsChange{Operators: api.Operators{Threshold: 1, Keys: change.Operators.Keys[2:]}}, keys[0], keys[1])
+
+		s := &sharing{n.replica, n.cfg.DataDir, n.reconciler.tune, n.log}
+		sequence, recipients, _ := n.replica.machine.Shares()
+		if err := s.make(t.Context(), sequence, recipients); err != nil {
+			t.Fatal(err)
+		}
+		_, _, made := n.replica.machine.Shares()
+		if err := s.write(sequence, made); err != nil {
+			t.Fatal(err)
+		}
+		var shares []kds.Share
+		for i, id := range people {
+			name := fmt.Sprintf("share-%d-%x.age", i+1, change.Operators.Keys[i][:4])
+			shares = append(shares, openShare(t, filepath.Join(n.cfg.DataDir, SharesDir(sequence), name), id))
+		}
+		wrapped, err := filepath.Glob(filepath.Join(n.cfg.DataDir, "roots-1-*-*.wrapped"))
+		if err != nil || len(wrapped) != 1 {
+			t.Fatalf("wrapped roots: %v, %v", wrapped, err)
+		}
+		raw, err := os.ReadFile(wrapped[0])
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := l.client(l.endpoints()...).Operate(t.Context(), api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, keys...)}); err != nil {
-			t.Fatal(err)
+		if _, err := kds.UnwrapSecrets(raw, shares[:1], l.pins.IdentityKey); err == nil {
+			t.Error("one share opens the roots of the cluster, and the statement said two")
 		}
-	}
-	keys, people, change := successors(t, 3) // two of three
-	submit(change, l.keys[0], l.keys[1])
-	submit(&api.OperatorsChange{Operators: api.Operators{Threshold: 1, Keys: change.Operators.Keys[2:]}}, keys[0], keys[1])
-
-	s := &sharing{n.replica, n.cfg.DataDir, n.reconciler.tune, n.log}
-	sequence, recipients, _ := n.replica.machine.Shares()
-	if err := s.make(t.Context(), sequence, recipients); err != nil {
-		t.Fatal(err)
-	}
-	_, _, made := n.replica.machine.Shares()
-	if err := s.write(sequence, made); err != nil {
-		t.Fatal(err)
-	}
-	var shares []kds.Share
-	for i, id := range people {
-		name := fmt.Sprintf("share-%d-%x.age", i+1, change.Operators.Keys[i][:4])
-		shares = append(shares, openShare(t, filepath.Join(n.cfg.DataDir, SharesDir(sequence), name), id))
-	}
-	wrapped, err := filepath.Glob(filepath.Join(n.cfg.DataDir, "roots-1-*-*.wrapped"))
-	if err != nil || len(wrapped) != 1 {
-		t.Fatalf("wrapped roots: %v, %v", wrapped, err)
-	}
-	raw, err := os.ReadFile(wrapped[0])
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := kds.UnwrapSecrets(raw, shares[:1], l.pins.IdentityKey); err == nil {
-		t.Error("one share opens the roots of the cluster, and the statement said two")
-	}
-	if _, err := kds.UnwrapSecrets(raw, shares[:2], l.pins.IdentityKey); err != nil {
-		t.Errorf("two shares: %v", err)
-	}
+		if _, err := kds.UnwrapSecrets(raw, shares[:2], l.pins.IdentityKey); err != nil {
+			t.Errorf("two shares: %v", err)
+		}
+	})
 }
 
 func openShare(t *testing.T, name string, id age.Identity) kds.Share {
@@ -228,7 +231,7 @@ func (l *lostSite) showsOldApps() {
 	if err != nil {
 		l.t.Fatal(err)
 	}
-	raw, err := net.Dial("tcp", l.nodes[0].APIAddr())
+	raw, err := l.dial(l.t.Context(), "tcp", l.nodes[0].APIAddr())
 	if err != nil {
 		l.t.Fatal(err)
 	}

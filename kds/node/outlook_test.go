@@ -9,6 +9,7 @@ import (
 
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -32,80 +33,83 @@ func (s *site) foretold(n *running) api.NextEvaluation {
 // Intel publishes an evaluation that counts in a year. The cluster says today which machines will get no keys then. People update one after
 // the other, and the warning goes with the last. When the evaluation counts, nobody who was updated is refused.
 func TestNextEvaluationIsForetold(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
-	secure := func(i sim.Image) string { return strings.Replace(i.Constraint(), "SEC:STALE", "SEC:SECURE", 1) }
-	s, clock := movedSite(t)
-	s.policy = []string{secure(nodeImage)}
-	s.start("a", "b", "c")
-	a := s.slot("a")
-	ask := func(app enclave.TEE, constraint string) error {
-		t.Helper()
-		c := s.clientOf(app, a.APIAddr())
-		defer c.Close()
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
-		defer cancel()
-		_, _, err := c.Key(ctx, api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"})
-		return err
-	}
-	apps := map[string]*sim.Enclave{}
-	for _, machine := range []string{"strict-1", "strict-2", "patient"} {
-		apps[machine] = s.launch(machine, appImage)
-	}
-	all := func() {
-		t.Helper()
-		for machine, app := range apps {
-			constraint := secure(appImage)
-			if machine == "patient" {
-				constraint = appImage.Constraint()
-			}
-			if err := ask(app, constraint); err != nil {
-				t.Fatalf("%s: %v", machine, err)
+	inFakeTime(t, func(t *testing.T) {
+		secure := func(i sim.Image) string { return strings.Replace(i.Constraint(), "SEC:STALE", "SEC:SECURE", 1) }
+		s, clock := movedSite(t)
+		s.policy = []string{secure(nodeImage)}
+		s.start("a", "b", "c")
+		a := s.slot("a")
+		ask := func(app enclave.TEE, constraint string) error {
+			t.Helper()
+			c := s.clientOf(app, a.APIAddr())
+			defer c.Close()
+			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			defer cancel()
+			_, _, err := c.Key(ctx, api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"})
+			return err
+		}
+		apps := map[string]*sim.Enclave{}
+		for _, machine := range []string{"strict-1", "strict-2", "patient"} {
+			apps[machine] = s.launch(machine, appImage)
+		}
+		all := func() {
+			t.Helper()
+			for machine, app := range apps {
+				constraint := secure(appImage)
+				if machine == "patient" {
+					constraint = appImage.Constraint()
+				}
+				if err := ask(app, constraint); err != nil {
+					t.Fatalf("%s: %v", machine, err)
+				}
 			}
 		}
-	}
-	all()
-	if e := s.foretold(a); e.Machines != 0 {
-		t.Fatalf("nothing is published, and yet %+v", e)
-	}
-
-	published := clock.now()
-	counts := published.AddDate(1, 0, 0)
-	if err := s.world.PKI().Announce(published, counts); err != nil {
-		t.Fatal(err)
-	}
-	e := s.foretold(a)
-	if e.Machines != 6 || e.Refused != 5 || !slices.Equal(e.Slots, []string{"a", "b", "c"}) || e.From.Sub(counts).Abs() > 48*time.Hour ||
-		!slices.Equal(e.Status, []string{"OutOfDate"}) || !slices.Contains(e.Advisories, "INTEL-SA-00828") {
-		t.Fatalf("all but one of three apps and three nodes will be refused: %+v; the evaluation counts from %s", e, counts)
-	}
-	all() // it decides nothing
-
-	// The simulated firmware is the newest where a machine is made anew.
-	for i, machine := range []string{"strict-1", "strict-2"} {
-		apps[machine] = s.launch(machine, appImage)
 		all()
-		if e := s.foretold(a); e.Machines != 6 || e.Refused != 4-i {
-			t.Errorf("after the update of %s: %+v", machine, e)
+		if e := s.foretold(a); e.Machines != 0 {
+			t.Fatalf("nothing is published, and yet %+v", e)
 		}
-	}
-	for i, slot := range []string{"b", "c", "a"} {
-		n := s.slot(slot)
-		n.stop()
-		<-n.done
-		last := s.restart(n, nodeImage)
-		if slot == "a" {
-			a = last
+
+		published := clock.now()
+		counts := published.AddDate(1, 0, 0)
+		if err := s.world.PKI().Announce(published, counts); err != nil {
+			t.Fatal(err)
 		}
-		if e := s.foretold(a); e.Refused != 2-i || len(e.Slots) != 2-i {
-			t.Errorf("after the update of node %s: %+v", slot, e)
+		e := s.foretold(a)
+		if e.Machines != 6 || e.Refused != 5 || !slices.Equal(e.Slots, []string{"a", "b", "c"}) || e.From.Sub(counts).Abs() > 48*time.Hour ||
+			!slices.Equal(e.Status, []string{"OutOfDate"}) || !slices.Contains(e.Advisories, "INTEL-SA-00828") {
+			t.Fatalf("all but one of three apps and three nodes will be refused: %+v; the evaluation counts from %s", e, counts)
 		}
-	}
-	clock.advance(counts.Sub(clock.now()) + time.Hour)
-	all()
-	if err := ask(s.launch("late", appImage, sim.OutOfDateTCB()), secure(appImage)); err == nil {
-		t.Error("a machine without the update got a key")
-	}
-	if e := s.foretold(a); e.Machines != 0 {
-		t.Errorf("the evaluation counts, and there is no other: %+v", e)
-	}
+		all() // it decides nothing
+
+		// The simulated firmware is the newest where a machine is made anew.
+		for i, machine := range []string{"strict-1", "strict-2"} {
+			apps[machine] = s.launch(machine, appImage)
+			all()
+			if e := s.foretold(a); e.Machines != 6 || e.Refused != 4-i {
+				t.Errorf("after the update of %s: %+v", machine, e)
+			}
+		}
+		for i, slot := range []string{"b", "c", "a"} {
+			n := s.slot(slot)
+			n.stop()
+			<-n.done
+			last := s.restart(n, nodeImage)
+			if slot == "a" {
+				a = last
+			}
+			if e := s.foretold(a); e.Refused != 2-i || len(e.Slots) != 2-i {
+				t.Errorf("after the update of node %s: %+v", slot, e)
+			}
+		}
+		clock.advance(counts.Sub(clock.now()) + time.Hour)
+		all()
+		if err := ask(s.launch("late", appImage, sim.OutOfDateTCB()), secure(appImage)); err == nil {
+			t.Error("a machine without the update got a key")
+		}
+		if e := s.foretold(a); e.Machines != 0 {
+			t.Errorf("the evaluation counts, and there is no other: %+v", e)
+		}
+	})
 }

@@ -24,24 +24,26 @@ func (d delayed) counts(id raftstore.ServerID) bool {
 // be the last: it is not given.
 func TestWhoVotesIsNotSuperseded(t *testing.T) {
 	t.Parallel()
-	s := newSite(t)
-	s.start("a", "b")
-	l := s.leader()
-	judge := s.others(l)[0]
-	x := s.halfway("c", l)
-	happened := false
-	between := func() {
-		s.awaitReady(s.runNode(x))
-		s.halfway("c", l)
-		poll(t, "the newer boot is known", func() bool {
-			return slices.ContainsFunc(judge.replica.view().Members, func(m state.Member) bool { return slices.Contains(m.Former, [32]byte(x.boot.id)) })
-		})
-		happened = true
-	}
-	if err := checkPlace(delayed{judge.replica, between}, x.boot.id, x.replica.member.Load().Membership); err != nil {
-		t.Errorf("a voter hears: %v", err)
-	}
-	if !judge.replica.counts(x.boot.id) || !happened {
-		t.Error("the boot is no voter, or nothing happened in between")
-	}
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		s.start("a", "b")
+		l := s.leader()
+		judge := s.others(l)[0]
+		x := s.halfway("c", l)
+		happened := false
+		between := func() {
+			s.awaitReady(s.runNode(x))
+			s.halfway("c", l)
+			poll(t, "the newer boot is known", func() bool {
+				return slices.ContainsFunc(judge.replica.view().Members, func(m state.Member) bool { return slices.Contains(m.Former, [32]byte(x.boot.id)) })
+			})
+			happened = true
+		}
+		if err := checkPlace(delayed{judge.replica, between}, x.boot.id, x.replica.member.Load().Membership); err != nil {
+			t.Errorf("a voter hears: %v", err)
+		}
+		if !judge.replica.counts(x.boot.id) || !happened {
+			t.Error("the boot is no voter, or nothing happened in between")
+		}
+	})
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/raftstore"
 	"github.com/claviger/claviger/raftstore/archive/file"
@@ -88,6 +89,7 @@ func (d hangingDisk) Sync() error {
 
 // A follower whose disk hangs still hears its leader. It is not ready, because the cluster cannot count on it.
 func TestAFollowerWhoseDiskHangsIsNotReady(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	s := newSite(t)
 	s.start("a", "b")

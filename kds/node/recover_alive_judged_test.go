@@ -76,27 +76,29 @@ func TestExpelledCodeOnEitherSideOfASurvivor(t *testing.T) {
 // A platform is revoked, that of the recovering enclave or that of the survivor: no history, no roots, and nobody stops.
 func TestRevokedPlatformOnEitherSideOfASurvivor(t *testing.T) {
 	t.Parallel()
-	clock := &offset{}
-	l := survivorSite(t)
-	l.world, l.clock = sim.NewWorld([32]byte{3}, clock.now), clock.now
-	l.found("a", "b", "c")
-	alive := l.follower()
-	dead := l.lose(alive)
-	good := l.claimantOf("machine-"+dead[0].slot, nodeImage, 0)
-	if _, err := good.look(alive); err != nil {
-		t.Fatal(err)
-	}
-	bad := l.claimantOf("machine-d", nodeImage, 0)
-	clock.days(1)
-	bad.n.cfg.TEE.(*sim.Enclave).Machine().Revoke()
-	clock.advance(time.Hour)
-	bad.wantNothing("a revoked platform", alive, words("revoked"))
-	if _, err := good.look(alive); err != nil { // it is not about the day
-		t.Fatal(err)
-	}
-	alive.cfg.TEE.(*sim.Enclave).Machine().Revoke()
-	clock.advance(time.Hour)
-	good.wantNothing("a good platform, and a revoked survivor", alive, func(err error) bool { return errors.Is(err, pck.ErrRevoked) })
+	inFakeTime(t, func(t *testing.T) {
+		clock := &offset{}
+		l := survivorSite(t)
+		l.world, l.clock = sim.NewWorld([32]byte{3}, clock.now), clock.now
+		l.found("a", "b", "c")
+		alive := l.follower()
+		dead := l.lose(alive)
+		good := l.claimantOf("machine-"+dead[0].slot, nodeImage, 0)
+		if _, err := good.look(alive); err != nil {
+			t.Fatal(err)
+		}
+		bad := l.claimantOf("machine-d", nodeImage, 0)
+		clock.days(1)
+		bad.n.cfg.TEE.(*sim.Enclave).Machine().Revoke()
+		clock.advance(time.Hour)
+		bad.wantNothing("a revoked platform", alive, words("revoked"))
+		if _, err := good.look(alive); err != nil { // it is not about the day
+			t.Fatal(err)
+		}
+		alive.cfg.TEE.(*sim.Enclave).Machine().Revoke()
+		clock.advance(time.Hour)
+		good.wantNothing("a good platform, and a revoked survivor", alive, func(err error) bool { return errors.Is(err, pck.ErrRevoked) })
+	})
 }
 
 // A survivor of old code was cut off while the operators expelled that code, so that it shows a policy of before. Who
@@ -104,55 +106,57 @@ func TestRevokedPlatformOnEitherSideOfASurvivor(t *testing.T) {
 // survivor holds counts, nor that it has stopped, and the recovery goes on from the archives.
 func TestExpelledSurvivorThatHidesIt(t *testing.T) {
 	t.Parallel()
-	l := survivorSite(t)
-	l.policy = policyChange(0, nodeImage, newImage()).Constraints
-	l.found("a", "b", "c")
-	before, _ := l.keyOf(l.client(l.endpoints()...), 0)
-	l.settled()
-	alive := l.follower()
-	l.net.partition(alive)
-	l.nodes = slices.DeleteFunc(slices.Clone(l.nodes), func(n *running) bool { return n == alive })
-	l.changePolicy(newImage())
-	l.settled()
-	dead := l.lose()
-	l.claimantOf("machine-d", newImage(), 2).wantNothing("who remembers version 2", alive, words("up to version 1", "wants 2"))
+	inFakeTime(t, func(t *testing.T) {
+		l := survivorSite(t)
+		l.policy = policyChange(0, nodeImage, newImage()).Constraints
+		l.found("a", "b", "c")
+		before, _ := l.keyOf(l.client(l.endpoints()...), 0)
+		l.settled()
+		alive := l.follower()
+		l.net.partition(alive)
+		l.nodes = slices.DeleteFunc(slices.Clone(l.nodes), func(n *running) bool { return n == alive })
+		l.changePolicy(newImage())
+		l.settled()
+		dead := l.lose()
+		l.claimantOf("machine-d", newImage(), 2).wantNothing("who remembers version 2", alive, words("up to version 1", "wants 2"))
 
-	calls := 0
-	r := l.fromSurvivors(dead, []*running{alive}, nil)
-	r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
-		calls++
-		showReport(t, report)
-		s := l.statement(report)
-		switch calls {
-		case 1:
-			stopAlive(report, s)
-		case 2: // as if its stop were proof
-			if !words("expelled its code", "version 2")(refused) {
-				t.Errorf("an expelled survivor as the source: %v", refused)
+		calls := 0
+		r := l.fromSurvivors(dead, []*running{alive}, nil)
+		r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
+			calls++
+			showReport(t, report)
+			s := l.statement(report)
+			switch calls {
+			case 1:
+				stopAlive(report, s)
+			case 2: // as if its stop were proof
+				if !words("expelled its code", "version 2")(refused) {
+					t.Errorf("an expelled survivor as the source: %v", refused)
+				}
+				if a := report.Archive(report.Newest); a == nil || a.Kind != KindArchive || a.NodePolicy != 2 || report.Archive(api.ID(alive.ServerID())) != nil {
+					t.Errorf("the newest: %+v", a)
+				}
+				s.Epoch = 3
+				setFate(s, api.ID(alive.ServerID()), api.FateStopped)
+			case 3:
+				if !words("said to be stopped")(refused) {
+					t.Errorf("the word of an expelled survivor that it has stopped: %v", refused)
+				}
+				s.Epoch = 4
+			default:
+				return nil, errors.Join(errOperator, refused)
 			}
-			if a := report.Archive(report.Newest); a == nil || a.Kind != KindArchive || a.NodePolicy != 2 || report.Archive(api.ID(alive.ServerID())) != nil {
-				t.Errorf("the newest: %+v", a)
-			}
-			s.Epoch = 3
-			setFate(s, api.ID(alive.ServerID()), api.FateStopped)
-		case 3:
-			if !words("said to be stopped")(refused) {
-				t.Errorf("the word of an expelled survivor that it has stopped: %v", refused)
-			}
-			s.Epoch = 4
-		default:
-			return nil, errors.Join(errOperator, refused)
+			return l.sign(s, l.keys[:2]...)
 		}
-		return l.sign(s, l.keys[:2]...)
-	}
-	cfg := l.recoverConfig(dead[0].slot, r)
-	cfg.TEE = l.launch("machine-"+dead[0].slot, newImage())
-	first := l.run(cfg)
-	l.awaitReady(first)
-	if v := first.replica.machine.View(); v.Epoch != 4 || v.NodePolicy != 2 || calls != 3 {
-		t.Errorf("epoch %d, node policy %d after %d statements", v.Epoch, v.NodePolicy, calls)
-	}
-	if k, _ := l.keyOf(l.client(first.APIAddr()), 1); !bytes.Equal(k, before) {
-		t.Error("another key")
-	}
+		cfg := l.recoverConfig(dead[0].slot, r)
+		cfg.TEE = l.launch("machine-"+dead[0].slot, newImage())
+		first := l.run(cfg)
+		l.awaitReady(first)
+		if v := first.replica.machine.View(); v.Epoch != 4 || v.NodePolicy != 2 || calls != 3 {
+			t.Errorf("epoch %d, node policy %d after %d statements", v.Epoch, v.NodePolicy, calls)
+		}
+		if k, _ := l.keyOf(l.client(first.APIAddr()), 1); !bytes.Equal(k, before) {
+			t.Error("another key")
+		}
+	})
 }

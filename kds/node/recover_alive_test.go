@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node/internal/recovery"
 	"github.com/claviger/claviger/kds/state"
@@ -22,165 +23,171 @@ import (
 // what they were; and it comes back as a new boot in the new epoch.
 func TestSurvivorComesFirst(t *testing.T) {
 	t.Parallel()
-	l := survivorSite(t)
-	l.found("a", "b", "c")
-	c := l.client(l.endpoints()...)
-	before, _ := l.keyOf(c, 0)
-	l.settled()
-	alive := l.follower()
-	want := alive.replica.machine.View()
-	dead := l.lose(alive)
+	inFakeTime(t, func(t *testing.T) {
+		l := survivorSite(t)
+		l.found("a", "b", "c")
+		c := l.client(l.endpoints()...)
+		before, _ := l.keyOf(c, 0)
+		l.settled()
+		alive := l.follower()
+		want := alive.replica.machine.View()
+		dead := l.lose(alive)
 
-	var report *RecoveryReport
-	r := l.fromSurvivors(dead, []*running{alive}, func(got *RecoveryReport, _ *api.RecoveryStatement) { report = got })
-	first := l.recoverOn(dead[0].slot, r)
-	l.awaitReady(first)
-	showReport(t, report)
-	if a := report.Archive(api.ID(alive.ServerID())); a == nil || a.Kind != KindAlive || a.Verdict != "newest" || report.Roots {
-		t.Errorf("the survivor in the report: %+v", a)
-	}
-	for _, a := range report.Archives[1:] {
-		if a.Kind != KindArchive || !strings.Contains(a.Problem, "not opened yet") {
-			t.Errorf("an archive without the roots: %+v", a)
+		var report *RecoveryReport
+		r := l.fromSurvivors(dead, []*running{alive}, func(got *RecoveryReport, _ *api.RecoveryStatement) { report = got })
+		first := l.recoverOn(dead[0].slot, r)
+		l.awaitReady(first)
+		showReport(t, report)
+		if a := report.Archive(api.ID(alive.ServerID())); a == nil || a.Kind != KindAlive || a.Verdict != "newest" || report.Roots {
+			t.Errorf("the survivor in the report: %+v", a)
 		}
-	}
-	got := first.replica.machine.View()
-	if got.Epoch != 2 || got.Generation != 2 || got.Log.Size != want.Log.Size+1 || len(got.Members) != 3 {
-		t.Errorf("epoch %d, generation %d, log %d after %d, %d members", got.Epoch, got.Generation, got.Log.Size, want.Log.Size, len(got.Members))
-	}
-	if k, reply := l.keyOf(l.client(first.APIAddr()), 1); !bytes.Equal(k, before) || reply.Epoch != 2 {
-		t.Errorf("generation 1 in epoch %d: the same bytes %t", reply.Epoch, bytes.Equal(k, before))
-	}
-	l.isFenced(alive)
+		for _, a := range report.Archives[1:] {
+			if a.Kind != KindArchive || !strings.Contains(a.Problem, "not opened yet") {
+				t.Errorf("an archive without the roots: %+v", a)
+			}
+		}
+		got := first.replica.machine.View()
+		if got.Epoch != 2 || got.Generation != 2 || got.Log.Size != want.Log.Size+1 || len(got.Members) != 3 {
+			t.Errorf("epoch %d, generation %d, log %d after %d, %d members", got.Epoch, got.Generation, got.Log.Size, want.Log.Size, len(got.Members))
+		}
+		if k, reply := l.keyOf(l.client(first.APIAddr()), 1); !bytes.Equal(k, before) || reply.Epoch != 2 {
+			t.Errorf("generation 1 in epoch %d: the same bytes %t", reply.Epoch, bytes.Equal(k, before))
+		}
+		l.isFenced(alive)
 
-	// A statement of the earlier recovery is of no use against the new epoch.
-	x := l.claimant("b")
-	old := x.statement(alive, nil)
-	old.Source.ServerID, old.Old[0].ServerID = api.ID(first.ServerID()), api.ID(first.ServerID())
-	old.Old = old.Old[:1]
-	x.wantRefusal("an old statement", x.ask(first, old, l.keys[:2]...), "is of epoch 2 already")
+		// A statement of the earlier recovery is of no use against the new epoch.
+		x := l.claimant("b")
+		old := x.statement(alive, nil)
+		old.Source.ServerID, old.Old[0].ServerID = api.ID(first.ServerID()), api.ID(first.ServerID())
+		old.Old = old.Old[:1]
+		x.wantRefusal("an old statement", x.ask(first, old, l.keys[:2]...), "is of epoch 2 already")
 
-	alive.stop()
-	if err := <-alive.done; err != nil {
-		t.Errorf("the stopped node ends with %v", err)
-	}
-	cfg := l.config(alive.slot, l.launch("machine-"+alive.slot, nodeImage))
-	cfg.MinEpoch = 2
-	l.awaitReady(l.run(cfg))
+		alive.stop()
+		if err := <-alive.done; err != nil {
+			t.Errorf("the stopped node ends with %v", err)
+		}
+		cfg := l.config(alive.slot, l.launch("machine-"+alive.slot, nodeImage))
+		cfg.MinEpoch = 2
+		l.awaitReady(l.run(cfg))
+	})
 }
 
 // What a host, or a mistake, brings to a survivor. None of it costs the survivor its place.
 func TestSurvivorRefuses(t *testing.T) {
 	t.Parallel()
-	l := survivorSite(t)
-	l.found("a", "b", "c")
-	l.keyOf(l.client(l.endpoints()...), 0)
-	l.settled()
-	alive := l.leader()
-	other := l.lose(alive)[0]
-	x, y := l.claimant(other.slot), l.claimant(other.slot)
-	stranger := ed25519.NewKeyFromSeed(make([]byte, 32))
-	two := l.keys[:2]
-	for name, a := range map[string]struct {
-		change func(*api.RecoveryStatement)
-		keys   []ed25519.PrivateKey
-		say    string
-	}{
-		"another enclave":                       {func(s *api.RecoveryStatement) { s.Enclave[0] ^= 1 }, two, "have signed for enclave"},
-		"one signature of two":                  {nil, l.keys[:1], "1 operators have signed"},
-		"no signature":                          {nil, nil, "operators have signed"},
-		"a stranger's signature":                {nil, []ed25519.PrivateKey{l.keys[0], stranger}, "is not an operator's"},
-		"another cluster":                       {func(s *api.RecoveryStatement) { s.ClusterID[0] ^= 1 }, two, "it is of cluster"},
-		"the epoch that is":                     {func(s *api.RecoveryStatement) { s.Epoch = 1 }, two, "does not follow"},
-		"another state":                         {func(s *api.RecoveryStatement) { s.Source.StateSHA256[0] ^= 1 }, two, "another state of this server"},
-		"an older state":                        {func(s *api.RecoveryStatement) { s.Source.Applied--; s.Source.LogSize-- }, two, "another state of this server"},
-		"a server that is said to be destroyed": {func(s *api.RecoveryStatement) { setFate(s, api.ID(alive.ServerID()), api.FateDestroyed) }, two, "is to be stopped"},
-		"a server that nobody speaks of": {func(s *api.RecoveryStatement) {
-			s.Old = slices.DeleteFunc(s.Old, func(o api.OldServer) bool { return o.ServerID == api.ID(alive.ServerID()) })
-		}, two, "is to be stopped"},
-	} {
-		x.wantRefusal(name, x.ask(alive, x.statement(alive, a.change), a.keys...), a.say)
-	}
-	good := x.statement(alive, nil)
-	y.wantRefusal("a statement that another enclave relays", y.ask(alive, good, two...), "have signed for enclave")
-	app := l.recoverConfig(other.slot, l.fromSurvivors(nil, []*running{alive}, nil))
-	app.TEE = l.launch("machine-"+other.slot, appImage)
-	if _, err := l.claim(app).look(alive); err == nil || !strings.Contains(err.Error(), "node policy") {
-		t.Errorf("other code looks at a survivor: %v", err)
-	}
-	if alive.survivors.fence.up() || alive.replica.store.Load().Err() != nil {
-		t.Fatal("a refused statement stopped the survivor")
-	}
+	inFakeTime(t, func(t *testing.T) {
+		l := survivorSite(t)
+		l.found("a", "b", "c")
+		l.keyOf(l.client(l.endpoints()...), 0)
+		l.settled()
+		alive := l.leader()
+		other := l.lose(alive)[0]
+		x, y := l.claimant(other.slot), l.claimant(other.slot)
+		stranger := ed25519.NewKeyFromSeed(make([]byte, 32))
+		two := l.keys[:2]
+		for name, a := range map[string]struct {
+			change func(*api.RecoveryStatement)
+			keys   []ed25519.PrivateKey
+			say    string
+		}{
+			"another enclave":                       {func(s *api.RecoveryStatement) { s.Enclave[0] ^= 1 }, two, "have signed for enclave"},
+			"one signature of two":                  {nil, l.keys[:1], "1 operators have signed"},
+			"no signature":                          {nil, nil, "operators have signed"},
+			"a stranger's signature":                {nil, []ed25519.PrivateKey{l.keys[0], stranger}, "is not an operator's"},
+			"another cluster":                       {func(s *api.RecoveryStatement) { s.ClusterID[0] ^= 1 }, two, "it is of cluster"},
+			"the epoch that is":                     {func(s *api.RecoveryStatement) { s.Epoch = 1 }, two, "does not follow"},
+			"another state":                         {func(s *api.RecoveryStatement) { s.Source.StateSHA256[0] ^= 1 }, two, "another state of this server"},
+			"an older state":                        {func(s *api.RecoveryStatement) { s.Source.Applied--; s.Source.LogSize-- }, two, "another state of this server"},
+			"a server that is said to be destroyed": {func(s *api.RecoveryStatement) { setFate(s, api.ID(alive.ServerID()), api.FateDestroyed) }, two, "is to be stopped"},
+			"a server that nobody speaks of": {func(s *api.RecoveryStatement) {
+				s.Old = slices.DeleteFunc(s.Old, func(o api.OldServer) bool { return o.ServerID == api.ID(alive.ServerID()) })
+			}, two, "is to be stopped"},
+		} {
+			x.wantRefusal(name, x.ask(alive, x.statement(alive, a.change), a.keys...), a.say)
+		}
+		good := x.statement(alive, nil)
+		y.wantRefusal("a statement that another enclave relays", y.ask(alive, good, two...), "have signed for enclave")
+		app := l.recoverConfig(other.slot, l.fromSurvivors(nil, []*running{alive}, nil))
+		app.TEE = l.launch("machine-"+other.slot, appImage)
+		if _, err := l.claim(app).look(alive); err == nil || !strings.Contains(err.Error(), "node policy") {
+			t.Errorf("other code looks at a survivor: %v", err)
+		}
+		if alive.survivors.fence.up() || alive.replica.store.Load().Err() != nil {
+			t.Fatal("a refused statement stopped the survivor")
+		}
 
-	// The right one stops it; the same again is answered again, as after a lost
-	// connection; and no other, unless its epoch is higher.
-	for range 2 {
-		if err := x.ask(alive, good, two...); err != nil {
+		// The right one stops it; the same again is answered again, as after a lost
+		// connection; and no other, unless its epoch is higher.
+		for range 2 {
+			if err := x.ask(alive, good, two...); err != nil {
+				t.Fatal(err)
+			}
+		}
+		l.isFenced(alive)
+		y.wantRefusal("the same statement in another enclave", y.ask(alive, good, two...), "have signed for enclave")
+		y.wantRefusal("another statement of the same epoch", y.ask(alive, y.statement(alive, nil), two...), "was stopped for epoch 2 by another statement")
+		if err := y.ask(alive, y.statement(alive, func(s *api.RecoveryStatement) { s.Epoch = 3 }), two...); err != nil {
+			t.Errorf("a higher epoch, after the first enclave was lost: %v", err)
+		}
+		x.wantRefusal("back to the first", x.ask(alive, good, two...), "was stopped for epoch 3 by another statement")
+		s, err := y.look(alive)
+		if err != nil || !s.Stopped || s.History.Kind != KindStopped {
+			t.Fatalf("a look at a stopped survivor: %+v, %v", s, err)
+		}
+
+		// Who is not the source gives no secrets; and one that holds something else
+		// than the report says is stopped, and looked at again.
+		aside := y.statement(alive, func(s *api.RecoveryStatement) {
+			s.Epoch, s.Source.ServerID = 4, api.ID(other.ServerID())
+		})
+		raw, err := aside.Marshal()
+		if err != nil {
 			t.Fatal(err)
 		}
-	}
-	l.isFenced(alive)
-	y.wantRefusal("the same statement in another enclave", y.ask(alive, good, two...), "have signed for enclave")
-	y.wantRefusal("another statement of the same epoch", y.ask(alive, y.statement(alive, nil), two...), "was stopped for epoch 2 by another statement")
-	if err := y.ask(alive, y.statement(alive, func(s *api.RecoveryStatement) { s.Epoch = 3 }), two...); err != nil {
-		t.Errorf("a higher epoch, after the first enclave was lost: %v", err)
-	}
-	x.wantRefusal("back to the first", x.ask(alive, good, two...), "was stopped for epoch 3 by another statement")
-	s, err := y.look(alive)
-	if err != nil || !s.Stopped || s.History.Kind != KindStopped {
-		t.Fatalf("a look at a stopped survivor: %+v, %v", s, err)
-	}
-
-	// Who is not the source gives no secrets; and one that holds something else
-	// than the report says is stopped, and looked at again.
-	aside := y.statement(alive, func(s *api.RecoveryStatement) {
-		s.Epoch, s.Source.ServerID = 4, api.ID(other.ServerID())
+		brought := &recovery.Approvals{Statement: raw, Approvals: api.Approve(raw, two...)}
+		if secrets, err := y.old.Stop(t.Context(), s, brought); err != nil || secrets != nil {
+			t.Errorf("one that is not the source: %v, secrets %t", err, secrets != nil)
+		}
+		s.Stopped = false
+		s.History.Outcome.Source.Applied--
+		if _, err := y.old.Stop(t.Context(), s, brought); !errors.Is(err, recovery.ErrMoved) || !s.Stopped || s.History.Problem == "" {
+			t.Errorf("one that went on: %v, %+v", err, s)
+		}
 	})
-	raw, err := aside.Marshal()
-	if err != nil {
-		t.Fatal(err)
-	}
-	brought := &recovery.Approvals{Statement: raw, Approvals: api.Approve(raw, two...)}
-	if secrets, err := y.old.Stop(t.Context(), s, brought); err != nil || secrets != nil {
-		t.Errorf("one that is not the source: %v, secrets %t", err, secrets != nil)
-	}
-	s.Stopped = false
-	s.History.Outcome.Source.Applied--
-	if _, err := y.old.Stop(t.Context(), s, brought); !errors.Is(err, recovery.ErrMoved) || !s.Stopped || s.History.Problem == "" {
-		t.Errorf("one that went on: %v, %+v", err, s)
-	}
 }
 
 // Two of three live: there is nothing to recover, whoever has signed. Nor from one
 // that has no place any more, or does not understand its log.
 func TestNothingToRecover(t *testing.T) {
 	t.Parallel()
-	l := survivorSite(t)
-	l.found("a", "b", "c")
-	l.settled()
-	nodes := l.nodes
-	leader, follower := l.leader(), l.follower()
-	dead := nodes[slices.IndexFunc(nodes, func(n *running) bool { return n != leader && n != follower })]
-	dead.Close()
-	x := l.claimant(dead.slot)
-	for _, n := range []*running{leader, follower} {
-		_, err := x.look(n)
-		x.wantRefusal("a look at a cluster that lives", err, "the cluster is alive")
-		x.wantRefusal("a cluster that lives", x.ask(n, x.statement(n, nil), l.keys[:2]...), "the cluster is alive")
-		if n.survivors.fence.up() {
-			t.Fatal("a live majority was stopped")
+	inFakeTime(t, func(t *testing.T) {
+		l := survivorSite(t)
+		l.found("a", "b", "c")
+		l.settled()
+		nodes := l.nodes
+		leader, follower := l.leader(), l.follower()
+		dead := nodes[slices.IndexFunc(nodes, func(n *running) bool { return n != leader && n != follower })]
+		dead.Close()
+		x := l.claimant(dead.slot)
+		for _, n := range []*running{leader, follower} {
+			_, err := x.look(n)
+			x.wantRefusal("a look at a cluster that lives", err, "the cluster is alive")
+			x.wantRefusal("a cluster that lives", x.ask(n, x.statement(n, nil), l.keys[:2]...), "the cluster is alive")
+			if n.survivors.fence.up() {
+				t.Fatal("a live majority was stopped")
+			}
 		}
-	}
-	follower.Close()
-	s := x.statement(leader, nil)
-	leader.departure.lose(ErrRemoved)
-	x.wantRefusal("a server whose slot was removed", x.ask(leader, s, l.keys[:2]...), "no place any more")
-	unknown := []byte{0xff}
-	leader.replica.machine.Apply(leader.replica.machine.Applied()+1, unknown)
-	if leader.replica.machine.Halted() == nil {
-		t.Fatal("not halted")
-	}
-	x.wantRefusal("a server that has halted", x.ask(leader, s, l.keys[:2]...), "has halted")
+		follower.Close()
+		s := x.statement(leader, nil)
+		leader.departure.lose(ErrRemoved)
+		x.wantRefusal("a server whose slot was removed", x.ask(leader, s, l.keys[:2]...), "no place any more")
+		unknown := []byte{0xff}
+		leader.replica.machine.Apply(leader.replica.machine.Applied()+1, unknown)
+		if leader.replica.machine.Halted() == nil {
+			t.Fatal("not halted")
+		}
+		x.wantRefusal("a server that has halted", x.ask(leader, s, l.keys[:2]...), "has halted")
+	})
 }
 
 // The leader is cut off and goes on writing; then it is all that is left, and a
@@ -188,31 +195,33 @@ func TestNothingToRecover(t *testing.T) {
 // and may have been acknowledged, so it is in the new epoch.
 func TestSurvivorWithUncommittedEntries(t *testing.T) {
 	t.Parallel()
-	l := survivorSite(t)
-	l.found("a", "b", "c")
-	l.settled()
-	alive := l.leader()
-	l.net.partition(alive)
-	raw, err := state.Encode(&state.RaiseLevel{Epoch: 1, Level: state.KnownLevel()}) // rejected, wherever it is applied
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), slow*5*time.Second)
-	defer cancel()
-	if _, _, err := alive.replica.store.Load().Propose(ctx, raw); err == nil {
-		t.Fatal("a leader alone committed")
-	}
-	applied := alive.replica.machine.Applied()
-	dead := l.lose(alive)
-	alive.departure.lose(ErrSuperseded)
-	var report *RecoveryReport
-	r := l.fromSurvivors(nil, []*running{alive}, func(got *RecoveryReport, _ *api.RecoveryStatement) { report = got })
-	first := l.recoverOn(dead[0].slot, r)
-	l.awaitReady(first)
-	if a := report.Archive(api.ID(alive.ServerID())); a == nil || a.Applied <= applied {
-		t.Errorf("%d was applied, and the survivor's log ends at %+v", applied, a)
-	}
-	l.isFenced(alive)
+	inFakeTime(t, func(t *testing.T) {
+		l := survivorSite(t)
+		l.found("a", "b", "c")
+		l.settled()
+		alive := l.leader()
+		l.net.partition(alive)
+		raw, err := state.Encode(&state.RaiseLevel{Epoch: 1, Level: state.KnownLevel()}) // rejected, wherever it is applied
+		if err != nil {
+			t.Fatal(err)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), slow*5*time.Second)
+		defer cancel()
+		if _, _, err := alive.replica.store.Load().Propose(ctx, raw); err == nil {
+			t.Fatal("a leader alone committed")
+		}
+		applied := alive.replica.machine.Applied()
+		dead := l.lose(alive)
+		alive.departure.lose(ErrSuperseded)
+		var report *RecoveryReport
+		r := l.fromSurvivors(nil, []*running{alive}, func(got *RecoveryReport, _ *api.RecoveryStatement) { report = got })
+		first := l.recoverOn(dead[0].slot, r)
+		l.awaitReady(first)
+		if a := report.Archive(api.ID(alive.ServerID())); a == nil || a.Applied <= applied {
+			t.Errorf("%d was applied, and the survivor's log ends at %+v", applied, a)
+		}
+		l.isFenced(alive)
+	})
 }
 
 // The survivor lagged, and the dead have on their disks what was acknowledged
@@ -220,75 +229,78 @@ func TestSurvivorWithUncommittedEntries(t *testing.T) {
 // and a second one goes on from the archive, with the survivor's stop as proof.
 func TestSurvivorBehindAnArchive(t *testing.T) {
 	t.Parallel()
-	l := survivorSite(t)
-	l.found("a", "b", "c")
-	c := l.client(l.endpoints()...)
-	alive := l.lagging()
-	_, reply := l.keyOf(l.client(l.endpoints()...), 0)
-	c.Close()
-	l.settled()
-	dead := l.lose()
+	inFakeTime(t, func(t *testing.T) {
+		l := survivorSite(t)
+		l.found("a", "b", "c")
+		c := l.client(l.endpoints()...)
+		alive := l.lagging()
+		_, reply := l.keyOf(l.client(l.endpoints()...), 0)
+		c.Close()
+		l.settled()
+		dead := l.lose()
 
-	calls := 0
-	r := l.fromSurvivors(dead, []*running{alive}, nil)
-	r.Receipts = []string{l.write("receipt.json", reply.Receipt)}
-	r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
-		calls++
-		showReport(t, report)
-		s := l.statement(report)
-		stopAlive(report, s)
-		a := report.Archive(api.ID(alive.ServerID()))
-		switch calls {
-		case 1: // below the receipt: refused before the survivor gives up anything
-			if a.Refused == "" || alive.survivors.fence.up() {
-				t.Errorf("the survivor is below a receipt: %+v", a)
+		calls := 0
+		r := l.fromSurvivors(dead, []*running{alive}, nil)
+		r.Receipts = []string{l.write("receipt.json", reply.Receipt)}
+		r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
+			calls++
+			showReport(t, report)
+			s := l.statement(report)
+			stopAlive(report, s)
+			a := report.Archive(api.ID(alive.ServerID()))
+			switch calls {
+			case 1: // below the receipt: refused before the survivor gives up anything
+				if a.Refused == "" || alive.survivors.fence.up() {
+					t.Errorf("the survivor is below a receipt: %+v", a)
+				}
+			case 2: // a host that hides the receipt from the start; an operator who believes it
+				if !errors.Is(refused, ErrBelow) || alive.survivors.fence.up() {
+					t.Errorf("below a receipt: %v", refused)
+				}
+				return nil, errOperator
 			}
-		case 2: // a host that hides the receipt from the start; an operator who believes it
-			if !errors.Is(refused, ErrBelow) || alive.survivors.fence.up() {
-				t.Errorf("below a receipt: %v", refused)
-			}
-			return nil, errOperator
+			return l.sign(s, l.keys[:2]...)
 		}
-		return l.sign(s, l.keys[:2]...)
-	}
-	if err := l.refusedRecovery(dead[0].slot, r); !errors.Is(err, errOperator) {
-		t.Fatal(err)
-	}
+		if err := l.refusedRecovery(dead[0].slot, r); !errors.Is(err, errOperator) {
+			t.Fatal(err)
+		}
 
-	calls = 0
-	r.Receipts = nil
-	r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
-		calls++
-		showReport(t, report)
-		s := l.statement(report)
-		stopAlive(report, s)
-		if calls == 2 {
-			newest := report.Archive(report.Newest)
-			if !errors.Is(refused, ErrRecovery) || !strings.Contains(refused.Error(), "is not the newest") || !report.Roots || newest.Kind != KindArchive {
-				t.Errorf("refused with %v; the newest is %+v", refused, newest)
+		calls = 0
+		r.Receipts = nil
+		r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
+			calls++
+			showReport(t, report)
+			s := l.statement(report)
+			stopAlive(report, s)
+			if calls == 2 {
+				newest := report.Archive(report.Newest)
+				if !errors.Is(refused, ErrRecovery) || !strings.Contains(refused.Error(), "is not the newest") || !report.Roots || newest.Kind != KindArchive {
+					t.Errorf("refused with %v; the newest is %+v", refused, newest)
+				}
+				if a := report.Archive(api.ID(alive.ServerID())); a.Kind != KindStopped || !strings.HasPrefix(a.Verdict, "behind") {
+					t.Errorf("the stopped survivor: %+v", a)
+				}
+				s.Epoch = 3
 			}
-			if a := report.Archive(api.ID(alive.ServerID())); a.Kind != KindStopped || !strings.HasPrefix(a.Verdict, "behind") {
-				t.Errorf("the stopped survivor: %+v", a)
+			if calls > 2 {
+				return nil, errOperator
 			}
-			s.Epoch = 3
+			return l.sign(s, l.keys[:2]...)
 		}
-		if calls > 2 {
-			return nil, errOperator
+		first := l.recoverOn(dead[0].slot, r)
+		l.awaitReady(first)
+		if v := first.replica.machine.View(); v.Epoch != 3 || v.Log.Size < reply.Receipt.TreeSize {
+			t.Errorf("epoch %d, log %d, the receipt says %d", v.Epoch, v.Log.Size, reply.Receipt.TreeSize)
 		}
-		return l.sign(s, l.keys[:2]...)
-	}
-	first := l.recoverOn(dead[0].slot, r)
-	l.awaitReady(first)
-	if v := first.replica.machine.View(); v.Epoch != 3 || v.Log.Size < reply.Receipt.TreeSize {
-		t.Errorf("epoch %d, log %d, the receipt says %d", v.Epoch, v.Log.Size, reply.Receipt.TreeSize)
-	}
-	l.isFenced(alive)
+		l.isFenced(alive)
+	})
 }
 
 // Two of five live. Both are asked to stop, the source last; the connection is cut
 // at every step, and once after the source has stopped: the same statement is
 // brought again.
 func TestSurvivorConnectionsAreCut(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	l := survivorSite(t)
 	l.found("a", "b", "c", "d", "e")
@@ -366,34 +378,36 @@ func (j slowJudge) recovering(ctx context.Context, c *ratls.Conn) error {
 // statement for a higher epoch bring all of it.
 func TestSurvivorThatWentOn(t *testing.T) {
 	t.Parallel()
-	l := survivorSite(t)
-	var judged atomic.Pointer[func()]
-	tune := l.tune
-	l.tune = func(n *Node) {
-		tune(n)
-		n.survivors.judge = slowJudge{n.survivors.judge, &judged}
-	}
-	l.found("a", "b", "c")
-	l.settled()
-	alive := l.follower()
-	l.net.partition(alive)
-	all := l.nodes
-	l.nodes = slices.DeleteFunc(slices.Clone(all), func(n *running) bool { return n == alive })
-	l.keyOf(l.client(l.endpoints()...), 0)
-	x := l.claimant("d")
-	s := x.statement(alive, nil)
-	judged.Store(new(func() {
-		l.net.heal()
-		poll(t, "the majority reaches the survivor", func() bool { head, err := alive.survivors.head(); return err == nil && head.Applied > s.Source.Applied })
-	}))
-	x.wantRefusal("a head that moved", x.ask(alive, s, l.keys[:2]...), "has acknowledged something since")
-	l.isFenced(alive)
-	x.wantRefusal("the same again", x.ask(alive, s, l.keys[:2]...), "another state of this server")
-	v, err := x.look(alive)
-	if err != nil || !v.Stopped || v.History.Outcome.Source.Applied <= s.Source.Applied {
-		t.Fatalf("a new look: %+v, %v", v, err)
-	}
-	if err := x.ask(alive, x.statement(alive, func(s *api.RecoveryStatement) { s.Epoch, s.Source = 3, v.History.Outcome.Source }), l.keys[:2]...); err != nil {
-		t.Errorf("a new statement: %v", err)
-	}
+	inFakeTime(t, func(t *testing.T) {
+		l := survivorSite(t)
+		var judged atomic.Pointer[func()]
+		tune := l.tune
+		l.tune = func(n *Node) {
+			tune(n)
+			n.survivors.judge = slowJudge{n.survivors.judge, &judged}
+		}
+		l.found("a", "b", "c")
+		l.settled()
+		alive := l.follower()
+		l.net.partition(alive)
+		all := l.nodes
+		l.nodes = slices.DeleteFunc(slices.Clone(all), func(n *running) bool { return n == alive })
+		l.keyOf(l.client(l.endpoints()...), 0)
+		x := l.claimant("d")
+		s := x.statement(alive, nil)
+		judged.Store(new(func() {
+			l.net.heal()
+			poll(t, "the majority reaches the survivor", func() bool { head, err := alive.survivors.head(); return err == nil && head.Applied > s.Source.Applied })
+		}))
+		x.wantRefusal("a head that moved", x.ask(alive, s, l.keys[:2]...), "has acknowledged something since")
+		l.isFenced(alive)
+		x.wantRefusal("the same again", x.ask(alive, s, l.keys[:2]...), "another state of this server")
+		v, err := x.look(alive)
+		if err != nil || !v.Stopped || v.History.Outcome.Source.Applied <= s.Source.Applied {
+			t.Fatalf("a new look: %+v, %v", v, err)
+		}
+		if err := x.ask(alive, x.statement(alive, func(s *api.RecoveryStatement) { s.Epoch, s.Source = 3, v.History.Outcome.Source }), l.keys[:2]...); err != nil {
+			t.Errorf("a new statement: %v", err)
+		}
+	})
 }

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/raftstore"
 	"github.com/claviger/claviger/raftstore/archive/file"
@@ -29,6 +30,7 @@ func (a *shortArchive) Append(record []byte) error {
 // on disk stands in nobody's way: the next recovery is shown it, too, and the old keys are there. Of a whole state it goes on;
 // where less is left, the operators must say that they leave that epoch behind.
 func TestRecoveryThatEndsAtAnyRecord(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	l := newLostSite(t)
 	l.found("a", "b", "c")

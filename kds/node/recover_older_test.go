@@ -14,32 +14,34 @@ import (
 // slot a boot of epoch 2 has taken: whoever signs can name no others.
 func TestReportNamesTheServersOfOlderEpochs(t *testing.T) {
 	t.Parallel()
-	l := newLostSite(t)
-	l.found("a", "b", "c")
-	l.settled()
-	dead := l.crash()
-	first := l.recoverOn("a", l.recovery(dead))
-	l.awaitReady(first)
-	first.Close()
-	l.nodes = nil
+	inFakeTime(t, func(t *testing.T) {
+		l := newLostSite(t)
+		l.found("a", "b", "c")
+		l.settled()
+		dead := l.crash()
+		first := l.recoverOn("a", l.recovery(dead))
+		l.awaitReady(first)
+		first.Close()
+		l.nodes = nil
 
-	r := l.recovery(dead)
-	r.Archives = append(r.Archives, archiveDir(first))
-	r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
-		if refused != nil {
-			return nil, errors.Join(errOperator, refused)
+		r := l.recovery(dead)
+		r.Archives = append(r.Archives, archiveDir(first))
+		r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
+			if refused != nil {
+				return nil, errors.Join(errOperator, refused)
+			}
+			if a := report.Archive(report.Newest); a == nil || a.Epoch != 2 || !strings.Contains(a.Refused, "do not belong to this history") {
+				t.Errorf("the newest: %+v", a)
+			}
+			s := l.statement(report)
+			a := report.Archive(api.ID(dead[0].ServerID()))
+			s.Epoch, s.Source, s.Generation, s.Accept = 3, a.Source(), a.Generation+1, api.AcceptSentence(false, true)
+			return l.sign(s, l.keys[:2]...)
 		}
-		if a := report.Archive(report.Newest); a == nil || a.Epoch != 2 || !strings.Contains(a.Refused, "do not belong to this history") {
-			t.Errorf("the newest: %+v", a)
+		n := l.recoverOn("b", r)
+		l.awaitReady(n)
+		if v := n.replica.machine.View(); v.Epoch != 3 || v.Generation != 2 {
+			t.Errorf("epoch %d, generation %d", v.Epoch, v.Generation)
 		}
-		s := l.statement(report)
-		a := report.Archive(api.ID(dead[0].ServerID()))
-		s.Epoch, s.Source, s.Generation, s.Accept = 3, a.Source(), a.Generation+1, api.AcceptSentence(false, true)
-		return l.sign(s, l.keys[:2]...)
-	}
-	n := l.recoverOn("b", r)
-	l.awaitReady(n)
-	if v := n.replica.machine.View(); v.Epoch != 3 || v.Generation != 2 {
-		t.Errorf("epoch %d, generation %d", v.Epoch, v.Generation)
-	}
+	})
 }

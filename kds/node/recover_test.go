@@ -20,67 +20,69 @@ import (
 // sign, and epoch 2 goes on where epoch 1 was.
 func TestRecovery(t *testing.T) {
 	t.Parallel()
-	l := newLostSite(t)
-	l.found("a", "b", "c", "d", "e")
-	c := l.client(l.endpoints()...)
-	before, _ := l.keyOf(c, 0)
-	l.settled()
+	inFakeTime(t, func(t *testing.T) {
+		l := newLostSite(t)
+		l.found("a", "b", "c", "d", "e")
+		c := l.client(l.endpoints()...)
+		before, _ := l.keyOf(c, 0)
+		l.settled()
 
-	rolled := l.follower()
-	old := t.TempDir()
-	copyDir(t, archiveDir(rolled), old+"/copy")
-	l.keyOf(c, 0)
-	forked := l.forkLeader()
-	_, last := l.keyOf(l.client(l.endpointsBut(forked)...), 0)
-	l.settledBut(forked)
-	want := l.leader().replica.machine.View()
+		rolled := l.follower()
+		old := t.TempDir()
+		copyDir(t, archiveDir(rolled), old+"/copy")
+		l.keyOf(c, 0)
+		forked := l.forkLeader()
+		_, last := l.keyOf(l.client(l.endpointsBut(forked)...), 0)
+		l.settledBut(forked)
+		want := l.leader().replica.machine.View()
 
-	dead := l.crash()
-	copyDir(t, old+"/copy", archiveDir(rolled))
-	r := l.recovery(dead)
-	r.Receipts = []string{l.write("receipt.json", last.Receipt)}
-	var report *RecoveryReport
-	approve := r.Approve
-	r.Approve = func(ctx context.Context, got *RecoveryReport, refused error) (*RecoveryApprovals, error) {
-		report = got
-		return approve(ctx, got, refused)
-	}
-	home := dead[slices.IndexFunc(dead, func(n *running) bool { return n != rolled && n != forked })]
-	start := time.Now()
-	first := l.recoverOn(home.slot, r)
-	l.awaitReady(first)
-	t.Logf("five archives inspected, the epoch open and served after %v", time.Since(start).Round(time.Millisecond))
-
-	showReport(t, report)
-	if a := report.Archive(api.ID(rolled.ServerID())); a == nil || !strings.HasPrefix(a.Verdict, "behind") {
-		t.Errorf("the archive that was rolled back: %+v", a)
-	}
-	if a := report.Archive(api.ID(forked.ServerID())); a == nil || !strings.HasPrefix(a.Verdict, "diverged") {
-		t.Errorf("the archive of the leader that was cut off: %+v", a)
-	}
-	got := first.replica.machine.View()
-	if got.Epoch != 2 || got.Generation != 2 || got.NodePolicy != want.NodePolicy || got.Log.Size != want.Log.Size+1 || len(got.Members) != 5 {
-		t.Errorf("epoch %d, generation %d, policy %d, log %d after %d, %d members", got.Epoch, got.Generation, got.NodePolicy, got.Log.Size, want.Log.Size, len(got.Members))
-	}
-	sameCollateral(t, l.launch("machine-a", nodeImage).Machine().Platform().FMSPC(), dead[0].replica.machine, first.replica.machine)
-
-	// Others join the new epoch, on machines of the old one and with its floor.
-	for _, n := range dead {
-		if n == home || n == rolled {
-			continue
+		dead := l.crash()
+		copyDir(t, old+"/copy", archiveDir(rolled))
+		r := l.recovery(dead)
+		r.Receipts = []string{l.write("receipt.json", last.Receipt)}
+		var report *RecoveryReport
+		approve := r.Approve
+		r.Approve = func(ctx context.Context, got *RecoveryReport, refused error) (*RecoveryApprovals, error) {
+			report = got
+			return approve(ctx, got, refused)
 		}
-		cfg := l.config(n.slot, l.launch("machine-"+n.slot, nodeImage))
-		cfg.MinEpoch = 2
-		l.awaitReady(l.run(cfg))
-	}
-	again := l.client(l.endpoints()...)
-	if k, reply := l.keyOf(again, 1); !bytes.Equal(k, before) || reply.Epoch != 2 {
-		t.Errorf("generation 1 in epoch %d: the same bytes %t", reply.Epoch, bytes.Equal(k, before))
-	}
-	if k, reply := l.keyOf(again, 0); bytes.Equal(k, before) || reply.Version.Generation != 2 {
-		t.Errorf("a new release: generation %d", reply.Version.Generation)
-	}
-	l.restartsInTheNewEpoch(t)
+		home := dead[slices.IndexFunc(dead, func(n *running) bool { return n != rolled && n != forked })]
+		start := time.Now()
+		first := l.recoverOn(home.slot, r)
+		l.awaitReady(first)
+		t.Logf("five archives inspected, the epoch open and served after %v", time.Since(start).Round(time.Millisecond))
+
+		showReport(t, report)
+		if a := report.Archive(api.ID(rolled.ServerID())); a == nil || !strings.HasPrefix(a.Verdict, "behind") {
+			t.Errorf("the archive that was rolled back: %+v", a)
+		}
+		if a := report.Archive(api.ID(forked.ServerID())); a == nil || !strings.HasPrefix(a.Verdict, "diverged") {
+			t.Errorf("the archive of the leader that was cut off: %+v", a)
+		}
+		got := first.replica.machine.View()
+		if got.Epoch != 2 || got.Generation != 2 || got.NodePolicy != want.NodePolicy || got.Log.Size != want.Log.Size+1 || len(got.Members) != 5 {
+			t.Errorf("epoch %d, generation %d, policy %d, log %d after %d, %d members", got.Epoch, got.Generation, got.NodePolicy, got.Log.Size, want.Log.Size, len(got.Members))
+		}
+		sameCollateral(t, l.launch("machine-a", nodeImage).Machine().Platform().FMSPC(), dead[0].replica.machine, first.replica.machine)
+
+		// Others join the new epoch, on machines of the old one and with its floor.
+		for _, n := range dead {
+			if n == home || n == rolled {
+				continue
+			}
+			cfg := l.config(n.slot, l.launch("machine-"+n.slot, nodeImage))
+			cfg.MinEpoch = 2
+			l.awaitReady(l.run(cfg))
+		}
+		again := l.client(l.endpoints()...)
+		if k, reply := l.keyOf(again, 1); !bytes.Equal(k, before) || reply.Epoch != 2 {
+			t.Errorf("generation 1 in epoch %d: the same bytes %t", reply.Epoch, bytes.Equal(k, before))
+		}
+		if k, reply := l.keyOf(again, 0); bytes.Equal(k, before) || reply.Version.Generation != 2 {
+			t.Errorf("a new release: generation %d", reply.Version.Generation)
+		}
+		l.restartsInTheNewEpoch(t)
+	})
 }
 
 // restartsInTheNewEpoch: one node dies and comes back, as in any epoch.

@@ -12,6 +12,7 @@ import (
 	"github.com/anishathalye/porcupine"
 
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/internal/faulttest"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -52,57 +53,60 @@ var oneRegister = porcupine.Model{
 // Clients of all nodes swap one register while its leader changes. What they are told has one order, in which every swap built on the one
 // before it.
 func TestConcurrentSwapsHaveOneOrder(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
-	s := newSite(t)
-	s.start("a", "b", "c")
-	var done atomic.Int64
-	var history faulttest.History
-	var swappers sync.WaitGroup
-	const each = 30
-	for id := range 6 {
-		r := s.register(s.client(s.nodes[id%3].APIAddr(), s.nodes[(id+1)%3].APIAddr()), "db")
-		swappers.Go(func() {
-			var last cell
-			for i := range each {
-				op := porcupine.Operation{ClientId: id, Input: cell{}, Call: history.Tick()}
-				if i%3 > 0 {
-					last = cell{swaps: true, version: last.version + 1}
-					binary.BigEndian.PutUint64(last.digest[:], uint64(id*each+i+1))
-					op.Input = last
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		s.start("a", "b", "c")
+		var done atomic.Int64
+		var history faulttest.History
+		var swappers sync.WaitGroup
+		const each = 30
+		for id := range 6 {
+			r := s.register(s.client(s.nodes[id%3].APIAddr(), s.nodes[(id+1)%3].APIAddr()), "db")
+			swappers.Go(func() {
+				var last cell
+				for i := range each {
+					op := porcupine.Operation{ClientId: id, Input: cell{}, Call: history.Tick()}
+					if i%3 > 0 {
+						last = cell{swaps: true, version: last.version + 1}
+						binary.BigEndian.PutUint64(last.digest[:], uint64(id*each+i+1))
+						op.Input = last
+					}
+					op.Output = use(t.Context(), r, op.Input.(cell), &last)
+					op.Return = history.Tick()
+					if err := op.Output.(outcome).err; err != nil && !errors.Is(err, persist.ErrConflict) {
+						op.Return = math.MaxInt64
+					}
+					history.Add(op)
+					done.Add(1)
 				}
-				op.Output = use(t.Context(), r, op.Input.(cell), &last)
-				op.Return = history.Tick()
-				if err := op.Output.(outcome).err; err != nil && !errors.Is(err, persist.ErrConflict) {
-					op.Return = math.MaxInt64
-				}
-				history.Add(op)
-				done.Add(1)
-			}
-		})
-	}
-	for n := range int64(3) {
-		poll(t, "some swaps", func() bool { return done.Load() > (n+1)*30 })
-		s.leader().handOver()
-	}
-	swappers.Wait()
-	swapped, conflicts, unknown := 0, 0, 0
-	for _, op := range history.Operations() {
-		switch err := op.Output.(outcome).err; {
-		case errors.Is(err, persist.ErrConflict):
-			conflicts++
-		case err != nil:
-			unknown++
-		case op.Input.(cell).swaps:
-			swapped++
+			})
 		}
-	}
-	t.Logf("%d swaps, %d conflicts, %d unknown", swapped, conflicts, unknown)
-	if swapped == 0 || conflicts == 0 {
-		t.Error("nobody was in another's way: this has shown nothing")
-	}
-	if err := faulttest.Check(oneRegister, history.Operations()); err != nil {
-		t.Error(err)
-	}
+		for n := range int64(3) {
+			poll(t, "some swaps", func() bool { return done.Load() > (n+1)*30 })
+			s.leader().handOver()
+		}
+		swappers.Wait()
+		swapped, conflicts, unknown := 0, 0, 0
+		for _, op := range history.Operations() {
+			switch err := op.Output.(outcome).err; {
+			case errors.Is(err, persist.ErrConflict):
+				conflicts++
+			case err != nil:
+				unknown++
+			case op.Input.(cell).swaps:
+				swapped++
+			}
+		}
+		t.Logf("%d swaps, %d conflicts, %d unknown", swapped, conflicts, unknown)
+		if swapped == 0 || conflicts == 0 {
+			t.Error("nobody was in another's way: this has shown nothing")
+		}
+		if err := faulttest.Check(oneRegister, history.Operations()); err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 // use reads or swaps, and remembers what the register holds.

@@ -57,47 +57,49 @@ func write(t *testing.T, m *persist.Map, value string) {
 // was deleted: its register was removed.
 func TestOldFilesDoNotOpen(t *testing.T) {
 	t.Parallel()
-	s := newSite(t)
-	s.start("a", "b", "c")
-	files := persisttest.NewFiles()
-	m, err := s.store(files, s.register(s.client(s.endpoints()...), "db"), persist.Create)
-	if err != nil {
-		t.Fatal(err)
-	}
-	first := files.Clone()
-	write(t, m, "1")
-	old := files.Clone()
-	write(t, m, "2")
-	if err := m.Close(); err != nil {
-		t.Fatal(err)
-	}
-	for _, n := range s.nodes {
-		if m, err := s.store(old.Clone(), s.register(s.client(n.APIAddr()), "db"), persist.Open); !errors.Is(err, persist.ErrRolledBack) {
-			t.Errorf("old files by node %s: %v, %v", n.slot, m, err)
-		}
-	}
-	r := s.register(s.client(s.endpoints()...), "db")
-	if m, err = s.store(files, r, persist.Open); err != nil {
-		t.Fatalf("the newest files: %v", err)
-	}
-	if err := m.Close(); err != nil {
-		t.Fatal(err)
-	}
-	version, digest, err := r.Read(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := r.Remove(t.Context(), version, [32]byte{1}); !errors.Is(err, persist.ErrConflict) {
-		t.Errorf("removed by who does not know it: %v", err)
-	}
-	for range 2 {
-		if err := r.Remove(t.Context(), version, digest); err != nil {
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		s.start("a", "b", "c")
+		files := persisttest.NewFiles()
+		m, err := s.store(files, s.register(s.client(s.endpoints()...), "db"), persist.Create)
+		if err != nil {
 			t.Fatal(err)
 		}
-	}
-	if _, err := s.store(first, r, persist.Open); !errors.Is(err, client.ErrRegisterRemoved) {
-		t.Errorf("the first files of a store that is gone: %v", err)
-	}
+		first := files.Clone()
+		write(t, m, "1")
+		old := files.Clone()
+		write(t, m, "2")
+		if err := m.Close(); err != nil {
+			t.Fatal(err)
+		}
+		for _, n := range s.nodes {
+			if m, err := s.store(old.Clone(), s.register(s.client(n.APIAddr()), "db"), persist.Open); !errors.Is(err, persist.ErrRolledBack) {
+				t.Errorf("old files by node %s: %v, %v", n.slot, m, err)
+			}
+		}
+		r := s.register(s.client(s.endpoints()...), "db")
+		if m, err = s.store(files, r, persist.Open); err != nil {
+			t.Fatalf("the newest files: %v", err)
+		}
+		if err := m.Close(); err != nil {
+			t.Fatal(err)
+		}
+		version, digest, err := r.Read(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := r.Remove(t.Context(), version, [32]byte{1}); !errors.Is(err, persist.ErrConflict) {
+			t.Errorf("removed by who does not know it: %v", err)
+		}
+		for range 2 {
+			if err := r.Remove(t.Context(), version, digest); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if _, err := s.store(first, r, persist.Open); !errors.Is(err, client.ErrRegisterRemoved) {
+			t.Errorf("the first files of a store that is gone: %v", err)
+		}
+	})
 }
 
 // Only who gets keys of a constraint uses its registers.
@@ -166,36 +168,38 @@ func (l *lostSite) decide(c *client.Client, body api.AdminBody) {
 // does not say it.
 func TestCutOffNodeTellsNoRegister(t *testing.T) {
 	t.Parallel()
-	l := newLostSite(t)
-	l.found("a", "b", "c")
-	r := l.register(l.client(l.endpoints()...), "db")
-	if err := r.Swap(t.Context(), 1, [32]byte{1}); err != nil {
-		t.Fatal(err)
-	}
-	l.settled()
-	old := l.leader()
-	l.net.partition(old)
-	rest := l.others(old)
-	others := l.client(rest[0].APIAddr(), rest[1].APIAddr())
-	if err := l.register(others, "db").Swap(t.Context(), 2, [32]byte{2}); err != nil {
-		t.Fatal(err)
-	}
-	stale := l.register(l.client(old.APIAddr()), "db")
-	silent := func(what string) {
-		t.Helper()
-		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
-		defer cancel()
-		if v, _, err := stale.Read(ctx); err == nil {
-			t.Errorf("the node that was %s says version %d", what, v)
+	inFakeTime(t, func(t *testing.T) {
+		l := newLostSite(t)
+		l.found("a", "b", "c")
+		r := l.register(l.client(l.endpoints()...), "db")
+		if err := r.Swap(t.Context(), 1, [32]byte{1}); err != nil {
+			t.Fatal(err)
 		}
-		if err := stale.Swap(ctx, 2, [32]byte{9}); err == nil {
-			t.Errorf("the node that was %s swaps", what)
+		l.settled()
+		old := l.leader()
+		l.net.partition(old)
+		rest := l.others(old)
+		others := l.client(rest[0].APIAddr(), rest[1].APIAddr())
+		if err := l.register(others, "db").Swap(t.Context(), 2, [32]byte{2}); err != nil {
+			t.Fatal(err)
 		}
-	}
-	silent("cut off")
-	l.decide(others, &api.RemoveSlot{Slot: old.slot})
-	silent("removed")
-	l.holds(l.register(others, "db"), 2, 2)
+		stale := l.register(l.client(old.APIAddr()), "db")
+		silent := func(what string) {
+			t.Helper()
+			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+			defer cancel()
+			if v, _, err := stale.Read(ctx); err == nil {
+				t.Errorf("the node that was %s says version %d", what, v)
+			}
+			if err := stale.Swap(ctx, 2, [32]byte{9}); err == nil {
+				t.Errorf("the node that was %s swaps", what)
+			}
+		}
+		silent("cut off")
+		l.decide(others, &api.RemoveSlot{Slot: old.slot})
+		silent("removed")
+		l.holds(l.register(others, "db"), 2, 2)
+	})
 }
 
 // The cluster is led back to before some swaps. A register that may have been further says so, until its store shows the cluster's own

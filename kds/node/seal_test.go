@@ -16,35 +16,37 @@ import (
 // What an app has sealed on one machine it opens on another, also after its policy's keys were rotated; another app does not.
 func TestSealedBlobsAgainstACluster(t *testing.T) {
 	t.Parallel()
-	s := newSite(t)
-	n := s.start("a")[0]
-	constraint := s.policyWith(n, "app", "")
-	box := func(machine string, image sim.Image) *seal.Sealer {
-		b, err := seal.New(seal.Config{Keys: s.clientOf(s.launch(machine, image), n.APIAddr()), Constraints: []string{constraint}})
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		n := s.start("a")[0]
+		constraint := s.policyWith(n, "app", "")
+		box := func(machine string, image sim.Image) *seal.Sealer {
+			b, err := seal.New(seal.Config{Keys: s.clientOf(s.launch(machine, image), n.APIAddr()), Constraints: []string{constraint}})
+			if err != nil {
+				t.Fatal(err)
+			}
+			return b
+		}
+		sealed, err := box("laptop", appImage).Seal(t.Context(), []byte("buy milk"), nil)
 		if err != nil {
 			t.Fatal(err)
 		}
-		return b
-	}
-	sealed, err := box("laptop", appImage).Seal(t.Context(), []byte("buy milk"), nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	s.rotate(n, "acme/app")
-	elsewhere := box("server", appImage)
-	if got, err := elsewhere.Unseal(t.Context(), sealed, nil); err != nil || string(got) != "buy milk" {
-		t.Errorf("on another machine: %q, %v", got, err)
-	}
-	again, err := elsewhere.Seal(t.Context(), nil, nil)
-	if err != nil || string(again[:100]) == string(sealed[:100]) {
-		t.Errorf("after the rotation it seals under the same key: %v", err)
-	}
-	other := appImage
-	other.Version = "of somebody else"
-	_, err = box("laptop", other).Unseal(t.Context(), sealed, nil)
-	if p, ok := errors.AsType[*api.Problem](err); !ok || p.Code != api.CodePolicyDenied {
-		t.Errorf("another app: %v", err)
-	}
+		s.rotate(n, "acme/app")
+		elsewhere := box("server", appImage)
+		if got, err := elsewhere.Unseal(t.Context(), sealed, nil); err != nil || string(got) != "buy milk" {
+			t.Errorf("on another machine: %q, %v", got, err)
+		}
+		again, err := elsewhere.Seal(t.Context(), nil, nil)
+		if err != nil || string(again[:100]) == string(sealed[:100]) {
+			t.Errorf("after the rotation it seals under the same key: %v", err)
+		}
+		other := appImage
+		other.Version = "of somebody else"
+		_, err = box("laptop", other).Unseal(t.Context(), sealed, nil)
+		if p, ok := errors.AsType[*api.Problem](err); !ok || p.Code != api.CodePolicyDenied {
+			t.Errorf("another app: %v", err)
+		}
+	})
 }
 
 // rotate gives the keys of a policy a new version.

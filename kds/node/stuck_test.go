@@ -13,6 +13,7 @@ import (
 
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/kds/node/internal/frame"
 	"github.com/claviger/claviger/kds/state"
 	"github.com/claviger/claviger/raftstore"
@@ -47,23 +48,27 @@ func (s *site) asks(slot string, image sim.Image, l *running, until frame.Kind) 
 // The host of one machine starts boot after boot in its own slot, and ends each before it has a vote. What they leave in the
 // configuration, which has room for raftstore.MaxServers, keeps nobody of another slot out.
 func TestBootsThatNeverVoteKeepNobodyOut(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
-	s := newSite(t)
-	s.tune = func(n *Node) { n.tune.paceRefill = time.Millisecond }
-	s.start("a", "b", "c")
-	l := s.leader()
-	victim, bad := s.others(l)[0], s.others(l)[1]
-	for range raftstore.MaxServers / slow { // fewer fill nothing, and show races
-		s.asks(bad.slot, nodeImage, l, kindTarget).Close()
-	}
-	victim.stop()
-	<-victim.done
-	s.restart(victim, nodeImage)
-	poll(t, "only the newest of them is left", func() bool { return len(l.replica.members()) == 4 })
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		s.tune = func(n *Node) { n.tune.paceRefill = time.Millisecond }
+		s.start("a", "b", "c")
+		l := s.leader()
+		victim, bad := s.others(l)[0], s.others(l)[1]
+		for range raftstore.MaxServers / slow { // fewer fill nothing, and show races
+			s.asks(bad.slot, nodeImage, l, kindTarget).Close()
+		}
+		victim.stop()
+		<-victim.done
+		s.restart(victim, nodeImage)
+		poll(t, "only the newest of them is left", func() bool { return len(l.replica.members()) == 4 })
+	})
 }
 
 // A joiner that is silent, or whose host keeps it silent, holds up nobody else's admission, wherever it stops.
 func TestSilentJoinersHoldNobodyUp(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	s := newSite(t)
 	s.tune = func(n *Node) { n.tune.reach = patience }
@@ -116,84 +121,91 @@ func TestSilentJoinersHoldNobodyUp(t *testing.T) {
 // Code that the node policy has expelled leaves the configuration, also where the host has started a boot of accepted code in the
 // slot that never gets a vote.
 func TestExpelledCodeLeavesBehindABootThatNeverVotes(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
-	s := newSite(t)
-	v2 := newImage()
-	s.start("a", "b", "c")
-	s.operate(s.client(s.endpoints()...), policyChange(1, nodeImage, v2))
-	for _, slot := range []string{"a", "b"} {
-		old := s.slot(slot)
-		old.stop()
-		<-old.done
-		s.restart(old, v2)
-	}
-	c := s.slot("c")
-	for s.leader() == c {
-		c.handOver()
-	}
-	s.asks("c", v2, s.leader(), kindTarget).Close()
-	s.operate(s.client(s.endpoints()...), policyChange(2, v2))
-	select {
-	case err := <-c.done:
-		if !errors.Is(err, ErrExpelled) && !errors.Is(err, ErrSuperseded) {
-			t.Errorf("it ended with %v", err)
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		v2 := newImage()
+		s.start("a", "b", "c")
+		s.operate(s.client(s.endpoints()...), policyChange(1, nodeImage, v2))
+		for _, slot := range []string{"a", "b"} {
+			old := s.slot(slot)
+			old.stop()
+			<-old.done
+			s.restart(old, v2)
 		}
-	case <-time.After(patience):
-		t.Fatal("the node of the old code goes on")
-	}
+		c := s.slot("c")
+		for s.leader() == c {
+			c.handOver()
+		}
+		s.asks("c", v2, s.leader(), kindTarget).Close()
+		s.operate(s.client(s.endpoints()...), policyChange(2, v2))
+		select {
+		case err := <-c.done:
+			if !errors.Is(err, ErrExpelled) && !errors.Is(err, ErrSuperseded) {
+				t.Errorf("it ended with %v", err)
+			}
+		case <-time.After(patience):
+			t.Fatal("the node of the old code goes on")
+		}
+	})
 }
 
 // A start that cannot serve takes no slot from a node that does, and no lead from a leader.
 func TestBootThatCannotServeTakesNoSlot(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
-	s := newSite(t)
-	s.start("a", "b", "c")
-	l := s.leader()
-	old, other := s.others(l)[0], s.others(l)[1]
-	noDirectory := filepath.Join(t.TempDir(), "data")
-	if err := os.WriteFile(noDirectory, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	joiner := s.boot("d", s.config("d", s.launch("machine-d", nodeImage)))
-	for name, change := range map[string]func(*Node){
-		"nobody listens at its address": func(n *Node) { n.listeners.peerAddr = s.address() },
-		"another node has its address":  func(n *Node) { n.listeners.peerAddr = other.PeerAddr() },
-		"another joiner has it":         func(n *Node) { n.listeners.peerAddr = joiner.PeerAddr() },
-		"it has no archive":             func(n *Node) { n.cfg.DataDir = noDirectory },
-		"its disk is full":              func(n *Node) { onDisk(&n.cfg).Store(true) },
-		"its build is too old":          func(n *Node) { n.replica.level = state.KnownLevel() - 1 },
-	} {
-		for _, slot := range []string{old.slot, l.slot} {
-			n, err := New(s.config(slot, s.launch("machine-"+slot, nodeImage)))
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer n.Close()
-			change(n)
-			err = s.knock(n, l)
-			if r, ok := errors.AsType[*RefusedError](err); !ok || !strings.Contains(r.Text, "gets no answer") && !strings.Contains(r.Text, "newer build") {
-				t.Errorf("%s: %v", name, err)
-			}
-			if err := errors.Join(old.readiness(t.Context()), l.readiness(t.Context())); err != nil || s.leader() != l {
-				t.Fatalf("%s: the healthy nodes: %v", name, err)
-			}
-			if name == "it has no archive" && slot == old.slot {
-				defer func() { // the same boot gets in when its disk is mended
-					if err := os.Remove(noDirectory); err != nil {
-						t.Fatal(err)
-					}
-					s.awaitReady(s.runNode(n))
-				}()
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		s.start("a", "b", "c")
+		l := s.leader()
+		old, other := s.others(l)[0], s.others(l)[1]
+		noDirectory := filepath.Join(t.TempDir(), "data")
+		if err := os.WriteFile(noDirectory, nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		joiner := s.boot("d", s.config("d", s.launch("machine-d", nodeImage)))
+		for name, change := range map[string]func(*Node){
+			"nobody listens at its address": func(n *Node) { n.listeners.peerAddr = s.address() },
+			"another node has its address":  func(n *Node) { n.listeners.peerAddr = other.PeerAddr() },
+			"another joiner has it":         func(n *Node) { n.listeners.peerAddr = joiner.PeerAddr() },
+			"it has no archive":             func(n *Node) { n.cfg.DataDir = noDirectory },
+			"its disk is full":              func(n *Node) { onDisk(&n.cfg).Store(true) },
+			"its build is too old":          func(n *Node) { n.replica.level = state.KnownLevel() - 1 },
+		} {
+			for _, slot := range []string{old.slot, l.slot} {
+				n, err := New(s.config(slot, s.launch("machine-"+slot, nodeImage)))
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer n.Close()
+				change(n)
+				err = s.knock(n, l)
+				if r, ok := errors.AsType[*RefusedError](err); !ok || !strings.Contains(r.Text, "gets no answer") && !strings.Contains(r.Text, "newer build") {
+					t.Errorf("%s: %v", name, err)
+				}
+				if err := errors.Join(old.readiness(t.Context()), l.readiness(t.Context())); err != nil || s.leader() != l {
+					t.Fatalf("%s: the healthy nodes: %v", name, err)
+				}
+				if name == "it has no archive" && slot == old.slot {
+					defer func() { // the same boot gets in when its disk is mended
+						if err := os.Remove(noDirectory); err != nil {
+							t.Fatal(err)
+						}
+						s.awaitReady(s.runNode(n))
+					}()
+				}
 			}
 		}
-	}
-	if n := counterValue(t, l, "claviger_node_clone_alarms_total"); n != 0 {
-		t.Errorf("%v clone alarms", n)
-	}
+		if n := counterValue(t, l, "claviger_node_clone_alarms_total"); n != 0 {
+			t.Errorf("%v clone alarms", n)
+		}
+	})
 }
 
 // Joiners of builds that prove nothing at their address get in, if somebody listens there.
 func TestJoinerThatProvesNothing(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	s := newSite(t)
 	a := s.start("a")[0]
@@ -231,6 +243,7 @@ func TestJoinerThatProvesNothing(t *testing.T) {
 
 // A firewall between the nodes lets TLS pass, and nothing else.
 func TestFirewallThatKnowsTLS(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	s := newSite(t)
 	s.start("a")
@@ -271,6 +284,7 @@ func TestFirewallThatKnowsTLS(t *testing.T) {
 
 // Silent visitors of a joiner's address do not keep the leader's question out.
 func TestCrowdAtAJoinersAddress(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	s := newSite(t)
 	a := s.start("a")[0]

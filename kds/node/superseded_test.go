@@ -25,7 +25,12 @@ func (s *site) halfway(slot string, member *running) *Node {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	s.t.Cleanup(func() { n.Close() })
+	s.t.Cleanup(func() {
+		n.Close()
+		if store := n.replica.store.Load(); store != nil { // without Run, Close does not expect a store
+			store.Shutdown()
+		}
+	})
 	poll(s.t, "the admission before is over", func() bool {
 		c := dialJoin(s.t, n, member)
 		defer c.Close()
@@ -57,54 +62,58 @@ func (s *site) halfway(slot string, member *running) *Node {
 // the slot back, ends, and Y goes on: no duel.
 func TestSupersededBootGivesUp(t *testing.T) {
 	t.Parallel()
-	s := newSite(t)
-	s.start("a", "c")
-	a := s.leader()
-	x := s.halfway("b", a)
-	y := s.run(s.config("b", s.launch("machine-b", nodeImage)))
-	s.awaitReady(y)
-	xr := s.runNode(x)
-	select {
-	case <-x.Ready():
-		t.Fatal("the superseded boot got the slot back")
-	case err := <-xr.done:
-		if !errors.Is(err, ErrSuperseded) {
-			t.Errorf("it ended with %v", err)
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		s.start("a", "c")
+		a := s.leader()
+		x := s.halfway("b", a)
+		y := s.run(s.config("b", s.launch("machine-b", nodeImage)))
+		s.awaitReady(y)
+		xr := s.runNode(x)
+		select {
+		case <-x.Ready():
+			t.Fatal("the superseded boot got the slot back")
+		case err := <-xr.done:
+			if !errors.Is(err, ErrSuperseded) {
+				t.Errorf("it ended with %v", err)
+			}
+		case <-time.After(patience):
+			t.Fatal("it goes on asking")
 		}
-	case <-time.After(patience):
-		t.Fatal("it goes on asking")
-	}
-	for _, m := range a.replica.machine.View().Members {
-		if m.Slot == "b" && (m.ServerID != y.ServerID() || m.Incarnation != 2) {
-			t.Errorf("the slot is at incarnation %d", m.Incarnation)
+		for _, m := range a.replica.machine.View().Members {
+			if m.Slot == "b" && (m.ServerID != y.ServerID() || m.Incarnation != 2) {
+				t.Errorf("the slot is at incarnation %d", m.Incarnation)
+			}
 		}
-	}
-	members, _ := a.replica.store.Load().Members()
-	if contains(members, x.ServerID()) || !contains(members, y.ServerID()) || len(members) != 3 {
-		t.Errorf("members: %v", members)
-	}
-	poll(t, "the newer boot serves", func() bool { return y.readiness(t.Context()) == nil })
+		members, _ := a.replica.store.Load().Members()
+		if contains(members, x.ServerID()) || !contains(members, y.ServerID()) || len(members) != 3 {
+			t.Errorf("members: %v", members)
+		}
+		poll(t, "the newer boot serves", func() bool { return y.readiness(t.Context()) == nil })
+	})
 }
 
 // A grant that is repeated with another place is refused; with the same place
 // it changes nothing.
 func TestRepeatedGrant(t *testing.T) {
 	t.Parallel()
-	s := newSite(t)
-	a := s.start("a")[0]
-	x := s.halfway("b", a)
-	had := x.replica.member.Load()
-	if err := x.become(x.replica.secrets, had); err != nil {
-		t.Errorf("the same grant: %v", err)
-	}
-	other := *had
-	other.Incarnation++
-	if err := x.become(x.replica.secrets, &other); !errors.Is(err, ErrJoin) {
-		t.Errorf("another incarnation: %v", err)
-	}
-	if x.replica.member.Load() != had {
-		t.Error("the membership changed")
-	}
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		a := s.start("a")[0]
+		x := s.halfway("b", a)
+		had := x.replica.member.Load()
+		if err := x.become(x.replica.secrets, had); err != nil {
+			t.Errorf("the same grant: %v", err)
+		}
+		other := *had
+		other.Incarnation++
+		if err := x.become(x.replica.secrets, &other); !errors.Is(err, ErrJoin) {
+			t.Errorf("another incarnation: %v", err)
+		}
+		if x.replica.member.Load() != had {
+			t.Error("the membership changed")
+		}
+	})
 }
 
 // A restart of a follower got no further than the grant; then nobody leads.
@@ -112,51 +121,55 @@ func TestRepeatedGrant(t *testing.T) {
 // length of silence makes it give them up.
 func TestSilenceDestroysNoRoots(t *testing.T) {
 	t.Parallel()
-	s := newSite(t)
-	s.tune = func(n *Node) { n.tune.supersedeGrace = 30 * time.Millisecond }
-	s.start("a", "b", "c")
-	l := s.leader()
-	var f []*running
-	for _, n := range s.nodes {
-		if n != l {
-			f = append(f, n)
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		s.tune = func(n *Node) { n.tune.supersedeGrace = 30 * time.Millisecond }
+		s.start("a", "b", "c")
+		l := s.leader()
+		var f []*running
+		for _, n := range s.nodes {
+			if n != l {
+				f = append(f, n)
+			}
 		}
-	}
-	s.halfway(f[0].slot, l)
-	poll(t, "the follower knows", func() bool { return errors.Is(f[0].readiness(t.Context()), ErrSuperseded) })
-	l.Close()
-	f[1].Close()
-	poll(t, "it has asked in vain, three times", func() bool {
-		return counterValue(t, f[0], "claviger_node_superseded_waits_total") >= 3
+		s.halfway(f[0].slot, l)
+		poll(t, "the follower knows", func() bool { return errors.Is(f[0].readiness(t.Context()), ErrSuperseded) })
+		l.Close()
+		f[1].Close()
+		poll(t, "it has asked in vain, three times", func() bool {
+			return counterValue(t, f[0], "claviger_node_superseded_waits_total") >= 3
+		})
+		select {
+		case err := <-f[0].done:
+			t.Fatalf("the last holder of the roots ended: %v", err)
+		default:
+		}
+		if _, err := f[0].replica.secrets.Reveal(); err != nil {
+			t.Error(err)
+		}
 	})
-	select {
-	case err := <-f[0].done:
-		t.Fatalf("the last holder of the roots ended: %v", err)
-	default:
-	}
-	if _, err := f[0].replica.secrets.Reveal(); err != nil {
-		t.Error(err)
-	}
 }
 
 // A superseded voter that nobody has removed asks a peer that lives: no answer
 // makes it end either.
 func TestPeerOfAVoterDoesNotSayRemoved(t *testing.T) {
 	t.Parallel()
-	s := newSite(t)
-	s.start("a", "b", "c")
-	l := s.leader()
-	var f *running
-	for _, n := range s.nodes {
-		if n != l {
-			f = n
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		s.start("a", "b", "c")
+		l := s.leader()
+		var f *running
+		for _, n := range s.nodes {
+			if n != l {
+				f = n
+			}
 		}
-	}
-	s.halfway(f.slot, l)
-	poll(t, "the follower knows", func() bool { return errors.Is(f.readiness(t.Context()), ErrSuperseded) })
-	if f.departure.ask(t.Context()) != nil {
-		t.Error("a peer says that a voter is out")
-	}
+		s.halfway(f.slot, l)
+		poll(t, "the follower knows", func() bool { return errors.Is(f.readiness(t.Context()), ErrSuperseded) })
+		if f.departure.ask(t.Context()) != nil {
+			t.Error("a peer says that a voter is out")
+		}
+	})
 }
 
 // A host answers in the peer's place, with the very words that would end a
@@ -190,23 +203,25 @@ func TestForgedRemovalIsNotBelieved(t *testing.T) {
 // attempt takes a directory of its own.
 func TestJoinSurvivesAStoreThatDoesNotOpen(t *testing.T) {
 	t.Parallel()
-	s := newSite(t)
-	s.start("a")
-	var dirs []string
-	n, err := New(s.config("b", s.launch("machine-b", nodeImage)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	open, attempts := n.openStore, 0
-	n.openStore = failFirst(t, n, open, &attempts)
-	r := s.runNode(n)
-	s.awaitReady(r)
-	if attempts != 2 {
-		t.Errorf("%d attempts", attempts)
-	}
-	if dirs = archivesBelow(t, n.cfg.DataDir); len(dirs) != 2 {
-		t.Errorf("archives: %v", dirs)
-	}
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		s.start("a")
+		var dirs []string
+		n, err := New(s.config("b", s.launch("machine-b", nodeImage)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		open, attempts := n.openStore, 0
+		n.openStore = failFirst(t, n, open, &attempts)
+		r := s.runNode(n)
+		s.awaitReady(r)
+		if attempts != 2 {
+			t.Errorf("%d attempts", attempts)
+		}
+		if dirs = archivesBelow(t, n.cfg.DataDir); len(dirs) != 2 {
+			t.Errorf("archives: %v", dirs)
+		}
+	})
 }
 
 // The machine meets an entry of a later build: the node serves nothing, keeps

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/kds/state"
 	"github.com/claviger/claviger/raftstore"
 )
@@ -29,6 +30,7 @@ func (a alone) Apply(index uint64, entry []byte) any {
 // Nodes are updated one by one to a build that records releases together. Keys of constraints and policies are given all the time, whichever
 // build leads, and no node of before meets an entry that it cannot read. Once all are updated, what arrives together shares entries.
 func TestReleasesGoOnUntilTheyShareEntries(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	s := newSite(t)
 	var met atomic.Int64

@@ -9,11 +9,12 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/raftstore"
 )
 
-// The measuring form: go test -run 'TestRollingUpgrade|TestSurgeUpgrade' -v ./kds/node -upgrade.clients=16 -upgrade.hold=5s -upgrade.defaults
+// The measuring form: CLAVIGER_TEST_ALL=1 go test -run 'TestRollingUpgrade|TestSurgeUpgrade' -v ./kds/node -upgrade.clients=16 -upgrade.hold=5s -upgrade.defaults
 var (
 	upgradeClients  = flag.Int("upgrade.clients", 3, "apps that ask for keys during an upgrade")
 	upgradeHold     = flag.Duration("upgrade.hold", 100*time.Millisecond, "time between two steps of an upgrade")
@@ -57,6 +58,7 @@ func (l *load) report(t *testing.T, what string, took time.Duration) {
 // policy takes the new one in, each slot restarts with it, the policy lets the
 // old one go, and nobody boots it again.
 func TestRollingUpgrade(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	s := upgradeSite(t)
 	v2 := newImage()
@@ -108,6 +110,7 @@ func (s *site) others(not *running) (list []*running) {
 
 // A surge: D comes in with a ticket, then A is removed, under load.
 func TestSurgeUpgrade(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	s := upgradeSite(t)
 	s.openSlots = 2 // for b and c
