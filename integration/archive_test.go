@@ -194,6 +194,7 @@ func TestArchiveServer(t *testing.T) {
 // TestArchiveServerOfAMinority: the node whose archive server is killed stops serving and keeps its roots; the majority on
 // disks of its own does not notice. One of them has relaxed fsync, and says what that risks.
 func TestArchiveServerOfAMinority(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	w := newWorld(t)
 	server, address := w.archiveServer("127.0.0.1:0")

@@ -62,10 +62,7 @@ const chaosReserve = 90 * time.Second
 // TestProcessChaos starts itself again in namespaces of its own: user, so that nobody need be root; network, for the
 // switch; mount, for small disks; and process, so that the kernel ends every process of the run with it, whatever happens.
 func TestProcessChaos(t *testing.T) {
-	atlength.Only(t)
-	if testing.Short() {
-		t.Skip("seconds of real time")
-	}
+	atlength.Release(t)
 	if *chaosNodes != 3 && *chaosNodes != 5 {
 		t.Fatalf("-chaos.nodes=%d: use 3 or 5", *chaosNodes)
 	}

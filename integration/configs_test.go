@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // yamlBlock matches the configuration that a page shows, also within a list.
@@ -45,6 +47,7 @@ func daemonConfigurations(t *testing.T) map[string]string {
 // TestConfigurationsOfThePages: the production daemons take every key that the guides show. Here they end because there is
 // no enclave; a mistake in the configuration ends them before, with exit code 2.
 func TestConfigurationsOfThePages(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	all, recovery := daemonConfigurations(t), configurations(t, "docs/recovery.md")
 	if code, out := started(t, "clavigerd", strings.Replace(all["clavigerd"], recovery[0], recovery[1], 1)); code != 1 {

@@ -15,13 +15,13 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions"
-	"github.com/claviger/claviger/internal/atlength"
 )
 
-// TestCostOfHosts says what calls cost on one, two and four function hosts. It judges nothing: compare processor time, since all of it
+// BenchmarkCostOfHosts says what calls cost on one, two and four function hosts. It judges nothing: compare processor time, since all of it
 // shares one machine.
-func TestCostOfHosts(t *testing.T) {
-	atlength.Only(t)
+//
+//	go test -v ./integration -run '^$' -bench CostOfHosts -benchtime 1x
+func BenchmarkCostOfHosts(t *testing.B) {
 	for _, n := range []int{1, 2, 4} {
 		s := startFunctionSite(t, n, false)
 		for _, kind := range []struct {
@@ -36,7 +36,7 @@ func TestCostOfHosts(t *testing.T) {
 
 const costCallers = 8
 
-func (s *functionSite) cost(t *testing.T, hosts int, name, function string, projects int) {
+func (s *functionSite) cost(t testing.TB, hosts int, name, function string, projects int) {
 	t.Helper()
 	_, owner, err := ed25519.GenerateKey(nil)
 	if err != nil {

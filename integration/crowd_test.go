@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/internal/threads"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
@@ -38,6 +39,7 @@ const enclaveThreads = 30
 //
 //	go test ./integration -run TestCrowd -v -args -crowd.apps=1000 -crowd.strangers=0 -crowd.quote=1020ms
 func TestCrowd(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	w := newWorld(t)
 	w.env = append(os.Environ(), fmt.Sprint("GOMAXPROCS=", threads.Running)) // as ego.Open sets it

@@ -10,11 +10,13 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/internal/commandtest"
 )
 
 // TestDaemonsCheckTheirConfiguration: what 'claviger sim init' writes is right for the one start that is due, and not for the others.
 func TestDaemonsCheckTheirConfiguration(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	tour := filepath.Join(t.TempDir(), "tour")
 	ask := func(want int, name string, args ...string) string {
@@ -67,6 +69,7 @@ func filesBelow(t *testing.T, dir string) (list []string) {
 
 // TestDaemonsSayWhatIsWrong looks at every command and flag of the binaries that run as services.
 func TestDaemonsSayWhatIsWrong(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	for _, name := range []string{"clavigerd", "clavigerd-sim", "claviger-fn", "claviger-fn-sim", "claviger-guest"} {
 		t.Run(name, func(t *testing.T) {

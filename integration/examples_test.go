@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 var (
@@ -18,6 +20,7 @@ var (
 // TestExamplePages does what the pages below docs/examples say, on a cluster of its own. Then it hands data of one version of a
 // function's code over to the next, as docs/function-developers.md says.
 func TestExamplePages(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	base, dir := freePorts(t), t.TempDir()
 	host := fmt.Sprintf("127.0.0.1:%d", base+301)

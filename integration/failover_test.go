@@ -24,7 +24,7 @@ type failing struct {
 }
 
 // startFailing starts a primary with a standby that the test promotes, or the cluster that -hosts.patroni asks for.
-func startFailing(t *testing.T) failing {
+func startFailing(t testing.TB) failing {
 	t.Helper()
 	if *hostsPatroni != "" {
 		return startPatroni(t, strings.Split(*hostsPatroni, ","))
@@ -40,15 +40,15 @@ func startFailing(t *testing.T) failing {
 }
 
 // patroniFaults end the primary's time. Each returns what brings the machine back.
-var patroniFaults = map[string]func(*testing.T, *postgrestest.Patroni, *postgrestest.Member) (mend func()){
-	"kill": func(t *testing.T, _ *postgrestest.Patroni, primary *postgrestest.Member) func() {
+var patroniFaults = map[string]func(testing.TB, *postgrestest.Patroni, *postgrestest.Member) (mend func()){
+	"kill": func(t testing.TB, _ *postgrestest.Patroni, primary *postgrestest.Member) func() {
 		primary.Kill(t)
 		return func() { primary.Boot(t) }
 	},
-	"freeze": func(_ *testing.T, _ *postgrestest.Patroni, primary *postgrestest.Member) func() {
+	"freeze": func(_ testing.TB, _ *postgrestest.Patroni, primary *postgrestest.Member) func() {
 		return primary.Freeze()
 	},
-	"switchover": func(t *testing.T, p *postgrestest.Patroni, _ *postgrestest.Member) func() {
+	"switchover": func(t testing.TB, p *postgrestest.Patroni, _ *postgrestest.Member) func() {
 		p.Switchover(t)
 		return func() {}
 	},
@@ -57,7 +57,7 @@ var patroniFaults = map[string]func(*testing.T, *postgrestest.Patroni, *postgres
 // patroniOptions are those of the URL in docs/operations.md, without TLS.
 const patroniOptions = "&connect_timeout=2&pool_max_conns=8"
 
-func startPatroni(t *testing.T, faults []string) failing {
+func startPatroni(t testing.TB, faults []string) failing {
 	t.Helper()
 	for _, name := range faults {
 		if patroniFaults[name] == nil {

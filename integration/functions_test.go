@@ -66,7 +66,7 @@ type functionSite struct {
 }
 
 // startFunctionSite starts a site whose hosts are killed and started again, or not.
-func startFunctionSite(t *testing.T, hosts int, kill bool) *functionSite {
+func startFunctionSite(t testing.TB, hosts int, kill bool) *functionSite {
 	t.Helper()
 	dir := t.TempDir()
 	s := &functionSite{balancer: &balancer{hosts: map[string]string{}, pids: map[string]int{}}}
@@ -227,7 +227,7 @@ func TestFunctionHostsAreKilled(t *testing.T) {
 }
 
 // insist does something until it succeeds, because hosts may be killed meanwhile.
-func insist(t *testing.T, do func() error) {
+func insist(t testing.TB, do func() error) {
 	t.Helper()
 	limit := time.Now().Add(patience)
 	for err := do(); err != nil; err = do() {
@@ -244,7 +244,7 @@ func (b *balancer) size() int {
 	return len(b.hosts)
 }
 
-func (s *functionSite) target(t *testing.T, owner ed25519.PrivateKey, project string) functions.Target {
+func (s *functionSite) target(t testing.TB, owner ed25519.PrivateKey, project string) functions.Target {
 	t.Helper()
 	c, err := client.New(client.Config{ClusterID: s.cluster.File().ClusterID, Endpoints: s.cluster.File().Endpoints, Root: s.world.Root()})
 	if err != nil {

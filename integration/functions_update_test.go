@@ -43,7 +43,7 @@ func (w *world) write(name, text string) {
 }
 
 // address is one on this machine that nobody else takes before the test ends.
-func address(t *testing.T) string {
+func address(t testing.TB) string {
 	t.Helper()
 	port, mark, err := nodetest.Port()
 	if err != nil {

@@ -5,10 +5,13 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // TestGuestsPage runs the commands of docs/guests.md that need no TDX guest and no device mapper.
 func TestGuestsPage(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	if _, err := exec.LookPath("cryptsetup"); err != nil || runtime.GOOS != "linux" {
 		t.Skip("SKIPPED: cryptsetup is not installed")

@@ -56,7 +56,7 @@ func TestModulesNameAVersionThatExists(t *testing.T) {
 
 // TestSQLiteBuildsWithWhatItRequires: others get enclave/files/sqlite together with the version that it names, and not with this checkout.
 func TestSQLiteBuildsWithWhatItRequires(t *testing.T) {
-	atlength.Only(t) // it compiles half of the tree anew
+	atlength.Release(t) // it compiles half of the tree anew
 	t.Parallel()
 	dir, old := filepath.Join("..", "enclave", "files", "sqlite"), t.TempDir()
 	mod, err := os.ReadFile(filepath.Join(dir, "go.mod"))

@@ -8,6 +8,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // monitoring is where the alerts and the dashboard are.
@@ -15,6 +17,7 @@ var monitoring = filepath.Join("..", "deploy", "monitoring")
 
 // TestAlerts plays days on which something fails, and one on which nothing does.
 func TestAlerts(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	promtool, err := exec.LookPath("promtool")
 	if err != nil {

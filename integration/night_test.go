@@ -34,7 +34,7 @@ type failure struct {
 //
 //	CLAVIGER_TEST_ALL=1 go test -v -timeout 30m ./integration -run TestTenFailures
 func TestTenFailures(t *testing.T) {
-	atlength.Only(t)
+	atlength.Release(t)
 	n := startNight(t)
 	for i, f := range n.failures(t) {
 		before, begin := n.look(t), time.Now()

@@ -13,6 +13,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // block matches the shell blocks of a page, in order.
@@ -40,6 +42,7 @@ func shellOf(page string) string {
 // TestTour runs every command of docs/tour.md, as written but for the ports, which other tests may be using, and the build,
 // which has happened.
 func TestTour(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	port := freePorts(t)
 	checkTour(t, runShell(t, t.TempDir(), replaceOnce(t, shellOf(readPage(t, "docs/tour.md")),

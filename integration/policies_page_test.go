@@ -5,10 +5,13 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // TestPoliciesPage runs every command of docs/policies.md, in the world of a cluster that 'claviger dev' keeps running.
 func TestPoliciesPage(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	if _, err := exec.LookPath("ssh-keygen"); err != nil {
 		t.Skip("ssh-keygen is not installed")

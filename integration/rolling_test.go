@@ -9,11 +9,14 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // TestRollingUpdate rehearses what docs/operators.md says under "Update the nodes", with processes and commands:
 // three nodes move from one measurement to the next, one of them forgotten at first, while an app asks for its key.
 func TestRollingUpdate(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	w := newWorld(t)
 	w.node("a", "--genesis")

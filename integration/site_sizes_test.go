@@ -19,7 +19,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/claviger/claviger/enclave/functions"
-	"github.com/claviger/claviger/internal/atlength"
 )
 
 // What one call costs, by part. Processor times are in milliseconds.
@@ -44,12 +43,11 @@ var callKinds = []struct {
 
 const sizesCallers = 16
 
-// TestSizes measures what calls cost a site in each of its parts with one, two and four function hosts, makes a model of it, and lets that
+// BenchmarkSizes measures what calls cost a site in each of its parts with one, two and four function hosts, makes a model of it, and lets that
 // predict a mix on three hosts. docs/sizes.md has the result.
 //
-//	CLAVIGER_TEST_ALL=1 go test -v ./integration -run TestSizes -args -hosts.time=4s
-func TestSizes(t *testing.T) {
-	atlength.Only(t)
+//	go test -v ./integration -run '^$' -bench Sizes -benchtime 1x -args -hosts.time=4s
+func BenchmarkSizes(t *testing.B) {
 	s := startDaemonSite(t)
 	s.node("b")
 	s.node("c")
@@ -125,7 +123,7 @@ func predict(points map[int]cost, part, hosts int) float64 {
 }
 
 // idle is what the site uses in a second while nobody calls.
-func (s *daemonSite) idle(t *testing.T, hosts int) (c cost) {
+func (s *daemonSite) idle(t testing.TB, hosts int) (c cost) {
 	t.Helper()
 	before, began := s.spent(t), time.Now()
 	time.Sleep(*hostsTime)
@@ -146,7 +144,7 @@ func (c cost) String() (text string) {
 }
 
 // load lets callers call for a while and returns what each call has cost beside what the site uses anyway.
-func (s *daemonSite) load(t *testing.T, title string, idle cost, clients []*functions.Client, next func() int) cost {
+func (s *daemonSite) load(t testing.TB, title string, idle cost, clients []*functions.Client, next func() int) cost {
 	t.Helper()
 	run := func(last time.Duration) int64 {
 		var done atomic.Int64
@@ -188,7 +186,7 @@ func (s *daemonSite) load(t *testing.T, title string, idle cost, clients []*func
 }
 
 // spent is what the parts of the site have used up to now.
-func (s *daemonSite) spent(t *testing.T) (c cost) {
+func (s *daemonSite) spent(t testing.TB) (c cost) {
 	t.Helper()
 	for _, pid := range s.pids {
 		c[ofHosts] += processorTime(t, strconv.Itoa(pid), false)
@@ -221,7 +219,7 @@ func (s *daemonSite) spent(t *testing.T) (c cost) {
 }
 
 // applied is how many entries the log of the cluster has.
-func (s *daemonSite) applied(t *testing.T) float64 {
+func (s *daemonSite) applied(t testing.TB) float64 {
 	t.Helper()
 	s.admin["a"] = configured(t, filepath.Join(s.dir, "a.yaml"), "admin: ")
 	defer delete(s.admin, "a")
@@ -255,7 +253,7 @@ func parentOf(pid string) string {
 }
 
 // processorTime is what a process has taken, in milliseconds, and its children that have ended if that is asked for.
-func processorTime(t *testing.T, pid string, children bool) (ms float64) {
+func processorTime(t testing.TB, pid string, children bool) (ms float64) {
 	t.Helper()
 	f := statOf(pid)
 	if len(f) < 15 {
@@ -276,7 +274,7 @@ func processorTime(t *testing.T, pid string, children bool) (ms float64) {
 }
 
 // machineBusy is the time that all processors have worked, whoever for.
-func machineBusy(t *testing.T) time.Duration {
+func machineBusy(t testing.TB) time.Duration {
 	t.Helper()
 	raw, err := os.ReadFile("/proc/stat")
 	if err != nil {

@@ -40,7 +40,7 @@ type daemonSite struct {
 }
 
 // startDaemonSite starts the cluster and the database. Hosts come with host.
-func startDaemonSite(t *testing.T) *daemonSite {
+func startDaemonSite(t testing.TB) *daemonSite {
 	t.Helper()
 	s := newDaemonSite(t)
 	s.node("a", "--genesis")
@@ -48,7 +48,7 @@ func startDaemonSite(t *testing.T) *daemonSite {
 }
 
 // newDaemonSite starts only the database.
-func newDaemonSite(t *testing.T) *daemonSite {
+func newDaemonSite(t testing.TB) *daemonSite {
 	t.Helper()
 	s := &daemonSite{
 		balancer: &balancer{hosts: map[string]string{}, pids: map[string]int{}}, server: postgrestest.Start(t, "max_connections=200"),
@@ -64,7 +64,7 @@ func newDaemonSite(t *testing.T) *daemonSite {
 }
 
 // host starts a function host. More is added to its configuration; program is the path of another build than today's.
-func (s *daemonSite) host(t *testing.T, name, program, more string) {
+func (s *daemonSite) host(t testing.TB, name, program, more string) {
 	t.Helper()
 	if s.admin[name] == "" {
 		s.api[name], s.admin[name] = address(t), address(t)
@@ -90,7 +90,7 @@ sim: {world: world.json, machine: %s, clock: clock, image: %q}
 }
 
 // client returns one of a project that is to have the code.
-func (s *daemonSite) client(t *testing.T, project, code string) *functions.Client {
+func (s *daemonSite) client(t testing.TB, project, code string) *functions.Client {
 	t.Helper()
 	world, err := sim.OpenWorld(filepath.Join(s.dir, "world.json"))
 	if err != nil {
@@ -120,7 +120,7 @@ func (s *daemonSite) client(t *testing.T, project, code string) *functions.Clien
 }
 
 // deploy deploys a project and returns a client of it.
-func (s *daemonSite) deploy(t *testing.T, project, code string, settings functions.Settings) *functions.Client {
+func (s *daemonSite) deploy(t testing.TB, project, code string, settings functions.Settings) *functions.Client {
 	t.Helper()
 	c := s.client(t, project, code)
 	if _, err := c.DeployWith(t.Context(), s.owner, project, []byte(code), 1, settings); err != nil {

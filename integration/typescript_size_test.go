@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/evanw/esbuild/pkg/api"
+
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // mostOfClient bounds what a page has to load for the TypeScript client, minified and compressed.
@@ -13,6 +15,7 @@ const mostOfClient = 42_000
 
 // TestTypeScriptClientSize prints what the client takes in a page: all of it, and for one use alone.
 func TestTypeScriptClientSize(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	needPackages(t)
 	for _, use := range []struct{ name, code string }{

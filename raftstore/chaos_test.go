@@ -16,6 +16,7 @@ import (
 
 	"github.com/anishathalye/porcupine"
 
+	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/internal/faulttest"
 )
 
@@ -135,11 +136,12 @@ func (w *world) end(stopClients func()) {
 // the invariants of DESIGN.md after every round, and the histories of clients
 // for linearizability. A failing seed is named, with its trace; play it again with
 //
-//	go test ./raftstore -run 'TestChaos$' -chaos.first=N -chaos.seeds=1 -v
+//	CLAVIGER_TEST_ALL=1 go test ./raftstore -run 'TestChaos$' -chaos.first=N -chaos.seeds=1 -v
 //
 // and for a long time with -chaos.minutes=60 -timeout=0. Package faulttest says why
 // chaos with processes is apart from it.
 func TestChaos(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	stats, start := newCounters(), time.Now()
 	p := plan{rounds: *chaosRounds, faults: faults, clients: 5}

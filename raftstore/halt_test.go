@@ -7,6 +7,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // olderMachine does not understand the entry "new" and halts, as a build does
@@ -89,6 +91,7 @@ func TestHaltedStoreDoesNotKeepLeadership(t *testing.T) {
 // Where all are halted, leadership goes in circles, ever more slowly: each turn
 // is an entry in every log and every archive.
 func TestHaltedClusterDoesNotFillItsLog(t *testing.T) {
+	atlength.Only(t)
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		for _, name := range []string{"a", "b", "c"} {

@@ -5,10 +5,13 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // A large state is not written again for a few small entries, and is once the log has grown by as much.
 func TestSnapshotsOfALargeStateKeepTheirDistance(t *testing.T) {
+	atlength.Only(t)
 	synctest.Test(t, func(t *testing.T) {
 		a := newTestNet().cluster(t, "a")[0]
 		grow := func(entries, size int) {

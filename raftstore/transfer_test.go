@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/internal/faulttest"
 )
 
@@ -129,6 +130,7 @@ func TestTransferIsRefused(t *testing.T) {
 
 // One transfer at a time; and all that is proposed around it is either committed or refused, never in doubt.
 func TestTransfersUnderLoad(t *testing.T) {
+	atlength.Only(t)
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		nodes := net.cluster(t, "a", "b", "c")

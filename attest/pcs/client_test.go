@@ -15,6 +15,7 @@ import (
 	"github.com/claviger/claviger/attest/pcs"
 	"github.com/claviger/claviger/attest/simpki"
 	"github.com/claviger/claviger/attest/simpki/pcsserver"
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // TestFetch gets collateral over TLS from both kinds of service, and verifies quotes with it.
@@ -101,6 +102,7 @@ func TestQueries(t *testing.T) {
 
 // TestEvaluationNumbers asks for the current, a past and a future one, and for an answer that ignores the question.
 func TestEvaluationNumbers(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	b := newBed(t, nil)
 	client := b.client(t, nil)

@@ -20,6 +20,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/story"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/internal/commandtest"
 	"github.com/claviger/claviger/kds/node/nodetest"
 )
@@ -52,24 +53,25 @@ func startCluster(t *testing.T) (*sim.World, *story.Cluster, []string) {
 
 // A cluster that has lost its majority looks to each of its members as if only the leader were missing. The status says what it is.
 func TestStatusOfALostMajority(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	_, c, env := startCluster(t)
 	if code, out, errs := claviger(t, env, "cluster", "status", "--wait", "3", "--timeout", "1m"); code != 0 || !strings.Contains(out, "3 of 3 slots, which survive the loss of 1") {
 		t.Fatalf("exit code %d, %s%s", code, out, errs)
 	}
 	// Nothing is lost where a firewall hides the API addresses of most members.
-	closed, err := net.Listen("tcp", "127.0.0.1:0")
+	closed, mark, err := nodetest.Port() // nobody listens there
 	if err != nil {
 		t.Fatal(err)
 	}
-	closed.Close()
+	defer mark.Close()
 	var f connect.Flags
 	f.Register(&cli.Streams{Env: env, Err: io.Discard}, pflag.NewFlagSet("", pflag.ContinueOnError))
 	if err := f.Look(t.Context(), func(ctx context.Context, v *connect.View) error {
 		for i := range v.Now.Members {
 			v.Now.Members[i].Lag = new(uint64(0)) // so this list counts, and not that of the leader
 			if v.Now.Members[i].Slot != "a" {
-				v.Now.Members[i].APIAddr = closed.Addr().String()
+				v.Now.Members[i].APIAddr = "127.0.0.1:" + strconv.Itoa(closed)
 			}
 		}
 		if seen := cluster.Status(ctx, v); seen.Majority != nil || !slices.Equal(seen.Answering, []string{"a"}) {
@@ -120,14 +122,14 @@ func TestWhileOpen(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer open.Close()
-	closed, err := net.Listen("tcp", "127.0.0.1:0")
+	closed, mark, err := nodetest.Port() // nobody listens there
 	if err != nil {
 		t.Fatal(err)
 	}
-	closed.Close()
+	defer mark.Close()
 	lives, cancel := connect.WhileOpen(t.Context(), open.Addr().String())
 	defer cancel()
-	ends, cancel := connect.WhileOpen(t.Context(), closed.Addr().String())
+	ends, cancel := connect.WhileOpen(t.Context(), "127.0.0.1:"+strconv.Itoa(closed))
 	defer cancel()
 	if conn, err := open.Accept(); err != nil { // it has looked
 		t.Error(err)
@@ -142,6 +144,7 @@ func TestWhileOpen(t *testing.T) {
 
 // Whoever waits for a cluster that does not come is told what to do.
 func TestWaitingForNothing(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	dir := t.TempDir()
 	tour := filepath.Join(dir, "tour")

@@ -17,11 +17,13 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // TestLife is the life of an app's data, and of the cluster that has its key: founded by three operators as on hardware, through an update of the
 // app, a rotation, a change of operators and the loss of every node. What people type and see is in testdata/life.txt.
 func TestLife(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	if _, err := exec.LookPath("ssh-keygen"); err != nil {
 		t.Skip("ssh-keygen is not installed")

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/internal/simcluster"
 	"github.com/claviger/claviger/internal/simworld"
 	"github.com/claviger/claviger/kds/node"
@@ -100,6 +101,7 @@ func comesToSay(t *testing.T, env []string, want int, text string, args ...strin
 // A node whose disk is full answers questions, and its log lags by a few entries only while nobody writes. Who stops another one of three has
 // lost the cluster.
 func TestANodeWithAFullDiskDoesNotCount(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	var full atomic.Bool
 	n, env := clusterWithDisk(t, func(a raftstore.Archive) raftstore.Archive { return &fullDisk{a, &full} })
@@ -115,6 +117,7 @@ func TestANodeWithAFullDiskDoesNotCount(t *testing.T) {
 
 // A node whose disk hangs answers its leader, follows it, and lags by a few entries only. Without a third node, nothing is committed.
 func TestANodeWhoseDiskHangsDoesNotCount(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	var hangs atomic.Bool
 	over := make(chan struct{})

@@ -6,10 +6,13 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // A script restarts a cluster of three by the exit codes alone.
 func TestMayStopOfACluster(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	_, c, env := startCluster(t)
 	for _, slot := range []string{"a", "b", "c"} {

@@ -9,12 +9,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/internal/simworld"
 )
 
 // The whole ceremony with processes and files, as people do it: five nodes run and die, the disk of one is rolled back, one
 // was a leader that was cut off and went on writing. What the operators type and see is in testdata/recovery.txt.
 func TestRecoveryCeremony(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	s := newRecoverySite(t)
 	s.say("Three operators make their keys, each on a machine of their own.")

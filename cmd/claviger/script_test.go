@@ -44,8 +44,12 @@ func TestScripts(t *testing.T) {
 	t.Parallel()
 	cache := cacheWithEngine(t)
 	testscript.Run(t, testscript.Params{
-		Dir:                 filepath.Join("testdata", "script"),
-		Setup:               func(env *testscript.Env) error { env.Setenv("XDG_CACHE_HOME", cache); return nil },
+		Dir: filepath.Join("testdata", "script"),
+		Setup: func(env *testscript.Env) error {
+			env.Setenv("XDG_CACHE_HOME", cache)
+			env.Values["t"] = env.T()
+			return nil
+		},
 		RequireExplicitExec: true,
 		RequireUniqueNames:  true,
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
@@ -53,6 +57,7 @@ func TestScripts(t *testing.T) {
 			"freeport": freePort, "await": awaitFile, "awaitport": awaitPort, "awaithost": awaitHost, "awaitout": awaitOut, "samekey": sameKey,
 			"makestore": makeStore, "damage": damage, "constraint": constraintOf, "strictly": strictly, "nodeof": nodeOf, "agematch": ageMatch, "guide": guide,
 			"simquote": simQuote, "sshkey": sshKey, "sshsign": sshSignFile, "jsonfield": jsonField, "tokennonce": tokenNonce, "jwtlib": jwtLibrary, "line": line, "today": today, "blank": blank,
+			"long": longTier,
 		},
 		Condition: func(name string) (bool, error) {
 			if name != "cryptsetup" {
@@ -76,6 +81,11 @@ func cacheWithEngine(t *testing.T) string {
 		t.Log(err) // they compile it
 	}
 	return cache
+}
+
+// longTier is "long", which puts a script into the long tier.
+func longTier(ts *testscript.TestScript, _ bool, _ []string) {
+	atlength.Only(ts.Value("t").(testing.TB))
 }
 
 // line FILE NAME makes a variable of what a command has printed.

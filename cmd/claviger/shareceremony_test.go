@@ -14,11 +14,14 @@ import (
 
 	"filippo.io/age"
 	"filippo.io/age/armor"
+
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // Three operators found a cluster as on hardware: the shares of its recovery key leave the enclave encrypted to them. They
 // rehearse while it serves, lose all of its nodes at a time, and have their keys back, from a build that is newer than the cluster.
 func TestShareCeremony(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	s := newRecoverySite(t)
 	people := map[string]age.Identity{}

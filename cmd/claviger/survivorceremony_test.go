@@ -6,11 +6,14 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // Three of five nodes die. The two that live come first: no share leaves its holder, the operators sign once, the survivors
 // stop for good, and the first node of the new epoch gives the same old keys.
 func TestSurvivorCeremony(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	s := newRecoverySite(t)
 	for _, name := range []string{"alice", "bob", "carol"} {

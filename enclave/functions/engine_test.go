@@ -13,6 +13,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // realRunner boots the JavaScript engine once for all tests. Its time limits are far away, since the machine may be busy;
@@ -175,6 +176,7 @@ export function deep() { return deep(); }
 }
 
 func TestLimitsReachTheCaller(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	runner, err := hurriedRunner()
 	if err != nil {
@@ -207,6 +209,7 @@ func TestLimitsReachTheCaller(t *testing.T) {
 // TestReleasedDeployments: code that an earlier client has deployed tells its callers no more than before, also after a restart, until its
 // owner deploys it with a later one.
 func TestReleasedDeployments(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	runner, err := realRunner()
 	if err != nil {

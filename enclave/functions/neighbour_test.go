@@ -14,9 +14,10 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/internal/atlength"
 )
 
-var neighbours = flag.Duration("neighbours", 0, "how long TestHostileNeighbours measures beside each hostile function; 0 skips it")
+var neighbours = flag.Duration("neighbours", time.Second, "how long TestHostileNeighbours measures beside each hostile function")
 
 // hostileCode are functions of a tenant who wants to keep the others out: each runs into a limit of its own.
 var hostileCode = map[string]string{
@@ -103,9 +104,7 @@ func beside(t *testing.T, victim *Client, crowd ...func(context.Context)) string
 // TestHostileNeighbours prints how each hostile function ends, after what time, and what it costs another tenant meanwhile; and then
 // what all of them cost at once.
 func TestHostileNeighbours(t *testing.T) {
-	if *neighbours == 0 {
-		t.Skip("measures with -neighbours 6s")
-	}
+	atlength.Release(t)
 	budget := engine.NewBudget(512 << 20) // as the function host has it, and so is the heap's floor
 	e, err := engine.New(t.Context(), engine.Config{Mode: engine.Compiler, Limits: engine.Limits{Deadline: time.Second}, Budget: budget, Code: engine.KeptCode()})
 	if err != nil {

@@ -22,7 +22,6 @@ import (
 	"github.com/claviger/claviger/enclave/persist/postgres"
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/atlength"
 )
 
 // crowd enters so many projects into the hosts' store, of which every second one has a schedule for next year.
@@ -243,13 +242,12 @@ func TestRoomGivenBackOnAnotherHost(t *testing.T) {
 	})
 }
 
-var deployedProjects = flag.Int("projects.deployed", 200, "how many projects TestHundredThousandProjects really deploys, from 200 to 100000")
+var deployedProjects = flag.Int("projects.deployed", 200, "how many projects BenchmarkHundredThousandProjects really deploys, from 200 to 100000")
 
-// TestHundredThousandProjects prints what a host in PostgreSQL costs beside 100,000 projects of which ten are busy. Some are deployed, and the
+// BenchmarkHundredThousandProjects prints what a host in PostgreSQL costs beside 100,000 projects of which ten are busy. Some are deployed, and the
 // others are entries of the hosts' store: that is all that a host sees of a project that nobody uses. docs/sizes.md has the command that
 // deploys all.
-func TestHundredThousandProjects(t *testing.T) {
-	atlength.Only(t)
+func BenchmarkHundredThousandProjects(t *testing.B) {
 	url, schema := postgrestest.Schema(t)
 	table, err := postgres.Open(t.Context(), postgres.Config{URL: url, Schema: schema})
 	if err != nil {
@@ -304,7 +302,7 @@ func TestHundredThousandProjects(t *testing.T) {
 }
 
 // deployMore deploys projects until there are so many, a hundred for each owner. It prints the cost of each tenth of them.
-func (s *site) deployMore(t *testing.T, from, to int, url, schema string) {
+func (s *site) deployMore(t testing.TB, from, to int, url, schema string) {
 	t.Helper()
 	if to <= from {
 		return

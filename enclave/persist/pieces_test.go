@@ -9,6 +9,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/internal/space"
 	"github.com/claviger/claviger/enclave/persist/internal/tree"
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // holes is a file of any length, of which it keeps the pages that were written.
@@ -35,6 +36,7 @@ func (f *holes) Close() error         { return nil }
 
 // TestFileInPieces: commits find room for the bitmap itself in a file of 64 GiB whose free room lies in pieces all over it.
 func TestFileInPieces(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	key, err := secret.New(bytes.Repeat([]byte{7}, 32))
 	if err != nil {

@@ -14,6 +14,7 @@ import (
 	"filippo.io/torchwood"
 	"golang.org/x/mod/sumdb/tlog"
 
+	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -83,6 +84,7 @@ func TestPublishedForOthers(t *testing.T) {
 }
 
 func TestNodesThatLackOrLie(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	l := (&log{}).add(t, "", 9000)
 	late, liar, honest := &fakeNode{t: t, epoch: 1, log: l, from: 8000}, &fakeNode{t: t, epoch: 1, log: l, lies: true}, &fakeNode{t: t, epoch: 1, log: l}

@@ -38,7 +38,7 @@ func TestCluster(t *testing.T) {
 
 // TestSystemd has systemd itself start services, in an emulated machine: with their keys, or not at all.
 func TestSystemd(t *testing.T) {
-	atlength.Only(t)
+	atlength.Release(t)
 	for _, program := range []string{"qemu-system-x86_64", "busybox", "cpio", "systemctl", "apt-get"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skipf("SKIPPED: no machine can be emulated here: %v", err)

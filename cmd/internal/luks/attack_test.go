@@ -13,6 +13,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // forge changes the metadata of a volume as the owner of its disk can: both copies, with new checksums.
@@ -120,6 +122,7 @@ func TestHeaderWithoutCipher(t *testing.T) {
 
 // Each of these weakens a volume, or could.
 func TestForgedHeaders(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	disk := device(t)
 	format(t, disk, key(t))

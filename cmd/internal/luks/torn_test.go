@@ -5,11 +5,14 @@ package luks
 import (
 	"os"
 	"testing"
+
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // A loss of power may end the first formatting after any of its writes. The disk is then free, begun, or has only parts of a header: it can be
 // formatted again.
 func TestTornFormat(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	whole := device(t)
 	h, err := Format(t.Context(), whole, binding(1), key(t), false)

@@ -9,10 +9,12 @@ import (
 	"github.com/claviger/claviger/cmd/internal/fnd"
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // TestSecondFunctionHost is what an operator does: a host that has projects gets a database, and a second one joins it.
 func TestSecondFunctionHost(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	server := postgrestest.Start(t)
 	ctx, log, dir := t.Context(), slog.New(slog.DiscardHandler), t.TempDir()

@@ -14,10 +14,12 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // TestOpen calls the password manager as a program does that has two files, and does not believe the host.
 func TestOpen(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	ctx, log, dir := t.Context(), slog.New(slog.DiscardHandler), t.TempDir()
 	world := sim.NewWorld([32]byte{7}, nil)

@@ -11,10 +11,12 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // TestDemo runs the whole demo, with its steps as JSON events.
 func TestDemo(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	var out bytes.Buffer
 	if err := Demo(t.Context(), &out, true, slog.New(slog.DiscardHandler)); err != nil {

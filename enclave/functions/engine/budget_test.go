@@ -8,6 +8,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 func TestBudget(t *testing.T) {
@@ -154,6 +156,7 @@ func TestIdleInstancesKeepToTheBudget(t *testing.T) {
 // TestIdleInstancesShedTheirStacks recurses in several instances, as deep as JavaScript may and just below what sheds
 // stacks, and measures what they keep once they are idle again. Not parallel: it measures the heap.
 func TestIdleInstancesShedTheirStacks(t *testing.T) {
+	atlength.Only(t)
 	const instances = 4
 	e, err := New(t.Context(), Config{Mode: Compiler, Limits: Limits{Deadline: time.Minute, LoadDeadline: time.Minute}, Concurrency: instances, Large: 2 * instances, Idle: instances, Code: KeptCode()})
 	if err != nil {

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // testHost keeps a store in memory. It is used by one call at a time unless a test says otherwise.
@@ -371,6 +373,7 @@ func TestProgramLimits(t *testing.T) {
 
 // TestInterpreter runs the same code without a compiler, in a small memory, and closes the engine afterwards.
 func TestInterpreter(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	e, err := New(t.Context(), Config{Mode: Interpreter, Limits: Limits{Memory: 8 << 20, Deadline: time.Minute, LoadDeadline: 5 * time.Minute}, Concurrency: 1})
 	if err != nil {

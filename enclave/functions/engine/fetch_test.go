@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // webHost is a Host whose functions may call what f answers.
@@ -187,6 +189,7 @@ func (endless) Read(p []byte) (int, error) { return len(p), nil }
 
 // TestHostileFetches: floods of requests and of data end at the call's limits.
 func TestHostileFetches(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	host := newWeb(func(ctx context.Context, r *FetchRequest) (*FetchResponse, error) {
 		switch {
@@ -224,6 +227,7 @@ func TestHostileFetches(t *testing.T) {
 
 // TestSleepersLeaveTheirPlace: on an engine with room for one call, others run while one waits for a server.
 func TestSleepersLeaveTheirPlace(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	e, err := New(t.Context(), Config{Mode: Interpreter, Limits: Limits{Deadline: time.Minute, LoadDeadline: 5 * time.Minute}, Concurrency: 1})
 	if err != nil {

@@ -1,9 +1,14 @@
 package engine
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/claviger/claviger/internal/atlength"
+)
 
 // TestGarbageIsFound makes far more garbage in cycles than there is memory, in a few large pieces and in many small ones.
 func TestGarbageIsFound(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	p := load(t, `export function f(n, bytes) { for (; n > 0; n--) { const a = { b: new Uint8Array(bytes) }; a.a = a } return n }
 		export function text(n, length) { for (; n > 0; n--) { const a = { b: "x".repeat(length) }; a.a = a } return n }`)

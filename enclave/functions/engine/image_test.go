@@ -7,6 +7,8 @@ import (
 	"errors"
 	"slices"
 	"testing"
+
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 const imaged = `const table = Array.from({ length: 5000 }, (_, i) => "entry " + i); let calls = 0; console.log("evaluated");
@@ -25,6 +27,7 @@ func image(t testing.TB, p *Program) []byte {
 // TestImageOutlivesTheEngine loads an image in another engine, as after a restart: it answers like the program that it was
 // made of, and becomes the same bytes again.
 func TestImageOutlivesTheEngine(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	p := load(t, imaged)
 	raw := image(t, p)

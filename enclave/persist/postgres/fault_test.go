@@ -348,6 +348,7 @@ func testNoConnectionLeft(t *testing.T, server *postgrestest.Server, schema stri
 
 // TestFewConnections has many callers share one connection.
 func TestFewConnections(t *testing.T) {
+	atlength.Only(t)
 	url, schema := postgrestest.Schema(t)
 	p := poolConfig(t, url)
 	p.MaxConns = 1

@@ -23,6 +23,7 @@ import (
 
 // The disk is behind the server; what it damages comes through the protocol.
 func TestAdversary(t *testing.T) {
+	atlength.Only(t)
 	k := kindFile
 	k.Stride = 23
 	archivetest.Adversary(t, k)

@@ -18,6 +18,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/internal/clusterfile"
 	"github.com/claviger/claviger/internal/simworld"
 	"github.com/claviger/claviger/kds/api"
@@ -157,6 +158,7 @@ func (h *heard) command(t *testing.T) []string {
 // Operators look, sign one after the other and submit: a node gets in by the command that its log shows, the node policy
 // changes and changes back, the node is removed, and the epoch ends.
 func TestOperatorsChangeACluster(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	g := newGoverned(t)
 	log := &heard{}

@@ -13,6 +13,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/fnd"
 	"github.com/claviger/claviger/cmd/internal/story"
 	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/simworld"
 	"github.com/claviger/claviger/kds/api"
@@ -127,6 +128,7 @@ func (f *functionHosts) list(files string) []byte {
 // TestProjectsGoWhereOperatorsSay: the machine's host offers a policy of its own, another build, and the files of before the handover. None of
 // them gets the projects. The policy that operators have named does.
 func TestProjectsGoWhereOperatorsSay(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	f := newFunctionHosts(t)
 	own := simworld.RuntimeImage.Constraint()

@@ -12,11 +12,13 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // TestMovedDataIsTheOwners: whoever reaches a function host can call what is deployed there, and the code that moves a project hands out
 // all its data and its key. Here somebody who has only what the host has asks for both, at the old host and at the new one.
 func TestMovedDataIsTheOwners(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	f := newFunctionHosts(t)
 	f.fresh = true // the cluster knows that a host has the project

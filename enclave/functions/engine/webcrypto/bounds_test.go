@@ -12,6 +12,8 @@ import (
 	"math"
 	"runtime"
 	"testing"
+
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // allocated is how many bytes f takes from the heap.
@@ -62,6 +64,7 @@ func TestBounds(t *testing.T) {
 
 // TestLargestKey: a key of maxModulus bits fits into maxKey, in both forms.
 func TestLargestKey(t *testing.T) {
+	atlength.Only(t)
 	t.Parallel()
 	key, err := rsa.GenerateKey(rand.Reader, maxModulus)
 	if err != nil {

@@ -1,0 +1,13 @@
+package apptest
+
+import (
+	"os"
+	"testing"
+
+	"github.com/claviger/claviger/internal/atlength"
+)
+
+func TestMain(m *testing.M) {
+	atlength.AtOnce(8) // they wait for clusters
+	os.Exit(m.Run())
+}
