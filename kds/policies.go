@@ -138,6 +138,9 @@ func (s *Service) policy(ctx context.Context, which string) (api.Policy, error) 
 	if !ok {
 		return api.Policy{}, state.ErrPolicy
 	}
+	if api.Reader(ctx) < revisionHolds {
+		return withoutOverrides(describePolicy(view, p))
+	}
 	return describePolicy(view, p), nil
 }
 

@@ -187,7 +187,7 @@ func TestRotateAndRetire(t *testing.T) {
 	if second.Version.Counter != 2 || bytes.Equal(first.Key, second.Key) || !bytes.Equal(w.release(ev, old).Key, first.Key) {
 		t.Errorf("after a rotation: version %+v", second.Version)
 	}
-	must[api.StatementReply](t)(w.governs(w.after(govern.RetireKeys, func(s *govern.Statement) { s.Counter = 1 }), alice, bob))
+	must[api.StatementReply](t)(w.governs(w.after(govern.RetireKeys, func(s *govern.Statement) { s.Counter, s.LoseDataUnsafe = 1, true }), alice, bob))
 	w.refused("a retired key", ev, old, api.CodeNotFound)
 	public := api.PublicKeyRequest{Constraint: old.Constraint, Name: "mail", Purpose: "x25519", Version: first.Version}
 	if _, err := w.service.PublicKey(t.Context(), public); !errors.Is(err, &api.Problem{Code: api.CodeNotFound}) {

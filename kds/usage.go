@@ -129,6 +129,7 @@ func (s *Service) usage(ctx context.Context, req api.UsageRequest) (api.Usage, e
 	for _, u := range p.Uses {
 		out.Uses = append(out.Uses, api.PolicyUse{Day: time.Unix(int64(u.Day)*secondsOfDay, 0).UTC().Format(time.DateOnly), Counter: u.Counter, Build: buildOf(u.TEE, u.Measurement)})
 	}
+	out.Holders, out.MoreHolders = s.holdersOf(p)
 	used := s.seen.of(p.ID)
 	for _, u := range used {
 		out.Evidence = append(out.Evidence, compared(u, now, then, s.judge.Now()))

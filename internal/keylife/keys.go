@@ -2,7 +2,6 @@ package keylife
 
 import (
 	"context"
-	"strings"
 	"sync"
 
 	"github.com/claviger/claviger/enclave/secret"
@@ -40,22 +39,21 @@ func (k *Keys) Live() Span {
 
 // Refresh implements Source. The versions can fall: a recovery that loses entries can lose a rotation.
 func (k *Keys) Refresh(ctx context.Context) (Span, error) {
-	id, governed := strings.CutPrefix(k.constraint, "POLICY:")
-	if !governed {
+	if !k.governed() {
 		return First, nil
 	}
 	k.mu.Lock()
 	k.asked++
 	question := k.asked
 	k.mu.Unlock()
-	p, err := k.cluster.Policy(ctx, id)
+	now, err := k.cluster.Versions(ctx, api.VersionsRequest{Constraint: k.constraint})
 	if err != nil {
 		return Span{}, err
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if question > k.answers {
-		k.live, k.answers = Span{p.Retired + 1, p.Counter}, question
+		k.live, k.answers = Span{now.Live.Retired + 1, now.Live.Counter}, question
 	}
 	return k.live, nil
 }
@@ -72,12 +70,3 @@ func (k *Keys) At(ctx context.Context, name, purpose string, version uint64) (se
 func (k *Keys) Key(ctx context.Context, name, purpose string) (secret.Key, error) {
 	return k.At(ctx, name, purpose, k.Live().Newest)
 }
-
-// Held implements Source.
-func (k *Keys) Held(context.Context, Holder) (uint64, error) { return 0, ErrNoHolds }
-
-// Hold implements Source.
-func (k *Keys) Hold(context.Context, Holder, uint64) error { return ErrNoHolds }
-
-// Pin implements Source.
-func (k *Keys) Pin(context.Context, string, uint64) (uint64, error) { return 0, ErrNoHolds }

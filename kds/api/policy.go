@@ -103,6 +103,9 @@ type Usage struct {
 	Uses      []PolicyUse     `json:"uses"`     // of the whole cluster, the latest last
 	Evidence  []PolicyWitness `json:"evidence"` // that this node has seen since it started, the latest first
 	More      uint64          `json:"more"`     // kinds of evidence that are left out
+
+	Holders     []PolicyHolder `json:"holders,omitempty" since:"11"`      // the oldest counter first, and retired ones last
+	MoreHolders uint64         `json:"more_holders,omitempty" since:"11"` // that are left out
 }
 
 // PolicyUse says that a build got keys of a counter.

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/claviger/claviger/internal/saved"
@@ -61,6 +62,11 @@ type Statement struct {
 	Accept   api.ID    `json:"accept,omitzero"`    // of ConfirmRegisters: the digest of a state that the register shall take; without Register: see AcceptsMany
 	Version  uint64    `json:"version,omitempty"`  // with Accept: what the register holds now, and gives up
 	Document *Document `json:"document,omitempty"` // of Create and Change
+
+	// Gone names holders that are gone for good, and so do not prevent a RetireKeys: KIND:NAME, with spaces between them.
+	Gone string `json:"gone,omitempty"`
+	// LoseDataUnsafe carries out a RetireKeys though holders need the keys.
+	LoseDataUnsafe bool `json:"lose_data_unsafe,omitempty"`
 }
 
 // dateOnly is how Expires is written.
@@ -139,6 +145,14 @@ func (s *Statement) check() error {
 	if !api.ValidAcceptance(s.Register, s.Accept, s.Version) || !s.Accept.IsZero() && s.Kind != ConfirmRegisters {
 		return bad("a state is accepted for one register, in place of the version that it holds, or a list of states")
 	}
+	if s.Kind != RetireKeys && s.GivesUpHolders() {
+		return bad("only a retirement gives holders up")
+	}
+	for _, holder := range strings.Fields(s.Gone) {
+		if _, err := api.ParseHolder(holder); err != nil {
+			return bad(err.Error())
+		}
+	}
 	if s.Kind == Read {
 		if s.Document != nil || s.Counter != 0 || !s.Proposal.IsZero() || !s.After.IsZero() {
 			return bad("who reads changes nothing")
@@ -186,6 +200,9 @@ func (s *Statement) checkTime(bad func(string) error) error {
 	}
 	return nil
 }
+
+// GivesUpHolders reports whether a statement has fields that need feature level 12.
+func (s *Statement) GivesUpHolders() bool { return s.LoseDataUnsafe || s.Gone != "" }
 
 // Hash identifies a statement. That of the first one is the policy's id.
 func Hash(text []byte) api.ID { return sha256.Sum256(text) }

@@ -44,6 +44,7 @@ var Public = []string{
 	"POST /v1/admin/statements", // what counts is the operators' signatures
 	"POST /v1/attest",
 	"POST /v1/keys/public",
+	"POST /v1/keys/versions",  // of the holders it names backups only
 	"POST /v1/policies",       // what counts is the approvers' signatures
 	"POST /v1/policies/list",  // only what the signature opens is shown
 	"POST /v1/policies/usage", // only an approver's signature opens it
@@ -98,8 +99,10 @@ var routes = []route{
 	{http.MethodGet, pathKeySet, 0, (*handler).keySet},
 	{http.MethodPost, "/v1/admin/statements", api.MaxLongListBody, (*handler).operate},
 	{http.MethodPost, "/v1/attest", api.MaxAttestBody, (*handler).attest},
+	{http.MethodPost, "/v1/holds", api.MaxHoldBody, (*handler).hold},
 	{http.MethodPost, "/v1/keys", api.MaxKeyBody, (*handler).release},
 	{http.MethodPost, "/v1/keys/public", api.MaxKeyBody, (*handler).publicKey},
+	{http.MethodPost, "/v1/keys/versions", api.MaxKeyBody, (*handler).versions},
 	{http.MethodPost, "/v1/policies", api.MaxLongListBody, governed(Governor.Govern)},
 	{http.MethodPost, "/v1/policies/list", api.MaxPolicyBody, governed(Governor.Policies)},
 	{http.MethodPost, "/v1/policies/usage", api.MaxPolicyBody, governed(Governor.Usage)},

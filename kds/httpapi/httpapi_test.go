@@ -225,7 +225,7 @@ func TestEvidenceIsRequired(t *testing.T) {
 			w = s.ask(rt.method, rt.path, strings.Repeat("x", api.MaxAttestBody+1), peer)
 			wantProblem(t, w, 401, api.CodeEvidenceMissing)
 		}
-		if closed != 2 || slices.Contains(s.fake.asked, "release") {
+		if closed != 3 || slices.Contains(s.fake.asked, "release") {
 			t.Errorf("%s: %d closed routes, service saw %v", name, closed, s.fake.asked)
 		}
 	}
@@ -504,6 +504,8 @@ func TestOpenAPI(t *testing.T) {
 		"Policy": api.Policy{}, "PolicyStep": api.PolicyStep{}, "PolicyProposal": api.PolicyProposal{}, "UsageRequest": api.UsageRequest{}, "Usage": api.Usage{},
 		"ListRequest": api.ListRequest{}, "PolicyList": api.PolicyList{}, "PolicyLine": api.PolicyLine{}, "LogHead": api.LogHead{}, "LogLeaves": api.LogLeaves{},
 		"RegisterRequest": api.RegisterRequest{}, "RegisterStep": api.RegisterStep{}, "RegisterReply": api.RegisterReply{}, "RegisterResult": api.RegisterResult{},
+		"HoldRequest": api.HoldRequest{}, "HoldReply": api.HoldReply{}, "VersionsRequest": api.VersionsRequest{}, "VersionsReply": api.VersionsReply{},
+		"Hold": api.Hold{}, "LiveVersions": api.LiveVersions{}, "PolicyHolder": api.PolicyHolder{},
 		"RegisterCountRequest": api.RegisterCountRequest{}, "RegisterCount": api.RegisterCount{},
 	} {
 		want := jsonFields(v)

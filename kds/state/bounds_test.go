@@ -185,8 +185,10 @@ func TestEntryBounds(t *testing.T) {
 		"recovery, too many more":   {opening(func(e *Recover) { e.Level, e.Size = LevelRegisters, 338437121 }), false},
 		"recovery, more registers":  {opening(func(e *Recover) { e.Level, e.Size = LevelKeptRoom, largestKept }), true},
 		"recovery, and too many":    {opening(func(e *Recover) { e.Level, e.Size = LevelKeptRoom, largestKept+1 }), false},
-		"recovery, with a list":     {opening(func(e *Recover) { e.Level, e.Size = LevelLongLists, largestState }), true},
-		"recovery, and more lists":  {opening(func(e *Recover) { e.Level, e.Size = LevelLongLists, largestState+1 }), false},
+		"recovery, with a list":     {opening(func(e *Recover) { e.Level, e.Size = LevelLongLists, largestKept+maxListSize }), true},
+		"recovery, and more lists":  {opening(func(e *Recover) { e.Level, e.Size = LevelLongLists, largestKept+maxListSize+1 }), false},
+		"recovery, with holds":      {opening(func(e *Recover) { e.Level, e.Size = LevelHolds, largestState }), true},
+		"recovery, and more holds":  {opening(func(e *Recover) { e.Level, e.Size = LevelHolds, largestState+1 }), false},
 		"recovery, no hash":         {opening(func(e *Recover) { e.SHA256 = [32]byte{} }), false},
 		"recovery, no approvals":    {opening(func(e *Recover) { e.Approvals = nil }), false},
 	}) {

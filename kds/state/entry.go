@@ -390,6 +390,8 @@ func newEntry(kind uint64) Entry {
 		return new(GovernStates)
 	case kindOperateStates:
 		return new(OperateStates)
+	case kindPutHold:
+		return new(PutHold)
 	case kindStatesPart:
 		return new(StatesPart)
 	}
@@ -467,6 +469,8 @@ func (e *Recover) check() error {
 		limit = LargestState
 	case e.Level < LevelLongLists:
 		limit = largestKept
+	case e.Level < LevelHolds:
+		limit = largestKept + maxListSize
 	}
 	switch {
 	case e.Level < 2:

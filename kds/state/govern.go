@@ -108,6 +108,7 @@ func (d *data) noteUse(policy [32]byte, u Use) {
 	if !ok {
 		return
 	}
+	d.holds.markRunning(policy, &u)
 	if uses, news := p.used(u); news {
 		next := *p
 		next.Uses = uses
@@ -156,6 +157,8 @@ func (d *data) govern(e *Govern, states []byte) (any, error) {
 		return nil, fmt.Errorf("%w: there are no registers before feature level %d", ErrStatement, LevelRegisters)
 	case s.AcceptsMany() && d.level < LevelQuotas: // builds of before cannot read it
 		return nil, ErrOneState
+	case s.GivesUpHolders() && d.level < LevelHolds: // builds of before cannot read it
+		return nil, fmt.Errorf("%w: holders are recorded from level %d on, and the cluster is at %d; a retirement needs no override", ErrLevel, LevelHolds, d.level)
 	case len(states) > 0 && !s.AcceptsMany():
 		return nil, errIdleStates
 	case [32]byte(s.Cluster) != [32]byte(d.clusterID):
@@ -218,6 +221,11 @@ func (d *data) govern(e *Govern, states []byte) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	if s.Kind == govern.RetireKeys { // with each signature, so that the first approver learns of it
+		if err := d.mayRetire(p, s); err != nil {
+			return nil, err
+		}
+	}
 	if s.Kind == govern.Change && result.Done {
 		next.held = d.level >= LevelNamedBuilds
 	}
@@ -231,6 +239,9 @@ func (d *data) govern(e *Govern, states []byte) (any, error) {
 	}
 	if s.Kind == govern.ConfirmRegisters && result.Done {
 		d.registers = confirmed
+	}
+	if s.Kind == govern.RetireKeys && result.Done {
+		d.holds.retire(p.ID, s)
 	}
 	return result, nil
 }

@@ -208,6 +208,7 @@ type data struct {
 	collateral    sets
 	governed      policies
 	registers     registers
+	holds         holds
 	quotas        quotas
 	lists         lists
 	pending       *pending // a recovery that is not complete; nothing else is set then
@@ -347,6 +348,8 @@ func (d *data) apply(e Entry, known uint64) (any, error) {
 		return d.shareOut(e)
 	case *StepRegisters:
 		return d.stepRegisters(e)
+	case *PutHold:
+		return d.putHold(e)
 	case *RaiseLevel:
 		return d.raise(e, known)
 	case *CommitRoots:

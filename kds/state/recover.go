@@ -138,6 +138,9 @@ func (p *pending) complete(known uint64) (*data, error) {
 	if s.AcceptsEntries() && d.level >= LevelRegisters { // registers may have been further in what is lost
 		d.registers.lost = s.Epoch
 	}
+	if s.AcceptsEntries() && d.level >= LevelHolds {
+		d.holds.lost = s.Epoch
+	}
 	d.members = slices.Clone(d.members)
 	for i := range d.members {
 		d.members[i].Admitted = 0 // an index of the old epoch's log

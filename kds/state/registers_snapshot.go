@@ -281,6 +281,9 @@ func parseRegisters(src *source, level uint64) (*data, error) {
 	if d.registers, err = restoreRegisters(&s, d.epoch, src); err != nil {
 		return nil, err
 	}
+	if err := d.restoreHolds(src); err != nil {
+		return nil, err
+	}
 	if err := src.ended(); err != nil {
 		return nil, err
 	}

@@ -376,7 +376,8 @@ func TestRestoreRefusesRegisters(t *testing.T) {
 	one, two := binding(t, "C:aa"), binding(t, "C:bb")
 	makes(t, m, basis(m), step(StepSwap, one, "db", 1, 1), step(StepSwap, two, "db", 1, 1), step(StepSwap, one, "old", 1, 1), step(StepRemove, one, "old", 1, 1))
 	good := snap(t, m)
-	at := len(good) - graveBytes - 2*cellBytes - 2*holderBytes // where records begin
+	const noHolds = 4                                                    // bytes that follow the records
+	at := len(good) - noHolds - graveBytes - 2*cellBytes - 2*holderBytes // where records begin
 	if err := New().Restore(bytes.NewReader(good)); err != nil {
 		t.Fatal(err)
 	}
@@ -391,7 +392,7 @@ func TestRestoreRefusesRegisters(t *testing.T) {
 		"cell of the future":   func(b []byte) []byte { b[at+2*holderBytes+47] = 9; return b },
 		"cell of no epoch":     func(b []byte) []byte { b[at+2*holderBytes+47] = 0; return b },
 		"unused with a digest": func(b []byte) []byte { b[at+2*holderBytes+43] = 0; return b },
-		"grave of no binding":  func(b []byte) []byte { b[len(b)-9] = 7; return b },
+		"grave of no binding":  func(b []byte) []byte { b[len(b)-noHolds-9] = 7; return b },
 	} {
 		fresh := New()
 		if err := fresh.Restore(bytes.NewReader(spoil(bytes.Clone(good)))); !errors.Is(err, ErrSnapshot) || fresh.View().Applied != 0 {

@@ -13,7 +13,7 @@ import (
 // Bounds in bytes: of the snapshot of a cluster, and of any, also of one whose
 // recovery has received a part of such a snapshot.
 const (
-	largestState    = largestKept + maxListSize // see keptLists
+	largestState    = largestKept + maxListSize + maxHoldsSize // see keptLists
 	largestSnapshot = largestState + 2*MaxEntry
 
 	largestKept     = largestGoverned + keptRoom + maxRegisterBytes + 1<<10     // below LevelLongLists
@@ -175,6 +175,10 @@ func (f *frozen) WriteTo(w io.Writer) (int64, error) {
 		return written, err
 	}
 	more, err := f.d.registers.writeTo(w)
+	if written += more; err != nil {
+		return written, err
+	}
+	more, err = f.d.writeHolds(w)
 	return written + more, err
 }
 

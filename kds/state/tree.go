@@ -44,6 +44,9 @@ func (t *tree) put(key []byte, value any) (replaced bool) {
 	return replaced
 }
 
+// remove takes a key away. It is not for use between begin and end.
+func (t *tree) remove(key []byte) { t.whole, _, _ = t.committed().Delete(key) }
+
 // upTo returns what has the highest key that is not above one.
 func (t *tree) upTo(key []byte) (at []byte, value any, ok bool) {
 	root := t.committed().Root()

@@ -1,0 +1,183 @@
+package api
+
+import (
+	"fmt"
+	"strings"
+)
+
+// Limits of holds.
+const (
+	MaxHolderName = MaxName + 64 // bytes: the name of a key, and room to tell two of its holders apart
+	MaxWrapped    = 4 << 10      // bytes of Hold.Wrapped
+	MaxHoldBody   = 32 << 10     // JSON body of a HoldRequest
+)
+
+// The kinds of holders.
+const (
+	HolderStore   = "store"   // all stores of one app or function host
+	HolderDisk    = "disk"    // an encrypted disk
+	HolderProgram = "program" // the version that the name of a key has for users' code
+	HolderNamed   = "named"   // the oldest version of a key that a program has asked for by its number
+	HolderBackup  = "backup"  // named HOLDER@TIME; it does not prevent a retirement
+	HolderBuild   = "build"   // a build that got keys and records no holds; only the cluster lists this kind
+)
+
+// Holder is something that needs a version of a key.
+type Holder struct {
+	Kind string `json:"kind"`
+	Name string `json:"name"`
+}
+
+// ParseHolder reads the form KIND:NAME.
+func ParseHolder(text string) (Holder, error) {
+	kind, name, _ := strings.Cut(text, ":")
+	h := Holder{kind, name}
+	if kind == HolderBuild && ValidName(name) {
+		return h, nil
+	}
+	return h, h.Check()
+}
+
+// String returns the form KIND:NAME.
+func (h Holder) String() string { return h.Kind + ":" + h.Name }
+
+// Check refuses a holder that no enclave may write.
+func (h Holder) Check() error {
+	switch h.Kind {
+	case HolderStore, HolderDisk, HolderProgram, HolderNamed, HolderBackup:
+	default:
+		return fmt.Errorf("%w: %.40q is no kind of holder; use store, disk, program, named or backup", ErrMalformed, h.Kind)
+	}
+	if h.Name == "" || len(h.Name) > MaxHolderName || strings.ContainsFunc(h.Name, func(r rune) bool { return r <= ' ' || r > '~' }) {
+		return fmt.Errorf("%w: the name of a holder is 1 to %d visible ASCII bytes without spaces", ErrMalformed, MaxHolderName)
+	}
+	return nil
+}
+
+// Hold is the version that a holder needs. The zero Hold says that there is no such holder.
+type Hold struct {
+	Generation uint64 `json:"generation"`
+	Counter    uint64 `json:"counter"`
+	// Wrapped has keys that another binding has handed over, encrypted by the holder under this version. Only a program has it.
+	Wrapped []byte `json:"wrapped,omitempty"`
+}
+
+// Check refuses half a version, and wrapped keys that are too long or have no version.
+func (h *Hold) Check() error {
+	switch {
+	case len(h.Wrapped) > MaxWrapped:
+		return fmt.Errorf("%w: wrapped keys of %d bytes, limit %d", ErrTooLarge, len(h.Wrapped), MaxWrapped)
+	case (h.Generation == 0) != (h.Counter == 0), h.Counter == 0 && len(h.Wrapped) > 0:
+		return fmt.Errorf("%w: a hold has a generation and a counter, or nothing", ErrMalformed)
+	}
+	return nil
+}
+
+// HoldRequest reads or writes one hold; POST /v1/holds. It needs evidence that gets keys of the constraint. The same request again
+// changes nothing. An inline constraint has holders of the kind HolderProgram only, because none of its keys is ever retired.
+type HoldRequest struct {
+	Constraint string `json:"constraint"`
+	Holder     Holder `json:"holder"`
+	Set        *Hold  `json:"set,omitempty"` // absent: only read; zero: remove the holder
+	If         *Hold  `json:"if,omitempty"`  // Set counts only while the holder has this
+}
+
+// Check bounds the request before anything reads it.
+func (r *HoldRequest) Check() error {
+	if err := checkKey(r.Constraint, "-", ""); err != nil {
+		return err
+	}
+	if r.If != nil && r.Set == nil {
+		return fmt.Errorf("%w: if goes with set", ErrMalformed)
+	}
+	for _, h := range []*Hold{r.Set, r.If} {
+		if h == nil {
+			continue
+		}
+		if err := h.Check(); err != nil {
+			return err
+		}
+		if len(h.Wrapped) > 0 && r.Holder.Kind != HolderProgram {
+			return fmt.Errorf("%w: only a program has wrapped keys", ErrMalformed)
+		}
+	}
+	return r.Holder.Check()
+}
+
+// Outcomes of a HoldRequest. Only HoldDone has changed something.
+const (
+	HoldDone        = "done"
+	HoldConflict    = "conflict"    // the holder has something else than If
+	HoldRetired     = "retired"     // the version of Set is retired
+	HoldNoVersion   = "no_version"  // the version of Set does not exist yet
+	HoldFull        = "full"        // there is no room for the hold
+	HoldUnconfirmed = "unconfirmed" // If cannot be judged: see HoldReply.Unconfirmed
+	HoldUnsupported = "unsupported" // the cluster is below feature level 12
+)
+
+// HoldReply says what a holder has after a request. It is not older than the request.
+type HoldReply struct {
+	ClusterID ID           `json:"cluster_id"`
+	Epoch     uint64       `json:"epoch"`
+	Live      LiveVersions `json:"live"`
+	Outcome   string       `json:"outcome"`
+	Hold      Hold         `json:"hold"`
+	// Unconfirmed says that a recovery has lost entries, and so a program may have had another version. It ends when people confirm the
+	// registers of the binding, or with a Set without If.
+	Unconfirmed bool `json:"unconfirmed,omitempty"`
+}
+
+// LiveVersions are the versions of a binding's keys that the cluster releases: each generation from 1, with each counter above Retired.
+type LiveVersions struct {
+	Generation uint64 `json:"generation"` // the newest
+	Counter    uint64 `json:"counter"`    // the newest
+	Retired    uint64 `json:"retired"`
+}
+
+// VersionsRequest asks for the versions of a constraint's keys; POST /v1/keys/versions. It needs no evidence.
+type VersionsRequest struct {
+	Constraint string `json:"constraint"`
+	Name       string `json:"name,omitempty"`   // of a key: also tell the version that programs get
+	Retire     uint64 `json:"retire,omitempty"` // a counter: also tell what its retirement would do
+}
+
+// Check bounds the request before anything reads it.
+func (r *VersionsRequest) Check() error {
+	if r.Name == "" {
+		return checkKey(r.Constraint, "-", "")
+	}
+	return checkKey(r.Constraint, r.Name, "")
+}
+
+// VersionsReply is not older than its request.
+type VersionsReply struct {
+	ClusterID ID           `json:"cluster_id"`
+	Epoch     uint64       `json:"epoch"`
+	Live      LiveVersions `json:"live"`
+	Holds     bool         `json:"holds"` // false below feature level 12: then nothing follows
+
+	Pinned      Version     `json:"pinned,omitzero"`       // of Name; absent if no program has asked for it
+	HandedOver  bool        `json:"handed_over,omitempty"` // programs get the key that Name had under another constraint
+	Unconfirmed bool        `json:"unconfirmed,omitempty"` // see HoldReply
+	Retirement  *Retirement `json:"retirement,omitempty"`
+}
+
+// Retirement says what the retirement of a counter would do. Everybody may ask, so it names backups only. Usage names all holders.
+type Retirement struct {
+	Holders     uint64   `json:"holders"`      // that prevent it
+	Replaced    uint64   `json:"replaced"`     // builds that do not prevent it: see PolicyHolder.Replaced
+	Backups     []string `json:"backups"`      // that end with it
+	MoreBackups uint64   `json:"more_backups"` // that are left out
+}
+
+// PolicyHolder is a holder with the version that it needs.
+type PolicyHolder struct {
+	Kind       string `json:"kind"`
+	Name       string `json:"name"`
+	Generation uint64 `json:"generation,omitempty"` // absent for a build
+	Counter    uint64 `json:"counter"`
+	Build      *Build `json:"build,omitempty"` // of the kind HolderBuild
+	// Replaced says that a build which records holds came after this one, and that this one has got no key since. The cluster assumes
+	// that it was an update.
+	Replaced bool `json:"replaced,omitempty"`
+}

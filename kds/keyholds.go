@@ -1,0 +1,197 @@
+package kds
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/derive"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/state"
+	"github.com/claviger/claviger/policy"
+)
+
+// maxListedHolders is how many holders fit a reply.
+const maxListedHolders = 500
+
+var errInlineHolder = api.NewProblem(api.CodeBadRequest, "keys of a constraint are never retired, so it has holders of the kind program only")
+
+// Hold reads or writes one hold for the enclave whose evidence is bound to the request's channel. An enclave that gets the keys of a
+// binding may use its holds. A request that changes nothing makes no entry in the log.
+func (s *Service) Hold(ctx context.Context, ev api.Evidence, req api.HoldRequest) (api.HoldReply, error) {
+	reply, err := settle(ctx, s, func() (api.HoldReply, error) { return s.hold(ctx, ev, &req) })
+	return reply, s.finish("hold", err)
+}
+
+func (s *Service) hold(ctx context.Context, ev api.Evidence, req *api.HoldRequest) (api.HoldReply, error) {
+	at, err := s.versionsNow(ctx, req.Check(), req.Constraint)
+	if err != nil {
+		return api.HoldReply{}, err
+	}
+	if at.condition.policy == nil && req.Holder.Kind != api.HolderProgram {
+		return api.HoldReply{}, errInlineHolder
+	}
+	if at.view.Level < state.LevelHolds {
+		return api.HoldReply{ClusterID: at.view.ClusterID, Epoch: at.view.Epoch, Live: liveOf(at.view, &at.condition), Outcome: api.HoldUnsupported}, nil
+	}
+	u, err := s.stepper(ctx, ev, at.constraint)
+	if err != nil {
+		return api.HoldReply{}, err
+	}
+	if err := u.judged.Replicate(ctx, s.store.Submit, u.view.Epoch); err != nil {
+		return api.HoldReply{}, err
+	}
+	claims := u.judged.Verified().Claims()
+	entry := &state.PutHold{Basis: u.basis(), Binding: u.binding, Kind: req.Holder.Kind, Name: req.Holder.Name,
+		Set: holdInState(req.Set), If: holdInState(req.If), TEE: string(claims.TEE), Measurement: claims.Code()}
+	now, changes, err := s.machine.TryHold(entry)
+	if changes {
+		now, err = state.Commit[state.Holding](ctx, s.store.Submit, entry)
+	}
+	if err != nil {
+		return api.HoldReply{}, err
+	}
+	return api.HoldReply{ClusterID: u.view.ClusterID, Epoch: u.view.Epoch, Live: liveOf(u.view, &u.condition), Outcome: holdOutcome(now.Err),
+		Hold: api.Hold{Generation: now.Hold.Generation, Counter: now.Hold.Counter, Wrapped: now.Hold.Wrapped}, Unconfirmed: now.Unconfirmed}, nil
+}
+
+func holdInState(h *api.Hold) *state.Hold {
+	if h == nil {
+		return nil
+	}
+	return &state.Hold{Generation: h.Generation, Counter: h.Counter, Wrapped: h.Wrapped}
+}
+
+func holdOutcome(err error) string {
+	switch {
+	case err == nil:
+		return api.HoldDone
+	case errors.Is(err, state.ErrHoldRetired):
+		return api.HoldRetired
+	case errors.Is(err, state.ErrHoldVersion):
+		return api.HoldNoVersion
+	case errors.Is(err, state.ErrHoldRoom):
+		return api.HoldFull
+	case errors.Is(err, state.ErrHoldUnconfirmed):
+		return api.HoldUnconfirmed
+	}
+	return api.HoldConflict
+}
+
+func liveOf(view state.View, c *condition) api.LiveVersions {
+	return api.LiveVersions{Generation: view.Generation, Counter: c.counter, Retired: c.retired}
+}
+
+// bindingState is a constraint in a state that is not older than the request.
+type bindingState struct {
+	view       state.View
+	realm      derive.Realm
+	constraint policy.Constraint
+	condition  condition
+}
+
+// versionsNow looks up the constraint of a request whose bounds were checked with the result bounds.
+func (s *Service) versionsNow(ctx context.Context, bounds error, text string) (*bindingState, error) {
+	if bounds != nil {
+		return nil, bounds
+	}
+	constraint, err := policy.ParseConstraint(text)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.store.Read(ctx); err != nil {
+		return nil, err
+	}
+	view, manifest, err := s.live()
+	if err != nil {
+		return nil, err
+	}
+	condition, err := s.condition(constraint)
+	if err != nil {
+		return nil, err
+	}
+	return &bindingState{view, derive.RealmOf(manifest.Root.Simulated, constraint.Insecure()), constraint, condition}, nil
+}
+
+// Versions tells everybody which versions the keys of a constraint have. The answer is not older than the request.
+func (s *Service) Versions(ctx context.Context, req api.VersionsRequest) (api.VersionsReply, error) {
+	reply, err := s.versions(ctx, &req)
+	return reply, s.finish("versions", err)
+}
+
+func (s *Service) versions(ctx context.Context, req *api.VersionsRequest) (api.VersionsReply, error) {
+	at, err := s.versionsNow(ctx, req.Check(), req.Constraint)
+	if err != nil {
+		return api.VersionsReply{}, err
+	}
+	reply := api.VersionsReply{ClusterID: at.view.ClusterID, Epoch: at.view.Epoch, Live: liveOf(at.view, &at.condition), Holds: at.view.Level >= state.LevelHolds}
+	if reply.Holds && req.Name != "" {
+		binding, err := derive.Registers(at.realm, at.condition.binding)
+		if err != nil {
+			return api.VersionsReply{}, err
+		}
+		id, _ := at.constraint.Governed()
+		pin := s.machine.Pinned(id, binding, req.Name)
+		reply.Pinned = api.Version{Generation: pin.Hold.Generation, Counter: pin.Hold.Counter}
+		reply.HandedOver, reply.Unconfirmed = len(pin.Hold.Wrapped) > 0, pin.Unconfirmed
+	}
+	if p := at.condition.policy; reply.Holds && req.Retire > 0 && p != nil {
+		reply.Retirement = retirementOf(s.machine.Needs(p), p.Retired, req.Retire)
+	}
+	return reply, nil
+}
+
+func retirementOf(needs []state.Need, retired, counter uint64) *api.Retirement {
+	r := &api.Retirement{Backups: []string{}}
+	for _, n := range needs {
+		switch {
+		case n.Counter <= retired || n.Counter > counter:
+		case n.Prevents():
+			r.Holders++
+		case n.Replaced:
+			r.Replaced++
+		case len(r.Backups) < maxListedHolders:
+			r.Backups = append(r.Backups, n.Holder.Name)
+		default:
+			r.MoreBackups++
+		}
+	}
+	return r
+}
+
+// holdersOf lists the holders of a policy for its approvers, and counts those that do not fit. Holders of retired keys come last.
+func (s *Service) holdersOf(p *state.Policy) (list []api.PolicyHolder, more uint64) {
+	var retired []api.PolicyHolder
+	for _, n := range s.machine.Needs(p) {
+		h := api.PolicyHolder{Kind: n.Holder.Kind, Name: n.Holder.Name, Generation: n.Generation, Counter: n.Counter, Replaced: n.Replaced}
+		if n.Use != nil {
+			h.Build = new(buildOf(n.Use.TEE, n.Use.Measurement))
+		}
+		if n.Counter <= p.Retired {
+			retired = append(retired, h)
+		} else {
+			list = append(list, h)
+		}
+	}
+	list = append(list, retired...)
+	shown := min(len(list), maxListedHolders)
+	return list[:shown], uint64(len(list) - shown)
+}
+
+// revisionHolds is the first revision of the API whose clients read a retirement that gives holders up.
+const revisionHolds = 11
+
+// withoutOverrides leaves out the statements that an earlier client cannot read. A client accepts gaps, but it needs the last statement.
+func withoutOverrides(p api.Policy) (api.Policy, error) {
+	unreadable := func(text string) bool {
+		st, err := govern.Parse([]byte(text))
+		return err == nil && st.GivesUpHolders()
+	}
+	if unreadable(p.Steps[len(p.Steps)-1].Statement) {
+		return api.Policy{}, api.NewProblem(api.CodeClientOutdated, "update the client: the last statement of this policy is a retirement with --gone or --lose-data-unsafe")
+	}
+	p.Steps = slices.DeleteFunc(p.Steps, func(s api.PolicyStep) bool { return unreadable(s.Statement) })
+	p.Open = slices.DeleteFunc(p.Open, func(o api.PolicyProposal) bool { return unreadable(o.Statement) })
+	return p, nil
+}

@@ -1,0 +1,222 @@
+package kds
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/attest/sgx"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/state"
+)
+
+// holdWorld is a cluster with a policy.
+type holdWorld struct {
+	*world
+	of *api.Policy
+}
+
+func newHoldWorld(t *testing.T, level uint64) *holdWorld {
+	t.Parallel()
+	w, p := governedAt(t, level, orders(3))
+	return &holdWorld{w, p}
+}
+
+// build is evidence of a build that the policy lets in.
+func (w *holdWorld) build(n byte) api.Evidence {
+	return w.evidence(w.platform("one", attest.StatusUpToDate), app(func(r *sgx.Report) { r.MREnclave[0] = n }))
+}
+
+func (w *holdWorld) request(holder string, counter uint64) api.HoldRequest {
+	return api.HoldRequest{Constraint: bound(w.of).Constraint, Holder: must[api.Holder](w.t)(api.ParseHolder(holder)), Set: &api.Hold{Generation: min(counter, 1), Counter: counter}}
+}
+
+func (w *holdWorld) holds(ev api.Evidence, req api.HoldRequest, outcome string) api.HoldReply {
+	w.t.Helper()
+	reply := must[api.HoldReply](w.t)(w.service.Hold(w.t.Context(), ev, req))
+	if reply.Outcome != outcome {
+		w.t.Fatalf("%s: %s, want %s", req.Holder, reply.Outcome, outcome)
+	}
+	return reply
+}
+
+func (w *holdWorld) gets(ev api.Evidence, counter uint64) {
+	req := bound(w.of)
+	req.Version.Counter = counter
+	w.release(ev, req)
+}
+
+func (w *holdWorld) rotate() {
+	next := w.policy("acme/orders").Counter + 1
+	must[api.StatementReply](w.t)(w.governs(w.after(govern.RotateKeys, func(s *govern.Statement) { s.Counter = next }), alice, bob))
+}
+
+func (w *holdWorld) retirement(counter uint64, gone string, force bool) *govern.Statement {
+	return w.after(govern.RetireKeys, func(s *govern.Statement) { s.Counter, s.Gone, s.LoseDataUnsafe = counter, gone, force })
+}
+
+// retires demands that a retirement is carried out, or with a name, that it is refused with that name.
+func (w *holdWorld) retires(st *govern.Statement, refusedFor string) {
+	w.t.Helper()
+	_, err := w.governs(st, alice, bob)
+	done := w.policy("acme/orders").Retired == st.Counter
+	if refusedFor == "" && (err != nil || !done) || refusedFor != "" && (done || err == nil || !strings.Contains(err.Error(), refusedFor)) {
+		w.t.Fatalf("retired: %t, with %v; want a refusal for %q", done, err, refusedFor)
+	}
+}
+
+func TestRetirementWaitsForHolders(t *testing.T) {
+	w := newHoldWorld(t, state.KnownLevel())
+	ev := w.build(1)
+	holders := []string{"disk:data@1", "disk:data@2", "named:db", "program:db", "store:notes"}
+	for _, h := range append(holders, "backup:notes@2026-01-01T00:00:00Z") {
+		w.holds(ev, w.request(h, 1), api.HoldDone)
+	}
+	w.gets(ev, 1)
+	w.holds(ev, w.request("store:notes", 2), api.HoldNoVersion)
+	w.rotate()
+	now := must[api.VersionsReply](t)(w.service.Versions(t.Context(), api.VersionsRequest{Constraint: bound(w.of).Constraint, Name: "db", Retire: 1}))
+	if r := now.Retirement; r.Holders != 5 || !slices.Equal(r.Backups, []string{"notes@2026-01-01T00:00:00Z"}) || now.Pinned.Counter != 1 || now.Live.Counter != 2 {
+		t.Errorf("before the retirement: %+v, %+v", now, r)
+	}
+	for _, h := range holders {
+		w.retires(w.retirement(1, "", false), h)
+		w.holds(ev, w.request(h, 2), api.HoldDone)
+	}
+	w.retires(w.retirement(1, "", false), "")
+	w.holds(ev, w.request("store:other", 1), api.HoldRetired)
+}
+
+// Apply decides: a hold that comes between the node's look at a retirement and its entry counts.
+func TestHoldRacesRetirement(t *testing.T) {
+	w := newHoldWorld(t, state.KnownLevel())
+	w.rotate()
+	w.store.before = func(state.Entry) error {
+		w.store.before = nil
+		w.holds(w.build(1), w.request("store:late", 1), api.HoldDone)
+		return nil
+	}
+	w.retires(w.retirement(1, "", false), "store:late")
+}
+
+func TestRetirementGivesHoldersUp(t *testing.T) {
+	w := newHoldWorld(t, state.KnownLevel())
+	ev, pin := w.build(1), w.request("program:db", 1)
+	w.holds(ev, pin, api.HoldDone)
+	w.holds(ev, w.request("store:gone", 1), api.HoldDone)
+	w.rotate()
+	w.retires(w.retirement(1, "store:gone", false), "program:db")
+	w.retires(w.retirement(1, "", true), "")
+	if _, err := w.service.Policy(api.WithReader(t.Context(), 10), "acme/orders"); !errors.Is(err, &api.Problem{Code: api.CodeClientOutdated}) {
+		t.Errorf("an earlier client is told %v", err)
+	}
+
+	pin.Set.Counter, pin.If = 2, &api.Hold{}
+	if got := w.holds(ev, pin, api.HoldConflict).Hold; got.Counter != 1 {
+		t.Errorf("the name has moved to %+v by itself", got)
+	}
+	w.holds(ev, w.request("disk:gone", 2), api.HoldDone)
+	w.rotate()
+	old := must[api.Policy](t)(w.service.Policy(api.WithReader(t.Context(), 10), "acme/orders"))
+	if events := must[[]govern.Event](t)(govern.Trace(&old)); slices.ContainsFunc(events, func(e govern.Event) bool { return e.GivesUpHolders() }) {
+		t.Error("an earlier client gets a statement that it cannot read")
+	}
+	w.retires(w.retirement(2, "disk:gone", false), "") // holders of what was retired before do not count
+}
+
+func TestBuildsWithoutHolds(t *testing.T) {
+	w := newHoldWorld(t, state.KnownLevel())
+	released, update := w.build(1), w.build(2)
+	w.gets(released, 1)
+	w.rotate()
+	w.retires(w.retirement(1, "", false), "build:")
+
+	w.holds(update, w.request("store:notes", 2), api.HoldDone)
+	w.gets(update, 2)
+	w.retires(w.retirement(1, "", false), "build:") // it has never opened old data
+	w.gets(update, 1)
+	preview := api.VersionsRequest{Constraint: bound(w.of).Constraint, Retire: 1}
+	if r := must[api.VersionsReply](t)(w.service.Versions(t.Context(), preview)).Retirement; r.Holders != 0 || r.Replaced != 1 {
+		t.Errorf("after the update: %+v", r)
+	}
+
+	w.gets(released, 1) // it still runs
+	w.retires(w.retirement(1, "", false), "build:")
+	p, _ := w.machine.Policy(w.of.ID)
+	list, _ := w.service.holdersOf(p)
+	w.retires(w.retirement(1, list[0].Kind+":"+list[0].Name, false), "")
+}
+
+func TestRetirementAfterAnUpdate(t *testing.T) {
+	w := newHoldWorld(t, state.KnownLevel())
+	w.gets(w.build(1), 1)
+	w.gets(w.build(2), 1)
+	update := w.build(3)
+	w.gets(update, 1)
+	w.holds(update, w.request("store:notes", 1), api.HoldDone)
+	w.rotate()
+	w.holds(update, w.request("store:notes", 2), api.HoldDone)
+	w.retires(w.retirement(1, "", false), "")
+}
+
+func TestSameHoldCostsNoEntry(t *testing.T) {
+	w := newHoldWorld(t, state.KnownLevel())
+	ev, req := w.build(1), w.request("store:notes", 1)
+	w.holds(ev, req, api.HoldDone)
+	before := w.machine.Applied()
+	w.holds(ev, req, api.HoldDone)
+	w.holds(ev, w.request("store:never", 0), api.HoldDone)
+	w.holds(ev, w.request("store:notes", 9), api.HoldNoVersion)
+	req.Set = nil
+	if got := w.holds(ev, req, api.HoldDone).Hold; got.Counter != 1 || w.machine.Applied() != before {
+		t.Errorf("read %+v, after %d more entries", got, w.machine.Applied()-before)
+	}
+}
+
+func TestHoldsNeedTheKeysEvidence(t *testing.T) {
+	w := newHoldWorld(t, state.KnownLevel())
+	w.holds(w.build(1), w.request("store:notes", 1), api.HoldDone)
+	shutOut := w.evidence(w.platform("one", attest.StatusUpToDate), app(func(r *sgx.Report) { r.ISVSVN = 2 }))
+	relayed := w.build(1)
+	relayed.Binding[0]++
+	for code, ev := range map[api.Code]api.Evidence{api.CodePolicyDenied: shutOut, api.CodeEvidenceRefused: relayed} {
+		if _, err := w.service.Hold(t.Context(), ev, w.request("store:notes", 0)); !errors.Is(err, &api.Problem{Code: code}) {
+			t.Errorf("%v, want %s", err, code)
+		}
+	}
+	w.rotate()
+	w.retires(w.retirement(1, "", false), "store:notes")
+}
+
+func TestHoldsAreBounded(t *testing.T) {
+	w := newHoldWorld(t, state.KnownLevel())
+	ev := w.build(0xa1)
+	for i := range 40 {
+		w.holds(ev, w.request(fmt.Sprintf("backup:notes@%02d", i), 1), api.HoldDone)
+	}
+	preview := api.VersionsRequest{Constraint: bound(w.of).Constraint, Retire: 1}
+	if b := must[api.VersionsReply](t)(w.service.Versions(t.Context(), preview)).Retirement.Backups; len(b) != 32 || b[0] != "notes@08" {
+		t.Errorf("backups: %v", b)
+	}
+	inline := func(i int) api.HoldRequest {
+		return api.HoldRequest{Constraint: constraint, Holder: api.Holder{Kind: api.HolderProgram, Name: fmt.Sprint(i)}, Set: &api.Hold{Generation: 1, Counter: 1, Wrapped: make([]byte, api.MaxWrapped)}}
+	}
+	for i := range 15 {
+		w.holds(ev, inline(i), api.HoldDone)
+	}
+	w.holds(ev, inline(15), api.HoldFull)
+	w.holds(ev, w.request("store:notes", 1), api.HoldDone)
+}
+
+func TestHoldsNeedTheirLevel(t *testing.T) {
+	w := newHoldWorld(t, state.LevelHolds-1)
+	w.gets(w.build(1), 1)
+	w.holds(w.build(1), w.request("store:notes", 1), api.HoldUnsupported)
+	w.rotate()
+	w.retires(w.retirement(1, "", true), "level")
+	w.retires(w.retirement(1, "", false), "")
+}

@@ -1,0 +1,102 @@
+package state
+
+import (
+	"bufio"
+	"bytes"
+	"errors"
+	"io"
+
+	"github.com/claviger/claviger/kds/api"
+)
+
+// Bounds in bytes of the holds in a snapshot, and of one of its values. No value is longer than it counts for the room.
+const (
+	maxHoldsSize  = policyHoldsRoom + constraintHoldsRoom + 64
+	maxHoldsValue = holdOverhead + maxBuildMarks*buildMarkSize
+)
+
+var errHoldRows = errors.New("the holds do not fit the state")
+
+// holdsSnapshot follows the registers from LevelHolds on. Then come the rows and the marks, each a value of its own, sorted.
+type holdsSnapshot struct {
+	_                 struct{} `cbor:",toarray"`
+	Lost, Rows, Marks uint64
+}
+
+func (d *data) writeHolds(w io.Writer) (written int64, err error) {
+	if d.level < LevelHolds {
+		return 0, nil
+	}
+	s, out := &d.holds, bufio.NewWriterSize(w, 64<<10)
+	write := func(v any) error {
+		raw, err := api.MarshalCanonical(v)
+		if err != nil {
+			return err
+		}
+		n, err := out.Write(raw)
+		written += int64(n)
+		return err
+	}
+	if err := write(holdsSnapshot{Lost: s.lost, Rows: uint64(s.rows.len()), Marks: uint64(s.builds.len())}); err != nil {
+		return written, err
+	}
+	for _, t := range []tree{s.rows, s.builds} {
+		for _, v := range t.from(nil) {
+			if err := write(v); err != nil {
+				return written, err
+			}
+		}
+	}
+	return written, out.Flush()
+}
+
+// restoreHolds reads the holds of a state that has its policies, and checks what Apply would have guaranteed.
+func (d *data) restoreHolds(src *source) error {
+	if d.level < LevelHolds {
+		return nil
+	}
+	var head holdsSnapshot
+	if err := src.value(maxHoldsValue, &head); err != nil {
+		return err
+	}
+	if d.holds.lost = head.Lost; head.Lost > d.epoch {
+		return errHoldRows
+	}
+	var last []byte
+	for range head.Rows {
+		r := new(holdRow)
+		if err := src.value(maxHoldsValue, r); err != nil {
+			return err
+		}
+		if bytes.Compare(last, r.key()) >= 0 || !d.couldHold(r) {
+			return errHoldRows
+		}
+		last, r.Hold.Wrapped = r.key(), orNil(r.Hold.Wrapped)
+		if d.holds.add(r); d.holds.policies > policyHoldsRoom || d.holds.constraints > constraintHoldsRoom {
+			return ErrFull
+		}
+	}
+	last = nil
+	for range head.Marks {
+		b := new(buildMarks)
+		if err := src.value(maxHoldsValue, b); err != nil {
+			return err
+		}
+		_, known := d.governed.get(b.Policy)
+		if !known || bytes.Compare(last, b.Policy[:]) >= 0 || len(b.Marks) > maxBuildMarks || !d.holds.setMarks(b.Policy, b.Marks) {
+			return errHoldRows
+		}
+		last = b.Policy[:]
+	}
+	return nil
+}
+
+func (d *data) couldHold(r *holdRow) bool {
+	newest := uint64(1)
+	p, governed := d.governed.get(r.Owner)
+	if governed {
+		newest = p.Counter
+	}
+	return r.check() == nil && governed == r.Governed && r.Epoch <= d.epoch &&
+		r.Hold.Counter > 0 && r.Hold.Counter <= newest && r.Hold.Generation <= d.generation
+}

@@ -1,0 +1,80 @@
+package state
+
+import (
+	"bytes"
+	"errors"
+	"testing"
+
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/derive"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// putsHold applies a hold of a program under the policy.
+func putsHold(t *testing.T, m *Machine, name string, set, condition *Hold) Holding {
+	t.Helper()
+	p, b := theirs(t, m), basis(m)
+	b.Policy, b.Last = p.ID, p.Last
+	id, err := derive.Registers(derive.Simulated, derive.Policy(p.ID))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return accept(t, m, &PutHold{Basis: b, Binding: id, Kind: api.HolderProgram, Name: name, Set: set, If: condition, TEE: "sgx", Measurement: make([]byte, 32)}).(Holding)
+}
+
+func TestHoldsOutliveSnapshotAndRecovery(t *testing.T) {
+	t.Parallel()
+	m, want := governed(t), Hold{Generation: 1, Counter: 1, Wrapped: []byte("wrapped")}
+	putsHold(t, m, "db", &want, &Hold{})
+	before := snap(t, m)
+	again := restored(t, m)
+	if !bytes.Equal(snap(t, again), before) || again.d.holds.policies != m.d.holds.policies {
+		t.Error("a restored state is another one")
+	}
+	got := putsHold(t, after(t, again, ""), "db", &Hold{Generation: 2, Counter: 1}, &Hold{})
+	if !got.Hold.equal(&want) || got.Unconfirmed || !errors.Is(got.Err, ErrHoldConflict) {
+		t.Errorf("after a recovery: %+v", got)
+	}
+	for name, spoil := range map[string]func(*holdRow){
+		"a counter to come": func(r *holdRow) { r.Hold.Counter = 2 }, "no policy": func(r *holdRow) { r.Owner[0]++ },
+		"an epoch to come": func(r *holdRow) { r.Epoch = 2 }, "no kind": func(r *holdRow) { r.Kind = "other" },
+	} {
+		bad := restored(t, m)
+		row := holdRow{Owner: theirs(t, m).ID, Governed: true, Kind: api.HolderDisk, Name: "data", Hold: Hold{Generation: 1, Counter: 1}}
+		spoil(&row)
+		bad.d.holds.add(&row)
+		if err := New().Restore(bytes.NewReader(snap(t, bad))); !errors.Is(err, ErrSnapshot) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+// The lost entries may have had the first version of a name, or its move. So no name gets a version until somebody confirms.
+func TestHoldsAfterALoss(t *testing.T) {
+	t.Parallel()
+	m, newest := governed(t), &Hold{Generation: 2, Counter: 1}
+	putsHold(t, m, "known", &Hold{Generation: 1, Counter: 1}, &Hold{})
+	m = restored(t, after(t, m, api.AcceptEntriesSentence))
+	if got := putsHold(t, m, "known", newest, &Hold{}); !got.Unconfirmed {
+		t.Errorf("a name that may have moved: %+v", got)
+	}
+	if got := putsHold(t, m, "lost", newest, &Hold{}); !errors.Is(got.Err, ErrHoldUnconfirmed) || got.Hold.Counter != 0 {
+		t.Errorf("a name that may have been there: %+v", got)
+	}
+	if got := putsHold(t, m, "of-an-app", &Hold{Generation: 1, Counter: 1}, &Hold{}); got.Err != nil || !got.Unconfirmed {
+		t.Errorf("the first version: %+v", got)
+	}
+	if got := putsHold(t, m, "known", &Hold{Generation: 1, Counter: 1}, nil); got.Err != nil || got.Unconfirmed {
+		t.Errorf("the holder has named its version: %+v", got)
+	}
+	accept(t, m, by(t, following(t, m, govern.RotateKeys, func(s *govern.Statement) { s.Counter = 2 }), alice, bob))
+	retirement := by(t, following(t, m, govern.RetireKeys, func(s *govern.Statement) { s.Counter, s.Gone = 1, "program:known program:of-an-app" }), alice, bob)
+	if err, _ := next(t, m, retirement).(error); !errors.Is(err, ErrNeeded) {
+		t.Errorf("a retirement while holders may be missing: %v", err)
+	}
+	accept(t, m, by(t, following(t, m, govern.ConfirmRegisters, func(*govern.Statement) {}), alice, bob))
+	if got := putsHold(t, m, "lost", newest, &Hold{}); got.Err != nil || got.Unconfirmed {
+		t.Errorf("after the approvers have confirmed: %+v", got)
+	}
+	accept(t, m, retirement)
+}
