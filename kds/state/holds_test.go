@@ -68,7 +68,7 @@ func TestHoldsAfterALoss(t *testing.T) {
 		t.Errorf("the holder has named its version: %+v", got)
 	}
 	accept(t, m, by(t, following(t, m, govern.RotateKeys, func(s *govern.Statement) { s.Counter = 2 }), alice, bob))
-	retirement := by(t, following(t, m, govern.RetireKeys, func(s *govern.Statement) { s.Counter, s.Gone = 1, "program:known program:of-an-app" }), alice, bob)
+	retirement := by(t, following(t, m, govern.RetireKeys, func(s *govern.Statement) { s.Counter, s.Gone = 1, "program:known program:lost program:of-an-app" }), alice, bob)
 	if err, _ := next(t, m, retirement).(error); !errors.Is(err, ErrNeeded) {
 		t.Errorf("a retirement while holders may be missing: %v", err)
 	}

@@ -249,7 +249,8 @@ func RegistersText(name, owner string, accept api.ID, version uint64) []string {
 	case name != "":
 		return []string{fmt.Sprintf("register %s of %s holds the newest that there is", name, owner), newer}
 	}
-	return []string{fmt.Sprintf("the registers of %s hold the newest that there is, and those that were never used are new", owner), newer}
+	return []string{fmt.Sprintf("the registers of %s hold the newest that there is, and those that were never used are new", owner), newer,
+		"each key of a program has the version that the cluster knows; a name that it does not know is new"}
 }
 
 // registersView is what a cluster says of registers.

@@ -2,6 +2,7 @@
 package key
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"encoding/json"
@@ -190,11 +191,15 @@ func keyPublicCommand(s *cli.Streams) *cobra.Command {
 	var cluster connect.Flags
 	var key Flags
 	var asAge bool
+	var app string
 	cmd := &cobra.Command{
 		Use: "public", Short: "Get the public half of an asymmetric key, before anyone holds the private one",
 		Long: `Prints the public half of the key that an enclave satisfying the constraint would get. No evidence is needed and no
 such enclave need exist yet: encrypt to whatever code the constraint allows. The reply is signed by the cluster's
-identity key and verified here. With --age it is an ordinary age recipient.`,
+identity key and verified here. With --age it is an ordinary age recipient.
+
+Without --generation and --counter it is the version that programs get for the name, so that their data opens after a rotation or a
+recovery. If no program has asked for the name yet, it is the newest version. A key of App.Key needs --app.`,
 		Example: `  claviger key public --sim tour/world.json --constraint "C:$MRENCLAVE" --name mail --purpose x25519
   age -r "$(claviger key public --sim tour/world.json --constraint "C:$MRENCLAVE" --name inbox --age)" <plain >sealed.age`,
 		Args: cobra.NoArgs,
@@ -206,8 +211,21 @@ identity key and verified here. With --age it is an ordinary age recipient.`,
 			if err != nil {
 				return err
 			}
-			return cluster.Call(cmd.Context(), t, nil, func(ctx context.Context, c *client.Client) error {
-				reply, err := c.PublicKey(ctx, key.publicRequest())
+			req, given := key.publicRequest(), cmd.Flags().Changed
+			if app != "" {
+				req.Name, req.Version.Generation = app+"/key/"+req.Name, cmp.Or(req.Version.Generation, api.FirstGeneration)
+			}
+			return cluster.Call(cmd.Context(), t, nil, func(ctx context.Context, c *client.Client) (err error) {
+				if !given("generation") && !given("generation-id") && !given("counter") {
+					var note string
+					if req.Version, note, err = versionInUse(ctx, c, &req, app != ""); err != nil {
+						return err
+					}
+					if note != "" && !s.JSON {
+						fmt.Fprintln(s.Err, note)
+					}
+				}
+				reply, err := c.PublicKey(ctx, req)
 				if err != nil {
 					return err
 				}
@@ -217,6 +235,7 @@ identity key and verified here. With --age it is an ordinary age recipient.`,
 	}
 	cluster.Register(s, cmd.Flags())
 	key.Register(cmd, "`text` of the constraint that the private half is bound to")
+	cmd.Flags().StringVar(&app, "app", "", "`name` of the app whose code gets the key with App.Key")
 	cmd.Flags().BoolVar(&asAge, "age", false, "print an age recipient and nothing else; implies --purpose age")
 	return cmd
 }

@@ -97,7 +97,11 @@ func (f *StepFlags) Run(cmd *cobra.Command, s *cli.Streams, make func(context.Co
 	var st *govern.Statement
 	var says []string
 	err := f.cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) (err error) {
-		st, says, err = make(ctx, v)
+		if st, says, err = make(ctx, v); err != nil {
+			return connect.Unreached(err)
+		}
+		effects, err := retirementEffects(ctx, v, st)
+		says = append(says, effects...)
 		return connect.Unreached(err)
 	})
 	if err != nil {

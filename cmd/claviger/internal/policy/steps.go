@@ -118,7 +118,7 @@ func ExplainStep(st *govern.Statement, old *govern.Document) []string {
 	case govern.ConfirmRegisters:
 		return cluster.RegistersText(st.Register, st.Name, st.Accept, st.Version)
 	case govern.RetireKeys:
-		return []string{fmt.Sprintf("NOBODY gets keys of counter %d or before any more: what they protect is lost", st.Counter)}
+		return explainRetirement(st)
 	}
 	return []string{"rejects statement " + st.Proposal.String()}
 }

@@ -134,6 +134,8 @@ type keyVersion struct {
 	State   string          `json:"state"` // current, old or retired
 	Since   *time.Time      `json:"since,omitempty"`
 	Used    []api.PolicyUse `json:"used,omitempty"`
+
+	Holders []api.PolicyHolder `json:"holders,omitempty"`
 }
 
 func KeyVersionsCommand(s *cli.Streams) *cobra.Command {
@@ -148,7 +150,7 @@ func KeyVersionsCommand(s *cli.Streams) *cobra.Command {
 				if err != nil {
 					return connect.Unreached(err)
 				}
-				return printVersions(s, versionsOf(&p, events, nil))
+				return printVersions(s, versionsOf(&p, events, &api.Usage{}), 0)
 			})
 		},
 	}
@@ -159,9 +161,9 @@ func KeyVersionsCommand(s *cli.Streams) *cobra.Command {
 func KeyInventoryCommand(s *cli.Streams) *cobra.Command {
 	var r Reader
 	cmd := &cobra.Command{
-		Use: "inventory POLICY", Short: "See which build last used which version of a policy's keys",
-		Long: `Lists, for each version of the keys, which builds got keys of it and on which day they last did. The cluster remembers that. An app that
-keeps a key in memory, or sealed, asks for none: a version that nobody has asked for lately may still protect data.`,
+		Use: "inventory POLICY", Short: "See who still needs which version of a policy's keys",
+		Long: `Lists, for each version of the keys, the stores, disks, programs and backups that need it. It also lists the builds that got keys of it, with
+the day on which they last did. 'claviger key retire --help' says how each kind of holder moves to the newest version.`,
 		Example: "  claviger key inventory acme/orders --cluster cluster.json --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -173,18 +175,18 @@ keeps a key in memory, or sealed, asks for none: a version that nobody has asked
 			if err != nil {
 				return err
 			}
-			return printVersions(s, versionsOf(p, events, u.Uses))
+			return printVersions(s, versionsOf(p, events, u.Usage), u.MoreHolders)
 		},
 	}
 	r.register(s, cmd)
 	return cmd
 }
 
-func versionsOf(p *api.Policy, events []govern.Event, uses []api.PolicyUse) []keyVersion {
+func versionsOf(p *api.Policy, events []govern.Event, usage *api.Usage) []keyVersion {
 	list := []keyVersion{}
 	first := uint64(1)
-	if p.Counter > 100 { // nobody reads more
-		first = p.Counter - 99
+	if p.Counter > 100 { // nobody reads more retired ones
+		first = min(p.Counter-99, p.Retired+1)
 	}
 	for n := first; n <= p.Counter; n++ {
 		v := keyVersion{Counter: n, State: "old"}
@@ -199,7 +201,12 @@ func versionsOf(p *api.Policy, events []govern.Event, uses []api.PolicyUse) []ke
 				v.Since = &p.Steps[i].Time
 			}
 		}
-		for _, u := range uses {
+		for _, h := range usage.Holders {
+			if h.Counter == n {
+				v.Holders = append(v.Holders, h)
+			}
+		}
+		for _, u := range usage.Uses {
 			if u.Counter == n {
 				v.Used = append(v.Used, u)
 			}
@@ -210,8 +217,12 @@ func versionsOf(p *api.Policy, events []govern.Event, uses []api.PolicyUse) []ke
 	return list
 }
 
-func printVersions(s *cli.Streams, list []keyVersion) error {
-	return s.Print(map[string]any{"versions": list}, func(w io.Writer) {
+func printVersions(s *cli.Streams, list []keyVersion, moreHolders uint64) error {
+	out := struct {
+		Versions    []keyVersion `json:"versions"`
+		MoreHolders uint64       `json:"more_holders,omitempty"`
+	}{list, moreHolders}
+	return s.Print(out, func(w io.Writer) {
 		table := cli.Rows{W: w}
 		for _, v := range list {
 			since := ""
@@ -219,9 +230,15 @@ func printVersions(s *cli.Streams, list []keyVersion) error {
 				since = ", since " + v.Since.Format(time.RFC3339)
 			}
 			table.Add(fmt.Sprintf("counter %d", v.Counter), "%s", v.State+since)
+			for i := range v.Holders {
+				table.Add("", "%s", holderText(&v.Holders[i]))
+			}
 			for _, u := range v.Used {
 				table.Add("", "%s", strings.Join([]string{cli.BuildText(u.Build), "last on " + u.Day}, ", "))
 			}
+		}
+		if moreHolders > 0 {
+			fmt.Fprintf(w, "\n%d more holders are not shown; those of the oldest versions come first.\n", moreHolders)
 		}
 	})
 }

@@ -1,0 +1,38 @@
+package key
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+)
+
+// versionInUse returns the version that programs get for a name, and a note for people if that is not certain.
+func versionInUse(ctx context.Context, c *client.Client, req *api.PublicKeyRequest, ofApp bool) (v api.Version, note string, err error) {
+	now, err := c.Versions(ctx, api.VersionsRequest{Constraint: req.Constraint, Name: req.Name})
+	if err != nil {
+		return v, "", err
+	}
+	if now.HandedOver {
+		return v, "", fmt.Errorf("programs get the key that an image has handed over as %s: ask with --constraint of that image", req.Name)
+	}
+	switch live := now.Live; {
+	case ofApp && !strings.HasPrefix(req.Constraint, "POLICY:"):
+		return api.Version{Generation: api.FirstGeneration, Counter: 1}, "", nil
+	case now.Pinned.Counter > 0:
+		v = now.Pinned
+	case ofApp:
+		v = api.Version{Generation: api.FirstGeneration, Counter: live.Retired + 1}
+		note = fmt.Sprintf("The app has not asked for this key yet. Do not retire counter %d before it has.", v.Counter)
+	default:
+		v = api.Version{Generation: live.Generation, Counter: live.Counter}
+		note = fmt.Sprintf("The cluster knows no program with the key %s, so this is its newest version. For a key of App.Key, add --app. "+
+			"For 'claviger run', keep=%d.%d gives this key also after a rotation or a recovery.", req.Name, v.Generation, v.Counter)
+	}
+	if now.Unconfirmed {
+		note = fmt.Sprintf("A recovery has lost entries, so the name may have had another version than %d.%d.", v.Generation, v.Counter)
+	}
+	return v, note, nil
+}
