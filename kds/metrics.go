@@ -10,6 +10,7 @@ import (
 type metrics struct {
 	requests *prometheus.CounterVec
 	steps    prometheus.Histogram
+	firmware *firmwareMetrics
 }
 
 func newMetrics(r prometheus.Registerer) (*metrics, error) {
@@ -23,6 +24,9 @@ func newMetrics(r prometheus.Registerer) (*metrics, error) {
 	var err error
 	if m.requests, err = registered(r, m.requests); err == nil {
 		m.steps, err = registered(r, m.steps)
+	}
+	if err == nil {
+		m.firmware, err = registered(r, &firmwareMetrics{})
 	}
 	return m, err
 }

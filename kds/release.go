@@ -119,6 +119,7 @@ func (s *Service) release(ctx context.Context, ev api.Evidence, req api.KeyReque
 		return api.KeyReply{}, err
 	}
 	s.seen.remember(condition, a, ev.KeyBound())
+	s.firmware.see(&condition, ask, &claims, a.Now())
 	if asks := condition.binding.Text; s.judge.Unseen(a, asks) {
 		s.judge.See(a, asks, condition.rule())
 	}

@@ -127,6 +127,8 @@ type Service struct {
 	steps   gather.Group[proposal, state.StepResult] // of registers, on their way into the log
 	records gather.Group[*recording, place]          // of releases, likewise
 	listing chan struct{}                            // see listTurn
+
+	firmware firmwareWatch
 }
 
 // founded is what a service has checked about the cluster it serves.
@@ -157,6 +159,8 @@ func New(c Config) (*Service, error) {
 	service := &Service{Config: c, store: store, judge: judge, machine: judge.Machine(), secrets: c.Secrets,
 		slot: c.Slot, peers: c.Peers, logger: c.Logger, metrics: m, rules: remember.New[*govern.Rules](rememberedRules, govern.MaxStatement), leaves: c.Leaves,
 		listing: make(chan struct{}, 1), report: c.Report}
+	service.firmware.started = judge.Now()
+	m.firmware.service.Store(service)
 	service.steps.Do, service.steps.Most, service.steps.Width = service.commitSteps, state.MaxSteps, entriesAtOnce
 	service.records.Do, service.records.Most, service.records.Width = service.commitReleases, state.MaxReleases, releaseEntries
 	service.steps.Patience, service.records.Patience = entryPatience, entryPatience
@@ -284,7 +288,7 @@ func (s *Service) describe(peers Peers) (api.Cluster, error) {
 		PolicySigned: view.NodePolicySigned, Tickets: make([]api.PendingTicket, 0, len(view.Tickets)),
 		GenerationIDs: make([]api.ID, 0, len(view.GenerationIDs)),
 	}
-	c.NextEvaluations = s.judge.Outlook()
+	c.NextEvaluations, c.Firmware = s.judge.Outlook(), s.firmwareReport(view)
 	if s.report != nil {
 		c.Node = s.report()
 	}

@@ -94,6 +94,29 @@ groups:
           summary: "Machines that get keys today and get none by Intel's next evaluation: {{ $value }}"
           description: "'claviger cluster status' says from when, which updates are missing, and whether nodes of the cluster are among them. Update the firmware of these machines before. The log of {{ $labels.instance }} says the same."
 
+      - alert: ClavigerFirmwareEndsKeys
+        expr: max by (job) (claviger_kds_firmware_lost_keys) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Keys that one firmware update ends for good: at least {{ $value }}"
+          description: Their constraints name the firmware of a VM, which its provider can replace at any start. 'claviger cluster status --key OPERATOR_KEY' lists them. Move their data to a policy while the old firmware runs.
+
+      - alert: ClavigerFirmwareCountIncomplete
+        expr: claviger_kds_firmware_incomplete > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot count all keys that a firmware update would end"
+          description: VMs have asked for more such keys than the node has room for. They may be a stranger's. 'claviger cluster status --key OPERATOR_KEY' lists those that were counted.
+
+      - alert: ClavigerFirmwareNeedsSignatures
+        expr: max by (job, of) (claviger_kds_firmware_waiting_policies) > 0
+        for: 15m
+        labels: {severity: info}
+        annotations:
+          summary: "Policies of {{ $labels.of }} that wait for signatures after a firmware update: {{ $value }}"
+          description: Nothing is lost. On Google, let each firmware in before it arrives, with 'claviger policy firmware' and 'claviger cluster firmware'. On Azure's AMD machines, name the signer that 'claviger here' prints.
+
       - alert: ClavigerCertificateEnds
         expr: claviger_certificate_left_seconds < 14 * 86400
         labels: {severity: warning}

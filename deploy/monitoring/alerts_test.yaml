@@ -212,6 +212,24 @@ tests:
         eval_time: 20m
         exp_samples: [{labels: '{alertname="ClavigerMemberStuck", instance="c:7301"}', value: 1}]
 
+  - name: a firmware update would end keys of one cluster, and make the nodes of another wait
+    interval: 1m
+    input_series:
+      - {series: 'claviger_kds_firmware_lost_keys{job="claviger", instance="a:7301"}', values: 0x10 3x30}
+      - {series: 'claviger_kds_firmware_lost_keys{job="claviger", instance="b:7301"}', values: 0x10 1x30}
+      - {series: 'claviger_kds_firmware_incomplete{job="claviger", instance="a:7301"}', values: 0x35 1x5}
+      - {series: 'claviger_kds_firmware_lost_keys{job="claviger-test", instance="x:7301"}', values: 0x41}
+      - {series: 'claviger_kds_firmware_waiting_policies{job="claviger-test", instance="x:7301", of="teams"}', values: 0x41}
+      - {series: 'claviger_kds_firmware_waiting_policies{job="claviger-test", instance="x:7301", of="nodes"}', values: 0x10 1x30}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 20m, exp_samples: []}
+      - expr: count by (alertname, job, of, severity) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="ClavigerFirmwareEndsKeys", job="claviger", severity="warning"}', value: 1}
+          - {labels: '{alertname="ClavigerFirmwareCountIncomplete", job="claviger", severity="warning"}', value: 1}
+          - {labels: '{alertname="ClavigerFirmwareNeedsSignatures", job="claviger-test", of="nodes", severity="info"}', value: 1}
+
   - name: projects fill their room, on a host without a limit for the database too
     interval: 1m
     input_series:

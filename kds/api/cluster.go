@@ -65,6 +65,8 @@ type Cluster struct {
 
 	NextEvaluations []NextEvaluation `json:"next_evaluations,omitempty" since:"8"` // by kind of platform
 
+	Firmware FirmwareReport `json:"firmware,omitzero" since:"11"` // of the node that answers
+
 	ReleaseQuotas ReleaseQuotas `json:"release_quotas,omitzero" since:"9"` // of each node; absent below level 10
 	ReleaseUse    []ReleaseUse  `json:"release_use,omitempty" since:"9"`   // of the nodes that have released keys for constraints
 
@@ -123,6 +125,9 @@ func (c *Cluster) CheckForm() error {
 	}
 	if len(c.ReleaseUse) > MaxMembers || slices.ContainsFunc(c.ReleaseUse, func(u ReleaseUse) bool { return !ValidSlot(u.Slot) }) {
 		return fmt.Errorf("%w: use of %d quotas", ErrMalformed, len(c.ReleaseUse))
+	}
+	if err := c.Firmware.check(); err != nil {
+		return err
 	}
 	if err := c.Node.check(); err != nil {
 		return err

@@ -43,6 +43,7 @@ var Public = []string{
 	"GET /v1/log/leaves/{from}", // commitments
 	"POST /v1/admin/statements", // what counts is the operators' signatures
 	"POST /v1/attest",
+	"POST /v1/firmware", // only an operator's signature opens it
 	"POST /v1/keys/public",
 	"POST /v1/keys/versions",  // of the holders it names backups only
 	"POST /v1/policies",       // what counts is the approvers' signatures
@@ -100,6 +101,7 @@ var routes = []route{
 	{http.MethodPost, "/v1/admin/statements", api.MaxLongListBody, (*handler).operate},
 	{http.MethodPost, "/v1/attest", api.MaxAttestBody, (*handler).attest},
 	{http.MethodPost, "/v1/holds", api.MaxHoldBody, (*handler).hold},
+	{http.MethodPost, "/v1/firmware", api.MaxKeyBody, (*handler).firmware},
 	{http.MethodPost, "/v1/keys", api.MaxKeyBody, (*handler).release},
 	{http.MethodPost, "/v1/keys/public", api.MaxKeyBody, (*handler).publicKey},
 	{http.MethodPost, "/v1/keys/versions", api.MaxKeyBody, (*handler).versions},

@@ -506,6 +506,7 @@ func TestOpenAPI(t *testing.T) {
 		"RegisterRequest": api.RegisterRequest{}, "RegisterStep": api.RegisterStep{}, "RegisterReply": api.RegisterReply{}, "RegisterResult": api.RegisterResult{},
 		"HoldRequest": api.HoldRequest{}, "HoldReply": api.HoldReply{}, "VersionsRequest": api.VersionsRequest{}, "VersionsReply": api.VersionsReply{},
 		"Hold": api.Hold{}, "LiveVersions": api.LiveVersions{}, "PolicyHolder": api.PolicyHolder{},
+		"FirmwareReport": api.FirmwareReport{}, "FirmwareRequest": api.FirmwareRequest{}, "FirmwareList": api.FirmwareList{}, "FirmwareUse": api.FirmwareUse{},
 		"RegisterCountRequest": api.RegisterCountRequest{}, "RegisterCount": api.RegisterCount{},
 	} {
 		want := jsonFields(v)

@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"context"
+	"crypto/ed25519"
 	"fmt"
 	"io"
 	"maps"
@@ -23,16 +24,26 @@ import (
 func clusterStatusCommand(s *cli.Streams) *cobra.Command {
 	var cluster connect.Flags
 	var voters int
+	var keyFile string
 	cmd := &cobra.Command{
 		Use: "status", Short: "Show the cluster's id, epoch, policy, log and members",
 		Long: `Asks a node of the pinned cluster, which must prove to be one. Manifest, identity key, log head and node policy are verified; the
 list of members is what the answering node believes. How far members are behind is what the leader says, which is asked, too. Every
 member is asked whether it answers: only those that do survive the loss of others.
 
+It counts the keys that one update of a provider's firmware would end, and the policies that would wait. With --key it shows their names.
+
 With --wait it waits until the cluster file is there and so many nodes vote and answer, up to --timeout, and says what is missing.`,
 		Example: "  claviger cluster status --sim tour/world.json\n  claviger cluster status --sim tour/world.json --wait 3",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			var operator ed25519.PrivateKey
+			if keyFile != "" {
+				var err error
+				if operator, err = ReadOperator(s, keyFile); err != nil {
+					return err
+				}
+			}
 			if voters != 0 {
 				if err := await(cmd.Context(), &cluster, voters); err != nil {
 					return err
@@ -40,12 +51,16 @@ With --wait it waits until the cluster file is there and so many nodes vote and 
 			}
 			return cluster.Look(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 				seen := Status(ctx, v)
+				if operator != nil {
+					seen.ListFirmware(ctx, &cluster, operator)
+				}
 				return s.Print(seen, seen.write)
 			})
 		},
 	}
 	cluster.Register(s, cmd.Flags())
 	cmd.Flags().IntVar(&voters, "wait", 0, "wait until this `number` of nodes vote and answer")
+	cmd.Flags().StringVar(&keyFile, "key", "", "`file` with one operator's secret key, to see which keys depend on a firmware")
 	return cmd
 }
 
@@ -56,6 +71,8 @@ type View struct {
 	Majority  *bool          `json:"majority,omitempty"`  // where nobody leads; false: too few of the voters are left
 	Survives  int            `json:"survives_loss_of"`    // so many of the voters that answer
 	Health    []MemberHealth `json:"health"`              // in the order of the members
+
+	FirmwareRisk FirmwareRisk `json:"firmware_risk"`
 
 	// Ahead is how far the calendar of a simulated world is before the clock of this machine.
 	Ahead time.Duration `json:"-"`
@@ -68,6 +85,7 @@ func Status(ctx context.Context, v *connect.View) *View {
 	seen.Health = healthOf(ctx, v, seen.Members)
 	seen.findStuck(ctx, v)
 	seen.NextEvaluations = mergeEvaluations(seen.Health)
+	seen.Firmware, seen.FirmwareRisk = api.FirmwareReport{}, firmwareRiskOf(seen.Health)
 	voters, voting := seen.count()
 	switch {
 	case 2*voting <= voters:
@@ -166,7 +184,8 @@ type MemberHealth struct {
 
 	Node api.NodeReport `json:"node,omitzero"` // what it says of itself; nothing before release 0.6.0
 
-	next []api.NextEvaluation
+	next     []api.NextEvaluation
+	firmware api.FirmwareReport
 }
 
 // Counts reports whether the cluster has the node's vote. One whose disk has failed answers here, and nobody else.
@@ -204,7 +223,7 @@ func memberHealthOf(ctx context.Context, v *connect.View, m api.Member, led bool
 	ask := func() {
 		if reply, err := c.Cluster(ctx); err == nil && c.Server() == m.ServerID {
 			h.Answers, h.Collateral, h.next = true, new(c.CollateralUntil()), reply.NextEvaluations
-			h.Node = reply.Node
+			h.Node, h.firmware = reply.Node, reply.Firmware
 			if at := c.CollateralIssued(); !at.IsZero() {
 				h.Issued = &at
 			}
@@ -338,6 +357,7 @@ func (c *View) write(w io.Writer) {
 	for i := range c.NextEvaluations {
 		writeEvaluation(table, &c.NextEvaluations[i])
 	}
+	c.FirmwareRisk.write(table)
 	for i, m := range c.Members {
 		writeMember(table, m)
 		c.Health[i].write(table, c.now())

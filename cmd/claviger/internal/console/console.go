@@ -49,6 +49,7 @@ With --key, your SSH key signs once a day that you want to read. Policies are sh
 	f.cluster.Register(s, cmd.Flags())
 	cmd.Flags().StringVar(&f.listen, "listen", "127.0.0.1:0", "`address` on this machine to serve the page at")
 	cmd.Flags().StringVar(&f.key, "key", "", "`file` of your SSH key")
+	cmd.Flags().StringVar(&f.operator, "operator-key", "", "`file` with one operator's secret key, to list the keys that a firmware update would end")
 	cmd.Flags().StringArrayVar(&f.teams, "team", nil, "`name` of a team whose policies are shown; may be repeated")
 	cmd.Flags().StringArrayVar(&f.functions, "functions", nil, "`URL` of a function host's admin address, such as http://10.0.0.7:7402; may be repeated")
 	cmd.Flags().StringArrayVar(&f.deployments, "deployment", nil, "`file` deployment.json of a project, whose name the page shows then; may be repeated")
@@ -58,6 +59,7 @@ With --key, your SSH key signs once a day that you want to read. Policies are sh
 type consoleFlags struct {
 	cluster     connect.Flags
 	listen, key string
+	operator    string // file
 	teams       []string
 	functions   []string // admin addresses of function hosts
 	deployments []string // files

@@ -44,7 +44,7 @@ func memberWaits(c *cluster.View, now time.Time) (all []wait) {
 			all = append(all, evaluationWait(&e))
 		}
 	}
-	return slices.Concat(all, quotaWaits(c), ownQuotaWaits(c))
+	return slices.Concat(all, firmwareWaits(&c.FirmwareRisk), quotaWaits(c), ownQuotaWaits(c))
 }
 
 // collateralWaits is one cause, because nodes have the same source as a rule.

@@ -2,6 +2,7 @@ package console
 
 import (
 	"context"
+	"crypto/ed25519"
 	"errors"
 	"fmt"
 	"io"
@@ -28,6 +29,8 @@ type consoleReader struct {
 	hosts *hosts
 	names map[string]string // of projects, by id
 
+	operator ed25519.PrivateKey // nil: keys that depend on a firmware are only counted
+
 	mu   sync.Mutex
 	last site // guarded by mu
 }
@@ -52,6 +55,11 @@ func newConsoleReader(s *cli.Streams, f *consoleFlags) (*consoleReader, error) {
 	silent.Err = io.Discard
 	r := &consoleReader{Reader: policy.Reader{Streams: s, Cluster: f.cluster, Key: f.key}, teams: f.teams, hosts: hosts, names: names}
 	r.Cluster.Streams = &silent
+	if f.operator != "" {
+		if r.operator, err = cluster.ReadOperator(s, f.operator); err != nil {
+			return nil, err
+		}
+	}
 	return r, nil
 }
 
@@ -63,6 +71,9 @@ func (r *consoleReader) clusterNow(req *http.Request) (any, error) {
 	}{}
 	err := r.Cluster.Look(req.Context(), func(ctx context.Context, v *connect.View) error {
 		out.Cluster = cluster.Status(ctx, v)
+		if r.operator != nil {
+			out.Cluster.ListFirmware(ctx, &r.Cluster, r.operator)
+		}
 		out.Health, out.Now = out.Cluster.Health, v.Target.Now()
 		return nil
 	})

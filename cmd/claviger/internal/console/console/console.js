@@ -6,7 +6,8 @@ import { showWaits } from './waits.js';
 
 /** @typedef {{tee: string, measurement: string, rtmr?: string[], host_data?: string, pcrs?: Record<string, string>}} Build */
 /** @typedef {Build & {slot: string, api_addr: string, voter: boolean, leader: boolean, lag?: number, tcb_status: string, level: number}} Member */
-/** @typedef {{cluster_id: string, epoch: number, node_policy_version: number, node_policy: string[], log_size: number, log_root: string, ended?: boolean, majority?: boolean, survives_loss_of: number, members: Member[]}} Cluster */
+/** @typedef {{cluster_id: string, epoch: number, node_policy_version: number, node_policy: string[], log_size: number, log_root: string, ended?: boolean, majority?: boolean, survives_loss_of: number, members: Member[], firmware_risk?: FirmwareRisk}} Cluster */
+/** @typedef {{since?: string, keys?: number, policies?: number, node_policy?: boolean, incomplete?: boolean, uncounted?: string[], unlisted?: string, lost?: string[], waiting?: string[]}} FirmwareRisk */
 /** @typedef {{slot: string, answers: boolean, alone?: boolean, stuck?: boolean, node?: {disk?: string}, collateral_until?: string}} Health */
 /** @typedef {{clause: string, alternative?: string, want: string, got: string}} Failure */
 /** @typedef {Build & {tcb_status: string, last: string, releases: number, svn?: number, failures?: Failure[]}} Evidence */
@@ -49,6 +50,22 @@ function role(m, h) {
 	return fault ? el('span', 'bad', fault) : 'voter';
 }
 
+/** @param {FirmwareRisk | undefined} r */
+function firmware(r) {
+	const title = el('h3', '', 'After a firmware update');
+	if (!r?.since) return [title, el('p', '', 'Not known: no node that answers counts what an update would end.')];
+	return [title,
+		r.keys ? el('p', 'bad', `Keys that are lost for good: at least ${r.keys}.`) : el('p', '', `None of the keys is lost that were counted since ${r.since.slice(0, 10)}.`),
+		r.lost && list(r.lost),
+		r.policies && el('p', '', `Policies whose VMs wait for approvers, and lose nothing: at least ${r.policies}.`),
+		r.waiting && list(r.waiting),
+		r.node_policy && el('p', '', 'Nodes wait for the operators, because the node policy names firmware by value.'),
+		r.incomplete && el('p', 'bad', 'Some keys or policies are not counted, because a node had no room for more.'),
+		r.uncounted && el('p', '', `Releases by ${r.uncounted.join(', ')} are not counted: no answer, or an older build.`),
+		r.unlisted && el('p', 'bad', `Names are missing: ${r.unlisted}`),
+	].flatMap((shown) => (shown ? [shown] : []));
+}
+
 async function showCluster() {
 	/** @type {{cluster: Cluster, health: Health[], now: string}} */
 	const { cluster: c, health, now: today } = await ask('/data/cluster');
@@ -63,7 +80,7 @@ async function showCluster() {
 			m.slot, role(m, health.find((h) => h.slot === m.slot)), m.lag === undefined ? 'unknown' : String(m.lag),
 			code(m), el('span', m.tcb_status === 'UpToDate' ? '' : 'bad', m.tcb_status), daysLeft(health.find((h) => h.slot === m.slot)?.collateral_until, today),
 		])),
-		el('h3', '', `Node policy, version ${c.node_policy_version}`), list(c.node_policy));
+		el('h3', '', `Node policy, version ${c.node_policy_version}`), list(c.node_policy), ...firmware(c.firmware_risk));
 }
 
 async function showPolicies() {

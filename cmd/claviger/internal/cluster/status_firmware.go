@@ -1,0 +1,140 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"crypto/ed25519"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// FirmwareRisk is what one update of a provider's firmware would do, by what the members have released.
+type FirmwareRisk struct {
+	// The counts are the highest of one member. After ListFirmware they are those of all together.
+	api.FirmwareReport
+	Uncounted []string          `json:"uncounted,omitempty"` // slots that do not answer, or are of an older release
+	Uses      []api.FirmwareUse `json:"uses,omitempty"`      // for operators
+	Unlisted  string            `json:"unlisted,omitempty"`  // why Uses lacks some
+
+	Lost    []string `json:"lost,omitempty"`    // the keys of Uses, in words
+	Waiting []string `json:"waiting,omitempty"` // the names of its policies
+}
+
+// firmwareRiskOf puts the members' reports together. Since is when the last of them began to count.
+func firmwareRiskOf(health []MemberHealth) (r FirmwareRisk) {
+	for _, h := range health {
+		f := h.firmware
+		if f.Since.IsZero() {
+			r.Uncounted = append(r.Uncounted, h.Slot)
+			continue
+		}
+		if f.Since.After(r.Since) {
+			r.Since = f.Since
+		}
+		r.Keys, r.Policies = max(r.Keys, f.Keys), max(r.Policies, f.Policies)
+		r.NodePolicy, r.Incomplete = r.NodePolicy || f.NodePolicy, r.Incomplete || f.Incomplete
+	}
+	return r
+}
+
+// ListFirmware asks every member for the names, as an operator. Only members that the node policy accepts get the signature.
+func (c *View) ListFirmware(ctx context.Context, cluster *connect.Flags, operator ed25519.PrivateKey) {
+	all, r := map[api.ID]api.FirmwareUse{}, &c.FirmwareRisk
+	err := cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+		req, err := api.NewFirmwareRequest(operator, v.Now.ClusterID, v.Now.Epoch, v.Target.Now())
+		if err != nil {
+			return err
+		}
+		var failed error
+		for _, m := range c.Members {
+			if slices.Contains(r.Uncounted, m.Slot) {
+				continue
+			}
+			uses, err := firmwareUsesOf(ctx, v, m, req)
+			if err != nil {
+				failed = fmt.Errorf("node %s: %w", m.Slot, err)
+			}
+			for _, u := range uses {
+				if !all[u.ID].Last.After(u.Last) {
+					all[u.ID] = u
+				}
+			}
+		}
+		return failed
+	})
+	if err != nil {
+		r.Unlisted = cli.Plain(err.Error())
+	}
+	r.list(slices.Collect(maps.Values(all)))
+}
+
+func firmwareUsesOf(ctx context.Context, v *connect.View, m api.Member, req api.FirmwareRequest) ([]api.FirmwareUse, error) {
+	c, err := v.Ask(v.Client.NodePolicy(), m.APIAddr)
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	uses, err := c.Firmware(ctx, req)
+	if err == nil && c.Server() != m.ServerID {
+		err = fmt.Errorf("another node answers at %s", m.APIAddr)
+	}
+	return uses, err
+}
+
+func (r *FirmwareRisk) list(uses []api.FirmwareUse) {
+	slices.SortFunc(uses, func(a, b api.FirmwareUse) int {
+		return cmp.Or(strings.Compare(a.Policy, b.Policy), strings.Compare(a.Key, b.Key), slices.Compare(a.ID[:], b.ID[:]))
+	})
+	r.Uses = uses
+	for _, u := range uses {
+		if u.Policy != "" {
+			r.Waiting = append(r.Waiting, u.Policy)
+		} else {
+			r.Lost = append(r.Lost, fmt.Sprintf("%s (%s), last on %s, of %s", u.Key, u.Purpose, u.Last.Format(time.DateOnly), cli.BuildText(u.Build)))
+		}
+	}
+	r.Keys, r.Policies = max(r.Keys, len(r.Lost)), max(r.Policies, len(r.Waiting))
+}
+
+func (r *FirmwareRisk) write(table cli.Rows) {
+	if r.Since.IsZero() {
+		table.Add("firmware", "not known: no node that answers counts what an update would end")
+		return
+	}
+	since := r.Since.Format("2 January 2006 at 15:04 UTC")
+	if r.Keys == 0 {
+		table.Add("firmware", "an update ends none of the keys that were counted since %s", since)
+	} else {
+		table.Add("firmware", "AN UPDATE ENDS KEYS FOR GOOD: at least %d, of constraints that name the firmware of a VM. Move their data to a policy now", r.Keys)
+	}
+	for _, line := range r.Lost {
+		table.Add("", "  %s", line)
+	}
+	if r.Policies > 0 {
+		table.Add("", "policies whose VMs would wait for approvers, and lose nothing: at least %d", r.Policies)
+	}
+	for _, name := range r.Waiting {
+		table.Add("", "  %s", name)
+	}
+	if r.NodePolicy {
+		table.Add("", "nodes would wait for the operators, because the node policy names firmware by value")
+	}
+	if r.Incomplete {
+		table.Add("", "SOME KEYS OR POLICIES ARE NOT COUNTED, because a node had no room for more")
+	}
+	if len(r.Uncounted) > 0 {
+		table.Add("", "releases by %s are not counted: no answer, or an older build", strings.Join(r.Uncounted, ", "))
+	}
+	if r.Unlisted != "" {
+		table.Add("", "NAMES ARE MISSING: %s", r.Unlisted)
+	} else if r.Uses == nil && r.Keys+r.Policies > 0 {
+		table.Add("", "--key with an operator's key shows their names")
+	}
+}

@@ -1,0 +1,30 @@
+package cluster
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// A node that does not count, or has no room, never looks like one that has found nothing.
+func TestFirmwareRiskSaysWhatItMisses(t *testing.T) {
+	t.Parallel()
+	since := time.Date(2027, 2, 13, 0, 0, 0, 0, time.UTC)
+	older := MemberHealth{Slot: "a", Answers: true}
+	for want, health := range map[string][]MemberHealth{
+		"not known":                     {older},
+		"releases by a are not counted": {older, {Slot: "b", firmware: api.FirmwareReport{Since: since}}},
+		"ARE NOT COUNTED":               {{firmware: api.FirmwareReport{Since: since, Incomplete: true}}, {firmware: api.FirmwareReport{Since: since}}},
+		"counted since 14 February":     {{firmware: api.FirmwareReport{Since: since.AddDate(0, 0, 1)}}, {firmware: api.FirmwareReport{Since: since}}},
+		"FOR GOOD: at least 3,":         {{firmware: api.FirmwareReport{Since: since, Keys: 3}}, {firmware: api.FirmwareReport{Since: since, Keys: 2}}},
+	} {
+		var text strings.Builder
+		r := firmwareRiskOf(health)
+		if r.write(cli.Rows{W: &text}); !strings.Contains(text.String(), want) {
+			t.Errorf("no %q in:\n%s", want, &text)
+		}
+	}
+}

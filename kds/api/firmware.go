@@ -1,0 +1,116 @@
+package api
+
+import (
+	"crypto/ed25519"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+)
+
+// Limits of what a node remembers and tells about firmware.
+const (
+	MaxFirmwareUses = 4096 // keys, and as many policies
+	MaxFirmwarePage = 256  // uses in one reply
+)
+
+// FirmwareReport says what one update of a provider's firmware would do. It counts what the answering node has released to VMs. Anybody may
+// read it, so it has no names. Nothing proves it.
+type FirmwareReport struct {
+	Since      time.Time `json:"since,omitzero" since:"11"`        // the node's start, or 30 days ago; earlier releases are not counted
+	Keys       int       `json:"keys,omitempty" since:"11"`        // of constraints that name a firmware by value: they would be lost
+	Policies   int       `json:"policies,omitempty" since:"11"`    // that name a firmware by value: their VMs would wait for approvers
+	NodePolicy bool      `json:"node_policy,omitempty" since:"11"` // names a firmware by value: nodes would wait for operators
+	Incomplete bool      `json:"incomplete,omitempty" since:"11"`  // the node had no room for some keys or policies
+}
+
+func (r *FirmwareReport) check() error {
+	if _, err := r.Since.MarshalJSON(); err != nil || min(r.Keys, r.Policies) < 0 {
+		return fmt.Errorf("%w: the report about firmware", ErrMalformed)
+	}
+	return nil
+}
+
+// FirmwareRequest asks for the keys and policies that a FirmwareReport counts; POST /v1/firmware. One operator signs it: see
+// NewFirmwareRequest.
+type FirmwareRequest struct {
+	Time      int64  `json:"time,omitempty" since:"11"`     // of the signature, in seconds since 1970; it counts for an hour
+	Operator  []byte `json:"operator,omitempty" since:"11"` // ed25519 public key
+	Signature []byte `json:"signature,omitempty" since:"11"`
+	After     ID     `json:"after,omitzero" since:"11"` // the last ID of the page before
+}
+
+const firmwareRequestLife = 3600 // seconds, in both directions: clocks differ
+
+func firmwareMessage(clusterID ID, epoch uint64, at int64) ([]byte, error) {
+	return MarshalCanonical([]any{"claviger/firmware-list/v1", clusterID, epoch, at})
+}
+
+// NewFirmwareRequest returns a request for the first page. Its signature lets nobody do anything but read that list.
+func NewFirmwareRequest(operator ed25519.PrivateKey, clusterID ID, epoch uint64, now time.Time) (FirmwareRequest, error) {
+	message, err := firmwareMessage(clusterID, epoch, now.Unix())
+	if err != nil {
+		return FirmwareRequest{}, err
+	}
+	return FirmwareRequest{Time: now.Unix(), Operator: operator.Public().(ed25519.PublicKey), Signature: ed25519.Sign(operator, message)}, nil
+}
+
+// Check reports whether the request has the right form.
+func (r *FirmwareRequest) Check() error {
+	if len(r.Operator) != ed25519.PublicKeySize || len(r.Signature) != ed25519.SignatureSize {
+		return fmt.Errorf("%w: the request needs an operator's key and signature", ErrMalformed)
+	}
+	return nil
+}
+
+// Verify reports whether one of the operators has signed the request for this cluster and epoch, within an hour of now. It fails with
+// ErrApprovals.
+func (r *FirmwareRequest) Verify(operators *Operators, clusterID ID, epoch uint64, now time.Time) error {
+	if !operators.Has(r.Operator) {
+		return fmt.Errorf("%w: key %.64x is not an operator's", ErrApprovals, r.Operator)
+	}
+	if r.Time < now.Unix()-firmwareRequestLife || r.Time > now.Unix()+firmwareRequestLife {
+		return fmt.Errorf("%w: the signature is not of this hour; compare your clock with the node's", ErrApprovals)
+	}
+	message, err := firmwareMessage(clusterID, epoch, r.Time)
+	if err == nil {
+		err = verify(r.Operator, message, r.Signature)
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrApprovals, err)
+	}
+	return nil
+}
+
+// FirmwareList is a page of the keys and policies that depend on a firmware, sorted by ID.
+type FirmwareList struct {
+	Uses []FirmwareUse `json:"uses,omitempty" since:"11"`
+	More bool          `json:"more,omitempty" since:"11"` // another page follows
+}
+
+// FirmwareUse is a key that a firmware update would end, or a policy that it would make wait. Exactly one of Key and Policy is set.
+type FirmwareUse struct {
+	ID      ID        `json:"id,omitzero" since:"11"`       // the same on every node
+	Key     string    `json:"key,omitempty" since:"11"`     // its name
+	Purpose string    `json:"purpose,omitempty" since:"11"` // of the key
+	Policy  string    `json:"policy,omitempty" since:"11"`  // as team/name
+	Build   Build     `json:"build,omitzero" since:"11"`    // that has asked
+	Last    time.Time `json:"last,omitzero" since:"11"`     // release
+}
+
+// Check reports whether a page has the form that a node gives it, and follows an ID.
+func (l *FirmwareList) Check(after ID) error {
+	if len(l.Uses) > MaxFirmwarePage || l.More && len(l.Uses) == 0 {
+		return fmt.Errorf("%w: a page of %d uses", ErrMalformed, len(l.Uses))
+	}
+	for _, u := range l.Uses {
+		b := u.Build
+		words := slices.Concat([]string{u.Key, u.Purpose, u.Policy, b.TEE, b.Measurement, b.HostData}, b.RTMR, slices.Collect(maps.Values(b.PCRs)))
+		if slices.Compare(u.ID[:], after[:]) <= 0 || (u.Key == "") == (u.Policy == "") ||
+			slices.ContainsFunc(words, func(w string) bool { return w != "" && !ValidName(w) }) {
+			return fmt.Errorf("%w: use %s of a firmware", ErrMalformed, u.ID)
+		}
+		after = u.ID
+	}
+	return nil
+}

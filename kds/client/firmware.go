@@ -1,0 +1,29 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+
+	"github.com/claviger/claviger/kds/api"
+)
+
+// Firmware lists the keys that one update of a provider's firmware would end, and the policies that it would make wait. Only operators are
+// told. Each node knows its own releases, so ask every node with a client of its own.
+func (c *Client) Firmware(ctx context.Context, req api.FirmwareRequest) ([]api.FirmwareUse, error) {
+	if err := req.Check(); err != nil {
+		return nil, err
+	}
+	var uses []api.FirmwareUse
+	for len(uses) < 2*api.MaxFirmwareUses {
+		var page api.FirmwareList
+		if err := c.do(ctx, call{http.MethodPost, "/v1/firmware", req, &page, func(uint64) error { return page.Check(req.After) }}); err != nil {
+			return nil, err
+		}
+		if uses = append(uses, page.Uses...); !page.More {
+			return uses, nil
+		}
+		req.After = uses[len(uses)-1].ID
+	}
+	return nil, fmt.Errorf("%w: more than %d uses of firmware", api.ErrTooLarge, len(uses))
+}

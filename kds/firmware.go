@@ -1,0 +1,173 @@
+package kds
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/internal/framing"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/state"
+)
+
+// firmwareWatch finds what one update of a provider's firmware would end, or make wait. It decides nothing. See "Firmware updates" in
+// DESIGN.md.
+type firmwareWatch struct {
+	started        time.Time
+	keys, policies firmwareUses // apart, so that strangers' keys take no room from policies
+
+	mu      sync.Mutex
+	byValue map[api.ID]policyVerdict // guarded by mu; of the policies in the table
+}
+
+// policyVerdict says whether a policy names a firmware by value, as long as last is its last statement.
+type policyVerdict struct {
+	last    [32]byte
+	name    string
+	byValue bool
+}
+
+// see records a release.
+func (w *firmwareWatch) see(c *condition, a ask, claims *attest.Claims, now time.Time) {
+	switch {
+	case claims.SGX != nil: // no provider's firmware is in its measurement
+	case c.policy != nil:
+		w.policies.note(c.policy.ID, "", "", claims, now)
+	case !namesSigner(c.binding.Text, claims):
+		purpose := a.purpose.String()
+		id := sha256.Sum256(framing.Fields("claviger/firmware-use/v1", []byte(c.binding.Text), []byte(a.name), []byte(purpose)))
+		w.keys.note(id, a.name, purpose, claims, now)
+	}
+}
+
+// namesSigner reports whether a canonical constraint names the signer of this VM's firmware.
+func namesSigner(constraint string, claims *attest.Claims) bool {
+	return claims.SNP != nil && claims.SNP.IDKeyDigest != [48]byte{} &&
+		strings.Contains(constraint, "SNPKEY:"+hex.EncodeToString(claims.SNP.IDKeyDigest[:]))
+}
+
+// constraintByValue reports whether a canonical constraint lets VMs in by the measurement of their firmware alone.
+func constraintByValue(constraint string) bool {
+	has := func(token string) bool { return strings.Contains(" "+constraint, " "+token+":") }
+	return has("TD") || has("SNP") && !has("SNPKEY")
+}
+
+// alternativeByValue is constraintByValue for an alternative of a policy.
+func alternativeByValue(a govern.Alternative) bool {
+	return a.TDX != nil || a.SNP != nil && a.SNP.IDKey == ""
+}
+
+// waiting returns the policies of VMs that name a firmware by value now. It reads a document again only after a statement.
+func (w *firmwareWatch) waiting(machine *state.Machine, now time.Time) map[api.ID]firmwareUse {
+	uses := w.policies.all(now)
+	verdicts := make(map[api.ID]policyVerdict, len(uses))
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for id, use := range uses {
+		v := w.byValue[id]
+		if p, ok := machine.Policy(id); ok && p.Last != v.last {
+			d, err := p.Document()
+			v = policyVerdict{p.Last, p.Name, err != nil || slices.ContainsFunc(d.Allow, alternativeByValue)}
+		}
+		verdicts[id], use.name = v, v.name
+		if uses[id] = use; !v.byValue {
+			delete(uses, id)
+		}
+	}
+	w.byValue = verdicts
+	return uses
+}
+
+// firmwareReport is for everybody.
+func (s *Service) firmwareReport(view state.View) api.FirmwareReport {
+	w, now := &s.firmware, s.judge.Now()
+	keys, keysMissing := w.keys.count(now)
+	_, policiesMissing := w.policies.count(now)
+	since := now.Add(-firmwareMemory)
+	if w.started.After(since) {
+		since = w.started
+	}
+	return api.FirmwareReport{
+		Since: since.UTC().Truncate(time.Minute), Keys: keys, Policies: len(w.waiting(s.machine, now)),
+		NodePolicy: slices.ContainsFunc(view.NodePolicyText, constraintByValue), Incomplete: keysMissing || policiesMissing,
+	}
+}
+
+// Firmware tells an operator which keys one update of a provider's firmware would end, and which policies it would make wait. The list has
+// what this node has released in the last 30 days, since its start.
+func (s *Service) Firmware(ctx context.Context, req api.FirmwareRequest) (api.FirmwareList, error) {
+	list, err := s.firmwareList(ctx, req)
+	return list, s.finish("firmware", err)
+}
+
+func (s *Service) firmwareList(ctx context.Context, req api.FirmwareRequest) (api.FirmwareList, error) {
+	if err := req.Check(); err != nil {
+		return api.FirmwareList{}, err
+	}
+	if err := s.store.Read(ctx); err != nil { // yesterday's operator may be none today
+		return api.FirmwareList{}, err
+	}
+	view, _, err := s.live()
+	if err != nil {
+		return api.FirmwareList{}, err
+	}
+	now := s.judge.Now()
+	if err := req.Verify(&view.Operators, view.ClusterID, view.Epoch, now); err != nil {
+		return api.FirmwareList{}, refuseStatement(stageSignatures, err)
+	}
+	var uses []api.FirmwareUse
+	add := func(id api.ID, use firmwareUse, key, policy string) {
+		if slices.Compare(id[:], req.After[:]) > 0 {
+			uses = append(uses, api.FirmwareUse{ID: id, Key: key, Purpose: use.purpose, Policy: policy, Build: buildOf(string(use.tee), use.code), Last: use.last.UTC()})
+		}
+	}
+	for id, use := range s.firmware.keys.all(now) {
+		add(id, use, use.name, "")
+	}
+	for id, use := range s.firmware.waiting(s.machine, now) {
+		add(id, use, "", use.name)
+	}
+	slices.SortFunc(uses, func(a, b api.FirmwareUse) int { return slices.Compare(a.ID[:], b.ID[:]) })
+	return api.FirmwareList{Uses: uses[:min(len(uses), api.MaxFirmwarePage)], More: len(uses) > api.MaxFirmwarePage}, nil
+}
+
+var (
+	firmwareKeysDesc = prometheus.NewDesc("claviger_kds_firmware_lost_keys",
+		"Keys that this node has released to VMs in the last 30 days, and that one firmware update would end.", nil, nil)
+	firmwarePoliciesDesc = prometheus.NewDesc("claviger_kds_firmware_waiting_policies",
+		"Policies that name a firmware by value, so that VMs wait for signatures after an update; of teams, or the node policy.", []string{"of"}, nil)
+	firmwareIncompleteDesc = prometheus.NewDesc("claviger_kds_firmware_incomplete",
+		"1 if this node had no room to count some of these keys or policies.", nil, nil)
+)
+
+// firmwareMetrics exports the report of the newest service: a node that rejoins in one process makes a second one.
+type firmwareMetrics struct{ service atomic.Pointer[Service] }
+
+// Describe implements prometheus.Collector.
+func (*firmwareMetrics) Describe(out chan<- *prometheus.Desc) {
+	out <- firmwareKeysDesc
+	out <- firmwarePoliciesDesc
+	out <- firmwareIncompleteDesc
+}
+
+// Collect implements prometheus.Collector.
+func (m *firmwareMetrics) Collect(out chan<- prometheus.Metric) {
+	s := m.service.Load()
+	if s == nil {
+		return
+	}
+	r, number := s.firmwareReport(s.machine.View()), map[bool]float64{true: 1}
+	out <- prometheus.MustNewConstMetric(firmwareKeysDesc, prometheus.GaugeValue, float64(r.Keys))
+	out <- prometheus.MustNewConstMetric(firmwarePoliciesDesc, prometheus.GaugeValue, float64(r.Policies), "teams")
+	out <- prometheus.MustNewConstMetric(firmwarePoliciesDesc, prometheus.GaugeValue, number[r.NodePolicy], "nodes")
+	out <- prometheus.MustNewConstMetric(firmwareIncompleteDesc, prometheus.GaugeValue, number[r.Incomplete])
+}

@@ -1,0 +1,159 @@
+package kds
+
+import (
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/testutil"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/attest/simpki"
+	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+var (
+	guestReport = snp.Report{Measurement: [48]byte{1}, IDKeyDigest: [48]byte{2}, GuestSVN: 3, ReportData: binding}
+	byValue     = fmt.Sprintf("SNP:%x KERNEL_HASHES", guestReport.Measurement)
+	bySigner    = fmt.Sprintf("SNPKEY:%x KERNEL_HASHES", guestReport.IDKeyDigest)
+)
+
+// guest is evidence of an SEV-SNP guest on a machine.
+func (w *world) guest(machine string) api.Evidence {
+	w.t.Helper()
+	c := must[*attest.Collateral](w.t)(w.pki.Collateral(attest.SNP, simpki.DefaultFMSPC, w.clock))
+	quote := must[[]byte](w.t)(w.platform(machine, attest.StatusUpToDate).QuoteSNP(guestReport))
+	return api.Evidence{Quote: quote, Collateral: must[[]byte](w.t)(c.Marshal()), Binding: binding}
+}
+
+func (w *world) firmwareReport() api.FirmwareReport {
+	return must[api.Cluster](w.t)(w.service.Cluster(w.t.Context())).Firmware
+}
+
+// firmwareNames reads all pages as the operator.
+func (w *world) firmwareNames() (names []string) {
+	w.t.Helper()
+	req := must[api.FirmwareRequest](w.t)(api.NewFirmwareRequest(operatorKey, w.id, 1, w.clock))
+	for {
+		page := must[api.FirmwareList](w.t)(w.service.Firmware(w.t.Context(), req))
+		if err := page.Check(req.After); err != nil {
+			w.t.Fatal(err)
+		}
+		for _, u := range page.Uses {
+			names, req.After = append(names, u.Key+u.Policy), u.ID
+		}
+		if !page.More {
+			slices.Sort(names)
+			return names
+		}
+	}
+}
+
+func TestWhatAFirmwareUpdateEnds(t *testing.T) {
+	t.Parallel()
+	allowing := func(x govern.SNP) *govern.Document {
+		x.KernelHashes = true
+		return orders(3, func(d *govern.Document) { d.Allow = append(d.Allow, govern.Alternative{SNP: &x}) })
+	}
+	w, p := governed(t, allowing(govern.SNP{Measurement: fmt.Sprintf("%x", guestReport.Measurement)}))
+	enclave := w.evidence(w.platform("sgx", attest.StatusUpToDate), app())
+	w.release(enclave, request())
+	w.release(enclave, bound(p))
+	w.release(w.guest("one"), api.KeyRequest{Constraint: bySigner, Name: "signed", Purpose: "aes-256"})
+	if r := w.firmwareReport(); r != (api.FirmwareReport{Since: start.UTC().Truncate(time.Minute)}) {
+		t.Errorf("enclaves and a signer's key: %+v", r)
+	}
+	for _, machine := range []string{"one", "two"} {
+		w.release(w.guest(machine), api.KeyRequest{Constraint: byValue, Name: "disk", Purpose: "aes-256"})
+		w.release(w.guest(machine), bound(p))
+	}
+	if r, names := w.firmwareReport(), w.firmwareNames(); r.Keys != 1 || r.Policies != 1 || !slices.Equal(names, []string{"acme/orders", "disk"}) {
+		t.Errorf("%+v: %q", r, names)
+	}
+	const metric = "claviger_kds_firmware_lost_keys"
+	want := "# HELP " + metric + " Keys that this node has released to VMs in the last 30 days, and that one firmware update would end.\n# TYPE " + metric + " gauge\n" + metric + " 1\n"
+	if err := testutil.GatherAndCompare(w.registry, strings.NewReader(want), metric); err != nil {
+		t.Error(err)
+	}
+	signed := allowing(govern.SNP{IDKey: fmt.Sprintf("%x", guestReport.IDKeyDigest)})
+	must[api.StatementReply](t)(w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = signed }), alice, bob))
+	if names := w.firmwareNames(); !slices.Equal(names, []string{"disk"}) {
+		t.Errorf("after the policy names the signer: %q", names)
+	}
+	w.clock = w.clock.Add(firmwareMemory + time.Hour)
+	if r := w.firmwareReport(); r.Keys != 0 || !r.Since.After(start) {
+		t.Errorf("a month later: %+v", r)
+	}
+}
+
+func TestNodePolicyThatNamesFirmware(t *testing.T) {
+	t.Parallel()
+	for text, want := range map[string]bool{
+		nodePolicy: false, "TD:a RTMR1:b": true, "SNP:a KERNEL_HASHES": true, "SNPKEY:a PCR4:b": false, "SNP:a SNPKEY:b": false, "TD:a SNPKEY:b": true,
+	} {
+		if constraintByValue(text) != want {
+			t.Errorf("%s: want %t", text, want)
+		}
+	}
+}
+
+func TestOnlyOperatorsListFirmwareUses(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	w.release(w.guest("one"), api.KeyRequest{Constraint: byValue, Name: "disk", Purpose: "aes-256"})
+	sign := func(key ed25519.PrivateKey, id api.ID, epoch uint64, age time.Duration) api.FirmwareRequest {
+		return must[api.FirmwareRequest](t)(api.NewFirmwareRequest(key, id, epoch, w.clock.Add(-age)))
+	}
+	stranger := ed25519.NewKeyFromSeed(slices.Repeat([]byte{66}, ed25519.SeedSize))
+	posing, renewed := sign(stranger, w.id, 1, 0), sign(operatorKey, w.id, 1, 2*time.Hour)
+	posing.Operator, renewed.Time = renewed.Operator, w.clock.Unix()
+	for name, req := range map[string]api.FirmwareRequest{
+		"unsigned": {}, "a stranger": sign(stranger, w.id, 1, 0), "a stranger who names an operator": posing,
+		"another cluster": sign(operatorKey, api.ID{1}, 1, 0), "another epoch": sign(operatorKey, w.id, 2, 0),
+		"old": sign(operatorKey, w.id, 1, 2*time.Hour), "early": sign(operatorKey, w.id, 1, -2*time.Hour), "old with a new time": renewed,
+	} {
+		list, err := w.service.Firmware(t.Context(), req)
+		if p, ok := errors.AsType[*api.Problem](err); !ok || p.Code == api.CodeInternal || list.Uses != nil {
+			t.Errorf("%s: %+v, %v", name, list, err)
+		}
+	}
+}
+
+// A stranger's VM makes up keys. The real ones stay in the list, other machines still find room, and the report says that some are missing.
+func TestStrangerCannotHideFirmwareUses(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	ask := func(ev api.Evidence, name string) {
+		w.release(ev, api.KeyRequest{Constraint: byValue, Name: name, Purpose: "aes-256"})
+	}
+	own, stranger := w.guest("own"), w.guest("stranger")
+	ask(own, "before")
+	for i := range usesPerMachine + 1 {
+		ask(stranger, fmt.Sprint("made-up-", i))
+	}
+	ask(own, "after")
+	if r, names := w.firmwareReport(), w.firmwareNames(); !r.Incomplete || r.Keys != usesPerMachine+2 || len(names) != r.Keys || names[0] != "after" || names[1] != "before" {
+		t.Errorf("%+v: %d names from %q", r, len(names), names[:2])
+	}
+}
+
+func TestFirmwareUsesAreBounded(t *testing.T) {
+	t.Parallel()
+	var table firmwareUses
+	for i := range api.MaxFirmwareUses + 1 {
+		claims := attest.Claims{Platform: attest.Platform{PPID: [16]byte{byte(i)}}}
+		table.note(api.ID{byte(i), byte(i >> 8)}, "key", "age", &claims, start)
+	}
+	if n, incomplete := table.count(start); n != api.MaxFirmwareUses || !incomplete {
+		t.Errorf("%d uses, incomplete: %t", n, incomplete)
+	}
+	if n, incomplete := table.count(start.Add(firmwareMemory + time.Hour)); n != 0 || incomplete || len(table.machines) != 0 {
+		t.Errorf("a month later: %d uses of %d machines, incomplete: %t", n, len(table.machines), incomplete)
+	}
+}
