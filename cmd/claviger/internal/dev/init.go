@@ -48,7 +48,8 @@ func initAppCommand(s *cli.Streams) *cobra.Command {
 pins, a README, and what EGo needs to know. A folder that has anything in it is left alone.
 
 A policy says which builds have the app's data. For the cluster of 'claviger dev' one is created, with a key beside the cluster file that
-approves the next builds. For another cluster create one first, and name it with --policy.
+approves the next builds. For another cluster create one first, and name it with --policy. Without it, an app for a cluster on
+hardware does not start until you write the policy into main.go.
 
 An app is built with the release of Claviger that this command is of, or with the checkout that it was built from.`,
 		Example: "  claviger init app notes\n  claviger init app notes --cluster prod/cluster.json",
@@ -70,6 +71,7 @@ type newApp struct {
 	pins            []byte // content of the cluster file
 	policy          string // constraint; empty if nobody has made one
 	approver        string // file with the key that approves builds; empty if it is not ours
+	hardware        bool   // the cluster is not simulated
 	document        []byte // of a policy that the cluster does not have yet
 }
 
@@ -140,14 +142,19 @@ The cluster does not run, and does not have the app's policy yet. Start 'clavige
 	case a.approver != "":
 		fmt.Fprintf(w, "The policy %s lets this build in. %s approves the next ones: start one to see the command.\n", DevPolicy(a.name), a.approver)
 	case a.policy == "":
+		why := "Only this very build will find the app's data."
+		if a.hardware {
+			why = "The app does not start without a policy, because a new build or a VM's new firmware would lose its data."
+		}
 		fmt.Fprintf(w, `
-Only this very build will find the app's data. Before there is any, create a policy, which lets in the next builds, too:
+%[4]s
+Before there is any data, create a policy, which lets in the next builds, too:
 
-  claviger policy new TEAM/%s --approver KEY.pub >%s
-  claviger policy propose %[2]s --cluster %s --key KEY
+  claviger policy new TEAM/%[1]s --approver KEY.pub >%[2]s
+  claviger policy propose %[2]s --cluster %[3]s --key KEY
 
 and write the constraint that this prints into main.go, as Policy.
-`, a.name, file, a.cluster)
+`, a.name, file, a.cluster, why)
 	}
 	fmt.Fprintf(w, `
 Next:
@@ -181,15 +188,24 @@ func (a *newApp) pinned(s *cli.Streams) (*clusterfile.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", a.cluster, err)
 	}
+	m, err := file.ManifestOf()
+	a.hardware = err == nil && !m.Root.Simulated
 	return file, nil
 }
 
 // policyFile has the text of a policy that the cluster does not have yet.
 const policyFile = "policy.yaml"
 
+// missingPolicy is no constraint, so an app with it makes no data.
+const missingPolicy = "POLICY:<id>"
+
 // files are those of the new folder.
 func (a *newApp) files() (list []fn.NewFile, err error) {
-	fill := strings.NewReplacer("NAME", a.name, "BOUND", a.policy)
+	bound := a.policy
+	if bound == "" && a.hardware {
+		bound = missingPolicy
+	}
+	fill := strings.NewReplacer("NAME", a.name, "BOUND", bound)
 	err = fs.WalkDir(appFiles, "newapp", func(name string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
 			return err

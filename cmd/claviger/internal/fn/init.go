@@ -25,6 +25,9 @@ import (
 
 var ProjectName = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,63}$`)
 
+// namesFirmware matches a canonical constraint with the measurement of a VM's firmware.
+var namesFirmware = regexp.MustCompile(`(^| )(TD|SNP):`)
+
 func fnInitCommand(s *cli.Streams) *cobra.Command {
 	p := newProject{}
 	var typescript bool
@@ -33,7 +36,8 @@ func fnInitCommand(s *cli.Streams) *cobra.Command {
 		Long: `Creates DIR with project.yaml, index.js (a small password manager) with tests, a fresh owner key and a .gitignore that keeps
 the key out of version control. Existing files are never overwritten.
 
-Without --runtime the project is for the runtime of the simulator.`,
+Without --runtime the project is for the runtime of the simulator, an SGX enclave. For a real host name its policy, POLICY:<id>. Under any
+other constraint, the projects of a host in a VM end with the provider's next firmware update.`,
 		Example: "  claviger fn init passwords\n  claviger fn init orders --runtime \"POLICY:$ID\" --host https://fn.example",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
@@ -41,7 +45,9 @@ Without --runtime the project is for the runtime of the simulator.`,
 			if err != nil {
 				return err
 			}
-			p.runtime = c.String()
+			if p.runtime = c.String(); namesFirmware.MatchString(p.runtime) {
+				fmt.Fprintln(s.Err, "warning: --runtime names the firmware of a VM. The provider's next update loses the project's data for good. Use a host with 'runtime: POLICY:<id>'.")
+			}
 			if err := hostURL("--host", p.host); err != nil {
 				return err
 			}
