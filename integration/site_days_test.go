@@ -18,7 +18,7 @@ import (
 //
 //	CLAVIGER_TEST_ALL=1 go test -v ./integration -run TestSiteBadDays
 func TestSiteBadDays(t *testing.T) {
-	atlength.Only(t)
+	atlength.Release(t)
 	s := startDaemonSite(t)
 	s.host(t, "fn-0", "", "")
 	s.store = s.server.Pooler(t) + "&default_query_exec_mode=cache_describe"
