@@ -18,8 +18,8 @@ var (
 		"If no name got a new version shortly before the recovery, confirm that with 'claviger policy registers' or, without a policy, 'claviger cluster registers'")
 )
 
-// governed reports whether the keys belong to a policy. Only such keys are rotated and retired.
-func (k *Keys) governed() bool { return strings.HasPrefix(k.constraint, "POLICY:") }
+// Governed reports whether the keys belong to a policy. Only such keys are rotated and retired.
+func (k *Keys) Governed() bool { return strings.HasPrefix(k.constraint, "POLICY:") }
 
 // step reads or writes a hold. A conflict is no error: the reply has what the holder has now.
 func (k *Keys) step(ctx context.Context, h Holder, set, condition *api.Hold) (api.HoldReply, error) {
@@ -48,7 +48,7 @@ func (k *Keys) step(ctx context.Context, h Holder, set, condition *api.Hold) (ap
 
 // Held implements Source. Under an inline constraint every holder needs version 1.
 func (k *Keys) Held(ctx context.Context, h Holder) (uint64, error) {
-	if !k.governed() {
+	if !k.Governed() {
 		return 1, nil
 	}
 	reply, err := k.step(ctx, h, nil, nil)
@@ -57,20 +57,24 @@ func (k *Keys) Held(ctx context.Context, h Holder) (uint64, error) {
 
 // Hold implements Source.
 func (k *Keys) Hold(ctx context.Context, h Holder, version uint64) error {
-	if !k.governed() {
+	if version == 0 {
+		return k.HoldVersion(ctx, h, api.Version{})
+	}
+	return k.HoldVersion(ctx, h, api.Version{Generation: api.FirstGeneration, Counter: version})
+}
+
+// HoldVersion is Hold for a key of any root generation, such as a disk's.
+func (k *Keys) HoldVersion(ctx context.Context, h Holder, v api.Version) error {
+	if !k.Governed() {
 		return nil
 	}
-	set := &api.Hold{}
-	if version > 0 {
-		set = &api.Hold{Generation: api.FirstGeneration, Counter: version}
-	}
-	_, err := k.step(ctx, h, set, nil)
+	_, err := k.step(ctx, h, holdOf(v), nil)
 	return err
 }
 
 // Pin implements Source. It returns a retired version, too: At refuses that.
 func (k *Keys) Pin(ctx context.Context, name string, first uint64) (uint64, error) {
-	if !k.governed() {
+	if !k.Governed() {
 		return 1, nil
 	}
 	reply, err := k.step(ctx, Holder{Program, name}, &api.Hold{Generation: api.FirstGeneration, Counter: first}, &api.Hold{})

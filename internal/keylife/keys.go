@@ -39,7 +39,7 @@ func (k *Keys) Live() Span {
 
 // Refresh implements Source. The versions can fall: a recovery that loses entries can lose a rotation.
 func (k *Keys) Refresh(ctx context.Context) (Span, error) {
-	if !k.governed() {
+	if !k.Governed() {
 		return First, nil
 	}
 	k.mu.Lock()

@@ -33,12 +33,15 @@ func CredentialsCommand(s *cli.Streams, source func() Source) *cobra.Command {
 		Long: `Answers on a Unix socket, as LoadCredential= in a service expects it: systemd connects, and the service finds the key as a file in
 $CREDENTIALS_DIRECTORY. Each key is asked for when a service starts, and not kept. The service needs no change and no rights.
 
-Under systemd the socket comes from claviger-credentials.socket; see docs/guests.md. Only root may connect.`,
+Under systemd the socket comes from claviger-credentials.socket; see docs/guests.md. Only root may connect.` + versionsHelp,
 		Example: "  claviger credentials --key db=db.key\n\n  # in the service\n  LoadCredential=db.key:/run/claviger/credentials",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			given, err := parseWanted("--key", "raw", keys)
 			if err != nil {
+				return err
+			}
+			if err := errors.Join(oneEach("--key", given), relate(given)); err != nil {
 				return err
 			}
 			if len(given) == 0 {
@@ -55,6 +58,8 @@ Under systemd the socket comes from claviger-credentials.socket; see docs/guests
 			defer l.Close()
 			c := &credentials{given: given, log: log, kept: kept, notify: s.Getenv("NOTIFY_SOCKET")}
 			err = f.open(cmd.Context(), func(ctx context.Context, k *session) error {
+				k.warn = func(text string) { log.Warn(text) }
+				k.warnOfImage(given)
 				log.Info("ready", "socket", l.Addr(), "keys", len(given))
 				c.get = k.get
 				return c.serve(ctx, l)
@@ -65,7 +70,7 @@ Under systemd the socket comes from claviger-credentials.socket; see docs/guests
 			return err
 		},
 	}
-	f.register(s, source(), cmd)
+	f.register(s, source(), cmd, startTimeout)
 	cmd.Flags().StringArrayVar(&keys, "key", nil, "`NAME=ID`: a key, and the credential that it is. "+wantedHelp+"; may be repeated")
 	cmd.Flags().StringVar(&socket, "socket", "/run/claviger/credentials", "`file` of the socket, if systemd gives none")
 	return cmd

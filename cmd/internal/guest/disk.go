@@ -9,6 +9,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -33,8 +34,8 @@ type diskFlags struct {
 	key string
 }
 
-func (f *diskFlags) register(s *cli.Streams, source Source, cmd *cobra.Command) {
-	f.flags.register(s, source, cmd)
+func (f *diskFlags) register(s *cli.Streams, source Source, cmd *cobra.Command, timeout time.Duration) {
+	f.flags.register(s, source, cmd, timeout)
 	cmd.Flags().StringVar(&f.key, "key", "", "`name` of the disk's key; default disk/NAME")
 }
 
@@ -116,7 +117,7 @@ An empty disk is formatted with --format-if-empty, and one that holds anything a
 		Args:    cobra.ExactArgs(2),
 		RunE:    func(cmd *cobra.Command, args []string) error { return f.run(cmd.Context(), args[0], args[1]) },
 	}
-	f.register(s, source, cmd)
+	f.register(s, source, cmd, startTimeout)
 	f.form.register(cmd)
 	cmd.Flags().BoolVar(&f.format, "format-if-empty", false, "make a new encrypted disk if there are only zeros on it")
 	cmd.Flags().BoolVar(&f.discard, "allow-discards", false, "tell the disk which blocks are free: spares space, and the host learns which are used")
@@ -146,7 +147,16 @@ func (f *openFlags) run(ctx context.Context, device, mapped string) error {
 			}
 		}
 		return withVolume(ctx, device, func(v *luks.Volume) error {
-			err := k.unlock(ctx, v, device, name, func(s luks.Slot, key secret.Key) error { return v.Open(ctx, s, key, mapped, f.discard) })
+			err := k.unlock(ctx, v, device, name, func(s luks.Slot, key secret.Key) error {
+				if err := v.Open(ctx, s, key, mapped, f.discard); err != nil {
+					return err
+				}
+				if err := k.holdDisk(ctx, v, &s.Binding, s.Version); err != nil { // the disk is open, and its data is fine
+					k.warn(fmt.Sprintf("%s: %v", device, err))
+				}
+				k.warnOfDisk(&s.Binding, device, mapped)
+				return nil
+			})
 			if err != nil {
 				return err
 			}
@@ -177,7 +187,7 @@ file that holds a copy of a disk.`,
 			})
 		},
 	}
-	f.register(s, source, cmd)
+	f.register(s, source, cmd, time.Minute)
 	return cmd
 }
 

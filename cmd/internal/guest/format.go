@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -65,11 +66,14 @@ still put back an older copy of sectors or of the whole disk.`,
 				if _, err := form.prepare(ctx, s, k, args[0], args[1], name, false); err != nil {
 					return err
 				}
-				return withVolume(ctx, args[0], func(v *luks.Volume) error { return printDisk(s, v, args[0], "formatted", true) })
+				return withVolume(ctx, args[0], func(v *luks.Volume) error {
+					k.warnOfDisk(&v.Slots[0].Binding, args[0], args[1])
+					return printDisk(s, v, args[0], "formatted", true)
+				})
 			})
 		},
 	}
-	f.register(s, source, cmd)
+	f.register(s, source, cmd, time.Minute)
 	form.register(cmd)
 	return cmd
 }
@@ -124,6 +128,9 @@ func (f *formatFlags) format(ctx context.Context, s *cli.Streams, k *session, de
 		if err := errors.Join(f.fill(ctx, s, "/dev/mapper/"+mapped), luks.Close(context.WithoutCancel(ctx), mapped)); err != nil {
 			return err
 		}
+	}
+	if err := k.holdDisk(ctx, v, &v.Slots[0].Binding, reply.Version); err != nil {
+		return fmt.Errorf("%s: %w", device, err)
 	}
 	return v.Finish(ctx)
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
@@ -28,6 +29,12 @@ type Source interface {
 	Open(ctx context.Context) (p *platform.Place, bound string, err error)
 }
 
+// startTimeout is how long a disk or a program waits for its cluster at the start: long enough for the nodes to boot after a loss of power.
+const startTimeout = 15 * time.Minute
+
+// silentWait is how long a command waits for its cluster before it says so.
+const silentWait = 30 * time.Second
+
 // flags are those of all commands that ask for keys.
 type flags struct {
 	s       *cli.Streams
@@ -36,11 +43,11 @@ type flags struct {
 	timeout time.Duration
 }
 
-func (f *flags) register(s *cli.Streams, source Source, cmd *cobra.Command) {
+func (f *flags) register(s *cli.Streams, source Source, cmd *cobra.Command, timeout time.Duration) {
 	f.s, f.source = s, source
 	source.Register(cmd)
 	cmd.Flags().StringVar(&f.policy, "policy", "", "what keys are bound to, such as `POLICY:<id>`; default that of the configuration, or exactly this image")
-	cmd.Flags().DurationVar(&f.timeout, "timeout", time.Minute, "how long to try to reach the cluster")
+	cmd.Flags().DurationVar(&f.timeout, "timeout", timeout, "how long to try to reach the cluster")
 }
 
 // session asks a cluster for the keys of a guest.
@@ -48,6 +55,8 @@ type session struct {
 	client    *client.Client
 	timeout   time.Duration // for one key
 	endpoints []string
+	keys      *keylife.Keys // of policy
+	warn      func(string)
 
 	id     api.ID
 	image  string // the constraint that exactly this image satisfies
@@ -82,6 +91,8 @@ func (f *flags) open(ctx context.Context, use func(context.Context, *session) er
 		return err
 	}
 	defer s.client.Close()
+	s.keys = keylife.New(s.client, s.policy)
+	s.warn = func(text string) { fmt.Fprintf(f.s.Err, "claviger: %s\n", cli.Plain(text)) }
 	return use(ctx, s)
 }
 
@@ -103,11 +114,25 @@ func (s *session) key(ctx context.Context, name, purpose string) (secret.Key, ap
 }
 
 // ask gets a key within the timeout.
-func (s *session) ask(ctx context.Context, r api.KeyRequest) (secret.Key, api.KeyReply, error) {
+func (s *session) ask(ctx context.Context, r api.KeyRequest) (k secret.Key, reply api.KeyReply, err error) {
+	err = s.within(ctx, func(ctx context.Context) (err error) {
+		k, reply, err = s.client.Key(ctx, r)
+		return err
+	})
+	return k, reply, err
+}
+
+// within gives calls to the cluster the timeout.
+func (s *session) within(ctx context.Context, call func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	k, reply, err := s.client.Key(ctx, r)
-	return k, reply, explained(err, s.endpoints)
+	if s.timeout >= startTimeout {
+		notice := time.AfterFunc(silentWait, func() {
+			s.warn(fmt.Sprintf("waiting for the cluster at %s, for up to %s", strings.Join(s.endpoints, ", "), s.timeout))
+		})
+		defer notice.Stop()
+	}
+	return explained(call(ctx), s.endpoints)
 }
 
 // trusts reports whether keys that are bound to a constraint are ones that strangers cannot have: those of exactly this image, and

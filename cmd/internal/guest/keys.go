@@ -17,21 +17,43 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/derive"
 )
 
 // MaxKeys is how many keys one command gives.
 const maxKeys = 64
 
-// wanted is a key that a program shall have, as NAME=PLACE[,purpose=…][,format=…].
+// wanted is a key that a program shall have, as NAME=PLACE[,purpose=…][,format=…][,version=…|,keep=…].
 type wanted struct {
-	name    string
-	place   string // a file name, a variable or the id of a credential
-	purpose derive.Purpose
-	format  string
+	name     string
+	place    string // a file name, a variable or the id of a credential
+	purpose  derive.Purpose
+	format   string
+	variable bool // the place is a variable
+
+	selection     selection
+	version       api.Version // of numberedVersion and keptVersion
+	stillNumbered bool        // of keptVersion: the same command also asks for a version of the name by its number
+	kept          *wanted     // the key of the same command that says which version the name keeps; usually nil
 }
 
-const wantedHelp = "NAME is that of the key, and more can follow it: ',purpose=' as in 'claviger key' (default raw/32), ',format=' raw, hex, base64 or pem"
+const defaultPurpose = "raw/32"
+
+// versionsHelp ends the help of the commands that give keys to programs.
+const versionsHelp = `
+
+A name gets the newest version of its key when a program first asks for it. It keeps that version after every rotation and recovery. These
+settings of --key choose another one. A version is GENERATION.COUNTER:
+
+  version=1.2     this version; the name keeps its own
+  version=newest  the newest version, which changes
+  version=all     for files of 'run': also FILE.1.1, FILE.1.2 and so on, one for each version that is not retired
+  keep=1.2        this version, and the name has it from now on: the program has moved its data
+
+A file of purpose=age has the identities of all versions, the chosen one first.`
+
+const wantedHelp = "NAME is that of the key, and more can follow it: ',purpose=' as in 'claviger key' (default raw/32), ',format=' raw, hex, base64 or pem, ',version=' or ',keep='"
 
 // formats of keys. PEM is PKCS #8, for purposes that have one.
 var formats = []string{"raw", "hex", "base64", "pem"}
@@ -61,7 +83,7 @@ func parseOne(value, format string) (w wanted, err error) {
 	if !found || name == "" || place == "" {
 		return w, fmt.Errorf("write NAME=FILE, as in db=db.key")
 	}
-	purpose := "raw/32"
+	purpose := defaultPurpose
 	w = wanted{name: name, place: place, format: format}
 	for _, part := range parts[1:] {
 		switch key, value, _ := strings.Cut(part, "="); key {
@@ -69,8 +91,12 @@ func parseOne(value, format string) (w wanted, err error) {
 			purpose = value
 		case "format":
 			w.format = value
+		case "version", "keep":
+			if err := w.selectVersion(key, value); err != nil {
+				return w, err
+			}
 		default:
-			return w, fmt.Errorf("there is no setting %q; use purpose= or format=", part)
+			return w, fmt.Errorf("there is no setting %q; use purpose=, format=, version= or keep=", part)
 		}
 	}
 	if !slices.Contains(formats, w.format) {
@@ -93,14 +119,32 @@ func fileName(flag string, all []wanted) error {
 	return nil
 }
 
-// get asks for a key and returns it as the program shall see it. Clear it after use.
-func (k *session) get(ctx context.Context, w wanted) ([]byte, error) {
-	key, _, err := k.key(ctx, w.name, w.purpose.String())
+// oneEach refuses version=all where a key is not a file.
+func oneEach(flag string, all []wanted) error {
+	for _, w := range all {
+		if w.selection == allVersions {
+			return cli.Usagef("%s: version=all makes several files, so it is for 'claviger run --key'; name each version that %s needs", flag, w.place)
+		}
+	}
+	return nil
+}
+
+// files asks for a key within the timeout, and returns its files as the program shall see them. Clear them after use.
+func (k *session) files(ctx context.Context, w wanted) (files map[string][]byte, err error) {
+	err = k.within(ctx, func(ctx context.Context) (err error) {
+		files, err = k.contents(ctx, &w)
+		return err
+	})
 	if err != nil {
 		return nil, fmt.Errorf("key %s: %w", w.name, err)
 	}
-	defer key.Destroy()
-	return w.write(key)
+	return files, nil
+}
+
+// get is files for a key that has one place.
+func (k *session) get(ctx context.Context, w wanted) ([]byte, error) {
+	files, err := k.files(ctx, w)
+	return files[w.place], err
 }
 
 func (w *wanted) write(key secret.Key) ([]byte, error) {

@@ -5,12 +5,14 @@ package guest
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/luks"
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"
 )
 
@@ -47,7 +49,7 @@ put the old header back, until 'claviger key retire' ends the old key.`,
 			})
 		},
 	}
-	f.register(s, source, cmd)
+	f.register(s, source, cmd, time.Minute)
 	cmd.Flags().StringVar(&from, "from", "", "`POLICY:<id>` that the disk belongs to so far, if it is another one of yours")
 	return cmd
 }
@@ -66,7 +68,7 @@ func (k *session) rekey(ctx context.Context, device, name string) error {
 			for _, s := range v.Slots {
 				if s.Binding == want {
 					done = true
-					return v.Keep(ctx, s, next)
+					return k.keepOnly(ctx, v, s, next)
 				}
 			}
 			return k.unlock(ctx, v, device, name, func(_ luks.Slot, old secret.Key) error { return v.Add(ctx, old, want, next) })
@@ -76,4 +78,21 @@ func (k *session) rekey(ctx context.Context, device, name string) error {
 		}
 	}
 	return fmt.Errorf("%s has not kept the new key: the old one still opens it", device)
+}
+
+// keepOnly removes all other keys of clusters from a disk, and moves its hold to the key that stays.
+func (k *session) keepOnly(ctx context.Context, v *luks.Volume, stays luks.Slot, key secret.Key) error {
+	if err := v.Keep(ctx, stays, key); err != nil {
+		return err
+	}
+	if err := k.holdDisk(ctx, v, &stays.Binding, stays.Version); err != nil {
+		return err
+	}
+	if k.from == "" || k.from == stays.Constraint {
+		return nil
+	}
+	if err := k.holdDisk(ctx, v, &luks.Binding{Constraint: k.from, Name: stays.Name}, api.Version{}); err != nil {
+		k.warn(fmt.Sprintf("%s may still list the disk; 'claviger key retire --gone' removes it: %v", k.from, err))
+	}
+	return nil
 }

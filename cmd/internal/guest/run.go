@@ -37,14 +37,14 @@ func RunCommand(s *cli.Streams, source func() Source) *cobra.Command {
 ` + keysDir + `, which nobody else sees, and which is gone when the program and all that it has started have ended. In any case $` + KeysVariable + `
 names the directory, and so does $` + credentialsVariable + `, as systemd does.
 
-Only root asks for keys in a TDX guest; --user names the user that the program runs as.`,
+Only root asks for keys in a TDX guest; --user names the user that the program runs as.` + versionsHelp,
 		Example: `  claviger run --key db=db.key -- /usr/bin/app --key-file ` + keysDir + `/db.key
   claviger run --user www-data --key 'tls=tls.pem,purpose=ed25519,format=pem' -- app`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error { return f.run(cmd.Context(), args) },
 	}
 	cmd.Flags().SetInterspersed(false) // what follows the program is the program's
-	f.register(s, source(), cmd)
+	f.register(s, source(), cmd, startTimeout)
 	flags := cmd.Flags()
 	flags.StringArrayVar(&f.files, "key", nil, "`NAME=FILE`: a file with a key. "+wantedHelp+"; may be repeated")
 	flags.StringArrayVar(&f.variables, "env-unsafe", nil, "`NAME=VARIABLE`: a key in the environment, which every child process inherits and error reports often contain")
@@ -73,6 +73,9 @@ func (f *runFlags) run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
+	if err := errors.Join(oneEach("--env-unsafe", variables), relate(files, variables)); err != nil {
+		return err
+	}
 	if len(files)+len(variables) == 0 {
 		return cli.Usagef("which keys? Name one with --key, as in --key db=db.key")
 	}
@@ -90,13 +93,21 @@ func (f *runFlags) run(ctx context.Context, args []string) error {
 }
 
 // fill gets all keys of a delivery.
-func (k *session) fill(ctx context.Context, d *delivery, files, variables []wanted) (err error) {
+func (k *session) fill(ctx context.Context, d *delivery, files, variables []wanted) error {
 	for _, w := range files {
-		if d.files[w.place], err = k.get(ctx, w); err != nil {
+		contents, err := k.files(ctx, w)
+		if err != nil {
 			return err
+		}
+		for name, key := range contents {
+			if d.files[name] != nil {
+				return cli.Usagef("--key: the file %s is there twice, once by version=all", name)
+			}
+			d.files[name] = key
 		}
 	}
 	for _, w := range variables {
+		w.variable = true
 		key, err := k.get(ctx, w)
 		if err != nil {
 			return err
@@ -106,6 +117,7 @@ func (k *session) fill(ctx context.Context, d *delivery, files, variables []want
 		}
 		d.set(w.place, strings.TrimSpace(string(key)))
 	}
+	k.warnOfImage(files, variables)
 	return nil
 }
 

@@ -3,6 +3,7 @@
 package luks
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -23,6 +24,21 @@ func (v *Volume) Integrity() bool { return v.meta.Segments["0"].Integrity != nil
 
 // Others is the number of slots that open without the cluster: with somebody's passphrase.
 func (v *Volume) Others() int { return len(v.meta.Keyslots) - len(v.Slots) }
+
+// UUID tells the volume from others. Copies of a disk have the same one, and the host can write it.
+func (v *Volume) UUID() (string, error) {
+	const at, size = 168, 36 // in each of the two binary headers: LUKS2 On-Disk Format Specification, 2.1
+	id := make([]byte, size)
+	for _, header := range []int64{0, metadataSize} {
+		if _, err := v.header.copy.ReadAt(id, header+at); err != nil {
+			return "", err
+		}
+		if len(bytes.Trim(id, "0123456789abcdefABCDEF-")) == 0 {
+			return string(id), nil
+		}
+	}
+	return "", fmt.Errorf("%w: it has no UUID", ErrHeader)
+}
 
 // Test reports whether a key opens a slot, without making the volume available.
 func (v *Volume) Test(ctx context.Context, s Slot, key secret.Key) error {

@@ -20,7 +20,7 @@ import (
 // Commands play a TDX guest on the simulator. In a real one, main hands them to claviger-guest.
 func Commands(s *cli.Streams) []*cobra.Command {
 	source := func() guest.Source { return &simGuest{s: s} }
-	return []*cobra.Command{guest.DiskCommand(s, source), guest.RunCommand(s, source), guest.CredentialsCommand(s, source)}
+	return []*cobra.Command{guest.DiskCommand(s, source), guest.RunCommand(s, source), guest.CredentialsCommand(s, source), guest.RunKeyCommand(s, source)}
 }
 
 // guestProgram is the binary for TDX guests. This one never holds a production key.
@@ -36,7 +36,7 @@ func Become(args, env []string) {
 	here := slices.ContainsFunc(before, func(arg string) bool {
 		return arg == "--sim" || strings.HasPrefix(arg, "--sim=") || arg == "--help" || arg == "-h"
 	})
-	if i < 0 || !slices.Contains([]string{"disk", "run", "credentials"}, before[i]) || here || os.Getenv(connect.SimVariable) != "" {
+	if i < 0 || !slices.Contains([]string{"disk", "run", "credentials", "run-key"}, before[i]) || here || os.Getenv(connect.SimVariable) != "" {
 		return
 	}
 	if self, err := os.Executable(); err == nil {

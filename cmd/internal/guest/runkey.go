@@ -1,0 +1,198 @@
+//go:build linux
+
+package guest
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/keylife"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/derive"
+)
+
+// RunKeyCommand manages the keys that programs get from run and credentials.
+func RunKeyCommand(s *cli.Streams, source func() Source) *cobra.Command {
+	return cli.Group("run-key", "Move a key of 'run' or 'credentials' to another version, or to a policy",
+		runKeyStatusCommand(s, source()), runKeyKeepCommand(s, source()), runKeyHandOverCommand(s, source()), runKeyForgetCommand(s, source()))
+}
+
+// runKeyResult is what the commands print.
+type runKeyResult struct {
+	Key         string           `json:"key"`
+	BoundTo     string           `json:"bound_to"`
+	Version     api.Version      `json:"version,omitzero"` // absent: the name has none
+	Live        api.LiveVersions `json:"live"`
+	HandedOver  bool             `json:"handed_over"`
+	Unconfirmed bool             `json:"unconfirmed"`
+}
+
+func (r *runKeyResult) write(w io.Writer) {
+	table := cli.Rows{W: w}
+	table.Add("key", "%s", r.Key)
+	table.Add("bound to", "%s", r.BoundTo)
+	switch {
+	case r.Version.Counter == 0:
+		table.Add("version", "none yet: it gets the newest when a program asks")
+	case r.Version.Counter <= r.Live.Retired:
+		table.Add("version", "%s, which is RETIRED", versionText(r.Version))
+	case r.HandedOver:
+		table.Add("version", "%s of the image that handed it over", versionText(r.Version))
+	default:
+		table.Add("version", "%s", versionText(r.Version))
+	}
+	table.Add("live", "1.%d to %d.%d", r.Live.Retired+1, r.Live.Generation, r.Live.Counter)
+	if r.Unconfirmed {
+		table.Add("attention", "%v", keylife.ErrUnconfirmed)
+	}
+}
+
+// onName makes a command that does something to the name of a key, and then prints what the name has.
+func onName(s *cli.Streams, source Source, cmd *cobra.Command, change func(ctx context.Context, k *session, n *keylife.Name, args []string) error) *cobra.Command {
+	var f flags
+	f.register(s, source, cmd, time.Minute)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if !api.ValidName(args[0]) {
+			return cli.Usagef("%q is no name of a key: write the NAME of '--key NAME=FILE'", args[0])
+		}
+		return f.open(cmd.Context(), func(ctx context.Context, k *session) error {
+			return k.within(ctx, func(ctx context.Context) error {
+				n, err := k.keys.Name(ctx, args[0])
+				if err == nil && !n.Recorded() {
+					err = keylife.ErrNoHolds
+				}
+				if err == nil {
+					err = change(ctx, k, n, args)
+				}
+				if err == nil {
+					n, err = k.keys.Name(ctx, args[0])
+				}
+				if err != nil {
+					return fmt.Errorf("key %s: %w", args[0], err)
+				}
+				out := &runKeyResult{args[0], k.policy, n.Version(), n.Live(), n.HandedOver(), n.Confirmed() != nil}
+				return s.Print(out, out.write)
+			})
+		})
+	}
+	return cmd
+}
+
+func runKeyStatusCommand(s *cli.Streams, source Source) *cobra.Command {
+	return onName(s, source, &cobra.Command{
+		Use: "status NAME", Short: "Show the version that programs get for a key",
+		Example: "  claviger run-key status db", Args: cobra.ExactArgs(1),
+	}, func(context.Context, *session, *keylife.Name, []string) error { return nil })
+}
+
+func runKeyKeepCommand(s *cli.Streams, source Source) *cobra.Command {
+	return onName(s, source, &cobra.Command{
+		Use: "keep NAME VERSION", Short: "Say that a key's data has moved to another version",
+		Long: `From now on programs get this version for the name, in every guest that has the same keys. Versions with a lower counter can then be
+retired. Encrypt the data again first: 'claviger run --key db=db.key,version=all' gives a program every version.
+
+VERSION is GENERATION.COUNTER. The setting ',keep=VERSION' of --key does the same at the start of a program.`,
+		Example: "  claviger run-key keep db 1.2", Args: cobra.ExactArgs(2),
+	}, func(ctx context.Context, _ *session, n *keylife.Name, args []string) error {
+		v, err := parseVersion(args[1])
+		if err != nil {
+			return &cli.UsageError{Err: err}
+		}
+		if err := keepVersion(ctx, n, &wanted{version: v}); err != nil {
+			return err
+		}
+		return n.Rewrap(ctx)
+	})
+}
+
+func runKeyForgetCommand(s *cli.Streams, source Source) *cobra.Command {
+	var loseData bool
+	cmd := onName(s, source, &cobra.Command{
+		Use: "forget NAME", Short: "Say that no data needs a key any more",
+		Long: `The name no longer prevents a retirement. A program that asks for it again gets the newest version, which may be another key. A key that
+an image has handed over is lost to the policy.`,
+		Example: "  claviger run-key forget db --lose-data-unsafe", Args: cobra.ExactArgs(1),
+	}, func(ctx context.Context, _ *session, n *keylife.Name, _ []string) error {
+		if !loseData {
+			return cli.Usagef("data under this key can be lost: if there is none, add --lose-data-unsafe")
+		}
+		return n.Forget(ctx)
+	})
+	cmd.Flags().BoolVar(&loseData, "lose-data-unsafe", false, "needed: data that is still under the key can be lost")
+	return cmd
+}
+
+func runKeyHandOverCommand(s *cli.Streams, source Source) *cobra.Command {
+	var purpose, from string
+	var replace bool
+	cmd := onName(s, source, &cobra.Command{
+		Use: "handover NAME", Short: "Give a key of exactly this image to a policy",
+		Long: `Afterwards every image of the policy gets the same bytes for the name as this image does, also after new firmware. Run this in the old
+image, which the policy must let in. Repeat it for each purpose that the name is used with.
+
+The cluster stores the key, encrypted under a key of the policy. After a rotation, the next start of the program encrypts it under the new
+version. The key itself stays the same, and this image can still get it. For a new key, use a new name.`,
+		Example: "  claviger run-key handover db --policy POLICY:<id>", Args: cobra.ExactArgs(1),
+	}, func(ctx context.Context, k *session, _ *keylife.Name, args []string) error {
+		if !k.keys.Governed() {
+			return cli.Usagef("--policy POLICY:<id> is missing: name the policy that gets the key")
+		}
+		if _, err := derive.ParsePurpose(purpose); err != nil {
+			return &cli.UsageError{Err: err}
+		}
+		constraint, err := cli.ParseConstraint("--from", cmp.Or(from, k.image))
+		if err != nil {
+			return err
+		}
+		old, err := keylife.New(k.client, constraint.String()).Name(ctx, args[0])
+		if err != nil {
+			return err
+		}
+		if _, err := k.pin(ctx, old, args[0]); err != nil {
+			return err
+		}
+		if err = old.HandOver(ctx, purpose, k.keys, replace); errors.Is(err, keylife.ErrTaken) {
+			return fmt.Errorf("%w. If no data is under that key, add --replace-unsafe", err)
+		}
+		return err
+	})
+	cmd.Flags().StringVar(&purpose, "purpose", defaultPurpose, "`purpose` of the key, as in --key")
+	cmd.Flags().StringVar(&from, "from", "", "`constraint` that the key is bound to so far; default exactly this image")
+	cmd.Flags().BoolVar(&replace, "replace-unsafe", false, "hand the key over though programs of the policy have had another one of this name")
+	return cmd
+}
+
+// warnOfImage says which keys the next image or firmware would end, and names the command that prevents it.
+func (k *session) warnOfImage(lists ...[]wanted) {
+	if k.keys.Governed() {
+		return
+	}
+	said := map[string]bool{}
+	for _, list := range lists {
+		for _, w := range list {
+			command := "claviger run-key handover " + w.name
+			if w.purpose.String() != defaultPurpose {
+				command += " --purpose " + w.purpose.String()
+			}
+			if !said[command] {
+				k.warn(k.withoutPolicy("key "+w.name, k.policy, command))
+			}
+			said[command] = true
+		}
+	}
+}
+
+// withoutPolicy is the warning for a key that is bound to an inline constraint.
+func (k *session) withoutPolicy(what, constraint, command string) string {
+	if constraint != k.image {
+		command += " --from '" + constraint + "'"
+	}
+	return fmt.Sprintf("%s has no policy, so a new image or new firmware can lose its data for good. To prevent that, run in this image: %s --policy POLICY:<id>", what, command)
+}

@@ -1,0 +1,201 @@
+//go:build linux
+
+package guest
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/keylife"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/derive"
+)
+
+// selection says which version of a key a program gets.
+type selection int
+
+const (
+	pinnedVersion   selection = iota // the version that the name has
+	numberedVersion                  // version=G.C
+	newestVersion                    // version=newest
+	allVersions                      // version=all: the pinned one, and a file for each live one
+	keptVersion                      // keep=G.C: the name gets this version
+)
+
+// maxVersions is how many versions of one key a program gets. Each is a release in the cluster's log.
+const maxVersions = 256
+
+// parseVersion reads GENERATION.COUNTER.
+func parseVersion(text string) (v api.Version, err error) {
+	generation, counter, _ := strings.Cut(text, ".")
+	if v.Generation, err = strconv.ParseUint(generation, 10, 32); err == nil {
+		v.Counter, err = strconv.ParseUint(counter, 10, 32)
+	}
+	if err != nil || v.Generation == 0 || v.Counter == 0 {
+		return api.Version{}, fmt.Errorf("%q is no version: write GENERATION.COUNTER, as in 1.2", text)
+	}
+	return v, nil
+}
+
+func versionText(v api.Version) string { return fmt.Sprintf("%d.%d", v.Generation, v.Counter) }
+
+// selectVersion reads the setting version= or keep=.
+func (w *wanted) selectVersion(setting, value string) (err error) {
+	switch {
+	case w.selection != pinnedVersion:
+		return fmt.Errorf("give version= or keep= once")
+	case setting == "keep":
+		w.selection = keptVersion
+	case value == "newest":
+		w.selection = newestVersion
+		return nil
+	case value == "all":
+		w.selection = allVersions
+		return nil
+	default:
+		w.selection = numberedVersion
+	}
+	w.version, err = parseVersion(value)
+	return err
+}
+
+// relate compares the keys of one command that have the same name.
+func relate(lists ...[]wanted) error {
+	var all []*wanted
+	for _, list := range lists {
+		for i := range list {
+			all = append(all, &list[i])
+		}
+	}
+	for _, w := range all {
+		for _, other := range all {
+			switch {
+			case w.name != other.name || w.selection != keptVersion:
+			case other.selection == numberedVersion:
+				w.stillNumbered = true
+			case other.selection == pinnedVersion || other.selection == allVersions:
+				other.kept = w
+			case other.selection == keptVersion && other.version != w.version:
+				return cli.Usagef("key %s: a name keeps one version; ask for the other one with version=", w.name)
+			}
+		}
+	}
+	return nil
+}
+
+// resolve looks up the name of a key, and decides which version the program gets. The cluster has recorded that version afterwards.
+func (k *session) resolve(ctx context.Context, w *wanted) (n *keylife.Name, v api.Version, err error) {
+	if n, err = k.keys.Name(ctx, w.name); err != nil {
+		return nil, v, err
+	}
+	if k.keys.Governed() { // a lost handover changes what a number means, too
+		if err := n.Confirmed(); err != nil {
+			return nil, v, err
+		}
+	}
+	if err := n.Rewrap(ctx); err != nil {
+		k.warn(fmt.Sprintf("key %s still needs an old version of the policy's keys: %v", w.name, err))
+	}
+	switch w.selection {
+	case numberedVersion:
+		return n, w.version, n.Need(ctx, w.version)
+	case newestVersion:
+		return n, n.Newest(), n.Need(ctx, n.Newest())
+	case keptVersion:
+		return n, w.version, keepVersion(ctx, n, w)
+	}
+	if w.kept != nil {
+		return n, w.kept.version, keepVersion(ctx, n, w.kept)
+	}
+	v, err = k.pin(ctx, n, w.name)
+	return n, v, err
+}
+
+// keepVersion carries out the setting keep=.
+func keepVersion(ctx context.Context, n *keylife.Name, w *wanted) error {
+	if !n.Recorded() {
+		return nil
+	}
+	if err := n.Keep(ctx, w.version); err != nil || w.stillNumbered {
+		return err
+	}
+	return n.Release(ctx, w.version)
+}
+
+// pin returns the version of a name, and tells people when that is decided.
+func (k *session) pin(ctx context.Context, n *keylife.Name, name string) (api.Version, error) {
+	v, first, err := n.Pin(ctx)
+	switch {
+	case err != nil:
+	case !n.Recorded():
+		k.warn(fmt.Sprintf("key %s has version %s now, and gets another one after a rotation or a recovery, until all nodes of the cluster are updated. "+
+			"To prevent that, add ',keep=%[2]s' to the key.", name, versionText(v)))
+	case first:
+		k.warn(fmt.Sprintf("key %s gets version %s, the newest, and keeps it from now on. "+
+			"If its data is under another version, add ',keep=GENERATION.COUNTER' to the key, or use 'claviger run-key keep'.", name, versionText(v)))
+	}
+	return v, err
+}
+
+// liveVersions lists up to maxVersions versions, the newest first, and reports whether that is all.
+func liveVersions(live api.LiveVersions) (list []api.Version, complete bool) {
+	for generation := live.Generation; generation > 0; generation-- {
+		for counter := live.Counter; counter > live.Retired; counter-- {
+			if len(list) == maxVersions {
+				return list, false
+			}
+			list = append(list, api.Version{Generation: generation, Counter: counter})
+		}
+	}
+	return list, true
+}
+
+// contents asks for a key, and returns its files by their names. The caller clears them.
+func (k *session) contents(ctx context.Context, w *wanted) (files map[string][]byte, err error) {
+	n, selected, err := k.resolve(ctx, w)
+	if err != nil {
+		return nil, err
+	}
+	versions, identities := []api.Version{selected}, w.purpose == derive.Age && !w.variable
+	if identities || w.selection == allVersions {
+		live, complete := liveVersions(n.Live())
+		if !complete && w.selection == allVersions {
+			return nil, fmt.Errorf("it has more than %d versions: name those that the program needs", maxVersions)
+		}
+		if !complete {
+			k.warn(fmt.Sprintf("key %s has more than %d versions: its file lacks the identities of the oldest", w.name, maxVersions))
+		}
+		versions = append(versions, slices.DeleteFunc(live, func(v api.Version) bool { return v == selected })...)
+	}
+	texts := make([][]byte, len(versions))
+	defer func() {
+		for _, text := range texts {
+			clear(text)
+		}
+	}()
+	for i, v := range versions {
+		key, err := n.Key(ctx, w.purpose.String(), v)
+		if err != nil {
+			return nil, err
+		}
+		texts[i], err = w.write(key)
+		if key.Destroy(); err != nil {
+			return nil, err
+		}
+	}
+	files = map[string][]byte{w.place: slices.Clone(texts[0])}
+	if identities {
+		clear(files[w.place])
+		files[w.place] = slices.Concat(texts...)
+	}
+	if w.selection == allVersions {
+		for i, v := range versions {
+			files[w.place+"."+versionText(v)] = slices.Clone(texts[i])
+		}
+	}
+	return files, nil
+}
