@@ -100,9 +100,13 @@ func TestGuest(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.run(0, append([]string{"key", "rotate", "acme/orders", "--key", "erin"}, on...)...)
+	retire := append([]string{"key", "retire", "acme/orders", "--counter", "1", "--key", "erin"}, on...)
+	if out := s.run(1, retire...); !strings.Contains(out, "disk:disk/"+guestDisk) {
+		t.Errorf("the refusal does not name the disk: %s", out)
+	}
 	disk(0, "m2", "2", "rekey")
 	disk(0, "m2", "2", "test")
-	s.run(0, append([]string{"key", "retire", "acme/orders", "--counter", "1", "--key", "erin"}, on...)...)
+	s.run(0, retire...)
 	s.say("The host puts the old copy back: nobody gets its key any more.")
 	after, err := os.ReadFile(s.path("disk.img"))
 	if err != nil {

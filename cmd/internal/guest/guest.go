@@ -41,12 +41,15 @@ type flags struct {
 	source  Source
 	policy  string
 	timeout time.Duration
+
+	requirePolicy bool
 }
 
 func (f *flags) register(s *cli.Streams, source Source, cmd *cobra.Command, timeout time.Duration) {
 	f.s, f.source = s, source
 	source.Register(cmd)
 	cmd.Flags().StringVar(&f.policy, "policy", "", "what keys are bound to, such as `POLICY:<id>`; default that of the configuration, or exactly this image")
+	cmd.Flags().BoolVar(&f.requirePolicy, "require-policy", false, "refuse to work without a policy, because a new image or new firmware would lose the data")
 	cmd.Flags().DurationVar(&f.timeout, "timeout", timeout, "how long to try to reach the cluster")
 }
 
@@ -86,6 +89,10 @@ func (f *flags) open(ctx context.Context, use func(context.Context, *session) er
 			return cli.Usagef("policy: %w", err)
 		}
 		s.policy = c.String()
+	}
+	if f.requirePolicy && !strings.HasPrefix(s.policy, "POLICY:") {
+		return cli.Usagef("this guest has no policy, so a new image or new firmware would lose its data: write 'policy: POLICY:<id>' into %s. "+
+			"--require-policy=false goes on without one", configFile)
 	}
 	if s.client, err = place.Client(0); err != nil {
 		return err
