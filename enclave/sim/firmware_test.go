@@ -93,3 +93,31 @@ func TestFirstFirmwareKeepsItsMeasurements(t *testing.T) {
 		t.Error("the first firmware has another measurement than in earlier releases")
 	}
 }
+
+// The names of machines are keys in the history's file. No name leaves a world that nobody can open.
+func TestHistoryTakesAnyMachine(t *testing.T) {
+	t.Parallel()
+	name := filepath.Join(t.TempDir(), "world.json")
+	w, err := sim.CreateWorld(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	machines := []string{"kds-a", "Laptop 2", "büro.example"}
+	if _, err := w.UpdateVMFirmware(machines...); err != nil {
+		t.Fatal(err)
+	}
+	if err := w.UpdateFirmware(machines...); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := w.UpdateVMFirmware("\xfe", "\xff"); !errors.Is(err, sim.ErrHistory) {
+		t.Errorf("two names that are one in JSON: %v", err)
+	}
+	if w, err = sim.OpenWorld(name); err != nil {
+		t.Fatal(err)
+	}
+	for _, machine := range machines {
+		if got := launch(t, w, machine, sim.Image{Kind: enclave.TDX, Name: "orders"}).Image().Firmware; got != 1 {
+			t.Errorf("%s has firmware %d", machine, got)
+		}
+	}
+}

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -83,22 +84,33 @@ func (w *World) read() (h history, err error) {
 	if err != nil {
 		return h, err
 	}
-	if len(raw) > maxHistory {
-		return h, fmt.Errorf("%w: %s: more than %d bytes", ErrFile, p.file, maxHistory)
-	}
-	if raw, err = saved.Text(raw); err == nil {
-		const depth = 2 // an object with a list and another object
-		if err = strictjson.Decode(raw, depth, &h); err == nil {
-			err = h.check()
-		}
-	}
-	if err != nil {
+	if h, err = parseHistory(raw); err != nil {
 		return history{}, fmt.Errorf("%w: %s: %w", ErrFile, p.file, err)
 	}
 	if h.Created != w.created() {
 		return history{}, nil
 	}
 	return h, nil
+}
+
+// parseHistory decodes the file. strictjson.Decode would refuse the names of most machines as keys, such as kds-a.
+func parseHistory(raw []byte) (h history, err error) {
+	if len(raw) > maxHistory {
+		return h, fmt.Errorf("%d bytes, limit %d", len(raw), maxHistory)
+	}
+	if raw, err = saved.Text(raw); err != nil {
+		return h, err
+	}
+	const depth = 2 // an object with lists and other objects
+	if err := strictjson.Check(raw, depth); err != nil {
+		return h, err
+	}
+	decoder := json.NewDecoder(bytes.NewReader(raw))
+	decoder.DisallowUnknownFields()
+	if err := decoder.Decode(&h); err != nil {
+		return h, err
+	}
+	return h, h.check()
 }
 
 func (w *World) created() string { return w.born.UTC().Format(time.RFC3339) }
@@ -175,8 +187,9 @@ func (w *World) change(happens func(*history) error) error {
 		if err != nil {
 			return err
 		}
-		if raw = append(raw, '\n'); len(raw) > maxHistory { // nobody could open the world any more
-			return fmt.Errorf("%w: it takes %d bytes to say what has happened, limit %d", ErrHistory, len(raw), maxHistory)
+		raw = append(raw, '\n')
+		if _, err := parseHistory(raw); err != nil { // nobody could open the world any more
+			return fmt.Errorf("%w: its history could not be read again: %w", ErrHistory, err)
 		}
 		if err := durable.Replace(p.file, raw, 0o600); err != nil {
 			return err
