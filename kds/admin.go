@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -28,12 +29,12 @@ const (
 // that was lost must not look like a refusal.
 func (s *Service) Operate(ctx context.Context, req api.AdminRequest) (api.AdminReply, error) {
 	reply, err := settle(ctx, s, func() (api.AdminReply, error) {
-		return s.operate(ctx, api.SignedAdmin{Statement: req.Statement, Approvals: req.Approvals}, req.Recipients, req.States)
+		return s.operate(ctx, api.SignedAdmin{Statement: req.Statement, Approvals: req.Approvals}, req.Recipients, req.States, req.Then)
 	})
 	return reply, s.finish("operate", err)
 }
 
-func (s *Service) operate(ctx context.Context, signed api.SignedAdmin, recipients []string, states []byte) (api.AdminReply, error) {
+func (s *Service) operate(ctx context.Context, signed api.SignedAdmin, recipients []string, states []byte, then *api.FollowingPolicy) (api.AdminReply, error) {
 	if _, _, err := s.cluster(); err != nil {
 		return api.AdminReply{}, err
 	}
@@ -53,6 +54,9 @@ func (s *Service) operate(ctx context.Context, signed api.SignedAdmin, recipient
 	if err != nil {
 		return api.AdminReply{}, err
 	}
+	if err := checkFollowing(view, st, then); err != nil {
+		return api.AdminReply{}, refuseStatement(stageContent, err)
+	}
 	reply := api.AdminReply{ClusterID: view.ClusterID, Epoch: st.Epoch, Sequence: st.Sequence, Kind: st.Kind, Index: view.Applied}
 	if st.Sequence == view.Sequence { // checkStatement: the very same
 		return reply, nil
@@ -60,9 +64,9 @@ func (s *Service) operate(ctx context.Context, signed api.SignedAdmin, recipient
 	if len(states) > 0 && view.Level < state.LevelQuotas { // builds of before halt at such an entry
 		return api.AdminReply{}, refuseStatement(stageContent, state.ErrOneState)
 	}
-	reply.Index, err = s.commitStatement(ctx, signed, recipients, states)
+	reply.Index, err = s.commitStatement(ctx, signed, recipients, states, then)
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Stage == stageContent { // Apply refused it: perhaps because it has been there
-		if view := s.machine.View(); wasLast(view, signed) {
+		if view := s.machine.View(); wasLast(view, signed) && checkFollowing(view, st, then) == nil {
 			reply.Index, err = view.Applied, nil
 		}
 	}
@@ -76,10 +80,12 @@ func wasLast(view state.View, signed api.SignedAdmin) bool {
 }
 
 // commitStatement proposes the statement; a rejection says which part was late.
-func (s *Service) commitStatement(ctx context.Context, signed api.SignedAdmin, recipients []string, states []byte) (uint64, error) {
+func (s *Service) commitStatement(ctx context.Context, signed api.SignedAdmin, recipients []string, states []byte, then *api.FollowingPolicy) (uint64, error) {
 	entry := state.Operate{Statement: signed.Statement, Approvals: signed.Approvals}
 	proposed := state.Entry(&entry)
 	switch {
+	case then != nil:
+		proposed = &state.BeginRollout{Operate: entry, Then: state.Operate{Statement: then.Statement, Approvals: then.Approvals}}
 	case len(recipients) > 0:
 		proposed = &state.HandOver{Operate: entry, Recipients: recipients}
 	case len(states) > 0:
@@ -150,6 +156,29 @@ func checkStatement(view state.View, signed api.SignedAdmin, recipients []string
 	return st, checkContent(body, view.Level)
 }
 
+// checkFollowing keeps a policy that is to follow the statement out of the log, unless the operators have signed it and all nodes can read
+// the entry. If the statement has been carried out already, that policy must wait or be in force.
+func checkFollowing(view state.View, st *api.AdminStatement, then *api.FollowingPolicy) error {
+	if then == nil {
+		return nil
+	}
+	if view.Level < state.LevelMoves {
+		return fmt.Errorf("a policy that waits needs feature level %d, the cluster is at %d; update all nodes first", state.LevelMoves, view.Level)
+	}
+	_, body, err := (&api.SignedAdmin{Statement: then.Statement, Approvals: then.Approvals}).Verify(&view.Operators, view.ClusterID)
+	if err != nil {
+		return fmt.Errorf("the policy that follows it: %w", err)
+	}
+	p, ok := body.(*api.NodePolicyChange)
+	switch {
+	case !ok || st.Kind != api.AdminNodePolicy:
+		return errors.New("only a node policy can follow, and only a node policy")
+	case st.Sequence == view.Sequence && !slices.Equal(p.Constraints, view.NextNodePolicy) && !slices.Equal(p.Constraints, view.NodePolicyText):
+		return errors.New("it was carried out without the policy that follows it; remove the old constraint with a new statement")
+	}
+	return nil
+}
+
 // checkContent refuses what Apply does not judge: keys and recipients that nobody
 // could use, and lines of a node policy that a verifier would not read.
 func checkContent(body api.AdminBody, level uint64) error {
@@ -173,6 +202,10 @@ func checkContent(body api.AdminBody, level uint64) error {
 			err = errNoRegisters
 		} else if b.Constraint != "" {
 			err = checkRegistersOf(b.Constraint)
+		}
+	case *api.MovesAllowance:
+		if level < state.LevelMoves {
+			err = fmt.Errorf("a join key needs feature level %d, the cluster is at %d; update all nodes first", state.LevelMoves, level)
 		}
 	case *api.NodePolicyChange:
 		for _, text := range b.Constraints {

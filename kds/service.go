@@ -288,6 +288,7 @@ func (s *Service) describe(peers Peers) (api.Cluster, error) {
 		PolicySigned: view.NodePolicySigned, Tickets: make([]api.PendingTicket, 0, len(view.Tickets)),
 		GenerationIDs: make([]api.ID, 0, len(view.GenerationIDs)),
 	}
+	c.Moves, c.NextNodePolicy = view.Moves, view.NextNodePolicy
 	c.NextEvaluations, c.Firmware = s.judge.Outlook(), s.firmwareReport(view)
 	if s.report != nil {
 		c.Node = s.report()

@@ -19,6 +19,7 @@ const (
 	AdminOperators  = "operators" // likewise
 	AdminRegisters  = "registers" // from feature level 6 on
 	AdminReleases   = "releases"  // from feature level 10 on
+	AdminMoves      = "moves"     // from feature level 12 on
 )
 
 // ErrAdmin says that an admin statement is not one that operators should sign
@@ -39,7 +40,7 @@ type AdminStatement struct {
 }
 
 // AdminBody is what a statement does: *NodePolicyChange, *Ticket, *RemoveSlot,
-// *Stop, *Team, *OperatorsChange, *RegistersConfirmation or *ReleaseQuotas.
+// *Stop, *Team, *OperatorsChange, *RegistersConfirmation, *ReleaseQuotas or *MovesAllowance.
 type AdminBody interface {
 	AdminKind() string
 	Check() error // bounds, as far as they can be seen without the state
@@ -215,6 +216,8 @@ func (s *AdminStatement) Open() (AdminBody, error) {
 		body = new(RegistersConfirmation)
 	case AdminReleases:
 		body = new(ReleaseQuotas)
+	case AdminMoves:
+		body = new(MovesAllowance)
 	default:
 		return nil, fmt.Errorf("%w: unknown kind %.40q", ErrAdmin, s.Kind)
 	}

@@ -2,6 +2,7 @@ package api
 
 import (
 	"crypto/ed25519"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -71,6 +72,9 @@ type Cluster struct {
 	ReleaseUse    []ReleaseUse  `json:"release_use,omitempty" since:"9"`   // of the nodes that have released keys for constraints
 
 	Node NodeReport `json:"node,omitzero" since:"10"` // of the node that answers
+
+	Moves          Moves    `json:"moves,omitzero" since:"11"`
+	NextNodePolicy []string `json:"next_node_policy,omitempty" since:"11"` // comes into force when all members satisfy it; nothing proves it
 }
 
 // Policy proves the node policy that the reply shows under the manifest that
@@ -126,10 +130,10 @@ func (c *Cluster) CheckForm() error {
 	if len(c.ReleaseUse) > MaxMembers || slices.ContainsFunc(c.ReleaseUse, func(u ReleaseUse) bool { return !ValidSlot(u.Slot) }) {
 		return fmt.Errorf("%w: use of %d quotas", ErrMalformed, len(c.ReleaseUse))
 	}
-	if err := c.Firmware.check(); err != nil {
-		return err
+	if len(c.NextNodePolicy) > MaxNodePolicy {
+		return fmt.Errorf("%w: %d constraints wait", ErrMalformed, len(c.NextNodePolicy))
 	}
-	if err := c.Node.check(); err != nil {
+	if err := errors.Join(c.Firmware.check(), c.Node.check(), c.Moves.check()); err != nil {
 		return err
 	}
 	for _, m := range c.Members {
@@ -157,6 +161,15 @@ type AdminRequest struct {
 	Recipients []string `json:"recipients,omitempty" since:"6"`
 	// States is the list whose hash a RegistersConfirmation has: see EncodeStates.
 	States []byte `json:"states,omitempty" since:"9"`
+	// Then follows a statement that changes the node policy. It is a narrower policy, which comes into force when all members satisfy it.
+	// Its statement has the same epoch and sequence number, and the version that the first statement makes as its parent.
+	Then *FollowingPolicy `json:"then,omitempty" since:"11"`
+}
+
+// FollowingPolicy is a signed change of the node policy that waits: see AdminRequest.Then.
+type FollowingPolicy struct {
+	Statement []byte     `json:"statement,omitempty" since:"11"`
+	Approvals []Approval `json:"approvals,omitempty" since:"11"`
 }
 
 // Check reports the first bound that the request breaks.
@@ -168,6 +181,14 @@ func (r *AdminRequest) Check() error {
 		return fmt.Errorf("%w: statement of %d bytes, limit %d", ErrTooLarge, len(r.Statement), MaxAdmin)
 	case len(r.Approvals) > MaxOperators:
 		return fmt.Errorf("%w: %d approvals, limit %d", ErrTooLarge, len(r.Approvals), MaxOperators)
+	}
+	if r.Then != nil {
+		if len(r.States)+len(r.Recipients) > 0 {
+			return fmt.Errorf("%w: a policy follows a node policy only, which has no states and no recipients", ErrMalformed)
+		}
+		if err := (&AdminRequest{Statement: r.Then.Statement, Approvals: r.Then.Approvals}).Check(); err != nil {
+			return err
+		}
 	}
 	if err := checkSize(r.States); err != nil {
 		return err

@@ -14,6 +14,8 @@ type NodeReport struct {
 	// So many were refused keys in the last 15 minutes for a quota of their own, up to MaxAtQuota.
 	MachinesAtQuota int `json:"machines_at_quota,omitempty" since:"10"`
 	BindingsAtQuota int `json:"bindings_at_quota,omitempty" since:"10"` // constraints and policies
+
+	Waiting []WaitingNode `json:"waiting,omitempty" since:"11"` // boots that have lately asked this node, as leader, and need a ticket
 }
 
 // Faults of a node's disk, or of its archive server.
@@ -45,7 +47,8 @@ func (r *NodeReport) check() error {
 		return err != nil || !ValidName(c.Use)
 	}
 	if r.Disk != "" && !ValidName(r.Disk) || len(r.Certificates) > maxCertificates || slices.ContainsFunc(r.Certificates, bad) ||
-		min(r.MachinesAtQuota, r.BindingsAtQuota) < 0 {
+		min(r.MachinesAtQuota, r.BindingsAtQuota) < 0 ||
+		len(r.Waiting) > MaxMembers || slices.ContainsFunc(r.Waiting, func(w WaitingNode) bool { return !ValidSlot(w.Slot) }) {
 		return fmt.Errorf("%w: what the node says of itself", ErrMalformed)
 	}
 	return nil

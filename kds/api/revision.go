@@ -23,7 +23,7 @@ import (
 //	9  CodeQuota, the quotas for releases in Cluster, lists of accepted states, and
 //	   whether a register holds a state
 //	10 lists of up to MaxLongList accepted states, and Cluster.Node
-//	11 holds, Usage.Holders, moves of nodes in Cluster,
+//	11 holds, Usage.Holders, moves of nodes and boots that wait in Cluster, AdminRequest.Then,
 //	   Cluster.Firmware, and the list of what depends on a firmware
 func KnownRevision() uint64 { return 11 }
 

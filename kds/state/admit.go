@@ -12,7 +12,8 @@ func (d *data) slot(name string) (at int, taken bool) {
 	return slices.BinarySearchFunc(d.members, name, func(m Member, s string) int { return cmp.Compare(m.Slot, s) })
 }
 
-func (d *data) admit(e *Admit) (any, error) {
+// admit gives a slot to a boot. Move is nil unless the boot brings a signature of the join key.
+func (d *data) admit(e *Admit, move *Move) (any, error) {
 	at, taken := d.slot(e.Slot)
 	var old Member
 	if taken {
@@ -42,6 +43,9 @@ func (d *data) admit(e *Admit) (any, error) {
 		return nil, ErrSuperseded
 	}
 	how, err := d.entitled(e, old)
+	if err != nil && move != nil {
+		how, err = byJoinKey, d.checkMove(move)
+	}
 	switch {
 	case err != nil:
 		return nil, err
@@ -64,6 +68,9 @@ func (d *data) admit(e *Admit) (any, error) {
 		d.members = slices.Insert(d.members, at, m)
 	}
 	d.use(e, how)
+	if how == byJoinKey {
+		return d.recordMove(old, m), nil
+	}
 	return Admitted{m}, nil
 }
 
@@ -81,6 +88,7 @@ const (
 	byTicket                    // signed by the operators
 	byFounding                  // the boot that opened the epoch: they signed for its key
 	byOpenSlot                  // the manifest lets anybody have it
+	byJoinKey                   // the operators have allowed moves in advance
 )
 
 // entitled says by what right the boot may have the slot; old is zero for a

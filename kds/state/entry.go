@@ -26,7 +26,7 @@ const MaxEntry = 96 << 10
 // min_svn for builds that a policy names, and room that is kept for others, level 8
 // machines of AMD's and on Azure, level 9 releases that share an entry, level 10 quotas for
 // releases, and statements that accept many registers, level 11 lists of states that come in parts,
-// level 12 nodes that move with a join key.
+// level 12 nodes that move with a join key, and node policies that wait for an update of the nodes.
 const highestLevel = LevelMoves
 
 // KnownLevel returns the highest feature level of this build.
@@ -123,6 +123,10 @@ const (
 	kindGovernStates    = 18
 	kindOperateStates   = 19
 	kindStatesPart      = 20
+	kindMove            = 21
+	kindRecoverTerms    = 22
+	kindBeginRollout    = 23
+	kindFinishRollout   = 24
 )
 
 // Entry is one replicated change. Its implementations are in this package.
@@ -394,6 +398,14 @@ func newEntry(kind uint64) Entry {
 		return new(PutHold)
 	case kindStatesPart:
 		return new(StatesPart)
+	case kindMove:
+		return new(Move)
+	case kindRecoverTerms:
+		return new(RecoverTerms)
+	case kindBeginRollout:
+		return new(BeginRollout)
+	case kindFinishRollout:
+		return new(FinishRollout)
 	}
 	return nil
 }
@@ -469,8 +481,8 @@ func (e *Recover) check() error {
 		limit = LargestState
 	case e.Level < LevelLongLists:
 		limit = largestKept
-	case e.Level < LevelHolds:
-		limit = largestKept + maxListSize
+	case e.Level < LevelMoves:
+		limit = largestListed
 	}
 	switch {
 	case e.Level < 2:

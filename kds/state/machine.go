@@ -173,6 +173,8 @@ type View struct {
 	Removed          [][32]byte   // server ids of removed slots, which never return, oldest first
 	Recovering       bool         // a recovery has begun and is not complete
 	Received         uint64       // bytes of its snapshot
+	Moves            api.Moves
+	NextNodePolicy   []string // comes into force when all members satisfy it; nil if none waits
 }
 
 // data is the state. It is a value: whatever is reachable from it is never
@@ -211,6 +213,8 @@ type data struct {
 	holds         holds
 	quotas        quotas
 	lists         lists
+	moves         moves
+	rollout       rollout
 	pending       *pending // a recovery that is not complete; nothing else is set then
 }
 
@@ -327,7 +331,15 @@ func (d *data) apply(e Entry, known uint64) (any, error) {
 	}
 	switch e := e.(type) {
 	case *Admit:
-		return d.admit(e)
+		return d.admit(e, nil)
+	case *Move:
+		return d.admit(&e.Admit, e)
+	case *RecoverTerms:
+		return d.recoverTerms(e)
+	case *BeginRollout:
+		return d.beginRollout(e)
+	case *FinishRollout:
+		return d.finishRollout(e)
 	case *PutCollateral:
 		return d.put(e)
 	case *Release:
@@ -370,7 +382,7 @@ func (d *data) opens(e Entry) bool {
 	switch e := e.(type) {
 	case *Admit:
 		return e.ServerID == d.founder
-	case *PutCollateral, *CommitRoots:
+	case *PutCollateral, *CommitRoots, *RecoverTerms:
 		return true
 	}
 	return false
@@ -555,6 +567,7 @@ func (m *Machine) View() View {
 		Epoch: d.epoch, Generation: d.generation, GenerationIDs: orNil(d.roots), Ended: d.ended, Sequence: d.sequence,
 		NodePolicy: d.nodePolicy, NodePolicyText: d.policy, NodePolicySigned: orNil(d.policySigned), Operators: d.operators, LastStatement: d.lastStatement, Log: Head{d.log.size, d.log.root()},
 		Members: d.members, Tickets: orNil(d.tickets), Removed: orNil(d.removed),
+		Moves: api.Moves{Key: d.moves.Key, Left: d.moves.Left, Count: d.moves.Count, Recent: d.moves.Recent}, NextNodePolicy: d.rollout.constraints,
 	}
 	if d.pending != nil {
 		v.Recovering, v.Received = true, uint64(len(d.pending.received))

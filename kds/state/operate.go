@@ -54,6 +54,7 @@ func (d *data) perform(e *Operate, body api.AdminBody, with beside) error {
 			return fmt.Errorf("%w: %w", ErrStatement, err)
 		}
 		d.nodePolicy, d.policy, d.policySigned = d.nodePolicy+1, b.Constraints, signed
+		d.rollout = rollout{}
 		return nil
 	case *api.OperatorsChange:
 		if d.level < LevelPolicies {
@@ -71,6 +72,8 @@ func (d *data) perform(e *Operate, body api.AdminBody, with beside) error {
 		if d.level >= LevelWithdrawals { // who has left lets nobody in any more
 			d.tickets = nil
 		}
+		d.endMoves()
+		d.rollout = rollout{}
 		if len(recipients) > 0 {
 			d.shares = shares{Due: d.sequence + 1, Recipients: recipients}
 		}
@@ -98,6 +101,11 @@ func (d *data) perform(e *Operate, body api.AdminBody, with beside) error {
 		}
 		d.quotas.Set = *b
 		return nil
+	case *api.MovesAllowance:
+		if d.level < LevelMoves {
+			break // likewise
+		}
+		return d.allowMoves(*b)
 	}
 	return fmt.Errorf("%w: unknown kind", ErrStatement)
 }

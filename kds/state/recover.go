@@ -134,6 +134,7 @@ func (p *pending) complete(known uint64) (*data, error) {
 	s := p.statement
 	d.level, d.epoch, d.generation, d.ended = p.entry.Level, s.Epoch, s.Generation, false
 	d.founding, d.founder, d.tickets, d.lists = true, s.Enclave, nil, nil
+	d.endMoves() // a host may have hidden the entries that withdrew the key or used it up: see RecoverTerms
 	d.governed = d.governed.settled()
 	if s.AcceptsEntries() && d.level >= LevelRegisters { // registers may have been further in what is lost
 		d.registers.lost = s.Epoch

@@ -18,10 +18,11 @@ const (
 	withdrawalsLabel = "claviger/state/v6"
 	quotasLabel      = "claviger/state/v7"
 	listsLabel       = "claviger/state/v8"
+	nodesLabel       = "claviger/state/v9"
 )
 
 // registersSnapshot is the encoded form of data from LevelRegisters on. From LevelQuotas on the
-// quotas follow it, and from LevelLongLists on the lists. Then come the policies, from LevelWithdrawals
+// quotas follow it, from LevelLongLists on the lists, and from LevelMoves on a nodesSnapshot. Then come the policies, from LevelWithdrawals
 // on each with its laterPolicy, and the registers, in records of fixed size.
 type registersSnapshot struct {
 	_        struct{} `cbor:",toarray"`
@@ -49,15 +50,17 @@ func registersLabelAt(level uint64) string {
 		return withdrawalsLabel
 	case level < LevelLongLists:
 		return quotasLabel
+	case level < LevelMoves:
+		return listsLabel
 	}
-	return listsLabel
+	return nodesLabel
 }
 
 // maxQuotasSize bounds the encoded quotas in bytes.
 const maxQuotasSize = 8 << 10
 
 // encoded is the head with what follows it, up to the first policy.
-func (s *registersSnapshot) encoded(q *quotas, l lists) ([]byte, error) {
+func (s *registersSnapshot) encoded(q *quotas, l lists, nodes *nodesSnapshot) ([]byte, error) {
 	raw, err := api.MarshalCanonical(s)
 	if err != nil || s.Governed.State.Level < LevelQuotas {
 		return raw, err
@@ -67,6 +70,10 @@ func (s *registersSnapshot) encoded(q *quotas, l lists) ([]byte, error) {
 		return raw, err
 	}
 	more, err = api.MarshalCanonical(l)
+	if raw = append(raw, more...); err != nil || s.Governed.State.Level < LevelMoves {
+		return raw, err
+	}
+	more, err = api.MarshalCanonical(nodes)
 	return append(raw, more...), err
 }
 
@@ -264,6 +271,12 @@ func parseRegisters(src *source, level uint64) (*data, error) {
 			return nil, err
 		}
 	}
+	var nodes nodesSnapshot
+	if s.Governed.State.Level >= LevelMoves {
+		if err := src.value(maxNodesSize, &nodes); err != nil {
+			return nil, err
+		}
+	}
 	d, err := s.Governed.data(func(p *Policy) error {
 		if err := src.value(maxGovernedSize, p); err != nil || s.Governed.State.Level < LevelWithdrawals {
 			return err
@@ -295,7 +308,10 @@ func parseRegisters(src *source, level uint64) (*data, error) {
 	if len(d.keptLists()) != len(l) {
 		return nil, ErrFull
 	}
-	said, err := s.encoded(&q, l)
+	if err := nodes.restore(d); err != nil {
+		return nil, err
+	}
+	said, err := s.encoded(&q, l, &nodes)
 	if err != nil {
 		return nil, err
 	}

@@ -13,9 +13,10 @@ import (
 // Bounds in bytes: of the snapshot of a cluster, and of any, also of one whose
 // recovery has received a part of such a snapshot.
 const (
-	largestState    = largestKept + maxListSize + maxHoldsSize // see keptLists
+	largestState    = largestListed + maxNodesSize + maxHoldsSize
 	largestSnapshot = largestState + 2*MaxEntry
 
+	largestListed   = largestKept + maxListSize                                 // below LevelMoves; see keptLists
 	largestKept     = largestGoverned + keptRoom + maxRegisterBytes + 1<<10     // below LevelLongLists
 	largestGoverned = MaxState + MaxGoverned + MaxTeams*(api.MaxTeamKeys+1)<<10 // below LevelRegisters
 )
@@ -148,7 +149,7 @@ func (d *data) head() ([]byte, error) {
 	r := &d.registers
 	whole := registersSnapshot{Label: registersLabelAt(d.level), Governed: governed, Lost: r.lost, Assured: r.assured,
 		Holders: uint64(r.holders.count), Cells: uint64(r.cells.count), Graves: uint64(r.graves.count)}
-	return whole.encoded(&d.quotas, d.lists)
+	return whole.encoded(&d.quotas, d.lists, d.nodesSnapshot())
 }
 
 // WriteTo writes the snapshot.
@@ -395,6 +396,10 @@ func (s *snapshot) addCollateral(d *data) error {
 
 // checkOperated finds what no statements of operators would have left behind.
 func (d *data) checkOperated() error {
+	changes := d.nodePolicy - 1
+	if d.level >= LevelMoves { // a rollout makes two versions
+		changes = d.nodePolicy / 2
+	}
 	switch {
 	case len(d.tickets) > MaxTickets || max(len(d.removed), len(d.expelled)) > MaxRemoved:
 		return ErrFull
@@ -402,7 +407,7 @@ func (d *data) checkOperated() error {
 		return errors.New("more open slots were taken than there are")
 	case !d.founding && len(d.members) == 0:
 		return errors.New("an epoch goes on without its founder")
-	case d.nodePolicy-1 > d.sequence || uint64(len(d.tickets)) > d.sequence || uint64(len(d.expelled)) > d.sequence || d.ended && d.sequence == 0:
+	case changes > d.sequence || uint64(len(d.tickets)) > d.sequence || uint64(len(d.expelled)) > d.sequence || d.ended && d.sequence == 0:
 		return errors.New("more was changed than operators have signed")
 	}
 	gone := map[[32]byte]bool{}

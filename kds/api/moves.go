@@ -1,0 +1,90 @@
+package api
+
+import (
+	"crypto/ed25519"
+	"fmt"
+	"slices"
+)
+
+// MaxMoves is how many moves one statement can allow, and how many the cluster keeps on record.
+const MaxMoves = 100
+
+// MovesAllowance lets nodes that have the join key take existing slots on other machines, without a ticket. It replaces the allowance
+// before it. The zero value withdraws the join key.
+type MovesAllowance struct {
+	_     struct{} `cbor:",toarray"`
+	Key   ID       `json:"key"`   // ed25519 public key
+	Allow uint64   `json:"allow"` // moves, up to MaxMoves
+}
+
+// AdminKind returns AdminMoves.
+func (*MovesAllowance) AdminKind() string { return AdminMoves }
+
+// Check reports the first thing wrong.
+func (a *MovesAllowance) Check() error {
+	if a.Key.IsZero() != (a.Allow == 0) || a.Allow > MaxMoves {
+		return fmt.Errorf("%w: a join key comes with 1 to %d moves, and a withdrawal has neither key nor moves", ErrAdmin, MaxMoves)
+	}
+	return nil
+}
+
+// MoveClaim is what a join key signs. It names one boot, so a copy of the signature lets no other boot in.
+type MoveClaim struct {
+	_         struct{} `cbor:",toarray"`
+	ClusterID ID
+	Epoch     uint64
+	Slot      string
+	ServerID  ID
+}
+
+func (c MoveClaim) message() ([]byte, error) { return MarshalCanonical([]any{"claviger/move/v1", c}) }
+
+// Sign signs the claim with a join key.
+func (c MoveClaim) Sign(key ed25519.PrivateKey) ([]byte, error) {
+	msg, err := c.message()
+	if err != nil {
+		return nil, err
+	}
+	return ed25519.Sign(key, msg), nil
+}
+
+// Verify checks that the join key has signed the claim.
+func (c MoveClaim) Verify(key ID, signature []byte) error {
+	msg, err := c.message()
+	if err != nil {
+		return err
+	}
+	return verify(key[:], msg, signature)
+}
+
+// Moves is the join key in force, and what join keys have done.
+type Moves struct {
+	Key    ID           `json:"key,omitzero" since:"11"`     // zero: none is in force
+	Left   uint64       `json:"left,omitempty" since:"11"`   // moves that the key still allows
+	Count  uint64       `json:"count,omitempty" since:"11"`  // moves since the cluster was founded
+	Recent []MoveRecord `json:"recent,omitempty" since:"11"` // the last MaxMoves, oldest first
+}
+
+// MoveRecord is one move of a slot to another machine.
+type MoveRecord struct {
+	_           struct{} `cbor:",toarray"`
+	Slot        string   `json:"slot,omitempty" since:"11"`
+	Incarnation uint64   `json:"incarnation,omitempty" since:"11"` // of the boot that took the slot
+	From        ID       `json:"from_platform,omitzero" since:"11"`
+	To          ID       `json:"to_platform,omitzero" since:"11"`
+}
+
+func (m *Moves) check() error {
+	if m.Left > MaxMoves || len(m.Recent) > MaxMoves || uint64(len(m.Recent)) > m.Count ||
+		slices.ContainsFunc(m.Recent, func(r MoveRecord) bool { return !ValidSlot(r.Slot) }) {
+		return fmt.Errorf("%w: the moves of nodes", ErrMalformed)
+	}
+	return nil
+}
+
+// WaitingNode is a boot that satisfies the node policy and needs a ticket. Anybody with a genuine machine can start one.
+type WaitingNode struct {
+	Slot       string `json:"slot,omitempty" since:"11"`
+	ServerID   ID     `json:"server_id,omitzero" since:"11"`
+	PlatformID ID     `json:"platform_id,omitzero" since:"11"`
+}

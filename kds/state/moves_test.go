@@ -1,0 +1,252 @@
+package state
+
+import (
+	"bytes"
+	"crypto/ed25519"
+	"errors"
+	"testing"
+
+	"github.com/claviger/claviger/kds/api"
+)
+
+var joinKey, otherJoinKey = ed25519.NewKeyFromSeed(bytes.Repeat([]byte{0x10}, 32)), ed25519.NewKeyFromSeed(bytes.Repeat([]byte{0x11}, 32))
+
+func allowance(key ed25519.PrivateKey, moves uint64) *api.MovesAllowance {
+	return &api.MovesAllowance{Key: api.ID(key.Public().(ed25519.PublicKey)), Allow: moves}
+}
+
+// movingCluster has slots a, b and c on platforms 9, 2 and 3, no open slot, and a join key.
+func movingCluster(t testing.TB, moves uint64) *Machine {
+	m := run(t, genesisOf(t, func(m *api.Manifest) { m.OpenSlots = 2 }), put(1), admit(), joining("b", 2, 2), joining("c", 3, 3))
+	operate(t, m, allowance(joinKey, moves))
+	return m
+}
+
+// moving is the next move of a slot, signed by a key.
+func moving(t testing.TB, m *Machine, key ed25519.PrivateKey, slot string, server, platform byte) *Move {
+	t.Helper()
+	v := m.View()
+	e := &Move{Admit: *joining(slot, server, platform), After: v.Moves.Count}
+	e.Admit.Epoch = v.Epoch
+	for _, old := range v.Members {
+		if old.Slot == slot {
+			e.Admit.Incarnation = old.Incarnation + 1
+		}
+	}
+	var err error
+	if e.Signature, err = (api.MoveClaim{ClusterID: v.ClusterID, Epoch: v.Epoch, Slot: slot, ServerID: e.Admit.ServerID}).Sign(key); err != nil {
+		t.Fatal(err)
+	}
+	return e
+}
+
+func TestMovesAreCountedAndRecorded(t *testing.T) {
+	t.Parallel()
+	m := movingCluster(t, 2)
+	got := accept(t, m, moving(t, m, joinKey, "b", 20, 20)).(Moved)
+	if want := (api.MoveRecord{Slot: "b", Incarnation: 2, From: api.ID{2}, To: api.ID{20}}); got.Record != want || got.Left != 1 || got.Member.PlatformID != want.To {
+		t.Errorf("the first move: %+v", got)
+	}
+	if _, free := accept(t, m, moving(t, m, joinKey, "b", 21, 20)).(Admitted); !free || m.View().Moves.Left != 1 {
+		t.Errorf("a restart on the same machine has cost a move: %+v", m.View().Moves)
+	}
+	back := &moving(t, m, joinKey, "b", 22, 2).Admit
+	rejected(t, "the old machine without the key", m, back, ErrTicket)
+
+	m = restored(t, m)
+	accept(t, m, moving(t, m, joinKey, "c", 30, 30))
+	rejected(t, "a key that is used up", m, moving(t, m, joinKey, "a", 40, 40), ErrMove)
+	if v := restored(t, m).View().Moves; v.Left != 0 || v.Count != 2 || len(v.Recent) != 2 || v.Recent[1].Slot != "c" {
+		t.Errorf("at the end: %+v", v)
+	}
+}
+
+func TestRecordOfMovesIsBounded(t *testing.T) {
+	t.Parallel()
+	m := movingCluster(t, api.MaxMoves)
+	for i := range byte(api.MaxMoves + 1) {
+		if i == api.MaxMoves {
+			operate(t, m, allowance(joinKey, 1))
+		}
+		accept(t, m, moving(t, m, joinKey, "b", 100+i, 100+i))
+	}
+	if v := restored(t, m).View().Moves; v.Count != api.MaxMoves+1 || len(v.Recent) != api.MaxMoves || v.Recent[0].Incarnation != 3 {
+		t.Errorf("%d moves, %d on record", v.Count, len(v.Recent))
+	}
+}
+
+func TestMovesThatAreRefused(t *testing.T) {
+	t.Parallel()
+	m := movingCluster(t, 9)
+	changed := func(change func(*Move)) *Move {
+		e := moving(t, m, joinKey, "b", 20, 20)
+		change(e)
+		return e
+	}
+	rejected(t, "another key", m, moving(t, m, otherJoinKey, "b", 20, 20), ErrMove)
+	rejected(t, "a signature for another boot", m, changed(func(e *Move) { e.Admit.ServerID = [32]byte{21} }), ErrMove)
+	rejected(t, "a signature for another slot", m, changed(func(e *Move) { e.Admit.Slot = "c" }), ErrMove)
+	rejected(t, "a signature for another cluster", m, moving(t, run(t, genesis(t), put(1), admit(), joining("b", 2, 2)), joinKey, "b", 20, 20), ErrMove)
+	rejected(t, "a decision by an older node policy", m, changed(func(e *Move) { e.Admit.NodePolicy = 7 }), ErrNodePolicy)
+	rejected(t, "an older build", m, changed(func(e *Move) { e.Admit.Level = LevelMoves - 1 }), ErrLevel)
+	rejected(t, "a new slot", m, moving(t, m, joinKey, "d", 20, 20), ErrMove)
+	rejected(t, "the machine of another slot", m, moving(t, m, joinKey, "b", 20, 3), ErrOneSlot)
+
+	first, sameSlot, otherSlot := moving(t, m, joinKey, "b", 20, 20), moving(t, m, joinKey, "b", 21, 21), moving(t, m, joinKey, "c", 30, 30)
+	accept(t, m, first)
+	rejected(t, "a second claimant of the slot", m, sameSlot, ErrMove)
+	rejected(t, "another slot at the same time", m, otherSlot, ErrMove)
+	if _, free := accept(t, m, first).(Admitted); !free {
+		t.Error("the same entry again has cost a move")
+	}
+	late := moving(t, m, joinKey, "b", 21, 21)
+	accept(t, m, &moving(t, m, joinKey, "b", 22, 20).Admit)
+	rejected(t, "the silent holder has restarted since", m, late, ErrIncarnation)
+	rejected(t, "the signature of a boot that had the slot", m, moving(t, m, joinKey, "b", 20, 23), ErrSuperseded)
+
+	operate(t, m, &api.RemoveSlot{Slot: "c"})
+	rejected(t, "a slot that was removed", m, moving(t, m, joinKey, "c", 30, 30), ErrMove)
+	rejected(t, "a machine that was removed", m, moving(t, m, joinKey, "b", 30, 3), ErrMove)
+	if left := m.View().Moves.Left; left != 8 {
+		t.Errorf("%d moves are left after one of 9", left)
+	}
+}
+
+func TestJoinKeyEnds(t *testing.T) {
+	t.Parallel()
+	operators := movingCluster(t, 1).View().Operators
+	for name, body := range map[string]api.AdminBody{
+		"a withdrawal": &api.MovesAllowance{}, "another key": allowance(otherJoinKey, 5), "a change of the operators": &api.OperatorsChange{Operators: operators},
+	} {
+		m := run(t, genesisOf(t, func(m *api.Manifest) { m.OpenSlots = 1 }), put(1), admit(), joining("b", 2, 2))
+		allow := signed(statement(t, m, allowance(joinKey, 5)))
+		accept(t, m, allow)
+		decided := moving(t, m, joinKey, "b", 20, 20)
+		operate(t, m, body)
+		m = restored(t, m)
+		rejected(t, name+", and the old statement again", m, allow, ErrSequence)
+		rejected(t, name, m, decided, ErrMove)
+	}
+	m := movingCluster(t, 1)
+	rejected(t, "an operator's key as join key", m, signed(statement(t, m, allowance(operatorKeys[0], 5))), ErrStatement)
+	for _, bad := range []*api.MovesAllowance{allowance(joinKey, 0), allowance(joinKey, api.MaxMoves+1), {Allow: 1}} {
+		if err := bad.Check(); !errors.Is(err, api.ErrAdmin) {
+			t.Errorf("%+v: %v", bad, err)
+		}
+	}
+}
+
+// While an older node is a member, this build refuses what that node refuses, and writes snapshots that it reads.
+func TestMovesWaitForTheLevel(t *testing.T) {
+	t.Parallel()
+	g := genesis(t)
+	g.Level = LevelMoves - 1
+	m := run(t, g, put(1), admit())
+	rejected(t, "a join key", m, signed(statement(t, m, allowance(joinKey, 5))), ErrStatement)
+	rejected(t, "a move", m, moving(t, m, joinKey, "a", 20, 20), ErrLevel)
+	rejected(t, "a rollout", m, rolloutTo(t, m, []string{"C:aa", "C:bb"}, []string{"C:bb"}), ErrLevel)
+	if raw := snap(t, m); !bytes.Contains(raw, []byte(listsLabel)) || buildAt(LevelMoves-1).Restore(bytes.NewReader(raw)) != nil {
+		t.Error("the snapshot has not the form of the level before")
+	}
+	accept(t, m, &RaiseLevel{Epoch: 1, Level: LevelMoves})
+	operate(t, m, allowance(joinKey, 5))
+	accept(t, m, moving(t, m, joinKey, "a", 20, 20))
+}
+
+func TestSnapshotsWithImpossibleMoves(t *testing.T) {
+	t.Parallel()
+	for name, change := range map[string]func(*data){
+		"moves without a key": func(d *data) { d.moves.Key = api.ID{} },
+		"too many moves":      func(d *data) { d.moves.Left = api.MaxMoves + 1 },
+		"an operator's key":   func(d *data) { d.moves.Key = api.ID(d.operators.Keys[0]) },
+		"a move off record":   func(d *data) { d.moves.Count++ },
+		"a record of no slot": func(d *data) { d.moves.Recent[0].Slot = "\n" },
+		"an unsigned rollout": func(d *data) { d.rollout.mandate = []byte{1} },
+	} {
+		m := movingCluster(t, 5)
+		accept(t, m, moving(t, m, joinKey, "b", 20, 20))
+		change(&m.d)
+		if err := New().Restore(bytes.NewReader(snap(t, m))); !errors.Is(err, ErrSnapshot) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+// reopened is a machine in which the recovery of source waits for its first admission.
+func reopened(t testing.TB, source *Machine) (*Machine, *plan) {
+	t.Helper()
+	m, p := New(), recovery(t, source)
+	if err, bad := p.open(m, MaxPart).(error); bad {
+		t.Fatal(err)
+	}
+	accept(t, m, commit(2, 1, 2))
+	return m, p
+}
+
+func (p *plan) terms(change func(*api.RecoveryTerms)) *RecoverTerms {
+	p.t.Helper()
+	terms := &api.RecoveryTerms{Label: api.RecoveryTermsLabel, ClusterID: p.statement.ClusterID, Epoch: p.statement.Epoch, Enclave: p.statement.Enclave}
+	change(terms)
+	raw, err := api.MarshalCanonical(terms)
+	if err != nil {
+		p.t.Fatal(err)
+	}
+	return &RecoverTerms{Terms: raw, Approvals: api.Approve(raw, p.keys...)}
+}
+
+func admitFounder(t testing.TB, m *Machine) { accept(t, m, &moving(t, m, joinKey, "a", 0xee, 9).Admit) }
+
+// The host shows a history from before the key was withdrawn or used up, and the operators know of no loss.
+func TestRecoveryEndsTheJoinKey(t *testing.T) {
+	t.Parallel()
+	source := movingCluster(t, 5)
+	accept(t, source, moving(t, source, joinKey, "c", 30, 30))
+	m, _ := reopened(t, source)
+	admitFounder(t, m)
+	rejected(t, "the key of the old epoch", m, moving(t, m, joinKey, "b", 20, 20), ErrMove)
+	if v := restored(t, m).View().Moves; !v.Key.IsZero() || v.Left != 0 || v.Count != 1 {
+		t.Errorf("after the recovery: %+v", v)
+	}
+}
+
+func TestRecoveryTerms(t *testing.T) {
+	t.Parallel()
+	source := movingCluster(t, 5)
+	m, p := reopened(t, source)
+	machines := func(list ...api.SlotMachine) *RecoverTerms {
+		return p.terms(func(t *api.RecoveryTerms) { t.Moves, t.Machines = *allowance(joinKey, 1), list })
+	}
+	stranger := machines()
+	stranger.Approvals = api.Approve(stranger.Terms, joinKey)
+	for name, c := range map[string]struct {
+		terms *RecoverTerms
+		want  error
+	}{
+		"of a stranger":        {stranger, ErrRecovery},
+		"of another cluster":   {p.terms(func(t *api.RecoveryTerms) { t.ClusterID[0]++ }), ErrRecovery},
+		"of another epoch":     {p.terms(func(t *api.RecoveryTerms) { t.Epoch++ }), ErrRecovery},
+		"of another enclave":   {p.terms(func(t *api.RecoveryTerms) { t.Enclave[0]++ }), ErrRecovery},
+		"an operator's key":    {p.terms(func(t *api.RecoveryTerms) { t.Moves = *allowance(operatorKeys[0], 1) }), ErrStatement},
+		"a slot twice":         {machines(api.SlotMachine{Slot: "b", PlatformID: api.ID{20}}, api.SlotMachine{Slot: "b", PlatformID: api.ID{21}}), ErrRecovery},
+		"a new slot":           {machines(api.SlotMachine{Slot: "d", PlatformID: api.ID{20}}), ErrSlot},
+		"two slots, a machine": {machines(api.SlotMachine{Slot: "b", PlatformID: api.ID{3}}), ErrOneSlot},
+	} {
+		rejected(t, name, m, c.terms, c.want)
+		if _, err := source.TryTerms(&p.statement, c.terms); !errors.Is(err, c.want) {
+			t.Errorf("%s, tried before: %v", name, err)
+		}
+	}
+	good := machines(api.SlotMachine{Slot: "b", PlatformID: api.ID{3}}, api.SlotMachine{Slot: "c", PlatformID: api.ID{2}})
+	if _, err := source.TryTerms(&p.statement, good); err != nil || source.View().Members[1].PlatformID != [32]byte{2} {
+		t.Errorf("trying terms failed or changed the source: %v", err)
+	}
+	accept(t, m, good)
+	m = restored(t, m)
+	admitFounder(t, m)
+	accept(t, m, &moving(t, m, joinKey, "b", 20, 3).Admit) // the two slots have swapped their machines
+	old := moving(t, m, joinKey, "c", 30, 30)
+	old.Signature = moving(t, source, joinKey, "c", 30, 30).Signature
+	rejected(t, "a signature of the old epoch", m, old, ErrMove)
+	accept(t, m, moving(t, m, joinKey, "c", 30, 30))
+	rejected(t, "the terms again, to refill the key", m, good, ErrRecovery)
+}

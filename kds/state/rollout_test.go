@@ -1,0 +1,131 @@
+package state
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/claviger/claviger/kds/api"
+)
+
+var bothBuilds, newBuild = []string{"C:aa", "C:bb"}, []string{"C:bb"}
+
+// rolloutTo is the next statement: a node policy, and the one that follows it.
+func rolloutTo(t testing.TB, m *Machine, first, then []string) *BeginRollout {
+	version := m.View().NodePolicy
+	return &BeginRollout{
+		Operate: *signed(statement(t, m, &api.NodePolicyChange{Parent: version, Constraints: first})),
+		Then:    *signed(statement(t, m, &api.NodePolicyChange{Parent: version + 1, Constraints: then})),
+	}
+}
+
+func finishing(m *Machine) *FinishRollout {
+	v := m.View()
+	e := &FinishRollout{Epoch: v.Epoch, NodePolicy: v.NodePolicy}
+	for _, member := range v.Members {
+		e.Checked = append(e.Checked, member.ServerID)
+	}
+	return e
+}
+
+// The policy that follows is proved to clients like any other, also when later operators have signed it.
+func TestRollout(t *testing.T) {
+	t.Parallel()
+	for _, handedOver := range []bool{false, true} {
+		m := movingCluster(t, 1)
+		if handedOver {
+			operate(t, m, &api.OperatorsChange{Operators: m.View().Operators})
+		}
+		rejected(t, "nothing waits", m, finishing(m), ErrRollout)
+		begin := rolloutTo(t, m, bothBuilds, newBuild)
+		rejected(t, "the second policy alone, before", m, &begin.Then, ErrNodePolicy)
+		accept(t, m, begin)
+		rejected(t, "the second policy alone, after", m, &begin.Then, ErrSequence)
+		if v := m.View(); !slices.Equal(v.NodePolicyText, bothBuilds) || !slices.Equal(v.NextNodePolicy, newBuild) {
+			t.Fatalf("in force %q, next %q", v.NodePolicyText, v.NextNodePolicy)
+		}
+		operate(t, m, &api.Ticket{Slot: "d", ServerID: api.ID{4}, PlatformID: api.ID{4}}) // other statements may come in between
+		decided, restart := finishing(m), joining("b", 20, 2)
+		restart.NodePolicy, restart.Incarnation = 2, 2
+		accept(t, m, restart)
+		rejected(t, "a boot that the leader has not checked", m, decided, ErrRollout)
+
+		m = restored(t, m)
+		sequence := m.View().Sequence
+		accept(t, m, finishing(m))
+		v := restored(t, m).View()
+		manifest, err := api.ParseManifest(v.Manifest)
+		if err != nil {
+			t.Fatal(err)
+		}
+		p, err := api.ParseNodePolicy(manifest, v.ClusterID, v.NodePolicySigned)
+		if err != nil || p.Version != 3 || !slices.Equal(p.Constraints, newBuild) || v.NextNodePolicy != nil || v.Sequence != sequence {
+			t.Errorf("proved %+v, %v; next %q, sequence %d", p, err, v.NextNodePolicy, v.Sequence)
+		}
+	}
+}
+
+// One statement makes two versions of the policy, and a snapshot takes that.
+func TestRolloutAsFirstStatement(t *testing.T) {
+	t.Parallel()
+	m := run(t, genesis(t), put(1), admit())
+	accept(t, m, rolloutTo(t, m, bothBuilds, newBuild))
+	accept(t, m, finishing(m))
+	if v := restored(t, m).View(); v.NodePolicy != 3 || v.Sequence != 1 {
+		t.Errorf("version %d after %d statements", v.NodePolicy, v.Sequence)
+	}
+}
+
+func TestRolloutsThatAreRefused(t *testing.T) {
+	t.Parallel()
+	m := movingCluster(t, 1)
+	changed := func(change func(*BeginRollout)) *BeginRollout {
+		e := rolloutTo(t, m, bothBuilds, newBuild)
+		change(e)
+		return e
+	}
+	v := m.View()
+	later, err := api.NewAdmin(v.ClusterID, 1, v.Sequence+2, &api.NodePolicyChange{Parent: 2, Constraints: newBuild})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, e := range map[string]*BeginRollout{
+		"it adds a build":          rolloutTo(t, m, bothBuilds, []string{"C:cc"}),
+		"it removes nothing":       rolloutTo(t, m, bothBuilds, bothBuilds),
+		"a stranger has signed it": changed(func(e *BeginRollout) { e.Then.Approvals = api.Approve(e.Then.Statement, joinKey) }),
+		"another sequence number":  changed(func(e *BeginRollout) { e.Then = *signed(later) }),
+		"another parent": changed(func(e *BeginRollout) {
+			e.Then = *signed(statement(t, m, &api.NodePolicyChange{Parent: 1, Constraints: newBuild}))
+		}),
+		"a stop follows":    changed(func(e *BeginRollout) { e.Then = *signed(statement(t, m, &api.Stop{})) }),
+		"it follows a stop": changed(func(e *BeginRollout) { e.Operate = *signed(statement(t, m, &api.Stop{})) }),
+	} {
+		rejected(t, name, m, e, ErrStatement)
+	}
+}
+
+func TestRolloutIsCancelled(t *testing.T) {
+	t.Parallel()
+	for name, body := range map[string]api.AdminBody{
+		"back to the old build":     &api.NodePolicyChange{Parent: 2, Constraints: []string{"C:aa"}},
+		"a change of the operators": &api.OperatorsChange{Operators: movingCluster(t, 1).View().Operators},
+	} {
+		m := movingCluster(t, 1)
+		accept(t, m, rolloutTo(t, m, bothBuilds, newBuild))
+		operate(t, m, body)
+		rejected(t, name, restored(t, m), finishing(m), ErrRollout)
+	}
+}
+
+func TestRolloutOutlivesARecovery(t *testing.T) {
+	t.Parallel()
+	source := movingCluster(t, 1)
+	accept(t, source, rolloutTo(t, source, bothBuilds, newBuild))
+	m, _ := reopened(t, source)
+	founder := &moving(t, m, joinKey, "a", 0xee, 9).Admit
+	founder.NodePolicy = 2
+	accept(t, m, founder)
+	accept(t, m, finishing(m))
+	if v := restored(t, m).View(); !slices.Equal(v.NodePolicyText, newBuild) {
+		t.Errorf("in force: %q", v.NodePolicyText)
+	}
+}
