@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -31,6 +32,8 @@ type admissions struct {
 	gate    *gate
 	peers   *peers
 	slots   *slots
+	moves   *moves
+	waiting waitingBoots
 	fence   *fence
 	turn    turn // one change of the configuration at a time; nobody has it who waits for a joiner
 	queue   queue
@@ -73,7 +76,7 @@ func refusalOf(err error) *frame.Refusal {
 		return &frame.Refusal{Retry: true, Text: "the cluster could not complete the admission; try again"}
 	}
 	r := &frame.Refusal{Text: rejected.Error(), Superseded: errors.Is(rejected, state.ErrSuperseded) || errors.Is(rejected, state.ErrRemoved)}
-	for _, moved := range []error{state.ErrIncarnation, state.ErrCollateral, state.ErrNodePolicy, state.ErrNotNewer, state.ErrTicket, state.ErrUncommitted} {
+	for _, moved := range []error{state.ErrIncarnation, state.ErrCollateral, state.ErrNodePolicy, state.ErrNotNewer, state.ErrTicket, state.ErrMove, state.ErrUncommitted} {
 		r.Retry = r.Retry || errors.Is(rejected, moved)
 	}
 	return r
@@ -130,7 +133,14 @@ var errBusy = &frame.Refusal{Retry: true, Text: "another admission is in progres
 // Each step that changes something has the turn, and none that waits for the joiner
 // or its host. So a newer boot of the slot may be admitted between two steps.
 func (a *admissions) admit(ctx context.Context, c *ratls.Conn, req joinRequest) error {
-	member, policyVersion, err := a.claim(ctx, c, req)
+	holder, mv, err := a.entitle(ctx, c, req)
+	if err != nil {
+		return err
+	}
+	if mv != nil {
+		defer a.moves.end()
+	}
+	member, policyVersion, err := a.claim(ctx, c, req, holder, mv)
 	if err != nil {
 		return err
 	}
@@ -143,22 +153,41 @@ func (a *admissions) admit(ctx context.Context, c *ratls.Conn, req joinRequest) 
 	return a.promote(ctx, member, policyVersion)
 }
 
+// entitle finds the right by which the joiner may have the slot, and returns its holder. The move is nil unless that right is the join key.
+func (a *admissions) entitle(ctx context.Context, c *ratls.Conn, req joinRequest) (state.Member, *move, error) {
+	joiner, platform := c.Peer().Key, c.Peer().Verified.Claims().Platform.ID()
+	if err := mayAsk(a.replica.view(), req); err != nil {
+		return state.Member{}, nil, err
+	}
+	if err := a.replica.store.Load().SafeRead(ctx); err != nil { // we lead, and our state is current
+		return state.Member{}, nil, err
+	}
+	holder, err := a.slots.holder(req.Slot, joiner, platform)
+	if !errors.Is(err, state.ErrTicket) {
+		return holder, nil, err
+	}
+	signature, err := a.moves.signature(c, req, platform)
+	if errors.Is(err, state.ErrMove) { // the boot waits, and its log has the command that lets it in
+		a.waiting.note(api.WaitingNode{Slot: req.Slot, ServerID: joiner, PlatformID: platform}, time.Now())
+		err = &frame.Refusal{Retry: true, Text: fmt.Sprintf("slot %s on this machine needs a ticket of the operators (%s); this boot waits for one: "+
+			"claviger cluster join --slot %[1]s --server %[3]s --platform %s", req.Slot, strings.TrimPrefix(err.Error(), state.ErrMove.Error()+": "), api.ID(joiner), api.ID(platform))}
+	}
+	if err != nil {
+		return state.Member{}, nil, err
+	}
+	mv, err := a.moves.begin(ctx, req.Slot, signature)
+	if err != nil {
+		return state.Member{}, nil, err
+	}
+	return mv.holder, mv, nil
+}
+
 // claim gives the joiner its slot. The place in the queue and the turn are free again
 // before the joiner hears of the outcome, so that an answer never races the next try.
-func (a *admissions) claim(ctx context.Context, c *ratls.Conn, req joinRequest) (state.Member, uint64, error) {
+func (a *admissions) claim(ctx context.Context, c *ratls.Conn, req joinRequest, holder state.Member, mv *move) (state.Member, uint64, error) {
 	fail := func(err error) (state.Member, uint64, error) { return state.Member{}, 0, err }
 	s, joiner, platform := a.replica.store.Load(), c.Peer().Key, c.Peer().Verified.Claims().Platform.ID()
-	if err := mayAsk(a.replica.view(), req); err != nil {
-		return fail(err)
-	}
-	if err := s.SafeRead(ctx); err != nil { // we lead, and our state is current
-		return fail(err)
-	}
 	view := a.replica.view() // before the judgement, so that Apply sees a change in between
-	holder, err := a.slots.holder(req.Slot, joiner, platform)
-	if err != nil {
-		return fail(err)
-	}
 	if !a.queue.enter(platform) {
 		return fail(errBusy)
 	}
@@ -181,13 +210,18 @@ func (a *admissions) claim(ctx context.Context, c *ratls.Conn, req joinRequest) 
 	if err := mayAsk(a.replica.view(), req); err != nil { // the level may have risen
 		return fail(err)
 	}
-	if err := a.slots.check(ctx, req.Slot, joiner, platform); err != nil {
+	if mv == nil {
+		err = a.slots.check(ctx, req.Slot, joiner, platform)
+	} else {
+		err = a.slots.paced(holder)
+	}
+	if err != nil {
 		return fail(err)
 	}
 	if err := judged.Replicate(ctx, s.Propose, a.replica.member.Load().Epoch); err != nil {
 		return fail(err)
 	}
-	member, err := a.commit(ctx, joiner, view.NodePolicy, judged, req)
+	member, err := a.commit(ctx, joiner, view.NodePolicy, judged, req, mv)
 	if err != nil {
 		return fail(err)
 	}
@@ -251,7 +285,7 @@ func (a *admissions) holds(member state.Member) bool {
 
 // commit commits Admit for this attempt. For a boot that holds the slot already
 // the entry changes nothing but the proof that it may.
-func (a *admissions) commit(ctx context.Context, joiner [32]byte, policyVersion uint64, judged *evidence.Assessment, req joinRequest) (state.Member, error) {
+func (a *admissions) commit(ctx context.Context, joiner [32]byte, policyVersion uint64, judged *evidence.Assessment, req joinRequest, mv *move) (state.Member, error) {
 	incarnation := uint64(1)
 	for _, old := range a.replica.view().Members {
 		switch {
@@ -262,15 +296,22 @@ func (a *admissions) commit(ctx context.Context, joiner [32]byte, policyVersion 
 			incarnation = old.Incarnation + 1
 		}
 	}
-	result, err := a.replica.propose(ctx, a.replica.admitEntry(judged, policyVersion, req, incarnation, joiner))
+	admit := a.replica.admitEntry(judged, policyVersion, req, incarnation, joiner)
+	entry := state.Entry(admit)
+	if mv != nil {
+		entry = mv.entry(admit)
+	}
+	result, err := a.replica.propose(ctx, entry)
 	if err != nil {
 		return state.Member{}, err
 	}
-	admitted, ok := result.(state.Admitted)
-	if !ok {
-		return state.Member{}, fmt.Errorf("node: unexpected result %T of an admission", result)
+	switch r := result.(type) {
+	case state.Admitted:
+		return r.Member, nil
+	case state.Moved:
+		return r.Member, nil
 	}
-	return admitted.Member, nil
+	return state.Member{}, fmt.Errorf("node: unexpected result %T of an admission", result)
 }
 
 // grant sends statement and secrets and waits for the joiner to hold them.

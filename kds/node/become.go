@@ -67,6 +67,7 @@ func (n *Node) startMember(m *membership) {
 	work.Go(func() { n.sweeper.run(ctx) })
 	work.Go(func() { n.foretell(ctx) })
 	work.Go(func() { n.reconciler.run(ctx) })
+	work.Go(func() { n.rollout.run(ctx) })
 	work.Go(func() { n.ledger.run(ctx) })
 	work.Go(func() { (&sharing{n.replica, n.cfg.DataDir, n.reconciler.tune, n.log}).run(ctx) })
 }

@@ -204,7 +204,7 @@ func TestAdmissionIsBoundToItsCollateral(t *testing.T) {
 	if err := newer.Replicate(t.Context(), a.replica.store.Load().Propose, 1); err != nil {
 		t.Fatal(err)
 	}
-	_, err = a.admissions.commit(t.Context(), [32]byte{5}, 1, decided, joinRequest{Version: 1, Slot: "b", RaftAddr: "b:1", APIAddr: "b:2", Level: state.KnownLevel()})
+	_, err = a.admissions.commit(t.Context(), [32]byte{5}, 1, decided, joinRequest{Version: 1, Slot: "b", RaftAddr: "b:1", APIAddr: "b:2", Level: state.KnownLevel()}, nil)
 	if !errors.Is(err, state.ErrCollateral) || !refusalOf(err).Retry {
 		t.Errorf("the entry of an old decision: %v", err)
 	}

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"crypto/ed25519"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -19,8 +20,8 @@ import (
 
 // MaxSlots bounds the slots of a cluster. It is in measured code because a host
 // may run any number of genuine enclaves: without a bound it could fill the
-// configuration with voters of its own. A slot belongs for ever to the platform
-// that took it first, and a platform has no second one.
+// configuration with voters of its own. A slot belongs to one platform at a
+// time, and a platform has no second one.
 const MaxSlots = 9
 
 // ErrConfig wraps every fault of a Config.
@@ -64,6 +65,10 @@ type Config struct {
 	MinNodePolicy uint64
 	// Join lists peer addresses to ask for admission. The node also asks the peers that it knew last, which it keeps in DataDir.
 	Join []string
+	// JoinKey returns the key with which this node takes its slot on another machine, if
+	// the operators allow that: see api.MovesAllowance. It is called each time the key
+	// is needed. Nil: on another machine the node needs a ticket.
+	JoinKey func() (ed25519.PrivateKey, error)
 
 	// PeerListen and APIListen are host:port of the attested listeners, AdminListen
 	// of the plain one for /healthz, /readyz and /metrics; empty: no admin listener.

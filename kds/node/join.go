@@ -9,8 +9,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/kds"
+	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/evidence"
 	"github.com/claviger/claviger/kds/node/internal/frame"
 	"github.com/claviger/claviger/kds/state"
@@ -46,6 +48,7 @@ func (j *joiner) join(ctx context.Context) error {
 	wait, heard := joinBackoff, time.Now()
 	defer j.alone.Store(false)
 	var last error
+	begun, told := time.Now(), false
 	for {
 		hopeless := true // one address of a host's making must not stop us from asking the next
 		var said error   // by a member, which counts for more than a machine that is off
@@ -77,6 +80,10 @@ func (j *joiner) join(ctx context.Context) error {
 		if hopeless {
 			return last
 		}
+		if !told && time.Since(begun) > j.tune.joinPatience {
+			told = true
+			j.tellPlatform(ctx)
+		}
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("%w: %w", ctx.Err(), last)
@@ -84,6 +91,21 @@ func (j *joiner) join(ctx context.Context) error {
 			return j.replica.store.Load().Err()
 		case <-time.After(wait):
 			wait = min(2*wait, maxJoinWait)
+		}
+	}
+}
+
+// tellPlatform logs the id of this machine. Without a leader no refusal has it, and the operators need it for the terms of a recovery.
+func (j *joiner) tellPlatform(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, sourcePatience)
+	defer cancel()
+	ev, err := j.prover.quote(forMembers)(ctx, [64]byte{})
+	if err != nil {
+		return // every attempt to join logs this error, too
+	}
+	if q, err := attest.ParseEvidence(ev.Quote); err == nil {
+		if platform, err := attest.PlatformOf(q); err == nil {
+			j.log.Info("this node waits for its admission", "platform", api.ID(platform.ID()))
 		}
 	}
 }
@@ -188,6 +210,11 @@ func (j *joiner) ask(ctx context.Context, c *ratls.Conn) (next string, err error
 		return "", err
 	}
 	k, body, err := frame.Receive(c)
+	if err == nil && k == kindAskKey {
+		if err = j.signMove(c); err == nil {
+			k, body, err = frame.Receive(c)
+		}
+	}
 	if err != nil {
 		return "", err
 	}

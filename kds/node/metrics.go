@@ -1,6 +1,7 @@
 package node
 
 import (
+	"crypto/ed25519"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -54,10 +55,35 @@ func newStateMetrics(r prometheus.Registerer, view func() state.View) {
 	gauge("feature_level", "Feature level of the replicated state.", func(v state.View) float64 { return float64(v.Level) })
 	gauge("policy_version", "Version of the node policy in the replicated state.", func(v state.View) float64 { return float64(v.NodePolicy) })
 	gauge("pending_tickets", "Tickets of the operators that no boot has used yet.", func(v state.View) float64 { return float64(len(v.Tickets)) })
+	gauge("moves", "Moves of slots to other machines by a join key, since the cluster was founded.", func(v state.View) float64 { return float64(v.Moves.Count) })
 	gauge("epoch_ended", "1 once the operators have ended the epoch.", func(v state.View) float64 {
 		if v.Ended {
 			return 1
 		}
 		return 0
 	})
+}
+
+// movesLeft shows how many moves the cluster allows this node's join key. Only a voter with a join key has the metric.
+type movesLeft struct {
+	cfg     *Config
+	replica *replica
+}
+
+var movesLeftDesc = prometheus.NewDesc("claviger_node_moves_left",
+	"Moves to other machines that the cluster allows this node's join key; 0 if the key is not in force or cannot be read.", nil, nil)
+
+// Describe implements prometheus.Collector.
+func (*movesLeft) Describe(out chan<- *prometheus.Desc) { out <- movesLeftDesc }
+
+// Collect implements prometheus.Collector.
+func (m *movesLeft) Collect(out chan<- prometheus.Metric) {
+	if m.cfg.JoinKey == nil || !m.replica.votes() {
+		return
+	}
+	moves, left := m.replica.view().Moves, 0.0
+	if key, err := m.cfg.joinKey(); err == nil && key.Public().(ed25519.PublicKey).Equal(ed25519.PublicKey(moves.Key[:])) {
+		left = float64(moves.Left)
+	}
+	out <- prometheus.MustNewConstMetric(movesLeftDesc, prometheus.GaugeValue, left)
 }

@@ -48,10 +48,13 @@ type tuning struct {
 	reach          time.Duration // for a joiner to open its archive and to answer at its peer address
 	aliveProbe     time.Duration // for an older boot of a slot to answer, before there is no clone alarm
 	aliveLook      time.Duration // of a survivor for a majority, before it takes part in a recovery
+	moveSilence    time.Duration // of the holder of a slot towards its leader, before a join key may replace it
+	moveProbe      time.Duration // for that holder to answer over a new channel
 }
 
 var defaultTuning = tuning{channelAge: 15 * time.Minute, sweepEvery: 10 * time.Minute, foretellEvery: 10 * time.Minute, supersedeGrace: 3 * time.Second,
-	expelGrace: 15 * time.Second, paceBurst: 6, paceRefill: 5 * time.Second, reconcileEvery: time.Second, joinPatience: 5 * time.Second, reach: 10 * time.Second, aliveProbe: 500 * time.Millisecond, aliveLook: 5 * time.Second}
+	expelGrace: 15 * time.Second, paceBurst: 6, paceRefill: 5 * time.Second, reconcileEvery: time.Second, joinPatience: 5 * time.Second, reach: 10 * time.Second, aliveProbe: 500 * time.Millisecond, aliveLook: 5 * time.Second,
+	moveSilence: memberSilence, moveProbe: 3 * time.Second}
 
 // Node is one boot of one node. Each of its parts knows those that it needs, and
 // none of them the node.
@@ -76,6 +79,7 @@ type Node struct {
 	sweeper    *sweeper
 	admissions *admissions
 	reconciler *reconciler
+	rollout    *rollout
 	departure  *departure
 	ending     *ending
 	survivors  *survivors
@@ -145,6 +149,7 @@ func (n *Node) assemble(verifier *attest.Verifier) error {
 	newCollateralMetric(n.registry, n.prover.left)
 	n.replica = &replica{id: n.boot.id, level: state.KnownLevel(), machine: state.New()}
 	newStateMetrics(n.registry, n.replica.view)
+	n.registry.MustRegister(&movesLeft{cfg: &n.cfg, replica: n.replica})
 
 	var early evidence.Source
 	if n.cfg.EarlyCollateral != nil {
@@ -170,8 +175,9 @@ func (n *Node) assemble(verifier *attest.Verifier) error {
 	n.survivors = &survivors{life: life, replica: n.replica, judge: n.gate, departure: n.departure, fence: fence, turn: newTurn(), tune: tune, log: log}
 	slots := &slots{life: life, replica: n.replica, peers: n.peers, clock: time.Now, tune: tune, metrics: n.metrics, log: log}
 	n.admissions = &admissions{life: life, replica: n.replica, gate: n.gate, peers: n.peers, slots: slots, fence: fence, turn: change,
-		metrics: n.metrics, log: log}
+		moves: &moves{replica: n.replica, peers: n.peers, turn: newTurn(), tune: tune}, metrics: n.metrics, log: log}
 	n.reconciler = &reconciler{replica: n.replica, peers: n.peers, checks: checks, turn: change, asked: reconcile, tune: tune, metrics: n.metrics, log: log}
+	n.rollout = &rollout{replica: n.replica, judge: judge, checks: checks, prover: n.prover, tune: tune, log: log}
 	n.machine = &watched{Machine: n.replica.machine, replica: n.replica, slot: n.cfg.Slot, policies: policies, departure: n.departure, ending: n.ending,
 		sweep: sweep, reconcile: reconcile, log: log}
 	n.ledger = &ledger{machine: n.replica.machine, dataDir: n.cfg.DataDir, log: log}

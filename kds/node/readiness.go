@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/kds/api"
@@ -73,6 +74,7 @@ func (n *Node) report() (r api.NodeReport) {
 	case store.DiskHangs():
 		r.Disk = api.DiskHangs
 	}
+	r.Waiting = n.admissions.waiting.current(n.replica.view(), time.Now())
 	if n.cfg.Certificates != nil {
 		r.Certificates = n.cfg.Certificates()
 	}

@@ -149,6 +149,8 @@ type RecoveryApprovals struct {
 	// name it: a change of the policy in the new epoch, with ArchiveReport.Admit as its
 	// sequence number. It comes into force before anything is served.
 	NodePolicy *api.AdminRequest `json:"node_policy,omitempty"`
+	// Terms say how the other nodes come back. Their statement is an encoded api.RecoveryTerms.
+	Terms *api.SignedAdmin `json:"terms,omitempty"`
 }
 
 // RecoveryReport is what the recovering enclave has found in the archives that
@@ -205,6 +207,8 @@ type ArchiveReport struct {
 	// Operators are those who have to sign, if they are not the manifest's.
 	Operators *ReportedOperators `json:"operators,omitempty"`
 	Admit     uint64             `json:"admit,omitempty"` // set if its node policy does not name the recovering build: the sequence number of a statement that lets it in
+	// JoinKey is the join key of this history and its moves, if any are left. A new epoch does not inherit it.
+	JoinKey *api.MovesAllowance `json:"join_key,omitempty"`
 }
 
 // ReportedOperators are operators that have come after the manifest's.

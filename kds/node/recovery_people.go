@@ -133,6 +133,9 @@ func reported(h *recovery.History, operators *api.Operators) ArchiveReport {
 			r.Operators.Keys = append(r.Operators.Keys, api.ID(k))
 		}
 	}
+	if v.Moves.Left > 0 {
+		r.JoinKey = &api.MovesAllowance{Key: v.Moves.Key, Allow: v.Moves.Left}
+	}
 	r.Slot, r.Incarnation = h.Place()
 	for _, id := range v.GenerationIDs {
 		r.IDs = append(r.IDs, id)

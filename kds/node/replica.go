@@ -48,7 +48,7 @@ func contains(members []raftstore.Member, id raftstore.ServerID) bool {
 
 // votes reports whether this boot is a voter.
 func (s *replica) votes() bool {
-	return slices.ContainsFunc(s.members(), func(m raftstore.Member) bool { return m.ID == s.id && m.Voter })
+	return isVoter(s.members(), s.id)
 }
 
 // stopped is closed when the store has ended; nil before this boot is a member.

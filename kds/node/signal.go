@@ -29,6 +29,16 @@ func (t turn) take(ctx context.Context) error {
 	}
 }
 
+// try takes the turn if it is free.
+func (t turn) try() bool {
+	select {
+	case t <- struct{}{}:
+		return true
+	default:
+		return false
+	}
+}
+
 func (t turn) end() { <-t }
 
 func isClosed(c <-chan struct{}) bool {

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node/internal/frame"
 	"github.com/claviger/claviger/kds/state"
 	"github.com/claviger/claviger/raftstore"
@@ -68,10 +67,8 @@ func (s *slots) entitled(slot string, joiner, platform [32]byte) error {
 	switch {
 	case err == nil:
 		return nil
-	case errors.Is(err, state.ErrTicket):
-		// The boot waits, and its log has the command that lets it in.
-		return &frame.Refusal{Retry: true, Text: fmt.Sprintf("slot %s on this machine needs a ticket of the operators; this boot waits for one: "+
-			"claviger cluster join --slot %s --server %s --platform %s", slot, slot, api.ID(joiner), api.ID(platform))}
+	case errors.Is(err, state.ErrTicket): // the join key may help, or the boot waits
+		return &state.Rejected{Err: err}
 	case !errors.Is(err, state.ErrSuperseded) && !errors.Is(err, state.ErrRemoved):
 		return &frame.Refusal{Text: err.Error()}
 	case s.replica.counts(joiner): // its roots may be needed: it must not give up

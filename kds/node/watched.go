@@ -30,6 +30,12 @@ func (w *watched) Apply(index uint64, entry []byte) any {
 	switch r := result.(type) {
 	case state.Admitted:
 		w.admitted(r.Member)
+	case state.Moved:
+		w.log.Warn("a slot has moved to another machine, by the join key", "member", r.Record.Slot, "from", r.Record.From, "to", r.Record.To, "moves_left", r.Left)
+		w.admitted(r.Member)
+	case state.RolloutFinished:
+		w.log.Info("all members satisfy the node policy that waited, and it is in force", "version", r.NodePolicy)
+		w.follow(w.View())
 	case state.Put:
 		w.sweep.ring()
 	case state.Operated:

@@ -19,6 +19,8 @@ var ErrJoin = frame.ErrProtocol
 // The messages of join/1:
 //
 //	joiner → member: request
+//	member → joiner: ask for the join key (only for a move, from feature level 12 on)
+//	joiner → member: signature (likewise)
 //	member → joiner: redirect | refusal | grant
 //	joiner → member: ack (the store runs, the secrets are held)
 //	member → joiner: target (the joiner is a nonvoter; the index to reach)
@@ -34,6 +36,9 @@ const (
 	kindTarget   frame.Kind = 6
 	kindProgress frame.Kind = 7
 	kindPromoted frame.Kind = 8
+
+	kindAskKey    frame.Kind = 9
+	kindSignature frame.Kind = 10
 )
 
 type joinRequest struct {
@@ -50,13 +55,18 @@ type joinRedirect struct {
 	Addr string
 }
 
+type joinSignature struct {
+	_         struct{} `cbor:",toarray"`
+	Signature []byte   // of the api.MoveClaim; empty without a join key
+}
+
 type joinGrant struct {
 	_         struct{} `cbor:",toarray"`
 	Statement []byte
 	Secrets   []byte // kds.Secrets.Reveal
 }
 
-// joinIndex is an ack (0), a target, a progress or a promotion (0).
+// joinIndex is an ack (0), a target, a progress, a promotion (0) or the question for the join key (0).
 type joinIndex = frame.Index
 
 // RefusedError is a member's refusal to admit this node, in its words.

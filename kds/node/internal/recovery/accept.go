@@ -132,6 +132,9 @@ func (r *recovery) checkEpoch(s *api.RecoveryStatement) error {
 // something, and proof where the word is that it was stopped: its final checkpoint,
 // or its own answer over a channel to its key. Before survivors are asked, one
 // that lives may still give it.
+//
+// A server that the source has outlived needs no word. Only its archive names it, and
+// an archive may open after the operators have signed and the survivor has stopped.
 func (r *recovery) checkFates(s *api.RecoveryStatement, source *History, asked bool) error {
 	for _, server := range r.servers() {
 		if !server.Counts(source.Epoch) {
@@ -139,6 +142,7 @@ func (r *recovery) checkFates(s *api.RecoveryStatement, source *History, asked b
 		}
 		i := slices.IndexFunc(s.Old, func(o api.OldServer) bool { return o.ServerID == server.ServerID })
 		switch {
+		case i < 0 && !server.Alive && source.outlived(server.ServerID):
 		case i < 0:
 			return fmt.Errorf("%w: the operators do not say what became of server %.16s of slot %s", ErrRefused, server.ServerID, server.Slot)
 		case server.ServerID == s.Source.ServerID && server.Alive && s.Old[i].Fate != api.FateStopped:
@@ -186,8 +190,22 @@ func (r *recovery) prepare(ctx context.Context, d *decision, h *History) (err er
 		return fmt.Errorf("%w: the node policy of the history, version %d: %w", ErrRefused, version, err)
 	}
 	d.evidence = evidence
-	d.next, err = incarnationIn(d.view.Members, r.Slot, verified.Claims().Platform.ID())
+	members := d.view.Members
+	if terms := d.terms(); terms != nil {
+		if members, err = h.Outcome.Machine.TryTerms(d.statement, terms); err != nil {
+			return fmt.Errorf("%w: %w", ErrRefused, err)
+		}
+	}
+	d.next, err = incarnationIn(members, r.Slot, verified.Claims().Platform.ID())
 	return err
+}
+
+// terms is the entry for the terms that came with the statement, or nil.
+func (d *decision) terms() *state.RecoverTerms {
+	if d.brought.Terms == nil {
+		return nil
+	}
+	return &state.RecoverTerms{Terms: d.brought.Terms.Statement, Approvals: d.brought.Terms.Approvals}
 }
 
 // admitted is the node policy by which the operators let in this build. It is signed
@@ -242,6 +260,9 @@ func (r *recovery) epoch(d *decision) (*Epoch, error) {
 	for part := range slices.Chunk(d.state, state.MaxPart) {
 		entries = append(entries, &state.RecoverPart{Offset: uint64(at), Data: part})
 		at += len(part)
+	}
+	if terms := d.terms(); terms != nil {
+		entries = append(entries, terms)
 	}
 	var then []state.Entry
 	if p := d.brought.NodePolicy; p != nil {

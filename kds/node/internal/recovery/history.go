@@ -8,6 +8,7 @@ import (
 	"github.com/claviger/claviger/kds/node/internal/frame"
 	"github.com/claviger/claviger/kds/node/internal/replay"
 	"github.com/claviger/claviger/kds/state"
+	"github.com/claviger/claviger/raftstore"
 	"github.com/claviger/claviger/raftstore/history"
 )
 
@@ -82,6 +83,12 @@ func (h *History) replay(clusterID api.ID) error {
 // Place is the slot of the server, by the state in its history; empty if that names none.
 func (h *History) Place() (slot string, incarnation uint64) {
 	return slotOf(h.members, h.Server)
+}
+
+// outlived reports whether a server has lost its slot in this history, and has left its configuration.
+func (h *History) outlived(id api.ID) bool {
+	former := slices.ContainsFunc(h.members, func(m state.Member) bool { return slices.Contains(m.Former, [32]byte(id)) })
+	return (former || slices.Contains(h.Outcome.Machine.View().Removed, [32]byte(id))) && !h.Outcome.Has(raftstore.ServerID(id))
 }
 
 func slotOf(members []state.Member, id api.ID) (slot string, incarnation uint64) {

@@ -71,6 +71,8 @@ type Approvals struct {
 	Approvals []api.Approval
 	// NodePolicy lets in this build, if the policy of the source does not name it.
 	NodePolicy *api.AdminRequest
+	// Terms are api.RecoveryTerms, or nil.
+	Terms *api.SignedAdmin
 }
 
 // Epoch is what the operators have signed for, ready to begin.

@@ -1,0 +1,100 @@
+package node
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/kds/api"
+)
+
+// withTerms lets the operators sign terms together with the statement. It counts their rounds.
+func (l *lostSite) withTerms(r *Recovery, moves api.MovesAllowance, machines ...api.SlotMachine) (rounds *int) {
+	approve, rounds := r.Approve, new(int)
+	r.Approve = func(ctx context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
+		a, err := approve(ctx, report, refused)
+		if err != nil {
+			return nil, err
+		}
+		*rounds++
+		terms := api.RecoveryTerms{Label: api.RecoveryTermsLabel, ClusterID: l.pins.ClusterID, Epoch: 2, Enclave: report.Enclave, Moves: moves, Machines: machines}
+		raw, err := terms.Marshal()
+		a.Terms = &api.SignedAdmin{Statement: raw, Approvals: api.Approve(raw, l.keys[:2]...)}
+		return a, err
+	}
+	return rounds
+}
+
+// All three nodes stop, and all come back on other machines: one recovers, one has the join key, and one is named.
+func TestRecoveryOnOtherMachinesInOneRound(t *testing.T) {
+	t.Parallel()
+	l := newLostSite(t)
+	l.openSlots = 2
+	l.found("a", "b", "c")
+	key := l.key(l.client(l.endpoints()...))
+	l.settled()
+	r, named := l.recovery(l.crash()), l.launch("cloud-c", nodeImage)
+	rounds := l.withTerms(r, *allowMoves(1), api.SlotMachine{Slot: "c", PlatformID: l.platformOf(named)})
+	cfg := l.recoverConfig("a", r)
+	cfg.TEE = l.launch("cloud-a", nodeImage)
+	l.awaitReady(l.run(cfg))
+	l.awaitReady(l.run(l.mover("b", "cloud-b", testJoinKey)))
+	l.awaitReady(l.run(l.config("c", named)))
+	if v := l.leader().replica.view(); *rounds != 1 || v.Sequence != 0 || v.Moves.Count != 1 {
+		t.Errorf("%d rounds, %d statements, %d moves", *rounds, v.Sequence, v.Moves.Count)
+	}
+	if got, _ := l.keyOf(l.client(l.endpoints()...), 1); !bytes.Equal(got, key) {
+		t.Error("the key has changed")
+	}
+}
+
+// The host shows the archives of a day on which the key was in force. The report shows the key, and the new epoch does not have it.
+func TestRecoveryDoesNotBringAJoinKeyBack(t *testing.T) {
+	t.Parallel()
+	l := newLostSite(t)
+	l.openSlots = 1
+	l.found("a", "b")
+	raw, err := api.NewAdmin(l.pins.ClusterID, 1, 1, allowMoves(5))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := l.client(l.endpoints()...).Operate(t.Context(), api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, l.keys[:2]...)}); err != nil {
+		t.Fatal(err)
+	}
+	l.settled()
+	r := l.recovery(l.crash())
+	r.Approve = l.approve(func(report *RecoveryReport, _ *api.RecoveryStatement) {
+		if shown := report.Archive(report.Newest).JoinKey; shown == nil || *shown != *allowMoves(5) {
+			t.Errorf("the report shows the join key %+v", shown)
+		}
+	})
+	l.awaitReady(l.recoverOn("a", r))
+	l.waitsFor("no join key is in force", l.mover("b", "cloud-b", testJoinKey))
+}
+
+func TestBadTermsStopNoSurvivor(t *testing.T) {
+	t.Parallel()
+	l := survivorSite(t)
+	alive := l.found("a", "b")[0]
+	l.settled()
+	r := l.fromSurvivors(l.lose(alive), []*running{alive}, nil)
+	l.withTerms(r, api.MovesAllowance{}, api.SlotMachine{Slot: "z", PlatformID: api.ID{1}})
+	if err := l.refusedRecovery("b", r); !errors.Is(err, ErrRecovery) || !strings.Contains(err.Error(), "no such slot") || alive.survivors.fence.up() {
+		t.Errorf("refused with %v; the survivor is stopped: %t", err, alive.survivors.fence.up())
+	}
+}
+
+// The archive of an earlier boot opens only after the survivor has stopped, so the operators could not name that boot.
+func TestArchivesOfEarlierBootsNeedNoSecondRound(t *testing.T) {
+	t.Parallel()
+	l := survivorSite(t)
+	nodes := l.found("a", "b", "c")
+	alive, earlier := nodes[0], nodes[1]
+	earlier.Close()
+	l.restart(earlier, nodeImage)
+	l.settled()
+	r := l.fromSurvivors(append(l.lose(alive), earlier), []*running{alive}, nil) // the operators give up at the first refusal
+	l.awaitReady(l.recoverOn("c", r))
+}

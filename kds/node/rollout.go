@@ -1,0 +1,96 @@
+package node
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/internal/nodepolicy"
+	"github.com/claviger/claviger/kds/evidence"
+	"github.com/claviger/claviger/kds/state"
+	"github.com/claviger/claviger/raftstore"
+)
+
+// rolloutRetry is when the same members are judged again. Their code stays the same, but newer collateral can change the verdict.
+const rolloutRetry = time.Minute
+
+// rollout puts the node policy that waits in force when all members satisfy it, while this node leads.
+type rollout struct {
+	replica *replica
+	judge   *evidence.Judge
+	checks  *memberChecks
+	prover  *prover
+	tune    *tuning
+	log     *slog.Logger
+
+	refused   state.FinishRollout // the last members and policy that did not fit each other
+	refusedAt time.Time
+}
+
+// run looks from time to time, until ctx ends.
+func (r *rollout) run(ctx context.Context) {
+	tick := time.NewTicker(r.tune.reconcileEvery)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		if err := r.finish(ctx); err != nil && ctx.Err() == nil {
+			r.log.Info("the node policy that waits is not in force yet", "reason", err)
+		}
+	}
+}
+
+// finish ends the old build if no member runs it. Apply refuses the entry if a member or the policy has changed meanwhile.
+func (r *rollout) finish(ctx context.Context) error {
+	view := r.replica.view()
+	if view.NextNodePolicy == nil || view.Ended || !r.replica.isLeader() || !settled(view, r.replica.members()) {
+		return nil
+	}
+	entry := state.FinishRollout{Epoch: view.Epoch, NodePolicy: view.NodePolicy}
+	for _, m := range view.Members {
+		entry.Checked = append(entry.Checked, m.ServerID)
+	}
+	if entry.NodePolicy == r.refused.NodePolicy && slices.Equal(entry.Checked, r.refused.Checked) && time.Since(r.refusedAt) < rolloutRetry {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, reconcileLimit)
+	defer cancel()
+	others := r.checks.others()
+	for _, m := range view.Members {
+		check, known := others[m.ServerID]
+		if !known && m.ServerID != r.replica.id { // no channel to it yet
+			return nil
+		}
+		if err := r.satisfies(ctx, m.ServerID, check.evidence, view.NextNodePolicy); err != nil {
+			r.refused, r.refusedAt = entry, time.Now()
+			r.log.Info("the node policy that waits does not accept a member yet", "member", m.Slot, "reason", err)
+			return nil
+		}
+	}
+	_, err := r.replica.propose(ctx, &entry)
+	return err
+}
+
+// settled reports whether the voters are exactly the holders of the slots. Until then the older boot of a slot may hold the last roots.
+func settled(view state.View, members []raftstore.Member) bool {
+	return len(members) == len(view.Members) && !slices.ContainsFunc(view.Members, func(m state.Member) bool { return !isVoter(members, m.ServerID) })
+}
+
+// satisfies judges the last evidence of a member, or this node's own.
+func (r *rollout) satisfies(ctx context.Context, id raftstore.ServerID, ev ratls.Evidence, constraints []string) (err error) {
+	if id == r.replica.id {
+		if ev, err = r.prover.boot.Evidence(ctx); err != nil {
+			return err
+		}
+	}
+	a, err := r.judge.Assess(ctx, ev.Quote, ev.Collateral, evidence.ForMembers)
+	if err != nil {
+		return err
+	}
+	return nodepolicy.Check(constraints, a.Verified(), a.Now())
+}

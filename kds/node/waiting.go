@@ -1,0 +1,51 @@
+package node
+
+import (
+	"cmp"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/state"
+)
+
+// waitingAge is how long a boot counts as waiting after its last request. A joiner asks again after maxJoinWait, but may first try
+// addresses that do not answer.
+const waitingAge = 30 * time.Second
+
+// waitingBoots are the boots that this leader has refused for want of a ticket, one for each machine.
+type waitingBoots struct {
+	mu   sync.Mutex
+	list []waitingBoot // guarded by mu; the newest request is last
+}
+
+type waitingBoot struct {
+	api.WaitingNode
+	asked time.Time
+}
+
+func (w *waitingBoots) note(boot api.WaitingNode, now time.Time) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.list = slices.DeleteFunc(w.list, func(b waitingBoot) bool { return b.PlatformID == boot.PlatformID })
+	if w.list = append(w.list, waitingBoot{boot, now}); len(w.list) > maxQueue {
+		w.list = slices.Delete(w.list, 0, 1)
+	}
+}
+
+// current lists the boots that still wait, by slot.
+func (w *waitingBoots) current(view state.View, now time.Time) (list []api.WaitingNode) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, b := range w.list {
+		in := slices.ContainsFunc(view.Members, func(m state.Member) bool { return m.PlatformID == b.PlatformID })
+		if !in && now.Sub(b.asked) <= waitingAge {
+			list = append(list, b.WaitingNode)
+		}
+	}
+	slices.SortFunc(list, func(a, b api.WaitingNode) int {
+		return cmp.Or(cmp.Compare(a.Slot, b.Slot), slices.Compare(a.PlatformID[:], b.PlatformID[:]))
+	})
+	return list
+}
