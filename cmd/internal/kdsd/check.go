@@ -36,6 +36,10 @@ func (c *Config) Check(f *daemon.Faults, p Platform, mode Mode) {
 		f.Certificate("public.certificate", c.Public.Certificate, c.Public.Key, time.Now())
 	}
 	f.Directory("data", c.Data)
+	if c.JoinKey != "" {
+		_, err := c.readJoinKey()
+		f.Add("join_key", err)
+	}
 	switch mode {
 	case Found, FoundDoomed:
 		if _, err := os.Stat(filepath.Dir(c.Cluster)); err != nil { // a start makes none for it

@@ -42,6 +42,8 @@ func TestCheckOfANode(t *testing.T) {
 		{"a folder without a network that is missing", FoundDoomed, strings.Replace(good, "{dir: collateral}", "{dir: collateral, offline: true}", 1) + genesis, "node.yaml:5: collateral: "},
 		{"founding into a folder that is missing", FoundDoomed, strings.Replace(good, "cluster.json", "missing/cluster.json", 1) + genesis, "node.yaml:4: cluster: "},
 		{"an address with a hyphen from a word processor", FoundDoomed, good + "join: ['kds\u2011b:7101']\n" + genesis, "node.yaml:6: join: "},
+		{"a join key that is missing", FoundDoomed, good + "join_key: join.key\n" + genesis, "node.yaml:6: join_key: "},
+		{"a join key that is none", FoundDoomed, good + "join_key: node.yaml\n" + genesis, "is not a join key"},
 		{"a recovery from nothing", Recover, good, "recovery section"},
 	} {
 		clitest.Write(t, file, c.text)

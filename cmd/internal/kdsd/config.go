@@ -73,6 +73,9 @@ type Config struct {
 	Cluster string `yaml:"cluster"`
 	// Join lists peer addresses to ask for admission, 1 to 64. Not used by --genesis and --recover.
 	Join []string `yaml:"join"`
+	// JoinKey is a file as 'claviger cluster operator-key' writes it. With it this node takes its slot on another machine, if the
+	// operators have allowed that with 'claviger cluster moves'. The file is read each time the key is needed.
+	JoinKey string `yaml:"join_key"`
 	// MinEpoch is the lowest epoch of the cluster to join, or of survivors to recover from: after a recovery, the new one.
 	MinEpoch uint64 `yaml:"min_epoch"`
 	// MinNodePolicy is the lowest version of the node policy that members must know of: the one that 'claviger cluster policy'
@@ -148,6 +151,12 @@ func (c *Config) Resolve(dir string) error {
 	}{{"data", &c.Data}, {"cluster", &c.Cluster}} {
 		var err error
 		if *p.path, err = daemon.Path(p.key, *p.path, dir); err != nil {
+			return err
+		}
+	}
+	if c.JoinKey != "" {
+		var err error
+		if c.JoinKey, err = daemon.Path("join_key", c.JoinKey, dir); err != nil {
 			return err
 		}
 	}

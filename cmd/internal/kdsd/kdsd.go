@@ -39,7 +39,7 @@ type Platform struct {
 // Run runs the node until ctx ends.
 func Run(ctx context.Context, c *Config, p Platform, mode Mode, log *slog.Logger) error {
 	nc := node.Config{
-		TEE: p.TEE, Root: p.Root, Collateral: p.Collateral, EarlyCollateral: p.Early, Slot: c.Slot, Join: c.Join,
+		TEE: p.TEE, Root: p.Root, Collateral: p.Collateral, EarlyCollateral: p.Early, Slot: c.Slot, Join: c.Join, JoinKey: c.joinKey(log),
 		PeerListen: c.Listen.Peer, APIListen: c.Listen.API, AdminListen: c.Listen.Admin, EGoListen: c.Listen.EGo,
 		PeerAdvertise: c.Advertise.Peer, APIAdvertise: c.Advertise.API,
 		DataDir: c.Data, Archive: c.makeArchive(), NoFsyncUnsafe: c.Fsync == fsyncRelaxed, Clock: p.Clock, Logger: log,

@@ -23,8 +23,9 @@ func clusterOperatorKeyCommand(s *cli.Streams) *cobra.Command {
 		Long: `Makes an Ed25519 key and writes its seed to a new file that only you can read. The public half goes into the genesis section of the
 first node's configuration, under operators.keys.
 
-Whoever has the file signs as you. Make it on a machine that is not the cluster's host, keep it offline, and keep a copy: the
-operators of a cluster are fixed when it is founded.`,
+Whoever has the file signs as you. Make it on a machine that is not the cluster's host, keep it offline, and keep a copy.
+
+The command also makes a join key for 'claviger cluster moves'. That file goes to the nodes, and is never an operator's key.`,
 		Example: "  claviger cluster operator-key --out alice.key",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {

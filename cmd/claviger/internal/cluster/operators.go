@@ -137,6 +137,12 @@ func (f *operatorsFlags) change(c api.Cluster, m *api.Manifest) (api.AdminBody, 
 			says = append(says, fmt.Sprintf("%-6s %x", "LEAVES", k))
 		}
 	}
+	if !c.Moves.Key.IsZero() {
+		says = append(says, "THE JOIN KEY ENDS: the new operators allow moves again with 'claviger cluster moves'")
+	}
+	if len(c.NextNodePolicy) > 0 {
+		says = append(says, "THE REMOVAL THAT WAITS IS CANCELLED: the new operators remove the old build with 'claviger cluster policy'")
+	}
 	return change, says, nil
 }
 

@@ -12,11 +12,12 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/state"
 )
 
 type policyFlags struct {
 	statementFlags
-	add, remove []string
+	add, remove, thenRemove []string
 }
 
 func clusterPolicyCommand(s *cli.Streams) *cobra.Command {
@@ -29,15 +30,16 @@ With --add and --remove it makes a statement that changes it. A node of code tha
 enough nodes of accepted code answer; it does not come back. Whoever signs a constraint answers for the code that it names:
 compare every measurement with a build that you trust.
 
-To move to a new version of the node: add its constraint, restart one node after the other with the new image, remove the old
-constraint.` + howToSign,
+For a new release or new firmware, --add the new constraint and --then-remove the old one. Then restart one node after the other. The
+cluster removes the old constraint by itself, when all members satisfy the policy without it. Another change of the policy or of the
+operators cancels a removal that waits.` + howToSign,
 		Example: `  claviger cluster policy --cluster cluster.json
-  claviger cluster policy --cluster cluster.json --add "C:9f31… SEC:SECURE" --key alice.key --out policy.json
-  claviger cluster policy --cluster cluster.json --add "C:9f31… SEC:SECURE" --key bob.key --with policy.json
+  claviger cluster policy --cluster cluster.json --add "C:9f31… SEC:SECURE" --then-remove "C:40aa… SEC:SECURE" --key alice.key --out policy.json
+  claviger cluster policy --cluster cluster.json --add "C:9f31… SEC:SECURE" --then-remove "C:40aa… SEC:SECURE" --key bob.key --with policy.json
   claviger cluster policy --cluster cluster.json --remove "C:40aa… SEC:SECURE" --key alice.key --key bob.key`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if len(f.add)+len(f.remove) == 0 {
+			if len(f.add)+len(f.remove)+len(f.thenRemove) == 0 {
 				return f.show(cmd, s)
 			}
 			return f.run(cmd, s, f.change)
@@ -46,6 +48,7 @@ constraint.` + howToSign,
 	flags := cmd.Flags()
 	flags.StringArrayVar(&f.add, "add", nil, "`constraint` to add; may be repeated")
 	flags.StringArrayVar(&f.remove, "remove", nil, "`constraint` to remove; may be repeated")
+	flags.StringArrayVar(&f.thenRemove, "then-remove", nil, "`constraint` to remove when no member needs it any more; may be repeated")
 	f.register(s, flags)
 	return cmd
 }
@@ -71,16 +74,8 @@ func (f *policyFlags) change(c api.Cluster, m *api.Manifest) (api.AdminBody, []s
 		}
 		list = append(list, constraint.String())
 	}
-	for _, text := range f.remove {
-		constraint, err := cli.ParseConstraint("--remove", text)
-		if err != nil {
-			return nil, nil, err
-		}
-		i := slices.Index(list, constraint.String())
-		if i < 0 {
-			return nil, nil, cli.Usagef("--remove %q: the policy does not have it; 'claviger cluster policy' shows what it has", text)
-		}
-		list = slices.Delete(list, i, i+1)
+	if list, err = removeConstraints("--remove", list, f.remove); err != nil {
+		return nil, nil, err
 	}
 	slices.Sort(list)
 	for _, text := range list {
@@ -95,10 +90,62 @@ func (f *policyFlags) change(c api.Cluster, m *api.Manifest) (api.AdminBody, []s
 			says = append(says, fmt.Sprintf("%-7s %q", "removes", text))
 		}
 	}
-	if len(list) == 0 {
-		return nil, nil, cli.Usagef("nothing would be left: add the constraint that replaces the last one")
+	change := &api.NodePolicyChange{Parent: now.Version, Constraints: list}
+	later, err := f.follow(c, change)
+	return change, append(says, later...), err
+}
+
+// follow makes the policy of --then-remove, and says what becomes of it and of one that waits already.
+func (f *policyFlags) follow(c api.Cluster, first *api.NodePolicyChange) (says []string, err error) {
+	if len(c.NextNodePolicy) > 0 {
+		says = append(says, "the removal that waits now is cancelled")
 	}
-	return &api.NodePolicyChange{Parent: now.Version, Constraints: list}, says, nil
+	if len(f.thenRemove) == 0 {
+		return says, nil
+	}
+	if c.Level < state.LevelMoves {
+		return nil, fmt.Errorf("--then-remove needs feature level %d, and the cluster is at %d; this time, --remove the old constraint after the update", state.LevelMoves, c.Level)
+	}
+	list, err := removeConstraints("--then-remove", slices.Clone(first.Constraints), f.thenRemove)
+	if err != nil {
+		return nil, err
+	}
+	f.then = &api.NodePolicyChange{Parent: first.Parent + 1, Constraints: list}
+	says = append(says, fmt.Sprintf("version %d follows by itself, when all members satisfy it:", first.Parent+2))
+	for _, text := range first.Constraints {
+		if !slices.Contains(list, text) {
+			says = append(says, fmt.Sprintf("%-7s %q", "removes", text))
+		}
+	}
+	return says, nil
+}
+
+// removeConstraints takes the constraints of a flag out of a list, in place. One must be left.
+func removeConstraints(flag string, list, texts []string) ([]string, error) {
+	for _, text := range texts {
+		constraint, err := cli.ParseConstraint(flag, text)
+		if err != nil {
+			return nil, err
+		}
+		i := slices.Index(list, constraint.String())
+		if i < 0 {
+			return nil, cli.Usagef("%s %q: the policy does not have it; 'claviger cluster policy' shows what it has", flag, text)
+		}
+		list = slices.Delete(list, i, i+1)
+	}
+	if len(list) == 0 {
+		return nil, cli.Usagef("nothing would be left: add the constraint that replaces the last one")
+	}
+	return list, nil
+}
+
+// writeNextPolicy shows the constraints that a waiting policy will remove.
+func writeNextPolicy(table cli.Rows, now, next []string) {
+	for _, text := range now {
+		if len(next) > 0 && !slices.Contains(next, text) {
+			table.Add("ends", "%q, when no member needs it any more", text)
+		}
+	}
 }
 
 // policyView is the node policy as it was proved.
@@ -107,6 +154,7 @@ type policyView struct {
 	Version     uint64   `json:"version"`
 	Epoch       uint64   `json:"epoch"` // of the statement; 0 for the manifest's own
 	Constraints []string `json:"constraints"`
+	Next        []string `json:"next_node_policy,omitempty"` // waits until all members satisfy it; the node's word
 }
 
 func (f *policyFlags) show(cmd *cobra.Command, s *cli.Streams) error {
@@ -119,7 +167,7 @@ func (f *policyFlags) show(cmd *cobra.Command, s *cli.Streams) error {
 		if err != nil {
 			return err
 		}
-		view := policyView{v.Now.ClusterID.String(), p.Version, p.Epoch, p.Constraints}
+		view := policyView{v.Now.ClusterID.String(), p.Version, p.Epoch, p.Constraints, v.Now.NextNodePolicy}
 		return s.Print(view, view.write)
 	})
 }
@@ -135,6 +183,7 @@ func (v policyView) write(w io.Writer) {
 	for _, text := range v.Constraints {
 		table.Add("", "%q", text)
 	}
+	writeNextPolicy(table, v.Constraints, v.Next)
 }
 
 // MarshalJSON adds the names that other commands have for the same. The released ones stay.

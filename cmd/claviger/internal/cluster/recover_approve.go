@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/ed25519"
 	"crypto/sha256"
 	"encoding/hex"
@@ -22,6 +23,7 @@ import (
 
 type recoverApproveFlags struct {
 	recoverFlags
+	after                    termsFlags
 	report, source, out      string
 	read                     string // the hash of what the operator has read
 	epoch                    uint64
@@ -44,6 +46,9 @@ checkpoint was shown to the enclave, or if it lives: then this statement stops i
 What a recovery costs is accepted in words, which are signed, and never more than it costs. With a server that is --lost,
 --accept-lost-servers: its clients may be answered from the past, and what it acknowledges is lost. With a source that is not the
 newest, of whose epoch two histories fork, or that an epoch was opened after, --accept-lost-entries: what was acknowledged there only is lost. Neither stands for the other.
+
+The other nodes come back on their own machines. For other machines, the same signatures can name a join key (--moves-by and
+--moves-allow), or the machine of a slot (--machine). The join key of the old epoch ends.
 
 Without --key nothing is signed: read first. With --key goes --statement, the hash of the statement that you have read, so that
 nobody swaps the report in between.
@@ -73,6 +78,7 @@ enclave only when the one before has --ended, unless what it has made is continu
 	flags.StringArrayVar(&f.keys, "key", nil, "`file` with an operator's secret key")
 	flags.StringArrayVar(&f.with, "with", nil, "`file` with approvals of other operators; may be repeated")
 	flags.StringVar(&f.out, "out", "", "`file` to write the approvals to")
+	f.after.register(flags)
 	f.register(flags)
 	return cmd
 }
@@ -88,6 +94,9 @@ type statementView struct {
 	// Admits is the node policy of the new epoch, where it has to let in the build that recovers.
 	Admits *api.NodePolicyChange `json:"admits,omitempty"`
 	admin  []byte                // the statement that does it
+
+	Terms *api.RecoveryTerms `json:"terms,omitempty"`
+	terms []byte             // encoded
 }
 
 func (f *recoverApproveFlags) run(s *cli.Streams) error {
@@ -118,7 +127,10 @@ func (f *recoverApproveFlags) run(s *cli.Streams) error {
 	if err := f.admitBuild(l, view); err != nil {
 		return err
 	}
-	hash := sha256.Sum256(slices.Concat(raw, view.admin))
+	if err := f.addTerms(l, view); err != nil {
+		return err
+	}
+	hash := sha256.Sum256(slices.Concat(raw, view.admin, view.terms))
 	view.SHA256 = hex.EncodeToString(hash[:])
 	if f.read != "" && !strings.HasPrefix(view.SHA256, f.read) {
 		return fmt.Errorf("%s: %w: %s", f.report, errNotRead, view.SHA256)
@@ -187,6 +199,15 @@ func (f *recoverApproveFlags) admitBuild(l *loaded, view *statementView) error {
 	slices.Sort(view.Admits.Constraints)
 	view.Admits.Constraints = slices.Compact(view.Admits.Constraints)
 	view.admin, err = api.NewAdmin(l.id, view.Statement.Epoch, a.Admit, view.Admits)
+	return err
+}
+
+// addTerms makes the terms on which the other nodes come back, if the flags ask for any.
+func (f *recoverApproveFlags) addTerms(l *loaded, view *statementView) (err error) {
+	source := l.report.Archive(view.Statement.Source.ServerID)
+	if view.Terms, err = f.after.terms(view.Statement, source, l.operatorsOf(source)); err == nil && view.Terms != nil {
+		view.terms, err = view.Terms.Marshal()
+	}
 	return err
 }
 
@@ -268,7 +289,7 @@ var errOtherStatement = errors.New("the operators before you have signed somethi
 func (f *recoverApproveFlags) sign(s *cli.Streams, l *loaded, raw []byte, view *statementView) error {
 	operators := l.operatorsOf(l.report.Archive(view.Statement.Source.ServerID))
 	signed := ceremony.Signatures{Operators: operators, Message: raw}
-	admitted := ceremony.Signatures{Operators: operators, Message: view.admin} // unused without a statement that lets in a build
+	admitted, terms := newCompanion(operators, view.admin), newCompanion(operators, view.terms)
 	for _, name := range f.with {
 		var brought node.RecoveryApprovals
 		if err := readJSON(s, name, &brought); err != nil {
@@ -280,13 +301,12 @@ func (f *recoverApproveFlags) sign(s *cli.Streams, l *loaded, raw []byte, view *
 		if err := signed.Add(brought.Approvals...); err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
-		if view.admin == nil && brought.NodePolicy != nil || view.admin != nil && (brought.NodePolicy == nil || !bytes.Equal(brought.NodePolicy.Statement, view.admin)) {
-			return fmt.Errorf("%s: %w: they let in another build", name, errOtherStatement)
+		policy, theirs := cmp.Or(brought.NodePolicy, &api.AdminRequest{}), cmp.Or(brought.Terms, &api.SignedAdmin{})
+		if err := admitted.take(policy.Statement, policy.Approvals); err != nil {
+			return fmt.Errorf("%s: %w: they let in another build: %w", name, errOtherStatement, err)
 		}
-		if view.admin != nil {
-			if err := admitted.Add(brought.NodePolicy.Approvals...); err != nil {
-				return fmt.Errorf("%s: %w", name, err)
-			}
+		if err := terms.take(theirs.Statement, theirs.Approvals); err != nil {
+			return fmt.Errorf("%s: %w: they name another join key or other machines: %w", name, errOtherStatement, err)
 		}
 	}
 	for _, name := range f.keys {
@@ -294,19 +314,17 @@ func (f *recoverApproveFlags) sign(s *cli.Streams, l *loaded, raw []byte, view *
 		if err != nil {
 			return err
 		}
-		if err := signed.Add(api.Approve(raw, key)...); err != nil {
+		if err := errors.Join(signed.Add(api.Approve(raw, key)...), admitted.sign(key), terms.sign(key)); err != nil {
 			return err
-		}
-		if view.admin != nil {
-			if err := admitted.Add(api.Approve(view.admin, key)...); err != nil {
-				return err
-			}
 		}
 	}
 	view.Approved = signed.Keys()
 	brought := node.RecoveryApprovals{Statement: raw, Approvals: signed.List()}
 	if view.admin != nil {
 		brought.NodePolicy = &api.AdminRequest{Statement: view.admin, Approvals: admitted.List()}
+	}
+	if view.terms != nil {
+		brought.Terms = &api.SignedAdmin{Statement: view.terms, Approvals: terms.List()}
 	}
 	out := answer{document: f.report, awaited: node.RecoveryApprovalsFile, out: f.out, got: len(brought.Approvals), needed: view.Needed, unit: "approvals", next: "operator"}
 	var err error
@@ -379,6 +397,9 @@ func (v *statementView) write(w io.Writer) {
 		for _, text := range v.Admits.Constraints {
 			table.Add("", "%q", text)
 		}
+	}
+	if v.Terms != nil {
+		writeTerms(table, v.Terms)
 	}
 	table.Add("statement", "SHA-256 %s", v.SHA256)
 	fmt.Fprintln(w)

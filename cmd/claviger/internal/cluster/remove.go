@@ -41,6 +41,9 @@ To replace a machine, let the new one join first, then remove the old one.` + ho
 				if m.Voter {
 					says = append(says, fmt.Sprintf("%d of %d voters stay; if all of them answer, they survive the loss of %d", voters-1, voters, max(0, (voters-2)/2)))
 				}
+				if c.Moves.Left > 0 {
+					says = append(says, "the join key stays in force: if the host of this node must not choose machines any more, replace the key with 'claviger cluster moves'")
+				}
 				return &api.RemoveSlot{Slot: m.Slot}, says, nil
 			})
 		},

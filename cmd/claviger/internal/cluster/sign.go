@@ -38,6 +38,7 @@ type statementFlags struct {
 	keys, with []string
 	out        string
 	states     []byte             // beside the statement: see api.EncodeStates
+	then       api.AdminBody      // signed with the statement: see api.AdminRequest.Then
 	theirs     []api.AdminRequest // of --with, once they are read
 }
 
@@ -56,7 +57,8 @@ type change struct {
 	Sequence  uint64          `json:"sequence"`
 	Kind      string          `json:"kind"`
 	Body      api.AdminBody   `json:"body"`
-	Says      []string        `json:"says"` // in words
+	Then      api.AdminBody   `json:"then,omitempty"` // the node policy that follows
+	Says      []string        `json:"says"`           // in words
 	Threshold uint64          `json:"threshold"`
 	Signed    []string        `json:"signed,omitempty"` // public keys, hex
 	File      string          `json:"file,omitempty"`
@@ -105,6 +107,10 @@ func (f *statementFlags) prepare(now api.Cluster, m *api.Manifest, body api.Admi
 		return nil, err
 	}
 	ch.request.Statement, ch.request.States = ch.whole, f.states
+	if f.then != nil {
+		ch.Then, ch.request.Then = f.then, &api.FollowingPolicy{}
+		ch.request.Then.Statement, err = api.NewAdmin(now.ClusterID, ch.Epoch, ch.Sequence, f.then)
+	}
 	if c, ok := body.(*api.OperatorsChange); ok && now.Level >= api.LevelRecipients {
 		body, ch.request.Recipients = c.Abridged()
 		ch.request.Statement, err = api.NewAdmin(now.ClusterID, ch.Epoch, ch.Sequence, body)
@@ -148,6 +154,7 @@ func (f *statementFlags) sign(ctx context.Context, s *cli.Streams, c *client.Cli
 // gather adds the signatures of --with and --key. One that is not good is an error: it would be missed at the worst time.
 func (f *statementFlags) gather(s *cli.Streams, ch *change) error {
 	signed := ceremony.Signatures{Operators: ch.operators, Message: ch.request.Statement}
+	then := newCompanion(ch.operators, following(ch.request).Statement)
 	others, err := f.others(s)
 	if err != nil {
 		return err
@@ -163,18 +170,32 @@ func (f *statementFlags) gather(s *cli.Streams, ch *change) error {
 		if err := signed.Add(theirs.Approvals...); err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
+		if err := then.take(following(theirs).Statement, following(theirs).Approvals); err != nil {
+			return fmt.Errorf("%s: %w: --then-remove: %w", name, errStatement, err)
+		}
 	}
 	for _, name := range f.keys {
 		key, err := keyOf(s, name, ch.operators, "cluster")
 		if err != nil {
 			return err
 		}
-		if err := signed.Add(api.Approve(signed.Message, key)...); err != nil {
+		if err := errors.Join(signed.Add(api.Approve(signed.Message, key)...), then.sign(key)); err != nil {
 			return err
 		}
 	}
 	ch.request.Approvals, ch.Signed = signed.List(), signed.Keys()
+	if ch.request.Then != nil {
+		ch.request.Then.Approvals = then.List()
+	}
 	return nil
+}
+
+// following is the policy that follows a request, or zero.
+func following(r api.AdminRequest) api.FollowingPolicy {
+	if r.Then == nil {
+		return api.FollowingPolicy{}
+	}
+	return *r.Then
 }
 
 // others returns what the files of --with hold. Each is read once, because it may be a pipe.

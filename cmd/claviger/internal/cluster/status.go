@@ -316,6 +316,10 @@ func (c *View) write(w io.Writer) {
 	for _, text := range c.NodePolicyNow {
 		table.Add("", "%q", text)
 	}
+	writeNextPolicy(table, c.NodePolicyNow, c.NextNodePolicy)
+	if !c.Moves.Key.IsZero() || c.Moves.Count > 0 {
+		writeJoinKey(table, c.Moves)
+	}
 	table.Add("log", "%d releases, head %s", c.LogSize, c.LogRoot)
 	for _, u := range c.ReleaseUse {
 		if quota := c.ReleaseQuotas.Constraints; u.Used > quota/2 {
@@ -365,6 +369,7 @@ func (c *View) write(w io.Writer) {
 	for _, t := range c.Tickets {
 		table.Add("ticket "+t.Slot, "server %s on platform %.16s…, not used yet", fmt.Sprintf("%.16s…", t.ServerID), t.PlatformID)
 	}
+	c.writeWaiting(table)
 }
 
 func writeMember(table cli.Rows, m api.Member) {

@@ -1,0 +1,158 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/state"
+)
+
+// fewMoves is the count below which status warns, as the alert does: five nodes could not all move once more.
+const fewMoves = 5
+
+type movesFlags struct {
+	statementFlags
+	by       string
+	allow    uint64
+	withdraw bool
+}
+
+func clusterMovesCommand(s *cli.Streams) *cobra.Command {
+	var f movesFlags
+	cmd := &cobra.Command{
+		Use: "moves", Short: "Let nodes move to other machines without a ticket, as an operator",
+		Long: `Shows the join key, how many moves it still allows, and the last moves.
+
+With --by and --allow it makes a statement: a node that has this key as join_key in its configuration may take its slot on another machine,
+so many times for all nodes together. The node must satisfy the node policy, the old node of the slot must be silent, and nodes move one at a
+time. A new slot still needs a ticket. Make the key with 'claviger cluster operator-key', and use it for nothing else.
+
+The hosts of the nodes can read the key. With it they choose the machines that hold the root secrets.
+
+A statement replaces the key and the count before it. --withdraw ends the key. So do a change of the operators and a recovery.` + howToSign,
+		Example: `  claviger cluster moves --cluster cluster.json
+  claviger cluster moves --cluster cluster.json --by 7c02… --allow 20 --key alice.key --out moves.json
+  claviger cluster moves --cluster cluster.json --by 7c02… --allow 20 --key bob.key --with moves.json
+  claviger cluster moves --cluster cluster.json --withdraw --key alice.key --key bob.key`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) (err error) {
+			var allowance api.MovesAllowance
+			switch named := cmd.Flags().Changed("by") || cmd.Flags().Changed("allow"); {
+			case named && f.withdraw:
+				return cli.Usagef("--withdraw ends the join key in force: give it without --by and --allow")
+			case named:
+				if allowance, err = parseAllowance("--by", f.by, "--allow", f.allow); err != nil {
+					return err
+				}
+			case !f.withdraw:
+				return f.show(cmd, s)
+			}
+			return f.run(cmd, s, func(c api.Cluster, m *api.Manifest) (api.AdminBody, []string, error) {
+				says, err := movesChange(c, m, allowance)
+				return &allowance, says, err
+			})
+		},
+	}
+	flags := cmd.Flags()
+	flags.StringVar(&f.by, "by", "", "public `key` of the join key, 64 hex digits")
+	flags.Uint64Var(&f.allow, "allow", 0, fmt.Sprintf("`number` of moves, 1 to %d", api.MaxMoves))
+	flags.BoolVar(&f.withdraw, "withdraw", false, "end the join key in force")
+	f.register(s, flags)
+	return cmd
+}
+
+// parseAllowance reads the two flags that name a join key and its moves.
+func parseAllowance(keyFlag, key, allowFlag string, allow uint64) (api.MovesAllowance, error) {
+	id, err := api.ParseID(strings.ToLower(strings.TrimSpace(key)))
+	if err != nil || id.IsZero() {
+		return api.MovesAllowance{}, cli.Usagef("%s: write the public key as 'claviger cluster operator-key' prints it, 64 hex digits", keyFlag)
+	}
+	if allow == 0 || allow > api.MaxMoves {
+		return api.MovesAllowance{}, cli.Usagef("%s: say how many moves the key allows, 1 to %d", allowFlag, api.MaxMoves)
+	}
+	return api.MovesAllowance{Key: id, Allow: allow}, nil
+}
+
+var errOperatorAsJoinKey = cli.Usagef("the join key is an operator's key. Hosts can read a join key, so make a new one with 'claviger cluster operator-key'")
+
+// movesChange says what an allowance does to the cluster.
+func movesChange(c api.Cluster, m *api.Manifest, a api.MovesAllowance) (says []string, err error) {
+	now, err := c.Mandate(m)
+	switch {
+	case err != nil:
+		return nil, err
+	case c.Level < state.LevelMoves:
+		return nil, fmt.Errorf("a join key needs feature level %d, and the cluster is at %d; update all nodes first", state.LevelMoves, c.Level)
+	case now.Operators.Has(a.Key[:]):
+		return nil, errOperatorAsJoinKey
+	case a.Key.IsZero() && c.Moves.Key.IsZero():
+		return nil, cli.Usagef("--withdraw: no join key is in force")
+	case a.Key.IsZero():
+		return []string{fmt.Sprintf("join key %s is withdrawn", c.Moves.Key), "a node on another machine needs a ticket again"}, nil
+	}
+	says = []string{fmt.Sprintf("nodes with join key %s", a.Key), fmt.Sprintf("may take the slots of silent nodes on any machine that satisfies the node policy, %d times in all", a.Allow)}
+	if !c.Moves.Key.IsZero() {
+		says = append(says, fmt.Sprintf("this replaces join key %s, which has %d moves left", c.Moves.Key, c.Moves.Left))
+	}
+	return says, nil
+}
+
+func (f *movesFlags) show(cmd *cobra.Command, s *cli.Streams) error {
+	if len(f.keys)+len(f.with) > 0 || f.out != "" {
+		return cli.Usagef("--key, --with and --out go with --by and --allow, or with --withdraw")
+	}
+	return f.cluster.Look(cmd.Context(), func(ctx context.Context, v *connect.View) error {
+		moves := v.FromLeader(ctx).Moves
+		view := struct {
+			Key    api.ID           `json:"key,omitzero"`
+			Left   uint64           `json:"left"`
+			Count  uint64           `json:"count"`
+			Recent []api.MoveRecord `json:"recent,omitempty"`
+		}(moves)
+		return s.Print(view, func(w io.Writer) {
+			table := cli.Rows{W: w}
+			writeJoinKey(table, moves)
+			for i, r := range moves.Recent {
+				number := moves.Count - uint64(len(moves.Recent)-1-i)
+				table.Add(fmt.Sprint("move ", number), "slot %s, incarnation %d, from platform %.16s… to %s", r.Slot, r.Incarnation, r.From, r.To)
+			}
+		})
+	})
+}
+
+func writeJoinKey(table cli.Rows, m api.Moves) {
+	switch {
+	case m.Key.IsZero():
+		table.Add("join key", "none, so a node on another machine needs a ticket. Moves so far: %d", m.Count)
+		return
+	case m.Left == 0:
+		table.Add("join key", "%s IS USED UP, so a node on another machine needs a ticket. Moves so far: %d", m.Key, m.Count)
+	default:
+		table.Add("join key", "%s. Moves left: %d, so far: %d", m.Key, m.Left, m.Count)
+	}
+	if m.Left < fewMoves {
+		table.Add("", "ALLOW MORE MOVES: check the last ones with 'claviger cluster moves', then sign with --by and --allow")
+	}
+}
+
+// writeWaiting names the boots that have asked a leader for a slot and need a ticket.
+func (c *View) writeWaiting(table cli.Rows) {
+	seen := map[api.WaitingNode]bool{}
+	for _, h := range c.Health {
+		for _, w := range h.Node.Waiting {
+			if seen[w] {
+				continue
+			}
+			seen[w] = true
+			table.Add("waiting "+w.Slot, "A NODE WAITS FOR A TICKET. Anybody can start one, so compare the platform with your machine before you sign:")
+			table.Add("", "claviger cluster join --slot %s --server %s --platform %s", w.Slot, w.ServerID, w.PlatformID)
+		}
+	}
+}

@@ -1,0 +1,102 @@
+package cluster
+
+import (
+	"log/slog"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/internal/simworld"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/node"
+)
+
+func TestOperatorsAllowMoves(t *testing.T) {
+	t.Parallel()
+	g := newGoverned(t)
+	key, err := WriteOperator(g.path("join.key"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for words, args := range map[string][]string{
+		"1 to 100":                {"--by", key},
+		"--allow: say":            {"--by", key, "--allow", "101"},
+		"64 hex digits":           {"--allow", "3"},
+		"is an operator's key":    {"--by", g.keys[0], "--allow", "3"},
+		"without --by":            {"--withdraw", "--by", key},
+		"no join key is in force": {"--withdraw"},
+		"go with --by":            {"--key", g.key(0)},
+	} {
+		_, text := g.cluster(2, append([]string{"moves"}, args...)...)
+		g.says(text, words)
+	}
+	g.cluster(0, "moves", "--by", key, "--allow", "3", "--key", g.key(0), "--out", g.path("moves.json"))
+	out, _ := g.cluster(0, "moves", "--by", key, "--allow", "3", "--key", g.key(1), "--with", g.path("moves.json"))
+	g.says(out, key, "3 times in all", "accepted")
+	out, _ = g.cluster(0, "operators", "--threshold", "3", "--old-shares")
+	g.says(out, "THE JOIN KEY ENDS")
+
+	log := &heard{}
+	g.start("b", slog.New(slog.NewTextHandler(log, nil)), nil, false)
+	join := strings.Join(log.command(t), " ")
+	out, _ = g.cluster(0, "status")
+	g.says(out, key+". Moves left: 3", "ALLOW MORE MOVES", "WAITS FOR A TICKET", "claviger cluster "+join)
+
+	g.cluster(0, "moves", "--withdraw", "--key", g.key(0), "--key", g.key(1))
+	out, _ = g.cluster(0, "moves")
+	g.says(out, "none, so a node on another machine needs a ticket")
+}
+
+func TestOperatorsSignARolloutOnce(t *testing.T) {
+	t.Parallel()
+	g := newGoverned(t)
+	image := simworld.NodeImage
+	old := image.Constraint()
+	image.Version = "2"
+	add := []string{"policy", "--add", image.Constraint()}
+	_, text := g.cluster(2, append(add, "--then-remove", old, "--then-remove", image.Constraint())...)
+	g.says(text, "nothing would be left")
+	out, _ := g.cluster(0, append(add, "--then-remove", old, "--key", g.key(0), "--out", g.path("release.json"))...)
+	g.says(out, "version 3 follows by itself")
+	_, text = g.cluster(1, append(add, "--key", g.key(1), "--with", g.path("release.json"))...)
+	g.says(text, "--then-remove")
+	out, _ = g.cluster(0, append(add, "--then-remove", old, "--key", g.key(1), "--with", g.path("release.json"))...)
+	g.says(out, "accepted")
+	for _, command := range []string{"policy", "status"} {
+		out, _ = g.cluster(0, command)
+		g.says(out, "version 2", old+`", when no member needs it any more`)
+	}
+	out, _ = g.cluster(0, "policy", "--remove", image.Constraint())
+	g.says(out, "is cancelled")
+}
+
+// A recovery neither keeps nor drops a join key unless the operators say so.
+func TestTermsOfARecovery(t *testing.T) {
+	t.Parallel()
+	key, platform := api.ID{7}, api.ID{8}
+	st := &api.RecoveryStatement{ClusterID: api.ID{1}, Epoch: 2, Enclave: api.ID{2}}
+	operators := &api.Operators{Keys: [][]byte{platform[:]}}
+	source := &node.ArchiveReport{JoinKey: &api.MovesAllowance{Key: key, Allow: 17}}
+	for words, f := range map[string]termsFlags{
+		"--moves-by " + key.String() + " --moves-allow 17": {},
+		"--no-moves goes without":                          {noMoves: true, movesAllow: 1},
+		"is an operator's key":                             {movesBy: platform.String(), movesAllow: 1},
+		"--moves-allow: say":                               {movesBy: key.String()},
+		"write the slot":                                   {noMoves: true, machines: []string{"b"}},
+		"each platform once":                               {noMoves: true, machines: []string{"b=" + key.String(), "c=" + key.String()}},
+	} {
+		if _, err := f.terms(st, source, operators); err == nil || !strings.Contains(err.Error(), words) {
+			t.Errorf("%+v: %v, want %q", f, err, words)
+		}
+	}
+	if terms, err := (&termsFlags{noMoves: true}).terms(st, source, operators); terms != nil || err != nil {
+		t.Errorf("--no-moves: %+v, %v", terms, err)
+	}
+	f := termsFlags{movesBy: key.String(), movesAllow: 2, machines: []string{"c=" + key.String(), "b=" + platform.String()}}
+	terms, err := f.terms(st, source, operators)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := terms.Marshal(); err != nil || terms.Moves.Allow != 2 || terms.Machines[0].Slot != "b" {
+		t.Errorf("%+v, %v", terms, err)
+	}
+}

@@ -1,0 +1,37 @@
+package kdsd
+
+import (
+	"crypto/ed25519"
+	"encoding/hex"
+	"fmt"
+	"log/slog"
+	"strings"
+
+	"github.com/claviger/claviger/internal/ceremony"
+)
+
+const maxJoinKeyFile = 1 << 10
+
+// readJoinKey reads the file of join_key.
+func (c *Config) readJoinKey() (ed25519.PrivateKey, error) {
+	text, err := ceremony.ReadText(c.JoinKey, maxJoinKeyFile)
+	if err != nil {
+		return nil, err
+	}
+	seed, err := hex.DecodeString(strings.TrimSpace(string(text)))
+	if err != nil || len(seed) != ed25519.SeedSize {
+		return nil, fmt.Errorf("%s is not a join key: want 64 hex digits, as 'claviger cluster operator-key' writes", c.JoinKey)
+	}
+	return ed25519.NewKeyFromSeed(seed), nil
+}
+
+// joinKey returns node.Config.JoinKey. A bad file does not stop the node, because on its own machine the node needs no key.
+func (c *Config) joinKey(log *slog.Logger) func() (ed25519.PrivateKey, error) {
+	if c.JoinKey == "" {
+		return nil
+	}
+	if _, err := c.readJoinKey(); err != nil {
+		log.Error("join_key cannot be read, so on another machine this node needs a ticket; mend the file, which needs no restart", "reason", err)
+	}
+	return c.readJoinKey
+}
