@@ -85,8 +85,8 @@ func (w *world) metricsAreDocumented() {
 		}
 	}
 	for name := range watchedMetrics(w.t) {
-		// Function hosts are in the test of package fnd, and these nodes have no certificate.
-		if !have[name] && !strings.HasPrefix(name, "claviger_fn_") && name != "claviger_certificate_left_seconds" {
+		// Function hosts are in the test of package fnd, and these nodes have no certificate and no join key.
+		if !have[name] && !strings.HasPrefix(name, "claviger_fn_") && name != "claviger_certificate_left_seconds" && name != "claviger_node_moves_left" {
 			w.t.Errorf("an alert or the dashboard asks for %s, which no node exports", name)
 		}
 	}

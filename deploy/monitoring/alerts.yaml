@@ -132,6 +132,15 @@ groups:
           summary: There is hardly room for more registers of {{ $labels.owner }}
           description: New stores are refused when it is used up. 'claviger cluster registers' counts those of a policy or a constraint. Delete stores that nobody needs with the app that made them, which removes their registers.
 
+      - alert: ClavigerFewMovesLeft
+        # Only nodes with join_key have the metric.
+        expr: claviger_node_moves_left < 5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The join key of {{ $labels.instance }} allows {{ $value }} more moves
+          description: Without moves, a node that restarts on another machine waits for the operators. 0 also means that the key is not in force, or that the node cannot read it. Check the last moves with 'claviger cluster moves', and sign for more.
+
       - alert: ClavigerReleaseQuota
         expr: claviger_node_release_quota_used / claviger_node_release_quota > 0.5
         for: 5m

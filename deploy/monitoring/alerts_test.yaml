@@ -158,6 +158,20 @@ tests:
           - {labels: '{alertname="ClavigerStoreFailed"}', value: 1}
           - {labels: '{alertname="ClavigerUnfitMember"}', value: 1}
 
+  - name: nodes move until few moves are left, and one node has a key that is not in force
+    interval: 1m
+    input_series:
+      - {series: 'claviger_node_moves_left{job="claviger", instance="a:7301"}', values: 20x10 5x20 4x30}
+      - {series: 'claviger_node_moves_left{job="claviger", instance="b:7301"}', values: 20x10 0x3 5x16 _x9 0x20} # a key is replaced in time; later it is not
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 30m, exp_samples: []}
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 45m
+        exp_samples: [{labels: '{alertname="ClavigerFewMovesLeft", instance="a:7301"}', value: 1}]
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 55m
+        exp_samples: [{labels: '{alertname="ClavigerFewMovesLeft"}', value: 2}]
+
   - name: strangers fill the log, until their quota is used up
     interval: 1m
     input_series:
