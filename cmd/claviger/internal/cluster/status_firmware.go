@@ -108,7 +108,7 @@ func (r *FirmwareRisk) write(table cli.Rows) {
 		table.Add("firmware", "not known: no node that answers counts what an update would end")
 		return
 	}
-	since := r.Since.Format("2 January 2006 at 15:04 UTC")
+	since := r.Since.UTC().Format(time.RFC3339)
 	if r.Keys == 0 {
 		table.Add("firmware", "an update ends none of the keys that were counted since %s", since)
 	} else {
