@@ -4,9 +4,11 @@ import (
 	"context"
 	"encoding/hex"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
+	"path"
 	"strconv"
 	"strings"
 	"sync"
@@ -64,6 +66,7 @@ func TestTypeScriptClientApps(t *testing.T) {
 	app.Handle("/app/enclave/p256/", shop(t, world, image, mail.P256, mailbox.Limits{}))
 	app.Handle("/app/enclave/small/", shop(t, world, image, mail.X25519, mailbox.Limits{Remembered: 4}))
 	app.Handle("/app/enclave/few/", shop(t, world, image, mail.X25519, mailbox.Limits{Posts: 5}))
+	app.Handle("/app/enclave/rotating/", rotatingShop(t, world, image))
 	app.HandleFunc("/app/clock", func(w http.ResponseWriter, r *http.Request) {
 		if n, err := strconv.Atoi(r.URL.Query().Get("days")); err == nil {
 			days.Add(int64(n))
@@ -80,6 +83,62 @@ func TestTypeScriptClientApps(t *testing.T) {
 		}
 		t.Logf("%s: %d checks", name, got.Checks)
 	}
+}
+
+// rotatingShop is an app whose key is rotated by a request for "rotate", and retired by one for "retire". Its answers are all letters so far.
+func rotatingShop(t *testing.T, world *sim.World, image sim.Image) http.Handler {
+	t.Helper()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Error(err)
+		}
+	}
+	machine, err := world.Machine("m")
+	must(err)
+	launched, err := machine.Launch(image)
+	must(err)
+	key, err := secret.Random(32)
+	must(err)
+	store, err := persist.Create(t.Context(), persist.Options{Files: persisttest.NewFiles(), Name: "shop", Key: key, NoFreshnessUnsafe: true})
+	must(err)
+	var live atomic.Pointer[[]*mail.Identity]
+	box, err := mailbox.New(mailbox.Config{
+		Versions: func(context.Context, bool) ([]*mail.Identity, error) { return *live.Load(), nil }, Store: store, Clock: world.Now,
+		Topics: map[string]mailbox.Topic{"add": {Handle: func(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error {
+			text, _, err := tx.Get(l.Sender.Bytes())
+			text = append(text, l.Body...)
+			return errors.Join(err, tx.Put(l.Sender.Bytes(), text), tx.Answer(l, text))
+		}}},
+	})
+	must(err)
+	t.Cleanup(func() { box.Close(); _ = store.Close() })
+	var host atomic.Pointer[webhost.Host]
+	rotate := func(older ...*mail.Identity) {
+		key, err := secret.Random(32)
+		must(err)
+		id, err := mail.NewIdentity(key)
+		must(err)
+		source, err := attested.NewSource(attested.Config{
+			Quote: launched.Quote, Collateral: world.Collateral, KeyType: mail.X25519.String(), PublicKey: id.Recipient().Bytes(), Clock: world.Now,
+		})
+		must(err)
+		next, err := webhost.New(webhost.Config{Attestation: source, Mailbox: box})
+		must(err)
+		live.Store(new(append([]*mail.Identity{id}, older...)))
+		host.Store(next)
+	}
+	rotate()
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch path.Base(r.URL.Path) {
+		case "rotate":
+			rotate(*live.Load()...)
+		case "retire":
+			live.Store(new((*live.Load())[:1]))
+		default:
+			host.Load().ServeHTTP(w, r)
+		}
+	})
 }
 
 // shop is an app in an enclave, behind a host.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"sync"
@@ -15,6 +16,7 @@ import (
 	"github.com/claviger/claviger/enclave/seal"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/handover"
+	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -37,6 +39,7 @@ type App struct {
 	cfg      Config
 	data     string // directory
 	place    *platform.Place
+	life     *keylife.Keys // of Policy
 	sealer   *seal.Sealer
 	cache    *persist.Cache
 	listener net.Listener // nil without a web host
@@ -98,6 +101,10 @@ func (a *App) bind(ctx context.Context) error {
 		if constraints = []string{a.Policy}; a.Policy != own { // blobs of before still open here
 			constraints = append(constraints, own)
 		}
+	}
+	a.life = keylife.New(a.Cluster, a.Policy)
+	if _, err := a.life.Refresh(ctx); err != nil {
+		return fmt.Errorf("app: asking for the versions of the keys of %s: %w", a.Policy, err)
 	}
 	var err error
 	a.sealer, err = seal.New(seal.Config{Keys: a.Cluster, Constraints: constraints, Name: a.cfg.Name + "/seal"})

@@ -15,10 +15,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/claviger/claviger/enclave/attested"
-	"github.com/claviger/claviger/enclave/mail"
-	"github.com/claviger/claviger/enclave/mailbox"
-	"github.com/claviger/claviger/enclave/webhost"
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
@@ -98,9 +94,11 @@ func (a *App) run(ctx context.Context) error {
 		defer a.listener.Close()
 	}
 	mux := http.NewServeMux()
-	if err := a.takeLetters(ctx, mux); err != nil {
+	stopLetters, err := a.takeLetters(ctx, mux)
+	if err != nil {
 		return err
 	}
+	defer stopLetters()
 	if a.cfg.Routes != nil {
 		a.cfg.Routes(a, mux)
 	}
@@ -126,42 +124,6 @@ func (a *App) run(ctx context.Context) error {
 		err = errors.Join(err, a.cfg.Stop(a))
 	}
 	return err
-}
-
-// takeLetters opens the app's inbox and adds it to the web host.
-func (a *App) takeLetters(ctx context.Context, mux *http.ServeMux) error {
-	if len(a.cfg.Topics) == 0 {
-		return nil
-	}
-	store, err := a.Map(ctx, "")
-	if err != nil {
-		return err
-	}
-	key, err := a.key(ctx, "letters", "x25519")
-	if err != nil {
-		return fmt.Errorf("app: the key of letters: %w", err)
-	}
-	defer key.Destroy()
-	identity, err := mail.NewIdentity(key)
-	if err != nil {
-		return err
-	}
-	if a.Box, err = mailbox.New(mailbox.Config{Identity: identity, Store: store, Topics: a.topics(), Beside: a.beside, Logger: a.Log}); err != nil {
-		return err
-	}
-	to := identity.Recipient()
-	source, err := attested.NewSource(attested.Config{
-		Quote: a.TEE.Quote, Collateral: a.place.Collateral, KeyType: to.Suite().String(), PublicKey: to.Bytes(),
-	})
-	if err != nil {
-		return err
-	}
-	host, err := webhost.New(webhost.Config{Attestation: source, Mailbox: a.Box, Origins: a.cfg.Origins, Ready: a.Ready})
-	if err != nil {
-		return err
-	}
-	mux.Handle("/enclave/", host)
-	return nil
 }
 
 // webBounds has room for what a web host takes by itself: the letters and the questions for posts, many of which may come from one proxy.

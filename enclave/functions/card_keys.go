@@ -76,7 +76,7 @@ func (c *cards) pastUnderOldKey(id ProjectID, sealed []byte) *card {
 	return nil
 }
 
-// oldMarkKeys returns the keys of marks that callers may have of a deleted project.
+// oldMarkKeys returns the old keys of marks that this host has seen.
 func (c *cards) oldMarkKeys() []byte {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -128,7 +128,7 @@ func (p *project) leaveOldInvocationKeys(ctx context.Context) error {
 	}
 	switch {
 	case errors.Is(err, persist.ErrTooLarge): // one owner must not hold up the rotation of all
-		h.cfg.Logger.Warn("a project is full: after the retirement, callers who have not called since the rotation are refused as older_state", "project", p.id.String())
+		h.cfg.Logger.Warn("a project is full: after the retirement, other hosts may refuse callers with old marks as older_state", "project", p.id.String())
 	case err != nil && !errors.Is(err, persist.ErrNotFound):
 		return err
 	}

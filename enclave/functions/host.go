@@ -210,8 +210,9 @@ func New(ctx context.Context, cfg Config) (*Host, error) {
 	if err != nil {
 		return nil, err
 	}
+	fileCards := &cards{files: cfg.Files, keys: invocation}
 	h := &Host{cfg: cfg, projects: map[ProjectID]*project{}, process: process{
-		keys: keys, invocation: invocation, fileCards: &cards{files: cfg.Files, keys: invocation}, marks: marks{invocation},
+		keys: keys, invocation: invocation, fileCards: fileCards, marks: marks{invocation, fileCards},
 		window: newWindow(sessionCalls, newSessions(invocation)), budget: cfg.Budget, bodies: engine.NewBudget(bodyBytes),
 		permits: make(chan struct{}, cfg.MaxCalls), running: turns.NewShares[*project](cfg.Runner.Concurrency()), worthKeeping: worthKeeping, lately: newLately(),
 		terms: &terms{over: map[projectLife]term{}}, pages: persist.NewCache(int(min(mostPages, cfg.Budget.Limit()/pagesShare))),

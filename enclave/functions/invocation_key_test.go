@@ -157,7 +157,6 @@ func TestCallsFollowARotationAndARetirement(t *testing.T) {
 		if _, err := old.Call(t.Context(), "add", args("n")); !cannotOpen(err) || !strings.Contains(err.Error(), "AskKey") {
 			t.Errorf("a call to the retired key: %v", err)
 		}
-		asking.AcceptOlderStateUnsafe() // nobody has kept the key of its mark
 		call(t, asking, "add", "n")
 		if got := call(t, g.caller(w), "get", "n"); got != `"xxxx"` {
 			t.Errorf("four calls have added %s", got)
@@ -285,6 +284,9 @@ func TestMarksOutliveTheirKey(t *testing.T) {
 		}
 		for range 2 {
 			g.retire(w)
+			if err := remove(w.cfg.Files, oldKeysFile); err != nil { // as after a restore on another machine
+				t.Fatal(err)
+			}
 			w.reboot(t)
 		}
 		for _, saved := range [][]byte{late, released} {

@@ -20,12 +20,15 @@ const (
 	maxMarks = 64  // in one call
 )
 
-// A caller can come back with a mark long after its key was retired. So each project keeps the mark keys of earlier versions.
-// They open nothing but old marks.
+// A caller can come back with a mark long after its key was retired. So each project keeps the mark keys of earlier versions,
+// which go along into backups and databases. They open nothing but old marks.
 const keyOldMarkKeys = "s/mark-keys" // as in oldKeys
 
 // marks seals them, with a key that all hosts of a runtime have.
-type marks struct{ keys invocationKeys }
+type marks struct {
+	keys  invocationKeys
+	cards *cards // have the old keys of this host
+}
 
 // seal returns a mark of a state, and none if there is no state.
 func (m marks) seal(id ProjectID, s stateID) []byte {
@@ -47,13 +50,13 @@ func (m marks) open(id ProjectID, mark []byte) (s stateID, ok bool) {
 	return s, ok
 }
 
-// openIn is open with the old keys in the project's store, too.
+// openIn is open with old keys, too: those in the project's store, and those of this host.
 func (m marks) openIn(tx *persist.Tx, id ProjectID, mark []byte) (s stateID, ok bool, err error) {
 	if s, ok = m.open(id, mark); ok {
 		return s, true, nil
 	}
 	old, _, err := tx.Get([]byte(keyOldMarkKeys))
-	for key := range slices.Chunk(old, oldKeySize) {
+	for key := range slices.Chunk(withKeys(old, m.cards.oldMarkKeys()), oldKeySize) {
 		aead, err := chacha20poly1305.NewX(key)
 		if err != nil {
 			return s, false, err

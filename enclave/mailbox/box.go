@@ -24,19 +24,23 @@ var (
 	ErrFull = errors.New("mailbox: no room")
 	// ErrBusy: too many letters arrive at the same time. The same letter can be delivered again.
 	ErrBusy = errors.New("mailbox: too many letters arrive at the same time")
-	// ErrUnavailable: the store, which several Boxes share, does not answer this one. The letter may have been taken: the same one can be
-	// delivered again, to any of them.
+	// ErrUnavailable: the store, which several Boxes share, does not answer this one, or Config.Versions has failed. The letter may have
+	// been taken: the same one can be delivered again, to any of them.
 	ErrUnavailable = errors.New("mailbox: the store does not answer")
 	// ErrClosed: the Box was closed.
 	ErrClosed = errors.New("mailbox: closed")
 )
 
-// Config says how a Box works. Identity, Store and Topics are required.
+// Config says how a Box works. Store, Topics, and Identity or Versions are required.
 type Config struct {
 	// Identity opens letters: a key of the enclave's own, or one from the key service.
 	Identity *mail.Identity
 	// Others are up to 8 further keys that letters may be sealed to: versions before a rotation, or one of another suite.
 	Others []*mail.Identity
+	// Versions takes the place of Identity and Others for a key that is rotated while the Box runs. It returns the versions that open
+	// letters, newest first. If none opens a letter, the Box asks once more with refresh, because the sender may have seen a rotation first.
+	// Everybody can cause that, so limit its cost. A sender that used an older version is told so.
+	Versions func(ctx context.Context, refresh bool) ([]*mail.Identity, error)
 	// Store keeps everything. The Box uses keys that begin with Prefix; all others are the app's. Boxes in several processes can have
 	// one store, if it is in a persist.Table.
 	Store *persist.Map
@@ -142,8 +146,10 @@ type Box struct {
 // New checks the configuration.
 func New(cfg Config) (*Box, error) {
 	switch {
-	case cfg.Identity == nil:
+	case cfg.Identity == nil && cfg.Versions == nil:
 		return nil, fmt.Errorf("%w: Identity is missing", ErrConfig)
+	case cfg.Versions != nil && (cfg.Identity != nil || len(cfg.Others) > 0):
+		return nil, fmt.Errorf("%w: Versions takes the place of Identity and Others", ErrConfig)
 	case cfg.Store == nil:
 		return nil, fmt.Errorf("%w: Store is missing", ErrConfig)
 	case len(cfg.Topics) == 0:

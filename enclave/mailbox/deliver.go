@@ -19,11 +19,11 @@ func (b *Box) Deliver(ctx context.Context, in io.Reader, out io.Writer) error {
 		return ErrClosed
 	}
 	sealed := &bounded{in: in, left: sealedSize(b.cfg.Limits.Letter)}
-	letter, err := b.open(sealed, wire.LetterInfo)
+	letter, err := b.open(ctx, sealed, wire.LetterInfo)
 	if err != nil {
 		return err
 	}
-	l := &arrival{Letter: letter}
+	l := &arrival{Letter: letter.Letter}
 	if b.cfg.Topics[l.Topic].Stream != nil {
 		sealed.left += sealedSize(b.cfg.Limits.Stream)
 	}
@@ -52,44 +52,6 @@ type arrival struct {
 	acted  bool   // one of the app's functions has run
 	beside uint64 // what Config.Beside said before that
 	twice  bool   // it ran again, after a run that has changed something beside the transaction
-}
-
-// open tries the keys that there are.
-func (b *Box) open(in io.Reader, info string) (*mail.Letter, error) {
-	if len(b.cfg.Others) == 0 {
-		return b.cfg.Identity.OpenLetter(in, []byte(info))
-	}
-	r := &repeated{in: in, keep: true}
-	l, err := b.cfg.Identity.OpenLetter(r, []byte(info))
-	for _, id := range b.cfg.Others {
-		if !errors.Is(err, mail.ErrOpen) {
-			break
-		}
-		r.again = r.kept
-		l, err = id.OpenLetter(r, []byte(info))
-	}
-	r.keep, r.kept = false, nil
-	return l, err
-}
-
-// repeated reads the beginning of a letter several times.
-type repeated struct {
-	in          io.Reader
-	kept, again []byte // what was read, and what is read again
-	keep        bool
-}
-
-func (r *repeated) Read(p []byte) (n int, err error) {
-	if len(r.again) > 0 {
-		n = copy(p, r.again)
-		r.again = r.again[n:]
-		return n, nil
-	}
-	n, err = r.in.Read(p)
-	if r.keep {
-		r.kept = append(r.kept, p[:n]...)
-	}
-	return n, err
 }
 
 // sealedSize is how many bytes a letter with so many may have on its way: padding at most doubles it, and small ones may all be
@@ -344,7 +306,8 @@ func (tx *Tx) answersTo(sender mail.SenderKey) (posts []wire.Post) {
 	return posts
 }
 
-func (b *Box) answer(l *mail.Letter, reply *wire.Reply, stream io.Reader, out io.Writer) error {
+func (b *Box) answer(l opened, reply *wire.Reply, stream io.Reader, out io.Writer) error {
+	reply.OldKey = l.oldKey
 	w, err := l.ReturnAddress().Write(out, nil, 1, b.cfg.Padding)
 	if err != nil {
 		return err

@@ -19,7 +19,7 @@ func (b *Box) Poll(ctx context.Context, in io.Reader, out io.Writer) error {
 	if b.closed() {
 		return ErrClosed
 	}
-	l, err := b.open(&bounded{in: in, left: sealedSize(b.cfg.Limits.Letter)}, wire.PollInfo)
+	l, err := b.open(ctx, &bounded{in: in, left: sealedSize(b.cfg.Limits.Letter)}, wire.PollInfo)
 	if err != nil {
 		return err
 	}

@@ -214,7 +214,7 @@ func (h *Host) failed(w http.ResponseWriter, begun bool, err error) {
 	switch {
 	case errors.Is(err, mailbox.ErrUnavailable): // before the others: it wraps how the connection to the store has ended
 		w.Header().Set("Retry-After", "1")
-		httpserver.Refuse(w, http.StatusServiceUnavailable, CodeUnavailable, "this instance of the app does not reach its data; send the same letter again")
+		httpserver.Refuse(w, http.StatusServiceUnavailable, CodeUnavailable, "this instance of the app does not reach its data or its keys; send the same letter again")
 	case errors.Is(err, mailbox.ErrBusy):
 		busy(w)
 	case errors.Is(err, mail.ErrOpen):

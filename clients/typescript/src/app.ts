@@ -40,7 +40,7 @@ const info = { letter: 'claviger/mailbox/letter/v1', poll: 'claviger/mailbox/pol
 /** The members of the messages in letters and answers; enclave/DESIGN.md has them all. */
 const front = { had: 1, hadID: 2, at: 3 };
 const poll = { after: 1, afterID: 2, wait: 3, topic: 4, seen: 5, giveUp: 6 };
-const reply = { code: 1, detail: 2, last: 3, lastID: 4, posts: 5, dropped: 6, droppedID: 7, lastVoid: 8, forgotten: 9, idle: 10 };
+const reply = { code: 1, detail: 2, last: 3, lastID: 4, posts: 5, dropped: 6, droppedID: 7, lastVoid: 8, forgotten: 9, idle: 10, oldKey: 11 };
 const one = { number: 1, id: 2, topic: 3, answers: 4, posted: 5, body: 6 };
 
 type Message = Map<number, Value>;
@@ -296,7 +296,9 @@ export class App {
 				const { keyType, key } = this.#to, { letter, open } = await sealLetter(keyType, key, this.#sender, what, heading, contents());
 				const answer = await post(this.#host, path, letter, signal);
 				received = true;
-				return message(await open(answer));
+				const opened = message(await open(answer));
+				if (opened.get(reply.oldKey) === true) this.#provedAt = -Infinity; // the key was rotated
+				return opened;
 			} catch (e) {
 				const moved = e instanceof HostError && e.code === 'cannot_open';
 				const passing = e instanceof HostError ? e.status >= 500 || e.status === 408 || e.status === 429 : e instanceof TypeError && !received;

@@ -5,7 +5,7 @@ import { decode, encode, type Value } from './cbor.js';
 import { CallError, HostError, type LogLine } from './errors.js';
 import { seal } from './mail.js';
 import { Seen, type Memory } from './seen.js';
-import { runtimeKey, type KeyStatement } from './statement.js';
+import { runtimeKey, type KeyStatement, type RuntimeKey } from './statement.js';
 
 /** The file deployment.json, which the owner of the functions gives to callers. */
 export interface Deployment {
@@ -18,6 +18,8 @@ export interface Deployment {
 	continues?: string[];
 	/** "owner": the owner reads what calls log. Leave it out not to agree. */
 	logs?: string;
+	/** The oldest version of the runtime’s key to seal to. Without it, a host can show a key from before a rotation. */
+	key_version?: number;
 }
 
 export interface Options {
@@ -53,6 +55,9 @@ const maxDocument = 6 << 20, maxProblem = 64 << 10;
 /** How long a Client with once relies on a session, in milliseconds: one that ends in this time costs an error. */
 const askAgain = 5000;
 
+/** How long a Client relies on the key of a runtime under a policy, in milliseconds. */
+const keyTime = 60_000;
+
 const revisionHeader = 'Claviger-Revision', speaks = 6, sinceStates = 6;
 
 interface Runtime { session: Bytes; revision: number }
@@ -63,7 +68,9 @@ interface Request { name: string; args: Bytes; invocation: Bytes; later?: boolea
 /** Calls the functions of one project. The page seals each call, and the enclave seals its answer. */
 export class Client {
 	readonly #o: Options;
-	#key: Promise<Bytes> | undefined;
+	#key: Promise<RuntimeKey> | undefined;
+	#keyAsked = 0; // when, for #key
+	#keyVersion: number; // the newest that is known
 	#runtime: Promise<Runtime> | undefined;
 	#asked = 0; // when, for #runtime
 	#seen: Promise<Seen> | undefined;
@@ -71,6 +78,8 @@ export class Client {
 
 	constructor(options: Options) {
 		this.#o = { ...options, host: options.host.replace(/\/+$/, '') };
+		this.#keyVersion = options.deployment.key_version ?? 1;
+		if (!Number.isSafeInteger(this.#keyVersion) || this.#keyVersion < 1) throw new TypeError('key_version of the deployment is no version');
 	}
 
 	/**
@@ -150,11 +159,28 @@ export class Client {
 		return this.#least;
 	}
 
+	/**
+	 * Sends a message, and again if the host cannot open it and has a newer key. The host’s refusal proves nothing, but the enclave takes
+	 * the same message once.
+	 */
 	async #post(options: CallOptions, name: string, message: Bytes): Promise<Map<number, Value>> {
+		const asked = this.#runtimeKey(), { key, version } = await unlessAborted(asked, options.signal);
+		try {
+			return await this.#postTo(key, options, name, message);
+		} catch (e) {
+			if (!(e instanceof HostError) || e.code !== 'cannot_open' || !this.#rotates) throw e;
+			if (this.#key === asked) this.#key = undefined;
+			const newest = await unlessAborted(this.#runtimeKey(), options.signal).catch(() => undefined);
+			if (newest === undefined || newest.version === version) throw e;
+			return this.#postTo(newest.key, options, name, message);
+		}
+	}
+
+	async #postTo(key: Bytes, options: CallOptions, name: string, message: Bytes): Promise<Map<number, Value>> {
 		const { project_id, code_hash, runtime } = this.#o.deployment;
 		const project = hash(project_id, 'a project id'), code = hash(code_hash, 'a code hash');
 		const info = framed('claviger/functions/call/v1', utf8(runtime), project, utf8(name), code);
-		const { sealed, open } = await seal(await this.#runtimeKey(), info, message);
+		const { sealed, open } = await seal(key, info, message);
 		const response = await this.#fetch(`/v1/functions/${project_id}/${name}`, {
 			method: 'POST', headers: { 'Content-Type': 'application/json' }, signal: options.signal ?? null,
 			body: JSON.stringify({ code_hash, request: toBase64(sealed) }),
@@ -194,14 +220,26 @@ export class Client {
 
 	/** Which data was seen, by this Client and those before it. */
 	#memory(): Promise<Seen> {
-		return this.#seen ??= this.#once(async () => Seen.of(this.#o.deployment.project_id, toBase64(await this.#runtimeKey()), this.#o.memory), () => { this.#seen = undefined; });
+		return this.#seen ??= this.#once(async () => {
+			const { project_id: project, runtime } = this.#o.deployment, { key, version } = await this.#runtimeKey();
+			return Seen.of({ project, runtime, key: toBase64(key), version }, this.#o.memory);
+		}, () => { this.#seen = undefined; });
 	}
 
-	/** The runtime's key, on the cluster's word. It does not change, so it is looked up once. */
-	#runtimeKey(): Promise<Bytes> {
+	get #rotates(): boolean { return this.#o.deployment.runtime.startsWith('POLICY:'); }
+
+	/** Tells a host of a rotation that it may not have noticed yet. */
+	get #query(): string { return this.#keyVersion > 1 ? `?key_version=${this.#keyVersion}` : ''; }
+
+	/** The runtime's key, on the cluster's word. It follows rotations, and never goes back to an older version. */
+	#runtimeKey(): Promise<RuntimeKey> {
+		if (this.#rotates && performance.now() - this.#keyAsked > keyTime) this.#key = undefined;
+		if (this.#key === undefined) this.#keyAsked = performance.now();
 		return this.#key ??= this.#once(async () => {
-			const response = await this.#fetch('/v1/runtime/key', {});
-			return runtimeKey(await readJSON(response, maxDocument) as unknown as KeyStatement, this.#o.cluster, this.#o.deployment.runtime);
+			const least = this.#keyVersion, response = await this.#fetch(`/v1/runtime/key${this.#query}`, {});
+			const key = await runtimeKey(await readJSON(response, maxDocument) as unknown as KeyStatement, this.#o.cluster, this.#o.deployment.runtime, least);
+			this.#keyVersion = Math.max(this.#keyVersion, key.version);
+			return key;
 		}, () => { this.#key = undefined; });
 	}
 
@@ -210,7 +248,7 @@ export class Client {
 		if (this.#o.once === true && performance.now() - this.#asked > askAgain) this.#runtime = undefined;
 		if (this.#runtime === undefined) this.#asked = performance.now();
 		return this.#runtime ??= this.#once(async () => {
-			const response = await this.#fetch('/v1/runtime', {});
+			const response = await this.#fetch(`/v1/runtime${this.#query}`, {});
 			const session = fromBase64((await readJSON(response, maxDocument)).session);
 			const revision = Number(response.headers.get(revisionHeader) ?? 1);
 			if (session.length !== 16 || !Number.isInteger(revision)) throw new TypeError('the function host says nothing sensible of its runtime');

@@ -11,7 +11,10 @@ export interface Memory {
 	save(text: string): unknown;
 }
 
-interface Saved { project_id: string; runtime_key: string; states: string[] }
+interface Saved { project_id: string; runtime_key: string; states: string[]; runtime?: string }
+
+/** Whose marks they are. The key is in Base64. */
+export interface Issuer { project: string; runtime: string; key: string; version: number }
 
 const maxMark = 256, most = 64;
 
@@ -20,10 +23,10 @@ export class Seen {
 	#over: string[] = []; // for which newer ones stand
 	#saving: Promise<unknown> = Promise.resolve();
 
-	private constructor(readonly project: string, readonly runtimeKey: string, readonly memory: Memory | undefined) {}
+	private constructor(readonly issuer: Issuer, readonly memory: Memory | undefined) {}
 
-	static async of(project: string, runtimeKey: string, memory: Memory | undefined): Promise<Seen> {
-		const seen = new Seen(project, runtimeKey, memory);
+	static async of(issuer: Issuer, memory: Memory | undefined): Promise<Seen> {
+		const seen = new Seen(issuer, memory);
 		await seen.#load();
 		return seen;
 	}
@@ -34,8 +37,11 @@ export class Seen {
 		const saved = JSON.parse(text) as Partial<Saved>;
 		if (!Array.isArray(saved.states)) throw new TypeError('what the memory has kept is no list of states');
 		if (saved.states.some((s) => fromBase64(s).length > maxMark)) throw new TypeError('what the memory has kept is too large');
-		// Another project or runtime has a history of its own.
-		if (saved.project_id === this.project && saved.runtime_key === this.runtimeKey) saved.states.forEach((s) => this.#add(s));
+		// Another project or runtime has a history of its own, but a rotation of a policy’s keys makes no other runtime. Earlier releases did not
+		// save the runtime. In doubt the marks stay: the enclave refuses foreign ones aloud.
+		const { project, runtime, key, version } = this.issuer;
+		const rotated = runtime.startsWith('POLICY:') && (saved.runtime === undefined ? version > 1 : saved.runtime === runtime);
+		if (saved.project_id === project && (saved.runtime_key === key || rotated)) saved.states.forEach((s) => this.#add(s));
 	}
 
 	/** The marks to show with a call. */
@@ -63,11 +69,11 @@ export class Seen {
 
 	/** Saves one after the other, with what another Client has saved meanwhile. */
 	#save(merge = true): Promise<unknown> {
-		const { memory } = this;
+		const { memory, issuer: { project, runtime, key } } = this;
 		if (memory === undefined) return Promise.resolve();
 		const save = async () => {
 			if (merge) await this.#load();
-			await memory.save(JSON.stringify({ project_id: this.project, runtime_key: this.runtimeKey, states: this.#states } satisfies Saved));
+			await memory.save(JSON.stringify({ project_id: project, runtime_key: key, states: this.#states, runtime } satisfies Saved));
 		};
 		return this.#saving = this.#saving.then(save).catch(() => undefined);
 	}

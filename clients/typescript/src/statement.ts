@@ -30,8 +30,11 @@ export class StatementError extends Error {
 
 const zero = '0'.repeat(64);
 
-/** Returns the key that only the runtime has, if the cluster with that id says so. */
-export async function runtimeKey(s: KeyStatement, cluster: string, runtime: string): Promise<Bytes> {
+/** One version of the key that calls are sealed to. Each rotation of a policy’s keys adds one. */
+export interface RuntimeKey { key: Bytes; version: number }
+
+/** Returns the key that only the runtime has, if the cluster with that id says so. A statement has no date: least is the oldest version to take. */
+export async function runtimeKey(s: KeyStatement, cluster: string, runtime: string, least = 1): Promise<RuntimeKey> {
 	const refuse = (why: string) => new StatementError(`the function host shows no key that cluster ${cluster} vouches for: ${why}`);
 	const identity = fromBase64(s.identity_key), k = s.key, raw = fromBase64(k.public_key);
 	const id = await sha256(encode(['claviger/cluster/v1', fromBase64(s.manifest), identity]));
@@ -48,5 +51,8 @@ export async function runtimeKey(s: KeyStatement, cluster: string, runtime: stri
 		throw refuse(`it is about ${k.name} of ${k.constraint}`);
 	}
 	if (k.realm.endsWith('-debug')) throw refuse('it is about a debug enclave, whose host can read it');
-	return concat(raw);
+	if (k.version.counter < least) {
+		throw refuse(`it has version ${k.version.counter}, and the keys were rotated to ${least}; ask who runs the host to update it, and to check that it reaches the cluster`);
+	}
+	return { key: concat(raw), version: k.version.counter };
 }

@@ -34,6 +34,19 @@ export async function run({ policy: fixed, vectors }: Setting, site: string): Pr
 		const big = new Uint8Array(300_000).map((_, i) => i % 251), back = await app.call('echo', big);
 		check(`a large one ${kind}`, back.length === big.length && back.every((b, i) => b === big[i]), back.length);
 	}
+	let proofs = 0;
+	const rotating = await App.at(`${url}rotating/`, policy, { fetch: (to, init) => {
+		if (typeof to === 'string' && to.includes('/attestation')) proofs++;
+		return fetch(to, init);
+	} });
+	await rotating.call('add', 'a');
+	await fetch(`${url}rotating/rotate`);
+	check('a letter to the older key', await outcome(rotating.call('add', 'b')) === 'ab' && proofs === 1, proofs);
+	check('the next one goes to the newest', await outcome(rotating.call('add', 'c')) === 'abc' && proofs === 2, proofs);
+	await fetch(`${url}rotating/rotate`);
+	await fetch(`${url}rotating/retire`);
+	check('a letter to a retired key', await outcome(rotating.call('add', 'd')) === 'abcd' && proofs === 3, proofs);
+
 	const app = await App.at(url, policy);
 	const many = await Promise.all(Array.from({ length: 10 }, (_, i) => app.call('echo', `call ${i}`)));
 	check('at once', many.every((b, i) => text(b) === `call ${i}`), many.map(text));

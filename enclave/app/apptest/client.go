@@ -42,16 +42,8 @@ func (r *Running) trust(cfg *client.Config) error {
 		return err
 	}
 	if _, governed := bound.Governed(); governed { // the cluster knows who that is, and signs for the app's key
-		cl, err := r.site.kds.Client(nil)
-		if err != nil {
-			return err
-		}
-		defer cl.Close()
-		key, err := cl.PublicKey(ctx, client.KeyRequest(r.name, r.App.Policy))
-		if err != nil {
-			return err
-		}
-		cfg.Recipient, err = mail.ParseRecipient(key.PublicKey)
+		cfg.AskKey = r.askKey
+		cfg.Recipient, err = r.askKey(ctx)
 		return err
 	}
 	if cfg.Verifier, err = attest.NewVerifier(attest.Config{Root: r.site.world.Root()}); err != nil {
@@ -63,6 +55,19 @@ func (r *Running) trust(cfg *client.Config) error {
 	}
 	cfg.Constraint, err = policy.ParseConstraint(own[0])
 	return err
+}
+
+func (r *Running) askKey(ctx context.Context) (*mail.Recipient, error) {
+	cl, err := r.site.kds.Client(nil)
+	if err != nil {
+		return nil, err
+	}
+	defer cl.Close()
+	key, err := cl.PublicKey(ctx, client.KeyRequest(r.name, r.App.Policy))
+	if err != nil {
+		return nil, err
+	}
+	return mail.ParseRecipient(key.PublicKey)
 }
 
 // Door is the address that clients know, while the app moves behind it. It is in the hands of a host, too.

@@ -102,6 +102,8 @@ type Reply struct {
 	// Idle is for how many seconds the mailbox forgets nobody. Forgotten depends on a clock that the mailbox's host sets: so a client
 	// believes it only if it was silent for as long by its own clock. Mailboxes of the first release do not say it.
 	Idle int64 `cbor:"10,keyasint,omitempty"`
+	// OldKey says that the app has a newer key than the one that the letter was sealed to. The client should ask for it.
+	OldKey bool `cbor:"11,keyasint,omitempty"`
 }
 
 // Post is what an app has sent to a client.

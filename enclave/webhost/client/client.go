@@ -28,6 +28,9 @@ type Config struct {
 	// Recipient is the app's key if it comes from the key service, signed. No evidence is asked for then: the service gives the
 	// key to nobody but the code that its policy names.
 	Recipient *mail.Recipient
+	// AskKey gets the newest Recipient from the key service. With it, the client follows rotations of the app's key: it asks before a letter if it
+	// has not for a minute, and when the app has a newer key. While the service does not answer, letters go to the last key. Open sets it.
+	AskKey func(ctx context.Context) (*mail.Recipient, error)
 
 	// Sender is who writes; nil is a new one, whom the app has never seen. It needs no State then.
 	Sender *mail.Sender
@@ -45,6 +48,11 @@ type Config struct {
 
 // renewAfter is the age at which the app's evidence is asked for anew, since what is known of its machine may change.
 const renewAfter = time.Hour
+
+const (
+	keyTime    = time.Minute     // how long a client relies on a key from Config.AskKey
+	askKeyTime = 5 * time.Second // for that function
+)
 
 // Client is one sender's way to an app. It is safe for concurrent use.
 type Client struct {
@@ -73,6 +81,8 @@ func New(cfg Config) (*Client, error) {
 		return nil, fmt.Errorf("%w: Host is missing", ErrConfig)
 	case cfg.Recipient == nil && (cfg.Verifier == nil || cfg.Constraint.IsZero()):
 		return nil, fmt.Errorf("%w: set Verifier and Constraint, or Recipient", ErrConfig)
+	case cfg.Recipient == nil && cfg.AskKey != nil:
+		return nil, fmt.Errorf("%w: AskKey renews a Recipient: set both", ErrConfig)
 	case len(cfg.Envelope) > mail.MaxEnvelope:
 		return nil, fmt.Errorf("%w: Envelope has up to %d bytes", ErrConfig, mail.MaxEnvelope)
 	case cfg.Sender == nil && len(cfg.State) > 0:
@@ -96,7 +106,7 @@ func New(cfg Config) (*Client, error) {
 	}
 	return &Client{
 		cfg: cfg, state: s, topics: map[string]chan struct{}{}, calls: map[mail.LetterID]bool{}, changed: make(chan struct{}),
-		polling: make(chan struct{}, 1), proving: make(chan struct{}, 1), to: cfg.Recipient, seen: s.Post.Number,
+		polling: make(chan struct{}, 1), proving: make(chan struct{}, 1), to: cfg.Recipient, provedAt: cfg.Clock(), seen: s.Post.Number,
 	}, nil
 }
 
@@ -129,9 +139,9 @@ func (c *Client) Connect(ctx context.Context) (*attested.Proof, error) {
 	return c.proof, err
 }
 
-// recipient returns the key to seal to. If it is the one that did not do, the evidence is asked for again.
+// recipient returns the key to seal to. If it is the one that did not do, the evidence or the key service is asked again.
 func (c *Client) recipient(ctx context.Context, wrong *mail.Recipient) (*mail.Recipient, error) {
-	if c.cfg.Recipient != nil {
+	if c.cfg.Recipient != nil && c.cfg.AskKey == nil {
 		return c.cfg.Recipient, nil
 	}
 	select {
@@ -141,9 +151,12 @@ func (c *Client) recipient(ctx context.Context, wrong *mail.Recipient) (*mail.Re
 		return nil, ctx.Err()
 	}
 	c.mu.Lock()
-	to, fresh := c.to, c.cfg.Clock().Sub(c.provedAt) < renewAfter
+	to, age := c.to, c.cfg.Clock().Sub(c.provedAt)
 	c.mu.Unlock()
-	if to != nil && to != wrong && fresh {
+	if c.cfg.AskKey != nil && (to == wrong || age >= keyTime) {
+		return c.askKey(ctx, to == wrong)
+	}
+	if to != nil && to != wrong && age < renewAfter {
 		return to, nil
 	}
 	proof, err := c.prove(ctx)
@@ -169,6 +182,22 @@ func (c *Client) recipient(ctx context.Context, wrong *mail.Recipient) (*mail.Re
 	}
 	c.to, c.proof, c.provedAt = to, proof, c.cfg.Clock()
 	return to, nil
+}
+
+// askKey asks the key service. Without an answer the last key stays, unless that has failed.
+func (c *Client) askKey(ctx context.Context, failed bool) (*mail.Recipient, error) {
+	limited, cancel := context.WithTimeout(ctx, askKeyTime)
+	defer cancel()
+	to, err := c.cfg.AskKey(limited)
+	if err != nil && (failed || ctx.Err() != nil) {
+		return nil, err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.provedAt = c.cfg.Clock(); err == nil {
+		c.to = to
+	}
+	return c.to, nil
 }
 
 // recent refuses older collateral than the host has shown before. Intel's numbers do not concern AMD's machines.
@@ -250,7 +279,7 @@ func (c *Client) ask(ctx context.Context, p wire.Poll) (reply *wire.Reply, err e
 			return err
 		}
 		defer body.Close()
-		reply, _, err = readAnswer(w.Answers(), body)
+		reply, _, err = c.readAnswer(w.Answers(), body)
 		return err
 	})
 	if err == nil && reply.Code != wire.OK && reply.Code != wire.Forked {
@@ -269,7 +298,7 @@ func (c *Client) sealed(ctx context.Context, work func(to *mail.Recipient) error
 			return err
 		}
 		if wrong != nil && bytes.Equal(wrong.Bytes(), to.Bytes()) {
-			break // only the host has said that the letter does not open
+			return c.explainKey(last) // only the host has said that the letter does not open
 		}
 		last = c.again(ctx, func() error { return work(to) })
 		if p, ok := errors.AsType[*Problem](last); !ok || p.Code != "cannot_open" {
@@ -278,6 +307,18 @@ func (c *Client) sealed(ctx context.Context, work func(to *mail.Recipient) error
 		wrong = to
 	}
 	return last
+}
+
+// explainKey says what to do about a key from the key service that the app does not take.
+func (c *Client) explainKey(err error) error {
+	switch {
+	case c.cfg.AskKey != nil:
+		return fmt.Errorf("%w; the letter went to the newest key of the policy: check the names of app and policy. An app of a release that "+
+			"does not follow rotations has version 1 only: update the app, or name that version", err)
+	case c.cfg.Recipient != nil:
+		return fmt.Errorf("%w; if the policy's keys were retired, ask the cluster for Config.Recipient again, or set Config.AskKey", err)
+	}
+	return err
 }
 
 // begin writes a letter up to its contents.
@@ -294,11 +335,16 @@ func (c *Client) begin(out io.Writer, to *mail.Recipient, h mail.Heading) (*mail
 }
 
 // readAnswer reads what the enclave says, and returns what it may have streamed behind that.
-func readAnswer(answers *mail.Answers, in io.Reader) (*wire.Reply, *mail.Answer, error) {
+func (c *Client) readAnswer(answers *mail.Answers, in io.Reader) (*wire.Reply, *mail.Answer, error) {
 	a, err := answers.Open(in)
 	if err != nil {
 		return nil, nil, fmt.Errorf("client: the host shows something else than the enclave's answer: %w", err)
 	}
 	reply, err := wire.ReadReply(a)
+	if err == nil && reply.OldKey {
+		c.mu.Lock()
+		c.provedAt = time.Time{} // the next letter asks for the key first
+		c.mu.Unlock()
+	}
 	return reply, a, err
 }

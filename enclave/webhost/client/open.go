@@ -19,7 +19,7 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// Options say which app to talk to, and whom to trust with the letters. All but Sender and Root are required.
+// Options say which app to talk to, and whom to trust with the letters. All but Sender, KeyVersion and Root are required.
 type Options struct {
 	// Cluster is the file that says which cluster to believe. The first node of a cluster writes it, and so does 'claviger dev'.
 	Cluster string
@@ -32,11 +32,15 @@ type Options struct {
 	Policy string
 	// Sender is the file with the key by which the app knows this client again; see ReadSender. Without one the client is new each time.
 	Sender string
+	// KeyVersion is the counter of the app's key; default the newest. It is for an app of a release that does not follow rotations, which has
+	// version 1. Builds that a rotation has shut out can read letters to an older version.
+	KeyVersion uint64
 	// Root is for a simulated cluster: that of its world. See sim.OpenWorld.
 	Root attest.Root
 }
 
-// Open asks the cluster for the key that only the trusted code has, and returns a client that seals letters to it.
+// Open asks the cluster for the key that only the trusted code has, and returns a client that seals letters to it. The client follows rotations
+// of that key; see Config.AskKey.
 func Open(ctx context.Context, o Options) (*Client, error) {
 	switch {
 	case o.Policy == "":
@@ -49,17 +53,13 @@ func Open(ctx context.Context, o Options) (*Client, error) {
 		return nil, fmt.Errorf("%w: Policy: %w", ErrConfig, err)
 	}
 	cfg := Config{Host: &HTTP{URL: strings.TrimSuffix(o.URL, "/") + "/enclave"}}
-	cluster, err := kds.Open(o.Cluster, kds.Config{Root: o.Root})
-	if err != nil {
+	request := KeyRequest(o.App, bound.String())
+	request.Version.Counter = o.KeyVersion
+	if cfg.Recipient, err = o.askKey(ctx, request); err != nil {
 		return nil, err
 	}
-	defer cluster.Close()
-	key, err := cluster.PublicKey(ctx, KeyRequest(o.App, bound.String()))
-	if err != nil {
-		return nil, fmt.Errorf("client: asking the cluster for the app's key: %w", err)
-	}
-	if cfg.Recipient, err = mail.ParseRecipient(key.PublicKey); err != nil {
-		return nil, err
+	if _, governed := bound.Governed(); governed && o.KeyVersion == 0 {
+		cfg.AskKey = func(ctx context.Context) (*mail.Recipient, error) { return o.askKey(ctx, request) }
 	}
 	if o.Sender != "" {
 		if err := cfg.ReadSender(o.Sender); err != nil {
@@ -69,10 +69,24 @@ func Open(ctx context.Context, o Options) (*Client, error) {
 	return New(cfg)
 }
 
-// KeyRequest asks a cluster for the public key that letters to an app of package enclave/app are sealed to, by the name and the policy in
+// askKey keeps no connection, because a Client is never closed.
+func (o *Options) askKey(ctx context.Context, request api.PublicKeyRequest) (*mail.Recipient, error) {
+	cluster, err := kds.Open(o.Cluster, kds.Config{Root: o.Root})
+	if err != nil {
+		return nil, err
+	}
+	defer cluster.Close()
+	key, err := cluster.PublicKey(ctx, request)
+	if err != nil {
+		return nil, fmt.Errorf("client: asking the cluster for the app's key: %w", err)
+	}
+	return mail.ParseRecipient(key.PublicKey)
+}
+
+// KeyRequest asks a cluster for the newest public key that letters to an app of package enclave/app are sealed to, by the name and the policy in
 // the app's Config.
 func KeyRequest(app, policy string) api.PublicKeyRequest {
-	return api.PublicKeyRequest{Constraint: policy, Name: app + "/letters", Purpose: "x25519", Version: api.Version{Generation: api.FirstGeneration, Counter: 1}}
+	return api.PublicKeyRequest{Constraint: policy, Name: app + "/letters", Purpose: "x25519", Version: api.Version{Generation: api.FirstGeneration}}
 }
 
 // SenderMemory is the end of the name of the file with the state, beside that with the key.

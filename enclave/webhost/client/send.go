@@ -59,7 +59,7 @@ func (c *Client) whole(body []byte) delivery {
 				return err
 			}
 			defer answer.Close()
-			reply, _, err = readAnswer(w.Answers(), answer)
+			reply, _, err = c.readAnswer(w.Answers(), answer)
 			return err
 		})
 		return reply, err
@@ -157,7 +157,7 @@ func (c *Client) upload(ctx context.Context, to *mail.Recipient, h mail.Heading,
 	case opener = <-answers:
 	default: // who could read the letter cannot have answered yet
 	}
-	reply, rest, err := readAnswer(opener, answer)
+	reply, rest, err := c.readAnswer(opener, answer)
 	if err != nil {
 		body.Close()
 		return nil, nil, err

@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"path/filepath"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -34,6 +35,7 @@ type appCallFlags struct {
 	url, constraint, version string
 	as                       string
 	resume                   bool
+	counter                  uint64
 }
 
 func appCallCommand(s *cli.Streams) *cobra.Command {
@@ -79,6 +81,7 @@ without any memory of a topic, as on a new machine, does so by itself.`,
 	cmd.Flags().StringVar(&f.version, "image-version", sim.App("").Version, "`version` of the simulated build: its Config.Version")
 	cmd.Flags().StringVar(&f.as, "as", "", "`file` with the sender's key and memory, made if there is none; default APP.sender")
 	cmd.Flags().BoolVar(&f.resume, "resume", false, "go on with what the app remembers of this sender")
+	cmd.Flags().Uint64Var(&f.counter, "counter", 0, "`counter` of the app's key; default the newest. An app of a release that does not follow rotations has 1")
 	return cmd
 }
 
@@ -109,12 +112,21 @@ func (f *appCallFlags) call(ctx context.Context, s *cli.Streams, name, topic str
 		if err := f.bound(ctx, v, name); err != nil {
 			return connect.Unreached(err)
 		}
-		key, err := v.Client.PublicKey(ctx, client.KeyRequest(name, f.constraint))
-		if err != nil {
-			return connect.Unreached(err)
+		ask := func(ctx context.Context) (*mail.Recipient, error) {
+			request := client.KeyRequest(name, f.constraint)
+			request.Version.Counter = f.counter
+			key, err := v.Client.PublicKey(ctx, request)
+			if err != nil {
+				return nil, connect.Unreached(err)
+			}
+			return mail.ParseRecipient(key.PublicKey)
 		}
-		if cfg.Recipient, err = mail.ParseRecipient(key.PublicKey); err != nil {
+		var err error
+		if cfg.Recipient, err = ask(ctx); err != nil {
 			return err
+		}
+		if f.counter == 0 && strings.HasPrefix(f.constraint, "POLICY:") {
+			cfg.AskKey = ask
 		}
 		to, err := client.New(cfg)
 		if err != nil {
@@ -184,6 +196,9 @@ func (f *appCallFlags) converse(ctx context.Context, to *client.Client, topic st
 func (f *appCallFlags) explain(err error) error {
 	if dial, ok := errors.AsType[*net.OpError](err); ok && dial.Op == "dial" && errors.Is(err, client.ErrUnknown) {
 		return fmt.Errorf("no app answers at %s: start it, or name its address with --url: %w", f.url, err)
+	}
+	if p, ok := errors.AsType[*client.Problem](err); ok && p.Code == "cannot_open" && f.counter == 0 && strings.HasPrefix(f.constraint, "POLICY:") {
+		return fmt.Errorf("%w\n--counter 1 names version 1. Builds that a rotation has shut out can read such a letter", err)
 	}
 	if errors.Is(err, client.ErrRolledBack) || errors.Is(err, client.ErrStale) {
 		return fmt.Errorf("%w\nWhoever runs the app has to put its newest data back. If that was lost, or begun anew on purpose, or if it is %s that was put back, go on with --resume", err, f.as+client.SenderMemory)

@@ -1,0 +1,55 @@
+// What the client does when the keys of a function host are rotated and retired: integration/typescript_rotation_test.go.
+
+import { Client, StatementError, type Deployment, type Memory } from '../src/index.js';
+
+export interface Setting { cluster: string; deployment: Deployment }
+
+export async function run({ cluster, deployment }: Setting, site: string): Promise<{ checks: number; failed: string[] }> {
+	const failed: string[] = [], host = `${site}/app/host`, token = 'a token for checks';
+	let checks = 0;
+	const check = (name: string, ok: boolean, got: unknown) => {
+		checks++;
+		if (!ok) failed.push(`${name}: ${got instanceof Error ? `${got.name}: ${got.message}` : JSON.stringify(got)}`);
+	};
+	/** Has the approvers do something, and returns the newest version. */
+	const approvers = async (does: string) => Number(await (await fetch(`${site}/app/${does}`, { method: 'POST' })).text());
+	const outcome = (work: Promise<unknown>) => work.catch((e: unknown) => e);
+	const kept = (text?: string): Memory & { text: string | undefined } => ({ text, load() { return this.text; }, save(next) { this.text = next; } });
+	const lists = async (name: string, c: Client) => {
+		const got = await outcome(c.call('list', token));
+		check(name, Array.isArray(got) && got.length > 0, got);
+	};
+
+	const memory = kept(), open = new Client({ host, cluster, deployment, memory, once: true }), idle = new Client({ host, cluster, deployment });
+	await open.call('add', token, `site ${Math.random()}`, 'ada', 'hunter2');
+	await lists('before', idle);
+	const saved = memory.text ?? '', statement = await (await fetch(`${host}/v1/runtime/key`)).text();
+
+	const rotated = { ...deployment, key_version: await approvers('rotate') };
+	await lists('a page that knows of the rotation, at once', new Client({ host, cluster, deployment: rotated }));
+	await lists('a page with the older key', open);
+	const showsOldKey: typeof fetch = (url, init) => typeof url === 'string' && url.includes('/v1/runtime/key') ? Promise.resolve(new Response(statement)) : fetch(url, init);
+	const old = await outcome(new Client({ host, cluster, deployment: rotated, fetch: showsOldKey }).call('list', token));
+	check('a host that shows the older key', old instanceof StatementError && old.message.includes('rotated'), old);
+
+	await approvers('retire');
+	let refusals = 0;
+	const counts: typeof fetch = async (url, init) => {
+		const response = await (refusals === 0 ? showsOldKey : fetch)(url, init);
+		if (response.status === 400) refusals++;
+		return response;
+	};
+	await lists('a page with the retired key', new Client({ host, cluster, deployment, fetch: counts }));
+	check('the retired key opens nothing', refusals === 1, refusals);
+	await lists('a page that was idle, with a mark of before', idle);
+
+	// The marks of a memory are still shown: the enclave refuses one that was changed. Earlier releases saved no runtime.
+	const { runtime, ...released } = JSON.parse(saved) as { runtime: string; states: string[] };
+	for (const [name, doc] of [['a memory', { ...released, runtime }], ['a memory of an earlier release', released]] as const) {
+		await lists(name, new Client({ host, cluster, deployment, memory: kept(JSON.stringify(doc)) }));
+		const changed = kept(JSON.stringify({ ...doc, states: [btoa('x'.repeat(80))] }));
+		const got = await outcome(new Client({ host, cluster, deployment, memory: changed }).call('list', token));
+		check(`${name}, changed`, got instanceof Error && got.message.startsWith('older_state'), got);
+	}
+	return { checks, failed };
+}

@@ -1,0 +1,111 @@
+package app
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"path"
+	"sync"
+	"time"
+
+	"github.com/claviger/claviger/enclave/attested"
+	"github.com/claviger/claviger/enclave/mail"
+	"github.com/claviger/claviger/enclave/mailbox"
+	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/enclave/webhost"
+	"github.com/claviger/claviger/internal/keylife"
+)
+
+// letterKey is one version of the key that opens letters. Nothing in the store depends on it, so it needs no hold.
+type letterKey struct {
+	identity    *mail.Identity
+	attestation http.Handler
+}
+
+// letterKeys are its live versions.
+type letterKeys struct{ *keylife.Ring[letterKey] }
+
+// takeLetters opens the app's inbox and adds it to the web host. Its key follows rotations until stop is called.
+func (a *App) takeLetters(ctx context.Context, mux *http.ServeMux) (stop func(), err error) {
+	if len(a.cfg.Topics) == 0 {
+		return func() {}, nil
+	}
+	store, err := a.Map(ctx, "")
+	if err != nil {
+		return nil, err
+	}
+	ring, err := keylife.NewRing(ctx, a.life, a.cfg.Name+"/letters", a.newLetterKey)
+	if err != nil {
+		return nil, fmt.Errorf("app: the key of letters: %w", a.admission(ctx, a.Policy, err))
+	}
+	keys := letterKeys{ring}
+	if a.Box, err = mailbox.New(mailbox.Config{Versions: keys.identities, Store: store, Topics: a.topics(), Beside: a.beside, Logger: a.Log}); err != nil {
+		return nil, err
+	}
+	host, err := webhost.New(webhost.Config{Mailbox: a.Box, Origins: a.cfg.Origins, Ready: a.Ready})
+	if err != nil {
+		return nil, err
+	}
+	mux.HandleFunc("/enclave/", func(w http.ResponseWriter, r *http.Request) {
+		if path.Base(r.URL.Path) == "attestation" {
+			keys.Newest().attestation.ServeHTTP(w, r)
+			return
+		}
+		host.ServeHTTP(w, r)
+	})
+	return a.followLetterKeys(ctx, keys), nil
+}
+
+func (a *App) newLetterKey(_ context.Context, _ uint64, key secret.Key) (k letterKey, err error) {
+	if k.identity, err = mail.NewIdentity(key); err != nil {
+		return k, err
+	}
+	to := k.identity.Recipient()
+	source, err := attested.NewSource(attested.Config{
+		Quote: a.TEE.Quote, Collateral: a.place.Collateral, KeyType: to.Suite().String(), PublicKey: to.Bytes(),
+	})
+	if err != nil {
+		return k, err
+	}
+	k.attestation, err = webhost.New(webhost.Config{Attestation: source, Origins: a.cfg.Origins})
+	return k, err
+}
+
+// identities is mailbox.Config.Versions.
+func (r letterKeys) identities(ctx context.Context, refresh bool) (list []*mail.Identity, err error) {
+	if refresh {
+		if err := r.Refresh(ctx); err != nil {
+			return nil, err
+		}
+	}
+	for _, k := range r.All() {
+		list = append(list, k.identity)
+	}
+	return list, nil
+}
+
+// letterKeyTime bounds one try to get new versions.
+const letterKeyTime = 10 * time.Second
+
+func (a *App) followLetterKeys(ctx context.Context, keys letterKeys) (stop func()) {
+	if !keylife.Rotates(a.life) {
+		return func() {}
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	var failed keylife.Span // one warning for each change
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		keylife.Watch(ctx, a.life, func(live keylife.Span) {
+			limited, cancel := context.WithTimeout(ctx, letterKeyTime)
+			defer cancel()
+			if err := keys.Follow(limited); err != nil && ctx.Err() == nil && live != failed {
+				failed = live
+				a.Log.Warn("the key of letters has not followed a rotation yet; the app tries again", "error", err)
+			}
+		})
+	})
+	return func() {
+		cancel()
+		watching.Wait()
+	}
+}
