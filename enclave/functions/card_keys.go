@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"maps"
 	"slices"
+	"sync"
 
 	"github.com/claviger/claviger/enclave/persist"
 )
@@ -22,6 +24,34 @@ const (
 type oldKeys struct {
 	Cards []byte `cbor:"1,keyasint,omitempty"`
 	Marks []byte `cbor:"2,keyasint,omitempty"`
+}
+
+// lastingKeys are the keys of cards and marks of each version that this process has had. A retirement can come before they are saved.
+type lastingKeys struct {
+	mu        sync.Mutex
+	byVersion map[uint64]oldKeys
+}
+
+func (l *lastingKeys) add(version uint64, keys oldKeys) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.byVersion[version] = keys
+}
+
+// before returns a list with the keys of the versions before one added.
+func (l *lastingKeys) before(version uint64, list oldKeys) oldKeys {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, v := range slices.Sorted(maps.Keys(l.byVersion)) {
+		if v < version {
+			list = list.with(l.byVersion[v])
+		}
+	}
+	return list
+}
+
+func (o oldKeys) with(more oldKeys) oldKeys {
+	return oldKeys{withKeys(o.Cards, more.Cards), withKeys(o.Marks, more.Marks)}
 }
 
 // withKeys returns a list of old keys with those that it lacks of another one.
@@ -47,10 +77,7 @@ func (c *cards) keepOldKeys() (oldKeys, error) {
 		return c.old, err
 	}
 	saved, under := openSealed[oldKeys](live, sealed, []byte(oldKeysLabel))
-	c.old = oldKeys{withKeys(saved.Cards, c.old.Cards), withKeys(saved.Marks, c.old.Marks)}
-	for _, k := range slices.Backward(live[1:]) {
-		c.old = oldKeys{withKeys(c.old.Cards, k.cardKey.Reveal()), withKeys(c.old.Marks, k.markKey.Reveal())}
-	}
+	c.old = c.keys.lasting.before(live[0].version, saved.with(c.old))
 	if len(c.old.Cards) > 0 && (under != live[0] || !bytes.Equal(saved.Cards, c.old.Cards)) {
 		if err := c.replace(oldKeysFile, live[0], c.old, []byte(oldKeysLabel)); err != nil {
 			return c.old, err
@@ -60,9 +87,17 @@ func (c *cards) keepOldKeys() (oldKeys, error) {
 	return c.old, nil
 }
 
+// knownOldKeys returns the old keys, saved or not. The caller holds c.mu.
+func (c *cards) knownOldKeys() oldKeys {
+	if newest := c.keys.Newest(); newest != c.oldUnder {
+		return c.keys.lasting.before(newest.version, c.old)
+	}
+	return c.old
+}
+
 // pastUnderOldKey returns the past in a card whose key was retired, or nil. The caller holds c.mu.
 func (c *cards) pastUnderOldKey(id ProjectID, sealed []byte) *card {
-	for key := range slices.Chunk(c.old.Cards, oldKeySize) {
+	for key := range slices.Chunk(c.knownOldKeys().Cards, oldKeySize) {
 		aead, err := newCardCipher(key)
 		if err != nil {
 			return nil
@@ -80,7 +115,7 @@ func (c *cards) pastUnderOldKey(id ProjectID, sealed []byte) *card {
 func (c *cards) oldMarkKeys() []byte {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.old.Marks
+	return c.knownOldKeys().Marks
 }
 
 // reseal puts a card under the newest key.

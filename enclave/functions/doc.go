@@ -50,7 +50,7 @@
 //
 // The Host gets all keys from a [KeySource], which asks the key service for keys of the runtime's measurement or policy:
 //
-//	functions/invoke                      x25519   opens calls
+//	functions/invoke                      x25519   opens calls, in each live version
 //	functions/store/<project>             aes-256  seals the project's store, and with the hash of a name that of the hosts
 //	functions/project/<project>           raw/32   crypto.getProjectKey()
 //	functions/code/<project>/<code hash>  raw/32   crypto.getCodeKey()

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"slices"
 	"strconv"
 	"sync"
 
@@ -21,23 +22,24 @@ import (
 
 // invocationKey is one version of the key that opens requests, with the keys that are derived from it.
 type invocationKey struct {
-	version          uint64
-	statement        json.RawMessage // of the cluster, for browsers; nil if the KeySource has none
-	identity         *mail.Identity
-	sessions         cipher.Block
-	peers            cipher.AEAD
-	cards, marks     cipher.AEAD
-	cardKey, markKey secret.Key // of those two; they outlive a retirement
+	version      uint64
+	statement    json.RawMessage // of the cluster, for browsers; nil if the KeySource has none
+	identity     *mail.Identity
+	sessions     cipher.Block
+	peers        cipher.AEAD
+	cards, marks cipher.AEAD
 }
 
 // invocationKeys are the live versions of the invocation key. DESIGN.md says which version does what.
 type invocationKeys struct {
 	*keylife.Ring[*invocationKey]
+	lasting *lastingKeys
 }
 
 func getInvocationKeys(ctx context.Context, keys keylife.Source) (invocationKeys, error) {
+	lasting := &lastingKeys{byVersion: map[uint64]oldKeys{}}
 	ring, err := keylife.NewRing(ctx, keys, keyInvoke, func(ctx context.Context, version uint64, key secret.Key) (*invocationKey, error) {
-		k, err := newInvocationKey(version, key)
+		k, err := newInvocationKey(version, key, lasting)
 		if stater, ok := keys.(keylife.Stater); ok && err == nil {
 			k.statement, err = stater.Statement(ctx, keyInvoke, version)
 		}
@@ -46,42 +48,46 @@ func getInvocationKeys(ctx context.Context, keys keylife.Source) (invocationKeys
 	if err != nil {
 		return invocationKeys{}, fmt.Errorf("functions: getting the invocation key: %w", err)
 	}
-	return invocationKeys{ring}, nil
+	return invocationKeys{ring, lasting}, nil
 }
 
-func newInvocationKey(version uint64, key secret.Key) (k *invocationKey, err error) {
+func newInvocationKey(version uint64, key secret.Key, lasting *lastingKeys) (k *invocationKey, err error) {
 	k = &invocationKey{version: version}
 	if k.identity, err = mail.NewIdentity(key); err != nil {
 		return nil, err
 	}
-	if k.cardKey, err = key.Derive("claviger/functions/card/v1", oldKeySize); err != nil {
+	var old oldKeys
+	if old.Cards, err = derived(key, "claviger/functions/card/v1", keepKey); err != nil {
 		return nil, err
 	}
-	if k.cards, err = newCardCipher(k.cardKey.Reveal()); err != nil {
+	if old.Marks, err = derived(key, "claviger/functions/mark/v1", keepKey); err != nil {
 		return nil, err
 	}
-	if k.sessions, err = derivedCipher(key, "claviger/functions/session/v1", aes.NewCipher); err != nil {
+	lasting.add(version, old)
+	if k.cards, err = newCardCipher(old.Cards); err != nil {
 		return nil, err
 	}
-	if k.peers, err = derivedCipher(key, "claviger/functions/peers/v1", chacha20poly1305.NewX); err != nil {
+	if k.marks, err = chacha20poly1305.NewX(old.Marks); err != nil {
 		return nil, err
 	}
-	if k.markKey, err = key.Derive("claviger/functions/mark/v1", oldKeySize); err != nil {
+	if k.sessions, err = derived(key, "claviger/functions/session/v1", aes.NewCipher); err != nil {
 		return nil, err
 	}
-	if k.marks, err = chacha20poly1305.NewX(k.markKey.Reveal()); err != nil {
+	if k.peers, err = derived(key, "claviger/functions/peers/v1", chacha20poly1305.NewX); err != nil {
 		return nil, err
 	}
 	return k, nil
 }
 
-func derivedCipher[C any](from secret.Key, label string, newCipher func([]byte) (C, error)) (c C, err error) {
-	key, err := from.Derive(label, 32)
+func keepKey(key []byte) ([]byte, error) { return slices.Clone(key), nil }
+
+func derived[C any](from secret.Key, label string, use func([]byte) (C, error)) (c C, err error) {
+	key, err := from.Derive(label, oldKeySize)
 	if err != nil {
 		return c, err
 	}
 	defer key.Destroy()
-	return newCipher(key.Reveal())
+	return use(key.Reveal())
 }
 
 // watchKeys follows rotations and retirements until stop is called. It also keeps keys.Live up to date.

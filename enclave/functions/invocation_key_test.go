@@ -310,6 +310,19 @@ func TestMarksOutliveTheirKey(t *testing.T) {
 	})
 }
 
+func TestMarksOutliveARetirementRightAfterTheRotation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGoverned()
+		w := g.world(t)
+		c := g.caller(w)
+		call(t, c, "add", "n")
+		saved, _ := c.ExportState()
+		g.Rotate()
+		g.RetireUnsafe()
+		call(t, g.resumed(w, saved), "get", "n")
+	})
+}
+
 func TestThePastOfADeletedProjectOutlivesItsKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGoverned()
