@@ -304,6 +304,9 @@ func testReadOnly(t *testing.T, server *postgrestest.Server, schema string) {
 	if err := table.Commit(t.Context(), "s", newCommit(2, "me", 10)); !errors.Is(err, ErrReadOnly) || errors.Is(err, ErrUnknown) {
 		t.Errorf("got %v, want ErrReadOnly", err)
 	}
+	if err := table.Remove(t.Context(), "none"); !errors.Is(err, ErrReadOnly) { // apps try with this whether they can write
+		t.Errorf("removing no store: got %v, want ErrReadOnly", err)
+	}
 	wantHead(t, table, "s", 0, "me/1")
 	server.ReadOnly(t, false)
 	commit(t, table, "s", newCommit(2, "me", 10))
