@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/postgres"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/clusterfile"
-	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/kds/client"
 )
 
@@ -60,10 +60,10 @@ func functionHost(ctx context.Context, o *hostOrder) error {
 	if err != nil {
 		return err
 	}
-	keys := &platform.Keys{Cluster: c, Constraint: sim.App(functionsImage).Constraint()}
+	keys := keylife.New(c, sim.App(functionsImage).Constraint())
 	address := "http://" + l.Addr().String()
 	host, err := functions.New(ctx, functions.Config{
-		Keys: keys, Runtime: keys.Constraint, Runner: functions.NewRunner(e), OpenToAnyOwner: true,
+		Keys: keys, Runtime: keys.Constraint(), Runner: functions.NewRunner(e), OpenToAnyOwner: true,
 		Files: persisttest.NewFiles(), Table: table, Address: address, Clock: clock,
 		Registers: func(id functions.ProjectID) persist.Register {
 			r, err := keys.Register("functions/store/" + id.String())

@@ -88,7 +88,7 @@ var house = map[string]rule{
 		"enclave", "enclave/ego", "enclave/persist", "enclave/seal", "enclave/secret", "enclave/tdxguest"}},
 	"internal/addressbook": {may: []string{"kds/api"}},
 	"internal/outage":      {may: []string{"kds/api", "kds/client", "kds/httpapi"}},
-	"internal/handover":    {may: []string{"enclave/persist", "kds/api"}},
+	"internal/stores":      {may: []string{"enclave/persist", "enclave/secret", "internal/backup", "internal/keylife", "kds/api", "kds/client"}},
 
 	"internal/keylife":             {may: []string{"enclave/secret", "kds/api", "kds/client"}},
 	"internal/keylife/keylifetest": {may: []string{"enclave/secret", "internal/keylife"}},
@@ -166,7 +166,7 @@ var house = map[string]rule{
 	"enclave/persist/internal/tree":      {pure: true},
 	"enclave/seal":                       {may: []string{"enclave/internal/stream", "enclave", "enclave/secret", "attest", "policy", "kds/api"}},
 	"enclave/persist/persisttest":        {may: []string{"enclave/persist"}},
-	"enclave/functions":                  {may: []string{"attest", "enclave/functions/egress", "enclave/functions/engine", "enclave/internal/turns", "enclave/mail", "enclave/persist", "enclave/secret", "internal/backup", "internal/handover", "internal/keylife", "kds/api", "kds/client", "policy"}},
+	"enclave/functions":                  {may: []string{"attest", "enclave/functions/egress", "enclave/functions/engine", "enclave/internal/turns", "enclave/mail", "enclave/persist", "enclave/secret", "internal/backup", "internal/stores", "internal/keylife", "kds/api", "kds/client", "policy"}},
 	"enclave/functions/engine":           {may: []string{"enclave/functions/engine/locale", "enclave/functions/engine/meter", "enclave/functions/engine/pattern", "enclave/functions/engine/webcrypto", "enclave/functions/engine/weburl", "enclave/internal/turns"}},
 	"enclave/functions/engine/locale":    {},
 	"enclave/functions/engine/meter":     {},

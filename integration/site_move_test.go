@@ -142,7 +142,6 @@ func killedWhileItMoves(t *testing.T) {
 	s.store = ""
 	const limits = "limits: {call_seconds: 300}\n"
 	s.host(t, "fn-0", "", limits)
-	s.moveFails(t, "--without-policy", database)
 	var clients []*functions.Client
 	last := 0 // projects move in the order of their ids
 	for i := range 5 {

@@ -13,11 +13,9 @@ import (
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/mailbox"
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/enclave/seal"
-	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/handover"
 	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/stores"
 	"github.com/claviger/claviger/kds/client"
 )
 
@@ -39,21 +37,26 @@ type App struct {
 	cfg      Config
 	data     string // directory
 	place    *platform.Place
-	life     *keylife.Keys // of Policy
-	sealer   *seal.Sealer
 	cache    *persist.Cache
 	listener net.Listener // nil without a web host
 
-	table      persist.Table         // has the maps; nil if they are in files
-	disconnect func()                // from it; nil if it is not the app's own
-	lacks      atomic.Pointer[error] // see Ready
+	build    string        // the constraint of exactly this code
+	life     *keylife.Keys // of Policy
+	rotation *stores.Rotation
+	letters  atomic.Pointer[letterKeys]
+	sealing  atomic.Pointer[sealing]
+	lacks    atomic.Pointer[error] // see Ready
 
 	end context.CancelCauseFunc // ends the app, for a reason
 
 	group persist.Group // of the maps in files: see backup
 
-	mu     sync.Mutex
-	stores map[string]*store // by name; nil once the app has ended; guarded by mu
+	mu         sync.Mutex        // guards the rest
+	stores     map[string]*store // by name; nil once the app has ended
+	usesFiles  bool              // App.Files was called, so the app cannot move into a database
+	table      persist.Table     // has the maps; nil while they are in files
+	storeURL   string            // of table; empty for Config.Table
+	disconnect func()            // from it; nil if it is not the app's own
 }
 
 // open finds out where the app runs, and gets ready to ask the cluster.
@@ -87,28 +90,21 @@ func open(ctx context.Context, cfg Config, end context.CancelCauseFunc) (*App, e
 }
 
 // bind says who may have the app's keys.
-func (a *App) bind(ctx context.Context) error {
-	a.Policy = a.cfg.Policy
-	constraints := []string{a.Policy}
-	if a.Policy == "" {
-		own, err := a.place.Constraint(ctx)
-		if err != nil {
+func (a *App) bind(ctx context.Context) (err error) {
+	if a.build, err = a.place.Constraint(ctx); err != nil {
+		return err
+	}
+	if a.Policy = a.cfg.Policy; a.Policy == "" {
+		if a.Policy, err = a.heir(ctx); err != nil {
 			return err
-		}
-		if a.Policy, err = a.heir(ctx, own); err != nil {
-			return err
-		}
-		if constraints = []string{a.Policy}; a.Policy != own { // blobs of before still open here
-			constraints = append(constraints, own)
 		}
 	}
 	a.life = keylife.New(a.Cluster, a.Policy)
+	a.rotation = a.newRotation()
 	if _, err := a.life.Refresh(ctx); err != nil {
-		return fmt.Errorf("app: asking for the versions of the keys of %s: %w", a.Policy, err)
+		return fmt.Errorf("app: the keys of %s: %w", a.Policy, a.admission(ctx, a.Policy, err))
 	}
-	var err error
-	a.sealer, err = seal.New(seal.Config{Keys: a.Cluster, Constraints: constraints, Name: a.cfg.Name + "/seal"})
-	return err
+	return nil
 }
 
 // close gives everything back. It may be called on an App that is half open.
@@ -120,42 +116,13 @@ func (a *App) close() error {
 	if a.disconnect != nil {
 		a.disconnect()
 	}
-	if a.sealer != nil {
-		errs = append(errs, a.sealer.Close())
+	if s := a.sealing.Load(); s != nil {
+		errs = append(errs, s.Close())
 	}
 	return errors.Join(append(errs, a.Cluster.Close(), a.place.Close())...)
 }
 
-// Key returns the app's key of a name, always the same one. Purposes are aes-256, x25519, ed25519, age and raw/1 to raw/64. The caller
-// destroys it.
-func (a *App) Key(ctx context.Context, name, purpose string) (secret.Key, error) {
-	return a.key(ctx, "key/"+name, purpose)
-}
-
-func (a *App) key(ctx context.Context, name, purpose string) (secret.Key, error) {
-	k, err := a.keys(a.Policy).Key(ctx, a.cfg.Name+"/"+name, purpose)
-	if err != nil {
-		err = a.admission(ctx, a.Policy, err)
-	}
-	return k, err
-}
-
-// keys are those of a constraint.
-func (a *App) keys(constraint string) *platform.Keys {
-	return &platform.Keys{Cluster: a.Cluster, Constraint: constraint, Counter: 1}
-}
-
 // admission adds to a refusal by a policy how people let this build in.
 func (a *App) admission(ctx context.Context, constraint string, err error) error {
-	return handover.Admission(err, constraint, func() (string, error) { return a.place.Constraint(ctx) }, cmp.Or(a.place.Approver, "KEY"))
-}
-
-// Seal encrypts a blob that the app, or whoever else the policy lets in, opens anywhere with Unseal and the same additional data.
-func (a *App) Seal(ctx context.Context, plaintext, additionalData []byte) ([]byte, error) {
-	return a.sealer.Seal(ctx, plaintext, additionalData)
-}
-
-// Unseal opens what Seal made.
-func (a *App) Unseal(ctx context.Context, sealed, additionalData []byte) ([]byte, error) {
-	return a.sealer.Unseal(ctx, sealed, additionalData)
+	return stores.Admission(err, constraint, func() (string, error) { return a.place.Constraint(ctx) }, cmp.Or(a.place.Approver, "KEY"))
 }

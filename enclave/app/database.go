@@ -2,20 +2,17 @@ package app
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
-	"io/fs"
-	"path/filepath"
 	"strings"
 	"time"
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/postgres"
-	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/stores"
 )
 
-// Several instances of an app can share its maps, in a database. A map that an instance still has in files moves there before it is opened.
+// Several instances of an app can share its maps, in a database.
 
 // checkStore finds what is wrong with CLAVIGER_STORE without asking the database. The URL may have a password, so no error shows it.
 func (c *Config) checkStore() error {
@@ -38,7 +35,14 @@ func (c *Config) checkStore() error {
 func (a *App) openTable(ctx context.Context) error {
 	a.table = a.cfg.Table
 	url := a.cfg.Getenv("CLAVIGER_STORE")
-	if url == "" {
+	if url == "" && a.table == nil {
+		note, err := stores.ReadNote(a.data)
+		if err != nil {
+			return fmt.Errorf("%w: set CLAVIGER_STORE: %w", ErrConfig, err)
+		}
+		url = note.Store
+	}
+	if a.storeURL = url; url == "" {
 		return nil
 	}
 	late, err := a.await(ctx, "the database", "CLAVIGER_STORE", func(ctx context.Context) error {
@@ -59,153 +63,17 @@ func (a *App) openTable(ctx context.Context) error {
 	return nil
 }
 
-// openShared opens a map in the database. Its options are those of files.
-func (a *App) openShared(ctx context.Context, name string, o persist.Options) (*persist.Map, error) {
-	if err := a.arrive(ctx, name, o); err != nil {
-		return nil, err
-	}
-	m, err := a.openOrCreate(ctx, a.inTable(o))
-	if !errors.Is(err, persist.ErrWrongKey) {
-		return m, err
-	}
-	// The policy gets what belongs to this build alone: by way of files, as without a database.
-	o.Stopped = nil
-	if m, err = a.takeOver(ctx, name, o, err); err == nil {
-		err = m.Close()
-	}
-	if err == nil {
-		err = a.arrive(ctx, name, o)
-	}
-	if err != nil {
-		return nil, err
-	}
-	return persist.Open(ctx, a.inTable(o))
+// database is nil while the maps are in files.
+func (a *App) database() persist.Table {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.table
 }
 
 // inTable returns the options of a map in the database.
 func (a *App) inTable(o persist.Options) persist.Options {
-	o.Files, o.Table = nil, a.table
+	o.Files, o.Table = nil, a.database()
 	return o
-}
-
-// departed begins the names of files whose map is in the database.
-const departed = "moved-"
-
-// arrive moves a map into the database, if it is in files here. The register of the map says where its newest state is, so it is in one of the two at
-// any time.
-func (a *App) arrive(ctx context.Context, name string, o persist.Options) error {
-	here, err := persist.Exists(o.Files, o.Name)
-	if err != nil || !here {
-		return err
-	}
-	o.Stopped = nil // it stops when it has moved
-	var m *persist.Map
-	late, err := a.await(ctx, "another instance that has the map open", o.Name, func(asking context.Context) (err error) {
-		for m, err = persist.Open(ctx, o); errors.Is(err, persist.ErrLocked) && pause(asking, time.Second/4); {
-			m, err = persist.Open(ctx, o)
-		}
-		return err
-	})
-	if late {
-		return err
-	}
-	if errors.Is(err, persist.ErrNotFound) { // that instance has moved it
-		return nil
-	}
-	if errors.Is(err, persist.ErrWrongKey) {
-		m, err = a.takeOver(ctx, name, o, err)
-	}
-	if err == nil {
-		err = errors.Join(a.move(ctx, m, name, o), m.Close())
-	}
-	if errors.Is(err, persist.ErrRolledBack) && a.moved(ctx, o) { // before a crash, or by an instance that had a copy of the files
-		err = nil
-	}
-	if err != nil {
-		return fmt.Errorf("moving it into the database: %w", err)
-	}
-	file := o.Name + ".a"
-	a.Log.Info("a map is in the database now; its file is an old copy", "map", name, "copy", departed+file)
-	err = durable.Rename(filepath.Join(a.data, file), filepath.Join(a.data, departed+file))
-	if errors.Is(err, fs.ErrNotExist) { // another instance has done that, too
-		err = nil
-	}
-	return err
-}
-
-// move moves a map out of files.
-func (a *App) move(ctx context.Context, m *persist.Map, name string, o persist.Options) error {
-	if o.Register == nil {
-		return fmt.Errorf("%w: Config.NoFreshnessUnsafe: data without a register stays where it is. To begin anew in the database, take %s.a away", ErrConfig, o.Name)
-	}
-	if err := m.View(ctx, func(tx *persist.Tx) error {
-		files, err := tx.Has([]byte(filesPrefix + "v"))
-		if files {
-			err = errFiles
-		}
-		return err
-	}); err != nil {
-		return err
-	}
-	err := m.MoveTo(ctx, o.Key, a.table)
-	if !errors.Is(err, persist.ErrExists) {
-		return err
-	}
-	if err := a.clear(ctx, m, name, o); err != nil {
-		return err
-	}
-	return m.MoveTo(ctx, o.Key, a.table)
-}
-
-// errFiles: package files keeps what it knows of its files in the memory of one process.
-var errFiles = fmt.Errorf("%w: App.Files: only one instance can use files, and SQLite in them. Unset CLAVIGER_STORE, or keep this data in App.Map", ErrConfig)
-
-// clear removes half a copy of m from the database.
-func (a *App) clear(ctx context.Context, m *persist.Map, name string, o persist.Options) error {
-	// Whoever else makes a copy at this moment cannot finish it after this commit. If somebody has, the commit fails.
-	nothing := []byte("claviger/app/moving/" + rand.Text())
-	if err := m.Update(ctx, func(tx *persist.Tx) error { return errors.Join(tx.Put(nothing, nil), tx.Delete(nothing)) }); err != nil {
-		return err
-	}
-	o = a.inTable(o)
-	o.ReadOnly = true
-	there, err := persist.Open(ctx, o)
-	if err == nil {
-		return errors.Join(persist.ErrConflict, there.Close()) // cannot be: the register holds that commit
-	}
-	// After any other error nobody knows whose map it is.
-	if errors.Is(err, persist.ErrRolledBack) || errors.Is(err, persist.ErrWrongKey) && a.handedOver(ctx, name) {
-		err = a.table.Remove(ctx, o.Name)
-	}
-	return err
-}
-
-// handedOver reports whether the map in the database is that of this build, whose data the policy has got.
-func (a *App) handedOver(ctx context.Context, name string) bool {
-	own, err := a.place.Constraint(ctx)
-	if err != nil || own == a.Policy {
-		return false
-	}
-	before, err := a.options(ctx, name, own)
-	if err != nil {
-		return false
-	}
-	defer before.Key.Destroy()
-	before = a.inTable(before)
-	before.ReadOnly = true
-	m, err := persist.Open(ctx, before)
-	if err == nil {
-		_ = m.Close()
-	}
-	return errors.Is(err, persist.ErrRemoved)
-}
-
-// moved reports whether the database has the newest state of a map.
-func (a *App) moved(ctx context.Context, o persist.Options) bool {
-	o = a.inTable(o)
-	o.ReadOnly = true
-	m, err := persist.Open(ctx, o)
-	return err == nil && m.Close() == nil
 }
 
 const (
@@ -250,7 +118,7 @@ func (a *App) watch(ctx context.Context) {
 func (a *App) look(ctx context.Context) (lack, reason error) {
 	ctx, cancel := context.WithTimeout(ctx, lookTime)
 	defer cancel()
-	if _, err := a.table.Head(ctx, a.cfg.Name, 0); err != nil {
+	if _, err := a.database().Head(ctx, a.cfg.Name, 0); err != nil {
 		return errNoDatabase, err
 	}
 	a.mu.Lock()

@@ -8,7 +8,8 @@ import (
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/durable"
-	"github.com/claviger/claviger/internal/handover"
+	"github.com/claviger/claviger/internal/keylife"
+	"github.com/claviger/claviger/internal/stores"
 )
 
 // HeirRegister, with the app's Name behind it, is the register by which people hand the data of an app without Config.Policy to a policy. It
@@ -17,56 +18,53 @@ import (
 const HeirRegister = "enclave/app/readable-by-policy/"
 
 // heir returns whom the data of this build belongs to: the policy that operators have named, or the build alone.
-func (a *App) heir(ctx context.Context, own string) (string, error) {
-	r, err := a.Cluster.Register(own, HeirRegister+a.cfg.Name)
+func (a *App) heir(ctx context.Context) (string, error) {
+	r, err := a.Cluster.Register(a.build, HeirRegister+a.cfg.Name)
 	if err != nil {
 		return "", err
 	}
-	if heir, err := handover.Heir(ctx, r); heir != "" || err != nil && !a.cfg.NoFreshnessUnsafe {
+	if heir, err := stores.Heir(ctx, r); heir != "" || err != nil && !a.cfg.NoFreshnessUnsafe {
 		return heir, err
 	}
-	a.Log.Warn("only this very build can read the app's data. To let the next build read it, create a policy that names both, let the cluster's operators give the command, start this build again, and set Config.Policy in the next one",
-		"build", own, "command", handover.Command(own, HeirRegister+a.cfg.Name, "ID-OF-THE-POLICY"))
-	return own, nil
+	stores.WarnWithoutPolicy(a.Log, a.build, HeirRegister+a.cfg.Name, a.cfg.Name, "start this build again, and set Config.Policy in the next one")
+	return a.build, nil
 }
+
+func (a *App) buildKeys() *keylife.Keys { return keylife.New(a.Cluster, a.build) }
 
 // arriving is the directory in which a map is made that takes the place of another one.
 const arriving = "arriving"
 
-// takeOver moves a map that is bound to this very build to the app's policy.
-func (a *App) takeOver(ctx context.Context, name string, o persist.Options, wrong error) (*persist.Map, error) {
-	own, err := a.place.Constraint(ctx)
-	if err != nil || own == a.Policy {
-		return nil, errors.Join(wrong, err)
-	}
-	before, err := a.options(ctx, name, own)
-	if err != nil {
-		return nil, errors.Join(wrong, err)
-	}
-	defer before.Key.Destroy()
-	if there, err := persist.Exists(o.Files, o.Name); err != nil {
-		return nil, err
-	} else if !there && a.table != nil {
-		before = a.inTable(before)
+// takeOver moves a map that is bound to this very build to the app's policy, into files. Wrong is the policy's refusal of the map.
+func (a *App) takeOver(ctx context.Context, name string, wrong error) error {
+	if a.build == a.Policy {
+		return wrong
 	}
 	dir := filepath.Join(a.data, arriving)
-	if err := durable.MkdirAll(dir, 0o700); err != nil {
-		return nil, err
-	}
-	s := handover.Store{From: before, To: o, Arriving: persist.Dir(dir), Arrive: func(file string) error {
+	s := stores.Handover{Arriving: persist.Dir(dir), Arrive: func(file string) error {
 		return durable.Rename(filepath.Join(dir, file), filepath.Join(a.data, file))
 	}}
-	if !o.NoFreshnessUnsafe {
-		if s.Copied, err = a.Cluster.Register(own, a.cfg.Name+"/copied/"+name); err != nil {
-			return nil, err
-		}
+	var from, to, copied error
+	s.From, from = a.options(name, a.buildKeys())
+	s.To, to = a.options(name, a.life)
+	if !a.cfg.NoFreshnessUnsafe {
+		s.Copied, copied = a.Cluster.Register(a.build, a.cfg.Name+"/copied/"+name)
+	}
+	inFiles, err := persist.Exists(s.To.Files, s.To.Name)
+	if err := errors.Join(from, to, copied, err, durable.MkdirAll(dir, 0o700)); err != nil {
+		return err
+	}
+	if !inFiles && a.database() != nil {
+		s.From = a.inTable(s.From)
 	}
 	switch err := s.Move(ctx); {
-	case errors.Is(err, handover.ErrOutdated):
-		return nil, fmt.Errorf("%w: put back a newer copy of the directory, or delete %s.a to begin anew", err, o.Name)
+	case errors.Is(err, stores.ErrOutdated):
+		return fmt.Errorf("%w: put back a newer copy of the directory, or delete %s.a to begin anew", err, s.To.Name)
+	case errors.Is(err, persist.ErrWrongKey):
+		return wrong
 	case err != nil:
-		return nil, err
+		return err
 	}
 	a.Log.Info("a map was moved to the app's policy: make a new backup, since older ones open no more", "map", name, "policy", a.Policy)
-	return persist.Open(ctx, o)
+	return nil
 }

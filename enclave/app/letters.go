@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net/http"
 	"path"
-	"sync"
 	"time"
 
 	"github.com/claviger/claviger/enclave/attested"
@@ -25,26 +24,26 @@ type letterKey struct {
 // letterKeys are its live versions.
 type letterKeys struct{ *keylife.Ring[letterKey] }
 
-// takeLetters opens the app's inbox and adds it to the web host. Its key follows rotations until stop is called.
-func (a *App) takeLetters(ctx context.Context, mux *http.ServeMux) (stop func(), err error) {
+// takeLetters opens the app's inbox and adds it to the web host.
+func (a *App) takeLetters(ctx context.Context, mux *http.ServeMux) error {
 	if len(a.cfg.Topics) == 0 {
-		return func() {}, nil
+		return nil
 	}
 	store, err := a.Map(ctx, "")
 	if err != nil {
-		return nil, err
+		return err
 	}
 	ring, err := keylife.NewRing(ctx, a.life, a.cfg.Name+"/letters", a.newLetterKey)
 	if err != nil {
-		return nil, fmt.Errorf("app: the key of letters: %w", a.admission(ctx, a.Policy, err))
+		return fmt.Errorf("app: the key of letters: %w", a.admission(ctx, a.Policy, err))
 	}
 	keys := letterKeys{ring}
 	if a.Box, err = mailbox.New(mailbox.Config{Versions: keys.identities, Store: store, Topics: a.topics(), Beside: a.beside, Logger: a.Log}); err != nil {
-		return nil, err
+		return err
 	}
 	host, err := webhost.New(webhost.Config{Mailbox: a.Box, Origins: a.cfg.Origins, Ready: a.Ready})
 	if err != nil {
-		return nil, err
+		return err
 	}
 	mux.HandleFunc("/enclave/", func(w http.ResponseWriter, r *http.Request) {
 		if path.Base(r.URL.Path) == "attestation" {
@@ -53,7 +52,8 @@ func (a *App) takeLetters(ctx context.Context, mux *http.ServeMux) (stop func(),
 		}
 		host.ServeHTTP(w, r)
 	})
-	return a.followLetterKeys(ctx, keys), nil
+	a.letters.Store(&keys)
+	return nil
 }
 
 func (a *App) newLetterKey(_ context.Context, _ uint64, key secret.Key) (k letterKey, err error) {
@@ -87,25 +87,19 @@ func (r letterKeys) identities(ctx context.Context, refresh bool) (list []*mail.
 // letterKeyTime bounds one try to get new versions.
 const letterKeyTime = 10 * time.Second
 
-func (a *App) followLetterKeys(ctx context.Context, keys letterKeys) (stop func()) {
-	if !keylife.Rotates(a.life) {
-		return func() {}
-	}
-	ctx, cancel := context.WithCancel(ctx)
+// letterKeyFollower returns what keylife.Watch calls, so that the key of letters follows rotations.
+func (a *App) letterKeyFollower(ctx context.Context) func(keylife.Span) {
 	var failed keylife.Span // one warning for each change
-	var watching sync.WaitGroup
-	watching.Go(func() {
-		keylife.Watch(ctx, a.life, func(live keylife.Span) {
-			limited, cancel := context.WithTimeout(ctx, letterKeyTime)
-			defer cancel()
-			if err := keys.Follow(limited); err != nil && ctx.Err() == nil && live != failed {
-				failed = live
-				a.Log.Warn("the key of letters has not followed a rotation yet; the app tries again", "error", err)
-			}
-		})
-	})
-	return func() {
-		cancel()
-		watching.Wait()
+	return func(live keylife.Span) {
+		keys := a.letters.Load()
+		if keys == nil {
+			return
+		}
+		limited, cancel := context.WithTimeout(ctx, letterKeyTime)
+		defer cancel()
+		if err := keys.Follow(limited); err != nil && ctx.Err() == nil && live != failed {
+			failed = live
+			a.Log.Warn("the key of letters has not followed a rotation yet; the app tries again", "error", err)
+		}
 	}
 }

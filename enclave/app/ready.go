@@ -44,11 +44,11 @@ func (a *App) lackForWrites(ctx context.Context) *httpapi.Lack {
 		return nil
 	}
 	if !a.cfg.NoFreshnessUnsafe {
-		if lack := outage.Cluster(ctx, a.keys(a.Policy), a.cfg.Name+"/ready"); lack != nil {
+		if lack := outage.Cluster(ctx, a.life, a.cfg.Name+"/ready"); lack != nil {
 			return lack
 		}
 	}
-	if a.table == nil {
+	if a.database() == nil {
 		return outage.Disk(a.data)
 	}
 	if err := a.tableTakesWrites(ctx); err != nil {
@@ -62,8 +62,8 @@ func (a *App) tableTakesWrites(ctx context.Context) error {
 	if lack, reason := a.look(ctx); lack != nil {
 		return reason
 	}
-	if t, ok := a.table.(interface{ RecentlyFull() bool }); ok && t.RecentlyFull() { // only a real commit needs room
+	if t, ok := a.database().(interface{ RecentlyFull() bool }); ok && t.RecentlyFull() { // only a real commit needs room
 		return persist.ErrNoRoom
 	}
-	return a.table.Remove(ctx, a.cfg.Name+".ready")
+	return a.database().Remove(ctx, a.cfg.Name+".ready")
 }

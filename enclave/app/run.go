@@ -87,6 +87,7 @@ func (a *App) run(ctx context.Context) error {
 	} else if err != nil {
 		return err
 	}
+	defer a.followRotations(ctx)()
 	if err := a.listen(); err != nil {
 		return err
 	}
@@ -94,11 +95,9 @@ func (a *App) run(ctx context.Context) error {
 		defer a.listener.Close()
 	}
 	mux := http.NewServeMux()
-	stopLetters, err := a.takeLetters(ctx, mux)
-	if err != nil {
+	if err := a.takeLetters(ctx, mux); err != nil {
 		return err
 	}
-	defer stopLetters()
 	if a.cfg.Routes != nil {
 		a.cfg.Routes(a, mux)
 	}

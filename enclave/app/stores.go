@@ -5,9 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/claviger/claviger/enclave/files"
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/keylife"
+	"github.com/claviger/claviger/internal/stores"
 )
 
 // A store is an open map, and the file system in it.
@@ -83,7 +87,8 @@ func (a *App) Files(ctx context.Context, name string) (*files.FS, error) {
 		return nil, err
 	}
 	defer done()
-	if a.table != nil {
+	shared := false
+	if a.keep(func() { shared = a.table != nil; a.usesFiles = !shared }); shared {
 		return nil, errFiles
 	}
 	m, err := a.mapOf(ctx, s, name)
@@ -176,38 +181,102 @@ func (a *App) closeStores() (errs []error) {
 }
 
 func (a *App) openMap(ctx context.Context, name string) (m *persist.Map, err error) {
-	o, err := a.options(ctx, name, a.Policy)
+	o, err := a.options(name, a.life)
 	if err != nil {
 		return nil, err
 	}
-	defer o.Key.Destroy()
 	where := a.data
-	if a.table != nil {
-		where = "the database"
-		m, err = a.openShared(ctx, name, o)
-	} else if m, err = a.openOrCreate(ctx, o); errors.Is(err, persist.ErrWrongKey) {
-		m, err = a.takeOver(ctx, name, o, err)
+	if a.database() != nil {
+		where, o = "the database", a.inTable(o)
+		err = a.arrive(ctx, name)
+	}
+	if err == nil {
+		m, err = a.openOrTakeOver(ctx, name, o)
 	}
 	switch {
+	case errors.Is(err, persist.ErrRetired):
+		return nil, fmt.Errorf("app: map %q in %s is from before a retirement of the keys, or belongs to another app: put a newer copy there: %w", name, where, err)
 	case errors.Is(err, persist.ErrWrongKey):
 		return nil, fmt.Errorf("app: map %q in %s belongs to another build, policy, app or cluster. If the build that wrote it has no Config.Policy, start that one: its log says how people hand the data to a policy: %w", name, where, err)
 	case err != nil:
-		return nil, fmt.Errorf("app: map %q in %s: %w", name, where, err)
+		return nil, fmt.Errorf("app: map %q in %s: %w", name, where, a.admission(ctx, a.Policy, err))
+	}
+	if stats, err := m.Stats(); err == nil {
+		a.rotation.Opened(o.Name, stores.Needs(&stats))
 	}
 	return m, nil
 }
 
-// options are those of a map whose key and register are bound to a constraint. The caller destroys the key.
-func (a *App) options(ctx context.Context, name, constraint string) (persist.Options, error) {
-	o := persist.Options{Files: persist.Dir(a.data), Name: a.cfg.Name, Cache: a.cache, Group: &a.group, NoFreshnessUnsafe: a.cfg.NoFreshnessUnsafe,
-		Stopped: func(reason error) { a.end(&storeEnded{name, reason}) }}
-	if name != "" {
-		o.Name += "-" + name
+// openOrTakeOver opens a map. One that belongs to this build alone goes to the policy first, by way of files.
+func (a *App) openOrTakeOver(ctx context.Context, name string, o persist.Options) (*persist.Map, error) {
+	m, err := a.openOrCreate(ctx, o)
+	if !errors.Is(err, persist.ErrWrongKey) {
+		return m, err
 	}
-	if err := a.keys(constraint).Bind(ctx, a.registerOf(name), &o); err != nil {
-		return o, fmt.Errorf("app: the key of map %q: %w", name, a.admission(ctx, constraint, err))
+	if err = a.takeOver(ctx, name, err); err == nil && o.Table != nil {
+		err = a.arrive(ctx, name)
 	}
-	return o, nil
+	if err != nil {
+		return nil, err
+	}
+	return persist.Open(ctx, o)
+}
+
+// options are those of a map in files, whose key and register belong to a constraint.
+func (a *App) options(name string, keys *keylife.Keys) (o persist.Options, err error) {
+	o = persist.Options{
+		Files: persist.Dir(a.data), Name: a.fileOf(name), Keys: stores.Keys{Source: keys, Name: a.registerOf(name)},
+		Cache: a.cache, Group: &a.group, NoFreshnessUnsafe: a.cfg.NoFreshnessUnsafe,
+		Stopped: func(reason error) { a.end(&storeEnded{name, reason}) },
+	}
+	if !o.NoFreshnessUnsafe {
+		o.Register, err = a.Cluster.Register(keys.Constraint(), a.registerOf(name))
+	}
+	return o, err
+}
+
+// touch opens a map if it is closed, and brings it into the database if the app has one. The app's own code does not have the map by that.
+func (a *App) touch(ctx context.Context, name string) (*persist.Map, error) {
+	s, done, err := a.store(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	defer done()
+	m, err := a.mapOf(ctx, s, name)
+	if err == nil && !m.Shared() && a.database() != nil {
+		err = a.continueInTable(ctx, name, m)
+	}
+	return m, err
+}
+
+// openMaps names the stores of the open maps, in order.
+func (a *App) openMaps() (stored []string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for name, s := range a.stores {
+		if s.m != nil {
+			stored = append(stored, a.fileOf(name))
+		}
+	}
+	slices.Sort(stored)
+	return stored
+}
+
+// fileOf is what the files of a map are called.
+func (a *App) fileOf(name string) string {
+	if name == "" {
+		return a.cfg.Name
+	}
+	return a.cfg.Name + "-" + name
+}
+
+// mapIn returns the map whose files have a name.
+func (a *App) mapIn(stored string) (name string, ok bool) {
+	if stored == a.cfg.Name {
+		return "", true
+	}
+	name, ok = strings.CutPrefix(stored, a.cfg.Name+"-")
+	return name, ok && validName(name)
 }
 
 // registerOf names the key and the register of a map.

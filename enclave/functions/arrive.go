@@ -4,19 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/stores"
 )
 
 // A Host that has kept projects in files may get a Table. Each project then moves there before it is opened next, with all that is in its
 // store. Its register says where it is. The files stay under another name, as a copy of that moment.
 
-// What the names of such files begin with.
-const (
-	departed = "moved-"
-	apart    = "apart-" // of a project that another host has brought first: the newest state of what this host had
-)
+// apart begins the name of a project's file if another host has brought the project first. The file has the newest state of what this host had.
+const apart = "apart-"
 
 // arrives lists the projects that are still in files.
 func (h *Host) arrives() (list []ProjectID) {
@@ -31,28 +28,23 @@ func (h *Host) arrives() (list []ProjectID) {
 // arrive moves the project into the Table, if it is in files. The caller holds p.mu.
 func (p *project) arrive(ctx context.Context) error {
 	h := p.host
-	files, name := h.cfg.Files, storeName(p.id)+".a"
-	if here, err := persist.Exists(files, storeName(p.id)); err != nil || !here {
+	files, name := h.cfg.Files, storeName(p.id)
+	if here, err := persist.Exists(files, name); err != nil || !here {
 		return err
 	}
 	named, err := homeOf(files, p.id)
 	if err != nil {
 		return err
 	}
-	err = p.move(ctx, named)
+	err = h.move(ctx, p.id, named)
 	if errors.Is(err, errElsewhere) {
 		err = h.losesNothing(ctx, p.id)
 	}
 	if errors.Is(err, errElsewhere) {
+		file, err := stores.SetAside(files, name, apart)
 		h.cfg.Logger.Warn("another function host has brought this project into the database, with other data: it goes on with that. What this host had stays in a file",
-			"project", p.id.String(), "file", apart+name)
-		return errors.Join(files.Rename(name, apart+name), files.Sync())
-	}
-	if wentOn(err) { // it has moved before, and the files were left
-		if there, lost := h.exists(ctx, p.id); lost != nil || !there {
-			return errors.Join(err, lost)
-		}
-		err = nil
+			"project", p.id.String(), "file", file)
+		return err
 	}
 	if err == nil {
 		err = h.common.expect(ctx, p.id, h.fileCards.read(p.id))
@@ -60,56 +52,45 @@ func (p *project) arrive(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	h.cfg.Logger.Info("a project is in the database now; its files are an old copy", "project", p.id.String(), "copy", departed+name)
-	return errors.Join(files.Rename(name, departed+name), files.Sync())
+	file, err := stores.SetAside(files, name, stores.Departed)
+	h.cfg.Logger.Info("a project is in the database now; its files are an old copy", "project", p.id.String(), "copy", file)
+	return err
 }
 
-// move moves the project, or finds another one of that name in the Table: errElsewhere.
-func (p *project) move(ctx context.Context, named ProjectID) error {
-	h := p.host
-	o, err := h.fileOptions(ctx, p.id, named)
+// move moves a project, or finds another one of that name in the Table: errElsewhere. Two hosts have then had it, each in a branch of its own.
+func (h *Host) move(ctx context.Context, id, named ProjectID) error {
+	from, err := h.fileOptions(id, named)
 	if err != nil {
 		return err
 	}
-	defer o.Key.Destroy()
-	for again := false; ; again = true {
-		if err := p.mine(ctx, o); err != nil {
-			return err
-		}
-		m, err := persist.Open(ctx, o)
-		if err == nil && again { // the files are the newest, so what is in the Table is half a copy
-			err = h.cfg.Table.Remove(ctx, o.Name)
-		}
-		if err == nil {
-			err = m.MoveTo(ctx, o.Key, h.cfg.Table)
-		}
-		if m != nil {
-			err = errors.Join(err, m.Close())
-		}
-		if named != p.id && (err == nil || wentOn(err)) {
-			err = errors.Join(err, h.common.adopt(ctx, p.id, h.cfg.Files))
-		}
-		if again || !errors.Is(err, persist.ErrExists) {
-			return err
-		}
+	err = (&stores.Move{From: from, To: h.inTable(from, named)}).Run(ctx)
+	if errors.Is(err, stores.ErrNameTaken) {
+		return errElsewhere
 	}
+	if err == nil && named != id {
+		err = h.common.adopt(ctx, id, h.cfg.Files)
+	}
+	return err
 }
 
 var errNoRegisters = fmt.Errorf("%w: a project moves into a database only with registers in the cluster", ErrConfig)
 
-// fileOptions are those of a project's store in files. The caller destroys the key.
-func (h *Host) fileOptions(ctx context.Context, id, named ProjectID) (o persist.Options, err error) {
-	o = persist.Options{Files: h.cfg.Files, Name: storeName(id), AdoptRegister: true, Cache: h.pages}
+// fileOptions are those of a project's store in files.
+func (h *Host) fileOptions(id, named ProjectID) (o persist.Options, err error) {
+	o = persist.Options{Files: h.cfg.Files, Name: storeName(id), Keys: h.storeKeys(named), AdoptRegister: true, Cache: h.pages}
 	if h.cfg.Registers != nil {
 		o.Register = h.cfg.Registers(named)
 	}
 	if o.Register == nil {
 		return o, errNoRegisters
 	}
-	if o.Key, err = h.cfg.Keys.Key(ctx, storeKeyName(named), "aes-256"); err != nil {
-		return o, fmt.Errorf("functions: getting the store's key: %w", err)
-	}
 	return o, nil
+}
+
+// inTable returns the options of the same store in the Table.
+func (h *Host) inTable(o persist.Options, named ProjectID) persist.Options {
+	o.Files, o.Table, o.Register = nil, h.cfg.Table, h.register(named)
+	return o
 }
 
 // deploymentInFiles reads the deployment from a project's files. It fails unless they are the newest state.
@@ -118,7 +99,7 @@ func (h *Host) deploymentInFiles(ctx context.Context, id ProjectID) (Deployment,
 	if err != nil {
 		return Deployment{}, err
 	}
-	o, err := h.fileOptions(ctx, id, named)
+	o, err := h.fileOptions(id, named)
 	if err != nil {
 		return Deployment{}, err
 	}
@@ -131,17 +112,16 @@ func (h *Host) deploymentInTable(ctx context.Context, id ProjectID) (Deployment,
 	if err != nil {
 		return Deployment{}, err
 	}
-	o, err := h.fileOptions(ctx, id, named)
+	o, err := h.fileOptions(id, named)
 	if err != nil {
 		return Deployment{}, err
 	}
-	o.Files, o.Table, o.Register, o.ReadOnly, o.AdoptRegister = nil, h.cfg.Table, h.register(named), true, false
-	return deploymentAt(ctx, o)
+	o.ReadOnly, o.AdoptRegister = true, false
+	return deploymentAt(ctx, h.inTable(o, named))
 }
 
-// deploymentAt reads the deployment from a store that is not open. It destroys the key.
+// deploymentAt reads the deployment from a store that is not open.
 func deploymentAt(ctx context.Context, o persist.Options) (Deployment, error) {
-	defer o.Key.Destroy()
 	m, err := persist.Open(ctx, o)
 	if err != nil {
 		return Deployment{}, err
@@ -158,7 +138,7 @@ func (h *Host) losesNothing(ctx context.Context, id ProjectID) error {
 		return errElsewhere
 	}
 	there, err := h.deploymentInTable(ctx, id)
-	if wentOn(err) || err == nil && there.Sequence <= d.Sequence && !there.everywhere().same(d.everywhere()) {
+	if stores.WentOn(err) || err == nil && there.Sequence <= d.Sequence && !there.everywhere().same(d.everywhere()) {
 		return errElsewhere
 	}
 	return err
@@ -180,35 +160,10 @@ func (c *common) expect(ctx context.Context, id ProjectID, had *card) error {
 	})
 }
 
-// wentOn reports whether the register knows a later state, or has been removed because the hosts' store knows it.
-func wentOn(err error) bool {
-	return errors.Is(err, persist.ErrRolledBack) || errors.Is(err, persist.ErrRemoved)
-}
-
-// mine refuses a store in the Table that has another key: two hosts have had the project, each in a branch of its own.
-func (p *project) mine(ctx context.Context, o persist.Options) error {
-	o.Files, o.Table, o.ReadOnly, o.AdoptRegister = nil, p.host.cfg.Table, true, false
-	m, err := persist.Open(ctx, o)
-	switch {
-	case err == nil:
-		return m.Close()
-	case errors.Is(err, persist.ErrWrongKey):
-		return errElsewhere
-	case errors.Is(err, persist.ErrNotFound), wentOn(err): // nothing, half a copy, or the files are old
-		return nil
-	}
-	return err
-}
-
 // adopt enters the branch of a project that comes with its files.
 func (c *common) adopt(ctx context.Context, id ProjectID, files persist.Files) error {
-	f, err := files.Open(branchName(id))
+	branch, err := readFile(files, branchName(id), branchSize)
 	if err != nil {
-		return err
-	}
-	defer f.Close()
-	branch := make([]byte, branchSize)
-	if _, err := f.ReadAt(branch, 0); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
 	return c.store.Update(ctx, func(tx *persist.Tx) error { return tx.Put([]byte(prefixBranch+string(id[:])), branch) })

@@ -11,7 +11,6 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/backup"
 )
 
@@ -73,7 +72,7 @@ func (h *Host) backupTable(ctx context.Context, w *backup.Writer) error {
 	c := &census{host: h}
 	stores, err := w.Table(ctx, &backup.Table{
 		TableCopy: persist.TableCopy{
-			Table: h.cfg.Table, Common: h.common.store, Expected: c.read, Register: c.register, Key: c.key, AdoptRegister: true,
+			Table: h.cfg.Table, Common: h.common.store, Expected: c.read, Register: c.register, Keys: c.keys, AdoptRegister: true,
 			Owns: func(store string) bool { // images are not: hosts make them again
 				_, ok := projectIn(store)
 				return ok
@@ -163,10 +162,4 @@ func (c *census) register(store string) (persist.Register, error) {
 	return c.host.register(c.named(store)), nil
 }
 
-func (c *census) key(ctx context.Context, store string) (secret.Key, error) {
-	key, err := c.host.cfg.Keys.Key(ctx, storeKeyName(c.named(store)), "aes-256")
-	if err != nil {
-		err = fmt.Errorf("functions: getting the key of %s: %w", store, err)
-	}
-	return key, err
-}
+func (c *census) keys(store string) persist.KeyVersions { return c.host.storeKeys(c.named(store)) }

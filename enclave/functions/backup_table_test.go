@@ -24,7 +24,7 @@ func backupOf(t *testing.T, h *Host) *backup.Backup {
 	if err := h.Backup(t.Context(), w); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(w.Close(ed25519.NewKeyFromSeed(make([]byte, 32))), os.WriteFile(file, out.Bytes(), 0o600)); err != nil {
+	if err := errors.Join(w.Close(ed25519.NewKeyFromSeed(make([]byte, 32)), 1), os.WriteFile(file, out.Bytes(), 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	b, err := backup.Open(file)

@@ -77,7 +77,7 @@ func TestBackupWhileCallsGoOn(t *testing.T) {
 	stop()
 	running.Wait()
 	if err == nil {
-		err = b.Close(ed25519.NewKeyFromSeed(make([]byte, 32)))
+		err = b.Close(ed25519.NewKeyFromSeed(make([]byte, 32)), 1)
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -70,18 +70,13 @@ type common struct {
 }
 
 func openCommon(ctx context.Context, h *Host) (*common, error) {
-	key, err := h.cfg.Keys.Key(ctx, storeKeyName(commonID), "aes-256")
-	if err != nil {
-		return nil, fmt.Errorf("functions: getting the key of the hosts' store: %w", err)
-	}
-	defer key.Destroy()
-	o := persist.Options{Table: h.cfg.Table, Name: commonName, Key: key, NoFreshnessUnsafe: true, Cache: h.pages}
+	o := persist.Options{Table: h.cfg.Table, Name: commonName, Keys: h.storeKeys(commonID), NoFreshnessUnsafe: true, Cache: h.pages}
 	if h.cfg.Registers != nil {
 		o.Register, o.AdoptRegister = h.cfg.Registers(commonID), true
 		o.NoFreshnessUnsafe = o.Register == nil
 	}
 	store, err := persist.OpenOrCreate(ctx, o)
-	if errors.Is(err, persist.ErrWrongKey) {
+	if errors.Is(err, persist.ErrWrongKey) && !errors.Is(err, persist.ErrRetired) {
 		err = fmt.Errorf("%w: the database belongs to hosts of another runtime; configure the same one, or another database", err)
 	}
 	if err != nil {

@@ -8,7 +8,6 @@ import (
 	"slices"
 
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/enclave/secret"
 )
 
 // A project's store holds what all its code shares and, apart from it, what belongs
@@ -53,36 +52,6 @@ func (i *invocation) CodeKey(ctx context.Context) ([]byte, error) {
 		return nil, i.note(errors.Join(errKey, err))
 	}
 	return key.Reveal(), nil
-}
-
-func codeKeyName(id ProjectID, code CodeHash) string {
-	return "functions/code/" + id.String() + "/" + code.String()
-}
-
-func (p *project) codeKey(ctx context.Context, store *persist.Map, d *deployed) (secret.Key, error) {
-	p.keyMu.Lock()
-	defer p.keyMu.Unlock()
-	if !d.key.IsZero() {
-		return d.key, nil
-	}
-	var given []byte
-	err := store.View(ctx, func(tx *persist.Tx) (err error) {
-		given, _, err = tx.Get([]byte(prefixGiven + string(d.CodeHash[:])))
-		return err
-	})
-	if err != nil {
-		return secret.Key{}, err
-	}
-	if len(given) > 0 {
-		d.key, err = secret.New(given)
-		return d.key, err
-	}
-	key, err := p.host.cfg.Keys.Key(ctx, codeKeyName(p.id, d.CodeHash), "raw/32")
-	if err != nil {
-		return secret.Key{}, fmt.Errorf("functions: getting the code's key: %w", err)
-	}
-	d.key = key
-	return key, nil
 }
 
 // KVRelease implements engine.CodeKeeper. The running code has the say over its

@@ -32,6 +32,11 @@ func (p *project) delete(ctx context.Context) (kept bool, refused *CallError) {
 	if err != nil {
 		return false, p.storeRefusal(err)
 	}
+	if settings, _ := ParseSettings(d.Settings); settings.Data == DataNone {
+		if err := p.unpin(ctx); err != nil {
+			return false, p.storeRefusal(err)
+		}
+	}
 	p.current.retire()
 	p.current = nil
 	p.dropLog()

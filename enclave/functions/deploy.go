@@ -260,6 +260,11 @@ func (p *project) install(ctx context.Context, d *Deployment, code []byte, as ar
 			if refused := d.follows(&before); refused != nil {
 				return refused
 			}
+			if len(before.Owner) > 0 && before.CodeHash != d.CodeHash {
+				if err := noteCode(tx, before.CodeHash); err != nil {
+					return err
+				}
+			}
 		}
 		if beside, err = as.beside(tx, p.named != p.id, !ok); err != nil {
 			return err

@@ -45,7 +45,7 @@ type usage struct{ total int64 }
 // openDisk reads the catalogue and the sizes of what it names. Projects without
 // files were moved away: they leave the catalogue.
 func openDisk(files persist.Files, projects int, each, all int64) (*disk, error) {
-	if err := checkAnnex(files); err != nil {
+	if _, _, err := readAnnex(files); err != nil {
 		return nil, fmt.Errorf("functions: %s: %w", annex, err)
 	}
 	d := &disk{files: files, most: projects, each: each, all: all, known: map[ProjectID]*usage{}}
@@ -102,21 +102,12 @@ func (d *disk) read() ([]ProjectID, error) {
 }
 
 func (d *disk) rewrite(ids []ProjectID) error {
-	const fresh = catalogue + ".new"
-	f, err := d.files.Create(fresh)
-	if err != nil {
-		return err
-	}
 	var raw []byte
 	for _, id := range ids {
 		raw = append(raw, id[:]...)
 	}
-	_, err = f.WriteAt(raw, 0)
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return err
-	}
 	d.records = len(ids)
-	return errors.Join(d.files.Rename(fresh, catalogue), d.files.Sync())
+	return replaceFile(d.files, catalogue, raw)
 }
 
 // allow changes how many projects there may be.

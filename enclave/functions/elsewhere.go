@@ -10,6 +10,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/framing"
+	"github.com/claviger/claviger/internal/stores"
 )
 
 // A project has one register in the cluster, and so its store can be at one function host of a runtime. The project's owner can begin
@@ -62,20 +63,14 @@ func (p *project) home(ctx context.Context, fresh bool) (ProjectID, error) {
 
 // homeOf is home for a store that is there.
 func homeOf(files persist.Files, id ProjectID) (ProjectID, error) {
-	f, err := files.Open(branchName(id))
-	if errors.Is(err, fs.ErrNotExist) {
+	branch, err := readFile(files, branchName(id), branchSize)
+	switch {
+	case err != nil:
+		return ProjectID{}, err
+	case branch == nil:
 		return id, nil
-	}
-	if err != nil {
-		return ProjectID{}, err
-	}
-	defer f.Close()
-	if size, err := f.Size(); err != nil || size != branchSize {
-		return ProjectID{}, errors.Join(fmt.Errorf("%w: %s has %d bytes", ErrFormat, branchName(id), size), err)
-	}
-	branch := make([]byte, branchSize)
-	if _, err := f.ReadAt(branch, 0); err != nil {
-		return ProjectID{}, err
+	case len(branch) != branchSize:
+		return ProjectID{}, fmt.Errorf("%w: %s has %d bytes", ErrFormat, branchName(id), len(branch))
 	}
 	return branchOf(id, branch), nil
 }
@@ -101,7 +96,7 @@ func (c *common) atPrimary(ctx context.Context, table persist.Replicated, id Pro
 
 // lost reports whether a store did not open because there is none, although its register knows one.
 func (p *project) lost(ctx context.Context, err error) bool {
-	if !wentOn(err) && !errors.Is(err, persist.ErrExists) {
+	if !stores.WentOn(err) && !errors.Is(err, persist.ErrExists) {
 		return false
 	}
 	there, err := p.host.exists(ctx, p.id)

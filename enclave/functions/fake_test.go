@@ -220,6 +220,8 @@ func (p fakeProgram) run(ctx context.Context, function string, args []string, h 
 			return nil, nil
 		}
 		return nil, wake(ctx)
+	case "keyAt":
+		return keyAtVersion(ctx, h, args[0])
 	case "codeKey":
 		return h.(engine.CodeKeeper).CodeKey(ctx)
 	case "release":

@@ -7,8 +7,8 @@ import (
 	"log/slog"
 
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/handover"
 	"github.com/claviger/claviger/internal/keylife"
+	"github.com/claviger/claviger/internal/stores"
 )
 
 // HeirRegister is the register by which people hand the projects of a runtime that is one build to a policy. It belongs to the constraint of the
@@ -17,9 +17,8 @@ const HeirRegister = "enclave/functions/readable-by-policy"
 
 // Keys of a store that was handed over.
 const (
-	keyHalf     = "s/half"    // not all of it is there
-	keyFormer   = "s/runtime" // the runtime for which the deployment of before was signed
-	prefixGiven = "k/"        // then a code hash: the key of that code, which the present runtime would not get
+	keyHalf   = "s/half"    // not all of it is there
+	keyFormer = "s/runtime" // the runtime for which the deployment of before was signed
 )
 
 var errHalf = fmt.Errorf("%w: it is a copy that was never finished", persist.ErrCorrupt)
@@ -34,35 +33,28 @@ type Binding struct {
 
 // Handover gives the projects of a runtime that is one build to a runtime that people have named. Only the build can do it, before it makes a
 // Host. Everything that a project has goes along: data, code, settings, accepted calls and results, logs, and the keys that functions encrypt
-// with. Of the keys that belong to one version of the code, those of versions go along that are in force or have data.
+// with. Of the keys that belong to one version of the code, those of versions go along that are in force, were, or have data.
 type Handover struct {
 	Files    persist.Files
 	From, To Binding // the registers of From are persist.RemovableRegisters
 	// Copied gives another register of From for each project; nil without registers.
 	Copied func(ProjectID) persist.Register
+	// Table, if it is set, has projects of From, too. They come into Files, which needs room for all of them. The Host of To moves them back. All
+	// Hosts of the Table must have ended, and only one Handover may run.
+	Table  persist.Table
 	Logger *slog.Logger
 }
 
 // Run moves what belongs to From. It can be stopped anywhere, and goes on when it is called again. Left is how many projects could not move; the
 // log says why.
 func (h *Handover) Run(ctx context.Context) (moved, left int, err error) {
-	ids, err := (&disk{files: h.Files}).read()
-	if err != nil {
-		return 0, 0, fmt.Errorf("functions: reading the catalogue of projects: %w", err)
-	}
 	invocation, err := getInvocationKeys(ctx, keylife.Of(h.To.Keys))
 	if err != nil {
 		return 0, 0, err
 	}
-	described := &cards{files: h.Files, keys: invocation}
-	for _, id := range ids {
-		if described.read(id) != nil { // the new runtime has opened it
-			continue
-		}
-		switch err := h.move(ctx, id); {
-		case ctx.Err() != nil:
-			return moved, left, ctx.Err()
-		case errors.Is(err, persist.ErrWrongKey), errors.Is(err, persist.ErrNotFound): // it does not belong to From, or it was moved before
+	count := func(id ProjectID, err error) {
+		switch {
+		case ctx.Err() != nil, errors.Is(err, persist.ErrNotFound):
 		case err != nil:
 			left++
 			h.Logger.Error("a project did not move to the policy; start this build again to try once more", "project", id.String(), "error", err)
@@ -71,22 +63,37 @@ func (h *Handover) Run(ctx context.Context) (moved, left int, err error) {
 			h.Logger.Info("a project was moved to the policy: make a new backup, since older ones open no more", "project", id.String(), "policy", h.To.Runtime)
 		}
 	}
-	return moved, left, nil
+	if h.Table != nil {
+		if err := h.emptyTable(ctx, count); err != nil {
+			return moved, left, err
+		}
+	}
+	ids, err := (&disk{files: h.Files}).read()
+	if err != nil {
+		return moved, left, fmt.Errorf("functions: reading the catalogue of projects: %w", err)
+	}
+	described := &cards{files: h.Files, keys: invocation}
+	for _, id := range ids {
+		if described.read(id) != nil { // the new runtime has opened it
+			continue
+		}
+		if err := h.moveFiles(ctx, id); !errors.Is(err, persist.ErrWrongKey) { // else it does not belong to From, or it was moved before
+			count(id, err)
+		}
+	}
+	return moved, left, ctx.Err()
 }
 
-// options are those of a project's store. The caller destroys the key.
-func (b *Binding) options(ctx context.Context, files persist.Files, id, named ProjectID) (o persist.Options, err error) {
-	o = persist.Options{Files: files, Name: storeName(id), NoFreshnessUnsafe: b.Registers == nil}
-	if b.Registers != nil {
+// options are those of a project's store.
+func (b *Binding) options(files persist.Files, id, named ProjectID) persist.Options {
+	o := persist.Options{Files: files, Name: storeName(id), Keys: stores.Keys{Source: keylife.Of(b.Keys), Name: storeKeyName(named)}}
+	if o.NoFreshnessUnsafe = b.Registers == nil; !o.NoFreshnessUnsafe {
 		o.Register, o.AdoptRegister = b.Registers(named), true // as a Host opens it
 	}
-	if o.Key, err = b.Keys.Key(ctx, storeKeyName(named), "aes-256"); err != nil {
-		err = fmt.Errorf("functions: getting the store's key: %w", err)
-	}
-	return o, err
+	return o
 }
 
-func (h *Handover) move(ctx context.Context, id ProjectID) error {
+func (h *Handover) moveFiles(ctx context.Context, id ProjectID) error {
 	if there, err := persist.Exists(h.Files, storeName(id)); err != nil || !there {
 		return errors.Join(persist.ErrNotFound, err)
 	}
@@ -94,27 +101,25 @@ func (h *Handover) move(ctx context.Context, id ProjectID) error {
 	if err != nil {
 		return err
 	}
-	s := handover.Store{
+	return h.of(id, named).Move(ctx)
+}
+
+// of returns the handover of one project in files.
+func (h *Handover) of(id, named ProjectID) *stores.Handover {
+	s := &stores.Handover{
+		From: h.From.options(h.Files, id, named), To: h.To.options(h.Files, id, named),
 		Arriving: arrivingFiles{h.Files}, Arrive: func(file string) error { return h.Files.Rename(arriving+file, file) },
 		Begin: func(ctx context.Context, to *persist.Map) error {
 			return to.Update(ctx, func(tx *persist.Tx) error { return tx.Put([]byte(keyHalf), nil) })
 		},
 		End: func(ctx context.Context, to *persist.Map) error { return h.bequeath(ctx, to, id, named) },
 	}
-	if s.From, err = h.From.options(ctx, h.Files, id, named); err != nil {
-		return err
-	}
-	defer s.From.Key.Destroy()
-	if s.To, err = h.To.options(ctx, h.Files, id, named); err != nil {
-		return err
-	}
-	defer s.To.Key.Destroy()
 	if h.Copied != nil {
 		s.Copied = h.Copied(named)
 	}
 	s.From.Cache = persist.NewCache(handoverCache)
 	s.To.Cache = s.From.Cache
-	return s.Move(ctx)
+	return s
 }
 
 const handoverCache = 8 << 20 // bytes
@@ -123,22 +128,13 @@ const handoverCache = 8 << 20 // bytes
 func (h *Handover) bequeath(ctx context.Context, to *persist.Map, id, named ProjectID) error {
 	keys := map[string]string{} // names in the store → names of keys
 	err := to.View(ctx, func(tx *persist.Tx) error {
-		for code := range codesIn(tx) {
-			keys[prefixGiven+string(code[:])] = codeKeyName(id, code)
+		codes, err := codesIn(tx)
+		for code := range codes {
+			keys[string(givenTo(code))] = codeKeyName(id, code)
 		}
-		deployed, err := tx.Has(codePiece(0))
-		if err != nil || !deployed {
+		if deployed, _ := tx.Has(codePiece(0)); err != nil || !deployed {
 			return err
 		}
-		raw, _, err := tx.Get([]byte(keyDeployment))
-		if err != nil {
-			return err
-		}
-		d, err := decode[Deployment](raw)
-		if err != nil {
-			return err
-		}
-		keys[prefixGiven+string(d.CodeHash[:])] = codeKeyName(id, d.CodeHash)
 		adopted, err := tx.Has([]byte(keyAdopted))
 		if !adopted {
 			keys[keyAdopted] = projectKeyName(named)
@@ -165,19 +161,6 @@ func (h *Handover) bequeath(ctx context.Context, to *persist.Map, id, named Proj
 		}
 		return tx.Delete([]byte(keyHalf))
 	})
-}
-
-// codesIn returns the versions of the code that have data of their own.
-func codesIn(tx *persist.Tx) map[CodeHash]bool {
-	found := map[CodeHash]bool{}
-	for _, prefix := range []string{prefixCode, prefixRelease, prefixOrigin} {
-		for key := range tx.Keys([]byte(prefix)) {
-			if key = key[len(prefix):]; len(key) >= len(CodeHash{}) {
-				found[CodeHash(key[:len(CodeHash{})])] = true
-			}
-		}
-	}
-	return found
 }
 
 // arriving begins the names of files that take the place of others when they are whole.

@@ -22,6 +22,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/keylife"
+	"github.com/claviger/claviger/internal/stores"
 )
 
 // KeySource gives the runtime the keys that the key service binds to its own
@@ -160,6 +161,10 @@ type Host struct {
 	common  *common // of the Hosts of a Table; nil without
 	toPeers http.Client
 	uses    uses
+
+	rotation     *stores.Rotation
+	stopRotation func()
+
 	moving  atomic.Pointer[moving] // set in both Hosts by MoveTo
 	routed  sync.Once
 	handler http.Handler
@@ -239,6 +244,7 @@ func New(ctx context.Context, cfg Config) (*Host, error) {
 // start joins the other Hosts, if there is a Table, and begins the work that nobody waits for. Joined comes between the two, and can call it off.
 func (h *Host) start(ctx context.Context, joined func() error) (_ *Host, err error) {
 	cfg := &h.cfg
+	h.rotation, h.stopRotation = h.newRotation(), func() {}
 	if cfg.Table != nil {
 		h.toPeers.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse } // the network decides no addresses
 		if h.toPeers.Transport = cfg.Peers; cfg.Peers == nil {
@@ -263,15 +269,18 @@ func (h *Host) start(ctx context.Context, joined func() error) (_ *Host, err err
 		h.cards = h.common
 		h.worker = newWorker(h)
 		if m := h.moving.Load(); m != nil {
+			m.from.stopRotation() // the cluster keeps the version of its files until they are empty
 			m.begin()
 		}
 		h.common.begin()
+		h.rotate()
 		for _, id := range h.arrives() {
 			h.worker.wake(id)
 		}
 		return h, nil
 	}
 	h.cards, h.worker = h.fileCards, newWorker(h)
+	h.rotate()
 	here := h.disk.projects()
 	h.worker.aside(func(ctx context.Context) { // there may be very many
 		for _, id := range here {

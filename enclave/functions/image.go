@@ -2,15 +2,16 @@ package functions
 
 import (
 	"context"
-	"crypto/aes"
 	"crypto/cipher"
 	"errors"
 	"io/fs"
+	"sync/atomic"
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/stores"
 )
 
 // An evaluated program is kept on disk where evaluating it again would take long: an
@@ -31,26 +32,59 @@ type imaged interface {
 	Image() ([]byte, error)
 }
 
-// images keeps the image of one project.
+// images keeps the image of one project. Its key comes from the newest version of the store's key: an image is code that the engine believes.
+// The store gets its keys through images, so that the cluster is asked once for both.
 type images struct {
 	files *quotaFiles
 	id    ProjectID
-	key   secret.Key
+	keys  stores.Keys
 	size  int64 // of the file
+
+	key atomic.Pointer[imageCipher] // the last one that was derived
 }
 
-// openImages derives the key from that of the store.
-func openImages(files *quotaFiles, id ProjectID, store secret.Key) (*images, error) {
-	key, err := store.Derive("claviger/functions/image/v1", 32)
-	return &images{files: files, id: id, key: key}, err
+type imageCipher struct {
+	version uint64
+	cipher.AEAD
+}
+
+// Known implements persist.KeyVersions.
+func (i *images) Known() (oldest, newest uint64) { return i.keys.Known() }
+
+// Ask implements persist.KeyVersions.
+func (i *images) Ask(ctx context.Context) (oldest, newest uint64, err error) { return i.keys.Ask(ctx) }
+
+// Key implements persist.KeyVersions.
+func (i *images) Key(ctx context.Context, version uint64) (secret.Key, error) {
+	key, err := i.keys.Key(ctx, version)
+	if _, newest := i.Known(); err != nil || version != newest {
+		return key, err
+	}
+	derived, err := key.Derive("claviger/functions/image/v1", 32)
+	if err != nil {
+		return key, err
+	}
+	defer derived.Destroy()
+	aead, err := newCardCipher(derived.Reveal())
+	if err == nil {
+		i.key.Store(&imageCipher{version, aead})
+	}
+	return key, err
 }
 
 func (i *images) aead() (cipher.AEAD, error) {
-	block, err := aes.NewCipher(i.key.Reveal())
-	if err != nil {
-		return nil, err
+	for {
+		_, newest := i.Known()
+		if have := i.key.Load(); have != nil && have.version == newest {
+			return have.AEAD, nil
+		}
+		ctx, cancel := context.WithTimeout(context.Background(), imageTime)
+		key, err := i.Key(ctx, newest)
+		cancel()
+		if key.Destroy(); err != nil {
+			return nil, err
+		}
 	}
-	return cipher.NewGCMWithRandomNonce(block)
 }
 
 func (i *images) purpose(code CodeHash) []byte { return append(i.id[:], code[:]...) }

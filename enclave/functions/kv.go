@@ -161,6 +161,20 @@ func (i *invocation) ProjectKey(ctx context.Context) ([]byte, error) {
 	return key.Reveal(), nil
 }
 
+// NewestKeyVersion implements engine.KeyVersions.
+func (i *invocation) NewestKeyVersion() uint64 { return i.project.host.keys.Live().Newest }
+
+// ProjectKeyAt implements engine.KeyVersions.
+func (i *invocation) ProjectKeyAt(ctx context.Context, version uint64) ([]byte, error) {
+	key, err := i.project.projectKeyAt(ctx, i.store, i.current, version)
+	if err != nil {
+		i.mu.Lock()
+		defer i.mu.Unlock()
+		return nil, i.note(errors.Join(errKey, err))
+	}
+	return key.Reveal(), nil
+}
+
 // Caller implements engine.Callers.
 func (i *invocation) Caller() engine.Caller { return i.caller }
 

@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/egress"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/handover"
+	"github.com/claviger/claviger/internal/stores"
 )
 
 // Keys of a project's store. The functions' own keys all have a prefix, prefixUser
@@ -53,7 +53,7 @@ type project struct {
 }
 
 // deployed is a verified deployment with its loaded code. project.mu guards the
-// last seven: the program is closed when it is retired and its last call has ended.
+// fields from ready on: the program is closed when it is retired and its last call has ended.
 type deployed struct {
 	Deployment
 	settings Settings
@@ -61,12 +61,13 @@ type deployed struct {
 	named    ProjectID // what the project's key is named by: see home
 	program  Program
 	callers  callers
-	way      *egress.Project // nil where there is no way out
-	free     func()          // closes the program and the way out
-	key      secret.Key      // of the code; zero until a function asks; guarded by project.keyMu
-	shared   secret.Key      // of the project, likewise: a deletion forgets one that was adopted
-	ready    bool            // settleData is done
-	origins  []CodeHash      // whose data it has taken over
+	way      *egress.Project       // nil where there is no way out
+	free     func()                // closes the program and the way out
+	key      secret.Key            // of the code; zero until a function asks; guarded by project.keyMu
+	shared   secret.Key            // of the project, likewise: a deletion forgets one that was adopted
+	versions map[uint64]secret.Key // of the project's key, likewise
+	ready    bool                  // settleData is done
+	origins  []CodeHash            // whose data it has taken over
 	habits   habits
 	calls    int
 	retired  bool
@@ -325,11 +326,6 @@ func (p *project) openWith(ctx context.Context, create bool) (is installed, err 
 	if err != nil {
 		return is, err
 	}
-	key, err := h.cfg.Keys.Key(ctx, storeKeyName(p.named), "aes-256")
-	if err != nil {
-		return is, fmt.Errorf("functions: getting the store's key: %w", err)
-	}
-	defer key.Destroy()
 	files, err := h.disk.admit(p.id)
 	if err != nil {
 		return is, err
@@ -343,14 +339,8 @@ func (p *project) openWith(ctx context.Context, create bool) (is installed, err 
 		return is, err
 	}
 	files.begin()
-	images, err := openImages(files, p.id, key)
-	if err != nil {
-		h.budget.Release(bytes)
-		files.abandon()
-		return is, err
-	}
-	p.images = images
-	store, err := p.openMap(ctx, files, key, create)
+	p.images = &images{files: files, id: p.id, keys: h.storeKeys(p.named)}
+	store, err := p.openMap(ctx, files, create)
 	if err != nil {
 		h.budget.Release(bytes)
 		files.abandon()
@@ -369,6 +359,9 @@ func (p *project) openWith(ctx context.Context, create bool) (is installed, err 
 			is, err = readInstalled(ctx, store)
 		}
 	}
+	if err == nil {
+		err = p.noteVersion(ctx, store)
+	}
 	if err != nil {
 		h.budget.Release(bytes)
 		return is, errors.Join(err, store.Close())
@@ -377,10 +370,10 @@ func (p *project) openWith(ctx context.Context, create bool) (is installed, err 
 	return is, nil
 }
 
-func (p *project) openMap(ctx context.Context, files persist.Files, key secret.Key, create bool) (*persist.Map, error) {
+func (p *project) openMap(ctx context.Context, files persist.Files, create bool) (*persist.Map, error) {
 	cfg := &p.host.cfg
 	o := persist.Options{
-		Files: files, Name: storeName(p.id), Key: key, NoFreshnessUnsafe: cfg.NoFreshnessUnsafe,
+		Files: files, Name: storeName(p.id), Keys: p.images, NoFreshnessUnsafe: cfg.NoFreshnessUnsafe,
 		Limits: persist.Limits{Store: cfg.ProjectBytes}, Cache: p.host.pages, Group: &p.host.group,
 	}
 	if cfg.Registers != nil {
@@ -402,7 +395,7 @@ func (p *project) openMap(ctx context.Context, files persist.Files, key secret.K
 		return store, err
 	}
 	if stats, err := store.Stats(); err != nil || stats.Registered > 0 {
-		return nil, errors.Join(handover.ErrRegisterGone, err, store.Close())
+		return nil, errors.Join(stores.ErrRegisterGone, err, store.Close())
 	}
 	return store, nil
 }
@@ -446,6 +439,10 @@ func (p *project) storeRefusal(err error) *CallError {
 		return refuse(CodeStorageRolledBack, "%v", err)
 	case errors.Is(err, errPutBack):
 		return refuse(CodeOlderState, "%v; who runs this function host puts the newest copy back, or starts it again to leave the decision to callers", errPutBack)
+	case errors.Is(err, persist.ErrRetired):
+		p.host.cfg.Logger.Error("a project does not open with the live versions of its key. If it is from before a retirement, put a newer copy there",
+			"project", p.id.String(), "error", err)
+		return refuse(CodeStorage, "the project's data is under a key that is retired, or belongs to another runtime")
 	case errors.Is(err, persist.ErrWrongKey):
 		p.host.cfg.Logger.Error("a project belongs to another runtime. If that is one build, because no runtime was configured, start that build like this once more: its log says how people hand its projects to a policy",
 			"project", p.id.String(), "error", err)
@@ -476,31 +473,6 @@ func (p *project) storeRefusal(err error) *CallError {
 
 func storeKeyName(named ProjectID) string { return "functions/store/" + named.String() }
 
-func projectKeyName(named ProjectID) string { return "functions/project/" + named.String() }
-
-// projectKey returns the key that the project's functions share.
-func (p *project) projectKey(ctx context.Context, store *persist.Map, d *deployed) (secret.Key, error) {
-	p.keyMu.Lock()
-	defer p.keyMu.Unlock()
-	if !d.shared.IsZero() {
-		return d.shared, nil
-	}
-	var adopted []byte
-	err := store.View(ctx, func(tx *persist.Tx) (err error) {
-		adopted, _, err = tx.Get([]byte(keyAdopted))
-		return err
-	})
-	if err != nil {
-		return secret.Key{}, err
-	}
-	if len(adopted) > 0 {
-		d.shared, err = secret.New(adopted)
-		return d.shared, err
-	}
-	key, err := p.host.cfg.Keys.Key(ctx, projectKeyName(d.named), "raw/32")
-	if err != nil {
-		return secret.Key{}, fmt.Errorf("functions: getting the project's key: %w", err)
-	}
-	d.shared = key
-	return key, nil
+func (h *Host) storeKeys(named ProjectID) stores.Keys {
+	return stores.Keys{Source: h.keys, Name: storeKeyName(named)}
 }

@@ -137,7 +137,7 @@ type Box struct {
 	crowded  atomic.Int64 // the day on which nobody was found to be idle
 	arriving atomic.Int64 // bytes of contents in memory that were not acted on
 
-	others *others // nil if the store is this Box's alone
+	others *others // see shares
 
 	life context.Context // until Close
 	end  context.CancelFunc
@@ -183,9 +183,7 @@ func New(cfg Config) (*Box, error) {
 		order: mail.Order{Prefix: []byte(cfg.Prefix + "order/"), Topics: slices.Collect(maps.Keys(cfg.Topics)), Senders: cfg.Senders},
 	}
 	b.life, b.end = context.WithCancel(context.Background())
-	if cfg.Store.Shared() {
-		b.others = newOthers(b)
-	}
+	b.others = newOthers(b)
 	return b, nil
 }
 
@@ -193,9 +191,7 @@ func New(cfg Config) (*Box, error) {
 // RegisterOnShutdown. Letters from Next that were not acknowledged go to other Boxes of the same store, so do not call it in a transaction.
 func (b *Box) Close() {
 	b.end()
-	if b.others != nil {
-		b.others.wait()
-	}
+	b.others.wait()
 }
 
 func (b *Box) closed() bool { return b.life.Err() != nil }
@@ -224,7 +220,7 @@ func (b *Box) update(ctx context.Context, fn func(tx *Tx) error) (*Tx, error) {
 	if err != nil {
 		return nil, err
 	}
-	if b.others != nil {
+	if b.shares() {
 		b.others.silent.Store(false)
 	}
 	for _, to := range tx.told {

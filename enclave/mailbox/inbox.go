@@ -23,6 +23,7 @@ type Letter struct {
 
 	box     *Box // nil unless it comes from Next
 	arrival uint64
+	claimed bool // the store says that this Box has it in hand
 }
 
 // storedLetter is a waiting letter without its contents.
@@ -121,7 +122,7 @@ func (tx *Tx) enqueue(l *Letter) error {
 func (b *Box) Next(ctx context.Context) (*Letter, error) {
 	for {
 		rung, stop := b.queue.arrived.listen("")
-		if b.others != nil {
+		if b.shares() {
 			b.others.attend()
 		}
 		l, err := b.find(ctx)
@@ -151,7 +152,7 @@ func (b *Box) Next(ctx context.Context) (*Letter, error) {
 // find returns the oldest letter that can be handed out, nil if there is none.
 func (b *Box) find(ctx context.Context) (*Letter, error) {
 	claim := b.waits
-	if b.others != nil {
+	if b.shares() {
 		claim = b.others.claim
 	}
 	for {
@@ -201,7 +202,7 @@ func (b *Box) first(ctx context.Context) (found *Letter, err error) {
 			if passed[t] {
 				continue
 			}
-			if b.others != nil {
+			if b.shares() {
 				if taken, err = b.others.taken(tx, l); err != nil {
 					return err
 				}
@@ -251,8 +252,8 @@ func (l *Letter) Acknowledge(ctx context.Context, act func(tx *Tx) error) error 
 		if err == nil && !there {
 			err = ErrDone
 		}
-		if o := l.box.others; err == nil && o != nil {
-			err = o.release(tx.Tx, l)
+		if err == nil && l.box.shares() {
+			err = l.box.others.release(tx.Tx, l)
 		}
 		if lost = err == ErrDone; err != nil {
 			return err
@@ -275,7 +276,7 @@ func (l *Letter) Acknowledge(ctx context.Context, act func(tx *Tx) error) error 
 
 // GiveBack lets Next hand the letter out again, if it was not acknowledged.
 func (l *Letter) GiveBack() {
-	if l != nil && l.box != nil && l.drop() && l.box.others != nil {
+	if l != nil && l.box != nil && l.drop() && l.box.shares() {
 		l.box.others.free()
 	}
 }

@@ -44,6 +44,7 @@ type others struct {
 	back chan struct{} // a letter was given back
 	held atomic.Bool   // Next has passed over a letter that another Box has in hand. That one may be gone
 
+	shared atomic.Bool // the store is in a Table
 	silent atomic.Bool // the store has not answered the last letter
 
 	running sync.WaitGroup
@@ -65,7 +66,19 @@ type sign struct {
 func newOthers(b *Box) *others {
 	o := &others{box: b, back: make(chan struct{}, 1), signs: map[boxID]*sign{}}
 	_, _ = rand.Read(o.me[:]) // never fails
+	o.shared.Store(b.cfg.Store.Shared())
 	return o
+}
+
+// shares reports whether other Boxes can have the store. A store can move into a Table while callers wait here.
+func (b *Box) shares() bool {
+	if !b.cfg.Store.Shared() {
+		return false
+	}
+	if !b.others.shared.Swap(true) {
+		b.others.attend()
+	}
+	return true
 }
 
 // Keys in the store: those of claims end like the key of the order that the letter is in.
@@ -249,11 +262,19 @@ func (o *others) claim(ctx context.Context, l *Letter) (mine bool, err error) {
 		mine = true
 		return errors.Join(put(tx, b.claimKey(l), &claim{o.me[:], l.arrival}), o.live(tx))
 	})
+	l.claimed = true
 	return mine && err == nil, err
 }
 
 // release ends the claim to a letter, in the transaction that acts on it. Without the claim it is ErrDone.
 func (o *others) release(tx *persist.Tx, l *Letter) error {
+	if !l.claimed { // it was handed out before the store moved into the Table
+		taken, err := o.taken(tx, l)
+		if taken {
+			err = ErrDone
+		}
+		return err
+	}
 	var c claim
 	key := o.box.claimKey(l)
 	if _, err := get(tx, key, &c); err != nil {
@@ -314,7 +335,7 @@ func (o *others) leave() {
 
 // silent reports whether the store does not answer this Box. That may pass, and other Boxes may get answers.
 func (b *Box) silent(err error) bool {
-	if _, own := errors.AsType[appError](err); own || b.others == nil {
+	if _, own := errors.AsType[appError](err); own || !b.shares() {
 		return false
 	}
 	for _, lasting := range []error{persist.ErrTooLarge, persist.ErrCorrupt, persist.ErrReadOnly} {

@@ -66,7 +66,7 @@ func (b *Box) poll(ctx context.Context, sender mail.SenderKey, p *wire.Poll) (*w
 			stop()
 			return reply, err
 		}
-		if b.others != nil {
+		if b.shares() {
 			b.posts.await(string(key), last)
 			b.others.attend()
 		}

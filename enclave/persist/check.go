@@ -63,7 +63,7 @@ func (m *Map) Check(ctx context.Context) error {
 		return fmt.Errorf("%w: %d entries with %d bytes, and its head says %d with %d", ErrCorrupt,
 			found.Entries, found.Bytes, v.entries, v.bytes-v.entries*entryCost)
 	}
-	if m.files == nil {
+	if !v.inFile() {
 		return nil
 	}
 	return m.files.checkUse(ctx, v, &seen)

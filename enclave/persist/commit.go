@@ -12,11 +12,10 @@ import (
 // guarantee: nothing is confirmed that could be lost, nothing is visible or
 // acknowledged that is not confirmed.
 func (m *Map) commit(ctx context.Context, v *version, next head, t *tree.Tree, along ...StoreCommit) error {
-	m.commits.Add(1)
 	m.group.begin()
 	next.receipt = receiptOf(m.register)
-	if m.table != nil {
-		made, err := m.table.commit(ctx, v, next, t, along)
+	if m.table() != nil {
+		made, err := m.table().commit(ctx, v, next, t, along)
 		if err == nil {
 			m.publish(made)
 		}
@@ -39,14 +38,15 @@ const compactStep = 256
 // Compact gives the space of what was deleted back to the host at once. Commits do so by
 // themselves, step by step, when less than half of the file is in use. What cannot be read stays where it is, and is the error.
 func (m *Map) Compact(ctx context.Context) error {
-	if m.files == nil {
-		return nil
-	}
 	var unread error
-	for from, more := []byte(nil), true; more; more = from != nil {
+	for from, more := []byte(nil), true; more && m.table() == nil; more = from != nil {
 		tx, err := m.Begin(ctx)
 		if err != nil {
 			return err
+		}
+		if !tx.base.inFile() { // it has just moved
+			tx.Rollback()
+			return unread
 		}
 		from, err = m.files.move(ctx, tx.base, tx.tree, from, compactStep)
 		unread = cmp.Or(unread, err)

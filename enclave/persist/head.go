@@ -40,6 +40,9 @@ type version struct {
 	confirmed bool // by the step that wrote it
 }
 
+// inFile reports whether the version is in a file, and not in a Table.
+func (v *version) inFile() bool { return v.room.end > 0 }
+
 const (
 	headLabel   = "claviger/persist/head/v2"
 	digestLabel = "claviger/persist/version/v2"

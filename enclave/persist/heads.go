@@ -40,13 +40,13 @@ const (
 // NewHeads returns the Heads in a store with a Register, whose Table must be a Joint, under the keys with a prefix. Stores move there while may is
 // true: when all programs that use them can.
 func NewHeads(store *Map, prefix string, may func() bool) (*Heads, error) {
-	if store.table == nil || store.readOnly {
+	if store.table() == nil || store.readOnly {
 		return nil, fmt.Errorf("%w: heads are in a store that is in a Table", ErrOptions)
 	}
 	if store.register == nil {
 		return nil, fmt.Errorf("%w: heads without a Register could be put back, and all stores with them", ErrOptions)
 	}
-	if _, ok := store.table.table.(Joint); !ok {
+	if _, ok := store.table().table.(Joint); !ok {
 		return nil, fmt.Errorf("%w: heads need a Table that is a Joint", ErrOptions)
 	}
 	h := &Heads{store: store, prefix: prefix, may: may}
@@ -191,7 +191,7 @@ func (h *Heads) commit(ctx context.Context, steps []headStep) ([]error, error) {
 				}
 			}
 		case errors.Is(err, errOvertaken) && try < maxTries:
-			if err := h.store.table.pause(ctx, try); err != nil {
+			if err := h.store.table().pause(ctx, try); err != nil {
 				return nil, err
 			}
 		default:
@@ -244,7 +244,7 @@ func (h *Heads) make(tx *Tx, steps []headStep, out []error, looked bool) error {
 func (h *Heads) update(ctx context.Context, look bool, fn func(*Tx) error) error {
 	m := h.store
 	if look {
-		m.table.lost.Store(time.Now().UnixNano()) // others may be waiting as well
+		m.table().lost.Store(time.Now().UnixNano()) // others may be waiting as well
 		return m.update(ctx, fn)
 	}
 	select {
@@ -288,6 +288,8 @@ type sighting struct {
 var (
 	_ Prover   = (*gathered)(nil)
 	_ Acceptor = (*gathered)(nil)
+
+	_ RemovableRegister = (*gathered)(nil)
 )
 
 // elsewhere is what a register holds that was removed, and has no entry here.
@@ -327,7 +329,31 @@ func (r *gathered) Read(ctx context.Context) (uint64, [32]byte, error) {
 // counts answers a Read with an entry.
 func (r *gathered) counts(e headEntry) (uint64, [32]byte, error) {
 	r.newest.Store(&e)
+	if e.digest == removedState {
+		return 0, [32]byte{}, ErrRemoved
+	}
 	return e.version, e.digest, nil
+}
+
+// removedState is what the entry of a removed register holds. No state has this digest.
+var removedState = sha256.Sum256([]byte("claviger/persist/removed/v1"))
+
+// Remove implements RemovableRegister, for a store that has moved under the heads.
+func (r *gathered) Remove(ctx context.Context, version uint64, digest [32]byte) error {
+	n, now, err := r.Read(ctx)
+	switch {
+	case err != nil:
+		return err
+	case !r.moved():
+		return fmt.Errorf("%w: the store still has a register of its own", ErrConflict)
+	case n != version || now != digest:
+		return fmt.Errorf("%w: version %d is the newest, not %d", ErrConflict, n, version)
+	}
+	err = r.step(ctx, headStep{version: version + 1, digest: removedState})
+	if _, _, now := r.Read(ctx); errors.Is(now, ErrRemoved) { // after a restore the step skips numbers, and reports a conflict
+		return nil
+	}
+	return err
 }
 
 // Swap implements Register.
@@ -351,7 +377,7 @@ func (r *gathered) commit(ctx context.Context, table Table, store string, c *Com
 	for _, p := range c.Pages {
 		size += len(p.Data)
 	}
-	if !r.moved() || size > mostAlong || !reflect.ValueOf(table).Comparable() || r.heads.store.table.table != table {
+	if !r.moved() || size > mostAlong || !reflect.ValueOf(table).Comparable() || r.heads.store.table().table != table {
 		return false, table.Commit(ctx, store, c)
 	}
 	// The others of the step do not end with this caller.

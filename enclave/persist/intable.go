@@ -47,8 +47,8 @@ func (p *inTable) rivals() bool { return time.Since(time.Unix(0, p.lost.Load()))
 
 // turn waits for this host's turn to write, if others write as well.
 func (m *Map) turn(ctx context.Context) (done func(), err error) {
-	if m.table != nil {
-		if q, ok := m.table.table.(Queue); ok && m.table.rivals() {
+	if m.table() != nil {
+		if q, ok := m.table().table.(Queue); ok && m.table().rivals() {
 			return q.Turn(ctx, m.name)
 		}
 	}
@@ -248,7 +248,8 @@ func (m *Map) createInTable(ctx context.Context, opts *Options) error {
 	} else if err != nil {
 		return fmt.Errorf("persist: the store was made but not confirmed: %w", err)
 	}
-	m.table, m.keys = p, p.keys
+	m.keys = p.keys
+	m.shared.Store(p)
 	m.publish(v)
 	return nil
 }
@@ -277,7 +278,8 @@ func (m *Map) openInTable(ctx context.Context, opts *Options) error {
 	if err != nil {
 		return err
 	}
-	m.table, m.keys = p, p.keys
+	m.keys = p.keys
+	m.shared.Store(p)
 	m.publish(v)
 	return nil
 }

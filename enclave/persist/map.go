@@ -22,9 +22,9 @@ type Map struct {
 	readOnly bool
 	stopped  func(error) // may be nil
 	unlock   func() error
-	group    *Group   // may be nil
-	files    *onFiles // one of the two
-	table    *inTable
+	group    *Group                  // may be nil
+	files    *onFiles                // nil for a store that was opened in a Table
+	shared   atomic.Pointer[inTable] // see table
 	keys     *storeKeys
 
 	looks   gather.Group[bool, struct{}] // see refresh
@@ -118,8 +118,8 @@ func lockStore(ctx context.Context, opts *Options) (*Map, error) {
 		write: make(chan struct{}, 1), readers: map[uint64]int{},
 	}
 	m.write <- struct{}{}
+	m.looks.Do, m.looks.Most, m.looks.Width = m.look, maxLooks, 2
 	if opts.Table != nil {
-		m.looks.Do, m.looks.Most, m.looks.Width = m.look, maxLooks, 2
 		return m, nil
 	}
 	unlock, err := opts.Files.Lock(opts.Name + ".lock")
@@ -136,8 +136,8 @@ func (m *Map) release() error {
 	if m.files != nil {
 		errs = append(errs, m.files.close())
 	}
-	if m.table != nil {
-		m.table.ended.Store(true)
+	if m.table() != nil {
+		m.table().ended.Store(true)
 	}
 	if m.unlock != nil {
 		errs = append(errs, m.unlock())
@@ -181,8 +181,11 @@ func (m *Map) open(ctx context.Context, opts *Options) (err error) {
 	return err
 }
 
+// table is nil while the store is in files.
+func (m *Map) table() *inTable { return m.shared.Load() }
+
 // Shared reports whether other processes can have the store open at the same time, because it is in a Table.
-func (m *Map) Shared() bool { return m.table != nil }
+func (m *Map) Shared() bool { return m.table() != nil }
 
 // Commits counts the transactions that this Map has tried to commit. Those of other processes are not in it.
 func (m *Map) Commits() uint64 { return m.commits.Load() }
@@ -200,7 +203,7 @@ func (m *Map) Close() error {
 	if errors.Is(was, ErrClosed) {
 		return nil
 	}
-	if was == nil && m.files != nil && !m.readOnly {
+	if was == nil && now.inFile() && !m.readOnly {
 		m.files.leaveNote(now)
 	}
 	m.group.leave(m, was == nil)
@@ -270,8 +273,8 @@ func (m *Map) publish(v *version) (oldest uint64) {
 
 // at returns the contents of a version.
 func (m *Map) at(v *version) *tree.Tree {
-	if m.files != nil {
+	if v.inFile() {
 		return tree.Open(filePages{m.files, v.seal}, m.cache, v.root)
 	}
-	return tree.Open(rowsOf{m.table, v}, m.cache, v.root)
+	return tree.Open(rowsOf{m.table(), v}, m.cache, v.root)
 }

@@ -20,14 +20,34 @@ const copyStep = 4 << 20
 // The register decides in one step where the store is. After an error open the one in the files: if that is ErrRolledBack, the store has
 // moved. What a failed attempt has left in the Table is ErrExists; Remove it there, if the store in the files opens.
 func (m *Map) MoveTo(ctx context.Context, key secret.Key, to Table) error {
+	return m.moveTo(ctx, key, to, func(*inTable, *version) { _ = m.fail(fmt.Errorf("%w: it has moved", ErrFailed)) })
+}
+
+// ContinueIn is MoveTo for a store with Options.Keys, after which the Map goes on in the Table. From then on it is Shared.
+func (m *Map) ContinueIn(ctx context.Context, to Table) error {
+	return m.moveTo(ctx, secret.Key{}, to, func(p *inTable, v *version) {
+		m.group.leave(m, true)
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		m.keys, m.now = p.keys, v
+		m.shared.Store(p)
+	})
+}
+
+// moveTo calls moved when the register has taken the copy, before the next writer begins.
+func (m *Map) moveTo(ctx context.Context, key secret.Key, to Table, moved func(*inTable, *version)) error {
+	errPlace := fmt.Errorf("%w: a store moves out of files, and needs a Register", ErrOptions)
 	if m.files == nil || m.register == nil || m.readOnly {
-		return fmt.Errorf("%w: a store moves out of files, and needs a Register", ErrOptions)
+		return errPlace
 	}
 	tx, err := m.Begin(ctx)
 	if err != nil {
 		return err
 	}
 	defer tx.Rollback()
+	if !tx.base.inFile() {
+		return errPlace
+	}
 	seal, err := (&Options{Name: m.name, Key: key, Keys: m.keys.versions}).freshSealer(ctx)
 	if err != nil {
 		return err
@@ -50,7 +70,7 @@ func (m *Map) MoveTo(ctx context.Context, key secret.Key, to Table) error {
 	if err := confirm(ctx, m.register, v.registered, v.digest); err != nil {
 		return m.fail(fmt.Errorf("%w: moving it was not confirmed: %w", ErrFailed, err))
 	}
-	_ = m.fail(fmt.Errorf("%w: it has moved", ErrFailed))
+	moved(p, v)
 	return nil
 }
 

@@ -31,14 +31,14 @@ func Since(ctx context.Context, t Instant) context.Context {
 
 // refresh takes over what other hosts have committed before. Transactions that begin at the same time share one look.
 func (m *Map) refresh(ctx context.Context, writes bool) error {
-	if m.table == nil {
+	if m.table() == nil {
 		return nil
 	}
 	if since, _ := ctx.Value(sinceKey{}).(Instant); since != (Instant{}) {
 		m.mu.Lock()
 		fresh := m.looked.n > since.n
 		m.mu.Unlock()
-		if fresh && !(writes && m.table.rivals()) { // a writer that has waited for another host knows that there is news
+		if fresh && !(writes && m.table().rivals()) { // a writer that has waited for another host knows that there is news
 			return nil
 		}
 	}
@@ -54,7 +54,7 @@ func (m *Map) look(ctx context.Context, writes []bool) ([]struct{}, error) {
 		return nil, err
 	}
 	want := wanted{least: known.version, reads: !slices.Contains(writes, true)}
-	v, err := m.table.newest(ctx, known, want)
+	v, err := m.table().newest(ctx, known, want)
 	if err != nil {
 		return nil, err
 	}

@@ -25,9 +25,9 @@ func (m *Map) Rekey(ctx context.Context) error {
 			return nil
 		case err == nil:
 			tries, pass.budget = 0, min(2*pass.budget, rekeyStep)
-		case m.table != nil && (errors.Is(err, errOvertaken) || errors.Is(err, ErrGone)) && tries < maxTries: // a shorter step loses less often
+		case m.table() != nil && (errors.Is(err, errOvertaken) || errors.Is(err, ErrGone)) && tries < maxTries: // a shorter step loses less often
 			tries, pass.budget = tries+1, max(pass.budget/2, 1)
-			if err := m.table.pause(ctx, tries); err != nil {
+			if err := m.table().pause(ctx, tries); err != nil {
 				return err
 			}
 		default:
@@ -79,7 +79,7 @@ func (p *rekeyPass) step(ctx context.Context, m *Map) (done bool, err error) {
 	} else if rest, err = m.rewrite(ctx, tx.tree, p.from, p.budget, next.seal.outdated); err != nil {
 		return false, err
 	}
-	if next.seal != tx.base.seal || tx.tree.Held() > 0 || m.files != nil && m.files.moved {
+	if next.seal != tx.base.seal || tx.tree.Held() > 0 || tx.base.inFile() && m.files.moved {
 		tx.leave()
 		if err := m.commit(ctx, tx.base, next, tx.tree); err != nil {
 			return false, err
@@ -91,7 +91,7 @@ func (p *rekeyPass) step(ctx context.Context, m *Map) (done bool, err error) {
 
 // rewrite is tree.Move for all pages of a store. The caller is the writer.
 func (m *Map) rewrite(ctx context.Context, t *tree.Tree, from []byte, budget int, away func(*tree.Ref) bool) (rest []byte, err error) {
-	if m.files != nil {
+	if m.table() == nil {
 		return m.files.rewrite(ctx, t, from, budget, away)
 	}
 	return t.Move(ctx, from, budget, away)

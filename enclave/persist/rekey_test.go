@@ -404,3 +404,33 @@ func TestMoveAfterARotation(t *testing.T) {
 	mustRekey(t, mustOpen(t, o), 2)
 	wantWhole(t, o, want)
 }
+
+func TestMapContinuesInATable(t *testing.T) {
+	t.Parallel()
+	o := persist.Options{Name: "store", Keys: firstKeys(), Register: new(persisttest.Register), Files: persisttest.NewFiles(), Cache: persist.NewCache(0)}
+	m, table := mustCreate(t, o), new(persisttest.Table)
+	for i := range 10 { // the file has a higher version than the table will
+		mustPut(t, m, "a", fmt.Sprint(i))
+	}
+	err := m.View(t.Context(), func(old *persist.Tx) error {
+		if err := m.ContinueIn(t.Context(), table); err != nil {
+			return err
+		}
+		mustPut(t, m, "b", "1")
+		_, _, err := old.Get([]byte("a")) // from the file
+		return err
+	})
+	if err != nil || !m.Shared() {
+		t.Fatal(err)
+	}
+	shared := o
+	shared.Files, shared.Table = nil, table
+	mustPut(t, mustOpen(t, shared), "c", "2")
+	if got := contents(t, m); got != "a=9 b=1 c=2" {
+		t.Errorf("after a commit of another host: %s", got)
+	}
+	if err := errors.Join(m.Check(t.Context()), m.Compact(t.Context()), m.Close()); err != nil {
+		t.Error(err)
+	}
+	wantOpen(t, o, persist.ErrRolledBack)
+}

@@ -396,7 +396,7 @@ func opened(ctx context.Context, o Options) *witness {
 
 // witnessOf asks for the newest confirmed state of an open store.
 func witnessOf(ctx context.Context, m *Map) (*witness, error) {
-	if m.table == nil {
+	if m.table() == nil {
 		return nil, fmt.Errorf("%w: %q is in no Table", ErrOptions, m.name)
 	}
 	v, done, err := m.reader(ctx)
@@ -405,7 +405,7 @@ func witnessOf(ctx context.Context, m *Map) (*witness, error) {
 	}
 	defer done()
 	g, ok := m.register.(*gathered)
-	return &witness{in: m.table, newest: v, moved: ok && g.moved()}, nil
+	return &witness{in: m.table(), newest: v, moved: ok && g.moved()}, nil
 }
 
 // confirms returns the version in a head, if it is the one that the witness has seen, or a later one that the register has confirmed.

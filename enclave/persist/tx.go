@@ -73,10 +73,10 @@ func (tx *Tx) outcome(err error) error {
 func (m *Map) Update(ctx context.Context, fn func(*Tx) error) error {
 	for try := 1; ; try++ {
 		err := m.update(ctx, fn)
-		if m.table == nil || !errors.Is(err, errOvertaken) || try >= maxTries {
+		if m.table() == nil || !errors.Is(err, errOvertaken) || try >= maxTries {
 			return err
 		}
-		if err := m.table.pause(ctx, try); err != nil {
+		if err := m.table().pause(ctx, try); err != nil {
 			return err
 		}
 	}
@@ -185,7 +185,7 @@ func (tx *Tx) Commit(ctx context.Context) error {
 }
 
 func (tx *Tx) commit(ctx context.Context) (err error) {
-	if t := tx.m.table; t != nil {
+	if t := tx.m.table(); t != nil {
 		if err := t.late(ctx, tx); err != nil {
 			return err
 		}
@@ -196,6 +196,7 @@ func (tx *Tx) commit(ctx context.Context) (err error) {
 		return err
 	}
 	tx.leave()
+	tx.m.commits.Add(1)
 	return tx.m.commit(ctx, tx.base, next, tx.tree, tx.along...)
 }
 
@@ -256,7 +257,8 @@ func (tx *Tx) Has(key []byte) (bool, error) {
 	return ok, tx.note(err)
 }
 
-// Version is that of the state which the transaction reads: it grows with each commit, whoever makes it.
+// Version is that of the state which the transaction reads: it grows with each commit, whoever makes it. A move into a Table
+// begins the count anew.
 func (tx *Tx) Version() uint64 { return tx.base.version }
 
 // Len returns the number of keys.

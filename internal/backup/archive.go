@@ -28,11 +28,12 @@ const (
 // Writer writes a backup.
 type Writer struct {
 	Manifest
-	zip *zip.Writer
+	zip       *zip.Writer
+	oldestKey uint64 // that a store needs; 0 before the first
 }
 
 // NewWriter returns a Writer. The manifest says whose backup it is.
-func NewWriter(to io.Writer, m Manifest) *Writer { return &Writer{m, zip.NewWriter(to)} }
+func NewWriter(to io.Writer, m Manifest) *Writer { return &Writer{Manifest: m, zip: zip.NewWriter(to)} }
 
 // Fits refuses more stores in files than a manifest lists. Ask before the first one is copied.
 func (w *Writer) Fits(stores int) error {
@@ -61,8 +62,15 @@ func (w *Writer) Store(ctx context.Context, mo *persist.Moment, files persist.Fi
 	if state.Registered == 0 {
 		register = ""
 	}
+	w.needs(state.KeyVersion)
 	w.Stores = append(w.Stores, Store{Name: name, Register: register, Version: state.Registered, State: state.Digest, Bytes: sum.bytes, SHA256: api.ID(sum.hash.Sum(nil))})
 	return true, nil
+}
+
+// needs notes the version of a key. A store that was opened with one fixed key says 0.
+func (w *Writer) needs(version uint64) {
+	version = max(version, 1)
+	w.oldestKey = min(cmp.Or(w.oldestKey, version), version)
 }
 
 // LeaveOut notes why a store is not in the backup.
@@ -90,8 +98,11 @@ func (m *measured) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// Close signs the manifest, and ends the backup.
-func (w *Writer) Close(key ed25519.PrivateKey) error {
+// Close signs the manifest with a version of its key, and ends the backup.
+func (w *Writer) Close(key ed25519.PrivateKey, version uint64) error {
+	if w.needs(version); version > 1 {
+		w.Keys = &KeyVersions{Oldest: w.oldestKey, Signer: version}
+	}
 	if err := w.Sign(key); err != nil {
 		return err
 	}

@@ -84,7 +84,7 @@ func (m *machine) backup(to io.Writer) error {
 		}
 	}
 	w.Files = []File{{"runtime", []byte("C:aa\n")}}
-	return w.Close(signer)
+	return w.Close(signer, 1)
 }
 
 func (m *machine) file(name string) string {
@@ -463,7 +463,7 @@ func TestReasonOfAnyBytes(t *testing.T) {
 	var raw bytes.Buffer
 	w := NewWriter(&raw, Manifest{App: "shop", Cluster: api.ID{1}, Constraint: "C:aa"})
 	w.LeaveOut("shop", errors.New("open /srv/caf\xe9/shop.a: input/output error"))
-	if err := w.Close(signer); err != nil {
+	if err := w.Close(signer, 1); err != nil {
 		t.Fatal(err)
 	}
 	if err := check(keep(t, "b", raw.Bytes())); err != nil {

@@ -57,7 +57,7 @@ func (s *site) backup() []byte {
 		Register: func(name string) (persist.Register, error) { return s.options(name).Register, nil },
 		Key:      func(_ context.Context, name string) (secret.Key, error) { return s.options(name).Key, nil },
 	}})
-	if err := errors.Join(err, w.Close(signer)); err != nil {
+	if err := errors.Join(err, w.Close(signer, 1)); err != nil {
 		s.t.Fatal(err)
 	}
 	return out.Bytes()
@@ -267,11 +267,11 @@ func TestManyStoresInFiles(t *testing.T) {
 		}
 		w.Stores = append(w.Stores, s)
 	}
-	if err := w.Close(signer); err != nil {
+	if err := w.Close(signer, 1); err != nil {
 		t.Fatal(err)
 	}
 	b := opened(t, out.Bytes())
-	if len(b.Stores) != stores || b.Version != newestVersion {
+	if len(b.Stores) != stores || b.Version != largeVersion {
 		t.Errorf("%d stores in a list of version %d", len(b.Stores), b.Version)
 	}
 	const zip64 = 28 // bytes that a member has more in a large file

@@ -30,9 +30,10 @@ const (
 	maxCommas   = 12 * MaxStores // an empty entry has three bytes, and takes forty times that in memory
 )
 
-// Version 2 is that of manifests which release 0.5.0 cannot read: with a database, or with a longer list than firstMost. The others have no version.
+// A manifest has the lowest version that fits, so that older releases can read it. Most have none.
 const (
-	newestVersion = 2
+	largeVersion  = 2 // with a database, or with a longer list than firstMost
+	newestVersion = 3 // with Keys
 	firstMost     = 1 << 14
 )
 
@@ -51,16 +52,33 @@ const policyPrefix = "POLICY:"
 
 // Manifest says what a backup has.
 type Manifest struct {
-	Version    uint64    `json:"version,omitempty"` // of the format; see package stored
-	App        string    `json:"app,omitempty"`     // name; empty: a function host
-	Cluster    api.ID    `json:"cluster"`
-	Constraint string    `json:"constraint"`          // that keys and registers belong to
-	Moment     time.Time `json:"moment"`              // by the machine's clock
-	Database   *Database `json:"database,omitempty"`  // nil: the stores are files
-	Stores     []Store   `json:"stores"`              // of a database, only those with a register of their own
-	Files      []File    `json:"files,omitempty"`     // that lie beside the stores
-	Left       []Left    `json:"left_out,omitempty"`  // stores that could not be copied
-	Signature  []byte    `json:"signature,omitempty"` // Ed25519, by the key of KeyRequest
+	Version    uint64       `json:"version,omitempty"` // of the format; see package stored
+	App        string       `json:"app,omitempty"`     // name; empty: a function host
+	Cluster    api.ID       `json:"cluster"`
+	Constraint string       `json:"constraint"`          // that keys and registers belong to
+	Moment     time.Time    `json:"moment"`              // by the machine's clock
+	Database   *Database    `json:"database,omitempty"`  // nil: the stores are files
+	Stores     []Store      `json:"stores"`              // of a database, only those with a register of their own
+	Files      []File       `json:"files,omitempty"`     // that lie beside the stores
+	Left       []Left       `json:"left_out,omitempty"`  // stores that could not be copied
+	Keys       *KeyVersions `json:"keys,omitempty"`      // nil: all keys are of version 1
+	Signature  []byte       `json:"signature,omitempty"` // Ed25519, by the key of KeyRequest
+}
+
+// KeyVersions says which versions of a policy's keys a backup needs. It ends when Oldest is retired.
+type KeyVersions struct {
+	Oldest uint64 `json:"oldest"` // that opens a store, or has signed
+	Signer uint64 `json:"signer"`
+}
+
+// OldestKey returns the version whose retirement ends the backup.
+func (m *Manifest) OldestKey() uint64 { return m.keyVersions().Oldest }
+
+func (m *Manifest) keyVersions() KeyVersions {
+	if m.Keys == nil {
+		return KeyVersions{1, 1}
+	}
+	return *m.Keys
 }
 
 // Store is a store as it was at the moment.
@@ -94,7 +112,8 @@ type Left struct {
 	Reason string `json:"reason"`
 }
 
-func (m *Manifest) owner() string { return cmp.Or(m.App, "functions") }
+// Owner names the app, or all function hosts.
+func (m *Manifest) Owner() string { return cmp.Or(m.App, "functions") }
 
 // What says in words whose backup it is.
 func (m *Manifest) What() string {
@@ -122,17 +141,17 @@ func (m *Manifest) Size() (stores int, bytes int64) {
 
 // RegisterPrefix begins the names of the registers that stores of this owner have. Other registers hold other things than states: one of them
 // says who may read all data.
-func (m *Manifest) RegisterPrefix() string { return m.owner() + "/store/" }
+func (m *Manifest) RegisterPrefix() string { return m.Owner() + "/store/" }
 
 // KeyName names the key that signs manifests.
-func (m *Manifest) KeyName() string { return m.owner() + "/backup" }
+func (m *Manifest) KeyName() string { return m.Owner() + "/backup" }
 
 // KeyPurpose is the purpose of that key.
 const KeyPurpose = "ed25519"
 
 // KeyRequest asks a cluster for the public half of the key that signs.
 func (m *Manifest) KeyRequest() api.PublicKeyRequest {
-	return api.PublicKeyRequest{Constraint: m.Constraint, Name: m.KeyName(), Purpose: KeyPurpose, Version: api.Version{Generation: api.FirstGeneration, Counter: 1}}
+	return api.PublicKeyRequest{Constraint: m.Constraint, Name: m.KeyName(), Purpose: KeyPurpose, Version: api.Version{Generation: api.FirstGeneration, Counter: m.keyVersions().Signer}}
 }
 
 func (m *Manifest) message() ([]byte, error) {
@@ -146,6 +165,9 @@ func (m *Manifest) message() ([]byte, error) {
 func (m *Manifest) Sign(key ed25519.PrivateKey) error {
 	m.Moment = m.Moment.UTC().Truncate(time.Second)
 	if m.Database != nil || max(len(m.Stores), len(m.Files), len(m.Left)) > firstMost {
+		m.Version = largeVersion
+	}
+	if m.Keys != nil {
 		m.Version = newestVersion
 	}
 	if err := m.check(); err != nil {
@@ -200,6 +222,9 @@ func (m *Manifest) check() error {
 	}
 	if m.Cluster.IsZero() || m.Constraint == "" || len(m.Stores) > MaxStores || len(m.Files) > maxFiles || len(m.Left) > MaxStores {
 		return bad("no cluster or constraint, or too many stores")
+	}
+	if k := m.keyVersions(); k.Oldest == 0 || k.Oldest > k.Signer {
+		return bad("versions of keys")
 	}
 	if !appName.MatchString(m.App) {
 		return bad("app %.80q", m.App)

@@ -30,6 +30,11 @@ func New(cluster *client.Client, constraint string) *Keys {
 // Constraint is what the keys are bound to.
 func (k *Keys) Constraint() string { return k.constraint }
 
+// Register returns the register of a name.
+func (k *Keys) Register(name string) (*client.Register, error) {
+	return k.cluster.Register(k.constraint, name)
+}
+
 // Live implements Source.
 func (k *Keys) Live() Span {
 	k.mu.Lock()

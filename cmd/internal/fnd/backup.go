@@ -2,7 +2,6 @@ package fnd
 
 import (
 	"context"
-	"crypto/ed25519"
 	"errors"
 	"fmt"
 	"io"
@@ -11,10 +10,9 @@ import (
 	"net/http"
 	"path/filepath"
 
-	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/durable"
-	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/stores"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -57,55 +55,29 @@ func (f *frontend) withBackups(admin http.Handler) http.Handler {
 
 // awaitAcceptance returns when people have accepted the backup that was restored here, if there is one that they have to accept.
 func (s *Service) awaitAcceptance(ctx context.Context, p *Params) error {
-	if p.Shared.Store != "" {
-		return nil
-	}
-	home := s.home(p)
+	home := stores.Home(s.client, p.Platform.Cluster.ClusterID, "", s.Constraint)
 	if s.bound.hands() {
 		home.Constraints = append(home.Constraints, s.bound.build)
+	}
+	if s.table != nil {
+		return backup.AwaitTable(ctx, s.table, home, p.Waiting)
 	}
 	return backup.Await(ctx, p.Data, home, p.Waiting)
 }
 
-// awaitDatabase is awaitAcceptance for a backup that was restored into the database.
-func (s *Service) awaitDatabase(ctx context.Context, p *Params) error {
-	if s.table == nil {
-		return nil
-	}
-	return backup.AwaitTable(ctx, s.table, s.home(p), p.Waiting)
-}
-
-func (s *Service) home(p *Params) *backup.Home {
-	return &backup.Home{
-		Cluster: p.Platform.Cluster.ClusterID, Constraints: []string{s.Constraint},
-		Register: func(constraint, name string) (persist.Register, error) { return s.client.Register(constraint, name) },
-	}
-}
-
 // backup writes a backup of all projects.
 func (s *Service) backup(ctx context.Context, data string, cluster api.ID, to io.Writer) error {
-	w := backup.NewWriter(to, backup.Manifest{Cluster: cluster, Constraint: s.Constraint})
-	seed, err := (&platform.Keys{Cluster: s.client, Constraint: s.Constraint, Counter: 1}).Key(ctx, w.KeyName(), backup.KeyPurpose)
-	if err != nil {
-		return fmt.Errorf("getting the key that signs backups: %w", err)
-	}
-	defer seed.Destroy()
-	if err := s.host.Backup(ctx, w); err != nil {
-		return err
-	}
-	raw, err := durable.Read(filepath.Join(data, runtimeFile), maxRuntimeFile)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	if err == nil && s.table == nil { // hosts of a database name their runtime in the configuration
+	return stores.WriteBackup(ctx, to, backup.Manifest{Cluster: cluster, Constraint: s.Constraint}, s.keys, s.log, func(w *backup.Writer) error {
+		if err := s.host.Backup(ctx, w); err != nil {
+			return err
+		}
+		raw, err := durable.Read(filepath.Join(data, runtimeFile), maxRuntimeFile)
+		if errors.Is(err, fs.ErrNotExist) || s.table != nil { // hosts of a database name their runtime in the configuration
+			return nil
+		}
 		w.Files = append(w.Files, backup.File{Name: runtimeFile, Content: raw})
-	}
-	if err := w.Close(ed25519.NewKeyFromSeed(seed.Reveal())); err != nil {
 		return err
-	}
-	stores, _ := w.Size()
-	s.log.Info("a backup was made", "stores", stores, "left_out", len(w.Left))
-	return nil
+	})
 }
 
 const maxRuntimeFile = 8 << 10 // bytes

@@ -81,7 +81,7 @@ type Service struct {
 	host     *functions.Host
 	engine   *engine.Engine
 	client   *client.Client
-	keys     platform.Keys
+	keys     *keylife.Keys
 	registry *prometheus.Registry
 	origins  []string
 	log      *slog.Logger
@@ -125,7 +125,7 @@ func Open(ctx context.Context, p Params) (*Service, error) {
 	if err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
-	s.bound = &bound{build: build, runtime: cmp.Or(configured, build), shared: p.Shared.Store != ""}
+	s.bound = &bound{build: build, runtime: cmp.Or(configured, build)}
 	ask := func(ctx context.Context) (api.PublicKeyReply, error) { // any answer shows that the cluster is there, and knows the runtime
 		key, err := s.client.PublicKey(ctx, functions.KeyRequest(s.bound.runtime))
 		if err != nil {
@@ -138,18 +138,15 @@ func Open(ctx context.Context, p Params) (*Service, error) {
 		_, err = await(ctx, p.Waiting, ask)
 	}
 	s.Constraint = s.bound.runtime
-	s.keys = platform.Keys{Cluster: s.client, Constraint: s.Constraint}
-	if err == nil {
-		err = s.awaitAcceptance(ctx, &p) // an old state does not move
-	}
-	if err == nil && s.bound.hands() && p.Shared.Store == "" {
-		err = s.handOver(ctx, &p)
-	}
+	s.keys = keylife.New(s.client, s.Constraint)
 	if err == nil {
 		s.table, err = p.Shared.open(ctx, &p)
 	}
 	if err == nil {
-		err = s.awaitDatabase(ctx, &p)
+		err = s.awaitAcceptance(ctx, &p) // an old state does not move
+	}
+	if err == nil && s.bound.hands() {
+		err = s.handOver(ctx, &p)
 	}
 	if err != nil {
 		return nil, errors.Join(s.bound.admission(err), s.Close())
@@ -162,7 +159,7 @@ func Open(ctx context.Context, p Params) (*Service, error) {
 	}
 	s.host, err = functions.New(keyCtx, functions.Config{
 		Table: table, Address: p.Shared.Address,
-		Keys: keylife.New(s.client, s.Constraint), Runtime: s.Constraint, Runner: functions.NewRunner(s.engine),
+		Keys: s.keys, Runtime: s.Constraint, Runner: functions.NewRunner(s.engine),
 		Files: persist.Dir(p.Data), Registers: s.registers(p.NoFreshnessUnsafe), NoFreshnessUnsafe: p.NoFreshnessUnsafe,
 		MaxCalls: p.MaxCalls, Logger: p.Log, Clock: p.Platform.Clock,
 		Largest: largest,

@@ -9,15 +9,14 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"strings"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/daemon"
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/durable"
-	"github.com/claviger/claviger/internal/handover"
-	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/keylife"
+	"github.com/claviger/claviger/internal/stores"
 )
 
 // runtimeFile lies in the data directory of a host whose projects were handed to a policy. It takes the place of Config.Runtime where that is
@@ -29,7 +28,6 @@ type bound struct {
 	build   string // constraint of the running code
 	runtime string // what callers pin
 	heir    string // the policy that operators have named for the build; may be empty
-	shared  bool   // the projects are in a database, whose hosts would have to go on together: they stay with the build
 }
 
 // hands reports whether the build's own projects have to go to the runtime.
@@ -44,12 +42,12 @@ func (s *Service) bind(ctx context.Context, configured string) (changed bool) {
 	b := s.bound
 	r, err := s.client.Register(b.build, functions.HeirRegister)
 	if err == nil {
-		b.heir, err = handover.Heir(ctx, r)
+		b.heir, err = stores.Heir(ctx, r)
 	}
 	if err != nil && !tooEarly(err) {
 		s.log.Warn("the cluster does not say whether this build's own projects were handed to a policy: they stay as they are until the next start", "error", err)
 	}
-	if configured != "" || b.heir == "" || b.shared {
+	if configured != "" || b.heir == "" {
 		return false
 	}
 	b.runtime = b.heir
@@ -58,7 +56,7 @@ func (s *Service) bind(ctx context.Context, configured string) (changed bool) {
 
 // admission explains a refusal of the policy.
 func (b *bound) admission(err error) error {
-	return handover.Admission(err, b.runtime, func() (string, error) { return b.build, nil }, "KEY")
+	return stores.Admission(err, b.runtime, func() (string, error) { return b.build, nil }, "KEY")
 }
 
 // handOver moves the build's own projects to the policy.
@@ -71,6 +69,9 @@ func (s *Service) handOver(ctx context.Context, p *Params) error {
 	h := &functions.Handover{Files: persist.Dir(p.Data), From: s.binding(b.build, unsafe), To: s.binding(b.runtime, unsafe), Logger: s.log}
 	if !unsafe {
 		h.Copied = s.registersOf(b.build, "functions/copied/")
+	}
+	if s.table != nil {
+		h.Table = s.table
 	}
 	moved, left, err := h.Run(ctx)
 	if err != nil {
@@ -90,7 +91,7 @@ func (s *Service) handOver(ctx context.Context, p *Params) error {
 }
 
 func (s *Service) binding(constraint string, unsafe bool) functions.Binding {
-	b := functions.Binding{Runtime: constraint, Keys: &platform.Keys{Cluster: s.client, Constraint: constraint}}
+	b := functions.Binding{Runtime: constraint, Keys: keylife.New(s.client, constraint)}
 	if !unsafe {
 		b.Registers = s.registersOf(constraint, "functions/store/")
 	}
@@ -142,14 +143,8 @@ func remember(data, constraint string) error {
 // advise says what operators do for the next build, if this one is the only one that can open the projects.
 func (b *bound) advise(log *slog.Logger) {
 	switch {
-	case b.runtime == b.build && b.shared:
-		log.Warn("only this very build can open the projects in the database, and operators cannot hand them to a policy. Start hosts of a policy with another database, and let the owner of each project move it there",
-			"command", "claviger fn move --from URL-OF-THIS-HOST")
 	case b.runtime == b.build:
-		code, _, _ := strings.Cut(b.build, " SEC:")
-		log.Warn("only this very build can open the projects' data. To let the next build open it, create a policy that names this build, let the cluster's operators hand the projects to it, and start this host again",
-			"policy", fmt.Sprintf("claviger policy new TEAM/functions --allow '%s' --approver KEY.pub >functions.yaml; claviger policy propose functions.yaml --key KEY", code),
-			"command", handover.Command(b.build, functions.HeirRegister, "ID-OF-THE-POLICY"))
+		stores.WarnWithoutPolicy(log, b.build, functions.HeirRegister, "functions", "end all hosts of these projects, and start one of them again")
 	case b.heir != "" && b.heir != b.runtime:
 		log.Warn("operators have handed this build's own projects to another policy than the configured runtime: these projects stay closed",
 			"runtime", b.runtime, "policy", b.heir)

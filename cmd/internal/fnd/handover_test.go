@@ -37,7 +37,7 @@ func TestRememberedRuntime(t *testing.T) {
 	}
 }
 
-// TestAdvice: a host whose next build could not open its projects says what helps. Hosts of a database cannot hand projects over.
+// TestAdvice: a host whose next build could not open its projects says what helps.
 func TestAdvice(t *testing.T) {
 	t.Parallel()
 	policy := "POLICY:" + strings.Repeat("91", 32)
@@ -45,9 +45,8 @@ func TestAdvice(t *testing.T) {
 		bound
 		want, not string
 	}{
-		"a build with files":      {bound{build: "C:1", runtime: "C:1"}, "claviger cluster registers", "fn move"},
-		"a build with a database": {bound{build: "C:1", runtime: "C:1", heir: policy, shared: true}, "claviger fn move", "claviger cluster registers"},
-		"a policy":                {bound{build: "C:1", runtime: policy, shared: true}, "", "claviger"},
+		"a build":  {bound{build: "C:1", runtime: "C:1"}, "claviger cluster registers", "fn move"},
+		"a policy": {bound{build: "C:1", runtime: policy}, "", "claviger"},
 	} {
 		var log bytes.Buffer
 		c.advise(slog.New(slog.NewTextHandler(&log, nil)))

@@ -25,5 +25,5 @@ func (f *frontend) watch(ctx context.Context, look func(context.Context) *httpap
 
 // decides says what is missing if the cluster does not decide.
 func (s *Service) decides(ctx context.Context) *httpapi.Lack {
-	return outage.Cluster(ctx, &s.keys, "functions/ready")
+	return outage.Cluster(ctx, s.keys, "functions/ready")
 }

@@ -5,21 +5,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"net"
 	"net/netip"
 	"net/url"
 	"path/filepath"
 	"strings"
-	"syscall"
 
 	"github.com/claviger/claviger/cmd/internal/daemon"
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/postgres"
-	"github.com/claviger/claviger/internal/durable"
-	"github.com/claviger/claviger/internal/stored"
+	"github.com/claviger/claviger/internal/stores"
 	"github.com/claviger/claviger/kds/httpapi"
 )
 
@@ -49,50 +46,28 @@ func (s *Shared) open(ctx context.Context, p *Params) (*postgres.Table, error) {
 	})
 }
 
-// storeFile lies in the data directory of a host that was moved into a database while it served. The configuration may be read-only, so this file
-// takes the place of Config.Store where that is empty. It has the password if the URL has it. No backup can bring this file, because
-// its maker would choose the database.
-const (
-	storeFile    = "store.url.json"
-	maxStoreFile = 32 << 10 // bytes
-)
-
-// storeNote is its content. It keeps to the rules of package stored.
-type storeNote struct {
-	Store   string `json:"store"`
-	Address string `json:"address,omitempty"`
-}
-
-// recall fills in the database that the host was moved into. A note that cannot be read ends the start: the files beside it are old.
+// recall fills in the database that the host was moved into.
 func (c *Config) recall() error {
 	if c.Store != "" {
 		return nil
 	}
-	name := filepath.Join(c.Data, storeFile)
-	raw, err := durable.Read(name, maxStoreFile)
-	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
-		return nil
-	}
-	var note storeNote
-	if err == nil && (stored.Read(raw, 1, &note) != nil || note.Store == "") {
-		err = errors.New("it is damaged") // the parser's words may show the password
-	}
+	note, err := stores.ReadNote(c.Data)
 	if err != nil {
-		return fmt.Errorf("%w: %s does not say which database has the projects: write store into the configuration: %w", daemon.ErrConfig, name, err)
+		return fmt.Errorf("%w: write store into the configuration: %w", daemon.ErrConfig, err)
 	}
-	c.Store, c.Address, c.moved = note.Store, cmp.Or(c.Address, note.Address), true
+	c.Store, c.Address, c.moved = note.Store, cmp.Or(c.Address, note.Address), note.Store != ""
 	return nil
 }
 
 // tellStore says in the log where the projects are, if the configuration misleads about that.
 func (c *Config) tellStore(log *slog.Logger) {
 	if c.moved {
-		log.Info("the projects are in the database that 'claviger store move' has named", "file", filepath.Join(c.Data, storeFile))
+		log.Info("the projects are in the database that 'claviger store move' has named", "file", filepath.Join(c.Data, stores.NoteFile))
 	}
 	if c.Store != "" {
 		return
 	}
-	if gone, _ := projectFiles(c.Data, "moved-project-"); len(gone) > 0 {
+	if gone, _ := projectFiles(c.Data, stores.Departed+"project-"); len(gone) > 0 {
 		log.Error("projects of this directory have moved into a database, and this host does not serve them: write store into the configuration", "projects", len(gone))
 	}
 }

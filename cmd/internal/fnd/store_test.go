@@ -11,6 +11,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/daemon"
 	"github.com/claviger/claviger/internal/backup"
+	"github.com/claviger/claviger/internal/stores"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -25,7 +26,7 @@ func TestStartAfterAMove(t *testing.T) {
 		change(&c)
 		return &c, c.Resolve("/x")
 	}
-	if err := note(data, storeNote{database, address}); err != nil {
+	if err := (stores.Note{Store: database, Address: address}).Write(data); err != nil {
 		t.Fatal(err)
 	}
 	if c, err := resolve(func(c *Config) { c.Limits.StoreMiB = 1 }); err != nil || c.Store != database || c.Address != address {
@@ -34,8 +35,8 @@ func TestStartAfterAMove(t *testing.T) {
 	if c, err := resolve(func(c *Config) { c.Address = "http://new:1" }); err != nil || c.Store != database || c.Address != "http://new:1" {
 		t.Errorf("with an address: %q at %q, %v", c.Store, c.Address, err)
 	}
-	for _, damaged := range []string{"", "{}", `{"store": "` + database, `{"store": "secret"}`, strings.Repeat(" ", maxStoreFile+1)} {
-		if err := os.WriteFile(filepath.Join(data, storeFile), []byte(damaged), 0o600); err != nil {
+	for _, damaged := range []string{"", "{}", `{"store": "` + database, `{"store": "secret"}`, strings.Repeat(" ", 32<<10+1)} {
+		if err := os.WriteFile(filepath.Join(data, stores.NoteFile), []byte(damaged), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := resolve(func(*Config) {}); !errors.Is(err, daemon.ErrConfig) || strings.Contains(err.Error(), "secret") {
@@ -47,7 +48,7 @@ func TestStartAfterAMove(t *testing.T) {
 	}
 
 	// Somebody has deleted the note.
-	if err := os.Rename(filepath.Join(data, storeFile), filepath.Join(data, "moved-project-"+strings.Repeat("ab", 32)+".a")); err != nil {
+	if err := os.Rename(filepath.Join(data, stores.NoteFile), filepath.Join(data, "moved-project-"+strings.Repeat("ab", 32)+".a")); err != nil {
 		t.Fatal(err)
 	}
 	c, err := resolve(func(*Config) {})
@@ -60,7 +61,7 @@ func TestStartAfterAMove(t *testing.T) {
 // A restored backup does not tell the host which database gets its password and its projects.
 func TestNoBackupBringsANote(t *testing.T) {
 	t.Parallel()
-	for name, want := range map[string]error{runtimeFile: nil, storeFile: backup.ErrDamaged} {
+	for name, want := range map[string]error{runtimeFile: nil, stores.NoteFile: backup.ErrDamaged} {
 		raw, err := json.Marshal(backup.Manifest{Cluster: api.ID{1}, Constraint: "any", Files: []backup.File{{Name: name, Content: []byte("{}")}}})
 		if err == nil {
 			_, err = backup.ParseManifest(raw)

@@ -61,24 +61,47 @@ func (p *Policy) Constraint() string { return "POLICY:" + p.id.String() }
 // Allow lets these builds in from now on, and shuts all others out.
 func (p *Policy) Allow(builds ...app.Config) {
 	p.site.t.Helper()
-	err := p.site.asked(func(ctx context.Context, c *client.Client) error {
+	d, err := p.document(builds)
+	if err == nil {
+		err = p.follow(func(st *govern.Statement, _ *api.Policy) { st.Kind, st.Document = govern.Change, d })
+	}
+	if err != nil {
+		p.site.t.Fatalf("changing policy %s: %v", p.name, err)
+	}
+}
+
+// Rotate gives the policy's keys a new version.
+func (p *Policy) Rotate() {
+	p.site.t.Helper()
+	if err := p.follow(func(st *govern.Statement, now *api.Policy) {
+		st.Kind, st.Name, st.Counter = govern.RotateKeys, now.Name, now.Counter+1
+	}); err != nil {
+		p.site.t.Fatalf("rotating the keys of policy %s: %v", p.name, err)
+	}
+}
+
+// Retire ends all versions of the keys but the newest. The cluster refuses that while an app still needs one of them.
+func (p *Policy) Retire() error {
+	return p.follow(func(st *govern.Statement, now *api.Policy) {
+		st.Kind, st.Name, st.Counter = govern.RetireKeys, now.Name, now.Counter-1
+	})
+}
+
+// follow has the approver sign the policy's next statement.
+func (p *Policy) follow(fill func(*govern.Statement, *api.Policy)) error {
+	return p.site.asked(func(ctx context.Context, c *client.Client) error {
 		now, err := c.Policy(ctx, p.id.String())
 		if err != nil {
 			return err
 		}
-		d, err := p.document(builds)
-		if err != nil {
-			return err
+		st := &govern.Statement{
+			Claviger: govern.Label, Cluster: now.ClusterID, Epoch: now.Epoch, Policy: now.ID, After: now.Last,
+			Expires: p.site.world.Now().UTC().Add(openTime).Format(time.DateOnly),
 		}
-		_, err = carry(ctx, c, &govern.Statement{
-			Claviger: govern.Label, Kind: govern.Change, Cluster: now.ClusterID, Epoch: now.Epoch, Policy: now.ID, After: now.Last,
-			Expires: p.site.world.Now().UTC().Add(openTime).Format(time.DateOnly), Document: d,
-		})
+		fill(st, &now)
+		_, err = carry(ctx, c, st)
 		return err
 	})
-	if err != nil {
-		p.site.t.Fatalf("changing policy %s: %v", p.name, err)
-	}
 }
 
 // Inherit has the operators hand the data of a build without app.Config.Policy to the policy. The build does it when it starts again, if the

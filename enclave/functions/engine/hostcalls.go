@@ -48,6 +48,7 @@ const (
 	opEncoding
 	opKVEntries
 	opPast
+	opKeyVersion
 )
 
 // refusal is a negative answer; prelude/start.js turns each into an exception.
@@ -106,7 +107,7 @@ func dispatchHost(ctx context.Context, _ api.Module, stack []uint64) {
 // waits are the operations in which a call may wait for others.
 var waits = map[int32]bool{
 	opKVGet: true, opKVPut: true, opKVDelete: true, opKVList: true, opKVEntries: true, opKVRelease: true, opProjectKey: true, opCodeKey: true,
-	opFetch: true, opRead: true, opWait: true,
+	opKeyVersion: true, opFetch: true, opRead: true, opWait: true,
 }
 
 // whileLoading are the operations that a bundle may use while it is evaluated: their answers depend on nothing outside, or are
@@ -154,6 +155,8 @@ func (c *hostCall) run(op int32) value {
 		return c.kv(op)
 	case opProjectKey:
 		return c.projectKey()
+	case opKeyVersion:
+		return c.keyVersion()
 	case opCodeKey:
 		return c.codeKey()
 	case opKVRelease:

@@ -41,7 +41,7 @@ func oneStore(t *testing.T) (b *backup.Backup, dir string) {
 	w := backup.NewWriter(&raw, backup.Manifest{App: "notes", Cluster: api.ID{1}, Constraint: "C:aa", Moment: mo.Time})
 	_, err = w.Store(t.Context(), mo, persist.Dir(dir), "notes", "")
 	name := filepath.Join(t.TempDir(), "b")
-	if err := errors.Join(err, w.Close(ed25519.NewKeyFromSeed(make([]byte, 32))), os.WriteFile(name, raw.Bytes(), 0o600)); err != nil {
+	if err := errors.Join(err, w.Close(ed25519.NewKeyFromSeed(make([]byte, 32)), 1), os.WriteFile(name, raw.Bytes(), 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	if b, err = backup.Open(name); err != nil {

@@ -12,8 +12,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/fnd"
 	"github.com/claviger/claviger/internal/backup"
+	"github.com/claviger/claviger/internal/stores"
 )
 
 const (
@@ -23,16 +23,16 @@ const (
 )
 
 func moveCommand(s *cli.Streams) *cobra.Command {
-	var order fnd.MoveOrder
+	var order stores.MoveOrder
 	var url string
 	cmd := &cobra.Command{
-		Use: "move DIR [DATABASE]", Short: "Move a running function host from its files into PostgreSQL",
-		Long: `Moves all projects of the function host that has its data in DIR into a database, while the host serves. Give the command on the host's
-machine. DATABASE is a URL, like store in the host's configuration. With - in its place, the URL is read from standard input, so that no list of
+		Use: "move DIR [DATABASE]", Short: "Move a running app or function host from its files into PostgreSQL",
+		Long: `Moves all projects of the function host, or all maps of the app, that has its data in DIR into a database, while it serves. Give the command on
+its machine. DATABASE is a URL, like store in the host's configuration. With - in its place, the URL is read from standard input, so that no list of
 processes shows its password. The host makes the connection: PGPASSWORD and the files that the URL names are those of the host's process.
 
 The host tries the database first, and stays as it is if that fails. Then it notes the URL in DIR/store.url.json for its next start, and moves one
-project after the other. Calls of a project wait while it is copied. There is no way back to files.
+project after the other. Calls of a project wait while it is copied. An app does the same with its maps, unless it uses App.Files. There is no way back to files.
 
 The exit code is 0 when all projects are in the database. After an interruption or an error, give the command again. It needs no DATABASE then.`,
 		Example: `  claviger store move data - --address http://10.0.0.7:7401 <database.url
@@ -54,7 +54,7 @@ The exit code is 0 when all projects are in the database. After an interruption 
 		},
 	}
 	cmd.Flags().StringVar(&order.Address, "address", "", "`URL` at which other function hosts reach this one; default its listen.api, if that names one address")
-	cmd.Flags().BoolVar(&order.WithoutPolicy, "without-policy", false, "also move projects that only the running build can open; no later build will")
+	cmd.Flags().BoolVar(&order.WithoutPolicy, "without-policy", false, "let a function host of release 0.7.0 or earlier move projects that only its build can open")
 	cmd.Flags().StringVar(&url, "url", "", "`URL` of the function host's listen.admin, if you reach it at another address, as in a container")
 	return cmd
 }
@@ -80,18 +80,32 @@ func databaseURL(s *cli.Streams, text string) (string, error) {
 
 // moved is the result of the command.
 type moved struct {
-	Moved int               `json:"moved"` // by this command
-	Left  []fnd.LeftProject `json:"left,omitempty"`
+	Moved int                `json:"moved"` // by this command
+	Left  []stores.LeftStore `json:"left,omitempty"`
 
-	last fnd.MoveNews
+	last stores.MoveNews
 	left int
 	said time.Time
 }
 
+func owner(news *stores.MoveNews) string {
+	if news.App {
+		return "app"
+	}
+	return "host"
+}
+
+func unit(news *stores.MoveNews) string {
+	if news.App {
+		return "maps"
+	}
+	return "projects"
+}
+
 // hear takes a line of the host.
-func (m *moved) hear(progress io.Writer, news fnd.MoveNews) {
+func (m *moved) hear(progress io.Writer, news stores.MoveNews) {
 	if news.Begun && !m.last.Begun {
-		fmt.Fprintf(progress, "the host has the database, also after its next start; projects in files: %d\n", news.Of)
+		fmt.Fprintf(progress, "the %s has the database, also after its next start; %s in files: %d\n", owner(&news), unit(&news), news.Of)
 		m.said = time.Now()
 	}
 	m.last, m.Moved = news, news.Moved
@@ -101,26 +115,30 @@ func (m *moved) hear(progress io.Writer, news fnd.MoveNews) {
 		}
 	}
 	if news.Begun && time.Since(m.said) >= sayEvery {
-		fmt.Fprintf(progress, "%d of %d projects have moved\n", news.Moved, news.Of)
+		fmt.Fprintf(progress, "%d of %d %s have moved\n", news.Moved, news.Of, unit(&news))
 		m.said = time.Now()
 	}
 }
 
 func (m *moved) write(w io.Writer) {
 	rows := cli.Rows{W: w}
-	rows.Add("moved", "%d of %d projects", m.Moved, m.last.Of)
+	rows.Add("moved", "%d of %d %s", m.Moved, m.last.Of, unit(&m.last))
 	for _, l := range m.Left {
-		rows.Add("NOT MOVED", "%s: %s", cli.OneLine(l.Project), cli.OneLine(l.Reason))
+		rows.Add("NOT MOVED", "%s: %s", cli.OneLine(l.Name), cli.OneLine(l.Reason))
 	}
-	if m.last.Reason == "" && m.left == 0 {
+	switch {
+	case m.last.Reason != "" || m.left > 0:
+	case m.last.App:
+		fmt.Fprintln(w, "\nAll maps are in the database. Further instances can start with the same URL in CLAVIGER_STORE. Back up the database from now on.")
+	default:
 		fmt.Fprintln(w, "\nAll projects are in the database. Further hosts can start with the same store and runtime. Back up the database from now on.")
 	}
 }
 
-func move(ctx context.Context, s *cli.Streams, dir, url string, order *fnd.MoveOrder) error {
+func move(ctx context.Context, s *cli.Streams, dir, url string, order *stores.MoveOrder) error {
 	var m moved
 	give := func() error {
-		return backup.Give(ctx, dir, url, fnd.MovePath, order, func(news fnd.MoveNews) { m.hear(s.Err, news) })
+		return backup.Give(ctx, dir, url, stores.MovePath, order, func(news stores.MoveNews) { m.hear(s.Err, news) })
 	}
 	err := give()
 	if errors.Is(err, backup.ErrBusy) {
@@ -135,17 +153,17 @@ func move(ctx context.Context, s *cli.Streams, dir, url string, order *fnd.MoveO
 	}
 	switch {
 	case errors.Is(err, backup.ErrNotRunning) && url == "" && backup.Running(ctx, dir):
-		return fmt.Errorf("the process with its data in %s cannot move while it serves. Update it if it is a function host of release 0.5.0 or earlier. Otherwise its log says why", dir)
+		return fmt.Errorf("the process with its data in %s cannot move while it serves. Update it if it is a function host up to release 0.5.0, or an app up to 0.7.0. Otherwise its log says why", dir)
 	case errors.Is(err, backup.ErrNotRunning):
-		return fmt.Errorf("%w\nStart the function host of %s. If it runs, check that this is its data directory, or name its listen.admin with --url", err, dir)
+		return fmt.Errorf("%w\nStart the function host or app of %s. If it runs, check that this is its data directory, or name its listen.admin with --url", err, dir)
 	case !m.last.Ended && ctx.Err() != nil:
 		return errors.New("interrupted. The host goes on with a move that it has begun: give the command again to see its end")
 	case !m.last.Ended && (err == nil || m.last.Begun):
-		return errors.New("the function host has stopped answering. Start it if it has ended, and give the command again")
+		return errors.New("the function host or app has stopped answering. Start it if it has ended, and give the command again")
 	case !m.last.Ended:
 		return err
 	case !m.last.Begun:
-		return fmt.Errorf("nothing was changed at the host: %s", m.last.Reason)
+		return fmt.Errorf("nothing was changed at the %s: %s", owner(&m.last), m.last.Reason)
 	}
 	if err := s.Print(&m, m.write); err != nil {
 		return err
@@ -154,7 +172,7 @@ func move(ctx context.Context, s *cli.Streams, dir, url string, order *fnd.MoveO
 		return fmt.Errorf("the move has stopped; give the command again when this is mended: %s", m.last.Reason)
 	}
 	if m.left > 0 {
-		return fmt.Errorf("projects that are not in the database: %d. Mend the cause, and give the command again", m.left)
+		return fmt.Errorf("%s that are not in the database: %d. Mend the cause, and give the command again", unit(&m.last), m.left)
 	}
 	return nil
 }

@@ -1,4 +1,4 @@
-// Package store has 'claviger store': look into the encrypted store of an app, and move the stores of a function host into a database.
+// Package store has 'claviger store': look into the encrypted store of an app, and move the stores of an app or a function host into a database.
 package store
 
 import (
@@ -25,7 +25,7 @@ import (
 
 // Command returns the group with all its commands.
 func Command(s *cli.Streams) *cobra.Command {
-	return cli.Group("store", "Look into stores of simulated enclaves; move a function host into a database",
+	return cli.Group("store", "Look into stores of simulated enclaves; move an app or a function host into a database",
 		storeCheckCommand(s), storeStatsCommand(s), storeExportCommand(s), moveCommand(s))
 }
 

@@ -34,7 +34,8 @@ const setAdd = uncurry(Set.prototype.add);
 const LOG = 0, RANDOM = 1, TIMER = 2, ADVANCE = 3, KV_GET = 4, KV_PUT = 5, KV_DELETE = 6, KV_LIST = 7,
 	PROJECT_KEY = 8, DIGEST = 9, HMAC = 10, SEAL = 11, OPEN = 12, ENCODE = 13, DECODE = 14,
 	CODE_KEY = 15, KV_RELEASE = 16, PART = 17, URL_PARSE = 18, URL_SET = 19,
-	FETCH = 20, READ = 21, CANCEL = 22, WAIT = 23, RESULT = 24, CALLER = 25, WEB_CRYPTO = 26, CODEC = 27, ENCODING = 28, KV_ENTRIES = 29, PAST = 30;
+	FETCH = 20, READ = 21, CANCEL = 22, WAIT = 23, RESULT = 24, CALLER = 25, WEB_CRYPTO = 26, CODEC = 27, ENCODING = 28, KV_ENTRIES = 29, PAST = 30,
+	KEY_VERSION = 31;
 
 const dom = (message, name) => new DOMException(message, name);
 const refusals = [

@@ -41,6 +41,10 @@ interface Crypto {
 	/** A key of the project, the same on every machine. */
 	getProjectKey(): string;
 	getProjectKey(format: 'raw'): Uint8Array;
+	/** One version of the project's key. A rotation of the runtime's keys adds one, and getProjectKey stays what it was. */
+	getProjectKeyAt(version: number): string;
+	getProjectKeyAt(version: number, format: 'raw'): Uint8Array;
+	newestKeyVersion(): number;
 	/** A key that only this version of the code has. */
 	getCodeKey(): string;
 	getCodeKey(format: 'raw'): Uint8Array;

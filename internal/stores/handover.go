@@ -1,4 +1,4 @@
-package handover
+package stores
 
 import (
 	"bytes"
@@ -17,8 +17,9 @@ var ErrOutdated = errors.New("it was moved to a policy, and its files are from b
 // ErrRegisterGone: the machine's host decides whether there are registers. What has one keeps it.
 var ErrRegisterGone = fmt.Errorf("%w: it has a register in the cluster, and this host runs without", persist.ErrRolledBack)
 
-// Store is a store that is bound to the running build and shall belong to a policy.
-type Store struct {
+// Handover gives a store of the running build to a policy. The keys of a build without a policy are bound to its own code, so only this build can
+// do it. The store may be in files or in a database, and its copy is in files.
+type Handover struct {
 	// From opens the store as the build has it, and To as it shall be. Either both have a Register, which From can remove, or none has.
 	From, To persist.Options
 	// Copied is another register of the build, which holds the digest of the copy; nil without registers.
@@ -36,7 +37,7 @@ type Store struct {
 // The host may run several builds at once, stop them anywhere and show each of them any file. So the register of the policy is taken before there
 // is a copy, and no build accepts half of one. The digest of the whole goes into Copied, and only then is the register of the old store removed:
 // from then on that copy, and no older one, is what the policy's register takes. Data that the policy has already is not touched.
-func (s *Store) Move(ctx context.Context) error {
+func (s *Handover) Move(ctx context.Context) error {
 	tries := uint64(0)
 	if s.Copied != nil { // before the old store opens: who removes its register has written here later
 		var err error
@@ -72,7 +73,7 @@ var expected = sha256.Sum256([]byte("claviger/handover/expected/v1"))
 
 // expect takes the register of the policy for the store that comes, and reports whether it waits for that. If not, the policy has data, newer or
 // other: whoever opens the store is told.
-func (s *Store) expect(ctx context.Context) (waits bool, err error) {
+func (s *Handover) expect(ctx context.Context) (waits bool, err error) {
 	if err := besides(persist.ErrConflict, s.To.Register.Swap(ctx, 1, expected)); err != nil {
 		return false, err
 	}
@@ -81,7 +82,7 @@ func (s *Store) expect(ctx context.Context) (waits bool, err error) {
 }
 
 // confirm lets the register of the policy take the copy.
-func (s *Store) confirm(ctx context.Context) error {
+func (s *Handover) confirm(ctx context.Context) error {
 	if s.Copied == nil {
 		return nil
 	}
@@ -104,7 +105,7 @@ func besides(expected, err error) error {
 }
 
 // copy makes the store that takes the place of the old one, and ends that.
-func (s *Store) copy(ctx context.Context, old *persist.Map, try uint64) error {
+func (s *Handover) copy(ctx context.Context, old *persist.Map, try uint64) error {
 	last, err := old.Stats()
 	if err == nil && s.Copied == nil && last.Registered > 0 {
 		err = ErrRegisterGone
@@ -130,7 +131,7 @@ func (s *Store) copy(ctx context.Context, old *persist.Map, try uint64) error {
 }
 
 // duplicate copies a store, in place of what a crash has left of an earlier copy, and returns the digest of the copy.
-func (s *Store) duplicate(ctx context.Context, from *persist.Map) (digest [32]byte, err error) {
+func (s *Handover) duplicate(ctx context.Context, from *persist.Map) (digest [32]byte, err error) {
 	o := s.To
 	o.Files, o.Register, o.NoFreshnessUnsafe = s.Arriving, nil, true
 	if err := persist.Remove(o.Files, o.Name); err != nil {

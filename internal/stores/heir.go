@@ -1,10 +1,11 @@
-package handover
+package stores
 
 import (
 	"context"
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
 
 	"github.com/claviger/claviger/enclave/persist"
@@ -52,4 +53,13 @@ func Admission(err error, constraint string, own func() (string, error), approve
 		}
 	}
 	return err
+}
+
+// WarnWithoutPolicy says at a start that data belongs to the running code alone, and how people hand it to a policy. Then is the last step.
+func WarnWithoutPolicy(log *slog.Logger, build, register, name, then string) {
+	code, _, _ := strings.Cut(build, " SEC:")
+	log.Warn("only this very build can open the data. A new build ends it, and in a confidential VM so does new firmware of the provider. "+
+		"Create a policy that names this build, let the cluster's operators give the command, "+then, "build", build,
+		"policy", fmt.Sprintf("claviger policy new TEAM/%s --allow '%s' --approver KEY.pub >policy.yaml; claviger policy propose policy.yaml --key KEY", name, code),
+		"command", Command(build, register, "ID-OF-THE-POLICY"))
 }

@@ -1,4 +1,4 @@
-package handover
+package stores
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package handover_test
+package stores_test
 
 import (
 	"errors"
@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/handover"
+	"github.com/claviger/claviger/internal/stores"
 )
 
 // TestPolicyHasData: the policy has data of its own already, which its register knows since the cluster has registers. What a build hands over
@@ -45,7 +45,7 @@ func TestPolicyHasData(t *testing.T) {
 	write(live, "new")
 
 	arriving := persisttest.NewFiles()
-	move := handover.Store{From: from, To: to, Copied: new(persisttest.Register), Arriving: arriving, Arrive: func(file string) error {
+	move := stores.Handover{From: from, To: to, Copied: new(persisttest.Register), Arriving: arriving, Arrive: func(file string) error {
 		disk.Set(file, arriving.Bytes(file))
 		return nil
 	}}

@@ -1,0 +1,197 @@
+package apptest_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"log/slog"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/enclave/app"
+	"github.com/claviger/claviger/enclave/app/apptest"
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
+	"github.com/claviger/claviger/internal/backup"
+	"github.com/claviger/claviger/internal/stores"
+)
+
+// logWatch reports each line of a log that has a text.
+type logWatch struct {
+	text string
+	seen chan struct{}
+}
+
+func watchLog(cfg *app.Config, text string) <-chan struct{} {
+	w := logWatch{text, make(chan struct{}, 8)}
+	cfg.Logger = slog.New(slog.NewTextHandler(w, nil))
+	return w.seen
+}
+
+func (w logWatch) Write(line []byte) (int, error) {
+	if bytes.Contains(line, []byte(w.text)) {
+		w.seen <- struct{}{}
+	}
+	return len(line), nil
+}
+
+func inMap(t *testing.T, a *app.App, name, put string) (value string) {
+	t.Helper()
+	m, err := a.Map(t.Context(), name)
+	if err == nil {
+		err = m.Update(t.Context(), func(tx *persist.Tx) error {
+			raw, _, err := tx.Get([]byte("k"))
+			value = string(raw) + put
+			return errors.Join(err, tx.Put([]byte("k"), []byte(value)))
+		})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return value
+}
+
+// The map "closed" is not open during the rotation. The app "journal-admin" has a store in the same place.
+func TestMapsFollowARotation(t *testing.T) {
+	t.Parallel()
+	for place, table := range map[string]persist.Table{"files": nil, "table": new(persisttest.Table)} {
+		t.Run(place, func(t *testing.T) {
+			t.Parallel()
+			site, cfg := apptest.New(t), journal
+			m, p := site.Machine("m"), site.Policy(journal)
+			inMap(t, m.Start(app.Config{Name: "journal-admin", Table: table}).App, "", "other")
+			cfg.Policy, cfg.Table = p.Constraint(), table
+			running := m.Start(cfg)
+			say(t, running.Client(), "one", "one")
+			inMap(t, running.App, "closed", "kept")
+			running.Stop()
+
+			p.Rotate()
+			if err := p.Retire(); err == nil || !strings.Contains(err.Error(), "app/journal") {
+				t.Fatalf("a retirement before the app has moved: %v", err)
+			}
+			moved := watchLog(&cfg, "all stores have moved")
+			running = m.Start(cfg)
+			<-moved
+			if err := p.Retire(); err != nil {
+				t.Fatal(err)
+			}
+			running.Stop()
+			running = m.Start(cfg)
+			say(t, running.Client(), "two", "one two")
+			if got := inMap(t, running.App, "closed", ""); got != "kept" {
+				t.Error(got)
+			}
+		})
+	}
+}
+
+func TestKeysOfAnAppStayUntilItMovesThem(t *testing.T) {
+	t.Parallel()
+	site, cfg, ctx := apptest.New(t), app.Config{Name: "vault"}, t.Context()
+	m, p := site.Machine("m"), site.Policy(cfg)
+	cfg.Policy = p.Constraint()
+	running := m.Start(cfg)
+	first, err := running.App.Key(ctx, "db", "aes-256")
+	blob, serr := running.App.Seal(ctx, []byte("text"), nil)
+	if err != nil || serr != nil {
+		t.Fatal(err, serr)
+	}
+	running.Stop()
+	p.Rotate()
+	moved := watchLog(&cfg, "all stores have moved")
+	a := m.Start(cfg).App
+	<-moved
+
+	if again, err := a.Key(ctx, "db", "aes-256"); err != nil || !again.Equal(first) {
+		t.Errorf("another key after a rotation: %v", err)
+	}
+	if err := p.Retire(); err == nil || !strings.Contains(err.Error(), "vault/key/db") || !strings.Contains(err.Error(), "vault/seal") {
+		t.Fatalf("a retirement while both are needed: %v", err)
+	}
+	current, newest, err := a.KeyVersions(ctx, "db")
+	second, kerr := a.KeyAt(ctx, "db", "aes-256", newest)
+	text, uerr := a.Unseal(ctx, blob, nil)
+	if err := errors.Join(err, kerr, uerr); err != nil || current != 1 || newest != 2 || second.Equal(first) {
+		t.Fatalf("versions %d and %d: %v", current, newest, err)
+	}
+	if blob, err = a.Seal(ctx, text, nil); err != nil || a.MoveKey(ctx, "db", 3) == nil {
+		t.Fatalf("version 3 does not exist: %v", err)
+	}
+	if err := errors.Join(a.MoveKey(ctx, "db", newest), a.MoveSealed(ctx, newest), p.Retire()); err != nil {
+		t.Fatal(err)
+	}
+	a = site.Machine("n").Start(cfg).App
+	now, err := a.Key(ctx, "db", "aes-256")
+	text, uerr = a.Unseal(ctx, blob, nil)
+	if err != nil || uerr != nil || !now.Equal(second) || string(text) != "text" {
+		t.Errorf("after the retirement: %q, %v, %v", text, err, uerr)
+	}
+}
+
+// The app moves while it has a letter in hand, and a second instance joins.
+func TestAppMovesWhileItServes(t *testing.T) {
+	t.Parallel()
+	url := postgrestest.Start(t).URL()
+	site, cfg := apptest.New(t), journal
+	cfg.Topics = map[string]app.Topic{"lines": journal.Topics["lines"], "later": {}}
+	m, ready := site.Machine("m"), watchLog(&cfg, "msg=ready")
+	running := m.Start(cfg)
+	<-ready
+	ada := running.Client()
+	say(t, ada, "one", "one")
+	inMap(t, running.App, "other", "a")
+	if _, err := ada.Send(t.Context(), "later", []byte("x")); err != nil {
+		t.Fatal(err)
+	}
+	inHand, err := running.App.Box.Next(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if news := orderMove(t.Context(), m, url); !news.Ended || news.Moved != 2 || news.Reason != "" {
+		t.Fatalf("%+v", news)
+	}
+	if err := inHand.Acknowledge(t.Context(), nil); err != nil {
+		t.Errorf("the letter from before the move: %v", err)
+	}
+	say(t, ada, "two", "one two")
+	n := site.Machine("n")
+	n.Setenv("CLAVIGER_STORE", url)
+	second := n.Start(cfg)
+	say(t, second.Client(), "three", "one two three")
+	inMap(t, second.App, "other", "b")
+	if got := inMap(t, running.App, "other", ""); got != "ab" {
+		t.Error(got)
+	}
+	running.Stop()
+	say(t, m.Start(cfg).Client(), "four", "one two three four") // without CLAVIGER_STORE
+}
+
+func TestAppWithFilesRefusesToMove(t *testing.T) {
+	t.Parallel()
+	cfg := app.Config{Name: "files", Start: func(ctx context.Context, a *app.App) error {
+		disk, err := a.Files(ctx, "photos")
+		if err != nil {
+			return err
+		}
+		return disk.WriteFile("a", []byte("a"), 0o600)
+	}}
+	m, ready := apptest.New(t).Machine("m"), watchLog(&cfg, "msg=ready")
+	m.Start(cfg)
+	<-ready
+	if news := orderMove(t.Context(), m, "postgres://app@127.0.0.1:1/app"); news.Begun || !strings.Contains(news.Reason, "only one instance can use files") {
+		t.Errorf("%+v", news)
+	}
+	if note, err := stores.ReadNote(m.Dir()); err != nil || note.Store != "" {
+		t.Errorf("%+v, %v", note, err)
+	}
+}
+
+func orderMove(ctx context.Context, m *apptest.Machine, url string) (last stores.MoveNews) {
+	if err := backup.Give(ctx, m.Dir(), "", stores.MovePath, &stores.MoveOrder{Store: url}, func(news stores.MoveNews) { last = news }); err != nil {
+		last.Reason = err.Error()
+	}
+	return last
+}

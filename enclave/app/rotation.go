@@ -1,0 +1,79 @@
+package app
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/keylife"
+	"github.com/claviger/claviger/internal/stores"
+)
+
+func (a *App) newRotation() *stores.Rotation {
+	return &stores.Rotation{Keys: a.life, List: a.allMaps, Rekey: a.rekey, Log: a.Log, Holder: func() (string, error) { return "app/" + a.cfg.Name, nil }}
+}
+
+// followRotations moves the maps and the key of letters to the newest version of the keys, until stop is called.
+func (a *App) followRotations(ctx context.Context) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var all sync.WaitGroup
+	if keylife.Rotates(a.life) {
+		all.Go(func() { keylife.Watch(ctx, a.life, a.letterKeyFollower(ctx)) })
+		all.Go(func() { a.rotation.Run(ctx) })
+	}
+	return func() {
+		cancel()
+		all.Wait()
+	}
+}
+
+// allMaps names the stores that may be the app's: those that are open, in the directory, or in the database.
+func (a *App) allMaps(ctx context.Context) ([]string, error) {
+	names, err := stores.InDirectory(a.data)
+	if table, ok := a.database().(persist.Snapshotter); ok && err == nil {
+		var shared []string
+		shared, err = stores.InTable(ctx, table, a.cfg.Name)
+		names = append(names, shared...)
+	} else if err == nil && a.database() != nil {
+		err = errors.New("app: Config.Table cannot list its stores, because it is no persist.Snapshotter")
+	}
+	found := map[string]bool{}
+	for _, stored := range append(names, a.openMaps()...) {
+		if _, ok := a.mapIn(stored); ok {
+			found[stored] = true
+		}
+	}
+	return slices.Sorted(maps.Keys(found)), err
+}
+
+// rekey moves one map to the newest version.
+func (a *App) rekey(ctx context.Context, stored string) error {
+	if a.foreign(ctx, stored) {
+		return nil
+	}
+	name, _ := a.mapIn(stored)
+	m, err := a.touch(ctx, name)
+	if a.cfg.NoFreshnessUnsafe && errors.Is(err, persist.ErrWrongKey) { // without registers, nothing else tells another app's map
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return m.Rekey(ctx)
+}
+
+// foreign reports whether a store is known to belong to somebody else. The app "shop" may share its place with "shop-admin". A map of its own has a
+// register that was used.
+func (a *App) foreign(ctx context.Context, stored string) bool {
+	name, _ := a.mapIn(stored)
+	for _, constraint := range []string{a.Policy, a.build} {
+		r, err := a.Cluster.Register(constraint, a.registerOf(name))
+		if a.cfg.NoFreshnessUnsafe || err != nil || !stores.Unused(ctx, r) {
+			return false
+		}
+	}
+	return true
+}

@@ -1,0 +1,324 @@
+package functions
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+	"github.com/claviger/claviger/internal/keylife"
+	"github.com/claviger/claviger/internal/keylife/keylifetest"
+	"github.com/claviger/claviger/internal/stores"
+)
+
+// keyAtVersion is the fake program's crypto.getProjectKeyAt.
+func keyAtVersion(ctx context.Context, h engine.Host, version string) (any, error) {
+	n, _ := strconv.ParseUint(version, 10, 64)
+	return h.(engine.KeyVersions).ProjectKeyAt(ctx, n)
+}
+
+// rotating is a site whose keys are those of a policy.
+type rotating struct {
+	*site
+	policy *keylifetest.Policy
+}
+
+func inFilesAndTable(t *testing.T, test func(*testing.T, *rotating)) {
+	for _, place := range []string{"files", "table"} {
+		t.Run(place, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) { test(t, newRotating(t, place == "table")) })
+		})
+	}
+}
+
+func newRotating(t *testing.T, table bool) *rotating {
+	r := &rotating{policy: keylifetest.NewPolicy("p")}
+	r.site = newSite(t, 1, func(c *Config) {
+		if c.Keys = r.policy.Keys(); !table {
+			c.Table, c.Address = nil, ""
+		}
+	})
+	synctest.Wait()
+	return r
+}
+
+// settle lets the hosts notice what approvers have done, and finish. Callers then have the newest key.
+func (r *rotating) settle() {
+	time.Sleep(3 * time.Minute)
+	for _, w := range r.hosts {
+		w.target.RuntimeKey = w.host.PublicKey()
+	}
+}
+
+func (r *rotating) rotateAndRetire() {
+	r.t.Helper()
+	r.policy.Rotate()
+	r.settle()
+	if err := r.policy.Retire(); err != nil {
+		r.t.Fatal(err)
+	}
+	r.boot()
+}
+
+// boot starts the first host again.
+func (r *rotating) boot() {
+	r.t.Helper()
+	if err := r.host0().Close(); err != nil {
+		r.t.Fatal(err)
+	}
+	r.cfg.Keys = r.policy.Keys()
+	r.start()
+	r.settle()
+}
+
+func TestProjectsOutliveRotationsAndRetirements(t *testing.T) {
+	inFilesAndTable(t, func(t *testing.T, r *rotating) {
+		r.deploy("p", "v1", 1)
+		earlierCodeKey := call(t, r.client("p", "v1"), "codeKey")
+		r.deploy("p", "v2", 2)
+		r.deploy("idle", "v1", 1)
+		call(t, r.client("idle", "v1"), "put", "k", "sleeps")
+		for i := range 6 { // more than calls wait for
+			call(t, r.client("p", "v2"), "put", fmt.Sprint(i), strings.Repeat("x", 800_000))
+		}
+		keys := func() string { return call(t, r.client("p", "v2"), "key") + call(t, r.client("p", "v2"), "codeKey") }
+		before := keys()
+		r.boot()
+
+		r.rotateAndRetire()
+		second := call(t, r.client("p", "v2"), "keyAt", "2")
+		r.rotateAndRetire()
+		if keys() != before || !strings.HasPrefix(before, call(t, r.client("p", "v2"), "keyAt", "1")) {
+			t.Error("the functions have other keys")
+		}
+		if got := call(t, r.client("p", "v2"), "keyAt", "2"); got != second || strings.Contains(before, got) {
+			t.Error("version 2 of the project's key has changed, or is version 1")
+		}
+		if got := call(t, r.client("idle", "v1"), "get", "k"); got != `"sleeps"` || len(call(t, r.client("p", "v2"), "get", "5")) != 800_002 {
+			t.Errorf("the data has changed: %s", got)
+		}
+		r.deploy("p", "v1", 3)
+		if call(t, r.client("p", "v1"), "codeKey") != earlierCodeKey {
+			t.Error("code that is deployed again has another key")
+		}
+	})
+}
+
+func TestHostThatIsDownKeepsItsVersion(t *testing.T) {
+	inFilesAndTable(t, func(t *testing.T, r *rotating) {
+		r.deploy("p", "v1", 1)
+		if err := r.host0().Close(); err != nil {
+			t.Fatal(err)
+		}
+		r.policy.Rotate()
+		if err := r.policy.Retire(); err == nil || !strings.Contains(err.Error(), "store functions/") {
+			t.Fatalf("a retirement while the host is down: %v", err)
+		}
+		r.boot()
+		if err := r.policy.Retire(); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// A project that cannot move keeps the old version alive, and moves when it can.
+func TestFullDiskHoldsUpARetirement(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRotating(t, false)
+		r.deploy("p", "v1", 1)
+		call(t, r.client("p", "v1"), "put", "k", "v")
+		files := r.cfg.Files.(*persisttest.Files)
+		files.FailAt(1, true)
+		r.policy.Rotate()
+		r.settle()
+		if r.policy.Retire() == nil {
+			t.Fatal("the version is retired although the project has not moved")
+		}
+		files.FailAt(0, false)
+		r.settle()
+		if err := r.policy.Retire(); err != nil {
+			t.Fatal(err)
+		}
+		r.boot()
+		if got := call(t, r.client("p", "v1"), "get", "k"); got != `"v"` {
+			t.Error(got)
+		}
+	})
+}
+
+// People accept a copy from before a rotation that has finished. The host takes the old version back, and moves the copy.
+func TestRestoredProjectMovesAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRotating(t, false)
+		r.deploy("p", "v1", 1)
+		call(t, r.client("p", "v1"), "put", "k", "old")
+		register := r.cfg.Registers(r.project("p"))
+		_, state, _ := register.Read(t.Context())
+		old := r.cfg.Files.(*persisttest.Files).Clone()
+		r.policy.Rotate()
+		r.settle()
+		n, _, _ := register.Read(t.Context())
+		if err := register.Swap(t.Context(), n+1, state); err != nil {
+			t.Fatal(err)
+		}
+		r.cfg.Files = old
+		r.boot()
+		if err := r.policy.Retire(); err != nil || len(r.policy.Holds()) != 1 {
+			t.Fatal(err, r.policy.Holds())
+		}
+		r.boot()
+		if got := call(t, r.client("p", "v1"), "get", "k"); got != `"old"` {
+			t.Error(got)
+		}
+	})
+}
+
+func TestForcedRetirementGivesNoOtherKey(t *testing.T) {
+	inFilesAndTable(t, func(t *testing.T, r *rotating) {
+		r.deploy("p", "v1", 1)
+		r.policy.Rotate()
+		r.policy.RetireUnsafe() // the project is open, and gets to version 2 with the key in its memory
+		r.settle()
+		r.boot()
+		if res, err := r.client("p", "v1").Call(t.Context(), "key", args()); err == nil {
+			t.Errorf("the key is retired, and the call gives %s", res.Value)
+		}
+		call(t, r.client("p", "v1"), "keyAt", "2")
+	})
+}
+
+// Each host has a store of its own for such a project, so only the cluster can tell a new host the version.
+func TestProjectWithoutDataKeepsItsKeyOnNewHosts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRotating(t, false)
+		r.deploys("p", "v1", Settings{Data: DataNone})
+		key := call(t, r.client("p", "v1"), "key")
+		r.policy.Rotate()
+		r.settle()
+		r.cfg.Keys = r.policy.Keys()
+		r.cfg.Files = persisttest.NewFiles()
+		r.boot()
+		r.deploys("p", "v1", Settings{Data: DataNone})
+		if call(t, r.client("p", "v1"), "key") != key {
+			t.Error("the new host gives another key")
+		}
+		if err := r.policy.Retire(); err == nil || !strings.Contains(err.Error(), projectKeyName(r.project("p"))) {
+			t.Errorf("a retirement: %v", err)
+		}
+		if _, err := r.owned().Delete(t.Context(), r.owner, "p"); err != nil {
+			t.Fatal(err)
+		}
+		if err := r.policy.Retire(); err != nil {
+			t.Errorf("after the deletion: %v", err)
+		}
+	})
+}
+
+func TestMoveIntoATableDuringARotation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRotating(t, false)
+		r.deploy("p", "v1", 1)
+		key := call(t, r.client("p", "v1"), "key")
+		r.moveTo(new(persisttest.Table), "http://host-0")
+		r.policy.Rotate()
+		r.settle()
+		if r.policy.Retire() == nil {
+			t.Fatal("the version is retired while a project is in the files")
+		}
+		r.moveAll()
+		r.settle()
+		want := map[keylife.Holder]uint64{{Kind: keylife.Store, Name: tableHolder}: 2}
+		if err := r.policy.Retire(); err != nil || fmt.Sprint(r.policy.Holds()) != fmt.Sprint(want) {
+			t.Fatal(err, r.policy.Holds())
+		}
+		r.boot()
+		if call(t, r.client("p", "v1"), "key") != key {
+			t.Error("the project has another key")
+		}
+	})
+}
+
+// failingTable fails once, at its nth change.
+type failingTable struct {
+	*persisttest.Table
+	left int
+}
+
+func (f *failingTable) change() error {
+	if f.left--; f.left == 0 {
+		return errors.New("no answer")
+	}
+	return nil
+}
+
+func (f *failingTable) Commit(ctx context.Context, store string, c *persist.Commit) error {
+	if err := f.change(); err != nil {
+		return err
+	}
+	return f.Table.Commit(ctx, store, c)
+}
+
+func (f *failingTable) Remove(ctx context.Context, store string) error {
+	if err := f.change(); err != nil {
+		return err
+	}
+	return f.Table.Remove(ctx, store)
+}
+
+// The hosts of a build have their projects in a database. The handover is stopped at each change of the database and of the disk, and goes on.
+func TestHandoverOfATable(t *testing.T) {
+	t.Parallel()
+	for stop, stopped := 1, true; stopped; stop++ {
+		synctest.Test(t, func(t *testing.T) {
+			table := new(persisttest.Table)
+			e := &estate{fresh: true, build: newBound(t, buildRuntime, 'b'), policy: newBound(t, policyRuntime, 'p'), copied: newBound(t, "", 'c')}
+			e.world = newLocalWorld(t, func(c *Config) { e.configure(c, e.build); c.Table, c.Address = table, "http://host" })
+			e.pin()
+			var want string
+			for _, name := range []string{"p", "q"} {
+				e.deploy(name, "v1", 1)
+				call(t, e.client(name, "v1"), "put", "k", name)
+				want += `"` + name + `"` + call(t, e.client(name, "v1"), "key")
+			}
+			if err := e.host.Close(); err != nil {
+				t.Fatal(err)
+			}
+			before := table.Clone()
+			run := func(table persist.Table) (int, error) {
+				h := &Handover{Files: e.files(), Table: table, From: e.build.binding(true), To: e.policy.binding(true), Copied: e.copied.register, Logger: slog.New(slog.DiscardHandler)}
+				_, left, err := h.Run(t.Context())
+				return left, err
+			}
+			e.files().FailAt(stop, true)
+			left, err := run(&failingTable{table, stop})
+			stopped = left > 0 || err != nil
+			e.cfg.Files = e.files().Clone()
+			if left, err := run(table); left > 0 || err != nil {
+				t.Fatalf("after a stop at %d: %d left, %v", stop, left, err)
+			}
+			e.boots(e.files(), e.policy)
+			got := ""
+			for _, name := range []string{"p", "q"} {
+				got += call(t, e.client(name, "v1"), "get", "k") + call(t, e.client(name, "v1"), "key")
+			}
+			if got != want || len(e.host.InFiles()) > 0 {
+				t.Errorf("after a stop at %d: %s, and %d projects are in files", stop, got, len(e.host.InFiles()))
+			}
+			o := e.build.binding(true)
+			hosts := o.options(nil, commonID, commonID)
+			hosts.Table, hosts.Name = before, commonName
+			if _, err := persist.Open(t.Context(), hosts); !stores.WentOn(err) {
+				t.Errorf("the build opens the database of before the handover: %v", err)
+			}
+		})
+	}
+}

@@ -1,0 +1,111 @@
+package stores
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io/fs"
+
+	"github.com/claviger/claviger/enclave/persist"
+)
+
+// Departed begins the name of a file whose store is in a database now. The file is an old copy.
+const Departed = "moved-"
+
+// ErrNameTaken says that the database has somebody else's store under the name.
+var ErrNameTaken = fmt.Errorf("%w: the database has another store of this name", persist.ErrWrongKey)
+
+// Move brings one store from files into a database. The store's register says where its newest state is. So the store is in exactly one of the two
+// at any time, and a Move that was interrupted can run again.
+type Move struct {
+	// From opens the store in files, with a register and with Keys. To opens it in the database.
+	From, To persist.Options
+	// Check, if it is set, can refuse a store before anything is copied.
+	Check func(context.Context, *persist.Map) error
+	// Former, if it is set, opens the store in the database as a build had it before a handover. That store gives way if its register is removed.
+	Former *persist.Options
+}
+
+// Run moves a store that is closed. It is no error if the store has moved before: before a crash, or by a host that had a copy of the files.
+func (mv *Move) Run(ctx context.Context) error {
+	m, err := persist.Open(ctx, mv.From)
+	if err == nil {
+		err = errors.Join(mv.Continue(ctx, m), m.Close())
+	}
+	if WentOn(err) && peek(ctx, mv.To) == nil {
+		return nil
+	}
+	return err
+}
+
+// Continue moves a store that is open. Readers go on, writers wait, and afterwards the Map is in the database.
+func (mv *Move) Continue(ctx context.Context, m *persist.Map) error {
+	if mv.Check != nil {
+		if err := mv.Check(ctx, m); err != nil {
+			return err
+		}
+	}
+	err := m.ContinueIn(ctx, mv.To.Table)
+	if !errors.Is(err, persist.ErrExists) {
+		return err
+	}
+	if err := mv.clear(ctx, m); err != nil {
+		return err
+	}
+	return m.ContinueIn(ctx, mv.To.Table)
+}
+
+// clear removes half a copy of m from the database.
+func (mv *Move) clear(ctx context.Context, m *persist.Map) error {
+	// A process that copies the store at this moment cannot finish after this commit. If one has finished, the commit fails.
+	nothing := []byte("claviger/moving/" + rand.Text())
+	err := m.Update(ctx, func(tx *persist.Tx) error {
+		if err := tx.Put(nothing, nil); !errors.Is(err, persist.ErrTooLarge) {
+			return errors.Join(err, tx.Delete(nothing))
+		}
+		for key, value := range tx.Scan(nil, nil) { // a full store takes no new key
+			return tx.Put(key, value)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	switch err := peek(ctx, mv.To); {
+	case err == nil:
+		return persist.ErrConflict // cannot be: the register holds that commit
+	case errors.Is(err, persist.ErrWrongKey):
+		if mv.Former == nil || !errors.Is(peek(ctx, *mv.Former), persist.ErrRemoved) {
+			return ErrNameTaken
+		}
+	case !errors.Is(err, persist.ErrRolledBack): // nobody knows whose store it is
+		return err
+	}
+	return mv.To.Table.Remove(ctx, mv.To.Name)
+}
+
+// peek opens a store without changing anything, and closes it.
+func peek(ctx context.Context, o persist.Options) error {
+	o.ReadOnly, o.AdoptRegister, o.Stopped = true, false, nil
+	m, err := persist.Open(ctx, o)
+	if err != nil {
+		return err
+	}
+	return m.Close()
+}
+
+// WentOn reports whether the register knows a later state than the one that was opened, or was removed.
+func WentOn(err error) bool {
+	return errors.Is(err, persist.ErrRolledBack) || errors.Is(err, persist.ErrRemoved)
+}
+
+// SetAside renames the file of a store, so that it no longer counts, and returns the new name.
+func SetAside(files persist.Files, store, prefix string) (string, error) {
+	file := store + ".a"
+	err := files.Rename(file, prefix+file)
+	if errors.Is(err, fs.ErrNotExist) { // another process with the same directory was first
+		err = nil
+	}
+	return prefix + file, errors.Join(err, files.Sync())
+}
