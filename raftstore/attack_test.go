@@ -171,7 +171,7 @@ func TestMalformedMessagesAreRefused(t *testing.T) {
 			"oversized entry":               {frameAppend, entry(wireEntry{Data: make([]byte, MaxEntry+1)})},
 			"reply as request":              {frameReply, mustMarshal(t, &wireReply{})},
 			"snapshot of negative size":     {frameSnapshot, mustMarshal(t, &wireSnapshot{Header: h, Term: 99, LastIndex: 9, LastTerm: 9, Size: -1})},
-			"snapshot without bound":        {frameSnapshot, mustMarshal(t, &wireSnapshot{Header: h, Term: 99, LastIndex: 9, LastTerm: 9, Size: LargestSnapshot + 1})},
+			"snapshot without bound":        {frameSnapshot, mustMarshal(t, &wireSnapshot{Header: h, Term: 99, LastIndex: 9, LastTerm: 9, Size: snapshotLimit + 1})},
 			"snapshot, broken config":       {frameSnapshot, mustMarshal(t, &wireSnapshot{Header: h, Term: 99, LastIndex: 9, LastTerm: 9, Config: []byte("x"), Size: 0})},
 			"snapshot from the future":      {frameSnapshot, mustMarshal(t, &wireSnapshot{Header: h, Term: 1, LastIndex: 9, LastTerm: 9})},
 			"a vote where an append is due": {frameAppend, mustMarshal(t, &wireVote{Header: h, Term: 99})},
@@ -370,7 +370,7 @@ func FuzzDecode(f *testing.F) {
 		if h, _, err := decodeVote(b, peer); err == nil && string(h.ID) != peer.String() {
 			t.Fatal("a foreign vote passed")
 		}
-		if s, err := decodeSnapshot(b, peer); err == nil && (s.Size < 0 || s.Size > LargestSnapshot) {
+		if s, err := decodeSnapshot(b, peer); err == nil && (s.Size < 0 || s.Size > snapshotLimit) {
 			t.Fatal("an unbounded snapshot passed")
 		}
 	})

@@ -6,18 +6,20 @@ import "time"
 const (
 	// MaxEntry bounds one proposed entry.
 	MaxEntry = 256 << 10
-	// LargestSnapshot bounds a snapshot that this store accepts from a leader. It is
-	// held in memory whole before it is installed, so that heartbeats are
-	// answered while it streams.
+	// LargestSnapshot is what earlier builds accept.
+	//
+	// Deprecated: use SnapshotLimit.
 	LargestSnapshot = 384 << 20
 	// MaxSnapshot is what earlier builds accept.
 	//
-	// Deprecated: use LargestSnapshot.
+	// Deprecated: use SnapshotLimit.
 	MaxSnapshot = 256 << 20
 	// MaxAddress bounds a member's network address.
 	MaxAddress = 256
 	// MaxServers bounds the servers of a configuration, nonvoters included.
 	MaxServers = 64
+
+	snapshotLimit = 448 << 20
 
 	maxAppendEntries = 64 // entries in one AppendEntries request
 	maxAppendFrame   = maxAppendEntries*(MaxEntry+64) + 4096
@@ -39,6 +41,10 @@ const (
 	maxIdlePerPeer    = 4  // pooled outbound connections to one peer
 	maxInboundPerPeer = 16 // inbound connections from one peer
 )
+
+// SnapshotLimit returns the size in bytes up to which this build accepts a snapshot from a leader. A snapshot is held in memory whole before
+// it is installed, so that heartbeats are answered while it streams.
+func SnapshotLimit() int { return snapshotLimit }
 
 // Timeouts are the times of replication. A zero field takes its default.
 // No safety decision depends on any of them.

@@ -6,7 +6,7 @@ import (
 )
 
 // reception is the snapshot that is being received. There is one at a time: each
-// is in memory whole, up to LargestSnapshot, and a leader whose connection the host
+// is in memory whole, up to snapshotLimit, and a leader whose connection the host
 // cuts sends it again on another one while we still wait on the first.
 type reception struct {
 	mu    sync.Mutex

@@ -184,8 +184,8 @@ func (s *snapshotSink) Write(p []byte) (int, error) {
 	if s.closed {
 		return 0, io.ErrClosedPipe
 	}
-	if s.meta.Size+int64(len(p)) > LargestSnapshot {
-		return 0, fmt.Errorf("raftstore: the snapshot is larger than %d bytes", LargestSnapshot)
+	if s.meta.Size+int64(len(p)) > snapshotLimit {
+		return 0, fmt.Errorf("raftstore: the snapshot is larger than %d bytes", snapshotLimit)
 	}
 	s.data.write(p)
 	s.meta.Size += int64(len(p))

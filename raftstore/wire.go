@@ -268,7 +268,7 @@ func decodeSnapshot(payload []byte, peer ServerID) (*raft.InstallSnapshotRequest
 	if err != nil {
 		return nil, err
 	}
-	if w.Size < 0 || w.Size > LargestSnapshot {
+	if w.Size < 0 || w.Size > snapshotLimit {
 		return nil, fmt.Errorf("%w: a snapshot of %d bytes", ErrPeer, w.Size)
 	}
 	if w.LastTerm > w.Term || w.ConfigIndex > w.LastIndex || w.LastIndex == 0 {

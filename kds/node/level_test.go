@@ -50,7 +50,7 @@ func TestLevelWaitsForTheOlderBootOfASlot(t *testing.T) {
 // Members send each other the largest state that there can be.
 func TestLargestStateFitsTheStore(t *testing.T) {
 	t.Parallel()
-	if size := state.SnapshotLimit() + raftstore.SnapshotHeaderSize; size > raftstore.LargestSnapshot {
-		t.Errorf("a snapshot may have %d bytes, and the store takes %d", size, raftstore.LargestSnapshot)
+	if size := state.SnapshotLimit() + raftstore.SnapshotHeaderSize; size > raftstore.SnapshotLimit() {
+		t.Errorf("a snapshot may have %d bytes, and the store takes %d", size, raftstore.SnapshotLimit())
 	}
 }

@@ -237,7 +237,7 @@ func TestRecordsThatMakeNoSense(t *testing.T) {
 		"deleting backwards":         record(d, 3, 2, 0, ""),
 		"deleting from zero":         record(d, 0, 2, 0, ""),
 		"a chunk of nothing":         record(chunk, 0, 0, 0, "x"),
-		"an endless snapshot":        record(snap, 3, raftstore.LargestSnapshot+1, 2, ""),
+		"an endless snapshot":        record(snap, 3, uint64(raftstore.SnapshotLimit())+1, 2, ""),
 		"a snapshot without header":  record(snap, 3, size-1, 2, ""),
 		"a snapshot of no entry":     record(snap, 0, size, 2, ""),
 		"an unknown kind":            record(99, 1, 1, 1, ""),
@@ -262,7 +262,7 @@ func TestRecordsThatMakeNoSense(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if r := record(snap, 3, raftstore.LargestSnapshot, 2, ""); b.add(&r) != nil {
+	if r := record(snap, 3, uint64(raftstore.SnapshotLimit()), 2, ""); b.add(&r) != nil {
 		t.Error("a snapshot that is just as long as it may be")
 	}
 	b = &builder{size: MaxLog - 1}

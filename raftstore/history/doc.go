@@ -9,6 +9,6 @@
 // why several are compared, why receipts and final checkpoints are asked for,
 // and why people decide (kds/node/internal/recovery/DESIGN.md).
 //
-// Memory is bounded: two snapshots of raftstore.LargestSnapshot at the most, and
+// Memory is bounded: two snapshots of raftstore.SnapshotLimit at the most, and
 // MaxLog bytes of log, for one archive.
 package history

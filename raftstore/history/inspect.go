@@ -170,7 +170,7 @@ func (b *builder) remove(lo, hi uint64) error {
 
 // begin starts a snapshot; one that was not complete is forgotten.
 func (b *builder) begin(r *raftstore.Record) error {
-	if r.Index == 0 || r.Term == 0 || r.End < uint64(raftstore.SnapshotHeaderSize) || r.End > raftstore.LargestSnapshot {
+	if r.Index == 0 || r.Term == 0 || r.End < uint64(raftstore.SnapshotHeaderSize) || r.End > uint64(raftstore.SnapshotLimit()) {
 		return fmt.Errorf("%w: a snapshot up to %d of term %d with %d bytes", ErrRecords, r.Index, r.Term, r.End)
 	}
 	// Its server says how long it is, and a slice that grows would be there twice, or more, until it is collected.
