@@ -76,19 +76,10 @@ func (a *App) inTable(o persist.Options) persist.Options {
 	return o
 }
 
-const (
-	lookEvery = 5 * time.Second // at the database and the cluster, while the app serves
-	lookTime  = 10 * time.Second
-)
+const lookTime = 10 * time.Second
 
-// Why an instance is not ready, as everybody may read it. The log has more.
-var (
-	errNoDatabase = errors.New("this instance does not reach the app's database")
-	errNotNewest  = errors.New("this instance cannot find out from the key service whether the app's data is the newest")
-)
-
-// Ready says why this instance cannot serve now, or nil. An app whose maps are in files is ready as long as it runs. Load balancers read the same
-// at the path /enclave/readyz, if the app takes letters.
+// Ready says why this instance cannot serve now, or nil. An instance that cannot write is not ready. Load balancers read the same at the
+// path /enclave/readyz, if the app takes letters.
 func (a *App) Ready() error {
 	if why := a.lacks.Load(); why != nil {
 		return *why
@@ -96,43 +87,25 @@ func (a *App) Ready() error {
 	return nil
 }
 
-// watch keeps up to date what Ready says, until ctx ends.
-func (a *App) watch(ctx context.Context) {
-	for pause(ctx, lookEvery) {
-		lack, reason := a.look(ctx)
-		switch before := a.Ready(); {
-		case ctx.Err() != nil:
-		case lack == nil && before != nil:
-			a.lacks.Store(nil)
-			a.Log.Info("this instance serves again")
-		case lack != nil:
-			a.lacks.Store(&lack)
-			if before == nil {
-				a.Log.Warn("this instance cannot serve: clients have to use others", "reason", reason)
-			}
-		}
-	}
-}
-
 // look asks the database for the app's own map, and the cluster whether that is the newest state.
-func (a *App) look(ctx context.Context) (lack, reason error) {
+func (a *App) look(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, lookTime)
 	defer cancel()
 	if _, err := a.database().Head(ctx, a.cfg.Name, 0); err != nil {
-		return errNoDatabase, err
+		return err
 	}
 	a.mu.Lock()
 	own := a.stores[""]
 	a.mu.Unlock()
 	if own == nil {
-		return nil, nil
+		return nil
 	}
 	if m, _ := a.opened(own); m != nil {
 		if err := m.View(ctx, func(*persist.Tx) error { return nil }); err != nil {
-			return errNotNewest, err
+			return err
 		}
 	}
-	return nil, nil
+	return nil
 }
 
 // pause waits, and reports whether ctx goes on.

@@ -26,7 +26,8 @@
 //
 // [App.Map], [App.Files] and [App.Seal] keep data that the host can neither read nor change. Each store has a register in the
 // cluster, so the host cannot put back an older copy. Keys belong to [Config.Policy] and not to a machine, so the app opens its
-// data wherever the files are. Without a policy, only this very build opens it.
+// data wherever the files are. Without a policy, only this very build opens it. After a rotation of the policy's keys, the app
+// moves its maps to the new version by itself.
 //
 // What a handler changes in its Tx happens together with the letter, or not at all. Files take part with [files.FS.In], and
 // SQLite databases with Update of package enclave/files/sqlite: see [App.Files]. Other changes of a handler can stay when the
@@ -42,7 +43,7 @@
 //   - [App.Files] is an error, because only one process can use files.
 //
 // An instance that finds maps in CLAVIGER_DATA moves them into the database when it opens them. Start that one first, and end those that run without
-// CLAVIGER_STORE.
+// CLAVIGER_STORE. The command 'claviger store move' moves an app that runs.
 //
 // # The environment
 //

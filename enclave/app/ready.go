@@ -59,8 +59,8 @@ func (a *App) lackForWrites(ctx context.Context) *httpapi.Lack {
 
 // tableTakesWrites tries a write that changes nothing: it removes a store whose name no map can have.
 func (a *App) tableTakesWrites(ctx context.Context) error {
-	if lack, reason := a.look(ctx); lack != nil {
-		return reason
+	if err := a.look(ctx); err != nil {
+		return err
 	}
 	if t, ok := a.database().(interface{ RecentlyFull() bool }); ok && t.RecentlyFull() { // only a real commit needs room
 		return persist.ErrNoRoom

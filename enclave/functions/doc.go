@@ -52,7 +52,7 @@
 //
 //	functions/invoke                      x25519   opens calls, in each live version
 //	functions/store/<project>             aes-256  seals the project's store, and with the hash of a name that of the hosts
-//	functions/project/<project>           raw/32   crypto.getProjectKey()
+//	functions/project/<project>           raw/32   crypto.getProjectKey(), getProjectKeyAt()
 //	functions/code/<project>/<code hash>  raw/32   crypto.getCodeKey()
 //
 // Another machine with the same runtime gets the same keys, so a project moves with its files. If the owner begins a project a
