@@ -172,7 +172,7 @@ func checkFollowing(view state.View, st *api.AdminStatement, then *api.Following
 	p, ok := body.(*api.NodePolicyChange)
 	switch {
 	case !ok || st.Kind != api.AdminNodePolicy:
-		return errors.New("only a node policy can follow, and only a node policy")
+		return errors.New("both statements must be changes of the node policy")
 	case st.Sequence == view.Sequence && !slices.Equal(p.Constraints, view.NextNodePolicy) && !slices.Equal(p.Constraints, view.NodePolicyText):
 		return errors.New("it was carried out without the policy that follows it; remove the old constraint with a new statement")
 	}

@@ -81,8 +81,7 @@ func (j *joiner) join(ctx context.Context) error {
 			return last
 		}
 		if !told && time.Since(begun) > j.tune.joinPatience {
-			told = true
-			j.tellPlatform(ctx)
+			told = j.tellPlatform(ctx)
 		}
 		select {
 		case <-ctx.Done():
@@ -95,19 +94,29 @@ func (j *joiner) join(ctx context.Context) error {
 	}
 }
 
-// tellPlatform logs the id of this machine. Without a leader no refusal has it, and the operators need it for the terms of a recovery.
-func (j *joiner) tellPlatform(ctx context.Context) {
+// tellPlatform logs the id of this machine, and reports whether it could. Without a leader no refusal has the id, and the operators need it
+// for the terms of a recovery.
+func (j *joiner) tellPlatform(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, sourcePatience)
 	defer cancel()
-	ev, err := j.prover.quote(forMembers)(ctx, [64]byte{})
+	_, verified, err := j.ownEvidence(ctx)
+	if err == nil {
+		j.log.Info("this node waits for its admission", "platform", api.ID(verified.Claims().Platform.ID()))
+	}
+	return err == nil
+}
+
+// ownEvidence makes evidence of this boot, and verifies it by the newest collateral.
+func (j *joiner) ownEvidence(ctx context.Context) (ratls.Evidence, *attest.Verified, error) {
+	ev, err := j.prover.prove(ctx, [64]byte{})
 	if err != nil {
-		return // every attempt to join logs this error, too
+		return ratls.Evidence{}, nil, err
 	}
-	if q, err := attest.ParseEvidence(ev.Quote); err == nil {
-		if platform, err := attest.PlatformOf(q); err == nil {
-			j.log.Info("this node waits for its admission", "platform", api.ID(platform.ID()))
-		}
+	a, err := j.gate.judge.Assess(ctx, ev.Quote, ev.Collateral, evidence.ForChannel)
+	if err != nil {
+		return ratls.Evidence{}, nil, err
 	}
+	return ev, a.Verified(), nil
 }
 
 // tellAlone says so when no member answers any more, and takes it back when one does.

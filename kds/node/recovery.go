@@ -12,7 +12,6 @@ import (
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"
-	"github.com/claviger/claviger/kds/evidence"
 	"github.com/claviger/claviger/kds/node/internal/recovery"
 	"github.com/claviger/claviger/kds/node/internal/wrapped"
 	"github.com/claviger/claviger/raftstore/archive/file"
@@ -232,15 +231,7 @@ func (r recoveringBoot) Dial(ctx context.Context, addr string, key *[32]byte) (*
 func (recoveringBoot) Final(err error) bool { return final(err) }
 
 func (r recoveringBoot) Evidence(ctx context.Context) (ratls.Evidence, *attest.Verified, error) {
-	ev, err := r.prover.prove(ctx, [64]byte{})
-	if err != nil {
-		return ratls.Evidence{}, nil, err
-	}
-	a, err := r.gate.judge.Assess(ctx, ev.Quote, ev.Collateral, evidence.ForChannel)
-	if err != nil {
-		return ratls.Evidence{}, nil, err
-	}
-	return ev, a.Verified(), nil
+	return r.ownEvidence(ctx)
 }
 
 func (r recoveringBoot) Now() time.Time                        { return r.gate.judge.Now() }
