@@ -13,7 +13,7 @@ import (
 )
 
 func (a *App) newRotation() *stores.Rotation {
-	return &stores.Rotation{Keys: a.life, List: a.allMaps, Rekey: a.rekey, Log: a.Log, Holder: func() (string, error) { return "app/" + a.cfg.Name, nil }}
+	return &stores.Rotation{Keys: a.life, List: a.allMaps, Rekey: a.rekey, Log: a.Log, Holder: func() (string, error) { return a.holder(), nil }}
 }
 
 // followRotations moves the maps and the key of letters to the newest version of the keys, until stop is called.
@@ -21,6 +21,7 @@ func (a *App) followRotations(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var all sync.WaitGroup
 	if keylife.Rotates(a.life) {
+		a.rotation.Unrecorded = a.earlierKeysHolder(ctx)
 		all.Go(func() { keylife.Watch(ctx, a.life, a.letterKeyFollower(ctx)) })
 		all.Go(func() { a.rotation.Run(ctx) })
 	}
@@ -29,6 +30,28 @@ func (a *App) followRotations(ctx context.Context) (stop func()) {
 		all.Wait()
 	}
 }
+
+// earlierKeysHolder returns what keeps version 1 alive for an app that has run before the cluster recorded holders. Its code may have been given keys
+// that it has not asked for since. Only people know that, so approvers must end this holder themselves. Call it before the app makes a map.
+func (a *App) earlierKeysHolder(ctx context.Context) func(context.Context) error {
+	asking, cancel := context.WithTimeout(ctx, askTime)
+	defer cancel()
+	held, herr := a.life.Held(asking, keylife.Holder{Kind: keylife.Store, Name: a.holder()})
+	ranBefore := held == 0
+	if ranBefore && herr == nil {
+		all, err := a.allMaps(asking)
+		ranBefore = err != nil || slices.ContainsFunc(all, func(stored string) bool { return !a.foreign(asking, stored) })
+	}
+	return func(ctx context.Context) error {
+		if !ranBefore || a.life.Live().Oldest > 1 {
+			return nil
+		}
+		_, err := a.life.Pin(ctx, a.cfg.Name+"/keys-of-earlier-releases", 1)
+		return err
+	}
+}
+
+func (a *App) holder() string { return "app/" + a.cfg.Name }
 
 // allMaps names the stores that may be the app's: those that are open, in the directory, or in the database.
 func (a *App) allMaps(ctx context.Context) ([]string, error) {

@@ -1,6 +1,7 @@
 package stores
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -22,6 +23,8 @@ type Rotation struct {
 	Keys keylife.Source
 	// Holder names the stores for approvers. It must be the same after a restart, a move and a restore.
 	Holder func() (string, error)
+	// Unrecorded, if it is set, is called before the first record, if the cluster does not know the holder yet. It is called again after an error.
+	Unrecorded func(context.Context) error
 	// List names all stores, also the closed ones.
 	List func(context.Context) ([]string, error)
 	// Rekey opens a store and moves it to the newest version. A store that is gone, or belongs to another owner, is no error.
@@ -33,6 +36,7 @@ type Rotation struct {
 
 	// The rest belongs to Run.
 	needs    uint64    // the oldest version that a store may need; 0 until the cluster has said it
+	known    bool      // the cluster has said what it knows of the holder
 	recorded time.Time // when the cluster took needs; zero if it has not
 	target   uint64    // the version of the pass that has begun; 0 before the first
 	left     []string  // stores of that pass
@@ -128,10 +132,15 @@ func (r *Rotation) hold(ctx context.Context, live keylife.Span) (found bool, err
 		return oldest != 0, err
 	}
 	holder := keylife.Holder{Kind: keylife.Store, Name: name}
-	if r.needs == 0 {
-		if r.needs, err = r.Keys.Held(ctx, holder); err != nil && !errors.Is(err, keylife.ErrNoHolds) {
+	if !r.known {
+		held, err := r.Keys.Held(ctx, holder)
+		if err == nil && held == 0 && r.Unrecorded != nil {
+			err = r.Unrecorded(ctx)
+		}
+		if err != nil && !errors.Is(err, keylife.ErrNoHolds) {
 			return oldest != 0, err
 		}
+		r.needs, r.known = cmp.Or(r.needs, held), err == nil
 	}
 	if oldest != 0 {
 		r.needs = min(r.needs, oldest)

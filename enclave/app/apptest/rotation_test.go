@@ -14,6 +14,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 	"github.com/claviger/claviger/internal/backup"
+	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/internal/stores"
 )
 
@@ -194,4 +195,35 @@ func orderMove(ctx context.Context, m *apptest.Machine, url string) (last stores
 		last.Reason = err.Error()
 	}
 	return last
+}
+
+// An earlier release has left maps, and no record in the cluster. It may have given keys to the app's code.
+func TestAppOfAnEarlierReleaseKeepsVersionOne(t *testing.T) {
+	t.Parallel()
+	site, cfg := apptest.New(t), journal
+	m, p := site.Machine("m"), site.Policy(cfg)
+	cfg.Policy = p.Constraint()
+	other := cfg
+	other.Topics = nil
+	running := m.Start(other)
+	inMap(t, running.App, "", "a")
+	life := keylife.New(running.App.Cluster, cfg.Policy)
+	holder := keylife.Holder{Kind: keylife.Store, Name: "app/journal"}
+	for held, err := uint64(0), error(nil); held == 0; held, err = life.Held(t.Context(), holder) {
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := life.Hold(t.Context(), holder, 0); err != nil {
+		t.Fatal(err)
+	}
+	running.Stop()
+
+	p.Rotate()
+	moved := watchLog(&cfg, "all stores have moved")
+	m.Start(cfg)
+	<-moved
+	if err := p.Retire(); err == nil || !strings.Contains(err.Error(), "journal/keys-of-earlier-releases") {
+		t.Errorf("a retirement: %v", err)
+	}
 }

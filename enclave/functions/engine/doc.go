@@ -28,7 +28,8 @@
 //   - kv.update(key, f), kv.increment(key, by), kv.put with {ifAbsent}, {ttl} or {expires} ([Expirer]), kv.list({prefix, limit,
 //     cursor, values}): pages, and an asynchronous iterator over all entries.
 //   - crypto.getProjectKey(): synchronous, Base64 text, as Conclave Functions had it; getProjectKey("raw") is bytes. With a Host
-//     that is a CodeKeeper also crypto.getCodeKey() and kv.release(hash, prefix).
+//     that is a CodeKeeper also crypto.getCodeKey() and kv.release(hash, prefix). With a Host that has KeyVersions also
+//     crypto.getProjectKeyAt(version) and crypto.newestKeyVersion().
 //   - crypto.getRandomValues, crypto.randomUUID, Math.random: from the host's generator.
 //   - crypto.subtle (package webcrypto): inputs up to 8 MiB.
 //   - TextEncoder, TextDecoder for the encodings of the WHATWG's standard, up to 16 MiB at a time, structuredClone.

@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -44,7 +45,15 @@ func Compare(ctx context.Context, v *connect.View, m *backup.Manifest) ([]Behind
 	if m.Cluster != v.Now.ClusterID {
 		return nil, fmt.Errorf("the backup belongs to cluster %s, and this is cluster %s", m.Cluster, v.Now.ClusterID)
 	}
-	key, err := v.Client.PublicKey(ctx, m.KeyRequest())
+	oldest := m.KeyRequest()
+	oldest.Version.Counter = m.OldestKey()
+	key, err := v.Client.PublicKey(ctx, oldest)
+	if errors.Is(err, &api.Problem{Code: api.CodeNotFound}) {
+		return nil, fmt.Errorf("the backup cannot be opened, because the cluster does not give version %d of its keys: %w", m.OldestKey(), err)
+	}
+	if err == nil && oldest != m.KeyRequest() {
+		key, err = v.Client.PublicKey(ctx, m.KeyRequest())
+	}
 	if err != nil {
 		return nil, fmt.Errorf("asking for the key that signs backups of %s: %w", m.Constraint, connect.Unreached(err))
 	}
