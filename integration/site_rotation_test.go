@@ -66,9 +66,8 @@ func BenchmarkRotation(b *testing.B) {
 			s.aboutKeys(b, "retire", "--counter", "1")
 			s.daemon["fn"].stop(b)
 			s.host(b, "fn", "", limits)
-			key := s.client(b, "p0", rotationLedger).Target.RuntimeKey
-			for _, c := range clients {
-				c.Target.RuntimeKey = key
+			for i := range clients {
+				clients[i] = s.client(b, fmt.Sprint("p", i), rotationLedger)
 			}
 			if !slices.Equal(statesOf(b, clients), want) {
 				b.Fatal("projects have other keys or data after the retirement")
