@@ -288,14 +288,15 @@ func (c *Client) currentLine(runtime uint64, key []byte) (*mail.Line, error) {
 // other failure to get an answer, whether the call happened is unknown: ErrUnknown.
 //
 // Without Once, a hostile host can so get a call made twice, or three times. A call
-// from Start happens once in any case.
+// from Start happens twice only if the host also sets its clock ahead by a day.
 func (c *Client) Call(ctx context.Context, function string, args []byte) (Result, error) {
 	return c.call(ctx, function, callMessage{Invocation: newInvocation(), Args: args})
 }
 
 // Start has the runtime take a call and run it by itself, and returns what to ask Result with. Once it is taken, it runs
 // to its end whatever crashes: what the function stores happens once, what it fetches may happen again. Beside an error
-// that matches ErrUnknown the call may have been taken: Result says so. Results are kept for a day.
+// that matches ErrUnknown the call may have been taken: Result tells if it has. Without a result, the request may still be
+// on its way. Results are kept for a day.
 func (c *Client) Start(ctx context.Context, function string, args []byte) (Invocation, error) {
 	id := newInvocation()
 	_, err := c.call(ctx, function, callMessage{Invocation: id, Args: args, Later: true})
@@ -331,7 +332,7 @@ func (c *Client) call(ctx context.Context, function string, m callMessage) (Resu
 			c.mu.Unlock()
 		}
 		forgotten := errors.Is(err, ErrStaleSession)
-		if forgotten && c.Once && !m.Later { // what is for later is known after a restart, too
+		if forgotten && c.Once { // the result of a call for later prevents a second run, but the host's clock can let it expire
 			c.forget(runtime)
 			return result, err
 		}

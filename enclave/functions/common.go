@@ -2,6 +2,7 @@ package functions
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/framing"
+	"github.com/claviger/claviger/internal/stores"
 )
 
 // Hosts that share a Table have a store there beside those of the projects. It says which hosts there are, and has the projects' cards.
@@ -81,6 +83,9 @@ func openCommon(ctx context.Context, h *Host) (*common, error) {
 	}
 	if err != nil {
 		return nil, fmt.Errorf("functions: opening the hosts' store: %w", err)
+	}
+	if stats, err := store.Stats(); err != nil || o.Register == nil && stats.Registered > 0 { // its pulse would be a version that no register confirms
+		return nil, errors.Join(fmt.Errorf("functions: opening the hosts' store: %w", cmp.Or(err, stores.ErrRegisterGone)), store.Close())
 	}
 	c := &common{host: h, store: store, me: h.window.ids.me, members: map[memberID]*member{}}
 	if _, joint := h.cfg.Table.(persist.Joint); joint && o.Register != nil {

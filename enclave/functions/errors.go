@@ -188,7 +188,7 @@ func (e *CallError) Is(target error) bool {
 	switch e.Code {
 	case CodeBusy:
 		return false // see Unwrap
-	case CodeStorage, CodeDuplicate, CodeStaleSession:
+	case CodeStorage, CodeDuplicate, CodeStaleSession, CodeNoInvocation: // the request of Start may still arrive
 		return target == ErrUnknown
 	}
 	return target == ErrRefused

@@ -127,6 +127,7 @@ const handoverCache = 8 << 20 // bytes
 // bequeath adds to a copy what only the old runtime can get, and makes it whole.
 func (h *Handover) bequeath(ctx context.Context, to *persist.Map, id, named ProjectID) error {
 	keys := map[string]string{} // names in the store → names of keys
+	var d Deployment            // in force
 	err := to.View(ctx, func(tx *persist.Tx) error {
 		codes, err := codesIn(tx)
 		for code := range codes {
@@ -135,12 +136,21 @@ func (h *Handover) bequeath(ctx context.Context, to *persist.Map, id, named Proj
 		if deployed, _ := tx.Has(codePiece(0)); err != nil || !deployed {
 			return err
 		}
+		if d, err = deploymentIn(tx); err != nil {
+			return err
+		}
+		if beside, _ := tx.Has([]byte(keyBeside)); beside { // its functions have the key that they have at all hosts
+			named = id
+		}
 		adopted, err := tx.Has([]byte(keyAdopted))
 		if !adopted {
 			keys[keyAdopted] = projectKeyName(named)
 		}
 		return err
 	})
+	if settings, _ := ParseSettings(d.Settings); err == nil && settings.Data == DataNone {
+		err = h.passNewest(ctx, id)
+	}
 	if err != nil {
 		return err
 	}
@@ -161,6 +171,28 @@ func (h *Handover) bequeath(ctx context.Context, to *persist.Map, id, named Proj
 		}
 		return tx.Delete([]byte(keyHalf))
 	})
+}
+
+// passNewest tells the policy which deployment of a project without data is the newest. Otherwise code that was replaced or deleted would run again.
+func (h *Handover) passNewest(ctx context.Context, id ProjectID) error {
+	if h.From.Registers == nil {
+		return nil
+	}
+	n, newest, err := readNewest(ctx, h.From.Registers(everywhereOf(id)), nil)
+	for to := h.To.Registers(everywhereOf(id)); err == nil && n > 0; {
+		var there newestDeployment
+		var m uint64
+		if m, there, err = readNewest(ctx, to, nil); err != nil || m > 0 && (there == newest || there.sequence() > newest.sequence()) {
+			break
+		}
+		if there.sequence() == newest.sequence() && there == (&Deployment{Sequence: there.sequence()}).everywhere() { // deleted there
+			break
+		}
+		if err = to.Swap(ctx, m+1, newest); errors.Is(err, persist.ErrConflict) {
+			err = nil
+		}
+	}
+	return err
 }
 
 // arriving begins the names of files that take the place of others when they are whole.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"sync"
 	"time"
 
@@ -110,11 +111,26 @@ func (p *project) call(ctx context.Context, function string, code CodeHash, mess
 		return current.serves(code, &message).untaken().reply(), engine.Usage{}
 	}
 	if message.Registered {
-		if stats, err := store.Stats(); err != nil || stats.Registered == 0 {
-			return refuse(CodePromise, "the caller wants data that cannot be put back, and this host keeps the project without a register in the cluster").reply(), engine.Usage{}
+		if refused := p.confirm(ctx, store); refused != nil {
+			return refused.reply(), engine.Usage{}
 		}
 	}
 	return p.decide(ctx, store, current, function, code, message, came)
+}
+
+// confirm refuses a caller who demands a register, unless the register holds the state of the store.
+func (p *project) confirm(ctx context.Context, store *persist.Map) *CallError {
+	err := store.Confirm(ctx)
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, persist.ErrOptions):
+		return refuse(CodePromise, "the caller wants data that cannot be put back, and this host keeps the project without a register in the cluster")
+	case p.host.stopped(err):
+		_ = p.closeStore(store) // the next call opens it, and says what is wrong
+		return p.storeRefusal(err)
+	}
+	return refuse(CodeBusy, "the cluster does not say whether this host has the newest data; try again")
 }
 
 // untaken turns a refusal into one for the session, which leaves open whether the call has happened.
@@ -212,7 +228,11 @@ func (p *project) runOnce(ctx context.Context, store *persist.Map, current *depl
 	if err != nil {
 		inv.rollback()
 		again = inv.overtaken() && ctx.Err() == nil
-		reply = p.failure(inv, err).reply()
+		refused := p.failure(inv, err)
+		if refused.Code == CodeBusy && inv.reached.Load() { // busy would say that nothing has happened
+			refused = refuse(CodeStorage, "the call has stored nothing, but it has sent requests to other servers: %s", strings.TrimSuffix(refused.Message, "; try again"))
+		}
+		reply = refused.reply()
 		reply.Logs, reply.Truncated = packLogs(result.Logs), result.LogsTruncated
 	}
 	reply.State = p.host.marks.seal(p.id, inv.seen(ctx))

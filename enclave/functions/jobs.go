@@ -122,6 +122,9 @@ func (p *project) accept(ctx context.Context, store *persist.Map, current *deplo
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.host.budget.Release(p.settle(store, reserved))
+	if errors.Is(err, persist.ErrOutcome) { // the call may be in the store
+		p.host.worker.aside(func(ctx context.Context) { p.host.lookForJobs(ctx, p.id) })
+	}
 	if err != nil {
 		return p.storeRefusal(err).reply()
 	}
@@ -130,6 +133,23 @@ func (p *project) accept(ctx context.Context, store *persist.Map, current *deplo
 	}
 	p.host.worker.wake(p.id)
 	return &replyMessage{State: p.host.marks.seal(p.id, state)}
+}
+
+// lookForJobs has the worker look at a project as soon as its store answers again. The card then tells other hosts, too.
+func (h *Host) lookForJobs(ctx context.Context, id ProjectID) {
+	describe := func(p *project) error {
+		err := p.store.View(ctx, func(*persist.Tx) error { return nil })
+		if err == nil {
+			p.describe(ctx, time.Time{})
+		}
+		return err
+	}
+	for try := 0; try < missedOver && wait(ctx, pulse) == nil; try++ {
+		if h.withStore(ctx, id, describe) == nil {
+			break
+		}
+	}
+	h.worker.wake(id)
 }
 
 // result answers with the reply to an earlier call.
@@ -165,7 +185,7 @@ func (p *project) result(ctx context.Context, store *persist.Map, id Invocation)
 	case beside:
 		return refuse(CodeElsewhere, "this function host has the project without data; only the one with its data knows the call").reply()
 	}
-	return refuse(CodeNoInvocation, "the runtime has no result of this call: it was never accepted, or ended more than %v ago", resultsKept).reply()
+	return refuse(CodeNoInvocation, "the runtime has no result of this call: it has not arrived, or ended more than %v ago", resultsKept).reply()
 }
 
 // nextJob returns the job that has waited for longest, of those that are for this Host; nil if there is none.

@@ -139,6 +139,9 @@ func (i *invocation) KVListAfter(ctx context.Context, prefix, after string, limi
 	}
 	s := step{do: stepList, key: string(i.userKey(prefix)), after: string(i.userKey(after)), limit: limit}
 	keys := s.list(tx)
+	if err := tx.Err(); err != nil { // the list may be short
+		return nil, i.note(err)
+	}
 	s.answer = hashKeys(keys)
 	i.remember(ctx, s)
 	for n := range keys {

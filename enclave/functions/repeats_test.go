@@ -204,7 +204,7 @@ func TestRestartStartsNothingTwice(t *testing.T) {
 			c := w.client("p", "v1")
 			c.Once, c.HTTP = once, &http.Client{Transport: relapsing(t, w, func() { time.Sleep(time.Second) })}
 			id, err := c.Start(t.Context(), "add", args("n"))
-			if err != nil {
+			if errors.Is(err, ErrUnknown) != once || err != nil && !once {
 				t.Errorf("%s: %v", name, err)
 			}
 			synctest.Wait()

@@ -381,6 +381,9 @@ func (p *inTable) after(ctx context.Context, known *version, n uint64, digest [3
 	if !v.follows(known) {
 		return nil, p.rolledBack(v, known.registered)
 	}
+	if p.register == nil && known.version > 0 && known.registered == 0 && v.registered > 0 {
+		return nil, fmt.Errorf("%w: it has got a register, and is open without one here", ErrRolledBack)
+	}
 	return v, nil
 }
 

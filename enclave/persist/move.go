@@ -56,7 +56,8 @@ func (m *Map) moveTo(ctx context.Context, key secret.Key, to Table, moved func(*
 	seal.first = tx.base.seal.first
 	seal.labelled = seal.first != seal.version
 	p := &inTable{table: to, name: m.name, keys: keysOf(seal, m.keys.versions), cache: m.cache, register: m.register}
-	first := head{version: 1, seal: seal}
+	// All versions of the copy say that the store has a register, or a program without one could be shown any of them.
+	first := head{version: 1, registered: tx.base.registered, seal: seal}
 	v, err := p.write(ctx, &first, nil, nil)
 	if errors.Is(err, ErrConflict) {
 		return ErrExists
@@ -99,7 +100,9 @@ func (p *inTable) copy(ctx context.Context, v *version, tx *Tx) (*version, error
 		if size += len(key) + len(value); size < copyStep {
 			continue
 		}
-		if err := step(v.next(false)); err != nil {
+		part := v.next(false)
+		part.registered = v.registered
+		if err := step(part); err != nil {
 			return nil, err
 		}
 	}

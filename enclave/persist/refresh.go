@@ -2,6 +2,7 @@ package persist
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"sync/atomic"
 )
@@ -68,4 +69,36 @@ func (m *Map) look(ctx context.Context, writes []bool) ([]struct{}, error) {
 	}
 	m.looked.n = max(m.looked.n, began.n)
 	return make([]struct{}, len(writes)), nil
+}
+
+// Confirm asks the register whether the open store is still the newest. A store in files does not ask that for transactions that only read. So it
+// does not notice by itself that a copy of its files has gone on elsewhere. If one has, the Map stops with ErrConflict.
+func (m *Map) Confirm(ctx context.Context) error {
+	if m.register == nil {
+		return fmt.Errorf("%w: the store has no Register", ErrOptions)
+	}
+	if m.table() != nil { // each transaction asks
+		return nil
+	}
+	same := func() (bool, error) {
+		v, err := m.newest()
+		if err != nil {
+			return false, err
+		}
+		_, digest, err := read(ctx, m.register, receiptOf(m.register))
+		return digest == v.digest, err
+	}
+	if ok, err := same(); ok || err != nil {
+		return err
+	}
+	select { // a commit of this Map may have come between
+	case <-m.write:
+		defer func() { m.write <- struct{}{} }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if ok, err := same(); ok || err != nil || m.table() != nil {
+		return err
+	}
+	return m.fail(fmt.Errorf("%w: the register holds another state", ErrConflict))
 }

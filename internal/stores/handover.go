@@ -133,7 +133,9 @@ func (s *Handover) copy(ctx context.Context, old *persist.Map, try uint64) error
 // duplicate copies a store, in place of what a crash has left of an earlier copy, and returns the digest of the copy.
 func (s *Handover) duplicate(ctx context.Context, from *persist.Map) (digest [32]byte, err error) {
 	o := s.To
-	o.Files, o.Register, o.NoFreshnessUnsafe = s.Arriving, nil, true
+	if o.Files = s.Arriving; o.Register != nil {
+		o.Register = new(draftRegister)
+	}
 	if err := persist.Remove(o.Files, o.Name); err != nil {
 		return digest, err
 	}
@@ -153,6 +155,21 @@ func (s *Handover) duplicate(ctx context.Context, from *persist.Map) (digest [32
 		return digest, err
 	}
 	return digestOf(&made)
+}
+
+// draftRegister numbers the versions of a copy. They then say that the store has a register, and a host without registers refuses them.
+type draftRegister struct {
+	version uint64
+	digest  [32]byte
+}
+
+func (r *draftRegister) Read(context.Context) (uint64, [32]byte, error) {
+	return r.version, r.digest, nil
+}
+
+func (r *draftRegister) Swap(_ context.Context, version uint64, digest [32]byte) error {
+	r.version, r.digest = version, digest
+	return nil
 }
 
 func digestOf(s *persist.Stats) (digest [32]byte, err error) {

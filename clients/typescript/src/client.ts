@@ -130,8 +130,8 @@ export class Client {
 			// The enclave itself says that it was started again, or that the session is an old one.
 			if (reply.get(1) !== 'stale_session' || attempt === 3) return reply;
 			this.#runtime = undefined;
-			// What is for later is known after a restart, too, and to ask for a result changes nothing.
-			if (this.#o.once === true && r.later !== true && r.result === undefined) return reply;
+			// Asking for a result changes nothing.
+			if (this.#o.once === true && r.result === undefined) return reply;
 			r.repeated = true;
 		}
 	}

@@ -25,7 +25,7 @@ export class CallError extends Error {
 	 * Look for it before you call again where a call must not happen twice.
 	 */
 	get unknown(): boolean {
-		return ['stale_session', 'duplicate_invocation', 'storage_failed'].includes(this.code);
+		return ['stale_session', 'duplicate_invocation', 'storage_failed', 'invocation_not_found'].includes(this.code);
 	}
 }
 

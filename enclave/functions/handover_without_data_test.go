@@ -1,0 +1,63 @@
+package functions
+
+import (
+	"testing"
+	"testing/synctest"
+
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+)
+
+// A handover keeps both promises of data: none. Functions have the same project key at every host, and replaced or deleted code runs nowhere.
+func TestHandoverKeepsTheKeyOfASecondHost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newEstate(t, true)
+		files := persisttest.NewFiles()
+		second := e.other(files)
+		var key string
+		for _, host := range []*world{e.world, second} {
+			c, err := host.lone("v1", 1)
+			if err != nil {
+				t.Fatal(err)
+			}
+			key = call(t, c, "key")
+			if err := host.host.Close(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for i, files := range []*persisttest.Files{e.files(), files} {
+			if moved, _, err := e.hands(files); err != nil || moved != 1 {
+				t.Fatalf("%d moved, %v", moved, err)
+			}
+			e.boots(files, e.policy)
+			if call(t, e.client("p", "v1"), "key") != key {
+				t.Errorf("at host %d, functions have another project key than before", i+1)
+			}
+		}
+	})
+}
+
+func TestHandoverBringsNoDeletedCodeBack(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newEstate(t, true)
+		second := e.other(persisttest.NewFiles())
+		for _, host := range []*world{e.world, second} {
+			if _, err := host.lone("v1", 1); err != nil {
+				t.Fatal(err)
+			}
+		}
+		key := call(t, e.client("p", "v1"), "key")
+		second.deletes("p")
+		e.reboot(t)
+		refused(t, e.client("p", "v1"), CodeElsewhere, "key")
+		if err := e.host.Close(); err != nil {
+			t.Fatal(err)
+		}
+		if _, _, err := e.hands(e.files()); err != nil {
+			t.Fatal(err)
+		}
+		e.boots(e.files(), e.policy)
+		if got, err := e.client("p", "v1").Call(t.Context(), "key", args()); err == nil {
+			t.Errorf("deleted code runs again; it has the project's key: %v", string(got.Value) == key)
+		}
+	})
+}
