@@ -84,7 +84,7 @@ export class Client {
 
 	/**
 	 * Runs a function with these arguments, which have to be JSON, and returns its result. A hostile host can get it run again, by
-	 * starting the enclave anew at the right moment. Where that matters, set the option once, or use start: what its calls store happens once.
+	 * starting the enclave anew at the right moment. Where that matters, set the option once.
 	 */
 	async call<T = unknown>(name: string, ...args: unknown[]): Promise<T> {
 		return this.callWith<T>({}, name, ...args);
