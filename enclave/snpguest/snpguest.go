@@ -62,7 +62,7 @@ func Open(c Config) (*TEE, error) {
 func (*TEE) Kind() enclave.Kind { return enclave.SNP }
 
 const (
-	maxTable = 64 << 10 // of certificates
+	maxTable = 16 << 10 // of certificates; Linux refuses a larger buffer (SEV_FW_BLOB_MAX_SIZE)
 	device   = "/dev/sev-guest"
 )
 
