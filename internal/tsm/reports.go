@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"io/fs"
 	"path"
 	"strconv"
 	"strings"
@@ -41,6 +42,7 @@ type Provider struct {
 	Guest  string // what people call such a machine
 	Flag   string // of the processor, in /proc/cpuinfo, that every such guest shows; empty if there is none
 	Sign   string // a path below /sys that every such guest has, also without the module; empty if there is none
+	Levels bool   // its reports are for a privilege level
 }
 
 // Reports makes reports through configfs.
@@ -128,6 +130,11 @@ func (r Reports) once(data []byte, limit int, other string) (raw, more []byte, e
 		return nil, nil, err
 	}
 	defer e.close()
+	if r.Provider.Levels {
+		if err := e.useOwnLevel(); err != nil {
+			return nil, nil, err
+		}
+	}
 	before, err := e.generation()
 	if err != nil {
 		return nil, nil, err
@@ -168,6 +175,20 @@ func (e entry) close() { _ = e.kernel.Remove(e.dir) }
 
 func (e entry) read(name string, limit int) ([]byte, error) {
 	return e.kernel.Read(path.Join(e.dir, name), limit)
+}
+
+// useOwnLevel asks for the privilege level of this kernel. A new entry asks for level 0, which the firmware refuses below an SVSM.
+func (e entry) useOwnLevel() error {
+	floor, err := e.read("privlevel_floor", 32)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil
+	case err != nil:
+		return err
+	case strings.TrimSpace(string(floor)) == "0":
+		return nil
+	}
+	return e.kernel.Write(path.Join(e.dir, "privlevel"), floor)
 }
 
 func (e entry) generation() (uint64, error) {
