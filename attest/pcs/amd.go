@@ -65,7 +65,7 @@ func NewEndorser(config EndorserConfig) *Endorser {
 
 // Endorse returns the certificate of the key that signed a report (VCEK) and the one of its issuer (ASK), in DER. What comes from the
 // service is checked by the report's own signature before it is kept. Reports under a cloud provider's key (VLEK) are endorsed by the
-// machine alone: AMD's service has no such certificates.
+// machine: AMD's service has no such certificates, only their [Endorser.Issuer].
 func (e *Endorser) Endorse(ctx context.Context, r *snp.Report) (leaf, issuer []byte, err error) {
 	if r.SigningKey != snp.VCEK {
 		return nil, nil, fail(fmt.Errorf("%w: a %s signed the report", ErrRequest, r.SigningKey), "the host must give the guest this certificate, with the report")
@@ -90,22 +90,12 @@ func (e *Endorser) Endorse(ctx context.Context, r *snp.Report) (leaf, issuer []b
 	if err != nil {
 		return nil, nil, err
 	}
-	block, _ := pem.Decode(chain) // the intermediate comes first
-	if block == nil {
+	if issuer = firstCertificate(chain); issuer == nil {
 		e.forget(chainName)
 		return nil, nil, fail(fmt.Errorf("%w: %s is no chain in PEM", ErrContent, chainName), "delete the file, then fetch it again")
 	}
-	issuer = block.Bytes
 	leaf, err = e.document(ctx, leafName, e.url(product, chipOf(product, r), tcbQuery(product, r)), func(leaf []byte) error {
-		raw, err := attest.SNPEvidence(r.Append(nil), leaf, issuer)
-		if err != nil {
-			return err
-		}
-		q, err := attest.ParseEvidence(raw)
-		if err != nil {
-			return err
-		}
-		return e.config.Client.config.Verifier.VerifyChain(q, e.config.Client.config.Clock())
+		return e.verify(r, leaf, issuer)
 	})
 	if err != nil {
 		if errors.Is(err, ErrVerify) { // nothing but a leaf tells whether the chain is right, and AMD has others later
@@ -114,6 +104,65 @@ func (e *Endorser) Endorse(ctx context.Context, r *snp.Report) (leaf, issuer []b
 		return nil, nil, err
 	}
 	return leaf, issuer, nil
+}
+
+// Issuer returns the certificate (ASVK) that vouches for leaf, in DER. Leaf is the certificate of the cloud provider's key (VLEK) that signed
+// the report. An answer of the service is kept only if report, leaf and issuer verify together.
+func (e *Endorser) Issuer(ctx context.Context, r *snp.Report, leaf []byte) ([]byte, error) {
+	if r.SigningKey != snp.VLEK {
+		return nil, fail(fmt.Errorf("%w: a %s signed the report", ErrRequest, r.SigningKey), "use Endorse")
+	}
+	product, _, err := snp.ReadEndorsement(snp.Endorsement{Leaf: leaf})
+	if err != nil {
+		return nil, fail(&refused{ErrRequest, err}, "the host must give the guest the certificate that AMD has issued")
+	}
+	select {
+	case e.turn <- struct{}{}:
+		defer func() { <-e.turn }()
+	case <-ctx.Done():
+		return nil, late(ctx)
+	}
+	name, from := "amd-vlek-"+string(product)+".pem", ""
+	var check func(chain []byte) error
+	if c := e.config.Client; c != nil {
+		from = c.config.AMDURL + "/vlek/v1/" + string(product) + "/cert_chain"
+		check = func(chain []byte) error { return e.verify(r, leaf, firstCertificate(chain)) }
+	}
+	chain, err := e.document(ctx, name, from, check)
+	if err == nil && check != nil && check(chain) != nil { // a kept chain, and AMD has another issuer by now
+		e.forget(name)
+		chain, err = e.document(ctx, name, from, check)
+	}
+	if err != nil {
+		return nil, err
+	}
+	issuer := firstCertificate(chain)
+	if issuer == nil {
+		return nil, fail(fmt.Errorf("%w: %s is no chain in PEM", ErrContent, name), "delete the file, then fetch it again")
+	}
+	return issuer, nil
+}
+
+// firstCertificate returns the intermediate of a chain in PEM, or nil.
+func firstCertificate(chain []byte) []byte {
+	block, _ := pem.Decode(chain)
+	if block == nil {
+		return nil
+	}
+	return block.Bytes
+}
+
+// verify checks that the certificates end at AMD's root key, and vouch for the report. It needs a Client.
+func (e *Endorser) verify(r *snp.Report, leaf, issuer []byte) error {
+	raw, err := attest.SNPEvidence(r.Append(nil), leaf, issuer)
+	if err != nil {
+		return err
+	}
+	q, err := attest.ParseEvidence(raw)
+	if err != nil {
+		return err
+	}
+	return e.config.Client.config.Verifier.VerifyChain(q, e.config.Client.config.Clock())
 }
 
 // forget lets the service be asked again for what did not do. What people have carried here stays.

@@ -22,6 +22,9 @@ type Config struct {
 	// Endorse returns the certificate of the key that signed a report, and that of its issuer, where the host does not give them: see
 	// pcs.Endorser. Nil means that the host must.
 	Endorse func(ctx context.Context, r *snp.Report) (leaf, issuer []byte, err error)
+	// Issuer returns the certificate that vouches for a cloud provider's key (VLEK), where the host gives that key's certificate alone,
+	// as AWS does: see pcs.Endorser. Nil means that the host must give both.
+	Issuer func(ctx context.Context, r *snp.Report, leaf []byte) ([]byte, error)
 	// Kernel is that of this process if it is nil.
 	Kernel tsm.Kernel
 }
@@ -82,15 +85,9 @@ func (t *TEE) Quote(ctx context.Context, reportData [enclave.ReportDataSize]byte
 	case r.ReportData != reportData:
 		return nil, fmt.Errorf("%w: it binds other report data than was asked for", ErrReport)
 	}
-	leaf, issuer := snp.ParseTable(answer.table, r.SigningKey)
-	if leaf == nil || issuer == nil {
-		if t.config.Endorse == nil {
-			return nil, &tsm.Fault{Need: tsm.NeedQuote, Err: fmt.Errorf("the host gave no certificate of the %s that signed the report", r.SigningKey),
-				Remedy: "let the host give its guests the certificates (QEMU: certs-path), or name a directory or service for collateral"}
-		}
-		if leaf, issuer, err = t.config.Endorse(ctx, r); err != nil {
-			return nil, fmt.Errorf("snpguest: certificate of the key that signed the report: %w", err)
-		}
+	leaf, issuer, err := t.certificates(ctx, r, answer.table)
+	if err != nil {
+		return nil, err
 	}
 	return attest.SNPEvidence(answer.report, leaf, issuer)
 }

@@ -197,7 +197,7 @@ func TestRefusals(t *testing.T) {
 		change func(*fake)
 		says   string
 	}{
-		"no certificates":    {func(f *fake) { f.table = false }, "certs-path"},
+		"no certificates":    {func(f *fake) { f.table = false }, "collateral:"},
 		"another challenge":  {func(f *fake) { f.mangle = func(r []byte) { r[0x50]++ } }, "other report data"},
 		"an empty answer":    {func(f *fake) { f.mangle = func(r []byte) { clear(r) } }, "malformed"},
 		"a device, not ours": {func(f *fake) { f.configfs, f.device = false, syscall.EACCES }, "DeviceAllow="},

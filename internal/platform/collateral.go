@@ -17,6 +17,7 @@ import (
 	"github.com/claviger/claviger/attest/paste"
 	"github.com/claviger/claviger/attest/pcs"
 	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/enclave/snpguest"
 	"github.com/claviger/claviger/internal/durable"
 )
 
@@ -169,8 +170,8 @@ func (c *Collateral) AuthoritiesEnd() time.Time {
 	return until
 }
 
-// endorse returns what gets the certificates of AMD's chips. Nothing is opened before it is asked.
-func (c *Collateral) endorse(root attest.Root) func(ctx context.Context, r *snp.Report) (leaf, issuer []byte, err error) {
+// endorse lets a guest get the certificates of AMD's that its host does not give. Nothing is opened before it is asked.
+func (c *Collateral) endorse(root attest.Root, guest *snpguest.Config) {
 	made := sync.OnceValues(func() (*pcs.Endorser, error) {
 		config := pcs.EndorserConfig{Dir: c.Dir}
 		if err := durable.MkdirAll(c.Dir, 0o700); err != nil || c.Offline {
@@ -183,12 +184,19 @@ func (c *Collateral) endorse(root attest.Root) func(ctx context.Context, r *snp.
 		config.Client, err = pcs.NewClient(pcs.Config{Verifier: verifier, AMDURL: c.AMDURL, PlainHTTPUnsafe: c.PlainHTTPUnsafe})
 		return pcs.NewEndorser(config), err
 	})
-	return func(ctx context.Context, r *snp.Report) (leaf, issuer []byte, err error) {
+	guest.Endorse = func(ctx context.Context, r *snp.Report) (leaf, issuer []byte, err error) {
 		e, err := made()
 		if err != nil {
 			return nil, nil, err
 		}
 		return e.Endorse(ctx, r)
+	}
+	guest.Issuer = func(ctx context.Context, r *snp.Report, leaf []byte) ([]byte, error) {
+		e, err := made()
+		if err != nil {
+			return nil, err
+		}
+		return e.Issuer(ctx, r, leaf)
 	}
 }
 

@@ -71,7 +71,7 @@ var kinds = []kind{
 func openSNP(o *Options) (enclave.TEE, error) {
 	c := snpguest.Config{Kernel: o.Kernel}
 	if o.Collateral != nil {
-		c.Endorse = o.Collateral.endorse(o.Root)
+		o.Collateral.endorse(o.Root, &c)
 	}
 	tee, err := snpguest.Open(c)
 	if err != nil {

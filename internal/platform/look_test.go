@@ -119,7 +119,7 @@ func TestLookSaysWhatIsMissing(t *testing.T) {
 		"a laptop":             {guest{foreign: true, mkdir: syscall.ENOENT}, tsm.NeedGuest, "rent a machine of that type"},
 		"an AMD guest":         {guest{provider: "sev_guest"}, tsm.NeedGuest, "no Intel TDX guest"},
 		"configfs":             {guest{unmounted: true, mkdir: syscall.ENOENT}, tsm.NeedConfigfs, "mount -t configfs configfs /sys/kernel/config"},
-		"the module, or Linux": {guest{mkdir: syscall.ENOENT}, tsm.NeedConfigfs, `modprobe tdx_guest'; if there is none, boot Linux 6.7 or later; this is "6.1.0-test"`},
+		"the module, or Linux": {guest{mkdir: syscall.ENOENT}, tsm.NeedConfigfs, `modprobe tdx_guest'; if there is none, install it (Ubuntu: linux-modules-extra), or boot Linux 6.7 or later; this is "6.1.0-test"`},
 		"the capability":       {guest{mkdir: syscall.EACCES}, tsm.NeedRights, "CAP_DAC_OVERRIDE"},
 		"a line of the unit":   {guest{mkdir: syscall.EROFS}, tsm.NeedRights, "ReadWritePaths="},
 		"the driver":           {guest{mkdir: syscall.ENXIO}, tsm.NeedDriver, "modprobe tdx_guest"},

@@ -58,7 +58,7 @@ func (r Reports) explain(err error) error {
 	case errors.Is(err, fs.ErrNotExist) && !r.mounted():
 		return &Fault{NeedConfigfs, "mount configfs, with 'mount -t configfs configfs " + configfs + "'", err}
 	case errors.Is(err, fs.ErrNotExist):
-		return &Fault{NeedConfigfs, "load the module " + p.Module + ", with 'modprobe " + p.Module + "'; if there is none, boot Linux 6.7 or later" + r.release(), err}
+		return &Fault{NeedConfigfs, "load the module " + p.Module + ", with 'modprobe " + p.Module + "'; if there is none, install it (Ubuntu: linux-modules-extra), or boot Linux 6.7 or later" + r.release(), err}
 	}
 	return &Fault{NeedDriver, "the kernel makes no report", err}
 }
