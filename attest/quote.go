@@ -175,7 +175,7 @@ func (q *Quote) TEE() TEE {
 	return SGX
 }
 
-// Version returns the version of the format: 3, 4 or 5 of a quote, 2 to 5 of an SNP report, 1 or 2 of Azure's.
+// Version returns the version of the format: 3, 4 or 5 of a quote, 2 to 6 of an SNP report, 1 or 2 of Azure's.
 func (q *Quote) Version() int {
 	switch {
 	case q.amd != nil:

@@ -24,7 +24,7 @@ var (
 
 // Report is a parsed report. Nothing in it is verified. Byte fields are in the order of the report.
 type Report struct {
-	Version           uint32 // 2 to 5
+	Version           uint32 // 2 to 6
 	GuestSVN          uint32 // of the id block
 	Policy            Policy
 	FamilyID          [16]byte // of the id block
@@ -135,8 +135,8 @@ func ParseReport(raw []byte) (*Report, error) {
 		return nil, fmt.Errorf("%w: %d of them", ErrTrailing, len(raw)-ReportSize)
 	}
 	r := &Report{Version: le32(raw, 0)}
-	if r.Version < 2 || r.Version > 5 {
-		return nil, fmt.Errorf("%w: %d, known are 2 to 5", ErrVersion, r.Version)
+	if r.Version < 2 || r.Version > 6 {
+		return nil, fmt.Errorf("%w: %d, known are 2 to 6", ErrVersion, r.Version)
 	}
 	if algorithm := le32(raw, 0x34); algorithm != 1 {
 		return nil, fmt.Errorf("%w: %d, known is 1 (ECDSA P-384 with SHA-384)", ErrAlgorithm, algorithm)
@@ -222,7 +222,8 @@ func (r *Report) AppendSigned(b []byte) []byte {
 	return b
 }
 
-// reserved returns the place of a byte that must be 0 in this version and is not, or -1.
+// reserved returns the place of a byte that must be 0 in this version and is not, or -1. Version 6 adds three fields from 0x220 on.
+// They are zeros on all processors that this package knows, so they count as reserved.
 func (r *Report) reserved(raw []byte) int {
 	cpu, mitigations := 0x188, 0x1F8 // these fields came with versions 3 and 5
 	if r.Version >= 3 {

@@ -34,7 +34,7 @@ func report(version uint32) *snp.Report {
 
 func TestReportRoundTrip(t *testing.T) {
 	t.Parallel()
-	for version := uint32(2); version <= 5; version++ {
+	for version := uint32(2); version <= 6; version++ {
 		raw := report(version).Append(nil)
 		r, err := snp.ParseReport(raw)
 		if err != nil {
@@ -62,7 +62,7 @@ func TestReportRefusals(t *testing.T) {
 		"truncated":                           {good[:len(good)-1], snp.ErrShort},
 		"trailing":                            {append(good[:len(good):len(good)], 0), snp.ErrTrailing},
 		"version 1":                           {put(0, 1), snp.ErrVersion},
-		"version 6":                           {put(0, 6), snp.ErrVersion},
+		"version 7":                           {put(0, 7), snp.ErrVersion},
 		"another algorithm":                   {put(0x34, 2), snp.ErrAlgorithm},
 		"a policy without its fixed bit":      {put(0x08, 0), snp.ErrReserved},
 		"an unknown bit of the policy":        {put(0x08, 1<<17|1<<26), snp.ErrReserved},
@@ -78,7 +78,7 @@ func TestReportRefusals(t *testing.T) {
 }
 
 func FuzzParseReport(f *testing.F) {
-	for version := uint32(2); version <= 5; version++ {
+	for version := uint32(2); version <= 6; version++ {
 		f.Add(report(version).Append(nil))
 	}
 	f.Fuzz(func(t *testing.T, raw []byte) {
@@ -182,6 +182,26 @@ func TestMinimums(t *testing.T) {
 	} {
 		if got := snp.MinimumOf(c.p, c.cpu); got.Microcode != c.microcode || got.SNP == 0 {
 			t.Errorf("%s %+v: %+v", c.p, c.cpu, got)
+		}
+	}
+}
+
+// Revision 1.59 of the firmware's interface has version 6. Its three new fields are zeros on processors before Venice.
+func TestReportOfVersion6(t *testing.T) {
+	t.Parallel()
+	raw := report(6).Append(nil)
+	got, err := snp.ParseReport(raw)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !bytes.Equal(got.Append(nil), raw) {
+		t.Error("the report is written otherwise than it was read")
+	}
+	for _, at := range []int{0x220, 0x240, 0x260} {
+		other := bytes.Clone(raw)
+		other[at] = 1
+		if _, err := snp.ParseReport(other); !errors.Is(err, snp.ErrReserved) {
+			t.Errorf("a value at %#x: %v", at, err)
 		}
 	}
 }

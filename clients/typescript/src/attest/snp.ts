@@ -1,4 +1,4 @@
-// Reports of SEV-SNP guests, versions 2 to 5. Little endian.
+// Reports of SEV-SNP guests, versions 2 to 6. Little endian.
 
 import { toHex, type Bytes } from '../bytes.js';
 import { Fault } from './errors.js';
@@ -77,8 +77,8 @@ const bit = (bits: bigint, n: number): boolean => (bits >> BigInt(n) & 1n) === 1
 export function parseGuestReport(raw: Bytes): GuestReport {
 	if (raw.length !== reportSize) throw new Fault('malformed', `an SEV-SNP report has ${reportSize} bytes, and this one ${raw.length}`);
 	const v = view(raw), version = v.getUint32(0, true), algorithm = v.getUint32(0x34, true), policy = v.getBigUint64(8, true), flags = v.getUint32(0x48, true);
-	if (version < 2 || version > 5 || algorithm !== 1) throw new Fault('unsupported', `the SEV-SNP report is of version ${version} and signed by algorithm ${algorithm}`);
-	// CPUID came with version 3, and the vectors of mitigations with version 5.
+	if (version < 2 || version > 6 || algorithm !== 1) throw new Fault('unsupported', `the SEV-SNP report is of version ${version} and signed by algorithm ${algorithm}`);
+	// CPUID came with version 3, and the vectors of mitigations with version 5. The new fields of version 6 are zeros on all known processors.
 	const reserved = [[0x4c, 0x50], [version < 3 ? 0x188 : 0x18b, 0x1a0], [0x1eb, 0x1ec], [0x1ef, 0x1f0], [version < 5 ? 0x1f8 : 0x208, signedSize], [0x2d0, 0x2e8], [0x318, reportSize]];
 	if (!bit(policy, 17) || policy >> 26n !== 0n || flags > 31 || reserved.some(([from, to]) => raw.subarray(from, to).some((b) => b !== 0))) {
 		throw new Fault('unsupported', 'the SEV-SNP report has something in a reserved field');
