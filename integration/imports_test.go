@@ -39,7 +39,7 @@ var shared = []string{
 // them, but pure ones only those that are pure. What else lies in internal builds on the rest of the house, and needs an arrow.
 var ground = []string{
 	"internal/canonical", "internal/durable", "internal/exchange", "internal/framing", "internal/gather", "internal/httpserver", "internal/origin", "internal/origins",
-	"internal/remember", "internal/revision", "internal/saved", "internal/stored", "internal/strictjson", "internal/threads", "internal/tsm",
+	"internal/register", "internal/remember", "internal/revision", "internal/saved", "internal/stored", "internal/strictjson", "internal/threads", "internal/tsm",
 }
 
 // groups are the commands of claviger.
@@ -68,6 +68,7 @@ var house = map[string]rule{
 	"internal/strictjson":            {pure: true},
 	"internal/backup":                {may: []string{"enclave/persist", "kds/api"}},
 	"internal/bundle":                {},
+	"internal/register":              {pure: true},
 	"internal/remember":              {pure: true},
 	"internal/threads":               {},
 	"internal/threads/threadstest":   {},
@@ -84,10 +85,11 @@ var house = map[string]rule{
 	"internal/origins":               {},
 	"internal/gather":                {},
 	"internal/tsm":                   {},
-	"internal/platform": {may: []string{"attest/snp", "enclave/azurevm", "enclave/snpguest", "internal/addressbook", "internal/clusterfile", "attest", "attest/paste", "attest/pcs", "attest/ratls", "kds/api", "kds/client",
-		"enclave", "enclave/ego", "enclave/persist", "enclave/seal", "enclave/secret", "enclave/tdxguest"}},
+	"internal/platform": {may: []string{"attest/snp", "enclave/azurevm", "enclave/snpguest", "internal/addressbook", "internal/clusterfile", "attest", "attest/paste", "attest/pcs", "attest/ratls", "kds/api",
+		"enclave", "enclave/ego", "enclave/secret", "enclave/tdxguest"}},
 	"internal/addressbook": {may: []string{"kds/api"}},
 	"internal/outage":      {may: []string{"kds/api", "kds/client", "kds/httpapi"}},
+	"internal/holder":      {may: []string{"enclave/seal", "internal/addressbook", "internal/platform", "kds/client"}},
 	"internal/stores":      {may: []string{"enclave/persist", "enclave/secret", "internal/backup", "internal/keylife", "kds/api", "kds/client"}},
 
 	"internal/keylife":             {may: []string{"enclave/secret", "kds/api", "kds/client"}},
@@ -120,7 +122,7 @@ var house = map[string]rule{
 	"kds/state":   {may: []string{"kds/api", "kds/derive", "kds/govern"}, pure: true},
 	"kds/govern":  {may: []string{"attest", "policy", "kds/api", "kds/derive"}, pure: true},
 	"kds/httpapi": {may: []string{"kds/api", "attest/ratls"}},
-	"kds/client":  {may: []string{"attest", "attest/ear", "attest/ratls", "enclave/persist", "enclave/secret", "internal/addressbook", "internal/clusterfile", "kds/api", "kds/derive", "kds/govern", "policy"}},
+	"kds/client":  {may: []string{"attest", "attest/ear", "attest/ratls", "enclave/secret", "internal/addressbook", "internal/clusterfile", "kds/api", "kds/derive", "kds/govern", "policy"}},
 	"kds/tiles":   {may: []string{"kds/api"}},
 	"kds/node":    {may: []string{"*"}},
 

@@ -13,6 +13,7 @@ import (
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/mailbox"
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/holder"
 	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/stores"
@@ -74,7 +75,7 @@ func open(ctx context.Context, cfg Config, end context.CancelCauseFunc) (*App, e
 		return nil, err
 	}
 	a.TEE, a.place.Data = a.place.TEE, a.data
-	if a.Cluster, err = a.place.Client(cfg.MinEpoch); err != nil {
+	if a.Cluster, err = holder.Client(a.place, cfg.MinEpoch); err != nil {
 		return nil, errors.Join(err, a.place.Close())
 	}
 	if err = a.awaitCluster(ctx, file); err == nil {
@@ -91,7 +92,7 @@ func open(ctx context.Context, cfg Config, end context.CancelCauseFunc) (*App, e
 
 // bind says who may have the app's keys.
 func (a *App) bind(ctx context.Context) (err error) {
-	if a.build, err = a.place.Constraint(ctx); err != nil {
+	if a.build, err = holder.Constraint(ctx, a.place); err != nil {
 		return err
 	}
 	if a.Policy = a.cfg.Policy; a.Policy == "" {
@@ -124,5 +125,5 @@ func (a *App) close() error {
 
 // admission adds to a refusal by a policy how people let this build in.
 func (a *App) admission(ctx context.Context, constraint string, err error) error {
-	return stores.Admission(err, constraint, func() (string, error) { return a.place.Constraint(ctx) }, cmp.Or(a.place.Approver, "KEY"))
+	return stores.Admission(err, constraint, func() (string, error) { return holder.Constraint(ctx, a.place) }, cmp.Or(a.place.Approver, "KEY"))
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/claviger/claviger/enclave/persist/internal/v1"
+	"github.com/claviger/claviger/internal/register"
 )
 
 // Errors of this package; match them with errors.Is.
@@ -22,9 +23,9 @@ var (
 	ErrRolledBack = errors.New("persist: the store is not the newest state that the register knows")
 	// ErrUnconfirmed: the Register comes from an earlier state of its cluster and may
 	// have been further. Whoever may confirm it has to look; see Prover.
-	ErrUnconfirmed = errors.New("persist: the register was recovered from an earlier state and is not confirmed")
+	ErrUnconfirmed = register.ErrUnconfirmed
 	// ErrRemoved: the Register was removed for good. Data that belongs to it is old.
-	ErrRemoved = errors.New("persist: the register was removed; its name cannot be used again")
+	ErrRemoved = register.ErrRemoved
 	// ErrWrongKey: the store was made under another key.
 	ErrWrongKey = v1.ErrWrongKey
 	// ErrRetired comes with ErrWrongKey if the store may be under a version of its key that [KeyVersions] no longer gives.
@@ -33,7 +34,7 @@ var (
 	ErrLocked = errors.New("persist: the store is open elsewhere on this machine")
 	// ErrConflict: another writer advanced the register, and the Map must be opened again. Unless the error is ErrFailed as well,
 	// this transaction did not happen.
-	ErrConflict = errors.New("persist: another writer changed the store")
+	ErrConflict = register.ErrConflict
 	// ErrOutcome: the Table or the register did not answer. Whether the last transaction happened shows the next one, which may
 	// go on at once.
 	ErrOutcome = errors.New("persist: it is not known whether the transaction happened")

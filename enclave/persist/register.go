@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/claviger/claviger/internal/register"
 )
 
 // Register is the freshness of one store: a cell outside the host's reach that
@@ -49,7 +51,7 @@ type RemovableRegister interface {
 }
 
 // MaxReceipt bounds a receipt in bytes.
-const MaxReceipt = 1 << 10
+const MaxReceipt = register.MaxReceipt
 
 // registerTimeout bounds each call that decides a written transaction. The
 // caller's cancellation does not: giving up there would only leave the outcome

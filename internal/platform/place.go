@@ -5,17 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"path/filepath"
 	"time"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/enclave"
-	"github.com/claviger/claviger/enclave/seal"
-	"github.com/claviger/claviger/internal/addressbook"
 	"github.com/claviger/claviger/internal/clusterfile"
 	"github.com/claviger/claviger/internal/tsm"
-	"github.com/claviger/claviger/kds/client"
 )
 
 // Place is where a process runs, and whom it trusts there.
@@ -110,15 +106,6 @@ func (p *Place) Join(f *clusterfile.File) error {
 	return nil
 }
 
-// Constraint returns the constraint that exactly the running code satisfies.
-func (p *Place) Constraint(ctx context.Context) (string, error) {
-	own, err := seal.Unique(ctx, p.TEE)
-	if err != nil {
-		return "", err
-	}
-	return own[0], nil
-}
-
 // collateralTime is how long evidence waits for collateral. It is fetched meanwhile, for the next time.
 const collateralTime = 2500 * time.Millisecond
 
@@ -140,13 +127,4 @@ func (p *Place) Evidence(ctx context.Context, reportData [64]byte) (ratls.Eviden
 		}
 		return collateral, nil
 	})(ctx, reportData)
-}
-
-// Client returns a client of the place's cluster, which must have this epoch at least. The caller closes it.
-func (p *Place) Client(minEpoch uint64) (*client.Client, error) {
-	cfg := client.Config{ClusterID: p.Cluster.ClusterID, Endpoints: p.Cluster.Endpoints, Root: p.Root, MinEpoch: minEpoch, Attest: p.Evidence, Clock: p.Clock}
-	if p.Data != "" {
-		cfg.MembersFile = filepath.Join(p.Data, addressbook.MembersFile)
-	}
-	return client.New(cfg)
 }

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/gather"
+	"github.com/claviger/claviger/internal/register"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/derive"
 	"github.com/claviger/claviger/policy"
@@ -20,14 +20,14 @@ import (
 // Errors of registers, beside persist.ErrConflict and persist.ErrUnconfirmed.
 var (
 	// ErrRegisterRemoved says that the register was removed for good. Data that belongs to it is old.
-	ErrRegisterRemoved = persist.ErrRemoved
+	ErrRegisterRemoved = register.ErrRemoved
 	// ErrRegisterRoom says that the cluster has no room for another register of the binding.
 	ErrRegisterRoom = errors.New("kds client: the cluster has no room for another register of this binding; remove some that are no longer used")
 	// ErrOutcome says that a register has moved on after a swap whose answer was lost: nobody knows whether the swap was part of that.
 	ErrOutcome = errors.New("kds client: the answer to a swap was lost, and others have swapped since")
 )
 
-const _ = uint(persist.MaxReceipt - api.MaxRegisterReceipt) // a store has room for every receipt
+const _ = uint(register.MaxReceipt - api.MaxRegisterReceipt) // a store has room for every receipt
 
 const (
 	pathRegisters  = "/v1/registers"
@@ -48,13 +48,6 @@ type Register struct {
 
 // maxUnsure is how many of them are remembered: whoever asks again does so at once.
 const maxUnsure = 64
-
-var (
-	_ persist.Prover   = (*Register)(nil)
-	_ persist.Acceptor = (*Register)(nil)
-
-	_ persist.RemovableRegister = (*Register)(nil)
-)
 
 // desk sends the steps of all registers of one constraint, together where they come together.
 type desk struct {
@@ -196,7 +189,7 @@ func (r *Register) errorOf(st *api.RegisterStep, a *registerAnswer) error {
 		return nil
 	case api.RegisterUnconfirmed:
 		return fmt.Errorf("%w: register %s of the cluster, version %d; a newer receipt confirms it, or people with 'claviger cluster registers' or 'claviger policy registers'",
-			persist.ErrUnconfirmed, r.name, a.Version)
+			register.ErrUnconfirmed, r.name, a.Version)
 	case api.RegisterRemoved:
 		return fmt.Errorf("%w: %s", ErrRegisterRemoved, r.name)
 	case api.RegisterFull:
@@ -205,7 +198,7 @@ func (r *Register) errorOf(st *api.RegisterStep, a *registerAnswer) error {
 		if a.lost && a.Version > st.Version {
 			return outcomeError(r.name, st.Version, a.Version)
 		}
-		return fmt.Errorf("%w: register %s is at version %d, and %d was to come", persist.ErrConflict, r.name, a.Version, st.Version)
+		return fmt.Errorf("%w: register %s is at version %d, and %d was to come", register.ErrConflict, r.name, a.Version, st.Version)
 	}
 	return fmt.Errorf("%w: outcome %.20q", ErrReply, a.Outcome)
 }
@@ -224,7 +217,7 @@ func (r *Register) Swap(ctx context.Context, version uint64, digest [32]byte) er
 	same := func(other api.RegisterStep) bool { return other.Version == version && other.Digest == st.Digest }
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if errors.Is(err, persist.ErrConflict) && a.Version > version && slices.ContainsFunc(r.unsure, same) {
+	if errors.Is(err, register.ErrConflict) && a.Version > version && slices.ContainsFunc(r.unsure, same) {
 		return outcomeError(r.name, version, a.Version)
 	}
 	r.unsure = slices.DeleteFunc(r.unsure, same)

@@ -9,8 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/saved"
 	"github.com/claviger/claviger/internal/threads"
@@ -163,16 +161,4 @@ func (c *Certificate) LastEnd() time.Time {
 		return time.Time{}
 	}
 	return c.current.Leaf.NotAfter
-}
-
-// ShowEnd exports how long a certificate lasts, by what it is for. It is 0 where there is none.
-func ShowEnd(r prometheus.Registerer, use string, end func() time.Time) {
-	r.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "claviger_certificate_left_seconds", Help: "Until a certificate ends; 0 where there is none.", ConstLabels: prometheus.Labels{"use": use},
-	}, func() float64 {
-		if at := end(); !at.IsZero() {
-			return time.Until(at).Seconds()
-		}
-		return 0
-	}))
 }

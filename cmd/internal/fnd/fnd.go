@@ -28,6 +28,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/postgres"
 	"github.com/claviger/claviger/internal/clusterfile"
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/holder"
 	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/kds/api"
@@ -91,7 +92,7 @@ type Service struct {
 
 // Open starts the engine and gets the runtime's invocation key from the cluster.
 func Open(ctx context.Context, p Params) (*Service, error) {
-	build, err := p.Platform.Constraint(ctx)
+	build, err := holder.Constraint(ctx, p.Platform.Place)
 	if err != nil {
 		return nil, err
 	}
@@ -114,7 +115,7 @@ func Open(ctx context.Context, p Params) (*Service, error) {
 	if s.registry == nil {
 		s.registry = prometheus.NewRegistry()
 	}
-	if s.client, err = p.Platform.Client(0); err != nil {
+	if s.client, err = holder.Client(p.Platform.Place, 0); err != nil {
 		return nil, err
 	}
 	// One budget for all that is kept between calls: what projects need, idle instances give up.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/holder"
 	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/kds/api"
@@ -79,7 +80,7 @@ func (f *flags) open(ctx context.Context, use func(context.Context, *session) er
 	defer place.Close()
 	bound = cmp.Or(f.policy, bound)
 	s := &session{id: place.Cluster.ClusterID, endpoints: place.Cluster.Endpoints, timeout: f.timeout}
-	if s.image, err = place.Constraint(ctx); err != nil {
+	if s.image, err = holder.Constraint(ctx, place); err != nil {
 		return err
 	}
 	s.policy = s.image
@@ -94,7 +95,7 @@ func (f *flags) open(ctx context.Context, use func(context.Context, *session) er
 		return cli.Usagef("this guest has no policy, so a new image or new firmware would lose its data: write 'policy: POLICY:<id>' into %s. "+
 			"--require-policy=false goes on without one", configFile)
 	}
-	if s.client, err = place.Client(0); err != nil {
+	if s.client, err = holder.Client(place, 0); err != nil {
 		return err
 	}
 	defer s.client.Close()

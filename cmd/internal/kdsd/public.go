@@ -66,10 +66,10 @@ func (c *Config) openCertificate(log *slog.Logger) *daemon.Certificate {
 func (c *Config) showCertificates(public *daemon.Certificate, metrics prometheus.Registerer) func() []api.CertificateEnd {
 	pccs := c.Collateral.AuthoritiesEnd()
 	if !pccs.IsZero() {
-		daemon.ShowEnd(metrics, api.CertificatePCCS, func() time.Time { return pccs })
+		showEnd(metrics, api.CertificatePCCS, func() time.Time { return pccs })
 	}
 	if public != nil {
-		daemon.ShowEnd(metrics, api.CertificatePublic, public.End)
+		showEnd(metrics, api.CertificatePublic, public.End)
 	}
 	return func() (all []api.CertificateEnd) {
 		if !pccs.IsZero() {
@@ -112,4 +112,16 @@ func (c *Config) servePublic(ctx context.Context, h http.Handler, certificate *d
 		}
 	}()
 	return func() { cancel(); <-done }
+}
+
+// showEnd exports how long a certificate lasts, by what it is for. It is 0 where there is none.
+func showEnd(r prometheus.Registerer, use string, end func() time.Time) {
+	r.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "claviger_certificate_left_seconds", Help: "Until a certificate ends; 0 where there is none.", ConstLabels: prometheus.Labels{"use": use},
+	}, func() float64 {
+		if at := end(); !at.IsZero() {
+			return time.Until(at).Seconds()
+		}
+		return 0
+	}))
 }

@@ -1,0 +1,52 @@
+package integration
+
+import (
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// Every line that a daemon links is trusted, and an auditor has to read it. So each daemon has a list, and a new import needs a decision. A name
+// that ends with a slash stands for all packages below it.
+var (
+	trustedByAll = []string{
+		"attest", "attest/", "policy", "enclave", "enclave/azurevm", "enclave/ego", "enclave/internal/turns", "enclave/secret", "enclave/snpguest", "enclave/tdxguest",
+		"kds/api", "kds/derive", "kds/govern", "cmd/internal/cli", "cmd/internal/config", "cmd/internal/daemon", "internal/addressbook", "internal/clusterfile", "internal/platform",
+	}
+	trustedByHolders = []string{"enclave/internal/stream", "enclave/seal", "internal/holder", "internal/keylife", "kds/client"}
+	trustedBy        = map[string][]string{
+		"cmd/clavigerd": {
+			"cmd/internal/kdsd", "internal/ceremony", "internal/nodepolicy", "kds", "kds/evidence", "kds/httpapi", "kds/node", "kds/node/internal/", "kds/state",
+			"raftstore", "raftstore/archive/file", "raftstore/archive/remote", "raftstore/history",
+		},
+		"cmd/claviger-fn": append([]string{
+			"cmd/internal/fnd", "enclave/functions", "enclave/functions/", "enclave/mail", "enclave/persist", "enclave/persist/internal/", "enclave/persist/postgres",
+			"internal/backup", "internal/outage", "internal/stores", "kds/httpapi",
+		}, trustedByHolders...),
+		"cmd/claviger-guest": append([]string{"cmd/internal/guest", "cmd/internal/luks"}, trustedByHolders...),
+	}
+)
+
+func TestDaemonsLinkOnlyTheirLists(t *testing.T) {
+	t.Parallel()
+	for daemon, own := range trustedBy {
+		list := exec.CommandContext(t.Context(), "go", "list", "-deps", "./"+daemon)
+		list.Dir, list.Stderr = "..", os.Stderr
+		out, err := list.Output()
+		if err != nil || !strings.Contains(string(out), module+"/attest\n") {
+			t.Fatalf("go list -deps ./%s: %v", daemon, err)
+		}
+		allowed := slices.Concat(trustedByAll, ground, own, []string{daemon})
+		for dep := range strings.FieldsSeq(string(out)) {
+			name, ours := strings.CutPrefix(dep, module+"/")
+			if ours && !slices.ContainsFunc(allowed, func(a string) bool { return a == name || strings.HasSuffix(a, "/") && strings.HasPrefix(name, a) }) {
+				t.Errorf("%s links %s, which is not on its list", daemon, name)
+			}
+			if daemon == "cmd/claviger-guest" && strings.Contains(dep, "prometheus") {
+				t.Errorf("%s has no metrics, and links %s", daemon, dep)
+			}
+		}
+	}
+}
