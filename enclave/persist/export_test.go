@@ -47,3 +47,10 @@ func Forge(ctx context.Context, m *Map, registered uint64, prev [32]byte, key, v
 	next.registered, next.prev = registered, prev
 	return m.commit(ctx, tx.base, next, tx.tree)
 }
+
+// ClaimKeyVersion makes the next head of a store name a version of the key that it is not under.
+func ClaimKeyVersion(m *Map, version uint64) {
+	seal := *m.now.seal
+	seal.labelled, seal.version = true, version
+	m.now.seal = &seal
+}

@@ -162,6 +162,9 @@ func (k *storeKeys) openHead(ctx context.Context, raw []byte) (*version, error) 
 	if !labelled && !s.madeHeader {
 		return nil, fmt.Errorf("%w: the header is not that of %q", ErrCorrupt, k.name)
 	}
+	if labelled && s.version != 0 && s.version != label.version { // the holder of an old key could pass it off as the newest
+		return nil, fmt.Errorf("%w: a head under version %d of the key names version %d", ErrCorrupt, s.version, label.version)
+	}
 	return s.openHead(raw)
 }
 

@@ -247,6 +247,42 @@ func TestOldKeyCannotMakeUpTheNextVersion(t *testing.T) {
 	})
 }
 
+// The same, and the label claims the newest version. The victim has had the store open since version 1, so it knows that key.
+func TestOldKeyCannotClaimTheNewestVersion(t *testing.T) {
+	t.Parallel()
+	keys, table := firstKeys(), &swappedTable{new(persisttest.Table)}
+	o := persist.Options{Name: "store", Keys: keys, Register: new(persisttest.Register), Table: table}
+	m := mustCreate(t, o)
+	mustPut(t, m, "owner", "alice")
+	thief := o
+	thief.Table, thief.Keys, thief.Register, thief.NoFreshnessUnsafe = table.Table.(*persisttest.Table).Clone(), firstKeys(), nil, true
+	keys.set(1, 2)
+	mustRekey(t, m, 2)
+	n, digest, err := o.Register.Read(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	forger := mustOpen(t, thief)
+	for stats, _ := forger.Stats(); stats.Version < n; stats, _ = forger.Stats() {
+		mustPut(t, forger, "owner", fmt.Sprint(stats.Version))
+	}
+	persist.ClaimKeyVersion(forger, 2)
+	if err := persist.Forge(t.Context(), forger, n+1, digest, "owner", "mallory"); err != nil {
+		t.Fatal(err)
+	}
+	genuine := table.Table
+	table.Table = thief.Table
+	if err := put(t.Context(), m, "later", "secret"); !errors.Is(err, persist.ErrCorrupt) {
+		t.Fatalf("a commit on the forged version: %v", err)
+	}
+	table.Table = genuine
+	wantWhole(t, o, "owner=alice")
+}
+
+// swappedTable lets the host put another database behind an open store.
+type swappedTable struct{ persist.Table }
+
 // A process dies between its commit and the swap, and the keys are rotated before the next start.
 func TestUnconfirmedVersionUnderAnOldKey(t *testing.T) {
 	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
