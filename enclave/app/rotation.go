@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/keylife"
@@ -23,7 +24,11 @@ func (a *App) followRotations(ctx context.Context) (stop func()) {
 	if keylife.Rotates(a.life) {
 		a.rotation.Unrecorded = a.earlierKeysHolder(ctx)
 		all.Go(func() { keylife.Watch(ctx, a.life, a.letterKeyFollower(ctx)) })
-		all.Go(func() { a.rotation.Run(ctx) })
+		all.Go(func() {
+			if a.awaitFirstMap(ctx) {
+				a.rotation.Run(ctx)
+			}
+		})
 	}
 	return func() {
 		cancel()
@@ -52,6 +57,43 @@ func (a *App) earlierKeysHolder(ctx context.Context) func(context.Context) error
 }
 
 func (a *App) holder() string { return "app/" + a.cfg.Name }
+
+// awaitFirstMap waits while this instance sees no map, and reports whether ctx goes on. All instances of an app have one name for approvers. So an
+// instance that has started without its disk must not tell the cluster that the maps have moved.
+func (a *App) awaitFirstMap(ctx context.Context) bool {
+	if names, err := a.allMaps(ctx); err != nil || len(names) > 0 {
+		return true
+	}
+	if live := a.life.Live(); live.Oldest < live.Newest {
+		a.Log.Info("this instance sees no stores, so it moves none to the newest version of the keys")
+	}
+	for len(a.openMaps()) == 0 {
+		if !pause(ctx, firstMapEvery) {
+			return false
+		}
+	}
+	return true
+}
+
+// recordFirstMap gives the cluster a holder before a map is made. Otherwise a short first run would look like one of an earlier release.
+// After a failure the rotation records the holder.
+func (a *App) recordFirstMap(ctx context.Context) {
+	if !keylife.Rotates(a.life) || len(a.openMaps()) > 0 {
+		return
+	}
+	asking, cancel := context.WithTimeout(ctx, askTime)
+	defer cancel()
+	holder := keylife.Holder{Kind: keylife.Store, Name: a.holder()}
+	if held, err := a.life.Held(asking, holder); err != nil || held != 0 {
+		return
+	}
+	if all, err := a.allMaps(asking); err == nil && len(all) == 0 {
+		_ = a.life.Hold(asking, holder, a.life.Live().Oldest)
+	}
+}
+
+// firstMapEvery is the time between two looks at the open maps.
+const firstMapEvery = time.Second
 
 // allMaps names the stores that may be the app's: those that are open, in the directory, or in the database.
 func (a *App) allMaps(ctx context.Context) ([]string, error) {

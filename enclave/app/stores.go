@@ -185,6 +185,7 @@ func (a *App) openMap(ctx context.Context, name string) (m *persist.Map, err err
 	if err != nil {
 		return nil, err
 	}
+	a.recordFirstMap(ctx)
 	where := a.data
 	if a.database() != nil {
 		where, o = "the database", a.inTable(o)

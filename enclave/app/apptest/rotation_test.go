@@ -88,6 +88,28 @@ func TestMapsFollowARotation(t *testing.T) {
 	}
 }
 
+// The app starts once without its disk. That instance knows nothing about the maps.
+func TestAppWithoutItsDiskKeepsTheVersionOfItsMaps(t *testing.T) {
+	t.Parallel()
+	site, cfg := apptest.New(t), app.Config{Name: "vault"}
+	m, p := site.Machine("m"), site.Policy(cfg)
+	cfg.Policy = p.Constraint()
+	p.Rotate() // only then does the log say that the cluster has the holder
+	moved := watchLog(&cfg, "all stores have moved")
+	running := m.Start(cfg)
+	inMap(t, running.App, "accounts", "kept")
+	<-moved
+	running.Stop()
+
+	p.Rotate()
+	looked := watchLog(&cfg, "stores")
+	site.Machine("empty").Start(cfg)
+	<-looked
+	if err := p.Retire(); err == nil || !strings.Contains(err.Error(), "app/vault") {
+		t.Fatalf("a retirement before the map has moved: %v", err)
+	}
+}
+
 func TestKeysOfAnAppStayUntilItMovesThem(t *testing.T) {
 	t.Parallel()
 	site, cfg, ctx := apptest.New(t), app.Config{Name: "vault"}, t.Context()
@@ -101,9 +123,7 @@ func TestKeysOfAnAppStayUntilItMovesThem(t *testing.T) {
 	}
 	running.Stop()
 	p.Rotate()
-	moved := watchLog(&cfg, "all stores have moved")
 	a := m.Start(cfg).App
-	<-moved
 
 	if again, err := a.Key(ctx, "db", "aes-256"); err != nil || !again.Equal(first) {
 		t.Errorf("another key after a rotation: %v", err)
