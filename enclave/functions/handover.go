@@ -48,7 +48,11 @@ type Handover struct {
 // Run moves what belongs to From. It can be stopped anywhere, and goes on when it is called again. Left is how many projects could not move; the
 // log says why.
 func (h *Handover) Run(ctx context.Context) (moved, left int, err error) {
-	invocation, err := getInvocationKeys(ctx, keylife.Of(h.To.Keys))
+	keys := keylife.Of(h.To.Keys)
+	if _, err := keys.Refresh(ctx); err != nil {
+		return 0, 0, fmt.Errorf("functions: asking for the versions of the keys: %w", err)
+	}
+	invocation, err := getInvocationKeys(ctx, keys)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -139,12 +143,14 @@ func (h *Handover) bequeath(ctx context.Context, to *persist.Map, id, named Proj
 		if d, err = deploymentIn(tx); err != nil {
 			return err
 		}
-		if beside, _ := tx.Has([]byte(keyBeside)); beside { // its functions have the key that they have at all hosts
-			named = id
+		shared, err := sharedKeyOf(tx, id, named)
+		if err != nil {
+			return err
 		}
+		keys[keyInherited] = projectKeyName(shared)
 		adopted, err := tx.Has([]byte(keyAdopted))
 		if !adopted {
-			keys[keyAdopted] = projectKeyName(named)
+			keys[keyAdopted] = projectKeyName(shared)
 		}
 		return err
 	})

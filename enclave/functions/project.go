@@ -314,11 +314,11 @@ func (p *project) openWith(ctx context.Context, create bool) (is installed, err 
 		}
 	}
 	there, err := h.exists(ctx, p.id)
-	if err != nil && h.common != nil { // the database does not say
+	if err != nil {
 		return is, err
 	}
-	if err != nil || !there && !create {
-		return is, errors.Join(persist.ErrNotFound, err)
+	if !there && !create {
+		return is, persist.ErrNotFound
 	}
 	if p.named, err = p.home(ctx, !there); err == nil && !there && h.common != nil {
 		err = h.common.takeRoom(ctx, p.id)

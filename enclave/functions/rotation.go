@@ -57,13 +57,27 @@ func (h *Host) releaseFiles(ctx context.Context) {
 // allStores names the stores of all projects, and that of the hosts.
 func (h *Host) allStores(ctx context.Context) (names []string, err error) {
 	if h.common == nil {
-		return h.storesInFiles(), nil
+		names, err = h.storesInDirectory()
+		return slices.Compact(slices.Sorted(slices.Values(append(names, h.storesInFiles()...)))), err
 	}
 	err = h.common.store.View(ctx, func(tx *persist.Tx) (err error) {
 		names, err = (&census{host: h}).read(tx)
 		return err
 	})
 	return append(names, commonName), err
+}
+
+// storesInDirectory also finds projects that people have copied from another machine. The catalogue has those only after their first use.
+func (h *Host) storesInDirectory() ([]string, error) {
+	dir, ok := h.cfg.Files.(interface{ Directory() string })
+	if !ok {
+		return nil, nil
+	}
+	names, err := stores.InDirectory(dir.Directory())
+	return slices.DeleteFunc(names, func(name string) bool {
+		_, isProject := projectIn(name)
+		return !isProject
+	}), err
 }
 
 // rekeyLocked is the size in bytes up to which calls of a project that is not loaded wait for its rotation. Loading the code would take longer.

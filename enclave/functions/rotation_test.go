@@ -5,8 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -219,6 +222,158 @@ func TestProjectWithoutDataKeepsItsKeyOnNewHosts(t *testing.T) {
 		}
 		if err := r.policy.Retire(); err != nil {
 			t.Errorf("after the deletion: %v", err)
+		}
+	})
+}
+
+// otherHost starts a host of the same runtime on other files, and returns the files of the one before.
+func (r *rotating) otherHost(files persist.Files) (before persist.Files) {
+	before, r.cfg.Files = r.cfg.Files, files
+	r.boot()
+	return before
+}
+
+// The second host's store begins with version 2, and its functions get version 1. The next rotation must copy that one.
+func TestProjectWithoutDataKeepsPinnedKeysInTheNextRotation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRotating(t, false)
+		keys := func() string { return call(t, r.client("p", "v1"), "key") + call(t, r.client("p", "v1"), "codeKey") }
+		r.deploys("p", "v1", Settings{Data: DataNone})
+		before := keys()
+		r.policy.Rotate()
+		r.otherHost(persisttest.NewFiles())
+		r.deploys("p", "v1", Settings{Data: DataNone})
+		if keys() != before {
+			t.Fatal("the new host gives other keys")
+		}
+		r.policy.Rotate()
+		r.settle()
+		r.boot()
+		if got := keys(); got != before {
+			t.Errorf("after the next rotation the keys are %s, and were %s", got, before)
+		}
+	})
+}
+
+// No function has asked for a key, or one has under a release without pins. The first call after the rotation goes to a new host.
+func TestProjectWithoutDataGetsItsPinsInARotation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const code = "getProjectKey getCodeKey"
+		r := newRotating(t, false)
+		keys := func() string { return call(t, r.client("p", code), "key") + call(t, r.client("p", code), "codeKey") }
+		r.deploys("p", code, Settings{Data: DataNone})
+		r.deploys("keyless", "v1", Settings{Data: DataNone})
+		r.policy.Rotate()
+		r.settle()
+		first := r.otherHost(persisttest.NewFiles())
+		r.deploys("p", code, Settings{Data: DataNone})
+		there := keys()
+		r.otherHost(first)
+		if here := keys(); here != there {
+			t.Errorf("one host gives %s, and the other one %s", here, there)
+		}
+		if _, err := r.owned().Delete(t.Context(), r.owner, "p"); err != nil {
+			t.Fatal(err)
+		}
+		if err := r.policy.Retire(); err != nil {
+			t.Errorf("code without keys prevents a retirement: %v", err)
+		}
+	})
+}
+
+// unreadableFiles fails to open the stores of projects while broken is set.
+type unreadableFiles struct {
+	persist.Files
+	broken atomic.Bool
+}
+
+func (f *unreadableFiles) Open(name string) (persist.File, error) {
+	if f.broken.Load() && strings.HasSuffix(name, ".a") {
+		return nil, errors.New("too many open files")
+	}
+	return f.Files.Open(name)
+}
+
+func TestUnreadableProjectHoldsUpARetirement(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRotating(t, false)
+		r.deploy("p", "v1", 1)
+		call(t, r.client("p", "v1"), "put", "k", "v")
+		files := &unreadableFiles{Files: r.cfg.Files}
+		r.otherHost(files)
+		files.broken.Store(true)
+		r.policy.Rotate()
+		r.settle()
+		if r.policy.Retire() == nil {
+			t.Fatal("the version is retired although the project has not moved")
+		}
+		files.broken.Store(false)
+		r.rotateAndRetire()
+		if got := call(t, r.client("p", "v1"), "get", "k"); got != `"v"` {
+			t.Error(got)
+		}
+	})
+}
+
+// The catalogue learns of a copied project at its first call. The rotation comes before that.
+func TestCopiedProjectFollowsARotation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, dir := newRotating(t, false), t.TempDir()
+		r.deploy("p", "v1", 1)
+		call(t, r.client("p", "v1"), "put", "k", "v")
+		first, file := r.otherHost(persist.Dir(dir)).(*persisttest.Files), storeName(r.project("p"))+".a"
+		if err := errors.Join(os.WriteFile(filepath.Join(dir, file), first.Bytes(file), 0o600), first.Remove(file)); err != nil {
+			t.Fatal(err)
+		}
+		r.policy.Rotate()
+		r.settle()
+		second := r.otherHost(first)
+		if err := r.policy.Retire(); err != nil {
+			t.Fatal(err)
+		}
+		r.otherHost(second)
+		if got := call(t, r.client("p", "v1"), "get", "k"); got != `"v"` {
+			t.Error(got)
+		}
+	})
+}
+
+// A build that has handed its projects over runs the handover at each start, with keys that have not asked the cluster yet.
+func TestHandoverAfterARetirement(t *testing.T) {
+	t.Parallel()
+	policy := keylifetest.NewPolicy("p")
+	h := &Handover{Files: persisttest.NewFiles(), From: newBound(t, buildRuntime, 'b').binding(false), To: Binding{Runtime: policyRuntime, Keys: policy.Keys()}}
+	policy.Rotate()
+	policy.RetireUnsafe()
+	if _, _, err := h.Run(t.Context()); err != nil {
+		t.Error(err)
+	}
+}
+
+// The project "beside" has no data, and began at another host.
+func TestHandoverKeepsAllKeysOfFunctions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newEstate(t, true)
+		for sequence := range uint64(2) {
+			e.boots(persisttest.NewFiles(), e.build)
+			if _, err := e.client("beside", "v1").DeployWith(t.Context(), e.owner, "beside", []byte("v1"), sequence+1, Settings{Data: DataNone}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		e.deploy("p", "v1", 1)
+		key, beside := call(t, e.client("p", "v1"), "keyAt", "1"), call(t, e.client("beside", "v1"), "key")
+		if err := e.host.Close(); err != nil {
+			t.Fatal(err)
+		}
+		if moved, left, err := e.hands(e.files()); err != nil || moved != 2 || left != 0 {
+			t.Fatalf("%d moved, %d left, %v", moved, left, err)
+		}
+		e.boots(e.files(), e.policy)
+		if call(t, e.client("p", "v1"), "keyAt", "1") != key {
+			t.Error("version 1 of the project's key has changed")
+		}
+		if call(t, e.client("beside", "v1"), "key") != beside {
+			t.Error("the project without data has another key")
 		}
 	})
 }

@@ -2,6 +2,7 @@ package functions
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -18,6 +19,7 @@ const (
 	keyDerived    = "s/derived" // the first version that is not copied; without it, the version that the store began with
 	prefixVersion = "s/key/"    // then what the project's key is named by, and a version → that key
 	prefixGiven   = "k/"        // then a code hash → the key of that code; empty while the cluster derives it
+	keyInherited  = "v/1"       // version 1 of the project's key, as a build had it before a handover
 )
 
 // retiredKey stands in place of a key whose version was retired before a rotation could copy it.
@@ -34,6 +36,14 @@ func codeKeyName(id ProjectID, code CodeHash) string {
 func versionsOf(named ProjectID) []byte { return append([]byte(prefixVersion), named[:]...) }
 
 func givenTo(code CodeHash) []byte { return append([]byte(prefixGiven), code[:]...) }
+
+// sharedKeyOf returns what the key of a project's functions is named by.
+func sharedKeyOf(tx *persist.Tx, id, named ProjectID) (ProjectID, error) {
+	if beside, err := tx.Has([]byte(keyBeside)); err != nil || beside {
+		return id, err
+	}
+	return named, nil
+}
 
 // derivedVersion returns the version that a key has if the store has no copy of it.
 func derivedVersion(tx *persist.Tx, store *persist.Map) (uint64, error) {
@@ -149,7 +159,12 @@ func (p *project) projectKeyAt(ctx context.Context, store *persist.Map, d *deplo
 		return key, nil
 	}
 	key, err := p.findKey(ctx, store, false, func(tx *persist.Tx, k *userKey) (err error) {
-		k.copy, _, err = tx.Get(binary.BigEndian.AppendUint64(versionsOf(d.named), version))
+		if version == 1 {
+			k.copy, _, err = tx.Get([]byte(keyInherited))
+		}
+		if err == nil && len(k.copy) == 0 {
+			k.copy, _, err = tx.Get(binary.BigEndian.AppendUint64(versionsOf(d.named), version))
+		}
 		if err == nil && len(k.copy) == 0 && version < k.version && d.settings.Data != DataNone { // no rotation would keep it
 			err = fmt.Errorf("functions: the project began with version %d of its key", k.version)
 		}
@@ -233,8 +248,12 @@ func (p *project) keepUserKeys(ctx context.Context) error {
 		}
 		_ = p.settle(p.store, 0)
 	}()
+	pins, err := p.pinsToCopy(ctx, live)
+	if err != nil {
+		return err
+	}
 	for {
-		err := p.store.Update(ctx, func(tx *persist.Tx) error { return p.copyUserKeys(tx, live, keys) })
+		err := p.store.Update(ctx, func(tx *persist.Tx) error { return p.copyUserKeys(tx, live, pins, keys) })
 		if !errors.Is(err, errMoreKeys) {
 			return err
 		}
@@ -252,8 +271,54 @@ func (p *project) keepUserKeys(ctx context.Context) error {
 	}
 }
 
+// pinsToCopy returns the pinned versions of the keys that have no copy yet, by name. Only a project without data has pins. Its functions get the
+// pinned version, which can differ from the version of this host's store.
+//
+// A key that the code in force names gets its pin here at the latest. Otherwise a new host would pin another version than the copy has.
+func (p *project) pinsToCopy(ctx context.Context, live keylife.Span) (map[string]uint64, error) {
+	var from uint64
+	named := map[string]bool{} // names of keys → the code in force names the key
+	err := p.store.View(ctx, func(tx *persist.Tx) (err error) {
+		if from, err = derivedVersion(tx, p.store); err != nil || from >= live.Newest {
+			return err
+		}
+		d, err := deploymentIn(tx)
+		if settings, _ := ParseSettings(d.Settings); err != nil || settings.Data != DataNone {
+			return err
+		}
+		text, terr := getCode(tx)
+		shared, serr := sharedKeyOf(tx, p.id, p.named)
+		codes, err := codesIn(tx)
+		named[projectKeyName(shared)] = bytes.Contains(text, []byte("getProjectKey"))
+		for range tx.Keys(versionsOf(shared)) {
+			delete(named, projectKeyName(shared))
+		}
+		for code := range codes {
+			if given, _, _ := tx.Get(givenTo(code)); len(given) == 0 {
+				named[codeKeyName(p.id, code)] = code == d.CodeHash && bytes.Contains(text, []byte("getCodeKey"))
+			}
+		}
+		return errors.Join(terr, serr, err)
+	})
+	if err != nil {
+		return nil, err
+	}
+	pins := map[string]uint64{}
+	for name, inUse := range named {
+		if inUse && from >= live.Oldest {
+			pins[name], err = p.host.keys.Pin(ctx, name, from)
+		} else {
+			pins[name], err = p.host.keys.Held(ctx, keylife.Holder{Kind: keylife.Program, Name: name})
+		}
+		if err != nil && !errors.Is(err, keylife.ErrNoHolds) {
+			return nil, fmt.Errorf("functions: asking for the version of a key: %w", err)
+		}
+	}
+	return pins, nil
+}
+
 // copyUserKeys writes the copies. Keys that it lacks get a nil entry.
-func (p *project) copyUserKeys(tx *persist.Tx, live keylife.Span, keys map[keyAt][]byte) error {
+func (p *project) copyUserKeys(tx *persist.Tx, live keylife.Span, pins map[string]uint64, keys map[keyAt][]byte) error {
 	from, err := derivedVersion(tx, p.store)
 	if err != nil || from >= live.Newest {
 		return err
@@ -264,14 +329,15 @@ func (p *project) copyUserKeys(tx *persist.Tx, live keylife.Span, keys map[keyAt
 		names = append(names, p.id)
 	}
 	for _, named := range names {
-		for version := from; version < live.Newest; version++ {
+		for version := cmp.Or(pins[projectKeyName(named)], from); version < live.Newest; version++ {
 			wanted[string(binary.BigEndian.AppendUint64(versionsOf(named), version))] = keyAt{projectKeyName(named), version}
 		}
 	}
 	codes, err := codesIn(tx)
 	for code := range codes {
 		if given, _, _ := tx.Get(givenTo(code)); len(given) == 0 {
-			wanted[string(givenTo(code))] = keyAt{codeKeyName(p.id, code), from}
+			name := codeKeyName(p.id, code)
+			wanted[string(givenTo(code))] = keyAt{name, cmp.Or(pins[name], from)}
 		}
 	}
 	for place, at := range wanted {

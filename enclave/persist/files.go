@@ -47,6 +47,9 @@ func Dir(path string) Files { return dirFiles(path) }
 
 type dirFiles string
 
+// Directory returns the path, for an owner that has to find all its stores.
+func (d dirFiles) Directory() string { return string(d) }
+
 type osFile struct{ *os.File }
 
 // ReadsAtAnyTime implements ConcurrentFile: pread needs no place in the file.
