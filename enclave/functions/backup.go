@@ -2,6 +2,7 @@ package functions
 
 import (
 	"context"
+	"fmt"
 
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/stores"
@@ -10,6 +11,13 @@ import (
 // Backup adds all projects to a backup, as they are at one moment, and goes on to serve calls. A project that does not open is left out, with the
 // reason.
 func (h *Host) Backup(ctx context.Context, w *backup.Writer) error {
+	if live := h.keys.Live(); live.Oldest < live.Newest { // a store can be under a new version before it has copies of the functions' keys
+		needs, err := h.rotation.Recorded(ctx)
+		if err != nil {
+			return fmt.Errorf("functions: asking which version of the keys the projects need: %w", err)
+		}
+		w.Needs(needs)
+	}
 	if h.common != nil {
 		return h.backupTable(ctx, w)
 	}

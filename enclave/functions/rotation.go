@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/claviger/claviger/enclave/persist"
@@ -20,7 +21,12 @@ const tableHolder = "functions/database"
 func (h *Host) newRotation() *stores.Rotation {
 	r := &stores.Rotation{Keys: h.keys, List: h.allStores, Rekey: h.rekey, Log: h.cfg.Logger, Holder: func() (string, error) { return tableHolder, nil }}
 	if h.cfg.Table == nil {
-		r.Holder = func() (string, error) { return filesHolder(h.cfg.Files, true) }
+		var naming sync.Mutex // a backup asks too, and the first call makes the name
+		r.Holder = func() (string, error) {
+			naming.Lock()
+			defer naming.Unlock()
+			return filesHolder(h.cfg.Files, true)
+		}
 	}
 	return r
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -17,9 +18,11 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
+	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/internal/keylife/keylifetest"
 	"github.com/claviger/claviger/internal/stores"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // keyAtVersion is the fake program's crypto.getProjectKeyAt.
@@ -334,6 +337,32 @@ func TestCopiedProjectFollowsARotation(t *testing.T) {
 		r.otherHost(second)
 		if got := call(t, r.client("p", "v1"), "get", "k"); got != `"v"` {
 			t.Error(got)
+		}
+	})
+}
+
+// The store is under version 2 from its next commit on. But it has no copy of the functions' keys yet.
+func TestBackupDuringARotationNeedsTheOldVersion(t *testing.T) {
+	inFilesAndTable(t, func(t *testing.T, r *rotating) {
+		oldestKey := func() uint64 {
+			w := backup.NewWriter(io.Discard, backup.Manifest{Cluster: api.ID{1}, Constraint: "POLICY:" + api.ID{2}.String()})
+			if err := errors.Join(r.host0().Backup(t.Context(), w), w.Close(r.owner, 2)); err != nil {
+				t.Fatal(err)
+			}
+			return w.OldestKey()
+		}
+		r.deploy("p", "v1", 1)
+		r.policy.Rotate()
+		if _, err := r.host0().keys.Refresh(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		call(t, r.client("p", "v1"), "put", "k", "v")
+		if got := oldestKey(); got != 1 {
+			t.Errorf("during the rotation, the backup ends with version %d", got)
+		}
+		r.settle()
+		if got := oldestKey(); got != 2 {
+			t.Errorf("after the rotation, the backup ends with version %d", got)
 		}
 	})
 }

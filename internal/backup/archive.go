@@ -62,13 +62,13 @@ func (w *Writer) Store(ctx context.Context, mo *persist.Moment, files persist.Fi
 	if state.Registered == 0 {
 		register = ""
 	}
-	w.needs(state.KeyVersion)
+	w.Needs(state.KeyVersion)
 	w.Stores = append(w.Stores, Store{Name: name, Register: register, Version: state.Registered, State: state.Digest, Bytes: sum.bytes, SHA256: api.ID(sum.hash.Sum(nil))})
 	return true, nil
 }
 
-// needs notes the version of a key. A store that was opened with one fixed key says 0.
-func (w *Writer) needs(version uint64) {
+// Needs notes a version of the keys that the backup needs. A store that was opened with one fixed key says 0.
+func (w *Writer) Needs(version uint64) {
 	version = max(version, 1)
 	w.oldestKey = min(cmp.Or(w.oldestKey, version), version)
 }
@@ -100,7 +100,7 @@ func (m *measured) Write(p []byte) (int, error) {
 
 // Close signs the manifest with a version of its key, and ends the backup.
 func (w *Writer) Close(key ed25519.PrivateKey, version uint64) error {
-	if w.needs(version); version > 1 {
+	if w.Needs(version); version > 1 {
 		w.Keys = &KeyVersions{Oldest: w.oldestKey, Signer: version}
 	}
 	if err := w.Sign(key); err != nil {

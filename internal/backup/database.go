@@ -55,7 +55,7 @@ func (w *Writer) Table(ctx context.Context, t *Table) ([]persist.CopiedStore, er
 			fallthrough
 		default:
 			d.Stores++
-			w.needs(s.KeyVersion)
+			w.Needs(s.KeyVersion)
 		}
 	}
 	if d.Stores == 0 && len(w.Left) > 0 {

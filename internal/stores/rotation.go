@@ -69,6 +69,16 @@ func Needs(s *persist.Stats) uint64 {
 	return s.KeyVersion
 }
 
+// Recorded returns the oldest version that the stores need, as far as the cluster knows. Without a record that is the oldest live one.
+func (r *Rotation) Recorded(ctx context.Context) (uint64, error) {
+	name, err := r.Holder()
+	if err != nil {
+		return 0, err
+	}
+	needs, err := r.Keys.Held(ctx, keylife.Holder{Kind: keylife.Store, Name: name})
+	return max(needs, r.Keys.Live().Oldest), besides(keylife.ErrNoHolds, err)
+}
+
 // Run works until ctx ends.
 func (r *Rotation) Run(ctx context.Context) {
 	for rest := lookEvery; ; {
