@@ -227,12 +227,12 @@ func TestAppOfAnEarlierReleaseKeepsVersionOne(t *testing.T) {
 	other.Topics = nil
 	running := m.Start(other)
 	inMap(t, running.App, "", "a")
+	running.Stop()
+	running = site.Machine("empty").Start(other) // without a map it records nothing
 	life := keylife.New(running.App.Cluster, cfg.Policy)
 	holder := keylife.Holder{Kind: keylife.Store, Name: "app/journal"}
-	for held, err := uint64(0), error(nil); held == 0; held, err = life.Held(t.Context(), holder) {
-		if err != nil {
-			t.Fatal(err)
-		}
+	if held, err := life.Held(t.Context(), holder); err != nil || held != 1 {
+		t.Fatalf("after a short first run the cluster has version %d: %v", held, err)
 	}
 	if err := life.Hold(t.Context(), holder, 0); err != nil {
 		t.Fatal(err)
