@@ -58,7 +58,7 @@ func (s *Service) operate(ctx context.Context, signed api.SignedAdmin, recipient
 		return api.AdminReply{}, refuseStatement(stageContent, err)
 	}
 	reply := api.AdminReply{ClusterID: view.ClusterID, Epoch: st.Epoch, Sequence: st.Sequence, Kind: st.Kind, Index: view.Applied}
-	if st.Sequence == view.Sequence { // checkStatement: the very same
+	if wasLast(view, signed) {
 		return reply, nil
 	}
 	if len(states) > 0 && view.Level < state.LevelQuotas { // builds of before halt at such an entry
@@ -173,7 +173,7 @@ func checkFollowing(view state.View, st *api.AdminStatement, then *api.Following
 	switch {
 	case !ok || st.Kind != api.AdminNodePolicy:
 		return errors.New("both statements must be changes of the node policy")
-	case st.Sequence == view.Sequence && !slices.Equal(p.Constraints, view.NextNodePolicy) && !slices.Equal(p.Constraints, view.NodePolicyText):
+	case st.Sequence <= view.Sequence && !slices.Equal(p.Constraints, view.NextNodePolicy) && !slices.Equal(p.Constraints, view.NodePolicyText):
 		return errors.New("it was carried out without the policy that follows it; remove the old constraint with a new statement")
 	}
 	return nil

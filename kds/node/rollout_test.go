@@ -51,8 +51,11 @@ func TestOldBuildEndsWhenNoMemberRunsIt(t *testing.T) {
 	stays("that member is down")
 	s.restart(last, next)
 	poll(t, "the old build ends", func() bool { return s.leader().replica.view().NodePolicy == 3 })
-	if v := s.leader().replica.view(); v.Sequence != 1 || !slices.Equal(v.NodePolicyText, []string{next.Constraint()}) {
-		t.Errorf("%q is in force after %d statements", v.NodePolicyText, v.Sequence)
+	if v := s.leader().replica.view(); v.Sequence != 2 || !slices.Equal(v.NodePolicyText, []string{next.Constraint()}) {
+		t.Errorf("%q is in force at sequence %d", v.NodePolicyText, v.Sequence)
+	}
+	if _, err := admin.Operate(t.Context(), request); err != nil {
+		t.Errorf("the same request after the update: %v", err)
 	}
 	if err := s.refused(s.config("c", s.launch("machine-c", nodeImage))); !strings.Contains(err.Error(), "node policy") {
 		t.Errorf("the old build: %v", err)

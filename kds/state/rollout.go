@@ -22,6 +22,9 @@ type BeginRollout struct {
 }
 
 // FinishRollout puts the policy that waits in force. The state has no evidence, so the leader checks that all members satisfy the policy.
+//
+// It uses a sequence number, as every change of the policy does. Otherwise the second policy of the next rollout, if it was signed before,
+// would now have the right number and parent for an Operate.
 type FinishRollout struct {
 	_          struct{} `cbor:",toarray"`
 	Epoch      uint64
@@ -110,5 +113,6 @@ func (d *data) finishRollout(e *FinishRollout) (any, error) {
 	}
 	d.nodePolicy, d.policy, d.policySigned = d.nodePolicy+1, d.rollout.constraints, d.rollout.mandate
 	d.rollout = rollout{}
+	d.sequence++
 	return RolloutFinished{d.nodePolicy}, nil
 }

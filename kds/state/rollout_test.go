@@ -58,7 +58,7 @@ func TestRollout(t *testing.T) {
 			t.Fatal(err)
 		}
 		p, err := api.ParseNodePolicy(manifest, v.ClusterID, v.NodePolicySigned)
-		if err != nil || p.Version != 3 || !slices.Equal(p.Constraints, newBuild) || v.NextNodePolicy != nil || v.Sequence != sequence {
+		if err != nil || p.Version != 3 || !slices.Equal(p.Constraints, newBuild) || v.NextNodePolicy != nil || v.Sequence != sequence+1 {
 			t.Errorf("proved %+v, %v; next %q, sequence %d", p, err, v.NextNodePolicy, v.Sequence)
 		}
 	}
@@ -70,8 +70,8 @@ func TestRolloutAsFirstStatement(t *testing.T) {
 	m := run(t, genesis(t), put(1), admit())
 	accept(t, m, rolloutTo(t, m, bothBuilds, newBuild))
 	accept(t, m, finishing(m))
-	if v := restored(t, m).View(); v.NodePolicy != 3 || v.Sequence != 1 {
-		t.Errorf("version %d after %d statements", v.NodePolicy, v.Sequence)
+	if v := restored(t, m).View(); v.NodePolicy != 3 || v.Sequence != 2 {
+		t.Errorf("version %d at sequence %d", v.NodePolicy, v.Sequence)
 	}
 }
 
@@ -128,4 +128,15 @@ func TestRolloutOutlivesARecovery(t *testing.T) {
 	if v := restored(t, m).View(); !slices.Equal(v.NodePolicyText, newBuild) {
 		t.Errorf("in force: %q", v.NodePolicyText)
 	}
+}
+
+// The operators sign the next update while a removal waits, and the host lets that removal finish first. The second policy of the next
+// update then has the version in force as its parent. Alone, it would shut out the build that all members run.
+func TestFollowingPolicyIsNoStatementAfterAnEarlierRollout(t *testing.T) {
+	t.Parallel()
+	m := movingCluster(t, 1)
+	accept(t, m, rolloutTo(t, m, bothBuilds, newBuild))
+	next := rolloutTo(t, m, []string{"C:aa", "C:bb", "C:cc"}, []string{"C:cc"})
+	accept(t, m, finishing(m))
+	rejected(t, "the second policy alone", m, &next.Then, ErrSequence)
 }

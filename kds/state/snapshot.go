@@ -396,10 +396,6 @@ func (s *snapshot) addCollateral(d *data) error {
 
 // checkOperated finds what no statements of operators would have left behind.
 func (d *data) checkOperated() error {
-	changes := d.nodePolicy - 1
-	if d.level >= LevelMoves { // a rollout makes two versions
-		changes = d.nodePolicy / 2
-	}
 	switch {
 	case len(d.tickets) > MaxTickets || max(len(d.removed), len(d.expelled)) > MaxRemoved:
 		return ErrFull
@@ -407,7 +403,7 @@ func (d *data) checkOperated() error {
 		return errors.New("more open slots were taken than there are")
 	case !d.founding && len(d.members) == 0:
 		return errors.New("an epoch goes on without its founder")
-	case changes > d.sequence || uint64(len(d.tickets)) > d.sequence || uint64(len(d.expelled)) > d.sequence || d.ended && d.sequence == 0:
+	case d.nodePolicy-1 > d.sequence || uint64(len(d.tickets)) > d.sequence || uint64(len(d.expelled)) > d.sequence || d.ended && d.sequence == 0:
 		return errors.New("more was changed than operators have signed")
 	}
 	gone := map[[32]byte]bool{}
