@@ -49,7 +49,7 @@ type moves struct {
 
 // allowMoves replaces the join key. The record stays.
 func (d *data) allowMoves(a api.MovesAllowance) error {
-	if d.operators.Has(a.Key[:]) {
+	if !a.Key.IsZero() && d.operators.Has(a.Key[:]) {
 		return fmt.Errorf("%w: the join key is an operator's key. Hosts can read a join key, so make a new one", ErrStatement)
 	}
 	d.moves.Key, d.moves.Left = a.Key, a.Allow
@@ -112,7 +112,7 @@ func (m *moves) check(operators *api.Operators) error {
 		return !api.ValidSlot(r.Slot) || r.Incarnation < 2 || r.From.IsZero() || r.To.IsZero() || r.From == r.To
 	}
 	switch {
-	case m.Left > api.MaxMoves || m.Key.IsZero() && m.Left > 0 || operators.Has(m.Key[:]):
+	case m.Left > api.MaxMoves || m.Key.IsZero() && m.Left > 0 || !m.Key.IsZero() && operators.Has(m.Key[:]):
 		return errors.New("a join key that no statement allows")
 	case uint64(len(m.Recent)) != min(m.Count, api.MaxMoves) || slices.ContainsFunc(m.Recent, malformed):
 		return errors.New("the record of moves does not fit their count")

@@ -250,3 +250,14 @@ func TestRecoveryTerms(t *testing.T) {
 	accept(t, m, moving(t, m, joinKey, "c", 30, 30))
 	rejected(t, "the terms again, to refill the key", m, good, ErrRecovery)
 }
+
+// "No join key" is the zero key, and nothing keeps the operators from listing that key.
+func TestZeroOperatorKeyIsNoJoinKey(t *testing.T) {
+	t.Parallel()
+	m := movingCluster(t, 1)
+	operators := m.View().Operators
+	operators.Keys = append([][]byte{make([]byte, 32)}, operators.Keys...)
+	operate(t, m, &api.OperatorsChange{Operators: operators})
+	m = restored(t, m)
+	operate(t, m, &api.MovesAllowance{})
+}

@@ -90,7 +90,7 @@ func movesChange(c api.Cluster, m *api.Manifest, a api.MovesAllowance) (says []s
 		return nil, err
 	case c.Level < state.LevelMoves:
 		return nil, fmt.Errorf("a join key needs feature level %d, and the cluster is at %d; update all nodes first", state.LevelMoves, c.Level)
-	case now.Operators.Has(a.Key[:]):
+	case !a.Key.IsZero() && now.Operators.Has(a.Key[:]):
 		return nil, errOperatorAsJoinKey
 	case a.Key.IsZero() && c.Moves.Key.IsZero():
 		return nil, cli.Usagef("--withdraw: no join key is in force")
