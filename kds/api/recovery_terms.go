@@ -1,12 +1,17 @@
 package api
 
-import "fmt"
+import (
+	"bytes"
+	"crypto/sha256"
+	"fmt"
+	"slices"
+)
 
 // RecoveryTermsLabel begins the terms of a recovery.
 const RecoveryTermsLabel = "claviger/recovery-terms/v1"
 
 // RecoveryTerms say how the other nodes come back after a recovery. Operators sign them together with the RecoveryStatement. They are a
-// second message, because survivors of earlier releases must still read the statement.
+// second message, because survivors of earlier releases must still read the statement. See RecoveryStatement.BindTerms.
 type RecoveryTerms struct {
 	_         struct{}       `cbor:",toarray"`
 	Label     string         `json:"label"` // RecoveryTermsLabel
@@ -57,4 +62,37 @@ func ParseRecoveryTerms(raw []byte) (*RecoveryTerms, error) {
 		return nil, err
 	}
 	return &t, nil
+}
+
+// termsMark begins the server id of the entry that binds terms. The rest of the id is the beginning of their hash.
+const termsMark = "terms/v1"
+
+func termsEntry(terms []byte) OldServer {
+	hash := sha256.Sum256(terms)
+	return OldServer{Slot: "terms", ServerID: ID(append([]byte(termsMark), hash[:]...)), Fate: FateDestroyed}
+}
+
+func (o OldServer) bindsTerms() bool { return bytes.HasPrefix(o.ServerID[:], []byte(termsMark)) }
+
+// BindTerms makes encoded terms part of the statement, so that a host can neither drop nor exchange them. The statement cannot get a new
+// field, so the hash is an entry in Old that names no server. Earlier releases pass over it.
+func (s *RecoveryStatement) BindTerms(terms []byte) {
+	s.Old = append(s.Servers(), termsEntry(terms))
+	slices.SortFunc(s.Old, func(a, b OldServer) int { return bytes.Compare(a.ServerID[:], b.ServerID[:]) })
+}
+
+// CheckTerms refuses encoded terms that the statement does not bind, and no terms if it binds some.
+func (s *RecoveryStatement) CheckTerms(terms []byte) error {
+	switch {
+	case len(terms) == 0 && slices.ContainsFunc(s.Old, OldServer.bindsTerms):
+		return fmt.Errorf("%w: the statement was signed with terms, and they are missing", ErrRecovery)
+	case len(terms) > 0 && !slices.Contains(s.Old, termsEntry(terms)):
+		return fmt.Errorf("%w: the statement was not signed with these terms", ErrRecovery)
+	}
+	return nil
+}
+
+// Servers returns a copy of Old without the entry of BindTerms.
+func (s *RecoveryStatement) Servers() []OldServer {
+	return slices.DeleteFunc(slices.Clone(s.Old), OldServer.bindsTerms)
 }

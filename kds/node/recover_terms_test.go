@@ -21,8 +21,19 @@ func (l *lostSite) withTerms(r *Recovery, moves api.MovesAllowance, machines ...
 		*rounds++
 		terms := api.RecoveryTerms{Label: api.RecoveryTermsLabel, ClusterID: l.pins.ClusterID, Epoch: 2, Enclave: report.Enclave, Moves: moves, Machines: machines}
 		raw, err := terms.Marshal()
+		if err != nil {
+			return nil, err
+		}
+		s, err := api.ParseRecovery(a.Statement)
+		if err != nil {
+			return nil, err
+		}
+		s.BindTerms(raw)
+		if a, err = l.sign(s, l.keys[:2]...); err != nil {
+			return nil, err
+		}
 		a.Terms = &api.SignedAdmin{Statement: raw, Approvals: api.Approve(raw, l.keys[:2]...)}
-		return a, err
+		return a, nil
 	}
 	return rounds
 }
@@ -97,4 +108,36 @@ func TestArchivesOfEarlierBootsNeedNoSecondRound(t *testing.T) {
 	l.settled()
 	r := l.fromSurvivors(append(l.lose(alive), earlier), []*running{alive}, nil) // the operators give up at the first refusal
 	l.awaitReady(l.recoverOn("c", r))
+}
+
+// The operators take a slot away from a machine. The host brings their statement without these terms, or with other terms that they
+// have signed for the same enclave. The machine would get the roots of the new epoch.
+func TestHostCannotDropOrSwapTheTerms(t *testing.T) {
+	t.Parallel()
+	inFakeTime(t, func(t *testing.T) {
+		l := newLostSite(t)
+		l.found("a", "b")
+		l.settled()
+		dead := l.crash()
+		for name, swap := range map[string]bool{"dropped": false, "swapped": true} {
+			r, earlier := l.recovery(dead), l.recovery(dead)
+			l.withTerms(r, api.MovesAllowance{}, api.SlotMachine{Slot: "b", PlatformID: api.ID{1}})
+			l.withTerms(earlier, *allowMoves(1))
+			approve := r.Approve
+			r.Approve = func(ctx context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
+				a, err := approve(ctx, report, refused)
+				if err != nil {
+					return nil, err
+				}
+				other, err := earlier.Approve(ctx, report, nil)
+				if a.Terms = nil; swap {
+					a.Terms = other.Terms
+				}
+				return a, err
+			}
+			if err := l.refusedRecovery("a", r); !errors.Is(err, ErrRecovery) || !strings.Contains(err.Error(), "terms") {
+				t.Errorf("%s: %v", name, err)
+			}
+		}
+	})
 }

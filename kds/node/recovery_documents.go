@@ -149,7 +149,7 @@ type RecoveryApprovals struct {
 	// name it: a change of the policy in the new epoch, with ArchiveReport.Admit as its
 	// sequence number. It comes into force before anything is served.
 	NodePolicy *api.AdminRequest `json:"node_policy,omitempty"`
-	// Terms say how the other nodes come back. Their statement is an encoded api.RecoveryTerms.
+	// Terms say how the other nodes come back. Their statement is an encoded api.RecoveryTerms, which Statement must bind.
 	Terms *api.SignedAdmin `json:"terms,omitempty"`
 }
 

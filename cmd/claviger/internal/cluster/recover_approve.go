@@ -119,10 +119,6 @@ func (f *recoverApproveFlags) run(s *cli.Streams) error {
 	if err != nil {
 		return err
 	}
-	raw, err := statement.Marshal()
-	if err != nil {
-		return err
-	}
 	view := &statementView{Statement: statement, Needed: signaturesNeeded(l.operatorsOf(l.report.Archive(statement.Source.ServerID)))}
 	if err := f.admitBuild(l, view); err != nil {
 		return err
@@ -130,7 +126,11 @@ func (f *recoverApproveFlags) run(s *cli.Streams) error {
 	if err := f.addTerms(l, view); err != nil {
 		return err
 	}
-	hash := sha256.Sum256(slices.Concat(raw, view.admin, view.terms))
+	raw, err := statement.Marshal()
+	if err != nil {
+		return err
+	}
+	hash := sha256.Sum256(slices.Concat(raw, view.admin))
 	view.SHA256 = hex.EncodeToString(hash[:])
 	if f.read != "" && !strings.HasPrefix(view.SHA256, f.read) {
 		return fmt.Errorf("%s: %w: %s", f.report, errNotRead, view.SHA256)
@@ -202,11 +202,14 @@ func (f *recoverApproveFlags) admitBuild(l *loaded, view *statementView) error {
 	return err
 }
 
-// addTerms makes the terms on which the other nodes come back, if the flags ask for any.
+// addTerms makes the terms on which the other nodes come back, if the flags ask for any, and binds the statement to them.
 func (f *recoverApproveFlags) addTerms(l *loaded, view *statementView) (err error) {
 	source := l.report.Archive(view.Statement.Source.ServerID)
-	if view.Terms, err = f.after.terms(view.Statement, source, l.operatorsOf(source)); err == nil && view.Terms != nil {
-		view.terms, err = view.Terms.Marshal()
+	if view.Terms, err = f.after.terms(view.Statement, source, l.operatorsOf(source)); err != nil || view.Terms == nil {
+		return err
+	}
+	if view.terms, err = view.Terms.Marshal(); err == nil {
+		view.Statement.BindTerms(view.terms)
 	}
 	return err
 }
@@ -369,6 +372,8 @@ func difference(raw []byte, ours *api.RecoveryStatement) string {
 		return fmt.Sprintf("theirs continues the archive of %.16s, yours that of %.16s", theirs.Source.ServerID, ours.Source.ServerID)
 	case theirs.Accept != ours.Accept:
 		return "they accept other losses"
+	case slices.Equal(theirs.Servers(), ours.Servers()):
+		return "they name another join key or other machines"
 	}
 	return "they say other things about the old servers"
 }
@@ -381,7 +386,7 @@ func (v *statementView) write(w io.Writer) {
 	table.Add("", "entry %d of term %d, %d releases, node policy version %d", st.Source.Applied, st.Source.Term, st.Source.LogSize, st.Source.NodePolicy)
 	table.Add("", "chain %s", st.Source.Chain)
 	table.Add("in enclave", "%s, and in no other", st.Enclave)
-	old := slices.Clone(st.Old)
+	old := st.Servers()
 	slices.SortStableFunc(old, func(a, b api.OldServer) int { return strings.Compare(a.Slot, b.Slot) })
 	for _, o := range old {
 		table.Add("old server", "%-8s  %-9s  %s", o.Slot, o.Fate, o.ServerID)

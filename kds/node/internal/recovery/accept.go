@@ -1,6 +1,7 @@
 package recovery
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -44,6 +45,9 @@ func (r *recovery) accept(ctx context.Context, brought *Approvals) (*decision, e
 	if s.Enclave != r.Self {
 		return nil, fmt.Errorf("%w: the operators have signed for enclave %.16s, this one is %.16s; each restart is another enclave, and needs a statement of its own",
 			ErrRefused, s.Enclave, r.Self)
+	}
+	if err := s.CheckTerms(cmp.Or(brought.Terms, &api.SignedAdmin{}).Statement); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrRefused, err)
 	}
 	// All that can be known is looked at before a live server gives up its place for
 	// this, and all of it again afterwards: by then archives may have been opened.
