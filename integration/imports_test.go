@@ -135,7 +135,7 @@ var house = map[string]rule{
 	"kds/node/internal/recovery": {may: []string{"attest", "attest/ratls", "enclave/secret", "kds", "kds/api", "kds/state", "raftstore", "raftstore/history",
 		"internal/ceremony", "kds/node/internal/frame", "internal/nodepolicy", "kds/node/internal/replay", "kds/node/internal/survivor", "kds/node/internal/wrapped"}},
 	"kds/node/internal/replay":   {may: []string{"kds/api", "kds/state", "raftstore", "raftstore/history"}},
-	"kds/node/internal/survivor": {may: []string{"kds/api", "raftstore", "kds/node/internal/frame"}},
+	"kds/node/internal/survivor": {may: []string{"kds/api", "raftstore", "raftstore/history", "kds/node/internal/frame"}},
 	"kds/node/internal/wrapped":  {may: []string{"kds", "kds/api"}},
 
 	"raftstore":                     {may: []string{"enclave/secret"}},

@@ -34,13 +34,13 @@ func TestSurvivorCeremony(t *testing.T) {
 	report := "data/a/recovery/recovery-report.json"
 	s.await(report)
 	shown := s.run(0, "cluster", "recover", "inspect", "--root", "root.pem", "--report", report)
-	for _, want := range []string{"ALIVE", "with the live servers", "it lives: --stopped", "not opened yet"} {
+	for _, want := range []string{"ALIVE", "with the live servers", "it lives: --stopped", "its archive is above"} {
 		if !strings.Contains(shown, want) {
 			t.Errorf("the report lacks %q", want)
 		}
 	}
 	approve := func(code int, args ...string) string {
-		return s.run(code, append([]string{"cluster", "recover", "approve", "--root", "root.pem", "--report", report, "--cluster-id", s.clusterID(), "--source", "d"}, args...)...)
+		return s.run(code, append([]string{"cluster", "recover", "approve", "--root", "root.pem", "--report", report, "--cluster-id", s.clusterID()}, args...)...)
 	}
 	s.say("Who is dead cannot be stopped, but destroyed.")
 	approve(2, "--stopped", "all")

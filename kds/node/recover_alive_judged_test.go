@@ -102,7 +102,7 @@ func TestRevokedPlatformOnEitherSideOfASurvivor(t *testing.T) {
 }
 
 // A survivor of old code was cut off while the operators expelled that code, so that it shows a policy of before. Who
-// remembers the newer one refuses it at once. Who does not learns of it when the archives open: then neither what the
+// remembers the newer one refuses it at once. Who does not learns of it when it has the roots: then neither what the
 // survivor holds counts, nor that it has stopped, and the recovery goes on from the archives.
 func TestExpelledSurvivorThatHidesIt(t *testing.T) {
 	t.Parallel()
@@ -130,8 +130,8 @@ func TestExpelledSurvivorThatHidesIt(t *testing.T) {
 			case 1:
 				stopAlive(report, s)
 			case 2: // as if its stop were proof
-				if !words("expelled its code", "version 2")(refused) {
-					t.Errorf("an expelled survivor as the source: %v", refused)
+				if !words("said to be stopped")(refused) || !strings.Contains(report.Archives[0].Problem, "node policy") {
+					t.Errorf("an expelled survivor has handed over: %v; %s", refused, report.Archives[0].Problem)
 				}
 				if a := report.Archive(report.Newest); a == nil || a.Kind != KindArchive || a.NodePolicy != 2 || report.Archive(api.ID(alive.ServerID())) != nil {
 					t.Errorf("the newest: %+v", a)

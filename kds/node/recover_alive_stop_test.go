@@ -77,6 +77,7 @@ func TestWordsOfALossAreAboutWhatWasShown(t *testing.T) {
 		dead := l.lose()
 		calls := 0
 		r := l.fromSurvivors(dead, []*running{alive}, nil)
+		r.Records = shownAfterStop(alive)
 		r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 			if calls++; calls > 2 {
 				return nil, errOperator

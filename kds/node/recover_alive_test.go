@@ -42,7 +42,7 @@ func TestSurvivorComesFirst(t *testing.T) {
 			t.Errorf("the survivor in the report: %+v", a)
 		}
 		for _, a := range report.Archives[1:] {
-			if a.Kind != KindArchive || !strings.Contains(a.Problem, "not opened yet") {
+			if a.Kind != KindArchive || a.Problem != "" || a.Verdict != "equal to the newest" {
 				t.Errorf("an archive without the roots: %+v", a)
 			}
 		}
@@ -225,8 +225,8 @@ func TestSurvivorWithUncommittedEntries(t *testing.T) {
 }
 
 // The survivor lagged, and the dead have on their disks what was acknowledged
-// without it. The roots that it hands over open those, the statement is refused,
-// and a second one goes on from the archive, with the survivor's stop as proof.
+// without it. The host shows those only after the survivor has stopped. The statement is
+// refused, and a second one goes on from the archive, with the survivor's stop as proof.
 func TestSurvivorBehindAnArchive(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -241,6 +241,7 @@ func TestSurvivorBehindAnArchive(t *testing.T) {
 
 		calls := 0
 		r := l.fromSurvivors(dead, []*running{alive}, nil)
+		r.Records = shownAfterStop(alive)
 		r.Receipts = []string{l.write("receipt.json", reply.Receipt)}
 		r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 			calls++

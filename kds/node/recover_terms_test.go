@@ -107,6 +107,7 @@ func TestArchivesOfEarlierBootsNeedNoSecondRound(t *testing.T) {
 	l.restart(earlier, nodeImage)
 	l.settled()
 	r := l.fromSurvivors(append(l.lose(alive), earlier), []*running{alive}, nil) // the operators give up at the first refusal
+	r.Records = shownAfterStop(alive)
 	l.awaitReady(l.recoverOn("c", r))
 }
 

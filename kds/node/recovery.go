@@ -81,8 +81,8 @@ type Recovery struct {
 	// people until ctx ends. When they did not suffice it is called again with the
 	// reason, and gives up by returning an error. So does Approve, which is shown
 	// the report and returns the statement that the operators have signed. With
-	// Survivors, Shares may be nil: then archives are opened, and held against the
-	// source, once a survivor has handed over the roots.
+	// Survivors, Shares may be nil: then a survivor opens the archives of its epoch. All are
+	// opened, and held against the source, once it has handed over the roots.
 	Shares  func(ctx context.Context, r *RecoveryRequest, refused error) ([]SealedShare, error)
 	Approve func(ctx context.Context, r *RecoveryReport, refused error) (*RecoveryApprovals, error)
 

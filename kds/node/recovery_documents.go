@@ -160,7 +160,7 @@ type RecoveryReport struct {
 	Manifest    []byte `json:"manifest"`
 	IdentityKey []byte `json:"identity_key"`
 	Enclave     api.ID `json:"enclave"` // the only one that an approval may name
-	Roots       bool   `json:"roots"`   // whether this enclave holds the roots; without them no archive is open, and a survivor must be the source
+	Roots       bool   `json:"roots"`   // whether this enclave holds the roots; without them only archives are open that a survivor has opened
 
 	Archives []ArchiveReport  `json:"archives"`
 	Servers  []ReportedServer `json:"servers"`  // that any history knows: an approval says what has become of those that AccountFor gives

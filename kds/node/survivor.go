@@ -58,7 +58,7 @@ func (s *survivors) serve(c *ratls.Conn) {
 }
 
 func (s *survivors) next(ctx context.Context, c *ratls.Conn, req *survivor.Request) error {
-	if req.Version != 1 {
+	if req.Version != survivor.VersionLog && req.Version != survivor.VersionArchives {
 		return &frame.Refusal{Text: fmt.Sprintf("version %d of recover/1 is not known here", req.Version)}
 	}
 	patient, cancel := context.WithTimeout(ctx, askLimit) // one that has just been answered is about to go
@@ -76,11 +76,25 @@ func (s *survivors) next(ctx context.Context, c *ratls.Conn, req *survivor.Reque
 	if err := s.survives(ctx); err != nil {
 		return err
 	}
+	if req.Version == survivor.VersionArchives {
+		return survivor.OpenArchives(c, s.openerOf)
+	}
 	// Asked before the records are: what has stopped has no more of them. The fence
 	// alone is the intention, and the store may be taking entries still.
 	store := s.replica.store.Load()
 	stopped := s.fence.up() && isClosed(store.Done())
 	return survivor.Show(c, stopped, store.Export())
+}
+
+// openerOf opens the archive of a server of this epoch only. Such a log tells a recovering boot the same kind of things as a look does.
+func (s *survivors) openerOf(server raftstore.ServerID) (*raftstore.Opener, error) {
+	key, err := s.replica.secrets.ArchiveKey(server)
+	if err != nil {
+		return nil, err
+	}
+	defer key.Destroy()
+	m := s.replica.member.Load()
+	return raftstore.NewOpener(key, raftstore.Chain{ClusterID: m.clusterID, Epoch: m.Epoch, Server: server})
 }
 
 // survives refuses where there is nothing to recover, or not from this server.
@@ -151,7 +165,7 @@ func (s *survivors) head() (api.RecoverySource, error) {
 }
 
 // surrender stops this server by the operators' word, and gives what it holds to
-// the enclave that they have named, if they have named this server as the source.
+// the enclave that they have named, if this server is the source or the enclave asks for the roots.
 // The statement decides; the channel only says who brings it:
 //
 //  1. threshold and more than half of the operators, this cluster, an epoch above,
@@ -192,11 +206,11 @@ func (s *survivors) surrender(ctx context.Context, c *ratls.Conn, req *survivor.
 		return err
 	}
 	answer := survivor.Stopped{Head: head}
-	if source {
-		if head != st.Source {
-			return &frame.Refusal{Text: "this server has acknowledged something since the operators looked at it. It is stopped now and stays so: " +
-				"look at the recovering enclave's new report, and sign a statement for a higher epoch"}
-		}
+	if source && head != st.Source {
+		return &frame.Refusal{Text: "this server has acknowledged something since the operators looked at it. It is stopped now and stays so: " +
+			"look at the recovering enclave's new report, and sign a statement for a higher epoch"}
+	}
+	if source || req.Version == survivor.VersionArchives {
 		if answer.Secrets, err = s.replica.secrets.Reveal(); err != nil {
 			return err
 		}

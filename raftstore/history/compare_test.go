@@ -283,10 +283,6 @@ func TestRecordsThatMakeNoSense(t *testing.T) {
 // snapshot overruled was deleted.
 func TestOverruledLog(t *testing.T) {
 	t.Parallel()
-	o, err := raftstore.NewOpener(testKey(t), raftstore.Chain{})
-	if err != nil {
-		t.Fatal(err)
-	}
 	snapshot := compact(logOf("a", 1, 1, 1, 2, 2, 2), 5, 0).Snapshot
 	for name, c := range map[string]struct {
 		log  *History
@@ -302,7 +298,7 @@ func TestOverruledLog(t *testing.T) {
 		"far behind it":             {&History{Entries: logOf("a", 1, 1, 1, 2, 2, 2, 3).Entries[6:]}, 1},
 	} {
 		b := &builder{h: History{Snapshot: snapshot, Entries: c.log.Entries}}
-		h := b.finish(o)
+		h := b.finish()
 		if len(h.Entries) != c.keep || (h.Complete() == nil) == (name == "far behind it") {
 			t.Errorf("%s: %d entries are kept, %v", name, len(h.Entries), h.Complete())
 		}
@@ -336,11 +332,7 @@ func FuzzBuilder(f *testing.F) {
 		if size != b.size {
 			t.Fatalf("%d bytes are counted as %d", size, b.size)
 		}
-		o, err := raftstore.NewOpener(testKey(t), raftstore.Chain{})
-		if err != nil {
-			t.Fatal(err)
-		}
-		h := b.finish(o)
+		h := b.finish()
 		Compare([]*History{h, h, logOf("a", 1, 2, 3)})
 	})
 }

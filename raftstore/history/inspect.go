@@ -18,23 +18,44 @@ func Inspect(records iter.Seq2[[]byte, error], key secret.Key, chain raftstore.C
 	if err != nil {
 		return nil, err
 	}
-	b := &builder{h: History{Chain: chain}}
-	for sealed, err := range records {
+	h, err := InspectOpened(func(yield func(raftstore.Record, error) bool) {
+		for sealed, err := range records {
+			var r raftstore.Record
+			if err == nil {
+				r, err = o.Open(sealed)
+			}
+			if !yield(r, err) {
+				return
+			}
+		}
+	}, chain)
+	if err != nil {
+		return nil, err
+	}
+	h.Begin = o.Begin()
+	h.Sequence, h.Head = o.Head()
+	return h, nil
+}
+
+// InspectOpened is Inspect for records that a raftstore.Opener has opened elsewhere. It leaves Begin, Sequence and Head to the caller.
+func InspectOpened(records iter.Seq2[raftstore.Record, error], chain raftstore.Chain) (*History, error) {
+	b, opened := &builder{h: History{Chain: chain}}, false
+	for r, err := range records {
 		if err == nil {
-			err = b.next(o, sealed)
+			opened, err = true, b.add(&r)
 		}
 		if err != nil {
 			b.h.Torn = err
 			break
 		}
 	}
-	if b.opened == 0 {
+	if !opened {
 		if b.h.Torn == nil {
 			return nil, ErrEmpty
 		}
 		return nil, fmt.Errorf("%w: %w", ErrEmpty, b.h.Torn)
 	}
-	return b.finish(o), nil
+	return b.finish(), nil
 }
 
 // Collect rebuilds what a running or stopped server holds, from the records of
@@ -60,19 +81,9 @@ func Collect(records iter.Seq2[raftstore.Record, error], chain raftstore.Chain) 
 // builder follows the meanings said at raftstore.RecordKind.
 type builder struct {
 	h      History
-	opened int
 	size   int // bytes of the entries
 	making *Snapshot
 	want   uint64 // bytes of making
-}
-
-func (b *builder) next(o *raftstore.Opener, sealed []byte) error {
-	r, err := o.Open(sealed)
-	if err != nil {
-		return err
-	}
-	b.opened++
-	return b.add(&r)
 }
 
 func (b *builder) add(r *raftstore.Record) error {
@@ -198,12 +209,9 @@ func (b *builder) chunk(data []byte) error {
 	return nil
 }
 
-func (b *builder) finish(o *raftstore.Opener) *History {
-	h := &b.h
-	h.Begin = o.Begin()
-	h.Sequence, h.Head = o.Head()
+func (b *builder) finish() *History {
 	b.join()
-	return h
+	return &b.h
 }
 
 // join drops entries that the snapshot has overruled: a follower that got it

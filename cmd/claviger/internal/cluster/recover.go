@@ -257,7 +257,7 @@ func (v *recoveryView) roots() []string {
 	a := v.Archive(v.Newest)
 	switch {
 	case !v.Roots:
-		return []string{"with the live servers; one of them must be the source, and then the archives are opened, too"}
+		return []string{"with the live servers, which hand them over when the statement stops them"}
 	case a == nil:
 		return []string{"given back"}
 	case a.Generation == 0:
@@ -275,7 +275,7 @@ func (v *recoveryView) writeArchives(w io.Writer) {
 	for _, a := range v.Archives {
 		if a.Problem != "" {
 			what := "UNREADABLE"
-			if !v.Roots && a.Kind == node.KindArchive {
+			if !v.Roots && a.Kind == node.KindArchive && a.Epoch == 0 {
 				what = "CLOSED"
 			}
 			fmt.Fprintf(w, "%-8s  %-5s  %s: %s\n          %s\n", "?", epochOf(a), what, cli.OneLine(a.Problem), cli.OneLine(a.Path)) // the host has named it
@@ -381,11 +381,11 @@ func (v *recoveryView) fateOf(o node.ReportedServer) string {
 	case o.Final:
 		return "its final checkpoint was shown: --stopped"
 	case o.Alive:
-		return "it lives: --stopped makes it stop, with that as proof; the source must be"
+		return "it lives: --stopped makes it stop, with that as proof"
 	case o.Archive:
 		return "its archive is above"
 	case !v.Roots:
-		return "no archive is open yet"
+		return "no archive of it is open"
 	}
 	return "no archive was shown"
 }

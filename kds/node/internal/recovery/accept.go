@@ -58,6 +58,9 @@ func (r *recovery) accept(ctx context.Context, brought *Approvals) (*decision, e
 	if len(r.Survivors) == 0 {
 		return d, nil
 	}
+	if err := r.checkGiver(s); err != nil {
+		return nil, err
+	}
 	if err := r.alive.checkDestroyed(ctx, s); err != nil {
 		return nil, err
 	}

@@ -1,6 +1,7 @@
 package recovery
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -25,14 +26,17 @@ var (
 	errShorterCopy = errors.New("another archive of the same server has been read, and this one does not go beyond it")
 )
 
-// openArchives opens the disks once the roots are here.
+// openArchives opens the disks once the roots are here. Until then a survivor may open them.
 func (r *recovery) openArchives(ctx context.Context) {
 	if r.looked {
 		return
 	}
-	r.disks = nil
+	r.disks, r.opener = nil, nil
 	if r.looked = len(r.roots) > 0; r.looked {
-		r.inspectAll(ctx)
+		r.inspectAll(ctx, nil)
+		return
+	}
+	if r.preview(ctx) {
 		return
 	}
 	for _, dir := range r.Archives {
@@ -42,9 +46,12 @@ func (r *recovery) openArchives(ctx context.Context) {
 	}
 }
 
-// inspectAll reads every archive once.
-func (r *recovery) inspectAll(ctx context.Context) {
-	i := &inspector{clusterID: r.ClusterID, self: r.Self, roots: r.roots, records: r.Records}
+// openFunc sets the log of an archive, and its epoch and server once a record has opened.
+type openFunc func(ctx context.Context, dir string, h *History, id raftstore.ServerID) error
+
+// inspectAll reads every archive once. A nil open uses the roots.
+func (r *recovery) inspectAll(ctx context.Context, open openFunc) {
+	i := &inspector{clusterID: r.ClusterID, self: r.Self, roots: r.roots, records: r.Records, elsewhere: open}
 	for _, dir := range r.Archives {
 		if ctx.Err() != nil {
 			return
@@ -67,6 +74,7 @@ type inspector struct {
 	self      api.ID
 	roots     []*kds.Secrets
 	records   func(dir string) iter.Seq2[[]byte, error]
+	elsewhere openFunc // takes the place of the roots; may be nil
 }
 
 // inspect reads one archive: everything in it is attacker input until it opened
@@ -88,6 +96,17 @@ func (i *inspector) read(ctx context.Context, dir string, h *History) error {
 	if api.ID(id) == i.self {
 		return errors.New("this is the recovering boot's own")
 	}
+	open := i.elsewhere
+	if open == nil {
+		open = i.open
+	}
+	if err := cmp.Or(open(ctx, dir, h, id), ctx.Err()); err != nil {
+		return err
+	}
+	return h.replay(i.clusterID)
+}
+
+func (i *inspector) open(ctx context.Context, dir string, h *History, id raftstore.ServerID) error {
 	key, epoch, err := i.keyOf(ctx, dir, id)
 	if err != nil {
 		return err
@@ -95,13 +114,8 @@ func (i *inspector) read(ctx context.Context, dir string, h *History) error {
 	defer key.Destroy()
 	h.Epoch, h.Server = epoch, api.ID(id)
 	chain := raftstore.Chain{ClusterID: i.clusterID, Epoch: epoch, Server: id}
-	if h.log, err = history.Inspect(stopping(ctx, i.records(dir)), key, chain); err != nil {
-		return err
-	}
-	if err := ctx.Err(); err != nil {
-		return err
-	}
-	return h.replay(i.clusterID)
+	h.log, err = history.Inspect(stopping(ctx, i.records(dir)), key, chain)
+	return err
 }
 
 // stopping ends a sequence with the context.

@@ -16,7 +16,7 @@ import (
 // Findings are what the recovering enclave has found. They prove what lies in the
 // histories, and never that there is nothing newer elsewhere.
 type Findings struct {
-	Roots            bool // whether the roots are held; without them no archive is open, and a survivor must be the source
+	Roots            bool // whether the roots are held; without them only archives are open that a survivor has opened
 	Histories        []*History
 	Newest           api.ID   // server whose history is the newest; zero if none can be used
 	Servers          []Server // that any history knows

@@ -68,7 +68,9 @@ func (r *recovery) leaveOut() {
 		}
 	}
 	for _, h := range r.disks {
-		learn(h)
+		if r.looked { // else the survivor that this would leave out has the only roots
+			learn(h)
+		}
 	}
 	for _, s := range r.alive.List {
 		learn(s.History)

@@ -93,7 +93,8 @@ type recovery struct {
 	roots    roots // what shares or survivors have given back
 	alive    *Survivors
 	disks    []*History // the archives
-	looked   bool       // they have been opened
+	looked   bool       // they have been opened with the roots
+	opener   *Survivor  // has opened them while the roots are missing; else nil
 	past     []*History // both, as they count now
 	newest   *History   // nil if nothing can be used
 	seen     *proofs
@@ -112,7 +113,7 @@ func Rehearse(ctx context.Context, c Config) (generations uint64, err error) {
 // Run recovers the cluster:
 //
 //  1. the operators' shares give back the roots, which open the archives; where old
-//     servers live, both may wait until one of those hands over the roots;
+//     servers live, one of those opens the archives, and hands over the roots later;
 //  2. what lies in them, and what live servers hold, is compared and shown;
 //  3. a threshold, and more than half, of the operators sign which of them the new
 //     epoch continues, in this enclave, and what became of every old server;

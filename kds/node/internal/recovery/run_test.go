@@ -136,7 +136,7 @@ func TestRun(t *testing.T) {
 	for _, dirs := range [][]string{{shorter, disk}, {disk, shorter}} {
 		r := w.recover()
 		r.Archives, r.Records = dirs, file.Records
-		if r.inspectAll(t.Context()); r.disks[0].Path != disk || r.disks[0].Problem != "" || r.disks[1].Problem == "" {
+		if r.inspectAll(t.Context(), nil); r.disks[0].Path != disk || r.disks[0].Problem != "" || r.disks[1].Problem == "" {
 			t.Errorf("of two copies the shorter one counts: %+v", r.disks[0])
 		}
 	}

@@ -137,8 +137,17 @@ func says(s *api.RecoveryStatement, id api.ID, fate string) bool {
 // may be lost after the survivor has stopped, and the same statement is answered
 // again. The secrets come from the source only, else they are nil.
 func (s *Survivors) Stop(ctx context.Context, v *Survivor, brought *Approvals) (*kds.Secrets, error) {
+	return s.stop(ctx, v, survivor.VersionLog, brought)
+}
+
+// stopForRoots is Stop for a survivor that has opened the source's archive. It hands over the secrets, too.
+func (s *Survivors) stopForRoots(ctx context.Context, v *Survivor, brought *Approvals) (*kds.Secrets, error) {
+	return s.stop(ctx, v, survivor.VersionArchives, brought)
+}
+
+func (s *Survivors) stop(ctx context.Context, v *Survivor, version uint64, brought *Approvals) (*kds.Secrets, error) {
 	for try := 1; ; try++ {
-		secrets, err := s.askToStop(ctx, v, brought)
+		secrets, err := s.askToStop(ctx, v, version, brought)
 		if err == nil || try == stopTries || errors.Is(err, ErrMoved) || s.c.Node.Final(err) {
 			return secrets, err
 		}
@@ -151,7 +160,7 @@ func (s *Survivors) Stop(ctx context.Context, v *Survivor, brought *Approvals) (
 	}
 }
 
-func (s *Survivors) askToStop(ctx context.Context, v *Survivor, brought *Approvals) (*kds.Secrets, error) {
+func (s *Survivors) askToStop(ctx context.Context, v *Survivor, version uint64, brought *Approvals) (*kds.Secrets, error) {
 	ctx, cancel := context.WithTimeout(ctx, survivor.Patience)
 	defer cancel()
 	key := [32]byte(v.History.Server)
@@ -161,7 +170,7 @@ func (s *Survivors) askToStop(ctx context.Context, v *Survivor, brought *Approva
 	}
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { c.Close() })()
-	answer, err := survivor.Stop(c, brought.Statement, brought.Approvals)
+	answer, err := survivor.Stop(c, version, brought.Statement, brought.Approvals)
 	if err != nil {
 		return nil, err
 	}
@@ -184,18 +193,23 @@ func (s *Survivors) askToStop(ctx context.Context, v *Survivor, brought *Approva
 }
 
 // stopAll brings the statement to every survivor that it names as stopped, the
-// source last: when that has handed over, nobody else is left to ask.
+// giver last: when that has handed over, nobody else is left to ask.
 func (r *recovery) stopAll(ctx context.Context, brought *Approvals, s *api.RecoveryStatement) error {
-	for _, sourceToo := range []bool{false, true} {
+	giver := r.giver(s)
+	for _, gives := range []bool{false, true} {
 		for _, v := range r.alive.List {
-			if !v.known() || (v.History.Server == s.Source.ServerID) != sourceToo || !says(s, v.History.Server, api.FateStopped) {
+			if !v.known() || (v == giver) != gives || !says(s, v.History.Server, api.FateStopped) {
 				continue
 			}
-			if v.Stopped && (!sourceToo || r.roots.of(v.History) != nil) {
+			if v.Stopped && (!gives || r.roots.of(v.History) != nil) {
 				continue
 			}
 			id := v.History.Server
-			secrets, err := r.alive.Stop(ctx, v, brought)
+			stop := r.alive.Stop
+			if gives && id != s.Source.ServerID {
+				stop = r.alive.stopForRoots
+			}
+			secrets, err := stop(ctx, v, brought)
 			if err != nil {
 				return fmt.Errorf("%w at %s, server %.16s: %w", errSurvivor, v.Addr, id, err)
 			}

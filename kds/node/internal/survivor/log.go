@@ -35,7 +35,7 @@ func Show(c net.Conn, stopped bool, log []raftstore.Record) error {
 // Look asks a survivor what it holds. The records come while they are read, and
 // end with an error if they were cut.
 func Look(c net.Conn) (stopped bool, log iter.Seq2[raftstore.Record, error], err error) {
-	if err := frame.Send(c, kindRequest, Request{Version: 1}); err != nil {
+	if err := frame.Send(c, kindRequest, Request{Version: VersionLog}); err != nil {
 		return false, nil, err
 	}
 	var h head

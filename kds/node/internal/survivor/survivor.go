@@ -7,6 +7,15 @@
 //
 //	recovering boot → survivor: request, with the operators' statement: stop
 //	survivor → recovering boot: refusal | stopped (with the secrets, if the statement makes it the source)
+//
+// Version 2 of the request is for a boot without the roots:
+//
+//	recovering boot → survivor: request, without a statement: open archives
+//	survivor → recovering boot: refusal | ready
+//	both, in turn:              sealed records, opened records …
+//
+//	recovering boot → survivor: request, with the operators' statement: stop
+//	survivor → recovering boot: refusal | stopped (with the secrets)
 package survivor
 
 import (
@@ -24,6 +33,15 @@ const (
 	kindRecords frame.Kind = 18
 	kindEnd     frame.Kind = 19
 	kindStopped frame.Kind = 20
+	kindReady   frame.Kind = 21
+	kindSealed  frame.Kind = 22
+	kindOpened  frame.Kind = 23
+)
+
+// Versions of a Request.
+const (
+	VersionLog      = 1
+	VersionArchives = 2
 )
 
 // Patience bounds an answer that needs a replay of the log, or the end of a store.
@@ -31,8 +49,8 @@ const Patience = 2 * time.Minute
 
 // Request is what a recovering boot asks.
 type Request struct {
-	_         struct{}       `cbor:",toarray"`
-	Version   uint64         // 1
+	_         struct{} `cbor:",toarray"`
+	Version   uint64
 	Statement []byte         // api.RecoveryStatement; empty: only a look
 	Approvals []api.Approval // of it
 }
@@ -49,7 +67,7 @@ type head struct {
 type Stopped struct {
 	_       struct{}           `cbor:",toarray"`
 	Head    api.RecoverySource // after it had stopped
-	Secrets []byte             // kds.Secrets.Reveal; empty for all but the source
+	Secrets []byte             // kds.Secrets.Reveal; for the source, and for VersionArchives
 }
 
 // ReadRequest is the survivor's first step.
@@ -65,8 +83,8 @@ func ReadRequest(c net.Conn) (*Request, error) {
 func (s *Stopped) Answer(c net.Conn) error { return frame.Send(c, kindStopped, s) }
 
 // Stop brings the operators' statement to a survivor.
-func Stop(c net.Conn, statement []byte, approvals []api.Approval) (*Stopped, error) {
-	if err := frame.Send(c, kindRequest, Request{Version: 1, Statement: statement, Approvals: approvals}); err != nil {
+func Stop(c net.Conn, version uint64, statement []byte, approvals []api.Approval) (*Stopped, error) {
+	if err := frame.Send(c, kindRequest, Request{Version: version, Statement: statement, Approvals: approvals}); err != nil {
 		return nil, err
 	}
 	var s Stopped

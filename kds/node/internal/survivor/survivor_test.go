@@ -51,7 +51,7 @@ func FuzzSurvivorMessages(f *testing.F) {
 			}
 		}
 		_, _, _ = Look(told{Reader: bytes.NewReader(raw)})
-		_, _ = Stop(told{Reader: bytes.NewReader(raw)}, nil, nil)
+		_, _ = Stop(told{Reader: bytes.NewReader(raw)}, VersionLog, nil, nil)
 	})
 }
 

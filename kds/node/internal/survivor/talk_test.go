@@ -107,7 +107,7 @@ func TestStop(t *testing.T) {
 			t.Errorf("asked %+v", r)
 		}
 		return want.Answer(c)
-	}), []byte("statement"), []api.Approval{{Key: []byte{1}}})
+	}), VersionLog, []byte("statement"), []api.Approval{{Key: []byte{1}}})
 	if err != nil || got.Head != want.Head || string(got.Secrets) != "secrets" {
 		t.Errorf("%+v, %v", got, err)
 	}
@@ -115,7 +115,7 @@ func TestStop(t *testing.T) {
 		frame.Refuse(c, &frame.Refusal{Retry: true, Text: "no"})
 		return nil
 	}
-	_, err = Stop(talk(t, refuse), []byte{1}, nil)
+	_, err = Stop(talk(t, refuse), VersionLog, []byte{1}, nil)
 	_, _, look := Look(talk(t, refuse))
 	for _, err := range []error{err, look} {
 		if r, ok := errors.AsType[*frame.Refusal](err); !ok || !r.Retry || err.Error() != "it refuses: no" {

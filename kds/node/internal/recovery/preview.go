@@ -1,0 +1,82 @@
+package recovery
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/node/internal/survivor"
+	"github.com/claviger/claviger/raftstore"
+	"github.com/claviger/claviger/raftstore/history"
+)
+
+// preview has a survivor open the archives of its epoch while the roots are missing, so that operators see them before they sign. It reports
+// whether one did. The archives are opened and judged again when the roots are here.
+func (r *recovery) preview(ctx context.Context) bool {
+	if len(r.Archives) == 0 {
+		return false
+	}
+	list := slices.DeleteFunc(slices.Clone(r.alive.List), func(v *Survivor) bool { return !v.known() })
+	slices.SortStableFunc(list, func(a, b *Survivor) int { return cmp.Compare(b.History.Epoch, a.History.Epoch) })
+	for _, v := range list {
+		err := r.previewAt(ctx, v)
+		if err == nil {
+			r.opener = v
+			return true
+		}
+		r.disks = nil
+		r.Log.Warn("the archives are not opened by this survivor", "address", v.Addr, "reason", err)
+	}
+	return false
+}
+
+func (r *recovery) previewAt(ctx context.Context, v *Survivor) error {
+	ctx, cancel := context.WithTimeout(ctx, survivor.Patience)
+	defer cancel()
+	c, err := r.Node.Dial(ctx, v.Addr, new([32]byte(v.History.Server)))
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	defer context.AfterFunc(ctx, func() { c.Close() })()
+	opener, err := survivor.AskToOpen(c)
+	if err != nil {
+		return err
+	}
+	r.inspectAll(ctx, func(ctx context.Context, dir string, h *History, id raftstore.ServerID) (err error) {
+		h.log, err = opener.Inspect(stopping(ctx, r.Records(dir)), raftstore.Chain{ClusterID: r.ClusterID, Epoch: v.History.Epoch, Server: id})
+		if errors.Is(err, history.ErrEmpty) { // of another epoch, or damaged
+			return errClosed
+		}
+		h.Epoch, h.Server = v.History.Epoch, api.ID(id)
+		return err
+	})
+	if err := cmp.Or(opener.Err(), ctx.Err()); err != nil {
+		return err
+	}
+	operators := v.History.Outcome.Machine.View().Operators
+	for _, h := range usable(r.disks) {
+		// The survivor would refuse a statement for that archive, and one for the survivor would need the loss to be accepted.
+		if later := h.Outcome.Machine.View().Operators; v.History.End.behind(h.End) && !operators.Equal(&later) {
+			return errors.New("a newer archive has operators that it does not know, so it must hand over the roots first")
+		}
+	}
+	return nil
+}
+
+// giver is the survivor that hands over the roots for a statement: the source, or the one that has opened the source's archive. It is nil if
+// the source is an archive and the roots are here.
+func (r *recovery) giver(s *api.RecoveryStatement) *Survivor {
+	return cmp.Or(r.alive.of(s.Source.ServerID), r.opener)
+}
+
+// checkGiver refuses a statement after which the roots would be missing.
+func (r *recovery) checkGiver(s *api.RecoveryStatement) error {
+	if v := r.giver(s); v != nil && !says(s, v.History.Server, api.FateStopped) {
+		return fmt.Errorf("%w: server %.16s has the roots, and hands nothing over unless the statement says that it is stopped", ErrRefused, v.History.Server)
+	}
+	return nil
+}

@@ -1,0 +1,163 @@
+package survivor
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"iter"
+	"net"
+
+	"github.com/claviger/claviger/kds/node/internal/frame"
+	"github.com/claviger/claviger/raftstore"
+	"github.com/claviger/claviger/raftstore/history"
+)
+
+// maxSealed bounds one sealed record, so that a batch fits a message. No server writes a longer one.
+const maxSealed = maxRecords / 2
+
+// sealedBatch is the next part of an archive.
+type sealedBatch struct {
+	_       struct{} `cbor:",toarray"`
+	Server  raftstore.ServerID
+	First   bool // it begins the archive
+	Records [][]byte
+}
+
+// openedBatch has the records of a sealedBatch up to the first that does not open, and the position of raftstore.Opener after them.
+type openedBatch struct {
+	_               struct{} `cbor:",toarray"`
+	Records         []raftstore.Record
+	Begin, Sequence uint64
+	Head            [32]byte
+}
+
+// OpenArchives opens records for a recovering boot, until that closes the channel. The survivor keeps one batch in memory, and gives away no
+// key: a key would also seal.
+func OpenArchives(c net.Conn, openerOf func(raftstore.ServerID) (*raftstore.Opener, error)) error {
+	if err := frame.Send(c, kindReady, frame.Index{}); err != nil {
+		return err
+	}
+	var o *raftstore.Opener
+	for {
+		k, body, err := frame.ReceiveUpTo(c, maxRecords, Patience) // the boot replays an archive in between
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		var batch sealedBatch
+		if err == nil {
+			err = frame.DecodeUpTo(k, body, kindSealed, &batch, maxRecords)
+		}
+		if err == nil && (batch.First || o == nil) {
+			o, err = openerOf(batch.Server)
+		}
+		if err == nil {
+			err = frame.SendUpTo(c, kindOpened, batch.open(o), maxRecords)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+func (b *sealedBatch) open(o *raftstore.Opener) (answer openedBatch) {
+	for _, sealed := range b.Records {
+		r, err := o.Open(sealed)
+		if err != nil {
+			break
+		}
+		answer.Records = append(answer.Records, r)
+	}
+	answer.Begin = o.Begin()
+	answer.Sequence, answer.Head = o.Head()
+	return answer
+}
+
+// Opener has a survivor open archives of its epoch.
+type Opener struct {
+	c   net.Conn
+	err error
+}
+
+// AskToOpen asks a survivor to open archives. Earlier releases refuse.
+func AskToOpen(c net.Conn) (*Opener, error) {
+	if err := frame.Send(c, kindRequest, Request{Version: VersionArchives}); err != nil {
+		return nil, err
+	}
+	return &Opener{c: c}, answered(c, kindReady, new(frame.Index))
+}
+
+// Err returns the failure of the channel. After one, the results of Inspect say nothing about the archives.
+func (o *Opener) Err() error { return o.err }
+
+// Inspect is history.Inspect with the survivor's key.
+func (o *Opener) Inspect(sealed iter.Seq2[[]byte, error], chain raftstore.Chain) (*history.History, error) {
+	var last openedBatch
+	h, err := history.InspectOpened(func(yield func(raftstore.Record, error) bool) {
+		for batch, err := range batches(sealed, chain.Server) {
+			if err == nil {
+				last, err = o.exchange(batch)
+			}
+			if err != nil {
+				yield(raftstore.Record{}, err)
+				return
+			}
+			for _, r := range last.Records {
+				if !yield(r, nil) {
+					return
+				}
+			}
+			if len(last.Records) < len(batch.Records) {
+				yield(raftstore.Record{}, raftstore.ErrRecord)
+				return
+			}
+		}
+	}, chain)
+	if err != nil {
+		return nil, err
+	}
+	h.Begin, h.Sequence, h.Head = last.Begin, last.Sequence, last.Head
+	return h, nil
+}
+
+func (o *Opener) exchange(batch sealedBatch) (answer openedBatch, err error) {
+	if o.err != nil {
+		return answer, o.err
+	}
+	defer func() { o.err = err }()
+	if err := frame.SendUpTo(o.c, kindSealed, batch, maxRecords); err != nil {
+		return answer, err
+	}
+	k, body, err := frame.ReceiveUpTo(o.c, maxRecords, frame.Step)
+	if err == nil {
+		err = frame.DecodeUpTo(k, body, kindOpened, &answer, maxRecords)
+	}
+	return answer, err
+}
+
+// batches groups the records of an archive. An error comes after the records before it.
+func batches(sealed iter.Seq2[[]byte, error], server raftstore.ServerID) iter.Seq2[sealedBatch, error] {
+	return func(yield func(sealedBatch, error) bool) {
+		batch, size := sealedBatch{Server: server, First: true}, 0
+		flush := func() bool {
+			full := batch
+			batch, size = sealedBatch{Server: server}, 0
+			return len(full.Records) == 0 || yield(full, nil)
+		}
+		for r, err := range sealed {
+			if err == nil && len(r) > maxSealed {
+				err = raftstore.ErrRecord
+			}
+			if err != nil {
+				if flush() {
+					yield(sealedBatch{}, err)
+				}
+				return
+			}
+			batch.Records, size = append(batch.Records, bytes.Clone(r)), size+len(r)
+			if (size >= recordsBatch || len(batch.Records) == recordsCount) && !flush() {
+				return
+			}
+		}
+		flush()
+	}
+}

@@ -1,0 +1,69 @@
+package survivor
+
+import (
+	"errors"
+	"io"
+	"iter"
+	"net"
+	"testing"
+
+	"github.com/claviger/claviger/kds/node/internal/frame"
+	"github.com/claviger/claviger/raftstore"
+)
+
+// archiveOf yields records of these sizes, and then an error if there is one.
+func archiveOf(end error, sizes ...int) iter.Seq2[[]byte, error] {
+	return func(yield func([]byte, error) bool) {
+		for _, size := range sizes {
+			if !yield(make([]byte, size), nil) {
+				return
+			}
+		}
+		if end != nil {
+			yield(nil, end)
+		}
+	}
+}
+
+func TestBatchesFitAMessageAndKeepWhatPrecedesATear(t *testing.T) {
+	t.Parallel()
+	for name, x := range map[string]struct {
+		sizes            []int
+		end, want        error
+		batches, records int
+	}{
+		"empty":                {},
+		"many small records":   {sizes: make([]int, 2*recordsCount+1), batches: 3, records: 2*recordsCount + 1},
+		"the largest batch":    {sizes: []int{recordsBatch - 1, maxSealed, 1}, batches: 2, records: 3},
+		"a torn disk":          {sizes: []int{1, 1}, end: io.ErrUnexpectedEOF, want: io.ErrUnexpectedEOF, batches: 1, records: 2},
+		"a record is too long": {sizes: []int{1, maxSealed + 1, 1}, want: raftstore.ErrRecord, batches: 1, records: 1},
+	} {
+		count, records, last := 0, 0, error(nil)
+		for batch, err := range batches(archiveOf(x.end, x.sizes...), raftstore.ServerID{1}) {
+			if last = err; err != nil {
+				continue
+			}
+			near, far := net.Pipe()
+			go io.Copy(io.Discard, far)
+			if err := frame.SendUpTo(near, kindSealed, batch, maxRecords); err != nil || batch.First != (count == 0) {
+				t.Errorf("%s: batch %d: first %t, %v", name, count, batch.First, err)
+			}
+			near.Close()
+			count, records = count+1, records+len(batch.Records)
+		}
+		if count != x.batches || records != x.records || !errors.Is(last, x.want) {
+			t.Errorf("%s: %d records in %d batches, %v", name, records, count, last)
+		}
+	}
+}
+
+// A channel that is cut must not pass for a damaged archive.
+func TestOpenerReportsACutChannel(t *testing.T) {
+	t.Parallel()
+	near, far := net.Pipe()
+	far.Close()
+	o := &Opener{c: near}
+	if _, err := o.Inspect(archiveOf(nil, 64), raftstore.Chain{}); err == nil || o.Err() == nil {
+		t.Errorf("%v, the channel: %v", err, o.Err())
+	}
+}
