@@ -40,7 +40,8 @@ func TestSurvivorCeremony(t *testing.T) {
 		}
 	}
 	approve := func(code int, args ...string) string {
-		return s.run(code, append([]string{"cluster", "recover", "approve", "--root", "root.pem", "--report", report, "--cluster-id", s.clusterID()}, args...)...)
+		return s.run(code, append([]string{"cluster", "recover", "approve", "--root", "root.pem", "--report", report, "--cluster-id", s.clusterID(),
+			"--machine", "b=" + strings.Repeat("7", 64)}, args...)...)
 	}
 	s.say("Who is dead cannot be stopped, but destroyed.")
 	approve(2, "--stopped", "all")

@@ -83,60 +83,64 @@ func movesLeftOf(t *testing.T, n *running) float64 {
 
 func TestJoinKeyMovesASilentNode(t *testing.T) {
 	t.Parallel()
-	s := movingSite(t, 2, "a", "b", "c")
-	key := s.key(s.client(s.endpoints()...))
-	for _, n := range s.nodes { // the leader's own slot, too
-		s.waitsFor("still answers", s.mover(n.slot, "cloud-1", testJoinKey))
-	}
-	slot := s.crashFollower().slot
+	inFakeTime(t, func(t *testing.T) {
+		s := movingSite(t, 2, "a", "b", "c")
+		key := s.key(s.client(s.endpoints()...))
+		for _, n := range s.nodes { // the leader's own slot, too
+			s.waitsFor("still answers", s.mover(n.slot, "cloud-1", testJoinKey))
+		}
+		slot := s.crashFollower().slot
 
-	s.waitsFor("has no join key", s.config(slot, s.launch("cloud-1", nodeImage)))
-	s.waitsFor("is not the one in force", s.mover(slot, "cloud-1", s.operator))
-	unreadable := s.mover(slot, "cloud-1", nil)
-	unreadable.JoinKey = func() (ed25519.PrivateKey, error) { return nil, os.ErrNotExist }
-	s.waitsFor("has no join key", unreadable)
-	s.waitsFor("moves only slots that exist", s.mover("d", "cloud-1", testJoinKey))
-	otherCode := s.mover(slot, "cloud-1", testJoinKey)
-	otherCode.TEE = s.launch("cloud-1", appImage)
-	if err := s.refused(otherCode); !strings.Contains(err.Error(), "node policy") {
-		t.Errorf("a join key on a machine that fails the node policy: %v", err)
-	}
+		s.waitsFor("has no join key", s.config(slot, s.launch("cloud-1", nodeImage)))
+		s.waitsFor("is not the one in force", s.mover(slot, "cloud-1", s.operator))
+		unreadable := s.mover(slot, "cloud-1", nil)
+		unreadable.JoinKey = func() (ed25519.PrivateKey, error) { return nil, os.ErrNotExist }
+		s.waitsFor("has no join key", unreadable)
+		s.waitsFor("moves only slots that exist", s.mover("d", "cloud-1", testJoinKey))
+		otherCode := s.mover(slot, "cloud-1", testJoinKey)
+		otherCode.TEE = s.launch("cloud-1", appImage)
+		if err := s.refused(otherCode); !strings.Contains(err.Error(), "node policy") {
+			t.Errorf("a join key on a machine that fails the node policy: %v", err)
+		}
 
-	moved := s.run(s.mover(slot, "cloud-1", testJoinKey))
-	s.awaitReady(moved)
-	moves := s.leader().replica.view().Moves
-	if moves.Left != 1 || len(moves.Recent) != 1 || moves.Recent[0].To != s.platformOf(s.launch("cloud-1", nodeImage)) {
-		t.Errorf("after one move: %+v", moves)
-	}
-	if !bytes.Equal(s.key(s.client(moved.APIAddr())), key) {
-		t.Error("the node that has moved gives another key")
-	}
-	poll(t, "the node knows of its vote", moved.replica.votes)
-	if with, without := movesLeftOf(t, moved), movesLeftOf(t, s.nodes[0]); with != 1 || without != -1 {
-		t.Errorf("the metric is %v with a join key, and %v without", with, without)
-	}
-	s.operate(s.client(s.endpoints()...), &api.MovesAllowance{})
-	poll(t, "the metric shows the withdrawal", func() bool { return movesLeftOf(t, moved) == 0 })
-	s.waitsFor("no join key is in force", s.mover(s.crashFollower().slot, "cloud-2", testJoinKey))
+		moved := s.run(s.mover(slot, "cloud-1", testJoinKey))
+		s.awaitReady(moved)
+		moves := s.leader().replica.view().Moves
+		if moves.Left != 1 || len(moves.Recent) != 1 || moves.Recent[0].To != s.platformOf(s.launch("cloud-1", nodeImage)) {
+			t.Errorf("after one move: %+v", moves)
+		}
+		if !bytes.Equal(s.key(s.client(moved.APIAddr())), key) {
+			t.Error("the node that has moved gives another key")
+		}
+		poll(t, "the node knows of its vote", moved.replica.votes)
+		if with, without := movesLeftOf(t, moved), movesLeftOf(t, s.nodes[0]); with != 1 || without != -1 {
+			t.Errorf("the metric is %v with a join key, and %v without", with, without)
+		}
+		s.operate(s.client(s.endpoints()...), &api.MovesAllowance{})
+		poll(t, "the metric shows the withdrawal", func() bool { return movesLeftOf(t, moved) == 0 })
+		s.waitsFor("no join key is in force", s.mover(s.crashFollower().slot, "cloud-2", testJoinKey))
+	})
 }
 
 // The leader names a boot that waits, until a ticket has let it in.
 func TestUsedUpJoinKeyLeavesTheTicket(t *testing.T) {
 	t.Parallel()
-	s := movingSite(t, 1, "a", "b", "c")
-	s.awaitReady(s.run(s.mover(s.crashFollower().slot, "cloud-1", testJoinKey)))
-	slot := s.crashFollower().slot
-	n := s.waitsFor("the join key is used up", s.mover(slot, "cloud-2", testJoinKey))
-	leader := s.leader()
-	want := api.WaitingNode{Slot: slot, ServerID: api.ID(n.ServerID()), PlatformID: s.platformOf(s.launch("cloud-2", nodeImage))}
-	if got := leader.report().Waiting; !slices.Equal(got, []api.WaitingNode{want}) {
-		t.Errorf("waiting: %+v, want %+v", got, want)
-	}
-	s.operate(s.client(s.endpoints()...), &api.Ticket{Slot: slot, ServerID: want.ServerID, PlatformID: want.PlatformID})
-	s.awaitReady(s.runNode(n))
-	if got := leader.report().Waiting; len(got) > 0 {
-		t.Errorf("waiting after the admission: %+v", got)
-	}
+	inFakeTime(t, func(t *testing.T) {
+		s := movingSite(t, 1, "a", "b", "c")
+		s.awaitReady(s.run(s.mover(s.crashFollower().slot, "cloud-1", testJoinKey)))
+		slot := s.crashFollower().slot
+		n := s.waitsFor("the join key is used up", s.mover(slot, "cloud-2", testJoinKey))
+		leader := s.leader()
+		want := api.WaitingNode{Slot: slot, ServerID: api.ID(n.ServerID()), PlatformID: s.platformOf(s.launch("cloud-2", nodeImage))}
+		if got := leader.report().Waiting; !slices.Equal(got, []api.WaitingNode{want}) {
+			t.Errorf("waiting: %+v, want %+v", got, want)
+		}
+		s.operate(s.client(s.endpoints()...), &api.Ticket{Slot: slot, ServerID: want.ServerID, PlatformID: want.PlatformID})
+		s.awaitReady(s.runNode(n))
+		if got := leader.report().Waiting; len(got) > 0 {
+			t.Errorf("waiting after the admission: %+v", got)
+		}
+	})
 }
 
 func TestWaitingBootsAreBoundedAndForgotten(t *testing.T) {
@@ -156,51 +160,56 @@ func TestWaitingBootsAreBoundedAndForgotten(t *testing.T) {
 
 func TestTwoMoversClaimOneSlot(t *testing.T) {
 	t.Parallel()
-	s := movingSite(t, 9, "a", "b", "c")
-	slot := s.crashFollower().slot
-	winner, loser := s.run(s.mover(slot, "cloud-1", testJoinKey)), s.run(s.mover(slot, "cloud-2", testJoinKey))
-	poll(t, "one is in", func() bool { return isClosed(winner.Ready()) || isClosed(loser.Ready()) })
-	if isClosed(loser.Ready()) {
-		winner, loser = loser, winner
-	}
-	poll(t, "the other is told why it waits", func() bool {
-		why := loser.joiner.refused.Load()
-		return why != nil && strings.Contains((*why).Error(), "still answers")
+	inFakeTime(t, func(t *testing.T) {
+		s := movingSite(t, 9, "a", "b", "c")
+		slot := s.crashFollower().slot
+		winner, loser := s.run(s.mover(slot, "cloud-1", testJoinKey)), s.run(s.mover(slot, "cloud-2", testJoinKey))
+		poll(t, "one is in", func() bool { return isClosed(winner.Ready()) || isClosed(loser.Ready()) })
+		if isClosed(loser.Ready()) {
+			winner, loser = loser, winner
+		}
+		poll(t, "the other is told why it waits", func() bool {
+			why := loser.joiner.refused.Load()
+			return why != nil && strings.Contains((*why).Error(), "still answers")
+		})
+		if moves := s.leader().replica.view().Moves; moves.Count != 1 || loser.replica.member.Load() != nil {
+			t.Errorf("%d moves, or both are members", moves.Count)
+		}
+		poll(t, "the first one votes", winner.replica.votes)
 	})
-	if moves := s.leader().replica.view().Moves; moves.Count != 1 || loser.replica.member.Load() != nil {
-		t.Errorf("%d moves, or both are members", moves.Count)
-	}
-	poll(t, "the first one votes", winner.replica.votes)
 }
 
 // The first mover is admitted, and then its host holds it up.
 func TestOneMoveAtATime(t *testing.T) {
 	t.Parallel()
-	s := movingSite(t, 9, "a", "b", "c", "d", "e")
-	first, second := s.crashFollower().slot, s.crashFollower().slot
-	n := s.boot(first, s.mover(first, "cloud-1", testJoinKey))
-	granted, resume := make(chan struct{}), make(chan struct{})
-	become, hold := n.joiner.become, true
-	n.joiner.become = func(secrets *kds.Secrets, m *membership) error {
-		if err := become(secrets, m); err != nil || !hold {
-			return err
+	inFakeTime(t, func(t *testing.T) {
+		s := movingSite(t, 9, "a", "b", "c", "d", "e")
+		first, second := s.crashFollower().slot, s.crashFollower().slot
+		n := s.boot(first, s.mover(first, "cloud-1", testJoinKey))
+		granted, resume := make(chan struct{}), make(chan struct{})
+		become, hold := n.joiner.become, true
+		n.joiner.become = func(secrets *kds.Secrets, m *membership) error {
+			if err := become(secrets, m); err != nil || !hold {
+				return err
+			}
+			hold = false
+			close(granted)
+			<-resume
+			return os.ErrDeadlineExceeded
 		}
-		hold = false
-		close(granted)
-		<-resume
-		return os.ErrDeadlineExceeded
-	}
-	broken := make(chan error)
-	go func() { broken <- s.knock(n, s.leader()) }()
-	<-granted
-	s.waitsFor("one at a time", s.mover(second, "cloud-2", testJoinKey))
+		broken := make(chan error)
+		go func() { broken <- s.knock(n, s.leader()) }()
+		<-granted
+		defer n.replica.store.Load().Shutdown() // Run would do that
+		s.waitsFor("one at a time", s.mover(second, "cloud-2", testJoinKey))
 
-	close(resume) // the admission breaks off, and the boot asks again
-	if err := <-broken; err != nil {
-		t.Fatal(err)
-	}
-	s.awaitReady(s.run(s.mover(second, "cloud-2", testJoinKey)))
-	if moves := s.leader().replica.view().Moves; moves.Count != 2 {
-		t.Errorf("%d moves of two nodes", moves.Count)
-	}
+		close(resume) // the admission breaks off, and the boot asks again
+		if err := <-broken; err != nil {
+			t.Fatal(err)
+		}
+		s.awaitReady(s.run(s.mover(second, "cloud-2", testJoinKey)))
+		if moves := s.leader().replica.view().Moves; moves.Count != 2 {
+			t.Errorf("%d moves of two nodes", moves.Count)
+		}
+	})
 }

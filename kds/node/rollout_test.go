@@ -13,72 +13,77 @@ import (
 // One request lets the new build in and ends the old one. That waits for the last member, also if it is down.
 func TestOldBuildEndsWhenNoMemberRunsIt(t *testing.T) {
 	t.Parallel()
-	s := newSite(t)
-	s.tune = func(n *Node) { n.tune.reconcileEvery = 50 * time.Millisecond }
-	s.start("a", "b", "c")
-	next := nodeImage
-	next.Version = "2"
-	admin := s.client(s.endpoints()...)
-	request, then := s.sign(admin, policyChange(1, nodeImage, next)), s.sign(admin, policyChange(2, next))
-	request.Then = &api.FollowingPolicy{Statement: then.Statement, Approvals: api.Approve(then.Statement, testJoinKey)}
-	before := s.leader().replica.view().Applied
-	if _, err := admin.Operate(t.Context(), request); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) || s.leader().replica.view().Applied != before {
-		t.Errorf("a second policy that the operators have not signed: %v", err)
-	}
-	request.Then.Approvals = then.Approvals
-	for range 2 { // an answer may be lost
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		s.tune = func(n *Node) { n.tune.reconcileEvery = 50 * time.Millisecond }
+		s.start("a", "b", "c")
+		next := nodeImage
+		next.Version = "2"
+		admin := s.client(s.endpoints()...)
+		request, then := s.sign(admin, policyChange(1, nodeImage, next)), s.sign(admin, policyChange(2, next))
+		request.Then = &api.FollowingPolicy{Statement: then.Statement, Approvals: api.Approve(then.Statement, testJoinKey)}
+		before := s.leader().replica.view().Applied
+		if _, err := admin.Operate(t.Context(), request); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) || s.leader().replica.view().Applied != before {
+			t.Errorf("a second policy that the operators have not signed: %v", err)
+		}
+		request.Then.Approvals = then.Approvals
+		for range 2 { // an answer may be lost
+			if _, err := admin.Operate(t.Context(), request); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for _, slot := range []string{"a", "b"} {
+			n := s.slot(slot)
+			n.stop()
+			<-n.done
+			s.restart(n, next)
+		}
+		stays := func(when string) {
+			t.Helper()
+			l := s.leader()
+			look := &rollout{replica: l.replica, judge: l.gate.judge, checks: l.gate.checks, prover: l.prover, log: l.log}
+			if err := look.finish(t.Context()); err != nil || l.replica.view().NodePolicy != 2 {
+				t.Fatalf("%s: version %d is in force, %v", when, l.replica.view().NodePolicy, err)
+			}
+		}
+		stays("one member runs the old build")
+		last := s.slot("c")
+		last.Close()
+		stays("that member is down")
+		s.restart(last, next)
+		poll(t, "the old build ends", func() bool { return s.leader().replica.view().NodePolicy == 3 })
+		if v := s.leader().replica.view(); v.Sequence != 2 || !slices.Equal(v.NodePolicyText, []string{next.Constraint()}) {
+			t.Errorf("%q is in force at sequence %d", v.NodePolicyText, v.Sequence)
+		}
 		if _, err := admin.Operate(t.Context(), request); err != nil {
-			t.Fatal(err)
+			t.Errorf("the same request after the update: %v", err)
 		}
-	}
-	for _, slot := range []string{"a", "b"} {
-		n := s.slot(slot)
-		n.stop()
-		<-n.done
-		s.restart(n, next)
-	}
-	stays := func(when string) {
-		t.Helper()
-		l := s.leader()
-		look := &rollout{replica: l.replica, judge: l.gate.judge, checks: l.gate.checks, prover: l.prover, log: l.log}
-		if err := look.finish(t.Context()); err != nil || l.replica.view().NodePolicy != 2 {
-			t.Fatalf("%s: version %d is in force, %v", when, l.replica.view().NodePolicy, err)
+		if err := s.refused(s.config("c", s.launch("machine-c", nodeImage))); !strings.Contains(err.Error(), "node policy") {
+			t.Errorf("the old build: %v", err)
 		}
-	}
-	stays("one member runs the old build")
-	last := s.slot("c")
-	last.Close()
-	stays("that member is down")
-	s.restart(last, next)
-	poll(t, "the old build ends", func() bool { return s.leader().replica.view().NodePolicy == 3 })
-	if v := s.leader().replica.view(); v.Sequence != 2 || !slices.Equal(v.NodePolicyText, []string{next.Constraint()}) {
-		t.Errorf("%q is in force at sequence %d", v.NodePolicyText, v.Sequence)
-	}
-	if _, err := admin.Operate(t.Context(), request); err != nil {
-		t.Errorf("the same request after the update: %v", err)
-	}
-	if err := s.refused(s.config("c", s.launch("machine-c", nodeImage))); !strings.Contains(err.Error(), "node policy") {
-		t.Errorf("the old build: %v", err)
-	}
-	fresh := s.client(s.endpoints()...)
-	if s.key(fresh); fresh.NodePolicy() != 3 {
-		t.Errorf("a new client has learnt version %d", fresh.NodePolicy())
-	}
+		time.Sleep(time.Second) // all members show the policy
+		fresh := s.client(s.endpoints()...)
+		if s.key(fresh); fresh.NodePolicy() != 3 {
+			t.Errorf("a new client has learnt version %d", fresh.NodePolicy())
+		}
+	})
 }
 
 // Somebody submits the first statement alone. The whole request must not look accepted then.
 func TestRolloutWithoutItsSecondPolicy(t *testing.T) {
 	t.Parallel()
-	s := newSite(t)
-	admin := s.client(s.start("a")[0].APIAddr())
-	next := nodeImage
-	next.Version = "2"
-	request, then := s.sign(admin, policyChange(1, nodeImage, next)), s.sign(admin, policyChange(2, next))
-	if _, err := admin.Operate(t.Context(), request); err != nil {
-		t.Fatal(err)
-	}
-	request.Then = &api.FollowingPolicy{Statement: then.Statement, Approvals: then.Approvals}
-	if _, err := admin.Operate(t.Context(), request); err == nil || !strings.Contains(err.Error(), "without the policy that follows it") {
-		t.Errorf("the whole request afterwards: %v", err)
-	}
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		admin := s.client(s.start("a")[0].APIAddr())
+		next := nodeImage
+		next.Version = "2"
+		request, then := s.sign(admin, policyChange(1, nodeImage, next)), s.sign(admin, policyChange(2, next))
+		if _, err := admin.Operate(t.Context(), request); err != nil {
+			t.Fatal(err)
+		}
+		request.Then = &api.FollowingPolicy{Statement: then.Statement, Approvals: then.Approvals}
+		if _, err := admin.Operate(t.Context(), request); err == nil || !strings.Contains(err.Error(), "without the policy that follows it") {
+			t.Errorf("the whole request afterwards: %v", err)
+		}
+	})
 }
