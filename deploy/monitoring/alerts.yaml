@@ -109,14 +109,6 @@ groups:
           summary: "{{ $labels.instance }} cannot count all keys that a firmware update would end"
           description: VMs have asked for more such keys than the node has room for. They may be a stranger's. 'claviger cluster status --key OPERATOR_KEY' lists those that were counted.
 
-      - alert: ClavigerFirmwareNeedsSignatures
-        expr: max by (job, of) (claviger_kds_firmware_waiting_policies) > 0
-        for: 15m
-        labels: {severity: info}
-        annotations:
-          summary: "Policies of {{ $labels.of }} that wait for signatures after a firmware update: {{ $value }}"
-          description: Nothing is lost. On Google, let each firmware in before it arrives, with 'claviger policy firmware' and 'claviger cluster firmware'. On Azure's AMD machines, name the signer that 'claviger here' prints.
-
       - alert: ClavigerCertificateEnds
         expr: claviger_certificate_left_seconds < 14 * 86400
         labels: {severity: warning}

@@ -226,7 +226,7 @@ tests:
         eval_time: 20m
         exp_samples: [{labels: '{alertname="ClavigerMemberStuck", instance="c:7301"}', value: 1}]
 
-  - name: a firmware update would end keys of one cluster, and make the nodes of another wait
+  - name: a firmware update would end keys of one cluster; nodes that would only wait are healthy
     interval: 1m
     input_series:
       - {series: 'claviger_kds_firmware_lost_keys{job="claviger", instance="a:7301"}', values: 0x10 3x30}
@@ -242,7 +242,6 @@ tests:
         exp_samples:
           - {labels: '{alertname="ClavigerFirmwareEndsKeys", job="claviger", severity="warning"}', value: 1}
           - {labels: '{alertname="ClavigerFirmwareCountIncomplete", job="claviger", severity="warning"}', value: 1}
-          - {labels: '{alertname="ClavigerFirmwareNeedsSignatures", job="claviger-test", of="nodes", severity="info"}', value: 1}
 
   - name: projects fill their room, on a host without a limit for the database too
     interval: 1m
