@@ -149,8 +149,6 @@ func retirementOf(needs []state.Need, retired, counter uint64) *api.Retirement {
 		case n.Counter <= retired || n.Counter > counter:
 		case n.Prevents():
 			r.Holders++
-		case n.Replaced:
-			r.Replaced++
 		case len(r.Backups) < maxListedHolders:
 			r.Backups = append(r.Backups, n.Holder.Name)
 		default:
@@ -164,7 +162,7 @@ func retirementOf(needs []state.Need, retired, counter uint64) *api.Retirement {
 func (s *Service) holdersOf(p *state.Policy) (list []api.PolicyHolder, more uint64) {
 	var retired []api.PolicyHolder
 	for _, n := range s.machine.Needs(p) {
-		h := api.PolicyHolder{Kind: n.Holder.Kind, Name: n.Holder.Name, Generation: n.Generation, Counter: n.Counter, Replaced: n.Replaced}
+		h := api.PolicyHolder{Kind: n.Holder.Kind, Name: n.Holder.Name, Generation: n.Generation, Counter: n.Counter}
 		if n.Use != nil {
 			h.Build = new(buildOf(n.Use.TEE, n.Use.Measurement))
 		}

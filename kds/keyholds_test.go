@@ -128,39 +128,47 @@ func TestRetirementGivesHoldersUp(t *testing.T) {
 	w.retires(w.retirement(2, "disk:gone", false), "") // holders of what was retired before do not count
 }
 
+// A newer build may be another program, or run on some machines only. So it never stands for a build that records no holds.
 func TestBuildsWithoutHolds(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
-	released, update := w.build(1), w.build(2)
-	w.gets(released, 1)
+	silent, newer := w.build(1), w.build(2)
+	w.gets(silent, 1)
 	w.rotate()
 	w.retires(w.retirement(1, "", false), "build:")
 
-	w.holds(update, w.request("store:notes", 2), api.HoldDone)
-	w.gets(update, 2)
-	w.retires(w.retirement(1, "", false), "build:") // it has never opened old data
-	w.gets(update, 1)
-	preview := api.VersionsRequest{Constraint: bound(w.of).Constraint, Retire: 1}
-	if r := must[api.VersionsReply](t)(w.service.Versions(t.Context(), preview)).Retirement; r.Holders != 0 || r.Replaced != 1 {
-		t.Errorf("after the update: %+v", r)
-	}
-
-	w.gets(released, 1) // it still runs
+	w.holds(newer, w.request("store:notes", 2), api.HoldDone)
+	w.gets(newer, 1)
 	w.retires(w.retirement(1, "", false), "build:")
 	p, _ := w.machine.Policy(w.of.ID)
 	list, _ := w.service.holdersOf(p)
 	w.retires(w.retirement(1, list[0].Kind+":"+list[0].Name, false), "")
 }
 
-func TestRetirementAfterAnUpdate(t *testing.T) {
-	w := newHoldWorld(t, state.KnownLevel())
-	w.gets(w.build(1), 1)
-	w.gets(w.build(2), 1)
-	update := w.build(3)
-	w.gets(update, 1)
-	w.holds(update, w.request("store:notes", 1), api.HoldDone)
+// Two guests of one image open their disks before the nodes are updated. Only one of them moves to the new version.
+func TestKeysFromBeforeTheHolds(t *testing.T) {
+	w := newHoldWorld(t, state.LevelHolds-1)
+	image := w.build(1)
+	w.gets(image, 1)
+	must[state.Raised](t)(state.Commit[state.Raised](t.Context(), w.store.Submit, &state.RaiseLevel{Epoch: 1, Level: state.LevelHolds}))
 	w.rotate()
-	w.holds(update, w.request("store:notes", 2), api.HoldDone)
-	w.retires(w.retirement(1, "", false), "")
+	w.gets(image, 2)
+	w.holds(image, w.request("disk:data@first", 2), api.HoldDone)
+	w.retires(w.retirement(1, "", false), "build:earlier")
+	w.retires(w.retirement(1, "build:earlier", false), "")
+
+	w.rotate()
+	w.holds(image, w.request("disk:data@first", 3), api.HoldDone)
+	w.retires(w.retirement(2, "", false), "")
+}
+
+func TestForgottenUseStillCounts(t *testing.T) {
+	w := newHoldWorld(t, state.KnownLevel())
+	w.gets(w.build(0), 1)
+	w.rotate()
+	for n := range byte(state.MaxUses) {
+		w.gets(w.build(n+1), 2)
+	}
+	w.retires(w.retirement(1, "", false), "build:earlier")
 }
 
 func TestSameHoldCostsNoEntry(t *testing.T) {

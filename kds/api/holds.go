@@ -22,6 +22,10 @@ const (
 	HolderBuild   = "build"   // a build that got keys and records no holds; only the cluster lists this kind
 )
 
+// EarlierBuilds names one holder of the kind HolderBuild. It stands for all users of keys that the cluster cannot list: they got a key below
+// feature level 12, or the policy's uses have forgotten them.
+const EarlierBuilds = "earlier"
+
 // Holder is something that needs a version of a key.
 type Holder struct {
 	Kind string `json:"kind"`
@@ -165,7 +169,6 @@ type VersionsReply struct {
 // Retirement says what the retirement of a counter would do. Everybody may ask, so it names backups only. Usage names all holders.
 type Retirement struct {
 	Holders     uint64   `json:"holders"`      // that prevent it
-	Replaced    uint64   `json:"replaced"`     // builds that do not prevent it: see PolicyHolder.Replaced
 	Backups     []string `json:"backups"`      // that end with it
 	MoreBackups uint64   `json:"more_backups"` // that are left out
 }
@@ -176,8 +179,5 @@ type PolicyHolder struct {
 	Name       string `json:"name"`
 	Generation uint64 `json:"generation,omitempty"` // absent for a build
 	Counter    uint64 `json:"counter"`
-	Build      *Build `json:"build,omitempty"` // of the kind HolderBuild
-	// Replaced says that a build which records holds came after this one, and that this one has got no key since. The cluster assumes
-	// that it was an update.
-	Replaced bool `json:"replaced,omitempty"`
+	Build      *Build `json:"build,omitempty"` // of the kind HolderBuild, except EarlierBuilds
 }

@@ -108,13 +108,17 @@ func (d *data) noteUse(policy [32]byte, u Use) {
 	if !ok {
 		return
 	}
-	d.holds.markRunning(policy, &u)
-	if uses, news := p.used(u); news {
-		next := *p
-		next.Uses = uses
-		if d.level < LevelKeptRoom || next.size() <= d.governed.free(p, MaxGoverned) {
-			_ = d.governed.put(&next, MaxGoverned) // where there is no room, the use is not remembered
-		}
+	uses, news := p.used(u)
+	if !news {
+		return
+	}
+	next := *p
+	next.Uses = uses
+	if d.level >= LevelKeptRoom && next.size() > d.governed.free(p, MaxGoverned) || d.governed.put(&next, MaxGoverned) != nil {
+		uses = p.Uses // there is no room to remember it
+	}
+	if d.level >= LevelHolds {
+		d.holds.markUse(p, u, uses)
 	}
 }
 

@@ -25,98 +25,87 @@ func buildIDOf(tee string, measurement []byte) buildID {
 
 func (u *Use) build() buildID { return buildIDOf(u.TEE, u.Measurement) }
 
-// buildMarks are the marks of one policy, oldest first.
+// buildMarks are the marks of one policy.
 type buildMarks struct {
 	_      struct{} `cbor:",toarray"`
 	Policy [32]byte
-	Marks  []buildMark
+	// Earlier is the highest counter whose holders may be unknown: its keys were released below LevelHolds, or Uses has forgotten them.
+	Earlier   uint64
+	Recording []buildID // builds that record holds, oldest first
 }
 
-type buildMark struct {
-	_       struct{} `cbor:",toarray"`
-	Build   buildID
-	Records bool // true: the build records holds; false: such a build came after its last key
-}
+func (b *buildMarks) size() int { return holdOverhead + buildMarkSize*len(b.Recording) }
 
-func (b *buildMarks) size() int { return holdOverhead + buildMarkSize*len(b.Marks) }
-
-func (s *holds) marksOf(policy [32]byte) []buildMark {
-	if b, ok := s.builds.get(policy[:]); ok {
-		return b.(*buildMarks).Marks
+// marksOf returns a copy of the marks of a policy. If none are stored, all its uses are from below LevelHolds.
+func (s *holds) marksOf(p *Policy) (marks buildMarks, stored bool) {
+	if b, ok := s.builds.get(p.ID[:]); ok {
+		return *b.(*buildMarks), true
 	}
-	return nil
+	marks.Policy = p.ID
+	for i := range p.Uses {
+		marks.Earlier = max(marks.Earlier, p.Uses[i].Counter)
+	}
+	return marks, false
 }
 
-func findMark(marks []buildMark, id buildID) int {
-	return slices.IndexFunc(marks, func(m buildMark) bool { return m.Build == id })
-}
-
-// setMarks replaces the marks of a policy, if there is room. A build without a mark prevents a retirement, which is the safe side.
-func (s *holds) setMarks(policy [32]byte, marks []buildMark) bool {
-	next := &buildMarks{Policy: policy, Marks: marks}
+// setMarks replaces the marks of a policy, if there is room. A missing mark prevents a retirement, which is the safe side.
+func (s *holds) setMarks(next buildMarks) bool {
 	total := s.policies + next.size()
-	if old, ok := s.builds.get(policy[:]); ok {
+	if old, ok := s.builds.get(next.Policy[:]); ok {
 		total -= old.(*buildMarks).size()
 	}
 	if total > policyHoldsRoom {
 		return false
 	}
-	s.builds.put(policy[:], next)
+	s.builds.put(next.Policy[:], &next)
 	s.policies = total
 	return true
 }
 
-// markRecording notes that a build records holds, and reports whether that is new. Builds of the same TEE that got keys before and
-// record none count as replaced by it.
+// markRecording notes that a build records holds, and reports whether that is new.
 func (s *holds) markRecording(p *Policy, tee string, measurement []byte) bool {
-	id, marks := buildIDOf(tee, measurement), s.marksOf(p.ID)
-	if at := findMark(marks, id); at >= 0 && marks[at].Records {
+	id := buildIDOf(tee, measurement)
+	marks, _ := s.marksOf(p)
+	if slices.Contains(marks.Recording, id) {
 		return false
 	}
-	marks = slices.DeleteFunc(slices.Clone(marks), func(m buildMark) bool { return m.Build == id })
-	marks = append(marks, buildMark{Build: id, Records: true})
-	used := map[buildID]bool{id: true}
-	for i := range p.Uses {
-		other := p.Uses[i].build()
-		used[other] = true
-		if p.Uses[i].TEE == tee && findMark(marks, other) < 0 {
-			marks = append(marks, buildMark{Build: other})
+	marks.Recording = append(slices.Clone(marks.Recording), id)
+	if len(marks.Recording) > maxBuildMarks {
+		used := map[buildID]bool{}
+		for i := range p.Uses {
+			used[p.Uses[i].build()] = true
 		}
+		at := slices.IndexFunc(marks.Recording, func(b buildID) bool { return !used[b] })
+		marks.Recording = slices.Delete(marks.Recording, at, at+1)
 	}
-	for len(marks) > maxBuildMarks {
-		at := slices.IndexFunc(marks, func(m buildMark) bool { return !used[m.Build] })
-		marks = slices.Delete(marks, at, at+1)
-	}
-	return s.setMarks(p.ID, marks)
+	return s.setMarks(marks)
 }
 
-// markRunning notes that a build has got a key. So it was not replaced.
-func (s *holds) markRunning(policy [32]byte, u *Use) {
-	marks := s.marksOf(policy)
-	if !slices.ContainsFunc(marks, func(m buildMark) bool { return !m.Records }) {
-		return
+// markUse follows a release that is new to the policy p, whose uses are now kept. A use that is not kept must go on counting.
+func (s *holds) markUse(p *Policy, u Use, kept []Use) {
+	marks, stored := s.marksOf(p)
+	before := marks.Earlier
+	for _, old := range append([]Use{u}, p.Uses[:min(1, len(p.Uses))]...) { // the new use or the oldest one gives way
+		if !slices.ContainsFunc(kept, old.sameKeys) && !slices.Contains(marks.Recording, old.build()) {
+			marks.Earlier = max(marks.Earlier, old.Counter)
+		}
 	}
-	if at := findMark(marks, u.build()); at >= 0 && !marks[at].Records {
-		s.setMarks(policy, slices.Delete(slices.Clone(marks), at, at+1))
+	if !stored || marks.Earlier != before {
+		s.setMarks(marks)
 	}
 }
 
 // unrecorded returns the builds that got keys which are not retired, and that record no holds. Each has the oldest such counter.
+//
+// A newer build proves nothing about them: it may be another program, or run on some machines only. So only approvers can give them up.
 func (s *holds) unrecorded(p *Policy) (list []Need) {
-	marks := s.marksOf(p.ID)
-	records := func(u *Use) bool {
-		at := findMark(marks, u.build())
-		return at >= 0 && marks[at].Records
-	}
-	recorded := map[uint64]bool{} // counters that recording builds have got
-	for i := range p.Uses {
-		if records(&p.Uses[i]) {
-			recorded[p.Uses[i].Counter] = true
-		}
+	marks, _ := s.marksOf(p)
+	if marks.Earlier > p.Retired {
+		list = append(list, Need{Holder: api.Holder{Kind: api.HolderBuild, Name: api.EarlierBuilds}, Counter: p.Retired + 1})
 	}
 	for i := range p.Uses {
 		u, id := &p.Uses[i], p.Uses[i].build()
-		if u.Counter <= p.Retired || records(u) {
+		if u.Counter <= max(p.Retired, marks.Earlier) || slices.Contains(marks.Recording, id) {
 			continue
 		}
 		name := hex.EncodeToString(id[:8])
@@ -125,8 +114,6 @@ func (s *holds) unrecorded(p *Policy) (list []Need) {
 			at, list = len(list), append(list, Need{Holder: api.Holder{Kind: api.HolderBuild, Name: name}, Counter: u.Counter, Use: u})
 		}
 		list[at].Counter = min(list[at].Counter, u.Counter)
-		// An update opens the data of its predecessor, so the two have a counter in common.
-		list[at].Replaced = list[at].Replaced || findMark(marks, id) >= 0 && recorded[u.Counter]
 	}
 	return list
 }

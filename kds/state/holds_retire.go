@@ -19,12 +19,11 @@ var ErrNeeded = errors.New("state: the keys are still needed")
 type Need struct {
 	Holder              api.Holder
 	Generation, Counter uint64
-	Use                 *Use // of the kind api.HolderBuild; read only
-	Replaced            bool // see api.PolicyHolder
+	Use                 *Use // of one build of the kind api.HolderBuild; read only
 }
 
 // Prevents reports whether the holder prevents the retirement of its counter.
-func (n *Need) Prevents() bool { return n.Holder.Kind != api.HolderBackup && !n.Replaced }
+func (n *Need) Prevents() bool { return n.Holder.Kind != api.HolderBackup }
 
 // Needs returns the holders of a policy, the oldest counter first. There are none below LevelHolds.
 func (m *Machine) Needs(p *Policy) []Need { return m.frozenData().needs(p) }

@@ -83,7 +83,7 @@ func (d *data) restoreHolds(src *source) error {
 			return err
 		}
 		_, known := d.governed.get(b.Policy)
-		if !known || bytes.Compare(last, b.Policy[:]) >= 0 || len(b.Marks) > maxBuildMarks || !d.holds.setMarks(b.Policy, b.Marks) {
+		if !known || bytes.Compare(last, b.Policy[:]) >= 0 || len(b.Recording) > maxBuildMarks || !d.holds.setMarks(*b) {
 			return errHoldRows
 		}
 		last = b.Policy[:]

@@ -141,11 +141,14 @@ func (p *Policy) keep(s Step) {
 	p.Past = past
 }
 
+// sameKeys reports whether two uses differ in their day at most.
+func (u *Use) sameKeys(o Use) bool {
+	return o.Counter == u.Counter && o.TEE == u.TEE && bytes.Equal(o.Measurement, u.Measurement)
+}
+
 // used returns the uses with one more, or false if it is known already.
 func (p *Policy) used(u Use) ([]Use, bool) {
-	at := slices.IndexFunc(p.Uses, func(o Use) bool {
-		return o.Counter == u.Counter && o.TEE == u.TEE && bytes.Equal(o.Measurement, u.Measurement)
-	})
+	at := slices.IndexFunc(p.Uses, u.sameKeys)
 	if at >= 0 && p.Uses[at].Day >= u.Day {
 		return nil, false
 	}

@@ -51,7 +51,8 @@ The cluster refuses while a holder needs these keys, and names it. 'claviger key
   disk     moves with 'claviger disk rekey'
   program  a key of 'run', 'credentials' or users' code. Encrypt its data again. A guest then says so with 'claviger run-key keep'
   named    a version that a program asks for by its number. Remove the setting, then use 'claviger run-key keep'
-  build    got keys, and does not say what it needs: an earlier release, or a program that uses kds/client. Update it
+  build    got keys, and does not say what it needs: an earlier release, or a program that uses kds/client. Update it on every machine,
+           move its data, and name it with --gone. build:earlier stands for all that got keys before the cluster's records began
 
 Name a holder that is gone for good with --gone.` + policy.HowToApprove,
 		Example: `  claviger key retire acme/orders --counter 1 --cluster cluster.json --key ~/.ssh/id_ed25519

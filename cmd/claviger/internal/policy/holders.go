@@ -43,9 +43,6 @@ func retirementEffects(ctx context.Context, v *connect.View, st *govern.Statemen
 	case r.Holders > 0:
 		says = append(says, fmt.Sprintf("holders that still need these keys: %d, so the cluster REFUSES this; %s", r.Holders, inventory))
 	}
-	if r.Replaced > 0 {
-		says = append(says, fmt.Sprintf("earlier builds that count as updated: %d. Data that no update has opened is lost; %s", r.Replaced, inventory))
-	}
 	for _, name := range r.Backups {
 		says = append(says, "ENDS backup "+name)
 	}
@@ -59,8 +56,8 @@ func retirementEffects(ctx context.Context, v *connect.View, st *govern.Statemen
 func holderText(h *api.PolicyHolder) string {
 	name := api.Holder{Kind: h.Kind, Name: h.Name}
 	switch {
-	case h.Build != nil && h.Replaced:
-		return fmt.Sprintf("replaced by an update: %s, %s", name, cli.BuildText(*h.Build))
+	case h.Kind == api.HolderBuild && h.Name == api.EarlierBuilds:
+		return fmt.Sprintf("may be needed by %s: users of keys from before the cluster's records", name)
 	case h.Build != nil:
 		return fmt.Sprintf("may be needed by %s, %s, which does not say what it needs", name, cli.BuildText(*h.Build))
 	case h.Kind == api.HolderBackup:
