@@ -10,8 +10,10 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// levelHolds is the feature level from which a cluster has holds.
-const levelHolds = 12
+const (
+	revisionHolds = 11 // first revision of the API that has holds
+	holdsTries    = 3  // of a request that meets earlier nodes and updated ones by turns
+)
 
 // errNoEndpoint matches the answer of a node that is older than an endpoint, and the answer for an unknown policy.
 var errNoEndpoint = &api.Problem{Code: api.CodeNotFound}
@@ -26,16 +28,14 @@ func (c *Client) Hold(ctx context.Context, req api.HoldRequest) (api.HoldReply, 
 		return api.HoldReply{}, err
 	}
 	var reply api.HoldReply
-	err := c.do(ctx, call{http.MethodPost, "/v1/holds", req, &reply, func(epoch uint64) error {
+	old, err := c.doWithHolds(ctx, req.Constraint, call{http.MethodPost, "/v1/holds", req, &reply, func(epoch uint64) error {
 		return errors.Join(c.checkLive(reply.ClusterID, reply.Epoch, epoch, reply.Live), reply.Hold.Check())
 	}})
-	if errors.Is(err, errNoEndpoint) {
-		var old api.VersionsReply
-		old, err = c.versionsWithoutHolds(ctx, req.Constraint, err)
-		reply = api.HoldReply{ClusterID: old.ClusterID, Epoch: old.Epoch, Live: old.Live, Outcome: api.HoldUnsupported}
-	}
-	if err != nil {
+	switch {
+	case err != nil:
 		return api.HoldReply{}, err
+	case old != nil:
+		return api.HoldReply{ClusterID: old.ClusterID, Epoch: old.Epoch, Live: old.Live, Outcome: api.HoldUnsupported}, nil
 	}
 	return reply, nil
 }
@@ -46,14 +46,14 @@ func (c *Client) Versions(ctx context.Context, req api.VersionsRequest) (api.Ver
 		return api.VersionsReply{}, err
 	}
 	var reply api.VersionsReply
-	err := c.do(ctx, call{http.MethodPost, "/v1/keys/versions", req, &reply, func(epoch uint64) error {
+	old, err := c.doWithHolds(ctx, req.Constraint, call{http.MethodPost, "/v1/keys/versions", req, &reply, func(epoch uint64) error {
 		return c.checkLive(reply.ClusterID, reply.Epoch, epoch, reply.Live)
 	}})
-	if errors.Is(err, errNoEndpoint) {
-		return c.versionsWithoutHolds(ctx, req.Constraint, err)
-	}
-	if err != nil {
+	switch {
+	case err != nil:
 		return api.VersionsReply{}, err
+	case old != nil:
+		return *old, nil
 	}
 	return reply, nil
 }
@@ -65,26 +65,46 @@ func (c *Client) checkLive(cluster api.ID, got, epoch uint64, live api.LiveVersi
 	return nil
 }
 
-// versionsWithoutHolds asks nodes of earlier releases. In a cluster that has holds, the refusal stands.
-func (c *Client) versionsWithoutHolds(ctx context.Context, text string, refusal error) (api.VersionsReply, error) {
-	cluster, err := c.Cluster(ctx)
-	if err != nil {
-		return api.VersionsReply{}, err
+// doWithHolds runs a call that nodes of earlier releases lack. If the cluster has such nodes, it returns the versions that they tell.
+//
+// A refusal alone proves nothing: a node from before the update may still run, cut off from the others. Its word would give programs other
+// versions of their keys. But an earlier node that a majority follows proves that the cluster has no holds.
+func (c *Client) doWithHolds(ctx context.Context, constraint string, cl call) (*api.VersionsReply, error) {
+	for try := 1; ; try++ {
+		refusal := c.do(ctx, cl)
+		if !errors.Is(refusal, errNoEndpoint) || try == holdsTries {
+			return nil, refusal
+		}
+		old, revision, err := c.versionsWithoutHolds(ctx, constraint)
+		if err != nil || revision < revisionHolds {
+			return old, err
+		}
 	}
-	if cluster.Level >= levelHolds {
-		return api.VersionsReply{}, refusal
-	}
-	reply := api.VersionsReply{ClusterID: cluster.ClusterID, Epoch: cluster.Epoch, Live: api.LiveVersions{Generation: cluster.Generation, Counter: 1}}
+}
+
+// versionsWithoutHolds asks a question that needs a majority, and that nodes of every release answer. It also returns that node's revision.
+func (c *Client) versionsWithoutHolds(ctx context.Context, text string) (_ *api.VersionsReply, revision uint64, err error) {
 	constraint, err := policy.ParseConstraint(text)
 	if err != nil {
-		return api.VersionsReply{}, err
+		return nil, 0, err
 	}
-	if id, governed := constraint.Governed(); governed {
-		p, err := c.Policy(ctx, api.ID(id).String())
+	watched := withShownRevision(ctx, &revision)
+	id, governed := constraint.Governed()
+	if !governed {
+		key, err := c.PublicKey(watched, api.PublicKeyRequest{Constraint: text, Name: "claviger/versions", Purpose: "x25519"})
 		if err != nil {
-			return api.VersionsReply{}, err
+			return nil, 0, err
 		}
-		reply.Live.Counter, reply.Live.Retired = p.Counter, p.Retired
+		return &api.VersionsReply{ClusterID: key.ClusterID, Epoch: key.Epoch, Live: api.LiveVersions{Generation: key.Version.Generation, Counter: 1}}, revision, nil
 	}
-	return reply, nil
+	p, err := c.Policy(watched, api.ID(id).String())
+	if err != nil {
+		return nil, 0, err
+	}
+	cluster, err := c.Cluster(ctx) // not of an earlier epoch, and an epoch has one generation
+	if err != nil {
+		return nil, 0, err
+	}
+	return &api.VersionsReply{ClusterID: cluster.ClusterID, Epoch: cluster.Epoch,
+		Live: api.LiveVersions{Generation: cluster.Generation, Counter: p.Counter, Retired: p.Retired}}, revision, nil
 }

@@ -1,33 +1,74 @@
 package client
 
 import (
+	"encoding/json"
 	"errors"
-	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strconv"
 	"testing"
 
 	"github.com/claviger/claviger/kds/api"
 )
 
-// A node without the endpoints means "no holds" only while the cluster is below their level.
-func TestHoldsAtAnEarlierNode(t *testing.T) {
-	for _, level := range []uint64{levelHolds - 1, levelHolds} {
-		t.Run(fmt.Sprint("level ", level), func(t *testing.T) {
-			inSite(t, func(s *site) {
-				s.node("a:1").service.describe = func(c *api.Cluster) { c.Level = level }
-				c := s.client([]string{"a:1"})
-				held, err1 := c.Hold(s.Context(), api.HoldRequest{Constraint: appImage.Constraint(), Holder: api.Holder{Kind: api.HolderProgram, Name: "db"}})
-				now, err2 := c.Versions(s.Context(), api.VersionsRequest{Constraint: appImage.Constraint()})
-				if level == levelHolds {
-					if !errors.Is(err1, errNoEndpoint) || !errors.Is(err2, errNoEndpoint) {
-						s.Errorf("in a cluster with holds: %v, %v", err1, err2)
-					}
-					return
-				}
-				want := api.LiveVersions{Generation: 1, Counter: 1}
-				if err := errors.Join(err1, err2); err != nil || held.Outcome != api.HoldUnsupported || held.Live != want || now.Holds || now.Live != want {
-					s.Errorf("%+v, %+v, %v", held, now, err)
-				}
-			})
+// withoutHolds makes a node one of the last release that has no holds.
+func withoutHolds(cfg *nodeConfig) {
+	cfg.build = func(next http.Handler) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+			answer := httptest.NewRecorder()
+			next.ServeHTTP(answer, req)
+			answer.Header().Set(api.RevisionHeader, strconv.Itoa(revisionHolds-1))
+			copyAnswer(w, answer, answer.Body.Bytes())
 		})
 	}
+}
+
+var pinRequest = api.HoldRequest{Constraint: appImage.Constraint(), Holder: api.Holder{Kind: api.HolderProgram, Name: "db"}}
+
+func TestHoldsAtAnEarlierNode(t *testing.T) {
+	inSite(t, func(s *site) {
+		s.node("a:1", withoutHolds)
+		c := s.client([]string{"a:1"})
+		held, err1 := c.Hold(s.Context(), pinRequest)
+		now, err2 := c.Versions(s.Context(), api.VersionsRequest{Constraint: appImage.Constraint()})
+		want := api.LiveVersions{Generation: 1, Counter: 1}
+		if err := errors.Join(err1, err2); err != nil || held.Outcome != api.HoldUnsupported || held.Live != want || now.Holds || now.Live != want {
+			s.Errorf("%+v, %+v, %v", held, now, err)
+		}
+	})
+}
+
+// A node from before the update still runs, cut off from the others. Its word would give programs another version of their keys.
+func TestLeftOverNodeHidesNoHolds(t *testing.T) {
+	inSite(t, func(s *site) {
+		left, member := s.node("old:1", withoutHolds, func(cfg *nodeConfig) {
+			old := cfg.build
+			cfg.build = func(next http.Handler) http.Handler {
+				return old(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+					if req.URL.Path != "/v1/keys/public" {
+						next.ServeHTTP(w, req)
+						return
+					}
+					w.WriteHeader(http.StatusServiceUnavailable)
+					json.NewEncoder(w).Encode(api.NewProblem(api.CodeNoQuorum, "no majority answers"))
+				}))
+			}
+		}), s.node("new:1", func(cfg *nodeConfig) {
+			cfg.build = func(next http.Handler) http.Handler {
+				return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+					if req.URL.Path != "/v1/holds" {
+						next.ServeHTTP(w, req)
+						return
+					}
+					json.NewEncoder(w).Encode(api.HoldReply{ClusterID: s.cluster.id, Epoch: 5, Live: api.LiveVersions{Generation: 2, Counter: 1},
+						Outcome: api.HoldDone, Hold: api.Hold{Generation: 1, Counter: 1}})
+				})
+			}
+		})
+		c := s.client([]string{left.addr, member.addr})
+		c.endpoints.prefer(left.addr)
+		if held, err := c.Hold(s.Context(), pinRequest); err != nil || held.Outcome != api.HoldDone || held.Hold.Generation != 1 {
+			s.Errorf("%+v, %v", held, err)
+		}
+	})
 }

@@ -184,7 +184,11 @@ func (c *Client) attempt(ctx context.Context, endpoint string, cl call) error {
 		return err
 	}
 	defer res.Body.Close()
-	if shown := c.learn(endpoint, res); shown < request.spoke && res.StatusCode != http.StatusOK {
+	shown := c.learn(endpoint, res)
+	if to, ok := ctx.Value(shownRevision{}).(*uint64); ok && cl.path != pathCluster { // follow asks for the cluster with the same ctx
+		*to = shown
+	}
+	if shown < request.spoke && res.StatusCode != http.StatusOK {
 		return fmt.Errorf("%s: an older node has taken this address, of revision %d after %d: asking it anew", endpoint, shown, request.spoke)
 	}
 	return readReply(res, cl, epoch)

@@ -79,6 +79,13 @@ func (c *Client) learn(endpoint string, res *http.Response) uint64 {
 	return shown
 }
 
+type shownRevision struct{}
+
+// withShownRevision makes a call store the revision of the node that answers it.
+func withShownRevision(ctx context.Context, to *uint64) context.Context {
+	return context.WithValue(ctx, shownRevision{}, to)
+}
+
 // say writes into a request what this client understands, and what the node has to.
 func (c *Client) say(h http.Header, needs uint64) {
 	h.Set(api.RevisionHeader, strconv.FormatUint(c.revision, 10))
