@@ -53,14 +53,14 @@ func (s *Service) hold(ctx context.Context, ev api.Evidence, req *api.HoldReques
 		return api.HoldReply{}, err
 	}
 	return api.HoldReply{ClusterID: u.view.ClusterID, Epoch: u.view.Epoch, Live: liveOf(u.view, &u.condition), Outcome: holdOutcome(now.Err),
-		Hold: api.Hold{Generation: now.Hold.Generation, Counter: now.Hold.Counter, Wrapped: now.Hold.Wrapped}, Unconfirmed: now.Unconfirmed}, nil
+		Hold: api.Hold{Generation: now.Hold.Generation, Counter: now.Hold.Counter, Wrapped: now.Hold.Wrapped, Kept: now.Hold.Kept}, Unconfirmed: now.Unconfirmed}, nil
 }
 
 func holdInState(h *api.Hold) *state.Hold {
 	if h == nil {
 		return nil
 	}
-	return &state.Hold{Generation: h.Generation, Counter: h.Counter, Wrapped: h.Wrapped}
+	return &state.Hold{Generation: h.Generation, Counter: h.Counter, Wrapped: h.Wrapped, Kept: h.Kept}
 }
 
 func holdOutcome(err error) string {

@@ -110,20 +110,14 @@ func (n *Name) handedKey(ctx context.Context, purpose string, v api.Version) (se
 	return secret.New(plain[(v.Generation-1)*size:][:size])
 }
 
-func (n *Name) keepHanded(ctx context.Context, v api.Version) error {
+// handedAt returns the hold that gives the name another of the versions that were handed over.
+func (n *Name) handedAt(v api.Version) (*api.Hold, error) {
 	if err := n.handedVersion(v); err != nil {
-		return err
+		return nil, err
 	}
 	next := *n.handed
 	next.Current = v.Generation
-	hold, err := next.hold(n.wrappedAt())
-	if err != nil {
-		return err
-	}
-	if n.state.Unconfirmed {
-		return n.write(ctx, hold, nil)
-	}
-	return n.swap(ctx, hold)
+	return next.hold(n.wrappedAt())
 }
 
 // Rewrap puts keys that were handed over under the policy's newest version, so that older versions can be retired. The keys stay the same.
@@ -150,11 +144,13 @@ func (n *Name) Rewrap(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	hold.Kept = n.state.Hold.Kept
 	return n.write(ctx, hold, new(n.state.Hold)) // after a conflict, another guest has done it
 }
 
 // HandOver gives the name's keys of one purpose to a policy, in all generations. Programs of the policy then get the same bytes for the
-// name. The name must have its version, and belong to an inline constraint. With replaceUnsafe, the policy loses what it had for the name.
+// name. The name must have its version, and belong to an inline constraint. Purposes that this constraint has handed over before stay.
+// With replaceUnsafe, the policy loses what else it had for the name.
 func (n *Name) HandOver(ctx context.Context, purpose string, to *Keys, replaceUnsafe bool) error {
 	if n.keys.Governed() || !to.Governed() {
 		return errors.New("keys are handed over from a constraint to a policy")
@@ -166,18 +162,54 @@ func (n *Name) HandOver(ctx context.Context, purpose string, to *Keys, replaceUn
 	if !heir.Recorded() {
 		return ErrNoHolds
 	}
-	next, at, err := heir.inherit(ctx, n, replaceUnsafe)
-	if err != nil {
-		return err
+	next := handover{From: sha256.Sum256([]byte(n.keys.constraint)), Current: n.Version().Generation, Generations: n.Live().Generation}
+	if !replaceUnsafe {
+		if err := heir.mayInherit(ctx, &next); err != nil {
+			return err
+		}
 	}
-	var plain []byte
-	for generation := range next.Generations {
-		key, err := n.derived(ctx, purpose, api.Version{Generation: generation + 1, Counter: 1})
+	purposes, kept := []string{purpose}, n.state.Hold.Kept
+	if heir.inherited(&next) {
+		kept = kept || heir.state.Hold.Kept
+		for _, w := range heir.handed.Purposes {
+			if w.Purpose != purpose {
+				purposes = append(purposes, w.Purpose)
+			}
+		}
+	}
+	newest := api.Version{Generation: heir.state.Live.Generation, Counter: heir.state.Live.Counter}
+	for _, purpose := range purposes {
+		aead, err := heir.wrapper(ctx, purpose, newest)
 		if err != nil {
 			return err
 		}
+		sealed, err := n.wrap(ctx, purpose, aead, &next)
+		if err != nil {
+			return err
+		}
+		next.Purposes = append(next.Purposes, wrappedKeys{Purpose: purpose, Sealed: sealed})
+	}
+	hold, err := next.hold(newest)
+	if err != nil {
+		return err
+	}
+	hold.Kept = kept
+	if err := heir.swap(ctx, hold); err != nil {
+		return err
+	}
+	return to.HoldVersion(ctx, Holder{named, n.name}, api.Version{})
+}
+
+// wrap encrypts all generations of one purpose for a handover.
+func (n *Name) wrap(ctx context.Context, purpose string, aead cipher.AEAD, h *handover) ([]byte, error) {
+	var plain []byte
+	for generation := range h.Generations {
+		key, err := n.derived(ctx, purpose, api.Version{Generation: generation + 1, Counter: 1})
+		if err != nil {
+			return nil, err
+		}
 		if plain == nil { // one buffer, so that no copy stays behind
-			plain = make([]byte, 0, uint64(key.Len())*next.Generations)
+			plain = make([]byte, 0, uint64(key.Len())*h.Generations)
 			defer clear(plain[:cap(plain)])
 		}
 		raw := key.Reveal()
@@ -185,38 +217,23 @@ func (n *Name) HandOver(ctx context.Context, purpose string, to *Keys, replaceUn
 		clear(raw)
 		key.Destroy()
 	}
-	aead, err := heir.wrapper(ctx, purpose, at)
-	if err != nil {
-		return err
-	}
-	next.Purposes = slices.DeleteFunc(slices.Clone(next.Purposes), func(w wrappedKeys) bool { return w.Purpose == purpose })
-	next.Purposes = append(next.Purposes, wrappedKeys{Purpose: purpose, Sealed: aead.Seal(nil, nil, plain, next.From[:])})
-	hold, err := next.hold(at)
-	if err != nil {
-		return err
-	}
-	if err := heir.swap(ctx, hold); err != nil {
-		return err
-	}
-	return to.HoldVersion(ctx, Holder{named, n.name}, api.Version{})
+	return aead.Seal(nil, nil, plain, h.From[:]), nil
 }
 
-// inherit returns the handover from an image that another purpose is added to, and the version of the policy's key that wraps it.
-func (n *Name) inherit(ctx context.Context, from *Name, replaceUnsafe bool) (next handover, at api.Version, err error) {
-	fresh := handover{From: sha256.Sum256([]byte(from.keys.constraint)), Current: from.Version().Generation, Generations: from.Live().Generation}
-	live := n.state.Live
-	if n.handed != nil && n.handed.From == fresh.From && n.state.Hold.Counter > live.Retired && !replaceUnsafe {
-		if n.handed.Current != fresh.Current {
-			return next, at, fmt.Errorf("%w: version %d.1 of this image", ErrTaken, n.handed.Current)
+// inherited reports whether the name has keys of the constraint that h is from.
+func (n *Name) inherited(h *handover) bool { return n.handed != nil && n.handed.From == h.From }
+
+// mayInherit returns nil if a handover changes no key that programs of the policy have had.
+func (n *Name) mayInherit(ctx context.Context, h *handover) error {
+	if n.inherited(h) {
+		if n.handed.Current != h.Current {
+			return fmt.Errorf("%w: version %d.1 of this image", ErrTaken, n.handed.Current)
 		}
-		return *n.handed, n.wrappedAt(), nil
+		return nil
 	}
 	numbered, err := n.keys.Held(ctx, Holder{named, n.name})
-	if err != nil {
-		return next, at, err
+	if err == nil && (n.state.Hold.Counter > 0 || numbered > 0) {
+		return ErrTaken
 	}
-	if !replaceUnsafe && (n.state.Hold.Counter > 0 || numbered > 0) {
-		return next, at, ErrTaken
-	}
-	return fresh, api.Version{Generation: live.Generation, Counter: live.Counter}, nil
+	return err
 }

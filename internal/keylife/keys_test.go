@@ -116,6 +116,23 @@ func TestSourceInACluster(t *testing.T) {
 	want("a store of a constraint", 1)(s.image.Held(ctx, store))
 }
 
+// People repeat the command for each purpose, with all its options.
+func TestReplacingHandOverKeepsOtherPurposes(t *testing.T) {
+	s, ctx, purposes := newSite(t), t.Context(), []string{"raw/32", "age"}
+	old := must[*keylife.Name](t)(s.image.Name(ctx, "db"))
+	first, _, err := old.Pin(ctx)
+	if err := errors.Join(err, old.HandOver(ctx, purposes[0], s.policy, true), old.HandOver(ctx, purposes[1], s.policy, true)); err != nil {
+		t.Fatal(err)
+	}
+	for _, purpose := range purposes {
+		had, err1 := old.Key(ctx, purpose, first)
+		has, err2 := must[*keylife.Name](t)(s.policy.Name(ctx, "db")).Key(ctx, purpose, first)
+		if err := errors.Join(err1, err2); err != nil || !has.Equal(had) {
+			t.Errorf("%s: another key, %v", purpose, err)
+		}
+	}
+}
+
 // Each purpose of a name keeps its bytes through a handover, a rotation and a retirement.
 func TestHandOver(t *testing.T) {
 	s, first := newSite(t), api.Version{Generation: 1, Counter: 1}
@@ -137,10 +154,13 @@ func TestHandOver(t *testing.T) {
 	if err := stale.Keep(ctx, first); err == nil {
 		t.Error("a program that has not seen the handover has overwritten it")
 	}
-	if err := s.count(govern.RetireKeys, 1, false); err == nil {
+	if err := s.count(govern.RotateKeys, 3, false); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.count(govern.RetireKeys, 2, false); err == nil {
 		t.Fatal("the key that wraps the handover was retired")
 	}
-	if err := errors.Join(name(s.policy).Rewrap(ctx), s.count(govern.RetireKeys, 1, false)); err != nil {
+	if err := errors.Join(name(s.policy).Rewrap(ctx), s.count(govern.RetireKeys, 2, false)); err != nil {
 		t.Fatal(err)
 	}
 	for _, purpose := range purposes {

@@ -1,6 +1,7 @@
 package keylife
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -101,14 +102,24 @@ func (n *Name) Pin(ctx context.Context) (v api.Version, first bool, err error) {
 func holdOf(v api.Version) *api.Hold { return &api.Hold{Generation: v.Generation, Counter: v.Counter} }
 
 // Keep gives the name a version: its holder has moved its data there.
-func (n *Name) Keep(ctx context.Context, v api.Version) error {
+func (n *Name) Keep(ctx context.Context, v api.Version) (err error) {
+	next := holdOf(v)
 	if n.handed != nil {
-		return n.keepHanded(ctx, v)
+		if next, err = n.handedAt(v); err != nil {
+			return err
+		}
 	}
+	next.Kept = true
 	if n.state.Unconfirmed {
-		return n.write(ctx, holdOf(v), nil)
+		return n.write(ctx, next, nil)
 	}
-	return n.swap(ctx, holdOf(v))
+	return n.swap(ctx, next)
+}
+
+// MovedPast reports whether Keep has given the name a later version than v.
+func (n *Name) MovedPast(v api.Version) bool {
+	now := n.Version()
+	return n.state.Hold.Kept && cmp.Or(cmp.Compare(now.Counter, v.Counter), cmp.Compare(now.Generation, v.Generation)) > 0
 }
 
 // swap replaces the hold that was read, so that it cannot overwrite a handover that came in between.

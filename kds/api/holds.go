@@ -64,6 +64,8 @@ type Hold struct {
 	Counter    uint64 `json:"counter"`
 	// Wrapped has keys that another binding has handed over, encrypted by the holder under this version. Only a program has it.
 	Wrapped []byte `json:"wrapped,omitempty"`
+	// Kept says that a program has named this version as that of its data. Without it, the name got the version at its first use.
+	Kept bool `json:"kept,omitempty"`
 }
 
 // Check refuses half a version, and wrapped keys that are too long or have no version.
@@ -71,7 +73,7 @@ func (h *Hold) Check() error {
 	switch {
 	case len(h.Wrapped) > MaxWrapped:
 		return fmt.Errorf("%w: wrapped keys of %d bytes, limit %d", ErrTooLarge, len(h.Wrapped), MaxWrapped)
-	case (h.Generation == 0) != (h.Counter == 0), h.Counter == 0 && len(h.Wrapped) > 0:
+	case (h.Generation == 0) != (h.Counter == 0), h.Counter == 0 && (len(h.Wrapped) > 0 || h.Kept):
 		return fmt.Errorf("%w: a hold has a generation and a counter, or nothing", ErrMalformed)
 	}
 	return nil

@@ -41,10 +41,11 @@ type Hold struct {
 	_                   struct{} `cbor:",toarray"`
 	Generation, Counter uint64
 	Wrapped             []byte // read only
+	Kept                bool
 }
 
 func (h *Hold) equal(o *Hold) bool {
-	return h.Generation == o.Generation && h.Counter == o.Counter && bytes.Equal(h.Wrapped, o.Wrapped)
+	return h.Generation == o.Generation && h.Counter == o.Counter && h.Kept == o.Kept && bytes.Equal(h.Wrapped, o.Wrapped)
 }
 
 // PutHold writes one hold, and notes that the build which sends it records holds.
@@ -117,7 +118,7 @@ func (r *holdRow) check() error {
 	if r.Kind != api.HolderProgram && (!r.Governed || len(r.Hold.Wrapped) > 0) {
 		return errors.New("only a program has wrapped keys, or a hold under a constraint")
 	}
-	hold := api.Hold{Generation: r.Hold.Generation, Counter: r.Hold.Counter, Wrapped: r.Hold.Wrapped}
+	hold := api.Hold{Generation: r.Hold.Generation, Counter: r.Hold.Counter, Wrapped: r.Hold.Wrapped, Kept: r.Hold.Kept}
 	return errors.Join(api.Holder{Kind: r.Kind, Name: r.Name}.Check(), hold.Check())
 }
 

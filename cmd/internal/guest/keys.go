@@ -49,7 +49,7 @@ settings of --key choose another one. A version is GENERATION.COUNTER:
   version=1.2     this version; the name keeps its own
   version=newest  the newest version, which changes
   version=all     for files of 'run': also FILE.1.1, FILE.1.2 and so on, one for each version that is not retired
-  keep=1.2        this version, and the name has it from now on: the program has moved its data
+  keep=1.2        this version, and the name has it from now on: the program has moved its data. It is refused after a later move
 
 A file of purpose=age has the identities of all versions, the chosen one first.`
 

@@ -4,6 +4,7 @@ package guest
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -106,16 +107,37 @@ func (k *session) resolve(ctx context.Context, w *wanted) (n *keylife.Name, v ap
 	case newestVersion:
 		return n, n.Newest(), n.Need(ctx, n.Newest())
 	case keptVersion:
-		return n, w.version, keepVersion(ctx, n, w)
+		return n, w.version, keepAtStart(ctx, n, w)
 	}
 	if w.kept != nil {
-		return n, w.kept.version, keepVersion(ctx, n, w.kept)
+		return n, w.kept.version, keepAtStart(ctx, n, w.kept)
+	}
+	if live := n.Live(); w.everyVersion() && n.Version().Counter == 0 && live.Retired+1 < live.Counter {
+		// The name gets the newest version, but the program may read data of older ones, such as letters to a public key.
+		if err := n.Need(ctx, api.Version{Generation: api.FirstGeneration, Counter: live.Retired + 1}); err != nil {
+			return nil, v, err
+		}
 	}
 	v, err = k.pin(ctx, n, w.name)
 	return n, v, err
 }
 
-// keepVersion carries out the setting keep=.
+// identities reports whether the key is a file with the age identities of all versions.
+func (w *wanted) identities() bool { return w.purpose == derive.Age && !w.variable }
+
+// everyVersion reports whether the program gets all versions that are not retired.
+func (w *wanted) everyVersion() bool { return w.identities() || w.selection == allVersions }
+
+// keepAtStart carries out the setting keep=. A setting stays in units and old images, so it must not undo a later move.
+func keepAtStart(ctx context.Context, n *keylife.Name, w *wanted) error {
+	if n.MovedPast(w.version) {
+		return fmt.Errorf("its data has moved to version %s, so keep=%s is out of date: remove that setting. version=%[2]s gives the old key, "+
+			"and 'claviger run-key keep' moves the name back", versionText(n.Version()), versionText(w.version))
+	}
+	return keepVersion(ctx, n, w)
+}
+
+// keepVersion gives a name the version that its data has.
 func keepVersion(ctx context.Context, n *keylife.Name, w *wanted) error {
 	if !n.Recorded() {
 		return nil
@@ -130,6 +152,8 @@ func keepVersion(ctx context.Context, n *keylife.Name, w *wanted) error {
 func (k *session) pin(ctx context.Context, n *keylife.Name, name string) (api.Version, error) {
 	v, first, err := n.Pin(ctx)
 	switch {
+	case errors.Is(err, keylife.ErrNoRoom):
+		err = fmt.Errorf("%w. Without a policy, ',version=%s' gives the newest key and needs no room", err, versionText(n.Newest()))
 	case err != nil:
 	case !n.Recorded():
 		k.warn(fmt.Sprintf("key %s has version %s now, and gets another one after a rotation or a recovery, until all nodes of the cluster are updated. "+
@@ -160,8 +184,8 @@ func (k *session) contents(ctx context.Context, w *wanted) (files map[string][]b
 	if err != nil {
 		return nil, err
 	}
-	versions, identities := []api.Version{selected}, w.purpose == derive.Age && !w.variable
-	if identities || w.selection == allVersions {
+	versions := []api.Version{selected}
+	if w.everyVersion() {
 		live, complete := liveVersions(n.Live())
 		if !complete && w.selection == allVersions {
 			return nil, fmt.Errorf("it has more than %d versions: name those that the program needs", maxVersions)
@@ -188,7 +212,7 @@ func (k *session) contents(ctx context.Context, w *wanted) (files map[string][]b
 		}
 	}
 	files = map[string][]byte{w.place: slices.Clone(texts[0])}
-	if identities {
+	if w.identities() {
 		clear(files[w.place])
 		files[w.place] = slices.Concat(texts...)
 	}
