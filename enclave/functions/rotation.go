@@ -111,7 +111,7 @@ func (h *Host) rekey(ctx context.Context, store string) error {
 		}
 		return errors.Join(kept, store.Rekey(ctx))
 	})
-	if errors.Is(err, persist.ErrNotFound) || errors.Is(err, persist.ErrWrongKey) && !errors.Is(err, persist.ErrRetired) && h.unused(ctx, id) {
+	if errors.Is(err, persist.ErrNotFound) || errors.Is(err, persist.ErrWrongKey) && h.unused(ctx, id) {
 		return nil
 	}
 	return err

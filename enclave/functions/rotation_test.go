@@ -506,3 +506,20 @@ func TestHandoverOfATable(t *testing.T) {
 		})
 	}
 }
+
+// Somebody mounts a snapshot from before a retirement. The real disk is on version 2, and must keep it.
+func TestOldSnapshotFinishesNoRotation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRotating(t, false)
+		r.deploy("p", "v1", 1)
+		snapshot := r.cfg.Files.(*persisttest.Files).Clone()
+		r.rotateAndRetire()
+		r.cfg.Files = snapshot
+		r.boot()
+		r.policy.Rotate()
+		r.settle()
+		if r.policy.Retire() == nil {
+			t.Error("version 2 is retired, and no store has moved")
+		}
+	})
+}

@@ -194,7 +194,7 @@ func (r *Rotation) rekeyLeft(ctx context.Context) (first error) {
 		if err == nil {
 			err = r.Rekey(ctx, store)
 		}
-		if err != nil && !errors.Is(err, persist.ErrRetired) { // no key will ever open that one
+		if err != nil { // also under a retired key: a newer copy may be elsewhere
 			if failed = append(failed, store); first == nil {
 				first = &storeError{store, err}
 			}
