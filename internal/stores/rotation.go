@@ -1,7 +1,6 @@
 package stores
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -17,7 +16,7 @@ import (
 // stores still need, so that approvers cannot retire it.
 //
 // Nothing on the disk says that a rotation has finished, because somebody may have put back older stores. So each start looks at all stores, until
-// the old versions are retired.
+// the old versions are retired. It holds the oldest live version meanwhile.
 type Rotation struct {
 	// Keys must be refreshed by the owner: see keylife.Watch.
 	Keys keylife.Source
@@ -35,7 +34,7 @@ type Rotation struct {
 	found map[string]uint64 // stores that were opened under an old version, with that version
 
 	// The rest belongs to Run.
-	needs    uint64    // the oldest version that a store may need; 0 until the cluster has said it
+	needs    uint64    // the oldest version that a store may need; 0 before the first record
 	known    bool      // the cluster has said what it knows of the holder
 	recorded time.Time // when the cluster took needs; zero if it has not
 	target   uint64    // the version of the pass that has begun; 0 before the first
@@ -150,7 +149,7 @@ func (r *Rotation) hold(ctx context.Context, live keylife.Span) (found bool, err
 		if err != nil && !errors.Is(err, keylife.ErrNoHolds) {
 			return oldest != 0, err
 		}
-		r.needs, r.known = cmp.Or(r.needs, held), err == nil
+		r.known = err == nil
 	}
 	if oldest != 0 {
 		r.needs = min(r.needs, oldest)
