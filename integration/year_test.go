@@ -1,0 +1,308 @@
+//go:build linux
+
+package integration
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/internal/atlength"
+)
+
+const yearPage = "docs/year.md"
+
+// What happens to the data of a user.
+const (
+	dataKept     = "kept"
+	dataOfBackup = "backup"
+	dataOldImage = "old image"
+	dataLost     = "LOST"
+)
+
+// yearRow is what one event has done.
+type yearRow struct {
+	event    string
+	outcomes map[*column]string
+	acts     []act
+}
+
+// newYear starts all users under one policy.
+func newYear(t *testing.T) *yearWorld {
+	y := newYearWorld(t, "")
+	y.openUsers(y.addTenant("shop", true), userKinds)
+	return y
+}
+
+// play plays an event. Then each user reads all its entries, and writes one more.
+func (y *yearWorld) play(e yearEvent, interrupt bool) yearRow {
+	y.t.Helper()
+	began, had := time.Now(), map[*column][]string{}
+	for _, c := range y.users() {
+		had[c] = c.entries
+	}
+	y.takeActs()
+	e.play(y, interrupt)
+	row := yearRow{event: e.name, outcomes: map[*column]string{}}
+	failures := y.failures(func(c *column) error {
+		if err := c.verify(); err != nil {
+			return err
+		}
+		return c.add("after " + e.name)
+	})
+	for _, c := range y.users() {
+		switch {
+		case failures[c] != nil:
+			y.t.Errorf("%s: %s: %v", e.name, c.id, failures[c])
+			row.outcomes[c] = dataLost
+		case len(c.entries) <= len(had[c]):
+			row.outcomes[c] = dataOfBackup
+		default:
+			row.outcomes[c] = dataKept
+		}
+	}
+	row.acts = y.takeActs()
+	y.t.Logf("%s (%.1f s)", row.format(y.users()), time.Since(began).Seconds())
+	return row
+}
+
+// failures returns the error of each user.
+func (y *yearWorld) failures(do func(*column) error) map[*column]error {
+	errs := map[*column]error{}
+	y.each(func(c *column) error {
+		err := do(c)
+		y.mu.Lock()
+		defer y.mu.Unlock()
+		errs[c] = err
+		return nil
+	})
+	return errs
+}
+
+// roles returns who has acted for a user, or for all if that is nil.
+func (r yearRow) roles(user *column) []string {
+	found := map[string]bool{}
+	for _, a := range r.acts {
+		if a.user == user {
+			found[a.role] = true
+		}
+	}
+	return slices.Sorted(maps.Keys(found))
+}
+
+// format returns the row as the page has it.
+func (r yearRow) format(users []*column) string {
+	signers := strings.Join(r.roles(nil), ", ")
+	if signers == "" {
+		signers = "nobody"
+	}
+	line := []string{r.event, signers}
+	for _, c := range users {
+		line = append(line, strings.Join(append([]string{r.outcomes[c]}, r.roles(c)...), ", "))
+	}
+	return "| " + strings.Join(line, " | ") + " |"
+}
+
+// wantTable compares the rows with a table of the page.
+func (y *yearWorld) wantTable(t *testing.T, rows []yearRow) {
+	t.Helper()
+	table := "| event | who signs for all |"
+	for _, c := range y.users() {
+		table += " " + c.kind.title + " |"
+	}
+	table += "\n|" + strings.Repeat("---|", len(y.users())+2) + "\n"
+	for _, row := range rows {
+		table += row.format(y.users()) + "\n"
+	}
+	if !strings.Contains(readPage(t, yearPage), "\n\n"+table+"\n") {
+		t.Errorf("%s does not have the table that was measured:\n%s", yearPage, table)
+	}
+}
+
+// summarize prints the number of cells, and of those that lose data.
+func summarize(t *testing.T, what string, rows []yearRow) {
+	t.Helper()
+	count := map[string]int{}
+	all := 0
+	for _, row := range rows {
+		for _, outcome := range row.outcomes {
+			count[outcome]++
+			all++
+		}
+	}
+	t.Logf("%s: %d cells; %d lose data, %d need the old image, %d go back to their backup", what, all, count[dataLost], count[dataOldImage], count[dataOfBackup])
+}
+
+// playEach plays each event once. All users restart after each, because a daemon can serve from memory what it cannot open again.
+func playEach(t *testing.T, interrupt bool) {
+	y := newYear(t)
+	var rows []yearRow
+	for _, e := range yearEvents {
+		if e.name == restoreEvent.name {
+			y.each(func(c *column) error { return errors.Join(c.save(), c.add("after the backup")) })
+		}
+		if rows = append(rows, y.play(e, interrupt)); t.Failed() {
+			break
+		}
+		y.each(func(c *column) error { return errors.Join(c.restart(syscall.SIGTERM), c.verify()) })
+	}
+	summarize(t, "with a policy", rows)
+	y.wantTable(t, rows)
+}
+
+// TestYearEvents measures the first table of docs/year.md.
+func TestYearEvents(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	playEach(t, false)
+}
+
+// TestYearEventsInterrupted kills processes in the middle of each event. The table must be the same.
+func TestYearEventsInterrupted(t *testing.T) {
+	atlength.Release(t)
+	t.Parallel()
+	playEach(t, true)
+}
+
+// otherKey matches what users say when their image has other keys than their data.
+var otherKey = regexp.MustCompile(`sealed under another key|signed for another runtime|belongs to exactly one image|has got another key|identity did not match`)
+
+// TestYearWithoutPolicy measures the second table of docs/year.md.
+func TestYearWithoutPolicy(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	y := newYearWorld(t, "")
+	y.openUsers(y.addTenant("shop", false), userKinds)
+	startAndRead := func(c *column) error {
+		if err := c.restart(syscall.SIGTERM); err != nil {
+			return err
+		}
+		texts, err := c.read()
+		if err == nil && !slices.Equal(texts, c.entries) {
+			return fmt.Errorf("it has %q, want %q", texts, c.entries)
+		}
+		return err
+	}
+	var rows []yearRow
+	for _, e := range []yearEvent{kernelEvent, releaseEvent, firmwareEvent} { // nothing can follow the firmware
+		old := y.version
+		y.takeActs()
+		e.play(y, false)
+		withNew := y.failures(startAndRead)
+		y.version = old
+		withOld := y.failures(startAndRead)
+		row := yearRow{event: e.name, outcomes: map[*column]string{}, acts: y.takeActs()}
+		for _, c := range y.users() {
+			for _, err := range []error{withNew[c], withOld[c]} {
+				if err != nil && !otherKey.MatchString(err.Error()) {
+					t.Errorf("%s: %s fails for another reason than its key: %v", e.name, c.id, err)
+				}
+			}
+			switch {
+			case withNew[c] == nil:
+				row.outcomes[c] = dataKept
+			case withOld[c] == nil:
+				row.outcomes[c] = dataOldImage
+				y.check(c.add("after " + e.name))
+			default:
+				row.outcomes[c] = dataLost
+			}
+		}
+		rows = append(rows, row)
+	}
+	summarize(t, "without a policy", rows)
+	y.wantTable(t, rows)
+}
+
+// allPairs returns a sequence in which each event follows each event once: a de Bruijn sequence. No retirement comes before its rotation.
+func allPairs() (walk []yearEvent) {
+	for i, first := range yearEvents {
+		walk = append(walk, first)
+		for _, second := range yearEvents[i+1:] {
+			walk = append(walk, first, second)
+		}
+	}
+	return append(walk, yearEvents[0])
+}
+
+// TestYearPairs plays all ordered pairs of events. A restore uses the backups from before the event that it follows.
+func TestYearPairs(t *testing.T) {
+	atlength.Release(t)
+	t.Parallel()
+	y, walk, page := newYear(t), allPairs(), readPage(t, yearPage)
+	var rows []yearRow
+	played := map[[2]string]bool{}
+	for i, e := range walk {
+		if i+1 < len(walk) && walk[i+1].name == restoreEvent.name && e.name != restoreEvent.name {
+			y.each((*column).save)
+		}
+		row := y.play(e, false)
+		if i > 0 {
+			rows, played[[2]string{walk[i-1].name, e.name}] = append(rows, row), true
+		}
+		if !withinPage(page, row.format(y.users())) {
+			t.Errorf("%s promises more than this", yearPage)
+		}
+		if t.Failed() {
+			break
+		}
+	}
+	summarize(t, fmt.Sprint(len(played), " pairs"), rows)
+	if len(played) != len(yearEvents)*len(yearEvents) {
+		t.Error("pairs are missing")
+	}
+	y.each(func(c *column) error { return errors.Join(c.restart(syscall.SIGTERM), c.verify()) })
+}
+
+// withinPage reports whether a row has the outcomes of the page's first table, and needs no other people. It may need fewer.
+func withinPage(page, row string) bool {
+	measured := strings.Split(row, "|")
+	_, rest, _ := strings.Cut(page, "\n|"+measured[1]+"|")
+	line, _, _ := strings.Cut(rest, "\n")
+	promised := strings.Split(line, "|")
+	for i, cell := range measured[2:] {
+		for word := range strings.SplitSeq(strings.TrimSpace(cell), ", ") {
+			if i >= len(promised) || !strings.Contains(promised[i], word) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// TestYearOfOperators plays two moves of each node, two firmware updates, four releases and one loss of all nodes. The operators meet once
+// for each statement that they sign.
+func TestYearOfOperators(t *testing.T) {
+	atlength.Release(t)
+	t.Parallel()
+	y := newYear(t)
+	var rows []yearRow
+	meetings, withoutNotice := 0, []string{}
+	for _, e := range []yearEvent{
+		moveEvent, releaseEvent, moveEvent, firmwareEvent, moveEvent, releaseEvent, recoveryEvent,
+		moveEvent, releaseEvent, moveEvent, firmwareEvent, moveEvent, releaseEvent,
+	} {
+		row := y.play(e, false)
+		for _, a := range row.acts {
+			if a.statement {
+				meetings++
+			}
+			if a.statement && a.duringOutage {
+				withoutNotice = append(withoutNotice, e.name)
+			}
+		}
+		rows = append(rows, row)
+	}
+	summarize(t, "the year", rows)
+	result := fmt.Sprintf("The operators meet **%d times**, %d of them without notice", meetings, len(withoutNotice))
+	t.Logf("%s: %q", result, withoutNotice)
+	if meetings > 7 || !slices.Equal(withoutNotice, []string{recoveryEvent.name}) || !strings.Contains(readPage(t, yearPage), result) {
+		t.Errorf("want 7 meetings at most, only the recovery without notice, and these numbers in %s", yearPage)
+	}
+}
