@@ -9,7 +9,6 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/raftstore"
 )
 
@@ -335,13 +334,4 @@ func FuzzBuilder(f *testing.F) {
 		h := b.finish()
 		Compare([]*History{h, h, logOf("a", 1, 2, 3)})
 	})
-}
-
-func testKey(t *testing.T) secret.Key {
-	t.Helper()
-	k, err := secret.Random(raftstore.ArchiveKeySize)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return k
 }
