@@ -22,7 +22,6 @@ func (a *App) followRotations(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var all sync.WaitGroup
 	if keylife.Rotates(a.life) {
-		a.rotation.Unrecorded = a.earlierKeysHolder(ctx)
 		all.Go(func() { keylife.Watch(ctx, a.life, a.letterKeyFollower(ctx)) })
 		all.Go(func() {
 			if a.awaitFirstMap(ctx) {
@@ -33,26 +32,6 @@ func (a *App) followRotations(ctx context.Context) (stop func()) {
 	return func() {
 		cancel()
 		all.Wait()
-	}
-}
-
-// earlierKeysHolder returns what keeps version 1 alive for an app that has run before the cluster recorded holders. Its code may have been given keys
-// that it has not asked for since. Only people know that, so approvers must end this holder themselves. Call it before the app makes a map.
-func (a *App) earlierKeysHolder(ctx context.Context) func(context.Context) error {
-	asking, cancel := context.WithTimeout(ctx, askTime)
-	defer cancel()
-	held, herr := a.life.Held(asking, keylife.Holder{Kind: keylife.Store, Name: a.holder()})
-	ranBefore := held == 0
-	if ranBefore && herr == nil {
-		all, err := a.allMaps(asking)
-		ranBefore = err != nil || slices.ContainsFunc(all, func(stored string) bool { return !a.foreign(asking, stored) })
-	}
-	return func(ctx context.Context) error {
-		if !ranBefore || a.life.Live().Oldest > 1 {
-			return nil
-		}
-		_, err := a.life.Pin(ctx, a.cfg.Name+"/keys-of-earlier-releases", 1)
-		return err
 	}
 }
 
@@ -75,7 +54,7 @@ func (a *App) awaitFirstMap(ctx context.Context) bool {
 	return true
 }
 
-// recordFirstMap gives the cluster a holder before a map is made. Otherwise a short first run would look like one of an earlier release.
+// recordFirstMap gives the cluster a holder before a map is made. Otherwise a short first run would leave a map without one.
 // After a failure the rotation records the holder.
 func (a *App) recordFirstMap(ctx context.Context) {
 	if !keylife.Rotates(a.life) || len(a.openMaps()) > 0 {

@@ -22,8 +22,6 @@ type Rotation struct {
 	Keys keylife.Source
 	// Holder names the stores for approvers. It must be the same after a restart, a move and a restore.
 	Holder func() (string, error)
-	// Unrecorded, if it is set, is called before the first record, if the cluster does not know the holder yet. It is called again after an error.
-	Unrecorded func(context.Context) error
 	// List names all stores, also the closed ones.
 	List func(context.Context) ([]string, error)
 	// Rekey opens a store and moves it to the newest version. A store that is gone, or belongs to another owner, is no error.
@@ -35,7 +33,6 @@ type Rotation struct {
 
 	// The rest belongs to Run.
 	needs    uint64    // the oldest version that a store may need; 0 before the first record
-	known    bool      // the cluster has said what it knows of the holder
 	recorded time.Time // when the cluster took needs; zero if it has not
 	target   uint64    // the version of the pass that has begun; 0 before the first
 	left     []string  // stores of that pass
@@ -141,16 +138,6 @@ func (r *Rotation) hold(ctx context.Context, live keylife.Span) (found bool, err
 		return oldest != 0, err
 	}
 	holder := keylife.Holder{Kind: keylife.Store, Name: name}
-	if !r.known {
-		held, err := r.Keys.Held(ctx, holder)
-		if err == nil && held == 0 && r.Unrecorded != nil {
-			err = r.Unrecorded(ctx)
-		}
-		if err != nil && !errors.Is(err, keylife.ErrNoHolds) {
-			return oldest != 0, err
-		}
-		r.known = err == nil
-	}
 	if oldest != 0 {
 		r.needs = min(r.needs, oldest)
 	}
