@@ -90,7 +90,7 @@ var house = map[string]rule{
 	"internal/addressbook": {may: []string{"kds/api"}},
 	"internal/outage":      {may: []string{"kds/api", "kds/client", "kds/httpapi"}},
 	"internal/holder":      {may: []string{"enclave/seal", "internal/addressbook", "internal/platform", "kds/client"}},
-	"internal/stores":      {may: []string{"enclave/persist", "enclave/secret", "internal/backup", "internal/keylife", "kds/api", "kds/client"}},
+	"internal/stores":      {may: []string{"enclave/persist", "enclave/secret", "internal/backup", "internal/keylife", "kds/api", "kds/client", "policy"}},
 
 	"internal/keylife":             {may: []string{"enclave/secret", "kds/api", "kds/client"}},
 	"internal/keylife/keylifetest": {may: []string{"enclave/secret", "internal/keylife"}},

@@ -3,6 +3,7 @@ package policy
 import (
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/claviger/claviger/attest"
 )
@@ -13,9 +14,31 @@ var ErrUnknownKernel = errors.New("policy: the evidence does not say which kerne
 // Of returns the constraint that exactly the code satisfies which made the evidence. Nothing is verified: the evidence has to be this process's own,
 // or one that somebody trusts for the moment.
 //
+// Keys of stored data hang on this text, so it never changes. It has [Constraint.Weaknesses] on AMD's machines and on Azure. For a policy or a
+// node policy, use [Recommended].
+//
 // An SEV-SNP guest cannot tell whether its measurement covers its kernel: kernelHashes says so. Without that, and where a TD's registers or a VM's
 // PCRs measure nothing, the error is ErrUnknownKernel.
 func Of(q *attest.Quote, kernelHashes bool) (Constraint, error) {
+	return of(q, kernelHashes, attest.AzurePCRs(), "")
+}
+
+// Recommended is [Of] for a new policy or node policy. On AMD's machines it also names the processor. On Azure it names PCR2, and leaves out
+// PCR7, which changes with the lists of Secure Boot. Later releases may name more, so never bind a key to this text.
+func Recommended(q *attest.Quote, kernelHashes bool) (Constraint, error) {
+	var processor string
+	if q.SNP() != nil || q.Paravisor() != nil {
+		platform, err := attest.PlatformOf(q)
+		if err != nil {
+			return Constraint{}, err
+		}
+		processor = " " + cpuToken + ":" + strings.ToLower(string(platform.Product))
+	}
+	return of(q, kernelHashes, []int{2, 4, 8, 9, 11, 12}, processor)
+}
+
+// of names the code of the evidence, on Azure by these registers, and adds more tokens.
+func of(q *attest.Quote, kernelHashes bool, registers []int, more string) (Constraint, error) {
 	var text string
 	paravisor, pcrs := q.Azure()
 	switch {
@@ -41,14 +64,14 @@ func Of(q *attest.Quote, kernelHashes bool) (Constraint, error) {
 		if q.TEE() == attest.AzureTDX {
 			text = fmt.Sprintf("TD:%x", paravisor)
 		}
-		for _, n := range attest.AzurePCRs() {
+		for _, n := range registers {
 			text += fmt.Sprintf(" PCR%d:%x", n, pcrs[n])
 		}
 	}
 	if q.Debug() {
 		text += " SEC:" + string(Insecure)
 	}
-	c, err := ParseConstraint(text)
+	c, err := ParseConstraint(text + more)
 	if errors.Is(err, ErrMissing) {
 		return Constraint{}, fmt.Errorf("%w: %w", ErrUnknownKernel, err)
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/policy"
 )
 
 // governed begins the constraint of a policy.
@@ -49,7 +50,7 @@ func Admission(err error, constraint string, own func() (string, error), approve
 	case api.CodePolicyDenied:
 		if build, oerr := own(); oerr == nil {
 			code, _, _ := strings.Cut(build, " SEC:")
-			return fmt.Errorf("%w; if it is this build that the policy does not name, its approvers let it in: claviger policy allow %s %s --key %s", err, id, code, approver)
+			return fmt.Errorf("%w; if it is this build that the policy does not name, its approvers let it in: claviger policy allow %s %s --key %s%s", err, id, code, approver, Weakness(build))
 		}
 	}
 	return err
@@ -59,7 +60,23 @@ func Admission(err error, constraint string, own func() (string, error), approve
 func WarnWithoutPolicy(log *slog.Logger, build, register, name, then string) {
 	code, _, _ := strings.Cut(build, " SEC:")
 	log.Warn("only this very build can open the data. A new build ends it, and in a confidential VM so does new firmware of the provider. "+
-		"Create a policy that names this build, let the cluster's operators give the command, "+then, "build", build,
+		"Create a policy that names this build, let the cluster's operators give the command, "+then+Weakness(build), "build", build,
 		"policy", fmt.Sprintf("claviger policy new TEAM/%s --allow '%s' --approver KEY.pub >policy.yaml; claviger policy propose policy.yaml --key KEY", name, code),
 		"command", Command(build, register, "ID-OF-THE-POLICY"))
+}
+
+// Weakness is empty, or sentences that follow a message about a build's own constraint. They say why it is weak, and what a policy names instead.
+func Weakness(build string) string {
+	c, err := policy.ParseConstraint(build)
+	if err != nil {
+		return ""
+	}
+	var text string
+	for _, weakness := range c.Weaknesses() {
+		text += ". This build's own constraint is weak: " + weakness.Error()
+	}
+	if text == "" {
+		return ""
+	}
+	return text + ". In a policy, name the build as 'claviger here' or 'claviger measure' prints it"
 }

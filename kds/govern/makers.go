@@ -81,10 +81,11 @@ func (d *Document) OtherMakers() bool {
 // errNoBuild says that a constraint names more or less than one build.
 var errNoBuild = errors.New("the constraint names more or less than one build")
 
-// AlternativeOf returns the alternative for the one build that an inline constraint names, as policy.Of makes it. For a VM on
+// AlternativeOf returns the alternative for the one build that an inline constraint names, as policy.Recommended makes it. For a VM on
 // Azure, whose PCRs name the build, the signer of the paravisor with a least version may stand for its measurement.
 func AlternativeOf(c policy.Constraint) (a Alternative, err error) {
 	values, pcrs := make(map[string]string), make(PCRs)
+	var processors []string
 	for _, token := range strings.Fields(c.String()) {
 		key, value, _ := strings.Cut(token, ":")
 		if _, twice := values[key]; twice {
@@ -95,6 +96,10 @@ func AlternativeOf(c policy.Constraint) (a Alternative, err error) {
 				pcrs[n] = value
 				continue
 			}
+		}
+		if key == "AMDCPU" {
+			processors = append(processors, value)
+			continue
 		}
 		values[key] = value
 	}
@@ -114,10 +119,30 @@ func AlternativeOf(c policy.Constraint) (a Alternative, err error) {
 			a.SNP.VMPL = uint16(n)
 		}
 	}
+	if a.SNP != nil {
+		a.SNP.Processors = processors
+	}
 	a = a.normal()
 	// What the alternative does not say is in the constraint and not in a build: a signer, a bound on age, weaker firmware.
 	if again, err := a.constraint(); err != nil || again != c {
 		return Alternative{}, errNoBuild
 	}
 	return a, nil
+}
+
+// errMeasurementOrKey is a weakness: every other field of an alternative narrows it.
+var errMeasurementOrKey = errors.New("it has measurement and id_key, and accepts either of them")
+
+// Weaknesses returns the ways in which the alternative accepts more machines than it seems to: see policy.Constraint.Weaknesses.
+// A document with them stays valid, because it may be in force.
+func (a *Alternative) Weaknesses() []error {
+	c, err := a.constraint()
+	if err != nil {
+		return nil
+	}
+	found := c.Weaknesses()
+	if a.SNP != nil && a.SNP.Measurement != "" && a.SNP.IDKey != "" {
+		found = append(found, errMeasurementOrKey)
+	}
+	return found
 }

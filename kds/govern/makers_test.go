@@ -27,6 +27,7 @@ func TestAlternativeOf(t *testing.T) {
 		"SNP:" + m + " PCR4:" + r + " PCR8:" + r + " PCR9:" + r + " PCR11:" + r + " PCR12:" + r: true,
 		"TD:" + m + " PCR4:" + r + " PCR8:" + r + " PCR9:" + r + " PCR11:" + r + " PCR12:" + r:  true,
 		"SNPKEY:" + m + " GUESTSVN:4" + pcrs:                                                    true,
+		"SNP:" + m + " KERNEL_HASHES AMDCPU:genoa AMDCPU:turin":                                 true,
 		"SNPKEY:" + m + " SNP:" + m + pcrs:                                                      false,
 		"C:" + r + " SEC:SECURE":                                                                false,
 		"C:" + r + " C:" + strings.Repeat("c3", 32):                                             false,

@@ -16,6 +16,7 @@ import (
 	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/derive"
+	"github.com/claviger/claviger/policy"
 )
 
 // RunKeyCommand manages the keys that programs get from run and credentials.
@@ -194,5 +195,17 @@ func (k *session) withoutPolicy(what, constraint, command string) string {
 	if constraint != k.image {
 		command += " --from '" + constraint + "'"
 	}
-	return fmt.Sprintf("%s has no policy, so a new image or new firmware can lose its data for good. To prevent that, run in this image: %s --policy POLICY:<id>", what, command)
+	return fmt.Sprintf("%s has no policy, so a new image or new firmware can lose its data for good. To prevent that, run in this image: %s --policy POLICY:<id>%s", what, command, weakness(constraint))
+}
+
+// weakness is empty, or the end of a message that says why a constraint is weak.
+func weakness(constraint string) (text string) {
+	c, err := policy.ParseConstraint(constraint)
+	if err != nil {
+		return ""
+	}
+	for _, reason := range c.Weaknesses() {
+		text += " ; its constraint is also weak: " + reason.Error()
+	}
+	return text
 }

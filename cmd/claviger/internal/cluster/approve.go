@@ -188,6 +188,11 @@ func stageOr(v *quote.Verdict, other string) string {
 
 // sign gathers approvals and writes them.
 func (f *approveFlags) sign(s *cli.Streams, st *node.Statement, m *api.Manifest, t *collateral.Trust, now time.Time, view *genesisView) error {
+	for _, text := range m.NodePolicy {
+		if err := checkNewLine(text); err != nil {
+			return err
+		}
+	}
 	message, err := st.Message()
 	if err != nil {
 		return err
@@ -246,6 +251,7 @@ func (v *genesisView) write(w io.Writer) {
 	table.Add("cluster", "%q, id %s", v.Name, v.ClusterID)
 	for i, text := range v.NodePolicy {
 		table.Add(fmt.Sprintf("node policy %d", i+1), "%q", text)
+		table.List("", warningsOf(text))
 	}
 	table.Add("operators", "%d of %d must sign", v.Threshold, len(v.Operators))
 	for i, key := range v.Operators {

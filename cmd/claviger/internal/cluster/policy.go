@@ -72,6 +72,9 @@ func (f *policyFlags) change(c api.Cluster, m *api.Manifest) (api.AdminBody, []s
 		if slices.Contains(list, constraint.String()) {
 			return nil, nil, cli.Usagef("--add %q: the policy has it already", text)
 		}
+		if err := checkNewLine(constraint.String()); err != nil {
+			return nil, nil, err
+		}
 		list = append(list, constraint.String())
 	}
 	if list, err = removeConstraints("--remove", list, f.remove); err != nil {
@@ -84,6 +87,7 @@ func (f *policyFlags) change(c api.Cluster, m *api.Manifest) (api.AdminBody, []s
 			mark = "adds"
 		}
 		says = append(says, fmt.Sprintf("%-7s %q", mark, text))
+		says = append(says, warningsOf(text)...)
 	}
 	for _, text := range now.Constraints {
 		if !slices.Contains(list, text) {
@@ -182,6 +186,7 @@ func (v policyView) write(w io.Writer) {
 	table.Add("node policy", "version %d, by %s", v.Version, by)
 	for _, text := range v.Constraints {
 		table.Add("", "%q", text)
+		table.List("", warningsOf(text))
 	}
 	writeNextPolicy(table, v.Constraints, v.Next)
 }

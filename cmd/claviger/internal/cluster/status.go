@@ -315,6 +315,7 @@ func (c *View) write(w io.Writer) {
 	table.Add("node policy", "version %d", c.NodePolicy)
 	for _, text := range c.NodePolicyNow {
 		table.Add("", "%q", text)
+		table.List("", warningsOf(text))
 	}
 	writeNextPolicy(table, c.NodePolicyNow, c.NextNodePolicy)
 	if !c.Moves.Key.IsZero() || c.Moves.Count > 0 {

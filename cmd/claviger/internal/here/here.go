@@ -41,13 +41,15 @@ type view struct {
 	Policy     string            `json:"policy,omitempty"`     // the lines for a policy
 	Kinds      []platform.Report `json:"kinds"`                // all that was looked for
 
-	BySigner *bySigner `json:"by_signer,omitempty"` // on Azure's AMD machines
+	BySigner *wider `json:"by_signer,omitempty"` // on Azure's AMD machines
 
-	vm bool
+	FirmwareOnly *wider `json:"firmware_only_unsafe,omitempty"` // on an SEV-SNP guest that does not prove its kernel
+
+	vm, milan bool
 }
 
-// bySigner names the same code on every later firmware of the same signer. It is for policies and node policies.
-type bySigner struct {
+// wider is a constraint that accepts more than this very code, with the trust that it takes. It is for policies and node policies.
+type wider struct {
 	Constraint string `json:"constraint"`
 	Policy     string `json:"policy,omitempty"`
 	Trust      string `json:"trust"`
@@ -220,14 +222,38 @@ func (v *view) judge(ctx context.Context, r *platform.Report, root attest.Root, 
 	if err := v.verify(ctx, q, r.Quote, root, source); err != nil {
 		v.Problem = err.Error()
 	}
-	c, err := policy.Of(q, kernelHashes)
+	c, err := policy.Recommended(q, kernelHashes)
 	if err != nil {
 		v.Unnamed = err.Error()
+		if q.SNP() != nil {
+			v.nameFirmware(q)
+		}
 		return
 	}
 	v.Constraint, v.Policy, v.vm = c.String(), policyLines(c), q.SGX() == nil
+	v.milan = policycmd.OnMilan(c)
 	if c, signed := policycmd.BySigner(q); signed {
-		v.BySigner = &bySigner{c.String(), policyLines(c), policycmd.SignerTrust}
+		v.BySigner = &wider{c.String(), policyLines(c), policycmd.SignerTrust}
+	}
+}
+
+const firmwareTrust = `If QEMU adds the kernel to the measurement, run this command with --kernel-hashes. Else this machine proves its firmware only.
+Everybody who can start such a machine then gets the keys, so use what follows for a first look, and for no secret.`
+
+// nameFirmware says how a policy names an SEV-SNP guest whose kernel is unknown.
+func (v *view) nameFirmware(q *attest.Quote) {
+	exact, err := policy.Recommended(q, true)
+	if err != nil {
+		return
+	}
+	v.milan = policycmd.OnMilan(exact)
+	v.FirmwareOnly = &wider{Constraint: strings.Replace(exact.String(), "KERNEL_HASHES", "FIRMWARE_ONLY_UNSAFE", 1), Trust: firmwareTrust}
+	if c, err := policy.ParseConstraint(v.FirmwareOnly.Constraint); err == nil {
+		v.FirmwareOnly.Constraint = c.String()
+	}
+	if a, err := govern.AlternativeOf(exact); err == nil {
+		a.SNP.KernelHashes, a.SNP.FirmwareOnly = false, true
+		v.FirmwareOnly.Policy, _ = policycmd.AllowText(a) // empty beside an error
 	}
 }
 
@@ -280,8 +306,14 @@ func (v *view) write(w io.Writer) {
 	default:
 		table.Add("verified", "NO: %s", v.Problem)
 	}
+	if v.milan {
+		table.Add("processor", "AMD's Milan, which the lines below accept. %s", policycmd.MilanTrust)
+	}
 	if v.Unnamed != "" {
 		table.Add("constraint", "none: %s", v.Unnamed)
+		if v.FirmwareOnly != nil {
+			v.FirmwareOnly.write(w, "")
+		}
 		return
 	}
 	table.Add("constraint", "%s", v.Constraint)
@@ -291,11 +323,15 @@ func (v *view) write(w io.Writer) {
 	if v.vm {
 		fmt.Fprint(w, "\nBind keys to a policy, never to this constraint. The provider's next firmware changes it, and such keys are then lost.\n")
 	}
-	if b := v.BySigner; b != nil {
-		fmt.Fprintf(w, "\nOr name the paravisor by its signer. Then nobody waits when Azure updates it.\n%s\n\nIn the node policy:\n%s\n", b.Trust, b.Constraint)
-		if b.Policy != "" {
-			fmt.Fprintf(w, "\nIn a policy:\n%s", b.Policy)
-		}
+	if v.BySigner != nil {
+		v.BySigner.write(w, "Or name the paravisor by its signer. Then nobody waits when Azure updates it.\n")
+	}
+}
+
+func (c *wider) write(w io.Writer, title string) {
+	fmt.Fprintf(w, "\n%s%s\n\nIn the node policy:\n%s\n", title, c.Trust, c.Constraint)
+	if c.Policy != "" {
+		fmt.Fprintf(w, "\nIn a policy:\n%s", c.Policy)
 	}
 }
 

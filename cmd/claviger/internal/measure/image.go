@@ -132,6 +132,8 @@ func (f *flags) computeSNP(s *cli.Streams, image string) (*view, error) {
 	if g.Hashes {
 		tokens = append(tokens, "KERNEL_HASHES")
 	}
+	// The model that QEMU is told says nothing about the machine, so Milan stays out until people add it.
+	tokens = append(tokens, "AMDCPU:genoa", "AMDCPU:turin")
 	v.name(tokens)
 	return v, nil
 }
@@ -159,20 +161,22 @@ func (f *flags) computeAzure(s *cli.Streams, image string) (*view, error) {
 		tokens = append(tokens, fmt.Sprintf("PCR%d:%x", n, values[n]))
 	}
 	if f.evidence == "" {
-		v.Unnamed = "it needs the measurement of Azure's paravisor too: give evidence of any such machine with --evidence. The rest is " + strings.Join(tokens, " ")
+		v.Unnamed = "it needs the measurement of Azure's paravisor and PCR2 too: give evidence of such a machine of your own with --evidence. The rest is " + strings.Join(tokens, " ")
 		return v, nil
 	}
 	q, err := readEvidence(s, f.evidence)
 	if err != nil {
 		return nil, err
 	}
-	paravisor, _ := q.Azure()
+	paravisor, quoted := q.Azure()
 	if paravisor == nil {
 		return nil, cli.Usagef("%s is not of a VM on Azure", f.evidence)
 	}
-	key := "SNP"
-	if q.TEE() == attest.AzureTDX {
-		key = "TD"
+	// PCR2 has the drivers that the firmware has run. It depends on the machine, and not on the image.
+	tokens = append(tokens, fmt.Sprintf("PCR2:%x", quoted[2]))
+	key := "TD"
+	if q.TEE() == attest.AzureSNP {
+		key, tokens = "SNP", append(tokens, "AMDCPU:genoa", "AMDCPU:turin")
 	}
 	v.name(append([]string{fmt.Sprintf("%s:%x", key, paravisor)}, tokens...))
 	return v, nil

@@ -2,6 +2,7 @@ package policy
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -18,12 +19,13 @@ func policyAllowCommand(s *cli.Streams) *cobra.Command {
 		Use: "allow POLICY BUILD", Short: "Let one more build in",
 		Long: `Proposes the policy in force with one more build: C:<mrenclave> for SGX, or TD:<mrtd> RTMR1:<…> RTMR2:<…> for TDX, as the refusal of an app
 names them. Compare the measurements with a build that you trust. Builds that are let in already stay: to shut one out, see
-'claviger policy show --document' and 'claviger policy propose'.` + HowToApprove,
+'claviger policy show --document' and 'claviger policy propose'.
+` + processorsHelp + HowToApprove,
 		Example: `  claviger policy allow acme/orders C:4fe6… --cluster cluster.json
   claviger policy allow acme/orders C:4fe6… --cluster cluster.json --key ~/.ssh/id_ed25519`,
 		Args: cobra.MinimumNArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			build, err := buildOf("BUILD", strings.Join(args[1:], " "))
+			build, err := buildOf(s, "BUILD", strings.Join(args[1:], " "))
 			if err != nil {
 				return err
 			}
@@ -37,13 +39,20 @@ names them. Compare the measurements with a build that you trust. Builds that ar
 }
 
 // buildOf reads the measurements of one build.
-func buildOf(where, text string) (a govern.Alternative, err error) {
+func buildOf(s *cli.Streams, where, text string) (a govern.Alternative, err error) {
 	c, err := cli.ParseConstraint(where, text)
 	if err != nil {
 		return a, err
 	}
 	if a, err = govern.AlternativeOf(c); err != nil {
 		return a, cli.Usagef("%.80q is more or less than one build: write what the build's log or 'claviger here' says, such as C:<mrenclave>, and what else you want with 'claviger policy propose'", text)
+	}
+	if a.SNP != nil && a.SNP.Processors == nil {
+		a.SNP.Processors = []string{"genoa", "turin"}
+		fmt.Fprintf(s.Err, "%s names no processor, so the policy accepts Genoa and Turin, and NOT Milan. %s To accept it, add AMDCPU:milan.\n", where, MilanTrust)
+	}
+	for _, weakness := range a.Weaknesses() {
+		fmt.Fprintf(s.Err, "%s is weak: %v. Take the constraint that 'claviger here' or 'claviger measure' prints.\n", where, weakness)
 	}
 	return a, nil
 }
@@ -77,5 +86,5 @@ func (f *StepFlags) allowMore(ctx context.Context, v *connect.View, which string
 		return nil, nil, err
 	}
 	st.Document = &d
-	return st, append(govern.Differences(old, &d), aboutNamed(old, &d, v.Now.Level)...), nil
+	return st, append(govern.Differences(old, &d), remarks(old, &d, v.Now.Level)...), nil
 }

@@ -51,7 +51,7 @@ that failed, with what was wanted, what was there and what to do.`,
 			if err != nil {
 				return err
 			}
-			view := &documentView{Policy: d.Policy, Says: append(d.Describe(), aboutNamed(nil, d, state.KnownLevel())...), Text: d}
+			view := &documentView{Policy: d.Policy, Says: append(d.Describe(), remarks(nil, d, state.KnownLevel())...), Text: d}
 			if f.Files.Quote != "" {
 				if view.Verdict, err = satisfies(cmd.Context(), s, &f, d); err != nil {
 					return err
@@ -128,7 +128,7 @@ func policyDiffCommand(s *cli.Streams) *cobra.Command {
 			if len(view.Says) == 0 {
 				view.Says = []string{"nothing changes"}
 			} else {
-				view.Says = append(view.Says, aboutNamed(old, d, state.KnownLevel())...)
+				view.Says = append(view.Says, remarks(old, d, state.KnownLevel())...)
 			}
 			return s.Print(view, view.write)
 		},

@@ -30,6 +30,7 @@ func policyNewCommand(s *cli.Streams) *cobra.Command {
 		Long: `Prints a policy in YAML. Each --from-quote adds the code that made the quote: an SGX enclave by MRENCLAVE, or with --signer every build
 that its signer signs as the same product, from its security version on; a TD by MRTD, RTMR1 and RTMR2. The quote is not verified here:
 compare the measurements with a build that you trust. --allow names a build by its measurements, as logs and refusals do.
+` + processorsHelp + `
 
 With --firmware-signer a VM on Azure's AMD machines is named by its PCRs and by the signer of its paravisor, from the paravisor's version on.
 It then does not wait for approvers when Azure updates the paravisor.
@@ -63,7 +64,7 @@ only be measured then.`,
 				d.Allow = append(d.Allow, a)
 			}
 			for _, text := range f.builds {
-				a, err := buildOf("--allow", text)
+				a, err := buildOf(s, "--allow", text)
 				if err != nil {
 					return err
 				}
@@ -112,7 +113,7 @@ func (f *policyNewFlags) alternative(s *cli.Streams, name string) (a govern.Alte
 		a.SGX = &govern.SGX{Signer: hex.EncodeToString(x.Report.MRSigner[:]), Product: &product, MinSVN: x.Report.ISVSVN}
 		return a, nil
 	}
-	c, err := policy.Of(q, f.kernelHashes)
+	c, err := policy.Recommended(q, f.kernelHashes)
 	if err != nil {
 		return a, fmt.Errorf("%s: %w", name, err)
 	}
@@ -124,6 +125,9 @@ func (f *policyNewFlags) alternative(s *cli.Streams, name string) (a govern.Alte
 		fmt.Fprintf(s.Err, "%s: the policy names the paravisor by its signer.\n%s\n", name, SignerTrust)
 	case signed:
 		fmt.Fprintf(s.Err, "%s: this VM waits for the approvers after each update of Azure's paravisor. --firmware-signer names its signer instead.\n%s\n", name, SignerTrust)
+	}
+	if OnMilan(c) {
+		return a, cli.Usagef("%s is from AMD's Milan. %s If you accept that, write: --allow '%s'", name, MilanTrust, c)
 	}
 	return govern.AlternativeOf(c)
 }

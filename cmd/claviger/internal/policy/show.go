@@ -93,7 +93,7 @@ enough of the approvers of its time has been checked. --document prints the poli
 func LifeOf(p *api.Policy, events []govern.Event, level uint64) (*Life, error) {
 	now := govern.InForce(events)
 	life := &Life{ID: p.ID.String(), Name: p.Name, Constraint: "POLICY:" + p.ID.String(), Counter: p.Counter, Retired: p.Retired,
-		Says: now.Describe(), Document: now, History: []lifeEvent{}, Open: []lifeEvent{}, Forgotten: p.Accepted - uint64(len(events))}
+		Says: append(now.Describe(), warnings(now)...), Document: now, History: []lifeEvent{}, Open: []lifeEvent{}, Forgotten: p.Accepted - uint64(len(events))}
 	var old *govern.Document
 	for i, e := range events {
 		at := p.Steps[i].Time

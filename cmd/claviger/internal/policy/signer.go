@@ -14,14 +14,14 @@ const SignerTrust = `By that you trust the owner of this key, on Azure Microsoft
 is let in, and nobody of yours approves it. A policy can never lower the version, so take the lowest that your VMs have.
 Use it in policies and in the node policy. Never use it as a key's own constraint: that key ends when Microsoft changes its signer.`
 
-// BySigner returns policy.Of for a VM on Azure's AMD machines, with the paravisor's signer and its least version in place of its measurement.
+// BySigner returns policy.Recommended for a VM on Azure's AMD machines, with the paravisor's signer and its least version in place of its measurement.
 // It is false for other evidence, and for a paravisor that nobody has signed.
 func BySigner(q *attest.Quote) (policy.Constraint, bool) {
 	r := q.Paravisor()
 	if r == nil || r.IDKeyDigest == [48]byte{} || r.GuestSVN > math.MaxUint16 {
 		return policy.Constraint{}, false
 	}
-	exact, err := policy.Of(q, false)
+	exact, err := policy.Recommended(q, false)
 	if err != nil {
 		return policy.Constraint{}, false
 	}

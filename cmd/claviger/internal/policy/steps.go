@@ -48,8 +48,12 @@ func (f *StepFlags) propose(ctx context.Context, v *connect.View, d *govern.Docu
 		st := &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: v.Now.ClusterID, Document: d}
 		if fresh {
 			st.Epoch = v.Now.Epoch
+			// Without --new, the same document must give the same id again after a recovery. So it only gets warnings.
+			if err := checkNewBuilds(nil, d.Allow); err != nil {
+				return nil, nil, err
+			}
 		}
-		return st, slices.Concat([]string{"a new policy"}, d.Describe(), aboutNamed(nil, d, v.Now.Level)), nil
+		return st, slices.Concat([]string{"a new policy"}, d.Describe(), remarks(nil, d, v.Now.Level)), nil
 	}
 	if err != nil {
 		return nil, nil, err
@@ -66,6 +70,9 @@ func (f *StepFlags) propose(ctx context.Context, v *connect.View, d *govern.Docu
 	if len(says) == 0 {
 		return nil, nil, cli.Usagef("%s says what is in force: there is nothing to propose", d.Policy)
 	}
+	if err := checkNewBuilds(old.Allow, d.Allow); err != nil {
+		return nil, nil, err
+	}
 	if _, err := d.Follow(old, nil); err != nil {
 		return nil, nil, err
 	}
@@ -74,7 +81,7 @@ func (f *StepFlags) propose(ctx context.Context, v *connect.View, d *govern.Docu
 		return nil, nil, err
 	}
 	st.Document = d
-	return st, append(says, aboutNamed(old, d, v.Now.Level)...), nil
+	return st, append(says, remarks(old, d, v.Now.Level)...), nil
 }
 
 // proposed is a statement that waits for approvals, as its approvers see it.
@@ -127,9 +134,14 @@ func ExplainStep(st *govern.Statement, old *govern.Document) []string {
 func explainProposal(st *govern.Statement, old *govern.Document, level uint64) []string {
 	says := ExplainStep(st, old)
 	if st.Document != nil {
-		says = append(says, aboutNamed(old, st.Document, level)...)
+		says = append(says, remarks(old, st.Document, level)...)
 	}
 	return says
+}
+
+// remarks is what approvers must know about a document beside its words. Old is nil for the first document.
+func remarks(old, d *govern.Document, level uint64) []string {
+	return append(aboutNamed(old, d, level), warnings(d)...)
 }
 
 // aboutNamed says what min_svn means for the enclaves that a document names, if it has both. Old is nil for the first document.

@@ -1,0 +1,55 @@
+package policy
+
+import (
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/policy"
+)
+
+// MilanTrust says why people have to spell Milan out.
+const MilanTrust = "The owner of any Milan machine can forge reports of any code, and then gets the keys."
+
+const processorsHelp = `A build for AMD's machines without AMDCPU:<processor> is let in on Genoa and Turin. Milan needs AMDCPU:milan.`
+
+// OnMilan reports whether a constraint names Milan.
+func OnMilan(c policy.Constraint) bool {
+	return slices.Contains(strings.Fields(c.String()), "AMDCPU:milan")
+}
+
+// warnings names the weak alternatives of a document.
+func warnings(d *govern.Document) (says []string) {
+	for i := range d.Allow {
+		for _, weakness := range d.Allow[i].Weaknesses() {
+			says = append(says, fmt.Sprintf("WEAK      alternative %d: %v", i+1, weakness))
+		}
+	}
+	return says
+}
+
+// checkNewBuilds refuses a weak alternative that is not in force yet. A missing PCR2 only gets a warning, because
+// programs of earlier releases name their build without it.
+func checkNewBuilds(inForce, proposed []govern.Alternative) error {
+	for i, a := range proposed {
+		if slices.ContainsFunc(inForce, func(old govern.Alternative) bool { return reflect.DeepEqual(old, a) }) {
+			continue
+		}
+		for _, weakness := range a.Weaknesses() {
+			switch {
+			case errors.Is(weakness, policy.ErrAnyDriver):
+			case errors.Is(weakness, policy.ErrAnyProcessor):
+				return cli.Usagef("alternative %d: %v. Write 'processors: [genoa, turin]', and add milan only if you accept that", i+1, weakness)
+			case errors.Is(weakness, policy.ErrAnyFirmware):
+				return cli.Usagef("alternative %d: %v. Write a min_tcb for each of its processors", i+1, weakness)
+			default:
+				return cli.Usagef("alternative %d: %v. Write two alternatives", i+1, weakness)
+			}
+		}
+	}
+	return nil
+}
