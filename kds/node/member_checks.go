@@ -8,6 +8,7 @@ import (
 
 	"github.com/claviger/claviger/attest/pck"
 	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/internal/nodepolicy"
 	"github.com/claviger/claviger/raftstore"
 )
@@ -41,7 +42,7 @@ func (s *memberChecks) decide(peer raftstore.ServerID, ev ratls.Evidence, err er
 // unfit tells evidence that speaks against a peer from evidence that could not
 // be judged, for want of collateral in force.
 func unfit(err error) bool {
-	return errors.Is(err, pck.ErrRevoked) || errors.Is(err, ErrNodePolicy)
+	return errors.Is(err, pck.ErrRevoked) || errors.Is(err, snp.ErrRevoked) || errors.Is(err, ErrNodePolicy)
 }
 
 // note remembers a judgement, and raises the alarm when it turns.

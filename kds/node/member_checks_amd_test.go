@@ -1,0 +1,31 @@
+package node
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/enclave"
+	"github.com/claviger/claviger/kds/evidence"
+)
+
+func TestAMDsRevocationMakesAMemberUnfit(t *testing.T) {
+	t.Parallel()
+	s, clock := movedSite(t)
+	a := s.start("a")[0]
+	quote, err := s.launch("machine-b", of(enclave.SNP, nodeImage)).Quote(t.Context(), [64]byte{1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	clock.days(1)
+	s.world.PKI().RevokeAMD(clock.now())
+	clock.advance(time.Hour)
+	_, err = a.gate.judge.Assess(t.Context(), quote, nil, evidence.ForMembers)
+	if !errors.Is(err, snp.ErrRevoked) && !unfit(err) {
+		t.Fatalf("it is not revoked: %v", err)
+	}
+	if !unfit(err) {
+		t.Errorf("this does not speak against a member: %v", err)
+	}
+}
