@@ -18,6 +18,7 @@ import (
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/stores"
 	"github.com/claviger/claviger/kds/client"
+	"github.com/claviger/claviger/policy"
 )
 
 // App is a running app. It is safe for concurrent use.
@@ -92,7 +93,10 @@ func open(ctx context.Context, cfg Config, end context.CancelCauseFunc) (*App, e
 
 // bind says who may have the app's keys.
 func (a *App) bind(ctx context.Context) (err error) {
-	if a.build, err = holder.Constraint(ctx, a.place); err != nil {
+	a.build, err = holder.Constraint(ctx, a.place)
+	if a.cfg.Policy != "" && errors.Is(err, policy.ErrUnknownKernel) {
+		a.build = a.cfg.Policy // an SEV-SNP guest cannot name its own build, so no data belongs to one
+	} else if err != nil {
 		return err
 	}
 	if a.Policy = a.cfg.Policy; a.Policy == "" {

@@ -93,7 +93,8 @@ type Service struct {
 // Open starts the engine and gets the runtime's invocation key from the cluster.
 func Open(ctx context.Context, p Params) (*Service, error) {
 	build, err := holder.Constraint(ctx, p.Platform.Place)
-	if err != nil {
+	// An SEV-SNP guest cannot name its own build, and needs no such name with a configured runtime.
+	if err != nil && (p.Runtime == "" || !errors.Is(err, policy.ErrUnknownKernel)) {
 		return nil, err
 	}
 	configured, err := runtimeOf(p.Runtime)

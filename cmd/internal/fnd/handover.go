@@ -25,7 +25,7 @@ const runtimeFile = "runtime"
 
 // bound says what the keys of the projects are bound to.
 type bound struct {
-	build   string // constraint of the running code
+	build   string // constraint of the running code; empty if the machine cannot tell
 	runtime string // what callers pin
 	heir    string // the policy that operators have named for the build; may be empty
 }
@@ -37,6 +37,9 @@ func (b *bound) hands() bool { return b.heir != "" && b.heir == b.runtime }
 // now. The host's configuration comes first: with another runtime there, the projects stay closed. Without an answer all stays as it is until the
 // next start: nodes of earlier releases have no registers.
 func (s *Service) bind(ctx context.Context, configured string) (changed bool) {
+	if s.bound.build == "" {
+		return false
+	}
 	ctx, cancel := context.WithTimeout(ctx, askTime)
 	defer cancel()
 	b := s.bound
@@ -56,6 +59,9 @@ func (s *Service) bind(ctx context.Context, configured string) (changed bool) {
 
 // admission explains a refusal of the policy.
 func (b *bound) admission(err error) error {
+	if b.build == "" {
+		return err
+	}
 	return stores.Admission(err, b.runtime, func() (string, error) { return b.build, nil }, "KEY")
 }
 

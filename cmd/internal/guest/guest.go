@@ -80,7 +80,8 @@ func (f *flags) open(ctx context.Context, use func(context.Context, *session) er
 	defer place.Close()
 	bound = cmp.Or(f.policy, bound)
 	s := &session{id: place.Cluster.ClusterID, endpoints: place.Cluster.Endpoints, timeout: f.timeout}
-	if s.image, err = holder.Constraint(ctx, place); err != nil {
+	// An SEV-SNP guest cannot name its own image, and needs no such name with a policy.
+	if s.image, err = holder.Constraint(ctx, place); err != nil && (bound == "" || !errors.Is(err, policy.ErrUnknownKernel)) {
 		return err
 	}
 	s.policy = s.image

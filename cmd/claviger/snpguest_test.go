@@ -1,0 +1,52 @@
+package main
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/enclave"
+	"github.com/claviger/claviger/internal/atlength"
+	"github.com/claviger/claviger/internal/simworld"
+)
+
+// An SEV-SNP guest cannot name its own image. With a policy, a program there gets its key, and a function host serves.
+func TestPolicyInAnSNPGuest(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	if _, err := exec.LookPath("ssh-keygen"); err != nil {
+		t.Skip("ssh-keygen is not installed")
+	}
+	host := filepath.Join(t.TempDir(), "claviger-fn-sim")
+	if out, err := exec.Command("go", "build", "-ldflags=-w", "-o", host, "../claviger-fn-sim").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	d := &developer{recoverySite: &recoverySite{t: t, dir: t.TempDir()}, env: []string{connect.SimVariable + "=claviger-dev/world.json"}}
+	d.begins("claviger dev --functions 127.0.0.1:0 --public 127.0.0.1:0", "Interrupt to stop")
+	d.types(0, "ssh-keygen -q -t ed25519 -N '' -f alice")
+	d.types(0, "claviger cluster team ops --member alice.pub --key claviger-dev/dev-operator.key")
+	d.types(0, "claviger sim quote --machine epyc --image web --kind snp --out web.bin")
+	runtime := simworld.RuntimeImage
+	runtime.Kind = enclave.SNP
+	d.types(0, "claviger policy new ops/web --approver alice.pub --from-quote web.bin --kernel-hashes --allow '"+runtime.Constraint()+"' >web.yaml")
+	id := policyID.FindString(d.types(0, "claviger policy propose web.yaml --key alice"))
+
+	const run = "claviger run --machine epyc --image web --kind snp --key db=k "
+	if out := d.types(1, run+"-- true"); !strings.Contains(out, "use a policy") {
+		t.Errorf("without a policy: %s", out)
+	}
+	if out := d.types(0, run+"--policy "+id+" -- sh -c 'wc -c $CLAVIGER_KEYS/k'"); !strings.Contains(out, "32 ") {
+		t.Errorf("with a policy: %s", out)
+	}
+
+	config := strings.Replace(hostFile, "machine: fn-1", "machine: fn-1, kind: snp", 1) + "runtime: " + id + "\n"
+	if err := os.WriteFile(d.path("fn.yaml"), []byte(config), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if out := d.begins(host+" fn.yaml", "msg=ready").out.String(); !hostReady.MatchString(out) || strings.Contains(out, "only this very build") {
+		t.Errorf("the function host: %s", out)
+	}
+}
