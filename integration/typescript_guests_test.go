@@ -171,6 +171,7 @@ func guestFaults(t *testing.T) map[string]guestForgery {
 		"good: nothing": {}, "good: a masked chip": report(func(r *snp.Report) { r.ChipID, r.MaskChipKey = snp.ChipID{}, true }),
 		"good: version 2":       report(func(r *snp.Report) { r.Version, r.CPU = 2, nil }),
 		"good: version 5":       report(func(r *snp.Report) { r.Version, r.Mitigations = 5, &snp.Mitigations{Launch: 1, Current: 1 << 63} }),
+		"good: version 6":       report(func(r *snp.Report) { r.Version, r.Mitigations = 6, &snp.Mitigations{Launch: 1, Current: 1 << 63} }),
 		"good: all of a policy": report(func(r *snp.Report) { r.Policy, r.PlatformInfo, r.VMPL = 1<<26-1, 1<<64-1, 3 }),
 		"good: signed launch": report(func(r *snp.Report) {
 			r.IDKeyDigest, r.AuthorKeyDigest, r.AuthorKeyEnabled = [48]byte{7}, [48]byte{8}, true
@@ -188,7 +189,7 @@ func guestFaults(t *testing.T) map[string]guestForgery {
 		"good: a debug guest, which is for policy": report(func(r *snp.Report) { r.Policy |= snp.PolicyDebug }),
 		"a cloud's key below the chips' issuer":    {extension: vlek, report: func(r *snp.Report) { r.SigningKey = snp.VLEK }},
 		"a chip's key called a cloud's":            report(func(r *snp.Report) { r.SigningKey = snp.VLEK }), "no key": report(func(r *snp.Report) { r.SigningKey = 7 }),
-		"version 6": report(func(r *snp.Report) { r.Version = 6 }), "version 1": report(func(r *snp.Report) { r.Version = 1 }),
+		"version 7": report(func(r *snp.Report) { r.Version = 7 }), "version 1": report(func(r *snp.Report) { r.Version = 1 }),
 		"an unknown policy": report(func(r *snp.Report) { r.Policy |= 1 << 26 }), "a cleared bit of the policy": report(func(r *snp.Report) { r.Policy &^= 1 << 17 }),
 		"other firmware": report(func(r *snp.Report) { r.ReportedTCB[0]++ }), "another chip": report(func(r *snp.Report) { r.ChipID[9]++ }),
 		"another processor": report(func(r *snp.Report) { r.CPU.Model = 1 }), "an unknown processor": report(func(r *snp.Report) { r.CPU.Family = 0x17 }),
