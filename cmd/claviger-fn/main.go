@@ -1,6 +1,6 @@
-// Command claviger-fn is the function runtime: it runs in an SGX enclave (build tag ego, started by ego run) or in a TDX
-// guest, trusts Intel's root and the cluster it was built for, and cannot be told otherwise. claviger-fn-sim is the same on
-// the simulator.
+// Command claviger-fn is the function runtime: it runs in an SGX enclave (build tag ego, started by ego run) or in a
+// confidential VM. It trusts the roots of Intel and AMD and the cluster it was built for, and cannot be told otherwise.
+// claviger-fn-sim is the same on the simulator.
 package main
 
 import (

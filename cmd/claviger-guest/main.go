@@ -1,8 +1,8 @@
 //go:build linux
 
-// Command claviger-guest gives a cluster's keys to a TDX guest: it opens disks and starts programs with keys. It trusts Intel's root, has
-// no simulator in it, and is small enough for a measured image, where it may be called claviger. The commands of the same names in
-// claviger play a guest on the simulator.
+// Command claviger-guest gives a cluster's keys to a confidential VM: it opens disks and starts programs with keys. It
+// trusts the roots of Intel and AMD, has no simulator in it, and is small enough for a measured image, where it may be
+// called claviger. The commands of the same names in claviger play a guest on the simulator.
 package main
 
 import (

@@ -1,5 +1,5 @@
-// Command clavigerd is a key node: it runs in an SGX enclave (build tag ego, started by ego run) or in a TDX guest, trusts
-// Intel's root and nothing else, and cannot be told otherwise. clavigerd-sim is the same on the simulator.
+// Command clavigerd is a key node: it runs in an SGX enclave (build tag ego, started by ego run) or in a confidential
+// VM. It trusts the roots of Intel and AMD, and cannot be told otherwise. clavigerd-sim is the same on the simulator.
 package main
 
 import (

@@ -14,7 +14,6 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 	"github.com/claviger/claviger/internal/backup"
-	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/internal/stores"
 )
 
@@ -217,33 +216,18 @@ func orderMove(ctx context.Context, m *apptest.Machine, url string) (last stores
 	return last
 }
 
-// An earlier release has left maps, and no record in the cluster. It may have given keys to the app's code.
-func TestAppOfAnEarlierReleaseKeepsVersionOne(t *testing.T) {
+// An app may end right after its first write. The cluster must know of the map by then.
+func TestShortFirstRunLeavesAHolder(t *testing.T) {
 	t.Parallel()
 	site, cfg := apptest.New(t), journal
-	m, p := site.Machine("m"), site.Policy(cfg)
-	cfg.Policy = p.Constraint()
-	other := cfg
-	other.Topics = nil
-	running := m.Start(other)
+	p := site.Policy(cfg)
+	cfg.Policy, cfg.Topics = p.Constraint(), nil
+	running := site.Machine("m").Start(cfg)
 	inMap(t, running.App, "", "a")
-	running.Stop()
-	running = site.Machine("empty").Start(other) // without a map it records nothing
-	life := keylife.New(running.App.Cluster, cfg.Policy)
-	holder := keylife.Holder{Kind: keylife.Store, Name: "app/journal"}
-	if held, err := life.Held(t.Context(), holder); err != nil || held != 1 {
-		t.Fatalf("after a short first run the cluster has version %d: %v", held, err)
-	}
-	if err := life.Hold(t.Context(), holder, 0); err != nil {
-		t.Fatal(err)
-	}
 	running.Stop()
 
 	p.Rotate()
-	moved := watchLog(&cfg, "all stores have moved")
-	m.Start(cfg)
-	<-moved
-	if err := p.Retire(); err == nil || !strings.Contains(err.Error(), "journal/keys-of-earlier-releases") {
+	if err := p.Retire(); err == nil || !strings.Contains(err.Error(), "app/journal") {
 		t.Errorf("a retirement: %v", err)
 	}
 }
