@@ -2,6 +2,7 @@ package raftstore
 
 import (
 	"math"
+	"sort"
 	"time"
 )
 
@@ -10,6 +11,12 @@ import (
 // processors busy with nothing else. What is smaller costs less than the log that it
 // lets go.
 const largeState = 16 << 20
+
+// The log is in memory, so its bytes count beside its entries.
+const (
+	largeLog      = 64 << 20 // a longer log is cut, however few its entries are
+	trailingBytes = 32 << 20 // stay behind a snapshot at most
+)
 
 // space says from time to time whether another snapshot is due. It ends with the store.
 func (s *Store) space() {
@@ -23,9 +30,15 @@ func (s *Store) space() {
 		}
 		now := s.raft.ReloadableConfig()
 		next := now
-		if next.SnapshotThreshold = s.cfg.Compaction.Threshold; !s.snapshotDue() {
+		switch _, bytes := s.logs.behind(0); {
+		case !s.snapshotDue():
 			next.SnapshotThreshold = math.MaxInt64
+		case bytes > largeLog:
+			next.SnapshotThreshold = 1
+		default:
+			next.SnapshotThreshold = s.cfg.Compaction.Threshold
 		}
+		next.TrailingLogs = s.logs.trailing(s.cfg.Compaction.Trailing, trailingBytes)
 		if next == now {
 			continue
 		}
@@ -41,4 +54,16 @@ func (s *Store) snapshotDue() bool {
 	index, size := s.snaps.last()
 	_, grown := s.logs.behind(index)
 	return size < largeState || int64(grown) >= size
+}
+
+// trailing returns most, or the number of the newest entries that fit into so many bytes, if there are more and that is less.
+func (s *logStore) trailing(most, bytes uint64) uint64 {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	n := len(s.entries)
+	first := sort.Search(n, func(i int) bool { return s.entries[n-1].end-s.entries[i].end+uint64(len(s.entries[i].Data)) <= bytes })
+	if first == 0 {
+		return most
+	}
+	return min(most, uint64(n-first))
 }
