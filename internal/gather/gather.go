@@ -152,6 +152,12 @@ func (g *Group[Q, A]) take(b *batch, since uint64) []question[Q, A] {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	n := min(len(g.waiting), g.Most)
+	for whole := n; whole > 0 && whole < len(g.waiting); whole-- { // a call that fits a batch is not divided: it would fail in part
+		if g.waiting[whole].by != g.waiting[whole-1].by {
+			n = whole
+			break
+		}
+	}
 	if n == 0 || g.replaced(since) {
 		g.running--
 		return nil
