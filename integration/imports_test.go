@@ -58,7 +58,7 @@ func group(others ...string) rule {
 var house = map[string]rule{
 	"internal/canonical":             {pure: true},
 	"internal/durable":               {},
-	"internal/exchange":              {},
+	"internal/exchange":              {may: []string{"internal/httpserver"}},
 	"internal/framing":               {pure: true},
 	"internal/saved":                 {pure: true},
 	"internal/stored":                {pure: true},

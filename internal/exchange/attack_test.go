@@ -222,7 +222,7 @@ func FuzzFrames(f *testing.F) {
 		in := newInput(ours, time.Second)
 		in.Reset(bytes.NewReader(raw))
 		for {
-			k, id, contents, err := in.next(func(kind) bool { return true }, func(kind, int) {})
+			k, id, contents, err := in.next(func(kind) bool { return true }, func(kind, int) error { return nil })
 			if err != nil {
 				return
 			}

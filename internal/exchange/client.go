@@ -184,7 +184,7 @@ func fromServer(k kind) bool { return k == kindAnswer || k == kindPong || k == k
 
 func (c *clientConn) read() {
 	for {
-		k, id, raw, err := c.in.next(fromServer, func(kind, int) {})
+		k, id, raw, err := c.in.next(fromServer, func(kind, int) error { return nil })
 		if err == nil {
 			err = c.hear(k, id, raw)
 		}

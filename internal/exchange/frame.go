@@ -187,7 +187,7 @@ func newInput(conn net.Conn, slow time.Duration) input {
 
 // next reads a frame, of a kind that is expected. It calls room before it takes memory for the contents. Most frames arrive whole; a
 // deadline is set only for others.
-func (in input) next(expected func(kind) bool, room func(k kind, n int)) (k kind, id uint32, rest []byte, err error) {
+func (in input) next(expected func(kind) bool, room func(k kind, n int) error) (k kind, id uint32, rest []byte, err error) {
 	if _, err := in.Peek(1); err != nil {
 		return 0, 0, nil, err
 	}
@@ -206,7 +206,9 @@ func (in input) next(expected func(kind) bool, room func(k kind, n int)) (k kind
 	if !expected(k) || n < idSize || n > k.most() {
 		return 0, 0, nil, fmt.Errorf("%w: kind %d with %d bytes", ErrFrame, k, n)
 	}
-	room(k, int(n))
+	if err := room(k, int(n)); err != nil {
+		return 0, 0, nil, err
+	}
 	await(n)
 	raw, err := framing.ReadN(in, int(n))
 	if err != nil {

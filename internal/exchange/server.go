@@ -18,7 +18,7 @@ const (
 )
 
 // Server serves the connections of an http.Server, and those in frames beside them: with the same handler, ConnContext, ErrorLog, ReadTimeout
-// and IdleTimeout. Create one with NewServer.
+// and IdleTimeout. ConnState hears of their end, and they count in the room of an httpserver.Guard. Create one with NewServer.
 type Server struct {
 	http   *http.Server
 	framed func(net.Conn) bool

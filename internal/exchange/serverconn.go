@@ -14,10 +14,15 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/claviger/claviger/internal/httpserver"
 )
 
 // maxHeld is how many bytes of requests a connection may have us keep at a time, unless a single one is larger.
 const maxHeld = 512 << 10
+
+// jobBytes is what a request takes of a shared room beside its bytes, until its answer is written: the stack of its worker.
+const jobBytes = 2 * stackInUse
 
 // serverConn is the server's end of a connection.
 type serverConn struct {
@@ -27,6 +32,7 @@ type serverConn struct {
 	ctx    context.Context // of its requests; ends with the connection
 	cancel context.CancelFunc
 	in     input
+	guest  *httpserver.Guest // nil: the connection is in no room
 
 	writing chan struct{} // held by who writes; guards out
 	out     output
@@ -60,6 +66,7 @@ func newServerConn(s *Server, conn net.Conn) *serverConn {
 	if s.http.ConnContext != nil {
 		c.ctx = s.http.ConnContext(c.ctx, conn)
 	}
+	c.guest = httpserver.GuestOf(c.ctx)
 	return c
 }
 
@@ -75,6 +82,9 @@ func (c *serverConn) serve() {
 	}
 	c.conn.Close()
 	c.cancel()
+	if tell := c.server.http.ConnState; tell != nil {
+		tell(c.conn, http.StateClosed)
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.ended = true
@@ -127,12 +137,19 @@ func (c *serverConn) read() error {
 
 // reserve waits until there is room for a request, and for its answer among those that the client has not read. Handlers and writes have
 // time limits, so there will be. Nothing else waits: a cancellation may be what makes room.
-func (c *serverConn) reserve(k kind, n int) {
+func (c *serverConn) reserve(k kind, n int) error {
+	if k != kindRequest {
+		return nil
+	}
 	c.mu.Lock()
-	defer c.mu.Unlock()
-	for k == kindRequest && (c.open > MaxRequests || c.held > 0 && c.held+n > maxHeld) {
+	for c.open > MaxRequests || c.held > 0 && c.held+n > maxHeld {
 		c.room.Wait()
 	}
+	c.mu.Unlock()
+	if !c.guest.Take(n - idSize + jobBytes) {
+		return net.ErrClosed
+	}
+	return nil
 }
 
 // take begins with a request. A server that is draining leaves it to others.
@@ -144,6 +161,7 @@ func (c *serverConn) take(id uint32, raw []byte) error {
 		return fmt.Errorf("%w: request %d after %d", ErrFrame, id, c.last)
 	case c.draining:
 		c.mu.Unlock()
+		c.guest.Give(len(raw) + jobBytes)
 		return nil
 	case len(c.running) == MaxRequests:
 		c.mu.Unlock()
@@ -174,13 +192,19 @@ func (c *serverConn) answer(j *job, w *writer) {
 	c.mu.Lock() // the client may send its next request as soon as it has this answer
 	delete(c.running, j.id)
 	c.held -= len(j.raw)
+	c.guest.Give(len(j.raw))
 	j.raw = nil // the client may not read the answer for long
 	c.room.Signal()
 	c.mu.Unlock()
+	if err == nil && !c.guest.Take(len(w.frame)) {
+		err = net.ErrClosed
+	}
 	if err == nil {
 		seal(w.frame, j.id)
 		err = c.write(w.frame)
+		c.guest.Give(len(w.frame))
 	}
+	c.guest.Give(jobBytes)
 	if errors.Is(err, ErrFrame) {
 		c.server.logf("exchange: %s: %v", c.remote, err)
 	}

@@ -12,6 +12,8 @@
 //     hours, and a client that has stopped may not. [Pace] is stricter, and [Server.Read] and [Server.Write] bound whole requests.
 //   - A connection without a request ends after a while.
 //
+// These bounds are for each connection. A [Room] bounds the memory of all connections of a class of clients together.
+//
 // [Refuse] writes a refusal as RFC 9457 wants it, and [ReadBody] reads a body that has a bound.
 //
 // Connections wait without a thread, so all of this works in an EGo enclave, which has 30 threads and no signals.

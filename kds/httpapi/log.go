@@ -6,6 +6,7 @@ import (
 
 	"github.com/gorilla/mux"
 
+	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -36,5 +37,10 @@ func (h *handler) logLeaves(r *http.Request, _ []byte) (any, error) {
 	if err != nil || strconv.FormatUint(from, 10) != text {
 		return nil, api.NewProblem(api.CodeBadRequest, "leaves are numbered from 0, in decimal digits")
 	}
+	guest := httpserver.GuestOf(r.Context()) // a short request makes a long answer, so it counts before it is made
+	if !guest.Take(api.MaxReplyBody) {
+		return nil, api.NewProblem(api.CodeBusy, "long answers take the room of this node; try again")
+	}
+	defer guest.Give(api.MaxReplyBody)
 	return l.LogLeaves(r.Context(), from)
 }

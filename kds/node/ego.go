@@ -42,7 +42,7 @@ func (n *Node) serveEGo(handler http.Handler, service *kds.Service) {
 			n.listeners.ego.Close()
 			return
 		}
-		n.servers.serve("ego", httpapi.Server(handler, n.log), l, n.servers.draining, nil)
+		n.servers.serve("ego", n.servers.rooms.guard(httpapi.Server(handler, n.log)), l, n.servers.draining, nil)
 	})
 }
 

@@ -144,7 +144,7 @@ func (s source) Collateral(ctx context.Context, quote []byte) (*attest.Collatera
 func (n *Node) assemble(verifier *attest.Verifier) error {
 	log, life, tune := n.log, n.life, n.tune
 	sweep, reconcile, change := newSignal(), newSignal(), newTurn()
-	n.servers = newServers(life)
+	n.servers = newServers(life, log)
 	n.prover = newProver(&n.cfg, newQuotes(n.cfg.TEE, n.registry), verifier, log)
 	newCollateralMetric(n.registry, n.prover.left)
 	n.replica = &replica{id: n.boot.id, level: state.KnownLevel(), machine: state.New()}

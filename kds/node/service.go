@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"net"
 	"net/http"
 	"sync"
@@ -18,13 +19,14 @@ import (
 // servers are the http servers of a node.
 type servers struct {
 	life     *life
+	rooms    rooms
 	running  sync.WaitGroup
 	draining chan struct{} // closed when the API takes no more requests
 	drained  chan struct{} // closed when the last one has been answered
 }
 
-func newServers(l *life) *servers {
-	return &servers{life: l, draining: make(chan struct{}), drained: make(chan struct{})}
+func newServers(l *life, log *slog.Logger) *servers {
+	return &servers{life: l, rooms: newRooms(log), draining: make(chan struct{}), drained: make(chan struct{})}
 }
 
 // drain lets the API's requests in progress finish while replication goes on: one
@@ -95,7 +97,7 @@ func (n *Node) serveAPI() error {
 			return v, asRefusal(err)
 		},
 	})
-	n.servers.serve("api", httpapi.InFrames(httpapi.Server(handler, n.log), protocolFrames), l, n.servers.draining, n.servers.drained)
+	n.servers.serve("api", httpapi.InFrames(n.servers.rooms.guard(httpapi.Server(handler, n.log)), protocolFrames), l, n.servers.draining, n.servers.drained)
 	n.serveEGo(handler, service)
 	return nil
 }
@@ -113,6 +115,6 @@ func asRefusal(err error) error {
 func (n *Node) serveAdmin() {
 	if n.listeners.admin != nil {
 		l := httpserver.Bounds{}.Listen(n.listeners.admin, n.log)
-		n.servers.serve("admin", httpapi.Server(httpapi.Admin(n.readiness, n.registry, n.log), n.log), l, nil, nil)
+		n.servers.serve("admin", n.servers.rooms.guard(httpapi.Server(httpapi.Admin(n.readiness, n.registry, n.log), n.log)), l, nil, nil)
 	}
 }

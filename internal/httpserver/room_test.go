@@ -1,0 +1,78 @@
+package httpserver
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"testing"
+)
+
+// visitor is a connection that has an address, and tells of its end.
+type visitor struct {
+	net.Conn
+	from   string
+	closed chan struct{}
+}
+
+func visitorFrom(address string) *visitor {
+	return &visitor{from: address, closed: make(chan struct{})}
+}
+
+func (v *visitor) RemoteAddr() net.Addr {
+	return net.TCPAddrFromAddrPort(netip.AddrPortFrom(netip.MustParseAddr(v.from), 1))
+}
+
+func (v *visitor) Close() error { close(v.closed); return nil }
+
+func TestAFullRoomClosesTheOldestOfTheLargestSource(t *testing.T) {
+	r := &Room{Conns: 3, Bytes: 100, Log: slog.New(slog.DiscardHandler)}
+	oldest := visitorFrom("192.0.2.2")
+	operator, first, second := r.enter(visitorFrom("192.0.2.1")), r.enter(oldest), r.enter(visitorFrom("192.0.2.2"))
+	newcomer := r.enter(visitorFrom("192.0.2.3"))
+	if first.Take(1) || !operator.Take(1) || !second.Take(1) || !newcomer.Take(1) {
+		t.Fatal("the wrong connection has lost its place")
+	}
+	<-oldest.closed
+}
+
+func TestAFullRoomClosesTheSourceWithMostBytes(t *testing.T) {
+	r := &Room{Conns: 9, Bytes: 100, Log: slog.New(slog.DiscardHandler)}
+	operator, small, large := r.enter(visitorFrom("192.0.2.1")), r.enter(visitorFrom("192.0.2.2")), r.enter(visitorFrom("192.0.2.2"))
+	if !small.Take(30) || !large.Take(35) || !operator.Take(35) || r.taken != 100 {
+		t.Fatalf("the room has %d bytes taken, want 100", r.taken)
+	}
+	if !operator.Take(5) || large.Take(0) || !small.Take(0) {
+		t.Fatal("the wrong connection has lost its place")
+	}
+	large.Give(35) // they were freed with the connection
+	if r.taken != 70 {
+		t.Errorf("%d bytes are taken, want 70", r.taken)
+	}
+	if operator.Take(101) || r.taken != 30 {
+		t.Errorf("after a request that is larger than the room, %d bytes are taken, want 30", r.taken)
+	}
+}
+
+func TestGuardCountsRequestsUntilTheirEnd(t *testing.T) {
+	r := &Room{Conns: 9, Bytes: 1 << 20, Log: slog.New(slog.DiscardHandler)}
+	var during int64
+	s := Guard(&http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		during = r.taken
+		_, _ = w.Write([]byte("answer"))
+	})}, func(context.Context) *Room { return r })
+	c := visitorFrom("192.0.2.1")
+	ctx := s.ConnContext(t.Context(), c)
+	for length, want := range map[int64]int64{0: requestBytes, 7: requestBytes + 7, -1: requestBytes + countedBody, 1 << 40: requestBytes + countedBody} {
+		req := httptest.NewRequestWithContext(ctx, http.MethodPost, "/", nil)
+		req.ContentLength = length
+		if s.Handler.ServeHTTP(httptest.NewRecorder(), req); during != want || r.taken != 0 {
+			t.Errorf("a body of %d bytes took %d and left %d, want %d and 0", length, during, r.taken, want)
+		}
+	}
+	if s.ConnState(c, http.StateClosed); len(r.guests) != 0 {
+		t.Error("a closed connection keeps its place")
+	}
+}

@@ -1,0 +1,151 @@
+package node
+
+import (
+	"context"
+	"encoding/binary"
+	"net"
+	"net/http"
+	"runtime"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/internal/exchange"
+	"github.com/claviger/claviger/internal/framing"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// heapInUse is what the process keeps, in MiB.
+func heapInUse() int {
+	var m runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&m)
+	return int(m.HeapAlloc >> 20)
+}
+
+// stillKept is by how much the heap has grown, when the handlers have done their work and no time limit has ended a connection yet.
+func stillKept(before int) int {
+	time.Sleep(3 * time.Second)
+	runtime.GC() // pools give up what they have at the second time
+	return heapInUse() - before
+}
+
+// withoutEvidence opens channels as anybody can.
+func (s *site) withoutEvidence(protocol string) ratls.DialFunc {
+	config := &ratls.Config{Protocols: []string{protocol}, ClusterID: s.pins.ClusterID, Verify: s.verify()}
+	return func(ctx context.Context, network, addr string) (*ratls.Conn, error) {
+		raw, err := (&net.Dialer{}).DialContext(ctx, network, addr)
+		if err != nil {
+			return nil, err
+		}
+		s.t.Cleanup(func() { raw.Close() })
+		return ratls.Client(ctx, raw, config)
+	}
+}
+
+// requestFrame is a request in the format of package exchange.
+func requestFrame(id uint32, method, target string, body []byte) []byte {
+	head := framing.Append(framing.Append(framing.Append(nil, []byte(method)), []byte(target)), []byte("node"))
+	contents := append(framing.Append(binary.BigEndian.AppendUint32(nil, id), head), body...)
+	return append(framing.AppendHead(nil, uint8(1), len(contents)), contents...)
+}
+
+// Sixteen clients ask for leaves of the log, and are slow to read the answers.
+func TestUnreadAnswersShareARoom(t *testing.T) {
+	const clients, room = 16, 64 // MiB
+	s := newSite(t)
+	addr := s.start("a")[0].APIAddr()
+	app := s.framed(addr, s.verify())
+	var apps sync.WaitGroup
+	for range 32 { // the log of any cluster that has served for a while
+		apps.Go(func() {
+			for range api.MaxLeaves / 32 {
+				if _, err := app.ask(t.Context(), api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}); err != nil {
+					t.Error(err)
+					return
+				}
+			}
+		})
+	}
+	apps.Wait()
+
+	before, sent := heapInUse(), 0
+	var conns []net.Conn
+	for range clients {
+		c, err := s.withoutEvidence(protocolFrames)(t.Context(), "tcp", addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		conns = append(conns, c)
+	}
+	for _, c := range conns {
+		for id := range uint32(exchange.MaxRequests) {
+			n, _ := c.Write(requestFrame(id+1, http.MethodGet, "/v1/log/leaves/0", nil)) // a node may hang up
+			sent += n
+		}
+	}
+	if kept := stillKept(before); kept > room {
+		t.Errorf("in frames: %d clients without evidence have sent %d KiB, and the node keeps %d MiB for them; it takes %d clients of one address",
+			clients, sent>>10, kept, apiBounds.PerSource)
+	}
+	for _, c := range conns {
+		c.Close()
+	}
+	for range 40 {
+		if time.Sleep(250 * time.Millisecond); heapInUse() < before+8 {
+			break
+		}
+	}
+
+	before = heapInUse()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	for range clients {
+		c := &http.Client{Transport: s.withoutEvidence(protocolApp).HTTP2Transport()}
+		if res, err := c.Get("https://" + addr + "/v1/log/checkpoint"); err == nil { // those that follow share its connection
+			res.Body.Close()
+		}
+		for range ratls.MaxHTTPStreams - 1 {
+			req, _ := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+addr+"/v1/log/leaves/0", nil)
+			go func() {
+				if res, err := c.Do(req); err == nil {
+					<-ctx.Done()
+					res.Body.Close()
+				}
+			}()
+		}
+	}
+	if kept := stillKept(before) - clients; kept > room { // the clients have up to 512 KiB each
+		t.Errorf("in HTTP/2: the node keeps %d MiB for %d clients without evidence", kept, clients)
+	}
+}
+
+// Clients send most of a long body, to an endpoint that takes none.
+func TestLongFramesShareTheRoomOfBodies(t *testing.T) {
+	const clients = 128
+	const room = clients*(256+128)>>10 + 32 // MiB: own room, the connection at both ends, and what all share
+	s := newSite(t)
+	addr := s.start("a")[0].APIAddr()
+	frame := requestFrame(1, http.MethodGet, "/v1/cluster", make([]byte, exchange.MaxBody))
+	before := heapInUse()
+	var conns []net.Conn
+	for range clients {
+		c, err := s.withoutEvidence(protocolFrames)(t.Context(), "tcp", addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		conns = append(conns, c)
+	}
+	var writers sync.WaitGroup
+	for _, c := range conns {
+		writers.Go(func() {
+			_ = c.SetWriteDeadline(time.Now().Add(8 * time.Second)) // a node may let it wait, or hang up
+			_, _ = c.Write(frame[:len(frame)-1])
+		})
+	}
+	writers.Wait()
+	if kept := stillKept(before); kept > room {
+		t.Errorf("the node keeps %d MiB for %d bodies of clients without evidence, want at most %d", kept, clients, room)
+	}
+}
