@@ -44,6 +44,8 @@ type quotas struct {
 	bindings spenders // constraints
 	policies spenders // apart from them, because made-up constraints must not displace a policy
 
+	steppers, debugSteppers spenders // machines; see spendSteps
+
 	refusedMachines, refusedBindings refusals
 }
 

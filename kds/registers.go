@@ -152,14 +152,21 @@ func (s *Service) change(ctx context.Context, u *stepper, steps []api.RegisterSt
 			continue
 		}
 		if step, ok := s.stepOf(u, &steps[i]); ok {
-			changes, places = append(changes, proposal{u.basis(), step}), append(places, i)
+			changes, places = append(changes, proposal{step: step}), append(places, i)
 		}
 	}
 	if len(changes) == 0 {
 		return nil
 	}
+	if err := s.rationSteps(ctx, u, changes); err != nil {
+		return err
+	}
 	if err := u.judged.Replicate(ctx, s.store.Submit, u.view.Epoch); err != nil {
 		return err
+	}
+	basis := u.basis() // only now the collateral has its version
+	for i := range changes {
+		changes[i].basis = basis
 	}
 	done, err := s.steps.Call(ctx, changes...)
 	if err != nil {
