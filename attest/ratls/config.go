@@ -89,6 +89,9 @@ type Config struct {
 	// PeerOptional lets a server accept a client that sends no evidence: Peer.Verified is nil then. Evidence that is sent must
 	// verify all the same. A client ignores it.
 	PeerOptional bool
+	// AttestedOnly lists those of Protocols that a server with PeerOptional offers to clients with evidence only. Other clients get
+	// CodeProtocol, so that they try another protocol.
+	AttestedOnly []string
 
 	// HandshakeTimeout bounds TLS, evidence and verification together. Zero means DefaultHandshakeTimeout.
 	HandshakeTimeout time.Duration

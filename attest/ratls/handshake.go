@@ -217,6 +217,9 @@ func (h *handshake) runServer(ctx context.Context) (Peer, error) {
 	if err != nil {
 		return Peer{}, err
 	}
+	if peer.Verified == nil && slices.Contains(h.cfg.AttestedOnly, client.Protocol) {
+		return Peer{}, fmt.Errorf("%w: %q: %w", ErrProtocol, client.Protocol, ErrNoEvidence)
+	}
 	if err := writeFrame(h.tls, kindAccept, accept{}); err != nil {
 		return Peer{}, err
 	}

@@ -63,7 +63,11 @@ func New(cfg Config) (*Client, error) {
 	}
 	c.renewed = c.cfg.Clock()
 	c.recallMembers()
-	c.transport = c.dialer(ProtocolFrames).FramesTransport(c.dialer(Protocol))
+	if cfg.Attest != nil { // nodes take frames from enclaves only
+		c.transport = c.dialer(ProtocolFrames).FramesTransport(c.dialer(Protocol))
+	} else {
+		c.transport = c.dialer(Protocol).HTTP2Transport()
+	}
 	return c, nil
 }
 

@@ -19,7 +19,7 @@ const (
 	// Protocol is HTTP/1.1 or HTTP/2.
 	Protocol = "app/1"
 	// ProtocolFrames carries the same requests and answers in frames, which cost less. Claviger's own clients open their channels for it, and
-	// for Protocol where a node does not know it. See kds/DESIGN.md.
+	// for Protocol without evidence, or where a node does not know it. See kds/DESIGN.md.
 	ProtocolFrames = "app-frames/1"
 )
 

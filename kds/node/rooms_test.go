@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"net"
 	"net/http"
 	"runtime"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/internal/exchange"
 	"github.com/claviger/claviger/internal/framing"
 	"github.com/claviger/claviger/kds/api"
@@ -33,7 +35,18 @@ func stillKept(before int) int {
 
 // withoutEvidence opens channels as anybody can.
 func (s *site) withoutEvidence(protocol string) ratls.DialFunc {
-	config := &ratls.Config{Protocols: []string{protocol}, ClusterID: s.pins.ClusterID, Verify: s.verify()}
+	return s.channels(&ratls.Config{Protocols: []string{protocol}, ClusterID: s.pins.ClusterID, Verify: s.verify()})
+}
+
+// asDebugEnclave opens channels for frames, as anybody with a machine can.
+func (s *site) asDebugEnclave() ratls.DialFunc {
+	image := appImage
+	image.Debug = true
+	return s.channels(&ratls.Config{Protocols: []string{protocolFrames}, ClusterID: s.pins.ClusterID, Verify: s.verify(),
+		Attest: s.attest(s.launch("machine-stranger", image))})
+}
+
+func (s *site) channels(config *ratls.Config) ratls.DialFunc {
 	return func(ctx context.Context, network, addr string) (*ratls.Conn, error) {
 		raw, err := (&net.Dialer{}).DialContext(ctx, network, addr)
 		if err != nil {
@@ -54,6 +67,7 @@ func requestFrame(id uint32, method, target string, body []byte) []byte {
 // Sixteen clients ask for leaves of the log, and are slow to read the answers.
 func TestUnreadAnswersShareARoom(t *testing.T) {
 	const clients, room = 16, 64 // MiB
+	atlength.Only(t)
 	s := newSite(t)
 	addr := s.start("a")[0].APIAddr()
 	app := s.framed(addr, s.verify())
@@ -73,7 +87,7 @@ func TestUnreadAnswersShareARoom(t *testing.T) {
 	before, sent := heapInUse(), 0
 	var conns []net.Conn
 	for range clients {
-		c, err := s.withoutEvidence(protocolFrames)(t.Context(), "tcp", addr)
+		c, err := s.asDebugEnclave()(t.Context(), "tcp", addr)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -86,7 +100,7 @@ func TestUnreadAnswersShareARoom(t *testing.T) {
 		}
 	}
 	if kept := stillKept(before); kept > room {
-		t.Errorf("in frames: %d clients without evidence have sent %d KiB, and the node keeps %d MiB for them; it takes %d clients of one address",
+		t.Errorf("in frames: %d debug enclaves have sent %d KiB, and the node keeps %d MiB for them; it takes %d clients of one address",
 			clients, sent>>10, kept, apiBounds.PerSource)
 	}
 	for _, c := range conns {
@@ -125,13 +139,14 @@ func TestUnreadAnswersShareARoom(t *testing.T) {
 func TestLongFramesShareTheRoomOfBodies(t *testing.T) {
 	const clients = 128
 	const room = clients*(256+128)>>10 + 32 // MiB: own room, the connection at both ends, and what all share
+	atlength.Only(t)
 	s := newSite(t)
 	addr := s.start("a")[0].APIAddr()
 	frame := requestFrame(1, http.MethodGet, "/v1/cluster", make([]byte, exchange.MaxBody))
 	before := heapInUse()
 	var conns []net.Conn
 	for range clients {
-		c, err := s.withoutEvidence(protocolFrames)(t.Context(), "tcp", addr)
+		c, err := s.asDebugEnclave()(t.Context(), "tcp", addr)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -146,6 +161,25 @@ func TestLongFramesShareTheRoomOfBodies(t *testing.T) {
 	}
 	writers.Wait()
 	if kept := stillKept(before); kept > room {
-		t.Errorf("the node keeps %d MiB for %d bodies of clients without evidence, want at most %d", kept, clients, room)
+		t.Errorf("the node keeps %d MiB for %d bodies of debug enclaves, want at most %d", kept, clients, room)
+	}
+}
+
+// Released clients try frames first, with or without evidence.
+func TestFramesNeedEvidence(t *testing.T) {
+	s := newSite(t)
+	addr := s.start("a")[0].APIAddr()
+	_, err := s.withoutEvidence(protocolFrames)(t.Context(), "tcp", addr)
+	if r, ok := errors.AsType[*ratls.RefusedError](err); !ok || r.Code != ratls.CodeProtocol {
+		t.Fatalf("frames without evidence: %v", err)
+	}
+	c := &http.Client{Transport: s.withoutEvidence(protocolFrames).FramesTransport(s.withoutEvidence(protocolApp))}
+	res, err := c.Get("https://" + addr + "/v1/cluster")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer res.Body.Close()
+	if res.StatusCode != http.StatusOK {
+		t.Errorf("a released client gets %s", res.Status)
 	}
 }

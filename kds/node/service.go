@@ -91,7 +91,12 @@ func (n *Node) serveAPI() error {
 	n.api.Store(&handler)
 	l := ratls.NewListener(apiBounds.Listen(n.listeners.api.open(), n.log), &ratls.Config{
 		Protocols: []string{protocolApp, protocolFrames}, ClusterID: m.clusterID, Epoch: m.Epoch, Key: n.boot.key,
-		Attest: n.prover.proveToOlder, Boot: n.prover.boot, Clock: n.cfg.Clock, PeerOptional: true, OnRefused: n.refused,
+		Attest: n.prover.proveToOlder, Boot: n.prover.boot, Clock: n.cfg.Clock, PeerOptional: true, AttestedOnly: []string{protocolFrames},
+		OnRefused: func(remote net.Addr, err error) {
+			if !errors.Is(err, ratls.ErrProtocol) || !errors.Is(err, ratls.ErrNoEvidence) { // earlier clients try frames first
+				n.refused(remote, err)
+			}
+		},
 		Verify: func(ctx context.Context, hello ratls.Hello, ev ratls.Evidence) (*attest.Verified, error) {
 			v, err := service.Verify(ctx, api.Evidence{Quote: ev.Quote, Collateral: ev.Collateral, Binding: hello.ReportData})
 			return v, asRefusal(err)
