@@ -203,6 +203,10 @@ func checkContent(body api.AdminBody, level uint64) error {
 		} else if b.Constraint != "" {
 			err = checkRegistersOf(b.Constraint)
 		}
+	case *api.RegistersDrop:
+		if err = checkRegistersOf(b.Constraint); level < state.LevelDebugRoom {
+			err = fmt.Errorf("dropping registers needs feature level %d, the cluster is at %d; update all nodes first", state.LevelDebugRoom, level)
+		}
 	case *api.MovesAllowance:
 		if level < state.LevelMoves {
 			err = fmt.Errorf("a join key needs feature level %d, the cluster is at %d; update all nodes first", state.LevelMoves, level)

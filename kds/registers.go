@@ -17,6 +17,9 @@ import (
 var errNoRegisters = api.NewProblem(api.CodeNodeOutdated, fmt.Sprintf(
 	"the cluster has registers from feature level %d on, which it reaches by itself once every node has been updated; 'claviger cluster status' shows who is behind", state.LevelRegisters))
 
+// errDropped is no outcome of a step: stores take "removed" for the word of their owner, such as the end of a move.
+var errDropped = api.NewProblem(api.CodeBadRequest, "the operators have dropped the registers of this constraint for good; begin anew with another constraint or a policy")
+
 // proposal is a step, and the decision that it may be made.
 type proposal struct {
 	basis state.Basis
@@ -192,6 +195,9 @@ func (s *Service) answer(u *stepper, steps []api.RegisterStep, made []*state.Ste
 			r = s.look(u, api.RegisterName(steps[i].Name))
 		}
 		now := r.Register
+		if now.Dropped {
+			return nil, errDropped
+		}
 		out[i] = api.RegisterResult{Outcome: outcomeOf(r.Err), Version: now.Version, Digest: now.Digest, Epoch: now.Epoch, Confirmed: now.Confirmed}
 		if out[i].Outcome == "" {
 			return nil, r.Err
@@ -217,6 +223,10 @@ func (s *Service) look(u *stepper, name [32]byte) *state.StepResult {
 func (s *Service) stepOf(u *stepper, st *api.RegisterStep) (out state.RegisterStep, ok bool) {
 	out = state.RegisterStep{Binding: u.binding, Name: api.RegisterName(st.Name), Version: st.Version, Digest: st.Digest}
 	switch st.Kind {
+	case api.RegisterSwap:
+		if u.view.Level >= state.LevelDebugRoom && u.condition.policy == nil && u.judged.Verified().Claims().Debug {
+			out.Kind = state.StepDebugSwap
+		}
 	case api.RegisterRemove:
 		out.Kind = state.StepRemove
 	case api.RegisterProve:
@@ -283,6 +293,9 @@ func (s *Service) countRegisters(ctx context.Context, req *api.RegisterCountRequ
 		name = api.RegisterName(req.Name)
 	}
 	n, r := s.machine.Registers(id, governed), s.machine.Register(id, name, governed)
+	if r.Dropped {
+		return api.RegisterCount{}, errDropped
+	}
 	return api.RegisterCount{ClusterID: view.ClusterID, Epoch: view.Epoch, Constraint: constraint.String(),
 		Registers: n.Registers, Unconfirmed: n.Unconfirmed, Removed: n.Removed, Limit: state.MaxRegistersOf,
 		Confirmed: r.Confirmed, Version: r.Version, Holds: r.Confirmed && !req.State.IsZero() && req.State == r.Digest}, nil

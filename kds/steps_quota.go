@@ -33,7 +33,7 @@ func (s *Service) costlySteps(changes []proposal) (n int) {
 		now := s.machine.Register(step.Binding, step.Name, false)
 		switch {
 		case !now.Confirmed && !now.Removed: // after a recovery, stores must hear this answer and show their receipts
-		case step.Kind == state.StepSwap && now.Version > 0 && step.Version == now.Version+1:
+		case (step.Kind == state.StepSwap || step.Kind == state.StepDebugSwap) && now.Version > 0 && step.Version == now.Version+1:
 		case step.Kind == state.StepRemove && step.Version == now.Version && step.Digest == now.Digest:
 		default:
 			n++
@@ -71,7 +71,8 @@ func (s *Service) spendSteps(u *stepper, n int) error {
 	}
 	if one.since.Sub(one.told) >= tellAgain {
 		one.told = one.since
-		s.logger.Warn("a quota for new registers, refused steps and holds is used up", "quota", quota, "platform", api.ID(platform).String())
+		s.logger.Warn("a quota for new registers, refused steps and holds is used up", "quota", quota, "platform", api.ID(platform).String(),
+			"constraint", u.condition.binding.Text)
 	}
 	return api.NewProblem(api.CodeQuota, fmt.Sprintf("this machine has had its %d new registers, refused steps and changes of holds for a day, and nothing has changed; "+
 		"they come back evenly. Use a policy, or ask the operators for more with 'claviger cluster quotas --%s'", quota, flag))

@@ -3,6 +3,7 @@ package kds
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -67,5 +68,43 @@ func TestRefusedStepsHaveAQuota(t *testing.T) {
 	}
 	if written > 1<<20 {
 		t.Errorf("%d requests that change nothing have written %d KiB to the log, %d bytes each", requests, written>>10, written/requests)
+	}
+}
+
+// A debug enclave uses its machine's quota up. Its registers go on, and so do production enclaves on the machine.
+func TestTheQuotaOfStepsStopsOnlyCostlyOnes(t *testing.T) {
+	w, _ := rationing(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
+	machine, text := w.platform("shared", attest.StatusUpToDate), code+" SEC:INSECURE"
+	stranger := w.evidence(machine, app(debug))
+	for i := range leastSteps {
+		must[api.RegisterReply](t)(w.steps(stranger, text, swap("a", 1, byte(i%2+1))))
+	}
+	if _, err := w.steps(stranger, text, swap("b", 1, 1)); !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
+		t.Errorf("a new register: %v", err)
+	}
+	hold := api.HoldRequest{Constraint: text, Holder: api.Holder{Kind: api.HolderProgram, Name: "db"}, Set: &api.Hold{Generation: 1, Counter: 1}}
+	if _, err := w.service.Hold(t.Context(), stranger, hold); !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
+		t.Errorf("a new hold: %v", err)
+	}
+	if reply, err := w.steps(stranger, text, swap("a", 2, 2)); err != nil || reply.Results[0].Outcome != api.RegisterDone {
+		t.Errorf("a register in use: %+v, %v", reply, err)
+	}
+	if got := w.outcomes(w.evidence(machine, app()), swap("db", 1, 1)); got[0] != api.RegisterDone {
+		t.Errorf("a production enclave: %s", got[0])
+	}
+}
+
+// Stores take a removed register for proof that their move is complete. A dropped one must not pass for that.
+func TestDroppedRegistersAreNotCalledRemoved(t *testing.T) {
+	w, _ := rationing(t, api.DefaultReleaseQuotas())
+	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
+	w.outcomes(ev, swap("db", 1, 1))
+	w.operates(&api.RegistersDrop{Constraint: constraint})
+	remove := swap("db", 1, 1)
+	remove.Kind = api.RegisterRemove
+	for _, step := range []api.RegisterStep{{Kind: api.RegisterRead, Name: "db"}, swap("db", 1, 1), swap("new", 1, 1), remove} {
+		if reply, err := w.steps(ev, constraint, step); err == nil || !strings.Contains(err.Error(), "dropped") {
+			t.Errorf("%s %s: %+v, %v", step.Kind, step.Name, reply, err)
+		}
 	}
 }

@@ -20,6 +20,8 @@ const (
 	AdminRegisters  = "registers" // from feature level 6 on
 	AdminReleases   = "releases"  // from feature level 10 on
 	AdminMoves      = "moves"     // from feature level 12 on
+
+	AdminDropRegisters = "drop-registers" // from feature level 12 on
 )
 
 // ErrAdmin says that an admin statement is not one that operators should sign
@@ -40,7 +42,7 @@ type AdminStatement struct {
 }
 
 // AdminBody is what a statement does: *NodePolicyChange, *Ticket, *RemoveSlot,
-// *Stop, *Team, *OperatorsChange, *RegistersConfirmation, *ReleaseQuotas or *MovesAllowance.
+// *Stop, *Team, *OperatorsChange, *RegistersConfirmation, *RegistersDrop, *ReleaseQuotas or *MovesAllowance.
 type AdminBody interface {
 	AdminKind() string
 	Check() error // bounds, as far as they can be seen without the state
@@ -214,6 +216,8 @@ func (s *AdminStatement) Open() (AdminBody, error) {
 		body = new(OperatorsChange)
 	case AdminRegisters:
 		body = new(RegistersConfirmation)
+	case AdminDropRegisters:
+		body = new(RegistersDrop)
 	case AdminReleases:
 		body = new(ReleaseQuotas)
 	case AdminMoves:

@@ -95,6 +95,11 @@ func (d *data) perform(e *Operate, body api.AdminBody, with beside) error {
 			break // likewise
 		}
 		return d.confirmConstraint(b, with.states)
+	case *api.RegistersDrop:
+		if d.level < LevelDebugRoom {
+			break // likewise
+		}
+		return d.dropRegisters(b)
 	case *api.ReleaseQuotas:
 		if d.level < LevelQuotas {
 			break // likewise

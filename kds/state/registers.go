@@ -47,6 +47,7 @@ type Register struct {
 	Epoch     uint64
 	Confirmed bool // false: the cluster was recovered from before it, perhaps
 	Removed   bool
+	Dropped   bool // it is Removed by the operators, with all registers of its constraint
 }
 
 // RegisterCount says what a binding has.
@@ -76,6 +77,8 @@ type holder struct {
 	live      uint32
 	removed   uint32
 	governed  bool
+	debug     bool // it counts in the room of debug enclaves
+	dropped   bool // all its names are removed
 }
 
 func (c cell) key() (k [keySize]byte) {
@@ -104,6 +107,7 @@ type registers struct {
 	cells   rows[cell]
 	graves  rows[grave]
 	inline  used   // by constraints
+	debug   used   // of that, by debug enclaves
 	lost    uint64 // epoch of the last recovery in which the operators accepted that entries are lost; 0: there was none
 	assured uint64 // the last epoch in which the operators confirmed the registers of all constraints
 	spares  bool   // fewRegisters counts: it follows from the level, and is set before each use
@@ -139,6 +143,9 @@ func (s *registers) holder(id [32]byte, governed bool) (h holder, known bool) {
 // read returns a register, its binding, and whether there is such a register yet.
 func (s *registers) read(id, name [32]byte, governed bool) (r Register, h holder, live bool) {
 	h, known := s.holder(id, governed)
+	if h.dropped {
+		return Register{Removed: true, Dropped: true}, h, false
+	}
 	var c cell
 	if known {
 		c, live = s.cells.get(cell{binding: h.number, name: name}.key())
@@ -188,13 +195,22 @@ func (s *registers) step(e *RegisterStep, governed bool, epoch uint64) (Register
 		return now, ErrUnconfirmed
 	case e.Kind == StepRemove && same && live:
 		return s.bury(&h, e.Name, now)
-	case e.Kind == StepSwap && same:
+	case e.Kind != StepRemove && same:
 		return now, nil
 	case e.Kind == StepRemove, now.Version == math.MaxUint64, now.Version+1 != e.Version:
 		return now, ErrRegister
 	}
 	if !live {
-		if err := s.make(&h); err != nil {
+		debug := s.debug
+		var err error
+		if e.Kind == StepDebugSwap {
+			err = s.markDebug(&h)
+		}
+		if err == nil {
+			err = s.make(&h)
+		}
+		if err != nil {
+			s.debug = debug
 			return now, err
 		}
 	}
@@ -205,7 +221,7 @@ func (s *registers) step(e *RegisterStep, governed bool, epoch uint64) (Register
 // make counts a new register, if there is room for it.
 func (s *registers) make(h *holder) error {
 	u := s.usedBy(h.governed)
-	if h.live >= MaxRegistersOf || !s.room(uint64(h.live), u.registers, MaxRegisters, h.governed) {
+	if h.live >= MaxRegistersOf || !s.room(uint64(h.live), u.registers, MaxRegisters, h.governed) || !s.debugRoom(h, h.live, s.debug.registers, MaxRegisters) {
 		return fmt.Errorf("%w: it has %d", ErrNoRoom, h.live)
 	}
 	if err := s.enter(h); err != nil {
@@ -215,6 +231,9 @@ func (s *registers) make(h *holder) error {
 	s.holders.put(*h)
 	if !h.governed {
 		s.inline.registers++
+	}
+	if h.debug {
+		s.debug.registers++
 	}
 	return nil
 }
@@ -237,7 +256,8 @@ func (s *registers) enter(h *holder) error {
 // bury takes a register away for good. Its name is remembered: if it began again at
 // version 0, the host could lead an old copy of the store through all its versions.
 func (s *registers) bury(h *holder, name [32]byte, now Register) (Register, error) {
-	if u := s.usedBy(h.governed); !s.room(uint64(h.removed), u.removed, MaxRemovedRegisters, h.governed) {
+	if u := s.usedBy(h.governed); !s.room(uint64(h.removed), u.removed, MaxRemovedRegisters, h.governed) ||
+		!s.debugRoom(h, h.removed, s.debug.removed, MaxRemovedRegisters) {
 		return now, fmt.Errorf("%w: %d names were removed, and the cluster remembers no more", ErrNoRoom, h.removed)
 	}
 	s.cells.remove(cell{binding: h.number, name: name}.key())
@@ -249,6 +269,10 @@ func (s *registers) bury(h *holder, name [32]byte, now Register) (Register, erro
 	if !h.governed {
 		s.inline.registers--
 		s.inline.removed += uint64(s.graves.count - before)
+	}
+	if h.debug {
+		s.debug.registers--
+		s.debug.removed += uint64(s.graves.count - before)
 	}
 	return Register{Removed: true}, nil
 }

@@ -93,11 +93,25 @@ func (h holder) append(b []byte) []byte {
 	b = append(b, h.id[:]...)
 	b = binary.BigEndian.AppendUint32(b, h.number)
 	b = binary.BigEndian.AppendUint32(b, h.confirmed)
+	var flags byte
 	if h.governed {
-		return append(b, 1)
+		flags |= holderGoverned
 	}
-	return append(b, 0)
+	if h.debug {
+		flags |= holderDebug
+	}
+	if h.dropped {
+		flags |= holderDropped
+	}
+	return append(b, flags)
 }
+
+// Flags in the record of a binding. A policy has only the first.
+const (
+	holderGoverned = 1 << iota
+	holderDebug
+	holderDropped
+)
 
 func (c cell) append(b []byte) []byte {
 	b = binary.BigEndian.AppendUint32(b, c.binding)
@@ -113,8 +127,10 @@ func (g grave) append(b []byte) []byte {
 }
 
 func holderOf(b []byte) (holder, error) {
-	h := holder{id: [32]byte(b), number: binary.BigEndian.Uint32(b[32:]), confirmed: binary.BigEndian.Uint32(b[36:]), governed: b[40] == 1}
-	if b[40] > 1 {
+	h := holder{id: [32]byte(b), number: binary.BigEndian.Uint32(b[32:]), confirmed: binary.BigEndian.Uint32(b[36:])}
+	flags := b[40]
+	h.governed, h.debug, h.dropped = flags == holderGoverned, flags&holderDebug != 0, flags&holderDropped != 0
+	if !h.governed && flags&^(holderDebug|holderDropped) != 0 {
 		return h, errRegisterRows
 	}
 	return h, nil
@@ -232,13 +248,14 @@ func (s *registers) replaceHolders(sorted []holder) (err error) {
 	s.holders, err = gather(len(sorted), func() (holder, error) {
 		h := sorted[next]
 		next++
-		if h.live > MaxRegistersOf || h.live+h.removed+h.confirmed == 0 {
+		if h.live > MaxRegistersOf || h.dropped && h.live+h.removed > 0 || !h.dropped && h.live+h.removed+h.confirmed == 0 {
 			return h, errRegisterRows
 		}
 		if !h.governed {
-			s.inline.bindings++
-			s.inline.registers += uint64(h.live)
-			s.inline.removed += uint64(h.removed)
+			s.inline.add(&h)
+		}
+		if h.debug {
+			s.debug.add(&h)
 		}
 		return h, nil
 	})
@@ -292,6 +309,9 @@ func parseRegisters(src *source, level uint64) (*data, error) {
 		return nil, err
 	}
 	if d.registers, err = restoreRegisters(&s, d.epoch, src); err != nil {
+		return nil, err
+	}
+	if err := d.registers.checkLevel(s.Governed.State.Level); err != nil {
 		return nil, err
 	}
 	if err := d.restoreHolds(src); err != nil {

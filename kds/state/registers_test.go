@@ -386,7 +386,7 @@ func TestRestoreRefusesRegisters(t *testing.T) {
 		"more":                 func(b []byte) []byte { return append(b, 0) },
 		"bindings not sorted":  func(b []byte) []byte { b[at] ^= 0xff; return b },
 		"one number for two":   func(b []byte) []byte { b[at+35] ^= 1; return b },
-		"a kind of a binding":  func(b []byte) []byte { b[at+40] = 2; return b },
+		"a kind of a binding":  func(b []byte) []byte { b[at+40] = 3; return b },
 		"confirmed in future":  func(b []byte) []byte { b[at+39] = 9; return b },
 		"cell of no binding":   func(b []byte) []byte { b[at+2*holderBytes+cellBytes+3] = 7; return b },
 		"cell of the future":   func(b []byte) []byte { b[at+2*holderBytes+47] = 9; return b },

@@ -51,6 +51,8 @@ const (
 	StepProve = 1
 	// StepRemove removes the register for good, if it holds exactly what the step says.
 	StepRemove = 2
+	// StepDebugSwap is the StepSwap of a debug enclave with a constraint, from LevelDebugRoom on.
+	StepDebugSwap = 3
 )
 
 // MaxSteps is how many steps an entry has at most.
@@ -75,6 +77,9 @@ func (e *StepRegisters) needs() uint64 {
 	for i := range e.Bases {
 		needs = max(needs, e.Bases[i].CollateralKey.needs())
 	}
+	if slices.ContainsFunc(e.Steps, func(s RegisterStep) bool { return s.Kind == StepDebugSwap }) {
+		needs = max(needs, LevelDebugRoom)
+	}
 	return needs
 }
 
@@ -89,7 +94,7 @@ func (e *StepRegisters) check() error {
 	}
 	for i := range e.Steps {
 		s := &e.Steps[i]
-		if s.Basis >= uint64(len(e.Bases)) || s.Kind > StepRemove || s.Version == 0 || s.Binding == [32]byte{} || s.Name == [32]byte{} || (s.Kind == StepProve) != (s.Epoch > 0) {
+		if s.Basis >= uint64(len(e.Bases)) || s.Kind > StepDebugSwap || s.Version == 0 || s.Binding == [32]byte{} || s.Name == [32]byte{} || (s.Kind == StepProve) != (s.Epoch > 0) {
 			return fmt.Errorf("%w: step %d of a register", ErrEntry, i)
 		}
 	}

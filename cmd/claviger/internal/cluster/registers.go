@@ -34,6 +34,7 @@ type registersFlags struct {
 	accept           StateFlag
 	acceptAll        string // file
 	every, confirm   bool
+	drop             bool
 }
 
 func clusterRegistersCommand(s *cli.Streams) *cobra.Command {
@@ -50,6 +51,9 @@ Operators confirm the registers of constraints. Those of a policy are its approv
   claviger cluster registers --constraint C:4fe6… --name orders --accept 91c0… --key alice.key --cluster cluster.json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if f.drop {
+				return f.dropAll(cmd, s)
+			}
 			if f.acceptAll != "" {
 				return f.acceptBackup(cmd, s)
 			}
@@ -79,6 +83,7 @@ Operators confirm the registers of constraints. Those of a policy are its approv
 	flags.BoolVar(&f.confirm, "confirm", false, "say that they hold the newest")
 	flags.Var(&f.accept, "accept", AcceptHelp)
 	flags.StringVar(&f.acceptAll, "accept-all", "", AcceptAllHelp)
+	flags.BoolVar(&f.drop, "drop-unsafe", false, "remove all registers of the constraint for good, to free their room: its stores never open again")
 	f.register(s, flags)
 	return cmd
 }
@@ -124,6 +129,24 @@ func (f *registersFlags) body(cmd *cobra.Command) (*api.RegistersConfirmation, e
 	now, err := countRegisters(cmd, &f.cluster, f.constraint, f.name)
 	b.Version = now.Version
 	return b, err
+}
+
+// dropAll removes all registers of a constraint.
+func (f *registersFlags) dropAll(cmd *cobra.Command, s *cli.Streams) error {
+	if f.constraint == "" || f.name != "" || f.every || f.signs() || f.acceptAll != "" {
+		return cli.Usagef("--drop-unsafe goes with --constraint alone: it removes all registers of that constraint")
+	}
+	c, err := cli.ParseConstraint("--constraint", f.constraint)
+	if err != nil {
+		return err
+	}
+	if _, governed := c.Governed(); governed {
+		return cli.Usagef("operators cannot drop the registers of a policy")
+	}
+	return f.run(cmd, s, func(api.Cluster, *api.Manifest) (api.AdminBody, []string, error) {
+		return &api.RegistersDrop{Constraint: c.String()}, []string{"removes ALL registers of " + c.String() + " for good",
+			"its stores and their backups never open again, and it can make no new ones"}, nil
+	})
 }
 
 // acceptBackup lets the registers of all stores in a backup take their states.

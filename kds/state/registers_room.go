@@ -1,0 +1,101 @@
+package state
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/derive"
+)
+
+// LevelDebugRoom is the feature level from which debug enclaves have their own room for registers, and operators can drop registers.
+const LevelDebugRoom = 12
+
+// debugPart divides the limits of registers for debug enclaves: they get a sixteenth of the constraints' half.
+const debugPart = 16
+
+// debugRoom reports whether the debug enclaves' room has a place for a binding that has own of the limit all.
+func (s *registers) debugRoom(h *holder, own uint32, used, all uint64) bool {
+	return !h.debug || s.room(uint64(own), used, all/debugPart, false)
+}
+
+// markDebug moves a binding, with the registers that it has from earlier levels, into the debug enclaves' room.
+func (s *registers) markDebug(h *holder) error {
+	if h.debug || h.governed {
+		return nil
+	}
+	if !s.room(0, s.debug.bindings, MaxRegisterBindings/debugPart, false) {
+		return fmt.Errorf("%w: too many bindings of debug enclaves have registers", ErrNoRoom)
+	}
+	h.debug = true
+	s.debug.add(h)
+	return nil
+}
+
+// add counts a binding with all that it has.
+func (u *used) add(h *holder) {
+	u.bindings++
+	u.registers += uint64(h.live)
+	u.removed += uint64(h.removed)
+}
+
+// drop frees all registers and removed names of a constraint. The binding stays, and every name of it is removed for good: a register that
+// began again at version 0 would let the host lead an old copy of a store through all its versions.
+func (s *registers) drop(id [32]byte) error {
+	h, known := s.holder(id, false)
+	if !known || h.governed {
+		return fmt.Errorf("%w: the constraint has no registers", ErrStatement)
+	}
+	before := *s // its rows do not change
+	s.begin()
+	defer s.end()
+	for c := range before.cells.from(cell{binding: h.number}.key()) {
+		if c.binding != h.number {
+			break
+		}
+		s.cells.remove(c.key())
+	}
+	for g := range before.graves.from(grave{binding: h.number}.key()) {
+		if g.binding != h.number {
+			break
+		}
+		s.graves.remove(g.key())
+	}
+	s.inline.registers -= uint64(h.live)
+	s.inline.removed -= uint64(h.removed)
+	if h.debug {
+		s.debug.registers -= uint64(h.live)
+		s.debug.removed -= uint64(h.removed)
+	}
+	h.live, h.removed, h.dropped = 0, 0, true
+	s.holders.put(h)
+	return nil
+}
+
+// dropRegisters carries out the operators' statement.
+func (d *data) dropRegisters(b *api.RegistersDrop) error {
+	m, err := api.ParseManifest(d.manifest)
+	if err != nil {
+		return err
+	}
+	debug := slices.Contains(strings.Fields(b.Constraint), "SEC:INSECURE")
+	id, err := derive.Registers(derive.RealmOf(m.Root.Simulated, debug), derive.Constraint(b.Constraint))
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrStatement, err)
+	}
+	return d.registers.drop(id)
+}
+
+// checkLevel refuses bindings in a snapshot that no entry of its feature level makes.
+func (s *registers) checkLevel(level uint64) error {
+	if level >= LevelDebugRoom {
+		return nil
+	}
+	for h := range s.holders.from([keySize]byte{}) {
+		if h.debug || h.dropped {
+			return errRegisterRows
+		}
+	}
+	return nil
+}

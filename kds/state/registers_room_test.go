@@ -1,0 +1,89 @@
+package state
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+
+	"github.com/claviger/claviger/kds/api"
+)
+
+func TestDebugEnclavesHaveTheirOwnRoom(t *testing.T) {
+	t.Parallel()
+	var s registers
+	s.begin()
+	swap := func(kind uint64, binding, name int, version uint64) error {
+		e := step(kind, [32]byte{1, byte(binding >> 8), byte(binding)}, fmt.Sprint(name), version, 1)
+		_, err := s.step(&e, false, 1)
+		return err
+	}
+	for binding := 0; swap(StepDebugSwap, binding, 0, 1) == nil; binding++ {
+		for name := 1; swap(StepDebugSwap, binding, name, 1) == nil; name++ {
+		}
+	}
+	if s.cells.count != 32768 || s.debug != s.inline {
+		t.Fatalf("debug enclaves have made %d registers, counted as %+v of %+v", s.cells.count, s.debug, s.inline)
+	}
+	if err := errors.Join(swap(StepSwap, 60000, 0, 1), swap(StepDebugSwap, 0, 0, 2)); err != nil {
+		t.Errorf("a production enclave, and a register in use: %v", err)
+	}
+
+	s = registers{debug: used{bindings: MaxRegisterBindings / 2 / debugPart}}
+	if err := swap(StepDebugSwap, 0, 0, 1); !errors.Is(err, ErrNoRoom) {
+		t.Errorf("one binding too many: %v", err)
+	}
+	s = registers{debug: used{removed: MaxRemovedRegisters / 2 / debugPart}}
+	if err := errors.Join(swap(StepDebugSwap, 0, 0, 1), swap(StepRemove, 0, 0, 1)); !errors.Is(err, ErrNoRoom) || s.cells.count != 1 {
+		t.Errorf("one removed name too many: %v", err)
+	}
+}
+
+func TestTheDebugRoomOutlastsSnapshotsAndRecoveries(t *testing.T) {
+	t.Parallel()
+	m, id := run(t, genesis(t), put(1), admit()), [32]byte{1}
+	makes(t, m, basis(m), step(StepSwap, id, "earlier", 1, 1), step(StepDebugSwap, id, "a", 1, 1), step(StepDebugSwap, id, "b", 1, 1),
+		step(StepRemove, id, "b", 1, 1), step(StepSwap, [32]byte{2}, "a", 1, 1))
+	for name, m := range map[string]*Machine{"running": m, "restored": restored(t, m), "recovered": after(t, m, api.AcceptEntriesSentence)} {
+		if got, want := m.d.registers.debug, (used{registers: 2, removed: 1, bindings: 1}); got != want {
+			t.Errorf("%s: %+v, want %+v", name, got, want)
+		}
+	}
+}
+
+// A host that keeps an old copy of a store gains nothing when the operators drop its registers.
+func TestDroppedRegistersNeverBeginAgain(t *testing.T) {
+	t.Parallel()
+	m, id, other := run(t, genesis(t), put(1), admit()), binding(t, "C:aa"), binding(t, "C:bb")
+	for i := range 200 {
+		makes(t, m, basis(m), step(StepDebugSwap, id, fmt.Sprint(i), 1, 1))
+	}
+	makes(t, m, basis(m), step(StepRemove, id, "1", 1, 1), step(StepSwap, other, "0", 1, 1), step(StepSwap, other, "1", 1, 1), step(StepRemove, other, "1", 1, 1))
+	rejected(t, "a constraint without registers", m, signed(statement(t, m, &api.RegistersDrop{Constraint: "C:cc"})), ErrStatement)
+	operate(t, m, &api.RegistersDrop{Constraint: "C:aa"})
+	recovered := after(t, m, api.AcceptEntriesSentence)
+	operate(t, recovered, &api.RegistersConfirmation{})
+	for name, m := range map[string]*Machine{"running": m, "restored": restored(t, m), "recovered": recovered} {
+		s := &m.d.registers
+		if s.cells.count != 1 || s.graves.count != 1 || s.inline != (used{1, 1, 2}) || s.debug != (used{bindings: 1}) {
+			t.Errorf("%s: %d registers and %d removed names, counted as %+v and %+v", name, s.cells.count, s.graves.count, s.inline, s.debug)
+		}
+		for i, r := range makes(t, m, basis(m), step(StepSwap, id, "0", 1, 1), step(StepSwap, id, "1", 1, 1), step(StepSwap, id, "new", 1, 1), step(StepProve, id, "0", 1, 1)) {
+			if !errors.Is(r.Err, ErrGone) || !r.Register.Dropped {
+				t.Errorf("%s, step %d: %+v", name, i, r)
+			}
+		}
+		if r := m.Register(other, api.RegisterName("0"), false); r.Version != 1 {
+			t.Errorf("%s: the register of another constraint: %+v", name, r)
+		}
+	}
+}
+
+func TestDebugRoomAndDropNeedTheirLevel(t *testing.T) {
+	t.Parallel()
+	g := genesis(t)
+	g.Level = LevelDebugRoom - 1
+	m, id := run(t, g, put(1), admit()), binding(t, "C:aa")
+	makes(t, m, basis(m), step(StepSwap, id, "db", 1, 1))
+	rejected(t, "a step", m, &StepRegisters{Bases: []Basis{basis(m)}, Steps: []RegisterStep{step(StepDebugSwap, id, "db", 2, 2)}}, ErrLevel)
+	rejected(t, "a drop", m, signed(statement(t, m, &api.RegistersDrop{Constraint: "C:aa"})), ErrStatement)
+}
