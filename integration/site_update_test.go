@@ -170,24 +170,37 @@ const (
 // ofRelease builds programs of a release from the history of the checkout, and returns their names among the binaries.
 func ofRelease(t *testing.T, released string, programs ...string) (names []string) {
 	t.Helper()
+	return buildRelease(t, checkOut(t, released), released, programs...)
+}
+
+// checkOut returns a directory with the source of a release.
+func checkOut(t *testing.T, released string) string {
+	t.Helper()
 	if err := exec.Command("git", "cat-file", "-e", released+"^{commit}").Run(); err != nil {
 		t.Skipf("SKIPPED: this checkout has no commit %.7s: fetch the whole history", released)
 	}
-	run := func(dir, command string) {
-		cmd := exec.Command("sh", "-c", command)
-		cmd.Dir = dir
-		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("%s: %v\n%s", command, err, out)
-		}
-	}
 	dir := t.TempDir()
-	run("..", fmt.Sprintf("git archive %s | tar -x -C '%s'", released, dir))
+	shellIn(t, "..", fmt.Sprintf("git archive %s | tar -x -C '%s'", released, dir))
+	return dir
+}
+
+func buildRelease(t *testing.T, dir, released string, programs ...string) (names []string) {
+	t.Helper()
 	for _, program := range programs {
 		name := program + "-" + released[:7]
-		run(dir, fmt.Sprintf("go build -ldflags='-s -w' -o '%s' ./cmd/%s", binary(t, name), program))
+		shellIn(t, dir, fmt.Sprintf("go build -ldflags='-s -w' -o '%s' ./cmd/%s", binary(t, name), program))
 		names = append(names, name)
 	}
 	return names
+}
+
+func shellIn(t *testing.T, dir, command string) {
+	t.Helper()
+	cmd := exec.Command("sh", "-c", command)
+	cmd.Dir = dir
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v\n%s", command, err, out)
+	}
 }
 
 // nodesOfTheRelease replaces the nodes of a cluster one after the other, while a function host commits and an app asks for its key.

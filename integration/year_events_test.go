@@ -189,9 +189,9 @@ func (y *yearWorld) retire(interrupt bool) {
 }
 
 // tryRetirement returns what 'key retire' prints, and whether the version has ended.
-func (y *yearWorld) tryRetirement(n *tenant, counter int) (output string, done bool) {
+func (y *yearWorld) tryRetirement(n *tenant, counter int, flags ...string) (output string, done bool) {
 	y.t.Helper()
-	out, err := y.command(nil, "key", "retire", n.policyName(), "--counter", fmt.Sprint(counter), "--key", "approver")
+	out, err := y.command(nil, append([]string{"key", "retire", n.policyName(), "--counter", fmt.Sprint(counter), "--key", "approver"}, flags...)...)
 	if err != nil {
 		return err.Error(), false
 	}
@@ -201,12 +201,12 @@ func (y *yearWorld) tryRetirement(n *tenant, counter int) (output string, done b
 
 // retireUpTo lets the cluster say who must act: only admins whose user is named move their data. Stores move by themselves. A new backup
 // follows, because the retirement ends the earlier ones.
-func (y *yearWorld) retireUpTo(n *tenant, counter int, interrupt bool) (output string) {
+func (y *yearWorld) retireUpTo(n *tenant, counter int, interrupt bool, flags ...string) (output string) {
 	y.t.Helper()
 	moved := map[*column]bool{}
 	y.check(keepTrying(func() error {
 		var done bool
-		if output, done = y.tryRetirement(n, counter); done {
+		if output, done = y.tryRetirement(n, counter, flags...); done {
 			return nil
 		}
 		named := slices.DeleteFunc(slices.Clone(n.users), func(c *column) bool { return moved[c] || !strings.Contains(output, c.holder()) })
