@@ -38,10 +38,7 @@ arrives, and no node is refused for it.
 				if err != nil {
 					return nil, nil, err
 				}
-				for _, e := range added {
-					f.add = append(f.add, firmwareTokens[e.TEE]+e.Firmware+" "+e.Build)
-				}
-				body, says, err := f.change(c, m)
+				body, says, err := f.addFirmware(c, m, added)
 				return body, append(about, says...), err
 			})
 		},
@@ -49,6 +46,15 @@ arrives, and no node is refused for it.
 	f.register(s, cmd.Flags())
 	next.Register(cmd.Flags())
 	return cmd
+}
+
+// addFirmware adds lines that differ from lines in force by their firmware alone. So they may be as weak as those.
+func (f *policyFlags) addFirmware(c api.Cluster, m *api.Manifest, added []firmware.Entry) (api.AdminBody, []string, error) {
+	for _, e := range added {
+		f.add = append(f.add, firmwareTokens[e.TEE]+e.Firmware+" "+e.Build)
+	}
+	f.acceptWeak = true
+	return f.change(c, m)
 }
 
 var firmwareTokens = map[attest.TEE]string{attest.TDX: "TD:", attest.SNP: "SNP:"}

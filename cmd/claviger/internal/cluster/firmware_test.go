@@ -2,10 +2,12 @@ package cluster
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/cmd/claviger/internal/firmware"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // Google's measurement beside KERNEL_HASHES would let in any kernel. Builds that can run there keep all their demands.
@@ -22,5 +24,30 @@ func TestFirmwareEntries(t *testing.T) {
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("%+v", got)
+	}
+}
+
+// Earlier releases wrote lines without a processor, and 'cluster firmware' has no flag that adds one.
+func TestFirmwareExtendsAWeakLine(t *testing.T) {
+	t.Parallel()
+	const build = "FIRMWARE_ONLY_UNSAFE SEC:STALE"
+	old, next := "SNP:"+strings.Repeat("a1", 48)+" "+build, "SNP:"+strings.Repeat("b2", 48)+" "+build
+	m := &api.Manifest{NodePolicy: []string{old}}
+	first, err := api.ParseNodePolicy(m, api.ID{}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := api.Cluster{NodePolicy: first.Version, NodePolicyNow: first.Constraints}
+	added := firmwareEntries(m.NodePolicy)
+	added[0].Firmware = strings.Repeat("b2", 48)
+	body, says, err := new(policyFlags).addFirmware(c, m, added)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := body.(*api.NodePolicyChange).Constraints; !slices.Equal(got, []string{old, next}) || strings.Count(strings.Join(says, "\n"), "WEAK") != 2 {
+		t.Errorf("%q, %q", got, says)
+	}
+	if _, _, err := (&policyFlags{add: []string{next}}).change(c, m); err == nil || !strings.Contains(err.Error(), "AMDCPU") {
+		t.Errorf("the same line by --add: %v", err)
 	}
 }

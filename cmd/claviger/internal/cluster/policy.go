@@ -18,6 +18,7 @@ import (
 type policyFlags struct {
 	statementFlags
 	add, remove, thenRemove []string
+	acceptWeak              bool // weak lines in add only get a warning
 }
 
 func clusterPolicyCommand(s *cli.Streams) *cobra.Command {
@@ -72,7 +73,7 @@ func (f *policyFlags) change(c api.Cluster, m *api.Manifest) (api.AdminBody, []s
 		if slices.Contains(list, constraint.String()) {
 			return nil, nil, cli.Usagef("--add %q: the policy has it already", text)
 		}
-		if err := checkNewLine(constraint.String()); err != nil {
+		if err := checkNewLine(constraint.String()); err != nil && !f.acceptWeak {
 			return nil, nil, err
 		}
 		list = append(list, constraint.String())
