@@ -310,3 +310,12 @@ func TestPinned(t *testing.T) {
 		}
 	}
 }
+
+// An SEV-SNP guest cannot name its image, so it cannot say that a disk is another image's.
+func TestOtherDiskInAGuestWithoutAName(t *testing.T) {
+	t.Parallel()
+	e := &OtherPolicyError{Device: "/dev/vdb", Disk: "SNP:a1 KERNEL_HASHES SEC:STALE", Guest: "POLICY:b2"}
+	if text := e.Error(); strings.Contains(text, "not this one") || !strings.Contains(text, e.Disk) || !strings.Contains(text, e.Guest) {
+		t.Error(text)
+	}
+}

@@ -18,12 +18,12 @@ type OtherPolicyError struct {
 	Device string
 	Disk   string // what its key is bound to
 	Guest  string // what this guest's keys are bound to
-	Image  string // the constraint that exactly this image satisfies
+	Image  string // the constraint that exactly this image satisfies; empty if the machine cannot tell
 }
 
 func (e *OtherPolicyError) Error() string {
 	const start = "%s belongs to %s, and this guest opens disks of %s"
-	if strings.HasPrefix(e.Disk, "POLICY:") {
+	if strings.HasPrefix(e.Disk, "POLICY:") || e.Image == "" {
 		return fmt.Sprintf(start+". If that policy is yours, name it in the configuration or with --policy. If it is not, the host has given you another disk",
 			e.Device, e.Disk, e.Guest)
 	}
