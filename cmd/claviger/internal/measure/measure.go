@@ -125,7 +125,7 @@ Exit code 0 means that no register differs.`,
 	set.StringVar(&f.phase, "phase", "ready", "`phase` of the start that systemd has measured into PCR 11 when evidence is made: enter-initrd, leave-initrd, sysinit, ready, or none")
 	set.StringVar(&f.log, "log", "", "`file` with the event log of a machine")
 	set.StringVar(&f.goodLog, "good-log", "", "`file` with the event log of a machine that was as expected")
-	set.StringVar(&f.evidence, "evidence", "", "`file` with a quote or other evidence: with --log its registers are expected, with --kind azure it names the paravisor")
+	set.StringVar(&f.evidence, "evidence", "", "`file` with a quote or other evidence: with --log its registers are expected, with --kind azure its paravisor and PCR2 are copied, without verification")
 	set.StringVar(&f.constraint, "constraint", "", "`text` of a constraint, whose registers are expected")
 	set.BoolVar(&f.events, "events", false, "list the events of each register")
 	cli.Choices(cmd, "kind", tdx, snp, azure)
