@@ -132,6 +132,7 @@ const handoverCache = 8 << 20 // bytes
 func (h *Handover) bequeath(ctx context.Context, to *persist.Map, id, named ProjectID) error {
 	keys := map[string]string{} // names in the store → names of keys
 	var d Deployment            // in force
+	var receipt []byte          // of the common register
 	err := to.View(ctx, func(tx *persist.Tx) error {
 		codes, err := codesIn(tx)
 		for code := range codes {
@@ -141,6 +142,9 @@ func (h *Handover) bequeath(ctx context.Context, to *persist.Map, id, named Proj
 			return err
 		}
 		if d, err = deploymentIn(tx); err != nil {
+			return err
+		}
+		if receipt, _, err = tx.Get([]byte(keyReceipt)); err != nil {
 			return err
 		}
 		shared, err := sharedKeyOf(tx, id, named)
@@ -155,7 +159,7 @@ func (h *Handover) bequeath(ctx context.Context, to *persist.Map, id, named Proj
 		return err
 	})
 	if settings, _ := ParseSettings(d.Settings); err == nil && settings.Data == DataNone {
-		err = h.passNewest(ctx, id)
+		err = h.passNewest(ctx, id, receipt)
 	}
 	if err != nil {
 		return err
@@ -180,11 +184,11 @@ func (h *Handover) bequeath(ctx context.Context, to *persist.Map, id, named Proj
 }
 
 // passNewest tells the policy which deployment of a project without data is the newest. Otherwise code that was replaced or deleted would run again.
-func (h *Handover) passNewest(ctx context.Context, id ProjectID) error {
+func (h *Handover) passNewest(ctx context.Context, id ProjectID, receipt []byte) error {
 	if h.From.Registers == nil {
 		return nil
 	}
-	n, newest, err := readNewest(ctx, h.From.Registers(everywhereOf(id)), nil)
+	n, newest, err := readNewest(ctx, h.From.Registers(everywhereOf(id)), receipt)
 	for to := h.To.Registers(everywhereOf(id)); err == nil && n > 0; {
 		var there newestDeployment
 		var m uint64

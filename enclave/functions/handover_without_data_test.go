@@ -1,9 +1,11 @@
 package functions
 
 import (
+	"context"
 	"testing"
 	"testing/synctest"
 
+	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
@@ -58,6 +60,53 @@ func TestHandoverBringsNoDeletedCodeBack(t *testing.T) {
 		e.boots(e.files(), e.policy)
 		if got, err := e.client("p", "v1").Call(t.Context(), "key", args()); err == nil {
 			t.Errorf("deleted code runs again; it has the project's key: %v", string(got.Value) == key)
+		}
+	})
+}
+
+// recoveredRegister is unconfirmed after a recovery, until it gets its receipt.
+type recoveredRegister struct {
+	persisttest.Register
+	unconfirmed bool
+}
+
+func (r *recoveredRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
+	if r.unconfirmed {
+		return 0, [32]byte{}, persist.ErrUnconfirmed
+	}
+	return r.Register.Read(ctx)
+}
+
+func (r *recoveredRegister) Receipt() []byte { return []byte("receipt") }
+
+func (r *recoveredRegister) Prove(_ context.Context, receipt []byte) error {
+	if string(receipt) != string(r.Receipt()) {
+		return persist.ErrUnconfirmed
+	}
+	r.unconfirmed = false
+	return nil
+}
+
+// No Host opens the project before a handover, so the handover must confirm the common register itself.
+func TestHandoverWithoutDataAfterARecovery(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e, common := newEstate(t, true), new(recoveredRegister)
+		e.build.registers[everywhereOf(e.client("p", "v1").Target.Project)] = common
+		c, err := e.lone("v1", 1)
+		if err != nil {
+			t.Fatal(err)
+		}
+		key := call(t, c, "key")
+		if err := e.host.Close(); err != nil {
+			t.Fatal(err)
+		}
+		common.unconfirmed = true
+		if moved, left, err := e.hands(e.files()); err != nil || moved != 1 {
+			t.Fatalf("%d moved, %d left, %v", moved, left, err)
+		}
+		e.boots(e.files(), e.policy)
+		if call(t, e.client("p", "v1"), "key") != key {
+			t.Error("functions have another project key than before")
 		}
 	})
 }
