@@ -161,8 +161,19 @@ func (s *Service) change(ctx context.Context, u *stepper, steps []api.RegisterSt
 	if len(changes) == 0 {
 		return nil
 	}
-	if err := s.rationSteps(ctx, u, changes); err != nil {
+	refused, err := s.rationSteps(ctx, u, changes)
+	if err != nil {
 		return err
+	}
+	kept := 0
+	for i := range changes {
+		if made[places[i]] = refused[i]; refused[i] == nil {
+			changes[kept], places[kept] = changes[i], places[i]
+			kept++
+		}
+	}
+	if changes = changes[:kept]; kept == 0 {
+		return nil
 	}
 	if err := u.judged.Replicate(ctx, s.store.Submit, u.view.Epoch); err != nil {
 		return err

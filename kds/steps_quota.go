@@ -11,35 +11,48 @@ import (
 
 // A machine's quota for costly steps is a part of its quota for keys.
 const (
-	keysPerStep = 100
+	keysPerStep = 60 // by default, a day is enough for all registers of a constraint
 	leastSteps  = 4 * api.MaxRegisterSteps
 )
 
-// rationSteps counts the costly steps of a request against the quota of its machine. Steps of registers in use go on without quota.
-func (s *Service) rationSteps(ctx context.Context, u *stepper, changes []proposal) error {
-	if u.condition.policy != nil || s.spendSteps(u, s.costlySteps(changes)) == nil {
-		return nil
+// rationSteps counts the costly steps of a request against the quota of its machine. Above the quota it returns their results, by their
+// places in changes, and they must stay out of the log. The request goes on, because a client sends the steps of all its stores together.
+func (s *Service) rationSteps(ctx context.Context, u *stepper, changes []proposal) (map[int]*state.StepResult, error) {
+	if u.condition.policy != nil || s.spendSteps(u, len(s.costlySteps(changes))) == nil {
+		return nil, nil
 	}
-	if err := s.store.Read(ctx); err != nil { // a node that is behind takes good steps for conflicts
-		return err
+	if err := s.store.Read(ctx); err != nil { // a node that is behind does not know the newest registers
+		return nil, err
 	}
-	return s.spendSteps(u, s.costlySteps(changes))
+	costly := s.costlySteps(changes)
+	if s.spendSteps(u, len(costly)) == nil {
+		return nil, nil
+	}
+	return costly, nil
 }
 
-// costlySteps counts the steps of a constraint that make a register, or that will change nothing.
-func (s *Service) costlySteps(changes []proposal) (n int) {
+// costlySteps finds the steps of a constraint on names without a register, each with its result if no register may be made. Steps on
+// registers in use are free, refused ones too: honest hosts lose races, and a good swap takes as much of the log.
+func (s *Service) costlySteps(changes []proposal) map[int]*state.StepResult {
+	costly := map[int]*state.StepResult{}
 	for i := range changes {
 		step := &changes[i].step
 		now := s.machine.Register(step.Binding, step.Name, false)
+		var err error
 		switch {
-		case !now.Confirmed && !now.Removed: // after a recovery, stores must hear this answer and show their receipts
-		case (step.Kind == state.StepSwap || step.Kind == state.StepDebugSwap) && now.Version > 0 && step.Version == now.Version+1:
-		case step.Kind == state.StepRemove && step.Version == now.Version && step.Digest == now.Digest:
+		case now.Dropped:
+			err = state.ErrGone
+		case now.Version > 0, now.Removed, !now.Confirmed: // after a recovery, stores must show their receipts
+			continue
+		case step.Kind == state.StepProve: // a confirmed register needs no proof
+		case step.Kind == state.StepRemove, step.Version != 1:
+			err = state.ErrRegister
 		default:
-			n++
+			err = state.ErrNoRoom
 		}
+		costly[i] = &state.StepResult{Register: now, Err: err}
 	}
-	return n
+	return costly
 }
 
 // spendSteps counts n costly steps, or none if the quota lacks them. Debug enclaves take nothing from other enclaves on their machine.
@@ -71,9 +84,9 @@ func (s *Service) spendSteps(u *stepper, n int) error {
 	}
 	if one.since.Sub(one.told) >= tellAgain {
 		one.told = one.since
-		s.logger.Warn("a quota for new registers, refused steps and holds is used up", "quota", quota, "platform", api.ID(platform).String(),
+		s.logger.Warn("a quota for new registers and holds is used up", "quota", quota, "platform", api.ID(platform).String(),
 			"constraint", u.condition.binding.Text)
 	}
-	return api.NewProblem(api.CodeQuota, fmt.Sprintf("this machine has had its %d new registers, refused steps and changes of holds for a day, and nothing has changed; "+
+	return api.NewProblem(api.CodeQuota, fmt.Sprintf("this machine has had its %d new registers and changes of holds for a day, and nothing has changed; "+
 		"they come back evenly. Use a policy, or ask the operators for more with 'claviger cluster quotas --%s'", quota, flag))
 }

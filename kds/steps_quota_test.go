@@ -76,11 +76,12 @@ func TestTheQuotaOfStepsStopsOnlyCostlyOnes(t *testing.T) {
 	w, _ := rationing(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
 	machine, text := w.platform("shared", attest.StatusUpToDate), code+" SEC:INSECURE"
 	stranger := w.evidence(machine, app(debug))
-	for i := range leastSteps {
-		must[api.RegisterReply](t)(w.steps(stranger, text, swap("a", 1, byte(i%2+1))))
+	must[api.RegisterReply](t)(w.steps(stranger, text, swap("a", 1, 1)))
+	for range leastSteps - 1 {
+		must[api.RegisterReply](t)(w.steps(stranger, text, swap("never", 2, 1)))
 	}
-	if _, err := w.steps(stranger, text, swap("b", 1, 1)); !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
-		t.Errorf("a new register: %v", err)
+	if reply, err := w.steps(stranger, text, swap("b", 1, 1)); err != nil || reply.Results[0].Outcome != api.RegisterFull {
+		t.Errorf("a new register: %+v, %v", reply.Results, err)
 	}
 	hold := api.HoldRequest{Constraint: text, Holder: api.Holder{Kind: api.HolderProgram, Name: "db"}, Set: &api.Hold{Generation: 1, Counter: 1}}
 	if _, err := w.service.Hold(t.Context(), stranger, hold); !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
@@ -91,6 +92,54 @@ func TestTheQuotaOfStepsStopsOnlyCostlyOnes(t *testing.T) {
 	}
 	if got := w.outcomes(w.evidence(machine, app()), swap("db", 1, 1)); got[0] != api.RegisterDone {
 		t.Errorf("a production enclave: %s", got[0])
+	}
+}
+
+// A client sends the steps of all its stores together, and repeats a request that gets "quota". So one new store must not fail the request.
+func TestANewRegisterAboveTheQuotaStopsNoOtherStep(t *testing.T) {
+	w, _ := rationing(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
+	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
+	for i := range leastSteps {
+		w.outcomes(ev, swap(fmt.Sprint(i), 1, 1))
+	}
+	read := func(name string) api.RegisterStep { return api.RegisterStep{Kind: api.RegisterRead, Name: name} }
+	reply := must[api.RegisterReply](t)(w.steps(ev, constraint, swap("new", 1, 1), swap("0", 2, 2), swap("other", 2, 1), read("0"), read("new")))
+	for i, want := range []struct {
+		outcome string
+		version uint64
+	}{{api.RegisterFull, 0}, {api.RegisterDone, 2}, {api.RegisterConflict, 0}, {api.RegisterDone, 2}, {api.RegisterDone, 0}} {
+		if got := reply.Results[i]; got.Outcome != want.outcome || got.Version != want.version {
+			t.Errorf("step %d: %s at version %d, want %+v", i, got.Outcome, got.Version, want)
+		}
+	}
+}
+
+// Hosts of one store lose races, and repeat swaps whose answers were lost.
+func TestLostRacesTakeNoQuota(t *testing.T) {
+	w, _ := rationing(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
+	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
+	w.outcomes(ev, swap("db", 1, 1))
+	for range leastSteps {
+		if got := w.outcomes(ev, swap("db", 1, 1), swap("db", 1, 2)); got[0] != api.RegisterDone || got[1] != api.RegisterConflict {
+			t.Fatal(got)
+		}
+	}
+	if got := w.outcomes(ev, swap("new", 1, 1)); got[0] != api.RegisterDone {
+		t.Errorf("a new register: %s", got[0])
+	}
+}
+
+func TestTheDefaultQuotaCoversAllRegistersOfAConstraint(t *testing.T) {
+	w, _ := rationing(t, api.DefaultReleaseQuotas())
+	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
+	steps := make([]api.RegisterStep, api.MaxRegisterSteps)
+	for made := 0; made < state.MaxRegistersOf; made += len(steps) {
+		for i := range steps {
+			steps[i] = swap(fmt.Sprint(made+i), 1, 1)
+		}
+		if got := w.outcomes(ev, steps...); got[len(got)-1] != api.RegisterDone {
+			t.Fatalf("after %d registers: %s", made, got[len(got)-1])
+		}
 	}
 }
 

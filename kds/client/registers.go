@@ -21,8 +21,9 @@ import (
 var (
 	// ErrRegisterRemoved says that the register was removed for good. Data that belongs to it is old.
 	ErrRegisterRemoved = register.ErrRemoved
-	// ErrRegisterRoom says that the cluster has no room for another register of the binding.
-	ErrRegisterRoom = errors.New("kds client: the cluster has no room for another register of this binding; remove some that are no longer used")
+	// ErrRegisterRoom says that the cluster has no room for another register of the binding, or that the machine has used its daily quota.
+	ErrRegisterRoom = errors.New("kds client: the cluster has no room for another register of this binding; remove some that are no longer used, " +
+		"or ask the operators whether this machine has used its daily quota")
 	// ErrOutcome says that a register has moved on after a swap whose answer was lost: nobody knows whether the swap was part of that.
 	ErrOutcome = errors.New("kds client: the answer to a swap was lost, and others have swapped since")
 )
