@@ -58,6 +58,9 @@ func Platforms(t testing.TB, kinds ...string) []PlatformCase {
 				continue
 			}
 			for _, m := range c.Mutations {
+				if c.Kind == "snp" && c.Expect.Reason == "version" && m.Hex == "06000000" {
+					m.Hex = "07000000" // The case needs an unknown version, and AMD has published version 6.
+				}
 				raw, err := os.ReadFile(files[m.File])
 				if err != nil {
 					t.Fatal(err)
