@@ -39,11 +39,91 @@ var tcbParts = []struct {
 	{"microcode", func(c *snp.Components) *uint8 { return &c.Microcode }},
 }
 
-var tcbPart = regexp.MustCompile(`^([a-z]+)([1-9][0-9]{0,2})$`)
+var (
+	tcbPart        = regexp.MustCompile(`^([a-z]+)([1-9][0-9]{0,2})$`)
+	mitigationPart = regexp.MustCompile(`^mit([0-9]|[1-5][0-9]|6[0-3])$`)
+)
+
+const aliasCheckPart = "aliascheck"
+
+// leastFirmware is what an AMDTCB token demands of one product.
+type leastFirmware struct {
+	versions    snp.Components
+	mitigations uint64 // bits of both vectors
+	aliasCheck  bool
+}
+
+// add reads one part of a token. It reports whether the part is valid and new.
+func (l *leastFirmware) add(product snp.Product, part string) bool {
+	before := *l
+	if part == aliasCheckPart {
+		l.aliasCheck = true
+	} else if match := mitigationPart.FindStringSubmatch(part); match != nil {
+		bit, _ := strconv.Atoi(match[1]) // the pattern allows 0 to 63
+		l.mitigations |= 1 << bit
+	} else if match := tcbPart.FindStringSubmatch(part); match != nil && (match[1] != "fmc" || product == snp.Turin) {
+		n, err := strconv.ParseUint(match[2], 10, 8)
+		for _, p := range tcbParts {
+			if version := p.of(&l.versions); err == nil && p.name == match[1] && *version == 0 {
+				*version = uint8(n)
+			}
+		}
+	}
+	return *l != before
+}
+
+// parts returns the parts of the token in their canonical order.
+func (l leastFirmware) parts() (parts []string) {
+	for _, part := range tcbParts {
+		if n := *part.of(&l.versions); n > 0 {
+			parts = append(parts, fmt.Sprintf("%s%d", part.name, n))
+		}
+	}
+	for bit := range 64 {
+		if l.mitigations>>bit&1 == 1 {
+			parts = append(parts, fmt.Sprintf("mit%d", bit))
+		}
+	}
+	if l.aliasCheck {
+		parts = append(parts, aliasCheckPart)
+	}
+	return parts
+}
+
+// missing describes what the report lacks, or returns "".
+func (l leastFirmware) missing(e *attest.SNPClaims) string {
+	if below := e.Below(e.Product, l.versions); below != "" {
+		return below
+	}
+	lacks := leastFirmware{mitigations: l.mitigations, aliasCheck: l.aliasCheck && e.PlatformInfo&snp.PlatformAliasCheck == 0}
+	if m := e.Mitigations; m != nil {
+		lacks.mitigations &^= m.Launch & m.Current
+	}
+	if lacks == (leastFirmware{}) {
+		return ""
+	}
+	return "firmware without " + strings.Join(lacks.parts(), ", ")
+}
+
+// DemandsMitigations reports whether an AMDTCB of c names a mitigation bit or the alias check. Builds before feature level 12 cannot read
+// such a constraint.
+func (c Constraint) DemandsMitigations() bool {
+	parsed, perr := read(c.canonical)
+	if perr != nil {
+		return false
+	}
+	for _, least := range parsed.amdTCB {
+		if least.mitigations != 0 || least.aliasCheck {
+			return true
+		}
+	}
+	return false
+}
 
 // addTCB reads the least firmware of one product, as in genoa-snp23-microcode84.
 func (c *clauses) addTCB(value string) *ParseError {
-	const form = "write the product and the least versions, as in genoa-snp23-microcode84; the parts are fmc (turin only), bootloader, tee, snp and microcode, 1 to 255"
+	const form = "write the product and the least versions, as in genoa-snp23-microcode84; the parts are fmc (turin only), bootloader, tee, snp and microcode, 1 to 255, " +
+		"the mitigation bits mit0 to mit63, and aliascheck"
 	name, rest, _ := strings.Cut(value, "-")
 	product := products[name]
 	if product == "" || rest == "" {
@@ -52,26 +132,14 @@ func (c *clauses) addTCB(value string) *ParseError {
 	if _, twice := c.amdTCB[product]; twice {
 		return refuse(amdTCBToken, ErrDuplicate, "%s appears twice; remove one", name)
 	}
-	var least snp.Components
+	var least leastFirmware
 	for part := range strings.SplitSeq(rest, "-") {
-		match := tcbPart.FindStringSubmatch(part)
-		if match == nil {
+		if !least.add(product, part) {
 			return refuse(amdTCBToken, ErrValue, form)
 		}
-		i := slices.IndexFunc(tcbParts, func(p struct {
-			name string
-			of   func(*snp.Components) *uint8
-		}) bool {
-			return p.name == match[1]
-		})
-		n, err := strconv.ParseUint(match[2], 10, 8)
-		if i < 0 || err != nil || *tcbParts[i].of(&least) != 0 || match[1] == "fmc" && product != snp.Turin {
-			return refuse(amdTCBToken, ErrValue, form)
-		}
-		*tcbParts[i].of(&least) = uint8(n)
 	}
 	if c.amdTCB == nil {
-		c.amdTCB = make(map[snp.Product]snp.Components)
+		c.amdTCB = make(map[snp.Product]leastFirmware)
 	}
 	c.amdTCB[product] = least
 	return nil
@@ -79,13 +147,7 @@ func (c *clauses) addTCB(value string) *ParseError {
 
 func (c *clauses) tcbValues() (values []string) {
 	for product, least := range c.amdTCB {
-		text := strings.ToLower(string(product))
-		for _, part := range tcbParts {
-			if n := *part.of(&least); n > 0 {
-				text += fmt.Sprintf("-%s%d", part.name, n)
-			}
-		}
-		values = append(values, text)
+		values = append(values, strings.ToLower(string(product))+"-"+strings.Join(least.parts(), "-"))
 	}
 	slices.Sort(values)
 	return values
@@ -115,7 +177,7 @@ func (k *checker) snp(e *attest.SNPClaims) {
 		k.fail(cpuToken, strings.Join(k.cpus, " or "), name, "run the guest on another processor")
 	}
 	if least, given := k.amdTCB[e.Product]; given {
-		if below := e.Below(e.Product, least); below != "" {
+		if below := least.missing(e); below != "" {
 			k.fail(amdTCBToken, strings.Join(k.tcbValues(), " "), below, "update the machine's firmware and microcode, commit the update, and launch the guest again")
 		}
 	}

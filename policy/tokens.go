@@ -30,8 +30,8 @@ type clauses struct {
 	prod, revoke        *uint16  // REVOKE:n stores n; ISVSVN must be at least n+1
 	guestSVN, vmpl      *uint16
 	kernelHashes        bool
-	cpus                []string                       // products of AMD's; nil: all
-	amdTCB              map[snp.Product]snp.Components // lowest versions, by product
+	cpus                []string // products of AMD's; nil: all
+	amdTCB              map[snp.Product]leastFirmware
 	fields              map[string][]byte
 	firmwareOnly        bool
 	sec                 Security

@@ -52,8 +52,9 @@ func TestClaimsOfNoKind(t *testing.T) {
 func TestReadCase(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{
-		"c:" + codeA + " advisory:intel-sa-00334 grace:p14d":               "C:" + codeA + " ADVISORY:INTEL-SA-00334 GRACE:P14D",
-		"snp:" + launch + " kernel_hashes amdcpu:Genoa amdtcb:GENOA-SNP23": "SNP:" + launch + " KERNEL_HASHES AMDCPU:genoa AMDTCB:genoa-snp23",
+		"c:" + codeA + " advisory:intel-sa-00334 grace:p14d":                        "C:" + codeA + " ADVISORY:INTEL-SA-00334 GRACE:P14D",
+		"snp:" + launch + " kernel_hashes amdtcb:genoa-AliasCheck-mit10-mit2-snp30": "SNP:" + launch + " KERNEL_HASHES AMDTCB:genoa-snp30-mit2-mit10-aliascheck",
+		"snp:" + launch + " kernel_hashes amdcpu:Genoa amdtcb:GENOA-SNP23":          "SNP:" + launch + " KERNEL_HASHES AMDCPU:genoa AMDTCB:genoa-snp23",
 	} {
 		if got, err := ReadConstraint(text); err != nil || got != mustParse(t, want) {
 			t.Errorf("%s is read as %q, %v", text, got, err)

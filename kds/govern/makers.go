@@ -78,6 +78,16 @@ func (d *Document) OtherMakers() bool {
 	return slices.ContainsFunc(d.Allow, func(a Alternative) bool { return a.SNP != nil || a.PCRs != nil })
 }
 
+// DemandsMitigations reports whether a min_tcb names a mitigation bit or the alias check. Builds before feature level 12 cannot read it.
+func (d *Document) DemandsMitigations() bool {
+	return slices.ContainsFunc(d.Allow, func(a Alternative) bool {
+		return a.SNP != nil && slices.ContainsFunc(a.SNP.MinTCB, func(least string) bool {
+			least = strings.ToLower(least)
+			return strings.Contains(least, "-mit") || strings.Contains(least, "-aliascheck")
+		})
+	})
+}
+
 // errNoBuild says that a constraint names more or less than one build.
 var errNoBuild = errors.New("the constraint names more or less than one build")
 

@@ -73,6 +73,8 @@ const (
 	LevelLongLists = 11
 	// LevelMoves is the feature level from which a node with a join key can take its slot on another machine.
 	LevelMoves = 12
+	// LevelMitigations is the feature level from which policies can demand AMD's mitigation bits and alias check.
+	LevelMitigations = 12
 )
 
 // Lengths of Admit.Measurement in bytes.

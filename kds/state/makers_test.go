@@ -1,7 +1,10 @@
 package state
 
 import (
+	"strings"
 	"testing"
+
+	"github.com/claviger/claviger/kds/govern"
 )
 
 // Entries about machines of AMD's and on Azure are refused by all nodes alike while a build of before may be among them. It would halt at some.
@@ -26,5 +29,22 @@ func TestOtherMakersNeedTheirLevel(t *testing.T) {
 	used.Use.TEE, used.Use.Measurement = "azure-tdx", make([]byte, lenAzure)
 	for name, e := range map[string]Entry{"collateral": set, "a release": key, "a guest": guest, "a VM on Azure": &vm, "a use by a VM on Azure": used} {
 		rejected(t, name, m, e, ErrLevel)
+	}
+}
+
+// A build of level 11 cannot read a min_tcb with a mitigation bit or the alias check. So all nodes refuse it until the level rises.
+func TestMitigationsNeedTheirLevel(t *testing.T) {
+	t.Parallel()
+	for _, least := range []string{"genoa-snp27-mit1", "genoa-aliascheck"} {
+		low, first := genesis(t), admit()
+		low.Level, first.Level = LevelMitigations-1, LevelMitigations
+		m := run(t, low, put(1), first)
+		accept(t, m, signed(statement(t, m, team(alice))))
+		create := by(t, creation(t, document(1, func(d *govern.Document) {
+			d.Allow = []govern.Alternative{{SNP: &govern.SNP{Measurement: strings.Repeat("a1", 48), KernelHashes: true, MinTCB: []string{least}}}}
+		})), alice)
+		rejected(t, least, m, create, ErrLevel)
+		accept(t, m, &RaiseLevel{Epoch: 1, Level: LevelMitigations})
+		accept(t, m, create)
 	}
 }
