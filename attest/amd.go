@@ -25,9 +25,9 @@ func amdRoots(root Root) snp.Roots {
 }
 
 // verifySNP verifies evidence of an SEV-SNP machine.
-func (v *Verifier) verifySNP(q *Quote, c *Collateral, now time.Time, grace time.Duration) (*Verified, error) {
+func (v *Verifier) verifySNP(q *Quote, c *Collateral, now time.Time, o options) (*Verified, error) {
 	r := q.amd.report
-	claims, err := v.amdClaims(r, q.amd.endorsement, c, now, grace)
+	claims, err := v.amdClaims(r, q.amd.endorsement, c, now, o)
 	if err != nil {
 		return nil, err
 	}
@@ -36,7 +36,7 @@ func (v *Verifier) verifySNP(q *Quote, c *Collateral, now time.Time, grace time.
 }
 
 // verifyAzure verifies evidence of a confidential VM on Azure: the hardware's word first, then what hangs on it.
-func (v *Verifier) verifyAzure(q *Quote, c *Collateral, now time.Time, opts []Option, grace time.Duration) (*Verified, error) {
+func (v *Verifier) verifyAzure(q *Quote, c *Collateral, now time.Time, opts []Option, o options) (*Verified, error) {
 	e := q.azure
 	var claims Claims
 	if e.td != nil {
@@ -46,7 +46,7 @@ func (v *Verifier) verifyAzure(q *Quote, c *Collateral, now time.Time, opts []Op
 		}
 		claims = td.claims
 	} else {
-		hardware, err := v.amdClaims(e.report.SNP, e.snp, c, now, grace)
+		hardware, err := v.amdClaims(e.report.SNP, e.snp, c, now, o)
 		if err != nil {
 			return nil, err
 		}
@@ -74,19 +74,22 @@ func (v *Verifier) verifyAzure(q *Quote, c *Collateral, now time.Time, opts []Op
 
 // amdClaims verifies a report with its endorsement, and states what they prove together. TEE, version and report data are the
 // caller's to set.
-func (v *Verifier) amdClaims(r *snp.Report, e snp.Endorsement, c *Collateral, now time.Time, grace time.Duration) (*Claims, error) {
+func (v *Verifier) amdClaims(r *snp.Report, e snp.Endorsement, c *Collateral, now time.Time, o options) (*Claims, error) {
 	if !c.amd() {
 		return nil, refuse(StageCollateral, "fetch AMD's revocation list for this machine", fmt.Errorf("%w: it has no list of AMD's", ErrMismatch))
 	}
 	e.CRL = c.AMDCRL
-	proof, err := v.amd.Verify(r, e, now, grace)
+	proof, err := v.amd.Verify(r, e, now, o.grace)
 	if err != nil {
 		return nil, refuseAMD(err)
+	}
+	if o.bulletinsAt.After(now) {
+		now = o.bulletinsAt
 	}
 	claims := &Claims{
 		Root: v.amdRoot(proof.Product), Debug: r.Debug(), SNP: &SNPClaims{Report: *r, Product: proof.Product, Provider: proof.Provider},
 		Platform: Platform{Product: proof.Product, ChipID: proof.ChipID},
-		TCB:      amdTCB(r, proof.Product),
+		TCB:      amdTCB(r, proof.Product, now),
 		Collateral: CollateralClaims{
 			EarliestExpiry: proof.Expiry, LatestIssue: proof.LatestIssue, AMDCRLIssueDate: proof.CRLIssued, AMDCRLNumber: proof.CRLNumber,
 			Hash: c.Hash(),
@@ -123,11 +126,12 @@ func TrustCovers(trusted, root [32]byte) bool {
 	return trusted == IntelRoot().ID() && slices.Contains(slices.Collect(maps.Values(amdRootIDs())), root)
 }
 
-// amdTCB compares a machine's firmware with what AMD's bulletins demand.
-func amdTCB(r *snp.Report, p snp.Product) TCBClaims {
-	t := TCBClaims{Status: StatusUpToDate, Date: snp.MinimumsDate}
-	if r.Below(p, snp.MinimumOf(p, r.CPU)) != "" {
-		t.Status, t.Advisories, t.Date = StatusOutOfDate, append([]string(nil), snp.Bulletins...), time.Time{}
+// amdTCB compares a machine's firmware with the bulletins of AMD's that count at a time.
+func amdTCB(r *snp.Report, p snp.Product, at time.Time) TCBClaims {
+	lacks, date := r.Lacks(p, at)
+	t := TCBClaims{Status: StatusUpToDate, Date: date}
+	if len(lacks) > 0 {
+		t = TCBClaims{Status: StatusOutOfDate, Advisories: lacks}
 	}
 	t.Platform = TCBPart{Status: t.Status, Date: t.Date, Advisories: t.Advisories}
 	return t

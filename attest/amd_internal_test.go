@@ -17,7 +17,7 @@ func TestAMDFirmware(t *testing.T) {
 		want                Status
 	}{{least, least, StatusUpToDate}, {least, snp.TCB{}, StatusOutOfDate}, {snp.TCB{}, least, StatusOutOfDate}} {
 		r.ReportedTCB, r.CommittedTCB = c.reported, c.committed
-		if got := amdTCB(&r, snp.Genoa); got.Status != c.want {
+		if got := amdTCB(&r, snp.Genoa, snp.MinimumsDate); got.Status != c.want {
 			t.Errorf("%x, committed %x: %s, want %s", c.reported, c.committed, got.Status, c.want)
 		}
 	}

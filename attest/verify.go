@@ -67,7 +67,8 @@ func (v *Verifier) Root() Root {
 type Option func(*options)
 
 type options struct {
-	grace time.Duration
+	grace       time.Duration
+	bulletinsAt time.Time
 }
 
 func settings(opts []Option) (o options) {
@@ -85,6 +86,12 @@ func WithGrace(d time.Duration) Option {
 	return func(o *options) { o.grace = max(d, 0) }
 }
 
+// WithAMDBulletinsAt judges AMD's firmware by the bulletins that count at a later time: see [snp.Deadlines]. A time before the
+// verification's own changes nothing.
+func WithAMDBulletinsAt(at time.Time) Option {
+	return func(o *options) { o.bulletinsAt = at }
+}
+
 // Verify verifies the quote with the collateral at the time now. It is the only source of a Verified that holds claims.
 //
 // The steps run in this order, each named as the Stage of an *Error: chain, revocation, collateral, qe, signature, tcb. A
@@ -96,9 +103,9 @@ func (v *Verifier) Verify(q *Quote, c *Collateral, now time.Time, opts ...Option
 	o := settings(opts)
 	switch {
 	case q.amd != nil:
-		return v.verifySNP(q, c, now, o.grace)
+		return v.verifySNP(q, c, now, o)
 	case q.azure != nil:
-		return v.verifyAzure(q, c, now, opts, o.grace)
+		return v.verifyAzure(q, c, now, opts, o)
 	}
 	p := q.parts()
 	// 1. chain: the PCK certificate is genuine, so its key and its SVNs count.

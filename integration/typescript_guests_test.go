@@ -267,6 +267,45 @@ func guestMachines() map[string]guestForgery {
 	return all
 }
 
+// askAroundDeadlines asks about each processor just before and at each day from which further bulletins count. Each machine has
+// one of the versions that a bulletin names, or lacks one thing.
+func askAroundDeadlines(t *testing.T, f *guestForger, q *questions) {
+	t.Helper()
+	deadlines := snp.Deadlines(time.Time{})
+	machines := guestMachines()
+	for name, machine := range guestMachines() {
+		if !strings.HasSuffix(name, "least") {
+			continue
+		}
+		for what, change := range map[string]func(*snp.Report){
+			"all fixes": func(*snp.Report) {}, "no alias check": func(r *snp.Report) { r.PlatformInfo &^= snp.PlatformAliasCheck },
+			"no bit 0 at launch": func(r *snp.Report) { r.Mitigations.Launch = 2 }, "no bit 1 now": func(r *snp.Report) { r.Mitigations.Current = 1 },
+			"launched by SNP 0x1A": func(r *snp.Report) { r.LaunchTCB[6] = 0x1A }, "launched by SNP 0x1B": func(r *snp.Report) { r.LaunchTCB[6] = 0x1B },
+		} {
+			changed := machine
+			changed.report = func(r *snp.Report) { machine.report(r); change(r) }
+			machines[name+", "+what] = changed
+		}
+	}
+	for name, machine := range machines {
+		for _, deadline := range deadlines {
+			later := machine
+			later.cert = func(who string, c *x509.Certificate) { machine.cert(who, c); c.NotAfter = deadline.Add(time.Hour) }
+			later.list = func(_ *x509.Certificate, l *x509.RevocationList) { l.NextUpdate = deadline.Add(time.Hour) }
+			later.report = func(r *snp.Report) {
+				r.Version, r.Mitigations = 5, &snp.Mitigations{Launch: 3, Current: 3}
+				machine.report(r)
+			}
+			evidence, c := f.make(t, later)
+			for _, at := range []time.Time{deadline.Add(-time.Second), deadline} {
+				if _, err := q.ask(f.verifier, fmt.Sprintf("%s, at %s", name, at), evidence, c, at); err != nil {
+					t.Errorf("%s, at %s: %v", name, at, err)
+				}
+			}
+		}
+	}
+}
+
 // TestTypeScriptClientGuests has package attest and the client judge evidence of SEV-SNP guests that AMD would not sign.
 func TestTypeScriptClientGuests(t *testing.T) {
 	atlength.Only(t)
@@ -285,6 +324,7 @@ func TestTypeScriptClientGuests(t *testing.T) {
 			stages[stage]++
 		}
 	}
+	askAroundDeadlines(t, f, q)
 	intel := newForger(t)
 	evidence, list := f.make(t, guestForgery{})
 	quote, c := intel.make(t, forgery{})

@@ -33,6 +33,7 @@ var amdCPU = snp.CPU{Family: 0x19, Model: 0x11, Stepping: 1}
 const (
 	amdProduct      = snp.Genoa
 	amdIssuerSerial = 0x020002
+	amdMitigations  = 0x3FF
 )
 
 // amdIssuer makes the ASK. It is made anew each time: the same key, the same bytes.
@@ -72,12 +73,12 @@ func (p *PKI) amdTemplate(name string, serial int64) *x509.Certificate {
 	}
 }
 
-// amdTCB is the firmware of the machine: what AMD's bulletins demand, or one version less.
+// amdTCB is the firmware of the machine: what AMD's bulletins demand, or a version that lacks all of them.
 func (m *Platform) amdTCB() snp.TCB {
 	c := snp.MinimumOf(amdProduct, &amdCPU)
 	c.BootLoader = 10
 	if m.amdOld {
-		c.SNP--
+		c.SNP = 0x16
 	}
 	return c.TCB(amdProduct)
 }
@@ -139,7 +140,11 @@ func (m *Platform) signSNP(r snp.Report) (raw []byte, e snp.Endorsement, err err
 	if r.ChipID, err = m.chipID(); err != nil {
 		return nil, e, err
 	}
-	r.Version, r.SigningKey, r.CPU = 3, snp.VCEK, new(amdCPU)
+	r.Version, r.SigningKey, r.CPU = 5, snp.VCEK, new(amdCPU)
+	r.PlatformInfo |= snp.PlatformAliasCheck
+	if r.Mitigations == nil {
+		r.Mitigations = &snp.Mitigations{Launch: amdMitigations, Current: amdMitigations}
+	}
 	r.Policy |= 1<<17 | snp.PolicySMT
 	r.ReportedTCB = m.amdTCB()
 	r.CurrentTCB, r.CommittedTCB = r.ReportedTCB, r.ReportedTCB
@@ -178,7 +183,7 @@ func (m *Platform) ReportSNP(r snp.Report) (report, vcek []byte, err error) {
 }
 
 // QuoteSNP returns evidence of an SEV-SNP guest. Of the report the machine fills in what it knows: version, processor, firmware,
-// chip and signature.
+// alias check, chip and signature, and the mitigations if the report has none.
 func (m *Platform) QuoteSNP(r snp.Report) ([]byte, error) {
 	raw, e, err := m.signSNP(r)
 	if err != nil {

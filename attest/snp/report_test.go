@@ -173,12 +173,12 @@ func TestMinimums(t *testing.T) {
 		cpu       *snp.CPU
 		microcode uint8
 	}{
-		{snp.Milan, &snp.CPU{Family: 0x19, Model: 1, Stepping: 1}, 0xDB},
-		{snp.Milan, &snp.CPU{Family: 0x19, Model: 1, Stepping: 2}, 0x44},
-		{snp.Milan, &snp.CPU{Family: 0x19, Model: 1, Stepping: 0}, 0x44},
-		{snp.Milan, nil, 0x44},
-		{snp.Genoa, &snp.CPU{Family: 0x19, Model: 0xA0, Stepping: 2}, 0x19},
-		{snp.Genoa, &snp.CPU{Family: 0x19, Model: 0x11, Stepping: 1}, 0x54},
+		{snp.Milan, &snp.CPU{Family: 0x19, Model: 1, Stepping: 1}, 0xDE},
+		{snp.Milan, &snp.CPU{Family: 0x19, Model: 1, Stepping: 2}, 0x47},
+		{snp.Milan, &snp.CPU{Family: 0x19, Model: 1, Stepping: 0}, 0x47},
+		{snp.Milan, nil, 0x47},
+		{snp.Genoa, &snp.CPU{Family: 0x19, Model: 0xA0, Stepping: 2}, 0x1B},
+		{snp.Genoa, &snp.CPU{Family: 0x19, Model: 0x11, Stepping: 1}, 0x56},
 	} {
 		if got := snp.MinimumOf(c.p, c.cpu); got.Microcode != c.microcode || got.SNP == 0 {
 			t.Errorf("%s %+v: %+v", c.p, c.cpu, got)

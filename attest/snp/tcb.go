@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"time"
 )
 
 // Product is a generation of processors with a root key of its own.
@@ -89,50 +88,4 @@ func (r *Report) Below(p Product, least Components) string {
 		}
 	}
 	return ""
-}
-
-// Minimum is the TCB from which on the machines of one kind have known vulnerabilities fixed.
-type Minimum struct {
-	Product  Product
-	Model    uint8 // 0xF0 of the CPU's model; with Stepping it chooses the microcode
-	Stepping uint8
-	Least    Components
-}
-
-// MinimumsDate is the day on which the list of Minimums was last compared with AMD's bulletins.
-var MinimumsDate = time.Date(2026, time.December, 24, 0, 0, 0, 0, time.UTC)
-
-// Bulletins are those of AMD's security bulletins that the Minimums mitigate.
-var Bulletins = []string{"AMD-SB-3019", "AMD-SB-7033"}
-
-// minimums has the SNP firmware from AMD-SB-3019, and the first microcode whose loader checks signatures well (AMD-SB-7033).
-var minimums = []Minimum{
-	{Milan, 0x00, 1, Components{SNP: 0x18, Microcode: 0xDB}},
-	{Milan, 0x00, 2, Components{SNP: 0x18, Microcode: 0x44}}, // Milan-X
-	{Genoa, 0x10, 1, Components{SNP: 0x17, Microcode: 0x54}},
-	{Genoa, 0x10, 2, Components{SNP: 0x17, Microcode: 0x4F}}, // Genoa-X
-	{Genoa, 0xA0, 2, Components{SNP: 0x17, Microcode: 0x19}}, // Siena, Bergamo
-	{Turin, 0x00, 1, Components{Microcode: 0x47}},
-	{Turin, 0x10, 0, Components{Microcode: 0x47}}, // Turin Dense
-}
-
-// MinimumOf returns what AMD's bulletins demand of a machine: of its processor, or, where a report does not name that, the
-// strictest demand for its product which all steppings can fulfil. A stepping that is not in the list has the demands that
-// all of its product share.
-func MinimumOf(p Product, cpu *CPU) Components {
-	var common Components
-	first := true
-	for _, m := range minimums {
-		if m.Product != p {
-			continue
-		}
-		if cpu != nil && cpu.Model&0xF0 == m.Model && cpu.Stepping == m.Stepping {
-			return m.Least
-		}
-		if first {
-			common, first = m.Least, false
-		}
-		common.SNP, common.Microcode = min(common.SNP, m.Least.SNP), min(common.Microcode, m.Least.Microcode)
-	}
-	return common
 }

@@ -91,7 +91,7 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "Machines that get keys today and get none by Intel's next evaluation: {{ $value }}"
+          summary: "Machines that get keys today and get none by Intel's next evaluation or AMD's next bulletins: {{ $value }}"
           description: "'claviger cluster status' says from when, which updates are missing, and whether nodes of the cluster are among them. Update the firmware of these machines before. The log of {{ $labels.instance }} says the same."
 
       - alert: ClavigerFirmwareEndsKeys

@@ -11,9 +11,12 @@ const MaxNextEvaluations = 32
 
 // NextEvaluation says what Intel's next TCB evaluation will do to machines of one kind that get keys today. It is about those that the
 // answering node has seen in the last 30 days. Nothing proves it.
+//
+// With the TEE "snp" it is about AMD's next bulletins: FMSPC is all zeros, From is exact, and there is no number.
 type NextEvaluation struct {
 	TEE        string    `json:"tee,omitempty" since:"8"`
 	FMSPC      string    `json:"fmspc,omitempty" since:"8"`      // the platform family, hex
+	Product    string    `json:"product,omitempty" since:"11"`   // of AMD's machines, as in "Genoa"
 	Evaluation uint64    `json:"evaluation,omitempty" since:"8"` // its TCB evaluation data number
 	From       time.Time `json:"from,omitzero" since:"8"`        // about when it counts: a year after it was published
 	Machines   int       `json:"machines,omitempty" since:"8"`   // seen
@@ -25,6 +28,9 @@ type NextEvaluation struct {
 
 func (e *NextEvaluation) check() error {
 	words := slices.Concat([]string{e.TEE, e.FMSPC}, e.Status, e.Advisories, e.Slots)
+	if e.Product != "" {
+		words = append(words, e.Product)
+	}
 	if len(words) > 1024 || slices.ContainsFunc(words, func(w string) bool { return !ValidName(w) }) || e.Refused > e.Machines || e.Refused < 0 {
 		return fmt.Errorf("%w: next evaluation of %.20q", ErrMalformed, e.FMSPC)
 	}

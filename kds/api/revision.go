@@ -24,7 +24,7 @@ import (
 //	   whether a register holds a state
 //	10 lists of up to MaxLongList accepted states, and Cluster.Node
 //	11 holds, Usage.Holders, moves of nodes and boots that wait in Cluster, AdminRequest.Then,
-//	   Cluster.Firmware, and the list of what depends on a firmware
+//	   Cluster.Firmware, NextEvaluation.Product, and the list of what depends on a firmware
 func KnownRevision() uint64 { return 11 }
 
 // Revision is a revision that an earlier release speaks. It stays as it is.

@@ -5,6 +5,7 @@ import (
 	"weak"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/internal/remember"
 )
 
@@ -58,9 +59,15 @@ func (h *verification) keep(own [2]*candidate, offered *candidate, bundle []byte
 	if h.version == 0 || h.unknown != nil || h.ahead {
 		return
 	}
+	until := h.verified.Claims().Collateral.EarliestExpiry
+	if ofAMD(h.key) {
+		if next := snp.Deadlines(h.now); len(next) > 0 && !next[0].After(until) {
+			until = next[0].Add(-time.Nanosecond)
+		}
+	}
 	h.said.judged.Store(&judgement{
 		verified: h.verified, basis: h.basis(own, offered.id()), bundle: identityOf(bundle),
-		from: h.now, until: h.verified.Claims().Collateral.EarliestExpiry,
+		from: h.now, until: until,
 	})
 }
 

@@ -16,7 +16,7 @@ import (
 )
 
 // Intel publishes each TCB evaluation months before it counts. The outlook judges the machines that this node has seen by that evaluation,
-// so that people update firmware before keys are refused. It decides nothing.
+// so that people update firmware before keys are refused. It does the same for AMD's bulletins that do not count yet. It decides nothing.
 
 const (
 	maxSightings = 2048                // of some 10 KiB; see makeRoom
@@ -31,7 +31,7 @@ const (
 const monthsAhead = 12
 
 type outlook struct {
-	early Source // nil: there is no outlook
+	early Source // nil: there is no outlook for Intel's machines
 
 	mu   sync.Mutex
 	seen map[sightingOf]sighting // guarded by mu
@@ -59,7 +59,7 @@ const lookAgain = time.Hour
 // kept, because anybody can pad a quote.
 func (j *Judge) Unseen(a *Assessment, asks string) bool {
 	o := &j.outlook
-	if o.early == nil || a.facts == nil || a.facts.large || a.key.FMSPC == [6]byte{} {
+	if a.facts == nil || a.facts.large || !ofAMD(a.key) && (o.early == nil || a.key.FMSPC == [6]byte{}) {
 		return false
 	}
 	o.mu.Lock()
@@ -117,9 +117,6 @@ func (j *Judge) Outlook() []api.NextEvaluation {
 // Foretell judges all machines seen by the next evaluation, and says so in the log where it refuses more of them than before.
 func (j *Judge) Foretell(ctx context.Context) {
 	o, now := &j.outlook, j.Now()
-	if o.early == nil {
-		return
-	}
 	kinds := map[state.CollateralKey]map[sightingOf]sighting{}
 	o.mu.Lock()
 	maps.DeleteFunc(o.seen, func(_ sightingOf, s sighting) bool { return now.Sub(s.at) > seenFor })
@@ -134,10 +131,19 @@ func (j *Judge) Foretell(ctx context.Context) {
 	o.mu.Unlock()
 	next := []api.NextEvaluation{}
 	for key, seen := range kinds {
-		e, err := j.foretell(ctx, key, seen, now)
+		var e *api.NextEvaluation
+		var err error
+		if ofAMD(key) {
+			e, err = j.foretellAMD(key, seen, now)
+		} else {
+			e, err = j.foretell(ctx, key, seen, now)
+		}
 		if err != nil { // what was known before is better than silence
-			j.logger.InfoContext(ctx, "nothing is known of Intel's next evaluation", "tee", key.TEE, "fmspc", fmt.Sprintf("%x", key.FMSPC), "reason", err)
-			i := slices.IndexFunc(before, func(e api.NextEvaluation) bool { return e.TEE == key.TEE && e.FMSPC == fmt.Sprintf("%x", key.FMSPC) })
+			kind := kindOf(key)
+			j.logger.InfoContext(ctx, "nothing is known of the next evaluation", "tee", key.TEE, "fmspc", kind.FMSPC, "product", kind.Product, "reason", err)
+			i := slices.IndexFunc(before, func(e api.NextEvaluation) bool {
+				return e.TEE == key.TEE && e.FMSPC == kind.FMSPC && e.Product == kind.Product
+			})
 			if i < 0 {
 				continue
 			}
@@ -152,8 +158,12 @@ func (j *Judge) Foretell(ctx context.Context) {
 	if refusedBy(next) > refusedBy(before) {
 		for _, e := range next {
 			if e.Refused > 0 {
-				j.logger.WarnContext(ctx, "INTEL'S NEXT EVALUATION REFUSES MACHINES that get keys today: update their firmware before", "from", e.From.Format(time.DateOnly),
-					"refused", e.Refused, "machines", e.Machines, "nodes", e.Slots, "tee", e.TEE, "fmspc", e.FMSPC, "status", e.Status, "advisories", e.Advisories)
+				cause := "INTEL'S NEXT EVALUATION REFUSES"
+				if e.TEE == string(attest.SNP) {
+					cause = "AMD'S NEXT BULLETINS REFUSE"
+				}
+				j.logger.WarnContext(ctx, cause+" MACHINES that get keys today: update their firmware before", "from", e.From.Format(time.DateOnly),
+					"refused", e.Refused, "machines", e.Machines, "nodes", e.Slots, "tee", e.TEE, "fmspc", e.FMSPC, "product", e.Product, "status", e.Status, "advisories", e.Advisories)
 			}
 		}
 	}
@@ -162,6 +172,15 @@ func (j *Judge) Foretell(ctx context.Context) {
 	if look > o.shown { // a later call may have ended first
 		o.next, o.shown = next, look
 	}
+}
+
+// kindOf returns an entry that names a kind of platform, and says nothing else.
+func kindOf(key state.CollateralKey) *api.NextEvaluation {
+	e := &api.NextEvaluation{TEE: key.TEE, FMSPC: fmt.Sprintf("%x", key.FMSPC)}
+	if ofAMD(key) {
+		e.Product = key.CA
+	}
+	return e
 }
 
 func refusedBy(list []api.NextEvaluation) (n int) {
@@ -185,10 +204,9 @@ func (j *Judge) foretell(ctx context.Context, key state.CollateralKey, seen map[
 	if !held { // there is nothing to be newer than
 		return nil, nil
 	}
-	e := &api.NextEvaluation{TEE: key.TEE, FMSPC: fmt.Sprintf("%x", key.FMSPC)}
+	e := kindOf(key)
 	// A machine that was updated since shows a newer TCB. What it showed before does not count then.
 	claims, newest := map[sightingOf]attest.Claims{}, map[[32]byte]time.Time{}
-	refused := map[[32]byte]bool{}
 	var failed error
 	for k, s := range seen {
 		v, err := j.verifier.Verify(s.facts.quote, set, now, attest.WithGrace(j.Grace()))
@@ -211,13 +229,11 @@ func (j *Judge) foretell(ctx context.Context, key state.CollateralKey, seen map[
 	if e.Machines = len(newest); e.Machines == 0 {
 		return nil, failed // the set may be at fault
 	}
-	members := j.machine.View().Members
 	for k, c := range claims {
 		if c.TCB.Date.Before(newest[k.machine]) {
+			delete(claims, k)
 			continue
 		}
-		refused[k.machine] = true
-		e.Status, e.Advisories = append(e.Status, string(c.TCB.Status)), append(e.Advisories, c.TCB.Advisories...)
 		from := inForce(set, c.TCB.Date)
 		if from.Before(now) { // it counts later than its levels say, and may any day
 			from = now
@@ -225,18 +241,28 @@ func (j *Judge) foretell(ctx context.Context, key state.CollateralKey, seen map[
 		if e.From.IsZero() || from.Before(e.From) {
 			e.From = from
 		}
+	}
+	j.describeRefused(e, claims)
+	return e, nil
+}
+
+// describeRefused counts the machines of these sightings, and names their statuses, advisories and nodes.
+func (j *Judge) describeRefused(e *api.NextEvaluation, refused map[sightingOf]attest.Claims) {
+	members, machines := j.machine.View().Members, map[[32]byte]bool{}
+	for k, c := range refused {
+		machines[k.machine] = true
+		e.Status, e.Advisories = append(e.Status, string(c.TCB.Status)), append(e.Advisories, c.TCB.Advisories...)
 		for _, m := range members {
 			if k.asks == ForNodes && m.PlatformID == k.machine {
 				e.Slots = append(e.Slots, m.Slot)
 			}
 		}
 	}
-	e.Refused = len(refused)
+	e.Refused = len(machines)
 	for _, list := range []*[]string{&e.Status, &e.Advisories, &e.Slots} {
 		slices.Sort(*list)
 		*list = slices.Compact(*list)
 	}
-	return e, nil
 }
 
 // inForce is about when a platform whose TCB is of a date is refused: when the first evaluation counts that has something newer. It is zero

@@ -62,8 +62,8 @@ func TestOutlookIsBounded(t *testing.T) { // not parallel: it counts allocations
 		t.Error("the rule of an hour ago counts")
 	}
 	last.key = state.CollateralKey{TEE: "snp", CA: "Milan"}
-	if j.Unseen(last, "z") {
-		t.Error("AMD publishes no evaluations")
+	if j.outlook.early = nil; !j.Unseen(last, "z") {
+		t.Error("AMD's bulletins need no source")
 	}
 }
 

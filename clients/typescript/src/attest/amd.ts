@@ -7,7 +7,7 @@ import { checkRevoked, intelRoot } from './chain.js';
 import { type Claims } from './claims.js';
 import { Der, shown, tag } from './der.js';
 import { Fault, step } from './errors.js';
-import { below, bulletins, firmware, minimumOf, minimumsDate, productOf, type Least, type Product } from './firmware.js';
+import { firmware, lacks, productOf, type Fixes, type Product } from './firmware.js';
 import { isDebug, snpClaims, type GuestReport } from './snp.js';
 
 /** A report with the certificates of the key that signed it, in DER. */
@@ -127,15 +127,15 @@ export async function verifyGuest({ report, leaf: leafRaw, issuer: issuerRaw }: 
 		// The host may mask the chip's id. The key is the chip's anyway.
 		if (leaf.kind === 'VCEK' && report.chip.some((b) => b !== 0) && !equal(report.chip, chip)) throw untrusted('the certificate is for another chip than the report');
 	});
-	return amdClaims(report, { ...issuer, chip, provider }, list, [issuer.certificate, leaf.certificate], hash);
+	return amdClaims(report, { ...issuer, chip, provider }, list, [issuer.certificate, leaf.certificate], hash, clock);
 }
 
 /** Go's time of nothing. */
 const never = '0001-01-01T00:00:00Z';
 
-async function amdClaims(report: GuestReport, { product, root, chip, provider }: Issuer & Pick<Machine, 'chip' | 'provider'>, list: List, chain: Certificate[], hash: string): Promise<Claims> {
-	const { id, name, simulated } = root, outdated = isOld(report, product, minimumOf(product, report.cpu));
-	const part = outdated ? { status: 'OutOfDate' as const, advisories: bulletins } : { status: 'UpToDate' as const, advisories: [], date: minimumsDate };
+async function amdClaims(report: GuestReport, { product, root, chip, provider }: Issuer & Pick<Machine, 'chip' | 'provider'>, list: List, chain: Certificate[], hash: string, clock: Clock): Promise<Claims> {
+	const { id, name, simulated } = root, { names, newest } = lacks(fixesOf(report, product), clock.now);
+	const part = names.length > 0 ? { status: 'OutOfDate' as const, advisories: names } : { status: 'UpToDate' as const, advisories: [], date: newest };
 	return {
 		tee: 'snp', quote_version: report.version, root: { id, name, simulated }, debug: isDebug(report), report_data: toHex(report.reportData),
 		snp: snpClaims(report, product, provider),
@@ -153,5 +153,11 @@ async function amdClaims(report: GuestReport, { product, root, chip, provider }:
  * Three versions count: the reported one, to which the key belongs; the committed one, to which the host can go back; and the one that has launched
  * the guest and measured it.
  */
-const isOld = ({ raw }: GuestReport, product: Product, least: Least): boolean =>
-	[0x180, 0x1e0, 0x1f0].some((at) => below(firmware(raw.subarray(at, at + 8), product), least).length > 0);
+function fixesOf({ raw, cpu }: GuestReport, product: Product): Fixes {
+	const v = new DataView(raw.buffer, raw.byteOffset, raw.length);
+	return {
+		product, cpu, versions: [0x180, 0x1e0, 0x1f0].map((at) => firmware(raw.subarray(at, at + 8), product)),
+		mitigated: v.getBigUint64(0x1f8, true) & v.getBigUint64(0x200, true), // zeros before version 5
+		aliasChecked: (v.getUint8(0x40) & 1 << 5) !== 0,
+	};
+}

@@ -34,18 +34,52 @@ export type Least = Partial<Omit<Firmware, 'raw'>>;
 export const below = (got: Firmware, least: Least): string[] =>
 	(Object.keys(least) as (keyof Least)[]).filter((name) => (got[name] ?? 0) < (least[name] ?? 0)).map((name) => `${name} ${got[name] ?? 0}, least is ${least[name]}`);
 
-/** The day on which minimums was last compared with AMD's bulletins, and the bulletins that it mitigates. */
-export const minimumsDate = '2026-12-24T00:00:00Z', bulletins = ['AMD-SB-3019', 'AMD-SB-7033'];
+/** Product, high half of the model, and stepping: Milan, Milan-X, Genoa, Genoa-X, Siena, Turin, Turin Dense. */
+const processors: [Product, number, number][] = [['Milan', 0, 1], ['Milan', 0, 2], ['Genoa', 1, 1], ['Genoa', 1, 2], ['Genoa', 10, 2], ['Turin', 0, 1], ['Turin', 1, 0]];
 
-/** Product, high half of the model, stepping; SNP firmware and microcode. */
-const minimums: [Product, number, number, number, number][] = [
-	['Milan', 0, 1, 0x18, 0xdb], ['Milan', 0, 2, 0x18, 0x44], ['Genoa', 1, 1, 0x17, 0x54], ['Genoa', 1, 2, 0x17, 0x4f], ['Genoa', 10, 2, 0x17, 0x19],
-	['Turin', 0, 1, 0, 0x47], ['Turin', 1, 0, 0, 0x47],
+/** What one security bulletin of AMD's demands of a report. */
+interface Bulletin {
+	name: string;
+	published: string;
+	/** From this day on, a machine without the fix is out of date. Without it: always. */
+	counts?: string;
+	snp?: Partial<Record<Product, number>>;
+	/** In the order of processors. */
+	microcode?: number[];
+	/** Bits of both mitigation vectors. */
+	mitigation?: Record<Product, bigint>;
+	aliasCheck?: Product[];
+}
+
+/** In the order of their publication. */
+const bulletins: Bulletin[] = [
+	{ name: 'AMD-SB-3015', published: '2024-12-10', counts: '2027-03-01', aliasCheck: ['Milan', 'Genoa'] },
+	{ name: 'AMD-SB-3019', published: '2025-02-03', snp: { Milan: 0x18, Genoa: 0x17 } },
+	{ name: 'AMD-SB-7033', published: '2025-03-05', microcode: [0xdb, 0x44, 0x54, 0x4f, 0x19, 0x47, 0x47] },
+	{ name: 'AMD-SB-3020', published: '2025-10-13', counts: '2027-03-01', snp: { Milan: 0x1b, Genoa: 0x1b, Turin: 4 }, mitigation: { Milan: 2n, Genoa: 2n, Turin: 1n } },
+	{ name: 'AMD-SB-3027', published: '2026-01-15', counts: '2027-03-01', microcode: [0xde, 0x47, 0x56, 0x51, 0x1b, 0x51, 0x4e] },
+	{ name: 'AMD-SB-3059', published: '2026-11-10', counts: '2027-11-10', snp: { Genoa: 0x1e } },
 ];
 
-/** What the bulletins demand of a machine: of its processor, or what all of its product share if that is not known. */
-export function minimumOf(product: Product, cpu: CPU | undefined): Least {
-	const all = minimums.filter(([p]) => p === product), own = all.find(([, model, stepping]) => cpu !== undefined && cpu.model >> 4 === model && cpu.stepping === stepping);
-	const rows = own === undefined ? all : [own];
-	return { snp: Math.min(...rows.map((row) => row[3])), microcode: Math.min(...rows.map((row) => row[4])) };
+/** The microcode for a processor. An unknown one needs the lowest of its product. */
+function leastMicrocode(versions: number[], product: Product, cpu: CPU | undefined): number {
+	const own = processors.findIndex(([p, model, stepping]) => p === product && cpu !== undefined && cpu.model >> 4 === model && cpu.stepping === stepping);
+	return versions[own] ?? Math.min(...versions.filter((_, i) => processors[i]?.[0] === product));
+}
+
+/** What a report shows of the fixes. */
+export interface Fixes { product: Product; cpu: CPU | undefined; versions: Firmware[]; mitigated: bigint; aliasChecked: boolean }
+
+/** The bulletins that count at a time, in milliseconds, and whose fix is not shown; and the date of the newest one that was compared. */
+export function lacks({ product, cpu, versions, mitigated, aliasChecked }: Fixes, at: number): { names: string[]; newest: string } {
+	const names: string[] = [];
+	let newest = '';
+	for (const b of bulletins) {
+		const snp = b.snp?.[product] ?? 0, microcode = b.microcode ? leastMicrocode(b.microcode, product, cpu) : 0;
+		const bits = b.mitigation?.[product] ?? 0n, aliasCheck = b.aliasCheck?.includes(product) ?? false;
+		if (b.counts !== undefined && Date.parse(b.counts) > at || snp === 0 && microcode === 0 && bits === 0n && !aliasCheck) continue;
+		newest = `${b.published}T00:00:00Z`;
+		if (versions.some((got) => below(got, { snp, microcode }).length > 0) || (mitigated & bits) !== bits || aliasCheck && !aliasChecked) names.push(b.name);
+	}
+	return { names: names.sort(), newest };
 }

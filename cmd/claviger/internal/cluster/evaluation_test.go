@@ -39,3 +39,20 @@ func TestNextEvaluationInTheStatus(t *testing.T) {
 		t.Error(out)
 	}
 }
+
+// Each product of AMD's has a warning of its own.
+func TestNextBulletinsInTheStatus(t *testing.T) {
+	t.Parallel()
+	v := seen(3)
+	for i, product := range []string{"Milan", "Genoa", "Genoa"} {
+		v.Health[i].Collateral = new(time.Now().Add(1000 * time.Hour))
+		v.Health[i].next = []api.NextEvaluation{{TEE: "snp", FMSPC: "000000000000", Product: product, From: time.Date(2027, 3, 1, 0, 0, 0, 0, time.UTC),
+			Machines: 4, Refused: 1, Status: []string{"OutOfDate"}, Advisories: []string{"AMD-SB-3020"}}}
+	}
+	v.NextEvaluations = mergeEvaluations(v.Health)
+	var text strings.Builder
+	v.write(&text)
+	if out := text.String(); strings.Count(out, "1 March 2027, 1 of 4 machines get no keys: by AMD's bulletins their TCB is OutOfDate (AMD-SB-3020)") != 2 {
+		t.Error(out)
+	}
+}

@@ -146,14 +146,14 @@ func mergeEvaluations(health []MemberHealth) []api.NextEvaluation {
 	most := map[string]api.NextEvaluation{}
 	for _, h := range health {
 		for _, e := range h.next {
-			kind := e.TEE + e.FMSPC
+			kind := e.TEE + e.FMSPC + e.Product
 			if old, known := most[kind]; !known || e.Refused > old.Refused || e.Refused == old.Refused && e.Machines > old.Machines {
 				most[kind] = e
 			}
 		}
 	}
 	return slices.SortedFunc(maps.Values(most), func(a, b api.NextEvaluation) int {
-		return cmp.Or(b.Refused-a.Refused, strings.Compare(a.TEE+a.FMSPC, b.TEE+b.FMSPC))
+		return cmp.Or(b.Refused-a.Refused, strings.Compare(a.TEE+a.FMSPC+a.Product, b.TEE+b.FMSPC+b.Product))
 	})
 }
 
@@ -166,8 +166,12 @@ func writeEvaluation(table cli.Rows, e *api.NextEvaluation) {
 	if len(e.Advisories) > 0 {
 		advisories = " (" + strings.Join(e.Advisories, ", ") + ")"
 	}
-	table.Add("SOON", "From about %s, %d of %d machines get no keys: by Intel's evaluation %d their TCB is %s%s. Update their firmware before", e.From.Format("2 January 2006"),
-		e.Refused, e.Machines, e.Evaluation, strings.Join(e.Status, ", "), advisories)
+	cause := fmt.Sprintf("Intel's evaluation %d", e.Evaluation)
+	if e.TEE == "snp" {
+		cause = "AMD's bulletins"
+	}
+	table.Add("SOON", "From about %s, %d of %d machines get no keys: by %s their TCB is %s%s. Update their firmware before", e.From.Format("2 January 2006"),
+		e.Refused, e.Machines, cause, strings.Join(e.Status, ", "), advisories)
 	if len(e.Slots) > 0 {
 		table.Add("", "among them the nodes %s, which then cannot start again", strings.Join(e.Slots, ", "))
 	}

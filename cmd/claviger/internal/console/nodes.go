@@ -195,8 +195,12 @@ func quotaWaits(c *cluster.View) (all []wait) {
 }
 
 func evaluationWait(e *api.NextEvaluation) wait {
+	cause := fmt.Sprintf("Intel's evaluation %d", e.Evaluation)
+	if e.TEE == "snp" {
+		cause = "AMD's bulletins"
+	}
 	w := wait{gradeHarms, fmt.Sprintf("From about %s, %d of %d machines get no keys.", e.From.Format("2 January 2006"), e.Refused, e.Machines),
-		fmt.Sprintf("By Intel's evaluation %d their TCB is %s", e.Evaluation, strings.Join(e.Status, ", ")), nil, "Update their firmware before.", ""}
+		fmt.Sprintf("By %s their TCB is %s", cause, strings.Join(e.Status, ", ")), nil, "Update their firmware before.", ""}
 	if len(e.Advisories) > 0 {
 		w.Why += " (" + strings.Join(e.Advisories, ", ") + ")"
 	}

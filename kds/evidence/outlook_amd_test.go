@@ -1,0 +1,69 @@
+package evidence
+
+import (
+	"fmt"
+	"reflect"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/attest/simpki"
+	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/policy"
+)
+
+// A bulletin refuses a machine only from its deadline on, and the outlook says so before.
+func TestOutlookOfAMD(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, nil)
+	first, second := time.Date(2027, time.March, 1, 0, 0, 0, 0, time.UTC), time.Date(2027, time.November, 10, 0, 0, 0, 0, time.UTC)
+	w.clock = first.Add(-time.Hour)
+	list := must[[]byte](t)(must[*attest.Collateral](t)(w.pki.Collateral(attest.SNP, simpki.DefaultFMSPC, w.clock)).Marshal())
+	guest := func(machine string, r snp.Report) []byte { return must[[]byte](t)(w.platform(machine).QuoteSNP(r)) }
+	see := func(evidence []byte, sec string) {
+		t.Helper()
+		c := must[policy.Constraint](t)(policy.ParseConstraint(fmt.Sprintf("SNP:%x FIRMWARE_ONLY_UNSAFE SEC:%s", [48]byte{1}, sec)))
+		admits := func(v *attest.Verified, now time.Time) error { return c.Check(v, now) }
+		a := w.accept("before the deadline", evidence, list, ForChannel)
+		if err := admits(a.Verified(), a.Now()); err != nil || !w.judge.Unseen(a, sec) {
+			t.Fatalf("the machine is refused, or known: %v", err)
+		}
+		w.judge.See(a, sec, admits)
+	}
+	expect := func(from time.Time, refused int, advisories ...string) {
+		t.Helper()
+		want := api.NextEvaluation{TEE: "snp", FMSPC: "000000000000", Product: "Genoa", From: from, Machines: 3, Refused: refused, Advisories: advisories}
+		if refused > 0 {
+			want.Status = []string{"OutOfDate"}
+		}
+		w.judge.Foretell(t.Context())
+		if got := w.judge.Outlook(); len(got) != 1 || !reflect.DeepEqual(got[0], want) {
+			t.Errorf("%+v, want %+v", got, want)
+		}
+	}
+	good := snp.Report{Measurement: [48]byte{1}}
+	unmitigated, launchedEarlier := good, good
+	unmitigated.Mitigations = &snp.Mitigations{}
+	launchedEarlier.LaunchTCB = snp.Components{SNP: 0x1B, Microcode: 0x56}.TCB(snp.Genoa)
+	old := guest("one", unmitigated)
+	see(old, "SECURE")
+	see(guest("two", launchedEarlier), "SECURE")
+	see(guest("three", unmitigated), "STALE")
+	expect(first, 1, "AMD-SB-3020")
+	see(guest("one", good), "SECURE")
+	expect(second, 1, "AMD-SB-3059")
+	see(guest("two", good), "SECURE")
+	expect(time.Time{}, 0)
+
+	// A remembered judgement ends with the deadline.
+	for _, c := range []struct {
+		at   time.Time
+		want string
+	}{{first.Add(-time.Second), "UpToDate"}, {first, "OutOfDate"}} {
+		w.clock = c.at
+		if got := w.accept("around the deadline", old, list, ForChannel).TCBStatus(); got != c.want {
+			t.Errorf("%s: %s, want %s", c.at, got, c.want)
+		}
+	}
+}
