@@ -27,7 +27,7 @@ import (
 
 // The simulated AMD signs below the same root key as the simulated Intel, with keys on curves where AMD has RSA.
 
-// amdCPU is the processor of all simulated machines of AMD's.
+// amdCPU is the processor of simulated machines of AMD's, unless their configuration asks for Milan.
 var amdCPU = snp.CPU{Family: 0x19, Model: 0x11, Stepping: 1}
 
 const (
@@ -36,27 +36,47 @@ const (
 	amdMitigations  = 0x3FF
 )
 
-// amdIssuer makes the ASK. It is made anew each time: the same key, the same bytes.
-func (p *PKI) amdIssuer() (authority, error) {
-	key, err := p.key("authority", "SEV-"+string(amdProduct))
+// processor is that of the machine's SEV-SNP guests.
+func (m *Platform) processor() (snp.Product, *snp.CPU) {
+	if m.milan {
+		return snp.Milan, &snp.CPU{Family: 0x19, Model: 1, Stepping: 1}
+	}
+	return amdProduct, new(amdCPU)
+}
+
+// signingKey is the kind of key that signs the machine's reports.
+func (m *Platform) signingKey() snp.SigningKey {
+	if m.provider != "" {
+		return snp.VLEK
+	}
+	return snp.VCEK
+}
+
+// amdIssuer makes the ASK, or for a VLEK the ASVK. It is made anew each time: the same key, the same bytes.
+func (p *PKI) amdIssuer(product snp.Product, signing snp.SigningKey) (authority, error) {
+	name := "SEV-" + string(product)
+	if signing == snp.VLEK {
+		name = "SEV-VLEK-" + string(product)
+	}
+	key, err := p.key("authority", name)
 	if err != nil {
 		return authority{}, err
 	}
-	template := p.amdTemplate("SEV-"+string(amdProduct), amdIssuerSerial)
+	template := p.amdTemplate(name, amdIssuerSerial)
 	template.IsCA, template.KeyUsage = true, x509.KeyUsageCertSign
-	cert, err := certify(p.amdRoot(), template, &key.PublicKey)
+	cert, err := certify(p.amdRoot(product), template, &key.PublicKey)
 	return authority{key: key, cert: cert}, err
 }
 
 // amdRoot is the root key under the name that AMD gives its own. Its key id, which is in all that it signs, is the whole key: AMD's evidence
 // has no root certificate, and a verifier that knows only the hash of a simulated root finds the key there.
-func (p *PKI) amdRoot() *authority {
+func (p *PKI) amdRoot(product snp.Product) *authority {
 	id, err := p.root.key.PublicKey.Bytes()
 	if err != nil {
 		id = p.root.cert.SubjectKeyId // not reached: the key is on P-256
 	}
 	return &authority{key: p.root.key, cert: &x509.Certificate{
-		Subject: amdName("ARK-" + string(amdProduct)), PublicKey: &p.root.key.PublicKey,
+		Subject: amdName("ARK-" + string(product)), PublicKey: &p.root.key.PublicKey,
 		SubjectKeyId: id, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	}}
 }
@@ -75,21 +95,25 @@ func (p *PKI) amdTemplate(name string, serial int64) *x509.Certificate {
 
 // amdTCB is the firmware of the machine: what AMD's bulletins demand, or a version that lacks all of them.
 func (m *Platform) amdTCB() snp.TCB {
-	c := snp.MinimumOf(amdProduct, &amdCPU)
+	product, cpu := m.processor()
+	c := snp.MinimumOf(product, cpu)
 	c.BootLoader = 10
 	if m.amdOld {
 		c.SNP = 0x16
 	}
-	return c.TCB(amdProduct)
+	return c.TCB(product)
 }
 
 func (m *Platform) chipID() (id snp.ChipID, err error) {
+	if m.provider != "" {
+		return id, nil
+	}
 	raw, err := m.pki.derive(len(id), "chip", m.name)
 	copy(id[:], raw)
 	return id, err
 }
 
-// vcek is the key of the chip at its firmware, with its certificate.
+// vcek is the key of the chip or of the provider at the machine's firmware, with its certificate.
 func (m *Platform) vcek(issuer *authority) (*ecdsa.PrivateKey, []byte, error) {
 	tcb := m.amdTCB()
 	secret, err := m.pki.derive(48, "vcek", m.name, string(tcb[:]))
@@ -104,8 +128,9 @@ func (m *Platform) vcek(issuer *authority) (*ecdsa.PrivateKey, []byte, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	c := tcb.Components(amdProduct)
-	template := m.pki.amdTemplate("SEV-VCEK", 0)
+	product, _ := m.processor()
+	c := tcb.Components(product)
+	template := m.pki.amdTemplate("SEV-"+m.signingKey().String(), 0)
 	add := func(value any, arc ...int) {
 		var raw []byte
 		if raw, err = asn1.Marshal(value); err == nil {
@@ -113,13 +138,17 @@ func (m *Platform) vcek(issuer *authority) (*ecdsa.PrivateKey, []byte, error) {
 		}
 	}
 	add(0, 1)
-	add(asn1.RawValue{Tag: asn1.TagIA5String, Bytes: []byte(amdProduct)}, 2)
+	add(asn1.RawValue{Tag: asn1.TagIA5String, Bytes: []byte(product)}, 2)
 	for arc, n := range []uint8{1: c.BootLoader, 2: c.TEE, 3: c.SNP, 4: 0, 5: 0, 6: 0, 7: 0, 8: c.Microcode} {
 		if arc > 0 {
 			add(int(n), 3, arc)
 		}
 	}
-	template.ExtraExtensions = append(template.ExtraExtensions, pkix.Extension{Id: asn1.ObjectIdentifier{1, 3, 6, 1, 4, 1, 3704, 1, 4}, Value: chip[:]})
+	if m.provider != "" {
+		add(asn1.RawValue{Tag: asn1.TagIA5String, Bytes: []byte(m.provider)}, 5)
+	} else {
+		template.ExtraExtensions = append(template.ExtraExtensions, pkix.Extension{Id: asn1.ObjectIdentifier{1, 3, 6, 1, 4, 1, 3704, 1, 4}, Value: chip[:]})
+	}
 	if err != nil {
 		return nil, nil, err
 	}
@@ -129,7 +158,8 @@ func (m *Platform) vcek(issuer *authority) (*ecdsa.PrivateKey, []byte, error) {
 
 // signSNP completes the report with what the machine says about itself, and signs it.
 func (m *Platform) signSNP(r snp.Report) (raw []byte, e snp.Endorsement, err error) {
-	issuer, err := m.pki.amdIssuer()
+	product, cpu := m.processor()
+	issuer, err := m.pki.amdIssuer(product, m.signingKey())
 	if err != nil {
 		return nil, e, err
 	}
@@ -140,7 +170,7 @@ func (m *Platform) signSNP(r snp.Report) (raw []byte, e snp.Endorsement, err err
 	if r.ChipID, err = m.chipID(); err != nil {
 		return nil, e, err
 	}
-	r.Version, r.SigningKey, r.CPU = 5, snp.VCEK, new(amdCPU)
+	r.Version, r.SigningKey, r.CPU = 5, m.signingKey(), cpu
 	r.PlatformInfo |= snp.PlatformAliasCheck
 	if r.Mitigations == nil {
 		r.Mitigations = &snp.Mitigations{Launch: amdMitigations, Current: amdMitigations}
@@ -169,7 +199,7 @@ func (m *Platform) signSNP(r snp.Report) (raw []byte, e snp.Endorsement, err err
 
 // AMDChain returns what AMD's service gives as cert_chain: the ASK, then the root, in PEM.
 func (p *PKI) AMDChain() ([]byte, error) {
-	issuer, err := p.amdIssuer()
+	issuer, err := p.amdIssuer(amdProduct, snp.VCEK)
 	if err != nil {
 		return nil, err
 	}
@@ -193,12 +223,16 @@ func (m *Platform) QuoteSNP(r snp.Report) ([]byte, error) {
 }
 
 // amdCollateral is the revocation list of AMD's root key, issued at the start of at's UTC day.
-func (p *PKI) amdCollateral(at time.Time) (*attest.Collateral, error) {
+func (p *PKI) amdCollateral(ca CA, at time.Time) (*attest.Collateral, error) {
+	product := amdProduct
+	if ca == CA(snp.Milan) {
+		product = snp.Milan
+	}
 	issued := at.UTC().Truncate(day)
 	if issued.Before(p.birth.Add(-past)) || at.After(p.birth.Add(-past+leafLife)) {
 		return nil, fmt.Errorf("%w: collateral of %s", ErrTime, at.UTC().Format(timeFormat))
 	}
-	list, err := crl(*p.amdRoot(), amdIssuerName, issued, collateralLife, p.until(at))
+	list, err := crl(*p.amdRoot(product), amdIssuerName, issued, collateralLife, p.until(at))
 	return &attest.Collateral{AMDCRL: list}, err
 }
 

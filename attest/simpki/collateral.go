@@ -44,7 +44,7 @@ func (p *PKI) EarlyCollateralFor(tee attest.TEE, fmspc [6]byte, ca CA, at time.T
 func (p *PKI) collateral(tee attest.TEE, fmspc [6]byte, ca CA, at time.Time, early bool) (*attest.Collateral, error) {
 	switch tee {
 	case attest.SNP, attest.AzureSNP:
-		return p.amdCollateral(at)
+		return p.amdCollateral(ca, at)
 	case attest.AzureTDX:
 		tee = attest.TDX
 	}

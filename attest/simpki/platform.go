@@ -47,6 +47,10 @@ type PlatformConfig struct {
 	// ModuleMajor is the major version of the TDX module, TEE_TCB_SVN[1]; 0 means 1. Collateral describes 1 and 3; a module of
 	// another version is none of Intel's.
 	ModuleMajor byte
+	// Milan gives the machine AMD's Milan in place of Genoa. Its revocation list is that of the CA "Milan".
+	Milan bool
+	// Provider names a cloud provider whose key (VLEK) signs the machine's SEV-SNP reports. They then name no chip.
+	Provider string
 }
 
 // Platform is a machine with a PCK certificate, quoting enclaves and an attestation key. It does not change: after a
@@ -66,6 +70,8 @@ type Platform struct {
 	moduleNow   byte
 	moduleMajor byte
 	amdOld      bool // its firmware is older than AMD's bulletins demand
+	milan       bool
+	provider    string // empty: the chip's own key signs
 	pck         authority
 	chain       []byte // PEM
 
@@ -78,7 +84,7 @@ func (p *PKI) Platform(config PlatformConfig) (*Platform, error) {
 	if len(config.Name) == 0 || len(config.Name) > MaxName {
 		return nil, fmt.Errorf("%w: platform name has %d bytes, want 1 to %d", ErrConfig, len(config.Name), MaxName)
 	}
-	m := &Platform{pki: p, name: config.Name, fmspc: config.FMSPC, pceID: config.PCEID, ca: config.CA}
+	m := &Platform{pki: p, name: config.Name, fmspc: config.FMSPC, pceID: config.PCEID, ca: config.CA, milan: config.Milan, provider: config.Provider}
 	if m.fmspc == [6]byte{} {
 		m.fmspc = DefaultFMSPC
 	}
