@@ -74,6 +74,9 @@ func Weakness(build string) string {
 	var text string
 	for _, weakness := range c.Weaknesses() {
 		text += ". This build's own constraint is weak: " + weakness.Error()
+		if errors.Is(weakness, policy.ErrAnyProcessor) {
+			text += ". 'claviger policy' adds Genoa and Turin to such a build. On Milan, add AMDCPU:milan in that command if you accept that risk"
+		}
 	}
 	if text == "" {
 		return ""

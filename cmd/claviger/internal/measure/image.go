@@ -8,6 +8,7 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/measure"
+	amd "github.com/claviger/claviger/attest/snp"
 	policycmd "github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/govern"
@@ -133,8 +134,7 @@ func (f *flags) computeSNP(s *cli.Streams, image string) (*view, error) {
 		tokens = append(tokens, "KERNEL_HASHES")
 	}
 	// The model that QEMU is told says nothing about the machine, so Milan stays out until people add it.
-	tokens = append(tokens, "AMDCPU:genoa", "AMDCPU:turin")
-	v.name(tokens)
+	v.name(append(tokens, v.processors(false)...))
 	return v, nil
 }
 
@@ -176,10 +176,24 @@ func (f *flags) computeAzure(s *cli.Streams, image string) (*view, error) {
 	tokens = append(tokens, fmt.Sprintf("PCR2:%x", quoted[2]))
 	key := "TD"
 	if q.TEE() == attest.AzureSNP {
-		key, tokens = "SNP", append(tokens, "AMDCPU:genoa", "AMDCPU:turin")
+		machine, err := attest.PlatformOf(q)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", f.evidence, err)
+		}
+		key, tokens = "SNP", append(tokens, v.processors(machine.Product == amd.Milan)...)
 	}
 	v.name(append([]string{fmt.Sprintf("%s:%x", key, paravisor)}, tokens...))
 	return v, nil
+}
+
+// processors returns the tokens for AMD's processors, and says what they mean for Milan.
+func (v *view) processors(onMilan bool) []string {
+	if onMilan {
+		v.Processor = "the evidence is from AMD's Milan, which the constraint accepts. " + policycmd.MilanTrust
+		return []string{"AMDCPU:milan"}
+	}
+	v.Processor = "Genoa and Turin. For Milan add AMDCPU:milan. " + policycmd.MilanTrust
+	return []string{"AMDCPU:genoa", "AMDCPU:turin"}
 }
 
 // boot is the log to be expected of a machine that starts the image.

@@ -37,8 +37,9 @@ type register struct {
 type view struct {
 	Registers  []register `json:"registers"`
 	Constraint string     `json:"constraint,omitempty"`
-	Unnamed    string     `json:"unnamed,omitempty"` // why there is no constraint
-	Policy     string     `json:"policy,omitempty"`  // the lines for a policy
+	Unnamed    string     `json:"unnamed,omitempty"`   // why there is no constraint
+	Policy     string     `json:"policy,omitempty"`    // the lines for a policy
+	Processor  string     `json:"processor,omitempty"` // what the constraint means for AMD's Milan
 
 	Taken     []event  `json:"taken,omitempty"`     // events that --machine-log gave
 	Unchecked []string `json:"unchecked,omitempty"` // what no log of such a machine has confirmed yet
@@ -211,6 +212,9 @@ func (v *view) write(w io.Writer) {
 	}
 	if v.Constraint != "" {
 		table.Add("constraint", "%s", v.Constraint)
+	}
+	if v.Processor != "" {
+		table.Add("processor", "%s", v.Processor)
 	}
 	if v.Unnamed != "" {
 		table.Add("constraint", "none: %s", v.Unnamed)

@@ -8,7 +8,10 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/attest/simpki"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/enclave"
+	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/firmwaretest"
 	"github.com/claviger/claviger/policy"
 )
@@ -133,11 +136,41 @@ func TestGRUB(t *testing.T) {
 	if code != cli.ExitDone || strings.Join(names, " ") != "PCR4 PCR5 PCR8 PCR9 PCR11 PCR12" || len(v.Registers[2].Events) != 8 || !strings.Contains(v.Unnamed, "PCR8:"+v.Registers[2].Value) || len(v.Unchecked) != 1 {
 		t.Errorf("%d, %s, %+v", code, problem, v)
 	}
+	// Milan is in the constraint only if the evidence is from there.
+	for milan, want := range map[bool]string{true: " AMDCPU:milan SEC:", false: " AMDCPU:genoa AMDCPU:turin SEC:"} {
+		evidence := azureEvidence(t, milan)
+		v, _, problem, code := run(t, append(args, "--known", "fwsetup --is-supported=0", "--evidence", evidence)...)
+		if code != cli.ExitDone || !strings.Contains(v.Constraint, want) || !strings.Contains(v.Processor, "forge") {
+			t.Errorf("Milan %t: %d, %s, %+v", milan, code, problem, v)
+		}
+	}
 	for _, wrong := range [][]string{{"--known", "x"}, {"--partition", "x"}, {"--partition", "hd0,gpt3=/none/none"}} {
 		if _, _, problem, code := run(t, append(args, wrong...)...); code != cli.ExitUsage {
 			t.Errorf("%q: %d, %s", wrong, code, problem)
 		}
 	}
+}
+
+// azureEvidence returns a file with evidence of a VM on one of Azure's AMD machines.
+func azureEvidence(t *testing.T, milan bool) string {
+	t.Helper()
+	machine, err := sim.NewWorld([32]byte{1}, nil).Machine("m", func(c *simpki.PlatformConfig) { c.Milan = milan })
+	if err != nil {
+		t.Fatal(err)
+	}
+	tee, err := machine.Launch(sim.Image{Kind: enclave.AzureSNP, Name: "app"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	raw, err := tee.Quote(t.Context(), [64]byte{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	name := filepath.Join(t.TempDir(), "quote.bin")
+	if err := os.WriteFile(name, raw, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return name
 }
 
 func TestRTMR0(t *testing.T) {
