@@ -12,6 +12,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/policy"
 )
 
 func simQuoteCommand(s *cli.Streams) *cobra.Command {
@@ -78,13 +79,22 @@ func printQuote(s *cli.Streams, tee *sim.Enclave, quote []byte, name string) err
 	if p.Product != "" {
 		p.CA = string(p.Product)
 	}
+	named := tee.Image().Constraint()
+	if q.SGX() == nil && q.TDX() == nil { // AMD and Azure: an image's own constraint is too weak for a new policy
+		c, err := policy.Recommended(q, true)
+		if err != nil {
+			return err
+		}
+		named = c.String()
+	}
 	out := struct {
 		Quote      string     `json:"quote"`
 		TEE        attest.TEE `json:"tee"`
 		FMSPC      string     `json:"fmspc"`
 		CA         string     `json:"ca"`
-		Constraint string     `json:"constraint"` // matches exactly the image
-	}{name, q.TEE(), hex.EncodeToString(p.FMSPC[:]), p.CA, tee.Image().Constraint()}
+		Constraint string     `json:"constraint"`     // matches exactly the image; for policies and node policies
+		Own        string     `json:"own_constraint"` // that the image's keys have without a policy
+	}{name, q.TEE(), hex.EncodeToString(p.FMSPC[:]), p.CA, named, tee.Image().Constraint()}
 	return s.Print(out, func(w io.Writer) {
 		table := cli.Rows{W: w}
 		table.Add("quote", "%s, SIMULATED %s", name, out.TEE)
