@@ -149,7 +149,7 @@ func TestImagesTakeWhatThereIs(t *testing.T) {
 			}
 		}
 	}
-	if len(built) != 7 || files != 7 {
+	if len(built) != 8 || files != 9 {
 		t.Fatalf("found the commands %q and %d files", built, files)
 	}
 	for _, name := range built {
