@@ -184,4 +184,6 @@ func howDisksOpen() string {
 	return "STAND-IN: this kernel has no device mapper. Headers and keys are cryptsetup's, and the test decrypts the data itself"
 }
 
-func addCommands(commands map[string]func()) { commands["cryptsetup"] = cryptsetupStandIn }
+func addCommands(commands map[string]func()) {
+	commands["cryptsetup"], commands["on-fake"] = cryptsetupStandIn, onFake
+}

@@ -58,8 +58,7 @@ var kinds = []kind{
 		},
 	},
 	{
-		name: "azure", title: "confidential VM on Azure", built: !ego.Built,
-		open: opener(func(k tsm.Kernel) (*azurevm.TEE, error) { return azurevm.Open(azurevm.Config{Kernel: k}) }),
+		name: "azure", title: "confidential VM on Azure", built: !ego.Built, open: openAzure,
 		needs: []need{
 			{tsm.NeedGuest, "a confidential VM on Azure"}, {tsm.NeedRights, "the right to use " + azurevm.Device},
 			{azurevm.NeedService, "the host's local service"}, {tsm.NeedQuote, "a quote by the virtual TPM"},
@@ -74,6 +73,14 @@ func openSNP(o *Options) (enclave.TEE, error) {
 		o.Collateral.endorse(o.Root, &c)
 	}
 	tee, err := snpguest.Open(c)
+	if err != nil {
+		return nil, err
+	}
+	return tee, nil
+}
+
+func openAzure(o *Options) (enclave.TEE, error) {
+	tee, err := azurevm.Open(azurevm.Config{Kernel: o.Kernel, Services: o.Services})
 	if err != nil {
 		return nil, err
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/http"
 	"time"
 
 	"github.com/claviger/claviger/attest"
@@ -49,6 +50,8 @@ type Options struct {
 	Collateral *Collateral
 	// Kernel is that of this process if it is nil.
 	Kernel tsm.Kernel
+	// Services reaches the local services of Azure's host; nil is the network.
+	Services http.RoundTripper
 	// Log may be read by the host; nil drops it.
 	Log *slog.Logger
 }

@@ -44,6 +44,8 @@ type Config struct {
 // Hardware is the source of a binary for real guests.
 type Hardware struct {
 	Pinned string // a cluster id in the measured binary, or empty
+	// Machine is zero in every released binary. Tests put a fake machine there.
+	Machine platform.Options
 
 	config string
 }
@@ -68,7 +70,9 @@ func (h *Hardware) Open(context.Context) (*platform.Place, string, error) {
 			return nil, "", &cli.UsageError{Err: err}
 		}
 	}
-	place, err := platform.Open(platform.Options{Collateral: c.Collateral})
+	machine := h.Machine
+	machine.Collateral = c.Collateral
+	place, err := platform.Open(machine)
 	if err != nil {
 		return nil, "", fmt.Errorf("%w; to try things on another machine, use 'claviger' with --sim", err)
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	policycmd "github.com/claviger/claviger/cmd/claviger/internal/policy"
@@ -46,6 +47,7 @@ type view struct {
 	FirmwareOnly *wider `json:"firmware_only_unsafe,omitempty"` // on an SEV-SNP guest that does not prove its kernel
 
 	vm, milan bool
+	noChip    bool // a provider's key has signed, so no node can run here
 }
 
 // wider is a constraint that accepts more than this very code, with the trust that it takes. It is for policies and node policies.
@@ -56,6 +58,7 @@ type wider struct {
 }
 
 type flags struct {
+	machine      platform.Options
 	cluster      connect.Flags
 	image        connect.ImageFlags
 	collateral   platform.Collateral
@@ -66,7 +69,12 @@ type flags struct {
 
 // Command returns 'claviger here'.
 func Command(s *cli.Streams) *cobra.Command {
-	var f flags
+	return CommandOn(s, platform.Options{Root: attest.IntelRoot()})
+}
+
+// CommandOn is Command with the kernel and the root of trust of another machine. Tests give it a fake.
+func CommandOn(s *cli.Streams, machine platform.Options) *cobra.Command {
+	f := flags{machine: machine}
 	cmd := &cobra.Command{
 		Use: "here", Short: "Say what this machine offers, what is missing, and which policy lets it in",
 		Long: `Looks for a TEE on this machine: an Intel TDX or AMD SEV-SNP guest, a confidential VM on Azure, or a processor with SGX. It asks for
@@ -172,17 +180,18 @@ func (f *flags) look(ctx context.Context, s *cli.Streams, v *view) error {
 	if err := f.collateral.Resolve("."); err != nil {
 		return &cli.UsageError{Err: err}
 	}
-	v.Kinds = platform.Look(ctx, platform.Options{Collateral: &f.collateral}, [64]byte{})
+	f.machine.Collateral = &f.collateral
+	v.Kinds = platform.Look(ctx, f.machine, [64]byte{})
 	for i := range v.Kinds {
 		r := &v.Kinds[i]
 		if !r.Ready() {
 			continue
 		}
-		source, stop, err := f.collateral.Open(attest.IntelRoot(), cli.Logger(s, false))
+		source, stop, err := f.collateral.Open(f.machine.Root, cli.Logger(s, false))
 		if err != nil {
 			return err
 		}
-		v.judge(ctx, r, attest.IntelRoot(), source, f.kernelHashes)
+		v.judge(ctx, r, f.machine.Root, source, f.kernelHashes)
 		return stop()
 	}
 	return nil
@@ -222,6 +231,7 @@ func (v *view) judge(ctx context.Context, r *platform.Report, root attest.Root, 
 	if err := v.verify(ctx, q, r.Quote, root, source); err != nil {
 		v.Problem = err.Error()
 	}
+	v.noChip = q.SNP() != nil && q.SNP().SigningKey == snp.VLEK
 	c, err := policy.Recommended(q, kernelHashes)
 	if err != nil {
 		v.Unnamed = err.Error()
@@ -309,10 +319,13 @@ func (v *view) write(w io.Writer) {
 	if v.milan {
 		table.Add("processor", "AMD's Milan, which the lines below accept. %s", policycmd.MilanTrust)
 	}
+	if v.noChip {
+		table.Add("nodes", "cannot run here, because the evidence names no chip. Found the cluster in another place")
+	}
 	if v.Unnamed != "" {
 		table.Add("constraint", "none: %s", v.Unnamed)
 		if v.FirmwareOnly != nil {
-			v.FirmwareOnly.write(w, "")
+			v.FirmwareOnly.write(w, "", !v.noChip)
 		}
 		return
 	}
@@ -324,12 +337,15 @@ func (v *view) write(w io.Writer) {
 		fmt.Fprint(w, "\nBind keys to a policy, never to this constraint. The provider's next firmware changes it, and such keys are then lost.\n")
 	}
 	if v.BySigner != nil {
-		v.BySigner.write(w, "Or name the paravisor by its signer. Then nobody waits when Azure updates it.\n")
+		v.BySigner.write(w, "Or name the paravisor by its signer. Then nobody waits when Azure updates it.\n", !v.noChip)
 	}
 }
 
-func (c *wider) write(w io.Writer, title string) {
-	fmt.Fprintf(w, "\n%s%s\n\nIn the node policy:\n%s\n", title, c.Trust, c.Constraint)
+func (c *wider) write(w io.Writer, title string, forNodes bool) {
+	fmt.Fprintf(w, "\n%s%s\n", title, c.Trust)
+	if forNodes {
+		fmt.Fprintf(w, "\nIn the node policy:\n%s\n", c.Constraint)
+	}
 	if c.Policy != "" {
 		fmt.Fprintf(w, "\nIn a policy:\n%s", c.Policy)
 	}

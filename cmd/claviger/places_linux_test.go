@@ -1,0 +1,194 @@
+package main
+
+import (
+	"fmt"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"regexp"
+	"strings"
+	"testing"
+
+	"filippo.io/age"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/enclave"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/atlength"
+)
+
+var (
+	stepBlock      = regexp.MustCompile("(?s)```(?:sh|yaml)\n(.*?)```")
+	stepComment    = regexp.MustCompile(` +# .*`)
+	hereConstraint = regexp.MustCompile(`(?m)^(?:constraint +|In the node policy:\n)((?:SNP|TD):.*)$`)
+	hereAllow      = regexp.MustCompile(`In a policy:\n((?:.+\n)+)`)
+	toldCluster    = regexp.MustCompile(`(?m)^cluster.*\b([0-9a-f]{64})\b`)
+	publicKey      = regexp.MustCompile(`\b([0-9a-f]{64})\b`)
+)
+
+// TestFirstKeyInEachPlace types the steps of docs/machines.md on a fake of each place. The programs run their code for real
+// hardware. Only the root of trust, the addresses and age-keygen differ from the page. With -v the test prints what people see.
+func TestFirstKeyInEachPlace(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	if _, err := exec.LookPath("ssh-keygen"); err != nil {
+		t.Skip("SKIPPED: ssh-keygen is not installed")
+	}
+	page, err := os.ReadFile("../../docs/machines.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var blocks []string
+	for _, found := range stepBlock.FindAllStringSubmatch(string(page), -1) {
+		blocks = append(blocks, strings.TrimSpace(stepComment.ReplaceAllString(found[1], "")))
+	}
+	if len(blocks) != 8 {
+		t.Fatalf("the steps have %d blocks, and this test knows 8", len(blocks))
+	}
+	for place := range fakePlaces {
+		t.Run(place, func(t *testing.T) {
+			t.Parallel()
+			firstKey(t, place, blocks)
+		})
+	}
+}
+
+func firstKey(t *testing.T, place string, blocks []string) {
+	look, keys, nodeFile, start, approve, letIn, guestFile, ask := blocks[0], blocks[1], blocks[2], blocks[3], blocks[4], blocks[5], blocks[6], blocks[7]
+	fake, nodePlace := fakePlaces[place], place
+	if fake.provider != "" {
+		nodePlace = "c3-and-xeon"
+	}
+	first, second := newFakeUser(t, nodePlace, "first"), newFakeUser(t, place, "second")
+	world, service := fakeWorld(t, first, second)
+	defer func() {
+		t.Logf("first machine:\n%s\nsecond machine:\n%s", first.transcript.String(), second.transcript.String())
+	}()
+	// The page's files and commands reach the makers. Here they reach the fake.
+	const collateral = "collateral: {dir: collateral}"
+	redirected := func(file string) string {
+		if !strings.Contains(file, collateral) {
+			t.Fatalf("no %q in %s", collateral, file)
+		}
+		return strings.Replace(file, collateral, fmt.Sprintf("collateral: {dir: collateral, url: %q, amd_url: %[1]q}", service), 1)
+	}
+
+	if fake.kernelHashes {
+		look += " --kernel-hashes"
+	}
+	look += " --collateral cache --url " + service + " --amd-url " + service
+	ofFirst, ofSecond := first.types(0, first.on(look)), second.types(0, second.on(look))
+	if noNodes := fake.provider != ""; hereConstraint.MatchString(ofSecond) == noNodes || strings.Contains(ofSecond, "cannot run here") != noNodes {
+		t.Errorf("wrong advice for nodes:\n%s", ofSecond)
+	}
+	if strings.Contains(ofSecond, "Milan") != fake.milan {
+		t.Errorf("wrong warning of Milan:\n%s", ofSecond)
+	}
+
+	share, err := age.GenerateX25519Identity()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var printed string
+	for line := range strings.SplitSeq(keys, "\n") {
+		if !strings.HasPrefix(line, "age-keygen ") {
+			printed += first.types(0, line)
+		}
+	}
+	ports := unusedPorts(t, 3)
+	first.save("node.yaml", strings.NewReplacer("ADDRESS", "127.0.0.1", "0.0.0.0", "127.0.0.1",
+		":7101", fmt.Sprint(":", ports[0]), ":7201", fmt.Sprint(":", ports[1]), ":7301", fmt.Sprint(":", ports[2]),
+		"CONSTRAINT", first.reads(hereConstraint, ofFirst), "OPERATOR", first.reads(publicKey, printed), "RECIPIENT", share.Recipient().String(),
+	).Replace(redirected(nodeFile)))
+
+	node := first.begins(first.on(start), "genesis-statement.json")
+	defer func() {
+		if t.Failed() {
+			t.Log(node.out.String())
+		}
+	}()
+	first.save("root.pem", certificatePEM(world.PKI().RootCertificate()))
+	read, sign, _ := strings.Cut(approve, "\n")
+	id := first.reads(toldCluster, first.types(0, read+" --root root.pem"))
+	first.types(0, strings.Replace(sign, "CLUSTER-ID", id, 1)+" --root root.pem")
+	first.await("cluster.json")
+
+	first.save("allow.yaml", second.reads(hereAllow, ofSecond))
+	for line := range strings.SplitSeq(letIn, "\n") {
+		printed = first.types(0, line)
+	}
+	guestFile = strings.Replace(guestFile, "POLICY:<id>", policyID.FindString(printed), 1)
+
+	cluster, err := os.ReadFile(first.path("cluster.json"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	second.save("cluster.json", string(cluster))
+	if fake.kind == enclave.SNP && !fake.certificates {
+		second.save("guest.yaml", strings.Replace(guestFile, collateral, "", 1))
+		if out := second.types(1, second.on(strings.Replace(ask, " -- ", " --timeout 1s -- ", 1))); !strings.Contains(out, "'collateral:'") {
+			t.Errorf("without collateral: %s", out)
+		}
+	}
+	second.save("guest.yaml", redirected(guestFile))
+	if out := second.types(0, second.on(ask)); !strings.HasSuffix("\n"+out, "\n32\n") {
+		t.Errorf("no key: %s", out)
+	}
+}
+
+// fakeUser has a shell on a fake VM.
+type fakeUser struct {
+	*developer
+	place, machine string
+}
+
+func newFakeUser(t *testing.T, place, machine string) fakeUser {
+	return fakeUser{&developer{recoverySite: &recoverySite{t: t, dir: t.TempDir()}}, place, machine}
+}
+
+// on makes a command see the fake VM.
+func (u fakeUser) on(line string) string {
+	return fmt.Sprintf("on-fake %s %s %s", u.place, u.machine, line)
+}
+
+func (u fakeUser) save(name, text string) {
+	u.t.Helper()
+	if err := os.WriteFile(u.path(name), []byte(text+"\n"), 0o600); err != nil {
+		u.t.Fatal(err)
+	}
+}
+
+// reads returns the value that people copy from an output.
+func (u fakeUser) reads(value *regexp.Regexp, out string) string {
+	u.t.Helper()
+	found := value.FindStringSubmatch(out)
+	if found == nil {
+		u.t.Fatalf("no %s in:\n%s", value, out)
+	}
+	return found[1]
+}
+
+// fakeWorld puts the users' VMs into one world, and returns it with the URL of its makers.
+func fakeWorld(t *testing.T, users ...fakeUser) (*sim.World, string) {
+	t.Helper()
+	file := users[0].path("world.json")
+	world, err := sim.CreateWorld(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var vms []*fakeVM
+	for _, u := range users {
+		vm, err := newFakeVM(world, u.place, u.machine)
+		if err != nil {
+			t.Fatal(err)
+		}
+		vms, u.env = append(vms, vm), []string{connect.SimVariable + "=" + file}
+	}
+	makers, err := fakeMakers(world, vms...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := httptest.NewServer(makers)
+	t.Cleanup(server.Close)
+	return world, server.URL
+}
