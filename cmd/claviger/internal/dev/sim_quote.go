@@ -79,22 +79,22 @@ func printQuote(s *cli.Streams, tee *sim.Enclave, quote []byte, name string) err
 	if p.Product != "" {
 		p.CA = string(p.Product)
 	}
-	named := tee.Image().Constraint()
+	var recommended string
 	if q.SGX() == nil && q.TDX() == nil { // AMD and Azure: an image's own constraint is too weak for a new policy
 		c, err := policy.Recommended(q, true)
 		if err != nil {
 			return err
 		}
-		named = c.String()
+		recommended = c.String()
 	}
 	out := struct {
-		Quote      string     `json:"quote"`
-		TEE        attest.TEE `json:"tee"`
-		FMSPC      string     `json:"fmspc"`
-		CA         string     `json:"ca"`
-		Constraint string     `json:"constraint"`     // matches exactly the image; for policies and node policies
-		Own        string     `json:"own_constraint"` // that the image's keys have without a policy
-	}{name, q.TEE(), hex.EncodeToString(p.FMSPC[:]), p.CA, named, tee.Image().Constraint()}
+		Quote       string     `json:"quote"`
+		TEE         attest.TEE `json:"tee"`
+		FMSPC       string     `json:"fmspc"`
+		CA          string     `json:"ca"`
+		Constraint  string     `json:"constraint"`            // matches exactly the image
+		Recommended string     `json:"recommended,omitempty"` // for policies and node policies
+	}{name, q.TEE(), hex.EncodeToString(p.FMSPC[:]), p.CA, tee.Image().Constraint(), recommended}
 	return s.Print(out, func(w io.Writer) {
 		table := cli.Rows{W: w}
 		table.Add("quote", "%s, SIMULATED %s", name, out.TEE)
@@ -104,5 +104,8 @@ func printQuote(s *cli.Streams, tee *sim.Enclave, quote []byte, name string) err
 			table.Add("platform", "FMSPC %s, %s CA", out.FMSPC, out.CA)
 		}
 		table.Add("constraint", "%s", out.Constraint)
+		if recommended != "" {
+			table.Add("for policies", "%s", recommended)
+		}
 	})
 }
