@@ -286,7 +286,8 @@ func TestNewFirmwareInOneRound(t *testing.T) {
 		c.awaitVoters(3)
 	}
 	c.await("the old firmware ends", func() bool { return slices.Equal(c.nodePolicy(), []string{next}) })
-	if after := c.status(); after.AdminSequence != 2 || c.key("laptop") != key {
-		t.Errorf("%d statements; or the key has changed", after.AdminSequence)
+	// The operators have signed twice. The removal uses a number too.
+	if after := c.status(); after.AdminSequence != 3 || c.key("laptop") != key {
+		t.Errorf("the sequence number is %d; or the key has changed", after.AdminSequence)
 	}
 }
