@@ -80,7 +80,8 @@ func (r *Rotation) Run(ctx context.Context) {
 	for rest := lookEvery; ; {
 		if err := r.advance(ctx); err == nil {
 			rest = lookEvery
-		} else if rest = min(2*rest, longestRest); ctx.Err() == nil {
+		} else if rest = min(2*rest, longestRest); rest > 2*lookEvery && ctx.Err() == nil {
+			// The first failure is not logged. A start that the cluster refuses ends with a better message.
 			r.Log.Warn("the stores have not moved to the newest version of their keys, or the cluster does not know it; this is tried again",
 				"left", len(r.left), "error", err)
 		}
