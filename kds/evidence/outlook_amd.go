@@ -50,7 +50,8 @@ func (j *Judge) foretellAMD(key state.CollateralKey, seen map[sightingOf]sightin
 		}
 		for k, c := range refused {
 			// The machine was updated since. With a provider's key, all machines look like one, so this cannot be told.
-			if c.SNP.Provider == "" && c.SNP.ReportedTCB != latest[k.machine].tcb {
+			// A member is judged by the report of its last handshake. It stays refused until it is launched again, which replaces the sighting.
+			if k.asks != ForNodes && c.SNP.Provider == "" && c.SNP.ReportedTCB != latest[k.machine].tcb {
 				delete(refused, k)
 			}
 		}

@@ -67,3 +67,31 @@ func TestOutlookOfAMD(t *testing.T) {
 		}
 	}
 }
+
+// The sweep judges a member by the report of its last handshake. A newer guest on the same machine must not hide that member.
+func TestOutlookKeepsANodeOfOldFirmware(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, nil)
+	list := must[[]byte](t)(must[*attest.Collateral](t)(w.pki.Collateral(attest.SNP, simpki.DefaultFMSPC, w.clock)).Marshal())
+	secure := must[policy.Constraint](t)(policy.ParseConstraint(fmt.Sprintf("SNP:%x FIRMWARE_ONLY_UNSAFE SEC:SECURE", [48]byte{1})))
+	see := func(firmware attest.Status, asks string) {
+		t.Helper()
+		machine := must[*simpki.Platform](t)(w.pki.Platform(simpki.PlatformConfig{Name: "one", TCB: firmware}))
+		a := w.accept(asks, must[[]byte](t)(machine.QuoteSNP(snp.Report{Measurement: [48]byte{1}})), list, ForChannel)
+		w.judge.See(a, asks, func(v *attest.Verified, now time.Time) error { return secure.Check(v, now) })
+		w.clock = w.clock.Add(time.Second)
+	}
+	expect := func(what string, refused int) {
+		t.Helper()
+		w.judge.Foretell(t.Context())
+		if got := w.judge.Outlook(); len(got) != 1 || got[0].Machines != 1 || got[0].Refused != refused {
+			t.Errorf("%s: %+v, want %d refused", what, got, refused)
+		}
+	}
+	see(attest.StatusOutOfDate, "an old app")
+	see(attest.StatusOutOfDate, ForNodes)
+	see(attest.StatusUpToDate, "a new app")
+	expect("the node still runs", 1)
+	see(attest.StatusUpToDate, ForNodes)
+	expect("the node was launched again", 0)
+}
