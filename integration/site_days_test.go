@@ -1,6 +1,7 @@
 package integration
 
 import (
+	"errors"
 	"regexp"
 	"strings"
 	"syscall"
@@ -135,6 +136,9 @@ func (s *daemonSite) restored(t *testing.T) {
 	s.awaitReady(t)
 	c.AcceptOlderStateUnsafe()
 	err := add()
+	if errors.Is(err, functions.ErrStaleSession) { // a client with Once relies on a session for five seconds
+		err = add()
+	}
 	if err != nil && strings.Contains(err.Error(), string(functions.CodeStorageRolledBack)) {
 		s.accept(t, err.Error())
 		err = add()
