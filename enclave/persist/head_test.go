@@ -71,6 +71,8 @@ func FuzzAuthenticHead(f *testing.F) {
 	f.Add(huge.encode())
 	huge.room.end, huge.room.settled = 1<<63, true
 	f.Add(huge.encode())
+	huge.room.end = 0 // as in a table
+	f.Add(huge.encode())
 	store, seal, version := bytes.Clone(disk.data), m.files.seal, m.now.version+1
 	f.Fuzz(func(t *testing.T, plain []byte) {
 		h, again := head{version: version}, head{version: version}

@@ -273,7 +273,7 @@ func (m *Map) publish(v *version) (oldest uint64) {
 
 // at returns the contents of a version.
 func (m *Map) at(v *version) *tree.Tree {
-	if v.inFile() {
+	if v.inFile() || m.table() == nil {
 		return tree.Open(filePages{m.files, v.seal}, m.cache, v.root)
 	}
 	return tree.Open(rowsOf{m.table(), v}, m.cache, v.root)
