@@ -39,7 +39,7 @@ var shared = []string{
 // them, but pure ones only those that are pure. What else lies in internal builds on the rest of the house, and needs an arrow.
 var ground = []string{
 	"internal/canonical", "internal/durable", "internal/exchange", "internal/framing", "internal/gather", "internal/httpserver", "internal/origin", "internal/origins",
-	"internal/register", "internal/remember", "internal/revision", "internal/saved", "internal/stored", "internal/strictjson", "internal/threads", "internal/tsm",
+	"internal/redact", "internal/register", "internal/remember", "internal/revision", "internal/saved", "internal/stored", "internal/strictjson", "internal/threads", "internal/tsm",
 }
 
 // groups are the commands of claviger.
@@ -68,6 +68,7 @@ var house = map[string]rule{
 	"internal/strictjson":            {pure: true},
 	"internal/backup":                {may: []string{"enclave/persist", "kds/api"}},
 	"internal/bundle":                {},
+	"internal/redact":                {},
 	"internal/register":              {pure: true},
 	"internal/remember":              {pure: true},
 	"internal/threads":               {},
