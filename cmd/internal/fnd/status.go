@@ -17,6 +17,13 @@ import (
 // statusTime bounds what a status waits for: the database, where hosts share one.
 const statusTime = 2 * time.Second
 
+// Admin returns /status, /metrics and the probes of a Service that runs without [Run].
+func (s *Service) Admin() http.Handler {
+	f := newFrontend(nil, nil, s.log)
+	f.open.Store(s)
+	return httpserver.RefuseRebinding(f.withStatus(httpapi.Admin(f.ready, s.registry, s.log)), "/healthz", "/readyz")
+}
+
 // withStatus adds GET /status to the admin listener. It answers with a [functions.Status]. Its parameter project may be repeated, and is what the
 // ids of the wanted projects begin with.
 func (f *frontend) withStatus(admin http.Handler) http.Handler {

@@ -39,6 +39,7 @@ type Dev struct {
 	cluster *Cluster
 	host    *FunctionHost
 	public  func() error // ends the server of what is public
+	admin   func() error // ends the admin listener of the function host
 	unlock  func() error
 }
 
@@ -154,7 +155,7 @@ func (d *Dev) start(ctx context.Context, o *DevOptions, listener net.Listener, p
 		return err
 	}
 	d.Functions, d.Runtime = d.host.URL, d.host.Constraint
-	return nil
+	return d.serveAdmin(ctx, o)
 }
 
 // limits are those of a function host, whose steps are larger.
@@ -178,6 +179,9 @@ func (d *Dev) Close() error {
 	var errs []error
 	if d.public != nil {
 		errs = append(errs, d.public())
+	}
+	if d.admin != nil {
+		errs = append(errs, d.admin())
 	}
 	if d.host != nil {
 		errs = append(errs, d.host.Close())
