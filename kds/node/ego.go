@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"net"
 	"net/http"
 	"time"
 
@@ -28,7 +29,11 @@ func (n *Node) serveEGo(handler http.Handler, service *kds.Service) {
 	}
 	n.servers.running.Go(func() {
 		cfg := &ratls.KeyBoundConfig{
-			PeerOptional: true, NextProtos: []string{"h2", "http/1.1"}, Time: n.cfg.Clock, MaxHandshakes: egoHandshakes, OnRefused: n.refused,
+			PeerOptional: true, NextProtos: []string{"h2", "http/1.1"}, Time: n.cfg.Clock, MaxHandshakes: egoHandshakes,
+			OnRefused: func(remote net.Addr, err error) {
+				n.recent.handshake(remote, err)
+				n.refused(remote, err)
+			},
 			Verify: func(ctx context.Context, hello ratls.KeyBoundHello, quote []byte) (*attest.Verified, error) {
 				return service.Verify(ctx, api.Evidence{Quote: quote, KeyBinding: hello.ReportData})
 			},
@@ -42,7 +47,7 @@ func (n *Node) serveEGo(handler http.Handler, service *kds.Service) {
 			n.listeners.ego.Close()
 			return
 		}
-		n.servers.serve("ego", n.servers.rooms.guard(httpapi.Server(handler, n.log)), l, n.servers.draining, nil)
+		n.servers.serve("ego", n.servers.rooms.guard(withClientAddress(httpapi.Server(handler, n.log))), l, n.servers.draining, nil)
 	})
 }
 

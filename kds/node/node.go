@@ -85,6 +85,7 @@ type Node struct {
 	survivors  *survivors
 	joiner     *joiner
 	ledger     *ledger
+	recent     recentDecisions
 	api        atomic.Pointer[http.Handler] // nil before this boot serves
 
 	archives  *archives
@@ -113,6 +114,7 @@ func New(cfg Config) (*Node, error) {
 	if n.registry == nil {
 		n.registry = prometheus.NewRegistry()
 	}
+	n.recent.slot, n.recent.simulated = cfg.Slot, cfg.Root.Simulated
 	n.metrics = newMetrics(n.registry)
 	newCacheMetrics(n.registry, verifier.Stats)
 	if n.boot, err = newBoot(); err != nil {

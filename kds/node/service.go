@@ -84,7 +84,7 @@ func (n *Node) serveAPI() error {
 	if err != nil {
 		return err
 	}
-	handler, err := httpapi.New(httpapi.Config{Service: service, Logger: n.log, Registerer: n.registry})
+	handler, err := httpapi.New(httpapi.Config{Service: recordingService{service, &n.recent}, Logger: n.log, Registerer: n.registry})
 	if err != nil {
 		return err
 	}
@@ -93,6 +93,7 @@ func (n *Node) serveAPI() error {
 		Protocols: []string{protocolApp, protocolFrames}, ClusterID: m.clusterID, Epoch: m.Epoch, Key: n.boot.key,
 		Attest: n.prover.proveToOlder, Boot: n.prover.boot, Clock: n.cfg.Clock, PeerOptional: true, AttestedOnly: []string{protocolFrames},
 		OnRefused: func(remote net.Addr, err error) {
+			n.recent.handshake(remote, err)
 			if !errors.Is(err, ratls.ErrProtocol) || !errors.Is(err, ratls.ErrNoEvidence) { // earlier clients try frames first
 				n.refused(remote, err)
 			}
@@ -102,7 +103,7 @@ func (n *Node) serveAPI() error {
 			return v, asRefusal(err)
 		},
 	})
-	n.servers.serve("api", httpapi.InFrames(n.servers.rooms.guard(httpapi.Server(handler, n.log)), protocolFrames), l, n.servers.draining, n.servers.drained)
+	n.servers.serve("api", httpapi.InFrames(n.servers.rooms.guard(withClientAddress(httpapi.Server(handler, n.log))), protocolFrames), l, n.servers.draining, n.servers.drained)
 	n.serveEGo(handler, service)
 	return nil
 }
@@ -111,15 +112,23 @@ func (n *Node) serveAPI() error {
 // revision of the API there, so the code is one that the first release knows.
 func asRefusal(err error) error {
 	if p, ok := errors.AsType[*api.Problem](err); ok {
-		return &ratls.RefusedError{Code: ratls.Code(p.For(1).Code), Message: p.Error()}
+		return refusedProblem{&ratls.RefusedError{Code: ratls.Code(p.For(1).Code), Message: p.Error()}, p}
 	}
 	return err
 }
+
+// refusedProblem is a refusal for the peer that keeps its problem for this node.
+type refusedProblem struct {
+	error
+	problem *api.Problem
+}
+
+func (e refusedProblem) Unwrap() []error { return []error{e.error, e.problem} }
 
 // serveAdmin starts the plain listener for the host's probes.
 func (n *Node) serveAdmin() {
 	if n.listeners.admin != nil {
 		l := httpserver.Bounds{}.Listen(n.listeners.admin, n.log)
-		n.servers.serve("admin", n.servers.rooms.guard(httpapi.Server(httpapi.Admin(n.readiness, n.registry, n.log), n.log)), l, nil, nil)
+		n.servers.serve("admin", n.servers.rooms.guard(httpapi.Server(n.recent.with(httpapi.Admin(n.readiness, n.registry, n.log)), n.log)), l, nil, nil)
 	}
 }

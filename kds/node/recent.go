@@ -1,0 +1,105 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/claviger/claviger/internal/httpserver"
+	"github.com/claviger/claviger/kds"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// maxRecent is how many releases a node remembers, and how many refusals.
+const maxRecent = 32
+
+// decision is a release or a refusal. The host reads it, so it has only what the host learns from its network, the metrics and the log.
+type decision struct {
+	Time  time.Time `json:"time"`
+	From  string    `json:"from,omitempty"`  // the client's address
+	Code  api.Code  `json:"code,omitempty"`  // empty for a release
+	Stage string    `json:"stage,omitempty"` // of evidence that was refused in the handshake
+
+	// These are hidden from the host. Only a node on the simulator has them, where nothing is hidden.
+	Key        string `json:"key,omitempty"`
+	Constraint string `json:"constraint,omitempty"`
+	Reason     string `json:"reason,omitempty"`
+}
+
+// recentDecisions serves GET /recent on the admin listener. Releases and refusals are apart, so that a flood of one does not hide the other.
+type recentDecisions struct {
+	slot      string
+	simulated bool
+
+	mu                 sync.Mutex
+	releases, refusals []decision // the newest last
+}
+
+func (r *recentDecisions) add(d decision, req *api.KeyRequest, p *api.Problem) {
+	list := &r.releases
+	if p != nil {
+		list, d.Code = &r.refusals, p.Code
+	}
+	if r.simulated && req != nil {
+		d.Key, d.Constraint = fmt.Sprintf("%.130s", req.Name), fmt.Sprintf("%.130s", req.Constraint)
+	}
+	if r.simulated && p != nil {
+		d.Reason = fmt.Sprintf("%.600s", p.Error())
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	d.Time = time.Now().UTC()
+	*list = append((*list)[max(0, len(*list)-maxRecent+1):], d)
+}
+
+// handshake records a connection whose evidence this node has refused. It ignores other failures.
+func (r *recentDecisions) handshake(remote net.Addr, err error) {
+	if p, ok := errors.AsType[*api.Problem](err); ok {
+		r.add(decision{From: remote.String(), Stage: p.Stage}, nil, p)
+	}
+}
+
+// with adds /recent to the handler of the admin listener.
+func (r *recentDecisions) with(admin http.Handler) http.Handler {
+	return httpserver.RefuseRebinding(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+		if req.URL.Path != "/recent" || req.Method != http.MethodGet {
+			admin.ServeHTTP(w, req)
+			return
+		}
+		r.mu.Lock()
+		answer := map[string]any{"slot": r.slot, "releases": append([]decision{}, r.releases...), "refusals": append([]decision{}, r.refusals...)}
+		r.mu.Unlock()
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(answer) // only the connection can fail
+	}), "/healthz", "/readyz")
+}
+
+type clientAddressKey struct{}
+
+// withClientAddress puts the address of each connection into the context of its requests.
+func withClientAddress(s *http.Server) *http.Server {
+	next := s.ConnContext
+	s.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
+		return context.WithValue(next(ctx, c), clientAddressKey{}, c.RemoteAddr().String())
+	}
+	return s
+}
+
+// recordingService records the outcome of each request for a key.
+type recordingService struct {
+	*kds.Service
+	recent *recentDecisions
+}
+
+func (s recordingService) Release(ctx context.Context, ev api.Evidence, req api.KeyRequest) (api.KeyReply, error) {
+	reply, err := s.Service.Release(ctx, ev, req)
+	from, _ := ctx.Value(clientAddressKey{}).(string)
+	problem, _ := errors.AsType[*api.Problem](err) // each error of a Service is one
+	s.recent.add(decision{From: from}, &req, problem)
+	return reply, err
+}

@@ -1,0 +1,83 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+)
+
+func readRecent(t *testing.T, r *recentDecisions) (text string, lists struct{ Releases, Refusals []decision }) {
+	t.Helper()
+	w := httptest.NewRecorder()
+	r.with(http.NotFoundHandler()).ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/recent", nil))
+	if err := json.Unmarshal(w.Body.Bytes(), &lists); err != nil {
+		t.Fatal(err)
+	}
+	return w.Body.String(), lists
+}
+
+// On hardware, the host must not learn which keys are asked for, or which clause has failed.
+func TestRecentHidesNamesFromTheHost(t *testing.T) {
+	t.Parallel()
+	var r recentDecisions
+	req := &api.KeyRequest{Name: "hidden-name", Constraint: "hidden-constraint", Purpose: "hidden-purpose"}
+	denied := api.NewProblem(api.CodePolicyDenied, "hidden-detail")
+	denied.Stage, denied.Failures = "hidden-stage", []api.Failure{{Clause: "hidden-clause", Want: "hidden-want", Got: "hidden-got"}}
+	r.add(decision{From: "10.0.0.1:1"}, req, nil)
+	r.add(decision{From: "10.0.0.2:2"}, req, denied)
+	text, got := readRecent(t, &r)
+	if strings.Contains(text, "hidden") || len(got.Releases) != 1 || len(got.Refusals) != 1 || got.Refusals[0].Code != api.CodePolicyDenied {
+		t.Error(text)
+	}
+}
+
+func TestRecentIsBounded(t *testing.T) {
+	t.Parallel()
+	r := recentDecisions{simulated: true}
+	r.add(decision{}, &api.KeyRequest{Name: strings.Repeat("x", 1<<20)}, api.NewProblem(api.CodeTooLarge, strings.Repeat("x", 1<<20)))
+	for i := range 1000 {
+		r.add(decision{}, &api.KeyRequest{Name: fmt.Sprint(i)}, nil)
+	}
+	text, got := readRecent(t, &r)
+	if len(got.Releases) != maxRecent || got.Releases[maxRecent-1].Key != "999" || len(got.Refusals) != 1 || len(text) > 4096 {
+		t.Errorf("%.5000s", text)
+	}
+}
+
+func TestRecentOfANode(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	n := s.start("a")[0]
+	c := s.client(s.endpoints()...)
+	s.key(c)
+	other := api.KeyRequest{Constraint: "C:" + strings.Repeat("ab", 32), Name: "other", Purpose: "aes-256"}
+	if _, _, err := c.Key(t.Context(), other); err == nil {
+		t.Fatal("the key of other code was released")
+	}
+	relayed := s.attest(s.launch("relay", sim.App("relay")))
+	forger, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: s.endpoints(), Root: n.cfg.Root, Clock: s.clock, Net: s.dial,
+		Attest: func(ctx context.Context, _ [64]byte) (ratls.Evidence, error) { return relayed(ctx, [64]byte{1}) }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer forger.Close()
+	if _, _, err := forger.Key(t.Context(), other); err == nil {
+		t.Fatal("evidence of another channel got a key")
+	}
+	poll(t, "the handshake is recorded", func() bool { _, got := readRecent(t, &n.recent); return len(got.Refusals) > 1 })
+	text, got := readRecent(t, &n.recent)
+	denied, forged := got.Refusals[0], got.Refusals[1]
+	if len(got.Releases) != 1 || got.Releases[0].From == "" || denied.Code != api.CodePolicyDenied || denied.Key != "other" ||
+		!strings.Contains(denied.Reason, "want") || forged.Code != api.CodeEvidenceRefused || forged.Stage != "binding" || forged.From == "" {
+		t.Error(text)
+	}
+}
