@@ -98,7 +98,7 @@ func sealCall(t Target, function string, m callMessage, runtime uint64, line *ma
 		return nil, nil, err
 	}
 	if most := min(orDefault(t.Arguments, MaxArgs), MostArgs); int64(len(m.Args)) > most {
-		return nil, nil, fmt.Errorf("%w: arguments have up to %d bytes, not %d", ErrTooLarge, most, len(m.Args))
+		return nil, nil, fmt.Errorf("%w: arguments have up to %d bytes, not %d; raise limits.arguments in the project's settings", ErrTooLarge, most, len(m.Args))
 	}
 	if len(t.Key) != 0 && len(t.Key) != CallerKeySize {
 		return nil, nil, fmt.Errorf("%w: a caller's key has %d bytes, not %d", ErrFormat, CallerKeySize, len(t.Key))

@@ -76,7 +76,7 @@ func SignDeploymentWith(owner crypto.Signer, project, runtime string, code []byt
 func (d *Deployment) checkSizes(code []byte, l Limits) error {
 	switch {
 	case len(code) == 0 || int64(len(code)) > l.Bundle:
-		return fmt.Errorf("%w: a bundle of this project has 1 to %d bytes, not %d: see its limits", ErrTooLarge, l.Bundle, len(code))
+		return fmt.Errorf("%w: a bundle of this project has 1 to %d bytes, not %d; raise limits.bundle in the project's settings", ErrTooLarge, l.Bundle, len(code))
 	case len(d.Runtime) == 0 || len(d.Runtime) > MaxRuntime:
 		return fmt.Errorf("%w: a runtime's constraint has 1 to %d bytes", ErrFormat, MaxRuntime)
 	case d.Sequence == 0:

@@ -291,6 +291,12 @@ func (p *project) engineRefusal(err error) *CallError {
 	} {
 		if errors.Is(err, c.is) {
 			e := refuse(c.code, "%v", c.is)
+			if limit, ok := errors.AsType[interface {
+				error
+				OverLimit()
+			}](err); ok && errors.Is(limit, c.is) {
+				e.Message = limit.Error()
+			}
 			if threw {
 				e.Stack, e.Logs = script.Stack, script.Logs()
 			}

@@ -190,7 +190,10 @@ func (c *hostCall) openCodec() value {
 		return c.refuse(refuseInvalid)
 	}
 	all := &c.st.codecs
-	if len(all.open) >= maxCodecs || !c.st.charge(0) {
+	if len(all.open) >= maxCodecs {
+		return c.tooMany(maxCodecs, "open compression streams", "close one first")
+	}
+	if !c.st.charge(0) {
 		return c.refuse(refuseQuota)
 	}
 	open := decompressor

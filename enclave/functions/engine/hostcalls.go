@@ -49,6 +49,7 @@ const (
 	opKVEntries
 	opPast
 	opKeyVersion
+	opCause
 )
 
 // refusal is a negative answer; prelude/start.js turns each into an exception.
@@ -79,6 +80,9 @@ type hostCall struct {
 	argv uint32
 	bad  bool  // an argument was missing, of another type, or out of bounds
 	exc  value // the engine's own exception, pending
+
+	op    int32
+	cause string // why the operation is refused, for the script's exception
 }
 
 // dispatchHost is the C function behind the prelude's primitive: (ctx, this, argc, argv) → JSValue.
@@ -92,6 +96,7 @@ func dispatchHost(ctx context.Context, _ api.Module, stack []uint64) {
 	defer leave()
 	c := &hostCall{st: st, ctx: ctx, in: st.in, js: stack[0], argc: uint32(stack[2]), argv: uint32(stack[3])}
 	op := c.integer(0)
+	c.op = op
 	if waiting := st.turn != nil && waits[op]; waiting {
 		st.turn.pause()
 		st.place.stored = st.place.stored || op >= opKVGet && op <= opKVList || op == opKVRelease || op == opKVEntries
@@ -135,6 +140,8 @@ func (c *hostCall) run(op int32) value {
 		return c.setURL()
 	case opLocale:
 		return c.localized()
+	case opCause:
+		return c.lastCause()
 	case opPast:
 		return mkInt(int32(c.st.past))
 	}
@@ -186,6 +193,9 @@ func (c *hostCall) run(op int32) value {
 func (c *hostCall) refuse(r refusal) value {
 	if c.exc != 0 {
 		return c.exc
+	}
+	if c.st.cause = c.cause; c.cause == "" && r == refuseQuota {
+		c.st.cause = c.st.quotaCause()
 	}
 	return mkInt(int32(r))
 }
@@ -244,8 +254,12 @@ func (c *hostCall) withText(i uint32, max int, use func(p uint32, b []byte)) {
 	defer c.in.reenter(c.ctx, fnFreeCString, c.js, uint64(p))
 	n, ok := c.in.mem.ReadUint32Le(lenPtr)
 	b, ok2 := c.in.mem.Read(p, n)
-	if !ok || !ok2 || len(b) > max {
+	if !ok || !ok2 {
 		c.bad = true
+		return
+	}
+	if len(b) > max {
+		c.oversize(i, len(b), max)
 		return
 	}
 	use(p, b)
@@ -286,8 +300,12 @@ func (c *hostCall) array(i uint32, max int) (uint32, []byte) {
 	}
 	n, ok := c.in.mem.ReadUint32Le(lenPtr)
 	b, ok2 := c.in.mem.Read(p, n)
-	if !ok || !ok2 || len(b) > max {
+	if !ok || !ok2 {
 		c.bad = true
+		return 0, nil
+	}
+	if len(b) > max {
+		c.oversize(i, len(b), max)
 		return 0, nil
 	}
 	return p, b

@@ -122,7 +122,7 @@ func (e *Engine) LoadImage(b Bundle, image []byte) (*Program, error) {
 		return nil, err
 	}
 	if len(b.Code) > e.limits.Code {
-		return nil, fmt.Errorf("%w: the bundle has %d bytes, limit %d", ErrTooLarge, len(b.Code), e.limits.Code)
+		return nil, tooLarge("the bundle has", len(b.Code), e.limits.Code, "bundle")
 	}
 	h, data, err := parseImage(image)
 	if err != nil {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"slices"
 )
 
@@ -121,7 +120,7 @@ func (st *state) exported(ctx context.Context, env *environment, exports value) 
 	case len(names) == 0:
 		return nil, ErrNoExports
 	case len(names) > maxExports: // the prelude counts too, inside the sandbox
-		return nil, fmt.Errorf("%w: %d exports, limit %d", ErrTooLarge, len(names), maxExports)
+		return nil, overLimit(ErrTooLarge, ": the bundle exports %d functions, and the limit is %d; split the project", len(names), maxExports)
 	}
 	return names, nil
 }

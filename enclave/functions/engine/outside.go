@@ -172,8 +172,11 @@ func (c *hostCall) fetch() value {
 	if err := json.Unmarshal(head, &r); err != nil {
 		return c.refuse(refuseInvalid)
 	}
-	if !c.st.charge(len(head)+len(body)) || len(c.st.network().bodies) >= maxBodies {
+	if !c.st.charge(len(head) + len(body)) {
 		return c.refuse(refuseQuota)
+	}
+	if len(c.st.network().bodies) >= maxBodies {
+		return c.tooMany(maxBodies, "responses with unread bodies", "read or cancel each body")
 	}
 	request := &FetchRequest{Method: r.Method, URL: r.URL, Header: r.Header, Body: body, Redirect: r.Redirect}
 	id := c.st.network().begin(func(ctx context.Context) answer {
@@ -200,7 +203,7 @@ func (o *outside) unanswered() (n int) {
 // number answers with the number of what has begun.
 func (c *hostCall) number(id int32) value {
 	if id == 0 {
-		return c.refuse(refuseQuota)
+		return c.tooMany(maxUnderWay, "requests and reads under way", "await some before you start more")
 	}
 	return mkInt(id)
 }

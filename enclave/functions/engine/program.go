@@ -66,7 +66,7 @@ var moduleSyntax = regexp.MustCompile(`(?m)^\s*(export|import)\b`)
 // each call. Its errors are those of Call and ErrNoExports.
 func (e *Engine) Load(ctx context.Context, b Bundle) (*Program, error) {
 	if len(b.Code) > e.limits.Code {
-		return nil, fmt.Errorf("%w: the bundle has %d bytes, limit %d", ErrTooLarge, len(b.Code), e.limits.Code)
+		return nil, tooLarge("the bundle has", len(b.Code), e.limits.Code, "bundle")
 	}
 	if !utf8.Valid(b.Code) {
 		return nil, &ScriptError{Name: "SyntaxError", Message: "the bundle is not valid UTF-8"}
@@ -110,7 +110,7 @@ func (e *Engine) Load(ctx context.Context, b Bundle) (*Program, error) {
 			script.logs = &logs
 			st.locate(ctx, &env, b.Code, script)
 		}
-		return nil, err
+		return nil, limits.withLimit(err, limits.LoadDeadline, true)
 	}
 	return p, nil
 }
@@ -176,6 +176,7 @@ func (p *Program) Call(ctx context.Context, function string, args []byte, host H
 	defer cancel()
 	st.place, st.turn, st.past = at, turn, p.past
 	out, err := st.call(runCtx, p.snap.env, p.anew, function, args)
+	err = p.limits.withLimit(err, p.limits.Deadline, false)
 	st.out.end()
 	st.codecs.end()
 	res := Result{Value: out, Logs: st.logs.all(), LogsTruncated: st.logs.truncated, Usage: st.usage(start)}
@@ -197,7 +198,7 @@ func (p *Program) checkCall(function string, args []byte, host Host) error {
 		return ErrNoFunction
 	}
 	if len(args) > p.limits.Request {
-		return fmt.Errorf("%w: the arguments have %d bytes, limit %d", ErrTooLarge, len(args), p.limits.Request)
+		return tooLarge("the arguments have", len(args), p.limits.Request, "arguments")
 	}
 	if len(args) < 2 || args[0] != '[' || !json.Valid(args) || !utf8.Valid(args) {
 		return ErrArguments

@@ -126,7 +126,7 @@ func (in *instance) text(ctx context.Context, env *environment, v value, max int
 		return nil, ErrTrap
 	}
 	if uint64(n) > uint64(max) {
-		return nil, fmt.Errorf("%w: the result has %d bytes, limit %d", ErrTooLarge, n, max)
+		return nil, tooLarge("the result has", int(n), max, "result")
 	}
 	b, ok := in.mem.Read(uint32(p), n)
 	if !ok {

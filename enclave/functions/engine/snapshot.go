@@ -3,7 +3,6 @@ package engine
 import (
 	"bytes"
 	"encoding/binary"
-	"fmt"
 	"iter"
 )
 
@@ -55,7 +54,7 @@ func (in *instance) takeSnapshot(env environment, maxPages uint32, limit int) (*
 		total += end - at
 	}
 	if total > limit {
-		return nil, fmt.Errorf("%w: it has %d bytes of %d", ErrSnapshot, total, limit)
+		return nil, overLimit(ErrSnapshot, ": it has %d bytes, and the limit is %s", total, amount(limit))
 	}
 	for at, end := range nonZero(view) {
 		s.runs = append(s.runs, run{at: uint32(at), data: bytes.Clone(view[at:end])})

@@ -30,8 +30,9 @@ type state struct {
 	moved    int // bytes moved by host calls
 	inHost   bool
 	rejected rejections
-	stop     error // why the instance was halted
-	hostErr  error // the first error of the host
+	stop     error  // why the instance was halted
+	hostErr  error  // the first error of the host
+	cause    string // of the last refusal of a host call
 	slices   int64
 	turn     *turn
 	place    *place   // that the call has among those that run

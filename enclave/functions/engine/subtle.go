@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine/webcrypto"
 )
 
-// maxCrypto bounds the data of one crypto.subtle operation, in bytes: a few milliseconds of work.
+// maxCrypto bounds the data of one crypto.subtle operation, in bytes: a few milliseconds of work. Digests and HMACs pause, and take more.
 const maxCrypto = 8 << 20
 
 // maxIV bounds an initialisation vector of AES-GCM, in bytes.
@@ -56,7 +56,7 @@ func hashOf(bits int32) func() hash.Hash {
 }
 
 func (c *hostCall) digest() ([]byte, refusal) {
-	newHash, data := hashOf(c.integer(1)), c.bytes(2, maxCrypto)
+	newHash, data := hashOf(c.integer(1)), c.bytes(2, c.st.limits.HostBytes)
 	if c.bad || newHash == nil {
 		return nil, refuseInvalid
 	}
@@ -76,7 +76,7 @@ func (c *hostCall) hash(h hash.Hash, data []byte) []byte {
 }
 
 func (c *hostCall) hmac() ([]byte, refusal) {
-	newHash, key, data := hashOf(c.integer(1)), c.copied(2, 1024), c.bytes(3, maxCrypto)
+	newHash, key, data := hashOf(c.integer(1)), c.copied(2, 1024), c.bytes(3, c.st.limits.HostBytes)
 	if c.bad || newHash == nil {
 		return nil, refuseInvalid
 	}
@@ -91,7 +91,11 @@ func (c *hostCall) hmac() ([]byte, refusal) {
 func (c *hostCall) copied(i uint32, max int) []byte { return append([]byte(nil), c.bytes(i, max)...) }
 
 func (c *hostCall) gcm(seal bool) ([]byte, refusal) {
-	key, iv, aad, data := c.copied(1, 32), c.copied(2, maxIV), c.copied(3, maxCrypto), c.bytes(4, maxCrypto)
+	tag := 0
+	if !seal {
+		tag = 16 // the largest plaintext can be decrypted again
+	}
+	key, iv, aad, data := c.copied(1, 32), c.copied(2, maxIV), c.copied(3, maxCrypto), c.bytes(4, maxCrypto+tag)
 	defer clear(key)
 	if c.bad || len(iv) == 0 {
 		return nil, refuseInvalid
@@ -142,9 +146,17 @@ func cryptoFailure(err error) exception {
 // webCrypto does what needs more than the operations above: its first argument says what, in JSON.
 func (c *hostCall) webCrypto() value {
 	var r webcrypto.Request
-	text, key, data, third := c.text(1, 1<<10), c.copied(2, maxCrypto), c.copied(3, maxCrypto), c.copied(4, maxCrypto)
+	text := c.text(1, 1<<10)
+	if err := json.Unmarshal(text, &r); err != nil && !c.bad {
+		c.bad, c.cause = true, "in an algorithm, length, saltLength and iterations are whole numbers, and namedCurve is a string"
+	}
+	padding := 0
+	if r.Do == "decrypt" && r.Algorithm == "AES-CBC" {
+		padding = aes.BlockSize
+	}
+	key, data, third := c.copied(2, maxCrypto), c.copied(3, maxCrypto+padding), c.copied(4, maxCrypto)
 	defer clear(key)
-	if c.bad || json.Unmarshal(text, &r) != nil {
+	if c.bad {
 		return c.refuse(refuseInvalid)
 	}
 	c.st.drawn = c.st.drawn || r.Do == "generate"

@@ -104,6 +104,9 @@ func (f *fnFlags) code(s *cli.Streams, p *fnProject) (*fnCode, error) {
 		return nil, cli.Usagef("%s: bundle: %s is outside of the project's folder, and not called like code, as app.js is: copy it into the project if it shall be sent", file, real)
 	}
 	code, err := s.ReadFile(name, p.mostCode())
+	if errors.Is(err, cli.ErrTooLarge) {
+		return nil, fmt.Errorf("%w\n%s", err, p.roomForCode())
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -131,7 +134,7 @@ func (f *fnFlags) build(s *cli.Streams, p *fnProject, entry string) (*fnCode, er
 		if !p.Minify {
 			hint = fmt.Sprintf("; 'minify: true' in %s makes it smaller", projectFile)
 		}
-		return nil, fmt.Errorf("the code has %d bytes, and at most %d can be deployed. Most of it: %s%s", len(r.Code), most, r.Largest(5), hint)
+		return nil, fmt.Errorf("the code has %d bytes, and at most %d can be deployed. Most of it: %s%s\n%s", len(r.Code), most, r.Largest(5), hint, p.roomForCode())
 	}
 	return &fnCode{code: r.Code, name: entry, exports: r.Exports, built: r}, nil
 }
@@ -140,6 +143,14 @@ func (f *fnFlags) build(s *cli.Streams, p *fnProject, entry string) (*fnCode, er
 func (p *fnProject) mostCode() int64 {
 	l, _ := p.Limits.parse("") // deploying says what is wrong with them
 	return max(l.Bundle, functions.MaxCode)
+}
+
+// roomForCode is the remedy for code that is larger than mostCode.
+func (p *fnProject) roomForCode() string {
+	if p.mostCode() >= functions.MostCode {
+		return "No setting of limits.bundle allows more. Keep large data in kv, or split the project"
+	}
+	return fmt.Sprintf("Allow up to %[1]d MiB with 'limits: {bundle: %[1]dMiB}' in %[2]s, or keep large data in kv", functions.MostCode>>20, projectFile)
 }
 
 // buildFailure is what is wrong with the sources.

@@ -106,6 +106,9 @@ func callArguments(s *cli.Streams, args []string, file string) ([]byte, error) {
 			return nil, cli.Usagef("give the arguments either on the command line or with --args")
 		}
 		raw, err := s.ReadText(file, functions.MostArgs)
+		if errors.Is(err, cli.ErrTooLarge) {
+			return nil, fmt.Errorf("%w\nNo setting of limits.arguments allows more. Send the data in several calls", err)
+		}
 		if err != nil {
 			return nil, err
 		}

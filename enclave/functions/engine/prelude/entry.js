@@ -3,7 +3,7 @@ const exported = create(null);
 const names = [];
 const add = (name, fn, self) => {
 	if (typeof name !== 'string' || typeof fn !== 'function' || exported[name] !== undefined) return;
-	if (names.length >= 256) throw new RangeError('a bundle exports at most 256 functions');
+	if (names.length >= 256) throw new RangeError('a bundle exports at most 256 functions; split the project');
 	exported[name] = { fn, self };
 	push(names, name);
 };

@@ -15,7 +15,7 @@ const integers = { __proto__: null, Int8Array: 1, Uint8Array: 1, Uint8ClampedArr
 	Int32Array: 1, Uint32Array: 1, BigInt64Array: 1, BigUint64Array: 1 };
 const getRandomValues = (view) => {
 	if (!isView(view) || integers[taName(view)] === undefined) throw dom('want an integer typed array', 'TypeMismatchError');
-	if (taBytes(view) > 65536) throw dom('at most 65536 bytes at a time', 'QuotaExceededError');
+	if (taBytes(view) > 65536) throw dom('getRandomValues fills at most 65536 bytes at a time; call it for each piece', 'QuotaExceededError');
 	if (taBytes(view) > 0) taSet(bytes(view), call(RANDOM, taBytes(view)));
 	return view;
 };

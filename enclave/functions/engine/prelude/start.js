@@ -35,17 +35,18 @@ const LOG = 0, RANDOM = 1, TIMER = 2, ADVANCE = 3, KV_GET = 4, KV_PUT = 5, KV_DE
 	PROJECT_KEY = 8, DIGEST = 9, HMAC = 10, SEAL = 11, OPEN = 12, ENCODE = 13, DECODE = 14,
 	CODE_KEY = 15, KV_RELEASE = 16, PART = 17, URL_PARSE = 18, URL_SET = 19,
 	FETCH = 20, READ = 21, CANCEL = 22, WAIT = 23, RESULT = 24, CALLER = 25, WEB_CRYPTO = 26, CODEC = 27, ENCODING = 28, KV_ENTRIES = 29, PAST = 30,
-	KEY_VERSION = 31;
+	KEY_VERSION = 31, CAUSE = 32;
 
 const dom = (message, name) => new DOMException(message, name);
+// Where a refusal has several causes, the host says which.
 const refusals = [
 	null,
 	() => new Error('host calls are off while a bundle is being evaluated: call this from inside a function'),
-	() => new RangeError('too large'),
-	() => dom('this call used up its host calls', 'QuotaExceededError'),
+	() => new RangeError(host(CAUSE) ?? 'too large'),
+	() => dom(host(CAUSE), 'QuotaExceededError'),
 	() => dom('the host could not do it', 'OperationError'),
-	() => new TypeError('invalid argument'),
-	() => dom('decryption failed', 'OperationError'),
+	() => new TypeError(host(CAUSE) ?? 'invalid argument'),
+	() => dom('decryption failed: the key, iv or additionalData is wrong, or the ciphertext is damaged', 'OperationError'),
 	() => new TypeError('the bytes are not valid UTF-8'),
 	() => new TypeError('fetch failed: this function host has no way out'),
 	() => new TypeError('the compressed data is damaged, cut short, or followed by something else'),

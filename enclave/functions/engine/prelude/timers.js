@@ -3,7 +3,7 @@
 let waiting = [], serial = 0;
 const schedule = (name, f, ms, args, every) => {
 	if (typeof f !== 'function') throw new TypeError(`${name} takes a function`);
-	if (waiting.length >= 1000) throw new RangeError('too many timers');
+	if (waiting.length >= 1000) throw new RangeError('too many timers: at most 1000 wait at once; clear some, or await them in turn');
 	const delay = ms >= 1 ? Math_min(ms | 0, 0x7fffffff) : 0;
 	return insert({ id: ++serial, due: call(TIMER) + delay, f, args, every: every ? delay || 1 : 0 });
 };

@@ -44,6 +44,8 @@ func (p *part) UnmarshalText(text []byte) (err error) {
 
 func (p part) int() *big.Int { return new(big.Int).SetBytes(p) }
 
+var errHalves = fmt.Errorf("%w: d is not the private key of this public key", ErrData)
+
 // importJWK returns a private key if the document has one, else a public one.
 func importJWK(r *Request, data []byte) ([]byte, error) {
 	var k jwk
@@ -73,7 +75,7 @@ func (k *jwk) keys(r *Request) (public, private any, err error) {
 		return k.elliptic()
 	case "OKP":
 		if k.Curve != r.Algorithm {
-			return nil, nil, ErrData
+			return nil, nil, fmt.Errorf("%w: crv is %.20q, and the algorithm is %.40s", ErrData, k.Curve, r.Algorithm)
 		}
 		return k.octets()
 	case "RSA":
@@ -89,7 +91,7 @@ func (k *jwk) elliptic() (public, private any, err error) {
 	}
 	size := (curve.Params().BitSize + 7) / 8
 	if len(k.X) != size || len(k.Y) != size {
-		return nil, nil, ErrData
+		return nil, nil, fmt.Errorf("%w: x and y of %s have %d bytes each", ErrData, k.Curve, size)
 	}
 	point := append(append([]byte{4}, k.X...), k.Y...)
 	pub, err := ecdsa.ParseUncompressedPublicKey(curve, point)
@@ -101,14 +103,14 @@ func (k *jwk) elliptic() (public, private any, err error) {
 	}
 	key, err := ecdsa.ParseRawPrivateKey(curve, k.D)
 	if err != nil || !key.PublicKey.Equal(pub) {
-		return nil, nil, ErrData
+		return nil, nil, errHalves
 	}
 	return pub, key, nil
 }
 
 func (k *jwk) octets() (public, private any, err error) {
 	if len(k.X) != 32 || k.D != nil && len(k.D) != 32 {
-		return nil, nil, ErrData
+		return nil, nil, fmt.Errorf("%w: x and d have 32 bytes each", ErrData)
 	}
 	if k.Curve == "Ed25519" {
 		pub := ed25519.PublicKey(k.X)
@@ -117,20 +119,20 @@ func (k *jwk) octets() (public, private any, err error) {
 		}
 		key := ed25519.NewKeyFromSeed(k.D)
 		if !pub.Equal(key.Public()) {
-			return nil, nil, ErrData
+			return nil, nil, errHalves
 		}
 		return pub, key, nil
 	}
 	pub, err := ecdh.X25519().NewPublicKey(k.X)
 	if err != nil {
-		return nil, nil, ErrData
+		return nil, nil, fmt.Errorf("%w: x is no X25519 public key", ErrData)
 	}
 	if k.D == nil {
 		return pub, nil, nil
 	}
 	key, err := ecdh.X25519().NewPrivateKey(k.D)
 	if err != nil || !key.PublicKey().Equal(pub) {
-		return nil, nil, ErrData
+		return nil, nil, errHalves
 	}
 	return pub, key, nil
 }
@@ -138,7 +140,7 @@ func (k *jwk) octets() (public, private any, err error) {
 func (k *jwk) rsa() (public, private any, err error) {
 	e := k.E.int()
 	if len(k.N) == 0 || len(k.N) > maxModulus/8 || !e.IsInt64() || e.Int64() > 1<<31-1 || e.Int64() < 2 {
-		return nil, nil, ErrData
+		return nil, nil, fmt.Errorf("%w: an RSA key has an n of up to %d bits, and an e from 2 to 2^31-1", ErrData, maxModulus)
 	}
 	pub := rsa.PublicKey{N: k.N.int(), E: int(e.Int64())}
 	if k.D == nil {

@@ -10,6 +10,7 @@ import (
 	"crypto/rsa"
 	"crypto/x509"
 	"fmt"
+	"strings"
 )
 
 // curveOf returns a curve that ECDSA and ECDH have.
@@ -55,7 +56,7 @@ const maxKey = 4 << 10
 // readPrivate reads a PKCS #8 key and checks that it is one for the algorithm.
 func readPrivate(r *Request, der []byte) (any, error) {
 	if len(der) > maxKey {
-		return nil, fmt.Errorf("%w: a key of %d bytes", ErrUnsupported, len(der))
+		return nil, fmt.Errorf("%w: a key has up to %d bytes, and this one has %d", ErrUnsupported, maxKey, len(der))
 	}
 	key, err := x509.ParsePKCS8PrivateKey(der)
 	if err != nil {
@@ -63,14 +64,14 @@ func readPrivate(r *Request, der []byte) (any, error) {
 	}
 	signer, ok := key.(interface{ Public() crypto.PublicKey })
 	if !ok {
-		return nil, ErrData
+		return nil, fmt.Errorf("%w: the private key has no public key", ErrData)
 	}
 	return key, r.check(signer.Public())
 }
 
 func readPublic(r *Request, der []byte) (any, error) {
 	if len(der) > maxKey {
-		return nil, fmt.Errorf("%w: a key of %d bytes", ErrUnsupported, len(der))
+		return nil, fmt.Errorf("%w: a key has up to %d bytes, and this one has %d", ErrUnsupported, maxKey, len(der))
 	}
 	key, err := x509.ParsePKIXPublicKey(der)
 	if err != nil {
@@ -81,22 +82,23 @@ func readPublic(r *Request, der []byte) (any, error) {
 
 // check refuses keys of another kind than the algorithm's, and those that would take long.
 func (r *Request) check(public any) error {
-	ok := false
+	ok, kind := false, "an unknown algorithm"
 	switch key := public.(type) {
 	case *ecdsa.PublicKey:
+		kind = "the curve " + key.Curve.Params().Name
 		ok = (r.Algorithm == "ECDSA" || r.Algorithm == "ECDH") && key.Curve.Params().Name == r.Curve
 	case *ecdh.PublicKey:
-		ok = r.Algorithm == "X25519"
+		ok, kind = r.Algorithm == "X25519", "X25519"
 	case ed25519.PublicKey:
-		ok = r.Algorithm == "Ed25519"
+		ok, kind = r.Algorithm == "Ed25519", "Ed25519"
 	case *rsa.PublicKey:
 		if key.N.BitLen() > maxModulus || key.N.BitLen() < 2048 {
-			return fmt.Errorf("%w: an RSA key has 2048 to %d bits", ErrUnsupported, maxModulus)
+			return fmt.Errorf("%w: an RSA key has 2048 to %d bits, and this one has %d", ErrUnsupported, maxModulus, key.N.BitLen())
 		}
-		ok = isRSA(r.Algorithm)
+		ok, kind = isRSA(r.Algorithm), "RSA"
 	}
 	if !ok {
-		return ErrData
+		return fmt.Errorf("%w: it is a key for %s, not for %.40s", ErrData, kind, strings.TrimSpace(r.Algorithm+" "+r.Curve))
 	}
 	return nil
 }
@@ -159,7 +161,7 @@ func rawPublic(r *Request, data []byte) (any, error) {
 		return key, nil
 	case "Ed25519":
 		if len(data) != ed25519.PublicKeySize {
-			return nil, ErrData
+			return nil, fmt.Errorf("%w: an Ed25519 public key has 32 bytes, not %d", ErrData, len(data))
 		}
 		return ed25519.PublicKey(data), nil
 	}

@@ -50,21 +50,21 @@ func sign(r *Request, der, data []byte) ([]byte, error) {
 			}
 			out, err = rsa.SignPSS(rand.Reader, key, hash, digest, options)
 		default:
-			return nil, ErrUnsupported
+			return nil, r.unsupported()
 		}
 		if err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrOperation, err)
 		}
 		return out, nil
 	}
-	return nil, ErrUnsupported
+	return nil, r.unsupported()
 }
 
 // pss says how long the salt is. Go takes 0 for any length, and makes a salt of any other before it finds that the signature has no
 // room for it.
 func (r *Request) pss() (*rsa.PSSOptions, error) {
 	if r.Salt < 1 || r.Salt > maxModulus/8 {
-		return nil, fmt.Errorf("%w: RSA-PSS with a salt of %d bytes", ErrUnsupported, r.Salt)
+		return nil, fmt.Errorf("%w: RSA-PSS takes a saltLength of 1 to %d bytes, not %d", ErrUnsupported, maxModulus/8, r.Salt)
 	}
 	return &rsa.PSSOptions{SaltLength: r.Salt}, nil
 }
@@ -81,8 +81,11 @@ func verify(r *Request, der, data, signature []byte) ([]byte, error) {
 		good = len(signature) == ed25519.SignatureSize && ed25519.Verify(key, data, signature)
 	case *ecdsa.PublicKey:
 		digest, _, err := r.digest(data)
-		if err != nil || r.Algorithm != "ECDSA" {
-			return nil, ErrUnsupported
+		if err != nil {
+			return nil, err
+		}
+		if r.Algorithm != "ECDSA" {
+			return nil, r.unsupported()
 		}
 		if n := scalarSize(key); len(signature) == 2*n {
 			good = ecdsa.Verify(key, digest, new(big.Int).SetBytes(signature[:n]), new(big.Int).SetBytes(signature[n:]))
@@ -102,10 +105,10 @@ func verify(r *Request, der, data, signature []byte) ([]byte, error) {
 			}
 			good = rsa.VerifyPSS(key, hash, digest, signature, options) == nil
 		default:
-			return nil, ErrUnsupported
+			return nil, r.unsupported()
 		}
 	default:
-		return nil, ErrUnsupported
+		return nil, r.unsupported()
 	}
 	if good {
 		return []byte{1}, nil
@@ -134,7 +137,7 @@ func crypt(r *Request, key, data, third []byte) ([]byte, error) {
 	case "AES-CTR":
 		return r.ctr(block, third, data)
 	}
-	return nil, ErrUnsupported
+	return nil, r.unsupported()
 }
 
 // ctr counts in the last bits of the counter, which begin again with zero behind their greatest value. It refuses data for which
@@ -160,6 +163,9 @@ func (r *Request) ctr(block cipher.Block, counter, data []byte) ([]byte, error) 
 	return out, nil
 }
 
+// errPadding is one error for all faults of the padding, so that its text tells an attacker nothing more.
+var errPadding = fmt.Errorf("%w: the padding is wrong: the key or iv is wrong, or the ciphertext is damaged", ErrOperation)
+
 func cbc(r *Request, block cipher.Block, data, iv []byte) ([]byte, error) {
 	if r.Do == "encrypt" {
 		n := aes.BlockSize - len(data)%aes.BlockSize
@@ -172,17 +178,17 @@ func cbc(r *Request, block cipher.Block, data, iv []byte) ([]byte, error) {
 		return out, nil
 	}
 	if len(data) == 0 || len(data)%aes.BlockSize != 0 {
-		return nil, ErrOperation
+		return nil, fmt.Errorf("%w: a ciphertext of AES-CBC has whole blocks of 16 bytes, and this one has %d bytes", ErrOperation, len(data))
 	}
 	out := make([]byte, len(data))
 	r.inPieces(out, data, cipher.NewCBCDecrypter(block, iv).CryptBlocks)
 	n := int(out[len(out)-1])
 	if n == 0 || n > aes.BlockSize {
-		return nil, ErrOperation
+		return nil, errPadding
 	}
 	for _, b := range out[len(out)-n:] {
 		if int(b) != n {
-			return nil, ErrOperation
+			return nil, errPadding
 		}
 	}
 	return out[:len(out)-n], nil
@@ -232,11 +238,11 @@ func derive(r *Request, key, data, third []byte) ([]byte, error) {
 		out, err = hkdf.Key(newHash, key, third, string(data), r.Length)
 	case "PBKDF2":
 		if r.Iterations < 1 || r.Iterations > MaxIterations/max(1, (r.Length+31)/32) {
-			return nil, fmt.Errorf("%w: PBKDF2 has up to %d iterations for each 32 bytes", ErrOperation, MaxIterations)
+			return nil, fmt.Errorf("%w: PBKDF2 has 1 to %d iterations for each 32 bytes", ErrOperation, MaxIterations)
 		}
 		out, err = pbkdf2.Key(newHash, string(key), third, r.Iterations, r.Length)
 	default:
-		return nil, ErrUnsupported
+		return nil, r.unsupported()
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrOperation, err)
@@ -263,7 +269,7 @@ func agree(r *Request, der, peer []byte) ([]byte, error) {
 		ok = err == nil
 	}
 	if !ok {
-		return nil, ErrData
+		return nil, fmt.Errorf("%w: the public key is not one for %.40s", ErrData, r.Algorithm)
 	}
 	secret, err := mine.ECDH(theirs)
 	if err != nil {
@@ -283,5 +289,5 @@ func exchanger(key crypto.PrivateKey) (*ecdh.PrivateKey, error) {
 		}
 		return k, nil
 	}
-	return nil, ErrData
+	return nil, fmt.Errorf("%w: the private key is not one for ECDH or X25519", ErrData)
 }

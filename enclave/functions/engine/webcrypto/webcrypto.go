@@ -67,6 +67,10 @@ func Run(r *Request, key, data, third []byte) ([]byte, error) {
 	return nil, fmt.Errorf("%w: %.40q", ErrUnsupported, r.Do)
 }
 
+func (r *Request) unsupported() error {
+	return fmt.Errorf("%w: %.40s cannot %.20s", ErrUnsupported, r.Algorithm, r.Do)
+}
+
 func (r *Request) newHash() (func() hash.Hash, crypto.Hash, error) {
 	switch r.Hash {
 	case 1:

@@ -21,7 +21,7 @@ func wrap(r *Request, block cipher.Block, data []byte) ([]byte, error) {
 	encrypts := r.Do == "encrypt"
 	if !encrypts {
 		if len(data) < 8 {
-			return nil, ErrOperation
+			return nil, fmt.Errorf("%w: a wrapped key has at least %d bytes, and this one has %d", ErrOperation, leastWrapped+8, len(data))
 		}
 		data = append(data[8:len(data):len(data)], data[:8]...) // the mark's place is the end while we work
 	} else {

@@ -31,14 +31,14 @@ const families = {
 const names = new Map(Object.keys(families).map((name) => [name.toUpperCase(), name]));
 const nameOf = (a) => {
 	const name = names.get(String(Object(a) === a ? a.name : a).toUpperCase());
-	if (name === undefined) throw dom(`want one of ${[...names.values()].join(', ')}`, 'NotSupportedError');
+	if (name === undefined) throw dom(`the algorithm is not supported: want one of ${[...names.values()].join(', ')}`, 'NotSupportedError');
 	return name;
 };
 const isAES = (name) => name.startsWith('AES-'), isRSA = (name) => name.startsWith('RSA');
 const curved = (name) => name === 'ECDSA' || name === 'ECDH';
 const hashOf = (a) => {
 	const m = /^SHA-(1|256|384|512)$/i.exec(String(Object(a) === a ? a.name : a));
-	if (m === null) throw dom('want SHA-256, SHA-384, SHA-512 or SHA-1', 'NotSupportedError');
+	if (m === null) throw dom('the hash is missing or not supported: want SHA-256, SHA-384, SHA-512 or SHA-1', 'NotSupportedError');
 	return Number(m[1]);
 };
 // blockOf is the length of an HMAC key, in bits, where nobody names another.
@@ -47,7 +47,7 @@ const blockOf = (hash) => hashOf(hash) > 256 ? 1024 : 512;
 // checked gives the usages, each once, if the key may have them.
 const checked = (usages, allowed, name, type) => {
 	const list = [...new Set(usages)];
-	if (list.some((u) => !allowed.includes(u))) throw dom(`${name} keys cannot be used so`, 'SyntaxError');
+	if (list.some((u) => !allowed.includes(u))) throw dom(`${name} keys cannot be used to ${list.find((u) => !allowed.includes(u))}: this one allows ${allowed.join(', ') || 'no usages'}`, 'SyntaxError');
 	if (list.length === 0 && type !== 'public') throw dom('a secret key needs at least one usage', 'SyntaxError');
 	return list;
 };
@@ -101,7 +101,7 @@ const algsOf = (name, bits, hash, curve) => {
 
 const importKey = (format, data, algorithm, extractable, usages) => {
 	const name = nameOf(algorithm), secret = families[name].secret !== undefined;
-	if (curved(name) && !/^P-(256|384|521)$/.test(algorithm.namedCurve)) throw dom('want P-256, P-384 or P-521', 'NotSupportedError');
+	if (curved(name) && !/^P-(256|384|521)$/.test(algorithm.namedCurve)) throw dom('namedCurve is missing or not supported: want P-256, P-384 or P-521', 'NotSupportedError');
 	if (format === 'jwk') {
 		if (Object(data) !== data) throw new TypeError('a jwk is an object');
 		usages = [...usages];
@@ -157,11 +157,11 @@ const crypt = (what, usage, algorithm, key, data) => {
 		if (algorithm.tagLength !== undefined && algorithm.tagLength !== 128) throw dom('tagLength is 128 here', 'NotSupportedError');
 		const iv = bytes(algorithm.iv, 'AES-GCM takes an iv, as bytes');
 		if (iv.length === 0 || iv.length > 128) throw dom(`an iv of AES-GCM has 1 to 128 bytes, best 12, and this one has ${iv.length}`, 'OperationError');
-		const aad = algorithm.additionalData === undefined ? none : bytes(algorithm.additionalData);
+		const aad = algorithm.additionalData === undefined ? none : bytes(algorithm.additionalData, 'AES-GCM takes additionalData as bytes');
 		return buffer(call(what === 'encrypt' ? SEAL : OPEN, raw, iv, aad, bytes(data)));
 	}
 	const third = { 'AES-CBC': 'iv', 'AES-CTR': 'counter', 'RSA-OAEP': 'label' }[name], given = algorithm[third];
-	return buffer(run({ do: what, length: algorithm.length, ...about(key.algorithm) }, raw, bytes(data), given === undefined && (name === 'RSA-OAEP' || name === 'AES-KW') ? none : bytes(given)));
+	return buffer(run({ do: what, length: algorithm.length, ...about(key.algorithm) }, raw, bytes(data), given === undefined && (name === 'RSA-OAEP' || name === 'AES-KW') ? none : bytes(given, `${name} takes ${third}, as bytes`)));
 };
 const same = (a, b) => {
 	if (a.length !== b.length) return false;
@@ -185,7 +185,7 @@ const derive = (algorithm, key, bits) => {
 	if (families[name] !== derives) throw dom(`${name} derives nothing`, 'NotSupportedError');
 	if (typeof bits !== 'number' || bits % 8 !== 0) throw dom('want a number of bits in whole bytes', 'OperationError');
 	const what = { do: 'derive', algorithm: name, hash: hashOf(algorithm.hash), length: bits / 8, iterations: algorithm.iterations };
-	return run(what, raw, name === 'HKDF' ? bytes(algorithm.info) : none, bytes(algorithm.salt));
+	return run(what, raw, name === 'HKDF' ? bytes(algorithm.info, 'HKDF takes info, as bytes; it may be empty') : none, bytes(algorithm.salt, `${name} takes a salt, as bytes`));
 };
 const lengthOf = (algorithm) => {
 	const name = nameOf(algorithm);
