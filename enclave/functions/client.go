@@ -2,6 +2,7 @@ package functions
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto"
 	"crypto/ed25519"
@@ -19,6 +20,8 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/mail"
+	"github.com/claviger/claviger/internal/gateway"
+	"github.com/claviger/claviger/internal/redact"
 	"github.com/claviger/claviger/internal/revision"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -233,8 +236,8 @@ func (o *DeployOpener) Open(sealed []byte) (Deployed, error) {
 type Client struct {
 	// Endpoint is the host's base URL, such as http://fn.example:8080.
 	Endpoint string
-	// HTTP defaults to http.DefaultClient. Redirects need no defence: the answer
-	// opens only if the runtime sealed it.
+	// HTTP defaults to http.DefaultClient. Redirects 307 and 308 are followed: the answer
+	// opens only if the runtime sealed it. Others would drop the call, and are a Problem.
 	HTTP *http.Client
 	// Target is what the caller pins; Code is not needed to deploy.
 	Target Target
@@ -469,8 +472,11 @@ func (c *Client) deploy(ctx context.Context, owner crypto.Signer, project string
 			return err
 		}
 		reply, err := c.post(ctx, "/v1/projects/"+id.String()+"/deployments", deployDocument{sealed})
-		if err == nil {
-			deployed, err = opener.Open(reply)
+		if err != nil {
+			return unknown{err}
+		}
+		if deployed, err = opener.Open(reply); errors.Is(err, ErrReply) {
+			return unknown{err}
 		}
 		return err
 	})
@@ -509,7 +515,7 @@ func (c *Client) currentRuntime(ctx context.Context, again bool) (runtimeSays, e
 	}
 	// Told early and clearly instead of by a request that does not open.
 	if doc.Constraint != c.Target.Runtime {
-		return runtimeSays{}, fmt.Errorf("%w: %s runs %q, the pinned runtime is %q", ErrWrongRuntime, c.Endpoint, doc.Constraint, c.Target.Runtime)
+		return runtimeSays{}, fmt.Errorf("%w: %s runs %q, the pinned runtime is %q", ErrWrongRuntime, redact.URL(c.Endpoint), doc.Constraint, c.Target.Runtime)
 	}
 	raw, err := parseBase64("session", doc.Session)
 	if err != nil || len(raw) != idSize {
@@ -537,7 +543,7 @@ func (c *Client) do(ctx context.Context, method, path string, body []byte, membe
 	if c.Endpoint == "" {
 		return 0, fmt.Errorf("%w: set Endpoint", ErrConfig)
 	}
-	req, err := http.NewRequestWithContext(ctx, method, strings.TrimSuffix(c.Endpoint, "/")+path, bytes.NewReader(body))
+	req, err := gateway.NewRequest(ctx, method, strings.TrimSuffix(c.Endpoint, "/")+path, bytes.NewReader(body))
 	if err != nil {
 		return 0, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
@@ -545,33 +551,39 @@ func (c *Client) do(ctx context.Context, method, path string, body []byte, membe
 		req.Header.Set("Content-Type", "application/json")
 	}
 	req.Header.Set(revision.Header, strconv.Itoa(speaks))
-	client := c.HTTP
-	if client == nil {
-		client = http.DefaultClient
-	}
-	resp, err := client.Do(req)
+	resp, err := gateway.Do(c.HTTP, req)
 	if err != nil {
-		return 0, fmt.Errorf("functions: asking %s: %w", c.Endpoint, err)
+		return 0, fmt.Errorf("functions: asking %s: %w", redact.URL(c.Endpoint), err)
 	}
 	defer resp.Body.Close()
 	var raw bytes.Buffer
 	raw.Grow(int(max(0, min(resp.ContentLength, 64<<10))) + bytes.MinRead) // what it reads at the end
 	if _, err := raw.ReadFrom(io.LimitReader(resp.Body, maxDocument+1)); err != nil {
-		return 0, fmt.Errorf("functions: the answer of %s: %w", c.Endpoint, err)
+		return 0, fmt.Errorf("functions: the answer of %s: %w", redact.URL(c.Endpoint), err)
 	}
 	if resp.StatusCode != http.StatusOK {
-		return 0, parseProblem(resp.StatusCode, raw.Bytes())
+		err := parseProblem(resp.StatusCode, raw.Bytes())
+		if p, ok := errors.AsType[*Problem](err); ok && p.Code == codeUnknown {
+			p.Detail = cmp.Or(gateway.Explain(resp), p.Detail)
+		}
+		return 0, err
 	}
 	if says, err = revision.Parse(resp.Header.Values(revision.Header)); err != nil {
 		return 0, fmt.Errorf("%w: %w", ErrFormat, err)
 	}
-	return says, parseDocument(raw.Bytes(), members, true)
+	if err = parseDocument(raw.Bytes(), members, true); err != nil && gateway.Explain(resp) != "" {
+		err = fmt.Errorf("%w: %s", ErrFormat, gateway.Explain(resp))
+	}
+	return says, err
 }
+
+// codeUnknown is the code of an answer that is no problem document.
+const codeUnknown Code = "unknown"
 
 func parseProblem(status int, raw []byte) error {
 	p := &Problem{}
 	if len(raw) > 64<<10 || json.Unmarshal(raw, p) != nil || p.Code == "" {
-		p = &Problem{Code: "unknown", Detail: "the answer is not a problem document"}
+		p = &Problem{Code: codeUnknown, Detail: "the answer is not that of a function host"}
 	}
 	p.Status = status
 	p.Code, p.Detail = Code(printable(string(p.Code))), printable(p.Detail)

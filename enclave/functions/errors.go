@@ -91,15 +91,22 @@ var (
 var (
 	// ErrRefused: the enclave has refused the call, or the function has thrown. Nothing of the call was kept. A *CallError says why.
 	ErrRefused = errors.New("functions: the call was refused")
-	// ErrUnknown: the call may have happened. Look for it before anything else where a call must not happen twice: an answer that only the
-	// host gives, such as that it is busy, matches other errors as well.
+	// ErrUnknown: the call, deployment or order may have happened. Look for it before anything else where a call must not happen twice: an
+	// answer that only the host gives, such as that it is busy, matches other errors as well.
 	ErrUnknown = errors.New("functions: it is unknown whether the call has happened")
 	// ErrResult: the call has happened, and its result does not fit the variable for it.
 	ErrResult = errors.New("functions: unexpected result")
 )
 
-// unknown marks an error that came after a call was sent.
+// unknown marks an error that came after a request was sent.
 type unknown struct{ error }
+
+func (e unknown) Error() string {
+	if _, said := errors.AsType[unknown](e.error); said {
+		return e.error.Error()
+	}
+	return e.error.Error() + "; the request may have run all the same"
+}
 
 func (e unknown) Unwrap() error        { return e.error }
 func (e unknown) Is(target error) bool { return target == ErrUnknown }

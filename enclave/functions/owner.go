@@ -91,7 +91,10 @@ func (c *Client) orderOnce(ctx context.Context, owner crypto.Signer, session Ses
 		if err == nil {
 			answer, err = openReply(opener, reply)
 		}
-		return err
+		if err != nil {
+			return unknown{err}
+		}
+		return nil
 	})
 	if err != nil {
 		return nil, err

@@ -18,7 +18,9 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/gateway"
 	"github.com/claviger/claviger/internal/httpserver"
+	"github.com/claviger/claviger/internal/redact"
 )
 
 // Path is where a Door is on the listener of its process.
@@ -171,7 +173,7 @@ func ask(ctx context.Context, dir, url, method string, body io.Reader) (*http.Re
 	if err != nil {
 		return nil, err
 	}
-	req, err := http.NewRequestWithContext(ctx, method, a.URL, body)
+	req, err := gateway.NewRequest(ctx, method, a.URL, body)
 	if err != nil {
 		return nil, err
 	}
@@ -190,10 +192,10 @@ func (a *access) send(ctx context.Context, req *http.Request, kind string) (*htt
 		return nil, ctx.Err()
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%w: nothing answers at %s", ErrNotRunning, a.URL)
+		return nil, fmt.Errorf("%w: nothing answers at %s", ErrNotRunning, redact.URL(a.URL))
 	}
 	if res.StatusCode == http.StatusNotFound || res.StatusCode == http.StatusOK && res.Header.Get("Content-Type") != kind {
-		return nil, errors.Join(fmt.Errorf("%w: another process answers at %s", ErrNotRunning, a.URL), res.Body.Close())
+		return nil, errors.Join(fmt.Errorf("%w: another process answers at %s", ErrNotRunning, redact.URL(a.URL)), res.Body.Close())
 	}
 	return res, nil
 }
@@ -229,7 +231,7 @@ func Fetch(ctx context.Context, dir, url string, r Request, to io.Writer) error 
 	default:
 		var p httpserver.Problem
 		if raw, err := io.ReadAll(io.LimitReader(res.Body, 16<<10)); err != nil || json.Unmarshal(raw, &p) != nil || p.Detail == "" {
-			p.Detail = res.Status
+			p.Detail = strings.TrimSuffix(res.Status+": "+gateway.Explain(res), ": ")
 		}
 		return errors.New(p.Detail)
 	}

@@ -22,7 +22,9 @@ import (
 
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/framing"
+	"github.com/claviger/claviger/internal/gateway"
 	"github.com/claviger/claviger/internal/httpserver"
+	"github.com/claviger/claviger/internal/redact"
 )
 
 // A Door also takes orders for other work on the stores, from the same people. An order may have a password. So order and answer are sealed with
@@ -123,7 +125,7 @@ func Give[Order, Line any](ctx context.Context, dir, url, path string, order *Or
 		return fmt.Errorf("the order has %d bytes, and a process takes %d", len(raw), maxOrder)
 	}
 	a.URL = strings.TrimSuffix(a.URL, Path) + path
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, a.URL, bytes.NewReader(raw))
+	req, err := gateway.NewRequest(ctx, http.MethodPost, a.URL, bytes.NewReader(raw))
 	if err != nil {
 		return err
 	}
@@ -135,8 +137,11 @@ func Give[Order, Line any](ctx context.Context, dir, url, path string, order *Or
 	if res.StatusCode == http.StatusConflict {
 		return ErrBusy
 	}
+	if why := gateway.Explain(res); why != "" {
+		return fmt.Errorf("%s: %s: %s; the order may have run all the same", redact.URL(a.URL), res.Status, why)
+	}
 	if res.StatusCode != http.StatusOK {
-		return fmt.Errorf("%w: %s answers with status %d", ErrNotRunning, a.URL, res.StatusCode)
+		return fmt.Errorf("%w: %s answers with status %d", ErrNotRunning, redact.URL(a.URL), res.StatusCode)
 	}
 	lines := bufio.NewScanner(res.Body)
 	lines.Buffer(nil, maxLine)
@@ -147,7 +152,7 @@ func Give[Order, Line any](ctx context.Context, dir, url, path string, order *Or
 		}
 		plain, err := key.Open(nil, nil, sealed, lineLabel(id, heard))
 		if err != nil {
-			return fmt.Errorf("%w: another process answers at %s", ErrNotRunning, a.URL)
+			return fmt.Errorf("%w: another process answers at %s", ErrNotRunning, redact.URL(a.URL))
 		}
 		var line Line
 		if err := json.Unmarshal(plain, &line); err != nil {

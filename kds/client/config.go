@@ -11,6 +11,7 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/internal/addressbook"
+	"github.com/claviger/claviger/internal/redact"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -95,7 +96,7 @@ func (c *Config) check() error {
 	}
 	for _, e := range c.Endpoints {
 		if !addressbook.Valid(e) {
-			return fmt.Errorf("%w: endpoint %q is not host:port", ErrConfig, e)
+			return fmt.Errorf("%w: endpoint %q is not host:port", ErrConfig, redact.URL(e))
 		}
 	}
 	return nil

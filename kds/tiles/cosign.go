@@ -2,6 +2,7 @@ package tiles
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/base64"
 	"errors"
@@ -17,6 +18,9 @@ import (
 
 	"golang.org/x/mod/sumdb/note"
 	"golang.org/x/mod/sumdb/tlog"
+
+	"github.com/claviger/claviger/internal/gateway"
+	"github.com/claviger/claviger/internal/redact"
 )
 
 const (
@@ -39,7 +43,7 @@ func (p *Publisher) cosign(ctx context.Context, h head, before int64, log tlog.H
 	asked.Wait()
 	for i, address := range addresses {
 		if errs[i] != nil {
-			silent = append(silent, fmt.Sprintf("%s: %v", address, errs[i]))
+			silent = append(silent, fmt.Sprintf("%s: %v", redact.URL(address), errs[i]))
 		} else {
 			signed = append(signed, lines[i])
 		}
@@ -77,15 +81,11 @@ func (p *Publisher) post(ctx context.Context, address string, key note.Verifier,
 		}
 	}
 	body.WriteString("\n" + h.note.Note)
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, address, &body)
+	req, err := gateway.NewRequest(ctx, http.MethodPost, address, &body)
 	if err != nil {
 		return "", err
 	}
-	web := p.Web
-	if web == nil {
-		web = http.DefaultClient
-	}
-	res, err := web.Do(req)
+	res, err := gateway.Do(p.Web, req)
 	if err != nil {
 		return "", err
 	}
@@ -100,7 +100,7 @@ func (p *Publisher) post(ctx context.Context, address string, key note.Verifier,
 		}
 	}
 	if res.StatusCode != http.StatusOK {
-		return "", fmt.Errorf("%s: %.200q", res.Status, raw)
+		return "", fmt.Errorf("%s: %s", res.Status, cmp.Or(gateway.Explain(res), fmt.Sprintf("%.200q", raw)))
 	}
 	return signatureBy(key, h, string(raw))
 }

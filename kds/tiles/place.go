@@ -18,6 +18,8 @@ import (
 	"filippo.io/torchwood"
 	"golang.org/x/mod/sumdb/tlog"
 
+	"github.com/claviger/claviger/internal/gateway"
+	"github.com/claviger/claviger/internal/redact"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -34,8 +36,9 @@ var ErrPlace = errors.New("tiles: no place for a log")
 
 // Place is where logs are published: a directory, or the address of one.
 type Place struct {
-	name string
-	web  *http.Client // nil: a directory
+	name    string // of an address: without its login, for messages
+	address string
+	web     *http.Client // nil: a directory
 }
 
 // At returns the place with a name. One that begins with https:// or http:// is an address, which web fetches from; nil means
@@ -49,12 +52,13 @@ func At(name string, web *http.Client) (*Place, error) {
 	}
 	u, err := url.Parse(name)
 	if err != nil || u.Host == "" || u.RawQuery != "" || u.Fragment != "" {
-		return nil, fmt.Errorf("%w: write %.200q as in https://log.example.com/keys", ErrPlace, name)
+		return nil, fmt.Errorf("%w: write %.200q as in https://log.example.com/keys", ErrPlace, redact.URL(name))
 	}
+	name = strings.TrimSuffix(name, "/")
 	if web == nil {
 		web = http.DefaultClient
 	}
-	return &Place{strings.TrimSuffix(name, "/"), web}, nil
+	return &Place{name: redact.URL(name), address: name, web: web}, nil
 }
 
 // read returns a file of at most limit bytes. The error matches fs.ErrNotExist where there is none.
@@ -78,11 +82,11 @@ func (p *Place) open(ctx context.Context, name string) (io.ReadCloser, error) {
 	if p.web == nil {
 		return os.Open(filepath.Join(p.name, filepath.FromSlash(name)))
 	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, p.name+"/"+name, nil)
+	req, err := gateway.NewRequest(ctx, http.MethodGet, p.address+"/"+name, nil)
 	if err != nil {
 		return nil, err
 	}
-	res, err := p.web.Do(req)
+	res, err := gateway.Do(p.web, req)
 	if err != nil {
 		return nil, err
 	}

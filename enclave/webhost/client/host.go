@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"encoding/json"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/attested"
 	"github.com/claviger/claviger/enclave/mail"
+	"github.com/claviger/claviger/internal/gateway"
 )
 
 // Host carries letters to an app and answers back. It is not trusted. Its errors are a *Problem where the other end says why.
@@ -73,18 +75,14 @@ func (h *HTTP) Poll(ctx context.Context, letter io.Reader) (io.ReadCloser, error
 }
 
 func (h *HTTP) do(ctx context.Context, method, path string, body io.Reader) (io.ReadCloser, error) {
-	r, err := http.NewRequestWithContext(ctx, method, strings.TrimRight(h.URL, "/")+"/"+path, body)
+	r, err := gateway.NewRequest(ctx, method, strings.TrimRight(h.URL, "/")+"/"+path, body)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
 	if body != nil {
 		r.Header.Set("Content-Type", "application/octet-stream")
 	}
-	client := h.Client
-	if client == nil {
-		client = http.DefaultClient
-	}
-	response, err := client.Do(r)
+	response, err := gateway.Do(h.Client, r)
 	if err != nil {
 		return nil, err
 	}
@@ -100,7 +98,7 @@ func readProblem(response *http.Response) *Problem {
 	p := new(Problem)
 	raw, err := io.ReadAll(io.LimitReader(response.Body, 16<<10))
 	if err != nil || json.Unmarshal(raw, p) != nil || p.Code == "" {
-		p = &Problem{Code: "unknown", Detail: "this is no enclave app, or something in front of it fails: check the URL"}
+		p = &Problem{Code: "unknown", Detail: cmp.Or(gateway.Explain(response), "this is no enclave app, or something in front of it fails: check the URL")}
 	}
 	p.Status = response.StatusCode
 	if seconds, err := strconv.ParseUint(response.Header.Get("Retry-After"), 10, 16); err == nil {

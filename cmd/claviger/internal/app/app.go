@@ -20,6 +20,7 @@ import (
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/enclave/webhost/client"
+	"github.com/claviger/claviger/internal/redact"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -195,7 +196,7 @@ func (f *appCallFlags) converse(ctx context.Context, to *client.Client, topic st
 // explain says what a sender can do about an error.
 func (f *appCallFlags) explain(err error) error {
 	if dial, ok := errors.AsType[*net.OpError](err); ok && dial.Op == "dial" && errors.Is(err, client.ErrUnknown) {
-		return fmt.Errorf("no app answers at %s: start it, or name its address with --url: %w", f.url, err)
+		return fmt.Errorf("no app answers at %s: start it, or name its address with --url: %w", redact.URL(f.url), err)
 	}
 	if p, ok := errors.AsType[*client.Problem](err); ok && p.Code == "cannot_open" && f.counter == 0 && strings.HasPrefix(f.constraint, "POLICY:") {
 		return fmt.Errorf("%w\n--counter 1 names version 1. Builds that a rotation has shut out can read such a letter", err)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/internal/redact"
 )
 
 const (
@@ -43,7 +44,7 @@ func newHosts(addresses []string) (*hosts, error) {
 	for _, a := range addresses {
 		u, err := url.Parse(a)
 		if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.Fragment != "" {
-			return nil, cli.Usagef("--functions %q: write the address that the host's configuration has as listen.admin, such as http://10.0.0.7:7402", a)
+			return nil, cli.Usagef("--functions %q: write the address that the host's configuration has as listen.admin, such as http://10.0.0.7:7402", redact.URL(a))
 		}
 		h.addresses = append(h.addresses, u.Scheme+"://"+u.Host)
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/internal/redact"
 )
 
 // advise adds to a refusal of a runtime what helps, as somebody types it. The runtime knows neither flags nor files.
@@ -75,7 +76,7 @@ func hostURL(where, text string) error {
 	if err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Host != "" {
 		return nil
 	}
-	if !strings.Contains(text, "://") {
+	if text = redact.URL(text); !strings.Contains(text, "://") {
 		return cli.Usagef("%s: %.80q is no URL: write http://%s", where, text, strings.TrimLeft(text, "/"))
 	}
 	return cli.Usagef("%s: %.80q is no URL of a function host: write it as in %s", where, text, DefaultHost)

@@ -16,6 +16,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/internal/redact"
 	"github.com/claviger/claviger/internal/stored"
 )
 
@@ -125,13 +126,13 @@ func fnDeploy(ctx context.Context, s *cli.Streams, f *fnFlags, sequence uint64, 
 func (f *fnFlags) elsewhere(p *fnProject, err error) error {
 	from, flags := "URL", f.again()
 	if p.written != "" && p.written != p.Host {
-		from = shellWord(p.written)
+		from = shellWord(redact.URL(p.written))
 	}
 	return fmt.Errorf(`%w
 To bring the project to %s with its data, name the function host that has it:
   claviger fn move%s --from %s
 To begin there without data:
-  claviger fn deploy%s --anew`, err, cli.Plain(p.Host), flags, from, flags)
+  claviger fn deploy%s --anew`, err, cli.Plain(redact.URL(p.Host)), flags, from, flags)
 }
 
 // deployed is the result of fn deploy.

@@ -21,6 +21,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/internal/redact"
 	"github.com/claviger/claviger/internal/stored"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -105,7 +106,7 @@ func (f *fnFlags) register(s *cli.Streams, cmd *cobra.Command) {
 // again returns the flags by which another command means the same project and cluster, with a space in front.
 func (f *fnFlags) again() (flags string) {
 	for _, flag := range []struct{ name, value, without string }{
-		{"dir", f.dir, "."}, {"sim", f.cluster.Sim, ""}, {"cluster", f.cluster.Cluster, ""}, {"host", f.host, ""},
+		{"dir", f.dir, "."}, {"sim", f.cluster.Sim, ""}, {"cluster", f.cluster.Cluster, ""}, {"host", redact.URL(f.host), ""},
 	} {
 		if flag.value != flag.without {
 			flags += " --" + flag.name + " " + shellWord(flag.value)
@@ -196,7 +197,7 @@ func (f *fnFlags) runtimeKey(ctx context.Context, runtime string) (reply api.Pub
 func (f *fnFlags) client(ctx context.Context, host string, to functions.Target) (*functions.Client, error) {
 	u, err := url.Parse(host)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" {
-		return nil, cli.Usagef("the function host %q is no URL: write http:// or https:// before it, as in %s", host, DefaultHost)
+		return nil, cli.Usagef("the function host %q is no URL: write http:// or https:// before it, as in %s", redact.URL(host), DefaultHost)
 	}
 	key, err := f.runtimeKey(ctx, to.Runtime)
 	if err != nil {

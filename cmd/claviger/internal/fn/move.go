@@ -15,6 +15,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/internal/redact"
 )
 
 // moverCode runs on both hosts in place of the project's code while its data is on the way, and stays at the old one. It hands out
@@ -130,7 +131,7 @@ func (m *move) install(ctx context.Context, host, runtime string) (c *functions.
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", host, err)
+		return nil, fmt.Errorf("%s: %w", redact.URL(host), err)
 	}
 	return c, nil
 }
@@ -177,7 +178,7 @@ func (m *move) run(ctx context.Context, s *cli.Streams) (err error) {
 		return err
 	}
 	if err := m.in(ctx, func(ctx context.Context) error { return m.new.Adopt(ctx, m.owner, m.project.Project, key) }); err != nil {
-		return fmt.Errorf("%s: %w", m.project.Host, err)
+		return fmt.Errorf("%s: %w", redact.URL(m.project.Host), err)
 	}
 	if err := m.in(ctx, m.history); err != nil {
 		return err
@@ -255,8 +256,8 @@ func (m *move) back(ctx context.Context, s *cli.Streams) (err error) {
 		Project string `json:"project"`
 		Runtime string `json:"runtime"`
 		Host    string `json:"host"`
-	}{m.project.Project, m.before.Runtime, m.from}
+	}{m.project.Project, m.before.Runtime, redact.URL(m.from)}
 	return s.Print(result, func(w io.Writer) {
-		fmt.Fprintf(w, "The data is where it was. Write that runtime and host into %s again, and deploy:\n  runtime: %q\n  host: %s\n", projectFile, m.before.Runtime, m.from)
+		fmt.Fprintf(w, "The data is where it was. Write that runtime and host into %s again, and deploy:\n  runtime: %q\n  host: %s\n", projectFile, m.before.Runtime, redact.URL(m.from))
 	})
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/internal/bundle"
+	"github.com/claviger/claviger/internal/redact"
 )
 
 // owned is a function host as the owner of a project there gives it orders.
@@ -87,7 +88,7 @@ func fnListCommand(s *cli.Streams) *cobra.Command {
 			}
 			name := cli.Plain(cli.Below(o.dir, o.project.Owner))
 			if len(list.Projects) == 0 {
-				fmt.Fprintf(s.Err, "no projects of this owner at %s\n", cli.Plain(o.project.Host))
+				fmt.Fprintf(s.Err, "no projects of this owner at %s\n", cli.Plain(redact.URL(o.project.Host)))
 			}
 			fmt.Fprintf(s.Err, "projects of other keys than %s are not listed: give --dir with a project of theirs\n", name)
 			if list.Unread > 0 {

@@ -1,0 +1,76 @@
+// Package gateway sends requests that may pass a proxy or a load balancer, and explains the answers that come from there.
+// Its errors have no password of a URL.
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strings"
+
+	"github.com/claviger/claviger/internal/redact"
+)
+
+// NewRequest is http.NewRequestWithContext.
+func NewRequest(ctx context.Context, method, address string, body io.Reader) (*http.Request, error) {
+	r, err := http.NewRequestWithContext(ctx, method, address, body)
+	if err != nil { // its text quotes the address
+		_, hidden := redact.Parse(address)
+		err = cmp.Or(hidden, err)
+	}
+	return r, err
+}
+
+// maxRedirects is the default of net/http.
+const maxRedirects = 10
+
+// Do sends a request with a client; nil means http.DefaultClient. A redirect that would turn the request into a GET is not followed, but
+// returned as the answer.
+func Do(client *http.Client, r *http.Request) (*http.Response, error) {
+	if client == nil {
+		client = http.DefaultClient
+	}
+	strict := *client
+	strict.CheckRedirect = func(next *http.Request, via []*http.Request) error {
+		switch {
+		case next.Method != r.Method:
+			return http.ErrUseLastResponse
+		case client.CheckRedirect != nil:
+			return client.CheckRedirect(next, via)
+		case len(via) >= maxRedirects:
+			return fmt.Errorf("stopped after %d redirects", maxRedirects)
+		}
+		return nil
+	}
+	res, err := strict.Do(r)
+	if failed, ok := errors.AsType[*url.Error](err); ok {
+		failed.URL = redact.URL(failed.URL)
+	}
+	return res, err
+}
+
+// Explain describes an answer that looks like that of a gateway: a redirect, a demand for a login, a failure to reach the server, or a
+// web page. It returns "" for other answers. Call it when the answer is not in the server's own format.
+func Explain(res *http.Response) string {
+	if to, err := res.Location(); err == nil && res.StatusCode/100 == 3 {
+		return fmt.Sprintf("the answer is a redirect to %.200q: name the new address", redact.URL(to.String()))
+	}
+	switch res.StatusCode {
+	case http.StatusBadGateway, http.StatusServiceUnavailable:
+		return "a gateway got no answer from the server behind it"
+	case http.StatusGatewayTimeout:
+		return "a gateway stopped waiting for the server behind it"
+	case http.StatusUnauthorized, http.StatusProxyAuthRequired:
+		return "a gateway demands a login"
+	case http.StatusRequestEntityTooLarge:
+		return "the request is too large for a gateway"
+	}
+	if strings.HasPrefix(res.Header.Get("Content-Type"), "text/html") {
+		return "the answer is a web page, from a gateway or another server: check the URL"
+	}
+	return ""
+}

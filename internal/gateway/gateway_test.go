@@ -1,0 +1,55 @@
+package gateway
+
+import (
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+func TestRedirectsKeepTheMethodOrAreNamed(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if status, err := strconv.Atoi(r.URL.Path[1:]); err == nil {
+			http.Redirect(w, r, "/new?token=secret", status)
+			return
+		}
+		w.Header().Set("Method", r.Method)
+	}))
+	defer server.Close()
+	for _, c := range []struct {
+		method, status string
+		follows        bool
+	}{{"GET", "301", true}, {"POST", "301", false}, {"POST", "302", false}, {"POST", "303", false}, {"POST", "307", true}, {"POST", "308", true}} {
+		r, err := NewRequest(t.Context(), c.method, strings.Replace(server.URL, "//", "//ada:secret@", 1)+"/"+c.status, strings.NewReader("call"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		res, err := Do(server.Client(), r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		res.Body.Close()
+		arrived, text := res.Header.Get("Method"), Explain(res)
+		if c.follows && arrived != c.method || !c.follows && (arrived != "" || !strings.Contains(text, "redirect to") || strings.Contains(text, "secret")) {
+			t.Errorf("%v: %q arrives, and the explanation is %q", c, arrived, text)
+		}
+	}
+}
+
+type broken struct{}
+
+func (broken) RoundTrip(*http.Request) (*http.Response, error) { return nil, io.ErrUnexpectedEOF }
+
+func TestErrorsHaveNoPassword(t *testing.T) {
+	for _, login := range []string{"ada:secret", "secret", "ada:secret/x", "ada:1/secret", "ada:secret#x", "ada:%secret", "ada:x@secret", "ada:x secret"} {
+		r, err := NewRequest(t.Context(), http.MethodPost, "http://"+login+"@fn.example", nil)
+		if err == nil {
+			_, err = Do(&http.Client{Transport: broken{}}, r)
+		}
+		if err == nil || strings.Contains(err.Error(), "secret") || !strings.Contains(err.Error(), "fn.example") {
+			t.Errorf("%s: %v", login, err)
+		}
+	}
+}
