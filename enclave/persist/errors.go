@@ -35,6 +35,8 @@ var (
 	// ErrConflict: another writer advanced the register, and the Map must be opened again. Unless the error is ErrFailed as well,
 	// this transaction did not happen.
 	ErrConflict = register.ErrConflict
+	// ErrAborted: a grouped transaction has read changes whose commit has failed. The transaction has not happened, and can be done again.
+	ErrAborted = errors.New("persist: the commit of an earlier transaction has failed")
 	// ErrOutcome: the Table or the register did not answer. Whether the last transaction happened shows the next one, which may
 	// go on at once.
 	ErrOutcome = errors.New("persist: it is not known whether the transaction happened")

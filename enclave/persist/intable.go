@@ -24,6 +24,7 @@ type inTable struct {
 	readOnly bool
 	ended    atomic.Bool
 	lost     atomic.Int64 // Unix nanoseconds when another host was first, last time
+	written  atomic.Int64 // bytes of pages
 	full     atomic.Int64 // Unix nanoseconds when the table had no room, last time
 }
 
@@ -180,6 +181,9 @@ func (p *inTable) write(ctx context.Context, next *head, rows []Page, unused []P
 		return nil, err
 	}
 	raw = slices.Concat(p.keys.header, raw)
+	for _, row := range rows {
+		p.written.Add(int64(len(row.Data)))
+	}
 	err = p.take(ctx, v, &Commit{Head: Head{next.version, raw}, Pages: rows, Unused: unused}, along)
 	if err == nil || errors.Is(err, ErrConflict) {
 		return v, err

@@ -31,6 +31,9 @@ func (tx *Tx) Join(key any, begin func(tx *Tx) (Partner, error)) (Partner, error
 	if p := tx.joined[key]; p != nil {
 		return p, nil
 	}
+	if err := tx.leaveGroup(); err != nil { // a partner hears of the outcome before the next transaction begins
+		return nil, tx.note(err)
+	}
 	p, err := begin(tx)
 	if err != nil {
 		return nil, err

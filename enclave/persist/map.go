@@ -29,6 +29,7 @@ type Map struct {
 
 	looks   gather.Group[bool, struct{}] // see refresh
 	commits atomic.Uint64
+	queue   commitQueue
 
 	write chan struct{} // holds one token: whoever took it is the writer
 
@@ -190,11 +191,20 @@ func (m *Map) Shared() bool { return m.table() != nil }
 // Commits counts the transactions that this Map has tried to commit. Those of other processes are not in it.
 func (m *Map) Commits() uint64 { return m.commits.Load() }
 
+// Written counts the bytes of the pages that this Map has sent to its Table. Replaced pages stay there for some minutes.
+func (m *Map) Written() int64 {
+	if t := m.table(); t != nil {
+		return t.written.Load()
+	}
+	return 0
+}
+
 // Close waits for the running writer, closes the files and gives up the lock.
 // Transactions begun later return ErrClosed, and so does what Views read later.
 func (m *Map) Close() error {
 	<-m.write
 	defer func() { m.write <- struct{}{} }()
+	_ = m.queue.drain(context.Background()) // fails only with its context
 	m.mu.Lock()
 	was := m.down
 	m.down = ErrClosed

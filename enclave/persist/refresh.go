@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync/atomic"
+	"time"
 )
 
 // Other hosts change a store in a Table. So a transaction begins with a look: a question to the register, and to the Table if there is news.
@@ -35,16 +36,32 @@ func (m *Map) refresh(ctx context.Context, writes bool) error {
 	if m.table() == nil {
 		return nil
 	}
-	if since, _ := ctx.Value(sinceKey{}).(Instant); since != (Instant{}) {
-		m.mu.Lock()
-		fresh := m.looked.n > since.n
-		m.mu.Unlock()
-		if fresh && !(writes && m.table().rivals()) { // a writer that has waited for another host knows that there is news
-			return nil
-		}
+	if m.lookedAfter(sinceOf(ctx)) && !(writes && m.table().rivals()) { // a writer that has waited for another host knows that there is news
+		return nil
 	}
 	_, err := m.looks.Call(ctx, writes)
 	return err
+}
+
+// sinceOf returns the Instant of Since, or the present one.
+func sinceOf(ctx context.Context) Instant {
+	if since, _ := ctx.Value(sinceKey{}).(Instant); since != (Instant{}) {
+		return since
+	}
+	return Now()
+}
+
+// lookedAfter reports whether the newest known state has all commits from before an Instant.
+func (m *Map) lookedAfter(t Instant) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.looked.n > t.n
+}
+
+func (m *Map) noteLook(began Instant) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.looked.n = max(m.looked.n, began.n)
 }
 
 // look is one look for several transactions, of which some may write.
@@ -57,8 +74,10 @@ func (m *Map) look(ctx context.Context, writes []bool) ([]struct{}, error) {
 	want := wanted{least: known.version, reads: !slices.Contains(writes, true)}
 	v, err := m.table().newest(ctx, known, want)
 	if err != nil {
+		m.queue.noteConfirmed(time.Time{})
 		return nil, err
 	}
+	m.queue.noteConfirmed(time.Now())
 	if r, ok := m.register.(*gathered); ok && !m.readOnly {
 		r.move(ctx, v)
 	}
@@ -96,6 +115,9 @@ func (m *Map) Confirm(ctx context.Context) error {
 		defer func() { m.write <- struct{}{} }()
 	case <-ctx.Done():
 		return ctx.Err()
+	}
+	if err := m.queue.drain(ctx); err != nil {
+		return err
 	}
 	if ok, err := same(); ok || err != nil || m.table() != nil {
 		return err

@@ -2,6 +2,7 @@ package persist
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,6 +36,8 @@ type Tx struct {
 
 	joined   map[any]Partner
 	partners []Partner // the same in their order
+
+	grouped *grouping // nil unless the transaction is from BeginGrouped
 }
 
 // View runs fn on the newest confirmed state, which does not change meanwhile.
@@ -87,10 +90,16 @@ func (m *Map) update(ctx context.Context, fn func(*Tx) error) error {
 	if err != nil {
 		return err
 	}
+	return tx.run(ctx, fn)
+}
+
+// run gives a writing transaction to fn, and commits it unless fn fails.
+func (tx *Tx) run(ctx context.Context, fn func(*Tx) error) error {
 	defer tx.Rollback()
 	tx.managed, tx.ctx = true, ctx
 	if err := tx.outcome(fn(tx)); err != nil {
-		return err
+		tx.Rollback()
+		return cmp.Or(tx.Confirm(ctx), err) // the error may tell what fn has read
 	}
 	tx.managed = false
 	return tx.Commit(ctx)
@@ -100,23 +109,35 @@ func (m *Map) update(ctx context.Context, fn func(*Tx) error) error {
 // for the writer before it or for ctx. The caller must end it with Commit or
 // Rollback: until then no other writer starts and Close waits.
 func (m *Map) Begin(ctx context.Context) (*Tx, error) {
-	if err := ctx.Err(); err != nil {
+	if err := m.takeTurn(ctx); err != nil {
 		return nil, err
-	}
-	if m.readOnly {
-		return nil, ErrReadOnly
-	}
-	select {
-	case <-m.write:
-	case <-ctx.Done():
-		return nil, ctx.Err()
 	}
 	return m.begin(ctx)
 }
 
+// takeTurn takes m.write.
+func (m *Map) takeTurn(ctx context.Context) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	if m.readOnly {
+		return ErrReadOnly
+	}
+	select {
+	case <-m.write:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
 // begin starts the transaction of the writer. The caller has taken m.write.
 func (m *Map) begin(ctx context.Context) (*Tx, error) {
-	turn, err := m.turn(ctx)
+	var turn func()
+	err := m.queue.drain(ctx)
+	if err == nil {
+		turn, err = m.turn(ctx)
+	}
 	if err != nil {
 		m.write <- struct{}{}
 		return nil, err
@@ -176,6 +197,9 @@ func (tx *Tx) Commit(ctx context.Context) error {
 	}
 	if err != nil {
 		return err
+	}
+	if tx.grouped != nil {
+		return tx.commitGrouped(ctx)
 	}
 	if len(tx.changes) > 0 {
 		err = tx.commit(ctx)
@@ -300,10 +324,11 @@ func (tx *Tx) Put(key, value []byte) error {
 	if live > uint64(l.Store) && live > tx.live {
 		return fmt.Errorf("%w: the store holds up to %d bytes", ErrTooLarge, l.Store)
 	}
-	if err := tx.tree.Put(tx.ctx, bytes.Clone(key), append(make([]byte, 0, len(value)), value...)); err != nil {
+	value = append(make([]byte, 0, len(value)), value...)
+	if err := tx.tree.Put(tx.ctx, bytes.Clone(key), value); err != nil {
 		return tx.note(err)
 	}
-	tx.changed(key, size)
+	tx.changed(key, value, size)
 	tx.entries, tx.live = entries, live
 	return nil
 }
@@ -325,7 +350,7 @@ func (tx *Tx) Delete(key []byte) error {
 	if _, err := tx.tree.Delete(tx.ctx, key); err != nil {
 		return tx.note(err)
 	}
-	tx.changed(key, size)
+	tx.changed(key, nil, size)
 	tx.entries, tx.live = tx.entries-1, tx.live-freed
 	return nil
 }
@@ -355,7 +380,10 @@ func (tx *Tx) grow(key []byte, value int) (size int, err error) {
 	return size, nil
 }
 
-func (tx *Tx) changed(key []byte, size int) {
+func (tx *Tx) changed(key []byte, value change, size int) {
+	if tx.grouped != nil {
+		tx.grouped.changes[string(key)] = value
+	}
 	tx.size += size - tx.changes[string(key)]
 	tx.changes[string(key)] = size
 }

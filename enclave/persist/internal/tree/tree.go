@@ -26,6 +26,13 @@ func (t *Tree) Snapshot() *Tree {
 	return &Tree{pages: t.pages, cache: t.cache, root: t.root}
 }
 
+// Fork returns a copy that can be changed apart from t. The copy does not know what t has freed, so it must not be flushed.
+func (t *Tree) Fork() *Tree {
+	fork := t.Snapshot()
+	fork.own = new(owner)
+	return fork
+}
+
 // Freed returns the pages that were needed when t was opened and are not now.
 func (t *Tree) Freed() []Ref { return t.freed }
 

@@ -1,0 +1,347 @@
+package persist
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/claviger/claviger/enclave/persist/internal/tree"
+)
+
+// Grouped transactions share commits. Each runs on the changes of those before it, while a commit of these changes is under way.
+// DESIGN.md has the rules.
+
+const (
+	// groupBytes is the size of changes from which a group takes no more transactions.
+	groupBytes = 4 << 20
+	// trustTime is how long after a confirmation a transaction begins without a look at the Table. Correctness does not depend on it.
+	// A look finds an outage before anything is sent, so callers get a refusal and not an unknown outcome.
+	trustTime = time.Second
+)
+
+// change is the new value of a key. Nil deletes the key.
+type change []byte
+
+// commitGroup is a list of transactions that share one commit.
+type commitGroup struct {
+	follows       uint64 // the version before the group
+	changes       map[string]change
+	size          int    // of changes, about
+	entries, live uint64 // of the store after the group
+
+	// The state after the group, on top of a confirmed version. Only the holder of the turn uses it.
+	tree     *tree.Tree
+	treeBase *version
+
+	done  chan struct{} // closed when the next two are set
+	began Instant       // of the commit
+	err   error
+}
+
+// commitQueue has the groups that are not confirmed: one that is being written, and one that still takes transactions.
+type commitQueue struct {
+	mu        sync.Mutex
+	groups    []*commitGroup // the oldest first; up to two
+	writing   bool           // the first group is being written
+	confirmed time.Time      // when the Map last knew that it has the newest state; zero after a failure
+}
+
+// pending returns the groups that are not confirmed.
+func (q *commitQueue) pending() []*commitGroup {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return slices.Clone(q.groups)
+}
+
+// drain waits until all groups have ended. The caller has the turn, so no new ones come.
+func (q *commitQueue) drain(ctx context.Context) error {
+	if groups := q.pending(); len(groups) > 0 {
+		return groups[len(groups)-1].wait(ctx)
+	}
+	return nil
+}
+
+func (q *commitQueue) noteConfirmed(at time.Time) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.confirmed = at
+}
+
+func (q *commitQueue) confirmedLately() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return !q.confirmed.IsZero() && time.Since(q.confirmed) < trustTime
+}
+
+// wait waits until the group has ended. An error is that of ctx.
+func (g *commitGroup) wait(ctx context.Context) error {
+	select {
+	case <-g.done:
+		return nil
+	default:
+	}
+	select {
+	case <-g.done:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// grouping is what a grouped transaction has beside the rest of a Tx.
+type grouping struct {
+	after   *commitGroup // the last group whose changes the transaction sees, or nil
+	version uint64       // that the state will have which the transaction has begun on
+	since   Instant      // the transaction must see all commits from before
+	fresh   bool         // it does, if the group after succeeds
+	changes map[string]change
+}
+
+// BeginGrouped is Begin for many small transactions. The transaction begins on the changes of the grouped transactions before it, and does not
+// wait for their commit. Its own Commit passes the turn on at once, and returns when the commit of its group is confirmed.
+//
+// So the transaction can read a state that never comes to be. Show nothing of it to anybody until Commit or [Tx.Confirm] has returned nil.
+// After ErrAborted, or ErrConflict in a Table, nothing has happened: do the transaction again.
+func (m *Map) BeginGrouped(ctx context.Context) (*Tx, error) {
+	if err := m.takeTurn(ctx); err != nil {
+		return nil, err
+	}
+	tx, err := m.beginGrouped(ctx)
+	if err != nil {
+		m.write <- struct{}{}
+	}
+	return tx, err
+}
+
+// beginGrouped needs the turn.
+func (m *Map) beginGrouped(ctx context.Context) (*Tx, error) {
+	g := &grouping{since: sinceOf(ctx), changes: map[string]change{}}
+	for {
+		groups := m.queue.pending()
+		if t := m.table(); t != nil && len(groups) == 0 && (t.rivals() || !m.queue.confirmedLately()) {
+			if _, err := m.looks.Call(ctx, true); err != nil {
+				return nil, err
+			}
+		}
+		g.fresh = m.table() == nil || m.lookedAfter(g.since)
+		tx, err := m.startKnown(ctx)
+		if err != nil {
+			return nil, err
+		}
+		tx.turn, tx.grouped, g.version = func() {}, g, tx.base.version+uint64(len(groups))
+		if len(groups) == 0 {
+			return tx, nil
+		}
+		g.after = groups[len(groups)-1]
+		if tx.base.version == groups[0].follows && g.after.size < groupBytes {
+			if err := tx.buildOn(groups); err != nil {
+				tx.end()
+				return nil, err
+			}
+			return tx, nil
+		}
+		// The first group has ended meanwhile, or another host was first, or the last group is full.
+		tx.end()
+		g.after = nil
+		if err := groups[0].wait(ctx); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// buildOn lets a transaction see the changes of groups that follow its base.
+func (tx *Tx) buildOn(groups []*commitGroup) error {
+	last := groups[len(groups)-1]
+	if last.treeBase != tx.base {
+		for _, g := range groups {
+			if err := apply(tx.ctx, tx.tree, g.changes); err != nil {
+				return err
+			}
+		}
+		last.tree, last.treeBase = tx.tree, tx.base
+	}
+	tx.tree, tx.entries, tx.live = last.tree.Fork(), last.entries, last.live
+	return nil
+}
+
+// apply makes changes in the order of their keys, which leaves full nodes where keys are appended.
+func apply(ctx context.Context, t *tree.Tree, changes map[string]change) (err error) {
+	for _, key := range slices.Sorted(maps.Keys(changes)) {
+		if value := changes[key]; value != nil {
+			err = t.Put(ctx, []byte(key), value)
+		} else {
+			_, err = t.Delete(ctx, []byte(key))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// UpdateGrouped is Update with a transaction as BeginGrouped makes it. It returns the error of fn only if fn has read a confirmed state.
+// Otherwise fn runs again. So fn must have no effects outside of the transaction.
+func (m *Map) UpdateGrouped(ctx context.Context, fn func(*Tx) error) error {
+	asked := Since(ctx, sinceOf(ctx))
+	for try := 1; ; try++ {
+		if t := m.table(); t != nil && t.rivals() { // hosts that write at the same time must take turns
+			return m.Update(ctx, fn)
+		}
+		tx, err := m.BeginGrouped(asked)
+		if err != nil {
+			return err
+		}
+		err = tx.run(ctx, fn)
+		if !errors.Is(err, ErrAborted) && !errors.Is(err, errOvertaken) || try == maxTries {
+			return err
+		}
+	}
+}
+
+// Confirm waits until the state is confirmed that a grouped transaction has begun on, and makes sure that it was the newest. Errors are those of
+// BeginGrouped. Call it before the transaction has an effect outside, or after Rollback before you tell why. Other transactions read a confirmed
+// state anyway.
+func (tx *Tx) Confirm(ctx context.Context) error {
+	g := tx.grouped
+	if g == nil {
+		return nil
+	}
+	if g.after != nil {
+		if err := g.after.wait(ctx); err != nil {
+			return err
+		}
+		if g.after.err != nil {
+			return ErrAborted
+		}
+		g.fresh = g.fresh || g.after.began.n > g.since.n
+	}
+	if g.fresh {
+		return nil
+	}
+	if err := tx.m.refresh(Since(ctx, g.since), false); err != nil {
+		return err
+	}
+	now, err := tx.m.newest()
+	if err == nil && now.version != g.version {
+		err = errOvertaken
+	}
+	g.fresh = err == nil
+	return err
+}
+
+// leaveGroup makes a grouped transaction an ordinary one, with a commit of its own.
+func (tx *Tx) leaveGroup() error {
+	g := tx.grouped
+	if g == nil {
+		return nil
+	}
+	if err := tx.Confirm(tx.ctx); err != nil {
+		return err
+	}
+	if g.after != nil {
+		base, done, err := tx.m.known()
+		if err != nil {
+			return err
+		}
+		before := tx.end // a loop may still read the old base
+		tx.end = func() { before(); done() }
+		if base.version != g.version {
+			return errOvertaken
+		}
+		tx.base, tx.tree = base, tx.m.at(base)
+		if err := apply(tx.ctx, tx.tree, g.changes); err != nil {
+			return err
+		}
+	}
+	tx.grouped = nil
+	return nil
+}
+
+// commitGrouped adds the transaction to the open group, ends it, and waits for the group.
+func (tx *Tx) commitGrouped(ctx context.Context) error {
+	if len(tx.changes) == 0 {
+		tx.Rollback()
+		return tx.Confirm(ctx)
+	}
+	group := tx.m.enqueue(tx)
+	tx.Rollback()
+	if group == nil {
+		return ErrAborted
+	}
+	if err := group.wait(ctx); err != nil {
+		return fmt.Errorf("%w: %w", ErrOutcome, err)
+	}
+	return group.err
+}
+
+// enqueue returns the group that has taken the changes of tx. It returns nil if tx has read changes whose commit has failed.
+func (m *Map) enqueue(tx *Tx) *commitGroup {
+	q, g := &m.queue, tx.grouped
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if g.after != nil && g.after.err != nil {
+		return nil
+	}
+	if len(q.groups) == 0 {
+		go m.commitGroups()
+	}
+	if len(q.groups) == 0 || len(q.groups) == 1 && q.writing {
+		q.groups = append(q.groups, &commitGroup{follows: g.version, changes: map[string]change{}, done: make(chan struct{})})
+	}
+	open := q.groups[len(q.groups)-1]
+	maps.Copy(open.changes, g.changes)
+	open.size += tx.size
+	open.entries, open.live, open.tree, open.treeBase = tx.entries, tx.live, tx.tree, tx.base
+	return open
+}
+
+// commitGroups commits one group after the other, until none is left. A group that fails takes the next one along.
+func (m *Map) commitGroups() {
+	q := &m.queue
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for len(q.groups) > 0 {
+		group := q.groups[0]
+		q.writing, group.began = true, Now()
+		q.mu.Unlock()
+		err := m.commitGroup(group)
+		q.mu.Lock()
+
+		ended := q.groups[:1]
+		q.writing, q.confirmed = false, time.Now()
+		if err != nil {
+			ended, q.confirmed = q.groups, time.Time{}
+		}
+		q.groups = q.groups[len(ended):]
+		for _, g := range ended {
+			g.err, err = err, ErrAborted
+			close(g.done)
+		}
+	}
+}
+
+func (m *Map) commitGroup(g *commitGroup) error {
+	ctx, cancel := context.WithTimeout(context.Background(), tableTime) // no single caller may end what others wait for
+	defer cancel()
+	tx, err := m.startKnown(ctx)
+	if err != nil {
+		return ErrAborted // nothing is written, whatever has stopped the Map
+	}
+	defer func() { tx.end() }()
+	if tx.base.version != g.follows {
+		return errOvertaken
+	}
+	if err := apply(ctx, tx.tree, g.changes); err != nil {
+		return err
+	}
+	tx.entries, tx.live = g.entries, g.live
+	if err := tx.commit(ctx); err != nil {
+		return err
+	}
+	m.noteLook(g.began) // the register has taken this version, so no other host had a later one
+	return nil
+}
