@@ -35,7 +35,7 @@ func TestPrivateAddresses(t *testing.T) {
 			continue
 		}
 		// By its number, too.
-		host := origin{scheme: "https", host: address, port: 443}.String()
+		host := origin{Scheme: "https", Host: address, Port: 443}.String()
 		_, err := get(t, w.call(t, cfg, host), host)
 		refused(t, err, "has no public address")
 	}

@@ -35,7 +35,7 @@ func (p *Project) dialTLS(ctx context.Context, network, address string) (net.Con
 	if cfg.Roots == nil {
 		cfg.Roots = roots()
 	}
-	secure := tls.Client(conn, &tls.Config{MinVersion: tls.VersionTLS12, ServerName: h.to.host, RootCAs: cfg.Roots, Time: cfg.Clock})
+	secure := tls.Client(conn, &tls.Config{MinVersion: tls.VersionTLS12, ServerName: h.to.Host, RootCAs: cfg.Roots, Time: cfg.Clock})
 	if err := secure.HandshakeContext(ctx); err != nil {
 		conn.Close()
 		return nil, err
@@ -63,7 +63,7 @@ func (p *Project) dial(ctx context.Context, network, _ string) (net.Conn, error)
 	}
 	for i, a := range found {
 		var conn net.Conn
-		conn, err = p.client.connect(ctx, network, netip.AddrPortFrom(a, h.to.port), i == len(found)-1)
+		conn, err = p.client.connect(ctx, network, netip.AddrPortFrom(a, h.to.Port), i == len(found)-1)
 		if err == nil {
 			return conn, nil
 		}
@@ -84,9 +84,9 @@ func (c *Client) connect(ctx context.Context, network string, to netip.AddrPort,
 // resolve returns the addresses that may be dialled, at least one.
 func (c *Client) resolve(ctx context.Context, h hop) ([]netip.Addr, error) {
 	var found []netip.Addr
-	if a, err := netip.ParseAddr(h.to.host); err == nil {
+	if a, err := netip.ParseAddr(h.to.Host); err == nil {
 		found = []netip.Addr{a}
-	} else if found, err = c.cfg.Resolver.LookupNetIP(ctx, "ip", h.to.host); err != nil {
+	} else if found, err = c.cfg.Resolver.LookupNetIP(ctx, "ip", h.to.Host); err != nil {
 		return nil, err
 	}
 	if len(found) == 0 {

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/allowlist"
 )
 
 // Call is one call of a function, which may ask for a number of things, and for some
@@ -120,13 +121,13 @@ func (c *Call) follow(ctx context.Context, q *request) (resp *http.Response, red
 func (c *Call) send(ctx context.Context, q *request) (*http.Response, error) {
 	p := c.project
 	permitted := &p.client.cfg.Permissions
-	listed, named := p.list.find(q.to)
+	listed, named := allowlist.Find(p.list, q.to)
 	switch {
 	case permitted.Off:
 		return nil, refuse("the operator of this function host has switched it off")
 	case !listed:
 		return nil, refuse(q.name() + " is not listed: add it to `fetch` in project.yaml, as in `fetch: [" + q.to.String() + "]`, and deploy again")
-	case q.to.scheme == "http" && !permitted.plain(q.to):
+	case q.to.Scheme == "http" && !permitted.plain(q.to):
 		return nil, refuse(q.name() + " has no TLS: use https, or ask the operator of this function host to add it to `fetch.plain`")
 	case c.left.Add(-1) < 0:
 		return nil, refuse("a call makes up to 256 requests, redirects included")

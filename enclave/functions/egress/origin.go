@@ -1,198 +1,20 @@
 package egress
 
-import (
-	"errors"
-	"fmt"
-	"net/netip"
-	"strconv"
-	"strings"
+import "github.com/claviger/claviger/enclave/functions/internal/allowlist"
 
-	"golang.org/x/net/idna"
-)
+// MaxOrigins is the largest number of entries in a list.
+const MaxOrigins = allowlist.MaxOrigins
 
-// MaxOrigins is how many entries a list may have.
-const MaxOrigins = 64
+// ErrList reports a malformed list. The text names the entry and says how to mend it.
+var ErrList = allowlist.ErrList
 
-// maxHost is the longest name that DNS has.
-const maxHost = 253
+// List has the origins that a project may call. The zero List allows none. Its method Strings returns the canonical form.
+type List = allowlist.List
 
-// ErrList reports a list that does not say what a project may call; the text names
-// the entry and says what to write.
-var ErrList = errors.New("fetch")
-
-// origin is where a request goes: scheme, host and port. In a list it may also stand
-// for all names below host.
-type origin struct {
-	scheme string // https or http
-	host   string // a name in lower case and ASCII, or an address without brackets
-	port   uint16
-	below  bool // "*." stands before host
-}
-
-func (o origin) defaultPort() bool {
-	return o.scheme == "https" && o.port == 443 || o.scheme == "http" && o.port == 80
-}
-
-// authority is host and port as a URL has them.
-func (o origin) authority() string {
-	host := o.host
-	if strings.Contains(host, ":") {
-		host = "[" + host + "]"
-	}
-	if o.below {
-		host = "*." + host
-	}
-	if o.defaultPort() {
-		return host
-	}
-	return host + ":" + strconv.Itoa(int(o.port))
-}
-
-func (o origin) String() string { return o.scheme + "://" + o.authority() }
-
-// List is what a project may call. The zero List is nothing.
-type List struct{ origins []origin }
+type origin = allowlist.Origin
 
 // ParseList reads a list as people write it: "https://api.example.org", with a port
 // if it is not the scheme's own, or "https://*.example.org" for all names below
 // example.org. Letters of any case and script, a byte-order mark, white space
 // around an entry and a slash behind it change nothing.
-func ParseList(entries []string) (List, error) {
-	if len(entries) > MaxOrigins {
-		return List{}, fmt.Errorf("%w: %d entries; up to %d are possible", ErrList, len(entries), MaxOrigins)
-	}
-	var l List
-	for _, text := range entries {
-		o, err := parseEntry(text)
-		if err != nil {
-			return List{}, fmt.Errorf("%w: %.300q %w", ErrList, text, err)
-		}
-		l.origins = append(l.origins, o)
-	}
-	return l, nil
-}
-
-// Strings returns the list's canonical form, which ParseList reads to the same List.
-func (l List) Strings() []string {
-	var out []string
-	for _, o := range l.origins {
-		out = append(out, o.String())
-	}
-	return out
-}
-
-// find reports whether the list has an origin, and whether by its own name.
-func (l List) find(o origin) (listed, named bool) {
-	for _, entry := range l.origins {
-		if entry == o {
-			return true, true
-		}
-		if entry.below && entry.scheme == o.scheme && entry.port == o.port && strings.HasSuffix(o.host, "."+entry.host) {
-			listed = true
-		}
-	}
-	return listed, false
-}
-
-func parseEntry(text string) (origin, error) {
-	text = strings.TrimSpace(strings.TrimPrefix(strings.TrimSpace(text), "\ufeff"))
-	if text == "" {
-		return origin{}, errors.New("is empty: write an origin such as https://api.example.org")
-	}
-	scheme, rest, ok := strings.Cut(text, "://")
-	if !ok {
-		return origin{}, errors.New("has no scheme: write https:// before it")
-	}
-	authority, path, _ := strings.Cut(rest, "/")
-	if path != "" || strings.ContainsAny(authority, "?#") {
-		return origin{}, errors.New("has more than an origin: leave out what follows the host; every path of a listed origin may be called")
-	}
-	var below bool
-	if authority, below = strings.CutPrefix(authority, "*."); strings.Contains(authority, "*") {
-		return origin{}, errors.New("has a star in the wrong place: https://*.example.org stands for all names below example.org")
-	}
-	o, err := parseOrigin(strings.ToLower(scheme), authority)
-	if err != nil {
-		return origin{}, err
-	}
-	if !below {
-		return o, nil
-	}
-	switch _, err := netip.ParseAddr(o.host); {
-	case o.scheme != "https":
-		return origin{}, errors.New("has a star and plain HTTP, where the machine's host could answer for any name: list each name")
-	case err == nil || !strings.Contains(o.host, "."):
-		return origin{}, errors.New("stands for too much: write at least two labels behind the star, as in https://*.example.org")
-	}
-	o.below = true
-	return o, nil
-}
-
-// parseOrigin reads what stands between "://" and the path of a URL.
-func parseOrigin(scheme, authority string) (origin, error) {
-	o := origin{scheme: scheme}
-	switch scheme {
-	case "https":
-		o.port = 443
-	case "http":
-		o.port = 80
-	default:
-		return origin{}, fmt.Errorf("has the scheme %.20q: write https, or http where the function host allows it", scheme)
-	}
-	if strings.Contains(authority, "@") {
-		return origin{}, errors.New("has a user name or password: send them in a header")
-	}
-	host, port := authority, ""
-	if i := strings.LastIndexByte(authority, ':'); i > strings.LastIndexByte(authority, ']') {
-		host, port = authority[:i], authority[i+1:]
-		n, err := strconv.ParseUint(port, 10, 16)
-		if err != nil || n == 0 {
-			return origin{}, fmt.Errorf("has the port %.20q: write 1 to 65535", port)
-		}
-		o.port = uint16(n)
-	}
-	var err error
-	o.host, err = parseHost(host)
-	return o, err
-}
-
-// names maps the names of all scripts to ASCII as URLs do.
-var names = idna.New(idna.MapForLookup(), idna.BidiRule(), idna.CheckHyphens(false), idna.StrictDomainName(false), idna.Transitional(false))
-
-func parseHost(text string) (string, error) {
-	if inner, ok := strings.CutPrefix(text, "["); ok {
-		inner, ok = strings.CutSuffix(inner, "]")
-		a, err := netip.ParseAddr(inner)
-		if !ok || err != nil || !a.Is6() || a.Zone() != "" {
-			return "", errors.New("has no IPv6 address between the brackets")
-		}
-		return a.String(), nil
-	}
-	bad := fmt.Errorf("has %.60q in the place of a host's name", text)
-	if text == "" || len(text) > 4*maxHost {
-		return "", bad
-	}
-	host, err := names.ToASCII(text)
-	if err != nil || len(host) > maxHost {
-		return "", bad
-	}
-	labels := strings.Split(host, ".")
-	for _, label := range labels {
-		if label == "" || len(label) > 63 || strings.ContainsFunc(label, outsideName) {
-			return "", bad
-		}
-	}
-	// What ends in a number is an address: no resolver may read 0x7f.1 or 127.1 in its own way.
-	if last := labels[len(labels)-1]; strings.HasPrefix(last, "0x") || strings.Trim(last, "0123456789") == "" {
-		a, err := netip.ParseAddr(host)
-		if err != nil {
-			return "", bad
-		}
-		return a.String(), nil
-	}
-	return host, nil
-}
-
-func outsideName(r rune) bool {
-	return !(r >= 'a' && r <= 'z' || r >= '0' && r <= '9' || r == '-' || r == '_')
-}
+func ParseList(entries []string) (List, error) { return allowlist.Parse(entries) }

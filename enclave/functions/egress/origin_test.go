@@ -2,9 +2,12 @@ package egress
 
 import (
 	"errors"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/claviger/claviger/enclave/functions/internal/allowlist"
 )
 
 func TestParseList(t *testing.T) {
@@ -28,7 +31,7 @@ func TestParseList(t *testing.T) {
 			t.Errorf("%q: %q, %v; want %s", text, l.Strings(), err, want)
 			continue
 		}
-		if again, err := ParseList(l.Strings()); err != nil || !slices.Equal(again.origins, l.origins) {
+		if again, err := ParseList(l.Strings()); err != nil || !reflect.DeepEqual(again, l) {
 			t.Errorf("%q does not round-trip: %v, %v", text, again, err)
 		}
 	}
@@ -43,7 +46,7 @@ func TestParseList(t *testing.T) {
 		"https://010.0.0.1": "host's name", "https://[127.0.0.1]": "brackets", "https://[::1": "brackets", "https://[fe80::1%eth0]": "brackets",
 		"https://" + strings.Repeat("a", 64) + ".example": "host's name", "https://" + strings.Repeat("a.", 130) + "example": "host's name",
 	} {
-		if l, err := ParseList([]string{"https://good.example", text}); !errors.Is(err, ErrList) || !strings.Contains(err.Error(), want) || l.origins != nil {
+		if l, err := ParseList([]string{"https://good.example", text}); !errors.Is(err, ErrList) || !strings.Contains(err.Error(), want) || l.Strings() != nil {
 			t.Errorf("%q: %v, %v; want ErrList with %q", text, l, err, want)
 		}
 	}
@@ -69,10 +72,10 @@ func TestListFinds(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if listed, named := l.find(to); (found{listed, named}) != want {
+		if listed, named := allowlist.Find(l, to); (found{listed, named}) != want {
 			t.Errorf("%s: listed %v, by name %v; want %v", text, listed, named, want)
 		}
-		if listed, _ := (List{}).find(to); listed {
+		if listed, _ := allowlist.Find(List{}, to); listed {
 			t.Errorf("the zero List has %s", text)
 		}
 	}
@@ -96,7 +99,7 @@ func FuzzURL(f *testing.F) {
 		if len(u.String()) <= MaxURL && (err != nil || same != to || again.String() != u.String()) {
 			t.Errorf("%q is %s, which reads as %v, %v", text, u, again, err)
 		}
-		if u.Host != to.authority() || u.Scheme != to.scheme || u.User != nil || strings.ContainsAny(u.RequestURI(), " \r\n") || u.RequestURI()[0] != '/' {
+		if u.Host != to.Authority() || u.Scheme != to.Scheme || u.User != nil || strings.ContainsAny(u.RequestURI(), " \r\n") || u.RequestURI()[0] != '/' {
 			t.Errorf("%q: %s for %s", text, u, to)
 		}
 		if !strings.ContainsAny(text, `/\:`) && to != from {

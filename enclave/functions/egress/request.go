@@ -13,6 +13,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/engine/weburl"
+	"github.com/claviger/claviger/enclave/functions/internal/allowlist"
 )
 
 func refuse(reason string) error { return &engine.FetchError{Reason: reason} }
@@ -145,14 +146,14 @@ func parseURL(base *url.URL, text string) (*url.URL, origin, error) {
 	if u.Username() != "" || u.Password() != "" {
 		return nil, origin{}, refuse("the URL has a user name or password: send them in a header")
 	}
-	to, err := parseOrigin(scheme, u.Host())
+	to, err := allowlist.ParseOrigin(scheme, u.Host())
 	if err != nil {
 		return nil, origin{}, refuse("the URL " + err.Error())
 	}
 	u.Set(weburl.Hash, "")
 	path, query, hasQuery := strings.Cut(strings.TrimPrefix(u.String(), u.Origin()), "?")
 	// What is checked is what is dialled, named to the server, and told to the script.
-	out := &url.URL{Scheme: to.scheme, Host: to.authority(), RawPath: strict(path), RawQuery: query, ForceQuery: hasQuery}
+	out := &url.URL{Scheme: to.Scheme, Host: to.Authority(), RawPath: strict(path), RawQuery: query, ForceQuery: hasQuery}
 	if out.Path, err = url.PathUnescape(out.RawPath); err != nil {
 		return nil, origin{}, refuse("the URL is malformed")
 	}

@@ -24,15 +24,15 @@ func TestConsole(t *testing.T) {
 	} export function flood() { for (let i = 0; i < 1000; i++) console.log("x".repeat(1000)) }
 	export function wide() { console.log("é".repeat(100000)) } export function long(n) { console.log("x".repeat(n)) } export function many() { console.log(...Array(100).fill("x")) }
 	export function fails() { console.log("before"); throw 1 }`)
-	if logs := p.Logs(); len(logs) != 1 || logs[0] != (LogLine{"log", "loading"}) {
+	if logs := p.Logs(); len(logs) != 1 || logs[0] != (LogLine{Level: "log", Text: "loading"}) {
 		t.Errorf("load: %v", logs)
 	}
 	res, err := p.Call(t.Context(), "f", []byte("[]"), newHost())
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := []LogLine{{"log", `a 1 null undefined {"x":[true]} TypeError: t Symbol(s) 10`}, {"debug", "d"}, {"info", "i"},
-		{"warn", "w"}, {"error", "e"}, {"debug", "\uFFFD"}, {"log", "[value that cannot be shown]"}}
+	want := []LogLine{{Level: "log", Text: `a 1 null undefined {"x":[true]} TypeError: t Symbol(s) 10`}, {Level: "debug", Text: "d"}, {Level: "info", Text: "i"},
+		{Level: "warn", Text: "w"}, {Level: "error", Text: "e"}, {Level: "debug", Text: "\uFFFD"}, {Level: "log", Text: "[value that cannot be shown]"}}
 	if len(res.Logs) != len(want) || res.LogsTruncated {
 		t.Fatalf("%v", res.Logs)
 	}
@@ -42,7 +42,7 @@ func TestConsole(t *testing.T) {
 		}
 	}
 	if res, err = p.Call(t.Context(), "flood", []byte("[]"), newHost()); err != nil || !res.LogsTruncated || len(res.Logs) != 67 ||
-		res.Logs[66] != (LogLine{"engine", "934 more lines were cut"}) {
+		res.Logs[66] != (LogLine{Level: "engine", Text: "934 more lines were cut"}) {
 		t.Errorf("flood: %d lines, truncated %v, %v", len(res.Logs), res.LogsTruncated, err)
 	}
 	if res, err = p.Call(t.Context(), "wide", []byte("[]"), newHost()); err != nil || !res.LogsTruncated || len(res.Logs[0].Text) > maxLogLine ||

@@ -57,7 +57,7 @@ func (c Config) withDefaults() (Config, error) {
 	if c.Limits.LoadDeadline == 0 && c.Mode == Interpreter {
 		c.Limits.LoadDeadline = 30 * time.Second
 	}
-	if c.Limits, err = c.Limits.withDefaults(); err != nil {
+	if c.Limits, err = defaultedLimits(c.Limits); err != nil {
 		return c, err
 	}
 	cores, kept := runtime.GOMAXPROCS(0), 0

@@ -3,8 +3,8 @@ package engine
 import (
 	"errors"
 	"fmt"
-	"regexp"
-	"strconv"
+
+	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
 )
 
 // Errors of Load and Call, matched with errors.Is. None of them carries arguments, values, keys or the text of the
@@ -15,23 +15,23 @@ var (
 	// ErrClosed reports a call on an engine after Close.
 	ErrClosed = errors.New("engine: closed")
 	// ErrDeadline reports code that ran longer than its time limit or than the caller's context.
-	ErrDeadline = errors.New("engine: the function exceeded its time limit")
+	ErrDeadline = engineapi.ErrDeadline
 	// ErrMemory reports code that needed more memory than its limit.
-	ErrMemory = errors.New("engine: the function exceeded its memory limit")
+	ErrMemory = engineapi.ErrMemory
 	// ErrSnapshot reports a bundle that leaves more data behind when it is evaluated than a snapshot may hold.
-	ErrSnapshot = errors.New("engine: the evaluated bundle exceeds the limit of its snapshot; build large tables inside functions or keep them in kv")
+	ErrSnapshot = engineapi.ErrSnapshot
 	// ErrStack reports code that recursed too deep.
-	ErrStack = errors.New("engine: the function exceeded its stack limit")
+	ErrStack = engineapi.ErrStack
 	// ErrNoFunction reports a name that the bundle does not export.
-	ErrNoFunction = errors.New("engine: the bundle exports no function of this name")
+	ErrNoFunction = engineapi.ErrNoFunction
 	// ErrNoExports reports a bundle that exports no function at all.
 	ErrNoExports = errors.New("engine: the bundle exports no function: use `export async function` or assign `cclexports`")
 	// ErrArguments reports arguments that are not one JSON array.
-	ErrArguments = errors.New("engine: the arguments are not a JSON array")
+	ErrArguments = engineapi.ErrArguments
 	// ErrTooLarge reports a bundle, request or response over its limit.
 	ErrTooLarge = errors.New("engine: too large")
 	// ErrUnsettled reports a promise that can never settle: it is pending and nothing is left to run.
-	ErrUnsettled = errors.New("engine: the function's promise never settles: nothing is left that could settle it")
+	ErrUnsettled = engineapi.ErrUnsettled
 	// ErrTrap reports that the JavaScript engine itself stopped abnormally; its instance was thrown away.
 	ErrTrap = errors.New("engine: the JavaScript engine trapped")
 	// ErrHost reports that the host behind kv or the project key failed; its own error is wrapped beside it.
@@ -77,18 +77,8 @@ func (e *ScriptError) describe() string {
 	return s
 }
 
-var bundlePlace = regexp.MustCompile(`\bbundle:([0-9]{1,7}):([0-9]{1,7})\b`)
-
 // Place returns the line and the column of the bundle, both from 1, where the innermost of its frames in a stack stands.
-func Place(stack string) (line, column int, ok bool) {
-	m := bundlePlace.FindStringSubmatch(stack)
-	if m == nil {
-		return 0, 0, false
-	}
-	line, _ = strconv.Atoi(m[1]) // up to seven digits
-	column, _ = strconv.Atoi(m[2])
-	return line, column, true
-}
+func Place(stack string) (line, column int, ok bool) { return engineapi.Place(stack) }
 
 // Unwrap gives the limit or host error behind the exception, if there is one: errors.Is(err, ErrMemory) holds for an
 // uncaught out-of-memory exception.

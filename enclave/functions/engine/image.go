@@ -76,7 +76,7 @@ func (e *Engine) binding(bundle *Bundle, l *Limits) [32]byte {
 
 // ImageID names what the Image of a bundle's program is for: engines that give the same id take each other's images.
 func (e *Engine) ImageID(b Bundle) (id [32]byte, err error) {
-	limits, err := b.Limits.within(e.limits)
+	limits, err := limitsWithin(b.Limits, e.limits)
 	if err != nil {
 		return id, err
 	}
@@ -117,7 +117,7 @@ func padded(n int) int { return (n + runSize - 1) / runSize * runSize }
 // LoadImage makes a program of an image without running a line of the bundle. The image must be what Image returned for the
 // same bundle, limits and build of the engine: ErrImage. The program keeps the bytes, which nobody may change any more.
 func (e *Engine) LoadImage(b Bundle, image []byte) (*Program, error) {
-	limits, err := b.Limits.within(e.limits)
+	limits, err := limitsWithin(b.Limits, e.limits)
 	if err != nil {
 		return nil, err
 	}

@@ -3,22 +3,12 @@ package engine
 import (
 	"fmt"
 	"time"
+
+	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
 )
 
-// Limits bound one call (and one load). A zero field takes the default named beside it.
-type Limits struct {
-	Memory       int           // bytes of linear memory, a multiple of 64 KiB; 64 MiB
-	Snapshot     int           // bytes of memory that are not zero once the bundle is evaluated; 8 MiB or Memory, if less
-	Deadline     time.Duration // wall time of one call without its waiting for processor and memory, which adds twice as much at most; 5 s
-	LoadDeadline time.Duration // the same of evaluating a bundle; 5 s, with the Interpreter 30 s
-	Code         int           // bytes of a bundle; 1 MiB
-	Request      int           // bytes of the arguments' JSON; 1 MiB
-	Response     int           // bytes of the result's JSON; 1 MiB
-	LogLines     int           // lines kept of one call; 256
-	LogBytes     int           // bytes kept of one call's log; 64 KiB
-	HostCalls    int           // kv and crypto calls; 10,000
-	HostBytes    int           // bytes that kv and crypto calls move, in and out; 64 MiB
-}
+// Limits bound one call (and one load). A zero field takes its default.
+type Limits = engineapi.Limits
 
 // Hard bounds that no configuration exceeds.
 const (
@@ -45,7 +35,7 @@ const (
 	redZone     = 256
 )
 
-func (l Limits) withDefaults() (Limits, error) {
+func defaultedLimits(l Limits) (Limits, error) {
 	def := func(v *int, d, min, max int, name string) error {
 		if *v == 0 {
 			*v = d
@@ -95,8 +85,8 @@ func orValue(v, d int) int {
 	return v
 }
 
-// within fills zero fields from max and refuses what exceeds it.
-func (l Limits) within(max Limits) (Limits, error) {
+// limitsWithin fills zero fields from max and refuses what exceeds it.
+func limitsWithin(l, max Limits) (Limits, error) {
 	for _, f := range []struct{ v, max *int }{
 		{&l.Memory, &max.Memory}, {&l.Snapshot, &max.Snapshot}, {&l.Code, &max.Code}, {&l.Request, &max.Request}, {&l.Response, &max.Response},
 		{&l.LogLines, &max.LogLines}, {&l.LogBytes, &max.LogBytes}, {&l.HostCalls, &max.HostCalls}, {&l.HostBytes, &max.HostBytes},
@@ -116,5 +106,5 @@ func (l Limits) within(max Limits) (Limits, error) {
 			return l, fmt.Errorf("%w: a deadline of %v, the engine allows %v", ErrConfig, *f.v, *f.max)
 		}
 	}
-	return l.withDefaults()
+	return defaultedLimits(l)
 }

@@ -29,7 +29,7 @@ func TestLimitsAreExact(t *testing.T) {
 		for v, ok := range map[int]bool{c.lo: true, c.hi: true, c.hi + c.step: false, c.lo - c.step: c.lo == c.step, -c.step: false} {
 			var l Limits
 			c.set(&l, v)
-			if _, err := l.withDefaults(); (err == nil) != ok || err != nil && !errors.Is(err, ErrConfig) {
+			if _, err := defaultedLimits(l); (err == nil) != ok || err != nil && !errors.Is(err, ErrConfig) {
 				t.Errorf("%s %d: %v", name, v, err)
 			}
 		}
@@ -37,17 +37,17 @@ func TestLimitsAreExact(t *testing.T) {
 		var most, more Limits
 		c.set(&most, c.hi-c.step)
 		c.set(&more, c.hi)
-		most, err := most.withDefaults()
+		most, err := defaultedLimits(most)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got, err := most.within(most); err != nil || got != most {
+		if got, err := limitsWithin(most, most); err != nil || got != most {
 			t.Errorf("%s: the engine's own limits: %v", name, err)
 		}
-		if _, err := more.within(most); !errors.Is(err, ErrConfig) {
+		if _, err := limitsWithin(more, most); !errors.Is(err, ErrConfig) {
 			t.Errorf("%s: more than the engine has: %v", name, err)
 		}
-		if got, err := (Limits{}).within(most); err != nil || got != most {
+		if got, err := limitsWithin(Limits{}, most); err != nil || got != most {
 			t.Errorf("%s: the defaults of a program: %+v, %v", name, got, err)
 		}
 	}

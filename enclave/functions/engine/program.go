@@ -71,7 +71,7 @@ func (e *Engine) Load(ctx context.Context, b Bundle) (*Program, error) {
 	if !utf8.Valid(b.Code) {
 		return nil, &ScriptError{Name: "SyntaxError", Message: "the bundle is not valid UTF-8"}
 	}
-	limits, err := b.Limits.within(e.limits)
+	limits, err := limitsWithin(b.Limits, e.limits)
 	if err != nil {
 		return nil, err
 	}
@@ -110,7 +110,7 @@ func (e *Engine) Load(ctx context.Context, b Bundle) (*Program, error) {
 			script.logs = &logs
 			st.locate(ctx, &env, b.Code, script)
 		}
-		return nil, limits.withLimit(err, limits.LoadDeadline, true)
+		return nil, withLimit(limits, err, limits.LoadDeadline, true)
 	}
 	return p, nil
 }
@@ -176,7 +176,7 @@ func (p *Program) Call(ctx context.Context, function string, args []byte, host H
 	defer cancel()
 	st.place, st.turn, st.past = at, turn, p.past
 	out, err := st.call(runCtx, p.snap.env, p.anew, function, args)
-	err = p.limits.withLimit(err, p.limits.Deadline, false)
+	err = withLimit(p.limits, err, p.limits.Deadline, false)
 	st.out.end()
 	st.codecs.end()
 	res := Result{Value: out, Logs: st.logs.all(), LogsTruncated: st.logs.truncated, Usage: st.usage(start)}

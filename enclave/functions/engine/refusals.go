@@ -27,9 +27,9 @@ func tooLarge(subject string, n, limit int, setting string) error {
 }
 
 // withLimit adds the limit and the remedy to an error about memory, time or stack. Other errors stay as they are.
-func (l Limits) withLimit(err error, deadline time.Duration, loading bool) error {
+func withLimit(l Limits, err error, deadline time.Duration, loading bool) error {
 	if script, ok := err.(*ScriptError); ok {
-		script.cause = l.withLimit(script.cause, deadline, loading)
+		script.cause = withLimit(l, script.cause, deadline, loading)
 		return script
 	}
 	switch {
