@@ -170,7 +170,7 @@ var house = map[string]rule{
 	"enclave/persist/internal/tree":      {pure: true},
 	"enclave/seal":                       {may: []string{"enclave/internal/stream", "enclave", "enclave/secret", "attest", "policy", "kds/api"}},
 	"enclave/persist/persisttest":        {may: []string{"enclave/persist"}},
-	"enclave/functions":                  {may: []string{"attest", "enclave/functions/egress", "enclave/functions/engine", "enclave/internal/turns", "enclave/mail", "enclave/persist", "enclave/secret", "internal/backup", "internal/stores", "internal/keylife", "kds/api", "kds/client", "policy"}},
+	"enclave/functions":                  {may: []string{"attest", "enclave/functions/client", "enclave/functions/internal/wire", "enclave/functions/egress", "enclave/functions/engine", "enclave/internal/turns", "enclave/mail", "enclave/persist", "enclave/secret", "internal/backup", "internal/stores", "internal/keylife", "kds/api", "kds/client", "policy"}},
 	"enclave/functions/engine":           {may: []string{"enclave/functions/internal/engineapi", "enclave/functions/engine/locale", "enclave/functions/engine/meter", "enclave/functions/engine/pattern", "enclave/functions/engine/webcrypto", "enclave/functions/engine/weburl", "enclave/internal/turns"}},
 	"enclave/functions/engine/locale":    {},
 	"enclave/functions/engine/meter":     {},
@@ -181,6 +181,8 @@ var house = map[string]rule{
 
 	"enclave/functions/internal/allowlist": {pure: true},
 	"enclave/functions/internal/engineapi": {pure: true},
+	"enclave/functions/internal/wire":      {may: []string{"enclave/functions/internal/allowlist", "enclave/functions/internal/engineapi", "enclave/mail"}},
+	"enclave/functions/client":             {may: []string{"attest", "enclave/functions/internal/engineapi", "enclave/functions/internal/wire", "enclave/mail", "kds/api", "kds/client", "policy"}},
 
 	"enclave/files":                         {may: []string{"enclave/persist"}},
 	"enclave/app":                           {may: []string{"*"}, sim: true}, // without it by the tag nosim

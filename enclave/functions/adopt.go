@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/secret"
 )
@@ -19,7 +20,7 @@ var errOwnKey = errors.New("functions: the project has data, and with it a key o
 // nothing.
 func (p *project) adopt(ctx context.Context, key []byte) *CallError {
 	if len(key) != projectKeySize {
-		return refuse(CodeBadOrder, "a project's key has %d bytes", projectKeySize)
+		return wire.Refuse(CodeBadOrder, "a project's key has %d bytes", projectKeySize)
 	}
 	current, refused := p.keepAdopted(ctx, key)
 	if refused != nil || current == nil {
@@ -55,7 +56,7 @@ func (p *project) keepAdopted(ctx context.Context, key []byte) (*deployed, *Call
 		return tx.Put([]byte(keyAdopted), key)
 	})
 	if errors.Is(err, errOwnKey) {
-		return nil, refuse(CodeBadOrder, "%v", err)
+		return nil, wire.Refuse(CodeBadOrder, "%v", err)
 	}
 	if err != nil {
 		return nil, p.storeRefusal(err)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
@@ -189,7 +190,7 @@ func TestNewerDataBeforeRequests(t *testing.T) {
 			}
 			seen := func(c *Client) stateID {
 				t.Helper()
-				s, ok := w.host.marks.open(c.Target.Project, c.shows()[len(c.shows())-1])
+				s, ok := w.host.marks.open(c.Target.Project, marksOf(c)[len(marksOf(c))-1])
 				if !ok {
 					t.Fatal("not a mark")
 				}
@@ -218,7 +219,7 @@ func TestRequestsGoBeforeClaims(t *testing.T) {
 			ended <- err
 		}()
 		<-s.runner.inside
-		claims, store := &claim{Host: s.hosts[1].host.holder(), ID: newInvocation()}, s.hosts[1].host.projects[s.project("p")].store
+		claims, store := &claim{Host: s.hosts[1].host.holder(), ID: wire.NewInvocation()}, s.hosts[1].host.projects[s.project("p")].store
 		if err := store.Update(t.Context(), claims.put); err != nil {
 			t.Fatal(err)
 		}
@@ -298,7 +299,7 @@ func TestClaimsEnd(t *testing.T) {
 		call(t, c, "add", "a")
 		claimed := func(host []byte) {
 			t.Helper()
-			left := &claim{Host: host, ID: newInvocation()}
+			left := &claim{Host: host, ID: wire.NewInvocation()}
 			if err := s.host0().projects[s.project("p")].store.Update(t.Context(), func(tx *persist.Tx) error { return left.put(tx) }); err != nil {
 				t.Fatal(err)
 			}

@@ -138,7 +138,7 @@ func (h *Host) losesNothing(ctx context.Context, id ProjectID) error {
 		return errElsewhere
 	}
 	there, err := h.deploymentInTable(ctx, id)
-	if stores.WentOn(err) || err == nil && there.Sequence <= d.Sequence && !there.everywhere().same(d.everywhere()) {
+	if stores.WentOn(err) || err == nil && there.Sequence <= d.Sequence && !newestOf(&there).same(newestOf(&d)) {
 		return errElsewhere
 	}
 	return err

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/httpserver"
@@ -148,7 +149,7 @@ func TestHostForgesAnswers(t *testing.T) {
 		},
 		"two documents":    func(r *httptest.ResponseRecorder) []byte { return slices.Concat(r.Body.Bytes(), r.Body.Bytes()) },
 		"an altered reply": func(r *httptest.ResponseRecorder) []byte { return alter(t, r.Body.Bytes()) },
-		"too much":         func(*httptest.ResponseRecorder) []byte { return make([]byte, maxDocument+2) },
+		"too much":         func(*httptest.ResponseRecorder) []byte { return make([]byte, wire.MaxDocument+2) },
 		"a reply of another": func(*httptest.ResponseRecorder) []byte {
 			sealed, _ := mallory.capture(mallory.client("p", "v1"), "echo")
 			c := mallory.client("p", "v1")
@@ -156,7 +157,7 @@ func TestHostForgesAnswers(t *testing.T) {
 			if err != nil {
 				t.Error(err)
 			}
-			raw, _ := json.Marshal(replyDocument{reply})
+			raw, _ := json.Marshal(wire.ReplyDocument{Reply: reply})
 			return raw
 		},
 	}
@@ -195,7 +196,7 @@ func TestHostForgesAnswers(t *testing.T) {
 
 func alter(t *testing.T, document []byte) []byte {
 	t.Helper()
-	var doc replyDocument
+	var doc wire.ReplyDocument
 	if err := json.Unmarshal(document, &doc); err != nil {
 		t.Error(err)
 	}
@@ -237,16 +238,16 @@ func TestHostCannotMakeAClientRepeat(t *testing.T) {
 	posts := 0
 	lying := hostile(t, w, func(rw http.ResponseWriter, r *http.Request, honest http.Handler) {
 		if r.Method == http.MethodGet {
-			writeJSON(rw, r, runtimeDocument{testRuntime, "", base64.StdEncoding.EncodeToString(make([]byte, idSize))})
+			writeJSON(rw, r, wire.RuntimeDocument{Constraint: testRuntime, Session: base64.StdEncoding.EncodeToString(make([]byte, wire.IDSize))})
 			return
 		}
 		posts++
 		honest.ServeHTTP(rw, r)
 	})
 	refused(t, lying, CodeStaleSession, "echo")
-	for name, session := range map[string]string{"short": "AAAA", "long": base64.StdEncoding.EncodeToString(make([]byte, idSize+1)), "no Base64": "%"} {
+	for name, session := range map[string]string{"short": "AAAA", "long": base64.StdEncoding.EncodeToString(make([]byte, wire.IDSize+1)), "no Base64": "%"} {
 		c := hostile(t, w, func(rw http.ResponseWriter, r *http.Request, _ http.Handler) {
-			writeJSON(rw, r, runtimeDocument{testRuntime, "", session})
+			writeJSON(rw, r, wire.RuntimeDocument{Constraint: testRuntime, Session: session})
 		})
 		if _, err := c.Call(t.Context(), "echo", args()); !errors.Is(err, ErrFormat) {
 			t.Errorf("a session that is %s: %v, want ErrFormat", name, err)
@@ -321,12 +322,12 @@ func TestOnlyTheOwnerDeploys(t *testing.T) {
 			*d = sign("p", "C:00", 6)
 		}), code, ErrWrongRuntime},
 	} {
-		body, err := codec.Marshal(deployMessage{Deployment: c.d, Code: c.code})
+		body, err := wire.Codec.Marshal(wire.DeployMessage{Deployment: c.d, Code: c.code})
 		if err != nil {
 			t.Fatal(err)
 		}
 		to, _ := mail.ParseRecipient(w.target.RuntimeKey)
-		sealed, opener, err := mail.SealRequest(to, deployInfo(testRuntime, id), nil, body)
+		sealed, opener, err := mail.SealRequest(to, wire.DeployInfo(testRuntime, id), nil, body)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -334,12 +335,12 @@ func TestOnlyTheOwnerDeploys(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
-		n, err := (&DeployOpener{opener}).OpenReply(reply)
+		n, err := (replyOpener{opener}).OpenReply(reply)
 		if _, ok := errors.AsType[*CallError](err); !ok || c.want != nil && !errors.Is(err, c.want) {
 			t.Errorf("%s: %v, want %v", name, err, c.want)
 		}
-		if errors.Is(err, ErrStaleSequence) && n != 5 {
-			t.Errorf("%s: the sequence in force is said to be %d", name, n)
+		if errors.Is(err, ErrStaleSequence) && n.Sequence != 5 {
+			t.Errorf("%s: the sequence in force is said to be %d", name, n.Sequence)
 		}
 	}
 	if got := call(t, w.client("p", "v1"), "version"); got != `"v1"` {
@@ -440,7 +441,7 @@ func TestBadHTTP(t *testing.T) {
 		"not a message":       {"POST", path, `{"request":"AQID","code_hash":"` + hash + `"}`, 400, CodeBadRequest},
 		"a short hash":        {"POST", path, `{"request":"","code_hash":"00"}`, 400, CodeBadRequest},
 		"a hash in capitals":  {"POST", path, `{"request":"","code_hash":"` + strings.ToUpper(hash) + `"}`, 400, CodeBadRequest},
-		"oversized":           {"POST", path, `{"request":"` + strings.Repeat("A", maxDocument), 413, CodeTooLarge},
+		"oversized":           {"POST", path, `{"request":"` + strings.Repeat("A", wire.MaxDocument), 413, CodeTooLarge},
 		"a short project":     {"POST", "/v1/functions/00/echo", `{"request":"","code_hash":"` + hash + `"}`, 400, CodeBadRequest},
 		"an odd function":     {"POST", "/v1/functions/" + id + "/a%20b", `{"request":"","code_hash":"` + hash + `"}`, 400, CodeBadRequest},
 		"no such path":        {"POST", "/v1/else", ``, 404, CodeNotFound},

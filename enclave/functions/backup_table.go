@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/backup"
 )
@@ -124,7 +125,7 @@ func (c *census) read(tx *persist.Tx) (stores []string, err error) {
 	for key, at := range tx.Prefix([]byte(prefixComing)) {
 		c.coming[storeName(idIn(key, prefixComing))] = string(at)
 	}
-	empty, bad := codec.Marshal(&card{})
+	empty, bad := wire.Codec.Marshal(&card{})
 	if bad != nil {
 		return nil, bad
 	}

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/internal/ratiotest"
 )
 
@@ -116,11 +117,11 @@ func BenchmarkHTTP(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	asks, err := json.Marshal(callDocument{c.Target.Code.String(), sealed})
+	asks, err := json.Marshal(wire.CallDocument{CodeHash: c.Target.Code.String(), Request: sealed})
 	if err != nil {
 		b.Fatal(err)
 	}
-	says, err := json.Marshal(replyDocument{answer})
+	says, err := json.Marshal(wire.ReplyDocument{Reply: answer})
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
@@ -35,7 +36,7 @@ func (h *Host) readBody(w http.ResponseWriter, r *http.Request) (body []byte, fr
 	// Writers without deadlines are those of tests.
 	control := http.NewResponseController(w)
 	_ = control.SetReadDeadline(time.Now().Add(bodyPace.Time(r.ContentLength)))
-	body, err = httpserver.ReadBody(w, r, maxDocument, func(more int64) bool {
+	body, err = httpserver.ReadBody(w, r, wire.MaxDocument, func(more int64) bool {
 		if !h.bodies.Reserve(more) {
 			return false
 		}
@@ -48,7 +49,7 @@ func (h *Host) readBody(w http.ResponseWriter, r *http.Request) (body []byte, fr
 		// with the body's deadline.
 		_ = control.SetReadDeadline(time.Time{})
 	case errors.Is(err, httpserver.ErrTooLarge):
-		err = fmt.Errorf("%w: the body has %d bytes of %d", ErrTooLarge, r.ContentLength, maxDocument)
+		err = fmt.Errorf("%w: the body has %d bytes of %d", ErrTooLarge, r.ContentLength, wire.MaxDocument)
 	case errors.Is(err, httpserver.ErrSlow):
 		err = errTimeout
 	case errors.Is(err, httpserver.ErrNoRoom):

@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/httpserver"
 )
@@ -36,7 +37,7 @@ func TestIdleConnectionsTakeNoPermit(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		if _, err := io.WriteString(conn, halfRequest(maxDocument, i*100)); err != nil {
+		if _, err := io.WriteString(conn, halfRequest(wire.MaxDocument, i*100)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -109,7 +110,7 @@ func TestSlowBodiesEnd(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
 		length, sent int
-	}{{100, 1}, {maxDocument, 0}, {maxDocument, 3 << 20}} {
+	}{{100, 1}, {wire.MaxDocument, 0}, {wire.MaxDocument, 3 << 20}} {
 		synctest.Test(t, func(t *testing.T) {
 			h := newHost(t)
 			c := pipeServer(t, h)()
@@ -174,7 +175,7 @@ func TestBodiesSayTheirLength(t *testing.T) {
 		want int
 	}{
 		"chunked":   {io.MultiReader(strings.NewReader("{}")), http.StatusLengthRequired},
-		"too large": {bytes.NewReader(make([]byte, maxDocument+1)), http.StatusRequestEntityTooLarge},
+		"too large": {bytes.NewReader(make([]byte, wire.MaxDocument+1)), http.StatusRequestEntityTooLarge},
 		"none":      {nil, http.StatusBadRequest},
 	} {
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, target, tc.body)
@@ -229,7 +230,7 @@ func TestDeafCallersHoldNoPermit(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		body := fmt.Sprintf(`{"code_hash":%q,"request":%q}`, HashCode(code), base64Strict.EncodeToString(request))
+		body := fmt.Sprintf(`{"code_hash":%q,"request":%q}`, HashCode(code), wire.Base64Strict.EncodeToString(request))
 		go fmt.Fprintf(deaf, "POST /v1/functions/%s/echo HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", id, len(body), body)
 		synctest.Wait() // until the reply waits for its reader
 		if n := h.bodies.Used(); n == 0 {

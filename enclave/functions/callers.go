@@ -1,85 +1,14 @@
 package functions
 
 import (
-	"crypto/sha256"
-	"encoding/hex"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
 
 	"golang.org/x/time/rate"
+
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
-
-// CallerKeySize is the size of a caller's key, in bytes.
-const CallerKeySize = 32
-
-// Caller is somebody who may call a project that lists its callers. Nobody else may then.
-type Caller struct {
-	Name      string    // 1 to MaxName bytes; functions learn it
-	Key       [32]byte  // HashCallerKey of CallerKeySize random bytes, which go to nobody but the caller
-	Functions []string  // what it may call: all if there are none
-	PerMinute int       // calls that it may make in a minute; 0 is no limit of its own
-	AtOnce    int       // calls that it may have in flight; 0 is no limit of its own
-	Until     time.Time // whole seconds; zero is for ever. The clock is that of the machine's host
-}
-
-// HashCallerKey returns what stands for a caller's key in Settings.
-func HashCallerKey(key []byte) [32]byte { return sha256.Sum256(key) }
-
-type callerDocument struct {
-	Name      string   `json:"name"`
-	Key       string   `json:"key"`
-	Functions []string `json:"functions,omitempty"`
-	PerMinute int      `json:"per_minute,omitempty"`
-	AtOnce    int      `json:"at_once,omitempty"`
-	Until     int64    `json:"until,omitempty"`
-}
-
-func callerDocuments(list []Caller) (docs []callerDocument) {
-	for _, c := range list {
-		doc := callerDocument{Name: c.Name, Key: hex.EncodeToString(c.Key[:]), Functions: slices.Sorted(slices.Values(c.Functions)), PerMinute: c.PerMinute, AtOnce: c.AtOnce}
-		if !c.Until.IsZero() {
-			doc.Until = c.Until.Unix()
-		}
-		docs = append(docs, doc)
-	}
-	return docs
-}
-
-func (d callerDocument) caller() (Caller, error) {
-	key, err := parseHash(d.Key)
-	c := Caller{Name: d.Name, Key: key, Functions: d.Functions, PerMinute: d.PerMinute, AtOnce: d.AtOnce}
-	if d.Until != 0 {
-		c.Until = time.Unix(d.Until, 0)
-	}
-	return c, err
-}
-
-func checkCallers(list []Caller) error {
-	keys, names := map[[32]byte]bool{}, map[string]bool{}
-	for _, c := range list {
-		switch {
-		case len(c.Name) == 0 || len(c.Name) > MaxName:
-			return fmt.Errorf("%w: a caller's name has 1 to %d bytes", ErrFormat, MaxName)
-		case names[c.Name]:
-			return fmt.Errorf("%w: two callers are called %q", ErrFormat, c.Name)
-		case c.Key == [32]byte{} || keys[c.Key]:
-			return fmt.Errorf("%w: caller %q has no key of its own", ErrFormat, c.Name)
-		case c.PerMinute < 0 || c.PerMinute > 1e6 || c.AtOnce < 0 || c.AtOnce > 1e6:
-			return fmt.Errorf("%w: caller %q: a limit is a number of calls up to a million", ErrFormat, c.Name)
-		case !c.Until.IsZero() && (c.Until.Unix() <= 0 || c.Until.Nanosecond() != 0):
-			return fmt.Errorf("%w: caller %q: until is an instant in whole seconds after 1970", ErrFormat, c.Name)
-		}
-		for _, f := range c.Functions {
-			if err := checkFunction(f); err != nil {
-				return fmt.Errorf("caller %q: %w", c.Name, err)
-			}
-		}
-		keys[c.Key], names[c.Name] = true, true
-	}
-	return nil
-}
 
 // callers are those of one deployment, by the hash of their keys, with what they have used. Another deployment and another
 // start count anew.
@@ -111,16 +40,16 @@ func (c callers) find(key []byte, function string, now time.Time) (*callerUse, *
 		return nil, nil
 	}
 	if len(key) == 0 {
-		return nil, refuse(CodeCaller, "the project takes calls with a key only; ask its owner for one")
+		return nil, wire.Refuse(CodeCaller, "the project takes calls with a key only; ask its owner for one")
 	}
 	who := c[HashCallerKey(key)]
 	switch {
 	case who == nil:
-		return nil, refuse(CodeCaller, "the project's owner does not list the key of this call")
+		return nil, wire.Refuse(CodeCaller, "the project's owner does not list the key of this call")
 	case !who.Until.IsZero() && !now.Before(who.Until):
-		return nil, refuse(CodeCaller, "the key of %q was good until %s; ask the project's owner for another", who.Name, who.Until.UTC().Format(time.RFC3339))
+		return nil, wire.Refuse(CodeCaller, "the key of %q was good until %s; ask the project's owner for another", who.Name, who.Until.UTC().Format(time.RFC3339))
 	case len(who.Functions) > 0 && !slices.Contains(who.Functions, function):
-		return nil, refuse(CodeCaller, "the key of %q is not for this function", who.Name)
+		return nil, wire.Refuse(CodeCaller, "the key of %q is not for this function", who.Name)
 	}
 	return who, nil
 }
@@ -133,10 +62,10 @@ func (u *callerUse) begin() (end func(), refused *CallError) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.AtOnce > 0 && u.flying >= u.AtOnce {
-		return nil, refuse(CodeRate, "%q has %d calls in flight, as many as its key allows; try again", u.Name, u.flying)
+		return nil, wire.Refuse(CodeRate, "%q has %d calls in flight, as many as its key allows; try again", u.Name, u.flying)
 	}
 	if u.calls != nil && !u.calls.Allow() {
-		return nil, refuse(CodeRate, "%q has made the %d calls a minute that its key allows; try again", u.Name, u.PerMinute)
+		return nil, wire.Refuse(CodeRate, "%q has made the %d calls a minute that its key allows; try again", u.Name, u.PerMinute)
 	}
 	u.flying++
 	return func() {

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
@@ -136,7 +137,7 @@ func (c *cards) readFile(name string) ([]byte, error) {
 func openSealed[T any](keys []*invocationKey, sealed, label []byte) (v T, under *invocationKey) {
 	for _, key := range keys {
 		if raw, err := key.cards.Open(nil, nil, sealed, label); err == nil {
-			if v, err = decodeOpen[T](raw); err == nil {
+			if v, err = wire.DecodeOpen[T](raw); err == nil {
 				return v, key
 			}
 		}
@@ -145,7 +146,7 @@ func openSealed[T any](keys []*invocationKey, sealed, label []byte) (v T, under 
 }
 
 func (c *cards) writeFile(name string, key *invocationKey, v any, label []byte) error {
-	raw, err := codec.Marshal(v)
+	raw, err := wire.Codec.Marshal(v)
 	if err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
@@ -103,7 +104,7 @@ func (c *cards) pastUnderOldKey(id ProjectID, sealed []byte) *card {
 			return nil
 		}
 		if raw, err := aead.Open(nil, nil, sealed, id[:]); err == nil {
-			if found, err := decodeOpen[card](raw); err == nil && len(found.Past) > 0 && len(found.Owner) == 0 {
+			if found, err := wire.DecodeOpen[card](raw); err == nil && len(found.Past) > 0 && len(found.Owner) == 0 {
 				return &card{Past: found.Past}
 			}
 		}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
@@ -31,11 +32,11 @@ func claimIn(tx *persist.Tx) (c claim, err error) {
 	if err != nil || !there {
 		return claim{Over: true}, err
 	}
-	return decodeOpen[claim](raw)
+	return wire.DecodeOpen[claim](raw)
 }
 
 func (c *claim) put(tx *persist.Tx) error {
-	raw, err := codec.Marshal(c)
+	raw, err := wire.Codec.Marshal(c)
 	return errors.Join(err, tx.Put([]byte(keyClaim), raw))
 }
 
@@ -55,7 +56,7 @@ func (c *claim) end(tx *persist.Tx) error {
 
 // claims makes others wait for the next run of a call, in its turn. The call goes on without if that fails.
 func (p *project) claims(ctx context.Context, store *persist.Map, d *deployed) *claim {
-	mine := &claim{Host: p.host.holder(), ID: newInvocation()}
+	mine := &claim{Host: p.host.holder(), ID: wire.NewInvocation()}
 	for rested := (Invocation{}); ; {
 		var now claim
 		err := store.Update(ctx, func(tx *persist.Tx) (err error) {
@@ -91,7 +92,7 @@ func (p *project) unclaim(ctx context.Context, store *persist.Map, c *claim) {
 
 // await waits until a claim has ended, or lasts for longer than it may. The time is counted in looks: a host that has stood still waits on.
 func (p *project) await(ctx context.Context, store *persist.Map, d *deployed, c *claim) {
-	most := d.settings.Limits.orDefault().Time + claimMore
+	most := wire.WithDefaults(d.settings.Limits).Time + claimMore
 	for range most / claimLook {
 		if !p.host.common.alive(c.Host) || wait(ctx, claimLook) != nil {
 			return

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/framing"
 	"github.com/claviger/claviger/internal/stores"
@@ -173,7 +174,7 @@ func (c *common) beat(ctx context.Context) error {
 			is.Void = c.host.window.ids.made.Load()
 		}
 		there[c.me] = memberRecord{c.host.cfg.Address, is.Beat + 1, is.Void}
-		raw, err := codec.Marshal(there[c.me])
+		raw, err := wire.Codec.Marshal(there[c.me])
 		if err != nil {
 			return err
 		}
@@ -190,7 +191,7 @@ func (c *common) beat(ctx context.Context) error {
 func look(tx *persist.Tx, known []byte) (there map[memberID]memberRecord, news changedWorks, err error) {
 	there = map[memberID]memberRecord{}
 	for key, raw := range tx.Prefix([]byte(prefixMember)) {
-		r, err := decodeOpen[memberRecord](raw)
+		r, err := wire.DecodeOpen[memberRecord](raw)
 		if err != nil || len(key) != len(prefixMember)+len(memberID{}) {
 			return nil, news, errors.Join(fmt.Errorf("%w: a record of a host", ErrFormat), err)
 		}
@@ -334,7 +335,7 @@ func (c *common) read(id ProjectID) (found *card) {
 		if err != nil || !ok {
 			return err
 		}
-		is, err := decodeOpen[card](raw)
+		is, err := wire.DecodeOpen[card](raw)
 		if err == nil {
 			found = &is
 		}
@@ -362,7 +363,7 @@ func (c *common) works(ctx context.Context, id ProjectID) (is bool) {
 		if err != nil {
 			return err
 		}
-		now, err := decodeOpen[card](raw)
+		now, err := wire.DecodeOpen[card](raw)
 		is = err == nil && now.Due == 0
 		return err
 	})

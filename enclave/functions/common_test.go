@@ -7,6 +7,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
 // at returns a client of one host.
@@ -20,12 +22,12 @@ func TestLimitsHoldForOneInvocation(t *testing.T) {
 		key := make([]byte, CallerKeySize)
 		c := s.deploys("p", "v1", Settings{Callers: []Caller{{Name: "a", Key: HashCallerKey(key), AtOnce: 1}}})
 		c.Target.Key = key
-		invocation := newInvocation()
+		invocation := wire.NewInvocation()
 		var began atomic.Int64
 		var all sync.WaitGroup
 		for _, host := range s.hosts {
-			m := callMessage{Session: host.host.window.now(), Invocation: invocation, Args: args()}
-			sealed, opener, err := sealCall(c.Target, "wait", m, speaks, nil)
+			m := wire.CallMessage{Session: host.host.window.now(), Invocation: invocation, Args: args()}
+			sealed, opener, err := sealCall(c.Target, "wait", m, wire.Speaks)
 			if err != nil {
 				t.Fatal(err)
 			}

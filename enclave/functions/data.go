@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
@@ -20,9 +21,9 @@ const (
 	prefixOrigin  = "o/" // then a code hash and another: the first has data from the second
 )
 
-// place returns what the keys of a code's data begin with in the store.
-func (s *Settings) place(code CodeHash) string {
-	if s.own() {
+// dataPlace returns what the keys of a code's data begin with in the store.
+func dataPlace(s *Settings, code CodeHash) string {
+	if wire.OwnData(s) {
 		return placeOf(code)
 	}
 	return prefixUser
@@ -65,7 +66,7 @@ func (i *invocation) KVRelease(ctx context.Context, code, prefix string) error {
 		return i.note(err)
 	}
 	tx, err := i.begin(ctx)
-	if err != nil || !i.current.settings.own() {
+	if err != nil || !wire.OwnData(&i.current.settings) {
 		return err
 	}
 	name := sha256.Sum256([]byte(prefix))
@@ -113,7 +114,7 @@ func (p *project) settleData(ctx context.Context) error {
 		}
 	}
 	_ = p.settle(p.store, 0)
-	if d.settings.own() {
+	if wire.OwnData(&d.settings) {
 		err := p.store.View(ctx, func(tx *persist.Tx) error {
 			d.origins = originsOf(tx, d.CodeHash)
 			return nil
@@ -232,7 +233,7 @@ func moveKey(tx *persist.Tx, key, from, to string) (bytes int, err error) {
 
 // serves decides whether this is what a caller has pinned: the code, the least that
 // is promised about its data, and whose data it may have.
-func (d *deployed) serves(code CodeHash, m *callMessage) *CallError {
+func (d *deployed) serves(code CodeHash, m *wire.CallMessage) *CallError {
 	refused := &CallError{Code: CodePromise, InForce: d.CodeHash}
 	switch {
 	case d.CodeHash != code:
@@ -241,10 +242,10 @@ func (d *deployed) serves(code CodeHash, m *callMessage) *CallError {
 		return refused
 	case m.Promise == "", d.settings.Data == DataNone && (m.Promise == DataNone || m.Promise == DataCode):
 		return nil
-	case promised(m.Promise) < 0 && m.Promise != DataNone:
+	case wire.Promised(m.Promise) < 0 && m.Promise != DataNone:
 		refused.Message = fmt.Sprintf("this runtime does not know the promise %.40q", m.Promise)
 		return refused
-	case m.Promise == DataNone || promised(m.Promise) > promised(d.settings.Data):
+	case m.Promise == DataNone || wire.Promised(m.Promise) > wire.Promised(d.settings.Data):
 		refused.Message = fmt.Sprintf("the caller wants data: %s, and the owner deployed this code with data: %s", m.Promise, orProject(d.settings.Data))
 		return refused
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
@@ -82,7 +83,7 @@ func (p *project) beginDeletion(ctx context.Context, tx *persist.Tx) (sealed boo
 		}
 	}
 	if sealed = settings.Data == DataSealed; !sealed {
-		last, err := codec.Marshal(&Deployment{Sequence: d.Sequence})
+		last, err := wire.Codec.Marshal(&Deployment{Sequence: d.Sequence})
 		if err = errors.Join(err, tx.Put([]byte(keyDeployment), last)); err != nil {
 			return false, err
 		}
@@ -173,5 +174,5 @@ func deploymentIn(tx *persist.Tx) (d Deployment, err error) {
 	if err != nil || !ok {
 		return d, err
 	}
-	return decode[Deployment](raw)
+	return wire.Decode[Deployment](raw)
 }

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
@@ -167,7 +168,7 @@ func TestDeletionLeavesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer p.closeUnloaded()
-	late := &job{Function: "echo", Code: current.CodeHash, id: newInvocation(), args: args("x")}
+	late := &job{Function: "echo", Code: current.CodeHash, id: wire.NewInvocation(), args: args("x")}
 	if reply := p.accept(t.Context(), p.store, current, late); reply.Code != CodeHashMismatch {
 		t.Errorf("a call is accepted: %+v", reply)
 	}

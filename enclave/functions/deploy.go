@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/enclave/persist"
 )
@@ -20,16 +21,16 @@ import (
 // sequence number above the one in force, and it loads. The first deployment makes
 // the project's store.
 func (h *Host) Deploy(ctx context.Context, id ProjectID, sealed []byte) ([]byte, error) {
-	body, sealer, err := h.invocation.openRequest(ctx, deployInfo(h.cfg.Runtime, id), sealed)
+	body, sealer, err := h.invocation.openRequest(ctx, wire.DeployInfo(h.cfg.Runtime, id), sealed)
 	if err != nil {
 		return nil, err
 	}
-	message, err := parseRequest[deployMessage](body)
+	message, err := wire.ParseRequest[wire.DeployMessage](body)
 	if err != nil {
-		return h.refuseDeployment(sealer, refuseRequest(err, CodeBadBundle, "the sealed deployment is malformed"), message)
+		return h.refuseDeployment(sealer, wire.RefuseRequest(err, CodeBadBundle, "the sealed deployment is malformed"), message)
 	}
 	d, code := &message.Deployment, message.Code
-	if refused := d.verify(id, h.cfg.Runtime, code); refused != nil {
+	if refused := wire.VerifyDeployment(d, id, h.cfg.Runtime, code); refused != nil {
 		return h.refuseDeployment(sealer, refused, message)
 	}
 	if refused := h.admits(ctx, d, id); refused != nil {
@@ -46,12 +47,12 @@ func (h *Host) Deploy(ctx context.Context, id ProjectID, sealed []byte) ([]byte,
 	}
 	reply := p.deploy(ctx, &message, anew)
 	h.metrics.deployed(reply.Code)
-	return sealReply(sealer, reply, message)
+	return wire.SealReply(sealer, reply, message)
 }
 
-func (h *Host) refuseDeployment(sealer *mail.ReplySealer, refused *CallError, to request) ([]byte, error) {
+func (h *Host) refuseDeployment(sealer *mail.ReplySealer, refused *CallError, to wire.Request) ([]byte, error) {
 	h.metrics.deployed(refused.Code)
-	return sealReply(sealer, refused.reply(), to)
+	return wire.SealReply(sealer, wire.ReplyOf(refused), to)
 }
 
 // admits decides whether the owner may deploy here and whether there is room,
@@ -59,7 +60,7 @@ func (h *Host) refuseDeployment(sealer *mail.ReplySealer, refused *CallError, to
 func (h *Host) admits(ctx context.Context, d *Deployment, id ProjectID) *CallError {
 	listed := func(k ed25519.PublicKey) bool { return k.Equal(d.Owner) }
 	if !h.cfg.OpenToAnyOwner && !slices.ContainsFunc(h.cfg.Owners, listed) {
-		return refuse(CodeOwnerNotAllowed, "this function host takes deployments of listed owners only; ask who runs it to list %x", []byte(d.Owner))
+		return wire.Refuse(CodeOwnerNotAllowed, "this function host takes deployments of listed owners only; ask who runs it to list %x", []byte(d.Owner))
 	}
 	if s, err := ParseSettings(d.Settings); err == nil { // verify has read them
 		if refused := h.allows(s.Limits); refused != nil {
@@ -71,7 +72,7 @@ func (h *Host) admits(ctx context.Context, d *Deployment, id ProjectID) *CallErr
 		room = func(id ProjectID) error { return h.common.room(ctx, id) }
 	}
 	if err := room(id); errors.Is(err, errProjects) {
-		return refuse(CodeQuota, "%v; ask who runs this host for room", err)
+		return wire.Refuse(CodeQuota, "%v; ask who runs this host for room", err)
 	} else if err != nil {
 		return (&project{host: h, id: id}).storeRefusal(err)
 	}
@@ -79,20 +80,20 @@ func (h *Host) admits(ctx context.Context, d *Deployment, id ProjectID) *CallErr
 }
 
 // deploy puts a verified deployment into force. With anew, it may begin a project that another host has.
-func (p *project) deploy(ctx context.Context, m *deployMessage, anew bool) *replyMessage {
-	start, d, code, reader := time.Now(), &m.Deployment, m.Code, m.reader()
+func (p *project) deploy(ctx context.Context, m *wire.DeployMessage, anew bool) *wire.ReplyMessage {
+	start, d, code, reader := time.Now(), &m.Deployment, m.Code, m.Revision()
 	settings, err := ParseSettings(d.Settings)
 	if err != nil {
-		return refuse(CodeInternal, "%v", err).reply() // verify has read them
+		return wire.ReplyOf(wire.Refuse(CodeInternal, "%v", err)) // verify has read them
 	}
 	bundle := engine.Bundle{Code: code, Limits: p.host.engineLimits(settings.Limits), Lenient: reader < strictSince, ByCodePoint: reader < orderSince}
 	program, free, err := p.host.load(ctx, bundle)
 	took := time.Since(start)
 	if errors.Is(err, errMemory) {
-		return p.storeRefusal(err).reply()
+		return wire.ReplyOf(p.storeRefusal(err))
 	}
 	if err != nil {
-		return p.engineRefusal(err).reply()
+		return wire.ReplyOf(p.engineRefusal(err))
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -106,28 +107,28 @@ func (p *project) deploy(ctx context.Context, m *deployMessage, anew bool) *repl
 		free()
 		p.closeUnloaded()
 		if errors.Is(err, errBehind) {
-			err = refuse(CodeStaleSequence, "another function host has the deployment with sequence %d; sign this one with a higher one", last)
+			err = wire.Refuse(CodeStaleSequence, "another function host has the deployment with sequence %d; sign this one with a higher one", last)
 		}
 		if refused, ok := errors.AsType[*CallError](err); ok {
-			reply := refused.reply()
+			reply := wire.ReplyOf(refused)
 			reply.Sequence = last
 			return reply
 		}
-		return p.storeRefusal(err).reply()
+		return wire.ReplyOf(p.storeRefusal(err))
 	}
 	p.current.retire()
 	p.current = p.newDeployed(*d, program, free)
 	p.keepImage(program, bundle, took)
 	if err := p.announce(ctx, d); err != nil {
 		p.host.cfg.Logger.Warn("announcing a deployment", "project", p.id.String(), "error", err)
-		return refuse(CodeStorage, "the deployment is in force here. But the cluster did not take it down, and other function hosts may go on with the one before: deploy again").reply()
+		return wire.ReplyOf(wire.Refuse(CodeStorage, "the deployment is in force here. But the cluster did not take it down, and other function hosts may go on with the one before: deploy again"))
 	}
 	p.describe(ctx, p.host.cfg.Clock())
 	if err := p.settleData(ctx); err != nil { // the first call goes on with it
 		p.host.cfg.Logger.Warn("taking over a project's data", "project", p.id.String(), "error", err)
 	}
 	p.host.cfg.Logger.Info("deployed", "project", p.id.String(), "code_hash", d.CodeHash.String(), "sequence", d.Sequence)
-	return &replyMessage{Sequence: d.Sequence, Origins: p.current.origins}
+	return &wire.ReplyMessage{Sequence: d.Sequence, Origins: p.current.origins}
 }
 
 // closeUnloaded closes a store that was opened for a deployment which failed, if
@@ -222,7 +223,7 @@ func (p *project) install(ctx context.Context, d *Deployment, code []byte, as ar
 	if err := p.open(ctx, true); err != nil {
 		return 0, err
 	}
-	raw, err := codec.Marshal(d)
+	raw, err := wire.Codec.Marshal(d)
 	if err != nil {
 		return 0, err
 	}
@@ -252,12 +253,12 @@ func (p *project) install(ctx context.Context, d *Deployment, code []byte, as ar
 			return err
 		}
 		if ok {
-			before, err := decode[Deployment](old)
+			before, err := wire.Decode[Deployment](old)
 			if err != nil {
 				return err
 			}
 			last = before.Sequence
-			if refused := d.follows(&before); refused != nil {
+			if refused := wire.CheckSuccessor(d, &before); refused != nil {
 				return refused
 			}
 			if len(before.Owner) > 0 && before.CodeHash != d.CodeHash {

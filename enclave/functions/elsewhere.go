@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/framing"
 	"github.com/claviger/claviger/internal/stores"
@@ -104,14 +105,14 @@ func (p *project) lost(ctx context.Context, err error) bool {
 }
 
 // beginsAnew checks the owner's order to begin a project here that another host has. It goes with one deployment, once.
-func (h *Host) beginsAnew(ctx context.Context, m *deployMessage) (bool, *CallError) {
+func (h *Host) beginsAnew(ctx context.Context, m *wire.DeployMessage) (bool, *CallError) {
 	if len(m.Anew) == 0 {
 		return false, nil
 	}
-	order, err := decode[orderMessage](m.Anew)
+	order, err := wire.Decode[wire.OrderMessage](m.Anew)
 	d := &m.Deployment
-	if err != nil || order.Do != orderAnew || order.Project != d.Project || order.After != d.Sequence || !d.Owner.Equal(order.Owner) {
-		return false, refuse(CodeBadOrder, "the order to begin the project anew is not for this deployment")
+	if err != nil || order.Do != wire.OrderAnew || order.Project != d.Project || order.After != d.Sequence || !d.Owner.Equal(order.Owner) {
+		return false, wire.Refuse(CodeBadOrder, "the order to begin the project anew is not for this deployment")
 	}
 	if refused := h.takeOrder(ctx, &order); refused != nil {
 		return false, refused

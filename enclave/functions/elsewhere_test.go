@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
@@ -84,29 +85,25 @@ func TestNobodyElseBeginsAProjectAnew(t *testing.T) {
 	w.deploy("p", "v1", 1)
 	files, mallory := persisttest.NewFiles(), ownerKey(t)
 	o := w.other(files)
-	c := o.client("p", "v1")
-	runtime, err := c.currentRuntime(t.Context(), false)
-	if err != nil {
-		t.Fatal(err)
-	}
-	message := func(sequence uint64, by ed25519.PrivateKey, order orderMessage) deployMessage {
+	session := o.host.window.now()
+	message := func(sequence uint64, by ed25519.PrivateKey, order wire.OrderMessage) wire.DeployMessage {
 		t.Helper()
 		d, err := SignDeployment(w.owner, "p", testRuntime, []byte("v1"), sequence)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if order, err = signOrder(by, testRuntime, runtime.session, order); err != nil {
+		if order, err = wire.SignOrder(by, testRuntime, session, order); err != nil {
 			t.Fatal(err)
 		}
-		raw, err := codec.Marshal(order)
+		raw, err := wire.Codec.Marshal(order)
 		if err != nil {
 			t.Fatal(err)
 		}
-		return deployMessage{Deployment: d, Code: []byte("v1"), Anew: raw}
+		return wire.DeployMessage{Deployment: d, Code: []byte("v1"), Anew: raw}
 	}
-	deliver := func(to *world, m deployMessage) error {
+	deliver := func(to *world, m wire.DeployMessage) error {
 		t.Helper()
-		sealed, opener, err := sealDeployment(w.target.RuntimeKey, m, speaks)
+		sealed, opener, err := sealDeployment(w.target.RuntimeKey, m)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -117,17 +114,17 @@ func TestNobodyElseBeginsAProjectAnew(t *testing.T) {
 		_, err = opener.OpenReply(reply)
 		return err
 	}
-	for name, m := range map[string]deployMessage{
-		"another owner's order":           message(2, mallory, orderMessage{Do: orderAnew, Project: "p", After: 2}),
-		"an order for another project":    message(2, w.owner, orderMessage{Do: orderAnew, Project: "q", After: 2}),
-		"an order for another deployment": message(2, w.owner, orderMessage{Do: orderAnew, Project: "p", After: 3}),
-		"another order":                   message(2, w.owner, orderMessage{Do: orderDelete, Project: "p", After: 2}),
+	for name, m := range map[string]wire.DeployMessage{
+		"another owner's order":           message(2, mallory, wire.OrderMessage{Do: wire.OrderAnew, Project: "p", After: 2}),
+		"an order for another project":    message(2, w.owner, wire.OrderMessage{Do: wire.OrderAnew, Project: "q", After: 2}),
+		"an order for another deployment": message(2, w.owner, wire.OrderMessage{Do: wire.OrderAnew, Project: "p", After: 3}),
+		"another order":                   message(2, w.owner, wire.OrderMessage{Do: wire.OrderDelete, Project: "p", After: 2}),
 	} {
 		if err := deliver(o, m); !strings.Contains(fmt.Sprint(err), string(CodeBadOrder)) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	good := message(2, w.owner, orderMessage{Do: orderAnew, Project: "p", After: 2})
+	good := message(2, w.owner, wire.OrderMessage{Do: wire.OrderAnew, Project: "p", After: 2})
 	plain := good
 	plain.Anew = nil
 	if err := deliver(o, good); err != nil {

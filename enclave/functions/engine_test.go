@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/atlength"
@@ -225,7 +226,7 @@ func TestReleasedDeployments(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		body, err := codec.Marshal(deployMessage{Deployment: d, Code: []byte(code), Reader: tc.reader})
+		body, err := wire.Codec.Marshal(wire.DeployMessage{Deployment: d, Code: []byte(code), Reader: tc.reader})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -233,7 +234,7 @@ func TestReleasedDeployments(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		sealed, opener, err := mail.SealRequest(to, deployInfo(testRuntime, o.project("p")), nil, body)
+		sealed, opener, err := mail.SealRequest(to, wire.DeployInfo(testRuntime, o.project("p")), nil, body)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -241,7 +242,7 @@ func TestReleasedDeployments(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := (&DeployOpener{opener}).OpenReply(reply); err != nil {
+		if _, err := (replyOpener{opener}).OpenReply(reply); err != nil {
 			t.Fatal(err)
 		}
 		for range 2 {

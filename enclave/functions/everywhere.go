@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/framing"
 )
@@ -40,7 +41,7 @@ func everywhereOf(id ProjectID) ProjectID {
 // newestDeployment is what the common register holds: a sequence number, and a hash of what was deployed under it.
 type newestDeployment [32]byte
 
-func (d *Deployment) everywhere() (n newestDeployment) {
+func newestOf(d *Deployment) (n newestDeployment) {
 	hash := sha256.Sum256(framing.Fields("claviger/functions/everywhere/v1", d.CodeHash[:], d.Settings))
 	binary.BigEndian.PutUint64(n[:], d.Sequence)
 	copy(n[8:], hash[:])
@@ -64,7 +65,7 @@ func (p *project) newest(ctx context.Context, d *Deployment, before []byte, ente
 	}
 	prover, proves := r.(persist.Prover)
 	settings, _ := ParseSettings(d.Settings)
-	is := d.everywhere()
+	is := newestOf(d)
 	for {
 		n, now, err := readNewest(ctx, r, before)
 		if err != nil {
@@ -114,7 +115,7 @@ func (p *project) withdraw(ctx context.Context, tx *persist.Tx, d *Deployment) e
 		if err != nil {
 			return err
 		}
-		none := (&Deployment{Sequence: max(d.Sequence, now.sequence())}).everywhere() // no code has the zero hash
+		none := newestOf((&Deployment{Sequence: max(d.Sequence, now.sequence())})) // no code has the zero hash
 		if now == none {
 			return nil
 		}
@@ -186,17 +187,17 @@ func wishesOf(ctx context.Context) *wishes {
 
 // callForOther is call for another host's session. That host may have the same code with other settings, such as data, and may run the call. So
 // an answer that comes from the settings here leaves the outcome open. A caller who relies on DataNone is refused by every host with data.
-func (p *project) callForOther(ctx context.Context, function string, code CodeHash, message callMessage) (*replyMessage, engine.Usage) {
+func (p *project) callForOther(ctx context.Context, function string, code CodeHash, message wire.CallMessage) (*wire.ReplyMessage, engine.Usage) {
 	var w wishes
 	reply, usage := p.call(context.WithValue(ctx, wishesKey{}, &w), function, code, message, true)
 	ofCode := !w.kv.Load() && (reply.Code == "" || reply.Code == CodeScript || reply.Code == CodeFunctionNotFound)
 	switch {
 	case w.fetch.Load():
-		return refuse(CodeScript, "the project's settings here allow no fetch").untaken().reply(), usage
+		return wire.ReplyOf(wire.Untaken(wire.Refuse(CodeScript, "the project's settings here allow no fetch"))), usage
 	case ofCode, message.Promise == DataNone, reply.Code == CodeStaleSession:
 		return reply, usage
 	}
 	refused := &CallError{Code: reply.Code, Message: reply.Message}
 	copy(refused.InForce[:], reply.InForce)
-	return refused.untaken().reply(), usage
+	return wire.ReplyOf(wire.Untaken(refused)), usage
 }

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
@@ -153,7 +154,7 @@ func TestForeignSessions(t *testing.T) {
 			t.Errorf("%s, again: %v", name, err)
 		}
 	}
-	if id := newInvocation(); is(w.host.window.ids.of(id)) {
+	if id := wire.NewInvocation(); is(w.host.window.ids.of(id)) {
 		t.Errorf("%x is taken for a session", id)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
@@ -58,11 +59,11 @@ func (p *project) reload(ctx context.Context) error {
 
 // admit is inForce for a call, and refuses callers who have seen newer data than the store has.
 func (p *project) admit(ctx context.Context, seen [][]byte) (store *persist.Map, current *deployed, refused *CallError) {
-	if len(seen) > maxMarks {
-		return nil, nil, refuse(CodeBadArguments, "a call shows up to %d states", maxMarks)
+	if len(seen) > wire.MaxMarks {
+		return nil, nil, wire.Refuse(CodeBadArguments, "a call shows up to %d states", wire.MaxMarks)
 	}
 	if err := p.host.away(); err != nil {
-		return nil, nil, refuse(CodeBusy, "%v", err)
+		return nil, nil, wire.Refuse(CodeBusy, "%v", err)
 	}
 	behind := p.host.marks.catchUp(ctx, p.id, seen)
 	var older *CallError
@@ -87,7 +88,7 @@ func (p *project) admit(ctx context.Context, seen [][]byte) (store *persist.Map,
 	if older != nil {
 		p.done(current)
 		if behind != nil { // the mark may be under a key that this host has not got yet
-			older = refuse(CodeBusy, "%v", errUnreached)
+			older = wire.Refuse(CodeBusy, "%v", errUnreached)
 		}
 	}
 	return store, current, older

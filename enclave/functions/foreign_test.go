@@ -7,13 +7,14 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
 // deliver seals a call, gives it to this host, and returns what its caller is told.
-func (w *world) deliver(to Target, function string, m callMessage) error {
+func (w *world) deliver(to Target, function string, m wire.CallMessage) error {
 	w.t.Helper()
-	sealed, opener, err := sealCall(to, function, m, speaks, nil)
+	sealed, opener, err := sealCall(to, function, m, wire.Speaks)
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -47,7 +48,7 @@ func TestOtherHostsRefuseNothingForGood(t *testing.T) {
 			t.Parallel()
 			w := newLocalWorld(t, withRegisters)
 			w.deploy("p", "v1", 1)
-			to, m := w.client("p", "v1").Target, callMessage{Session: w.host.window.now(), Invocation: newInvocation(), Args: args("count")}
+			to, m := w.client("p", "v1").Target, wire.CallMessage{Session: w.host.window.now(), Invocation: wire.NewInvocation(), Args: args("count")}
 			if err := w.deliver(to, "add", m); err != nil {
 				t.Fatal(err)
 			}
@@ -73,7 +74,7 @@ func TestHostThatIsCutOffRefusesNothingForGood(t *testing.T) {
 		table.away.Store(true)
 		time.Sleep(2 * pulse)
 		for _, later := range []bool{false, true} {
-			m := callMessage{Session: s.host0().window.now(), Invocation: newInvocation(), Args: args("count"), Later: later}
+			m := wire.CallMessage{Session: s.host0().window.now(), Invocation: wire.NewInvocation(), Args: args("count"), Later: later}
 			if err := other.deliver(to, "add", m); !errors.Is(err, ErrUnknown) {
 				t.Errorf("later %v: the caller of a call that will run is told: %v", later, err)
 			}
@@ -123,7 +124,7 @@ func TestSameCodeWithAndWithoutData(t *testing.T) {
 		name, function string
 		later          bool
 	}{{"kv", "add", false}, {"fetch", "fetch", false}, {"another list of callers", "delete", false}, {"for later", "add", true}} {
-		m := callMessage{Session: w.host.window.now(), Invocation: newInvocation(), Args: args("count"), Later: tc.later}
+		m := wire.CallMessage{Session: w.host.window.now(), Invocation: wire.NewInvocation(), Args: args("count"), Later: tc.later}
 		if err := w.deliver(c.Target, tc.function, m); err != nil {
 			t.Fatal(err)
 		}
@@ -138,7 +139,7 @@ func TestSameCodeWithAndWithoutData(t *testing.T) {
 
 	// No host with data runs the call of a caller who relies on data: none. So that caller learns what is wrong.
 	c.Target.Promise = DataNone
-	m := callMessage{Session: w.host.window.now(), Invocation: newInvocation(), Args: args("count")}
+	m := wire.CallMessage{Session: w.host.window.now(), Invocation: wire.NewInvocation(), Args: args("count")}
 	if err := w.deliver(c.Target, "add", m); !errors.Is(err, ErrPromise) {
 		t.Errorf("with data: %v", err)
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
@@ -99,7 +100,7 @@ func (c *common) usedImage(ctx context.Context, key string) {
 		if err != nil || !there {
 			return err
 		}
-		is, err := decodeOpen[imageRecord](raw)
+		is, err := wire.DecodeOpen[imageRecord](raw)
 		if now := c.host.cfg.Clock(); err == nil && now.Sub(time.Unix(is.Used, 0)).Abs() > imageUsed {
 			is.Used = now.Unix()
 			err = putImageRecord(tx, key, is)
@@ -109,7 +110,7 @@ func (c *common) usedImage(ctx context.Context, key string) {
 }
 
 func putImageRecord(tx *persist.Tx, key string, is imageRecord) error {
-	raw, err := codec.Marshal(is)
+	raw, err := wire.Codec.Marshal(is)
 	return errors.Join(err, tx.Put([]byte(key), raw))
 }
 
@@ -152,7 +153,7 @@ func (c *common) putImage(ctx context.Context, key string, sealed []byte) error 
 	if err != nil {
 		return err
 	}
-	first := persist.PageID(newInvocation())
+	first := persist.PageID(wire.NewInvocation())
 	binary.BigEndian.PutUint32(first[12:], 0)
 	commit := persist.Commit{Head: persist.Head{Version: 1}}
 	for piece := range slices.Chunk(sealed, imagePiece) {
@@ -179,7 +180,7 @@ func (c *common) dropImages(ctx context.Context, key string, size int64) error {
 	var all []image
 	err := c.store.View(ctx, func(tx *persist.Tx) error {
 		for k, raw := range tx.Prefix([]byte(prefixImage)) {
-			is, err := decodeOpen[imageRecord](raw)
+			is, err := wire.DecodeOpen[imageRecord](raw)
 			if err != nil || len(k) != len(key) {
 				return errors.Join(ErrFormat, err)
 			}

@@ -195,7 +195,7 @@ func (h *Handover) passNewest(ctx context.Context, id ProjectID, receipt []byte)
 		if m, there, err = readNewest(ctx, to, nil); err != nil || m > 0 && (there == newest || there.sequence() > newest.sequence()) {
 			break
 		}
-		if there.sequence() == newest.sequence() && there == (&Deployment{Sequence: there.sequence()}).everywhere() { // deleted there
+		if there.sequence() == newest.sequence() && there == newestOf((&Deployment{Sequence: there.sequence()})) { // deleted there
 			break
 		}
 		if err = to.Swap(ctx, m+1, newest); errors.Is(err, persist.ErrConflict) {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
@@ -29,27 +30,29 @@ const (
 )
 
 // stateID names one state of a project's data. Callers have it sealed; see marks.
-type stateID [2*idSize + 8]byte
+type stateID [2*wire.IDSize + 8]byte
 
-func newState(life, term [idSize]byte, version uint64) (s stateID) {
+func newState(life, term [wire.IDSize]byte, version uint64) (s stateID) {
 	copy(s[:], life[:])
-	copy(s[idSize:], term[:])
-	binary.BigEndian.PutUint64(s[2*idSize:], version)
+	copy(s[wire.IDSize:], term[:])
+	binary.BigEndian.PutUint64(s[2*wire.IDSize:], version)
 	return s
 }
 
-func (s stateID) life() [idSize]byte { return [idSize]byte(s[:idSize]) }
-func (s stateID) term() [idSize]byte { return [idSize]byte(s[idSize : 2*idSize]) }
-func (s stateID) version() uint64    { return binary.BigEndian.Uint64(s[2*idSize:]) }
+func (s stateID) life() [wire.IDSize]byte { return [wire.IDSize]byte(s[:wire.IDSize]) }
+func (s stateID) term() [wire.IDSize]byte { return [wire.IDSize]byte(s[wire.IDSize : 2*wire.IDSize]) }
+func (s stateID) version() uint64         { return binary.BigEndian.Uint64(s[2*wire.IDSize:]) }
 
 // sameTerm reports whether one of the two is the other or comes before it.
-func (s stateID) sameTerm(t stateID) bool { return [2 * idSize]byte(s[:]) == [2 * idSize]byte(t[:]) }
+func (s stateID) sameTerm(t stateID) bool {
+	return [2 * wire.IDSize]byte(s[:]) == [2 * wire.IDSize]byte(t[:])
+}
 
 // lives are states without a term, each of another life, the newest last. Of that life all states up to that version are taken:
 // the owner has ended it there, or their terms are forgotten.
 type lives []stateID
 
-func (l lives) of(life [idSize]byte) (last uint64) {
+func (l lives) of(life [wire.IDSize]byte) (last uint64) {
 	for _, s := range l {
 		if s.life() == life {
 			last = s.version()
@@ -59,10 +62,10 @@ func (l lives) of(life [idSize]byte) (last uint64) {
 }
 
 // with enters up to which version the states of a life are taken.
-func (l lives) with(life [idSize]byte, last uint64) lives {
+func (l lives) with(life [wire.IDSize]byte, last uint64) lives {
 	last = max(last, l.of(life))
 	l = slices.DeleteFunc(slices.Clone(l), func(s stateID) bool { return s.life() == life })
-	l = append(l, newState(life, [idSize]byte{}, last))
+	l = append(l, newState(life, [wire.IDSize]byte{}, last))
 	return l[max(0, len(l)-maxLives):]
 }
 
@@ -111,7 +114,7 @@ func (s *storedState) continues(tx *persist.Tx, id stateID) (found, remembered b
 	if s.sameTerm(id) {
 		return id.version() <= s.version(), true, nil
 	}
-	raw, remembered, err := tx.Get([]byte(prefixTerm + string(id[:2*idSize])))
+	raw, remembered, err := tx.Get([]byte(prefixTerm + string(id[:2*wire.IDSize])))
 	if err != nil || !remembered {
 		return false, false, err
 	}
@@ -131,16 +134,16 @@ func (s *storedState) includes(tx *persist.Tx, id stateID) (bool, error) {
 }
 
 // succeed gives the store its next state, under a term.
-func (s *storedState) succeed(tx *persist.Tx, term [idSize]byte, version uint64) (next stateID, err error) {
+func (s *storedState) succeed(tx *persist.Tx, term [wire.IDSize]byte, version uint64) (next stateID, err error) {
 	if s.stateID == (stateID{}) {
-		var life [idSize]byte
+		var life [wire.IDSize]byte
 		_, _ = rand.Read(life[:]) // never fails
 		next = newState(life, term, version)
 		return next, tx.Put([]byte(keyState), next[:])
 	}
 	next = newState(s.life(), term, version)
 	if !next.sameTerm(s.stateID) {
-		err := errors.Join(putTerm(tx, s.stateID), tx.Delete([]byte(prefixTerm+string(next[:2*idSize]))), forget(tx, s.past))
+		err := errors.Join(putTerm(tx, s.stateID), tx.Delete([]byte(prefixTerm+string(next[:2*wire.IDSize]))), forget(tx, s.past))
 		if err != nil {
 			return next, err
 		}
@@ -157,7 +160,7 @@ func forget(tx *persist.Tx, past lives) error {
 	slices.SortFunc(terms, func(a, b stateID) int { return cmp.Compare(a.version(), b.version()) })
 	for _, last := range terms[:len(terms)-maxTerms] {
 		past = past.with(last.life(), last.version())
-		if err := tx.Delete([]byte(prefixTerm + string(last[:2*idSize]))); err != nil {
+		if err := tx.Delete([]byte(prefixTerm + string(last[:2*wire.IDSize]))); err != nil {
 			return err
 		}
 	}
@@ -165,13 +168,13 @@ func forget(tx *persist.Tx, past lives) error {
 }
 
 func putTerm(tx *persist.Tx, last stateID) error {
-	return tx.Put([]byte(prefixTerm+string(last[:2*idSize])), binary.BigEndian.AppendUint64(nil, last.version()))
+	return tx.Put([]byte(prefixTerm+string(last[:2*wire.IDSize])), binary.BigEndian.AppendUint64(nil, last.version()))
 }
 
 // termsOf returns the last state of each term that is over.
 func termsOf(tx *persist.Tx) (last []stateID, err error) {
 	for key, raw := range tx.Prefix([]byte(prefixTerm)) {
-		if len(key) != len(prefixTerm)+2*idSize || len(raw) != 8 {
+		if len(key) != len(prefixTerm)+2*wire.IDSize || len(raw) != 8 {
 			return nil, fmt.Errorf("%w: the stored history", ErrFormat)
 		}
 		last = append(last, stateID(slices.Concat(key[len(prefixTerm):], raw)))

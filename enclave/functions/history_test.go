@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
@@ -63,7 +64,7 @@ func (p *past) notices(c *Client, what string) {
 	if _, err := c.Start(p.t.Context(), "get", args("a")); !errors.Is(err, ErrOlderState) {
 		p.t.Errorf("%s: a call that is not waited for: %v", what, err)
 	}
-	if _, err := c.Result(p.t.Context(), newInvocation()); !errors.Is(err, ErrOlderState) {
+	if _, err := c.Result(p.t.Context(), wire.NewInvocation()); !errors.Is(err, ErrOlderState) {
 		p.t.Errorf("%s: a result: %v", what, err)
 	}
 	if n := p.runner.ran.Load() - ran; n != 0 {
@@ -410,7 +411,7 @@ func TestManyTerms(t *testing.T) {
 				t.Fatalf("state %d of %d is refused: %v", i, len(seen), err)
 			}
 		}
-		forked := newState(s.life(), [idSize]byte{1}, seen[len(seen)-1].version())
+		forked := newState(s.life(), [wire.IDSize]byte{1}, seen[len(seen)-1].version())
 		if there, err := s.includes(tx, forked); err != nil || there {
 			t.Errorf("a state of another history is taken: %v", err)
 		}
@@ -482,13 +483,13 @@ func TestConflicts(t *testing.T) {
 	call(t, p.caller(), "put", "a", "2")
 
 	winner := p.host
-	before := c.shows()
+	before := marksOf(c)
 	p.host = loser
 	for range 2 { // first the register says so, then the store that is opened again
 		refused(t, c, CodeStorageRolledBack, "put", "a", "3")
 	}
 	was, _ := loser.marks.open(p.project("p"), before[0])
-	if is, ok := loser.marks.open(p.project("p"), c.shows()[0]); !ok || is != was || len(c.shows()) != 1 {
+	if is, ok := loser.marks.open(p.project("p"), marksOf(c)[0]); !ok || is != was || len(marksOf(c)) != 1 {
 		t.Errorf("the caller knows %x, and knew %x", is, was)
 	}
 	p.host = winner

@@ -18,6 +18,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/egress"
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/internal/turns"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/secret"
@@ -121,7 +122,7 @@ func (c *Config) withDefaults() (Config, error) {
 			return d, fmt.Errorf("%w: set %s", ErrConfig, name)
 		}
 	}
-	if err := d.Largest.check(); err != nil {
+	if err := wire.CheckLimits(d.Largest); err != nil {
 		return d, fmt.Errorf("%w: Largest: %w", ErrConfig, err)
 	}
 	d.ProjectBytes = orDefault(d.ProjectBytes, 64<<20)

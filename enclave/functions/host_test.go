@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
@@ -368,7 +369,7 @@ func TestConfigDenies(t *testing.T) {
 func TestWindow(t *testing.T) {
 	t.Parallel()
 	w := newWindow(8, newLocalWorld(t).host.window.ids)
-	id := func(n int) (x [idSize]byte) { x[0], x[1] = byte(n), byte(n>>8); return x }
+	id := func(n int) (x [wire.IDSize]byte) { x[0], x[1] = byte(n), byte(n>>8); return x }
 	first := w.now()
 	for i := range 4 {
 		if e := w.use(first, id(i)); e != nil {
@@ -400,7 +401,7 @@ func TestWindow(t *testing.T) {
 	if e := w.use(first, id(0)); e == nil || e.Code != CodeStaleSession {
 		t.Fatalf("a forgotten session: %v", e)
 	}
-	if e := w.use([idSize]byte{}, id(0)); e == nil || e.Code != CodeStaleSession {
+	if e := w.use([wire.IDSize]byte{}, id(0)); e == nil || e.Code != CodeStaleSession {
 		t.Fatalf("the zero session: %v", e)
 	}
 	if n := len(w.last.seen) + len(w.current.seen); n > 16 {

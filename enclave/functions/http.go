@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/internal/revision"
@@ -63,7 +64,7 @@ func (h *Host) routes() http.Handler {
 		httpserver.Refuse(w, http.StatusNotFound, CodeNotFound, "there is no such resource")
 	})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set(revision.Header, strconv.Itoa(speaks))
+		w.Header().Set(revision.Header, strconv.Itoa(wire.Speaks))
 		routes.ServeHTTP(w, r)
 	})
 }
@@ -88,7 +89,7 @@ func (h *Host) serveKey(w http.ResponseWriter, r *http.Request) {
 func (h *Host) serveRuntime(w http.ResponseWriter, r *http.Request) {
 	h.invocation.catchUp(r)
 	session := h.session(r.Context())
-	writeJSON(w, r, runtimeDocument{
+	writeJSON(w, r, wire.RuntimeDocument{
 		Constraint: h.cfg.Runtime,
 		PublicKey:  base64.StdEncoding.EncodeToString(h.PublicKey()),
 		Session:    base64.StdEncoding.EncodeToString(session[:]),
@@ -155,11 +156,11 @@ func (h *Host) serve(w http.ResponseWriter, r *http.Request, members map[string]
 		return
 	}
 	defer leave()
-	if err := parseDocument(body, members, false); err != nil {
+	if err := wire.ParseDocument(body, members, false); err != nil {
 		h.writeError(w, err)
 		return
 	}
-	sealed, err := parseBase64("request", *members["request"])
+	sealed, err := wire.ParseBase64("request", *members["request"])
 	if err != nil {
 		h.writeError(w, err)
 		return
@@ -196,7 +197,7 @@ func (h *Host) writeReply(w http.ResponseWriter, reply []byte, leave func()) {
 		leave()
 	}
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(bodyPace.Time(n)))
-	writeBody(w, replyDocument{reply}) // every revision has it
+	writeBody(w, wire.ReplyDocument{Reply: reply}) // every revision has it
 }
 
 // writeError maps the errors that have no sealed reply.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
@@ -57,7 +58,7 @@ func (p *project) load(ctx context.Context, is installed) (*deployed, error) {
 	if is.deployment == nil || is.code == nil { // without code it was deleted
 		return nil, nil
 	}
-	d, err := decode[Deployment](is.deployment)
+	d, err := wire.Decode[Deployment](is.deployment)
 	if err != nil {
 		return nil, fmt.Errorf("functions: the stored deployment: %w", err)
 	}
@@ -65,7 +66,7 @@ func (p *project) load(ctx context.Context, is installed) (*deployed, error) {
 	if len(is.former) > 0 && d.Runtime == string(is.former) { // it was in force when the project was handed over
 		runtime = d.Runtime
 	}
-	if refused := d.verify(p.id, runtime, is.code); refused != nil {
+	if refused := wire.VerifyDeployment(&d, p.id, runtime, is.code); refused != nil {
 		return nil, fmt.Errorf("functions: the stored deployment: %w", refused)
 	}
 	settings, err := ParseSettings(d.Settings)

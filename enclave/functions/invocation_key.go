@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/crypto/chacha20poly1305"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/keylife"
@@ -38,10 +39,10 @@ type invocationKeys struct {
 
 func getInvocationKeys(ctx context.Context, keys keylife.Source) (invocationKeys, error) {
 	lasting := &lastingKeys{byVersion: map[uint64]oldKeys{}}
-	ring, err := keylife.NewRing(ctx, keys, keyInvoke, func(ctx context.Context, version uint64, key secret.Key) (*invocationKey, error) {
+	ring, err := keylife.NewRing(ctx, keys, wire.KeyInvoke, func(ctx context.Context, version uint64, key secret.Key) (*invocationKey, error) {
 		k, err := newInvocationKey(version, key, lasting)
 		if stater, ok := keys.(keylife.Stater); ok && err == nil {
-			k.statement, err = stater.Statement(ctx, keyInvoke, version)
+			k.statement, err = stater.Statement(ctx, wire.KeyInvoke, version)
 		}
 		return k, err
 	})
@@ -153,15 +154,12 @@ func (r invocationKeys) openRequest(ctx context.Context, info, sealed []byte) ([
 	}
 }
 
-// versionParameter is the query parameter by which a client says which version of the key it knows of.
-const versionParameter = "key_version"
-
 // catchUp gets the version that a client knows of, if the cluster has it. If that fails, the client gets what the host has.
 func (r invocationKeys) catchUp(req *http.Request) {
 	if req.URL.RawQuery == "" {
 		return
 	}
-	if version, err := strconv.ParseUint(req.URL.Query().Get(versionParameter), 10, 64); err == nil && version > r.Newest().version {
+	if version, err := strconv.ParseUint(req.URL.Query().Get(wire.VersionParameter), 10, 64); err == nil && version > r.Newest().version {
 		_ = r.Refresh(req.Context())
 	}
 }

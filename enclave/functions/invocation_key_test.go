@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/keylife"
@@ -59,7 +60,7 @@ func (governedKeys) Statement(_ context.Context, _ string, version uint64) (json
 
 func (g *governed) publicKey(ctx context.Context) (reply api.PublicKeyReply, err error) {
 	keys := g.Keys()
-	key, err := keys.Key(ctx, keyInvoke, "x25519")
+	key, err := keys.Key(ctx, wire.KeyInvoke, "x25519")
 	if err != nil {
 		return reply, err
 	}
@@ -128,8 +129,8 @@ func (g *governed) retire(w *world) {
 func (g *governed) resumed(w *world, saved []byte) *Client {
 	w.t.Helper()
 	c := g.caller(w)
-	if err := c.ImportState(saved); err != nil || len(c.shows()) != 1 {
-		w.t.Fatalf("%d marks, %v", len(c.shows()), err)
+	if err := c.ImportState(saved); err != nil || len(marksOf(c)) != 1 {
+		w.t.Fatalf("%d marks, %v", len(marksOf(c)), err)
 	}
 	return c
 }
@@ -179,9 +180,9 @@ func TestClientsLeaveAnOldKey(t *testing.T) {
 			return g.publicKey(ctx)
 		}
 		c.HTTP.Transport = transport(func(r *http.Request) (*http.Response, error) {
-			var doc callDocument
+			var doc wire.CallDocument
 			if body, _ := r.GetBody(); json.NewDecoder(body).Decode(&doc) == nil {
-				_, _, err := shutOut.OpenRequest(callInfo(governedRuntime, c.Target.Project, "echo", c.Target.Code), nil, doc.Request)
+				_, _, err := shutOut.OpenRequest(wire.CallInfo(governedRuntime, c.Target.Project, "echo", c.Target.Code), nil, doc.Request)
 				readable = err == nil
 			}
 			return local{w.host.Handler()}.RoundTrip(r)
@@ -192,12 +193,12 @@ func TestClientsLeaveAnOldKey(t *testing.T) {
 			t.Fatalf("before the rotation: readable %v, %d questions", readable, asked)
 		}
 		g.Rotate()
-		time.Sleep(keyTime + time.Second)
+		time.Sleep(time.Minute + time.Second)
 		if call(t, c, "echo"); readable {
 			t.Error("the old key opens a call a minute after the rotation")
 		}
 		g.away.Store(true)
-		time.Sleep(keyTime + time.Second)
+		time.Sleep(time.Minute + time.Second)
 		if call(t, c, "echo"); readable || asked != 3 {
 			t.Errorf("without the cluster: readable %v, %d questions", readable, asked)
 		}
@@ -348,7 +349,7 @@ func TestHostsNoticeARotationAtDifferentTimes(t *testing.T) {
 	// Each case ends before a host would ask the cluster by itself.
 	for name, f := range map[string]func(t *testing.T, g *governed, s *site, early, late *Host){
 		"a session of the early host": func(t *testing.T, _ *governed, s *site, early, _ *Host) {
-			m := callMessage{Session: early.window.now(), Invocation: newInvocation(), Args: args("n"), Later: true}
+			m := wire.CallMessage{Session: early.window.now(), Invocation: wire.NewInvocation(), Args: args("n"), Later: true}
 			if refused, _ := s.hosts[1].host.use(t.Context(), m.Session, m.Invocation, true); refused != nil {
 				t.Error(refused)
 			}
@@ -358,16 +359,16 @@ func TestHostsNoticeARotationAtDifferentTimes(t *testing.T) {
 		},
 		"the same without the cluster": func(t *testing.T, g *governed, _ *site, early, late *Host) {
 			g.away.Store(true)
-			if refused, _ := late.use(t.Context(), early.window.now(), newInvocation(), true); refused == nil || refused.Code != CodeStorage {
+			if refused, _ := late.use(t.Context(), early.window.now(), wire.NewInvocation(), true); refused == nil || refused.Code != CodeStorage {
 				t.Error(refused)
 			}
 		},
 		"a session of the late host": func(t *testing.T, _ *governed, _ *site, early, late *Host) {
 			session := late.window.now()
-			if refused, _ := early.use(t.Context(), session, newInvocation(), false); refused != nil {
+			if refused, _ := early.use(t.Context(), session, wire.NewInvocation(), false); refused != nil {
 				t.Error(refused)
 			}
-			if refused, _ := early.use(t.Context(), session, newInvocation(), true); refused == nil || refused.Code != CodeStaleSession {
+			if refused, _ := early.use(t.Context(), session, wire.NewInvocation(), true); refused == nil || refused.Code != CodeStaleSession {
 				t.Errorf("an order for a session under the old key: %v", refused)
 			}
 		},
@@ -385,8 +386,10 @@ func TestHostsNoticeARotationAtDifferentTimes(t *testing.T) {
 		"a mark of the early host": func(t *testing.T, _ *governed, s *site, _, _ *Host) {
 			at0, at1 := s.at(0, "p", "v1"), s.at(1, "p", "v1")
 			call(t, at0, "get", "n")
-			at1.seen = at0.seen
-			if call(t, at1, "get", "n"); len(at0.seen) != 1 {
+			if err := at1.ImportState(must(at0.ExportState())); err != nil {
+				t.Fatal(err)
+			}
+			if call(t, at1, "get", "n"); len(marksOf(at0)) != 1 {
 				t.Error("there was no mark")
 			}
 		},

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
@@ -21,18 +22,18 @@ var errCannotOpen = errors.New("functions: the request does not open: it was alt
 // clear. An error is for the host's eyes and means that nothing ran; every other
 // outcome is in the sealed reply.
 func (h *Host) Call(ctx context.Context, id ProjectID, function string, code CodeHash, sealed []byte) ([]byte, error) {
-	if err := checkFunction(function); err != nil {
+	if err := wire.CheckFunction(function); err != nil {
 		return nil, err
 	}
-	body, sealer, err := h.invocation.openRequest(ctx, callInfo(h.cfg.Runtime, id, function, code), sealed)
+	body, sealer, err := h.invocation.openRequest(ctx, wire.CallInfo(h.cfg.Runtime, id, function, code), sealed)
 	if err != nil {
 		return nil, err
 	}
-	message, err := parseRequest[callMessage](body)
+	message, err := wire.ParseRequest[wire.CallMessage](body)
 	if err != nil {
-		refused := refuseRequest(err, CodeBadArguments, "the sealed call is malformed")
+		refused := wire.RefuseRequest(err, CodeBadArguments, "the sealed call is malformed")
 		h.metrics.called(refused.Code, 0)
-		return sealReply(sealer, refused.reply(), message)
+		return wire.SealReply(sealer, wire.ReplyOf(refused), message)
 	}
 	known, err := h.known(ctx, id)
 	if err != nil {
@@ -60,12 +61,12 @@ func (h *Host) Call(ctx context.Context, id ProjectID, function string, code Cod
 	}
 	if refused != nil {
 		h.metrics.called(refused.Code, 0)
-		return sealReply(sealer, refused.reply(), message)
+		return wire.SealReply(sealer, wire.ReplyOf(refused), message)
 	}
 	start := time.Now()
 	ctx, ended := h.lately.begin(ctx, id, function)
 	defer ended()
-	var reply *replyMessage
+	var reply *wire.ReplyMessage
 	var usage engine.Usage
 	if foreign {
 		reply, usage = p.callForOther(ctx, function, code, message)
@@ -73,46 +74,38 @@ func (h *Host) Call(ctx context.Context, id ProjectID, function string, code Cod
 		reply, usage = p.call(ctx, function, code, message, false)
 	}
 	h.account(id, code, reply.Code, time.Since(start), usage)
-	return sealReply(sealer, reply, message)
+	return wire.SealReply(sealer, reply, message)
 }
 
 // delivery names a sealed call. It is taken before any refusal: whoever is told one knows that the call has not happened and never will,
 // though the host can deliver it again when nothing speaks against it any more. A client that is told of other code makes the same
 // invocation for that.
-func delivery(invocation [idSize]byte, code CodeHash) [idSize]byte {
+func delivery(invocation [wire.IDSize]byte, code CodeHash) [wire.IDSize]byte {
 	sum := sha256.Sum256(append(code[:], invocation[:]...))
-	return [idSize]byte(sum[:idSize])
-}
-
-func (e *CallError) reply() *replyMessage {
-	m := &replyMessage{Code: e.Code, Message: e.Message, Name: e.Name, Stack: e.Stack, Logs: packLogs(e.Logs)}
-	if e.InForce != (CodeHash{}) {
-		m.InForce = e.InForce[:]
-	}
-	return m
+	return [wire.IDSize]byte(sum[:wire.IDSize])
 }
 
 // call answers one sealed call, unless its caller has seen newer data than the store has. A foreign one was made for a session of another
 // host, or of a process before this one. It was not taken here and may run there, so no refusal may say that it has not happened.
-func (p *project) call(ctx context.Context, function string, code CodeHash, message callMessage, foreign bool) (*replyMessage, engine.Usage) {
+func (p *project) call(ctx context.Context, function string, code CodeHash, message wire.CallMessage, foreign bool) (*wire.ReplyMessage, engine.Usage) {
 	came := persist.Now()
 	store, current, refused := p.admit(ctx, message.Seen)
 	if refused != nil && foreign {
-		refused = refused.untaken()
+		refused = wire.Untaken(refused)
 	}
 	if refused != nil {
-		return refused.reply(), engine.Usage{}
+		return wire.ReplyOf(refused), engine.Usage{}
 	}
 	defer p.done(current)
 	if foreign && !current.harmless() {
-		return staleSession().reply(), engine.Usage{}
+		return wire.ReplyOf(wire.StaleSession()), engine.Usage{}
 	}
 	if foreign && current.CodeHash != code { // the code that the call is for may store something
-		return current.serves(code, &message).untaken().reply(), engine.Usage{}
+		return wire.ReplyOf(wire.Untaken(current.serves(code, &message))), engine.Usage{}
 	}
 	if message.Registered {
 		if refused := p.confirm(ctx, store); refused != nil {
-			return refused.reply(), engine.Usage{}
+			return wire.ReplyOf(refused), engine.Usage{}
 		}
 	}
 	return p.decide(ctx, store, current, function, code, message, came)
@@ -125,47 +118,40 @@ func (p *project) confirm(ctx context.Context, store *persist.Map) *CallError {
 	case err == nil:
 		return nil
 	case errors.Is(err, persist.ErrOptions):
-		return refuse(CodePromise, "the caller wants data that cannot be put back, and this host keeps the project without a register in the cluster")
+		return wire.Refuse(CodePromise, "the caller wants data that cannot be put back, and this host keeps the project without a register in the cluster")
 	case p.host.stopped(err):
 		_ = p.closeStore(store) // the next call opens it, and says what is wrong
 		return p.storeRefusal(err)
 	}
-	return refuse(CodeBusy, "the cluster does not say whether this host has the newest data; try again")
-}
-
-// untaken turns a refusal into one for the session, which leaves open whether the call has happened.
-func (e *CallError) untaken() *CallError {
-	stale := staleSession()
-	stale.Message, stale.InForce = fmt.Sprintf("%s. This host also says %s: %s", stale.Message, e.Code, e.Message), e.InForce
-	return stale
+	return wire.Refuse(CodeBusy, "the cluster does not say whether this host has the newest data; try again")
 }
 
 // decide decides what becomes of a call, and runs it unless its caller does not wait.
-func (p *project) decide(ctx context.Context, store *persist.Map, current *deployed, function string, code CodeHash, message callMessage, came persist.Instant) (*replyMessage, engine.Usage) {
+func (p *project) decide(ctx context.Context, store *persist.Map, current *deployed, function string, code CodeHash, message wire.CallMessage, came persist.Instant) (*wire.ReplyMessage, engine.Usage) {
 	if len(message.Result) > 0 { // of a call that named its code itself
-		if len(message.Result) != idSize {
-			return refuse(CodeBadArguments, "an invocation has %d bytes", idSize).reply(), engine.Usage{}
+		if len(message.Result) != wire.IDSize {
+			return wire.ReplyOf(wire.Refuse(CodeBadArguments, "an invocation has %d bytes", wire.IDSize)), engine.Usage{}
 		}
 		return p.result(ctx, store, Invocation(message.Result)), engine.Usage{}
 	}
 	if refused := current.serves(code, &message); refused != nil {
-		return refused.reply(), engine.Usage{}
+		return wire.ReplyOf(refused), engine.Usage{}
 	}
 	caller, refused := current.callers.find(message.Key, function, p.host.cfg.Clock())
 	if refused != nil {
-		return refused.reply(), engine.Usage{}
+		return wire.ReplyOf(refused), engine.Usage{}
 	}
-	if most := current.settings.Limits.orDefault().Arguments; int64(len(message.Args)) > most {
-		return refuse(CodeBadArguments, "the arguments have %d bytes, and this project takes %d", len(message.Args), most).reply(), engine.Usage{}
+	if most := wire.WithDefaults(current.settings.Limits).Arguments; int64(len(message.Args)) > most {
+		return wire.ReplyOf(wire.Refuse(CodeBadArguments, "the arguments have %d bytes, and this project takes %d", len(message.Args), most)), engine.Usage{}
 	}
 	end, refused := p.beginUse(ctx, caller)
 	if refused != nil {
-		return refused.reply(), engine.Usage{}
+		return wire.ReplyOf(refused), engine.Usage{}
 	}
 	defer end()
 	tells := message.TellOwner && current.settings.Logs == LogsOwner
 	if message.Later && current.settings.Data == DataNone {
-		return refuse(CodeBadArguments, "the project stores nothing, and so no results for later: wait for the call").reply(), engine.Usage{}
+		return wire.ReplyOf(wire.Refuse(CodeBadArguments, "the project stores nothing, and so no results for later: wait for the call")), engine.Usage{}
 	}
 	if message.Later {
 		return p.accept(ctx, store, current, &job{
@@ -174,7 +160,7 @@ func (p *project) decide(ctx context.Context, store *persist.Map, current *deplo
 		}), engine.Usage{}
 	}
 	if !p.enter(ctx) {
-		return refuse(CodeDeadline, "the call waited too long for others of the project").reply(), engine.Usage{}
+		return wire.ReplyOf(wire.Refuse(CodeDeadline, "the call waited too long for others of the project")), engine.Usage{}
 	}
 	start, by := time.Now(), engine.Caller{Name: caller.name()}
 	reply, usage := p.run(ctx, store, current, task{function, message.Args, by, came}, nil)
@@ -194,7 +180,7 @@ type task struct {
 
 // run runs a function as one transaction. What end adds to it, if there is an end, becomes durable with the function's own
 // changes or not at all. Where others were first to change what it has read, the function runs again.
-func (p *project) run(ctx context.Context, store *persist.Map, current *deployed, t task, end func(*persist.Tx, *replyMessage) error) (reply *replyMessage, usage engine.Usage) {
+func (p *project) run(ctx context.Context, store *persist.Map, current *deployed, t task, end func(*persist.Tx, *wire.ReplyMessage) error) (reply *wire.ReplyMessage, usage engine.Usage) {
 	start := time.Now()
 	for runs, again := 0, true; again; again = again && p.enter(ctx) {
 		last := runs >= manyRuns || runs >= someRuns && time.Since(start) >= longRuns
@@ -206,7 +192,7 @@ func (p *project) run(ctx context.Context, store *persist.Map, current *deployed
 }
 
 // runOnce runs it once. Nobody overtakes the last run.
-func (p *project) runOnce(ctx context.Context, store *persist.Map, current *deployed, t task, end func(*persist.Tx, *replyMessage) error, last bool) (reply *replyMessage, usage engine.Usage, again bool) {
+func (p *project) runOnce(ctx context.Context, store *persist.Map, current *deployed, t task, end func(*persist.Tx, *wire.ReplyMessage) error, last bool) (reply *wire.ReplyMessage, usage engine.Usage, again bool) {
 	inv := &invocation{project: p, store: store, current: current, function: t.function, caller: t.caller, came: t.came, last: last}
 	if last && p.host.common != nil {
 		inv.claim = p.claims(ctx, store, current)
@@ -218,7 +204,7 @@ func (p *project) runOnce(ctx context.Context, store *persist.Map, current *depl
 	defer inv.leave()
 	defer inv.end()
 	result, err := current.program.Call(ctx, t.function, t.args, inv)
-	reply = &replyMessage{Value: result.Value, Logs: packLogs(result.Logs), Truncated: result.LogsTruncated}
+	reply = &wire.ReplyMessage{Value: result.Value, Logs: wire.PackLogs(result.Logs), Truncated: result.LogsTruncated}
 	if err == nil && end != nil {
 		err = inv.close(ctx, reply, end)
 	}
@@ -230,10 +216,10 @@ func (p *project) runOnce(ctx context.Context, store *persist.Map, current *depl
 		again = inv.overtaken() && ctx.Err() == nil
 		refused := p.failure(inv, err)
 		if refused.Code == CodeBusy && inv.reached.Load() { // busy would say that nothing has happened
-			refused = refuse(CodeStorage, "the call has stored nothing, but it has sent requests to other servers: %s", strings.TrimSuffix(refused.Message, "; try again"))
+			refused = wire.Refuse(CodeStorage, "the call has stored nothing, but it has sent requests to other servers: %s", strings.TrimSuffix(refused.Message, "; try again"))
 		}
-		reply = refused.reply()
-		reply.Logs, reply.Truncated = packLogs(result.Logs), result.LogsTruncated
+		reply = wire.ReplyOf(refused)
+		reply.Logs, reply.Truncated = wire.PackLogs(result.Logs), result.LogsTruncated
 	}
 	reply.State = p.host.marks.seal(p.id, inv.seen(ctx))
 	return reply, result.Usage, again
@@ -255,11 +241,11 @@ func (p *project) failure(inv *invocation, err error) *CallError {
 	late := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
 	switch {
 	case late && !errors.Is(err, persist.ErrOutcome) && !errors.Is(err, persist.ErrFailed): // or the changes may be there
-		return refuse(CodeDeadline, "the call ended while it waited for the project's data")
+		return wire.Refuse(CodeDeadline, "the call ended while it waited for the project's data")
 	case errors.Is(err, errMemory):
-		return refuse(CodeBusy, "%v; try again", errMemory)
+		return wire.Refuse(CodeBusy, "%v; try again", errMemory)
 	case errors.Is(err, errKey):
-		return refuse(CodeInternal, "the key service did not give the project's key; try again")
+		return wire.Refuse(CodeInternal, "the key service did not give the project's key; try again")
 	case p.host.stopped(err):
 		if err := p.closeStore(inv.store); err != nil {
 			p.host.cfg.Logger.Warn("closing a failed store", "project", p.id.String(), "error", err)
@@ -290,7 +276,7 @@ func (p *project) engineRefusal(err error) *CallError {
 		{engine.ErrTooLarge, CodeTooLarge}, {engine.ErrUnsettled, CodeUnsettled},
 	} {
 		if errors.Is(err, c.is) {
-			e := refuse(c.code, "%v", c.is)
+			e := wire.Refuse(c.code, "%v", c.is)
 			if limit, ok := errors.AsType[interface {
 				error
 				OverLimit()
@@ -307,16 +293,16 @@ func (p *project) engineRefusal(err error) *CallError {
 		return &CallError{Code: CodeScript, Name: script.Name, Message: script.Message, Stack: script.Stack, Logs: script.Logs()}
 	}
 	if errors.Is(err, engine.ErrSnapshot) {
-		return refuse(CodeSnapshot, "%v", err)
+		return wire.Refuse(CodeSnapshot, "%v", err)
 	}
 	if errors.Is(err, engine.ErrNoExports) {
-		return refuse(CodeBadBundle, "%v", engine.ErrNoExports)
+		return wire.Refuse(CodeBadBundle, "%v", engine.ErrNoExports)
 	}
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
-		return refuse(CodeDeadline, "%v", engine.ErrDeadline)
+		return wire.Refuse(CodeDeadline, "%v", engine.ErrDeadline)
 	}
 	p.host.cfg.Logger.Warn("a call failed inside the runtime", "project", p.id.String(), "kind", fmt.Sprintf("%T", err))
-	return refuse(CodeInternal, "the runtime failed; try again")
+	return wire.Refuse(CodeInternal, "the runtime failed; try again")
 }
 
 // account tells the machine's host what it may know: what ran, and what it cost,

@@ -3,14 +3,12 @@ package functions
 import (
 	"bytes"
 	"context"
-	"crypto/rand"
 	"encoding/binary"
-	"encoding/hex"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
@@ -26,26 +24,6 @@ const (
 	maxJobs     = 1000 // of a project
 	retryAfter  = 30 * time.Second
 )
-
-// Invocation names a call that its caller does not wait for. Whoever knows it gets the result. It prints as 32 hexadecimal
-// digits.
-type Invocation [idSize]byte
-
-func newInvocation() (id Invocation) {
-	_, _ = rand.Read(id[:]) // never fails
-	return id
-}
-
-func (i Invocation) String() string { return hex.EncodeToString(i[:]) }
-
-// ParseInvocation is the strict inverse of String.
-func ParseInvocation(text string) (i Invocation, err error) {
-	raw, err := hex.DecodeString(text)
-	if err != nil || len(raw) != len(i) || hex.EncodeToString(raw) != text {
-		return i, fmt.Errorf("%w: an invocation has %d lower-case hexadecimal digits", ErrFormat, 2*len(i))
-	}
-	return Invocation(raw), nil
-}
 
 // job is a call that has not ended. The code that its caller pinned has to be in force when it runs.
 type job struct {
@@ -74,7 +52,7 @@ func resultKey(id Invocation) string { return prefixResult + string(id[:]) }
 
 // put enters the job behind those that wait.
 func (j *job) put(tx *persist.Tx) error {
-	raw, err := codec.Marshal(j)
+	raw, err := wire.Codec.Marshal(j)
 	if err != nil {
 		return err
 	}
@@ -94,10 +72,10 @@ func (j *job) delete(tx *persist.Tx) error {
 
 // accept keeps a call for later, if it does not have it already: a client starts it again when the runtime was started again. What it answers
 // is durable.
-func (p *project) accept(ctx context.Context, store *persist.Map, current *deployed, j *job) *replyMessage {
+func (p *project) accept(ctx context.Context, store *persist.Map, current *deployed, j *job) *wire.ReplyMessage {
 	reserved := int64(len(j.args)+len(j.Function)+len(j.Trusted)*len(CodeHash{})) + 512
 	if err := p.host.reserve(ctx, reserved); err != nil {
-		return p.storeRefusal(err).reply()
+		return wire.ReplyOf(p.storeRefusal(err))
 	}
 	state, err := p.update(ctx, store, func(tx *persist.Tx) error {
 		if err := current.inForce(tx); err != nil {
@@ -126,13 +104,13 @@ func (p *project) accept(ctx context.Context, store *persist.Map, current *deplo
 		p.host.worker.aside(func(ctx context.Context) { p.host.lookForJobs(ctx, p.id) })
 	}
 	if err != nil {
-		return p.storeRefusal(err).reply()
+		return wire.ReplyOf(p.storeRefusal(err))
 	}
 	if p.store == store && (!p.works || !marked || p.plan.Due != 0) {
 		p.describe(ctx, time.Time{})
 	}
 	p.host.worker.wake(p.id)
-	return &replyMessage{State: p.host.marks.seal(p.id, state)}
+	return &wire.ReplyMessage{State: p.host.marks.seal(p.id, state)}
 }
 
 // lookForJobs has the worker look at a project as soon as its store answers again. The card then tells other hosts, too.
@@ -153,7 +131,7 @@ func (h *Host) lookForJobs(ctx context.Context, id ProjectID) {
 }
 
 // result answers with the reply to an earlier call.
-func (p *project) result(ctx context.Context, store *persist.Map, id Invocation) *replyMessage {
+func (p *project) result(ctx context.Context, store *persist.Map, id Invocation) *wire.ReplyMessage {
 	var raw []byte
 	waits, beside := false, false
 	var now stateID
@@ -172,20 +150,20 @@ func (p *project) result(ctx context.Context, store *persist.Map, id Invocation)
 	})
 	switch {
 	case err != nil:
-		return p.storeRefusal(err).reply()
+		return wire.ReplyOf(p.storeRefusal(err))
 	case raw != nil:
-		reply, err := decodeOpen[replyMessage](raw)
+		reply, err := wire.DecodeOpen[wire.ReplyMessage](raw)
 		if err != nil {
-			return p.storeRefusal(err).reply()
+			return wire.ReplyOf(p.storeRefusal(err))
 		}
 		reply.State = p.host.marks.seal(p.id, now)
 		return &reply
 	case waits:
-		return refuse(CodePending, "the call has not ended; ask again").reply()
+		return wire.ReplyOf(wire.Refuse(CodePending, "the call has not ended; ask again"))
 	case beside:
-		return refuse(CodeElsewhere, "this function host has the project without data; only the one with its data knows the call").reply()
+		return wire.ReplyOf(wire.Refuse(CodeElsewhere, "this function host has the project without data; only the one with its data knows the call"))
 	}
-	return refuse(CodeNoInvocation, "the runtime has no result of this call: it has not arrived, or ended more than %v ago", resultsKept).reply()
+	return wire.ReplyOf(wire.Refuse(CodeNoInvocation, "the runtime has no result of this call: it has not arrived, or ended more than %v ago", resultsKept))
 }
 
 // nextJob returns the job that has waited for longest, of those that are for this Host; nil if there is none.
@@ -196,7 +174,7 @@ func nextJob(ctx context.Context, store *persist.Map, here func(*job) bool) (j *
 			if err != nil {
 				return err
 			}
-			found, err := decodeOpen[job](raw)
+			found, err := wire.DecodeOpen[job](raw)
 			if err != nil {
 				return err
 			}
@@ -204,7 +182,7 @@ func nextJob(ctx context.Context, store *persist.Map, here func(*job) bool) (j *
 				continue
 			}
 			j = &found
-			copy(j.id[:], key[len(key)-idSize:])
+			copy(j.id[:], key[len(key)-wire.IDSize:])
 			j.args, err = getPieces(tx, j.argsKey())
 			return err
 		}
@@ -233,12 +211,12 @@ func (p *project) takeOver(ctx context.Context, store *persist.Map, j *job) erro
 		if err != nil {
 			return err
 		}
-		now, err := decodeOpen[job](raw)
+		now, err := wire.DecodeOpen[job](raw)
 		if !there || err != nil || !bytes.Equal(now.Host, j.Host) {
 			return errTaken
 		}
 		now.Host = p.host.common.me[:]
-		if raw, err = codec.Marshal(&now); err != nil {
+		if raw, err = wire.Codec.Marshal(&now); err != nil {
 			return err
 		}
 		return tx.Put(j.key(), raw)
@@ -248,11 +226,11 @@ func (p *project) takeOver(ctx context.Context, store *persist.Map, j *job) erro
 // runJob runs one job and reports whether the next may run: this one has ended, or is put off.
 func (p *project) runJob(ctx context.Context, store *persist.Map, current *deployed, j *job) (next bool) {
 	start := time.Now()
-	end := func(tx *persist.Tx, reply *replyMessage) error { return p.endJob(tx, j, reply, time.Since(start)) }
-	var reply *replyMessage
+	end := func(tx *persist.Tx, reply *wire.ReplyMessage) error { return p.endJob(tx, j, reply, time.Since(start)) }
+	var reply *wire.ReplyMessage
 	var usage engine.Usage
-	if refused := current.serves(j.Code, &callMessage{Promise: j.Promise, Trusted: j.Trusted}); refused != nil {
-		reply = refused.reply()
+	if refused := current.serves(j.Code, &wire.CallMessage{Promise: j.Promise, Trusted: j.Trusted}); refused != nil {
+		reply = wire.ReplyOf(refused)
 	} else if !p.enter(ctx) {
 		return false
 	} else {
@@ -292,7 +270,7 @@ func (p *project) runJob(ctx context.Context, store *persist.Map, current *deplo
 var passing = map[Code]bool{CodeBusy: true, CodeInternal: true, CodeStorage: true}
 
 // endJob puts what came of a job in its place.
-func (p *project) endJob(tx *persist.Tx, j *job, reply *replyMessage, took time.Duration) error {
+func (p *project) endJob(tx *persist.Tx, j *job, reply *wire.ReplyMessage, took time.Duration) error {
 	if there, err := tx.Has(j.key()); err != nil || !there { // others may have taken this host for gone
 		return errors.Join(errTaken, err)
 	}
@@ -308,7 +286,7 @@ func (p *project) endJob(tx *persist.Tx, j *job, reply *replyMessage, took time.
 	if j.Schedule != "" {
 		return nil
 	}
-	raw, err := codec.Marshal(reply)
+	raw, err := wire.Codec.Marshal(reply)
 	if err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/secret"
@@ -54,7 +55,7 @@ func TestResultsComeLater(t *testing.T) {
 		if got := call(t, c, "get", "k") + call(t, c, "get", "late"); got != `null"v1"` {
 			t.Errorf("the calls left %s", got)
 		}
-		if _, err := c.Result(t.Context(), newInvocation()); !errors.Is(err, ErrNoInvocation) {
+		if _, err := c.Result(t.Context(), wire.NewInvocation()); !errors.Is(err, ErrNoInvocation) {
 			t.Errorf("of a call that never was: %v", err)
 		}
 		// Other code does not take the result away; time does.
@@ -120,7 +121,7 @@ func TestAcceptedCallsAreTheCallers(t *testing.T) {
 			t.Errorf("after other code was deployed: %v", err)
 		}
 		c = w.client("p", "v2")
-		sealed, opener, err := sealCall(c.Target, "add", callMessage{Session: w.host.window.now(), Invocation: newInvocation(), Args: args("n"), Later: true}, speaks, nil)
+		sealed, opener, err := sealCall(c.Target, "add", wire.CallMessage{Session: w.host.window.now(), Invocation: wire.NewInvocation(), Args: args("n"), Later: true}, wire.Speaks)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -129,7 +130,7 @@ func TestAcceptedCallsAreTheCallers(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			reply, err := openReply(opener.reply, raw)
+			reply, err := wire.OpenReply(opener.reply, raw)
 			if err != nil || reply.Code != want {
 				t.Errorf("%+v, %v, want %q", reply, err, want)
 			}
@@ -216,7 +217,7 @@ func TestTooManyJobs(t *testing.T) {
 		}
 		err = p.store.Update(t.Context(), func(tx *persist.Tx) error {
 			for range maxJobs - 2 {
-				j := job{Function: "echo", Code: c.Target.Code, Accepted: time.Now().Add(time.Hour).UnixMilli(), id: newInvocation(), args: args()}
+				j := job{Function: "echo", Code: c.Target.Code, Accepted: time.Now().Add(time.Hour).UnixMilli(), id: wire.NewInvocation(), args: args()}
 				if err := j.put(tx); err != nil {
 					return err
 				}
@@ -332,7 +333,7 @@ func TestWrongSchedules(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if _, err := (Settings{Schedules: make([]Schedule, maxSchedules+1)}).Encode(); !errors.Is(err, ErrFormat) {
+	if _, err := (Settings{Schedules: make([]Schedule, wire.MaxSchedules+1)}).Encode(); !errors.Is(err, ErrFormat) {
 		t.Errorf("too many: %v", err)
 	}
 }
@@ -394,12 +395,12 @@ func TestOwnersLogIsBounded(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer release()
-	reply := &replyMessage{Message: strings.Repeat("ü", 10_000)}
+	reply := &wire.ReplyMessage{Message: strings.Repeat("ü", 10_000)}
 	for range 100 {
-		reply.Logs = append(reply.Logs, logMessage{"log", strings.Repeat("x", 1000)})
+		reply.Logs = append(reply.Logs, wire.LogMessage{Level: "log", Text: strings.Repeat("x", 1000)})
 	}
 	large := entryOf("f", CodeHash{}, reply, time.Now(), 0, engine.Caller{})
-	if n := large.size(); n > maxEntryText+1000 || !large.Truncated || strings.ContainsRune(large.Message, '\uFFFD') {
+	if n := logEntrySize(&large); n > maxEntryText+1000 || !large.Truncated || strings.ContainsRune(large.Message, '\uFFFD') {
 		t.Errorf("a large entry has %d bytes", n)
 	}
 	store, _, refusal := p.inForce(t.Context())
@@ -413,7 +414,7 @@ func TestOwnersLogIsBounded(t *testing.T) {
 		p.logMu.Lock()
 		waits := 0
 		for _, e := range p.unwritten {
-			waits += e.size()
+			waits += logEntrySize(&e)
 		}
 		p.logMu.Unlock()
 		if waits > maxUnwritten {
@@ -428,7 +429,7 @@ func TestOwnersLogIsBounded(t *testing.T) {
 		entries, err := readLog(t.Context(), store, 0)
 		total := 0
 		for _, e := range entries {
-			total += e.size() - 256
+			total += logEntrySize(&e) - 256
 		}
 		if err != nil || len(entries) > maxLogEntries || total > maxLogBytes || len(entries) < 50 || entries[len(entries)-1].Number < 1200 {
 			t.Errorf("%d entries of %d bytes, %v", len(entries), total, err)
@@ -523,7 +524,7 @@ func TestCrontab(t *testing.T) {
 		"0 0 31 2 */3":         "2026-02-01 2026-02-04 2026-02-07", // both never match: stored schedules go on
 	} {
 		s := Schedule{Cron: text, Function: "f"}
-		table, err := s.timetable()
+		table, err := wire.Timetable(&s)
 		if err != nil {
 			t.Errorf("%s: %v", text, err)
 			continue
@@ -538,7 +539,7 @@ func TestCrontab(t *testing.T) {
 		}
 	}
 	for _, text := range []string{"0 0 30 2 *", "0 0 * * 8", "0 0 * * 1-7/2", "0 0 * *", "0 0 * * * *"} {
-		if _, err := (&Schedule{Cron: text, Function: "f"}).timetable(); err == nil {
+		if _, err := wire.Timetable((&Schedule{Cron: text, Function: "f"})); err == nil {
 			t.Errorf("%s is a schedule", text)
 		}
 	}

@@ -3,6 +3,8 @@ package functions
 import (
 	"testing"
 	"testing/synctest"
+
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
 // A host that has just joined is found, also when somebody has asked for another one a moment ago.
@@ -13,10 +15,10 @@ func TestNewHostsAreFound(t *testing.T) {
 		for range 2 {
 			gone := s.host0().window.ids
 			gone.me = memberID{1}
-			if refused, ours := s.host0().use(t.Context(), gone.next().id, newInvocation(), true); refused == nil || !ours {
+			if refused, ours := s.host0().use(t.Context(), gone.next().id, wire.NewInvocation(), true); refused == nil || !ours {
 				t.Errorf("the session of a host that is gone: %v, %v", refused, ours)
 			}
-			if refused, _ := s.host0().use(t.Context(), s.join().host.window.now(), newInvocation(), true); refused != nil {
+			if refused, _ := s.host0().use(t.Context(), s.join().host.window.now(), wire.NewInvocation(), true); refused != nil {
 				t.Errorf("the session of a new host: %v", refused)
 			}
 		}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
@@ -34,7 +35,7 @@ func (d *deployed) inForce(tx *persist.Tx) error {
 	if err != nil {
 		return err
 	}
-	if now, err := decode[Deployment](raw); err != nil || now.Sequence != d.Sequence || now.CodeHash != d.CodeHash {
+	if now, err := wire.Decode[Deployment](raw); err != nil || now.Sequence != d.Sequence || now.CodeHash != d.CodeHash {
 		return errRedeployed
 	}
 	code, err := tx.Has(codePiece(0)) // a sealed project keeps its deployment when it is deleted

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
@@ -183,7 +184,7 @@ func (l *lately) accepted(ctx context.Context, id ProjectID, store *persist.Map)
 			if err != nil {
 				return err
 			}
-			if next, err := decodeOpen[job](raw); err == nil {
+			if next, err := wire.DecodeOpen[job](raw); err == nil {
 				oldest = time.UnixMilli(next.Accepted)
 			}
 		}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"time"
+
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
 // ErrLeaving: the Host is about to end, and its callers go to others.
@@ -15,7 +17,7 @@ func (h *Host) Leave(ctx context.Context) {
 	if h.common == nil || !h.common.leave(ctx) {
 		return
 	}
-	timer := time.NewTimer(askAgain + peerTime)
+	timer := time.NewTimer(wire.AskAgain + peerTime)
 	defer timer.Stop()
 	select {
 	case <-timer.C:
@@ -45,7 +47,7 @@ func (c *common) others() (list []*member) {
 }
 
 // session returns the one for new calls: that of another host, if this one is about to end.
-func (h *Host) session(ctx context.Context) [idSize]byte {
+func (h *Host) session(ctx context.Context) [wire.IDSize]byte {
 	if h.common == nil {
 		return h.window.now()
 	}

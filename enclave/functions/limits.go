@@ -1,127 +1,19 @@
 package functions
 
 import (
-	"fmt"
-	"time"
-
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
-// Limits bound each call of a project. A zero field is that of DefaultLimits.
-type Limits struct {
-	Memory    int64         // bytes of an instance, whole pages of 64 KiB
-	Time      time.Duration // of a call, whole milliseconds
-	Bundle    int64         // bytes of code
-	Arguments int64         // bytes of JSON
-	Result    int64         // bytes of JSON
-	Snapshot  int64         // bytes that the evaluated bundle leaves in memory, from which every call starts
-}
-
-// DefaultLimits are those of projects that ask for no others. Their Snapshot is whatever the operator allows.
-var DefaultLimits = Limits{Memory: 64 << 20, Time: 5 * time.Second, Bundle: MaxCode, Arguments: MaxArgs, Result: 1 << 20, Snapshot: 24 << 20}
-
-// largestLimits are the most that an operator can allow.
-var largestLimits = Limits{Memory: 512 << 20, Time: 5 * time.Minute, Bundle: MostCode, Arguments: MostArgs, Result: 3 << 20, Snapshot: 64 << 20}
-
-type limitsDocument struct {
-	Memory    int64 `json:"memory,omitempty"`
-	Time      int64 `json:"time_ms,omitempty"`
-	Bundle    int64 `json:"bundle,omitempty"`
-	Arguments int64 `json:"arguments,omitempty"`
-	Result    int64 `json:"result,omitempty"`
-	Snapshot  int64 `json:"snapshot,omitempty"`
-}
-
-func (l Limits) document() limitsDocument {
-	return limitsDocument{l.Memory, l.Time.Milliseconds(), l.Bundle, l.Arguments, l.Result, l.Snapshot}
-}
-
-func (d limitsDocument) limits() Limits {
-	// What overflows is not the canonical encoding of anything.
-	return Limits{d.Memory, time.Duration(d.Time) * time.Millisecond, d.Bundle, d.Arguments, d.Result, d.Snapshot}
-}
-
-// each calls f with the name and the value of every limit of l and of other.
-func (l Limits) each(other Limits, f func(name string, value, other int64)) {
-	f("memory", l.Memory, other.Memory)
-	f("time", int64(l.Time), int64(other.Time))
-	f("bundle", l.Bundle, other.Bundle)
-	f("arguments", l.Arguments, other.Arguments)
-	f("result", l.Result, other.Result)
-	f("snapshot", l.Snapshot, other.Snapshot)
-}
-
-// check refuses what no runtime allows.
-func (l Limits) check() (err error) {
-	l.each(largestLimits, func(name string, value, most int64) {
-		if err == nil && (value < 0 || value > most) {
-			err = fmt.Errorf("%w: limits.%s is beyond what any function host allows, %s", ErrFormat, name, amount(name, most))
-		}
-	})
-	switch {
-	case err != nil:
-	case l.Time%time.Millisecond != 0:
-		err = fmt.Errorf("%w: limits.time has parts of a millisecond", ErrFormat)
-	case l.Memory%(64<<10) != 0 || l.Memory != 0 && l.Memory < 8<<20:
-		err = fmt.Errorf("%w: limits.memory is at least 8 MiB, in steps of 64 KiB", ErrFormat)
-	case l.Snapshot != 0 && l.Snapshot < 1<<20:
-		err = fmt.Errorf("%w: limits.snapshot is at least 1 MiB", ErrFormat)
-	}
-	return err
-}
-
-func amount(name string, n int64) string {
-	if name == "time" {
-		return time.Duration(n).String()
-	}
-	if n%(1<<20) == 0 {
-		return fmt.Sprintf("%d MiB", n>>20)
-	}
-	return fmt.Sprintf("%d bytes", n)
-}
-
-// orDefault fills in the fields that are zero.
-func (l Limits) orDefault() Limits {
-	l.Memory = orDefault(l.Memory, DefaultLimits.Memory)
-	l.Bundle = orDefault(l.Bundle, DefaultLimits.Bundle)
-	l.Arguments = orDefault(l.Arguments, DefaultLimits.Arguments)
-	l.Result = orDefault(l.Result, DefaultLimits.Result)
-	l.Snapshot = orDefault(l.Snapshot, DefaultLimits.Snapshot)
-	if l.Time == 0 {
-		l.Time = DefaultLimits.Time
-	}
-	return l
-}
-
 // allows says which limit is more than the operator of this machine allows.
-func (h *Host) allows(l Limits) (refused *CallError) {
-	l.each(h.cfg.Largest.orDefault(), func(name string, value, most int64) {
-		if refused == nil && value > most {
-			refused = refuse(CodeQuota, "the project wants limits.%s %s, and this function host allows %s; ask who runs it", name, amount(name, value), amount(name, most))
-		}
-	})
-	return refused
-}
+func (h *Host) allows(l Limits) *CallError { return wire.AllowedBy(l, h.cfg.Largest) }
 
 // engineLimits are what the Runner enforces. Where the operator allows nothing beyond
 // them, its own limits are the defaults.
 func (h *Host) engineLimits(l Limits) engine.Limits {
 	snapshot := int(l.Snapshot)
 	if h.cfg.Largest != (Limits{}) {
-		l = l.orDefault()
+		l = wire.WithDefaults(l)
 	}
 	return engine.Limits{Snapshot: snapshot, Memory: int(l.Memory), Deadline: l.Time, Request: int(l.Arguments), Response: int(l.Result)}
-}
-
-// Engine returns what an engine has to allow for a Host with these Config.Largest.
-func (l Limits) Engine() engine.Limits {
-	l = l.orDefault()
-	most := engine.Limits{
-		Memory: int(l.Memory), Deadline: l.Time, Code: int(l.Bundle), Request: int(l.Arguments), Response: int(l.Result),
-		Snapshot: int(min(l.Snapshot, l.Memory)),
-	}
-	if l.Time > 30*time.Second { // more than an engine gives a bundle by itself
-		most.LoadDeadline = l.Time
-	}
-	return most
 }

@@ -3,11 +3,11 @@ package functions
 import (
 	"crypto/ed25519"
 	"errors"
-	"net/http"
 	"strings"
 	"testing"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/mail"
 )
 
@@ -21,11 +21,11 @@ func TestExactLimits(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	raw, err := encodeRequest(deployMessage{Deployment: d, Code: make([]byte, MaxCode), Reader: speaks}, 1)
+	raw, err := wire.EncodeRequest(wire.DeployMessage{Deployment: d, Code: make([]byte, MaxCode), Reader: wire.Speaks}, 1)
 	if err != nil {
 		t.Fatal(err)
 	}
-	room := maxMessage - (len(raw) - MaxCode) // for code beside the statement
+	room := wire.MaxMessage - (len(raw) - MaxCode) // for code beside the statement
 	for _, over := range []int{0, 1} {
 		ok := over == 0
 		text := func(n int) string { return strings.Repeat("x", n+over) }
@@ -33,7 +33,7 @@ func TestExactLimits(t *testing.T) {
 		if (err == nil) != ok {
 			t.Errorf("arguments %d over the limit: %v", over, err)
 		}
-		if err := checkFunction(text(MaxName)); (err == nil) != ok {
+		if err := wire.CheckFunction(text(MaxName)); (err == nil) != ok {
 			t.Errorf("a function's name %d over the limit: %v", over, err)
 		}
 		if _, err := ProjectIDOf(make(ed25519.PublicKey, 32), text(MaxName)); (err == nil) != ok {
@@ -64,7 +64,7 @@ func TestExactLimits(t *testing.T) {
 		}
 	}
 	for name, ok := range map[string]bool{"azAZ09_$": true, "`": false, "{": false, "@": false, "[": false, "/": false, ":": false, "-": false} {
-		if err := checkFunction(name); (err == nil) != ok {
+		if err := wire.CheckFunction(name); (err == nil) != ok {
 			t.Errorf("a function called %q: %v", name, err)
 		}
 	}
@@ -79,19 +79,6 @@ func TestBuckets(t *testing.T) {
 	}
 }
 
-func TestTextsOfErrors(t *testing.T) {
-	t.Parallel()
-	for want, e := range map[string]*CallError{
-		"functions: busy: try again":                                {Code: CodeBusy, Message: "try again"},
-		"functions: script_error: just text":                        {Code: CodeScript, Message: "just text"},
-		"functions: script_error: TypeError: no (line 2, column 3)": {Code: CodeScript, Name: "TypeError", Message: "no", Stack: "    at f (bundle:2:3)"},
-	} {
-		if got := e.Error(); got != want {
-			t.Errorf("%q, want %q", got, want)
-		}
-	}
-}
-
 // TestMalformedCalls are sealed as they should be, by a caller who does not keep to the protocol.
 func TestMalformedCalls(t *testing.T) {
 	t.Parallel()
@@ -101,13 +88,13 @@ func TestMalformedCalls(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	large, err := codec.Marshal(callMessage{Session: w.host.window.now(), Args: args(strings.Repeat("x", MaxArgs))})
+	large, err := wire.Codec.Marshal(wire.CallMessage{Session: w.host.window.now(), Args: args(strings.Repeat("x", MaxArgs))})
 	if err != nil {
 		t.Fatal(err)
 	}
 	id, code := w.project("p"), HashCode([]byte("v1"))
 	for name, body := range map[string][]byte{"nothing": nil, "text": []byte("call echo"), "arguments over the limit": large} {
-		sealed, opener, err := mail.SealRequest(to, callInfo(testRuntime, id, "echo", code), nil, body)
+		sealed, opener, err := mail.SealRequest(to, wire.CallInfo(testRuntime, id, "echo", code), nil, body)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -115,30 +102,11 @@ func TestMalformedCalls(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
-		if _, err := (&CallOpener{opener}).OpenReply(reply); !errors.Is(err, engine.ErrArguments) {
+		if _, err := (replyOpener{opener}).OpenReply(reply); !errors.Is(err, engine.ErrArguments) {
 			t.Errorf("%s: %v, want ErrArguments", name, err)
 		}
 	}
 	if n := w.runner.ran.Load(); n != 0 {
 		t.Errorf("%d of them ran", n)
-	}
-}
-
-// TestProblemsAreBounded: the host's documents may have 64 KiB, and 1 KiB of each text is shown.
-func TestProblemsAreBounded(t *testing.T) {
-	t.Parallel()
-	const head = `{"code":"busy","detail":"`
-	for n, want := range map[int]string{64 << 10: "busy", 64<<10 + 1: "unknown"} {
-		err := parseProblem(http.StatusTeapot, []byte(head+strings.Repeat("x", n-len(head)-2)+`"}`))
-		p, ok := errors.AsType[*Problem](err)
-		if !ok || string(p.Code) != want || len(p.Detail) > 1<<10 {
-			t.Errorf("%d bytes: %.60v, want the code %s", n, err, want)
-		}
-	}
-	if p := parseProblem(http.StatusTeapot, []byte(`{"detail":"no code"}`)).(*Problem); p.Code != "unknown" {
-		t.Errorf("a document without a code: %v", p)
-	}
-	if got := printable(strings.Repeat("é", 600)); !strings.HasPrefix(got, "éé") || len(got) > 1<<10+2 {
-		t.Errorf("%d bytes are shown", len(got))
 	}
 }

@@ -14,11 +14,7 @@ import (
 
 // What callers keep of a state is a mark: sealed by the runtime for itself, and each time another one. A version in the clear
 // would tell every caller how much the others do, and so would a mark that stays the same until somebody has changed something.
-const (
-	markSize = chacha20poly1305.NonceSizeX + len(stateID{}) + chacha20poly1305.Overhead
-	maxMark  = 256 // bytes that a client takes, of whatever release
-	maxMarks = 64  // in one call
-)
+const markSize = chacha20poly1305.NonceSizeX + len(stateID{}) + chacha20poly1305.Overhead
 
 // A caller can come back with a mark long after its key was retired. So each project keeps the mark keys of earlier versions,
 // which go along into backups and databases. They open nothing but old marks.

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
@@ -203,7 +204,7 @@ func (h *Host) MoveProject(ctx context.Context, id ProjectID) error {
 	}
 	m := h.moving.Load()
 	for start := time.Now(); m != nil && m.hold(id); {
-		warm, err := m.drain(ctx, id, time.Since(start) > h.cfg.Largest.orDefault().Time)
+		warm, err := m.drain(ctx, id, time.Since(start) > wire.WithDefaults(h.cfg.Largest).Time)
 		if err == nil {
 			return m.give(ctx, id, warm)
 		}

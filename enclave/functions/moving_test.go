@@ -11,6 +11,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
@@ -52,7 +53,7 @@ func TestHostMovesWhileItServes(t *testing.T) {
 		c.Once = true
 		s.deploys("idle", "v1", Settings{})
 		late := s.client("p", "v1") // its requests have reached the former Host before the move
-		m := callMessage{Session: s.host0().window.now(), Invocation: newInvocation(), Args: args("count")}
+		m := wire.CallMessage{Session: s.host0().window.now(), Invocation: wire.NewInvocation(), Args: args("count")}
 		if err := s.deliver(c.Target, "add", m); err != nil {
 			t.Fatal(err)
 		}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
@@ -112,39 +113,39 @@ func TestOrdersAreTheOwners(t *testing.T) {
 	if _, err := w.owned().Delete(t.Context(), stranger, "p"); !errors.Is(err, ErrProjectNotFound) {
 		t.Errorf("a stranger deletes: %v", err)
 	}
-	send := func(m orderMessage) Code {
+	send := func(m wire.OrderMessage) Code {
 		t.Helper()
-		body, err := codec.Marshal(m)
+		body, err := wire.Codec.Marshal(m)
 		if err != nil {
 			t.Fatal(err)
 		}
-		sealed, opener := sealed(t, w, orderInfo(testRuntime), body)
+		sealed, opener := sealed(t, w, wire.OrderInfo(testRuntime), body)
 		raw, err := w.host.Order(t.Context(), sealed)
 		if err != nil {
 			t.Fatal(err)
 		}
-		reply, err := openReply(opener, raw)
+		reply, err := wire.OpenReply(opener, raw)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return reply.Code
 	}
-	signed := func(owner ed25519.PrivateKey, m orderMessage) orderMessage {
+	signed := func(owner ed25519.PrivateKey, m wire.OrderMessage) wire.OrderMessage {
 		t.Helper()
-		m, err := signOrder(owner, testRuntime, w.host.window.now(), m)
+		m, err := wire.SignOrder(owner, testRuntime, w.host.window.now(), m)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return m
 	}
-	forged := signed(stranger, orderMessage{Do: orderDelete, Project: "p"})
+	forged := signed(stranger, wire.OrderMessage{Do: wire.OrderDelete, Project: "p"})
 	forged.Owner = w.owner.Public().(ed25519.PublicKey)
 	if got := send(forged); got != CodeBadSignature {
 		t.Errorf("signed by another: %q", got)
 	}
-	logs := signed(w.owner, orderMessage{Do: orderLogs, Project: "p"})
+	logs := signed(w.owner, wire.OrderMessage{Do: wire.OrderLogs, Project: "p"})
 	turned := logs
-	turned.Do = orderDelete
+	turned.Do = wire.OrderDelete
 	if got := send(turned); got != CodeBadSignature {
 		t.Errorf("turned into another order: %q", got)
 	}
@@ -154,13 +155,13 @@ func TestOrdersAreTheOwners(t *testing.T) {
 	if got := send(logs); got != CodeDuplicate {
 		t.Errorf("twice: %q", got)
 	}
-	if got := send(signed(w.owner, orderMessage{Do: "rename", Project: "p"})); got != CodeBadOrder {
+	if got := send(signed(w.owner, wire.OrderMessage{Do: "rename", Project: "p"})); got != CodeBadOrder {
 		t.Errorf("an unknown order: %q", got)
 	}
-	if got := send(signed(w.owner, orderMessage{Do: orderDelete})); got != CodeBadOrder {
+	if got := send(signed(w.owner, wire.OrderMessage{Do: wire.OrderDelete})); got != CodeBadOrder {
 		t.Errorf("without a project: %q", got)
 	}
-	old := signed(w.owner, orderMessage{Do: orderDelete, Project: "p"})
+	old := signed(w.owner, wire.OrderMessage{Do: wire.OrderDelete, Project: "p"})
 	w.restart()
 	if got := send(old); got != CodeStaleSession {
 		t.Errorf("to a later session: %q", got)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
@@ -22,24 +23,7 @@ const (
 	logDelay      = time.Second
 )
 
-// LogEntry is a call in the owner's log.
-type LogEntry struct {
-	Number       uint64           `json:"number"` // counts up
-	Time         time.Time        `json:"time"`   // of its end, by the host's clock
-	Function     string           `json:"function"`
-	CodeHash     string           `json:"code_hash"`
-	Caller       string           `json:"caller,omitempty"`   // the name of its key
-	Schedule     string           `json:"schedule,omitempty"` // why it ran, if nobody called
-	Milliseconds int64            `json:"milliseconds"`
-	Code         Code             `json:"code,omitempty"` // why it failed, and as in CallError:
-	Name         string           `json:"name,omitempty"`
-	Message      string           `json:"message,omitempty"`
-	Stack        string           `json:"stack,omitempty"`
-	Logs         []engine.LogLine `json:"logs,omitempty"`
-	Truncated    bool             `json:"logs_truncated,omitempty"`
-}
-
-func entryOf(function string, code CodeHash, reply *replyMessage, now time.Time, took time.Duration, by engine.Caller) LogEntry {
+func entryOf(function string, code CodeHash, reply *wire.ReplyMessage, now time.Time, took time.Duration, by engine.Caller) LogEntry {
 	e := LogEntry{
 		Time: now.UTC().Truncate(time.Millisecond), Function: function, CodeHash: code.String(), Caller: by.Name, Schedule: by.Schedule, Milliseconds: took.Milliseconds(),
 		Code: reply.Code, Name: reply.Name, Message: reply.Message, Stack: reply.Stack, Truncated: reply.Truncated,
@@ -49,7 +33,7 @@ func entryOf(function string, code CodeHash, reply *replyMessage, now time.Time,
 		*text = cut(*text, min(left, maxEntryText/4))
 		left -= len(*text)
 	}
-	for _, l := range unpackLogs(reply.Logs) {
+	for _, l := range wire.UnpackLogs(reply.Logs) {
 		if left < len(l.Text)+len(l.Level) {
 			e.Truncated = true
 			break
@@ -123,8 +107,8 @@ func readLog(ctx context.Context, store *persist.Map, after uint64) (entries []L
 	return entries, err
 }
 
-// size is about what the entry takes.
-func (e *LogEntry) size() int {
+// logEntrySize is about what the entry takes.
+func logEntrySize(e *LogEntry) int {
 	n := 256 + len(e.Name) + len(e.Message) + len(e.Stack)
 	for _, l := range e.Logs {
 		n += len(l.Level) + len(l.Text)
@@ -140,7 +124,7 @@ func (p *project) tell(e LogEntry) {
 	p.unwritten = append(p.unwritten, e)
 	total := 0
 	for i := len(p.unwritten) - 1; i >= 0; i-- {
-		if total += p.unwritten[i].size(); total > maxUnwritten {
+		if total += logEntrySize(&p.unwritten[i]); total > maxUnwritten {
 			p.unwritten = slices.Clone(p.unwritten[i+1:])
 			break
 		}

@@ -2,11 +2,10 @@ package functions
 
 import (
 	"context"
-	"crypto"
 	"errors"
-	"fmt"
 	"slices"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
@@ -69,7 +68,7 @@ func (p *project) history(ctx context.Context) (raw []byte, refused *CallError) 
 func (p *project) inherit(ctx context.Context, raw []byte) *CallError {
 	list, err := unpackStates(raw)
 	if err != nil || len(list) > maxLives+maxTerms+1 {
-		return refuse(CodeBadOrder, "this is no history of a project")
+		return wire.Refuse(CodeBadOrder, "this is no history of a project")
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -89,7 +88,7 @@ func (p *project) inherit(ctx context.Context, raw []byte) *CallError {
 			}
 			switch {
 			case known, last.life() == s.life():
-			case last.term() == [idSize]byte{}:
+			case last.term() == [wire.IDSize]byte{}:
 				s.past = s.past.with(last.life(), last.version())
 			default:
 				if err := putTerm(tx, last); err != nil {
@@ -104,19 +103,4 @@ func (p *project) inherit(ctx context.Context, raw []byte) *CallError {
 		return p.storeRefusal(err)
 	}
 	return nil
-}
-
-// History returns the history of a project's data, for Inherit: whoever moves the data to another function host takes it along.
-// Otherwise callers take the other host's data for older than what they have seen.
-func (c *Client) History(ctx context.Context, owner crypto.Signer, project string) ([]byte, error) {
-	return order[[]byte](ctx, c, owner, orderMessage{Do: orderHistory, Project: project})
-}
-
-// Inherit gives a project the history that its data had on another function host.
-func (c *Client) Inherit(ctx context.Context, owner crypto.Signer, project string, history []byte) error {
-	if len(history) == 0 {
-		return fmt.Errorf("%w: the history is empty", ErrFormat)
-	}
-	_, err := order[struct{}](ctx, c, owner, orderMessage{Do: orderInherit, Project: project, Past: history})
-	return err
 }

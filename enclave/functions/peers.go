@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/crypto/chacha20poly1305"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/gather"
 )
@@ -37,29 +38,29 @@ const (
 
 // question is what a host asks another one.
 type question struct {
-	Do         string       `cbor:"1,keyasint"`
-	Session    [idSize]byte `cbor:"2,keyasint"`
-	Invocation [idSize]byte `cbor:"3,keyasint"`
-	Caller     [32]byte     `cbor:"4,keyasint"` // see useOf
-	PerMinute  int          `cbor:"5,keyasint,omitempty"`
-	AtOnce     int          `cbor:"6,keyasint,omitempty"`
-	Final      bool         `cbor:"7,keyasint,omitempty"`  // see use
-	By         memberID     `cbor:"8,keyasint"`            // the process that runs the call of a caller with limits
-	Number     uint64       `cbor:"20,keyasint,omitempty"` // of that call there: see numbers. Release 0.5.0 sends none
+	Do         string            `cbor:"1,keyasint"`
+	Session    [wire.IDSize]byte `cbor:"2,keyasint"`
+	Invocation [wire.IDSize]byte `cbor:"3,keyasint"`
+	Caller     [32]byte          `cbor:"4,keyasint"` // see useOf
+	PerMinute  int               `cbor:"5,keyasint,omitempty"`
+	AtOnce     int               `cbor:"6,keyasint,omitempty"`
+	Final      bool              `cbor:"7,keyasint,omitempty"`  // see use
+	By         memberID          `cbor:"8,keyasint"`            // the process that runs the call of a caller with limits
+	Number     uint64            `cbor:"20,keyasint,omitempty"` // of that call there: see numbers. Release 0.5.0 sends none
 }
 
 // verdict is the answer. An empty Code is yes.
 type verdict struct {
-	Code    Code         `cbor:"1,keyasint,omitempty"`
-	Message string       `cbor:"2,keyasint,omitempty"`
-	Session [idSize]byte `cbor:"3,keyasint"`
+	Code    Code              `cbor:"1,keyasint,omitempty"`
+	Message string            `cbor:"2,keyasint,omitempty"`
+	Session [wire.IDSize]byte `cbor:"3,keyasint"`
 }
 
 func (v *verdict) refusal() *CallError {
 	if v.Code == "" {
 		return nil
 	}
-	return refuse(v.Code, "%s", v.Message)
+	return wire.Refuse(v.Code, "%s", v.Message)
 }
 
 func verdictOf(refused *CallError) (v verdict) {
@@ -70,10 +71,10 @@ func verdictOf(refused *CallError) (v verdict) {
 }
 
 type peerRequest struct {
-	To      memberID     `cbor:"1,keyasint"`
-	Nonce   [idSize]byte `cbor:"2,keyasint"`
-	Asks    []question   `cbor:"3,keyasint"`
-	Commits []byte       `cbor:"9,keyasint,omitempty"` // for the scribe
+	To      memberID          `cbor:"1,keyasint"`
+	Nonce   [wire.IDSize]byte `cbor:"2,keyasint"`
+	Asks    []question        `cbor:"3,keyasint"`
+	Commits []byte            `cbor:"9,keyasint,omitempty"` // for the scribe
 }
 
 type peerReply struct {
@@ -89,7 +90,7 @@ const (
 
 // sealPeer seals what hosts tell each other.
 func sealPeer(key *invocationKey, v any, label []byte) ([]byte, error) {
-	raw, err := codec.Marshal(v)
+	raw, err := wire.Codec.Marshal(v)
 	if err != nil {
 		return nil, err
 	}
@@ -99,7 +100,7 @@ func sealPeer(key *invocationKey, v any, label []byte) ([]byte, error) {
 }
 
 func openPeer[T any](key *invocationKey, text string, label []byte) (v T, err error) {
-	raw, err := parseBase64("a message between hosts", text)
+	raw, err := wire.ParseBase64("a message between hosts", text)
 	if err != nil {
 		return v, err
 	}
@@ -110,7 +111,7 @@ func openPeer[T any](key *invocationKey, text string, label []byte) (v T, err er
 	if err != nil {
 		return v, errCannotOpen
 	}
-	return decodeOpen[T](plain)
+	return wire.DecodeOpen[T](plain)
 }
 
 // desk asks one other process.
@@ -158,7 +159,7 @@ func (h *Host) exchangeUnder(ctx context.Context, key *invocationKey, address st
 	if err != nil {
 		return reply, err
 	}
-	body, err := json.Marshal(deployDocument{sealed})
+	body, err := json.Marshal(wire.DeployDocument{Request: sealed})
 	if err != nil {
 		return reply, err
 	}
@@ -177,10 +178,10 @@ func (h *Host) exchangeUnder(ctx context.Context, key *invocationKey, address st
 		return reply, err
 	}
 	if resp.StatusCode != http.StatusOK {
-		return reply, parseProblem(resp.StatusCode, raw)
+		return reply, wire.ParseProblem(resp.StatusCode, raw)
 	}
 	var text string
-	if err := parseDocument(raw, map[string]*string{"reply": &text}, true); err != nil {
+	if err := wire.ParseDocument(raw, map[string]*string{"reply": &text}, true); err != nil {
 		return reply, err
 	}
 	return openPeer[peerReply](key, text, append([]byte(peerAnswersLabel), m.Nonce[:]...))
@@ -209,7 +210,7 @@ func (h *Host) servePeer(w http.ResponseWriter, r *http.Request) {
 	defer free()
 	var text string
 	if err == nil {
-		err = parseDocument(body, map[string]*string{"request": &text}, false)
+		err = wire.ParseDocument(body, map[string]*string{"request": &text}, false)
 	}
 	var m peerRequest
 	var key *invocationKey
@@ -240,7 +241,7 @@ func (h *Host) servePeer(w http.ResponseWriter, r *http.Request) {
 		h.writeError(w, err)
 		return
 	}
-	writeBody(w, replyDocument{sealed})
+	writeBody(w, wire.ReplyDocument{Reply: sealed})
 }
 
 func (h *Host) answerPeer(ctx context.Context, q *question) verdict {
@@ -260,11 +261,11 @@ func (h *Host) answerPeer(ctx context.Context, q *question) verdict {
 
 // use takes an invocation, once, whichever host has given its session. Ours says that some host of this runtime has. With final, who is
 // refused for the session makes the same request again, for another one: then this one is over, also at a host that does not answer.
-func (h *Host) use(ctx context.Context, session, invocation [idSize]byte, final bool) (refused *CallError, ours bool) {
+func (h *Host) use(ctx context.Context, session, invocation [wire.IDSize]byte, final bool) (refused *CallError, ours bool) {
 	by, number, ours := h.window.ids.of(session)
 	if !ours && !h.window.has(session) { // another host may have noticed a rotation first
 		if h.invocation.refresh(ctx) != nil && final && h.common != nil {
-			return refuse(CodeStorage, "the session may be another function host's, and the cluster does not answer; nobody knows whether the request has happened"), false
+			return wire.Refuse(CodeStorage, "the session may be another function host's, and the cluster does not answer; nobody knows whether the request has happened"), false
 		}
 		by, number, ours = h.window.ids.of(session)
 	}
@@ -273,7 +274,7 @@ func (h *Host) use(ctx context.Context, session, invocation [idSize]byte, final 
 	}
 	m, err := h.common.find(ctx, by)
 	if err == nil && m == nil { // it is gone, and what it knew with it
-		return staleSession(), true
+		return wire.StaleSession(), true
 	}
 	if err == nil {
 		var got []verdict
@@ -283,18 +284,18 @@ func (h *Host) use(ctx context.Context, session, invocation [idSize]byte, final 
 		h.cfg.Logger.Warn("another function host does not answer: calls that it began to serve are refused", "address", m.Address, "error", err)
 	}
 	if final && h.common.void(ctx, by, number) != nil { // the other host may have taken it, or may take it later
-		return refuse(CodeStorage, "another function host does not answer, nor does the database; nobody knows whether the request has happened"), true
+		return wire.Refuse(CodeStorage, "another function host does not answer, nor does the database; nobody knows whether the request has happened"), true
 	}
-	return staleSession(), true
+	return wire.StaleSession(), true
 }
 
 // useHere is use for a session of this process.
-func (h *Host) useHere(ctx context.Context, session, invocation [idSize]byte, final bool) *CallError {
+func (h *Host) useHere(ctx context.Context, session, invocation [wire.IDSize]byte, final bool) *CallError {
 	refused := h.window.use(session, invocation)
 	if refused == nil && final && h.common != nil {
 		_, number, newest := h.invocation.Newest().readSession(session)
 		if !newest { // a host that has seen a retirement cannot tell whose the session is, and refuses it without ending it
-			return staleSession()
+			return wire.StaleSession()
 		}
 		return h.common.stands(ctx, number)
 	}

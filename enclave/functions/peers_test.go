@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
 // Who is not of the runtime can neither ask hosts nor answer them. Nor can the network use an answer twice.
@@ -16,7 +18,7 @@ func TestPeersAreTheRuntime(t *testing.T) {
 	one, two := s.hosts[0].host, s.hosts[1].host
 	session := two.window.now()
 	fresh := func() []question {
-		return []question{{Do: askUse, Session: session, Invocation: newInvocation()}}
+		return []question{{Do: askUse, Session: session, Invocation: wire.NewInvocation()}}
 	}
 	var kept []byte
 	network := one.toPeers.Transport

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/egress"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/stores"
@@ -80,7 +81,7 @@ type deployed struct {
 func (p *project) newDeployed(d Deployment, program Program, free func()) *deployed {
 	h := p.host
 	s, _ := ParseSettings(d.Settings)
-	in := &deployed{Deployment: d, named: p.named, settings: s, place: s.place(d.CodeHash), callers: newCallers(s.Callers), program: program, free: free, looked: time.Now()}
+	in := &deployed{Deployment: d, named: p.named, settings: s, place: dataPlace(&s, d.CodeHash), callers: newCallers(s.Callers), program: program, free: free, looked: time.Now()}
 	if p.beside {
 		in.named = p.id
 	}
@@ -257,7 +258,7 @@ func (p *project) opened(ctx context.Context) (*persist.Map, *deployed, *CallErr
 		return nil, nil, p.storeRefusal(err)
 	}
 	if p.current == nil {
-		return nil, nil, refuse(CodeProjectNotFound, "deploy the project first")
+		return nil, nil, wire.Refuse(CodeProjectNotFound, "deploy the project first")
 	}
 	if err := errors.Join(p.stillNewest(ctx), p.settleData(ctx)); err != nil {
 		return nil, nil, p.storeRefusal(err)
@@ -401,7 +402,7 @@ func (p *project) openMap(ctx context.Context, files persist.Files, create bool)
 }
 
 func notFound(id ProjectID) *CallError {
-	return refuse(CodeProjectNotFound, "this runtime's host has no files of project %s", id)
+	return wire.Refuse(CodeProjectNotFound, "this runtime's host has no files of project %s", id)
 }
 
 // storeRefusal says to the caller what became of the store. The texts of the
@@ -411,64 +412,64 @@ func (p *project) storeRefusal(err error) *CallError {
 	case errors.Is(err, persist.ErrOutcome): // whatever is the reason
 		p.host.cfg.Logger.Warn("a project's store", "project", p.id.String(), "error", err)
 		if errors.Is(err, persist.ErrNoRoom) { // the database may lie
-			return refuse(CodeStorage, "the database says that it has no room; nobody knows whether the change happened")
+			return wire.Refuse(CodeStorage, "the database says that it has no room; nobody knows whether the change happened")
 		}
-		return refuse(CodeStorage, "the database or the cluster did not confirm a change in time; nobody knows whether it happened")
+		return wire.Refuse(CodeStorage, "the database or the cluster did not confirm a change in time; nobody knows whether it happened")
 	case errors.Is(err, persist.ErrNotFound):
 		return notFound(p.id)
 	case errors.Is(err, errElsewhere):
-		return refuse(CodeElsewhere, "another function host has the project, or this one has lost its files")
+		return wire.Refuse(CodeElsewhere, "another function host has the project, or this one has lost its files")
 	case errors.Is(err, errBehind):
-		return refuse(CodeElsewhere, "%v; its owner deploys it here, too", errBehind)
+		return wire.Refuse(CodeElsewhere, "%v; its owner deploys it here, too", errBehind)
 	case errors.Is(err, errCutOff):
-		return refuse(CodeBusy, "%v; try again, or another host", errCutOff)
+		return wire.Refuse(CodeBusy, "%v; try again, or another host", errCutOff)
 	case errors.Is(err, errNoData):
 		return &CallError{Code: CodeScript, Name: "Error", Message: "the project is deployed with data: none, and so its functions have no kv"}
 	case errors.Is(err, errRedeployed):
-		return refuse(CodeHashMismatch, "other code was deployed while the call ran")
+		return wire.Refuse(CodeHashMismatch, "other code was deployed while the call ran")
 	case errors.Is(err, errOvertaken):
-		return refuse(CodeBusy, "other calls changed the project's data first; try again")
+		return wire.Refuse(CodeBusy, "other calls changed the project's data first; try again")
 	case errors.Is(err, errDeleting):
-		return refuse(CodeBusy, "%v; try again", errDeleting)
+		return wire.Refuse(CodeBusy, "%v; try again", errDeleting)
 	case errors.Is(err, errAdopted):
-		return refuse(CodeBusy, "%v while the call ran; try again", errAdopted)
+		return wire.Refuse(CodeBusy, "%v while the call ran; try again", errAdopted)
 	case p.host.common != nil && (errors.Is(err, persist.ErrConflict) || errors.Is(err, persist.ErrGone)) && !errors.Is(err, persist.ErrFailed):
-		return refuse(CodeBusy, "other calls changed the project's data first; try again")
+		return wire.Refuse(CodeBusy, "other calls changed the project's data first; try again")
 	case errors.Is(err, persist.ErrRolledBack), errors.Is(err, persist.ErrConflict) && !errors.Is(err, persist.ErrFailed):
 		p.host.cfg.Logger.Warn("a project's store is not the newest", "project", p.id.String(), "error", err)
-		return refuse(CodeStorageRolledBack, "%v", err)
+		return wire.Refuse(CodeStorageRolledBack, "%v", err)
 	case errors.Is(err, errPutBack):
-		return refuse(CodeOlderState, "%v; who runs this function host puts the newest copy back, or starts it again to leave the decision to callers", errPutBack)
+		return wire.Refuse(CodeOlderState, "%v; who runs this function host puts the newest copy back, or starts it again to leave the decision to callers", errPutBack)
 	case errors.Is(err, persist.ErrRetired):
 		p.host.cfg.Logger.Error("a project does not open with the live versions of its key. If it is from before a retirement, put a newer copy there",
 			"project", p.id.String(), "error", err)
-		return refuse(CodeStorage, "the project's data is under a key that is retired, or belongs to another runtime")
+		return wire.Refuse(CodeStorage, "the project's data is under a key that is retired, or belongs to another runtime")
 	case errors.Is(err, persist.ErrWrongKey):
 		p.host.cfg.Logger.Error("a project belongs to another runtime. If that is one build, because no runtime was configured, start that build like this once more: its log says how people hand its projects to a policy",
 			"project", p.id.String(), "error", err)
-		return refuse(CodeStorage, "the project belongs to another runtime; who runs this function host finds in its log what helps")
+		return wire.Refuse(CodeStorage, "the project belongs to another runtime; who runs this function host finds in its log what helps")
 	case errors.Is(err, persist.ErrNoRoom):
-		return refuse(CodeStorageFull, "the database of this function host has no room; nothing was changed")
+		return wire.Refuse(CodeStorageFull, "the database of this function host has no room; nothing was changed")
 	case errors.Is(err, persist.ErrTooLarge):
-		return refuse(CodeStorageFull, "%v", err)
+		return wire.Refuse(CodeStorageFull, "%v", err)
 	case errors.Is(err, errSite):
-		return refuse(CodeStorageFull, "%v; delete data, or ask who runs this host for room", errSite)
+		return wire.Refuse(CodeStorageFull, "%v; delete data, or ask who runs this host for room", errSite)
 	case errors.Is(err, errDisk):
-		return refuse(CodeStorageFull, "%v", errDisk)
+		return wire.Refuse(CodeStorageFull, "%v", errDisk)
 	case errors.Is(err, errProjects):
-		return refuse(CodeQuota, "%v; ask who runs this host for room", err)
+		return wire.Refuse(CodeQuota, "%v; ask who runs this host for room", err)
 	case errors.Is(err, errJobs):
-		return refuse(CodeBusy, "%v: %d; try again when some have ended", errJobs, maxJobs)
+		return wire.Refuse(CodeBusy, "%v: %d; try again when some have ended", errJobs, maxJobs)
 	case errors.Is(err, errMemory):
-		return refuse(CodeBusy, "%v; try again", errMemory)
+		return wire.Refuse(CodeBusy, "%v; try again", errMemory)
 	case errors.Is(err, errLoad):
 		return p.engineRefusal(err)
 	}
 	p.host.cfg.Logger.Warn("a project's store", "project", p.id.String(), "error", err)
 	if p.host.cfg.Table != nil && !errors.Is(err, persist.ErrCorrupt) {
-		return refuse(CodeBusy, "this function host does not reach its database or the cluster; try again")
+		return wire.Refuse(CodeBusy, "this function host does not reach its database or the cluster; try again")
 	}
-	return refuse(CodeStorage, "%v", err)
+	return wire.Refuse(CodeStorage, "%v", err)
 }
 
 func storeKeyName(named ProjectID) string { return "functions/store/" + named.String() }

@@ -53,7 +53,7 @@ func TestOutcomes(t *testing.T) {
 			t.Parallel()
 			c := w.client("p", "v1")
 			c.HTTP = &http.Client{Transport: tc.host}
-			err := (&Project{c}).Call(t.Context(), tc.function, []any{"a"}, nil)
+			err := (&Project{Client: c}).Call(t.Context(), tc.function, []any{"a"}, nil)
 			if (err == nil) != (tc.want == nil) {
 				t.Fatal(err)
 			}
@@ -182,7 +182,7 @@ func TestRestartMakesNoSecondCall(t *testing.T) {
 		c.Once, c.HTTP = once, &http.Client{Transport: relapsing(t, w, func() {})}
 		return c
 	}
-	if err := (&Project{open(true)}).Call(t.Context(), "add", []any{"n"}, nil); !errors.Is(err, ErrUnknown) {
+	if err := (&Project{Client: open(true)}).Call(t.Context(), "add", []any{"n"}, nil); !errors.Is(err, ErrUnknown) {
 		t.Errorf("%v, want ErrUnknown", err)
 	}
 	if got := call(t, w.client("p", "v1"), "get", "n"); got != `"x"` {

@@ -10,31 +10,17 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/internal/revision"
-	"github.com/claviger/claviger/internal/revision/revisiontest"
 )
-
-// What the first release knows of each message. Nothing is ever added here.
-const firstFields = `
-callMessage.1 callMessage.2 callMessage.3 deployMessage.1 deployMessage.2
-Deployment.1 Deployment.2 Deployment.3 Deployment.4 Deployment.5 Deployment.6
-replyMessage.1 replyMessage.2 replyMessage.3 replyMessage.4 replyMessage.5 replyMessage.6 replyMessage.7 replyMessage.8 logMessage.1 logMessage.2
-callDocument.code_hash callDocument.request deployDocument.request replyDocument.reply
-runtimeDocument.constraint runtimeDocument.public_key runtimeDocument.session`
-
-func TestFieldsSayWhenTheyCame(t *testing.T) {
-	t.Parallel()
-	revisiontest.Fields(t, firstFields, speaks,
-		callMessage{}, deployMessage{}, replyMessage{}, callDocument{}, deployDocument{}, replyDocument{}, runtimeDocument{})
-}
 
 // The messages as the first release has them. It refuses every other field.
 type (
 	firstCall struct {
-		Session    [idSize]byte `cbor:"1,keyasint"`
-		Invocation [idSize]byte `cbor:"2,keyasint"`
-		Args       []byte       `cbor:"3,keyasint"`
+		Session    [wire.IDSize]byte `cbor:"1,keyasint"`
+		Invocation [wire.IDSize]byte `cbor:"2,keyasint"`
+		Args       []byte            `cbor:"3,keyasint"`
 	}
 	firstDeploy struct {
 		Deployment map[int]any `cbor:"1,keyasint"`
@@ -54,7 +40,7 @@ type (
 // Messages of a revision 1001 that nobody has decided on.
 type (
 	laterCall struct {
-		callMessage
+		wire.CallMessage
 		Budget uint64 `cbor:"1009,keyasint,omitempty" since:"1001"`
 	}
 	laterReply struct {
@@ -84,9 +70,9 @@ func (w *world) open(t *testing.T, r *http.Request, c *Client) (message []byte, 
 	if err := json.Unmarshal(body, &doc); err != nil {
 		t.Error(err)
 	}
-	info := deployInfo(testRuntime, c.Target.Project)
+	info := wire.DeployInfo(testRuntime, c.Target.Project)
 	if strings.HasPrefix(r.URL.Path, "/v1/functions/") {
-		info = callInfo(testRuntime, c.Target.Project, r.URL.Path[strings.LastIndex(r.URL.Path, "/")+1:], c.Target.Code)
+		info = wire.CallInfo(testRuntime, c.Target.Project, r.URL.Path[strings.LastIndex(r.URL.Path, "/")+1:], c.Target.Code)
 	}
 	message, reply, err = w.host.invocation.Newest().identity.OpenRequest(info, nil, doc.Request)
 	if err != nil {
@@ -106,16 +92,16 @@ func TestRuntimeOfTheFirstRelease(t *testing.T) {
 		if r.Method == http.MethodPost {
 			asked++
 			message, sealer := w.open(t, r, c)
-			_, err := decode[firstCall](message)
+			_, err := wire.Decode[firstCall](message)
 			if strings.HasSuffix(r.URL.Path, "/deployments") {
-				_, err = decode[firstDeploy](message)
+				_, err = wire.Decode[firstDeploy](message)
 			}
 			if err != nil && asked == 1 { // the client has asked whether that is true
-				reply, err := sealReply(sealer, refuse(CodeBadArguments, "the sealed call is malformed").reply(), callMessage{})
+				reply, err := wire.SealReply(sealer, wire.ReplyOf(wire.Refuse(CodeBadArguments, "the sealed call is malformed")), wire.CallMessage{})
 				if err != nil {
 					t.Error(err)
 				}
-				writeJSON(rw, r, replyDocument{reply})
+				writeJSON(rw, r, wire.ReplyDocument{Reply: reply})
 				return
 			}
 			if err != nil {
@@ -141,16 +127,16 @@ func TestRuntimeOfTheFirstRelease(t *testing.T) {
 func TestReplyIsForItsCaller(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	for reader, later := range map[uint64]bool{0: false, 1: false, speaks: false, 1001: true} {
-		sealed, opener, err := SealCall(w.client("p", "v1").Target, Session{}, "echo", []byte("[]"))
+	for reader, later := range map[uint64]bool{0: false, 1: false, wire.Speaks: false, 1001: true} {
+		sealed, opener, err := sealCall(w.client("p", "v1").Target, "echo", wire.CallMessage{Args: []byte("[]")}, 1)
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, sealer, err := w.host.invocation.Newest().identity.OpenRequest(callInfo(testRuntime, w.project("p"), "echo", HashCode([]byte("v1"))), nil, sealed)
+		_, sealer, err := w.host.invocation.Newest().identity.OpenRequest(wire.CallInfo(testRuntime, w.project("p"), "echo", HashCode([]byte("v1"))), nil, sealed)
 		if err != nil {
 			t.Fatal(err)
 		}
-		reply, err := sealReply(sealer, &grown, callMessage{Reader: reader})
+		reply, err := wire.SealReply(sealer, &grown, wire.CallMessage{Reader: reader})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -158,11 +144,11 @@ func TestReplyIsForItsCaller(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		first, err := decode[firstReply](raw)
+		first, err := wire.Decode[firstReply](raw)
 		if (err != nil) != later || !later && (string(first.Value) != `"v"` || len(first.Logs) != 2 || first.Logs[1] != firstLog{"log", "b"}) {
 			t.Errorf("revision %d: the first release reads %+v, %v", reader, first, err)
 		}
-		if all, err := decode[laterReply](raw); err != nil || (all.Warning == "w" && all.Logs[1].Cut == 8) != later {
+		if all, err := wire.Decode[laterReply](raw); err != nil || (all.Warning == "w" && all.Logs[1].Cut == 8) != later {
 			t.Errorf("revision %d: %+v, %v", reader, all, err)
 		}
 	}
@@ -182,10 +168,10 @@ func TestCallerTakesLaterReplies(t *testing.T) {
 			return
 		}
 		message, sealer := w.open(t, r, c)
-		if m, err := decode[callMessage](message); err != nil || m.Reader != speaks {
+		if m, err := wire.Decode[wire.CallMessage](message); err != nil || m.Reader != wire.Speaks {
 			t.Errorf("the caller says that it reads revision %d, %v", m.Reader, err)
 		}
-		reply, err := sealReply(sealer, grown, callMessage{Reader: 1001})
+		reply, err := wire.SealReply(sealer, grown, wire.CallMessage{Reader: 1001})
 		if err != nil {
 			t.Error(err)
 		}
@@ -211,15 +197,15 @@ func TestCallerNewerThanRuntime(t *testing.T) {
 		message laterCall
 		want    Code
 	}{
-		"a later caller":         {laterCall{callMessage{Args: []byte("[]"), Reader: 1001}, 5}, CodeOutdated},
-		"a caller of this build": {laterCall{callMessage{Args: []byte("[]"), Reader: speaks}, 5}, CodeBadArguments},
-		"the first release":      {laterCall{callMessage{Args: []byte("[]")}, 5}, CodeBadArguments},
+		"a later caller":         {laterCall{wire.CallMessage{Args: []byte("[]"), Reader: 1001}, 5}, CodeOutdated},
+		"a caller of this build": {laterCall{wire.CallMessage{Args: []byte("[]"), Reader: wire.Speaks}, 5}, CodeBadArguments},
+		"the first release":      {laterCall{wire.CallMessage{Args: []byte("[]")}, 5}, CodeBadArguments},
 	} {
-		body, err := codec.Marshal(tt.message)
+		body, err := wire.Codec.Marshal(tt.message)
 		if err != nil {
 			t.Fatal(err)
 		}
-		sealed, opener, err := mail.SealRequest(to, callInfo(testRuntime, c.Target.Project, "echo", c.Target.Code), nil, body)
+		sealed, opener, err := mail.SealRequest(to, wire.CallInfo(testRuntime, c.Target.Project, "echo", c.Target.Code), nil, body)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -227,16 +213,16 @@ func TestCallerNewerThanRuntime(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, err = (&CallOpener{opener}).OpenReply(reply)
+		_, err = (replyOpener{opener}).OpenReply(reply)
 		if refused, ok := errors.AsType[*CallError](err); !ok || refused.Code != tt.want || w.runner.ran.Load() != 0 {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
 	// A client does not even send what a runtime must understand and does not.
-	if raw, err := encodeRequest(laterCall{Budget: 5}, speaks); !errors.Is(err, ErrOutdated) || raw != nil {
+	if raw, err := wire.EncodeRequest(laterCall{Budget: 5}, wire.Speaks); !errors.Is(err, ErrOutdated) || raw != nil {
 		t.Errorf("%x, %v", raw, err)
 	}
-	if raw, err := encodeRequest(laterCall{Budget: 5}, 1001); err != nil || len(raw) == 0 {
+	if raw, err := wire.EncodeRequest(laterCall{Budget: 5}, 1001); err != nil || len(raw) == 0 {
 		t.Errorf("%x, %v", raw, err)
 	}
 }
@@ -253,11 +239,11 @@ func TestClientLearnsThatARuntimeIsOlder(t *testing.T) {
 			asked++
 		} else if calls++; calls == 1 {
 			_, sealer := w.open(t, r, c)
-			reply, err := sealReply(sealer, refuse(CodeOutdated, "older").reply(), callMessage{})
+			reply, err := wire.SealReply(sealer, wire.ReplyOf(wire.Refuse(CodeOutdated, "older")), wire.CallMessage{})
 			if err != nil {
 				t.Error(err)
 			}
-			writeJSON(rw, r, replyDocument{reply})
+			writeJSON(rw, r, wire.ReplyDocument{Reply: reply})
 			return
 		}
 		honest.ServeHTTP(rw, r)

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
 // TestHostMakesItsRuntimeLookOlder: a runtime that seems to know no states does not get around them.
@@ -51,12 +53,12 @@ func TestProjectGoesBackToAnOlderRuntime(t *testing.T) {
 	c = hostile(t, w, func(rw http.ResponseWriter, r *http.Request, honest http.Handler) {
 		if older && r.Method == http.MethodPost {
 			message, sealer := w.open(t, r, c)
-			if m, err := decode[callMessage](message); err != nil || len(m.Seen) > 0 {
-				reply, err := sealReply(sealer, refuse(CodeOutdated, "this runtime speaks revision 5").reply(), callMessage{Reader: 5})
+			if m, err := wire.Decode[wire.CallMessage](message); err != nil || len(m.Seen) > 0 {
+				reply, err := wire.SealReply(sealer, wire.ReplyOf(wire.Refuse(CodeOutdated, "this runtime speaks revision 5")), wire.CallMessage{Reader: 5})
 				if err != nil {
 					t.Error(err)
 				}
-				writeJSON(rw, r, replyDocument{reply})
+				writeJSON(rw, r, wire.ReplyDocument{Reply: reply})
 				return
 			}
 		}
@@ -93,13 +95,13 @@ func TestSavedStates(t *testing.T) {
 
 	other := p.caller()
 	other.Target.RuntimeKey = newWorld(t, func(c *Config) { c.Keys = newKeys(t, 'm') }).host.PublicKey()
-	if err := other.ImportState(saved); err != nil || len(other.shows()) != 0 {
-		t.Errorf("states of another runtime: %v, %v", other.shows(), err)
+	if err := other.ImportState(saved); err != nil || len(marksOf(other)) != 0 {
+		t.Errorf("states of another runtime: %v, %v", marksOf(other), err)
 	}
 	for name, text := range map[string]string{
 		"nothing": "", "no object": "[]", "no state": strings.Replace(string(saved), `"states":["`, `"states":["","`, 1),
 		"another project": strings.Replace(string(saved), p.project("p").String(), p.project("q").String(), 1),
-		"a later format":  strings.Replace(string(saved), "{", `{"version":2,`, 1), "too much": string(saved) + strings.Repeat(" ", maxSaved),
+		"a later format":  strings.Replace(string(saved), "{", `{"version":2,`, 1), "too much": string(saved) + strings.Repeat(" ", 16<<10),
 	} {
 		if err := p.caller().ImportState([]byte(text)); err == nil {
 			t.Errorf("%s is taken", name)
@@ -114,18 +116,17 @@ func TestCallsAtTheSameTime(t *testing.T) {
 	c := p.caller()
 	call(t, c, "put", "a", "0")
 	old := p.copy()
-	shown := c.shows()
 	call(t, c, "put", "a", "1")
-	one := c.shows()
+	one := marksOf(c)
 	p.boot(old)
 	fork := p.caller()
 	call(t, fork, "put", "a", "2")
-	// The answer of the fork to a call that was sent before the other answer came.
-	if err := c.learn(shown, &replyMessage{State: fork.shows()[0]}); err != nil {
+	// The client learns of the fork, too.
+	if err := c.ImportState(must(fork.ExportState())); err != nil {
 		t.Fatal(err)
 	}
-	if len(c.shows()) != 2 || !bytes.Equal(c.shows()[0], one[0]) {
-		t.Fatalf("the client knows %v", c.shows())
+	if len(marksOf(c)) != 2 || !bytes.Equal(marksOf(c)[0], one[0]) {
+		t.Fatalf("the client knows %v", marksOf(c))
 	}
 	p.notices(c, "one of two forks")
 
@@ -138,7 +139,7 @@ func TestCallsAtTheSameTime(t *testing.T) {
 	all.Wait()
 	p.boot(p.files)
 	call(t, c, "add", "n")
-	if n := len(c.shows()); n != 1 {
+	if n := len(marksOf(c)); n != 1 {
 		t.Errorf("the client knows %d states", n)
 	}
 }
@@ -151,7 +152,7 @@ func TestMarksTellNothing(t *testing.T) {
 	seen := map[string]bool{}
 	for i := range 4 {
 		call(t, c, "get", "a")
-		mark := c.shows()[0]
+		mark := marksOf(c)[0]
 		if len(mark) != markSize || seen[string(mark)] {
 			t.Errorf("after %d changes the mark is %x", i/2, mark)
 		}
@@ -164,7 +165,7 @@ func TestMarksTellNothing(t *testing.T) {
 	p.deploy("q", "v1", 1)
 	q := p.client("q", "v1")
 	call(t, q, "get", "a")
-	for name, mark := range map[string][]byte{"of another project": q.shows()[0], "damaged": append(c.shows()[0][1:], 0), "short": {1}} {
+	for name, mark := range map[string][]byte{"of another project": marksOf(q)[0], "damaged": append(marksOf(c)[0][1:], 0), "short": {1}} {
 		if refused := p.host.projects[p.project("p")].checkSeen(t.Context(), p.host.projects[p.project("p")].store, [][]byte{mark}); refused == nil || refused.Code != CodeOlderState {
 			t.Errorf("a mark that is %s: %v", name, refused)
 		}

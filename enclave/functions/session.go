@@ -4,6 +4,8 @@ import (
 	"crypto/rand"
 	"encoding/binary"
 	"sync/atomic"
+
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
 // memberID names one process of the runtime. It is random.
@@ -26,7 +28,7 @@ func newSessions(keys invocationKeys) sessions {
 // next returns a session that no process has had before.
 func (s sessions) next() session {
 	key := s.keys.Newest()
-	next := session{number: s.made.Add(1), version: key.version, seen: map[[idSize]byte]struct{}{}}
+	next := session{number: s.made.Add(1), version: key.version, seen: map[[wire.IDSize]byte]struct{}{}}
 	copy(next.id[:], s.me[:])
 	binary.BigEndian.PutUint32(next.id[len(s.me):], next.number)
 	key.sessions.Encrypt(next.id[:], next.id[:])
@@ -34,7 +36,7 @@ func (s sessions) next() session {
 }
 
 // of returns the process that has made the id, its number there, and whether one of this runtime has made it under a live key.
-func (s sessions) of(id [idSize]byte) (by memberID, number uint32, ok bool) {
+func (s sessions) of(id [wire.IDSize]byte) (by memberID, number uint32, ok bool) {
 	for _, key := range s.keys.All() {
 		if by, number, ok = key.readSession(id); ok {
 			break
@@ -43,8 +45,8 @@ func (s sessions) of(id [idSize]byte) (by memberID, number uint32, ok bool) {
 	return by, number, ok
 }
 
-func (k *invocationKey) readSession(id [idSize]byte) (by memberID, number uint32, ok bool) {
+func (k *invocationKey) readSession(id [wire.IDSize]byte) (by memberID, number uint32, ok bool) {
 	k.sessions.Decrypt(id[:], id[:])
 	copy(by[:], id[:])
-	return by, binary.BigEndian.Uint32(id[len(by):]), binary.BigEndian.Uint32(id[idSize-4:]) == 0
+	return by, binary.BigEndian.Uint32(id[len(by):]), binary.BigEndian.Uint32(id[wire.IDSize-4:]) == 0
 }

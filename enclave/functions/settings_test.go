@@ -2,114 +2,16 @@ package functions
 
 import (
 	"crypto/ed25519"
-	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
-	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/internal/revision"
 )
-
-// TestDeploymentWithoutSettings freezes what every release signs and stores.
-func TestDeploymentWithoutSettings(t *testing.T) {
-	t.Parallel()
-	owner := ed25519.NewKeyFromSeed([]byte(strings.Repeat("o", 32)))
-	d, err := SignDeployment(owner, "p", testRuntime, []byte("v1"), 7)
-	if err != nil {
-		t.Fatal(err)
-	}
-	raw, err := codec.Marshal(d)
-	if err != nil {
-		t.Fatal(err)
-	}
-	sum := sha256.Sum256(raw)
-	if got := hex.EncodeToString(sum[:]); got != "9c99fc8b9eb3a8aadc261021278d154133e65797f054cce10da5034955488830" {
-		t.Errorf("the encoding of a deployment has changed: %s", got)
-	}
-	if d, err := SignDeploymentWith(owner, "p", testRuntime, []byte("v1"), 7, Settings{Continues: []CodeHash{}}); err != nil || d.Settings != nil {
-		t.Errorf("empty settings are none: %s, %v", d.Settings, err)
-	}
-}
-
-var fullSettings = Settings{
-	Data: DataCode, Continues: []CodeHash{HashCode([]byte("b")), {}, HashCode([]byte("a")), HashCode([]byte("a"))},
-	Discards: []CodeHash{HashCode([]byte("c"))}, Fetch: []string{"https://b.example", "HTTPS://a.example:443/", "https://b.example"},
-}
-
-// TestSettingsEncoding: settings have one encoding, and whatever is not it is refused.
-func TestSettingsEncoding(t *testing.T) {
-	t.Parallel()
-	raw, err := fullSettings.Encode()
-	if err != nil {
-		t.Fatal(err)
-	}
-	a, b := HashCode([]byte("a")).String(), HashCode([]byte("b")).String()
-	want := `{"data":"code","continues":["` + min(a, b) + `","` + max(a, b) + `","project"],"discards":["` + HashCode([]byte("c")).String() +
-		`"],"fetch":["https://a.example","https://b.example"]}`
-	if string(raw) != want {
-		t.Errorf("%s", raw)
-	}
-	s, err := ParseSettings(raw)
-	if err != nil || len(s.Continues) != 3 || s.Continues[2] != (CodeHash{}) || s.Data != DataCode || len(s.Discards) != 1 {
-		t.Fatalf("%+v, %v", s, err)
-	}
-	for _, text := range []string{
-		`{}`, ` {"data":"code"}`, `{"data":"code"} `, `{"data":"code","data":"code"}`, `{"Data":"code"}`, `{"data":""}`, `{"data":"mine"}`,
-		`{"data":"code","extra":1}`, `{"data":null}`, `null`, `[]`, `{"discards":["` + max(a, b) + `","` + min(a, b) + `"]}`, `{"discards":["project","project"]}`,
-		`{"discards":[]}`, `{"discards":["00"]}`, `{"discards":["Project"]}`, `{"discards":["` + strings.Repeat("0", 64) + `"]}`, `{"discards":["` + strings.ToUpper(a) + `"]}`,
-		`{"fetch":["https://b.example","https://a.example"]}`, `{"fetch":["https://a.example/"]}`, `{"fetch":["a.example"]}`, `{"continues":["project"]}`, `{"data":"project","continues":["` + a + `"]}`, `{"data":"code"}{"data":"code"}`,
-		`{"discards":["` + strings.Repeat("a", MaxSettings) + `"]}`,
-	} {
-		if s, err := ParseSettings([]byte(text)); err == nil {
-			t.Errorf("%.80s was taken as %+v", text, s)
-		}
-	}
-}
-
-// TestSettingsHaveALimit: they may be as large as it says, and not a byte larger.
-func TestSettingsHaveALimit(t *testing.T) {
-	t.Parallel()
-	of := func(size int) ([]byte, error) {
-		s := Settings{}
-		for left := size - len(`{"schedules":[]}`) + len(","); left > 0; {
-			n := min(left, 2000)
-			left -= n
-			s.Schedules = append(s.Schedules, Schedule{Every: time.Minute, Function: "f", Args: json.RawMessage(`["` +
-				strings.Repeat("x", n-len(`{"every_s":60,"call":"f","with":[""]},`)) + `"]`)})
-		}
-		return s.Encode()
-	}
-	raw, err := of(MaxSettings)
-	if err != nil || len(raw) != MaxSettings {
-		t.Fatalf("%d bytes: %v", len(raw), err)
-	}
-	if _, err := ParseSettings(raw); err != nil {
-		t.Errorf("%d bytes: %v", len(raw), err)
-	}
-	if _, err := of(MaxSettings + 1); !errors.Is(err, ErrTooLarge) {
-		t.Errorf("one byte more: %v", err)
-	}
-}
-
-func FuzzParseSettings(f *testing.F) {
-	raw, _ := fullSettings.Encode()
-	f.Add(raw)
-	f.Add([]byte(`{"discards":["project"]}`))
-	f.Fuzz(func(t *testing.T, raw []byte) {
-		s, err := ParseSettings(raw)
-		if err != nil {
-			return
-		}
-		if again, err := s.Encode(); err != nil || string(again) != string(raw) {
-			t.Errorf("%s became %s, %v", raw, again, err)
-		}
-	})
-}
 
 // TestHostSwapsSettings: the machine's host has the sealed bundle of a deployment only, but whoever can open it, such
 // as an owner's own tool that went wrong, cannot change settings either.
@@ -170,8 +72,8 @@ func TestLaterSetting(t *testing.T) {
 	}
 	d.Settings, _ = json.Marshal(map[string]int{"colour": 1})
 	id := w.project("p")
-	d.Signature = ed25519.Sign(w.owner, d.message(id))
-	if e := d.verify(id, testRuntime, []byte("v1")); e == nil || e.Code != CodeOutdated || !strings.Contains(e.Message, `"colour"`) {
+	d.Signature = ed25519.Sign(w.owner, d.Message(id))
+	if e := wire.VerifyDeployment(&d, id, testRuntime, []byte("v1")); e == nil || e.Code != CodeOutdated || !strings.Contains(e.Message, `"colour"`) {
 		t.Errorf("%v", e)
 	}
 }

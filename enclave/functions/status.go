@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
@@ -198,7 +199,7 @@ func (h *Host) cardsOf(ctx context.Context, list []candidate) []*card {
 			if err != nil {
 				return err
 			}
-			if is, err := decodeOpen[card](raw); ok && err == nil {
+			if is, err := wire.DecodeOpen[card](raw); ok && err == nil {
 				found[i] = &is
 			}
 		}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"sync"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
@@ -22,11 +23,11 @@ type terms struct {
 // projectLife is a project from its creation to its deletion.
 type projectLife struct {
 	project ProjectID
-	life    [idSize]byte
+	life    [wire.IDSize]byte
 }
 
 type term struct {
-	id    [idSize]byte
+	id    [wire.IDSize]byte
 	seen  stateID // the newest that the store has had
 	tried uint64  // the last version that was to be written: it may be on a disk, and is not used again
 }
@@ -34,7 +35,7 @@ type term struct {
 // maxProjectLives bounds the memory. A life that is forgotten gets another term.
 const maxProjectLives = 1 << 16
 
-func (r *terms) of(project ProjectID, life [idSize]byte) term {
+func (r *terms) of(project ProjectID, life [wire.IDSize]byte) term {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.over[projectLife{project, life}]
@@ -76,7 +77,7 @@ func (r *terms) next(ctx context.Context, id ProjectID, store *persist.Map, tx *
 	if err := s.follows(tx, is.seen); err != nil && !(errors.Is(err, errPutBack) && tooLate(store, tx)) {
 		return next, err
 	}
-	if is.id == [idSize]byte{} {
+	if is.id == [wire.IDSize]byte{} {
 		_, _ = rand.Read(is.id[:]) // never fails
 	}
 	if next, err = s.succeed(tx, is.id, max(s.version(), is.tried)+1); err == nil {
@@ -133,8 +134,8 @@ func (p *project) look(tx *persist.Tx) (stateID, error) {
 
 // checkSeen refuses callers who have seen a state that is not in the store's history.
 func (p *project) checkSeen(ctx context.Context, store *persist.Map, seen [][]byte) (refused *CallError) {
-	if len(seen) > maxMarks {
-		return refuse(CodeBadArguments, "a call shows up to %d states", maxMarks)
+	if len(seen) > wire.MaxMarks {
+		return wire.Refuse(CodeBadArguments, "a call shows up to %d states", wire.MaxMarks)
 	}
 	var before stateID
 	err := store.View(ctx, func(tx *persist.Tx) error {
@@ -174,7 +175,7 @@ func (p *project) missing(tx *persist.Tx, s *storedState, seen [][]byte) (refuse
 			return nil, err
 		}
 		if !ok {
-			refused = refuse(CodeOlderState, "what the caller keeps of the project's data is damaged, or of another runtime")
+			refused = wire.Refuse(CodeOlderState, "what the caller keeps of the project's data is damaged, or of another runtime")
 			continue
 		}
 		there, err := s.includes(tx, id)
@@ -190,7 +191,7 @@ func (p *project) missing(tx *persist.Tx, s *storedState, seen [][]byte) (refuse
 
 func (p *project) viewRefusal(ctx context.Context, err error) *CallError {
 	if ctx.Err() != nil {
-		return refuse(CodeDeadline, "the call was given up before it began")
+		return wire.Refuse(CodeDeadline, "the call was given up before it began")
 	}
 	return p.storeRefusal(err)
 }
@@ -215,9 +216,9 @@ func (p *project) begin(ctx context.Context, store *persist.Map) stateID {
 func (s *storedState) refusal(seen stateID) *CallError {
 	switch {
 	case s.stateID == (stateID{}) || s.life() != seen.life():
-		return refuse(CodeOlderState, "the caller has seen data of this project which was never here: the project begins anew, and its owner has not deleted it here")
+		return wire.Refuse(CodeOlderState, "the caller has seen data of this project which was never here: the project begins anew, and its owner has not deleted it here")
 	case s.version() < seen.version():
-		return refuse(CodeOlderState, "the caller has seen newer data of this project: the host has put back an older copy")
+		return wire.Refuse(CodeOlderState, "the caller has seen newer data of this project: the host has put back an older copy")
 	}
-	return refuse(CodeOlderState, "the caller has seen other data of this project: the host has put back an older copy, which has changed since")
+	return wire.Refuse(CodeOlderState, "the caller has seen other data of this project: the host has put back an older copy, which has changed since")
 }

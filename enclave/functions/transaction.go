@@ -9,6 +9,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/egress"
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/secret"
 )
@@ -270,7 +271,7 @@ func (i *invocation) seen(ctx context.Context) stateID {
 }
 
 // close adds to the transaction what comes of the call.
-func (i *invocation) close(ctx context.Context, reply *replyMessage, end func(*persist.Tx, *replyMessage) error) error {
+func (i *invocation) close(ctx context.Context, reply *wire.ReplyMessage, end func(*persist.Tx, *wire.ReplyMessage) error) error {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	if i.err != nil {
@@ -280,7 +281,7 @@ func (i *invocation) close(ctx context.Context, reply *replyMessage, end func(*p
 	if err != nil {
 		return err
 	}
-	if err := i.take(ctx, reply.size()); err != nil {
+	if err := i.take(ctx, reply.Size()); err != nil {
 		return err
 	}
 	i.changed = true

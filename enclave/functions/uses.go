@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/time/rate"
+
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
 // Where several hosts serve a project, one of them counts the calls of a caller with limits. When it goes, another one begins to count
@@ -80,7 +82,7 @@ func (u *uses) first(q *question) bool {
 type use struct {
 	perMinute int
 	calls     *rate.Limiter
-	flying    map[[idSize]byte]begun
+	flying    map[[wire.IDSize]byte]begun
 	last      time.Time
 }
 
@@ -100,11 +102,11 @@ func (u *uses) begin(q *question) *CallError {
 		if is != nil && !is.flying[q.Invocation].since.IsZero() {
 			return nil
 		}
-		return refuse(CodeBusy, "the network between function hosts has repeated or delayed a question; try again")
+		return wire.Refuse(CodeBusy, "the network between function hosts has repeated or delayed a question; try again")
 	}
 	if is == nil {
 		u.forget(now)
-		is = &use{flying: map[[idSize]byte]begun{}}
+		is = &use{flying: map[[wire.IDSize]byte]begun{}}
 		if u.list == nil {
 			u.list = map[[32]byte]*use{}
 		}
@@ -123,10 +125,10 @@ func (u *uses) begin(q *question) *CallError {
 		return nil
 	}
 	if q.AtOnce > 0 && len(is.flying) >= q.AtOnce {
-		return refuse(CodeRate, "%d calls are in flight, as many as the caller's key allows; try again", len(is.flying))
+		return wire.Refuse(CodeRate, "%d calls are in flight, as many as the caller's key allows; try again", len(is.flying))
 	}
 	if q.PerMinute > 0 && !is.calls.Allow() {
-		return refuse(CodeRate, "the caller has made the %d calls a minute that its key allows; try again", q.PerMinute)
+		return wire.Refuse(CodeRate, "the caller has made the %d calls a minute that its key allows; try again", q.PerMinute)
 	}
 	if q.AtOnce > 0 {
 		is.flying[q.Invocation] = begun{q.By, now}
@@ -148,7 +150,7 @@ func (u *uses) gone(by memberID) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for _, is := range u.list {
-		maps.DeleteFunc(is.flying, func(_ [idSize]byte, call begun) bool { return call.by == by })
+		maps.DeleteFunc(is.flying, func(_ [wire.IDSize]byte, call begun) bool { return call.by == by })
 	}
 }
 
@@ -177,7 +179,7 @@ func (p *project) beginUse(ctx context.Context, caller *callerUse) (end func(), 
 	if c == nil || caller == nil || caller.AtOnce == 0 && caller.PerMinute == 0 {
 		return caller.begin()
 	}
-	q := question{Do: askBegin, Invocation: newInvocation(), Caller: useOf(p.id, caller.Key), PerMinute: caller.PerMinute, AtOnce: caller.AtOnce, By: c.me}
+	q := question{Do: askBegin, Invocation: wire.NewInvocation(), Caller: useOf(p.id, caller.Key), PerMinute: caller.PerMinute, AtOnce: caller.AtOnce, By: c.me}
 	m := c.counts(q.Caller)
 	if m == nil {
 		return func() { p.host.uses.end(&q) }, p.host.uses.begin(&q)

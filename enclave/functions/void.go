@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
@@ -17,12 +18,12 @@ func (c *common) void(ctx context.Context, id memberID, number uint32) error {
 		if err != nil || !there {
 			return err
 		}
-		is, err := decodeOpen[memberRecord](raw)
+		is, err := wire.DecodeOpen[memberRecord](raw)
 		if err != nil || is.Void >= number {
 			return err
 		}
 		is.Void = number
-		if raw, err = codec.Marshal(is); err != nil {
+		if raw, err = wire.Codec.Marshal(is); err != nil {
 			return err
 		}
 		return tx.Put(at, raw)
@@ -38,18 +39,18 @@ func (c *common) stands(ctx context.Context, number uint32) *CallError {
 			err = errForgotten
 		}
 		if err == nil {
-			is, err = decodeOpen[memberRecord](raw)
+			is, err = wire.DecodeOpen[memberRecord](raw)
 		}
 		return err
 	})
 	if err != nil {
-		return refuse(CodeBusy, "this function host does not reach the others; try again")
+		return wire.Refuse(CodeBusy, "this function host does not reach the others; try again")
 	}
 	if number > is.Void {
 		return nil
 	}
 	c.host.window.renew(is.Void)
-	return staleSession()
+	return wire.StaleSession()
 }
 
 // errForgotten: the others have taken this process for gone. It joins them again with its next pulse.

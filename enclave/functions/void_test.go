@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
 // Who is told that a session is over makes the call again, for another one. What was sent for the first never runs, whatever the network
@@ -29,8 +31,8 @@ func TestRefusedSessionsAreOver(t *testing.T) {
 				to := s.deploys("p", "v1", Settings{}).Target
 				call(t, s.at(1, "p", "v1"), "echo")
 				time.Sleep(2 * pulse)
-				deliver := func(host int, m callMessage) error {
-					sealed, opener, err := sealCall(to, "add", m, speaks, nil)
+				deliver := func(host int, m wire.CallMessage) error {
+					sealed, opener, err := sealCall(to, "add", m, wire.Speaks)
 					if err != nil {
 						t.Fatal(err)
 					}
@@ -41,7 +43,7 @@ func TestRefusedSessionsAreOver(t *testing.T) {
 					synctest.Wait()
 					return err
 				}
-				first := callMessage{Session: s.hosts[1].host.window.now(), Invocation: newInvocation(), Args: args("count"), Later: true}
+				first := wire.CallMessage{Session: s.hosts[1].host.window.now(), Invocation: wire.NewInvocation(), Args: args("count"), Later: true}
 				s.mu.Lock()
 				s.cut["host-1"] = true
 				s.mu.Unlock()
@@ -67,7 +69,7 @@ func TestRefusedSessionsAreOver(t *testing.T) {
 					t.Errorf("one call has added %s", got)
 				}
 				time.Sleep(2 * pulse)
-				next := callMessage{Session: s.hosts[1].host.window.now(), Invocation: newInvocation(), Args: args("count"), Later: true}
+				next := wire.CallMessage{Session: s.hosts[1].host.window.now(), Invocation: wire.NewInvocation(), Args: args("count"), Later: true}
 				if err := deliver(1, next); err != nil {
 					t.Errorf("the next session: %v", err)
 				}

@@ -1,6 +1,10 @@
 package functions
 
-import "sync"
+import (
+	"sync"
+
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
+)
 
 // sessionCalls is how many invocations one session takes.
 const sessionCalls = 1 << 15
@@ -18,10 +22,10 @@ type window struct {
 }
 
 type session struct {
-	id      [idSize]byte
+	id      [wire.IDSize]byte
 	number  uint32 // among those of this process
 	version uint64 // of the key that the id is under
-	seen    map[[idSize]byte]struct{}
+	seen    map[[wire.IDSize]byte]struct{}
 }
 
 func newWindow(limit int, ids sessions) *window {
@@ -30,7 +34,7 @@ func newWindow(limit int, ids sessions) *window {
 }
 
 // now returns the session for new requests. It is under the newest key, so that other hosts know it after a retirement.
-func (w *window) now() [idSize]byte {
+func (w *window) now() [wire.IDSize]byte {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.current.version != w.ids.keys.Newest().version {
@@ -40,7 +44,7 @@ func (w *window) now() [idSize]byte {
 }
 
 // has reports whether a session is one of the two.
-func (w *window) has(id [idSize]byte) bool {
+func (w *window) has(id [wire.IDSize]byte) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return id == w.current.id || id == w.last.id
@@ -55,12 +59,8 @@ func (w *window) renew(number uint32) {
 	}
 }
 
-func staleSession() *CallError {
-	return refuse(CodeStaleSession, "ask the runtime for its session and seal the call again")
-}
-
 // use takes an invocation, once.
-func (w *window) use(id, invocation [idSize]byte) *CallError {
+func (w *window) use(id, invocation [wire.IDSize]byte) *CallError {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	s := &w.current
@@ -68,13 +68,13 @@ func (w *window) use(id, invocation [idSize]byte) *CallError {
 		s = &w.last
 	}
 	if id != s.id {
-		return staleSession()
+		return wire.StaleSession()
 	}
 	if _, ok := s.seen[invocation]; ok {
-		return refuse(CodeDuplicate, "the runtime has taken this invocation already")
+		return wire.Refuse(CodeDuplicate, "the runtime has taken this invocation already")
 	}
 	if len(s.seen) >= w.limit { // stragglers have filled the old session
-		return staleSession()
+		return wire.StaleSession()
 	}
 	s.seen[invocation] = struct{}{}
 	if s == &w.current && len(s.seen) >= w.limit/2 {

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
@@ -148,7 +149,7 @@ func totalsIn(tx *persist.Tx) (t totals, err error) {
 	if err != nil || !there {
 		return t, err
 	}
-	return decodeOpen[totals](raw)
+	return wire.DecodeOpen[totals](raw)
 }
 
 func (t totals) add(tx *persist.Tx, projects, bytes int64) error {
@@ -156,7 +157,7 @@ func (t totals) add(tx *persist.Tx, projects, bytes int64) error {
 		return nil
 	}
 	t.Projects, t.Bytes = max(0, t.Projects+projects), max(0, t.Bytes+bytes)
-	raw, err := codec.Marshal(t)
+	raw, err := wire.Codec.Marshal(t)
 	return errors.Join(err, tx.Put([]byte(keyTotals), raw))
 }
 
@@ -170,7 +171,7 @@ func putCard(tx *persist.Tx, id ProjectID, is *card) error {
 	before, projects := card{}, int64(1)
 	if there {
 		projects = 0
-		if before, err = decodeOpen[card](raw); err != nil {
+		if before, err = wire.DecodeOpen[card](raw); err != nil {
 			before = card{} // a damaged one is replaced
 		}
 	}
@@ -178,7 +179,7 @@ func putCard(tx *persist.Tx, id ProjectID, is *card) error {
 	if err != nil {
 		return err
 	}
-	if raw, err = codec.Marshal(is); err != nil {
+	if raw, err = wire.Codec.Marshal(is); err != nil {
 		return err
 	}
 	return errors.Join(t.add(tx, projects, is.Bytes-before.Bytes), tx.Put(key, raw), list(tx, id, before.Owner, is.Owner))
@@ -214,7 +215,7 @@ func (c *common) owned(ctx context.Context, owner ed25519.PublicKey, f func(Proj
 			if err != nil {
 				return err
 			}
-			if is, err := decodeOpen[card](raw); err != nil {
+			if is, err := wire.DecodeOpen[card](raw); err != nil {
 				unread++
 			} else if owner.Equal(is.Owner) {
 				f(ProjectID(key), &is)
@@ -289,7 +290,7 @@ func (p *project) fits(ctx context.Context, store *persist.Map, tx *persist.Tx) 
 		if err != nil {
 			return err
 		}
-		is, err := decodeOpen[card](raw)
+		is, err := wire.DecodeOpen[card](raw)
 		if there && err != nil {
 			return err
 		}

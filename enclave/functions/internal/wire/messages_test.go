@@ -1,8 +1,7 @@
-package functions
+package wire
 
 import (
 	"bytes"
-	"context"
 	"crypto/ed25519"
 	"encoding/hex"
 	"errors"
@@ -10,8 +9,24 @@ import (
 	"testing"
 )
 
-// testContext outlives single tests: the engine is shared.
-var testContext = context.Background()
+// TestPlainText: a string is taken as it stands only if JSON would read the same from it.
+func TestPlainText(t *testing.T) {
+	t.Parallel()
+	for raw, want := range map[string]struct {
+		text, rest string
+		ok         bool
+	}{
+		`"a ~"rest`: {"a ~", "rest", true}, `""`: {"", "", true},
+		`"a\n"`: {}, "\"a\nb\"": {}, "\"\x7f\"": {}, `"ü"`: {}, `"open`: {}, `a"b"`: {}, "": {},
+	} {
+		text, rest, ok := plainText([]byte(raw))
+		if ok != want.ok || string(text) != want.text || string(rest) != want.rest {
+			t.Errorf("%q is read as %q and %q, %t", raw, text, rest, ok)
+		}
+	}
+}
+
+const testRuntime = "S:4924 PROD:1"
 
 // TestKnownAnswers freezes what is hashed and signed; a change breaks every
 // project there is.
@@ -36,7 +51,7 @@ func TestKnownAnswers(t *testing.T) {
 			t.Errorf("%s: %s, want %s", name, c[0], c[1])
 		}
 	}
-	if refused := d.verify(id, testRuntime, []byte("export function f(){}")); refused != nil {
+	if refused := VerifyDeployment(&d, id, testRuntime, []byte("export function f(){}")); refused != nil {
 		t.Error(refused)
 	}
 }
@@ -68,11 +83,11 @@ func TestIDsParseStrictly(t *testing.T) {
 
 func TestDecodeIsStrict(t *testing.T) {
 	t.Parallel()
-	good, err := codec.Marshal(callMessage{Args: []byte("[]")})
+	good, err := Codec.Marshal(CallMessage{Args: []byte("[]")})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := decode[callMessage](good); err != nil {
+	if _, err := Decode[CallMessage](good); err != nil {
 		t.Fatal(err)
 	}
 	for name, raw := range map[string][]byte{
@@ -83,7 +98,7 @@ func TestDecodeIsStrict(t *testing.T) {
 		"a long length":  bytes.Replace(good, []byte{0x03, 0x42}, []byte{0x03, 0x58, 0x02}, 1),
 		"indefinite map": append(append([]byte{0xbf}, good[1:]...), 0xff),
 	} {
-		if m, err := decode[callMessage](raw); !errors.Is(err, ErrFormat) {
+		if m, err := Decode[CallMessage](raw); !errors.Is(err, ErrFormat) {
 			t.Errorf("%s: %+v, %v", name, m, err)
 		}
 	}
@@ -100,7 +115,7 @@ func FuzzParseDocument(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		var a, b string
-		err := parseDocument(raw, map[string]*string{"request": &a, "code_hash": &b}, false)
+		err := ParseDocument(raw, map[string]*string{"request": &a, "code_hash": &b}, false)
 		if err == nil && len(raw) < 29 {
 			t.Fatalf("%q lacks a member", raw)
 		}
@@ -113,29 +128,29 @@ func FuzzParseDocument(f *testing.F) {
 			t.Fatalf("%q is half read", raw)
 		}
 		var c, d string
-		if open := parseDocument(raw, map[string]*string{"request": &c, "code_hash": &d}, true); err == nil && (open != nil || a != c || b != d) {
+		if open := ParseDocument(raw, map[string]*string{"request": &c, "code_hash": &d}, true); err == nil && (open != nil || a != c || b != d) {
 			t.Fatalf("%q reads otherwise where it may grow: %v", raw, open)
 		}
 	})
 }
 
 func FuzzDecode(f *testing.F) {
-	for _, v := range []any{callMessage{Args: []byte("[]")}, deployMessage{Code: []byte("x")}, replyMessage{Code: CodeScript, Logs: []logMessage{{"log", "x"}}}} {
-		raw, err := codec.Marshal(v)
+	for _, v := range []any{CallMessage{Args: []byte("[]")}, DeployMessage{Code: []byte("x")}, ReplyMessage{Code: CodeScript, Logs: []LogMessage{{"log", "x"}}}} {
+		raw, err := Codec.Marshal(v)
 		if err != nil {
 			f.Fatal(err)
 		}
 		f.Add(raw)
 	}
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		if m, err := decode[callMessage](raw); err == nil {
+		if m, err := Decode[CallMessage](raw); err == nil {
 			same(t, raw, m)
 		}
-		if m, err := decode[deployMessage](raw); err == nil {
+		if m, err := Decode[DeployMessage](raw); err == nil {
 			same(t, raw, m)
-			_ = m.Deployment.verify(ProjectID{}, testRuntime, m.Code)
+			_ = VerifyDeployment(&m.Deployment, ProjectID{}, testRuntime, m.Code)
 		}
-		if m, err := decode[replyMessage](raw); err == nil {
+		if m, err := Decode[ReplyMessage](raw); err == nil {
 			same(t, raw, m)
 		}
 	})
@@ -143,7 +158,7 @@ func FuzzDecode(f *testing.F) {
 
 func same(t *testing.T, raw []byte, m any) {
 	t.Helper()
-	if again, err := codec.Marshal(m); err != nil || !bytes.Equal(again, raw) {
+	if again, err := Codec.Marshal(m); err != nil || !bytes.Equal(again, raw) {
 		t.Fatalf("two encodings of one message (%v)", err)
 	}
 }

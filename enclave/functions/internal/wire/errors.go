@@ -1,11 +1,20 @@
-package functions
+package wire
 
 import (
 	"errors"
 	"fmt"
 
-	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
 )
+
+func (m *ReplyMessage) Err() error {
+	if m.Code == "" {
+		return nil
+	}
+	e := &CallError{Code: m.Code, Message: m.Message, Name: m.Name, Stack: m.Stack, Logs: UnpackLogs(m.Logs), LogsTruncated: m.Truncated, Fetched: m.Fetched}
+	copy(e.InForce[:], m.InForce)
+	return e
+}
 
 // Code says what went wrong; it is stable and meant for programs.
 type Code string
@@ -98,19 +107,6 @@ var (
 	ErrResult = errors.New("functions: unexpected result")
 )
 
-// unknown marks an error that came after a request was sent.
-type unknown struct{ error }
-
-func (e unknown) Error() string {
-	if _, said := errors.AsType[unknown](e.error); said {
-		return e.error.Error()
-	}
-	return e.error.Error() + "; the request may have run all the same"
-}
-
-func (e unknown) Unwrap() error        { return e.error }
-func (e unknown) Is(target error) bool { return target == ErrUnknown }
-
 // Errors raised on either side; matched with errors.Is.
 var (
 	// ErrConfig: a Config or Client is incomplete; the message names the field.
@@ -137,13 +133,13 @@ var sentinels = map[Code]error{
 	CodeStorageFull:       ErrStorage,
 	CodeStorageRolledBack: ErrStorage,
 	CodeTooLarge:          ErrTooLarge,
-	CodeDeadline:          engine.ErrDeadline,
-	CodeMemory:            engine.ErrMemory,
-	CodeStack:             engine.ErrStack,
-	CodeFunctionNotFound:  engine.ErrNoFunction,
-	CodeBadArguments:      engine.ErrArguments,
-	CodeUnsettled:         engine.ErrUnsettled,
-	CodeSnapshot:          engine.ErrSnapshot,
+	CodeDeadline:          engineapi.ErrDeadline,
+	CodeMemory:            engineapi.ErrMemory,
+	CodeStack:             engineapi.ErrStack,
+	CodeFunctionNotFound:  engineapi.ErrNoFunction,
+	CodeBadArguments:      engineapi.ErrArguments,
+	CodeUnsettled:         engineapi.ErrUnsettled,
+	CodeSnapshot:          engineapi.ErrSnapshot,
 	CodeOwnerNotAllowed:   ErrOwnerNotAllowed,
 	CodeQuota:             ErrQuota,
 	CodeOutdated:          ErrOutdated,
@@ -166,13 +162,16 @@ type CallError struct {
 	Message string // what to do; for CodeScript the text that the code threw
 	Name    string // CodeScript: the JavaScript error's name
 	Stack   string // frames as "at f (bundle:line:column)", see engine.Place; may be empty
-	Logs    []engine.LogLine
+	Logs    []LogLine
 	// LogsTruncated: some lines were cut or dropped, as the last ones say.
 	LogsTruncated bool
 	// InForce is the deployed code when the call was refused because of it, before
 	// anything ran: ErrCodeHashMismatch, ErrPromise, and ErrStaleSession from another host
 	// of a project without data. Runtimes from before revision 3 do not say it.
 	InForce CodeHash
+	// Fetched says that the call has sent a request with fetch. Its changes were not stored, but the request may have had
+	// an effect. Runtimes from before revision 9 do not say it.
+	Fetched bool
 }
 
 func (e *CallError) Error() string {
@@ -181,7 +180,7 @@ func (e *CallError) Error() string {
 		text += e.Name + ": "
 	}
 	text += e.Message
-	if line, column, ok := engine.Place(e.Stack); ok {
+	if line, column, ok := engineapi.Place(e.Stack); ok {
 		text += fmt.Sprintf(" (line %d, column %d)", line, column)
 	}
 	return text
@@ -201,8 +200,8 @@ func (e *CallError) Is(target error) bool {
 	return target == ErrRefused
 }
 
-// refuse makes the enclave's refusal, without the texts of a script.
-func refuse(code Code, format string, args ...any) *CallError {
+// Refuse makes the enclave's refusal, without the texts of a script.
+func Refuse(code Code, format string, args ...any) *CallError {
 	return &CallError{Code: code, Message: fmt.Sprintf(format, args...)}
 }
 
@@ -223,4 +222,23 @@ func (p *Problem) Is(target error) bool {
 
 func (p *Problem) Error() string {
 	return fmt.Sprintf("functions: %s: %s (said by the host, HTTP status %d)", p.Code, p.Detail, p.Status)
+}
+
+func ReplyOf(e *CallError) *ReplyMessage {
+	m := &ReplyMessage{Code: e.Code, Message: e.Message, Name: e.Name, Stack: e.Stack, Logs: PackLogs(e.Logs), Fetched: e.Fetched}
+	if e.InForce != (CodeHash{}) {
+		m.InForce = e.InForce[:]
+	}
+	return m
+}
+
+// Untaken turns a refusal into one for the session, which leaves open whether the call has happened.
+func Untaken(e *CallError) *CallError {
+	stale := StaleSession()
+	stale.Message, stale.InForce = fmt.Sprintf("%s. This host also says %s: %s", stale.Message, e.Code, e.Message), e.InForce
+	return stale
+}
+
+func StaleSession() *CallError {
+	return Refuse(CodeStaleSession, "ask the runtime for its session and seal the call again")
 }

@@ -1,4 +1,4 @@
-package functions
+package wire
 
 import (
 	"bytes"
@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/claviger/claviger/enclave/functions/egress"
+	"github.com/claviger/claviger/enclave/functions/internal/allowlist"
 )
 
 // MaxSettings bounds encoded settings, in bytes.
@@ -68,7 +68,7 @@ func (s Settings) Encode() ([]byte, error) {
 	if err := s.check(); err != nil {
 		return nil, err
 	}
-	list, err := egress.ParseList(s.Fetch)
+	list, err := allowlist.Parse(s.Fetch)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrFormat, err)
 	}
@@ -94,11 +94,11 @@ func (s Settings) Encode() ([]byte, error) {
 	return raw, nil
 }
 
-// promised ranks the promises of Settings.Data; a later one includes those before it.
-func promised(data string) int { return slices.Index([]string{DataCode, DataSealed}, data) }
+// Promised ranks the promises of Settings.Data; a later one includes those before it.
+func Promised(data string) int { return slices.Index([]string{DataCode, DataSealed}, data) }
 
-// own reports whether each version of the code has data of its own.
-func (s *Settings) own() bool { return promised(s.Data) >= 0 }
+// OwnData reports whether each version of the code has data of its own.
+func OwnData(s *Settings) bool { return Promised(s.Data) >= 0 }
 
 // shared is how settings write the zero CodeHash.
 const shared = "project"
@@ -187,14 +187,14 @@ func (s *Settings) check() error {
 	default:
 		return fmt.Errorf("%w: data is %.40q: write project, code, sealed or none", ErrFormat, s.Data)
 	}
-	if len(s.Continues) > 0 && !s.own() {
+	if len(s.Continues) > 0 && !OwnData(s) {
 		return fmt.Errorf("%w: continues goes with data: code or data: sealed; what all code shares stays with the project anyway", ErrFormat)
 	}
 	if s.Logs != "" && s.Logs != LogsOwner {
 		return fmt.Errorf("%w: logs is %.40q: write owner, or leave it out", ErrFormat, s.Logs)
 	}
-	if len(s.Schedules) > maxSchedules {
-		return fmt.Errorf("%w: a project has up to %d schedules", ErrFormat, maxSchedules)
+	if len(s.Schedules) > MaxSchedules {
+		return fmt.Errorf("%w: a project has up to %d schedules", ErrFormat, MaxSchedules)
 	}
 	for i := range s.Schedules {
 		if err := s.Schedules[i].check(); err != nil {
@@ -204,13 +204,13 @@ func (s *Settings) check() error {
 	if err := checkCallers(s.Callers); err != nil {
 		return err
 	}
-	return s.Limits.check()
+	return CheckLimits(s.Limits)
 }
 
 // checkFor refuses what makes no sense with this code.
 func (s *Settings) checkFor(code CodeHash) error {
 	for _, gone := range s.Discards {
-		if placeOf(gone) == s.place(code) {
+		if OwnData(s) && gone == code || !OwnData(s) && gone == (CodeHash{}) {
 			return fmt.Errorf("%w: discards names the data of the code that is deployed", ErrFormat)
 		}
 	}

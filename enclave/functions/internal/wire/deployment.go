@@ -1,4 +1,4 @@
-package functions
+package wire
 
 import (
 	"crypto"
@@ -26,9 +26,9 @@ type Deployment struct {
 // ProjectID returns the project that the statement is about.
 func (d *Deployment) ProjectID() (ProjectID, error) { return ProjectIDOf(d.Owner, d.Project) }
 
-// message is what the owner signs. It holds the project's id and every field. With
+// Message is what the owner signs. It holds the project's id and every field. With
 // settings it has a label of its own: they can be neither taken away nor added.
-func (d *Deployment) message(id ProjectID) []byte {
+func (d *Deployment) Message(id ProjectID) []byte {
 	label, fields := "claviger/functions/deployment/v1", [][]byte{
 		id[:], d.Owner, []byte(d.Project), []byte(d.Runtime), d.CodeHash[:], binary.BigEndian.AppendUint64(nil, d.Sequence),
 	}
@@ -56,7 +56,7 @@ func SignDeploymentWith(owner crypto.Signer, project, runtime string, code []byt
 		return Deployment{}, err
 	}
 	d := Deployment{Project: project, Owner: pub, Runtime: runtime, CodeHash: HashCode(code), Sequence: sequence, Settings: signed}
-	if err := d.checkSizes(code, settings.Limits.orDefault()); err != nil {
+	if err := d.checkSizes(code, WithDefaults(settings.Limits)); err != nil {
 		return Deployment{}, err
 	}
 	if err := settings.checkFor(d.CodeHash); err != nil {
@@ -66,7 +66,7 @@ func SignDeploymentWith(owner crypto.Signer, project, runtime string, code []byt
 	if err != nil {
 		return Deployment{}, err
 	}
-	d.Signature, err = owner.Sign(nil, d.message(id), crypto.Hash(0))
+	d.Signature, err = owner.Sign(nil, d.Message(id), crypto.Hash(0))
 	if err != nil {
 		return Deployment{}, fmt.Errorf("functions: signing the deployment: %w", err)
 	}
@@ -85,49 +85,49 @@ func (d *Deployment) checkSizes(code []byte, l Limits) error {
 	return nil
 }
 
-// follows decides whether a deployment may follow the last one, which is in force or was deleted.
-func (d *Deployment) follows(before *Deployment) *CallError {
+// CheckSuccessor decides whether a deployment may follow the last one, which is in force or was deleted.
+func CheckSuccessor(d *Deployment, before *Deployment) *CallError {
 	if d.Sequence <= before.Sequence {
-		return refuse(CodeStaleSequence, "the last deployment has sequence %d; sign this one with a higher one", before.Sequence)
+		return Refuse(CodeStaleSequence, "the last deployment has sequence %d; sign this one with a higher one", before.Sequence)
 	}
 	promised, err := ParseSettings(before.Settings)
 	if err != nil {
-		return refuse(CodeInternal, "the settings in force: %v", err)
+		return Refuse(CodeInternal, "the settings in force: %v", err)
 	}
 	now, err := ParseSettings(d.Settings)
 	if promised.Data == DataSealed && (err != nil || d.CodeHash != before.CodeHash || now.Data != DataSealed) {
-		return refuse(CodeSealed, "the project is sealed: it takes only code %s with data: sealed; start a new project for other code", before.CodeHash)
+		return Refuse(CodeSealed, "the project is sealed: it takes only code %s with data: sealed; start a new project for other code", before.CodeHash)
 	}
 	return nil
 }
 
-// verify checks a deployment that came for a project of this runtime, with its
+// VerifyDeployment checks a deployment that came for a project of this runtime, with its
 // code. Every check has its own refusal; all of them precede any use of the code.
-func (d *Deployment) verify(project ProjectID, runtime string, code []byte) *CallError {
+func VerifyDeployment(d *Deployment, project ProjectID, runtime string, code []byte) *CallError {
 	if err := d.checkSizes(code, largestLimits); err != nil {
-		return refuse(CodeBadBundle, "%v", err)
+		return Refuse(CodeBadBundle, "%v", err)
 	}
 	// The id is the hash of the owner's key: another key is another project.
 	id, err := d.ProjectID()
 	if err != nil || id != project {
-		return refuse(CodeNotOwner, "the deployment's owner and name are not those of project %s", project)
+		return Refuse(CodeNotOwner, "the deployment's owner and name are not those of project %s", project)
 	}
 	// A deployment for another runtime must not be carried over by its holder.
 	if d.Runtime != runtime {
-		return refuse(CodeWrongRuntime, "sign the deployment for this runtime's constraint")
+		return Refuse(CodeWrongRuntime, "sign the deployment for this runtime's constraint")
 	}
-	if !ed25519.Verify(d.Owner, d.message(id), d.Signature) {
-		return refuse(CodeBadSignature, "the signature does not verify with the owner's key")
+	if !ed25519.Verify(d.Owner, d.Message(id), d.Signature) {
+		return Refuse(CodeBadSignature, "the signature does not verify with the owner's key")
 	}
 	if HashCode(code) != d.CodeHash {
-		return refuse(CodeHashMismatch, "the code is not the one that was signed")
+		return Refuse(CodeHashMismatch, "the code is not the one that was signed")
 	}
 	s, err := ParseSettings(d.Settings)
 	if errors.Is(err, errSetting) {
-		return refuse(CodeOutdated, "%v; ask who runs the function host to update it", err)
+		return Refuse(CodeOutdated, "%v; ask who runs the function host to update it", err)
 	}
-	if err = errors.Join(err, s.checkFor(d.CodeHash), d.checkSizes(code, s.Limits.orDefault())); err != nil {
-		return refuse(CodeBadBundle, "%v", err)
+	if err = errors.Join(err, s.checkFor(d.CodeHash), d.checkSizes(code, WithDefaults(s.Limits))); err != nil {
+		return Refuse(CodeBadBundle, "%v", err)
 	}
 	return nil
 }

@@ -1,4 +1,4 @@
-package functions
+package client
 
 import (
 	"bytes"
@@ -9,14 +9,9 @@ import (
 	"net/url"
 	"slices"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/internal/stored"
 )
-
-// A Client keeps marks of the newest states of the project's data that it has seen, and shows them with each call. Then the
-// answer's mark stands for them. It is mostly one: calls that were under way at the same time bring one each.
-
-// sinceStates is the revision from which on runtimes know states.
-const sinceStates = 6
 
 // savedStates is what an app keeps of a Client. It keeps to the rules of package stored.
 type savedStates struct {
@@ -58,18 +53,18 @@ func (c *Client) ImportState(saved []byte) error {
 	if doc.Project != c.Target.Project.String() {
 		return fmt.Errorf("%w: the saved states are of project %.64q", ErrConfig, doc.Project)
 	}
-	key, err := parseBase64("runtime_key", doc.Runtime)
+	key, err := wire.ParseBase64("runtime_key", doc.Runtime)
 	if err != nil {
 		return err
 	}
 	var states []string
 	for _, text := range doc.States {
-		mark, err := parseBase64("states", text)
+		mark, err := wire.ParseBase64("states", text)
 		if err != nil {
 			return err
 		}
-		if len(mark) == 0 || len(mark) > maxMark {
-			return fmt.Errorf("%w: a state has 1 to %d bytes", ErrFormat, maxMark)
+		if len(mark) == 0 || len(mark) > wire.MaxMark {
+			return fmt.Errorf("%w: a state has 1 to %d bytes", ErrFormat, wire.MaxMark)
 		}
 		states = append(states, string(mark))
 	}
@@ -102,15 +97,15 @@ func (c *Client) add(mark string) {
 		return
 	}
 	c.seen = append(c.seen, mark)
-	c.seen = c.seen[max(0, len(c.seen)-maxMarks):]
+	c.seen = c.seen[max(0, len(c.seen)-wire.MaxMarks):]
 }
 
 // learn takes the mark of an answer in place of those that the call has shown: the runtime has found them in its history.
-func (c *Client) learn(shown [][]byte, m *replyMessage) error {
+func (c *Client) learn(shown [][]byte, m *wire.ReplyMessage) error {
 	if len(m.State) == 0 { // nothing was seen
 		return nil
 	}
-	if len(m.State) > maxMark {
+	if len(m.State) > wire.MaxMark {
 		return fmt.Errorf("%w: the state of the project's data", ErrReply)
 	}
 	c.mu.Lock()
@@ -121,7 +116,7 @@ func (c *Client) learn(shown [][]byte, m *replyMessage) error {
 			c.over = append(c.over, string(mark))
 		}
 	}
-	c.over = c.over[max(0, len(c.over)-4*maxMarks):]
+	c.over = c.over[max(0, len(c.over)-4*wire.MaxMarks):]
 	c.add(string(m.State))
 	return nil
 }
@@ -148,10 +143,10 @@ func (c *Client) truly(ctx context.Context, runtime runtimeSays, function string
 	}
 	to := c.Target
 	to.Promise, to.Key = "", nil
-	var m *replyMessage
+	var m *wire.ReplyMessage
 	err := c.withKey(ctx, func(key []byte) error {
 		to.RuntimeKey = key
-		sealed, opener, err := sealCall(to, function, callMessage{Invocation: newInvocation(), Args: []byte("[]")}, 2, nil)
+		sealed, opener, err := sealCall(to, function, wire.CallMessage{Invocation: wire.NewInvocation(), Args: []byte("[]")}, 2, nil)
 		if err == nil {
 			m, err = c.postCall(ctx, function, to.Code, sealed, opener)
 		}

@@ -1,4 +1,4 @@
-package functions
+package client
 
 import (
 	"crypto/ed25519"
@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/internal/revision"
 )
 
@@ -26,8 +27,8 @@ func TestClientBehindAGateway(t *testing.T) {
 	for status, want := range map[int]string{200: "web page", 301: "redirect to", 502: "gateway", 503: "gateway", 504: "gateway"} {
 		front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/v1/runtime" {
-				w.Header().Set(revision.Header, fmt.Sprint(speaks))
-				fmt.Fprintf(w, `{"constraint":%q,"public_key":"","session":%q}`, runtime, base64.StdEncoding.EncodeToString(make([]byte, idSize)))
+				w.Header().Set(revision.Header, fmt.Sprint(wire.Speaks))
+				fmt.Fprintf(w, `{"constraint":%q,"public_key":"","session":%q}`, runtime, base64.StdEncoding.EncodeToString(make([]byte, wire.IDSize)))
 				return
 			}
 			w.Header().Set("Location", "/new")

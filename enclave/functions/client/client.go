@@ -1,4 +1,4 @@
-package functions
+package client
 
 import (
 	"bytes"
@@ -16,9 +16,8 @@ import (
 	"strings"
 	"sync"
 	"time"
-	"unicode"
 
-	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/internal/gateway"
 	"github.com/claviger/claviger/internal/redact"
@@ -62,7 +61,7 @@ type Target struct {
 }
 
 // demands adds to a call what the caller demands beside its code.
-func (t *Target) demands(m callMessage) callMessage {
+func (t *Target) demands(m wire.CallMessage) wire.CallMessage {
 	if t.Promise != "" && t.Promise != DataProject {
 		m.Promise, m.Trusted = t.Promise, t.Codes
 	}
@@ -75,14 +74,10 @@ func (t *Target) accepts(code CodeHash) bool {
 	return code != (CodeHash{}) && (code == t.Code || slices.Contains(t.Codes, code))
 }
 
-// Session is a runtime's session id, 16 bytes. It is public, and a false one only
-// makes the runtime refuse.
-type Session [idSize]byte
-
 // Result is what a function returned.
 type Result struct {
 	Value         json.RawMessage
-	Logs          []engine.LogLine
+	Logs          []LogLine
 	LogsTruncated bool
 }
 
@@ -91,29 +86,29 @@ type Result struct {
 // runtime understands it, or answers that it is too old for a promise. The call is
 // for Target.Code, and takes the project's data as it is: only a Client notices older data.
 func SealCall(t Target, session Session, function string, args []byte) (sealed []byte, reply *CallOpener, err error) {
-	needs, _ := revision.Of(t.demands(callMessage{}))
-	return sealCall(t, function, callMessage{Session: session, Invocation: newInvocation(), Args: args}, needs, nil)
+	needs, _ := revision.Of(t.demands(wire.CallMessage{}))
+	return sealCall(t, function, wire.CallMessage{Session: session, Invocation: wire.NewInvocation(), Args: args}, needs, nil)
 }
 
 // sealCall seals a call for a runtime that speaks a revision; on a line, if there is one.
-func sealCall(t Target, function string, m callMessage, runtime uint64, line *mail.Line) (sealed []byte, reply *CallOpener, err error) {
-	if err := checkFunction(function); err != nil {
+func sealCall(t Target, function string, m wire.CallMessage, runtime uint64, line *mail.Line) (sealed []byte, reply *CallOpener, err error) {
+	if err := wire.CheckFunction(function); err != nil {
 		return nil, nil, err
 	}
-	if most := min(orDefault(t.Arguments, MaxArgs), MostArgs); int64(len(m.Args)) > most {
+	if most := min(cmp.Or(t.Arguments, MaxArgs), MostArgs); int64(len(m.Args)) > most {
 		return nil, nil, fmt.Errorf("%w: arguments have up to %d bytes, not %d; raise limits.arguments in the project's settings", ErrTooLarge, most, len(m.Args))
 	}
 	if len(t.Key) != 0 && len(t.Key) != CallerKeySize {
 		return nil, nil, fmt.Errorf("%w: a caller's key has %d bytes, not %d", ErrFormat, CallerKeySize, len(t.Key))
 	}
 	m = t.demands(m)
-	m.Reader = speaks
-	body, err := encodeRequest(m, runtime)
+	m.Reader = wire.Speaks
+	body, err := wire.EncodeRequest(m, runtime)
 	if err != nil {
 		return nil, nil, fmt.Errorf("functions: encoding the call: %w", err)
 	}
 	var opener *mail.ReplyOpener
-	info := callInfo(t.Runtime, t.Project, function, t.Code)
+	info := wire.CallInfo(t.Runtime, t.Project, function, t.Code)
 	if line != nil {
 		sealed, opener, err = line.SealRequest(info, nil, body)
 	} else {
@@ -135,49 +130,28 @@ type CallOpener struct{ reply *mail.ReplyOpener }
 // OpenReply returns what the function returned, or the enclave's refusal as a
 // CallError. ErrReply says that the answer did not come from the enclave.
 func (o *CallOpener) OpenReply(sealed []byte) (Result, error) {
-	m, err := openReply(o.reply, sealed)
+	m, err := wire.OpenReply(o.reply, sealed)
 	if err != nil {
 		return Result{}, err
 	}
-	return m.result()
+	return resultOf(m)
 }
 
-func (m *replyMessage) result() (Result, error) {
-	if err := m.err(); err != nil {
+func resultOf(m *wire.ReplyMessage) (Result, error) {
+	if err := m.Err(); err != nil {
 		return Result{}, err
 	}
-	return Result{Value: m.Value, Logs: unpackLogs(m.Logs), LogsTruncated: m.Truncated}, nil
-}
-
-func openReply(opener *mail.ReplyOpener, sealed []byte) (*replyMessage, error) {
-	raw, err := opener.Open(nil, sealed)
-	if err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrReply, err)
-	}
-	m, err := decodeOpen[replyMessage](raw)
-	if err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrReply, err)
-	}
-	return &m, nil
-}
-
-func (m *replyMessage) err() error {
-	if m.Code == "" {
-		return nil
-	}
-	e := &CallError{Code: m.Code, Message: m.Message, Name: m.Name, Stack: m.Stack, Logs: unpackLogs(m.Logs), LogsTruncated: m.Truncated}
-	copy(e.InForce[:], m.InForce)
-	return e
+	return Result{Value: m.Value, Logs: wire.UnpackLogs(m.Logs), LogsTruncated: m.Truncated}, nil
 }
 
 // SealDeployment seals a signed deployment with its code to a runtime. Every
 // runtime understands it, or answers that it is too old for the settings.
 func SealDeployment(runtimeKey []byte, d Deployment, code []byte) (sealed []byte, reply *DeployOpener, err error) {
 	needs, _ := revision.Of(d)
-	return sealDeployment(runtimeKey, deployMessage{Deployment: d, Code: code}, needs)
+	return sealDeployment(runtimeKey, wire.DeployMessage{Deployment: d, Code: code}, needs)
 }
 
-func sealDeployment(runtimeKey []byte, m deployMessage, runtime uint64) (sealed []byte, reply *DeployOpener, err error) {
+func sealDeployment(runtimeKey []byte, m wire.DeployMessage, runtime uint64) (sealed []byte, reply *DeployOpener, err error) {
 	d := &m.Deployment
 	id, err := d.ProjectID()
 	if err != nil {
@@ -187,15 +161,15 @@ func sealDeployment(runtimeKey []byte, m deployMessage, runtime uint64) (sealed 
 	if err != nil {
 		return nil, nil, fmt.Errorf("functions: the runtime's key: %w", err)
 	}
-	m.Reader = speaks
-	body, err := encodeRequest(m, runtime)
+	m.Reader = wire.Speaks
+	body, err := wire.EncodeRequest(m, runtime)
 	if err != nil {
 		return nil, nil, fmt.Errorf("functions: encoding the deployment: %w", err)
 	}
-	if len(body) > maxMessage {
+	if len(body) > wire.MaxMessage {
 		return nil, nil, fmt.Errorf("%w: the deployment has %d bytes", ErrTooLarge, len(body))
 	}
-	sealed, opener, err := mail.SealRequest(to, deployInfo(d.Runtime, id), nil, body)
+	sealed, opener, err := mail.SealRequest(to, wire.DeployInfo(d.Runtime, id), nil, body)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -223,11 +197,11 @@ type Deployed struct {
 
 // Open returns what the runtime says, or the enclave's refusal as a CallError.
 func (o *DeployOpener) Open(sealed []byte) (Deployed, error) {
-	m, err := openReply(o.reply, sealed)
+	m, err := wire.OpenReply(o.reply, sealed)
 	if err != nil {
 		return Deployed{}, err
 	}
-	return Deployed{m.Sequence, m.Origins}, m.err()
+	return Deployed{m.Sequence, m.Origins}, m.Err()
 }
 
 // Client calls the functions of one project on one function host, which it does
@@ -293,7 +267,7 @@ func (c *Client) currentLine(runtime uint64, key []byte) (*mail.Line, error) {
 // Without Once, a hostile host can so get a call made twice, or three times. A call
 // from Start happens twice only if the host also sets its clock ahead by a day.
 func (c *Client) Call(ctx context.Context, function string, args []byte) (Result, error) {
-	return c.call(ctx, function, callMessage{Invocation: newInvocation(), Args: args})
+	return c.call(ctx, function, wire.CallMessage{Invocation: wire.NewInvocation(), Args: args})
 }
 
 // Start has the runtime take a call and run it by itself, and returns what to ask Result with. Once it is taken, it runs
@@ -301,8 +275,8 @@ func (c *Client) Call(ctx context.Context, function string, args []byte) (Result
 // that matches ErrUnknown the call may have been taken: Result tells if it has. Without a result, the request may still be
 // on its way. Results are kept for a day.
 func (c *Client) Start(ctx context.Context, function string, args []byte) (Invocation, error) {
-	id := newInvocation()
-	_, err := c.call(ctx, function, callMessage{Invocation: id, Args: args, Later: true})
+	id := wire.NewInvocation()
+	_, err := c.call(ctx, function, wire.CallMessage{Invocation: id, Args: args, Later: true})
 	return id, err
 }
 
@@ -312,10 +286,10 @@ func (c *Client) Result(ctx context.Context, id Invocation) (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
-	return c.callOnce(ctx, runtime, "result", callMessage{Invocation: newInvocation(), Args: []byte("[]"), Result: id[:]})
+	return c.callOnce(ctx, runtime, "result", wire.CallMessage{Invocation: wire.NewInvocation(), Args: []byte("[]"), Result: id[:]})
 }
 
-func (c *Client) call(ctx context.Context, function string, m callMessage) (Result, error) {
+func (c *Client) call(ctx context.Context, function string, m wire.CallMessage) (Result, error) {
 	const attempts = 3
 	again, ran := false, false // ran: perhaps
 	for attempt := 1; ; attempt++ {
@@ -357,7 +331,7 @@ func (c *Client) forget(runtime runtimeSays) {
 }
 
 // callOnce makes one attempt, with the accepted code that was last in force.
-func (c *Client) callOnce(ctx context.Context, runtime runtimeSays, function string, m callMessage) (Result, error) {
+func (c *Client) callOnce(ctx context.Context, runtime runtimeSays, function string, m wire.CallMessage) (Result, error) {
 	to := c.Target
 	c.mu.Lock()
 	if to.accepts(c.code) && c.code != to.Code {
@@ -373,9 +347,9 @@ func (c *Client) callOnce(ctx context.Context, runtime runtimeSays, function str
 		if speaks == 1 {
 			return Result{}, fmt.Errorf("%w: it is of the first release, which cannot say whether the project's data is older than what this caller has seen", ErrOutdated)
 		}
-		speaks = max(speaks, sinceStates) // the runtime itself says if it is older
+		speaks = max(speaks, wire.SinceStates) // the runtime itself says if it is older
 	}
-	var answer *replyMessage
+	var answer *wire.ReplyMessage
 	sent := false
 	err = c.withKey(ctx, func(key []byte) error {
 		line, err := c.currentLine(runtime.revision, key)
@@ -400,15 +374,15 @@ func (c *Client) callOnce(ctx context.Context, runtime runtimeSays, function str
 	if err := c.learn(m.Seen, answer); err != nil {
 		return Result{}, unknown{err}
 	}
-	return answer.result()
+	return resultOf(answer)
 }
 
-func (c *Client) postCall(ctx context.Context, function string, code CodeHash, sealed []byte, opener *CallOpener) (*replyMessage, error) {
-	reply, err := c.post(ctx, c.callPath(function), callDocument{code.String(), sealed})
+func (c *Client) postCall(ctx context.Context, function string, code CodeHash, sealed []byte, opener *CallOpener) (*wire.ReplyMessage, error) {
+	reply, err := c.post(ctx, c.callPath(function), wire.CallDocument{CodeHash: code.String(), Request: sealed})
 	if err != nil {
 		return nil, err
 	}
-	return openReply(opener.reply, reply)
+	return wire.OpenReply(opener.reply, reply)
 }
 
 // Deploy signs code as the owner and deploys it under a sequence number. It
@@ -455,13 +429,13 @@ func (c *Client) deploy(ctx context.Context, owner crypto.Signer, project string
 	if err != nil {
 		return Deployed{}, err
 	}
-	m := deployMessage{Deployment: d, Code: code}
+	m := wire.DeployMessage{Deployment: d, Code: code}
 	if anew {
-		order, err := signOrder(owner, c.Target.Runtime, runtime.session, orderMessage{Do: orderAnew, Project: project, After: sequence})
+		order, err := wire.SignOrder(owner, c.Target.Runtime, runtime.session, wire.OrderMessage{Do: wire.OrderAnew, Project: project, After: sequence})
 		if err != nil {
 			return Deployed{}, err
 		}
-		if m.Anew, err = codec.Marshal(order); err != nil {
+		if m.Anew, err = wire.Codec.Marshal(order); err != nil {
 			return Deployed{}, err
 		}
 	}
@@ -471,7 +445,7 @@ func (c *Client) deploy(ctx context.Context, owner crypto.Signer, project string
 		if err != nil {
 			return err
 		}
-		reply, err := c.post(ctx, "/v1/projects/"+id.String()+"/deployments", deployDocument{sealed})
+		reply, err := c.post(ctx, "/v1/projects/"+id.String()+"/deployments", wire.DeployDocument{Request: sealed})
 		if err != nil {
 			return unknown{err}
 		}
@@ -491,23 +465,20 @@ type runtimeSays struct {
 	first    bool // the runtime itself says that it is of the first release
 }
 
-// askAgain is how long a Client with Once relies on a session: one that ends in this time costs an error.
-const askAgain = 5 * time.Second
-
 // currentRuntime returns what to seal requests for, asking the host when there is
 // nothing yet or it did not hold.
 func (c *Client) currentRuntime(ctx context.Context, again bool) (runtimeSays, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.runtime != nil && !again && !(c.Once && time.Since(c.asked) > askAgain) {
+	if c.runtime != nil && !again && !(c.Once && time.Since(c.asked) > wire.AskAgain) {
 		return *c.runtime, nil
 	}
 	c.asked = time.Now()
-	var doc runtimeDocument
+	var doc wire.RuntimeDocument
 	members := map[string]*string{"constraint": &doc.Constraint, "public_key": &doc.PublicKey, "session": &doc.Session}
 	path := "/v1/runtime"
 	if version := c.knownKey().version; version > 1 {
-		path += "?" + versionParameter + "=" + strconv.FormatUint(version, 10)
+		path += "?" + wire.VersionParameter + "=" + strconv.FormatUint(version, 10)
 	}
 	says, err := c.do(ctx, http.MethodGet, path, nil, members)
 	if err != nil {
@@ -517,8 +488,8 @@ func (c *Client) currentRuntime(ctx context.Context, again bool) (runtimeSays, e
 	if doc.Constraint != c.Target.Runtime {
 		return runtimeSays{}, fmt.Errorf("%w: %s runs %q, the pinned runtime is %q", ErrWrongRuntime, redact.URL(c.Endpoint), doc.Constraint, c.Target.Runtime)
 	}
-	raw, err := parseBase64("session", doc.Session)
-	if err != nil || len(raw) != idSize {
+	raw, err := wire.ParseBase64("session", doc.Session)
+	if err != nil || len(raw) != wire.IDSize {
 		return runtimeSays{}, fmt.Errorf("%w: the session", ErrFormat)
 	}
 	c.runtime = &runtimeSays{session: Session(raw), revision: says}
@@ -534,7 +505,7 @@ func (c *Client) post(ctx context.Context, path string, doc any) ([]byte, error)
 	if _, err := c.do(ctx, http.MethodPost, path, raw, map[string]*string{"reply": &reply}); err != nil {
 		return nil, err
 	}
-	return parseBase64("reply", reply)
+	return wire.ParseBase64("reply", reply)
 }
 
 // do exchanges one document, and returns the revision that the host says. A refusal
@@ -550,7 +521,7 @@ func (c *Client) do(ctx context.Context, method, path string, body []byte, membe
 	if body != nil {
 		req.Header.Set("Content-Type", "application/json")
 	}
-	req.Header.Set(revision.Header, strconv.Itoa(speaks))
+	req.Header.Set(revision.Header, strconv.Itoa(wire.Speaks))
 	resp, err := gateway.Do(c.HTTP, req)
 	if err != nil {
 		return 0, fmt.Errorf("functions: asking %s: %w", redact.URL(c.Endpoint), err)
@@ -558,12 +529,12 @@ func (c *Client) do(ctx context.Context, method, path string, body []byte, membe
 	defer resp.Body.Close()
 	var raw bytes.Buffer
 	raw.Grow(int(max(0, min(resp.ContentLength, 64<<10))) + bytes.MinRead) // what it reads at the end
-	if _, err := raw.ReadFrom(io.LimitReader(resp.Body, maxDocument+1)); err != nil {
+	if _, err := raw.ReadFrom(io.LimitReader(resp.Body, wire.MaxDocument+1)); err != nil {
 		return 0, fmt.Errorf("functions: the answer of %s: %w", redact.URL(c.Endpoint), err)
 	}
 	if resp.StatusCode != http.StatusOK {
-		err := parseProblem(resp.StatusCode, raw.Bytes())
-		if p, ok := errors.AsType[*Problem](err); ok && p.Code == codeUnknown {
+		err := wire.ParseProblem(resp.StatusCode, raw.Bytes())
+		if p, ok := errors.AsType[*Problem](err); ok && p.Code == wire.CodeUnknown {
 			p.Detail = cmp.Or(gateway.Explain(resp), p.Detail)
 		}
 		return 0, err
@@ -571,32 +542,8 @@ func (c *Client) do(ctx context.Context, method, path string, body []byte, membe
 	if says, err = revision.Parse(resp.Header.Values(revision.Header)); err != nil {
 		return 0, fmt.Errorf("%w: %w", ErrFormat, err)
 	}
-	if err = parseDocument(raw.Bytes(), members, true); err != nil && gateway.Explain(resp) != "" {
+	if err = wire.ParseDocument(raw.Bytes(), members, true); err != nil && gateway.Explain(resp) != "" {
 		err = fmt.Errorf("%w: %s", ErrFormat, gateway.Explain(resp))
 	}
 	return says, err
-}
-
-// codeUnknown is the code of an answer that is no problem document.
-const codeUnknown Code = "unknown"
-
-func parseProblem(status int, raw []byte) error {
-	p := &Problem{}
-	if len(raw) > 64<<10 || json.Unmarshal(raw, p) != nil || p.Code == "" {
-		p = &Problem{Code: codeUnknown, Detail: "the answer is not that of a function host"}
-	}
-	p.Status = status
-	p.Code, p.Detail = Code(printable(string(p.Code))), printable(p.Detail)
-	return p
-}
-
-// printable keeps a hostile host from writing control sequences to a terminal.
-func printable(text string) string {
-	text = text[:min(len(text), 1<<10)]
-	return strings.Map(func(r rune) rune {
-		if !unicode.IsPrint(r) {
-			return '?'
-		}
-		return r
-	}, text)
 }

@@ -1,4 +1,4 @@
-package functions
+package client
 
 import (
 	"context"
@@ -8,10 +8,11 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/stored"
 	"github.com/claviger/claviger/kds/api"
-	"github.com/claviger/claviger/kds/client"
+	kdsclient "github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/policy"
 )
 
@@ -65,7 +66,7 @@ func Open(ctx context.Context, o Options) (*Project, error) {
 
 // askKey keeps no connection, because a Project is never closed.
 func (o *Options) askKey(ctx context.Context, runtime string) (api.PublicKeyReply, error) {
-	cluster, err := client.Open(o.Cluster, client.Config{Root: o.Root})
+	cluster, err := kdsclient.Open(o.Cluster, kdsclient.Config{Root: o.Root})
 	if err != nil {
 		return api.PublicKeyReply{}, err
 	}
@@ -147,11 +148,8 @@ func ParseTarget(deployment []byte) (to Target, err error) {
 
 // KeyRequest asks a cluster for the public key that calls are sealed to. Only runtimes that satisfy the constraint get its other half.
 func KeyRequest(runtime string) api.PublicKeyRequest {
-	return api.PublicKeyRequest{Constraint: runtime, Name: keyInvoke, Purpose: "x25519", Version: api.Version{Generation: api.FirstGeneration}}
+	return api.PublicKeyRequest{Constraint: runtime, Name: wire.KeyInvoke, Purpose: "x25519", Version: api.Version{Generation: api.FirstGeneration}}
 }
-
-// keyInvoke names the key that opens calls.
-const keyInvoke = "functions/invoke"
 
 // Call calls a function with its arguments, and decodes what it returns into result, as encoding/json does. A nil result is for functions
 // that return nothing of interest.

@@ -1,13 +1,18 @@
-package functions
+package wire
 
 import (
 	"crypto/ed25519"
+	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
 
 	"github.com/claviger/claviger/internal/framing"
 )
+
+// Session is a runtime's session id, 16 bytes. It is public, and a false one only
+// makes the runtime refuse.
+type Session [IDSize]byte
 
 // Limits of the protocol.
 const (
@@ -17,9 +22,9 @@ const (
 	MostArgs    = 3 << 20 // bytes of a call's JSON arguments, whatever the project's Limits
 	MaxName     = 128     // bytes of a project's or function's name
 	MaxRuntime  = 4 << 10 // bytes of a runtime's constraint
-	idSize      = 16      // bytes of session and invocation ids
-	maxMessage  = MostCode + 64<<10
-	maxDocument = 6 << 20 // bytes of an HTTP body: the largest sealed message in Base64
+	IDSize      = 16      // bytes of session and invocation ids
+	MaxMessage  = MostCode + 64<<10
+	MaxDocument = 6 << 20 // bytes of an HTTP body: the largest sealed message in Base64
 )
 
 // ProjectID is the identity of a project: a hash that only the owner's key and
@@ -48,7 +53,8 @@ func HashCode(code []byte) CodeHash {
 }
 
 func (id ProjectID) String() string { return hex.EncodeToString(id[:]) }
-func (h CodeHash) String() string   { return hex.EncodeToString(h[:]) }
+
+func (h CodeHash) String() string { return hex.EncodeToString(h[:]) }
 
 // ParseProjectID is the strict inverse of String.
 func ParseProjectID(text string) (ProjectID, error) {
@@ -80,8 +86,8 @@ func parseHash(text string) (h [32]byte, err error) {
 	return h, nil
 }
 
-// checkFunction admits the names that a URL path carries as they are.
-func checkFunction(name string) error {
+// CheckFunction admits the names that a URL path carries as they are.
+func CheckFunction(name string) error {
 	ok := len(name) > 0 && len(name) <= MaxName
 	for _, c := range []byte(name) {
 		ok = ok && ('a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || c == '_' || c == '$')
@@ -92,12 +98,32 @@ func checkFunction(name string) error {
 	return nil
 }
 
-// callInfo is what a sealed call is for.
-func callInfo(runtime string, project ProjectID, function string, code CodeHash) []byte {
+// CallInfo is what a sealed call is for.
+func CallInfo(runtime string, project ProjectID, function string, code CodeHash) []byte {
 	return framing.Fields("claviger/functions/call/v1", []byte(runtime), project[:], []byte(function), code[:])
 }
 
-// deployInfo is what a sealed deployment is for.
-func deployInfo(runtime string, project ProjectID) []byte {
+// DeployInfo is what a sealed deployment is for.
+func DeployInfo(runtime string, project ProjectID) []byte {
 	return framing.Fields("claviger/functions/deploy/v1", []byte(runtime), project[:])
+}
+
+// Invocation names a call that its caller does not wait for. Whoever knows it gets the result. It prints as 32 hexadecimal
+// digits.
+type Invocation [IDSize]byte
+
+func NewInvocation() (id Invocation) {
+	_, _ = rand.Read(id[:]) // never fails
+	return id
+}
+
+func (i Invocation) String() string { return hex.EncodeToString(i[:]) }
+
+// ParseInvocation is the strict inverse of String.
+func ParseInvocation(text string) (i Invocation, err error) {
+	raw, err := hex.DecodeString(text)
+	if err != nil || len(raw) != len(i) || hex.EncodeToString(raw) != text {
+		return i, fmt.Errorf("%w: an invocation has %d lower-case hexadecimal digits", ErrFormat, 2*len(i))
+	}
+	return Invocation(raw), nil
 }

@@ -1,4 +1,4 @@
-package functions
+package client
 
 import (
 	"bytes"

@@ -1,0 +1,191 @@
+package functions
+
+import (
+	"context"
+	"crypto"
+	"crypto/ed25519"
+
+	"github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// The types of callers and owners. Package client documents them.
+type (
+	Client       = client.Client
+	Target       = client.Target
+	Result       = client.Result
+	Options      = client.Options
+	Project      = client.Project
+	Deployed     = client.Deployed
+	CallOpener   = client.CallOpener
+	DeployOpener = client.DeployOpener
+	ProjectID    = client.ProjectID
+	CodeHash     = client.CodeHash
+	Session      = client.Session
+	Invocation   = client.Invocation
+	Code         = client.Code
+	CallError    = client.CallError
+	Problem      = client.Problem
+	Deployment   = client.Deployment
+	Settings     = client.Settings
+	Limits       = client.Limits
+	Schedule     = client.Schedule
+	Caller       = client.Caller
+	Deleted      = client.Deleted
+	Projects     = client.Projects
+	ProjectInfo  = client.ProjectInfo
+	LogEntry     = client.LogEntry
+)
+
+// Limits of the protocol, and values of Settings.
+const (
+	MaxCode       = client.MaxCode
+	MaxArgs       = client.MaxArgs
+	MostCode      = client.MostCode
+	MostArgs      = client.MostArgs
+	MaxName       = client.MaxName
+	MaxRuntime    = client.MaxRuntime
+	MaxSettings   = client.MaxSettings
+	CallerKeySize = client.CallerKeySize
+	LogsOwner     = client.LogsOwner
+	DataProject   = client.DataProject
+	DataCode      = client.DataCode
+	DataSealed    = client.DataSealed
+	DataNone      = client.DataNone
+)
+
+// Codes of a CallError or a Problem.
+const (
+	CodeHashMismatch      = client.CodeHashMismatch
+	CodeStaleSession      = client.CodeStaleSession
+	CodeDuplicate         = client.CodeDuplicate
+	CodeProjectNotFound   = client.CodeProjectNotFound
+	CodeFunctionNotFound  = client.CodeFunctionNotFound
+	CodeBadArguments      = client.CodeBadArguments
+	CodeScript            = client.CodeScript
+	CodeDeadline          = client.CodeDeadline
+	CodeMemory            = client.CodeMemory
+	CodeStack             = client.CodeStack
+	CodeTooLarge          = client.CodeTooLarge
+	CodeUnsettled         = client.CodeUnsettled
+	CodeBadBundle         = client.CodeBadBundle
+	CodeNotOwner          = client.CodeNotOwner
+	CodeBadSignature      = client.CodeBadSignature
+	CodeWrongRuntime      = client.CodeWrongRuntime
+	CodeStaleSequence     = client.CodeStaleSequence
+	CodeStorageFull       = client.CodeStorageFull
+	CodeStorage           = client.CodeStorage
+	CodeStorageRolledBack = client.CodeStorageRolledBack
+	CodeSnapshot          = client.CodeSnapshot
+	CodeOwnerNotAllowed   = client.CodeOwnerNotAllowed
+	CodeQuota             = client.CodeQuota
+	CodeOutdated          = client.CodeOutdated
+	CodeSealed            = client.CodeSealed
+	CodePromise           = client.CodePromise
+	CodeCaller            = client.CodeCaller
+	CodeRate              = client.CodeRate
+	CodePending           = client.CodePending
+	CodeNoInvocation      = client.CodeNoInvocation
+	CodeBadOrder          = client.CodeBadOrder
+	CodeOlderState        = client.CodeOlderState
+	CodeElsewhere         = client.CodeElsewhere
+	CodeInternal          = client.CodeInternal
+	CodeBadRequest        = client.CodeBadRequest
+	CodeCannotOpen        = client.CodeCannotOpen
+	CodeNotFound          = client.CodeNotFound
+	CodeBusy              = client.CodeBusy
+	CodeUnavailable       = client.CodeUnavailable
+	CodeMethod            = client.CodeMethod
+	CodeTimeout           = client.CodeTimeout
+)
+
+// Errors to match with errors.Is.
+var (
+	ErrCodeHashMismatch = client.ErrCodeHashMismatch
+	ErrStaleSession     = client.ErrStaleSession
+	ErrDuplicate        = client.ErrDuplicate
+	ErrProjectNotFound  = client.ErrProjectNotFound
+	ErrStaleSequence    = client.ErrStaleSequence
+	ErrNotOwner         = client.ErrNotOwner
+	ErrBadSignature     = client.ErrBadSignature
+	ErrWrongRuntime     = client.ErrWrongRuntime
+	ErrOwnerNotAllowed  = client.ErrOwnerNotAllowed
+	ErrQuota            = client.ErrQuota
+	ErrBusy             = client.ErrBusy
+	ErrStorage          = client.ErrStorage
+	ErrOutdated         = client.ErrOutdated
+	ErrSealed           = client.ErrSealed
+	ErrPromise          = client.ErrPromise
+	ErrCaller           = client.ErrCaller
+	ErrRate             = client.ErrRate
+	ErrPending          = client.ErrPending
+	ErrNoInvocation     = client.ErrNoInvocation
+	ErrOlderState       = client.ErrOlderState
+	ErrElsewhere        = client.ErrElsewhere
+	ErrRefused          = client.ErrRefused
+	ErrUnknown          = client.ErrUnknown
+	ErrResult           = client.ErrResult
+	ErrConfig           = client.ErrConfig
+	ErrFormat           = client.ErrFormat
+	ErrTooLarge         = client.ErrTooLarge
+	ErrReply            = client.ErrReply
+)
+
+// DefaultLimits apply to projects that ask for no others. A host's operator decides their Snapshot.
+var DefaultLimits = *wire.DefaultLimits
+
+// A program may change DefaultLimits, so package wire must read this variable and no copy.
+func init() { wire.DefaultLimits = &DefaultLimits }
+
+// Open is [client.Open].
+func Open(ctx context.Context, o Options) (*Project, error) { return client.Open(ctx, o) }
+
+// ParseTarget is [client.ParseTarget].
+func ParseTarget(deployment []byte) (Target, error) { return client.ParseTarget(deployment) }
+
+// KeyRequest is [client.KeyRequest].
+func KeyRequest(runtime string) api.PublicKeyRequest { return client.KeyRequest(runtime) }
+
+// SealCall is [client.SealCall].
+func SealCall(t Target, session Session, function string, args []byte) (sealed []byte, reply *CallOpener, err error) {
+	return client.SealCall(t, session, function, args)
+}
+
+// SealDeployment is [client.SealDeployment].
+func SealDeployment(runtimeKey []byte, d Deployment, code []byte) (sealed []byte, reply *DeployOpener, err error) {
+	return client.SealDeployment(runtimeKey, d, code)
+}
+
+// ProjectIDOf is [client.ProjectIDOf].
+func ProjectIDOf(owner ed25519.PublicKey, name string) (ProjectID, error) {
+	return client.ProjectIDOf(owner, name)
+}
+
+// HashCode is [client.HashCode].
+func HashCode(code []byte) CodeHash { return client.HashCode(code) }
+
+// HashCallerKey is [client.HashCallerKey].
+func HashCallerKey(key []byte) [32]byte { return client.HashCallerKey(key) }
+
+// ParseProjectID is [client.ParseProjectID].
+func ParseProjectID(text string) (ProjectID, error) { return client.ParseProjectID(text) }
+
+// ParseCodeHash is [client.ParseCodeHash].
+func ParseCodeHash(text string) (CodeHash, error) { return client.ParseCodeHash(text) }
+
+// ParseInvocation is [client.ParseInvocation].
+func ParseInvocation(text string) (Invocation, error) { return client.ParseInvocation(text) }
+
+// ParseSettings is [client.ParseSettings].
+func ParseSettings(raw []byte) (Settings, error) { return client.ParseSettings(raw) }
+
+// SignDeployment is [client.SignDeployment].
+func SignDeployment(owner crypto.Signer, project, runtime string, code []byte, sequence uint64) (Deployment, error) {
+	return client.SignDeployment(owner, project, runtime, code, sequence)
+}
+
+// SignDeploymentWith is [client.SignDeploymentWith].
+func SignDeploymentWith(owner crypto.Signer, project, runtime string, code []byte, sequence uint64, settings Settings) (Deployment, error) {
+	return client.SignDeploymentWith(owner, project, runtime, code, sequence, settings)
+}

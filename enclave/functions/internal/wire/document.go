@@ -1,0 +1,181 @@
+package wire
+
+import (
+	"bytes"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"unicode"
+)
+
+// CodeUnknown is the code of an answer that is no problem document.
+const CodeUnknown Code = "unknown"
+
+func ParseProblem(status int, raw []byte) error {
+	p := &Problem{}
+	if len(raw) > 64<<10 || json.Unmarshal(raw, p) != nil || p.Code == "" {
+		p = &Problem{Code: CodeUnknown, Detail: "the answer is not that of a function host"}
+	}
+	p.Status = status
+	p.Code, p.Detail = Code(printable(string(p.Code))), printable(p.Detail)
+	return p
+}
+
+// printable keeps a hostile host from writing control sequences to a terminal.
+func printable(text string) string {
+	text = text[:min(len(text), 1<<10)]
+	return strings.Map(func(r rune) rune {
+		if !unicode.IsPrint(r) {
+			return '?'
+		}
+		return r
+	}, text)
+}
+
+// ParseDocument parses a JSON object that has the given members, each once, with
+// string values: all that this protocol has in the clear. The standard decoder
+// would take duplicates and names in another case. Members beside them are refused,
+// unless the document is open to those of a later revision.
+func ParseDocument(raw []byte, members map[string]*string, open bool) error {
+	if len(raw) > MaxDocument {
+		return fmt.Errorf("%w: the document has %d bytes of %d", ErrTooLarge, len(raw), MaxDocument)
+	}
+	if parsePlain(raw, members) {
+		return nil
+	}
+	return parseAny(raw, members, open)
+}
+
+// parseAny is parseDocument for every form that JSON has.
+func parseAny(raw []byte, members map[string]*string, open bool) error {
+	d := json.NewDecoder(bytes.NewReader(raw))
+	if t, err := d.Token(); err != nil || t != json.Delim('{') {
+		return fmt.Errorf("%w: a JSON object is expected", ErrFormat)
+	}
+	seen := make(map[string]bool, len(members))
+	for d.More() {
+		name, err := d.Token()
+		if err != nil {
+			return fmt.Errorf("%w: %w", ErrFormat, err)
+		}
+		key, _ := name.(string)
+		if members[key] == nil && !open || seen[key] {
+			return fmt.Errorf("%w: unknown or repeated member %.40q", ErrFormat, key)
+		}
+		seen[key] = true
+		if members[key] == nil {
+			if err := d.Decode(new(json.RawMessage)); err != nil {
+				return fmt.Errorf("%w: %w", ErrFormat, err)
+			}
+			continue
+		}
+		value, err := d.Token()
+		text, ok := value.(string)
+		if err != nil || !ok {
+			return fmt.Errorf("%w: member %q is not a string", ErrFormat, key)
+		}
+		*members[key] = text
+	}
+	if _, err := d.Token(); err != nil {
+		return fmt.Errorf("%w: %w", ErrFormat, err)
+	}
+	if len(bytes.TrimSpace(raw[d.InputOffset():])) != 0 {
+		return fmt.Errorf("%w: trailing bytes", ErrFormat)
+	}
+	for name := range members {
+		if !seen[name] {
+			return fmt.Errorf("%w: member %q is missing", ErrFormat, name)
+		}
+	}
+	return nil
+}
+
+// parsePlain is parseDocument for what programs write: exactly these members, in any order, without spaces and with plain
+// ASCII in their values. It reports whether it was that, and sets nothing else.
+func parsePlain(raw []byte, members map[string]*string) bool {
+	type member struct {
+		to    *string
+		value []byte
+	}
+	rest, ok := bytes.CutPrefix(bytes.TrimSuffix(raw, []byte("\n")), []byte("{"))
+	found := make([]member, 0, 4)
+	for i := 0; ok && i < len(members); i++ {
+		var name, value []byte
+		if name, rest, ok = plainText(rest); ok {
+			rest, ok = bytes.CutPrefix(rest, []byte(":"))
+		}
+		if ok {
+			value, rest, ok = plainText(rest)
+		}
+		to := members[string(name)]
+		if !ok || to == nil || slices.ContainsFunc(found, func(m member) bool { return m.to == to }) {
+			return false
+		}
+		found = append(found, member{to, value})
+		end := byte(',')
+		if i == len(members)-1 {
+			end = '}'
+		}
+		rest, ok = bytes.CutPrefix(rest, []byte{end})
+	}
+	if !ok || len(rest) > 0 {
+		return false
+	}
+	for _, m := range found {
+		*m.to = string(m.value)
+	}
+	return true
+}
+
+// plainText reads a JSON string that stands for itself.
+func plainText(raw []byte) (text, rest []byte, ok bool) {
+	if len(raw) == 0 || raw[0] != '"' {
+		return nil, nil, false
+	}
+	for i, c := range raw[1:] {
+		switch {
+		case c == '"':
+			return raw[1 : 1+i], raw[2+i:], true
+		case c < ' ' || c > '~' || c == '\\':
+			return nil, nil, false
+		}
+	}
+	return nil, nil, false
+}
+
+var Base64Strict = base64.StdEncoding.Strict()
+
+func ParseBase64(name, text string) ([]byte, error) {
+	raw, err := Base64Strict.DecodeString(text)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %s is not Base64", ErrFormat, name)
+	}
+	return raw, nil
+}
+
+// CallDocument is the body of a call.
+type CallDocument struct {
+	CodeHash string `json:"code_hash"`
+	Request  []byte `json:"request"` // the sealed callMessage, in Base64
+}
+
+// DeployDocument is the body of a deployment.
+type DeployDocument struct {
+	Request []byte `json:"request"` // the sealed deployMessage, in Base64
+}
+
+// ReplyDocument is the body of every sealed answer.
+type ReplyDocument struct {
+	Reply []byte `json:"reply"` // the sealed replyMessage, in Base64
+}
+
+// RuntimeDocument says what a runtime calls itself. The host can forge it: a
+// client takes the key and the constraint from the key service, and from here
+// only the session, which is not secret and which a forgery makes useless.
+type RuntimeDocument struct {
+	Constraint string `json:"constraint"`
+	PublicKey  string `json:"public_key"` // Base64, 32 bytes
+	Session    string `json:"session"`    // Base64, 16 bytes
+}

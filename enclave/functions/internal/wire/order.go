@@ -1,0 +1,125 @@
+package wire
+
+import (
+	"crypto"
+	"crypto/ed25519"
+	"encoding/binary"
+	"fmt"
+	"time"
+
+	"github.com/claviger/claviger/internal/framing"
+)
+
+// What an owner may want of a runtime beside deployments.
+const (
+	OrderList   = "list"   // the owner's projects
+	OrderDelete = "delete" // a project
+	OrderLogs   = "logs"   // the owner's log of a project
+	OrderAdopt  = "adopt"  // the key that a project's functions had on another runtime
+	// The history of a project's data, for the runtime that it moves to.
+	OrderHistory = "history"
+	OrderInherit = "inherit"
+	OrderAnew    = "anew" // comes with a deployment, see elsewhere.go
+)
+
+// OrderMessage is an order that its owner signed for one runtime and one use. Its seal hides from the machine's host whose
+// it is and what it wants.
+type OrderMessage struct {
+	Session    [IDSize]byte      `cbor:"1,keyasint"`
+	Invocation [IDSize]byte      `cbor:"2,keyasint"`
+	Reader     uint64            `cbor:"3,keyasint"`
+	Do         string            `cbor:"4,keyasint"`
+	Owner      ed25519.PublicKey `cbor:"5,keyasint"`
+	Project    string            `cbor:"6,keyasint,omitempty"` // its name
+	After      uint64            `cbor:"7,keyasint,omitempty"` // the log's entries behind that number
+	Signature  []byte            `cbor:"8,keyasint"`           // Ed25519 over everything else and the runtime
+	Key        []byte            `cbor:"9,keyasint,omitempty" since:"5"`
+	Past       []byte            `cbor:"10,keyasint,omitempty" since:"6"`
+}
+
+func (m OrderMessage) Revision() uint64 { return max(1, m.Reader) }
+
+func (m *OrderMessage) Signed(runtime string) []byte {
+	fields := [][]byte{[]byte(runtime), m.Session[:], m.Invocation[:], binary.BigEndian.AppendUint64(nil, m.Reader),
+		[]byte(m.Do), m.Owner, []byte(m.Project), binary.BigEndian.AppendUint64(nil, m.After)}
+	if len(m.Key) > 0 || len(m.Past) > 0 {
+		fields = append(fields, m.Key)
+	}
+	if len(m.Past) > 0 {
+		fields = append(fields, m.Past)
+	}
+	return framing.Fields("claviger/functions/order/v1", fields...)
+}
+
+// OrderInfo is what a sealed order is for.
+func OrderInfo(runtime string) []byte {
+	return framing.Fields("claviger/functions/order/v1", []byte(runtime))
+}
+
+// Deleted is what a runtime says of a project that it has deleted.
+type Deleted struct {
+	// Kept: the project is empty, and takes up a place still. The runtime remembers which deployment may follow: of a
+	// sealed project none but that of its code.
+	Kept bool `json:"kept,omitempty"`
+}
+
+// Projects is what a runtime has of one owner.
+type Projects struct {
+	Projects []ProjectInfo `json:"projects"`
+	// Unread is how many projects, of whatever owner, the runtime has not looked at since its start. There may be some of
+	// this owner's among them; ask again.
+	Unread int `json:"unread,omitempty"`
+}
+
+// ProjectInfo describes a project. Id and code hash are as their String has them.
+type ProjectInfo struct {
+	Name      string     `json:"project"`
+	ID        string     `json:"project_id"`
+	CodeHash  string     `json:"code_hash"`
+	Sequence  uint64     `json:"sequence"`
+	Deployed  *time.Time `json:"deployed,omitempty"` // by the host's clock, if it is known
+	DiskBytes int64      `json:"disk_bytes"`
+	Deleted   bool       `json:"deleted,omitempty"` // as Deleted.Kept says
+}
+
+// SignOrder makes the message of an order.
+func SignOrder(owner crypto.Signer, runtime string, session Session, m OrderMessage) (OrderMessage, error) {
+	pub, ok := owner.Public().(ed25519.PublicKey)
+	if !ok {
+		return m, fmt.Errorf("%w: the owner's key is not Ed25519", ErrFormat)
+	}
+	m.Session, m.Invocation, m.Owner, m.Reader = session, NewInvocation(), pub, Speaks
+	var err error
+	if m.Signature, err = owner.Sign(nil, m.Signed(runtime), crypto.Hash(0)); err != nil {
+		return m, fmt.Errorf("functions: signing the order: %w", err)
+	}
+	return m, nil
+}
+
+// Needs returns the revision from which on runtimes know the order.
+func (m *OrderMessage) Needs() uint64 {
+	switch m.Do {
+	case OrderAdopt:
+		return 5
+	case OrderHistory, OrderInherit:
+		return SinceStates
+	}
+	return 4
+}
+
+// LogEntry is a call in the owner's log.
+type LogEntry struct {
+	Number       uint64    `json:"number"` // counts up
+	Time         time.Time `json:"time"`   // of its end, by the host's clock
+	Function     string    `json:"function"`
+	CodeHash     string    `json:"code_hash"`
+	Caller       string    `json:"caller,omitempty"`   // the name of its key
+	Schedule     string    `json:"schedule,omitempty"` // why it ran, if nobody called
+	Milliseconds int64     `json:"milliseconds"`
+	Code         Code      `json:"code,omitempty"` // why it failed, and as in CallError:
+	Name         string    `json:"name,omitempty"`
+	Message      string    `json:"message,omitempty"`
+	Stack        string    `json:"stack,omitempty"`
+	Logs         []LogLine `json:"logs,omitempty"`
+	Truncated    bool      `json:"logs_truncated,omitempty"`
+}
