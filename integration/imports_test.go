@@ -38,7 +38,7 @@ var shared = []string{
 // ground are the packages of internal below everything: each has one subject and imports at most others of them. Every package may import
 // them, but pure ones only those that are pure. What else lies in internal builds on the rest of the house, and needs an arrow.
 var ground = []string{
-	"internal/canonical", "internal/durable", "internal/exchange", "internal/framing", "internal/gateway", "internal/gather", "internal/httpserver", "internal/origin", "internal/origins",
+	"internal/canonical", "internal/durable", "internal/exchange", "internal/framing", "internal/gateway", "internal/gather", "internal/hint", "internal/httpserver", "internal/origin", "internal/origins",
 	"internal/redact", "internal/register", "internal/remember", "internal/revision", "internal/saved", "internal/stored", "internal/strictjson", "internal/threads", "internal/tsm",
 }
 
@@ -60,6 +60,7 @@ var house = map[string]rule{
 	"internal/durable":               {},
 	"internal/exchange":              {may: []string{"internal/httpserver"}},
 	"internal/framing":               {pure: true},
+	"internal/hint":                  {pure: true},
 	"internal/saved":                 {pure: true},
 	"internal/stored":                {pure: true},
 	"kds/api/releasedtest":           {},
@@ -221,7 +222,7 @@ var house = map[string]rule{
 	"cmd/claviger/internal/attest":     group(),
 	"cmd/claviger/internal/evidence":   group(),
 	"cmd/claviger/internal/here":       group("cmd/claviger/internal/policy"),
-	"cmd/claviger/internal/log":        group("cmd/claviger/internal/attest"),
+	"cmd/claviger/internal/log":        group(),
 	"cmd/claviger/internal/measure":    group("cmd/claviger/internal/policy"),
 	"cmd/claviger/internal/fn":         group("cmd/internal/story"),
 	"cmd/claviger/internal/dev":        group("cmd/claviger/internal/collateral", "cmd/claviger/internal/cluster", "cmd/claviger/internal/policy", "cmd/claviger/internal/fn", "cmd/internal/daemon", "cmd/internal/story"),

@@ -56,7 +56,7 @@
 //	CLAVIGER_ENDPOINTS  addresses of the cluster's nodes, with commas, if those in the cluster file have changed
 //	CLAVIGER_WAIT       how long to wait for the cluster and the database at the start, such as 5m; default for ever. The log says that it waits
 //	CLAVIGER_PCCS       URL of a PCCS for collateral; default Intel's own service
-//	CLAVIGER_SIM        world file of the simulator; default claviger-dev/world.json, where 'claviger dev' has it
+//	CLAVIGER_SIM        world file of the simulator; default claviger-dev/world.json, in this folder or above
 //	CLAVIGER_MACHINE    name of the simulated machine; default that of the host
 //	CLAVIGER_SIM_KIND   TEE of the simulated machine: sgx, tdx, snp, azure-snp or azure-tdx; default sgx
 //	CLAVIGER_SIM_TCB    out-of-date for a simulated machine that has missed an update; default up-to-date

@@ -11,10 +11,13 @@ import (
 	"os"
 	"os/signal"
 	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
+	"unicode"
 
+	"github.com/claviger/claviger/internal/hint"
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
@@ -34,8 +37,19 @@ func Main(cfg Config) {
 	}
 	if err := Run(ctx, cfg); err != nil {
 		cfg.Logger.Error("the app has ended", "error", err)
+		showRemedy(err)
 		stop()
 		os.Exit(1)
+	}
+}
+
+// showRemedy repeats what to do on a line of its own, for a person at a terminal. A log gets one line for each event.
+func showRemedy(err error) {
+	if at, unknown := os.Stderr.Stat(); unknown != nil || at.Mode()&os.ModeCharDevice == 0 {
+		return
+	}
+	if _, remedy := hint.Split(err.Error()); remedy != "" && !strings.ContainsFunc(remedy, unicode.IsControl) {
+		fmt.Fprintf(os.Stderr, "\n%s\n", remedy)
 	}
 }
 

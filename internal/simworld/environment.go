@@ -16,10 +16,10 @@ import (
 
 // FromEnvironment runs the image of an app on the machine that variables name. The documentation of package app has them.
 func FromEnvironment(getenv func(string) string, image sim.Image) (*platform.Place, error) {
-	file := cmp.Or(getenv("CLAVIGER_SIM"), "claviger-dev/world.json")
+	file := cmp.Or(getenv("CLAVIGER_SIM"), filepath.Join(cmp.Or(FindDev(), DevDirectory), WorldFile))
 	world, err := sim.OpenWorld(file)
 	if err != nil {
-		return nil, fmt.Errorf("CLAVIGER_SIM: the embedded cluster is a simulated one: name its world file, as 'claviger dev' prints it: %w", err)
+		return nil, fmt.Errorf("CLAVIGER_SIM: the embedded cluster is a simulated one: %w; start the app in or below the folder of 'claviger dev', or name its world file", err)
 	}
 	collateral, err := collateralOf(world, getenv("CLAVIGER_SIM_COLLATERAL_AGE"))
 	if err != nil {

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/hint"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"
 )
@@ -33,7 +34,7 @@ func Heir(ctx context.Context, r persist.Register) (string, error) {
 
 // Command is how operators name a policy in the register of a build.
 func Command(build, register, policy string) string {
-	return fmt.Sprintf("claviger cluster registers --constraint '%s' --name %s --accept %s --key KEY", build, register, policy)
+	return fmt.Sprintf("claviger cluster registers --constraint '%s' --name %s --accept %s --key KEY", build, hint.Word(register), policy)
 }
 
 // Admission adds to a refusal by a policy how people let a build in. Own returns the constraint of the build, and approver is how commands name
@@ -46,11 +47,11 @@ func Admission(err error, constraint string, own func() (string, error), approve
 	}
 	switch problem.Code {
 	case api.CodeNotFound:
-		return fmt.Errorf("%w; if nobody has created it yet: claviger policy propose FILE --key %s", err, approver)
+		return fmt.Errorf("%w; if nobody has created it yet: claviger policy propose FILE --key %s", err, hint.Path(approver))
 	case api.CodePolicyDenied:
 		if build, oerr := own(); oerr == nil {
 			code, _, _ := strings.Cut(build, " SEC:")
-			return fmt.Errorf("%w; if it is this build that the policy does not name, its approvers let it in: claviger policy allow %s %s --key %s%s", err, id, code, approver, Weakness(build))
+			return fmt.Errorf("%w; if it is this build that the policy does not name, its approvers let it in: claviger policy allow %s %s --key %s%s", err, id, code, hint.Path(approver), Weakness(build))
 		}
 	}
 	return err

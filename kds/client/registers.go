@@ -7,10 +7,10 @@ import (
 	"net"
 	"net/http"
 	"slices"
-	"strings"
 	"sync"
 
 	"github.com/claviger/claviger/internal/gather"
+	"github.com/claviger/claviger/internal/hint"
 	"github.com/claviger/claviger/internal/register"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/derive"
@@ -258,21 +258,11 @@ func (r *Register) Prove(ctx context.Context, receipt []byte) error {
 
 // HowToAccept implements persist.Acceptor.
 func (r *Register) HowToAccept(state [32]byte) string {
-	people, command := "operators", "claviger cluster registers --constraint "+quoted(r.desk.constraint.String())
+	people, command := "operators", "claviger cluster registers --constraint "+hint.Word(r.desk.constraint.String())
 	if id, governed := r.desk.constraint.Governed(); governed {
 		people, command = "approvers of the policy", "claviger policy registers "+api.ID(id).String()
 	}
-	return fmt.Sprintf("if it is a backup that was restored on purpose, or an empty store because everything was lost, %s can accept it: %s --name %s --accept %x", people, command, quoted(r.name), state)
-}
-
-// quoted writes a word as a shell reads it.
-func quoted(word string) string {
-	if !strings.ContainsFunc(word, func(c rune) bool {
-		return (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && (c < '0' || c > '9') && !strings.ContainsRune("/:._-", c)
-	}) {
-		return word
-	}
-	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+	return fmt.Sprintf("if it is a backup that was restored on purpose, or an empty store because everything was lost, %s can accept it: %s --name %s --accept %x", people, command, hint.Word(r.name), state)
 }
 
 // Remove removes the register for good, if it holds exactly this. Its name cannot be used again: else the host could bring back the

@@ -9,6 +9,7 @@ import (
 	"os/signal"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 
 	"github.com/spf13/cobra"
@@ -33,6 +34,8 @@ type Streams struct {
 	Out  io.Writer
 	Err  io.Writer
 	JSON bool // set by --json
+
+	noticed *sync.Map // texts of Notice; set by Run
 }
 
 // Getenv returns a variable of the environment; one that is not set is empty.
@@ -81,6 +84,7 @@ func Main(run func(ctx context.Context, args, env []string, stdin io.Reader, std
 // error if there is one, and treats everything that is refused before a command starts as wrong usage.
 func Run(ctx context.Context, root *cobra.Command, s *Streams, args []string) int {
 	started := false
+	s.noticed = new(sync.Map)
 	out := &result{w: s.Out}
 	s.Out, s.Err = out, &shared{w: s.Err}
 	root.SilenceErrors, root.SilenceUsage = true, true
@@ -215,7 +219,7 @@ func (s *Streams) report(cmd *cobra.Command, err error) int {
 		}
 		return f.Exit
 	}
-	fmt.Fprintf(s.Err, "%s: %s\n", cmd.CommandPath(), Plain(err.Error()))
+	fmt.Fprintf(s.Err, "%s: %s\n", cmd.CommandPath(), Plain(f.lines()))
 	for line := range strings.Lines(f.Stack) {
 		fmt.Fprintf(s.Err, "    %s\n", Plain(strings.TrimSpace(line)))
 	}

@@ -40,5 +40,6 @@ func complain(s *Streams, err error) {
 		_ = (&Streams{Out: s.Err}).PrintJSON(Describe(err)) // it goes on without a reader
 		return
 	}
-	fmt.Fprintln(s.Err, Plain(err.Error()))
+	f := Describe(err)
+	fmt.Fprintln(s.Err, Plain(f.lines()))
 }

@@ -134,7 +134,7 @@ func remembered(data string) (string, error) {
 		err = fmt.Errorf("%w: it is empty", daemon.ErrConfig)
 	}
 	if err != nil {
-		return "", cli.Usagef("%s does not say what the projects are bound to: write the runtime into the configuration, and delete the file: %w", name, err)
+		return "", cli.Usagef("%s does not say what the projects are bound to: %w; write the runtime into the configuration, and delete the file", name, err)
 	}
 	return constraint, nil
 }

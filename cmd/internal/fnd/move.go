@@ -91,7 +91,7 @@ func (s *Service) successor(ctx context.Context, to Shared, decide func() error)
 	if next.host, err = s.host.MoveTo(joining, table, to.Address, decide); err != nil {
 		table.Close()
 		if errors.Is(err, persist.ErrRolledBack) || errors.Is(err, persist.ErrExists) { // the latter in an empty database
-			err = fmt.Errorf("hosts of this runtime have had another database, or a newer state of this one: name that database: %w", err)
+			err = fmt.Errorf("hosts of this runtime have had another database, or a newer state of this one: %w; name that database", err)
 		}
 		return nil, err
 	}

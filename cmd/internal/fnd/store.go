@@ -53,7 +53,7 @@ func (c *Config) recall() error {
 	}
 	note, err := stores.ReadNote(c.Data)
 	if err != nil {
-		return fmt.Errorf("%w: write store into the configuration: %w", daemon.ErrConfig, err)
+		return fmt.Errorf("%w: %w; write store into the configuration", daemon.ErrConfig, err)
 	}
 	c.Store, c.Address, c.moved = note.Store, cmp.Or(c.Address, note.Address), note.Store != ""
 	return nil

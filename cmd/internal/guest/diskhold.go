@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/internal/luks"
+	"github.com/claviger/claviger/internal/hint"
 	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -34,9 +35,9 @@ func (k *session) warnOfDisk(b *luks.Binding, device, mapped string) {
 	if strings.HasPrefix(b.Constraint, "POLICY:") {
 		return
 	}
-	command := fmt.Sprintf("claviger disk rekey %s %s", device, mapped)
+	command := fmt.Sprintf("claviger disk rekey %s %s", hint.Path(device), hint.Word(mapped))
 	if b.Name != "disk/"+mapped {
-		command += " --key " + b.Name
+		command += " --key " + hint.Word(b.Name)
 	}
 	k.warn(k.withoutPolicy("disk "+device, b.Constraint, command))
 }

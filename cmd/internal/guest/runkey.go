@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/hint"
 	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/derive"
@@ -178,7 +179,7 @@ func (k *session) warnOfImage(lists ...[]wanted) {
 	said := map[string]bool{}
 	for _, list := range lists {
 		for _, w := range list {
-			command := "claviger run-key handover " + w.name
+			command := "claviger run-key handover " + hint.Word(w.name)
 			if w.purpose.String() != defaultPurpose {
 				command += " --purpose " + w.purpose.String()
 			}

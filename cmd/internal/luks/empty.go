@@ -15,6 +15,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/claviger/claviger/internal/hint"
 )
 
 var (
@@ -67,7 +69,7 @@ func empty(ctx context.Context, device string, from int64) error {
 			return err
 		}
 		if at >= 0 {
-			return fmt.Errorf("%s: %w: %s. If nobody needs that, erase it with 'blkdiscard --zeroout %s'", device, ErrNotEmpty, content(ctx, device, at), device)
+			return fmt.Errorf("%s: %w: %s. If nobody needs that, erase it with 'blkdiscard --zeroout %s'", device, ErrNotEmpty, content(ctx, device, at), hint.Path(device))
 		}
 	}
 	return nil

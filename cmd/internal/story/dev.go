@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"net"
+	"os"
 	"path/filepath"
 	"time"
 
@@ -109,8 +110,19 @@ func ignoreClosed(err error) error {
 	return err
 }
 
+// MakeDirectory makes the directory of a simulated world. Git ignores a new one, because it gets keys.
+func MakeDirectory(dir string) error {
+	if _, err := os.Stat(dir); err == nil {
+		return nil
+	}
+	if err := durable.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	return durable.Replace(filepath.Join(dir, ".gitignore"), []byte("*\n"), 0o600)
+}
+
 func startDev(ctx context.Context, o *DevOptions, listener net.Listener, permitted egress.Permissions) (*Dev, error) {
-	if err := durable.MkdirAll(o.Dir, 0o700); err != nil {
+	if err := MakeDirectory(o.Dir); err != nil {
 		return nil, err
 	}
 	unlock, err := lock(filepath.Join(o.Dir, "dev.lock"))

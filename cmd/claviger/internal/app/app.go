@@ -110,6 +110,9 @@ func (f *appCallFlags) call(ctx context.Context, s *cli.Streams, name, topic str
 	}
 	var answer []byte
 	err := f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+		if err := v.Target.MaySend(f.url); err != nil {
+			return err
+		}
 		if err := f.bound(ctx, v, name); err != nil {
 			return connect.Unreached(err)
 		}
@@ -133,6 +136,7 @@ func (f *appCallFlags) call(ctx context.Context, s *cli.Streams, name, topic str
 		if err != nil {
 			return err
 		}
+		f.cluster.WaitsFor(v, "the app at "+redact.URL(f.url)+" to answer")
 		answer, err = f.converse(ctx, to, topic, body)
 		return err
 	})
@@ -196,7 +200,10 @@ func (f *appCallFlags) converse(ctx context.Context, to *client.Client, topic st
 // explain says what a sender can do about an error.
 func (f *appCallFlags) explain(err error) error {
 	if dial, ok := errors.AsType[*net.OpError](err); ok && dial.Op == "dial" && errors.Is(err, client.ErrUnknown) {
-		return fmt.Errorf("no app answers at %s: start it, or name its address with --url: %w", redact.URL(f.url), err)
+		return fmt.Errorf("no app answers at %s: %w; start it, or name its address with --url", redact.URL(f.url), err)
+	}
+	if p, ok := errors.AsType[*client.Problem](err); ok && p.Code == "cannot_open" {
+		err = fmt.Errorf("%w\nThe letter was sealed to %s. If the app has another Config.Policy, name it with --constraint. For a simulated app without a policy, name its Config.Version with --image-version", err, f.constraint)
 	}
 	if p, ok := errors.AsType[*client.Problem](err); ok && p.Code == "cannot_open" && f.counter == 0 && strings.HasPrefix(f.constraint, "POLICY:") {
 		return fmt.Errorf("%w\n--counter 1 names version 1. Builds that a rotation has shut out can read such a letter", err)

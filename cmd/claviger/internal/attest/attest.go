@@ -19,6 +19,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/hint"
 	"github.com/claviger/claviger/internal/simworld"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -132,7 +133,7 @@ func (f *attestFlags) print(s *cli.Streams, t *connect.Target, req api.AttestReq
 		writeResult(w, result)
 		cli.Rows{W: w}.Add("nonce", "%s", nonceText(req.Nonce))
 		if f.tokenOut != "" {
-			cli.Rows{W: w}.Add("token", "%s; check it with 'claviger attest verify %s'", f.tokenOut, f.tokenOut)
+			cli.Rows{W: w}.Add("token", "%s; check it with: claviger attest verify %s", f.tokenOut, hint.Path(f.tokenOut))
 		}
 	})
 }

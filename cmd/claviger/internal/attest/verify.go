@@ -5,16 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/attest/ear"
 	"github.com/claviger/claviger/attest/paste"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/internal/clusterfile"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -24,7 +23,7 @@ var errStatusLow = errors.New("the result is genuine, and it is no approval")
 
 // tokenFlags say what a relying party demands of a result.
 type tokenFlags struct {
-	cluster      string
+	cluster      connect.Flags
 	nonce        string
 	reportData   string
 	at           string
@@ -48,7 +47,7 @@ anything else than affirming; --allow-warning lets warnings pass, such as firmwa
 		RunE: func(_ *cobra.Command, args []string) error { return f.run(s, args[0]) },
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&f.cluster, "cluster", "", "cluster `file` that pins the cluster")
+	f.cluster.RegisterOffline(s, flags)
 	flags.StringVar(&f.want.Constraint, "constraint", "", "`text` of the constraint that must have been applied")
 	flags.BoolVar(&f.want.AnyConstraintUnsafe, "any-constraint-unsafe", false, "take a result by any constraint or none")
 	flags.StringVar(&f.nonce, "nonce", "", "nonce that the result must answer, in `base64url` with padding; default: it must answer none")
@@ -77,7 +76,7 @@ type checked struct {
 }
 
 func (f *tokenFlags) run(s *cli.Streams, name string) error {
-	v, err := pinnedVerifier(f.cluster)
+	v, err := pinnedVerifier(&f.cluster)
 	if err != nil {
 		return err
 	}
@@ -139,21 +138,9 @@ func (f *tokenFlags) expect() (time.Time, error) {
 	return now, err
 }
 
-// PinnedCluster reads the cluster file of the flag --cluster, where it is needed.
-func PinnedCluster(name string) (*clusterfile.File, error) {
-	if name == "" {
-		return nil, cli.Usagef("--cluster is missing: name the file that pins the cluster")
-	}
-	file, err := clusterfile.Read(name)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, cli.Usagef("%s does not exist", name)
-	}
-	return file, err
-}
-
 // pinnedVerifier pins the cluster in a cluster file.
-func pinnedVerifier(name string) (*client.TokenVerifier, error) {
-	file, err := PinnedCluster(name)
+func pinnedVerifier(cluster *connect.Flags) (*client.TokenVerifier, error) {
+	file, err := cluster.Pinned()
 	if err != nil {
 		return nil, err
 	}
@@ -161,7 +148,8 @@ func pinnedVerifier(name string) (*client.TokenVerifier, error) {
 }
 
 func attestKeysCommand(s *cli.Streams) *cobra.Command {
-	var cluster, alg string
+	var cluster connect.Flags
+	var alg string
 	cmd := &cobra.Command{
 		Use: "jwks", Short: "Print the pinned cluster's key as a JWKS, for generic JWT libraries",
 		Long: `Prints the key that signs a cluster's attestation results, as a JSON Web Key Set. It comes from the cluster file and is
@@ -172,7 +160,7 @@ proved by the cluster id in it, without any network. The nodes serve the same do
 			if err := api.CheckAlg(alg); err != nil {
 				return cli.Usagef("--alg: %w", err)
 			}
-			v, err := pinnedVerifier(cluster)
+			v, err := pinnedVerifier(&cluster)
 			if err != nil {
 				return err
 			}
@@ -183,7 +171,7 @@ proved by the cluster id in it, without any network. The nodes serve the same do
 			return s.PrintJSON(set)
 		},
 	}
-	cmd.Flags().StringVar(&cluster, "cluster", "", "cluster `file` that pins the cluster")
+	cluster.RegisterOffline(s, cmd.Flags())
 	cmd.Flags().StringVar(&alg, "alg", "", "what the key calls its algorithm: EdDSA, the default, or Ed25519 for results with this `name`")
 	return cmd
 }

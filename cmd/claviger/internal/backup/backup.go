@@ -25,6 +25,7 @@ import (
 	"github.com/claviger/claviger/internal/addressbook"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/hint"
 )
 
 // Command returns the group with all its commands.
@@ -171,9 +172,9 @@ func create(ctx context.Context, s *cli.Streams, dir, file, url string) error {
 // restoreLine is the command that restores a backup.
 func restoreLine(file string, m *backup.Manifest) string {
 	if m.Database != nil {
-		return "claviger backup restore " + file + " postgres://ROLE@HOST/DATABASE"
+		return "claviger backup restore " + hint.Path(file) + " postgres://ROLE@HOST/DATABASE"
 	}
-	return "claviger backup restore " + file + " DIR"
+	return "claviger backup restore " + hint.Path(file) + " DIR"
 }
 
 // storesIn returns the names of the stores whose files are in a directory.

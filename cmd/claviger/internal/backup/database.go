@@ -44,7 +44,7 @@ func restoreDatabase(ctx context.Context, s *cli.Streams, b *backup.Backup, file
 	case errors.Is(err, persist.ErrExists):
 		return cli.Usagef("the database has stores of %s already, and nothing was changed: name a new database (%v)", kindOf(b.Manifest), err)
 	case errors.Is(err, postgres.ErrUnknown):
-		return fmt.Errorf("the database has all of the backup, or nothing: give the command again, which is refused if all is there: %w", err)
+		return fmt.Errorf("the database has all of the backup, or nothing: %w; give the command again, which is refused if all is there", err)
 	case err != nil:
 		return fmt.Errorf("nothing was restored: %w", err)
 	}

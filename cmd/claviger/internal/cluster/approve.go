@@ -17,6 +17,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/quote"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/ceremony"
+	"github.com/claviger/claviger/internal/hint"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
 	"github.com/claviger/claviger/policy"
@@ -41,7 +42,7 @@ func clusterApproveCommand(s *cli.Streams) *cobra.Command {
 		Use: "approve", Short: "Show the genesis statement of a new cluster, and sign it as an operator",
 		Long: `Verifies the statement that a node writes when it founds a cluster, and shows what it says: the name, the root of trust, the
 constraints that nodes must satisfy, the operators, and the enclave that made the cluster's identity key. Its quote must be genuine
-under the root of trust (Intel's unless --root names another), be over exactly this statement, and satisfy the node policy.
+under the root of trust (Intel's unless --root or --sim names another), be over exactly this statement, and satisfy the node policy.
 
 Without --key nothing is signed: read first. What a signature approves cannot be changed later, so compare every constraint
 with the measurements of a build that you trust, and the operators' keys with those that the operators told you. So with the
@@ -63,6 +64,7 @@ statement, which is where the node waits for it. Below the threshold, name anoth
 	flags.StringArrayVar(&f.with, "with", nil, "`file` with approvals of other operators; may be repeated")
 	flags.StringVar(&f.out, "out", "", "`file` to write the approvals to")
 	f.trust.Register(flags)
+	f.trust.RegisterSim(flags)
 	return cmd
 }
 
@@ -94,10 +96,6 @@ func (f *approveFlags) run(s *cli.Streams) error {
 	if err := files.Keeps(f.out, f.keys); err != nil {
 		return err
 	}
-	t, err := f.trust.Open(s)
-	if err != nil {
-		return err
-	}
 	raw, err := s.ReadText(f.statement, maxStatementFile)
 	if err != nil {
 		return err
@@ -119,6 +117,10 @@ func (f *approveFlags) run(s *cli.Streams) error {
 	} else if !same {
 		return fmt.Errorf("%s is of cluster %s and not of the one you have read about: somebody has put another file here; look again, and ask the other operators", f.statement, view.ClusterID)
 	}
+	t, err := f.trust.OpenFor(s, m)
+	if err != nil {
+		return err
+	}
 	now := t.Now()
 	view.Evidence = judgeGenesis(&st, m, t, now)
 	if view.Evidence.OK && len(f.keys)+len(f.with) > 0 {
@@ -129,7 +131,7 @@ func (f *approveFlags) run(s *cli.Streams) error {
 	if err := s.Print(view, view.write); err != nil {
 		return err
 	}
-	return view.Evidence.Err
+	return t.SimulatedRemedy(m, view.Evidence.Err)
 }
 
 func viewGenesis(st *node.Statement) (*genesisView, *api.Manifest, error) {
@@ -282,7 +284,7 @@ func (v *genesisView) write(w io.Writer) {
 	case v.Approvals == "":
 		fmt.Fprintln(w, "Nothing was signed. If all of this is as you agreed, sign it with --key and --cluster-id "+v.ClusterID+".")
 	case missing > 0:
-		fmt.Fprintf(w, "Wrote %d of %d approvals to %s. The next operator adds theirs with --with %s.\n", len(v.Approved), v.Threshold, v.Approvals, v.Approvals)
+		fmt.Fprintf(w, "Wrote %d of %d approvals to %s. The next operator adds theirs with --with %s.\n", len(v.Approved), v.Threshold, v.Approvals, hint.Path(v.Approvals))
 	default:
 		fmt.Fprintf(w, "Wrote %d approvals to %s, which suffice. The node waits for them in %s beside its statement.\n",
 			len(v.Approved), v.Approvals, node.ApprovalsFile)

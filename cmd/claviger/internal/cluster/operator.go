@@ -55,11 +55,15 @@ The command also makes a join key for 'claviger cluster moves'. That file goes t
 
 // WriteOperator makes an operator's key, writes its seed to a new file and returns its public half in hex.
 func WriteOperator(name string) (string, error) {
-	public, private, err := ed25519.GenerateKey(rand.Reader)
-	if err != nil {
-		return "", err
-	}
-	return hex.EncodeToString(public), files.WriteNew(name, []byte(hex.EncodeToString(private.Seed())+"\n"))
+	public, seed := NewKey()
+	return public, files.WriteNew(name, []byte(seed))
+}
+
+// NewKey makes an operator's key or a join key. It returns the public half in hex, and the content of the secret file.
+func NewKey() (public, file string) {
+	seed := make([]byte, ed25519.SeedSize)
+	rand.Read(seed)
+	return hex.EncodeToString(ed25519.NewKeyFromSeed(seed).Public().(ed25519.PublicKey)), hex.EncodeToString(seed) + "\n"
 }
 
 // ReadOperator reads what WriteOperator wrote.

@@ -56,6 +56,7 @@ func (f *recoverFlags) register(flags *pflag.FlagSet) {
 	flags.StringArrayVar(&f.admit, "admit", nil, "`constraint` of a newer build that recovers, to be let in with the new epoch: whoever signs it answers for that code; may be repeated")
 	flags.StringVar(&f.bundle, "bundle", "", "one-file bundle with collateral that you have fetched yourself, to judge the enclave's machine by; needed where that beside the evidence is older than three days")
 	f.trust.Register(flags)
+	f.trust.RegisterSim(flags)
 }
 
 // nodePolicy is what the operator says is in force; nil means the manifest's.
@@ -152,13 +153,13 @@ func (f *recoverFlags) open(s *cli.Streams, name string) (*loaded, error) {
 	if err := readJSON(s, name, &r); err != nil {
 		return nil, err
 	}
-	j, err := f.judge(s)
+	j, explain, err := f.judge(s, r.Manifest)
 	if err != nil {
 		return nil, err
 	}
 	m, err := r.Verify(j)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", name, hint(err))
+		return nil, fmt.Errorf("%s: %w", name, explain(err))
 	}
 	id, err := r.ClusterID()
 	if err != nil {
@@ -174,11 +175,22 @@ func (f *recoverFlags) open(s *cli.Streams, name string) (*loaded, error) {
 	return l, nil
 }
 
-func (f *recoverFlags) judge(s *cli.Streams) (node.Judge, error) {
-	t, err := f.trust.Open(s)
+// judge verifies evidence about the cluster of a manifest. Explain adds the remedy to a refusal.
+func (f *recoverFlags) judge(s *cli.Streams, manifest []byte) (j node.Judge, explain func(error) error, err error) {
+	m, err := api.ParseManifest(manifest)
 	if err != nil {
-		return node.Judge{}, err
+		m = &api.Manifest{} // verifying refuses it
 	}
+	t, err := f.trust.OpenFor(s, m)
+	if err != nil {
+		return j, nil, err
+	}
+	j, err = f.judgeUnder(s, t)
+	return j, func(err error) error { return t.SimulatedRemedy(m, withRemedy(err)) }, err
+}
+
+func (f *recoverFlags) judgeUnder(s *cli.Streams, t *collateral.Trust) (node.Judge, error) {
+	var err error
 	j := node.Judge{Verifier: t.Verifier, Now: t.Now()}
 	if j.Constraints, err = f.nodePolicy(); err != nil {
 		return j, err
@@ -194,8 +206,8 @@ func (f *recoverFlags) judge(s *cli.Streams) (node.Judge, error) {
 	return j, err
 }
 
-// hint says what to do where an enclave of a later node policy asks, or after some days.
-func hint(err error) error {
+// withRemedy says what to do where an enclave of a later node policy asks, or after some days.
+func withRemedy(err error) error {
 	if errors.Is(err, node.ErrOldCollateral) {
 		return fmt.Errorf("%w --out bundle.json, and name it with --bundle", err)
 	}

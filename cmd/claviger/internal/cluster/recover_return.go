@@ -9,6 +9,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/kdsd"
+	"github.com/claviger/claviger/internal/hint"
 	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
@@ -85,13 +86,13 @@ func (f *returnFlags) run(s *cli.Streams) error {
 	if err := readJSON(s, f.request, &r); err != nil {
 		return err
 	}
-	j, err := f.judge(s)
+	j, explain, err := f.judge(s, r.Manifest)
 	if err != nil {
 		return err
 	}
 	m, err := r.Verify(j)
 	if err != nil {
-		return fmt.Errorf("%s: %w; nothing was sealed", f.request, hint(err))
+		return fmt.Errorf("%s: nothing was sealed: %w", f.request, explain(err))
 	}
 	id, err := r.ClusterID()
 	if err != nil {
@@ -184,7 +185,7 @@ func (v *requestView) write(w io.Writer) {
 	case !v.certain:
 		fmt.Fprintf(w, "Wrote %d sealed shares to %s. The enclave waits for them in %s beside its request, and says if it takes more.\n", v.Sealed, v.Out, node.RecoverySharesFile)
 	case uint64(v.Sealed) < v.Needed:
-		fmt.Fprintf(w, "Wrote %d of %d sealed shares to %s. The next holder adds theirs with --with %s.\n", v.Sealed, v.Needed, v.Out, v.Out)
+		fmt.Fprintf(w, "Wrote %d of %d sealed shares to %s. The next holder adds theirs with --with %s.\n", v.Sealed, v.Needed, v.Out, hint.Path(v.Out))
 	default:
 		fmt.Fprintf(w, "Wrote %d sealed shares to %s, which suffice. The enclave waits for them in %s beside its request.\n", v.Sealed, v.Out, node.RecoverySharesFile)
 	}

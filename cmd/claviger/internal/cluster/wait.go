@@ -52,15 +52,20 @@ func await(ctx context.Context, f *connect.Flags, voters int) error {
 
 // awaited says what is not there yet, with what to do if it does not come, or returns an error that no waiting mends.
 func awaited(ctx context.Context, f *connect.Flags, voters int) (missing, err error) {
+	t, err := f.Open()
+	if errors.Is(err, connect.ErrDevStopped) {
+		return err, nil
+	}
 	if _, err := os.Stat(f.ClusterFile()); errors.Is(err, fs.ErrNotExist) {
 		if _, err := f.World(); err != nil {
 			return nil, err
 		}
 		return fmt.Errorf("%s is not there: the node that founds the cluster writes it. Is one started with --genesis? Its log says what stops it, such as a port that is in use", f.ClusterFile()), nil
 	}
-	t, err := f.Open()
-	if err != nil {
-		return nil, err
+	if err != nil { // the file may have come since
+		if t, err = f.Open(); err != nil {
+			return nil, err
+		}
 	}
 	c, err := t.Client(nil)
 	if err != nil {

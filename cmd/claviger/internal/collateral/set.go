@@ -16,8 +16,10 @@ import (
 	"github.com/claviger/claviger/attest/paste"
 	"github.com/claviger/claviger/attest/pcs"
 	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // simulatedRoot is said wherever a root other than Intel's vouches for something.
@@ -111,11 +113,47 @@ type Trust struct {
 }
 
 // TrustFlags choose the root of trust.
-type TrustFlags struct{ root, at string }
+type TrustFlags struct{ root, sim, at string }
 
 func (f *TrustFlags) Register(flags *pflag.FlagSet) {
 	flags.StringVar(&f.root, "root", "", "PEM `file` with another root of trust than Intel's: what it vouches for is SIMULATED")
 	flags.StringVar(&f.at, "at", "", "verify as of this `time`, RFC 3339; default now")
+}
+
+// RegisterSim adds --sim, for commands that call OpenFor.
+func (f *TrustFlags) RegisterSim(flags *pflag.FlagSet) {
+	flags.StringVar(&f.sim, "sim", "", connect.WorldHelp+"; its root of trust counts for a SIMULATED cluster only")
+}
+
+// OpenFor is Open for evidence about the cluster of a manifest. A simulated cluster gets the root of the simulator's world, a real one never.
+func (f *TrustFlags) OpenFor(s *cli.Streams, m *api.Manifest) (*Trust, error) {
+	switch {
+	case f.root != "" && f.sim != "":
+		return nil, cli.Usagef("--root and --sim both name a root of trust; give one of them")
+	case f.sim != "" && !m.Root.Simulated:
+		return nil, cli.Usagef("--sim names a simulator, and this cluster is not simulated; leave it out")
+	case f.root != "" || !m.Root.Simulated:
+		return f.Open(s)
+	}
+	world, err := (&connect.Flags{Streams: s, Sim: f.sim}).World()
+	if err != nil {
+		return nil, err
+	}
+	if world == nil {
+		world, _ = connect.DevWorld(s, m)
+	}
+	if world == nil {
+		return f.Open(s)
+	}
+	return f.under(world.Root())
+}
+
+// SimulatedRemedy adds to a refusal of a simulated cluster's evidence how to name its root of trust, if the command has used another one.
+func (t *Trust) SimulatedRemedy(m *api.Manifest, err error) error {
+	if err == nil || !m.Root.Simulated || t.Verifier.Root().ID() == m.Root.ID {
+		return err
+	}
+	return fmt.Errorf("%w\nThis cluster is SIMULATED, and protects nothing. If you mean that, name its world with --sim or %s, or its root of trust with --root", err, connect.SimVariable)
 }
 
 func (f *TrustFlags) Open(s *cli.Streams) (*Trust, error) {
@@ -123,6 +161,11 @@ func (f *TrustFlags) Open(s *cli.Streams) (*Trust, error) {
 	if err != nil {
 		return nil, err
 	}
+	return f.under(root)
+}
+
+func (f *TrustFlags) under(root attest.Root) (*Trust, error) {
+	var err error
 	t := &Trust{Now: func() time.Time { return time.Now().UTC() }}
 	if f.at != "" {
 		at, err := cli.ParseInstant(f.at)

@@ -4,8 +4,6 @@ package connect
 import (
 	"context"
 	"errors"
-	"io/fs"
-	"path/filepath"
 	"slices"
 	"time"
 
@@ -34,11 +32,18 @@ type Flags struct {
 
 func (f *Flags) Register(s *cli.Streams, flags *pflag.FlagSet) {
 	f.Streams = s
-	flags.StringVar(&f.Cluster, "cluster", "", "cluster `file` that pins the cluster id; default cluster.json beside --sim")
-	flags.StringVar(&f.Sim, "sim", "", "world `file` of the simulator; default $"+SimVariable+"; without it the nodes must run on real hardware")
+	flags.StringVar(&f.Cluster, "cluster", "", ClusterHelp)
+	flags.StringVar(&f.Sim, "sim", "", WorldHelp+" for its own cluster; other nodes must run on real hardware")
 	flags.StringSliceVar(&f.endpoints, "endpoint", nil, "API `address` to use instead of those in the cluster file; may be repeated")
 	flags.Uint64Var(&f.minEpoch, "min-epoch", 0, "lowest `epoch` of the cluster to accept: the highest that you have seen")
 	flags.DurationVar(&f.Timeout, "timeout", 30*time.Second, "give up after this long")
+}
+
+// RegisterOffline is Register for commands that only read the cluster file: see Pinned.
+func (f *Flags) RegisterOffline(s *cli.Streams, flags *pflag.FlagSet) {
+	f.Streams = s
+	flags.StringVar(&f.Cluster, "cluster", "", ClusterHelp)
+	flags.StringVar(&f.Sim, "sim", "", "world `file` of the simulator, beside which the cluster file is; default $"+SimVariable)
 }
 
 // Target is a cluster as the command line named it.
@@ -47,25 +52,8 @@ type Target struct {
 	World *sim.World // nil: real hardware
 	Root  attest.Root
 	epoch uint64 // the lowest to accept
-}
 
-// SimVariable is the environment variable that spares --sim.
-const SimVariable = "CLAVIGER_SIM"
-
-// WorldFile returns the world file that is named by a flag or the environment.
-func WorldFile(s *cli.Streams, flag string) string {
-	if flag != "" {
-		return flag
-	}
-	return s.Getenv(SimVariable)
-}
-
-// ClusterFile returns the name of the file that pins the cluster.
-func (f *Flags) ClusterFile() string {
-	if f.Cluster != "" {
-		return f.Cluster
-	}
-	return filepath.Join(filepath.Dir(WorldFile(f.Streams, f.Sim)), "cluster.json")
+	unnamed bool // the cluster of 'claviger dev', because no flag, variable or file names one
 }
 
 // World opens the simulated world, if one is named.
@@ -83,7 +71,6 @@ func (f *Flags) World() (*sim.World, error) {
 
 func (f *Flags) Open() (*Target, error) {
 	t := &Target{Root: attest.IntelRoot(), epoch: f.minEpoch}
-	name := f.ClusterFile()
 	var err error
 	if t.World, err = f.World(); err != nil {
 		return nil, err
@@ -91,11 +78,7 @@ func (f *Flags) Open() (*Target, error) {
 	if t.World != nil {
 		t.Root = t.World.Root()
 	}
-	t.File, err = clusterfile.Read(name)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, cli.Usagef("%s does not exist; name the cluster file with --cluster, or start a node with --genesis to make one", name)
-	}
-	if err != nil {
+	if t.File, err = f.Pinned(); err != nil {
 		return nil, err
 	}
 	if len(f.endpoints) > 0 {
@@ -110,6 +93,11 @@ func (f *Flags) Open() (*Target, error) {
 	}
 	if f.Sim == "" && !m.Root.Simulated {
 		t.World, t.Root = nil, attest.IntelRoot() // the variable is for other clusters than this one
+	}
+	if t.World == nil && m.Root.Simulated {
+		if err := f.findWorld(t, m); err != nil {
+			return nil, err
+		}
 	}
 	return t, nil
 }
@@ -165,6 +153,14 @@ type View struct {
 	Client   *client.Client // releases nothing
 	Now      api.Cluster    // what the member says; proved as far as client.Cluster does it
 	Manifest *api.Manifest  // of now
+
+	answered func() // stops the notice of what the command waits for
+}
+
+// WaitsFor says that the cluster has answered, and that the command now waits for something else.
+func (f *Flags) WaitsFor(v *View, what string) {
+	v.answered()
+	v.answered = Patiently(f.Streams, what, f.Timeout)
 }
 
 // Look asks a member of the target about the cluster, and uses what it says within the timeout of the flags. It reaches members
@@ -183,12 +179,13 @@ func (f *Flags) lookAt(ctx context.Context, anyMember bool, use func(context.Con
 	if err != nil {
 		return err
 	}
-	ctx, cancel, err := f.Bounded(ctx)
+	ctx, cancel, err := f.Limited(ctx)
 	if err != nil {
 		return err
 	}
 	defer cancel()
-	v := &View{Target: t, any: anyMember}
+	v := &View{Target: t, any: anyMember, answered: Patiently(f.Streams, "the cluster to answer", f.Timeout)}
+	defer func() { v.answered() }()
 	if v.Client, err = v.Ask(0, t.File.Endpoints...); err != nil {
 		return err
 	}
@@ -257,7 +254,7 @@ func (f *ImageFlags) Register(cmd *cobra.Command) {
 // Launch starts the simulated enclave in the target's world.
 func (f *ImageFlags) Launch(t *Target) (*sim.Enclave, error) {
 	if t.World == nil {
-		return nil, cli.Usagef("--sim is missing: outside an enclave this command can only play a simulated one; real enclaves link kds/client")
+		return nil, cli.Usagef("outside an enclave this command can only play a simulated one, and real enclaves link kds/client; name a simulated world with --sim")
 	}
 	if f.Machine == "" || f.Image.Name == "" {
 		return nil, cli.Usagef("--machine and --image are needed, as in --machine laptop --image orders")
@@ -277,9 +274,6 @@ func (f *ImageFlags) Launch(t *Target) (*sim.Enclave, error) {
 	}
 	return tee, err
 }
-
-// DevDirectory is where 'claviger dev' keeps its world unless told otherwise.
-const DevDirectory = "claviger-dev"
 
 // FromLeader asks the leader, who knows more, if it can be reached; else the first answer does.
 func (v *View) FromLeader(ctx context.Context) api.Cluster {

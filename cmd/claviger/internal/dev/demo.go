@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"path/filepath"
 
 	"github.com/spf13/cobra"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/story"
 	"github.com/claviger/claviger/internal/backup"
+	"github.com/claviger/claviger/internal/hint"
 )
 
 func DemoCommand(s *cli.Streams) *cobra.Command {
@@ -39,8 +41,8 @@ func DevCommand(s *cli.Streams) *cobra.Command {
 	var verbose bool
 	cmd := &cobra.Command{
 		Use: "dev", Short: "Run a simulated cluster with a function host until interrupted",
-		Long: `Starts three simulated key nodes and a function host in this process, writes world.json and cluster.json for the other
-commands, prints addresses and next steps, and runs until interrupted. The next start goes on with the same cluster, its keys,
+		Long: `Starts three simulated key nodes and a function host in this process, and runs until interrupted. Commands and apps in this
+folder and below find it by themselves, unless a flag, a variable or a cluster.json names another cluster. The next start goes on with the same cluster, its keys,
 policies, registers and functions, however this one ended. It does so by a recovery, as operators would: keys that are asked for
 without a version are those of a new generation then, and the old ones stay.`,
 		Example: "  claviger dev\n  claviger dev --dir play --functions 127.0.0.1:8080\n  claviger dev --memory 256MiB --time 30s\n  claviger dev --fresh",
@@ -84,7 +86,7 @@ without a version are those of a new generation then, and the old ones stay.`,
 func writeDev(w io.Writer, d *story.Dev) {
 	host := ""
 	if d.Functions != fn.DefaultHost {
-		host = " --host " + d.Functions
+		host = " --host " + hint.Word(d.Functions)
 	}
 	table := cli.Rows{W: w}
 	table.Add("cluster", "%s", d.ClusterID)
@@ -99,17 +101,18 @@ func writeDev(w io.Writer, d *story.Dev) {
 	if d.Note != "" {
 		fmt.Fprintf(w, "\n%s\n", d.Note)
 	}
+	sim := ""
+	if filepath.Dir(d.World) != connect.DevDirectory { // commands do not find it
+		sim = " --sim " + hint.Path(d.World)
+	}
 	fmt.Fprintf(w, `
-Simulated: this protects nothing. In another terminal:
+Simulated: this protects nothing. In another terminal, in this folder:
 
-  claviger key derive --sim %[1]s --machine laptop --image orders --name db --purpose aes-256
+  claviger key derive%[1]s --machine laptop --image orders --name db --purpose aes-256
   claviger fn init passwords%[2]s
-  claviger fn deploy --dir passwords --sim %[1]s
-  claviger fn call --dir passwords --sim %[1]s add '"my long token"' '"example.org"' '"ada"' '"hunter2"'
-  claviger fn call --dir passwords --sim %[1]s get '"my long token"' '"example.org"'
-
-'export %[3]s=%[1]s' spares --sim.
+  claviger fn call%[1]s --dir passwords --deploy add 'my long token' example.org ada hunter2
+  claviger init app%[1]s notes
 
 Interrupt to stop.
-`, d.World, host, connect.SimVariable)
+`, sim, host)
 }

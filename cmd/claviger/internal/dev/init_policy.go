@@ -10,7 +10,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"net"
 	"os"
 	"path/filepath"
 	"time"
@@ -64,7 +63,7 @@ func (a *newApp) govern(ctx context.Context, s *cli.Streams, pinned *clusterfile
 	if err != nil {
 		return err
 	}
-	if !listens(pinned.Endpoints) { // the id is known all the same
+	if !connect.Listens(pinned.Endpoints) { // the id is known all the same
 		a.policy = "POLICY:" + govern.Hash(text).String()
 		a.document, err = policy.DocumentText(d)
 		return err
@@ -77,17 +76,10 @@ func (a *newApp) govern(ctx context.Context, s *cli.Streams, pinned *clusterfile
 	})
 }
 
-const patienceOfInit = 30 * time.Second
-
-// listens reports whether anybody does at one of the addresses.
-func listens(endpoints []string) bool {
-	for _, e := range endpoints {
-		if conn, err := net.DialTimeout("tcp", e, 5*time.Second); err == nil {
-			return conn.Close() == nil
-		}
-	}
-	return false
-}
+const (
+	patienceOfInit = 30 * time.Second
+	patienceOfTidy = 5 * time.Minute
+)
 
 // publicLine is the public key as in a .pub file.
 func publicLine(key ssh.Signer) string {
@@ -109,7 +101,10 @@ func approverOf(s *cli.Streams, name string) (ssh.Signer, error) {
 		if err != nil {
 			return nil, err
 		}
-		return signer, errors.Join(files.WriteNew(name, pem.EncodeToMemory(block)), files.Replace(name+".pub", []byte(publicLine(signer)+"\n")))
+		if err := files.Replace(name+".pub", []byte(publicLine(signer)+"\n")); err != nil { // first, because the secret file marks the end
+			return nil, err
+		}
+		return signer, files.WriteNew(name, pem.EncodeToMemory(block))
 	}
 	raw, err := s.ReadText(name, 4<<10)
 	if err != nil {

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/fn"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/policy"
 )
 
@@ -16,8 +16,8 @@ func TestNewAppOnHardwareNeedsAPolicy(t *testing.T) {
 		t.Errorf("%s is a constraint", missingPolicy)
 	}
 	for want, a := range map[string]newApp{missingPolicy: {hardware: true}, "POLICY:4e": {hardware: true, policy: "POLICY:4e"}, "": {}} {
-		files, err := a.files()
-		if err != nil || !slices.ContainsFunc(files, func(f fn.NewFile) bool { return strings.Contains(f.Content, `Policy:  "`+want+`",`) }) {
+		list, err := a.files()
+		if err != nil || !slices.ContainsFunc(list, func(f files.New) bool { return strings.Contains(f.Content, `Policy:  "`+want+`",`) }) {
 			t.Errorf("%+v: no Policy %q; %v", a, want, err)
 		}
 	}

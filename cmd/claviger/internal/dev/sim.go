@@ -17,10 +17,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
-	filescmd "github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/story"
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/hint"
 	"github.com/claviger/claviger/internal/simworld"
 )
 
@@ -119,17 +120,8 @@ func simRemove(dir string, port int) error {
 }
 
 func simInit(s *cli.Streams, dir string, port int) error {
-	if err := durable.MkdirAll(dir, 0o700); err != nil {
-		return err
-	}
-	if _, err := sim.CreateWorld(filepath.Join(dir, "world.json")); err != nil {
-		return fmt.Errorf("%w; choose a directory without a world, or begin anew with --again", err)
-	}
-	operator, err := cluster.WriteOperator(filepath.Join(dir, "operator.key"))
-	if err != nil {
-		return err
-	}
-	files := []string{"world.json", "operator.key"}
+	operator, seed := cluster.NewKey()
+	list := []files.New{{Name: "operator.key", Content: seed, Secret: true}}
 	for i, slot := range strings.Split(simSlots, "") {
 		node := simNode{
 			Slot: slot, PeerPort: port + i + 1, APIPort: port + 100 + i + 1, Admin: port + 200 + i + 1,
@@ -141,40 +133,55 @@ func simInit(s *cli.Streams, dir string, port int) error {
 				node.Endpoints = append(node.Endpoints, fmt.Sprintf("127.0.0.1:%d", port+100+j+1))
 			}
 		}
-		if err := writeTemplate(dir, slot+".yaml", nodeTemplate, node, &files); err != nil {
-			return err
-		}
+		list = append(list, fill(slot+".yaml", nodeTemplate, node))
 	}
 	fn := simNode{FnAPI: port + 301, FnAdmin: port + 302, Machine: "fn-1"}
-	if err := writeTemplate(dir, "fn.yaml", fnTemplate, fn, &files); err != nil {
+	list = append(list, fill("fn.yaml", fnTemplate, fn))
+	if err := createWorld(dir, list); errors.Is(err, fs.ErrExist) {
+		return fmt.Errorf("%w; choose a directory without a world, or begin anew with --again", err)
+	} else if err != nil {
 		return err
 	}
+	names := append([]string{simworld.WorldFile}, files.Names(list)...)
 	out := struct {
 		Dir   string   `json:"dir"`
 		Files []string `json:"files"`
 		InUse []int    `json:"ports_in_use,omitempty"`
-	}{dir, files, portsInUse(port)}
+	}{dir, names, portsInUse(port)}
 	return s.Print(out, func(w io.Writer) {
-		fmt.Fprintf(w, "Wrote %s to %s. Next, each in a terminal of its own:\n\n", strings.Join(files, ", "), dir)
-		fmt.Fprintf(w, "  go run ./cmd/clavigerd-sim --genesis %s\n", filepath.Join(dir, "a.yaml"))
-		fmt.Fprintf(w, "  go run ./cmd/clavigerd-sim %s\n", filepath.Join(dir, "b.yaml"))
-		fmt.Fprintf(w, "  go run ./cmd/clavigerd-sim %s\n", filepath.Join(dir, "c.yaml"))
-		fmt.Fprintf(w, "  go run ./cmd/claviger-fn-sim %s\n", filepath.Join(dir, "fn.yaml"))
+		in := func(name string) string { return hint.Path(filepath.Join(dir, name)) }
+		fmt.Fprintf(w, "Wrote %s to %s. Next, each in a terminal of its own:\n\n", strings.Join(names, ", "), dir)
+		fmt.Fprintf(w, "  clavigerd-sim --genesis %s\n", in("a.yaml"))
+		fmt.Fprintf(w, "  clavigerd-sim %s\n", in("b.yaml"))
+		fmt.Fprintf(w, "  clavigerd-sim %s\n", in("c.yaml"))
+		fmt.Fprintf(w, "  claviger-fn-sim %s\n", in("fn.yaml"))
+		fmt.Fprintf(w, "\nThen:\n\n  claviger cluster status --sim %s\n", in(simworld.WorldFile))
 		if len(out.InUse) > 0 {
 			fmt.Fprintf(w, "\nSomething listens on port %s already, perhaps nodes of an earlier run: stop it first, or choose other ports with --port.\n", portList(out.InUse))
 		}
 	})
 }
 
-func writeTemplate(dir, name, text string, data simNode, files *[]string) error {
-	t, err := template.New(name).Parse(text)
+// createWorld makes a world and the files beside it, or none of them.
+func createWorld(dir string, list []files.New) error {
+	if err := story.MakeDirectory(dir); err != nil {
+		return err
+	}
+	undo, err := files.CreateAll(dir, list)
 	if err != nil {
 		return err
 	}
-	var b strings.Builder
-	if err := t.Execute(&b, data); err != nil {
-		return err
+	if _, err := sim.CreateWorld(filepath.Join(dir, simworld.WorldFile)); err != nil {
+		return errors.Join(err, undo())
 	}
-	*files = append(*files, name)
-	return filescmd.WriteNew(filepath.Join(dir, name), []byte(b.String()))
+	return nil
+}
+
+// fill makes a configuration from one of the embedded templates.
+func fill(name, text string, data simNode) files.New {
+	var b strings.Builder
+	if err := template.Must(template.New(name).Parse(text)).Execute(&b, data); err != nil {
+		panic(err) // the template names a field that simNode lacks
+	}
+	return files.New{Name: name, Content: b.String()}
 }

@@ -26,11 +26,11 @@ type happened struct {
 // historyCommand has something happen in a world, which every process that has it open follows.
 func historyCommand(s *cli.Streams, cmd *cobra.Command, happen func(*sim.World, []string) (happened, error)) *cobra.Command {
 	var name string
-	cmd.Flags().StringVar(&name, "sim", "", "world `file` of the simulator; default $"+connect.SimVariable)
+	cmd.Flags().StringVar(&name, "sim", "", connect.WorldHelp)
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
-		file := connect.WorldFile(s, name)
-		if file == "" {
-			return cli.Usagef("--sim is missing; 'claviger sim init' makes a world")
+		file, err := connect.FindWorld(s, name)
+		if err != nil {
+			return err
 		}
 		world, err := sim.OpenWorld(file)
 		if err != nil {

@@ -49,7 +49,7 @@ redirect; and any status from 400 to 599, such as 404, 429 or 503. --fault-times
 		RunE:    func(cmd *cobra.Command, _ []string) error { return f.run(cmd.Context(), s) },
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&f.world, "sim", "", "world `file` of the simulator; default $"+connect.SimVariable)
+	flags.StringVar(&f.world, "sim", "", connect.WorldHelp)
 	flags.Uint16Var(&f.port, "port", f.port, "port on 127.0.0.1; 0 takes a free one")
 	flags.BoolVar(&f.intel, "intel", false, "answer as Intel's own service: the root's list is then at /IntelSGXRootCA.der")
 	flags.StringVar(&f.keyFile, "api-key-file", "", "`file` with a subscription key that requests must carry")
@@ -61,8 +61,9 @@ redirect; and any status from 400 to 599, such as 404, 429 or 503. --fault-times
 }
 
 func (f *pcsFlags) run(ctx context.Context, s *cli.Streams) error {
-	if f.world = connect.WorldFile(s, f.world); f.world == "" {
-		return cli.Usagef("--sim is missing; 'claviger sim init' makes a world")
+	var err error
+	if f.world, err = connect.FindWorld(s, f.world); err != nil {
+		return err
 	}
 	world, err := sim.OpenWorld(f.world)
 	if err != nil {

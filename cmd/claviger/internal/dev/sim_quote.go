@@ -25,8 +25,12 @@ It proves nothing to anybody who does not trust that root.`,
 		Example: "  claviger sim quote --sim tour/world.json --machine laptop --image orders --out quote.bin --root-out root.pem",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if world = connect.WorldFile(s, world); world == "" || out == "" {
-				return cli.Usagef("--sim and --out are needed: the world file and the file to write")
+			if out == "" {
+				return cli.Usagef("--out is missing; name the file to write")
+			}
+			world, err := connect.FindWorld(s, world)
+			if err != nil {
+				return err
 			}
 			data, err := cli.ParseReportData(reportData)
 			if err != nil {
@@ -60,7 +64,7 @@ It proves nothing to anybody who does not trust that root.`,
 		},
 	}
 	image.Register(cmd)
-	cmd.Flags().StringVar(&world, "sim", "", "world `file` of the simulator; default $"+connect.SimVariable)
+	cmd.Flags().StringVar(&world, "sim", "", connect.WorldHelp)
 	cmd.Flags().StringVar(&out, "out", "", "`file` to write the quote to")
 	cmd.Flags().StringVar(&rootOut, "root-out", "", "write the world's root key to this `file`, PEM, for --root")
 	cmd.Flags().StringVar(&reportData, "report-data", "", "128 `hex` digits for the enclave to put into the quote; default zeros")

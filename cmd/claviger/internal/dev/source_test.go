@@ -2,19 +2,30 @@ package dev
 
 import (
 	"path/filepath"
+	"slices"
+	"strings"
 	"testing"
+
+	"golang.org/x/mod/modfile"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 )
 
-// TestAppsBuildWithThisCheckout: a command that was built from a checkout makes apps that use it.
-func TestAppsBuildWithThisCheckout(t *testing.T) {
+// An app for a checkout needs neither go.work, which git ignores, nor a network.
+func TestAppsBuildWithACheckout(t *testing.T) {
 	t.Parallel()
-	a := newApp{dir: filepath.Join(t.TempDir(), "notes"), name: "notes"}
-	files, err := a.module()
-	if err != nil || len(files) != 2 || files[1].Name != "go.work" {
-		t.Fatalf("%+v, %v", files, err)
+	a := newApp{name: "notes", source: "../../../.."}
+	list, err := a.module()
+	if err != nil || !slices.Equal(files.Names(list), []string{"go.mod", "go.sum", "go.work"}) {
+		t.Fatalf("%v, %v", files.Names(list), err)
 	}
-	source, err := filepath.Abs(a.source)
-	if here, bad := filepath.Abs("../../../.."); err != nil || bad != nil || source != here {
-		t.Errorf("the sources are in %q, want %q", source, here)
+	mod, err := modfile.Parse("go.mod", []byte(list[0].Content), nil)
+	if err != nil || len(mod.Replace) != 1 || !exists(filepath.Join(mod.Replace[0].New.Path, "go.sum")) || !filepath.IsAbs(mod.Replace[0].New.Path) {
+		t.Fatalf("%v in\n%s", err, list[0].Content)
+	}
+	for _, r := range mod.Require[1:] {
+		if !strings.Contains(list[1].Content, r.Mod.Path+" "+r.Mod.Version+"/go.mod ") {
+			t.Errorf("go.sum lacks %s", r.Mod)
+		}
 	}
 }

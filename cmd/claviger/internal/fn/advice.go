@@ -11,7 +11,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/functions/engine"
@@ -41,7 +40,7 @@ func (f *fnFlags) advise(s *cli.Streams, err error) error {
 
 // allowance says how 'claviger dev' allows what a project asks for. On other hosts their operators decide.
 func (f *fnFlags) allowance(err error, l functions.Limits) error {
-	if connect.WorldFile(f.cluster.Streams, f.cluster.Sim) == "" {
+	if !f.cluster.Simulated() {
 		return err
 	}
 	flags := ""

@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 
@@ -31,20 +32,20 @@ func fnCallCommand(s *cli.Streams) *cobra.Command {
 	var f fnFlags
 	var seen fnSeen
 	var argsFile, keyFile string
-	var later bool
+	var later, deploy bool
 	cmd := &cobra.Command{
 		Use: "call FUNCTION [JSON...]", Short: "Call a function, end to end encrypted",
 		Long: `Seals the arguments to the runtime's key and opens the sealed reply. The call is refused unless exactly the code of
-` + deploymentFile + ` is deployed. Each argument is a JSON value; --args reads them as one JSON array from a file, which
-keeps them out of the shell's history.
+` + deploymentFile + ` is deployed. Each argument is a JSON value, and a word that is no JSON is a string: ada is "ada", but 42 is a number
+and '"42"' a string. --args reads the arguments as one JSON array from a file, which keeps them out of the shell's history.
 
 The function's value goes to standard output, what it logged to standard error. With --async the runtime takes the call and runs it
 by itself; what is printed then is the id to ask 'claviger fn result' with.
 
 ` + seenFile + ` in the project's directory remembers which state of the project's data was seen last. A call is refused, before anything
 runs, if the host has put back older data since.`,
-		Example: `  claviger fn call --dir passwords --sim tour/world.json list '"my long token"'
-  echo '["my long token","example.org"]' | claviger fn call --dir passwords --sim tour/world.json get --args -`,
+		Example: `  claviger fn call --dir passwords list 'my long token'
+  echo '["my long token","example.org"]' | claviger fn call --dir passwords get --args -`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			array, err := callArguments(s, args[1:], argsFile)
@@ -56,6 +57,11 @@ runs, if the host has put back older data since.`,
 				return err
 			}
 			defer cancel()
+			if deploy { // standard output is for the function's value
+				if err := fnDeploy(ctx, &cli.Streams{Env: s.Env, In: s.In, Out: s.Err, Err: s.Err, JSON: s.JSON}, &f, 0, false); err != nil {
+					return err
+				}
+			}
 			c, trace, err := f.caller(ctx, s, keyFile, &seen)
 			if err != nil {
 				return err
@@ -82,6 +88,7 @@ runs, if the host has put back older data since.`,
 	cmd.Flags().StringVar(&argsFile, "args", "", "read the arguments as one JSON array from this `file`; - is standard input")
 	cmd.Flags().StringVar(&keyFile, "key", "", "`file` with the key that the project's owner gave you, if its callers need one")
 	cmd.Flags().BoolVar(&f.registered, "registered", false, "refuse a host that keeps the project without a register in the cluster: it could put back older data")
+	cmd.Flags().BoolVar(&deploy, "deploy", false, "deploy the project first, as 'claviger fn deploy' does")
 	cmd.Flags().BoolVar(&later, "async", false, "do not wait for the result")
 	return cmd
 }
@@ -123,12 +130,25 @@ func callArguments(s *cli.Streams, args []string, file string) ([]byte, error) {
 	}
 	array := make([]json.RawMessage, len(args))
 	for i, text := range args {
-		if !json.Valid([]byte(text)) {
-			return nil, cli.Usagef("argument %d, %.40q, is not JSON; write strings with their quotes, as in '\"text\"'", i+1, text)
+		var err error
+		if array[i], err = argument(text); err != nil {
+			return nil, cli.Usagef("argument %d, %.40q, %w", i+1, text, err)
 		}
-		array[i] = json.RawMessage(text)
 	}
 	return json.Marshal(array)
+}
+
+// argument reads a word of the command line: JSON, or else a string. A mistyped object, array or quoted string does not become a string.
+func argument(word string) (json.RawMessage, error) {
+	switch {
+	case !utf8.ValidString(word):
+		return nil, errors.New("is not UTF-8; write it in base64, and decode it in the function")
+	case json.Valid([]byte(word)):
+		return json.RawMessage(word), nil
+	case strings.IndexAny(strings.TrimSpace(word), `{["`) == 0:
+		return nil, errors.New(`begins like JSON, and is not JSON; correct it, or write a string with its quotes, as in '"[text"'`)
+	}
+	return json.Marshal(word)
 }
 
 // caller returns a client for the project that deployment.json names, which knows what was seen, and what places in its code mean.

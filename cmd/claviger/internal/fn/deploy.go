@@ -35,7 +35,7 @@ func fnDeployCommand(s *cli.Streams) *cobra.Command {
 		Long: `Builds the project's code as 'claviger fn build' does, signs it with the owner's key, seals it to the runtime's key, which it
 gets from the cluster, and sends it to the function host. What callers pin, the code hash among it, is written to
 ` + deploymentFile + `.`,
-		Example: "  claviger fn deploy --dir passwords --sim tour/world.json",
+		Example: "  claviger fn deploy --dir passwords",
 		Args:    noArguments,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel, err := f.cluster.Limited(cmd.Context())

@@ -10,9 +10,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -21,6 +19,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/internal/hint"
 	"github.com/claviger/claviger/internal/redact"
 	"github.com/claviger/claviger/internal/stored"
 	"github.com/claviger/claviger/kds/api"
@@ -116,14 +115,7 @@ func (f *fnFlags) again() (flags string) {
 }
 
 // shellWord writes a word as a shell reads it.
-func shellWord(word string) string {
-	if plainWord.MatchString(word) {
-		return word
-	}
-	return "'" + strings.ReplaceAll(cli.Plain(word), "'", `'\''`) + "'"
-}
-
-var plainWord = regexp.MustCompile(`^[A-Za-z0-9_./:][A-Za-z0-9_./:-]*$`)
+func shellWord(word string) string { return hint.Path(cli.Plain(word)) }
 
 // project reads project.yaml.
 func (f *fnFlags) project() (*fnProject, error) {
@@ -176,9 +168,12 @@ func (f *fnFlags) source(s *cli.Streams) (*fnProject, *fnCode, functions.Setting
 
 // runtimeKey asks the cluster for the public key that sealed calls go to: only a runtime that satisfies the constraint can
 // get the private half. It does not come from the function host, which could answer with a key of its own.
-func (f *fnFlags) runtimeKey(ctx context.Context, runtime string) (reply api.PublicKeyReply, err error) {
+func (f *fnFlags) runtimeKey(ctx context.Context, host, runtime string) (reply api.PublicKeyReply, err error) {
 	t, err := f.cluster.Open()
 	if err != nil {
+		return reply, err
+	}
+	if err := t.MaySend(host); err != nil {
 		return reply, err
 	}
 	c, err := t.Client(nil)
@@ -199,7 +194,7 @@ func (f *fnFlags) client(ctx context.Context, host string, to functions.Target) 
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" {
 		return nil, cli.Usagef("the function host %q is no URL: write http:// or https:// before it, as in %s", redact.URL(host), DefaultHost)
 	}
-	key, err := f.runtimeKey(ctx, to.Runtime)
+	key, err := f.runtimeKey(ctx, host, to.Runtime)
 	if err != nil {
 		return nil, err
 	}
@@ -211,7 +206,7 @@ func (f *fnFlags) client(ctx context.Context, host string, to functions.Target) 
 			if time.Since(asked) < time.Second { // the Client asks before its first request
 				return key, nil
 			}
-			return f.runtimeKey(ctx, to.Runtime)
+			return f.runtimeKey(ctx, host, to.Runtime)
 		},
 	}, nil
 }

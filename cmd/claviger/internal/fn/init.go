@@ -4,8 +4,10 @@ import (
 	"crypto/ed25519"
 	"crypto/rand"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -15,11 +17,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	filescmd "github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/story"
 	"github.com/claviger/claviger/enclave/functions"
-	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/simworld"
 )
 
@@ -34,7 +35,7 @@ func fnInitCommand(s *cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "init DIR", Short: "Start a project: a password manager to change into your own",
 		Long: `Creates DIR with project.yaml, index.js (a small password manager) with tests, a fresh owner key and a .gitignore that keeps
-the key out of version control. Existing files are never overwritten.
+the key out of version control. A .gitignore that is there gets more lines. If another of the files is there, nothing is written.
 
 Without --runtime the project is for the runtime of the simulator, an SGX enclave. For a real host name its policy, POLICY:<id>. Under any
 other constraint, the projects of a host in a VM end with the provider's next firmware update.`,
@@ -51,7 +52,7 @@ other constraint, the projects of a host in a VM end with the provider's next fi
 			if err := hostURL("--host", p.host); err != nil {
 				return err
 			}
-			p.files = []NewFile{{"index.js", string(story.PasswordManager)}, {"index.test.js", firstTests}}
+			p.files = []files.New{{Name: "index.js", Content: string(story.PasswordManager)}, {Name: "index.test.js", Content: firstTests}}
 			p.code = "bundle: index.js                 # one file of JavaScript; exported functions can be called"
 			if typescript {
 				if p.files, err = typescriptProject(); err != nil {
@@ -75,46 +76,47 @@ const DefaultHost = "http://127.0.0.1:7401"
 // plainPath matches names that a shell takes as they stand.
 var plainPath = regexp.MustCompile(`^[A-Za-z0-9_.][A-Za-z0-9_./-]*$`)
 
-// simFlag is the flag for the simulated world that somebody at work here means: the newest one below this directory. People paste it
-// into a shell, and anybody may have made the directories.
+// simFlag is the flag for the simulated world that somebody at work here means: the newest one below this directory, unless commands
+// find one by themselves. People paste it into a shell, and anybody may have made the directories.
 func simFlag(s *cli.Streams) string {
-	if s.Getenv(connect.SimVariable) != "" {
+	if s.Getenv(connect.SimVariable) != "" || simworld.FindDev() != "" {
 		return ""
 	}
-	world, newest := filepath.Join(connect.DevDirectory, "world.json"), time.Time{}
+	flag, newest := "", time.Time{}
 	names, _ := filepath.Glob("*/world.json") // a good pattern
 	for _, name := range names {
 		if at, err := os.Stat(name); err == nil && at.ModTime().After(newest) && plainPath.MatchString(filepath.ToSlash(name)) {
-			world, newest = name, at.ModTime()
+			flag, newest = " --sim "+name, at.ModTime()
 		}
 	}
-	return " --sim " + world
+	return flag
 }
 
 // newProject is what fn init writes.
 type newProject struct {
 	runtime, host, data string
 	code                string // the line of project.yaml that names it
-	files               []NewFile
+	files               []files.New
 }
 
 func fnInit(s *cli.Streams, dir string, p newProject) error {
 	if _, err := (&fnSettings{Data: p.data}).signed("--data"); err != nil {
 		return err
 	}
-	name := filepath.Base(filepath.Clean(dir))
+	full, err := filepath.Abs(dir)
+	if err != nil {
+		return err
+	}
+	name := filepath.Base(full)
 	if !ProjectName.MatchString(name) {
 		return cli.Usagef("the project is called like its directory, and %q is no name: use up to 64 of a-z, 0-9 and '-'", name)
-	}
-	if err := durable.MkdirAll(dir, 0o755); err != nil {
-		return err
 	}
 	public, owner, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
 		return err
 	}
-	files := append([]NewFile{
-		{projectFile, fmt.Sprintf(`# A project of confidential functions. Paths are relative to this file.
+	list := append([]files.New{
+		{Name: projectFile, Content: fmt.Sprintf(`# A project of confidential functions. Paths are relative to this file.
 project: %s
 %s
 owner: owner.key                 # whoever has this key can deploy; keep it out of version control
@@ -122,20 +124,15 @@ owner: owner.key                 # whoever has this key can deploy; keep it out 
 runtime: "%s"
 host: %s       # carries sealed messages; not trusted
 `, name, p.code, "data: "+p.data, p.runtime, p.host)},
-		{"owner.key", hex.EncodeToString(owner.Seed()) + "\n"},
-		{".gitignore", "owner.key\n*.key\n" + seenFile + "\nbuild/\nnode_modules/\n"},
+		{Name: "owner.key", Content: hex.EncodeToString(owner.Seed()) + "\n", Secret: true},
+		{Name: files.Ignore, Content: "owner.key\n*.key\n" + seenFile + "\nbuild/\nnode_modules/\n"},
 	}, p.files...)
-	var written []string
-	for _, f := range files {
-		file := filepath.Join(dir, filepath.FromSlash(f.Name))
-		if err := durable.MkdirAll(filepath.Dir(file), 0o755); err != nil {
-			return err
-		}
-		if err := filescmd.WriteNew(file, []byte(f.Content)); err != nil {
-			return err
-		}
-		written = append(written, f.Name)
+	if _, err := files.CreateAll(dir, list); errors.Is(err, fs.ErrExist) {
+		return fmt.Errorf("%w; name another folder, or move them away", err)
+	} else if err != nil {
+		return err
 	}
+	written := files.Names(list)
 	out := struct {
 		Dir     string   `json:"dir"`
 		Project string   `json:"project"`
@@ -146,9 +143,9 @@ host: %s       # carries sealed messages; not trusted
 	return s.Print(out, func(w io.Writer) {
 		fmt.Fprintf(w, "Wrote %s to %s. The owner's public key, for a function host that lists its owners:\n\n", strings.Join(written, ", "), dir)
 		fmt.Fprintf(w, "  %s\n\nNext:\n\n", out.Owner)
-		sim := simFlag(s)
+		dir, sim := shellWord(dir), simFlag(s)
 		fmt.Fprintf(w, "  claviger fn test --dir %s\n", dir)
 		fmt.Fprintf(w, "  claviger fn deploy --dir %s%s\n", dir, sim)
-		fmt.Fprintf(w, "  claviger fn call --dir %s%s add '\"my long token\"' '\"example.org\"' '\"ada\"' '\"hunter2\"'\n", dir, sim)
+		fmt.Fprintf(w, "  claviger fn call --dir %s%s add 'my long token' example.org ada hunter2\n", dir, sim)
 	})
 }

@@ -48,7 +48,7 @@ func TestDeployKeepsWhatALaterProgramWrote(t *testing.T) {
 	dir, s := filepath.Join(t.TempDir(), "pw"), &cli.Streams{Out: io.Discard, Err: io.Discard}
 	if err := fnInit(s, dir, newProject{
 		runtime: simworld.RuntimeImage.Constraint(), host: "http://127.0.0.1:1", data: functions.DataProject,
-		code: "bundle: index.js", files: []NewFile{{"index.js", "export const f = 1"}},
+		code: "bundle: index.js", files: []files.New{{Name: "index.js", Content: "export const f = 1"}},
 	}); err != nil {
 		t.Fatal(err)
 	}

@@ -3,6 +3,8 @@ package fn
 import (
 	"embed"
 	"io/fs"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 )
 
 // typescriptFiles is what a project in TypeScript begins with. 'claviger fn deploy' builds it; its editor and 'npm run check' find the
@@ -16,16 +18,13 @@ var typescriptFiles embed.FS
 //go:embed index.test.js
 var firstTests string
 
-// NewFile is a file of a new project.
-type NewFile struct{ Name, Content string }
-
-func typescriptProject() (list []NewFile, err error) {
+func typescriptProject() (list []files.New, err error) {
 	err = fs.WalkDir(typescriptFiles, "typescript", func(name string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
 			return err
 		}
 		raw, err := typescriptFiles.ReadFile(name)
-		list = append(list, NewFile{name[len("typescript/"):], string(raw)})
+		list = append(list, files.New{Name: name[len("typescript/"):], Content: string(raw)})
 		return err
 	})
 	return list, err

@@ -34,7 +34,8 @@ func Become(args, env []string) {
 	}
 	i := slices.IndexFunc(before, func(arg string) bool { return !strings.HasPrefix(arg, "-") })
 	here := slices.ContainsFunc(before, func(arg string) bool {
-		return arg == "--sim" || strings.HasPrefix(arg, "--sim=") || arg == "--help" || arg == "-h"
+		flag, _, _ := strings.Cut(arg, "=")
+		return flag == "--sim" || flag == "--machine" || arg == "--help" || arg == "-h"
 	})
 	if i < 0 || !slices.Contains([]string{"disk", "run", "credentials", "run-key"}, before[i]) || here || os.Getenv(connect.SimVariable) != "" {
 		return
@@ -59,8 +60,8 @@ type simGuest struct {
 func (g *simGuest) Register(cmd *cobra.Command) {
 	g.cluster.Streams = g.s
 	flags := cmd.Flags()
-	flags.StringVar(&g.cluster.Sim, "sim", "", "world `file` of the simulator; default $"+connect.SimVariable+"; without it "+guestProgram+" takes over, for a real TDX guest")
-	flags.StringVar(&g.cluster.Cluster, "cluster", "", "cluster `file` that pins the cluster id; default cluster.json beside --sim")
+	flags.StringVar(&g.cluster.Sim, "sim", "", connect.WorldHelp+", if --machine is given; without both "+guestProgram+" takes over, for a real TDX guest")
+	flags.StringVar(&g.cluster.Cluster, "cluster", "", connect.ClusterHelp)
 	flags.StringVar(&g.image.Machine, "machine", "", "`name` of the simulated machine that the guest runs on")
 	flags.StringVar(&g.image.Kind, "kind", "tdx", "`kind` of the simulated guest: tdx, snp, azure-snp or azure-tdx")
 	flags.StringVar(&g.image.Image.Name, "image", "", "`name` of the guest's image")
@@ -70,7 +71,7 @@ func (g *simGuest) Register(cmd *cobra.Command) {
 
 // Open implements guest.Source.
 func (g *simGuest) Open(context.Context) (*platform.Place, string, error) {
-	if connect.WorldFile(g.s, g.cluster.Sim) == "" {
+	if connect.WorldFile(g.s, g.cluster.Sim) == "" && g.image.Machine == "" {
 		return nil, "", cli.Usagef("in a TDX guest, install %s beside this program: it has no simulator and does this; elsewhere, play a guest with --sim, --machine and --image", guestProgram)
 	}
 	t, err := g.cluster.Open()

@@ -84,17 +84,17 @@ It prints the constraint that exactly the code satisfies which runs here, and th
 the moment: the constraint lets in what runs there. Restart a new VM once before, because its first boot can change what is measured.
 On Azure's AMD machines it also prints both with the signer of the paravisor in place of its measurement.
 
-With --sim it plays a machine of the simulator.
+With --machine it plays a machine of the simulator.
 
 Exit code 0 means that evidence comes and verifies, 1 that it does not.`,
 		Example: `  claviger here
   claviger here --report here.json  # for somebody who helps
-  claviger here --sim claviger-dev/world.json --machine laptop --image orders --kind snp`,
+  claviger here --machine laptop --image orders --kind snp`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return f.run(cmd.Context(), s) },
 	}
 	set := cmd.Flags()
-	set.StringVar(&f.cluster.Sim, "sim", "", "world `file` of the simulator; default $"+connect.SimVariable+" if --machine is given")
+	set.StringVar(&f.cluster.Sim, "sim", "", connect.WorldHelp+", if --machine is given")
 	f.image.Register(cmd)
 	set.StringVar(&f.collateral.Dir, "collateral", "", "`directory` that keeps what the makers publish; default one in your cache")
 	set.BoolVar(&f.collateral.Offline, "offline", false, "use that directory alone")
@@ -199,7 +199,11 @@ func (f *flags) look(ctx context.Context, s *cli.Streams, v *view) error {
 
 // play examines a simulated machine.
 func (f *flags) play(ctx context.Context, s *cli.Streams, v *view) error {
+	var err error
 	f.cluster.Streams = s
+	if f.cluster.Sim, err = connect.FindWorld(s, f.cluster.Sim); err != nil {
+		return err
+	}
 	world, err := f.cluster.World()
 	if err != nil {
 		return err

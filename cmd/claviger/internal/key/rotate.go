@@ -61,7 +61,7 @@ Name a holder that is gone for good with --gone.` + policy.HowToApprove,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			for _, holder := range gone {
 				if _, err := api.ParseHolder(holder); err != nil {
-					return cli.Usagef("--gone %q: write KIND:NAME, as 'claviger key inventory' shows it: %w", holder, err)
+					return cli.Usagef("--gone %q: %w; write KIND:NAME, as 'claviger key inventory' shows it", holder, err)
 				}
 			}
 			return count(cmd, s, &f, args[0], govern.RetireKeys, func(st *govern.Statement, now uint64) error {

@@ -6,13 +6,13 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/attest"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 )
 
 func logKeyCommand(s *cli.Streams) *cobra.Command {
-	var cluster string
+	var cluster connect.Flags
 	var epoch uint64
 	cmd := &cobra.Command{
 		Use: "key", Short: "Print the key of the log, for witnesses and other tools",
@@ -21,7 +21,7 @@ network. Each epoch has a log with a name of its own: witnesses need the new key
 		Example: "  claviger log key --cluster cluster.json",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
-			file, err := attest.PinnedCluster(cluster)
+			file, err := cluster.Pinned()
 			if err != nil {
 				return err
 			}
@@ -36,7 +36,7 @@ network. Each epoch has a log with a name of its own: witnesses need the new key
 			return s.Print(out, func(w io.Writer) { fmt.Fprintln(w, key) })
 		},
 	}
-	cmd.Flags().StringVar(&cluster, "cluster", "", "cluster `file` that pins the cluster")
+	cluster.RegisterOffline(s, cmd.Flags())
 	cmd.Flags().Uint64Var(&epoch, "epoch", 1, "`number` of the epoch, as 'claviger cluster status' shows it")
 	return cmd
 }

@@ -9,7 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/attest"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -25,7 +25,8 @@ func Command(s *cli.Streams) *cobra.Command {
 }
 
 func logVerifyCommand(s *cli.Streams) *cobra.Command {
-	var cluster, log, witnesses string
+	var cluster connect.Flags
+	var log, witnesses string
 	cmd := &cobra.Command{
 		Use: "verify RECEIPT", Short: "Check the receipt of a key release offline, and show what it records",
 		Long: `Checks a receipt, a file or - for standard input, without any network: the pinned cluster has signed the head of its log, the
@@ -42,10 +43,10 @@ could show its log to you alone.`,
   claviger log verify - --cluster cluster.json --json <receipt.json`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return verifyReceipt(cmd.Context(), s, args[0], cluster, log, witnesses)
+			return verifyReceipt(cmd.Context(), s, &cluster, args[0], log, witnesses)
 		},
 	}
-	cmd.Flags().StringVar(&cluster, "cluster", "", "cluster `file` that pins the cluster")
+	cluster.RegisterOffline(s, cmd.Flags())
 	cmd.Flags().StringVar(&log, "log", "", "directory or `address` of the published log")
 	cmd.Flags().StringVar(&witnesses, "witnesses", "", "`file` with the witnesses of that log, and how many it takes")
 	return cmd
@@ -74,11 +75,11 @@ type release struct {
 	Published   string    `json:"published,omitempty"` // where the log is that it was compared with
 }
 
-func verifyReceipt(ctx context.Context, s *cli.Streams, name, cluster, log, witnesses string) error {
+func verifyReceipt(ctx context.Context, s *cli.Streams, cluster *connect.Flags, name, log, witnesses string) error {
 	if log == "" && witnesses != "" {
 		return cli.Usagef("--witnesses names who signs the published log: give --log as well")
 	}
-	file, err := attest.PinnedCluster(cluster)
+	file, err := cluster.Pinned()
 	if err != nil {
 		return err
 	}

@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/attest"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/clusterfile"
@@ -37,7 +37,7 @@ recovery, saying how many releases were lost. Run it where neither the cluster's
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error { return f.run(cmd.Context(), s, args[0]) },
 	}
-	cmd.Flags().StringVar(&f.cluster, "cluster", "", "cluster `file` that pins the cluster")
+	f.cluster.RegisterOffline(s, cmd.Flags())
 	cmd.Flags().StringVar(&f.seen, "seen", "", "`file` with the last head that was seen; it is made at the first look")
 	cmd.Flags().StringVar(&f.witnesses, "witnesses", "", "`file` with the witnesses, and how many it takes")
 	cmd.Flags().DurationVar(&f.every, "every", 0, "go on, and look at this `interval`")
@@ -45,8 +45,9 @@ recovery, saying how many releases were lost. Run it where neither the cluster's
 }
 
 type watchFlags struct {
-	cluster, seen, witnesses string
-	every                    time.Duration
+	cluster         connect.Flags
+	seen, witnesses string
+	every           time.Duration
 }
 
 // watcherOf reads a published log, under heads that the witnesses in a file have signed.
@@ -60,7 +61,7 @@ func watcherOf(s *cli.Streams, file *clusterfile.File, log, witnesses string) (*
 }
 
 func (f *watchFlags) run(ctx context.Context, s *cli.Streams, log string) error {
-	file, err := attest.PinnedCluster(f.cluster)
+	file, err := f.cluster.Pinned()
 	if err != nil {
 		return err
 	}

@@ -13,12 +13,16 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hiddeco/sshsig"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+	"golang.org/x/crypto/ssh"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/hint"
+	"github.com/claviger/claviger/internal/simworld"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -26,8 +30,8 @@ import (
 // HowToApprove ends the help of every command that makes a statement about a policy.
 const HowToApprove = `
 
-Without --key nothing is signed: read first. --key names your SSH key, and ssh-keygen signs: it asks for a passphrase, or for a touch of a
-security key; a .pub file stands for the key in your agent. The cluster keeps the statement until enough approvers have signed, and then
+Without --key nothing is signed: read first. --key names your SSH key. A key with a passphrase, a security key, or a .pub file that stands
+for the key in your agent needs ssh-keygen. The cluster keeps the statement until enough approvers have signed, and then
 carries it out. To sign on another machine, write the statement to a file with --out.`
 
 // approveBy says what the flag is for, in every command that has it.
@@ -165,7 +169,7 @@ func (f *StepFlags) submit(ctx context.Context, s *cli.Streams, v *step, signatu
 			return err
 		}
 	}
-	v.Next = v.next(approverOfDev(s, &f.cluster, v.Name))
+	v.Next = v.next(approverOfDev(&f.cluster, v.Name))
 	return s.Print(v, v.write)
 }
 
@@ -180,11 +184,11 @@ func (v *step) next(key string) string {
 	case v.Missing > 0:
 		return fmt.Sprintf("It waits for %d more: claviger policy approve %s --proposal %s --key %s", v.Missing, v.Name, v.Statement, key)
 	case v.File != "":
-		with := ""
+		file, with := hint.Path(v.File), ""
 		if v.backup {
 			with = " --accept-all BACKUP"
 		}
-		return fmt.Sprintf("Nothing was signed. Sign the file with\n  ssh-keygen -Y sign -n %s -f KEY %s\nand send it with\n  claviger policy submit %s %s.sig%s", govern.Namespace, v.File, v.File, v.File, with)
+		return fmt.Sprintf("Nothing was signed. Sign the file with\n  ssh-keygen -Y sign -n %s -f KEY %s\nand send it with\n  claviger policy submit %s %s.sig%s", govern.Namespace, file, file, file, with)
 	}
 	return strings.TrimSuffix("Nothing was signed. If this is what you want, give the same command with --key "+key, " …") + "."
 }
@@ -208,13 +212,34 @@ func (v *step) write(w io.Writer) {
 }
 
 // errSSHKeygen says that the program which signs is missing.
-var errSSHKeygen = errors.New("ssh-keygen is not installed here: install OpenSSH, or write the statement to a file with --out and sign it where it is")
+var errSSHKeygen = errors.New("this key needs ssh-keygen, which is not installed here: install OpenSSH, or write the statement to a file with --out and sign it where it is")
 
-// sshSign has ssh-keygen sign a text: it knows agents, security keys and passphrases.
+// maxSSHKey bounds a file with an SSH key, in bytes.
+const maxSSHKey = 32 << 10
+
+// signAlone signs without OpenSSH. That takes a key without a passphrase, such as the one of 'claviger dev'.
+func signAlone(s *cli.Streams, key string, text []byte) ([]byte, error) {
+	raw, err := s.ReadText(key, maxSSHKey)
+	if err != nil {
+		return nil, err
+	}
+	defer clear(raw)
+	signer, err := ssh.ParsePrivateKey(raw)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", key, errSSHKeygen)
+	}
+	signature, err := sshsig.Sign(bytes.NewReader(text), signer, sshsig.HashSHA512, govern.Namespace)
+	if err != nil {
+		return nil, err
+	}
+	return signature.Marshal(), nil
+}
+
+// sshSign has ssh-keygen sign a text, if it is installed: it knows agents, security keys and passphrases.
 func sshSign(ctx context.Context, s *cli.Streams, key string, text []byte) ([]byte, error) {
 	program, err := exec.LookPath("ssh-keygen")
 	if err != nil {
-		return nil, errSSHKeygen
+		return signAlone(s, key, text)
 	}
 	var out, said bytes.Buffer
 	sign := exec.CommandContext(ctx, program, "-Y", "sign", "-n", govern.Namespace, "-f", key)
@@ -232,14 +257,15 @@ const (
 )
 
 // approverOfDev is how a command names the key that approves a policy: by its file, if 'claviger init app' has made it.
-func approverOfDev(s *cli.Streams, f *connect.Flags, policy string) string {
-	beside := f.Cluster
-	if beside == "" {
-		beside = connect.WorldFile(s, f.Sim)
+func approverOfDev(f *connect.Flags, policy string) string {
+	if !strings.HasPrefix(policy, DevTeam+"/") {
+		return "…"
 	}
-	name := filepath.Join(filepath.Dir(beside), DevApprover)
-	if _, err := os.Stat(name); err == nil && strings.HasPrefix(policy, DevTeam+"/") {
-		return name
+	for _, dir := range []string{filepath.Dir(f.ClusterFile()), simworld.FindDev()} {
+		name := filepath.Join(dir, DevApprover)
+		if _, err := os.Stat(name); err == nil {
+			return hint.Path(name)
+		}
 	}
 	return "…"
 }

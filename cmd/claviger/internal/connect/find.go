@@ -1,0 +1,168 @@
+package connect
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"net/netip"
+	"net/url"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/clusterfile"
+	"github.com/claviger/claviger/internal/simworld"
+	"github.com/claviger/claviger/kds/api"
+)
+
+const (
+	// SimVariable is the environment variable that spares --sim.
+	SimVariable = "CLAVIGER_SIM"
+	// DevDirectory is where 'claviger dev' keeps its world unless told otherwise.
+	DevDirectory = simworld.DevDirectory
+
+	clusterName = "cluster.json"
+)
+
+// The help of --cluster, and of --sim in commands that work on the simulator only.
+const (
+	ClusterHelp = "cluster `file` that pins the cluster; default " + clusterName + " beside the world file, else in this folder, else that of 'claviger dev'"
+	WorldHelp   = "world `file` of the simulator; default $" + SimVariable + ", else that of 'claviger dev'"
+)
+
+// ErrDevStopped says that a command has found the directory of 'claviger dev', and its cluster does not run.
+var ErrDevStopped = errors.New("'claviger dev' does not run, or is still starting")
+
+// WorldFile returns the world file that is named by a flag or the environment.
+func WorldFile(s *cli.Streams, flag string) string {
+	if flag != "" {
+		return flag
+	}
+	return s.Getenv(SimVariable)
+}
+
+// FindWorld is WorldFile for commands that work on the simulator only. They take the world of 'claviger dev' if none is named.
+func FindWorld(s *cli.Streams, flag string) (string, error) {
+	if name := WorldFile(s, flag); name != "" {
+		return name, nil
+	}
+	dir := simworld.FindDev()
+	if dir == "" {
+		return "", cli.Usagef("--sim is missing; start 'claviger dev' in this folder, or name a world that 'claviger sim init' has made")
+	}
+	saySimulated(s, dir)
+	return filepath.Join(dir, simworld.WorldFile), nil
+}
+
+func saySimulated(s *cli.Streams, dir string) {
+	s.Notice("using the simulator in " + dir + ", which protects nothing")
+}
+
+// ClusterFile returns the name of the file that pins the cluster.
+func (f *Flags) ClusterFile() string {
+	name, _ := f.findCluster()
+	return name
+}
+
+// findCluster has the one order in which all commands look for the cluster file. Dev is the directory of 'claviger dev', if the file is there
+// and nobody has named it.
+func (f *Flags) findCluster() (name, dev string) {
+	if f.Cluster != "" {
+		return f.Cluster, ""
+	}
+	if world := WorldFile(f.Streams, f.Sim); world != "" {
+		return filepath.Join(filepath.Dir(world), clusterName), ""
+	}
+	if _, err := os.Lstat(clusterName); errors.Is(err, fs.ErrNotExist) { // a broken file is still meant
+		dev = simworld.FindDev()
+	}
+	return filepath.Join(dev, clusterName), dev
+}
+
+// Pinned reads the cluster file, without any network.
+func (f *Flags) Pinned() (*clusterfile.File, error) {
+	name, dev := f.findCluster()
+	file, err := clusterfile.Read(name)
+	switch missing := errors.Is(err, fs.ErrNotExist); {
+	case missing && dev != "":
+		return nil, devStopped(dev)
+	case missing && f.Cluster != "":
+		return nil, cli.Usagef("%s does not exist; name the cluster file with --cluster", name)
+	case missing && name != clusterName:
+		return nil, cli.Usagef("%s does not exist; start 'claviger dev' or a node with --genesis in this world, or name the cluster file with --cluster", name)
+	case missing:
+		return nil, cli.Usagef("%s does not exist; name the cluster file with --cluster. For a simulated cluster, start 'claviger dev' in this folder, or name its world with --sim or %s",
+			name, SimVariable)
+	case err == nil && dev != "":
+		saySimulated(f.Streams, dev)
+	}
+	return file, err
+}
+
+// Simulated reports whether a simulator is named, or the cluster file is that of 'claviger dev'.
+func (f *Flags) Simulated() bool {
+	_, dev := f.findCluster()
+	return dev != "" || WorldFile(f.Streams, f.Sim) != ""
+}
+
+// DevWorld opens the world of 'claviger dev' for a manifest that names this very world as its simulated root of trust. It returns nil for
+// every other manifest, so a real cluster never gets a simulated root.
+func DevWorld(s *cli.Streams, m *api.Manifest) (world *sim.World, dir string) {
+	if dir = simworld.FindDev(); dir == "" || !m.Root.Simulated {
+		return nil, ""
+	}
+	world, err := sim.OpenWorld(filepath.Join(dir, simworld.WorldFile))
+	if err != nil || world.Root().ID() != m.Root.ID {
+		return nil, ""
+	}
+	saySimulated(s, dir)
+	return world, dir
+}
+
+// findWorld gives a simulated cluster the world of 'claviger dev', where nobody has named one.
+func (f *Flags) findWorld(t *Target, m *api.Manifest) error {
+	world, dir := DevWorld(f.Streams, m)
+	if world == nil {
+		return cli.Usagef("%s is of a SIMULATED cluster, which protects nothing; if you mean it, name its world file with --sim or %s", f.ClusterFile(), SimVariable)
+	}
+	t.World, t.Root = world, world.Root()
+	_, unnamed := f.findCluster()
+	t.unnamed = unnamed != ""
+	if !Listens(t.File.Endpoints) {
+		return devStopped(dir)
+	}
+	return nil
+}
+
+func devStopped(dir string) error {
+	where := "this folder"
+	if above := filepath.Dir(dir); above != "." {
+		where = "the folder " + above
+	}
+	return fmt.Errorf("%w; start it in %s, or name another cluster with --cluster", ErrDevStopped, where)
+}
+
+// Listens reports whether one of the addresses takes a connection.
+func Listens(endpoints []string) bool {
+	for _, e := range endpoints {
+		if conn, err := net.DialTimeout("tcp", e, 5*time.Second); err == nil {
+			return conn.Close() == nil
+		}
+	}
+	return false
+}
+
+// MaySend refuses to seal to a key of a simulator that nobody has named, if the message leaves this machine. The user has forgotten --cluster then.
+func (t *Target) MaySend(to string) error {
+	u, err := url.Parse(to)
+	if !t.unnamed || err != nil {
+		return nil
+	}
+	if ip, err := netip.ParseAddr(u.Hostname()); u.Hostname() == "localhost" || err == nil && (ip.IsLoopback() || ip.IsUnspecified()) {
+		return nil
+	}
+	return cli.Usagef("%s is on another machine, and the only cluster here is the simulated one; name its cluster file with --cluster, or the simulator with --sim", u.Host)
+}
