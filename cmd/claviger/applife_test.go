@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -13,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/internal/atlength"
+	"github.com/claviger/claviger/internal/hint"
 )
 
 // developer works in a directory with an app. What is typed comes from what the program has told before, and never from the test.
@@ -62,6 +64,9 @@ func (d *developer) types(code int, line string) string {
 	d.typed("%s", line)
 	if strings.HasPrefix(line, "claviger app call ") {
 		line += " --url " + d.url // the port is another one in each test
+	}
+	if strings.HasPrefix(line, "claviger init app ") {
+		line += " --source " + hint.Path(filepath.Dir(docs)) // a test that is built with -trimpath knows no checkout
 	}
 	cmd := d.shell(line)
 	out, _ := cmd.CombinedOutput()
@@ -164,17 +169,12 @@ func TestAppLife(t *testing.T) {
 		}
 	}
 	root := d.dir
-	for _, command := range next {
-		if variable, found := strings.CutPrefix(command, "export "); found {
-			d.env = append(d.env, variable)
-		}
-	}
 	d.dir += "/notes"
 	run, write, read := next["go run ."], next["claviger app call notes write"], next["claviger app call notes read"]
 	d.types(0, next["go test"])
 	says := func(command, want string) {
 		t.Helper()
-		if got := strings.TrimSpace(d.types(0, command)); got != want {
+		if got := d.types(0, command); got != "using the simulator in ../claviger-dev, which protects nothing\n"+want+"\n" {
 			t.Errorf("%s: %q, want %q", command, got, want)
 		}
 	}
