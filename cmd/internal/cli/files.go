@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math"
 	"os"
 	"path/filepath"
 
@@ -18,35 +19,81 @@ var ErrTooLarge = errors.New("file is too large")
 // ReadFile reads at most limit bytes of a file; "-" is standard input. A longer file is ErrTooLarge: what is read here
 // comes from outside and is bounded before anything looks at it. A missing file is wrong usage.
 func (s *Streams) ReadFile(name string, limit int64) ([]byte, error) {
-	raw, err := s.ReadStart(name, limit+1)
-	if err == nil && int64(len(raw)) > limit {
-		return nil, fmt.Errorf("%s: %w: at most %d bytes are read", name, ErrTooLarge, limit)
+	in, size, err := s.Open(name, limit)
+	if err != nil {
+		return nil, err
 	}
-	return raw, err
+	defer in.Close()
+	return readAll(name, in, size)
 }
-
-// firstRead is how many bytes of a file are read at first: most evidence and collateral is smaller.
-const firstRead = 8 << 10
 
 // ReadStart is ReadFile for the first n bytes of a file, which may have more.
 func (s *Streams) ReadStart(name string, n int64) ([]byte, error) {
-	in := s.In
-	if name != "-" {
-		f, err := os.Open(name)
-		if errors.Is(err, fs.ErrNotExist) {
-			return nil, Usagef("%s does not exist", name)
-		}
-		if err != nil {
-			return nil, err
-		}
-		defer f.Close()
-		in = f
+	in, size, err := s.Open(name, math.MaxInt64)
+	if err != nil {
+		return nil, err
 	}
-	raw := bytes.NewBuffer(make([]byte, 0, min(n, firstRead)+bytes.MinRead))
-	if _, err := raw.ReadFrom(io.LimitReader(in, n)); err != nil {
+	defer in.Close()
+	return readAll(name, io.LimitReader(in, n), min(size, n))
+}
+
+// Open is ReadFile as a stream. The size is 0 if it is not known, as for a pipe. A file that is too large is refused unread, and a
+// pipe fails at the limit.
+func (s *Streams) Open(name string, limit int64) (_ io.ReadCloser, size int64, err error) {
+	if name == "-" {
+		return &limitedFile{ReadCloser: io.NopCloser(s.In), limit: limit}, 0, nil
+	}
+	f, err := os.Open(name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, 0, Usagef("%s does not exist", name)
+	}
+	if err != nil {
+		return nil, 0, err
+	}
+	if info, err := f.Stat(); err == nil && info.Mode().IsRegular() {
+		size = info.Size()
+	}
+	if size > limit {
+		f.Close()
+		return nil, 0, fmt.Errorf("%s: %w", name, tooLarge(limit))
+	}
+	return &limitedFile{ReadCloser: f, limit: limit}, size, nil
+}
+
+func tooLarge(limit int64) error {
+	return fmt.Errorf("%w: at most %d bytes are read", ErrTooLarge, limit)
+}
+
+// limitedFile fails when more than limit bytes are read.
+type limitedFile struct {
+	io.ReadCloser
+	read, limit int64
+}
+
+func (f *limitedFile) Read(b []byte) (int, error) {
+	n, err := f.ReadCloser.Read(b)
+	if f.read += int64(n); f.read > f.limit {
+		return 0, tooLarge(f.limit)
+	}
+	return n, err
+}
+
+// readAll allocates once if the size is known. A buffer that grows takes several times the size of the file.
+func readAll(name string, in io.Reader, size int64) (raw []byte, err error) {
+	if size == 0 {
+		raw, err = io.ReadAll(in)
+	} else {
+		buffer := bytes.NewBuffer(make([]byte, 0, size+bytes.MinRead))
+		_, err = buffer.ReadFrom(in)
+		raw = buffer.Bytes()
+	}
+	switch {
+	case errors.Is(err, ErrTooLarge):
+		return nil, fmt.Errorf("%s: %w", name, err)
+	case err != nil:
 		return nil, fmt.Errorf("read %s: %w", name, err)
 	}
-	return raw.Bytes(), nil
+	return raw, nil
 }
 
 // ReadText is ReadFile for text, however an editor has saved it: see package saved.

@@ -37,6 +37,39 @@ type listed struct {
 	pflag.SliceValue
 }
 
+// checks are the flags that name a check, or a thing to be checked. Of two values the last would win, and the answer would look like
+// one for both. Other flags may be overridden, as wrapper scripts do.
+var checks = strings.Fields(`constraint policy runtime nonce report-data cluster-id generation-id min-epoch statement proposal witnesses
+	check register batch quote evidence root bundle collateral tcb-info qe-identity tcb-chain pck-crl root-crl amd-crl
+	log good-log machine-log firmware initrd cmdline disk`)
+
+var errTwice = errors.New("the flag is given twice, and only one value can count")
+
+// once is a flag that refuses a second, different value.
+type once struct {
+	pflag.Value
+	first *string
+}
+
+// Set implements pflag.Value.
+func (v *once) Set(text string) error {
+	if v.first != nil && *v.first != text {
+		return errTwice
+	}
+	v.first = &text
+	return filled{v.Value}.Set(text)
+}
+
+// Unused refuses the first of these flags that was given. The reason completes the sentence "--NAME has no effect".
+func Unused(cmd *cobra.Command, reason string, names ...string) error {
+	for _, name := range names {
+		if cmd.Flags().Changed(name) {
+			return Usagef("--%s has no effect %s", name, reason)
+		}
+	}
+	return nil
+}
+
 // mayBeEmpty marks flags whose empty value means something else than none.
 const mayBeEmpty = "claviger_may_be_empty"
 
@@ -59,6 +92,8 @@ func strict(cmd *cobra.Command) {
 			}
 			if list, ok := f.Value.(pflag.SliceValue); ok {
 				f.Value = listed{filled{f.Value}, list}
+			} else if slices.Contains(checks, f.Name) && f.Value.Type() != "bool" {
+				f.Value = &once{Value: f.Value}
 			} else if f.Value.Type() == "string" {
 				f.Value = filled{f.Value}
 			}

@@ -32,6 +32,7 @@ func try(t *testing.T, out io.Writer, args ...string) (code int, errs string) {
 		},
 	}
 	call.Flags().StringVar(&name, "name", "", "a name")
+	call.Flags().String("nonce", "", "a check")
 	call.Flags().StringSliceVar(&list, "list", nil, "names")
 	show := &cobra.Command{Use: "show FILE", Args: cobra.ExactArgs(1), RunE: func(*cobra.Command, []string) error { return nil }}
 	root := &cobra.Command{Use: "tool", Args: NoCommand, RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() }}
@@ -44,20 +45,23 @@ func try(t *testing.T, out io.Writer, args ...string) (code int, errs string) {
 func TestMistypedCommandLines(t *testing.T) {
 	t.Parallel()
 	for line, says := range map[string]string{
-		"cal f":                    `unknown command "cal"; 'tool --help' lists the commands; did you mean call?`,
-		"group shwo f":             "did you mean show?",
-		"group frobnicate":         `unknown command "frobnicate"`,
-		"call":                     "FUNCTION is missing, as in 'tool call FUNCTION [JSON...]'",
-		"group show":               "FILE is missing",
-		"group show a b":           `"b" is one argument too many`,
-		"call f --nmae x":          "unknown flag: --nmae; did you mean --name?",
-		"call f --colour":          "unknown flag: --colour",
-		"call f --name _":          `invalid argument "" for "--name" flag: it is empty`,
-		"call f --list a --list _": `for "--list" flag: it is empty`,
-		"call f --list a,,b":       "it is empty",
-		"call _":                   "FUNCTION: it is empty",
-		"call f a _":               "", // the command itself says what is wrong with a value
-		"group show _":             "FILE: it is empty",
+		"cal f":                      `unknown command "cal"; 'tool --help' lists the commands; did you mean call?`,
+		"group shwo f":               "did you mean show?",
+		"group frobnicate":           `unknown command "frobnicate"`,
+		"call":                       "FUNCTION is missing, as in 'tool call FUNCTION [JSON...]'",
+		"group show":                 "FILE is missing",
+		"group show a b":             `"b" is one argument too many`,
+		"call f --nmae x":            "unknown flag: --nmae; did you mean --name?",
+		"call f --colour":            "unknown flag: --colour",
+		"call f --name _":            `invalid argument "" for "--name" flag: it is empty`,
+		"call f --list a --list _":   `for "--list" flag: it is empty`,
+		"call f --list a,,b":         "it is empty",
+		"call f --nonce a --nonce b": "given twice",
+		"call f --nonce _":           "it is empty",
+		"call f --name a --name b":   "",
+		"call _":                     "FUNCTION: it is empty",
+		"call f a _":                 "", // the command itself says what is wrong with a value
+		"group show _":               "FILE: it is empty",
 	} {
 		args := strings.Fields(line)
 		for i := range args {
