@@ -25,9 +25,15 @@ func unarmoured(raw []byte, what string, isBinary func([]byte) bool) ([]byte, er
 	if err != nil {
 		return nil, err
 	}
+	if out := fromDump(plain); out != nil {
+		return out, nil
+	}
 	// Hexadecimal digits are letters of Base64 too, but neither a quote nor DER begins with digits alone there.
 	if isHex(plain) {
 		out := fromHex(plain)
+		if out == nil { // a decimal list has numbers with one or three digits
+			out = fromDecimal(plain)
+		}
 		if out == nil {
 			return nil, refuse("hexadecimal digits that are no whole bytes; some of the text is missing")
 		}

@@ -1,5 +1,5 @@
 // Package paste reads evidence and collateral as people save and paste them: with a byte-order mark or in UTF-16, with final
-// line ends, as hexadecimal digits or Base64, with text around certificates, indented. Formats stay strict where programs
+// line ends, as hexadecimal digits, a hex dump, a list of numbers or Base64, with text around certificates, indented. Formats stay strict where programs
 // speak to each other; this package is for files and arguments that people hand over.
 //
 // Every function takes the whole content of a file, at most MaxFile bytes of it, and returns what the strict parser of that

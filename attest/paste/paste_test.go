@@ -91,6 +91,7 @@ func inText(raw []byte) map[string]string {
 		"hex": digits, "hex in capitals": strings.ToUpper(digits), "0x": "0x" + digits,
 		"xxd -p": inLines(digits, "\n"), "od": each("%02x", " "),
 		"colons": each("%02X", ":"), "C": "{" + each("0x%x", ", ") + "}", "Python": `b"` + each(`\x%02x`, "") + `"`,
+		"decimal": "[" + each("%d", ", ") + "]", "Go": fmt.Sprint(raw), "hexdump -C": hex.Dump(raw),
 		"base64": standard, "base64 in lines": inLines(standard, "\r\n"), "base64url": base64.RawURLEncoding.EncodeToString(raw), "a JSON string": `"` + standard + `"`,
 	}
 }
@@ -149,6 +150,30 @@ func TestNoQuote(t *testing.T) {
 	// Something behind the quote that is not blank may mean something: the strict parser says what.
 	if got, err := paste.Quote(append(bytes.Clone(raw), 'x')); err != nil || len(got) != len(raw)+1 {
 		t.Errorf("a letter behind it: %d bytes, %v", len(got), err)
+	}
+}
+
+// The texts are what the tools print for the same 67 bytes.
+func TestDumps(t *testing.T) {
+	t.Parallel()
+	want := append(append([]byte("HCLA 12  |>\x01\x02\x03\x04\x05"), make([]byte, 48)...), "end"...)
+	for tool, text := range map[string]string{
+		"xxd":          "00000000: 4843 4c41 2031 3220 207c 3e01 0203 0405  HCLA 12  |>.....\n00000010: 0000 0000 0000 0000 0000 0000 0000 0000  ................\n00000020: 0000 0000 0000 0000 0000 0000 0000 0000  ................\n00000030: 0000 0000 0000 0000 0000 0000 0000 0000  ................\n00000040: 656e 64                                  end\n",
+		"xxd -a":       "00000000: 4843 4c41 2031 3220 207c 3e01 0203 0405  HCLA 12  |>.....\n00000010: 0000 0000 0000 0000 0000 0000 0000 0000  ................\n*\n00000040: 656e 64                                  end\n",
+		"xxd -g1":      "00000000: 48 43 4c 41 20 31 32 20 20 7c 3e 01 02 03 04 05  HCLA 12  |>.....\n00000010: 00 00 00 00 00 00 00 00 00 00 00 00 00 00 00 00  ................\n00000020: 00 00 00 00 00 00 00 00 00 00 00 00 00 00 00 00  ................\n00000030: 00 00 00 00 00 00 00 00 00 00 00 00 00 00 00 00  ................\n00000040: 65 6e 64                                         end\n",
+		"hexdump":      "0000000 4348 414c 3120 2032 7c20 013e 0302 0504\n0000010 0000 0000 0000 0000 0000 0000 0000 0000\n*\n0000040 6e65 0064                              \n0000043\n",
+		"hexdump -C":   "00000000  48 43 4c 41 20 31 32 20  20 7c 3e 01 02 03 04 05  |HCLA 12  |>.....|\n00000010  00 00 00 00 00 00 00 00  00 00 00 00 00 00 00 00  |................|\n*\n00000040  65 6e 64                                          |end|\n00000043\n",
+		"od -tx1":      "0000000 48 43 4c 41 20 31 32 20 20 7c 3e 01 02 03 04 05\n0000020 00 00 00 00 00 00 00 00 00 00 00 00 00 00 00 00\n*\n0000100 65 6e 64\n0000103\n",
+		"od -Ax -tx1z": "000000 48 43 4c 41 20 31 32 20 20 7c 3e 01 02 03 04 05  >HCLA 12  |>.....<\n000010 00 00 00 00 00 00 00 00 00 00 00 00 00 00 00 00  >................<\n*\n000040 65 6e 64                                         >end<\n000043\n",
+		"od -Ax -tx2":  "000000 4348 414c 3120 2032 7c20 013e 0302 0504\n000010 0000 0000 0000 0000 0000 0000 0000 0000\n*\n000040 6e65 0064\n000043\n",
+	} {
+		if got, err := paste.Binary([]byte(text), "report", "HCLA"); err != nil || !bytes.Equal(got, want) {
+			t.Errorf("%s: %q, %v", tool, got, err)
+		}
+		_, withoutSecond, _ := strings.Cut(text[strings.IndexByte(text, '\n')+1:], "\n")
+		if got, _ := paste.Binary([]byte(text[:strings.IndexByte(text, '\n')+1]+withoutSecond), "report", "HCLA"); bytes.Equal(got, want) {
+			t.Errorf("%s: a missing line is not noticed", tool)
+		}
 	}
 }
 
