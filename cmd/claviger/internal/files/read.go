@@ -14,16 +14,29 @@ import (
 type Form[T any] struct {
 	As    func([]byte) (T, error)
 	stage attest.Stage
+	kind  Kind // of the right file, if it has one
 }
 
 // The forms of evidence and collateral.
 var (
-	Quote    = Form[[]byte]{paste.Quote, attest.StageParse}
-	Bundle   = Form[*attest.Collateral]{paste.Bundle, attest.StageParse}
-	Document = Form[[]byte]{paste.Document, attest.StageCollateral}
-	CRL      = Form[[]byte]{paste.CRL, attest.StageRevocation}
-	Chain    = Form[[]byte]{paste.Chain, attest.StageCollateral}
+	Quote    = Form[[]byte]{paste.Quote, attest.StageParse, WholeQuote}
+	Bundle   = Form[*attest.Collateral]{paste.Bundle, attest.StageParse, ""}
+	Document = Form[[]byte]{paste.Document, attest.StageCollateral, ""}
+	CRL      = Form[[]byte]{paste.CRL, attest.StageRevocation, RevocationList}
+	Chain    = Form[[]byte]{paste.Chain, attest.StageCollateral, Certificate}
 )
+
+// Decode is As, and names a file of another kind for what it is.
+func (f Form[T]) Decode(raw []byte) (none T, _ error) {
+	v, err := f.As(raw)
+	if err == nil && (f.kind != WholeQuote || KindOf(raw) != SNPReport) { // As may have cut a report to the size of a quote
+		raw, _ = any(v).([]byte) // a wrong file may have the right encoding
+	}
+	if wrong := Expect(raw, f.kind); wrong != nil {
+		return none, wrong
+	}
+	return v, err
+}
 
 // Read reads evidence or collateral as people save it.
 func Read[T any](s *cli.Streams, name string, f Form[T]) (T, error) {
@@ -32,7 +45,7 @@ func Read[T any](s *cli.Streams, name string, f Form[T]) (T, error) {
 	if err != nil {
 		return none, err
 	}
-	v, err := f.As(raw)
+	v, err := f.Decode(raw)
 	if f.stage != "" && errors.Is(err, paste.ErrForm) {
 		err = &attest.Error{Stage: f.stage, Err: err}
 	}

@@ -1,0 +1,176 @@
+package files
+
+import (
+	"bytes"
+	"crypto/x509"
+	"encoding/binary"
+	"fmt"
+	"slices"
+
+	"github.com/claviger/claviger/attest/paste"
+	"github.com/claviger/claviger/internal/saved"
+)
+
+// Kind says what a file is, in the words of an error message. The empty kind is unknown. A kind only improves a refusal: nothing is
+// accepted because of it.
+type Kind string
+
+// Kinds of evidence and collateral.
+const (
+	WholeQuote     Kind = "a quote"
+	SNPReport      Kind = "a bare SEV-SNP report, which 'claviger evidence verify snp' takes as report"
+	SNPDisplay     Kind = "the text of 'snpguest display report', which cannot be verified; take the file that 'snpguest report' writes"
+	HCLReport      Kind = "a report of Azure's paravisor, which 'claviger evidence verify azure-snp' and 'azure-tdx' take as hcl_report"
+	TDReport       Kind = "a TDREPORT, which only its own machine can verify; have it turned into a quote"
+	TPMMessage     Kind = "the message of a TPM quote (tpm2_quote -m)"
+	TPMSignature   Kind = "the signature of a TPM quote (tpm2_quote -s)"
+	TPMPublic      Kind = "a public key of a TPM (TPM2B_PUBLIC)"
+	Certificate    Kind = "a certificate"
+	RevocationList Kind = "a revocation list"
+	PublicKey      Kind = "a public key"
+	PrivateKey     Kind = "a private key"
+	Token          Kind = "a signed token (JWT), not the evidence behind it"
+	WebPage        Kind = "a web page, perhaps the error of a download"
+	LFSPointer     Kind = "a pointer of Git LFS; 'git lfs pull' gets the file"
+)
+
+// Kinds of files that machines boot from.
+const (
+	Program  Kind = "a kernel or another program for EFI"
+	ELF      Kind = "a program in ELF format, such as vmlinux"
+	Firmware Kind = "firmware"
+	IGVM     Kind = "an IGVM file"
+	EventLog Kind = "an event log"
+	RawDisk  Kind = "a raw disk image"
+	Disk4K   Kind = "a disk image with sectors of 4096 bytes"
+	MBRDisk  Kind = "a disk image with an MBR and no GPT"
+	ISO      Kind = "an ISO image"
+	QCOW2    Kind = "a disk image in qcow2 format" + toRaw
+	VHD      Kind = "a disk image in dynamic VHD format" + toRaw
+	VHDX     Kind = "a disk image in VHDX format" + toRaw
+	VMDK     Kind = "a disk image in VMDK format" + toRaw
+	VDI      Kind = "a disk image in VDI format" + toRaw
+
+	toRaw  = "; 'qemu-img convert -O raw' makes a raw disk of it"
+	unpack = "; unpack it first"
+)
+
+// IsDisk reports whether the file is a whole disk, in any format.
+func (k Kind) IsDisk() bool {
+	return slices.Contains([]Kind{RawDisk, Disk4K, ISO, QCOW2, VHD, VHDX, VMDK, VDI}, k)
+}
+
+// magics are bytes at fixed offsets. The first match counts.
+var magics = []struct {
+	at    int
+	magic string
+	kind  Kind
+}{
+	{0, "claviger/evidence/", WholeQuote}, {0, "HCLA", HCLReport}, {0, "\xffTCG", TPMMessage}, {2, "\xffTCG", TPMMessage},
+	{0, "QFI\xfb", QCOW2}, {0, "conectix", VHD}, {0, "vhdxfile", VHDX}, {0, "KDMV", VMDK}, {0, "# Disk DescriptorFile", VMDK}, {0x40, "\x7f\x10\xda\xbe", VDI},
+	{0, "\x1f\x8b\x08", "compressed with gzip" + unpack}, {0, "\xfd7zXZ\x00", "compressed with xz" + unpack}, {0, "\x28\xb5\x2f\xfd", "compressed with zstd" + unpack},
+	{4, "1AY&SY", "compressed with bzip2" + unpack}, {0, "PK\x03\x04", "a zip archive" + unpack}, {257, "ustar", "a tar archive" + unpack},
+	{0, "\x7fELF", ELF}, {0, "IGVM", IGVM}, {0x202, "HdrS", Program}, {40, "_FVH", Firmware}, {32, "Spec ID Event03", EventLog},
+	{512, "EFI PART", RawDisk}, {4096, "EFI PART", Disk4K}, {0x8001, "CD001", ISO},
+}
+
+// phrases stand somewhere in a text. The first match counts.
+var phrases = []struct {
+	phrase string
+	kind   Kind
+}{
+	{"PRIVATE KEY-----", PrivateKey}, {"BEGIN X509 CRL-", RevocationList}, {"BEGIN CERTIFICATE-", Certificate}, {"PUBLIC KEY-----", PublicKey},
+	{"Attestation Report", SNPDisplay}, {"<html", WebPage}, {"<HTML", WebPage}, {"git-lfs.github.com/spec", LFSPointer},
+}
+
+// KindOf recognises a file, or its first MiB, in binary or as text.
+func KindOf(raw []byte) Kind {
+	raw = raw[:min(len(raw), paste.MaxFile)]
+	if kind := binaryKind(raw); kind != "" {
+		return kind
+	}
+	text, err := saved.Text(raw)
+	if err != nil {
+		return ""
+	}
+	for _, p := range phrases {
+		if bytes.Contains(text, []byte(p.phrase)) {
+			return p.kind
+		}
+	}
+	if bytes.HasPrefix(text, []byte("eyJ")) && bytes.Count(text, []byte(".")) == 2 {
+		return Token
+	}
+	decoded, _ := Binary(raw, "file") // nil is of no kind
+	return binaryKind(decoded)
+}
+
+func binaryKind(raw []byte) Kind {
+	has := func(at int, magic string) bool { return len(raw) >= at && bytes.HasPrefix(raw[at:], []byte(magic)) }
+	sized := func(at int) bool { return len(raw) > at+2 && int(binary.BigEndian.Uint16(raw[at:])) == len(raw)-at-2 }
+	isSNP := func(at int) bool { // version, and the algorithm of the signature
+		return len(raw) >= at+0x4A0 && raw[at] >= 2 && raw[at] < 9 && has(at+1, "\x00\x00\x00") && has(at+0x34, "\x01\x00\x00\x00")
+	}
+	switch {
+	case len(raw) > 48 && raw[0] >= 3 && raw[0] < 9 && has(1, "\x00\x02\x00"): // version, and the type of the attestation key
+		return WholeQuote
+	case isSNP(0), has(0, "\x00\x00\x00\x00\xa0\x04\x00\x00") && isSNP(32):
+		return SNPReport
+	case len(raw) == 1024 && has(0, "\x81\x00"):
+		return TDReport
+	case has(0, "\x00\x14\x00") && sized(4), has(0, "\x00\x16\x00") && sized(4):
+		return TPMSignature
+	case sized(0) && (has(2, "\x00\x01\x00") || has(2, "\x00\x23\x00")):
+		return TPMPublic
+	}
+	for _, m := range magics {
+		if has(m.at, m.magic) {
+			return m.kind
+		}
+	}
+	switch {
+	case has(0, "MZ") && len(raw) > 0x40 && has(int(binary.LittleEndian.Uint16(raw[0x3C:])), "PE\x00\x00"):
+		return Program
+	case len(raw) >= paste.MaxFile && has(510, "\x55\xaa"):
+		return MBRDisk
+	case has(0, "\x30"):
+		return derKind(raw)
+	}
+	return ""
+}
+
+func derKind(raw []byte) Kind {
+	if _, err := x509.ParseRevocationList(raw); err == nil {
+		return RevocationList
+	}
+	if _, err := x509.ParseCertificates(raw); err == nil {
+		return Certificate
+	}
+	if _, err := x509.ParsePKIXPublicKey(raw); err == nil {
+		return PublicKey
+	}
+	return ""
+}
+
+// Binary decodes a file that holds bytes as text, in any form that package paste knows. Any other file is returned as it is.
+func Binary(raw []byte, what string) ([]byte, error) {
+	decoded, err := paste.Binary(raw, what, "\x00") // no text begins with a NUL
+	if err != nil && !IsText(raw) {
+		return raw, nil
+	}
+	return decoded, err
+}
+
+// IsText reports whether a file has some text, and no control characters beside white space.
+func IsText(raw []byte) bool {
+	text, err := saved.Text(raw)
+	return err == nil && len(text) > 0 && !bytes.ContainsFunc(text, func(r rune) bool { return r < '\t' || r > '\r' && r < ' ' })
+}
+
+// Expect names a file that is of a known kind, and not of the wanted one.
+func Expect(raw []byte, want Kind) error {
+	if kind := KindOf(raw); kind != "" && kind != want {
+		return fmt.Errorf("%w: it is %s", paste.ErrForm, kind)
+	}
+	return nil
+}

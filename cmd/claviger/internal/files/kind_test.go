@@ -1,0 +1,34 @@
+package files
+
+import (
+	"encoding/base64"
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/attest/paste"
+)
+
+// An SEV-SNP report begins like a quote of Intel's. It is not a broken one.
+func TestReportIsNoQuote(t *testing.T) {
+	t.Parallel()
+	report := []byte{0: 3, 0x34: 1, 0x49F: 0}
+	for _, file := range [][]byte{report, base64.StdEncoding.AppendEncode(nil, report)} {
+		for _, form := range []Form[[]byte]{Quote, CRL, Chain, Document} {
+			if _, err := form.Decode(file); !errors.Is(err, paste.ErrForm) || !strings.Contains(err.Error(), "SEV-SNP") {
+				t.Errorf("%.8q as %q: %v", file, form.kind, err)
+			}
+		}
+	}
+}
+
+func FuzzKindOf(f *testing.F) {
+	for _, seed := range []string{"", "MZ", "\x30\x82", "\x00\x14\x00\x0b\x00", "000000 00\n*\n000010\n", "[1, 2]"} {
+		f.Add([]byte(seed))
+	}
+	f.Fuzz(func(t *testing.T, raw []byte) {
+		if kind := KindOf(raw); Expect(raw, kind) != nil {
+			t.Errorf("%q is not what it is", raw)
+		}
+	})
+}
