@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"strings"
 	"unicode/utf16"
 )
@@ -23,6 +24,8 @@ type Boot struct {
 	Kernel []byte
 	// Initrd is the initial file system of a kernel alone.
 	Initrd []byte
+	// InitrdReader is read to its end in place of Initrd, if it is not nil. The file then takes no memory.
+	InitrdReader io.Reader
 	// Cmdline is the command line of a kernel alone, or one that the host gives to a unified kernel image in place of its own. With Secure Boot
 	// such an image ignores it.
 	Cmdline string
@@ -53,10 +56,13 @@ type step struct {
 // Log returns the events to be expected of a boot. It has those registers alone that follow from the files: PCR 4, 5, 9, 11 and 12 of a TPM, and
 // RTMR1 and RTMR2 of a TDX guest. Firmware is that of EDK2.
 func (b *Boot) Log() (*Log, error) {
+	initrd, err := hashInitrd(b.Kind, b.Initrd, b.InitrdReader)
+	if err != nil {
+		return nil, err
+	}
 	raw := b.Kernel
 	if b.Memory > 0 {
-		var err error
-		if raw, err = b.patched(); err != nil {
+		if raw, err = b.patched(initrd); err != nil {
 			return nil, err
 		}
 	}
@@ -83,7 +89,7 @@ func (b *Boot) Log() (*Log, error) {
 	if gpt != nil {
 		steps = append(steps, step{pcr: 5, kind: evGPT, data: gpt}, started)
 	}
-	inner, err := b.inner(kernel)
+	inner, err := b.inner(kernel, initrd)
 	if err != nil {
 		return nil, err
 	}
@@ -92,6 +98,27 @@ func (b *Boot) Log() (*Log, error) {
 		l.Unchecked = append(l.Unchecked, fmt.Sprintf("what systemd-stub %d measures is from its source, not from the log of a boot", version))
 	}
 	return l, nil
+}
+
+// hashedFile is all that measurements need of an initial file system. The digest is nil if there is none.
+type hashedFile struct {
+	digest []byte
+	size   uint64
+}
+
+func hashInitrd(kind Kind, data []byte, r io.Reader) (hashedFile, error) {
+	if r == nil {
+		if data == nil {
+			return hashedFile{}, nil
+		}
+		r = bytes.NewReader(data)
+	}
+	h := kind.hash()
+	n, err := io.Copy(h, r)
+	if err != nil {
+		return hashedFile{}, fmt.Errorf("measure: read the initial file system: %w", err)
+	}
+	return hashedFile{h.Sum(nil), uint64(n)}, nil
 }
 
 // firmwareSteps is what the firmware measures before it starts the first program of its boot options.
@@ -113,7 +140,7 @@ func leavingSteps() []step {
 
 // patched is the kernel with what QEMU writes into the header that Linux has for boot loaders (Documentation/arch/x86/boot.rst): where it puts
 // command line and initial file system.
-func (b *Boot) patched() ([]byte, error) {
+func (b *Boot) patched(initrd hashedFile) ([]byte, error) {
 	k := bytes.Clone(b.Kernel)
 	if len(k) < 0x1000 || !bytes.Equal(k[0x202:0x206], []byte("HdrS")) || binary.LittleEndian.Uint16(k[0x206:]) < 0x20C || k[0x211]&1 == 0 {
 		return nil, fmt.Errorf("%w: no kernel that QEMU would change; leave the memory out", ErrBoot)
@@ -123,7 +150,7 @@ func (b *Boot) patched() ([]byte, error) {
 	k[0x211] |= heap
 	binary.LittleEndian.PutUint16(k[0x224:], cmdlineAt-kernelAt-0x200)
 	binary.LittleEndian.PutUint32(k[0x228:], cmdlineAt)
-	if b.Initrd == nil {
+	if initrd.digest == nil {
 		return k, nil
 	}
 	const acpi = 0x28000 // what QEMU keeps free for ACPI tables
@@ -132,12 +159,12 @@ func (b *Boot) patched() ([]byte, error) {
 	if k[0x236]&2 != 0 { // the kernel takes it above 4 GiB
 		limit = 1<<32 - 1
 	}
-	if low < acpi+uint64(len(b.Initrd))+1 {
+	if low < acpi+initrd.size+1 {
 		return nil, fmt.Errorf("%w: the initial file system does not fit into %d bytes of memory", ErrBoot, b.Memory)
 	}
 	limit = min(limit, low-acpi-1)
-	binary.LittleEndian.PutUint32(k[0x218:], uint32(limit-uint64(len(b.Initrd)))&^4095)
-	binary.LittleEndian.PutUint32(k[0x21C:], uint32(len(b.Initrd)))
+	binary.LittleEndian.PutUint32(k[0x218:], uint32(limit-initrd.size)&^4095)
+	binary.LittleEndian.PutUint32(k[0x21C:], uint32(initrd.size))
 	return k, nil
 }
 
@@ -168,7 +195,7 @@ func logOf(kind Kind, steps []step) *Log {
 }
 
 // inner is what the program itself measures once it runs.
-func (b *Boot) inner(image *program) ([]step, error) {
+func (b *Boot) inner(image *program, initrd hashedFile) ([]step, error) {
 	linux, err := image.section(".linux")
 	if err != nil {
 		return nil, err
@@ -178,22 +205,22 @@ func (b *Boot) inner(image *program) ([]step, error) {
 			return nil, fmt.Errorf("%w: a kernel alone gets its command line from a boot loader, whose events do not follow from the files", ErrBoot)
 		}
 		cmdline := b.Cmdline
-		if b.Initrd != nil {
+		if initrd.digest != nil {
 			cmdline = strings.TrimSpace(cmdline + " initrd=initrd") // EDK2 adds it
 		}
-		return linuxSteps(cmdline, b.Initrd), nil
+		return linuxSteps(cmdline, initrd.digest), nil
 	}
-	if b.Initrd != nil {
+	if initrd.digest != nil {
 		return nil, fmt.Errorf("%w: a unified kernel image has its initial file system inside", ErrBoot)
 	}
 	return b.stub(image, linux)
 }
 
 // linuxSteps is what the EFI stub of Linux measures, in TDX guests from Linux 6.9 on.
-func linuxSteps(cmdline string, initrd []byte) []step {
+func linuxSteps(cmdline string, initrdDigest []byte) []step {
 	steps := []step{{pcr: 9, kind: evEventTag, data: utf16Bytes(cmdline), text: "command line of the kernel"}}
-	if initrd != nil {
-		steps = append(steps, step{pcr: 9, kind: evEventTag, data: initrd, text: "initial file system"})
+	if initrdDigest != nil {
+		steps = append(steps, step{pcr: 9, kind: evEventTag, hash: initrdDigest, text: "initial file system"})
 	}
 	return steps
 }
@@ -290,18 +317,22 @@ func (b *Boot) stub(image *program, linux []byte) ([]step, error) {
 			initrds = append(initrds, archive(file.name, file.data))
 		}
 	}
-	return append(steps, linuxSteps(strings.TrimSpace(cmdline), joined(initrds))...), nil
+	return append(steps, linuxSteps(strings.TrimSpace(cmdline), joinedDigest(b.Kind, initrds))...), nil
 }
 
-// joined is the initial file system that the kernel gets. The stub pads the parts only if there are several.
-func joined(parts [][]byte) (all []byte) {
-	if len(parts) == 1 {
-		return parts[0]
+// joinedDigest is the hash of the initial file system that the kernel gets, or nil. The stub pads the parts only if there are several.
+func joinedDigest(kind Kind, parts [][]byte) []byte {
+	if len(parts) == 0 {
+		return nil
 	}
+	h := kind.hash()
 	for _, part := range parts {
-		all = aligned(append(all, part...))
+		h.Write(part)
+		if len(parts) > 1 {
+			h.Write(make([]byte, -len(part)&3))
+		}
 	}
-	return all
+	return h.Sum(nil)
 }
 
 func aligned(b []byte) []byte { return append(b, make([]byte, -len(b)&3)...) }

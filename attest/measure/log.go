@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash"
 )
 
 // MaxLog is the size of the largest event log in bytes. Firmware reserves 64 to 256 KiB.
@@ -37,11 +38,15 @@ func (k Kind) registers() int {
 	return 24
 }
 
-func (k Kind) sum(parts ...[]byte) []byte {
-	h := sha256.New()
+func (k Kind) hash() hash.Hash {
 	if k == RTMR {
-		h = sha512.New384()
+		return sha512.New384()
 	}
+	return sha256.New()
+}
+
+func (k Kind) sum(parts ...[]byte) []byte {
+	h := k.hash()
 	for _, part := range parts {
 		h.Write(part)
 	}

@@ -5,6 +5,7 @@ import (
 	"crypto/sha512"
 	"encoding/binary"
 	"fmt"
+	"io"
 	"maps"
 	"slices"
 	"strings"
@@ -34,6 +35,7 @@ type SNPGuest struct {
 	// Hashes says that QEMU adds the hashes of kernel, initial file system and command line (kernel-hashes=on).
 	Hashes         bool
 	Kernel, Initrd []byte
+	InitrdReader   io.Reader // as in Boot
 	Cmdline        string
 }
 
@@ -129,7 +131,8 @@ func (g *SNPGuest) sections(l *launch, f *firmware) error {
 	if err != nil {
 		return err
 	}
-	hashed, total := false, uint64(0)
+	var hashes []byte
+	var total uint64
 	var cpuid []uint64
 	for _, s := range sections {
 		address, size, kind := uint64(binary.LittleEndian.Uint32(s)), uint64(binary.LittleEndian.Uint32(s[4:])), binary.LittleEndian.Uint32(s[8:])
@@ -163,15 +166,15 @@ func (g *SNPGuest) sections(l *launch, f *firmware) error {
 				pages(pageZero)
 				break
 			}
-			page, err := g.hashes(f)
-			if err != nil {
-				return err
+			if hashes == nil { // the reader can be read only once
+				if hashes, err = g.hashes(f); err != nil {
+					return err
+				}
 			}
 			if size != pageSize {
 				return fmt.Errorf("%w: %d bytes for the hashes of the kernel", ErrFirmware, size)
 			}
-			l.add(pageNormal, address, page)
-			hashed = true
+			l.add(pageNormal, address, hashes)
 		default:
 			return fmt.Errorf("%w: a section of the unknown type %d", ErrFirmware, kind)
 		}
@@ -179,7 +182,7 @@ func (g *SNPGuest) sections(l *launch, f *firmware) error {
 	for _, address := range cpuid {
 		l.add(pageCPUID, address, nil)
 	}
-	if g.Hashes && !hashed {
+	if g.Hashes && hashes == nil {
 		return fmt.Errorf("%w: it has no place for the hashes of a kernel, so any kernel could run under this measurement. Take the build for AMD SEV (EDK2's AmdSevX64)", ErrUnsupported)
 	}
 	return nil
@@ -191,16 +194,22 @@ func (g *SNPGuest) hashes(f *firmware) ([]byte, error) {
 	if !ok {
 		return nil, fmt.Errorf("%w: it does not say where the hashes of the kernel go", ErrUnsupported)
 	}
+	initrd, err := hashInitrd(PCR, g.Initrd, g.InitrdReader) // SHA-256, as for PCRs
+	if err != nil {
+		return nil, err
+	}
+	if initrd.digest == nil {
+		initrd.digest = PCR.sum()
+	}
 	const entrySize = 16 + 2 + sha256.Size
 	table := append(kernelHashes.table[:], binary.LittleEndian.AppendUint16(nil, 18+3*entrySize)...)
 	for _, part := range []struct {
 		name guid
-		data []byte
-	}{{kernelHashes.cmdline, []byte(g.Cmdline + "\x00")}, {kernelHashes.initrd, g.Initrd}, {kernelHashes.kernel, g.Kernel}} {
-		sum := sha256.Sum256(part.data)
+		sum  []byte
+	}{{kernelHashes.cmdline, PCR.sum([]byte(g.Cmdline + "\x00"))}, {kernelHashes.initrd, initrd.digest}, {kernelHashes.kernel, PCR.sum(g.Kernel)}} {
 		table = append(table, part.name[:]...)
 		table = binary.LittleEndian.AppendUint16(table, entrySize)
-		table = append(table, sum[:]...)
+		table = append(table, part.sum...)
 	}
 	page := make([]byte, pageSize)
 	if offset := at % pageSize; int(offset)+len(table) > len(page) || copy(page[offset:], table) == 0 {

@@ -378,19 +378,26 @@ func initrd(r *run, c call) (value, error) {
 	if !r.loaded || len(args) == 0 {
 		return exit(false), nil
 	}
-	var all []byte
-	for i, name := range args {
+	// The files are large, so the events and the whole share one buffer.
+	var size int64
+	for _, name := range args {
+		if info, err := r.stat(name); err == nil && info.Size() <= maxRead-r.read-size {
+			size += info.Size() + 3
+		}
+	}
+	all := make([]byte, 0, size)
+	for _, name := range args {
 		if strings.HasPrefix(name, "newc:") {
 			return value{}, fmt.Errorf("%w: an archive that GRUB writes", ErrUnsupported)
 		}
-		data, err := r.open(name)
-		if err != nil {
+		var err error
+		if all, err = r.openAfter(append(all, make([]byte, -len(all)&3)...), name); err != nil {
+			r.read += size // the buffer counts as read, so that a loop cannot allocate it without end
 			return missing(err)
 		}
-		if i > 0 {
-			all = append(all, make([]byte, -len(all)&3)...)
-		}
-		all = append(all, data...)
+	}
+	if len(all) == 0 {
+		all = nil
 	}
 	r.boot.Initrd = all
 	return exit(true), nil

@@ -3,6 +3,7 @@ package grub
 import (
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"path"
 	"slices"
@@ -135,7 +136,10 @@ func (r *run) stat(name string) (fs.FileInfo, error) {
 }
 
 // open reads a file, which GRUB measures. An error that is not fs.ErrNotExist ends the boot: the file is there, and cannot be read here.
-func (r *run) open(name string) ([]byte, error) {
+func (r *run) open(name string) ([]byte, error) { return r.openAfter(nil, name) }
+
+// openAfter is open, and appends the file to a buffer.
+func (r *run) openAfter(buffer []byte, name string) ([]byte, error) {
 	info, err := r.stat(name)
 	if err != nil {
 		return nil, err
@@ -153,12 +157,20 @@ func (r *run) open(name string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	data, err := fs.ReadFile(p.Files, inside)
+	file, err := p.Files.Open(inside)
 	if err != nil {
 		return nil, err
 	}
-	r.boot.Events = append(r.boot.Events, Event{Subject: name, Data: data})
-	return data, nil
+	defer file.Close()
+	start, end := len(buffer), len(buffer)+int(info.Size())
+	if buffer == nil || end > cap(buffer) {
+		buffer = append(make([]byte, 0, end), buffer...)
+	}
+	if _, err := io.ReadFull(file, buffer[start:end]); err != nil {
+		return nil, fmt.Errorf("read %s: %w", name, err)
+	}
+	r.boot.Events = append(r.boot.Events, Event{Subject: name, Data: buffer[start:end:end]})
+	return buffer[:end], nil
 }
 
 // lists reads the lists of modules in a directory, as GRUB does whenever its prefix changes.

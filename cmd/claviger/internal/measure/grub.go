@@ -29,6 +29,9 @@ func (f *flags) grub(s *cli.Streams, kind measure.Kind) (_ *measure.Log, err err
 		if at <= 0 {
 			return nil, cli.Usagef("--known %s: it takes QUESTION=ANSWER", text)
 		}
+		if before, twice := b.Known[text[:at]]; twice && before != text[at+1:] {
+			return nil, cli.Usagef("--known %s: the question is answered twice", text)
+		}
 		b.Known[text[:at]] = text[at+1:]
 	}
 	for _, text := range f.partitions {
@@ -53,5 +56,5 @@ func (f *flags) grub(s *cli.Streams, kind measure.Kind) (_ *measure.Log, err err
 	if errors.Is(err, grub.ErrUnknown) {
 		err = fmt.Errorf("%w. If you know it, say so with --known", err)
 	}
-	return l, err
+	return l, f.diskError(b.Disk, err)
 }

@@ -2,6 +2,7 @@ package measure
 
 import (
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"strings"
@@ -9,6 +10,7 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/measure"
 	amd "github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	policycmd "github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/govern"
@@ -22,23 +24,21 @@ func (f *flags) compute(s *cli.Streams, image string) (*view, error) {
 		return f.computeTDX(s, image)
 	case snp:
 		return f.computeSNP(s, image)
-	case azure:
-		return f.computeAzure(s, image)
 	}
-	return nil, cli.Usagef("--kind is missing: tdx, snp or azure")
+	return f.computeAzure(s, image)
 }
 
 func (f *flags) computeTDX(s *cli.Streams, image string) (*view, error) {
 	v := &view{}
 	var tokens []string
 	if f.firmware != "" {
-		firmware, err := s.ReadFile(f.firmware, measure.MaxFirmware)
+		firmware, err := readFile(s, f.firmware, "firmware", measure.MaxFirmware)
 		if err != nil {
 			return nil, err
 		}
 		mrtd, err := measure.MRTD(firmware, f.oldHost)
 		if err != nil {
-			return nil, fmt.Errorf("%s: %w", f.firmware, err)
+			return nil, refused(f.firmware, firmware, files.Firmware, err)
 		}
 		v.add("MRTD", mrtd)
 		tokens = append(tokens, fmt.Sprintf("TD:%x", mrtd))
@@ -110,20 +110,25 @@ func (f *flags) computeSNP(s *cli.Streams, image string) (*view, error) {
 		return nil, cli.Usagef("--firmware is missing: the launch measurement begins with it")
 	}
 	g := measure.SNPGuest{Hypervisor: measure.Hypervisor(f.hypervisor), CPUs: f.cpus, CPU: f.cpu, Features: f.features, Hashes: image != "", Cmdline: f.cmdline}
-	for _, file := range []struct {
-		name  string
-		limit int64
-		to    *[]byte
-	}{{f.firmware, measure.MaxFirmware, &g.Firmware}, {image, measure.MaxImage, &g.Kernel}, {f.initrd, measure.MaxImage, &g.Initrd}} {
-		if file.name == "" {
-			continue
-		}
-		var err error
-		if *file.to, err = s.ReadFile(file.name, file.limit); err != nil {
+	var err error
+	if g.Firmware, err = readFile(s, f.firmware, "firmware", measure.MaxFirmware); err != nil {
+		return nil, err
+	}
+	if image != "" {
+		if g.Kernel, err = readFile(s, image, "kernel", measure.MaxImage); err != nil {
 			return nil, err
 		}
 	}
+	initrd, done, err := f.openInitrd(s)
+	if err != nil {
+		return nil, err
+	}
+	defer done()
+	g.InitrdReader = initrd
 	measurement, err := g.Measurement()
+	if errors.Is(err, measure.ErrFirmware) {
+		return nil, refused(f.firmware, g.Firmware, files.Firmware, err)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -206,14 +211,14 @@ func (f *flags) boot(s *cli.Streams, image string) (*measure.Log, error) {
 		return f.grub(s, kind)
 	}
 	b := measure.Boot{Kind: kind, Cmdline: f.cmdline, Memory: f.memory << 20, SecureBoot: f.secureBoot, OldFirmware: f.oldFirmware}
-	var err error
-	if b.Kernel, err = s.ReadFile(image, measure.MaxImage); err != nil {
+	initrd, done, err := f.openInitrd(s)
+	if err != nil {
 		return nil, err
 	}
-	if f.initrd != "" {
-		if b.Initrd, err = s.ReadFile(f.initrd, measure.MaxImage); err != nil {
-			return nil, err
-		}
+	defer done()
+	b.InitrdReader = initrd
+	if b.Kernel, err = readFile(s, image, "kernel image", measure.MaxImage); err != nil {
+		return nil, err
 	}
 	if f.disk != "" {
 		if b.Disk, err = s.ReadStart(f.disk, measure.DiskStart); err != nil {
@@ -221,10 +226,10 @@ func (f *flags) boot(s *cli.Streams, image string) (*measure.Log, error) {
 		}
 	}
 	l, err := b.Log()
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", image, err)
+	if errors.Is(err, measure.ErrImage) || errors.Is(err, measure.ErrBoot) {
+		return nil, refused(image, b.Kernel, files.Program, err)
 	}
-	return l, nil
+	return l, f.diskError(b.Disk, err)
 }
 
 func (v *view) add(name string, value []byte) {

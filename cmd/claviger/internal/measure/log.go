@@ -1,6 +1,7 @@
 package measure
 
 import (
+	"bytes"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -21,12 +22,14 @@ func (f *flags) replay(s *cli.Streams, image string) (*view, error) {
 	if err != nil {
 		return nil, err
 	}
+	kind := map[measure.Kind]string{measure.PCR: azure, measure.RTMR: tdx}[l.Kind]
+	if f.kind != "" && f.kind != kind {
+		return nil, cli.Usagef("--kind %s: the log is about %ss, so it is of kind %s", f.kind, l.Kind, kind)
+	}
+	f.kind = kind
 	var good *measure.Log
 	switch {
 	case f.files(image):
-		if f.kind == "" {
-			f.kind = map[measure.Kind]string{measure.PCR: azure, measure.RTMR: tdx}[l.Kind]
-		}
 		if good, err = f.boot(s, image); err != nil {
 			return nil, err
 		}
@@ -39,23 +42,50 @@ func (f *flags) replay(s *cli.Streams, image string) (*view, error) {
 	if err != nil {
 		return nil, err
 	}
-	var differences []measure.Difference
-	if want != nil || good != nil {
-		if differences, err = l.Explain(want, good); err != nil {
-			return nil, err
+	differences, err := explain(l, want, good)
+	if err != nil {
+		return nil, err
+	}
+	v := answer(l, differences, f.events)
+	if f.constraint != "" {
+		v.Unchecked = append(v.Unchecked, fmt.Sprintf("all of --constraint but its %ss; 'claviger quote verify' checks the rest", l.Kind))
+	}
+	return v, nil
+}
+
+// explain compares the log with the wanted registers and with the good log. Each may be nil.
+func explain(l *measure.Log, want map[int][]byte, good *measure.Log) ([]measure.Difference, error) {
+	differences, err := l.Explain(want, good)
+	if err != nil || want == nil || good == nil {
+		return differences, err
+	}
+	// A log agrees with the evidence of its own machine. That does not make it agree with the image.
+	more, err := l.Explain(nil, good)
+	for _, d := range more {
+		switch i := slices.IndexFunc(differences, func(other measure.Difference) bool { return other.Register == d.Register }); {
+		case i < 0:
+			differences = append(differences, d)
+		case differences[i].Phase != "" && d.Phase == "":
+			differences[i] = d
 		}
 	}
-	return answer(l, differences, f.events), nil
+	return differences, err
 }
 
 func readLog(s *cli.Streams, name string) (*measure.Log, error) {
-	raw, err := s.ReadFile(name, measure.MaxLog)
+	raw, err := readFile(s, name, "event log", measure.MaxLog)
 	if err != nil {
 		return nil, err
 	}
 	l, err := measure.ParseLog(raw)
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", name, err)
+	switch {
+	case err == nil:
+	case bytes.HasPrefix(raw, []byte("CCEL")):
+		return nil, fmt.Errorf("%s: it is the ACPI table that points to the log. The log is /sys/firmware/acpi/tables/data/CCEL", name)
+	case files.IsText(raw):
+		return nil, fmt.Errorf("%s: it is text, as tpm2_eventlog prints it. Give the binary log", name)
+	default:
+		return nil, refused(name, raw, files.EventLog, err)
 	}
 	return l, nil
 }

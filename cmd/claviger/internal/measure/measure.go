@@ -102,14 +102,20 @@ Exit code 0 means that no register differs.`,
   claviger measure --log CCEL --good-log CCEL.before
   claviger measure --log CCEL --constraint 'TD:… RTMR1:… RTMR2:…'`,
 		Args: cobra.MaximumNArgs(1),
-		RunE: func(_ *cobra.Command, args []string) error { return f.run(s, strings.Join(args, "")) },
+		RunE: func(cmd *cobra.Command, args []string) error {
+			image := strings.Join(args, "")
+			if err := f.check(cmd, image); err != nil {
+				return err
+			}
+			return f.run(s, image)
+		},
 	}
 	set := cmd.Flags()
 	set.StringVar(&f.kind, "kind", "", "`kind` of machine: tdx, snp or azure")
 	set.StringVar(&f.firmware, "firmware", "", "`file` with the firmware: OVMF as the host starts it, code and variables in one")
 	set.StringVar(&f.initrd, "initrd", "", "`file` with the initial file system of a kernel alone")
 	set.StringVar(&f.cmdline, "cmdline", "", "command `line` of a kernel alone, or one that the host gives to a unified kernel image")
-	set.StringVar(&f.disk, "disk", "", "`file` with the disk that the firmware starts the image from; its partition table is measured")
+	set.StringVar(&f.disk, "disk", "", "`file` with the raw disk that the firmware starts the image from; its partition table is measured")
 	set.StringArrayVar(&f.partitions, "partition", nil, "`NAME=DIRECTORY` of a partition that GRUB finds, such as hd0,gpt1=/mnt; once for each")
 	set.StringArrayVar(&f.known, "known", nil, "`QUESTION=ANSWER` that GRUB's configuration asks: a command and its exit code, a variable and its value, or the UUID of a file system and its partition")
 	set.Uint64Var(&f.memory, "memory", 0, "`MiB` of memory, for a kernel alone under EDK2 from before 2025.05, which sees what QEMU writes into it")
@@ -135,44 +141,12 @@ Exit code 0 means that no register differs.`,
 	return cmd
 }
 
-// needless refuses flags that would change nothing. Their user would take the answer for one that has them.
-func (f *flags) needless() error {
-	machine := f.machineLog != "" || f.machineMemory != 0 || f.acpi != ""
-	switch {
-	case machine && (f.kind != tdx || f.log != ""):
-		return cli.Usagef("--machine-log, --machine-memory and --acpi compute RTMR0: give them with --kind tdx, and without --log")
-	case machine && f.machineLog == "":
-		return cli.Usagef("--machine-log is missing: RTMR0 has more than memory and ACPI tables")
-	case f.partitions == nil && f.known != nil:
-		return cli.Usagef("--partition is missing: --known answers questions of GRUB")
-	case f.partitions != nil && f.kind == snp:
-		return cli.Usagef("the launch measurement of SEV-SNP has nothing that GRUB loads: name a kernel in place of --partition")
-	case f.partitions != nil && (f.cmdline != "" || f.initrd != "" || f.memory != 0):
-		return cli.Usagef("--cmdline, --initrd and --memory are for a kernel alone; with --partition, GRUB's configuration decides")
-	}
-	return nil
-}
-
 func (f *flags) run(s *cli.Streams, image string) error {
-	if err := f.needless(); err != nil {
-		return err
+	answer := f.compute
+	if f.log != "" {
+		answer = f.replay
 	}
-	var v *view
-	var err error
-	switch {
-	case f.files(image) && f.goodLog != "":
-		return cli.Usagef("give either an image or --good-log")
-	case image != "" && f.partitions != nil:
-		return cli.Usagef("give either an image or --partition")
-	case f.log != "":
-		v, err = f.replay(s, image)
-	case f.goodLog != "" || f.constraint != "" || f.evidence != "" && f.kind != azure:
-		return cli.Usagef("--log is missing: the event log of the machine that differs")
-	case !f.files(image) && f.firmware == "":
-		return cli.Usagef("name an image, --firmware or --log")
-	default:
-		v, err = f.compute(s, image)
-	}
+	v, err := answer(s, image)
 	if err != nil {
 		return err
 	}

@@ -3,8 +3,10 @@ package measure
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 
@@ -222,6 +224,93 @@ func TestFlagsWithoutEffect(t *testing.T) {
 	} {
 		if _, text, problem, code := run(t, args...); code != cli.ExitUsage || text != "" {
 			t.Errorf("%q: %d, %s, %s", args, code, text, problem)
+		}
+	}
+}
+
+func TestFlagsOfOtherModes(t *testing.T) {
+	t.Parallel()
+	log, kernel := "--log="+recorded("qemu-tdx.bin"), recorded("boot/app.efi")
+	for mode, flags := range map[string]string{
+		log:                                 "--cmdline=x --initrd=x --firmware=x --disk=x --secure-boot --old-host --old-firmware --memory=1 --cpus=2 --phase=ready --kind=azure --kind=sgx",
+		log + " " + kernel:                  "--firmware=x --features=1 --kind=snp",
+		"--kind=snp --firmware=x":           "--cmdline=x --initrd=x --events",
+		"--kind=snp --firmware=x " + kernel: "--disk=x --secure-boot --memory=1 --old-host --old-firmware --phase=none --firmware=y",
+		"--kind=snp --firmware=x --hypervisor=gce": "--cpu=EPYC-Genoa",
+		"--kind=tdx " + kernel:                     "--cpus=2 --cpu=EPYC --hypervisor=gce --old-host --phase=ready",
+		"--kind=azure --disk=x " + kernel:          "--firmware=x --old-firmware --phase=redy",
+	} {
+		for flag := range strings.FieldsSeq(flags) {
+			name, _, _ := strings.Cut(flag, "=")
+			if _, text, problem, code := run(t, append(strings.Fields(mode), flag)...); code != cli.ExitUsage || text != "" || !strings.Contains(problem, name) {
+				t.Errorf("%s %s: %d, %s", mode, flag, code, problem)
+			}
+		}
+	}
+}
+
+// A constraint that the log meets does not hide that the image is another one.
+func TestImageIsComparedBesideAConstraint(t *testing.T) {
+	t.Parallel()
+	log := recorded("qemu-tdx.bin")
+	v, _, _, _ := run(t, "--json", "--log", log)
+	constraint := "TD:" + strings.Repeat("ab", 48) + " RTMR1:" + v.Registers[1].Value + " RTMR2:" + v.Registers[2].Value
+	if _, _, problem, code := run(t, recorded("boot/app.efi"), "--log", log, "--constraint", constraint); code != cli.ExitFailed || !strings.Contains(problem, "RTMR1") {
+		t.Errorf("%d, %s", code, problem)
+	}
+}
+
+// sparse makes a file that begins with some bytes and takes no room.
+func sparse(t *testing.T, start string, size int64) string {
+	t.Helper()
+	name := filepath.Join(t.TempDir(), "file")
+	if err := errors.Join(os.WriteFile(name, []byte(start), 0o600), os.Truncate(name, size)); err != nil {
+		t.Fatal(err)
+	}
+	return name
+}
+
+func TestWrongFilesAreNamed(t *testing.T) {
+	t.Parallel()
+	kernel, raw := recorded("boot/app.efi"), sparse(t, string(make([]byte, 512))+"EFI PART", 4<<30)
+	for says, args := range map[string][]string{
+		"qcow2":          {kernel, "--kind=azure", "--disk", sparse(t, "QFI\xfb", 4096)},
+		"VHD":            {kernel, "--kind=tdx", "--disk", sparse(t, "conectix", 4096)},
+		"gzip":           {kernel, "--kind=tdx", "--disk", sparse(t, "\x1f\x8b\x08", 4096)},
+		"VMDK":           {"--kind=azure", "--partition=hd0,gpt1=" + t.TempDir(), "--disk", sparse(t, "KDMV", 4096)},
+		"raw disk image": {raw, "--kind=tdx"},
+		"ELF":            {sparse(t, "\x7fELF", 4096), "--kind=tdx"},
+		"for EFI":        {"--kind=snp", "--firmware", kernel},
+		"data/CCEL":      {"--log", sparse(t, "CCEL", 56)},
+	} {
+		if _, _, problem, code := run(t, args...); code == cli.ExitDone || !strings.Contains(problem, says) {
+			t.Errorf("%s: %d, %s", says, code, problem)
+		}
+	}
+}
+
+// The test is not parallel, because it counts what the process allocates.
+func TestMemory(t *testing.T) {
+	const size = 24 << 20
+	kernel, large, huge := recorded("boot/app.efi"), sparse(t, "", size), sparse(t, "", 2<<30)
+	image := firmwaretest.Image(true)
+	firmware := "--firmware=" + sparse(t, string(image), int64(len(image)))
+	for _, c := range []struct {
+		args []string
+		code int
+		most uint64
+	}{
+		{[]string{kernel, "--kind=snp", firmware, "--initrd", large}, cli.ExitDone, size / 4},
+		{[]string{kernel, "--kind=tdx", "--initrd", large}, cli.ExitDone, size / 4},
+		{[]string{large, "--kind=snp", firmware}, cli.ExitDone, size * 3 / 2},
+		{[]string{huge, "--kind=snp", firmware}, cli.ExitFailed, size / 4},
+	} {
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		_, _, problem, code := run(t, c.args...)
+		runtime.ReadMemStats(&after)
+		if used := after.TotalAlloc - before.TotalAlloc; code != c.code || used > c.most {
+			t.Errorf("%q: %d bytes, exit code %d, %s", c.args, used, code, problem)
 		}
 	}
 }
