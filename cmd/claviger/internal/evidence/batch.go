@@ -6,8 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -16,19 +16,41 @@ import (
 	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/cmd/claviger/internal/lines"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/strictjson"
 )
-
-// maxPart bounds one part of evidence, in bytes.
-const maxPart = 256 << 10
 
 // request is one line of a batch.
 type request struct {
-	ID     json.RawMessage   `json:"id"` // anything; it comes back as it is
-	Kind   string            `json:"kind"`
-	Files  map[string]string `json:"files"`
-	At     *string           `json:"at"`
-	Demand demand            `json:"demand"`
+	ID     json.RawMessage // anything; it comes back as it is
+	Kind   string
+	Files  map[string]string
+	At     *string
+	Demand map[string]json.RawMessage
+}
+
+// maxDepth bounds the nesting of a line. Only an id needs more than 3.
+const maxDepth = 32
+
+// parse reads a line. An unknown key, or one that stands twice, may be a check that would be left out. The id is kept for the refusal.
+func (r *request) parse(line []byte) error {
+	var members map[string]json.RawMessage
+	if err := json.Unmarshal(line, &members); err != nil {
+		return strictjson.Explain(line, err)
+	}
+	r.ID = members["id"]
+	if err := strictjson.Check(line, maxDepth); err != nil {
+		return err
+	}
+	fields := map[string]any{"id": &r.ID, "kind": &r.Kind, "files": &r.Files, "at": &r.At, "demand": &r.Demand}
+	for _, key := range slices.Sorted(maps.Keys(members)) {
+		if fields[key] == nil {
+			return fmt.Errorf("there is no key %q; the keys are id, kind, files, at and demand", key)
+		}
+		if err := json.Unmarshal(members[key], fields[key]); err != nil {
+			return fmt.Errorf("%s: %w", key, strictjson.Explain(members[key], err))
+		}
+	}
+	return nil
 }
 
 // answer is the verdict on a request.
@@ -84,34 +106,23 @@ func (r *request) answer(now time.Time) (a answer) {
 	if i < 0 {
 		return wrong("unknown kind of evidence %q: take one of %s", r.Kind, strings.Join(kindNames(), ", "))
 	}
-	k := kinds[i]
-	j := &job{files: make(map[string][]byte), now: now, demand: r.Demand}
+	k, j := &kinds[i], &job{now: now}
+	var err error
 	if r.At != nil {
-		at, err := time.Parse(time.RFC3339, *r.At)
-		if err != nil {
-			return wrong("%q is no time: write it as 2026-12-24T10:00:00Z", *r.At)
+		if j.now, err = cli.ParseInstant(*r.At); err != nil {
+			return wrong("%w", err)
 		}
-		j.now = at
 	}
-	for part, name := range r.Files {
-		if !slices.Contains(k.parts, part) && !slices.Contains(k.optional, part) {
-			continue // such as certificates of a TPM's maker, which this verification does not need
-		}
-		raw, err := durable.Read(name, maxPart)
-		if err != nil {
-			return wrong("%s: %w", part, err)
-		}
-		j.files[part] = raw
+	if j.demand, err = parseDemand(k, r.Demand); err != nil {
+		return wrong("%w", err)
 	}
-	for _, part := range k.parts {
-		if _, given := j.files[part]; !given {
-			return wrong("evidence of kind %s needs the part %q", k.name, part)
-		}
+	if j.files, err = readParts(k, r.Files); err != nil {
+		return wrong("%w", err)
 	}
 	claims, err := k.judge(j)
 	a.Claims = claims
 	if err != nil {
-		a.Valid, a.Reason, a.Detail = new(false), word(err), err.Error()
+		a.Valid, a.Reason, a.Detail = new(false), word(err), misplaced(j.files, err).Error()
 	} else if !k.readOnly {
 		a.Valid = new(true)
 	}
@@ -123,43 +134,15 @@ func verifyBatch(ctx context.Context, s *cli.Streams, name string) error {
 	return lines.Answer(ctx, s, name, func(line lines.Line) func() (any, bool) {
 		r, unread := new(request), line.Err
 		if unread == nil {
-			unread = json.Unmarshal(line.Raw, r)
+			unread = r.parse(line.Raw)
 		}
 		return func() (any, bool) {
 			if unread != nil {
-				return answer{Valid: new(false), Reason: "input", Detail: unread.Error()}, false
+				return answer{ID: r.ID, Valid: new(false), Reason: "input", Detail: unread.Error()}, false
 			}
 			return r.answer(time.Now()), false
 		}
 	})
-}
-
-// set reads demands from the command line.
-func (d *demand) set(pairs []string) error {
-	for _, pair := range pairs {
-		name, value, _ := strings.Cut(pair, "=")
-		switch name {
-		case "report_data":
-			d.ReportData = value
-		case "nonce":
-			d.Nonce = value
-		case "user_data":
-			d.UserData = value
-		case "min_tcb":
-			d.MinTCB = value
-		case "allow_debug":
-			d.AllowDebug = value == "true"
-		case "vmpl":
-			n, err := strconv.ParseUint(value, 10, 32)
-			if err != nil {
-				return cli.Usagef("%q: a privilege level is a number from 0 to 3", pair)
-			}
-			d.VMPL = new(uint32(n))
-		default:
-			return cli.Usagef("%q: demand report_data, nonce, user_data, min_tcb, vmpl or allow_debug", pair)
-		}
-	}
-	return nil
 }
 
 func (a *answer) print(w io.Writer) {

@@ -29,8 +29,13 @@ func verifyCommand(s *cli.Streams) *cobra.Command {
 		Use: "verify [KIND [PART=FILE...]]", Short: "Verify evidence from files",
 		Long: `Verifies evidence of one kind from its parts, and prints what it proves. Nothing is fetched.
 
-Kinds and their parts (certificates and revocation lists in DER):
+Kinds, their parts, and what can be demanded of them:
 ` + kindsHelp() + `
+Files are read as snpguest, AMD's service and tpm2-tools write them: DER, PEM, chains, extended reports, binary or text.
+A part may be left out if the file of "report", "leaf" or "tpm_message" has it too. Unknown parts and demands are refused.
+
+Demands are hexadecimal, but for vmpl=0, allow_debug=true, min_tcb=genoa-snp23-microcode84, pcrs={"4":"HEX"} and pcr_selection=[4,11].
+
 The root of trust is the maker's own, unless the part "root" names a certificate whose key is to be trusted instead.
 Without a revocation list ("crl") nothing is said about revocation.
 
@@ -38,7 +43,7 @@ Without a revocation list ("crl") nothing is said about revocation.
 with {"id", "valid", "reason", "detail", "claims"}. "valid" is null for kinds that are only read.
 
 Exit code 1 means that the evidence was refused. A batch ends with 0 if every line was answered.`,
-		Example: `  claviger evidence verify snp report=report.bin leaf=vcek.der intermediate=ask.der crl=Milan.crl
+		Example: `  claviger evidence verify snp report=report.bin leaf=vcek.pem intermediate=cert_chain.pem crl=Milan.crl
   claviger evidence verify snp report=report.bin leaf=vcek.der intermediate=ask.der --demand "report_data=$CHALLENGE"
   claviger evidence verify --batch requests.jsonl`,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -54,7 +59,7 @@ Exit code 1 means that the evidence was refused. A batch ends with 0 if every li
 	flags := cmd.Flags()
 	flags.StringVar(&batch, "batch", "", "answer the requests in this `file`, one JSON object a line; - is standard input")
 	flags.StringVar(&at, "at", "", "judge at this `time`, as 2026-12-24T10:00:00Z; default now")
-	flags.StringArrayVar(&demands, "demand", nil, "insist on `NAME=VALUE`: report_data, nonce, user_data (hex), vmpl, min_tcb, allow_debug; repeatable")
+	flags.StringArrayVar(&demands, "demand", nil, "insist on `NAME=VALUE`; may be repeated")
 	return cmd
 }
 
@@ -73,8 +78,9 @@ func verifyOne(s *cli.Streams, args []string, at string, demands []string) error
 	if at != "" {
 		r.At = &at
 	}
-	if err := r.Demand.set(demands); err != nil {
-		return err
+	var err error
+	if r.Demand, err = demandFlags(demands); err != nil {
+		return &cli.UsageError{Err: err}
 	}
 	a := r.answer(time.Now())
 	if err := a.usage; err != nil {
@@ -105,6 +111,9 @@ func kindsHelp() string {
 			parts = append(parts, "["+p+"]")
 		}
 		fmt.Fprintf(&b, "  %-10s %s\n", k.name, strings.Join(parts, " "))
+		if k.demands != nil {
+			fmt.Fprintf(&b, "  %-10s demands: %s\n", "", strings.Join(k.demands, " "))
+		}
 	}
 	return b.String()
 }

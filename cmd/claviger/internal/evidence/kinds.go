@@ -5,9 +5,8 @@ import (
 	"crypto/sha256"
 	"crypto/x509"
 	"encoding/hex"
-	"encoding/json"
-	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -21,6 +20,7 @@ import (
 type kind struct {
 	name            string
 	parts, optional []string
+	demands         []string // that judge checks
 	judge           func(j *job) (claims map[string]any, err error)
 	readOnly        bool // what is missing to judge it is not among its parts
 }
@@ -32,48 +32,26 @@ var (
 	amdOthers  = []string{"crl", "root"}
 )
 
-var kinds []kind
-
-func init() {
-	with := func(lists ...[]string) (all []string) {
-		for _, l := range lists {
-			all = append(all, l...)
-		}
-		return all
-	}
-	kinds = []kind{
-		{name: "snp", parts: with([]string{"report"}, amdParts), optional: amdOthers, judge: (*job).snp},
-		{name: "azure-snp", parts: with([]string{"hcl_report"}, tpmParts, amdParts), optional: amdOthers, judge: (*job).azureSNP},
-		{name: "azure-tdx", parts: with([]string{"hcl_report", "td_quote"}, tpmParts, intelParts), judge: (*job).azureTDX},
-		{name: "amd-issuer", parts: []string{"intermediate"}, optional: amdOthers, judge: (*job).issuer},
-		{name: "snp-claims", parts: []string{"report"}, judge: (*job).snpClaims, readOnly: true},
-		{name: "azure-hcl", parts: []string{"hcl_report"}, judge: (*job).hclClaims, readOnly: true},
-	}
-}
-
-// demand is what the caller insists on. What it does not name is free, but for debug guests, which are refused.
-type demand struct {
-	ReportData   string            `json:"report_data"`
-	Nonce        string            `json:"nonce"`     // the extra data of the TPM's quote
-	UserData     string            `json:"user_data"` // of the paravisor's report
-	VMPL         *uint32           `json:"vmpl"`
-	MinTCB       string            `json:"min_tcb"` // 8 bytes as in the report
-	AllowDebug   bool              `json:"allow_debug"`
-	PCRs         map[string]string `json:"pcrs"`
-	PCRSelection []int             `json:"pcr_selection"` // must have been quoted
-}
-
-// Refusals of a demand.
 var (
-	errDebug      = errors.New("the host can read this guest's memory")
-	errReportData = errors.New("the report data are not the ones demanded")
-	errNonce      = errors.New("the quote answers another challenge")
-	errUserData   = errors.New("the user data are not the ones demanded")
-	errVMPL       = errors.New("the report is from another privilege level")
-	errMinTCB     = errors.New("the firmware is older than demanded")
-	errPCRs       = errors.New("a PCR has another value than demanded")
-	errNotQuoted  = errors.New("a PCR that is demanded was not quoted")
+	snpDemands = []string{"report_data", "allow_debug", "vmpl", "min_tcb"}
+	tdxDemands = []string{"report_data", "allow_debug"}
+	tpmDemands = []string{"nonce", "user_data", "pcrs", "pcr_selection"}
 )
+
+var kinds = []kind{
+	{name: "snp", parts: slices.Concat([]string{"report"}, amdParts), optional: amdOthers, demands: snpDemands, judge: (*job).snp},
+	{
+		name: "azure-snp", parts: slices.Concat([]string{"hcl_report"}, tpmParts, amdParts), optional: amdOthers,
+		demands: slices.Concat(snpDemands, tpmDemands), judge: (*job).azureSNP,
+	},
+	{
+		name: "azure-tdx", parts: slices.Concat([]string{"hcl_report", "td_quote"}, tpmParts, intelParts),
+		demands: slices.Concat(tdxDemands, tpmDemands), judge: (*job).azureTDX,
+	},
+	{name: "amd-issuer", parts: []string{"intermediate"}, optional: amdOthers, judge: (*job).issuer},
+	{name: "snp-claims", parts: []string{"report"}, judge: (*job).snpClaims, readOnly: true},
+	{name: "azure-hcl", parts: []string{"hcl_report"}, judge: (*job).hclClaims, readOnly: true},
+}
 
 // job is one request with its files read.
 type job struct {
@@ -125,32 +103,7 @@ func (j *job) report(r *snp.Report) (map[string]any, error) {
 	if err != nil {
 		return nil, err
 	}
-	claims := snp.Describe(r, proof.Product)
-	d := &j.demand
-	if r.Debug() && !d.AllowDebug {
-		return claims, errDebug
-	}
-	if d.VMPL != nil && *d.VMPL != r.VMPL {
-		return claims, fmt.Errorf("%w: %d, demanded is %d", errVMPL, r.VMPL, *d.VMPL)
-	}
-	if d.MinTCB != "" {
-		raw, err := hex.DecodeString(d.MinTCB)
-		if err != nil || len(raw) != len(snp.TCB{}) {
-			return claims, fmt.Errorf("%w: min_tcb is not 8 bytes in hexadecimal", errMinTCB)
-		}
-		if below := r.ReportedTCB.Components(proof.Product).Below(snp.TCB(raw).Components(proof.Product)); below != "" {
-			return claims, fmt.Errorf("%w: %s", errMinTCB, below)
-		}
-	}
-	return claims, same(errReportData, d.ReportData, r.ReportData[:])
-}
-
-// same compares with a demanded value in hexadecimal; an empty one demands nothing.
-func same(refusal error, want string, got []byte) error {
-	if want == "" || strings.EqualFold(want, hex.EncodeToString(got)) {
-		return nil
-	}
-	return fmt.Errorf("%w: they are %x", refusal, got)
+	return snp.Describe(r, proof.Product), j.demand.checkSNP(r, proof.Product)
 }
 
 func (j *job) snpClaims() (map[string]any, error) {
@@ -232,8 +185,14 @@ func (j *job) azureTDX() (map[string]any, error) {
 	if c.TDX == nil {
 		return nil, fmt.Errorf("%w: the quote is from %s", attest.ErrMismatch, c.TEE)
 	}
-	if c.Debug && !j.demand.AllowDebug {
+	if s := c.TCB.Status; s == attest.StatusRevoked || s == attest.StatusNotSupported { // as 'claviger quote verify' does
+		return nil, &attest.Error{Stage: attest.StageTCB, Err: fmt.Errorf("no policy accepts the TCB status %s", s)}
+	}
+	if c.Debug && !j.demand.allowDebug {
 		return nil, errDebug
+	}
+	if err := same(errReportData, j.demand.reportData, c.ReportData[:]); err != nil {
+		return nil, err
 	}
 	return j.paravisor(r, c.ReportData, "tdx", describeTD(&c))
 }
@@ -243,7 +202,7 @@ func (j *job) paravisor(r *azure.Report, reportData [64]byte, tee string, hardwa
 	if err := r.Vouched(reportData); err != nil {
 		return nil, err
 	}
-	banks, err := readPCRs(j.files["pcrs"])
+	banks, err := readPCRs(j.files["pcrs"], j.files["tpm_message"])
 	if err != nil {
 		return nil, err
 	}
@@ -252,53 +211,7 @@ func (j *job) paravisor(r *azure.Report, reportData [64]byte, tee string, hardwa
 		return nil, err
 	}
 	claims := map[string]any{"hcl": describeHCL(r), tee: hardware, "tpm": describeQuote(quote, quoted)}
-	d := &j.demand
-	for _, err := range []error{same(errNonce, d.Nonce, quote.ExtraData), same(errUserData, d.UserData, r.UserData)} {
-		if err != nil {
-			return claims, err
-		}
-	}
-	for _, n := range d.PCRSelection {
-		if quoted[azure.SHA256][n] == nil {
-			return claims, fmt.Errorf("%w: PCR %d", errNotQuoted, n)
-		}
-	}
-	for name, want := range d.PCRs {
-		n, err := strconv.Atoi(name)
-		if err != nil || quoted[azure.SHA256][n] == nil {
-			return claims, fmt.Errorf("%w: PCR %s", errNotQuoted, name)
-		}
-		if err := same(errPCRs, want, quoted[azure.SHA256][n]); err != nil {
-			return claims, err
-		}
-	}
-	return claims, nil
-}
-
-var algorithms = map[azure.Algorithm]string{azure.SHA1: "sha1", azure.SHA256: "sha256", azure.SHA384: "sha384", azure.SHA512: "sha512"}
-
-// readPCRs reads {"sha256": {"0": hex, …}}, as tools for TPMs write it.
-func readPCRs(raw []byte) (map[azure.Algorithm]azure.Bank, error) {
-	var file map[string]map[string]string
-	if err := json.Unmarshal(raw, &file); err != nil {
-		return nil, fmt.Errorf("%w: %w", azure.ErrPCRs, err)
-	}
-	banks := make(map[azure.Algorithm]azure.Bank)
-	for algorithm, name := range algorithms {
-		if file[name] == nil {
-			continue
-		}
-		banks[algorithm] = make(azure.Bank)
-		for number, text := range file[name] {
-			n, err := strconv.Atoi(number)
-			value, err2 := hex.DecodeString(text)
-			if err = errors.Join(err, err2); err != nil {
-				return nil, fmt.Errorf("%w: PCR %q: %w", azure.ErrPCRs, number, err)
-			}
-			banks[algorithm][n] = value
-		}
-	}
-	return banks, nil
+	return claims, j.demand.checkTPM(r, quote, quoted[azure.SHA256])
 }
 
 func describeHCL(r *azure.Report) map[string]any {
@@ -322,7 +235,7 @@ func describeHCL(r *azure.Report) map[string]any {
 func describeQuote(q *azure.Quote, quoted map[azure.Algorithm]azure.Bank) map[string]any {
 	selection, values := make(map[string][]int), make(map[string]map[string]string)
 	for _, s := range q.Selections {
-		name := algorithms[s.Algorithm]
+		name := algorithms[s.Algorithm].name
 		values[name] = make(map[string]string)
 		for n := range azure.PCRs {
 			if value := quoted[s.Algorithm][n]; value != nil {

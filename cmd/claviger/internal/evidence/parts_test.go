@@ -1,0 +1,248 @@
+package evidence
+
+import (
+	"bytes"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/rsa"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/base64"
+	"encoding/binary"
+	"encoding/hex"
+	"encoding/pem"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/attest/azure"
+	"github.com/claviger/claviger/attest/simpki"
+	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/cmd/internal/cli"
+)
+
+type parts = map[string][]byte
+
+// simulated is the evidence of a guest on a simulated Genoa, in binary and DER. Its report data begins with 0xAB.
+var simulated = sync.OnceValues(func() (parts, error) {
+	pki, err := simpki.New(simpki.Config{Seed: [32]byte{1}, Now: time.Now()})
+	if err != nil {
+		return nil, err
+	}
+	machine, err := pki.Platform(simpki.PlatformConfig{Name: "m"})
+	if err != nil {
+		return nil, err
+	}
+	report, vcek, err := machine.ReportSNP(snp.Report{ReportData: [64]byte{0xAB}})
+	if err != nil {
+		return nil, err
+	}
+	chain, err := pki.AMDChain()
+	if err != nil {
+		return nil, err
+	}
+	ask, _ := pem.Decode(chain)
+	// The simulator's root has Intel's name. Of a root, the command takes the name and the key alone.
+	template := &x509.Certificate{Subject: pkix.Name{CommonName: "ARK-Genoa"}}
+	ark, err := x509.CreateCertificate(rand.Reader, template, template, pki.Root().Key, ed25519.NewKeyFromSeed(make([]byte, 32)))
+	return parts{"report": report, "leaf": vcek, "intermediate": ask.Bytes, "root": ark}, err
+})
+
+func guest(t *testing.T) parts {
+	t.Helper()
+	p, err := simulated()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return maps.Clone(p)
+}
+
+// verify runs the command on the guest with some parts changed. A nil part is left out.
+func verify(t *testing.T, kind string, changed parts, args ...string) (code int, said string) {
+	t.Helper()
+	all, dir := guest(t), t.TempDir()
+	maps.Copy(all, changed)
+	args = append([]string{"verify", kind}, args...)
+	for part, raw := range all {
+		if raw == nil {
+			continue
+		}
+		if err := os.WriteFile(filepath.Join(dir, part), raw, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		args = append(args, part+"="+filepath.Join(dir, part))
+	}
+	var out bytes.Buffer
+	s := &cli.Streams{Out: &out, Err: &out}
+	return cli.Run(t.Context(), Command(s), s, args), out.String()
+}
+
+func inPEM(ders ...[]byte) (text []byte) {
+	for _, der := range ders {
+		text = append(text, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})...)
+	}
+	return text
+}
+
+// table is the host's table of certificates, as in the GHCB specification.
+func table(vcek, ask []byte) []byte {
+	raw, at := []byte{}, 3*24
+	for _, e := range []struct {
+		guid string
+		der  []byte
+	}{{"63da758de6644564adc5f4b93be8accd", vcek}, {"4ab7b379bbac4fe4a02f05aef327c782", ask}} {
+		raw, _ = hex.AppendDecode(raw, []byte(e.guid))
+		raw = binary.LittleEndian.AppendUint32(binary.LittleEndian.AppendUint32(raw, uint32(at)), uint32(len(e.der)))
+		at += len(e.der)
+	}
+	return slices.Concat(raw, make([]byte, 24), vcek, ask)
+}
+
+func TestFormsOfTools(t *testing.T) {
+	t.Parallel()
+	p := guest(t)
+	report, vcek, ask, ark := p["report"], p["leaf"], p["intermediate"], p["root"]
+	for name, changed := range map[string]parts{
+		"binary":            nil,
+		"PEM":               {"leaf": inPEM(vcek), "intermediate": inPEM(ask), "root": inPEM(ark)},
+		"AMD's cert_chain":  {"intermediate": inPEM(ask, ark), "root": inPEM(ask, ark)},
+		"root first":        {"intermediate": inPEM(ark, ask)},
+		"one chain":         {"leaf": slices.Concat([]byte("subject=VCEK\n"), inPEM(ark, vcek, ask)), "intermediate": nil},
+		"Azure's metadata":  {"leaf": fmt.Appendf(nil, `{"vcekCert":%q,"certificateChain":%q}`, inPEM(vcek), inPEM(ask, ark)), "intermediate": nil},
+		"Base64":            {"report": base64.StdEncoding.AppendEncode(nil, report), "leaf": base64.StdEncoding.AppendEncode(nil, vcek)},
+		"hex":               {"report": fmt.Appendf(nil, "%X\n", report)},
+		"hexdump":           {"report": []byte(hex.Dump(report))},
+		"decimal":           {"report": fmt.Append(nil, report)},
+		"extended report":   {"report": slices.Concat(report, table(vcek, ask)), "leaf": nil, "intermediate": nil},
+		"auxblob":           {"leaf": table(vcek, ask), "intermediate": nil},
+		"firmware's answer": {"report": slices.Concat([]byte{4: 0xA0, 5: 4, 31: 0}, report, make([]byte, 2784))},
+	} {
+		if code, said := verify(t, "snp", changed); code != cli.ExitDone || !strings.HasPrefix(said, "genuine") {
+			t.Errorf("%s: %d, %s", name, code, said)
+		}
+	}
+	// A root that comes with the evidence is not trusted.
+	if code, said := verify(t, "snp", parts{"intermediate": inPEM(ask, ark), "root": nil}); code != cli.ExitFailed || !strings.Contains(said, "(chain)") {
+		t.Errorf("a root in the chain: %d, %s", code, said)
+	}
+}
+
+func TestWrongFilesAreNamed(t *testing.T) {
+	t.Parallel()
+	p := guest(t)
+	for says, changed := range map[string]parts{
+		"snpguest display":              {"report": []byte("Attestation Report (1184 bytes):\nVersion: 2\n")},
+		": it is a certificate":         {"report": p["leaf"]},
+		"it is a bare SEV-SNP report":   {"leaf": p["report"]},
+		"crl: it is a cert":             {"crl": inPEM(p["root"])},
+		"crl is empty":                  {"crl": {}},
+		"web page":                      {"leaf": []byte("<html>429 Too Many Requests</html>")},
+		"it is a public key":            {"leaf": sample(t, "ak.pem")},
+		"TPM2B_PUBLIC":                  {"leaf": sample(t, "ek.tpm2b")},
+		"given as leaf is an interm":    {"leaf": p["intermediate"], "intermediate": p["leaf"]},
+		"0 of its 2 certificates":       {"leaf": inPEM(p["intermediate"], p["root"])},
+		`no part "amd_crl"; its parts `: {"amd_crl": {1}},
+	} {
+		code, said := verify(t, "snp", changed)
+		if code == cli.ExitDone || !strings.Contains(strings.ReplaceAll(said, "not in a form that can be read: ", ""), says) {
+			t.Errorf("%s: %d, %s", says, code, said)
+		}
+	}
+}
+
+func TestDemands(t *testing.T) {
+	t.Parallel()
+	data := "AB" + strings.Repeat("00", 63)
+	for want, lines := range map[int][]string{
+		cli.ExitDone:   {"report_data=" + data, "report_data=0x" + data, "vmpl=0", "allow_debug=false", "min_tcb=genoa-snp1-microcode1", "min_tcb=milan-snp255,genoa-snp1"},
+		cli.ExitFailed: {"report_data=CD" + data[2:], "vmpl=1", "min_tcb=genoa-snp255", "min_tcb=milan-snp1", "min_tcb=00000000000000ff", "min_tcb=000000ff00000000"},
+		cli.ExitUsage: {
+			"report_data=", "report_data", "report_data=0x", "report_data=AB", "min_tcb=", "min_tcb=genoa-snp1-mit3", "min_tcb=genoa-x1", "vmpl=4", "allow_debug=yes",
+			"nonce=00", "user_data=" + data, "measurement=00", "vmpl=1 vmpl=0",
+		},
+	} {
+		for _, line := range lines {
+			var args []string
+			for pair := range strings.FieldsSeq(line) {
+				args = append(args, "--demand", pair)
+			}
+			if code, said := verify(t, "snp", nil, args...); code != want {
+				t.Errorf("%s: %d, want %d: %s", line, code, want, said)
+			}
+		}
+	}
+	if code, said := verify(t, "snp-claims", parts{"leaf": nil, "intermediate": nil, "root": nil}, "--demand", "report_data="+data); code != cli.ExitUsage {
+		t.Errorf("a kind that is only read: %d, %s", code, said)
+	}
+}
+
+func TestBatchDropsNoCheck(t *testing.T) {
+	t.Parallel()
+	for members, says := range map[string]string{
+		`"demands":{}`:                  "no key",
+		`"demand":{},"demand":{}`:       "twice",
+		`"demand":{"vmpl":1,"vmpl":0}`:  "twice",
+		`"demand":{"measurement":"00"}`: "cannot meet",
+		`"demand":{"nonce":null}`:       "empty",
+		`"demand":{"pcrs":{"4":""}}`:    "empty",
+		`"demand":{"pcrs":{}}`:          "one or more",
+		`"demand":{"pcr_selection":[]}`: "one or more",
+		`"files":{"ak_pub":"ak.pem"}`:   "no part",
+		`"files":{"crl":"a","crl":"b"}`: "twice",
+	} {
+		var out bytes.Buffer
+		err := verifyBatch(t.Context(), &cli.Streams{In: strings.NewReader(`{"id":7,"kind":"azure-snp",` + members + "}"), Out: &out}, "-")
+		if said := out.String(); err != nil || !strings.HasPrefix(said, `{"id":7,"valid":false,"reason":"input"`) || !strings.Contains(said, says) {
+			t.Errorf("%s: %v, %s", members, err, said)
+		}
+	}
+}
+
+func sample(t *testing.T, name string) []byte {
+	t.Helper()
+	raw, err := os.ReadFile(filepath.Join("testdata", name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return raw
+}
+
+// The files are those of tpm2-tools: see testdata/README.
+func TestTPM2Tools(t *testing.T) {
+	t.Parallel()
+	block, _ := pem.Decode(sample(t, "ak.pem"))
+	key, err := x509.ParsePKIXPublicKey(block.Bytes)
+	if err != nil {
+		t.Fatal(err)
+	}
+	report := &azure.Report{AK: key.(*rsa.PublicKey)}
+	for _, names := range []string{"quote.msg quote.sig quote.pcrs", "quote.msg quote.sig quote.values", "quote.msg quote.sig pcrread.yaml", "quote.yaml"} {
+		given := make(map[string]string)
+		for i, name := range strings.Fields(names) {
+			given[tpmParts[i]] = filepath.Join("testdata", name)
+		}
+		p, err := readParts(&kind{parts: tpmParts}, given)
+		if err != nil {
+			t.Fatalf("%s: %v", names, err)
+		}
+		values, err := readPCRs(p["pcrs"], p["tpm_message"])
+		if err != nil {
+			t.Fatalf("%s: %v", names, err)
+		}
+		if _, quoted, err := report.VerifyQuote(p["tpm_message"], p["tpm_signature"], values); err != nil || len(quoted[azure.SHA256]) != 11 || len(quoted[azure.SHA1]) != 2 {
+			t.Errorf("%s: %v", names, err)
+		}
+	}
+	if _, err := tpmSignature(sample(t, "quote.msg")); err == nil || !strings.Contains(err.Error(), "tpm2_quote -m") {
+		t.Errorf("a message as signature: %v", err)
+	}
+	if _, err := tpmSignature(append([]byte{0, 0x16}, sample(t, "quote.sig")[2:]...)); err == nil || !strings.Contains(err.Error(), "rsassa") {
+		t.Errorf("RSA-PSS: %v", err)
+	}
+}
