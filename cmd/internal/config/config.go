@@ -52,6 +52,9 @@ func Parse[T any](raw []byte) (T, error) {
 func parse[T any](raw []byte) (T, fitter, error) {
 	var v, zero T
 	var f fitter
+	if r, ok := any(&v).(Restricted); ok {
+		f.restrictions = r.Restrictions()
+	}
 	if len(raw) > MaxFile {
 		return zero, f, fmt.Errorf("%w: at most %d bytes", ErrTooLarge, MaxFile)
 	}

@@ -16,6 +16,8 @@ import (
 // fitter goes through a file and the type that it is decoded into at the same time: what a scalar is depends on who reads it. It goes
 // no deeper than the type does.
 type fitter struct {
+	restrictions []string // see Restricted
+
 	reread []Reread
 	shell  []asShell
 }
@@ -132,6 +134,9 @@ func (f *fitter) mapping(n *yaml.Node, t reflect.Type, key string) error {
 			return wrong(name, "", "there is no key %.100q; the keys here are %s", name.Value, strings.Join(keysOf(t), ", "))
 		}
 		if err := f.fit(value, valueType, below); err != nil {
+			return err
+		}
+		if err := f.filled(name, value, below); err != nil {
 			return err
 		}
 	}

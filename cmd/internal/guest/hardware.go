@@ -41,6 +41,9 @@ type Config struct {
 	Collateral *platform.Collateral `yaml:"collateral"`
 }
 
+// Restrictions implements config.Restricted.
+func (*Config) Restrictions() []string { return []string{"cluster_id"} }
+
 // Hardware is the source of a binary for real guests.
 type Hardware struct {
 	Pinned string // a cluster id in the measured binary, or empty

@@ -275,3 +275,8 @@ func (g *Genesis) operators() (api.Operators, error) {
 	}
 	return o, nil
 }
+
+// Restrictions implements config.Restricted.
+func (*Config) Restrictions() []string {
+	return []string{"min_epoch", "min_node_policy", "recovery.min_node_policy"}
+}

@@ -47,6 +47,9 @@ that failed, with what was wanted, what was there and what to do.`,
   claviger policy check orders.yaml --quote quote.bin --collateral-dir collateral`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := cli.Unused(cmd, "without --quote", "bundle", "collateral-dir", "at", "root"); err != nil && f.Files.Quote == "" {
+				return err
+			}
 			d, err := readDocument(s, args[0])
 			if err != nil {
 				return err
@@ -109,7 +112,7 @@ func policyDiffCommand(s *cli.Streams) *cobra.Command {
 		Example: "  claviger policy diff orders-before.yaml orders.yaml",
 		Args:    cobra.ExactArgs(2),
 		RunE: func(_ *cobra.Command, args []string) error {
-			old, err := readDocument(s, args[0])
+			old, err := readAs[govern.Document](s, args[0])
 			if err != nil {
 				return err
 			}

@@ -19,17 +19,33 @@ func Command(s *cli.Streams) *cobra.Command {
 // maxDocument bounds a policy's file, in bytes. Comments may fill most of it.
 const maxDocument = 128 << 10
 
+// newDocument is a policy that may come into force. Policies in force are never read from YAML, so they keep their meaning.
+type newDocument struct {
+	govern.Document `yaml:",inline"`
+}
+
+// Restrictions implements config.Restricted. An empty list of alternatives lets nobody in, so it is allowed.
+func (*newDocument) Restrictions() []string { return []string{"allow.", "keys", "limits", "frozen"} }
+
 // readDocument reads a policy as people write it: YAML, or the JSON that a statement has.
 func readDocument(s *cli.Streams, name string) (*govern.Document, error) {
+	return readAs[newDocument](s, name)
+}
+
+// readAs reads a new document, or one of the past, whose empty values count as missing.
+func readAs[T any, P interface {
+	*T
+	Normal() (*govern.Document, error)
+}](s *cli.Streams, name string) (*govern.Document, error) {
 	raw, err := s.ReadFile(name, maxDocument)
 	if err != nil {
 		return nil, err
 	}
-	written, err := config.Parse[govern.Document](raw)
+	written, err := config.Parse[T](raw)
 	if err != nil {
 		return nil, cli.Usagef("%s: %w", name, err)
 	}
-	d, err := written.Normal()
+	d, err := P(&written).Normal()
 	if err != nil {
 		return nil, cli.Usagef("%s: %w", name, err)
 	}
