@@ -3,6 +3,7 @@ package httpapi
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
@@ -304,12 +305,28 @@ func (h *handler) publicKey(r *http.Request, body []byte) (any, error) {
 	return h.service.PublicKey(r.Context(), req)
 }
 
+// attestBody tells an empty constraint from a missing one. A variable that is not set must not turn the check off.
+type attestBody struct {
+	api.AttestRequest
+	Given *string `json:"constraint"`
+}
+
+// Check completes the request, and bounds it.
+func (b *attestBody) Check() error {
+	if b.Given != nil {
+		if b.Constraint = *b.Given; b.Constraint == "" {
+			return fmt.Errorf("%w: the constraint is empty; write one, or leave the field out", api.ErrMalformed)
+		}
+	}
+	return b.AttestRequest.Check()
+}
+
 func (h *handler) attest(r *http.Request, body []byte) (any, error) {
-	var req api.AttestRequest
+	var req attestBody
 	if err := h.decode(r.Context(), body, api.MaxAttestBody, &req); err != nil {
 		return nil, err
 	}
-	return h.service.Attest(r.Context(), req)
+	return h.service.Attest(r.Context(), req.AttestRequest)
 }
 
 func (h *handler) operate(r *http.Request, body []byte) (any, error) {

@@ -81,6 +81,10 @@ type attested struct {
 
 func (f *attestFlags) run(cmd *cobra.Command, s *cli.Streams) error {
 	req, err := f.request()
+	if err == nil && f.quote != "" {
+		err = cli.Unused(cmd, "with --quote: it describes a simulated enclave. Demand things of a quote with --constraint",
+			"kind", "image-version", "signer", "prod", "svn", "debug-enclave", "out-of-date-tcb")
+	}
 	if err != nil {
 		return err
 	}

@@ -47,6 +47,11 @@ func (f *Files) Missing(name func(string) string) error {
 		{f.PCKCRL, "pck_crl"}, {f.RootCRL, "root_crl"}, {f.TCBChain, "tcb_chain"},
 	}
 	if f.AMDCRL != "" {
+		for _, part := range parts[1:] {
+			if part.value != "" {
+				return cli.Usagef("%s is Intel's and %s is AMD's: give the collateral of one maker", name(part.key), name("amd_crl"))
+			}
+		}
 		parts = parts[:1]
 	}
 	for _, part := range parts {

@@ -83,11 +83,14 @@ func (f *setFlags) request(s *cli.Streams) (pcs.Request, error) {
 		if r, err = pcs.RequestFor(raw); err != nil {
 			return r, err
 		}
+		if f.ca != pcs.PlatformCA && f.ca != r.CA {
+			return r, cli.Usagef("--ca %s has no effect with --quote: the quote names %s", f.ca, r.CA)
+		}
 	} else if n, err := hex.Decode(r.FMSPC[:], []byte(f.fmspc)[:min(len(f.fmspc), 12)]); err != nil || n != len(r.FMSPC) || len(f.fmspc) != 12 {
 		return r, cli.Usagef("--fmspc %q: write 12 hex digits, as in 50806f000000", f.fmspc)
 	}
-	if r.TEE == attest.SNP { // AMD offers no choice
-		return r, nil
+	if r.TEE == attest.SNP && f.choice != (ChoiceFlags{}) {
+		return r, cli.Usagef("--update and --evaluation have no effect for AMD's machines: AMD has one list for each product")
 	}
 	return f.choice.apply(r)
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/hex"
 	"fmt"
+	"slices"
 
 	"github.com/spf13/cobra"
 	"go.yaml.in/yaml/v3"
@@ -62,6 +63,12 @@ only be measured then.`,
 					return err
 				}
 				d.Allow = append(d.Allow, a)
+			}
+			if f.signer && !slices.ContainsFunc(d.Allow, func(a govern.Alternative) bool { return a.SGX != nil }) {
+				return cli.Usagef("--signer has no effect without --from-quote and the quote of an SGX enclave")
+			}
+			if f.kernelHashes && !slices.ContainsFunc(d.Allow, func(a govern.Alternative) bool { return a.SNP != nil && a.SNP.KernelHashes }) {
+				return cli.Usagef("--kernel-hashes has no effect without --from-quote and evidence of an SEV-SNP guest; with --allow, write KERNEL_HASHES")
 			}
 			for _, text := range f.builds {
 				a, err := buildOf(s, "--allow", text)
