@@ -162,6 +162,9 @@ func (f *fnFlags) source(s *cli.Streams) (*fnProject, *fnCode, functions.Setting
 	if err != nil {
 		return nil, nil, settings, err
 	}
+	if name := filepath.Join(f.dir, projectFile); p.Data == "" && !s.JSON && config.Lines(name)["data"] != 0 { // releases accept it
+		fmt.Fprintf(s.Err, "%s: data is empty, which means project: all later code of the project can read the data\n", cli.Plain(name))
+	}
 	code, err := f.code(s, p)
 	return p, code, settings, err
 }

@@ -90,5 +90,5 @@ func (d *fnDeployment) promise(s functions.Settings, origins []functions.CodeHas
 	}
 }
 
-// Restrictions implements config.Restricted. Without callers everybody may call, and without data all code reads the data.
-func (*fnSettings) Restrictions() []string { return []string{"callers", "data"} }
+// Restrictions implements config.Restricted. Without callers everybody may call.
+func (*fnSettings) Restrictions() []string { return []string{"callers"} }
