@@ -53,12 +53,11 @@ func (s *Service) commitSteps(ctx context.Context, list []proposal) ([]state.Ste
 // channel that the request came over. Whoever may have a key of a binding may use
 // its registers. Steps may be repeated: what was done is done.
 func (s *Service) Registers(ctx context.Context, ev api.Evidence, req api.RegisterRequest) (api.RegisterReply, error) {
-	made := make([]*state.StepResult, len(req.Steps)) // a step that counted is not made again
-	reply, err := settle(ctx, s, func() (api.RegisterReply, error) { return s.registers(ctx, ev, &req, made) })
+	reply, err := settle(ctx, s, func() (api.RegisterReply, error) { return s.registers(ctx, ev, &req) })
 	return reply, s.finish("registers", err)
 }
 
-func (s *Service) registers(ctx context.Context, ev api.Evidence, req *api.RegisterRequest, made []*state.StepResult) (api.RegisterReply, error) {
+func (s *Service) registers(ctx context.Context, ev api.Evidence, req *api.RegisterRequest) (api.RegisterReply, error) {
 	if err := req.Check(); err != nil {
 		return api.RegisterReply{}, err
 	}
@@ -76,10 +75,11 @@ func (s *Service) registers(ctx context.Context, ev api.Evidence, req *api.Regis
 		return api.RegisterReply{}, err
 	}
 	reply := api.RegisterReply{ClusterID: u.view.ClusterID, Epoch: u.view.Epoch, Constraint: constraint.String(), Realm: string(u.realm)}
-	if err := s.change(ctx, u, req.Steps, made); err != nil {
+	results, err := s.change(ctx, u, req.Steps)
+	if err != nil {
 		return api.RegisterReply{}, err
 	}
-	if reply.Results, err = s.answer(u, req.Steps, made); err != nil {
+	if reply.Results, err = s.answer(u, req.Steps, results); err != nil {
 		return api.RegisterReply{}, err
 	}
 	if err := reply.Sign(s.secrets.Identity(), u.binding, req.Steps); err != nil {
@@ -146,37 +146,33 @@ func (u *stepper) basis() state.Basis {
 	return b
 }
 
-// change makes the steps that change registers and have not counted yet.
-func (s *Service) change(ctx context.Context, u *stepper, steps []api.RegisterStep, made []*state.StepResult) error {
+// change makes the steps that change registers, and returns their results by their places in steps. They are in one entry with one
+// basis, so all of them count or all are void.
+func (s *Service) change(ctx context.Context, u *stepper, steps []api.RegisterStep) ([]*state.StepResult, error) {
+	results := make([]*state.StepResult, len(steps))
 	var changes []proposal
 	var places []int
 	for i := range steps {
-		if steps[i].Kind == api.RegisterRead || made[i] != nil {
-			continue
-		}
 		if step, ok := s.stepOf(u, &steps[i]); ok {
 			changes, places = append(changes, proposal{step: step}), append(places, i)
 		}
 	}
-	if len(changes) == 0 {
-		return nil
-	}
 	refused, err := s.rationSteps(ctx, u, changes)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	kept := 0
 	for i := range changes {
-		if made[places[i]] = refused[i]; refused[i] == nil {
+		if results[places[i]] = refused[i]; refused[i] == nil {
 			changes[kept], places[kept] = changes[i], places[i]
 			kept++
 		}
 	}
 	if changes = changes[:kept]; kept == 0 {
-		return nil
+		return results, nil
 	}
 	if err := u.judged.Replicate(ctx, s.store.Submit, u.view.Epoch); err != nil {
-		return err
+		return nil, err
 	}
 	basis := u.basis() // only now the collateral has its version
 	for i := range changes {
@@ -184,24 +180,22 @@ func (s *Service) change(ctx context.Context, u *stepper, steps []api.RegisterSt
 	}
 	done, err := s.steps.Call(ctx, changes...)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	var void error
+	if done[0].Void {
+		return nil, &state.Rejected{Err: done[0].Err}
+	}
 	for i := range done {
-		if done[i].Void {
-			void = &state.Rejected{Err: done[i].Err}
-		} else {
-			made[places[i]] = &done[i]
-		}
+		results[places[i]] = &done[i]
 	}
-	return void
+	return results, nil
 }
 
 // answer says what has become of all steps.
-func (s *Service) answer(u *stepper, steps []api.RegisterStep, made []*state.StepResult) ([]api.RegisterResult, error) {
+func (s *Service) answer(u *stepper, steps []api.RegisterStep, results []*state.StepResult) ([]api.RegisterResult, error) {
 	out := make([]api.RegisterResult, len(steps))
 	for i := range steps {
-		r := made[i]
+		r := results[i]
 		if r == nil {
 			r = s.look(u, api.RegisterName(steps[i].Name))
 		}
@@ -230,8 +224,11 @@ func (s *Service) look(u *stepper, name [32]byte) *state.StepResult {
 }
 
 // stepOf is a step as the log has it. A receipt is verified here: it is this
-// cluster's own word. One that proves nothing changes nothing, so it is not ok.
+// cluster's own word. Reads, and receipts that prove nothing, change nothing: they are not ok.
 func (s *Service) stepOf(u *stepper, st *api.RegisterStep) (out state.RegisterStep, ok bool) {
+	if st.Kind == api.RegisterRead {
+		return out, false
+	}
 	out = state.RegisterStep{Binding: u.binding, Name: api.RegisterName(st.Name), Version: st.Version, Digest: st.Digest}
 	switch st.Kind {
 	case api.RegisterSwap:

@@ -134,34 +134,24 @@ func TestRegistersAreJudgedAnew(t *testing.T) {
 	}
 }
 
-// The steps of a request go into two entries, and the collateral moves in between. The first step counted, and somebody builds on it: it is
-// not made again, which would look like a conflict.
+// The collateral moves while the steps of a request are on their way. All of them are void, and are made again together.
 func TestStepsThatCountedAreNotRepeated(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	w.service.steps.Most, w.service.steps.Width = 1, 1
 	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
 	w.release(ev, request())
-	entries := 0
+	var entries []int
 	w.store.before = func(e state.Entry) error {
-		steps, ok := e.(*state.StepRegisters)
-		if !ok {
-			return nil
+		if steps, ok := e.(*state.StepRegisters); ok {
+			if entries = append(entries, len(steps.Steps)); len(entries) == 1 {
+				w.clock = w.clock.Add(24 * time.Hour)
+				w.release(w.evidence(w.platform("one", attest.StatusUpToDate), app()), request())
+			}
 		}
-		if entries++; entries != 2 {
-			return nil
-		}
-		w.store.before = nil
-		first := *steps
-		first.Steps = slices.Clone(steps.Steps)
-		first.Steps[0].Name, first.Steps[0].Version = api.RegisterName("a"), 2
-		must[state.Stepped](t)(state.Commit[state.Stepped](t.Context(), w.store.Submit, &first))
-		w.clock = w.clock.Add(24 * time.Hour)
-		w.release(w.evidence(w.platform("one", attest.StatusUpToDate), app()), request())
 		return nil
 	}
-	if got := w.outcomes(ev, swap("a", 1, 1), swap("b", 1, 1)); !slices.Equal(got, []string{api.RegisterDone, api.RegisterDone}) || entries != 2 {
-		t.Errorf("%q after %d entries", got, entries)
+	if got := w.outcomes(ev, swap("a", 1, 1), swap("b", 1, 1)); !slices.Equal(got, []string{api.RegisterDone, api.RegisterDone}) || !slices.Equal(entries, []int{2, 2}) {
+		t.Errorf("%q after entries of %d steps", got, entries)
 	}
 	if got := w.outcomes(ev, swap("a", 2, 1), swap("b", 1, 1), swap("b", 1, 2)); !slices.Equal(got, []string{api.RegisterDone, api.RegisterDone, api.RegisterConflict}) {
 		t.Errorf("afterwards: %q", got)

@@ -16,27 +16,27 @@ type Group[Q, A any] struct {
 	// Do answers questions in their order; an error is the answer to each of them. Its context ends when everybody who asked one
 	// of them has given up, and Do returns then: a caller may be waiting for it.
 	Do    func(context.Context, []Q) ([]A, error)
-	Most  int // questions in one batch
+	Most  int // questions in one batch, and so in one call
 	Width int // batches at a time
 	// Patience is how long callers wait without any batch being begun. Then one more runs at a time, since those under way may be
 	// stuck with somebody who is gone. 0: they wait.
 	Patience time.Duration
 
 	mu       sync.Mutex // guards what follows, and every call and batch
-	waiting  []question[Q, A]
+	waiting  []*call[Q, A]
 	running  int
 	begun    uint64 // batches of those who waited
 	watching bool   // somebody looks whether they are begun
 	added    uint64 // places beyond Width so far, each for one that was stuck when it came
 }
 
-// call is somebody who waits for others to carry his questions, which may be in several batches.
-type call[A any] struct {
-	answers []A
-	err     error
-	left    int // questions without an answer
-	done    chan struct{}
-	batches []*batch // with questions of his
+// call waits for a batch to carry its questions. A call is never divided, because it could then fail in part.
+type call[Q, A any] struct {
+	questions []Q
+	answers   []A
+	err       error
+	done      chan struct{}
+	batch     *batch // nil while it waits for one
 }
 
 // batch is under way.
@@ -46,14 +46,11 @@ type batch struct {
 	cancel context.CancelFunc
 }
 
-type question[Q, A any] struct {
-	q  Q
-	by *call[A]
-	at int // among those of the call
-}
-
-// errAnswers is a fault of Do.
-var errAnswers = errors.New("gather: there are not as many answers as questions")
+// Faults of callers, and of Do.
+var (
+	errQuestions = errors.New("gather: a call has more questions than a batch takes")
+	errAnswers   = errors.New("gather: there are not as many answers as questions")
+)
 
 // Call asks questions and waits for the answers, or for the end of ctx: then nobody knows what has come of them. While there is a place
 // among the batches, the caller carries out his own, on his own goroutine.
@@ -61,34 +58,27 @@ func (g *Group[Q, A]) Call(ctx context.Context, questions ...Q) ([]A, error) {
 	if len(questions) == 0 {
 		return nil, ctx.Err()
 	}
-	g.mu.Lock()
-	free, since := g.running < g.Width, g.added
-	if free {
-		g.running++
+	if len(questions) > g.Most {
+		return nil, errQuestions
 	}
-	if free && len(questions) <= g.Most {
+	g.mu.Lock()
+	if since := g.added; g.running < g.Width {
+		g.running++
 		g.mu.Unlock()
 		defer g.handOver(since)
 		return g.do(ctx, questions)
 	}
-	c := &call[A]{answers: make([]A, len(questions)), done: make(chan struct{}), left: len(questions)}
-	for i, q := range questions {
-		g.waiting = append(g.waiting, question[Q, A]{q, c, i})
-	}
+	c := &call[Q, A]{questions: slices.Clone(questions), done: make(chan struct{})}
+	g.waiting = append(g.waiting, c)
 	if !g.watching && g.Patience > 0 {
 		g.watching = true
 		g.watch()
 	}
 	g.mu.Unlock()
-	if free {
-		go g.run()
-	}
 	select {
 	case <-c.done:
 		return c.answers, c.err
 	case <-ctx.Done():
-		g.mu.Lock()
-		defer g.mu.Unlock()
 		g.forget(c)
 		return nil, context.Cause(ctx)
 	}
@@ -131,83 +121,54 @@ func (g *Group[Q, A]) run() {
 	for since := uint64(math.MaxUint64); ; {
 		ctx, cancel := context.WithCancel(context.Background())
 		b := &batch{cancel: cancel}
-		questions := g.take(b, since)
-		if len(questions) == 0 {
+		calls, questions := g.take(b, since)
+		if len(calls) == 0 {
 			cancel()
 			return
 		}
-		asked := make([]Q, len(questions))
-		for i := range questions {
-			asked[i] = questions[i].q
-		}
-		answers, err := g.do(ctx, asked)
+		answers, err := g.do(ctx, questions)
 		cancel()
-		g.answer(questions, answers, err)
+		for _, c := range calls {
+			if c.err = err; err == nil {
+				n := len(c.questions)
+				c.answers, answers = answers[:n:n], answers[n:]
+			}
+			close(c.done)
+		}
 		since = b.since
 	}
 }
 
-// take returns the questions of the next batch. If there are none, or another place has come for this one, it is given up.
-func (g *Group[Q, A]) take(b *batch, since uint64) []question[Q, A] {
+// take returns the calls of the next batch, and their questions. If there are none, or another place has come for this one, it is given up.
+func (g *Group[Q, A]) take(b *batch, since uint64) (calls []*call[Q, A], questions []Q) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	n := min(len(g.waiting), g.Most)
-	for whole := n; whole > 0 && whole < len(g.waiting); whole-- { // a call that fits a batch is not divided: it would fail in part
-		if g.waiting[whole].by != g.waiting[whole-1].by {
-			n = whole
-			break
-		}
-	}
-	if n == 0 || g.replaced(since) {
+	if len(g.waiting) == 0 || g.replaced(since) {
 		g.running--
-		return nil
+		return nil, nil
 	}
 	g.begun++
 	b.since = g.added
-	questions := g.waiting[:n:n]
-	g.waiting = g.waiting[n:]
-	for i, q := range questions {
-		if i == 0 || q.by != questions[i-1].by { // those of a call are side by side
-			b.asking++
-			q.by.batches = append(q.by.batches, b)
+	for _, c := range g.waiting {
+		if len(questions)+len(c.questions) > g.Most {
+			break
 		}
+		c.batch, calls, questions = b, append(calls, c), append(questions, c.questions...)
 	}
-	return questions
+	b.asking = len(calls)
+	g.waiting = slices.Delete(g.waiting, 0, len(calls))
+	return calls, questions
 }
 
-// answer ends the calls that have all their answers, or an error.
-func (g *Group[Q, A]) answer(questions []question[Q, A], answers []A, err error) {
+// forget drops a call whose caller has given up.
+func (g *Group[Q, A]) forget(c *call[Q, A]) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	for i, q := range questions {
-		c := q.by
-		switch {
-		case c.left == 0: // it has ended with an error
-			continue
-		case err != nil:
-			if c.left > 1 { // others of his questions may be elsewhere
-				g.forget(c)
-			}
-			c.err, c.left = err, 0
-		default:
-			c.answers[q.at] = answers[i]
-			c.left--
-		}
-		if c.left == 0 {
-			close(c.done)
-		}
+	if c.batch == nil {
+		g.waiting = slices.DeleteFunc(g.waiting, func(other *call[Q, A]) bool { return other == c })
+	} else if c.batch.asking--; c.batch.asking == 0 {
+		c.batch.cancel()
 	}
-}
-
-// forget drops what a caller still asks, who has given up or has an error. The caller holds g.mu.
-func (g *Group[Q, A]) forget(c *call[A]) {
-	g.waiting = slices.DeleteFunc(g.waiting, func(q question[Q, A]) bool { return q.by == c })
-	for _, b := range c.batches {
-		if b.asking--; b.asking == 0 {
-			b.cancel()
-		}
-	}
-	c.batches = nil
 }
 
 // ErrPanic says that Do panicked. The process goes on, as it does after the panic of a request: it may hold secrets that no other has.

@@ -144,38 +144,35 @@ func TestQuestionsOfNobody(t *testing.T) {
 	})
 }
 
-// A call has questions in several batches, and one of them fails. Nobody waits for the others: what runs is ended, the rest is not begun.
+// A call that does not fit into the rest of a batch waits for the next one. So it fails or succeeds as a whole.
 func TestAnErrorEndsTheCall(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		errFailed := errors.New("it failed")
-		begun, ended := 0, 0
-		var mu sync.Mutex
-		g := &Group[int, int]{Most: 2, Width: 2, Do: func(ctx context.Context, questions []int) ([]int, error) {
-			mu.Lock()
-			begun++
-			mu.Unlock()
-			if questions[0] == 0 {
-				time.Sleep(time.Second)
+		var batches [][]int
+		g := &Group[int, int]{Most: 3, Width: 1, Do: func(_ context.Context, questions []int) ([]int, error) {
+			batches = append(batches, questions)
+			time.Sleep(time.Second)
+			if questions[0] == 1 {
 				return nil, errFailed
 			}
-			<-ctx.Done()
-			mu.Lock()
-			defer mu.Unlock()
-			ended++
-			return nil, ctx.Err()
+			return questions, nil
 		}}
-		go g.Call(t.Context(), 0, 0) // until both are under way, others wait
-		go g.Call(t.Context(), 0, 0)
-		synctest.Wait()
-		if _, err := g.Call(t.Context(), 0, 0, 1, 1, 1, 1); !errors.Is(err, errFailed) {
-			t.Errorf("the call: %v", err)
+		var all sync.WaitGroup
+		for i, want := range []error{nil, errFailed, nil} {
+			all.Go(func() {
+				if got, err := g.Call(t.Context(), i, i); err != want || err == nil && !slices.Equal(got, []int{i, i}) {
+					t.Errorf("call %d: %d, %v", i, got, err)
+				}
+			})
+			synctest.Wait()
 		}
-		synctest.Wait()
-		g.mu.Lock()
-		defer g.mu.Unlock()
-		if begun != 4 || ended != 1 || len(g.waiting) != 0 || g.running != 0 {
-			t.Errorf("%d batches were begun, %d ended with the call; %d questions wait, %d batches run", begun, ended, len(g.waiting), g.running)
+		all.Wait()
+		if _, err := g.Call(t.Context(), 1, 2, 3, 4); !errors.Is(err, errQuestions) {
+			t.Errorf("a call that fits no batch: %v", err)
+		}
+		if !slices.EqualFunc(batches, [][]int{{0, 0}, {1, 1}, {2, 2}}, slices.Equal) {
+			t.Errorf("batches: %d", batches)
 		}
 	})
 }
@@ -244,7 +241,7 @@ func BenchmarkLonelyCall(b *testing.B) {
 
 func TestErrorsReachAll(t *testing.T) {
 	t.Parallel()
-	g := &Group[int, int]{Most: 1, Width: 2, Do: func(context.Context, []int) ([]int, error) { return nil, nil }}
+	g := &Group[int, int]{Most: 3, Width: 2, Do: func(context.Context, []int) ([]int, error) { return nil, nil }}
 	if _, err := g.Call(t.Context(), 1, 2, 3); !errors.Is(err, errAnswers) {
 		t.Error(err)
 	}
