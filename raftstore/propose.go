@@ -61,11 +61,7 @@ func (s *Store) commit(ctx context.Context, entry []byte) (uint64, any, error) {
 		if refused := s.notAppended(err); refused != nil {
 			return 0, nil, refused
 		}
-		unknown := s.unknown(ctx, err)
-		if errors.Is(err, raft.ErrLeadershipLost) && ctx.Err() == nil {
-			unknown = lostAt(f, unknown)
-		}
-		return 0, nil, unknown
+		return 0, nil, s.unknown(ctx, err)
 	}
 	done, ok := f.Response().(applied)
 	if !ok || done.halted {
