@@ -223,10 +223,9 @@ type data struct {
 type Machine struct {
 	level  uint64 // the highest that this build knows
 	mu     sync.RWMutex
-	d      data    // guarded by mu
-	halted error   // guarded by mu; nil while running
-	recent *recent // guarded by mu; nil until the first entry
-	tail   tail    // guarded by mu
+	d      data  // guarded by mu
+	halted error // guarded by mu; nil while running
+	tail   tail  // guarded by mu
 }
 
 // New returns an empty machine, which waits for Genesis or Recover.
@@ -287,7 +286,6 @@ func (m *Machine) follow(before frontier, result any) {
 	if many, ok := result.(ReleasedTogether); ok {
 		leaves = many.leaves
 	}
-	m.recent = m.recent.follow(now, leaves)
 	m.tail.follow(now.size, leaves)
 }
 

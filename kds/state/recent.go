@@ -2,16 +2,13 @@ package state
 
 import (
 	"math/bits"
+	"slices"
 
 	"golang.org/x/mod/sumdb/tlog"
 )
 
-// maxRecent is how many leaves a recent remembers; each takes some 64 bytes.
-const maxRecent = 1 << 13
-
-// recent remembers the nodes of the tree that the newest leaves have completed,
-// so that a leaf can be proven under a later head than its own. It is memory of
-// this process and no state: another node may remember more or less.
+// recent has the nodes of the tree that the newest leaves have completed, so that a leaf can be proven under a later head than its own.
+// It is built when proofs are asked for, never in Apply.
 type recent struct {
 	first  uint64 // leaves that came before
 	size   uint64
@@ -42,28 +39,9 @@ func (r *recent) hash(level int, n uint64) (hash tlog.Hash, ok bool) {
 	return hash, ok
 }
 
-// room returns a list that takes n more. It doubles long lists, where append adds a quarter and so copies them more often.
-func room[T any](list []T, n int) []T {
-	if len(list)+n <= cap(list) {
-		return list
-	}
-	return append(make([]T, 0, 2*len(list)+n), list...)
-}
-
-// follow takes in that the log is now f, whose newest leaves are these. Where more have come, it begins anew.
-func (r *recent) follow(f frontier, leaves [][32]byte) *recent {
-	if r == nil || f.size != r.size+uint64(len(leaves)) || len(r.hashes) >= 2*maxRecent {
-		return newRecent(f)
-	}
-	if !r.add(leaves) {
-		return newRecent(f)
-	}
-	return r
-}
-
 // add takes in leaves, with the nodes that they complete.
 func (r *recent) add(leaves [][32]byte) bool {
-	r.hashes = room(r.hashes, 2*len(leaves))
+	r.hashes = slices.Grow(r.hashes, 2*len(leaves))
 	for i := range leaves {
 		node := tlog.RecordHash(leaves[i][:])
 		r.hashes = append(r.hashes, node)
@@ -81,19 +59,29 @@ func (r *recent) add(leaves [][32]byte) bool {
 }
 
 // Prove returns the proof that a leaf is in the log that had size leaves. It is
-// not ok for leaves that came long ago, or before this process, and for logs that
-// are still to come.
+// not ok for logs that are still to come, and may not be for leaves that came
+// long ago, before this process or before a recovery.
 //
 // Deprecated: the result of a release proves it.
 func (m *Machine) Prove(index, size uint64) (proof [][32]byte, ok bool) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	return m.recent.prove(index, size)
+	start, log := m.tail.restored, m.d.log
+	for n := 0; start.size < m.tail.first && n <= len(log.peaks); n++ { // up to the first peak that the tail has whole
+		start = frontier{size: log.sum(n), peaks: log.peaks[:n]}
+	}
+	skip := start.size - m.tail.first
+	if skip > uint64(len(m.tail.leaves)) {
+		return nil, false
+	}
+	tree := newRecent(start)
+	tree.add(m.tail.leaves[skip:])
+	return tree.prove(index, size)
 }
 
 // prove returns the audit path of RFC 6962, section 2.1.1.
 func (r *recent) prove(index, size uint64) (proof [][32]byte, ok bool) {
-	if r == nil || index < r.first || index >= size || size > r.size {
+	if index < r.first || index >= size || size > r.size {
 		return nil, false
 	}
 	proof = make([][32]byte, 0, bits.Len64(size-1))

@@ -205,7 +205,7 @@ func (m *Machine) Restore(r io.Reader) error {
 	if m.halted != nil {
 		return m.halted
 	}
-	m.d, m.recent, m.tail = *d, newRecent(d.log), tail{first: d.log.size}
+	m.d, m.tail = *d, tail{first: d.log.size, restored: d.log}
 	return nil
 }
 

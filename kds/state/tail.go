@@ -5,11 +5,13 @@ import "slices"
 // maxTail is how many leaves a machine keeps at least, where it has seen so many.
 const maxTail = 1 << 13
 
-// tail has the newest leaves of the release log, for whoever publishes it. Like
-// recent it is memory of this process and no state.
+// tail has the newest leaves of the release log, for publishing.
+// It is memory of this process and no state.
 type tail struct {
 	first  uint64 // index of the first of them
 	leaves [][32]byte
+
+	restored frontier // the log of the snapshot, for Prove
 }
 
 // follow takes in that the log has so many leaves by now, of which these are the newest. An entry that brings a whole log appends the
@@ -36,4 +38,12 @@ func (m *Machine) Leaves(from uint64) (first uint64, leaves [][32]byte) {
 		skip = min(from-m.tail.first, uint64(len(m.tail.leaves)))
 	}
 	return m.tail.first + skip, slices.Clone(m.tail.leaves[skip:])
+}
+
+// room returns a list that takes n more. It doubles long lists, where append adds a quarter and so copies them more often.
+func room[T any](list []T, n int) []T {
+	if len(list)+n <= cap(list) {
+		return list
+	}
+	return append(make([]T, 0, 2*len(list)+n), list...)
 }
