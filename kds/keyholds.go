@@ -47,7 +47,7 @@ func (s *Service) hold(ctx context.Context, ev api.Evidence, req *api.HoldReques
 		Set: holdInState(req.Set), If: holdInState(req.If), TEE: string(claims.TEE), Measurement: claims.Code()}
 	now, changes, err := s.machine.TryHold(entry)
 	if changes {
-		if err := s.spendSteps(u, 1); err != nil {
+		if err := s.spendSteps(u, 1, true); err != nil {
 			return api.HoldReply{}, err
 		}
 		now, err = state.Commit[state.Holding](ctx, s.store.Submit, entry)

@@ -11,6 +11,8 @@ type metrics struct {
 	requests *prometheus.CounterVec
 	steps    prometheus.Histogram
 	firmware *firmwareMetrics
+
+	stepsOverQuota prometheus.Counter
 }
 
 func newMetrics(r prometheus.Registerer) (*metrics, error) {
@@ -20,10 +22,16 @@ func newMetrics(r prometheus.Registerer) (*metrics, error) {
 	}, []string{"operation", "code"}), steps: prometheus.NewHistogram(prometheus.HistogramOpts{
 		Namespace: "claviger", Subsystem: "kds", Name: "register_steps",
 		Help: "Steps of registers that this node put into one entry of the log.", Buckets: []float64{1, 4, 16, 64, 256},
+	}), stepsOverQuota: prometheus.NewCounter(prometheus.CounterOpts{
+		Namespace: "claviger", Subsystem: "kds", Name: "steps_over_quota_total",
+		Help: "New registers and changes of holds that this node refused, because their machine had used up its quota.",
 	})}
 	var err error
 	if m.requests, err = registered(r, m.requests); err == nil {
 		m.steps, err = registered(r, m.steps)
+	}
+	if err == nil {
+		m.stepsOverQuota, err = registered(r, m.stepsOverQuota)
 	}
 	if err == nil {
 		m.firmware, err = registered(r, &firmwareMetrics{})

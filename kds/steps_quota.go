@@ -18,14 +18,14 @@ const (
 // rationSteps counts the costly steps of a request against the quota of its machine. Above the quota it returns their results, by their
 // places in changes, and they must stay out of the log. The request goes on, because a client sends the steps of all its stores together.
 func (s *Service) rationSteps(ctx context.Context, u *stepper, changes []proposal) (map[int]*state.StepResult, error) {
-	if u.condition.policy != nil || s.spendSteps(u, len(s.costlySteps(changes))) == nil {
+	if u.condition.policy != nil || s.spendSteps(u, len(s.costlySteps(changes)), false) == nil {
 		return nil, nil
 	}
 	if err := s.store.Read(ctx); err != nil { // a node that is behind does not know the newest registers
 		return nil, err
 	}
 	costly := s.costlySteps(changes)
-	if s.spendSteps(u, len(costly)) == nil {
+	if s.spendSteps(u, len(costly), true) == nil {
 		return nil, nil
 	}
 	return costly, nil
@@ -56,7 +56,8 @@ func (s *Service) costlySteps(changes []proposal) map[int]*state.StepResult {
 }
 
 // spendSteps counts n costly steps, or none if the quota lacks them. Debug enclaves take nothing from other enclaves on their machine.
-func (s *Service) spendSteps(u *stepper, n int) error {
+// A refusal that is final shows in the status, the metrics and the log.
+func (s *Service) spendSteps(u *stepper, n int, final bool) error {
 	if n == 0 || u.condition.policy != nil {
 		return nil
 	}
@@ -82,7 +83,11 @@ func (s *Service) spendSteps(u *stepper, n int) error {
 		one.used += float64(n)
 		return nil
 	}
-	if one.since.Sub(one.told) >= tellAgain {
+	if final {
+		s.quotas.refusedMachines.note(one, set, now)
+		s.metrics.stepsOverQuota.Add(float64(n))
+	}
+	if final && one.since.Sub(one.told) >= tellAgain {
 		one.told = one.since
 		s.logger.Warn("a quota for new registers and holds is used up", "quota", quota, "platform", api.ID(platform).String(),
 			"constraint", u.condition.binding.Text)

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus/testutil"
+
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/state"
@@ -80,8 +82,13 @@ func TestTheQuotaOfStepsStopsOnlyCostlyOnes(t *testing.T) {
 	for range leastSteps - 1 {
 		must[api.RegisterReply](t)(w.steps(stranger, text, swap("never", 2, 1)))
 	}
+	atQuota := func() int { return must[api.Cluster](t)(w.service.Cluster(t.Context())).Node.MachinesAtQuota }
+	before := atQuota()
 	if reply, err := w.steps(stranger, text, swap("b", 1, 1)); err != nil || reply.Results[0].Outcome != api.RegisterFull {
 		t.Errorf("a new register: %+v, %v", reply.Results, err)
+	}
+	if counted := testutil.ToFloat64(w.service.metrics.stepsOverQuota); before != 0 || atQuota() != 1 || counted != 1 {
+		t.Errorf("machines at their quota: %d, then %d; %v steps counted", before, atQuota(), counted)
 	}
 	hold := api.HoldRequest{Constraint: text, Holder: api.Holder{Kind: api.HolderProgram, Name: "db"}, Set: &api.Hold{Generation: 1, Counter: 1}}
 	if _, err := w.service.Hold(t.Context(), stranger, hold); !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {

@@ -11,7 +11,7 @@ type NodeReport struct {
 	Disk         string           `json:"disk,omitempty" since:"10"` // DiskHangs or DiskFailed; empty while it works
 	Certificates []CertificateEnd `json:"certificates,omitempty" since:"10"`
 
-	// So many were refused keys in the last 15 minutes for a quota of their own, up to MaxAtQuota.
+	// So many were refused keys, new registers or holds in the last 15 minutes for a quota of their own, up to MaxAtQuota.
 	MachinesAtQuota int `json:"machines_at_quota,omitempty" since:"10"`
 	BindingsAtQuota int `json:"bindings_at_quota,omitempty" since:"10"` // constraints and policies
 

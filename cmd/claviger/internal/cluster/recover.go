@@ -59,6 +59,20 @@ func (f *recoverFlags) register(flags *pflag.FlagSet) {
 	f.trust.RegisterSim(flags)
 }
 
+// admitted returns the constraints of --admit. They become new lines of the node policy, and their enclaves get shares.
+func (f *recoverFlags) admitted() ([]string, error) {
+	lines, err := nodeConstraints("--admit", f.admit)
+	if err != nil {
+		return nil, err
+	}
+	for _, line := range lines {
+		if err := checkNewLine(line); err != nil {
+			return nil, err
+		}
+	}
+	return lines, nil
+}
+
 // nodePolicy is what the operator says is in force; nil means the manifest's.
 func (f *recoverFlags) nodePolicy() ([]string, error) {
 	return nodeConstraints("--constraint", f.constraints)
@@ -195,7 +209,7 @@ func (f *recoverFlags) judgeUnder(s *cli.Streams, t *collateral.Trust) (node.Jud
 	if j.Constraints, err = f.nodePolicy(); err != nil {
 		return j, err
 	}
-	if j.Admit, err = nodeConstraints("--admit", f.admit); err != nil || f.bundle == "" {
+	if j.Admit, err = f.admitted(); err != nil || f.bundle == "" {
 		return j, err
 	}
 	c, err := files.Read(s, f.bundle, files.Bundle)

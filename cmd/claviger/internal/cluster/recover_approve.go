@@ -192,7 +192,7 @@ func (f *recoverApproveFlags) admitBuild(l *loaded, view *statementView) error {
 	case len(f.admit) == 0:
 		return cli.Usagef("version %d of the node policy does not name the build that recovers, so the new epoch would not open. Recover with a build that it names, or let this one in with --admit and its constraint", a.NodePolicy)
 	}
-	added, err := nodeConstraints("--admit", f.admit)
+	added, err := f.admitted()
 	if err != nil {
 		return err
 	}
@@ -402,6 +402,9 @@ func (v *statementView) write(w io.Writer) {
 		table.Add("LETS IN", "the build that recovers: the node policy becomes version %d", v.Admits.Parent+1)
 		for _, text := range v.Admits.Constraints {
 			table.Add("", "%q", text)
+			for _, warning := range warningsOf(text) {
+				table.Add("", "%s", warning)
+			}
 		}
 	}
 	if v.Terms != nil {

@@ -269,7 +269,7 @@ func (h *MemberHealth) write(table cli.Rows, now time.Time) {
 		}
 	}
 	if r := h.Node; r.MachinesAtQuota+r.BindingsAtQuota > 0 {
-		table.Add("", "          REFUSES KEYS, because quotas are used up: of machines %d, of constraints or policies %d. Its log says whose", r.MachinesAtQuota, r.BindingsAtQuota)
+		table.Add("", "          REFUSES KEYS or new registers, because quotas are used up: of machines %d, of constraints or policies %d. Its log says whose", r.MachinesAtQuota, r.BindingsAtQuota)
 	}
 }
 

@@ -20,6 +20,9 @@ func TestNodePoliciesNameTheirProcessors(t *testing.T) {
 		if err := checkNewLine(guest + tokens); (err != nil) != refused {
 			t.Errorf("%q: %v", tokens, err)
 		}
+		if _, err := (&recoverFlags{admit: []string{guest + tokens}}).admitted(); (err != nil) != refused {
+			t.Errorf("--admit %q: %v", tokens, err)
+		}
 	}
 	founding := &api.Manifest{NodePolicy: []string{guest}}
 	if err := new(approveFlags).sign(nil, nil, founding, nil, time.Time{}, nil); err == nil || !strings.Contains(err.Error(), "AMDCPU") {
