@@ -138,6 +138,19 @@ var DefaultLimits = *wire.DefaultLimits
 // A program may change DefaultLimits, so package wire must read this variable and no copy.
 func init() { wire.DefaultLimits = &DefaultLimits }
 
+// Outcome says what became of a request.
+type Outcome = client.Outcome
+
+// The three outcomes.
+const (
+	OutcomeHappened    = client.OutcomeHappened
+	OutcomeNotHappened = client.OutcomeNotHappened
+	OutcomeUnknown     = client.OutcomeUnknown
+)
+
+// OutcomeOf is [client.OutcomeOf].
+func OutcomeOf(err error) Outcome { return client.OutcomeOf(err) }
+
 // Open is [client.Open].
 func Open(ctx context.Context, o Options) (*Project, error) { return client.Open(ctx, o) }
 

@@ -10,6 +10,14 @@
 // The cluster file says which key servers to trust. The owner of the functions hands out deployment.json. Code is the hash of
 // the code that you trust, as 'claviger fn hash' prints it. Nothing comes from the function host.
 //
+// After an error, [OutcomeOf] says whether it is safe to call again:
+//
+//	switch client.OutcomeOf(err) {
+//	case client.OutcomeHappened: // err is nil, or the result did not fit
+//	case client.OutcomeNotHappened: // nothing happened, and nothing will
+//	case client.OutcomeUnknown: // look at the data before you call again
+//	}
+//
 // [Project.Client] has more: logs, calls without waiting, and in its [Target] further demands on the runtime. Owners use the same
 // [Client] to deploy, list and delete projects.
 //

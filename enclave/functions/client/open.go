@@ -154,14 +154,14 @@ func KeyRequest(runtime string) api.PublicKeyRequest {
 // Call calls a function with its arguments, and decodes what it returns into result, as encoding/json does. A nil result is for functions
 // that return nothing of interest.
 //
-// The call happens once or not at all. An error that matches ErrUnknown leaves open which. Others say that it has not happened: ErrRefused
-// for a refusal of the runtime and for an exception of the function, which are a *CallError; ErrBusy for a service to ask again later.
+// The call happens once or not at all, and OutcomeOf says which, or that this is unknown. A refusal of the runtime and an exception of
+// the function are a *CallError.
 func (p *Project) Call(ctx context.Context, function string, args []any, result any) error {
 	raw := []byte("[]")
 	if len(args) > 0 {
 		var err error
 		if raw, err = json.Marshal(args); err != nil {
-			return fmt.Errorf("%w: the arguments of %s: %w", ErrFormat, function, err)
+			return wire.NotSent(fmt.Errorf("%w: the arguments of %s: %w", ErrFormat, function, err))
 		}
 	}
 	r, err := p.Client.Call(ctx, function, raw)

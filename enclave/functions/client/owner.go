@@ -34,62 +34,57 @@ func (c *Client) Adopt(ctx context.Context, owner crypto.Signer, project string,
 	return err
 }
 
-// order gives one order, again if the runtime has another session.
+// order gives one order. It repeats a read-only order once if the session was stale.
+//
+// Any other order is never repeated. The refusal may come from one process while another one runs the first copy, now or later. Such
+// an order gets a fresh session instead, so that an honest host has no reason to refuse it.
 func order[T any](ctx context.Context, c *Client, owner crypto.Signer, m wire.OrderMessage) (result T, err error) {
-	for again := false; ; again = true {
-		runtime, err := c.currentRuntime(ctx, again)
-		if err != nil {
-			return result, err
-		}
-		if runtime.revision < m.Needs() {
-			return result, fmt.Errorf("%w: it speaks revision %d, and does not take this order", ErrOutdated, runtime.revision)
-		}
-		raw, err := c.orderOnce(ctx, owner, runtime.session, m)
-		if errors.Is(err, ErrStaleSession) && !again {
-			continue
-		}
-		if err != nil {
-			return result, err
-		}
-		if err := json.Unmarshal(raw, &result); err != nil {
-			return result, fmt.Errorf("%w: %w", ErrReply, err)
-		}
-		return result, nil
+	raw, err := c.orderOnce(ctx, owner, m, !m.ReadOnly())
+	if errors.Is(err, ErrStaleSession) && m.ReadOnly() {
+		raw, err = c.orderOnce(ctx, owner, m, true)
 	}
+	if err != nil {
+		return result, err
+	}
+	if err := json.Unmarshal(raw, &result); err != nil {
+		return result, fmt.Errorf("%w: %w: %w", ErrResult, ErrReply, err)
+	}
+	return result, nil
 }
 
-func (c *Client) orderOnce(ctx context.Context, owner crypto.Signer, session Session, m wire.OrderMessage) ([]byte, error) {
-	m, err := wire.SignOrder(owner, c.Target.Runtime, session, m)
+func (c *Client) orderOnce(ctx context.Context, owner crypto.Signer, m wire.OrderMessage, newSession bool) ([]byte, error) {
+	runtime, err := c.currentRuntime(ctx, newSession)
 	if err != nil {
-		return nil, err
+		return nil, wire.NotSent(err)
 	}
-	body, err := wire.Codec.Marshal(m)
+	if runtime.revision < m.Needs() {
+		return nil, wire.NotSent(fmt.Errorf("%w: it speaks revision %d, and does not take this order", ErrOutdated, runtime.revision))
+	}
+	body, err := c.signOrder(owner, runtime.session, m)
 	if err != nil {
-		return nil, err
+		return nil, wire.NotSent(err)
 	}
-	var answer *wire.ReplyMessage
-	err = c.withKey(ctx, func(key []byte) error {
+	answer, err := c.exchange(ctx, "/v1/orders", func(key []byte) (any, *mail.ReplyOpener, error) {
 		to, err := mail.ParseRecipient(key)
 		if err != nil {
-			return fmt.Errorf("functions: the runtime's key: %w", err)
+			return nil, nil, fmt.Errorf("functions: the runtime's key: %w", err)
 		}
 		sealed, opener, err := mail.SealRequest(to, wire.OrderInfo(c.Target.Runtime), nil, body)
-		if err != nil {
-			return err
-		}
-		reply, err := c.post(ctx, "/v1/orders", wire.DeployDocument{Request: sealed})
-		if err == nil {
-			answer, err = wire.OpenReply(opener, reply)
-		}
-		if err != nil {
-			return unknown{err}
-		}
-		return nil
+		return wire.DeployDocument{Request: sealed}, opener, err
 	})
 	if err != nil {
 		return nil, err
 	}
 	return answer.Value, answer.Err()
+}
+
+// signOrder returns the encoding of an order for one session.
+func (c *Client) signOrder(owner crypto.Signer, session Session, m wire.OrderMessage) ([]byte, error) {
+	m, err := wire.SignOrder(owner, c.Target.Runtime, session, m)
+	if err != nil {
+		return nil, err
+	}
+	return wire.Codec.Marshal(m)
 }
 
 // History returns the history of a project's data, for Inherit: whoever moves the data to another function host takes it along.
@@ -101,7 +96,7 @@ func (c *Client) History(ctx context.Context, owner crypto.Signer, project strin
 // Inherit gives a project the history that its data had on another function host.
 func (c *Client) Inherit(ctx context.Context, owner crypto.Signer, project string, history []byte) error {
 	if len(history) == 0 {
-		return fmt.Errorf("%w: the history is empty", ErrFormat)
+		return wire.NotSent(fmt.Errorf("%w: the history is empty", ErrFormat))
 	}
 	_, err := order[struct{}](ctx, c, owner, wire.OrderMessage{Do: wire.OrderInherit, Project: project, Past: history})
 	return err

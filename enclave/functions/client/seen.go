@@ -6,7 +6,6 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
-	"net/url"
 	"slices"
 
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
@@ -121,8 +120,8 @@ func (c *Client) learn(shown [][]byte, m *wire.ReplyMessage) error {
 	return nil
 }
 
-// shows returns the marks to show.
-func (c *Client) shows() (marks [][]byte) {
+// marks returns the marks for the next call.
+func (c *Client) marks() (marks [][]byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, mark := range c.seen {
@@ -131,10 +130,10 @@ func (c *Client) shows() (marks [][]byte) {
 	return marks
 }
 
-// truly returns which revision to seal a call for. A host could make its runtime look like one of the first release, which
-// names no states: so the runtime is asked, by a call for a session that no runtime has. The first release cannot read it,
-// and every later one refuses it for its session at the latest.
-func (c *Client) truly(ctx context.Context, runtime runtimeSays, function string) (uint64, error) {
+// provenRevision returns the revision to seal a call for. A host could make its runtime look like the first release, which names no
+// states. So the client asks the runtime itself, with a call for a session that does not exist. The first release cannot read that
+// call. Every later release refuses it for another reason.
+func (c *Client) provenRevision(ctx context.Context, runtime runtimeSays, function string) (uint64, error) {
 	c.mu.Lock()
 	least := c.least
 	c.mu.Unlock()
@@ -144,11 +143,15 @@ func (c *Client) truly(ctx context.Context, runtime runtimeSays, function string
 	to := c.Target
 	to.Promise, to.Key = "", nil
 	var m *wire.ReplyMessage
-	err := c.withKey(ctx, func(key []byte) error {
+	err := c.withKey(ctx, func(key []byte) error { // not exchange, because this request can have no effect
 		to.RuntimeKey = key
-		sealed, opener, err := sealCall(to, function, wire.CallMessage{Invocation: wire.NewInvocation(), Args: []byte("[]")}, 2, nil)
+		doc, opener, err := callDocument(to, function, wire.CallMessage{Invocation: wire.NewInvocation(), Args: []byte("[]")}, 2, nil)
+		if err != nil {
+			return err
+		}
+		reply, err := c.post(ctx, c.callPath(function), doc)
 		if err == nil {
-			m, err = c.postCall(ctx, function, to.Code, sealed, opener)
+			m, err = wire.OpenReply(opener, reply)
 		}
 		return err
 	})
@@ -168,8 +171,4 @@ func (c *Client) truly(ctx context.Context, runtime runtimeSays, function string
 	}
 	c.least = 2
 	return 2, nil
-}
-
-func (c *Client) callPath(function string) string {
-	return "/v1/functions/" + c.Target.Project.String() + "/" + url.PathEscape(function)
 }

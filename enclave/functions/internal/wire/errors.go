@@ -7,14 +7,8 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
 )
 
-func (m *ReplyMessage) Err() error {
-	if m.Code == "" {
-		return nil
-	}
-	e := &CallError{Code: m.Code, Message: m.Message, Name: m.Name, Stack: m.Stack, Logs: UnpackLogs(m.Logs), LogsTruncated: m.Truncated, Fetched: m.Fetched}
-	copy(e.InForce[:], m.InForce)
-	return e
-}
+// Err returns the refusal in the reply to a call or an order, or nil.
+func (m *ReplyMessage) Err() error { return RefusalOf(m, KindCall) }
 
 // Code says what went wrong; it is stable and meant for programs.
 type Code string
@@ -96,12 +90,12 @@ var (
 	ErrElsewhere = fmt.Errorf("%w: another function host has the project", ErrStorage)
 )
 
-// What became of a call that has failed; matched with errors.Is.
+// Errors that describe a failed request; matched with errors.Is. OutcomeOf turns them into one word.
 var (
-	// ErrRefused: the enclave has refused the call, or the function has thrown. Nothing of the call was kept. A *CallError says why.
+	// ErrRefused: the enclave has refused the request, or the function has thrown. Nothing was stored. A *CallError says why.
 	ErrRefused = errors.New("functions: the call was refused")
-	// ErrUnknown: the call, deployment or order may have happened. Look for it before anything else where a call must not happen twice: an
-	// answer that only the host gives, such as that it is busy, matches other errors as well.
+	// ErrUnknown: the call, deployment or order may have had an effect. Test for it first, because the same error can match ErrRefused
+	// or ErrBusy too.
 	ErrUnknown = errors.New("functions: it is unknown whether the call has happened")
 	// ErrResult: the call has happened, and its result does not fit the variable for it.
 	ErrResult = errors.New("functions: unexpected result")
@@ -154,9 +148,7 @@ var sentinels = map[Code]error{
 	CodeElsewhere:         ErrElsewhere,
 }
 
-// CallError is the enclave's answer that a call or a deployment failed; it came
-// sealed to the caller. Nothing of the call was kept, except that after
-// CodeStorage the outcome is unknown.
+// CallError is the sealed answer of the enclave that a request has failed. OutcomeOf says whether the request may have had an effect.
 type CallError struct {
 	Code    Code
 	Message string // what to do; for CodeScript the text that the code threw
@@ -172,6 +164,8 @@ type CallError struct {
 	// Fetched says that the call has sent a request with fetch. Its changes were not stored, but the request may have had
 	// an effect. Runtimes from before revision 9 do not say it.
 	Fetched bool
+
+	open bool // the outcome is unknown because of the kind of the request; see RefusalOf
 }
 
 func (e *CallError) Error() string {
@@ -183,22 +177,14 @@ func (e *CallError) Error() string {
 	if line, column, ok := engineapi.Place(e.Stack); ok {
 		text += fmt.Sprintf(" (line %d, column %d)", line, column)
 	}
+	if e.Fetched {
+		text += "; the outcome is unknown, because the call has sent requests with fetch"
+	}
 	return text
 }
 
 // Unwrap gives the sentinel of the code, if it has one.
 func (e *CallError) Unwrap() error { return sentinels[e.Code] }
-
-// Is tells what became of the call. A host that delivers a call twice can show the refusal of the second time.
-func (e *CallError) Is(target error) bool {
-	switch e.Code {
-	case CodeBusy:
-		return false // see Unwrap
-	case CodeStorage, CodeDuplicate, CodeStaleSession, CodeNoInvocation: // the request of Start may still arrive
-		return target == ErrUnknown
-	}
-	return target == ErrRefused
-}
 
 // Refuse makes the enclave's refusal, without the texts of a script.
 func Refuse(code Code, format string, args ...any) *CallError {

@@ -123,3 +123,8 @@ type LogEntry struct {
 	Logs         []LogLine `json:"logs,omitempty"`
 	Truncated    bool      `json:"logs_truncated,omitempty"`
 }
+
+// ReadOnly reports whether the order changes nothing, so that a client may give it twice.
+func (m *OrderMessage) ReadOnly() bool {
+	return m.Do == OrderList || m.Do == OrderLogs || m.Do == OrderHistory
+}

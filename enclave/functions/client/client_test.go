@@ -1,0 +1,164 @@
+package client
+
+import (
+	"bytes"
+	"crypto/ed25519"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"net/http/httptest"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
+	"github.com/claviger/claviger/enclave/mail"
+	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/revision"
+)
+
+// fakeRuntime gives the same sealed reply to every request.
+type fakeRuntime struct {
+	t        *testing.T
+	identity *mail.Identity
+	target   Target
+	reply    wire.ReplyMessage
+	requests []string // methods
+	query    string   // of the last GET
+}
+
+var testOwner = ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
+
+func newFake(t *testing.T, reply wire.ReplyMessage) (*fakeRuntime, *Client) {
+	t.Helper()
+	key, err := secret.New(bytes.Repeat([]byte{7}, 32))
+	if err != nil {
+		t.Fatal(err)
+	}
+	f := &fakeRuntime{t: t, reply: reply}
+	if f.identity, err = mail.NewIdentity(key); err != nil {
+		t.Fatal(err)
+	}
+	f.target = Target{RuntimeKey: f.identity.Recipient().Bytes(), Runtime: "C:" + strings.Repeat("ab", 32), Code: HashCode([]byte("code"))}
+	if f.target.Project, err = ProjectIDOf(testOwner.Public().(ed25519.PublicKey), "p"); err != nil {
+		t.Fatal(err)
+	}
+	return f, &Client{Endpoint: "http://fn.test", HTTP: &http.Client{Transport: f}, Target: f.target}
+}
+
+func (f *fakeRuntime) RoundTrip(r *http.Request) (*http.Response, error) {
+	f.requests = append(f.requests, r.Method)
+	w := httptest.NewRecorder()
+	w.Header().Set(revision.Header, strconv.Itoa(wire.Speaks))
+	var answer any
+	if r.Method == http.MethodGet {
+		f.query = r.URL.RawQuery
+		answer = wire.RuntimeDocument{Constraint: f.target.Runtime, Session: base64.StdEncoding.EncodeToString(make([]byte, wire.IDSize))}
+	} else {
+		answer = wire.ReplyDocument{Reply: f.sealedReply(r)}
+	}
+	err := json.NewEncoder(w).Encode(answer)
+	return w.Result(), err
+}
+
+func (f *fakeRuntime) sealedReply(r *http.Request) []byte {
+	info := wire.OrderInfo(f.target.Runtime)
+	if function, ok := strings.CutPrefix(r.URL.Path, "/v1/functions/"+f.target.Project.String()+"/"); ok {
+		info = wire.CallInfo(f.target.Runtime, f.target.Project, function, f.target.Code)
+	} else if strings.HasSuffix(r.URL.Path, "/deployments") {
+		info = wire.DeployInfo(f.target.Runtime, f.target.Project)
+	}
+	var doc wire.CallDocument
+	if err := json.NewDecoder(r.Body).Decode(&doc); err != nil {
+		f.t.Fatal(err)
+	}
+	_, sealer, err := f.identity.OpenRequest(info, nil, doc.Request)
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	sealed, err := wire.SealReply(sealer, &f.reply, wire.CallMessage{Reader: wire.Speaks})
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	return sealed
+}
+
+// A request that changes something gets a fresh session, and is sent once.
+func TestOnlyReadingOrdersAreRepeated(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	for name, c := range map[string]struct {
+		give func(*Client) error
+		want string
+	}{
+		"delete":  {func(c *Client) error { _, err := c.Delete(ctx, testOwner, "p"); return err }, "GET POST"},
+		"adopt":   {func(c *Client) error { return c.Adopt(ctx, testOwner, "p", []byte("key")) }, "GET POST"},
+		"inherit": {func(c *Client) error { return c.Inherit(ctx, testOwner, "p", []byte("past")) }, "GET POST"},
+		"anew": {func(c *Client) error {
+			_, err := c.DeployAnew(ctx, testOwner, "p", []byte("code"), 1, Settings{})
+			return err
+		}, "GET POST"},
+		"list": {func(c *Client) error { _, err := c.Projects(ctx, testOwner); return err }, "POST GET POST"},
+	} {
+		f, client := newFake(t, wire.ReplyMessage{Code: CodeStaleSession})
+		if _, err := client.currentRuntime(ctx, false); err != nil {
+			t.Fatal(err)
+		}
+		f.requests = nil
+		if err := c.give(client); OutcomeOf(err) != OutcomeUnknown || strings.Join(f.requests, " ") != c.want {
+			t.Errorf("%s: %v after %v, want an unknown outcome after %s", name, err, f.requests, c.want)
+		}
+	}
+}
+
+// The refusal names other code that the caller accepts. Without the fetch, the client would repeat the call for that code.
+func TestCallThatHasFetchedIsNotRepeated(t *testing.T) {
+	t.Parallel()
+	next := HashCode([]byte("next"))
+	f, c := newFake(t, wire.ReplyMessage{Code: CodeHashMismatch, InForce: next[:], Fetched: true})
+	c.Target.Codes = []CodeHash{next}
+	_, err := c.Call(t.Context(), "pay", []byte("[]"))
+	if OutcomeOf(err) != OutcomeUnknown || !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "fetch") || len(f.requests) != 2 {
+		t.Errorf("%v after %v", err, f.requests)
+	}
+}
+
+// A newer runtime with the same key may have run the call that an older one cannot read.
+func TestOnceHoldsForAnOlderRuntime(t *testing.T) {
+	t.Parallel()
+	f, c := newFake(t, wire.ReplyMessage{Code: CodeOutdated})
+	c.Once = true
+	if _, err := c.Call(t.Context(), "pay", []byte("[]")); OutcomeOf(err) != OutcomeUnknown || len(f.requests) != 2 {
+		t.Errorf("%v after %v", err, f.requests)
+	}
+}
+
+func TestSessionIsAskedForTheProject(t *testing.T) {
+	t.Parallel()
+	f, c := newFake(t, wire.ReplyMessage{})
+	c.Target.KeyVersion = 2
+	if _, err := c.Call(t.Context(), "echo", []byte("[]")); err != nil || f.query != "key_version=2&project="+c.Target.Project.String() {
+		t.Errorf("query %q, %v", f.query, err)
+	}
+	c.Target.Project, c.Target.KeyVersion = ProjectID{}, 0
+	if _, err := c.currentRuntime(t.Context(), true); err != nil || f.query != "" {
+		t.Errorf("without a project: query %q, %v", f.query, err)
+	}
+}
+
+// Two calls show the same mark. Neither answer stands for the other one.
+func TestConcurrentAnswersKeepBothMarks(t *testing.T) {
+	t.Parallel()
+	var c Client
+	c.add("old")
+	shown := c.marks()
+	for _, mark := range []string{"one", "two"} {
+		if err := c.learn(shown, &wire.ReplyMessage{State: []byte(mark)}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got := string(bytes.Join(c.marks(), []byte(" "))); got != "one two" {
+		t.Errorf("the client knows %q", got)
+	}
+}

@@ -1,0 +1,63 @@
+package client
+
+import (
+	"context"
+	"crypto"
+	"fmt"
+
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
+	"github.com/claviger/claviger/enclave/mail"
+)
+
+// Deploy signs code as the owner and deploys it under a sequence number. It
+// returns the sequence number in force; beside ErrStaleSequence that is the one
+// to exceed. The project's name must give Target.Project.
+func (c *Client) Deploy(ctx context.Context, owner crypto.Signer, project string, code []byte, sequence uint64) (uint64, error) {
+	d, err := c.DeployWith(ctx, owner, project, code, sequence, Settings{})
+	return d.Sequence, err
+}
+
+// DeployWith is Deploy with settings. ErrOutdated says that the runtime is older
+// than they are; nothing was deployed then.
+func (c *Client) DeployWith(ctx context.Context, owner crypto.Signer, project string, code []byte, sequence uint64, settings Settings) (Deployed, error) {
+	return c.deploy(ctx, owner, project, code, sequence, settings, false)
+}
+
+// DeployAnew is DeployWith where that returned ErrElsewhere: the project begins at this host without data, whatever another one has
+// of it. Its functions get another project key than there, unless Adopt follows. The sequence number must exceed those of all earlier
+// deployments, or the host could deliver one of them afterwards.
+func (c *Client) DeployAnew(ctx context.Context, owner crypto.Signer, project string, code []byte, sequence uint64, settings Settings) (Deployed, error) {
+	return c.deploy(ctx, owner, project, code, sequence, settings, true)
+}
+
+func (c *Client) deploy(ctx context.Context, owner crypto.Signer, project string, code []byte, sequence uint64, settings Settings, anew bool) (Deployed, error) {
+	d, err := SignDeploymentWith(owner, project, c.Target.Runtime, code, sequence, settings)
+	if err != nil {
+		return Deployed{}, wire.NotSent(err)
+	}
+	if id, _ := d.ProjectID(); id != c.Target.Project { // signing has checked owner and name
+		return Deployed{}, wire.NotSent(fmt.Errorf("%w: owner and name give project %s, not %s", ErrConfig, id, c.Target.Project))
+	}
+	// The order to begin anew is never repeated, so it needs a fresh session; see order.
+	runtime, err := c.currentRuntime(ctx, anew)
+	if err != nil {
+		return Deployed{}, wire.NotSent(err)
+	}
+	m := wire.DeployMessage{Deployment: d, Code: code}
+	if anew {
+		if m.Anew, err = c.signOrder(owner, runtime.session, wire.OrderMessage{Do: wire.OrderAnew, Project: project, After: sequence}); err != nil {
+			return Deployed{}, wire.NotSent(err)
+		}
+	}
+	answer, err := c.exchange(ctx, "/v1/projects/"+c.Target.Project.String()+"/deployments", func(key []byte) (any, *mail.ReplyOpener, error) {
+		sealed, opener, err := sealDeployment(key, m, runtime.revision)
+		if err != nil {
+			return nil, nil, err
+		}
+		return wire.DeployDocument{Request: sealed}, opener.reply, nil
+	})
+	if err != nil {
+		return Deployed{}, err
+	}
+	return deployedOf(answer)
+}

@@ -1,0 +1,156 @@
+package client
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
+	"github.com/claviger/claviger/enclave/mail"
+	"github.com/claviger/claviger/internal/gateway"
+	"github.com/claviger/claviger/internal/redact"
+	"github.com/claviger/claviger/internal/revision"
+)
+
+// runtimeSays is what a host says of its runtime. A false session makes the runtime
+// refuse. So does a false revision, or the client does without what came later.
+type runtimeSays struct {
+	session  Session
+	revision uint64
+	first    bool // the runtime itself says that it is of the first release
+}
+
+// currentRuntime returns what to seal requests for, asking the host when there is
+// nothing yet or it did not hold.
+func (c *Client) currentRuntime(ctx context.Context, again bool) (runtimeSays, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.runtime != nil && !again && !(c.Once && time.Since(c.asked) > wire.AskAgain) {
+		return *c.runtime, nil
+	}
+	c.asked = time.Now()
+	var doc wire.RuntimeDocument
+	members := map[string]*string{"constraint": &doc.Constraint, "public_key": &doc.PublicKey, "session": &doc.Session}
+	says, err := c.do(ctx, http.MethodGet, c.runtimePath(), nil, members)
+	if err != nil {
+		return runtimeSays{}, err
+	}
+	// Told early and clearly instead of by a request that does not open.
+	if doc.Constraint != c.Target.Runtime {
+		return runtimeSays{}, fmt.Errorf("%w: %s runs %q, the pinned runtime is %q", ErrWrongRuntime, redact.URL(c.Endpoint), doc.Constraint, c.Target.Runtime)
+	}
+	raw, err := wire.ParseBase64("session", doc.Session)
+	if err != nil || len(raw) != wire.IDSize {
+		return runtimeSays{}, fmt.Errorf("%w: the session", ErrFormat)
+	}
+	c.runtime = &runtimeSays{session: Session(raw), revision: says}
+	return *c.runtime, nil
+}
+
+// runtimePath names the project, so that a site can hand out a session of the host that serves it. It also names the newest known
+// version of the key, in case the host has not noticed a rotation. Older hosts ignore both. The caller holds c.mu.
+func (c *Client) runtimePath() string {
+	query := url.Values{}
+	if c.Target.Project != (ProjectID{}) {
+		query.Set(wire.ProjectParameter, c.Target.Project.String())
+	}
+	if version := c.knownKey().version; version > 1 {
+		query.Set(wire.VersionParameter, strconv.FormatUint(version, 10))
+	}
+	return (&url.URL{Path: "/v1/runtime", RawQuery: query.Encode()}).String()
+}
+
+// forget has the next call ask for another session.
+func (c *Client) forget(runtime runtimeSays) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.runtime != nil && c.runtime.session == runtime.session {
+		c.runtime = nil
+	}
+}
+
+// exchange sends one sealed request and opens its reply. seal returns the HTTP body for a key of the runtime. All calls, orders and
+// deployments go through here, so each error says whether the request has left the client.
+func (c *Client) exchange(ctx context.Context, path string, seal func(key []byte) (any, *mail.ReplyOpener, error)) (answer *wire.ReplyMessage, err error) {
+	sent := false
+	err = c.withKey(ctx, func(key []byte) error {
+		doc, opener, err := seal(key)
+		if err != nil {
+			return err
+		}
+		sent = true
+		reply, err := c.post(ctx, path, doc)
+		if err == nil {
+			answer, err = wire.OpenReply(opener, reply)
+		}
+		return err
+	})
+	switch {
+	case err == nil:
+		return answer, nil
+	case sent:
+		return nil, wire.MayHaveRun(err)
+	}
+	return nil, wire.NotSent(err)
+}
+
+func (c *Client) post(ctx context.Context, path string, doc any) ([]byte, error) {
+	raw, err := json.Marshal(doc)
+	if err != nil {
+		return nil, fmt.Errorf("functions: encoding the request: %w", err)
+	}
+	var reply string
+	if _, err := c.do(ctx, http.MethodPost, path, raw, map[string]*string{"reply": &reply}); err != nil {
+		return nil, err
+	}
+	return wire.ParseBase64("reply", reply)
+}
+
+// do exchanges one document, and returns the revision that the host says. A refusal
+// in the clear is a Problem.
+func (c *Client) do(ctx context.Context, method, path string, body []byte, members map[string]*string) (says uint64, err error) {
+	if c.Endpoint == "" {
+		return 0, fmt.Errorf("%w: set Endpoint", ErrConfig)
+	}
+	req, err := gateway.NewRequest(ctx, method, strings.TrimSuffix(c.Endpoint, "/")+path, bytes.NewReader(body))
+	if err != nil {
+		return 0, fmt.Errorf("%w: %w", ErrConfig, err)
+	}
+	if body != nil {
+		req.Header.Set("Content-Type", "application/json")
+	}
+	req.Header.Set(revision.Header, strconv.Itoa(wire.Speaks))
+	resp, err := gateway.Do(c.HTTP, req)
+	if err != nil {
+		return 0, fmt.Errorf("functions: asking %s: %w", redact.URL(c.Endpoint), err)
+	}
+	defer resp.Body.Close()
+	var raw bytes.Buffer
+	raw.Grow(int(max(0, min(resp.ContentLength, 64<<10))) + bytes.MinRead) // what it reads at the end
+	if _, err := raw.ReadFrom(io.LimitReader(resp.Body, wire.MaxDocument+1)); err != nil {
+		return 0, fmt.Errorf("functions: the answer of %s: %w", redact.URL(c.Endpoint), err)
+	}
+	if resp.StatusCode != http.StatusOK {
+		err := wire.ParseProblem(resp.StatusCode, raw.Bytes())
+		if p, ok := errors.AsType[*Problem](err); ok && p.Code == wire.CodeUnknown {
+			p.Detail = cmp.Or(gateway.Explain(resp), p.Detail)
+		}
+		return 0, err
+	}
+	if says, err = revision.Parse(resp.Header.Values(revision.Header)); err != nil {
+		return 0, fmt.Errorf("%w: %w", ErrFormat, err)
+	}
+	if err = wire.ParseDocument(raw.Bytes(), members, true); err != nil && gateway.Explain(resp) != "" {
+		err = fmt.Errorf("%w: %s", ErrFormat, gateway.Explain(resp))
+	}
+	return says, err
+}

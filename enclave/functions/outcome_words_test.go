@@ -1,0 +1,95 @@
+package functions
+
+import (
+	"errors"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+	"testing/synctest"
+
+	"github.com/claviger/claviger/internal/httpserver"
+)
+
+// TestOutcomesAreTrue compares the outcome of each kind of request with its real effect, behind hosts that lie, forge and repeat.
+func TestOutcomesAreTrue(t *testing.T) {
+	t.Parallel()
+	counted := func(t *testing.T, w *world) bool { return call(t, w.client("p", "v1"), "get", "n") != "null" }
+	replaced := func(t *testing.T, w *world) bool {
+		_, err := w.client("p", "v1").Call(t.Context(), "echo", args())
+		return err != nil
+	}
+	requests := map[string]struct {
+		send   func(*world, *Client) error
+		effect func(*testing.T, *world) bool
+	}{
+		"call":  {func(w *world, c *Client) error { _, err := c.Call(w.t.Context(), "add", args("n")); return err }, counted},
+		"start": {func(w *world, c *Client) error { _, err := c.Start(w.t.Context(), "add", args("n")); return err }, counted},
+		"deploy": {func(w *world, c *Client) error {
+			_, err := c.Deploy(w.t.Context(), w.owner, "p", []byte("v2"), 2)
+			return err
+		}, replaced},
+		"delete": {func(w *world, c *Client) error { _, err := c.Delete(w.t.Context(), w.owner, "p"); return err }, replaced},
+	}
+	// saysBusy refuses requests of one method in the clear. It delivers a refused POST all the same.
+	saysBusy := func(method string, host http.RoundTripper) tripper {
+		return func(r *http.Request) (*http.Response, error) {
+			resp, err := host.RoundTrip(r)
+			if err != nil || r.Method != method {
+				return resp, err
+			}
+			rec := httptest.NewRecorder()
+			httpserver.Refuse(rec, http.StatusServiceUnavailable, CodeBusy, "try again")
+			return rec.Result(), nil
+		}
+	}
+	hosts := map[string]struct {
+		of   func(honest local) http.RoundTripper
+		want Outcome
+	}{
+		"honest":           {func(h local) http.RoundTripper { return h }, OutcomeHappened},
+		"gives no session": {func(h local) http.RoundTripper { return saysBusy(http.MethodGet, h) }, OutcomeNotHappened},
+		"says busy":        {func(h local) http.RoundTripper { return saysBusy(http.MethodPost, h) }, OutcomeUnknown},
+		"forges":           {func(h local) http.RoundTripper { return forged(h) }, OutcomeUnknown},
+		"delivers twice":   {func(h local) http.RoundTripper { return twice(h) }, OutcomeUnknown},
+	}
+	for kind, request := range requests {
+		for name, host := range hosts {
+			synctest.Test(t, func(t *testing.T) {
+				w := newLocalWorld(t)
+				w.deploy("p", "v1", 1)
+				c := w.client("p", "v1")
+				c.Once, c.HTTP = true, &http.Client{Transport: host.of(local{w.host.Handler()})}
+				err := request.send(w, c)
+				synctest.Wait()
+				effect := request.effect(t, w)
+				if OutcomeOf(err) != host.want || effect != (host.want != OutcomeNotHappened) {
+					t.Errorf("%s, host %s: %s (%v), with effect: %t", kind, name, OutcomeOf(err), err, effect)
+				}
+			})
+		}
+	}
+}
+
+// The outcome of Result is that of the started call, and not that of the question.
+func TestOutcomeOfAResult(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newLocalWorld(t)
+		w.deploy("p", "v1", 1)
+		c := w.client("p", "v1")
+		failed, done := must(c.Start(t.Context(), "putThenThrow", args("n", "y"))), must(c.Start(t.Context(), "add", args("n")))
+		synctest.Wait()
+		if _, err := c.Result(t.Context(), failed); OutcomeOf(err) != OutcomeNotHappened {
+			t.Errorf("a call that has thrown: %s, %v", OutcomeOf(err), err)
+		}
+		must(c.Delete(t.Context(), w.owner, "p"))
+		if _, err := c.Result(t.Context(), done); OutcomeOf(err) != OutcomeUnknown {
+			t.Errorf("a call in a deleted project: %s, %v", OutcomeOf(err), err)
+		}
+		away := w.client("p", "v1")
+		away.HTTP = &http.Client{Transport: tripper(func(*http.Request) (*http.Response, error) { return nil, errors.New("no route") })}
+		if _, err := away.Result(t.Context(), done); OutcomeOf(err) != OutcomeUnknown {
+			t.Errorf("without a host: %s, %v", OutcomeOf(err), err)
+		}
+	})
+}
