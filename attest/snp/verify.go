@@ -343,8 +343,7 @@ func (v *Verifier) signature(r *Report, l *leaf) error {
 	if _, ok := v.reports.Get(key); ok {
 		return nil
 	}
-	digest := sha512.Sum384(signed)
-	if !ecdsa.Verify(l.key, digest[:], new(big.Int).SetBytes(r.R[:]), new(big.Int).SetBytes(r.S[:])) {
+	if !r.signedWith(l.key) {
 		if r.R == ([48]byte{}) {
 			return fmt.Errorf("%w: it is all zeros, as on a host that masks its chip's key", ErrSignature)
 		}
@@ -352,4 +351,16 @@ func (v *Verifier) signature(r *Report, l *leaf) error {
 	}
 	v.reports.Put(key, struct{}{})
 	return nil
+}
+
+// SignedBy reports whether the key of a VCEK's or VLEK's certificate signed the report. The certificate is NOT verified: use this to
+// choose one, and [Verifier.Verify] to believe the report.
+func (r *Report) SignedBy(certificate []byte) bool {
+	l, err := parseLeaf(certificate)
+	return err == nil && r.signedWith(l.key)
+}
+
+func (r *Report) signedWith(key *ecdsa.PublicKey) bool {
+	digest := sha512.Sum384(r.AppendSigned(nil))
+	return ecdsa.Verify(key, digest[:], new(big.Int).SetBytes(r.R[:]), new(big.Int).SetBytes(r.S[:]))
 }

@@ -5,6 +5,7 @@ import (
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
+	"crypto/sha256"
 	"crypto/sha512"
 	"crypto/x509"
 	"crypto/x509/pkix"
@@ -12,6 +13,7 @@ import (
 	"errors"
 	"math/big"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -88,6 +90,7 @@ type chip struct {
 	tcb      snp.Components
 	key      *ecdsa.PrivateKey
 	without  int // the extension of a security version that is left out
+	more     []pkix.Extension
 }
 
 func (a *amd) certify(t testing.TB, c chip) []byte {
@@ -118,6 +121,7 @@ func (a *amd) certify(t testing.TB, c chip) []byte {
 	if c.provider != "" {
 		add(text(c.provider), 5)
 	}
+	template.ExtraExtensions = append(template.ExtraExtensions, c.more...)
 	return a.sign(t, template, &x509.Certificate{Subject: pkix.Name{CommonName: "SEV-Milan"}}, &c.key.PublicKey, a.ask)
 }
 
@@ -155,34 +159,35 @@ func TestVerify(t *testing.T) {
 		crl     []byte
 		want    error
 	}{
-		"genuine":                  {},
-		"genuine, a masked chip":   {report: func(r *snp.Report) { r.ChipID = snp.ChipID{} }},
-		"genuine, version 2":       {report: func(r *snp.Report) { r.Version, r.CPU = 2, nil }},
-		"genuine, with a list":     {crl: a.list(t, "ARK-Milan", 8)},
-		"genuine, within grace":    {crl: a.list(t, "ARK-Milan"), late: 32 * 24 * time.Hour, grace: 48 * time.Hour},
-		"genuine, a provider":      {change: vlek, subject: "SEV-VLEK-Milan", report: func(r *snp.Report) { r.SigningKey, r.ChipID = snp.VLEK, snp.ChipID{} }},
-		"another chip":             {report: func(r *snp.Report) { r.ChipID[0]++ }, want: snp.ErrChipID},
-		"other firmware":           {report: func(r *snp.Report) { r.ReportedTCB[6]++ }, want: snp.ErrTCB},
-		"another generation":       {report: func(r *snp.Report) { r.CPU.Model = 0x11 }, want: snp.ErrProduct},
-		"an unknown processor":     {report: func(r *snp.Report) { r.CPU.Family = 0x17 }, want: snp.ErrProduct},
-		"a VLEK passed off":        {change: vlek, subject: "SEV-VLEK-Milan", want: snp.ErrKeyKind},
-		"a VLEK by the chips' key": {change: vlek, report: func(r *snp.Report) { r.SigningKey = snp.VLEK }, want: snp.ErrKeyKind},
-		"a chip by the VLEKs' key": {subject: "SEV-VLEK-Milan", want: snp.ErrKeyKind},
-		"both chip and provider":   {change: func(c *chip) { c.provider = "cloud" }, want: snp.ErrChain},
-		"a short chip id":          {change: func(c *chip) { c.chip = c.chip[:8] }, want: snp.ErrChain},
-		"a version left out":       {change: func(c *chip) { c.without = 3 }, want: snp.ErrChain},
-		"Turin's form for Milan":   {change: func(c *chip) { c.version = 1 }, want: snp.ErrChain},
-		"an unknown product":       {change: func(c *chip) { c.product = "Naples" }, want: snp.ErrProduct},
-		"a product of others":      {change: func(c *chip) { c.product, c.version, c.chip = "Turin", 1, c.chip[:8] }, want: snp.ErrProduct},
-		"a root without trust":     {root: "ARK-Genoa", subject: "SEV-Genoa", want: snp.ErrChain},
-		"no authority":             {issuer: func(c *x509.Certificate) { c.IsCA, c.KeyUsage = false, 0 }, want: snp.ErrChain},
-		"a leaf as intermediate":   {subject: "SEV-VCEK", want: snp.ErrChain},
-		"too early":                {late: -time.Second, want: snp.ErrEarly},
-		"too late":                 {late: 367 * 24 * time.Hour, want: snp.ErrExpired},
-		"revoked":                  {crl: a.list(t, "ARK-Milan", 7), want: snp.ErrRevoked},
-		"a list that is too old":   {crl: a.list(t, "ARK-Milan"), late: 32 * 24 * time.Hour, want: snp.ErrCRLExpired},
-		"a list of others":         {crl: a.list(t, "ARK-Turin"), want: snp.ErrCRL},
-		"a list by nobody":         {crl: newAMD(t).list(t, "ARK-Milan"), want: snp.ErrCRL},
+		"genuine":                              {},
+		"genuine, a masked chip":               {report: func(r *snp.Report) { r.ChipID = snp.ChipID{} }},
+		"genuine, version 2":                   {report: func(r *snp.Report) { r.Version, r.CPU = 2, nil }},
+		"genuine, with a list":                 {crl: a.list(t, "ARK-Milan", 8)},
+		"genuine, within grace":                {crl: a.list(t, "ARK-Milan"), late: 32 * 24 * time.Hour, grace: 48 * time.Hour},
+		"genuine, a provider":                  {change: vlek, subject: "SEV-VLEK-Milan", report: func(r *snp.Report) { r.SigningKey, r.ChipID = snp.VLEK, snp.ChipID{} }},
+		"genuine, a provider beside a chip id": {change: vlek, subject: "SEV-VLEK-Milan", report: func(r *snp.Report) { r.SigningKey = snp.VLEK }},
+		"another chip":                         {report: func(r *snp.Report) { r.ChipID[0]++ }, want: snp.ErrChipID},
+		"other firmware":                       {report: func(r *snp.Report) { r.ReportedTCB[6]++ }, want: snp.ErrTCB},
+		"another generation":                   {report: func(r *snp.Report) { r.CPU.Model = 0x11 }, want: snp.ErrProduct},
+		"an unknown processor":                 {report: func(r *snp.Report) { r.CPU.Family = 0x17 }, want: snp.ErrProduct},
+		"a VLEK passed off":                    {change: vlek, subject: "SEV-VLEK-Milan", want: snp.ErrKeyKind},
+		"a VLEK by the chips' key":             {change: vlek, report: func(r *snp.Report) { r.SigningKey = snp.VLEK }, want: snp.ErrKeyKind},
+		"a chip by the VLEKs' key":             {subject: "SEV-VLEK-Milan", want: snp.ErrKeyKind},
+		"both chip and provider":               {change: func(c *chip) { c.provider = "cloud" }, want: snp.ErrChain},
+		"a short chip id":                      {change: func(c *chip) { c.chip = c.chip[:8] }, want: snp.ErrChain},
+		"a version left out":                   {change: func(c *chip) { c.without = 3 }, want: snp.ErrChain},
+		"Turin's form for Milan":               {change: func(c *chip) { c.version = 1 }, want: snp.ErrChain},
+		"an unknown product":                   {change: func(c *chip) { c.product = "Naples" }, want: snp.ErrProduct},
+		"a product of others":                  {change: func(c *chip) { c.product, c.version, c.chip = "Turin", 1, c.chip[:8] }, want: snp.ErrProduct},
+		"a root without trust":                 {root: "ARK-Genoa", subject: "SEV-Genoa", want: snp.ErrChain},
+		"no authority":                         {issuer: func(c *x509.Certificate) { c.IsCA, c.KeyUsage = false, 0 }, want: snp.ErrChain},
+		"a leaf as intermediate":               {subject: "SEV-VCEK", want: snp.ErrChain},
+		"too early":                            {late: -time.Second, want: snp.ErrEarly},
+		"too late":                             {late: 367 * 24 * time.Hour, want: snp.ErrExpired},
+		"revoked":                              {crl: a.list(t, "ARK-Milan", 7), want: snp.ErrRevoked},
+		"a list that is too old":               {crl: a.list(t, "ARK-Milan"), late: 32 * 24 * time.Hour, want: snp.ErrCRLExpired},
+		"a list of others":                     {crl: a.list(t, "ARK-Turin"), want: snp.ErrCRL},
+		"a list by nobody":                     {crl: newAMD(t).list(t, "ARK-Milan"), want: snp.ErrCRL},
 	} {
 		say := chip{product: "Milan-B0", chip: id, tcb: snp.Components{BootLoader: 4, SNP: 24, Microcode: 219}, key: key}
 		if c.change != nil {
@@ -226,6 +231,81 @@ func TestNewVerifierWantsKeys(t *testing.T) {
 	for name, roots := range map[string]snp.Roots{"none": {}, "another kind": {snp.Milan: "key"}} {
 		if v, err := snp.NewVerifier(roots, snp.Caches{}); !errors.Is(err, snp.ErrConfig) || v != nil {
 			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+// listWithoutNumber is a revocation list that package x509 refuses to write.
+func (a *amd) listWithoutNumber(t testing.TB) []byte {
+	t.Helper()
+	algorithm := pkix.AlgorithmIdentifier{Algorithm: asn1.ObjectIdentifier{1, 2, 840, 10045, 4, 3, 2}} // ECDSA with SHA-256
+	body, err := asn1.Marshal(struct {
+		Version    int
+		Algorithm  pkix.AlgorithmIdentifier
+		Issuer     pkix.RDNSequence
+		This, Next time.Time
+	}{1, algorithm, pkix.Name{CommonName: "ARK-Milan"}.ToRDNSequence(), birth, birth.AddDate(0, 1, 0)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	digest := sha256.Sum256(body)
+	signature, err := ecdsa.SignASN1(rand.Reader, a.root, digest[:])
+	if err != nil {
+		t.Fatal(err)
+	}
+	der, err := asn1.Marshal(struct {
+		Body      asn1.RawValue
+		Algorithm pkix.AlgorithmIdentifier
+		Signature asn1.BitString
+	}{asn1.RawValue{FullBytes: body}, algorithm, asn1.BitString{Bytes: signature, BitLength: 8 * len(signature)}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return der
+}
+
+func TestVerifyIssuerAndList(t *testing.T) {
+	t.Parallel()
+	a := newAMD(t)
+	issuer, list, due := a.issuer(t, "SEV-Milan", "ARK-Milan", nil), a.list(t, "ARK-Milan"), birth.AddDate(0, 1, 0)
+	for name, c := range map[string]struct {
+		issuer, list []byte
+		at           time.Time
+		want, alone  error // of the issuer with the list, and of the list alone
+	}{
+		"on the first day":        {issuer, list, birth, nil, nil},
+		"when the next is due":    {issuer, list, due, nil, nil},
+		"a second later":          {issuer, list, due.Add(time.Second), snp.ErrCRLExpired, snp.ErrCRLExpired},
+		"a second too early":      {issuer, list, birth.Add(-time.Second), snp.ErrEarly, snp.ErrEarly},
+		"an issuer of others":     {newAMD(t).issuer(t, "SEV-Milan", "ARK-Milan", nil), list, birth, snp.ErrChain, nil},
+		"a revoked issuer":        {issuer, a.list(t, "ARK-Milan", 7), birth, snp.ErrRevoked, nil},
+		"a list of others":        {issuer, newAMD(t).list(t, "ARK-Milan"), birth, snp.ErrCRL, snp.ErrCRL},
+		"a list without a number": {issuer, a.listWithoutNumber(t), birth, snp.ErrCRL, snp.ErrCRL},
+	} {
+		if product, err := a.verifier.VerifyIssuer(c.issuer, c.list, c.at, 0); !errors.Is(err, c.want) || (product == snp.Milan) != (err == nil) {
+			t.Errorf("%s: %q, %v; want %v", name, product, err, c.want)
+		}
+		if product, _, err := a.verifier.VerifyCRL(c.list, c.at, 0); !errors.Is(err, c.alone) || err == nil && product != snp.Milan {
+			t.Errorf("%s, the list alone: %q, %v; want %v", name, product, err, c.alone)
+		}
+	}
+}
+
+func TestSignatureOfAReport(t *testing.T) {
+	t.Parallel()
+	a := newAMD(t)
+	say := chip{product: "Milan", chip: make([]byte, 64), key: newKey(t, elliptic.P384())}
+	e := snp.Endorsement{Leaf: a.certify(t, say), Issuer: a.issuer(t, "SEV-Milan", "ARK-Milan", nil)}
+	good := say.signed(t, &snp.Report{Version: 2})
+	if !good.SignedBy(e.Leaf) || good.SignedBy(e.Issuer) || good.SignedBy(nil) {
+		t.Error("the report is not signed by its chip alone")
+	}
+	changed := *good
+	changed.VMPL++
+	for r, masked := range map[*snp.Report]bool{&changed: false, {Version: 2}: true} {
+		_, err := a.verifier.Verify(r, e, birth, 0)
+		if !errors.Is(err, snp.ErrSignature) || strings.Contains(err.Error(), "masks") != masked || r.SignedBy(e.Leaf) {
+			t.Errorf("masked is %t: %v", masked, err)
 		}
 	}
 }

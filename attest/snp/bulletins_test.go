@@ -1,0 +1,66 @@
+package snp_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/attest/snp"
+)
+
+// Each demand of a bulletin is missed by the smallest step, before and on the day from which it counts.
+func TestLacks(t *testing.T) {
+	t.Parallel()
+	march, november := time.Date(2027, 3, 1, 0, 0, 0, 0, time.UTC), time.Date(2027, 11, 10, 0, 0, 0, 0, time.UTC)
+	early := march.Add(-time.Second)
+	cpus := map[snp.Product]*snp.CPU{
+		snp.Milan: {Family: 0x19, Model: 1, Stepping: 1}, snp.Genoa: {Family: 0x19, Model: 0x11, Stepping: 1}, snp.Turin: {Family: 0x1A, Model: 2, Stepping: 1},
+	}
+	bit := func(n int) *snp.Mitigations { return &snp.Mitigations{Launch: 1 << n, Current: 1 << n} }
+	const checked = snp.PlatformAliasCheck
+	for name, c := range map[string]struct {
+		product        snp.Product
+		snp, microcode uint8
+		mitigations    *snp.Mitigations
+		platform       snp.PlatformInfo
+		at             time.Time
+		lacks, newest  string
+	}{
+		"Genoa with all fixes":         {snp.Genoa, 0x1E, 0x56, bit(1), checked, november, "", "2026-11-10"},
+		"Genoa without the last fix":   {snp.Genoa, 0x1D, 0x56, bit(1), checked, november, "3059", "2026-11-10"},
+		"Genoa in March":               {snp.Genoa, 0x1B, 0x56, bit(1), checked, march, "", "2026-01-15"},
+		"older SNP firmware":           {snp.Genoa, 0x1A, 0x56, bit(1), checked, march, "3020", "2026-01-15"},
+		"older microcode":              {snp.Genoa, 0x1B, 0x55, bit(1), checked, march, "3027", "2026-01-15"},
+		"no alias check":               {snp.Genoa, 0x1B, 0x56, bit(1), 0, march, "3015", "2026-01-15"},
+		"no mitigation vectors":        {snp.Genoa, 0x1B, 0x56, nil, checked, march, "3020", "2026-01-15"},
+		"another mitigation":           {snp.Genoa, 0x1B, 0x56, bit(0), checked, march, "3020", "2026-01-15"},
+		"mitigated after the launch":   {snp.Genoa, 0x1B, 0x56, &snp.Mitigations{Current: 2}, checked, march, "3020", "2026-01-15"},
+		"mitigated at the launch only": {snp.Genoa, 0x1B, 0x56, &snp.Mitigations{Launch: 2}, checked, march, "3020", "2026-01-15"},
+		"before March":                 {snp.Genoa, 0x17, 0x54, nil, 0, early, "", "2025-03-05"},
+		"the same in March":            {snp.Genoa, 0x17, 0x54, nil, 0, march, "3015 3020 3027", "2026-01-15"},
+		"below the first bulletins":    {snp.Genoa, 0x16, 0x53, nil, 0, early, "3019 7033", "2025-03-05"},
+		"Milan needs no later fix":     {snp.Milan, 0x1B, 0xDE, bit(1), checked, november, "", "2026-01-15"},
+		"Turin needs no alias check":   {snp.Turin, 4, 0x51, bit(0), 0, november, "", "2026-01-15"},
+		"Turin with Genoa's bit":       {snp.Turin, 4, 0x51, bit(1), 0, november, "3020", "2026-01-15"},
+	} {
+		tcb := snp.Components{SNP: c.snp, Microcode: c.microcode}.TCB(c.product)
+		r := &snp.Report{CPU: cpus[c.product], ReportedTCB: tcb, CommittedTCB: tcb, LaunchTCB: tcb, Mitigations: c.mitigations, PlatformInfo: c.platform}
+		names, newest := r.Lacks(c.product, c.at)
+		if got := strings.ReplaceAll(strings.Join(names, " "), "AMD-SB-", ""); got != c.lacks || newest.Format(time.DateOnly) != c.newest {
+			t.Errorf("%s: lacks %q as of %s, want %q as of %s", name, got, newest.Format(time.DateOnly), c.lacks, c.newest)
+		}
+	}
+}
+
+// Genoa's three processors share models and steppings in pairs. Only both together choose the microcode.
+func TestMicrocodeNeedsModelAndStepping(t *testing.T) {
+	t.Parallel()
+	for cpu, want := range map[snp.CPU]uint8{
+		{Model: 0x11, Stepping: 1}: 0x56, {Model: 0x11, Stepping: 2}: 0x51, {Model: 0xA0, Stepping: 2}: 0x1B,
+		{Model: 0xA0, Stepping: 1}: 0x1B, {Model: 0x11, Stepping: 3}: 0x1B, // unknown: the lowest of the product
+	} {
+		if got := snp.MinimumOf(snp.Genoa, &cpu).Microcode; got != want {
+			t.Errorf("%+v: %#x, want %#x", cpu, got, want)
+		}
+	}
+}
