@@ -2,11 +2,7 @@ package snpguest
 
 import (
 	"context"
-	"crypto/ecdsa"
-	"crypto/sha512"
-	"crypto/x509"
 	"fmt"
-	"math/big"
 
 	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/internal/tsm"
@@ -15,7 +11,7 @@ import (
 // certificates returns the certificate of the key that signed a report, and its issuer's. The host's table comes first.
 func (t *TEE) certificates(ctx context.Context, r *snp.Report, table []byte) (leaf, issuer []byte, err error) {
 	leaf, issuer = snp.ParseTable(table, r.SigningKey)
-	if r.SigningKey == snp.VCEK && t.config.Endorse != nil && !signedBy(r, leaf) {
+	if r.SigningKey == snp.VCEK && t.config.Endorse != nil && !r.SignedBy(leaf) {
 		leaf = nil // hosts can keep the certificate of their earlier firmware
 	}
 	providerAlone := r.SigningKey == snp.VLEK && leaf != nil && issuer == nil
@@ -35,17 +31,6 @@ func (t *TEE) certificates(ctx context.Context, r *snp.Report, table []byte) (le
 		return nil, nil, fmt.Errorf("snpguest: certificate of the key that signed the report: %w", err)
 	}
 	return leaf, issuer, nil
-}
-
-// signedBy reports whether the key of the certificate signed the report.
-func signedBy(r *snp.Report, leaf []byte) bool {
-	c, err := x509.ParseCertificate(leaf)
-	if err != nil {
-		return false
-	}
-	key, ok := c.PublicKey.(*ecdsa.PublicKey)
-	digest := sha512.Sum384(r.AppendSigned(nil))
-	return ok && ecdsa.Verify(key, digest[:], new(big.Int).SetBytes(r.R[:]), new(big.Int).SetBytes(r.S[:]))
 }
 
 func noCertificate(key string) error {

@@ -2,6 +2,8 @@ package snpguest
 
 import (
 	"encoding/binary"
+	"errors"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -32,4 +34,39 @@ func TestDeviceTakesFourPagesOfCertificates(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.verify(t, raw)
+}
+
+// failingDevice is /dev/sev-guest after Linux has erased its key.
+type failingDevice struct {
+	*fake
+	err *error
+}
+
+func (d failingDevice) Ioctl(name string, request uintptr, buffer []byte, pointers ...tsm.Pointer) error {
+	if *d.err != nil {
+		return *d.err
+	}
+	return d.fake.Ioctl(name, request, buffer, pointers...)
+}
+
+// After a minute of throttling Linux answers ETIMEDOUT once, and ENOTTY until the next boot.
+func TestThrottledGuestIsToldToRestart(t *testing.T) {
+	t.Parallel()
+	f := newFake(t)
+	f.configfs = false
+	var failure error
+	config := Config{Kernel: failingDevice{f, &failure}}
+	tee, err := Open(config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, failure = range []error{syscall.ETIMEDOUT, syscall.ENOTTY} {
+		_, running := tee.Quote(t.Context(), [64]byte{1})
+		_, starting := Open(config)
+		for _, err := range []error{running, starting} {
+			if !errors.Is(err, failure) || !strings.Contains(err.Error(), "restart this guest") {
+				t.Errorf("%v: %v", failure, err)
+			}
+		}
+	}
 }

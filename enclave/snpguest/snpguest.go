@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"syscall"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/snp"
@@ -52,7 +53,7 @@ func Open(c Config) (*TEE, error) {
 	err := t.reports.Probe()
 	if fault, ok := errors.AsType[*tsm.Fault](err); ok && (fault.Need == tsm.NeedConfigfs || fault.Need == tsm.NeedDriver) {
 		if _, old := t.ioctl([64]byte{}); !errors.Is(old, fs.ErrNotExist) {
-			t.old, err = true, old
+			t.old, err = true, trouble(old)
 		}
 	}
 	if err != nil {
@@ -105,8 +106,12 @@ func (t *TEE) report(ctx context.Context, reportData [64]byte) (a answer, err er
 
 // trouble says where to look, if an error of the kernel tells.
 func trouble(err error) error {
-	if tsm.Busy(err) {
+	switch {
+	case tsm.Busy(err):
 		return &tsm.Fault{Need: tsm.NeedQuote, Err: err, Remedy: "the device has been busy all the time; another process of this guest may ask for reports without end"}
+	case errors.Is(err, syscall.ETIMEDOUT), errors.Is(err, syscall.ENOTTY): // the first failure, and all later ones
+		return &tsm.Fault{Need: tsm.NeedQuote, Err: err, Remedy: "restart this guest: Linux erases its key for the secure processor when a request fails, " +
+			"as after a minute of throttling by the host, and makes no report until the next boot"}
 	}
 	return err
 }
