@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
+	"crypto/x509"
 	"encoding/hex"
 	"encoding/pem"
 	"errors"
@@ -12,6 +13,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"time"
 
@@ -36,7 +38,46 @@ func (c *Client) amdParts(ctx context.Context, r Request) (*attest.Collateral, [
 	if err != nil {
 		return nil, nil, a.fail(err)
 	}
-	return &attest.Collateral{AMDCRL: list}, nil, nil
+	return &attest.Collateral{AMDCRL: c.widerList(ctx, r, list)}, nil, nil
+}
+
+// widerList also gets the list that the issuers of providers' keys (ASVK) name, and returns it if it revokes more than the chips' list.
+// One root key signs both, and neither limits its scope. So each is valid for all issuers, and collateral has room for one.
+func (c *Client) widerList(ctx context.Context, r Request, chips []byte) []byte {
+	log := c.config.Logger.With("product", r.CA)
+	a, failed := c.once(ctx, document{part: "AMD's revocation list for providers' keys", url: c.config.AMDURL + "/vlek/v1/" + r.CA + "/crl", limit: maxHexCRL})
+	if failed != nil { // a mirror may have the chips' list alone
+		log.Info("collateral: AMD's list for providers' keys did not come; the list for chips serves alone", "error", failed)
+		return chips
+	}
+	providers, err := decodeCRL(a.body)
+	if err == nil {
+		_, err = verify(c.config.Verifier, &attest.Collateral{AMDCRL: providers}, nil, r, c.config.Clock())
+	}
+	switch {
+	case err != nil:
+		log.Warn("collateral: AMD's list for providers' keys does not verify; the list for chips serves alone", "error", err)
+	case revokesAllOf(chips, providers):
+	case revokesAllOf(providers, chips):
+		return providers
+	default:
+		log.Warn("collateral: each of AMD's two lists revokes an issuer that the other lacks; a revoked issuer of providers' keys (VLEK) still passes")
+	}
+	return chips
+}
+
+// revokesAllOf reports whether a list has every serial number of another. It is false if one of them is malformed.
+func revokesAllOf(list, other []byte) bool {
+	a, errA := x509.ParseRevocationList(list)
+	b, errB := x509.ParseRevocationList(other)
+	if errA != nil || errB != nil {
+		return false
+	}
+	revoked := make(map[string]bool)
+	for _, entry := range a.RevokedCertificateEntries {
+		revoked[entry.SerialNumber.String()] = true
+	}
+	return !slices.ContainsFunc(b.RevokedCertificateEntries, func(entry x509.RevocationListEntry) bool { return !revoked[entry.SerialNumber.String()] })
 }
 
 // amdPace is how often AMD's service gives one address a certificate. Asked earlier it refuses, and goes on to refuse for minutes.
@@ -129,9 +170,8 @@ func (e *Endorser) Issuer(ctx context.Context, r *snp.Report, leaf []byte) ([]by
 		check = func(chain []byte) error { return e.verify(r, leaf, firstCertificate(chain)) }
 	}
 	chain, err := e.document(ctx, name, from, check)
-	if err == nil && check != nil && check(chain) != nil { // a kept chain, and AMD has another issuer by now
-		e.forget(name)
-		chain, err = e.document(ctx, name, from, check)
+	if err == nil && check != nil && check(chain) != nil { // AMD has another issuer by now, or the leaf is bad: then the kept chain stays
+		chain, err = e.fetch(ctx, name, from, check)
 	}
 	if err != nil {
 		return nil, err
@@ -223,10 +263,8 @@ func (e *Endorser) document(ctx context.Context, name, from string, check func([
 	if kept := e.kept[name]; kept != nil {
 		return kept, nil
 	}
-	var path string
 	if e.config.Dir != "" {
-		path = filepath.Join(e.config.Dir, name)
-		raw, _, err := readFile(path, 4*snp.MaxCertificate)
+		raw, _, err := readFile(filepath.Join(e.config.Dir, name), 4*snp.MaxCertificate)
 		if err == nil {
 			e.kept[name] = raw
 			return raw, nil
@@ -238,6 +276,11 @@ func (e *Endorser) document(ctx context.Context, name, from string, check func([
 	if e.config.Client == nil {
 		return nil, fail(fmt.Errorf("%w: %s", ErrNoBundle, name), "fetch it where there is a network, and carry it into the directory for collateral")
 	}
+	return e.fetch(ctx, name, from, check)
+}
+
+// fetch asks the service for a certificate. An answer that passes check replaces the kept one.
+func (e *Endorser) fetch(ctx context.Context, name, from string, check func([]byte) error) ([]byte, error) {
 	ask := e.config.Client.get // the pace is for the certificates of chips
 	if check != nil {
 		ask = e.ask
@@ -254,7 +297,8 @@ func (e *Endorser) document(ctx context.Context, name, from string, check func([
 		}
 	}
 	e.kept[name] = raw
-	if path != "" {
+	if e.config.Dir != "" {
+		path := filepath.Join(e.config.Dir, name)
 		if err := durable.Replace(path, raw, readable); err != nil {
 			e.config.Client.config.Logger.Warn("a certificate of AMD's could not be kept: it will have to be fetched again", "file", path, "error", err)
 		}

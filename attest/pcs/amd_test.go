@@ -2,7 +2,10 @@ package pcs_test
 
 import (
 	"context"
+	"crypto/rsa"
+	"encoding/pem"
 	"errors"
+	"math/big"
 	"net/http"
 	"os"
 	"strings"
@@ -19,6 +22,7 @@ import (
 // amdService plays AMD's service for one machine. It refuses certificates of chips that are asked for too early.
 type amdService struct {
 	chain, vcek, list []byte
+	providerList      []byte // nil: not found
 	asked             []string
 	last              time.Time
 	stubborn          int // refusals, whatever the pace
@@ -31,6 +35,12 @@ func (s *amdService) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		_, _ = w.Write(s.chain)
 	case strings.HasSuffix(r.URL.Path, "/vcek/v1/Genoa/crl"):
 		_, _ = w.Write(s.list)
+	case r.URL.Path == "/vlek/v1/Genoa/cert_chain":
+		_, _ = w.Write(s.chain)
+	case r.URL.Path == "/vlek/v1/Genoa/crl" && s.providerList == nil:
+		http.NotFound(w, r)
+	case r.URL.Path == "/vlek/v1/Genoa/crl":
+		_, _ = w.Write(s.providerList)
 	case s.stubborn > 0 || time.Since(s.last) < 10*time.Second:
 		s.stubborn--
 		w.WriteHeader(http.StatusTooManyRequests)
@@ -186,4 +196,78 @@ func TestAMDListFromASource(t *testing.T) {
 	if kept, err := offline.Collateral(t.Context(), evidence); err != nil || string(kept.AMDCRL) != string(service.list) {
 		t.Errorf("from the directory: %v", err)
 	}
+}
+
+// AMD serves one list for the issuers of chips' keys, and one for those of providers' keys. A revocation in either counts.
+func TestAMDListOfProviders(t *testing.T) {
+	t.Parallel()
+	now := time.Now()
+	lists := func(seed byte) (pki *simpki.PKI, empty, revoking []byte) {
+		pki, err := simpki.New(simpki.Config{Seed: [32]byte{seed}, Now: now})
+		if err != nil {
+			t.Fatal(err)
+		}
+		before, _ := newAMD(t, pki, "one")
+		pki.RevokeAMD(now.AddDate(0, 0, -1))
+		after, _ := newAMD(t, pki, "one")
+		return pki, before.list, after.list
+	}
+	pki, empty, revoking := lists(9)
+	_, _, forged := lists(10)
+	for name, c := range map[string]struct{ chips, providers, want []byte }{
+		"the providers' list revokes": {empty, revoking, revoking},
+		"the chips' list revokes":     {revoking, empty, revoking},
+		"a mirror with one list":      {empty, nil, empty},
+		"a list by another root":      {empty, forged, empty},
+		"no list":                     {empty, []byte("<html>"), empty},
+	} {
+		client := amdClient(t, pki, &amdService{list: c.chips, providerList: c.providers})
+		set, err := client.Fetch(t.Context(), pcs.Request{TEE: attest.SNP, CA: "Genoa"})
+		if err != nil || string(set.Collateral.AMDCRL) != string(c.want) || string(empty) == string(revoking) {
+			t.Errorf("%s: the wrong list, or %v", name, err)
+		}
+	}
+}
+
+// The host gives a certificate that does not fit the report. The issuer's chain stays, for the time when AMD's service is away.
+func TestBadLeafKeepsTheIssuer(t *testing.T) {
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		pki, err := simpki.New(simpki.Config{Seed: [32]byte{9}, Now: time.Now()})
+		if err != nil {
+			t.Fatal(err)
+		}
+		guest := func(name string) (*snp.Report, simpki.Paravisor) {
+			machine, err := pki.Platform(simpki.PlatformConfig{Name: name, Provider: "cloud"})
+			if err != nil {
+				t.Fatal(err)
+			}
+			ak := &rsa.PublicKey{N: big.NewInt(1)} // only the certificates are needed
+			certificates, err := machine.Paravisor(simpki.AzureVM{SNP: &snp.Report{}}, ak)
+			if err != nil {
+				t.Fatal(err)
+			}
+			report, err := snp.ParseReport(certificates.Report[32:][:snp.ReportSize])
+			if err != nil {
+				t.Fatal(err)
+			}
+			return report, certificates
+		}
+		report, good := guest("one")
+		_, other := guest("two")
+		service := &amdService{chain: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: good.Issuer})}
+		online := pcs.NewEndorser(pcs.EndorserConfig{Client: amdClient(t, pki, service), Dir: dir})
+		if _, err := online.Issuer(t.Context(), report, good.Leaf); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := online.Issuer(t.Context(), report, other.Leaf); !errors.Is(err, pcs.ErrVerify) {
+			t.Errorf("another key's certificate: %v", err)
+		}
+		service.chain = nil
+		for _, e := range []*pcs.Endorser{online, pcs.NewEndorser(pcs.EndorserConfig{Dir: dir})} {
+			if issuer, err := e.Issuer(t.Context(), report, good.Leaf); err != nil || string(issuer) != string(good.Issuer) {
+				t.Errorf("afterwards: %v", err)
+			}
+		}
+	})
 }
