@@ -71,8 +71,8 @@ groups:
           description: The log of {{ $labels.instance }} says UNFIT MEMBER, with the reason. This alert ends after an hour, also if nothing has changed. Update the firmware of that machine, or replace it.
 
       - alert: ClavigerCollateralOld
-        # Intel issues it for 30 days, and a node is admitted by that of the last three.
-        expr: claviger_node_collateral_left_seconds < 27 * 86400 and claviger_node_collateral_left_seconds >= 7 * 86400
+        # Intel issues it for 30 days, and a node is admitted by that of the last three. AMD's list has no such rule.
+        expr: claviger_node_collateral_left_seconds < 27 * 86400 and claviger_node_collateral_left_seconds >= 7 * 86400 unless claviger_node_collateral_daily == 0
         for: 1h
         labels: {severity: warning}
         annotations:

@@ -109,6 +109,8 @@ tests:
     interval: 1m
     input_series: # of each a part only: hours say as much as weeks, and take less time to test
       - {series: 'claviger_node_collateral_left_seconds{job="claviger", instance="a:7301"}', values: 2400000x60 2200000x100 600000x30 -3600x30}
+      - {series: 'claviger_node_collateral_left_seconds{job="claviger", instance="amd:7301"}', values: 1000000x220}
+      - {series: 'claviger_node_collateral_daily{job="claviger", instance="amd:7301"}', values: 0x220}
     promql_expr_test:
       - {expr: 'ALERTS{alertstate="firing"}', eval_time: 59m, exp_samples: []}
       - expr: count by (alertname) (ALERTS{alertstate="firing"})

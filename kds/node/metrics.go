@@ -6,6 +6,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/kds/state"
 )
 
@@ -41,7 +42,13 @@ func newMetrics(r prometheus.Registerer) *metrics {
 }
 
 // newCollateralMetric shows how long this node can still prove itself.
-func newCollateralMetric(r prometheus.Registerer, left func() time.Duration) {
+func newCollateralMetric(r prometheus.Registerer, kind enclave.Kind, left func() time.Duration) {
+	daily := prometheus.NewGauge(prometheus.GaugeOpts{Name: "claviger_node_collateral_daily",
+		Help: "1 if the maker renews this node's collateral every day, as Intel does. 0 on AMD's machines, whose list serves for weeks."})
+	if kind != enclave.SNP && kind != enclave.AzureSNP {
+		daily.Set(1)
+	}
+	r.MustRegister(daily)
 	r.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "claviger_node_collateral_left_seconds",
 		Help: "Until the collateral runs out with which this node proves itself; from then on it gives nobody keys. 0 before there is any."},
 		func() float64 { return left().Seconds() }))

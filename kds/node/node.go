@@ -148,7 +148,7 @@ func (n *Node) assemble(verifier *attest.Verifier) error {
 	sweep, reconcile, change := newSignal(), newSignal(), newTurn()
 	n.servers = newServers(life, log)
 	n.prover = newProver(&n.cfg, newQuotes(n.cfg.TEE, n.registry), verifier, log)
-	newCollateralMetric(n.registry, n.prover.left)
+	newCollateralMetric(n.registry, n.cfg.TEE.Kind(), n.prover.left)
 	n.replica = &replica{id: n.boot.id, level: state.KnownLevel(), machine: state.New()}
 	newStateMetrics(n.registry, n.replica.view)
 	n.registry.MustRegister(&movesLeft{cfg: &n.cfg, replica: n.replica})
