@@ -66,6 +66,7 @@ func (v *Verifier) verifyAzure(q *Quote, c *Collateral, now time.Time, opts []Op
 	}
 	claims.TEE, claims.QuoteVersion, claims.ReportData = q.TEE(), q.Version(), e.reportData
 	claims.Azure = &AzureClaims{PCRs: make(map[int][32]byte, len(quoted[azure.SHA256])), UserData: e.report.UserData, VM: e.report.VM}
+	claims.Azure.StatelessTPM, claims.Azure.BoundReport = q.AzureAssurances()
 	for n, value := range quoted[azure.SHA256] {
 		claims.Azure.PCRs[n] = [32]byte(value)
 	}

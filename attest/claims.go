@@ -117,6 +117,9 @@ type AzureClaims struct {
 	PCRs     map[int][32]byte // of the SHA-256 bank; those that were quoted
 	UserData []byte
 	VM       map[string]json.RawMessage // what the paravisor says about the VM, such as "secure-boot"
+
+	StatelessTPM bool // the virtual TPM has no state from the host: see azure.Report.StatelessTPM
+	BoundReport  bool // the hardware's report was made for this ReportData; otherwise it can be of any age
 }
 
 // Platform is the machine that the evidence comes from, as the certificate of its signing key names it. The fields from FMSPC to
@@ -215,7 +218,9 @@ func (c Claims) clone() Claims {
 		}
 	}
 	if c.Azure != nil {
-		c.Azure = &AzureClaims{maps.Clone(c.Azure.PCRs), slices.Clone(c.Azure.UserData), maps.Clone(c.Azure.VM)}
+		a := *c.Azure
+		a.PCRs, a.UserData, a.VM = maps.Clone(a.PCRs), slices.Clone(a.UserData), maps.Clone(a.VM)
+		c.Azure = &a
 	}
 	c.TCB.Advisories = slices.Clone(c.TCB.Advisories)
 	c.TCB.Platform, c.TCB.QE = c.TCB.Platform.clone(), c.TCB.QE.clone()
@@ -232,10 +237,14 @@ func (c Claims) clone() Claims {
 // a unified kernel image, and command lines from outside.
 var azurePCRs = [...]int{4, 7, 8, 9, 11, 12}
 
-// AzurePCRs are the numbers of the PCRs that cover what a VM on Azure has booted.
+// AzurePCRs are the numbers of the PCRs in [Claims.Code] and in policy.Of. Keys and stored records hang on this list, so it never changes.
+// It lacks PCR2, the drivers of UEFI. Use [AzureBootPCRs] to show or compare builds.
 func AzurePCRs() []int { return slices.Clone(azurePCRs[:]) }
 
-// Code is all that identifies the code, for comparing: MRENCLAVE (32 bytes); MRTD and RTMR0 to RTMR3 (240 bytes); MEASUREMENT and HOST_DATA (80
+// AzureBootPCRs are the numbers of all PCRs that say what a VM on Azure has booted: 2, and [AzurePCRs].
+func AzureBootPCRs() []int { return append([]int{2}, azurePCRs[:]...) }
+
+// Code names the code in records, whose format is fixed. It lacks Azure's PCR2, so decide nothing by it. It is MRENCLAVE (32 bytes); MRTD and RTMR0 to RTMR3 (240 bytes); MEASUREMENT and HOST_DATA (80
 // bytes); or, on Azure, the measurement of the paravisor and PCRs 4, 7, 8, 9, 11 and 12 (240 bytes). It is nil for zero claims.
 func (c Claims) Code() []byte {
 	var hardware []byte

@@ -42,6 +42,13 @@ func AzureChallenge(reportData [64]byte) [32]byte {
 	return sha256.Sum256(append([]byte("claviger/azure/v1"), reportData[:]...))
 }
 
+// AzureUserData is what a VM on Azure gives its paravisor to bind the hardware's report to the report data: the challenge, then zeros.
+func AzureUserData(reportData [64]byte) (userData [64]byte) {
+	challenge := AzureChallenge(reportData)
+	copy(userData[:], challenge[:])
+	return userData
+}
+
 // SNPEvidence joins a report of the guest's processor with the certificates that vouch for it: the VCEK or VLEK, and the ASK
 // or ASVK that issued that, all in DER. ParseEvidence reads the result. Nothing is verified.
 func SNPEvidence(report, leaf, issuer []byte) ([]byte, error) {

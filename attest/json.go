@@ -100,7 +100,10 @@ func (c AzureClaims) MarshalJSON() ([]byte, error) {
 		PCRs     map[int]hexBytes           `json:"pcrs"`
 		UserData hexBytes                   `json:"user_data,omitempty"`
 		VM       map[string]json.RawMessage `json:"vm_configuration"`
-	}{pcrs, c.UserData, c.VM})
+
+		StatelessTPM bool `json:"stateless_tpm,omitempty"`
+		BoundReport  bool `json:"bound_report,omitempty"`
+	}{pcrs, c.UserData, c.VM, c.StatelessTPM, c.BoundReport})
 }
 
 // MarshalJSON encodes the platform with bytes as hex, and its ID beside them.

@@ -243,6 +243,15 @@ func (q *Quote) Azure() (paravisor []byte, pcrs map[int][]byte) {
 	return q.azure.report.SNP.Measurement[:], q.azure.pcrs
 }
 
+// AzureAssurances returns what [AzureClaims] would say in StatelessTPM and BoundReport. Both are false for other kinds. Nothing is verified.
+func (q *Quote) AzureAssurances() (statelessTPM, boundReport bool) {
+	if q.azure == nil {
+		return false, false
+	}
+	want := AzureUserData(q.azure.reportData)
+	return q.azure.report.StatelessTPM(), string(q.azure.report.UserData) == string(want[:])
+}
+
 // Paravisor returns the parsed report of the paravisor below a VM on Azure's AMD machines, nil for other kinds. Nothing is verified. It
 // shares memory with q: read only.
 func (q *Quote) Paravisor() *snp.Report {

@@ -44,6 +44,8 @@ func TestTypeScriptClientPolicies(t *testing.T) {
 		"snp on an old machine": attestation(t, pki, shown{snp: &snp.Report{}, tcb: attest.StatusOutOfDate}),
 		"azure-snp":             attestation(t, pki, shown{azure: true, snp: &snp.Report{}}), "azure-snp in debug mode": attestation(t, pki, shown{azure: true, snp: &snp.Report{Policy: snp.PolicyDebug}}),
 		"azure-tdx": attestation(t, pki, shown{azure: true, td: septVEDisable}), "azure-tdx that can be interrupted": attestation(t, pki, shown{azure: true, td: 1 << 30}),
+		"azure-snp with a stateless TPM": attestation(t, pki, shown{azure: true, snp: &snp.Report{}, stateless: true}),
+		"azure-tdx with a bound report":  attestation(t, pki, shown{azure: true, td: septVEDisable, boundReport: true}),
 	}
 	root := pki.Root().ID()
 	input, err := json.Marshal(map[string]any{"now": forgedAt.UnixMilli(), "root": hex.EncodeToString(root[:]), "documents": documents})
@@ -78,6 +80,8 @@ type shown struct {
 	tcb       attest.Status
 	challenge []byte
 	at        time.Time // of the collateral
+
+	stateless, boundReport bool // on Azure
 }
 
 // attestation makes the document that clients/typescript/DESIGN.md describes.
@@ -107,7 +111,10 @@ func attestation(t *testing.T, pki *simpki.PKI, s shown) json.RawMessage {
 		s.snp.Measurement, s.snp.IDKeyDigest, s.snp.HostData, s.snp.GuestSVN, s.snp.ReportData = [48]byte{11}, [48]byte{12}, [32]byte{13}, 4, sha512.Sum512(bound)
 	}
 	if s.azure {
-		vm := simpki.AzureVM{PCRs: [azure.PCRs][32]byte{4: {4}, 9: {9}, 11: {11}}, SNP: s.snp}
+		vm := simpki.AzureVM{PCRs: [azure.PCRs][32]byte{4: {4}, 9: {9}, 11: {11}}, SNP: s.snp, StatelessTPM: s.stateless}
+		if s.boundReport {
+			vm.UserData = attest.AzureUserData(sha512.Sum512(bound))
+		}
 		if s.snp == nil {
 			tee, vm.TD = attest.TDX, &tdx.Body{MRTD: [48]byte{4}, RTMR: [4][48]byte{1: {5}, 2: {6}}}
 			endian.LittleEndian.PutUint64(vm.TD.TDAttributes[:], s.td)

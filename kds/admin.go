@@ -244,14 +244,8 @@ func checkNodeConstraint(text string, level uint64) error {
 	if c.Insecure() {
 		return fmt.Errorf("%.80q accepts debug enclaves, whose hosts read their memory", text)
 	}
-	if c.Recent() && level < state.LevelPolicies {
-		return fmt.Errorf("%.80q has tokens that some nodes of this cluster do not know; update all nodes first, until feature level %d", text, state.LevelPolicies)
-	}
-	if c.OtherMakers() && level < state.LevelMakers {
-		return fmt.Errorf("%.80q is for machines that some nodes of this cluster do not know; update all nodes first, until feature level %d", text, state.LevelMakers)
-	}
-	if c.DemandsMitigations() && level < state.LevelMitigations {
-		return fmt.Errorf("%.80q has an AMDTCB that some nodes of this cluster cannot read; update all nodes first, until feature level %d", text, state.LevelMitigations)
+	if needed := c.FeatureLevel(); level < needed {
+		return fmt.Errorf("%.80q has tokens that some nodes of this cluster do not know; update all nodes first, until feature level %d", text, needed)
 	}
 	if _, governed := c.Governed(); governed {
 		return fmt.Errorf("%.80q names a policy for keys; the node policy names code", text)

@@ -20,6 +20,10 @@ func TestStatementsWaitForTheirLevel(t *testing.T) {
 	}
 	registers := func(constraint string) api.AdminBody { return &api.RegistersConfirmation{Constraint: constraint} }
 	measurement := "a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1"
+	vm := "TD:" + measurement
+	for _, key := range []string{"PCR4", "PCR8", "PCR9", "PCR11", "PCR12"} {
+		vm += " " + key + ":" + measurement[:64]
+	}
 	for name, c := range map[string]struct {
 		body  api.AdminBody
 		level uint64 // from which on it is good; 0: never
@@ -30,6 +34,9 @@ func TestStatementsWaitForTheirLevel(t *testing.T) {
 		"nodes with a mitigation":      {nodes("SNP:" + measurement + " KERNEL_HASHES AMDTCB:genoa-mit1"), state.LevelMitigations},
 		"nodes with the alias check":   {nodes("SNP:" + measurement + " KERNEL_HASHES AMDTCB:genoa-aliascheck"), state.LevelMitigations},
 		"nodes with least versions":    {nodes("SNP:" + measurement + " KERNEL_HASHES AMDTCB:genoa-microcode86"), state.LevelMakers},
+		"nodes with a bulletin":        {nodes("SNP:" + measurement + " KERNEL_HASHES ADVISORY:AMD-SB-3020"), state.LevelAzureDemands},
+		"nodes with a stateless TPM":   {nodes(vm + " STATELESS_TPM"), state.LevelAzureDemands},
+		"nodes with a bound report":    {nodes(vm + " BOUND_REPORT"), state.LevelAzureDemands},
 		"nodes by a policy":            {nodes(policy.Governed([32]byte{1}).String()), 0},
 		"a debug build beside another": {&api.NodePolicyChange{Parent: 1, Constraints: []string{"C:0" + constraint[3:66] + " SEC:INSECURE", nodePolicy}}, 0},
 		"a team":                       {&api.Team{Name: "acme", Keys: [][]byte{alice.Wire()}, Policies: 1}, 1},

@@ -34,6 +34,21 @@ type evidenceKind struct {
 	code, status string
 	svn          uint16
 	keyBound     bool
+
+	// On Azure, policies also judge these, and the code lacks them.
+	pcr2                      [32]byte
+	statelessTPM, boundReport bool
+}
+
+func kindOfEvidence(policyID [32]byte, claims *attest.Claims, keyBound bool) evidenceKind {
+	key := evidenceKind{policy: policyID, code: string(claims.Code()), status: string(claims.TCB.Status), keyBound: keyBound}
+	if claims.SGX != nil {
+		key.svn = claims.SGX.ISVSVN
+	}
+	if vm := claims.Azure; vm != nil {
+		key.pcr2, key.statelessTPM, key.boundReport = vm.PCRs[2], vm.StatelessTPM, vm.BoundReport
+	}
+	return key
 }
 
 type evidenceUse struct {
@@ -56,10 +71,7 @@ func (l *evidenceUses) remember(b condition, a *evidence.Assessment, keyBound bo
 		return
 	}
 	claims := a.Verified().Claims()
-	key := evidenceKind{policy: b.policy.ID, code: string(claims.Code()), status: string(claims.TCB.Status), keyBound: keyBound}
-	if claims.SGX != nil {
-		key.svn = claims.SGX.ISVSVN
-	}
+	key := kindOfEvidence(b.policy.ID, &claims, keyBound)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	s := l.new[key]
@@ -203,6 +215,10 @@ func compared(s evidenceUse, now, then *govern.Rules, at time.Time) api.PolicyWi
 		Last: s.last, Releases: s.releases, Allowed: s.judge(now, at) == nil}
 	if x := claims.SGX; x != nil {
 		w.Signer, w.Product, w.SVN = hex.EncodeToString(x.MRSigner[:]), x.ISVProdID, x.ISVSVN
+	}
+	if vm := claims.Azure; vm != nil {
+		drivers := vm.PCRs[2]
+		w.PCRs[2] = hex.EncodeToString(drivers[:])
 	}
 	err := s.judge(then, at)
 	if w.Would = err == nil; !w.Would {

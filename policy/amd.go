@@ -214,6 +214,18 @@ func (k *checker) pcrs(e *attest.AzureClaims) {
 	}
 }
 
+// assurances checks what protects the attestation key of the virtual TPM.
+func (k *checker) assurances(e *attest.AzureClaims) {
+	if k.statelessTPM && !e.StatelessTPM {
+		k.fail(statelessTPMToken, "a virtual TPM that is made anew at each start", "one whose state may come from the host",
+			"create the VM with the encryption type NonPersistedTPM")
+	}
+	if k.boundReport && !e.BoundReport {
+		k.fail(boundReportToken, "a report of the hardware that was made for this evidence", "a report of unknown age",
+			"update the program, and start it with CLAVIGER_BOUND_REPORT=1")
+	}
+}
+
 // amdAlternatives records the alternatives for AMD's machines, for evidence of others.
 func (k *checker) amdAlternatives(name string) {
 	for _, want := range k.snps {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/snp"
@@ -253,5 +254,55 @@ func TestRegistersOfZeros(t *testing.T) {
 		if _, err := ReadConstraint(text); !errors.Is(err, ErrValue) || !strings.Contains(err.Error(), "prove nothing") {
 			t.Errorf("typed: %v", err)
 		}
+	}
+}
+
+func TestTokensOfLevel13(t *testing.T) {
+	t.Parallel()
+	guest, azure := "SNP:"+launch+" KERNEL_HASHES", "TD:"+mrtd+vm(pcr, nothing, nothing, pcr, nothing)
+	for text, level := range map[string]uint64{
+		"C:" + codeA:                       1,
+		"C:" + codeA + " EVALUATION:17":    5,
+		guest + " ADVISORY:INTEL-SA-00334": 8,
+		guest + " AMDTCB:genoa-mit1":       12,
+		guest + " ADVISORY:AMD-SB-3020":    13,
+		azure + " STATELESS_TPM":           13,
+		azure + " BOUND_REPORT":            13,
+	} {
+		c, err := ReadConstraint(strings.ToLower(text))
+		if err != nil || c.FeatureLevel() != level || !strings.Contains(c.String(), text[strings.LastIndex(text, " ")+1:]) {
+			t.Errorf("%s: read as %s, level %d, %v", text, c, c.FeatureLevel(), err)
+		}
+	}
+	for text, reason := range map[string]error{
+		guest + " STATELESS_TPM":               ErrUnused,
+		guest + " BOUND_REPORT":                ErrUnused,
+		azure + " STATELESS_TPM:false":         ErrValue,
+		azure + " BOUND_REPORT BOUND_REPORT":   ErrDuplicate,
+		azure + " ADVISORY:AMD-SB-3020":        ErrUnused,
+		guest + " ADVISORY:AMD-SB-302":         ErrValue,
+		guest + " ADVISORY:AMD-SB-3020-INTEL-": ErrValue,
+	} {
+		if _, err := ParseConstraint(text); !errors.Is(err, reason) {
+			t.Errorf("%s: %v, want %v", text, err, reason)
+		}
+	}
+}
+
+// A machine may lack the bulletins that a constraint names, and no others.
+func TestBulletinsAsAdvisories(t *testing.T) {
+	t.Parallel()
+	claims := snpClaims()
+	c, err := ParseConstraint("SNP:" + launch + " KERNEL_HASHES ADVISORY:AMD-SB-3020")
+	if err != nil {
+		t.Fatal(err)
+	}
+	claims.TCB.Status, claims.TCB.Advisories = attest.StatusOutOfDate, []string{"AMD-SB-3020"}
+	if err := c.check(claims, time.Unix(1, 0), false); err != nil {
+		t.Error(err)
+	}
+	claims.TCB.Advisories = []string{"AMD-SB-3020", "AMD-SB-3027"}
+	if err := c.check(claims, time.Unix(1, 0), false); err == nil || !strings.Contains(err.Error(), "got AMD-SB-3027") {
+		t.Errorf("another bulletin is open: %v", err)
 	}
 }

@@ -81,6 +81,7 @@ func (k *checker) machine() {
 			"name the PCRs of the VM's virtual TPM: there alone are its kernel and command line measured")
 	case azure && c.Azure != nil:
 		k.pcrs(c.Azure)
+		k.assurances(c.Azure)
 	case azure:
 		k.fail("TEE", "what the virtual TPM quoted", "nothing", "verify the evidence first")
 	}

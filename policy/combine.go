@@ -33,12 +33,16 @@ func (c *clauses) check() *ParseError {
 		{amd, "SEV-SNP", "SNP or SNPKEY", []string{guestSVNToken, kernelHashesToken, hostDataToken, vmplToken, cpuToken, amdTCBToken}},
 		{sgx || td, "Intel's machines", "C, S or TD", []string{evaluationToken}},
 		{td || amd, "machines whose firmware is measured", "TD, SNP or SNPKEY", append([]string{firmwareOnlyToken}, pcrTokens...)},
+		{c.azure(), "VMs on Azure", "PCR", []string{statelessTPMToken, boundReportToken}},
 	} {
 		for _, key := range kind.tokens {
 			if !kind.there && c.given(key) {
 				return refuse(key, ErrUnused, "it concerns %s, and no %s stands beside it", kind.maker, kind.alternatives)
 			}
 		}
+	}
+	if !amd && c.namesBulletin() {
+		return refuse(advisoryToken, ErrUnused, "AMD's bulletins concern SEV-SNP, and no SNP or SNPKEY stands beside them")
 	}
 	if c.azure() {
 		return c.checkAzure()
@@ -53,8 +57,17 @@ func (c *clauses) given(key string) bool {
 		return c.firmwareOnly
 	case kernelHashesToken:
 		return c.kernelHashes
+	case statelessTPMToken:
+		return c.statelessTPM
+	case boundReportToken:
+		return c.boundReport
 	}
 	return len(c.values(key)) > 0
+}
+
+// namesBulletin reports whether an ADVISORY is one of AMD's.
+func (c *clauses) namesBulletin() bool {
+	return slices.ContainsFunc(c.advisories, func(name string) bool { return strings.HasPrefix(name, amdAdvisory) })
 }
 
 // azure reports whether the constraint is for VMs on Azure: their kernel is measured by a virtual TPM, and by nothing else.

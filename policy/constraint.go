@@ -92,6 +92,24 @@ func (c Constraint) OtherMakers() bool {
 	})
 }
 
+// FeatureLevel returns the lowest feature level of a cluster at which all nodes can read c.
+func (c Constraint) FeatureLevel() uint64 {
+	parsed, perr := read(c.canonical)
+	switch {
+	case perr != nil:
+		return 1
+	case parsed.statelessTPM || parsed.boundReport || parsed.namesBulletin():
+		return 13
+	case c.DemandsMitigations():
+		return 12
+	case c.OtherMakers():
+		return 8
+	case c.Recent() || parsed.governed != nil:
+		return 5
+	}
+	return 1
+}
+
 // Grace returns for how long after it was due to be updated a cluster goes by Intel's collateral, if c is a line of its node policy. Check does
 // not look at it: whoever verifies evidence does, with attest.WithGrace.
 func (c Constraint) Grace() time.Duration {
@@ -184,7 +202,7 @@ func isSpace(r rune) bool { return r == ' ' || r == '\t' || r == '\n' || r == '\
 func (c *clauses) String() string {
 	var tokens []string
 	for _, key := range canonicalOrder {
-		if key == firmwareOnlyToken && c.firmwareOnly || key == kernelHashesToken && c.kernelHashes {
+		if slices.Contains(flags, key) && c.given(key) {
 			tokens = append(tokens, key)
 		}
 		for _, v := range c.values(key) {

@@ -53,7 +53,7 @@ type Failure struct {
 	Clause      string    // the token, or the name of a check that every constraint makes
 	Want        string    // what the constraint asks for
 	Got         string    // what the evidence shows
-	Advisories  []string  // Intel's advisories that keep the platform from UpToDate
+	Advisories  []string  // the makers' advisories that keep the platform from UpToDate
 	TCBDate     time.Time // date of the TCB the platform has reached; zero if the clause is not about it
 	Hint        string    // what to do
 }

@@ -24,17 +24,25 @@ func Of(q *attest.Quote, kernelHashes bool) (Constraint, error) {
 }
 
 // Recommended is [Of] for a new policy or node policy. On AMD's machines it also names the processor. On Azure it names PCR2, and leaves out
-// PCR7, which changes with the lists of Secure Boot. Later releases may name more, so never bind a key to this text.
+// PCR7, which changes with the lists of Secure Boot. It demands STATELESS_TPM and BOUND_REPORT if the evidence satisfies them.
+// Later releases may name more, so never bind a key to this text.
 func Recommended(q *attest.Quote, kernelHashes bool) (Constraint, error) {
-	var processor string
+	var more string
 	if q.SNP() != nil || q.Paravisor() != nil {
 		platform, err := attest.PlatformOf(q)
 		if err != nil {
 			return Constraint{}, err
 		}
-		processor = " " + cpuToken + ":" + strings.ToLower(string(platform.Product))
+		more = " " + cpuToken + ":" + strings.ToLower(string(platform.Product))
 	}
-	return of(q, kernelHashes, []int{2, 4, 8, 9, 11, 12}, processor)
+	stateless, bound := q.AzureAssurances()
+	if stateless {
+		more += " " + statelessTPMToken
+	}
+	if bound {
+		more += " " + boundReportToken
+	}
+	return of(q, kernelHashes, []int{2, 4, 8, 9, 11, 12}, more)
 }
 
 // of names the code of the evidence, on Azure by these registers, and adds more tokens.

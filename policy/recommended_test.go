@@ -20,7 +20,9 @@ import (
 
 // azureBoot is one start of a VM on Azure.
 type azureBoot struct {
-	pcrs [azure.PCRs][32]byte
+	pcrs      [azure.PCRs][32]byte
+	persisted bool // the virtual TPM's state comes from a file of the host's
+	userData  [64]byte
 }
 
 func usualBoot() azureBoot {
@@ -43,8 +45,8 @@ func (b azureBoot) evidence(t *testing.T) (*attest.Quote, *attest.Verified) {
 	check(err)
 	ak, err := pki.AK()
 	check(err)
-	said := fmt.Sprintf(`{"keys":[{"kid":"HCLAkPub","kty":"RSA","e":"AQAB","n":%q}],"vm-configuration":{"tpm-enabled":true,"tpm-persisted":true}}`,
-		base64.RawURLEncoding.EncodeToString(ak.N.Bytes()))
+	said := fmt.Sprintf(`{"keys":[{"kid":"HCLAkPub","kty":"RSA","e":"AQAB","n":%q}],"vm-configuration":{"tpm-enabled":true,"tpm-persisted":%t},"user-data":"%x"}`,
+		base64.RawURLEncoding.EncodeToString(ak.N.Bytes()), b.persisted, b.userData)
 	r, digest := snp.Report{Measurement: [48]byte{1}}, sha256.Sum256([]byte(said))
 	copy(r.ReportData[:], digest[:])
 	report, vcek, err := machine.ReportSNP(r)
@@ -99,6 +101,36 @@ func TestDriverBeforeTheBootLoader(t *testing.T) {
 	}
 }
 
+// The attestation key follows from a seed in the TPM's state. A host that brings a state of its own knows that key.
+func TestTPMWithAStateFromTheHost(t *testing.T) {
+	t.Parallel()
+	c, _ := usualBoot().shown(t)
+	other := usualBoot()
+	other.persisted = true
+	if _, evidence := other.shown(t); c.Check(evidence, time.Now()) == nil {
+		t.Error("a VM whose TPM has its state from the host satisfies the constraint of one whose TPM is made anew at each start")
+	}
+}
+
+// An attacker who knows an attestation key shows an old report of it beside a new quote.
+func TestOldReportOfTheHardware(t *testing.T) {
+	t.Parallel()
+	bound := usualBoot()
+	bound.userData = attest.AzureUserData([64]byte{})
+	demanding, boundEvidence := bound.shown(t)
+	for name, userData := range map[string][64]byte{"of a released guest": {}, "for other report data": attest.AzureUserData([64]byte{1})} {
+		old := usualBoot()
+		old.userData = userData
+		plain, evidence := old.shown(t)
+		if err := demanding.Check(evidence, time.Now()); err == nil || !strings.Contains(err.Error(), "BOUND_REPORT: want") {
+			t.Errorf("a report %s: %v", name, err)
+		}
+		if err := plain.Check(boundEvidence, time.Now()); err != nil {
+			t.Errorf("a constraint without the demand refuses a bound report: %v", err)
+		}
+	}
+}
+
 // PCR7 has the lists of Secure Boot. They are updated while the code stays, and there is no way back.
 func TestSecureBootListsAreUpdated(t *testing.T) {
 	t.Parallel()
@@ -125,7 +157,9 @@ func TestConstraintOfGenoaNamesIt(t *testing.T) {
 // Data without a policy has keys that hang on this very text.
 func TestConstraintOfStoredDataStays(t *testing.T) {
 	t.Parallel()
-	q, _ := usualBoot().evidence(t)
+	boot := usualBoot()
+	boot.userData = attest.AzureUserData([64]byte{})
+	q, _ := boot.evidence(t)
 	c, err := policy.Of(q, false)
 	want := fmt.Sprintf("SNP:%x PCR4:%x PCR7:%x PCR8:%x PCR9:%x PCR11:%x PCR12:%x SEC:STALE",
 		[48]byte{1}, [32]byte{4}, [32]byte{7}, [32]byte{}, [32]byte{9}, [32]byte{11}, [32]byte{})

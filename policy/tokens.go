@@ -30,6 +30,8 @@ type clauses struct {
 	prod, revoke        *uint16  // REVOKE:n stores n; ISVSVN must be at least n+1
 	guestSVN, vmpl      *uint16
 	kernelHashes        bool
+	statelessTPM        bool
+	boundReport         bool
 	cpus                []string // products of AMD's; nil: all
 	amdTCB              map[snp.Product]leastFirmware
 	fields              map[string][]byte
@@ -82,13 +84,13 @@ var canonicalOrder = slices.Concat(
 	},
 	pcrTokens,
 	[]string{
-		firmwareOnlyToken, "SEAM", "MRCONFIGID", "MROWNER", "MROWNERCONFIG", "SERVICETD", "XFAM", cpuToken, amdTCBToken,
+		statelessTPMToken, boundReportToken, firmwareOnlyToken, "SEAM", "MRCONFIGID", "MROWNER", "MROWNERCONFIG", "SERVICETD", "XFAM", cpuToken, amdTCBToken,
 		"SEC", "EXPIRE", evaluationToken, advisoryToken, graceToken, governedToken,
 	},
 )
 
 // flags are tokens without a value.
-var flags = []string{firmwareOnlyToken, kernelHashesToken}
+var flags = []string{firmwareOnlyToken, kernelHashesToken, statelessTPMToken, boundReportToken}
 
 // repeated are tokens that may stand more than once.
 var repeated = []string{"C", "S", "TD", "SNP", "SNPKEY", advisoryToken, cpuToken, amdTCBToken}
@@ -103,7 +105,13 @@ const (
 	amdTCBToken       = "AMDTCB"
 )
 
-// machineTokens are those tokens.
+// Demands on a VM on Azure, from feature level 13 on.
+const (
+	statelessTPMToken = "STATELESS_TPM" // the virtual TPM has no state from the host
+	boundReportToken  = "BOUND_REPORT"  // the hardware's report was made for the evidence's report data
+)
+
+// machineTokens are the tokens that releases before 0.4 do not know.
 var machineTokens = slices.Concat([]string{
 	"SNP", "SNPKEY", kernelHashesToken, hostDataToken, guestSVNToken, vmplToken, cpuToken, amdTCBToken,
 }, pcrTokens)
@@ -121,8 +129,11 @@ const (
 	maxGrace      = 90 // days
 )
 
-// advisoryForm is how Intel names its advisories.
-var advisoryForm = regexp.MustCompile(`^INTEL-SA-[0-9]{5}$`)
+// amdAdvisory begins the names of AMD's bulletins.
+const amdAdvisory = "AMD-SB-"
+
+// advisoryForm is how Intel names its advisories, and AMD its bulletins.
+var advisoryForm = regexp.MustCompile(`^(INTEL-SA-[0-9]{5}|` + amdAdvisory + `[0-9]{4})$`)
 
 // governedToken names a policy of the cluster in place of everything else.
 const governedToken = "POLICY"
@@ -138,6 +149,10 @@ func (c *clauses) set(key, value string) *ParseError {
 		return c.addAlternative(key, value)
 	case kernelHashesToken:
 		c.kernelHashes = true
+	case statelessTPMToken:
+		c.statelessTPM = true
+	case boundReportToken:
+		c.boundReport = true
 	case guestSVNToken:
 		return setNumber(&c.guestSVN, key, value, 65535)
 	case vmplToken:
@@ -223,7 +238,7 @@ func (c *clauses) addAlternative(key, value string) *ParseError {
 func (c *clauses) addAdvisory(value string) *ParseError {
 	switch {
 	case !advisoryForm.MatchString(value):
-		return refuse(advisoryToken, ErrValue, "write an advisory as Intel does, as in INTEL-SA-00334")
+		return refuse(advisoryToken, ErrValue, "write an advisory as Intel and AMD do, as in INTEL-SA-00334 or AMD-SB-3020")
 	case slices.Contains(c.advisories, value):
 		return refuse(advisoryToken, ErrDuplicate, "%s appears twice; remove one", value)
 	case len(c.advisories) == maxAdvisories:

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"maps"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -23,9 +24,14 @@ type vm struct {
 	snp, tdx []byte
 }
 
+// sharedPKI lets all tests use one attestation key, which is slow to make.
+var sharedPKI = sync.OnceValues(func() (*simpki.PKI, error) {
+	return simpki.New(simpki.Config{Seed: [32]byte{3}, Now: time.Date(2026, 12, 1, 0, 0, 0, 0, time.UTC)})
+})
+
 func newVM(t testing.TB) *vm {
 	t.Helper()
-	pki, err := simpki.New(simpki.Config{Seed: [32]byte{3}, Now: time.Date(2026, 12, 1, 0, 0, 0, 0, time.UTC)})
+	pki, err := sharedPKI()
 	if err != nil {
 		t.Fatal(err)
 	}

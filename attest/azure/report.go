@@ -197,3 +197,12 @@ func (r *Report) Vouched(reportData [64]byte) error {
 	}
 	return nil
 }
+
+// StatelessTPM reports whether the paravisor says that it makes the virtual TPM anew at each start. Otherwise the TPM's state comes from a
+// file of the host's, and the host can know the attestation key. A paravisor that says nothing counts as one with state.
+//
+// "tpm-persisted" alone is not enough: with a sealing policy, OpenHCL says false and still loads the state (openvmm, no_persistent_secrets).
+func (r *Report) StatelessTPM() bool {
+	sealing, named := r.VM["hardware-sealing-policy"]
+	return string(r.VM["tpm-persisted"]) == "false" && (!named || string(sealing) == `"none"`)
+}

@@ -250,6 +250,9 @@ type AzureVM struct {
 	// Hardware is the report of the paravisor: of an SNP guest, or of a TD. Its report data are filled in.
 	SNP *snp.Report
 	TD  *tdx.Body
+
+	StatelessTPM bool     // the paravisor says that the TPM has no state from the host; otherwise it says nothing
+	UserData     [64]byte // what the guest gave the paravisor: see attest.AzureUserData
 }
 
 // Paravisor is what Azure's paravisor and the host's services give a VM.
@@ -262,9 +265,13 @@ type Paravisor struct {
 
 // Paravisor plays Azure's paravisor below a VM whose virtual TPM has this attestation key. Exactly one of vm.SNP and vm.TD is set.
 func (m *Platform) Paravisor(vm AzureVM, ak *rsa.PublicKey) (p Paravisor, err error) {
+	var state string
+	if vm.StatelessTPM {
+		state = `,"tpm-persisted":false`
+	}
 	runtime := fmt.Sprintf(`{"keys":[{"kid":"HCLAkPub","key_ops":["sign"],"kty":"RSA","e":"AQAB","n":%q}],`+
-		`"vm-configuration":{"console-enabled":true,"secure-boot":true,"tpm-enabled":true},"user-data":"%s"}`,
-		base64.RawURLEncoding.EncodeToString(ak.N.Bytes()), hex.EncodeToString(make([]byte, 64)))
+		`"vm-configuration":{"console-enabled":true,"secure-boot":true,"tpm-enabled":true%s},"user-data":"%s"}`,
+		base64.RawURLEncoding.EncodeToString(ak.N.Bytes()), state, hex.EncodeToString(vm.UserData[:]))
 	digest := sha256.Sum256([]byte(runtime))
 	var bound [64]byte
 	copy(bound[:], digest[:])
@@ -286,6 +293,7 @@ func (m *Platform) Paravisor(vm AzureVM, ak *rsa.PublicKey) (p Paravisor, err er
 		}
 		const quoted, reported, size = 48 + 120, 512, 400 // ATTRIBUTES to RTMR3, in a quote and in a TDREPORT_STRUCT
 		copy(hardware[reported:], p.TDQuote[quoted:quoted+size])
+		copy(hardware[128:], bound[:]) // REPORTDATA
 		p.TDReport = hardware[:azure.TDReportSize]
 		kind = 4
 	}

@@ -23,7 +23,7 @@ import (
 // VM would ask for the keys of the host's code.
 var ErrOtherTD = errors.New("azurevm: the quote is of another trust domain: the host has exchanged it")
 
-// Config is for packages of this module, and for tests; its zero value is right elsewhere.
+// Config configures a TEE. Its zero value works; the first three fields are for packages of this module, and for tests.
 type Config struct {
 	// Kernel is that of this process if it is nil.
 	Kernel tsm.Kernel
@@ -31,6 +31,9 @@ type Config struct {
 	Services http.RoundTripper
 	// Clock tells the time; nil is time.Now.
 	Clock func() time.Time
+	// BoundReport gets a new report of the hardware for each quote, as the token BOUND_REPORT demands. The paravisor makes one in two seconds
+	// for the whole VM, so quotes wait. Without it, one report serves for an hour.
+	BoundReport bool
 }
 
 // TEE is the VM that this process runs in. Only Open makes one that works. It is safe for concurrent use.
@@ -41,6 +44,7 @@ type TEE struct {
 
 	services *turns.Device // the host's, which may be silent
 	hardware *hardware     // what vouches for the TPM; the same for hours. It belongs to whose turn it is with the services
+	lastRead time.Time     // of the paravisor's report; it belongs to the same turn
 }
 
 var _ enclave.TEE = (*TEE)(nil)
@@ -96,14 +100,33 @@ func (t *TEE) microsoft() bool {
 	return err != nil || strings.HasPrefix(string(vendor), "Microsoft")
 }
 
-// report reads the paravisor's report from the TPM.
+// report returns the paravisor's report. It is read in pieces, and another program's read can renew it in between. The next renewal is
+// two seconds away then, so a second read is whole.
 func (t *TEE) report() (*parsed, error) {
+	r, err := t.readReport()
+	if err != nil || r.whole() {
+		return r, err
+	}
+	return t.readReport()
+}
+
+// whole reports whether the hardware's part of a report belongs to its runtime data.
+func (p *parsed) whole() bool {
+	if p.SNP != nil {
+		return p.Vouched(p.SNP.ReportData) == nil
+	}
+	const reportDataAt = 128 // in a TDREPORT_STRUCT
+	return p.Vouched([64]byte(p.TDReport[reportDataAt:])) == nil
+}
+
+func (t *TEE) readReport() (*parsed, error) {
 	tpm, err := t.tpm()
 	if err != nil {
 		return nil, err
 	}
 	defer tpm.Close()
 	raw, err := readNV(tpm, reportIndex)
+	t.lastRead = time.Now()
 	if err != nil {
 		return nil, &tsm.Fault{Need: tsm.NeedGuest, Err: err, Remedy: "this machine has a TPM, and no paravisor of Azure's behind it: it is no confidential VM on Azure"}
 	}
@@ -131,7 +154,7 @@ func (t *TEE) Quote(ctx context.Context, reportData [enclave.ReportDataSize]byte
 	if t == nil || t.turns == nil {
 		return nil, fmt.Errorf("azurevm: %w: use Open", enclave.ErrUnsupported)
 	}
-	h, err := turns.Take(ctx, t.services, func() (*hardware, error) { return t.vouched(context.WithoutCancel(ctx)) })
+	h, err := turns.Take(ctx, t.services, func() (*hardware, error) { return t.vouched(ctx, reportData) })
 	if err != nil {
 		return nil, fmt.Errorf("azurevm: %w", err)
 	}

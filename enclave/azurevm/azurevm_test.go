@@ -34,6 +34,11 @@ type vm struct {
 	open       func() (io.ReadWriteCloser, error)
 	service    func(r *http.Request) (any, error) // nil: as Azure's
 	vendor     string                             // of the firmware
+
+	renew    func()    // makes the paravisor's next report; nil: it makes none after the first
+	renewed  time.Time // when it made the last one
+	userData []byte    // the guest's index; nil until the guest defines it
+	onRead   func(offset int)
 }
 
 func (v *vm) Read(string, int) ([]byte, error) { return []byte(v.vendor), nil }
@@ -54,10 +59,13 @@ func newVM(t *testing.T, tee attest.TEE) *vm {
 	if err != nil {
 		t.Fatal(err)
 	}
-	v.below, err = v.machine(t, "m").Paravisor(v.state, &ak.PublicKey)
-	if err != nil {
-		t.Fatal(err)
+	machine := v.machine(t, "m")
+	v.renew = func() {
+		if v.below, err = machine.Paravisor(v.state, &ak.PublicKey); err != nil {
+			t.Error(err)
+		}
 	}
+	v.renew()
 	v.open = func() (io.ReadWriteCloser, error) { return &chip{vm: v}, nil }
 	return v
 }
@@ -134,16 +142,41 @@ func (c *chip) Write(b []byte) (int, error) {
 	}
 	switch code {
 	case 0x169: // NV_ReadPublic
-		if be.Uint32(rest) != uint32(reportIndex) {
+		index, size := be.Uint32(rest), 2600
+		if index == 0x01400002 && c.vm.userData != nil {
+			size = len(c.vm.userData)
+		} else if index != 0x01400001 {
 			status = 0x18b
 			break
 		}
-		public := be.AppendUint32(nil, uint32(reportIndex))
+		public := be.AppendUint32(nil, index)
 		public = append(public, 0, 0x0b, 0, 0, 0, 0, 0, 0) // SHA-256, no attributes, no policy
-		public = be.AppendUint16(public, 2600)
+		public = be.AppendUint16(public, uint16(size))
 		out = append(sized(public), sized(name)...)
+	case 0x12a: // NV_DefineSpace, without a password and without a policy
+		public := parameters(1)[4:]
+		const ownerRead = 1 << 17 // the paravisor refuses an index without it
+		if be.Uint32(public) != 0x01400002 || be.Uint32(public[6:])&ownerRead == 0 {
+			status = 0x2c2 // TPM_RC_ATTRIBUTES
+			break
+		}
+		c.vm.userData = make([]byte, be.Uint16(public[12:]))
+	case 0x137: // NV_Write
+		p := parameters(2)
+		if data := p[2 : 2+be.Uint16(p)]; be.Uint32(rest[4:]) != 0x01400002 || len(data) > len(c.vm.userData) {
+			status = 0x146 // TPM_RC_NV_RANGE
+		} else {
+			copy(c.vm.userData, data)
+		}
 	case 0x14e: // NV_Read
 		p := parameters(2)
+		offset := int(be.Uint16(p[2:]))
+		if c.vm.onRead != nil {
+			c.vm.onRead(offset)
+		}
+		if offset == 0 {
+			c.vm.renewIfDue()
+		}
 		buffer := append(bytes.Clone(c.vm.below.Report), make([]byte, 2600-len(c.vm.below.Report))...)
 		out = sized(buffer[be.Uint16(p[2:]):][:be.Uint16(p)])
 	case 0x17e: // PCR_Read
@@ -186,6 +219,15 @@ func (c *chip) Write(b []byte) (int, error) {
 	c.answer.Write(be.AppendUint32(nil, status))
 	c.answer.Write(out)
 	return len(b), nil
+}
+
+// renewIfDue has the limit of OpenHCL: a read from offset 0 makes a new report, if the last one is older than two seconds.
+func (v *vm) renewIfDue() {
+	if v.renew != nil && time.Since(v.renewed) > 2*time.Second {
+		copy(v.state.UserData[:], v.userData)
+		v.renew()
+		v.renewed = time.Now()
+	}
 }
 
 // keyedHash is the smallest public area that decodes; nothing of it is looked at.
@@ -325,7 +367,7 @@ func TestWhatIsMissing(t *testing.T) {
 		}, nil, tsm.NeedGuest, "no machine of Microsoft's"},
 		{"a TPM of another machine", func() (io.ReadWriteCloser, error) {
 			other := *v
-			other.below.Report = nil
+			other.below.Report, other.renew = nil, nil
 			return &chip{vm: &other}, nil
 		}, nil, tsm.NeedGuest, "paravisor"},
 		{"a firewall", tpm, func(*http.Request) (any, error) { return nil, syscall.EHOSTUNREACH }, NeedService, "169.254.169.254"},

@@ -8,5 +8,8 @@
 // attest/azure.
 //
 // Two local services of the host add what the paravisor has not: the certificate of an AMD chip's key, and a TD quote for Intel's. Their
-// answers are signed by the makers. A quote of another TD is refused.
+// answers are signed by the makers. An answer for another report or another TD is refused, and never kept.
+//
+// One report of the hardware serves for an hour. With [Config.BoundReport] each quote has its own: the guest writes its challenge into the
+// TPM's NV index 0x01400002, and the paravisor puts that into its next report.
 package azurevm

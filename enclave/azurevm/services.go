@@ -3,6 +3,7 @@ package azurevm
 import (
 	"bytes"
 	"context"
+	"crypto/x509"
 	"encoding/base64"
 	"encoding/json"
 	"encoding/pem"
@@ -46,37 +47,60 @@ const hardwareLife = time.Hour
 // silence is for how long a service is not asked again that has failed, where there is an earlier answer.
 const silence = time.Minute
 
-// vouched returns what vouches for the TPM's key.
-func (t *TEE) vouched(ctx context.Context) (*hardware, error) {
+// errUnfit says that an answer of the host's service does not vouch for the paravisor's report.
+var errUnfit = errors.New("the answer is for another report")
+
+// vouched returns what vouches for the TPM's key in a quote over reportData.
+func (t *TEE) vouched(ctx context.Context, reportData [64]byte) (*hardware, error) {
+	earlier := t.hardware
+	var r *parsed
+	var err error
+	if t.config.BoundReport {
+		if r, err = t.boundReport(ctx, attest.AzureUserData(reportData)); err != nil {
+			return nil, err
+		}
+		earlier = earlier.withReport(r)
+	}
 	now := t.config.Clock()
-	if t.hardware != nil && now.Before(t.hardware.until) {
-		return t.hardware, nil
+	if earlier != nil && now.Before(earlier.until) {
+		return earlier, nil
 	}
-	r, err := t.report()
-	if err != nil {
-		return nil, err
+	if r == nil {
+		if r, err = t.report(); err != nil {
+			return nil, err
+		}
 	}
+	ctx = context.WithoutCancel(ctx) // the answer serves the next caller too
 	h := &hardware{report: r, until: now.Add(hardwareLife)}
 	if r.SNP != nil {
-		h.leaf, h.issuer, err = t.certificates(ctx)
+		h.leaf, h.issuer, err = t.certificates(ctx, r.SNP)
 	} else {
-		h.tdQuote, err = t.tdQuote(ctx, r.TDReport)
+		h.tdQuote, err = t.tdQuote(ctx, r)
 	}
 	switch {
 	case err == nil:
-		t.hardware = h
-	case t.hardware != nil: // it serves until the service answers again
-		h = new(*t.hardware)
+	case earlier != nil: // it serves until the service answers well again
+		h = new(*earlier)
 		h.until = now.Add(silence)
-		t.hardware = h
+	case errors.Is(err, errUnfit):
+		return nil, &tsm.Fault{Need: NeedService, Err: err, Remedy: "the local service of Azure's host gives a wrong answer: try again later, or stop and start the VM to get another host"}
 	default:
 		return nil, &tsm.Fault{Need: NeedService, Err: err, Remedy: "the local service of Azure's host does not answer: see that no firewall rule and no route of this VM keeps 169.254.169.254 away"}
 	}
+	t.hardware = h
 	return h, nil
 }
 
-// certificates returns the certificate of the chip's key, and that of its issuer.
-func (t *TEE) certificates(ctx context.Context) (leaf, issuer []byte, err error) {
+// withReport returns h for a newer report, or nil if h does not vouch for that. A chip's certificate serves many reports, a TD quote one.
+func (h *hardware) withReport(r *parsed) *hardware {
+	if h == nil || r.SNP == nil || !r.SNP.SignedBy(h.leaf) {
+		return nil
+	}
+	return &hardware{report: r, leaf: h.leaf, issuer: h.issuer, until: h.until}
+}
+
+// certificates returns the certificate of the key that signed the report, and that of its issuer.
+func (t *TEE) certificates(ctx context.Context, r *snp.Report) (leaf, issuer []byte, err error) {
 	var answer struct {
 		Leaf  string `json:"vcekCert"`
 		Chain string `json:"certificateChain"`
@@ -89,15 +113,22 @@ func (t *TEE) certificates(ctx context.Context) (leaf, issuer []byte, err error)
 	if first == nil || second == nil {
 		return nil, nil, errors.New("the answer has no certificates")
 	}
-	if _, _, err := snp.ReadEndorsement(snp.Endorsement{Leaf: first.Bytes}); err != nil {
-		return nil, nil, err
+	if !r.SignedBy(first.Bytes) || !issuedBy(first.Bytes, second.Bytes) { // hosts can keep the certificate of their earlier firmware
+		return nil, nil, fmt.Errorf("%w: its certificates are not those of the key that signed", errUnfit)
 	}
 	return first.Bytes, second.Bytes, nil
 }
 
+// issuedBy reports whether the key of the second certificate signed the first.
+func issuedBy(leaf, issuer []byte) bool {
+	l, leafErr := x509.ParseCertificate(leaf)
+	i, issuerErr := x509.ParseCertificate(issuer)
+	return leafErr == nil && issuerErr == nil && i.CheckSignature(l.SignatureAlgorithm, l.RawTBSCertificate, l.Signature) == nil
+}
+
 // tdQuote has the paravisor's TDREPORT made into a quote.
-func (t *TEE) tdQuote(ctx context.Context, report []byte) ([]byte, error) {
-	request, err := json.Marshal(map[string]string{"report": base64.RawURLEncoding.EncodeToString(report)})
+func (t *TEE) tdQuote(ctx context.Context, r *parsed) ([]byte, error) {
+	request, err := json.Marshal(map[string]string{"report": base64.RawURLEncoding.EncodeToString(r.TDReport)})
 	if err != nil {
 		return nil, err
 	}
@@ -116,8 +147,10 @@ func (t *TEE) tdQuote(ctx context.Context, report []byte) ([]byte, error) {
 	switch {
 	case err != nil:
 		return nil, err
-	case q.TDX() == nil || !tdxguest.SameTD(raw, report):
+	case q.TDX() == nil || !tdxguest.SameTD(raw, r.TDReport):
 		return nil, ErrOtherTD
+	case r.Vouched(q.ReportData()) != nil:
+		return nil, fmt.Errorf("%w: its quote has other report data", errUnfit)
 	}
 	return raw, nil
 }

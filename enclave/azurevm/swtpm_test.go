@@ -63,6 +63,22 @@ func TestSWTPM(t *testing.T) {
 	if c := v.verified(t, raw); c.ReportData != data || c.TEE != attest.AzureSNP {
 		t.Errorf("%+v", c)
 	}
+	// The first write defines the guest's index, and the second finds it. The paravisor reads it as the owner.
+	tee := v.tee(t)
+	for _, userData := range [][64]byte{{1, 63: 1}, {2, 63: 2}} {
+		if err := tee.writeUserData(userData); err != nil {
+			t.Fatal(err)
+		}
+		tpm, err := tee.tpm()
+		if err != nil {
+			t.Fatal(err)
+		}
+		got, err := readNV(tpm, userDataIndex)
+		tpm.Close()
+		if err != nil || string(got) != string(userData[:]) {
+			t.Errorf("the index has %x, %v", got, err)
+		}
+	}
 }
 
 // provision does what Azure's paravisor does before a VM begins: it makes the attestation key, and writes its report.

@@ -2,6 +2,7 @@ package azurevm
 
 import (
 	"crypto/sha256"
+	"errors"
 	"fmt"
 
 	"github.com/google/go-tpm/tpm2"
@@ -13,6 +14,7 @@ import (
 // What Azure's paravisor puts into the TPM.
 const (
 	reportIndex    = tpm2.TPMHandle(0x01400001)
+	userDataIndex  = tpm2.TPMHandle(0x01400002) // the guest defines it; its 64 bytes go into the next report
 	attestationKey = tpm2.TPMHandle(0x81000003)
 )
 
@@ -48,6 +50,28 @@ func readNV(tpm transport.TPM, index tpm2.TPMHandle) ([]byte, error) {
 		out = append(out, part.Data.Buffer...)
 	}
 	return out, nil
+}
+
+// writeNV fills an index, as its owner. It defines the index if there is none.
+func writeNV(tpm transport.TPM, index tpm2.TPMHandle, data []byte) error {
+	owner := tpm2.AuthHandle{Handle: tpm2.TPMRHOwner, Auth: tpm2.PasswordAuth(nil)}
+	public, err := tpm2.NVReadPublic{NVIndex: index}.Execute(tpm)
+	if errors.Is(err, tpm2.TPMRCHandle) {
+		_, err = tpm2.NVDefineSpace{AuthHandle: owner, PublicInfo: tpm2.New2B(tpm2.TPMSNVPublic{
+			NVIndex: index, NameAlg: tpm2.TPMAlgSHA256, DataSize: uint16(len(data)),
+			Attributes: tpm2.TPMANV{OwnerWrite: true, OwnerRead: true, AuthWrite: true, AuthRead: true}, // the paravisor reads as the owner
+		})}.Execute(tpm)
+		if err == nil || errors.Is(err, tpm2.TPMRCNVDefined) { // another program was faster
+			public, err = tpm2.NVReadPublic{NVIndex: index}.Execute(tpm)
+		}
+	}
+	if err == nil {
+		_, err = tpm2.NVWrite{AuthHandle: owner, NVIndex: tpm2.NamedHandle{Handle: index, Name: public.NVName}, Data: tpm2.TPM2BMaxNVBuffer{Buffer: data}}.Execute(tpm)
+	}
+	if err != nil {
+		return fmt.Errorf("NV index %#x: %w", uint32(index), err)
+	}
+	return nil
 }
 
 // selected is a selection of PCRs of the SHA-256 bank.

@@ -3,6 +3,7 @@ package platform
 import (
 	"errors"
 	"io/fs"
+	"os"
 
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/azurevm"
@@ -79,8 +80,13 @@ func openSNP(o *Options) (enclave.TEE, error) {
 	return tee, nil
 }
 
+// BoundReportVariable names the environment variable that sets azurevm.Config.BoundReport for every program. Only "" and "0" mean no.
+const BoundReportVariable = "CLAVIGER_BOUND_REPORT"
+
 func openAzure(o *Options) (enclave.TEE, error) {
-	tee, err := azurevm.Open(azurevm.Config{Kernel: o.Kernel, Services: o.Services})
+	setting := os.Getenv(BoundReportVariable)
+	bound := setting != "" && setting != "0"
+	tee, err := azurevm.Open(azurevm.Config{Kernel: o.Kernel, Services: o.Services, BoundReport: bound})
 	if err != nil {
 		return nil, err
 	}

@@ -19,6 +19,10 @@ type Alternative struct {
 	SNP  *SNP  `json:"snp,omitempty" yaml:"snp,omitempty,flow"`
 	PCRs *PCRs `json:"pcrs,omitempty" yaml:"pcrs,omitempty,flow"`
 	TCB  *TCB  `json:"tcb,omitempty" yaml:"tcb,omitempty,flow"` // none: what an inline constraint accepts by default, SEC:STALE
+
+	// Demands on a VM on Azure, beside PCRs.
+	StatelessTPM bool `json:"stateless_tpm,omitempty" yaml:"stateless_tpm,omitempty"` // its virtual TPM has no state from the host
+	BoundReport  bool `json:"bound_report,omitempty" yaml:"bound_report,omitempty"`   // the hardware's report was made for the evidence
 }
 
 // SGX names one enclave, or a product of a signer from a security version on.
@@ -206,6 +210,12 @@ func (a *Alternative) constraint() (policy.Constraint, error) {
 	}
 	if a.PCRs != nil {
 		tokens = append(tokens, a.PCRs.tokens()...)
+	}
+	if a.StatelessTPM {
+		tokens = append(tokens, "STATELESS_TPM")
+	}
+	if a.BoundReport {
+		tokens = append(tokens, "BOUND_REPORT")
 	}
 	if t := a.TCB; t != nil {
 		if t.MaxAge != "" {

@@ -88,6 +88,17 @@ func (d *Document) DemandsMitigations() bool {
 	})
 }
 
+// FeatureLevel returns the lowest feature level at which all nodes can read the document's alternatives.
+func (d *Document) FeatureLevel() uint64 {
+	level := uint64(1)
+	for i := range d.Allow {
+		if c, err := d.Allow[i].constraint(); err == nil { // the check of the document refuses the others
+			level = max(level, c.FeatureLevel())
+		}
+	}
+	return level
+}
+
 // errNoBuild says that a constraint names more or less than one build.
 var errNoBuild = errors.New("the constraint names more or less than one build")
 
@@ -114,6 +125,8 @@ func AlternativeOf(c policy.Constraint) (a Alternative, err error) {
 		values[key] = value
 	}
 	a.PCRs = &pcrs
+	_, a.StatelessTPM = values["STATELESS_TPM"]
+	_, a.BoundReport = values["BOUND_REPORT"]
 	switch {
 	case values["C"] != "":
 		a.SGX = &SGX{Enclave: values["C"]}

@@ -35,6 +35,12 @@ func (a *Alternative) String() string {
 			parts = append(parts, fmt.Sprintf("PCR%d %s", n, (*a.PCRs)[n]))
 		}
 	}
+	if a.StatelessTPM {
+		parts = append(parts, "if its virtual TPM has no state from the host")
+	}
+	if a.BoundReport {
+		parts = append(parts, "with a new report of the hardware for each quote")
+	}
 	if t := a.TCB; t != nil {
 		if len(t.Accept) > 0 {
 			parts = append(parts, "on platforms that are "+strings.Join(t.Accept, " or "))

@@ -26,8 +26,9 @@ const MaxEntry = 96 << 10
 // min_svn for builds that a policy names, and room that is kept for others, level 8
 // machines of AMD's and on Azure, level 9 releases that share an entry, level 10 quotas for
 // releases, and statements that accept many registers, level 11 lists of states that come in parts,
-// level 12 nodes that move with a join key, and node policies that wait for an update of the nodes.
-const highestLevel = LevelMoves
+// level 12 nodes that move with a join key, and node policies that wait for an update of the nodes,
+// level 13 demands on Azure's virtual TPM and report, and AMD's bulletins as advisories.
+const highestLevel = 13
 
 // KnownLevel returns the highest feature level of this build.
 func KnownLevel() uint64 { return highestLevel }
@@ -75,6 +76,8 @@ const (
 	LevelMoves = 12
 	// LevelMitigations is the feature level from which policies can demand AMD's mitigation bits and alias check.
 	LevelMitigations = 12
+	// LevelAzureDemands is the feature level from which policies can demand a stateless TPM or a bound report, and name AMD's bulletins.
+	LevelAzureDemands = 13
 )
 
 // Lengths of Admit.Measurement in bytes.

@@ -48,3 +48,24 @@ func TestMitigationsNeedTheirLevel(t *testing.T) {
 		accept(t, m, create)
 	}
 }
+
+// A build of level 12 cannot read these alternatives. So all nodes refuse them until the level rises.
+func TestAzureDemandsNeedTheirLevel(t *testing.T) {
+	t.Parallel()
+	r := strings.Repeat("b2", 32)
+	launch, pcrs := &govern.SNP{Measurement: strings.Repeat("a1", 48)}, &govern.PCRs{4: r, 8: r, 9: r, 11: r, 12: r}
+	for name, a := range map[string]govern.Alternative{
+		"stateless_tpm": {SNP: launch, PCRs: pcrs, StatelessTPM: true},
+		"bound_report":  {SNP: launch, PCRs: pcrs, BoundReport: true},
+		"a bulletin":    {SNP: launch, PCRs: pcrs, TCB: &govern.TCB{Advisories: []string{"AMD-SB-3020"}}},
+	} {
+		low := genesis(t)
+		low.Level = LevelAzureDemands - 1
+		m := run(t, low, put(1), admit())
+		accept(t, m, signed(statement(t, m, team(alice))))
+		create := by(t, creation(t, document(1, func(d *govern.Document) { d.Allow = []govern.Alternative{a} })), alice)
+		rejected(t, name, m, create, ErrLevel)
+		accept(t, m, &RaiseLevel{Epoch: 1, Level: LevelAzureDemands})
+		accept(t, m, create)
+	}
+}

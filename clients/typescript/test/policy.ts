@@ -30,6 +30,8 @@ const makers: [string, string, Code | Code[], 'accepted' | AttestationCode, stri
 	['another kernel of a VM', 'azure-snp', { ...launch, pcrs: { ...pcrs, 4: fill('ff', 32) } }, 'wrong_code', 'pcr4 is'], ['a command line from outside', 'azure-tdx', { mrtd: fill('04', 48), pcrs: { ...pcrs, 12: fill('ff', 32) } }, 'wrong_code', 'pcr12 is'],
 	['another paravisor', 'azure-tdx', { mrtd: fill('ff', 48), pcrs }, 'wrong_code', 'mrtd is'], ['a paravisor alone', 'azure-snp', guest, 'wrong_code', 'tee is azure-snp'], ['a paravisor’s TD alone', 'azure-tdx', image, 'wrong_code', 'tee is azure-tdx'],
 	['any kernel on Azure', 'azure-tdx', { mrtd: fill('04', 48), firmwareOnlyUnsafe: true }, 'wrong_code', 'tee is azure-tdx'], ['a VM for a guest', 'snp', { ...launch, pcrs }, 'wrong_code', 'tee is snp'], ['a VM for a TD', 'tdx', { mrtd: fill('04', 48), pcrs }, 'wrong_code', 'tee is tdx'],
+	['a stateless TPM', 'azure-snp with a stateless TPM', { ...launch, pcrs, statelessTPM: true }, 'accepted'], ['a TPM with a state', 'azure-tdx with a bound report', { mrtd: fill('04', 48), pcrs, statelessTPM: true }, 'wrong_code', 'statelessTPM is false'],
+	['a bound report', 'azure-tdx with a bound report', { mrtd: fill('04', 48), pcrs, boundReport: true }, 'accepted'], ['an old report', 'azure-snp with a stateless TPM', { ...launch, pcrs, boundReport: true }, 'wrong_code', 'boundReport is false'],
 	['a VM in debug mode', 'azure-snp in debug mode', { ...launch, pcrs }, 'debug'], ['an interruptible VM', 'azure-tdx that can be interrupted', { mrtd: fill('04', 48), pcrs }, 'td_attributes', 'SEPT_VE_DISABLE'],
 ];
 
@@ -42,6 +44,7 @@ const badCode: [string, unknown][] = [
 	['PCRs alone', { pcrs }], ['no PCRs', { ...launch, pcrs: {} }], ['undefined PCRs', { ...launch, pcrs: undefined }], ['PCRs beside a kernel', { ...guest, pcrs }], ['PCRs beside RTMRs', { ...image, pcrs }], ['PCRs beside host data', { ...launch, hostData: none, pcrs }], ['PCRs beside a level', { ...launch, vmpl: 0, pcrs }],
 	...[4, 8, 9, 11, 12].map((n): [string, unknown] => [`no PCR${n}`, { ...launch, pcrs: { ...pcrs, [n]: undefined } }]), ['a PCR that does not exist', { ...launch, pcrs: { ...pcrs, 24: none } }], ['a short PCR', { ...launch, pcrs: { ...pcrs, 7: '00' } }],
 	['no boot loader', { ...launch, pcrs: { ...pcrs, 4: none } }], ['no command line', { ...launch, pcrs: { ...pcrs, 9: none, 11: none } }], ['separators for a command line', { ...launch, pcrs: { ...pcrs, 9: separated, 11: none } }],
+	['a TPM outside Azure', { ...guest, statelessTPM: true }], ['false for a demand', { ...launch, pcrs, boundReport: false }],
 	['any kernel beside PCRs', { ...launch, firmwareOnlyUnsafe: true, pcrs }],
 ];
 

@@ -24,7 +24,7 @@ func BuildText(b api.Build) string {
 	if b.HostData != "" {
 		parts = append(parts, fmt.Sprintf("HOST_DATA %.16s…", b.HostData))
 	}
-	for _, n := range attest.AzurePCRs() {
+	for _, n := range attest.AzureBootPCRs() {
 		if value := b.PCRs[n]; strings.Trim(value, "0") != "" {
 			parts = append(parts, fmt.Sprintf("PCR%d %.16s…", n, value))
 		}

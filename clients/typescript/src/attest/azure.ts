@@ -18,6 +18,10 @@ export interface AzureClaims {
 	user_data?: string;
 	/** What the paravisor says about the VM, such as secure-boot. */
 	vm_configuration: Record<string, unknown> | null;
+	/** The virtual TPM has no state from the host. */
+	stateless_tpm?: true;
+	/** The hardware’s report was made for this report data. Otherwise it can be of any age. */
+	bound_report?: true;
 }
 
 /** A report of the paravisor. Nothing in it is verified. */
@@ -101,6 +105,11 @@ async function checkVouched({ report, hash, runtime }: Paravisor, hardware: Clai
 	if (hardware.report_data !== want.padEnd(128, '0')) throw new Fault('not_genuine', 'the hardware does not vouch for the attestation key of the virtual TPM', otherTPM);
 }
 
+const challengeOf = (reportData: Bytes) => sha256(concat(utf8('claviger/azure/v1'), reportData));
+
+/** With a sealing policy, the paravisor says that nothing is persisted and still loads a state. One that says nothing has a state. */
+const isStateless = (vm: Paravisor['vm']) => vm?.['tpm-persisted'] === false && (!('hardware-sealing-policy' in vm) || vm['hardware-sealing-policy'] === 'none');
+
 /** Verifies the quote of the virtual TPM, and returns the registers that it covers. */
 async function quoted({ paravisor, message, signature, pcrs, reportData }: VM): Promise<Record<number, string>> {
 	const { challenge, selections, digest } = parseMessage(message), key = await crypto.subtle.importKey('jwk', { kty: 'RSA', n: paravisor.modulus, e: 'AQAB' }, { name: 'RSASSA-PKCS1-v1_5', hash: 'SHA-256' }, false, ['verify']);
@@ -112,7 +121,7 @@ async function quoted({ paravisor, message, signature, pcrs, reportData }: VM): 
 	}
 	const value = (n: number) => pcrs.subarray(32 * n, 32 * n + 32);
 	if (!equal(await sha256(concat(...covered.map(value))), digest)) throw new Fault('forged', 'the PCRs are not those that the TPM has quoted');
-	if (!equal(challenge, await sha256(concat(utf8('claviger/azure/v1'), reportData)))) throw new Fault('forged', 'the TPM’s quote does not bind the report data');
+	if (!equal(challenge, await challengeOf(reportData))) throw new Fault('forged', 'the TPM’s quote does not bind the report data');
 	return Object.fromEntries(covered.map((n) => [n, toHex(value(n))]));
 }
 
@@ -121,8 +130,12 @@ export async function verifyVM(vm: VM, hardware: Claims): Promise<Claims> {
 	const { paravisor, reportData } = vm, { userData, version } = paravisor;
 	await step('qe', () => checkVouched(paravisor, hardware));
 	const pcrs = await step('signature', () => quoted(vm));
+	const bound = userData !== undefined && equal(userData, concat(await challengeOf(reportData), new Uint8Array(32)));
 	return {
 		...hardware, tee: hardware.snp ? 'azure-snp' : 'azure-tdx', quote_version: version, report_data: toHex(reportData),
-		azure: { pcrs, ...userData && { user_data: toHex(userData) }, vm_configuration: paravisor.vm },
+		azure: {
+			pcrs, ...userData && { user_data: toHex(userData) }, vm_configuration: paravisor.vm,
+			...isStateless(paravisor.vm) && { stateless_tpm: true }, ...bound && { bound_report: true },
+		},
 	};
 }

@@ -46,7 +46,13 @@ type Launch = ({ measurement: string } | { idKey: string }) & {
  * One image for confidential VMs on Azure. The hardware measures the paravisor of Microsoft’s only, so registers of the virtual TPM have to cover
  * boot loader, kernel and command line: 4, 8, 9, 11 and 12, in hexadecimal. Zeros say that nothing was measured there.
  */
-export type AzureImage = (Launch | Omit<TDFields, `rtmr${0 | 1 | 2 | 3}`>) & { pcrs: Record<4 | 8 | 9 | 11 | 12, string> & Record<number, string> };
+export type AzureImage = (Launch | Omit<TDFields, `rtmr${0 | 1 | 2 | 3}`>) & {
+	pcrs: Record<4 | 8 | 9 | 11 | 12, string> & Record<number, string>;
+	/** Demands a virtual TPM without state from the host. */
+	statelessTPM?: true;
+	/** Demands a report of the hardware that was made for this evidence. */
+	boundReport?: true;
+};
 
 /** Measurements, in hexadecimal. */
 export type Code = Build | Signer | Image | Guest | AzureImage;
@@ -81,6 +87,8 @@ export type Demands = Map<string, (got: string | number | undefined, claims: Cla
 const registers = ['rtmr0', 'rtmr1', 'rtmr2', 'rtmr3'], tdFields = ['mrconfigid', 'mrowner', 'mrownerconfig', 'mrservicetd'];
 const launch = ['measurement', 'idKey', 'minGuestSVN', 'processors', 'minTCB'], kernelPCRs = [4, 8, 9, 11, 12], products = ['milan', 'genoa', 'turin'];
 
+const assurances = ['statelessTPM', 'boundReport'];
+
 /** In bytes. */
 const sizes: Record<string, number> = {
 	mrenclave: 32, mrsigner: 32, mrtd: 48, ...Object.fromEntries([...registers, ...tdFields].map((name) => [name, 48])), measurement: 48, idKey: 48, hostData: 32,
@@ -90,12 +98,12 @@ const sizes: Record<string, number> = {
 function keysOf(code: Code): { known: string[]; needed: string[] } {
 	const has = (key: string) => key in code, vm = has('pcrs'), waived = 'firmwareOnlyUnsafe' in code && (code.firmwareOnlyUnsafe as unknown) !== undefined;
 	if (has('mrtd')) {
-		if (vm) return { known: ['mrtd', ...tdFields, 'pcrs'], needed: ['mrtd', 'pcrs'] };
+		if (vm) return { known: ['mrtd', ...tdFields, 'pcrs', ...assurances], needed: ['mrtd', 'pcrs'] };
 		return { known: ['mrtd', ...registers, ...tdFields, 'firmwareOnlyUnsafe'], needed: ['mrtd', ...waived ? [] : ['rtmr1', 'rtmr2']] };
 	}
 	if (has('measurement') || has('idKey') || vm) {
 		const one = has('idKey') ? 'idKey' : 'measurement', known = launch.filter((key) => key === one || !['measurement', 'idKey'].includes(key));
-		if (vm) return { known: [...known, 'pcrs'], needed: [one, 'pcrs'] };
+		if (vm) return { known: [...known, 'pcrs', ...assurances], needed: [one, 'pcrs'] };
 		const kernel = waived ? 'firmwareOnlyUnsafe' : 'kernelHashes';
 		return { known: [...known, 'hostData', 'vmpl', kernel], needed: [one, kernel] };
 	}
@@ -123,6 +131,7 @@ export function readCode(code: Code): Demands {
 		else if (key === 'pcrs') for (const [n, want] of readPCRs(value)) equals(`pcr${n}`, want);
 		else if (key === 'product') equals(key, number(value, key));
 		else if (value !== true) wrong(`${key} can be true, or be left out`);
+		else if (assurances.includes(key)) equals(key, 'true');
 	}
 	return demands;
 }
@@ -176,6 +185,7 @@ function shownBy({ tee, sgx, tdx, snp, azure, platform }: Claims): Shown {
 			measurement: snp.measurement, idKey: snp.id_key_digest, guestSVN: snp.guest_svn, hostData: snp.host_data, vmpl: snp.vmpl,
 			processor: (platform.product ?? '').toLowerCase(), firmware: versions(snp.reported_tcb),
 		},
+		...azure && { statelessTPM: String(azure.stateless_tpm === true), boundReport: String(azure.bound_report === true) },
 		...Object.fromEntries(Object.entries(azure?.pcrs ?? {}).map(([n, value]) => [`pcr${n}`, value])),
 	};
 }

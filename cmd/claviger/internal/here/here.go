@@ -3,6 +3,7 @@ package here
 
 import (
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -42,7 +43,8 @@ type view struct {
 	Policy     string            `json:"policy,omitempty"`     // the lines for a policy
 	Kinds      []platform.Report `json:"kinds"`                // all that was looked for
 
-	BySigner *wider `json:"by_signer,omitempty"` // on Azure's AMD machines
+	Azure    *assurances `json:"azure,omitempty"`
+	BySigner *wider      `json:"by_signer,omitempty"` // on Azure's AMD machines
 
 	FirmwareOnly *wider `json:"firmware_only_unsafe,omitempty"` // on an SEV-SNP guest that does not prove its kernel
 
@@ -181,7 +183,9 @@ func (f *flags) look(ctx context.Context, s *cli.Streams, v *view) error {
 		return &cli.UsageError{Err: err}
 	}
 	f.machine.Collateral = &f.collateral
-	v.Kinds = platform.Look(ctx, f.machine, [64]byte{})
+	var challenge [64]byte // a new one, so that Azure's report of an earlier run does not count as bound
+	rand.Read(challenge[:])
+	v.Kinds = platform.Look(ctx, f.machine, challenge)
 	for i := range v.Kinds {
 		r := &v.Kinds[i]
 		if !r.Ready() {
@@ -236,6 +240,7 @@ func (v *view) judge(ctx context.Context, r *platform.Report, root attest.Root, 
 		v.Problem = err.Error()
 	}
 	v.noChip = q.SNP() != nil && q.SNP().SigningKey == snp.VLEK
+	v.Azure = assurancesOf(q)
 	c, err := policy.Recommended(q, kernelHashes)
 	if err != nil {
 		v.Unnamed = err.Error()
@@ -322,6 +327,9 @@ func (v *view) write(w io.Writer) {
 	}
 	if v.milan {
 		table.Add("processor", "AMD's Milan, which the lines below accept. %s", policycmd.MilanTrust)
+	}
+	if v.Azure != nil {
+		v.Azure.write(&table)
 	}
 	if v.noChip {
 		table.Add("nodes", "cannot run here, because the evidence names no chip. Found the cluster in another place")

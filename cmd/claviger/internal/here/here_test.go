@@ -38,6 +38,9 @@ func TestSimulatedPlaces(t *testing.T) {
 		if b := v.BySigner; (b != nil) != (kind == "azure-snp") || b != nil && !strings.Contains(b.Policy, "min_guest_svn: 1") {
 			t.Errorf("%s: by its signer: %+v", kind, b)
 		}
+		if a := v.Azure; (a != nil) != strings.HasPrefix(kind, "azure") || a != nil && (a.StatelessTPM || a.BoundReport) {
+			t.Errorf("%s: assurances %+v", kind, a)
+		}
 		if raw, err := os.ReadFile(report); err != nil || !json.Valid(raw) || !bytes.Contains(raw, []byte(`"quote"`)) {
 			t.Errorf("%s: report %s, %v", kind, raw, err)
 		}

@@ -179,6 +179,9 @@ func (f *flags) computeAzure(s *cli.Streams, image string) (*view, error) {
 	}
 	// PCR2 has the drivers that the firmware has run. It depends on the machine, and not on the image.
 	tokens = append(tokens, fmt.Sprintf("PCR2:%x", quoted[2]))
+	if stateless, _ := q.AzureAssurances(); stateless {
+		tokens = append(tokens, "STATELESS_TPM")
+	}
 	key := "TD"
 	if q.TEE() == attest.AzureSNP {
 		machine, err := attest.PlatformOf(q)

@@ -132,7 +132,7 @@ func (f *flags) expected(s *cli.Streams, kind measure.Kind) (want map[int][]byte
 func quoted(q *attest.Quote, kind measure.Kind) map[int][]byte {
 	want := make(map[int][]byte)
 	if _, pcrs := q.Azure(); kind == measure.PCR {
-		for _, n := range attest.AzurePCRs() {
+		for _, n := range attest.AzureBootPCRs() {
 			if value, ok := pcrs[n]; ok {
 				want[n] = value
 			}

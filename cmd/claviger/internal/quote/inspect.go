@@ -189,7 +189,7 @@ func writeSNP(table cli.Rows, r *snp.Report) {
 
 // writePCRs shows those that say what a VM on Azure has booted.
 func writePCRs(table cli.Rows, pcrs map[int][]byte) {
-	for _, n := range attest.AzurePCRs() {
+	for _, n := range attest.AzureBootPCRs() {
 		if value := pcrs[n]; value != nil {
 			table.Add(fmt.Sprintf("PCR%d", n), "%x", value)
 		}

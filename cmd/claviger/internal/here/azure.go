@@ -1,0 +1,36 @@
+package here
+
+import (
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/platform"
+)
+
+// assurances say which demands of a policy a VM on Azure satisfies.
+type assurances struct {
+	StatelessTPM bool `json:"stateless_tpm"`
+	BoundReport  bool `json:"bound_report"`
+}
+
+// assurancesOf returns nil for evidence of other machines.
+func assurancesOf(q *attest.Quote) *assurances {
+	if paravisor, _ := q.Azure(); paravisor == nil {
+		return nil
+	}
+	a := new(assurances)
+	a.StatelessTPM, a.BoundReport = q.AzureAssurances()
+	return a
+}
+
+func (a *assurances) write(table *cli.Rows) {
+	if a.StatelessTPM {
+		table.Add("virtual TPM", "is made anew at each start")
+	} else {
+		table.Add("virtual TPM", "may have its state from the host, which can then sign any PCRs")
+	}
+	if a.BoundReport {
+		table.Add("report", "is new for each quote. The lines below demand that, so start your programs with %s=1 too", platform.BoundReportVariable)
+	} else {
+		table.Add("report", "is used again. With %s=1 each quote has a new one", platform.BoundReportVariable)
+	}
+}

@@ -1,0 +1,154 @@
+package azurevm
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/attest"
+)
+
+func (v *vm) bindingTEE(t *testing.T) *TEE {
+	t.Helper()
+	tee, err := Open(Config{Kernel: v, Services: v, BoundReport: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return tee
+}
+
+// isBound makes a quote, verifies it, and reports whether its report is bound.
+func (v *vm) isBound(t *testing.T, tee *TEE, reportData [64]byte) bool {
+	t.Helper()
+	raw, err := tee.Quote(t.Context(), reportData)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return v.verified(t, raw).Azure.BoundReport
+}
+
+// forBothMakers runs a test in fake time, on a VM of each kind.
+func forBothMakers(t *testing.T, test func(t *testing.T, v *vm)) {
+	t.Parallel()
+	for _, kind := range []attest.TEE{attest.AzureSNP, attest.AzureTDX} {
+		t.Run(string(kind), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { test(t, newVM(t, kind)) })
+		})
+	}
+}
+
+func TestBoundReports(t *testing.T) {
+	forBothMakers(t, func(t *testing.T, v *vm) {
+		asked := 0
+		v.service = func(r *http.Request) (any, error) {
+			asked++
+			return v.azure(r)
+		}
+		tee, begun := v.bindingTEE(t), time.Now()
+		for n := range byte(3) {
+			if !v.isBound(t, tee, [64]byte{n}) {
+				t.Errorf("quote %d has an old report", n)
+			}
+		}
+		want := map[bool]int{true: 1, false: 3}[v.state.SNP != nil] // one certificate, or a TD quote for each report
+		if took := time.Since(begun); took != 3*reportPace || asked != want {
+			t.Errorf("three quotes took %v, and %d requests to the host", took, asked)
+		}
+
+		// Another program shows the last report beside its own quotes. It neither waits nor writes.
+		other, written := v.tee(t), string(v.userData)
+		begun = time.Now()
+		if v.isBound(t, other, [64]byte{9}) || time.Since(begun) != 0 || string(v.userData) != written {
+			t.Error("a report for other data counts as bound, or the program has asked for a new one")
+		}
+	})
+}
+
+// Other programs of the VM use the same index, and take the paravisor's next report.
+func TestBindingBesideOtherPrograms(t *testing.T) {
+	forBothMakers(t, func(t *testing.T, v *vm) {
+		tee := v.bindingTEE(t)
+		lost := 0
+		v.onRead = func(offset int) {
+			if offset == 0 && lost < 2 {
+				lost++
+				v.userData[0]++
+			}
+		}
+		if !v.isBound(t, tee, [64]byte{1}) || lost != 2 {
+			t.Errorf("after %d lost tries the report is not bound", lost)
+		}
+
+		// The report is renewed between two pieces: its beginning is old, and its end has the right user data.
+		v.renewed = time.Now().Add(time.Second)
+		v.onRead = func(offset int) {
+			if offset == nvChunk {
+				v.onRead, v.renewed = nil, time.Time{}
+				v.renewIfDue()
+			}
+		}
+		if !v.isBound(t, tee, [64]byte{2}) {
+			t.Error("after a torn read the report is not bound")
+		}
+	})
+}
+
+func TestNoBoundReport(t *testing.T) {
+	forBothMakers(t, func(t *testing.T, v *vm) {
+		tee := v.bindingTEE(t)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, err := tee.Quote(ctx, [64]byte{1}); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("a caller that cannot wait: %v", err)
+		}
+		v.renew = nil
+		if raw, err := tee.Quote(t.Context(), [64]byte{1}); !errors.Is(err, errUnbound) || raw != nil {
+			t.Errorf("a paravisor that renews no report: %v", err)
+		}
+		v.userData = make([]byte, 32)
+		if _, err := tee.Quote(t.Context(), [64]byte{1}); err == nil || !strings.Contains(err.Error(), "tpm2_nvundefine 0x1400002") {
+			t.Errorf("another program's smaller index: %v", err)
+		}
+	})
+}
+
+// The host's service answers for another report. Such an answer is never kept, and never replaces a good one.
+func TestWrongAnswerIsNotKept(t *testing.T) {
+	forBothMakers(t, func(t *testing.T, v *vm) {
+		ak, err := v.pki.AK()
+		if err != nil {
+			t.Fatal(err)
+		}
+		state := v.state
+		state.UserData[0] = 1
+		other, err := v.machine(t, "other").Paravisor(state, &ak.PublicKey)
+		if err != nil {
+			t.Fatal(err)
+		}
+		changes := []func(*vm){func(w *vm) { w.below.Leaf, w.below.TDQuote = other.Leaf, other.TDQuote }}
+		if v.state.SNP != nil {
+			changes = append(changes, func(w *vm) { w.below.Issuer = other.Leaf })
+		}
+		for _, change := range changes {
+			wrong := func(r *http.Request) (any, error) {
+				w := *v
+				change(&w)
+				return w.azure(r)
+			}
+			tee := v.tee(t)
+			v.service = wrong
+			if _, err := tee.Quote(t.Context(), [64]byte{}); !errors.Is(err, errUnfit) {
+				t.Errorf("the first answer is wrong: %v", err)
+			}
+			v.service = nil
+			v.isBound(t, tee, [64]byte{}) // it verifies at once
+			v.service = wrong
+			tee.config.Clock = func() time.Time { return time.Now().Add(2 * hardwareLife) }
+			v.isBound(t, tee, [64]byte{}) // the good answer serves on
+		}
+	})
+}
