@@ -3,6 +3,7 @@ import { readJSON } from './body.js';
 import { framed, fromBase64, fromHex, hash, toBase64, toHex, utf8, type Bytes } from './bytes.js';
 import { decode, encode, type Value } from './cbor.js';
 import { CallError, HostError, type LogLine } from './errors.js';
+import { answered, explain, redirect, send } from './gateway.js';
 import { seal } from './mail.js';
 import { Seen, type Memory } from './seen.js';
 import { runtimeKey, type KeyStatement, type RuntimeKey } from './statement.js';
@@ -262,10 +263,11 @@ export class Client {
 
 	async #fetch(path: string, init: RequestInit): Promise<Response> {
 		const headers = { ...init.headers as Record<string, string>, [revisionHeader]: String(speaks) };
-		const response = await (this.#o.fetch ?? fetch)(this.#o.host + path, { ...init, headers });
-		if (response.ok) return response;
+		const response = await send(this.#o.fetch ?? fetch, this.#o.host + path, { ...init, headers });
+		if (answered(response)) return response;
 		const { code, detail } = await readJSON(response, maxProblem).catch((): Record<string, unknown> => ({}));
-		throw new HostError(text(code, 'unknown'), text(detail, response.statusText), response.status);
+		const why = redirect(response) ?? text(detail, explain(response, response.statusText));
+		throw new HostError(text(code, 'unknown'), init.method === 'POST' ? `${why}; the call may have run all the same` : why, response.status);
 	}
 }
 

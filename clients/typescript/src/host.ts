@@ -5,6 +5,7 @@ import { readPolicy, type Policy } from './attest/policy.js';
 import { read, readJSON } from './body.js';
 import { toHex, type Bytes } from './bytes.js';
 import { HostError } from './errors.js';
+import { answered, explain, redirect, send } from './gateway.js';
 
 const maxAnswer = 33 << 20, maxProblem = 16 << 10;
 
@@ -15,24 +16,25 @@ export interface Host { url: string; policy: Policy; fetch: typeof fetch }
 export async function attested({ url, policy, fetch }: Host, signal?: AbortSignal): Promise<Attested> {
 	readPolicy(policy); // a policy of no use is a fault before there is any evidence
 	const challenge = crypto.getRandomValues(new Uint8Array(32));
-	const response = await fetch(`${url}/attestation?challenge=${toHex(challenge)}`, { signal: signal ?? null });
-	if (!response.ok) throw await problem(response);
+	const response = await send(fetch, `${url}/attestation?challenge=${toHex(challenge)}`, { signal: signal ?? null });
+	if (!answered(response)) throw await problem(response);
 	return verifyAttestation(await read(response, maxDocument), policy, challenge);
 }
 
 /** Sends a letter, and returns what came back. */
 export async function post({ url, fetch }: Host, path: string, letter: Bytes, signal?: AbortSignal): Promise<Bytes> {
-	const response = await fetch(`${url}/${path}`, {
+	const response = await send(fetch, `${url}/${path}`, {
 		method: 'POST', headers: { 'Content-Type': 'application/octet-stream' }, body: letter, signal: signal ?? null,
 	});
-	if (!response.ok) throw await problem(response);
+	if (!answered(response)) throw await problem(response, path === 'deliver' ? '; the app may have taken the letter all the same' : '');
 	return read(response, maxAnswer);
 }
 
-async function problem(response: Response): Promise<HostError> {
+async function problem(response: Response, outcome = ''): Promise<HostError> {
 	try {
 		const { code, detail } = await readJSON(response, maxProblem);
-		if (typeof code === 'string' && typeof detail === 'string') return new HostError(code, detail, response.status);
+		if (typeof code === 'string' && typeof detail === 'string') return new HostError(code, (redirect(response) ?? detail) + outcome, response.status);
 	} catch { /* not the host of an app */ }
-	return new HostError('unknown', 'this is no enclave app, or something in front of it fails: check the URL', response.status);
+	const why = redirect(response) ?? explain(response, 'this is no enclave app, or something in front of it fails: check the URL');
+	return new HostError('unknown', why + outcome, response.status);
 }

@@ -70,6 +70,17 @@ export async function run({ host, cluster, deployment }: Setting): Promise<{ che
 	await refused('no id', (e) => e instanceof TypeError, honest.result('x'));
 	await refused('a call that the host loses', (e) => (e as { invocation?: string }).invocation?.length === 32,
 		client({ fetch: async (url, init) => init?.method === 'POST' ? new Response('', { status: 502 }) : fetch(url, init) }).start('list', token));
+
+	// A gateway answers in place of the host.
+	const page = { headers: { 'Content-Type': 'text/html' } };
+	const moved = Object.defineProperties(new Response('', { status: 405 }), { redirected: { value: true }, url: { value: 'https://new.example/?token=secret' } });
+	for (const [want, answer] of [['gateway', new Response('', { ...page, status: 504 })], ['web page', new Response('', page)], ['redirected', moved]] as const) {
+		await refused(want, (e) => e instanceof HostError && e.message.includes(want) && e.message.includes('may have run') && !e.message.includes('secret'),
+			client({ fetch: async (url, init) => init?.method === 'POST' ? answer : fetch(url, init) }).call('list', token));
+	}
+	await refused('a password', (e) => e instanceof TypeError && !e.message.includes('secret'),
+		new Client({ host: host.replace('//', '//ada:secret@'), cluster, deployment }).call('list', token));
+
 	const keyed = await new Client({ host, cluster, deployment: { ...deployment, logs: 'owner' }, key: 'ab'.repeat(32) }).call<string[]>('list', token);
 	check('a key where none is needed', keyed.length === 2, keyed);
 
