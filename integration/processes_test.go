@@ -80,6 +80,8 @@ type world struct {
 	dir   string
 	env   []string // of the daemons; nil: that of the test
 	nodes map[string]*process
+
+	addressSpace int64 // of each daemon, in bytes; 0: no limit
 }
 
 func newWorld(t testing.TB) *world {
@@ -136,6 +138,9 @@ func (w *world) claviger(args ...string) string {
 func (w *world) start(ready string, args ...string) *process {
 	w.t.Helper()
 	p, seen := &process{cmd: exec.Command(binary(w.t, args[0]), args[1:]...)}, make(chan struct{})
+	if w.addressSpace > 0 {
+		p.cmd = exec.Command("sh", append([]string{"-c", fmt.Sprintf(`ulimit -v %d && exec "$@"`, w.addressSpace>>10), "sh"}, p.cmd.Args...)...)
+	}
 	p.cmd.Dir, p.cmd.Env = w.dir, w.env
 	see := sync.OnceFunc(func() { close(seen) })
 	p.each = func(line string) {

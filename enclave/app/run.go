@@ -14,7 +14,6 @@ import (
 	"strings"
 	"sync"
 	"syscall"
-	"time"
 	"unicode"
 
 	"github.com/claviger/claviger/internal/hint"
@@ -140,7 +139,7 @@ func (a *App) run(ctx context.Context) error {
 }
 
 // webBounds has room for what a web host takes by itself: the letters and the questions for posts, many of which may come from one proxy.
-var webBounds = httpserver.Bounds{Conns: 8192, PerSource: 6144}
+var webBounds = httpserver.Bounds{Conns: 8192}
 
 // listen takes the web host's address, if the app has one: whoever connects from now on waits until the app serves.
 func (a *App) listen() (err error) {
@@ -161,7 +160,7 @@ func (a *App) serve(ctx context.Context, handler http.Handler) error {
 		return nil
 	}
 	a.Log.Info("listening", "url", a.URL)
-	server := httpserver.Server{Handler: handler, Log: a.Log, Quiet: true, Bounds: webBounds, Idle: 2 * time.Minute}
+	server := httpserver.Server{Handler: handler, Log: a.Log, Quiet: true, Bounds: webBounds}
 	if a.Box != nil {
 		defer a.Box.Close()
 		server.Ending = a.Box.Close // ends polls

@@ -13,11 +13,13 @@ import (
 // IPv6, which is what one machine gets.
 type Bounds struct {
 	Conns     int // connections at once [1024]
-	PerSource int // connections of one source at once: a crowd behind one proxy, or an attacker [a quarter of Conns]
+	PerSource int // connections of one source at once; a load balancer is one source [no bound]
 	// Rate bounds the new connections of a source in a second, and its requests, and Burst those at a time. Programs on this machine have no
 	// such bound, because a proxy is one. [none]
 	Rate, Burst int
 }
+
+const defaultConns = 1024
 
 // tellAgain is the time between two lines of the log about refused connections.
 const tellAgain = time.Minute
@@ -26,8 +28,8 @@ const tellAgain = time.Minute
 func (b Bounds) Listen(l net.Listener, log *slog.Logger) net.Listener { return b.listen(l, log) }
 
 func (b Bounds) listen(l net.Listener, log *slog.Logger) *listener {
-	b.Conns = cmp.Or(b.Conns, 1024)
-	b.PerSource = cmp.Or(b.PerSource, max(b.Conns/4, 1))
+	b.Conns = cmp.Or(b.Conns, defaultConns)
+	b.PerSource = cmp.Or(b.PerSource, b.Conns)
 	bounded := &listener{Listener: l, bounds: b, log: log, sources: map[netip.Addr]int{}}
 	if b.Rate > 0 {
 		bounded.paces = &paces{bounds: b}
@@ -119,10 +121,18 @@ const part = 64 << 10
 // conn gives its place back when it is closed, and ends with clients who do not read.
 type conn struct {
 	net.Conn
-	leave func()
+	leave  func()
+	header *headerMeter // set by Guard before the first read; may be nil
 
 	mu    sync.Mutex
 	until time.Time // what the server has set
+}
+
+// Read implements net.Conn.
+func (c *conn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	c.header.count(p[:n])
+	return n, err
 }
 
 // Close implements net.Conn.

@@ -1,12 +1,11 @@
 package httpserver
 
 import (
-	"context"
 	"log/slog"
 	"net"
-	"net/http"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -19,6 +18,7 @@ type Room struct {
 	Name  string // of the clients, for the log
 	Conns int
 	Bytes int64
+	Body  int // how much of each request's body counts; a handler that keeps more bounds the rest itself [Own]
 	Log   *slog.Logger
 
 	mu      sync.Mutex
@@ -34,13 +34,14 @@ type Guest struct {
 	room   *Room
 	conn   net.Conn
 	source netip.Addr
-	number uint64 // in the order of arrival
-	taken  int64  // guarded by room.mu
-	gone   bool   // guarded by room.mu
+	number uint64      // in the order of arrival
+	taken  int64       // guarded by room.mu
+	gone   bool        // guarded by room.mu
+	idle   atomic.Bool // between two requests
 }
 
-// enter lets a connection in. If there are too many, the oldest one of the source with most connections is closed.
-func (r *Room) enter(c net.Conn) *Guest {
+// Enter lets a connection in, until Leave. If there are too many, one of the source with most connections is closed.
+func (r *Room) Enter(c net.Conn) *Guest {
 	g := &Guest{room: r, conn: c, source: sourceOf(c.RemoteAddr().String())}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -55,7 +56,8 @@ func (r *Room) enter(c net.Conn) *Guest {
 	return g
 }
 
-// closeHeaviest closes the heaviest connection of the heaviest source, and among equals the oldest. The caller holds mu.
+// closeHeaviest closes the heaviest connection of the heaviest source, and among equals an idle one, or else the oldest.
+// The caller holds mu.
 func (r *Room) closeHeaviest(weight func(*Guest) int64) {
 	sources := map[netip.Addr]int64{}
 	for g := range r.guests {
@@ -67,6 +69,9 @@ func (r *Room) closeHeaviest(weight func(*Guest) int64) {
 		}
 		if x, y := weight(a), weight(b); x != y {
 			return x > y
+		}
+		if x, y := a.idle.Load(), b.idle.Load(); x != y {
+			return x
 		}
 		return a.number < b.number
 	}
@@ -95,7 +100,11 @@ func (r *Room) remove(g *Guest) {
 	g.taken, g.gone = 0, true
 }
 
-func (g *Guest) leave() {
+// Leave frees the place and the bytes of a connection. It does not close it.
+func (g *Guest) Leave() {
+	if g == nil {
+		return
+	}
 	g.room.mu.Lock()
 	defer g.room.mu.Unlock()
 	g.room.remove(g)
@@ -132,86 +141,3 @@ func (g *Guest) Give(n int) {
 		g.room.taken -= int64(n)
 	}
 }
-
-type guestKey struct{}
-
-// GuestOf returns the Guest in the context of a connection or request, or nil.
-func GuestOf(ctx context.Context) *Guest {
-	g, _ := ctx.Value(guestKey{}).(*Guest)
-	return g
-}
-
-const (
-	requestBytes = 32 << 10  // for the header and the stack of a request
-	countedBody  = 256 << 10 // a handler that reads more of a body bounds the rest itself; see ReadBody
-)
-
-// Guard puts each connection of s into the room that roomOf chooses by the connection's context, or into none for nil. Requests count with
-// their bodies, and answers until they are sent. It returns s.
-func Guard(s *http.Server, roomOf func(context.Context) *Room) *http.Server {
-	var guests sync.Map // by net.Conn
-	connContext, connState, handler := s.ConnContext, s.ConnState, s.Handler
-	s.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
-		if connContext != nil {
-			ctx = connContext(ctx, c)
-		}
-		room := roomOf(ctx)
-		if room == nil {
-			return ctx
-		}
-		g := room.enter(c)
-		guests.Store(c, g)
-		return context.WithValue(ctx, guestKey{}, g)
-	}
-	s.ConnState = func(c net.Conn, state http.ConnState) {
-		if state == http.StateClosed || state == http.StateHijacked {
-			if g, ok := guests.LoadAndDelete(c); ok {
-				g.(*Guest).leave()
-			}
-		}
-		if connState != nil {
-			connState(c, state)
-		}
-	}
-	s.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if g := GuestOf(r.Context()); g != nil {
-			g.serve(handler, w, r)
-			return
-		}
-		handler.ServeHTTP(w, r)
-	})
-	return s
-}
-
-func (g *Guest) serve(h http.Handler, w http.ResponseWriter, r *http.Request) {
-	n := requestBytes + countedBody
-	if r.ContentLength >= 0 {
-		n = requestBytes + int(min(r.ContentLength, countedBody))
-	}
-	if !g.Take(n) {
-		panic(http.ErrAbortHandler)
-	}
-	defer g.Give(n)
-	h.ServeHTTP(guestWriter{w, g}, r)
-	if f, ok := w.(http.Flusher); ok && r.ProtoMajor == 2 { // else the stream would wait for its client uncounted
-		f.Flush()
-	}
-}
-
-// guestWriter counts an answer while the client is slow to read it.
-type guestWriter struct {
-	http.ResponseWriter
-	guest *Guest
-}
-
-// Write implements http.ResponseWriter.
-func (w guestWriter) Write(b []byte) (int, error) {
-	if !w.guest.Take(len(b)) {
-		panic(http.ErrAbortHandler) // a part must not look like the whole answer
-	}
-	defer w.guest.Give(len(b))
-	return w.ResponseWriter.Write(b)
-}
-
-// Unwrap is for http.ResponseController.
-func (w guestWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

@@ -30,8 +30,8 @@ func (v *visitor) Close() error { close(v.closed); return nil }
 func TestAFullRoomClosesTheOldestOfTheLargestSource(t *testing.T) {
 	r := &Room{Conns: 3, Bytes: 100, Log: slog.New(slog.DiscardHandler)}
 	oldest := visitorFrom("192.0.2.2")
-	operator, first, second := r.enter(visitorFrom("192.0.2.1")), r.enter(oldest), r.enter(visitorFrom("192.0.2.2"))
-	newcomer := r.enter(visitorFrom("192.0.2.3"))
+	operator, first, second := r.Enter(visitorFrom("192.0.2.1")), r.Enter(oldest), r.Enter(visitorFrom("192.0.2.2"))
+	newcomer := r.Enter(visitorFrom("192.0.2.3"))
 	if first.Take(1) || !operator.Take(1) || !second.Take(1) || !newcomer.Take(1) {
 		t.Fatal("the wrong connection has lost its place")
 	}
@@ -40,7 +40,7 @@ func TestAFullRoomClosesTheOldestOfTheLargestSource(t *testing.T) {
 
 func TestAFullRoomClosesTheSourceWithMostBytes(t *testing.T) {
 	r := &Room{Conns: 9, Bytes: 100, Log: slog.New(slog.DiscardHandler)}
-	operator, small, large := r.enter(visitorFrom("192.0.2.1")), r.enter(visitorFrom("192.0.2.2")), r.enter(visitorFrom("192.0.2.2"))
+	operator, small, large := r.Enter(visitorFrom("192.0.2.1")), r.Enter(visitorFrom("192.0.2.2")), r.Enter(visitorFrom("192.0.2.2"))
 	if !small.Take(30) || !large.Take(35) || !operator.Take(35) || r.taken != 100 {
 		t.Fatalf("the room has %d bytes taken, want 100", r.taken)
 	}
@@ -65,10 +65,10 @@ func TestGuardCountsRequestsUntilTheirEnd(t *testing.T) {
 	})}, func(context.Context) *Room { return r })
 	c := visitorFrom("192.0.2.1")
 	ctx := s.ConnContext(t.Context(), c)
-	for length, want := range map[int64]int64{0: requestBytes, 7: requestBytes + 7, -1: requestBytes + countedBody, 1 << 40: requestBytes + countedBody} {
+	for length, want := range map[int64]int64{0: requestBytes, 7: requestBytes + 7, -1: requestBytes + Own, 1 << 40: requestBytes + Own} {
 		req := httptest.NewRequestWithContext(ctx, http.MethodPost, "/", nil)
 		req.ContentLength = length
-		if s.Handler.ServeHTTP(httptest.NewRecorder(), req); during != want || r.taken != 0 {
+		if s.Handler.ServeHTTP(httptest.NewRecorder(), req); during != want+int64(len("/")) || r.taken != 0 {
 			t.Errorf("a body of %d bytes took %d and left %d, want %d and 0", length, during, r.taken, want)
 		}
 	}

@@ -13,7 +13,7 @@ import (
 
 const (
 	headerTime = 10 * time.Second // for a header, and for a TLS handshake
-	idleTime   = 30 * time.Second
+	idleTime   = 2 * time.Minute  // longer than the 60 s of usual load balancers, whose request would cross the close
 	endTime    = 10 * time.Second // a confidential function may run for five
 	maxHeader  = 32 << 10         // bytes, as common proxies pass them on
 )
@@ -25,27 +25,30 @@ type Server struct {
 	// Quiet writes what clients do wrong on the level Debug: strangers shall not fill the log.
 	Quiet  bool
 	Bounds Bounds
+	// Memory is the bytes of the server's Room [32 MiB, and 32 KiB for each of Bounds.Conns].
+	Memory int64
+	Header int         // bytes of a request's header [32 KiB]
 	TLS    *tls.Config // nil: plain HTTP
 	// Read bounds a request from its first byte to the end of its body, and Write from the end of its header to that of the answer. Zero
 	// means that both may last as long as they go on; see Stall.
 	Read, Write time.Duration
-	Idle        time.Duration // of a connection between two requests [30 s]
+	Idle        time.Duration // of a connection between two requests [2 min]
 	// Ending is called when no more requests are taken. It ends those that wait for something.
 	Ending func()
 	// AtOnce gives requests in progress no time at the end: nobody needs them any more.
 	AtOnce bool
 }
 
-// New returns the server for a listener of other connections than TCP and TLS, such as attested ones. Wrap what is below it with
-// Bounds.Listen.
-func (s Server) New() *http.Server {
+// NewWithoutRoom returns the server for attested connections, whose room depends on their evidence. Give it to Guard, and wrap the
+// listener below with Bounds.Listen. All other servers use Serve.
+func (s Server) NewWithoutRoom() *http.Server {
 	faults := slog.LevelWarn
 	if s.Quiet {
 		faults = slog.LevelDebug
 	}
 	server := &http.Server{
 		Handler: s.Handler, ReadHeaderTimeout: headerTime, ReadTimeout: s.Read, WriteTimeout: s.Write, IdleTimeout: cmp.Or(s.Idle, idleTime),
-		MaxHeaderBytes: maxHeader, ErrorLog: slog.NewLogLogger(s.Log.Handler(), faults),
+		MaxHeaderBytes: cmp.Or(s.Header, maxHeader), ErrorLog: slog.NewLogLogger(s.Log.Handler(), faults),
 	}
 	if s.Read == 0 {
 		server.Handler = moving(s.Handler)
@@ -58,6 +61,9 @@ func (s Server) New() *http.Server {
 
 // Serve serves the connections of a listener until ctx ends, and returns why it has ended. It closes the listener.
 func (s Server) Serve(ctx context.Context, l net.Listener) error {
+	room := &Room{Name: "clients of " + l.Addr().String(), Conns: cmp.Or(s.Bounds.Conns, defaultConns), Log: s.Log}
+	room.Bytes = cmp.Or(s.Memory, 32<<20+int64(room.Conns)*requestBytes)
+	s.Bounds.Conns = 2 * room.Conns // the room makes place for newcomers; this bounds connections that are hijacked or closing
 	bounded := s.Bounds.listen(l, s.Log)
 	if bounded.paces != nil {
 		s.Handler = bounded.paces.handler(s.Handler)
@@ -65,7 +71,7 @@ func (s Server) Serve(ctx context.Context, l net.Listener) error {
 	if l = bounded; s.TLS != nil {
 		l = tls.NewListener(l, s.TLS)
 	}
-	server, within := s.New(), endTime
+	server, within := Guard(s.NewWithoutRoom(), func(context.Context) *Room { return room }), endTime
 	if s.AtOnce {
 		server.BaseContext, within = func(net.Listener) context.Context { return ctx }, 0
 	}

@@ -12,6 +12,7 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -82,18 +83,36 @@ func served(t *testing.T, l *pipes, from string) bool {
 	t.Helper()
 	c := l.dial(from)
 	defer c.Close()
+	return answers(c)
+}
+
+// answers reports whether a request on a connection gets a whole answer.
+func answers(c net.Conn) bool {
 	go io.WriteString(c, get)
 	resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 	if err != nil {
 		return false
 	}
 	defer resp.Body.Close()
-	return resp.StatusCode == http.StatusOK
+	_, err = io.Copy(io.Discard, resp.Body)
+	return err == nil && resp.StatusCode == http.StatusOK
 }
 
 const attacker, other = "192.0.2.1:1", "192.0.2.2:1"
 
-// TestThousandIdleConnections: one client opens a thousand connections and says nothing, another one is served.
+// stranger sends a text and reads nothing but the end of its connection, which it counts.
+func stranger(l *pipes, text string, ended *atomic.Int64) net.Conn {
+	c := l.dial(attacker)
+	go func() {
+		_, _ = io.WriteString(c, text)
+		if _, err := c.Read(make([]byte, 1)); err != nil {
+			ended.Add(1)
+		}
+	}()
+	return c
+}
+
+// TestThousandIdleConnections: one client opens more connections than there are places. Its own ones are closed, and newcomers are served.
 func TestThousandIdleConnections(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -101,66 +120,163 @@ func TestThousandIdleConnections(t *testing.T) {
 		l, stop := start(t, Server{
 			Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}), Log: slog.New(slog.NewTextHandler(&log, nil)),
 		})
-		ended := 0
-		gone := make(chan struct{}, 1000)
-		for range 1000 {
-			c := l.dial(attacker)
-			go func() {
-				defer c.Close()
-				_, _ = c.Read(make([]byte, 1))
-				gone <- struct{}{}
-			}()
+		early := l.dial(other)
+		defer early.Close()
+		var ended atomic.Int64
+		for range defaultConns + 99 {
+			defer stranger(l, "", &ended).Close()
 		}
-		synctest.Wait()
-		for ; len(gone) > 0; ended++ {
-			<-gone
+		if synctest.Wait(); ended.Load() != 100 {
+			t.Errorf("%d connections are closed, want 100", ended.Load())
 		}
-		if ended != 1000-256 {
-			t.Errorf("%d of 1000 connections are refused, want all but a quarter of the places", ended)
+		if !answers(early) || !served(t, l, other) || !served(t, l, attacker) {
+			t.Error("a client is not served")
 		}
-		if !served(t, l, other) {
-			t.Error("another client is not served")
-		}
-		if served(t, l, attacker) {
-			t.Error("one client has more places than its share")
+		if lines := strings.Count(log.String(), "\n"); lines != 1 {
+			t.Errorf("the log has %d lines, want 1:\n%s", lines, &log)
 		}
 		time.Sleep(headerTime)
-		synctest.Wait()
-		if !served(t, l, attacker) {
+		if synctest.Wait(); ended.Load() != defaultConns+99 {
 			t.Error("silent connections keep their places")
-		}
-		for range 300 {
-			defer l.dial(attacker).Close()
-		}
-		time.Sleep(tellAgain)
-		for range 300 {
-			defer l.dial(attacker).Close()
-		}
-		if lines := strings.Count(log.String(), "\n"); lines != 2 || !strings.Contains(log.String(), "refused=1 ") {
-			t.Errorf("some thousand refused connections make %d lines, want 2:\n%s", lines, &log)
 		}
 		stop()
 	})
 }
 
-// TestAllPlaces: clients of many addresses take no more places than there are, and give them back.
+// A load balancer is one address. It gets all places, keeps them for over a minute, and loses an idle connection before a busy one.
+func TestALoadBalancerKeepsItsConnections(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l, stop := start(t, Server{Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/poll" {
+				time.Sleep(100 * time.Second)
+			}
+		})})
+		var ended atomic.Int64
+		defer stranger(l, "GET /poll HTTP/1.1\r\nHost: a\r\n\r\n", &ended).Close()
+		var pool []net.Conn
+		for range defaultConns - 1 {
+			pool = append(pool, l.dial(attacker))
+		}
+		for round := range 2 {
+			time.Sleep(time.Duration(round) * 90 * time.Second)
+			for i, c := range pool {
+				if !answers(c) {
+					t.Fatalf("round %d: connection %d is not served", round, i)
+				}
+			}
+		}
+		synctest.Wait()
+		if !served(t, l, attacker) || answers(pool[0]) || ended.Load() != 0 {
+			t.Error("the oldest idle connection did not make place")
+		}
+		for _, c := range pool {
+			c.Close()
+		}
+		stop()
+	})
+}
+
+// Each kind of request ends the connections of its sender when the room is full, and another client is served.
+func TestEveryServerHasARoom(t *testing.T) {
+	t.Parallel()
+	var lines strings.Builder
+	for i := range 500 {
+		fmt.Fprintf(&lines, "h%d:\n", i)
+	}
+	for name, text := range map[string]string{
+		"an unfinished header":        "GET / HTTP/1.1\r\nHost: a\r\n" + lines.String(),
+		"a header behind a request":   get + "GET / HTTP/1.1\r\nHost: a\r\n" + lines.String(),
+		"a body that does not arrive": "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 65536\r\n\r\n",
+		"an unread answer":            "GET /long HTTP/1.1\r\nHost: a\r\n\r\n",
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var room atomic.Pointer[Room]
+			l, stop := start(t, Server{Memory: 1 << 20, AtOnce: true, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				room.Store(GuestOf(r.Context()).room)
+				if _, _ = io.Copy(io.Discard, r.Body); r.URL.Path == "/long" {
+					_, _ = w.Write(make([]byte, 64<<10))
+				}
+			})})
+			for range 100 {
+				c := l.dial(attacker)
+				defer c.Close()
+				go func() { // it reads short answers only
+					_, _ = io.WriteString(c, text)
+					_, _ = c.Read(make([]byte, 200))
+				}()
+				synctest.Wait()
+			}
+			if !served(t, l, other) {
+				t.Fatalf("%s: another client is not served", name)
+			}
+			synctest.Wait()
+			heavy := 0
+			for g := range room.Load().guests {
+				if g.taken >= 64_000 {
+					heavy++
+				}
+			}
+			if heavy == 0 || heavy > 16 {
+				t.Errorf("%s: %d connections keep 64 KB each in a room of 1 MiB", name, heavy)
+			}
+			stop()
+		})
+	}
+}
+
+// Apps' handlers stream, take connections over, and write answers that are larger than the room.
+func TestHandlersKeepTheirMeans(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l, stop := start(t, Server{Memory: 1 << 20, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/" {
+				w.(http.Flusher).Flush()
+				_, _ = w.Write(make([]byte, 2<<20))
+			} else if c, _, err := w.(http.Hijacker).Hijack(); err == nil {
+				_, _ = io.CopyN(io.Discard, c, 2<<20)
+				_, _ = io.WriteString(c, "mine")
+				c.Close()
+			}
+		})})
+		c := l.dial(other)
+		defer c.Close()
+		if !answers(c) {
+			t.Error("a large answer is cut")
+		}
+		go io.WriteString(c, "GET /socket HTTP/1.1\r\nHost: a\r\n\r\n")
+		synctest.Wait()
+		go c.Write(bytes.Repeat([]byte("\n"), 2<<20))
+		if got, _ := io.ReadAll(c); string(got) != "mine" {
+			t.Errorf("a hijacked connection says %q", got)
+		}
+		stop()
+	})
+}
+
+// TestAllPlaces: the listener below attested connections gives no more places than there are, and takes them back.
 func TestAllPlaces(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l, stop := start(t, Server{Bounds: Bounds{Conns: 3, PerSource: 2}, Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})})
-		conns := []net.Conn{l.dial(attacker), l.dial(attacker), l.dial(other)}
+		l := &pipes{make(chan net.Conn), make(chan struct{})}
+		log := slog.New(slog.DiscardHandler)
+		server := Server{Log: log, Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})}.NewWithoutRoom()
+		defer server.Close()
+		go server.Serve(Bounds{Conns: 3, PerSource: 2}.Listen(l, log))
+		first := l.dial(attacker)
+		defer l.dial(attacker).Close()
+		if served(t, l, attacker) {
+			t.Error("one source has more places than its share")
+		}
+		defer l.dial(other).Close()
 		if served(t, l, "192.0.2.3:1") {
 			t.Error("there are more connections than places")
 		}
-		conns[0].Close()
+		first.Close()
 		synctest.Wait()
 		if !served(t, l, "192.0.2.3:1") {
 			t.Error("a place that was given back is not free")
 		}
-		for _, c := range conns {
-			c.Close()
-		}
-		stop()
 	})
 }
 

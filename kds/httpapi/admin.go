@@ -31,9 +31,9 @@ func Admin(ready func(context.Context) error, gatherer prometheus.Gatherer, log 
 		}
 		httpserver.Write(w, http.StatusOK, "text/plain; charset=utf-8", []byte("ready\n"))
 	}).Methods(reads()...)
-	r.Handle("/metrics", promhttp.HandlerFor(prometheus.Gatherers{gatherer, own}, promhttp.HandlerOpts{
+	r.Handle("/metrics", httpserver.InTurns(promhttp.HandlerFor(prometheus.Gatherers{gatherer, own}, promhttp.HandlerOpts{
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelWarn),
-	})).Methods(reads()...)
+	}))).Methods(reads()...)
 	r.MethodNotAllowedHandler = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Allow", strings.Join(reads(), ", "))
 		httpserver.Write(w, http.StatusMethodNotAllowed, "text/plain; charset=utf-8", []byte("this is for reading: GET or HEAD\n"))

@@ -123,6 +123,8 @@ type handler struct {
 	public   map[string]bool
 	revision uint64       // of the API that this node speaks
 	shared   atomic.Int64 // bytes of sharedRoom that are taken
+
+	leafTurns chan struct{}
 }
 
 // New returns the handler of the API. It is safe for concurrent use.
@@ -143,6 +145,7 @@ func newHandler(cfg Config) (*handler, error) {
 		return nil, err
 	}
 	h := &handler{service: cfg.Service, log: cfg.Logger, timeout: cfg.Timeout, metrics: m, public: map[string]bool{}, revision: api.KnownRevision()}
+	h.leafTurns = make(chan struct{}, leafTurns)
 	if h.timeout <= 0 {
 		h.timeout = DefaultTimeout
 	}
@@ -198,7 +201,7 @@ func allowed(router *mux.Router, r *http.Request) (methods []string) {
 // Server returns an http.Server for h with the timeouts and header bounds that a hostile network asks for. Serve it on a
 // ratls.Listener: handlers find the peer through its ConnContext.
 func Server(h http.Handler, log *slog.Logger) *http.Server {
-	s := httpserver.Server{Handler: h, Log: log, Quiet: true, Read: 15 * time.Second, Write: 30 * time.Second, Idle: 2 * time.Minute}.New()
+	s := httpserver.Server{Handler: h, Log: log, Quiet: true, Read: 15 * time.Second, Write: 30 * time.Second}.NewWithoutRoom()
 	s.ConnContext = func(ctx context.Context, _ net.Conn) context.Context {
 		return context.WithValue(ctx, openedKey{}, time.Now())
 	}

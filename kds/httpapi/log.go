@@ -37,10 +37,20 @@ func (h *handler) logLeaves(r *http.Request, _ []byte) (any, error) {
 	if err != nil || strconv.FormatUint(from, 10) != text {
 		return nil, api.NewProblem(api.CodeBadRequest, "leaves are numbered from 0, in decimal digits")
 	}
-	guest := httpserver.GuestOf(r.Context()) // a short request makes a long answer, so it counts before it is made
-	if !guest.Take(api.MaxReplyBody) {
-		return nil, api.NewProblem(api.CodeBusy, "long answers take the room of this node; try again")
+	// A short request makes a long answer. Few are made at a time, and a room counts each while it is written.
+	select {
+	case h.leafTurns <- struct{}{}:
+		defer func() { <-h.leafTurns }()
+	case <-r.Context().Done():
+		return nil, errLeavesBusy
 	}
-	defer guest.Give(api.MaxReplyBody)
+	if !httpserver.GuestOf(r.Context()).Take(0) { // the connection has lost its place meanwhile
+		return nil, errLeavesBusy
+	}
 	return l.LogLeaves(r.Context(), from)
 }
+
+// leafTurns is how many pages of leaves are made at a time.
+const leafTurns = 4
+
+var errLeavesBusy = api.NewProblem(api.CodeBusy, "long answers take the room of this node; try again")

@@ -7,6 +7,7 @@ import (
 
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/internal/httpserver"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // The size of each room.
@@ -15,18 +16,24 @@ const (
 	roomBytes = 32 << 20
 )
 
+// maxHeader bounds a header, because a room cannot count an unfinished one above TLS. HTTP/1 allows 4 KiB more.
+const maxHeader = 4 << 10
+
 // rooms bound what clients without evidence, and debug enclaves, take of a node on all its listeners together.
 type rooms struct{ strangers, debug *httpserver.Room }
 
 func newRooms(log *slog.Logger) rooms {
 	return rooms{
-		strangers: &httpserver.Room{Name: "clients without evidence", Conns: roomConns, Bytes: roomBytes, Log: log},
-		debug:     &httpserver.Room{Name: "debug enclaves", Conns: roomConns, Bytes: roomBytes, Log: log},
+		strangers: &httpserver.Room{Name: "clients without evidence", Conns: roomConns, Bytes: roomBytes, Body: api.MaxAttestBody, Log: log},
+		debug:     &httpserver.Room{Name: "debug enclaves", Conns: roomConns, Bytes: roomBytes, Body: api.MaxAttestBody, Log: log},
 	}
 }
 
 // guard puts the connections of a server into their rooms.
-func (r rooms) guard(s *http.Server) *http.Server { return httpserver.Guard(s, r.of) }
+func (r rooms) guard(s *http.Server) *http.Server {
+	s.MaxHeaderBytes = maxHeader
+	return httpserver.Guard(s, r.of)
+}
 
 // of returns the room of a connection. Production enclaves have none.
 func (r rooms) of(ctx context.Context) *httpserver.Room {

@@ -128,7 +128,7 @@ func (e refusedProblem) Unwrap() []error { return []error{e.error, e.problem} }
 // serveAdmin starts the plain listener for the host's probes.
 func (n *Node) serveAdmin() {
 	if n.listeners.admin != nil {
-		l := httpserver.Bounds{}.Listen(n.listeners.admin, n.log)
+		l := httpserver.Bounds{Conns: 2 * roomConns}.Listen(n.listeners.admin, n.log)
 		n.servers.serve("admin", n.servers.rooms.guard(httpapi.Server(n.recent.with(httpapi.Admin(n.readiness, n.registry, n.log)), n.log)), l, nil, nil)
 	}
 }

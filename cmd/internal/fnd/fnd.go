@@ -280,7 +280,7 @@ func Run(ctx context.Context, c *Config, p Platform, log *slog.Logger) error {
 		return err
 	}
 	d.offerBackups(c.Data, admin.Addr(), file.ClusterID)
-	d.config = c
+	d.config, d.maxCalls = c, c.MaxCalls
 	c.tellStore(log)
 	return d.serve(ctx, listener, admin, params.registry, func(ctx context.Context) (*Service, error) {
 		s, err := Open(ctx, params)

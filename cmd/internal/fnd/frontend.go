@@ -56,6 +56,7 @@ type frontend struct {
 	log       *slog.Logger
 	closed    http.Handler
 	started   time.Time
+	maxCalls  int // as configured; 0 is the default
 	open      atomic.Pointer[Service]
 	door      *backup.Door                 // nil without backups
 	moving    atomic.Bool                  // projects, to a policy
@@ -164,7 +165,7 @@ func (f *frontend) serve(ctx context.Context, listener, admin net.Listener, regi
 		}))
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error {
-		return daemon.Serve(ctx, listener, promhttp.InstrumentHandlerCounter(requests, f), f.log)
+		return daemon.ServeCalls(ctx, listener, promhttp.InstrumentHandlerCounter(requests, f), f.maxCalls, f.log)
 	})
 	forOperators := f.withMoves(ctx, f.withBackups(f.withStatus(httpapi.Admin(f.ready, registry, f.log))))
 	forOperators = httpserver.RefuseRebinding(forOperators, "/healthz", "/readyz")

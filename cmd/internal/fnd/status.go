@@ -27,11 +27,7 @@ func (s *Service) Admin() http.Handler {
 // withStatus adds GET /status to the admin listener. It answers with a [functions.Status]. Its parameter project may be repeated, and is what the
 // ids of the wanted projects begin with.
 func (f *frontend) withStatus(admin http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path != "/status" {
-			admin.ServeHTTP(w, r)
-			return
-		}
+	status := httpserver.InTurns(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodGet && r.Method != http.MethodHead {
 			w.Header().Set("Allow", "GET, HEAD")
 			httpserver.Write(w, http.StatusMethodNotAllowed, "text/plain; charset=utf-8", []byte("this is for reading: GET or HEAD\n"))
@@ -47,6 +43,13 @@ func (f *frontend) withStatus(admin http.Handler) http.Handler {
 			return
 		}
 		httpserver.Write(w, http.StatusOK, "application/json", append(raw, '\n'))
+	}))
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/status" {
+			status.ServeHTTP(w, r)
+			return
+		}
+		admin.ServeHTTP(w, r)
 	})
 }
 

@@ -169,7 +169,7 @@ func FuzzServer(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		m, conn := &memory{records: nil}, &script{in: bytes.NewReader(raw)}
 		s := NewServer(m, nil)
-		s.serve(t.Context(), conn)
+		s.serve(t.Context(), conn, nil)
 		size := 0
 		for _, r := range m.records {
 			size += len(r)

@@ -17,11 +17,13 @@ import (
 )
 
 const (
-	maxConns  = 256              // at once
-	stepTime  = 30 * time.Second // for the rest of a frame once it has begun, and to write an answer
-	firstTime = 10 * time.Second // for the first frame of a connection
-	drainTime = time.Second      // in which the client may read the fault that ended its connection
-	stopTime  = 10 * time.Second // for requests under way when the server stops
+	maxWriters = 64               // archives that are written at once; each takes up to a frame of memory
+	roomConns  = 256              // all other connections
+	roomBytes  = 32 << 20         // for their answers
+	stepTime   = 30 * time.Second // for the rest of a frame once it has begun, and to write an answer
+	firstTime  = 10 * time.Second // for the first frame of a connection
+	drainTime  = time.Second      // in which the client may read the fault that ended its connection
+	stopTime   = 10 * time.Second // for requests under way when the server stops
 )
 
 // Backend is where a server keeps archives. Its methods may be called at the
@@ -40,6 +42,9 @@ type Backend interface {
 type Server struct {
 	backend Backend
 	log     *slog.Logger
+	// room has the connections that write no archive. A full room closes connections, and that would stop a node for good.
+	room    *httpserver.Room
+	listing sync.Mutex // one list is made at a time
 
 	mu    sync.Mutex
 	conns map[net.Conn]bool
@@ -52,14 +57,15 @@ func NewServer(b Backend, log *slog.Logger) *Server {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	return &Server{backend: b, log: log, conns: map[net.Conn]bool{}, inUse: map[Name]bool{}}
+	room := &httpserver.Room{Name: "clients that write no archive", Conns: roomConns, Bytes: roomBytes, Log: log}
+	return &Server{backend: b, log: log, room: room, conns: map[net.Conn]bool{}, inUse: map[Name]bool{}}
 }
 
 // Serve accepts connections on l until ctx ends, and closes l. Requests that
 // are under way then are finished and answered; every archive is synced and
 // closed before Serve returns. Stores that still write here stop for good.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
-	l = httpserver.Bounds{Conns: maxConns, PerSource: maxConns}.Listen(l, s.log)
+	l = httpserver.Bounds{Conns: maxWriters + 2*roomConns}.Listen(l, s.log)
 	var work sync.WaitGroup
 	stop := context.AfterFunc(ctx, func() {
 		l.Close()
@@ -75,9 +81,11 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 			conn.Close()
 			continue
 		}
+		guest := s.room.Enter(conn)
 		work.Go(func() {
 			defer s.leave(conn)
-			s.serve(ctx, conn)
+			defer guest.Leave()
+			s.serve(ctx, conn, guest)
 		})
 	}
 	if stop() { // the listener failed by itself
@@ -170,10 +178,9 @@ func refuse(conn net.Conn, err error) {
 	io.CopyN(io.Discard, conn, maxBatch)
 }
 
-func (s *Server) serve(ctx context.Context, conn net.Conn) {
+func (s *Server) serve(ctx context.Context, conn net.Conn, guest *httpserver.Guest) {
 	log := s.log.With("from", conn.RemoteAddr().String())
-	r := bufio.NewReaderSize(conn, 64<<10)
-	t, payload, err := s.next(conn, r, firstTime, frameCreate, frameRecords, frameList)
+	t, payload, err := s.next(conn, conn, firstTime, frameCreate, frameRecords, frameList)
 	if err != nil {
 		log.Debug("a connection without a request", "reason", err)
 		return
@@ -185,11 +192,12 @@ func (s *Server) serve(ctx context.Context, conn net.Conn) {
 	}
 	switch log = log.With("archive", name.String()); t {
 	case frameCreate:
-		err = s.keep(conn, r, name, log)
+		guest.Leave()
+		err = s.keep(conn, bufio.NewReaderSize(conn, 64<<10), name, log)
 	case frameRecords:
-		err = s.sendRecords(ctx, conn, name)
+		err = s.sendRecords(ctx, conn, guest, name)
 	case frameList:
-		err = s.sendNames(conn)
+		err = s.sendNames(conn, guest)
 	}
 	if err != nil && ctx.Err() != nil {
 		err = errStopping
@@ -203,14 +211,17 @@ func (s *Server) serve(ctx context.Context, conn net.Conn) {
 var errStopping = errors.New("the archive server is stopping")
 
 // take reserves a name for one connection.
-func (s *Server) take(name Name) bool {
+func (s *Server) take(name Name) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.inUse[name] {
-		return false
+		return ErrExists
+	}
+	if len(s.inUse) >= maxWriters {
+		return fmt.Errorf("the archive server writes %d archives, and takes no more at a time", maxWriters)
 	}
 	s.inUse[name] = true
-	return true
+	return nil
 }
 
 func (s *Server) release(name Name) {
@@ -240,8 +251,8 @@ func (s *Server) keep(conn net.Conn, r io.Reader, name Name, log *slog.Logger) e
 }
 
 func (s *Server) receive(conn net.Conn, r io.Reader, name Name, log *slog.Logger) (held uint64, closed bool, err error) {
-	if !s.take(name) {
-		return 0, false, ErrExists
+	if err := s.take(name); err != nil {
+		return 0, false, err
 	}
 	defer s.release(name)
 	archive, err := s.backend.Create(name)
@@ -325,9 +336,12 @@ func (s *Server) do(archive raftstore.Archive, t frameType, log *slog.Logger) er
 }
 
 // sendRecords streams an archive that nobody writes.
-func (s *Server) sendRecords(ctx context.Context, conn net.Conn, name Name) error {
+func (s *Server) sendRecords(ctx context.Context, conn net.Conn, guest *httpserver.Guest, name Name) error {
 	if s.writing(name) {
 		return ErrBusy
+	}
+	if !guest.Take(2 * maxBatch) { // the batch, and its frame
+		return net.ErrClosed
 	}
 	batch, n := []byte(nil), uint64(0)
 	flush := func() error {
@@ -360,8 +374,21 @@ func (s *Server) sendRecords(ctx context.Context, conn net.Conn, name Name) erro
 	return write(conn, appendCount(nil, frameEnd, n))
 }
 
-func (s *Server) sendNames(conn net.Conn) error {
+func (s *Server) list(guest *httpserver.Guest) ([]Name, error) {
+	s.listing.Lock()
+	defer s.listing.Unlock()
+	if !guest.Take(0) { // the connection has lost its place meanwhile
+		return nil, net.ErrClosed
+	}
 	names, err := s.backend.List()
+	if err == nil && !guest.Take(min(len(names), MaxList)*nameSize) {
+		return nil, net.ErrClosed
+	}
+	return names, err
+}
+
+func (s *Server) sendNames(conn net.Conn, guest *httpserver.Guest) error {
+	names, err := s.list(guest)
 	if err != nil {
 		return err
 	}

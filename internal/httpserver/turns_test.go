@@ -1,0 +1,35 @@
+package httpserver
+
+import (
+	"io"
+	"net/http"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+)
+
+func TestFewAnswersAreMadeAtATime(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var begun atomic.Int64
+		gate := make(chan struct{})
+		l, stop := start(t, Server{Handler: InTurns(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			begun.Add(1)
+			<-gate
+			_, _ = w.Write(make([]byte, 64<<10))
+		}))})
+		defer stop()
+		for range 3 * turns {
+			c := l.dial(attacker)
+			defer c.Close()
+			go io.WriteString(c, get)
+		}
+		if synctest.Wait(); begun.Load() != turns {
+			t.Errorf("%d answers are made at a time, want %d", begun.Load(), turns)
+		}
+		close(gate)
+		if synctest.Wait(); begun.Load() != 3*turns || !served(t, l, other) {
+			t.Error("clients that do not read keep their turns")
+		}
+	})
+}
