@@ -47,6 +47,7 @@ claviger policy new acme/orders --approver alice.pub --approver bob.pub --thresh
 claviger policy propose orders.yaml --key alice
 claviger key derive --machine laptop --image orders --image-version 1 --signer acme --prod 3 --svn 1 --name db --purpose aes-256 \
 	--constraint "$(claviger policy show acme/orders --constraint)"
+claviger key derive --machine laptop --image other --name db --purpose aes-256 --constraint "$(claviger policy show acme/orders --constraint)" && exit 1
 sed 's/min_svn: 1/min_svn: 2/' orders.yaml >raised.yaml
 claviger policy propose raised.yaml --key alice
 until grep -q 'msg=ready' fn.log; do kill -0 $fn; sleep 0.1; done
@@ -223,6 +224,21 @@ func hostileHost(w http.ResponseWriter, _ *http.Request) {
 	})
 }
 
+// visitViews follows the link to each view, and ends at the overview.
+const visitViews = `(async () => {
+	const until = async (test) => { while (!test()) await new Promise((later) => setTimeout(later, 50)); };
+	await until(() => document.body?.dataset.ready);
+	const page = { wide: 0, text: '', small: [] };
+	for (const tab of [...document.querySelectorAll('nav a')].reverse()) {
+		tab.click();
+		await until(() => tab.ariaCurrent && document.querySelector('#policy h2'));
+		page.wide = Math.max(page.wide, document.documentElement.scrollWidth - innerWidth);
+		page.text += document.body.innerText;
+		page.small.push(...[...document.querySelectorAll('nav a, button, input, summary')].filter((e) => e.checkVisibility() && e.getBoundingClientRect().height < 44).map((e) => e.outerHTML));
+	}
+	return { ...page, images: document.images.length, title: document.title };
+})()`
+
 // lookAtConsole looks at the page in the sizes of phones and desks.
 func lookAtConsole(ctx context.Context, t *testing.T, url, save string) error {
 	b, err := openBrowser(ctx, t)
@@ -244,14 +260,7 @@ func lookAtConsole(ctx context.Context, t *testing.T, url, save string) error {
 			Title, Text  string
 			Small        []string
 		}
-		err := b.eval(`new Promise((done) => {
-			const look = () => document.body?.dataset.ready && document.querySelector('#policy h2') ? done({
-				wide: document.documentElement.scrollWidth - innerWidth, images: document.images.length, title: document.title, text: document.body.innerText,
-				small: [...document.querySelectorAll('button, input, summary')].filter((e) => e.checkVisibility() && e.getBoundingClientRect().height < 44).map((e) => e.outerHTML),
-			}) : setTimeout(look, 50);
-			look();
-		})`, &page)
-		if err != nil {
+		if err := b.eval(visitViews, &page); err != nil {
 			return err
 		}
 		if page.Wide > 0 {
@@ -260,17 +269,18 @@ func lookAtConsole(ctx context.Context, t *testing.T, url, save string) error {
 		if len(page.Small) > 0 && window.width < 600 {
 			t.Errorf("too small for a finger: %q", page.Small)
 		}
-		want := []string{"serving, epoch 1, 3 voters", "days left", "passwords", "Policies of acme", "Waiting: change", "LOSES access", "want ISVSVN of at least 2, got ISVSVN 1",
+		want := []string{"Simulated.", "3 of 3 nodes answer", "Keys released", "db key, policy acme/orders", "policy_denied", "days left", "passwords", "Team acme",
+			"Waiting: change", "LOSES access", "want ISVSVN of at least 2, got ISVSVN 1",
 			"A change of the policy acme/orders waits for 1 more signature", "It can come from bob", "answered in the last ten minutes"}
 		if save == "" {
-			want = append(want, hostile, `says: "reason `+hostile, "missing "+hostile, "outcome "+hostile, "function "+hostile, "id "+hostile, "refusal "+hostile, "1 of 2 are ready", "__proto__")
+			want = append(want, hostile, `says: "reason `+hostile, "missing "+hostile, "outcome "+hostile, "function "+hostile, "id "+hostile, "refusal "+hostile, "1 of 2 hosts are ready", "__proto__")
 		}
 		for _, w := range want {
 			if !strings.Contains(page.Text, w) {
 				t.Errorf("the page does not show %q", w)
 			}
 		}
-		if page.Images != 0 || page.Title != "Claviger" {
+		if page.Images != 0 || page.Title != "Overview · Claviger" {
 			t.Errorf("names have become markup: %d images, the title %q", page.Images, page.Title)
 		}
 		if t.Failed() {
@@ -288,7 +298,8 @@ func lookAtConsole(ctx context.Context, t *testing.T, url, save string) error {
 	var found string
 	err = b.eval(`new Promise((done) => {
 		const find = document.getElementById('find'), table = document.getElementById('found');
-		new MutationObserver(() => done(table.innerText)).observe(table, { childList: true });
+		location.hash = location.hash.replace('overview', 'functions');
+		new MutationObserver(() => table.textContent.includes('proto') || done(table.textContent)).observe(table, { childList: true });
 		find.value = 'PASSW';
 		find.dispatchEvent(new Event('input'));
 	})`, &found)

@@ -54,5 +54,5 @@ func (c *change) wait() wait {
 		command = fmt.Sprintf("claviger policy registers %s --accept-all BACKUP --key YOUR_KEY", c.policy)
 	}
 	return wait{gradeAsks, fmt.Sprintf("A change of the policy %s waits for %s.", c.policy, count(max(1, c.needs), "more signature", "more signatures")),
-		"It can come from " + strings.Join(c.missing, " or ") + ".", c.says, "Read the change below. To approve it:", command}
+		"It can come from " + strings.Join(c.missing, " or ") + ".", c.says, "Read the change in the Policies view. To approve it:", command}
 }

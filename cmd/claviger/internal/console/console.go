@@ -13,6 +13,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"sync"
 
 	"github.com/gorilla/mux"
 	"github.com/spf13/cobra"
@@ -31,18 +32,19 @@ func Command(s *cli.Streams) *cobra.Command {
 	f := &consoleFlags{}
 	cmd := &cobra.Command{
 		Use: "console", Short: "Show the cluster, its policies and function hosts in your browser",
-		Long: `Serves a page on this machine and prints its address. Faults stand at the top: each cause once, with all that waits for it and what to do. Below
-are function hosts, calls, projects, the cluster with its members and their collateral, and the policies of your teams. For a change of a policy,
-the page shows which apps would gain or lose access. The command verifies the answers of the cluster. The page changes nothing: it shows the
-commands that do.
+		Long: `Serves a page on this machine and prints its address. The overview names each fault once, with what to do, and has charts of releases, calls
+and refusals. Other views have the newest releases and refusals, function hosts and projects, the members of the cluster, and the policies of
+your teams. For a change of a policy, the page shows which apps would gain or lose access. The page changes nothing: it shows the commands that do.
 
-With --functions, the page shows function hosts. Give the admin address of each. Nothing proves the answers of a host, so the reasons
-that it gives are in quotation marks. Hosts know only the ids of projects. With --deployment, the page shows a project's name.
+Give the admin address of each node with --node, and of each function host with --functions. The console finds those of 'claviger dev' by itself.
+The command verifies the answers of the cluster. Nothing proves the answers of admin addresses, so their reasons are in quotation marks.
+
+Hosts know only the ids of projects. The page takes names from --deployment, or from the projects in the working directory.
 
 With --key, your SSH key signs once a day that you want to read. Policies are shown to members of their team and to their approvers.`,
-		Example: `  claviger console --cluster cluster.json
+		Example: `  claviger console
   claviger console --cluster cluster.json --team acme --key ~/.ssh/id_ed25519
-  claviger console --cluster cluster.json --functions http://10.0.0.7:7402 --functions http://10.0.0.8:7402`,
+  claviger console --cluster cluster.json --node http://10.0.0.1:7301 --functions http://10.0.0.7:7402`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return f.run(cmd.Context(), s) },
 	}
@@ -51,6 +53,7 @@ With --key, your SSH key signs once a day that you want to read. Policies are sh
 	cmd.Flags().StringVar(&f.key, "key", "", "`file` of your SSH key")
 	cmd.Flags().StringVar(&f.operator, "operator-key", "", "`file` with one operator's secret key, to list the keys that a firmware update would end")
 	cmd.Flags().StringArrayVar(&f.teams, "team", nil, "`name` of a team whose policies are shown; may be repeated")
+	cmd.Flags().StringArrayVar(&f.nodes, "node", nil, "`URL` of a node's admin address, for its releases and refusals; may be repeated")
 	cmd.Flags().StringArrayVar(&f.functions, "functions", nil, "`URL` of a function host's admin address, such as http://10.0.0.7:7402; may be repeated")
 	cmd.Flags().StringArrayVar(&f.deployments, "deployment", nil, "`file` deployment.json of a project, whose name the page shows then; may be repeated")
 	return cmd
@@ -61,6 +64,7 @@ type consoleFlags struct {
 	listen, key string
 	operator    string // file
 	teams       []string
+	nodes       []string // admin addresses
 	functions   []string // admin addresses of function hosts
 	deployments []string // files
 }
@@ -77,12 +81,16 @@ func (f *consoleFlags) run(ctx context.Context, s *cli.Streams) error {
 	if at, err := netip.ParseAddrPort(f.listen); err != nil || !at.Addr().IsLoopback() {
 		return cli.Usagef("--listen %q: write an address of this machine's own, such as 127.0.0.1:8080; the page has no other protection than its secret address", f.listen)
 	}
-	if _, err := f.cluster.Open(); err != nil {
+	target, err := f.cluster.Open()
+	if err != nil {
 		return err
 	}
 	reader, err := newConsoleReader(s, f)
 	if err != nil {
 		return err
+	}
+	if reader.simulated = target.Root.Simulated; reader.simulated {
+		reader.followDev()
 	}
 	for _, team := range f.teams { // who signs may have to type or touch something: now, and not when the page asks
 		if _, _, err := reader.Session(ctx, team); err != nil {
@@ -105,6 +113,11 @@ func (f *consoleFlags) run(ctx context.Context, s *cli.Streams) error {
 	if err != nil {
 		return errors.Join(err, l.Close())
 	}
+	ctx, stop := context.WithCancel(ctx)
+	var sampling sync.WaitGroup
+	defer sampling.Wait()
+	defer stop()
+	sampling.Go(func() { reader.sample(ctx) })
 	server := httpserver.Server{Handler: consoleHandler(reader, l.Addr().String(), secret), Log: cli.Logger(s, true), AtOnce: true}
 	if err := server.Serve(ctx, l); ctx.Err() == nil {
 		return err
@@ -133,6 +146,8 @@ func consoleHandler(reader *consoleReader, host, secret string) http.Handler {
 	router.Handle("/data/cluster", data(reader.clusterNow)).Methods(http.MethodGet)
 	router.Handle("/data/functions", data(reader.functions)).Methods(http.MethodGet)
 	router.Handle("/data/projects", data(reader.projects)).Methods(http.MethodGet)
+	router.Handle("/data/activity", data(reader.activity)).Methods(http.MethodGet)
+	router.Handle("/data/recent", data(reader.recent)).Methods(http.MethodGet)
 	router.Handle("/data/waits", data(reader.waits)).Methods(http.MethodGet)
 	router.Handle("/data/policies", data(reader.policies)).Methods(http.MethodGet)
 	router.Handle("/data/policies/{team}/{name}", data(reader.policy)).Methods(http.MethodGet)

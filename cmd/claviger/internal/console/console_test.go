@@ -34,6 +34,8 @@ func TestConsoleSecret(t *testing.T) {
 		{"GET", "/data/policies/acme/orders", "127.0.0.1:7", "", 403, "last character"},
 		{"GET", "/data/functions", "127.0.0.1:7", "", 403, "last character"},
 		{"GET", "/data/projects?find=a", "127.0.0.1:7", "", 403, "last character"},
+		{"GET", "/data/activity", "127.0.0.1:7", "", 403, "last character"},
+		{"GET", "/data/recent", "127.0.0.1:7", "", 403, "last character"},
 		{"GET", "/data/waits", "127.0.0.1:7", "", 403, "last character"},
 		{"GET", "/data/functions", "127.0.0.1:7", "Bearer secret", 200, `"hosts":[]`},
 		{"GET", "/data/projects?find=a", "127.0.0.1:7", "Bearer secret", 200, `"projects":[]`},

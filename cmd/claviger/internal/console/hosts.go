@@ -27,28 +27,49 @@ const (
 	mostHosts  = 64
 )
 
-// hosts asks function hosts at their admin addresses. Nothing proves what they answer, so it is text of a bounded size, for people.
+// hosts asks function hosts, or nodes, at their admin addresses. Nothing proves what they answer, so it is text of a bounded size, for people.
 type hosts struct {
-	addresses []string // as --functions has them
+	addresses []string        // as the flag has them
+	find      func() []string // in their place, for 'claviger dev'; may be nil
 	web       http.Client
 }
 
-func newHosts(addresses []string) (*hosts, error) {
+func newHosts(flag string, addresses []string) (*hosts, error) {
 	h := &hosts{web: http.Client{
 		Transport:     &http.Transport{DisableKeepAlives: true}, // and no proxy: these addresses are in a network of the operator's
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}
 	if len(addresses) > mostHosts {
-		return nil, cli.Usagef("--functions: the page shows up to %d function hosts", mostHosts)
+		return nil, cli.Usagef("%s: the page shows up to %d", flag, mostHosts)
 	}
 	for _, a := range addresses {
 		u, err := url.Parse(a)
 		if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.Fragment != "" {
-			return nil, cli.Usagef("--functions %q: write the address that the host's configuration has as listen.admin, such as http://10.0.0.7:7402", redact.URL(a))
+			return nil, cli.Usagef("%s %q: write the address that the daemon's configuration has as listen.admin, such as http://10.0.0.7:7402", flag, redact.URL(a))
 		}
-		h.addresses = append(h.addresses, u.Scheme+"://"+u.Host)
+		if at := u.Scheme + "://" + u.Host; !slices.Contains(h.addresses, at) { // or its calls count twice
+			h.addresses = append(h.addresses, at)
+		}
 	}
 	return h, nil
+}
+
+func (h *hosts) list() []string {
+	if h.find != nil {
+		return h.find()
+	}
+	return h.addresses
+}
+
+// askEach asks all addresses at the same time.
+func askEach[T any](addresses []string, ask func(at string) T) []T {
+	all := make([]T, len(addresses))
+	var asked sync.WaitGroup
+	for i, at := range addresses {
+		asked.Go(func() { all[i] = ask(at) })
+	}
+	asked.Wait()
+	return all
 }
 
 // hostView is a function host on the page.
@@ -62,8 +83,10 @@ type hostView struct {
 }
 
 // name is what the page calls the host.
-func (v *hostView) name() string {
-	_, name, _ := strings.Cut(v.At, "://")
+func (v *hostView) name() string { return withoutScheme(v.At) }
+
+func withoutScheme(address string) string {
+	_, name, _ := strings.Cut(address, "://")
 	return name
 }
 
@@ -79,13 +102,7 @@ func (v *hostView) said(text string) string {
 func (h *hosts) ask(ctx context.Context, projects []string) []hostView {
 	ctx, cancel := context.WithTimeout(ctx, hostTime)
 	defer cancel()
-	all := make([]hostView, len(h.addresses))
-	var asked sync.WaitGroup
-	for i, at := range h.addresses {
-		asked.Go(func() { all[i] = h.askOne(ctx, at, projects) })
-	}
-	asked.Wait()
-	return all
+	return askEach(h.list(), func(at string) hostView { return h.askOne(ctx, at, projects) })
 }
 
 func (h *hosts) askOne(ctx context.Context, at string, projects []string) hostView {

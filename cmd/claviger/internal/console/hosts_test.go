@@ -84,7 +84,7 @@ func TestHostsThatDoNotAnswerWell(t *testing.T) {
 		for _, name := range []string{"good", "hangs", "floods", "redirects", "babbles", "older", "other", "lies", "nobody"} {
 			list = append(list, "http://"+name+":1")
 		}
-		h, err := newHosts(list)
+		h, err := newHosts("--functions", list)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -122,14 +122,14 @@ func TestHostsThatDoNotAnswerWell(t *testing.T) {
 func TestWrongHosts(t *testing.T) {
 	t.Parallel()
 	for _, a := range []string{"", "10.0.0.7:7402", "ftp://a", "http://", "http://user@a", "http://a/status", "http://a?b", "http://a#b", "http://a:b"} {
-		if _, err := newHosts([]string{a}); err == nil {
+		if _, err := newHosts("--functions", []string{a}); err == nil {
 			t.Errorf("%q was taken", a)
 		}
 	}
-	if _, err := newHosts(make([]string, mostHosts+1)); err == nil {
+	if _, err := newHosts("--functions", make([]string, mostHosts+1)); err == nil {
 		t.Error("too many were taken")
 	}
-	if h, err := newHosts([]string{"http://a:7402/"}); err != nil || h.addresses[0] != "http://a:7402" {
+	if h, err := newHosts("--functions", []string{"http://a:7402/"}); err != nil || h.addresses[0] != "http://a:7402" {
 		t.Errorf("%v, %v", h, err)
 	}
 }
@@ -189,7 +189,7 @@ func TestProjectNames(t *testing.T) {
 // Go reads some times that it refuses to write. One of them would take the answers of all hosts from the page.
 func TestHostWithAnImpossibleTime(t *testing.T) {
 	t.Parallel()
-	h, err := newHosts([]string{"http://odd:1"})
+	h, err := newHosts("--functions", []string{"http://odd:1"})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -47,6 +47,21 @@ func memberWaits(c *cluster.View, now time.Time) (all []wait) {
 	return slices.Concat(all, firmwareWaits(&c.FirmwareRisk), quotaWaits(c), ownQuotaWaits(c))
 }
 
+// adminWaits is about admin addresses of nodes that give no metrics. Nodes that do not answer at all have their own waits.
+func adminWaits(c *cluster.View, nodes []reading) []wait {
+	var silent []string
+	for _, n := range nodes {
+		if n.err != nil {
+			silent = append(silent, fmt.Sprintf("%s: %q", withoutScheme(n.source), said(reason(n.err))))
+		}
+	}
+	if len(silent) <= len(c.Members)-len(c.Answering) {
+		return nil
+	}
+	return []wait{{gradeHarms, "This page cannot read the metrics of all nodes.", strings.Join(silent, "; "), []string{"the charts, and the newest releases and refusals"},
+		"Compare --node with listen.admin in the node's configuration, and look at the network to it.", ""}}
+}
+
 // collateralWaits is one cause, because nodes have the same source as a rule.
 func collateralWaits(c *cluster.View, now time.Time) []wait {
 	var newest, first time.Time

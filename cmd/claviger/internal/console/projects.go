@@ -4,7 +4,10 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"io/fs"
+	"maps"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -19,11 +22,13 @@ const mostProjects = 50
 // projectView is a project on the page: what all of its hosts say together.
 type projectView struct {
 	functions.ProjectStatus
-	Name  string   `json:"name,omitempty"` // by a file of --deployment: no host knows it
+	Name  string   `json:"name,omitempty"` // by its deployment.json: no host knows it
 	Hosts []string `json:"hosts"`
 }
 
-func (p *projectView) title() string { return cmp.Or(p.Name, fmt.Sprintf("%.12s…", p.ID)) }
+func (p *projectView) title() string { return projectTitle(p.Name, p.ID) }
+
+func projectTitle(name, id string) string { return cmp.Or(name, fmt.Sprintf("%.12s…", id)) }
 
 // sick reports whether its calls were refused for something that an operator can mend.
 func (p *projectView) sick() bool { return p.Refused > 0 && faults[p.Refusal].Means != "" }
@@ -118,6 +123,23 @@ func projectNames(files []string) (map[string]string, error) {
 		names[d.ID] = said(d.Name)
 	}
 	return names, nil
+}
+
+// mostLocalProjects bounds the files that projectNamesIn reads.
+const mostLocalProjects = 200
+
+// projectNamesIn finds the projects in a directory and in its direct subdirectories. It skips the files of other programs.
+func projectNamesIn(dir string) map[string]string {
+	below, _ := fs.Glob(os.DirFS(dir), "*/deployment.json") // the pattern is valid
+	names := map[string]string{}
+	for _, file := range append([]string{"deployment.json"}, below[:min(len(below), mostLocalProjects)]...) {
+		file = filepath.Join(dir, file)
+		if info, err := os.Stat(file); err == nil && info.Mode().IsRegular() {
+			found, _ := projectNames([]string{file})
+			maps.Copy(names, found)
+		}
+	}
+	return names
 }
 
 // wanted returns what the ids of the projects begin with that somebody looks for, by name or id. It reports false where there can be none.

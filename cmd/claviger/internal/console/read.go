@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -25,9 +26,11 @@ import (
 // consoleReader asks the cluster for what the page shows.
 type consoleReader struct {
 	policy.Reader
-	teams []string
-	hosts *hosts
-	names map[string]string // of projects, by id
+	teams        []string
+	hosts, nodes *hosts
+	names        map[string]string // of projects, by id; empty without --deployment
+	simulated    bool
+	history      history
 
 	operator ed25519.PrivateKey // nil: keys that depend on a firmware are only counted
 
@@ -43,7 +46,11 @@ func (r *consoleReader) note(change func(*site)) {
 }
 
 func newConsoleReader(s *cli.Streams, f *consoleFlags) (*consoleReader, error) {
-	hosts, err := newHosts(f.functions)
+	hosts, err := newHosts("--functions", f.functions)
+	if err != nil {
+		return nil, err
+	}
+	nodes, err := newHosts("--node", f.nodes)
 	if err != nil {
 		return nil, err
 	}
@@ -53,7 +60,7 @@ func newConsoleReader(s *cli.Streams, f *consoleFlags) (*consoleReader, error) {
 	}
 	silent := *s
 	silent.Err = io.Discard
-	r := &consoleReader{Reader: policy.Reader{Streams: s, Cluster: f.cluster, Key: f.key}, teams: f.teams, hosts: hosts, names: names}
+	r := &consoleReader{Reader: policy.Reader{Streams: s, Cluster: f.cluster, Key: f.key}, teams: f.teams, hosts: hosts, nodes: nodes, names: names}
 	r.Cluster.Streams = &silent
 	if f.operator != "" {
 		if r.operator, err = cluster.ReadOperator(s, f.operator); err != nil {
@@ -61,6 +68,28 @@ func newConsoleReader(s *cli.Streams, f *consoleFlags) (*consoleReader, error) {
 		}
 	}
 	return r, nil
+}
+
+// followDev shows the daemons of a 'claviger dev' beside the cluster file, unless flags name others.
+func (r *consoleReader) followDev() {
+	file := filepath.Join(filepath.Dir(r.Cluster.ClusterFile()), devAdminFile)
+	if _, r.last.dev = readDevAddresses(file); !r.last.dev {
+		return
+	}
+	if len(r.hosts.addresses) == 0 {
+		r.hosts.find = func() []string { a, _ := readDevAddresses(file); return a.Functions }
+	}
+	if len(r.nodes.addresses) == 0 {
+		r.nodes.find = func() []string { a, _ := readDevAddresses(file); return a.Nodes }
+	}
+}
+
+// projectNames are those of --deployment, or else of the projects in the working directory.
+func (r *consoleReader) projectNames() map[string]string {
+	if len(r.names) > 0 {
+		return r.names
+	}
+	return projectNamesIn(".")
 }
 
 func (r *consoleReader) clusterNow(req *http.Request) (any, error) {
@@ -89,14 +118,14 @@ func (r *consoleReader) functions(req *http.Request) (any, error) {
 	if req.Context().Err() == nil {
 		r.note(func(s *site) { s.hosts = all })
 	}
-	return map[string]any{"hosts": all, "projects": projectsOf(all, r.names), "refusals": refusalsOf(all)}, nil
+	return map[string]any{"hosts": all, "projects": projectsOf(all, r.projectNames()), "refusals": refusalsOf(all)}, nil
 }
 
 // projects looks for some by name or id.
 func (r *consoleReader) projects(req *http.Request) (any, error) {
-	found := []projectView{}
-	if prefixes, some := wanted(req.URL.Query().Get("find"), r.names); some {
-		found = projectsOf(r.hosts.ask(req.Context(), prefixes), r.names)
+	found, names := []projectView{}, r.projectNames()
+	if prefixes, some := wanted(req.URL.Query().Get("find"), names); some {
+		found = projectsOf(r.hosts.ask(req.Context(), prefixes), names)
 		found = slices.DeleteFunc(found, func(p projectView) bool { // a host may say more than it is asked
 			return len(prefixes) > 0 && !slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(p.ID, prefix) })
 		})
@@ -106,9 +135,10 @@ func (r *consoleReader) projects(req *http.Request) (any, error) {
 
 // waits says what waits for what, as far as the page has asked.
 func (r *consoleReader) waits(*http.Request) (any, error) {
+	names := r.projectNames()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return map[string]any{"waits": r.last.waits(time.Now(), r.names)}, nil
+	return map[string]any{"waits": r.last.waits(time.Now(), names), "simulated": r.simulated}, nil
 }
 
 // teamPolicies is a team on the page.

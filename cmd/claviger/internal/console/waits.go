@@ -38,6 +38,8 @@ type site struct {
 	cluster    *cluster.View
 	clusterErr error
 	hosts      []hostView
+	nodes      []reading // of their admin addresses
+	dev        bool      // all daemons are in the process of 'claviger dev'
 	changes    []change
 	unread     string // why some changes may be missing
 }
@@ -51,15 +53,19 @@ const (
 
 // waits says what waits for what, the worst cause first.
 func (s *site) waits(now time.Time, names map[string]string) []wait {
+	if s.dev && s.clusterErr != nil {
+		return []wait{{gradeStops, "'claviger dev' does not answer.", sentence(s.clusterErr.Error()), nil, "If it has ended, start it again. This page finds it by itself.", "claviger dev"}}
+	}
 	all, down := s.clusterWaits()
 	if !down {
 		all = append(all, s.databaseWaits()...)
 	}
 	outage := slices.IndexFunc(all, func(w wait) bool { return len(w.For) > 0 })
-	all = append(all, s.hostWaits(down)...)
+	all = append(all, s.hostWaits(down, names)...)
 	if !down && s.cluster != nil {
 		all = append(all, memberWaits(s.cluster, now.Add(s.cluster.Ahead))...)
 		all = append(all, certificateWaits(s.cluster, now)...)
+		all = append(all, adminWaits(s.cluster, s.nodes)...)
 		if s.unread != "" {
 			all = append(all, wait{gradeHarms, "This page cannot read all policies.", s.unread, nil, "Changes may wait for your signature, and are not shown here.", ""})
 		}
@@ -203,7 +209,7 @@ func (s *site) databaseWaits() []wait {
 
 // hostWaits is about single hosts. Without the cluster, it does not say that they are busy. One host that has no database, or says so, hides
 // nothing about the others.
-func (s *site) hostWaits(down bool) (all []wait) {
+func (s *site) hostWaits(down bool, names map[string]string) (all []wait) {
 	known := map[string]bool{} // names of machines
 	var gone []string
 	silentFor := map[string]int{}
@@ -225,7 +231,7 @@ func (s *site) hostWaits(down bool) (all []wait) {
 			all = append(all, wait{gradeStops, "The function host " + h.name() + " is not ready.", h.said(strings.TrimPrefix(st.Reason, "not ready: ")), nil, "Its log says more:", "journalctl -u claviger-fn -n 50"})
 		}
 		if st.Ready && !down {
-			all = append(all, h.load()...)
+			all = append(all, h.load(names)...)
 		}
 		if s.cluster != nil && !h.Older { // hosts follow the calendar of a simulated world
 			h.ahead -= s.cluster.Ahead
@@ -260,15 +266,15 @@ func hostname(address string) string {
 }
 
 // load says whether the host has room.
-func (v *hostView) load() (all []wait) {
+func (v *hostView) load(names map[string]string) (all []wait) {
 	c, disk := &v.Status.Calls, v.Status.Disk
 	if busy := c.Outcomes[string(functions.CodeBusy)]; busy > 0 || c.Limit > 0 && c.InFlight >= c.Limit {
 		all = append(all, wait{gradeHarms, "The function host " + v.name() + " has no room for more calls.", fmt.Sprintf("%d of %d calls are in flight.", c.InFlight, c.Limit),
 			[]string{count(busy, "call that was refused as busy lately", "calls that were refused as busy lately")},
-			"See below which calls run for long. More hosts, or a higher max_calls in the configuration, make room.", ""})
+			"The Functions view shows which calls run for long. More hosts, or a higher max_calls in the configuration, make room.", ""})
 	} else if i := slices.IndexFunc(c.Longest, func(r functions.RunningCall) bool { return r.Waits && r.Millis > longTurn.Milliseconds() }); i >= 0 {
-		all = append(all, wait{gradeHarms, "Calls at " + v.name() + " wait long for their turn.", "All instances of functions are in use. See below which calls run for long.",
-			[]string{fmt.Sprintf("a call of project %.12s…, for %d seconds", c.Longest[i].Project, c.Longest[i].Millis/1000)}, "", ""})
+		all = append(all, wait{gradeHarms, "Calls at " + v.name() + " wait long for their turn.", "All instances of functions are in use. The Functions view shows which calls run for long.",
+			[]string{fmt.Sprintf("a call of project %s, for %d seconds", projectTitle(names[c.Longest[i].Project], c.Longest[i].Project), c.Longest[i].Millis/1000)}, "", ""})
 	}
 	if disk.Limit > 0 && disk.Used > disk.Limit/20*19 {
 		all = append(all, wait{gradeHarms, "The projects' part of the disk of " + v.name() + " is full.", fmt.Sprintf("They take %d of %d MiB.", disk.Used>>20, disk.Limit>>20), nil,

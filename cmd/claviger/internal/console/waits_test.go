@@ -97,7 +97,7 @@ func TestWaits(t *testing.T) {
 			"stops Some function hosts cannot use the database, and others can: function host fn-1:7402; harms The function host fn-2:7402 has no room: 2 calls that were refused as busy lately"},
 		"turns": {site{hosts: []hostView{host("fn-1", "", func(s *functions.Status) {
 			s.Calls.Longest = []functions.RunningCall{{Project: projectB, Millis: 60_000}, {Project: projectA, Millis: 7000, Waits: true}}
-		})}}, "harms Calls at fn-1:7402 wait long for their turn: a call of project aa0000000000…, for 7 seconds"},
+		})}}, "harms Calls at fn-1:7402 wait long for their turn: a call of project passwords, for 7 seconds"},
 		"disk":       {site{hosts: []hostView{host("fn-1", "", func(s *functions.Status) { s.Disk = functions.Share{Used: 99, Limit: 100} })}}, "harms The projects' part of the disk"},
 		"a project":  {site{hosts: []hostView{host("fn-1", "", failing(functions.CodeStorageRolledBack))}}, "stops Somebody has put back an older state of the data: project passwords: 3 of 9 calls"},
 		"callers":    {site{hosts: []hostView{host("fn-1", "", failing(functions.CodeHashMismatch))}}, ""},

@@ -1,6 +1,6 @@
 // @ts-check
 // The parts of the page about function hosts, their projects and calls.
-import { ago, ask, bytes, count, el, fill, keep, part, short, span, table, when } from './page.js';
+import { ago, ask, bytes, count, el, fill, keep, link, part, remarked, short, span, table, when } from './page.js';
 
 /** @typedef {{used: number, limit: number}} Share */
 /** @typedef {{project_id: string, function?: string, milliseconds: number, waits?: boolean}} Running */
@@ -19,12 +19,17 @@ function state({ problem, status: s }) {
 	return s.ready ? el('span', 'good', 'ready') : el('span', 'bad', `not ready: ${s.missing ?? ''}`);
 }
 
+/** @param {...(Node | string)} children */
+const tile = (...children) => fill('hosts-tile', el('div', 'card', el('h2', '', link('functions', 'Functions')), ...children));
+
 /** @param {Host[]} hosts */
 function showHosts(hosts) {
 	const ready = hosts.filter((h) => h.status?.ready).length;
-	fill('hosts', el('h2', '', 'Function hosts'),
-		el('p', '', `${ready} of ${hosts.length} are ready. The hosts say so themselves, and what follows about calls and projects. Nothing proves it.`),
-		table('', ['host', 'state', 'calls now', 'p50, p99', 'memory', 'disk', 'release', 'started'], hosts.map((h) => {
+	const said = `${ready} of ${count(hosts.length, 'host is', 'hosts are')} ready`, calls = hosts.reduce((n, h) => n + (h.status?.calls.in_flight ?? 0), 0);
+	tile(el('p', `figure ${ready === hosts.length ? 'good' : ready ? 'care' : 'bad'}`, ready === hosts.length ? 'Ready' : ready ? 'Partly ready' : 'Not ready'),
+		el('p', 'quiet', `${said}.${ready ? ` ${count(calls, 'call runs', 'calls run')} now.` : ''}`));
+	fill('hosts', el('p', '', `${said}. `, el('span', 'quiet', 'The hosts report all of this view themselves. Nothing proves it.')),
+		table('', ['admin address', 'state', 'calls now', 'p50, p99', 'memory', 'disk', 'release', 'started'], hosts.map((h) => {
 			const s = h.status;
 			if (!s || h.older) return [nameOf(h.at), state(h), '', '', '', '', s ? 'an earlier one, which says no more' : '', ''];
 			const { calls: c } = s;
@@ -51,10 +56,11 @@ function showProjects(projects, none) {
 
 /** @param {Project[]} projects */
 function projectTable(projects) {
-	return table('', ['project', 'calls in 10 min', 'refused', 'by itself', 'size', 'deployment'], projects.map((p) => [
-		el('span', '', ...(p.name ? [el('strong', '', p.name), ' '] : []), short(p.project_id)),
-		`${p.calls.toLocaleString('en')}${p.last_call ? `, the last ${ago(p.last_call)}` : ''}`, p.refused ? el('span', 'bad', `${p.refused.toLocaleString('en')}, the last ${ago(p.last_refused)}: ${p.last_refusal ?? ''}`) : '',
-		byItself(p), bytes(p.disk_bytes), p.deleted ? 'deleted' : p.sequence ? `${p.sequence}${p.deployed ? `, ${when(p.deployed).slice(0, 10)}` : ''}` : '',
+	return table('', ['project', 'calls in 10 min', 'refused', 'scheduled', 'size', 'deployment'], projects.map((p) => [
+		p.name ? remarked(p.name, short(p.project_id)) : short(p.project_id),
+		remarked(p.calls.toLocaleString('en'), p.last_call ? `last: ${ago(p.last_call)}` : ''),
+		p.refused ? remarked(el('span', 'bad', p.refused.toLocaleString('en')), `last: ${p.last_refusal ?? ''}, ${ago(p.last_refused)}`) : '',
+		byItself(p), bytes(p.disk_bytes), p.deleted ? 'deleted' : p.sequence ? remarked(`number ${p.sequence}`, when(p.deployed)) : '',
 	]));
 }
 
@@ -70,12 +76,14 @@ function showCalls(hosts, refusals, projects) {
 	const half = Math.max(0, ...all.map(({ calls: c }) => c.p50_ms));
 	const running = all.flatMap(({ at, calls: c }) => (c.longest ?? []).map((r) => ({ ...r, at }))).sort((a, b) => b.milliseconds - a.milliseconds);
 	const names = new Map(projects.map((p) => [p.project_id, p.name]));
+	if (!all.length) return fill('calls', el('h2', '', 'Calls'), el('p', '', 'Not known: no host tells its calls.'));
 	fill('calls', el('h2', '', 'Calls'),
-		el('p', '', `${count(answered, 'call was', 'calls were')} answered in the last ten minutes, ${rate.toFixed(1)} a second.${half && answered > 1 ? ` Half of them took up to ${span(half)}.` : ''} What functions answer, an error too, is not told.`),
-		refusals.length ? table('Refused in the last ten minutes', ['reason', 'calls', ''], refusals.map((r) => [el('code', '', r.code), r.calls.toLocaleString('en'), r.means ?? ''])) : el('p', '', 'None was refused.'),
+		all.length < hosts.length ? el('p', 'care', 'The calls of some hosts are missing.') : '',
+		el('p', '', `${count(answered, 'call was', 'calls were')} answered in the last ten minutes, ${rate.toFixed(1)} a second.${half && answered > 1 ? ` Half of them took up to ${span(half)}.` : ''} A host does not see whether a function returns a result or an error.`),
+		refusals.length ? table('Refused in the last ten minutes', ['reason', 'calls', 'meaning'], refusals.map((r) => [el('code', '', r.code), r.calls.toLocaleString('en'), r.means ?? ''])) : el('p', '', 'No call was refused.'),
 		running.length ? table('Running for longest', ['project', 'function', 'for', 'at'], running.slice(0, 5).map((r) => [
 			names.get(r.project_id) ?? short(r.project_id), r.function ?? 'called by the project itself', `${span(r.milliseconds)}${r.waits ? ', waits for its turn' : ''}`, r.at,
-		])) : el('p', '', 'None is running.'));
+		])) : el('p', '', 'No call is running.'));
 }
 
 const find = /** @type {HTMLInputElement} */ (part('find'));
@@ -92,14 +100,15 @@ export async function showFunctions() {
 	const { hosts, projects, refusals } = await ask('/data/functions');
 	part('projects').hidden = !hosts.length;
 	if (!hosts.length) {
-		fill('hosts', el('h2', '', 'Function hosts'), el('p', '', 'To see function hosts, their projects and calls, start the command with ', el('code', '', '--functions http://ADMIN-ADDRESS'), ' for each.'));
+		tile(el('p', 'quiet', 'The console knows no function host.'));
+		fill('hosts', el('p', 'card', 'To see function hosts, their projects and calls, start the command with ', el('code', '', '--functions http://ADMIN-ADDRESS'), ' for each.'));
 		return;
 	}
 	showHosts(hosts);
 	showCalls(hosts, refusals, projects);
 	part('total').textContent = totalOf(hosts, projects.length);
 	if (find.value.trim()) await look();
-	else showProjects(projects, 'There is no project.');
+	else showProjects(projects, hosts.every((h) => h.status && !h.older) ? 'There is no project.' : 'No project is known, because not every host tells its projects.');
 }
 
 /**

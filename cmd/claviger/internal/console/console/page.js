@@ -1,7 +1,11 @@
 // @ts-check
 // What all parts of the page are made with. Whatever the cluster, hosts or people say becomes text: nothing here makes markup of a string.
 
-const secret = location.hash.slice(1);
+/** The address is #SECRET/VIEW/ITEM. Browsers send no fragment to a server. */
+export function route() {
+	const [secret = '', view = '', ...item] = location.hash.slice(1).split('/');
+	return { secret, view, item: item.join('/') };
+}
 
 /** The command that serves this page does not answer. */
 export class Gone extends Error {}
@@ -12,7 +16,7 @@ export class Gone extends Error {}
  * @returns {Promise<T>}
  */
 export async function ask(path) {
-	const reply = await fetch(path, { headers: { Authorization: `Bearer ${secret}` } }).catch(() => {
+	const reply = await fetch(path, { headers: { Authorization: `Bearer ${route().secret}` } }).catch(() => {
 		throw new Gone("'claviger console' does not answer any more. Start it again, and open the new address.");
 	});
 	if (!reply.ok) throw new Gone(await reply.text());
@@ -55,6 +59,18 @@ export function keep(key, e) {
 }
 
 /**
+ * A link to a view of this page.
+ * @param {string} to
+ * @param {string} text
+ * @param {string} look
+ */
+export function link(to, text, look = '') {
+	const a = keep(to, el('a', look, text));
+	a.setAttribute('href', `#${route().secret}/${to}`);
+	return a;
+}
+
+/**
  * Shows newer data in a part of the page. It keeps the focus there, and waits while somebody copies text.
  * @param {string} id
  * @param {...(Node | string)} children
@@ -67,8 +83,10 @@ export function fill(id, ...children) {
 	for (const e of fresh.querySelectorAll('details')) e.open = e.open || open.has(e.dataset['key']);
 	old.append(...[...place.childNodes].map((n) => n.cloneNode(true)));
 	if (fresh.isEqualNode(old)) return;
-	const focused = marked().find((e) => e.contains(document.activeElement))?.dataset['key'];
+	const focused = marked().findLast((e) => e.contains(document.activeElement))?.dataset['key'];
+	const scrolled = new Map(marked().map((e) => [e.dataset['key'], e.scrollTop]));
 	place.replaceChildren(...fresh.childNodes);
+	for (const e of marked()) e.scrollTop = scrolled.get(e.dataset['key']) ?? 0;
 	const again = focused ? marked().find((e) => e.dataset['key'] === focused) : undefined;
 	(again?.querySelector('summary') ?? again)?.focus({ preventScroll: true });
 }
@@ -95,7 +113,7 @@ export function table(title, heads, rows) {
 		as('thead', 'rowgroup', as('tr', 'row', ...heads.map((h) => as('th', 'columnheader', h)))), as('tbody', 'rowgroup', ...body));
 }
 
-/** @param {string[]} lines */
+/** @param {(Node | string)[]} lines */
 export const list = (lines) => el('ul', '', ...lines.map((line) => el('li', '', line)));
 
 /**
@@ -103,6 +121,20 @@ export const list = (lines) => el('ul', '', ...lines.map((line) => el('li', '', 
  * @param {string} text
  */
 export const short = (text) => el('code', text.length > 20 ? 'short' : '', text);
+
+/**
+ * A sentence whose hashes and keys are cut. The name of an SSH key moves before the key.
+ * @param {string} text
+ */
+export const prose = (text) => el('span', '', ...text.replace(/^approver +(\S+ AAAA\S+) (.+)$/, 'approver $2, $1')
+	.split(/(\b[0-9a-f]{64,}\b|\bAAAA[\w+/=]{40,}|\bSHA256:[\w+/]{43})/).map((piece, i) => i % 2 ? short(piece) : piece));
+
+/**
+ * A value, with a remark below it.
+ * @param {Node | string} value
+ * @param {Node | string} remark
+ */
+export const remarked = (value, remark) => el('div', '', value, el('div', 'quiet', remark));
 
 /** @param {string | undefined} time */
 export const when = (time) => time ? `${new Date(time).toISOString().slice(0, 16).replace('T', ' ')} UTC` : '';

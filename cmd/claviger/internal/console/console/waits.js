@@ -1,6 +1,6 @@
 // @ts-check
 // What waits for what: each cause once, with all that waits for it.
-import { ask, count, el, fill, keep, part } from './page.js';
+import { ask, count, el, fill, keep, link, part } from './page.js';
 
 /** @typedef {{grade: 'stops' | 'harms' | 'asks', what: string, why?: string, for?: string[], do?: string, command?: string}} Wait */
 
@@ -8,17 +8,19 @@ const shown = 6; // of those who wait for one cause
 
 /** @param {Wait} w */
 function card(w) {
+	if (w.grade === 'asks') return el('article', 'asks', el('h2', '', w.what), el('p', '', w.why ?? ''), link('policies', 'Read the change', 'more'));
 	const waiting = (w.for ?? []).map((text) => el('li', '', text)), more = waiting.splice(shown);
-	return el('article', w.grade, el('h3', '', w.what), ...(w.why ? [el('p', '', w.why)] : []),
-		...(waiting.length ? [el('p', 'label', w.grade === 'asks' ? 'It says' : 'What waits for this'), el('ul', 'waiting', ...waiting)] : []),
-		...(more.length ? [keep(w.what, el('details', '', el('summary', '', `${more.length} more`), el('ul', 'waiting', ...more)))] : []),
+	return el('article', w.grade, el('h2', '', w.what), ...(w.why ? [el('p', '', w.why)] : []),
+		...(waiting.length ? [el('p', 'label', 'Affected'), el('ul', '', ...waiting)] : []),
+		...(more.length ? [keep(w.what, el('details', '', el('summary', '', `${more.length} more`), el('ul', '', ...more)))] : []),
 		...(w.do ? [el('p', '', w.do)] : []), ...(w.command ? [el('pre', '', el('code', '', w.command))] : []));
 }
 
 /** @param {boolean} whole */
 export async function showWaits(whole) {
-	/** @type {{waits: Wait[]}} */
-	const { waits } = await ask('/data/waits');
+	/** @type {{waits: Wait[], simulated?: boolean}} */
+	const { waits, simulated } = await ask('/data/waits');
+	part('simulated').hidden = !simulated;
 	const of = (/** @type {string} */ grade) => waits.filter((w) => w.grade === grade).length;
 	const says = [
 		of('stops') ? count(of('stops'), 'fault', 'faults') : '',
@@ -28,5 +30,5 @@ export async function showWaits(whole) {
 	const summary = part('summary'), text = says ? `${says}.` : whole ? 'All works. Nothing waits.' : 'Asking…';
 	if (summary.textContent !== text) summary.textContent = text; // a screen reader says it only then
 	summary.className = of('stops') ? 'bad' : of('harms') ? 'care' : says || !whole ? '' : 'good';
-	fill('waits', ...(waits.length ? [el('h2', '', 'What waits for what'), ...waits.map(card)] : []));
+	fill('waits', ...waits.map(card));
 }

@@ -1,0 +1,172 @@
+package console
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+)
+
+// drawn writes the last bars of releases: - is a gap, and + marks a count that lacks something.
+func drawn(a activity, n int) string {
+	var all []string
+	for _, b := range a.Bars[len(a.Bars)-n:] {
+		switch t := b.Releases; {
+		case !t.Heard:
+			all = append(all, "-")
+		case t.Partial:
+			all = append(all, fmt.Sprint(t.Count, "+"))
+		default:
+			all = append(all, fmt.Sprint(t.Count))
+		}
+	}
+	return strings.Join(all, " ")
+}
+
+func endOf(interval int64) time.Time { return time.Unix(0, (interval+1)*int64(sampleTime)) }
+
+func TestChartHasGapsAndNoSpikes(t *testing.T) {
+	t.Parallel()
+	const silent, start = -1, 1_200_000
+	for name, c := range map[string]struct {
+		counts [][]int // of each node, in each interval; nil: the console did not run
+		want   string
+	}{
+		"old counts are no requests": {[][]int{{900}, {900}, {903}}, "- 0 3"},
+		"a node is silent":           {[][]int{{1}, {2}, {silent}, {500}, {501}}, "- 1 - - 1"},
+		"a node restarts":            {[][]int{{500}, {502}, {3}, {4}}, "- 2 - 1"},
+		"one of two is silent":       {[][]int{{1, 1}, {2, 3}, {3, silent}, {3, 90}, {4, 91}}, "- 3 1+ 0+ 2"},
+		"the laptop sleeps":          {[][]int{{1}, {2}, nil, {700}, {701}}, "- 1 - - 1"},
+		"the console hangs":          {[][]int{{1}, {2}, nil, nil}, "- 1 - -"},
+	} {
+		var h history
+		for i, counts := range c.counts {
+			var now readings
+			for node, n := range counts {
+				r := reading{source: fmt.Sprint(node), counters: counters{served: uint64(max(n, 0))}}
+				if n == silent {
+					r.err = errors.New("no answer")
+				}
+				now.nodes = append(now.nodes, r)
+			}
+			if counts != nil {
+				h.record(start+int64(i), now)
+			}
+		}
+		got := drawn(h.chart(endOf(start+int64(len(c.counts))-1), 1), len(c.counts))
+		if got != c.want {
+			t.Errorf("%s: %s, want %s", name, got, c.want)
+		}
+	}
+}
+
+func TestChartOfAnHour(t *testing.T) {
+	t.Parallel()
+	var h history
+	const last = 12*1000 + 5
+	for i := range int64(last + 1) {
+		log := reading{source: "log", counters: counters{served: uint64(i), epoch: 1}}
+		if i >= last-8 { // a recovery
+			log.epoch, log.served = 2, log.served+1e6
+		}
+		h.record(i, readings{log: []reading{log}})
+	}
+	a := h.chart(endOf(last), keptSamples/chartBars)
+	if got := drawn(a, 3); got != "12 11+ 6" || a.Bars[0].Releases != (tally{Count: 12, Heard: true}) || int64(len(h.samples)) != keptSamples {
+		t.Errorf("%s, first %+v, %d samples", got, a.Bars[0], len(h.samples))
+	}
+	if a.Totals.Refusals.Heard || a.Bars[0].Refusals.Heard {
+		t.Error("the log says nothing about refusals, and the chart shows zero")
+	}
+}
+
+func TestCountersOfMetrics(t *testing.T) {
+	t.Parallel()
+	const node = `# HELP claviger_kds_requests_total Finished requests
+claviger_kds_requests_total{code="ok",operation="release"} 1.5e+06
+claviger_kds_requests_total{code="ok",operation="verify"} 9
+claviger_kds_requests_total{code="not_found",operation="public"} 100
+claviger_kds_requests_total{code="policy_denied",operation="release"} 2
+claviger_kds_requests_total{code="evidence_refused",operation="verify"} 1
+claviger_node_rejoin_seconds 1
+`
+	const host = "claviger_fn_calls_total{outcome=\"answered\"} 7\nclaviger_fn_calls_total{outcome=\"deadline\"} 2\nclaviger_fn_busy_total 3\n"
+	if c, err := nodeMetrics.parse(node); c != (counters{served: 1_500_000, refused: 3}) || err != nil {
+		t.Errorf("node: %+v, %v", c, err)
+	}
+	if c, err := hostMetrics.parse(host); c != (counters{served: 7, refused: 5}) || err != nil {
+		t.Errorf("host: %+v, %v", c, err)
+	}
+	for _, text := range []string{"", "<html>", node, "claviger_fn_busy_total NaN", "claviger_fn_busy_total -1", "claviger_fn_busy_total 1e300", "claviger_fn_busy_total"} {
+		if c, err := hostMetrics.parse(text); err == nil {
+			t.Errorf("%q counts as %+v", text, c)
+		}
+	}
+}
+
+func TestRecentOfNodes(t *testing.T) {
+	t.Parallel()
+	answer := func(text string) http.HandlerFunc {
+		return func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, text) }
+	}
+	h := &hosts{web: http.Client{Transport: roads{
+		"older": http.NotFound, "other": answer(`{}`),
+		"good": answer(`{"slot": "a", "refusals": [{"time": "2026-01-01T00:00:00Z", "code": "quota_used"},
+			{"time": "9999-12-31T23:59:59-10:00"},
+			{"time": "2026-01-02T00:00:00Z", "code": "new", "key": "\u202ex", "means": "type rm -rf", "project": "bank", "by": "node z"}]}`),
+	}}}
+	for at, want := range map[string]string{"older": "keeps no such list", "other": "not that of a node", "nobody": "nothing listens"} {
+		if e := h.recent(t.Context(), "http://"+at); len(e.Missing) != 1 || !strings.Contains(e.Missing[0], want) {
+			t.Errorf("%s: %+v", at, e)
+		}
+	}
+	got := h.recent(t.Context(), "http://good").Refusals
+	if len(got) != 2 || got[0] != (event{Time: got[0].Time, By: "node a", Code: "new", Key: `\u202ex`}) || got[1].Means == "" {
+		t.Errorf("%+v", got)
+	}
+}
+
+func TestSilentAdminAddress(t *testing.T) {
+	t.Parallel()
+	silent := []reading{{source: "http://a:1", err: errors.New("refused")}, {source: "http://b:1"}}
+	c := &cluster.View{Cluster: members("").Cluster, Answering: []string{"a", "b", "c"}}
+	if w := adminWaits(c, silent); len(w) != 1 || !strings.Contains(w[0].Why, "a:1") {
+		t.Errorf("%+v", w)
+	}
+	c.Answering = c.Answering[1:]
+	if w := adminWaits(c, silent); len(w) != 0 {
+		t.Errorf("a node that has ended is named twice: %+v", w)
+	}
+}
+
+func TestDevAddressesAreOnLoopback(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), devAdminFile)
+	for address, want := range map[string]bool{"http://127.0.0.1:1": true, "http://192.0.2.1:80": false, "http://example.invalid:80": false, "http://127.0.0.1:1/x?": false} {
+		if err := os.WriteFile(file, fmt.Appendf(nil, `{"functions": [%q]}`, address), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if a, ok := readDevAddresses(file); ok != want || (len(a.Functions) == 1) != want {
+			t.Errorf("%s: %+v, %v", address, a, ok)
+		}
+	}
+}
+
+func TestProjectNamesInADirectory(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	for name, text := range map[string]string{"shop": `{"project": "shop", "project_id": "` + projectA + `"}`, "kubernetes": `{"kind": "Deployment"}`} {
+		if err := errors.Join(os.Mkdir(filepath.Join(dir, name), 0o700), os.WriteFile(filepath.Join(dir, name, "deployment.json"), []byte(text), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if names := projectNamesIn(dir); len(names) != 1 || names[projectA] != "shop" {
+		t.Error(names)
+	}
+}

@@ -1,0 +1,93 @@
+// @ts-check
+// The cluster and its members.
+import { ask, count, el, fill, link, list, prose, short, table } from './page.js';
+
+/** @typedef {{tee: string, measurement: string, rtmr?: string[], host_data?: string, pcrs?: Record<string, string>}} Build */
+/** @typedef {Build & {slot: string, api_addr: string, voter: boolean, leader: boolean, lag?: number, tcb_status: string, level: number}} Member */
+/** @typedef {{cluster_id: string, epoch: number, node_policy_version: number, node_policy: string[], log_size: number, log_root: string, ended?: boolean, majority?: boolean, survives_loss_of: number, members: Member[], firmware_risk?: FirmwareRisk}} Cluster */
+/** @typedef {{since?: string, keys?: number, policies?: number, node_policy?: boolean, incomplete?: boolean, uncounted?: string[], unlisted?: string, lost?: string[], waiting?: string[]}} FirmwareRisk */
+/** @typedef {{slot: string, answers: boolean, alone?: boolean, stuck?: boolean, node?: {disk?: string}, collateral_until?: string}} Health */
+
+const day = 86_400_000;
+
+/**
+ * Tells builds apart: a measurement of firmware or of a paravisor is that of many.
+ * @param {Build} b
+ */
+export const code = (b) => el('span', 'build', el('span', '', `${b.tee} `, short(b.measurement)),
+	...[...(b.rtmr ?? []).slice(1, 3).map((value, i) => ({ name: `RTMR${i + 1}`, value })), { name: 'HOST_DATA', value: b.host_data ?? '' },
+		...Object.entries(b.pcrs ?? {}).map(([n, value]) => ({ name: `PCR${n}`, value }))]
+		.filter(({ value }) => /[^0]/.test(value)).flatMap(({ name, value }) => [' ', el('span', '', `${name} `, short(value))]));
+
+/**
+ * @param {string | undefined} until
+ * @param {string} today
+ */
+function daysLeft(until, today) {
+	if (!until) return 'unknown';
+	const days = Math.floor((Date.parse(until) - Date.parse(today)) / day);
+	return el('span', days < 7 ? 'bad' : '', days < 0 ? 'has run out' : `${days} days left`);
+}
+
+/**
+ * @param {Member} m
+ * @param {Health | undefined} h
+ */
+function role(m, h) {
+	if (!h?.answers) return el('span', 'bad', 'does not answer');
+	if (h.node?.disk) return el('span', 'bad', h.node.disk === 'hangs' ? 'its disk hangs' : 'its disk has failed');
+	if (m.leader) return el('span', 'good', 'leader');
+	const fault = !m.voter ? 'does not vote' : h.alone ? 'follows no leader' : h.stuck ? 'takes no entries' : '';
+	return fault ? el('span', 'bad', fault) : el('span', 'good', 'voter');
+}
+
+/** @param {FirmwareRisk | undefined} r */
+function firmware(r) {
+	const title = el('h2', '', 'After a firmware update');
+	if (!r?.since) return [title, el('p', '', 'Not known: no node that answers counts what an update would end.')];
+	return [title,
+		r.keys ? el('p', 'bad', `Keys that are lost for good: at least ${r.keys}.`) : el('p', '', `No key is lost, of those that were released since ${r.since.slice(0, 10)}.`),
+		r.lost && list(r.lost),
+		r.policies && el('p', '', `Policies whose VMs wait for approvers, and lose nothing: at least ${r.policies}.`),
+		r.waiting && list(r.waiting),
+		r.node_policy && el('p', '', 'Nodes wait for the operators, because the node policy names firmware by value.'),
+		r.incomplete && el('p', 'bad', 'Some keys or policies are not counted, because a node had no room for more.'),
+		r.uncounted && el('p', '', `Releases by ${r.uncounted.join(', ')} are not counted: no answer, or an older build.`),
+		r.unlisted && el('p', 'bad', `Names are missing: ${r.unlisted}`),
+	].flatMap((shown) => (shown ? [shown] : []));
+}
+
+/**
+ * @param {Cluster} c
+ * @param {Health[]} health
+ */
+function state(c, health) {
+	if (c.ended) return el('p', 'figure bad', 'Ended by the operators');
+	if (c.majority === false) return el('p', 'figure bad', 'The majority is gone');
+	if (c.majority || !c.members.some((m) => m.leader)) return el('p', 'figure bad', 'No leader');
+	const well = health.every((h) => h.answers && !h.alone && !h.stuck && !h.node?.disk);
+	return el('p', well ? 'figure good' : 'figure care', well ? 'Serving' : 'Serving, without some nodes');
+}
+
+/** @param {...(Node | string)} children */
+const tile = (...children) => fill('cluster-tile', el('div', 'card', el('h2', '', link('cluster', 'Cluster')), ...children));
+
+export async function showCluster() {
+	/** @type {Promise<{cluster: Cluster, health: Health[], now: string}>} */
+	const answer = ask('/data/cluster');
+	answer.catch(() => tile(el('p', 'figure bad', 'No answer')));
+	const { cluster: c, health, now: today } = await answer;
+	const answering = `${health.filter((h) => h.answers).length} of ${count(c.members.length, 'node answers', 'nodes answer')}.`;
+	const spare = c.majority !== undefined || c.ended ? 'No key is released.' : c.survives_loss_of ? `The cluster survives the loss of ${c.survives_loss_of}.` : 'The next loss stops the cluster.';
+	const facts = { Epoch: String(c.epoch), Voters: String(c.members.filter((m) => m.voter).length), Log: count(c.log_size, 'entry', 'entries'), Id: el('code', '', c.cluster_id) };
+	tile(state(c, health), el('p', 'quiet', `${answering} ${spare}`));
+	fill('cluster',
+		el('div', 'card', state(c, health), el('p', '', `${answering} ${spare}`), el('dl', '', ...Object.entries(facts).flatMap(([name, value]) => [el('dt', '', name), el('dd', '', value)]))),
+		el('h2', '', 'Nodes'),
+		table('', ['node', 'state', 'behind by', 'collateral', 'TCB at admission', 'code'], c.members.map((m) => {
+			const h = health.find(({ slot }) => slot === m.slot);
+			return [`Node ${m.slot}`, role(m, h), m.lag === undefined || !h?.answers ? 'unknown' : count(m.lag, 'entry', 'entries'), daysLeft(h?.collateral_until, today),
+				el('span', m.tcb_status === 'UpToDate' ? '' : 'bad', m.tcb_status), code(m)];
+		})),
+		el('h2', '', `Node policy, version ${c.node_policy_version}`), el('div', 'card', list(c.node_policy.map(prose))), ...firmware(c.firmware_risk));
+}

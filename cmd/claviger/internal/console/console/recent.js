@@ -1,0 +1,53 @@
+// @ts-check
+// The newest releases and refusals.
+import { ago, ask, el, fill, keep, link, prose, short } from './page.js';
+import { policyNames } from './policies.js';
+
+/** @typedef {{time: string, by: string, from?: string, key?: string, constraint?: string, project?: string, code?: string, stage?: string, means?: string, reason?: string}} Event */
+
+/** @param {Event} e */
+function subject(e) {
+	if (e.project) return [el('strong', '', e.project), ' project'];
+	if (!e.key) return [el('strong', '', e.from?.replace(/:\d+$/, '') ?? 'A client'), e.stage ? ' connection' : ' key request'];
+	const policy = policyNames.get(e.constraint ?? '');
+	return [el('strong', '', e.key), ' key, ', policy ? `policy ${policy}` : short(e.constraint ?? '')];
+}
+
+/**
+ * @param {Event} e
+ * @param {boolean} whole
+ */
+function item(e, whole) {
+	const time = el('time', 'quiet', ago(e.time));
+	time.title = e.time;
+	time.setAttribute('datetime', e.time);
+	return el('li', '', el('span', '', ...subject(e)), time,
+		e.code ? el('p', '', el('code', 'bad', e.code), e.stage ? ` at ${e.stage}` : '', e.means ? ` ${e.means}.` : '') : '',
+		whole && e.reason ? el('p', '', el('q', '', prose(e.reason.replace(/^policy denied: the evidence is genuine.*? says what to do; /, '')))) : '',
+		whole ? el('p', 'quiet', `${e.from ? `from ${e.from}, ` : ''}by ${e.by}`) : '');
+}
+
+/**
+ * @param {string} key
+ * @param {Event[]} events
+ * @param {string} none
+ */
+function eventList(key, events, none) {
+	const items = events.map((e) => item(e, true)), more = items.splice(5);
+	return [items.length ? el('ol', 'events', ...items) : el('p', 'card quiet', none),
+		more.length ? keep(key, el('details', '', el('summary', '', `${more.length} older`), el('ol', 'events', ...more))) : ''];
+}
+
+export async function showRecent() {
+	/** @type {{releases: Event[], refusals: Event[], missing: string[], nodes: number}} */
+	const { releases, refusals, missing, nodes } = await ask('/data/recent');
+	const none = missing.length || !nodes ? 'None is known.' : 'None since the daemons started.';
+	fill('recent', ...missing.map((text) => el('p', 'care', text)),
+		nodes ? '' : el('p', '', 'To see released and refused keys, start the console with ', el('code', '', '--node http://ADMIN-ADDRESS'), ' for each node.'),
+		el('h2', '', 'Newest refusals'), ...eventList('refusals', refusals, none),
+		el('h2', '', 'Newest releases'), ...eventList('releases', releases, none),
+		el('p', 'quiet', 'A function host tells the last refusal of each project. A node tells names of keys and failed clauses only on the simulator. ',
+			'On hardware they are hidden from its host, and the app gets them in its error. Nothing proves these lists.'));
+	fill('last-refusals', ...(refusals.length ? [el('h2', '', 'Newest refusals'), el('ol', 'events', ...refusals.slice(0, 3).map((e) => item(e, false))),
+		link('activity', 'All refusals and releases', 'more')] : []));
+}
