@@ -209,7 +209,7 @@ func Clauses(d *policy.Denied) []api.Failure {
 }
 
 func (s *Streams) report(cmd *cobra.Command, err error) int {
-	if errors.Is(err, syscall.EADDRINUSE) {
+	if IsAddressInUse(err) {
 		err = fmt.Errorf("%w; another process listens there, perhaps an earlier run of this one: stop it, or choose another address", err)
 	}
 	f := Describe(err)

@@ -11,7 +11,6 @@ import (
 	"os"
 	"os/exec"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 )
@@ -75,9 +74,7 @@ func ReadInChild(t testing.TB, test, arg string, rss *int64) iter.Seq2[[]byte, e
 		}
 		exit := cmd.Wait()
 		if rss != nil {
-			if u, ok := cmd.ProcessState.SysUsage().(*syscall.Rusage); ok {
-				*rss = max(*rss, int64(u.Maxrss)<<10)
-			}
+			*rss = max(*rss, maxRSS(cmd.ProcessState))
 		}
 		switch {
 		case done:

@@ -65,14 +65,7 @@ func Bites(t *testing.T, dir string) {
 	if _, err := f.ReadAt(make([]byte, 4), 0); !errors.Is(err, syscall.EPERM) {
 		t.Errorf("reading a file at a place: %v", err)
 	}
-	if _, err := syscall.Mmap(int(f.Fd()), 0, 8, syscall.PROT_READ, syscall.MAP_SHARED); !errors.Is(err, syscall.EPERM) {
-		t.Errorf("mapping a file: %v", err)
-	}
-	if b, err := syscall.Mmap(-1, 0, 1<<20, syscall.PROT_READ|syscall.PROT_WRITE, syscall.MAP_ANON|syscall.MAP_PRIVATE); err != nil {
-		t.Errorf("anonymous memory: %v", err)
-	} else if err := syscall.Munmap(b); err != nil {
-		t.Error(err)
-	}
+	checkMapping(t, f)
 	if err := os.Mkdir(dir+"/full", 0o700); err != nil {
 		t.Error(err)
 	}

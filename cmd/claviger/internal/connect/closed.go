@@ -2,10 +2,10 @@ package connect
 
 import (
 	"context"
-	"errors"
 	"net"
-	"syscall"
 	"time"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
 // closedAfter is longer than a node takes to answer that is well.
@@ -24,7 +24,7 @@ func WhileOpen(ctx context.Context, address string) (context.Context, context.Ca
 		conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 		if err == nil {
 			conn.Close()
-		} else if errors.Is(err, syscall.ECONNREFUSED) {
+		} else if cli.IsConnectionRefused(err) {
 			cancel()
 		}
 	}()

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"syscall"
 	"time"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -38,7 +37,7 @@ func Unreached(err error) error {
 	switch {
 	case errors.Is(err, io.EOF):
 		return fmt.Errorf("%w\nNodes run there, and none is a member of the cluster: their logs say why. After a majority was restarted at once, see %s", err, RecoveryPage)
-	case errors.Is(err, syscall.ECONNREFUSED):
+	case cli.IsConnectionRefused(err):
 		return fmt.Errorf("%w\nSee whether the nodes run, and 'claviger cluster status' for who answers; --endpoint names other addresses. Where a majority is gone for good, see %s", err, RecoveryPage)
 	}
 	return err

@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"text/template"
 
 	_ "embed"
@@ -87,7 +86,7 @@ var SimPorts = []int{1, 2, 3, 101, 102, 103, 201, 202, 203, 301, 302}
 func portsInUse(base int) (taken []int) {
 	for _, above := range SimPorts {
 		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", base+above))
-		if errors.Is(err, syscall.EADDRINUSE) {
+		if cli.IsAddressInUse(err) {
 			taken = append(taken, base+above)
 		}
 		if err == nil {

@@ -3,11 +3,9 @@ package fn
 import (
 	"bytes"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
-	"syscall"
 	"time"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
@@ -28,7 +26,7 @@ func (p patientHost) RoundTrip(r *http.Request) (*http.Response, error) {
 	over := time.After(p.f.Timeout)
 	for {
 		resp, err := p.next.RoundTrip(r)
-		if errors.Is(err, syscall.ECONNREFUSED) {
+		if cli.IsConnectionRefused(err) {
 			err = fmt.Errorf("%w; see whether the function host runs there, or name another one with --host", err)
 		}
 		if err != nil || !starting(resp) || r.Body != nil && r.GetBody == nil {

@@ -1,12 +1,11 @@
-//go:build unix
-
 package story
 
 import (
 	"errors"
 	"fmt"
 	"os"
-	"syscall"
+
+	"github.com/claviger/claviger/internal/durable"
 )
 
 // lock keeps a second process out of a directory. It ends with the process, however that ends.
@@ -15,8 +14,8 @@ func lock(name string) (unlock func() error, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
-		if errors.Is(err, syscall.EWOULDBLOCK) {
+	if err := durable.Lock(f, false); err != nil {
+		if errors.Is(err, durable.ErrLocked) {
 			err = fmt.Errorf("%w: another 'claviger dev' runs in this directory; end it, or use another --dir", ErrStep)
 		}
 		return nil, errors.Join(err, f.Close())

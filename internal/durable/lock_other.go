@@ -1,0 +1,10 @@
+//go:build !unix && !windows
+
+package durable
+
+import (
+	"errors"
+	"os"
+)
+
+func lock(*os.File, bool) error { return errors.ErrUnsupported }
