@@ -42,6 +42,9 @@ func unarmoured(raw []byte, what string, isBinary func([]byte) bool) ([]byte, er
 	if out := fromBase64(plain); out != nil {
 		return out, nil
 	}
+	if before, _, found := bytes.Cut(plain, []byte("\n*")); found && isHex(before) {
+		return nil, refuse("a hex dump in which * stands for missing lines; 'od -v' writes all of them")
+	}
 	if plain[0] == '{' || plain[0] == '<' {
 		return nil, refuse("a whole document; save the value of the %s alone", what)
 	}

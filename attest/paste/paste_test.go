@@ -135,6 +135,7 @@ func TestNoQuote(t *testing.T) {
 		"a line end":        {[]byte("\n"), "empty"},
 		"one byte":          {[]byte{3}, "neither"},
 		"a hex dump":        {[]byte("00000000: 0300 0200 0000 0000  ........\n"), "xxd -p"},
+		"od without -v":     {[]byte(" 03 00 02 00\n*\n 01 02\n"), "od -v"},
 		"half a byte":       {[]byte(hex.EncodeToString(raw)[1:]), "whole bytes"},
 		"an answer":         {[]byte(`{"quote":"AwACAA"}`), "alone"},
 		"other binary":      {bytes.Repeat([]byte{0xfe}, 100), "neither"},

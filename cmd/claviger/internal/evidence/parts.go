@@ -92,7 +92,7 @@ func binaryPart(raw []byte, what string, want files.Kind) ([]byte, error) {
 }
 
 // splitReport finds the report in the answer of the firmware (AMD 56860, MSG_REPORT_RSP), and in an extended report, where the host's
-// table of certificates follows it. Anything else is returned whole.
+// table of certificates follows it. It also drops the zeros of the driver's buffer, and an editor's line end. Anything else is returned whole.
 func splitReport(raw []byte) (report, table []byte) {
 	const header = 32
 	if bytes.HasPrefix(raw, []byte("\x00\x00\x00\x00\xa0\x04\x00\x00")) && len(raw) >= header+snp.ReportSize {
@@ -100,8 +100,14 @@ func splitReport(raw []byte) (report, table []byte) {
 			return raw[header : header+snp.ReportSize], nil
 		}
 	}
-	if len(raw) > snp.ReportSize && isTable(raw[snp.ReportSize:]) {
-		return raw[:snp.ReportSize], raw[snp.ReportSize:]
+	if len(raw) <= snp.ReportSize {
+		return raw, nil
+	}
+	switch report, rest := raw[:snp.ReportSize], raw[snp.ReportSize:]; {
+	case isTable(rest):
+		return report, rest
+	case string(rest) == "\n", string(rest) == "\r\n", (len(raw) == 4000 || len(raw) == 4096) && len(bytes.Trim(rest, "\x00")) == 0:
+		return report, nil
 	}
 	return raw, nil
 }

@@ -120,6 +120,8 @@ func TestFormsOfTools(t *testing.T) {
 		"hexdump":           {"report": []byte(hex.Dump(report))},
 		"decimal":           {"report": fmt.Append(nil, report)},
 		"extended report":   {"report": slices.Concat(report, table(vcek, ask)), "leaf": nil, "intermediate": nil},
+		"a page":            {"report": slices.Concat(report, make([]byte, 4096-len(report)))},
+		"a line end":        {"report": slices.Concat(report, []byte("\n"))},
 		"auxblob":           {"leaf": table(vcek, ask), "intermediate": nil},
 		"firmware's answer": {"report": slices.Concat([]byte{4: 0xA0, 5: 4, 31: 0}, report, make([]byte, 2784))},
 	} {

@@ -93,7 +93,17 @@ Exit code 0 means that evidence comes and verifies, 1 that it does not.`,
   claviger here --report here.json  # for somebody who helps
   claviger here --machine laptop --image orders --kind snp`,
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return f.run(cmd.Context(), s) },
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			err := cli.Unused(cmd, "without --machine: it describes a simulated machine",
+				"sim", "kind", "image", "image-version", "signer", "prod", "svn", "debug-enclave", "out-of-date-tcb")
+			if f.image.Machine != "" {
+				err = cli.Unused(cmd, "with --machine: the simulator has its own collateral", "collateral", "offline", "url", "ca-file", "amd-url")
+			}
+			if err != nil {
+				return err
+			}
+			return f.run(cmd.Context(), s)
+		},
 	}
 	set := cmd.Flags()
 	set.StringVar(&f.cluster.Sim, "sim", "", connect.WorldHelp+", if --machine is given")
