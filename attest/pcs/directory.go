@@ -265,7 +265,7 @@ func (d *Directory) issuerPath(ca string) string {
 	return filepath.Join(d.config.Path, "pck-"+ca+".pem")
 }
 
-// prune makes room for one more file by deleting the oldest bundles beyond the limit, and sweeps up after crashes. Where directories cannot be listed
+// prune makes room for one more file by deleting the oldest bundles beyond the limit. Where directories cannot be listed
 // (inside EGo) there is no need: only requests that Intel answered reach the disk, and those are a few hundred.
 func (d *Directory) prune(next string) {
 	if _, err := os.Stat(next); err == nil {
@@ -282,21 +282,14 @@ func (d *Directory) prune(next string) {
 	var files []file
 	for _, entry := range entries {
 		name := entry.Name()
-		aSet, left := setName.MatchString(name), durable.IsDraft(name)
-		if !aSet && !left {
+		if !setName.MatchString(name) {
 			continue
 		}
 		info, err := entry.Info()
 		if err != nil || !info.Mode().IsRegular() {
 			continue
 		}
-		// Left behind by a process that died in writing; a living one needs no hour.
-		if left && d.config.Clock().Sub(info.ModTime()) > time.Hour {
-			_ = os.Remove(filepath.Join(d.config.Path, name))
-		}
-		if aSet {
-			files = append(files, file{filepath.Join(d.config.Path, name), info.ModTime()})
-		}
+		files = append(files, file{filepath.Join(d.config.Path, name), info.ModTime()})
 	}
 	slices.SortFunc(files, func(a, b file) int { return a.time.Compare(b.time) })
 	for len(files) >= maxFiles {

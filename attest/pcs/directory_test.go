@@ -369,7 +369,7 @@ func TestDirectoryIsBounded(t *testing.T) {
 	b := newBed(t, nil)
 	dir := t.TempDir()
 	temp := func(letter string) string { return ".tmp-" + strings.Repeat(letter, 26) }
-	for name, at := range map[string]time.Time{temp("O"): birth.Add(-time.Hour - 1), temp("H"): birth.Add(-time.Hour), temp("N"): birth} {
+	for name, at := range map[string]time.Time{temp("O"): time.Now().AddDate(0, 0, -1), temp("H"): time.Now().Add(-time.Hour), temp("N"): time.Now()} {
 		path := filepath.Join(dir, name)
 		if err := errors.Join(os.WriteFile(path, nil, 0o600), os.Chtimes(path, at, at)); err != nil {
 			t.Fatal(err)

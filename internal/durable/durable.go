@@ -9,6 +9,7 @@
 package durable
 
 import (
+	"bytes"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -32,8 +33,15 @@ var draftName = regexp.MustCompile(`^\.tmp-[A-Z2-7]{26,}$`)
 // IsDraft reports whether a file name is that of a draft. One that is old was left by a process that died.
 func IsDraft(name string) bool { return draftName.MatchString(name) }
 
+// ErrDash refuses to make a file or directory that is called "-". People who write that mean standard output.
+var ErrDash = errors.New("- stands for standard output, which is not possible here: name a file or directory")
+
 // Begin makes a draft for a file with a name and a mode. The mode is not subject to the umask. Drop must be called in any case.
 func Begin(name string, mode fs.FileMode) (*Draft, error) {
+	if name == "-" {
+		return nil, ErrDash
+	}
+	sweep(filepath.Dir(name))
 	f, err := os.OpenFile(filepath.Join(filepath.Dir(name), ".tmp-"+rand.Text()), os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
 	if err != nil {
 		return nil, err
@@ -68,10 +76,18 @@ func (d *Draft) finish(move func(from, to string) error) error {
 		return err
 	}
 	if err := move(d.Name(), d.name); err != nil {
-		return err
+		return explainMount(err, d.name)
 	}
 	d.Drop() // a link leaves the old name, and a loss of power must not bring it back: many of these files are secret
 	return SyncDir(filepath.Dir(d.name))
+}
+
+// explainMount says what EBUSY means for a rename.
+func explainMount(err error, name string) error {
+	if errors.Is(err, syscall.EBUSY) {
+		return fmt.Errorf("%s is a mount point, so it cannot be replaced: mount the directory above it: %w", name, err)
+	}
+	return err
 }
 
 // link gives a file a name that must be new, and may leave the old one.
@@ -140,7 +156,12 @@ func ReadStart(name string, n int64) ([]byte, error) {
 		return nil, err
 	}
 	defer f.Close()
-	return io.ReadAll(io.LimitReader(f, n))
+	var raw bytes.Buffer
+	if info, err := f.Stat(); err == nil && info.Mode().IsRegular() { // a buffer that grows takes twice the size
+		raw.Grow(int(max(0, min(n, info.Size()))) + bytes.MinRead)
+	}
+	_, err = raw.ReadFrom(io.LimitReader(f, n))
+	return raw.Bytes(), err
 }
 
 // MkdirAll makes a directory, with those above it that are missing.
@@ -149,6 +170,9 @@ func MkdirAll(dir string, mode fs.FileMode) error {
 	for at := filepath.Clean(dir); filepath.Dir(at) != at; at = filepath.Dir(at) {
 		if _, err := os.Stat(at); !errors.Is(err, fs.ErrNotExist) {
 			break
+		}
+		if at == "-" {
+			return ErrDash
 		}
 		grown = append(grown, filepath.Dir(at))
 	}
@@ -161,7 +185,7 @@ func MkdirAll(dir string, mode fs.FileMode) error {
 // Rename moves a file or a directory.
 func Rename(from, to string) error {
 	if err := os.Rename(from, to); err != nil {
-		return err
+		return explainMount(err, from)
 	}
 	return syncAll(filepath.Dir(to), filepath.Dir(from)) // in this order it has two names for a moment, and never none
 }

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/durable"
@@ -19,7 +20,8 @@ import (
 // that is full. What the command does in between may not be done twice. A nil output is a file that nobody wants.
 type Output struct {
 	draft  *durable.Draft // of a regular file
-	device *os.File       // what is no regular file, such as /dev/stdout
+	name   string
+	device *os.File // what is no regular file, such as /dev/stdout
 }
 
 // outputSpace is taken on the disk before it is needed, in bytes.
@@ -61,7 +63,7 @@ func Open(name string) (*Output, error) {
 		draft.Drop()
 		return nil, fmt.Errorf("%s cannot be written: %w", name, err)
 	}
-	return &Output{draft: draft}, nil
+	return &Output{draft: draft, name: name}, nil
 }
 
 // Drop removes what was prepared, unless it has been written.
@@ -89,7 +91,20 @@ func (o *Output) Write(raw []byte) error {
 	if err = errors.Join(err, o.draft.Truncate(int64(len(raw)))); err != nil {
 		return err
 	}
-	return o.draft.Replace()
+	if err = o.draft.Replace(); errors.Is(err, syscall.EBUSY) {
+		return overwrite(o.name, raw)
+	}
+	return err
+}
+
+// overwrite writes a file that is a mount point, as single files are in containers. Readers may see a part of it.
+func overwrite(name string, raw []byte) error {
+	f, err := os.OpenFile(name, os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(raw)
+	return errors.Join(err, f.Truncate(int64(len(raw))), f.Sync(), f.Close())
 }
 
 // Replace is Open and write.

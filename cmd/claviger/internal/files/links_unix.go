@@ -27,3 +27,9 @@ func foreignLink(name string) bool {
 	above, known := dir.Sys().(*syscall.Stat_t)
 	return !ok || !known || int(its.Uid) != os.Geteuid() && its.Uid != above.Uid
 }
+
+// IsMountPoint reports whether a directory is on another device than the one above it. It misses a bind mount within one device.
+func IsMountPoint(dir string) bool {
+	var here, above syscall.Stat_t
+	return syscall.Stat(dir, &here) == nil && syscall.Stat(dir+"/..", &above) == nil && here.Dev != above.Dev
+}
