@@ -38,7 +38,7 @@ var shared = []string{
 // ground are the packages of internal below everything: each has one subject and imports at most others of them. Every package may import
 // them, but pure ones only those that are pure. What else lies in internal builds on the rest of the house, and needs an arrow.
 var ground = []string{
-	"internal/canonical", "internal/durable", "internal/exchange", "internal/framing", "internal/gateway", "internal/gather", "internal/hint", "internal/httpserver", "internal/origin", "internal/origins",
+	"internal/canonical", "internal/durable", "internal/exchange", "internal/framing", "internal/gateway", "internal/gather", "internal/hint", "internal/httpserver", "internal/interrupt", "internal/origin", "internal/origins",
 	"internal/redact", "internal/register", "internal/remember", "internal/revision", "internal/saved", "internal/stored", "internal/strictjson", "internal/threads", "internal/tsm",
 }
 
@@ -69,6 +69,7 @@ var house = map[string]rule{
 	"internal/strictjson":            {pure: true},
 	"internal/backup":                {may: []string{"enclave/persist", "kds/api"}},
 	"internal/bundle":                {},
+	"internal/interrupt":             {},
 	"internal/redact":                {},
 	"internal/register":              {pure: true},
 	"internal/remember":              {pure: true},

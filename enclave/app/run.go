@@ -18,6 +18,8 @@ import (
 
 	"github.com/claviger/claviger/internal/hint"
 	"github.com/claviger/claviger/internal/httpserver"
+	"github.com/claviger/claviger/internal/interrupt"
+	"github.com/claviger/claviger/internal/redact"
 )
 
 // Main runs an app until the process is asked to end, and ends the process: with code 0, or with 1 and the reason in the log. With the
@@ -28,9 +30,9 @@ func Main(cfg Config) {
 		os.Exit(0)
 	}
 	signal.Ignore(syscall.SIGHUP, syscall.SIGPIPE) // logrotate, a closed terminal, a log whose reader has ended: no reason to end
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
 	cfg.defaults()
+	ctx, stop := interrupt.Context(func() { cfg.Logger.Info(interrupt.Notice) }, os.Interrupt, syscall.SIGTERM)
+	defer stop()
 	if names := unknown(os.Environ()); len(names) > 0 {
 		cfg.Logger.Warn("an app has no such settings; --help lists those that there are", "names", names)
 	}
@@ -54,7 +56,7 @@ func showRemedy(err error) {
 
 func (c *Config) defaults() {
 	if c.Logger == nil {
-		c.Logger = slog.New(slog.NewTextHandler(os.Stderr, nil))
+		c.Logger = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{ReplaceAttr: redact.Attr}))
 	}
 	read := c.Getenv
 	if read == nil {
@@ -73,7 +75,7 @@ func Run(ctx context.Context, cfg Config) error {
 		return nil // asked to end while it waited for the cluster
 	}
 	if err != nil {
-		return err
+		return redact.Error(err, cfg.Getenv("CLAVIGER_ENDPOINTS"))
 	}
 	err = a.run(running)
 	if why, ended := errors.AsType[*storeEnded](context.Cause(running)); ended {

@@ -10,6 +10,7 @@ package redact
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/url"
 	"regexp"
 	"strconv"
@@ -92,8 +93,12 @@ func Text(message string, known ...string) string {
 			message = strings.NewReplacer(text, URL(text), quoted[1:len(quoted)-1], URL(text)).Replace(message)
 		}
 	}
+	if !strings.Contains(message, "://") {
+		return message
+	}
 	return inText.ReplaceAllStringFunc(message, func(text string) string {
-		if hasSecret(text) {
+		_, rest, _ := strings.Cut(text, "://")
+		if hasSecret(rest) { // a user alone stays, as in the advice to write postgres://role@host
 			return URL(text)
 		}
 		return text
@@ -125,3 +130,16 @@ type redactedError struct {
 
 func (e *redactedError) Error() string { return e.message }
 func (e *redactedError) Unwrap() error { return e.cause }
+
+// Attr is a [slog.HandlerOptions.ReplaceAttr] that sends texts and errors through [Text].
+func Attr(_ []string, a slog.Attr) slog.Attr {
+	switch a.Value.Kind() {
+	case slog.KindString:
+		a.Value = slog.StringValue(Text(a.Value.String()))
+	case slog.KindAny:
+		if err, ok := a.Value.Any().(error); ok {
+			a.Value = slog.AnyValue(Error(err))
+		}
+	}
+	return a
+}

@@ -52,8 +52,8 @@ func TestURL(t *testing.T) {
 
 func TestErrorKeepsItsCause(t *testing.T) {
 	t.Parallel()
-	err := Error(fmt.Errorf(`Get "https://u:Hidden@host/a": see https://host/b?n=1, or ask ann@example.com: %w`, io.EOF))
-	if want := `Get "https://xxxxx@host/a": see https://host/b?n=1, or ask ann@example.com: EOF`; err.Error() != want || !errors.Is(err, io.EOF) {
+	err := Error(fmt.Errorf(`Get "https://u:Hidden@host/a": see https://role@host:1/b?n=1, or ask ann@example.com: %w`, io.EOF))
+	if want := `Get "https://xxxxx@host/a": see https://role@host:1/b?n=1, or ask ann@example.com: EOF`; err.Error() != want || !errors.Is(err, io.EOF) {
 		t.Errorf("got %q, want %q and the cause", err, want)
 	}
 }

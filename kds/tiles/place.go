@@ -7,7 +7,6 @@ import (
 	"io"
 	"io/fs"
 	"net/http"
-	"net/url"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -50,7 +49,7 @@ func At(name string, web *http.Client) (*Place, error) {
 	if !strings.HasPrefix(name, "https://") && !strings.HasPrefix(name, "http://") {
 		return &Place{name: name}, nil
 	}
-	u, err := url.Parse(name)
+	u, err := redact.Parse(name)
 	if err != nil || u.Host == "" || u.RawQuery != "" || u.Fragment != "" {
 		return nil, fmt.Errorf("%w: write %.200q as in https://log.example.com/keys", ErrPlace, redact.URL(name))
 	}
@@ -59,6 +58,14 @@ func At(name string, web *http.Client) (*Place, error) {
 		web = http.DefaultClient
 	}
 	return &Place{name: redact.URL(name), address: name, web: web}, nil
+}
+
+// shown is the name for messages, without a password.
+func (p *Place) shown() string {
+	if p.web == nil {
+		return p.name
+	}
+	return redact.URL(p.name)
 }
 
 // read returns a file of at most limit bytes. The error matches fs.ErrNotExist where there is none.
@@ -73,7 +80,7 @@ func (p *Place) read(ctx context.Context, name string, limit int64) ([]byte, err
 		err = fmt.Errorf("more than %d bytes", limit)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%s/%s: %w", p.name, name, err)
+		return nil, fmt.Errorf("%s/%s: %w", p.shown(), name, err)
 	}
 	return raw, nil
 }
@@ -98,7 +105,7 @@ func (p *Place) open(ctx context.Context, name string) (io.ReadCloser, error) {
 	default:
 		err = errors.New(res.Status)
 	}
-	return nil, errors.Join(fmt.Errorf("%s/%s: %w", p.name, name, err), res.Body.Close())
+	return nil, errors.Join(fmt.Errorf("%s/%s: %w", p.shown(), name, err), res.Body.Close())
 }
 
 func epochDir(epoch uint64) string { return fmt.Sprintf("epoch-%d", epoch) }
@@ -113,7 +120,7 @@ func (p *Place) latest(ctx context.Context) (uint64, error) {
 	}
 	form := epochForm.FindStringSubmatch(strings.TrimSpace(string(raw)))
 	if form == nil {
-		return 0, fmt.Errorf("%s/%s: %.30q names no epoch", p.name, latestFile, raw)
+		return 0, fmt.Errorf("%s/%s: %.30q names no epoch", p.shown(), latestFile, raw)
 	}
 	return strconv.ParseUint(form[1], 10, 64)
 }
@@ -183,7 +190,7 @@ func (p *Place) tile(ctx context.Context, dir string, t tlog.Tile, size int) ([]
 		return nil, err
 	}
 	if len(raw) < size {
-		return nil, fmt.Errorf("%s/%s/%s: %d bytes, %d are missing: it was altered", p.name, dir, torchwood.TilePath(t), len(raw), size-len(raw))
+		return nil, fmt.Errorf("%s/%s/%s: %d bytes, %d are missing: it was altered", p.shown(), dir, torchwood.TilePath(t), len(raw), size-len(raw))
 	}
 	return raw[:size], nil
 }
@@ -198,7 +205,7 @@ func (p *Place) bundle(ctx context.Context, dir string, index int64, width int) 
 	for len(raw) > 0 {
 		var entry []byte
 		if entry, raw, err = torchwood.ReadTileEntry(raw); err != nil || len(entry) != 32 {
-			return nil, fmt.Errorf("%s/%s: the leaves of tile %d were altered", p.name, dir, index)
+			return nil, fmt.Errorf("%s/%s: the leaves of tile %d were altered", p.shown(), dir, index)
 		}
 		leaves = append(leaves, [32]byte(entry))
 	}

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -15,6 +16,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/interrupt"
+	"github.com/claviger/claviger/internal/redact"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"
 )
@@ -74,7 +78,7 @@ func Main(run func(ctx context.Context, args, env []string, stdin io.Reader, std
 	if !signal.Ignored(syscall.SIGHUP) { // as nohup has it
 		stops = append(stops, syscall.SIGHUP)
 	}
-	ctx, stop := signal.NotifyContext(context.Background(), stops...)
+	ctx, stop := interrupt.Context(func() { fmt.Fprintln(os.Stderr, interrupt.Notice) }, stops...)
 	code := run(ctx, os.Args[1:], os.Environ(), os.Stdin, os.Stdout, os.Stderr)
 	stop()
 	os.Exit(code)
@@ -113,7 +117,20 @@ func Run(ctx context.Context, root *cobra.Command, s *Streams, args []string) in
 		return int(code)
 	}
 	s.JSON = s.JSON || !started && slices.Contains(args, "--json") // it may stand behind the fault
-	return s.report(cmd, err)
+	return s.report(cmd, redact.Error(err, values(args)...))
+}
+
+// values returns the arguments that may be URLs, without the flag in --flag=value.
+func values(args []string) (list []string) {
+	for _, arg := range args {
+		if strings.HasPrefix(arg, "-") {
+			_, arg, _ = strings.Cut(arg, "=")
+		}
+		if !json.Valid([]byte(arg)) {
+			list = append(list, arg)
+		}
+	}
+	return list
 }
 
 // Group is a command that only holds others: alone it prints its help, with an unknown word it is wrong usage.
@@ -175,7 +192,7 @@ type Reasoned interface {
 // Describe sorts err into its JSON form: stage and failed clauses are there when the error carries them.
 func Describe(err error) Failure {
 	f := Failure{Error: err.Error(), Exit: ExitFailed}
-	if _, ok := errors.AsType[*UsageError](err); ok {
+	if _, ok := errors.AsType[*UsageError](err); ok || errors.Is(err, durable.ErrDash) {
 		f.Exit = ExitUsage
 	}
 	if _, ok := errors.AsType[*FinalError](err); ok {

@@ -10,6 +10,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/claviger/claviger/internal/redact"
 	"github.com/claviger/claviger/internal/saved"
 )
 
@@ -111,7 +112,7 @@ func wrong(n *yaml.Node, key, format string, args ...any) error {
 	if key != "" {
 		key += ": "
 	}
-	return fmt.Errorf("%w: line %d: %s%s", ErrInvalid, n.Line, key, fmt.Sprintf(format, args...))
+	return fmt.Errorf("%w: line %d: %s%s", ErrInvalid, n.Line, key, redact.Text(fmt.Sprintf(format, args...), n.Value))
 }
 
 func (f *fitter) mapping(n *yaml.Node, t reflect.Type, key string) error {

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/interrupt"
 )
 
 // keysDir is where a program of root finds its keys. Each program sees its own.
@@ -127,6 +128,7 @@ func (d *delivery) supervise() (err error) {
 	if u := d.user; u != nil {
 		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: uint32(u.uid), Gid: uint32(u.gid), Groups: u.groups}
 	}
+	defer interrupt.Hold()()
 	signals := make(chan os.Signal, 16)
 	signal.Notify(signals)
 	defer signal.Stop(signals)

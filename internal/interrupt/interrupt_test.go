@@ -1,0 +1,35 @@
+package interrupt
+
+import (
+	"os"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestSecondInterruptEndsTheProcess(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		interrupts, events := make(chan os.Signal), make(chan string, 8)
+		go watch(t.Context(), interrupts, func() { events <- "notice" }, func() { events <- "exit" })
+		press := func(times int, want ...string) {
+			t.Helper()
+			for range times {
+				interrupts <- os.Interrupt
+			}
+			time.Sleep(2 * grace)
+			var got []string
+			for len(events) > 0 {
+				got = append(got, <-events)
+			}
+			if !slices.Equal(got, want) {
+				t.Errorf("got %q, want %q", got, want)
+			}
+		}
+		release := Hold()
+		press(1)
+		release()
+		press(2, "notice") // one Ctrl+C that arrives twice
+		press(1, "exit")
+	})
+}
