@@ -3,13 +3,10 @@ package postgres
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"log/slog"
 	"math"
-	"net/url"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -94,8 +91,8 @@ func (c Config) pool() (*pgxpool.Config, error) {
 		return nil, fmt.Errorf("%w: URL is missing: postgres://role@host:5432/database?sslmode=verify-full", ErrConfig)
 	default:
 		var err error
-		if p, err = pgxpool.ParseConfig(c.URL); err != nil {
-			return nil, badURL(c.URL, err)
+		if p, err = parseURL(c.URL); err != nil {
+			return nil, err
 		}
 	}
 	if p.ConnConfig.RuntimeParams["application_name"] == "" {
@@ -115,20 +112,6 @@ func (c Config) pool() (*pgxpool.Config, error) {
 		return f
 	}
 	return p, nil
-}
-
-// badURL explains a URL that pgx refused. The library masks passwords as well as it can; a URL that is broken inside the
-// password would still show pieces of it, so its words are passed on only where they cannot.
-func badURL(text string, err error) error {
-	const advice = "write postgres://role:password@host:5432/database?sslmode=verify-full, and %40 for an @ in the password"
-	if file, ok := errors.AsType[*fs.PathError](err); ok {
-		return fmt.Errorf("%w: URL: %w", ErrConfig, file)
-	}
-	u, bad := url.Parse(text)
-	if bad != nil || u.Host == "" || u.Query().Has("password") || u.Query().Has("sslpassword") {
-		return fmt.Errorf("%w: URL cannot be read: %s", ErrConfig, advice)
-	}
-	return fmt.Errorf("%w: URL: %s", ErrConfig, err)
 }
 
 // Table keeps stores in PostgreSQL. It is safe for concurrent use.
@@ -187,7 +170,7 @@ func Open(ctx context.Context, c Config) (*Table, error) {
 	t.closing, t.close = context.WithCancel(context.Background())
 	if err := t.prepareSchema(ctx, c.Schema); err != nil {
 		t.Close()
-		return nil, err
+		return nil, hideParameter(c.URL, withGrants(err, c.Schema, settings.ConnConfig.User))
 	}
 	return t, nil
 }

@@ -1,11 +1,13 @@
 package postgres
 
 import (
+	"cmp"
 	"crypto/tls"
 	"errors"
 	"fmt"
 	"strings"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/claviger/claviger/enclave/persist"
@@ -46,6 +48,9 @@ const (
 // judge tells what an error means. broken says that the connection did not survive it, or was never made.
 func judge(err error, broken bool) verdict {
 	if server, ok := errors.AsType[*pgconn.PgError](err); ok {
+		if v, refused := judgeLogin(server); refused {
+			return v
+		}
 		return judgeCode(server.Code)
 	}
 	certificate, _ := errors.AsType[*tls.CertificateVerificationError](err)
@@ -64,6 +69,20 @@ func judge(err error, broken bool) verdict {
 	return verdict{nil, once}
 }
 
+// judgeLogin judges what the server says when it refuses a connection. In a statement, the same codes are about the schema.
+func judgeLogin(server *pgconn.PgError) (v verdict, refused bool) {
+	if cmp.Or(server.SeverityUnlocalized, server.Severity) != "FATAL" {
+		return v, false
+	}
+	switch server.Code {
+	case "42704", "42602", "42601", "22023", "55P02": // undefined_object, invalid_name, syntax_error, invalid_parameter_value, cant_change_runtime_param
+		return verdict{errParameter, once}, true
+	case "42501": // insufficient_privilege
+		return verdict{errLogin, once}, true
+	}
+	return v, false
+}
+
 // judgeCode judges by SQLSTATE: https://www.postgresql.org/docs/current/errcodes-appendix.html.
 func judgeCode(code string) verdict {
 	switch code {
@@ -75,6 +94,8 @@ func judgeCode(code string) verdict {
 		return verdict{ErrUnavailable, anyTimes}
 	case "25006": // read_only_sql_transaction
 		return verdict{ErrReadOnly, some}
+	case "42501": // insufficient_privilege
+		return verdict{rightsError{}, once}
 	case "26000", "42P05": // no such prepared statement, or one too many: a pooler gave the connection to others
 		return verdict{errPooler, once}
 	}
@@ -92,6 +113,26 @@ func judgeCode(code string) verdict {
 }
 
 var errPooler = fmt.Errorf("%w: behind a pooler that shares connections, as PgBouncer does, add default_query_exec_mode=cache_describe to the URL", ErrConfig)
+
+var (
+	errParameter = fmt.Errorf("%w: the server refuses a parameter of the URL", ErrConfig)
+	errLogin     = fmt.Errorf("%w: the role lacks the right to connect to this database, or to set a parameter of the URL", ErrConfig)
+)
+
+// rightsError is ErrSchema where the schema itself is not at fault.
+type rightsError struct{}
+
+func (rightsError) Error() string { return "postgres: the role lacks a right" }
+func (rightsError) Unwrap() error { return ErrSchema }
+
+// withGrants adds to a missing right what the database's administrator can do.
+func withGrants(err error, schema, role string) error {
+	if !errors.Is(err, rightsError{}) {
+		return err
+	}
+	return fmt.Errorf("%w. The role must own the schema %s and its tables, or have all rights on them. If the schema is missing, an administrator types: create schema %s authorization %s",
+		err, schema, pgx.Identifier{schema}.Sanitize(), pgx.Identifier{role}.Sanitize())
+}
 
 // aborted tells whether the server itself said that a transaction did not happen. When it ends the connection (FATAL, PANIC) it may have.
 func aborted(err error) bool {
