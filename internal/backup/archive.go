@@ -2,11 +2,11 @@ package backup
 
 import (
 	"archive/zip"
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/ed25519"
 	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -111,16 +111,16 @@ func (w *Writer) Close(key ed25519.PrivateKey, version uint64) error {
 
 // end writes the manifest.
 func (w *Writer) end() error {
-	raw, err := json.MarshalIndent(&w.Manifest, "", " ")
+	size, err := w.size("\n")
 	if err != nil {
 		return err
 	}
-	if len(raw) > MaxManifest {
-		return fmt.Errorf("the list of stores has %d bytes, the limit is %d", len(raw), MaxManifest)
+	if size > MaxManifest {
+		return fmt.Errorf("the list of stores has %d bytes, the limit is %d", size, MaxManifest)
 	}
 	last, err := w.zip.CreateHeader(&zip.FileHeader{Name: manifestName, Method: zip.Store})
 	if err == nil {
-		_, err = last.Write(raw)
+		err = w.Encode(last)
 	}
 	return errors.Join(err, w.zip.Close())
 }
@@ -132,9 +132,14 @@ type Backup struct {
 	members map[string]*zip.File
 }
 
+var errPipe = fmt.Errorf("%w. A backup cannot come from a pipe, because its list is at its end: save it in a file first", ErrNone)
+
 // Open reads the manifest of a backup. Close it when done.
 func Open(name string) (*Backup, error) {
 	f, err := os.Open(name)
+	if name == "-" && err != nil {
+		return nil, errPipe
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -152,6 +157,9 @@ func open(f *os.File) (*Backup, error) {
 	}
 	if info.IsDir() {
 		return nil, fmt.Errorf("%w. This is a directory: if it is a copy of the data, put it back as it is", ErrNone)
+	}
+	if info.Mode()&(os.ModeNamedPipe|os.ModeSocket) != 0 {
+		return nil, errPipe
 	}
 	begin := make([]byte, 4)
 	if _, err := f.ReadAt(begin, 0); err != nil || string(begin) != "PK\x03\x04" {
@@ -176,6 +184,9 @@ func open(f *os.File) (*Backup, error) {
 	last := b.members[manifestName]
 	if last == nil {
 		return nil, ErrNone
+	}
+	if last.UncompressedSize64 > uint64(info.Size()) {
+		return nil, fmt.Errorf("%w: its list of stores is larger than the file", ErrDamaged)
 	}
 	raw, err := read(last)
 	if err != nil {
@@ -222,16 +233,17 @@ func (s *sparing) ReadAt(p []byte, at int64) (int, error) {
 }
 
 func read(f *zip.File) ([]byte, error) {
+	if f.UncompressedSize64 > MaxManifest {
+		return nil, errors.New("it is too large")
+	}
 	r, err := f.Open()
 	if err != nil {
 		return nil, err
 	}
 	defer r.Close()
-	raw, err := io.ReadAll(io.LimitReader(r, MaxManifest+1))
-	if err == nil && len(raw) > MaxManifest {
-		err = errors.New("it is too large")
-	}
-	return raw, err
+	raw := bytes.NewBuffer(make([]byte, 0, f.UncompressedSize64+bytes.MinRead))
+	_, err = raw.ReadFrom(r) // package zip refuses more than the size
+	return raw.Bytes(), err
 }
 
 // ReadManifest reads the manifest of a backup, which may be in a file of its own.
@@ -241,6 +253,9 @@ func ReadManifest(name string) (*Manifest, error) {
 		return b.Manifest, b.Close()
 	}
 	if !errors.Is(err, ErrNone) {
+		return nil, err
+	}
+	if info, serr := os.Stat(name); serr == nil && info.Size() > MaxManifest {
 		return nil, err
 	}
 	raw, rerr := durable.Read(name, MaxManifest)

@@ -2,11 +2,11 @@ package backup
 
 import (
 	"archive/zip"
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -111,7 +111,7 @@ func (b *Backup) Fill(ctx context.Context, to Filler, file string) error {
 	others := slices.Sorted(slices.Values(b.Database.Others))
 	inTheWay := func(store string) bool { // the app "shop" is restored beside "shop-admin"
 		_, other := slices.BinarySearch(others, store)
-		return b.mayHave(store) && !other && (store == listIn(b.App) || !strings.HasSuffix(store, "."+ListName))
+		return b.mayHave(store) && !other && (store == listIn(b.App) || !strings.Contains(store, "."))
 	}
 	return to.Fill(ctx, inTheWay, func(put func([]persist.StoreCommit) error) error {
 		if err := b.rows(ctx, put); err != nil {
@@ -128,7 +128,7 @@ const (
 	anyFile   = "BACKUP"
 )
 
-// listIn names that store. No other has a dot in its name.
+// listIn names that store. No store with data has a dot in its name.
 func listIn(app string) string { return strings.TrimPrefix(app+"."+ListName, ".") }
 
 // plainFile is a name that can go into a command which people copy.
@@ -140,12 +140,16 @@ func listPage(n int) (id persist.PageID) {
 }
 
 func (m *Manifest) list(file string) (*persist.Commit, error) {
-	raw, err := json.Marshal(m)
+	size, err := m.size("")
 	if err != nil {
 		return nil, err
 	}
+	raw := bytes.NewBuffer(make([]byte, 0, size))
+	if err := m.encode(raw, ""); err != nil {
+		return nil, err
+	}
 	c := new(persist.Commit)
-	for piece := range slices.Chunk(raw, listPiece) {
+	for piece := range slices.Chunk(raw.Bytes(), listPiece) {
 		c.Pages = append(c.Pages, persist.Page{ID: listPage(len(c.Pages)), Data: piece})
 	}
 	c.Head = persist.Head{Version: 1, Sealed: append(binary.BigEndian.AppendUint32(nil, uint32(len(c.Pages))), file...)}

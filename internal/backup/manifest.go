@@ -10,7 +10,7 @@ import (
 	"bytes"
 	"cmp"
 	"crypto/ed25519"
-	"encoding/json"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"regexp"
@@ -157,8 +157,15 @@ func (m *Manifest) KeyRequest() api.PublicKeyRequest {
 func (m *Manifest) message() ([]byte, error) {
 	unsigned := *m
 	unsigned.Signature = nil
-	raw, err := json.Marshal(&unsigned)
-	return framing.Fields("claviger/backup/v1", raw), err
+	size, err := unsigned.size("")
+	if err != nil {
+		return nil, err
+	}
+	// This is framing.Fields without a second copy of the list. Ed25519 needs the whole message in memory.
+	front := binary.BigEndian.AppendUint32(framing.Fields("claviger/backup/v1"), uint32(size))
+	text := bytes.NewBuffer(append(make([]byte, 0, len(front)+size), front...))
+	err = unsigned.encode(text, "")
+	return text.Bytes(), err
 }
 
 // Sign signs the manifest.

@@ -23,22 +23,24 @@ func Check(raw []byte, depth int) error {
 
 // Decode reads one value into v. Members that v does not have are refused.
 func Decode(raw []byte, depth int, v any) error {
-	return decode(raw, depth, v, (*json.Decoder).DisallowUnknownFields)
+	return decode(raw, depth, v, func(raw []byte, v any) error {
+		dec := json.NewDecoder(bytes.NewReader(raw))
+		dec.DisallowUnknownFields()
+		return dec.Decode(v)
+	})
 }
 
 // DecodeOpen is Decode for what may have grown since its reader was built: members that v does not have are left out. They
 // keep to the same rules of form.
 func DecodeOpen(raw []byte, depth int, v any) error {
-	return decode(raw, depth, v, func(*json.Decoder) {})
+	return decode(raw, depth, v, json.Unmarshal) // a Decoder would copy the text
 }
 
-func decode(raw []byte, depth int, v any, set func(*json.Decoder)) error {
+func decode(raw []byte, depth int, v any, unmarshal func([]byte, any) error) error {
 	if err := check(raw, depth, true); err != nil {
 		return err
 	}
-	dec := json.NewDecoder(bytes.NewReader(raw))
-	set(dec)
-	if err := dec.Decode(v); err != nil {
+	if err := unmarshal(raw, v); err != nil {
 		return fmt.Errorf("%w: %w", ErrForm, Explain(raw, err))
 	}
 	return nil

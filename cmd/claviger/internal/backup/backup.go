@@ -4,15 +4,14 @@ package backup
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
-	neturl "net/url"
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -20,12 +19,14 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/addressbook"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/hint"
+	"github.com/claviger/claviger/internal/redact"
 )
 
 // Command returns the group with all its commands.
@@ -122,14 +123,17 @@ func create(ctx context.Context, s *cli.Streams, dir, file, url string) error {
 	if isDatabase(dir) || isDatabase(file) || isDatabase(url) {
 		return cli.Usagef("name the data directory of a running host or instance, and not the database: its enclave reads the database")
 	}
+	if info, err := os.Stat(file); file == "-" || err == nil && !info.IsDir() && !info.Mode().IsRegular() {
+		return cli.Usagef("a backup cannot go into a pipe, because it is read back before it counts: name a new file, and upload that")
+	}
 	if info, err := os.Stat(file); err == nil && info.IsDir() {
 		return cli.Usagef("%s is a directory: name a new file for the backup, behind the directory of the data", file)
 	}
 	if _, err := os.Lstat(file); err == nil {
 		return cli.Usagef("%s exists: name a new file", file)
 	}
-	if at, err := neturl.Parse(url); url != "" && (err != nil || at.Host == "" || at.Scheme != "http" && at.Scheme != "https") {
-		return cli.Usagef("--url %s: write it like http://127.0.0.1:17402", url)
+	if at, err := redact.Parse(url); url != "" && (err != nil || at.Host == "" || at.Scheme != "http" && at.Scheme != "https") {
+		return cli.Usagef("--url %s: write it like http://127.0.0.1:17402", redact.URL(url))
 	}
 	names, err := storesIn(dir)
 	if err != nil {
@@ -271,6 +275,12 @@ Stores that have changed since the backup stay closed until people accept that t
 				return err
 			}
 			dir := filepath.Clean(args[1])
+			if dir == "-" {
+				return durable.ErrDash
+			}
+			for _, left := range sweepRestores(filepath.Dir(dir)) {
+				fmt.Fprintf(s.Err, "%s belongs to another restore. If that was interrupted, delete it.\n", cli.OneLine(left))
+			}
 			old, err := restore(ctx, b, dir, replace)
 			if err != nil {
 				return err
@@ -309,6 +319,9 @@ func look(ctx context.Context, dir string, replace bool) (place, error) {
 	}
 	if !slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return !ofDisk(e) }) {
 		return empty, nil
+	}
+	if files.IsMountPoint(dir) {
+		return 0, cli.Usagef("%s is not empty, and is a mount point, which --replace cannot rename: stop the process, move its files to another disk, and restore without --replace", dir)
 	}
 	if !replace {
 		return 0, cli.Usagef("%s is not empty: name a new directory, or keep what is there under another name with --replace", dir)
@@ -350,6 +363,25 @@ func keepMembers(from, to string) error {
 	return durable.Replace(filepath.Join(to, addressbook.MembersFile), raw, 0o644)
 }
 
+// restoringPrefix begins the name of a directory that is being filled.
+const restoringPrefix = ".restoring-"
+
+// sweepRestores removes the directories that killed restores have left, and returns those that may still be in use.
+func sweepRestores(parent string) (left []string) {
+	entries, _ := os.ReadDir(parent) // the restore itself reports a directory that it cannot use
+	for _, e := range entries {
+		number, ours := strings.CutPrefix(e.Name(), restoringPrefix)
+		if _, err := strconv.ParseUint(number, 10, 64); !ours || err != nil || !e.IsDir() {
+			continue
+		}
+		name := filepath.Join(parent, e.Name())
+		if info, err := e.Info(); err != nil || time.Since(info.ModTime()) < durable.Abandoned || os.RemoveAll(name) != nil {
+			left = append(left, name)
+		}
+	}
+	return left
+}
+
 // restore puts a backup into a directory. What was there stays in place until all is there, and then has the name that restore returns.
 func restore(ctx context.Context, b *backup.Backup, dir string, replace bool) (old string, err error) {
 	if real, err := filepath.EvalSymlinks(dir); err == nil { // the link stays
@@ -368,9 +400,9 @@ func restore(ctx context.Context, b *backup.Backup, dir string, replace bool) (o
 	if err := durable.MkdirAll(filepath.Dir(dir), 0o700); err != nil {
 		return "", err
 	}
-	work, err := os.MkdirTemp(filepath.Dir(dir), ".restoring-*")
+	work, err := os.MkdirTemp(filepath.Dir(dir), restoringPrefix+"*")
 	if err != nil {
-		return "", err
+		return "", fmt.Errorf("%s can be made or replaced only with the right to write above it; an empty directory needs no such right: %w", dir, err)
 	}
 	defer os.RemoveAll(work)
 	if err := fill(ctx, b, work); err != nil {
@@ -411,11 +443,15 @@ func fill(ctx context.Context, b *backup.Backup, dir string) (err error) {
 	if err := b.Restore(ctx, dir); err != nil {
 		return err
 	}
-	raw, err := json.MarshalIndent(b.Manifest, "", " ")
+	draft, err := durable.Begin(list, 0o644)
 	if err != nil {
 		return err
 	}
-	return durable.Replace(list, append(raw, '\n'), 0o644)
+	defer draft.Drop()
+	if err := b.Encode(draft); err != nil {
+		return err
+	}
+	return draft.Replace()
 }
 
 func wipe(dir string) error {

@@ -15,7 +15,9 @@ import (
 
 // isDatabase reports whether an argument names a database. It may have a password then, so no message shows it.
 func isDatabase(arg string) bool {
-	return strings.HasPrefix(arg, "postgres://") || strings.HasPrefix(arg, "postgresql://")
+	lower := strings.ToLower(arg)
+	return strings.Contains(lower, "postgres://") || strings.Contains(lower, "postgresql://") || strings.Contains(lower, "password=") ||
+		strings.HasPrefix(lower, "host=") || strings.HasPrefix(lower, "dbname=")
 }
 
 // restoreDatabase puts a backup into the database at a URL.
@@ -23,7 +25,7 @@ func restoreDatabase(ctx context.Context, s *cli.Streams, b *backup.Backup, file
 	switch {
 	case b.Database == nil:
 		return cli.Usagef("%s has stores in files: restore it into a directory. They move into a database when %s starts with one", file, b.What())
-	case !isDatabase(to):
+	case !strings.HasPrefix(to, "postgres://") && !strings.HasPrefix(to, "postgresql://"):
 		return cli.Usagef("%s is the backup of a database, and goes into one: %s", file, restoreLine(file, b.Manifest))
 	case replace:
 		return cli.Usagef("--replace is for directories: name a new database, and keep the old one until all is well")
@@ -71,7 +73,7 @@ func kindOf(m *backup.Manifest) string {
 // placeOf is the URL of a database without role, password and parameters.
 func placeOf(text string) string {
 	u, err := url.Parse(text)
-	if err != nil || strings.Contains(u.Path+u.RawQuery+u.Fragment, "@") { // a password with a / or ? in it
+	if err != nil || u.Host == "" || strings.Contains(u.Path+u.RawQuery+u.Fragment, "@") { // a password with a / or ? in it
 		return "the database"
 	}
 	return u.Scheme + "://" + u.Host + u.Path

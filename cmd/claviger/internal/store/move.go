@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	neturl "net/url"
 	"strings"
 	"time"
 
@@ -13,6 +12,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/backup"
+	"github.com/claviger/claviger/internal/redact"
 	"github.com/claviger/claviger/internal/stores"
 )
 
@@ -29,7 +29,7 @@ func moveCommand(s *cli.Streams) *cobra.Command {
 		Use: "move DIR [DATABASE]", Short: "Move a running app or function host from its files into PostgreSQL",
 		Long: `Moves all projects of the function host, or all maps of the app, that has its data in DIR into a database, while it serves. Give the command on
 its machine. DATABASE is a URL, like store in the host's configuration. With - in its place, the URL is read from standard input, so that no list of
-processes shows its password. The host makes the connection: PGPASSWORD and the files that the URL names are those of the host's process.
+processes shows its password. The host makes the connection: PGPASSWORD is that of the host's process, and paths in the URL are read like those in store.
 
 The host tries the database first, and stays as it is if that fails. Then it notes the URL in DIR/store.url.json for its next start, and moves one
 project after the other. Calls of a project wait while it is copied. An app does the same with its maps, unless it uses App.Files. There is no way back to files.
@@ -39,7 +39,7 @@ The exit code is 0 when all projects are in the database. After an interruption 
   claviger store move data 'postgres://claviger@db.example/claviger?sslmode=verify-full&passfile=/var/lib/claviger-fn/pgpass'`,
 		Args: cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			if at, err := neturl.Parse(url); url != "" && (err != nil || at.Host == "" || at.Scheme != "http" && at.Scheme != "https") {
+			if at, err := redact.Parse(url); url != "" && (err != nil || at.Host == "" || at.Scheme != "http" && at.Scheme != "https") {
 				return cli.Usagef("--url: write it like http://127.0.0.1:17402. It is the function host's, not the database's")
 			}
 			if isDatabase(args[0]) {

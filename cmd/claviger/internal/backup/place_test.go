@@ -1,0 +1,36 @@
+package backup
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/internal/durable"
+)
+
+func TestBackupsGoIntoFiles(t *testing.T) {
+	t.Parallel()
+	if err := create(t.Context(), nil, t.TempDir(), "-", ""); !isUsage(err) || !strings.Contains(err.Error(), "pipe") {
+		t.Errorf("- as the file: %v", err)
+	}
+	for _, arg := range []string{"host=db password=Hidden", "jdbc:postgresql://db/shop?password=Hidden", "POSTGRES://shop:Hidden@db/shop"} {
+		if !isDatabase(arg) || strings.Contains(placeOf(arg), "Hidden") {
+			t.Errorf("%s is taken for a directory, or shown as %s", arg, placeOf(arg))
+		}
+	}
+}
+
+func TestLeftoversOfRestores(t *testing.T) {
+	t.Parallel()
+	dir, old := t.TempDir(), time.Now().Add(-2*durable.Abandoned)
+	abandoned, recent := filepath.Join(dir, ".restoring-1"), filepath.Join(dir, ".restoring-2")
+	if err := errors.Join(os.Mkdir(abandoned, 0o700), os.Mkdir(recent, 0o700), os.Chtimes(abandoned, old, old)); err != nil {
+		t.Fatal(err)
+	}
+	if left := sweepRestores(dir); len(left) != 1 || left[0] != recent || names(t, dir) != ".restoring-2" {
+		t.Errorf("%q are named, and the directory has %s", left, names(t, dir))
+	}
+}
