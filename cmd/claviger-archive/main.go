@@ -23,7 +23,7 @@ func main() { cli.Main(run) }
 
 func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	s := &cli.Streams{Env: env, In: stdin, Out: stdout, Err: stderr}
-	cmd := daemon.Command("claviger-archive CONFIG", "Keep the sealed archives of key nodes, outside their enclaves",
+	cmd := daemon.Command(s, "claviger-archive CONFIG", "Keep the sealed archives of key nodes, outside their enclaves",
 		`Serves key nodes that have 'archive: remote' in their configuration. Each boot of a node writes one archive, which is
 never written again; a recovery reads it back. CONFIG is a YAML file:
 
@@ -37,7 +37,7 @@ neither read nor change it. Who reaches its port can fill its disk. A node whose
 its root secrets in memory: stop the nodes first, and do not let a majority depend on one server.`,
 		"  claviger-archive /etc/claviger/archive.yaml\n  claviger-archive list 127.0.0.1:7400",
 		func(ctx context.Context, file string) error { return serve(ctx, s, file) },
-		func(file string) error {
+		func(s *cli.Streams, file string) error {
 			return daemon.Check(s, file, func(c *Config) daemon.Log { return c.Log }, func(c *Config, f *daemon.Faults) {
 				f.Listen("listen", c.Listen)
 				f.Directory("data", c.Data)

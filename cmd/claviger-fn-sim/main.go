@@ -31,11 +31,11 @@ func main() { cli.Main(run) }
 
 func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	s := &cli.Streams{Env: env, In: stdin, Out: stdout, Err: stderr}
-	cmd := daemon.Command("claviger-fn-sim CONFIG", "A function runtime on the simulator",
+	cmd := daemon.Command(s, "claviger-fn-sim CONFIG", "A function runtime on the simulator",
 		"Runs functions on a simulated machine, with keys from the cluster in the configuration's cluster file.",
 		"  claviger sim init tour\n  claviger-fn-sim tour/fn.yaml",
 		func(ctx context.Context, file string) error { return start(ctx, s, file) },
-		func(file string) error { return check(s, file) })
+		func(s *cli.Streams, file string) error { return check(s, file) })
 	return cli.Run(ctx, cmd, s, args)
 }
 

@@ -21,14 +21,14 @@ func main() { cli.Main(run) }
 
 func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	s := &cli.Streams{Env: env, In: stdin, Out: stdout, Err: stderr}
-	cmd := daemon.Command("claviger-fn CONFIG", "A function runtime in an enclave",
+	cmd := daemon.Command(s, "claviger-fn CONFIG", "A function runtime in an enclave",
 		`Runs functions inside an SGX enclave or a TDX guest, with keys that the cluster gives only to this very code.
 
 The binary must be built with the id of its cluster in it. Outside an enclave it refuses to start. To try things without
 hardware use claviger-fn-sim or 'claviger dev'.`,
 		"  go build -ldflags \"-X main.clusterID=$(jq -r .cluster_id cluster.json)\" ./cmd/claviger-fn\n  claviger-fn /etc/claviger/fn.yaml",
 		func(ctx context.Context, file string) error { return start(ctx, s, file) },
-		func(file string) error { return fnd.Check(s, file, clusterID) })
+		func(s *cli.Streams, file string) error { return fnd.Check(s, file, clusterID) })
 	return cli.Run(ctx, cmd, s, args)
 }
 

@@ -23,7 +23,7 @@ func main() { cli.Main(run) }
 func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	s := &cli.Streams{Env: env, In: stdin, Out: stdout, Err: stderr}
 	var begin kdsd.ModeFlags
-	cmd := daemon.Command("clavigerd CONFIG", "A key node in an enclave",
+	cmd := daemon.Command(s, "clavigerd CONFIG", "A key node in an enclave",
 		`Runs a key node inside an SGX enclave or a TDX guest. It joins the cluster in the configuration's cluster file; with
 --genesis, once, it founds one: it writes `+node.StatementFile+` below data/genesis and waits until the
 operators' signatures lie beside it in `+node.ApprovalsFile+`. Then it writes a share of the recovery key for each operator below
@@ -36,7 +36,7 @@ changes nothing, and ends.
 Outside an enclave it refuses to start. To try things without hardware use clavigerd-sim or 'claviger dev'.`,
 		"  clavigerd /etc/claviger/node.yaml\n  clavigerd --genesis /etc/claviger/node.yaml",
 		func(ctx context.Context, file string) error { return start(ctx, s, file, &begin) },
-		func(file string) error { return check(s, file, &begin) })
+		func(s *cli.Streams, file string) error { return check(s, file, &begin) })
 	begin.Register(cmd.Flags())
 	return cli.Run(ctx, cmd, s, args)
 }

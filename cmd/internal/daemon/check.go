@@ -17,6 +17,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/redact"
 )
 
 // keyed is an error about a key of a configuration file.
@@ -50,6 +51,7 @@ type Faults struct {
 	list      []Fault
 	warnings  []Fault
 	addresses []listener
+	forStart  bool // see AddTolerated
 }
 
 // listener is an address on which a key wants to listen.
@@ -69,6 +71,13 @@ func (f *Faults) Add(key string, err error) {
 	}
 }
 
+// AddTolerated is Add for a fault that a start only logs. It is never the reason for the exit code of a start.
+func (f *Faults) AddTolerated(key string, err error) {
+	if !f.forStart {
+		f.Add(key, err)
+	}
+}
+
 func (f *Faults) fault(key string, err error) Fault {
 	if at, ok := errors.AsType[*keyed](At(key, err)); ok {
 		key = at.key
@@ -78,7 +87,7 @@ func (f *Faults) fault(key string, err error) Fault {
 		line = f.lines[at]
 		at = at[:max(0, strings.LastIndexByte(at, '.'))]
 	}
-	return Fault{f.file, line, key, strings.TrimPrefix(err.Error(), f.file+": ")} // Load names the file, too
+	return Fault{f.file, line, key, strings.TrimPrefix(redact.Text(err.Error()), f.file+": ")} // Load names the file, too
 }
 
 // Directory notes a directory that a start could neither write to nor make.
@@ -186,6 +195,7 @@ func Check[T any, P interface {
 }](s *cli.Streams, name string, section func(*T) Log, look func(*T, *Faults)) error {
 	asked := s.JSON
 	f := &Faults{file: name, lines: config.Lines(name)}
+	_, f.forStart = s.Out.(*startFaults)
 	c, _, err := Load[T, P](s, name, section)
 	s.JSON = asked // log.format is for the log
 	if f.Add("", err); err == nil {

@@ -40,10 +40,10 @@ func TestCheck(t *testing.T) {
 	t.Parallel()
 	run := commandtest.Run(func(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
 		s := &cli.Streams{Env: env, In: stdin, Out: stdout, Err: stderr}
-		return cli.Run(ctx, Command("d CONFIG", "", "", "", func(context.Context, string) error {
+		return cli.Run(ctx, Command(s, "d CONFIG", "", "", "", func(context.Context, string) error {
 			t.Error("started")
 			return nil
-		}, func(file string) error {
+		}, func(s *cli.Streams, file string) error {
 			return Check(s, file, func(c *served) Log { return c.Log }, func(c *served, f *Faults) {
 				f.Listen("listen.api", c.Listen.API)
 				f.Listen("listen.admin", c.Listen.Admin)
@@ -133,5 +133,42 @@ func TestCheckOfAForeignDirectory(t *testing.T) {
 	f.Directory("data", "/data-of-others")
 	if len(f.list) != 1 {
 		t.Errorf("%+v", f.list)
+	}
+}
+
+func TestStartEndsLikeCheck(t *testing.T) {
+	t.Parallel()
+	run := commandtest.Run(func(ctx context.Context, args, _ []string, _ io.Reader, stdout, stderr io.Writer) int {
+		s, log := &cli.Streams{Out: stdout, Err: stderr}, func(c *served) Log { return c.Log }
+		return cli.Run(ctx, Command(s, "d CONFIG", "", "", "", func(_ context.Context, file string) error {
+			_, logger, err := Load(s, file, log)
+			if err != nil {
+				return err
+			}
+			failed := errors.New(`get "https://u:a@Hidden@host": no answer`)
+			logger.Warn("waiting", "reason", failed, "at", "https://host?password=Hidden")
+			return failed
+		}, func(s *cli.Streams, file string) error {
+			return Check(s, file, log, func(c *served, f *Faults) {
+				f.Directory("data", c.Data)
+				f.AddTolerated("key", io.EOF)
+			})
+		}), s, args)
+	})
+	file := filepath.Join(t.TempDir(), "d.yaml")
+	for text, want := range map[string]int{
+		"listen: {api: ':1'}\ndata: data":                  cli.ExitFailed,
+		"listen: {api: ':1'}\ndata: d.yaml/below":          cli.ExitUsage,
+		"listen: {api: ':72105'}\ndata: data":              cli.ExitUsage,
+		"listen: {api: 'u:a Hidden@host:1'}\ndata: data":   cli.ExitUsage,
+		"listen: {api: ':1'}\ndata: 'x://u:a ${Hidden}@b'": cli.ExitUsage,
+	} {
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		var said strings.Builder
+		if code := run(t.Context(), []string{file}, nil, nil, &said, &said); code != want || strings.Contains(said.String(), "Hidden") {
+			t.Errorf("%s: exit code %d, want %d: %s", text, code, want, &said)
+		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"log/slog"
 	"net"
@@ -23,6 +24,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/redact"
 )
 
 // ErrConfig is [platform.ErrConfig].
@@ -46,7 +48,7 @@ func (l Log) Logger(s *cli.Streams) (*slog.Logger, error) {
 	default:
 		return nil, fmt.Errorf("%w: log.level %q: write debug, info, warn or error", ErrConfig, l.Level)
 	}
-	options := &slog.HandlerOptions{Level: level}
+	options := &slog.HandlerOptions{Level: level, ReplaceAttr: redact.Attr}
 	switch {
 	case l.Format == "json", l.Format == "" && s.JSON, l.Format == "text" && s.JSON:
 		options.ReplaceAttr = asText
@@ -63,8 +65,8 @@ type text struct{ fmt.Stringer }
 func (t text) MarshalText() ([]byte, error) { return []byte(t.String()), nil }
 
 // asText gives ids and addresses in JSON the form that they have everywhere else, so that a search finds them.
-func asText(_ []string, a slog.Attr) slog.Attr {
-	if a.Value.Kind() != slog.KindAny {
+func asText(groups []string, a slog.Attr) slog.Attr {
+	if a = redact.Attr(groups, a); a.Value.Kind() != slog.KindAny {
 		return a
 	}
 	switch v := a.Value.Any().(type) {
@@ -117,33 +119,41 @@ func Path(key, path, dir string) (string, error) {
 	if path == "" {
 		return "", At(key, fmt.Errorf("%w: %s is missing; write a path", ErrConfig, key))
 	}
-	return cli.Below(dir, path), nil
+	if filepath.IsAbs(path) {
+		return path, nil
+	}
+	return filepath.Join(dir, path), nil
 }
 
 // Address checks a configured host:port.
 func Address(key, value string) error {
 	host, port, err := net.SplitHostPort(value)
 	if err != nil || port == "" || len(value) > 256 || strings.ContainsAny(host, " \t") {
-		return At(key, fmt.Errorf("%w: %s %q is not host:port", ErrConfig, key, value))
+		return At(key, fmt.Errorf("%w: %s %q is not host:port", ErrConfig, key, redact.URL(value)))
+	}
+	if _, err := net.LookupPort("tcp", port); err != nil {
+		return At(key, fmt.Errorf("%w: %s %q has an invalid port: write a number up to 65535", ErrConfig, key, redact.URL(value)))
 	}
 	return nil
 }
 
 // Command returns the root command of a daemon: NAME CONFIG. Start blocks until ctx ends or the daemon fails. With --check the command calls
-// check instead, which says what start would find wrong: see [Check].
-func Command(use, short, long, example string, start func(ctx context.Context, file string) error, check func(file string) error) *cobra.Command {
+// check instead, which says what start would find wrong: see [Check]. A start that fails has the exit code of a check that fails.
+func Command(s *cli.Streams, use, short, long, example string, start func(ctx context.Context, file string) error, check func(s *cli.Streams, file string) error) *cobra.Command {
 	checks := false
 	cmd := &cobra.Command{
 		Use: use, Short: short, Long: long, Example: example, Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if checks {
-				return check(args[0])
+				return check(s, args[0])
 			}
 			// Logrotate, closed terminals and a log whose reader has ended must not take a node and its keys away.
 			signal.Ignore(syscall.SIGHUP, syscall.SIGPIPE)
 			err := start(cmd.Context(), args[0])
 			if cmd.Context().Err() != nil {
 				err = besidesStopping(err)
+			} else if err != nil && check != nil && cli.Describe(err).Exit == cli.ExitFailed {
+				err = blameConfig(err, func(quiet *cli.Streams) error { return check(quiet, args[0]) })
 			}
 			if err == nil {
 				return nil
@@ -153,6 +163,19 @@ func Command(use, short, long, example string, start func(ctx context.Context, f
 	}
 	cmd.Flags().BoolVar(&checks, "check", false, "say what is wrong with the configuration and the files that it names, and end; opens no port, writes nothing, asks nobody")
 	return cmd
+}
+
+// startFaults takes the report of a check that only asks what stops a start.
+type startFaults struct{ strings.Builder }
+
+// blameConfig makes err wrong usage if the check finds a fault, too. Another start would fail again, so systemd must not try one.
+// The check does not run before the start, because a file may appear while a daemon waits.
+func blameConfig(err error, check func(*cli.Streams) error) error {
+	var faults startFaults
+	if !errors.Is(check(&cli.Streams{Out: &faults, Err: io.Discard}), cli.Ended(cli.ExitUsage)) {
+		return err
+	}
+	return cli.Usagef("%w\n--check says: %s", err, strings.TrimSpace(faults.String()))
 }
 
 // ended is why a daemon ends. In JSON it is a line of the log.

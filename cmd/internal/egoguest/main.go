@@ -30,7 +30,7 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 	rootFile := group.PersistentFlags().String("root", "", "`file` with the public key of the simulated root, PEM")
 
 	var begin kdsd.ModeFlags
-	node := daemon.Command("node CONFIG", "clavigerd", "", "", func(ctx context.Context, file string) error {
+	node := daemon.Command(s, "node CONFIG", "clavigerd", "", "", func(ctx context.Context, file string) error {
 		root, err := readRoot(s, *rootFile)
 		if err != nil {
 			return err
@@ -44,7 +44,7 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 	begin.Register(node.Flags())
 
 	cluster := ""
-	fn := daemon.Command("fn CONFIG", "claviger-fn", "", "", func(ctx context.Context, file string) error {
+	fn := daemon.Command(s, "fn CONFIG", "claviger-fn", "", "", func(ctx context.Context, file string) error {
 		root, err := readRoot(s, *rootFile)
 		if err != nil {
 			return err
@@ -58,7 +58,7 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 }
 
 // noCheck is for the released binaries.
-func noCheck(string) error { return errors.ErrUnsupported }
+func noCheck(*cli.Streams, string) error { return errors.ErrUnsupported }
 
 const maxRootFile = 4096 // bytes
 

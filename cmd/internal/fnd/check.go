@@ -9,7 +9,6 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/daemon"
-	"github.com/claviger/claviger/enclave/persist/postgres"
 	"github.com/claviger/claviger/internal/clusterfile"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/kds/api"
@@ -40,9 +39,6 @@ func (c *Config) Check(f *daemon.Faults, p Platform) {
 	f.Listen("listen.api", c.Listen.API)
 	f.Listen("listen.admin", c.Listen.Admin)
 	f.Directory("data", c.Data)
-	if c.Store != "" {
-		f.Add("store", (&postgres.Config{URL: c.Store, Schema: schema}).Check())
-	}
 	file, err := clusterfile.ReadPinned(c.Cluster, p.Pinned)
 	if errors.Is(err, fs.ErrNotExist) {
 		err = errNoCluster(c.Cluster)

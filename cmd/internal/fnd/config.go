@@ -67,7 +67,8 @@ type Config struct {
 	// Log says how to log.
 	Log daemon.Log `yaml:"log"`
 
-	moved bool // Store is from the note in Data
+	dir   string // of the file
+	moved bool   // Store is from the note in Data
 }
 
 // Restrictions implements config.Restricted.
@@ -195,6 +196,7 @@ func (c *Config) Resolve(dir string) error {
 	if err := c.recall(); err != nil {
 		return daemon.At("data", err)
 	}
+	c.dir, c.Store = dir, resolveStore(c.Store, dir)
 	if _, err := c.shared(); err != nil {
 		return err
 	}

@@ -141,3 +141,23 @@ func TestSharedStore(t *testing.T) {
 		}
 	}
 }
+
+func TestPathsInStoreFollowTheFile(t *testing.T) {
+	t.Parallel()
+	const db = "postgres://shop@db/shop?sslmode=require&"
+	for query, want := range map[string]string{
+		"sslrootcert=ca.pem&passfile=my%20pass": "sslrootcert=%2Fetc%2Ffn%2Fca.pem&passfile=%2Fetc%2Ffn%2Fmy%20pass",
+		"sslcert=../a.pem&sslkey=/b.key":        "sslcert=%2Fetc%2Fa.pem&sslkey=/b.key",
+		"sslrootcert=system":                    "sslrootcert=system",
+		"passfile=config_test.go":               "passfile=config_test.go", // only in the working directory
+	} {
+		if got := resolveStore(db+query, "/etc/fn"); got != db+want {
+			t.Errorf("%s became %s", query, got)
+		}
+	}
+	c := valid()
+	c.Store, c.Address = "postgres://shop:100%sure@db/shop", "http://10.0.0.7:7401"
+	if err := c.Resolve(t.TempDir()); err == nil || !strings.Contains(err.Error(), "store: ") || strings.Contains(err.Error(), "sure") {
+		t.Errorf("a URL that cannot be read: %v", err)
+	}
+}

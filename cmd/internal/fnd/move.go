@@ -40,6 +40,7 @@ func (f *frontend) withMoves(ctx context.Context, admin http.Handler) http.Handl
 // overTo returns a service with the database of the order. After an error the host is as it was. The caller holds f.moves.
 func (f *frontend) overTo(ctx context.Context, o *stores.MoveOrder) (*Service, error) {
 	s, c := f.open.Load(), *f.config
+	o.Store = resolveStore(o.Store, c.dir)
 	switch {
 	case ctx.Err() != nil:
 		return nil, errors.New("the function host is ending")

@@ -9,13 +9,16 @@ import (
 	"net"
 	"net/netip"
 	"net/url"
+	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 
 	"github.com/claviger/claviger/cmd/internal/daemon"
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/postgres"
+	"github.com/claviger/claviger/internal/redact"
 	"github.com/claviger/claviger/internal/stores"
 	"github.com/claviger/claviger/kds/httpapi"
 )
@@ -59,6 +62,26 @@ func (c *Config) recall() error {
 	return nil
 }
 
+// fileParameter matches a parameter of a database's URL that names a file.
+var fileParameter = regexp.MustCompile(`[?&](sslrootcert|sslcert|sslkey|passfile|servicefile)=[^&]+`)
+
+// resolveStore makes the paths in a database's URL absolute, relative ones starting from dir.
+// Earlier releases started from the working directory, so a file that is only there is still found.
+func resolveStore(store, dir string) string {
+	exists := func(name string) bool {
+		_, err := os.Stat(name)
+		return err == nil
+	}
+	return fileParameter.ReplaceAllStringFunc(store, func(pair string) string {
+		key, value, _ := strings.Cut(pair, "=")
+		name, err := url.PathUnescape(value)
+		if err != nil || filepath.IsAbs(name) || pair[1:] == "sslrootcert=system" || exists(name) && !exists(filepath.Join(dir, name)) {
+			return pair
+		}
+		return key + "=" + strings.ReplaceAll(url.QueryEscape(filepath.Join(dir, name)), "+", "%20")
+	})
+}
+
 // tellStore says in the log where the projects are, if the configuration misleads about that.
 func (c *Config) tellStore(log *slog.Logger) {
 	if c.moved {
@@ -90,6 +113,9 @@ func (c *Config) shared() (s Shared, err error) {
 	if !strings.HasPrefix(c.Store, "postgres://") && !strings.HasPrefix(c.Store, "postgresql://") { // it may have a password
 		return s, fmt.Errorf("%w: store: write postgres://role@host:5432/database?sslmode=verify-full", daemon.ErrConfig)
 	}
+	if err := (postgres.Config{URL: c.Store, Schema: schema}).Check(); err != nil {
+		return s, daemon.At("store", fmt.Errorf("%w: store: %w", daemon.ErrConfig, err))
+	}
 	if s.Address == "" {
 		host, _, err := net.SplitHostPort(c.Listen.API)
 		if ip, bad := netip.ParseAddr(host); err != nil || host == "" || bad == nil && ip.IsUnspecified() {
@@ -97,9 +123,9 @@ func (c *Config) shared() (s Shared, err error) {
 		}
 		s.Address = "http://" + c.Listen.API
 	}
-	u, err := url.Parse(s.Address)
+	u, err := redact.Parse(s.Address)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.RawQuery != "" || u.User != nil {
-		return s, fmt.Errorf("%w: address %.100q is no URL such as http://10.0.0.7:7401", daemon.ErrConfig, s.Address)
+		return s, fmt.Errorf("%w: address %.100q is no URL such as http://10.0.0.7:7401", daemon.ErrConfig, redact.URL(s.Address))
 	}
 	return s, nil
 }

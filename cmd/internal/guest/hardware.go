@@ -76,6 +76,9 @@ func (h *Hardware) Open(context.Context) (*platform.Place, string, error) {
 	machine := h.Machine
 	machine.Collateral = c.Collateral
 	place, err := platform.Open(machine)
+	if errors.Is(err, platform.ErrConfig) {
+		return nil, "", cli.Usagef("%s: %w", h.config, err)
+	}
 	if err != nil {
 		return nil, "", fmt.Errorf("%w; to try things on another machine, use 'claviger' with --sim", err)
 	}
@@ -98,7 +101,10 @@ func (h *Hardware) cluster(c *Config) (*clusterfile.File, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, cli.Usagef("%w: put the cluster file of your operators there, it says where keys come from", err)
 	}
-	return file, err
+	if err != nil {
+		return nil, &cli.UsageError{Err: err}
+	}
+	return file, nil
 }
 
 // Resolve implements daemon.Config. Open resolves by itself: it does with less.

@@ -38,7 +38,7 @@ func (c *Config) Check(f *daemon.Faults, p Platform, mode Mode) {
 	f.Directory("data", c.Data)
 	if c.JoinKey != "" {
 		_, err := c.readJoinKey()
-		f.Add("join_key", err)
+		f.AddTolerated("join_key", err)
 	}
 	switch mode {
 	case Found, FoundDoomed:

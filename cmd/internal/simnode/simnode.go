@@ -45,7 +45,7 @@ func (c *config) Resolve(dir string) error {
 func Run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	s := &cli.Streams{Env: env, In: stdin, Out: stdout, Err: stderr}
 	var begin kdsd.ModeFlags
-	cmd := daemon.Command("clavigerd-sim CONFIG", "A key node on the simulator",
+	cmd := daemon.Command(s, "clavigerd-sim CONFIG", "A key node on the simulator",
 		`Runs a key node on a simulated machine. It joins the cluster in the configuration's cluster file; with --genesis, once,
 it founds one and writes that file. The operator's signature is made with the key in the file operator_key; without one
 the node waits for people, who sign with 'claviger cluster approve'. The shares of the recovery key, which belong into the hands
@@ -55,7 +55,7 @@ With --recover it brings the cluster back from what the configuration's recovery
 with the operators: see 'claviger cluster recover'. With --rehearse it sees that the shares work, changes nothing, and ends.`,
 		"  claviger sim init tour\n  clavigerd-sim --genesis tour/a.yaml\n  clavigerd-sim tour/b.yaml",
 		func(ctx context.Context, file string) error { return start(ctx, s, file, &begin) },
-		func(file string) error { return check(s, file, &begin) })
+		func(s *cli.Streams, file string) error { return check(s, file, &begin) })
 	begin.Register(cmd.Flags())
 	return cli.Run(ctx, cmd, s, args)
 }
