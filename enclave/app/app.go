@@ -51,6 +51,8 @@ type App struct {
 
 	end context.CancelCauseFunc // ends the app, for a reason
 
+	storeNames sync.Map // by the name of the map: see chooseName
+
 	group persist.Group // of the maps in files: see backup
 
 	mu         sync.Mutex        // guards the rest

@@ -72,7 +72,7 @@ func (a *App) backup(ctx context.Context, asked *backup.Request, to io.Writer) e
 		}
 		for _, stored := range asked.Stores {
 			name, ok := a.mapIn(stored)
-			if there, err := persist.Exists(persist.Dir(a.data), stored); !ok || !there && err == nil { // else opening would make one
+			if there, err := persist.Exists(persist.Dir(a.data), stored); !ok || !there && err == nil || a.takenByOther(ctx, stored) { // else opening would make one
 				continue
 			}
 			if _, err := a.touch(ctx, name); err != nil {
@@ -106,6 +106,9 @@ func (a *App) backupFiles(ctx context.Context, w *backup.Writer) error {
 func (a *App) backupTable(ctx context.Context, w *backup.Writer) error {
 	t := backup.Table{RegisterOf: a.registerIn}
 	t.Table = a.database()
+	if err := a.chooseName(ctx, ""); err != nil {
+		return err
+	}
 	t.Expected = func(*persist.Tx) ([]string, error) { // the database cannot hide these: the register of the app's own map tells
 		if a.cfg.NoFreshnessUnsafe {
 			return a.openMaps(), nil
@@ -123,13 +126,13 @@ func (a *App) backupTable(ctx context.Context, w *backup.Writer) error {
 		return a.life.Register(a.registerIn(stored))
 	}
 	t.Keys = func(stored string) persist.KeyVersions {
-		if name, _ := a.mapIn(stored); a.build != a.Policy {
+		if name, _ := a.mapIn(stored); a.build != a.Policy && !a.takenByOther(ctx, stored) {
 			_, _ = a.touch(ctx, name) // a map of this very build moves to the policy. If it does not, the copy says so
 		}
 		return stores.Keys{Source: a.life, Name: a.registerIn(stored)}
 	}
 	t.Foreign = func(s persist.CopiedStore) bool {
-		return errors.Is(s.Err, persist.ErrWrongKey) && a.foreign(ctx, s.Name)
+		return a.takenByOther(ctx, s.Name) || errors.Is(s.Err, persist.ErrWrongKey) && a.foreign(ctx, s.Name)
 	}
 	_, err := w.Table(ctx, &t)
 	return err

@@ -84,7 +84,11 @@ func (a *App) departed(name string, failed error) error {
 	if failed != nil {
 		return fmt.Errorf("moving it into the database: %w", failed)
 	}
-	file, err := stores.SetAside(persist.Dir(a.data), a.fileOf(name), stores.Departed)
+	prefix := stores.Departed
+	if owner, _ := a.ownerInFiles(prefix + a.fileOf(name)); owner != "" { // the store of an app whose name begins like this
+		prefix += "old."
+	}
+	file, err := stores.SetAside(persist.Dir(a.data), a.fileOf(name), prefix)
 	a.Log.Info("a map is in the database now; its file is an old copy", "map", name, "copy", file)
 	return err
 }
@@ -95,7 +99,10 @@ func (a *App) continueInTable(ctx context.Context, name string, m *persist.Map) 
 	if err != nil {
 		return err
 	}
-	return a.departed(name, mv.Continue(ctx, m))
+	if err = mv.Continue(ctx, m); err == nil {
+		a.noteOwner(ctx, name, true)
+	}
+	return a.departed(name, err)
 }
 
 // followOrder is 'claviger store move'.

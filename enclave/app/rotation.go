@@ -112,6 +112,9 @@ func (a *App) rekey(ctx context.Context, stored string) error {
 // foreign reports whether a store is known to belong to somebody else. The app "shop" may share its place with "shop-admin". A map of its own has a
 // register that was used.
 func (a *App) foreign(ctx context.Context, stored string) bool {
+	if a.takenByOther(ctx, stored) {
+		return true
+	}
 	name, _ := a.mapIn(stored)
 	for _, constraint := range []string{a.Policy, a.build} {
 		r, err := a.Cluster.Register(constraint, a.registerOf(name))

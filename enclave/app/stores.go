@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -110,7 +111,7 @@ func (a *App) Files(ctx context.Context, name string) (*files.FS, error) {
 
 // store returns the store of a name, and waits until nobody else opens it. The caller calls done.
 func (a *App) store(ctx context.Context, name string) (s *store, done func(), err error) {
-	if name != "" && !validName(name) {
+	if name != "" && !validName(name) || strings.HasSuffix(name, a.spareSuffix()) {
 		return nil, nil, fmt.Errorf("%w: a map's name is 1 to 64 of a-z, 0-9, - and _, not %.80q", ErrConfig, name)
 	}
 	a.mu.Lock()
@@ -181,12 +182,18 @@ func (a *App) closeStores() (errs []error) {
 }
 
 func (a *App) openMap(ctx context.Context, name string) (m *persist.Map, err error) {
+	if err := a.chooseName(ctx, name); err != nil {
+		return nil, fmt.Errorf("app: looking for map %q: %w", name, err)
+	}
 	o, err := a.options(name, a.life)
 	if err != nil {
 		return nil, err
 	}
 	a.recordFirstMap(ctx)
 	where := a.data
+	if full, err := filepath.Abs(where); err == nil {
+		where = full
+	}
 	if a.database() != nil {
 		where, o = "the database", a.inTable(o)
 		err = a.arrive(ctx, name)
@@ -202,6 +209,7 @@ func (a *App) openMap(ctx context.Context, name string) (m *persist.Map, err err
 	case err != nil:
 		return nil, fmt.Errorf("app: map %q in %s: %w", name, where, a.admission(ctx, a.Policy, err))
 	}
+	a.noteOwner(ctx, name, m.Shared())
 	if stats, err := m.Stats(); err == nil {
 		a.rotation.Opened(o.Name, stores.Needs(&stats))
 	}
@@ -263,26 +271,6 @@ func (a *App) openMaps() (stored []string) {
 	return stored
 }
 
-// fileOf is what the files of a map are called.
-func (a *App) fileOf(name string) string {
-	if name == "" {
-		return a.cfg.Name
-	}
-	return a.cfg.Name + "-" + name
-}
-
-// mapIn returns the map whose files have a name.
-func (a *App) mapIn(stored string) (name string, ok bool) {
-	if stored == a.cfg.Name {
-		return "", true
-	}
-	name, ok = strings.CutPrefix(stored, a.cfg.Name+"-")
-	return name, ok && validName(name)
-}
-
-// registerOf names the key and the register of a map.
-func (a *App) registerOf(name string) string { return a.cfg.Name + "/store/" + name }
-
 func (a *App) openOrCreate(ctx context.Context, o persist.Options) (*persist.Map, error) {
 	m, err := persist.OpenOrCreate(ctx, o)
 	if errors.Is(err, persist.ErrRolledBack) || o.Table != nil && errors.Is(err, persist.ErrExists) {
@@ -300,7 +288,7 @@ func (a *App) lost(ctx context.Context, o persist.Options, err error) error {
 	} else if there && o.Table != nil {
 		return fmt.Errorf("if another instance moves it into the database, wait until that is ready, or start that one again; else: %w", err)
 	} else if there {
-		return err
+		return fmt.Errorf("if the newest data is in another directory, name that in CLAVIGER_DATA; else: %w", err)
 	}
 	empty := o
 	empty.Register, empty.NoFreshnessUnsafe = nil, true
@@ -314,7 +302,7 @@ func (a *App) lost(ctx context.Context, o persist.Options, err error) error {
 	if m, err = persist.Open(ctx, o); err == nil { // cannot be: the register holds another state
 		return errors.Join(persist.ErrRolledBack, m.Close())
 	}
-	missing := "its files are missing: end the app, and put the newest copy there"
+	missing := "its files are missing: if they are in another directory, name that in CLAVIGER_DATA. Else end the app, and put the newest copy there"
 	if o.Table != nil {
 		missing = "it is not in the database. If another instance has it in files, start that one first: it moves them there. Else restore the newest copy of the database"
 	}

@@ -1,0 +1,145 @@
+package app
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"strings"
+
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/durable"
+)
+
+// The store of a map is called APP-MAP. Names of apps may have a dash, too. So the map "orders" of "shop" and the app "shop-orders" want the same
+// store, where they share a directory or a database. The first app keeps the name, and writes its own name beside the store. The other app reads
+// that note, and takes a spare name.
+//
+// The host can forge a note. That is no worse than deleting the store: keys and registers have names without this ambiguity.
+
+// ownerSuffix ends the name of such a note, as a file and in a database. No store has a dot in its name.
+const ownerSuffix = ".owner"
+
+// plainName is the name of a map's store, unless another app has it.
+func (a *App) plainName(name string) string {
+	if name == "" {
+		return a.cfg.Name
+	}
+	return a.cfg.Name + "-" + name
+}
+
+// spareSuffix ends the spare names of this app.
+func (a *App) spareSuffix() string {
+	sum := sha256.Sum256([]byte(a.cfg.Name))
+	return fmt.Sprintf("-%x", sum[:8])
+}
+
+// fileOf is the name of a map's store, in files and in a database. It is final after chooseName.
+func (a *App) fileOf(name string) string {
+	if stored, chosen := a.storeNames.Load(name); chosen {
+		return stored.(string)
+	}
+	return a.plainName(name)
+}
+
+// mapIn returns the map that a store may belong to, by its name alone.
+func (a *App) mapIn(stored string) (name string, ok bool) {
+	if stored == a.cfg.Name {
+		return "", true
+	}
+	name, ok = strings.CutPrefix(stored, a.cfg.Name+"-")
+	name, spare := strings.CutSuffix(name, a.spareSuffix())
+	return name, ok && (validName(name) || spare && name == "")
+}
+
+// registerOf names the key and the register of a map.
+func (a *App) registerOf(name string) string { return a.cfg.Name + "/store/" + name }
+
+// findName returns the name that a map's store has, or would get now.
+func (a *App) findName(ctx context.Context, name string) (string, error) {
+	plain := a.plainName(name)
+	if _, chosen := a.storeNames.Load(name); chosen || !strings.Contains(plain, "-") {
+		return a.fileOf(name), nil
+	}
+	spare := a.cfg.Name + "-" + name + a.spareSuffix()
+	if len(spare) > maxStoreName {
+		return plain, nil
+	}
+	if there, _, err := a.findStore(ctx, spare); err != nil || there {
+		return spare, err
+	}
+	_, owner, err := a.findStore(ctx, plain)
+	if owner != a.cfg.Name && validName(owner) && strings.HasPrefix(plain+"-", owner+"-") {
+		return spare, err
+	}
+	return plain, err
+}
+
+// maxStoreName is the limit of package persist.
+const maxStoreName = 128
+
+// chooseName fixes the name of a map's store.
+func (a *App) chooseName(ctx context.Context, name string) error {
+	stored, err := a.findName(ctx, name)
+	if err == nil {
+		a.storeNames.LoadOrStore(name, stored)
+	}
+	return err
+}
+
+// takenByOther reports whether a note says that a store belongs to another app.
+func (a *App) takenByOther(ctx context.Context, stored string) bool {
+	name, _ := a.mapIn(stored)
+	own, err := a.findName(ctx, name)
+	return err == nil && own != stored
+}
+
+// findStore looks for a store in files, and then in the database. The owner is empty if there is no note.
+func (a *App) findStore(ctx context.Context, stored string) (there bool, owner string, err error) {
+	if there, err = persist.Exists(persist.Dir(a.data), stored); err != nil {
+		return false, "", err
+	}
+	if there {
+		owner, err = a.ownerInFiles(stored)
+		return true, owner, err
+	}
+	table := a.database()
+	if table == nil {
+		return false, "", nil
+	}
+	if h, err := table.Head(ctx, stored, 0); err != nil || h.Version == 0 {
+		return false, "", err
+	}
+	note, err := table.Head(ctx, stored+ownerSuffix, 0)
+	return true, string(note.Sealed), err
+}
+
+func (a *App) ownerInFiles(stored string) (string, error) {
+	raw, err := durable.ReadStart(filepath.Join(a.data, stored+ownerSuffix), maxStoreName)
+	if errors.Is(err, fs.ErrNotExist) {
+		return "", nil
+	}
+	return strings.TrimSpace(string(raw)), err
+}
+
+// noteOwner writes the note for a store that has opened. Only other apps need it, so a failure is a warning.
+func (a *App) noteOwner(ctx context.Context, name string, shared bool) {
+	stored := a.fileOf(name)
+	if stored != a.plainName(name) || !strings.Contains(stored, "-") {
+		return
+	}
+	var err error
+	if shared {
+		var note persist.Head
+		if note, err = a.database().Head(ctx, stored+ownerSuffix, 0); err == nil && string(note.Sealed) != a.cfg.Name {
+			err = a.database().Commit(ctx, stored+ownerSuffix, &persist.Commit{Head: persist.Head{Version: note.Version + 1, Sealed: []byte(a.cfg.Name)}})
+		}
+	} else if owner, _ := a.ownerInFiles(stored); owner != a.cfg.Name {
+		err = durable.Replace(filepath.Join(a.data, stored+ownerSuffix), []byte(a.cfg.Name+"\n"), 0o600)
+	}
+	if err != nil && !errors.Is(err, persist.ErrConflict) { // another instance was first
+		a.Log.Warn("the name of the app was not noted beside a store", "store", stored, "error", err)
+	}
+}
