@@ -420,7 +420,7 @@ func (c *Client) Resume(ctx context.Context, topics ...string) error {
 			return err
 		}
 	}
-	reply, err := c.ask(ctx, wire.Poll{Seen: noPosts})
+	reply, err := c.ask(ctx, wire.Poll{}) // only a question for posts tells which ones have expired, as in an old backup
 	if err != nil {
 		return err
 	}
