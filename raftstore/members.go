@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"context"
 	"log/slog"
 	"slices"
 	"sync"
@@ -28,6 +29,7 @@ type members struct {
 	changed chan struct{}     // closed and replaced at every update
 	onGone  func(ServerID)    // drops the connections of a removed server
 	log     *slog.Logger      // nil: nothing is logged
+	self    ServerID          // for the log
 }
 
 func newMembers(onGone func(ServerID)) *members {
@@ -39,9 +41,17 @@ func (m *members) update(index uint64, c raft.Configuration) {
 	for _, id := range gone {
 		m.onGone(id)
 	}
-	if m.log != nil && list != nil {
-		m.log.Info("the configuration has changed", "index", index, "members", describe(list), "gone", describeIDs(gone))
+	if m.log == nil || list == nil {
+		return
 	}
+	m.mu.Lock()
+	_, joined := m.seen[m.self]
+	m.mu.Unlock()
+	level, message := slog.LevelInfo, "the configuration has changed"
+	if !joined { // a new server replays the changes from before its time
+		level, message = slog.LevelDebug, "replayed: "+message
+	}
+	m.log.Log(context.Background(), level, message, "index", index, "members", describe(list), "gone", describeIDs(gone))
 }
 
 // describe names members for the log: v for a voter, n for a nonvoter.

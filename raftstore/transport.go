@@ -96,7 +96,7 @@ func newTransport(self ServerID, addr string, d Dialer, t Timeouts, f *fence, lo
 		idle: map[ServerID][]*peerConn{}, open: map[ServerID]map[*peerConn]bool{}, inbound: map[ServerID]map[*inboundConn]bool{},
 		streams: map[ServerID]net.Conn{}, pulses: map[raft.ServerID]*pulse{}, warned: onceIn{last: map[string]time.Time{}}}
 	tr.members = newMembers(tr.drop)
-	tr.members.log = log
+	tr.members.log, tr.members.self = log, self
 	return tr
 }
 

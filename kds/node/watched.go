@@ -22,6 +22,7 @@ type watched struct {
 	sweep     signal
 	reconcile signal
 	log       *slog.Logger
+	current   bool // the admission of this boot has been applied
 }
 
 // Apply applies the entry.
@@ -31,20 +32,29 @@ func (w *watched) Apply(index uint64, entry []byte) any {
 	case state.Admitted:
 		w.admitted(r.Member)
 	case state.Moved:
-		w.log.Warn("a slot has moved to another machine, by the join key", "member", r.Record.Slot, "from", r.Record.From, "to", r.Record.To, "moves_left", r.Left)
+		w.event(slog.LevelWarn, "a slot has moved to another machine, by the join key", "member", r.Record.Slot, "from", r.Record.From, "to", r.Record.To, "moves_left", r.Left)
 		w.admitted(r.Member)
 	case state.RolloutFinished:
-		w.log.Info("all members satisfy the node policy that waited, and it is in force", "version", r.NodePolicy)
+		w.event(slog.LevelInfo, "all members satisfy the node policy that waited, and it is in force", "version", r.NodePolicy)
 		w.follow(w.View())
 	case state.Put:
 		w.sweep.ring()
 	case state.Operated:
-		w.log.Info("a statement of the operators was carried out", "kind", r.Kind, "sequence", r.Sequence)
+		w.event(slog.LevelInfo, "a statement of the operators was carried out", "kind", r.Kind, "sequence", r.Sequence)
 		w.follow(w.View())
 	case state.Recovered:
 		w.whole()
 	}
 	return result
+}
+
+// event logs what an entry has done. Every boot replays the entries before its own admission. Those are no news, and alarms must not ring for them.
+func (w *watched) event(level slog.Level, message string, args ...any) {
+	w.current = w.current || slices.ContainsFunc(w.View().Members, func(m state.Member) bool { return m.ServerID == w.replica.id })
+	if !w.current {
+		level, message = slog.LevelDebug, "replayed: "+message
+	}
+	w.log.Log(context.Background(), level, message, args...)
 }
 
 // Halted makes it a raftstore.Halter: the store stops serving with the machine.
@@ -81,6 +91,7 @@ func (w *watched) follow(view state.View) {
 }
 
 func (w *watched) admitted(m state.Member) {
+	w.current = w.current || m.ServerID == w.replica.id
 	level := slog.LevelDebug
 	if w.replica.isLeader() {
 		level = slog.LevelInfo
