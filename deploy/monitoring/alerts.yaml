@@ -34,6 +34,20 @@ groups:
           summary: Nothing answers at {{ $labels.instance }}
           description: The process has ended, or its admin address cannot be reached from here. Type 'systemctl status clavigerd', or claviger-fn, on that machine.
 
+      - alert: ClavigerTargetsGone
+        # Discovered targets, as in Kubernetes, vanish with their processes and have no up == 0. A job may lose only its nodes, or only its function hosts.
+        expr: >-
+          count by (job) (last_over_time(up{job=~"claviger.*"}[7d])) unless on (job) up
+          or count by (job) (last_over_time(up{job=~"claviger.*"}[7d]) and on (job, instance) last_over_time(claviger_raft_leader[7d]))
+          unless on (job) (up and on (job, instance) last_over_time(claviger_raft_leader[7d]))
+          or count by (job) (last_over_time(up{job=~"claviger.*"}[7d]) and on (job, instance) last_over_time(claviger_fn_projects_closed_total[7d]))
+          unless on (job) (up and on (job, instance) last_over_time(claviger_fn_projects_closed_total[7d]))
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: All nodes, or all function hosts, of {{ $labels.job }} have vanished from Prometheus
+          description: Their processes are gone, or service discovery has lost them. Type 'claviger cluster status'. If you have removed them on purpose, silence this alert for a week.
+
       - alert: ClavigerNotReady
         expr: claviger_missing == 1
         for: 2m

@@ -105,6 +105,21 @@ tests:
           - {labels: '{alertname="ClavigerDown", instance="a:7301"}', value: 1}
           - {labels: '{alertname="ClavigerMajorityGone"}', value: 1}
 
+  - name: discovered targets vanish, all of a job or all of one kind
+    interval: 1m
+    input_series:
+      - {series: 'up{job="claviger-all", instance="a:7301"}', values: 1x5 stale}
+      - {series: 'up{job="claviger-nodes", instance="a:7301"}', values: 1x5 stale}
+      - {series: 'claviger_raft_leader{job="claviger-nodes", instance="a:7301"}', values: 1x5 stale}
+      - {series: 'up{job="claviger-nodes", instance="fn:7402"}', values: 1x30}
+      - {series: 'up{job="claviger-hosts", instance="fn:7402"}', values: 1x5 stale}
+      - {series: 'claviger_fn_projects_closed_total{job="claviger-hosts", instance="fn:7402"}', values: 0x5 stale}
+      - {series: 'up{job="claviger-hosts", instance="a:7301"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="ClavigerTargetsGone"}', value: 3}]
+
   - name: the source of collateral is away, for four days, for weeks, and for too long
     interval: 1m
     input_series: # of each a part only: hours say as much as weeks, and take less time to test
