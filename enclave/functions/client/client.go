@@ -16,20 +16,19 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Client calls the functions of one project on one function host, which it does
-// not trust. The host can tell which calls of a minute are of one Client. The zero
-// Client refuses. It is safe for concurrent use.
+// Client calls the functions of one project on one function host, which it does not trust. The host can tell which calls of a minute come
+// from one Client. The zero Client refuses. It is safe for concurrent use.
 type Client struct {
 	// Endpoint is the host's base URL, such as http://fn.example:8080.
 	Endpoint string
 	// HTTP defaults to http.DefaultClient. Redirects 307 and 308 are followed: the answer
 	// opens only if the runtime sealed it. Others would drop the call, and are a Problem.
 	HTTP *http.Client
-	// Target is what the caller pins; Code is not needed to deploy.
+	// Target has the values that the caller pins. Deployments need no Code.
 	Target Target
-	// Once keeps Call from repeating a call that may have run. A runtime that is started again does not remember the calls before. So a
-	// host that lets a call run, starts the runtime again and delivers the call once more gets a refusal that looks as if nothing had
-	// run. With Once that is ErrUnknown, also in the rare case that the host is honest. Open sets it.
+	// Once keeps Call and Start from repeating a call that may have run. A restarted runtime does not remember earlier calls. So a host can
+	// let a call run, restart the runtime, deliver the call again, and show the refusal. With Once, the outcome of such a refusal is unknown,
+	// also if the host is honest. Open sets it.
 	Once bool
 	// AskKey sends KeyRequest to the cluster. With it, a Client follows the rotations of a runtime under a policy: it asks before a request
 	// if it has not for a minute, and when the host cannot open a request. While the cluster does not answer, requests go to the last
@@ -50,7 +49,7 @@ type Client struct {
 	least   uint64    // revision that the runtime has proved
 }
 
-// currentLine returns what to seal with for a runtime, nil for one that is older than lines.
+// currentLine returns the line to seal calls with. It returns nil if the runtime is older than lines.
 func (c *Client) currentLine(runtime uint64, key []byte) (*mail.Line, error) {
 	if runtime < 4 {
 		return nil, nil

@@ -9,23 +9,21 @@ import (
 	"github.com/claviger/claviger/enclave/mail"
 )
 
-// Deploy signs code as the owner and deploys it under a sequence number. It
-// returns the sequence number in force; beside ErrStaleSequence that is the one
-// to exceed. The project's name must give Target.Project.
+// Deploy signs code as the owner and deploys it under a sequence number. It returns the sequence number in force. After ErrStaleSequence,
+// the next deployment must exceed that number. Owner and name must give Target.Project.
 func (c *Client) Deploy(ctx context.Context, owner crypto.Signer, project string, code []byte, sequence uint64) (uint64, error) {
 	d, err := c.DeployWith(ctx, owner, project, code, sequence, Settings{})
 	return d.Sequence, err
 }
 
-// DeployWith is Deploy with settings. ErrOutdated says that the runtime is older
-// than they are; nothing was deployed then.
+// DeployWith is Deploy with settings. It returns ErrOutdated if the runtime does not know them.
 func (c *Client) DeployWith(ctx context.Context, owner crypto.Signer, project string, code []byte, sequence uint64, settings Settings) (Deployed, error) {
 	return c.deploy(ctx, owner, project, code, sequence, settings, false)
 }
 
-// DeployAnew is DeployWith where that returned ErrElsewhere: the project begins at this host without data, whatever another one has
-// of it. Its functions get another project key than there, unless Adopt follows. The sequence number must exceed those of all earlier
-// deployments, or the host could deliver one of them afterwards.
+// DeployAnew is for a deployment that DeployWith has refused with ErrElsewhere. The project begins at this host without data, although
+// another host has some. Its functions get another project key, unless Adopt follows. The sequence number must exceed all earlier ones,
+// or the host could deliver an earlier deployment afterwards.
 func (c *Client) DeployAnew(ctx context.Context, owner crypto.Signer, project string, code []byte, sequence uint64, settings Settings) (Deployed, error) {
 	return c.deploy(ctx, owner, project, code, sequence, settings, true)
 }

@@ -21,11 +21,11 @@ type runtimeKey struct {
 	version uint64 // 0: not known
 }
 
-// askedKey is what a Client has got from AskKey.
+// askedKey is the last answer of Client.AskKey.
 type askedKey struct {
 	asking sync.Mutex // one question at a time; guards at
 	at     time.Time
-	key    *runtimeKey // guarded by Client.mu; nil: that of the Target
+	key    *runtimeKey // guarded by Client.mu; nil means the key of the Target
 }
 
 // rotates reports whether the keys of a runtime can be rotated.

@@ -29,17 +29,17 @@ type Options struct {
 	Code string
 	// Runtime is the constraint of the runtimes that you trust, such as POLICY:<id>. Only they can open what you send.
 	//
-	// What you leave out, Code or Runtime, is taken from Deployment. Set both if you do not trust the owner of the project. Then the owner
-	// does not read what your calls log either, whatever Deployment says; see Target.TellOwner.
+	// If you leave out Code or Runtime, it comes from Deployment. Set both if you do not trust the owner of the project. Then the owner
+	// cannot read the logs of your calls either; see Target.TellOwner.
 	Runtime string
 
-	// Root is for a simulated cluster: that of its world. See sim.OpenWorld.
+	// Root is the root of a simulated cluster's world. See sim.OpenWorld.
 	Root attest.Root
 }
 
 // Project is a deployed project whose functions can be called. It is safe for concurrent use.
 type Project struct {
-	// Client is what Call uses. It has the rest: logs, calls whose result comes later, and in its Target what else to demand.
+	// Client makes the calls. It also offers logs, calls without waiting, and further demands in its Target.
 	Client *Client
 }
 
@@ -135,7 +135,7 @@ func ParseTarget(deployment []byte) (to Target, err error) {
 	}
 	to = Target{Project: project, Code: code, Runtime: runtime.String(), Promise: file.Data, Arguments: file.Arguments, TellOwner: file.Logs == LogsOwner}
 	for _, text := range file.Continues {
-		var h CodeHash // what all code of the project shares
+		var h CodeHash // zero stands for the data that all code shares
 		if text != DataProject {
 			if h, err = ParseCodeHash(text); err != nil {
 				return Target{}, fmt.Errorf("continues: %w", err)

@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/enclave/mail"
 )
 
-// Projects returns what the runtime has of an owner. Of its Target a Client needs the runtime and its key.
+// Projects lists the projects of an owner. The Target needs only the runtime and its key.
 func (c *Client) Projects(ctx context.Context, owner crypto.Signer) (Projects, error) {
 	return order[Projects](ctx, c, owner, wire.OrderMessage{Do: wire.OrderList})
 }
@@ -21,14 +21,14 @@ func (c *Client) Delete(ctx context.Context, owner crypto.Signer, project string
 	return order[Deleted](ctx, c, owner, wire.OrderMessage{Do: wire.OrderDelete, Project: project})
 }
 
-// OwnerLog returns the entries of a project's log behind a number, in their order: calls by schedules, and those of callers
-// who agree. The runtime keeps the last thousand, and up to 1 MiB.
+// OwnerLog returns the entries of a project's log after a number, in order. The log has scheduled calls, and the calls of callers who
+// agree. The runtime keeps the last thousand entries, up to 1 MiB.
 func (c *Client) OwnerLog(ctx context.Context, owner crypto.Signer, project string, after uint64) ([]LogEntry, error) {
 	return order[[]LogEntry](ctx, c, owner, wire.OrderMessage{Do: wire.OrderLogs, Project: project, After: after})
 }
 
-// Adopt gives a project the key that its functions had on another runtime: what they have encrypted with it comes with the
-// project's data. The project must be deployed and have no data yet.
+// Adopt gives a project the key that its functions had on another runtime, so that they can decrypt their moved data. The project must be
+// deployed and have no data yet.
 func (c *Client) Adopt(ctx context.Context, owner crypto.Signer, project string, key []byte) error {
 	_, err := order[struct{}](ctx, c, owner, wire.OrderMessage{Do: wire.OrderAdopt, Project: project, Key: key})
 	return err
@@ -87,8 +87,8 @@ func (c *Client) signOrder(owner crypto.Signer, session Session, m wire.OrderMes
 	return wire.Codec.Marshal(m)
 }
 
-// History returns the history of a project's data, for Inherit: whoever moves the data to another function host takes it along.
-// Otherwise callers take the other host's data for older than what they have seen.
+// History returns the history of a project's data. Pass it to Inherit when you move the data to another function host. Otherwise callers
+// refuse the moved data as too old.
 func (c *Client) History(ctx context.Context, owner crypto.Signer, project string) ([]byte, error) {
 	return order[[]byte](ctx, c, owner, wire.OrderMessage{Do: wire.OrderHistory, Project: project})
 }

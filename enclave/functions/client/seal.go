@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/internal/revision"
 )
 
-// Result is what a function returned.
+// Result has a function's return value and its log.
 type Result struct {
 	Value         json.RawMessage
 	Logs          []LogLine
@@ -63,8 +63,8 @@ func sealCall(t Target, function string, m wire.CallMessage, runtime uint64, lin
 // CallOpener opens the reply to one sealed call.
 type CallOpener struct{ reply *mail.ReplyOpener }
 
-// OpenReply returns what the function returned, or the enclave's refusal as a
-// CallError. ErrReply says that the answer did not come from the enclave.
+// OpenReply returns the function's result, or the enclave's refusal as a CallError. ErrReply means that the answer did not come from the
+// enclave.
 func (o *CallOpener) OpenReply(sealed []byte) (Result, error) {
 	m, err := wire.OpenReply(o.reply, sealed)
 	if err != nil {
@@ -122,16 +122,15 @@ func (o *DeployOpener) OpenReply(sealed []byte) (sequence uint64, err error) {
 	return d.Sequence, err
 }
 
-// Deployed is what a runtime says of a deployment.
+// Deployed is the runtime's answer to a deployment.
 type Deployed struct {
 	// Sequence is the number in force; beside ErrStaleSequence it is the one to exceed.
 	Sequence uint64
-	// Origins are the versions whose data the code has taken over, at any time: the
-	// Codes that callers with a Promise have to trust.
+	// Origins are all versions whose data the code has ever taken over. Callers with a Promise must list them in Target.Codes.
 	Origins []CodeHash
 }
 
-// Open returns what the runtime says, or the enclave's refusal as a CallError.
+// Open returns the runtime's answer, or its refusal as a CallError.
 func (o *DeployOpener) Open(sealed []byte) (Deployed, error) {
 	m, err := wire.OpenReply(o.reply, sealed)
 	if err != nil {

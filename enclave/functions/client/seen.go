@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/internal/stored"
 )
 
-// savedStates is what an app keeps of a Client. It keeps to the rules of package stored.
+// savedStates is the saved form of a Client's marks. It follows the rules of package stored.
 type savedStates struct {
 	Project string   `json:"project_id"`
 	Runtime string   `json:"runtime_key"` // Base64
@@ -23,7 +23,7 @@ type savedStates struct {
 
 const savedVersion = 1
 
-// maxSaved bounds what ExportState returns, in bytes.
+// maxSaved bounds a document from ExportState, in bytes.
 const maxSaved = 16 << 10
 
 // ExportState returns the newest states of the project's data that the Client knows, as a small JSON document to save. Another
@@ -39,8 +39,8 @@ func (c *Client) ExportState() ([]byte, error) {
 	return json.Marshal(doc)
 }
 
-// ImportState adds what ExportState has returned to what the Client knows. What it says of another runtime is left out: that runtime
-// has stores of its own. A rotation of the keys makes no other runtime. A document about another project is refused.
+// ImportState adds the states in a document from ExportState. It ignores states of another runtime, because that runtime has its own
+// stores. A rotation of keys does not change the runtime. A document about another project is refused.
 func (c *Client) ImportState(saved []byte) error {
 	if len(saved) > maxSaved {
 		return fmt.Errorf("%w: saved states have up to %d bytes", ErrTooLarge, maxSaved)
@@ -81,9 +81,8 @@ func (c *Client) ImportState(saved []byte) error {
 	return nil
 }
 
-// AcceptOlderStateUnsafe makes the Client forget what it has seen: the next call takes the project's data as it is, however old.
-// What callers have stored since then is lost, and functions may do again what they had done: count it, pay it, allow it.
-// It is for data that was restored from a backup on purpose.
+// AcceptOlderStateUnsafe makes the Client forget all states. The next call accepts the project's data, however old it is. Newer writes
+// are lost, and functions may count, pay or allow something a second time. Use it only after a backup was restored on purpose.
 func (c *Client) AcceptOlderStateUnsafe() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -6,8 +6,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
-// Target is what a caller pins: all of it comes from sources it trusts, none of
-// it from the function host.
+// Target has the values that a caller pins. They come from trusted sources, never from the function host.
 type Target struct {
 	// RuntimeKey is the raw X25519 public key that the key service states, under
 	// the cluster's signature, for ("functions/invoke", x25519) of root generation 1 under Runtime.
@@ -41,7 +40,7 @@ type Target struct {
 	Registered bool
 }
 
-// demands adds to a call what the caller demands beside its code.
+// demands adds the caller's key and demands to a call.
 func (t *Target) demands(m wire.CallMessage) wire.CallMessage {
 	if t.Promise != "" && t.Promise != DataProject {
 		m.Promise, m.Trusted = t.Promise, t.Codes

@@ -21,16 +21,15 @@ import (
 	"github.com/claviger/claviger/internal/revision"
 )
 
-// runtimeSays is what a host says of its runtime. A false session makes the runtime
-// refuse. So does a false revision, or the client does without what came later.
+// runtimeSays is the host's description of its runtime. A false session makes the runtime refuse. A false revision does too, or makes the
+// client go without later features.
 type runtimeSays struct {
 	session  Session
 	revision uint64
 	first    bool // the runtime itself says that it is of the first release
 }
 
-// currentRuntime returns what to seal requests for, asking the host when there is
-// nothing yet or it did not hold.
+// currentRuntime returns the session and revision to seal requests for. It asks the host if it has none, or if again is set.
 func (c *Client) currentRuntime(ctx context.Context, again bool) (runtimeSays, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -135,7 +134,7 @@ func (c *Client) do(ctx context.Context, method, path string, body []byte, membe
 	}
 	defer resp.Body.Close()
 	var raw bytes.Buffer
-	raw.Grow(int(max(0, min(resp.ContentLength, 64<<10))) + bytes.MinRead) // what it reads at the end
+	raw.Grow(int(max(0, min(resp.ContentLength, 64<<10))) + bytes.MinRead) // ReadFrom wants this much room to find the end
 	if _, err := raw.ReadFrom(io.LimitReader(resp.Body, wire.MaxDocument+1)); err != nil {
 		return 0, fmt.Errorf("functions: the answer of %s: %w", redact.URL(c.Endpoint), err)
 	}

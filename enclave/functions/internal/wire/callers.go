@@ -11,17 +11,17 @@ import (
 // CallerKeySize is the size of a caller's key, in bytes.
 const CallerKeySize = 32
 
-// Caller is somebody who may call a project that lists its callers. Nobody else may then.
+// Caller may call a project that lists its callers. Such a project refuses all others.
 type Caller struct {
 	Name      string    // 1 to MaxName bytes; functions learn it
 	Key       [32]byte  // HashCallerKey of CallerKeySize random bytes, which go to nobody but the caller
-	Functions []string  // what it may call: all if there are none
+	Functions []string  // the functions that it may call; empty allows all
 	PerMinute int       // calls that it may make in a minute; 0 is no limit of its own
 	AtOnce    int       // calls that it may have in flight; 0 is no limit of its own
-	Until     time.Time // whole seconds; zero is for ever. The clock is that of the machine's host
+	Until     time.Time // whole seconds; zero is for ever. The machine's host controls the clock
 }
 
-// HashCallerKey returns what stands for a caller's key in Settings.
+// HashCallerKey returns the hash that stands for a caller's key in Settings.
 func HashCallerKey(key []byte) [32]byte { return sha256.Sum256(key) }
 
 type callerDocument struct {

@@ -18,16 +18,15 @@ type Deployment struct {
 	CodeHash  CodeHash          `cbor:"4,keyasint"`
 	Sequence  uint64            `cbor:"5,keyasint"` // from 1; must exceed the one in force
 	Signature []byte            `cbor:"6,keyasint"` // Ed25519 over everything else
-	// Settings is what Settings.Encode returns. A deployment without settings has the
-	// encoding and the signature that it had before there were any.
+	// Settings is the result of Settings.Encode. A deployment without settings has the same encoding and signature as in the first release.
 	Settings []byte `cbor:"7,keyasint,omitempty" since:"3,signed"`
 }
 
 // ProjectID returns the project that the statement is about.
 func (d *Deployment) ProjectID() (ProjectID, error) { return ProjectIDOf(d.Owner, d.Project) }
 
-// Message is what the owner signs. It holds the project's id and every field. With
-// settings it has a label of its own: they can be neither taken away nor added.
+// Message returns the bytes that the owner signs: the project's id and every field. A deployment with settings has its own label, so
+// nobody can add or remove them.
 func (d *Deployment) Message(id ProjectID) []byte {
 	label, fields := "claviger/functions/deployment/v1", [][]byte{
 		id[:], d.Owner, []byte(d.Project), []byte(d.Runtime), d.CodeHash[:], binary.BigEndian.AppendUint64(nil, d.Sequence),

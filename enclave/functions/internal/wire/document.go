@@ -34,10 +34,8 @@ func printable(text string) string {
 	}, text)
 }
 
-// ParseDocument parses a JSON object that has the given members, each once, with
-// string values: all that this protocol has in the clear. The standard decoder
-// would take duplicates and names in another case. Members beside them are refused,
-// unless the document is open to those of a later revision.
+// ParseDocument parses a JSON object that has each of the given members once, with a string value. All bodies of this protocol have that
+// form. The standard decoder would accept duplicates and names in another case. Other members are refused, unless open is set.
 func ParseDocument(raw []byte, members map[string]*string, open bool) error {
 	if len(raw) > MaxDocument {
 		return fmt.Errorf("%w: the document has %d bytes of %d", ErrTooLarge, len(raw), MaxDocument)
@@ -48,7 +46,7 @@ func ParseDocument(raw []byte, members map[string]*string, open bool) error {
 	return parseAny(raw, members, open)
 }
 
-// parseAny is parseDocument for every form that JSON has.
+// parseAny is ParseDocument for every form that JSON allows.
 func parseAny(raw []byte, members map[string]*string, open bool) error {
 	d := json.NewDecoder(bytes.NewReader(raw))
 	if t, err := d.Token(); err != nil || t != json.Delim('{') {
@@ -92,8 +90,8 @@ func parseAny(raw []byte, members map[string]*string, open bool) error {
 	return nil
 }
 
-// parsePlain is parseDocument for what programs write: exactly these members, in any order, without spaces and with plain
-// ASCII in their values. It reports whether it was that, and sets nothing else.
+// parsePlain is a fast ParseDocument for the usual form: exactly these members in any order, no spaces, and plain ASCII values. For any
+// other form it returns false and sets nothing.
 func parsePlain(raw []byte, members map[string]*string) bool {
 	type member struct {
 		to    *string
@@ -171,9 +169,8 @@ type ReplyDocument struct {
 	Reply []byte `json:"reply"` // the sealed replyMessage, in Base64
 }
 
-// RuntimeDocument says what a runtime calls itself. The host can forge it: a
-// client takes the key and the constraint from the key service, and from here
-// only the session, which is not secret and which a forgery makes useless.
+// RuntimeDocument describes a runtime. The host can forge it. So a client takes the key and the constraint from the key service, and only
+// the session from here. A false session makes the runtime refuse.
 type RuntimeDocument struct {
 	Constraint string `json:"constraint"`
 	PublicKey  string `json:"public_key"` // Base64, 32 bytes

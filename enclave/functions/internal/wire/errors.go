@@ -10,10 +10,10 @@ import (
 // Err returns the refusal in the reply to a call or an order, or nil.
 func (m *ReplyMessage) Err() error { return RefusalOf(m, KindCall) }
 
-// Code says what went wrong; it is stable and meant for programs.
+// Code says why a request has failed. It is stable and meant for programs.
 type Code string
 
-// Codes sealed to the caller: the enclave's own word.
+// Codes that the enclave seals to the caller.
 const (
 	CodeHashMismatch      Code = "code_hash_mismatch"
 	CodeStaleSession      Code = "stale_session"
@@ -51,7 +51,7 @@ const (
 	CodeInternal          Code = "internal"
 )
 
-// Codes of a Problem, in the clear: the host's word. CodeBusy also comes sealed.
+// Codes of a Problem, which the host sends in the clear. CodeBusy also comes sealed.
 const (
 	CodeBadRequest  Code = "bad_request"
 	CodeCannotOpen  Code = "cannot_open"
@@ -83,8 +83,8 @@ var (
 	ErrRate             = errors.New("functions: the caller has made as many calls as its key allows")
 	ErrPending          = errors.New("functions: the call has not ended")
 	ErrNoInvocation     = errors.New("functions: the runtime has no result of this call")
-	// ErrOlderState: the project's data is not what it was when the caller last saw it, nor anything that came of that. Nothing ran.
-	// See Client.AcceptOlderStateUnsafe.
+	// ErrOlderState: the project's data does not descend from the state that the caller saw last. Nothing ran. See
+	// Client.AcceptOlderStateUnsafe.
 	ErrOlderState = errors.New("functions: the project's data is older than what the caller has seen")
 	// ErrElsewhere: a deployment came to a host that has no data of the project, and the cluster knows of some. See Client.DeployAnew.
 	ErrElsewhere = fmt.Errorf("%w: another function host has the project", ErrStorage)
@@ -151,7 +151,7 @@ var sentinels = map[Code]error{
 // CallError is the sealed answer of the enclave that a request has failed. OutcomeOf says whether the request may have had an effect.
 type CallError struct {
 	Code    Code
-	Message string // what to do; for CodeScript the text that the code threw
+	Message string // the remedy; for CodeScript the text that the code threw
 	Name    string // CodeScript: the JavaScript error's name
 	Stack   string // frames as "at f (bundle:line:column)", see engine.Place; may be empty
 	Logs    []LogLine
@@ -201,7 +201,7 @@ type Problem struct {
 	Code   Code   `json:"code"`
 }
 
-// Is matches ErrBusy if that is what the host says.
+// Is matches ErrBusy if the host says that it is busy or unavailable.
 func (p *Problem) Is(target error) bool {
 	return target == ErrBusy && (p.Code == CodeBusy || p.Code == CodeUnavailable)
 }

@@ -98,18 +98,17 @@ func CheckFunction(name string) error {
 	return nil
 }
 
-// CallInfo is what a sealed call is for.
+// CallInfo binds a sealed call to its runtime, project, function and code.
 func CallInfo(runtime string, project ProjectID, function string, code CodeHash) []byte {
 	return framing.Fields("claviger/functions/call/v1", []byte(runtime), project[:], []byte(function), code[:])
 }
 
-// DeployInfo is what a sealed deployment is for.
+// DeployInfo binds a sealed deployment to its runtime and project.
 func DeployInfo(runtime string, project ProjectID) []byte {
 	return framing.Fields("claviger/functions/deploy/v1", []byte(runtime), project[:])
 }
 
-// Invocation names a call that its caller does not wait for. Whoever knows it gets the result. It prints as 32 hexadecimal
-// digits.
+// Invocation names a call that its caller does not wait for. The id alone gives access to the result. It prints as 32 hexadecimal digits.
 type Invocation [IDSize]byte
 
 func NewInvocation() (id Invocation) {

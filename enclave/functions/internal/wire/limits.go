@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
 )
 
-// Limits bound each call of a project. A zero field is that of DefaultLimits.
+// Limits bound each call of a project. A zero field takes its value from DefaultLimits.
 type Limits struct {
 	Memory    int64         // bytes of an instance, whole pages of 64 KiB
 	Time      time.Duration // of a call, whole milliseconds
@@ -38,7 +38,7 @@ func (l Limits) document() limitsDocument {
 }
 
 func (d limitsDocument) limits() Limits {
-	// What overflows is not the canonical encoding of anything.
+	// A value that overflows fails the check for the canonical encoding.
 	return Limits{d.Memory, time.Duration(d.Time) * time.Millisecond, d.Bundle, d.Arguments, d.Result, d.Snapshot}
 }
 
@@ -52,7 +52,7 @@ func (l Limits) each(other Limits, f func(name string, value, other int64)) {
 	f("snapshot", l.Snapshot, other.Snapshot)
 }
 
-// CheckLimits refuses what no runtime allows.
+// CheckLimits refuses limits that no runtime allows.
 func CheckLimits(l Limits) (err error) {
 	l.each(largestLimits, func(name string, value, most int64) {
 		if err == nil && (value < 0 || value > most) {
@@ -104,7 +104,7 @@ func AllowedBy(l, largest Limits) (refused *CallError) {
 	return refused
 }
 
-// Engine returns what an engine has to allow for a Host with these Config.Largest.
+// Engine returns the limits that an engine needs for a Host with these Config.Largest.
 func (l Limits) Engine() engineapi.Limits {
 	l = WithDefaults(l)
 	most := engineapi.Limits{

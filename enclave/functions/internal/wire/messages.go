@@ -31,15 +31,13 @@ type CallMessage struct {
 	Invocation [IDSize]byte `cbor:"2,keyasint"`
 	Args       []byte       `cbor:"3,keyasint"` // JSON array
 	Reader     uint64       `cbor:"4,keyasint,omitempty" since:"2,hint"`
-	// With a Promise, the least that Settings.Data must say, Trusted is whose data the
-	// code may have taken over.
+	// Promise is the least that Settings.Data must say. Trusted lists the versions whose data the code may have taken over.
 	Promise string     `cbor:"5,keyasint,omitempty" since:"3"`
 	Trusted []CodeHash `cbor:"6,keyasint,omitempty" since:"3"`
-	// Key is the caller's, where the project lists its callers. TellOwner lets the owner read what the call logs and how
-	// it fails.
+	// Key is the caller's key, if the project lists its callers. TellOwner lets the owner read the call's log and error.
 	Key       []byte `cbor:"7,keyasint,omitempty" since:"4"`
 	TellOwner bool   `cbor:"8,keyasint,omitempty" since:"4,hint"`
-	// Later is a call whose result is asked for with another one, which has the Invocation as its Result and nothing else.
+	// Later starts a call without waiting. A second call asks for its result, with the first one's Invocation in Result.
 	Later  bool   `cbor:"9,keyasint,omitempty" since:"4"`
 	Result []byte `cbor:"10,keyasint,omitempty" since:"4"`
 	// Seen are marks of the newest states of the project's data that the caller has seen.
@@ -68,7 +66,7 @@ type ReplyMessage struct {
 	Sequence  uint64       `cbor:"8,keyasint,omitempty"` // deployments: the one in force
 	// With CodeHashMismatch and CodePromise, when nothing has run: the code in force.
 	InForce []byte `cbor:"9,keyasint,omitempty" since:"3"`
-	// Deployments: whose data the code in force has taken over.
+	// Origins answers a deployment. It lists the versions whose data the code has taken over.
 	Origins []CodeHash `cbor:"10,keyasint,omitempty" since:"3"`
 	// State is a mark of the project's data that the answer comes from. A call that has not looked at any has none.
 	State []byte `cbor:"11,keyasint,omitempty" since:"6"`
@@ -76,7 +74,7 @@ type ReplyMessage struct {
 	Fetched bool `cbor:"12,keyasint,omitempty" since:"9"`
 }
 
-// Size is about what the reply takes.
+// Size estimates the reply's size in bytes.
 func (m *ReplyMessage) Size() int {
 	n := 1<<10 + len(m.Value) + len(m.Name) + len(m.Message) + len(m.Stack)
 	for _, l := range m.Logs {
@@ -117,9 +115,8 @@ func Decode[T any](raw []byte) (T, error) {
 	return v, nil
 }
 
-// DecodeOpen parses a message that may be of a later revision: fields that T does
-// not have are left out. Nobody hashes or stores such a message, and its seal says
-// whose it is.
+// DecodeOpen parses a message that may be of a later revision, and drops the fields that T lacks. Use it only for a message that is
+// authenticated by its seal, and is never hashed.
 func DecodeOpen[T any](raw []byte) (T, error) {
 	var v, zero T
 	if err := Codec.UnmarshalOpen(raw, &v); err != nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// What an owner may want of a runtime beside deployments.
+// The orders that an owner can give.
 const (
 	OrderList   = "list"   // the owner's projects
 	OrderDelete = "delete" // a project
@@ -19,11 +19,11 @@ const (
 	// The history of a project's data, for the runtime that it moves to.
 	OrderHistory = "history"
 	OrderInherit = "inherit"
-	OrderAnew    = "anew" // comes with a deployment, see elsewhere.go
+	OrderAnew    = "anew" // comes with a deployment
 )
 
-// OrderMessage is an order that its owner signed for one runtime and one use. Its seal hides from the machine's host whose
-// it is and what it wants.
+// OrderMessage is an order that its owner has signed for one runtime and one use. Its seal hides the owner and the order from the
+// machine's host.
 type OrderMessage struct {
 	Session    [IDSize]byte      `cbor:"1,keyasint"`
 	Invocation [IDSize]byte      `cbor:"2,keyasint"`
@@ -51,23 +51,23 @@ func (m *OrderMessage) Signed(runtime string) []byte {
 	return framing.Fields("claviger/functions/order/v1", fields...)
 }
 
-// OrderInfo is what a sealed order is for.
+// OrderInfo binds a sealed order to its runtime.
 func OrderInfo(runtime string) []byte {
 	return framing.Fields("claviger/functions/order/v1", []byte(runtime))
 }
 
-// Deleted is what a runtime says of a project that it has deleted.
+// Deleted is the runtime's answer to a deletion.
 type Deleted struct {
-	// Kept: the project is empty, and takes up a place still. The runtime remembers which deployment may follow: of a
-	// sealed project none but that of its code.
+	// Kept means that the empty project still takes up a place. The project was sealed, and the runtime remembers that only its code may be
+	// deployed again.
 	Kept bool `json:"kept,omitempty"`
 }
 
-// Projects is what a runtime has of one owner.
+// Projects lists the projects of one owner.
 type Projects struct {
 	Projects []ProjectInfo `json:"projects"`
-	// Unread is how many projects, of whatever owner, the runtime has not looked at since its start. There may be some of
-	// this owner's among them; ask again.
+	// Unread counts the projects of all owners that the runtime has not read since its start. If it is not zero, the list may be incomplete;
+	// ask again.
 	Unread int `json:"unread,omitempty"`
 }
 

@@ -17,11 +17,11 @@ const (
 	leastInterval = time.Minute
 )
 
-// Schedule says when a function runs without a caller. The clock is that of the machine's host.
+// Schedule says when a function runs without a caller. The machine's host controls the clock.
 type Schedule struct {
 	Every    time.Duration   // whole seconds, at least a minute; or
 	Cron     string          // minute, hour, day of month, month and day of week in UTC, as cron has them
-	Function string          // what runs
+	Function string          // the function to run
 	Args     json.RawMessage // JSON array; none is the empty one
 }
 
@@ -40,7 +40,7 @@ func scheduleDocuments(list []Schedule) (docs []scheduleDocument) {
 }
 
 func (d scheduleDocument) schedule() Schedule {
-	// What overflows is not the canonical encoding of anything.
+	// A value that overflows fails the check for the canonical encoding.
 	return Schedule{Every: time.Duration(d.Every) * time.Second, Cron: d.Cron, Function: d.Call, Args: d.With}
 }
 

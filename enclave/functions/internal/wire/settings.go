@@ -14,10 +14,9 @@ import (
 // MaxSettings bounds encoded settings, in bytes.
 const MaxSettings = 16 << 10
 
-// Settings are what the owner signs beside the code. The zero Settings are those of
-// a deployment from before there were any.
+// Settings are signed by the owner together with the code. A deployment of the first release has the zero Settings.
 type Settings struct {
-	// Data says who can read what functions store; see the constants.
+	// Data says which code can read the stored data; see the constants.
 	Data string
 	// Continues names code whose data this code takes over, as far as that code has
 	// released it to this one with kv.release. The zero CodeHash stands for the data
@@ -28,14 +27,13 @@ type Settings struct {
 	Discards []CodeHash
 	// Fetch lists the origins that functions may call, as egress.ParseList reads them.
 	Fetch []string
-	// Limits are what the project needs instead of DefaultLimits.
+	// Limits replace DefaultLimits for this project.
 	Limits Limits
-	// Logs says who reads what functions log: the caller alone if it is empty. With LogsOwner the project's owner does
-	// too, for calls whose callers agree: Target.TellOwner.
+	// Logs is empty if only the caller reads a call's log. With LogsOwner the owner reads it too, if the caller agrees; see Target.TellOwner.
 	Logs string
 	// Schedules are the calls that the runtime makes by itself. The owner reads their outcomes.
 	Schedules []Schedule
-	// Callers are those who may call. Everybody may if there are none.
+	// Callers lists the allowed callers. If it is empty, everybody may call.
 	Callers []Caller
 }
 
@@ -176,7 +174,7 @@ func ParseSettings(raw []byte) (Settings, error) {
 	return s, nil
 }
 
-// check refuses what makes no sense with any code.
+// check refuses settings that are invalid with any code.
 func (s *Settings) check() error {
 	switch s.Data {
 	case "", DataProject, DataCode, DataSealed:
@@ -207,7 +205,7 @@ func (s *Settings) check() error {
 	return CheckLimits(s.Limits)
 }
 
-// checkFor refuses what makes no sense with this code.
+// checkFor refuses settings that are invalid with this code.
 func (s *Settings) checkFor(code CodeHash) error {
 	for _, gone := range s.Discards {
 		if OwnData(s) && gone == code || !OwnData(s) && gone == (CodeHash{}) {
