@@ -37,7 +37,7 @@ export interface Options {
 	registered?: boolean;
 	/**
 	 * Keeps call from repeating a call that may have run. A runtime that is started again does not remember the calls before, so its refusal
-	 * looks as if nothing had run. Then call throws it, a CallError that is unknown, also in the rare case that the host is honest.
+	 * looks as if nothing had run. Then call throws it, a CallError whose outcome is unknown, also in the rare case that the host is honest.
 	 */
 	once?: boolean;
 	/** Default: the global fetch. */
@@ -59,12 +59,12 @@ const askAgain = 5000;
 /** How long a Client relies on the key of a runtime under a policy, in milliseconds. */
 const keyTime = 60_000;
 
-const revisionHeader = 'Claviger-Revision', speaks = 6, sinceStates = 6;
+const revisionHeader = 'Claviger-Revision', speaks = 9, sinceStates = 6;
 
 interface Runtime { session: Bytes; revision: number }
 
 /** What a sealed request asks for: a call, one whose result is asked for later, or such a result. A repeated one may have run before. */
-interface Request { name: string; args: Bytes; invocation: Bytes; later?: boolean; result?: Bytes; repeated?: boolean }
+interface Request { name: string; args: Bytes; invocation: Bytes; later?: boolean; result?: Bytes; sent?: boolean; repeated?: boolean }
 
 /** Calls the functions of one project. The page seals each call, and the enclave seals its answer. */
 export class Client {
@@ -127,9 +127,12 @@ export class Client {
 
 	async #send(options: CallOptions, r: Request): Promise<Map<number, Value>> {
 		for (let attempt = 1; ; attempt++) {
-			const reply = await this.#attempt(options, r);
+			const reply = await this.#attempt(options, r).catch((e: unknown) => {
+				// A question for a result that was not sent says nothing about the started call.
+				throw e instanceof HostError && r.sent !== true && r.result === undefined ? e.notSent() : e;
+			});
 			// The enclave itself says that it was started again, or that the session is an old one.
-			if (reply.get(1) !== 'stale_session' || attempt === 3) return reply;
+			if (reply.get(1) !== 'stale_session' || reply.get(12) === true || attempt === 3) return reply;
 			this.#runtime = undefined;
 			// Asking for a result changes nothing.
 			if (this.#o.once === true && r.result === undefined) return reply;
@@ -142,7 +145,9 @@ export class Client {
 		const shown = seen.states, speaks = await this.#truly(options, r.name, revision);
 		if (shown.length > 0 && speaks === 1) throw new HostError('runtime_outdated', 'the runtime is of the first release, and cannot say whether its data is older than what was seen here', 0);
 		// Whether it knows states is for the runtime to say, and not for its host.
-		const answer = await this.#post(options, r.name, this.#message(session, r, shown.length > 0 ? Math.max(speaks, sinceStates) : speaks, shown));
+		const message = this.#message(session, r, shown.length > 0 ? Math.max(speaks, sinceStates) : speaks, shown);
+		r.sent = true;
+		const answer = await this.#post(options, r.name, message);
 		const state = answer.get(11);
 		if (state instanceof Uint8Array) await seen.learn(shown, new Uint8Array(state));
 		return answer;
@@ -249,7 +254,9 @@ export class Client {
 		if (this.#o.once === true && performance.now() - this.#asked > askAgain) this.#runtime = undefined;
 		if (this.#runtime === undefined) this.#asked = performance.now();
 		return this.#runtime ??= this.#once(async () => {
-			const response = await this.#fetch(`/v1/runtime${this.#query}`, {});
+			// With the project, a site can hand out a session of the host that serves it.
+			const query = this.#query, project = encodeURIComponent(this.#o.deployment.project_id);
+			const response = await this.#fetch(`/v1/runtime${query === '' ? '?' : `${query}&`}project=${project}`, {});
 			const session = fromBase64((await readJSON(response, maxDocument)).session);
 			const revision = Number(response.headers.get(revisionHeader) ?? 1);
 			if (session.length !== 16 || !Number.isInteger(revision)) throw new TypeError('the function host says nothing sensible of its runtime');
@@ -287,8 +294,10 @@ function refusal(reply: Map<number, Value>, r: Request, options: CallOptions): v
 	logs.forEach((line) => options.onLog?.(line));
 	const code = text(reply.get(1));
 	if (code === '') return;
-	const e = new CallError(code, text(reply.get(3)), text(reply.get(4)), text(reply.get(5)), logs);
-	throw r.repeated === true ? Object.defineProperty(e, 'unknown', { value: true }) : e; // the refusal says nothing of the first time
+	// The refusal of a repeated call says nothing of the first time. Only a stored result comes with a state: any other refusal of a
+	// question for a result is about the question.
+	const open = r.result === undefined ? r.repeated === true : !reply.has(11);
+	throw new CallError(code, text(reply.get(3)), text(reply.get(4)), text(reply.get(5)), logs, reply.get(12) === true, open);
 }
 
 function result<T>(reply: Map<number, Value>, r: Request, options: CallOptions): T {

@@ -4,9 +4,27 @@ export interface LogLine {
 	text: string;
 }
 
-/** What the enclave answered in place of a result. It arrived sealed. */
+/** What became of a call. After 'not_happened' it had no effect and never will have one, so it is safe to call again. */
+export type Outcome = 'happened' | 'not_happened' | 'unknown';
+
+/** The sealed refusals that prove 'not_happened'. Go has the same table, and a test compares the two. */
+export const finalCodes: readonly string[] = [
+	'bad_arguments', 'bad_bundle', 'bad_order', 'bad_signature', 'busy', 'caller_not_allowed', 'code_hash_mismatch',
+	'deadline_exceeded', 'function_not_found', 'internal', 'memory_exceeded', 'not_owner', 'older_state', 'owner_not_allowed',
+	'project_elsewhere', 'project_not_found', 'project_sealed', 'promise_never_settles', 'promise_not_made', 'quota_exceeded',
+	'rate_exceeded', 'script_error', 'snapshot_too_large', 'stack_exceeded', 'stale_sequence', 'storage_full', 'storage_rolled_back',
+	'too_large', 'wrong_runtime',
+];
+
+/** The outcome of the call that has thrown this. Errors of other kinds, such as a lost connection, prove nothing. */
+export const outcomeOf = (error: unknown): Outcome => error instanceof CallError || error instanceof HostError ? error.outcome : 'unknown';
+
+/** The enclave's answer in place of a result. It arrived sealed. */
 export class CallError extends Error {
 	override name = 'CallError';
+
+	/** Whether it is safe to call again. */
+	readonly outcome: Outcome;
 
 	constructor(
 		/** Says what happened, such as script_error; see the function developers' guide. */
@@ -16,32 +34,38 @@ export class CallError extends Error {
 		readonly exception: string,
 		readonly functionStack: string,
 		readonly logs: LogLine[],
+		/** The call has sent requests with fetch. Its changes were not stored, but other servers may have acted. */
+		readonly fetched = false,
+		/** The refusal does not cover the whole call, for example because the call was sent before. */
+		open = false,
 	) {
-		super(exception === '' ? `${code}: ${message}` : `${code}: ${exception}: ${message}`);
+		const why = fetched ? '; the outcome is unknown, because the call has sent requests with fetch' : '';
+		super(`${code}: ${exception === '' ? '' : `${exception}: `}${message}${why}`);
+		this.outcome = finalCodes.includes(code) && !fetched && !open ? 'not_happened' : 'unknown';
 	}
 
-	/**
-	 * Whether the call may have happened all the same: the host can have delivered it twice, and show the refusal of the second time.
-	 * Look for it before you call again where a call must not happen twice.
-	 */
-	get unknown(): boolean {
-		return ['stale_session', 'duplicate_invocation', 'storage_failed', 'invocation_not_found'].includes(this.code);
-	}
+	/** Whether the outcome is 'unknown'. */
+	get unknown(): boolean { return this.outcome === 'unknown'; }
 }
 
 /** Keeps a hostile host from writing control sequences to a terminal, or more than anybody reads. */
 const printable = (text: string): string => text.slice(0, 1024).replace(/[^\p{L}\p{M}\p{N}\p{P}\p{S} ]/gu, '?');
 
-/** What the function host said, which nothing proves. Whether the call happened is unknown, unless nothing was sent. */
+/** An answer of the function host, which proves nothing. The outcome is 'unknown', unless the call was not sent. */
 export class HostError extends Error {
 	override name = 'HostError';
 
 	readonly code: string;
+	readonly #detail: string;
 
-	constructor(code: string, message: string, readonly status: number) {
+	constructor(code: string, message: string, readonly status: number, readonly outcome: Outcome = 'unknown') {
 		super(`${printable(message)} (said by the host, HTTP status ${status})`);
 		this.code = printable(code);
+		this.#detail = message;
 	}
+
+	/** A copy for a call that was not sent. Several calls can share the original. */
+	notSent(): HostError { return new HostError(this.code, this.#detail, this.status, 'not_happened'); }
 }
 
 /** What an app's enclave answered in place of taking a message, or what it does not remember any more. */

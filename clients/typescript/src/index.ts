@@ -8,6 +8,6 @@ export { AttestationError, type AttestationCode, type Stage } from './attest/err
 export type { Policy } from './attest/policy.js';
 export type { SNPClaims } from './attest/snp.js';
 export { Client, type CallOptions, type Deployment, type Options } from './client.js';
-export { AppError, CallError, HostError, type LogLine } from './errors.js';
+export { AppError, CallError, HostError, outcomeOf, type LogLine, type Outcome } from './errors.js';
 export type { Memory } from './seen.js';
 export { StatementError, type KeyStatement } from './statement.js';

@@ -1,6 +1,6 @@
 // What the client does with a real function host, and with one that lies. It runs in Node and in browsers: integration/typescript_test.go.
 
-import { CallError, Client, HostError, StatementError, type Deployment, type KeyStatement } from '../src/index.js';
+import { CallError, Client, HostError, outcomeOf, StatementError, type Deployment, type KeyStatement } from '../src/index.js';
 
 export interface Setting {
 	host: string;
@@ -120,7 +120,7 @@ export async function run({ host, cluster, deployment }: Setting): Promise<{ che
 	for (const path of ['/v1/runtime', '/v1/runtime/key', '/list']) {
 		for (const status of [200, 500]) {
 			let sent = 0;
-			const endless: Fetch = (url, init) => !address(url).endsWith(path) ? fetch(url, init) : Promise.resolve(new Response(new ReadableStream({
+			const endless: Fetch = (url, init) => !new URL(address(url)).pathname.endsWith(path) ? fetch(url, init) : Promise.resolve(new Response(new ReadableStream({
 				pull(to) {
 					if ((sent += 1 << 20) > 64 << 20) to.close();
 					else to.enqueue(new Uint8Array(1 << 20).fill(32));
@@ -136,7 +136,7 @@ export async function run({ host, cluster, deployment }: Setting): Promise<{ che
 	let asked = 0;
 	const falsely = (times: number): Fetch => async (url, init) => {
 		const response = await fetch(url, init);
-		if (!address(url).endsWith('/v1/runtime')) return response;
+		if (!address(url).endsWith(`/v1/runtime?project=${deployment.project_id}`)) return response;
 		return ++asked <= times ? json({ ...await response.json() as object, session: btoa('s'.repeat(16)) }, response.headers) : response;
 	};
 	const list = await client({ fetch: falsely(1) }).call<string[]>('list', token);
@@ -155,6 +155,10 @@ export async function run({ host, cluster, deployment }: Setting): Promise<{ che
 	asked = 0;
 	await refused('a refusal of a repeated call', (e) => e instanceof CallError && e.code === 'function_not_found' && e.unknown, client({ fetch: falsely(1) }).call('nothing'));
 	await refused('a call for later that may have been taken', (e) => e instanceof CallError && e.unknown && 'invocation' in e, client({ once: true, fetch: falsely(1000) }).start('list', token));
+	const busyFor = (method: string): Fetch => (url, init) => (init?.method ?? 'GET') === method ? Promise.resolve(new Response('{"code":"busy"}', { status: 503 })) : fetch(url, init);
+	await refused('busy before the call was sent', (e) => outcomeOf(e) === 'not_happened', client({ fetch: busyFor('GET') }).call('list', token));
+	await refused('busy in the clear', (e) => e instanceof HostError && e.outcome === 'unknown', client({ fetch: busyFor('POST') }).call('list', token));
+	await refused('a result without a host', (e) => e instanceof HostError && e.outcome === 'unknown', client({ fetch: busyFor('GET') }).result('00'.repeat(16)));
 	await refused('a host that is none', (e) => e instanceof HostError && e.status === 404, new Client({ host: `${host}/x`, cluster, deployment }).call('list', token));
 	return { checks, failed };
 }
