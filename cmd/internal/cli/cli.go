@@ -163,6 +163,9 @@ type Failure struct {
 	Reason   string        `json:"reason,omitempty"` // when the error has a name: see Reasoned
 	Failures []api.Failure `json:"failures,omitempty"`
 
+	// Outcome says whether a request to a function host has happened.
+	Outcome string `json:"outcome,omitempty"`
+
 	// What a function had to say that failed.
 	Stack     string `json:"stack,omitempty"`
 	Logs      any    `json:"logs,omitempty"`
@@ -239,6 +242,9 @@ func (s *Streams) report(cmd *cobra.Command, err error) int {
 	fmt.Fprintf(s.Err, "%s: %s\n", cmd.CommandPath(), Plain(f.lines()))
 	for line := range strings.Lines(f.Stack) {
 		fmt.Fprintf(s.Err, "    %s\n", Plain(strings.TrimSpace(line)))
+	}
+	if f.Outcome != "" {
+		fmt.Fprintf(s.Err, "outcome: %s\n", f.Outcome)
 	}
 	if f.Exit == ExitUsage {
 		fmt.Fprintf(s.Err, "See '%s --help'.\n", cmd.CommandPath())

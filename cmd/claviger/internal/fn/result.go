@@ -1,7 +1,6 @@
 package fn
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -10,21 +9,21 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 )
 
-// fnStart prints the id also where it is unknown whether the call was taken.
-func fnStart(ctx context.Context, s *cli.Streams, c *functions.Client, function string, args []byte) error {
-	id, err := c.Start(ctx, function, args)
-	if _, refused := errors.AsType[*functions.CallError](err); refused {
+// printStarted prints the id of a started call. If the call may have been taken, the error names the id.
+func printStarted(s *cli.Streams, id client.Invocation, err error) error {
+	switch client.OutcomeOf(err) {
+	case client.OutcomeNotHappened:
 		return err
-	}
-	if err != nil {
+	case client.OutcomeUnknown:
 		return fmt.Errorf("whether the call was taken is unknown; 'claviger fn result %s' says it: %w", id, err)
 	}
 	out := struct {
-		Invocation string `json:"invocation"`
-	}{id.String()}
+		Invocation string         `json:"invocation"`
+		Outcome    client.Outcome `json:"outcome"`
+	}{id.String(), client.OutcomeHappened}
 	return s.Print(out, func(w io.Writer) { fmt.Fprintln(w, out.Invocation) })
 }
 
@@ -39,7 +38,7 @@ day.`,
 		Example: "  claviger fn result --dir passwords --sim tour/world.json 0f3c6a52e1b84d2f9a7745b0c1d2e3f4",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			id, err := functions.ParseInvocation(args[0])
+			id, err := client.ParseInvocation(args[0])
 			if err != nil {
 				return cli.Usagef("%.40q is no id: 'claviger fn call --async' prints one, of 32 hex digits", args[0])
 			}
@@ -54,17 +53,17 @@ day.`,
 			}
 			defer seen.keep(s, c)
 			result, err := c.Result(ctx, id)
-			for ; wait && errors.Is(err, functions.ErrPending); result, err = c.Result(ctx, id) {
+			for ; wait && errors.Is(err, client.ErrPending); result, err = c.Result(ctx, id) {
 				select {
 				case <-ctx.Done():
-					return fmt.Errorf("the call has not ended after %v; ask again, or give it a longer --timeout", f.cluster.Timeout)
+					return withOutcome(fmt.Errorf("the call has not ended after %v; ask again, or give it a longer --timeout", f.cluster.Timeout), err)
 				case <-time.After(askAgain):
 				}
 			}
 			if err != nil {
-				return seen.explain(failedCall(s, err, trace))
+				return withOutcome(seen.explain(failedCall(s, err, trace)), err)
 			}
-			return printResult(s, result, trace)
+			return withOutcome(printResult(s, result, trace), nil)
 		},
 	}
 	f.register(s, cmd)
