@@ -12,6 +12,9 @@ import (
 	"github.com/claviger/claviger/internal/stored"
 )
 
+// A Client keeps marks of the newest states of the project's data that it has seen, and sends them with each call. The mark in the answer
+// then replaces them. Usually there is one mark. Concurrent calls bring one each.
+
 // savedStates is the saved form of a Client's marks. It follows the rules of package stored.
 type savedStates struct {
 	Project string   `json:"project_id"`

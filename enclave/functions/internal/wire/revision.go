@@ -79,8 +79,5 @@ func RefuseRequest(err error, code Code, format string, args ...any) *CallError 
 	return Refuse(code, format, args...)
 }
 
-// A Client keeps marks of the newest states of the project's data that it has seen, and shows them with each call. Then the
-// answer's mark stands for them. It is mostly one: calls that were under way at the same time bring one each.
-
 // SinceStates is the revision from which on runtimes know states.
 const SinceStates = 6
