@@ -112,8 +112,10 @@ type Genesis struct {
 	NodePolicy []string // constraints of which a node must satisfy one; SEC:INSECURE is refused
 	Operators  api.Operators
 	OpenSlots  uint64 // slots that any platform may take without a ticket, 0 to api.MaxOpenSlots; the founder's is not counted
+	// Moves, where set, is a join key that is in force from the start. The operators approve it with the rest.
+	Moves *api.MovesAllowance
 	// Approve is shown the statement with its evidence and returns signatures of
-	// at least the threshold of operators over its Message. It is called before the
+	// at least the threshold of operators over its Messages. It is called before the
 	// node serves anything and may wait for people until ctx ends.
 	Approve func(ctx context.Context, s *Statement) ([]Approval, error)
 	// Shares takes the shares of the recovery key, one for each operator, of whom

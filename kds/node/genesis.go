@@ -19,7 +19,7 @@ import (
 //  2. the manifest commits to root of trust, node policy and operators;
 //  3. this enclave quotes (manifest, identity key), and the operators verify and
 //     sign that: they alone say that this is their cluster and not one of a host's;
-//  4. the store begins with the entries Genesis and Admit.
+//  4. the store begins with the entries Genesis and Admit, and the operators' statement about a join key.
 //
 // Nothing is served before the last step.
 func (n *Node) found(ctx context.Context) error {
@@ -31,7 +31,7 @@ func (n *Node) found(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	approved, ev, err := n.approve(ctx, raw, s)
+	approved, moves, ev, err := n.approve(ctx, raw, s)
 	if err != nil {
 		return err
 	}
@@ -51,6 +51,11 @@ func (n *Node) found(ctx context.Context) error {
 	if err := n.firstEntries(ctx, m, ev, first); err != nil {
 		return fmt.Errorf("node: genesis: %w", err)
 	}
+	for _, e := range moves {
+		if _, err := n.replica.propose(ctx, e); err != nil {
+			return fmt.Errorf("node: genesis: the join key: %w", err)
+		}
+	}
 	if n.cfg.Genesis.Founded != nil {
 		if err := n.cfg.Genesis.Founded(m.pins(n.listeners)); err != nil {
 			return fmt.Errorf("node: genesis: %w", err)
@@ -68,35 +73,42 @@ func (g *Genesis) Check(root attest.Root) error {
 	return err
 }
 
-// approve gets the operators' signatures over this enclave's statement.
-func (n *Node) approve(ctx context.Context, rawManifest []byte, s *kds.Secrets) (*Statement, ratls.Evidence, error) {
-	st := &Statement{Manifest: rawManifest, IdentityKey: s.Identity().Public()}
+// approve gets the operators' signatures over this enclave's statement. The entries allow the moves in it.
+func (n *Node) approve(ctx context.Context, rawManifest []byte, s *kds.Secrets) (*Statement, []state.Entry, ratls.Evidence, error) {
+	st := &Statement{Manifest: rawManifest, IdentityKey: s.Identity().Public(), Moves: n.cfg.Genesis.Moves}
 	m, err := api.ParseManifest(rawManifest)
 	if err != nil {
-		return nil, ratls.Evidence{}, err
+		return nil, nil, ratls.Evidence{}, err
 	}
 	st.Recipients = n.cfg.Genesis.recipientsOf(m)
 	reportData, err := st.ReportData()
 	if err != nil {
-		return nil, ratls.Evidence{}, err
+		return nil, nil, ratls.Evidence{}, err
 	}
 	ev, err := n.prover.prove(ctx, reportData)
 	if err != nil {
-		return nil, ratls.Evidence{}, err
+		return nil, nil, ratls.Evidence{}, err
 	}
 	st.Quote, st.Collateral = ev.Quote, ev.Collateral
 	// Our own look first: a node that its policy refuses could never let itself in again.
 	if _, err := st.Verify(n.gate.judge.Verifier(), n.gate.judge.Now()); err != nil {
-		return nil, ratls.Evidence{}, err
+		return nil, nil, ratls.Evidence{}, err
 	}
 	// What is shown is a copy: what is done follows from what the quote covers.
 	shown := *st
 	shown.Recipients = slices.Clone(st.Recipients)
+	if st.Moves != nil {
+		shown.Moves = new(*st.Moves)
+	}
 	approvals, err := n.cfg.Genesis.Approve(ctx, &shown)
 	if err != nil {
-		return nil, ratls.Evidence{}, fmt.Errorf("%w: %w", ErrApproval, err)
+		return nil, nil, ratls.Evidence{}, fmt.Errorf("%w: %w", ErrApproval, err)
 	}
-	return st, ev, st.checkApprovals(m.Operators, approvals)
+	if err := st.checkApprovals(m.Operators, approvals); err != nil {
+		return nil, nil, ratls.Evidence{}, err
+	}
+	moves, err := st.movesEntries(&m.Operators, approvals)
+	return st, moves, ev, err
 }
 
 // takePlace makes this boot the first member of an epoch.

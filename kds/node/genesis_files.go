@@ -53,8 +53,7 @@ func (f *GenesisFiles) Approve(ctx context.Context, s *Statement) ([]Approval, e
 	if err != nil {
 		return nil, err
 	}
-	message, err := s.Message()
-	if err != nil {
+	if _, err := s.Messages(); err != nil {
 		return nil, err
 	}
 	// A fresh statement voids approvals of an older one: the identity key is new.
@@ -75,8 +74,12 @@ func (f *GenesisFiles) Approve(ctx context.Context, s *Statement) ([]Approval, e
 		if err != nil {
 			return f.wait(err, &said)
 		}
-		if have = m.Operators.Collect(message, have, brought); uint64(len(have)) < m.Operators.Threshold {
-			return f.wait(fmt.Errorf("%s: %d of %d operators have approved this statement", ApprovalsFile, len(have), m.Operators.Threshold), &said)
+		var signers int
+		if have, signers, err = s.approved(&m.Operators, have, brought); err != nil {
+			return err
+		}
+		if uint64(signers) < m.Operators.Threshold {
+			return f.wait(fmt.Errorf("%s: %d of %d operators have approved this statement", ApprovalsFile, signers, m.Operators.Threshold), &said)
 		}
 		return nil
 	})

@@ -20,6 +20,7 @@ import (
 const (
 	genesisLabel       = "claviger/genesis/v1"
 	genesisSharesLabel = "claviger/genesis/v2"
+	genesisMovesLabel  = "claviger/genesis/v3"
 )
 
 var (
@@ -39,9 +40,11 @@ type Statement struct {
 	// Recipients are the age recipients of the recovery key's shares, one for each
 	// operator in the order of the manifest. Empty: no share is encrypted to anybody.
 	Recipients []string `json:"recipients,omitempty"`
+	// Moves is the join key with which the cluster begins, or nil. Operators sign it, too: see Messages.
+	Moves *api.MovesAllowance `json:"moves,omitempty"`
 }
 
-// Approval is one operator's signature of Message.
+// Approval is one operator's signature of one of Messages.
 type Approval = api.Approval
 
 // tuple is what quote and signatures cover: (label, manifest hash, identity key),
@@ -50,6 +53,9 @@ type Approval = api.Approval
 func (s *Statement) tuple() ([]byte, error) {
 	if _, err := api.ClusterID(s.Manifest, s.IdentityKey); err != nil {
 		return nil, err
+	}
+	if s.Moves != nil { // else a host could put in its own join key after the operators have read the statement
+		return api.MarshalCanonical([]any{genesisMovesLabel, sha256.Sum256(s.Manifest), s.IdentityKey, append([]string{}, s.Recipients...), s.Moves})
 	}
 	if len(s.Recipients) > 0 {
 		return api.MarshalCanonical([]any{genesisSharesLabel, sha256.Sum256(s.Manifest), s.IdentityKey, s.Recipients})
@@ -66,7 +72,7 @@ func (s *Statement) ReportData() ([64]byte, error) {
 // Message is what operators sign with ed25519: CBOR of
 // ["claviger/genesis/v1", SHA-256 of the manifest, identity key], or with
 // recipients ["claviger/genesis/v2", SHA-256 of the manifest, identity key,
-// recipients].
+// recipients]. With Moves the label is v3, and recipients and moves both follow.
 func (s *Statement) Message() ([]byte, error) { return s.tuple() }
 
 // ClusterID is the id the cluster will have.
@@ -90,6 +96,9 @@ func (s *Statement) Verify(v *attest.Verifier, now time.Time) (*api.Manifest, er
 			return nil, fmt.Errorf("%w: %w", ErrStatement, err)
 		}
 	}
+	if err := checkMoves(s.Moves, &m.Operators); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
+	}
 	want, err := s.ReportData()
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
@@ -112,13 +121,12 @@ func (s *Statement) Verify(v *attest.Verifier, now time.Time) (*api.Manifest, er
 
 // checkApprovals counts distinct operators with a valid signature.
 func (s *Statement) checkApprovals(operators api.Operators, approvals []Approval) error {
-	msg, err := s.Message()
+	_, valid, err := s.approved(&operators, approvals)
 	if err != nil {
 		return err
 	}
-	valid := operators.Collect(msg, approvals)
-	if operators.Threshold == 0 || uint64(len(valid)) < operators.Threshold {
-		return fmt.Errorf("%w: %d valid signatures of distinct operators, %d are needed", ErrApproval, len(valid), operators.Threshold)
+	if operators.Threshold == 0 || uint64(valid) < operators.Threshold {
+		return fmt.Errorf("%w: %d valid signatures of distinct operators, %d are needed", ErrApproval, valid, operators.Threshold)
 	}
 	return nil
 }
@@ -128,13 +136,15 @@ func Sign(s *Statement, v *attest.Verifier, now time.Time, keys ...ed25519.Priva
 	if _, err := s.Verify(v, now); err != nil {
 		return nil, err
 	}
-	msg, err := s.Message()
+	messages, err := s.Messages()
 	if err != nil {
 		return nil, err
 	}
 	var out []Approval
-	for _, k := range keys {
-		out = append(out, Approval{Key: k.Public().(ed25519.PublicKey), Signature: ed25519.Sign(k, msg)})
+	for _, msg := range messages {
+		for _, k := range keys {
+			out = append(out, Approval{Key: k.Public().(ed25519.PublicKey), Signature: ed25519.Sign(k, msg)})
+		}
 	}
 	return out, nil
 }
@@ -156,6 +166,9 @@ func newManifest(g *Genesis, root attest.Root) ([]byte, error) {
 	m := api.Manifest{Version: api.ManifestVersion, Name: g.Name,
 		Root:      api.RootOfTrust{ID: root.ID(), Simulated: root.Simulated},
 		Operators: api.Operators{Threshold: g.Operators.Threshold, Keys: slices.Clone(g.Operators.Keys)}, OpenSlots: g.OpenSlots}
+	if err := checkMoves(g.Moves, &g.Operators); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
+	}
 	for _, text := range g.NodePolicy {
 		c, err := policy.ParseConstraint(text)
 		if err != nil {

@@ -107,6 +107,11 @@ type Genesis struct {
 	// OpenSlots is how many slots any platform that satisfies the node policy may take without a ticket signed by the
 	// operators, 0 to 9. The default 0 asks them about every machine but the founder's.
 	OpenSlots uint64 `yaml:"open_slots"`
+	// Moves names a join key that is in force from the start, as 'claviger cluster moves' would later.
+	Moves *struct {
+		By    string `yaml:"by"` // its public key, 64 hex digits
+		Allow uint64 `yaml:"allow"`
+	} `yaml:"moves"`
 	// Endpoints lists the API addresses to put into the cluster file besides this node's own, for clients to start from.
 	Endpoints []string `yaml:"endpoints"`
 }
@@ -261,6 +266,18 @@ func (g *Genesis) nodePolicy() (list []string, err error) {
 		list = append(list, c.String())
 	}
 	return list, nil
+}
+
+// moves decodes the join key; nil is none. The node checks the count.
+func (g *Genesis) moves() (*api.MovesAllowance, error) {
+	if g.Moves == nil {
+		return nil, nil
+	}
+	key, err := api.ParseID(g.Moves.By)
+	if err != nil {
+		return nil, fmt.Errorf("%w: genesis.moves.by is not a public key of 64 hex digits", daemon.ErrConfig)
+	}
+	return &api.MovesAllowance{Key: key, Allow: g.Moves.Allow}, nil
 }
 
 // operators decodes the operators' keys. Whether threshold and constraints make sense is checked by the node.

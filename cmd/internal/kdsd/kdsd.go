@@ -147,8 +147,12 @@ func (c *Config) plan(p Platform, mode Mode, log *slog.Logger) (*node.Genesis, e
 	if err != nil {
 		return nil, &cli.UsageError{Err: err}
 	}
+	moves, err := c.Genesis.moves()
+	if err != nil {
+		return nil, &cli.UsageError{Err: err}
+	}
 	g := &node.Genesis{
-		Name: c.Genesis.Name, NodePolicy: nodePolicy, Operators: operators, OpenSlots: c.Genesis.OpenSlots, Approve: p.Approve,
+		Name: c.Genesis.Name, NodePolicy: nodePolicy, Operators: operators, OpenSlots: c.Genesis.OpenSlots, Moves: moves, Approve: p.Approve,
 		Founded: func(pins node.Pins) error {
 			endpoints := append([]string{pins.APIAddr}, c.Genesis.Endpoints...)
 			slices.Sort(endpoints)

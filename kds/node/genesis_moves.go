@@ -1,0 +1,61 @@
+package node
+
+import (
+	"fmt"
+
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/state"
+)
+
+// checkMoves refuses a join key that the new cluster would refuse. Nil is no join key.
+func checkMoves(moves *api.MovesAllowance, operators *api.Operators) error {
+	switch {
+	case moves == nil:
+		return nil
+	case moves.Key.IsZero() || moves.Check() != nil:
+		return fmt.Errorf("a join key comes with 1 to %d moves", api.MaxMoves)
+	case operators.Has(moves.Key[:]):
+		return fmt.Errorf("the join key %s is an operator's key, and hosts can read a join key; make another one", moves.Key)
+	}
+	return nil
+}
+
+// Messages is all that an operator signs: Message and, with Moves, the cluster's first statement, which allows them.
+func (s *Statement) Messages() ([][]byte, error) {
+	message, err := s.Message()
+	if err != nil || s.Moves == nil {
+		return [][]byte{message}, err
+	}
+	id, err := s.ClusterID()
+	if err != nil {
+		return nil, err
+	}
+	moves, err := api.NewAdmin(id, 1, 1, s.Moves)
+	return [][]byte{message, moves}, err
+}
+
+// approved returns the valid signatures of all messages, and how many operators have signed the message with the fewest.
+func (s *Statement) approved(operators *api.Operators, lists ...[]Approval) (valid []Approval, fewest int, err error) {
+	messages, err := s.Messages()
+	if err != nil {
+		return nil, 0, err
+	}
+	fewest = len(operators.Keys)
+	for _, message := range messages {
+		signed := operators.Collect(message, lists...)
+		valid, fewest = append(valid, signed...), min(fewest, len(signed))
+	}
+	return valid, fewest, nil
+}
+
+// movesEntries puts the join key in force, as any later statement of the operators would.
+func (s *Statement) movesEntries(operators *api.Operators, approvals []Approval) (entries []state.Entry, err error) {
+	messages, err := s.Messages()
+	if err != nil {
+		return nil, err
+	}
+	for _, statement := range messages[1:] {
+		entries = append(entries, &state.Operate{Statement: statement, Approvals: operators.Collect(statement, approvals)})
+	}
+	return entries, nil
+}

@@ -1,0 +1,56 @@
+package node
+
+import (
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// The join key of a genesis is in force from the start. A host can neither exchange it, nor drop it or its signatures.
+func TestGenesisWithAJoinKey(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	cfg := s.config("a", s.launch("machine-a", nodeImage))
+	s.genesis(&cfg)
+	cfg.Genesis.Moves = &api.MovesAllowance{Key: api.ID{7}, Allow: 20}
+	var got Statement
+	approve := cfg.Genesis.Approve
+	cfg.Genesis.Approve = func(ctx context.Context, st *Statement) ([]Approval, error) { got = *st; return approve(ctx, st) }
+	founder := s.run(cfg)
+	s.awaitReady(founder)
+	if moves := founder.replica.view().Moves; moves.Key != (api.ID{7}) || moves.Left != 20 {
+		t.Errorf("in force: %+v", moves)
+	}
+	v, err := attest.NewVerifier(attest.Config{Root: s.world.Root()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, moves := range []*api.MovesAllowance{nil, {Key: api.ID{8}, Allow: 20}, {Key: api.ID{7}, Allow: 100}} {
+		forged := got
+		forged.Moves = moves
+		if _, err := Sign(&forged, v, time.Now(), s.operator); !errors.Is(err, ErrStatement) {
+			t.Errorf("the host's %+v: %v", moves, err)
+		}
+	}
+	signed, err := Sign(&got, v, time.Now(), s.operator)
+	if err != nil || len(signed) != 2 {
+		t.Fatalf("%d signatures, %v", len(signed), err)
+	}
+	for _, half := range [][]Approval{signed[:1], signed[1:]} {
+		if err := got.checkApprovals(cfg.Genesis.Operators, half); !errors.Is(err, ErrApproval) {
+			t.Errorf("one of two signatures: %v", err)
+		}
+	}
+	for _, moves := range []api.MovesAllowance{{}, {Key: api.ID{7}}, {Key: api.ID(s.operator.Public().(ed25519.PublicKey)), Allow: 1}} {
+		g := *cfg.Genesis
+		g.Moves = &moves
+		if err := g.Check(s.world.Root()); !errors.Is(err, ErrConfig) {
+			t.Errorf("%+v: %v", moves, err)
+		}
+	}
+}
