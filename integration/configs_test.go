@@ -28,7 +28,7 @@ func configurations(t *testing.T, page string) (blocks []string) {
 func daemonConfigurations(t *testing.T) map[string]string {
 	t.Helper()
 	guide, all, recovery := configurations(t, "docs/operators.md"), configurations(t, "docs/operations.md"), configurations(t, "docs/recovery.md")
-	if len(guide) != 4 || len(all) != 3 || len(recovery) != 2 {
+	if len(guide) != 2 || len(all) != 3 || len(recovery) != 2 {
 		t.Fatalf("%d, %d and %d configurations", len(guide), len(all), len(recovery))
 	}
 	own := regexp.MustCompile(`(?m)^collateral: .*$`)
@@ -39,8 +39,8 @@ func daemonConfigurations(t *testing.T) map[string]string {
 	}
 	digits := strings.NewReplacer("<64 hex digits>", strings.Repeat("ab", 32))
 	return map[string]string{
-		"clavigerd": all[0] + guide[1] + recovery[0], "claviger-fn": digits.Replace(all[1]),
-		"clavigerd of the guide": guide[0] + guide[1], "claviger-fn of the guide": digits.Replace(guide[2] + guide[3]),
+		"clavigerd": all[0] + recovery[0], "claviger-fn": digits.Replace(all[1]),
+		"claviger-fn of the guide": digits.Replace(guide[0] + guide[1]),
 	}
 }
 

@@ -70,20 +70,21 @@ statement, which is where the node waits for it. Below the threshold, name anoth
 
 // genesisView is a statement in words. Nothing in it is verified unless Evidence.OK is true.
 type genesisView struct {
-	ClusterID    string         `json:"cluster_id"`
-	Name         string         `json:"name"`
-	RootID       string         `json:"root_id"`
-	Simulated    bool           `json:"simulated"`
-	NodePolicy   []string       `json:"node_policy"`
-	Threshold    uint64         `json:"threshold"`
-	Operators    []string       `json:"operators"`            // public keys, hex
-	Recipients   []string       `json:"recipients,omitempty"` // age's, of the recovery key's shares, in the order of the operators
-	OpenSlots    uint64         `json:"open_slots"`           // machines that join without a ticket
-	IdentityKey  string         `json:"identity_key"`
-	ManifestHash string         `json:"manifest_sha256"`
-	Evidence     *quote.Verdict `json:"evidence"`
-	Approved     []string       `json:"approved,omitempty"` // by these operators
-	Approvals    string         `json:"approvals,omitempty"`
+	ClusterID    string              `json:"cluster_id"`
+	Name         string              `json:"name"`
+	RootID       string              `json:"root_id"`
+	Simulated    bool                `json:"simulated"`
+	NodePolicy   []string            `json:"node_policy"`
+	Threshold    uint64              `json:"threshold"`
+	Operators    []string            `json:"operators"`            // public keys, hex
+	Recipients   []string            `json:"recipients,omitempty"` // age's, of the recovery key's shares, in the order of the operators
+	OpenSlots    uint64              `json:"open_slots"`           // machines that join without a ticket
+	Moves        *api.MovesAllowance `json:"moves,omitempty"`      // the join key
+	IdentityKey  string              `json:"identity_key"`
+	ManifestHash string              `json:"manifest_sha256"`
+	Evidence     *quote.Verdict      `json:"evidence"`
+	Approved     []string            `json:"approved,omitempty"` // by these operators
+	Approvals    string              `json:"approvals,omitempty"`
 }
 
 func (f *approveFlags) run(s *cli.Streams) error {
@@ -147,7 +148,7 @@ func viewGenesis(st *node.Statement) (*genesisView, *api.Manifest, error) {
 	v := &genesisView{
 		ClusterID: id.String(), Name: m.Name, RootID: hex.EncodeToString(m.Root.ID[:]), Simulated: m.Root.Simulated, NodePolicy: m.NodePolicy,
 		Threshold: m.Operators.Threshold, IdentityKey: hex.EncodeToString(st.IdentityKey), ManifestHash: hex.EncodeToString(hash[:]), OpenSlots: m.OpenSlots,
-		Recipients: st.Recipients,
+		Recipients: st.Recipients, Moves: st.Moves,
 	}
 	for _, k := range m.Operators.Keys {
 		v.Operators = append(v.Operators, hex.EncodeToString(k))
@@ -195,11 +196,11 @@ func (f *approveFlags) sign(s *cli.Streams, st *node.Statement, m *api.Manifest,
 			return err
 		}
 	}
-	message, err := st.Message()
+	messages, err := st.Messages()
 	if err != nil {
 		return err
 	}
-	signed := ceremony.Signatures{Operators: &m.Operators, Message: message}
+	signed := ceremony.NewSeveral(&m.Operators, messages)
 	for _, name := range f.with {
 		raw, err := s.ReadText(name, maxApprovalsFile)
 		if err != nil {
@@ -230,7 +231,7 @@ func (f *approveFlags) sign(s *cli.Streams, st *node.Statement, m *api.Manifest,
 	}
 	list := signed.List()
 	view.Approved = signed.Keys()
-	out := answer{document: f.statement, awaited: node.ApprovalsFile, out: f.out, got: len(list), needed: int(m.Operators.Threshold), unit: "approvals", next: "operator"}
+	out := answer{document: f.statement, awaited: node.ApprovalsFile, out: f.out, got: len(view.Approved), needed: int(m.Operators.Threshold), unit: "approvals", next: "operator"}
 	view.Approvals, err = out.write(list)
 	return err
 }
@@ -269,6 +270,7 @@ func (v *genesisView) write(w io.Writer) {
 		table.Add("recovery key", "NONE: all keys are lost for ever once a majority of the nodes is lost at a time")
 	}
 	table.Add("open slots", "%d machines may join without a ticket of the operators", v.OpenSlots)
+	writeFirstJoinKey(table, v.Moves)
 	table.Add("identity key", "%s", v.IdentityKey)
 	table.Add("manifest", "SHA-256 %s", v.ManifestHash)
 	fmt.Fprintln(w)

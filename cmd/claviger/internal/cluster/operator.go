@@ -8,7 +8,9 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"os"
 
+	"filippo.io/age"
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
@@ -16,41 +18,71 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
+// operatorKeys is the result of operator-key. It has no secret, and 'cluster init' reads it.
+type operatorKeys struct {
+	File      string `json:"file"`
+	PublicKey string `json:"public_key"`
+	ShareFile string `json:"share_key_file,omitempty"`
+	Recipient string `json:"recipient,omitempty"`
+}
+
 func clusterOperatorKeyCommand(s *cli.Streams) *cobra.Command {
-	var out string
+	var o operatorKeys
 	cmd := &cobra.Command{
 		Use: "operator-key", Short: "Make the key of an operator",
-		Long: `Makes an Ed25519 key and writes its seed to a new file that only you can read. The public half goes into the genesis section of the
-first node's configuration, under operators.keys.
+		Long: `Makes an Ed25519 key and writes its seed to a new file that only you can read. With --share-key it also makes the age key that opens your
+share of the recovery key. The output has the public halves only: save it for 'claviger cluster init'.
 
 Whoever has the file signs as you. Make it on a machine that is not the cluster's host, keep it offline, and keep a copy.
 
 The command also makes a join key for 'claviger cluster moves'. That file goes to the nodes, and is never an operator's key.`,
-		Example: "  claviger cluster operator-key --out alice.key",
+		Example: "  claviger cluster operator-key --out alice.key --share-key alice-share.key >alice.txt",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
-			if out == "" {
+			if o.File == "" {
 				return cli.Usagef("--out is missing; name the file to write the key to")
 			}
-			public, err := WriteOperator(out)
-			if errors.Is(err, fs.ErrExist) {
-				return cli.Usagef("%s exists and is not overwritten: it may be a key that is in use", out)
-			}
-			if err != nil {
+			if err := o.create(); err != nil {
 				return err
 			}
-			result := struct {
-				File      string `json:"file"`
-				PublicKey string `json:"public_key"`
-			}{out, public}
-			return s.Print(result, func(w io.Writer) {
-				cli.Rows{W: w}.Add("secret key", "%s: keep it offline, and a copy", out)
-				cli.Rows{W: w}.Add("public key", "%s", public)
-			})
+			return s.Print(o, o.write)
 		},
 	}
-	cmd.Flags().StringVar(&out, "out", "", "new `file` for the secret key")
+	cmd.Flags().StringVar(&o.File, "out", "", "new `file` for the secret key")
+	cmd.Flags().StringVar(&o.ShareFile, "share-key", "", "new `file` for an age key, as age-keygen writes one")
 	return cmd
+}
+
+// create writes both secret keys, or none.
+func (o *operatorKeys) create() (err error) {
+	inUse := func(name string, err error) error {
+		if errors.Is(err, fs.ErrExist) {
+			return cli.Usagef("%s exists and is not overwritten: it may be a key that is in use", name)
+		}
+		return err
+	}
+	if o.PublicKey, err = WriteOperator(o.File); err != nil || o.ShareFile == "" {
+		return inUse(o.File, err)
+	}
+	identity, err := age.GenerateX25519Identity()
+	if err == nil {
+		o.Recipient = identity.Recipient().String()
+		err = files.WriteNew(o.ShareFile, fmt.Appendf(nil, "# public key: %s\n%s\n", o.Recipient, identity))
+	}
+	if err != nil {
+		return errors.Join(inUse(o.ShareFile, err), os.Remove(o.File))
+	}
+	return nil
+}
+
+func (o *operatorKeys) write(w io.Writer) {
+	table := cli.Rows{W: w}
+	table.Add("secret key", "%s: keep it offline, and a copy", o.File)
+	table.Add("public key", "%s", o.PublicKey)
+	if o.ShareFile != "" {
+		table.Add("share key", "%s: keep it offline, and a copy", o.ShareFile)
+		table.Add("recipient", "%s", o.Recipient)
+	}
 }
 
 // WriteOperator makes an operator's key, writes its seed to a new file and returns its public half in hex.

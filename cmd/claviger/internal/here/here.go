@@ -48,8 +48,9 @@ type view struct {
 
 	FirmwareOnly *wider `json:"firmware_only_unsafe,omitempty"` // on an SEV-SNP guest that does not prove its kernel
 
+	NoNodes bool `json:"no_nodes,omitempty"` // a provider's key has signed, so no node can run here
+
 	vm, milan bool
-	noChip    bool // a provider's key has signed, so no node can run here
 }
 
 // wider is a constraint that accepts more than this very code, with the trust that it takes. It is for policies and node policies.
@@ -249,7 +250,7 @@ func (v *view) judge(ctx context.Context, r *platform.Report, root attest.Root, 
 	if err := v.verify(ctx, q, r.Quote, root, source); err != nil {
 		v.Problem = err.Error()
 	}
-	v.noChip = q.SNP() != nil && q.SNP().SigningKey == snp.VLEK
+	v.NoNodes = q.SNP() != nil && q.SNP().SigningKey == snp.VLEK
 	v.Azure = assurancesOf(q)
 	c, err := policy.Recommended(q, kernelHashes)
 	if err != nil {
@@ -341,13 +342,13 @@ func (v *view) write(w io.Writer) {
 	if v.Azure != nil {
 		v.Azure.write(&table)
 	}
-	if v.noChip {
+	if v.NoNodes {
 		table.Add("nodes", "cannot run here, because the evidence names no chip. Found the cluster in another place")
 	}
 	if v.Unnamed != "" {
 		table.Add("constraint", "none: %s", v.Unnamed)
 		if v.FirmwareOnly != nil {
-			v.FirmwareOnly.write(w, "", !v.noChip)
+			v.FirmwareOnly.write(w, "", !v.NoNodes)
 		}
 		return
 	}
@@ -359,7 +360,7 @@ func (v *view) write(w io.Writer) {
 		fmt.Fprint(w, "\nBind keys to a policy, never to this constraint. The provider's next firmware changes it, and such keys are then lost.\n")
 	}
 	if v.BySigner != nil {
-		v.BySigner.write(w, "Or name the paravisor by its signer. Then nobody waits when Azure updates it.\n", !v.noChip)
+		v.BySigner.write(w, "Or name the paravisor by its signer. Then nobody waits when Azure updates it.\n", !v.NoNodes)
 	}
 }
 

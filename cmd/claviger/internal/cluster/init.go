@@ -1,0 +1,247 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"path/filepath"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/hint"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/node"
+)
+
+type initFlags struct {
+	name, sim                           string
+	nodes, operators, here, constraints []string
+	threshold, moves                    uint64
+	tickets                             bool
+}
+
+func clusterInitCommand(s *cli.Streams) *cobra.Command {
+	var f initFlags
+	cmd := &cobra.Command{
+		Use: "init DIR", Short: "Write the files of a new cluster's nodes",
+		Long: `Writes a folder for each node below DIR, with node.yaml and the join key. The first node founds the cluster. The command signs nothing and
+needs no secret: the operators read all of its decisions again in 'claviger cluster approve'.
+
+--here is a file with the output of 'claviger here' on a machine with the nodes' image. Give one for each kind of machine. --operator is a
+file with the output of 'claviger cluster operator-key --share-key'. Both may be text or JSON.
+
+The nodes after the first get an open slot each, so they join without a ticket. Until they have joined, any machine that satisfies the node
+policy can take such a slot. Check the members before you use the cluster, or give --tickets.`,
+		Example: `  claviger cluster init production --here here.txt --operator alice.txt --operator bob.txt --operator carol.txt \
+    --node kds-a.example --node kds-b.example --node kds-c.example`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if !cmd.Flags().Changed("threshold") {
+				f.threshold = uint64(len(f.operators)/2 + 1)
+			}
+			return f.run(s, args[0])
+		},
+	}
+	flags := cmd.Flags()
+	flags.StringArrayVar(&f.nodes, "node", nil, "`address` at which others reach a node, HOST or HOST:PORT; once for each node. PORT is for peers, default 7101; the API is 100 above it, admin 200")
+	flags.StringArrayVar(&f.operators, "operator", nil, "`file` with an operator's public keys; once for each operator")
+	flags.StringArrayVar(&f.here, "here", nil, "`file` with the output of 'claviger here'; may be repeated")
+	flags.StringArrayVar(&f.constraints, "constraint", nil, "`constraint` for the node policy, as from 'claviger measure'; may be repeated")
+	flags.StringVar(&f.name, "name", "", "`name` of the cluster; default that of DIR")
+	flags.Uint64Var(&f.threshold, "threshold", 0, "`number` of operators who must sign; default more than half")
+	flags.Uint64Var(&f.moves, "moves", 20, "`number` of moves to other machines that the join key allows; 0 makes no join key")
+	flags.BoolVar(&f.tickets, "tickets", false, "leave no slot open: each further node waits for 'claviger cluster join'")
+	flags.StringVar(&f.sim, "sim", "", connect.WorldHelp+", if the machines of --here are simulated")
+	return cmd
+}
+
+// founding is what the files of the nodes say.
+type founding struct {
+	Dir        string              `json:"dir"`
+	Name       string              `json:"name"`
+	Nodes      []newNode           `json:"nodes"`
+	NodePolicy []string            `json:"node_policy"`
+	Threshold  uint64              `json:"threshold"`
+	Operators  []string            `json:"operators"` // public keys, hex
+	Recipients []string            `json:"recipients"`
+	OpenSlots  uint64              `json:"open_slots"`
+	Moves      *api.MovesAllowance `json:"moves,omitempty"`
+	World      string              `json:"world,omitempty"` // file; only on the simulator
+	Files      []string            `json:"files"`
+
+	kind    string // of the simulated machines
+	joinKey string // content of the secret file
+}
+
+func (f *initFlags) run(s *cli.Streams, dir string) error {
+	c, err := f.plan(s, dir)
+	if err != nil {
+		return err
+	}
+	list := c.files()
+	if _, err := files.CreateAll(dir, list); errors.Is(err, fs.ErrExist) {
+		return fmt.Errorf("%w; name another folder", err)
+	} else if err != nil {
+		return err
+	}
+	c.Files = files.Names(list)
+	return s.Print(c, c.write)
+}
+
+// plan reads all inputs, and refuses what the founding node or 'cluster approve' would refuse later.
+func (f *initFlags) plan(s *cli.Streams, dir string) (*founding, error) {
+	c := &founding{Dir: dir, Name: f.name, Threshold: f.threshold}
+	full, err := filepath.Abs(dir)
+	if err != nil {
+		return nil, err
+	}
+	if c.Name == "" {
+		c.Name = filepath.Base(full)
+	}
+	if c.Nodes, err = parseNodes(f.nodes); err != nil {
+		return nil, err
+	}
+	if !f.tickets {
+		c.OpenSlots = uint64(len(c.Nodes) - 1)
+	}
+	if err := f.readMachines(s, c); err != nil {
+		return nil, err
+	}
+	operators, err := f.readOperators(s, c)
+	if err != nil {
+		return nil, err
+	}
+	if f.moves > 0 {
+		var public string
+		public, c.joinKey = NewKey()
+		moves, err := parseAllowance("the join key", public, "--moves", f.moves)
+		if err != nil {
+			return nil, err
+		}
+		c.Moves = &moves
+	}
+	g := node.Genesis{Name: c.Name, NodePolicy: c.NodePolicy, Operators: operators, OpenSlots: c.OpenSlots, Moves: c.Moves,
+		Recipients: c.Recipients, ShareFiles: func([]node.ShareFile) error { return nil }}
+	if err := g.Check(attest.IntelRoot()); err != nil { // the root plays no part in the check
+		return nil, &cli.UsageError{Err: err}
+	}
+	return c, nil
+}
+
+// readMachines makes the node policy. Simulated and real machines never share one.
+func (f *initFlags) readMachines(s *cli.Streams, c *founding) (err error) {
+	if len(f.here)+len(f.constraints) == 0 {
+		return cli.Usagef("--here is missing; run 'claviger here >here.txt' on a machine with the nodes' image, or give --constraint")
+	}
+	if c.NodePolicy, err = nodeConstraints("--constraint", f.constraints); err != nil {
+		return err
+	}
+	simulated := f.sim != ""
+	for i, name := range f.here {
+		m, err := readMachine(s, name)
+		if err != nil {
+			return err
+		}
+		if i == 0 && m.Simulated {
+			simulated, c.kind = true, m.Kind
+		}
+		if m.Simulated != simulated {
+			return cli.Usagef("%s: a cluster cannot have both simulated and real machines; give only one sort, and --sim only with simulated ones", name)
+		}
+		line, err := nodeConstraints(name, []string{m.Constraint})
+		if err != nil {
+			return err
+		}
+		c.NodePolicy = append(c.NodePolicy, line...)
+	}
+	slices.Sort(c.NodePolicy)
+	c.NodePolicy = slices.Compact(c.NodePolicy)
+	for _, line := range c.NodePolicy {
+		if err := checkNewLine(line); err != nil {
+			return err
+		}
+	}
+	if !simulated {
+		return nil
+	}
+	if c.World, err = connect.FindWorld(s, f.sim); err != nil {
+		return err
+	}
+	if _, err := (&connect.Flags{Streams: s, Sim: c.World}).World(); err != nil {
+		return err
+	}
+	c.World, err = filepath.Abs(c.World)
+	return err
+}
+
+func (f *initFlags) readOperators(s *cli.Streams, c *founding) (api.Operators, error) {
+	o := api.Operators{Threshold: c.Threshold}
+	if len(f.operators) == 0 {
+		return o, cli.Usagef("--operator is missing; ask each operator for the output of 'claviger cluster operator-key --out KEY --share-key SHARE-KEY'")
+	}
+	if c.Threshold < 1 || c.Threshold > uint64(len(f.operators)) {
+		return o, cli.Usagef("--threshold %d: write 1 to %d, which is the number of operators", c.Threshold, len(f.operators))
+	}
+	for _, name := range f.operators {
+		key, recipient, err := readPublicKeys(s, name)
+		if err != nil {
+			return o, err
+		}
+		if slices.Contains(c.Operators, key.String()) || slices.Contains(c.Recipients, recipient) {
+			return o, cli.Usagef("%s has a key of an earlier --operator, and that person would count twice; name each operator once", name)
+		}
+		o.Keys, c.Operators, c.Recipients = append(o.Keys, key[:]), append(c.Operators, key.String()), append(c.Recipients, recipient)
+	}
+	return o, nil
+}
+
+func (c *founding) write(w io.Writer) {
+	table := cli.Rows{W: w}
+	daemon, sim := "clavigerd", ""
+	if c.World != "" {
+		table.Add("root of trust", "SIMULATED: such a cluster protects nothing")
+		daemon, sim = "clavigerd-sim", " --sim "+hint.Path(c.World)
+	}
+	table.Add("cluster", "%q", c.Name)
+	for i, text := range c.NodePolicy {
+		table.Add(fmt.Sprintf("node policy %d", i+1), "%s", text)
+		table.List("", warningsOf(text))
+	}
+	table.Add("operators", "%d of %d must sign", c.Threshold, len(c.Operators))
+	table.List("", c.Operators)
+	table.Add("open slots", "%d machines may join without a ticket of the operators", c.OpenSlots)
+	writeFirstJoinKey(table, c.Moves)
+	for _, n := range c.Nodes {
+		table.Add("node "+n.Slot, "%s, in %s", n.Peer, filepath.Join(c.Dir, n.Slot))
+	}
+	if len(c.Nodes) < 3 {
+		table.Add("", "WEAK: with fewer than three nodes, the loss of one stops the cluster")
+	}
+	in := func(n newNode, name ...string) string {
+		return hint.Path(filepath.Join(c.Dir, n.Slot, filepath.Join(name...)))
+	}
+	first := c.Nodes[0]
+	fmt.Fprintf(w, "\nTake each folder to its machine. Start the first node, and let the operators read and sign its statement:\n\n")
+	fmt.Fprintf(w, "  %s --genesis %s\n", daemon, in(first, nodeFile))
+	fmt.Fprintf(w, "  claviger cluster approve --statement %s%s\n", in(first, "data", "genesis", node.StatementFile), sim)
+	if len(c.Nodes) > 1 {
+		fmt.Fprintf(w, "\nThen copy %s into the other folders, and start their nodes:\n\n", in(first, "cluster.json"))
+	}
+	for _, n := range c.Nodes[1:] {
+		fmt.Fprintf(w, "  %s %s\n", daemon, in(n, nodeFile))
+	}
+}
+
+// writeFirstJoinKey shows the join key of a genesis, if it has one.
+func writeFirstJoinKey(table cli.Rows, moves *api.MovesAllowance) {
+	if moves != nil {
+		table.Add("join key", "%s", moves.Key)
+		table.Add("", "  lets the hosts of the nodes move them to other machines that satisfy the node policy, %d times in all", moves.Allow)
+	}
+}

@@ -1,0 +1,76 @@
+package cluster
+
+import (
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/cmd/internal/config"
+	"github.com/claviger/claviger/cmd/internal/kdsd"
+	"github.com/claviger/claviger/internal/simworld"
+)
+
+// The addresses are only written to files: no node starts here.
+func TestClusterInit(t *testing.T) {
+	t.Parallel()
+	c := newSite(t)
+	alice, _ := c.claviger(0, "cluster", "operator-key", "--out", c.path("alice.key"), "--share-key", c.path("alice-share.key"))
+	bob, _ := c.claviger(0, "cluster", "operator-key", "--out", c.path("bob.key"), "--share-key", c.path("bob-share.key"), "--json")
+	constraint := simworld.NodeImage.Constraint()
+	here := "machine         Intel TDX guest\r\nverified        yes\r\nconstraint      " + constraint + "\r\n"
+	for name, text := range map[string]string{
+		"alice": alice, "bob": bob, "both": alice + alice, "no-share": "public key " + c.keys[0], "here": here,
+		"unverified": strings.Replace(here, "yes", "NO: old", 1), "unnamed": strings.Replace(here, constraint, "none: why", 1),
+		"no-chip":   `{"verified":true,"no_nodes":true,"constraint":"` + constraint + `"}`,
+		"simulated": `{"verified":true,"simulated":true,"kind":"tdx","constraint":"` + constraint + `"}`,
+	} {
+		clitest.Write(t, c.path(name), text)
+	}
+	good := []string{"cluster", "init", c.path("prod"), "--here", c.path("here"), "--operator", c.path("alice"), "--operator", c.path("bob"),
+		"--node", "a.example", "--node", "[2001:db8::1]:9000", "--node", "c.example"}
+	for says, more := range map[string][]string{
+		"would count twice":          {"--operator", c.path("alice")},
+		"twice\nsave each":           {"--operator", c.path("both")},
+		"never the secret key":       {"--operator", c.path("op0.key")},
+		"'recipient age1…'":          {"--operator", c.path("no-share")},
+		"evidence of a machine":      {"--here", c.path("unverified")},
+		"has no constraint":          {"--here", c.path("unnamed")},
+		"names no chip":              {"--here", c.path("no-chip")},
+		"both simulated and real":    {"--here", c.path("simulated")},
+		"--sim only with simulated":  {"--sim", c.path("world.json")},
+		"an earlier node uses":       {"--node", "A.example:7201"},
+		"no address that others can": {"--node", "0.0.0.0"},
+		"write HOST or HOST:PORT":    {"--node", "https://d.example"},
+		"write 1 to 2":               {"--threshold", "0"},
+		"--moves: say how many":      {"--moves", "101"},
+		"visible ASCII":              {"--name", "ü"},
+	} {
+		_, errs := c.claviger(2, slices.Concat(good, more)...)
+		c.wants(errs, says)
+		if _, err := os.Stat(c.path("prod")); err == nil {
+			t.Fatalf("%q has written files", more)
+		}
+	}
+	c.claviger(0, good...)
+	c.claviger(1, good...)
+	for _, slot := range []string{"a", "b", "c"} {
+		n, _, err := config.Load[kdsd.Config](c.path("prod/" + slot + "/node.yaml"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := n.Resolve(c.path("prod/" + slot)); err != nil || n.Slot != slot || len(n.Join) != 2 || n.JoinKey == "" || (n.Genesis != nil) != (slot == "a") {
+			t.Fatalf("%+v, %v", n, err)
+		}
+		if g := n.Genesis; g != nil && (g.Operators.Threshold != 2 || g.OpenSlots != 2 || g.Moves.Allow != 20 || !slices.Equal(g.NodePolicy, []string{constraint})) {
+			t.Errorf("%+v", g)
+		}
+	}
+
+	// A key for shares that is in the way leaves no half of an operator.
+	c.claviger(2, "cluster", "operator-key", "--out", c.path("carol.key"), "--share-key", c.path("bob-share.key"))
+	if _, err := os.Stat(c.path("carol.key")); err == nil {
+		t.Error("carol.key stays")
+	}
+}
