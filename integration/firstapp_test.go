@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/internal/atlength"
+	"github.com/claviger/claviger/internal/hint"
 )
 
 // program matches a Go file of a page and the name that stands above it.
@@ -23,10 +24,14 @@ func TestFirstApp(t *testing.T) {
 	page, base, dir := readPage(t, "docs/first-app.md"), freePorts(t), t.TempDir()
 	host, pcs, own := fmt.Sprintf("127.0.0.1:%d", base+301), fmt.Sprint(base+302), fmt.Sprintf("127.0.0.1:%d", base+203)
 	writeFirstApp(t, dir, page, host)
+	checkout, err := filepath.Abs("..")
+	if err != nil {
+		t.Fatal(err)
+	}
 	const started = " 2>notes.log & notes=$!\nuntil grep -q msg=listening notes.log; do kill -0 $notes; sleep 0.1; done\n"
 	script := replaceOnce(t, shellOf(page),
-		"go install ./cmd/claviger\n", "",
-		"mkdir ../first\n", "mkdir first\n", "cd ../first\n", "cd first\n",
+		"go install "+module+"/cmd/claviger@latest\n", "mkdir first\ncd first\n", // TestFirstHour installs
+		"claviger init app notes\n", "claviger init app notes --source "+hint.Path(checkout)+"\n",
 		"claviger dev\n", "claviger dev --functions "+host+" >dev.log & dev=$!\n"+
 			"until grep -q 'Interrupt to stop' dev.log; do kill -0 $dev; sleep 0.1; done\n",
 		"\nnotes/notes\n", "\nexport CLAVIGER_LISTEN="+own+"\nnotes/notes"+started,
@@ -48,6 +53,7 @@ go -C notes build
 notes/notes || echo "other code: refused"
 kill $dev
 `)
+	out = strings.ReplaceAll(out, "using the simulator in claviger-dev, which protects nothing\n", "")
 	for _, want := range []string{
 		"\nkept\nbuy milk\nbuy milk\n", "\n{\"user\":\"ada\",\"password\":\"hunter2\"}\n", "its approvers let it in: claviger policy allow ", "other code: refused",
 		"want UpToDate, got OutOfDate\n", "\nage1", "\nverdict         genuine under a SIMULATED root",

@@ -165,7 +165,7 @@ func (s *recoverySite) verifiesReceipts() {
 		}
 		s.quiet(1, "log", "verify", "forged.json", "--cluster", "cluster.json")
 	}
-	s.quiet(2, "log", "verify", "1.json")
+	s.quiet(0, "log", "verify", "1.json") // cluster.json is in the folder
 }
 
 // decrypt is age --decrypt on an operator's machine.

@@ -114,7 +114,7 @@ func explained(err error, endpoints []string) error {
 	if errors.Is(err, syscall.ECONNREFUSED) {
 		do = "nothing listens there: see whether its nodes run, and whether the cluster file has their addresses"
 	}
-	return fmt.Errorf("no keys: the cluster did not answer at %s; %s: %w", strings.Join(endpoints, ", "), do, err)
+	return fmt.Errorf("no keys: the cluster did not answer at %s: %w; %s", strings.Join(endpoints, ", "), err, do)
 }
 
 // key gets a key in its newest version, bound to the session's policy.

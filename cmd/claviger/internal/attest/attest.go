@@ -92,7 +92,7 @@ func (f *attestFlags) run(cmd *cobra.Command, s *cli.Streams) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel, err := f.cluster.Bounded(cmd.Context())
+	ctx, cancel, err := f.cluster.Limited(cmd.Context())
 	if err != nil {
 		return err
 	}
@@ -100,6 +100,7 @@ func (f *attestFlags) run(cmd *cobra.Command, s *cli.Streams) error {
 	if req.Quote, req.Collateral, err = f.evidence(ctx, s, t, req); err != nil {
 		return err
 	}
+	defer connect.Patiently(s, "the cluster to answer", f.cluster.Timeout)() // not before: the evidence may come from a pipe
 	c, err := t.Client(nil)
 	if err != nil {
 		return err

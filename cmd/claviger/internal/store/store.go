@@ -93,15 +93,19 @@ func (f *storeFlags) open(ctx context.Context, c *client.Client, path string) (*
 		Files: persist.Dir(filepath.Dir(path)), Name: strings.TrimSuffix(strings.TrimSuffix(filepath.Base(path), ".a"), ".b"),
 		NoFreshnessUnsafe: f.registerName == "", ReadOnly: true,
 	}
-	limit, cancel, err := f.cluster.Bounded(ctx)
+	limit, cancel, err := f.cluster.Limited(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer cancel()
-	if o.Key, _, err = c.Key(limit, f.key.Request()); err != nil {
+	answered := connect.Patiently(f.cluster.Streams, "the cluster to answer", f.cluster.Timeout)
+	o.Key, _, err = c.Key(limit, f.key.Request())
+	answered()
+	if err != nil {
 		return nil, connect.Unreached(err)
 	}
 	defer o.Key.Destroy()
+	defer connect.Patiently(f.cluster.Streams, "the store to open", f.cluster.Timeout)()
 	if f.registerName != "" {
 		if o.Register, err = c.Register(f.key.Constraint, f.registerName); err != nil {
 			return nil, err
