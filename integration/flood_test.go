@@ -95,15 +95,15 @@ func flood(t *testing.T, what, address string, wrap func(net.Conn) (net.Conn, er
 }
 
 // checkPeak reads the high-water mark of a process's resident memory.
-func checkPeak(t *testing.T, p *process) {
+func checkPeak(t *testing.T, p *process, most float64) {
 	t.Helper()
 	var peak float64
 	if _, err := fmt.Sscan(configured(t, fmt.Sprintf("/proc/%d/status", p.cmd.Process.Pid), "VmHWM:"), &peak); err != nil {
 		t.Fatal(err)
 	}
 	t.Logf("resident memory so far: at most %.0f MB", peak*1024/1e6)
-	if peak*1024 > floodMemory {
-		t.Errorf("want at most %.0f MB", floodMemory/1e6)
+	if peak*1024 > most {
+		t.Errorf("want at most %.0f MB", most/1e6)
 	}
 }
 
@@ -292,13 +292,13 @@ func TestANodeAmongStrangers(t *testing.T) {
 		t.Fatal(err)
 	}
 	checkAuditor(t, anybody)
-	checkPeak(t, w.nodes["a"])
+	checkPeak(t, w.nodes["a"], floodMemory)
 
 	const leaves, statements = "/v1/log/leaves/0", "/v1/admin/statements"
 	longFrame := append([]byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00\xff\xff\xff\x01\x04\x00\x00\x00\x01"), make([]byte, 1<<20)...)
 	flood(t, "API", anybody.Endpoints[0], handshake(t, anybody), append(plainAbuses(leaves, statements), longFrame,
 		stalledStreams("GET", leaves, 0), stalledStreams("GET", "/nothing", 0), stalledStreams("POST", statements, 512)), key)
-	checkPeak(t, w.nodes["a"])
+	checkPeak(t, w.nodes["a"], floodMemory)
 	for _, l := range []struct{ name, address, get, post, honest string }{
 		{"admin", configured(t, file, "admin: "), "/metrics", "/metrics", "/healthz"},
 		{"public", public, leaves, "/v1/keys/public", "/v1/openapi.json"},
@@ -309,7 +309,7 @@ func TestANodeAmongStrangers(t *testing.T) {
 		}
 		checkBalancer(t, l.address, l.honest)
 		flood(t, l.name, l.address, nil, plainAbuses(l.get, l.post), func() error { return errors.Join(key(), get()) })
-		checkPeak(t, w.nodes["a"])
+		checkPeak(t, w.nodes["a"], floodMemory)
 	}
 }
 
@@ -318,6 +318,7 @@ func TestAFunctionHostAmongStrangers(t *testing.T) {
 	atlength.Release(t)
 	w := newWorld(t)
 	w.node("a", "--genesis")
+	const most = (80 + 128 + 500) << 20 // at rest; garbage, and requests under way, as docs/operations.md says
 	host, file := w.start("msg=ready", "claviger-fn-sim", "fn.yaml"), filepath.Join(w.dir, "fn.yaml")
 	w.functions(t)
 	call := func() error {
@@ -326,14 +327,14 @@ func TestAFunctionHostAmongStrangers(t *testing.T) {
 		}
 		return nil
 	}
-	checkPeak(t, host)
+	checkPeak(t, host, most)
 	address, admin := configured(t, file, "api: "), configured(t, file, "admin: ")
 	checkBalancer(t, address, "/v1/runtime")
 	checkBalancer(t, admin, "/healthz")
 	flood(t, "API", address, nil, plainAbuses("/v1/runtime/key", "/v1/orders"), call)
-	checkPeak(t, host)
+	checkPeak(t, host, most)
 	flood(t, "admin", admin, nil, plainAbuses("/metrics", "/metrics"), getter(t, "http://"+admin+"/readyz"))
-	checkPeak(t, host)
+	checkPeak(t, host, most)
 }
 
 // The app runs in this process, so its heap is measured beside those of cluster and clients.
@@ -389,5 +390,5 @@ func TestAnArchiveServerAmongStrangers(t *testing.T) {
 		_, err := remote.List(t.Context(), address, remote.Options{})
 		return errors.Join(err, live.Append([]byte("entry")), live.Sync())
 	})
-	checkPeak(t, server)
+	checkPeak(t, server, floodMemory)
 }
