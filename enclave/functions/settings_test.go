@@ -72,7 +72,7 @@ func TestLaterSetting(t *testing.T) {
 	}
 	d.Settings, _ = json.Marshal(map[string]int{"colour": 1})
 	id := w.project("p")
-	d.Signature = ed25519.Sign(w.owner, d.Message(id))
+	d.Signature = ed25519.Sign(w.owner, wire.SignedBytes(&d, id))
 	if e := wire.VerifyDeployment(&d, id, testRuntime, []byte("v1")); e == nil || e.Code != CodeOutdated || !strings.Contains(e.Message, `"colour"`) {
 		t.Errorf("%v", e)
 	}

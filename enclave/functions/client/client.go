@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"net/url"
 	"slices"
 	"sync"
 	"time"
@@ -36,6 +35,7 @@ type Client struct {
 	AskKey func(context.Context) (api.PublicKeyReply, error)
 
 	newest askedKey
+	seen   markSet
 
 	mu      sync.Mutex
 	runtime *runtimeSays
@@ -44,8 +44,6 @@ type Client struct {
 	line    *mail.Line
 	lineKey []byte    // that line goes to
 	until   time.Time // when line is given up
-	seen    []string  // marks of the newest states of the project's data
-	over    []string  // marks that newer ones stand for
 	least   uint64    // revision that the runtime has proved
 }
 
@@ -145,7 +143,7 @@ func (c *Client) callOnce(ctx context.Context, runtime runtimeSays, function str
 		to.Code, to.Codes = c.code, append(slices.Clone(to.Codes), to.Code)
 	}
 	c.mu.Unlock()
-	m.Session, m.Seen = runtime.session, c.marks()
+	m.Session, m.Seen = runtime.session, c.seen.marks()
 	speaks, err := c.provenRevision(ctx, runtime, function)
 	if err != nil {
 		return nil, wire.NotSent(err)
@@ -156,7 +154,7 @@ func (c *Client) callOnce(ctx context.Context, runtime runtimeSays, function str
 		}
 		speaks = max(speaks, wire.SinceStates) // an older runtime refuses the call itself
 	}
-	answer, err := c.exchange(ctx, c.callPath(function), func(key []byte) (any, *mail.ReplyOpener, error) {
+	answer, err := c.exchange(ctx, to.callPath(function), func(key []byte) (any, *mail.ReplyOpener, error) {
 		line, err := c.currentLine(runtime.revision, key)
 		if err != nil {
 			return nil, nil, err
@@ -167,7 +165,7 @@ func (c *Client) callOnce(ctx context.Context, runtime runtimeSays, function str
 	if err != nil {
 		return nil, err
 	}
-	if err := c.learn(m.Seen, answer); err != nil {
+	if err := c.seen.learn(m.Seen, answer); err != nil {
 		return nil, wire.MayHaveRun(err)
 	}
 	return answer, nil
@@ -180,8 +178,4 @@ func callDocument(to Target, function string, m wire.CallMessage, revision uint6
 		return nil, nil, err
 	}
 	return wire.CallDocument{CodeHash: to.Code.String(), Request: sealed}, opener.reply, nil
-}
-
-func (c *Client) callPath(function string) string {
-	return "/v1/functions/" + c.Target.Project.String() + "/" + url.PathEscape(function)
 }

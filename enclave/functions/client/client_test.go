@@ -150,7 +150,7 @@ func TestSessionIsAskedForTheProject(t *testing.T) {
 // Two calls show the same mark. Neither answer stands for the other one.
 func TestConcurrentAnswersKeepBothMarks(t *testing.T) {
 	t.Parallel()
-	var c Client
+	var c markSet
 	c.add("old")
 	shown := c.marks()
 	for _, mark := range []string{"one", "two"} {

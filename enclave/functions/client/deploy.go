@@ -43,7 +43,7 @@ func (c *Client) deploy(ctx context.Context, owner crypto.Signer, project string
 	}
 	m := wire.DeployMessage{Deployment: d, Code: code}
 	if anew {
-		if m.Anew, err = c.signOrder(owner, runtime.session, wire.OrderMessage{Do: wire.OrderAnew, Project: project, After: sequence}); err != nil {
+		if m.Anew, err = signOrder(owner, c.Target.Runtime, runtime.session, wire.OrderMessage{Do: wire.OrderAnew, Project: project, After: sequence}); err != nil {
 			return Deployed{}, wire.NotSent(err)
 		}
 	}

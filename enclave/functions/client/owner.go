@@ -60,7 +60,7 @@ func (c *Client) orderOnce(ctx context.Context, owner crypto.Signer, m wire.Orde
 	if runtime.revision < m.Needs() {
 		return nil, wire.NotSent(fmt.Errorf("%w: it speaks revision %d, and does not take this order", ErrOutdated, runtime.revision))
 	}
-	body, err := c.signOrder(owner, runtime.session, m)
+	body, err := signOrder(owner, c.Target.Runtime, runtime.session, m)
 	if err != nil {
 		return nil, wire.NotSent(err)
 	}
@@ -79,8 +79,8 @@ func (c *Client) orderOnce(ctx context.Context, owner crypto.Signer, m wire.Orde
 }
 
 // signOrder returns the encoding of an order for one session.
-func (c *Client) signOrder(owner crypto.Signer, session Session, m wire.OrderMessage) ([]byte, error) {
-	m, err := wire.SignOrder(owner, c.Target.Runtime, session, m)
+func signOrder(owner crypto.Signer, runtime string, session Session, m wire.OrderMessage) ([]byte, error) {
+	m, err := wire.SignOrder(owner, runtime, session, m)
 	if err != nil {
 		return nil, err
 	}

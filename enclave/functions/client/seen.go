@@ -6,14 +6,10 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
-	"slices"
 
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/internal/stored"
 )
-
-// A Client keeps marks of the newest states of the project's data that it has seen, and sends them with each call. The mark in the answer
-// then replaces them. Usually there is one mark. Concurrent calls bring one each.
 
 // savedStates is the saved form of a Client's marks. It follows the rules of package stored.
 type savedStates struct {
@@ -36,8 +32,8 @@ func (c *Client) ExportState() ([]byte, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	doc := savedStates{Project: c.Target.Project.String(), Runtime: base64.StdEncoding.EncodeToString(c.knownKey().public), States: []string{}, Constraint: c.Target.Runtime}
-	for _, s := range c.seen {
-		doc.States = append(doc.States, base64.StdEncoding.EncodeToString([]byte(s)))
+	for _, s := range c.seen.marks() {
+		doc.States = append(doc.States, base64.StdEncoding.EncodeToString(s))
 	}
 	return json.Marshal(doc)
 }
@@ -79,7 +75,7 @@ func (c *Client) ImportState(saved []byte) error {
 		return nil
 	}
 	for _, s := range states {
-		c.add(s)
+		c.seen.add(s)
 	}
 	return nil
 }
@@ -87,49 +83,7 @@ func (c *Client) ImportState(saved []byte) error {
 // AcceptOlderStateUnsafe makes the Client forget all states. The next call accepts the project's data, however old it is. Newer writes
 // are lost, and functions may count, pay or allow something a second time. Use it only after a backup was restored on purpose.
 func (c *Client) AcceptOlderStateUnsafe() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.seen = nil
-}
-
-// add enters a mark, unless a newer one stands for it. The caller holds c.mu.
-func (c *Client) add(mark string) {
-	if slices.Contains(c.seen, mark) || slices.Contains(c.over, mark) {
-		return
-	}
-	c.seen = append(c.seen, mark)
-	c.seen = c.seen[max(0, len(c.seen)-wire.MaxMarks):]
-}
-
-// learn takes the mark of an answer in place of those that the call has shown: the runtime has found them in its history.
-func (c *Client) learn(shown [][]byte, m *wire.ReplyMessage) error {
-	if len(m.State) == 0 { // nothing was seen
-		return nil
-	}
-	if len(m.State) > wire.MaxMark {
-		return fmt.Errorf("%w: the state of the project's data", ErrReply)
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, mark := range shown {
-		if i := slices.Index(c.seen, string(mark)); i >= 0 {
-			c.seen = slices.Delete(c.seen, i, i+1)
-			c.over = append(c.over, string(mark))
-		}
-	}
-	c.over = c.over[max(0, len(c.over)-4*wire.MaxMarks):]
-	c.add(string(m.State))
-	return nil
-}
-
-// marks returns the marks for the next call.
-func (c *Client) marks() (marks [][]byte) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, mark := range c.seen {
-		marks = append(marks, []byte(mark))
-	}
-	return marks
+	c.seen.clear()
 }
 
 // provenRevision returns the revision to seal a call for. A host could make its runtime look like the first release, which names no
@@ -151,7 +105,7 @@ func (c *Client) provenRevision(ctx context.Context, runtime runtimeSays, functi
 		if err != nil {
 			return err
 		}
-		reply, err := c.post(ctx, c.callPath(function), doc)
+		reply, err := c.post(ctx, to.callPath(function), doc)
 		if err == nil {
 			m, err = wire.OpenReply(opener, reply)
 		}

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"net/url"
 	"slices"
 
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
@@ -52,4 +53,8 @@ func (t *Target) demands(m wire.CallMessage) wire.CallMessage {
 // accepts reports whether a Client may go on with that code.
 func (t *Target) accepts(code CodeHash) bool {
 	return code != (CodeHash{}) && (code == t.Code || slices.Contains(t.Codes, code))
+}
+
+func (t *Target) callPath(function string) string {
+	return "/v1/functions/" + t.Project.String() + "/" + url.PathEscape(function)
 }

@@ -25,9 +25,9 @@ type Deployment struct {
 // ProjectID returns the project that the statement is about.
 func (d *Deployment) ProjectID() (ProjectID, error) { return ProjectIDOf(d.Owner, d.Project) }
 
-// Message returns the bytes that the owner signs: the project's id and every field. A deployment with settings has its own label, so
+// SignedBytes returns the bytes that the owner signs: the project's id and every field. A deployment with settings has its own label, so
 // nobody can add or remove them.
-func (d *Deployment) Message(id ProjectID) []byte {
+func SignedBytes(d *Deployment, id ProjectID) []byte {
 	label, fields := "claviger/functions/deployment/v1", [][]byte{
 		id[:], d.Owner, []byte(d.Project), []byte(d.Runtime), d.CodeHash[:], binary.BigEndian.AppendUint64(nil, d.Sequence),
 	}
@@ -65,7 +65,7 @@ func SignDeploymentWith(owner crypto.Signer, project, runtime string, code []byt
 	if err != nil {
 		return Deployment{}, err
 	}
-	d.Signature, err = owner.Sign(nil, d.Message(id), crypto.Hash(0))
+	d.Signature, err = owner.Sign(nil, SignedBytes(&d, id), crypto.Hash(0))
 	if err != nil {
 		return Deployment{}, fmt.Errorf("functions: signing the deployment: %w", err)
 	}
@@ -115,7 +115,7 @@ func VerifyDeployment(d *Deployment, project ProjectID, runtime string, code []b
 	if d.Runtime != runtime {
 		return Refuse(CodeWrongRuntime, "sign the deployment for this runtime's constraint")
 	}
-	if !ed25519.Verify(d.Owner, d.Message(id), d.Signature) {
+	if !ed25519.Verify(d.Owner, SignedBytes(d, id), d.Signature) {
 		return Refuse(CodeBadSignature, "the signature does not verify with the owner's key")
 	}
 	if HashCode(code) != d.CodeHash {
