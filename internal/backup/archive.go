@@ -132,7 +132,7 @@ type Backup struct {
 	members map[string]*zip.File
 }
 
-var errPipe = fmt.Errorf("%w. A backup cannot come from a pipe, because its list is at its end: save it in a file first", ErrNone)
+var errPipe = errors.New("a backup cannot come from a pipe, because its list is at its end: save it in a file first")
 
 // Open reads the manifest of a backup. Close it when done.
 func Open(name string) (*Backup, error) {
@@ -252,7 +252,7 @@ func ReadManifest(name string) (*Manifest, error) {
 	if err == nil {
 		return b.Manifest, b.Close()
 	}
-	if !errors.Is(err, ErrNone) {
+	if !errors.Is(err, ErrNone) && !errors.Is(err, errPipe) { // the list alone may come from a pipe
 		return nil, err
 	}
 	if info, serr := os.Stat(name); serr == nil && info.Size() > MaxManifest {
