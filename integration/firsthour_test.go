@@ -56,7 +56,7 @@ func firstFunction(u *newUser) {
 func firstApp(u *newUser) {
 	u.types(install)
 	u.starts("claviger dev", "Interrupt to stop")
-	if out := u.types("claviger init app notes", `go\.mod, go\.sum to notes`); strings.Contains(out, "export") || strings.Contains(out, "tidy\n") {
+	if out := u.types("claviger init app notes", `go\.mod, go\.sum to notes`); !strings.Contains(out, "  cd notes\n  go test\n  go run .\n") {
 		u.t.Error("the user is told to do more")
 	}
 	u.types("cd notes")

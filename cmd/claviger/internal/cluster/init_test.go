@@ -18,6 +18,9 @@ func TestClusterInit(t *testing.T) {
 	c := newSite(t)
 	alice, _ := c.claviger(0, "cluster", "operator-key", "--out", c.path("alice.key"), "--share-key", c.path("alice-share.key"))
 	bob, _ := c.claviger(0, "cluster", "operator-key", "--out", c.path("bob.key"), "--share-key", c.path("bob-share.key"), "--json")
+	if again, _ := c.claviger(0, "cluster", "operator-key", "--out", c.path("alice.key"), "--share-key", c.path("alice-share.key"), "--show"); again != alice {
+		t.Errorf("--show prints\n%s", again)
+	}
 	constraint := simworld.NodeImage.Constraint()
 	here := "machine         Intel TDX guest\r\nverified        yes\r\nconstraint      " + constraint + "\r\n"
 	for name, text := range map[string]string{

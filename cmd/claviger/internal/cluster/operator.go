@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"bytes"
 	"crypto/ed25519"
 	"crypto/rand"
 	"encoding/hex"
@@ -28,6 +29,7 @@ type operatorKeys struct {
 
 func clusterOperatorKeyCommand(s *cli.Streams) *cobra.Command {
 	var o operatorKeys
+	var show bool
 	cmd := &cobra.Command{
 		Use: "operator-key", Short: "Make the key of an operator",
 		Long: `Makes an Ed25519 key and writes its seed to a new file that only you can read. With --share-key it also makes the age key that opens your
@@ -42,7 +44,11 @@ The command also makes a join key for 'claviger cluster moves'. That file goes t
 			if o.File == "" {
 				return cli.Usagef("--out is missing; name the file to write the key to")
 			}
-			if err := o.create(); err != nil {
+			load := o.create
+			if show {
+				load = func() error { return o.read(s) }
+			}
+			if err := load(); err != nil {
 				return err
 			}
 			return s.Print(o, o.write)
@@ -50,14 +56,42 @@ The command also makes a join key for 'claviger cluster moves'. That file goes t
 	}
 	cmd.Flags().StringVar(&o.File, "out", "", "new `file` for the secret key")
 	cmd.Flags().StringVar(&o.ShareFile, "share-key", "", "new `file` for an age key, as age-keygen writes one")
+	cmd.Flags().BoolVar(&show, "show", false, "write nothing: the files exist, and their public halves are printed again")
 	return cmd
+}
+
+// read finds the public halves of keys that exist. Errors do not repeat a file.
+func (o *operatorKeys) read(s *cli.Streams) error {
+	key, err := ReadOperator(s, o.File)
+	if err != nil {
+		return err
+	}
+	if o.PublicKey = hex.EncodeToString(key.Public().(ed25519.PublicKey)); o.ShareFile == "" {
+		return nil
+	}
+	raw, err := s.ReadText(o.ShareFile, maxOutputFile)
+	if err != nil {
+		return err
+	}
+	if list, err := age.ParseIdentities(bytes.NewReader(raw)); err == nil && len(list) == 1 {
+		switch identity := list[0].(type) {
+		case *age.X25519Identity:
+			o.Recipient = identity.Recipient().String()
+		case *age.HybridIdentity:
+			o.Recipient = identity.Recipient().String()
+		}
+	}
+	if o.Recipient == "" {
+		return cli.Usagef("%s does not hold one age key; name a file that --share-key or age-keygen has written", o.ShareFile)
+	}
+	return nil
 }
 
 // create writes both secret keys, or none.
 func (o *operatorKeys) create() (err error) {
 	inUse := func(name string, err error) error {
 		if errors.Is(err, fs.ErrExist) {
-			return cli.Usagef("%s exists and is not overwritten: it may be a key that is in use", name)
+			return cli.Usagef("%s exists and is not overwritten: it may be a key that is in use; --show prints its public half", name)
 		}
 		return err
 	}

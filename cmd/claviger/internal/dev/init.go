@@ -122,10 +122,13 @@ func (a *newApp) write(ctx context.Context, s *cli.Streams) error {
 
 // next says what to do with the new folder.
 func (a *newApp) next(w io.Writer) {
-	sim, tidy := "", ""
-	if world := filepath.Join(filepath.Dir(a.cluster), simworld.WorldFile); !a.hardware && exists(world) && !findsWorld(a.dir, world) {
+	sim, tidy, elsewhere := "", "", ""
+	if world := filepath.Join(filepath.Dir(a.cluster), simworld.WorldFile); !a.hardware && exists(world) {
 		if full, err := filepath.Abs(world); err == nil {
 			sim = "  export " + connect.SimVariable + "=" + hint.Path(full) + "\n"
+		}
+		if findsWorld(a.dir, world) {
+			sim, elsewhere = "", "\nOnly if you move the app out of this folder, name the simulator:\n\n"+sim
 		}
 	}
 	if !a.complete {
@@ -171,7 +174,7 @@ and in another terminal, in the same folder:
 
 %[3]s  claviger app call %s write 'buy milk'
   claviger app call %[4]s read
-`, hint.Path(a.dir), tidy, sim, a.name)
+%[5]s`, hint.Path(a.dir), tidy, sim, a.name, elsewhere)
 }
 
 // findsWorld reports whether commands in a folder find a world file by themselves.
