@@ -109,6 +109,7 @@ func (f *appCallFlags) call(ctx context.Context, s *cli.Streams, name, topic str
 		return nil, err
 	}
 	var answer []byte
+	guessed := f.constraint == ""
 	err := f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
 		if err := v.Target.MaySend(f.url); err != nil {
 			return err
@@ -138,9 +139,9 @@ func (f *appCallFlags) call(ctx context.Context, s *cli.Streams, name, topic str
 		}
 		f.cluster.WaitsFor(v, "the app at "+redact.URL(f.url)+" to answer")
 		answer, err = f.converse(ctx, to, topic, body)
-		return err
+		return f.explain(err, guessed)
 	})
-	return answer, f.explain(err)
+	return answer, err
 }
 
 // bound finds out what an app is bound to that nobody has named a constraint for.
@@ -197,10 +198,14 @@ func (f *appCallFlags) converse(ctx context.Context, to *client.Client, topic st
 	}
 }
 
-// explain says what a sender can do about an error.
-func (f *appCallFlags) explain(err error) error {
-	if dial, ok := errors.AsType[*net.OpError](err); ok && dial.Op == "dial" && errors.Is(err, client.ErrUnknown) {
-		return fmt.Errorf("no app answers at %s: %w; start it, or name its address with --url", redact.URL(f.url), err)
+// explain says what a sender can do about an error of the app. Guessed is true if nobody has named the constraint.
+func (f *appCallFlags) explain(err error, guessed bool) error {
+	if dial, ok := errors.AsType[*net.OpError](err); ok && dial.Op == "dial" {
+		err = fmt.Errorf("no app answers at %s: %w; start it, or name its address with --url. If it has ended, its log says why", redact.URL(f.url), err)
+		if guessed {
+			err = fmt.Errorf("%w\nThis command expects an app that is bound to %s. --constraint or --image-version names another one", err, f.constraint)
+		}
+		return err
 	}
 	if p, ok := errors.AsType[*client.Problem](err); ok && p.Code == "cannot_open" {
 		err = fmt.Errorf("%w\nThe letter was sealed to %s. If the app has another Config.Policy, name it with --constraint. For a simulated app without a policy, name its Config.Version with --image-version", err, f.constraint)
