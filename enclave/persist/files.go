@@ -91,7 +91,7 @@ func (d dirFiles) Create(name string) (File, error) {
 }
 
 func (d dirFiles) open(name string, how int) (File, error) {
-	f, err := threads.Hold(func() (*os.File, error) { return os.OpenFile(d.path(name), how, 0o600) })
+	f, err := threads.Hold(func() (*os.File, error) { return openRenamable(d.path(name), how) })
 	if err != nil {
 		return nil, err
 	}
@@ -99,7 +99,7 @@ func (d dirFiles) open(name string, how int) (File, error) {
 }
 
 func (d dirFiles) Rename(from, to string) error {
-	return threads.HoldFor(func() error { return os.Rename(d.path(from), d.path(to)) })
+	return threads.HoldFor(func() error { return renameOpen(string(d), from, to) })
 }
 
 func (d dirFiles) Sync() error {
