@@ -54,7 +54,7 @@ const (
 // waits says what waits for what, the worst cause first.
 func (s *site) waits(now time.Time, names map[string]string) []wait {
 	if s.dev && s.clusterErr != nil {
-		return []wait{{gradeStops, "'claviger dev' does not answer.", sentence(s.clusterErr.Error()), nil, "If it has ended, start it again. This page finds it by itself.", "claviger dev"}}
+		return []wait{{gradeStops, "'claviger dev' does not answer.", "", nil, "If it has ended, start it again. This page finds it by itself.", "claviger dev"}}
 	}
 	all, down := s.clusterWaits()
 	if !down {

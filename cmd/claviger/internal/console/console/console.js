@@ -11,6 +11,7 @@ import { showWaits } from './waits.js';
 const views = new Map([['overview', 'Overview'], ['activity', 'Activity'], ['functions', 'Functions'], ['cluster', 'Cluster'], ['policies', 'Policies']]);
 const often = 5000, seldom = 15_000;
 const lateAfter = 60_000; // an answer waits for as long as somebody has not typed the passphrase of their key
+const clusterLateAfter = 10_000; // the command tries for longer, and a silent cluster must not look well meanwhile
 
 /** The summary judges these parts. */
 const judged = ['cluster', 'hosts', 'policies'];
@@ -32,7 +33,8 @@ async function guarded(id, show) {
 		dataset['old'] = since + why;
 		for (const other of others) other['old'] = `${since}.`;
 	};
-	const late = setTimeout(() => old(". The terminal of 'claviger console' may ask for your key."), lateAfter);
+	const late = id === 'cluster' ? setTimeout(() => old('.'), clusterLateAfter)
+		: setTimeout(() => old(". The terminal of 'claviger console' may ask for your key."), lateAfter);
 	let lost = '';
 	try {
 		await show();
