@@ -2,25 +2,25 @@ package paste
 
 import (
 	"bytes"
-	"encoding/base64"
 	"encoding/hex"
 	"errors"
 	"strings"
 
+	core "github.com/claviger/claviger/internal/core/paste"
 	"github.com/claviger/claviger/internal/saved"
 )
 
 // unarmoured returns what a file holds as binary or as text. isBinary tells the two apart.
 func unarmoured(raw []byte, what string, isBinary func([]byte) bool) ([]byte, error) {
-	if err := bound(raw); err != nil {
+	if err := core.Bound(raw); err != nil {
 		return nil, err
 	}
 	if isBinary(raw) {
 		return raw, nil
 	}
-	plain, err := text(raw)
+	plain, err := core.Text(raw)
 	if errors.Is(err, saved.ErrText) {
-		return nil, refuse("neither a binary %s nor text", what)
+		return nil, core.Refuse("neither a binary %s nor text", what)
 	}
 	if err != nil {
 		return nil, err
@@ -35,20 +35,20 @@ func unarmoured(raw []byte, what string, isBinary func([]byte) bool) ([]byte, er
 			out = fromDecimal(plain)
 		}
 		if out == nil {
-			return nil, refuse("hexadecimal digits that are no whole bytes; some of the text is missing")
+			return nil, core.Refuse("hexadecimal digits that are no whole bytes; some of the text is missing")
 		}
 		return out, nil
 	}
-	if out := fromBase64(plain); out != nil {
+	if out := core.FromBase64(plain); out != nil {
 		return out, nil
 	}
 	if before, _, found := bytes.Cut(plain, []byte("\n*")); found && isHex(before) {
-		return nil, refuse("a hex dump in which * stands for missing lines; 'od -v' writes all of them")
+		return nil, core.Refuse("a hex dump in which * stands for missing lines; 'od -v' writes all of them")
 	}
 	if plain[0] == '{' || plain[0] == '<' {
-		return nil, refuse("a whole document; save the value of the %s alone", what)
+		return nil, core.Refuse("a whole document; save the value of the %s alone", what)
 	}
-	return nil, refuse("text that is neither hexadecimal digits nor Base64 of a %s; 'xxd -p FILE' and 'base64 FILE' write them", what)
+	return nil, core.Refuse("text that is neither hexadecimal digits nor Base64 of a %s; 'xxd -p FILE' and 'base64 FILE' write them", what)
 }
 
 // separators stand between hexadecimal digits.
@@ -74,27 +74,6 @@ func fromHex(text []byte) []byte {
 		}
 	}
 	if len(out) == 0 {
-		return nil
-	}
-	return out
-}
-
-// fromBase64 decodes Base64 in either alphabet, with or without padding, line ends and quotation marks. It returns nil if
-// the text is anything else.
-func fromBase64(text []byte) []byte {
-	plain := bytes.Map(func(r rune) rune {
-		switch r {
-		case ' ', '\t', '\r', '\n':
-			return -1
-		case '-':
-			return '+'
-		case '_':
-			return '/'
-		}
-		return r
-	}, bytes.Trim(text, `"'`))
-	out, err := base64.RawStdEncoding.AppendDecode(nil, bytes.TrimRight(plain, "="))
-	if err != nil || len(out) == 0 {
 		return nil
 	}
 	return out

@@ -10,55 +10,13 @@ package paste
 import (
 	"bytes"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"strings"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/oereport"
-	"github.com/claviger/claviger/internal/saved"
+	core "github.com/claviger/claviger/internal/core/paste"
 )
-
-// MaxFile is how many bytes a file may have. The largest quote has room as hexadecimal digits in UTF-16, with separators.
-const MaxFile = 1 << 20
-
-// ErrForm says that a file does not hold what it should, in no form that this package knows.
-var ErrForm = errors.New("not in a form that can be read")
-
-func refuse(format string, args ...any) error {
-	return fmt.Errorf("%w: "+format, append([]any{ErrForm}, args...)...)
-}
-
-// blank is what may follow anything without meaning anything: line ends of editors, and the NUL of C.
-const blank = " \t\r\n\x00"
-
-func bound(raw []byte) error {
-	if len(raw) > MaxFile {
-		return refuse("%d bytes, the limit is %d", len(raw), MaxFile)
-	}
-	return nil
-}
-
-// text returns the file as text, without the white space around it.
-func text(raw []byte) ([]byte, error) {
-	if err := bound(raw); err != nil {
-		return nil, err
-	}
-	plain, err := saved.Text(raw)
-	if err != nil { // UTF-16 ends in a NUL that must stay, so they are cut off only where it was none
-		plain, err = saved.Text(bytes.TrimRight(raw, blank))
-	}
-	if errors.Is(err, saved.ErrEncoding) { // all that is read here is ASCII: only names around it can be in a code page
-		plain, err = raw, nil
-	}
-	if err != nil {
-		return nil, refuse("%w", err)
-	}
-	if plain = bytes.Trim(plain, blank); len(plain) == 0 {
-		return nil, refuse("the file is empty")
-	}
-	return plain, nil
-}
 
 // Quote returns the quote in a file that holds it as binary, as hexadecimal digits or in Base64, alone or in an Open Enclave
 // report. Zeros and line ends behind it are left out.
@@ -85,7 +43,7 @@ func Quote(raw []byte) ([]byte, error) {
 // cut returns the first size bytes of raw if what follows them is blank, else all.
 func cut(raw []byte, size uint64) []byte {
 	whole := raw[:min(size, uint64(len(raw)))]
-	if len(bytes.Trim(raw[len(whole):], blank)) == 0 {
+	if len(bytes.Trim(raw[len(whole):], core.Blank)) == 0 {
 		return whole
 	}
 	return raw
@@ -94,14 +52,14 @@ func cut(raw []byte, size uint64) []byte {
 // Document returns a TCB info or a QE identity. Its signature covers the bytes as Intel wrote them, so nothing inside is
 // touched.
 func Document(raw []byte) ([]byte, error) {
-	document, err := text(raw)
+	document, err := core.Text(raw)
 	switch {
 	case err != nil:
 		return nil, err
 	case bytes.HasPrefix(document, []byte("<")):
-		return nil, refuse("a web page; save the answer of the collateral service itself")
+		return nil, core.Refuse("a web page; save the answer of the collateral service itself")
 	case !bytes.HasPrefix(document, []byte("{")):
-		return nil, refuse("no JSON document; save the body of the answer alone, without its headers")
+		return nil, core.Refuse("no JSON document; save the body of the answer alone, without its headers")
 	}
 	return document, nil
 }
@@ -109,7 +67,7 @@ func Document(raw []byte) ([]byte, error) {
 // Token returns a signed attestation result, a JWT. It has no white space, so line ends inside are those of mail programs
 // and terminals.
 func Token(raw []byte) (string, error) {
-	token, err := text(raw)
+	token, err := core.Text(raw)
 	if err != nil {
 		return "", err
 	}

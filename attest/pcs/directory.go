@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/paste"
+	"github.com/claviger/claviger/internal/core/paste"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/threads"
 )

@@ -2,27 +2,41 @@ package ratls
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"sync"
 
+	core "github.com/claviger/claviger/internal/core/ratls"
 	"github.com/claviger/claviger/internal/exchange"
+	"github.com/claviger/claviger/internal/exchange/pool"
 )
+
+// DialFunc opens a channel. It is for callers that configure each one anew, as a client does that learns of its servers
+// as it goes; a Dialer is for one configuration. That it returns a *Conn keeps other connections out.
+type DialFunc func(ctx context.Context, network, addr string) (*Conn, error)
+
+// HTTP1Transport sends HTTP/1.1 over channels that f opens, one request at a time on each.
+func (f DialFunc) HTTP1Transport() *Transport { return core.DialFunc(f).HTTP1Transport() }
+
+// HTTP2Transport sends HTTP/2 over channels that f opens: all requests to one address share a connection. The server must be
+// prepared as ConfigureServer does it; there is no fallback to HTTP/1.1.
+func (f DialFunc) HTTP2Transport() *Transport { return core.DialFunc(f).HTTP2Transport() }
 
 // FramesTransport sends requests in frames over channels that f opens, as Claviger's own nodes take them: they cost less than HTTP/2. To
 // servers that refuse the protocol of f it sends HTTP/2 over channels of h, until Renew. Requests to one address share a connection.
 func (f DialFunc) FramesTransport(h DialFunc) *Transport {
-	return newTransport(func() connections {
-		return &framesPool{frames: exchange.NewPool(f.dial), http: newHTTPPool(h.dial, onlyHTTP2)}
+	return core.NewTransport(func() core.Connections {
+		return &framesPool{frames: pool.New(core.DialFunc(f).Dial), http: core.DialFunc(h).HTTP2Connections()}
 	})
 }
 
 // framesPool has connections of both kinds.
 type framesPool struct {
-	frames *exchange.Pool
-	http   httpPool
+	frames *pool.Pool
+	http   core.Connections
 	older  sync.Map // addresses whose servers know no frames
 }
 
@@ -36,7 +50,7 @@ func (p *framesPool) RoundTrip(req *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
-	if exchange.Carries(req, body) {
+	if pool.Carries(req, body) {
 		res, err := p.frames.Do(req, body)
 		if r, ok := errors.AsType[*RefusedError](err); !ok || r.Code != CodeProtocol {
 			return res, err
@@ -74,7 +88,7 @@ func (p *framesPool) CloseIdleConnections() {
 	p.http.CloseIdleConnections()
 }
 
-func (p *framesPool) retire() {
+func (p *framesPool) Retire() {
 	p.frames.Retire()
-	p.http.retire()
+	p.http.Retire()
 }

@@ -6,21 +6,21 @@ import (
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/outage"
-	"github.com/claviger/claviger/kds/httpapi"
+	"github.com/claviger/claviger/internal/readiness"
 )
 
 // publicReasons say by part why an instance is not ready. Everybody may read them, so they have no addresses. The log has more.
 var publicReasons = map[string]string{
-	httpapi.PartCluster:  "the key cluster does not confirm this instance's writes",
-	httpapi.PartQuorum:   "too few nodes of the key cluster answer",
-	httpapi.PartDatabase: "this instance cannot read or write the app's database",
-	httpapi.PartDisk:     "this instance cannot write to its disk",
+	readiness.PartCluster:  "the key cluster does not confirm this instance's writes",
+	readiness.PartQuorum:   "too few nodes of the key cluster answer",
+	readiness.PartDatabase: "this instance cannot read or write the app's database",
+	readiness.PartDisk:     "this instance cannot write to its disk",
 }
 
 // watchWrites keeps up to date what Ready says, until ctx ends. The log gets each change once.
 func (a *App) watchWrites(ctx context.Context) {
 	missing := ""
-	outage.Watch(ctx, a.lackForWrites, func(lack *httpapi.Lack) {
+	outage.Watch(ctx, a.lackForWrites, func(lack *readiness.Lack) {
 		switch {
 		case lack == nil:
 			missing = ""
@@ -28,7 +28,7 @@ func (a *App) watchWrites(ctx context.Context) {
 			a.Log.Info("this instance serves again")
 		case lack.Part != missing:
 			missing = lack.Part
-			var public error = &httpapi.Lack{Part: lack.Part, Err: errors.New(publicReasons[lack.Part])}
+			var public error = &readiness.Lack{Part: lack.Part, Err: errors.New(publicReasons[lack.Part])}
 			a.lacks.Store(&public)
 			a.Log.Warn("this instance cannot serve: clients have to use others", "missing", lack.Part, "reason", lack.Err)
 		}
@@ -36,7 +36,7 @@ func (a *App) watchWrites(ctx context.Context) {
 }
 
 // lackForWrites says what a write would miss now. An app without a database and without maps writes nothing.
-func (a *App) lackForWrites(ctx context.Context) *httpapi.Lack {
+func (a *App) lackForWrites(ctx context.Context) *readiness.Lack {
 	a.mu.Lock()
 	writes := a.table != nil || len(a.stores) > 0
 	a.mu.Unlock()
@@ -52,7 +52,7 @@ func (a *App) lackForWrites(ctx context.Context) *httpapi.Lack {
 		return outage.Disk(a.data)
 	}
 	if err := a.tableTakesWrites(ctx); err != nil {
-		return &httpapi.Lack{Part: httpapi.PartDatabase, Err: err}
+		return &readiness.Lack{Part: readiness.PartDatabase, Err: err}
 	}
 	return nil
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/azure"
 	"github.com/claviger/claviger/enclave"
-	"github.com/claviger/claviger/enclave/internal/turns"
+	"github.com/claviger/claviger/enclave/internal/queue"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/tsm"
 )
@@ -40,9 +40,9 @@ type Config struct {
 type TEE struct {
 	config Config
 	kind   enclave.Kind
-	turns  *turns.Device // the TPM serves one at a time
+	turns  *queue.Device // the TPM serves one at a time
 
-	services *turns.Device // the host's, which may be silent
+	services *queue.Device // the host's, which may be silent
 	hardware *hardware     // what vouches for the TPM; the same for hours. It belongs to whose turn it is with the services
 	lastRead time.Time     // of the paravisor's report; it belongs to the same turn
 }
@@ -66,7 +66,7 @@ func Open(c Config) (*TEE, error) {
 	if c.Clock == nil {
 		c.Clock = time.Now
 	}
-	t := &TEE{config: c, kind: enclave.AzureTDX, turns: turns.New(1), services: turns.New(1)}
+	t := &TEE{config: c, kind: enclave.AzureTDX, turns: queue.New(1), services: queue.New(1)}
 	r, err := t.report()
 	if err != nil {
 		return nil, fmt.Errorf("azurevm: %w: %w", enclave.ErrUnsupported, err)
@@ -154,12 +154,12 @@ func (t *TEE) Quote(ctx context.Context, reportData [enclave.ReportDataSize]byte
 	if t == nil || t.turns == nil {
 		return nil, fmt.Errorf("azurevm: %w: use Open", enclave.ErrUnsupported)
 	}
-	h, err := turns.Take(ctx, t.services, func() (*hardware, error) { return t.vouched(ctx, reportData) })
+	h, err := queue.Take(ctx, t.services, func() (*hardware, error) { return t.vouched(ctx, reportData) })
 	if err != nil {
 		return nil, fmt.Errorf("azurevm: %w", err)
 	}
 	parts := attest.AzureParts{HCLReport: h.report.raw, ReportData: reportData, Leaf: h.leaf, Issuer: h.issuer, TDQuote: h.tdQuote}
-	return turns.Take(ctx, t.turns, func() ([]byte, error) {
+	return queue.Take(ctx, t.turns, func() ([]byte, error) {
 		tpm, err := t.tpm()
 		if err != nil {
 			return nil, fmt.Errorf("azurevm: %w", err)

@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/simpki"
 	"github.com/claviger/claviger/enclave"
-	"github.com/claviger/claviger/enclave/internal/turns"
+	"github.com/claviger/claviger/enclave/internal/queue"
 	"github.com/claviger/claviger/enclave/secret"
 )
 
@@ -107,14 +107,14 @@ func (m *Machine) Launch(image Image) (*Enclave, error) {
 		history := m.world.follow()
 		image.Firmware = history.vmFirmware(m.Name())
 	}
-	return &Enclave{machine: m, image: image, device: turns.New(1)}, nil
+	return &Enclave{machine: m, image: image, device: queue.New(1)}, nil
 }
 
 // Enclave is an image that runs on a machine.
 type Enclave struct {
 	machine *Machine
 	image   Image
-	device  *turns.Device
+	device  *queue.Device
 }
 
 var _ enclave.TEE = (*Enclave)(nil)
@@ -138,7 +138,7 @@ func (e *Enclave) Quote(ctx context.Context, reportData [enclave.ReportDataSize]
 	if took <= 0 {
 		return e.quote(reportData)
 	}
-	return turns.Take(ctx, e.device, func() ([]byte, error) {
+	return queue.Take(ctx, e.device, func() ([]byte, error) {
 		time.Sleep(took)
 		return e.quote(reportData)
 	})

@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/enclave"
-	"github.com/claviger/claviger/enclave/internal/turns"
+	"github.com/claviger/claviger/enclave/internal/queue"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/tsm"
 )
@@ -35,7 +35,7 @@ type TEE struct {
 	config  Config
 	reports tsm.Reports
 	old     bool          // the kernel has no configfs-tsm
-	device  *turns.Device // it makes one report at a time
+	device  *queue.Device // it makes one report at a time
 }
 
 var _ enclave.TEE = (*TEE)(nil)
@@ -49,7 +49,7 @@ func Open(c Config) (*TEE, error) {
 	if c.Kernel == nil {
 		c.Kernel = tsm.Linux{}
 	}
-	t := &TEE{config: c, reports: tsm.Reports{Kernel: c.Kernel, Provider: provider}, device: turns.New(1)}
+	t := &TEE{config: c, reports: tsm.Reports{Kernel: c.Kernel, Provider: provider}, device: queue.New(1)}
 	err := t.reports.Probe()
 	if fault, ok := errors.AsType[*tsm.Fault](err); ok && (fault.Need == tsm.NeedConfigfs || fault.Need == tsm.NeedDriver) {
 		if _, old := t.ioctl([64]byte{}); !errors.Is(old, fs.ErrNotExist) {
@@ -75,7 +75,7 @@ func (t *TEE) Quote(ctx context.Context, reportData [enclave.ReportDataSize]byte
 	if t == nil || t.device == nil {
 		return nil, fmt.Errorf("snpguest: %w: use Open", enclave.ErrUnsupported)
 	}
-	answer, err := turns.Take(ctx, t.device, func() (answer, error) { return t.report(ctx, reportData) })
+	answer, err := queue.Take(ctx, t.device, func() (answer, error) { return t.report(ctx, reportData) })
 	if err != nil {
 		return nil, fmt.Errorf("snpguest: report: %w", trouble(err))
 	}

@@ -9,7 +9,7 @@ import (
 	"syscall"
 
 	"github.com/claviger/claviger/enclave"
-	"github.com/claviger/claviger/enclave/internal/turns"
+	"github.com/claviger/claviger/enclave/internal/queue"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/tsm"
 )
@@ -35,7 +35,7 @@ var errExtended = errors.New("tdxguest: no quote shows the measurements that thi
 // works. It is safe for concurrent use.
 type TEE struct {
 	reports tsm.Reports
-	device  *turns.Device // it makes one quote at a time
+	device  *queue.Device // it makes one quote at a time
 }
 
 var _ enclave.TEE = (*TEE)(nil)
@@ -50,7 +50,7 @@ func Open() (*TEE, error) { return OpenOn(tsm.Linux{}) }
 // OpenOn is Open for another kernel than that of this process. It is for packages
 // of this module.
 func OpenOn(k tsm.Kernel) (*TEE, error) {
-	t := &TEE{reports: tsm.Reports{Kernel: k, Provider: provider}, device: turns.New(1)}
+	t := &TEE{reports: tsm.Reports{Kernel: k, Provider: provider}, device: queue.New(1)}
 	err := t.reports.Probe()
 	if err == nil {
 		_, err = t.report([64]byte{})
@@ -95,7 +95,7 @@ func (t *TEE) Quote(ctx context.Context, reportData [enclave.ReportDataSize]byte
 		return nil, fmt.Errorf("tdxguest: report: %w", err)
 	}
 	for range maxExtended {
-		raw, err := turns.Take(ctx, t.device, func() ([]byte, error) { return t.reports.Make(ctx, reportData[:], maxQuote) })
+		raw, err := queue.Take(ctx, t.device, func() ([]byte, error) { return t.reports.Make(ctx, reportData[:], maxQuote) })
 		if err != nil {
 			return nil, fmt.Errorf("tdxguest: quote: %w", trouble(err))
 		}

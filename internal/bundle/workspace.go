@@ -8,8 +8,8 @@ import (
 	"runtime"
 	"strings"
 
-	"github.com/goccy/go-yaml"
 	"github.com/tidwall/jsonc"
+	"go.yaml.in/yaml/v3"
 
 	"github.com/claviger/claviger/internal/saved"
 )

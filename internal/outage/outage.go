@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/readiness"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
-	"github.com/claviger/claviger/kds/httpapi"
 )
 
 const (
@@ -23,7 +23,7 @@ const (
 )
 
 // Watch looks again and again until ctx ends. It reports each look of an outage, and nil once when the outage is over.
-func Watch(ctx context.Context, look func(context.Context) *httpapi.Lack, report func(*httpapi.Lack)) {
+func Watch(ctx context.Context, look func(context.Context) *readiness.Lack, report func(*readiness.Lack)) {
 	tick := time.NewTicker(Every)
 	defer tick.Stop()
 	for failed := 0; ; {
@@ -56,7 +56,7 @@ type Registers interface {
 }
 
 // Cluster reads a register that nobody writes. Most nodes must answer for that, as for a write.
-func Cluster(ctx context.Context, registers Registers, name string) *httpapi.Lack {
+func Cluster(ctx context.Context, registers Registers, name string) *readiness.Lack {
 	r, err := registers.Register(name)
 	if err == nil {
 		_, _, err = r.Read(ctx)
@@ -65,18 +65,18 @@ func Cluster(ctx context.Context, registers Registers, name string) *httpapi.Lac
 }
 
 // OfCluster says which part is missing after a question for a register. A cluster that is too old to have registers lacks nothing.
-func OfCluster(err error) *httpapi.Lack {
+func OfCluster(err error) *readiness.Lack {
 	switch {
 	case err == nil, errors.Is(err, client.ErrOutdated), errors.Is(err, &api.Problem{Code: api.CodeNodeOutdated}):
 		return nil
 	case errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}):
-		return &httpapi.Lack{Part: httpapi.PartQuorum, Err: err}
+		return &readiness.Lack{Part: readiness.PartQuorum, Err: err}
 	}
-	return &httpapi.Lack{Part: httpapi.PartCluster, Err: err}
+	return &readiness.Lack{Part: readiness.PartCluster, Err: err}
 }
 
 // Disk writes a file into a directory and removes it. It does not wait for the disk: a full or read-only one refuses the write itself.
-func Disk(dir string) *httpapi.Lack {
+func Disk(dir string) *readiness.Lack {
 	draft, err := durable.Begin(filepath.Join(dir, "probe"), 0o600)
 	if err == nil {
 		defer draft.Drop()
@@ -84,7 +84,7 @@ func Disk(dir string) *httpapi.Lack {
 		err = errors.Join(err, draft.Close()) // network file systems tell it now
 	}
 	if err != nil {
-		return &httpapi.Lack{Part: httpapi.PartDisk, Err: err}
+		return &readiness.Lack{Part: readiness.PartDisk, Err: err}
 	}
 	return nil
 }

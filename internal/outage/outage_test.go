@@ -10,9 +10,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/internal/readiness"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
-	"github.com/claviger/claviger/kds/httpapi"
 )
 
 func TestWatch(t *testing.T) {
@@ -22,7 +22,7 @@ func TestWatch(t *testing.T) {
 		ctx, end := context.WithCancel(t.Context())
 		defer end()
 		var reports []string
-		Watch(ctx, func(context.Context) *httpapi.Lack {
+		Watch(ctx, func(context.Context) *readiness.Lack {
 			if len(answers) == 0 {
 				end()
 				return nil
@@ -30,9 +30,9 @@ func TestWatch(t *testing.T) {
 			err := answers[0]
 			answers = answers[1:]
 			return OfCluster(err)
-		}, func(l *httpapi.Lack) {
+		}, func(l *readiness.Lack) {
 			if l == nil {
-				l = &httpapi.Lack{Part: "nothing"}
+				l = &readiness.Lack{Part: "nothing"}
 			}
 			reports = append(reports, l.Part)
 		})
@@ -47,10 +47,10 @@ func TestSilenceIsAnOutage(t *testing.T) {
 		ctx, end := context.WithCancel(t.Context())
 		defer end()
 		began := time.Now()
-		Watch(ctx, func(ctx context.Context) *httpapi.Lack {
+		Watch(ctx, func(ctx context.Context) *readiness.Lack {
 			<-ctx.Done()
 			return OfCluster(ctx.Err())
-		}, func(*httpapi.Lack) { end() })
+		}, func(*readiness.Lack) { end() })
 		if took := time.Since(began); took != 21*time.Second {
 			t.Errorf("reported after %v", took)
 		}
@@ -65,7 +65,7 @@ func TestDisk(t *testing.T) {
 	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
 		t.Errorf("the probe has left %v, %v", left, err)
 	}
-	if lack := Disk(filepath.Join(dir, "gone")); lack == nil || lack.Part != httpapi.PartDisk {
+	if lack := Disk(filepath.Join(dir, "gone")); lack == nil || lack.Part != readiness.PartDisk {
 		t.Errorf("a directory that is gone: %v", lack)
 	}
 }

@@ -14,10 +14,10 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/paste"
 	"github.com/claviger/claviger/attest/pcs"
 	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/enclave/snpguest"
+	"github.com/claviger/claviger/internal/core/paste"
 	"github.com/claviger/claviger/internal/durable"
 )
 

@@ -4,13 +4,10 @@ import (
 	"context"
 	"log/slog"
 	"net/http"
-	"strings"
 
-	"github.com/gorilla/mux"
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"github.com/claviger/claviger/internal/httpserver"
+	"github.com/claviger/claviger/internal/readiness"
 )
 
 // Admin returns the handler of the operator's plain listener: GET /healthz answers 200 while the process serves at all,
@@ -18,25 +15,21 @@ import (
 // answer. An error of ready that is a [Lack] names the part. The host reads all of it: nothing secret may be in ready's errors or in a metric.
 // Browsers get the metrics only by an IP address or a private name, because of DNS rebinding.
 func Admin(ready func(context.Context) error, gatherer prometheus.Gatherer, log *slog.Logger) http.Handler {
-	state, own := &readiness{ready: ready, log: log}, prometheus.NewRegistry()
-	own.MustRegister(state)
-	r := mux.NewRouter().SkipClean(true)
-	r.HandleFunc("/healthz", func(w http.ResponseWriter, _ *http.Request) {
-		httpserver.Write(w, http.StatusOK, "text/plain; charset=utf-8", []byte("ok\n"))
-	}).Methods(reads()...)
-	r.HandleFunc("/readyz", func(w http.ResponseWriter, r *http.Request) {
-		if text, _ := state.missing(r.Context()); text != "" {
-			httpserver.Write(w, http.StatusServiceUnavailable, "text/plain; charset=utf-8", []byte(text+"\n"))
-			return
-		}
-		httpserver.Write(w, http.StatusOK, "text/plain; charset=utf-8", []byte("ready\n"))
-	}).Methods(reads()...)
-	r.Handle("/metrics", httpserver.InTurns(promhttp.HandlerFor(prometheus.Gatherers{gatherer, own}, promhttp.HandlerOpts{
-		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelWarn),
-	}))).Methods(reads()...)
-	r.MethodNotAllowedHandler = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Allow", strings.Join(reads(), ", "))
-		httpserver.Write(w, http.StatusMethodNotAllowed, "text/plain; charset=utf-8", []byte("this is for reading: GET or HEAD\n"))
-	})
-	return httpserver.RefuseRebinding(r, "/healthz", "/readyz")
+	return readiness.Admin(ready, gatherer, log)
 }
+
+// The parts without which a process is not ready, as a [Lack] names them.
+const (
+	PartCluster    = readiness.PartCluster    // no member of it answers
+	PartQuorum     = readiness.PartQuorum     // members answer, and too few to decide
+	PartDatabase   = readiness.PartDatabase   // that keeps the stores
+	PartEvidence   = readiness.PartEvidence   // of this process: the quote service is away, or the cluster refuses what it says
+	PartCollateral = readiness.PartCollateral // for that evidence
+	PartDisk       = readiness.PartDisk
+	PartBuild      = readiness.PartBuild     // a newer one
+	PartAdmission  = readiness.PartAdmission // to the cluster, which answers
+	PartOperators  = readiness.PartOperators // who must decide something first
+)
+
+// Lack is a readiness error that knows what is missing.
+type Lack = readiness.Lack

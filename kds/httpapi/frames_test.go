@@ -14,6 +14,7 @@ import (
 
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/internal/exchange"
+	"github.com/claviger/claviger/internal/exchange/pool"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -44,7 +45,7 @@ func ways(t *testing.T, h http.Handler, peer *ratls.Peer) (http2, frames way) {
 	protocols := new(http.Protocols)
 	protocols.SetUnencryptedHTTP2(true)
 	transport := &http.Transport{Protocols: protocols}
-	pool := exchange.NewPool((&net.Dialer{}).DialContext)
+	pool := pool.New((&net.Dialer{}).DialContext)
 	t.Cleanup(func() {
 		transport.CloseIdleConnections()
 		pool.Retire()

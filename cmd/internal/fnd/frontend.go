@@ -21,7 +21,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/httpserver"
-	"github.com/claviger/claviger/kds/httpapi"
+	"github.com/claviger/claviger/internal/readiness"
 )
 
 const (
@@ -58,9 +58,9 @@ type frontend struct {
 	started   time.Time
 	maxCalls  int // as configured; 0 is the default
 	open      atomic.Pointer[Service]
-	door      *backup.Door                 // nil without backups
-	moving    atomic.Bool                  // projects, to a policy
-	outage    atomic.Pointer[httpapi.Lack] // of the cluster, while the service is open
+	door      *backup.Door                   // nil without backups
+	moving    atomic.Bool                    // projects, to a policy
+	outage    atomic.Pointer[readiness.Lack] // of the cluster, while the service is open
 
 	moves  sync.Mutex // held while the projects move into a database, which replaces the service
 	config *Config    // guarded by moves; nil: they cannot move
@@ -112,15 +112,15 @@ func (f *frontend) ready(context.Context) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.reason == nil {
-		return &httpapi.Lack{Part: httpapi.PartCluster, Err: errors.New("starting: the cluster has not given the runtime its keys yet")}
+		return &readiness.Lack{Part: readiness.PartCluster, Err: errors.New("starting: the cluster has not given the runtime its keys yet")}
 	}
 	if errors.Is(f.reason, backup.ErrNotAccepted) {
-		return &httpapi.Lack{Part: httpapi.PartOperators, Err: f.reason}
+		return &readiness.Lack{Part: readiness.PartOperators, Err: f.reason}
 	}
 	if errors.Is(f.reason, errDatabase) {
-		return &httpapi.Lack{Part: httpapi.PartDatabase, Err: fmt.Errorf("waiting for %w", f.reason)}
+		return &readiness.Lack{Part: readiness.PartDatabase, Err: fmt.Errorf("waiting for %w", f.reason)}
 	}
-	return &httpapi.Lack{Part: httpapi.PartCluster, Err: fmt.Errorf("waiting for the cluster at %s: %w", f.endpoints, f.reason)}
+	return &readiness.Lack{Part: readiness.PartCluster, Err: fmt.Errorf("waiting for the cluster at %s: %w", f.endpoints, f.reason)}
 }
 
 // ServeHTTP implements http.Handler.
@@ -167,7 +167,7 @@ func (f *frontend) serve(ctx context.Context, listener, admin net.Listener, regi
 	group.Go(func() error {
 		return daemon.ServeCalls(ctx, listener, promhttp.InstrumentHandlerCounter(requests, f), f.maxCalls, f.log)
 	})
-	forOperators := f.withMoves(ctx, f.withBackups(f.withStatus(httpapi.Admin(f.ready, registry, f.log))))
+	forOperators := f.withMoves(ctx, f.withBackups(f.withStatus(readiness.Admin(f.ready, registry, f.log))))
 	forOperators = httpserver.RefuseRebinding(forOperators, "/healthz", "/readyz")
 	group.Go(func() error { return daemon.Serve(ctx, admin, forOperators, f.log) })
 	group.Go(func() error {

@@ -5,25 +5,25 @@ import (
 	"fmt"
 
 	"github.com/claviger/claviger/internal/outage"
-	"github.com/claviger/claviger/kds/httpapi"
+	"github.com/claviger/claviger/internal/readiness"
 )
 
 // watch asks again and again whether the cluster decides, until ctx ends. Calls that write stored data fail without it, so another host may
 // be the better one to ask.
-func (f *frontend) watch(ctx context.Context, look func(context.Context) *httpapi.Lack) {
-	outage.Watch(ctx, look, func(lack *httpapi.Lack) {
+func (f *frontend) watch(ctx context.Context, look func(context.Context) *readiness.Lack) {
+	outage.Watch(ctx, look, func(lack *readiness.Lack) {
 		if lack != nil {
 			what := "the cluster does not answer at %s; calls that write data are refused: %w"
-			if lack.Part == httpapi.PartQuorum {
+			if lack.Part == readiness.PartQuorum {
 				what = "too few nodes of the cluster at %s answer; calls that write data are refused: %w"
 			}
-			lack = &httpapi.Lack{Part: lack.Part, Err: fmt.Errorf(what, f.endpoints, lack.Err)}
+			lack = &readiness.Lack{Part: lack.Part, Err: fmt.Errorf(what, f.endpoints, lack.Err)}
 		}
 		f.outage.Store(lack)
 	})
 }
 
 // decides says what is missing if the cluster does not decide.
-func (s *Service) decides(ctx context.Context) *httpapi.Lack {
+func (s *Service) decides(ctx context.Context) *readiness.Lack {
 	return outage.Cluster(ctx, s.keys, "functions/ready")
 }

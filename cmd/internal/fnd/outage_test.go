@@ -14,8 +14,8 @@ import (
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/outage"
+	"github.com/claviger/claviger/internal/readiness"
 	"github.com/claviger/claviger/kds/api"
-	"github.com/claviger/claviger/kds/httpapi"
 )
 
 // A host that serves says when the cluster has gone, and when it is back. An election is no outage.
@@ -25,7 +25,7 @@ func TestOutageOfTheCluster(t *testing.T) {
 		f := newFrontend([]string{"kds.example:7443"}, nil, slog.New(slog.DiscardHandler))
 		f.open.Store(&Service{})
 		var now atomic.Pointer[error]
-		go f.watch(t.Context(), func(context.Context) *httpapi.Lack { return outage.OfCluster(*now.Load()) })
+		go f.watch(t.Context(), func(context.Context) *readiness.Lack { return outage.OfCluster(*now.Load()) })
 		for _, c := range []struct {
 			err  error
 			wait time.Duration

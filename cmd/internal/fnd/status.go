@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/internal/origin"
-	"github.com/claviger/claviger/kds/httpapi"
+	"github.com/claviger/claviger/internal/readiness"
 )
 
 // statusTime bounds what a status waits for: the database, where hosts share one.
@@ -21,7 +21,7 @@ const statusTime = 2 * time.Second
 func (s *Service) Admin() http.Handler {
 	f := newFrontend(nil, nil, s.log)
 	f.open.Store(s)
-	return httpserver.RefuseRebinding(f.withStatus(httpapi.Admin(f.ready, s.registry, s.log)), "/healthz", "/readyz")
+	return httpserver.RefuseRebinding(f.withStatus(readiness.Admin(f.ready, s.registry, s.log)), "/healthz", "/readyz")
 }
 
 // withStatus adds GET /status to the admin listener. It answers with a [functions.Status]. Its parameter project may be repeated, and is what the
@@ -69,7 +69,7 @@ func (f *frontend) status(ctx context.Context, projects []string) (*functions.St
 		return s, nil
 	}
 	s.Reason, s.Missing = strings.Join(strings.Fields(err.Error()), " "), "other"
-	if l, ok := errors.AsType[*httpapi.Lack](err); ok {
+	if l, ok := errors.AsType[*readiness.Lack](err); ok {
 		s.Missing = l.Part
 	}
 	return s, nil

@@ -18,9 +18,9 @@ import (
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/postgres"
+	"github.com/claviger/claviger/internal/readiness"
 	"github.com/claviger/claviger/internal/redact"
 	"github.com/claviger/claviger/internal/stores"
-	"github.com/claviger/claviger/kds/httpapi"
 )
 
 // schema keeps the projects' stores apart from those of apps in the same database.
@@ -146,11 +146,11 @@ func lackOf(err error) error {
 	case errors.Is(err, functions.ErrLeaving):
 		return err
 	case errors.Is(err, persist.ErrRolledBack):
-		return &httpapi.Lack{Part: httpapi.PartOperators, Err: fmt.Errorf("%w was put back to an older state: bring the newest one, or accept this one and restart all function hosts: %w", errDatabase, err)}
+		return &readiness.Lack{Part: readiness.PartOperators, Err: fmt.Errorf("%w was put back to an older state: bring the newest one, or accept this one and restart all function hosts: %w", errDatabase, err)}
 	case errors.Is(err, persist.ErrRegister):
-		return &httpapi.Lack{Part: httpapi.PartCluster, Err: fmt.Errorf("calls are refused as busy until the cluster answers: %w", err)}
+		return &readiness.Lack{Part: readiness.PartCluster, Err: fmt.Errorf("calls are refused as busy until the cluster answers: %w", err)}
 	case errors.Is(err, persist.ErrNoRoom):
-		return &httpapi.Lack{Part: httpapi.PartDatabase, Err: fmt.Errorf("calls that write data are refused until %w has room: %w", errDatabase, err)}
+		return &readiness.Lack{Part: readiness.PartDatabase, Err: fmt.Errorf("calls that write data are refused until %w has room: %w", errDatabase, err)}
 	}
-	return &httpapi.Lack{Part: httpapi.PartDatabase, Err: fmt.Errorf("calls are refused as busy until %w answers: %w", errDatabase, err)}
+	return &readiness.Lack{Part: readiness.PartDatabase, Err: fmt.Errorf("calls are refused as busy until %w answers: %w", errDatabase, err)}
 }

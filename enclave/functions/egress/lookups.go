@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/netip"
 
+	"github.com/claviger/claviger/enclave/internal/queue"
 	"github.com/claviger/claviger/enclave/internal/turns"
 )
 
@@ -28,7 +29,7 @@ func (f fewLookups) LookupNetIP(ctx context.Context, network, host string) ([]ne
 	if err := f.places.Wait(ctx, h.project); err != nil {
 		return nil, err
 	}
-	return turns.Finish(ctx, func() { f.places.Leave(h.project) }, func() ([]netip.Addr, error) {
+	return queue.Finish(ctx, func() { f.places.Leave(h.project) }, func() ([]netip.Addr, error) {
 		return f.names.LookupNetIP(context.WithoutCancel(ctx), network, host)
 	})
 }

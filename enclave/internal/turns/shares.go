@@ -1,3 +1,4 @@
+// Package turns lets owners who do not trust each other take turns at a limited number of places.
 package turns
 
 import (

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	core "github.com/claviger/claviger/internal/core/remote"
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/raftstore"
 )
@@ -140,7 +141,7 @@ func (s *Server) cut() {
 }
 
 // next reads a frame; how long the client takes to begin one is its own affair, or first.
-func (s *Server) next(conn net.Conn, r io.Reader, first time.Duration, allowed ...frameType) (frameType, []byte, error) {
+func (s *Server) next(conn net.Conn, r io.Reader, first time.Duration, allowed ...core.FrameType) (core.FrameType, []byte, error) {
 	idle := time.Time{}
 	if first > 0 {
 		idle = time.Now().Add(first)
@@ -154,7 +155,7 @@ func (s *Server) next(conn net.Conn, r io.Reader, first time.Duration, allowed .
 	if err != nil {
 		return 0, nil, err
 	}
-	return readFrame(r, func() { conn.SetReadDeadline(time.Now().Add(stepTime)) }, allowed...)
+	return core.ReadFrame(r, func() { conn.SetReadDeadline(time.Now().Add(stepTime)) }, allowed...)
 }
 
 func write(conn net.Conn, frame []byte) error {
@@ -168,19 +169,19 @@ func write(conn net.Conn, frame []byte) error {
 // refuse tells the client why its connection ends, and gives it a moment to
 // read that: bytes of its that nobody reads would make the system discard it.
 func refuse(conn net.Conn, err error) {
-	if write(conn, appendFrame(nil, frameFault, fault(err))) != nil {
+	if write(conn, core.AppendFrame(nil, core.FrameFault, fault(err))) != nil {
 		return
 	}
 	if tcp, ok := conn.(interface{ CloseWrite() error }); ok {
 		tcp.CloseWrite()
 	}
 	conn.SetReadDeadline(time.Now().Add(drainTime))
-	io.CopyN(io.Discard, conn, maxBatch)
+	io.CopyN(io.Discard, conn, core.MaxBatch)
 }
 
 func (s *Server) serve(ctx context.Context, conn net.Conn, guest *httpserver.Guest) {
 	log := s.log.With("from", conn.RemoteAddr().String())
-	t, payload, err := s.next(conn, conn, firstTime, frameCreate, frameRecords, frameList)
+	t, payload, err := s.next(conn, conn, firstTime, core.FrameCreate, core.FrameRecords, core.FrameList)
 	if err != nil {
 		log.Debug("a connection without a request", "reason", err)
 		return
@@ -191,12 +192,12 @@ func (s *Server) serve(ctx context.Context, conn net.Conn, guest *httpserver.Gue
 		return
 	}
 	switch log = log.With("archive", name.String()); t {
-	case frameCreate:
+	case core.FrameCreate:
 		guest.Leave()
 		err = s.keep(conn, bufio.NewReaderSize(conn, 64<<10), name, log)
-	case frameRecords:
+	case core.FrameRecords:
 		err = s.sendRecords(ctx, conn, guest, name)
-	case frameList:
+	case core.FrameList:
 		err = s.sendNames(conn, guest)
 	}
 	if err != nil && ctx.Err() != nil {
@@ -247,7 +248,7 @@ func (s *Server) keep(conn net.Conn, r io.Reader, name Name, log *slog.Logger) e
 		return nil
 	}
 	log.Info("the archive is closed", "records", held)
-	return write(conn, appendCount(nil, frameDone, held)) // now that it can be read
+	return write(conn, core.AppendCount(nil, core.FrameDone, held)) // now that it can be read
 }
 
 func (s *Server) receive(conn net.Conn, r io.Reader, name Name, log *slog.Logger) (held uint64, closed bool, err error) {
@@ -260,7 +261,7 @@ func (s *Server) receive(conn net.Conn, r io.Reader, name Name, log *slog.Logger
 		return 0, false, err
 	}
 	log.Info("a new archive")
-	if err := write(conn, appendCount(nil, frameDone, 0)); err != nil {
+	if err := write(conn, core.AppendCount(nil, core.FrameDone, 0)); err != nil {
 		return 0, false, errors.Join(err, archive.Close())
 	}
 	held, closed, err = s.follow(conn, r, archive, log)
@@ -274,31 +275,31 @@ func (s *Server) receive(conn net.Conn, r io.Reader, name Name, log *slog.Logger
 // follow does what the client asks for until it asks for close, or is gone.
 func (s *Server) follow(conn net.Conn, r io.Reader, archive raftstore.Archive, log *slog.Logger) (held uint64, closed bool, err error) {
 	for {
-		t, payload, err := s.next(conn, r, 0, frameAppend, frameSync, frameCut, frameDrop, frameClose)
+		t, payload, err := s.next(conn, r, 0, core.FrameAppend, core.FrameSync, core.FrameCut, core.FrameDrop, core.FrameClose)
 		if errors.Is(err, io.EOF) {
 			return held, false, nil
 		}
 		if err != nil {
 			return held, false, err
 		}
-		if t == frameAppend {
+		if t == core.FrameAppend {
 			if held, err = appendBatch(archive, payload, held); err != nil {
 				return held, false, err
 			}
 			continue
 		}
-		if count(payload) != held {
-			return held, false, fmt.Errorf("%w: the client has sent %d records, %d are here", ErrProtocol, count(payload), held)
+		if core.Count(payload) != held {
+			return held, false, fmt.Errorf("%w: the client has sent %d records, %d are here", ErrProtocol, core.Count(payload), held)
 		}
-		if t == frameClose {
+		if t == core.FrameClose {
 			return held, true, nil
 		}
-		answer := appendCount(nil, frameDone, held)
+		answer := core.AppendCount(nil, core.FrameDone, held)
 		if err := s.do(archive, t, log); err != nil {
-			if _, kept := errors.AsType[*keptError](err); !kept {
+			if _, kept := errors.AsType[*core.KeptError](err); !kept {
 				return held, false, err
 			}
-			answer = appendFrame(nil, frameFault, fault(err))
+			answer = core.AppendFrame(nil, core.FrameFault, fault(err))
 		}
 		if err := write(conn, answer); err != nil {
 			return held, false, err
@@ -308,7 +309,7 @@ func (s *Server) follow(conn net.Conn, r io.Reader, archive raftstore.Archive, l
 
 func appendBatch(archive raftstore.Archive, batch []byte, held uint64) (uint64, error) {
 	for len(batch) > 0 {
-		record, rest, err := nextRecord(batch)
+		record, rest, err := core.NextRecord(batch)
 		if err != nil {
 			return held, err
 		}
@@ -320,16 +321,16 @@ func appendBatch(archive raftstore.Archive, batch []byte, held uint64) (uint64, 
 	return held, nil
 }
 
-func (s *Server) do(archive raftstore.Archive, t frameType, log *slog.Logger) error {
+func (s *Server) do(archive raftstore.Archive, t core.FrameType, log *slog.Logger) error {
 	switch t {
-	case frameSync:
+	case core.FrameSync:
 		return archive.Sync()
-	case frameCut:
+	case core.FrameCut:
 		return archive.Cut()
-	case frameDrop:
+	case core.FrameDrop:
 		if err := archive.Drop(); err != nil {
 			log.Warn("the archive was not trimmed and goes on growing", "reason", err)
-			return &keptError{ServerError{Text: err.Error()}}
+			return &core.KeptError{ServerError: ServerError{Text: err.Error()}}
 		}
 	}
 	return nil
@@ -340,7 +341,7 @@ func (s *Server) sendRecords(ctx context.Context, conn net.Conn, guest *httpserv
 	if s.writing(name) {
 		return ErrBusy
 	}
-	if !guest.Take(2 * maxBatch) { // the batch, and its frame
+	if !guest.Take(2 * core.MaxBatch) { // the batch, and its frame
 		return net.ErrClosed
 	}
 	batch, n := []byte(nil), uint64(0)
@@ -348,7 +349,7 @@ func (s *Server) sendRecords(ctx context.Context, conn net.Conn, guest *httpserv
 		if len(batch) == 0 {
 			return nil
 		}
-		err := write(conn, appendFrame(nil, frameBatch, batch))
+		err := write(conn, core.AppendFrame(nil, core.FrameBatch, batch))
 		batch = batch[:0]
 		return err
 	}
@@ -359,9 +360,9 @@ func (s *Server) sendRecords(ctx context.Context, conn net.Conn, guest *httpserv
 		if err != nil {
 			return errors.Join(flush(), err) // what could be read comes first
 		}
-		batch = appendRecord(batch, record)
+		batch = core.AppendRecord(batch, record)
 		n++
-		if len(batch) < batchSize {
+		if len(batch) < core.BatchSize {
 			continue
 		}
 		if err := flush(); err != nil {
@@ -371,7 +372,7 @@ func (s *Server) sendRecords(ctx context.Context, conn net.Conn, guest *httpserv
 	if err := flush(); err != nil {
 		return err
 	}
-	return write(conn, appendCount(nil, frameEnd, n))
+	return write(conn, core.AppendCount(nil, core.FrameEnd, n))
 }
 
 func (s *Server) list(guest *httpserver.Guest) ([]Name, error) {
@@ -381,7 +382,7 @@ func (s *Server) list(guest *httpserver.Guest) ([]Name, error) {
 		return nil, net.ErrClosed
 	}
 	names, err := s.backend.List()
-	if err == nil && !guest.Take(min(len(names), MaxList)*nameSize) {
+	if err == nil && !guest.Take(min(len(names), MaxList)*core.NameSize) {
 		return nil, net.ErrClosed
 	}
 	return names, err
@@ -396,15 +397,17 @@ func (s *Server) sendNames(conn net.Conn, guest *httpserver.Guest) error {
 		return fmt.Errorf("archive/remote: more than %d archives; move old ones away", MaxList)
 	}
 	for rest := names; len(rest) > 0; {
-		n := min(len(rest), maxNames)
+		n := min(len(rest), core.MaxNames)
 		var payload []byte
 		for _, name := range rest[:n] {
-			payload = name.append(payload)
+			payload = core.AppendName(payload, name)
 		}
-		if err := write(conn, appendFrame(nil, frameNames, payload)); err != nil {
+		if err := write(conn, core.AppendFrame(nil, core.FrameNames, payload)); err != nil {
 			return err
 		}
 		rest = rest[n:]
 	}
-	return write(conn, appendCount(nil, frameEnd, uint64(len(names))))
+	return write(conn, core.AppendCount(nil, core.FrameEnd, uint64(len(names))))
 }
+
+var _ Backend = Directory{}

@@ -16,7 +16,6 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/quote"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/internal/ceremony"
 	"github.com/claviger/claviger/internal/hint"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
@@ -200,7 +199,7 @@ func (f *approveFlags) sign(s *cli.Streams, st *node.Statement, m *api.Manifest,
 	if err != nil {
 		return err
 	}
-	signed := ceremony.NewSeveral(&m.Operators, messages)
+	signed := newSeveral(&m.Operators, messages)
 	for _, name := range f.with {
 		raw, err := s.ReadText(name, maxApprovalsFile)
 		if err != nil {
@@ -208,7 +207,7 @@ func (f *approveFlags) sign(s *cli.Streams, st *node.Statement, m *api.Manifest,
 		}
 		var theirs []api.Approval
 		if err = api.DecodeJSON(raw, maxApprovalsFile, &theirs); err != nil {
-			err = fmt.Errorf("%w: %w", ceremony.ErrSignature, err)
+			err = fmt.Errorf("%w: %w", errSignature, err)
 		} else {
 			err = signed.Add(theirs...)
 		}

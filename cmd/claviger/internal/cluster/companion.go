@@ -5,7 +5,6 @@ import (
 	"crypto/ed25519"
 	"errors"
 
-	"github.com/claviger/claviger/internal/ceremony"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -13,10 +12,10 @@ var errOtherCompanion = errors.New("it differs in what is signed with the statem
 
 // companion collects signatures of a second message that operators sign together with a statement. Without a message it collects none,
 // and refuses files that have one.
-type companion struct{ ceremony.Signatures }
+type companion struct{ signatures }
 
 func newCompanion(operators *api.Operators, message []byte) *companion {
-	return &companion{ceremony.Signatures{Operators: operators, Message: message}}
+	return &companion{signatures{Operators: operators, Message: message}}
 }
 
 // take adds the signatures from another operator's file, which must be of the same message.

@@ -16,7 +16,6 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/internal/ceremony"
 	"github.com/claviger/claviger/internal/hint"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
@@ -292,7 +291,7 @@ var errOtherStatement = errors.New("the operators before you have signed somethi
 // sign gathers approvals of this very statement, adds those of the keys, and writes them.
 func (f *recoverApproveFlags) sign(s *cli.Streams, l *loaded, raw []byte, view *statementView) error {
 	operators := l.operatorsOf(l.report.Archive(view.Statement.Source.ServerID))
-	signed := ceremony.Signatures{Operators: operators, Message: raw}
+	signed := signatures{Operators: operators, Message: raw}
 	admitted, terms := newCompanion(operators, view.admin), newCompanion(operators, view.terms)
 	for _, name := range f.with {
 		var brought node.RecoveryApprovals

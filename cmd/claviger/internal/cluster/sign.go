@@ -16,7 +16,6 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/internal/ceremony"
 	"github.com/claviger/claviger/internal/hint"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
@@ -154,7 +153,7 @@ func (f *statementFlags) sign(ctx context.Context, s *cli.Streams, c *client.Cli
 
 // gather adds the signatures of --with and --key. One that is not good is an error: it would be missed at the worst time.
 func (f *statementFlags) gather(s *cli.Streams, ch *change) error {
-	signed := ceremony.Signatures{Operators: ch.operators, Message: ch.request.Statement}
+	signed := signatures{Operators: ch.operators, Message: ch.request.Statement}
 	then := newCompanion(ch.operators, following(ch.request).Statement)
 	others, err := f.others(s)
 	if err != nil {

@@ -1,0 +1,35 @@
+package paste
+
+import (
+	"bytes"
+
+	"golang.org/x/crypto/cryptobyte"
+	"golang.org/x/crypto/cryptobyte/asn1"
+
+	core "github.com/claviger/claviger/internal/core/paste"
+)
+
+// CRL returns the revocation list in a file as DER. The file may hold it as DER, as PEM among other text, as hexadecimal
+// digits, which is how a PCCS serves it, or in Base64.
+func CRL(raw []byte) ([]byte, error) {
+	if plain, err := core.Text(raw); err == nil && bytes.Contains(plain, []byte("-----BEGIN")) {
+		lists, err := core.Blocks(plain, "X509 CRL")
+		if err != nil {
+			return nil, err
+		}
+		if len(lists) != 1 {
+			return nil, core.Refuse("%d revocation lists; save one alone", len(lists))
+		}
+		return lists[0], nil
+	}
+	der, err := unarmoured(raw, "revocation list", core.IsDER)
+	if err != nil {
+		return nil, err
+	}
+	rest := cryptobyte.String(der)
+	var list cryptobyte.String
+	if rest.ReadASN1Element(&list, asn1.SEQUENCE) {
+		der = cut(der, uint64(len(list)))
+	}
+	return der, nil
+}

@@ -1,0 +1,40 @@
+package cluster
+
+import (
+	"bytes"
+	"crypto/ed25519"
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/kds/api"
+)
+
+func key(n byte) ed25519.PrivateKey {
+	return ed25519.NewKeyFromSeed(bytes.Repeat([]byte{n}, ed25519.SeedSize))
+}
+
+// signatures of others count once for each operator. One that does not count is told, because nobody would miss it before the file is used.
+func TestSignatures(t *testing.T) {
+	t.Parallel()
+	message, one, two, stranger := []byte("statement"), key(1), key(2), key(3)
+	operators := &api.Operators{Threshold: 2, Keys: [][]byte{one.Public().(ed25519.PublicKey), two.Public().(ed25519.PublicKey)}}
+	s := signatures{Operators: operators, Message: message}
+	for name, list := range map[string][]api.Approval{
+		"is not an operator":  api.Approve(message, stranger),
+		"over something else": api.Approve([]byte("another"), one),
+		"not an approval":     {{}},
+	} {
+		if err := s.Add(list...); !errors.Is(err, errSignature) || !strings.Contains(err.Error(), name) || len(s.List()) != 0 {
+			t.Errorf("%s: %v, %d count", name, err, len(s.List()))
+		}
+	}
+	for _, k := range []ed25519.PrivateKey{two, one, two} {
+		if err := s.Add(api.Approve(message, k)...); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := operators.Check(message, s.List()); err != nil || len(s.Keys()) != 2 {
+		t.Errorf("%v, %q", err, s.Keys())
+	}
+}

@@ -1,0 +1,125 @@
+package ratls_test
+
+import (
+	"context"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptrace"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/attest/ratls"
+	core "github.com/claviger/claviger/internal/core/ratls"
+	"github.com/claviger/claviger/internal/exchange"
+)
+
+// serveFrames is serveHTTP for a server that takes frames on channels of their own protocol.
+func serveFrames(t *testing.T, l net.Listener, protocol string) {
+	t.Helper()
+	s := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Length", strconv.FormatInt(r.ContentLength, 10))
+		core.WhoAsks(w, r)
+		io.Copy(w, r.Body)
+	})}
+	ratls.ConfigureServer(s)
+	both := exchange.NewServer(s, func(c net.Conn) bool { return c.(*ratls.Conn).Peer().Protocol == protocol })
+	go both.Serve(l)
+	t.Cleanup(func() { both.Close(); l.Close() })
+}
+
+// Requests go in frames where the server takes them, and in HTTP/2 where it does not, or where frames have no room.
+func TestFramesTransport(t *testing.T) {
+	t.Parallel()
+	b := core.NewBed(t)
+	for name, knows := range map[string]bool{"a server of ours": true, "an older one": false} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			cfg := core.ServerConfig(b, "node")
+			if knows {
+				cfg.Protocols = append(cfg.Protocols, "frames/1")
+			}
+			l := ratls.NewListener(core.Loopback(t), cfg)
+			serveFrames(t, l, "frames/1")
+			conns := 0
+			dialer := func(protocol string) ratls.DialFunc {
+				cfg := core.ClientConfig(b, "app")
+				cfg.Protocols = []string{protocol}
+				return func(ctx context.Context, network, addr string) (*ratls.Conn, error) {
+					conns++
+					return core.DialWith(cfg)(ctx, network, addr)
+				}
+			}
+			transport := dialer("frames/1").FramesTransport(dialer("app/1"))
+			t.Cleanup(transport.CloseIdleConnections)
+			send := func(body io.Reader) string {
+				var peer ratls.Peer
+				ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{GotConn: func(info httptrace.GotConnInfo) {
+					peer = info.Conn.(*ratls.Conn).Peer()
+				}})
+				r := must(http.NewRequestWithContext(ctx, http.MethodPost, "https://"+l.Addr().String(), body))
+				res, err := transport.RoundTrip(r)
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer res.Body.Close()
+				if length := res.Header.Get("Length"); body == nil && length != "0" {
+					t.Errorf("no body, of length %s", length)
+				}
+				if peer.Verified == nil {
+					t.Error("the trace does not lead to the peer")
+				}
+				return string(must(io.ReadAll(res.Body)))
+			}
+			want := map[bool]string{true: "HTTP/2.0 channel-bound for frames/1body", false: "HTTP/2.0 channel-bound for app/1body"}[knows]
+			if got := send(nil); got+"body" != want {
+				t.Errorf("without a body: %s", got)
+			}
+			for range 2 {
+				if got := send(strings.NewReader("body")); got != want {
+					t.Error(got)
+				}
+			}
+			if got := map[bool]int{true: 1, false: 2}[knows]; conns != got {
+				t.Errorf("%d connections, want %d", conns, got)
+			}
+			if got := send(struct{ io.Reader }{strings.NewReader("body")}); got != "HTTP/2.0 channel-bound for app/1body" {
+				t.Errorf("a stream: %s", got)
+			}
+			if got := send(strings.NewReader(strings.Repeat("x", exchange.MaxBody+1))); !strings.HasPrefix(got, "HTTP/2.0 channel-bound for app/1x") {
+				t.Errorf("a large body: %.60s", got)
+			}
+			before := conns
+			transport.Renew()
+			if got := send(strings.NewReader("body")); got != want || conns == before {
+				t.Errorf("after Renew: %s, %d connections", got, conns-before)
+			}
+		})
+	}
+}
+
+// What cannot be sent is not sent, and says why.
+func TestFramesTransportRefuses(t *testing.T) {
+	t.Parallel()
+	b := core.NewBed(t)
+	dial := core.DialWith(core.ClientConfig(b, "app"))
+	transport := ratls.DialFunc(dial).FramesTransport(ratls.DialFunc(dial))
+	plain := core.Loopback(t)
+	r := must(http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+plain.Addr().String(), nil))
+	if _, err := transport.RoundTrip(r); err == nil || !strings.Contains(err.Error(), ratls.ErrPlainHTTP.Error()) {
+		t.Errorf("a plain URL: %v", err)
+	}
+	r = must(http.NewRequestWithContext(t.Context(), http.MethodPost, "https://"+plain.Addr().String(), strings.NewReader("x")))
+	r.ContentLength = 2
+	if _, err := transport.RoundTrip(r); err == nil || !strings.Contains(err.Error(), "reading the body") {
+		t.Errorf("half a body: %v", err)
+	}
+}
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}

@@ -1,0 +1,291 @@
+package pool
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/internal/exchange"
+	"github.com/claviger/claviger/internal/framing"
+)
+
+// asked is a request as a client writes it.
+func asked(id uint32, path, body string) []byte {
+	frame := append(exchange.Begin(nil, exchange.KindRequest, http.Header{"A": {"b"}}, "POST", path, "node"), body...)
+	exchange.Seal(frame, id)
+	return frame
+}
+
+func join(frames ...[]byte) []byte { return bytes.Join(frames, nil) }
+
+// changed is a request with one text in the place of another of the same length.
+func changed(from, to string) []byte {
+	return bytes.Replace(asked(1, "/", ""), []byte(from), []byte(to), 1)
+}
+
+// Whoever does not keep to the format or to the bounds loses the connection.
+func TestBadClients(t *testing.T) {
+	huge := framing.AppendHead(nil, exchange.KindRequest, int(exchange.KindRequest.Most())+1)
+	headless := framing.AppendHead(nil, exchange.KindRequest, 8)
+	headless = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(headless, 1), 99)
+	var crowd []byte
+	for id := range uint32(exchange.MaxRequests + 1) {
+		crowd = append(crowd, asked(id+1, "/wait", "")...)
+	}
+	for name, tc := range map[string]struct {
+		say     []byte
+		answers int // at most, where there is a fault, and exactly else
+		after   time.Duration
+		silent  bool // it is no fault that a log should tell
+	}{
+		"a huge frame":            {say: huge},
+		"an unknown kind":         {say: exchange.Small(9, 1)},
+		"a server's frame":        {say: exchange.Small(exchange.KindPong, 1)},
+		"a short frame":           {say: append(framing.AppendHead(nil, exchange.KindPing, 2), 0, 0)},
+		"a long cancellation":     {say: append(framing.AppendHead(nil, exchange.KindCancel, 6), 0, 0, 0, 0, 0, 0)},
+		"HTTP/2":                  {say: []byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")},
+		"HTTP/1.1":                {say: []byte("GET / HTTP/1.1\r\nHost: a\r\n\r\n")},
+		"no head":                 {say: headless},
+		"id 0":                    {say: asked(0, "/", "")},
+		"the same request twice":  {say: join(asked(1, "/", ""), asked(1, "/", "")), answers: 1},
+		"an older id":             {say: join(asked(2, "/", ""), asked(1, "/", "")), answers: 1},
+		"one request too many":    {say: crowd},
+		"a line break":            {say: changed("b", "\n")},
+		"a header in small":       {say: changed("A", "a")},
+		"a header with a space":   {say: changed("A", " ")},
+		"a target without a path": {say: asked(1, "https://a", "")},
+		"a method in small":       {say: changed("POST", "post")},
+		"cancelled before asked":  {say: join(exchange.Small(exchange.KindCancel, 7), asked(1, "/", "")), answers: 1, after: time.Minute + exchange.LingerTime, silent: true},
+		"half a head":             {say: huge[:3], after: 7 * time.Second, silent: true},
+		"half a request":          {say: asked(1, "/", "12345")[:30], after: 7 * time.Second, silent: true},
+		"one and a half":          {say: join(asked(1, "/", ""), asked(2, "/", "12345")[:30]), answers: 1, after: 7 * time.Second, silent: true},
+		"silence":                 {after: time.Minute + exchange.LingerTime, silent: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			in(t, func(w http.ResponseWriter, r *http.Request) {
+				if r.URL.Path == "/wait" {
+					<-r.Context().Done()
+				}
+			}, func(b *bench) {
+				conn, err := b.dial(b.Context(), "", "")
+				if err != nil {
+					b.Fatal(err)
+				}
+				defer conn.Close()
+				began := time.Now()
+				go conn.Write(tc.say)
+				answers := 0
+				for {
+					k, n, err := framing.ReadHead[exchange.Kind](conn)
+					if err != nil {
+						break
+					}
+					if _, err := io.CopyN(io.Discard, conn, n); err != nil {
+						b.Fatal(err)
+					}
+					if k == exchange.KindAnswer {
+						answers++
+					}
+				}
+				if took := time.Since(began); answers > tc.answers || tc.silent && answers < tc.answers || took != tc.after {
+					b.Errorf("%d answers, and the end after %v", answers, took)
+				}
+				synctest.Wait()
+				if told := strings.Contains(b.log.String(), exchange.ErrFrame.Error()); told == tc.silent {
+					b.Errorf("the log says %q", b.log)
+				}
+			})
+		})
+	}
+}
+
+// A client that does not read ends after a while, and its requests with it.
+func TestDeafClient(t *testing.T) {
+	in(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(make([]byte, exchange.MaxBody)) }, func(b *bench) {
+		conn, err := b.dial(b.Context(), "", "")
+		if err != nil {
+			b.Fatal(err)
+		}
+		defer conn.Close()
+		if _, err := conn.Write(asked(1, "/", "")); err != nil {
+			b.Fatal(err)
+		}
+		time.Sleep(exchange.StepTime + time.Second)
+		synctest.Wait()
+		if len(b.server.Conns) != 0 {
+			b.Error("the connection stays open")
+		}
+	})
+}
+
+// server answers a client by hand.
+func server(t *testing.T, say func(conn net.Conn), test func(b *bench)) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		b := &bench{T: t}
+		b.pool = New(func(context.Context, string, string) (net.Conn, error) {
+			ours, theirs := net.Pipe()
+			b.dialed++
+			go func() {
+				defer theirs.Close()
+				say(theirs)
+			}()
+			return ours, nil
+		})
+		test(b)
+		b.pool.Retire()
+		time.Sleep(time.Minute) // for the other end
+	})
+}
+
+// answered is an answer as a server writes it.
+func answered(id uint32, status, body string) []byte {
+	frame := append(exchange.Begin(nil, exchange.KindAnswer, nil, status), body...)
+	exchange.Seal(frame, id)
+	return frame
+}
+
+// Nothing that a server says is taken for an answer unless it is one.
+func TestBadServers(t *testing.T) {
+	for name, tc := range map[string]struct {
+		say  []byte
+		want string
+	}{
+		"an answer":               {answered(1, "200", "x"), "200 x"},
+		"to another request":      {answered(2, "200", "x"), "nobody waits"},
+		"an interim answer":       {answered(1, "103", ""), "status"},
+		"a status too high":       {answered(1, "1000", ""), "status"},
+		"a word for a status":     {answered(1, "yes", ""), "status"},
+		"a client's frame":        {exchange.Small(exchange.KindRequest, 1), "malformed"},
+		"half an answer":          {answered(1, "200", "x")[:12], "lost"},
+		"nothing":                 {nil, "lost"},
+		"a huge answer":           {framing.AppendHead(nil, exchange.KindAnswer, int(exchange.KindAnswer.Most())+1), "malformed"},
+		"always the end":          {exchange.Small(exchange.KindClosing, 0), "takes no more requests"},
+		"the end after an answer": {join(answered(1, "200", "x"), exchange.Small(exchange.KindClosing, 1)), "200 x"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			server(t, func(conn net.Conn) {
+				if _, _, err := framing.ReadHead[exchange.Kind](conn); err != nil {
+					return
+				}
+				go io.Copy(io.Discard, conn)
+				_, _ = conn.Write(tc.say)
+				time.Sleep(time.Second)
+			}, func(b *bench) {
+				if got := b.ask(b.Context(), "/", ""); !strings.Contains(got, tc.want) {
+					b.Errorf("%s, want %s", got, tc.want)
+				}
+			})
+		})
+	}
+}
+
+// A server that is gone without a word is noticed.
+func TestSilentServer(t *testing.T) {
+	server(t, func(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) }, func(b *bench) {
+		began := time.Now()
+		if got := b.ask(b.Context(), "/", ""); !strings.Contains(got, "silence") || time.Since(began) != pingTime+pongTime {
+			b.Errorf("after %v: %s", time.Since(began), got)
+		}
+	})
+}
+
+// A ping is answered while a request is at work, so the client goes on waiting.
+func TestSlowServer(t *testing.T) {
+	in(t, func(w http.ResponseWriter, r *http.Request) {
+		time.Sleep(5 * time.Minute)
+		echo(w, r)
+	}, func(b *bench) {
+		if got := b.ask(b.Context(), "/", "x"); got != "200 x" {
+			b.Error(got)
+		}
+	})
+}
+
+// FuzzFrames: no bytes make a server or a client panic or take more than they may, and what parses has one encoding.
+func FuzzFrames(f *testing.F) {
+	f.Add(asked(1, "/v1/keys", `{"name":"db"}`))
+	f.Add(answered(7, "200", "{}"))
+	f.Add(join(exchange.Small(exchange.KindPing, 1), exchange.Small(exchange.KindCancel, 2), exchange.Small(exchange.KindClosing, 3)))
+	f.Add(changed("A", "\x00"))
+	f.Fuzz(func(t *testing.T, raw []byte) {
+		ours, theirs := net.Pipe()
+		defer ours.Close()
+		theirs.Close()
+		in := exchange.NewInput(ours, time.Second)
+		in.Reset(bytes.NewReader(raw))
+		for {
+			k, id, contents, err := in.Next(func(exchange.Kind) bool { return true }, func(exchange.Kind, int) error { return nil })
+			if err != nil {
+				return
+			}
+			for words := 1; words <= 3; words += 2 {
+				m, err := exchange.Parse(contents, words)
+				if err != nil {
+					continue
+				}
+				if !exchange.Fits(m.Header) && len(contents) < exchange.MaxHead/4 {
+					t.Fatalf("an unusable header was taken: %q", m.Header)
+				}
+				frame := append(exchange.Begin(nil, k, m.Header, m.Words[:words]...), m.Body...)
+				exchange.Seal(frame, id)
+				again, err := exchange.Parse(frame[framing.HeadSize+exchange.IDSize:], words)
+				if err != nil || again.Words != m.Words || len(again.Header) != len(m.Header) || !bytes.Equal(again.Body, m.Body) {
+					t.Fatalf("%+v became %+v, %v", m, again, err)
+				}
+			}
+		}
+	})
+}
+
+// A client that asks and does not read keeps the server busy with no more than its share.
+func TestUnreadAnswers(t *testing.T) {
+	in(t, echo, func(b *bench) {
+		conn, err := b.dial(b.Context(), "", "")
+		if err != nil {
+			b.Fatal(err)
+		}
+		defer conn.Close()
+		var taken atomic.Uint32
+		go func() {
+			for id := uint32(1); id < 9*exchange.MaxRequests; id++ {
+				if _, err := conn.Write(asked(id, "/", "")); err != nil {
+					return
+				}
+				taken.Store(id)
+			}
+		}()
+		synctest.Wait()
+		if n := taken.Load(); n > exchange.MaxRequests+2 {
+			b.Errorf("%d answers wait for a client that reads none", n)
+		}
+	})
+}
+
+// A server that reads nothing keeps no caller beyond the end of its context, whatever the size of the request.
+func TestDeafServer(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		for _, size := range []int{0, exchange.MaxBody} {
+			ours, theirs := net.Pipe()
+			b := &bench{T: t, pool: New(func(context.Context, string, string) (net.Conn, error) { return ours, nil })}
+			for range 2 { // the first one writes, and the second waits for its turn
+				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+				begun := time.Now()
+				if got := b.ask(ctx, "/", strings.Repeat("x", size)); got != "error: "+context.DeadlineExceeded.Error() || time.Since(begun) != time.Second {
+					t.Errorf("%d bytes: %s after %v", size, got, time.Since(begun))
+				}
+				cancel()
+			}
+			theirs.Close()
+		}
+	})
+}

@@ -1,0 +1,220 @@
+package pool
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptrace"
+	"net/url"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/internal/exchange"
+	"github.com/claviger/claviger/internal/framing"
+)
+
+// A request goes into a frame if the other end takes all of it. Each case is at a bound, or one beyond.
+func TestWhatFramesCarry(t *testing.T) {
+	t.Parallel()
+	headers := func(n int) http.Header {
+		h := http.Header{}
+		for i := range n {
+			h.Add("A", fmt.Sprint(i))
+		}
+		return h
+	}
+	value := strings.Repeat("x", exchange.MaxHead/2-2*exchange.TextSize-1)
+	for name, tc := range map[string]struct {
+		url, host string
+		header    http.Header
+		body      int
+		want      bool
+	}{
+		"the largest body":      {"https://h/", "", nil, exchange.MaxBody, true},
+		"a larger body":         {"https://h/", "", nil, exchange.MaxBody + 1, false},
+		"the longest path":      {"https://h/" + strings.Repeat("p", exchange.MaxHead/16-4) + "?qq", "", nil, 0, true},
+		"a longer path":         {"https://h/" + strings.Repeat("p", exchange.MaxHead/16-3) + "?qq", "", nil, 0, false},
+		"the longest host":      {"https://h/", strings.Repeat("h", exchange.MaxHead/16-2), nil, 0, true},
+		"a longer host":         {"https://h/", strings.Repeat("h", exchange.MaxHead/16-1), nil, 0, false},
+		"the most headers":      {"https://h/", "", headers(exchange.MaxHeaders), 0, true},
+		"more headers":          {"https://h/", "", headers(exchange.MaxHeaders + 1), 0, false},
+		"the longest headers":   {"https://h/", "", http.Header{"A": {value}}, 0, true},
+		"longer headers":        {"https://h/", "", http.Header{"A": {value + "x"}}, 0, false},
+		"all kinds of letters":  {"https://h/", "", http.Header{"Za-Az09_9": {" a\tb~"}}, 0, true},
+		"a space in a name":     {"https://h/", "", http.Header{"A b": {"x"}}, 0, false},
+		"a line in a value":     {"https://h/", "", http.Header{"A": {"x\r\nB: y"}}, 0, false},
+		"a name of another way": {"https://h/", "", http.Header{"a": {"x"}}, 0, false},
+	} {
+		u, err := url.Parse(tc.url)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := Carries(&http.Request{URL: u, Host: tc.host, Header: tc.header}, make([]byte, tc.body)); got != tc.want {
+			t.Errorf("%s: %t", name, got)
+		}
+	}
+	for text, want := range map[string]string{"https://a": "a:443", "https://a:1": "a:1", "https://[::1]": "[::1]:443"} {
+		if u, err := url.Parse(text); err != nil || address(u) != want {
+			t.Errorf("%s: %s, %v", text, address(u), err)
+		}
+	}
+}
+
+// The server is told the host that the request names, and else that of the address. A trace may want to know of the connection, or not.
+func TestHostAndTrace(t *testing.T) {
+	in(t, func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprint(w, r.Host, r.Body == http.NoBody)
+	}, func(b *bench) {
+		told := 0
+		for host, want := range map[string]string{"": "node:1true", "named": "namedtrue"} {
+			for _, trace := range []*httptrace.ClientTrace{{}, {GotConn: func(httptrace.GotConnInfo) { told++ }}} {
+				r, err := http.NewRequestWithContext(httptrace.WithClientTrace(b.Context(), trace), http.MethodGet, "https://node:1/", nil)
+				if err != nil {
+					b.Fatal(err)
+				}
+				r.Host = host
+				res, err := b.pool.Do(r, nil)
+				if err != nil {
+					b.Fatal(err)
+				}
+				if raw, err := io.ReadAll(res.Body); err != nil || string(raw) != want {
+					b.Errorf("host %q: the server sees %s, %v", host, raw, err)
+				}
+			}
+		}
+		if told != 2 {
+			b.Errorf("two requests wanted to know, and %d were told", told)
+		}
+	})
+}
+
+// Numbers of requests never come again: a connection that has used the last one is given up.
+func TestLastNumber(t *testing.T) {
+	in(t, echo, func(b *bench) {
+		for i, next := range []uint32{0, 1<<32 - 2, 0} {
+			if i == 1 {
+				b.pool.conns["node:1"][0].next = next
+			}
+			if got := b.ask(b.Context(), "/", "x"); got != "200 x" {
+				b.Errorf("request %d: %s", i, got)
+			}
+		}
+		if b.dialed != 2 {
+			b.Errorf("%d connections", b.dialed)
+		}
+	})
+}
+
+// A client hangs up after a minute without a request, though the server is alive.
+func TestClientRests(t *testing.T) {
+	ended := make(chan time.Duration, 1)
+	server(t, func(conn net.Conn) {
+		began := time.Now()
+		for {
+			k, n, err := framing.ReadHead[exchange.Kind](conn)
+			if err != nil {
+				ended <- time.Since(began)
+				return
+			}
+			if _, err := io.CopyN(io.Discard, conn, n); err != nil {
+				return
+			}
+			answer := exchange.Small(exchange.KindPong, 0)
+			if k == exchange.KindRequest {
+				answer = answered(1, "999", "x") // the last status that there can be
+			}
+			if _, err := conn.Write(answer); err != nil {
+				return
+			}
+		}
+	}, func(b *bench) {
+		if got := b.ask(b.Context(), "/", ""); got != "999 x" {
+			b.Error(got)
+		}
+		time.Sleep(2 * restTime)
+		select {
+		case after := <-ended:
+			if after != restTime {
+				b.Errorf("it hung up after %v", after)
+			}
+		default:
+			b.Error("it never hangs up")
+		}
+	})
+}
+
+// A request that has a place on a connection which is lost before it is sent goes elsewhere. It was not sent, so nothing happens twice.
+func TestLostBeforeSent(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		ours, theirs := net.Pipe()
+		defer theirs.Close()
+		c := newClientConn(ours, &New(nil).retired)
+		if !c.reserve() {
+			t.Fatal("no place")
+		}
+		c.fail(io.ErrUnexpectedEOF)
+		if over, err := c.over(); !over || !errors.Is(err, errLost) || !errors.Is(err, io.ErrUnexpectedEOF) {
+			t.Errorf("over: %t, %v", over, err)
+		}
+		if _, err := c.send(t.Context(), exchange.Begin(nil, exchange.KindRequest, nil, "GET", "/", "h")); err != errElsewhere {
+			t.Error(err)
+		}
+	})
+}
+
+// Who waits for a connection that is lost as soon as it is there learns why.
+func TestLostAtOnce(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		ours, theirs := net.Pipe()
+		defer theirs.Close()
+		p := New(nil)
+		d := &dialing{begun: time.Now(), done: make(chan struct{}), conn: newClientConn(ours, &p.retired)}
+		d.conn.fail(io.ErrUnexpectedEOF)
+		close(d.done)
+		p.dials["h:1"] = d
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		if _, err := p.conn(ctx, "h:1"); !errors.Is(err, errLost) || !strings.HasPrefix(err.Error(), "h:1: ") {
+			t.Error(err)
+		}
+	})
+}
+
+// A server that ends waits a second for a client that does not hang up, after the answers that it owes.
+func TestClientsThatStay(t *testing.T) {
+	for name, tc := range map[string]struct {
+		sends []byte
+		want  time.Duration
+	}{
+		"without a request": {nil, exchange.LingerTime},
+		"with a request":    {asked(1, "/", "x"), 5*time.Second + exchange.LingerTime},
+	} {
+		t.Run(name, func(t *testing.T) {
+			in(t, func(http.ResponseWriter, *http.Request) { time.Sleep(5 * time.Second) }, func(b *bench) {
+				conn, err := b.dial(context.Background(), "", "")
+				if err != nil {
+					b.Fatal(err)
+				}
+				defer conn.Close()
+				go io.Copy(io.Discard, conn)
+				if _, err := conn.Write(tc.sends); err != nil {
+					b.Fatal(err)
+				}
+				synctest.Wait()
+				began := time.Now()
+				ctx, cancel := context.WithTimeout(b.Context(), time.Minute)
+				defer cancel()
+				if err := b.server.Shutdown(ctx); err != nil || time.Since(began) != tc.want {
+					b.Errorf("after %v: %v", time.Since(began), err)
+				}
+			})
+		})
+	}
+}

@@ -1,0 +1,453 @@
+package pool
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/internal/exchange"
+	"github.com/claviger/claviger/internal/framing"
+)
+
+// bench is a server and a pool of clients, with connections in memory. Everything runs inside a synctest bubble, which fails if a goroutine
+// stays.
+type bench struct {
+	*testing.T
+	server *exchange.Server
+	pool   *Pool
+	log    *lines
+	pipes  chan net.Conn
+	closed chan struct{}
+	dialed int
+}
+
+// lines is a log that several write.
+type lines struct {
+	mu sync.Mutex
+	bytes.Buffer
+}
+
+func (l *lines) Write(p []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.Buffer.Write(p)
+}
+
+func (l *lines) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.Buffer.String()
+}
+
+func (b *bench) Accept() (net.Conn, error) {
+	select {
+	case c := <-b.pipes:
+		return c, nil
+	case <-b.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+func (b *bench) Close() error {
+	select {
+	case <-b.closed:
+	default:
+		close(b.closed)
+	}
+	return nil
+}
+
+func (b *bench) Addr() net.Addr { return &net.UnixAddr{Name: "pipe", Net: "unix"} }
+
+func (b *bench) dial(context.Context, string, string) (net.Conn, error) {
+	ours, theirs := net.Pipe()
+	select {
+	case b.pipes <- theirs:
+		b.dialed++
+		return ours, nil
+	case <-b.closed:
+		return nil, errors.New("connection refused")
+	}
+}
+
+// in runs a test with a server.
+func in(t *testing.T, handler http.HandlerFunc, test func(b *bench)) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		b := &bench{T: t, log: new(lines), pipes: make(chan net.Conn), closed: make(chan struct{})}
+		b.server = exchange.NewServer(&http.Server{Handler: handler, ErrorLog: log.New(b.log, "", 0), ReadTimeout: 7 * time.Second, IdleTimeout: time.Minute},
+			func(net.Conn) bool { return true })
+		b.pool = New(b.dial)
+		ended := make(chan error)
+		go func() { ended <- b.server.Serve(b) }()
+		test(b)
+		b.pool.Retire()
+		b.server.Close()
+		if err := <-ended; !errors.Is(err, http.ErrServerClosed) {
+			t.Error(err)
+		}
+	})
+}
+
+// ask sends a request and returns the answer in one line.
+func (b *bench) ask(ctx context.Context, path, body string) string {
+	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://node:1"+path, nil)
+	if err != nil {
+		b.Fatal(err)
+	}
+	res, err := b.pool.Do(r, []byte(body))
+	if err != nil {
+		return "error: " + err.Error()
+	}
+	defer res.Body.Close()
+	raw, err := io.ReadAll(res.Body)
+	if err != nil {
+		return "error: " + err.Error()
+	}
+	return fmt.Sprintf("%d %s", res.StatusCode, raw)
+}
+
+func echo(w http.ResponseWriter, r *http.Request) { _, _ = io.Copy(w, r.Body) }
+
+// What a handler sees is what was sent, and so is what the client gets.
+func TestCarries(t *testing.T) {
+	in(t, func(w http.ResponseWriter, r *http.Request) {
+		body, err := io.ReadAll(r.Body)
+		if err != nil || r.ContentLength != int64(len(body)) {
+			t.Errorf("%d bytes of %d: %v", len(body), r.ContentLength, err)
+		}
+		w.Header()["Several"] = []string{"1", "2"}
+		w.Header().Set("Late", "no")
+		w.Header().Del("Late")
+		w.WriteHeader(http.StatusTeapot)
+		w.Header().Set("Late", "yes")
+		fmt.Fprint(w, r.Method, " ", r.Host, " ", r.URL.Path, " ", r.URL.RawQuery, " ", r.RequestURI, " ", r.Header["Several"], " ", string(body))
+	}, func(b *bench) {
+		r, err := http.NewRequestWithContext(b.Context(), http.MethodPut, "https://node/a%2Fb?c=d", nil)
+		if err != nil {
+			b.Fatal(err)
+		}
+		r.Header["Several"] = []string{"3", "4"}
+		res, err := b.pool.Do(r, []byte("body"))
+		if err != nil {
+			b.Fatal(err)
+		}
+		raw, err := io.ReadAll(res.Body)
+		const want = "PUT node /a/b c=d /a%2Fb?c=d [3 4] body"
+		if err != nil || string(raw) != want || res.Status != "418 I'm a teapot" || res.ContentLength != int64(len(want)) || res.Request != r {
+			b.Errorf("%s, %q, %v", res.Status, raw, err)
+		}
+		if fmt.Sprint(res.Header) != "map[Several:[1 2]]" {
+			b.Errorf("headers %v", res.Header)
+		}
+		body := res.Body.(*answerBody).raw
+		res.Body.Close()
+		if _, err := res.Body.Read(make([]byte, 1)); err == nil || !bytes.Equal(body, make([]byte, len(body))) {
+			b.Errorf("after Close: %q, %v", body, err)
+		}
+		r.Method = http.MethodHead
+		if res, err = b.pool.Do(r, nil); err != nil || res.Body != http.NoBody || res.ContentLength <= 0 {
+			b.Errorf("HEAD: %+v, %v", res, err)
+		}
+	})
+}
+
+// Bodies of all sizes, with more requests than one connection takes.
+func TestManyAtOnce(t *testing.T) {
+	var mu sync.Mutex
+	running, most := map[string]int{}, 0
+	in(t, func(w http.ResponseWriter, r *http.Request) {
+		mu.Lock()
+		running[""]++
+		most = max(most, running[""])
+		mu.Unlock()
+		time.Sleep(time.Second)
+		mu.Lock()
+		running[""]--
+		mu.Unlock()
+		echo(w, r)
+	}, func(b *bench) {
+		var all sync.WaitGroup
+		for i := range exchange.MaxRequests + 1 {
+			all.Go(func() {
+				body := strings.Repeat("x", i*100)
+				if got := b.ask(b.Context(), "/", body); got != "200 "+body {
+					b.Errorf("request %d: %.40s", i, got)
+				}
+			})
+		}
+		all.Wait()
+		if most != exchange.MaxRequests+1 || b.dialed != 2 {
+			b.Errorf("%d requests ran at a time on %d connections", most, b.dialed)
+		}
+		for _, size := range []int{0, exchange.StepSize, exchange.MaxHeld + 1, exchange.MaxBody} {
+			body := strings.Repeat("y", size)
+			if got := b.ask(b.Context(), "/", body); got != "200 "+body {
+				b.Errorf("%d bytes: %.40s", size, got)
+			}
+		}
+	})
+}
+
+// The large requests of a connection wait for each other before they take memory.
+func TestHeld(t *testing.T) {
+	var mu sync.Mutex
+	running, most := 0, 0
+	in(t, func(_ http.ResponseWriter, r *http.Request) {
+		mu.Lock()
+		running++
+		most = max(most, running)
+		mu.Unlock()
+		time.Sleep(time.Second)
+		mu.Lock()
+		running--
+		mu.Unlock()
+	}, func(b *bench) {
+		var all sync.WaitGroup
+		for range 9 {
+			all.Go(func() {
+				if got := b.ask(b.Context(), "/", strings.Repeat("x", exchange.MaxHeld/4)); got != "200 " {
+					b.Error(got)
+				}
+			})
+		}
+		all.Wait()
+		if most != 3 { // heads take a little, too
+			b.Errorf("%d large requests at a time", most)
+		}
+	})
+}
+
+// A request that arrives in parts may wait for another one for longer than its parts may take.
+func TestHeldInParts(t *testing.T) {
+	in(t, func(_ http.ResponseWriter, r *http.Request) { time.Sleep(10 * time.Second) }, func(b *bench) {
+		conn, err := b.dial(b.Context(), "", "")
+		if err != nil {
+			b.Fatal(err)
+		}
+		defer conn.Close()
+		frame := asked(2, "/", strings.Repeat("x", exchange.MaxHeld))
+		go func() {
+			for _, part := range [][]byte{asked(1, "/", ""), frame[:3], frame[3:]} {
+				_, _ = conn.Write(part)
+			}
+		}()
+		for range 2 {
+			_, n, err := framing.ReadHead[exchange.Kind](conn)
+			if err == nil {
+				_, err = io.CopyN(io.Discard, conn, n)
+			}
+			if err != nil {
+				b.Errorf("in the place of an answer: %v", err)
+			}
+		}
+	})
+}
+
+// A request that is given up ends at the server, and its neighbours do not notice.
+func TestCancel(t *testing.T) {
+	ended := make(chan time.Duration, 1)
+	in(t, func(w http.ResponseWriter, r *http.Request) {
+		began := time.Now()
+		if r.URL.Path == "/long" {
+			<-r.Context().Done()
+			ended <- time.Since(began)
+			return
+		}
+		time.Sleep(3 * time.Second)
+		if r.Context().Err() != nil {
+			t.Error("a neighbour was cancelled")
+		}
+		echo(w, r)
+	}, func(b *bench) {
+		var neighbour sync.WaitGroup
+		neighbour.Go(func() {
+			if got := b.ask(b.Context(), "/", "n"); got != "200 n" {
+				b.Error(got)
+			}
+		})
+		why := errors.New("enough")
+		ctx, cancel := context.WithTimeoutCause(b.Context(), time.Second, why)
+		defer cancel()
+		if got := b.ask(ctx, "/long", ""); got != "error: enough" {
+			b.Error(got)
+		}
+		if took := <-ended; took != time.Second {
+			b.Errorf("the handler heard of it after %v", took)
+		}
+		neighbour.Wait()
+		large, giveUp := context.WithTimeoutCause(b.Context(), time.Second, why)
+		defer giveUp()
+		if got := b.ask(large, "/long", strings.Repeat("x", exchange.MaxHeld)); got != "error: enough" {
+			b.Error(got)
+		}
+		if took := <-ended; took != time.Second {
+			b.Errorf("the handler of a large request heard of it after %v", took)
+		}
+		if got := b.ask(ctx, "/", ""); got != "error: enough" {
+			b.Error(got)
+		}
+		if b.dialed != 1 {
+			b.Errorf("%d connections", b.dialed)
+		}
+	})
+}
+
+// A server that ends answers what it has, and its clients go elsewhere with the rest.
+func TestDrain(t *testing.T) {
+	in(t, func(w http.ResponseWriter, r *http.Request) {
+		time.Sleep(2 * time.Second)
+		echo(w, r)
+	}, func(b *bench) {
+		if got := b.ask(b.Context(), "/", "warm"); got != "200 warm" {
+			b.Fatal(got)
+		}
+		var all sync.WaitGroup
+		for range 8 {
+			all.Go(func() {
+				if got := b.ask(b.Context(), "/", "under way"); got != "200 under way" {
+					b.Error(got)
+				}
+			})
+		}
+		synctest.Wait()
+		began := time.Now()
+		if err := b.server.Shutdown(b.Context()); err != nil || time.Since(began) != 2*time.Second {
+			b.Errorf("after %v: %v", time.Since(began), err)
+		}
+		all.Wait()
+		if got := b.ask(b.Context(), "/", ""); got != "error: connection refused" {
+			b.Error(got)
+		}
+	})
+}
+
+// A request that crosses the end of its connection is sent on another one.
+func TestCrossed(t *testing.T) {
+	in(t, echo, func(b *bench) {
+		ours, theirs := net.Pipe()
+		defer theirs.Close()
+		b.pool.dial = func(context.Context, string, string) (net.Conn, error) {
+			b.pool.dial = b.dial
+			return ours, nil
+		}
+		go func() { // a server that says after the request has come that it answers none
+			if _, n, err := framing.ReadHead[exchange.Kind](theirs); err == nil {
+				_, _ = io.CopyN(io.Discard, theirs, n)
+				_, _ = theirs.Write(exchange.Small(exchange.KindClosing, 0))
+			}
+		}()
+		if got := b.ask(b.Context(), "/", "2"); got != "200 2" || b.dialed != 1 {
+			b.Errorf("%s, %d other connections", got, b.dialed)
+		}
+	})
+}
+
+// Nothing that a handler does looks like an answer that it has not given.
+func TestFaultsOfHandlers(t *testing.T) {
+	in(t, func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Kind", "whole")
+		_, _ = io.WriteString(w, "secret")
+		switch r.URL.Path {
+		case "/panic":
+			panic("secret")
+		case "/error":
+			panic(errors.New("secret"))
+		case "/abort":
+			panic(http.ErrAbortHandler)
+		case "/long":
+			for range 3 {
+				_, _ = w.Write(make([]byte, exchange.MaxBody/2))
+			}
+		}
+	}, func(b *bench) {
+		for path, want := range map[string]string{"/panic": "500 ", "/error": "500 ", "/abort": "500 ", "/long": "500 ", "/": "200 secret"} {
+			if got := b.ask(b.Context(), path, ""); got != want {
+				b.Errorf("%s: %.60s", path, got)
+			}
+		}
+		if said := b.log.String(); strings.Count(said, "panic serving") != 2 || strings.Contains(said, "secret") {
+			b.Error(said)
+		}
+	})
+}
+
+// A server that was gone while somebody connected to it is found when it is back.
+func TestLostDial(t *testing.T) {
+	in(t, echo, func(b *bench) {
+		var back atomic.Bool
+		dial := b.pool.dial
+		b.pool.dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
+			if !back.Load() {
+				<-ctx.Done()
+				return nil, ctx.Err()
+			}
+			return dial(ctx, network, addr)
+		}
+		ctx, cancel := context.WithTimeout(b.Context(), slowDial)
+		defer cancel()
+		if got := b.ask(ctx, "/", ""); got != "error: context deadline exceeded" {
+			b.Error(got)
+		}
+		back.Store(true)
+		began := time.Now()
+		if got := b.ask(b.Context(), "/", "x"); got != "200 x" || time.Since(began) != 0 {
+			b.Errorf("after %v: %s", time.Since(began), got)
+		}
+		time.Sleep(dialTime) // the old one ends
+		if got := b.ask(b.Context(), "/", "x"); got != "200 x" || b.dialed != 1 {
+			b.Errorf("%s on %d connections", got, b.dialed)
+		}
+	})
+}
+
+// A connection ends when nobody uses it, and nobody notices.
+func TestIdle(t *testing.T) {
+	in(t, echo, func(b *bench) {
+		for range 3 {
+			if got := b.ask(b.Context(), "/", "x"); got != "200 x" {
+				b.Error(got)
+			}
+			time.Sleep(2 * time.Minute)
+			synctest.Wait()
+			if len(b.server.Conns) != 0 {
+				b.Error("an idle connection stays open")
+			}
+		}
+		if b.dialed != 3 {
+			b.Errorf("%d connections", b.dialed)
+		}
+	})
+}
+
+// A pool that is retired ends each connection with its last request.
+func TestRetire(t *testing.T) {
+	in(t, func(w http.ResponseWriter, r *http.Request) {
+		time.Sleep(time.Second)
+		echo(w, r)
+	}, func(b *bench) {
+		done := make(chan string)
+		go func() { done <- b.ask(b.Context(), "/", "x") }()
+		synctest.Wait()
+		b.pool.CloseIdleConnections()
+		b.pool.Retire()
+		if got := <-done; got != "200 x" {
+			b.Error(got)
+		}
+		synctest.Wait()
+		if len(b.server.Conns) != 0 {
+			b.Error("the connection stays open")
+		}
+	})
+}

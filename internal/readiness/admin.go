@@ -1,0 +1,45 @@
+package readiness
+
+import (
+	"context"
+	"log/slog"
+	"net/http"
+	"strings"
+
+	"github.com/gorilla/mux"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/claviger/claviger/internal/httpserver"
+)
+
+// Admin returns the handler of the operator's plain listener: GET /healthz answers 200 while the process serves at all,
+// GET /readyz answers 200 when ready returns nil and 503 with its text on one line otherwise, GET /metrics exports gatherer and the same
+// answer. An error of ready that is a [Lack] names the part. The host reads all of it: nothing secret may be in ready's errors or in a metric.
+// Browsers get the metrics only by an IP address or a private name, because of DNS rebinding.
+func Admin(ready func(context.Context) error, gatherer prometheus.Gatherer, log *slog.Logger) http.Handler {
+	state, own := &probe{ready: ready, log: log}, prometheus.NewRegistry()
+	own.MustRegister(state)
+	r := mux.NewRouter().SkipClean(true)
+	r.HandleFunc("/healthz", func(w http.ResponseWriter, _ *http.Request) {
+		httpserver.Write(w, http.StatusOK, "text/plain; charset=utf-8", []byte("ok\n"))
+	}).Methods(reads()...)
+	r.HandleFunc("/readyz", func(w http.ResponseWriter, r *http.Request) {
+		if text, _ := state.missing(r.Context()); text != "" {
+			httpserver.Write(w, http.StatusServiceUnavailable, "text/plain; charset=utf-8", []byte(text+"\n"))
+			return
+		}
+		httpserver.Write(w, http.StatusOK, "text/plain; charset=utf-8", []byte("ready\n"))
+	}).Methods(reads()...)
+	r.Handle("/metrics", httpserver.InTurns(promhttp.HandlerFor(prometheus.Gatherers{gatherer, own}, promhttp.HandlerOpts{
+		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelWarn),
+	}))).Methods(reads()...)
+	r.MethodNotAllowedHandler = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Allow", strings.Join(reads(), ", "))
+		httpserver.Write(w, http.StatusMethodNotAllowed, "text/plain; charset=utf-8", []byte("this is for reading: GET or HEAD\n"))
+	})
+	return httpserver.RefuseRebinding(r, "/healthz", "/readyz")
+}
+
+// reads returns a new list for each route, because the router writes to it.
+func reads() []string { return []string{http.MethodGet, http.MethodHead} }
