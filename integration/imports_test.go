@@ -51,7 +51,7 @@ var groups = []string{
 
 // group is the rule for a group of commands, which may use others by name.
 func group(others ...string) rule {
-	return rule{may: append([]string{"*", "cmd/internal/cli", "cmd/internal/config", "cmd/claviger/internal/connect", "cmd/claviger/internal/files", "cmd/claviger/internal/lines"}, others...), sim: true}
+	return rule{may: append([]string{"*", "cmd/internal/cli", "cmd/internal/config", "cmd/internal/typed", "cmd/claviger/internal/connect", "cmd/claviger/internal/files", "cmd/claviger/internal/lines"}, others...), sim: true}
 }
 
 // house is the import table. Arrows point from the line's package to those in `may`.
@@ -125,6 +125,7 @@ var house = map[string]rule{
 	"internal/core/remote": {may: []string{"raftstore"}},
 
 	"internal/exchange/pool": {},
+	"cmd/internal/typed":     {may: []string{"cmd/internal/cli", "kds/api", "policy"}},
 	"internal/readiness":     {},
 	"enclave/internal/queue": {},
 
@@ -210,7 +211,7 @@ var house = map[string]rule{
 	"cmd/internal/kdsd":        {may: []string{"*", "cmd/internal/cli", "internal/clusterfile", "cmd/internal/daemon"}},
 	"cmd/internal/fnd":         {may: []string{"*", "cmd/internal/cli", "internal/clusterfile", "cmd/internal/daemon"}},
 	"cmd/internal/luks":        {may: []string{"enclave/secret", "kds/api"}},
-	"cmd/internal/guest":       {may: []string{"*", "cmd/internal/cli", "cmd/internal/config", "cmd/internal/daemon", "cmd/internal/luks"}},
+	"cmd/internal/guest":       {may: []string{"*", "cmd/internal/cli", "cmd/internal/config", "cmd/internal/daemon", "cmd/internal/luks", "cmd/internal/typed"}},
 	"internal/simworld":        {may: []string{"*"}, sim: true},
 	"internal/simcluster":      {may: []string{"*", "internal/simworld"}, sim: true},
 	"cmd/internal/story":       {may: append([]string{"*", "internal/simworld", "internal/simcluster"}, shared...), sim: true},

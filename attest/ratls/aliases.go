@@ -90,11 +90,6 @@ func NewContext(ctx context.Context, peer Peer) context.Context { return core.Ne
 // FromContext returns the peer of the attested channel that a request came in on; false where there was none.
 func FromContext(ctx context.Context) (Peer, bool) { return core.FromContext(ctx) }
 
-// Dialer opens attested channels. It fits http.Transport's DialContext and DialTLSContext: the transport's own TLS is not
-// used, so URLs name the scheme http with DialContext or https with DialTLSContext. HTTP1Transport and HTTP2Transport put one
-// together.
-type Dialer = core.Dialer
-
 // Reasons for which this side ends a handshake. Each is wrapped with detail; match with errors.Is.
 var (
 	// ErrConfig says that the Config cannot be used as it stands; nothing was sent.
@@ -182,9 +177,6 @@ const (
 	MaxHTTPStreams = core.MaxHTTPStreams
 )
 
-// ErrPlainHTTP says that a transport was given a URL whose scheme is not https: it would name a connection without evidence.
-var ErrPlainHTTP = core.ErrPlainHTTP
-
 // ConfigureServer prepares s to serve connections of a Listener, a KeyBoundListener, or both, in HTTP/1.1 and HTTP/2; serve
 // with s.Serve, not ServeTLS. Handlers find the peer with FromContext or KeyBoundFromContext: one never answers for the other.
 // Fields that are set already stay as they are, but ConnContext, which is called in addition.
@@ -193,15 +185,6 @@ var ErrPlainHTTP = core.ErrPlainHTTP
 // HTTP/2 begins with its connection preface (RFC 9113 section 3.4), as with prior knowledge, and net/http tells the two apart
 // by it. Handlers see Request.TLS nil. On a key-bound connection ALPN decides, as everywhere else.
 func ConfigureServer(s *http.Server) { core.ConfigureServer(s) }
-
-// RequireChannelBound lets only requests through whose connection is channel-bound and whose peer is proved. Key-bound
-// connections, plain ones, and channels of clients without evidence get 403.
-func RequireChannelBound(h http.Handler) http.Handler { return core.RequireChannelBound(h) }
-
-// Transport is an http.RoundTripper over attested connections, for https URLs. The server is proved by the dialer's
-// configuration alone: the URL's host name is where to connect, and proves nothing. A connection is proved once, when it is
-// opened; see Renew. It is safe for concurrent use.
-type Transport = core.Transport
 
 // KeyBoundHello is what is known of a peer when its key-bound evidence is judged.
 type KeyBoundHello = core.KeyBoundHello
@@ -256,16 +239,6 @@ func NewKeyBoundListener(ctx context.Context, inner net.Listener, cfg *KeyBoundC
 	return core.NewKeyBoundListener(ctx, inner, cfg)
 }
 
-// KeyBoundDialer opens key-bound connections. Like any TLS 1.3 client it learns only from its first Read that the server
-// refused its certificate.
-type KeyBoundDialer = core.KeyBoundDialer
-
-// NewKeyBoundDialer attests this side's key within ctx, where cfg.Attest is set: one key and one quote serve the life of the
-// KeyBoundDialer.
-func NewKeyBoundDialer(ctx context.Context, cfg *KeyBoundConfig) (*KeyBoundDialer, error) {
-	return core.NewKeyBoundDialer(ctx, cfg)
-}
-
 // NewKey makes a leaf key.
 func NewKey() (*ecdsa.PrivateKey, error) { return core.NewKey() }
 
@@ -317,3 +290,7 @@ const (
 func KeyBoundReportData(pub crypto.PublicKey, format KeyFormat) (reportData [64]byte, err error) {
 	return core.KeyBoundReportData(pub, format)
 }
+
+// RequireChannelBound lets only requests through whose connection is channel-bound and whose peer is proved. Key-bound
+// connections, plain ones, and channels of clients without evidence get 403.
+func RequireChannelBound(h http.Handler) http.Handler { return core.RequireChannelBound(h) }

@@ -2,41 +2,28 @@ package ratls
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"sync"
 
-	core "github.com/claviger/claviger/internal/core/ratls"
 	"github.com/claviger/claviger/internal/exchange"
 	"github.com/claviger/claviger/internal/exchange/pool"
 )
 
-// DialFunc opens a channel. It is for callers that configure each one anew, as a client does that learns of its servers
-// as it goes; a Dialer is for one configuration. That it returns a *Conn keeps other connections out.
-type DialFunc func(ctx context.Context, network, addr string) (*Conn, error)
-
-// HTTP1Transport sends HTTP/1.1 over channels that f opens, one request at a time on each.
-func (f DialFunc) HTTP1Transport() *Transport { return core.DialFunc(f).HTTP1Transport() }
-
-// HTTP2Transport sends HTTP/2 over channels that f opens: all requests to one address share a connection. The server must be
-// prepared as ConfigureServer does it; there is no fallback to HTTP/1.1.
-func (f DialFunc) HTTP2Transport() *Transport { return core.DialFunc(f).HTTP2Transport() }
-
 // FramesTransport sends requests in frames over channels that f opens, as Claviger's own nodes take them: they cost less than HTTP/2. To
 // servers that refuse the protocol of f it sends HTTP/2 over channels of h, until Renew. Requests to one address share a connection.
 func (f DialFunc) FramesTransport(h DialFunc) *Transport {
-	return core.NewTransport(func() core.Connections {
-		return &framesPool{frames: pool.New(core.DialFunc(f).Dial), http: core.DialFunc(h).HTTP2Connections()}
+	return newTransport(func() connections {
+		return &framesPool{frames: pool.New(f.dial), http: h.http2Connections()}
 	})
 }
 
 // framesPool has connections of both kinds.
 type framesPool struct {
 	frames *pool.Pool
-	http   core.Connections
+	http   connections
 	older  sync.Map // addresses whose servers know no frames
 }
 
@@ -88,7 +75,7 @@ func (p *framesPool) CloseIdleConnections() {
 	p.http.CloseIdleConnections()
 }
 
-func (p *framesPool) Retire() {
+func (p *framesPool) retire() {
 	p.frames.Retire()
-	p.http.Retire()
+	p.http.retire()
 }

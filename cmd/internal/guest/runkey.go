@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/typed"
 	"github.com/claviger/claviger/internal/hint"
 	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/kds/api"
@@ -149,7 +150,7 @@ version. The key itself stays the same, and this image can still get it. For a n
 		if _, err := derive.ParsePurpose(purpose); err != nil {
 			return &cli.UsageError{Err: err}
 		}
-		constraint, err := cli.ParseConstraint("--from", cmp.Or(from, k.image))
+		constraint, err := typed.ParseConstraint("--from", cmp.Or(from, k.image))
 		if err != nil {
 			return err
 		}

@@ -1,12 +1,13 @@
 package ratls
 
-// The test bed, for the tests of the client in frames. That client is in package attest/ratls, which imports this one.
+// The test bed, for the tests of dialers and transports. These are in package attest/ratls, which imports this one.
 var (
 	NewBed       = newBed
 	ServerConfig = serverConfig
 	ClientConfig = clientConfig
 	Loopback     = loopback
+	ServeHTTP    = serveHTTP
+	KeyConfig    = keyConfig
+	Get          = get
 	WhoAsks      = whoAsks
 )
-
-func DialWith(cfg *Config) DialFunc { return (&Dialer{Config: cfg}).dial }

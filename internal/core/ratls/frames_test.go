@@ -48,7 +48,7 @@ func TestFramesTransport(t *testing.T) {
 				cfg.Protocols = []string{protocol}
 				return func(ctx context.Context, network, addr string) (*ratls.Conn, error) {
 					conns++
-					return core.DialWith(cfg)(ctx, network, addr)
+					return dialWith(cfg)(ctx, network, addr)
 				}
 			}
 			transport := dialer("frames/1").FramesTransport(dialer("app/1"))
@@ -103,8 +103,8 @@ func TestFramesTransport(t *testing.T) {
 func TestFramesTransportRefuses(t *testing.T) {
 	t.Parallel()
 	b := core.NewBed(t)
-	dial := core.DialWith(core.ClientConfig(b, "app"))
-	transport := ratls.DialFunc(dial).FramesTransport(ratls.DialFunc(dial))
+	dial := dialWith(core.ClientConfig(b, "app"))
+	transport := dial.FramesTransport(dial)
 	plain := core.Loopback(t)
 	r := must(http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+plain.Addr().String(), nil))
 	if _, err := transport.RoundTrip(r); err == nil || !strings.Contains(err.Error(), ratls.ErrPlainHTTP.Error()) {
@@ -122,4 +122,15 @@ func must[T any](v T, err error) T {
 		panic(err)
 	}
 	return v
+}
+
+func dialWith(cfg *ratls.Config) ratls.DialFunc {
+	d := &ratls.Dialer{Config: cfg}
+	return func(ctx context.Context, network, addr string) (*ratls.Conn, error) {
+		c, err := d.DialContext(ctx, network, addr)
+		if err != nil {
+			return nil, err
+		}
+		return c.(*ratls.Conn), nil
+	}
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/typed"
 	"github.com/claviger/claviger/internal/hint"
 	"github.com/claviger/claviger/internal/simworld"
 	"github.com/claviger/claviger/kds/api"
@@ -163,14 +164,14 @@ func (f *attestFlags) request() (api.AttestRequest, error) {
 		return req, cli.Usagef("name either a quote with --quote, or an enclave to play with --sim, --machine and --image")
 	}
 	if f.constraint != "" {
-		c, err := cli.ParseConstraint("--constraint", f.constraint)
+		c, err := typed.ParseConstraint("--constraint", f.constraint)
 		if err != nil {
 			return req, err
 		}
 		req.Constraint = c.String()
 	}
 	var err error
-	if req.ReportData, err = cli.ParseReportData(f.reportData); err != nil {
+	if req.ReportData, err = typed.ParseReportData(f.reportData); err != nil {
 		return req, err
 	}
 	if f.nonce == "" {

@@ -14,6 +14,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/typed"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -112,7 +113,7 @@ func (f *tokenFlags) expect() (time.Time, error) {
 	now := time.Now().UTC()
 	var err error
 	if f.at != "" {
-		if now, err = cli.ParseInstant(f.at); err != nil {
+		if now, err = typed.ParseInstant(f.at); err != nil {
 			return time.Time{}, err
 		}
 	}
@@ -120,7 +121,7 @@ func (f *tokenFlags) expect() (time.Time, error) {
 		return time.Time{}, cli.Usagef("name the code you want with --constraint, or look at any result with --any-constraint-unsafe")
 	}
 	if f.want.Constraint != "" {
-		c, err := cli.ParseConstraint("--constraint", f.want.Constraint)
+		c, err := typed.ParseConstraint("--constraint", f.want.Constraint)
 		if err != nil {
 			return time.Time{}, err
 		}
@@ -134,7 +135,7 @@ func (f *tokenFlags) expect() (time.Time, error) {
 			return time.Time{}, err
 		}
 	}
-	f.want.ReportData, err = cli.ParseReportData(f.reportData)
+	f.want.ReportData, err = typed.ParseReportData(f.reportData)
 	return now, err
 }
 

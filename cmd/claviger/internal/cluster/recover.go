@@ -14,6 +14,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/typed"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
 )
@@ -82,7 +83,7 @@ func (f *recoverFlags) nodePolicy() ([]string, error) {
 func nodeConstraints(flag string, texts []string) ([]string, error) {
 	var list []string
 	for _, text := range texts {
-		c, err := cli.ParseConstraint(flag, text)
+		c, err := typed.ParseConstraint(flag, text)
 		if err != nil {
 			return nil, err
 		}

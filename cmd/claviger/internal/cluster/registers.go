@@ -11,6 +11,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/typed"
 	"github.com/claviger/claviger/enclave/app"
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/internal/backup"
@@ -137,7 +138,7 @@ func (f *registersFlags) dropAll(cmd *cobra.Command, s *cli.Streams) error {
 	if f.constraint == "" || f.name != "" || f.every || f.signs() || f.acceptAll != "" {
 		return cli.Usagef("--drop-unsafe goes with --constraint alone: it removes all registers of that constraint")
 	}
-	c, err := cli.ParseConstraint("--constraint", f.constraint)
+	c, err := typed.ParseConstraint("--constraint", f.constraint)
 	if err != nil {
 		return err
 	}
@@ -159,7 +160,7 @@ func (f *registersFlags) acceptBackup(cmd *cobra.Command, s *cli.Streams) error 
 	if err != nil {
 		return err
 	}
-	c, err := cli.ParseConstraint(f.acceptAll, m.Constraint)
+	c, err := typed.ParseConstraint(f.acceptAll, m.Constraint)
 	if err != nil {
 		return err
 	}
@@ -220,7 +221,7 @@ func (f *registersFlags) check() error {
 	if f.constraint == "" {
 		return cli.Usagef("--constraint is missing: name what the app's keys are bound to")
 	}
-	c, err := cli.ParseConstraint("--constraint", f.constraint)
+	c, err := typed.ParseConstraint("--constraint", f.constraint)
 	if err != nil {
 		return err
 	}

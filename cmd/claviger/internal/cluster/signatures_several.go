@@ -6,11 +6,11 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Several are the signatures of messages that each operator signs together. One list carries them all.
-type Several []signatures
+// severalSignatures are the signatures of messages that each operator signs together. One list carries them all.
+type severalSignatures []signatures
 
 // newSeveral has no signatures yet. There is at least one message.
-func newSeveral(operators *api.Operators, messages [][]byte) (s Several) {
+func newSeveral(operators *api.Operators, messages [][]byte) (s severalSignatures) {
 	for _, message := range messages {
 		s = append(s, signatures{Operators: operators, Message: message})
 	}
@@ -18,7 +18,7 @@ func newSeveral(operators *api.Operators, messages [][]byte) (s Several) {
 }
 
 // Add takes signatures over. One that counts for no message is an error.
-func (s Several) Add(list ...api.Approval) error {
+func (s severalSignatures) Add(list ...api.Approval) error {
 	for _, a := range list {
 		var err error
 		for i := range s {
@@ -34,7 +34,7 @@ func (s Several) Add(list ...api.Approval) error {
 }
 
 // List returns the signatures, message by message.
-func (s Several) List() (list []api.Approval) {
+func (s severalSignatures) List() (list []api.Approval) {
 	for i := range s {
 		list = append(list, s[i].List()...)
 	}
@@ -42,7 +42,7 @@ func (s Several) List() (list []api.Approval) {
 }
 
 // Keys returns the public keys of the operators who have signed all messages, in hex.
-func (s Several) Keys() []string {
+func (s severalSignatures) Keys() []string {
 	keys := s[0].Keys()
 	for i := range s[1:] {
 		others := s[i+1].Keys()

@@ -394,6 +394,6 @@ func writeMember(table cli.Rows, m api.Member) {
 		admitted = "of the epoch before"
 	}
 	table.Add("member "+m.Slot, "%-8s  incarnation %d, lag %s, %s, API %s, server %s", role, m.Incarnation, lag, admitted, m.APIAddr, fmt.Sprintf("%.16s…", m.ServerID))
-	table.Add("", "          %s", cli.BuildText(m.Build()))
+	table.Add("", "          %s", BuildText(m.Build()))
 	table.Add("", "          TCB %s at its admission, feature level %d", m.TCBStatus, m.Level)
 }

@@ -97,7 +97,7 @@ func (r *FirmwareRisk) list(uses []api.FirmwareUse) {
 		if u.Policy != "" {
 			r.Waiting = append(r.Waiting, u.Policy)
 		} else {
-			r.Lost = append(r.Lost, fmt.Sprintf("%s (%s), last on %s, of %s", u.Key, u.Purpose, u.Last.Format(time.DateOnly), cli.BuildText(u.Build)))
+			r.Lost = append(r.Lost, fmt.Sprintf("%s (%s), last on %s, of %s", u.Key, u.Purpose, u.Last.Format(time.DateOnly), BuildText(u.Build)))
 		}
 	}
 	r.Keys, r.Policies = max(r.Keys, len(r.Lost)), max(r.Policies, len(r.Waiting))

@@ -11,6 +11,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/typed"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/policy"
 )
@@ -32,7 +33,7 @@ It proves nothing to anybody who does not trust that root.`,
 			if err != nil {
 				return err
 			}
-			data, err := cli.ParseReportData(reportData)
+			data, err := typed.ParseReportData(reportData)
 			if err != nil {
 				return err
 			}

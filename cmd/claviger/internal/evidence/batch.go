@@ -16,6 +16,7 @@ import (
 	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/cmd/claviger/internal/lines"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/typed"
 	"github.com/claviger/claviger/internal/strictjson"
 )
 
@@ -109,7 +110,7 @@ func (r *request) answer(now time.Time) (a answer) {
 	k, j := &kinds[i], &job{now: now}
 	var err error
 	if r.At != nil {
-		if j.now, err = cli.ParseInstant(*r.At); err != nil {
+		if j.now, err = typed.ParseInstant(*r.At); err != nil {
 			return wrong("%w", err)
 		}
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
+	"github.com/claviger/claviger/cmd/internal/typed"
 	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/internal/hint"
 	"github.com/claviger/claviger/internal/redact"
@@ -127,7 +128,7 @@ func (f *fnFlags) project() (*fnProject, error) {
 	if err != nil {
 		return nil, &cli.UsageError{Err: err}
 	}
-	c, err := cli.ParseConstraint(name+": runtime", p.Runtime)
+	c, err := typed.ParseConstraint(name+": runtime", p.Runtime)
 	if err != nil {
 		return nil, err
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/story"
+	"github.com/claviger/claviger/cmd/internal/typed"
 	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/internal/simworld"
 )
@@ -42,7 +43,7 @@ other constraint, the projects of a host in a VM end with the provider's next fi
 		Example: "  claviger fn init passwords\n  claviger fn init orders --runtime \"POLICY:$ID\" --host https://fn.example",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
-			c, err := cli.ParseConstraint("--runtime", p.runtime)
+			c, err := typed.ParseConstraint("--runtime", p.runtime)
 			if err != nil {
 				return err
 			}

@@ -15,6 +15,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/typed"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
@@ -52,7 +53,7 @@ func (f *Flags) Check() error {
 	if _, err := derive.ParsePurpose(f.Purpose); err != nil {
 		return &cli.UsageError{Err: err}
 	}
-	c, err := cli.ParseConstraint("--constraint", f.Constraint)
+	c, err := typed.ParseConstraint("--constraint", f.Constraint)
 	f.Constraint = c.String()
 	return err
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/typed"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -40,7 +41,7 @@ names them. Compare the measurements with a build that you trust. Builds that ar
 
 // buildOf reads the measurements of one build.
 func buildOf(s *cli.Streams, where, text string) (a govern.Alternative, err error) {
-	c, err := cli.ParseConstraint(where, text)
+	c, err := typed.ParseConstraint(where, text)
 	if err != nil {
 		return a, err
 	}

@@ -9,6 +9,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/cmd/internal/typed"
+
 	collateralcmd "github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/claviger/internal/quote"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -91,7 +93,7 @@ func satisfies(ctx context.Context, s *cli.Streams, f *quote.VerifyFlags, d *gov
 	j.Admit = func(v *attest.Verified, now time.Time) error { return rules.Admit(v, now) }
 	at := time.Now().UTC()
 	if f.At != "" {
-		if at, err = cli.ParseInstant(f.At); err != nil {
+		if at, err = typed.ParseInstant(f.At); err != nil {
 			return nil, err
 		}
 	}

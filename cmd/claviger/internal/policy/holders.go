@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -59,7 +59,7 @@ func holderText(h *api.PolicyHolder) string {
 	case h.Kind == api.HolderBuild && h.Name == api.EarlierBuilds:
 		return fmt.Sprintf("may be needed by %s: users of keys from before the cluster's records", name)
 	case h.Build != nil:
-		return fmt.Sprintf("may be needed by %s, %s, which does not say what it needs", name, cli.BuildText(*h.Build))
+		return fmt.Sprintf("may be needed by %s, %s, which does not say what it needs", name, cluster.BuildText(*h.Build))
 	case h.Kind == api.HolderBackup:
 		return fmt.Sprintf("opens %s", name)
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
@@ -111,7 +112,7 @@ func (t *Trial) write(w io.Writer) {
 		list []api.PolicyWitness
 	}{{"LOSES access", t.Lose}, {"gains access", t.Gain}, {"keeps access", t.Keep}} {
 		for _, x := range part.list {
-			table.Add(part.name, "%s, TCB %s, %d releases, the last at %s", cli.BuildText(x.Build), x.Status, x.Releases, x.Last.Format(time.RFC3339))
+			table.Add(part.name, "%s, TCB %s, %d releases, the last at %s", cluster.BuildText(x.Build), x.Status, x.Releases, x.Last.Format(time.RFC3339))
 			for _, f := range x.Failures {
 				table.Add("", "%s %s: want %s, got %s", f.Alternative, f.Clause, f.Want, f.Got)
 			}
@@ -234,7 +235,7 @@ func printVersions(s *cli.Streams, list []keyVersion, moreHolders uint64) error 
 				table.Add("", "%s", holderText(&v.Holders[i]))
 			}
 			for _, u := range v.Used {
-				table.Add("", "%s", strings.Join([]string{cli.BuildText(u.Build), "last on " + u.Day}, ", "))
+				table.Add("", "%s", strings.Join([]string{cluster.BuildText(u.Build), "last on " + u.Day}, ", "))
 			}
 		}
 		if moreHolders > 0 {

@@ -12,6 +12,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/lines"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/typed"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -71,7 +72,7 @@ func (j *Judge) judgeLine(line *batchLine) *Verdict {
 	if text == "" || text == "null" {
 		return Refused(errors.New(`"at" is missing; write the time to verify at, as in "2026-01-31T12:00:00Z"`))
 	}
-	at, err := cli.ParseInstant(text)
+	at, err := typed.ParseInstant(text)
 	if err != nil {
 		return Refused(err)
 	}

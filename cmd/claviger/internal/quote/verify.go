@@ -13,6 +13,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/cmd/internal/typed"
+
 	collateralcmd "github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -113,7 +115,7 @@ func (f *VerifyFlags) run(ctx context.Context, s *cli.Streams) error {
 	}
 	at := time.Now().UTC()
 	if f.At != "" {
-		if at, err = cli.ParseInstant(f.At); err != nil {
+		if at, err = typed.ParseInstant(f.At); err != nil {
 			return err
 		}
 	}
@@ -166,7 +168,7 @@ func (f *VerifyFlags) Judge(s *cli.Streams) (*Judge, error) {
 	}
 	j := &Judge{s: s, base: f.base, kept: keptFiles{s: s}}
 	if f.constraint != "" {
-		c, err := cli.ParseConstraint("--constraint", f.constraint)
+		c, err := typed.ParseConstraint("--constraint", f.constraint)
 		if err != nil {
 			return nil, err
 		}

@@ -1,10 +1,12 @@
-package cli
+// Package typed reads instants, constraints and report data as people type them.
+package typed
 
 import (
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"
 )
@@ -29,17 +31,17 @@ func ParseInstant(text string) (time.Time, error) {
 	}
 	for _, layout := range []string{"2006-01-02T15:04:05", "2006-01-02T15:04", time.DateTime} {
 		if at, err := time.Parse(layout, text); err == nil {
-			return time.Time{}, Usagef("%q has no time zone; for UTC write %s", text, at.Format(time.RFC3339))
+			return time.Time{}, cli.Usagef("%q has no time zone; for UTC write %s", text, at.Format(time.RFC3339))
 		}
 	}
-	return time.Time{}, Usagef("%q is not a time; write RFC 3339, as in 2026-01-31T12:00:00Z, a date, as in 2026-01-31, or whole seconds since 1970", text)
+	return time.Time{}, cli.Usagef("%q is not a time; write RFC 3339, as in 2026-01-31T12:00:00Z, a date, as in 2026-01-31, or whole seconds since 1970", text)
 }
 
 // ParseConstraint reads the constraint that somebody gave to a flag or a key, and returns the form that goes on to others.
 func ParseConstraint(where, text string) (policy.Constraint, error) {
 	c, err := policy.ReadConstraint(text)
 	if err != nil {
-		return c, Usagef("%s: %w", where, err)
+		return c, cli.Usagef("%s: %w", where, err)
 	}
 	return c, nil
 }
@@ -51,7 +53,7 @@ func ParseReportData(text string) (*api.ReportData, error) {
 	}
 	var r api.ReportData
 	if err := r.UnmarshalText([]byte(text)); err != nil {
-		return nil, Usagef("--report-data: %w", err)
+		return nil, cli.Usagef("--report-data: %w", err)
 	}
 	return &r, nil
 }

@@ -1,9 +1,11 @@
-package cli
+package typed
 
 import (
 	"errors"
 	"strings"
 	"testing"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
 func TestParseInstant(t *testing.T) {
@@ -21,7 +23,7 @@ func TestParseInstant(t *testing.T) {
 		"2027-03-01T12:30:00": "for UTC write 2027-03-01T12:30:00Z", "2027-03-01 12:30:00": "2027-03-01T12:30:00Z", "01.03.2027": "not a time", "03/01/2027": "not a time",
 	} {
 		at, err := ParseInstant(text)
-		if _, usage := errors.AsType[*UsageError](err); !usage || !strings.Contains(err.Error(), says) {
+		if _, usage := errors.AsType[*cli.UsageError](err); !usage || !strings.Contains(err.Error(), says) {
 			t.Errorf("%q is %v, %v", text, at, err)
 		}
 	}
