@@ -56,7 +56,7 @@ kill $dev
 	out = strings.ReplaceAll(out, "using the simulator in claviger-dev, which protects nothing\n", "")
 	for _, want := range []string{
 		"\nkept\nbuy milk\nbuy milk\n", "\n{\"user\":\"ada\",\"password\":\"hunter2\"}\n", "its approvers let it in: claviger policy allow ", "other code: refused",
-		"want UpToDate, got OutOfDate\n", "\nage1", "\nverdict         genuine under a SIMULATED root",
+		"\nwant UpToDate, got OutOfDate\n", "\nage1", "\nverdict         genuine under a SIMULATED root",
 		"\ntoken           result.jwt", "hello ada, for the 1. time",
 	} {
 		if strings.Count(out, want) != 1 {
