@@ -41,8 +41,8 @@ func (c *Client) amdParts(ctx context.Context, r Request) (*attest.Collateral, [
 	return &attest.Collateral{AMDCRL: c.widerList(ctx, r, list)}, nil, nil
 }
 
-// widerList also gets the list that the issuers of providers' keys (ASVK) name, and returns it if it revokes more than the chips' list.
-// One root key signs both, and neither limits its scope. So each is valid for all issuers, and collateral has room for one.
+// widerList also gets the list that the issuers of providers' keys (ASVK) name, and returns it if it revokes more than the chips' list
+// and is not behind it. One root key signs both, and neither limits its scope. So each is valid for all issuers. Collateral has room for one.
 func (c *Client) widerList(ctx context.Context, r Request, chips []byte) []byte {
 	log := c.config.Logger.With("product", r.CA)
 	a, failed := c.once(ctx, document{part: "AMD's revocation list for providers' keys", url: c.config.AMDURL + "/vlek/v1/" + r.CA + "/crl", limit: maxHexCRL})
@@ -54,30 +54,38 @@ func (c *Client) widerList(ctx context.Context, r Request, chips []byte) []byte 
 	if err == nil {
 		_, err = verify(c.config.Verifier, &attest.Collateral{AMDCRL: providers}, nil, r, c.config.Clock())
 	}
-	switch {
-	case err != nil:
+	var forChips, forProviders *x509.RevocationList
+	if err == nil {
+		forProviders, err = x509.ParseRevocationList(providers)
+	}
+	if err != nil {
 		log.Warn("collateral: AMD's list for providers' keys does not verify; the list for chips serves alone", "error", err)
-	case revokesAllOf(chips, providers):
-	case revokesAllOf(providers, chips):
+		return chips
+	}
+	forChips, err = x509.ParseRevocationList(chips)
+	switch {
+	case err != nil, revokesAllOf(forChips, forProviders): // the caller verifies the chips' list
+	case revokesAllOf(forProviders, forChips) && !behind(forProviders, forChips):
 		return providers
 	default:
-		log.Warn("collateral: each of AMD's two lists revokes an issuer that the other lacks; a revoked issuer of providers' keys (VLEK) still passes")
+		log.Warn("collateral: AMD's list for providers' keys revokes an issuer, and cannot replace the list for chips; a revoked issuer of providers' keys (VLEK) still passes")
 	}
 	return chips
 }
 
-// revokesAllOf reports whether a list has every serial number of another. It is false if one of them is malformed.
-func revokesAllOf(list, other []byte) bool {
-	a, errA := x509.ParseRevocationList(list)
-	b, errB := x509.ParseRevocationList(other)
-	if errA != nil || errB != nil {
-		return false
-	}
+// revokesAllOf reports whether a list has every serial number of another.
+func revokesAllOf(list, other *x509.RevocationList) bool {
 	revoked := make(map[string]bool)
-	for _, entry := range a.RevokedCertificateEntries {
+	for _, entry := range list.RevokedCertificateEntries {
 		revoked[entry.SerialNumber.String()] = true
 	}
-	return !slices.ContainsFunc(b.RevokedCertificateEntries, func(entry x509.RevocationListEntry) bool { return !revoked[entry.SerialNumber.String()] })
+	return !slices.ContainsFunc(other.RevokedCertificateEntries, func(entry x509.RevocationListEntry) bool { return !revoked[entry.SerialNumber.String()] })
+}
+
+// behind reports whether a list has an earlier date or a lower number than another. A cluster that knows the other list refuses it, and
+// its collateral would expire.
+func behind(list, other *x509.RevocationList) bool {
+	return list.ThisUpdate.Before(other.ThisUpdate) || list.Number != nil && other.Number != nil && list.Number.Cmp(other.Number) < 0
 }
 
 // amdPace is how often AMD's service gives one address a certificate. Asked earlier it refuses, and goes on to refuse for minutes.

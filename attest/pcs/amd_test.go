@@ -229,6 +229,27 @@ func TestAMDListOfProviders(t *testing.T) {
 	}
 }
 
+// Sources and clusters refuse a list that is older than theirs. So an older list of providers must not hide the new list of chips.
+func TestOlderListOfProvidersStopsNoRenewal(t *testing.T) {
+	t.Parallel()
+	now := time.Now()
+	pki, err := simpki.New(simpki.Config{Seed: [32]byte{9}, Now: now})
+	if err != nil {
+		t.Fatal(err)
+	}
+	service, _ := newAMD(t, pki, "one")
+	pki.RevokeAMD(now.AddDate(0, 0, -3))
+	older, err := pki.Collateral(attest.SNP, simpki.DefaultFMSPC, now.AddDate(0, 0, -2))
+	if err != nil {
+		t.Fatal(err)
+	}
+	service.providerList = older.AMDCRL
+	set, err := amdClient(t, pki, service).Fetch(t.Context(), pcs.Request{TEE: attest.SNP, CA: "Genoa"})
+	if err != nil || string(set.Collateral.AMDCRL) != string(service.list) {
+		t.Errorf("the older list, or %v", err)
+	}
+}
+
 // The host gives a certificate that does not fit the report. The issuer's chain stays, for the time when AMD's service is away.
 func TestBadLeafKeepsTheIssuer(t *testing.T) {
 	dir := t.TempDir()
