@@ -194,7 +194,9 @@ func (s *Server) serve(ctx context.Context, conn net.Conn, guest *httpserver.Gue
 	switch log = log.With("archive", name.String()); t {
 	case core.FrameCreate:
 		guest.Leave()
-		err = s.keep(conn, bufio.NewReaderSize(conn, 64<<10), name, log)
+		if err = s.keep(conn, bufio.NewReaderSize(conn, 64<<10), name, log); err != nil {
+			defer s.room.Enter(conn).Leave() // a refusal takes time, and this connection writes nothing any more
+		}
 	case core.FrameRecords:
 		err = s.sendRecords(ctx, conn, guest, name)
 	case core.FrameList:

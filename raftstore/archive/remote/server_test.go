@@ -1,8 +1,12 @@
 package remote
 
 import (
+	"context"
+	"net"
 	"testing"
+	"testing/synctest"
 
+	core "github.com/claviger/claviger/internal/core/remote"
 	"github.com/claviger/claviger/raftstore"
 )
 
@@ -21,4 +25,48 @@ func TestWritersAreBounded(t *testing.T) {
 	if err := s.take(name(maxWriters)); err != nil {
 		t.Errorf("a free place: %v", err)
 	}
+}
+
+// pipeListener accepts the connections that its dial makes.
+type pipeListener struct {
+	net.Listener
+	conns chan net.Conn
+}
+
+func (l pipeListener) Accept() (net.Conn, error) {
+	if c, open := <-l.conns; open {
+		return c, nil
+	}
+	return nil, net.ErrClosed
+}
+
+func (l pipeListener) Close() error {
+	close(l.conns)
+	return nil
+}
+
+func (l pipeListener) dial(context.Context, string) (net.Conn, error) {
+	client, server := net.Pipe()
+	l.conns <- server
+	return client, nil
+}
+
+// Strangers ask to write an archive that exists, and stay after the refusal. A recovery still gets its list.
+func TestRefusedWritersKeepNobodyOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := pipeListener{conns: make(chan net.Conn)}
+		go NewServer(&memory{}, nil).Serve(t.Context(), l)
+		taken := Name{Attempt: 1, Server: raftstore.ServerID{0xee}}
+		for range maxWriters + 2*roomConns {
+			c, _ := l.dial(t.Context(), "")
+			defer c.Close()
+			if _, err := c.Write(core.AppendFrame(nil, core.FrameCreate, core.Hello(&taken))); err != nil {
+				t.Fatal(err)
+			}
+			synctest.Wait()
+		}
+		if names, err := List(t.Context(), "", Options{Dial: l.dial}); err != nil || len(names) != 1 {
+			t.Errorf("%d names, %v", len(names), err)
+		}
+	})
 }
