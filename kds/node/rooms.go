@@ -29,7 +29,7 @@ func newRooms(log *slog.Logger) rooms {
 	}
 }
 
-// guard puts the connections of a server into their rooms.
+// guard puts the connections of a server for attested TLS into their rooms.
 func (r rooms) guard(s *http.Server) *http.Server {
 	s.MaxHeaderBytes = maxHeader
 	return httpserver.Guard(s, r.of)

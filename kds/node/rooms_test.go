@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"runtime"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -181,5 +182,24 @@ func TestFramesNeedEvidence(t *testing.T) {
 	defer res.Body.Close()
 	if res.StatusCode != http.StatusOK {
 		t.Errorf("a released client gets %s", res.Status)
+	}
+}
+
+// A proxy with a login adds long tokens and cookies. Earlier releases took 32 KiB of headers.
+func TestAdminTakesTheHeadersOfAProxy(t *testing.T) {
+	t.Parallel()
+	n := newSite(t).start("a")[0]
+	req, err := http.NewRequest(http.MethodGet, "http://"+n.AdminAddr()+"/healthz", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	req.Close = true
+	req.Header.Set("Cookie", strings.Repeat("a", 30<<10))
+	res, err := http.DefaultClient.Do(req)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if res.Body.Close(); res.StatusCode != http.StatusOK {
+		t.Error(res.Status)
 	}
 }

@@ -129,6 +129,7 @@ func (e refusedProblem) Unwrap() []error { return []error{e.error, e.problem} }
 func (n *Node) serveAdmin() {
 	if n.listeners.admin != nil {
 		l := httpserver.Bounds{Conns: 2 * roomConns}.Listen(n.listeners.admin, n.log)
-		n.servers.serve("admin", n.servers.rooms.guard(httpapi.Server(n.recent.with(httpapi.Admin(n.readiness, n.registry, n.log)), n.log)), l, nil, nil)
+		server := httpapi.Server(n.recent.with(httpapi.Admin(n.readiness, n.registry, n.log)), n.log)
+		n.servers.serve("admin", httpserver.Guard(server, n.servers.rooms.of), l, nil, nil)
 	}
 }

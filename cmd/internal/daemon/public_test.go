@@ -178,3 +178,31 @@ func TestServePublic(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// A proxy passes on all cookies of its domain. Earlier releases took 32 KiB of headers.
+func TestPublicTakesTheHeadersOfAProxy(t *testing.T) {
+	t.Parallel()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	ended := make(chan error, 1)
+	go func() {
+		ended <- ServePublic(ctx, l, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}), nil, slog.New(slog.DiscardHandler))
+	}()
+	defer func() { cancel(); <-ended }()
+	req, err := http.NewRequest(http.MethodGet, "http://"+l.Addr().String(), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	req.Close = true
+	req.Header.Set("Cookie", strings.Repeat("a", 30<<10))
+	res, err := http.DefaultClient.Do(req)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if res.Body.Close(); res.StatusCode != http.StatusOK {
+		t.Error(res.Status)
+	}
+}

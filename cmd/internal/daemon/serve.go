@@ -37,9 +37,10 @@ func ServeCalls(ctx context.Context, l net.Listener, h http.Handler, calls int, 
 func ServePublic(ctx context.Context, l net.Listener, h http.Handler, c *Certificate, log *slog.Logger) error {
 	s := httpserver.Server{
 		Handler: h, Log: log, Quiet: true, Read: readTimeout, Write: writeTimeout,
-		Bounds: httpserver.Bounds{Conns: 512, Rate: 20, Burst: 100}, Header: 8 << 10,
+		Bounds: httpserver.Bounds{Conns: 512, Rate: 20, Burst: 100},
 	}
 	if c != nil {
+		s.Header = 8 << 10 // a room cannot count an unfinished header above TLS
 		s.TLS = &tls.Config{GetCertificate: c.get, NextProtos: []string{"http/1.1"}, MinVersion: tls.VersionTLS12}
 	}
 	return s.Serve(ctx, l)
