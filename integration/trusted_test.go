@@ -13,14 +13,14 @@ import (
 var (
 	trustedByAll = []string{
 		"attest", "attest/azure", "attest/internal/dcap", "attest/oereport", "attest/pck", "attest/pcs", "attest/sgx", "attest/snp", "attest/tcb", "attest/tdx",
-		"internal/core/paste", "internal/core/ratls", "policy", "enclave", "enclave/azurevm", "enclave/ego", "enclave/internal/queue", "enclave/secret", "enclave/snpguest", "enclave/tdxguest",
+		"attest/ear", "attest/ratls", "internal/paste", "policy", "enclave", "enclave/azurevm", "enclave/ego", "enclave/internal/queue", "enclave/secret", "enclave/snpguest", "enclave/tdxguest",
 		"kds/api", "kds/derive", "kds/govern", "cmd/internal/cli", "cmd/internal/config", "cmd/internal/daemon", "internal/addressbook", "internal/clusterfile", "internal/platform",
 	}
-	trustedByHolders = []string{"attest/ear", "attest/ratls", "internal/core/ear", "internal/exchange/pool", "enclave/internal/stream", "enclave/seal", "internal/holder", "internal/keylife", "kds/client"}
+	trustedByHolders = []string{"enclave/internal/stream", "enclave/seal", "internal/holder", "internal/keylife", "kds/client"}
 	trustedBy        = map[string][]string{
 		"cmd/clavigerd": {
 			"cmd/internal/kdsd", "internal/ceremony", "internal/nodepolicy", "kds", "kds/evidence", "kds/httpapi", "kds/node", "kds/node/internal/", "kds/state",
-			"raftstore", "raftstore/archive/file", "raftstore/history", "internal/core/ear", "internal/core/remote", "internal/readiness",
+			"raftstore", "raftstore/archive/file", "raftstore/archive/remote", "raftstore/history", "internal/readiness",
 		},
 		"cmd/claviger-fn": append([]string{
 			"cmd/internal/fnd", "enclave/functions", "enclave/functions/", "enclave/mail", "enclave/persist", "enclave/persist/internal/", "enclave/persist/postgres",

@@ -6,7 +6,7 @@ import (
 	"errors"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/internal/core/ear"
+	"github.com/claviger/claviger/attest/ear"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/evidence"
 	"github.com/claviger/claviger/policy"

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/attest/ear"
 	"github.com/claviger/claviger/attest/oereport"
-	"github.com/claviger/claviger/internal/core/ear"
 	"github.com/claviger/claviger/internal/origin"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"
@@ -38,11 +38,15 @@ func (s *Service) keySet() (api.KeySet, error) {
 	if _, _, err := s.cluster(); err != nil {
 		return api.KeySet{}, err
 	}
-	key, err := ear.Trust(s.secrets.Identity().Public())
+	keys, err := ear.NewKeys(s.secrets.Identity().Public())
 	if err != nil {
 		return api.KeySet{}, err
 	}
-	return api.KeySet{Keys: []api.JSONWebKey{api.JSONWebKey(key.JWK())}}, nil
+	var set api.KeySet
+	for _, key := range keys.JWKs() {
+		set.Keys = append(set.Keys, api.JSONWebKey(key))
+	}
+	return set, nil
 }
 
 // sign adds the token to a verdict: both say the same.

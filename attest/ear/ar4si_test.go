@@ -10,7 +10,6 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/attest"
-	core "github.com/claviger/claviger/internal/core/ear"
 )
 
 // TestMapping is the table of DESIGN.md in AR4SI's numbers, which are written out here so that a changed constant shows.
@@ -79,12 +78,12 @@ func TestMapping(t *testing.T) {
 		if a.Vector != want || a.Status != tc.want {
 			t.Errorf("%s: %+v %s, want %+v %s", tc.name, a.Vector, a.Status, want, tc.want)
 		}
-		if err := core.CheckAppraisal(&a); err != nil {
+		if err := a.check(); err != nil {
 			t.Errorf("%s: %v", tc.name, err)
 		}
 	}
-	if len(core.OfTCB) != 10 {
-		t.Errorf("%d TCB statuses", len(core.OfTCB))
+	if len(ofTCB) != 10 {
+		t.Errorf("%d TCB statuses", len(ofTCB))
 	}
 }
 
@@ -97,23 +96,23 @@ func TestRejections(t *testing.T) {
 		attest.StageParse:      {Vector{Configuration: 1, Executables: 1, Hardware: 1, RuntimeOpaque: 1}, 0},
 		attest.StageCollateral: {Vector{}, 0},
 		attest.StageTCB:        {Vector{Hardware: 97}, 96},
-		attest.StageChain:      {core.All(99), 96},
-		attest.StageRevocation: {core.All(99), 96},
-		attest.StageQE:         {core.All(99), 96},
-		attest.StageSignature:  {core.All(99), 96},
-		"a later stage":        {core.All(99), 96},
-		"":                     {core.All(99), 96},
+		attest.StageChain:      {all(99), 96},
+		attest.StageRevocation: {all(99), 96},
+		attest.StageQE:         {all(99), 96},
+		attest.StageSignature:  {all(99), 96},
+		"a later stage":        {all(99), 96},
+		"":                     {all(99), 96},
 	} {
 		a := Reject(stage).Refused(Refusal{Code: "evidence_refused", Stage: string(stage), Detail: "no"})
 		if a.Vector != tc.vector || a.Status != tc.status || a.Verdict.OK || a.Label != LabelUnverified || a.Claims != nil {
 			t.Errorf("%s: %+v", stage, a)
 		}
-		if err := core.CheckAppraisal(&a); err != nil {
+		if err := a.check(); err != nil {
 			t.Errorf("%s: %v", stage, err)
 		}
 	}
 	a := must[Appraisal](t)(Appraise(sgxClaims(attest.StatusUpToDate), Policy{}))
-	if a = a.Refused(Refusal{Stage: "binding"}); a.Status != Contraindicated || core.CheckAppraisal(&a) != nil {
+	if a = a.Refused(Refusal{Stage: "binding"}); a.Status != Contraindicated || a.check() != nil {
 		t.Errorf("genuine evidence of another channel: %+v", a)
 	}
 }
@@ -166,7 +165,7 @@ func TestTiers(t *testing.T) {
 
 func TestVectorJSON(t *testing.T) {
 	t.Parallel()
-	full := Vector{InstanceIdentity: 1, Configuration: 2, Executables: 3, FileSystem: 4, Hardware: 5, RuntimeOpaque: 6, StorageOpaque: 7, SourcedData: -128}
+	full := Vector{1, 2, 3, 4, 5, 6, 7, -128}
 	raw := must[[]byte](t)(json.Marshal(full))
 	var back Vector
 	if err := json.Unmarshal(raw, &back); err != nil || back != full {
@@ -197,15 +196,15 @@ func TestDesignTable(t *testing.T) {
 	}
 	row := regexp.MustCompile("(?m)^\\| `([A-Za-z]+)` \\| ([0-9–]+)[^|]* \\| ([0-9–]+)[^|]* \\|$")
 	rows := row.FindAllStringSubmatch(string(text), -1)
-	if len(rows) != len(core.OfTCB) {
-		t.Fatalf("%d rows for %d statuses", len(rows), len(core.OfTCB))
+	if len(rows) != len(ofTCB) {
+		t.Fatalf("%d rows for %d statuses", len(rows), len(ofTCB))
 	}
 	value := func(s string) Value {
 		n, _ := strconv.Atoi(strings.ReplaceAll(s, "–", "0"))
 		return Value(n)
 	}
 	for _, r := range rows {
-		if got, ok := core.OfTCB[attest.Status(r[1])]; !ok || got != [2]Value{value(r[2]), value(r[3])} {
+		if got, ok := ofTCB[attest.Status(r[1])]; !ok || got != [2]Value{value(r[2]), value(r[3])} {
 			t.Errorf("DESIGN.md says %q, the code %v", r[0], got)
 		}
 	}

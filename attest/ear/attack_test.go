@@ -13,7 +13,6 @@ import (
 	"github.com/go-jose/go-jose/v4"
 
 	"github.com/claviger/claviger/attest"
-	core "github.com/claviger/claviger/internal/core/ear"
 )
 
 func b64(raw string) string { return base64.RawURLEncoding.EncodeToString([]byte(raw)) }
@@ -52,7 +51,7 @@ func headerAttacks(t *testing.T, name Algorithm) {
 	token := must[string](t)(Issue(s, st))
 	parts := strings.Split(token, ".")
 	raw, _ := base64.RawURLEncoding.DecodeString(parts[1])
-	payload, kid := string(raw), k.keys[0].ID
+	payload, kid := string(raw), k.keys[0].id
 	good := `{"alg":"` + string(name) + `","kid":"` + kid + `","typ":"eat+jwt"}`
 	if forge(s, good, payload) != token {
 		t.Fatal("the header is not what this test believes")
@@ -74,12 +73,12 @@ func headerAttacks(t *testing.T, name Algorithm) {
 			refuse(t, alg+" with the public key", input+"."+b64(string(mac.Sum(nil))), k, now, ErrAlgorithm)
 		}
 	}
-	signer := must[jose.Signer](t)(jose.NewSigner(jose.SigningKey{Algorithm: jose.HS256, Key: []byte(s.Public())}, new(jose.SignerOptions).WithType(core.TokenType)))
+	signer := must[jose.Signer](t)(jose.NewSigner(jose.SigningKey{Algorithm: jose.HS256, Key: []byte(s.Public())}, new(jose.SignerOptions).WithType(tokenType)))
 	jws := must[*jose.JSONWebSignature](t)(signer.Sign(raw))
 	refuse(t, "HS256 by a library", must[string](t)(jws.CompactSerialize()), k, now, ErrAlgorithm)
 
 	other := newSigner(66)
-	otherID := keys(t, other).keys[0].ID
+	otherID := keys(t, other).keys[0].id
 	for name, tc := range map[string]struct {
 		token string
 		want  error
@@ -307,14 +306,14 @@ func FuzzVerify(f *testing.F) {
 	k, _ := NewKeys(s.Public())
 	for _, c := range []attest.Claims{sgxClaims(attest.StatusUpToDate), tdxClaims(attest.StatusOutOfDate)} {
 		a, _ := Appraise(c, accepted)
-		token, err := Issue(s, Statement{Issuer: "i", Verifier: VerifierID{Developer: "d", Build: "b"}, IssuedAt: now, Expires: now.Add(time.Hour), Nonce: nonce, Appraisal: a})
+		token, err := Issue(s, Statement{Issuer: "i", Verifier: VerifierID{"d", "b"}, IssuedAt: now, Expires: now.Add(time.Hour), Nonce: nonce, Appraisal: a})
 		if err != nil {
 			f.Fatal(err)
 		}
 		payload, _ := base64.RawURLEncoding.DecodeString(strings.Split(token, ".")[1])
 		f.Add(payload)
 	}
-	header, _ := base64.RawURLEncoding.DecodeString(k.keys[0].Header(EdDSA))
+	header, _ := base64.RawURLEncoding.DecodeString(k.keys[0].header(EdDSA))
 	// Everything behind the signature: what is accepted must be consistent, and must sign and verify again to the same.
 	f.Fuzz(func(t *testing.T, payload []byte) {
 		r, err := VerifyAnyNonce(forge(s, string(header), string(payload)), k, now)
@@ -338,7 +337,7 @@ func FuzzVerify(f *testing.F) {
 func TestLaterDraft(t *testing.T) {
 	t.Parallel()
 	payload := []byte(`{"eat_profile":"tag:ietf.org,2026:rats/ear#05","iss":"x","submods":{}}`)
-	o, err := core.ParseObject(payload)
+	o, err := parseObject(payload)
 	if err != nil {
 		t.Fatal(err)
 	}

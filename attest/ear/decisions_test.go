@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
-	core "github.com/claviger/claviger/internal/core/ear"
 )
 
 // The times of a token: each bound by itself, and one second beyond it.
@@ -39,7 +38,7 @@ func TestTimes(t *testing.T) {
 		"far off":                  {far - 1, far - 1, far, ErrNotYetValid},
 		"too far off":              {far, far, far + 1, ErrMalformed},
 	} {
-		o := core.Object{}
+		o := object{}
 		for name, n := range map[string]int64{"iat": tt.issued, "nbf": tt.start, "exp": tt.end} {
 			o[name] = json.RawMessage(fmt.Sprint(n))
 		}
@@ -54,12 +53,12 @@ func TestTimes(t *testing.T) {
 func TestNullIsNoValue(t *testing.T) {
 	t.Parallel()
 	for text, good := range map[string]bool{`{"debug":false}`: true, `{"debug":null}`: false, `{}`: false, `{"Debug":false}`: false} {
-		o, err := core.ParseObject([]byte(text))
+		o, err := parseObject([]byte(text))
 		if err != nil {
 			t.Fatal(err)
 		}
 		var debug bool
-		if err := o.Need("debug", &debug); (err == nil) != good || err != nil && !errors.Is(err, ErrMalformed) {
+		if err := o.need("debug", &debug); (err == nil) != good || err != nil && !errors.Is(err, ErrMalformed) {
 			t.Errorf("%s: %v", text, err)
 		}
 	}
@@ -69,7 +68,7 @@ func TestNullIsNoValue(t *testing.T) {
 func TestStatementBounds(t *testing.T) {
 	t.Parallel()
 	s := newSigner(1)
-	long := strings.Repeat("x", core.MaxText)
+	long := strings.Repeat("x", maxText)
 	for name, tt := range map[string]struct {
 		change func(*Statement)
 		good   bool
@@ -134,8 +133,8 @@ func TestAppraisalContradictions(t *testing.T) {
 		"refused, with a warning":      {sgx, func(a *Appraisal) { a.Verdict.OK, a.Status = false, Warning }, ErrInconsistent},
 		"refused":                      {sgx, func(a *Appraisal) { a.Verdict.OK, a.Status = false, Contraindicated }, nil},
 		"accepted without evidence":    {Reject(attest.StageCollateral), func(a *Appraisal) { a.Verdict.OK = true }, ErrInconsistent},
-		"as many policies as may be":   {sgx, func(a *Appraisal) { a.PolicyIDs = slices.Repeat([]string{"p"}, core.MaxPolicies) }, nil},
-		"a policy too many":            {sgx, func(a *Appraisal) { a.PolicyIDs = slices.Repeat([]string{"p"}, core.MaxPolicies+1) }, ErrMalformed},
+		"as many policies as may be":   {sgx, func(a *Appraisal) { a.PolicyIDs = slices.Repeat([]string{"p"}, maxPolicies) }, nil},
+		"a policy too many":            {sgx, func(a *Appraisal) { a.PolicyIDs = slices.Repeat([]string{"p"}, maxPolicies+1) }, ErrMalformed},
 		"a policy without a name":      {sgx, func(a *Appraisal) { a.PolicyIDs = []string{"p", ""} }, ErrMalformed},
 		"a short nonce of evidence":    {sgx, func(a *Appraisal) { a.EvidenceNonce = make([]byte, MinNonce-1) }, ErrMalformed},
 		"the longest one of evidence":  {sgx, func(a *Appraisal) { a.EvidenceNonce = make([]byte, MaxNonce) }, nil},
@@ -143,7 +142,7 @@ func TestAppraisalContradictions(t *testing.T) {
 	} {
 		a := tt.from
 		tt.change(&a)
-		if err := core.CheckAppraisal(&a); !errors.Is(err, tt.want) {
+		if err := a.check(); !errors.Is(err, tt.want) {
 			t.Errorf("%s: %v, want %v", name, err, tt.want)
 		}
 	}

@@ -14,7 +14,6 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/snp"
-	core "github.com/claviger/claviger/internal/core/ear"
 )
 
 var now = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
@@ -80,7 +79,7 @@ func azureClaims(c attest.Claims, tee attest.TEE) attest.Claims {
 func statement(t testing.TB, c attest.Claims, p Policy) Statement {
 	t.Helper()
 	return Statement{
-		Issuer: "urn:claviger:cluster:00", Verifier: VerifierID{Developer: "developer", Build: "build 1"}, IssuedAt: now, Expires: now.Add(DefaultLifetime),
+		Issuer: "urn:claviger:cluster:00", Verifier: VerifierID{"developer", "build 1"}, IssuedAt: now, Expires: now.Add(DefaultLifetime),
 		Nonce: nonce, Appraisal: must[Appraisal](t)(Appraise(c, p)),
 	}
 }
@@ -119,10 +118,10 @@ func TestRoundTrip(t *testing.T) {
 		if string(e.TEE) != name || e.Debug || e.Simulated || e.Root != attest.IntelRoot().ID() || e.ReportData != c.ReportData || e.Platform != c.Platform.ID() {
 			t.Errorf("%s: %+v", name, e)
 		}
-		if name == LabelSGX && *e.SGX != (SGXEvidence{MREnclave: c.SGX.MREnclave, MRSigner: c.SGX.MRSigner, ISVProdID: 7, ISVSVN: 3}) {
+		if name == LabelSGX && *e.SGX != (SGXEvidence{c.SGX.MREnclave, c.SGX.MRSigner, 7, 3}) {
 			t.Errorf("%+v", e.SGX)
 		}
-		if name == LabelTDX && *e.TDX != (TDXEvidence{MRTD: c.TDX.MRTD, RTMR: c.TDX.RTMR, TDAttributes: c.TDX.TDAttributes}) {
+		if name == LabelTDX && *e.TDX != (TDXEvidence{c.TDX.MRTD, c.TDX.RTMR, c.TDX.TDAttributes}) {
 			t.Errorf("%+v", e.TDX)
 		}
 		if c.SNP != nil && (e.SNP.Measurement != c.SNP.Measurement || e.SNP.VMPL != 1) || (len(e.PCRs) == 1) != (c.Azure != nil) {
@@ -203,7 +202,7 @@ func TestIssueRefuses(t *testing.T) {
 	}{
 		"zero":                 {func(s *Statement) { *s = Statement{} }, ErrInput},
 		"no issuer":            {func(s *Statement) { s.Issuer = "" }, ErrInput},
-		"long build":           {func(s *Statement) { s.Verifier.Build = strings.Repeat("b", core.MaxText+1) }, ErrInput},
+		"long build":           {func(s *Statement) { s.Verifier.Build = strings.Repeat("b", maxText+1) }, ErrInput},
 		"no time":              {func(s *Statement) { s.IssuedAt = time.Time{} }, ErrInput},
 		"over at once":         {func(s *Statement) { s.Expires = s.IssuedAt }, ErrInput},
 		"too long":             {func(s *Statement) { s.Expires = s.IssuedAt.Add(MaxLifetime + time.Second) }, ErrInput},
@@ -261,7 +260,7 @@ func TestKeys(t *testing.T) {
 	// RFC 8037, appendix A.3: the thumbprint of its example key.
 	rfc := must[Keys](t)(ParseKeys([]byte(`{"keys":[{"kty":"OKP","crv":"Ed25519","x":"11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo",` +
 		`"kid":"kPrK_qmxVWaYVA9wwBF6Iuo3vVzz7TxHCTwXBygrS4k","alg":"EdDSA","use":"sig"}]}`)))
-	if id, err := KeyID(rfc.keys[0].Key); err != nil || id != "kPrK_qmxVWaYVA9wwBF6Iuo3vVzz7TxHCTwXBygrS4k" {
+	if id, err := KeyID(rfc.keys[0].key); err != nil || id != "kPrK_qmxVWaYVA9wwBF6Iuo3vVzz7TxHCTwXBygrS4k" {
 		t.Errorf("thumbprint %s %v", id, err)
 	}
 	text := string(raw)
@@ -273,7 +272,7 @@ func TestKeys(t *testing.T) {
 		"other curve":   strings.Replace(text, `Ed25519`, `X25519`, 1),
 		"other alg":     strings.Replace(text, `EdDSA`, `HS256`, 1),
 		"other use":     strings.Replace(text, `"use":"sig"`, `"use":"enc"`, 1),
-		"other kid":     strings.Replace(text, both.keys[0].ID, both.keys[1].ID, 1),
+		"other kid":     strings.Replace(text, both.keys[0].id, both.keys[1].id, 1),
 		"short x":       strings.Replace(text, `"x":"`, `"x":"A`, 1),
 		"the same keys": string(must[[]byte](t)(json.Marshal(map[string]any{"keys": append(keys(t, one).JWKs(), keys(t, one).JWKs()...)}))),
 	} {

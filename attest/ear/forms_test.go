@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/attest"
-	core "github.com/claviger/claviger/internal/core/ear"
 	"github.com/claviger/claviger/kds/api/releasedtest"
 )
 
@@ -85,7 +84,7 @@ func TestNonceSpellings(t *testing.T) {
 	for _, name := range []Algorithm{EdDSA, Ed25519} {
 		header, payload := parts(t, issued(t, name))
 		with := func(text string) string {
-			own := `"eat_nonce":` + string(must[[]byte](t)(json.Marshal(core.EncodeNonce(name, awkward))))
+			own := `"eat_nonce":` + string(must[[]byte](t)(json.Marshal(name.nonce(awkward))))
 			changed := strings.Replace(payload, own+`,"ear_status"`, `"eat_nonce":`+string(must[[]byte](t)(json.Marshal(text)))+`,"ear_status"`, 1)
 			if !strings.Contains(payload, own+`,"ear_status"`) {
 				t.Fatalf("no %s in %s", own, payload)

@@ -11,7 +11,6 @@ import (
 	"strings"
 	"time"
 
-	core "github.com/claviger/claviger/internal/core/ear"
 	"github.com/claviger/claviger/internal/strictjson"
 )
 
@@ -39,7 +38,7 @@ func (r *Result) Affirms(policyID string) bool {
 // without one. Any doubt is an error, and a result beside it is nil. A nonce that matches proves that the result was made
 // after the nonce was chosen; that the evidence is fresh is proved by the report data in it and by nothing else.
 func Verify(token string, keys Keys, now time.Time, nonce []byte) (*Result, error) {
-	if nonce != nil && !core.NonceLength(nonce) {
+	if nonce != nil && !nonceLength(nonce) {
 		return nil, fmt.Errorf("%w: nonce of %d bytes, want %d to %d", ErrInput, len(nonce), MinNonce, MaxNonce)
 	}
 	r, err := verify(token, keys, now)
@@ -67,10 +66,10 @@ func verify(token string, keys Keys, now time.Time) (*Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := strictjson.Check(payload, core.MaxDepth); err != nil {
+	if err := strictjson.Check(payload, maxDepth); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrMalformed, err)
 	}
-	claims, err := core.ParseObject(payload)
+	claims, err := parseObject(payload)
 	if err != nil {
 		return nil, err
 	}
@@ -80,10 +79,10 @@ func verify(token string, keys Keys, now time.Time) (*Result, error) {
 	if err := r.times(claims, now); err != nil {
 		return nil, err
 	}
-	if err := core.CheckAppraisal(&r.Appraisal); err != nil {
+	if err := r.Appraisal.check(); err != nil {
 		return nil, err
 	}
-	if r.Evidence, err = core.EvidenceOf(&r.Appraisal); err != nil {
+	if r.Evidence, err = r.Appraisal.evidence(); err != nil {
 		return nil, err
 	}
 	return r, nil
@@ -115,57 +114,57 @@ func (r *Result) open(token string, keys Keys) ([]byte, error) {
 	if !ok {
 		return nil, fmt.Errorf("%w: kid %.60q", ErrKey, kid)
 	}
-	if parts[0] != key.Header(r.Algorithm) {
+	if parts[0] != key.header(r.Algorithm) {
 		return nil, ErrType
 	}
-	if !ed25519.Verify(key.Key, []byte(parts[0]+"."+parts[1]), raw[2]) {
+	if !ed25519.Verify(key.key, []byte(parts[0]+"."+parts[1]), raw[2]) {
 		return nil, ErrSignature
 	}
-	r.KeyID = key.ID
+	r.KeyID = key.id
 	return raw[1], nil
 }
 
 // header reads which of the allowed headers is meant. The rest of it is not looked at, because the whole is compared.
 func (r *Result) header(raw []byte) (kid string, err error) {
-	if err := strictjson.Check(raw, core.MaxDepth); err != nil {
+	if err := strictjson.Check(raw, maxDepth); err != nil {
 		return "", fmt.Errorf("%w: header: %w", ErrMalformed, err)
 	}
-	o, err := core.ParseObject(raw)
+	o, err := parseObject(raw)
 	if err != nil {
 		return "", err
 	}
-	if err := errors.Join(o.May("alg", &r.Algorithm), o.May("kid", &kid)); err != nil {
+	if err := errors.Join(o.may("alg", &r.Algorithm), o.may("kid", &kid)); err != nil {
 		return "", err
 	}
-	if !core.Known(r.Algorithm) {
+	if !r.Algorithm.known() {
 		return "", fmt.Errorf("%w: %.20q", ErrAlgorithm, r.Algorithm)
 	}
 	return kid, nil
 }
 
 // read takes the claims apart; times are left to the next step.
-func (r *Result) read(o core.Object) error {
+func (r *Result) read(o object) error {
 	var profile, nonce string
 	var status Status
-	if err := o.Need("eat_profile", &profile); err != nil {
+	if err := o.need("eat_profile", &profile); err != nil {
 		return err
 	}
 	if profile != Profile { // first: another draft may have no tier "none", or other claims
 		return fmt.Errorf("%w: profile %.60q, want %s. The drafts differ in what their words mean: ask the verifier for a result of this one, or update this program",
 			ErrMalformed, profile, Profile)
 	}
-	err := errors.Join(o.Need("iss", &r.Issuer), o.May("eat_nonce", &nonce), o.Need("ear_status", &status))
+	err := errors.Join(o.need("iss", &r.Issuer), o.may("eat_nonce", &nonce), o.need("ear_status", &status))
 	if err != nil {
 		return err
 	}
-	id, err := o.Child("ear_verifier_id")
+	id, err := o.child("ear_verifier_id")
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(id.Need("developer", &r.Verifier.Developer), id.Need("build", &r.Verifier.Build)); err != nil {
+	if err := errors.Join(id.need("developer", &r.Verifier.Developer), id.need("build", &r.Verifier.Build)); err != nil {
 		return err
 	}
-	if !core.ValidText(r.Issuer) || !core.ValidText(r.Verifier.Developer) || !core.ValidText(r.Verifier.Build) {
+	if !validText(r.Issuer) || !validText(r.Verifier.Developer) || !validText(r.Verifier.Build) {
 		return fmt.Errorf("%w: issuer or verifier id", ErrMalformed)
 	}
 	if _, given := o["eat_nonce"]; given {
@@ -177,8 +176,8 @@ func (r *Result) read(o core.Object) error {
 }
 
 // submodule reads the one submodule, whose status is that of the whole.
-func (r *Result) submodule(o core.Object, status Status) error {
-	submodules, err := o.Child("submods")
+func (r *Result) submodule(o object, status Status) error {
+	submodules, err := o.child("submods")
 	if err != nil {
 		return err
 	}
@@ -196,15 +195,15 @@ func (r *Result) submodule(o core.Object, status Status) error {
 	return nil
 }
 
-func parseAppraisal(label string, submodules core.Object) (Appraisal, error) {
-	o, err := submodules.Child(label)
+func parseAppraisal(label string, submodules object) (Appraisal, error) {
+	o, err := submodules.child(label)
 	if err != nil {
 		return Appraisal{}, err
 	}
 	a := Appraisal{Label: label}
 	var nonce string
-	err = errors.Join(o.Need("ear_status", &a.Status), o.Need("ear_trustworthiness_vector", &a.Vector),
-		o.May("ear_appraisal_policy_ids", &a.PolicyIDs), o.May("eat_nonce", &nonce))
+	err = errors.Join(o.need("ear_status", &a.Status), o.need("ear_trustworthiness_vector", &a.Vector),
+		o.may("ear_appraisal_policy_ids", &a.PolicyIDs), o.may("eat_nonce", &nonce))
 	if err != nil {
 		return Appraisal{}, err
 	}
@@ -213,11 +212,11 @@ func parseAppraisal(label string, submodules core.Object) (Appraisal, error) {
 			return Appraisal{}, err
 		}
 	}
-	private, err := o.Child("ear_verifier_claims")
+	private, err := o.child("ear_verifier_claims")
 	if err != nil {
 		return Appraisal{}, err
 	}
-	if err := errors.Join(private.Need(ClaimVerdict, &a.Verdict), private.May(ClaimClaims, &a.Claims)); err != nil {
+	if err := errors.Join(private.need(ClaimVerdict, &a.Verdict), private.may(ClaimClaims, &a.Claims)); err != nil {
 		return Appraisal{}, err
 	}
 	a.Claims = bytes.Clone(a.Claims)
@@ -228,7 +227,7 @@ func parseAppraisal(label string, submodules core.Object) (Appraisal, error) {
 func parseNonce(text string) ([]byte, error) {
 	for _, alphabet := range []*base64.Encoding{base64.StdEncoding, base64.URLEncoding} {
 		n, err := alphabet.Strict().DecodeString(text)
-		if err == nil && core.NonceLength(n) && alphabet.EncodeToString(n) == text {
+		if err == nil && nonceLength(n) && alphabet.EncodeToString(n) == text {
 			return n, nil
 		}
 	}
@@ -236,9 +235,9 @@ func parseNonce(text string) ([]byte, error) {
 }
 
 // times checks the validity. EAR allows whole seconds only, and all three are needed: a result is about a moment.
-func (r *Result) times(o core.Object, now time.Time) error {
+func (r *Result) times(o object, now time.Time) error {
 	var issued, start, end int64
-	if err := errors.Join(o.Need("iat", &issued), o.Need("nbf", &start), o.Need("exp", &end)); err != nil {
+	if err := errors.Join(o.need("iat", &issued), o.need("nbf", &start), o.need("exp", &end)); err != nil {
 		return err
 	}
 	const far = 1 << 40 // seconds; keeps the arithmetic below from wrapping
@@ -255,4 +254,25 @@ func (r *Result) times(o core.Object, now time.Time) error {
 			ErrExpired, r.Expires.Format(time.RFC3339), clock)
 	}
 	return nil
+}
+
+// evidence reads the claims about the evidence and holds them against status and label, last of all: a verifier that
+// affirmed a debug enclave would contradict itself.
+func (a *Appraisal) evidence() (*Evidence, error) {
+	if a.Claims == nil {
+		return nil, nil
+	}
+	e, err := parseEvidence(a.Claims)
+	if err != nil {
+		return nil, err
+	}
+	switch {
+	case string(e.TEE) != a.Label:
+		return nil, fmt.Errorf("%w: claims of %s in submodule %s", ErrInconsistent, e.TEE, a.Label)
+	case e.Debug && a.Status != Contraindicated:
+		return nil, fmt.Errorf("%w: a debug enclave of status %s", ErrInconsistent, a.Status)
+	case a.EvidenceNonce != nil && !bytes.Equal(a.EvidenceNonce, e.ReportData[:]):
+		return nil, fmt.Errorf("%w: the nonce of the evidence is not its report data", ErrInconsistent)
+	}
+	return e, nil
 }

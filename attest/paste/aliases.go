@@ -4,10 +4,10 @@ import (
 	"crypto/x509"
 
 	"github.com/claviger/claviger/attest"
-	core "github.com/claviger/claviger/internal/core/paste"
+	core "github.com/claviger/claviger/internal/paste"
 )
 
-// These names are defined in internal/core/paste, so that the key node can use them without the rest of this package.
+// These names are defined in internal/paste, so that the key node can use them without the rest of this package.
 
 // Bundle returns the collateral in a one-file bundle, whatever its white space, escapes and order of keys: the signed
 // documents are Base64 inside it. Each key must be there once, and no other.

@@ -6,7 +6,7 @@ import (
 	"errors"
 	"strings"
 
-	core "github.com/claviger/claviger/internal/core/paste"
+	core "github.com/claviger/claviger/internal/paste"
 	"github.com/claviger/claviger/internal/saved"
 )
 

@@ -6,7 +6,7 @@ import (
 	"golang.org/x/crypto/cryptobyte"
 	"golang.org/x/crypto/cryptobyte/asn1"
 
-	core "github.com/claviger/claviger/internal/core/paste"
+	core "github.com/claviger/claviger/internal/paste"
 )
 
 // CRL returns the revocation list in a file as DER. The file may hold it as DER, as PEM among other text, as hexadecimal

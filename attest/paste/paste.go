@@ -15,7 +15,7 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/oereport"
-	core "github.com/claviger/claviger/internal/core/paste"
+	core "github.com/claviger/claviger/internal/paste"
 )
 
 // Quote returns the quote in a file that holds it as binary, as hexadecimal digits or in Base64, alone or in an Open Enclave

@@ -9,21 +9,20 @@ import (
 	"sync"
 
 	"github.com/claviger/claviger/internal/exchange"
-	"github.com/claviger/claviger/internal/exchange/pool"
 )
 
 // FramesTransport sends requests in frames over channels that f opens, as Claviger's own nodes take them: they cost less than HTTP/2. To
 // servers that refuse the protocol of f it sends HTTP/2 over channels of h, until Renew. Requests to one address share a connection.
 func (f DialFunc) FramesTransport(h DialFunc) *Transport {
 	return newTransport(func() connections {
-		return &framesPool{frames: pool.New(f.dial), http: h.http2Connections()}
+		return &framesPool{frames: exchange.NewPool(f.dial), http: newHTTPPool(h.dial, onlyHTTP2)}
 	})
 }
 
 // framesPool has connections of both kinds.
 type framesPool struct {
-	frames *pool.Pool
-	http   connections
+	frames *exchange.Pool
+	http   httpPool
 	older  sync.Map // addresses whose servers know no frames
 }
 
@@ -37,7 +36,7 @@ func (p *framesPool) RoundTrip(req *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
-	if pool.Carries(req, body) {
+	if exchange.Carries(req, body) {
 		res, err := p.frames.Do(req, body)
 		if r, ok := errors.AsType[*RefusedError](err); !ok || r.Code != CodeProtocol {
 			return res, err

@@ -7,6 +7,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/outage"
 	"github.com/claviger/claviger/internal/readiness"
+	"github.com/claviger/claviger/kds/httpapi"
 )
 
 // publicReasons say by part why an instance is not ready. Everybody may read them, so they have no addresses. The log has more.
@@ -28,7 +29,7 @@ func (a *App) watchWrites(ctx context.Context) {
 			a.Log.Info("this instance serves again")
 		case lack.Part != missing:
 			missing = lack.Part
-			var public error = &readiness.Lack{Part: lack.Part, Err: errors.New(publicReasons[lack.Part])}
+			var public error = &httpapi.Lack{Part: lack.Part, Err: errors.New(publicReasons[lack.Part])}
 			a.lacks.Store(&public)
 			a.Log.Warn("this instance cannot serve: clients have to use others", "missing", lack.Part, "reason", lack.Err)
 		}

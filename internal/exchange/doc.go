@@ -1,7 +1,7 @@
 // Package exchange carries HTTP requests and their answers in frames, between programs of this project. A server and its clients spend
 // less on them than on HTTP/2: each message is written at once, in one frame.
 //
-// A [Server] is an http.Server that also serves connections in frames, with the same handler. Package pool is their client. Both ends know
+// A [Server] is an http.Server that also serves connections in frames, with the same handler. A [Pool] is their client. Both ends know
 // by other means that a connection is in frames; package ratls names a protocol in its handshake.
 //
 // What is carried is one whole message: method, target, host, headers and body, or status, headers and body. There are no streams,

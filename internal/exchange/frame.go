@@ -19,45 +19,45 @@ const (
 	MaxRequests = 64       // that are not answered
 	MaxHead     = 16 << 10 // bytes of a message without its body
 	MaxBody     = 1 << 20  // bytes
-	MaxHeaders  = 64       // of a message
+	maxHeaders  = 64       // of a message
 )
 
 // ErrFrame says that the other end does not keep to the format.
 var ErrFrame = errors.New("exchange: malformed frame")
 
-type Kind uint8
+type kind uint8
 
 const (
-	KindRequest Kind = 1
-	KindAnswer  Kind = 2
-	KindCancel  Kind = 3
-	KindPing    Kind = 4
-	KindPong    Kind = 5
-	KindClosing Kind = 6
+	kindRequest kind = 1
+	kindAnswer  kind = 2
+	kindCancel  kind = 3
+	kindPing    kind = 4
+	kindPong    kind = 5
+	kindClosing kind = 6
 )
 
 const (
-	IDSize   = 4
-	TextSize = 4 // of a text's length
-	headAt   = framing.HeadSize + IDSize + TextSize
+	idSize   = 4
+	textSize = 4 // of a text's length
+	headAt   = framing.HeadSize + idSize + textSize
 )
 
-// Most is how many bytes the contents of a frame may have.
-func (k Kind) Most() int64 {
-	if k == KindRequest || k == KindAnswer {
-		return IDSize + TextSize + MaxHead + MaxBody
+// most is how many bytes the contents of a frame may have.
+func (k kind) most() int64 {
+	if k == kindRequest || k == kindAnswer {
+		return idSize + textSize + MaxHead + MaxBody
 	}
-	return IDSize
+	return idSize
 }
 
-// Small returns a frame that has nothing but a number.
-func Small(k Kind, id uint32) []byte {
-	return binary.BigEndian.AppendUint32(framing.AppendHead(make([]byte, 0, framing.HeadSize+IDSize), k, IDSize), id)
+// small returns a frame that has nothing but a number.
+func small(k kind, id uint32) []byte {
+	return binary.BigEndian.AppendUint32(framing.AppendHead(make([]byte, 0, framing.HeadSize+idSize), k, idSize), id)
 }
 
-// Begin appends a message up to its body to b, which is empty. The rest is the caller's, and seal.
-func Begin(b []byte, k Kind, h http.Header, words ...string) []byte {
-	b = append(framing.AppendHead(b, k, 0), make([]byte, IDSize+TextSize)...)
+// begin appends a message up to its body to b, which is empty. The rest is the caller's, and seal.
+func begin(b []byte, k kind, h http.Header, words ...string) []byte {
+	b = append(framing.AppendHead(b, k, 0), make([]byte, idSize+textSize)...)
 	for _, word := range words {
 		b = appendText(b, word)
 	}
@@ -66,56 +66,56 @@ func Begin(b []byte, k Kind, h http.Header, words ...string) []byte {
 			b = appendText(appendText(b, name), value)
 		}
 	}
-	binary.BigEndian.PutUint32(b[headAt-TextSize:], uint32(len(b)-headAt))
+	binary.BigEndian.PutUint32(b[headAt-textSize:], uint32(len(b)-headAt))
 	return b
 }
 
-// Fits reports whether the other end takes a header.
-func Fits(h http.Header) bool {
+// fits reports whether the other end takes a header.
+func fits(h http.Header) bool {
 	n, size := 0, 0
 	for name, values := range h {
 		for _, value := range values {
 			n++
-			size += 2*TextSize + len(name) + len(value)
+			size += 2*textSize + len(name) + len(value)
 			if !validName(name) || !validValue(value) {
 				return false
 			}
 		}
 	}
-	return n <= MaxHeaders && size <= MaxHead/2 // the rest is for the words
+	return n <= maxHeaders && size <= MaxHead/2 // the rest is for the words
 }
 
 func appendText(b []byte, text string) []byte {
 	return append(binary.BigEndian.AppendUint32(b, uint32(len(text))), text...)
 }
 
-// Seal fills in what is known at the end: the length of a message, and its id.
-func Seal(b []byte, id uint32) {
+// seal fills in what is known at the end: the length of a message, and its id.
+func seal(b []byte, id uint32) {
 	binary.BigEndian.PutUint32(b, uint32(len(b)-framing.HeadSize))
 	binary.BigEndian.PutUint32(b[framing.HeadSize:], id)
 }
 
 // message is the contents of a frame that has a head.
 type message struct {
-	Words  [3]string // those that begin the head
-	Header http.Header
-	Body   []byte
+	words  [3]string // those that begin the head
+	header http.Header
+	body   []byte
 }
 
-// Parse reads the contents of a message without its id.
-func Parse(raw []byte, words int) (m message, err error) {
+// parse reads the contents of a message without its id.
+func parse(raw []byte, words int) (m message, err error) {
 	head, body, err := framing.First(raw, MaxHead)
 	if err != nil {
 		return m, fmt.Errorf("%w: %w", ErrFrame, err)
 	}
 	texts := texts{raw: head, all: string(head)}
 	for i := range words {
-		if m.Words[i], err = texts.next(); err != nil {
+		if m.words[i], err = texts.next(); err != nil {
 			return m, err
 		}
 	}
-	m.Body = body
-	m.Header, err = texts.header()
+	m.body = body
+	m.header, err = texts.header()
 	return m, err
 }
 
@@ -147,7 +147,7 @@ func (t *texts) header() (http.Header, error) {
 		if err != nil {
 			return nil, err
 		}
-		if n == MaxHeaders || !validName(name) || !validValue(value) {
+		if n == maxHeaders || !validName(name) || !validValue(value) {
 			return nil, fmt.Errorf("%w: unusable header", ErrFrame)
 		}
 		if h[name] != nil {
@@ -174,20 +174,20 @@ func validValue(value string) bool {
 	return !strings.ContainsFunc(value, func(r rune) bool { return r < ' ' && r != '\t' || r == 0x7f })
 }
 
-// Input reads the frames of a connection.
-type Input struct {
+// input reads the frames of a connection.
+type input struct {
 	*bufio.Reader
 	conn net.Conn
 	slow time.Duration // that the head of a frame may take, and its contents
 }
 
-func NewInput(conn net.Conn, slow time.Duration) Input {
-	return Input{bufio.NewReaderSize(conn, 4<<10), conn, slow}
+func newInput(conn net.Conn, slow time.Duration) input {
+	return input{bufio.NewReaderSize(conn, 4<<10), conn, slow}
 }
 
-// Next reads a frame, of a kind that is expected. It calls room before it takes memory for the contents. Most frames arrive whole; a
+// next reads a frame, of a kind that is expected. It calls room before it takes memory for the contents. Most frames arrive whole; a
 // deadline is set only for others.
-func (in Input) Next(expected func(Kind) bool, room func(k Kind, n int) error) (k Kind, id uint32, rest []byte, err error) {
+func (in input) next(expected func(kind) bool, room func(k kind, n int) error) (k kind, id uint32, rest []byte, err error) {
 	if _, err := in.Peek(1); err != nil {
 		return 0, 0, nil, err
 	}
@@ -199,11 +199,11 @@ func (in Input) Next(expected func(Kind) bool, room func(k Kind, n int) error) (
 		}
 	}
 	await(framing.HeadSize)
-	k, n, err := framing.ReadHead[Kind](in)
+	k, n, err := framing.ReadHead[kind](in)
 	if err != nil {
 		return 0, 0, nil, err
 	}
-	if !expected(k) || n < IDSize || n > k.Most() {
+	if !expected(k) || n < idSize || n > k.most() {
 		return 0, 0, nil, fmt.Errorf("%w: kind %d with %d bytes", ErrFrame, k, n)
 	}
 	if err := room(k, int(n)); err != nil {
@@ -217,31 +217,31 @@ func (in Input) Next(expected func(Kind) bool, room func(k Kind, n int) error) (
 	if late {
 		_ = in.conn.SetReadDeadline(time.Time{})
 	}
-	return k, binary.BigEndian.Uint32(raw), raw[IDSize:], nil
+	return k, binary.BigEndian.Uint32(raw), raw[idSize:], nil
 }
 
 // stepTime is how long a peer may take for a part of what is written to it.
 const (
-	StepTime = 10 * time.Second
-	StepSize = 64 << 10
+	stepTime = 10 * time.Second
+	stepSize = 64 << 10
 )
 
-// Output writes the frames of a connection. One write at a time is its callers' business.
-type Output struct {
-	Conn  net.Conn
+// output writes the frames of a connection. One write at a time is its callers' business.
+type output struct {
+	conn  net.Conn
 	until time.Time // the connection's deadline
 }
 
-// Write writes a frame. The deadline is moved when half of it is over, which costs less than one for each frame.
-func (out *Output) Write(frame []byte) error {
+// write writes a frame. The deadline is moved when half of it is over, which costs less than one for each frame.
+func (out *output) write(frame []byte) error {
 	for len(frame) > 0 {
-		if now := time.Now(); out.until.Sub(now) < StepTime/2 {
-			out.until = now.Add(StepTime)
-			if err := out.Conn.SetWriteDeadline(out.until); err != nil {
+		if now := time.Now(); out.until.Sub(now) < stepTime/2 {
+			out.until = now.Add(stepTime)
+			if err := out.conn.SetWriteDeadline(out.until); err != nil {
 				return err
 			}
 		}
-		n, err := out.Conn.Write(frame[:min(len(frame), StepSize)])
+		n, err := out.conn.Write(frame[:min(len(frame), stepSize)])
 		if err != nil {
 			return err
 		}

@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	LingerTime = time.Second     // for a client to read the end of a connection, and to hang up
+	lingerTime = time.Second     // for a client to read the end of a connection, and to hang up
 	idleTime   = 2 * time.Minute // without a request, where the http.Server has no limit
 	readTime   = 15 * time.Second
 )
@@ -25,14 +25,14 @@ type Server struct {
 	crew   crew
 
 	mu     sync.Mutex
-	Conns  map[*serverConn]bool
+	conns  map[*serverConn]bool
 	ending bool
 	gone   chan struct{} // closed when ending and without connections
 }
 
 // NewServer returns a server. The function tells which connections are in frames.
 func NewServer(s *http.Server, framed func(net.Conn) bool) *Server {
-	return &Server{http: s, framed: framed, crew: newCrew(), Conns: map[*serverConn]bool{}, gone: make(chan struct{})}
+	return &Server{http: s, framed: framed, crew: newCrew(), conns: map[*serverConn]bool{}, gone: make(chan struct{})}
 }
 
 // Serve is that of http.Server.
@@ -64,19 +64,19 @@ func (s *Server) attend(conn net.Conn) {
 		conn.Close()
 		return
 	}
-	s.Conns[c] = true
+	s.conns[c] = true
 	go func() {
 		c.serve()
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		delete(s.Conns, c)
+		delete(s.conns, c)
 		s.left()
 	}()
 }
 
 // left notices that the last connection is gone. The caller holds mu.
 func (s *Server) left() {
-	if !s.ending || len(s.Conns) > 0 {
+	if !s.ending || len(s.conns) > 0 {
 		return
 	}
 	select {
@@ -94,7 +94,7 @@ func (s *Server) end() []*serverConn {
 	s.ending = true
 	s.left()
 	var open []*serverConn
-	for c := range s.Conns {
+	for c := range s.conns {
 		open = append(open, c)
 	}
 	return open
@@ -163,7 +163,7 @@ func (w *writer) reset() {
 	w.body = 0
 	clear(w.frame) // it may hold a key
 	clear(w.header)
-	if w.frame = w.frame[:0]; cap(w.frame) > StepSize {
+	if w.frame = w.frame[:0]; cap(w.frame) > stepSize {
 		w.frame = nil
 	}
 }
@@ -176,11 +176,11 @@ func (w *writer) WriteHeader(status int) {
 	if len(w.frame) > 0 || status < 200 { // there are no interim answers
 		return
 	}
-	if !Fits(w.header) {
+	if !fits(w.header) {
 		clear(w.header)
 		status = http.StatusInternalServerError
 	}
-	w.frame = Begin(w.frame, KindAnswer, w.header, statusText(status))
+	w.frame = begin(w.frame, kindAnswer, w.header, statusText(status))
 }
 
 // Write implements http.ResponseWriter.

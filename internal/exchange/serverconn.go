@@ -18,8 +18,8 @@ import (
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
-// MaxHeld is how many bytes of requests a connection may have us keep at a time, unless a single one is larger.
-const MaxHeld = 512 << 10
+// maxHeld is how many bytes of requests a connection may have us keep at a time, unless a single one is larger.
+const maxHeld = 512 << 10
 
 // jobBytes is what a request takes of a shared room beside its bytes, until its answer is written: the stack of its worker.
 const jobBytes = 2 * stackInUse
@@ -31,11 +31,11 @@ type serverConn struct {
 	remote string
 	ctx    context.Context // of its requests; ends with the connection
 	cancel context.CancelFunc
-	in     Input
+	in     input
 	guest  *httpserver.Guest // nil: the connection is in no room
 
 	writing chan struct{} // held by who writes; guards out
-	out     Output
+	out     output
 
 	mu       sync.Mutex                    // guards what follows
 	running  map[uint32]context.CancelFunc // requests that are at work
@@ -59,8 +59,8 @@ type job struct {
 }
 
 func newServerConn(s *Server, conn net.Conn) *serverConn {
-	c := &serverConn{server: s, conn: conn, remote: conn.RemoteAddr().String(), in: NewInput(conn, cmp.Or(s.http.ReadTimeout, readTime)),
-		writing: make(chan struct{}, 1), out: Output{Conn: conn}, running: map[uint32]context.CancelFunc{}}
+	c := &serverConn{server: s, conn: conn, remote: conn.RemoteAddr().String(), in: newInput(conn, cmp.Or(s.http.ReadTimeout, readTime)),
+		writing: make(chan struct{}, 1), out: output{conn: conn}, running: map[uint32]context.CancelFunc{}}
 	c.room = sync.NewCond(&c.mu)
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	if s.http.ConnContext != nil {
@@ -109,25 +109,25 @@ func (c *serverConn) rest() {
 	}
 }
 
-func fromClient(k Kind) bool { return k == KindRequest || k == KindCancel || k == KindPing }
+func fromClient(k kind) bool { return k == kindRequest || k == kindCancel || k == kindPing }
 
 func (c *serverConn) read() error {
 	for {
-		k, id, raw, err := c.in.Next(fromClient, c.reserve)
+		k, id, raw, err := c.in.next(fromClient, c.reserve)
 		if err != nil {
 			return err
 		}
 		switch k {
-		case KindRequest:
+		case kindRequest:
 			err = c.take(id, raw)
-		case KindCancel:
+		case kindCancel:
 			c.mu.Lock()
 			if cancel := c.running[id]; cancel != nil {
 				cancel()
 			}
 			c.mu.Unlock()
-		case KindPing:
-			err = c.write(Small(KindPong, id))
+		case kindPing:
+			err = c.write(small(kindPong, id))
 		}
 		if err != nil {
 			return err
@@ -137,16 +137,16 @@ func (c *serverConn) read() error {
 
 // reserve waits until there is room for a request, and for its answer among those that the client has not read. Handlers and writes have
 // time limits, so there will be. Nothing else waits: a cancellation may be what makes room.
-func (c *serverConn) reserve(k Kind, n int) error {
-	if k != KindRequest {
+func (c *serverConn) reserve(k kind, n int) error {
+	if k != kindRequest {
 		return nil
 	}
 	c.mu.Lock()
-	for c.open > MaxRequests || c.held > 0 && c.held+n > MaxHeld {
+	for c.open > MaxRequests || c.held > 0 && c.held+n > maxHeld {
 		c.room.Wait()
 	}
 	c.mu.Unlock()
-	if !c.guest.Take(n - IDSize + jobBytes) {
+	if !c.guest.Take(n - idSize + jobBytes) {
 		return net.ErrClosed
 	}
 	return nil
@@ -200,7 +200,7 @@ func (c *serverConn) answer(j *job, w *writer) {
 		err = net.ErrClosed
 	}
 	if err == nil {
-		Seal(w.frame, j.id)
+		seal(w.frame, j.id)
 		err = c.write(w.frame)
 		c.guest.Give(len(w.frame))
 	}
@@ -224,7 +224,7 @@ func (c *serverConn) answer(j *job, w *writer) {
 func (c *serverConn) write(frame []byte) error {
 	c.writing <- struct{}{}
 	defer func() { <-c.writing }()
-	return c.out.Write(frame)
+	return c.out.write(frame)
 }
 
 // drain takes no more requests, and ends the connection when those that came are answered.
@@ -237,7 +237,7 @@ func (c *serverConn) drain() {
 	c.draining = true
 	last, over := c.last, c.open == 0
 	c.mu.Unlock()
-	if err := c.write(Small(KindClosing, last)); err != nil {
+	if err := c.write(small(kindClosing, last)); err != nil {
 		c.conn.Close()
 	}
 	if over {
@@ -246,15 +246,15 @@ func (c *serverConn) drain() {
 }
 
 // linger leaves it to the client to hang up. If the server did, what the client has not read yet could be lost.
-func (c *serverConn) linger() { time.AfterFunc(LingerTime, func() { c.conn.Close() }) }
+func (c *serverConn) linger() { time.AfterFunc(lingerTime, func() { c.conn.Close() }) }
 
 // request is what arrived, as net/http would show it.
 func (j *job) request() (*http.Request, error) {
-	m, err := Parse(j.raw, 3)
+	m, err := parse(j.raw, 3)
 	if err != nil {
 		return nil, err
 	}
-	method, target, host := m.Words[0], m.Words[1], m.Words[2]
+	method, target, host := m.words[0], m.words[1], m.words[2]
 	u, err := url.ParseRequestURI(target)
 	if err != nil || target[0] != '/' || method == "" || strings.Trim(method, "ABCDEFGHIJKLMNOPQRSTUVWXYZ") != "" {
 		return nil, fmt.Errorf("%w: unusable request line", ErrFrame)
@@ -263,10 +263,10 @@ func (j *job) request() (*http.Request, error) {
 	r := blank.WithContext(j.ctx)
 	r.Method, r.URL, r.RequestURI, r.Host = method, u, target, host
 	r.Proto, r.ProtoMajor = "HTTP/2.0", 2
-	r.Header, r.ContentLength, r.RemoteAddr = m.Header, int64(len(m.Body)), j.conn.remote
+	r.Header, r.ContentLength, r.RemoteAddr = m.header, int64(len(m.body)), j.conn.remote
 	r.Body = http.NoBody
-	if len(m.Body) > 0 {
-		r.Body = io.NopCloser(bytes.NewReader(m.Body))
+	if len(m.body) > 0 {
+		r.Body = io.NopCloser(bytes.NewReader(m.body))
 	}
 	return r, nil
 }

@@ -17,8 +17,8 @@ import (
 	"github.com/claviger/claviger/attest/pcs"
 	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/enclave/snpguest"
-	"github.com/claviger/claviger/internal/core/paste"
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/paste"
 )
 
 // ErrConfig says that a configuration cannot run; the text says which key and what to write. It is wrong usage.

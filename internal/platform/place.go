@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/internal/clusterfile"
-	"github.com/claviger/claviger/internal/core/ratls"
 	"github.com/claviger/claviger/internal/tsm"
 )
 

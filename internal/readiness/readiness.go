@@ -2,6 +2,7 @@
 package readiness
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -48,10 +49,19 @@ func (l *Lack) Error() string {
 // Unwrap returns Err.
 func (l *Lack) Unwrap() error { return l.Err }
 
+// PartOf returns the part that a [Lack] in err names, or "".
+func PartOf(err error) string {
+	if l, ok := errors.AsType[*Lack](err); ok {
+		return l.Part
+	}
+	return ""
+}
+
 // probe shows whether a process is ready: to probes, as metrics, and in the log when a probe finds a change.
 type probe struct {
-	ready func(context.Context) error
-	log   *slog.Logger
+	ready  func(context.Context) error
+	partOf func(error) string
+	log    *slog.Logger
 
 	mu   sync.Mutex
 	last string // what was missing; guarded by mu
@@ -65,10 +75,7 @@ func (r *probe) missing(ctx context.Context) (text, part string) {
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
 	if err := r.ready(ctx); err != nil {
-		text, part = strings.Join(strings.Fields(err.Error()), " "), partOther
-		if l, ok := errors.AsType[*Lack](err); ok {
-			part = l.Part
-		}
+		text, part = strings.Join(strings.Fields(err.Error()), " "), cmp.Or(r.partOf(err), partOther)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"net/http"
 
@@ -15,7 +16,14 @@ import (
 // answer. An error of ready that is a [Lack] names the part. The host reads all of it: nothing secret may be in ready's errors or in a metric.
 // Browsers get the metrics only by an IP address or a private name, because of DNS rebinding.
 func Admin(ready func(context.Context) error, gatherer prometheus.Gatherer, log *slog.Logger) http.Handler {
-	return readiness.Admin(ready, gatherer, log)
+	return readiness.Admin(ready, partOf, gatherer, log)
+}
+
+func partOf(err error) string {
+	if l, ok := errors.AsType[*Lack](err); ok {
+		return l.Part
+	}
+	return ""
 }
 
 // The parts without which a process is not ready, as a [Lack] names them.
@@ -32,4 +40,13 @@ const (
 )
 
 // Lack is a readiness error that knows what is missing.
-type Lack = readiness.Lack
+type Lack struct {
+	Part string // one of the constants above
+	Err  error
+}
+
+// Error is one sentence that begins with the part.
+func (l *Lack) Error() string { return (*readiness.Lack)(l).Error() }
+
+// Unwrap returns Err.
+func (l *Lack) Unwrap() error { return l.Err }

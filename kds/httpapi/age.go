@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/claviger/claviger/internal/core/ratls"
+	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/kds/api"
 )
 

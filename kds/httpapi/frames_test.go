@@ -14,7 +14,6 @@ import (
 
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/internal/exchange"
-	"github.com/claviger/claviger/internal/exchange/pool"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -45,7 +44,7 @@ func ways(t *testing.T, h http.Handler, peer *ratls.Peer) (http2, frames way) {
 	protocols := new(http.Protocols)
 	protocols.SetUnencryptedHTTP2(true)
 	transport := &http.Transport{Protocols: protocols}
-	pool := pool.New((&net.Dialer{}).DialContext)
+	pool := exchange.NewPool((&net.Dialer{}).DialContext)
 	t.Cleanup(func() {
 		transport.CloseIdleConnections()
 		pool.Retire()

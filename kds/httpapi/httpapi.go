@@ -14,7 +14,7 @@ import (
 	"github.com/gorilla/mux"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/claviger/claviger/internal/core/ratls"
+	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/internal/exchange"
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/kds/api"

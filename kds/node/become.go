@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"net"
 
+	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/core/ratls"
 	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/raftstore"
 )

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/internal/core/ratls"
+	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/httpapi"

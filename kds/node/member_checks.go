@@ -7,8 +7,8 @@ import (
 	"sync"
 
 	"github.com/claviger/claviger/attest/pck"
+	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/attest/snp"
-	"github.com/claviger/claviger/internal/core/ratls"
 	"github.com/claviger/claviger/internal/nodepolicy"
 	"github.com/claviger/claviger/raftstore"
 )

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/claviger/claviger/internal/core/ratls"
+	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/raftstore"
 )
 

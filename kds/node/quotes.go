@@ -9,8 +9,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/enclave"
-	"github.com/claviger/claviger/internal/core/ratls"
 )
 
 // rank says who goes first where quotes are scarce: a TDX guest makes one a second.

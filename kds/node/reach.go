@@ -13,7 +13,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/claviger/claviger/internal/core/ratls"
+	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/kds/node/internal/frame"
 )
 

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/claviger/claviger/internal/core/ratls"
+	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/evidence"
 	"github.com/claviger/claviger/kds/httpapi"

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/claviger/claviger/internal/core/ratls"
+	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node/internal/recovery"

@@ -167,7 +167,7 @@ func (f *frontend) serve(ctx context.Context, listener, admin net.Listener, regi
 	group.Go(func() error {
 		return daemon.ServeCalls(ctx, listener, promhttp.InstrumentHandlerCounter(requests, f), f.maxCalls, f.log)
 	})
-	forOperators := f.withMoves(ctx, f.withBackups(f.withStatus(readiness.Admin(f.ready, registry, f.log))))
+	forOperators := f.withMoves(ctx, f.withBackups(f.withStatus(readiness.Admin(f.ready, readiness.PartOf, registry, f.log))))
 	forOperators = httpserver.RefuseRebinding(forOperators, "/healthz", "/readyz")
 	group.Go(func() error { return daemon.Serve(ctx, admin, forOperators, f.log) })
 	group.Go(func() error {

@@ -12,11 +12,11 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/internal/daemon"
-	"github.com/claviger/claviger/internal/core/remote"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"
 	"github.com/claviger/claviger/raftstore"
+	"github.com/claviger/claviger/raftstore/archive/remote"
 )
 
 const (

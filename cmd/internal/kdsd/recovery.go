@@ -14,10 +14,10 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/daemon"
 	"github.com/claviger/claviger/internal/clusterfile"
-	"github.com/claviger/claviger/internal/core/remote"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
 	"github.com/claviger/claviger/raftstore/archive/file"
+	"github.com/claviger/claviger/raftstore/archive/remote"
 )
 
 // Recovery says what a recovering node reads. It is used only with --recover. Whatever a host writes here decides what the

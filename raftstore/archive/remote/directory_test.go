@@ -14,7 +14,7 @@ import (
 func TestSplit(t *testing.T) {
 	t.Parallel()
 	d, id := Directory{Root: filepath.Join("some", "data")}, raftstore.ServerID{0x11}
-	for _, n := range []Name{{Attempt: 1, Server: id}, {Attempt: 2, Server: id}, {Attempt: 10, Server: id}, {Attempt: 65535, Server: id}} {
+	for _, n := range []Name{{1, id}, {2, id}, {10, id}, {65535, id}} {
 		if root, got, ok := Split(d.Dir(n)); !ok || root != d.Root || got != n {
 			t.Errorf("%s: %s %+v %v", d.Dir(n), root, got, ok)
 		}
@@ -25,7 +25,7 @@ func TestSplit(t *testing.T) {
 		filepath.Join("data", "attempt-02", id.String()):    filepath.Join("data", "attempt-02"),
 		filepath.Join("data", "attempt-65536", id.String()): filepath.Join("data", "attempt-65536"),
 	} {
-		if root, n, ok := Split(dir); !ok || root != want || n != (Name{Attempt: 1, Server: id}) {
+		if root, n, ok := Split(dir); !ok || root != want || n != (Name{1, id}) {
 			t.Errorf("%s: %s %+v %v", dir, root, n, ok)
 		}
 	}
@@ -40,7 +40,7 @@ func TestSplit(t *testing.T) {
 func TestListIsOfDirectories(t *testing.T) {
 	t.Parallel()
 	d, id := Directory{Root: t.TempDir()}, raftstore.ServerID{0x11}
-	want := []Name{{Attempt: 1, Server: id}, {Attempt: 3, Server: id}}
+	want := []Name{{1, id}, {3, id}}
 	for _, n := range want {
 		if err := os.MkdirAll(d.Dir(n), 0o700); err != nil {
 			t.Fatal(err)

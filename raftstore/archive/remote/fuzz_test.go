@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	core "github.com/claviger/claviger/internal/core/remote"
 	"github.com/claviger/claviger/raftstore"
 )
 
@@ -85,26 +84,26 @@ func (r *trickle) Read(p []byte) (int, error) {
 // FuzzFrame: whatever arrives, on either side, a frame takes memory as its bytes arrive, has a payload within the bounds of
 // its type and one encoding; and so has what is in it.
 func FuzzFrame(f *testing.F) {
-	batch := core.AppendRecord(core.AppendRecord(nil, []byte("one")), []byte("two"))
-	f.Add(frames(core.AppendFrame(nil, core.FrameCreate, core.Hello(&seedName)), core.AppendFrame(nil, core.FrameList, core.Hello(nil))))
-	f.Add(frames(core.AppendFrame(nil, core.FrameBatch, batch), core.AppendCount(nil, core.FrameEnd, 2), core.AppendFrame(nil, core.FrameNames, core.AppendName(nil, seedName))))
-	f.Add(frames(core.AppendCount(nil, core.FrameDone, 1<<63), core.AppendFrame(nil, core.FrameFault, fault(ErrBusy))))
-	f.Add(core.AppendFrame(nil, core.FrameAppend, make([]byte, 192<<10)))
-	f.Add([]byte{0x00, 0x07, 0xff, 0xff, byte(core.FrameAppend), 1, 2, 3})
-	f.Add([]byte{0xff, 0xff, 0xff, 0xff, byte(core.FrameNames)})
-	all := []core.FrameType{core.FrameCreate, core.FrameAppend, core.FrameSync, core.FrameCut, core.FrameDrop, core.FrameClose, core.FrameRecords, core.FrameList,
-		core.FrameDone, core.FrameFault, core.FrameBatch, core.FrameNames, core.FrameEnd}
+	batch := appendRecord(appendRecord(nil, []byte("one")), []byte("two"))
+	f.Add(frames(appendFrame(nil, frameCreate, hello(&seedName)), appendFrame(nil, frameList, hello(nil))))
+	f.Add(frames(appendFrame(nil, frameBatch, batch), appendCount(nil, frameEnd, 2), appendFrame(nil, frameNames, seedName.append(nil))))
+	f.Add(frames(appendCount(nil, frameDone, 1<<63), appendFrame(nil, frameFault, fault(ErrBusy))))
+	f.Add(appendFrame(nil, frameAppend, make([]byte, 192<<10)))
+	f.Add([]byte{0x00, 0x07, 0xff, 0xff, byte(frameAppend), 1, 2, 3})
+	f.Add([]byte{0xff, 0xff, 0xff, 0xff, byte(frameNames)})
+	all := []frameType{frameCreate, frameAppend, frameSync, frameCut, frameDrop, frameClose, frameRecords, frameList,
+		frameDone, frameFault, frameBatch, frameNames, frameEnd}
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		r, again := &trickle{t: t, r: bytes.NewReader(raw)}, []byte(nil)
 		for {
-			kind, payload, err := core.ReadFrame(r, nil, all...)
+			kind, payload, err := readFrame(r, nil, all...)
 			if errors.Is(err, io.EOF) && len(again) != len(raw) || err != nil && payload != nil {
 				t.Fatalf("%d bytes of %d, %d of a payload, then %v", len(again), len(raw), len(payload), err)
 			}
 			if err != nil {
 				return
 			}
-			if again = core.AppendFrame(again, kind, payload); !bytes.HasPrefix(raw, again) {
+			if again = appendFrame(again, kind, payload); !bytes.HasPrefix(raw, again) {
 				t.Fatalf("a frame of type %d has two encodings", kind)
 			}
 			inside(t, kind, payload)
@@ -113,39 +112,39 @@ func FuzzFrame(f *testing.F) {
 }
 
 // inside parses a payload and encodes it again.
-func inside(t *testing.T, kind core.FrameType, payload []byte) {
+func inside(t *testing.T, kind frameType, payload []byte) {
 	t.Helper()
 	var again []byte
 	switch kind {
-	case core.FrameAppend, core.FrameBatch:
+	case frameAppend, frameBatch:
 		for rest := payload; len(rest) > 0; {
-			record, more, err := core.NextRecord(rest)
+			record, more, err := nextRecord(rest)
 			if err != nil {
 				return
 			}
 			if len(record) == 0 || len(record) > MaxRecord {
 				t.Fatalf("a record of %d bytes", len(record))
 			}
-			again, rest = core.AppendRecord(again, record), more
+			again, rest = appendRecord(again, record), more
 		}
-	case core.FrameNames:
-		names, err := core.AppendNames(nil, payload)
+	case frameNames:
+		names, err := appendNames(nil, payload)
 		if err != nil {
 			return
 		}
 		for _, n := range names {
-			again = core.AppendName(again, n)
+			again = n.append(again)
 		}
-	case core.FrameCreate, core.FrameRecords, core.FrameList:
+	case frameCreate, frameRecords, frameList:
 		name, err := parseHello(payload)
 		if err != nil {
 			return
 		}
-		if again = core.Hello(nil); kind != core.FrameList {
-			again = core.Hello(&name)
+		if again = hello(nil); kind != frameList {
+			again = hello(&name)
 		}
-	case core.FrameFault:
-		if text := core.ParseFault(payload).Error(); len(text) > 2*core.MaxText || core.Printable(text) != text {
+	case frameFault:
+		if text := parseFault(payload).Error(); len(text) > 2*maxText || printable(text) != text {
 			t.Fatalf("a fault says %q", text)
 		}
 		return
@@ -159,14 +158,14 @@ func inside(t *testing.T, kind core.FrameType, payload []byte) {
 
 // FuzzServer: whatever a client sends, the server answers in well-formed frames, keeps to its bounds and does not panic.
 func FuzzServer(f *testing.F) {
-	batch := core.AppendRecord(core.AppendRecord(nil, []byte("one")), []byte("two"))
-	create := core.AppendFrame(nil, core.FrameCreate, core.Hello(&seedName))
-	f.Add(frames(create, core.AppendFrame(nil, core.FrameAppend, batch), core.AppendCount(nil, core.FrameSync, 2), core.AppendCount(nil, core.FrameCut, 2), core.AppendCount(nil, core.FrameDrop, 2), core.AppendCount(nil, core.FrameClose, 2)))
-	f.Add(frames(create, core.AppendFrame(nil, core.FrameAppend, batch[:5])))
-	f.Add(frames(create, core.AppendCount(nil, core.FrameSync, 3)))
-	f.Add(frames(create, []byte{0xff, 0xff, 0xff, 0xff, byte(core.FrameAppend)}))
-	f.Add(core.AppendFrame(nil, core.FrameRecords, core.Hello(&seedName)))
-	f.Add(core.AppendFrame(nil, core.FrameList, core.Hello(nil)))
+	batch := appendRecord(appendRecord(nil, []byte("one")), []byte("two"))
+	create := appendFrame(nil, frameCreate, hello(&seedName))
+	f.Add(frames(create, appendFrame(nil, frameAppend, batch), appendCount(nil, frameSync, 2), appendCount(nil, frameCut, 2), appendCount(nil, frameDrop, 2), appendCount(nil, frameClose, 2)))
+	f.Add(frames(create, appendFrame(nil, frameAppend, batch[:5])))
+	f.Add(frames(create, appendCount(nil, frameSync, 3)))
+	f.Add(frames(create, []byte{0xff, 0xff, 0xff, 0xff, byte(frameAppend)}))
+	f.Add(appendFrame(nil, frameRecords, hello(&seedName)))
+	f.Add(appendFrame(nil, frameList, hello(nil)))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		m, conn := &memory{records: nil}, &script{in: bytes.NewReader(raw)}
 		s := NewServer(m, nil)
@@ -179,7 +178,7 @@ func FuzzServer(f *testing.F) {
 			t.Fatalf("%d bytes were kept of %d that were sent", size, len(raw))
 		}
 		for r := bufio.NewReader(&conn.out); ; {
-			_, _, err := core.ReadFrame(r, nil, core.FrameDone, core.FrameFault, core.FrameBatch, core.FrameNames, core.FrameEnd)
+			_, _, err := readFrame(r, nil, frameDone, frameFault, frameBatch, frameNames, frameEnd)
 			if errors.Is(err, io.EOF) {
 				return
 			}
@@ -193,28 +192,25 @@ func FuzzServer(f *testing.F) {
 // FuzzClient: whatever a server answers, the client stays within its bounds,
 // does not panic, fails for good when it fails, and never yields a record out of bounds.
 func FuzzClient(f *testing.F) {
-	batch := core.AppendRecord(core.AppendRecord(nil, []byte("one")), []byte("two"))
-	f.Add(frames(core.AppendCount(nil, core.FrameDone, 0), core.AppendCount(nil, core.FrameDone, 1), core.AppendFrame(nil, core.FrameFault, fault(&core.KeptError{})), core.AppendCount(nil, core.FrameDone, 1)))
-	f.Add(frames(core.AppendFrame(nil, core.FrameBatch, batch), core.AppendCount(nil, core.FrameEnd, 2)))
-	f.Add(frames(core.AppendFrame(nil, core.FrameNames, core.AppendName(nil, seedName)), core.AppendCount(nil, core.FrameEnd, 1)))
-	f.Add(core.AppendFrame(nil, core.FrameFault, fault(ErrExists)))
-	f.Add([]byte{0xff, 0xff, 0xff, 0xff, byte(core.FrameBatch)})
+	batch := appendRecord(appendRecord(nil, []byte("one")), []byte("two"))
+	f.Add(frames(appendCount(nil, frameDone, 0), appendCount(nil, frameDone, 1), appendFrame(nil, frameFault, fault(&keptError{})), appendCount(nil, frameDone, 1)))
+	f.Add(frames(appendFrame(nil, frameBatch, batch), appendCount(nil, frameEnd, 2)))
+	f.Add(frames(appendFrame(nil, frameNames, seedName.append(nil)), appendCount(nil, frameEnd, 1)))
+	f.Add(appendFrame(nil, frameFault, fault(ErrExists)))
+	f.Add([]byte{0xff, 0xff, 0xff, 0xff, byte(frameBatch)})
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		o := Options{Dial: func(context.Context, string) (net.Conn, error) {
 			return &script{in: bytes.NewReader(raw)}, nil
 		}}
 		if a, err := Create(t.Context(), "server", seedName, o); err == nil {
 			failed := false
-			for i, call := range []func() error{func() error { return a.Append([]byte("x")) }, a.Sync, a.Cut, a.Drop, a.Sync} {
+			for _, call := range []func() error{func() error { return a.Append([]byte("x")) }, a.Sync, a.Cut, a.Drop, a.Sync, a.Close} {
 				err := call()
-				if failed && err == nil {
+				if failed && err == nil && a.link != nil {
 					t.Fatal("the client goes on after a failure")
 				}
-				const drop = 3 // the server may keep what it cannot remove
-				_, kept := err.(*ServerError)
-				failed = failed || err != nil && !(i == drop && kept)
+				failed = failed || a.err != nil
 			}
-			a.Close()
 		}
 		size := 0
 		for r, err := range Records(t.Context(), "server", seedName, o) {
@@ -226,7 +222,7 @@ func FuzzClient(f *testing.F) {
 		if size > len(raw) {
 			t.Fatalf("%d bytes came from %d", size, len(raw))
 		}
-		if names, err := List(t.Context(), "server", o); err == nil && len(names)*core.NameSize > len(raw) {
+		if names, err := List(t.Context(), "server", o); err == nil && len(names)*nameSize > len(raw) {
 			t.Fatalf("%d names from %d bytes", len(names), len(raw))
 		}
 	})

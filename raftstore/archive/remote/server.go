@@ -12,7 +12,6 @@ import (
 	"sync"
 	"time"
 
-	core "github.com/claviger/claviger/internal/core/remote"
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/raftstore"
 )
@@ -141,7 +140,7 @@ func (s *Server) cut() {
 }
 
 // next reads a frame; how long the client takes to begin one is its own affair, or first.
-func (s *Server) next(conn net.Conn, r io.Reader, first time.Duration, allowed ...core.FrameType) (core.FrameType, []byte, error) {
+func (s *Server) next(conn net.Conn, r io.Reader, first time.Duration, allowed ...frameType) (frameType, []byte, error) {
 	idle := time.Time{}
 	if first > 0 {
 		idle = time.Now().Add(first)
@@ -155,7 +154,7 @@ func (s *Server) next(conn net.Conn, r io.Reader, first time.Duration, allowed .
 	if err != nil {
 		return 0, nil, err
 	}
-	return core.ReadFrame(r, func() { conn.SetReadDeadline(time.Now().Add(stepTime)) }, allowed...)
+	return readFrame(r, func() { conn.SetReadDeadline(time.Now().Add(stepTime)) }, allowed...)
 }
 
 func write(conn net.Conn, frame []byte) error {
@@ -169,19 +168,19 @@ func write(conn net.Conn, frame []byte) error {
 // refuse tells the client why its connection ends, and gives it a moment to
 // read that: bytes of its that nobody reads would make the system discard it.
 func refuse(conn net.Conn, err error) {
-	if write(conn, core.AppendFrame(nil, core.FrameFault, fault(err))) != nil {
+	if write(conn, appendFrame(nil, frameFault, fault(err))) != nil {
 		return
 	}
 	if tcp, ok := conn.(interface{ CloseWrite() error }); ok {
 		tcp.CloseWrite()
 	}
 	conn.SetReadDeadline(time.Now().Add(drainTime))
-	io.CopyN(io.Discard, conn, core.MaxBatch)
+	io.CopyN(io.Discard, conn, maxBatch)
 }
 
 func (s *Server) serve(ctx context.Context, conn net.Conn, guest *httpserver.Guest) {
 	log := s.log.With("from", conn.RemoteAddr().String())
-	t, payload, err := s.next(conn, conn, firstTime, core.FrameCreate, core.FrameRecords, core.FrameList)
+	t, payload, err := s.next(conn, conn, firstTime, frameCreate, frameRecords, frameList)
 	if err != nil {
 		log.Debug("a connection without a request", "reason", err)
 		return
@@ -192,14 +191,14 @@ func (s *Server) serve(ctx context.Context, conn net.Conn, guest *httpserver.Gue
 		return
 	}
 	switch log = log.With("archive", name.String()); t {
-	case core.FrameCreate:
+	case frameCreate:
 		guest.Leave()
 		if err = s.keep(conn, bufio.NewReaderSize(conn, 64<<10), name, log); err != nil {
 			defer s.room.Enter(conn).Leave() // a refusal takes time, and this connection writes nothing any more
 		}
-	case core.FrameRecords:
+	case frameRecords:
 		err = s.sendRecords(ctx, conn, guest, name)
-	case core.FrameList:
+	case frameList:
 		err = s.sendNames(conn, guest)
 	}
 	if err != nil && ctx.Err() != nil {
@@ -250,7 +249,7 @@ func (s *Server) keep(conn net.Conn, r io.Reader, name Name, log *slog.Logger) e
 		return nil
 	}
 	log.Info("the archive is closed", "records", held)
-	return write(conn, core.AppendCount(nil, core.FrameDone, held)) // now that it can be read
+	return write(conn, appendCount(nil, frameDone, held)) // now that it can be read
 }
 
 func (s *Server) receive(conn net.Conn, r io.Reader, name Name, log *slog.Logger) (held uint64, closed bool, err error) {
@@ -263,7 +262,7 @@ func (s *Server) receive(conn net.Conn, r io.Reader, name Name, log *slog.Logger
 		return 0, false, err
 	}
 	log.Info("a new archive")
-	if err := write(conn, core.AppendCount(nil, core.FrameDone, 0)); err != nil {
+	if err := write(conn, appendCount(nil, frameDone, 0)); err != nil {
 		return 0, false, errors.Join(err, archive.Close())
 	}
 	held, closed, err = s.follow(conn, r, archive, log)
@@ -277,31 +276,31 @@ func (s *Server) receive(conn net.Conn, r io.Reader, name Name, log *slog.Logger
 // follow does what the client asks for until it asks for close, or is gone.
 func (s *Server) follow(conn net.Conn, r io.Reader, archive raftstore.Archive, log *slog.Logger) (held uint64, closed bool, err error) {
 	for {
-		t, payload, err := s.next(conn, r, 0, core.FrameAppend, core.FrameSync, core.FrameCut, core.FrameDrop, core.FrameClose)
+		t, payload, err := s.next(conn, r, 0, frameAppend, frameSync, frameCut, frameDrop, frameClose)
 		if errors.Is(err, io.EOF) {
 			return held, false, nil
 		}
 		if err != nil {
 			return held, false, err
 		}
-		if t == core.FrameAppend {
+		if t == frameAppend {
 			if held, err = appendBatch(archive, payload, held); err != nil {
 				return held, false, err
 			}
 			continue
 		}
-		if core.Count(payload) != held {
-			return held, false, fmt.Errorf("%w: the client has sent %d records, %d are here", ErrProtocol, core.Count(payload), held)
+		if count(payload) != held {
+			return held, false, fmt.Errorf("%w: the client has sent %d records, %d are here", ErrProtocol, count(payload), held)
 		}
-		if t == core.FrameClose {
+		if t == frameClose {
 			return held, true, nil
 		}
-		answer := core.AppendCount(nil, core.FrameDone, held)
+		answer := appendCount(nil, frameDone, held)
 		if err := s.do(archive, t, log); err != nil {
-			if _, kept := errors.AsType[*core.KeptError](err); !kept {
+			if _, kept := errors.AsType[*keptError](err); !kept {
 				return held, false, err
 			}
-			answer = core.AppendFrame(nil, core.FrameFault, fault(err))
+			answer = appendFrame(nil, frameFault, fault(err))
 		}
 		if err := write(conn, answer); err != nil {
 			return held, false, err
@@ -311,7 +310,7 @@ func (s *Server) follow(conn net.Conn, r io.Reader, archive raftstore.Archive, l
 
 func appendBatch(archive raftstore.Archive, batch []byte, held uint64) (uint64, error) {
 	for len(batch) > 0 {
-		record, rest, err := core.NextRecord(batch)
+		record, rest, err := nextRecord(batch)
 		if err != nil {
 			return held, err
 		}
@@ -323,16 +322,16 @@ func appendBatch(archive raftstore.Archive, batch []byte, held uint64) (uint64, 
 	return held, nil
 }
 
-func (s *Server) do(archive raftstore.Archive, t core.FrameType, log *slog.Logger) error {
+func (s *Server) do(archive raftstore.Archive, t frameType, log *slog.Logger) error {
 	switch t {
-	case core.FrameSync:
+	case frameSync:
 		return archive.Sync()
-	case core.FrameCut:
+	case frameCut:
 		return archive.Cut()
-	case core.FrameDrop:
+	case frameDrop:
 		if err := archive.Drop(); err != nil {
 			log.Warn("the archive was not trimmed and goes on growing", "reason", err)
-			return &core.KeptError{ServerError: ServerError{Text: err.Error()}}
+			return &keptError{ServerError{Text: err.Error()}}
 		}
 	}
 	return nil
@@ -343,7 +342,7 @@ func (s *Server) sendRecords(ctx context.Context, conn net.Conn, guest *httpserv
 	if s.writing(name) {
 		return ErrBusy
 	}
-	if !guest.Take(2 * core.MaxBatch) { // the batch, and its frame
+	if !guest.Take(2 * maxBatch) { // the batch, and its frame
 		return net.ErrClosed
 	}
 	batch, n := []byte(nil), uint64(0)
@@ -351,7 +350,7 @@ func (s *Server) sendRecords(ctx context.Context, conn net.Conn, guest *httpserv
 		if len(batch) == 0 {
 			return nil
 		}
-		err := write(conn, core.AppendFrame(nil, core.FrameBatch, batch))
+		err := write(conn, appendFrame(nil, frameBatch, batch))
 		batch = batch[:0]
 		return err
 	}
@@ -362,9 +361,9 @@ func (s *Server) sendRecords(ctx context.Context, conn net.Conn, guest *httpserv
 		if err != nil {
 			return errors.Join(flush(), err) // what could be read comes first
 		}
-		batch = core.AppendRecord(batch, record)
+		batch = appendRecord(batch, record)
 		n++
-		if len(batch) < core.BatchSize {
+		if len(batch) < batchSize {
 			continue
 		}
 		if err := flush(); err != nil {
@@ -374,7 +373,7 @@ func (s *Server) sendRecords(ctx context.Context, conn net.Conn, guest *httpserv
 	if err := flush(); err != nil {
 		return err
 	}
-	return write(conn, core.AppendCount(nil, core.FrameEnd, n))
+	return write(conn, appendCount(nil, frameEnd, n))
 }
 
 func (s *Server) list(guest *httpserver.Guest) ([]Name, error) {
@@ -384,7 +383,7 @@ func (s *Server) list(guest *httpserver.Guest) ([]Name, error) {
 		return nil, net.ErrClosed
 	}
 	names, err := s.backend.List()
-	if err == nil && !guest.Take(min(len(names), MaxList)*core.NameSize) {
+	if err == nil && !guest.Take(min(len(names), MaxList)*nameSize) {
 		return nil, net.ErrClosed
 	}
 	return names, err
@@ -399,17 +398,15 @@ func (s *Server) sendNames(conn net.Conn, guest *httpserver.Guest) error {
 		return fmt.Errorf("archive/remote: more than %d archives; move old ones away", MaxList)
 	}
 	for rest := names; len(rest) > 0; {
-		n := min(len(rest), core.MaxNames)
+		n := min(len(rest), maxNames)
 		var payload []byte
 		for _, name := range rest[:n] {
-			payload = core.AppendName(payload, name)
+			payload = name.append(payload)
 		}
-		if err := write(conn, core.AppendFrame(nil, core.FrameNames, payload)); err != nil {
+		if err := write(conn, appendFrame(nil, frameNames, payload)); err != nil {
 			return err
 		}
 		rest = rest[n:]
 	}
-	return write(conn, core.AppendCount(nil, core.FrameEnd, uint64(len(names))))
+	return write(conn, appendCount(nil, frameEnd, uint64(len(names))))
 }
-
-var _ Backend = Directory{}

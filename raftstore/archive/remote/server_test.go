@@ -6,7 +6,6 @@ import (
 	"testing"
 	"testing/synctest"
 
-	core "github.com/claviger/claviger/internal/core/remote"
 	"github.com/claviger/claviger/raftstore"
 )
 
@@ -60,7 +59,7 @@ func TestRefusedWritersKeepNobodyOut(t *testing.T) {
 		for range maxWriters + 2*roomConns {
 			c, _ := l.dial(t.Context(), "")
 			defer c.Close()
-			if _, err := c.Write(core.AppendFrame(nil, core.FrameCreate, core.Hello(&taken))); err != nil {
+			if _, err := c.Write(appendFrame(nil, frameCreate, hello(&taken))); err != nil {
 				t.Fatal(err)
 			}
 			synctest.Wait()

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/claviger/claviger/internal/core/ratls"
+	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/internal/nodepolicy"
 	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"

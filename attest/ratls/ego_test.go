@@ -103,8 +103,11 @@ func TestEGoServer(t *testing.T) {
 		t.Cleanup(func() { server.Close() })
 		for proto, nextProtos := range map[string][]string{"HTTP/1.1": nil, "HTTP/2.0": {"h2", "http/1.1"}} {
 			var told KeyBoundHello
-			connect := keyDialer(t, &KeyBoundConfig{NextProtos: nextProtos, Verify: capturing(b, &told)})
-			if got := get(t, &http.Transport{DialTLSContext: connect, ForceAttemptHTTP2: true}, "https://"+l.Addr().String()); got != proto || told.Format != format {
+			d, err := NewKeyBoundDialer(t.Context(), &KeyBoundConfig{NextProtos: nextProtos, Verify: capturing(b, &told)})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := get(t, d.HTTPTransport(), "https://"+l.Addr().String()); got != proto || told.Format != format {
 				t.Errorf("%s: got %q in format %q, want %q", format, got, told.Format, proto)
 			}
 		}

@@ -1,7 +1,6 @@
 package ear
 
 import (
-	"bytes"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -49,22 +48,22 @@ type TDXEvidence struct {
 }
 
 func parseEvidence(raw []byte) (*Evidence, error) {
-	o, err := ParseObject(raw)
+	o, err := parseObject(raw)
 	if err != nil {
 		return nil, err
 	}
 	e := &Evidence{}
-	if err := errors.Join(o.Need("tee", &e.TEE), o.Need("debug", &e.Debug), o.hex("report_data", e.ReportData[:])); err != nil {
+	if err := errors.Join(o.need("tee", &e.TEE), o.need("debug", &e.Debug), o.hex("report_data", e.ReportData[:])); err != nil {
 		return nil, err
 	}
-	for name, read := range map[string]func(Object) error{
-		"root": func(o Object) error { return errors.Join(o.Need("simulated", &e.Simulated), o.hex("id", e.Root[:])) },
-		"tcb": func(o Object) error {
-			return errors.Join(o.Need("status", &e.Status), o.Need("advisories", &e.Advisories))
+	for name, read := range map[string]func(object) error{
+		"root": func(o object) error { return errors.Join(o.need("simulated", &e.Simulated), o.hex("id", e.Root[:])) },
+		"tcb": func(o object) error {
+			return errors.Join(o.need("status", &e.Status), o.need("advisories", &e.Advisories))
 		},
-		"platform": func(o Object) error { return o.hex("id", e.Platform[:]) },
+		"platform": func(o object) error { return o.hex("id", e.Platform[:]) },
 	} {
-		c, err := o.Child(name)
+		c, err := o.child(name)
 		if err != nil {
 			return nil, err
 		}
@@ -98,33 +97,33 @@ func parseEvidence(raw []byte) (*Evidence, error) {
 	return e, nil
 }
 
-func (e *Evidence) sgx(o Object) error {
-	c, err := o.Child(LabelSGX)
+func (e *Evidence) sgx(o object) error {
+	c, err := o.child(LabelSGX)
 	if err != nil {
 		return err
 	}
 	e.SGX = &SGXEvidence{}
 	return errors.Join(c.hex("mrenclave", e.SGX.MREnclave[:]), c.hex("mrsigner", e.SGX.MRSigner[:]),
-		c.Need("isv_prod_id", &e.SGX.ISVProdID), c.Need("isv_svn", &e.SGX.ISVSVN))
+		c.need("isv_prod_id", &e.SGX.ISVProdID), c.need("isv_svn", &e.SGX.ISVSVN))
 }
 
-func (e *Evidence) snp(o Object) error {
-	c, err := o.Child(LabelSNP)
+func (e *Evidence) snp(o object) error {
+	c, err := o.child(LabelSNP)
 	if err != nil {
 		return err
 	}
 	e.SNP = &SNPEvidence{}
 	return errors.Join(c.hex("measurement", e.SNP.Measurement[:]), c.hex("host_data", e.SNP.HostData[:]), c.hex("id_key_digest", e.SNP.IDKeyDigest[:]),
-		c.Need("guest_svn", &e.SNP.GuestSVN), c.Need("vmpl", &e.SNP.VMPL))
+		c.need("guest_svn", &e.SNP.GuestSVN), c.need("vmpl", &e.SNP.VMPL))
 }
 
-func (e *Evidence) azure(o Object) error {
-	c, err := o.Child("azure")
+func (e *Evidence) azure(o object) error {
+	c, err := o.child("azure")
 	if err != nil {
 		return err
 	}
 	var pcrs map[int]string
-	if err := c.Need("pcrs", &pcrs); err != nil {
+	if err := c.need("pcrs", &pcrs); err != nil {
 		return err
 	}
 	e.PCRs = make(map[int][32]byte, len(pcrs))
@@ -138,14 +137,14 @@ func (e *Evidence) azure(o Object) error {
 	return nil
 }
 
-func (e *Evidence) tdx(o Object) error {
-	c, err := o.Child(LabelTDX)
+func (e *Evidence) tdx(o object) error {
+	c, err := o.child(LabelTDX)
 	if err != nil {
 		return err
 	}
 	e.TDX = &TDXEvidence{}
 	var rtmr []string
-	if err := errors.Join(c.hex("mrtd", e.TDX.MRTD[:]), c.hex("td_attributes", e.TDX.TDAttributes[:]), c.Need("rtmr", &rtmr)); err != nil {
+	if err := errors.Join(c.hex("mrtd", e.TDX.MRTD[:]), c.hex("td_attributes", e.TDX.TDAttributes[:]), c.need("rtmr", &rtmr)); err != nil {
 		return err
 	}
 	if len(rtmr) != len(e.TDX.RTMR) {
@@ -160,9 +159,9 @@ func (e *Evidence) tdx(o Object) error {
 }
 
 // hex reads a member that holds exactly len(into) bytes.
-func (o Object) hex(name string, into []byte) error {
+func (o object) hex(name string, into []byte) error {
 	var text string
-	if err := o.Need(name, &text); err != nil {
+	if err := o.need(name, &text); err != nil {
 		return err
 	}
 	if err := decodeHex(into, text); err != nil {
@@ -179,25 +178,4 @@ func decodeHex(into []byte, text string) error {
 		return fmt.Errorf("%w: not lower-case hexadecimal", ErrMalformed)
 	}
 	return nil
-}
-
-// EvidenceOf reads the claims about the evidence and holds them against status and label, last of all: a verifier that
-// affirmed a debug enclave would contradict itself.
-func EvidenceOf(a *Appraisal) (*Evidence, error) {
-	if a.Claims == nil {
-		return nil, nil
-	}
-	e, err := parseEvidence(a.Claims)
-	if err != nil {
-		return nil, err
-	}
-	switch {
-	case string(e.TEE) != a.Label:
-		return nil, fmt.Errorf("%w: claims of %s in submodule %s", ErrInconsistent, e.TEE, a.Label)
-	case e.Debug && a.Status != Contraindicated:
-		return nil, fmt.Errorf("%w: a debug enclave of status %s", ErrInconsistent, a.Status)
-	case a.EvidenceNonce != nil && !bytes.Equal(a.EvidenceNonce, e.ReportData[:]):
-		return nil, fmt.Errorf("%w: the nonce of the evidence is not its report data", ErrInconsistent)
-	}
-	return e, nil
 }

@@ -3,8 +3,10 @@ package ratls
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -187,5 +189,74 @@ func TestListenerSurvivesPanic(t *testing.T) {
 	}
 	if _, err := Client(t.Context(), dial(t, l.Addr().String()), clientConfig(b, "app")); err != nil {
 		t.Fatal("the listener did not survive:", err)
+	}
+}
+
+// HTTP over the channel: the handler sees who asks, connections are reused, and each of them attested.
+func TestHTTP(t *testing.T) {
+	t.Parallel()
+	b := newBed(t)
+	l := NewListener(loopback(t), serverConfig(b, "node"))
+	server := &http.Server{ConnContext: ConnContext, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		peer, ok := FromContext(r.Context())
+		if !ok || peer.Verified == nil {
+			http.Error(w, "no peer", http.StatusForbidden)
+			return
+		}
+		fmt.Fprintf(w, "%x", peer.ReportData)
+	})}
+	go server.Serve(l)
+	t.Cleanup(func() { server.Close() })
+
+	var dials atomic.Int32
+	d := &Dialer{Config: clientConfig(b, "app"), Net: func(ctx context.Context, network, addr string) (net.Conn, error) {
+		dials.Add(1)
+		return (&net.Dialer{}).DialContext(ctx, network, addr)
+	}}
+	transport := &http.Transport{DialTLSContext: d.DialContext}
+	t.Cleanup(transport.CloseIdleConnections)
+	client := &http.Client{Transport: transport}
+	var answers []string
+	for range 2 {
+		res, err := client.Get("https://" + l.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		body, err := io.ReadAll(res.Body)
+		res.Body.Close()
+		if err != nil || res.StatusCode != http.StatusOK || len(body) != 128 {
+			t.Fatalf("%s %q %v", res.Status, body, err)
+		}
+		answers = append(answers, string(body))
+	}
+	if dials.Load() != 1 || answers[0] != answers[1] {
+		t.Errorf("%d connections for two requests", dials.Load())
+	}
+	transport.CloseIdleConnections()
+	res, err := client.Get("https://" + l.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	body, _ := io.ReadAll(res.Body)
+	res.Body.Close()
+	if dials.Load() != 2 || string(body) == answers[0] {
+		t.Error("a new connection did not attest anew")
+	}
+}
+
+func TestContextWithoutChannel(t *testing.T) {
+	t.Parallel()
+	near, _ := net.Pipe()
+	if _, ok := FromContext(ConnContext(context.Background(), near)); ok {
+		t.Error("a plain connection has a peer")
+	}
+	// A refused server must not look like a connection through the interface.
+	d := &Dialer{Config: clientConfig(newBed(t), "app"), Net: func(context.Context, string, string) (net.Conn, error) {
+		c, far := net.Pipe()
+		far.Close()
+		return c, nil
+	}}
+	if c, err := d.DialContext(t.Context(), "tcp", "nowhere"); c != nil || err == nil {
+		t.Errorf("got %v, %v", c, err)
 	}
 }

@@ -1,4 +1,4 @@
-package readiness
+package httpapi
 
 import (
 	"bytes"
@@ -49,7 +49,7 @@ func TestReadinessNamesWhatIsMissing(t *testing.T) {
 		if c.err != nil {
 			ready = "claviger_ready 0\n"
 		}
-		if _, metrics := get("/metrics"); !strings.Contains(metrics, ready) || !strings.Contains(metrics, c.part) || strings.Count(metrics, "claviger_missing{") != len(parts) || !strings.Contains(metrics, "claviger_build_info{") {
+		if _, metrics := get("/metrics"); !strings.Contains(metrics, ready) || !strings.Contains(metrics, c.part) || strings.Count(metrics, "claviger_missing{") != 10 || !strings.Contains(metrics, "claviger_build_info{") {
 			t.Errorf("%v: %s", c.err, metrics)
 		}
 		if n := strings.Count(lines.String(), "\n"); n != c.logged {

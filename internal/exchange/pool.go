@@ -1,5 +1,4 @@
-// Package pool is the client of package exchange. Its tests are those of both ends.
-package pool
+package exchange
 
 import (
 	"bytes"
@@ -15,8 +14,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/claviger/claviger/internal/exchange"
 )
 
 const (
@@ -45,8 +42,8 @@ type dialing struct {
 	err   error
 }
 
-// New returns a pool whose connections dial opens.
-func New(dial func(ctx context.Context, network, addr string) (net.Conn, error)) *Pool {
+// NewPool returns a pool whose connections dial opens.
+func NewPool(dial func(ctx context.Context, network, addr string) (net.Conn, error)) *Pool {
 	return &Pool{dial: dial, conns: map[string][]*clientConn{}, dials: map[string]*dialing{}}
 }
 
@@ -71,7 +68,7 @@ func (p *Pool) each(do func(*clientConn)) {
 
 // Carries reports whether frames have room for a request with that body.
 func Carries(r *http.Request, body []byte) bool {
-	return len(body) <= exchange.MaxBody && len(r.URL.Path)+len(r.URL.RawQuery) < exchange.MaxHead/16 && len(r.Host)+len(r.URL.Host) < exchange.MaxHead/16 && exchange.Fits(r.Header)
+	return len(body) <= MaxBody && len(r.URL.Path)+len(r.URL.RawQuery) < MaxHead/16 && len(r.Host)+len(r.URL.Host) < MaxHead/16 && fits(r.Header)
 }
 
 // Do sends a request with that body, and not its own. An error of the dial function is wrapped, and says that nothing was sent. Of a
@@ -85,7 +82,7 @@ func (p *Pool) Do(r *http.Request, body []byte) (*http.Response, error) {
 	if method == "" {
 		method = http.MethodGet
 	}
-	*frame = append(exchange.Begin((*frame)[:0], exchange.KindRequest, r.Header, method, r.URL.RequestURI(), host), body...)
+	*frame = append(begin((*frame)[:0], kindRequest, r.Header, method, r.URL.RequestURI(), host), body...)
 	if len(*frame) <= maxKept {
 		defer frames.Put(frame)
 	}
@@ -183,18 +180,18 @@ func (p *Pool) connect(ctx context.Context, addr string, d *dialing) {
 
 // response is an answer as net/http would show it.
 func response(r *http.Request, raw []byte) (*http.Response, error) {
-	m, err := exchange.Parse(raw, 1)
+	m, err := parse(raw, 1)
 	if err != nil {
 		return nil, err
 	}
-	status, err := strconv.Atoi(m.Words[0])
+	status, err := strconv.Atoi(m.words[0])
 	if err != nil || status < 200 || status > 999 {
-		return nil, fmt.Errorf("%w: status %.10q", exchange.ErrFrame, m.Words[0])
+		return nil, fmt.Errorf("%w: status %.10q", ErrFrame, m.words[0])
 	}
-	res := &http.Response{Status: m.Words[0] + " " + http.StatusText(status), StatusCode: status, Proto: "HTTP/2.0", ProtoMajor: 2,
-		Header: m.Header, Body: http.NoBody, ContentLength: int64(len(m.Body)), Request: r}
+	res := &http.Response{Status: m.words[0] + " " + http.StatusText(status), StatusCode: status, Proto: "HTTP/2.0", ProtoMajor: 2,
+		Header: m.header, Body: http.NoBody, ContentLength: int64(len(m.body)), Request: r}
 	if r.Method != http.MethodHead {
-		res.Body = &answerBody{raw: m.Body, left: bytes.NewReader(m.Body)}
+		res.Body = &answerBody{raw: m.body, left: bytes.NewReader(m.body)}
 	}
 	return res, nil
 }

@@ -25,9 +25,9 @@ const (
 	// Leeway is how far the clock of a relying party may be behind the verifier's. Expiry has none.
 	Leeway = time.Minute
 
-	MaxDepth    = 16  // nesting of JSON
-	MaxPolicies = 16  // names of policies
-	MaxText     = 512 // bytes of an issuer, a policy's name, or a part of the verifier's id
+	maxDepth    = 16  // nesting of JSON
+	maxPolicies = 16  // names of policies
+	maxText     = 512 // bytes of an issuer, a policy's name, or a part of the verifier's id
 )
 
 // Profile is the EAT profile of draft-ietf-rats-ear-04, which the claims below belong to.
@@ -39,7 +39,7 @@ const (
 	ClaimVerdict = "github.com/claviger/verdict/v1" // see Verdict
 )
 
-const TokenType = "eat+jwt" // RFC 9782, section 2, without "application/" (RFC 7515, section 4.1.9)
+const tokenType = "eat+jwt" // RFC 9782, section 2, without "application/" (RFC 7515, section 4.1.9)
 
 // Algorithm is what a token calls its signature, which is Ed25519 in either case. It also decides how nonces are spelled:
 // DESIGN.md says who reads which. Verify accepts both.
@@ -50,10 +50,10 @@ const (
 	Ed25519 Algorithm = "Ed25519" // RFC 9864; nonces in base64 with padding
 )
 
-func Known(a Algorithm) bool { return a == EdDSA || a == Ed25519 }
+func (a Algorithm) known() bool { return a == EdDSA || a == Ed25519 }
 
-// EncodeNonce spells a nonce; nil gives an empty text.
-func EncodeNonce(a Algorithm, n []byte) string {
+// nonce spells a nonce; nil gives an empty text.
+func (a Algorithm) nonce(n []byte) string {
 	if a == Ed25519 {
 		return base64.StdEncoding.EncodeToString(n)
 	}
@@ -116,7 +116,7 @@ func Issue(s Signer, st Statement) (string, error) {
 	a, alg := &st.Appraisal, cmp.Or(st.Algorithm, EdDSA)
 	w := wire{
 		Profile: Profile, Issuer: st.Issuer, IssuedAt: st.IssuedAt.Unix(), NotBefore: st.IssuedAt.Unix(), Expires: st.Expires.Unix(),
-		Nonce: EncodeNonce(alg, st.Nonce), Status: a.Status, VerifierID: st.Verifier,
+		Nonce: alg.nonce(st.Nonce), Status: a.Status, VerifierID: st.Verifier,
 	}
 	private := map[string]any{ClaimVerdict: a.Verdict}
 	if a.Claims != nil {
@@ -124,7 +124,7 @@ func Issue(s Signer, st Statement) (string, error) {
 	}
 	w.Submodules = map[string]wireAppraisal{a.Label: {
 		Status: a.Status, Vector: a.Vector, PolicyIDs: a.PolicyIDs,
-		Nonce: EncodeNonce(alg, a.EvidenceNonce), Verifier: private,
+		Nonce: alg.nonce(a.EvidenceNonce), Verifier: private,
 	}}
 	payload, err := json.Marshal(w)
 	if err != nil {
@@ -141,41 +141,41 @@ func Issue(s Signer, st Statement) (string, error) {
 func (st *Statement) check() error {
 	lifetime := st.Expires.Unix() - st.IssuedAt.Unix()
 	switch {
-	case !ValidText(st.Issuer) || !ValidText(st.Verifier.Developer) || !ValidText(st.Verifier.Build):
-		return fmt.Errorf("%w: issuer, developer and build are texts of 1 to %d bytes", ErrInput, MaxText)
+	case !validText(st.Issuer) || !validText(st.Verifier.Developer) || !validText(st.Verifier.Build):
+		return fmt.Errorf("%w: issuer, developer and build are texts of 1 to %d bytes", ErrInput, maxText)
 	case st.IssuedAt.Unix() <= 0 || lifetime <= 0 || lifetime > int64(MaxLifetime/time.Second):
 		return fmt.Errorf("%w: valid for %d s from %s", ErrInput, lifetime, st.IssuedAt)
-	case st.Algorithm != "" && !Known(st.Algorithm):
+	case st.Algorithm != "" && !st.Algorithm.known():
 		return fmt.Errorf("%w: algorithm %.20q, want %s or %s", ErrInput, st.Algorithm, EdDSA, Ed25519)
-	case st.Nonce != nil && !NonceLength(st.Nonce):
+	case st.Nonce != nil && !nonceLength(st.Nonce):
 		return fmt.Errorf("%w: nonce of %d bytes, want %d to %d", ErrInput, len(st.Nonce), MinNonce, MaxNonce)
 	}
-	if err := CheckAppraisal(&st.Appraisal); err != nil {
+	if err := st.Appraisal.check(); err != nil {
 		return err
 	}
-	_, err := EvidenceOf(&st.Appraisal)
+	_, err := st.Appraisal.evidence()
 	return err
 }
 
-func ValidText(s string) bool { return s != "" && len(s) <= MaxText }
+func validText(s string) bool { return s != "" && len(s) <= maxText }
 
-func NonceLength(n []byte) bool { return len(n) >= MinNonce && len(n) <= MaxNonce }
+func nonceLength(n []byte) bool { return len(n) >= MinNonce && len(n) <= MaxNonce }
 
 // sign makes the token, and checks what came back: a fault in a signer must not go out.
 func sign(s Signer, a Algorithm, payload []byte) (string, error) {
 	if s == nil {
 		return "", fmt.Errorf("%w: no signer", ErrInput)
 	}
-	t, err := Trust(s.Public())
+	t, err := trust(s.Public())
 	if err != nil {
 		return "", err
 	}
-	signed := t.Header(a) + "." + base64.RawURLEncoding.EncodeToString(payload)
+	signed := t.header(a) + "." + base64.RawURLEncoding.EncodeToString(payload)
 	sig, err := s.Sign([]byte(signed))
 	if err != nil {
 		return "", err
 	}
-	if !ed25519.Verify(t.Key, []byte(signed), sig) {
+	if !ed25519.Verify(t.key, []byte(signed), sig) {
 		return "", fmt.Errorf("%w: the signer's own", ErrSignature)
 	}
 	return signed + "." + base64.RawURLEncoding.EncodeToString(sig), nil

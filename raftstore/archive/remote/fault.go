@@ -35,43 +35,63 @@ func (e *ServerError) Error() string {
 // Is makes a full disk over there a full disk here.
 func (e *ServerError) Is(target error) bool { return e.full && target == syscall.ENOSPC }
 
-// KeptError answers a drop that did not remove everything; the archive goes on.
-type KeptError struct{ ServerError }
+// keptError answers a drop that did not remove everything; the archive goes on.
+type keptError struct{ ServerError }
 
 // Codes of a fault; any other is codeFailed.
 const (
-	CodeFailed  byte = 0
-	CodeExists  byte = 1
-	CodeMissing byte = 2
-	CodeBusy    byte = 3
-	CodeFull    byte = 4
-	CodeKept    byte = 5 // in answer to a drop only
+	codeFailed  byte = 0
+	codeExists  byte = 1
+	codeMissing byte = 2
+	codeBusy    byte = 3
+	codeFull    byte = 4
+	codeKept    byte = 5 // in answer to a drop only
 )
 
-// ParseFault is the reverse, for a payload of at least one byte.
-func ParseFault(payload []byte) error {
+// fault encodes err as the payload of a fault.
+func fault(err error) []byte {
+	code := codeFailed
+	_, kept := errors.AsType[*keptError](err)
+	switch {
+	case kept:
+		code = codeKept
+	case errors.Is(err, fs.ErrExist):
+		code = codeExists
+	case errors.Is(err, ErrMissing):
+		code = codeMissing
+	case errors.Is(err, ErrBusy):
+		code = codeBusy
+	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
+		code = codeFull
+	}
+	text := printable(err.Error())
+	return append([]byte{code}, text...)
+}
+
+// parseFault is the reverse, for a payload of at least one byte.
+func parseFault(payload []byte) error {
 	switch payload[0] {
-	case CodeExists:
+	case codeExists:
 		return ErrExists
-	case CodeMissing:
+	case codeMissing:
 		return ErrMissing
-	case CodeBusy:
+	case codeBusy:
 		return ErrBusy
 	}
-	e := ServerError{Text: Printable(string(payload[1:])), full: payload[0] == CodeFull}
-	if payload[0] == CodeKept {
-		return &KeptError{e}
+	e := ServerError{Text: printable(string(payload[1:])), full: payload[0] == codeFull}
+	if payload[0] == codeKept {
+		return &keptError{e}
 	}
 	return &e
 }
 
-// Printable is s as it may stand in a log: the text is the other side's.
-func Printable(s string) string {
+// printable is s as it may stand in a log: the text is the other side's.
+func printable(s string) string {
 	s = strings.Map(func(r rune) rune {
 		if r < ' ' || r > '~' {
 			return '.'
 		}
 		return r
 	}, s)
-	return s[:min(len(s), MaxText)]
+	return s[:min(len(s), maxText)]
 }

@@ -1,4 +1,4 @@
-package pool
+package exchange
 
 import (
 	"context"
@@ -14,7 +14,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/claviger/claviger/internal/exchange"
 	"github.com/claviger/claviger/internal/framing"
 )
 
@@ -28,21 +27,21 @@ func TestWhatFramesCarry(t *testing.T) {
 		}
 		return h
 	}
-	value := strings.Repeat("x", exchange.MaxHead/2-2*exchange.TextSize-1)
+	value := strings.Repeat("x", MaxHead/2-2*textSize-1)
 	for name, tc := range map[string]struct {
 		url, host string
 		header    http.Header
 		body      int
 		want      bool
 	}{
-		"the largest body":      {"https://h/", "", nil, exchange.MaxBody, true},
-		"a larger body":         {"https://h/", "", nil, exchange.MaxBody + 1, false},
-		"the longest path":      {"https://h/" + strings.Repeat("p", exchange.MaxHead/16-4) + "?qq", "", nil, 0, true},
-		"a longer path":         {"https://h/" + strings.Repeat("p", exchange.MaxHead/16-3) + "?qq", "", nil, 0, false},
-		"the longest host":      {"https://h/", strings.Repeat("h", exchange.MaxHead/16-2), nil, 0, true},
-		"a longer host":         {"https://h/", strings.Repeat("h", exchange.MaxHead/16-1), nil, 0, false},
-		"the most headers":      {"https://h/", "", headers(exchange.MaxHeaders), 0, true},
-		"more headers":          {"https://h/", "", headers(exchange.MaxHeaders + 1), 0, false},
+		"the largest body":      {"https://h/", "", nil, MaxBody, true},
+		"a larger body":         {"https://h/", "", nil, MaxBody + 1, false},
+		"the longest path":      {"https://h/" + strings.Repeat("p", MaxHead/16-4) + "?qq", "", nil, 0, true},
+		"a longer path":         {"https://h/" + strings.Repeat("p", MaxHead/16-3) + "?qq", "", nil, 0, false},
+		"the longest host":      {"https://h/", strings.Repeat("h", MaxHead/16-2), nil, 0, true},
+		"a longer host":         {"https://h/", strings.Repeat("h", MaxHead/16-1), nil, 0, false},
+		"the most headers":      {"https://h/", "", headers(maxHeaders), 0, true},
+		"more headers":          {"https://h/", "", headers(maxHeaders + 1), 0, false},
 		"the longest headers":   {"https://h/", "", http.Header{"A": {value}}, 0, true},
 		"longer headers":        {"https://h/", "", http.Header{"A": {value + "x"}}, 0, false},
 		"all kinds of letters":  {"https://h/", "", http.Header{"Za-Az09_9": {" a\tb~"}}, 0, true},
@@ -116,7 +115,7 @@ func TestClientRests(t *testing.T) {
 	server(t, func(conn net.Conn) {
 		began := time.Now()
 		for {
-			k, n, err := framing.ReadHead[exchange.Kind](conn)
+			k, n, err := framing.ReadHead[kind](conn)
 			if err != nil {
 				ended <- time.Since(began)
 				return
@@ -124,8 +123,8 @@ func TestClientRests(t *testing.T) {
 			if _, err := io.CopyN(io.Discard, conn, n); err != nil {
 				return
 			}
-			answer := exchange.Small(exchange.KindPong, 0)
-			if k == exchange.KindRequest {
+			answer := small(kindPong, 0)
+			if k == kindRequest {
 				answer = answered(1, "999", "x") // the last status that there can be
 			}
 			if _, err := conn.Write(answer); err != nil {
@@ -154,7 +153,7 @@ func TestLostBeforeSent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ours, theirs := net.Pipe()
 		defer theirs.Close()
-		c := newClientConn(ours, &New(nil).retired)
+		c := newClientConn(ours, &NewPool(nil).retired)
 		if !c.reserve() {
 			t.Fatal("no place")
 		}
@@ -162,7 +161,7 @@ func TestLostBeforeSent(t *testing.T) {
 		if over, err := c.over(); !over || !errors.Is(err, errLost) || !errors.Is(err, io.ErrUnexpectedEOF) {
 			t.Errorf("over: %t, %v", over, err)
 		}
-		if _, err := c.send(t.Context(), exchange.Begin(nil, exchange.KindRequest, nil, "GET", "/", "h")); err != errElsewhere {
+		if _, err := c.send(t.Context(), begin(nil, kindRequest, nil, "GET", "/", "h")); err != errElsewhere {
 			t.Error(err)
 		}
 	})
@@ -174,7 +173,7 @@ func TestLostAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ours, theirs := net.Pipe()
 		defer theirs.Close()
-		p := New(nil)
+		p := NewPool(nil)
 		d := &dialing{begun: time.Now(), done: make(chan struct{}), conn: newClientConn(ours, &p.retired)}
 		d.conn.fail(io.ErrUnexpectedEOF)
 		close(d.done)
@@ -187,14 +186,28 @@ func TestLostAtOnce(t *testing.T) {
 	})
 }
 
+// There is room for requests up to the bound, to the byte.
+func TestRoomToTheByte(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		ours, theirs := net.Pipe()
+		defer ours.Close()
+		defer theirs.Close()
+		c := newServerConn(NewServer(&http.Server{}, nil), ours)
+		defer c.cancel()
+		c.held = maxHeld - 10
+		c.reserve(kindRequest, 10)
+	})
+}
+
 // A server that ends waits a second for a client that does not hang up, after the answers that it owes.
 func TestClientsThatStay(t *testing.T) {
 	for name, tc := range map[string]struct {
 		sends []byte
 		want  time.Duration
 	}{
-		"without a request": {nil, exchange.LingerTime},
-		"with a request":    {asked(1, "/", "x"), 5*time.Second + exchange.LingerTime},
+		"without a request": {nil, lingerTime},
+		"with a request":    {asked(1, "/", "x"), 5*time.Second + lingerTime},
 	} {
 		t.Run(name, func(t *testing.T) {
 			in(t, func(http.ResponseWriter, *http.Request) { time.Sleep(5 * time.Second) }, func(b *bench) {

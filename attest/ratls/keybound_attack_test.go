@@ -323,12 +323,12 @@ func attackHandler(t *testing.T, b *bed) []refusal {
 		t.Fatal(err)
 	}
 	serveHTTP(t, l)
-	connect := keyDialer(t, keyConfig(b, "app"))
+	d := must(NewKeyBoundDialer(t.Context(), keyConfig(b, "app")))
 	url := "https://" + l.Addr().String()
-	if got := get(t, &http.Transport{DialTLSContext: connect}, url); !strings.HasSuffix(got, "key-bound as ego") {
+	if got := get(t, d.HTTPTransport(), url); !strings.HasSuffix(got, "key-bound as ego") {
 		t.Fatalf("the connection itself is not proved: %q", got)
 	}
-	transport := &http.Transport{DialTLSContext: connect}
+	transport := d.HTTPTransport()
 	t.Cleanup(transport.CloseIdleConnections)
 	res, err := (&http.Client{Transport: transport}).Get(url + "/required")
 	if err != nil {
@@ -354,10 +354,10 @@ func TestKeyBoundLimits(t *testing.T) {
 	cfg := keyConfig(b, "app")
 	cfg.Key = key
 	cfg.Attest = func(ctx context.Context, rd [64]byte) ([]byte, error) { made++; return b.keyQuote("app")(ctx, rd) }
-	connect := keyDialer(t, cfg)
+	d := must(NewKeyBoundDialer(t.Context(), cfg))
 	for range 2 { // two connections to two enclaves
 		addr, accepted, _ := keyServe(t, keyConfig(b, "node"))
-		conn, err := connect(t.Context(), "tcp", addr)
+		conn, err := d.DialContext(t.Context(), "tcp", addr)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -133,18 +133,18 @@ func Reject(stage attest.Stage) Appraisal {
 	a := Appraisal{Label: LabelUnverified}
 	switch stage {
 	case attest.StageParse:
-		a.Vector = All(UnknownElements)
+		a.Vector = all(UnknownElements)
 	case attest.StageCollateral: // nothing is wrong with the evidence: what it would be judged by is missing
 	case attest.StageTCB:
 		a.Vector.Hardware = HardwareUnknown
 	default: // chain, revocation, qe, signature; and what is not known denies most
-		a.Vector = All(CryptoFailed)
+		a.Vector = all(CryptoFailed)
 	}
 	a.Status = a.Vector.Worst()
 	return a
 }
 
-func All(v Value) Vector {
+func all(v Value) Vector {
 	return Vector{Configuration: v, Executables: v, Hardware: v, RuntimeOpaque: v}
 }
 
@@ -158,8 +158,8 @@ func (a Appraisal) Refused(r Refusal) Appraisal {
 	return a
 }
 
-// OfTCB is the table of DESIGN.md: what a TCB status says about hardware and configuration.
-var OfTCB = map[attest.Status][2]Value{
+// ofTCB is the table of DESIGN.md: what a TCB status says about hardware and configuration.
+var ofTCB = map[attest.Status][2]Value{
 	attest.StatusUpToDate:                             {Genuine, NoKnownVulnerabilities},
 	attest.StatusSWHardeningNeeded:                    {KnownVulnerabilities, NoKnownVulnerabilities},
 	attest.StatusConfigurationNeeded:                  {Genuine, KnownVulnerabilities},
@@ -173,7 +173,7 @@ var OfTCB = map[attest.Status][2]Value{
 }
 
 func vectorOf(c attest.Claims, p Policy) Vector {
-	tcb, known := OfTCB[c.TCB.Status]
+	tcb, known := ofTCB[c.TCB.Status]
 	if !known {
 		tcb = [2]Value{HardwareUnknown, NoClaim}
 	}
@@ -280,8 +280,8 @@ func withoutID(c attest.Claims) attest.Claims {
 	return c
 }
 
-// CheckAppraisal is the consistency that both sides demand: Issue before it signs, Verify before it returns.
-func CheckAppraisal(a *Appraisal) error {
+// check is the consistency that both sides demand: Issue before it signs, Verify before it returns.
+func (a *Appraisal) check() error {
 	genuine := slices.Contains([]string{LabelSGX, LabelTDX, LabelSNP, LabelAzureSNP, LabelAzureTDX}, a.Label)
 	switch worst := a.Vector.Worst(); {
 	case !genuine && a.Label != LabelUnverified:
@@ -296,9 +296,9 @@ func CheckAppraisal(a *Appraisal) error {
 		return fmt.Errorf("%w: refused with status %s", ErrInconsistent, a.Status)
 	case !genuine && a.Verdict.OK:
 		return fmt.Errorf("%w: evidence that is not genuine was accepted", ErrInconsistent)
-	case len(a.PolicyIDs) > MaxPolicies || slices.Contains(a.PolicyIDs, ""):
+	case len(a.PolicyIDs) > maxPolicies || slices.Contains(a.PolicyIDs, ""):
 		return fmt.Errorf("%w: %d policies, or one without a name", ErrMalformed, len(a.PolicyIDs))
-	case a.EvidenceNonce != nil && !NonceLength(a.EvidenceNonce):
+	case a.EvidenceNonce != nil && !nonceLength(a.EvidenceNonce):
 		return fmt.Errorf("%w: nonce of the evidence of %d bytes", ErrMalformed, len(a.EvidenceNonce))
 	}
 	return nil

@@ -306,17 +306,3 @@ func (h *handshake) judge(ctx context.Context, f datedFrame, asked, required boo
 	peer.Evidence, peer.ReportData, peer.Verified = ev, h.hello.ReportData, verified
 	return peer, nil
 }
-
-// NewClient checks first and returns Client with the leaf key of first for all its channels.
-func NewClient(first *Config) (func(context.Context, net.Conn, *Config) (*Conn, error), error) {
-	if err := first.check(RoleClient); err != nil {
-		return nil, err
-	}
-	l, err := newLeaf(first.Key)
-	if err != nil {
-		return nil, err
-	}
-	return func(ctx context.Context, conn net.Conn, cfg *Config) (*Conn, error) {
-		return run(ctx, conn, cfg, RoleClient, l)
-	}, nil
-}

@@ -64,23 +64,23 @@ func (l *link) send(frames []byte) error {
 		return nil
 	}
 	l.conn.SetReadDeadline(time.Now().Add(min(l.timeout, time.Second)))
-	if _, payload, rerr := ReadFrame(l.r, nil, FrameFault); rerr == nil {
-		return ParseFault(payload)
+	if _, payload, rerr := readFrame(l.r, nil, frameFault); rerr == nil {
+		return parseFault(payload)
 	}
 	return err
 }
 
 // answer reads one frame of the types allowed before the deadline. A fault becomes its error.
-func (l *link) answer(allowed ...FrameType) (FrameType, []byte, error) {
+func (l *link) answer(allowed ...frameType) (frameType, []byte, error) {
 	if err := l.conn.SetReadDeadline(time.Now().Add(l.timeout)); err != nil {
 		return 0, nil, err
 	}
-	t, payload, err := ReadFrame(l.r, nil, append(allowed, FrameFault)...)
+	t, payload, err := readFrame(l.r, nil, append(allowed, frameFault)...)
 	switch {
 	case err != nil:
 		return 0, nil, unexpected(err)
-	case t == FrameFault:
-		return 0, nil, ParseFault(payload)
+	case t == frameFault:
+		return 0, nil, parseFault(payload)
 	}
 	return t, payload, nil
 }
@@ -109,7 +109,7 @@ func Create(ctx context.Context, address string, name Name, o Options) (*Archive
 	}
 	a := &Archive{link: l}
 	unwatch := context.AfterFunc(ctx, func() { l.conn.Close() })
-	err = a.exchange(AppendFrame(nil, FrameCreate, Hello(&name)))
+	err = a.exchange(appendFrame(nil, frameCreate, hello(&name)))
 	if !unwatch() || err != nil {
 		return nil, errors.Join(ctx.Err(), err, l.conn.Close())
 	}
@@ -128,11 +128,11 @@ func (a *Archive) exchange(frames []byte) error {
 	if err := a.link.send(frames); err != nil {
 		return a.fail(err)
 	}
-	_, payload, err := a.link.answer(FrameDone)
+	_, payload, err := a.link.answer(frameDone)
 	if err != nil {
 		return a.fail(err)
 	}
-	if held := Count(payload); held != a.count {
+	if held := count(payload); held != a.count {
 		return a.fail(fmt.Errorf("%w: it says it holds %d records, %d were sent", ErrProtocol, held, a.count))
 	}
 	return nil
@@ -147,11 +147,11 @@ func (a *Archive) Append(record []byte) error {
 		return a.fail(ErrRecordSize)
 	}
 	if len(a.batch) == 0 {
-		a.batch = append(a.batch, 0, 0, 0, 0, byte(FrameAppend))
+		a.batch = append(a.batch, 0, 0, 0, 0, byte(frameAppend))
 	}
-	a.batch = AppendRecord(a.batch, record)
+	a.batch = appendRecord(a.batch, record)
 	a.count++
-	if len(a.batch) < BatchSize {
+	if len(a.batch) < batchSize {
 		return nil
 	}
 	frames := a.take()
@@ -172,18 +172,18 @@ func (a *Archive) take() []byte {
 }
 
 // ask sends what waits and a request behind it, and waits for the answer.
-func (a *Archive) ask(t FrameType) error {
+func (a *Archive) ask(t frameType) error {
 	if a.err != nil {
 		return a.err
 	}
-	return a.exchange(AppendCount(a.take(), t, a.count))
+	return a.exchange(appendCount(a.take(), t, a.count))
 }
 
 // Sync returns once the server says that every record appended is durable.
-func (a *Archive) Sync() error { return a.ask(FrameSync) }
+func (a *Archive) Sync() error { return a.ask(frameSync) }
 
 // Cut marks the present end as the place that Drop removes up to.
-func (a *Archive) Cut() error { return a.ask(FrameCut) }
+func (a *Archive) Cut() error { return a.ask(frameCut) }
 
 // Drop lets the server remove what lies before the last Cut. What it cannot
 // remove it keeps: that error is not final, and any other is.
@@ -191,8 +191,8 @@ func (a *Archive) Drop() error {
 	if a.err != nil {
 		return a.err
 	}
-	err := a.ask(FrameDrop)
-	if kept, ok := errors.AsType[*KeptError](err); ok {
+	err := a.ask(frameDrop)
+	if kept, ok := errors.AsType[*keptError](err); ok {
 		a.err = nil
 		return &kept.ServerError
 	}
@@ -206,7 +206,7 @@ func (a *Archive) Close() error {
 	}
 	var err error
 	if a.err == nil {
-		err = a.ask(FrameClose)
+		err = a.ask(frameClose)
 	}
 	err = errors.Join(err, a.link.conn.Close())
 	a.link, a.batch = nil, nil
@@ -224,27 +224,27 @@ func Records(ctx context.Context, address string, name Name, o Options) iter.Seq
 			fail(err)
 			return
 		}
-		l, stop, err := o.request(ctx, address, AppendFrame(nil, FrameRecords, Hello(&name)))
+		l, stop, err := o.request(ctx, address, appendFrame(nil, frameRecords, hello(&name)))
 		if err != nil {
 			fail(err)
 			return
 		}
 		defer stop()
 		for n := uint64(0); ; {
-			t, payload, err := l.answer(FrameBatch, FrameEnd)
-			if err == nil && t == FrameEnd && Count(payload) != n {
-				err = fmt.Errorf("%w: %d records came, it says %d", ErrProtocol, n, Count(payload))
+			t, payload, err := l.answer(frameBatch, frameEnd)
+			if err == nil && t == frameEnd && count(payload) != n {
+				err = fmt.Errorf("%w: %d records came, it says %d", ErrProtocol, n, count(payload))
 			}
 			if err != nil {
 				fail(errors.Join(err, ctx.Err()))
 				return
 			}
-			if t == FrameEnd {
+			if t == frameEnd {
 				return
 			}
 			for rest := payload; len(rest) > 0; n++ {
 				var record []byte
-				if record, rest, err = NextRecord(rest); err != nil {
+				if record, rest, err = nextRecord(rest); err != nil {
 					fail(err)
 					return
 				}
@@ -275,35 +275,35 @@ func (o Options) request(ctx context.Context, address string, frame []byte) (l *
 
 // List asks the server which archives it says it has, up to MaxList.
 func List(ctx context.Context, address string, o Options) ([]Name, error) {
-	l, stop, err := o.request(ctx, address, AppendFrame(nil, FrameList, Hello(nil)))
+	l, stop, err := o.request(ctx, address, appendFrame(nil, frameList, hello(nil)))
 	if err != nil {
 		return nil, err
 	}
 	defer stop()
 	var names []Name
 	for {
-		t, payload, err := l.answer(FrameNames, FrameEnd)
+		t, payload, err := l.answer(frameNames, frameEnd)
 		if err != nil {
 			return nil, fmt.Errorf("archive/remote: listing: %w", errors.Join(err, ctx.Err()))
 		}
-		if t == FrameEnd {
-			if Count(payload) != uint64(len(names)) {
-				return nil, fmt.Errorf("%w: %d names came, it says %d", ErrProtocol, len(names), Count(payload))
+		if t == frameEnd {
+			if count(payload) != uint64(len(names)) {
+				return nil, fmt.Errorf("%w: %d names came, it says %d", ErrProtocol, len(names), count(payload))
 			}
 			return names, nil
 		}
-		if names, err = AppendNames(names, payload); err != nil {
+		if names, err = appendNames(names, payload); err != nil {
 			return nil, err
 		}
 	}
 }
 
-func AppendNames(names []Name, payload []byte) ([]Name, error) {
-	if len(payload)%NameSize != 0 || len(names)+len(payload)/NameSize > MaxList {
+func appendNames(names []Name, payload []byte) ([]Name, error) {
+	if len(payload)%nameSize != 0 || len(names)+len(payload)/nameSize > MaxList {
 		return nil, fmt.Errorf("%w: a malformed list, or more than %d archives", ErrProtocol, MaxList)
 	}
 	for len(payload) > 0 {
-		name, rest, err := ParseName(payload)
+		name, rest, err := parseName(payload)
 		if err != nil {
 			return nil, err
 		}

@@ -28,6 +28,8 @@ type Directory struct {
 	Read func(ctx context.Context, dir string) iter.Seq2[[]byte, error]
 }
 
+var _ Backend = Directory{}
+
 const attemptPrefix = "attempt-"
 
 // Dir is where the archive of a name is, or would be.

@@ -1,4 +1,4 @@
-package pool
+package exchange
 
 import (
 	"bytes"
@@ -13,14 +13,13 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/claviger/claviger/internal/exchange"
 	"github.com/claviger/claviger/internal/framing"
 )
 
 // asked is a request as a client writes it.
 func asked(id uint32, path, body string) []byte {
-	frame := append(exchange.Begin(nil, exchange.KindRequest, http.Header{"A": {"b"}}, "POST", path, "node"), body...)
-	exchange.Seal(frame, id)
+	frame := append(begin(nil, kindRequest, http.Header{"A": {"b"}}, "POST", path, "node"), body...)
+	seal(frame, id)
 	return frame
 }
 
@@ -33,11 +32,11 @@ func changed(from, to string) []byte {
 
 // Whoever does not keep to the format or to the bounds loses the connection.
 func TestBadClients(t *testing.T) {
-	huge := framing.AppendHead(nil, exchange.KindRequest, int(exchange.KindRequest.Most())+1)
-	headless := framing.AppendHead(nil, exchange.KindRequest, 8)
+	huge := framing.AppendHead(nil, kindRequest, int(kindRequest.most())+1)
+	headless := framing.AppendHead(nil, kindRequest, 8)
 	headless = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(headless, 1), 99)
 	var crowd []byte
-	for id := range uint32(exchange.MaxRequests + 1) {
+	for id := range uint32(MaxRequests + 1) {
 		crowd = append(crowd, asked(id+1, "/wait", "")...)
 	}
 	for name, tc := range map[string]struct {
@@ -47,10 +46,10 @@ func TestBadClients(t *testing.T) {
 		silent  bool // it is no fault that a log should tell
 	}{
 		"a huge frame":            {say: huge},
-		"an unknown kind":         {say: exchange.Small(9, 1)},
-		"a server's frame":        {say: exchange.Small(exchange.KindPong, 1)},
-		"a short frame":           {say: append(framing.AppendHead(nil, exchange.KindPing, 2), 0, 0)},
-		"a long cancellation":     {say: append(framing.AppendHead(nil, exchange.KindCancel, 6), 0, 0, 0, 0, 0, 0)},
+		"an unknown kind":         {say: small(9, 1)},
+		"a server's frame":        {say: small(kindPong, 1)},
+		"a short frame":           {say: append(framing.AppendHead(nil, kindPing, 2), 0, 0)},
+		"a long cancellation":     {say: append(framing.AppendHead(nil, kindCancel, 6), 0, 0, 0, 0, 0, 0)},
 		"HTTP/2":                  {say: []byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")},
 		"HTTP/1.1":                {say: []byte("GET / HTTP/1.1\r\nHost: a\r\n\r\n")},
 		"no head":                 {say: headless},
@@ -63,11 +62,11 @@ func TestBadClients(t *testing.T) {
 		"a header with a space":   {say: changed("A", " ")},
 		"a target without a path": {say: asked(1, "https://a", "")},
 		"a method in small":       {say: changed("POST", "post")},
-		"cancelled before asked":  {say: join(exchange.Small(exchange.KindCancel, 7), asked(1, "/", "")), answers: 1, after: time.Minute + exchange.LingerTime, silent: true},
+		"cancelled before asked":  {say: join(small(kindCancel, 7), asked(1, "/", "")), answers: 1, after: time.Minute + lingerTime, silent: true},
 		"half a head":             {say: huge[:3], after: 7 * time.Second, silent: true},
 		"half a request":          {say: asked(1, "/", "12345")[:30], after: 7 * time.Second, silent: true},
 		"one and a half":          {say: join(asked(1, "/", ""), asked(2, "/", "12345")[:30]), answers: 1, after: 7 * time.Second, silent: true},
-		"silence":                 {after: time.Minute + exchange.LingerTime, silent: true},
+		"silence":                 {after: time.Minute + lingerTime, silent: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			in(t, func(w http.ResponseWriter, r *http.Request) {
@@ -84,14 +83,14 @@ func TestBadClients(t *testing.T) {
 				go conn.Write(tc.say)
 				answers := 0
 				for {
-					k, n, err := framing.ReadHead[exchange.Kind](conn)
+					k, n, err := framing.ReadHead[kind](conn)
 					if err != nil {
 						break
 					}
 					if _, err := io.CopyN(io.Discard, conn, n); err != nil {
 						b.Fatal(err)
 					}
-					if k == exchange.KindAnswer {
+					if k == kindAnswer {
 						answers++
 					}
 				}
@@ -99,7 +98,7 @@ func TestBadClients(t *testing.T) {
 					b.Errorf("%d answers, and the end after %v", answers, took)
 				}
 				synctest.Wait()
-				if told := strings.Contains(b.log.String(), exchange.ErrFrame.Error()); told == tc.silent {
+				if told := strings.Contains(b.log.String(), ErrFrame.Error()); told == tc.silent {
 					b.Errorf("the log says %q", b.log)
 				}
 			})
@@ -109,7 +108,7 @@ func TestBadClients(t *testing.T) {
 
 // A client that does not read ends after a while, and its requests with it.
 func TestDeafClient(t *testing.T) {
-	in(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(make([]byte, exchange.MaxBody)) }, func(b *bench) {
+	in(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(make([]byte, MaxBody)) }, func(b *bench) {
 		conn, err := b.dial(b.Context(), "", "")
 		if err != nil {
 			b.Fatal(err)
@@ -118,9 +117,9 @@ func TestDeafClient(t *testing.T) {
 		if _, err := conn.Write(asked(1, "/", "")); err != nil {
 			b.Fatal(err)
 		}
-		time.Sleep(exchange.StepTime + time.Second)
+		time.Sleep(stepTime + time.Second)
 		synctest.Wait()
-		if len(b.server.Conns) != 0 {
+		if len(b.server.conns) != 0 {
 			b.Error("the connection stays open")
 		}
 	})
@@ -131,7 +130,7 @@ func server(t *testing.T, say func(conn net.Conn), test func(b *bench)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		b := &bench{T: t}
-		b.pool = New(func(context.Context, string, string) (net.Conn, error) {
+		b.pool = NewPool(func(context.Context, string, string) (net.Conn, error) {
 			ours, theirs := net.Pipe()
 			b.dialed++
 			go func() {
@@ -148,8 +147,8 @@ func server(t *testing.T, say func(conn net.Conn), test func(b *bench)) {
 
 // answered is an answer as a server writes it.
 func answered(id uint32, status, body string) []byte {
-	frame := append(exchange.Begin(nil, exchange.KindAnswer, nil, status), body...)
-	exchange.Seal(frame, id)
+	frame := append(begin(nil, kindAnswer, nil, status), body...)
+	seal(frame, id)
 	return frame
 }
 
@@ -164,16 +163,16 @@ func TestBadServers(t *testing.T) {
 		"an interim answer":       {answered(1, "103", ""), "status"},
 		"a status too high":       {answered(1, "1000", ""), "status"},
 		"a word for a status":     {answered(1, "yes", ""), "status"},
-		"a client's frame":        {exchange.Small(exchange.KindRequest, 1), "malformed"},
+		"a client's frame":        {small(kindRequest, 1), "malformed"},
 		"half an answer":          {answered(1, "200", "x")[:12], "lost"},
 		"nothing":                 {nil, "lost"},
-		"a huge answer":           {framing.AppendHead(nil, exchange.KindAnswer, int(exchange.KindAnswer.Most())+1), "malformed"},
-		"always the end":          {exchange.Small(exchange.KindClosing, 0), "takes no more requests"},
-		"the end after an answer": {join(answered(1, "200", "x"), exchange.Small(exchange.KindClosing, 1)), "200 x"},
+		"a huge answer":           {framing.AppendHead(nil, kindAnswer, int(kindAnswer.most())+1), "malformed"},
+		"always the end":          {small(kindClosing, 0), "takes no more requests"},
+		"the end after an answer": {join(answered(1, "200", "x"), small(kindClosing, 1)), "200 x"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			server(t, func(conn net.Conn) {
-				if _, _, err := framing.ReadHead[exchange.Kind](conn); err != nil {
+				if _, _, err := framing.ReadHead[kind](conn); err != nil {
 					return
 				}
 				go io.Copy(io.Discard, conn)
@@ -214,31 +213,31 @@ func TestSlowServer(t *testing.T) {
 func FuzzFrames(f *testing.F) {
 	f.Add(asked(1, "/v1/keys", `{"name":"db"}`))
 	f.Add(answered(7, "200", "{}"))
-	f.Add(join(exchange.Small(exchange.KindPing, 1), exchange.Small(exchange.KindCancel, 2), exchange.Small(exchange.KindClosing, 3)))
+	f.Add(join(small(kindPing, 1), small(kindCancel, 2), small(kindClosing, 3)))
 	f.Add(changed("A", "\x00"))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		ours, theirs := net.Pipe()
 		defer ours.Close()
 		theirs.Close()
-		in := exchange.NewInput(ours, time.Second)
+		in := newInput(ours, time.Second)
 		in.Reset(bytes.NewReader(raw))
 		for {
-			k, id, contents, err := in.Next(func(exchange.Kind) bool { return true }, func(exchange.Kind, int) error { return nil })
+			k, id, contents, err := in.next(func(kind) bool { return true }, func(kind, int) error { return nil })
 			if err != nil {
 				return
 			}
 			for words := 1; words <= 3; words += 2 {
-				m, err := exchange.Parse(contents, words)
+				m, err := parse(contents, words)
 				if err != nil {
 					continue
 				}
-				if !exchange.Fits(m.Header) && len(contents) < exchange.MaxHead/4 {
-					t.Fatalf("an unusable header was taken: %q", m.Header)
+				if !fits(m.header) && len(contents) < MaxHead/4 {
+					t.Fatalf("an unusable header was taken: %q", m.header)
 				}
-				frame := append(exchange.Begin(nil, k, m.Header, m.Words[:words]...), m.Body...)
-				exchange.Seal(frame, id)
-				again, err := exchange.Parse(frame[framing.HeadSize+exchange.IDSize:], words)
-				if err != nil || again.Words != m.Words || len(again.Header) != len(m.Header) || !bytes.Equal(again.Body, m.Body) {
+				frame := append(begin(nil, k, m.header, m.words[:words]...), m.body...)
+				seal(frame, id)
+				again, err := parse(frame[framing.HeadSize+idSize:], words)
+				if err != nil || again.words != m.words || len(again.header) != len(m.header) || !bytes.Equal(again.body, m.body) {
 					t.Fatalf("%+v became %+v, %v", m, again, err)
 				}
 			}
@@ -256,7 +255,7 @@ func TestUnreadAnswers(t *testing.T) {
 		defer conn.Close()
 		var taken atomic.Uint32
 		go func() {
-			for id := uint32(1); id < 9*exchange.MaxRequests; id++ {
+			for id := uint32(1); id < 9*MaxRequests; id++ {
 				if _, err := conn.Write(asked(id, "/", "")); err != nil {
 					return
 				}
@@ -264,7 +263,7 @@ func TestUnreadAnswers(t *testing.T) {
 			}
 		}()
 		synctest.Wait()
-		if n := taken.Load(); n > exchange.MaxRequests+2 {
+		if n := taken.Load(); n > MaxRequests+2 {
 			b.Errorf("%d answers wait for a client that reads none", n)
 		}
 	})
@@ -274,9 +273,9 @@ func TestUnreadAnswers(t *testing.T) {
 func TestDeafServer(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		for _, size := range []int{0, exchange.MaxBody} {
+		for _, size := range []int{0, MaxBody} {
 			ours, theirs := net.Pipe()
-			b := &bench{T: t, pool: New(func(context.Context, string, string) (net.Conn, error) { return ours, nil })}
+			b := &bench{T: t, pool: NewPool(func(context.Context, string, string) (net.Conn, error) { return ours, nil })}
 			for range 2 { // the first one writes, and the second waits for its turn
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 				begun := time.Now()

@@ -9,11 +9,87 @@ import (
 	"sync/atomic"
 	"time"
 
-	core "github.com/claviger/claviger/internal/core/ratls"
+	"github.com/claviger/claviger/internal/httpserver"
+)
+
+// HTTP limits that ConfigureServer and the transports set. What a peer can make us hold is bounded here, not by its good
+// will: attested peers are enclaves, and enclaves have faults.
+const (
+	// MaxHTTPHeader bounds the header of a request or response, in bytes.
+	MaxHTTPHeader = 16 << 10
+	// MaxHTTPStreams bounds the HTTP/2 requests that one connection may have open at a time.
+	MaxHTTPStreams = 64
+
+	httpStreamWindow     = 64 << 10  // bytes of one request body that may wait for its handler
+	httpConnectionWindow = 512 << 10 // and of all bodies on a connection
+	httpFrame            = 16 << 10  // the smallest bound that HTTP/2 allows
+	httpHeaderTimeout    = 5 * time.Second
+	httpIdleTimeout      = 2 * time.Minute
+	httpWriteTimeout     = 10 * time.Second // without a byte taken by the peer
+	httpPing             = 30 * time.Second // of silence before a connection's life is checked
 )
 
 // ErrPlainHTTP says that a transport was given a URL whose scheme is not https: it would name a connection without evidence.
 var ErrPlainHTTP = errors.New("ratls: attested transports take https URLs only")
+
+// ConfigureServer prepares s to serve connections of a Listener, a KeyBoundListener, or both, in HTTP/1.1 and HTTP/2; serve
+// with s.Serve, not ServeTLS. Handlers find the peer with FromContext or KeyBoundFromContext: one never answers for the other.
+// Fields that are set already stay as they are, but ConnContext, which is called in addition.
+//
+// ALPN stays claviger/1 on a channel, whatever runs over it: the HTTP version is not negotiated in TLS. A client that speaks
+// HTTP/2 begins with its connection preface (RFC 9113 section 3.4), as with prior knowledge, and net/http tells the two apart
+// by it. Handlers see Request.TLS nil. On a key-bound connection ALPN decides, as everywhere else.
+func ConfigureServer(s *http.Server) {
+	if s.Protocols == nil {
+		s.Protocols = new(http.Protocols)
+		s.Protocols.SetHTTP1(true)
+		s.Protocols.SetHTTP2(true)            // by ALPN, on *tls.Conn
+		s.Protocols.SetUnencryptedHTTP2(true) // by preface, on *Conn: net/http does not know that there is TLS below
+	}
+	if s.HTTP2 == nil {
+		s.HTTP2 = http2Config()
+		s.HTTP2.MaxConcurrentStreams = MaxHTTPStreams
+	}
+	if s.MaxHeaderBytes == 0 {
+		s.MaxHeaderBytes = MaxHTTPHeader
+	}
+	if s.ReadHeaderTimeout == 0 {
+		s.ReadHeaderTimeout = httpHeaderTimeout
+	}
+	if s.IdleTimeout == 0 {
+		s.IdleTimeout = httpIdleTimeout
+	}
+	next := s.ConnContext
+	s.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
+		if next != nil {
+			ctx = next(ctx, c)
+		}
+		return KeyBoundConnContext(ConnContext(ctx, c), c)
+	}
+}
+
+func http2Config() *http.HTTP2Config {
+	return &http.HTTP2Config{
+		MaxDecoderHeaderTableSize:     4 << 10,
+		MaxReadFrameSize:              httpFrame,
+		MaxReceiveBufferPerConnection: httpConnectionWindow,
+		MaxReceiveBufferPerStream:     httpStreamWindow,
+		SendPingTimeout:               httpPing,
+		WriteByteTimeout:              httpWriteTimeout,
+	}
+}
+
+// RequireChannelBound lets only requests through whose connection is channel-bound and whose peer is proved. Key-bound
+// connections, plain ones, and channels of clients without evidence get 403.
+func RequireChannelBound(h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if peer, ok := FromContext(r.Context()); !ok || peer.Verified == nil {
+			httpserver.Refuse(w, http.StatusForbidden, "evidence_missing", "this needs evidence that is bound to the connection: use channel-bound attested TLS (ALPN claviger/1)")
+			return
+		}
+		h.ServeHTTP(w, r)
+	})
+}
 
 // Transport is an http.RoundTripper over attested connections, for https URLs. The server is proved by the dialer's
 // configuration alone: the URL's host name is where to connect, and proves nothing. A connection is proved once, when it is
@@ -30,7 +106,6 @@ type connections interface {
 	retire() // no new requests come
 }
 
-// newTransport returns a transport that calls make at once, and at each Renew.
 func newTransport(make func() connections) *Transport {
 	t := &Transport{make: make}
 	first := make()
@@ -44,7 +119,7 @@ type httpPool struct{ *http.Transport }
 func newHTTPPool(dial func(ctx context.Context, network, addr string) (net.Conn, error), set func(*http.Protocols)) httpPool {
 	protocols := new(http.Protocols)
 	set(protocols)
-	return httpPool{httpTransport(dial, protocols)}
+	return httpPool{pool(dial, protocols)}
 }
 
 func (p httpPool) retire() { p.CloseIdleConnections() }
@@ -89,14 +164,11 @@ func (f DialFunc) HTTP1Transport() *Transport {
 // HTTP2Transport sends HTTP/2 over channels that f opens: all requests to one address share a connection. The server must be
 // prepared as ConfigureServer does it; there is no fallback to HTTP/1.1.
 func (f DialFunc) HTTP2Transport() *Transport {
-	return newTransport(f.http2Connections)
+	// Unencrypted to net/http, which does not know that there is TLS below.
+	return newHTTPTransport(f.dial, onlyHTTP2)
 }
 
-// http2Connections are those of HTTP2Transport between two renewals.
-func (f DialFunc) http2Connections() connections {
-	// Unencrypted to net/http, which does not know that there is TLS below.
-	return newHTTPPool(f.dial, func(p *http.Protocols) { p.SetUnencryptedHTTP2(true) })
-}
+func onlyHTTP2(p *http.Protocols) { p.SetUnencryptedHTTP2(true) }
 
 // HTTP1Transport is DialFunc's, over channels of d.Config.
 func (d *Dialer) HTTP1Transport() *Transport { return DialFunc(d.dial).HTTP1Transport() }
@@ -110,8 +182,8 @@ func (d *KeyBoundDialer) HTTPTransport() *Transport {
 	return newHTTPTransport(d.DialContext, func(p *http.Protocols) { p.SetHTTP1(true); p.SetHTTP2(true) })
 }
 
-// httpTransport is a transport whose connections are attested, whatever the URL says.
-func httpTransport(dial func(ctx context.Context, network, addr string) (net.Conn, error), protocols *http.Protocols) *http.Transport {
+// pool is a transport whose connections are attested, whatever the URL says.
+func pool(dial func(ctx context.Context, network, addr string) (net.Conn, error), protocols *http.Protocols) *http.Transport {
 	return &http.Transport{
 		// No Proxy: the host's environment must not choose one.
 		DialTLSContext: dial,
@@ -119,7 +191,7 @@ func httpTransport(dial func(ctx context.Context, network, addr string) (net.Con
 			return nil, fmt.Errorf("%w: %s", ErrPlainHTTP, addr)
 		},
 		Protocols:              protocols,
-		HTTP2:                  core.HTTP2Config(),
+		HTTP2:                  http2Config(),
 		DisableCompression:     true, // sizes of compressed secrets speak
 		MaxIdleConns:           64,
 		MaxIdleConnsPerHost:    16,

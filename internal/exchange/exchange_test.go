@@ -1,4 +1,4 @@
-package pool
+package exchange
 
 import (
 	"bytes"
@@ -16,7 +16,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/claviger/claviger/internal/exchange"
 	"github.com/claviger/claviger/internal/framing"
 )
 
@@ -24,7 +23,7 @@ import (
 // stays.
 type bench struct {
 	*testing.T
-	server *exchange.Server
+	server *Server
 	pool   *Pool
 	log    *lines
 	pipes  chan net.Conn
@@ -86,9 +85,9 @@ func in(t *testing.T, handler http.HandlerFunc, test func(b *bench)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		b := &bench{T: t, log: new(lines), pipes: make(chan net.Conn), closed: make(chan struct{})}
-		b.server = exchange.NewServer(&http.Server{Handler: handler, ErrorLog: log.New(b.log, "", 0), ReadTimeout: 7 * time.Second, IdleTimeout: time.Minute},
+		b.server = NewServer(&http.Server{Handler: handler, ErrorLog: log.New(b.log, "", 0), ReadTimeout: 7 * time.Second, IdleTimeout: time.Minute},
 			func(net.Conn) bool { return true })
-		b.pool = New(b.dial)
+		b.pool = NewPool(b.dial)
 		ended := make(chan error)
 		go func() { ended <- b.server.Serve(b) }()
 		test(b)
@@ -179,7 +178,7 @@ func TestManyAtOnce(t *testing.T) {
 		echo(w, r)
 	}, func(b *bench) {
 		var all sync.WaitGroup
-		for i := range exchange.MaxRequests + 1 {
+		for i := range MaxRequests + 1 {
 			all.Go(func() {
 				body := strings.Repeat("x", i*100)
 				if got := b.ask(b.Context(), "/", body); got != "200 "+body {
@@ -188,10 +187,10 @@ func TestManyAtOnce(t *testing.T) {
 			})
 		}
 		all.Wait()
-		if most != exchange.MaxRequests+1 || b.dialed != 2 {
+		if most != MaxRequests+1 || b.dialed != 2 {
 			b.Errorf("%d requests ran at a time on %d connections", most, b.dialed)
 		}
-		for _, size := range []int{0, exchange.StepSize, exchange.MaxHeld + 1, exchange.MaxBody} {
+		for _, size := range []int{0, stepSize, maxHeld + 1, MaxBody} {
 			body := strings.Repeat("y", size)
 			if got := b.ask(b.Context(), "/", body); got != "200 "+body {
 				b.Errorf("%d bytes: %.40s", size, got)
@@ -217,7 +216,7 @@ func TestHeld(t *testing.T) {
 		var all sync.WaitGroup
 		for range 9 {
 			all.Go(func() {
-				if got := b.ask(b.Context(), "/", strings.Repeat("x", exchange.MaxHeld/4)); got != "200 " {
+				if got := b.ask(b.Context(), "/", strings.Repeat("x", maxHeld/4)); got != "200 " {
 					b.Error(got)
 				}
 			})
@@ -237,14 +236,14 @@ func TestHeldInParts(t *testing.T) {
 			b.Fatal(err)
 		}
 		defer conn.Close()
-		frame := asked(2, "/", strings.Repeat("x", exchange.MaxHeld))
+		frame := asked(2, "/", strings.Repeat("x", maxHeld))
 		go func() {
 			for _, part := range [][]byte{asked(1, "/", ""), frame[:3], frame[3:]} {
 				_, _ = conn.Write(part)
 			}
 		}()
 		for range 2 {
-			_, n, err := framing.ReadHead[exchange.Kind](conn)
+			_, n, err := framing.ReadHead[kind](conn)
 			if err == nil {
 				_, err = io.CopyN(io.Discard, conn, n)
 			}
@@ -289,7 +288,7 @@ func TestCancel(t *testing.T) {
 		neighbour.Wait()
 		large, giveUp := context.WithTimeoutCause(b.Context(), time.Second, why)
 		defer giveUp()
-		if got := b.ask(large, "/long", strings.Repeat("x", exchange.MaxHeld)); got != "error: enough" {
+		if got := b.ask(large, "/long", strings.Repeat("x", maxHeld)); got != "error: enough" {
 			b.Error(got)
 		}
 		if took := <-ended; took != time.Second {
@@ -336,20 +335,18 @@ func TestDrain(t *testing.T) {
 // A request that crosses the end of its connection is sent on another one.
 func TestCrossed(t *testing.T) {
 	in(t, echo, func(b *bench) {
-		ours, theirs := net.Pipe()
-		defer theirs.Close()
-		b.pool.dial = func(context.Context, string, string) (net.Conn, error) {
-			b.pool.dial = b.dial
-			return ours, nil
+		if got := b.ask(b.Context(), "/", "1"); got != "200 1" {
+			b.Fatal(got)
 		}
-		go func() { // a server that says after the request has come that it answers none
-			if _, n, err := framing.ReadHead[exchange.Kind](theirs); err == nil {
-				_, _ = io.CopyN(io.Discard, theirs, n)
-				_, _ = theirs.Write(exchange.Small(exchange.KindClosing, 0))
-			}
-		}()
-		if got := b.ask(b.Context(), "/", "2"); got != "200 2" || b.dialed != 1 {
-			b.Errorf("%s, %d other connections", got, b.dialed)
+		synctest.Wait()
+		for c := range b.server.conns {
+			c.mu.Lock()
+			c.draining = true // and has not said so
+			c.mu.Unlock()
+			time.AfterFunc(time.Second, func() { _ = c.write(small(kindClosing, 1)) })
+		}
+		if got := b.ask(b.Context(), "/", "2"); got != "200 2" || b.dialed != 2 {
+			b.Errorf("%s, %d connections", got, b.dialed)
 		}
 	})
 }
@@ -368,7 +365,7 @@ func TestFaultsOfHandlers(t *testing.T) {
 			panic(http.ErrAbortHandler)
 		case "/long":
 			for range 3 {
-				_, _ = w.Write(make([]byte, exchange.MaxBody/2))
+				_, _ = w.Write(make([]byte, MaxBody/2))
 			}
 		}
 	}, func(b *bench) {
@@ -421,7 +418,7 @@ func TestIdle(t *testing.T) {
 			}
 			time.Sleep(2 * time.Minute)
 			synctest.Wait()
-			if len(b.server.Conns) != 0 {
+			if len(b.server.conns) != 0 {
 				b.Error("an idle connection stays open")
 			}
 		}
@@ -446,7 +443,7 @@ func TestRetire(t *testing.T) {
 			b.Error(got)
 		}
 		synctest.Wait()
-		if len(b.server.Conns) != 0 {
+		if len(b.server.conns) != 0 {
 			b.Error("the connection stays open")
 		}
 	})

@@ -1,4 +1,4 @@
-package pool
+package exchange
 
 import (
 	"bytes"
@@ -9,8 +9,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/claviger/claviger/internal/exchange"
 )
 
 const (
@@ -29,11 +27,11 @@ var (
 // clientConn is the client's end of a connection.
 type clientConn struct {
 	conn    net.Conn
-	in      exchange.Input
+	in      input
 	retired *atomic.Bool // its pool is; then it ends with its last request
 
 	writing chan struct{} // held by who writes; guards out and next
-	out     exchange.Output
+	out     output
 	next    uint32
 
 	mu      sync.Mutex // guards what follows
@@ -57,7 +55,7 @@ type call struct {
 
 func newClientConn(conn net.Conn, retired *atomic.Bool) *clientConn {
 	now := time.Now()
-	c := &clientConn{conn: conn, in: exchange.NewInput(conn, answerTime), retired: retired, writing: make(chan struct{}, 1), out: exchange.Output{Conn: conn},
+	c := &clientConn{conn: conn, in: newInput(conn, answerTime), retired: retired, writing: make(chan struct{}, 1), out: output{conn: conn},
 		waiting: map[uint32]*call{}, heard: now, used: now}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -70,7 +68,7 @@ func newClientConn(conn net.Conn, retired *atomic.Bool) *clientConn {
 func (c *clientConn) reserve() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.spent || c.places == exchange.MaxRequests {
+	if c.spent || c.places == MaxRequests {
 		return false
 	}
 	c.places++
@@ -145,7 +143,7 @@ func (c *clientConn) send(ctx context.Context, frame []byte) ([]byte, error) {
 	c.waiting[id] = w
 	c.spent = c.spent || id == 1<<32-1
 	c.mu.Unlock()
-	exchange.Seal(frame, id)
+	seal(frame, id)
 	go c.write(bytes.Clone(frame)) // a write of any size can hang, and the caller may have gone before it ends
 	select {
 	case <-w.done:
@@ -158,7 +156,7 @@ func (c *clientConn) send(ctx context.Context, frame []byte) ([]byte, error) {
 
 // write writes a frame, and lets others write. The caller holds writing.
 func (c *clientConn) write(frame []byte) {
-	err := c.out.Write(frame)
+	err := c.out.write(frame)
 	<-c.writing
 	if err != nil {
 		c.fail(err)
@@ -166,9 +164,9 @@ func (c *clientConn) write(frame []byte) {
 }
 
 // say writes a small frame.
-func (c *clientConn) say(k exchange.Kind, id uint32) {
+func (c *clientConn) say(k kind, id uint32) {
 	c.writing <- struct{}{}
-	c.write(exchange.Small(k, id))
+	c.write(small(k, id))
 }
 
 // abandon tells the server that nobody waits for an answer. The place stays taken until it has come.
@@ -178,17 +176,15 @@ func (c *clientConn) abandon(id uint32, w *call) {
 	w.abandoned = true
 	clear(w.answer)
 	if c.waiting[id] == w {
-		go c.say(exchange.KindCancel, id)
+		go c.say(kindCancel, id)
 	}
 }
 
-func fromServer(k exchange.Kind) bool {
-	return k == exchange.KindAnswer || k == exchange.KindPong || k == exchange.KindClosing
-}
+func fromServer(k kind) bool { return k == kindAnswer || k == kindPong || k == kindClosing }
 
 func (c *clientConn) read() {
 	for {
-		k, id, raw, err := c.in.Next(fromServer, func(exchange.Kind, int) error { return nil })
+		k, id, raw, err := c.in.next(fromServer, func(kind, int) error { return nil })
 		if err == nil {
 			err = c.hear(k, id, raw)
 		}
@@ -200,15 +196,15 @@ func (c *clientConn) read() {
 }
 
 // hear does what a frame says.
-func (c *clientConn) hear(k exchange.Kind, id uint32, raw []byte) error {
+func (c *clientConn) hear(k kind, id uint32, raw []byte) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.heard, c.pinged = time.Now(), false
 	switch k {
-	case exchange.KindAnswer:
+	case kindAnswer:
 		w := c.waiting[id]
 		if w == nil {
-			return fmt.Errorf("%w: an answer to request %d, which nobody waits for", exchange.ErrFrame, id)
+			return fmt.Errorf("%w: an answer to request %d, which nobody waits for", ErrFrame, id)
 		}
 		if w.abandoned {
 			clear(raw) // it may hold a key
@@ -216,7 +212,7 @@ func (c *clientConn) hear(k exchange.Kind, id uint32, raw []byte) error {
 		}
 		c.used = c.heard
 		c.settle(id, raw, nil)
-	case exchange.KindClosing:
+	case kindClosing:
 		c.spent, c.err = true, errElsewhere
 		for sent := range c.waiting {
 			if sent > id {
@@ -268,6 +264,6 @@ func (c *clientConn) look() {
 	default:
 		c.pinged = true
 		c.watch.Reset(pongTime)
-		go c.say(exchange.KindPing, 0)
+		go c.say(kindPing, 0)
 	}
 }

@@ -65,22 +65,14 @@ func keyServe(t *testing.T, cfg *KeyBoundConfig) (addr string, accepted <-chan n
 	return l.Addr().String(), good, bad
 }
 
-// keyDialer opens key-bound connections with one key.
-func keyDialer(t *testing.T, cfg *KeyBoundConfig) func(ctx context.Context, network, addr string) (net.Conn, error) {
-	handshake := must(NewKeyBoundClient(t.Context(), cfg))
-	return func(ctx context.Context, network, addr string) (net.Conn, error) {
-		conn, err := new(net.Dialer).DialContext(ctx, network, addr)
-		if err != nil {
-			return nil, err
-		}
-		return handshake(ctx, conn)
-	}
-}
-
 // keyDial connects and reads what a refusal by the server leaves to be read.
 func keyDial(t *testing.T, cfg *KeyBoundConfig, addr string) (net.Conn, error) {
 	t.Helper()
-	c, err := keyDialer(t, cfg)(t.Context(), "tcp", addr)
+	d, err := NewKeyBoundDialer(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c, err := d.DialContext(t.Context(), "tcp", addr)
 	if err == nil {
 		t.Cleanup(func() { c.Close() })
 	}
@@ -234,9 +226,12 @@ func TestKeyBoundConfigDenies(t *testing.T) {
 		if _, err := KeyBoundClientTLS(t.Context(), cfg); !errors.Is(err, ErrConfig) {
 			t.Errorf("client, %s: %v", name, err)
 		}
-		if _, err := NewKeyBoundClient(t.Context(), cfg); !errors.Is(err, ErrConfig) {
+		if _, err := NewKeyBoundDialer(t.Context(), cfg); !errors.Is(err, ErrConfig) {
 			t.Errorf("dialer, %s: %v", name, err)
 		}
+	}
+	if _, err := new(KeyBoundDialer).DialContext(t.Context(), "tcp", "127.0.0.1:1"); !errors.Is(err, ErrConfig) {
+		t.Errorf("zero dialer: %v", err)
 	}
 }
 

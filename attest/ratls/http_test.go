@@ -1,14 +1,18 @@
 package ratls
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/http/httptrace"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -54,6 +58,52 @@ func serveHTTP(t *testing.T, l net.Listener) *http.Server {
 	return s
 }
 
+// counted counts the connections that d opens.
+func counted(d *Dialer) *atomic.Int32 {
+	n := new(atomic.Int32)
+	d.Net = func(ctx context.Context, network, addr string) (net.Conn, error) {
+		n.Add(1)
+		return (&net.Dialer{}).DialContext(ctx, network, addr)
+	}
+	return n
+}
+
+// Both HTTP versions over channels of one server; HTTP/2 needs one connection for many requests at a time.
+func TestHTTPVersions(t *testing.T) {
+	t.Parallel()
+	b := newBed(t)
+	l := NewListener(loopback(t), serverConfig(b, "node"))
+	serveHTTP(t, l)
+	url := "https://" + l.Addr().String()
+	d1, d2 := &Dialer{Config: clientConfig(b, "app")}, &Dialer{Config: clientConfig(b, "app")}
+	if got := get(t, d1.HTTP1Transport(), url); got != "HTTP/1.1 channel-bound for app/1" {
+		t.Error(got)
+	}
+	conns, transport := counted(d2), d2.HTTP2Transport()
+	if got := get(t, transport, url+"/required"); got != "HTTP/2.0 channel-bound for app/1" {
+		t.Error(got)
+	}
+	payload := bytes.Repeat([]byte("claviger"), 32<<10) // four stream windows
+	var wg sync.WaitGroup
+	for range 16 {
+		wg.Go(func() {
+			res, err := (&http.Client{Transport: transport}).Post(url+"/echo", "application/octet-stream", bytes.NewReader(payload))
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			defer res.Body.Close()
+			if got, err := io.ReadAll(res.Body); err != nil || !bytes.Equal(got, payload) {
+				t.Errorf("%d bytes of %d came back: %v", len(got), len(payload), err)
+			}
+		})
+	}
+	wg.Wait()
+	if conns.Load() != 1 {
+		t.Errorf("%d connections for 17 requests", conns.Load())
+	}
+}
+
 // A channel alone is no proof: its client may have shown nothing.
 func TestChannelWithoutEvidenceIsRefused(t *testing.T) {
 	t.Parallel()
@@ -70,6 +120,75 @@ func TestChannelWithoutEvidenceIsRefused(t *testing.T) {
 		h.ServeHTTP(w, httptest.NewRequestWithContext(c.ctx, http.MethodGet, "/", nil))
 		if w.Code != c.want {
 			t.Errorf("%s: %d, want %d", name, w.Code, c.want)
+		}
+	}
+}
+
+// After Renew every request goes over a connection that was proved since, even while the old one is busy; and what is under
+// way finishes.
+func TestRenew(t *testing.T) {
+	t.Parallel()
+	b := newBed(t)
+	l := NewListener(loopback(t), serverConfig(b, "node"))
+	serveHTTP(t, l)
+	url := "https://" + l.Addr().String()
+	for name, of := range map[string]func(*Dialer) *Transport{"HTTP/1.1": (*Dialer).HTTP1Transport, "HTTP/2": (*Dialer).HTTP2Transport} {
+		d := &Dialer{Config: clientConfig(b, "app")}
+		conns, transport := counted(d), of(d)
+		body, feed := io.Pipe()
+		res, err := transport.RoundTrip(must(http.NewRequestWithContext(t.Context(), http.MethodPost, url+"/stream", body)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		transport.Renew()
+		if get(t, transport, url); conns.Load() != 2 {
+			t.Errorf("%s: %d connections after Renew, want a second", name, conns.Load())
+		}
+		go func() { feed.Write([]byte("late")); feed.Close() }()
+		if got, err := io.ReadAll(res.Body); err != nil || string(got) != "late" {
+			t.Errorf("%s: the request under way got %q, %v", name, got, err)
+		}
+		res.Body.Close()
+	}
+}
+
+// A URL without https names no attested connection, whatever the version.
+func TestPlainURLs(t *testing.T) {
+	t.Parallel()
+	b := newBed(t)
+	d := &Dialer{Config: clientConfig(b, "app")}
+	k := must(NewKeyBoundDialer(t.Context(), keyConfig(b, "app")))
+	plain := loopback(t)
+	for name, transport := range map[string]*Transport{"HTTP/1.1": d.HTTP1Transport(), "HTTP/2": d.HTTP2Transport(), "key-bound": k.HTTPTransport()} {
+		if _, err := (&http.Client{Transport: transport}).Get("http://" + plain.Addr().String()); !errors.Is(err, ErrPlainHTTP) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+// Headers are bounded on both sides, in both versions.
+func TestHTTPHeaderBounds(t *testing.T) {
+	t.Parallel()
+	b := newBed(t)
+	l := NewListener(loopback(t), serverConfig(b, "node"))
+	serveHTTP(t, l)
+	url := "https://" + l.Addr().String()
+	d := &Dialer{Config: clientConfig(b, "app")}
+	for name, transport := range map[string]*Transport{"HTTP/1.1": d.HTTP1Transport(), "HTTP/2": d.HTTP2Transport()} {
+		t.Cleanup(transport.CloseIdleConnections)
+		client := &http.Client{Transport: transport}
+		if res, err := client.Get(url + "/big"); err == nil {
+			res.Body.Close()
+			t.Errorf("%s: a response header of %d bytes was taken", name, 2*MaxHTTPHeader)
+		}
+		req := must(http.NewRequestWithContext(t.Context(), http.MethodGet, url, nil))
+		req.Header.Set("X-Big", strings.Repeat("x", 3*MaxHTTPHeader))
+		res, err := client.Do(req)
+		if err == nil {
+			res.Body.Close()
+			if res.StatusCode != http.StatusRequestHeaderFieldsTooLarge {
+				t.Errorf("%s: a request header of %d bytes: %s", name, 3*MaxHTTPHeader, res.Status)
+			}
 		}
 	}
 }
@@ -150,5 +269,33 @@ func TestConfigureServerKeeps(t *testing.T) {
 	ConfigureServer(zero)
 	if zero.HTTP2.MaxConcurrentStreams != MaxHTTPStreams || zero.MaxHeaderBytes != MaxHTTPHeader || zero.ReadHeaderTimeout == 0 || zero.IdleTimeout == 0 {
 		t.Error("a server without bounds")
+	}
+}
+
+// A caller finds out who answered it, in both versions, as the standard library lets it.
+func TestHTTPTrace(t *testing.T) {
+	t.Parallel()
+	b := newBed(t)
+	l := NewListener(loopback(t), serverConfig(b, "node"))
+	serveHTTP(t, l)
+	d := &Dialer{Config: clientConfig(b, "app")}
+	for name, transport := range map[string]*Transport{"HTTP/1.1": d.HTTP1Transport(), "HTTP/2": d.HTTP2Transport()} {
+		t.Cleanup(transport.CloseIdleConnections)
+		for range 2 { // a new connection and a pooled one
+			var peer Peer
+			ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{GotConn: func(info httptrace.GotConnInfo) {
+				if conn, ok := info.Conn.(*Conn); ok {
+					peer = conn.Peer()
+				}
+			}})
+			res, err := transport.RoundTrip(must(http.NewRequestWithContext(ctx, http.MethodGet, "https://"+l.Addr().String(), nil)))
+			if err != nil {
+				t.Fatal(err)
+			}
+			res.Body.Close()
+			if peer.Verified == nil {
+				t.Errorf("%s: the trace does not lead to the peer", name)
+			}
+		}
 	}
 }

@@ -223,7 +223,7 @@ func TestConfigDenies(t *testing.T) {
 	if _, err := l.Accept(); !errors.Is(err, ErrConfig) {
 		t.Errorf("listener: got %v, want ErrConfig", err)
 	}
-	if _, err := NewClient(nil); !errors.Is(err, ErrConfig) {
+	if _, err := (&Dialer{}).DialContext(t.Context(), "tcp", "127.0.0.1:1"); !errors.Is(err, ErrConfig) {
 		t.Errorf("dialer: got %v, want ErrConfig", err)
 	}
 }

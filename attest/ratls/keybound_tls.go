@@ -305,11 +305,33 @@ func NewKeyBoundListener(ctx context.Context, inner net.Listener, cfg *KeyBoundC
 	return l, nil
 }
 
-// NewKeyBoundClient attests this side's key, and returns the client's handshake for all its connections.
-func NewKeyBoundClient(ctx context.Context, cfg *KeyBoundConfig) (func(context.Context, net.Conn) (net.Conn, error), error) {
+// KeyBoundDialer opens key-bound connections. Like any TLS 1.3 client it learns only from its first Read that the server
+// refused its certificate.
+type KeyBoundDialer struct {
+	// Net opens the connection below; nil means a plain net.Dialer. It must not change while in use.
+	Net func(ctx context.Context, network, addr string) (net.Conn, error)
+
+	side *keyBound
+}
+
+// NewKeyBoundDialer attests this side's key within ctx, where cfg.Attest is set: one key and one quote serve the life of the
+// KeyBoundDialer.
+func NewKeyBoundDialer(ctx context.Context, cfg *KeyBoundConfig) (*KeyBoundDialer, error) {
 	k, err := newKeyBound(ctx, cfg, RoleClient)
 	if err != nil {
 		return nil, err
 	}
-	return k.handshake, nil
+	return &KeyBoundDialer{side: k}, nil
+}
+
+// DialContext connects to addr and verifies the server. The returned connection is a *tls.Conn, for KeyBoundPeerOf.
+func (d *KeyBoundDialer) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
+	if d.side == nil {
+		return nil, fmt.Errorf("%w: zero KeyBoundDialer; use NewKeyBoundDialer", ErrConfig)
+	}
+	conn, err := dialNet(ctx, d.Net, network, addr)
+	if err != nil {
+		return nil, err
+	}
+	return d.side.handshake(ctx, conn)
 }

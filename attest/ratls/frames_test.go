@@ -1,4 +1,4 @@
-package ratls_test
+package ratls
 
 import (
 	"context"
@@ -10,8 +10,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/attest/ratls"
-	core "github.com/claviger/claviger/internal/core/ratls"
 	"github.com/claviger/claviger/internal/exchange"
 )
 
@@ -20,11 +18,11 @@ func serveFrames(t *testing.T, l net.Listener, protocol string) {
 	t.Helper()
 	s := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Length", strconv.FormatInt(r.ContentLength, 10))
-		core.WhoAsks(w, r)
+		whoAsks(w, r)
 		io.Copy(w, r.Body)
 	})}
-	ratls.ConfigureServer(s)
-	both := exchange.NewServer(s, func(c net.Conn) bool { return c.(*ratls.Conn).Peer().Protocol == protocol })
+	ConfigureServer(s)
+	both := exchange.NewServer(s, func(c net.Conn) bool { return c.(*Conn).Peer().Protocol == protocol })
 	go both.Serve(l)
 	t.Cleanup(func() { both.Close(); l.Close() })
 }
@@ -32,31 +30,31 @@ func serveFrames(t *testing.T, l net.Listener, protocol string) {
 // Requests go in frames where the server takes them, and in HTTP/2 where it does not, or where frames have no room.
 func TestFramesTransport(t *testing.T) {
 	t.Parallel()
-	b := core.NewBed(t)
+	b := newBed(t)
 	for name, knows := range map[string]bool{"a server of ours": true, "an older one": false} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			cfg := core.ServerConfig(b, "node")
+			cfg := serverConfig(b, "node")
 			if knows {
 				cfg.Protocols = append(cfg.Protocols, "frames/1")
 			}
-			l := ratls.NewListener(core.Loopback(t), cfg)
+			l := NewListener(loopback(t), cfg)
 			serveFrames(t, l, "frames/1")
 			conns := 0
-			dialer := func(protocol string) ratls.DialFunc {
-				cfg := core.ClientConfig(b, "app")
+			dialer := func(protocol string) DialFunc {
+				cfg := clientConfig(b, "app")
 				cfg.Protocols = []string{protocol}
-				return func(ctx context.Context, network, addr string) (*ratls.Conn, error) {
+				return func(ctx context.Context, network, addr string) (*Conn, error) {
 					conns++
-					return dialWith(cfg)(ctx, network, addr)
+					return (&Dialer{Config: cfg}).dial(ctx, network, addr)
 				}
 			}
 			transport := dialer("frames/1").FramesTransport(dialer("app/1"))
 			t.Cleanup(transport.CloseIdleConnections)
 			send := func(body io.Reader) string {
-				var peer ratls.Peer
+				var peer Peer
 				ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{GotConn: func(info httptrace.GotConnInfo) {
-					peer = info.Conn.(*ratls.Conn).Peer()
+					peer = info.Conn.(*Conn).Peer()
 				}})
 				r := must(http.NewRequestWithContext(ctx, http.MethodPost, "https://"+l.Addr().String(), body))
 				res, err := transport.RoundTrip(r)
@@ -102,35 +100,17 @@ func TestFramesTransport(t *testing.T) {
 // What cannot be sent is not sent, and says why.
 func TestFramesTransportRefuses(t *testing.T) {
 	t.Parallel()
-	b := core.NewBed(t)
-	dial := dialWith(core.ClientConfig(b, "app"))
-	transport := dial.FramesTransport(dial)
-	plain := core.Loopback(t)
+	b := newBed(t)
+	dial := (&Dialer{Config: clientConfig(b, "app")}).dial
+	transport := DialFunc(dial).FramesTransport(dial)
+	plain := loopback(t)
 	r := must(http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+plain.Addr().String(), nil))
-	if _, err := transport.RoundTrip(r); err == nil || !strings.Contains(err.Error(), ratls.ErrPlainHTTP.Error()) {
+	if _, err := transport.RoundTrip(r); err == nil || !strings.Contains(err.Error(), ErrPlainHTTP.Error()) {
 		t.Errorf("a plain URL: %v", err)
 	}
 	r = must(http.NewRequestWithContext(t.Context(), http.MethodPost, "https://"+plain.Addr().String(), strings.NewReader("x")))
 	r.ContentLength = 2
 	if _, err := transport.RoundTrip(r); err == nil || !strings.Contains(err.Error(), "reading the body") {
 		t.Errorf("half a body: %v", err)
-	}
-}
-
-func must[T any](v T, err error) T {
-	if err != nil {
-		panic(err)
-	}
-	return v
-}
-
-func dialWith(cfg *ratls.Config) ratls.DialFunc {
-	d := &ratls.Dialer{Config: cfg}
-	return func(ctx context.Context, network, addr string) (*ratls.Conn, error) {
-		c, err := d.DialContext(ctx, network, addr)
-		if err != nil {
-			return nil, err
-		}
-		return c.(*ratls.Conn), nil
 	}
 }
