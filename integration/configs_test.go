@@ -27,7 +27,7 @@ func configurations(t *testing.T, page string) (blocks []string) {
 // key that they show.
 func daemonConfigurations(t *testing.T) map[string]string {
 	t.Helper()
-	guide, all, recovery := configurations(t, "docs/operators.md"), configurations(t, "docs/operations.md"), configurations(t, "docs/recovery.md")
+	guide, all, recovery := configurations(t, "docs/cluster-guide.md"), configurations(t, "docs/cluster-reference.md"), configurations(t, "docs/recovery.md")
 	if len(guide) != 2 || len(all) != 3 || len(recovery) != 2 {
 		t.Fatalf("%d, %d and %d configurations", len(guide), len(all), len(recovery))
 	}

@@ -318,7 +318,7 @@ func TestAFunctionHostAmongStrangers(t *testing.T) {
 	atlength.Release(t)
 	w := newWorld(t)
 	w.node("a", "--genesis")
-	const most = (80 + 128 + 500) << 20 // at rest; garbage, and requests under way, as docs/operations.md says
+	const most = (80 + 128 + 500) << 20 // at rest; garbage, and requests under way, as docs/cluster-reference.md says
 	host, file := w.start("msg=ready", "claviger-fn-sim", "fn.yaml"), filepath.Join(w.dir, "fn.yaml")
 	w.functions(t)
 	call := func() error {

@@ -35,11 +35,11 @@ func cells(t testing.TB, page, section string) (rows [][2]string) {
 
 var quoted = regexp.MustCompile("`([a-z_]+)`")
 
-// documentedMetrics are those in docs/operations.md, where `_x` has the subsystem of the name before it.
+// documentedMetrics are those in docs/cluster-reference.md, where `_x` has the subsystem of the name before it.
 func documentedMetrics(t testing.TB) map[string]bool {
 	t.Helper()
 	names := map[string]bool{}
-	for _, row := range cells(t, "operations.md", "Looking") {
+	for _, row := range cells(t, "cluster-reference.md", "Looking") {
 		prefix := ""
 		for _, m := range quoted.FindAllStringSubmatch(row[0], -1) {
 			if words := strings.SplitN(m[1], "_", 3); words[0] == "claviger" {
@@ -76,12 +76,12 @@ func (w *world) metricsAreDocumented() {
 	documented := documentedMetrics(w.t)
 	for name := range documented {
 		if !have[name] {
-			w.t.Errorf("docs/operations.md describes %s, which no node exports", name)
+			w.t.Errorf("docs/cluster-reference.md describes %s, which no node exports", name)
 		}
 	}
 	for name := range have {
 		if !documented[name] {
-			w.t.Errorf("docs/operations.md does not describe %s", name)
+			w.t.Errorf("docs/cluster-reference.md does not describe %s", name)
 		}
 	}
 	for name := range watchedMetrics(w.t) {
@@ -99,7 +99,7 @@ func (w *world) metricsAreDocumented() {
 func TestRefusalsAreDocumented(t *testing.T) {
 	t.Parallel()
 	documented := map[api.Code]string{}
-	for _, row := range cells(t, "operations.md", "What clients see") {
+	for _, row := range cells(t, "cluster-reference.md", "What clients see") {
 		codes, statuses := quoted.FindAllStringSubmatch(row[0], -1), strings.Split(row[1], ",")
 		if _, err := strconv.Atoi(strings.TrimSpace(statuses[0])); err != nil {
 			continue // the heading
@@ -111,7 +111,7 @@ func TestRefusalsAreDocumented(t *testing.T) {
 	codes := 0
 	for _, code := range problemCodes(t) {
 		if codes++; documented[code] != strconv.Itoa(code.Status()) {
-			t.Errorf("docs/operations.md gives status %q to %s, which has %d", documented[code], code, code.Status())
+			t.Errorf("docs/cluster-reference.md gives status %q to %s, which has %d", documented[code], code, code.Status())
 		}
 	}
 	if codes < 10 || len(documented) != codes {

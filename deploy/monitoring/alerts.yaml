@@ -54,7 +54,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is not ready: {{ $labels.part }}"
-          description: "The reason is on one line: curl http://{{ $labels.instance }}/readyz. The table of docs/operations.md says what to look at."
+          description: "The reason is on one line: curl http://{{ $labels.instance }}/readyz. The table of docs/cluster-reference.md says what to look at."
 
       - alert: ClavigerStoreFailed
         expr: claviger_raft_failed == 1

@@ -74,7 +74,7 @@ tests:
           - exp_labels: {job: claviger, instance: 'a:7301', part: quorum, severity: warning}
             exp_annotations:
               summary: "a:7301 is not ready: quorum"
-              description: "The reason is on one line: curl http://a:7301/readyz. The table of docs/operations.md says what to look at."
+              description: "The reason is on one line: curl http://a:7301/readyz. The table of docs/cluster-reference.md says what to look at."
 
   - name: Prometheus does not reach the leader, and the others follow it
     interval: 1m
