@@ -124,7 +124,8 @@ type Table struct {
 	keep    time.Duration
 	log     *slog.Logger
 
-	full atomic.Pointer[time.Time] // when a commit was last refused with ErrFull; nil after one that succeeded
+	full   atomic.Pointer[time.Time] // when a commit was last refused with ErrFull; nil after one that succeeded
+	pooled atomic.Bool               // see HasTurns
 
 	mu       sync.Mutex // guards the three below it
 	sweeping bool       // one goroutine removes what is unused

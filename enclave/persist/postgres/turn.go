@@ -12,6 +12,8 @@ import (
 const (
 	// turnWait is how long a writer waits for the one before it, who may be gone without a word.
 	turnWait = 5 * time.Second
+	// turnConnWait is how long a writer waits for a connection. Turns of other stores may hold all of them for a long time.
+	turnConnWait = 250 * time.Millisecond
 	// turnTime is how long a turn may last.
 	turnTime = time.Minute
 	// turnConns bounds the connections that wait for turns. They are apart from the others, which writers need to end theirs.
@@ -19,6 +21,9 @@ const (
 )
 
 var _ persist.Queue = (*Table)(nil)
+
+// HasTurns reports whether Turn makes writers wait. It is false after Turn has found a connection pooler.
+func (t *Table) HasTurns() bool { return !t.pooled.Load() }
 
 // Turn implements [persist.Queue].
 func (t *Table) Turn(ctx context.Context, store string) (done func(), err error) {
@@ -30,7 +35,9 @@ func (t *Table) Turn(ctx context.Context, store string) (done func(), err error)
 		pool = t.first
 	}
 	t.mu.Unlock()
-	c, err := pool.Acquire(whole)
+	soon, cancel := context.WithTimeout(whole, turnConnWait)
+	defer cancel()
+	c, err := pool.Acquire(soon) // a connection that takes longer to open is there for the next writer
 	if err != nil {
 		return func() {}, ctx.Err()
 	}
@@ -52,6 +59,9 @@ func (t *Table) Turn(ctx context.Context, store string) (done func(), err error)
 			_ = c.Conn().Close(last) // the server ends the turn with the connection
 		}
 		c.Release()
+	}
+	if err == nil {
+		t.pooled.Store(!direct)
 	}
 	if err != nil { // a writer without a turn may lose, and no more
 		if v := judge(err, c.Conn().IsClosed()); v.is != ErrUnavailable { // not because of who came before

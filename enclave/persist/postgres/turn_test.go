@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"bytes"
+	"context"
 	"log/slog"
 	"strings"
 	"testing"
@@ -54,6 +55,26 @@ func TestWritersQueue(t *testing.T) {
 	}
 }
 
+// TestTurnsOfOtherStoresHoldUpNoWriter: a writer goes on without a turn when all connections for turns are taken.
+func TestTurnsOfOtherStoresHoldUpNoWriter(t *testing.T) {
+	server := postgrestest.Shared(t)
+	table := open(t, Config{URL: server.URL(), Schema: server.Schema(t)})
+	for range turnConns {
+		c, err := table.turns.Acquire(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Release()
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), turnWait)
+	defer cancel()
+	give, err := table.Turn(ctx, "s")
+	if err != nil {
+		t.Fatal(err)
+	}
+	give()
+}
+
 // TestPoolersHaveNoQueue: behind a pooler with two connections, the one who waits for a turn and the one who has it would have both, and
 // nobody could commit.
 func TestPoolersHaveNoQueue(t *testing.T) {
@@ -66,6 +87,9 @@ func TestPoolersHaveNoQueue(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer give()
+		if table.HasTurns() {
+			t.Error("the table says that it has turns")
+		}
 	}
 	var waiting int
 	if err := asker(t, server).QueryRow(t.Context(), "select count(*) from pg_stat_activity where state = 'idle in transaction'").Scan(&waiting); err != nil || waiting > 0 {
