@@ -32,7 +32,7 @@ func (m *Map) Draft(ctx context.Context, patience time.Duration) (*Tx, error) {
 	}
 	tx, err := m.start(ctx, false)
 	if err == nil {
-		tx.draft, tx.turn = true, func() {}
+		tx.draft = true
 	}
 	return tx, err
 }
@@ -44,7 +44,7 @@ func (tx *Tx) Yield() {
 		return
 	}
 	tx.draft = true
-	tx.pass()
+	tx.m.pass(tx.turn)
 }
 
 // Drafted reports whether the transaction is a draft.

@@ -16,7 +16,7 @@ import (
 // DESIGN.md has the rules.
 
 const (
-	// groupBytes is the size of changes from which a group takes no more transactions.
+	// groupBytes is the size of changes, or of the pages that they touch, from which a group takes no more transactions.
 	groupBytes = 4 << 20
 	// trustTime is how long after a confirmation a transaction begins without a look at the Table. Correctness does not depend on it.
 	// A look finds an outage before anything is sent, so callers get a refusal and not an unknown outcome.
@@ -30,7 +30,7 @@ type change []byte
 type commitGroup struct {
 	follows       uint64 // the version before the group
 	changes       map[string]change
-	size          int    // of changes, about
+	size          int    // see groupBytes
 	entries, live uint64 // of the store after the group
 
 	// The state after the group, on top of a confirmed version. Only the holder of the turn uses it.
@@ -46,8 +46,13 @@ type commitGroup struct {
 type commitQueue struct {
 	mu        sync.Mutex
 	groups    []*commitGroup // the oldest first; up to two
+	next      *commitGroup   // the group that will be added next, or nil
 	writing   bool           // the first group is being written
 	confirmed time.Time      // when the Map last knew that it has the newest state; zero after a failure
+
+	// Only commitGroups uses these.
+	last    lastCommit
+	yielded time.Time // when other hosts last had a chance to commit
 }
 
 // pending returns the groups that are not confirmed.
@@ -55,6 +60,22 @@ func (q *commitQueue) pending() []*commitGroup {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return slices.Clone(q.groups)
+}
+
+// upcoming returns the group that will be added next. The caller holds q.mu.
+func (q *commitQueue) upcoming() *commitGroup {
+	if q.next == nil {
+		q.next = &commitGroup{changes: map[string]change{}, done: make(chan struct{})}
+	}
+	return q.next
+}
+
+// builtOn reports whether this Map has committed the group right after a version. It waits for the outcome.
+func (q *commitQueue) builtOn(ctx context.Context, g *commitGroup, version uint64) bool {
+	q.mu.Lock()
+	added := g != q.next && g.follows == version
+	q.mu.Unlock()
+	return added && g.wait(ctx) == nil && g.err == nil
 }
 
 // drain waits until all groups have ended. The caller has the turn, so no new ones come.
@@ -95,6 +116,7 @@ func (g *commitGroup) wait(ctx context.Context) error {
 // grouping is what a grouped transaction has beside the rest of a Tx.
 type grouping struct {
 	after   *commitGroup // the last group whose changes the transaction sees, or nil
+	next    *commitGroup // the first group that is added after the transaction began
 	version uint64       // that the state will have which the transaction has begun on
 	since   Instant      // the transaction must see all commits from before
 	fresh   bool         // it does, if the group after succeeds
@@ -105,7 +127,8 @@ type grouping struct {
 // wait for their commit. Its own Commit passes the turn on at once, and returns when the commit of its group is confirmed.
 //
 // So the transaction can read a state that never comes to be. Show nothing of it to anybody until Commit or [Tx.Confirm] has returned nil.
-// After ErrAborted, or ErrConflict in a Table, nothing has happened: do the transaction again.
+// After ErrAborted, or ErrConflict in a Table, nothing has happened: do the transaction again. If its context ends while
+// Commit waits for the group, the error is ErrOutcome.
 func (m *Map) BeginGrouped(ctx context.Context) (*Tx, error) {
 	if err := m.takeTurn(ctx); err != nil {
 		return nil, err
@@ -119,7 +142,11 @@ func (m *Map) BeginGrouped(ctx context.Context) (*Tx, error) {
 
 // beginGrouped needs the turn.
 func (m *Map) beginGrouped(ctx context.Context) (*Tx, error) {
+	m.kept.release()
 	g := &grouping{since: sinceOf(ctx), changes: map[string]change{}}
+	m.queue.mu.Lock()
+	g.next = m.queue.upcoming()
+	m.queue.mu.Unlock()
 	for {
 		groups := m.queue.pending()
 		if t := m.table(); t != nil && len(groups) == 0 && (t.rivals() || !m.queue.confirmedLately()) {
@@ -132,7 +159,7 @@ func (m *Map) beginGrouped(ctx context.Context) (*Tx, error) {
 		if err != nil {
 			return nil, err
 		}
-		tx.turn, tx.grouped, g.version = func() {}, g, tx.base.version+uint64(len(groups))
+		tx.grouped, g.version = g, tx.base.version+uint64(len(groups))
 		if len(groups) == 0 {
 			return tx, nil
 		}
@@ -184,7 +211,8 @@ func apply(ctx context.Context, t *tree.Tree, changes map[string]change) (err er
 }
 
 // UpdateGrouped is Update with a transaction as BeginGrouped makes it. It returns the error of fn only if fn has read a confirmed state.
-// Otherwise fn runs again. So fn must have no effects outside of the transaction.
+// Otherwise fn runs again. So fn must have no effects outside of the transaction, unless [Tx.Confirm] has returned nil.
+// Once the changes are in a group, UpdateGrouped waits for the outcome, also if ctx ends.
 func (m *Map) UpdateGrouped(ctx context.Context, fn func(*Tx) error) error {
 	asked := Since(ctx, sinceOf(ctx))
 	for try := 1; ; try++ {
@@ -226,7 +254,7 @@ func (tx *Tx) Confirm(ctx context.Context) error {
 		return err
 	}
 	now, err := tx.m.newest()
-	if err == nil && now.version != g.version {
+	if err == nil && now.version != g.version && !tx.m.queue.builtOn(ctx, g.next, g.version) { // a later commit on the same state proves it, too
 		err = errOvertaken
 	}
 	g.fresh = err == nil
@@ -290,11 +318,12 @@ func (m *Map) enqueue(tx *Tx) *commitGroup {
 		go m.commitGroups()
 	}
 	if len(q.groups) == 0 || len(q.groups) == 1 && q.writing {
-		q.groups = append(q.groups, &commitGroup{follows: g.version, changes: map[string]change{}, done: make(chan struct{})})
+		q.upcoming().follows = g.version
+		q.groups, q.next = append(q.groups, q.next), nil
 	}
 	open := q.groups[len(q.groups)-1]
 	maps.Copy(open.changes, g.changes)
-	open.size += tx.size
+	open.size += max(tx.size, tx.tree.Held())
 	open.entries, open.live, open.tree, open.treeBase = tx.entries, tx.live, tx.tree, tx.base
 	return open
 }
@@ -308,7 +337,10 @@ func (m *Map) commitGroups() {
 		group := q.groups[0]
 		q.writing, group.began = true, Now()
 		q.mu.Unlock()
+		m.yieldIfBusy()
+		began := time.Now()
 		err := m.commitGroup(group)
+		q.last = commitSince(began)
 		q.mu.Lock()
 
 		ended := q.groups[:1]
@@ -324,6 +356,18 @@ func (m *Map) commitGroups() {
 	}
 }
 
+// yieldIfBusy lets other hosts commit from time to time. They would always lose against groups that follow each other without a gap.
+func (m *Map) yieldIfBusy() {
+	q, t := &m.queue, m.table()
+	if t != nil && q.last.leavesNoGap(time.Now()) {
+		if time.Since(q.yielded) < yieldTime {
+			return
+		}
+		t.yield(q.last)
+	}
+	q.yielded = time.Now()
+}
+
 func (m *Map) commitGroup(g *commitGroup) error {
 	ctx, cancel := context.WithTimeout(context.Background(), tableTime) // no single caller may end what others wait for
 	defer cancel()
@@ -332,7 +376,8 @@ func (m *Map) commitGroup(g *commitGroup) error {
 		return ErrAborted // nothing is written, whatever has stopped the Map
 	}
 	defer func() { tx.end() }()
-	if tx.base.version != g.follows {
+	if tx.base.version != g.follows { // only in a Table
+		m.table().lost.Store(time.Now().UnixNano())
 		return errOvertaken
 	}
 	if err := apply(ctx, tx.tree, g.changes); err != nil {

@@ -26,7 +26,11 @@ type Heads struct {
 	prefix string
 	may    func() bool
 	steps  gather.Group[headStep, error]
-	last   time.Time // when the last commit ended; steps are one commit at a time
+
+	// Only commit uses these. It runs once at a time.
+	last    lastCommit
+	version uint64    // of the store after that commit
+	foreign time.Time // when a commit of another writer was last seen
 
 	to     func() Courier // nil: this process makes all its steps; see HandOver
 	handed gather.Group[handedStep, byte]
@@ -169,19 +173,22 @@ func (h *Heads) here(ctx context.Context, steps ...headStep) ([]error, error) {
 	return h.steps.Call(ctx, steps...)
 }
 
-// commit makes steps that arrived together. A lonely one relies on what this process has seen last, because who makes a step has just looked.
-// Steps that have waited for others may keep other hosts waiting, too: these take turns.
+// commit makes steps that arrived together. The first try relies on the state that this process knows, unless it has to wait for a turn.
 func (h *Heads) commit(ctx context.Context, steps []headStep) ([]error, error) {
 	out := make([]error, len(steps))
-	look := steps[0].asked.Before(h.last)
-	defer func() { h.last = time.Now() }()
+	busy := h.busy(steps[0].asked)
 	for try := 0; ; try++ {
-		looked := look
-		err := h.update(ctx, looked, func(tx *Tx) error { return h.make(tx, steps, out, looked) })
-		look = true
+		tx, looked, err := h.begin(ctx, try > 0, busy)
+		if err == nil {
+			began := time.Now()
+			err = tx.run(ctx, func(tx *Tx) error { return h.make(tx, steps, out, looked) })
+			h.last = commitSince(began)
+		}
 		refused, others := errors.AsType[*Refused](err)
 		switch {
 		case err == nil:
+			now, _ := h.store.newest() // a store that has stopped still has a version
+			h.version = now.version
 			return out, nil
 		case errors.Is(err, errLook), errors.Is(err, errOvertaken) && !looked:
 		case others:
@@ -240,29 +247,48 @@ func (h *Heads) make(tx *Tx, steps []headStep, out []error, looked bool) error {
 	return nil
 }
 
-// update is one try of Map.Update. Without a look it begins with what this process knows, and waits for nobody.
-func (h *Heads) update(ctx context.Context, look bool, fn func(*Tx) error) error {
+// busy reports whether steps come so fast that other hosts need turns to commit.
+func (h *Heads) busy(asked time.Time) bool {
+	last := h.last
+	if !h.store.table().hasTurns() {
+		last.took /= 4 // each commit of a busy host costs a look then, so a single caller must not count as busy
+	}
+	return last.leavesNoGap(asked)
+}
+
+// begin starts one try. A busy host takes the turn, looks, and keeps the turn for its next commits, which need no look.
+// It keeps the turn for as long as no other writer has been seen, up to keepTime. So hosts that all write take turns commit by commit.
+func (h *Heads) begin(ctx context.Context, again, busy bool) (tx *Tx, looked bool, err error) {
 	m := h.store
-	if look {
-		m.table().lost.Store(time.Now().UnixNano()) // others may be waiting as well
-		return m.update(ctx, fn)
+	if err := m.takeTurn(ctx); err != nil {
+		return nil, false, err
 	}
-	select {
-	case <-m.write:
-	case <-ctx.Done():
-		return ctx.Err()
+	m.kept.expire()
+	kept := m.kept.done != nil
+	if looked = again || busy && !kept; looked {
+		tx, err = m.beginInTurn(ctx, true, func() (*Tx, error) {
+			if _, err := m.looks.Call(ctx, true); err != nil {
+				return nil, err
+			}
+			return m.startKnown(ctx)
+		})
+	} else {
+		if err = m.queue.drain(ctx); err == nil {
+			tx, err = m.startKnown(ctx)
+		}
+		if err != nil {
+			m.pass(nil)
+		}
 	}
-	tx, err := m.startKnown(ctx)
 	if err != nil {
-		m.write <- struct{}{}
-		return err
+		return nil, looked, err
 	}
-	tx.turn = func() {}
-	defer tx.Rollback()
-	if err := fn(tx); err != nil {
-		return err
+	if tx.base.version != h.version {
+		h.version, h.foreign = tx.base.version, time.Now()
+	} else if busy && !kept && m.table().hasTurns() { // a turn is kept once only
+		tx.keepTurn(min(time.Since(h.foreign), keepTime))
 	}
-	return tx.Commit(ctx)
+	return tx, looked, nil
 }
 
 // gathered is the register of one store. Its own decides until it is removed.

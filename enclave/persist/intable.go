@@ -46,16 +46,6 @@ const (
 // rivals reports whether other hosts write as well.
 func (p *inTable) rivals() bool { return time.Since(time.Unix(0, p.lost.Load())) < rivalry }
 
-// turn waits for this host's turn to write, if others write as well.
-func (m *Map) turn(ctx context.Context) (done func(), err error) {
-	if m.table() != nil {
-		if q, ok := m.table().table.(Queue); ok && m.table().rivals() {
-			return q.Turn(ctx, m.name)
-		}
-	}
-	return func() {}, nil
-}
-
 // pause waits for a moment, longer after each try, and not as long as others wait.
 func (p *inTable) pause(ctx context.Context, try int) error {
 	most := min(time.Millisecond<<min(try, 6), 50*time.Millisecond)

@@ -32,6 +32,7 @@ type Map struct {
 	queue   commitQueue
 
 	write chan struct{} // holds one token: whoever took it is the writer
+	kept  keptTurn
 
 	mu      sync.Mutex
 	now     *version       // the newest confirmed state; guarded by mu
@@ -204,6 +205,7 @@ func (m *Map) Written() int64 {
 func (m *Map) Close() error {
 	<-m.write
 	defer func() { m.write <- struct{}{} }()
+	m.kept.release()
 	_ = m.queue.drain(context.Background()) // fails only with its context
 	m.mu.Lock()
 	was := m.down

@@ -25,7 +25,7 @@ type Tx struct {
 	managed bool // Update commits it
 	done    bool
 	end     func()
-	turn    func() // gives it on
+	turn    func() // gives on the turn in the Table; nil without one
 	began   time.Time
 	err     error // of reading, which ends the transaction
 
@@ -102,6 +102,9 @@ func (tx *Tx) run(ctx context.Context, fn func(*Tx) error) error {
 		return cmp.Or(tx.Confirm(ctx), err) // the error may tell what fn has read
 	}
 	tx.managed = false
+	if tx.grouped != nil && len(tx.changes) > 0 && ctx.Err() == nil {
+		ctx = context.WithoutCancel(ctx) // the group is written anyway, and the caller may have to act on that
+	}
 	return tx.Commit(ctx)
 }
 
@@ -133,19 +136,23 @@ func (m *Map) takeTurn(ctx context.Context) error {
 
 // begin starts the transaction of the writer. The caller has taken m.write.
 func (m *Map) begin(ctx context.Context) (*Tx, error) {
+	return m.beginInTurn(ctx, false, func() (*Tx, error) { return m.start(ctx, true) })
+}
+
+// beginInTurn calls start after all groups have ended, and with a turn in the Table as Map.turn gives it. After an error it gives back m.write.
+func (m *Map) beginInTurn(ctx context.Context, always bool, start func() (*Tx, error)) (*Tx, error) {
 	var turn func()
 	err := m.queue.drain(ctx)
 	if err == nil {
-		turn, err = m.turn(ctx)
+		turn, err = m.turn(ctx, always)
 	}
 	if err != nil {
 		m.write <- struct{}{}
 		return nil, err
 	}
-	tx, err := m.start(ctx, true)
+	tx, err := start()
 	if err != nil {
-		turn()
-		m.write <- struct{}{}
+		m.pass(turn)
 		return nil, err
 	}
 	tx.turn = turn
@@ -173,9 +180,11 @@ func (m *Map) startKnown(ctx context.Context) (*Tx, error) {
 }
 
 // pass lets the next writer begin.
-func (tx *Tx) pass() {
-	tx.turn()
-	tx.m.write <- struct{}{}
+func (m *Map) pass(turn func()) {
+	if turn != nil {
+		turn()
+	}
+	m.write <- struct{}{}
 }
 
 // Commit makes the changes of a transaction from Begin durable, as Update does,
@@ -203,6 +212,9 @@ func (tx *Tx) Commit(ctx context.Context) error {
 	}
 	if len(tx.changes) > 0 {
 		err = tx.commit(ctx)
+	}
+	if errors.Is(err, errOvertaken) { // the winner writes without turns; see inTable.yield
+		tx.keepTurn(keepTime)
 	}
 	tx.tell(err)
 	return err
@@ -240,7 +252,7 @@ func (tx *Tx) Rollback() {
 	tx.done, tx.tree, tx.changes = true, nil, nil
 	tx.end()
 	if tx.write && !tx.draft {
-		tx.pass()
+		tx.m.pass(tx.turn)
 	}
 }
 
@@ -282,8 +294,13 @@ func (tx *Tx) Has(key []byte) (bool, error) {
 }
 
 // Version is that of the state which the transaction reads: it grows with each commit, whoever makes it. A move into a Table
-// begins the count anew.
-func (tx *Tx) Version() uint64 { return tx.base.version }
+// begins the count anew. A grouped transaction counts the commits that it builds on, although they are not confirmed.
+func (tx *Tx) Version() uint64 {
+	if tx.grouped != nil {
+		return tx.grouped.version
+	}
+	return tx.base.version
+}
 
 // Len returns the number of keys.
 func (tx *Tx) Len() (int, error) {
