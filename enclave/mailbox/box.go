@@ -77,6 +77,11 @@ type Topic struct {
 	// Stream reads letters of any size; their Body is nil. What it reads is genuine, but may be cut off or out of order: see
 	// Outcome. Several may run at a time. It runs once for each delivery, before the transaction.
 	Stream func(ctx context.Context, l *Letter, contents io.Reader) (Outcome, error)
+	// Grouped lets letters that arrive together share one commit, which is much faster. Handle and Outcome.Commit then run on the changes of
+	// earlier letters before these are confirmed. If that commit fails they run again, also on files. So set Grouped if they use nothing but
+	// their Tx, or call Tx.Confirm before anything else: an effect outside, a log line, or reading the store by another way.
+	// A letter that uses files or SQLite in its transaction commits alone. Letters that run no function of the app are always grouped.
+	Grouped bool
 }
 
 // Outcome is what a Stream has prepared while it read a letter.
@@ -198,17 +203,22 @@ func (b *Box) closed() bool { return b.life.Err() != nil }
 
 // Update runs a transaction of the store in which the app can post.
 func (b *Box) Update(ctx context.Context, fn func(tx *Tx) error) error {
-	_, err := b.update(ctx, fn)
+	_, err := b.update(ctx, false, fn)
 	return err
 }
 
-func (b *Box) update(ctx context.Context, fn func(tx *Tx) error) (*Tx, error) {
+// update runs a transaction, and rings the bells when it is confirmed. A grouped fn may read a state that never comes to be, and run again.
+func (b *Box) update(ctx context.Context, grouped bool, fn func(tx *Tx) error) (*Tx, error) {
 	if b.closed() {
 		return nil, ErrClosed
 	}
+	update := b.cfg.Store.Update
+	if grouped {
+		update = b.cfg.Store.UpdateGrouped
+	}
 	var tx *Tx
-	err := b.cfg.Store.Update(ctx, func(p *persist.Tx) error {
-		tx = &Tx{Tx: p, box: b}
+	err := update(ctx, func(p *persist.Tx) error {
+		tx = &Tx{Tx: p, ctx: ctx, box: b}
 		if err := tx.load(); err != nil {
 			return err
 		}

@@ -108,7 +108,7 @@ func (b *Box) take(ctx context.Context, l *arrival) (tx *Tx, stream io.Reader, e
 		return nil, nil, readError(err)
 	}
 	letter := &Letter{Heading: l.Heading, Sender: l.Sender, Body: body, Received: b.cfg.Clock()}
-	tx, err = b.accept(ctx, l, func(tx *Tx) error {
+	tx, err = b.accept(ctx, l, topic.Grouped || topic.Handle == nil, func(tx *Tx) error {
 		if topic.Handle == nil {
 			return tx.enqueue(letter)
 		}
@@ -163,7 +163,7 @@ func (b *Box) takeStream(ctx context.Context, l *arrival, topic Topic) (*Tx, io.
 	if err != nil {
 		return nil, outcome.Answer, err
 	}
-	tx, err := b.accept(ctx, l, func(tx *Tx) error {
+	tx, err := b.accept(ctx, l, topic.Grouped || outcome.Commit == nil, func(tx *Tx) error {
 		if outcome.Commit == nil {
 			return nil
 		}
@@ -194,9 +194,9 @@ func (r *bounded) Read(p []byte) (int, error) {
 }
 
 // accept runs the transaction that takes a letter.
-func (b *Box) accept(ctx context.Context, l *arrival, act func(tx *Tx) error) (*Tx, error) {
+func (b *Box) accept(ctx context.Context, l *arrival, grouped bool, act func(tx *Tx) error) (*Tx, error) {
 	runs, before := 0, uint64(0)
-	return b.update(ctx, func(tx *Tx) error {
+	return b.update(ctx, grouped, func(tx *Tx) error {
 		if runs++; runs == 1 {
 			before = b.cfg.Beside() // now, since others have changed more while it waited for its turn
 		} else if b.cfg.Beside() != before {
@@ -266,7 +266,7 @@ func (b *Box) refuse(ctx context.Context, l *arrival, why error) (*wire.Reply, e
 
 // void makes sure that a letter will never be taken, or reports that it was. With errForgotten it will not be either, and nobody knows whether it was.
 func (b *Box) void(ctx context.Context, from mail.SenderKey, h mail.Heading, at int64) (taken bool, err error) {
-	err = b.Update(ctx, func(tx *Tx) error {
+	_, err = b.update(ctx, true, func(tx *Tx) error {
 		if err := tx.enter(from, h.Topic, at); err != nil {
 			return err
 		}

@@ -14,6 +14,8 @@
 //   - [Topic.Stream] reads letters that are larger than memory.
 //   - Without both, letters wait until the app asks for them with [Box.Next] and [Letter.Acknowledge].
 //
+// Letters that arrive together can share one commit: see [Topic.Grouped]. Each sender gets its answer when that commit is confirmed.
+//
 // The app can answer at once or much later. [Tx.Answer] and [Tx.Post] keep a post in the store until its receiver has it, for
 // days, and through restarts of both sides. Clients ask for their posts with their own letters, so nobody else can get or
 // delete them.

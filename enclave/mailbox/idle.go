@@ -104,6 +104,9 @@ func (tx *Tx) room() error {
 		}
 	}
 	if forgotten == 0 {
+		if err := tx.Confirm(tx.ctx); err != nil { // the note outlives the transaction
+			return err
+		}
 		tx.box.crowded.Store(today) // looking again would find the same
 		return full
 	}

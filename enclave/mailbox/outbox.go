@@ -1,6 +1,7 @@
 package mailbox
 
 import (
+	"context"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/binary"
@@ -15,6 +16,7 @@ import (
 // Tx is a transaction of the store in which the app can post. Keys under the Box's prefix are not the app's.
 type Tx struct {
 	*persist.Tx
+	ctx    context.Context
 	box    *Box
 	totals totals
 	before totals

@@ -117,7 +117,7 @@ func (b *Box) look(ctx context.Context, sender mail.SenderKey, key []byte, p *wi
 		return err
 	})
 	if err == nil && used {
-		err = b.Update(ctx, func(tx *Tx) error {
+		_, err = b.update(ctx, true, func(tx *Tx) error {
 			if err := tx.acknowledge(sender, p.After, p.AfterID); err != nil {
 				return err
 			}
