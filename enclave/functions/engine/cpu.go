@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// Compiled code gives Go's scheduler a turn only when it refuels, and Go looks for what has arrived from the network only
-// when a processor has nothing else to do. So no more calls compute at once than there are processors, and one processor is for
-// short calls alone: the others may be busy, and a short call does not wait for them.
+// Compiled code returns to Go's scheduler only when it refuels. Go polls the network only when a processor is idle, or every 10 ms.
+// So no more calls compute at once than there are processors, and one spare processor is for short calls. Long calls borrow it while
+// no other program makes short calls. A borrower polls the network, and gives the processor back at its next refuel.
 const (
 	shortTime = 2 * time.Millisecond   // of its own that makes a call a long one
 	coldTime  = time.Millisecond       // what a new instance takes
@@ -20,6 +20,9 @@ const (
 	turnTime  = 5 * time.Millisecond   // after which a long call makes way for others that want more than half as much
 	waitTime  = time.Millisecond       // the most that counts of a host call which may have waited
 	longPause = 20 * time.Millisecond  // without any long call, after which one gets a turn before short ones
+	lendAfter = 20 * time.Millisecond  // without a short call of another program, after which a long call may borrow the spare processor
+	yieldTime = 150 * time.Microsecond // after which a call lets other goroutines run, while the spare processor is lent
+	pollTime  = 300 * time.Microsecond // after which a borrower polls the network
 )
 
 // cpu is the processors that programs share.
@@ -30,11 +33,22 @@ type cpu struct {
 	waiting []*turn
 	long    time.Time // when a long call computed last
 	alone   bool      // there is one processor, which has to be given up for anything else to run
+
+	shorts   [2]shortCall // the latest short call, and the latest one of another program
+	borrower *turn        // the long call on the spare processor, or nil
+	poll     func()       // polls the network; may be nil
+	polled   time.Time
+}
+
+// shortCall says when a program last had a short call.
+type shortCall struct {
+	share *share
+	at    time.Time
 }
 
 func newCPU() *cpu {
 	n := runtime.GOMAXPROCS(0)
-	return &cpu{free: max(1, n-1), spare: min(1, n-1), alone: n == 1}
+	return &cpu{free: max(1, n-1), spare: min(1, n-1), alone: n == 1, poll: pollNetwork}
 }
 
 // share is the time for which a program has lately had a processor, or its long calls have waited for one: a crowd of programs that
@@ -55,15 +69,16 @@ func (s *share) now(t time.Time) float64 {
 
 // turn is a call's use of the processors. One goroutine uses it.
 type turn struct {
-	cpu   *cpu
-	share *share
-	took  time.Duration // by the call itself, or about to be
-	since time.Time     // up to which its time is accounted for
-	began time.Time     // holding a processor
-	held  bool
-	spare bool          // it holds the one for short calls
-	owed  bool          // it has it for turnTime, though short calls may wait
-	ready chan struct{} // closed when it has been given one
+	cpu     *cpu
+	share   *share
+	took    time.Duration // by the call itself, or about to be
+	since   time.Time     // up to which its time is accounted for
+	began   time.Time     // holding a processor
+	yielded time.Time     // to other goroutines
+	held    bool
+	spare   bool          // it holds the one for short calls
+	owed    bool          // it has it for turnTime, though short calls may wait
+	ready   chan struct{} // closed when it has been given one
 }
 
 // short reports whether the call is one that others make way for. The caller holds cpu.mu.
@@ -82,6 +97,23 @@ func (t *turn) before(other *turn, now time.Time) bool {
 
 // owes reports whether a long call's turn has come. The caller holds c.mu.
 func (c *cpu) owes(now time.Time) bool { return now.Sub(c.long) > longPause }
+
+// noteShort records that a program has a short call. The caller holds c.mu.
+func (c *cpu) noteShort(s *share, now time.Time) {
+	if c.shorts[0].share != s {
+		c.shorts[1] = c.shorts[0]
+	}
+	c.shorts[0] = shortCall{s, now}
+}
+
+// mayUseSpare reports whether the call may have the spare processor. The caller holds cpu.mu.
+func (t *turn) mayUseSpare(now time.Time) bool {
+	other := t.cpu.shorts[0]
+	if other.share == t.share {
+		other = t.cpu.shorts[1]
+	}
+	return t.short() || now.Sub(other.at) >= lendAfter
+}
 
 // begin waits for a processor. A call that needs a new instance goes behind short ones that have theirs.
 func (c *cpu) begin(ctx context.Context, s *share, cold bool) (*turn, error) {
@@ -109,6 +141,9 @@ func (t *turn) account(now time.Time) {
 			t.cpu.long = now
 		}
 	}
+	if t.short() {
+		t.cpu.noteShort(t.share, now)
+	}
 	t.since = now
 }
 
@@ -126,8 +161,17 @@ func (t *turn) stay() bool {
 	c.mu.Lock()
 	t.account(now)
 	if t.held && t.stays(now) || !t.held && c.take(t, now) {
+		if c.spare > 0 && c.grant(true, now) { // the last short call may be long ago by now
+			c.spare--
+		}
+		yield, poll := t.duties(now)
 		c.mu.Unlock()
-		t.yield()
+		if poll {
+			c.poll()
+		}
+		if yield {
+			runtime.Gosched()
+		}
 		return true
 	}
 	if t.held {
@@ -148,7 +192,7 @@ func (t *turn) stays(now time.Time) bool {
 	if t.short() {
 		return true
 	}
-	if t.spare {
+	if t.spare && !t.mayUseSpare(now) {
 		return false
 	}
 	if t.owed && now.Sub(t.began) < turnTime {
@@ -164,13 +208,13 @@ func (c *cpu) take(t *turn, now time.Time) bool {
 	case c.free > 0:
 		c.free--
 		t.spare = false
-	case c.spare > 0 && t.short():
+	case c.spare > 0 && t.mayUseSpare(now):
 		c.spare--
 		t.spare = true
 	default:
 		return false
 	}
-	t.held, t.owed, t.began = true, false, now
+	t.held, t.owed, t.began, t.yielded = true, false, now, now
 	return true
 }
 
@@ -187,34 +231,56 @@ func (t *turn) wait(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// yield lets others run where there is one processor.
-func (t *turn) yield() {
-	if t.cpu.alone {
-		runtime.Gosched()
+// duties says what a call must do for other goroutines because no processor is idle. The caller holds cpu.mu.
+func (t *turn) duties(now time.Time) (yield, poll bool) {
+	c := t.cpu
+	if t.spare && !t.short() {
+		c.borrower = t
 	}
+	if c.borrower == nil || now.Sub(t.yielded) < yieldTime {
+		return c.alone, false
+	}
+	t.yielded = now
+	if poll = c.borrower == t && c.poll != nil && now.Sub(c.polled) >= pollTime; poll {
+		c.polled = now
+	}
+	return true, poll
 }
 
-// first returns who goes first of those that wait, or of the short ones among them, or nil. The caller holds c.mu.
-func (c *cpu) first(now time.Time, short bool) (best *turn) {
+// first returns the waiting call that goes first, or nil. With spare, only calls count that may have that processor. The caller holds c.mu.
+func (c *cpu) first(now time.Time, spare bool) (best *turn) {
 	for _, t := range c.waiting {
 		t.account(now)
-		if (!short || t.short()) && (best == nil || t.before(best, now)) {
+		if (!spare || t.mayUseSpare(now)) && (best == nil || t.before(best, now)) {
 			best = t
 		}
 	}
 	return best
 }
 
-// release gives the processor to whoever is first. The caller holds cpu.mu.
+// grant gives a processor to the first waiting call, and reports whether there was one. The caller holds c.mu.
+func (c *cpu) grant(spare bool, now time.Time) bool {
+	next := c.first(now, spare)
+	if next == nil {
+		return false
+	}
+	i := slices.Index(c.waiting, next)
+	c.waiting = slices.Delete(c.waiting, i, i+1)
+	next.held, next.spare, next.owed = true, spare, !spare && !next.short() && c.owes(now)
+	next.began, next.yielded = now, now
+	close(next.ready)
+	return true
+}
+
+// release gives up the call's processor. The caller holds cpu.mu.
 func (t *turn) release(now time.Time) {
 	c := t.cpu
 	t.held = false
-	next := c.first(now, t.spare)
+	if t.spare {
+		c.borrower = nil
+	}
 	switch {
-	case next != nil:
-		c.waiting = slices.Delete(c.waiting, slices.Index(c.waiting, next), slices.Index(c.waiting, next)+1)
-		next.held, next.spare, next.owed, next.began = true, t.spare, !next.short() && c.owes(now), now
-		close(next.ready)
+	case c.grant(t.spare, now):
 	case t.spare:
 		c.spare++
 	default:

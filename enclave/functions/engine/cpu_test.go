@@ -3,8 +3,13 @@ package engine
 import (
 	"context"
 	"errors"
+	"math"
+	"net/http"
+	"net/http/httptest"
+	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -30,12 +35,13 @@ func unused(t *testing.T, c *cpu) {
 	}
 }
 
-// TestShortCallsDoNotWait: there is a processor for them that long calls never have. When several come at once, they wait for
+// TestShortCallsDoNotWait: long calls do not get the spare processor soon after a short call. Several short calls wait for
 // each other and not for long ones, which make way. Among these the program that wants least goes first.
 func TestShortCallsDoNotWait(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := &cpu{free: 1, spare: 1}
+		begin(t, c, &share{}).end()
 		long := begin(t, c, busy(time.Second))
 		var order []string
 		var all sync.WaitGroup
@@ -100,6 +106,118 @@ func TestLongCallsLeaveTheSpareProcessor(t *testing.T) {
 	})
 }
 
+// TestBusyProgramBorrowsTheSpareProcessor: 16 callers of one program use all processors. A neighbour waits for one refuel at most, has the
+// spare processor while it keeps calling, and leaves it to the busy program afterwards.
+func TestBusyProgramBorrowsTheSpareProcessor(t *testing.T) {
+	t.Parallel()
+	const refuel = 200 * time.Microsecond
+	for _, processors := range []int{2, 4} {
+		synctest.Test(t, func(t *testing.T) {
+			var refuels, polls atomic.Int64
+			c, s := &cpu{free: processors - 1, spare: 1, poll: func() { polls.Add(1) }}, &share{}
+			ctx, cancel := context.WithCancel(t.Context())
+			var all sync.WaitGroup
+			for range 16 {
+				all.Go(func() {
+					for ctx.Err() == nil {
+						turn, err := c.begin(ctx, s, false)
+						if err != nil {
+							return
+						}
+						for i := 0; i < 50 && err == nil; i++ {
+							time.Sleep(refuel)
+							refuels.Add(1)
+							err = turn.next(ctx)
+						}
+						turn.end()
+					}
+				})
+			}
+			expect := func(when string, want int, during func()) {
+				start := time.Now()
+				refuels.Store(0)
+				polls.Store(0)
+				during()
+				took := time.Since(start)
+				if used := float64(refuels.Load()) * float64(refuel) / float64(took); math.Abs(used-float64(want)) > 0.05 {
+					t.Errorf("%s: the program uses %.2f of %d processors, want %d", when, used, processors, want)
+				}
+				if want == processors && polls.Load() < int64(took/(pollTime+refuel)) {
+					t.Errorf("%s: %d polls of the network in %v", when, polls.Load(), took)
+				}
+			}
+			idle := func() { time.Sleep(100 * time.Millisecond) }
+			expect("alone", processors, idle)
+			expect("beside a neighbour", processors-1, func() {
+				neighbour := &share{}
+				for i := range 50 {
+					start := time.Now()
+					turn := begin(t, c, neighbour)
+					if waited := time.Since(start); waited > refuel || i > 0 && waited > 0 {
+						t.Errorf("call %d of the neighbour waits for %v", i, waited)
+					}
+					time.Sleep(refuel)
+					turn.end()
+					time.Sleep(2 * time.Millisecond)
+				}
+			})
+			time.Sleep(lendAfter)
+			expect("alone again", processors, idle)
+			cancel()
+			all.Wait()
+			if c.free != processors-1 || c.spare != 1 || c.borrower != nil {
+				t.Errorf("%d and %d processors are free", c.free, c.spare)
+			}
+		})
+	}
+}
+
+// BenchmarkNetworkBesideLongCalls measures a round trip to a server while long calls compute.
+func BenchmarkNetworkBesideLongCalls(b *testing.B) {
+	for _, way := range []string{"spare idle", "spare lent", "spare lent without polls"} {
+		b.Run(way, func(b *testing.B) {
+			c := newCPU()
+			switch way {
+			case "spare idle":
+				c.spare = 0
+			case "spare lent without polls":
+				c.poll = nil
+			}
+			ctx, cancel := context.WithCancel(b.Context())
+			var all sync.WaitGroup
+			defer all.Wait()
+			defer cancel()
+			for range 2 * runtime.GOMAXPROCS(0) {
+				all.Go(func() {
+					turn, err := c.begin(ctx, busy(time.Second), false)
+					if err != nil {
+						return
+					}
+					defer turn.end()
+					for ctx.Err() == nil && turn.next(ctx) == nil {
+						for start := time.Now(); time.Since(start) < 200*time.Microsecond; {
+						}
+					}
+				})
+			}
+			server := httptest.NewServer(http.NotFoundHandler())
+			defer server.Close()
+			var took []time.Duration
+			for b.Loop() {
+				start := time.Now()
+				res, err := server.Client().Head(server.URL)
+				if err != nil {
+					b.Fatal(err)
+				}
+				res.Body.Close()
+				took = append(took, time.Since(start))
+			}
+			slices.Sort(took)
+			b.ReportMetric(took[len(took)/2].Seconds()*1000, "ms/median")
+		})
+	}
+}
+
 // TestCallsOfOneProgramTakeTurns: none waits for the end of another.
 func TestCallsOfOneProgramTakeTurns(t *testing.T) {
 	t.Parallel()
@@ -133,6 +251,7 @@ func TestWaitingForAProcessorEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &cpu{free: 1, spare: 1}
 		long := begin(t, c, busy(time.Second))
+		borrower := begin(t, c, busy(time.Second))
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if _, err := c.begin(ctx, busy(time.Minute), false); !errors.Is(err, context.DeadlineExceeded) {
@@ -140,6 +259,7 @@ func TestWaitingForAProcessorEnds(t *testing.T) {
 		}
 		long.pause()
 		begin(t, c, busy(time.Second)).end()
+		borrower.end()
 		time.Sleep(time.Minute)
 		long.resume()
 		if err := long.next(t.Context()); err != nil || long.share.wanted > 2*waitTime.Seconds() {

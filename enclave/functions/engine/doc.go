@@ -65,8 +65,10 @@
 //
 // # Who computes
 //
-// No more calls compute at once than there are processors. Calls that have taken less than 2 ms go first, and have a processor that no
-// other call gets, unless their program has lately wanted half of a processor. Among long calls, the program that wants least goes first.
+// No more calls compute at once than there are processors. Calls that have taken less than 2 ms are short, unless their program has lately
+// wanted half of a processor. Short calls go first, and have a spare processor. Long calls borrow it when no other program has made a short
+// call for 20 ms, so one busy program can use all processors. A borrower polls the network every 0.3 ms, and gives the processor
+// back at its next refuel. Among long calls, the program that wants least goes first.
 // After 20 ms without any long call one of them gets 5 ms, however many short ones wait.
 // Calls that take much memory, or recurse deeply, wait for each other ([Config.Large]). Others find room beside them in the [Budget].
 //
