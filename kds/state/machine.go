@@ -287,6 +287,9 @@ func (m *Machine) follow(before frontier, result any) {
 		leaves = many.leaves
 	}
 	m.tail.follow(now.size, leaves)
+	if now.size != before.size+uint64(len(leaves)) { // a recovery has brought a whole log
+		m.tail.restored = now
+	}
 }
 
 func (m *Machine) halt(index uint64, err error) error {

@@ -78,3 +78,21 @@ func TestRecentIsBounded(t *testing.T) {
 		t.Error("the newest leaf cannot be proven")
 	}
 }
+
+// A recovery brings a whole log at once. Each later leaf can be proven, wherever the peaks of that log end.
+func TestProofsAfterAWholeLog(t *testing.T) {
+	t.Parallel()
+	m := New()
+	for i := range 5 {
+		m.d.log, _ = m.d.log.append([32]byte{byte(i), 1})
+	}
+	m.follow(frontier{}, nil)
+	for index := uint64(5); index < 9; index++ {
+		before, leaf := m.d.log, [32]byte{byte(index), 1}
+		m.d.log, _ = before.append(leaf)
+		m.follow(before, nil)
+		if _, ok := m.Prove(5, index+1); !ok {
+			t.Errorf("leaf 5 of %d cannot be proven", index+1)
+		}
+	}
+}

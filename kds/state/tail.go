@@ -11,7 +11,7 @@ type tail struct {
 	first  uint64 // index of the first of them
 	leaves [][32]byte
 
-	restored frontier // the log of the snapshot, for Prove
+	restored frontier // the log of the snapshot or the recovery, for Prove
 }
 
 // follow takes in that the log has so many leaves by now, of which these are the newest. An entry that brings a whole log appends the
