@@ -1,7 +1,6 @@
 package kdsd
 
 import (
-	"bytes"
 	"errors"
 	"log/slog"
 	"os"
@@ -11,7 +10,6 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/daemon"
-	"github.com/claviger/claviger/kds"
 )
 
 func listening(peer, api string) *Config {
@@ -63,32 +61,5 @@ func TestFoundingNeedsAPlaceForTheClusterFile(t *testing.T) {
 	}
 	if list, err := os.ReadDir(filepath.Join(dir, "etc")); err != nil || len(list) != 0 {
 		t.Errorf("it left %v, %v", list, err)
-	}
-}
-
-// A founding that is repeated keeps the shares of the one before: they may be of a cluster that lives.
-func TestSharesOfAnEarlierFoundingAreKept(t *testing.T) {
-	t.Parallel()
-	dir := filepath.Join(t.TempDir(), "shares")
-	var before [][]byte
-	for n := range 3 {
-		_, shares, err := kds.NewRecoveryKey(2, 3)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := WriteShares(dir, slog.New(slog.DiscardHandler))(shares); err != nil {
-			t.Fatalf("founding %d: %v", n+1, err)
-		}
-		raw, err := os.ReadFile(filepath.Join(dir, "share-1.hex"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		before = append(before, raw)
-	}
-	for i, name := range []string{"shares.1", "shares.2", "shares"} {
-		raw, err := os.ReadFile(filepath.Join(filepath.Dir(dir), name, "share-1.hex"))
-		if err != nil || !bytes.Equal(raw, before[i]) {
-			t.Errorf("%s: %v", name, err)
-		}
 	}
 }

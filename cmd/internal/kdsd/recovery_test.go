@@ -2,7 +2,6 @@ package kdsd
 
 import (
 	"bytes"
-	"encoding/hex"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -133,61 +132,4 @@ func TestWhoGetsShares(t *testing.T) {
 			t.Errorf("%s: %+v", name, g)
 		}
 	}
-}
-
-// Shares survive their files, and no error repeats what is in a file.
-func TestShareFiles(t *testing.T) {
-	t.Parallel()
-	_, shares, err := kds.NewRecoveryKey(2, 3)
-	if err != nil {
-		t.Fatal(err)
-	}
-	dir := filepath.Join(t.TempDir(), "shares")
-	if err := WriteShares(dir, slog.New(slog.DiscardHandler))(shares); err != nil {
-		t.Fatal(err)
-	}
-	for _, s := range shares {
-		raw, err := os.ReadFile(filepath.Join(dir, "share-"+string(rune('0'+s.Index))+".hex"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		back, err := ParseShareFile(raw)
-		if err != nil || back.Index != s.Index || back.Threshold != 2 || back.Key != s.Key {
-			t.Errorf("%d: %v", s.Index, err)
-		}
-		for _, bad := range [][]byte{nil, raw[:len(raw)-3], append([]byte("zz"), raw...), []byte(hex.EncodeToString(raw)), bytes.Repeat([]byte{'a'}, MaxShareFile+2)} {
-			if _, err := ParseShareFile(bad); err == nil || len(bad) > 8 && strings.Contains(err.Error(), string(bad[:8])) {
-				t.Errorf("%d bytes: %v", len(bad), err)
-			}
-		}
-	}
-}
-
-// FuzzShareFile: no file makes it panic, and the error never repeats what may be most of a secret.
-func FuzzShareFile(f *testing.F) {
-	_, shares, err := kds.NewRecoveryKey(2, 3)
-	if err != nil {
-		f.Fatal(err)
-	}
-	raw, err := shares[0].Reveal()
-	if err != nil {
-		f.Fatal(err)
-	}
-	good := append(hex.AppendEncode([]byte(" "), raw), '\n')
-	f.Add(good)
-	f.Add(good[:len(good)-3])
-	f.Add(bytes.Repeat([]byte("ab"), MaxShareFile))
-	f.Fuzz(func(t *testing.T, text []byte) {
-		share, err := ParseShareFile(text)
-		if err == nil {
-			again, err := share.Reveal()
-			if err != nil || !bytes.EqualFold(bytes.TrimSpace(text), hex.AppendEncode(nil, again)) {
-				t.Fatalf("a share has two encodings, %v", err)
-			}
-			return
-		}
-		if word := bytes.TrimSpace(text); len(word) > 16 && strings.Contains(err.Error(), string(word)) {
-			t.Fatal("the error repeats the file")
-		}
-	})
 }

@@ -1,8 +1,6 @@
 package kdsd
 
 import (
-	"bytes"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -12,29 +10,8 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/durable"
-	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/node"
 )
-
-// MaxShareFile bounds a file with one share of a recovery key, in bytes.
-const MaxShareFile = 4 << 10
-
-// errShareFile does not repeat what is in the file.
-var errShareFile = errors.New("not a share of a recovery key: want hexadecimal digits, as the genesis wrote them")
-
-// ParseShareFile reads one share as WriteShares writes it.
-func ParseShareFile(text []byte) (kds.Share, error) {
-	if len(text) > MaxShareFile {
-		return kds.Share{}, errShareFile
-	}
-	text = bytes.TrimSpace(text)
-	raw := make([]byte, hex.DecodedLen(len(text)))
-	defer clear(raw)
-	if _, err := hex.Decode(raw, text); err != nil {
-		return kds.Share{}, errShareFile
-	}
-	return kds.ParseShare(raw)
-}
 
 // shareOut says who gets the shares of a new cluster's recovery key.
 func (c *Config) shareOut(g *node.Genesis, p Platform, mode Mode, log *slog.Logger) error {
@@ -58,7 +35,7 @@ func (c *Config) shareOut(g *node.Genesis, p Platform, mode Mode, log *slog.Logg
 // name it has can read it.
 func WriteShareFiles(dir string, log *slog.Logger) func([]node.ShareFile) error {
 	return func(files []node.ShareFile) error {
-		if err := setAside(dir, log); err != nil {
+		if err := SetAside(dir, log); err != nil {
 			return err
 		}
 		if err := durable.MkdirAll(dir, 0o700); err != nil {
@@ -75,28 +52,8 @@ func WriteShareFiles(dir string, log *slog.Logger) func([]node.ShareFile) error 
 	}
 }
 
-// WriteShares returns a genesis' Shares that writes each share in the clear to a file of its own below dir. It is for
-// simulated clusters: whoever reads enough of the files has the roots of the cluster.
-func WriteShares(dir string, log *slog.Logger) func([]kds.Share) error {
-	return func(shares []kds.Share) error {
-		if err := setAside(dir, log); err != nil {
-			return err
-		}
-		if err := durable.MkdirAll(dir, 0o700); err != nil {
-			return err
-		}
-		for _, s := range shares {
-			if err := writeShare(filepath.Join(dir, fmt.Sprintf("share-%d.hex", s.Index)), s); err != nil {
-				return err
-			}
-		}
-		log.Info("the shares of the recovery key are written, in the clear as on a simulator; each belongs into other hands", "directory", dir, "shares", len(shares))
-		return nil
-	}
-}
-
-// setAside renames a directory with shares. They are of a founding that has failed, as a rule; nobody can make them again if not.
-func setAside(dir string, log *slog.Logger) error {
+// SetAside renames a directory with shares. They are of a founding that has failed, as a rule; nobody can make them again if not.
+func SetAside(dir string, log *slog.Logger) error {
 	if list, err := os.ReadDir(dir); errors.Is(err, fs.ErrNotExist) || err == nil && (len(list) == 0 || len(list) == 1 && list[0].Name() == "lost+found") {
 		return nil
 	} else if err != nil {
@@ -110,15 +67,4 @@ func setAside(dir string, log *slog.Logger) error {
 		log.Warn("there are shares of an earlier founding; they are kept", "directory", aside)
 		return durable.Rename(dir, aside)
 	}
-}
-
-func writeShare(name string, s kds.Share) error {
-	raw, err := s.Reveal()
-	if err != nil {
-		return err
-	}
-	defer clear(raw)
-	text := append(hex.AppendEncode(nil, raw), '\n')
-	defer clear(text)
-	return durable.Create(name, text, 0o600)
 }

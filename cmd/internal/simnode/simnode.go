@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/cmd/internal/clearshare"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/daemon"
 	"github.com/claviger/claviger/cmd/internal/kdsd"
@@ -78,7 +79,7 @@ func start(ctx context.Context, s *cli.Streams, file string, begin *kdsd.ModeFla
 		if p.Approve, err = approver(c, place.Root, log); err != nil {
 			return &cli.UsageError{Err: err}
 		}
-		p.Shares = kdsd.WriteShares(filepath.Join(c.Data, "shares"), log)
+		p.Shares = clearshare.Write(filepath.Join(c.Data, "shares"), log)
 	}
 	log.Warn(place.Warning)
 	return kdsd.Run(ctx, &c.Config, p, mode, log)
@@ -99,7 +100,7 @@ func check(s *cli.Streams, file string, begin *kdsd.ModeFlags) error {
 		if mode.Founds() && c.Genesis != nil {
 			_, err := approver(c, p.Root, slog.New(slog.DiscardHandler))
 			f.Add("operator_key", err)
-			p.Shares = kdsd.WriteShares("", nil) // is not called
+			p.Shares = clearshare.Write("", nil) // is not called
 		}
 		c.Config.Check(f, p, mode)
 	})

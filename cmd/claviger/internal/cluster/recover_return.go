@@ -7,8 +7,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/internal/clearshare"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/kdsd"
 	"github.com/claviger/claviger/internal/hint"
 	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"
@@ -130,11 +130,11 @@ func (f *returnFlags) seal(s *cli.Streams, r *node.RecoveryRequest, view *reques
 	}
 	var first kds.Share
 	for i, name := range f.shares {
-		raw, err := s.ReadText(name, kdsd.MaxShareFile)
+		raw, err := s.ReadText(name, clearshare.MaxFile)
 		if err != nil {
 			return err
 		}
-		share, err := kdsd.ParseShareFile(raw)
+		share, err := clearshare.Parse(raw)
 		clear(raw)
 		if err != nil {
 			return fmt.Errorf("%s: %w", name, err)
