@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/claviger/claviger/enclave/persist"
@@ -17,7 +18,7 @@ import (
 // store, where they share a directory or a database. The first app keeps the name, and writes its own name beside the store. The other app reads
 // that note, and takes a spare name.
 //
-// The host can forge a note. That is no worse than deleting the store: keys and registers have names without this ambiguity.
+// The host can forge a note. So a note never renames a map whose register was used. Keys and registers have names without this ambiguity.
 
 // ownerSuffix ends the name of such a note, as a file and in a database. No store has a dot in its name.
 const ownerSuffix = ".owner"
@@ -71,10 +72,30 @@ func (a *App) findName(ctx context.Context, name string) (string, error) {
 		return spare, err
 	}
 	_, owner, err := a.findStore(ctx, plain)
-	if owner != a.cfg.Name && validName(owner) && strings.HasPrefix(plain+"-", owner+"-") {
-		return spare, err
+	if err != nil || owner == a.cfg.Name || !validName(owner) || !strings.HasPrefix(plain+"-", owner+"-") {
+		return plain, err
 	}
-	return plain, err
+	if made, err := a.wasMade(ctx, name); err != nil || made {
+		return plain, err
+	}
+	return spare, nil
+}
+
+// wasMade reports whether the cluster knows a map of this app.
+func (a *App) wasMade(ctx context.Context, name string) (bool, error) {
+	if a.cfg.NoFreshnessUnsafe {
+		return false, nil
+	}
+	for _, constraint := range slices.Compact([]string{a.Policy, a.build}) {
+		r, err := a.Cluster.Register(constraint, a.registerOf(name))
+		if err != nil {
+			return false, err
+		}
+		if version, _, err := r.Read(ctx); err != nil || version > 0 {
+			return version > 0, err
+		}
+	}
+	return false, nil
 }
 
 // maxStoreName is the limit of package persist.
@@ -124,10 +145,11 @@ func (a *App) ownerInFiles(stored string) (string, error) {
 	return strings.TrimSpace(string(raw)), err
 }
 
-// noteOwner writes the note for a store that has opened. Only other apps need it, so a failure is a warning.
+// noteOwner writes the note for a store that has opened. A spare name needs one too, because it begins like a map of the other app.
+// Only other apps need it, so a failure is a warning.
 func (a *App) noteOwner(ctx context.Context, name string, shared bool) {
 	stored := a.fileOf(name)
-	if stored != a.plainName(name) || !strings.Contains(stored, "-") {
+	if !strings.Contains(stored, "-") {
 		return
 	}
 	var err error

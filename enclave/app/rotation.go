@@ -116,11 +116,6 @@ func (a *App) foreign(ctx context.Context, stored string) bool {
 		return true
 	}
 	name, _ := a.mapIn(stored)
-	for _, constraint := range []string{a.Policy, a.build} {
-		r, err := a.Cluster.Register(constraint, a.registerOf(name))
-		if a.cfg.NoFreshnessUnsafe || err != nil || !stores.Unused(ctx, r) {
-			return false
-		}
-	}
-	return true
+	made, err := a.wasMade(ctx, name)
+	return !a.cfg.NoFreshnessUnsafe && err == nil && !made
 }
