@@ -9,7 +9,7 @@ import (
 // Restricted is a configuration with keys that restrict something. An empty value reads like a missing key, so a template that forgot
 // a value would lift the restriction. Parse and Load refuse that.
 type Restricted interface {
-	// Restrictions are keys, as in "fetch.off". Each must have a value if it is written, and so must all keys below it.
+	// Restrictions are keys, as in "limits". Each must have a value if it is written, and so must all keys below it.
 	// A key that ends in a dot stands for the keys below it alone.
 	Restrictions() []string
 }

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/claviger/claviger/attest"
@@ -71,7 +72,8 @@ func (f *Faults) Add(key string, err error) {
 	}
 }
 
-// AddTolerated is Add for a fault that a start only logs. It is never the reason for the exit code of a start.
+// AddTolerated is Add for a fault that a start only logs, or that may pass while a machine boots. It is never the reason for the exit code
+// of a start, so systemd tries again.
 func (f *Faults) AddTolerated(key string, err error) {
 	if !f.forStart {
 		f.Add(key, err)
@@ -94,26 +96,39 @@ func (f *Faults) fault(key string, err error) Fault {
 func (f *Faults) Directory(key, path string) {
 	for at := path; ; at = filepath.Dir(at) {
 		info, err := os.Stat(at)
+		add := f.Add
 		switch {
 		case errors.Is(err, fs.ErrNotExist) && at != filepath.Dir(at):
 			if _, missing := os.Lstat(at); missing != nil {
 				continue
 			}
-			err = fmt.Errorf("%s is a link that leads nowhere", at)
+			add, err = f.AddTolerated, fmt.Errorf("%s is a link that leads nowhere", at) // its disk may be mounted later
 		case err == nil && !info.IsDir():
 			err = fmt.Errorf("%s is not a directory", at)
 		case err == nil:
 			err = writable(at)
 		}
+		if errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.EIO) { // the disk is at fault, and not the file
+			add = f.AddTolerated
+		}
 		if err != nil {
-			f.Add(key, fmt.Errorf("%s cannot be used by this user: %w", path, err))
+			add(key, fmt.Errorf("%s cannot be used by this user: %w", path, err))
 		}
 		return
 	}
 }
 
 // Listen notes an address on which this machine cannot listen, and one that is there twice. Names are not resolved.
-func (f *Faults) Listen(key, address string) { f.Add(key, f.listens(key, address)) }
+func (f *Faults) Listen(key, address string) {
+	if err := f.listens(key, address); errors.Is(err, errNoAddress) {
+		f.AddTolerated(key, err)
+	} else {
+		f.Add(key, err)
+	}
+}
+
+// errNoAddress may pass: DHCP, a VPN or a failover gives addresses late.
+var errNoAddress = errors.New("this machine has no such address")
 
 // ListenLater is Listen for an address without which a process serves the others, and tries again.
 func (f *Faults) ListenLater(key, address string) { f.Warn(key, f.listens(key, address)) }
@@ -147,7 +162,7 @@ func (f *Faults) listens(key, address string) error {
 	if err != nil { // inside an enclave nobody may know them
 		return nil
 	}
-	return fmt.Errorf("%s: this machine has no such address", address)
+	return fmt.Errorf("%s: %w", address, errNoAddress)
 }
 
 // overlap reports whether one port cannot serve both hosts. Go listens on every address of IPv4 and IPv6 for an empty one, 0.0.0.0 and [::].
@@ -199,6 +214,9 @@ func Check[T any, P interface {
 	c, _, err := Load[T, P](s, name, section)
 	s.JSON = asked // log.format is for the log
 	if f.Add("", err); err == nil {
+		for _, key := range emptyKeys(name, c) {
+			f.Warn(key, ErrEmptyValue)
+		}
 		look(c, f)
 	}
 	return f.print(s)

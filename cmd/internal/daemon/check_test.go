@@ -36,6 +36,23 @@ func (s *served) Resolve(dir string) (err error) {
 	return err
 }
 
+func (*served) RestrictingKeys() []string { return []string{"listen.admin"} }
+
+func TestEmptyRestrictionIsAWarning(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "d.yaml")
+	for value, warns := range map[string]bool{"": true, "''": true, "~": true, "':2'": false} {
+		if err := os.WriteFile(file, []byte("data: data\nlisten:\n  api: ':1'\n  admin: "+value), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		var out, log strings.Builder
+		err := Check(&cli.Streams{Out: &out, Err: &log}, file, func(c *served) Log { return c.Log }, func(*served, *Faults) {})
+		if err != nil || strings.Contains(out.String(), "d.yaml:4: warning: listen.admin") != warns || strings.Contains(log.String(), "key=listen.admin") != warns {
+			t.Errorf("%q: %v: %s%s", value, err, &out, &log)
+		}
+	}
+}
+
 func TestCheck(t *testing.T) {
 	t.Parallel()
 	run := commandtest.Run(func(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
@@ -151,12 +168,18 @@ func TestStartEndsLikeCheck(t *testing.T) {
 		}, func(s *cli.Streams, file string) error {
 			return Check(s, file, log, func(c *served, f *Faults) {
 				f.Directory("data", c.Data)
+				f.Listen("listen.api", c.Listen.API)
 				f.AddTolerated("key", io.EOF)
 			})
 		}), s, args)
 	})
 	file := filepath.Join(t.TempDir(), "d.yaml")
+	if err := os.Symlink("unmounted", filepath.Join(filepath.Dir(file), "link")); err != nil {
+		t.Fatal(err)
+	}
 	for text, want := range map[string]int{
+		"listen: {api: '192.0.2.7:1'}\ndata: data":         cli.ExitFailed, // the address may come later
+		"listen: {api: ':1'}\ndata: link/data":             cli.ExitFailed,
 		"listen: {api: ':1'}\ndata: data":                  cli.ExitFailed,
 		"listen: {api: ':1'}\ndata: d.yaml/below":          cli.ExitUsage,
 		"listen: {api: ':72105'}\ndata: data":              cli.ExitUsage,

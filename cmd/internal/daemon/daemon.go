@@ -83,6 +83,23 @@ type Config interface {
 	Resolve(dir string) error
 }
 
+// Restricting is a Config with keys that restrict something. An empty value reads like a missing key. Released files may have one, so it is
+// a warning.
+type Restricting interface {
+	RestrictingKeys() []string
+}
+
+// ErrEmptyValue is that warning.
+var ErrEmptyValue = errors.New("the value is empty, so it restricts nothing; write a value, or leave the key out")
+
+// emptyKeys returns the restricting keys that the file of a configuration has without a value.
+func emptyKeys(name string, c any) []string {
+	if r, ok := c.(Restricting); ok {
+		return config.Empty(name, r.RestrictingKeys()...)
+	}
+	return nil
+}
+
 // Load reads the file strictly, resolves it, and returns the logger that its log section describes. Every fault of the file is wrong
 // usage.
 func Load[T any, P interface {
@@ -110,6 +127,9 @@ func Load[T any, P interface {
 	}
 	for _, r := range reread {
 		log.Warn("a text that looks like a number is read as it stands", "file", name, "value", r.String())
+	}
+	for _, key := range emptyKeys(name, &c) {
+		log.Warn(ErrEmptyValue.Error(), "file", name, "key", key)
 	}
 	return &c, log, nil
 }

@@ -71,8 +71,8 @@ type Config struct {
 	moved bool   // Store is from the note in Data
 }
 
-// Restrictions implements config.Restricted.
-func (*Config) Restrictions() []string { return []string{"fetch.off", "limits.store_mib"} }
+// RestrictingKeys implements daemon.Restricting.
+func (*Config) RestrictingKeys() []string { return []string{"fetch.off", "limits.store_mib"} }
 
 // Limits bound what projects take of the machine. Zero means the default. Running calls need memory beside memory_mib: two
 // for each processor, call_memory_mib each.

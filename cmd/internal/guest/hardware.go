@@ -41,8 +41,8 @@ type Config struct {
 	Collateral *platform.Collateral `yaml:"collateral"`
 }
 
-// Restrictions implements config.Restricted.
-func (*Config) Restrictions() []string { return []string{"cluster_id"} }
+// RestrictingKeys implements daemon.Restricting.
+func (*Config) RestrictingKeys() []string { return []string{"cluster_id"} }
 
 // Hardware is the source of a binary for real guests.
 type Hardware struct {
@@ -51,10 +51,12 @@ type Hardware struct {
 	Machine platform.Options
 
 	config string
+	cmd    *cobra.Command // for warnings
 }
 
 // Register implements Source.
 func (h *Hardware) Register(cmd *cobra.Command) {
+	h.cmd = cmd
 	cmd.Flags().StringVar(&h.config, "config", configFile, "configuration `file`; without one cluster.json beside it counts")
 }
 
@@ -67,6 +69,9 @@ func (h *Hardware) Open(context.Context) (*platform.Place, string, error) {
 	file, err := h.cluster(&c)
 	if err != nil {
 		return nil, "", err
+	}
+	if h.cmd != nil && h.forgotID() {
+		h.cmd.PrintErrf("warning: %s: cluster_id: %v\n", h.config, daemon.ErrEmptyValue)
 	}
 	if c.Collateral != nil {
 		if err := c.Collateral.Resolve(filepath.Dir(h.config)); err != nil {
@@ -91,13 +96,22 @@ func (h *Hardware) Open(context.Context) (*platform.Place, string, error) {
 	return place, c.Policy, nil
 }
 
+// forgotID reports whether the configuration has cluster_id without a value.
+func (h *Hardware) forgotID() bool { return len(config.Empty(h.config, "cluster_id")) > 0 }
+
 // cluster reads the cluster file of a configuration.
 func (h *Hardware) cluster(c *Config) (*clusterfile.File, error) {
 	pinned, err := h.pinned(c.ClusterID)
 	if err != nil {
 		return nil, err
 	}
-	file, err := clusterfile.ReadPinned(cli.Below(filepath.Dir(h.config), cmp.Or(c.Cluster, "cluster.json")), pinned)
+	dir := filepath.Dir(h.config)
+	name := cli.Below(dir, cmp.Or(c.Cluster, "cluster.json"))
+	// A file beside the configuration is measured with it. A file elsewhere may be the host's.
+	if rel, err := filepath.Rel(dir, name); pinned.IsZero() && (err != nil || !filepath.IsLocal(rel)) && h.forgotID() {
+		return nil, cli.Usagef("%s: cluster_id is empty, so %s chooses the cluster: write the id, or leave the key out if that file is in the measured image", h.config, name)
+	}
+	file, err := clusterfile.ReadPinned(name, pinned)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, cli.Usagef("%w: put the cluster file of your operators there, it says where keys come from", err)
 	}

@@ -3,6 +3,9 @@
 package guest
 
 import (
+	"os"
+	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/claviger/claviger/cmd/internal/config"
@@ -18,5 +21,26 @@ func TestImageNeedsAPolicy(t *testing.T) {
 	}
 	if _, err := policy.ReadConstraint(c.Policy); c.Policy == "" || err == nil {
 		t.Errorf("policy %q: %v", c.Policy, err)
+	}
+}
+
+// An empty cluster_id is refused only where the host may choose the cluster by it.
+func TestEmptyClusterID(t *testing.T) {
+	t.Parallel()
+	name := filepath.Join(t.TempDir(), "guest.yaml")
+	if err := os.WriteFile(name, []byte(`cluster_id: ""`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		pinned, cluster string
+		refused         bool
+	}{{"", "", false}, {"", "../host/cluster.json", true}, {strings.Repeat("ab", 32), "../host/cluster.json", false}} {
+		if _, _, err := config.Load[Config](name); err != nil {
+			t.Fatal(err)
+		}
+		_, err := (&Hardware{Pinned: c.pinned, config: name}).cluster(&Config{Cluster: c.cluster}) // fails in any case: there is no such file
+		if strings.Contains(err.Error(), "cluster_id is empty") != c.refused {
+			t.Errorf("%+v: %v", c, err)
+		}
 	}
 }

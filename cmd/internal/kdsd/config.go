@@ -293,7 +293,7 @@ func (g *Genesis) operators() (api.Operators, error) {
 	return o, nil
 }
 
-// Restrictions implements config.Restricted.
-func (*Config) Restrictions() []string {
+// RestrictingKeys implements daemon.Restricting.
+func (*Config) RestrictingKeys() []string {
 	return []string{"min_epoch", "min_node_policy", "recovery.min_node_policy"}
 }
