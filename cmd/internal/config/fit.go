@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -124,6 +125,13 @@ func (f *fitter) mapping(n *yaml.Node, t reflect.Type, key string) error {
 		name, value := n.Content[i], n.Content[i+1]
 		if err := plain(name); err != nil {
 			return err
+		}
+		if t.Kind() == reflect.Map && t.Key().Kind() == reflect.Int { // JSON has such keys in quotes, and 04 would replace 4
+			var number int
+			if err := wholeNumber(name, t.Key(), key); err != nil || name.Decode(&number) != nil {
+				return cmp.Or(err, wrong(name, key, "want a number as the key"))
+			}
+			name.Value, name.Tag = strconv.Itoa(number), "!!int"
 		}
 		below := strings.TrimPrefix(key+"."+name.Value, ".")
 		if before := lines[name.Value]; before != 0 {

@@ -160,3 +160,20 @@ func TestSavedByEditors(t *testing.T) {
 		t.Errorf("a zero byte: %v", err)
 	}
 }
+
+func TestNumbersAsKeys(t *testing.T) {
+	t.Parallel()
+	type file struct {
+		PCRs map[int]string `yaml:"pcrs"`
+	}
+	for _, text := range []string{`{"pcrs": {"4": "a", "11": "b"}}`, "pcrs: {4: a, 11: b}"} {
+		if f, err := Parse[file]([]byte(text)); err != nil || f.PCRs[4] != "a" || f.PCRs[11] != "b" {
+			t.Errorf("%s: %v, %v", text, f, err)
+		}
+	}
+	for _, text := range []string{"pcrs: {4: a, 04: b}", "pcrs: {4: a, 0x4: b}", "pcrs: {four: a}"} {
+		if f, err := Parse[file]([]byte(text)); err == nil {
+			t.Errorf("%s is read as %v", text, f)
+		}
+	}
+}
