@@ -14,6 +14,7 @@ import (
 	"syscall"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/internal/durable"
@@ -93,7 +94,14 @@ func Run(ctx context.Context, root *cobra.Command, s *Streams, args []string) in
 	s.Out, s.Err = out, &shared{w: s.Err}
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.PersistentFlags().BoolVar(&s.JSON, "json", false, "print results and errors as JSON")
-	root.PersistentPreRun = func(*cobra.Command, []string) { started = true }
+	root.PersistentPreRun = func(cmd *cobra.Command, _ []string) {
+		started = true
+		cmd.Flags().Visit(func(f *pflag.Flag) {
+			if IsStdout(f.Value.String()) { // the file has standard output to itself
+				out.w = s.Err
+			}
+		})
+	}
 	root.SetFlagErrorFunc(flagError)
 	root.SetArgs(args)
 	root.SetIn(s.In)
@@ -118,6 +126,11 @@ func Run(ctx context.Context, root *cobra.Command, s *Streams, args []string) in
 	}
 	s.JSON = s.JSON || !started && slices.Contains(args, "--json") // it may stand behind the fault
 	return s.report(cmd, redact.Error(err, values(args)...))
+}
+
+// IsStdout reports whether a file name stands for standard output.
+func IsStdout(name string) bool {
+	return name == "/dev/stdout" || name == "/dev/fd/1" || name == "/proc/self/fd/1"
 }
 
 // values returns the arguments that may be URLs, without the flag in --flag=value.

@@ -174,3 +174,11 @@ func TestOnlyVersionReadsTheBinary(t *testing.T) {
 		}
 	}
 }
+
+func TestAFileHasStandardOutputToItself(t *testing.T) {
+	t.Parallel()
+	var out bytes.Buffer
+	if code, errs := try(t, &out, "call", "f", "--name", "/dev/stdout"); code != 0 || out.Len() > 0 || !strings.Contains(errs, "[f]") {
+		t.Errorf("exit code %d, output %q, errors %q", code, &out, errs)
+	}
+}

@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 
@@ -27,6 +28,9 @@ type Output struct {
 // outputSpace is taken on the disk before it is needed, in bytes.
 const outputSpace = 64 << 10
 
+// descriptor matches the names of files that a process has open.
+var descriptor = regexp.MustCompile(`^(/dev/std(out|err)|/(dev|proc/self)/fd/[0-9]+)$`)
+
 // Open prepares a file with a name; the empty name is none. The file that is there stays until write.
 func Open(name string) (*Output, error) {
 	if name == "" {
@@ -34,6 +38,10 @@ func Open(name string) (*Output, error) {
 	}
 	if name == "-" {
 		return nil, cli.Usagef("a file cannot be called -; standard output is for the result of the command, and /dev/stdout for the file")
+	}
+	if descriptor.MatchString(name) { // the shell has opened it, perhaps with >>, so it must not be replaced
+		f, err := os.OpenFile(name, os.O_WRONLY|os.O_APPEND, 0)
+		return &Output{device: f}, err
 	}
 	if foreignLink(name) {
 		return nil, fmt.Errorf("%s is a link that another user has put into a shared directory: name a file elsewhere", name)
