@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/azure"
 	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/policy"
@@ -208,6 +209,17 @@ func (d *demand) checkSNP(r *snp.Report, p snp.Product) error {
 		}
 	}
 	return same(errReportData, d.reportData, r.ReportData[:])
+}
+
+// checkTDX holds the claims of a verified quote against the demand.
+func (d *demand) checkTDX(c *attest.Claims) error {
+	if s := c.TCB.Status; s == attest.StatusRevoked || s == attest.StatusNotSupported { // as 'claviger quote verify' does
+		return &attest.Error{Stage: attest.StageTCB, Err: fmt.Errorf("no policy accepts the TCB status %s", s)}
+	}
+	if c.Debug && !d.allowDebug {
+		return errDebug
+	}
+	return same(errReportData, d.reportData, c.ReportData[:])
 }
 
 // checkTPM holds a verified TPM quote against the demand.

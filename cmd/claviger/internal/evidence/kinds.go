@@ -185,13 +185,7 @@ func (j *job) azureTDX() (map[string]any, error) {
 	if c.TDX == nil {
 		return nil, fmt.Errorf("%w: the quote is from %s", attest.ErrMismatch, c.TEE)
 	}
-	if s := c.TCB.Status; s == attest.StatusRevoked || s == attest.StatusNotSupported { // as 'claviger quote verify' does
-		return nil, &attest.Error{Stage: attest.StageTCB, Err: fmt.Errorf("no policy accepts the TCB status %s", s)}
-	}
-	if c.Debug && !j.demand.allowDebug {
-		return nil, errDebug
-	}
-	if err := same(errReportData, j.demand.reportData, c.ReportData[:]); err != nil {
+	if err := j.demand.checkTDX(&c); err != nil {
 		return nil, err
 	}
 	return j.paravisor(r, c.ReportData, "tdx", describeTD(&c))

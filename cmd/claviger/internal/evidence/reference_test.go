@@ -3,9 +3,12 @@ package evidence
 import (
 	"encoding/json"
 	"reflect"
+	"strconv"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/vectortest"
 )
 
@@ -63,5 +66,40 @@ func compare(t *testing.T, name string, want, got any) {
 	values, _ := got.(map[string]any)
 	for field, value := range fields {
 		compare(t, name+"."+field, value, values[field])
+	}
+}
+
+func TestAzureTDXMeetsReportData(t *testing.T) {
+	t.Parallel()
+	genuine := 0
+	for _, c := range vectortest.Platforms(t, "azure-tdx") {
+		r, at := request{Kind: c.Kind, Files: c.Files}, time.Unix(c.Time, 0)
+		a := r.answer(at)
+		if !*a.Valid {
+			continue
+		}
+		genuine++
+		right := a.Claims["tdx"].(map[string]any)["report_data"].(string)
+		for data, want := range map[string]bool{right: true, strings.Repeat("ab", 64): false} {
+			r.Demand = map[string]json.RawMessage{"report_data": json.RawMessage(strconv.Quote(data))}
+			if a := r.answer(at); *a.Valid != want {
+				t.Errorf("%s with report_data %s: valid is %v: %s", c.ID, data, *a.Valid, a.Detail)
+			}
+		}
+	}
+	if genuine == 0 {
+		t.Error("no case is genuine")
+	}
+}
+
+// The kind trusts Intel's root alone, so no test can sign collateral for it.
+func TestAzureTDXRefusesARevokedTCB(t *testing.T) {
+	t.Parallel()
+	for status, want := range map[attest.Status]bool{attest.StatusUpToDate: true, attest.StatusRevoked: false, attest.StatusNotSupported: false} {
+		var c attest.Claims
+		c.TCB.Status = status
+		if err := new(demand).checkTDX(&c); (err == nil) != want {
+			t.Errorf("%s: %v", status, err)
+		}
 	}
 }
