@@ -40,7 +40,7 @@ func parseURL(text string) (*pgxpool.Config, error) {
 var (
 	passwordKey = regexp.MustCompile(`(?i)password\s*=`)
 	// Parameters whose values may have an @.
-	textParameter = regexp.MustCompile(`^(user|password|dbname|database|host|options|(fallback_)?application_name|passfile|service(file)?|ssl\w+|krb\w+)=`)
+	textParameter = regexp.MustCompile(`^(user|password|dbname|database|host|options|(fallback_)?application_name|passfile|service(file)?|ssl\w+|krb\w+|role|search_path)=`)
 )
 
 // misplacesPassword reports whether a piece of the password may be read as host, port, database or parameter. Errors show those.

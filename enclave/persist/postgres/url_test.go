@@ -37,6 +37,7 @@ func TestURLsThatPsqlTakes(t *testing.T) {
 	t.Parallel()
 	for _, text := range []string{
 		"postgres://shop:a%40b%2F@db/shop", "postgres://shop:a#b@db/shop", "postgres://db:5432/shop?user=me@corp&password=a@b", "postgres://me@db/my@shop",
+		"postgres://shop:a@db/shop?role=app@project.iam&search_path=app@corp",
 		"postgres://db/shop?keepalives=1&keepalives_idle=30&keepalives_interval=5&keepalives_count=3&gssencmode=disable&sslcompression=0",
 	} {
 		if p, err := parseURL(text); err != nil || p.ConnConfig.Host != "db" || strings.Contains(fmt.Sprint(p.ConnConfig.RuntimeParams), "keepalives") {
