@@ -67,6 +67,9 @@ without any memory of a topic, as on a new machine, does so by itself.`,
 					return err
 				}
 			}
+			if err := cli.Unused(cmd, "with --constraint, which names the build or policy", "image-version"); err != nil && f.constraint != "" {
+				return err
+			}
 			answer, err := f.call(cmd.Context(), s, args[0], args[1], body)
 			if err != nil {
 				return err

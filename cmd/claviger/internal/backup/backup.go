@@ -209,6 +209,10 @@ changed since.`,
 			if isDatabase(args[0]) {
 				return cli.Usagef("name the file of a backup, and not a database")
 			}
+			verifies := f.Cluster != "" || connect.WorldFile(s, f.Sim) != ""
+			if err := cli.Unused(cmd, "without --cluster: no cluster is asked", "endpoint", "min-epoch"); err != nil && !verifies {
+				return err
+			}
 			b, err := backup.Open(args[0])
 			if err != nil {
 				return err
@@ -219,7 +223,7 @@ changed since.`,
 			}
 			v := viewOf(args[0], b.Manifest)
 			v.Next = []string{"Nobody has verified who made it: name the cluster with --cluster"}
-			if f.Cluster != "" || connect.WorldFile(s, f.Sim) != "" {
+			if verifies {
 				cluster.AllowForStores(cmd, &f, b.Manifest)
 				err := f.Believe(ctx, func(ctx context.Context, c *connect.View) (err error) {
 					v.Changed, err = cluster.Compare(ctx, c, b.Manifest)

@@ -66,6 +66,9 @@ type operatorsView struct {
 }
 
 func (f *operatorsFlags) show(cmd *cobra.Command, s *cli.Streams) error {
+	if err := cli.Unused(cmd, "without a change: name one with --add, --remove, --recipient or a --threshold above 0", "key", "with", "out", "old-shares", "threshold"); err != nil {
+		return err
+	}
 	return f.cluster.Look(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 		v.Now = v.FromLeader(ctx)
 		now, err := v.Now.Mandate(v.Manifest)

@@ -135,6 +135,9 @@ func (f *storeFlags) command(s *cli.Streams, use, short, long, example string, d
 	cmd := &cobra.Command{
 		Use: use + " PATH", Short: short, Long: long + storeHelp, Example: example, Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := cli.Unused(cmd, "without --postgres", "schema"); err != nil && f.database == "" {
+				return err
+			}
 			return f.look(cmd.Context(), args[0], do)
 		},
 	}
