@@ -1,6 +1,8 @@
 package integration
 
 import (
+	"encoding/pem"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -45,17 +47,17 @@ func daemonConfigurations(t *testing.T) map[string]string {
 }
 
 // TestConfigurationsOfThePages: the production daemons take every key that the guides show. Here they end because there is
-// no enclave; a mistake in the configuration ends them before, with exit code 2.
+// no enclave; a mistake in the configuration ends them before.
 func TestConfigurationsOfThePages(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
 	all, recovery := daemonConfigurations(t), configurations(t, "docs/recovery.md")
-	if code, out := started(t, "clavigerd", strings.Replace(all["clavigerd"], recovery[0], recovery[1], 1)); code != 1 {
+	if code, out := started(t, "clavigerd", strings.Replace(all["clavigerd"], recovery[0], recovery[1], 1)); !pastConfiguration.MatchString(out) {
 		t.Errorf("for a rehearsal clavigerd ends with exit code %d:\n%s", code, out)
 	}
 	for which, text := range all {
 		daemon, _, _ := strings.Cut(which, " ")
-		if code, out := started(t, daemon, text); code != 1 {
+		if code, out := started(t, daemon, text); !pastConfiguration.MatchString(out) {
 			t.Errorf("%s ends with exit code %d:\n%s", daemon, code, out)
 		}
 		if code, out := started(t, daemon, text+"\nsome_key: 1\n"); code != 2 || !strings.Contains(out, "some_key") {
@@ -64,12 +66,21 @@ func TestConfigurationsOfThePages(t *testing.T) {
 	}
 }
 
+// pastConfiguration matches the reasons for which a daemon ends here after it has read its configuration. The exit code does not tell: it
+// is 2 whenever --check finds a fault, too, such as the missing cluster file.
+var pastConfiguration = regexp.MustCompile(`^(claviger[\w-]*: |\{"error":")(not supported by this environment|this binary pins no cluster|.*address already in use)`)
+
 // started runs a daemon with a configuration, and flags before it, until it ends.
 func started(t *testing.T, daemon, text string, flags ...string) (code int, out string) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "config.yaml")
-	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
+	issued := httptest.NewTLSServer(nil) // any certificate does
+	issued.Close()
+	authority := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: issued.Certificate().Raw})
+	for name, content := range map[string][]byte{filepath.Base(file): []byte(text), "ca.pem": authority, "pccs.pem": authority} {
+		if err := os.WriteFile(filepath.Join(filepath.Dir(file), name), content, 0o600); err != nil {
+			t.Fatal(err)
+		}
 	}
 	cmd := exec.CommandContext(t.Context(), binary(t, daemon), append(flags, file)...)
 	said, _ := cmd.CombinedOutput()

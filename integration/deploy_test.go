@@ -23,7 +23,7 @@ var (
 )
 
 // TestUnitsStartTheDaemons starts what the systemd units start, with the configurations of the guides. No command line is wrong
-// usage, which is exit code 2; here they end because there is no enclave, or because the port is taken.
+// usage; here they end because there is no enclave, or because the port is taken.
 func TestUnitsStartTheDaemons(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
@@ -54,7 +54,7 @@ func TestUnitsStartTheDaemons(t *testing.T) {
 			flags = [][]string{{"--genesis"}, {"--recover"}, {"--rehearse"}}
 		}
 		for _, f := range flags {
-			if code, out := started(t, start[1], configs[start[1]], f...); code != 1 {
+			if code, out := started(t, start[1], configs[start[1]], f...); !pastConfiguration.MatchString(out) {
 				t.Errorf("%s: %s %q ends with exit code %d:\n%s", unit, start[1], f, code, out)
 			}
 		}
