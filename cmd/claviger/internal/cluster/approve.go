@@ -268,7 +268,7 @@ func (v *genesisView) write(w io.Writer) {
 	case !v.Simulated:
 		table.Add("recovery key", "NONE: all keys are lost for ever once a majority of the nodes is lost at a time")
 	}
-	table.Add("open slots", "%d machines may join without a ticket of the operators", v.OpenSlots)
+	writeOpenSlots(table, v.OpenSlots)
 	writeFirstJoinKey(table, v.Moves)
 	table.Add("identity key", "%s", v.IdentityKey)
 	table.Add("manifest", "SHA-256 %s", v.ManifestHash)

@@ -37,7 +37,7 @@ needs no secret: the operators read all of its decisions again in 'claviger clus
 file with the output of 'claviger cluster operator-key --share-key'. Both may be text or JSON.
 
 The nodes after the first get an open slot each, so they join without a ticket. Until they have joined, any machine that satisfies the node
-policy can take such a slot. Check the members before you use the cluster, or give --tickets.`,
+policy can take such a slot. Check the members before you use the cluster. With --tickets and --moves 0, the operators approve each machine.`,
 		Example: `  claviger cluster init production --here here.txt --operator alice.txt --operator bob.txt --operator carol.txt \
     --node kds-a.example --node kds-b.example --node kds-c.example`,
 		Args: cobra.ExactArgs(1),
@@ -215,7 +215,7 @@ func (c *founding) write(w io.Writer) {
 	}
 	table.Add("operators", "%d of %d must sign", c.Threshold, len(c.Operators))
 	table.List("", c.Operators)
-	table.Add("open slots", "%d machines may join without a ticket of the operators", c.OpenSlots)
+	writeOpenSlots(table, c.OpenSlots)
 	writeFirstJoinKey(table, c.Moves)
 	for _, n := range c.Nodes {
 		table.Add("node "+n.Slot, "%s, in %s", n.Peer, filepath.Join(c.Dir, n.Slot))
@@ -235,6 +235,14 @@ func (c *founding) write(w io.Writer) {
 	}
 	for _, n := range c.Nodes[1:] {
 		fmt.Fprintf(w, "  %s %s\n", daemon, in(n, nodeFile))
+	}
+}
+
+// writeOpenSlots shows the open slots of a genesis, and what they give away.
+func writeOpenSlots(table cli.Rows, open uint64) {
+	table.Add("open slots", "%d machines may join without a ticket of the operators", open)
+	if open > 0 {
+		table.Add("", "  anybody's machine that satisfies the node policy and reaches a peer port can take one, and gets the root secrets")
 	}
 }
 
