@@ -90,6 +90,9 @@ func (f *attestFlags) run(cmd *cobra.Command, s *cli.Streams) error {
 		return err
 	}
 	t, err := f.cluster.Open()
+	if err == nil && f.quote != "" {
+		err = t.MayJudge()
+	}
 	if err != nil {
 		return err
 	}
@@ -139,7 +142,7 @@ func (f *attestFlags) print(s *cli.Streams, t *connect.Target, req api.AttestReq
 		writeResult(w, result)
 		cli.Rows{W: w}.Add("nonce", "%s", nonceText(req.Nonce))
 		if f.tokenOut != "" {
-			cli.Rows{W: w}.Add("token", "%s; check it with: claviger attest verify %s", f.tokenOut, hint.Path(f.tokenOut))
+			cli.Rows{W: w}.Add("token", "%s; check it with: claviger attest verify %s --cluster %s", f.tokenOut, hint.Path(f.tokenOut), hint.Path(f.cluster.ClusterFile()))
 		}
 	})
 }

@@ -49,6 +49,7 @@ anything else than affirming; --allow-warning lets warnings pass, such as firmwa
 	}
 	flags := cmd.Flags()
 	f.cluster.RegisterOffline(s, flags)
+	flags.Lookup("cluster").Usage = "cluster `file` that pins the cluster; needed unless a simulator is named"
 	flags.StringVar(&f.want.Constraint, "constraint", "", "`text` of the constraint that must have been applied")
 	flags.BoolVar(&f.want.AnyConstraintUnsafe, "any-constraint-unsafe", false, "take a result by any constraint or none")
 	flags.StringVar(&f.nonce, "nonce", "", "nonce that the result must answer, in `base64url` with padding; default: it must answer none")
@@ -77,6 +78,9 @@ type checked struct {
 }
 
 func (f *tokenFlags) run(s *cli.Streams, name string) error {
+	if !f.cluster.Named() { // a cluster file in the working directory may have come with the result
+		return cli.Usagef("--cluster is missing; name the file that pins the cluster whose results you believe")
+	}
 	v, err := pinnedVerifier(&f.cluster)
 	if err != nil {
 		return err

@@ -126,10 +126,11 @@ func (f *TrustFlags) Register(flags *pflag.FlagSet) {
 
 // RegisterSim adds --sim, for commands that call OpenFor.
 func (f *TrustFlags) RegisterSim(flags *pflag.FlagSet) {
-	flags.StringVar(&f.sim, "sim", "", connect.WorldHelp+"; its root of trust counts for a SIMULATED cluster only")
+	flags.StringVar(&f.sim, "sim", "", "world `file` of the simulator; default $"+connect.SimVariable+"; its root of trust counts for a SIMULATED cluster only")
 }
 
-// OpenFor is Open for evidence about the cluster of a manifest. A simulated cluster gets the root of the simulator's world, a real one never.
+// OpenFor is Open for evidence about the cluster of a manifest. A simulated cluster gets the root of a named world, a real one never.
+// The world of 'claviger dev' is not looked for: a host could send one together with its request for signatures or shares.
 func (f *TrustFlags) OpenFor(s *cli.Streams, m *api.Manifest) (*Trust, error) {
 	switch {
 	case f.root != "" && f.sim != "":
@@ -142,9 +143,6 @@ func (f *TrustFlags) OpenFor(s *cli.Streams, m *api.Manifest) (*Trust, error) {
 	world, err := (&connect.Flags{Streams: s, Sim: f.sim}).World()
 	if err != nil {
 		return nil, err
-	}
-	if world == nil {
-		world, _ = connect.DevWorld(s, m)
 	}
 	if world == nil {
 		return f.Open(s)

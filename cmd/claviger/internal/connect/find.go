@@ -96,11 +96,21 @@ func (f *Flags) Pinned() (*clusterfile.File, error) {
 	case missing:
 		return nil, cli.Usagef("%s does not exist; name the cluster file with --cluster. For a simulated cluster, start 'claviger dev' in this folder, or name its world with --sim or %s",
 			name, SimVariable)
-	case err == nil && dev != "":
-		saySimulated(f.Streams, dev)
+	case err != nil || dev == "":
+		return file, err
 	}
-	return file, err
+	m, err := file.ManifestOf()
+	if err != nil {
+		return nil, err
+	}
+	if world, _ := DevWorld(f.Streams, m); world == nil { // the directory may have come with a checkout
+		return nil, cli.Usagef("%s is not of the simulator in %s; name the cluster that you mean with --cluster", name, dev)
+	}
+	return file, nil
 }
+
+// Named reports whether a flag or the environment names the cluster. Otherwise the working directory decides.
+func (f *Flags) Named() bool { return f.Cluster != "" || WorldFile(f.Streams, f.Sim) != "" }
 
 // Simulated reports whether a simulator is named, or the cluster file is that of 'claviger dev'.
 func (f *Flags) Simulated() bool {
@@ -128,9 +138,12 @@ func (f *Flags) findWorld(t *Target, m *api.Manifest) error {
 	if world == nil {
 		return cli.Usagef("%s is of a SIMULATED cluster, which protects nothing; if you mean it, name its world file with --sim or %s", f.ClusterFile(), SimVariable)
 	}
-	t.World, t.Root = world, world.Root()
-	_, unnamed := f.findCluster()
-	t.unnamed = unnamed != ""
+	for _, e := range t.File.Endpoints {
+		if host, _, _ := net.SplitHostPort(e); !isLocal(host) {
+			return cli.Usagef("the SIMULATED cluster of %s has a node on another machine, %q; if you mean it, name its world file with --sim or %s", f.ClusterFile(), e, SimVariable)
+		}
+	}
+	t.World, t.Root, t.unnamed = world, world.Root(), true
 	if !Listens(t.File.Endpoints) {
 		return devStopped(dir)
 	}
@@ -158,11 +171,22 @@ func Listens(endpoints []string) bool {
 // MaySend refuses to seal to a key of a simulator that nobody has named, if the message leaves this machine. The user has forgotten --cluster then.
 func (t *Target) MaySend(to string) error {
 	u, err := url.Parse(to)
-	if !t.unnamed || err != nil {
+	if !t.unnamed || err != nil || isLocal(u.Hostname()) {
 		return nil
 	}
-	if ip, err := netip.ParseAddr(u.Hostname()); u.Hostname() == "localhost" || err == nil && (ip.IsLoopback() || ip.IsUnspecified()) {
-		return nil
+	return cli.Usagef("%s is on another machine, and the cluster is a simulated one; name a real cluster's file with --cluster, or the simulator with --sim", u.Host)
+}
+
+// MayJudge refuses a verdict on somebody's evidence by a simulator that nobody has named. Its world may have come with the evidence.
+func (t *Target) MayJudge() error {
+	if t.unnamed {
+		return cli.Usagef("the simulator judges no evidence from a file unless you name it; name a cluster with --cluster, or the simulator with --sim or %s", SimVariable)
 	}
-	return cli.Usagef("%s is on another machine, and the only cluster here is the simulated one; name its cluster file with --cluster, or the simulator with --sim", u.Host)
+	return nil
+}
+
+// isLocal reports whether a host is this machine.
+func isLocal(host string) bool {
+	ip, err := netip.ParseAddr(host)
+	return host == "localhost" || err == nil && (ip.IsLoopback() || ip.IsUnspecified())
 }

@@ -53,7 +53,7 @@ type Target struct {
 	Root  attest.Root
 	epoch uint64 // the lowest to accept
 
-	unnamed bool // the cluster of 'claviger dev', because no flag, variable or file names one
+	unnamed bool // World is that of 'claviger dev', and no flag or variable names it
 }
 
 // World opens the simulated world, if one is named.

@@ -197,7 +197,10 @@ func (a *newApp) pinned(s *cli.Streams) (*clusterfile.File, error) {
 	}
 	m, err := file.ManifestOf()
 	a.hardware = err == nil && !m.Root.Simulated
-	if err == nil && a.flags.Cluster == "" && connect.WorldFile(s, a.flags.Sim) == "" {
+	if err == nil && !a.flags.Named() {
+		if _, err := a.flags.Pinned(); err != nil {
+			return nil, err
+		}
 		connect.DevWorld(s, m) // for its notice
 	}
 	return file, nil
