@@ -5,6 +5,7 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/claviger/claviger/enclave/functions/internal/project"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
@@ -15,7 +16,7 @@ func TestAdoptedKeys(t *testing.T) {
 	w := newWorld(t, func(c *Config) { c.Files = files })
 	w.deploy("p", "v1", 1)
 	own := call(t, w.client("p", "v1"), "key")
-	key := bytes.Repeat([]byte{7}, projectKeySize)
+	key := bytes.Repeat([]byte{7}, project.ProjectKeySize)
 	if err := w.owned().Adopt(t.Context(), ownerKey(t), "p", key); !errors.Is(err, ErrProjectNotFound) {
 		t.Errorf("a stranger's order: %v", err)
 	}
@@ -32,7 +33,7 @@ func TestAdoptedKeys(t *testing.T) {
 		t.Error("the functions have the key of this runtime")
 	}
 	call(t, w.client("p", "v1"), "put", "k", "v")
-	if err := w.owned().Adopt(t.Context(), w.owner, "p", bytes.Repeat([]byte{8}, projectKeySize)); !badOrder(err) {
+	if err := w.owned().Adopt(t.Context(), w.owner, "p", bytes.Repeat([]byte{8}, project.ProjectKeySize)); !badOrder(err) {
 		t.Errorf("another key under the data: %v", err)
 	}
 	w.restart()
@@ -57,7 +58,7 @@ func TestAdoptDuringACall(t *testing.T) {
 		ended <- err
 	}()
 	w.entered()
-	if err := w.owned().Adopt(t.Context(), w.owner, "p", bytes.Repeat([]byte{7}, projectKeySize)); err != nil {
+	if err := w.owned().Adopt(t.Context(), w.owner, "p", bytes.Repeat([]byte{7}, project.ProjectKeySize)); err != nil {
 		t.Fatal(err)
 	}
 	w.resume()

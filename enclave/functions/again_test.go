@@ -10,6 +10,9 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/history"
+	"github.com/claviger/claviger/enclave/functions/internal/records"
+	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
@@ -108,8 +111,8 @@ func TestIdleProjectsMakeRoomForSteps(t *testing.T) {
 		w.deploy("p", "v1", 1)
 		c := w.client("p", "v1")
 		call(t, c, "get", "a")
-		full := w.host.budget.Limit() - w.host.budget.Used()
-		if !w.host.budget.Reserve(full) {
+		full := w.host.cfg.Budget.Limit() - w.host.cfg.Budget.Used()
+		if !w.host.cfg.Budget.Reserve(full) {
 			t.Fatal("the budget changes")
 		}
 		ended := make(chan struct{})
@@ -130,7 +133,7 @@ func TestIdleProjectsMakeRoomForSteps(t *testing.T) {
 				more = false
 			}
 		}
-		w.host.budget.Release(full)
+		w.host.cfg.Budget.Release(full)
 	})
 }
 
@@ -188,7 +191,7 @@ func TestNewerDataBeforeRequests(t *testing.T) {
 				}
 				continue
 			}
-			seen := func(c *Client) stateID {
+			seen := func(c *Client) history.State {
 				t.Helper()
 				s, ok := w.host.marks.open(c.Target.Project, marksOf(c)[len(marksOf(c))-1])
 				if !ok {
@@ -207,7 +210,7 @@ func TestNewerDataBeforeRequests(t *testing.T) {
 func TestRequestsGoBeforeClaims(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
-		time.Sleep(2 * pulse)
+		time.Sleep(2 * site.Pulse)
 		s.deploys("p", "v1", Settings{})
 		c := s.at(0, "p", "v1")
 		for i := range s.hosts {
@@ -226,7 +229,7 @@ func TestRequestsGoBeforeClaims(t *testing.T) {
 		s.runner.resume <- struct{}{}
 		time.Sleep(time.Second)
 		err := store.Update(t.Context(), func(tx *persist.Tx) error {
-			return errors.Join(tx.Put([]byte(prefixUser+"a"), []byte("claimed")), claims.end(tx))
+			return errors.Join(tx.Put([]byte(records.PrefixUser+"a"), []byte("claimed")), claims.end(tx))
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -241,7 +244,7 @@ func TestRequestsGoBeforeClaims(t *testing.T) {
 func TestSlowCallAmongQuickOnes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
-		time.Sleep(2 * pulse) // until they know each other
+		time.Sleep(2 * site.Pulse) // until they know each other
 		s.deploys("p", "v1", Settings{})
 		const run = 2 * time.Second
 		var over atomic.Bool
@@ -293,7 +296,7 @@ func TestSlowCallAmongQuickOnes(t *testing.T) {
 func TestClaimsEnd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
-		time.Sleep(2 * pulse)
+		time.Sleep(2 * site.Pulse)
 		s.deploys("p", "v1", Settings{})
 		c := s.at(0, "p", "v1")
 		call(t, c, "add", "a")
@@ -317,7 +320,7 @@ func TestClaimsEnd(t *testing.T) {
 		}
 		claimed(s.hosts[1].host.holder())
 		s.kill(1)
-		time.Sleep((missedGone + 1) * pulse)
+		time.Sleep((site.MissedGone + 1) * site.Pulse)
 		if d := took(func() { call(t, c, "add", "a") }); d > time.Second {
 			t.Errorf("the claim of a host that is gone lasts for %v", d)
 		}

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/stored"
 )
@@ -15,28 +16,28 @@ func TestAnnexOfALaterHost(t *testing.T) {
 	files := persisttest.NewFiles()
 	w := newWorld(t, func(c *Config) { c.Files = files })
 	w.deploy("a", "v1", 1)
-	if files.Bytes(annex) != nil {
+	if files.Bytes(catalog.InfoFile) != nil {
 		t.Fatal("an annex that says nothing was written")
 	}
 	const later = `{"quotas":[{"project":"a","bytes":5}]}`
-	files.Set(annex, []byte(later))
+	files.Set(catalog.InfoFile, []byte(later))
 	w.restart()
 	w.deploy("b", "v1", 1)
-	if got := call(t, w.client("a", "v1"), "echo"); got != "[]" || string(files.Bytes(annex)) != later {
-		t.Errorf("echo gives %s beside %s", got, files.Bytes(annex))
+	if got := call(t, w.client("a", "v1"), "echo"); got != "[]" || string(files.Bytes(catalog.InfoFile)) != later {
+		t.Errorf("echo gives %s beside %s", got, files.Bytes(catalog.InfoFile))
 	}
 	if err := w.host.Close(); err != nil {
 		t.Fatal(err)
 	}
-	files.Set(annex, []byte(`{"version":2,"quotas":{}}`))
+	files.Set(catalog.InfoFile, []byte(`{"version":2,"quotas":{}}`))
 	if _, err := New(t.Context(), w.cfg); !errors.Is(err, stored.ErrLater) || !strings.Contains(err.Error(), "projects.json") {
 		t.Errorf("an annex of a later version: %v", err)
 	}
-	files.Set(annex, make([]byte, maxAnnex+1))
+	files.Set(catalog.InfoFile, make([]byte, maxAnnex+1))
 	if _, err := New(t.Context(), w.cfg); !errors.Is(err, ErrFormat) {
 		t.Errorf("a huge annex: %v", err)
 	}
-	files.Set(annex, make([]byte, maxAnnex))
+	files.Set(catalog.InfoFile, make([]byte, maxAnnex))
 	if _, err := New(t.Context(), w.cfg); err == nil || errors.Is(err, ErrFormat) {
 		t.Errorf("an annex of zeros: %v", err)
 	}

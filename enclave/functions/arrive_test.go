@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
@@ -111,7 +112,7 @@ func TestTwoHostsBringOneProject(t *testing.T) {
 				t.Errorf("host %d has %s", i, got)
 			}
 		}
-		if there, err := persist.Exists(hosts[1].cfg.Files, apart+storeName(s.project("p"))); err != nil || !there {
+		if there, err := persist.Exists(hosts[1].cfg.Files, catalog.Apart+storeName(s.project("p"))); err != nil || !there {
 			t.Errorf("the other data is gone: %v", err)
 		}
 	})

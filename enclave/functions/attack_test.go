@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
@@ -22,7 +23,7 @@ import (
 // capture seals a call without sending it.
 func (w *world) capture(c *Client, function string, list ...string) ([]byte, *CallOpener) {
 	w.t.Helper()
-	sealed, opener, err := SealCall(c.Target, w.host.window.now(), function, args(list...))
+	sealed, opener, err := SealCall(c.Target, w.host.session(), function, args(list...))
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -47,7 +48,7 @@ func TestHostSwapsRequests(t *testing.T) {
 		"altered":           func() ([]byte, error) { return w.host.Call(t.Context(), p, "put", v1, altered) },
 		"as a deployment":   func() ([]byte, error) { return w.host.Deploy(t.Context(), p, sealed) },
 	} {
-		if reply, err := attack(); !errors.Is(err, errCannotOpen) || reply != nil {
+		if reply, err := attack(); !errors.Is(err, wire.ErrCannotOpen) || reply != nil {
 			t.Errorf("%s: %v, want a request that does not open", name, err)
 		}
 	}
@@ -276,7 +277,7 @@ func TestOneSessionForManyCalls(t *testing.T) {
 	if asked != 1 {
 		t.Errorf("the client asked for its session %d times", asked)
 	}
-	w.host.window = newWindow(sessionCalls, w.host.window.ids) // as after a restart
+	w.host.window = newWindow(site.SessionCalls, w.host.window.ids) // as after a restart
 	call(t, c, "echo")
 	if asked != 2 {
 		t.Errorf("the client asked for its session %d times, want 2", asked)
@@ -375,7 +376,7 @@ func TestHostReplaysADeployment(t *testing.T) {
 	if err := deliver(); !errors.Is(err, ErrStaleSequence) {
 		t.Errorf("the old deployment: %v, want ErrStaleSequence", err)
 	}
-	if _, err := w.host.Deploy(t.Context(), w.project("q"), sealed); !errors.Is(err, errCannotOpen) {
+	if _, err := w.host.Deploy(t.Context(), w.project("q"), sealed); !errors.Is(err, wire.ErrCannotOpen) {
 		t.Errorf("delivered to another project: %v", err)
 	}
 	if _, err := w.client("p", "x").Deploy(t.Context(), w.owner, "p", []byte("broken"), 3); err == nil {
@@ -538,7 +539,7 @@ func TestRefusedDeploymentsTakeNoPlace(t *testing.T) {
 	if refused != 4 {
 		t.Fatalf("%d of 4 deployments refused", refused)
 	}
-	if n, _ := w.host.disk.totals(); n != 0 {
+	if n, _ := w.host.local.Disk.Totals(); n != 0 {
 		t.Errorf("%d projects are left of refused deployments", n)
 	}
 	if _, err := w.client("honest", "v1").Deploy(t.Context(), w.owner, "honest", []byte("v1"), 1); err != nil {

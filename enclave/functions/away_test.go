@@ -9,6 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/catalog"
+	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
@@ -42,23 +44,23 @@ func TestCallsWhileTheClusterIsAway(t *testing.T) {
 			registers := c.Registers
 			c.Registers = func(id ProjectID) persist.Register { return silent{registers(id), &on} }
 		})
-		time.Sleep(2 * pulse) // until they know each other
+		time.Sleep(2 * site.Pulse) // until they know each other
 		c := s.deploys("p", "v1", Settings{})
 		call(t, c, "add", "count")
 		on.Store(true)
-		for _, most := range []time.Duration{lookTime, 0} {
+		for _, most := range []time.Duration{catalog.LookTime, 0} {
 			begin := time.Now()
 			_, err := c.Call(t.Context(), "add", args("count"))
 			if took := time.Since(begin); !errors.Is(err, ErrBusy) || errors.Is(err, ErrUnknown) || took > most {
 				t.Errorf("after %v: %v, want ErrBusy within %v", took, err, most)
 			}
-			time.Sleep(pulse + commonTime)
+			time.Sleep(site.Pulse + catalog.StoreTime)
 		}
 		if err := s.host0().Ready(); !errors.Is(err, persist.ErrRegister) {
 			t.Errorf("the host is ready, or does not know what it lacks: %v", err)
 		}
 		on.Store(false)
-		time.Sleep(pulse + commonTime)
+		time.Sleep(site.Pulse + catalog.StoreTime)
 		if got := call(t, c, "get", "count"); got != `"x"` {
 			t.Errorf("refused calls have happened: %s", got)
 		}
@@ -93,7 +95,7 @@ func TestCallsWhileTheTableIsFull(t *testing.T) {
 		if _, err := c.Call(t.Context(), "add", args("count")); !errors.Is(err, ErrRefused) || !errors.Is(err, ErrStorage) {
 			t.Errorf("the next write: %v, want ErrRefused", err)
 		}
-		time.Sleep(2 * pulse)
+		time.Sleep(2 * site.Pulse)
 		if err := s.host0().Ready(); !errors.Is(err, persist.ErrNoRoom) {
 			t.Errorf("the host is ready, or does not know what it lacks: %v", err)
 		}
@@ -101,7 +103,7 @@ func TestCallsWhileTheTableIsFull(t *testing.T) {
 			t.Errorf("while it is full: %s", got)
 		}
 		on.Store(false)
-		time.Sleep(2 * pulse)
+		time.Sleep(2 * site.Pulse)
 		call(t, c, "add", "count")
 		if got := call(t, c, "get", "count"); got != `"xx"` {
 			t.Errorf("with room again: %s", got)

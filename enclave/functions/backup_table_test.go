@@ -11,6 +11,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/kds/api"
@@ -36,7 +37,7 @@ func backupOf(t *testing.T, h *Host) *backup.Backup {
 }
 
 // inFiles returns a host that has had a project in files, and has ended.
-func (s *site) inFiles(project string) *world {
+func (s *testSite) inFiles(project string) *world {
 	s.t.Helper()
 	cfg := s.cfg
 	cfg.Files, cfg.Table, cfg.Address = persisttest.NewFiles(), nil, ""
@@ -68,7 +69,7 @@ func TestBackupOfASite(t *testing.T) {
 		synctest.Wait()
 
 		b := backupOf(t, s.hosts[1].host)
-		if b.Database.Stores != 4 || len(b.Left) != 0 || len(b.Stores) != 1 || b.Stores[0].Register != storeKeyName(commonID) {
+		if b.Database.Stores != 4 || len(b.Left) != 0 || len(b.Stores) != 1 || b.Stores[0].Register != storeKeyName(hostsID) {
 			t.Fatalf("%d stores, with registers %+v, left out %+v", b.Database.Stores, b.Stores, b.Left)
 		}
 		projects := []string{"plain", "anew", "moved"}
@@ -82,8 +83,8 @@ func TestBackupOfASite(t *testing.T) {
 			}
 		}
 		table := new(persisttest.Table)
-		n, _, err := registers.register(commonID).Read(t.Context())
-		if err := errors.Join(err, b.Fill(t.Context(), table, "b"), registers.register(commonID).Swap(t.Context(), n+1, b.Stores[0].State)); err != nil {
+		n, _, err := registers.register(hostsID).Read(t.Context())
+		if err := errors.Join(err, b.Fill(t.Context(), table, "b"), registers.register(hostsID).Swap(t.Context(), n+1, b.Stores[0].State)); err != nil {
 			t.Fatal(err)
 		}
 		s.cfg.Table, s.hosts = table, nil
@@ -203,7 +204,7 @@ func TestBackupAfterARefusedDeployment(t *testing.T) {
 		// A project whose card is as empty is still missed, because the heads know it.
 		s.deploys("hidden", "v1", Settings{})
 		id := s.project("hidden")
-		if err := errors.Join(s.host0().cards.write(id, &card{}), s.cfg.Table.Remove(t.Context(), storeName(id))); err != nil {
+		if err := errors.Join(s.host0().cards.write(id, &catalog.Entry{}), s.cfg.Table.Remove(t.Context(), storeName(id))); err != nil {
 			t.Fatal(err)
 		}
 		if b := backupOf(t, s.host0()); len(b.Left) != 1 || b.Left[0].Name != storeName(id) {

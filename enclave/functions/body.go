@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/internal/httpserver"
 )
@@ -27,9 +28,9 @@ var (
 
 // readBody reads the whole body, at most maxDocument bytes. The caller gives its
 // bytes back with free, also after an error.
-func (h *Host) readBody(w http.ResponseWriter, r *http.Request) (body []byte, free func(), err error) {
+func readBody(w http.ResponseWriter, r *http.Request, room *engine.Budget) (body []byte, free func(), err error) {
 	taken := int64(0)
-	free = func() { h.bodies.Release(taken) }
+	free = func() { room.Release(taken) }
 	if r.ContentLength < 0 {
 		return nil, free, errLength
 	}
@@ -37,7 +38,7 @@ func (h *Host) readBody(w http.ResponseWriter, r *http.Request) (body []byte, fr
 	control := http.NewResponseController(w)
 	_ = control.SetReadDeadline(time.Now().Add(bodyPace.Time(r.ContentLength)))
 	body, err = httpserver.ReadBody(w, r, wire.MaxDocument, func(more int64) bool {
-		if !h.bodies.Reserve(more) {
+		if !room.Reserve(more) {
 			return false
 		}
 		taken += more

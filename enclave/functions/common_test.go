@@ -8,17 +8,20 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
 // at returns a client of one host.
-func (s *site) at(host int, project, code string) *Client { return s.hosts[host].client(project, code) }
+func (s *testSite) at(host int, project, code string) *Client {
+	return s.hosts[host].client(project, code)
+}
 
 // A caller who gives all calls the same invocation, each for the session of another host, stays within its limits.
 func TestLimitsHoldForOneInvocation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
-		time.Sleep(2 * pulse) // until they know each other
+		time.Sleep(2 * site.Pulse) // until they know each other
 		key := make([]byte, CallerKeySize)
 		c := s.deploys("p", "v1", Settings{Callers: []Caller{{Name: "a", Key: HashCallerKey(key), AtOnce: 1}}})
 		c.Target.Key = key
@@ -26,7 +29,7 @@ func TestLimitsHoldForOneInvocation(t *testing.T) {
 		var began atomic.Int64
 		var all sync.WaitGroup
 		for _, host := range s.hosts {
-			m := wire.CallMessage{Session: host.host.window.now(), Invocation: invocation, Args: args()}
+			m := wire.CallMessage{Session: host.host.session(), Invocation: invocation, Args: args()}
 			sealed, opener, err := sealCall(c.Target, "wait", m, wire.Speaks)
 			if err != nil {
 				t.Fatal(err)

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/project"
+	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
@@ -121,7 +123,7 @@ func TestDeletionForgetsAdoptedKey(t *testing.T) {
 			w := newWorld(t, change)
 			w.deploy("p", "v1", 1)
 			own := call(t, w.client("p", "v1"), "key")
-			if err := w.owned().Adopt(t.Context(), w.owner, "p", bytes.Repeat([]byte{7}, projectKeySize)); err != nil {
+			if err := w.owned().Adopt(t.Context(), w.owner, "p", bytes.Repeat([]byte{7}, project.ProjectKeySize)); err != nil {
 				t.Fatal(err)
 			}
 			if adopted := call(t, w.client("p", "v1"), "key"); adopted == own {
@@ -146,7 +148,7 @@ func TestDeletionLeavesNothing(t *testing.T) {
 	t.Parallel()
 	files, runner := persisttest.NewFiles(), &imagingRunner{fakeRunner: newRunner(), build: "a"}
 	w := newLocalWorld(t, withRegisters, func(c *Config) { c.Files, c.Runner = files, runner })
-	w.host.worthKeeping = 0
+	w.host.pool.WorthKeeping = 0
 	w.scheduled("v1", 1, Settings{Schedules: []Schedule{{Every: time.Hour, Function: "add", Args: []byte(`["x"]`)}}})
 	call(t, w.client("p", "v1"), "put", "k", "v")
 	if !slices.Contains(files.Names(), imageName(w.project("p"))) {
@@ -178,7 +180,7 @@ func TestDeletionLeavesNothing(t *testing.T) {
 	}
 	if err := p.store.View(t.Context(), func(tx *persist.Tx) error {
 		for key := range tx.Keys(nil) {
-			if !strings.HasPrefix(string(key), prefixSystem) || strings.HasPrefix(string(key), keyCode) {
+			if !strings.HasPrefix(string(key), prefixSystem) || strings.HasPrefix(string(key), records.KeyCode) {
 				t.Errorf("%q is left", key)
 			}
 		}
@@ -207,7 +209,7 @@ func TestDeletionSurvivesCrashes(t *testing.T) {
 					}
 				})
 				w.deploy("p", "v1", 2)
-				if err := w.owned().Adopt(t.Context(), w.owner, "p", bytes.Repeat([]byte{7}, projectKeySize)); err != nil {
+				if err := w.owned().Adopt(t.Context(), w.owner, "p", bytes.Repeat([]byte{7}, project.ProjectKeySize)); err != nil {
 					t.Fatal(err)
 				}
 				call(t, w.client("p", "v1"), "put", "k", "v")

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
@@ -24,7 +25,7 @@ func (r heldRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
 
 // atEachLook runs a test on a site once for each look of the second host at the project "p". The test calls hold with what the first host does
 // while the second one stands still at that look.
-func atEachLook(t *testing.T, test func(t *testing.T, s *site, hold func(meanwhile func()))) {
+func atEachLook(t *testing.T, test func(t *testing.T, s *testSite, hold func(meanwhile func()))) {
 	for look, held := int64(1), true; held; look++ {
 		held = false
 		synctest.Test(t, func(t *testing.T) {
@@ -55,7 +56,7 @@ func atEachLook(t *testing.T, test func(t *testing.T, s *site, hold func(meanwhi
 // A deletion ends the deployment that is in force when it commits, also if another host has just put that one into force. Otherwise the
 // deployment could be delivered again, and a sealed project could get other code.
 func TestDeletionBesideADeployment(t *testing.T) {
-	atEachLook(t, func(t *testing.T, s *site, hold func(func())) {
+	atEachLook(t, func(t *testing.T, s *testSite, hold func(func())) {
 		first, second := s.at(0, "p", "v2"), s.at(1, "p", "v1")
 		s.deploy("p", "v1", 1)
 		call(t, second, "echo")
@@ -82,21 +83,23 @@ func TestDeletionBesideADeployment(t *testing.T) {
 
 // A host that is late with one deletion does not end the next one before its data is gone.
 func TestLateHostEndsNoOtherDeletion(t *testing.T) {
-	atEachLook(t, func(t *testing.T, s *site, hold func(func())) {
+	atEachLook(t, func(t *testing.T, s *testSite, hold func(func())) {
 		s.deploy("p", "v1", 1)
 		var stores [2]*persist.Map
 		for i := range stores {
 			call(t, s.at(i, "p", "v1"), "echo")
 			stores[i] = s.hosts[i].host.projects[s.project("p")].store
 		}
-		key := []byte(prefixUser + "k")
+		key := []byte(records.PrefixUser + "k")
 		begin := func() error { // a project with data, whose deletion begins
-			return stores[0].Update(t.Context(), func(tx *persist.Tx) error { return errors.Join(tx.Put(key, nil), tx.Put([]byte(keyDeleted), nil)) })
+			return stores[0].Update(t.Context(), func(tx *persist.Tx) error {
+				return errors.Join(tx.Put(key, nil), tx.Put([]byte(records.KeyDeleted), nil))
+			})
 		}
 		err := begin()
 		var others error
-		hold(func() { others = errors.Join(finishDeletion(t.Context(), stores[0]), begin()) })
-		err = errors.Join(err, finishDeletion(t.Context(), stores[1]), finishDeletion(t.Context(), stores[0]))
+		hold(func() { others = errors.Join(records.FinishDeletion(t.Context(), stores[0]), begin()) })
+		err = errors.Join(err, records.FinishDeletion(t.Context(), stores[1]), records.FinishDeletion(t.Context(), stores[0]))
 		there := false
 		err = errors.Join(err, others, stores[0].View(t.Context(), func(tx *persist.Tx) (err error) {
 			there, err = tx.Has(key)
@@ -129,7 +132,7 @@ func TestDeletedProjectsStayEmpty(t *testing.T) {
 		if err := <-done; !errors.Is(err, ErrRefused) {
 			t.Errorf("a call that writes after the deletion: %v", err)
 		}
-		s.hosts[1].host.evict() // which writes the log
+		s.hosts[1].host.pool.Evict() // which writes the log
 		if lines, err := first.OwnerLog(t.Context(), s.owner, "p", 0); err != nil || len(lines) > 0 {
 			t.Errorf("the log of a deleted project: %+v, %v", lines, err)
 		}

@@ -85,7 +85,7 @@ func TestNobodyElseBeginsAProjectAnew(t *testing.T) {
 	w.deploy("p", "v1", 1)
 	files, mallory := persisttest.NewFiles(), ownerKey(t)
 	o := w.other(files)
-	session := o.host.window.now()
+	session := o.host.session()
 	message := func(sequence uint64, by ed25519.PrivateKey, order wire.OrderMessage) wire.DeployMessage {
 		t.Helper()
 		d, err := SignDeployment(w.owner, "p", testRuntime, []byte("v1"), sequence)

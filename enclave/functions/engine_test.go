@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/project"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/enclave/persist"
@@ -221,7 +222,7 @@ func TestReleasedDeployments(t *testing.T) {
 	for sequence, tc := range []struct {
 		reader uint64
 		want   string
-	}{{0, `[{},1]`}, {strictSince, `[[["secret",1],["a",2]],1]`}, {orderSince, `[[["secret",1],["a",2]],-1]`}, {strictSince - 1, `[{},1]`}} {
+	}{{0, `[{},1]`}, {project.StrictSince, `[[["secret",1],["a",2]],1]`}, {project.OrderSince, `[[["secret",1],["a",2]],-1]`}, {project.StrictSince - 1, `[{},1]`}} {
 		d, err := SignDeployment(o.owner, "p", testRuntime, []byte(code), uint64(sequence+1))
 		if err != nil {
 			t.Fatal(err)

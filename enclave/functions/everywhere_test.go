@@ -7,6 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/project"
+	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
@@ -95,7 +97,7 @@ func TestReplacedCodeStaysReplacedEverywhere(t *testing.T) {
 		if _, err := w.lone("v2", 2); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(lookAgain)
+		time.Sleep(project.LookAgain)
 		refused(t, old, CodeElsewhere, "key")
 		refused(t, old, CodeElsewhere, "key")
 		if err := o.host.Close(); err != nil {
@@ -115,7 +117,7 @@ func TestReplacedCodeStaysReplacedEverywhere(t *testing.T) {
 		}
 		// The first host stores data again: the others end.
 		w.deploy("p", "v2", 3)
-		time.Sleep(lookAgain)
+		time.Sleep(project.LookAgain)
 		refused(t, next, CodeElsewhere, "key")
 	})
 }
@@ -132,7 +134,7 @@ func TestForeignSessions(t *testing.T) {
 			}
 		}
 		c := w.client(name, "v1")
-		sealed, opener, err := SealCall(c.Target, w.host.window.now(), "echo", args())
+		sealed, opener, err := SealCall(c.Target, w.host.session(), "echo", args())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -179,7 +181,7 @@ func TestDeletedCodeStaysDeletedEverywhere(t *testing.T) {
 		if _, err := w.other(persisttest.NewFiles()).lone("v1", 1); !errors.Is(err, ErrStaleSequence) {
 			t.Errorf("an empty disk took the deleted deployment: %v", err)
 		}
-		time.Sleep(lookAgain)
+		time.Sleep(project.LookAgain)
 		refused(t, beside, CodeElsewhere, "key")
 		if _, err := beside.Delete(t.Context(), w.owner, "p"); err != nil {
 			t.Fatal(err)
@@ -206,10 +208,10 @@ func TestCutOffHostRunsNoCodeWithoutData(t *testing.T) {
 		}
 		network.away.Store(true)
 		call(t, old, "key")
-		time.Sleep(lookAgain)
+		time.Sleep(project.LookAgain)
 		refused(t, old, CodeBusy, "key")
 		network.away.Store(false)
-		time.Sleep(pulse)
+		time.Sleep(site.Pulse)
 		call(t, old, "key")
 
 		network.away.Store(true)
@@ -217,12 +219,12 @@ func TestCutOffHostRunsNoCodeWithoutData(t *testing.T) {
 			t.Fatal(err)
 		}
 		for range 3 {
-			time.Sleep(lookAgain)
+			time.Sleep(project.LookAgain)
 			refused(t, old, CodeBusy, "key")
 			refused(t, old, CodeBusy, "key")
 		}
 		network.away.Store(false)
-		time.Sleep(pulse)
+		time.Sleep(site.Pulse)
 		refused(t, old, CodeElsewhere, "key")
 	})
 }
@@ -239,10 +241,10 @@ func TestProjectWithoutDataOutlivesItsStore(t *testing.T) {
 		c.Target.TellOwner = true
 		network.away.Store(true)
 		call(t, c, "echo")
-		time.Sleep(lookAgain)
+		time.Sleep(project.LookAgain)
 		refused(t, c, CodeBusy, "echo")
 		network.away.Store(false)
-		time.Sleep(pulse)
+		time.Sleep(site.Pulse)
 		call(t, c, "echo")
 	})
 }

@@ -93,7 +93,7 @@ func TestManyEntriesExpireAtOnce(t *testing.T) {
 	w := newLocalWorld(t, func(c *Config) { c.Clock = clock.now })
 	w.deploy("p", "v1", 1)
 	c := w.client("p", "v1")
-	before, used := w.records("p"), w.host.budget.Used()
+	before, used := w.records("p"), w.host.cfg.Budget.Used()
 	call(t, c, "lendMany", strings.Repeat("k", 900))
 	clock.advance(time.Minute)
 	if got := call(t, c, "get", "k"); got != "null" {
@@ -102,7 +102,7 @@ func TestManyEntriesExpireAtOnce(t *testing.T) {
 	if n := w.records("p"); n != before {
 		t.Errorf("%d records are left", n-before)
 	}
-	if n := w.host.budget.Used(); n != used {
+	if n := w.host.cfg.Budget.Used(); n != used {
 		t.Errorf("%d bytes of the budget are not given back", n-used)
 	}
 }

@@ -9,6 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/catalog"
+	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
@@ -69,13 +71,13 @@ func TestInventedProjectWhileTheClusterIsAway(t *testing.T) {
 		})
 		c := s.client("invented", "v1")
 		on.Store(true)
-		for _, most := range []time.Duration{lookTime, 0} {
+		for _, most := range []time.Duration{catalog.LookTime, 0} {
 			begin := time.Now()
 			_, err := c.Call(t.Context(), "get", args("a"))
 			if took := time.Since(begin); !errors.Is(err, ErrBusy) || took > most {
 				t.Errorf("after %v: %v, want ErrBusy within %v", took, err, most)
 			}
-			time.Sleep(pulse + commonTime)
+			time.Sleep(site.Pulse + catalog.StoreTime)
 		}
 	})
 }

@@ -155,7 +155,7 @@ func (p fakeProgram) run(ctx context.Context, function string, args []string, h 
 		if len(args) > 2 {
 			p.r.inside <- struct{}{}
 			<-p.r.resume
-			if err := h.(*invocation).reach(ctx); err != nil {
+			if err := h.(reacher).Reach(ctx); err != nil {
 				return nil, err
 			}
 		}
@@ -163,7 +163,7 @@ func (p fakeProgram) run(ctx context.Context, function string, args []string, h 
 	case "askAdd": // asks another server after it has read, and then writes
 		v, _, err := h.KVGet(ctx, args[0])
 		if err == nil {
-			err = h.(*invocation).reach(ctx)
+			err = h.(reacher).Reach(ctx)
 		}
 		if err != nil {
 			return nil, err

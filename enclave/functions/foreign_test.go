@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
@@ -48,7 +49,7 @@ func TestOtherHostsRefuseNothingForGood(t *testing.T) {
 			t.Parallel()
 			w := newLocalWorld(t, withRegisters)
 			w.deploy("p", "v1", 1)
-			to, m := w.client("p", "v1").Target, wire.CallMessage{Session: w.host.window.now(), Invocation: wire.NewInvocation(), Args: args("count")}
+			to, m := w.client("p", "v1").Target, wire.CallMessage{Session: w.host.session(), Invocation: wire.NewInvocation(), Args: args("count")}
 			if err := w.deliver(to, "add", m); err != nil {
 				t.Fatal(err)
 			}
@@ -72,9 +73,9 @@ func TestHostThatIsCutOffRefusesNothingForGood(t *testing.T) {
 		s.cut["host-0"] = true
 		s.mu.Unlock()
 		table.away.Store(true)
-		time.Sleep(2 * pulse)
+		time.Sleep(2 * site.Pulse)
 		for _, later := range []bool{false, true} {
-			m := wire.CallMessage{Session: s.host0().window.now(), Invocation: wire.NewInvocation(), Args: args("count"), Later: later}
+			m := wire.CallMessage{Session: s.host0().session(), Invocation: wire.NewInvocation(), Args: args("count"), Later: later}
 			if err := other.deliver(to, "add", m); !errors.Is(err, ErrUnknown) {
 				t.Errorf("later %v: the caller of a call that will run is told: %v", later, err)
 			}
@@ -124,7 +125,7 @@ func TestSameCodeWithAndWithoutData(t *testing.T) {
 		name, function string
 		later          bool
 	}{{"kv", "add", false}, {"fetch", "fetch", false}, {"another list of callers", "delete", false}, {"for later", "add", true}} {
-		m := wire.CallMessage{Session: w.host.window.now(), Invocation: wire.NewInvocation(), Args: args("count"), Later: tc.later}
+		m := wire.CallMessage{Session: w.host.session(), Invocation: wire.NewInvocation(), Args: args("count"), Later: tc.later}
 		if err := w.deliver(c.Target, tc.function, m); err != nil {
 			t.Fatal(err)
 		}
@@ -139,7 +140,7 @@ func TestSameCodeWithAndWithoutData(t *testing.T) {
 
 	// No host with data runs the call of a caller who relies on data: none. So that caller learns what is wrong.
 	c.Target.Promise = DataNone
-	m := wire.CallMessage{Session: w.host.window.now(), Invocation: wire.NewInvocation(), Args: args("count")}
+	m := wire.CallMessage{Session: w.host.session(), Invocation: wire.NewInvocation(), Args: args("count")}
 	if err := w.deliver(c.Target, "add", m); !errors.Is(err, ErrPromise) {
 		t.Errorf("with data: %v", err)
 	}

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/ratiotest"
@@ -43,7 +44,7 @@ func TestHostsShareImages(t *testing.T) {
 		runner := &imagingRunner{fakeRunner: newRunner(), build: "a"}
 		table := &seeing{Table: new(persisttest.Table)}
 		s := newSite(t, 1, func(c *Config) { c.Runner, c.Table = runner, table })
-		s.host0().worthKeeping = 0
+		s.host0().pool.WorthKeeping = 0
 		deploy := func(project, code string, sequence uint64) {
 			t.Helper()
 			if _, err := s.at(0, project, code).Deploy(t.Context(), s.owner, project, []byte(code), sequence); err != nil {
@@ -56,7 +57,7 @@ func TestHostsShareImages(t *testing.T) {
 			t.Helper()
 			before := runner.loaded.Load()
 			w := s.join()
-			w.host.worthKeeping = 0
+			w.host.pool.WorthKeeping = 0
 			want(t, call(t, w.client(project, code), "version"), fmt.Sprintf("%q", code))
 			synctest.Wait()
 			if n := runner.loaded.Load() - before; n != evaluations {
@@ -108,7 +109,7 @@ func TestHostsShareImages(t *testing.T) {
 }
 
 // images returns the stores of all images that the hosts know.
-func (s *site) images() (list []string) {
+func (s *testSite) images() (list []string) {
 	s.t.Helper()
 	err := s.host0().common.store.View(s.t.Context(), func(tx *persist.Tx) error {
 		for key := range tx.Keys([]byte(prefixImage)) {
@@ -206,13 +207,13 @@ func BenchmarkColdCall(b *testing.B) {
 		b.Fatal(err)
 	}
 	s.start()
-	s.host0().worthKeeping = time.Hour
+	s.host0().pool.WorthKeeping = time.Hour
 	c = s.client("p", code.String())
 	cold := func(images func(string, [][]byte) [][]byte) func() error {
 		return func() error {
-			for s.host0().evict() {
+			for s.host0().pool.Evict() {
 			}
-			if err := remove(s.cfg.Files, imageName(s.project("p"))); err != nil {
+			if err := catalog.RemoveFile(s.cfg.Files, imageName(s.project("p"))); err != nil {
 				return err
 			}
 			table.images = images

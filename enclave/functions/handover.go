@@ -1,27 +1,26 @@
 package functions
 
 import (
+	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
 
+	"github.com/claviger/claviger/enclave/functions/internal/catalog"
+	"github.com/claviger/claviger/enclave/functions/internal/keyring"
+	"github.com/claviger/claviger/enclave/functions/internal/project"
+	"github.com/claviger/claviger/enclave/functions/internal/records"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/internal/stores"
 )
 
 // HeirRegister is the register by which people hand the projects of a runtime that is one build to a policy. It belongs to the constraint of the
-// build, and holds the policy's id: only the build itself and the cluster's operators can write it.
+// build, and holds the policy's id. Only the build itself and the cluster's operators can write it.
 const HeirRegister = "enclave/functions/readable-by-policy"
-
-// Keys of a store that was handed over.
-const (
-	keyHalf   = "s/half"    // not all of it is there
-	keyFormer = "s/runtime" // the runtime for which the deployment of before was signed
-)
-
-var errHalf = fmt.Errorf("%w: it is a copy that was never finished", persist.ErrCorrupt)
 
 // Binding is what the projects of a runtime are bound to.
 type Binding struct {
@@ -32,8 +31,8 @@ type Binding struct {
 }
 
 // Handover gives the projects of a runtime that is one build to a runtime that people have named. Only the build can do it, before it makes a
-// Host. Everything that a project has goes along: data, code, settings, accepted calls and results, logs, and the keys that functions encrypt
-// with. Of the keys that belong to one version of the code, those of versions go along that are in force, were, or have data.
+// Host. Everything goes along: data, code, settings, accepted calls and results, logs, and the keys that functions encrypt with. The key of a
+// version of the code goes along if that version is in force, was in force, or has data.
 type Handover struct {
 	Files    persist.Files
 	From, To Binding // the registers of From are persist.RemovableRegisters
@@ -45,164 +44,214 @@ type Handover struct {
 	Logger *slog.Logger
 }
 
+const handoverCache = 8 << 20 // bytes
+
+// handover is one run of a Handover.
+type handover struct {
+	*Handover
+	from, to    catalog.Config
+	moved, left int
+}
+
 // Run moves what belongs to From. It can be stopped anywhere, and goes on when it is called again. Left is how many projects could not move; the
 // log says why.
 func (h *Handover) Run(ctx context.Context) (moved, left int, err error) {
-	keys := keylife.Of(h.To.Keys)
-	if _, err := keys.Refresh(ctx); err != nil {
-		return 0, 0, fmt.Errorf("functions: asking for the versions of the keys: %w", err)
+	if h.From.Registers != nil && h.To.Registers == nil {
+		return 0, 0, fmt.Errorf("%w: projects that have registers need To.Registers", ErrConfig)
 	}
-	invocation, err := getInvocationKeys(ctx, keys)
-	if err != nil {
-		return 0, 0, err
+	pages := persist.NewCache(handoverCache)
+	r := &handover{
+		Handover: h,
+		from:     catalog.Config{Keys: keylife.Of(h.From.Keys), Registers: byWireID(h.From.Registers), Pages: pages},
+		to:       catalog.Config{Keys: keylife.Of(h.To.Keys), Registers: byWireID(h.To.Registers), Pages: pages},
 	}
-	count := func(id ProjectID, err error) {
-		switch {
-		case ctx.Err() != nil, errors.Is(err, persist.ErrNotFound):
-		case err != nil:
-			left++
-			h.Logger.Error("a project did not move to the policy; start this build again to try once more", "project", id.String(), "error", err)
-		default:
-			moved++
-			h.Logger.Info("a project was moved to the policy: make a new backup, since older ones open no more", "project", id.String(), "policy", h.To.Runtime)
-		}
+	keys, err := keyring.Open(ctx, r.to.Keys)
+	if err == nil && h.Table != nil {
+		err = r.emptyTable(ctx)
 	}
-	if h.Table != nil {
-		if err := h.emptyTable(ctx, count); err != nil {
-			return moved, left, err
-		}
+	if err == nil {
+		err = r.moveFiles(ctx, catalog.NewEntryFiles(h.Files, keys))
 	}
-	ids, err := (&disk{files: h.Files}).read()
-	if err != nil {
-		return moved, left, fmt.Errorf("functions: reading the catalogue of projects: %w", err)
+	return r.moved, r.left, err
+}
+
+// count notes what has become of a project, and reports whether it is left.
+func (r *handover) count(ctx context.Context, id wire.ProjectID, err error) (left bool) {
+	switch {
+	case errors.Is(err, persist.ErrNotFound):
+		return false
+	case ctx.Err() != nil:
+	case err != nil:
+		r.left++
+		r.Logger.Error("a project did not move to the policy; start this build again to try once more", "project", id.String(), "error", err)
+	default:
+		r.moved++
+		r.Logger.Info("a project was moved to the policy: make a new backup, since older ones open no more", "project", id.String(), "policy", r.To.Runtime)
 	}
-	described := &cards{files: h.Files, keys: invocation}
+	return err != nil
+}
+
+func (r *handover) moveFiles(ctx context.Context, entries *catalog.EntryFiles) error {
+	ids, err := catalog.ReadList(r.Files)
 	for _, id := range ids {
-		if described.read(id) != nil { // the new runtime has opened it
+		there, err := persist.Exists(r.Files, catalog.StoreName(id))
+		if err == nil && !there || entries.Read(id) != nil { // the new runtime has opened a project that has an entry
 			continue
 		}
-		if err := h.moveFiles(ctx, id); !errors.Is(err, persist.ErrWrongKey) { // else it does not belong to From, or it was moved before
-			count(id, err)
+		named, nerr := catalog.NamedInFiles(r.Files, id)
+		if err = cmp.Or(err, nerr); err == nil {
+			err = r.of(id, named).Move(ctx)
+		}
+		if !errors.Is(err, persist.ErrWrongKey) { // else it does not belong to From, or it was moved before
+			r.count(ctx, id, err)
 		}
 	}
-	return moved, left, ctx.Err()
-}
-
-// options are those of a project's store.
-func (b *Binding) options(files persist.Files, id, named ProjectID) persist.Options {
-	o := persist.Options{Files: files, Name: storeName(id), Keys: stores.Keys{Source: keylife.Of(b.Keys), Name: storeKeyName(named)}}
-	if o.NoFreshnessUnsafe = b.Registers == nil; !o.NoFreshnessUnsafe {
-		o.Register, o.AdoptRegister = b.Registers(named), true // as a Host opens it
-	}
-	return o
-}
-
-func (h *Handover) moveFiles(ctx context.Context, id ProjectID) error {
-	if there, err := persist.Exists(h.Files, storeName(id)); err != nil || !there {
-		return errors.Join(persist.ErrNotFound, err)
-	}
-	named, err := homeOf(h.Files, id)
-	if err != nil {
-		return err
-	}
-	return h.of(id, named).Move(ctx)
+	return cmp.Or(err, ctx.Err())
 }
 
 // of returns the handover of one project in files.
-func (h *Handover) of(id, named ProjectID) *stores.Handover {
+func (r *handover) of(id, named wire.ProjectID) *stores.Handover {
 	s := &stores.Handover{
-		From: h.From.options(h.Files, id, named), To: h.To.options(h.Files, id, named),
-		Arriving: arrivingFiles{h.Files}, Arrive: func(file string) error { return h.Files.Rename(arriving+file, file) },
+		From: r.from.StoreOptions(catalog.StoreName(id), named), To: r.to.StoreOptions(catalog.StoreName(id), named),
+		Arriving: arrivingFiles{r.Files}, Arrive: func(file string) error { return r.Files.Rename(arriving+file, file) },
 		Begin: func(ctx context.Context, to *persist.Map) error {
-			return to.Update(ctx, func(tx *persist.Tx) error { return tx.Put([]byte(keyHalf), nil) })
+			return to.Update(ctx, func(tx *persist.Tx) error { return tx.Put([]byte(records.KeyHalf), nil) })
 		},
-		End: func(ctx context.Context, to *persist.Map) error { return h.bequeath(ctx, to, id, named) },
+		End: func(ctx context.Context, to *persist.Map) error { return r.complete(ctx, to, id, named) },
 	}
-	if h.Copied != nil {
-		s.Copied = h.Copied(named)
+	if s.From.Files, s.To.Files = r.Files, r.Files; r.Copied != nil {
+		s.Copied = r.Copied(ProjectID(named))
 	}
-	s.From.Cache = persist.NewCache(handoverCache)
-	s.To.Cache = s.From.Cache
 	return s
 }
 
-const handoverCache = 8 << 20 // bytes
-
-// bequeath adds to a copy what only the old runtime can get, and makes it whole.
-func (h *Handover) bequeath(ctx context.Context, to *persist.Map, id, named ProjectID) error {
-	keys := map[string]string{} // names in the store → names of keys
-	var d Deployment            // in force
-	var receipt []byte          // of the common register
+// complete adds to a copy what only the old runtime can get, and makes it whole.
+func (r *handover) complete(ctx context.Context, to *persist.Map, id, named wire.ProjectID) error {
+	keys := map[string]string{} // keys in the store → names of keys in the cluster
+	var d wire.Deployment       // in force
+	var receipt []byte
 	err := to.View(ctx, func(tx *persist.Tx) error {
-		codes, err := codesIn(tx)
+		codes, err := records.Codes(tx)
 		for code := range codes {
-			keys[string(givenTo(code))] = codeKeyName(id, code)
+			keys[string(records.CodeKeyCopy(code))] = records.CodeKeyName(id, code)
 		}
-		if deployed, _ := tx.Has(codePiece(0)); err != nil || !deployed {
+		if deployed, _ := records.HasCode(tx); err != nil || !deployed {
 			return err
 		}
-		if d, err = deploymentIn(tx); err != nil {
-			return err
+		receipt, _, _ = tx.Get([]byte(records.KeyReceipt)) // an error ends the transaction
+		shared, _ := records.ProjectKeyID(tx, id, named)
+		keys[records.KeyInherited] = records.ProjectKeyName(shared)
+		if adopted, _ := tx.Has([]byte(records.KeyAdopted)); !adopted {
+			keys[records.KeyAdopted] = records.ProjectKeyName(shared)
 		}
-		if receipt, _, err = tx.Get([]byte(keyReceipt)); err != nil {
-			return err
-		}
-		shared, err := sharedKeyOf(tx, id, named)
-		if err != nil {
-			return err
-		}
-		keys[keyInherited] = projectKeyName(shared)
-		adopted, err := tx.Has([]byte(keyAdopted))
-		if !adopted {
-			keys[keyAdopted] = projectKeyName(shared)
-		}
+		d, err = records.Deployment(tx)
 		return err
 	})
-	if settings, _ := ParseSettings(d.Settings); err == nil && settings.Data == DataNone {
-		err = h.passNewest(ctx, id, receipt)
+	if settings, _ := wire.ParseSettings(d.Settings); err == nil && settings.Data == DataNone {
+		err = project.PassNewest(ctx, r.from.Register, r.to.Register, id, receipt)
 	}
 	if err != nil {
 		return err
 	}
-	values := map[string][]byte{keyFormer: []byte(h.From.Runtime)}
+	values := map[string][]byte{records.KeyFormer: []byte(r.From.Runtime)}
 	for at, name := range keys {
-		key, err := h.From.Keys.Key(ctx, name, "raw/32")
+		key, err := r.From.Keys.Key(ctx, name, "raw/32")
 		if err != nil {
 			return fmt.Errorf("functions: getting a key of the project: %w", err)
 		}
 		defer key.Destroy()
 		values[at] = key.Reveal()
 	}
-	return to.Update(ctx, func(tx *persist.Tx) error {
+	return to.Update(ctx, func(tx *persist.Tx) (err error) {
 		for at, value := range values {
-			if err := tx.Put([]byte(at), value); err != nil {
-				return err
-			}
+			err = errors.Join(err, tx.Put([]byte(at), value))
 		}
-		return tx.Delete([]byte(keyHalf))
+		return errors.Join(err, tx.Delete([]byte(records.KeyHalf)))
 	})
 }
 
-// passNewest tells the policy which deployment of a project without data is the newest. Otherwise code that was replaced or deleted would run again.
-func (h *Handover) passNewest(ctx context.Context, id ProjectID, receipt []byte) error {
-	if h.From.Registers == nil {
+// emptyTable takes all projects of From out of the Table, and removes the hosts' store last. A Table has only one, and that belongs to one runtime.
+func (r *handover) emptyTable(ctx context.Context) (err error) {
+	var endings uint64 // how often a Handover has come as far as removing the hosts' store
+	if r.Copied != nil {
+		if endings, _, err = r.Copied(ProjectID(catalog.HostsID)).Read(ctx); err != nil {
+			return err
+		}
+	}
+	table, err := catalog.OpenTable(ctx, &r.from, r.Table, false)
+	if errors.Is(err, persist.ErrWrongKey) || errors.Is(err, persist.ErrNotFound) { // To has it, or gets it
 		return nil
 	}
-	n, newest, err := readNewest(ctx, h.From.Registers(everywhereOf(id)), receipt)
-	for to := h.To.Registers(everywhereOf(id)); err == nil && n > 0; {
-		var there newestDeployment
-		var m uint64
-		if m, there, err = readNewest(ctx, to, nil); err != nil || m > 0 && (there == newest || there.sequence() > newest.sequence()) {
-			break
-		}
-		if there.sequence() == newest.sequence() && there == newestOf((&Deployment{Sequence: there.sequence()})) { // deleted there
-			break
-		}
-		if err = to.Swap(ctx, m+1, newest); errors.Is(err, persist.ErrConflict) {
-			err = nil
+	if err != nil {
+		return err
+	}
+	defer table.Store.Close()
+	if err := r.takeProjects(ctx, table); err != nil {
+		return err
+	}
+	if r.Copied != nil { // if another Handover runs as well, only one removes a hosts' store
+		var mine [32]byte
+		_, _ = rand.Read(mine[:]) // never fails
+		if err := r.Copied(ProjectID(catalog.HostsID)).Swap(ctx, endings+1, mine); err != nil {
+			return fmt.Errorf("functions: ending the hosts' store of this build; if another host has done that, start again: %w", err)
 		}
 	}
+	return r.Table.Remove(ctx, catalog.HostsStore)
+}
+
+// takeProjects fails unless all projects have left the Table.
+func (r *handover) takeProjects(ctx context.Context, table *catalog.Table) error {
+	disk, err := catalog.OpenDisk(r.Files, catalog.MaxListed, 0, 1<<62)
+	tried, left := map[wire.ProjectID]bool{}, 0
+	for more := true; more && err == nil; { // a host that still runs may have made another project
+		var names []string
+		if names, err = table.Stores(ctx); err != nil {
+			break
+		}
+		more = false
+		for _, name := range names {
+			if id, isProject := catalog.ProjectOf(name); isProject && !tried[id] {
+				if tried[id], more = true, true; r.count(ctx, id, r.takeProject(ctx, table, disk, id)) {
+					left++
+				}
+			}
+		}
+	}
+	if err == nil && left > 0 {
+		err = errors.Join(ctx.Err(), fmt.Errorf("functions: %d projects are still in the database, and belong to this build: the log says why", left))
+	}
 	return err
+}
+
+func (r *handover) takeProject(ctx context.Context, table *catalog.Table, disk *catalog.Disk, id wire.ProjectID) error {
+	branch, err := table.Branch(ctx, id)
+	if err != nil {
+		return err
+	}
+	named, name := catalog.BranchOf(id, branch), catalog.StoreName(id)
+	s := r.of(id, named)
+	rename := s.Arrive
+	s.From, s.Arrive = table.Options(id, named, nil), func(file string) error {
+		_, err := disk.Admit(id)
+		if err == nil {
+			_, err = stores.SetAside(r.Files, name, catalog.Apart)
+		}
+		if err == nil {
+			err = catalog.SetBranch(r.Files, id, branch)
+		}
+		if err != nil {
+			return err
+		}
+		return rename(file)
+	}
+	if err = s.Move(ctx); errors.Is(err, stores.ErrOutdated) { // its copy has arrived before
+		if here, _ := persist.Exists(r.Files, name); !here {
+			return fmt.Errorf("another host has begun the handover, and has the project in its files: start that one first: %w", err)
+		}
+	} else if err != nil {
+		return err
+	}
+	return errors.Join(table.Images().Forget(ctx, id), r.Table.Remove(ctx, name))
 }
 
 // arriving begins the names of files that take the place of others when they are whole.
@@ -227,4 +276,4 @@ func (f arrivingFiles) Rename(from, to string) error {
 func (arrivingFiles) Lock(string) (func() error, error) { return func() error { return nil }, nil }
 
 // Remove implements persist.Remover.
-func (f arrivingFiles) Remove(name string) error { return remove(f.Files, arriving+name) }
+func (f arrivingFiles) Remove(name string) error { return catalog.RemoveFile(f.Files, arriving+name) }

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
@@ -54,7 +55,7 @@ func (c *clusterRegisters) counted() (common, others int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for id, n := range c.swaps {
-		if id == commonID {
+		if id == hostsID {
 			common += n
 		} else {
 			others += n
@@ -71,7 +72,7 @@ func (c *clusterRegisters) removed(t *testing.T, id ProjectID) bool {
 	return errors.Is(err, persist.ErrRemoved)
 }
 
-func newCountedSite(t *testing.T, hosts int, change ...func(*Config)) (*site, *clusterRegisters) {
+func newCountedSite(t *testing.T, hosts int, change ...func(*Config)) (*testSite, *clusterRegisters) {
 	c := &clusterRegisters{all: map[ProjectID]*persisttest.Register{}, swaps: map[ProjectID]int{}}
 	return newSite(t, hosts, append([]func(*Config){func(cfg *Config) { cfg.Registers = c.register }}, change...)...), c
 }
@@ -139,7 +140,7 @@ func TestHostPutsBackTheHostsStore(t *testing.T) {
 			t.Fatal(err)
 		}
 		newest, store := table.Clone(), storeName(s.project("p"))
-		for name, back := range map[string][]string{"the project": {store}, "the hosts' store": {commonName}, "both": {store, commonName}} {
+		for name, back := range map[string][]string{"the project": {store}, "the hosts' store": {catalog.HostsStore}, "both": {store, catalog.HostsStore}} {
 			shown := newest.Clone()
 			for _, store := range back {
 				shown.PutBack(store, old)

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
@@ -41,8 +42,8 @@ func TestDeletionsEndWithTheNextDeployment(t *testing.T) {
 			s.join()
 			s.deploy("p", "v1", 1)
 			err := s.host0().projects[id].store.Update(t.Context(), func(tx *persist.Tx) (err error) {
-				for i := range 2 * sweepBatch {
-					err = errors.Join(err, tx.Put(fmt.Appendf(nil, "%s%d", prefixUser, i), nil))
+				for i := range 2 * records.SweepBatch {
+					err = errors.Join(err, tx.Put(fmt.Appendf(nil, "%s%d", records.PrefixUser, i), nil))
 				}
 				return err
 			})

@@ -386,9 +386,9 @@ func TestManyTerms(t *testing.T) {
 	p := newPast(t)
 	c := p.caller()
 	call(t, c, "put", "a", "1")
-	var seen []stateID
+	var seen []history.State
 	p.edit("p", func(tx *persist.Tx) error {
-		for range maxTerms + 50 {
+		for range history.MaxTerms + 50 {
 			r := terms{over: map[projectLife]term{}} // another process
 			s, err := r.next(t.Context(), p.project("p"), nil, tx)
 			if err != nil {
@@ -398,8 +398,8 @@ func TestManyTerms(t *testing.T) {
 		}
 		return nil
 	})
-	if n := p.terms(); n != maxTerms {
-		t.Errorf("the store remembers %d terms, want %d", n, maxTerms)
+	if n := p.terms(); n != history.MaxTerms {
+		t.Errorf("the store remembers %d terms, want %d", n, history.MaxTerms)
 	}
 	p.edit("p", func(tx *persist.Tx) error {
 		s, err := storedStateOf(tx)
@@ -449,7 +449,7 @@ func TestMovedHistory(t *testing.T) {
 	if err := o.Inherit(t.Context(), ownerKey(t), "p", history); !errors.Is(err, ErrProjectNotFound) {
 		t.Errorf("a stranger: %v", err)
 	}
-	for _, bad := range [][]byte{nil, {1}, make([]byte, (maxTerms+maxLives+2)*len(stateID{}))} {
+	for _, bad := range [][]byte{nil, {1}, make([]byte, (history.MaxTerms+maxLives+2)*len(history.State{}))} {
 		if err := o.Inherit(t.Context(), p.owner, "p", bad); err == nil {
 			t.Errorf("a history of %d bytes is taken", len(bad))
 		}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
@@ -74,7 +75,7 @@ func TestProjectsAreApart(t *testing.T) {
 		t.Fatalf("list: %s", got)
 	}
 	// The host's own records are out of the functions' reach.
-	for _, k := range []string{keyDeployment, keyCode, "../" + keyCode} {
+	for _, k := range []string{records.KeyDeployment, records.KeyCode, "../" + records.KeyCode} {
 		if got := call(t, p, "get", k); got != "null" {
 			t.Fatalf("kv reads the record %s", k)
 		}
@@ -266,7 +267,7 @@ func TestUnknownProjectsCostNoKey(t *testing.T) {
 	if asked.Load() != before {
 		t.Error("the key service was asked for a project that is not there")
 	}
-	if n := len(w.host.projects); n != 0 {
+	if n := len(w.host.pool.Open()); n != 0 {
 		t.Errorf("%d projects are kept that are not there", n)
 	}
 }

@@ -5,247 +5,285 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"errors"
+	"io"
 	"net/http"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/project"
+	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/internal/revision"
 )
 
-// Handler serves the protocol over plain HTTP: the machine's host is the
-// adversary, so a TLS session that ended in front of the enclave would protect
-// nothing that sealing does not.
+// Handler serves the protocol over plain HTTP. The machine's host is the adversary, so TLS that ends in front of the enclave would add nothing
+// to the seals.
 //
 //	GET  /v1/runtime                          constraint, public key, session
-//	GET  /v1/runtime/key                      the key service's signed word about that key
+//	GET  /v1/runtime/key                      the key service's signed statement of that key
 //	POST /v1/projects/{project}/deployments   a sealed deployment
 //	POST /v1/functions/{project}/{name}       a sealed call
 //	POST /v1/orders                           a sealed order of an owner: list, delete, logs
 //	POST /v1/peers                            sealed questions of other Hosts of the Table
 //
-// Both GET routes take ?key_version=N, by which a client tells the host of a rotation that it may not have noticed yet.
-func (h *Host) Handler() http.Handler {
-	h.routed.Do(func() { h.handler = h.routes() })
-	return h.handler
-}
-
-func (h *Host) routes() http.Handler {
-	routes := http.NewServeMux()
-	type route struct {
-		method, path string
-		serve        http.HandlerFunc
-	}
-	list := []route{
-		{http.MethodGet, "/v1/runtime", h.serveRuntime},
-		{http.MethodGet, keyPath, h.serveKey},
-		{http.MethodPost, "/v1/projects/{project}/deployments", h.serveDeploy},
-		{http.MethodPost, "/v1/functions/{project}/{name}", h.serveCall},
-		{http.MethodPost, "/v1/orders", h.serveOrder},
-	}
-	if h.common != nil {
-		list = append(list, route{http.MethodPost, pathPeers, h.servePeer})
-	}
-	for _, route := range list {
-		allow := route.method
-		if allow == http.MethodGet {
-			allow = "GET, HEAD" // the router takes one for the other
-		}
-		routes.HandleFunc(route.method+" "+route.path, route.serve)
-		routes.HandleFunc(route.path, func(w http.ResponseWriter, _ *http.Request) {
-			w.Header().Set("Allow", allow)
-			httpserver.Refuse(w, http.StatusMethodNotAllowed, CodeMethod, "the resource has no such method")
-		})
-	}
-	routes.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
-		httpserver.Refuse(w, http.StatusNotFound, CodeNotFound, "there is no such resource")
-	})
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set(revision.Header, strconv.Itoa(wire.Speaks))
-		routes.ServeHTTP(w, r)
-	})
-}
+// Both GET routes take ?key_version=N, by which a client tells the host of a rotation. With ?project=ID, the session is one of the Host that
+// serves that project. Hosts of a Table relay the requests of a project to that Host.
+func (h *Host) Handler() http.Handler { return h.handler }
 
 const keyPath = "/v1/runtime/key"
 
-// serveKey relays the key service's statement to callers who cannot ask for it. It
-// proves itself, and they believe nothing else about the key.
-func (h *Host) serveKey(w http.ResponseWriter, r *http.Request) {
-	h.invocation.catchUp(r)
-	statement := h.invocation.Newest().statement
-	if statement == nil {
-		statement = h.cfg.KeyStatement
-	}
-	if len(statement) == 0 {
-		httpserver.Refuse(w, http.StatusNotFound, CodeNotFound, "this function host has no statement of the key service to relay")
-		return
-	}
-	writeBody(w, statement)
-}
+// server is the HTTP side of a Host.
+type server struct{ host *Host }
 
-func (h *Host) serveRuntime(w http.ResponseWriter, r *http.Request) {
-	h.invocation.catchUp(r)
-	session := h.session(r.Context())
-	writeJSON(w, r, wire.RuntimeDocument{
-		Constraint: h.cfg.Runtime,
-		PublicKey:  base64.StdEncoding.EncodeToString(h.PublicKey()),
-		Session:    base64.StdEncoding.EncodeToString(session[:]),
+func (h *Host) routes() http.Handler {
+	s, mux := server{h}, http.NewServeMux()
+	for _, route := range []struct {
+		method, path string
+		serve        func(http.ResponseWriter, *http.Request) error
+	}{
+		{http.MethodGet, "/v1/runtime", s.serveRuntime},
+		{http.MethodGet, keyPath, s.serveKey},
+		{http.MethodPost, "/v1/projects/{project}/deployments", s.serveDeploy},
+		{http.MethodPost, "/v1/functions/{project}/{name}", s.serveCall},
+		{http.MethodPost, "/v1/orders", s.serveOrder},
+		{http.MethodPost, site.PeersPath, s.servePeer},
+	} {
+		mux.HandleFunc(route.method+" "+route.path, func(w http.ResponseWriter, r *http.Request) {
+			if err := route.serve(w, r); err != nil {
+				s.writeError(w, err)
+			}
+		})
+		mux.HandleFunc(route.path, func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Allow", strings.Replace(route.method, http.MethodGet, "GET, HEAD", 1))
+			httpserver.Refuse(w, http.StatusMethodNotAllowed, wire.CodeMethod, "the resource has no such method")
+		})
+	}
+	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) { s.writeError(w, errNoResource) })
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set(revision.Header, strconv.Itoa(wire.Speaks))
+		mux.ServeHTTP(w, r)
 	})
 }
 
-func (h *Host) serveCall(w http.ResponseWriter, r *http.Request) {
-	var hash, sealed string
-	name := r.PathValue("name")
-	h.serveProject(w, r, map[string]*string{"code_hash": &hash, "request": &sealed},
-		func(ctx context.Context, id ProjectID, sealed []byte) ([]byte, error) {
-			code, err := ParseCodeHash(hash)
-			if err != nil {
-				return nil, err
-			}
-			return h.Call(ctx, id, name, code, sealed)
-		})
-}
+var (
+	errNoResource = &wire.Problem{Status: http.StatusNotFound, Code: wire.CodeNotFound, Detail: "there is no such resource"}
+	errInFlight   = errors.New("functions: too many calls are in flight")
+)
 
-func (h *Host) serveOrder(w http.ResponseWriter, r *http.Request) {
-	var sealed string
-	h.serve(w, r, map[string]*string{"request": &sealed}, h.Order)
-}
-
-func (h *Host) serveDeploy(w http.ResponseWriter, r *http.Request) {
-	var sealed string
-	h.serveProject(w, r, map[string]*string{"request": &sealed}, h.Deploy)
-}
-
-// serveProject is serve for a request whose path names a project.
-func (h *Host) serveProject(w http.ResponseWriter, r *http.Request, members map[string]*string, run func(context.Context, ProjectID, []byte) ([]byte, error)) {
-	id, err := ParseProjectID(r.PathValue("project"))
-	if err != nil {
-		h.writeError(w, err)
-		return
-	}
-	h.serve(w, r, members, func(ctx context.Context, sealed []byte) ([]byte, error) { return run(ctx, id, sealed) })
-}
-
-// callTimeout bounds what a call waits for beside its own time: a free instance, the
-// project's writer, the key service.
-const callTimeout = time.Minute
-
-// serve reads a request, takes a permit, runs the request and writes the reply. The
-// members, among them "request", are those of the body. The body is whole before a
-// permit is taken, and the permit is given back before a reply that fits the budget is
-// written, so peers that send or receive slowly keep nobody out.
-func (h *Host) serve(w http.ResponseWriter, r *http.Request, members map[string]*string, run func(context.Context, []byte) ([]byte, error)) {
-	body, free, err := h.readBody(w, r)
-	defer free()
-	if err != nil {
-		h.writeError(w, err)
-		return
-	}
-	done, err := h.moving.Load().await(r.Context(), r.PathValue("project"))
-	if err != nil {
-		h.writeError(w, err)
-		return
-	}
-	defer done()
-	leave, err := h.enter()
-	if err != nil {
-		h.writeError(w, err)
-		return
-	}
-	defer leave()
-	if err := wire.ParseDocument(body, members, false); err != nil {
-		h.writeError(w, err)
-		return
-	}
-	sealed, err := wire.ParseBase64("request", *members["request"])
-	if err != nil {
-		h.writeError(w, err)
-		return
-	}
-	ctx, cancel := context.WithTimeout(r.Context(), callTimeout+h.cfg.Largest.Time)
-	defer cancel()
-	reply, err := run(ctx, sealed)
-	if err != nil {
-		h.writeError(w, err)
-		return
-	}
-	h.writeReply(w, reply, leave)
-}
-
-// enter takes one of the permits for calls in flight, so that memory for functions
-// is bounded, and returns what gives it back.
-func (h *Host) enter() (leave func(), err error) {
-	select {
-	case h.permits <- struct{}{}:
-		return sync.OnceFunc(func() { <-h.permits }), nil
-	default:
-		return nil, errInFlight
+// catchUp gets the version of the key that a client knows of. If that fails, the client gets the one that the host has.
+func (s server) catchUp(r *http.Request) {
+	version, err := strconv.ParseUint(r.URL.Query().Get(wire.VersionParameter), 10, 64)
+	if err == nil && version > s.host.keys.Newest().Version {
+		_ = s.host.keys.Refresh(r.Context())
 	}
 }
 
-var errInFlight = errors.New("functions: too many calls are in flight")
-
-// writeReply writes a sealed reply. Its caller's permit is given back first, unless
-// other bodies and replies leave no room for this one.
-func (h *Host) writeReply(w http.ResponseWriter, reply []byte, leave func()) {
-	n := int64(base64.StdEncoding.EncodedLen(len(reply)))
-	if beyond := max(0, 2*n-httpserver.Own); h.bodies.Reserve(beyond) { // the JSON, and the buffer that it was made in
-		defer h.bodies.Release(beyond)
-		leave()
+// serveKey passes the key service's statement to callers that cannot ask for it. The statement proves itself.
+func (s server) serveKey(w http.ResponseWriter, r *http.Request) error {
+	s.catchUp(r)
+	statement := s.host.keys.Newest().Statement
+	if statement == nil {
+		statement = s.host.cfg.KeyStatement
 	}
-	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(bodyPace.Time(n)))
-	writeBody(w, wire.ReplyDocument{Reply: reply}) // every revision has it
+	if len(statement) == 0 {
+		return &wire.Problem{Status: http.StatusNotFound, Code: wire.CodeNotFound, Detail: "this function host has no statement of the key service to relay"}
+	}
+	return writeJSON(w, statement)
 }
 
-// writeError maps the errors that have no sealed reply.
-func (h *Host) writeError(w http.ResponseWriter, err error) {
-	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(bodyPace.Grace))
-	switch {
-	case errors.Is(err, ErrTooLarge), errors.Is(err, mail.ErrTooLarge):
-		httpserver.Refuse(w, http.StatusRequestEntityTooLarge, CodeTooLarge, err.Error())
-	case errors.Is(err, errCannotOpen):
-		httpserver.Refuse(w, http.StatusBadRequest, CodeCannotOpen, err.Error())
-	case errors.Is(err, errBusy), errors.Is(err, errCrowded), errors.Is(err, errInFlight), errors.Is(err, errBodies), errors.Is(err, errHeld):
-		h.metrics.refused.Inc()
-		h.lately.called(string(CodeBusy), 0)
-		w.Header().Set("Retry-After", "1")
-		httpserver.Refuse(w, http.StatusServiceUnavailable, CodeBusy, err.Error()+"; try again")
-	case errors.Is(err, errUnreached): // without the cause, which may name addresses of the site
-		h.lately.called(string(CodeBusy), 0)
-		w.Header().Set("Retry-After", "1")
-		httpserver.Refuse(w, http.StatusServiceUnavailable, CodeBusy, errUnreached.Error())
-	case errors.Is(err, errLength):
-		httpserver.Refuse(w, http.StatusLengthRequired, CodeBadRequest, err.Error())
-	case errors.Is(err, errTimeout):
-		w.Header().Set("Connection", "close")
-		httpserver.Refuse(w, http.StatusRequestTimeout, CodeTimeout, err.Error())
-	case errors.Is(err, errClosed):
-		httpserver.Refuse(w, http.StatusServiceUnavailable, CodeUnavailable, "the runtime is shutting down; try another")
-	case errors.Is(err, ErrFormat):
-		httpserver.Refuse(w, http.StatusBadRequest, CodeBadRequest, err.Error())
-	default:
-		httpserver.Refuse(w, http.StatusInternalServerError, CodeInternal, "the runtime failed; whether the call happened is unknown")
+func (s server) serveRuntime(w http.ResponseWriter, r *http.Request) error {
+	s.catchUp(r)
+	var of *wire.ProjectID
+	if id, err := wire.ParseProjectID(r.URL.Query().Get(wire.ProjectParameter)); err == nil {
+		of = &id
 	}
-}
-
-// writeJSON writes a document without what came after the revision of who asks.
-func writeJSON(w http.ResponseWriter, r *http.Request, v any) {
+	session := s.host.pool.Site().Session(r.Context(), of)
 	reader, err := revision.Parse(r.Header.Values(revision.Header))
 	if err != nil {
 		reader = 1
 	}
-	known, _ := revision.For(v, reader) // fails for signed fields, and documents have none
-	writeBody(w, known)
+	doc, err := revision.For(wire.RuntimeDocument{
+		Constraint: s.host.cfg.Runtime, PublicKey: base64.StdEncoding.EncodeToString(s.host.PublicKey()), Session: base64.StdEncoding.EncodeToString(session[:]),
+	}, reader)
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, doc)
 }
 
-func writeBody(w http.ResponseWriter, v any) {
-	status := http.StatusOK
-	raw, err := json.Marshal(v)
-	if err != nil { // all documents are plain structs of strings
-		status, raw = http.StatusInternalServerError, []byte("{}")
+func (s server) serveCall(w http.ResponseWriter, r *http.Request) error {
+	var hash string
+	return s.serveProject(w, r, map[string]*string{"code_hash": &hash}, func(ctx context.Context, id wire.ProjectID, sealed []byte) ([]byte, error) {
+		code, err := wire.ParseCodeHash(hash)
+		if err != nil {
+			return nil, err
+		}
+		reply, err := s.host.call(ctx, id, r.PathValue("name"), code, sealed)
+		if r.Header.Get(site.RelayHeader) != "" && s.host.pool.Stateless(id) {
+			w.Header().Set(site.AnyHostHeader, "1")
+		}
+		return reply, err
+	})
+}
+
+func (s server) serveDeploy(w http.ResponseWriter, r *http.Request) error {
+	return s.serveProject(w, r, map[string]*string{}, s.host.deploy)
+}
+
+// serveProject serves a request whose path names a project. The body is whole before the request takes a permit, so slow senders keep nobody out.
+// A relayed request takes a permit only at the owner.
+func (s server) serveProject(w http.ResponseWriter, r *http.Request, members map[string]*string, run func(context.Context, wire.ProjectID, []byte) ([]byte, error)) error {
+	id, err := wire.ParseProjectID(r.PathValue("project"))
+	if err != nil {
+		return err
 	}
-	httpserver.Write(w, status, "application/json", append(raw, '\n'))
+	body, free, err := readBody(w, r, s.host.bodies)
+	defer free()
+	if err != nil {
+		return err
+	}
+	done, err := s.host.pool.Await(r.Context(), id)
+	if err != nil {
+		return err
+	}
+	defer done()
+	if relayed, err := s.relay(w, r, id, body); relayed || err != nil {
+		return err
+	}
+	return s.answer(w, r, body, members, func(ctx context.Context, sealed []byte) ([]byte, error) { return run(ctx, id, sealed) })
+}
+
+// serveOrder opens an order to learn its project. An order on another host would make calls fail that have used fetch.
+func (s server) serveOrder(w http.ResponseWriter, r *http.Request) error {
+	body, free, err := readBody(w, r, s.host.bodies)
+	defer free()
+	if err != nil {
+		return err
+	}
+	return s.answer(w, r, body, map[string]*string{}, func(ctx context.Context, sealed []byte) ([]byte, error) {
+		if id, ok := s.host.projectOfOrder(ctx, sealed); ok {
+			if relayed, err := s.relay(w, r, id, body); relayed || err != nil {
+				return nil, err
+			}
+		}
+		return s.host.Order(ctx, sealed)
+	})
+}
+
+// servePeer takes no permit, because hosts that are full would wait for each other.
+func (s server) servePeer(w http.ResponseWriter, r *http.Request) error {
+	shared := s.host.shared.Load()
+	if shared == nil {
+		return errNoResource
+	}
+	body, free, err := readBody(w, r, s.host.bodies)
+	defer free()
+	if err != nil {
+		return err
+	}
+	reply, err := shared.ServePeer(r.Context(), body)
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, wire.ReplyDocument{Reply: reply})
+}
+
+// relay copies the response of the project's owner, and keeps none of it in memory.
+func (s server) relay(w http.ResponseWriter, r *http.Request, id wire.ProjectID, body []byte) (bool, error) {
+	at, _ := s.host.pool.SiteOf(id)
+	return at.Relay(r, id, body, func(resp *http.Response) {
+		s.host.calls.Relayed()
+		size := int64(wire.MaxDocument)
+		if resp.ContentLength >= 0 && resp.ContentLength < size {
+			size = resp.ContentLength
+			w.Header().Set("Content-Length", strconv.FormatInt(size, 10))
+		}
+		w.Header().Set("Content-Type", "application/json")
+		w.Header().Set("Cache-Control", "no-store")
+		w.Header().Set("X-Content-Type-Options", "nosniff")
+		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(bodyPace.Time(size)))
+		_, _ = io.Copy(struct{ io.Writer }{w}, io.LimitReader(resp.Body, size)) // a reply that is cut short does not open
+	})
+}
+
+// answer runs a request under a permit, and writes its reply. The members are those of the body beside "request". Run returns no reply if it has
+// written the response itself.
+func (s server) answer(w http.ResponseWriter, r *http.Request, body []byte, members map[string]*string, run func(context.Context, []byte) ([]byte, error)) error {
+	h := s.host
+	select {
+	case h.permits <- struct{}{}:
+	default:
+		return errInFlight
+	}
+	leave := sync.OnceFunc(func() { <-h.permits })
+	defer leave()
+	members["request"] = new(string)
+	if err := wire.ParseDocument(body, members, false); err != nil {
+		return err
+	}
+	sealed, err := wire.ParseBase64("request", *members["request"])
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), project.CallTimeout+h.cfg.Largest.Time)
+	defer cancel()
+	reply, err := run(ctx, sealed)
+	if err != nil || reply == nil {
+		return err
+	}
+	// A slow reader keeps no permit, unless other bodies leave no room for the JSON and the buffer that it is made in.
+	size := int64(base64.StdEncoding.EncodedLen(len(reply)))
+	if beyond := max(0, 2*size-httpserver.Own); h.bodies.Reserve(beyond) {
+		defer h.bodies.Release(beyond)
+		leave()
+	}
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(bodyPace.Time(size)))
+	return writeJSON(w, wire.ReplyDocument{Reply: reply})
+}
+
+// writeError answers in the clear.
+func (s server) writeError(w http.ResponseWriter, err error) {
+	is := func(target error) bool { return errors.Is(err, target) }
+	p, decided := err.(*wire.Problem)
+	switch {
+	case decided:
+	case is(ErrTooLarge), is(mail.ErrTooLarge):
+		p = &wire.Problem{Status: http.StatusRequestEntityTooLarge, Code: wire.CodeTooLarge, Detail: err.Error()}
+	case is(wire.ErrCannotOpen):
+		p = &wire.Problem{Status: http.StatusBadRequest, Code: wire.CodeCannotOpen, Detail: err.Error()}
+	case is(project.ErrBusy), is(project.ErrCrowded), is(project.ErrHeld), is(errInFlight), is(errBodies):
+		s.host.calls.Busy(true)
+		p = &wire.Problem{Status: http.StatusServiceUnavailable, Code: wire.CodeBusy, Detail: err.Error() + "; try again"}
+	case is(wire.ErrUnreached): // without the cause, which may name addresses of the site
+		s.host.calls.Busy(false)
+		p = &wire.Problem{Status: http.StatusServiceUnavailable, Code: wire.CodeBusy, Detail: wire.ErrUnreached.Error()}
+	case is(errLength):
+		p = &wire.Problem{Status: http.StatusLengthRequired, Code: wire.CodeBadRequest, Detail: err.Error()}
+	case is(errTimeout):
+		w.Header().Set("Connection", "close")
+		p = &wire.Problem{Status: http.StatusRequestTimeout, Code: wire.CodeTimeout, Detail: err.Error()}
+	case is(project.ErrClosed):
+		p = &wire.Problem{Status: http.StatusServiceUnavailable, Code: wire.CodeUnavailable, Detail: "the runtime is shutting down; try another"}
+	case is(ErrFormat):
+		p = &wire.Problem{Status: http.StatusBadRequest, Code: wire.CodeBadRequest, Detail: err.Error()}
+	default:
+		p = &wire.Problem{Status: http.StatusInternalServerError, Code: wire.CodeInternal, Detail: "the runtime failed; whether the call happened is unknown"}
+	}
+	if p.Code == wire.CodeBusy {
+		w.Header().Set("Retry-After", "1")
+	}
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(bodyPace.Grace))
+	httpserver.Refuse(w, p.Status, p.Code, p.Detail)
+}
+
+func writeJSON(w http.ResponseWriter, v any) error {
+	raw, err := json.Marshal(v)
+	if err == nil {
+		httpserver.Write(w, http.StatusOK, "application/json", append(raw, '\n'))
+	}
+	return err
 }

@@ -58,12 +58,12 @@ func TestRestartsEvaluateNothing(t *testing.T) {
 	t.Parallel()
 	runner := &imagingRunner{fakeRunner: newRunner(), build: "a"}
 	o := newOwner(t, func(c *Config) { c.Runner = runner })
-	o.host.worthKeeping = 0
+	o.host.pool.WorthKeeping = 0
 	restart := func(name string, evaluations, images int64) {
 		t.Helper()
 		before, had := runner.loaded.Load(), runner.images.Load()
 		o.restarts()
-		o.host.worthKeeping = 0
+		o.host.pool.WorthKeeping = 0
 		want(t, call(t, o.client("p", "1"), "version"), `"1"`)
 		if e, i := runner.loaded.Load()-before, runner.images.Load()-had; e != evaluations || i != images {
 			t.Errorf("%s: %d evaluations and %d images, want %d and %d", name, e, i, evaluations, images)
@@ -84,7 +84,7 @@ func TestRestartsEvaluateNothing(t *testing.T) {
 	runner.build = "b"
 	restart("another build", 1, 0)
 	restart("the same build", 0, 1)
-	if _, bytes := o.host.disk.totals(); bytes != o.sizes() {
+	if _, bytes := o.host.local.Disk.Totals(); bytes != o.sizes() {
 		t.Errorf("the books say %d bytes, the disk %d", bytes, o.sizes())
 	}
 }

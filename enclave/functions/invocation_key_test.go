@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/secret"
@@ -92,7 +93,7 @@ func (g *governed) world(t *testing.T) *world {
 	return w
 }
 
-func (g *governed) site(t *testing.T) *site {
+func (g *governed) site(t *testing.T) *testSite {
 	s := newSite(t, 1, g.configure)
 	g.caller(s.world)
 	g.configure(&s.cfg)
@@ -170,7 +171,7 @@ func TestClientsLeaveAnOldKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGoverned()
 		w := g.world(t)
-		shutOut := w.host.invocation.Newest().identity
+		shutOut := w.host.keys.Newest().identity
 		c := g.caller(w)
 		asked, readable := 0, false
 		c.AskKey = func(ctx context.Context) (api.PublicKeyReply, error) {
@@ -220,7 +221,7 @@ func TestAFalseRefusalRunsNothingTwice(t *testing.T) {
 			if r.Method == http.MethodPost && !lied {
 				lied = true
 				lie := httptest.NewRecorder()
-				w.host.writeError(lie, errCannotOpen)
+				w.host.writeError(lie, wire.ErrCannotOpen)
 				return lie.Result(), nil
 			}
 			return resp, err
@@ -285,7 +286,7 @@ func TestMarksOutliveTheirKey(t *testing.T) {
 		}
 		for range 2 {
 			g.retire(w)
-			if err := remove(w.cfg.Files, oldKeysFile); err != nil { // as after a restore on another machine
+			if err := catalog.RemoveFile(w.cfg.Files, catalog.OldKeysFile); err != nil { // as after a restore on another machine
 				t.Fatal(err)
 			}
 			w.reboot(t)
@@ -347,9 +348,9 @@ func TestThePastOfADeletedProjectOutlivesItsKey(t *testing.T) {
 
 func TestHostsNoticeARotationAtDifferentTimes(t *testing.T) {
 	// Each case ends before a host would ask the cluster by itself.
-	for name, f := range map[string]func(t *testing.T, g *governed, s *site, early, late *Host){
-		"a session of the early host": func(t *testing.T, _ *governed, s *site, early, _ *Host) {
-			m := wire.CallMessage{Session: early.window.now(), Invocation: wire.NewInvocation(), Args: args("n"), Later: true}
+	for name, f := range map[string]func(t *testing.T, g *governed, s *testSite, early, late *Host){
+		"a session of the early host": func(t *testing.T, _ *governed, s *testSite, early, _ *Host) {
+			m := wire.CallMessage{Session: early.session(), Invocation: wire.NewInvocation(), Args: args("n"), Later: true}
 			if refused, _ := s.hosts[1].host.use(t.Context(), m.Session, m.Invocation, true); refused != nil {
 				t.Error(refused)
 			}
@@ -357,14 +358,14 @@ func TestHostsNoticeARotationAtDifferentTimes(t *testing.T) {
 				t.Errorf("again: %v", refused)
 			}
 		},
-		"the same without the cluster": func(t *testing.T, g *governed, _ *site, early, late *Host) {
+		"the same without the cluster": func(t *testing.T, g *governed, _ *testSite, early, late *Host) {
 			g.away.Store(true)
-			if refused, _ := late.use(t.Context(), early.window.now(), wire.NewInvocation(), true); refused == nil || refused.Code != CodeStorage {
+			if refused, _ := late.use(t.Context(), early.session(), wire.NewInvocation(), true); refused == nil || refused.Code != CodeStorage {
 				t.Error(refused)
 			}
 		},
-		"a session of the late host": func(t *testing.T, _ *governed, _ *site, early, late *Host) {
-			session := late.window.now()
+		"a session of the late host": func(t *testing.T, _ *governed, _ *testSite, early, late *Host) {
+			session := late.session()
 			if refused, _ := early.use(t.Context(), session, wire.NewInvocation(), false); refused != nil {
 				t.Error(refused)
 			}
@@ -372,18 +373,18 @@ func TestHostsNoticeARotationAtDifferentTimes(t *testing.T) {
 				t.Errorf("an order for a session under the old key: %v", refused)
 			}
 		},
-		"the late host asks": func(t *testing.T, _ *governed, _ *site, early, late *Host) {
+		"the late host asks": func(t *testing.T, _ *governed, _ *testSite, early, late *Host) {
 			if _, err := late.askPeer(t.Context(), early.window.ids.me, "http://host-0", []question{{Do: askSession}}); err != nil {
 				t.Error(err)
 			}
 		},
-		"a shut-out build asks": func(t *testing.T, _ *governed, _ *site, early, late *Host) {
-			_, err := late.exchangeUnder(t.Context(), late.invocation.Newest(), "http://host-0", peerRequest{To: early.window.ids.me})
+		"a shut-out build asks": func(t *testing.T, _ *governed, _ *testSite, early, late *Host) {
+			_, err := late.exchangeUnder(t.Context(), late.keys.Newest(), "http://host-0", peerRequest{To: early.window.ids.me})
 			if !cannotOpen(err) {
 				t.Error(err)
 			}
 		},
-		"a mark of the early host": func(t *testing.T, _ *governed, s *site, _, _ *Host) {
+		"a mark of the early host": func(t *testing.T, _ *governed, s *testSite, _, _ *Host) {
 			at0, at1 := s.at(0, "p", "v1"), s.at(1, "p", "v1")
 			call(t, at0, "get", "n")
 			if err := at1.ImportState(must(at0.ExportState())); err != nil {
@@ -397,10 +398,10 @@ func TestHostsNoticeARotationAtDifferentTimes(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				g := newGoverned()
-				s := g.site(t)
+				s := g.testSite(t)
 				early, late := s.hosts[0].host, s.hosts[1].host
 				g.Rotate()
-				if err := early.invocation.Refresh(t.Context()); err != nil || late.invocation.Newest().version != 1 {
+				if err := early.invocation.Refresh(t.Context()); err != nil || late.keys.Newest().version != 1 {
 					t.Fatal(err)
 				}
 				f(t, g, s, early, late)

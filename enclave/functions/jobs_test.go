@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/project"
+	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
@@ -63,7 +65,7 @@ func TestResultsComeLater(t *testing.T) {
 		if _, err := c.Result(t.Context(), next); err != nil {
 			t.Errorf("after a deployment: %v", err)
 		}
-		time.Sleep(resultsKept + time.Second)
+		time.Sleep(records.ResultsKept + time.Second)
 		call(t, w.client("p", "v2"), "get", "k")
 		if _, err := c.Result(t.Context(), next); !errors.Is(err, ErrNoInvocation) {
 			t.Errorf("after a day: %v", err)
@@ -121,7 +123,7 @@ func TestAcceptedCallsAreTheCallers(t *testing.T) {
 			t.Errorf("after other code was deployed: %v", err)
 		}
 		c = w.client("p", "v2")
-		sealed, opener, err := sealCall(c.Target, "add", wire.CallMessage{Session: w.host.window.now(), Invocation: wire.NewInvocation(), Args: args("n"), Later: true}, wire.Speaks)
+		sealed, opener, err := sealCall(c.Target, "add", wire.CallMessage{Session: w.host.session(), Invocation: wire.NewInvocation(), Args: args("n"), Later: true}, wire.Speaks)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -173,7 +175,7 @@ func TestJobsOutliveTroubles(t *testing.T) {
 			t.Errorf("meanwhile: %v", err)
 		}
 		fail.Store(false)
-		time.Sleep(retryAfter + time.Second)
+		time.Sleep(project.RetryAfter + time.Second)
 		if _, err := c.Result(t.Context(), troubled); err != nil {
 			t.Errorf("afterwards: %v", err)
 		}
@@ -182,7 +184,7 @@ func TestJobsOutliveTroubles(t *testing.T) {
 		w.reboot(t)
 		c = w.client("p", "v1")
 		troubled = start(t, c, "key")
-		time.Sleep(resultsKept + time.Hour)
+		time.Sleep(records.ResultsKept + time.Hour)
 		if refusal, ok := errors.AsType[*CallError](second(c.Result(t.Context(), troubled))); !ok || refusal.Code != CodeInternal {
 			t.Errorf("in the end: %v", refusal)
 		}
@@ -216,7 +218,7 @@ func TestTooManyJobs(t *testing.T) {
 			t.Fatal(err)
 		}
 		err = p.store.Update(t.Context(), func(tx *persist.Tx) error {
-			for range maxJobs - 2 {
+			for range records.MaxJobs - 2 {
 				j := job{Function: "echo", Code: c.Target.Code, Accepted: time.Now().Add(time.Hour).UnixMilli(), id: wire.NewInvocation(), args: args()}
 				if err := j.put(tx); err != nil {
 					return err
@@ -235,7 +237,7 @@ func TestTooManyJobs(t *testing.T) {
 		if res, err := c.Result(t.Context(), id); err != nil || len(res.Value) != len(large)+4 {
 			t.Errorf("a large result: %d bytes, %v", len(res.Value), err)
 		}
-		if n := w.host.budget.Used(); n > 32<<20 {
+		if n := w.host.cfg.Budget.Used(); n > 32<<20 {
 			t.Errorf("%d bytes are in use", n)
 		}
 	})
@@ -400,7 +402,7 @@ func TestOwnersLogIsBounded(t *testing.T) {
 		reply.Logs = append(reply.Logs, wire.LogMessage{Level: "log", Text: strings.Repeat("x", 1000)})
 	}
 	large := entryOf("f", CodeHash{}, reply, time.Now(), 0, engine.Caller{})
-	if n := logEntrySize(&large); n > maxEntryText+1000 || !large.Truncated || strings.ContainsRune(large.Message, '\uFFFD') {
+	if n := logEntrySize(&large); n > project.MaxEntryText+1000 || !large.Truncated || strings.ContainsRune(large.Message, '\uFFFD') {
 		t.Errorf("a large entry has %d bytes", n)
 	}
 	store, _, refusal := p.inForce(t.Context())
@@ -417,7 +419,7 @@ func TestOwnersLogIsBounded(t *testing.T) {
 			waits += logEntrySize(&e)
 		}
 		p.logMu.Unlock()
-		if waits > maxUnwritten {
+		if waits > project.MaxUnwritten {
 			t.Errorf("%d bytes wait", waits)
 		}
 		for range 8 {
@@ -431,7 +433,7 @@ func TestOwnersLogIsBounded(t *testing.T) {
 		for _, e := range entries {
 			total += logEntrySize(&e) - 256
 		}
-		if err != nil || len(entries) > maxLogEntries || total > maxLogBytes || len(entries) < 50 || entries[len(entries)-1].Number < 1200 {
+		if err != nil || len(entries) > records.MaxLogEntries || total > records.MaxLogBytes || len(entries) < 50 || entries[len(entries)-1].Number < 1200 {
 			t.Errorf("%d entries of %d bytes, %v", len(entries), total, err)
 		}
 	}

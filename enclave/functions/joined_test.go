@@ -18,7 +18,7 @@ func TestNewHostsAreFound(t *testing.T) {
 			if refused, ours := s.host0().use(t.Context(), gone.next().id, wire.NewInvocation(), true); refused == nil || !ours {
 				t.Errorf("the session of a host that is gone: %v, %v", refused, ours)
 			}
-			if refused, _ := s.host0().use(t.Context(), s.join().host.window.now(), wire.NewInvocation(), true); refused != nil {
+			if refused, _ := s.host0().use(t.Context(), s.join().host.session(), wire.NewInvocation(), true); refused != nil {
 				t.Errorf("the session of a new host: %v", refused)
 			}
 		}
@@ -31,7 +31,7 @@ func TestLeavingForANewHost(t *testing.T) {
 		s := newSite(t, 1)
 		next := s.join()
 		s.host0().Leave(t.Context())
-		if s.host0().session(t.Context()) != next.host.window.now() {
+		if s.host0().session(t.Context()) != next.host.session() {
 			t.Error("the host ends, and its callers have its session")
 		}
 	})

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/claviger/claviger/enclave/functions/internal/site"
 )
 
 // Hosts come and go while callers are served, and no call fails: also not with clients that never repeat one.
@@ -32,7 +34,7 @@ func TestHostsLeave(t *testing.T) {
 		}
 		for i := range 5 {
 			s.join()
-			time.Sleep(2 * pulse)
+			time.Sleep(2 * site.Pulse)
 			leaving := s.hosts[i].host
 			leaving.Leave(t.Context())
 			s.mu.Lock()

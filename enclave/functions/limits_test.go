@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/project"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/mail"
 )
@@ -56,7 +57,7 @@ func TestExactLimits(t *testing.T) {
 			h.Close()
 		}
 		cfg = w.cfg
-		cfg.Budget = engine.NewBudget(64<<20 + storeBytes + 2*w.runner.Largest() - int64(over))
+		cfg.Budget = engine.NewBudget(64<<20 + project.StoreBytes + 2*w.runner.Largest() - int64(over))
 		if h, err := New(t.Context(), cfg); (err == nil) != ok {
 			t.Errorf("a budget %d bytes short of one project: %v", over, err)
 		} else if h != nil {
@@ -73,7 +74,7 @@ func TestExactLimits(t *testing.T) {
 func TestBuckets(t *testing.T) {
 	t.Parallel()
 	for n, want := range map[int64]int64{-1: 1, 0: 1, 1: 1, 2: 2, 3: 4, 4: 4, 5: 8, 1 << 62: 1 << 62, 1<<63 - 1: 1 << 62} {
-		if got := bucket(n); got != want {
+		if got := wire.RoundUp(n); got != want {
 			t.Errorf("%d is told as %d, want %d", n, got, want)
 		}
 	}
@@ -88,7 +89,7 @@ func TestMalformedCalls(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	large, err := wire.Codec.Marshal(wire.CallMessage{Session: w.host.window.now(), Args: args(strings.Repeat("x", MaxArgs))})
+	large, err := wire.Codec.Marshal(wire.CallMessage{Session: w.host.session(), Args: args(strings.Repeat("x", MaxArgs))})
 	if err != nil {
 		t.Fatal(err)
 	}

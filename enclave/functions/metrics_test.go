@@ -58,7 +58,7 @@ claviger_fn_projects_closed_total 0
 		switch f.GetName() {
 		case "claviger_fn_memory_bytes":
 			seen++
-			if v := f.GetMetric()[0].GetGauge().GetValue(); v <= 0 || int64(v)%(1<<20) != 0 || (int64(v)-w.host.budget.Used())>>20 != 0 {
+			if v := f.GetMetric()[0].GetGauge().GetValue(); v <= 0 || int64(v)%(1<<20) != 0 || (int64(v)-w.host.cfg.Budget.Used())>>20 != 0 {
 				t.Errorf("memory in use is given as %v", v)
 			}
 		case "claviger_fn_call_duration_seconds":
@@ -102,18 +102,18 @@ func TestMetricsDoNotMeasureSecrets(t *testing.T) {
 		call(t, c, "put", key, strings.Repeat("x", length))
 		return memory() - before
 	}
-	before := w.host.budget.Used()
+	before := w.host.cfg.Budget.Used()
 	if short, long := grows("a", 7), grows("b", 20); short != long {
 		t.Errorf("passwords of 7 and 20 letters let the metric grow by %v and %v bytes", short, long)
 	}
 	// A host that can deploy moves the sum to the edge of a MiB. So the sum itself must move in pages.
 	for length := 100; length < 3000; length += 300 {
 		grows(strconv.Itoa(length), length)
-		if grown := w.host.budget.Used() - before; grown%shareStep != 0 {
+		if grown := w.host.cfg.Budget.Used() - before; grown%shareStep != 0 {
 			t.Fatalf("the budget in use has grown by %d bytes", grown)
 		}
 	}
-	if grown := w.host.budget.Used() - before; grown < 3*shareStep {
+	if grown := w.host.cfg.Budget.Used() - before; grown < 3*shareStep {
 		t.Errorf("14 KiB of values count as %d bytes", grown)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
@@ -39,7 +40,7 @@ func movedAndChanged(t *testing.T, w *world) *persisttest.Table {
 // withoutRegisters starts a host with no_freshness_unsafe on the projects of a database.
 func withoutRegisters(t *testing.T, w *world, table *persisttest.Table) (*world, *showing) {
 	shown := &showing{Table: table.Clone()}
-	if err := shown.Remove(t.Context(), commonName); err != nil {
+	if err := shown.Remove(t.Context(), catalog.HostsStore); err != nil {
 		t.Fatal(err)
 	}
 	cfg := w.cfg

@@ -11,13 +11,18 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/claviger/claviger/enclave/functions/internal/catalog"
+	"github.com/claviger/claviger/enclave/functions/internal/project"
+	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
+
+
 // newSiteWithFiles is a site whose only host has files yet, and the table that it can move to.
-func newSiteWithFiles(t *testing.T, change ...func(*Config)) (*site, *persisttest.Table) {
+func newSiteWithFiles(t *testing.T, change ...func(*Config)) (*testSite, *persisttest.Table) {
 	s := newSite(t, 1, append(change, func(c *Config) { c.Table, c.Address = nil, "" })...)
 	return s, new(persisttest.Table)
 }
@@ -53,7 +58,7 @@ func TestHostMovesWhileItServes(t *testing.T) {
 		c.Once = true
 		s.deploys("idle", "v1", Settings{})
 		late := s.client("p", "v1") // its requests have reached the former Host before the move
-		m := wire.CallMessage{Session: s.host0().window.now(), Invocation: wire.NewInvocation(), Args: args("count")}
+		m := wire.CallMessage{Session: s.host0().session(), Invocation: wire.NewInvocation(), Args: args("count")}
 		if err := s.deliver(c.Target, "add", m); err != nil {
 			t.Fatal(err)
 		}
@@ -140,7 +145,7 @@ func TestLongCallHoldsUpOnlyTheMove(t *testing.T) {
 		for range 30 {
 			time.Sleep(700 * time.Millisecond)
 			start := time.Now()
-			if call(t, c, "add", "count"); time.Since(start) > holdTime+moveAgain {
+			if call(t, c, "add", "count"); time.Since(start) > project.HoldTime+moveAgain {
 				t.Errorf("a call has waited for %v", time.Since(start))
 			}
 		}
@@ -199,7 +204,7 @@ func TestMoveThatFails(t *testing.T) {
 		call(t, c, "add", "count")
 		time.Sleep(70 * time.Second)
 		table.left.Store(manyCommits)
-		time.Sleep(2 * pulse)
+		time.Sleep(2 * site.Pulse)
 		s.moveAll()
 		if count, ticks := call(t, c, "get", "count"), call(t, c, "get", "ticks"); count != `"xx"` || ticks != `"x"` {
 			t.Errorf("calls have added %s, and the schedule %s", count, ticks)
@@ -207,7 +212,7 @@ func TestMoveThatFails(t *testing.T) {
 		if _, err := s.host0().MoveTo(t.Context(), table, "http://host-0", nil); !errors.Is(err, ErrConfig) {
 			t.Errorf("a second move: %v", err)
 		}
-		if _, err := newLocalWorld(t).host.MoveTo(t.Context(), table, "http://host-1", nil); !errors.Is(err, errNoRegisters) {
+		if _, err := newLocalWorld(t).host.MoveTo(t.Context(), table, "http://host-1", nil); !errors.Is(err, catalog.ErrNoRegisters) {
 			t.Errorf("a host without registers: %v", err)
 		}
 	})
@@ -254,7 +259,7 @@ func TestTwoHostsBringAProjectWithoutData(t *testing.T) {
 		for i, w := range []*world{hosts[1], hosts[0]} {
 			w.moveTo(table, "http://host-"+string(rune('1'-i)))
 			w.moveAll()
-			if there, err := persist.Exists(w.cfg.Files, apart+storeName(s.project("p"))); err != nil || there {
+			if there, err := persist.Exists(w.cfg.Files, catalog.Apart+storeName(s.project("p"))); err != nil || there {
 				t.Errorf("a file is kept apart: %v", err)
 			}
 			if call(t, w.client("p", "v1"), "key") != key {
@@ -271,7 +276,7 @@ type stalling struct {
 }
 
 func (s *stalling) Commit(ctx context.Context, store string, c *persist.Commit) error {
-	if store != commonName {
+	if store != catalog.HostsStore {
 		s.before()
 	}
 	return s.Table.Commit(ctx, store, c)
@@ -307,7 +312,7 @@ func TestOlderCodeWithoutDataIsInTheTable(t *testing.T) {
 	for name, newer := range map[string]struct {
 		code     string
 		settings Settings
-		apart    bool
+		catalog.Apart    bool
 	}{"other code": {"v2", storesNothing, true}, "other settings": {"v1", limited, true}, "the same": {"v1", storesNothing, false}} {
 		synctest.Test(t, func(t *testing.T) {
 			s, table := newSiteWithFiles(t)
@@ -324,7 +329,7 @@ func TestOlderCodeWithoutDataIsInTheTable(t *testing.T) {
 			s.moveTo(table, "http://host-0")
 			s.moveAll()
 			_, refused := c.Call(t.Context(), "echo", args())
-			if there, err := persist.Exists(s.cfg.Files, apart+storeName(s.project("p"))); err != nil || there != newer.apart || there != (refused != nil) {
+			if there, err := persist.Exists(s.cfg.Files, catalog.Apart+storeName(s.project("p"))); err != nil || there != newer.apart || there != (refused != nil) {
 				t.Errorf("%s: kept apart: %v, %v; a call: %v", name, there, err, refused)
 			}
 		})

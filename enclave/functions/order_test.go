@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/enclave/persist"
@@ -58,14 +59,14 @@ func TestListAndDelete(t *testing.T) {
 		t.Errorf("deleting twice: %v", err)
 	}
 	for _, name := range files.Names() {
-		if strings.HasPrefix(name, storeName(w.project("b"))) && name != cardName(w.project("b")) {
+		if strings.HasPrefix(name, storeName(w.project("b"))) && name != entryName(w.project("b")) {
 			t.Errorf("%s is left", name)
 		}
 	}
-	if c := w.host.cards.read(w.project("b")); c == nil || !reflect.DeepEqual(*c, card{Past: c.Past}) || len(c.Past) == 0 {
+	if c := w.host.cards.read(w.project("b")); c == nil || !reflect.DeepEqual(*c, catalog.Entry{Past: c.Past}) || len(c.Past) == 0 {
 		t.Errorf("the card says %+v, want nothing but that the history has ended", c)
 	}
-	if n, _ := w.host.disk.totals(); n != 1 {
+	if n, _ := w.host.local.Disk.Totals(); n != 1 {
 		t.Errorf("%d projects take up places", n)
 	}
 	if got := w.projects(w.owner); got != "a "+h2 {
@@ -84,7 +85,7 @@ func TestListAfterAnEarlierRelease(t *testing.T) {
 	w := newWorld(t, func(c *Config) { c.Files = files })
 	w.deploy("p", "v1", 1)
 	for _, spoilt := range [][]byte{nil, {}, []byte("card"), make([]byte, 2*maxCard)} {
-		files.Set(cardName(w.project("p")), spoilt)
+		files.Set(entryName(w.project("p")), spoilt)
 		loaded := w.runner.loaded.Load()
 		w.restart()
 		w.host.worker.settled()
@@ -132,7 +133,7 @@ func TestOrdersAreTheOwners(t *testing.T) {
 	}
 	signed := func(owner ed25519.PrivateKey, m wire.OrderMessage) wire.OrderMessage {
 		t.Helper()
-		m, err := wire.SignOrder(owner, testRuntime, w.host.window.now(), m)
+		m, err := wire.SignOrder(owner, testRuntime, w.host.session(), m)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -255,11 +256,11 @@ func TestCardsAreSealed(t *testing.T) {
 	w := newWorld(t, func(c *Config) { c.Files = files })
 	w.deploy("p", "v1", 1)
 	w.deploy("q", "v1", 1)
-	p, q := files.Bytes(cardName(w.project("p"))), files.Bytes(cardName(w.project("q")))
+	p, q := files.Bytes(entryName(w.project("p"))), files.Bytes(cardName(w.project("q")))
 	if len(p) == 0 || bytes.Contains(p, w.owner.Public().(ed25519.PublicKey)) {
 		t.Error("the machine's host reads whose project it is")
 	}
-	files.Set(cardName(w.project("p")), q)
+	files.Set(entryName(w.project("p")), q)
 	if c := w.host.cards.read(w.project("p")); c != nil {
 		t.Errorf("another project's card is taken: %+v", c)
 	}

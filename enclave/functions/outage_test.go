@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
@@ -63,12 +64,12 @@ func TestDatabaseAwayOrOld(t *testing.T) {
 				t.Errorf("without the database: %v", err)
 			}
 		}
-		time.Sleep(2 * pulse)
+		time.Sleep(2 * site.Pulse)
 		if err := s.hosts[0].host.Ready(); !errors.Is(err, errAway) {
 			t.Errorf("ready: %v", err)
 		}
 		table.away.Store(false)
-		time.Sleep(2 * pulse)
+		time.Sleep(2 * site.Pulse)
 		if err := s.hosts[0].host.Ready(); err != nil {
 			t.Errorf("ready: %v", err)
 		}
@@ -89,7 +90,7 @@ func TestDatabaseAwayOrOld(t *testing.T) {
 			t.Errorf("a host that begins with the older state: %v", err)
 		}
 		table.old.Store(nil)
-		time.Sleep(2 * pulse) // a host may have found that state with its pulse, and refuses calls until the next
+		time.Sleep(2 * site.Pulse) // a host may have found that state with its pulse, and refuses calls until the next
 		for range 2 {
 			if got := call(t, c, "get", "count"); got != `"xxxxx"` {
 				t.Errorf("after an older state: %s", got)
@@ -139,7 +140,7 @@ func TestSchedulesWaitForTheDatabase(t *testing.T) {
 		c := s.deploys("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("count")}}})
 		time.Sleep(time.Minute + 10*time.Second)
 		for _, w := range s.hosts {
-			w.host.evict()
+			w.host.pool.Evict()
 		}
 		table.away.Store(true)
 		time.Sleep(5 * time.Minute)

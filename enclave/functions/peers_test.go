@@ -16,7 +16,7 @@ func TestPeersAreTheRuntime(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 2)
 	one, two := s.hosts[0].host, s.hosts[1].host
-	session := two.window.now()
+	session := two.session()
 	fresh := func() []question {
 		return []question{{Do: askUse, Session: session, Invocation: wire.NewInvocation()}}
 	}
@@ -39,14 +39,14 @@ func TestPeersAreTheRuntime(t *testing.T) {
 		t.Fatalf("%+v, %v", v, err)
 	}
 	answers(func(r *http.Response) { r.Body = io.NopCloser(bytes.NewReader(kept)) })
-	if _, err := one.askPeer(t.Context(), two.window.ids.me, "http://host-1", fresh()); !errors.Is(err, errCannotOpen) {
+	if _, err := one.askPeer(t.Context(), two.window.ids.me, "http://host-1", fresh()); !errors.Is(err, wire.ErrCannotOpen) {
 		t.Errorf("the answer to another question: %v", err)
 	}
 	one.toPeers.Transport = network
 	if _, err := one.askPeer(t.Context(), two.window.ids.me, "http://host-0", fresh()); err == nil || !strings.Contains(err.Error(), errOther.Error()) {
 		t.Errorf("another host answers: %v", err)
 	}
-	one.invocation.Newest().peers = newLocalWorld(t, func(c *Config) { c.Keys = newKeys(t, 'm') }).host.invocation.Newest().peers // as a stranger has it
+	one.keys.Newest().peers = newLocalWorld(t, func(c *Config) { c.Keys = newKeys(t, 'm') }).host.keys.Newest().peers // as a stranger has it
 	if _, err := one.askPeer(t.Context(), two.window.ids.me, "http://host-1", fresh()); err == nil || !strings.Contains(err.Error(), string(CodeCannotOpen)) {
 		t.Errorf("a stranger asks: %v", err)
 	}
@@ -62,7 +62,7 @@ func TestHostsThatDoNotReachEachOther(t *testing.T) {
 	s.mu.Unlock()
 	ran := 0
 	for range 3 {
-		sealed, opener, err := SealCall(c.Target, s.hosts[1].host.window.now(), "add", args("count"))
+		sealed, opener, err := SealCall(c.Target, s.hosts[1].host.session(), "add", args("count"))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/atlength"
@@ -108,7 +109,7 @@ func TestNumberOfProjectsIsBounded(t *testing.T) {
 	}
 	w.restart()
 	refused(t, w.client("b", "v1"), CodeProjectNotFound, "echo")
-	if n, _ := w.host.disk.totals(); n != 2 {
+	if n, _ := w.host.local.Disk.Totals(); n != 2 {
 		t.Errorf("%d projects are known, want 2", n)
 	}
 }
@@ -123,7 +124,7 @@ func TestPlacesOfProjects(t *testing.T) {
 	for _, c := range []struct {
 		id   ProjectID
 		want error
-	}{{ProjectID{1}, nil}, {ProjectID{2}, errProjects}, {ProjectID{1}, nil}} {
+	}{{ProjectID{1}, nil}, {ProjectID{2}, catalog.ErrProjects}, {ProjectID{1}, nil}} {
 		if _, err := d.admit(c.id); !errors.Is(err, c.want) {
 			t.Errorf("project %d: %v, want %v", c.id[0], err, c.want)
 		}
@@ -132,8 +133,8 @@ func TestPlacesOfProjects(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	full.records = maxCatalogue
-	if _, err := full.admit(ProjectID{1}); !errors.Is(err, errProjects) {
+	full.records = catalog.MaxListed
+	if _, err := full.admit(ProjectID{1}); !errors.Is(err, catalog.ErrProjects) {
 		t.Errorf("a catalogue without room: %v, want errProjects", err)
 	}
 	d.known[ProjectID{1}].total = 5
@@ -159,8 +160,8 @@ func TestBytesOfProjects(t *testing.T) {
 		there bool
 		want  error
 	}{
-		{one, 101, false, errDisk}, {one, 100, false, nil}, {one, 1, false, errDisk}, {two, 51, false, errDisk}, {two, 50, false, nil},
-		{two, 0, false, nil}, {two, 1, false, errDisk}, {two, 1, true, nil}, {two, -1, false, nil}, {one, -100, false, nil}, {two, 50, false, nil},
+		{one, 101, false, catalog.ErrDisk}, {one, 100, false, nil}, {one, 1, false, catalog.ErrDisk}, {two, 51, false, catalog.ErrDisk}, {two, 50, false, nil},
+		{two, 0, false, nil}, {two, 1, false, catalog.ErrDisk}, {two, 1, true, nil}, {two, -1, false, nil}, {one, -100, false, nil}, {two, 50, false, nil},
 	} {
 		if err := d.take(c.of, c.n, c.there); err != c.want {
 			t.Errorf("step %d, %d bytes: %v, want %v", i, c.n, err, c.want)
@@ -176,7 +177,7 @@ type halfFile struct{ persist.File }
 
 func (f halfFile) WriteAt(b []byte, at int64) (int, error) {
 	n, _ := f.File.WriteAt(b[:len(b)/2], at)
-	return n, errDisk
+	return n, catalog.ErrDisk
 }
 
 // TestFailedWritesAreMeasured: the books say what a failed write left on the disk, and not what it was to write.
@@ -198,30 +199,30 @@ func TestCatalogueIsParsedStrictly(t *testing.T) {
 	files := persisttest.NewFiles()
 	w := newWorld(t, func(c *Config) { c.Files = files })
 	w.deploy("a", "v1", 1)
-	good := files.Bytes(catalogue)
+	good := files.Bytes(catalog.ListFile)
 	if len(good) != 32 {
 		t.Fatalf("the catalogue has %d bytes", len(good))
 	}
-	if worst := files.Crash(func(int) int { return 0 }); !bytes.Equal(worst.Bytes(catalogue), good) {
+	if worst := files.Crash(func(int) int { return 0 }); !bytes.Equal(worst.Bytes(catalog.ListFile), good) {
 		t.Error("a power loss takes the catalogue")
 	}
 	for name, raw := range map[string][]byte{
 		"torn": append(good[:32:32], 1, 2, 3), "twice": append(good[:32:32], good...), "gone": nil, "a stranger's": make([]byte, 64),
 	} {
-		files.Set(catalogue, raw)
+		files.Set(catalog.ListFile, raw)
 		w.restart()
 		if got := call(t, w.client("a", "v1"), "echo"); got != "[]" {
 			t.Errorf("%s: echo gives %s", name, got)
 		}
 		w.restart()
-		if n, bytes := w.host.disk.totals(); n != 1 || bytes != fileBytes(files) {
+		if n, bytes := w.host.local.Disk.Totals(); n != 1 || bytes != fileBytes(files) {
 			t.Errorf("%s: %d projects of %d bytes, want one of %d", name, n, bytes, fileBytes(files))
 		}
-		if got := files.Bytes(catalogue); !bytes.HasPrefix(got, good) || len(got) >= 64 { // the next record covers a torn one
+		if got := files.Bytes(catalog.ListFile); !bytes.HasPrefix(got, good) || len(got) >= 64 { // the next record covers a torn one
 			t.Errorf("%s: the catalogue is left with %d bytes", name, len(got))
 		}
 	}
-	files.Set(catalogue, make([]byte, 32*maxCatalogue+32))
+	files.Set(catalog.ListFile, make([]byte, 32*catalog.MaxListed+32))
 	if _, err := New(t.Context(), w.cfg); !errors.Is(err, ErrFormat) {
 		t.Errorf("a huge catalogue: %v, want ErrFormat", err)
 	}
@@ -268,12 +269,12 @@ func TestDiskIsBounded(t *testing.T) {
 	files.FailAt(1, false)
 	refused(t, w.client("other", "v1"), CodeStorage, "put", "k", fill[:2000])
 	files.FailAt(0, false)
-	if _, n := w.host.disk.totals(); n != fileBytes(files) {
+	if _, n := w.host.local.Disk.Totals(); n != fileBytes(files) {
 		t.Errorf("after a failed write %d bytes are accounted for, there are %d", n, fileBytes(files))
 	}
 	call(t, w.client("other", "v1"), "put", "k", "small")
 	w.restart()
-	if _, bytes := w.host.disk.totals(); bytes != fileBytes(files) {
+	if _, bytes := w.host.local.Disk.Totals(); bytes != fileBytes(files) {
 		t.Errorf("after a restart %d bytes are accounted for, there are %d", bytes, fileBytes(files))
 	}
 	refused(t, w.client("greedy", "v1"), CodeStorageFull, "put", "more", fill)
@@ -295,7 +296,7 @@ func TestMemoryIsBounded(t *testing.T) {
 			t.Errorf("%d bytes of %d are in use", used, budget.Limit())
 		}
 	}
-	if n := len(w.host.projects); n >= 6 || n < 2 {
+	if n := len(w.host.pool.Open()); n >= 6 || n < 2 {
 		t.Errorf("%d projects are open, want some but not all", n)
 	}
 	for i := range 6 {
@@ -352,11 +353,11 @@ func TestCrowdOfPrograms(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newLocalWorld(t)
-		places := w.host.budget.Limit() / w.runner.Largest()
+		places := w.host.cfg.Budget.Limit() / w.runner.Largest()
 		var crowd errgroup.Group
 		for range 2 * places {
 			crowd.Go(func() error {
-				_, free, err := w.host.loadBy(t.Context(), func() (Program, error) {
+				_, free, err := w.host.pool.Load(t.Context(), func() (Program, error) {
 					time.Sleep(time.Second)
 					return w.runner.Load(t.Context(), []byte("v1"))
 				})
@@ -366,8 +367,8 @@ func TestCrowdOfPrograms(t *testing.T) {
 				return err
 			})
 		}
-		if err := crowd.Wait(); err != nil || w.host.budget.Used() != 0 {
-			t.Errorf("%v, and %d bytes stay in use", err, w.host.budget.Used())
+		if err := crowd.Wait(); err != nil || w.host.cfg.Budget.Used() != 0 {
+			t.Errorf("%v, and %d bytes stay in use", err, w.host.cfg.Budget.Used())
 		}
 	})
 }
@@ -377,14 +378,14 @@ func TestRoomForTheLargest(t *testing.T) {
 	t.Parallel()
 	w := newLocalWorld(t)
 	w.deploy("p", "v1", 1)
-	all := w.host.budget.Limit()
-	if err := w.host.reserve(t.Context(), all+1); !errors.Is(err, errMemory) || len(w.host.projects) != 1 {
-		t.Errorf("more than there is: %v, %d projects are open", err, len(w.host.projects))
+	all := w.host.cfg.Budget.Limit()
+	if err := w.host.pool.Reserve(t.Context(), all+1); !errors.Is(err, errMemory) || len(w.host.pool.Open()) != 1 {
+		t.Errorf("more than there is: %v, %d projects are open", err, len(w.host.pool.Open()))
 	}
-	if err := w.host.reserve(t.Context(), all); err != nil || len(w.host.projects) != 0 {
-		t.Errorf("all there is: %v, %d projects are open", err, len(w.host.projects))
+	if err := w.host.pool.Reserve(t.Context(), all); err != nil || len(w.host.pool.Open()) != 0 {
+		t.Errorf("all there is: %v, %d projects are open", err, len(w.host.pool.Open()))
 	}
-	w.host.budget.Release(all)
+	w.host.cfg.Budget.Release(all)
 }
 
 // TestOneProjectGetsHalfThePermits fills a project's share with calls that wait.
@@ -476,7 +477,7 @@ func TestStrangersStayWithinTheBudget(t *testing.T) {
 		c.Runner, c.Budget, c.ProjectBytes = NewRunner(e), budget, 32<<20
 		c.Files = persist.Dir(t.TempDir()) // in memory they would count
 	})
-	w.host.worthKeeping = time.Hour // on slow machines too, nothing but the projects is written
+	w.host.pool.WorthKeeping = time.Hour // on slow machines too, nothing but the projects is written
 	before := liveHeap()
 	if err := w.tryDeploy(w.owner, "p", `globalThis.x = new Uint8Array(56 << 20).fill(1); export function f() {}`, 1); !errors.Is(err, engine.ErrSnapshot) ||
 		!strings.Contains(err.Error(), "8388608") {

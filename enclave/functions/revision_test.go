@@ -74,7 +74,7 @@ func (w *world) open(t *testing.T, r *http.Request, c *Client) (message []byte, 
 	if strings.HasPrefix(r.URL.Path, "/v1/functions/") {
 		info = wire.CallInfo(testRuntime, c.Target.Project, r.URL.Path[strings.LastIndex(r.URL.Path, "/")+1:], c.Target.Code)
 	}
-	message, reply, err = w.host.invocation.Newest().identity.OpenRequest(info, nil, doc.Request)
+	message, reply, err = w.host.keys.Newest().identity.OpenRequest(info, nil, doc.Request)
 	if err != nil {
 		t.Error(err)
 	}
@@ -132,7 +132,7 @@ func TestReplyIsForItsCaller(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, sealer, err := w.host.invocation.Newest().identity.OpenRequest(wire.CallInfo(testRuntime, w.project("p"), "echo", HashCode([]byte("v1"))), nil, sealed)
+		_, sealer, err := w.host.keys.Newest().identity.OpenRequest(wire.CallInfo(testRuntime, w.project("p"), "echo", HashCode([]byte("v1"))), nil, sealed)
 		if err != nil {
 			t.Fatal(err)
 		}

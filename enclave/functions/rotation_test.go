@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/backup"
@@ -33,7 +34,7 @@ func keyAtVersion(ctx context.Context, h engine.Host, version string) (any, erro
 
 // rotating is a site whose keys are those of a policy.
 type rotating struct {
-	*site
+	*testSite
 	policy *keylifetest.Policy
 }
 
@@ -48,7 +49,7 @@ func inFilesAndTable(t *testing.T, test func(*testing.T, *rotating)) {
 
 func newRotating(t *testing.T, table bool) *rotating {
 	r := &rotating{policy: keylifetest.NewPolicy("p")}
-	r.site = newSite(t, 1, func(c *Config) {
+	r.testSite = newSite(t, 1, func(c *Config) {
 		if c.Keys = r.policy.Keys(); !table {
 			c.Table, c.Address = nil, ""
 		}
@@ -498,8 +499,8 @@ func TestHandoverOfATable(t *testing.T) {
 				t.Errorf("after a stop at %d: %s, and %d projects are in files", stop, got, len(e.host.InFiles()))
 			}
 			o := e.build.binding(true)
-			hosts := o.options(nil, commonID, commonID)
-			hosts.Table, hosts.Name = before, commonName
+			hosts := o.options(nil, hostsID, hostsID)
+			hosts.Table, hosts.Name = before, catalog.HostsStore
 			if _, err := persist.Open(t.Context(), hosts); !stores.WentOn(err) {
 				t.Errorf("the build opens the database of before the handover: %v", err)
 			}

@@ -12,11 +12,13 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/claviger/claviger/enclave/functions/internal/site"
 )
 
 // scribeIndex says which host makes the commits of the others.
-func (s *site) scribeIndex() int {
-	time.Sleep(pulse + time.Second) // all know each other
+func (s *testSite) scribeIndex() int {
+	time.Sleep(site.Pulse + time.Second) // all know each other
 	return slices.IndexFunc(s.hosts, func(w *world) bool { return w != nil && w.host.common.scribe() == nil })
 }
 
@@ -124,7 +126,7 @@ func TestScribeFails(t *testing.T) {
 				broken.Store(true)
 				write("while it fails", 2)
 				broken.Store(false)
-				time.Sleep((scribePulses + 1) * pulse)
+				time.Sleep((scribePulses + 1) * site.Pulse)
 				write("afterwards", 4)
 			})
 		})
@@ -157,7 +159,7 @@ func TestNoScribeIsReached(t *testing.T) {
 		cut.Store(true)
 		waited := 0
 		for range 20 {
-			if took(func() { call(t, c, "add", "count") }) >= peerTime {
+			if took(func() { call(t, c, "add", "count") }) >= site.PeerTime {
 				waited++
 			}
 		}

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/claviger/claviger/enclave/functions/internal/history"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
@@ -153,7 +154,7 @@ func TestMarksTellNothing(t *testing.T) {
 	for i := range 4 {
 		call(t, c, "get", "a")
 		mark := marksOf(c)[0]
-		if len(mark) != markSize || seen[string(mark)] {
+		if len(mark) != history.MarkSize || seen[string(mark)] {
 			t.Errorf("after %d changes the mark is %x", i/2, mark)
 		}
 		seen[string(mark)] = true

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
@@ -60,7 +61,7 @@ func TestCallsRunOnceOnAllHosts(t *testing.T) {
 	s := newSite(t, 3)
 	c := s.deploys("p", "v1", Settings{})
 	for i := range 3 {
-		sealed, opener, err := SealCall(c.Target, s.hosts[i].host.window.now(), "add", args("count"))
+		sealed, opener, err := SealCall(c.Target, s.hosts[i].host.session(), "add", args("count"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -85,7 +86,7 @@ func TestCallsRunOnceOnAllHosts(t *testing.T) {
 	}
 
 	// Nobody else knows what a host knew that is gone.
-	sealed, opener, err := SealCall(c.Target, s.hosts[2].host.window.now(), "add", args("count"))
+	sealed, opener, err := SealCall(c.Target, s.hosts[2].host.session(), "add", args("count"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -127,7 +128,7 @@ func TestHostsChangeTheSameData(t *testing.T) {
 func TestCallersLimitsOnAllHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
-		time.Sleep(2 * pulse) // until they know each other
+		time.Sleep(2 * site.Pulse) // until they know each other
 		key := make([]byte, CallerKeySize)
 		c := s.deploys("p", "v1", Settings{Callers: []Caller{{Name: "a", Key: HashCallerKey(key), PerMinute: 6, AtOnce: 2}}})
 		c.Target.Key = key

@@ -12,7 +12,7 @@ import (
 )
 
 // site is several hosts on one table, behind a balancer that sends each request to another one.
-type site struct {
+type testSite struct {
 	*world
 	mu       sync.Mutex
 	hosts    []*world // nil: it is gone
@@ -20,9 +20,9 @@ type site struct {
 	cut      map[string]bool // hosts that others do not reach
 }
 
-func newSite(t testing.TB, hosts int, change ...func(*Config)) *site {
+func newSite(t testing.TB, hosts int, change ...func(*Config)) *testSite {
 	t.Helper()
-	s := &site{cut: map[string]bool{}}
+	s := &testSite{cut: map[string]bool{}}
 	var mu sync.Mutex
 	registers := map[ProjectID]persist.Register{}
 	s.world = newLocalWorld(t, append([]func(*Config){func(c *Config) {
@@ -44,7 +44,7 @@ func newSite(t testing.TB, hosts int, change ...func(*Config)) *site {
 }
 
 // join adds a host.
-func (s *site) join() *world {
+func (s *testSite) join() *world {
 	s.t.Helper()
 	cfg := s.cfg
 	s.mu.Lock()
@@ -59,16 +59,16 @@ func (s *site) join() *world {
 }
 
 // kill ends a host without a word to the others.
-func (s *site) kill(i int) {
+func (s *testSite) kill(i int) {
 	s.mu.Lock()
 	w := s.hosts[i]
 	s.hosts[i] = nil
 	s.mu.Unlock()
-	w.host.common.stop()
-	w.host.worker.close()
+	w.host.shared.Load().Stop()
+	w.host.pool.Worker.Close()
 }
 
-func (s *site) host(i int) http.Handler {
+func (s *testSite) host(i int) http.Handler {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if i >= len(s.hosts) || s.hosts[i] == nil {
@@ -78,7 +78,7 @@ func (s *site) host(i int) http.Handler {
 }
 
 // RoundTrip implements http.RoundTripper for clients.
-func (s *site) RoundTrip(r *http.Request) (*http.Response, error) {
+func (s *testSite) RoundTrip(r *http.Request) (*http.Response, error) {
 	for {
 		s.mu.Lock()
 		s.requests++
@@ -91,7 +91,7 @@ func (s *site) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 // peersOf leads hosts to each other.
-type peersOf struct{ *site }
+type peersOf struct{ *testSite }
 
 func (p peersOf) RoundTrip(r *http.Request) (*http.Response, error) {
 	var i int
@@ -108,13 +108,13 @@ func (p peersOf) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 // balanced returns a client of all hosts.
-func (s *site) balanced(project, code string) *Client {
+func (s *testSite) balanced(project, code string) *Client {
 	c := s.client(project, code)
 	c.HTTP = &http.Client{Transport: s}
 	return c
 }
 
-func (s *site) deploys(project, code string, settings Settings) *Client {
+func (s *testSite) deploys(project, code string, settings Settings) *Client {
 	s.t.Helper()
 	c := s.balanced(project, code)
 	d, err := c.DeployWith(s.t.Context(), s.owner, project, []byte(code), 1, settings)
@@ -127,7 +127,7 @@ func (s *site) deploys(project, code string, settings Settings) *Client {
 	return c
 }
 
-func (s *site) host0() *Host { return s.hosts[0].host }
+func (s *testSite) host0() *Host { return s.hosts[0].host }
 
 type transport func(*http.Request) (*http.Response, error)
 

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/claviger/claviger/enclave/functions/internal/records"
 )
 
 // What a call from Start stores happens once, whatever the clock says.
@@ -20,7 +22,7 @@ func TestStartHappensOnceWhateverTheClockSays(t *testing.T) {
 		c.Once, c.Target.Registered = true, true
 		c.HTTP = &http.Client{Transport: relapsing(t, w, func() {
 			synctest.Wait() // the call has run
-			ahead.Store(int64(resultsKept + time.Hour))
+			ahead.Store(int64(records.ResultsKept + time.Hour))
 			w.host.worker.wake(w.project("p")) // as a schedule does, or any call that uses kv
 			synctest.Wait()
 		})}

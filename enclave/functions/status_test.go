@@ -10,6 +10,9 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/claviger/claviger/enclave/functions/internal/site"
+	"github.com/claviger/claviger/enclave/functions/internal/status"
 )
 
 func (w *world) status(prefixes ...string) *Status {
@@ -107,7 +110,7 @@ func TestStatusOfCalls(t *testing.T) {
 		if p := s.Projects[0]; p.Calls != 3 || p.Refused != 1 || p.Refusal != CodeHashMismatch || p.RefusedAt.IsZero() {
 			t.Errorf("the project: %+v", p)
 		}
-		time.Sleep(latelyTime)
+		time.Sleep(status.Period)
 		s = w.status()
 		if p := s.Projects[0]; len(s.Calls.Outcomes) != 0 || s.Calls.Most != 0 || p.Calls != 0 || p.Refused != 0 || p.Last.IsZero() {
 			t.Errorf("later: %+v", s)
@@ -127,10 +130,10 @@ func TestStatusIsBounded(t *testing.T) {
 		w.host.lately.ended(busy, "")
 	}
 	w.host.lately.ended(bad, CodeStorage)
-	for i := range 3 * maxSeen {
+	for i := range 3 * status.MostProjects {
 		w.host.lately.overtaken(ProjectID{0xff, byte(i >> 8), byte(i)})
 	}
-	if n := len(w.host.lately.projects); n > maxSeen {
+	if n := len(w.host.lately.pool.Open()); n > status.MostProjects {
 		t.Errorf("it remembers %d projects", n)
 	}
 	w.host.lately.ended(busy, "")
@@ -160,14 +163,14 @@ func TestStatusOfSeveralHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
 		s.deploys("p", "v1", Settings{})
-		time.Sleep(3 * pulse)
+		time.Sleep(3 * site.Pulse)
 		if got := s.status().Hosts; !slices.Equal(got, []PeerStatus{{Address: "http://host-1"}, {Address: "http://host-2"}}) {
 			t.Errorf("all are there: %+v", got)
 		}
 		s.kill(2)
-		time.Sleep((missedGone+1)*pulse + pulse/2)
+		time.Sleep((site.MissedGone+1)*site.Pulse + site.Pulse/2)
 		got := s.status()
-		if len(got.Hosts) != 2 || got.Hosts[0].Gone || !got.Hosts[1].Gone || got.Hosts[1].Silent < missedGone*5 || got.Address != "http://host-0" {
+		if len(got.Hosts) != 2 || got.Hosts[0].Gone || !got.Hosts[1].Gone || got.Hosts[1].Silent < site.MissedGone*5 || got.Address != "http://host-0" {
 			t.Errorf("one has died: %+v", got.Hosts)
 		}
 		id := s.project("p").String()

@@ -9,12 +9,14 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/claviger/claviger/enclave/functions/internal/site"
 )
 
 // oneAtOnce deploys a project whose caller may have one call in flight. It returns the host that counts that caller's calls, and the other one.
-func oneAtOnce(t *testing.T) (s *site, client func(host int) *Client, counts, other int) {
+func oneAtOnce(t *testing.T) (s *testSite, client func(host int) *Client, counts, other int) {
 	s = newSite(t, 2)
-	time.Sleep(2 * pulse) // until they know each other
+	time.Sleep(2 * site.Pulse) // until they know each other
 	key := make([]byte, CallerKeySize)
 	s.deploys("p", "v1", Settings{Callers: []Caller{{Name: "a", Key: HashCallerKey(key), AtOnce: 1}}})
 	if s.host0().common.counts(useOf(s.project("p"), HashCallerKey(key))) != nil {
@@ -37,7 +39,7 @@ func TestCallsEndWithTheirHost(t *testing.T) {
 		defer s.resume()
 		refused(t, client(counts), CodeRate, "echo")
 		s.kill(other)
-		time.Sleep((missedGone + 2) * pulse)
+		time.Sleep((site.MissedGone + 2) * site.Pulse)
 		call(t, client(counts), "echo")
 	})
 }
@@ -87,7 +89,7 @@ func TestQuestionsAboutCallersCountOnce(t *testing.T) {
 				for _, after := range []time.Duration{0, 2 * usesKept} {
 					time.Sleep(after)
 					for range 3 {
-						resp, err := network.RoundTrip(httptest.NewRequest(http.MethodPost, s.hosts[counts].cfg.Address+pathPeers, bytes.NewReader(begin)))
+						resp, err := network.RoundTrip(httptest.NewRequest(http.MethodPost, s.hosts[counts].cfg.Address+site.PeersPath, bytes.NewReader(begin)))
 						if err != nil || resp.StatusCode != http.StatusOK {
 							t.Fatalf("the question has not arrived: %v", err)
 						}

@@ -7,6 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/records"
+	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
@@ -30,7 +32,7 @@ func TestRefusedSessionsAreOver(t *testing.T) {
 				s.join()
 				to := s.deploys("p", "v1", Settings{}).Target
 				call(t, s.at(1, "p", "v1"), "echo")
-				time.Sleep(2 * pulse)
+				time.Sleep(2 * site.Pulse)
 				deliver := func(host int, m wire.CallMessage) error {
 					sealed, opener, err := sealCall(to, "add", m, wire.Speaks)
 					if err != nil {
@@ -43,22 +45,22 @@ func TestRefusedSessionsAreOver(t *testing.T) {
 					synctest.Wait()
 					return err
 				}
-				first := wire.CallMessage{Session: s.hosts[1].host.window.now(), Invocation: wire.NewInvocation(), Args: args("count"), Later: true}
+				first := wire.CallMessage{Session: s.hosts[1].host.session(), Invocation: wire.NewInvocation(), Args: args("count"), Later: true}
 				s.mu.Lock()
 				s.cut["host-1"] = true
 				s.mu.Unlock()
 				if table.away.Store(c.forgotten); c.forgotten {
-					time.Sleep((missedOver + 2) * pulse)
+					time.Sleep((site.MissedExpired + 2) * site.Pulse)
 				}
 				if err := deliver(0, first); !errors.Is(err, ErrStaleSession) {
 					t.Fatalf("its session: %v", err)
 				}
 				again := first
-				again.Session = s.host0().window.now()
+				again.Session = s.host0().session()
 				if err := deliver(0, again); err != nil {
 					t.Fatal(err)
 				}
-				ahead.Store(int64(resultsKept + time.Minute))
+				ahead.Store(int64(records.ResultsKept + time.Minute))
 				call(t, s.client("p", "v1"), "get", "count") // the result goes
 				table.away.Store(false)
 				time.Sleep(c.back)
@@ -68,8 +70,8 @@ func TestRefusedSessionsAreOver(t *testing.T) {
 				if got := call(t, s.client("p", "v1"), "get", "count"); got != `"x"` {
 					t.Errorf("one call has added %s", got)
 				}
-				time.Sleep(2 * pulse)
-				next := wire.CallMessage{Session: s.hosts[1].host.window.now(), Invocation: wire.NewInvocation(), Args: args("count"), Later: true}
+				time.Sleep(2 * site.Pulse)
+				next := wire.CallMessage{Session: s.hosts[1].host.session(), Invocation: wire.NewInvocation(), Args: args("count"), Later: true}
 				if err := deliver(1, next); err != nil {
 					t.Errorf("the next session: %v", err)
 				}

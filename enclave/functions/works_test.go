@@ -17,6 +17,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/claviger/claviger/enclave/functions/internal/catalog"
+	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/persist/postgres"
@@ -33,9 +35,9 @@ func (c *common) crowd(t testing.TB, projects int) {
 			for i := from; i < min(projects, from+1000); i++ {
 				var id ProjectID
 				binary.BigEndian.PutUint64(id[:], uint64(i)*0x9e3779b97f4a7c15)
-				is := &card{Owner: make([]byte, 32), Project: fmt.Sprint("crowd-", i), Sequence: 1, Works: i%2 == 0, Bytes: 1 << 14}
+				is := &catalog.Entry{Owner: make([]byte, 32), Project: fmt.Sprint("crowd-", i), Sequence: 1, Works: i%2 == 0, Bytes: 1 << 14}
 				if is.Works {
-					is.plannedWork = plannedWork{now.AddDate(1, 0, 0).UnixMilli(), now.UnixMilli()}
+					is.plannedWork = catalog.Plan{now.AddDate(1, 0, 0).UnixMilli(), now.UnixMilli()}
 				}
 				err = errors.Join(err, putWork(tx, id, is), putCard(tx, id, is))
 			}
@@ -70,7 +72,7 @@ func idleProjectsCostNothing(t *testing.T) {
 			testing.AllocsPerRun(20, beat),
 			testing.AllocsPerRun(20, func() { call(t, client, "add", "count") }),
 			testing.AllocsPerRun(5, func() { // a project that was closed
-				for s.host0().evict() {
+				for s.host0().pool.Evict() {
 				}
 				call(t, client, "echo")
 			}),
@@ -138,7 +140,7 @@ func TestNewSchedulesBeginAtOnce(t *testing.T) {
 		t.Run(fmt.Sprint("by the host that looks after it: ", deploysIt), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := newSite(t, 2)
-				time.Sleep(2 * pulse)
+				time.Sleep(2 * site.Pulse)
 				by, other := s.hosts[0], s.hosts[1]
 				if by.host.common.attends(s.project("p")) != deploysIt {
 					by, other = other, by
@@ -153,11 +155,11 @@ func TestNewSchedulesBeginAtOnce(t *testing.T) {
 				deploys("v1", 1, 24*time.Hour)
 				time.Sleep(time.Minute)
 				for _, w := range []*world{by, other} { // both know when it runs next
-					for w.host.evict() {
+					for w.host.pool.Evict() {
 					}
 					call(t, w.client("p", "v1"), "echo")
 				}
-				for other.host.evict() {
+				for other.host.pool.Evict() {
 				}
 				deploys("v2", 2, time.Minute)
 				time.Sleep(2*time.Minute + 30*time.Second)
@@ -269,7 +271,7 @@ func BenchmarkHundredThousandProjects(t *testing.B) {
 			slices.Sort(all)
 			return all[n/2]
 		}
-		pulse := median(21, func(int) {
+		site.Pulse := median(21, func(int) {
 			if err := s.host0().common.beat(t.Context()); err != nil {
 				t.Error(err)
 			}
@@ -284,7 +286,7 @@ func BenchmarkHundredThousandProjects(t *testing.B) {
 		runtime.GC()
 		var m runtime.MemStats
 		runtime.ReadMemStats(&m)
-		t.Logf("%s: a pulse %v, a call that writes %v, the first call of a project %v, an owner's list %v, heap %d MiB", what, pulse, add, cold, list, m.HeapAlloc>>20)
+		t.Logf("%s: a pulse %v, a call that writes %v, the first call of a project %v, an owner's list %v, heap %d MiB", what, site.Pulse, add, cold, list, m.HeapAlloc>>20)
 	}
 	start := time.Now()
 	for i := range deployed {
@@ -302,7 +304,7 @@ func BenchmarkHundredThousandProjects(t *testing.B) {
 }
 
 // deployMore deploys projects until there are so many, a hundred for each owner. It prints the cost of each tenth of them.
-func (s *site) deployMore(t testing.TB, from, to int, url, schema string) {
+func (s *testSite) deployMore(t testing.TB, from, to int, url, schema string) {
 	t.Helper()
 	if to <= from {
 		return

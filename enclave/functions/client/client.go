@@ -34,6 +34,27 @@ type Client struct {
 	// key. Without AskKey they go to Target.RuntimeKey until that is retired. Open sets it.
 	AskKey func(context.Context) (api.PublicKeyReply, error)
 
+	once  sync.Once
+	state *knowledge // see known
+}
+
+// Share returns a Client with the same fields that shares all that c has learned, and will learn: session, key and states. Change its fields
+// before you use it, for example HTTP or Once. The project and the runtime must stay.
+func (c *Client) Share() *Client {
+	return &Client{Endpoint: c.Endpoint, HTTP: c.HTTP, Target: c.Target, Once: c.Once, AskKey: c.AskKey, state: c.known()}
+}
+
+func (c *Client) known() *knowledge {
+	c.once.Do(func() {
+		if c.state == nil {
+			c.state = new(knowledge)
+		}
+	})
+	return c.state
+}
+
+// knowledge is what a Client has learned from the cluster and the host.
+type knowledge struct {
 	newest askedKey
 	seen   markSet
 
@@ -52,20 +73,20 @@ func (c *Client) currentLine(runtime uint64, key []byte) (*mail.Line, error) {
 	if runtime < 4 {
 		return nil, nil
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.line != nil && bytes.Equal(c.lineKey, key) && time.Now().Before(c.until) {
-		return c.line, nil
+	c.known().mu.Lock()
+	defer c.known().mu.Unlock()
+	if c.known().line != nil && bytes.Equal(c.known().lineKey, key) && time.Now().Before(c.known().until) {
+		return c.known().line, nil
 	}
 	to, err := mail.ParseRecipient(key)
 	if err != nil {
 		return nil, fmt.Errorf("functions: the runtime's key: %w", err)
 	}
-	if c.line, err = mail.NewLine(to); err != nil {
+	if c.known().line, err = mail.NewLine(to); err != nil {
 		return nil, err
 	}
-	c.lineKey, c.until = key, time.Now().Add(mail.LineTime)
-	return c.line, nil
+	c.known().lineKey, c.known().until = key, time.Now().Add(mail.LineTime)
+	return c.known().line, nil
 }
 
 // Call runs one function with its arguments, a JSON array, and returns its result. OutcomeOf says what became of a call that has failed.
@@ -120,9 +141,9 @@ func (c *Client) call(ctx context.Context, function string, m wire.CallMessage) 
 		}
 		otherCode := refused.Code != CodePromise && c.Target.accepts(refused.InForce)
 		if otherCode {
-			c.mu.Lock()
-			c.code = refused.InForce
-			c.mu.Unlock()
+			c.known().mu.Lock()
+			c.known().code = refused.InForce
+			c.known().mu.Unlock()
 		}
 		if newSession = refused.Code == CodeStaleSession || refused.Code == CodeOutdated; newSession {
 			c.forget(runtime)
@@ -138,12 +159,12 @@ func (c *Client) call(ctx context.Context, function string, m wire.CallMessage) 
 // callOnce makes one attempt, with the accepted code that was last in force.
 func (c *Client) callOnce(ctx context.Context, runtime runtimeSays, function string, m wire.CallMessage) (*wire.ReplyMessage, error) {
 	to := c.Target
-	c.mu.Lock()
-	if to.accepts(c.code) && c.code != to.Code {
-		to.Code, to.Codes = c.code, append(slices.Clone(to.Codes), to.Code)
+	c.known().mu.Lock()
+	if to.accepts(c.known().code) && c.known().code != to.Code {
+		to.Code, to.Codes = c.known().code, append(slices.Clone(to.Codes), to.Code)
 	}
-	c.mu.Unlock()
-	m.Session, m.Seen = runtime.session, c.seen.marks()
+	c.known().mu.Unlock()
+	m.Session, m.Seen = runtime.session, c.known().seen.marks()
 	speaks, err := c.provenRevision(ctx, runtime, function)
 	if err != nil {
 		return nil, wire.NotSent(err)
@@ -165,7 +186,7 @@ func (c *Client) callOnce(ctx context.Context, runtime runtimeSays, function str
 	if err != nil {
 		return nil, err
 	}
-	if err := c.seen.learn(m.Seen, answer); err != nil {
+	if err := c.known().seen.learn(m.Seen, answer); err != nil {
 		return nil, wire.MayHaveRun(err)
 	}
 	return answer, nil

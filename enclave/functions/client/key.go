@@ -31,10 +31,10 @@ type askedKey struct {
 // rotates reports whether the keys of a runtime can be rotated.
 func rotates(runtime string) bool { return strings.HasPrefix(runtime, "POLICY:") }
 
-// knownKey returns the newest key that the Client knows. The caller holds c.mu.
+// knownKey returns the newest key that the Client knows. The caller holds c.known().mu.
 func (c *Client) knownKey() runtimeKey {
-	if c.newest.key != nil {
-		return *c.newest.key
+	if c.known().newest.key != nil {
+		return *c.known().newest.key
 	}
 	return runtimeKey{c.Target.RuntimeKey, c.Target.KeyVersion}
 }
@@ -44,15 +44,15 @@ func (c *Client) currentKey(ctx context.Context, since time.Time) (_ runtimeKey,
 	if c.AskKey != nil && rotates(c.Target.Runtime) {
 		err = c.askKey(ctx, since)
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	c.known().mu.Lock()
+	defer c.known().mu.Unlock()
 	return c.knownKey(), err
 }
 
 func (c *Client) askKey(ctx context.Context, since time.Time) error {
-	c.newest.asking.Lock()
-	defer c.newest.asking.Unlock()
-	if c.newest.at.After(since) {
+	c.known().newest.asking.Lock()
+	defer c.known().newest.asking.Unlock()
+	if c.known().newest.at.After(since) {
 		return nil
 	}
 	limited, cancel := context.WithTimeout(ctx, askKeyTime)
@@ -60,14 +60,14 @@ func (c *Client) askKey(ctx context.Context, since time.Time) error {
 	began := time.Now()
 	reply, err := c.AskKey(limited)
 	if ctx.Err() == nil { // a caller that has given up must not make the others go without
-		c.newest.at = began
+		c.known().newest.at = began
 	}
 	if err != nil {
 		return err
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.newest.key = &runtimeKey{reply.PublicKey, reply.Version.Counter}
+	c.known().mu.Lock()
+	defer c.known().mu.Unlock()
+	c.known().newest.key = &runtimeKey{reply.PublicKey, reply.Version.Counter}
 	return nil
 }
 

@@ -60,7 +60,7 @@ func Open(ctx context.Context, o Options) (*Project, error) {
 	to.RuntimeKey, to.KeyVersion = key.PublicKey, key.Version.Counter
 	c := &Client{Endpoint: o.Host, Target: to, Once: true}
 	c.AskKey = func(ctx context.Context) (api.PublicKeyReply, error) { return o.askKey(ctx, to.Runtime) }
-	c.newest.at = time.Now()
+	c.known().newest.at = time.Now()
 	return &Project{c}, nil
 }
 

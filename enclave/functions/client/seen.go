@@ -29,10 +29,10 @@ const maxSaved = 16 << 10
 // Client takes it with ImportState, and then notices too when the host of the machine has put back older data. It holds no
 // secrets. Calls that use no kv see no state.
 func (c *Client) ExportState() ([]byte, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	c.known().mu.Lock()
+	defer c.known().mu.Unlock()
 	doc := savedStates{Project: c.Target.Project.String(), Runtime: base64.StdEncoding.EncodeToString(c.knownKey().public), States: []string{}, Constraint: c.Target.Runtime}
-	for _, s := range c.seen.marks() {
+	for _, s := range c.known().seen.marks() {
 		doc.States = append(doc.States, base64.StdEncoding.EncodeToString(s))
 	}
 	return json.Marshal(doc)
@@ -66,8 +66,8 @@ func (c *Client) ImportState(saved []byte) error {
 		}
 		states = append(states, string(mark))
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	c.known().mu.Lock()
+	defer c.known().mu.Unlock()
 	// An old document does not say whether its key is an earlier version of this one. In doubt the marks stay: the runtime refuses foreign ones aloud.
 	known := c.knownKey()
 	rotated := rotates(c.Target.Runtime) && (doc.Constraint == c.Target.Runtime || doc.Constraint == "" && known.version > 1)
@@ -75,7 +75,7 @@ func (c *Client) ImportState(saved []byte) error {
 		return nil
 	}
 	for _, s := range states {
-		c.seen.add(s)
+		c.known().seen.add(s)
 	}
 	return nil
 }
@@ -83,16 +83,16 @@ func (c *Client) ImportState(saved []byte) error {
 // AcceptOlderStateUnsafe makes the Client forget all states. The next call accepts the project's data, however old it is. Newer writes
 // are lost, and functions may count, pay or allow something a second time. Use it only after a backup was restored on purpose.
 func (c *Client) AcceptOlderStateUnsafe() {
-	c.seen.clear()
+	c.known().seen.clear()
 }
 
 // provenRevision returns the revision to seal a call for. A host could make its runtime look like the first release, which names no
 // states. So the client asks the runtime itself, with a call for a session that does not exist. The first release cannot read that
 // call. Every later release refuses it for another reason.
 func (c *Client) provenRevision(ctx context.Context, runtime runtimeSays, function string) (uint64, error) {
-	c.mu.Lock()
-	least := c.least
-	c.mu.Unlock()
+	c.known().mu.Lock()
+	least := c.known().least
+	c.known().mu.Unlock()
 	if runtime.revision > 1 || runtime.first || least > 1 {
 		return max(runtime.revision, least), nil
 	}
@@ -114,17 +114,17 @@ func (c *Client) provenRevision(ctx context.Context, runtime runtimeSays, functi
 	if err != nil {
 		return 0, err
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	c.known().mu.Lock()
+	defer c.known().mu.Unlock()
 	switch m.Code {
 	case CodeBadArguments:
-		if c.runtime != nil {
-			c.runtime.first = true
+		if c.known().runtime != nil {
+			c.known().runtime.first = true
 		}
 		return 1, nil
 	case CodeProjectNotFound: // either may say so
 		return 1, nil
 	}
-	c.least = 2
+	c.known().least = 2
 	return 2, nil
 }

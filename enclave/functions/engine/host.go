@@ -3,8 +3,6 @@ package engine
 import (
 	"context"
 	"time"
-
-	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
 )
 
 // Host is what one call may reach outside its instance. The engine calls it from one goroutine, only during Call, with
@@ -40,7 +38,10 @@ type Expirer interface {
 }
 
 // LogLine is one line that the script wrote.
-type LogLine = engineapi.LogLine
+type LogLine struct {
+	Level string `json:"level"` // debug, info, log, warn, error; engine for the engine's own lines
+	Text  string `json:"text"`
+}
 
 // Usage says what a call consumed.
 type Usage struct {

@@ -19,7 +19,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/cmd/internal/typed"
-	"github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/internal/hint"
 	"github.com/claviger/claviger/internal/redact"
 	"github.com/claviger/claviger/internal/stored"
@@ -93,7 +93,7 @@ type fnFlags struct {
 	dir     string
 	host    string
 
-	registered bool // of calls: see client.Target
+	registered bool // of calls: see functions.Target
 	keyed      bool // calls have a key
 }
 
@@ -154,10 +154,10 @@ func (f *fnFlags) project() (*fnProject, error) {
 }
 
 // source reads the project with what the owner signs: its code, which is built if need be, and the settings.
-func (f *fnFlags) source(s *cli.Streams) (*fnProject, *fnCode, client.Settings, error) {
+func (f *fnFlags) source(s *cli.Streams) (*fnProject, *fnCode, functions.Settings, error) {
 	p, err := f.project()
 	if err != nil {
-		return nil, nil, client.Settings{}, err
+		return nil, nil, functions.Settings{}, err
 	}
 	settings, err := p.signed(filepath.Join(f.dir, projectFile))
 	if err != nil {
@@ -186,14 +186,14 @@ func (f *fnFlags) runtimeKey(ctx context.Context, host, runtime string) (reply a
 	}
 	defer c.Close()
 	defer connect.Patiently(f.cluster.Streams, "the cluster to answer", f.cluster.Timeout)()
-	if reply, err = c.PublicKey(ctx, client.KeyRequest(runtime)); err != nil {
+	if reply, err = c.PublicKey(ctx, functions.KeyRequest(runtime)); err != nil {
 		return reply, fmt.Errorf("the cluster did not name the runtime's key: %w", connect.Unreached(err))
 	}
 	return reply, nil
 }
 
 // client returns a client of functions on a host. The target lacks the runtime's key.
-func (f *fnFlags) client(ctx context.Context, host string, to client.Target) (*client.Client, error) {
+func (f *fnFlags) client(ctx context.Context, host string, to functions.Target) (*functions.Client, error) {
 	u, err := url.Parse(host)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" {
 		return nil, cli.Usagef("the function host %q is no URL: write http:// or https:// before it, as in %s", redact.URL(host), DefaultHost)
@@ -204,7 +204,7 @@ func (f *fnFlags) client(ctx context.Context, host string, to client.Target) (*c
 	}
 	to.RuntimeKey, to.KeyVersion = key.PublicKey, key.Version.Counter
 	asked := time.Now()
-	return &client.Client{
+	return &functions.Client{
 		Endpoint: host, Target: to, Once: true, HTTP: &http.Client{Transport: patientHost{&f.cluster, http.DefaultTransport}},
 		AskKey: func(ctx context.Context) (api.PublicKeyReply, error) {
 			if time.Since(asked) < time.Second { // the Client asks before its first request

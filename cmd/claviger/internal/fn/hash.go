@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/enclave/functions"
 )
 
 func fnHashCommand(s *cli.Streams) *cobra.Command {
@@ -20,7 +20,7 @@ guide says how to compute it without this command.`,
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
 			if len(args) == 1 {
-				code, err := s.ReadFile(args[0], client.MostCode)
+				code, err := s.ReadFile(args[0], functions.MostCode)
 				if err != nil {
 					return err
 				}
@@ -45,6 +45,6 @@ func fnHash(s *cli.Streams, code []byte) error {
 	out := struct {
 		CodeHash string `json:"code_hash"`
 		Bytes    int    `json:"bytes"`
-	}{client.HashCode(code).String(), len(code)}
+	}{functions.HashCode(code).String(), len(code)}
 	return s.Print(out, func(w io.Writer) { fmt.Fprintln(w, out.CodeHash) })
 }

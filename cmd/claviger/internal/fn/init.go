@@ -21,7 +21,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/story"
 	"github.com/claviger/claviger/cmd/internal/typed"
-	"github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/internal/simworld"
 )
 
@@ -66,7 +66,7 @@ other constraint, the projects of a host in a VM end with the provider's next fi
 	}
 	cmd.Flags().StringVar(&p.runtime, "runtime", simworld.RuntimeImage.Constraint(), "`constraint` of the function runtime that may run the project")
 	cmd.Flags().StringVar(&p.host, "host", DefaultHost, "`URL` of the function host")
-	cmd.Flags().StringVar(&p.data, "data", client.DataProject, "`who` can read what functions store: project, code or sealed")
+	cmd.Flags().StringVar(&p.data, "data", functions.DataProject, "`who` can read what functions store: project, code or sealed")
 	cmd.Flags().BoolVar(&typescript, "typescript", false, "begin in TypeScript, with packages from npm if you like")
 	return cmd
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/internal/redact"
 )
 
@@ -71,7 +71,7 @@ type move struct {
 	token    string // which the mover asks for
 	code     []byte // of the mover
 	last     uint64 // sequence number at the old host
-	old, new *client.Client
+	old, new *functions.Client
 }
 
 func newMove(s *cli.Streams, f *fnFlags, from string) (*move, error) {
@@ -96,7 +96,7 @@ func newMove(s *cli.Streams, f *fnFlags, from string) (*move, error) {
 		return nil, cli.Usagef("%s is of project %s, %s says %s", name, m.before.Project, projectFile, m.project.Project)
 	case m.before.Runtime == m.project.Runtime && from == m.project.Host:
 		return nil, cli.Usagef("%s names the runtime and the host that have the project: write there where it shall go", projectFile)
-	case m.before.Data != "" && m.before.Data != client.DataProject:
+	case m.before.Data != "" && m.before.Data != functions.DataProject:
 		return nil, fmt.Errorf("what the functions of %s have stored belongs to their code alone: only they can hand it on", m.before.Project)
 	}
 	m.owner, err = ReadOwner(s, cli.Below(f.dir, m.project.Owner))
@@ -114,18 +114,18 @@ func (m *move) in(ctx context.Context, step func(context.Context) error) error {
 }
 
 // install puts the mover in place of the project's code.
-func (m *move) install(ctx context.Context, host, runtime string) (c *client.Client, err error) {
-	id, err := client.ProjectIDOf(m.owner.Public().(ed25519.PublicKey), m.project.Project)
+func (m *move) install(ctx context.Context, host, runtime string) (c *functions.Client, err error) {
+	id, err := functions.ProjectIDOf(m.owner.Public().(ed25519.PublicKey), m.project.Project)
 	if err != nil {
 		return nil, err
 	}
 	err = m.in(ctx, func(ctx context.Context) error {
-		if c, err = m.client(ctx, host, client.Target{Runtime: runtime, Project: id, Code: client.HashCode(m.code)}); err != nil {
+		if c, err = m.client(ctx, host, functions.Target{Runtime: runtime, Project: id, Code: functions.HashCode(m.code)}); err != nil {
 			return err
 		}
-		answer, err := deployNext(ctx, c, m.owner, m.project.Project, m.code, 0, client.Settings{})
-		if errors.Is(err, client.ErrElsewhere) && m.last > 0 { // the old host has it, and hands it over
-			answer, err = c.DeployAnew(ctx, m.owner, m.project.Project, m.code, m.last+1, client.Settings{})
+		answer, err := deployNext(ctx, c, m.owner, m.project.Project, m.code, 0, functions.Settings{})
+		if errors.Is(err, functions.ErrElsewhere) && m.last > 0 { // the old host has it, and hands it over
+			answer, err = c.DeployAnew(ctx, m.owner, m.project.Project, m.code, m.last+1, functions.Settings{})
 		}
 		m.last = answer.Sequence
 		return err
@@ -137,7 +137,7 @@ func (m *move) install(ctx context.Context, host, runtime string) (c *client.Cli
 }
 
 // call calls the mover and reads its result.
-func call[T any](ctx context.Context, m *move, c *client.Client, function string, args ...any) (result T, err error) {
+func call[T any](ctx context.Context, m *move, c *functions.Client, function string, args ...any) (result T, err error) {
 	raw, err := json.Marshal(append([]any{m.token}, args...))
 	if err != nil {
 		return result, err
@@ -213,7 +213,7 @@ func (m *move) history(ctx context.Context) error {
 	if err == nil && len(past) > 0 {
 		err = m.new.Inherit(ctx, m.owner, m.project.Project, past)
 	}
-	if errors.Is(err, client.ErrOutdated) {
+	if errors.Is(err, functions.ErrOutdated) {
 		return nil
 	}
 	return err

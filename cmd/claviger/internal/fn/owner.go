@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/internal/bundle"
 	"github.com/claviger/claviger/internal/redact"
 )
@@ -24,7 +24,7 @@ type owned struct {
 	*fnFlags
 	project *fnProject
 	key     ed25519.PrivateKey
-	client  *client.Client
+	client  *functions.Client
 }
 
 // ownerCommand is a command by which the project's owner orders something of the runtime.
@@ -38,7 +38,7 @@ func ownerCommand(s *cli.Streams, cmd *cobra.Command, run func(context.Context, 
 			return err
 		}
 		err = o.within(cmd.Context(), func(ctx context.Context) error {
-			o.client, err = o.fnFlags.client(ctx, o.project.Host, client.Target{Runtime: o.project.Runtime})
+			o.client, err = o.fnFlags.client(ctx, o.project.Host, functions.Target{Runtime: o.project.Runtime})
 			return err
 		})
 		if err != nil {
@@ -67,7 +67,7 @@ func fnListCommand(s *cli.Streams) *cobra.Command {
 		Example: "  claviger fn list --dir passwords --sim tour/world.json",
 		Args:    noArguments,
 	}, func(ctx context.Context, o *owned, _ []string) error {
-		var list client.Projects
+		var list functions.Projects
 		err := o.within(ctx, func(ctx context.Context) (err error) {
 			list, err = o.client.Projects(ctx, o.key)
 			return err
@@ -106,22 +106,22 @@ way back. The files here stay.`,
 		Example: "  claviger fn delete passwords --dir passwords --sim tour/world.json",
 		Args:    cobra.ExactArgs(1),
 	}, func(ctx context.Context, o *owned, args []string) error {
-		var d client.Deleted
+		var d functions.Deleted
 		err := o.within(ctx, func(ctx context.Context) (err error) {
 			d, err = o.client.Delete(ctx, o.key, args[0])
 			return err
 		})
-		if errors.Is(err, client.ErrProjectNotFound) {
+		if errors.Is(err, functions.ErrProjectNotFound) {
 			err = fmt.Errorf("%w\n'claviger fn list%s' shows the projects there", err, o.again())
 		}
 		if err != nil {
 			return withOutcome(err, err)
 		}
 		out := struct {
-			Project string         `json:"project"`
-			Outcome client.Outcome `json:"outcome"`
-			client.Deleted
-		}{args[0], client.OutcomeHappened, d}
+			Project string            `json:"project"`
+			Outcome functions.Outcome `json:"outcome"`
+			functions.Deleted
+		}{args[0], functions.OutcomeHappened, d}
 		return s.Print(out, func(w io.Writer) {
 			fmt.Fprintf(w, "deleted %s\n", cli.Plain(args[0]))
 			if d.Kept {
@@ -142,12 +142,12 @@ long they took and why they failed. The runtime keeps the last thousand, and up 
 		Args:    noArguments,
 	}, func(ctx context.Context, o *owned, _ []string) error {
 		for {
-			var entries []client.LogEntry
+			var entries []functions.LogEntry
 			err := o.within(ctx, func(ctx context.Context) (err error) {
 				entries, err = o.client.OwnerLog(ctx, o.key, o.project.Project, after)
 				return err
 			})
-			if errors.Is(err, client.ErrProjectNotFound) {
+			if errors.Is(err, functions.ErrProjectNotFound) {
 				return o.advise(s, err)
 			}
 			if follow && ctx.Err() != nil {
@@ -179,16 +179,16 @@ long they took and why they failed. The runtime keeps the last thousand, and up 
 	return cmd
 }
 
-func printEntries(s *cli.Streams, o *owned, entries []client.LogEntry) error {
+func printEntries(s *cli.Streams, o *owned, entries []functions.LogEntry) error {
 	traces := map[string]*bundle.Trace{}
 	for _, e := range entries {
 		if _, known := traces[e.CodeHash]; !known {
-			code, _ := client.ParseCodeHash(e.CodeHash)
+			code, _ := functions.ParseCodeHash(e.CodeHash)
 			traces[e.CodeHash] = o.trace(s, code)
 		}
 	}
 	out := struct {
-		Entries []client.LogEntry `json:"entries"`
+		Entries []functions.LogEntry `json:"entries"`
 	}{entries}
 	if len(entries) == 0 {
 		fmt.Fprintln(s.Err, o.noEntries(s))
@@ -204,22 +204,22 @@ func printEntries(s *cli.Streams, o *owned, entries []client.LogEntry) error {
 func (o *owned) noEntries(s *cli.Streams) string {
 	inForce, err := loadDeployment(s, filepath.Join(o.dir, deploymentFile))
 	switch {
-	case o.project.Logs != client.LogsOwner && len(o.project.Schedules) == 0:
+	case o.project.Logs != functions.LogsOwner && len(o.project.Schedules) == 0:
 		return fmt.Sprintf("no entries, because the project keeps none for its owner: write 'logs: owner' into %s and deploy it, and later calls are here if their callers agree",
 			projectFile)
-	case o.project.Logs == client.LogsOwner && err == nil && inForce.Logs != client.LogsOwner:
+	case o.project.Logs == functions.LogsOwner && err == nil && inForce.Logs != functions.LogsOwner:
 		return fmt.Sprintf("no entries: 'logs: owner' in %s takes effect when you deploy the project", projectFile)
 	}
 	return fmt.Sprintf("no entries yet: schedules make them, and with 'logs: owner' in %s calls whose callers agree", projectFile)
 }
 
-func printEntry(w io.Writer, e *client.LogEntry, trace *bundle.Trace) {
+func printEntry(w io.Writer, e *functions.LogEntry, trace *bundle.Trace) {
 	by, end := cmp.Or(e.Schedule, e.Caller), "ok"
 	if by != "" {
 		by = " (" + by + ")"
 	}
 	if e.Code != "" {
-		end = (&client.CallError{Code: e.Code, Name: e.Name, Message: e.Message, Stack: e.Stack}).Error()
+		end = (&functions.CallError{Code: e.Code, Name: e.Name, Message: e.Message, Stack: e.Stack}).Error()
 		if at := trace.Place(e.Stack); at != "" {
 			end += " (" + at + ")"
 		}

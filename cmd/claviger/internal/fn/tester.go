@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/internal/bundle"
 	"github.com/claviger/claviger/internal/httpserver"
@@ -35,11 +35,11 @@ type tester struct {
 	local    *localRuntime
 	source   *fnCode
 	trace    *bundle.Trace
-	settings client.Settings
+	settings functions.Settings
 	url      string // at which tests find the functions
 	tests    int
 
-	called atomic.Pointer[client.Client] // of the test that runs
+	called atomic.Pointer[functions.Client] // of the test that runs
 }
 
 // serve listens for the calls of tests. Nobody else on this machine knows the path.
@@ -73,10 +73,10 @@ type functionAnswer struct {
 }
 
 type functionFailure struct {
-	Code    client.Code `json:"code"`
-	Name    string      `json:"name"`
-	Message string      `json:"message"`
-	Text    string      `json:"text"`
+	Code    functions.Code `json:"code"`
+	Name    string         `json:"name"`
+	Message string         `json:"message"`
+	Text    string         `json:"text"`
 }
 
 // ServeHTTP implements http.Handler: it calls the function whose name ends the path.
@@ -86,14 +86,14 @@ func (t *tester) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.NotFound(w, r)
 		return
 	}
-	args, err := httpserver.ReadBody(w, r, client.MostArgs, nil)
+	args, err := httpserver.ReadBody(w, r, functions.MostArgs, nil)
 	if err != nil {
-		httpserver.Refuse(w, http.StatusBadRequest, client.CodeBadRequest, err.Error())
+		httpserver.Refuse(w, http.StatusBadRequest, functions.CodeBadRequest, err.Error())
 		return
 	}
 	result, err := t.called.Load().Call(r.Context(), name, args)
 	answer := functionAnswer{Value: result.Value, Logs: tracedLogs(t.trace, result.Logs)}
-	if refused, ok := errors.AsType[*client.CallError](err); ok {
+	if refused, ok := errors.AsType[*functions.CallError](err); ok {
 		answer.Logs = tracedLogs(t.trace, refused.Logs)
 		answer.Error = &functionFailure{refused.Code, refused.Name, refused.Message, thrown(refused, t.place(refused.Stack))}
 	} else if err != nil {
@@ -104,7 +104,7 @@ func (t *tester) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // thrown says what code has thrown, and where in its sources.
-func thrown(e *client.CallError, place string) string {
+func thrown(e *functions.CallError, place string) string {
 	text := e.Message
 	if e.Name != "" {
 		text = e.Name + ": " + text
@@ -157,7 +157,7 @@ func (t *tester) run(ctx context.Context, s *cli.Streams, file string) ([]tested
 		return nil, cli.Usagef("%s exports no test", file)
 	}
 	trace, _ := bundle.ReadTrace(built.Map, bundle.Folder) // without it, errors name places of the bundle
-	settings := client.Settings{Fetch: append([]string{t.origin()}, t.settings.Fetch...), Limits: client.Limits{Bundle: client.MostCode, Time: testTime}}
+	settings := functions.Settings{Fetch: append([]string{t.origin()}, t.settings.Fetch...), Limits: functions.Limits{Bundle: functions.MostCode, Time: testTime}}
 	var list []tested
 	for _, name := range built.Exports {
 		t.tests++
@@ -170,7 +170,7 @@ func (t *tester) run(ctx context.Context, s *cli.Streams, file string) ([]tested
 		start := time.Now()
 		result, err := t.one(ctx, built.Code, name, settings)
 		r.Milliseconds, r.Passed, r.Logs = time.Since(start).Milliseconds(), err == nil, tracedLogs(trace, result.Logs)
-		if refused, ok := errors.AsType[*client.CallError](err); ok {
+		if refused, ok := errors.AsType[*functions.CallError](err); ok {
 			own, place := testStack(trace, refused.Stack)
 			r.Error, r.Stack, r.Logs = thrown(refused, place), own, tracedLogs(trace, refused.Logs)
 		} else if err != nil {
@@ -182,10 +182,10 @@ func (t *tester) run(ctx context.Context, s *cli.Streams, file string) ([]tested
 }
 
 // one runs one test, in a project of its own: it has no data yet.
-func (t *tester) one(ctx context.Context, code []byte, name string, settings client.Settings) (client.Result, error) {
+func (t *tester) one(ctx context.Context, code []byte, name string, settings functions.Settings) (functions.Result, error) {
 	c, err := t.local.deploy(ctx, fmt.Sprintf("test %d", t.tests), code, settings)
 	if err != nil {
-		return client.Result{}, err
+		return functions.Result{}, err
 	}
 	return c.Call(ctx, name, []byte("[]"))
 }

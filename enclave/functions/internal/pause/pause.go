@@ -1,0 +1,25 @@
+// Package pause waits for some time, or until a context ends.
+package pause
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+)
+
+// For returns after d, or with the error of ctx.
+func For(ctx context.Context, d time.Duration) error {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// Backoff waits for a random time that grows with each try, up to 50 ms.
+func Backoff(ctx context.Context, try int) error {
+	return For(ctx, rand.N(min(time.Millisecond<<min(try, 6), 50*time.Millisecond)))
+}

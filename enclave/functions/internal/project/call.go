@@ -1,0 +1,221 @@
+package project
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/catalog"
+	"github.com/claviger/claviger/enclave/functions/internal/records"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
+	"github.com/claviger/claviger/enclave/persist"
+)
+
+// Request is a call that has been opened.
+type Request struct {
+	wire.CallMessage
+	Function string
+	Code     wire.CodeHash
+	// Foreign says that the session is one of another process, and that the invocation was not taken. The call may run at that process.
+	Foreign bool
+}
+
+// call is a Request on its way through a project.
+type call struct {
+	*Request
+	execution
+}
+
+// Call answers a request.
+func (p *Project) Call(ctx context.Context, r *Request) *wire.ReplyMessage {
+	c := &call{r, execution{project: p, function: r.Function, args: r.Args, came: persist.Now(), running: p.pool.Calls.Begin(p.id, r.Function)}}
+	reply := c.answer(ctx, true)
+	if c.outdated { // the guess was wrong, and nothing has happened
+		reply = c.answer(ctx, false)
+	}
+	if r.Foreign {
+		reply = c.forOtherProcess(reply)
+	}
+	c.account(r.Code, reply.Code)
+	return reply
+}
+
+// answer is the way of a call through its project.
+func (c *call) answer(ctx context.Context, mayGuess bool) *wire.ReplyMessage {
+	p := c.project
+
+	// 1. Find the code in force, and refuse a caller that has seen newer data than the store has.
+	if refused := c.admit(ctx, mayGuess); refused != nil {
+		return c.untaken(refused)
+	}
+	current := c.current
+	defer current.release()
+
+	// 2. A call that was not taken here runs only if it can leave no trace.
+	if c.Foreign && !current.harmless() {
+		return wire.ReplyOf(wire.StaleSession())
+	}
+	if c.Foreign && current.CodeHash != c.Code { // the code that it names may store something
+		return c.untaken(current.serves(c.Code, "", nil))
+	}
+
+	// 3. A caller can demand that the register holds this very state.
+	if c.Registered {
+		if refused := c.confirmRegister(ctx); refused != nil {
+			return wire.ReplyOf(refused)
+		}
+	}
+
+	// 4. A question about a job needs no more checks. The job has named its code itself.
+	if len(c.Result) > 0 {
+		return jobResult(ctx, current.store, c.Result)
+	}
+
+	// 5. The caller's demands, and the owner's limits.
+	caller, refused := c.check(current)
+	if refused == nil {
+		refused = caller.begin()
+	}
+	if refused != nil {
+		return wire.ReplyOf(refused)
+	}
+	defer caller.end()
+	c.caller = engine.Caller{Name: caller.name()}
+	tellsOwner := c.TellOwner && current.settings.Logs == wire.LogsOwner
+
+	// 6. A call that nobody waits for becomes a job.
+	if c.Later {
+		return acceptJob(ctx, current, &records.Job{
+			Function: c.Function, Code: c.Code, Accepted: p.pool.clock().UnixMilli(), Promise: c.Promise, Trusted: c.Trusted,
+			Caller: caller.name(), TellOwner: tellsOwner, Host: p.site.Self(), ID: c.Invocation, Args: c.Args,
+		})
+	}
+
+	// 7. The function runs as one transaction. The reply waits until all that the function has read or written is confirmed.
+	start := time.Now()
+	reply := c.run(ctx)
+	if tellsOwner && !c.outdated {
+		p.log.add(logEntry(c.Function, c.Code, reply, p.pool.clock(), time.Since(start), c.caller))
+	}
+	return reply
+}
+
+// admit sets c.current, which the caller releases.
+//
+// With a Table, the newest state costs a question to the cluster. A call that is expected to write can guess that this host has it, because its
+// commit proves the guess. A guess never leads to a refusal.
+func (c *call) admit(ctx context.Context, mayGuess bool) (refused *wire.CallError) {
+	p, marks := c.project, c.project.pool.Marks
+	if len(c.Seen) > wire.MaxMarks {
+		return wire.Refuse(wire.CodeBadArguments, "a call shows up to %d states", wire.MaxMarks)
+	}
+	if err := p.site.Away(); err != nil {
+		return p.refusal(err)
+	}
+	var older *wire.CallError
+	checkMarks := func(tx *persist.Tx) (err error) {
+		older, err = marks.Check(tx, p.id, c.Seen)
+		return err
+	}
+	looking := ctx
+	if p.site.Shared() {
+		var cancel context.CancelFunc
+		looking, cancel = context.WithTimeout(ctx, catalog.LookTime)
+		defer cancel()
+	}
+	store, known := p.loaded()
+	c.guessed, c.outdated = mayGuess && p.site.Shared() && known != nil && !c.Foreign && !c.Later && len(c.Result) == 0 && known.habits.of(c.Function).writes, false
+	if c.guessed {
+		looking = persist.Since(looking, store.opened)
+	}
+	checked, err := p.follow(looking, checkMarks)
+	if err == nil {
+		c.current, err = p.inForce(ctx)
+	}
+	if err == nil && c.current.settings.Data != wire.DataNone {
+		if err = c.current.store.vouch(ctx); err == nil && !checked {
+			err = c.current.store.View(ctx, checkMarks)
+		}
+		if err == nil && older != nil {
+			err = older
+			if asked, behind := marks.CatchUp(ctx, p.id, c.Seen); asked { // a mark may be under a key that this host has not got yet
+				err = cmp.Or(behind, c.current.store.View(ctx, checkMarks))
+			}
+			if err == nil && older != nil {
+				err = older
+			}
+		}
+		if err != nil {
+			c.current.release()
+		}
+	}
+	if err == nil && c.guessed {
+		if _, refused := c.check(c.current); refused != nil {
+			err = refused
+			c.current.release()
+		}
+	}
+	switch _, decided := err.(*wire.CallError); {
+	case err == nil:
+		return nil
+	case ctx.Err() != nil:
+		return wire.Refuse(wire.CodeDeadline, "the call was given up before it began")
+	case decided && c.guessed:
+		return c.admit(ctx, false)
+	}
+	return p.refusal(err)
+}
+
+// check returns the caller, or nil where everybody may call.
+func (c *call) check(d *deployed) (*callerUse, *wire.CallError) {
+	if refused := d.serves(c.Code, c.Promise, c.Trusted); refused != nil {
+		return nil, refused
+	}
+	caller, refused := d.callers.find(c.Key, c.Function, c.project.pool.clock())
+	if most := wire.WithDefaults(d.settings.Limits).Arguments; refused == nil && int64(len(c.Args)) > most {
+		refused = wire.Refuse(wire.CodeBadArguments, "the arguments have %d bytes, and this project takes %d", len(c.Args), most)
+	}
+	if refused == nil && c.Later && d.settings.Data == wire.DataNone {
+		refused = wire.Refuse(wire.CodeBadArguments, "the project stores nothing, and so no results for later: wait for the call")
+	}
+	return caller, refused
+}
+
+func (c *call) confirmRegister(ctx context.Context) *wire.CallError {
+	store := c.current.store
+	switch err := store.Confirm(ctx); {
+	case err == nil:
+		return nil
+	case errors.Is(err, persist.ErrOptions):
+		return wire.Refuse(wire.CodePromise, "the caller wants data that cannot be put back, and this host keeps the project without a register in the cluster")
+	case store.stopped(err):
+		_ = c.project.closeStore(store) // the next call opens it, and says what is wrong
+		return c.project.refusal(err)
+	}
+	return wire.Refuse(wire.CodeBusy, "the cluster does not say whether this host has the newest data; try again")
+}
+
+// untaken leaves the outcome of a foreign call open.
+func (c *call) untaken(refused *wire.CallError) *wire.ReplyMessage {
+	if c.Foreign {
+		refused = wire.Untaken(refused)
+	}
+	return wire.ReplyOf(refused)
+}
+
+// forOtherProcess corrects the reply to a foreign call. The other process may have the same code with other settings, such as data, and may run the
+// call. So a reply that comes from the settings here leaves the outcome open. A caller that relies on wire.DataNone is refused by every host with data.
+func (c *call) forOtherProcess(reply *wire.ReplyMessage) *wire.ReplyMessage {
+	ofCode := !c.triedKV.Load() && (reply.Code == "" || reply.Code == wire.CodeScript || reply.Code == wire.CodeFunctionNotFound)
+	switch {
+	case c.triedFetch.Load():
+		return c.untaken(wire.Refuse(wire.CodeScript, "the project's settings here allow no fetch"))
+	case ofCode, c.Promise == wire.DataNone, reply.Code == wire.CodeStaleSession:
+		return reply
+	}
+	refused := &wire.CallError{Code: reply.Code, Message: reply.Message}
+	copy(refused.InForce[:], reply.InForce)
+	return c.untaken(refused)
+}

@@ -1,0 +1,247 @@
+package project
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/catalog"
+	"github.com/claviger/claviger/enclave/functions/internal/records"
+	"github.com/claviger/claviger/enclave/functions/internal/site"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
+	"github.com/claviger/claviger/enclave/persist"
+)
+
+// Project is one project in a Pool. It opens its store and loads its code when they are needed.
+type Project struct {
+	pool      *Pool
+	site      site.Site
+	id        wire.ProjectID
+	uses      int    // guarded by Pool.mu
+	lastUse   uint64 // Pool.uses at that time; guarded by Pool.mu
+	stateless atomic.Bool
+	log       ownerLog
+
+	mu      sync.Mutex // guards the rest, and is held while the project opens or gets a deployment
+	store   *storage
+	current *deployed     // nil while no code is loaded
+	entry   catalog.Entry // as this host last found or wrote it
+}
+
+func newProject(pl *Pool, at site.Site, id wire.ProjectID) *Project {
+	return &Project{pool: pl, site: at, id: id, log: ownerLog{wake: func() { pl.Worker.Wake(id) }}}
+}
+
+// warn logs an error, if there is one.
+func (p *Project) warn(what string, err error) {
+	if err != nil {
+		p.pool.log.Warn(what, "project", p.id.String(), "error", err)
+	}
+}
+
+// setCurrent replaces the loaded code. Running calls keep theirs. The caller holds p.mu.
+func (p *Project) setCurrent(d *deployed) {
+	p.current.release()
+	p.current = d
+	p.stateless.Store(d != nil && d.settings.Data == wire.DataNone && !d.callers.limited())
+}
+
+// open opens the store, unless it is open, and loads its code. For a deployment, it goes on if the old code does not load. The caller holds p.mu.
+func (p *Project) open(ctx context.Context, mode catalog.Mode) error {
+	if p.store != nil {
+		return nil
+	}
+	installed, err := p.openStore(ctx, mode)
+	if err != nil {
+		return err
+	}
+	if err := p.load(ctx, installed); err != nil && (mode == catalog.Existing || !errors.Is(err, errLoad) && !errors.Is(err, errBehind)) {
+		p.closeUnloaded()
+		return err
+	}
+	p.store.settle(0)
+	p.describe(ctx, time.Time{})
+	return nil
+}
+
+// openStore opens the store, unless it is open, and loads nothing. The caller holds p.mu.
+func (p *Project) openStore(ctx context.Context, mode catalog.Mode) (installed records.Installed, err error) {
+	if p.store == nil {
+		p.store, installed, err = openStorage(ctx, p, mode)
+	}
+	return installed, err
+}
+
+// withStore calls use while the store is open and p.mu is held. A store without loaded code is closed afterwards.
+func (p *Project) withStore(ctx context.Context, use func() error) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if _, err := p.openStore(ctx, catalog.Existing); err != nil {
+		return err
+	}
+	defer p.closeUnloaded()
+	return use()
+}
+
+// load verifies the stored deployment and loads its code. After an error nothing is loaded. The caller holds p.mu.
+func (p *Project) load(ctx context.Context, is records.Installed) error {
+	p.setCurrent(nil)
+	if p.store.beside = is.Beside; is.Deployment == nil || is.Code == nil {
+		return nil
+	}
+	d, err := wire.Decode[wire.Deployment](is.Deployment)
+	if err != nil {
+		return fmt.Errorf("functions: the stored deployment: %w", err)
+	}
+	runtime := p.pool.Runtime
+	if len(is.Former) > 0 && d.Runtime == string(is.Former) { // it was in force when the project was handed over
+		runtime = d.Runtime
+	}
+	if refused := wire.VerifyDeployment(&d, p.id, runtime, is.Code); refused != nil {
+		return fmt.Errorf("functions: the stored deployment: %w", refused)
+	}
+	settings, _ := wire.ParseSettings(d.Settings) // verified
+	if settings.Data == wire.DataNone {
+		if _, err := p.newest().check(ctx, &d, is.Receipt, true); err != nil {
+			return err
+		}
+	}
+	mark := records.SequenceMark(&d)
+	program, free, err := p.store.images.load(ctx, engine.Bundle{
+		Code: is.Code, Limits: engineLimits(settings.Limits, p.pool.Largest), Lenient: !bytes.Equal(is.Strict, mark), ByCodePoint: !bytes.Equal(is.Order, mark),
+	})
+	if err != nil {
+		return fmt.Errorf("%w: %w", errLoad, err)
+	}
+	p.setCurrent(newDeployed(p.store, d, is.Deployment, is.Adopted, program, free))
+	return nil
+}
+
+// reload loads what the open store has now. The caller holds p.mu.
+func (p *Project) reload(ctx context.Context) error {
+	p.setCurrent(nil)
+	installed, err := records.Read(ctx, p.store.Map, records.ReadInstalled)
+	if err != nil {
+		return err
+	}
+	return p.load(ctx, installed)
+}
+
+func (p *Project) newest() newestRegister { return newestOf(p.pool.Local.Register, p.id) }
+
+// loaded returns the store and the code as they are. Either may be nil.
+func (p *Project) loaded() (*storage, *deployed) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.store, p.current
+}
+
+// follow compares the loaded code with the store, and loads what another host has deployed. If the code is the same, it calls also in the same
+// transaction and returns true. With a Table, each transaction costs a question to the cluster.
+func (p *Project) follow(ctx context.Context, also func(*persist.Tx) error) (same bool, err error) {
+	store, current := p.loaded()
+	if store == nil { // opening reads the newest state
+		return false, nil
+	}
+	err = store.View(ctx, func(tx *persist.Tx) (err error) {
+		if same, err = current.same(tx); same && also != nil {
+			err = also(tx)
+		}
+		return err
+	})
+	if store.stopped(err) { // opening says what is wrong, if it still is
+		return false, p.closeStore(store)
+	}
+	if err != nil || same {
+		return same, err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.store != store || p.current != current {
+		return false, nil
+	}
+	return false, p.reload(ctx)
+}
+
+// inForce returns the deployment for one call, which ends with release. Call follow first.
+func (p *Project) inForce(ctx context.Context) (*deployed, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	var err error
+	if p.store == nil {
+		err = p.open(ctx, catalog.Existing)
+	} else if p.current == nil { // another call may have failed to load the code
+		err = p.reload(ctx)
+	}
+	switch {
+	case err != nil:
+		return nil, err
+	case p.current == nil:
+		return nil, wire.Refuse(wire.CodeProjectNotFound, "deploy the project first")
+	}
+	if err := errors.Join(p.current.stillNewest(ctx), p.current.takeOverData(ctx)); err != nil {
+		return nil, err
+	}
+	p.current.users.Add(1)
+	return p.current, nil
+}
+
+// detach takes the store from the project, for the caller to close. The next use opens it again. The caller holds p.mu.
+func (p *Project) detach() *storage {
+	store := p.store
+	p.store = nil
+	p.setCurrent(nil)
+	return store
+}
+
+// closeStore closes the store. With only, it does so if the store is still that one. It waits for the store's writer without p.mu.
+func (p *Project) closeStore(only *storage) error {
+	p.mu.Lock()
+	if only != nil && p.store != only {
+		p.mu.Unlock()
+		return nil
+	}
+	store := p.detach()
+	p.mu.Unlock()
+	return store.close()
+}
+
+// closeUnloaded closes the store if no code is loaded. No call has it then. The caller holds p.mu.
+func (p *Project) closeUnloaded() {
+	if p.current == nil {
+		p.warn("closing a store", p.detach().close())
+	}
+}
+
+// describeTries is how often describe writes while other hosts change the project.
+const describeTries = 10
+
+// describe brings the project's entry in the catalog up to date, and wakes the worker if there is work. Deployed is the time of a new deployment,
+// or zero. Another host may change the project meanwhile, so each write is followed by another look. The caller holds p.mu, and the store is open.
+func (p *Project) describe(ctx context.Context, deployed time.Time) {
+	var now catalog.Entry
+	for range describeTries {
+		before := p.site.Read(p.id)
+		var err error
+		if now, err = p.store.entry(ctx, cmp.Or(before, &catalog.Entry{}), &p.entry, deployed); err != nil {
+			return
+		}
+		if before == nil && len(now.Owner) == 0 || before != nil && reflect.DeepEqual(*before, now) {
+			break
+		}
+		if err := p.site.Write(p.id, &now); err != nil {
+			p.warn("writing a project's entry in the catalog", err)
+			break
+		}
+	}
+	if p.entry = now; now.Works && now.Due == 0 {
+		p.pool.Worker.Wake(p.id)
+	}
+}

@@ -1,0 +1,144 @@
+package project
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/catalog"
+	"github.com/claviger/claviger/enclave/functions/internal/history"
+	"github.com/claviger/claviger/enclave/functions/internal/records"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
+	"github.com/claviger/claviger/enclave/persist"
+)
+
+// errStoreStopped says that the commit of another call has stopped the store. This call has stored nothing.
+var errStoreStopped = errors.New("functions: the project's store has failed under another call")
+
+// NotFound refuses a request for a project that has no store.
+func NotFound(id wire.ProjectID) *wire.CallError {
+	return wire.Refuse(wire.CodeProjectNotFound, "this runtime's host has no files of project %s", id)
+}
+
+// Refusal tells a caller what became of its request after an error of the catalog, for a project that is not open.
+func (pl *Pool) Refusal(id wire.ProjectID, err error) *wire.CallError {
+	at, _ := pl.SiteOf(id)
+	return newProject(pl, at, id).refusal(err)
+}
+
+// refusal tells a caller what became of its request. The texts of the errors name sizes and versions, and never contents. wire.CodeStorage
+// leaves the outcome open. Every other code says that nothing was stored.
+func (p *Project) refusal(err error) *wire.CallError {
+	is := func(target error) bool { return errors.Is(err, target) }
+	if refused, decided := err.(*wire.CallError); decided {
+		return refused
+	}
+	for _, passing := range []error{errDeleting, errMemory, errStoreStopped, catalog.ErrWriteRate} {
+		if is(passing) && !is(persist.ErrOutcome) {
+			return wire.Refuse(wire.CodeBusy, "%v; try again", passing)
+		}
+	}
+	switch {
+	case is(persist.ErrOutcome):
+		if p.warn("a project's store", err); is(persist.ErrNoRoom) { // the database may lie
+			return wire.Refuse(wire.CodeStorage, "the database says that it has no room; nobody knows whether the change happened")
+		}
+		return wire.Refuse(wire.CodeStorage, "the database or the cluster did not confirm a change in time; nobody knows whether it happened")
+	case is(persist.ErrNotFound):
+		return NotFound(p.id)
+	case is(catalog.ErrElsewhere):
+		return wire.Refuse(wire.CodeElsewhere, "another function host has the project, or this one has lost its files")
+	case is(errBehind):
+		return wire.Refuse(wire.CodeElsewhere, "%v; its owner deploys it here, too", errBehind)
+	case is(errCutOff):
+		return wire.Refuse(wire.CodeBusy, "%v; try again, or another host", errCutOff)
+	case is(wire.ErrUnreached):
+		return wire.Refuse(wire.CodeBusy, "%v", wire.ErrUnreached)
+	case is(errNoData):
+		return &wire.CallError{Code: wire.CodeScript, Name: "Error", Message: "the project is deployed with data: none, and so its functions have no kv"}
+	case is(errRedeployed):
+		return wire.Refuse(wire.CodeHashMismatch, "other code was deployed while the call ran")
+	case is(errOvertaken), is(persist.ErrAborted), lostToRival(p.site, err):
+		return wire.Refuse(wire.CodeBusy, "other calls changed the project's data first; try again")
+	case is(errAdopted):
+		return wire.Refuse(wire.CodeBusy, "%v while the call ran; try again", errAdopted)
+	case is(records.ErrTooManyJobs):
+		return wire.Refuse(wire.CodeBusy, "%v: %d; try again when some have ended", records.ErrTooManyJobs, records.MaxJobs)
+	case is(persist.ErrRolledBack), is(persist.ErrConflict) && !is(persist.ErrFailed):
+		p.warn("a project's store is not the newest", err)
+		return wire.Refuse(wire.CodeStorageRolledBack, "%v", err)
+	case is(history.ErrPutBack):
+		return wire.Refuse(wire.CodeOlderState, "%v; who runs this function host puts the newest copy back, or starts it again to leave the decision to callers", history.ErrPutBack)
+	case is(persist.ErrRetired):
+		p.pool.log.Error("a project does not open with the live versions of its key. If it is from before a retirement, put a newer copy there", "project", p.id.String(), "error", err)
+		return wire.Refuse(wire.CodeStorage, "the project's data is under a key that is retired, or belongs to another runtime")
+	case is(persist.ErrWrongKey):
+		p.pool.log.Error("a project belongs to another runtime. If that is one build, because no runtime was configured, start that build like this once more: its log says how people hand its projects to a policy",
+			"project", p.id.String(), "error", err)
+		return wire.Refuse(wire.CodeStorage, "the project belongs to another runtime; who runs this function host finds in its log what helps")
+	case is(persist.ErrNoRoom):
+		return wire.Refuse(wire.CodeStorageFull, "the database of this function host has no room; nothing was changed")
+	case is(persist.ErrTooLarge):
+		return wire.Refuse(wire.CodeStorageFull, "%v", err)
+	case is(catalog.ErrTableFull):
+		return wire.Refuse(wire.CodeStorageFull, "%v; delete data, or ask who runs this host for room", catalog.ErrTableFull)
+	case is(catalog.ErrDisk):
+		return wire.Refuse(wire.CodeStorageFull, "%v", catalog.ErrDisk)
+	case is(catalog.ErrProjects):
+		return wire.Refuse(wire.CodeQuota, "%v; ask who runs this host for room", err)
+	case is(errLoad):
+		return p.engineRefusal(err)
+	}
+	if p.warn("a project's store", err); p.site.Shared() && !is(persist.ErrCorrupt) {
+		return wire.Refuse(wire.CodeBusy, "%v", wire.ErrUnreached)
+	}
+	return wire.Refuse(wire.CodeStorage, "%v", err)
+}
+
+// engineLimitCodes are the limits that a script can run into. A limit counts more than the exception that it became.
+var engineLimitCodes = []struct {
+	is   error
+	code wire.Code
+}{
+	{engine.ErrDeadline, wire.CodeDeadline}, {engine.ErrMemory, wire.CodeMemory}, {engine.ErrStack, wire.CodeStack},
+	{engine.ErrNoFunction, wire.CodeFunctionNotFound}, {engine.ErrArguments, wire.CodeBadArguments},
+	{engine.ErrTooLarge, wire.CodeTooLarge}, {engine.ErrUnsettled, wire.CodeUnsettled},
+}
+
+// overLimit is an error of the engine whose text names the limit, and nothing that the script has made.
+type overLimit interface {
+	error
+	OverLimit()
+}
+
+// engineRefusal tells a caller or an owner why the engine has failed.
+func (p *Project) engineRefusal(err error) *wire.CallError {
+	script, threw := errors.AsType[*engine.ScriptError](err)
+	for _, c := range engineLimitCodes {
+		if !errors.Is(err, c.is) {
+			continue
+		}
+		refused := wire.Refuse(c.code, "%v", c.is)
+		if limit, ok := errors.AsType[overLimit](err); ok && errors.Is(limit, c.is) {
+			refused.Message = limit.Error()
+		}
+		if threw {
+			refused.Stack, refused.Logs = script.Stack, wire.UnpackLogs(logsOf(script.Logs()))
+		}
+		return refused
+	}
+	switch {
+	case threw:
+		return &wire.CallError{Code: wire.CodeScript, Name: script.Name, Message: script.Message, Stack: script.Stack, Logs: wire.UnpackLogs(logsOf(script.Logs()))}
+	case errors.Is(err, engine.ErrSnapshot):
+		return wire.Refuse(wire.CodeSnapshot, "%s", strings.TrimPrefix(err.Error(), errLoad.Error()+": "))
+	case errors.Is(err, engine.ErrNoExports):
+		return wire.Refuse(wire.CodeBadBundle, "%v", engine.ErrNoExports)
+	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
+		return wire.Refuse(wire.CodeDeadline, "%v", engine.ErrDeadline)
+	}
+	p.pool.log.Warn("a call failed inside the runtime", "project", p.id.String(), "kind", fmt.Sprintf("%T", err))
+	return wire.Refuse(wire.CodeInternal, "the runtime failed; try again")
+}

@@ -1,0 +1,186 @@
+package project
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"sync"
+
+	"github.com/claviger/claviger/enclave/functions/internal/records"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/keylife"
+)
+
+// retiredKey stands in the store for a key whose version was retired before a rotation could copy it.
+var retiredKey = []byte{0}
+
+var errKeyRetired = errors.New("functions: the version of this key is retired")
+
+// userKeys are the keys that the functions of one deployment get. Each comes from its copy in the store, or else from the cluster.
+type userKeys struct {
+	store  *storage
+	named  wire.ProjectID // names the project's key
+	code   wire.CodeHash
+	pinned bool // the project has no data; see pin
+
+	mu              sync.Mutex // guards the rest. A key is zero until a function asks for it
+	project, ofCode secret.Key
+	versions        map[uint64]secret.Key // of the project's key
+}
+
+// keySource says where a key comes from.
+type keySource struct {
+	name    string // empty for a key from another runtime
+	version uint64
+	copy    []byte // empty if the cluster derives the key
+}
+
+// find returns a key, after locate has looked in the store for its source.
+func (k *userKeys) find(ctx context.Context, pin bool, locate func(*persist.Tx, *keySource) error) (secret.Key, error) {
+	var from keySource
+	err := k.store.View(ctx, func(tx *persist.Tx) (err error) {
+		if from.version, err = records.DerivedVersion(tx); err != nil {
+			return err
+		}
+		return locate(tx, &from)
+	})
+	cluster := k.store.project.pool.Local.Keys
+	if err == nil && pin && from.name != "" {
+		err = from.pin(ctx, cluster)
+	}
+	switch {
+	case err != nil:
+		return secret.Key{}, err
+	case len(from.copy) == len(retiredKey):
+		return secret.Key{}, errKeyRetired
+	case len(from.copy) > 0:
+		return secret.New(from.copy)
+	}
+	return deriveUserKey(ctx, cluster, keyAt{from.name, from.version})
+}
+
+// keyAt names one version of a key.
+type keyAt struct {
+	name    string
+	version uint64
+}
+
+func deriveUserKey(ctx context.Context, cluster keylife.Source, at keyAt) (secret.Key, error) {
+	key, err := cluster.At(ctx, at.name, "raw/32", at.version)
+	if err != nil {
+		err = fmt.Errorf("functions: getting a key for the functions: %w", err)
+	}
+	return key, err
+}
+
+// pin agrees on the version of a key with the other sites of a project without data. A site that gets the project later has no copy of the key.
+// So the cluster keeps this version until the project is deleted.
+func (s *keySource) pin(ctx context.Context, cluster keylife.Source) error {
+	if !keylife.Rotates(cluster) {
+		return nil
+	}
+	version, err := cluster.Pin(ctx, s.name, s.version)
+	switch {
+	case len(s.copy) > 0:
+	case err == nil:
+		s.version = version
+	case cluster.Live().Newest > 1 && !errors.Is(err, keylife.ErrNoHolds):
+		return fmt.Errorf("functions: asking for the version of a key: %w", err)
+	}
+	return nil
+}
+
+// unpinKeys lets go of the keys of a project without data that is being deleted.
+func unpinKeys(ctx context.Context, store *storage) error {
+	p := store.project
+	names := []string{records.ProjectKeyName(p.id), records.ProjectKeyName(store.named)}
+	codes, err := records.Read(ctx, store.Map, records.Codes)
+	for code := range codes {
+		names = append(names, records.CodeKeyName(p.id, code))
+	}
+	for i := 0; err == nil && i < len(names); i++ {
+		err = p.pool.Local.Keys.Hold(ctx, keylife.Holder{Kind: keylife.Program, Name: names[i]}, 0)
+	}
+	if errors.Is(err, keylife.ErrNoHolds) {
+		return nil
+	}
+	return err
+}
+
+// projectKey returns the key that the project's functions share: the first version that they could get.
+func (k *userKeys) projectKey(ctx context.Context) (_ secret.Key, err error) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.project.IsZero() {
+		k.project, err = k.find(ctx, k.pinned, func(tx *persist.Tx, from *keySource) (err error) {
+			if from.copy, _, err = tx.Get([]byte(records.KeyAdopted)); err != nil || len(from.copy) > 0 {
+				return err
+			}
+			from.name = records.ProjectKeyName(k.named)
+			for at, key := range tx.Prefix(records.ProjectKeyCopies(k.named)) {
+				from.version, from.copy = binary.BigEndian.Uint64(at[len(at)-8:]), key
+				break
+			}
+			return nil
+		})
+	}
+	return k.project, err
+}
+
+// forgetProjectKey makes the next call read the key again.
+func (k *userKeys) forgetProjectKey() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.project = secret.Key{}
+}
+
+// projectKeyAt returns one version of the project's key.
+func (k *userKeys) projectKeyAt(ctx context.Context, version uint64) (secret.Key, error) {
+	if _, err := k.projectKey(ctx); err != nil && !errors.Is(err, errKeyRetired) { // a project without data gets its pin
+		return secret.Key{}, err
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if key, ok := k.versions[version]; ok {
+		return key, nil
+	}
+	key, err := k.find(ctx, false, func(tx *persist.Tx, from *keySource) (err error) {
+		if version == 1 {
+			from.copy, _, err = tx.Get([]byte(records.KeyInherited))
+		}
+		if err == nil && len(from.copy) == 0 {
+			from.copy, _, err = tx.Get(records.ProjectKeyCopy(k.named, version))
+		}
+		if err == nil && len(from.copy) == 0 && version < from.version && !k.pinned { // no rotation would keep it
+			err = fmt.Errorf("functions: the project began with version %d of its key", from.version)
+		}
+		from.name, from.version = records.ProjectKeyName(k.named), version
+		return err
+	})
+	if err != nil {
+		return secret.Key{}, err
+	}
+	if k.versions == nil {
+		k.versions = map[uint64]secret.Key{}
+	}
+	k.versions[version] = key
+	return key, nil
+}
+
+// codeKey returns the key of the code in force.
+func (k *userKeys) codeKey(ctx context.Context) (_ secret.Key, err error) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.ofCode.IsZero() {
+		k.ofCode, err = k.find(ctx, k.pinned, func(tx *persist.Tx, from *keySource) (err error) {
+			if from.copy, _, err = tx.Get(records.CodeKeyCopy(k.code)); len(from.copy) == 0 {
+				from.name = records.CodeKeyName(k.store.project.id, k.code)
+			}
+			return err
+		})
+	}
+	return k.ofCode, err
+}

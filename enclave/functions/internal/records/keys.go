@@ -1,0 +1,91 @@
+package records
+
+import (
+	"bytes"
+	"encoding/binary"
+
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
+	"github.com/claviger/claviger/enclave/persist"
+)
+
+// Functions get keys of their project and of their code. The cluster derives them, and they must never change. So a rotation copies them into the
+// project's store, before their version can be retired.
+const (
+	KeyDerived    = "s/derived" // the first version that is not copied; without it, the version that the store began with
+	KeyInherited  = "v/1"       // version 1 of the project's key, as a build had it before a handover
+	prefixVersion = "s/key/"    // then the id that names the project's key, and a version → that key
+	prefixCodeKey = "k/"        // then a code hash → the key of that code; empty while the cluster derives it
+)
+
+// ProjectKeyName is the name of the project's key in the cluster.
+func ProjectKeyName(named wire.ProjectID) string { return "functions/project/" + named.String() }
+
+// CodeKeyName is the name of the key of one version of the code.
+func CodeKeyName(id wire.ProjectID, code wire.CodeHash) string {
+	return "functions/code/" + id.String() + "/" + code.String()
+}
+
+// ProjectKeyCopies is the prefix of the copies of a project's key.
+func ProjectKeyCopies(named wire.ProjectID) []byte { return append([]byte(prefixVersion), named[:]...) }
+
+// ProjectKeyCopy is where one version is copied to.
+func ProjectKeyCopy(named wire.ProjectID, version uint64) []byte {
+	return binary.BigEndian.AppendUint64(ProjectKeyCopies(named), version)
+}
+
+// CodeKeyCopy is where the key of a version of the code is copied to.
+func CodeKeyCopy(code wire.CodeHash) []byte { return append([]byte(prefixCodeKey), code[:]...) }
+
+// ProjectKeyID returns the id that names the project's key. A project without data has the same key in all its branches.
+func ProjectKeyID(tx *persist.Tx, id, named wire.ProjectID) (wire.ProjectID, error) {
+	if beside, err := tx.Has([]byte(KeyBeside)); err != nil || beside {
+		return id, err
+	}
+	return named, nil
+}
+
+// DerivedVersion returns the version that a key has if the store has no copy of it.
+func DerivedVersion(tx *persist.Tx) (uint64, error) {
+	raw, _, err := tx.Get([]byte(KeyDerived))
+	if err != nil {
+		return 0, err
+	}
+	if len(raw) == 8 {
+		return binary.BigEndian.Uint64(raw), nil
+	}
+	stats, err := tx.Map().Stats()
+	return max(stats.FirstKeyVersion, 1), err
+}
+
+// NoteCode remembers code that was in force. Its owner may deploy it again after a rotation, and its key must then be the same.
+func NoteCode(tx *persist.Tx, code wire.CodeHash) error {
+	if there, err := tx.Has(CodeKeyCopy(code)); err != nil || there {
+		return err
+	}
+	return tx.Put(CodeKeyCopy(code), nil)
+}
+
+// Codes returns the versions of the code that are in force, were in force, or have data of their own.
+func Codes(tx *persist.Tx) (map[wire.CodeHash]bool, error) {
+	found := map[wire.CodeHash]bool{}
+	for _, prefix := range []string{PrefixCode, prefixRelease, prefixOrigin, prefixCodeKey} {
+		for after, more := []byte(nil), true; more; {
+			more = false
+			for key := range tx.KeysAfter([]byte(prefix), after) {
+				if after, more = key, true; len(key) >= len(prefix)+len(wire.CodeHash{}) {
+					found[wire.CodeHash(key[len(prefix):])] = true
+					after = append(key[:len(prefix)+len(wire.CodeHash{})], lastKey...) // skips the other keys of this code
+				}
+				break
+			}
+		}
+	}
+	d, err := Deployment(tx)
+	if len(d.Owner) > 0 {
+		found[d.CodeHash] = true
+	}
+	return found, err
+}
+
+// lastKey sorts behind all that can follow a prefix.
+var lastKey = bytes.Repeat([]byte{0xff}, persist.MaxKey)

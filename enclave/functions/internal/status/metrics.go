@@ -1,0 +1,68 @@
+package status
+
+import (
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
+)
+
+type metrics struct {
+	calls, deployments       *prometheus.CounterVec
+	durations                prometheus.Histogram
+	evictions, busy, relayed prometheus.Counter
+}
+
+func newMetrics() metrics {
+	counter := func(name, help string) prometheus.Counter {
+		return prometheus.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
+	}
+	byOutcome := func(name, help string) *prometheus.CounterVec {
+		return prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, []string{"outcome"})
+	}
+	return metrics{
+		calls:       byOutcome("claviger_fn_calls_total", "Calls that opened, by outcome; answered includes what the function itself threw."),
+		deployments: byOutcome("claviger_fn_deployments_total", "Deployments that opened, by outcome."),
+		durations: prometheus.NewHistogram(prometheus.HistogramOpts{
+			Name: "claviger_fn_call_duration_seconds", Help: "Duration of calls, rounded up to powers of two milliseconds.",
+			Buckets: prometheus.ExponentialBuckets(0.001, 2, 15),
+		}),
+		evictions: counter("claviger_fn_projects_closed_total", "Idle projects closed to make room."),
+		busy:      counter("claviger_fn_busy_total", "Requests refused because calls, bodies or memory in use left no room."),
+		relayed:   counter("claviger_fn_relayed_total", "Requests passed on to the host that serves their project."),
+	}
+}
+
+// Collectors returns the metrics of calls.
+func (m *metrics) Collectors() []prometheus.Collector {
+	return []prometheus.Collector{m.calls, m.deployments, m.durations, m.evictions, m.busy, m.relayed}
+}
+
+// Gauge returns a metric that asks for its value.
+func Gauge(name, help string, value func() int64) prometheus.Collector {
+	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 { return float64(value()) })
+}
+
+// Register registers metrics. A nil Registerer takes none.
+func Register(r prometheus.Registerer, all ...prometheus.Collector) (err error) {
+	for i := 0; r != nil && err == nil && i < len(all); i++ {
+		err = r.Register(all[i])
+	}
+	return err
+}
+
+// Evicted counts an idle project that was closed.
+func (m *metrics) Evicted() { m.evictions.Inc() }
+
+// Relayed counts a request that another host has served.
+func (m *metrics) Relayed() { m.relayed.Inc() }
+
+// Deployed counts a deployment. The machine's host sees from what follows whether one was taken.
+func (m *metrics) Deployed(outcome wire.Code) {
+	switch outcome {
+	case "":
+		outcome = "deployed"
+	case wire.CodeScript, wire.CodeStack, wire.CodeUnsettled, wire.CodeMemory, wire.CodeDeadline, wire.CodeTooLarge, wire.CodeSnapshot:
+		outcome = wire.CodeBadBundle
+	}
+	m.deployments.WithLabelValues(string(outcome)).Inc()
+}
