@@ -1,18 +1,7 @@
-// Package functions calls JavaScript functions that run in an enclave. The machine that they run on sees neither arguments nor
-// results:
+// Package functions runs JavaScript functions in an enclave. The machine that they run on sees neither arguments nor results. A [Host] is the
+// runtime inside the enclave, and the daemon claviger-fn is built on it.
 //
-//	passwords, err := functions.Open(ctx, functions.Options{
-//		Cluster: "cluster.json", Deployment: "deployment.json", Host: "https://fn.example.org", Code: "4b276dfc…",
-//	})
-//	var entry struct{ User, Password string }
-//	err = passwords.Call(ctx, "get", []any{"my long token", "example.org"}, &entry)
-//
-// The cluster file says which key servers to trust. The owner of the functions hands out deployment.json. Code is the hash of
-// the code that you trust, as 'claviger fn hash' prints it. Nothing comes from the function host.
-//
-// [Project.Client] has more: logs, calls without waiting, and in its [Target] further demands on the runtime.
-//
-// The package also has the other side: a [Host] is the runtime inside the enclave. The daemon claviger-fn is built on it.
+// Programs that only call or deploy functions import [client], which links no engine. This package has the same types for older programs.
 //
 // # Projects
 //
@@ -35,16 +24,14 @@
 // session is gone, unless [Client.Once] is set.
 //
 // A call is one transaction. Its changes become durable together, after the function has returned and before the reply is
-// sealed. A call that fails leaves nothing. From its first use of kv on, a call runs alone among those calls of its project
-// that use kv.
+// sealed. A call that fails stores nothing. Calls of a project act as if they ran one after the other, and share commits.
 //
 // [Client.Start] begins a call without waiting for it. Such a call, and each run of a schedule in [Settings], is a job in the
 // project's store until it has ended. The end of the job, its result and the function's changes are one transaction. A worker
-// looks after projects with jobs or schedules. After a start it knows them by their cards, which are small sealed files beside
-// the stores.
+// looks after projects with jobs or schedules. After a start it knows them by their entries in the catalog.
 //
-// Several Hosts serve the same projects if they share a [Config.Table]. DESIGN.md says what each of them remembers, and what they ask each
-// other.
+// Several Hosts serve the same projects if they share a [Config.Table]. One of them owns each project, and the others relay to it.
+// DESIGN.md begins with the way of one call.
 //
 // # Keys
 //
