@@ -2,11 +2,13 @@ package functions
 
 import (
 	"bytes"
+	"crypto/rand"
 	"encoding/json"
 	"io"
 	"net/http"
 	"net/http/httptest"
 	"testing"
+	"time"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
@@ -31,7 +33,7 @@ func BenchmarkSealedEcho(b *testing.B) {
 			b.Fatal(err)
 		}
 		defer program.Close(b.Context())
-		host := &invocation{project: &project{host: w.host}}
+		host := bareHost{}
 		for b.Loop() {
 			if _, err := program.Call(b.Context(), "echo", []byte(`["hello, world"]`), host); err != nil {
 				b.Fatal(err)
@@ -71,7 +73,15 @@ func BenchmarkSealedEcho(b *testing.B) {
 	})
 }
 
-var _ engine.Host = (*invocation)(nil)
+// bareHost is the engine.Host of a function without kv.
+type bareHost struct{ engine.Host }
+
+func (bareHost) Now() time.Time { return time.Now() }
+
+func (bareHost) Random(p []byte) error {
+	_, err := rand.Read(p)
+	return err
+}
 
 // BenchmarkCall measures what sealing, opening and bookkeeping add to a function:
 // the fake engine costs nothing, and the call has no kv operations.

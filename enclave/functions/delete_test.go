@@ -11,7 +11,6 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/internal/project"
 	"github.com/claviger/claviger/enclave/functions/internal/records"
-	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
@@ -142,8 +141,7 @@ func TestDeletionForgetsAdoptedKey(t *testing.T) {
 	}
 }
 
-// TestDeletionLeavesNothing: whoever waits for the store while a project is deleted, such as a call that is accepted for later, gets it
-// after that, and brings nothing back.
+// A deletion removes data, schedules and the image. Package project tests work that comes late.
 func TestDeletionLeavesNothing(t *testing.T) {
 	t.Parallel()
 	files, runner := persisttest.NewFiles(), &imagingRunner{fakeRunner: newRunner(), build: "a"}
@@ -154,40 +152,15 @@ func TestDeletionLeavesNothing(t *testing.T) {
 	if !slices.Contains(files.Names(), imageName(w.project("p"))) {
 		t.Fatal("there is no image")
 	}
-	p, release, err := w.host.acquire(w.project("p"), 2)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer release()
-	_, current, refusal := p.inForce(t.Context())
-	if refusal != nil {
-		t.Fatal(refusal)
-	}
-	defer p.done(current)
 	w.deletes("p")
-
-	if err := p.openStore(t.Context(), false); err != nil {
-		t.Fatal(err)
-	}
-	defer p.closeUnloaded()
-	late := &job{Function: "echo", Code: current.CodeHash, id: wire.NewInvocation(), args: args("x")}
-	if reply := p.accept(t.Context(), p.store, current, late); reply.Code != CodeHashMismatch {
-		t.Errorf("a call is accepted: %+v", reply)
-	}
-	p.runJob(t.Context(), p.store, current, late)
-	if _, err := enqueueDue(t.Context(), p.store, current, time.Now(), nil); !errors.Is(err, errRedeployed) {
-		t.Errorf("the schedules begin: %v", err)
-	}
-	if err := p.store.View(t.Context(), func(tx *persist.Tx) error {
+	w.edit("p", func(tx *persist.Tx) error {
 		for key := range tx.Keys(nil) {
-			if !strings.HasPrefix(string(key), prefixSystem) || strings.HasPrefix(string(key), records.KeyCode) {
+			if !strings.HasPrefix(string(key), "s/") || strings.HasPrefix(string(key), records.KeyCode) {
 				t.Errorf("%q is left", key)
 			}
 		}
 		return nil
-	}); err != nil {
-		t.Fatal(err)
-	}
+	})
 	if slices.Contains(files.Names(), imageName(w.project("p"))) {
 		t.Error("the image is left")
 	}

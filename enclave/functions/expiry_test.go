@@ -1,7 +1,6 @@
 package functions
 
 import (
-	"context"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -21,30 +20,6 @@ func newClock() *fakeClock {
 
 func (c *fakeClock) now() time.Time          { return time.UnixMilli(c.ms.Load()) }
 func (c *fakeClock) advance(d time.Duration) { c.ms.Add(d.Milliseconds()) }
-
-// edit changes a project's store behind the host's back, as another release does.
-func (w *world) edit(name string, f func(*persist.Tx) error) {
-	w.t.Helper()
-	p, release, err := w.host.acquire(w.project(name), 1)
-	if err != nil {
-		w.t.Fatal(err)
-	}
-	defer release()
-	store, d, refused := p.inForce(w.t.Context())
-	if refused != nil {
-		w.t.Fatal(refused)
-	}
-	defer p.done(d)
-	if err := store.Update(context.Background(), f); err != nil {
-		w.t.Fatal(err)
-	}
-}
-
-// records counts what a project's store has.
-func (w *world) records(name string) (n int) {
-	w.edit(name, func(tx *persist.Tx) (err error) { n, err = tx.Len(); return err })
-	return n
-}
 
 func TestEntriesExpire(t *testing.T) {
 	t.Parallel()

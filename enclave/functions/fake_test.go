@@ -171,6 +171,28 @@ func (p fakeProgram) run(ctx context.Context, function string, args []string, h 
 		p.r.inside <- struct{}{}
 		<-p.r.resume
 		return nil, h.KVPut(ctx, args[0], append(v, 'a'))
+	case "askThenKey": // asks another server if the project has the key "ask", and then needs the key service
+		_, ask, err := h.KVGet(ctx, "ask")
+		if err == nil && ask {
+			err = h.(reacher).Reach(ctx)
+		}
+		if err == nil {
+			_, err = h.ProjectKey(ctx)
+		}
+		return nil, errors.Join(err, &engine.ScriptError{Name: "Error"})
+	case "askWhileAsleep": // the engine may put a call to sleep before its request begins
+		if _, _, err := h.KVGet(ctx, args[0]); err != nil {
+			return nil, err
+		}
+		time.Sleep(time.Second) // the call passes its turn on
+		wake := h.(engine.Sleeper).Sleep()
+		err := h.(reacher).Reach(ctx)
+		p.r.inside <- struct{}{}
+		<-p.r.resume
+		if err == nil && wake != nil {
+			err = wake(ctx)
+		}
+		return nil, err
 	case "addSlowly": // computes for long between reading and writing
 		v, _, err := h.KVGet(ctx, args[0])
 		if err != nil {

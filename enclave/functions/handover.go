@@ -10,7 +10,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/keyring"
-	"github.com/claviger/claviger/enclave/functions/internal/project"
+	"github.com/claviger/claviger/enclave/functions/internal/newest"
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
@@ -148,7 +148,7 @@ func (r *handover) complete(ctx context.Context, to *persist.Map, id, named wire
 		return err
 	})
 	if settings, _ := wire.ParseSettings(d.Settings); err == nil && settings.Data == DataNone {
-		err = project.PassNewest(ctx, r.from.Register, r.to.Register, id, receipt)
+		err = newest.Pass(ctx, r.from.Register, r.to.Register, id, receipt)
 	}
 	if err != nil {
 		return err

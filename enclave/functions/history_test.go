@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/history"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
@@ -64,7 +65,7 @@ func (p *past) notices(c *Client, what string) {
 	if _, err := c.Start(p.t.Context(), "get", args("a")); !errors.Is(err, ErrOlderState) {
 		p.t.Errorf("%s: a call that is not waited for: %v", what, err)
 	}
-	if _, err := c.Result(p.t.Context(), wire.NewInvocation()); !errors.Is(err, ErrOlderState) {
+	if _, err := c.Result(p.t.Context(), Invocation(wire.NewInvocation())); !errors.Is(err, ErrOlderState) {
 		p.t.Errorf("%s: a result: %v", what, err)
 	}
 	if n := p.runner.ran.Load() - ran; n != 0 {
@@ -151,10 +152,7 @@ func TestHostPutsBackOldDataOfARunningHost(t *testing.T) {
 	newest := p.copy()
 	put := func(from *persisttest.Files) {
 		t.Helper()
-		p.host.mu.Lock()
-		closed := p.host.closeIdle()
-		p.host.mu.Unlock()
-		if !closed {
+		if !p.host.pool.Evict() {
 			t.Fatal("the project is in use")
 		}
 		for _, name := range from.Names() {
@@ -172,15 +170,7 @@ func TestHostPutsBackOldDataOfARunningHost(t *testing.T) {
 }
 
 // terms returns how many the store remembers.
-func (p *past) terms() (n int) {
-	p.t.Helper()
-	p.edit("p", func(tx *persist.Tx) error {
-		list, err := termsOf(tx)
-		n = len(list)
-		return err
-	})
-	return n
-}
+func (p *past) terms() int { return p.countKeys("p", "s/reign/") }
 
 // TestHistoriesWithoutARollback are those that must alarm nobody.
 func TestHistoriesWithoutARollback(t *testing.T) {
@@ -389,8 +379,7 @@ func TestManyTerms(t *testing.T) {
 	var seen []history.State
 	p.edit("p", func(tx *persist.Tx) error {
 		for range history.MaxTerms + 50 {
-			r := terms{over: map[projectLife]term{}} // another process
-			s, err := r.next(t.Context(), p.project("p"), nil, tx)
+			s, err := new(history.Terms).Advance(wire.ProjectID(p.project("p")), tx) // another process
 			if err != nil {
 				return err
 			}
@@ -402,17 +391,14 @@ func TestManyTerms(t *testing.T) {
 		t.Errorf("the store remembers %d terms, want %d", n, history.MaxTerms)
 	}
 	p.edit("p", func(tx *persist.Tx) error {
-		s, err := storedStateOf(tx)
-		if err != nil {
-			return err
-		}
 		for i, id := range seen {
-			if there, err := s.includes(tx, id); err != nil || !there {
+			if err := history.CheckHas(tx, id); err != nil {
 				t.Fatalf("state %d of %d is refused: %v", i, len(seen), err)
 			}
 		}
-		forked := newState(s.life(), [wire.IDSize]byte{1}, seen[len(seen)-1].version())
-		if there, err := s.includes(tx, forked); err != nil || there {
+		forked := seen[len(seen)-1]
+		forked[wire.IDSize]++ // the same life and version in another term
+		if err := history.CheckHas(tx, forked); !errors.Is(err, history.ErrPutBack) {
 			t.Errorf("a state of another history is taken: %v", err)
 		}
 		return nil
@@ -431,7 +417,7 @@ func TestMovedHistory(t *testing.T) {
 	p.boot(old)
 	call(t, c, "put", "a", "3")
 	call(t, c, "put", "a", "4")
-	history, err := p.owned().History(t.Context(), p.owner, "p")
+	exported, err := p.owned().History(t.Context(), p.owner, "p")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -440,16 +426,16 @@ func TestMovedHistory(t *testing.T) {
 	p.notices(c, "before its owner says so")
 	o := p.client("p", "v1")
 	for range 2 {
-		if err := o.Inherit(t.Context(), p.owner, "p", history); err != nil {
+		if err := o.Inherit(t.Context(), p.owner, "p", exported); err != nil {
 			t.Fatal(err)
 		}
 	}
 	call(t, c, "put", "a", "5")
 	p.notices(fooled, "rolled back before the move")
-	if err := o.Inherit(t.Context(), ownerKey(t), "p", history); !errors.Is(err, ErrProjectNotFound) {
+	if err := o.Inherit(t.Context(), ownerKey(t), "p", exported); !errors.Is(err, ErrProjectNotFound) {
 		t.Errorf("a stranger: %v", err)
 	}
-	for _, bad := range [][]byte{nil, {1}, make([]byte, (history.MaxTerms+maxLives+2)*len(history.State{}))} {
+	for _, bad := range [][]byte{nil, {1}, make([]byte, 2*history.MaxTerms*len(history.State{}))} {
 		if err := o.Inherit(t.Context(), p.owner, "p", bad); err == nil {
 			t.Errorf("a history of %d bytes is taken", len(bad))
 		}
@@ -461,7 +447,7 @@ func TestStoresFromBeforeHistories(t *testing.T) {
 	t.Parallel()
 	p := newPast(t)
 	call(t, p.caller(), "put", "a", "1")
-	p.edit("p", func(tx *persist.Tx) error { return tx.Delete([]byte(keyState)) })
+	p.edit("p", func(tx *persist.Tx) error { return tx.Delete([]byte("s/state")) })
 	released := p.copy()
 	c := p.caller()
 	call(t, c, "get", "a")
@@ -488,8 +474,8 @@ func TestConflicts(t *testing.T) {
 	for range 2 { // first the register says so, then the store that is opened again
 		refused(t, c, CodeStorageRolledBack, "put", "a", "3")
 	}
-	was, _ := loser.marks.open(p.project("p"), before[0])
-	if is, ok := loser.marks.open(p.project("p"), marksOf(c)[0]); !ok || is != was || len(marksOf(c)) != 1 {
+	was, _ := loser.pool.Marks.Open(wire.ProjectID(p.project("p")), before[0])
+	if is, ok := loser.pool.Marks.Open(wire.ProjectID(p.project("p")), marksOf(c)[0]); !ok || is != was || len(marksOf(c)) != 1 {
 		t.Errorf("the caller knows %x, and knew %x", is, was)
 	}
 	p.host = winner

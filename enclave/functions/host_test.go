@@ -2,6 +2,7 @@ package functions
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/records"
+	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
@@ -341,6 +343,32 @@ func TestTheLogTellsTheHostLittle(t *testing.T) {
 	}
 }
 
+// Sessions take each invocation once, in bounded memory.
+func TestWindow(t *testing.T) {
+	t.Parallel()
+	s := site.NewSessions(newLocalWorld(t).host.keys, 8)
+	use := func(session wire.Session, from, to byte, want wire.Code) {
+		t.Helper()
+		for i := from; i < to; i++ {
+			if e := cmp.Or(s.Use(session, wire.Invocation{i}), &wire.CallError{}); e.Code != want {
+				t.Fatalf("invocation %d: %q, want %q", i, e.Code, want)
+			}
+		}
+	}
+	first := s.Current()
+	use(first, 0, 4, "")
+	second := s.Current()
+	if second == first {
+		t.Fatal("the session did not change when it was half full")
+	}
+	use(first, 0, 4, wire.CodeDuplicate)    // replays across the change
+	use(first, 4, 8, "")                    // stragglers
+	use(first, 8, 9, wire.CodeStaleSession) // beyond the limit
+	use(second, 0, 4, "")
+	use(first, 0, 1, wire.CodeStaleSession) // forgotten
+	use(wire.Session{}, 0, 1, wire.CodeStaleSession)
+}
+
 func TestConfigDenies(t *testing.T) {
 	t.Parallel()
 	good := newWorld(t).cfg
@@ -364,48 +392,5 @@ func TestConfigDenies(t *testing.T) {
 		if h, err := New(t.Context(), cfg); !errors.Is(err, ErrConfig) || h != nil {
 			t.Errorf("%s: %v, want ErrConfig", name, err)
 		}
-	}
-}
-
-func TestWindow(t *testing.T) {
-	t.Parallel()
-	w := newWindow(8, newLocalWorld(t).host.window.ids)
-	id := func(n int) (x [wire.IDSize]byte) { x[0], x[1] = byte(n), byte(n>>8); return x }
-	first := w.now()
-	for i := range 4 {
-		if e := w.use(first, id(i)); e != nil {
-			t.Fatal(e)
-		}
-	}
-	second := w.now()
-	if second == first {
-		t.Fatal("the session did not change when it was half full")
-	}
-	for i := range 4 { // replays across the change
-		if e := w.use(first, id(i)); e == nil || e.Code != CodeDuplicate {
-			t.Fatalf("replay %d: %v", i, e)
-		}
-	}
-	for i := 4; i < 8; i++ { // stragglers
-		if e := w.use(first, id(i)); e != nil {
-			t.Fatal(e)
-		}
-	}
-	if e := w.use(first, id(99)); e == nil || e.Code != CodeStaleSession {
-		t.Fatalf("an old session takes more than its limit: %v", e)
-	}
-	for i := range 4 {
-		if e := w.use(second, id(i)); e != nil {
-			t.Fatal(e)
-		}
-	}
-	if e := w.use(first, id(0)); e == nil || e.Code != CodeStaleSession {
-		t.Fatalf("a forgotten session: %v", e)
-	}
-	if e := w.use([wire.IDSize]byte{}, id(0)); e == nil || e.Code != CodeStaleSession {
-		t.Fatalf("the zero session: %v", e)
-	}
-	if n := len(w.last.seen) + len(w.current.seen); n > 16 {
-		t.Fatalf("%d ids are kept", n)
 	}
 }

@@ -5,6 +5,8 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
 // These helpers let tests play the machine's host, which knows the names of files and registers.
@@ -23,3 +25,54 @@ func (h *Host) session() Session { return Session(h.local.Sessions.Current()) }
 type reacher interface {
 	Reach(context.Context) error
 }
+
+// openBehind opens a project's store behind the host's back, as another release does. Files must not be in use.
+func (w *world) openBehind(name string, files persist.Files) *persist.Map {
+	w.t.Helper()
+	id := wire.ProjectID(w.project(name))
+	at, _ := w.host.pool.SiteOf(id)
+	named, err := at.Locate(w.t.Context(), id, catalog.Existing)
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	o := at.Options(id, named, files)
+	o.Cache = nil
+	store, err := persist.Open(w.t.Context(), o)
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	w.t.Cleanup(func() { store.Close() })
+	return store
+}
+
+// edit changes a project's store behind the host's back. A host with files closes its idle projects first.
+func (w *world) edit(name string, f func(*persist.Tx) error) {
+	w.t.Helper()
+	for w.host.shared.Load() == nil && w.host.pool.Evict() {
+	}
+	store := w.openBehind(name, w.cfg.Files)
+	defer store.Close()
+	if err := store.Update(w.t.Context(), f); err != nil {
+		w.t.Fatal(err)
+	}
+}
+
+// countKeys counts the keys with a prefix in a copy of a project's files.
+func (w *world) countKeys(name, prefix string) (n int) {
+	w.t.Helper()
+	store := w.openBehind(name, w.cfg.Files.(*persisttest.Files).Clone())
+	defer store.Close()
+	err := store.View(w.t.Context(), func(tx *persist.Tx) error {
+		for range tx.Keys([]byte(prefix)) {
+			n++
+		}
+		return nil
+	})
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	return n
+}
+
+// records counts the entries of a project's store.
+func (w *world) records(name string) int { return w.countKeys(name, "") }

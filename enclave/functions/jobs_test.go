@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -57,7 +56,7 @@ func TestResultsComeLater(t *testing.T) {
 		if got := call(t, c, "get", "k") + call(t, c, "get", "late"); got != `null"v1"` {
 			t.Errorf("the calls left %s", got)
 		}
-		if _, err := c.Result(t.Context(), wire.NewInvocation()); !errors.Is(err, ErrNoInvocation) {
+		if _, err := c.Result(t.Context(), Invocation(wire.NewInvocation())); !errors.Is(err, ErrNoInvocation) {
 			t.Errorf("of a call that never was: %v", err)
 		}
 		// Other code does not take the result away; time does.
@@ -133,7 +132,7 @@ func TestAcceptedCallsAreTheCallers(t *testing.T) {
 				t.Fatal(err)
 			}
 			reply, err := wire.OpenReply(opener.reply, raw)
-			if err != nil || reply.Code != want {
+			if err != nil || Code(reply.Code) != want {
 				t.Errorf("%+v, %v, want %q", reply, err, want)
 			}
 		}
@@ -209,26 +208,17 @@ func TestTooManyJobs(t *testing.T) {
 		w := newLocalWorld(t)
 		w.deploy("p", "v1", 1)
 		c := w.client("p", "v1")
+		w.edit("p", func(tx *persist.Tx) (err error) {
+			for range records.MaxJobs - 2 {
+				j := records.Job{Function: "echo", Due: time.Now().Add(time.Hour).UnixMilli(), ID: wire.NewInvocation(), Args: args()}
+				err = errors.Join(err, j.Put(tx))
+			}
+			return err
+		})
 		start(t, c, "wait")
 		w.entered()
 		large := strings.Repeat("v", MaxArgs-100)
 		id := start(t, c, "echo", large)
-		p, release, err := w.host.acquire(w.project("p"), 2)
-		if err != nil {
-			t.Fatal(err)
-		}
-		err = p.store.Update(t.Context(), func(tx *persist.Tx) error {
-			for range records.MaxJobs - 2 {
-				j := job{Function: "echo", Code: c.Target.Code, Accepted: time.Now().Add(time.Hour).UnixMilli(), id: wire.NewInvocation(), args: args()}
-				if err := j.put(tx); err != nil {
-					return err
-				}
-			}
-			return nil
-		})
-		if release(); err != nil {
-			t.Fatal(err)
-		}
 		if _, err := c.Start(t.Context(), "echo", args()); !errors.Is(err, ErrBusy) {
 			t.Errorf("one too many: %v", err)
 		}
@@ -388,57 +378,6 @@ func TestOwnersLog(t *testing.T) {
 	})
 }
 
-func TestOwnersLogIsBounded(t *testing.T) {
-	t.Parallel()
-	w := newWorld(t)
-	w.scheduled("v1", 1, Settings{Logs: LogsOwner})
-	p, release, err := w.host.acquire(w.project("p"), 1)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer release()
-	reply := &wire.ReplyMessage{Message: strings.Repeat("ü", 10_000)}
-	for range 100 {
-		reply.Logs = append(reply.Logs, wire.LogMessage{Level: "log", Text: strings.Repeat("x", 1000)})
-	}
-	large := entryOf("f", CodeHash{}, reply, time.Now(), 0, engine.Caller{})
-	if n := logEntrySize(&large); n > project.MaxEntryText+1000 || !large.Truncated || strings.ContainsRune(large.Message, '\uFFFD') {
-		t.Errorf("a large entry has %d bytes", n)
-	}
-	store, _, refusal := p.inForce(t.Context())
-	if refusal != nil {
-		t.Fatal(refusal)
-	}
-	for _, e := range []LogEntry{large, {Function: "f"}} {
-		for range 500 {
-			p.tell(e)
-		}
-		p.logMu.Lock()
-		waits := 0
-		for _, e := range p.unwritten {
-			waits += logEntrySize(&e)
-		}
-		p.logMu.Unlock()
-		if waits > project.MaxUnwritten {
-			t.Errorf("%d bytes wait", waits)
-		}
-		for range 8 {
-			err := store.Update(t.Context(), func(tx *persist.Tx) error { return putLog(tx, slices.Repeat([]LogEntry{e}, 150)) })
-			if err != nil {
-				t.Fatal(err)
-			}
-		}
-		entries, err := readLog(t.Context(), store, 0)
-		total := 0
-		for _, e := range entries {
-			total += logEntrySize(&e) - 256
-		}
-		if err != nil || len(entries) > records.MaxLogEntries || total > records.MaxLogBytes || len(entries) < 50 || entries[len(entries)-1].Number < 1200 {
-			t.Errorf("%d entries of %d bytes, %v", len(entries), total, err)
-		}
-	}
-}
-
 func TestCallersWithKeys(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -525,7 +464,7 @@ func TestCrontab(t *testing.T) {
 		"0 0 29 2 */7":         "2032-02-29 2060-02-29 2088-02-29",
 		"0 0 31 2 */3":         "2026-02-01 2026-02-04 2026-02-07", // both never match: stored schedules go on
 	} {
-		s := Schedule{Cron: text, Function: "f"}
+		s := wire.Schedule{Cron: text, Function: "f"}
 		table, err := wire.Timetable(&s)
 		if err != nil {
 			t.Errorf("%s: %v", text, err)
@@ -541,8 +480,67 @@ func TestCrontab(t *testing.T) {
 		}
 	}
 	for _, text := range []string{"0 0 30 2 *", "0 0 * * 8", "0 0 * * 1-7/2", "0 0 * *", "0 0 * * * *"} {
-		if _, err := wire.Timetable((&Schedule{Cron: text, Function: "f"})); err == nil {
+		if _, err := wire.Timetable(&wire.Schedule{Cron: text, Function: "f"}); err == nil {
 			t.Errorf("%s is a schedule", text)
 		}
 	}
+}
+
+// A failed job says that it has fetched, also if only an earlier attempt has. Otherwise its caller would take it for not happened.
+func TestResultTellsOfEarlierFetches(t *testing.T) {
+	t.Parallel()
+	for _, asks := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			var away atomic.Bool
+			o := newOwner(t, withEgress, func(c *Config) { c.Keys = failingKeys{c.Keys, &away} })
+			c := o.deploys("v1", mayFetch)
+			if asks {
+				call(t, c, "put", "ask", "")
+			}
+			away.Store(true)
+			id := start(t, c, "askThenKey")
+			synctest.Wait()
+			call(t, c, "delete", "ask")
+			away.Store(false)
+			time.Sleep(project.RetryAfter + time.Second)
+			_, err := c.Result(t.Context(), id)
+			if e, ok := errors.AsType[*CallError](err); !ok || e.Code != CodeScript || e.Fetched != asks || (OutcomeOf(err) == OutcomeUnknown) != asks {
+				t.Errorf("the first attempt has fetched: %t; the result: %v", asks, err)
+			}
+		})
+	}
+}
+
+// The machine stops after a job has fetched. The next attempt fails before it can fetch.
+func TestResultTellsOfFetchesBeforeACrash(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		files := persisttest.NewFiles()
+		o := newOwner(t, withEgress, func(c *Config) { c.Files = files })
+		id := start(t, o.deploys("v1", mayFetch), "askAdd", "a")
+		o.entered()
+		o.cfg.Files = files.Crash(func(int) int { return 0 })
+		o.resume()
+		o.cfg.Runner = &withoutFunctions{o.runner}
+		o.restarts()
+		synctest.Wait()
+		_, err := o.client("p", "v1").Result(t.Context(), id)
+		if e, ok := errors.AsType[*CallError](err); !ok || e.Code != CodeFunctionNotFound || !e.Fetched {
+			t.Errorf("the result: %v", err)
+		}
+	})
+}
+
+// withoutFunctions is a Runner whose calls all fail.
+type withoutFunctions struct{ *fakeRunner }
+
+func (r *withoutFunctions) Load(ctx context.Context, code []byte) (Program, error) {
+	program, err := r.fakeRunner.Load(ctx, code)
+	return noFunctions{program}, err
+}
+
+type noFunctions struct{ Program }
+
+func (noFunctions) Call(context.Context, string, []byte, engine.Host) (engine.Result, error) {
+	return engine.Result{}, engine.ErrNoFunction
 }

@@ -22,7 +22,7 @@ func TestExactLimits(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	raw, err := wire.EncodeRequest(wire.DeployMessage{Deployment: d, Code: make([]byte, MaxCode), Reader: wire.Speaks}, 1)
+	raw, err := wire.EncodeRequest(wire.DeployMessage{Deployment: d.twin(), Code: make([]byte, MaxCode), Reader: wire.Speaks}, 1)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -95,7 +95,7 @@ func TestMalformedCalls(t *testing.T) {
 	}
 	id, code := w.project("p"), HashCode([]byte("v1"))
 	for name, body := range map[string][]byte{"nothing": nil, "text": []byte("call echo"), "arguments over the limit": large} {
-		sealed, opener, err := mail.SealRequest(to, wire.CallInfo(testRuntime, id, "echo", code), nil, body)
+		sealed, opener, err := mail.SealRequest(to, wire.CallInfo(testRuntime, wire.ProjectID(id), "echo", wire.CodeHash(code)), nil, body)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -66,14 +66,12 @@ func TestSettingsNeedANewRuntime(t *testing.T) {
 func TestLaterSetting(t *testing.T) {
 	t.Parallel()
 	w := newLocalWorld(t)
-	d, err := SignDeployment(w.owner, "p", testRuntime, []byte("v1"), 1)
-	if err != nil {
-		t.Fatal(err)
-	}
+	signed := must(SignDeployment(w.owner, "p", testRuntime, []byte("v1"), 1))
+	d := signed.twin()
 	d.Settings, _ = json.Marshal(map[string]int{"colour": 1})
-	id := w.project("p")
+	id := wire.ProjectID(w.project("p"))
 	d.Signature = ed25519.Sign(w.owner, wire.SignedBytes(&d, id))
-	if e := wire.VerifyDeployment(&d, id, testRuntime, []byte("v1")); e == nil || e.Code != CodeOutdated || !strings.Contains(e.Message, `"colour"`) {
+	if e := wire.VerifyDeployment(&d, id, testRuntime, []byte("v1")); e == nil || e.Code != wire.CodeOutdated || !strings.Contains(e.Message, `"colour"`) {
 		t.Errorf("%v", e)
 	}
 }

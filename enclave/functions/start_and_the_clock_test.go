@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/internal/records"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
 // What a call from Start stores happens once, whatever the clock says.
@@ -23,7 +24,7 @@ func TestStartHappensOnceWhateverTheClockSays(t *testing.T) {
 		c.HTTP = &http.Client{Transport: relapsing(t, w, func() {
 			synctest.Wait() // the call has run
 			ahead.Store(int64(records.ResultsKept + time.Hour))
-			w.host.worker.wake(w.project("p")) // as a schedule does, or any call that uses kv
+			w.host.pool.Worker.Wake(wire.ProjectID(w.project("p"))) // as a schedule does, or any call that uses kv
 			synctest.Wait()
 		})}
 		began := time.Now()

@@ -1,6 +1,7 @@
 package functions
 
 import (
+	"errors"
 	"testing"
 	"testing/synctest"
 )
@@ -9,12 +10,15 @@ import (
 func TestRequestsBeginWithTheNewestData(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
+		s.cutApart()
 		s.deploys("p", "v1", Settings{Fetch: []string{"https://api.example"}})
 		call(t, s.at(0, "p", "v1"), "add", "a")
-		before, err := s.host0().projects[s.project("p")].store.Begin(t.Context())
-		if err != nil {
-			t.Fatal(err)
-		}
+		before := make(chan error)
+		go func() {
+			_, err := s.at(0, "p", "v1").Call(t.Context(), "askAdd", args("b"))
+			before <- err
+		}()
+		s.entered()
 		ended := make(chan error)
 		go func() {
 			_, err := s.at(0, "p", "v1").Call(t.Context(), "askAdd", args("a"))
@@ -22,10 +26,10 @@ func TestRequestsBeginWithTheNewestData(t *testing.T) {
 		}()
 		synctest.Wait() // it is admitted, and waits for the writer before it
 		call(t, s.at(1, "p", "v1"), "add", "a")
-		before.Rollback()
+		s.resume()
 		s.entered()
 		s.resume()
-		if err := <-ended; err != nil {
+		if err := errors.Join(<-before, <-ended); err != nil {
 			t.Error(err)
 		}
 	})
@@ -35,6 +39,7 @@ func TestRequestsBeginWithTheNewestData(t *testing.T) {
 func TestLateWriterReportsNoRollback(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
+		s.cutApart()
 		s.deploys("p", "v1", Settings{})
 		call(t, s.at(0, "p", "v1"), "add", "a")
 		call(t, s.at(0, "p", "v1"), "get", "b") // shows that the function only reads
@@ -49,6 +54,21 @@ func TestLateWriterReportsNoRollback(t *testing.T) {
 		s.resume()
 		if err := <-ended; err != nil {
 			t.Error(err)
+		}
+	})
+}
+
+// A writer begins without a look at the newest deployment. The limits of a replaced one must not refuse it.
+func TestReplacedLimitsRefuseNobody(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 2)
+		s.cutApart()
+		c := s.at(0, "p", "v1")
+		c.Target.Key = make([]byte, CallerKeySize)
+		for i, perMinute := range []int{1, 100} {
+			settings := Settings{Callers: []Caller{{Name: "a", Key: HashCallerKey(c.Target.Key), PerMinute: perMinute}}}
+			must(s.at(1, "p", "v1").DeployWith(t.Context(), s.owner, "p", []byte("v1"), uint64(i+1), settings))
+			call(t, c, "add", "a")
 		}
 	})
 }

@@ -74,14 +74,14 @@ func openMark(aead cipher.AEAD, id wire.ProjectID, mark []byte) (s State, ok boo
 	return s, err == nil
 }
 
-// CatchUp asks for a newer key if a mark does not open, and reports whether it has asked. Another host may have noticed a rotation first.
-func (m Marks) CatchUp(ctx context.Context, id wire.ProjectID, shown [][]byte) (asked bool, err error) {
+// CatchUp asks for a newer key if a mark does not open. Another host may have noticed a rotation first.
+func (m Marks) CatchUp(ctx context.Context, id wire.ProjectID, shown [][]byte) error {
 	for _, mark := range shown {
 		if _, ok := m.Open(id, mark); !ok {
-			return true, m.Keys.CatchUp(ctx)
+			return m.Keys.CatchUp(ctx)
 		}
 	}
-	return false, nil
+	return nil
 }
 
 // Check refuses marks of states that are not in the store's history.

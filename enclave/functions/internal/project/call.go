@@ -1,13 +1,12 @@
 package project
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
-	"github.com/claviger/claviger/enclave/functions/internal/catalog"
+	"github.com/claviger/claviger/enclave/functions/internal/callers"
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
@@ -30,10 +29,12 @@ type call struct {
 
 // Call answers a request.
 func (p *Project) Call(ctx context.Context, r *Request) *wire.ReplyMessage {
-	c := &call{r, execution{project: p, function: r.Function, args: r.Args, came: persist.Now(), running: p.pool.Calls.Begin(p.id, r.Function)}}
-	reply := c.answer(ctx, true)
-	if c.outdated { // the guess was wrong, and nothing has happened
-		reply = c.answer(ctx, false)
+	c := &call{r, execution{project: p, function: r.Function, args: r.Args, running: p.pool.Calls.Begin(p.id, r.Function)}}
+	c.guessed = c.mayGuess()
+	reply := c.answer(ctx)
+	if c.outdated { // nothing has happened
+		c.guessed, c.outdated = false, false
+		reply = c.answer(ctx)
 	}
 	if r.Foreign {
 		reply = c.forOtherProcess(reply)
@@ -42,15 +43,26 @@ func (p *Project) Call(ctx context.Context, r *Request) *wire.ReplyMessage {
 	return reply
 }
 
+// mayGuess reports whether the call can assume that this host has the newest state. With a Table, a look costs a question to the cluster. A call
+// that is expected to write needs none, because its commit proves the guess. A guess never leads to a refusal.
+func (c *call) mayGuess() bool {
+	_, known := c.project.loaded()
+	return c.project.site.Shared() && known != nil && known.habits.of(c.Function).writes && !c.Foreign && !c.Later && len(c.Result) == 0
+}
+
 // answer is the way of a call through its project.
-func (c *call) answer(ctx context.Context, mayGuess bool) *wire.ReplyMessage {
+func (c *call) answer(ctx context.Context) *wire.ReplyMessage {
 	p := c.project
 
 	// 1. Find the code in force, and refuse a caller that has seen newer data than the store has.
-	if refused := c.admit(ctx, mayGuess); refused != nil {
-		return c.untaken(refused)
+	current, err := c.admit(ctx)
+	if _, decided := err.(*wire.CallError); err != nil && ctx.Err() != nil {
+		return c.untaken(wire.Refuse(wire.CodeDeadline, "the call was given up before it began"))
+	} else if err != nil {
+		c.outdated = c.guessed && decided
+		return c.untaken(p.refusal(err))
 	}
-	current := c.current
+	c.current = current
 	defer current.release()
 
 	// 2. A call that was not taken here runs only if it can leave no trace.
@@ -76,20 +88,21 @@ func (c *call) answer(ctx context.Context, mayGuess bool) *wire.ReplyMessage {
 	// 5. The caller's demands, and the owner's limits.
 	caller, refused := c.check(current)
 	if refused == nil {
-		refused = caller.begin()
+		refused = caller.Begin()
 	}
 	if refused != nil {
+		c.outdated = c.guessed
 		return wire.ReplyOf(refused)
 	}
-	defer caller.end()
-	c.caller = engine.Caller{Name: caller.name()}
+	defer caller.End()
+	c.caller = engine.Caller{Name: caller.Name()}
 	tellsOwner := c.TellOwner && current.settings.Logs == wire.LogsOwner
 
 	// 6. A call that nobody waits for becomes a job.
 	if c.Later {
 		return acceptJob(ctx, current, &records.Job{
 			Function: c.Function, Code: c.Code, Accepted: p.pool.clock().UnixMilli(), Promise: c.Promise, Trusted: c.Trusted,
-			Caller: caller.name(), TellOwner: tellsOwner, Host: p.site.Self(), ID: c.Invocation, Args: c.Args,
+			Caller: caller.Name(), TellOwner: tellsOwner, Host: p.site.Self(), ID: c.Invocation, Args: c.Args,
 		})
 	}
 
@@ -102,78 +115,45 @@ func (c *call) answer(ctx context.Context, mayGuess bool) *wire.ReplyMessage {
 	return reply
 }
 
-// admit sets c.current, which the caller releases.
-//
-// With a Table, the newest state costs a question to the cluster. A call that is expected to write can guess that this host has it, because its
-// commit proves the guess. A guess never leads to a refusal.
-func (c *call) admit(ctx context.Context, mayGuess bool) (refused *wire.CallError) {
-	p, marks := c.project, c.project.pool.Marks
+// admit returns the code in force, which the caller releases.
+func (c *call) admit(ctx context.Context) (*deployed, error) {
+	p := c.project
 	if len(c.Seen) > wire.MaxMarks {
-		return wire.Refuse(wire.CodeBadArguments, "a call shows up to %d states", wire.MaxMarks)
+		return nil, wire.Refuse(wire.CodeBadArguments, "a call shows up to %d states", wire.MaxMarks)
 	}
 	if err := p.site.Away(); err != nil {
-		return p.refusal(err)
+		return nil, err
 	}
-	var older *wire.CallError
-	checkMarks := func(tx *persist.Tx) (err error) {
-		older, err = marks.Check(tx, p.id, c.Seen)
-		return err
+	// The transactions here share one look at the newest state. A guess needs none.
+	c.came = persist.Now()
+	since := c.came
+	if store, _ := p.loaded(); c.guessed && store != nil {
+		since = store.opened
 	}
-	looking := ctx
-	if p.site.Shared() {
-		var cancel context.CancelFunc
-		looking, cancel = context.WithTimeout(ctx, catalog.LookTime)
-		defer cancel()
+	looking := persist.Since(ctx, since)
+	if err := p.follow(looking); err != nil {
+		return nil, err
 	}
-	store, known := p.loaded()
-	c.guessed, c.outdated = mayGuess && p.site.Shared() && known != nil && !c.Foreign && !c.Later && len(c.Result) == 0 && known.habits.of(c.Function).writes, false
-	if c.guessed {
-		looking = persist.Since(looking, store.opened)
+	current, err := p.inForce(ctx)
+	if err != nil || current.settings.Data == wire.DataNone {
+		return current, err
 	}
-	checked, err := p.follow(looking, checkMarks)
-	if err == nil {
-		c.current, err = p.inForce(ctx)
+	if err = current.store.vouch(ctx); err == nil {
+		err = current.store.checkMarks(looking, c.Seen)
 	}
-	if err == nil && c.current.settings.Data != wire.DataNone {
-		if err = c.current.store.vouch(ctx); err == nil && !checked {
-			err = c.current.store.View(ctx, checkMarks)
-		}
-		if err == nil && older != nil {
-			err = older
-			if asked, behind := marks.CatchUp(ctx, p.id, c.Seen); asked { // a mark may be under a key that this host has not got yet
-				err = cmp.Or(behind, c.current.store.View(ctx, checkMarks))
-			}
-			if err == nil && older != nil {
-				err = older
-			}
-		}
-		if err != nil {
-			c.current.release()
-		}
+	if err != nil {
+		current.release()
+		return nil, err
 	}
-	if err == nil && c.guessed {
-		if _, refused := c.check(c.current); refused != nil {
-			err = refused
-			c.current.release()
-		}
-	}
-	switch _, decided := err.(*wire.CallError); {
-	case err == nil:
-		return nil
-	case ctx.Err() != nil:
-		return wire.Refuse(wire.CodeDeadline, "the call was given up before it began")
-	case decided && c.guessed:
-		return c.admit(ctx, false)
-	}
-	return p.refusal(err)
+	return current, nil
 }
 
 // check returns the caller, or nil where everybody may call.
-func (c *call) check(d *deployed) (*callerUse, *wire.CallError) {
+func (c *call) check(d *deployed) (*callers.Use, *wire.CallError) {
 	if refused := d.serves(c.Code, c.Promise, c.Trusted); refused != nil {
 		return nil, refused
 	}
-	caller, refused := d.callers.find(c.Key, c.Function, c.project.pool.clock())
+	caller, refused := d.callers.Find(c.Key, c.Function, c.project.pool.clock())
 	if most := wire.WithDefaults(d.settings.Limits).Arguments; refused == nil && int64(len(c.Args)) > most {
 		refused = wire.Refuse(wire.CodeBadArguments, "the arguments have %d bytes, and this project takes %d", len(c.Args), most)
 	}

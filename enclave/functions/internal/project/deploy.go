@@ -10,6 +10,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/history"
+	"github.com/claviger/claviger/enclave/functions/internal/newest"
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
@@ -59,7 +60,7 @@ func (p *Project) Deploy(ctx context.Context, m *wire.DeployMessage, anew bool) 
 	if err := d.install(ctx); err != nil {
 		free()
 		p.closeUnloaded()
-		if errors.Is(err, errBehind) {
+		if errors.Is(err, newest.ErrBehind) {
 			err = wire.Refuse(wire.CodeStaleSequence, "another function host has the deployment with sequence %d; sign this one with a higher one", d.last)
 		}
 		reply := wire.ReplyOf(p.refusal(err))
@@ -87,15 +88,15 @@ func (p *Project) Deploy(ctx context.Context, m *wire.DeployMessage, anew bool) 
 // install needs Project.mu.
 func (d *deployment) install(ctx context.Context) (err error) {
 	p := d.project
-	newest, err := p.newest().check(ctx, &d.Deployment, nil, false)
+	found, err := p.newest().Check(ctx, &d.Deployment, nil, false)
 	if err != nil {
-		d.last = newest.sequence
+		d.last = found.Sequence
 		return err
 	}
 	// A project that no site has begins without a branch, also by order. Otherwise other sites would not notice it.
 	err = p.open(ctx, catalog.Create)
 	// Without an order, a branch needs a register that knows the newest deployment. An unused one cannot show that this one was replaced.
-	if errors.Is(err, catalog.ErrElsewhere) && (d.anew || d.settings.Data == wire.DataNone && !newest.unused) {
+	if errors.Is(err, catalog.ErrElsewhere) && (d.anew || d.settings.Data == wire.DataNone && !found.Unused) {
 		err = p.open(ctx, catalog.Branch)
 	}
 	if err != nil {
@@ -168,9 +169,9 @@ func (d *deployment) write(tx *persist.Tx, inBranch bool) (beside bool, err erro
 }
 
 func (d *deployment) announce(ctx context.Context) error {
-	newest, err := d.project.newest().check(ctx, &d.Deployment, nil, true)
-	if err != nil || len(newest.receipt) == 0 {
+	found, err := d.project.newest().Check(ctx, &d.Deployment, nil, true)
+	if err != nil || len(found.Receipt) == 0 {
 		return err
 	}
-	return d.project.store.Update(ctx, func(tx *persist.Tx) error { return tx.Put([]byte(records.KeyReceipt), newest.receipt) })
+	return d.project.store.Update(ctx, func(tx *persist.Tx) error { return tx.Put([]byte(records.KeyReceipt), found.Receipt) })
 }

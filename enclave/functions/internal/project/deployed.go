@@ -12,7 +12,9 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/egress"
+	"github.com/claviger/claviger/enclave/functions/internal/callers"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
+	"github.com/claviger/claviger/enclave/functions/internal/newest"
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
@@ -32,7 +34,7 @@ type deployed struct {
 	program  Program
 	free     func()          // closes the program
 	way      *egress.Project // nil if functions cannot fetch
-	callers  callers
+	callers  callers.List
 	habits   habits
 	keys     userKeys
 	adopted  atomic.Bool  // the project's key came from another runtime
@@ -50,7 +52,7 @@ func newDeployed(store *storage, d wire.Deployment, stored []byte, adopted bool,
 	s, _ := wire.ParseSettings(d.Settings) // verified
 	in := &deployed{
 		Deployment: d, store: store, stored: stored, settings: s, place: records.Place(&s, d.CodeHash), program: program, free: free,
-		callers: newCallers(s.Callers), looked: time.Now(),
+		callers: callers.New(s.Callers), looked: time.Now(),
 		keys: userKeys{store: store, named: store.named, code: d.CodeHash, pinned: s.Data == wire.DataNone},
 	}
 	if store.beside {
@@ -148,10 +150,15 @@ func (d *deployed) serves(code wire.CodeHash, promise string, trusted []wire.Cod
 	return nil
 }
 
+// mayFetch reports whether the functions can reach other servers.
+func (d *deployed) mayFetch() bool { return d.way != nil && len(d.settings.Fetch) > 0 }
+
 // harmless reports whether a call leaves no trace but its answer. Then every host may run it, for any host's session.
 func (d *deployed) harmless() bool {
 	return d.settings.Data == wire.DataNone && len(d.settings.Fetch) == 0
 }
+
+var errCutOff = errors.New("functions: the cluster does not say whether the project's code has been replaced")
 
 // LookAgain is how long a host relies on the register with the newest deployment.
 const LookAgain = time.Minute
@@ -163,14 +170,14 @@ func (d *deployed) stillNewest(ctx context.Context) error {
 	if errors.Is(d.doubt, errCutOff) { // calls are refused at once for a while, or each would wait in vain
 		relies = site.Pulse
 	}
-	if d.settings.Data != wire.DataNone || errors.Is(d.doubt, errBehind) || time.Since(d.looked) < relies {
+	if d.settings.Data != wire.DataNone || errors.Is(d.doubt, newest.ErrBehind) || time.Since(d.looked) < relies {
 		return d.doubt
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), catalog.LookTime) // the answer is for all calls
 	defer cancel()
-	receipt, _ := records.Read(ctx, d.store.Map, readReceipt) // a stopped store is no reason to refuse calls that need none
-	_, d.doubt = d.store.project.newest().check(ctx, &d.Deployment, receipt, false)
-	if d.looked = time.Now(); d.doubt != nil && !errors.Is(d.doubt, errBehind) {
+	receipt, _ := records.Read(ctx, d.store.Map, records.Receipt) // a stopped store is no reason to refuse calls that need none
+	_, d.doubt = d.store.project.newest().Check(ctx, &d.Deployment, receipt, false)
+	if d.looked = time.Now(); d.doubt != nil && !errors.Is(d.doubt, newest.ErrBehind) {
 		d.store.project.warn("calls of a project without data are refused as busy until the cluster answers", d.doubt)
 		d.doubt = errCutOff
 	}

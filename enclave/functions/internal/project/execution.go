@@ -36,7 +36,7 @@ type execution struct {
 	end func(*persist.Tx, *wire.ReplyMessage) error
 
 	usage               engine.Usage
-	outdated            bool // the guess was wrong, and the function has had no effect
+	outdated            bool // the guess may be wrong, and the function has had no effect
 	triedKV, triedFetch atomic.Bool
 }
 
@@ -79,6 +79,9 @@ func (e *execution) runOnce(ctx context.Context, last bool) (reply *wire.ReplyMe
 	}
 	reply.State = e.project.pool.Marks.Seal(e.project.id, state)
 	if inv.fetched.Load() { // other servers would hear of a second run
+		if reply.Code != "" {
+			noteFetched(reply)
+		}
 		return reply, false
 	}
 	e.outdated = e.guessed && errors.Is(inv.err, errRedeployed)
@@ -102,11 +105,15 @@ func (e *execution) failure(inv *invocation, thrown error) (refused *wire.CallEr
 		}
 		refused = p.refusal(err)
 	}
-	if refused.Fetched = inv.fetched.Load(); refused.Fetched && refused.Code == wire.CodeBusy { // older clients take busy for "nothing has happened"
-		refused.Code = wire.CodeStorage
-		refused.Message = "the call has stored nothing, but it has sent requests to other servers: " + strings.TrimSuffix(refused.Message, "; try again")
-	}
 	return refused
+}
+
+// noteFetched adds to a refusal that the call has sent requests to other servers.
+func noteFetched(refusal *wire.ReplyMessage) {
+	if refusal.Fetched = true; refusal.Code == wire.CodeBusy { // older clients take busy for "nothing has happened"
+		refusal.Code = wire.CodeStorage
+		refusal.Message = "the call has stored nothing, but it has sent requests to other servers: " + strings.TrimSuffix(refusal.Message, "; try again")
+	}
 }
 
 // account tells the machine's host what ran and what it cost, rounded up.

@@ -135,11 +135,13 @@ func (i *invocation) Fetch(ctx context.Context, r *engine.FetchRequest) (*engine
 	return i.out().Fetch(ctx, r)
 }
 
-// Sleep implements engine.Sleeper. A call with the turn to write keeps its place, because others of its project wait for it.
+// Sleep implements engine.Sleeper. A call with the turn to write keeps its place, because others of its project wait for it. They may
+// have taken all places when it wakes. The same holds for a call whose first request is about to take the turn.
 func (i *invocation) Sleep() func(context.Context) error {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	if i.tx != nil && !i.tx.Drafted() {
+	takesTurn := i.current.mayFetch() && !i.fetched.Load() && !i.current.habits.of(i.function).asks
+	if i.tx != nil && (!i.tx.Drafted() || takesTurn) {
 		return nil
 	}
 	i.leave()

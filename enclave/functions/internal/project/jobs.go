@@ -102,7 +102,7 @@ func work(ctx context.Context, p *Project) (due time.Time) {
 	if now, later := r.hasWork(ctx); !now {
 		return later
 	}
-	_, err := p.follow(ctx, nil)
+	err := p.follow(ctx)
 	if err == nil {
 		r.current, err = p.inForce(ctx)
 	}
@@ -179,10 +179,7 @@ func (r *jobRunner) runNext(ctx context.Context) (due time.Time, err error) {
 		}
 		return due, nil
 	}
-	if !bytes.Equal(job.Host, self) {
-		err = r.takeOver(ctx, job)
-	}
-	if err == nil {
+	if err = r.take(ctx, job); err == nil {
 		err = r.run(ctx, job)
 	}
 	return r.clock(), err
@@ -222,16 +219,24 @@ func (r *jobRunner) plan(ctx context.Context, due time.Time) {
 	}
 }
 
-// takeOver makes the job of a host that is gone this host's.
-func (r *jobRunner) takeOver(ctx context.Context, j *records.Job) error {
-	return r.store.Update(ctx, func(tx *persist.Tx) error {
+// take makes a job this host's. If the attempt can fetch, the store says so first, because the process may end before it can tell.
+func (r *jobRunner) take(ctx context.Context, j *records.Job) error {
+	self := r.project.site.Self()
+	mayFetch := r.current.mayFetch() && j.Schedule == "" // a schedule has no result
+	if bytes.Equal(j.Host, self) && (j.Fetched || !mayFetch) {
+		return nil
+	}
+	err := r.store.Update(ctx, func(tx *persist.Tx) error {
 		now, there, err := records.Get[records.Job](tx, j.Key())
 		if err != nil || !there || !bytes.Equal(now.Host, j.Host) {
 			return cmp.Or(err, errTaken)
 		}
-		now.Host = r.project.site.Self()
+		j.Fetched = j.Fetched || now.Fetched
+		now.Host, now.Fetched = self, now.Fetched || mayFetch
 		return records.Put(tx, j.Key(), &now)
 	})
+	j.Host = self
+	return err
 }
 
 // run ends a job, or puts it off. Its requests to other servers may happen again, but its changes happen once.
@@ -249,16 +254,20 @@ func (r *jobRunner) run(ctx context.Context, j *records.Job) error {
 	if reply.Code == "" || ctx.Err() != nil {
 		return ctx.Err()
 	}
+	if j.Fetched {
+		noteFetched(reply)
+	}
 	now := r.clock()
 	_, err := r.store.update(ctx, func(tx *persist.Tx) error {
-		if there, err := tx.Has(j.Key()); err != nil || !there { // the project was deleted, and the job with it
-			return err
+		stored, there, err := records.Get[records.Job](tx, j.Key())
+		if err != nil || !there || !bytes.Equal(stored.Host, j.Host) { // the project was deleted, or another host has taken the job
+			return cmp.Or(err, errTaken)
 		}
 		if !passing[reply.Code] || now.Sub(time.UnixMilli(j.Accepted)) > records.ResultsKept {
 			return end(tx, reply)
 		}
 		later := *j
-		later.Due = now.Add(RetryAfter).UnixMilli()
+		later.Due, later.Fetched = now.Add(RetryAfter).UnixMilli(), reply.Fetched
 		return errors.Join(j.Delete(tx), later.Put(tx))
 	})
 	return err

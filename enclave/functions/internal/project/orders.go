@@ -117,10 +117,10 @@ func (o order) emptyStore(ctx context.Context) (sealed bool, err error) {
 	p, withdrawn := o.project, false
 	err = o.store.Update(ctx, func(tx *persist.Tx) error {
 		d, err := records.Deployment(tx) // another host may have just deployed
-		receipt, rerr := readReceipt(tx)
+		receipt, rerr := records.Receipt(tx)
 		settings, _ := wire.ParseSettings(d.Settings)
 		if err = cmp.Or(err, rerr); err == nil && settings.Data == wire.DataNone {
-			withdrawn, err = true, p.newest().withdraw(ctx, d.Sequence, receipt)
+			withdrawn, err = true, p.newest().Withdraw(ctx, d.Sequence, receipt)
 		}
 		if sealed = settings.Data == wire.DataSealed; err == nil && !sealed {
 			err = records.Put(tx, []byte(records.KeyDeployment), &wire.Deployment{Sequence: d.Sequence})

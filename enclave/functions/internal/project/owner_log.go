@@ -15,8 +15,8 @@ import (
 
 // Limits of the owner's log.
 const (
-	MaxEntryText = 16 << 10 // bytes of lines, message and stack of one entry
-	MaxUnwritten = 64 << 10 // bytes of the entries that wait to be written
+	maxEntryText = 16 << 10 // bytes of lines, message and stack of one entry
+	maxUnwritten = 64 << 10 // bytes of the entries that wait to be written
 	logDelay     = time.Second
 )
 
@@ -26,10 +26,10 @@ func logEntry(function string, code wire.CodeHash, reply *wire.ReplyMessage, now
 		Time: now.UTC().Truncate(time.Millisecond), Function: function, CodeHash: code.String(), Caller: by.Name, Schedule: by.Schedule, Milliseconds: took.Milliseconds(),
 		Code: reply.Code, Name: reply.Name, Message: reply.Message, Stack: reply.Stack, Truncated: reply.Truncated,
 	}
-	left := MaxEntryText
+	left := maxEntryText
 	for _, text := range []*string{&e.Name, &e.Message, &e.Stack} {
-		if len(*text) > MaxEntryText/4 {
-			*text = strings.ToValidUTF8((*text)[:MaxEntryText/4], "")
+		if len(*text) > maxEntryText/4 {
+			*text = strings.ToValidUTF8((*text)[:maxEntryText/4], "")
 		}
 		left -= len(*text)
 	}
@@ -49,13 +49,15 @@ type ownerLog struct {
 
 	mu        sync.Mutex
 	unwritten []wire.LogEntry
+	wakes     time.Time // when the last timer fires
 }
 
 // add drops the oldest entries if too many wait.
 func (l *ownerLog) add(e wire.LogEntry) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if len(l.unwritten) == 0 {
+	if now := time.Now(); !now.Before(l.wakes) {
+		l.wakes = now.Add(logDelay)
 		time.AfterFunc(logDelay, l.wake)
 	}
 	l.unwritten = append(l.unwritten, e)
@@ -65,7 +67,7 @@ func (l *ownerLog) add(e wire.LogEntry) {
 		for _, line := range e.Logs {
 			total += len(line.Level) + len(line.Text)
 		}
-		if total > MaxUnwritten {
+		if total > maxUnwritten {
 			l.unwritten = slices.Clone(l.unwritten[i+1:])
 			break
 		}

@@ -13,10 +13,10 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
+	"github.com/claviger/claviger/enclave/functions/internal/newest"
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
-	"github.com/claviger/claviger/enclave/persist"
 )
 
 // Project is one project in a Pool. It opens its store and loads its code when they are needed.
@@ -50,7 +50,7 @@ func (p *Project) warn(what string, err error) {
 func (p *Project) setCurrent(d *deployed) {
 	p.current.release()
 	p.current = d
-	p.stateless.Store(d != nil && d.settings.Data == wire.DataNone && !d.callers.limited())
+	p.stateless.Store(d != nil && d.settings.Data == wire.DataNone && !d.callers.Limited())
 }
 
 // open opens the store, unless it is open, and loads its code. For a deployment, it goes on if the old code does not load. The caller holds p.mu.
@@ -62,7 +62,7 @@ func (p *Project) open(ctx context.Context, mode catalog.Mode) error {
 	if err != nil {
 		return err
 	}
-	if err := p.load(ctx, installed); err != nil && (mode == catalog.Existing || !errors.Is(err, errLoad) && !errors.Is(err, errBehind)) {
+	if err := p.load(ctx, installed); err != nil && (mode == catalog.Existing || !errors.Is(err, errLoad) && !errors.Is(err, newest.ErrBehind)) {
 		p.closeUnloaded()
 		return err
 	}
@@ -109,7 +109,7 @@ func (p *Project) load(ctx context.Context, is records.Installed) error {
 	}
 	settings, _ := wire.ParseSettings(d.Settings) // verified
 	if settings.Data == wire.DataNone {
-		if _, err := p.newest().check(ctx, &d, is.Receipt, true); err != nil {
+		if _, err := p.newest().Check(ctx, &d, is.Receipt, true); err != nil {
 			return err
 		}
 	}
@@ -134,7 +134,7 @@ func (p *Project) reload(ctx context.Context) error {
 	return p.load(ctx, installed)
 }
 
-func (p *Project) newest() newestRegister { return newestOf(p.pool.Local.Register, p.id) }
+func (p *Project) newest() newest.Register { return newest.Of(p.pool.Local.Register, p.id) }
 
 // loaded returns the store and the code as they are. Either may be nil.
 func (p *Project) loaded() (*storage, *deployed) {
@@ -143,31 +143,31 @@ func (p *Project) loaded() (*storage, *deployed) {
 	return p.store, p.current
 }
 
-// follow compares the loaded code with the store, and loads what another host has deployed. If the code is the same, it calls also in the same
-// transaction and returns true. With a Table, each transaction costs a question to the cluster.
-func (p *Project) follow(ctx context.Context, also func(*persist.Tx) error) (same bool, err error) {
+// follow compares the loaded code with the store, and loads what another host has deployed. With a Table, that costs a question to the cluster.
+func (p *Project) follow(ctx context.Context) error {
 	store, current := p.loaded()
 	if store == nil { // opening reads the newest state
-		return false, nil
+		return nil
 	}
-	err = store.View(ctx, func(tx *persist.Tx) (err error) {
-		if same, err = current.same(tx); same && also != nil {
-			err = also(tx)
-		}
-		return err
-	})
+	looking := ctx
+	if p.site.Shared() {
+		var cancel context.CancelFunc
+		looking, cancel = context.WithTimeout(ctx, catalog.LookTime)
+		defer cancel()
+	}
+	same, err := records.Read(looking, store.Map, current.same)
 	if store.stopped(err) { // opening says what is wrong, if it still is
-		return false, p.closeStore(store)
+		return p.closeStore(store)
 	}
 	if err != nil || same {
-		return same, err
+		return err
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.store != store || p.current != current {
-		return false, nil
+		return nil
 	}
-	return false, p.reload(ctx)
+	return p.reload(ctx)
 }
 
 // inForce returns the deployment for one call, which ends with release. Call follow first.

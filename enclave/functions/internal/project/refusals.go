@@ -9,6 +9,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/history"
+	"github.com/claviger/claviger/enclave/functions/internal/newest"
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
@@ -50,8 +51,8 @@ func (p *Project) refusal(err error) *wire.CallError {
 		return NotFound(p.id)
 	case is(catalog.ErrElsewhere):
 		return wire.Refuse(wire.CodeElsewhere, "another function host has the project, or this one has lost its files")
-	case is(errBehind):
-		return wire.Refuse(wire.CodeElsewhere, "%v; its owner deploys it here, too", errBehind)
+	case is(newest.ErrBehind):
+		return wire.Refuse(wire.CodeElsewhere, "%v; its owner deploys it here, too", newest.ErrBehind)
 	case is(errCutOff):
 		return wire.Refuse(wire.CodeBusy, "%v; try again, or another host", errCutOff)
 	case is(wire.ErrUnreached):

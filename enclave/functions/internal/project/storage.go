@@ -212,7 +212,7 @@ func (s *storage) sweep(ctx context.Context, now time.Time) error {
 }
 
 // vouch returns history.ErrPutBack if the store lacks a state that this process saw before it opened the store. A store without a register has
-// no other protection. While a store is open, it cannot go back.
+// no other protection. An open store cannot go back, unless it follows other hosts without a register.
 func (s *storage) vouch(ctx context.Context) error {
 	if s.vouched.Load() {
 		return nil
@@ -222,7 +222,27 @@ func (s *storage) vouch(ctx context.Context) error {
 		// Other calls may have written since the first transaction. The second one has all of that.
 		err = s.View(ctx, func(tx *persist.Tx) error { return history.CheckHas(tx, seen) })
 	}
-	s.vouched.Store(err == nil)
+	s.vouched.Store(err == nil && (!s.Shared() || s.project.pool.Local.Registers != nil))
+	return err
+}
+
+// checkMarks refuses a caller that has seen a state which the store's history lacks.
+func (s *storage) checkMarks(ctx context.Context, shown [][]byte) error {
+	if len(shown) == 0 {
+		return nil
+	}
+	marks, id := s.project.pool.Marks, s.project.id
+	check := func(tx *persist.Tx) (*wire.CallError, error) { return marks.Check(tx, id, shown) }
+	older, err := records.Read(ctx, s.Map, check)
+	if err == nil && older != nil {
+		if marks.CatchUp(ctx, id, shown) != nil { // a mark may be under a key that this host has not got yet
+			return wire.ErrUnreached
+		}
+		older, err = records.Read(ctx, s.Map, check)
+	}
+	if err == nil && older != nil {
+		return older
+	}
 	return err
 }
 

@@ -19,7 +19,7 @@ import (
 // A call's transaction begins with its first kv operation, and takes the project's turn to write. It sees the changes of the calls before it,
 // whose commit may still be under way. A call that takes long passes the turn on, and does its steps again in the end.
 const (
-	TurnTime  = 50 * time.Millisecond  // for which a call keeps the turn
+	turnTime  = 50 * time.Millisecond  // for which a call keeps the turn
 	waitTurn  = 250 * time.Millisecond // for which a call waits for the turn if it may need none
 	mostRedos = 100                    // of the same steps, before the function runs again
 )
@@ -77,7 +77,7 @@ func (t *transaction) begin(ctx context.Context) error {
 		err = t.retry(ctx, func() error { return t.tx.Confirm(ctx) })
 	}
 	if err == nil && !t.tx.Drafted() && !t.last {
-		t.timer = time.AfterFunc(TurnTime, t.yield)
+		t.timer = time.AfterFunc(turnTime, t.yield)
 	}
 	return t.note(err)
 }
@@ -108,6 +108,9 @@ func (t *transaction) open(ctx context.Context, patience time.Duration) error {
 	}
 	if err != nil {
 		tx.Rollback() // new code must not wait until the old call ends
+	}
+	if errors.Is(err, errRedeployed) { // the commit of that deployment may still fail
+		err = cmp.Or(tx.Confirm(ctx), err)
 	}
 	return err
 }
@@ -141,7 +144,7 @@ func (t *transaction) checkInForce(tx *persist.Tx) error {
 // yield lets others write while the function computes.
 func (t *transaction) yield() {
 	if !t.mu.TryLock() { // it does not compute
-		time.AfterFunc(TurnTime, t.yield)
+		time.AfterFunc(turnTime, t.yield)
 		return
 	}
 	defer t.mu.Unlock()
@@ -291,10 +294,13 @@ func (t *transaction) finish(ctx context.Context, reply *wire.ReplyMessage, thro
 			confirmed = true
 		}
 	}
+	if t.tx != nil {
+		t.tx.Rollback() // a store that has stopped cannot be closed before
+	}
 	if !confirmed || t.tx == nil {
 		return history.State{}, confirmed
 	}
-	if t.tx.Rollback(); t.state == (history.State{}) && t.err == nil {
+	if t.state == (history.State{}) && t.err == nil {
 		return t.current.store.beginHistory(ctx), true
 	}
 	t.project.pool.terms.Confirmed(t.project.id, t.state)

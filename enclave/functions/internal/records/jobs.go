@@ -44,6 +44,7 @@ type Job struct {
 	Schedule  string          `cbor:"8,keyasint,omitempty"`  // in place of a caller
 	Due       int64           `cbor:"9,keyasint,omitempty"`  // of the next try
 	Host      []byte          `cbor:"10,keyasint,omitempty"` // the process that runs it, where there are several
+	Fetched   bool            `cbor:"11,keyasint,omitempty"` // an attempt may have sent requests to other servers
 
 	ID   wire.Invocation `cbor:"-"`
 	Args []byte          `cbor:"-"`

@@ -107,6 +107,12 @@ func ReadInstalled(tx *persist.Tx) (is Installed, err error) {
 	return is, err
 }
 
+// Receipt returns the value of KeyReceipt, or nil.
+func Receipt(tx *persist.Tx) ([]byte, error) {
+	receipt, _, err := tx.Get([]byte(KeyReceipt))
+	return receipt, err
+}
+
 // HasCode reports whether the project is deployed and not deleted.
 func HasCode(tx *persist.Tx) (bool, error) { return tx.Has([]byte(KeyCode)) }
 

@@ -42,6 +42,7 @@ func atEachLook(t *testing.T, test func(t *testing.T, s *testSite, hold func(mea
 				}}
 			}
 			s.join()
+			s.cutApart()
 			test(t, s, func(f func()) {
 				meanwhile = f
 				left.Store(look)
@@ -88,7 +89,7 @@ func TestLateHostEndsNoOtherDeletion(t *testing.T) {
 		var stores [2]*persist.Map
 		for i := range stores {
 			call(t, s.at(i, "p", "v1"), "echo")
-			stores[i] = s.hosts[i].host.projects[s.project("p")].store
+			stores[i] = s.hosts[i].openBehind("p", nil)
 		}
 		key := []byte(records.PrefixUser + "k")
 		begin := func() error { // a project with data, whose deletion begins
@@ -115,6 +116,7 @@ func TestLateHostEndsNoOtherDeletion(t *testing.T) {
 func TestDeletedProjectsStayEmpty(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
+		s.cutApart()
 		settings := Settings{Data: DataSealed, Logs: LogsOwner}
 		s.deploys("p", "v1", settings)
 		first, second := s.at(0, "p", "v1"), s.at(1, "p", "v1")
@@ -136,7 +138,8 @@ func TestDeletedProjectsStayEmpty(t *testing.T) {
 		if lines, err := first.OwnerLog(t.Context(), s.owner, "p", 0); err != nil || len(lines) > 0 {
 			t.Errorf("the log of a deleted project: %+v, %v", lines, err)
 		}
-		if got := call(t, s.deploys("p", "v1", settings), "get", "late"); got != "null" {
+		s.deploys("p", "v1", settings)
+		if got := call(t, first, "get", "late"); got != "null" {
 			t.Errorf("the next instance of the project finds %s", got)
 		}
 	})

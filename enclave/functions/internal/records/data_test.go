@@ -1,19 +1,27 @@
-package functions
+package records
 
 import (
 	"testing"
 
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+	"github.com/claviger/claviger/enclave/secret"
 )
 
 // Data that a version takes over comes whole, also when another host is first and a step begins again.
 func TestTakingOverBeginsAgain(t *testing.T) {
 	t.Parallel()
-	w := newLocalWorld(t)
-	w.deploy("p", "v1", 1)
-	store := w.host.projects[w.project("p")].store
+	key, err := secret.New(make([]byte, 32))
+	if err != nil {
+		t.Fatal(err)
+	}
+	store, err := persist.OpenOrCreate(t.Context(), persist.Options{Name: "p", Files: persisttest.NewFiles(), Key: key, NoFreshnessUnsafe: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer store.Close()
 	const entries = 5 // in several steps
-	err := store.Update(t.Context(), func(tx *persist.Tx) error {
+	err = store.Update(t.Context(), func(tx *persist.Tx) error {
 		for i := range entries {
 			if err := tx.Put([]byte{'a', byte(i)}, make([]byte, stepBytes/2)); err != nil {
 				return err

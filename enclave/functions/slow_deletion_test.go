@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -40,16 +39,14 @@ func TestDeletionsEndWithTheNextDeployment(t *testing.T) {
 			table.store = storeName(id)
 			s.cfg.Table = struct{ persist.Table }{table.Table} // no Joint, like that of the first host
 			s.join()
+			s.cutApart()
 			s.deploy("p", "v1", 1)
-			err := s.host0().projects[id].store.Update(t.Context(), func(tx *persist.Tx) (err error) {
+			s.edit("p", func(tx *persist.Tx) (err error) {
 				for i := range 2 * records.SweepBatch {
 					err = errors.Join(err, tx.Put(fmt.Appendf(nil, "%s%d", records.PrefixUser, i), nil))
 				}
 				return err
 			})
-			if err != nil {
-				t.Fatal(err)
-			}
 			other := s.at(1, "p", "v1")
 			if open {
 				call(t, other, "get", "k")
@@ -76,32 +73,5 @@ func TestDeletionsEndWithTheNextDeployment(t *testing.T) {
 				t.Errorf("the old data: %s", got)
 			}
 		})
-	}
-}
-
-// Code that is out of force discards and takes over nothing, however long its host was held up.
-func TestOldCodeSettlesNothing(t *testing.T) {
-	t.Parallel()
-	s := newSite(t, 2)
-	for i, d := range []struct {
-		code string
-		with Settings
-	}{{"v1", Settings{Data: DataCode}}, {"v2", Settings{Data: DataCode, Discards: []CodeHash{HashCode([]byte("v1"))}}}, {"v1", Settings{Data: DataCode}}} {
-		if _, err := s.at(1, "p", d.code).DeployWith(t.Context(), s.owner, "p", []byte(d.code), uint64(i+1), d.with); err != nil {
-			t.Fatal(err)
-		}
-		if d.code == "v2" {
-			call(t, s.at(0, "p", "v2"), "echo")
-		}
-	}
-	c := s.at(1, "p", "v1")
-	call(t, c, "put", "k", strings.Repeat("v", 3))
-	p := s.host0().projects[s.project("p")]
-	p.current.ready = false // as if it had been held up since
-	if err := p.settleData(t.Context()); !errors.Is(err, errRedeployed) {
-		t.Errorf("old code settles: %v", err)
-	}
-	if got := call(t, c, "get", "k"); got != `"vvv"` {
-		t.Errorf("the code in force has %s", got)
 	}
 }

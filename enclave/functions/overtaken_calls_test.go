@@ -1,7 +1,7 @@
 package functions
 
 import (
-	"errors"
+	"fmt"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -11,10 +11,14 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/history"
-	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
-	"github.com/claviger/claviger/enclave/persist"
+)
+
+// The host promises these bounds.
+const (
+	waitTurn = 250 * time.Millisecond // a call that may only read waits for a writer
+	someRuns = 2                      // a slow function runs, before a run that nobody can overtake
 )
 
 // took returns how long something takes.
@@ -78,6 +82,7 @@ func TestUnrelatedChangesRunNothingAgain(t *testing.T) {
 					other = w
 				} else {
 					s := newSite(t, hosts)
+					s.cutApart()
 					s.deploys("p", "v1", Settings{})
 					w, other = s.hosts[0], s.hosts[1]
 				}
@@ -144,16 +149,16 @@ func TestReadersDoNotWait(t *testing.T) {
 		w.deploy("p", "v1", 1)
 		c := w.client("p", "v1")
 		call(t, c, "put", "a", "x")
-		tx, err := w.host.projects[w.project("p")].store.Begin(t.Context())
-		if err != nil {
-			t.Fatal(err)
-		}
+		var writer sync.WaitGroup
+		defer writer.Wait()
+		writer.Go(func() { call(t, w.client("p", "v1"), "askAdd", "b") }) // keeps the turn, because it has asked a server
+		w.entered()
 		for _, want := range []time.Duration{waitTurn, 0, 0} { // the first call shows that the function only reads
 			if d := took(func() { call(t, c, "get", "a") }); d != want {
 				t.Errorf("a reader has waited for %v, want %v", d, want)
 			}
 		}
-		time.AfterFunc(time.Second, tx.Rollback)
+		time.AfterFunc(time.Second, w.resume)
 		if d := took(func() { call(t, c, "add", "a") }); d != time.Second {
 			t.Errorf("a writer has waited for %v", d)
 		}
@@ -193,7 +198,7 @@ func TestNewerDataBeforeRequests(t *testing.T) {
 			}
 			seen := func(c *Client) history.State {
 				t.Helper()
-				s, ok := w.host.marks.open(c.Target.Project, marksOf(c)[len(marksOf(c))-1])
+				s, ok := w.host.pool.Marks.Open(wire.ProjectID(c.Target.Project), marksOf(c)[len(marksOf(c))-1])
 				if !ok {
 					t.Fatal("not a mark")
 				}
@@ -206,36 +211,22 @@ func TestNewerDataBeforeRequests(t *testing.T) {
 	})
 }
 
-// A call that has asked another server cannot run again, so it waits for nobody's claim: that one would change what it has read.
-func TestRequestsGoBeforeClaims(t *testing.T) {
+// A call that has asked another server cannot run again. So no call through any host changes what it has read.
+func TestRequestsGoBeforeOtherWriters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
 		time.Sleep(2 * site.Pulse)
 		s.deploys("p", "v1", Settings{})
-		c := s.at(0, "p", "v1")
-		for i := range s.hosts {
-			call(t, s.at(i, "p", "v1"), "add", "a")
-		}
-		ended := make(chan error)
-		go func() {
-			_, err := c.Call(t.Context(), "askAdd", args("a"))
-			ended <- err
-		}()
-		<-s.runner.inside
-		claims, store := &claim{Host: s.hosts[1].host.holder(), ID: wire.NewInvocation()}, s.hosts[1].host.projects[s.project("p")].store
-		if err := store.Update(t.Context(), claims.put); err != nil {
-			t.Fatal(err)
-		}
-		s.runner.resume <- struct{}{}
-		time.Sleep(time.Second)
-		err := store.Update(t.Context(), func(tx *persist.Tx) error {
-			return errors.Join(tx.Put([]byte(records.PrefixUser+"a"), []byte("claimed")), claims.end(tx))
-		})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := <-ended; err != nil {
-			t.Error(err)
+		for asks := range s.hosts {
+			key := fmt.Sprint("a", asks)
+			var calls sync.WaitGroup
+			calls.Go(func() { call(t, s.at(asks, "p", "v1"), "askAdd", key) })
+			s.entered()
+			calls.Go(func() { call(t, s.at(1-asks, "p", "v1"), "add", key) })
+			time.Sleep(time.Second)
+			s.resume()
+			calls.Wait()
+			want(t, call(t, s.at(0, "p", "v1"), "get", key), `"ax"`)
 		}
 	})
 }
@@ -292,37 +283,28 @@ func TestSlowCallAmongQuickOnes(t *testing.T) {
 	})
 }
 
-// The claim of a host that is gone ends by itself, and so does one that somebody has left.
-func TestClaimsEnd(t *testing.T) {
+// A writer whose host is gone holds up no other host.
+func TestWriterOfADeadHostHoldsUpNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
 		time.Sleep(2 * site.Pulse)
 		s.deploys("p", "v1", Settings{})
-		c := s.at(0, "p", "v1")
-		call(t, c, "add", "a")
-		claimed := func(host []byte) {
-			t.Helper()
-			left := &claim{Host: host, ID: wire.NewInvocation()}
-			if err := s.host0().projects[s.project("p")].store.Update(t.Context(), func(tx *persist.Tx) error { return left.put(tx) }); err != nil {
-				t.Fatal(err)
+		owner := s.ownerIndex("p")
+		c, lost := s.at(1-owner, "p", "v1"), s.at(owner, "p", "v1")
+		var writer sync.WaitGroup
+		defer writer.Wait()
+		writer.Go(func() {
+			if _, err := lost.Call(t.Context(), "askAdd", args("a")); err == nil {
+				t.Error("the overtaken writer has succeeded")
 			}
-		}
-		claimed(s.hosts[1].host.holder())
-		if d := took(func() { call(t, c, "get", "a") }); d != 0 {
-			t.Errorf("a reader waits for %v", d)
-		}
-		most := DefaultLimits.Time + claimMore
-		if d := took(func() { call(t, c, "add", "a") }); d < most-time.Second || d > most+time.Second {
-			t.Errorf("a claim that nobody ends lasts for %v, want %v", d, most)
-		}
-		if d := took(func() { call(t, c, "add", "a") }); d != 0 {
-			t.Errorf("and holds up the next call for %v", d)
-		}
-		claimed(s.hosts[1].host.holder())
-		s.kill(1)
-		time.Sleep((site.MissedGone + 1) * site.Pulse)
+		})
+		s.entered()
+		s.kill(owner)
 		if d := took(func() { call(t, c, "add", "a") }); d > time.Second {
-			t.Errorf("the claim of a host that is gone lasts for %v", d)
+			t.Errorf("a writer has waited for %v", d)
 		}
+		s.resume()
+		writer.Wait()
+		want(t, call(t, c, "get", "a"), `"x"`)
 	})
 }

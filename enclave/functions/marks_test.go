@@ -55,11 +55,11 @@ func TestProjectGoesBackToAnOlderRuntime(t *testing.T) {
 		if older && r.Method == http.MethodPost {
 			message, sealer := w.open(t, r, c)
 			if m, err := wire.Decode[wire.CallMessage](message); err != nil || len(m.Seen) > 0 {
-				reply, err := wire.SealReply(sealer, wire.ReplyOf(wire.Refuse(CodeOutdated, "this runtime speaks revision 5")), wire.CallMessage{Reader: 5})
+				reply, err := wire.SealReply(sealer, wire.ReplyOf(wire.Refuse(wire.CodeOutdated, "this runtime speaks revision 5")), wire.CallMessage{Reader: 5})
 				if err != nil {
 					t.Error(err)
 				}
-				writeJSON(rw, r, wire.ReplyDocument{Reply: reply})
+				writeJSON(rw, wire.ReplyDocument{Reply: reply})
 				return
 			}
 		}
@@ -167,7 +167,12 @@ func TestMarksTellNothing(t *testing.T) {
 	q := p.client("q", "v1")
 	call(t, q, "get", "a")
 	for name, mark := range map[string][]byte{"of another project": marksOf(q)[0], "damaged": append(marksOf(c)[0][1:], 0), "short": {1}} {
-		if refused := p.host.projects[p.project("p")].checkSeen(t.Context(), p.host.projects[p.project("p")].store, [][]byte{mark}); refused == nil || refused.Code != CodeOlderState {
+		m := wire.CallMessage{Session: p.host.session(), Invocation: wire.NewInvocation(), Args: args(), Seen: [][]byte{mark}}
+		sealed, opener, err := sealCall(c.Target, "echo", m, wire.Speaks)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, refused := opener.OpenReply(must(p.host.Call(t.Context(), c.Target.Project, "echo", c.Target.Code, sealed))); !errors.Is(refused, ErrOlderState) {
 			t.Errorf("a mark that is %s: %v", name, refused)
 		}
 	}

@@ -1,0 +1,88 @@
+package functions
+
+import (
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+
+	"github.com/claviger/claviger/enclave/functions/egress"
+)
+
+// TestFetchFollowsTheSettings: functions reach what their owner has signed and the operator allows, from the deployment on
+// that says so.
+func TestFetchFollowsTheSettings(t *testing.T) {
+	t.Parallel()
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "hello") }))
+	defer server.Close()
+	own, err := egress.ParseList([]string{server.URL})
+	if err != nil {
+		t.Fatal(err)
+	}
+	o := newOwner(t, func(c *Config) { c.Egress = egress.New(egress.Config{Permissions: egress.Permissions{Private: own}}) })
+	fails := func(c *Client, want string) {
+		t.Helper()
+		if got := call(t, c, "fetch", server.URL); !strings.Contains(got, want) {
+			t.Errorf("%s; want %q", got, want)
+		}
+	}
+	fails(o.deploys("1", Settings{}), "is not listed")
+	c := o.deploys("1", Settings{Fetch: []string{server.URL}})
+	want(t, call(t, c, "fetch", server.URL), `"hello"`)
+	o.restarts()
+	c = o.client("p", "1")
+	want(t, call(t, c, "fetch", server.URL), `"hello"`)
+	fails(o.deploys("1", Settings{Fetch: []string{"https://other.example"}}), "is not listed")
+	o.refusedWith(ErrFormat, "1", Settings{Fetch: []string{"other.example"}})
+
+	fails(newOwner(t).deploys("1", Settings{Fetch: []string{server.URL}}), "switched it off")
+}
+
+// A call that waits for a server leaves its instance to others, unless it has the turn to write.
+func TestWaitingForServers(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		o := newOwner(t, func(c *Config) { c.Runner.(*fakeRunner).parallel = 1 })
+		c := o.deploys("1", Settings{})
+		for _, list := range [][]string{nil, {"key"}} {
+			var calls sync.WaitGroup
+			var echoed atomic.Bool
+			calls.Go(func() { call(t, c, "sleep", list...) })
+			o.entered()
+			calls.Go(func() { echoed.Store(call(t, c, "echo") != "") })
+			if synctest.Wait(); echoed.Load() != (list == nil) {
+				t.Errorf("beside sleep%q another call has run: %t", list, echoed.Load())
+			}
+			o.resume()
+			calls.Wait()
+		}
+	})
+}
+
+var mayFetch = Settings{Fetch: []string{"https://api.example"}}
+
+// withEgress switches fetch on. The fake functions only prepare requests, and send none.
+func withEgress(c *Config) { c.Egress = egress.New(egress.Config{}) }
+
+// A call takes the turn to write for its request. It must not need an instance from a call that waits for this turn.
+func TestSleeperWithTheTurnWakes(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		o := newOwner(t, withEgress, func(c *Config) { c.Runner.(*fakeRunner).parallel = 1 })
+		c := o.deploys("1", mayFetch)
+		call(t, c, "add", "a")
+		var calls sync.WaitGroup
+		calls.Go(func() { call(t, c, "askWhileAsleep", "a") })
+		o.entered()
+		calls.Go(func() { call(t, c, "add", "a") })
+		synctest.Wait()
+		o.resume()
+		if d := took(calls.Wait); d > 0 {
+			t.Errorf("the calls have waited for %v", d)
+		}
+	})
+}
