@@ -239,7 +239,7 @@ func TestHostCannotMakeAClientRepeat(t *testing.T) {
 	posts := 0
 	lying := hostile(t, w, func(rw http.ResponseWriter, r *http.Request, honest http.Handler) {
 		if r.Method == http.MethodGet {
-			writeJSON(rw, r, wire.RuntimeDocument{Constraint: testRuntime, Session: base64.StdEncoding.EncodeToString(make([]byte, wire.IDSize))})
+			_ = writeJSON(rw, wire.RuntimeDocument{Constraint: testRuntime, Session: base64.StdEncoding.EncodeToString(make([]byte, wire.IDSize))})
 			return
 		}
 		posts++
@@ -248,7 +248,7 @@ func TestHostCannotMakeAClientRepeat(t *testing.T) {
 	refused(t, lying, CodeStaleSession, "echo")
 	for name, session := range map[string]string{"short": "AAAA", "long": base64.StdEncoding.EncodeToString(make([]byte, wire.IDSize+1)), "no Base64": "%"} {
 		c := hostile(t, w, func(rw http.ResponseWriter, r *http.Request, _ http.Handler) {
-			writeJSON(rw, r, wire.RuntimeDocument{Constraint: testRuntime, Session: session})
+			_ = writeJSON(rw, wire.RuntimeDocument{Constraint: testRuntime, Session: session})
 		})
 		if _, err := c.Call(t.Context(), "echo", args()); !errors.Is(err, ErrFormat) {
 			t.Errorf("a session that is %s: %v, want ErrFormat", name, err)
@@ -277,7 +277,9 @@ func TestOneSessionForManyCalls(t *testing.T) {
 	if asked != 1 {
 		t.Errorf("the client asked for its session %d times", asked)
 	}
-	w.host.window = newWindow(site.SessionCalls, w.host.window.ids) // as after a restart
+	for range site.SessionCalls { // other clients use up two sessions
+		w.host.local.Sessions.Use(w.host.local.Sessions.Current(), wire.NewInvocation())
+	}
 	call(t, c, "echo")
 	if asked != 2 {
 		t.Errorf("the client asked for its session %d times, want 2", asked)
@@ -323,12 +325,12 @@ func TestOnlyTheOwnerDeploys(t *testing.T) {
 			*d = sign("p", "C:00", 6)
 		}), code, ErrWrongRuntime},
 	} {
-		body, err := wire.Codec.Marshal(wire.DeployMessage{Deployment: c.d, Code: c.code})
+		body, err := wire.Codec.Marshal(wire.DeployMessage{Deployment: c.d.twin(), Code: c.code})
 		if err != nil {
 			t.Fatal(err)
 		}
 		to, _ := mail.ParseRecipient(w.target.RuntimeKey)
-		sealed, opener, err := mail.SealRequest(to, wire.DeployInfo(testRuntime, id), nil, body)
+		sealed, opener, err := mail.SealRequest(to, wire.DeployInfo(testRuntime, wire.ProjectID(id)), nil, body)
 		if err != nil {
 			t.Fatal(err)
 		}

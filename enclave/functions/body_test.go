@@ -225,7 +225,7 @@ func TestDeafCallersHoldNoPermit(t *testing.T) {
 			}
 		}
 		deaf := dial()
-		session, large := Session(h.session()), args(strings.Repeat("x", 500_000))
+		session, large := h.session(), args(strings.Repeat("x", 500_000))
 		request, _, err := SealCall(client(deaf).Target, session, "echo", large)
 		if err != nil {
 			t.Fatal(err)

@@ -45,6 +45,7 @@ func TestANewProjectIsNotAbsent(t *testing.T) {
 		s := newSite(t, 1, func(c *Config) { c.Table = table })
 		call(t, s.deploys("p", "v1", Settings{}), "add", "a")
 		c := s.join().client("p", "v1")
+		s.cutApart()
 		table.old.Store(true)
 		table.stays.Store(true)
 		if _, err := c.Call(t.Context(), "get", args("a")); !errors.Is(err, ErrBusy) {

@@ -107,16 +107,8 @@ func (g *governed) retire(w *world) {
 	w.t.Helper()
 	g.Rotate()
 	time.Sleep(time.Minute)
-	for _, id := range w.host.disk.projects() {
-		p, release, err := w.host.acquire(id, 1)
-		if err != nil {
-			w.t.Fatal(err)
-		}
-		p.mu.Lock()
-		err = p.leaveOldInvocationKeys(w.t.Context())
-		p.mu.Unlock()
-		release()
-		if err != nil {
+	for _, id := range w.host.local.Disk.Projects() {
+		if err := w.host.pool.Rekey(w.t.Context(), id); err != nil {
 			w.t.Fatal(err)
 		}
 	}
@@ -171,7 +163,7 @@ func TestClientsLeaveAnOldKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGoverned()
 		w := g.world(t)
-		shutOut := w.host.keys.Newest().identity
+		shutOut := w.host.keys.Newest().Identity
 		c := g.caller(w)
 		asked, readable := 0, false
 		c.AskKey = func(ctx context.Context) (api.PublicKeyReply, error) {
@@ -183,7 +175,7 @@ func TestClientsLeaveAnOldKey(t *testing.T) {
 		c.HTTP.Transport = transport(func(r *http.Request) (*http.Response, error) {
 			var doc wire.CallDocument
 			if body, _ := r.GetBody(); json.NewDecoder(body).Decode(&doc) == nil {
-				_, _, err := shutOut.OpenRequest(wire.CallInfo(governedRuntime, c.Target.Project, "echo", c.Target.Code), nil, doc.Request)
+				_, _, err := shutOut.OpenRequest(wire.CallInfo(governedRuntime, c.Target.twin().Project, "echo", c.Target.twin().Code), nil, doc.Request)
 				readable = err == nil
 			}
 			return local{w.host.Handler()}.RoundTrip(r)
@@ -221,7 +213,7 @@ func TestAFalseRefusalRunsNothingTwice(t *testing.T) {
 			if r.Method == http.MethodPost && !lied {
 				lied = true
 				lie := httptest.NewRecorder()
-				w.host.writeError(lie, wire.ErrCannotOpen)
+				server{w.host}.writeError(lie, wire.ErrCannotOpen)
 				return lie.Result(), nil
 			}
 			return resp, err
@@ -294,8 +286,8 @@ func TestMarksOutliveTheirKey(t *testing.T) {
 		for _, saved := range [][]byte{late, released} {
 			call(t, g.resumed(w, saved), "get", "n")
 		}
-		if c := w.host.cards.read(w.project("p")); c == nil || c.Sequence != 1 {
-			t.Errorf("the card: %+v", c)
+		if c := w.host.local.Read(wire.ProjectID(w.project("p"))); c == nil || c.Sequence != 1 {
+			t.Errorf("the catalog's entry: %+v", c)
 		}
 
 		// The same on a host that has put back older files before the rotations.
@@ -350,41 +342,31 @@ func TestHostsNoticeARotationAtDifferentTimes(t *testing.T) {
 	// Each case ends before a host would ask the cluster by itself.
 	for name, f := range map[string]func(t *testing.T, g *governed, s *testSite, early, late *Host){
 		"a session of the early host": func(t *testing.T, _ *governed, s *testSite, early, _ *Host) {
-			m := wire.CallMessage{Session: early.session(), Invocation: wire.NewInvocation(), Args: args("n"), Later: true}
-			if refused, _ := s.hosts[1].host.use(t.Context(), m.Session, m.Invocation, true); refused != nil {
+			m := wire.CallMessage{Session: wire.Session(early.session()), Invocation: wire.NewInvocation(), Args: args("n"), Later: true}
+			if refused, _ := s.hosts[1].host.pool.Site().Take(t.Context(), m.Session, m.Invocation, true); refused != nil {
 				t.Error(refused)
 			}
-			if refused, _ := early.use(t.Context(), m.Session, m.Invocation, true); refused == nil || refused.Code != CodeDuplicate {
+			if refused, _ := early.pool.Site().Take(t.Context(), m.Session, m.Invocation, true); refused == nil || refused.Code != wire.CodeDuplicate {
 				t.Errorf("again: %v", refused)
 			}
 		},
 		"the same without the cluster": func(t *testing.T, g *governed, _ *testSite, early, late *Host) {
 			g.away.Store(true)
-			if refused, _ := late.use(t.Context(), early.session(), wire.NewInvocation(), true); refused == nil || refused.Code != CodeStorage {
+			if refused, _ := late.pool.Site().Take(t.Context(), wire.Session(early.session()), wire.NewInvocation(), true); refused == nil || refused.Code != wire.CodeStorage {
 				t.Error(refused)
 			}
 		},
 		"a session of the late host": func(t *testing.T, _ *governed, _ *testSite, early, late *Host) {
-			session := late.session()
-			if refused, _ := early.use(t.Context(), session, wire.NewInvocation(), false); refused != nil {
+			session := wire.Session(late.session())
+			if refused, _ := early.pool.Site().Take(t.Context(), session, wire.NewInvocation(), false); refused != nil {
 				t.Error(refused)
 			}
-			if refused, _ := early.use(t.Context(), session, wire.NewInvocation(), true); refused == nil || refused.Code != CodeStaleSession {
+			if refused, _ := early.pool.Site().Take(t.Context(), session, wire.NewInvocation(), true); refused == nil || refused.Code != wire.CodeStaleSession {
 				t.Errorf("an order for a session under the old key: %v", refused)
 			}
 		},
-		"the late host asks": func(t *testing.T, _ *governed, _ *testSite, early, late *Host) {
-			if _, err := late.askPeer(t.Context(), early.window.ids.me, "http://host-0", []question{{Do: askSession}}); err != nil {
-				t.Error(err)
-			}
-		},
-		"a shut-out build asks": func(t *testing.T, _ *governed, _ *testSite, early, late *Host) {
-			_, err := late.exchangeUnder(t.Context(), late.keys.Newest(), "http://host-0", peerRequest{To: early.window.ids.me})
-			if !cannotOpen(err) {
-				t.Error(err)
-			}
-		},
 		"a mark of the early host": func(t *testing.T, _ *governed, s *testSite, _, _ *Host) {
+			s.cutApart()
 			at0, at1 := s.at(0, "p", "v1"), s.at(1, "p", "v1")
 			call(t, at0, "get", "n")
 			if err := at1.ImportState(must(at0.ExportState())); err != nil {
@@ -398,10 +380,10 @@ func TestHostsNoticeARotationAtDifferentTimes(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				g := newGoverned()
-				s := g.testSite(t)
+				s := g.site(t)
 				early, late := s.hosts[0].host, s.hosts[1].host
 				g.Rotate()
-				if err := early.invocation.Refresh(t.Context()); err != nil || late.keys.Newest().version != 1 {
+				if err := early.keys.Refresh(t.Context()); err != nil || late.keys.Newest().Version != 1 {
 					t.Fatal(err)
 				}
 				f(t, g, s, early, late)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/internal/site"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
 // Hosts come and go while callers are served, and no call fails: also not with clients that never repeat one.
@@ -49,6 +50,18 @@ func TestHostsLeave(t *testing.T) {
 		c := s.balanced("p", "v1")
 		if got := call(t, c, "get", "count"); int64(len(got)-2) != calls.Load() {
 			t.Errorf("%d calls have added %d", calls.Load(), len(got)-2)
+		}
+	})
+}
+
+// A host that is stopped right after its successor has started sends its callers there.
+func TestLeavingForANewHost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1)
+		next := s.join()
+		s.host0().Leave(t.Context())
+		if s.host0().pool.Site().Session(t.Context(), nil) != wire.Session(next.host.session()) {
+			t.Error("the host ends, and its callers have its session")
 		}
 	})
 }

@@ -102,6 +102,7 @@ func TestMetricsDoNotMeasureSecrets(t *testing.T) {
 		call(t, c, "put", key, strings.Repeat("x", length))
 		return memory() - before
 	}
+	const page = 4 << 10
 	before := w.host.cfg.Budget.Used()
 	if short, long := grows("a", 7), grows("b", 20); short != long {
 		t.Errorf("passwords of 7 and 20 letters let the metric grow by %v and %v bytes", short, long)
@@ -109,11 +110,11 @@ func TestMetricsDoNotMeasureSecrets(t *testing.T) {
 	// A host that can deploy moves the sum to the edge of a MiB. So the sum itself must move in pages.
 	for length := 100; length < 3000; length += 300 {
 		grows(strconv.Itoa(length), length)
-		if grown := w.host.cfg.Budget.Used() - before; grown%shareStep != 0 {
+		if grown := w.host.cfg.Budget.Used() - before; grown%page != 0 {
 			t.Fatalf("the budget in use has grown by %d bytes", grown)
 		}
 	}
-	if grown := w.host.cfg.Budget.Used() - before; grown < 3*shareStep {
+	if grown := w.host.cfg.Budget.Used() - before; grown < 3*page {
 		t.Errorf("14 KiB of values count as %d bytes", grown)
 	}
 }

@@ -79,7 +79,9 @@ func TestDatabaseAwayOrOld(t *testing.T) {
 		if got := call(t, c, "get", "count"); got != `"xxxx"` {
 			t.Errorf("after the database was away: %s", got)
 		}
+		s.cutApart()
 		call(t, s.client("p", "v1"), "add", "count") // at the first host
+		time.Sleep(2 * time.Second) // a write right after another one asks the database only with its commit
 		table.old.Store(old)
 		for range 2 {
 			refused(t, s.hosts[1].client("p", "v1"), CodeStorageRolledBack, "add", "count")
@@ -90,6 +92,7 @@ func TestDatabaseAwayOrOld(t *testing.T) {
 			t.Errorf("a host that begins with the older state: %v", err)
 		}
 		table.old.Store(nil)
+		s.reconnect()
 		time.Sleep(2 * site.Pulse) // a host may have found that state with its pulse, and refuses calls until the next
 		for range 2 {
 			if got := call(t, c, "get", "count"); got != `"xxxxx"` {

@@ -22,6 +22,10 @@ type Client struct {
 	own    client.Client
 }
 
+func clientOf(c *client.Client) *Client {
+	return &Client{Endpoint: c.Endpoint, HTTP: c.HTTP, Target: targetOf(c.Target), Once: c.Once, AskKey: c.AskKey, opened: c}
+}
+
 // twin has the fields as they are now, and all that earlier calls have learned.
 func (c *Client) twin() *client.Client {
 	t := cmp.Or(c.opened, &c.own).Share()
@@ -64,7 +68,7 @@ func (c *Client) DeployAnew(ctx context.Context, owner crypto.Signer, project st
 // Projects is [client.Client.Projects].
 func (c *Client) Projects(ctx context.Context, owner crypto.Signer) (Projects, error) {
 	list, err := c.twin().Projects(ctx, owner)
-	return Projects{convertAll(list.Projects, func(p client.ProjectInfo) ProjectInfo { return ProjectInfo(p) }), list.Unread}, errorOf(err)
+	return projectsOf(list), errorOf(err)
 }
 
 // Delete is [client.Client.Delete].
@@ -76,9 +80,7 @@ func (c *Client) Delete(ctx context.Context, owner crypto.Signer, project string
 // OwnerLog is [client.Client.OwnerLog].
 func (c *Client) OwnerLog(ctx context.Context, owner crypto.Signer, project string, after uint64) ([]LogEntry, error) {
 	entries, err := c.twin().OwnerLog(ctx, owner, project, after)
-	return convertAll(entries, func(e client.LogEntry) LogEntry {
-		return LogEntry{e.Number, e.Time, e.Function, e.CodeHash, e.Caller, e.Schedule, e.Milliseconds, Code(e.Code), e.Name, e.Message, e.Stack, logLines(e.Logs), e.Truncated}
-	}), errorOf(err)
+	return convertAll(entries, logEntryOf), errorOf(err)
 }
 
 // Adopt is [client.Client.Adopt].
@@ -115,8 +117,7 @@ func Open(ctx context.Context, o Options) (*Project, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := p.Client
-	return &Project{&Client{Endpoint: c.Endpoint, HTTP: c.HTTP, Target: targetOf(c.Target), Once: c.Once, AskKey: c.AskKey, opened: c}}, nil
+	return &Project{clientOf(p.Client)}, nil
 }
 
 // Call is [client.Project.Call].

@@ -136,11 +136,15 @@ func (s Settings) Encode() ([]byte, error) { return s.twin().Encode() }
 // ParseSettings is [client.ParseSettings].
 func ParseSettings(raw []byte) (Settings, error) {
 	s, err := client.ParseSettings(raw)
+	return settingsOf(s), err
+}
+
+func settingsOf(s client.Settings) Settings {
 	return Settings{
 		s.Data, hashes[CodeHash](s.Continues), hashes[CodeHash](s.Discards), s.Fetch, Limits(s.Limits), s.Logs,
 		convertAll(s.Schedules, func(s client.Schedule) Schedule { return Schedule(s) }),
 		convertAll(s.Callers, func(c client.Caller) Caller { return Caller(c) }),
-	}, err
+	}
 }
 
 // Deployment is [client.Deployment].
@@ -171,7 +175,11 @@ func SignDeployment(owner crypto.Signer, project, runtime string, code []byte, s
 // SignDeploymentWith is [client.SignDeploymentWith].
 func SignDeploymentWith(owner crypto.Signer, project, runtime string, code []byte, sequence uint64, settings Settings) (Deployment, error) {
 	d, err := client.SignDeploymentWith(owner, project, runtime, code, sequence, settings.twin())
-	return Deployment{d.Project, d.Owner, d.Runtime, CodeHash(d.CodeHash), d.Sequence, d.Signature, d.Settings}, err
+	return deploymentOf(d), err
+}
+
+func deploymentOf(d client.Deployment) Deployment {
+	return Deployment{d.Project, d.Owner, d.Runtime, CodeHash(d.CodeHash), d.Sequence, d.Signature, d.Settings}
 }
 
 // Target is [client.Target].
@@ -232,6 +240,10 @@ type Projects struct {
 	Unread   int           `json:"unread,omitempty"`
 }
 
+func projectsOf(p client.Projects) Projects {
+	return Projects{convertAll(p.Projects, func(p client.ProjectInfo) ProjectInfo { return ProjectInfo(p) }), p.Unread}
+}
+
 // LogEntry is [client.LogEntry].
 type LogEntry struct {
 	Number       uint64           `json:"number"`
@@ -247,6 +259,10 @@ type LogEntry struct {
 	Stack        string           `json:"stack,omitempty"`
 	Logs         []engine.LogLine `json:"logs,omitempty"`
 	Truncated    bool             `json:"logs_truncated,omitempty"`
+}
+
+func logEntryOf(e client.LogEntry) LogEntry {
+	return LogEntry{e.Number, e.Time, e.Function, e.CodeHash, e.Caller, e.Schedule, e.Milliseconds, Code(e.Code), e.Name, e.Message, e.Stack, logLines(e.Logs), e.Truncated}
 }
 
 // CallError is [client.CallError].
@@ -268,6 +284,8 @@ func callErrorOf(e *client.CallError) *CallError {
 func (e *CallError) twin() *client.CallError {
 	t := e.from
 	t.Code, t.Message, t.Name, t.Stack, t.Fetched = client.Code(e.Code), e.Message, e.Name, e.Stack, e.Fetched
+	t.LogsTruncated, t.InForce = e.LogsTruncated, client.CodeHash(e.InForce)
+	t.Logs = convertAll(e.Logs, func(l engine.LogLine) client.LogLine { return client.LogLine(l) })
 	return &t
 }
 
@@ -291,6 +309,10 @@ type Problem struct {
 	Code   Code   `json:"code"`
 }
 
+func problemOf(p *client.Problem) *Problem {
+	return &Problem{p.Type, p.Title, p.Status, p.Detail, Code(p.Code)}
+}
+
 func (p *Problem) twin() *client.Problem {
 	return &client.Problem{Type: p.Type, Title: p.Title, Status: p.Status, Detail: p.Detail, Code: client.Code(p.Code)}
 }
@@ -300,6 +322,9 @@ func (p *Problem) Error() string { return p.twin().Error() }
 // Is matches ErrBusy if the host says that it is busy or unavailable.
 func (p *Problem) Is(target error) bool { return p.twin().Is(target) }
 
+// As gives a [client.Problem].
+func (p *Problem) As(target any) bool { return errors.As(p.twin(), target) }
+
 // errorOf lets errors.As find a *CallError or a *Problem in an error of package client.
 func errorOf(err error) error {
 	switch e := err.(type) {
@@ -307,6 +332,8 @@ func errorOf(err error) error {
 		return nil
 	case *client.CallError:
 		return callErrorOf(e)
+	case *client.Problem:
+		return problemOf(e)
 	}
 	return clientError{err}
 }
@@ -324,7 +351,7 @@ func (e clientError) As(target any) bool {
 	}
 	if p, ok := errors.AsType[*client.Problem](e.error); ok {
 		if to, wanted := target.(**Problem); wanted {
-			*to = &Problem{p.Type, p.Title, p.Status, p.Detail, Code(p.Code)}
+			*to = problemOf(p)
 			return true
 		}
 	}

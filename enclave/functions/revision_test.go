@@ -70,11 +70,11 @@ func (w *world) open(t *testing.T, r *http.Request, c *Client) (message []byte, 
 	if err := json.Unmarshal(body, &doc); err != nil {
 		t.Error(err)
 	}
-	info := wire.DeployInfo(testRuntime, c.Target.Project)
+	info := wire.DeployInfo(testRuntime, c.Target.twin().Project)
 	if strings.HasPrefix(r.URL.Path, "/v1/functions/") {
-		info = wire.CallInfo(testRuntime, c.Target.Project, r.URL.Path[strings.LastIndex(r.URL.Path, "/")+1:], c.Target.Code)
+		info = wire.CallInfo(testRuntime, c.Target.twin().Project, r.URL.Path[strings.LastIndex(r.URL.Path, "/")+1:], c.Target.twin().Code)
 	}
-	message, reply, err = w.host.keys.Newest().identity.OpenRequest(info, nil, doc.Request)
+	message, reply, err = w.host.keys.Newest().Identity.OpenRequest(info, nil, doc.Request)
 	if err != nil {
 		t.Error(err)
 	}
@@ -97,11 +97,11 @@ func TestRuntimeOfTheFirstRelease(t *testing.T) {
 				_, err = wire.Decode[firstDeploy](message)
 			}
 			if err != nil && asked == 1 { // the client has asked whether that is true
-				reply, err := wire.SealReply(sealer, wire.ReplyOf(wire.Refuse(CodeBadArguments, "the sealed call is malformed")), wire.CallMessage{})
+				reply, err := wire.SealReply(sealer, wire.ReplyOf(wire.Refuse(wire.CodeBadArguments, "the sealed call is malformed")), wire.CallMessage{})
 				if err != nil {
 					t.Error(err)
 				}
-				writeJSON(rw, r, wire.ReplyDocument{Reply: reply})
+				_ = writeJSON(rw, wire.ReplyDocument{Reply: reply})
 				return
 			}
 			if err != nil {
@@ -132,7 +132,7 @@ func TestReplyIsForItsCaller(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, sealer, err := w.host.keys.Newest().identity.OpenRequest(wire.CallInfo(testRuntime, w.project("p"), "echo", HashCode([]byte("v1"))), nil, sealed)
+		_, sealer, err := w.host.keys.Newest().Identity.OpenRequest(wire.CallInfo(testRuntime, wire.ProjectID(w.project("p")), "echo", wire.HashCode([]byte("v1"))), nil, sealed)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -205,7 +205,7 @@ func TestCallerNewerThanRuntime(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		sealed, opener, err := mail.SealRequest(to, wire.CallInfo(testRuntime, c.Target.Project, "echo", c.Target.Code), nil, body)
+		sealed, opener, err := mail.SealRequest(to, wire.CallInfo(testRuntime, c.Target.twin().Project, "echo", c.Target.twin().Code), nil, body)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -239,11 +239,11 @@ func TestClientLearnsThatARuntimeIsOlder(t *testing.T) {
 			asked++
 		} else if calls++; calls == 1 {
 			_, sealer := w.open(t, r, c)
-			reply, err := wire.SealReply(sealer, wire.ReplyOf(wire.Refuse(CodeOutdated, "older")), wire.CallMessage{})
+			reply, err := wire.SealReply(sealer, wire.ReplyOf(wire.Refuse(wire.CodeOutdated, "older")), wire.CallMessage{})
 			if err != nil {
 				t.Error(err)
 			}
-			writeJSON(rw, r, wire.ReplyDocument{Reply: reply})
+			_ = writeJSON(rw, wire.ReplyDocument{Reply: reply})
 			return
 		}
 		honest.ServeHTTP(rw, r)

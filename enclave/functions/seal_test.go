@@ -20,14 +20,14 @@ func (o replyOpener) OpenReply(sealed []byte) (*wire.ReplyMessage, error) {
 	if err != nil {
 		return nil, err
 	}
-	return m, m.Err()
+	return m, errorOf(wire.RefusalOf(m, wire.KindCall))
 }
 
 // sealCall seals any call message, with the key and the promise of the target.
 func sealCall(to Target, function string, m wire.CallMessage, revision uint64) ([]byte, replyOpener, error) {
 	m.Reader, m.Key = wire.Speaks, to.Key
-	m.Promise, m.Trusted = to.Promise, to.Codes
-	return sealRequest(to.RuntimeKey, wire.CallInfo(to.Runtime, to.Project, function, to.Code), m, revision)
+	m.Promise, m.Trusted = to.Promise, to.twin().Codes
+	return sealRequest(to.RuntimeKey, wire.CallInfo(to.Runtime, wire.ProjectID(to.Project), function, wire.CodeHash(to.Code)), m, revision)
 }
 
 // sealDeployment seals any deployment message.

@@ -164,13 +164,7 @@ func TestSchedulesOnSeveralHosts(t *testing.T) {
 		if got := call(t, c, "get", "count"); got != `"xxxxxxxxxx"` {
 			t.Errorf("after ten minutes: %s", got)
 		}
-		id := s.project("p")
-		for i := range s.hosts {
-			if s.hosts[i].host.common.attends(id) {
-				s.kill(i)
-				break
-			}
-		}
+		s.kill(s.ownerIndex("p"))
 		time.Sleep(5 * time.Minute)
 		if got := call(t, c, "get", "count"); got != `"xxxxxxxxxxxxxxx"` {
 			t.Errorf("a host has died: %s", got)
@@ -199,7 +193,7 @@ func TestLaterCallsOnSeveralHosts(t *testing.T) {
 		}
 		<-s.runner.inside
 		for i, host := range s.hosts {
-			if len(host.host.worker.turns) > 0 {
+			if !host.host.pool.Worker.Idle() {
 				s.kill(i)
 				break
 			}
@@ -281,9 +275,11 @@ func whatACallAsks(t *testing.T, as func(*counts) persist.Table) {
 		}
 		for _, want := range []struct {
 			function             string
+			after                time.Duration
 			reads, swaps, commit int64
-		}{{"echo", 1, 0, 0}, {"get", 1, 0, 0}, {"add", 1, 1, 1}} {
+		}{{"echo", 0, 1, 0, 0}, {"get", 0, 1, 0, 0}, {"add", 0, 0, 1, 1}, {"add", 1500 * time.Millisecond, 1, 1, 1}} {
 			for range 2 { // hosts
+				time.Sleep(want.after) // but not until the first pulse
 				reads, swaps, commits := by.reads.Load(), by.swaps.Load(), by.commits.Load()
 				call(t, c, want.function, "count")
 				if r, s, k := by.reads.Load()-reads, by.swaps.Load()-swaps, by.commits.Load()-commits; r != want.reads || s != want.swaps || k != want.commit {

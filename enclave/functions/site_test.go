@@ -4,14 +4,16 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"sync"
 	"testing"
 
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// site is several hosts on one table, behind a balancer that sends each request to another one.
+// testSite is several hosts on one table, behind a balancer that sends each request to another one.
 type testSite struct {
 	*world
 	mu       sync.Mutex
@@ -125,6 +127,48 @@ func (s *testSite) deploys(project, code string, settings Settings) *Client {
 		s.t.Fatal(err)
 	}
 	return c
+}
+
+// at returns a client of one host.
+func (s *testSite) at(host int, project, code string) *Client {
+	return s.hosts[host].client(project, code)
+}
+
+// cutApart keeps all hosts from reaching each other. Each then serves the requests that it gets, and gives its own sessions.
+func (s *testSite) cutApart() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for i := range s.hosts {
+		s.cut[fmt.Sprint("host-", i)] = true
+	}
+}
+
+// reconnect undoes all cuts. Hosts notice it within a second.
+func (s *testSite) reconnect() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	clear(s.cut)
+}
+
+// ownerIndex returns the host that owns a project. The hosts must know each other.
+func (s *testSite) ownerIndex(project string) int {
+	return slices.IndexFunc(s.hosts, func(w *world) bool { return w != nil && w.host.pool.Site().Owns(wire.ProjectID(s.project(project))) })
+}
+
+// callAt makes a call that must succeed on this very host, also if another one owns the project.
+func (w *world) callAt(project, code, function string, list ...string) string {
+	w.t.Helper()
+	c := w.client(project, code)
+	sealed, opener := w.capture(c, function, list...)
+	reply, err := w.host.Call(w.t.Context(), c.Target.Project, function, c.Target.Code, sealed)
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	res, err := opener.OpenReply(reply)
+	if err != nil {
+		w.t.Fatalf("%s%q: %v", function, list, err)
+	}
+	return string(res.Value)
 }
 
 func (s *testSite) host0() *Host { return s.hosts[0].host }

@@ -157,14 +157,14 @@ func (h *Host) registerMetrics() error {
 		status.Gauge("claviger_fn_memory_limit_bytes", "Bytes of the memory budget.", budget.Limit),
 		status.Gauge("claviger_fn_body_bytes", "Bytes of request and reply bodies held beyond each connection's own.", h.bodies.Used),
 		status.Gauge("claviger_fn_calls_in_flight", "Calls and deployments in flight.", func() int64 { return int64(len(h.permits)) }),
-		status.Gauge("claviger_fn_projects", "wire.Projects with files here.", func() int64 { n, _ := disk.Totals(); return int64(n) }),
+		status.Gauge("claviger_fn_projects", "Projects with files here.", func() int64 { n, _ := disk.Totals(); return int64(n) }),
 		status.Gauge("claviger_fn_disk_bytes", "Bytes of the projects' files.", func() int64 { _, n := disk.Totals(); return n }),
 	)...)
 }
 
 func (h *Host) registerTableMetrics(shared *site.Shared) error {
 	return status.Register(h.cfg.Registerer,
-		status.Gauge("claviger_fn_store_projects", "wire.Projects of all hosts in the database, as of the last pulse.", func() int64 { return shared.Totals().Projects }),
+		status.Gauge("claviger_fn_store_projects", "Projects of all hosts in the database, as of the last pulse.", func() int64 { return shared.Totals().Projects }),
 		status.Gauge("claviger_fn_store_bytes", "Bytes of their data, each size rounded up to a power of two.", func() int64 { return shared.Totals().Bytes }),
 		status.Gauge("claviger_fn_store_limit_bytes", "Bytes that they may have together; 0 is no limit.", func() int64 { return h.cfg.TableBytes }),
 	)

@@ -11,8 +11,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/status"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
 func (w *world) status(prefixes ...string) *Status {
@@ -121,28 +123,32 @@ func TestStatusOfCalls(t *testing.T) {
 // Of any number of projects there are some: those with trouble first, then those with calls, then the large ones.
 func TestStatusIsBounded(t *testing.T) {
 	t.Parallel()
-	w := newLocalWorld(t)
-	for i := range 100_000 {
-		w.host.disk.known[ProjectID{byte(i >> 16), byte(i >> 8), byte(i)}] = &usage{int64(i)}
+	w := newLocalWorld(t, func(c *Config) { c.MaxProjects = 1 << 20 })
+	const projects = 1000
+	for i := range projects {
+		id := wire.ProjectID{byte(i >> 16), byte(i >> 8), byte(i)}
+		if _, err := must(must(w.host.local.Disk.Admit(id)).Create(catalog.StoreName(id))).WriteAt(make([]byte, 1+i), 0); err != nil {
+			t.Fatal(err)
+		}
 	}
-	busy, bad := ProjectID{0, 0, 1}, ProjectID{0, 0, 2}
+	busy, bad := wire.ProjectID{0, 0, 1}, wire.ProjectID{0, 0, 2}
 	for range 3 {
-		w.host.lately.ended(busy, "")
+		w.host.calls.Ended(busy, "")
 	}
-	w.host.lately.ended(bad, CodeStorage)
+	w.host.calls.Ended(bad, wire.CodeStorage)
 	for i := range 3 * status.MostProjects {
-		w.host.lately.overtaken(ProjectID{0xff, byte(i >> 8), byte(i)})
+		w.host.calls.Overtaken(wire.ProjectID{0xff, byte(i >> 8), byte(i)})
 	}
-	if n := len(w.host.lately.pool.Open()); n > status.MostProjects {
+	if n := len(w.host.calls.Projects()); n > status.MostProjects {
 		t.Errorf("it remembers %d projects", n)
 	}
-	w.host.lately.ended(busy, "")
-	w.host.lately.ended(bad, CodeStorage)
+	w.host.calls.Ended(busy, "")
+	w.host.calls.Ended(bad, wire.CodeStorage)
 	s := w.status()
-	if len(s.Projects) != MostStatus || s.Count != 100_000 || s.Projects[0].ID != bad.String() || s.Projects[1].ID != busy.String() || s.Projects[2].Bytes != 99_999 {
+	if len(s.Projects) != MostStatus || s.Count != projects || s.Projects[0].ID != bad.String() || s.Projects[1].ID != busy.String() || s.Projects[2].Bytes != projects {
 		t.Errorf("%d projects of %d: %+v", len(s.Projects), s.Count, s.Projects[:3])
 	}
-	if s := w.status("00012", busy.String()); len(s.Projects) != 17 || s.Projects[0].ID != busy.String() || s.Projects[1].Bytes != 0x12f {
+	if s := w.status("00012", busy.String()); len(s.Projects) != 17 || s.Projects[0].ID != busy.String() || s.Projects[1].Bytes != 1+0x12f {
 		t.Errorf("%d projects with these ids: %+v", len(s.Projects), s.Projects)
 	}
 	if s := w.status("5"); len(s.Projects) != 0 {

@@ -73,20 +73,21 @@ func (c *Client) currentLine(runtime uint64, key []byte) (*mail.Line, error) {
 	if runtime < 4 {
 		return nil, nil
 	}
-	c.known().mu.Lock()
-	defer c.known().mu.Unlock()
-	if c.known().line != nil && bytes.Equal(c.known().lineKey, key) && time.Now().Before(c.known().until) {
-		return c.known().line, nil
+	known := c.known()
+	known.mu.Lock()
+	defer known.mu.Unlock()
+	if known.line != nil && bytes.Equal(known.lineKey, key) && time.Now().Before(known.until) {
+		return known.line, nil
 	}
 	to, err := mail.ParseRecipient(key)
 	if err != nil {
 		return nil, fmt.Errorf("functions: the runtime's key: %w", err)
 	}
-	if c.known().line, err = mail.NewLine(to); err != nil {
+	if known.line, err = mail.NewLine(to); err != nil {
 		return nil, err
 	}
-	c.known().lineKey, c.known().until = key, time.Now().Add(mail.LineTime)
-	return c.known().line, nil
+	known.lineKey, known.until = key, time.Now().Add(mail.LineTime)
+	return known.line, nil
 }
 
 // Call runs one function with its arguments, a JSON array, and returns its result. OutcomeOf says what became of a call that has failed.
@@ -124,6 +125,7 @@ func (c *Client) Result(ctx context.Context, id Invocation) (Result, error) {
 func (c *Client) call(ctx context.Context, function string, m wire.CallMessage) (result Result, err error) {
 	const attempts = 3
 	newSession, mayHaveRun := false, false
+	known := c.known()
 	for attempt := 1; ; attempt++ {
 		var runtime runtimeSays
 		var answer *wire.ReplyMessage
@@ -141,9 +143,9 @@ func (c *Client) call(ctx context.Context, function string, m wire.CallMessage) 
 		}
 		otherCode := refused.Code != CodePromise && c.Target.accepts(refused.InForce)
 		if otherCode {
-			c.known().mu.Lock()
-			c.known().code = refused.InForce
-			c.known().mu.Unlock()
+			known.mu.Lock()
+			known.code = refused.InForce
+			known.mu.Unlock()
 		}
 		if newSession = refused.Code == CodeStaleSession || refused.Code == CodeOutdated; newSession {
 			c.forget(runtime)
@@ -159,12 +161,13 @@ func (c *Client) call(ctx context.Context, function string, m wire.CallMessage) 
 // callOnce makes one attempt, with the accepted code that was last in force.
 func (c *Client) callOnce(ctx context.Context, runtime runtimeSays, function string, m wire.CallMessage) (*wire.ReplyMessage, error) {
 	to := c.Target
-	c.known().mu.Lock()
-	if to.accepts(c.known().code) && c.known().code != to.Code {
-		to.Code, to.Codes = c.known().code, append(slices.Clone(to.Codes), to.Code)
+	known := c.known()
+	known.mu.Lock()
+	if to.accepts(known.code) && known.code != to.Code {
+		to.Code, to.Codes = known.code, append(slices.Clone(to.Codes), to.Code)
 	}
-	c.known().mu.Unlock()
-	m.Session, m.Seen = runtime.session, c.known().seen.marks()
+	known.mu.Unlock()
+	m.Session, m.Seen = runtime.session, known.seen.marks()
 	speaks, err := c.provenRevision(ctx, runtime, function)
 	if err != nil {
 		return nil, wire.NotSent(err)
@@ -186,7 +189,7 @@ func (c *Client) callOnce(ctx context.Context, runtime runtimeSays, function str
 	if err != nil {
 		return nil, err
 	}
-	if err := c.known().seen.learn(m.Seen, answer); err != nil {
+	if err := known.seen.learn(m.Seen, answer); err != nil {
 		return nil, wire.MayHaveRun(err)
 	}
 	return answer, nil

@@ -31,10 +31,11 @@ type askedKey struct {
 // rotates reports whether the keys of a runtime can be rotated.
 func rotates(runtime string) bool { return strings.HasPrefix(runtime, "POLICY:") }
 
-// knownKey returns the newest key that the Client knows. The caller holds c.known().mu.
+// knownKey returns the newest key that the Client knows. The caller holds knowledge.mu.
 func (c *Client) knownKey() runtimeKey {
-	if c.known().newest.key != nil {
-		return *c.known().newest.key
+	known := c.known()
+	if known.newest.key != nil {
+		return *known.newest.key
 	}
 	return runtimeKey{c.Target.RuntimeKey, c.Target.KeyVersion}
 }
@@ -44,15 +45,17 @@ func (c *Client) currentKey(ctx context.Context, since time.Time) (_ runtimeKey,
 	if c.AskKey != nil && rotates(c.Target.Runtime) {
 		err = c.askKey(ctx, since)
 	}
-	c.known().mu.Lock()
-	defer c.known().mu.Unlock()
+	known := c.known()
+	known.mu.Lock()
+	defer known.mu.Unlock()
 	return c.knownKey(), err
 }
 
 func (c *Client) askKey(ctx context.Context, since time.Time) error {
-	c.known().newest.asking.Lock()
-	defer c.known().newest.asking.Unlock()
-	if c.known().newest.at.After(since) {
+	known := c.known()
+	known.newest.asking.Lock()
+	defer known.newest.asking.Unlock()
+	if known.newest.at.After(since) {
 		return nil
 	}
 	limited, cancel := context.WithTimeout(ctx, askKeyTime)
@@ -60,14 +63,14 @@ func (c *Client) askKey(ctx context.Context, since time.Time) error {
 	began := time.Now()
 	reply, err := c.AskKey(limited)
 	if ctx.Err() == nil { // a caller that has given up must not make the others go without
-		c.known().newest.at = began
+		known.newest.at = began
 	}
 	if err != nil {
 		return err
 	}
-	c.known().mu.Lock()
-	defer c.known().mu.Unlock()
-	c.known().newest.key = &runtimeKey{reply.PublicKey, reply.Version.Counter}
+	known.mu.Lock()
+	defer known.mu.Unlock()
+	known.newest.key = &runtimeKey{reply.PublicKey, reply.Version.Counter}
 	return nil
 }
 

@@ -29,10 +29,11 @@ const maxSaved = 16 << 10
 // Client takes it with ImportState, and then notices too when the host of the machine has put back older data. It holds no
 // secrets. Calls that use no kv see no state.
 func (c *Client) ExportState() ([]byte, error) {
-	c.known().mu.Lock()
-	defer c.known().mu.Unlock()
+	known := c.known()
+	known.mu.Lock()
+	defer known.mu.Unlock()
 	doc := savedStates{Project: c.Target.Project.String(), Runtime: base64.StdEncoding.EncodeToString(c.knownKey().public), States: []string{}, Constraint: c.Target.Runtime}
-	for _, s := range c.known().seen.marks() {
+	for _, s := range known.seen.marks() {
 		doc.States = append(doc.States, base64.StdEncoding.EncodeToString(s))
 	}
 	return json.Marshal(doc)
@@ -66,16 +67,17 @@ func (c *Client) ImportState(saved []byte) error {
 		}
 		states = append(states, string(mark))
 	}
-	c.known().mu.Lock()
-	defer c.known().mu.Unlock()
+	known := c.known()
+	known.mu.Lock()
+	defer known.mu.Unlock()
 	// An old document does not say whether its key is an earlier version of this one. In doubt the marks stay: the runtime refuses foreign ones aloud.
-	known := c.knownKey()
-	rotated := rotates(c.Target.Runtime) && (doc.Constraint == c.Target.Runtime || doc.Constraint == "" && known.version > 1)
-	if !rotated && !bytes.Equal(key, known.public) {
+	newest := c.knownKey()
+	rotated := rotates(c.Target.Runtime) && (doc.Constraint == c.Target.Runtime || doc.Constraint == "" && newest.version > 1)
+	if !rotated && !bytes.Equal(key, newest.public) {
 		return nil
 	}
 	for _, s := range states {
-		c.known().seen.add(s)
+		known.seen.add(s)
 	}
 	return nil
 }
@@ -90,9 +92,10 @@ func (c *Client) AcceptOlderStateUnsafe() {
 // states. So the client asks the runtime itself, with a call for a session that does not exist. The first release cannot read that
 // call. Every later release refuses it for another reason.
 func (c *Client) provenRevision(ctx context.Context, runtime runtimeSays, function string) (uint64, error) {
-	c.known().mu.Lock()
-	least := c.known().least
-	c.known().mu.Unlock()
+	known := c.known()
+	known.mu.Lock()
+	least := known.least
+	known.mu.Unlock()
 	if runtime.revision > 1 || runtime.first || least > 1 {
 		return max(runtime.revision, least), nil
 	}
@@ -114,17 +117,17 @@ func (c *Client) provenRevision(ctx context.Context, runtime runtimeSays, functi
 	if err != nil {
 		return 0, err
 	}
-	c.known().mu.Lock()
-	defer c.known().mu.Unlock()
+	known.mu.Lock()
+	defer known.mu.Unlock()
 	switch m.Code {
 	case CodeBadArguments:
-		if c.known().runtime != nil {
-			c.known().runtime.first = true
+		if known.runtime != nil {
+			known.runtime.first = true
 		}
 		return 1, nil
 	case CodeProjectNotFound: // either may say so
 		return 1, nil
 	}
-	c.known().least = 2
+	known.least = 2
 	return 2, nil
 }

@@ -31,12 +31,13 @@ type runtimeSays struct {
 
 // currentRuntime returns the session and revision to seal requests for. It asks the host if it has none, or if again is set.
 func (c *Client) currentRuntime(ctx context.Context, again bool) (runtimeSays, error) {
-	c.known().mu.Lock()
-	defer c.known().mu.Unlock()
-	if c.known().runtime != nil && !again && !(c.Once && time.Since(c.known().asked) > wire.AskAgain) {
-		return *c.known().runtime, nil
+	known := c.known()
+	known.mu.Lock()
+	defer known.mu.Unlock()
+	if known.runtime != nil && !again && !(c.Once && time.Since(known.asked) > wire.AskAgain) {
+		return *known.runtime, nil
 	}
-	c.known().asked = time.Now()
+	known.asked = time.Now()
 	var doc wire.RuntimeDocument
 	members := map[string]*string{"constraint": &doc.Constraint, "public_key": &doc.PublicKey, "session": &doc.Session}
 	says, err := c.do(ctx, http.MethodGet, c.runtimePath(), nil, members)
@@ -51,12 +52,12 @@ func (c *Client) currentRuntime(ctx context.Context, again bool) (runtimeSays, e
 	if err != nil || len(raw) != wire.IDSize {
 		return runtimeSays{}, fmt.Errorf("%w: the session", ErrFormat)
 	}
-	c.known().runtime = &runtimeSays{session: Session(raw), revision: says}
-	return *c.known().runtime, nil
+	known.runtime = &runtimeSays{session: Session(raw), revision: says}
+	return *known.runtime, nil
 }
 
 // runtimePath names the project, so that a site can hand out a session of the host that serves it. It also names the newest known
-// version of the key, in case the host has not noticed a rotation. Older hosts ignore both. The caller holds c.known().mu.
+// version of the key, in case the host has not noticed a rotation. Older hosts ignore both. The caller holds knowledge.mu.
 func (c *Client) runtimePath() string {
 	query := url.Values{}
 	if c.Target.Project != (ProjectID{}) {
@@ -70,10 +71,11 @@ func (c *Client) runtimePath() string {
 
 // forget has the next call ask for another session.
 func (c *Client) forget(runtime runtimeSays) {
-	c.known().mu.Lock()
-	defer c.known().mu.Unlock()
-	if c.known().runtime != nil && c.known().runtime.session == runtime.session {
-		c.known().runtime = nil
+	known := c.known()
+	known.mu.Lock()
+	defer known.mu.Unlock()
+	if known.runtime != nil && known.runtime.session == runtime.session {
+		known.runtime = nil
 	}
 }
 

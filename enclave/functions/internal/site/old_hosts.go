@@ -41,11 +41,11 @@ func (o *oldHostCounts) answer(q *question) *wire.CallError {
 	if c.calls == nil || c.calls.Burst() != q.PerMinute {
 		c.calls = rate.NewLimiter(rate.Limit(float64(q.PerMinute)/60), q.PerMinute)
 	}
-	maps.DeleteFunc(c.inFlight, func(id wire.Invocation, since time.Time) bool {
-		return id == q.Invocation || time.Since(since) > countKept
-	})
-	switch {
+	maps.DeleteFunc(c.inFlight, func(_ wire.Invocation, since time.Time) bool { return time.Since(since) > countKept })
+	switch _, repeated := c.inFlight[q.Invocation]; {
 	case q.Do == askEnd:
+		delete(c.inFlight, q.Invocation)
+	case repeated:
 	case q.AtOnce > 0 && len(c.inFlight) >= q.AtOnce:
 		return wire.Refuse(wire.CodeRate, "%d calls are in flight, as many as the caller's key allows; try again", len(c.inFlight))
 	case q.PerMinute > 0 && !c.calls.Allow():

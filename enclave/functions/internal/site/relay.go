@@ -61,7 +61,7 @@ func (s *Shared) Relay(r *http.Request, id wire.ProjectID, body []byte, answer f
 		}
 		return false, nil
 	}
-	for r.Context().Err() == nil {
+	for len(body) > 0 && r.Context().Err() == nil { // each host can refuse an empty body
 		owner := s.owner(r.Context(), id)
 		if owner == nil {
 			break
@@ -96,14 +96,21 @@ func relay(r *http.Request, ms *members, owner *member, id wire.ProjectID, body 
 
 	sending := &revocableBody{rest: body}
 	resp, err := ms.peers.relay(ctx, owner, id, r.URL.EscapedPath(), sending)
+	// One lost answer must not move the project, because calls with the owner's sessions would fail at the next host.
+	lost := func() error {
+		if ctx.Err() == nil {
+			ms.probe(ctx, owner)
+		}
+		return errOwnerLost
+	}
 	if err != nil {
+		if !sending.revoke() {
+			return lost()
+		}
 		if r.Context().Err() == nil {
 			ms.note(owner, isSilent, err)
 		}
-		if sending.revoke() {
-			return errNotTaken
-		}
-		return errOwnerLost
+		return errNotTaken
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode == http.StatusOK {
@@ -117,8 +124,7 @@ func relay(r *http.Request, ms *members, owner *member, id wire.ProjectID, body 
 		ms.note(owner, declines, problem)
 		return errNotTaken
 	case wire.CodeUnknown: // from a proxy between the hosts
-		ms.note(owner, isSilent, problem)
-		return errOwnerLost
+		return lost()
 	}
 	return problem
 }

@@ -15,7 +15,8 @@ func (s *Shared) Session(ctx context.Context, project *wire.ProjectID) wire.Sess
 		var giver *member
 		if project != nil {
 			giver = s.owner(ctx, *project)
-		} else if errors.Is(s.Ready(), ErrLeaving) {
+		}
+		if giver == nil && errors.Is(s.Ready(), ErrLeaving) {
 			giver = s.members.first(nil, false, answeringMember)
 		}
 		if giver == nil {

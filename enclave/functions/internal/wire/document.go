@@ -13,6 +13,7 @@ import (
 // CodeUnknown is the code of an answer that is no problem document.
 const CodeUnknown Code = "unknown"
 
+// ParseProblem returns the *Problem in the body of a response, whatever the body is.
 func ParseProblem(status int, raw []byte) error {
 	p := &Problem{}
 	if len(raw) > 64<<10 || json.Unmarshal(raw, p) != nil || p.Code == "" {

@@ -210,6 +210,7 @@ func (p *Problem) Error() string {
 	return fmt.Sprintf("functions: %s: %s (said by the host, HTTP status %d)", p.Code, p.Detail, p.Status)
 }
 
+// ReplyOf returns the reply that carries a refusal.
 func ReplyOf(e *CallError) *ReplyMessage {
 	m := &ReplyMessage{Code: e.Code, Message: e.Message, Name: e.Name, Stack: e.Stack, Logs: PackLogs(e.Logs), Fetched: e.Fetched}
 	if e.InForce != (CodeHash{}) {
@@ -225,6 +226,7 @@ func Untaken(e *CallError) *CallError {
 	return stale
 }
 
+// StaleSession refuses a session that the process does not know.
 func StaleSession() *CallError {
 	return Refuse(CodeStaleSession, "ask the runtime for its session and seal the call again")
 }

@@ -31,7 +31,7 @@ func TestRefusedSessionsAreOver(t *testing.T) {
 				s.cfg.Table = table
 				s.join()
 				to := s.deploys("p", "v1", Settings{}).Target
-				call(t, s.at(1, "p", "v1"), "echo")
+				s.hosts[1].callAt("p", "v1", "echo")
 				time.Sleep(2 * site.Pulse)
 				deliver := func(host int, m wire.CallMessage) error {
 					sealed, opener, err := sealCall(to, "add", m, wire.Speaks)
@@ -45,7 +45,7 @@ func TestRefusedSessionsAreOver(t *testing.T) {
 					synctest.Wait()
 					return err
 				}
-				first := wire.CallMessage{Session: s.hosts[1].host.session(), Invocation: wire.NewInvocation(), Args: args("count"), Later: true}
+				first := wire.CallMessage{Session: wire.Session(s.hosts[1].host.session()), Invocation: wire.NewInvocation(), Args: args("count"), Later: true}
 				s.mu.Lock()
 				s.cut["host-1"] = true
 				s.mu.Unlock()
@@ -56,7 +56,7 @@ func TestRefusedSessionsAreOver(t *testing.T) {
 					t.Fatalf("its session: %v", err)
 				}
 				again := first
-				again.Session = s.host0().session()
+				again.Session = wire.Session(s.host0().session())
 				if err := deliver(0, again); err != nil {
 					t.Fatal(err)
 				}
@@ -71,7 +71,7 @@ func TestRefusedSessionsAreOver(t *testing.T) {
 					t.Errorf("one call has added %s", got)
 				}
 				time.Sleep(2 * site.Pulse)
-				next := wire.CallMessage{Session: s.hosts[1].host.session(), Invocation: wire.NewInvocation(), Args: args("count"), Later: true}
+				next := wire.CallMessage{Session: wire.Session(s.hosts[1].host.session()), Invocation: wire.NewInvocation(), Args: args("count"), Later: true}
 				if err := deliver(1, next); err != nil {
 					t.Errorf("the next session: %v", err)
 				}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
@@ -88,11 +89,11 @@ func TestNobodyElseBeginsAProjectAnew(t *testing.T) {
 	session := o.host.session()
 	message := func(sequence uint64, by ed25519.PrivateKey, order wire.OrderMessage) wire.DeployMessage {
 		t.Helper()
-		d, err := SignDeployment(w.owner, "p", testRuntime, []byte("v1"), sequence)
+		d, err := client.SignDeployment(w.owner, "p", testRuntime, []byte("v1"), sequence)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if order, err = wire.SignOrder(by, testRuntime, session, order); err != nil {
+		if order, err = wire.SignOrder(by, testRuntime, wire.Session(session), order); err != nil {
 			t.Fatal(err)
 		}
 		raw, err := wire.Codec.Marshal(order)
@@ -151,7 +152,7 @@ func TestNobodyElseBeginsAProjectAnew(t *testing.T) {
 	if err := o.host.Close(); err != nil {
 		t.Fatal(err)
 	}
-	for _, other := range [][]byte{make([]byte, branchSize), branch[1:], {}} {
+	for _, other := range [][]byte{make([]byte, len(branch)), branch[1:], {}} {
 		files.Set(branchName(w.project("p")), other)
 		refused(t, w.other(files).client("p", "v1"), CodeStorage, "echo")
 	}

@@ -12,11 +12,6 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
-// at returns a client of one host.
-func (s *testSite) at(host int, project, code string) *Client {
-	return s.hosts[host].client(project, code)
-}
-
 // A caller who gives all calls the same invocation, each for the session of another host, stays within its limits.
 func TestLimitsHoldForOneInvocation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -29,7 +24,7 @@ func TestLimitsHoldForOneInvocation(t *testing.T) {
 		var began atomic.Int64
 		var all sync.WaitGroup
 		for _, host := range s.hosts {
-			m := wire.CallMessage{Session: host.host.session(), Invocation: invocation, Args: args()}
+			m := wire.CallMessage{Session: wire.Session(host.host.session()), Invocation: invocation, Args: args()}
 			sealed, opener, err := sealCall(c.Target, "wait", m, wire.Speaks)
 			if err != nil {
 				t.Fatal(err)
@@ -66,6 +61,7 @@ func TestLimitsHoldForOneInvocation(t *testing.T) {
 func TestAcceptedCallsOutliveTheirHost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
+		s.cutApart()
 		c := s.at(1, "p", "v1")
 		if _, err := c.Deploy(t.Context(), s.owner, "p", []byte("v1"), 1); err != nil {
 			t.Fatal(err)
@@ -91,29 +87,23 @@ func TestAcceptedCallsOutliveTheirHost(t *testing.T) {
 	})
 }
 
-// One call fails to load what another host has deployed. A call beside it, or a schedule, is not told that there is no project.
+// One call fails to load what another host has deployed. The next call is not told that there is no project.
 func TestFailedLoadHidesNoProject(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 2)
+	s.cutApart()
 	s.deploy("p", "v1", 1)
 	call(t, s.at(1, "p", "v1"), "echo")
 	s.deploy("p", "v2", 2)
-	p, release, err := s.hosts[1].host.acquire(s.project("p"), 1)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer release()
+	c := s.at(1, "p", "v2")
 	s.runner.fail.Store(true)
-	if _, err := p.follow(t.Context(), nil); err == nil {
-		t.Fatal("the code has loaded")
+	for range 2 {
+		if _, err := c.Call(t.Context(), "version", args()); err == nil || errors.Is(err, ErrProjectNotFound) {
+			t.Fatalf("the code does not load: %v", err)
+		}
 	}
 	s.runner.fail.Store(false)
-	_, current, refused := p.opened(t.Context())
-	if refused != nil {
-		t.Fatal(refused)
-	}
-	defer p.done(current)
-	if current.Sequence != 2 {
-		t.Errorf("deployment %d is in force", current.Sequence)
+	if got := call(t, c, "version"); got != `"v2"` {
+		t.Errorf("%s is in force", got)
 	}
 }

@@ -156,12 +156,11 @@ func TestForeignSessions(t *testing.T) {
 			t.Errorf("%s, again: %v", name, err)
 		}
 	}
-	if id := wire.NewInvocation(); is(w.host.window.ids.of(id)) {
-		t.Errorf("%x is taken for a session", id)
+	invented := wire.CallMessage{Session: wire.Session(wire.NewInvocation()), Invocation: wire.NewInvocation(), Args: args()}
+	if err := o.deliver(w.client("quiet", "v1").Target, "echo", invented); !errors.Is(err, ErrStaleSession) {
+		t.Errorf("a session that no host has given: %v", err)
 	}
 }
-
-func is(_ memberID, _ uint32, ok bool) bool { return ok }
 
 // A host that delivers the deployment of a deleted project again, to an empty disk, would give its code the project's key.
 func TestDeletedCodeStaysDeletedEverywhere(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -16,10 +17,14 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 )
 
-// scribeIndex says which host makes the commits of the others.
-func (s *testSite) scribeIndex() int {
-	time.Sleep(site.Pulse + time.Second) // all know each other
-	return slices.IndexFunc(s.hosts, func(w *world) bool { return w != nil && w.host.common.scribe() == nil })
+// byCommitRank returns the hosts in the order in which they are asked to make the commits of all. Released hosts use the same hash.
+func (s *testSite) byCommitRank() []*world {
+	time.Sleep(site.Pulse + time.Second) // until they know each other
+	rank := func(w *world) []byte {
+		hash := sha256.Sum256(slices.Concat(w.host.pool.Site().Self(), []byte("commits")))
+		return hash[:]
+	}
+	return slices.SortedFunc(slices.Values(s.hosts), func(a, b *world) int { return bytes.Compare(rank(b), rank(a)) })
 }
 
 // Writers wait as long with many hosts as with one. Only the cluster takes time here.
@@ -37,7 +42,7 @@ func TestWritesKeepTheirPace(t *testing.T) {
 				}
 				clients = append(clients, c)
 			}
-			s.scribeIndex()
+			time.Sleep(site.Pulse + time.Second) // until they know each other
 			registers.takes.Store(int64(10 * time.Millisecond))
 			start := time.Now()
 			var all sync.WaitGroup
@@ -63,8 +68,8 @@ func TestWritesKeepTheirPace(t *testing.T) {
 	}
 }
 
-// Callers notice nothing when the scribe fails. Hosts try it once, go on to the next one, and come back when it is well.
-func TestScribeFails(t *testing.T) {
+// Callers notice nothing when the committer fails. Hosts try it once, go on to the next one, and come back when it is well.
+func TestCommitterFails(t *testing.T) {
 	type fault func(r *http.Request, deliver func() (*http.Response, error)) (*http.Response, error)
 	var recorded []byte
 	for name, fails := range map[string]fault{
@@ -84,11 +89,11 @@ func TestScribeFails(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var broken atomic.Bool
 				var asked atomic.Int64
-				var scribe string
+				var committer string
 				s, _ := newCountedSite(t, 3, func(c *Config) {
 					peers := c.Peers
 					c.Peers = transport(func(r *http.Request) (*http.Response, error) {
-						if r.URL.Host != scribe || r.ContentLength < 1000 { // questions are shorter
+						if r.URL.Host != committer || r.URL.Path != site.PeersPath || r.ContentLength < 1000 { // questions are shorter
 							return peers.RoundTrip(r)
 						}
 						asked.Add(1)
@@ -103,21 +108,24 @@ func TestScribeFails(t *testing.T) {
 						return resp, err
 					})
 				})
-				c := s.deploys("p", "v1", Settings{})
-				scribe = fmt.Sprint("host-", s.scribeIndex())
+				s.deploys("p", "v1", Settings{})
+				committer = strings.TrimPrefix(s.byCommitRank()[0].cfg.Address, "http://")
 				calls := 0
 				write := func(when string, want int64) {
 					t.Helper()
 					asked.Store(0)
-					for range 6 {
-						call(t, c, "add", "count")
-						calls++
+					for _, host := range s.hosts {
+						host.callAt("p", "v1", "get", "count") // or its first commit would be one for old data
+						for range 2 {
+							host.callAt("p", "v1", "add", "count")
+							calls++
+						}
 					}
 					if n := asked.Load(); n != want {
-						t.Errorf("%s, the scribe was asked %d times", when, n)
+						t.Errorf("%s, the committer was asked %d times", when, n)
 					}
-					for range 3 {
-						if got := call(t, c, "get", "count"); len(got) != calls+2 {
+					for _, host := range s.hosts {
+						if got := host.callAt("p", "v1", "get", "count"); len(got) != calls+2 {
 							t.Errorf("%s, %d calls have made %s", when, calls, got)
 						}
 					}
@@ -126,7 +134,7 @@ func TestScribeFails(t *testing.T) {
 				broken.Store(true)
 				write("while it fails", 2)
 				broken.Store(false)
-				time.Sleep((scribePulses + 1) * site.Pulse)
+				time.Sleep(4 * site.Pulse)
 				write("afterwards", 4)
 			})
 		})
@@ -134,7 +142,7 @@ func TestScribeFails(t *testing.T) {
 }
 
 // A host whose requests to all others get lost stops trying them one after the other.
-func TestNoScribeIsReached(t *testing.T) {
+func TestNoCommitterIsReached(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var cut atomic.Bool
 		s, _ := newCountedSite(t, 12, func(c *Config) {
@@ -148,18 +156,13 @@ func TestNoScribeIsReached(t *testing.T) {
 			})
 		})
 		s.deploys("p", "v1", Settings{})
-		s.scribeIndex()
-		rank := func(w *world) []byte {
-			hash := sha256.Sum256(append(w.host.common.me[:], scribeOf...))
-			return hash[:]
-		}
-		last := slices.MinFunc(s.hosts, func(a, b *world) int { return bytes.Compare(rank(a), rank(b)) })
-		c := last.client("p", "v1")
-		call(t, c, "add", "count")
+		last := s.byCommitRank()[11]
+		write := func() { last.callAt("p", "v1", "add", "count") }
+		write()
 		cut.Store(true)
 		waited := 0
 		for range 20 {
-			if took(func() { call(t, c, "add", "count") }) >= site.PeerTime {
+			if took(write) >= site.PeerTime {
 				waited++
 			}
 		}

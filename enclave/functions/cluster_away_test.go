@@ -47,6 +47,7 @@ func TestCallsWhileTheClusterIsAway(t *testing.T) {
 		time.Sleep(2 * site.Pulse) // until they know each other
 		c := s.deploys("p", "v1", Settings{})
 		call(t, c, "add", "count")
+		time.Sleep(2 * time.Second) // a write right after another one asks the cluster only with its commit
 		on.Store(true)
 		for _, most := range []time.Duration{catalog.LookTime, 0} {
 			begin := time.Now()

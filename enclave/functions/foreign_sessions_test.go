@@ -27,6 +27,15 @@ func (w *world) deliver(to Target, function string, m wire.CallMessage) error {
 	return err
 }
 
+// deployAfterNoData deploys a project without data, and then with data. Only such a project begins at another host without an order.
+func (w *world) deployAfterNoData() {
+	w.t.Helper()
+	if _, err := w.lone("v1", 1); err != nil {
+		w.t.Fatal(err)
+	}
+	w.deploy("p", "v1", 2)
+}
+
 // A host that cannot take a call for its session does not say that the call has not happened. The host of the session may have run it, or may
 // run it later.
 func TestOtherHostsRefuseNothingForGood(t *testing.T) {
@@ -39,7 +48,7 @@ func TestOtherHostsRefuseNothingForGood(t *testing.T) {
 		},
 		"a host with other code that stores nothing": func(t *testing.T, w *world) *world {
 			o := w.other(persisttest.NewFiles())
-			if _, err := o.lone("v2", 2); err != nil {
+			if _, err := o.lone("v2", 3); err != nil {
 				t.Fatal(err)
 			}
 			return o
@@ -48,8 +57,8 @@ func TestOtherHostsRefuseNothingForGood(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			w := newLocalWorld(t, withRegisters)
-			w.deploy("p", "v1", 1)
-			to, m := w.client("p", "v1").Target, wire.CallMessage{Session: w.host.session(), Invocation: wire.NewInvocation(), Args: args("count")}
+			w.deployAfterNoData()
+			to, m := w.client("p", "v1").Target, wire.CallMessage{Session: wire.Session(w.host.session()), Invocation: wire.NewInvocation(), Args: args("count")}
 			if err := w.deliver(to, "add", m); err != nil {
 				t.Fatal(err)
 			}
@@ -68,14 +77,14 @@ func TestHostThatIsCutOffRefusesNothingForGood(t *testing.T) {
 		s.cfg.Table = table
 		other := s.join()
 		to := s.deploys("p", "v1", Settings{}).Target
-		call(t, s.at(1, "p", "v1"), "echo")
+		other.callAt("p", "v1", "echo")
 		s.mu.Lock()
 		s.cut["host-0"] = true
 		s.mu.Unlock()
 		table.away.Store(true)
 		time.Sleep(2 * site.Pulse)
 		for _, later := range []bool{false, true} {
-			m := wire.CallMessage{Session: s.host0().session(), Invocation: wire.NewInvocation(), Args: args("count"), Later: later}
+			m := wire.CallMessage{Session: wire.Session(s.host0().session()), Invocation: wire.NewInvocation(), Args: args("count"), Later: later}
 			if err := other.deliver(to, "add", m); !errors.Is(err, ErrUnknown) {
 				t.Errorf("later %v: the caller of a call that will run is told: %v", later, err)
 			}
@@ -112,11 +121,11 @@ func TestNextVersionAtAnotherHost(t *testing.T) {
 func TestSameCodeWithAndWithoutData(t *testing.T) {
 	t.Parallel()
 	w := newLocalWorld(t, withRegisters)
-	w.deploy("p", "v1", 1)
+	w.deployAfterNoData()
 	o, key := w.other(persisttest.NewFiles()), make([]byte, CallerKeySize)
 	c := o.client("p", "v1")
 	none := Settings{Data: DataNone, Callers: []Caller{{Name: "a", Key: HashCallerKey(key), Functions: []string{"add", "fetch", "result"}}}}
-	if _, err := c.DeployWith(t.Context(), w.owner, "p", []byte("v1"), 2, none); err != nil {
+	if _, err := c.DeployWith(t.Context(), w.owner, "p", []byte("v1"), 3, none); err != nil {
 		t.Fatal(err)
 	}
 	c.Target.Key = key
@@ -125,14 +134,14 @@ func TestSameCodeWithAndWithoutData(t *testing.T) {
 		name, function string
 		later          bool
 	}{{"kv", "add", false}, {"fetch", "fetch", false}, {"another list of callers", "delete", false}, {"for later", "add", true}} {
-		m := wire.CallMessage{Session: w.host.session(), Invocation: wire.NewInvocation(), Args: args("count"), Later: tc.later}
+		m := wire.CallMessage{Session: wire.Session(w.host.session()), Invocation: wire.NewInvocation(), Args: args("count"), Later: tc.later}
 		if err := w.deliver(c.Target, tc.function, m); err != nil {
 			t.Fatal(err)
 		}
 		if err := o.deliver(c.Target, tc.function, m); !errors.Is(err, ErrUnknown) || errors.Is(err, ErrRefused) {
 			t.Errorf("%s: the caller of a call that has run is told: %v", tc.name, err)
 		}
-		accepted = m.Invocation
+		accepted = Invocation(m.Invocation)
 	}
 	if _, err := c.Result(t.Context(), accepted); !errors.Is(err, ErrElsewhere) {
 		t.Errorf("the result of a call that was accepted: %v", err)
@@ -140,7 +149,7 @@ func TestSameCodeWithAndWithoutData(t *testing.T) {
 
 	// No host with data runs the call of a caller who relies on data: none. So that caller learns what is wrong.
 	c.Target.Promise = DataNone
-	m := wire.CallMessage{Session: w.host.session(), Invocation: wire.NewInvocation(), Args: args("count")}
+	m := wire.CallMessage{Session: wire.Session(w.host.session()), Invocation: wire.NewInvocation(), Args: args("count")}
 	if err := w.deliver(c.Target, "add", m); !errors.Is(err, ErrPromise) {
 		t.Errorf("with data: %v", err)
 	}

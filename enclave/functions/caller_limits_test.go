@@ -1,0 +1,96 @@
+package functions
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/functions/internal/site"
+)
+
+// oneAtOnce deploys a project whose caller may have one call in flight. It returns the host that owns the project, and the other one.
+func oneAtOnce(t *testing.T, change ...func(*Config)) (s *testSite, client func(host int) *Client, owner, other int) {
+	s = newSite(t, 2, change...)
+	time.Sleep(2 * site.Pulse) // until they know each other
+	key := make([]byte, CallerKeySize)
+	s.deploys("p", "v1", Settings{Callers: []Caller{{Name: "a", Key: HashCallerKey(key), AtOnce: 1}}})
+	owner = s.ownerIndex("p")
+	return s, func(host int) *Client {
+		c := s.at(host, "p", "v1")
+		c.Target.Key = key
+		return c
+	}, owner, 1 - owner
+}
+
+// The calls of a host that has died do not keep their caller out.
+func TestCallsEndWithTheirHost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, client, owner, other := oneAtOnce(t)
+		c := client(owner)
+		go func() { _, _ = c.Call(t.Context(), "sleep", args()) }()
+		s.entered()
+		defer s.resume()
+		refused(t, client(other), CodeRate, "echo")
+		s.kill(owner)
+		call(t, client(other), "echo")
+	})
+}
+
+// A relayed call ends in the owner's count, also if its answer is lost.
+func TestCallsEndAfterALostAnswer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var lost atomic.Bool
+		_, client, owner, other := oneAtOnce(t, func(c *Config) {
+			network := c.Peers
+			c.Peers = transport(func(r *http.Request) (*http.Response, error) {
+				resp, err := network.RoundTrip(r)
+				if strings.HasSuffix(r.URL.Path, "/echo") && !lost.Swap(true) {
+					return nil, errors.New("connection reset")
+				}
+				return resp, err
+			})
+		})
+		if _, err := client(other).Call(t.Context(), "echo", args()); !errors.Is(err, ErrUnknown) {
+			t.Errorf("the call whose answer is lost: %v", err)
+		}
+		call(t, client(owner), "echo")
+		c := client(other)
+		c.Once = true
+		call(t, c, "echo")
+	})
+}
+
+// The network delivers relayed calls again. The copies neither use up a caller's calls nor keep it out.
+func TestRepeatedRelaysCountOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, client, _, other := oneAtOnce(t, func(c *Config) {
+			network := c.Peers
+			c.Peers = transport(func(r *http.Request) (*http.Response, error) {
+				if !strings.HasSuffix(r.URL.Path, "/echo") {
+					return network.RoundTrip(r)
+				}
+				body := must(io.ReadAll(r.Body))
+				send := func() (*http.Response, error) {
+					again := r.Clone(r.Context())
+					again.Body = io.NopCloser(bytes.NewReader(body))
+					return network.RoundTrip(again)
+				}
+				defer send()
+				defer send()
+				return send()
+			})
+		})
+		c := client(other)
+		s.deploys("p", "v1", Settings{Callers: []Caller{{Name: "a", Key: HashCallerKey(c.Target.Key), AtOnce: 1, PerMinute: 3}}})
+		for range 3 {
+			call(t, c, "echo")
+		}
+		refused(t, c, CodeRate, "echo")
+	})
+}

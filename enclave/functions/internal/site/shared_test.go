@@ -1,0 +1,162 @@
+package site
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/functions/internal/catalog"
+	"github.com/claviger/claviger/enclave/functions/internal/keyring"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+	"github.com/claviger/claviger/internal/httpserver"
+	"github.com/claviger/claviger/internal/keylife/keylifetest"
+)
+
+type transport func(*http.Request) (*http.Response, error)
+
+func (f transport) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
+
+// network is the hosts of one Table. They give no signs of life after they have joined.
+type network struct {
+	t       *testing.T
+	cluster *keylifetest.Policy
+	table   persisttest.Table
+	hosts   map[string]*Shared
+}
+
+func newNetwork(t *testing.T) *network {
+	return &network{t: t, cluster: keylifetest.NewPolicy("p"), hosts: map[string]*Shared{}}
+}
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+func (n *network) join() *Shared {
+	source, name := n.cluster.Keys(), fmt.Sprint("host-", len(n.hosts))
+	keys := must(keyring.Open(n.t.Context(), source))
+	files := must(catalog.OpenFiles(catalog.Config{Files: persisttest.NewFiles(), Keys: source, Clock: time.Now, Logger: slog.New(slog.DiscardHandler)}, keys))
+	s := must(Join(n.t.Context(), Config{Local: &Single{files, NewSessions(keys, SessionCalls)}, Table: &n.table, Address: "http://" + name, Transport: n}))
+	n.t.Cleanup(func() { _ = s.Close() })
+	n.hosts[name] = s
+	return s
+}
+
+// RoundTrip serves PeersPath.
+func (n *network) RoundTrip(r *http.Request) (*http.Response, error) {
+	rec := httptest.NewRecorder()
+	switch reply, err := n.hosts[r.URL.Host].ServePeer(r.Context(), must(io.ReadAll(r.Body))); {
+	case errors.Is(err, wire.ErrCannotOpen):
+		httpserver.Refuse(rec, http.StatusBadRequest, wire.CodeCannotOpen, err.Error())
+	case err != nil:
+		httpserver.Refuse(rec, http.StatusBadRequest, wire.CodeBadRequest, err.Error())
+	default:
+		rec.Body.Write(must(json.Marshal(wire.ReplyDocument{Reply: reply})))
+	}
+	return rec.Result(), nil
+}
+
+func memberOf(s *Shared) *member { return &member{id: s.sessions.self, address: s.address} }
+
+// A host that has just joined is found, also when a host has looked for another one a moment ago.
+func TestNewHostsAreFound(t *testing.T) {
+	n := newNetwork(t)
+	first := n.join()
+	for range 2 {
+		gone := NewSessions(first.sessions.keys, SessionCalls)
+		if refused, ours := first.Take(t.Context(), gone.Current(), wire.NewInvocation(), true); refused == nil || !ours {
+			t.Errorf("the session of a host that is gone: %v, %v", refused, ours)
+		}
+		if refused, _ := first.Take(t.Context(), n.join().sessions.Current(), wire.NewInvocation(), true); refused != nil {
+			t.Errorf("the session of a new host: %v", refused)
+		}
+	}
+}
+
+// A leaving host gives no session of its own, also not for a project that any host may serve.
+func TestLeavingHostGivesTheSessionOfAnother(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNetwork(t)
+		leaving, next := n.join(), n.join()
+		leaving.anyHost.add(wire.ProjectID{2})
+		leaving.Leave(t.Context())
+		for _, project := range []*wire.ProjectID{nil, {1}, {2}} {
+			if leaving.Session(t.Context(), project) != next.sessions.Current() {
+				t.Errorf("callers of project %v have the session of the host that ends", project)
+			}
+		}
+	})
+}
+
+// A lost answer leaves the project with its owner, if the owner still answers questions.
+func TestLostAnswerMovesNoProject(t *testing.T) {
+	for name, lose := range map[string]func() (*http.Response, error){
+		"a reset": func() (*http.Response, error) { return nil, io.ErrUnexpectedEOF },
+		"a proxy's error": func() (*http.Response, error) {
+			return &http.Response{StatusCode: http.StatusBadGateway, Body: http.NoBody}, nil
+		},
+	} {
+		for _, dead := range []bool{false, true} {
+			n := newNetwork(t)
+			n.join()
+			s := n.join()
+			var id wire.ProjectID
+			for s.Owns(id) {
+				id = sha256.Sum256(id[:])
+			}
+			s.peers.http.Transport = transport(func(r *http.Request) (*http.Response, error) {
+				if r.URL.Path == PeersPath && !dead {
+					return n.RoundTrip(r)
+				}
+				must(io.ReadAll(r.Body))
+				return lose()
+			})
+			if relayed, err := s.Relay(httptest.NewRequest(http.MethodPost, "/call", nil), id, []byte("{}"), nil); !relayed || !errors.Is(err, errOwnerLost) {
+				t.Errorf("%s: relayed %v, %v", name, relayed, err)
+			}
+			if moved := s.owner(t.Context(), id) == nil; moved != dead {
+				t.Errorf("%s: the owner is dead: %v; the project has moved: %v", name, dead, moved)
+			}
+		}
+	}
+}
+
+// Hosts of earlier releases ask another host before each call of a caller with limits.
+func TestCountsForOldHosts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNetwork(t)
+		counting, old := n.join(), n.join()
+		ask := func(do string, call byte, want wire.Code) {
+			t.Helper()
+			q := question{Do: do, Invocation: wire.Invocation{call}, Caller: [32]byte{1}, PerMinute: 3, AtOnce: 1}
+			if got := must(old.peers.ask(t.Context(), memberOf(counting), []question{q}))[0]; got.Code != want {
+				t.Errorf("%s of call %d: %+v, want %q", do, call, got, want)
+			}
+		}
+		ask(askBegin, 1, "")
+		ask(askBegin, 1, "") // the network repeats it
+		ask(askBegin, 2, wire.CodeRate)
+		ask(askEnd, 1, "")
+		for call := byte(3); call <= 4; call++ {
+			ask(askBegin, call, "")
+			ask(askEnd, call, "")
+		}
+		ask(askBegin, 5, wire.CodeRate)
+		time.Sleep(time.Minute)
+		ask(askBegin, 6, "")
+		time.Sleep(countKept + time.Second) // its end is never told
+		ask(askBegin, 7, "")
+	})
+}
