@@ -53,7 +53,7 @@ func newDeployed(store *storage, d wire.Deployment, stored []byte, adopted bool,
 	in := &deployed{
 		Deployment: d, store: store, stored: stored, settings: s, place: records.Place(&s, d.CodeHash), program: program, free: free,
 		callers: callers.New(s.Callers), looked: time.Now(),
-		keys: userKeys{store: store, named: store.named, code: d.CodeHash, pinned: s.Data == wire.DataNone},
+		keys: userKeys{mu: newLock(), store: store, named: store.named, code: d.CodeHash, pinned: s.Data == wire.DataNone},
 	}
 	if store.beside {
 		in.keys.named = store.project.id

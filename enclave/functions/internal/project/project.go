@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -29,14 +28,21 @@ type Project struct {
 	stateless atomic.Bool
 	log       ownerLog
 
-	mu      sync.Mutex // guards the rest, and is held while the project opens or gets a deployment
+	mu      lock // guards the rest, and is held while the project opens or gets a deployment
 	store   *storage
 	current *deployed     // nil while no code is loaded
 	entry   catalog.Entry // as this host last found or wrote it
 }
 
+// lock is a mutex that is held while the database or the cluster is asked. Unlike a sync.Mutex, it lets fake time go on in tests while a caller waits.
+type lock chan struct{}
+
+func newLock() lock    { return make(lock, 1) }
+func (l lock) Lock()   { l <- struct{}{} }
+func (l lock) Unlock() { <-l }
+
 func newProject(pl *Pool, at site.Site, id wire.ProjectID) *Project {
-	return &Project{pool: pl, site: at, id: id, log: ownerLog{wake: func() { pl.Worker.Wake(id) }}}
+	return &Project{pool: pl, site: at, id: id, mu: newLock(), log: ownerLog{wake: func() { pl.Worker.Wake(id) }}}
 }
 
 // warn logs an error, if there is one.
@@ -201,16 +207,14 @@ func (p *Project) detach() *storage {
 	return store
 }
 
-// closeStore closes the store. With only, it does so if the store is still that one. It waits for the store's writer without p.mu.
+// closeStore closes the store. With only, it does so if the store is still that one. Other calls wait, because files cannot be opened twice.
 func (p *Project) closeStore(only *storage) error {
 	p.mu.Lock()
+	defer p.mu.Unlock()
 	if only != nil && p.store != only {
-		p.mu.Unlock()
 		return nil
 	}
-	store := p.detach()
-	p.mu.Unlock()
-	return store.close()
+	return p.detach().close()
 }
 
 // closeUnloaded closes the store if no code is loaded. No call has it then. The caller holds p.mu.

@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"sync"
 
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
@@ -26,7 +25,7 @@ type userKeys struct {
 	code   wire.CodeHash
 	pinned bool // the project has no data; see pin
 
-	mu              sync.Mutex // guards the rest. A key is zero until a function asks for it
+	mu              lock // guards the rest. A key is zero until a function asks for it
 	project, ofCode secret.Key
 	versions        map[uint64]secret.Key // of the project's key
 }
