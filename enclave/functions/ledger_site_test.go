@@ -1,0 +1,347 @@
+package functions
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/ed25519"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/pause"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+)
+
+// longCall is longer than a call keeps the turn to write.
+const longCall = 100 * time.Millisecond
+
+// ledgerRunner runs one program, a ledger. Each entry is the name of a call. All functions first read the ledger, and tell what they have read.
+type ledgerRunner struct {
+	mu      sync.Mutex
+	fetches map[string][]string // names of calls → the ledger that each of their requests to a server has carried
+}
+
+func (r *ledgerRunner) Load(context.Context, []byte) (Program, error) { return r, nil }
+func (*ledgerRunner) Largest() int64                                  { return 1 << 10 }
+func (*ledgerRunner) Concurrency() int                                { return 64 }
+func (*ledgerRunner) Trim(context.Context) bool                       { return false }
+func (*ledgerRunner) Exports() []string                               { return nil }
+func (*ledgerRunner) Size() int64                                     { return 1 << 10 }
+func (*ledgerRunner) Close(context.Context)                           {}
+
+func (r *ledgerRunner) Call(ctx context.Context, function string, raw []byte, h engine.Host) (res engine.Result, err error) {
+	var name []string
+	if json.Unmarshal(raw, &name) != nil || len(name) != 1 {
+		return res, engine.ErrArguments
+	}
+	ledger, _, err := h.KVGet(ctx, "ledger")
+	if err != nil {
+		return res, err
+	}
+	res.Logs = []engine.LogLine{{Level: "log", Text: string(ledger)}}
+	if strings.HasPrefix(function, "pay") {
+		if err := h.(reacher).Reach(ctx); err != nil {
+			return res, err
+		}
+		r.mu.Lock()
+		r.fetches[name[0]] = append(r.fetches[name[0]], string(ledger))
+		r.mu.Unlock()
+		time.Sleep(2 * time.Millisecond)
+	}
+	switch function {
+	case "read":
+	case "count": // keeps the ledger short
+		err = h.KVPut(ctx, "ledger", []byte(name[0]))
+	default:
+		err = h.KVPut(ctx, "ledger", append(slices.Clone(ledger), name[0]+" "...))
+	}
+	switch function {
+	case "throw", "payAndThrow":
+		return res, &engine.ScriptError{Name: "Error", Message: string(ledger)}
+	case "slow":
+		time.Sleep(longCall)
+	case "endless":
+		time.Sleep(longCall)
+		return res, engine.ErrDeadline
+	}
+	res.Value, _ = json.Marshal(string(ledger))
+	return res, err
+}
+
+// Faults of a machine. Each lasts until the machine is mended.
+const (
+	healthy       = iota
+	dead          // it refuses connections, and does nothing
+	frozen        // it accepts connections, and does nothing until it is mended
+	cutFromHosts  // clients, the database and the cluster reach it
+	losesReplies  // of other hosts
+	noDatabase    // the database refuses its connections
+	lostCommits   // the database takes its commits, and the answers are lost
+	fullDatabase  // the database refuses its commits
+	noCluster     // the cluster refuses its connections
+	lostSwaps     // the cluster takes its swaps, and the answers are lost
+	machineFaults // the number of faults
+)
+
+var errNoAnswer = errors.New("no answer")
+
+// ledgerSite is hosts that run the ledger. Each has a network of its own that can fail.
+type ledgerSite struct {
+	t      testing.TB
+	runner *ledgerRunner
+	owner  ed25519.PrivateKey
+	keys   testKeys
+	table  persist.Joint
+	trip   time.Duration // what a round trip takes
+	trips  atomic.Int64
+	turns  sync.Map // names of stores → a channel with the turn
+
+	mu        sync.Mutex
+	machines  []*machine
+	registers map[ProjectID]*persisttest.Register
+}
+
+// machine is one host. It is its own Table and its own way to other hosts.
+type machine struct {
+	site  *ledgerSite
+	host  *Host
+	fault atomic.Int32
+	clock atomic.Int64 // how far it is off
+}
+
+func newLedgerSite(t testing.TB, hosts int, table persist.Joint, trip time.Duration) *ledgerSite {
+	t.Helper()
+	s := &ledgerSite{
+		t: t, runner: &ledgerRunner{fetches: map[string][]string{}}, owner: ownerKey(t), keys: newKeys(t, 'r'), table: table, trip: trip,
+		registers: map[ProjectID]*persisttest.Register{},
+	}
+	for range hosts {
+		if err := s.start(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	time.Sleep(100 * trip) // the greetings arrive
+	return s
+}
+
+// start adds a machine.
+func (s *ledgerSite) start() (err error) {
+	m := &machine{site: s}
+	m.host, err = New(s.t.Context(), Config{
+		Keys: s.keys, Runtime: testRuntime, Runner: s.runner, Files: persisttest.NewFiles(), OpenToAnyOwner: true,
+		Table: m, Peers: m, Address: fmt.Sprintf("http://host-%d", len(s.all())),
+		Clock: func() time.Time { return time.Now().Add(time.Duration(m.clock.Load())) },
+		Registers: func(id ProjectID) persist.Register {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			s.registers[id] = cmp.Or(s.registers[id], new(persisttest.Register))
+			return machineRegister{m, s.registers[id]}
+		},
+	})
+	if err != nil {
+		return err
+	}
+	s.t.Cleanup(func() {
+		m.fault.CompareAndSwap(frozen, healthy)
+		m.host.Close()
+	})
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.machines = append(s.machines, m)
+	return nil
+}
+
+func (s *ledgerSite) all() []*machine {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clone(s.machines)
+}
+
+// client returns a client of a project that repeats nothing.
+func (s *ledgerSite) client(name string, send tripper) *Client {
+	id, _ := ProjectIDOf(s.owner.Public().(ed25519.PublicKey), name)
+	target := Target{RuntimeKey: s.all()[0].host.PublicKey(), Runtime: testRuntime, Project: id, Code: HashCode([]byte("ledger"))}
+	return &Client{Endpoint: "http://site", HTTP: &http.Client{Transport: send}, Target: target, Once: true}
+}
+
+// balancer sends each request to the next machine that is not dead.
+func (s *ledgerSite) balancer() tripper {
+	var sent atomic.Int64
+	return func(r *http.Request) (*http.Response, error) {
+		for all := s.all(); ; {
+			if m := all[int(sent.Add(1))%len(all)]; m.fault.Load() != dead {
+				return m.deliver(r)
+			}
+		}
+	}
+}
+
+func (s *ledgerSite) deploy(name string, settings Settings) *Client {
+	s.t.Helper()
+	c := s.client(name, s.balancer())
+	if _, err := c.DeployWith(s.t.Context(), s.owner, name, []byte("ledger"), 1, settings); err != nil {
+		s.t.Fatal(err)
+	}
+	return c
+}
+
+// serving returns the machines that have a project open.
+func (s *ledgerSite) serving(c *Client) (list []*machine) {
+	for _, m := range s.all() {
+		if m.fault.Load() != dead && slices.Contains(m.host.pool.Open(), wire.ProjectID(c.Target.Project)) {
+			list = append(list, m)
+		}
+	}
+	return list
+}
+
+// thaw waits while the machine is frozen.
+func (m *machine) thaw(ctx context.Context) error {
+	for m.fault.Load() == frozen {
+		if err := pause.For(ctx, 50*time.Millisecond); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// deliver gives a request to the machine's host.
+func (m *machine) deliver(r *http.Request) (*http.Response, error) {
+	if m.fault.Load() == dead {
+		return nil, errNoAnswer
+	}
+	var body []byte
+	if r.Body != nil {
+		body, _ = io.ReadAll(r.Body)
+	}
+	// The host goes on with a request whose sender has given up.
+	request, answered := r.Clone(context.WithoutCancel(r.Context())), make(chan *http.Response, 1)
+	request.Body = io.NopCloser(bytes.NewReader(body))
+	go func() {
+		_ = m.thaw(context.Background())
+		resp, _ := local{m.host.Handler()}.RoundTrip(request)
+		_ = m.thaw(context.Background())
+		answered <- resp
+	}()
+	select {
+	case resp := <-answered:
+		if m.fault.Load() != dead {
+			return resp, nil
+		}
+	case <-r.Context().Done():
+	}
+	return nil, errNoAnswer
+}
+
+// ask makes one round trip. With the fault refused it does not arrive, and with lost its answer does not.
+func (m *machine) ask(refused, lost int32, do func() error) error {
+	m.site.trips.Add(1)
+	time.Sleep(m.site.trip / 2)
+	_ = m.thaw(context.Background())
+	if fault := m.fault.Load(); fault == dead || fault == refused {
+		return errNoAnswer
+	}
+	err := do()
+	time.Sleep(m.site.trip / 2)
+	if fault := m.fault.Load(); fault == dead || fault == lost {
+		return errNoAnswer
+	}
+	return err
+}
+
+// RoundTrip implements http.RoundTripper, for requests to other hosts.
+func (m *machine) RoundTrip(r *http.Request) (resp *http.Response, err error) {
+	var i int
+	_, _ = fmt.Sscanf(r.URL.Host, "host-%d", &i)
+	err = m.ask(cutFromHosts, losesReplies, func() (err error) {
+		if all := m.site.all(); i < len(all) && all[i].fault.Load() != cutFromHosts {
+			resp, err = all[i].deliver(r)
+			return err
+		}
+		return errNoAnswer
+	})
+	if err != nil {
+		return nil, err
+	}
+	return resp, nil
+}
+
+func (m *machine) Head(ctx context.Context, store string, version uint64) (h persist.Head, err error) {
+	err = m.ask(noDatabase, noDatabase, func() (err error) { h, err = m.site.table.Head(ctx, store, version); return err })
+	return h, err
+}
+
+func (m *machine) Pages(ctx context.Context, store string, ids []persist.PageID) (pages [][]byte, err error) {
+	err = m.ask(noDatabase, noDatabase, func() (err error) { pages, err = m.site.table.Pages(ctx, store, ids); return err })
+	return pages, err
+}
+
+func (m *machine) Commit(ctx context.Context, store string, c *persist.Commit) error {
+	return m.CommitAll(ctx, []persist.StoreCommit{{Store: store, Commit: c}})
+}
+
+func (m *machine) CommitAll(ctx context.Context, all []persist.StoreCommit) error {
+	return m.ask(noDatabase, lostCommits, func() error {
+		if m.fault.Load() == fullDatabase {
+			return persist.ErrNoRoom
+		}
+		time.Sleep(3 * m.site.trip) // the disk
+		return m.site.table.CommitAll(ctx, all)
+	})
+}
+
+func (m *machine) Remove(ctx context.Context, store string) error {
+	return m.ask(noDatabase, lostCommits, func() error { return m.site.table.Remove(ctx, store) })
+}
+
+// Turn implements persist.Queue. Taking a turn is one round trip, and giving it back another.
+func (m *machine) Turn(ctx context.Context, store string) (done func(), err error) {
+	s := m.site
+	s.trips.Add(2)
+	if queue, ok := s.table.(persist.Queue); ok {
+		return queue.Turn(ctx, store)
+	}
+	time.Sleep(s.trip)
+	turn, _ := s.turns.LoadOrStore(store, make(chan struct{}, 1))
+	select {
+	case turn.(chan struct{}) <- struct{}{}:
+		return func() { <-turn.(chan struct{}) }, nil
+	case <-time.After(5 * time.Second): // as in PostgreSQL
+		return func() {}, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+type machineRegister struct {
+	machine  *machine
+	register *persisttest.Register
+}
+
+func (r machineRegister) Read(ctx context.Context) (version uint64, digest [32]byte, err error) {
+	err = r.machine.ask(noCluster, noCluster, func() (err error) { version, digest, err = r.register.Read(ctx); return err })
+	return version, digest, err
+}
+
+func (r machineRegister) Swap(ctx context.Context, version uint64, digest [32]byte) error {
+	return r.machine.ask(noCluster, lostSwaps, func() error {
+		time.Sleep(3 * r.machine.site.trip) // the disks
+		return r.register.Swap(ctx, version, digest)
+	})
+}
+
+func (r machineRegister) Remove(ctx context.Context, version uint64, digest [32]byte) error {
+	return r.machine.ask(noCluster, lostSwaps, func() error { return r.register.Remove(ctx, version, digest) })
+}

@@ -1,0 +1,220 @@
+package functions
+
+import (
+	"bytes"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/functions/internal/site"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+	"github.com/claviger/claviger/enclave/persist/postgres"
+	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
+)
+
+const fakeTrip = 300 * time.Microsecond
+
+func inLedgerSite(t *testing.T, hosts int, test func(t *testing.T, s *ledgerSite)) {
+	synctest.Test(t, func(t *testing.T) { test(t, newLedgerSite(t, hosts, new(persisttest.Table), fakeTrip)) })
+}
+
+// entries returns the ledger of a project.
+func entries(t testing.TB, c *Client) []string {
+	t.Helper()
+	var ledger string
+	if err := json.Unmarshal([]byte(call(t, c, "read", "")), &ledger); err != nil {
+		t.Fatal(err)
+	}
+	return strings.Fields(ledger)
+}
+
+func TestFetchAndKVBehaveTheSameOnSixteenHosts(t *testing.T) {
+	for _, hosts := range []int{1, 16} {
+		inLedgerSite(t, hosts, func(t *testing.T, s *ledgerSite) {
+			c := s.deploy("p", Settings{})
+			var callers sync.WaitGroup
+			for i := range 16 {
+				c := s.client("p", s.balancer())
+				callers.Go(func() {
+					for n := range 5 {
+						if _, err := c.Call(t.Context(), "pay", args(fmt.Sprint(i, "-", n))); err != nil {
+							t.Errorf("%d hosts: %v", hosts, err)
+						}
+					}
+				})
+			}
+			callers.Wait()
+			ledger := entries(t, c)
+			for _, name := range ledger {
+				if n := len(s.runner.fetches[name]); n != 1 {
+					t.Errorf("%d hosts: %s was charged %d times", hosts, name, n)
+				}
+			}
+			if len(ledger) != 80 || len(s.runner.fetches) != 80 || len(s.serving(c)) != 1 {
+				t.Errorf("%d hosts: %d entries for %d charges, from %d hosts", hosts, len(ledger), len(s.runner.fetches), len(s.serving(c)))
+			}
+		})
+	}
+}
+
+func TestOwnerIsReplacedWithinSeconds(t *testing.T) {
+	for name, c := range map[string]struct {
+		fault  int32
+		within time.Duration
+	}{"dead": {dead, time.Second}, "frozen": {frozen, 8 * time.Second}, "cut off": {cutFromHosts, time.Second}, "without its database": {noDatabase, 7 * time.Second}} {
+		t.Run(name, func(t *testing.T) {
+			inLedgerSite(t, 3, func(t *testing.T, s *ledgerSite) {
+				call(t, s.deploy("p", Settings{}), "add", "before")
+				owner := s.serving(s.client("p", nil))[0]
+				other := s.all()[(slices.Index(s.all(), owner)+1)%3]
+				caller := s.client("p", other.deliver)
+				call(t, caller, "add", "relayed")
+
+				owner.fault.Store(c.fault)
+				began := time.Now()
+				for n := 0; time.Since(began) < time.Minute; n++ {
+					if _, err := caller.Call(t.Context(), "add", args(fmt.Sprint(n))); err == nil {
+						break
+					}
+					time.Sleep(100 * time.Millisecond)
+				}
+				if took := time.Since(began); took > c.within {
+					t.Errorf("the first call has succeeded after %v", took)
+				}
+
+				if owner.fault.CompareAndSwap(dead, dead) {
+					return
+				}
+				owner.fault.Store(healthy)
+				time.Sleep(3 * site.Pulse)
+				for _, m := range s.all() {
+					for m.host.pool.Evict() {
+					}
+				}
+				if got := entries(t, caller); got[0] != "before" || got[1] != "relayed" || !slices.Equal(s.serving(caller), []*machine{owner}) {
+					t.Errorf("the ledger has %q, and %d hosts serve it", got, len(s.serving(caller)))
+				}
+			})
+		})
+	}
+}
+
+// A client without Once repeats a call after stale_session. So the owner's successor must not get a call that the owner may have run.
+func TestCallThatTheOwnerHasTakenGoesToNoOtherHost(t *testing.T) {
+	inLedgerSite(t, 3, func(t *testing.T, s *ledgerSite) {
+		c := s.deploy("p", Settings{})
+		owner := s.serving(c)[0]
+		caller := s.client("p", s.all()[(slices.Index(s.all(), owner)+1)%3].deliver)
+		caller.Once = false
+		call(t, caller, "add", "first")
+		time.AfterFunc(longCall/2, func() { owner.fault.Store(dead) })
+		if _, err := caller.Call(t.Context(), "slow", args("second")); OutcomeOf(err) != OutcomeUnknown {
+			t.Errorf("the owner has died during the call: %v", err)
+		}
+		if got := entries(t, caller); !slices.Equal(got, []string{"first"}) {
+			t.Errorf("the ledger has %q", got)
+		}
+	})
+}
+
+func TestCallerCannotChooseItsHost(t *testing.T) {
+	inLedgerSite(t, 4, func(t *testing.T, s *ledgerSite) {
+		key := bytes.Repeat([]byte{1}, CallerKeySize)
+		s.deploy("p", Settings{Callers: []Caller{{Name: "ada", Key: HashCallerKey(key), PerMinute: 3}}})
+		balancer := s.balancer()
+		c := s.client("p", func(r *http.Request) (*http.Response, error) {
+			r.Header.Set(site.RelayHeader, base64.StdEncoding.EncodeToString(make([]byte, 41)))
+			return balancer(r)
+		})
+		c.Target.Key = key
+		for range 3 {
+			call(t, c, "add", "n")
+		}
+		for range 4 {
+			refused(t, c, CodeRate, "add", "n")
+		}
+	})
+}
+
+func TestProjectWithoutDataRunsOnAllHosts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 3)
+		c := s.deploys("p", "v1", Settings{Data: DataNone})
+		for range 9 {
+			call(t, c, "echo")
+		}
+		for i, w := range s.hosts {
+			if len(w.host.pool.Open()) != 1 {
+				t.Errorf("host %d has not served the project", i)
+			}
+		}
+	})
+}
+
+// writeLoad lets 16 callers write to some projects for a while.
+func writeLoad(t testing.TB, s *ledgerSite, projects int, last time.Duration) (tripsPerWrite, writesPerSecond float64) {
+	var clients []*Client
+	for i := range 16 {
+		name := fmt.Sprint("p", projects, "-", i%projects)
+		if i < projects {
+			s.deploy(name, Settings{})
+		}
+		clients = append(clients, s.client(name, s.balancer()))
+		call(t, clients[i], "count", "first")
+		call(t, clients[i], "count", "second") // the store has moved under the heads
+	}
+	var writes atomic.Int64
+	var callers sync.WaitGroup
+	trips, began := s.trips.Load(), time.Now()
+	for _, c := range clients {
+		callers.Go(func() {
+			for time.Since(began) < last {
+				if _, err := c.Call(t.Context(), "count", args(fmt.Sprint(writes.Add(1)))); err != nil {
+					t.Error(err)
+					return
+				}
+			}
+		})
+	}
+	callers.Wait()
+	return float64(s.trips.Load()-trips) / float64(writes.Load()), float64(writes.Load()) / time.Since(began).Seconds()
+}
+
+func TestRoundTripsForEachWrite(t *testing.T) {
+	for _, hosts := range []int{1, 2, 4} {
+		inLedgerSite(t, hosts, func(t *testing.T, s *ledgerSite) {
+			if trips, _ := writeLoad(t, s, 8, 100*time.Millisecond); trips > 2.5 {
+				t.Errorf("%d hosts make %.1f round trips for each write", hosts, trips)
+			}
+		})
+	}
+}
+
+// BenchmarkRoundTrips counts the requests to PostgreSQL, to the cluster and between hosts for each write of 16 callers. The cluster and the
+// engine are stand-ins.
+func BenchmarkRoundTrips(b *testing.B) {
+	for _, hosts := range []int{1, 2, 4} {
+		for _, projects := range []int{8, 1} {
+			b.Run(fmt.Sprintf("hosts=%d/projects=%d", hosts, projects), func(b *testing.B) {
+				url, schema := postgrestest.Schema(b)
+				table, err := postgres.Open(b.Context(), postgres.Config{URL: url, Schema: schema})
+				if err != nil {
+					b.Fatal(err)
+				}
+				b.Cleanup(table.Close)
+				trips, writes := writeLoad(b, newLedgerSite(b, hosts, table, 0), projects, 3*time.Second)
+				b.ReportMetric(trips, "trips/write")
+				b.ReportMetric(writes, "writes/s")
+				b.ReportMetric(0, "ns/op")
+			})
+		}
+	}
+}
