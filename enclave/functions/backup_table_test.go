@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/kds/api"
@@ -69,7 +70,7 @@ func TestBackupOfASite(t *testing.T) {
 		synctest.Wait()
 
 		b := backupOf(t, s.hosts[1].host)
-		if b.Database.Stores != 4 || len(b.Left) != 0 || len(b.Stores) != 1 || b.Stores[0].Register != storeKeyName(hostsID) {
+		if b.Database.Stores != 4 || len(b.Left) != 0 || len(b.Stores) != 1 || b.Stores[0].Register != "functions/store/"+hostsID.String() {
 			t.Fatalf("%d stores, with registers %+v, left out %+v", b.Database.Stores, b.Stores, b.Left)
 		}
 		projects := []string{"plain", "anew", "moved"}
@@ -204,7 +205,7 @@ func TestBackupAfterARefusedDeployment(t *testing.T) {
 		// A project whose card is as empty is still missed, because the heads know it.
 		s.deploys("hidden", "v1", Settings{})
 		id := s.project("hidden")
-		if err := errors.Join(s.host0().cards.write(id, &catalog.Entry{}), s.cfg.Table.Remove(t.Context(), storeName(id))); err != nil {
+		if err := errors.Join(s.host0().pool.Site().Write(wire.ProjectID(id), &catalog.Entry{}), s.cfg.Table.Remove(t.Context(), storeName(id))); err != nil {
 			t.Fatal(err)
 		}
 		if b := backupOf(t, s.host0()); len(b.Left) != 1 || b.Left[0].Name != storeName(id) {

@@ -77,6 +77,9 @@ type Config struct {
 	DiskBytes int64
 	// TableBytes bounds the data of all projects in the Table. Each project counts with its size rounded up to a power of two. Default: none,
 	// other than what the Table has room for.
+	//
+	// A database keeps replaced pages for ten minutes. So one project may write about TableBytes in that time, or without it four times
+	// DiskBytes, and at least what its files could take. Further writes are refused as busy.
 	TableBytes int64
 	// MaxProjects bounds how many projects there are: default 256. Those beyond
 	// it that are here already stay.

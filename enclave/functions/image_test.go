@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/project"
+	"github.com/claviger/claviger/enclave/persist"
 )
 
 // imagingRunner keeps images of its programs, as the engine does.
@@ -18,6 +20,8 @@ type imagingRunner struct {
 	images atomic.Int64
 	given  engine.Limits
 }
+
+var _ project.ImageRunner = (*imagingRunner)(nil)
 
 type imagedProgram struct {
 	fakeProgram
@@ -34,7 +38,7 @@ func (r *imagingRunner) Load(ctx context.Context, code []byte) (Program, error) 
 	return imagedProgram{p.(fakeProgram), append([]byte(r.build), code...)}, nil
 }
 
-func (r *imagingRunner) LoadWithin(ctx context.Context, b engine.Bundle) (Program, error) {
+func (r *imagingRunner) LoadWithin(ctx context.Context, b engine.Bundle) (project.Program, error) {
 	r.given = b.Limits
 	return r.Load(ctx, b.Code)
 }
@@ -43,7 +47,7 @@ func (r *imagingRunner) ImageID(b engine.Bundle) ([32]byte, error) {
 	return sha256.Sum256(append([]byte(r.build), b.Code...)), nil
 }
 
-func (r *imagingRunner) LoadImage(b engine.Bundle, image []byte) (Program, error) {
+func (r *imagingRunner) LoadImage(b engine.Bundle, image []byte) (project.Program, error) {
 	if !bytes.Equal(image, append([]byte(r.build), b.Code...)) {
 		return nil, engine.ErrImage
 	}
@@ -118,9 +122,9 @@ func (o *owner) writeImage(raw []byte) {
 
 func (o *owner) sizes() int64 {
 	o.t.Helper()
-	n, _, err := projectSize(o.cfg.Files, o.project("p"))
+	n, _, err := persist.Size(o.cfg.Files, storeName(o.project("p")))
 	if err != nil {
 		o.t.Fatal(err)
 	}
-	return n
+	return n + int64(len(o.readImage()))
 }

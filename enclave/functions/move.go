@@ -68,9 +68,9 @@ func (h *Host) join(ctx context.Context, table persist.Table, address string, de
 		h.pool.Worker.Go(h.releaseFiles)
 	}
 	shared.Start(h.pool.Worker.Wake)
-	for _, id := range inFiles {
-		if !serving { // the worker opens it, and so moves it
-			h.pool.Worker.Wake(id)
+	if !serving {
+		for _, id := range inFiles {
+			h.pool.Worker.Wake(id) // the worker opens it, and so moves it
 		}
 	}
 	return nil

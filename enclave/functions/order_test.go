@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
@@ -63,7 +64,7 @@ func TestListAndDelete(t *testing.T) {
 			t.Errorf("%s is left", name)
 		}
 	}
-	if c := w.host.cards.read(w.project("b")); c == nil || !reflect.DeepEqual(*c, catalog.Entry{Past: c.Past}) || len(c.Past) == 0 {
+	if c := w.entry("b"); c == nil || !reflect.DeepEqual(*c, catalog.Entry{Past: c.Past}) || len(c.Past) == 0 {
 		t.Errorf("the card says %+v, want nothing but that the history has ended", c)
 	}
 	if n, _ := w.host.local.Disk.Totals(); n != 1 {
@@ -80,15 +81,18 @@ func TestListAndDelete(t *testing.T) {
 
 // TestListAfterAnEarlierRelease: stores without cards are looked at once, in the background and without their code.
 func TestListAfterAnEarlierRelease(t *testing.T) {
-	t.Parallel()
+	synctest.Test(t, listAfterAnEarlierRelease)
+}
+
+func listAfterAnEarlierRelease(t *testing.T) {
 	files := persisttest.NewFiles()
-	w := newWorld(t, func(c *Config) { c.Files = files })
+	w := newLocalWorld(t, func(c *Config) { c.Files = files })
 	w.deploy("p", "v1", 1)
-	for _, spoilt := range [][]byte{nil, {}, []byte("card"), make([]byte, 2*maxCard)} {
+	for _, spoilt := range [][]byte{nil, {}, []byte("card"), make([]byte, 1<<20)} {
 		files.Set(entryName(w.project("p")), spoilt)
 		loaded := w.runner.loaded.Load()
-		w.restart()
-		w.host.worker.settled()
+		w.reboot(t)
+		synctest.Wait()
 		list, err := w.owned().Projects(t.Context(), w.owner)
 		if err != nil || list.Unread != 0 || len(list.Projects) != 1 || list.Projects[0].Name != "p" || list.Projects[0].Deployed != nil {
 			t.Fatalf("with a card of %d bytes: %+v, %v", len(spoilt), list, err)
@@ -99,8 +103,10 @@ func TestListAfterAnEarlierRelease(t *testing.T) {
 	}
 }
 
-// settled waits until nobody looks after a project.
-func (w *worker) settled() { w.all.Wait() }
+// entry returns what the host's catalog has of a project.
+func (w *world) entry(project string) *catalog.Entry {
+	return w.host.pool.Site().Read(wire.ProjectID(w.project(project)))
+}
 
 // TestOrdersAreTheOwners: nobody else sees or deletes a project, and no order works twice.
 func TestOrdersAreTheOwners(t *testing.T) {
@@ -129,11 +135,11 @@ func TestOrdersAreTheOwners(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return reply.Code
+		return Code(reply.Code)
 	}
 	signed := func(owner ed25519.PrivateKey, m wire.OrderMessage) wire.OrderMessage {
 		t.Helper()
-		m, err := wire.SignOrder(owner, testRuntime, w.host.session(), m)
+		m, err := wire.SignOrder(owner, testRuntime, wire.Session(w.host.session()), m)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -256,12 +262,12 @@ func TestCardsAreSealed(t *testing.T) {
 	w := newWorld(t, func(c *Config) { c.Files = files })
 	w.deploy("p", "v1", 1)
 	w.deploy("q", "v1", 1)
-	p, q := files.Bytes(entryName(w.project("p"))), files.Bytes(cardName(w.project("q")))
+	p, q := files.Bytes(entryName(w.project("p"))), files.Bytes(entryName(w.project("q")))
 	if len(p) == 0 || bytes.Contains(p, w.owner.Public().(ed25519.PublicKey)) {
 		t.Error("the machine's host reads whose project it is")
 	}
 	files.Set(entryName(w.project("p")), q)
-	if c := w.host.cards.read(w.project("p")); c != nil {
+	if c := w.entry("p"); c != nil {
 		t.Errorf("another project's card is taken: %+v", c)
 	}
 }

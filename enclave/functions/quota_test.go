@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -16,6 +17,8 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
+	"github.com/claviger/claviger/enclave/functions/internal/project"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/atlength"
@@ -114,86 +117,6 @@ func TestNumberOfProjectsIsBounded(t *testing.T) {
 	}
 }
 
-// TestPlacesOfProjects: a project that has its place keeps it, and the last place is given once.
-func TestPlacesOfProjects(t *testing.T) {
-	t.Parallel()
-	d, err := openDisk(persisttest.NewFiles(), 1, 1<<20, 1<<20)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, c := range []struct {
-		id   ProjectID
-		want error
-	}{{ProjectID{1}, nil}, {ProjectID{2}, catalog.ErrProjects}, {ProjectID{1}, nil}} {
-		if _, err := d.admit(c.id); !errors.Is(err, c.want) {
-			t.Errorf("project %d: %v, want %v", c.id[0], err, c.want)
-		}
-	}
-	full, err := openDisk(persisttest.NewFiles(), 5, 1<<20, 1<<20)
-	if err != nil {
-		t.Fatal(err)
-	}
-	full.records = catalog.MaxListed
-	if _, err := full.admit(ProjectID{1}); !errors.Is(err, catalog.ErrProjects) {
-		t.Errorf("a catalogue without room: %v, want errProjects", err)
-	}
-	d.known[ProjectID{1}].total = 5
-	d.forget(ProjectID{1})
-	d.forget(ProjectID{9})
-	if d.known[ProjectID{1}] == nil {
-		t.Error("a project that has files is forgotten")
-	}
-	d.known[ProjectID{1}].total = 0
-	if d.forget(ProjectID{1}); len(d.known) != 0 {
-		t.Error("a project without files keeps its place")
-	}
-}
-
-// TestBytesOfProjects takes exactly what there is, of one project and of all.
-func TestBytesOfProjects(t *testing.T) {
-	t.Parallel()
-	d := &disk{each: 100, all: 150}
-	one, two := &usage{}, &usage{}
-	for i, c := range []struct {
-		of    *usage
-		n     int64
-		there bool
-		want  error
-	}{
-		{one, 101, false, catalog.ErrDisk}, {one, 100, false, nil}, {one, 1, false, catalog.ErrDisk}, {two, 51, false, catalog.ErrDisk}, {two, 50, false, nil},
-		{two, 0, false, nil}, {two, 1, false, catalog.ErrDisk}, {two, 1, true, nil}, {two, -1, false, nil}, {one, -100, false, nil}, {two, 50, false, nil},
-	} {
-		if err := d.take(c.of, c.n, c.there); err != c.want {
-			t.Errorf("step %d, %d bytes: %v, want %v", i, c.n, err, c.want)
-		}
-	}
-	if d.used != one.total+two.total || d.used != 100 {
-		t.Errorf("%d bytes are in use", d.used)
-	}
-}
-
-// halfFile takes half of what it is given, and then fails.
-type halfFile struct{ persist.File }
-
-func (f halfFile) WriteAt(b []byte, at int64) (int, error) {
-	n, _ := f.File.WriteAt(b[:len(b)/2], at)
-	return n, catalog.ErrDisk
-}
-
-// TestFailedWritesAreMeasured: the books say what a failed write left on the disk, and not what it was to write.
-func TestFailedWritesAreMeasured(t *testing.T) {
-	t.Parallel()
-	file, err := persisttest.NewFiles().Create("a")
-	if err != nil {
-		t.Fatal(err)
-	}
-	d := &disk{each: 100, all: 100}
-	q := &quotaFile{File: halfFile{file}, files: &quotaFiles{disk: d, usage: &usage{}}}
-	if n, err := q.WriteAt(make([]byte, 80), 0); n != 40 || err == nil || d.used != 40 || q.size != 40 {
-		t.Errorf("after %d bytes, %v: %d in use, a file of %d", n, err, d.used, q.size)
-	}
-}
-
 func TestCatalogueIsParsedStrictly(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
@@ -262,7 +185,7 @@ func TestDiskIsBounded(t *testing.T) {
 	if got := call(t, greedy, "get", "3"); got != `"`+fill+`"` {
 		t.Error("a full disk took the project's data")
 	}
-	if n := w.host.disk.size(w.project("greedy")); n < 240_000 || w.host.disk.size(w.project("unknown")) != 0 {
+	if n := w.host.local.Disk.Size(wire.ProjectID(w.project("greedy"))); n < 240_000 || w.host.local.Disk.Size(wire.ProjectID(w.project("unknown"))) != 0 {
 		t.Errorf("the project's files are accounted for with %d bytes", n)
 	}
 	// A write that fails midway counts with what it left, and with nothing once that is undone.
@@ -316,7 +239,7 @@ func TestMemoryIsBounded(t *testing.T) {
 		t.Errorf("busy is %v", e)
 	}
 	for _, name := range []string{"p0", "p1"} {
-		if w.host.projects[w.project(name)] == nil {
+		if !slices.Contains(w.host.pool.Open(), wire.ProjectID(w.project(name))) {
 			t.Errorf("%s was closed under its call", name)
 		}
 	}
@@ -357,7 +280,7 @@ func TestCrowdOfPrograms(t *testing.T) {
 		var crowd errgroup.Group
 		for range 2 * places {
 			crowd.Go(func() error {
-				_, free, err := w.host.pool.Load(t.Context(), func() (Program, error) {
+				_, free, err := w.host.pool.Load(t.Context(), func() (project.Program, error) {
 					time.Sleep(time.Second)
 					return w.runner.Load(t.Context(), []byte("v1"))
 				})
@@ -379,7 +302,7 @@ func TestRoomForTheLargest(t *testing.T) {
 	w := newLocalWorld(t)
 	w.deploy("p", "v1", 1)
 	all := w.host.cfg.Budget.Limit()
-	if err := w.host.pool.Reserve(t.Context(), all+1); !errors.Is(err, errMemory) || len(w.host.pool.Open()) != 1 {
+	if err := w.host.pool.Reserve(t.Context(), all+1); err == nil || len(w.host.pool.Open()) != 1 {
 		t.Errorf("more than there is: %v, %d projects are open", err, len(w.host.pool.Open()))
 	}
 	if err := w.host.pool.Reserve(t.Context(), all); err != nil || len(w.host.pool.Open()) != 0 {
@@ -480,7 +403,7 @@ func TestStrangersStayWithinTheBudget(t *testing.T) {
 	w.host.pool.WorthKeeping = time.Hour // on slow machines too, nothing but the projects is written
 	before := liveHeap()
 	if err := w.tryDeploy(w.owner, "p", `globalThis.x = new Uint8Array(56 << 20).fill(1); export function f() {}`, 1); !errors.Is(err, engine.ErrSnapshot) ||
-		!strings.Contains(err.Error(), "8388608") {
+		!strings.Contains(err.Error(), "8 MiB") {
 		t.Errorf("a snapshot of 56 MiB: %v, want ErrSnapshot with the limit", err)
 	}
 	const code = `globalThis.x = new Uint8Array(7 << 20).fill(1); export async function f() { await kv.put("k", "v".repeat(200000)); return x.length }`

@@ -17,6 +17,8 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
+	"github.com/claviger/claviger/enclave/functions/internal/records"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/backup"
@@ -218,7 +220,7 @@ func TestProjectWithoutDataKeepsItsKeyOnNewHosts(t *testing.T) {
 		if call(t, r.client("p", "v1"), "key") != key {
 			t.Error("the new host gives another key")
 		}
-		if err := r.policy.Retire(); err == nil || !strings.Contains(err.Error(), projectKeyName(r.project("p"))) {
+		if err := r.policy.Retire(); err == nil || !strings.Contains(err.Error(), records.ProjectKeyName(wire.ProjectID(r.project("p")))) {
 			t.Errorf("a retirement: %v", err)
 		}
 		if _, err := r.owned().Delete(t.Context(), r.owner, "p"); err != nil {
@@ -354,7 +356,7 @@ func TestBackupDuringARotationNeedsTheOldVersion(t *testing.T) {
 		}
 		r.deploy("p", "v1", 1)
 		r.policy.Rotate()
-		if _, err := r.host0().keys.Refresh(t.Context()); err != nil {
+		if _, err := r.host0().local.Keys.Refresh(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		call(t, r.client("p", "v1"), "put", "k", "v")
@@ -432,6 +434,34 @@ func TestMoveIntoATableDuringARotation(t *testing.T) {
 	})
 }
 
+// A host that is down has put a project into the Table. Another host has that project in its files still. Those files are not the Table's store.
+func TestProjectInFilesHidesNoStoreFromARotation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, table := newRotating(t, false), new(persisttest.Table)
+		r.deploy("p", "v1", 1)
+		other := r.other(persisttest.NewFiles())
+		other.moveTo(table, "http://host-1")
+		if _, err := other.client("p", "v1").DeployAnew(t.Context(), r.owner, "p", []byte("v1"), 2, Settings{}); err != nil {
+			t.Fatal(err)
+		}
+		if err := other.host.Close(); err != nil {
+			t.Fatal(err)
+		}
+		r.moveTo(table, "http://host-0")
+		r.policy.Rotate()
+		r.settle()
+		holder := keylife.Holder{Kind: keylife.Store, Name: tableHolder}
+		if needs := r.policy.Holds()[holder]; needs != 1 {
+			t.Errorf("the Table has a store on version 1, and holds version %d", needs)
+		}
+		r.moveAll()
+		r.settle()
+		if needs := r.policy.Holds()[holder]; needs != 2 {
+			t.Errorf("after the move, the Table holds version %d", needs)
+		}
+	})
+}
+
 // failingTable fails once, at its nth change.
 type failingTable struct {
 	*persisttest.Table
@@ -498,10 +528,8 @@ func TestHandoverOfATable(t *testing.T) {
 			if got != want || len(e.host.InFiles()) > 0 {
 				t.Errorf("after a stop at %d: %s, and %d projects are in files", stop, got, len(e.host.InFiles()))
 			}
-			o := e.build.binding(true)
-			hosts := o.options(nil, hostsID, hostsID)
-			hosts.Table, hosts.Name = before, catalog.HostsStore
-			if _, err := persist.Open(t.Context(), hosts); !stores.WentOn(err) {
+			build := catalog.Config{Keys: keylife.Of(e.build.keys), Registers: byWireID(e.build.register)}
+			if _, err := catalog.OpenTable(t.Context(), &build, before, false); !stores.WentOn(err) {
 				t.Errorf("the build opens the database of before the handover: %v", err)
 			}
 		})

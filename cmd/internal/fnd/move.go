@@ -88,14 +88,14 @@ func (s *Service) successor(ctx context.Context, to Shared, decide func() error)
 	}
 	joining, cancel := context.WithTimeout(ctx, keyTimeout)
 	defer cancel()
-	next := *s
-	if next.host, err = s.host.MoveTo(joining, table, to.Address, decide); err != nil {
+	if _, err := s.host.MoveTo(joining, table, to.Address, decide); err != nil {
 		table.Close()
 		if errors.Is(err, persist.ErrRolledBack) || errors.Is(err, persist.ErrExists) { // the latter in an empty database
 			err = fmt.Errorf("hosts of this runtime have had another database, or a newer state of this one: %w; name that database", err)
 		}
 		return nil, err
 	}
+	next := *s // requests read s without a lock
 	next.table = table
 	return &next, nil
 }

@@ -46,6 +46,8 @@ type Catalog interface {
 	Options(id, named wire.ProjectID, files persist.Files) persist.Options
 	// Fits refuses a transaction for which the project has no room.
 	Fits(ctx context.Context, id wire.ProjectID, grant *Grant, tx *persist.Tx) error
+	// Closed counts what a store has written since its last Fits.
+	Closed(id wire.ProjectID, grant *Grant, store *persist.Map)
 	// Attended reports whether other hosts would look after the project's jobs now, if this one ended.
 	Attended(ctx context.Context, id wire.ProjectID) bool
 

@@ -175,6 +175,9 @@ func (f *Files) Options(id, named wire.ProjectID, files persist.Files) persist.O
 // Fits implements Catalog. The Disk refuses writes beyond the quotas.
 func (f *Files) Fits(context.Context, wire.ProjectID, *Grant, *persist.Tx) error { return nil }
 
+// Closed implements Catalog.
+func (f *Files) Closed(wire.ProjectID, *Grant, *persist.Map) {}
+
 // Attended implements Catalog. No other host needs to know.
 func (f *Files) Attended(context.Context, wire.ProjectID) bool { return true }
 

@@ -60,11 +60,10 @@ type Grant struct {
 }
 
 // Fits implements Catalog. A project counts with its size rounded up to a power of two. So a host asks the hosts' store only when the project has
-// doubled, or shrunk to a quarter. A transaction that does not grow passes, such as a deletion.
+// doubled, or shrunk to a quarter. A transaction that does not grow, such as a deletion, needs no room. The write rate holds for all.
 func (t *Table) Fits(ctx context.Context, id wire.ProjectID, grant *Grant, tx *persist.Tx) error {
 	store := tx.Map()
-	written := store.Written()
-	if !t.rates.allow(id, written-grant.counted.Swap(written), max(t.cfg.fileBytes(), cmp.Or(t.cfg.TableBytes, t.cfg.DiskBytes))) {
+	if !t.countWritten(id, grant, store) {
 		return ErrWriteRate
 	}
 	size, held, granted := wire.RoundUp(tx.Bytes()), wire.RoundUp(store.Bytes()), grant.Bytes.Load()
@@ -95,6 +94,21 @@ func (t *Table) Fits(ctx context.Context, id wire.ProjectID, grant *Grant, tx *p
 	}
 	return err
 }
+
+// Closed implements Catalog.
+func (t *Table) Closed(id wire.ProjectID, grant *Grant, store *persist.Map) {
+	t.countWritten(id, grant, store)
+}
+
+// countWritten counts the pages that a store has written since the last time, and reports whether the project may write more.
+func (t *Table) countWritten(id wire.ProjectID, grant *Grant, store *persist.Map) bool {
+	written := store.Written()
+	return t.rates.allow(id, written-grant.counted.Swap(written), t.cfg.writeBytes())
+}
+
+// writeBytes bounds what one project writes in oldPagesKept. A commit of one small value has some 20 KiB of pages, so the default of 32 GiB
+// is enough for 1,000 of them a second.
+func (c *Config) writeBytes() int64 { return max(c.fileBytes(), cmp.Or(c.TableBytes, 4*c.DiskBytes)) }
 
 // oldPagesKept is how long a database keeps pages that were replaced.
 const oldPagesKept = 10 * time.Minute

@@ -195,7 +195,11 @@ func (pl *Pool) drop(p *Project) error {
 	before := p.lastUse
 	p.mu.Lock()
 	pl.mu.Unlock()
-	err := p.detach().close()
+	store := p.detach()
+	err := store.close()
+	if store != nil {
+		p.site.Closed(p.id, &store.grant, store.Map)
+	}
 	p.mu.Unlock()
 	pl.mu.Lock()
 	if p.uses--; p.lastUse == before && pl.projects[p.id] == p {

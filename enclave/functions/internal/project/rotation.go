@@ -18,8 +18,14 @@ import (
 // rekeyLocked is the size in bytes up to which calls wait for the rotation of a project that is not loaded. Loading its code would take longer.
 const rekeyLocked = 4 << 20
 
+var errStaying = errors.New("functions: the project is in the files of this host, and has not moved into the database")
+
 // Rekey moves a project to the newest version of the keys. A project that is gone, or belongs to another runtime, is no error.
 func (pl *Pool) Rekey(ctx context.Context, id wire.ProjectID) error {
+	at, _ := pl.SiteOf(id)
+	if at != pl.Site() { // the Table may have another host's store of the project, and this process would open the files
+		return errStaying
+	}
 	err := pl.withStore(ctx, id, func(p *Project) error {
 		// 1. The store gets copies of the old keys. Its pages move also if it has no room for them.
 		r := &rotation{store: p.store, cluster: pl.Local.Keys, live: pl.Local.Keys.Live(), fetched: map[keyAt][]byte{}}
@@ -37,7 +43,7 @@ func (pl *Pool) Rekey(ctx context.Context, id wire.ProjectID) error {
 		}
 		return errors.Join(kept, store.Rekey(ctx))
 	})
-	if at, _ := pl.SiteOf(id); errors.Is(err, persist.ErrNotFound) ||
+	if errors.Is(err, persist.ErrNotFound) ||
 		errors.Is(err, persist.ErrWrongKey) && (pl.Local.Registers == nil || !at.Shared() && pl.Local.Foreign(ctx, id)) {
 		return nil
 	}

@@ -18,7 +18,9 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
+	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/persist/postgres"
@@ -26,27 +28,44 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// crowd enters so many projects into the hosts' store, of which every second one has a schedule for next year.
-func (c *common) crowd(t testing.TB, projects int) {
+// addIdleProjects enters projects into the hosts' store, many in one transaction. Every second one has a schedule for next year.
+func (s *testSite) addIdleProjects(t testing.TB, projects int) {
 	t.Helper()
-	now := c.host.cfg.Clock()
+	now, owner := time.Now(), make([]byte, ed25519.PublicKeySize)
 	for from := 0; from < projects; from += 1000 {
-		err := c.store.Update(t.Context(), func(tx *persist.Tx) (err error) {
+		err := s.host0().shared.Load().Store.Update(t.Context(), func(tx *persist.Tx) error {
+			news, err := catalog.ReadNews(tx, nil)
 			for i := from; i < min(projects, from+1000); i++ {
 				var id ProjectID
 				binary.BigEndian.PutUint64(id[:], uint64(i)*0x9e3779b97f4a7c15)
-				is := &catalog.Entry{Owner: make([]byte, 32), Project: fmt.Sprint("crowd-", i), Sequence: 1, Works: i%2 == 0, Bytes: 1 << 14}
-				if is.Works {
-					is.plannedWork = catalog.Plan{now.AddDate(1, 0, 0).UnixMilli(), now.UnixMilli()}
+				e := &catalog.Entry{Owner: owner, Project: fmt.Sprint("idle-", i), Sequence: 1, Works: i%2 == 0, Bytes: 1 << 14}
+				if e.Works {
+					e.Plan = catalog.Plan{Due: now.AddDate(1, 0, 0).UnixMilli(), Planned: now.UnixMilli()}
+					err = errors.Join(err, tx.Put(append([]byte("w/"), id[:]...), binary.BigEndian.AppendUint64(nil, e.Sequence)))
 				}
-				err = errors.Join(err, putWork(tx, id, is), putCard(tx, id, is))
+				err = errors.Join(err, records.Put(tx, append([]byte("c/"), id[:]...), e), tx.Put(slices.Concat([]byte("o/"), owner, id[:]), nil))
+				news.Totals.Projects++
+				news.Totals.Bytes += e.Bytes
 			}
-			return err
+			for part := range slices.Chunk(news.Counters, 4) {
+				binary.BigEndian.PutUint32(part, binary.BigEndian.Uint32(part)+1)
+			}
+			return errors.Join(err, records.Put(tx, []byte("n"), news.Totals), tx.Put([]byte("g"), news.Counters))
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+}
+
+// totals returns what the hosts' store counts now.
+func (s *testSite) totals() catalog.Totals {
+	s.t.Helper()
+	shared := s.host0().shared.Load()
+	if err := shared.Refresh(s.t.Context()); err != nil {
+		s.t.Fatal(err)
+	}
+	return shared.Totals()
 }
 
 // Projects that have nothing to do at the moment make neither pulses nor calls dearer.
@@ -57,19 +76,16 @@ func idleProjectsCostNothing(t *testing.T) {
 	for _, projects := range []int{100, 10_000} {
 		table := &seeing{Table: new(persisttest.Table)}
 		s := newSite(t, 1, func(c *Config) { c.Table, c.MaxProjects = table, 1<<20 })
-		c := s.host0().common
-		c.crowd(t, projects)
+		s.addIdleProjects(t, projects)
 		s.deploy("p", "v1", 1)
 		client := s.client("p", "v1")
 		beat := func() {
-			if err := c.beat(t.Context()); err != nil {
-				t.Fatal(err)
-			}
+			time.Sleep(site.Pulse)
+			synctest.Wait()
 		}
-		beat()          // learns of all
-		synctest.Wait() // and so does the worker, whose allocations would count
+		beat() // the host and its worker learn of all
 		got := [3]float64{
-			testing.AllocsPerRun(20, beat),
+			testing.AllocsPerRun(8, beat), // in less than a minute, after which the worker looks at the clock
 			testing.AllocsPerRun(20, func() { call(t, client, "add", "count") }),
 			testing.AllocsPerRun(5, func() { // a project that was closed
 				for s.host0().pool.Evict() {
@@ -86,8 +102,8 @@ func idleProjectsCostNothing(t *testing.T) {
 				t.Errorf("%s allocates %.0f times beside %d projects, and %.0f times beside 100", what, got[i], projects, first[i])
 			}
 		}
-		if total, err := c.totals(t.Context()); err != nil || total.Projects != int64(projects)+1 {
-			t.Errorf("counted are %+v, %v", total, err)
+		if total := s.totals(); total.Projects != int64(projects)+1 {
+			t.Errorf("counted are %+v", total)
 		}
 	}
 }
@@ -140,9 +156,10 @@ func TestNewSchedulesBeginAtOnce(t *testing.T) {
 		t.Run(fmt.Sprint("by the host that looks after it: ", deploysIt), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := newSite(t, 2)
+				s.cutApart()
 				time.Sleep(2 * site.Pulse)
 				by, other := s.hosts[0], s.hosts[1]
-				if by.host.common.attends(s.project("p")) != deploysIt {
+				if by.host.pool.Site().Owns(wire.ProjectID(s.project("p"))) != deploysIt {
 					by, other = other, by
 				}
 				deploys := func(code string, sequence uint64, every time.Duration) {
@@ -211,13 +228,10 @@ func TestRoomInTheTable(t *testing.T) {
 		if err := fill(); err != nil {
 			t.Errorf("after a deletion: %v", err)
 		}
-		total, err := s.host0().common.totals(t.Context())
-		if err != nil {
-			t.Fatal(err)
-		}
+		total := s.totals()
 		var bytes int64
 		for _, name := range []string{"p", "q"} {
-			bytes += s.host0().cards.read(s.project(name)).Bytes
+			bytes += s.entry(name).Bytes
 		}
 		if total.Projects != 2 || total.Bytes != bytes || total.Bytes > s.cfg.TableBytes {
 			t.Errorf("counted are %+v, and the cards have %d bytes", total, bytes)
@@ -232,6 +246,7 @@ func TestRoomInTheTable(t *testing.T) {
 func TestRoomGivenBackOnAnotherHost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2, func(c *Config) { c.TableBytes = 200 << 10 })
+		s.cutApart()
 		s.deploys("p", "v1", Settings{})
 		s.deploys("q", "v1", Settings{})
 		value := strings.Repeat("v", 100_000)
@@ -271,8 +286,10 @@ func BenchmarkHundredThousandProjects(t *testing.B) {
 			slices.Sort(all)
 			return all[n/2]
 		}
-		site.Pulse := median(21, func(int) {
-			if err := s.host0().common.beat(t.Context()); err != nil {
+		pulse := median(21, func(i int) { // as a pulse does, it reads hosts and work, and changes one record
+			shared := s.host0().shared.Load()
+			err := shared.Store.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put([]byte("benchmark"), []byte{byte(i)}) })
+			if err := errors.Join(err, shared.Refresh(t.Context())); err != nil {
 				t.Error(err)
 			}
 		})
@@ -286,7 +303,7 @@ func BenchmarkHundredThousandProjects(t *testing.B) {
 		runtime.GC()
 		var m runtime.MemStats
 		runtime.ReadMemStats(&m)
-		t.Logf("%s: a pulse %v, a call that writes %v, the first call of a project %v, an owner's list %v, heap %d MiB", what, site.Pulse, add, cold, list, m.HeapAlloc>>20)
+		t.Logf("%s: a pulse %v, a call that writes %v, the first call of a project %v, an owner's list %v, heap %d MiB", what, pulse, add, cold, list, m.HeapAlloc>>20)
 	}
 	start := time.Now()
 	for i := range deployed {
@@ -295,7 +312,7 @@ func BenchmarkHundredThousandProjects(t *testing.B) {
 	t.Logf("%d deployments in %v", deployed, time.Since(start))
 	measure("beside none")
 	s.deployMore(t, deployed, *deployedProjects, url, schema)
-	s.host0().common.crowd(t, all-max(deployed, *deployedProjects))
+	s.addIdleProjects(t, all-max(deployed, *deployedProjects))
 	if err := s.host0().Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -351,7 +368,7 @@ func TestEveryStoreCountsAsAProject(t *testing.T) {
 			all.Wait()
 			stores := 0
 			for i := range 3 * most {
-				if there, err := s.host0().exists(t.Context(), s.project(fmt.Sprint("p", i))); err != nil || there {
+				if there, err := s.host0().pool.Site().Known(t.Context(), wire.ProjectID(s.project(fmt.Sprint("p", i)))); err != nil || there {
 					stores++
 				}
 			}

@@ -56,6 +56,7 @@ func TestHostsShareImages(t *testing.T) {
 		cold := func(name, project, code string, evaluations int64) {
 			t.Helper()
 			before := runner.loaded.Load()
+			s.cutApart() // or it would relay the call
 			w := s.join()
 			w.host.pool.WorthKeeping = 0
 			want(t, call(t, w.client(project, code), "version"), fmt.Sprintf("%q", code))
@@ -75,7 +76,7 @@ func TestHostsShareImages(t *testing.T) {
 				return pages
 			},
 			"gone":      func(_ string, pages [][]byte) [][]byte { return make([][]byte, len(pages)) },
-			"too large": func(string, [][]byte) [][]byte { return [][]byte{make([]byte, imagePiece+1)} },
+			"too large": func(string, [][]byte) [][]byte { return [][]byte{make([]byte, 512<<10+1)} },
 			"that of another project": func(store string, pages [][]byte) [][]byte {
 				for other, theirs := range kept {
 					if other != store {
@@ -108,59 +109,17 @@ func TestHostsShareImages(t *testing.T) {
 	})
 }
 
-// images returns the stores of all images that the hosts know.
-func (s *testSite) images() (list []string) {
+// images returns the keys of all images that the hosts' store lists.
+func (s *testSite) images() (list [][]byte) {
 	s.t.Helper()
-	err := s.host0().common.store.View(s.t.Context(), func(tx *persist.Tx) error {
-		for key := range tx.Keys([]byte(prefixImage)) {
-			list = append(list, imageStore(string(key)))
-		}
+	err := s.host0().shared.Load().Store.View(s.t.Context(), func(tx *persist.Tx) error {
+		list = slices.Collect(tx.Keys([]byte("i/")))
 		return nil
 	})
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	return list
-}
-
-// Images are bounded in number and size, and those go first that nobody has used for longest.
-func TestImagesMakeRoom(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		clock := newClock()
-		s := newSite(t, 1, func(c *Config) { c.DiskBytes, c.Clock = 10*imagesShare<<10, clock.now })
-		c := s.host0().common
-		key := func(project, image byte) string { return imageKey(ProjectID{project}, [32]byte{image}) }
-		put := func(key string, size int) {
-			t.Helper()
-			clock.advance(2 * imageUsed)
-			if err := c.putImage(t.Context(), key, make([]byte, size)); err != nil {
-				t.Fatal(err)
-			}
-		}
-		for project := range byte(10) {
-			put(key(project, 0), 1<<10)
-		}
-		clock.advance(2 * imageUsed)
-		c.usedImage(t.Context(), key(0, 0))
-		put(key(10, 0), 2<<10)
-		put(key(0, 1), 1<<10)
-		put(key(0, 2), 1<<10)
-		var want []string
-		for _, k := range []string{key(0, 1), key(0, 2), key(4, 0), key(5, 0), key(6, 0), key(7, 0), key(8, 0), key(9, 0), key(10, 0)} {
-			want = append(want, imageStore(k))
-		}
-		left := s.images()
-		slices.Sort(want)
-		slices.Sort(left)
-		if !slices.Equal(left, want) {
-			t.Errorf("left are\n%q, want\n%q", left, want)
-		}
-		for _, store := range []string{imageStore(key(0, 0)), imageStore(key(1, 0))} {
-			if head, err := s.cfg.Table.Head(t.Context(), store, 0); err != nil || head.Version != 0 {
-				t.Errorf("%s is still there: %v", store, err)
-			}
-		}
-	})
 }
 
 // A host that opens a project which others have open asks little: each question takes time.
@@ -171,6 +130,7 @@ func TestWhatAColdCallAsks(t *testing.T) {
 			registers := c.Registers
 			c.Table, c.Registers = table, func(id ProjectID) persist.Register { return countsRegister{registers(id), by} }
 		})
+		s.cutApart()
 		c := s.at(0, "p", "v1")
 		if _, err := c.Deploy(t.Context(), s.owner, "p", []byte("v1"), 1); err != nil {
 			t.Fatal(err)

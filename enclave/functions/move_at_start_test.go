@@ -45,7 +45,7 @@ func TestProjectsMoveIntoTheTable(t *testing.T) {
 			t.Errorf("at once: %s", got)
 		}
 		synctest.Wait()
-		if left := s.host0().arrives(); len(left) > 0 {
+		if left := s.host0().InFiles(); len(left) > 0 {
 			t.Errorf("left in files: %v", left)
 		}
 		s.join()

@@ -11,14 +11,15 @@ import (
 )
 
 // What a later host keeps of projects stays as it is, and a host that would do wrong by it does not start.
-func TestAnnexOfALaterHost(t *testing.T) {
+func TestInfoFileOfALaterHost(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
 	w := newWorld(t, func(c *Config) { c.Files = files })
 	w.deploy("a", "v1", 1)
 	if files.Bytes(catalog.InfoFile) != nil {
-		t.Fatal("an annex that says nothing was written")
+		t.Fatal("a file that says nothing was written")
 	}
+	const most = 16 << 20 // bytes
 	const later = `{"quotas":[{"project":"a","bytes":5}]}`
 	files.Set(catalog.InfoFile, []byte(later))
 	w.restart()
@@ -31,14 +32,14 @@ func TestAnnexOfALaterHost(t *testing.T) {
 	}
 	files.Set(catalog.InfoFile, []byte(`{"version":2,"quotas":{}}`))
 	if _, err := New(t.Context(), w.cfg); !errors.Is(err, stored.ErrLater) || !strings.Contains(err.Error(), "projects.json") {
-		t.Errorf("an annex of a later version: %v", err)
+		t.Errorf("a file of a later version: %v", err)
 	}
-	files.Set(catalog.InfoFile, make([]byte, maxAnnex+1))
+	files.Set(catalog.InfoFile, make([]byte, most+1))
 	if _, err := New(t.Context(), w.cfg); !errors.Is(err, ErrFormat) {
-		t.Errorf("a huge annex: %v", err)
+		t.Errorf("a huge file: %v", err)
 	}
-	files.Set(catalog.InfoFile, make([]byte, maxAnnex))
+	files.Set(catalog.InfoFile, make([]byte, most))
 	if _, err := New(t.Context(), w.cfg); err == nil || errors.Is(err, ErrFormat) {
-		t.Errorf("an annex of zeros: %v", err)
+		t.Errorf("a file of zeros: %v", err)
 	}
 }

@@ -19,18 +19,19 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-
-
 // newSiteWithFiles is a site whose only host has files yet, and the table that it can move to.
 func newSiteWithFiles(t *testing.T, change ...func(*Config)) (*testSite, *persisttest.Table) {
 	s := newSite(t, 1, append(change, func(c *Config) { c.Table, c.Address = nil, "" })...)
 	return s, new(persisttest.Table)
 }
 
-// moveTo gives the host a table. Clients that were made before still ask the former Host.
+// agree is the decision to go on with a move.
+func agree() error { return nil }
+
+// moveTo gives the host a table.
 func (w *world) moveTo(table persist.Table, address string) {
 	w.t.Helper()
-	next, err := w.host.MoveTo(w.t.Context(), table, address, func() error { return nil })
+	next, err := w.host.MoveTo(w.t.Context(), table, address, agree)
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -58,7 +59,7 @@ func TestHostMovesWhileItServes(t *testing.T) {
 		c.Once = true
 		s.deploys("idle", "v1", Settings{})
 		late := s.client("p", "v1") // its requests have reached the former Host before the move
-		m := wire.CallMessage{Session: s.host0().session(), Invocation: wire.NewInvocation(), Args: args("count")}
+		m := wire.CallMessage{Session: wire.Session(s.host0().session()), Invocation: wire.NewInvocation(), Args: args("count")}
 		if err := s.deliver(c.Target, "add", m); err != nil {
 			t.Fatal(err)
 		}
@@ -145,7 +146,7 @@ func TestLongCallHoldsUpOnlyTheMove(t *testing.T) {
 		for range 30 {
 			time.Sleep(700 * time.Millisecond)
 			start := time.Now()
-			if call(t, c, "add", "count"); time.Since(start) > project.HoldTime+moveAgain {
+			if call(t, c, "add", "count"); time.Since(start) > project.HoldTime+10*time.Millisecond {
 				t.Errorf("a call has waited for %v", time.Since(start))
 			}
 		}
@@ -192,7 +193,7 @@ func TestMoveThatFails(t *testing.T) {
 		if _, err := s.host0().MoveTo(t.Context(), table, "http://host-0", func() error { return errAway }); !errors.Is(err, errAway) {
 			t.Fatalf("called off: %v", err)
 		}
-		if _, err := s.host0().MoveTo(t.Context(), new(persisttest.Table), "http://host-0", nil); !errors.Is(err, persist.ErrExists) {
+		if _, err := s.host0().MoveTo(t.Context(), new(persisttest.Table), "http://host-0", agree); !errors.Is(err, persist.ErrExists) {
 			t.Fatalf("into another table after that: %v", err)
 		}
 		call(t, c, "add", "count")
@@ -209,10 +210,10 @@ func TestMoveThatFails(t *testing.T) {
 		if count, ticks := call(t, c, "get", "count"), call(t, c, "get", "ticks"); count != `"xx"` || ticks != `"x"` {
 			t.Errorf("calls have added %s, and the schedule %s", count, ticks)
 		}
-		if _, err := s.host0().MoveTo(t.Context(), table, "http://host-0", nil); !errors.Is(err, ErrConfig) {
+		if _, err := s.host0().MoveTo(t.Context(), table, "http://host-0", agree); !errors.Is(err, ErrConfig) {
 			t.Errorf("a second move: %v", err)
 		}
-		if _, err := newLocalWorld(t).host.MoveTo(t.Context(), table, "http://host-1", nil); !errors.Is(err, catalog.ErrNoRegisters) {
+		if _, err := newLocalWorld(t).host.MoveTo(t.Context(), table, "http://host-1", agree); !errors.Is(err, catalog.ErrNoRegisters) {
 			t.Errorf("a host without registers: %v", err)
 		}
 	})
@@ -312,7 +313,7 @@ func TestOlderCodeWithoutDataIsInTheTable(t *testing.T) {
 	for name, newer := range map[string]struct {
 		code     string
 		settings Settings
-		catalog.Apart    bool
+		apart    bool
 	}{"other code": {"v2", storesNothing, true}, "other settings": {"v1", limited, true}, "the same": {"v1", storesNothing, false}} {
 		synctest.Test(t, func(t *testing.T) {
 			s, table := newSiteWithFiles(t)
@@ -357,10 +358,30 @@ func TestCallsGiveUpOnAStalledMove(t *testing.T) {
 	})
 }
 
+// The schedule of a project that is being copied takes no place from the schedules of others.
+func TestSchedulesGoOnBesideAStalledMove(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, table := newSiteWithFiles(t, func(c *Config) { c.Runner.(*fakeRunner).parallel = 2 })
+		ticks := Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}}
+		s.deploys("p", "v1", ticks)
+		other := s.deploys("q", "v1", ticks)
+		on := make(chan struct{})
+		s.moveTo(&stalling{table, func() { <-on }}, "http://host-0")
+		var all sync.WaitGroup
+		all.Go(func() { _ = s.host0().MoveProject(t.Context(), s.project("p")) })
+		time.Sleep(3*time.Minute + 10*time.Second)
+		if got := call(t, other, "get", "ticks"); got != `"xxx"` {
+			t.Errorf("in three minutes the other schedule has run %s", got)
+		}
+		close(on)
+		all.Wait()
+	})
+}
+
 // Long calls that have waited for one project do not hold up those that have waited for another.
 func TestCrowdsDoNotWaitForEachOther(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, table := newSiteWithFiles(t, func(c *Config) { c.MaxCalls = crowdShare })
+		s, table := newSiteWithFiles(t, func(c *Config) { c.MaxCalls = 4 })
 		slow, quick := s.deploys("slow", "v1", Settings{}), s.deploys("quick", "v1", Settings{})
 		s.moveTo(&stalling{table, func() { time.Sleep(time.Second) }}, "http://host-0")
 		var all sync.WaitGroup

@@ -1,0 +1,94 @@
+package catalog
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+)
+
+// TestPlacesOfProjects: a project that has its place keeps it, and the last place is given once.
+func TestPlacesOfProjects(t *testing.T) {
+	t.Parallel()
+	files := persisttest.NewFiles()
+	d, err := OpenDisk(files, 1, 1<<20, 1<<20)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		id   wire.ProjectID
+		want error
+	}{{wire.ProjectID{1}, nil}, {wire.ProjectID{2}, ErrProjects}, {wire.ProjectID{1}, nil}} {
+		if _, err := d.Admit(c.id); !errors.Is(err, c.want) {
+			t.Errorf("project %d: %v, want %v", c.id[0], err, c.want)
+		}
+	}
+	full, err := OpenDisk(persisttest.NewFiles(), 5, 1<<20, 1<<20)
+	if err != nil {
+		t.Fatal(err)
+	}
+	full.listed = MaxListed
+	if _, err := full.Admit(wire.ProjectID{1}); !errors.Is(err, ErrProjects) {
+		t.Errorf("a catalogue without room: %v, want ErrProjects", err)
+	}
+	quota, err := d.Admit(wire.ProjectID{1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	store := StoreName(wire.ProjectID{1}) + ".a"
+	files.Set(store, make([]byte, 5))
+	if quota.Abandon(); d.Size(wire.ProjectID{1}) != 5 {
+		t.Error("a project that has files is forgotten")
+	}
+	files.Set(store, nil)
+	if quota.Abandon(); len(d.Projects()) != 0 {
+		t.Error("a project without files keeps its place")
+	}
+}
+
+// TestBytesOfProjects takes exactly what there is, of one project and of all.
+func TestBytesOfProjects(t *testing.T) {
+	t.Parallel()
+	d := &Disk{each: 100, all: 150}
+	one, two := &usage{}, &usage{}
+	for i, c := range []struct {
+		of      *usage
+		n       int64
+		written bool
+		want    error
+	}{
+		{one, 101, false, ErrDisk}, {one, 100, false, nil}, {one, 1, false, ErrDisk}, {two, 51, false, ErrDisk}, {two, 50, false, nil},
+		{two, 0, false, nil}, {two, 1, false, ErrDisk}, {two, 1, true, nil}, {two, -1, false, nil}, {one, -100, false, nil}, {two, 50, false, nil},
+	} {
+		if err := d.count(c.of, c.n, c.written); err != c.want {
+			t.Errorf("step %d, %d bytes: %v, want %v", i, c.n, err, c.want)
+		}
+	}
+	if d.used != one.total+two.total || d.used != 100 {
+		t.Errorf("%d bytes are in use", d.used)
+	}
+}
+
+// halfFile takes half of what it is given, and then fails.
+type halfFile struct{ persist.File }
+
+func (f halfFile) WriteAt(b []byte, at int64) (int, error) {
+	n, _ := f.File.WriteAt(b[:len(b)/2], at)
+	return n, ErrDisk
+}
+
+// TestFailedWritesAreMeasured: the books say what a failed write left on the disk, and not what it was to write.
+func TestFailedWritesAreMeasured(t *testing.T) {
+	t.Parallel()
+	file, err := persisttest.NewFiles().Create("a")
+	if err != nil {
+		t.Fatal(err)
+	}
+	d := &Disk{each: 100, all: 100}
+	q := &quotaFile{File: halfFile{file}, files: &QuotaFiles{disk: d, usage: &usage{}}}
+	if n, err := q.WriteAt(make([]byte, 80), 0); n != 40 || err == nil || d.used != 40 || q.size != 40 {
+		t.Errorf("after %d bytes, %v: %d in use, a file of %d", n, err, d.used, q.size)
+	}
+}
