@@ -43,11 +43,18 @@ func (p *Project) Call(ctx context.Context, r *Request) *wire.ReplyMessage {
 	return reply
 }
 
+// guessTime is how long after a confirmation calls may guess. Soon afterwards a transaction would look by itself, but without catalog.LookTime.
+const guessTime = 900 * time.Millisecond
+
 // mayGuess reports whether the call can assume that this host has the newest state. With a Table, a look costs a question to the cluster. A call
 // that is expected to write needs none, because its commit proves the guess. A guess never leads to a refusal.
 func (c *call) mayGuess() bool {
 	_, known := c.project.loaded()
-	return c.project.site.Shared() && known != nil && known.habits.of(c.Function).writes && !c.Foreign && !c.Later && len(c.Result) == 0
+	if !c.project.site.Shared() || known == nil || c.Foreign || c.Later || len(c.Result) > 0 {
+		return false
+	}
+	confirmed := known.store.confirmed.Load()
+	return confirmed != nil && time.Since(*confirmed) < guessTime && known.habits.of(c.Function).writes
 }
 
 // answer is the way of a call through its project.

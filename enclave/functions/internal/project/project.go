@@ -155,6 +155,9 @@ func (p *Project) follow(ctx context.Context) error {
 	if store == nil { // opening reads the newest state
 		return nil
 	}
+	if !p.site.Shared() && current != nil && current.settings.Data == wire.DataNone { // its calls need no store, so a stopped one must not refuse them
+		return nil
+	}
 	looking := ctx
 	if p.site.Shared() {
 		var cancel context.CancelFunc

@@ -41,6 +41,8 @@ type storage struct {
 	images  *imageCache
 	grant   catalog.Grant
 	vouched atomic.Bool // it has all that this process saw before it was opened
+	// confirmed is when the transaction of a call was last confirmed.
+	confirmed atomic.Pointer[time.Time]
 
 	mu       sync.Mutex // guards the next two
 	reserved int64      // of the budget

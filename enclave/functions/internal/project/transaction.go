@@ -300,6 +300,7 @@ func (t *transaction) finish(ctx context.Context, reply *wire.ReplyMessage, thro
 	if !confirmed || t.tx == nil {
 		return history.State{}, confirmed
 	}
+	t.current.store.confirmed.Store(new(time.Now()))
 	if t.state == (history.State{}) && t.err == nil {
 		return t.current.store.beginHistory(ctx), true
 	}

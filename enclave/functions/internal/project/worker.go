@@ -138,7 +138,9 @@ func (w *Worker) turn(id wire.ProjectID) (due time.Time) {
 	if known, err := w.pool.Known(w.ctx, id); err == nil && !known {
 		return due
 	}
-	p, err := w.pool.Acquire(w.ctx, id, max(1, w.pool.MaxCalls/2))
+	waiting, stop := context.WithTimeout(w.ctx, HoldTime) // a project that moves must not keep the place from others
+	p, err := w.pool.Acquire(waiting, id, max(1, w.pool.MaxCalls/2))
+	stop()
 	if err != nil {
 		return w.pool.clock().Add(RetryAfter)
 	}
