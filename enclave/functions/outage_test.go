@@ -81,7 +81,7 @@ func TestDatabaseAwayOrOld(t *testing.T) {
 		}
 		s.cutApart()
 		call(t, s.client("p", "v1"), "add", "count") // at the first host
-		time.Sleep(2 * time.Second) // a write right after another one asks the database only with its commit
+		time.Sleep(2 * time.Second)                  // a write right after another one asks the database only with its commit
 		table.old.Store(old)
 		for range 2 {
 			refused(t, s.hosts[1].client("p", "v1"), CodeStorageRolledBack, "add", "count")

@@ -273,6 +273,7 @@ func whatACallAsks(t *testing.T, as func(*counts) persist.Table) {
 		for range 4 {
 			call(t, c, "add", "count")
 		}
+		synctest.Wait() // the hosts greet each other
 		for _, want := range []struct {
 			function             string
 			after                time.Duration

@@ -146,6 +146,7 @@ func plainText(raw []byte) (text, rest []byte, ok bool) {
 
 var Base64Strict = base64.StdEncoding.Strict()
 
+// ParseBase64 decodes a member of a document. The name is for the error.
 func ParseBase64(name, text string) ([]byte, error) {
 	raw, err := Base64Strict.DecodeString(text)
 	if err != nil {

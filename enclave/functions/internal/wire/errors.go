@@ -212,7 +212,7 @@ func (p *Problem) Error() string {
 
 // ReplyOf returns the reply that carries a refusal.
 func ReplyOf(e *CallError) *ReplyMessage {
-	m := &ReplyMessage{Code: e.Code, Message: e.Message, Name: e.Name, Stack: e.Stack, Logs: PackLogs(e.Logs), Fetched: e.Fetched}
+	m := &ReplyMessage{Code: e.Code, Message: e.Message, Name: e.Name, Stack: e.Stack, Logs: packLogs(e.Logs), Fetched: e.Fetched}
 	if e.InForce != (CodeHash{}) {
 		m.InForce = e.InForce[:]
 	}

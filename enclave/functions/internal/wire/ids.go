@@ -111,6 +111,7 @@ func DeployInfo(runtime string, project ProjectID) []byte {
 // Invocation names a call that its caller does not wait for. The id alone gives access to the result. It prints as 32 hexadecimal digits.
 type Invocation [IDSize]byte
 
+// NewInvocation returns a random id.
 func NewInvocation() (id Invocation) {
 	_, _ = rand.Read(id[:]) // never fails
 	return id

@@ -8,6 +8,7 @@ import (
 	"github.com/claviger/claviger/internal/canonical"
 )
 
+// OpenReply opens and decodes a sealed reply. A refusal in it is no error here; see RefusalOf.
 func OpenReply(opener *mail.ReplyOpener, sealed []byte) (*ReplyMessage, error) {
 	raw, err := opener.Open(nil, sealed)
 	if err != nil {
@@ -26,6 +27,7 @@ type LogLine = engineapi.LogLine
 // The sealed messages, in deterministic CBOR with integer keys. Reader is the
 // revision that the reply may have; see revision.go.
 
+// CallMessage is the content of a sealed call.
 type CallMessage struct {
 	Session    [IDSize]byte `cbor:"1,keyasint"`
 	Invocation [IDSize]byte `cbor:"2,keyasint"`
@@ -46,6 +48,7 @@ type CallMessage struct {
 	Registered bool `cbor:"12,keyasint,omitempty" since:"6"`
 }
 
+// DeployMessage is the content of a sealed deployment.
 type DeployMessage struct {
 	Deployment Deployment `cbor:"1,keyasint"`
 	Code       []byte     `cbor:"2,keyasint"`
@@ -83,12 +86,13 @@ func (m *ReplyMessage) Size() int {
 	return n
 }
 
+// LogMessage is a LogLine in a reply.
 type LogMessage struct {
 	Level string `cbor:"1,keyasint"`
 	Text  string `cbor:"2,keyasint"`
 }
 
-func PackLogs(lines []LogLine) []LogMessage {
+func packLogs(lines []LogLine) []LogMessage {
 	out := make([]LogMessage, len(lines))
 	for i, l := range lines {
 		out[i] = LogMessage(l)
@@ -96,6 +100,7 @@ func PackLogs(lines []LogLine) []LogMessage {
 	return out
 }
 
+// UnpackLogs returns the log lines of a reply.
 func UnpackLogs(lines []LogMessage) []LogLine {
 	out := make([]LogLine, len(lines))
 	for i, l := range lines {

@@ -39,6 +39,7 @@ type OrderMessage struct {
 
 func (m OrderMessage) Revision() uint64 { return max(1, m.Reader) }
 
+// Signed returns the bytes that the owner signs.
 func (m *OrderMessage) Signed(runtime string) []byte {
 	fields := [][]byte{[]byte(runtime), m.Session[:], m.Invocation[:], binary.BigEndian.AppendUint64(nil, m.Reader),
 		[]byte(m.Do), m.Owner, []byte(m.Project), binary.BigEndian.AppendUint64(nil, m.After)}
