@@ -3,6 +3,7 @@ package functions
 import (
 	"context"
 	"errors"
+	"net/http"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -31,12 +32,10 @@ func agree() error { return nil }
 // moveTo gives the host a table.
 func (w *world) moveTo(table persist.Table, address string) {
 	w.t.Helper()
-	next, err := w.host.MoveTo(w.t.Context(), table, address, agree)
-	if err != nil {
+	if _, err := w.host.MoveTo(w.t.Context(), table, address, agree); err != nil {
 		w.t.Fatal(err)
 	}
-	w.host, w.cfg.Table, w.cfg.Address, w.cfg.Registerer = next, table, address, nil
-	w.t.Cleanup(func() { next.Close() })
+	w.cfg.Table, w.cfg.Address, w.cfg.Registerer = table, address, nil
 }
 
 func (w *world) moveAll() {
@@ -58,7 +57,7 @@ func TestHostMovesWhileItServes(t *testing.T) {
 		c := s.deploys("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
 		c.Once = true
 		s.deploys("idle", "v1", Settings{})
-		late := s.client("p", "v1") // its requests have reached the former Host before the move
+		late := s.client("p", "v1") // it is from before the move
 		m := wire.CallMessage{Session: wire.Session(s.host0().session()), Invocation: wire.NewInvocation(), Args: args("count")}
 		if err := s.deliver(c.Target, "add", m); err != nil {
 			t.Fatal(err)
@@ -234,6 +233,7 @@ func TestMoveEndsAtAnyStep(t *testing.T) {
 			whole = table.left.Load() >= 0
 			_ = s.host0().Close()
 			s.cfg.Table = empty
+			s.cfg.Peers = transport(func(*http.Request) (*http.Response, error) { return nil, errAway }) // the process of before is gone
 			s.start()
 			time.Sleep(5*time.Minute + 10*time.Second)
 			if count, ticks := call(t, c, "get", "count"), call(t, c, "get", "ticks"); count != `"x"` || ticks != `"xxxxx"` {
@@ -407,7 +407,7 @@ func TestCrowdsDoNotWaitForEachOther(t *testing.T) {
 	})
 }
 
-// The status has a project's deployment and its next work, at whichever of the two Hosts it is.
+// The status has a project's deployment and its next work, in files and in the table.
 func TestStatusWhileTheHostMoves(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, table := newSiteWithFiles(t)

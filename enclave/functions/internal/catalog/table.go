@@ -283,14 +283,14 @@ func (t *Table) Options(id, named wire.ProjectID, _ persist.Files) persist.Optio
 	o := t.cfg.StoreOptions(StoreName(id), named)
 	if o.Table = t.table; o.Register != nil && t.Heads != nil {
 		o.Register = t.Heads.Register(string(named[:]), o.Register, func(newest [32]byte) persist.Register {
-			return t.cfg.Register(AcceptedID(named, newest))
+			return t.cfg.Register(acceptedID(named, newest))
 		})
 	}
 	return o
 }
 
-// AcceptedID names the register in which people accept an older state of a project in place of its newest version.
-func AcceptedID(named wire.ProjectID, newest [32]byte) wire.ProjectID {
+// acceptedID names the register in which people accept an older state of a project in place of its newest version.
+func acceptedID(named wire.ProjectID, newest [32]byte) wire.ProjectID {
 	return sha256.Sum256(framing.Fields("claviger/functions/accepted/v1", named[:], newest[:]))
 }
 

@@ -21,7 +21,7 @@ const (
 	waiterShare = 4                    // requests that have waited for a project get this part of Config.MaxCalls
 	drainAgain  = 2 * time.Millisecond // between two looks whether a project is still in use
 	HoldTime    = time.Second          // for which new calls wait for those in flight, in one try
-	HoldPause   = 4 * time.Second      // between two tries
+	holdPause   = 4 * time.Second      // between two tries
 )
 
 // hold is where requests wait while their project moves.
@@ -93,7 +93,7 @@ func (pl *Pool) Move(ctx context.Context, id wire.ProjectID) error {
 		if m.release(true); !errors.Is(err, ErrCrowded) {
 			return err
 		}
-		if err := pause.For(ctx, HoldPause); err != nil {
+		if err := pause.For(ctx, holdPause); err != nil {
 			return err
 		}
 	}
