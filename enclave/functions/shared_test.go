@@ -269,11 +269,12 @@ func whatACallAsks(t *testing.T, as func(*counts) persist.Table) {
 			registers := c.Registers
 			c.Table, c.Registers = as(by), func(id ProjectID) persist.Register { return countsRegister{registers(id), by} }
 		})
+		synctest.Wait() // until the hosts have greeted each other, and agree on the owner
 		c := s.deploys("p", "v1", Settings{})
 		for range 4 {
 			call(t, c, "add", "count")
 		}
-		synctest.Wait() // the hosts greet each other
+		synctest.Wait()
 		for _, want := range []struct {
 			function             string
 			after                time.Duration
