@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
-var badDays = flag.Int("bad-days", 3, "seeds of TestOutcomesOnBadDays")
+var badDays = flag.Int("bad-days", 6, "seeds of TestOutcomesOnBadDays")
 
 // toldRequest is a call, with all that its sender was told.
 type toldRequest struct {
@@ -87,12 +87,20 @@ func (d *badDay) breakMachines(ctx context.Context) {
 			continue
 		}
 		d.anyMachine().clock.Store(int64(time.Duration(d.roll(5)-2) * 30 * time.Hour))
-		m.fault.Store(fault)
-		time.Sleep(time.Duration(1<<d.roll(14)) * time.Millisecond)
-		if fault != dead {
-			m.fault.Store(healthy)
+		broken := []*machine{m}
+		if fault >= noDatabase && d.roll(2) == 0 { // the database or the cluster fails for all
+			broken = d.all()
 		}
-		time.Sleep(time.Duration(d.roll(300)) * time.Millisecond)
+		for _, m := range broken {
+			m.fault.CompareAndSwap(healthy, fault)
+		}
+		time.Sleep(time.Duration(1<<d.roll(8+6*(d.roll(5)/4))) * time.Millisecond) // one fault in five may last for seconds
+		for _, m := range broken {
+			if fault != dead {
+				m.fault.CompareAndSwap(fault, healthy)
+			}
+		}
+		time.Sleep(time.Duration(d.roll(60)) * time.Millisecond)
 	}
 }
 
@@ -117,6 +125,9 @@ func (d *badDay) callOnce(ctx context.Context, c *Client, name string) {
 	}
 	for _, line := range res.Logs {
 		r.saw = append(r.saw, line.Text)
+	}
+	if errors.Is(r.err, ErrBusy) {
+		time.Sleep(time.Second)
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -153,7 +164,7 @@ func (d *badDay) check(t *testing.T, ledger []string) {
 // TestOutcomesOnBadDays checks each answer against what has really happened. Machines die, freeze and are cut off in the middle of commits, the
 // database and the cluster fail, clocks jump, and the machines' host withholds and repeats requests. In the end it delivers all of them again.
 func TestOutcomesOnBadDays(t *testing.T) {
-	words := map[Outcome]int{}
+	words, openCommits := map[Outcome]int{}, 0
 	for seed := range uint64(*badDays) {
 		inLedgerSite(t, 3, func(t *testing.T, s *ledgerSite) {
 			d := &badDay{ledgerSite: s, random: rand.New(rand.NewPCG(seed, 0))}
@@ -170,9 +181,6 @@ func TestOutcomesOnBadDays(t *testing.T) {
 				callers.Go(func() {
 					for n := range 25 {
 						d.callOnce(t.Context(), c, fmt.Sprint(i, "-", n))
-						if n%5 == 4 { // bursts share commits
-							time.Sleep(2*time.Second - time.Duration(time.Now().UnixNano())%(2*time.Second))
-						}
 						if name := fmt.Sprint("doomed", i); i < len(deletions) && n == 5*i+2 {
 							_, err := s.client(name, d.hostile).Delete(t.Context(), s.owner, name)
 							deletions[i] = OutcomeOf(err)
@@ -200,14 +208,16 @@ func TestOutcomesOnBadDays(t *testing.T) {
 				}
 			}
 			for _, r := range d.told {
-				words[r.outcome]++
+				if words[r.outcome]++; errors.Is(r.err, ErrStorage) && r.outcome == OutcomeUnknown {
+					openCommits++
+				}
 			}
 			if t.Failed() {
 				t.Fatalf("the seed is %d", seed)
 			}
 		})
 	}
-	if t.Log(words); len(words) != 3 {
-		t.Error("not all three outcomes have occurred")
+	if t.Logf("%v; %d commits with an open end", words, openCommits); len(words) != 3 {
+		t.Error("too little has gone wrong")
 	}
 }
