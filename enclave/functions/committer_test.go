@@ -89,11 +89,11 @@ func TestCommitterFails(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var broken atomic.Bool
 				var asked atomic.Int64
-				var committer string
+				var committer atomic.Value
 				s, _ := newCountedSite(t, 3, func(c *Config) {
 					peers := c.Peers
 					c.Peers = transport(func(r *http.Request) (*http.Response, error) {
-						if r.URL.Host != committer || r.URL.Path != site.PeersPath || r.ContentLength < 1000 { // questions are shorter
+						if r.URL.Host != committer.Load() || r.URL.Path != site.PeersPath || r.ContentLength < 1000 { // questions are shorter
 							return peers.RoundTrip(r)
 						}
 						asked.Add(1)
@@ -109,7 +109,7 @@ func TestCommitterFails(t *testing.T) {
 					})
 				})
 				s.deploys("p", "v1", Settings{})
-				committer = strings.TrimPrefix(s.byCommitRank()[0].cfg.Address, "http://")
+				committer.Store(strings.TrimPrefix(s.byCommitRank()[0].cfg.Address, "http://"))
 				calls := 0
 				write := func(when string, want int64) {
 					t.Helper()
