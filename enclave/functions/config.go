@@ -78,8 +78,8 @@ type Config struct {
 	// TableBytes bounds the data of all projects in the Table. Each project counts with its size rounded up to a power of two. Default: none,
 	// other than what the Table has room for.
 	//
-	// A database keeps replaced pages for ten minutes. So one project may write about TableBytes in that time, or without it four times
-	// DiskBytes, and at least what its files could take. Further writes are refused as busy.
+	// A database keeps replaced pages for ten minutes. So one project may write about TableBytes in that time, or DiskBytes without it, and
+	// at least what its files could take. The first 32 KiB of each commit do not count. Further writes are refused as busy.
 	TableBytes int64
 	// MaxProjects bounds how many projects there are: default 256. Those beyond
 	// it that are here already stay.

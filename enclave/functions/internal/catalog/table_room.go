@@ -56,7 +56,7 @@ func (t *Table) counted(tx *persist.Tx, id wire.ProjectID) (bool, error) {
 // Grant is what a host knows of the room of one open store.
 type Grant struct {
 	Bytes   atomic.Int64 // that the project's entry has
-	counted atomic.Int64 // of persist.Map.Written
+	counted atomic.Int64 // see countWritten
 }
 
 // Fits implements Catalog. A project counts with its size rounded up to a power of two. So a host asks the hosts' store only when the project has
@@ -102,13 +102,12 @@ func (t *Table) Closed(id wire.ProjectID, grant *Grant, store *persist.Map) {
 
 // countWritten counts the pages that a store has written since the last time, and reports whether the project may write more.
 func (t *Table) countWritten(id wire.ProjectID, grant *Grant, store *persist.Map) bool {
-	written := store.Written()
-	return t.rates.allow(id, written-grant.counted.Swap(written), t.cfg.writeBytes())
+	beyond := store.Written() - freeBytes*int64(store.Commits())
+	return t.rates.allow(id, max(0, beyond-grant.counted.Swap(beyond)), max(t.cfg.fileBytes(), cmp.Or(t.cfg.TableBytes, t.cfg.DiskBytes)))
 }
 
-// writeBytes bounds what one project writes in oldPagesKept. A commit of one small value has some 20 KiB of pages, so the default of 32 GiB
-// is enough for 1,000 of them a second.
-func (c *Config) writeBytes() int64 { return max(c.fileBytes(), cmp.Or(c.TableBytes, 4*c.DiskBytes)) }
+// freeBytes is the part of each commit that does not count for the write rate. A commit of one small value has some 20 KiB of pages.
+const freeBytes = 32 << 10
 
 // oldPagesKept is how long a database keeps pages that were replaced.
 const oldPagesKept = 10 * time.Minute
