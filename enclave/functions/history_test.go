@@ -379,7 +379,7 @@ func TestManyTerms(t *testing.T) {
 	var seen []history.State
 	p.edit("p", func(tx *persist.Tx) error {
 		for range history.MaxTerms + 50 {
-			s, err := new(history.Terms).Advance(wire.ProjectID(p.project("p")), tx) // another process
+			s, err := new(history.Terms).Advance(t.Context(), wire.ProjectID(p.project("p")), tx) // another process
 			if err != nil {
 				return err
 			}

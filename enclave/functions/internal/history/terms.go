@@ -1,6 +1,7 @@
 package history
 
 import (
+	"context"
 	"errors"
 	"sync"
 
@@ -75,13 +76,16 @@ func (t *Terms) Confirmed(project wire.ProjectID, s State) {
 func (t *Terms) Seen(project wire.ProjectID, s State) State { return t.of(project, s.life()).seen }
 
 // Advance gives the store the state that a transaction makes. It is the transaction's last change.
-func (t *Terms) Advance(project wire.ProjectID, tx *persist.Tx) (State, error) {
+func (t *Terms) Advance(ctx context.Context, project wire.ProjectID, tx *persist.Tx) (State, error) {
 	r, err := read(tx)
 	if err != nil {
 		return State{}, err
 	}
 	is := t.of(project, r.newest.life())
-	if err := r.checkHas(is.seen); err != nil && !(errors.Is(err, ErrPutBack) && overtaken(tx)) {
+	if err = r.checkHas(is.seen); errors.Is(err, ErrPutBack) {
+		err = blameHost(ctx, tx)
+	}
+	if err != nil {
 		return State{}, err
 	}
 	if is.id == (randomID{}) {
@@ -94,10 +98,15 @@ func (t *Terms) Advance(project wire.ProjectID, tx *persist.Tx) (State, error) {
 	return next, err
 }
 
-// overtaken reports whether the store has a commit from after the beginning of tx. If another host has made it, the commit of tx will fail.
-func overtaken(tx *persist.Tx) bool {
-	now, err := tx.Map().Stats()
-	return err == nil && now.Version > tx.Version()
+// blameHost returns ErrPutBack for a transaction that lacks a state, unless a later commit explains that. The commit of tx then fails by itself.
+func blameHost(ctx context.Context, tx *persist.Tx) error {
+	if err := tx.Confirm(ctx); err != nil { // until then, the version of tx counts commits that may fail
+		return err
+	}
+	if now, err := tx.Map().Stats(); err == nil && now.Version > tx.Version() {
+		return nil
+	}
+	return ErrPutBack
 }
 
 // CheckHas returns ErrPutBack unless the store's history has a state that this process had seen before tx began.

@@ -181,7 +181,7 @@ func (s *storage) seal(ctx context.Context, tx *persist.Tx) (history.State, erro
 	if err := errors.Join(ctx.Err(), p.site.Fits(ctx, p.id, &s.grant, tx)); err != nil {
 		return history.State{}, err
 	}
-	return p.pool.terms.Advance(p.id, tx)
+	return p.pool.terms.Advance(ctx, p.id, tx)
 }
 
 // update commits changes that callers may see, and returns the new state.

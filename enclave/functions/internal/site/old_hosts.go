@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
-// oldHostCounts counts calls for hosts up to release 0.8.0, during an update. They know no owners, and ask one host about each caller with
+// oldHostCounts counts calls for hosts up to release 0.7.0, during an update. They know no owners, and ask one host about each caller with
 // limits. Later hosts count at the project's owner.
 type oldHostCounts struct {
 	mu      sync.Mutex
