@@ -12,7 +12,6 @@ import (
 	"net/http"
 	"net/url"
 	"os/exec"
-	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -51,7 +50,6 @@ type balancer struct {
 	kills atomic.Int64
 	least int // hosts that serve at any time: others are killed
 
-	homes map[string]int // by project: the number of the host that gets all its calls
 }
 
 // functionSite is a cluster of one node, a database with a standby, and function hosts.
@@ -160,15 +158,11 @@ func (b *balancer) try(r *http.Request) (*http.Response, error) {
 	for _, at := range b.hosts {
 		all = append(all, at)
 	}
-	n, home := b.homes[path.Base(path.Dir(r.URL.Path))]
 	b.mu.Unlock()
 	if len(all) == 0 {
 		return nil, errNoHost
 	}
-	if slices.Sort(all); !home {
-		n = rand.Int()
-	}
-	at, err := url.Parse(all[n%len(all)])
+	at, err := url.Parse(all[rand.N(len(all))])
 	if err != nil {
 		return nil, err
 	}
@@ -216,8 +210,8 @@ func TestFunctionHostsAreKilled(t *testing.T) {
 	kills := site.kills.Load()
 	told.check(t, caller())
 	told.checkSchedule(t, caller(), begin)
-	t.Logf("%d hosts, %d with a clock that is a minute off, killed %d times, %s: %d calls, %d failures, the longest wait %v; violations: %d\n    %s",
-		*hosts, wrongClocks(*hosts), kills, failovers, told.done, told.failed, told.longest.Round(time.Millisecond), told.violations, told.reasons())
+	t.Logf("%d hosts, %d with a clock that is a minute off, killed %d times, %s: outcomes %v, the longest wait %v; violations: %d\n    %s",
+		*hosts, wrongClocks(*hosts), kills, failovers, told.outcomes, told.longest.Round(time.Millisecond), told.violations, told.reasons())
 	if strings.Contains(told.reasons(), string(functions.CodeStorageRolledBack)) {
 		t.Error("callers were told of an older state of the database, and the failover has lost nothing")
 	}
@@ -317,6 +311,7 @@ type tally struct {
 	done, failed, violations int
 	longest                  time.Duration
 	errors                   map[string]int
+	outcomes                 map[functions.Outcome]int
 }
 
 type outcome struct {
@@ -333,10 +328,13 @@ func (a *tally) call(ctx context.Context, t *testing.T, c *functions.Client, cal
 		r, err := c.Call(t.Context(), "add", args)
 		took := time.Since(begin)
 		a.mu.Lock()
-		o := outcome{n, err == nil, err != nil && !errors.Is(err, functions.ErrUnknown)}
+		word := functions.OutcomeOf(err)
+		// These hosts are honest, so their refusals in the clear must be true, too.
+		o := outcome{n, word == functions.OutcomeHappened, word == functions.OutcomeNotHappened || err != nil && !errors.Is(err, functions.ErrUnknown)}
 		if a.calls == nil {
-			a.calls, a.errors = map[string][]outcome{}, map[string]int{}
+			a.calls, a.errors, a.outcomes = map[string][]outcome{}, map[string]int{}, map[functions.Outcome]int{}
 		}
+		a.outcomes[word]++
 		a.calls[caller] = append(a.calls[caller], o)
 		a.longest = max(a.longest, took)
 		if err == nil {

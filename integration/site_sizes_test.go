@@ -69,12 +69,6 @@ func BenchmarkSizes(t *testing.B) {
 			}
 			points[kind][hosts] = s.load(t, fmt.Sprintf("%-6d %-20s", hosts, k.name), idle, clients, func() int { return kind })
 		}
-		if hosts > 1 { // as deploy/haproxy does it
-			s.byProject(clients)
-			s.load(t, fmt.Sprintf("%-6d %-20s", hosts, "writes, at home"), idle, clients, func() int { return 2 })
-			s.load(t, fmt.Sprintf("%-6d %-20s", hosts, "one project, at home"), idle, clients, func() int { return 3 })
-			s.byProject(nil)
-		}
 	}
 	s.daemon["fn-4"].stop(t)
 	s.set("fn-4", "")
@@ -94,24 +88,11 @@ func BenchmarkSizes(t *testing.B) {
 		for kind, n := range share {
 			want += n * predict(points[kind], part, 3)
 		}
-		// Few writes share few commits. Writes to one project share none.
-		most := want + share[2]*(predict(points[3], part, 3)-predict(points[2], part, 3))
-		t.Logf("%-14s it is %.3f; the model says %.3f (%+.0f %%), and %.3f (%+.0f %%) for writes that share no commits", partNames[part], got[part],
-			want, 100*(want/got[part]-1), most, 100*(most/got[part]-1))
+		t.Logf("%-14s it is %.3f; the model says %.3f (%+.0f %%)", partNames[part], got[part], want, 100*(want/got[part]-1))
 	}
 }
 
-// byProject gives each of the projects a home, which gets all its calls.
-func (b *balancer) byProject(projects []*functions.Client) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.homes = map[string]int{}
-	for i, c := range projects {
-		b.homes[c.Target.Project.String()] = i
-	}
-}
-
-// predict draws a line through what was measured. Of the calls that come to one of n hosts, the share (n-1)/n has a session of another one.
+// predict draws a line through what was measured. Of the calls that come to one of n hosts, the share (n-1)/n is relayed to another one.
 func predict(points map[int]cost, part, hosts int) float64 {
 	x := func(hosts int) float64 { return float64(hosts-1) / float64(hosts) }
 	var n, sx, sy, sxx, sxy float64
