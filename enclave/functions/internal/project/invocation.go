@@ -140,7 +140,7 @@ func (i *invocation) Fetch(ctx context.Context, r *engine.FetchRequest) (*engine
 func (i *invocation) Sleep() func(context.Context) error {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	takesTurn := i.current.mayFetch() && !i.fetched.Load() && !i.current.habits.of(i.function).asks
+	takesTurn := i.current.mayFetch() && !i.fetched.Load() && i.fetchNeedsTurn()
 	if i.tx != nil && (!i.tx.Drafted() || takesTurn) {
 		return nil
 	}

@@ -67,7 +67,7 @@ func (t *transaction) begin(ctx context.Context) error {
 	habit := t.current.habits.of(t.function)
 	patience := waitTurn
 	switch {
-	case t.last, habit.writes, t.fetched.Load() && !habit.asks:
+	case t.last, habit.writes, t.fetched.Load() && t.fetchNeedsTurn():
 		patience = forever
 	case habit.reads:
 		patience = 0
@@ -95,6 +95,7 @@ func (t *transaction) open(ctx context.Context, patience time.Duration) error {
 	tx, err := beginWithin(ctx, store, patience)
 	if err == nil && records.Expired(tx, now) {
 		tx.Rollback()
+		_ = tx.Confirm(ctx) // the sweep finds only confirmed entries
 		if err = store.sweep(ctx, now); err == nil {
 			tx, err = beginWithin(ctx, store, patience)
 		}
@@ -195,7 +196,9 @@ func (t *transaction) redo(ctx context.Context) error {
 	}
 	for _, s := range t.steps.list {
 		r, err := s.do(t.tx)
-		if err != nil {
+		if errors.Is(err, persist.ErrTooLarge) { // the function has had room, and has gone on
+			return errOvertaken
+		} else if err != nil {
 			return err
 		}
 		if t.changed = t.changed || r.changed; r.hash != s.answer {
@@ -241,8 +244,13 @@ func (t *transaction) confirm(ctx context.Context) error {
 	return nil
 }
 
+// fetchNeedsTurn is false only if the function is known to read and fetch, and has changed nothing yet. A job always writes its result.
+func (t *transaction) fetchNeedsTurn() bool {
+	return t.changed || t.end != nil || !t.current.habits.of(t.function).asks
+}
+
 // Reach comes before a request to another server. The function cannot run again afterwards. So the request waits until the state is confirmed,
-// and the call keeps the turn. Only a function that has never written after a fetch goes without the turn.
+// and the call keeps the turn.
 func (t *transaction) Reach(ctx context.Context) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -253,7 +261,7 @@ func (t *transaction) Reach(ctx context.Context) error {
 		return t.err
 	}
 	var err error
-	if t.tx != nil && t.tx.Drafted() && !t.current.habits.of(t.function).asks {
+	if t.tx != nil && t.tx.Drafted() && t.fetchNeedsTurn() {
 		err = t.redo(ctx)
 	}
 	if err == nil && t.tx != nil {
@@ -284,7 +292,7 @@ func (t *transaction) finish(ctx context.Context, reply *wire.ReplyMessage, thro
 		confirmed = t.note(t.retry(ctx, func() error { return t.commit(ctx, reply) })) == nil
 	case t.tx == nil && !t.guessed:
 		confirmed = true
-	case t.err == nil || errors.Is(t.err, persist.ErrTooLarge): // other failures tell nothing of the data
+	case t.err == nil, errors.Is(t.err, persist.ErrTooLarge), errors.Is(t.err, errKey), errors.Is(t.err, errMemory): // these depend on the data
 		if t.tx != nil {
 			t.tx.Rollback()
 		}
@@ -310,15 +318,17 @@ func (t *transaction) finish(ctx context.Context, reply *wire.ReplyMessage, thro
 
 // commit is one attempt to end the transaction well.
 func (t *transaction) commit(ctx context.Context, reply *wire.ReplyMessage) (err error) {
-	if t.tx.Drafted() && (t.changed || t.end != nil) {
-		err = t.redo(ctx)
-	}
-	if err == nil && t.end != nil {
-		err = t.end(t.tx, reply)
-	}
-	if err == nil && !t.changed && t.end == nil {
+	if !t.changed && t.end == nil {
 		t.tx.Rollback()
 		return errors.Join(ctx.Err(), t.tx.Err(), t.tx.Confirm(ctx))
+	}
+	if t.tx.Drafted() {
+		if err := t.redo(ctx); err != nil {
+			return err
+		}
+	}
+	if t.end != nil {
+		err = t.end(t.tx, reply)
 	}
 	if err == nil {
 		err = t.checkKey()
@@ -327,10 +337,11 @@ func (t *transaction) commit(ctx context.Context, reply *wire.ReplyMessage) (err
 	if err == nil {
 		next, err = t.current.store.seal(ctx, t.tx)
 	}
-	if err == nil {
-		err = t.tx.Commit(ctx)
+	if err != nil { // the refusal may come from changes whose commit fails
+		t.tx.Rollback()
+		return cmp.Or(t.tx.Confirm(ctx), err)
 	}
-	if err == nil {
+	if err = t.tx.Commit(ctx); err == nil {
 		t.state = next
 	}
 	return err
