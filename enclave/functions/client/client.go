@@ -47,7 +47,7 @@ func (c *Client) Share() *Client {
 func (c *Client) known() *knowledge {
 	c.once.Do(func() {
 		if c.state == nil {
-			c.state = new(knowledge)
+			c.state = &knowledge{asking: make(chan struct{}, 1)}
 		}
 	})
 	return c.state
@@ -57,6 +57,7 @@ func (c *Client) known() *knowledge {
 type knowledge struct {
 	newest askedKey
 	seen   markSet
+	asking chan struct{} // has a token while a caller looks for a session
 
 	mu      sync.Mutex
 	runtime *runtimeSays

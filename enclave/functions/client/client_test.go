@@ -2,6 +2,7 @@ package client
 
 import (
 	"bytes"
+	"context"
 	"crypto/ed25519"
 	"encoding/base64"
 	"encoding/json"
@@ -10,7 +11,9 @@ import (
 	"net/http/httptest"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/mail"
@@ -160,5 +163,51 @@ func TestConcurrentAnswersKeepBothMarks(t *testing.T) {
 	}
 	if got := string(bytes.Join(c.marks(), []byte(" "))); got != "one two" {
 		t.Errorf("the client knows %q", got)
+	}
+}
+
+// stalling keeps the first request until its caller gives up.
+type stalling struct {
+	next    http.RoundTripper
+	stalled chan struct{}
+	began   atomic.Bool
+}
+
+func (s *stalling) RoundTrip(r *http.Request) (*http.Response, error) {
+	if s.began.Swap(true) {
+		return s.next.RoundTrip(r)
+	}
+	close(s.stalled)
+	<-r.Context().Done()
+	return nil, r.Context().Err()
+}
+
+// A host that keeps one caller's question for a session holds up no other caller beyond that caller's own deadline.
+func TestCallerWaitsNoLongerThanItsContext(t *testing.T) {
+	f, c := newFake(t, wire.ReplyMessage{Value: []byte("1")})
+	host := &stalling{next: f, stalled: make(chan struct{})}
+	c.HTTP.Transport = host
+	call := func(ctx context.Context) <-chan error {
+		done := make(chan error, 1)
+		go func() { _, err := c.Call(ctx, "f", []byte("[]")); done <- err }()
+		return done
+	}
+	patient, giveUp := context.WithCancel(t.Context())
+	first := call(patient)
+	<-host.stalled
+	hasty, cancel := context.WithCancel(t.Context())
+	cancel()
+	select {
+	case err := <-call(hasty):
+		if !errors.Is(err, context.Canceled) || OutcomeOf(err) != OutcomeNotHappened {
+			t.Errorf("the call that has given up: %v", err)
+		}
+	case <-time.After(10 * time.Second):
+		t.Error("a call that has given up waits for another call")
+	}
+	giveUp()
+	<-first
+	if err := <-call(t.Context()); err != nil {
+		t.Error(err)
 	}
 }

@@ -32,12 +32,17 @@ type runtimeSays struct {
 // currentRuntime returns the session and revision to seal requests for. It asks the host if it has none, or if again is set.
 func (c *Client) currentRuntime(ctx context.Context, again bool) (runtimeSays, error) {
 	known := c.known()
-	known.mu.Lock()
-	defer known.mu.Unlock()
-	if known.runtime != nil && !again && !(c.Once && time.Since(known.asked) > wire.AskAgain) {
-		return *known.runtime, nil
+	if runtime, ok := c.keptRuntime(); ok && !again {
+		return runtime, nil
 	}
-	known.asked = time.Now()
+	if err := known.takeTurn(ctx); err != nil {
+		return runtimeSays{}, fmt.Errorf("functions: waiting for a session of %s: %w", redact.URL(c.Endpoint), err)
+	}
+	defer func() { <-known.asking }()
+	if runtime, ok := c.keptRuntime(); ok && !again { // another caller has asked meanwhile
+		return runtime, nil
+	}
+	asked := time.Now()
 	var doc wire.RuntimeDocument
 	members := map[string]*string{"constraint": &doc.Constraint, "public_key": &doc.PublicKey, "session": &doc.Session}
 	says, err := c.do(ctx, http.MethodGet, c.runtimePath(), nil, members)
@@ -52,13 +57,44 @@ func (c *Client) currentRuntime(ctx context.Context, again bool) (runtimeSays, e
 	if err != nil || len(raw) != wire.IDSize {
 		return runtimeSays{}, fmt.Errorf("%w: the session", ErrFormat)
 	}
-	known.runtime = &runtimeSays{session: Session(raw), revision: says}
+	known.mu.Lock()
+	defer known.mu.Unlock()
+	known.runtime, known.asked = &runtimeSays{session: Session(raw), revision: says}, asked
 	return *known.runtime, nil
 }
 
+// takeTurn waits while another caller asks for a session. The host decides how long that takes, so a mutex would not do.
+func (k *knowledge) takeTurn(ctx context.Context) error {
+	select {
+	case k.asking <- struct{}{}:
+		return nil
+	default: // only a caller that has to wait gives up here
+	}
+	select {
+	case k.asking <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// keptRuntime returns the host's last answer, if calls can still rely on it.
+func (c *Client) keptRuntime() (runtimeSays, bool) {
+	known := c.known()
+	known.mu.Lock()
+	defer known.mu.Unlock()
+	if known.runtime == nil || c.Once && time.Since(known.asked) > wire.AskAgain {
+		return runtimeSays{}, false
+	}
+	return *known.runtime, true
+}
+
 // runtimePath names the project, so that a site can hand out a session of the host that serves it. It also names the newest known
-// version of the key, in case the host has not noticed a rotation. Older hosts ignore both. The caller holds knowledge.mu.
+// version of the key, in case the host has not noticed a rotation. Older hosts ignore both.
 func (c *Client) runtimePath() string {
+	known := c.known()
+	known.mu.Lock()
+	defer known.mu.Unlock()
 	query := url.Values{}
 	if c.Target.Project != (ProjectID{}) {
 		query.Set(wire.ProjectParameter, c.Target.Project.String())
