@@ -46,11 +46,13 @@ type member struct {
 	id        processID
 	address   string
 	questions gather.Group[question, verdict]
+	heard     *[numbersKept]uint64 // see member.repeats
 
 	beat   uint64
 	missed int // pulses of this process without a sign of life of the member
 	passed int // pulses for which the member is not the committer
 	reach  reach
+	owns   bool // see memberRecord.Owns
 }
 
 // members is the other processes of the site, as this one knows them.
@@ -113,13 +115,13 @@ func (ms *members) update(hosts map[processID]memberRecord, pulsed bool) (change
 		switch {
 		case id == ms.self:
 		case m == nil || m.address != r.Address:
-			m = &member{id: id, address: r.Address, beat: r.Beat}
+			m = &member{id: id, address: r.Address, beat: r.Beat, owns: r.Owns}
 			m.questions.Most, m.questions.Width = mostQuestions, requestsAtOnce
 			m.questions.Do = func(ctx context.Context, asks []question) ([]verdict, error) { return ms.peers.ask(ctx, m, asks) }
 			ms.list[id], changed = m, true
 		case m.beat != r.Beat:
 			changed = changed || m.missed >= MissedGone
-			m.beat, m.missed = r.Beat, 0
+			m.beat, m.missed, m.owns = r.Beat, 0, m.owns || r.Owns // an old host that ends sessions drops the field until the next pulse
 		case pulsed:
 			m.missed++
 			left = left || m.missed == MissedGone
@@ -148,6 +150,7 @@ func (ms *members) alive(id []byte) bool {
 
 func anyMember(*member) bool         { return true }
 func answeringMember(m *member) bool { return m.reach == answers }
+func possibleOwner(m *member) bool   { return m.reach == answers && m.owns }
 
 // first returns the live member that fits and has the highest hash for a subject. It returns nil if this process is ahead of all, or if none
 // fits. When a host comes or goes, only its share of the subjects changes hands.

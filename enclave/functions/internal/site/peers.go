@@ -48,8 +48,9 @@ type question struct {
 	Caller     [32]byte        `cbor:"4,keyasint"` // a hash of project and caller
 	PerMinute  int             `cbor:"5,keyasint,omitempty"`
 	AtOnce     int             `cbor:"6,keyasint,omitempty"`
-	Final      bool            `cbor:"7,keyasint,omitempty"` // see Site.Take
-	By         processID       `cbor:"8,keyasint"`           // the process that asks, or zero
+	Final      bool            `cbor:"7,keyasint,omitempty"`  // see Site.Take
+	By         processID       `cbor:"8,keyasint"`            // the process that asks, or zero
+	Number     uint64          `cbor:"20,keyasint,omitempty"` // counts the calls that By has asked about; release 0.5.0 sends none
 }
 
 // verdict answers a question. An empty Code is yes.
@@ -243,7 +244,7 @@ func (s *Shared) answer(ctx context.Context, q *question) verdict {
 		}
 		return verdict{Session: s.sessions.Current()}
 	case askBegin, askEnd:
-		return verdictOf(s.counts.answer(q))
+		return verdictOf(s.countForOldHost(ctx, q))
 	}
 	return verdict{Code: wire.CodeOutdated, Message: "this host does not know the question"}
 }

@@ -42,7 +42,7 @@ var errNotTaken = errors.New("functions: the owner has not taken the request")
 
 // owner returns the member that serves a project, or nil for this process.
 func (s *Shared) owner(ctx context.Context, id wire.ProjectID) *member {
-	m := s.members.first(id[:], s.willing(), answeringMember)
+	m := s.members.first(id[:], s.willing(), possibleOwner)
 	if m == nil || s.anyHost.has(id) {
 		return nil
 	}
@@ -55,16 +55,21 @@ func (s *Shared) owner(ctx context.Context, id wire.ProjectID) *member {
 // Relay implements Site. A request goes to the next owner only if the one before has certainly not taken it. Otherwise the next one would answer
 // wire.CodeStaleSession, and some clients would make the call a second time.
 func (s *Shared) Relay(r *http.Request, id wire.ProjectID, body []byte, answer func(*http.Response)) (bool, error) {
-	if s.peers.relayed(r, id) {
+	if relayed, err := s.peers.relayed(r, id); err != nil {
+		return false, err
+	} else if relayed {
 		if here, _ := s.local.Known(r.Context(), id); !s.willing() && !here {
 			return false, errDeclined
 		}
 		return false, nil
 	}
-	for len(body) > 0 && r.Context().Err() == nil { // each host can refuse an empty body
+	for len(body) > 0 { // each host can refuse an empty body
 		owner := s.owner(r.Context(), id)
 		if owner == nil {
 			break
+		}
+		if err := r.Context().Err(); err != nil {
+			return false, err
 		}
 		err := relay(r, s.members, owner, id, body, func(resp *http.Response) {
 			if resp.Header.Get(AnyHostHeader) != "" {
@@ -146,17 +151,24 @@ func (p *peers) relay(ctx context.Context, to *member, id wire.ProjectID, path s
 }
 
 // relayed reports whether another host of the runtime has sent a request here.
-func (p *peers) relayed(r *http.Request, id wire.ProjectID) bool {
+func (p *peers) relayed(r *http.Request, id wire.ProjectID) (bool, error) {
 	mark := r.Header.Get(RelayHeader)
 	if mark == "" {
-		return false
+		return false, nil
 	}
 	opens := func(key *keyring.Key) bool {
 		_, err := open[bool](key, mark, relayPurpose(id))
 		return err == nil
 	}
-	// The sender may have noticed a rotation first. If that stays open, the request ends here: hosts must not pass it back and forth.
-	return slices.ContainsFunc(p.keys.All(), opens) || p.keys.CatchUp(r.Context()) != nil || slices.ContainsFunc(p.keys.All(), opens)
+	if slices.ContainsFunc(p.keys.All(), opens) {
+		return true, nil
+	}
+	// The sender may have noticed a rotation first. If that stays open, the request is refused. Hosts must not pass it back and forth, and
+	// a caller can make the question fail by a crowd of false headers.
+	if err := p.keys.CatchUp(r.Context()); err != nil {
+		return false, err
+	}
+	return slices.ContainsFunc(p.keys.All(), opens), nil
 }
 
 // revocableBody knows whether the transport has begun to send it.

@@ -27,6 +27,8 @@ type memberRecord struct {
 	Address string `cbor:"1,keyasint"`
 	Beat    uint64 `cbor:"2,keyasint"`           // counts its pulses
 	Ended   uint32 `cbor:"3,keyasint,omitempty"` // its sessions up to this number are over; see Shared.Take
+	// Owns says that the process takes relayed requests. Hosts up to release 0.7.0 get none, because they do not tell that they are about to end.
+	Owns bool `cbor:"4,keyasint,omitempty"`
 }
 
 func memberKey(id processID) []byte { return append([]byte(prefixMember), id[:]...) }
@@ -174,7 +176,7 @@ func (s *Shared) beat(ctx context.Context) error {
 		if !listed && joined { // the others have taken this process for gone, and have told clients that its sessions are over
 			mine.Ended = s.sessions.newest()
 		}
-		r.hosts[self] = memberRecord{s.address, mine.Beat + 1, mine.Ended}
+		r.hosts[self] = memberRecord{Address: s.address, Beat: mine.Beat + 1, Ended: mine.Ended, Owns: true}
 		return errors.Join(err, catalog.MakeCounters(tx), records.Put(tx, memberKey(self), r.hosts[self]))
 	})
 	if err == nil {

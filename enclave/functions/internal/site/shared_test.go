@@ -1,6 +1,7 @@
 package site
 
 import (
+	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
@@ -9,6 +10,8 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -112,10 +115,7 @@ func TestLostAnswerMovesNoProject(t *testing.T) {
 			n := newNetwork(t)
 			n.join()
 			s := n.join()
-			var id wire.ProjectID
-			for s.Owns(id) {
-				id = sha256.Sum256(id[:])
-			}
+			id := foreignProject(s)
 			s.peers.http.Transport = transport(func(r *http.Request) (*http.Response, error) {
 				if r.URL.Path == PeersPath && !dead {
 					return n.RoundTrip(r)
@@ -133,30 +133,55 @@ func TestLostAnswerMovesNoProject(t *testing.T) {
 	}
 }
 
-// Hosts of earlier releases ask another host before each call of a caller with limits.
-func TestCountsForOldHosts(t *testing.T) {
+// foreignProject returns a project that another host owns.
+func foreignProject(s *Shared) (id wire.ProjectID) {
+	for s.Owns(id) {
+		id = sha256.Sum256(id[:])
+	}
+	return id
+}
+
+// A header that does not open lets a host ask the cluster for a newer key. A caller can send more of them than may wait for that answer.
+func TestCrowdOfFalseRelaysChoosesNoHost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
-		counting, old := n.join(), n.join()
-		ask := func(do string, call byte, want wire.Code) {
-			t.Helper()
-			q := question{Do: do, Invocation: wire.Invocation{call}, Caller: [32]byte{1}, PerMinute: 3, AtOnce: 1}
-			if got := must(old.peers.ask(t.Context(), memberOf(counting), []question{q}))[0]; got.Code != want {
-				t.Errorf("%s of call %d: %+v, want %q", do, call, got, want)
-			}
+		n.join()
+		s := n.join()
+		id := foreignProject(s)
+		s.peers.http.Transport = transport(func(*http.Request) (*http.Response, error) {
+			return &http.Response{StatusCode: http.StatusOK, Body: http.NoBody}, nil
+		})
+		var crowd sync.WaitGroup
+		var servedHere atomic.Int32
+		for range 100 {
+			crowd.Go(func() {
+				r := httptest.NewRequest(http.MethodPost, "/call", nil)
+				r.Header.Set(RelayHeader, "false")
+				if relayed, err := s.Relay(r, id, []byte("{}"), func(*http.Response) {}); !relayed && err == nil {
+					servedHere.Add(1)
+				}
+			})
 		}
-		ask(askBegin, 1, "")
-		ask(askBegin, 1, "") // the network repeats it
-		ask(askBegin, 2, wire.CodeRate)
-		ask(askEnd, 1, "")
-		for call := byte(3); call <= 4; call++ {
-			ask(askBegin, call, "")
-			ask(askEnd, call, "")
+		crowd.Wait()
+		if servedHere.Load() > 0 {
+			t.Errorf("a host that is not the owner serves %d requests", servedHere.Load())
 		}
-		ask(askBegin, 5, wire.CodeRate)
-		time.Sleep(time.Minute)
-		ask(askBegin, 6, "")
-		time.Sleep(countKept + time.Second) // its end is never told
-		ask(askBegin, 7, "")
 	})
+}
+
+// A caller that closes its side of the connection chooses no host either.
+func TestAbandonedRequestChoosesNoHost(t *testing.T) {
+	n := newNetwork(t)
+	n.join()
+	s := n.join()
+	id := foreignProject(s)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	s.peers.http.Transport = transport(func(r *http.Request) (*http.Response, error) { return nil, r.Context().Err() })
+	if relayed, err := s.Relay(httptest.NewRequestWithContext(ctx, http.MethodPost, "/call", nil), id, []byte("{}"), nil); !relayed && err == nil {
+		t.Error("a host that is not the owner serves the request")
+	}
+	if s.owner(t.Context(), id) == nil {
+		t.Error("the project has moved")
+	}
 }

@@ -25,7 +25,7 @@ type Site interface {
 	Alive(process []byte) bool
 
 	// Relay passes a request to the project's owner, and gives the owner's response to answer. It returns false if this process must serve the
-	// request itself. An error is a *wire.Problem for the caller.
+	// request itself. After an error, this process must not serve it.
 	Relay(r *http.Request, id wire.ProjectID, body []byte, answer func(*http.Response)) (relayed bool, err error)
 	// Session returns a session for new requests. With a project, that is a session of its owner.
 	Session(ctx context.Context, project *wire.ProjectID) wire.Session

@@ -1,0 +1,101 @@
+package site
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/functions/internal/records"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
+	"github.com/claviger/claviger/enclave/persist"
+)
+
+// joinOld adds a host with the record that releases up to 0.7.0 write.
+func (n *network) joinOld() *Shared {
+	s := n.join()
+	if err := s.Store.Update(n.t.Context(), func(tx *persist.Tx) error {
+		return records.Put(tx, memberKey(s.sessions.self), memberRecord{Address: s.address, Beat: 1})
+	}); err != nil {
+		n.t.Fatal(err)
+	}
+	return s
+}
+
+// An old host gives its own sessions to other hosts until it ends. Calls with those would have an unknown outcome after each step of an update.
+func TestOldHostOwnsNoProject(t *testing.T) {
+	n := newNetwork(t)
+	n.joinOld()
+	s := n.join()
+	id := foreignProject(s)
+	if s.Session(t.Context(), &id) != s.sessions.Current() || s.owner(t.Context(), id) != nil {
+		t.Error("callers of a new host depend on an old one")
+	}
+}
+
+// askAbout returns a function by which an old host asks about the calls of one caller, which may have one in flight.
+func askAbout(t *testing.T, old, counting *Shared, perMinute int) func(do string, call byte, want wire.Code) {
+	return func(do string, call byte, want wire.Code) {
+		t.Helper()
+		self := old.sessions.self
+		q := question{Do: do, Invocation: wire.Invocation{call}, Caller: [32]byte{1}, PerMinute: perMinute, AtOnce: 1, By: self, Number: uint64(call)}
+		copy(q.Invocation[1:], self[:])
+		if got := must(old.peers.ask(t.Context(), memberOf(counting), []question{q}))[0]; got.Code != want {
+			t.Errorf("%s of call %d: %+v, want %q", do, call, got, want)
+		}
+	}
+}
+
+// Old hosts ask another host before each call of a caller with limits.
+func TestCountsForOldHosts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNetwork(t)
+		counting := n.join()
+		ask := askAbout(t, n.joinOld(), counting, 3)
+		ask(askBegin, 1, "")
+		ask(askBegin, 1, "") // the network repeats it
+		ask(askBegin, 2, wire.CodeRate)
+		ask(askEnd, 1, "")
+		for call := byte(3); call <= 4; call++ {
+			ask(askBegin, call, "")
+			ask(askEnd, call, "")
+		}
+		ask(askBegin, 5, wire.CodeRate)
+		time.Sleep(time.Minute)
+		ask(askBegin, 6, "")
+		time.Sleep(countKept + time.Second) // its end is never told
+		ask(askBegin, 7, "")
+	})
+}
+
+func TestQuestionsAboutCallersCountOnce(t *testing.T) {
+	n := newNetwork(t)
+	ask := askAbout(t, n.joinOld(), n.join(), 2)
+	ask(askBegin, 1, "")
+	ask(askEnd, 1, "")
+	ask(askBegin, 1, wire.CodeBusy) // the network repeats it
+	ask(askEnd, 2, "")
+	ask(askBegin, 2, wire.CodeBusy) // its end has overtaken it
+	ask(askBegin, 3, "")
+}
+
+func TestCallsEndWithAnOldHost(t *testing.T) {
+	for name, end := range map[string]func(old, counting *Shared) error{
+		"it has left": func(old, counting *Shared) error { _ = old.Close(); return counting.beat(t.Context()) },
+		"it has died": func(_, counting *Shared) (err error) {
+			for i := 0; i < MissedGone && err == nil; i++ {
+				err = counting.beat(t.Context())
+			}
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n := newNetwork(t)
+			old, counting := n.joinOld(), n.join()
+			askAbout(t, old, counting, 0)(askBegin, 1, "")
+			if err := end(old, counting); err != nil {
+				t.Fatal(err)
+			}
+			askAbout(t, n.joinOld(), counting, 0)(askBegin, 1, "")
+		})
+	}
+}
