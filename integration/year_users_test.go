@@ -56,19 +56,23 @@ var userKinds = []userKind{
 
 // withoutColumn says why other code that deals with keys needs no column.
 var withoutColumn = map[string]string{
-	"cmd/internal/fnd":                 "it starts enclave/functions",
-	"cmd/internal/guest.RunKeyCommand": "it moves the keys of run and credentials, in their retirement",
-	"cmd/internal/story":               "the demo keeps no data",
-	"cmd/internal/luks":                "it is the header of a disk",
-	"kds":                              "it is the cluster",
-	"kds/httpapi":                      "it is the cluster",
-	"enclave/app/apptest":              "it runs apps in their tests",
-	"internal/holder":                  "it takes only the constraint of an image from enclave/seal",
-	"enclave/seal":                     "the app's columns seal blobs",
-	"internal/keylife":                 "the other users get their keys through it",
-	"internal/keylife/keylifetest":     "it is a fake for tests",
-	"internal/stores":                  "it is the stores of apps and function hosts",
-	"kds/client":                       "the other users get their keys through it",
+	"cmd/internal/fnd":                   "it starts enclave/functions",
+	"cmd/internal/guest.RunKeyCommand":   "it moves the keys of run and credentials, in their retirement",
+	"cmd/internal/story":                 "the demo keeps no data",
+	"cmd/internal/luks":                  "it is the header of a disk",
+	"kds":                                "it is the cluster",
+	"kds/httpapi":                        "it is the cluster",
+	"kds/node":                           "it is the cluster",
+	"enclave/functions/internal/catalog": "it is a part of enclave/functions",
+	"enclave/functions/internal/keyring": "it is a part of enclave/functions",
+	"enclave/functions/internal/project": "it is a part of enclave/functions",
+	"enclave/app/apptest":                "it runs apps in their tests",
+	"internal/holder":                    "it takes only the constraint of an image from enclave/seal",
+	"enclave/seal":                       "the app's columns seal blobs",
+	"internal/keylife":                   "the other users get their keys through it",
+	"internal/keylife/keylifetest":       "it is a fake for tests",
+	"internal/stores":                    "it is the stores of apps and function hosts",
+	"kds/client":                         "the other users get their keys through it",
 }
 
 // column is one user, and the entries that it must have.
