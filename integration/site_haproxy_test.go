@@ -27,7 +27,7 @@ func TestHAProxy(t *testing.T) {
 	for _, name := range names {
 		s.host(t, name, "", "")
 	}
-	endpoint := s.haproxy(t, program, names)
+	endpoint, balancer := s.haproxy(t, program, names)
 	var projects []*functions.Client
 	for i := range 20 {
 		target := s.deploy(t, fmt.Sprint("project-", i), callsLedger, functions.Settings{}).Target
@@ -85,15 +85,21 @@ func TestHAProxy(t *testing.T) {
 
 	// With a full database no host is ready. Then calls go to each host in turn, and no read fails on the way there.
 	s.server.Full(t, true, "claviger_functions.page", "claviger_functions.head")
-	s.await(t, "calls go to hosts that are not ready", func() bool { return len(reading(c)) > 1 })
+	s.await(t, "no host is ready", func() bool {
+		reading(c)
+		return strings.Contains(balancer.tail(), "backend 'ready' has no server available")
+	})
+	if hosts := reading(c); len(hosts) != 1 {
+		t.Errorf("the calls were answered by %v, and not by the owner alone", hosts)
+	}
 	_, err = c.Call(t.Context(), "tick", []byte("[]"))
 	if !errors.Is(err, functions.ErrStorage) || !strings.Contains(err.Error(), "no room") {
 		t.Errorf("a call that writes to the full database: %v", err)
 	}
 }
 
-// haproxy starts the load balancer for the hosts, and returns its URL.
-func (s *daemonSite) haproxy(t *testing.T, program string, hosts []string) string {
+// haproxy starts the load balancer for the hosts, and returns its URL and its process.
+func (s *daemonSite) haproxy(t *testing.T, program string, hosts []string) (string, *process) {
 	t.Helper()
 	at := address(t)
 	changes := []string{"bind :7400", "bind " + at}
@@ -116,7 +122,7 @@ func (s *daemonSite) haproxy(t *testing.T, program string, hosts []string) strin
 		}
 	})
 	s.await(t, "HAProxy answers", func() bool { return strings.Contains(bodyOf("http://"+at+"/v1/runtime"), "session") })
-	return "http://" + at
+	return "http://" + at, p
 }
 
 // answeredCalls is the line of a host's metrics that counts them.

@@ -38,7 +38,7 @@ func TestMayStopOfACluster(t *testing.T) {
 			t.Fatalf("exit code %d, %s%s, %v", code, out, errs, err)
 		}
 	}
-	comesToSay(t, env, 1, "after 2s, do not stop b: without it 1 of 3 voters are left, and the cluster needs 2; wait for an answer from c", "cluster", "may-stop", "b", "--wait", "--timeout", "2s")
+	comesToSay(t, env, 1, "after 2s, do not stop b: without it 1 of 3 voters are left, and the cluster needs 2\nwait for an answer from c", "cluster", "may-stop", "b", "--wait", "--timeout", "2s")
 	// The broken node itself may be stopped and started.
 	comesToSay(t, env, 0, "yes: c", "cluster", "may-stop", "c")
 	if err := c.Start(t.Context(), "c"); err != nil {

@@ -160,7 +160,7 @@ func TestConfigurations(t *testing.T) {
 		"a policy's name":     {func(c *app.Config) { c.Policy = "acme/orders" }, nil, "Policy: "},
 		"no list of nodes":    {nil, []string{"CLAVIGER_ENDPOINTS", "here"}, "is not host:port"},
 		"no duration":         {nil, []string{"CLAVIGER_WAIT", "long"}, "write a duration"},
-		"no world":            {nil, []string{"CLAVIGER_SIM", "nothing.json"}, "as 'claviger dev' prints it"},
+		"no world":            {nil, []string{"CLAVIGER_SIM", "nothing.json"}, "the folder of 'claviger dev', or name its world file"},
 		"another world":       {func(c *app.Config) { c.Cluster = other.ClusterFile() }, nil, "the world of another cluster"},
 		"nobody answers":      {nil, []string{"CLAVIGER_ENDPOINTS", "127.0.0.1:1", "CLAVIGER_WAIT", "1ms"}, "start them, or name others in CLAVIGER_ENDPOINTS"},
 		"an address in use":   {func(c *app.Config) { c.Topics = letters }, []string{"CLAVIGER_LISTEN", taken.Addr().String()}, "name a free address"},
