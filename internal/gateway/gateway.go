@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+	"sync"
 
 	"github.com/claviger/claviger/internal/redact"
 )
@@ -28,11 +29,29 @@ func NewRequest(ctx context.Context, method, address string, body io.Reader) (*h
 // maxRedirects is the default of net/http.
 const maxRedirects = 10
 
+// stockTransport is http.DefaultTransport, unless the program has replaced that.
+var stockTransport, _ = http.DefaultTransport.(*http.Transport)
+
+// pooledTransport keeps a connection for each concurrent request. The stock one keeps two for each server, and dials again for the others.
+var pooledTransport = sync.OnceValue(func() *http.Transport {
+	pooled := stockTransport.Clone()
+	pooled.MaxIdleConnsPerHost = cmp.Or(pooled.MaxIdleConnsPerHost, pooled.MaxIdleConns)
+	return pooled
+})
+
+func defaultClient() *http.Client {
+	client := *http.DefaultClient
+	if client.Transport == nil && http.DefaultTransport == stockTransport {
+		client.Transport = pooledTransport()
+	}
+	return &client
+}
+
 // Do sends a request with a client; nil means http.DefaultClient. A redirect that would turn the request into a GET is not followed, but
 // returned as the answer.
 func Do(client *http.Client, r *http.Request) (*http.Response, error) {
 	if client == nil {
-		client = http.DefaultClient
+		client = defaultClient()
 	}
 	strict := *client
 	strict.CheckRedirect = func(next *http.Request, via []*http.Request) error {

@@ -6,6 +6,7 @@ import (
 	"net/http/httptest"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -51,5 +52,39 @@ func TestErrorsHaveNoPassword(t *testing.T) {
 		if err == nil || strings.Contains(err.Error(), "secret") || !strings.Contains(err.Error(), "fn.example") {
 			t.Errorf("%s: %v", login, err)
 		}
+	}
+}
+
+func TestConcurrentRequestsKeepTheirConnections(t *testing.T) {
+	const callers = 8
+	var arrived sync.WaitGroup
+	var addresses sync.Map
+	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		addresses.Store(r.RemoteAddr, true)
+		arrived.Done()
+		arrived.Wait()
+	}))
+	defer server.Close()
+	for range 3 {
+		var calling sync.WaitGroup
+		arrived.Add(callers)
+		for range callers {
+			calling.Go(func() {
+				r, _ := NewRequest(t.Context(), http.MethodGet, server.URL, nil)
+				if res, err := Do(nil, r); err != nil {
+					t.Error(err)
+				} else {
+					res.Body.Close()
+				}
+			})
+		}
+		calling.Wait()
+	}
+	connections := 0
+	for range addresses.Range {
+		connections++
+	}
+	if connections != callers {
+		t.Errorf("%d connections for %d callers", connections, callers)
 	}
 }
