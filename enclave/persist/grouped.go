@@ -21,6 +21,8 @@ const (
 	// trustTime is how long after a confirmation a transaction begins without a look at the Table. Correctness does not depend on it.
 	// A look finds an outage before anything is sent, so callers get a refusal and not an unknown outcome.
 	trustTime = time.Second
+	// lingerTime bounds the wait of a group for more transactions. See commitQueue.linger.
+	lingerTime = 10 * time.Millisecond
 )
 
 // change is the new value of a key. Nil deletes the key.
@@ -30,6 +32,8 @@ type change []byte
 type commitGroup struct {
 	follows       uint64 // the version before the group
 	changes       map[string]change
+	count         int    // of transactions
+	awaited       bool   // something else than its transactions waits for the group
 	size          int    // see groupBytes
 	entries, live uint64 // of the store after the group
 
@@ -50,7 +54,10 @@ type commitQueue struct {
 	writing   bool           // the first group is being written
 	confirmed time.Time      // when the Map last knew that it has the newest state; zero after a failure
 
+	changed chan struct{} // ends a wait of linger; nil if there is none
+
 	// Only commitGroups uses these.
+	writers int // how many transactions were in the groups when the last commit ended
 	last    lastCommit
 	yielded time.Time // when other hosts last had a chance to commit
 }
@@ -75,15 +82,48 @@ func (q *commitQueue) builtOn(ctx context.Context, g *commitGroup, version uint6
 	q.mu.Lock()
 	added := g != q.next && g.follows == version
 	q.mu.Unlock()
-	return added && g.wait(ctx) == nil && g.err == nil
+	return added && q.await(ctx, g) == nil && g.err == nil
 }
 
 // drain waits until all groups have ended. The caller has the turn, so no new ones come.
 func (q *commitQueue) drain(ctx context.Context) error {
 	if groups := q.pending(); len(groups) > 0 {
-		return groups[len(groups)-1].wait(ctx)
+		return q.await(ctx, groups[len(groups)-1])
 	}
 	return nil
+}
+
+// await is commitGroup.wait for anything but the group's own transactions. The group does not linger then.
+func (q *commitQueue) await(ctx context.Context, g *commitGroup) error {
+	q.mu.Lock()
+	g.awaited = true
+	q.wake()
+	q.mu.Unlock()
+	return g.wait(ctx)
+}
+
+// linger waits for the writers of the last commit, who may be about to write again. Without it they would miss this commit by a moment, and
+// need one more. The wait ends when the time of a commit has passed since the last one. The caller holds q.mu.
+func (q *commitQueue) linger(g *commitGroup) {
+	until := q.last.ended.Add(min(q.last.took, lingerTime))
+	for g.count < q.writers && g.size < groupBytes && !g.awaited && time.Now().Before(until) {
+		changed := make(chan struct{})
+		q.changed = changed
+		q.mu.Unlock()
+		select {
+		case <-changed:
+		case <-time.After(time.Until(until)):
+		}
+		q.mu.Lock()
+	}
+}
+
+// wake lets linger look at its group again. The caller holds q.mu.
+func (q *commitQueue) wake() {
+	if q.changed != nil {
+		close(q.changed)
+		q.changed = nil
+	}
 }
 
 func (q *commitQueue) noteConfirmed(at time.Time) {
@@ -174,7 +214,7 @@ func (m *Map) beginGrouped(ctx context.Context) (*Tx, error) {
 		// The first group has ended meanwhile, or another host was first, or the last group is full.
 		tx.end()
 		g.after = nil
-		if err := groups[0].wait(ctx); err != nil {
+		if err := m.queue.await(ctx, groups[0]); err != nil {
 			return nil, err
 		}
 	}
@@ -239,7 +279,7 @@ func (tx *Tx) Confirm(ctx context.Context) error {
 		return nil
 	}
 	if g.after != nil {
-		if err := g.after.wait(ctx); err != nil {
+		if err := tx.m.queue.await(ctx, g.after); err != nil {
 			return err
 		}
 		if g.after.err != nil {
@@ -323,8 +363,10 @@ func (m *Map) enqueue(tx *Tx) *commitGroup {
 	}
 	open := q.groups[len(q.groups)-1]
 	maps.Copy(open.changes, g.changes)
+	open.count++
 	open.size += max(tx.size, tx.tree.Held())
 	open.entries, open.live, open.tree, open.treeBase = tx.entries, tx.live, tx.tree, tx.base
+	q.wake()
 	return open
 }
 
@@ -335,6 +377,7 @@ func (m *Map) commitGroups() {
 	defer q.mu.Unlock()
 	for len(q.groups) > 0 {
 		group := q.groups[0]
+		q.linger(group)
 		q.writing, group.began = true, Now()
 		q.mu.Unlock()
 		m.yieldIfBusy()
@@ -343,6 +386,10 @@ func (m *Map) commitGroups() {
 		q.last = commitSince(began)
 		q.mu.Lock()
 
+		q.writers = 0
+		for _, g := range q.groups {
+			q.writers += g.count
+		}
 		ended := q.groups[:1]
 		q.writing, q.confirmed = false, time.Now()
 		if err != nil {

@@ -117,6 +117,37 @@ func TestGroupedTransactionsShareCommits(t *testing.T) {
 	})
 }
 
+func TestWritersWhoReturnShareOneCommit(t *testing.T) {
+	const rounds = 20
+	// write returns the swaps and the time that some writers need. Each one pauses a little before it writes again.
+	write := func(t *testing.T, m *persist.Map, r *countingRegister, writers int) (int64, time.Duration) {
+		swaps, began := r.swaps.Load(), time.Now()
+		var writing sync.WaitGroup
+		for i := range writers {
+			writing.Go(func() {
+				for range rounds {
+					time.Sleep(time.Duration(i) * 10 * time.Microsecond)
+					if err := m.UpdateGrouped(t.Context(), func(tx *persist.Tx) error { _, err := increment(tx); return err }); err != nil {
+						t.Error(err)
+					}
+				}
+			})
+		}
+		writing.Wait()
+		return r.swaps.Load() - swaps, time.Since(began)
+	}
+	inFilesAndTable(t, func(t *testing.T, o persist.Options, r *countingRegister) {
+		m := mustCreate(t, o)
+		mustPut(t, m, "n", "0")
+		if swaps, took := write(t, m, r, 1); took != time.Duration(swaps)*time.Millisecond {
+			t.Errorf("a lone writer has needed %v for %d swaps", took, swaps)
+		}
+		if swaps, _ := write(t, m, r, 16); swaps > rounds+1 {
+			t.Errorf("16 writers have made %d swaps in %d rounds", swaps, rounds)
+		}
+	})
+}
+
 func TestFailedGroupTakesItsReadersAlong(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, o persist.Options, r *countingRegister) {
 		m := mustCreate(t, o)
