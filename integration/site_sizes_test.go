@@ -35,11 +35,14 @@ var partNames = [parts]string{"hosts, ms", "database, ms", "key nodes, ms", "WAL
 
 type cost [parts]float64
 
-// callKinds are what sites do: the function, and the projects that share the load.
+// callKinds are what sites do: the function, and the projects and callers that share the load.
 var callKinds = []struct {
-	name, function string
-	projects       int
-}{{"computes", "nothing", 8}, {"reads", "ticks", 8}, {"writes", "tick", 8}, {"writes, one project", "tick", 1}}
+	name, function    string
+	projects, callers int
+}{
+	{"computes", "nothing", 8, sizesCallers}, {"reads", "ticks", 8, sizesCallers}, {"writes", "tick", 8, sizesCallers},
+	{"writes, one project", "tick", 1, sizesCallers}, {"writes alone", "tick", 1, 1},
+}
 
 const sizesCallers = 16
 
@@ -88,7 +91,10 @@ func BenchmarkSizes(t *testing.B) {
 		for kind, n := range share {
 			want += n * predict(points[kind], part, 3)
 		}
-		t.Logf("%-14s it is %.3f; the model says %.3f (%+.0f %%)", partNames[part], got[part], want, 100*(want/got[part]-1))
+		// Few writes share few commits.
+		most := want + share[2]*(predict(points[4], part, 3)-predict(points[2], part, 3))
+		t.Logf("%-14s it is %.3f; the model says %.3f (%+.0f %%), and %.3f (%+.0f %%) for writes that share no commits", partNames[part], got[part],
+			want, 100*(want/got[part]-1), most, 100*(most/got[part]-1))
 	}
 }
 
@@ -135,6 +141,9 @@ func (s *daemonSite) load(t testing.TB, title string, idle cost, clients []*func
 			calling.Go(func() {
 				for time.Now().Before(until) {
 					k := callKinds[next()]
+					if i >= k.callers {
+						return
+					}
 					_, err := clients[i%k.projects].Call(context.Background(), k.function, []byte("[]"))
 					if err == nil {
 						done.Add(1)
