@@ -42,14 +42,13 @@ export async function nothing() {}
 export async function ticks() { return await kv.get('ticks', 'json') ?? 0; }
 `
 
-// balancer sends each request to any host that is there, unless its project has a home.
+// balancer sends each request to any host that is there.
 type balancer struct {
 	mu    sync.Mutex
 	hosts map[string]string // by machine
 	pids  map[string]int
 	kills atomic.Int64
 	least int // hosts that serve at any time: others are killed
-
 }
 
 // functionSite is a cluster of one node, a database with a standby, and function hosts.
@@ -168,8 +167,11 @@ func (b *balancer) try(r *http.Request) (*http.Response, error) {
 	}
 	r = r.Clone(r.Context())
 	r.URL.Host = at.Host
-	return http.DefaultTransport.RoundTrip(r)
+	return toHosts.RoundTrip(r)
 }
+
+// toHosts keeps a connection for each caller, as real balancers do.
+var toHosts = &http.Transport{MaxIdleConnsPerHost: 100, IdleConnTimeout: 90 * time.Second}
 
 // TestFunctionHostsAreKilled lets callers change data through a balancer while one function host after the other is killed and started
 // again, and the database fails over. Each call happens once if it was acknowledged, and once at most in any case; those of one caller

@@ -49,7 +49,7 @@ const sizesCallers = 16
 // BenchmarkSizes measures what calls cost a site in each of its parts with one, two and four function hosts, makes a model of it, and lets that
 // predict a mix on three hosts. docs/sizes.md has the result.
 //
-//	go test -v ./integration -run '^$' -bench Sizes -benchtime 1x -args -hosts.time=4s
+//	go test -v ./integration -run '^$' -bench Sizes -benchtime 1x -args -hosts.time=3s
 func BenchmarkSizes(t *testing.B) {
 	s := startDaemonSite(t)
 	s.node("b")

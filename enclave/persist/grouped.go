@@ -376,11 +376,11 @@ func (m *Map) commitGroups() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for len(q.groups) > 0 {
-		group := q.groups[0]
+		group, ready := q.groups[0], time.Now()
 		q.linger(group)
 		q.writing, group.began = true, Now()
 		q.mu.Unlock()
-		m.yieldIfBusy()
+		m.yieldIfBusy(ready)
 		began := time.Now()
 		err := m.commitGroup(group)
 		q.last = commitSince(began)
@@ -404,9 +404,10 @@ func (m *Map) commitGroups() {
 }
 
 // yieldIfBusy lets other hosts commit from time to time. They would always lose against groups that follow each other without a gap.
-func (m *Map) yieldIfBusy() {
+// The gap ends when the group is ready. Its lingering is too short and too irregular to count.
+func (m *Map) yieldIfBusy(ready time.Time) {
 	q, t := &m.queue, m.table()
-	if t != nil && q.last.leavesNoGap(time.Now()) {
+	if t != nil && q.last.leavesNoGap(ready) {
 		if time.Since(q.yielded) < yieldTime {
 			return
 		}

@@ -48,6 +48,7 @@ func (d *distantTable) CommitAll(ctx context.Context, all []persist.StoreCommit)
 type queueTable struct {
 	distantTable
 	turns sync.Map // a channel for each store
+	asked atomic.Int64
 }
 
 func (q *queueTable) turn(store string) chan struct{} {
@@ -57,6 +58,7 @@ func (q *queueTable) turn(store string) chan struct{} {
 
 func (q *queueTable) Turn(ctx context.Context, store string) (func(), error) {
 	defer q.travel()()
+	q.asked.Add(1)
 	select {
 	case q.turn(store) <- struct{}{}:
 		return func() { defer q.travel()(); <-q.turn(store) }, nil
@@ -182,6 +184,25 @@ func TestBusyGroupsLetOtherHostsCommit(t *testing.T) {
 		stop()
 		if got, want := contents(t, other), fmt.Sprintf("n=%d pulse=1", commits.Load()); got != want {
 			t.Errorf("the store has %s, want %s", got, want)
+		}
+	})
+}
+
+func TestLingeringGroupsStillYield(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		table := new(queueTable)
+		busy := mustCreate(t, tableOptions(t, table, &counted{takes: 4 * time.Millisecond}))
+		_, stop := keepWriting(t, 4, busy)
+		defer stop()
+		asked := table.asked.Load()
+		for began := time.Now(); time.Since(began) < 600*time.Millisecond; time.Sleep(30 * time.Millisecond) { // groups wait for this writer in vain
+			if err := busy.UpdateGrouped(t.Context(), func(tx *persist.Tx) error { _, err := increment(tx); return err }); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := table.asked.Load() - asked; got < 2 {
+			t.Errorf("other hosts have had %d turns in 600 ms", got)
 		}
 	})
 }

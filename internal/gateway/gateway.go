@@ -47,8 +47,8 @@ func defaultClient() *http.Client {
 	return &client
 }
 
-// Do sends a request with a client; nil means http.DefaultClient. A redirect that would turn the request into a GET is not followed, but
-// returned as the answer.
+// Do sends a request with a client; nil means http.DefaultClient with pooledTransport. A redirect that would turn the request into a GET is not
+// followed, but returned as the answer.
 func Do(client *http.Client, r *http.Request) (*http.Response, error) {
 	if client == nil {
 		client = defaultClient()

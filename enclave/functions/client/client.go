@@ -20,8 +20,8 @@ import (
 type Client struct {
 	// Endpoint is the host's base URL, such as http://fn.example:8080.
 	Endpoint string
-	// HTTP defaults to http.DefaultClient. Redirects 307 and 308 are followed: the answer
-	// opens only if the runtime sealed it. Others would drop the call, and are a Problem.
+	// HTTP defaults to http.DefaultClient, with a larger pool of connections. The first request copies the settings of http.DefaultTransport.
+	// Redirects 307 and 308 are followed: the answer opens only if the runtime sealed it. Others would drop the call, and are a Problem.
 	HTTP *http.Client
 	// Target has the values that the caller pins. Deployments need no Code.
 	Target Target

@@ -103,8 +103,8 @@ func blameHost(ctx context.Context, tx *persist.Tx) error {
 	if err := tx.Confirm(ctx); err != nil { // until then, the version of tx counts commits that may fail
 		return err
 	}
-	if now, err := tx.Map().Stats(); err == nil && now.Version > tx.Version() {
-		return nil
+	if now, err := tx.Map().Stats(); err != nil || now.Version > tx.Version() {
+		return err
 	}
 	return ErrPutBack
 }
