@@ -82,6 +82,9 @@ log: {level: info, format: text}
 sim: {world: world.json, machine: %s, clock: clock, image: %q}
 %s`, s.api[name], s.admin[name], name, s.runtime, name, s.image, more))
 	p := s.start("msg=ready", cmp.Or(program, "claviger-fn-sim"), file)
+	if program != "" { // earlier releases write that line a moment before they serve
+		s.await(t, name+" serves", func() bool { return strings.Contains(bodyOf("http://"+s.api[name]+"/v1/runtime"), "session") })
+	}
 	s.daemon[name] = p
 	s.mu.Lock()
 	s.pids[name] = p.cmd.Process.Pid
@@ -155,7 +158,7 @@ func (s *daemonSite) missing(host string) (ready, alert string) {
 }
 
 // await waits until a condition holds.
-func (s *daemonSite) await(t *testing.T, what string, done func() bool) {
+func (s *daemonSite) await(t testing.TB, what string, done func() bool) {
 	t.Helper()
 	for limit := time.Now().Add(patience); !done(); time.Sleep(50 * time.Millisecond) {
 		if time.Now().After(limit) {

@@ -24,8 +24,9 @@ type toldRequest struct {
 	name, function string
 	outcome        Outcome
 	err            error
-	saw            []string // ledgers in the result, the exception and the logs
-	after          []string // entries that had happened before it began
+	job            Invocation // of a start
+	saw            []string   // ledgers in the result, the exception and the logs
+	after          []string   // entries that had happened before it began
 }
 
 // badDay is a site whose machines fail, behind a hostile balancer.
@@ -114,7 +115,7 @@ func (d *badDay) callOnce(ctx context.Context, c *Client, name string) {
 	defer cancel()
 	var res Result
 	if r.function == "start" {
-		_, r.err = c.Start(ctx, "add", args(name))
+		r.job, r.err = c.Start(ctx, "add", args(name))
 	} else if res, r.err = c.Call(ctx, r.function, args(name)); r.err == nil {
 		r.saw = []string{strings.Trim(string(res.Value), `"`)}
 	}
@@ -137,6 +138,17 @@ func (d *badDay) callOnce(ctx context.Context, c *Client, name string) {
 	}
 }
 
+// endedAsRefused reports whether a started call has run and has ended without success. A full database ends it so, and so does any fault
+// after a day. The clocks may have let its result expire since.
+func (d *badDay) endedAsRefused(r *toldRequest) bool {
+	if _, ran := d.runner.ran.Load(r.name); !ran || r.function != "start" {
+		return false
+	}
+	_, err := d.client("p", d.balancer()).Result(d.t.Context(), r.job)
+	refused, ok := errors.AsType[*CallError](err)
+	return ok && refused.Code != CodePending
+}
+
 // check compares what each caller was told with the ledger, and with the requests that other servers have got.
 func (d *badDay) check(t *testing.T, ledger []string) {
 	whole := strings.Join(ledger, " ") + " "
@@ -146,7 +158,7 @@ func (d *badDay) check(t *testing.T, ledger []string) {
 		throws := strings.Contains(strings.ToLower(r.function), "throw") || r.function == "endless"
 		switch {
 		case stored > 1 || len(fetched) > 1, throws && stored > 0,
-			r.outcome == OutcomeHappened && r.function != "read" && stored != 1,
+			r.outcome == OutcomeHappened && r.function != "read" && stored != 1 && !d.endedAsRefused(r),
 			r.outcome == OutcomeNotHappened && stored+len(fetched) > 0:
 			t.Errorf("%s of %s was told %s (%v). It was stored %d times, and has fetched %d times", r.function, r.name, r.outcome, r.err, stored, len(fetched))
 		}

@@ -31,6 +31,7 @@ const longCall = 100 * time.Millisecond
 type ledgerRunner struct {
 	mu      sync.Mutex
 	fetches map[string][]string // names of calls → the ledger that each of their requests to a server has carried
+	ran     sync.Map            // names of calls
 }
 
 func (r *ledgerRunner) Load(context.Context, []byte) (Program, error) { return r, nil }
@@ -46,6 +47,7 @@ func (r *ledgerRunner) Call(ctx context.Context, function string, raw []byte, h 
 	if json.Unmarshal(raw, &name) != nil || len(name) != 1 {
 		return res, engine.ErrArguments
 	}
+	r.ran.Store(name[0], true)
 	ledger, _, err := h.KVGet(ctx, "ledger")
 	if err != nil {
 		return res, err

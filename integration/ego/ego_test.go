@@ -13,10 +13,14 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
-// borne are the calls that the product tries, that EGo lacks, and why it does well without.
-var borne = map[refusal]string{}
+// borne are the calls that the product may try, that EGo lacks, and why it does well without.
+var borne = map[refusal]string{
+	{"pipe2", unix.ENOSYS}: "only a busy engine asks for a pipe. Without one, Go polls the network every 10 ms",
+}
 
 var whole = flag.Bool("ego.whole", false, "recover the cluster at the end, too: it waits to be sure that nobody else lives")
 
@@ -122,11 +126,6 @@ func (s *site) judge() {
 	for what := range s.refused {
 		if borne[what] == "" {
 			s.t.Errorf("EGo refuses %s: the product has to do without, or the reason why it may fail belongs into the list", what)
-		}
-	}
-	for what := range borne {
-		if s.refused[what] == 0 {
-			s.t.Errorf("%s is in the list of what the product tries, and it does not", what)
 		}
 	}
 }
