@@ -195,11 +195,11 @@ func TestProductionRefusesToRunHere(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if r := w.run("clavigerd", "node.yaml"); r.code != 2 || !strings.Contains(r.stderr, "use clavigerd-sim") {
+	if r := w.run("clavigerd", "node.yaml"); r.code != 1 || !strings.Contains(r.stderr, "use clavigerd-sim") {
 		t.Errorf("clavigerd: exit code %d, %s", r.code, r.stderr)
 	}
 	// Built without a cluster id, the function host does not even look for an enclave.
-	if r := w.run("claviger-fn", "fn.yaml"); r.code != 2 || !strings.Contains(r.stderr, "pins no cluster") {
+	if r := w.run("claviger-fn", "fn.yaml"); r.code != 1 || !strings.Contains(r.stderr, "pins no cluster") {
 		t.Errorf("claviger-fn: exit code %d, %s", r.code, r.stderr)
 	}
 }

@@ -10,6 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/robfig/cron/v3"
+
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/project"
 	"github.com/claviger/claviger/enclave/functions/internal/records"
@@ -464,8 +466,8 @@ func TestCrontab(t *testing.T) {
 		"0 0 29 2 */7":         "2032-02-29 2060-02-29 2088-02-29",
 		"0 0 31 2 */3":         "2026-02-01 2026-02-04 2026-02-07", // both never match: stored schedules go on
 	} {
-		s := wire.Schedule{Cron: text, Function: "f"}
-		table, err := wire.Timetable(&s)
+		s := Schedule{Cron: text, Function: "f"}
+		table, err := s.timetable()
 		if err != nil {
 			t.Errorf("%s: %v", text, err)
 			continue
@@ -480,7 +482,7 @@ func TestCrontab(t *testing.T) {
 		}
 	}
 	for _, text := range []string{"0 0 30 2 *", "0 0 * * 8", "0 0 * * 1-7/2", "0 0 * *", "0 0 * * * *"} {
-		if _, err := wire.Timetable(&wire.Schedule{Cron: text, Function: "f"}); err == nil {
+		if _, err := (&Schedule{Cron: text, Function: "f"}).timetable(); err == nil {
 			t.Errorf("%s is a schedule", text)
 		}
 	}
@@ -544,3 +546,5 @@ type noFunctions struct{ Program }
 func (noFunctions) Call(context.Context, string, []byte, engine.Host) (engine.Result, error) {
 	return engine.Result{}, engine.ErrNoFunction
 }
+
+func (s *Schedule) timetable() (cron.Schedule, error) { return wire.Timetable((*wire.Schedule)(s)) }

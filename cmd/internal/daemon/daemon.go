@@ -23,6 +23,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
+	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/redact"
 )
@@ -188,9 +189,15 @@ func Command(s *cli.Streams, use, short, long, example string, start func(ctx co
 // startFaults takes the report of a check that only asks what stops a start.
 type startFaults struct{ strings.Builder }
 
+// ErrNoCluster says that a binary was built without the id of its cluster.
+var ErrNoCluster = errors.New("this binary pins no cluster")
+
 // blameConfig makes err wrong usage if the check finds a fault, too. Another start would fail again, so systemd must not try one.
 // The check does not run before the start, because a file may appear while a daemon waits.
 func blameConfig(err error, check func(*cli.Streams) error) error {
+	if errors.Is(err, enclave.ErrUnsupported) || errors.Is(err, ErrNoCluster) { // no configuration can mend the machine or the binary
+		return err
+	}
 	var faults startFaults
 	if !errors.Is(check(&cli.Streams{Out: &faults, Err: io.Discard}), cli.Ended(cli.ExitUsage)) {
 		return err

@@ -29,7 +29,7 @@ func Check(s *cli.Streams, file, pinned string) error {
 func pin(text string) (api.ID, error) {
 	id, err := api.ParseID(text)
 	if err != nil {
-		return id, fmt.Errorf("this binary pins no cluster: build it with -ldflags \"-X main.clusterID=<64 hex digits>\": %w", err)
+		return id, fmt.Errorf("%w (%w): build it with -ldflags \"-X main.clusterID=<64 hex digits>\"", daemon.ErrNoCluster, err)
 	}
 	return id, nil
 }
