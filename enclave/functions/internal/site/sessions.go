@@ -10,8 +10,9 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
-// SessionCalls is how many invocations one session takes.
-const SessionCalls = 1 << 15
+// SessionCalls is how many invocations one session takes. The second half is for clients that keep an ended session for wire.AskAgain.
+// That is enough for 50,000 calls a second.
+const SessionCalls = 1 << 19
 
 // processID names one process of the runtime. It is random.
 type processID [8]byte
