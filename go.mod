@@ -61,6 +61,7 @@ require (
 	github.com/hashicorp/golang-lru/v2 v2.0.0 // indirect
 	github.com/jackc/pgpassfile v1.0.0 // indirect
 	github.com/jackc/pgservicefile v0.0.0-20240606120523-5a60cdf6a761 // indirect
+	github.com/ncruces/wasm2go v0.4.22 // indirect
 	golang.org/x/term v0.47.0 // indirect
 )
 
@@ -91,3 +92,5 @@ require (
 	go.yaml.in/yaml/v3 v3.0.5
 	golang.org/x/tools v0.52.0
 )
+
+tool github.com/ncruces/wasm2go

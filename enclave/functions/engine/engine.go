@@ -8,15 +8,16 @@ import (
 	"sync"
 	"time"
 
-	quickjs "github.com/aperturerobotics/go-quickjs-wasi-reactor"
+	"github.com/claviger/claviger/enclave/functions/engine/internal/aot"
+	"github.com/claviger/claviger/enclave/functions/engine/internal/jsmodule"
 	"github.com/claviger/claviger/enclave/functions/engine/meter"
 	"github.com/claviger/claviger/enclave/internal/turns"
 	"github.com/tetratelabs/wazero"
 	"github.com/tetratelabs/wazero/api"
 )
 
-// Mode says how the JavaScript engine's WebAssembly runs. There is no automatic choice: inside EGo the compiler ends the
-// process unless the enclave was signed with executable heap.
+// Mode says how WebAssembly runs. There is no automatic choice: inside EGo the compiler ends the process unless the enclave was
+// signed with executable heap. A build with the tag aot needs neither for JavaScript: see [Engine.Translated].
 type Mode int
 
 // The modes. The zero Mode is refused.
@@ -50,6 +51,8 @@ type Config struct {
 	// write there decides what runs: it is for tools and the simulator, see KeptCode, and never for an enclave, whose disk is its
 	// adversary's. None by default.
 	Code string
+
+	untranslated bool // tests compare the translation with the Mode
 }
 
 func (c Config) withDefaults() (Config, error) {
@@ -90,26 +93,27 @@ func (c Config) withDefaults() (Config, error) {
 
 // Engine compiles the JavaScript engine once and serves any number of programs from it. It is safe for concurrent use.
 type Engine struct {
-	runtime   wazero.Runtime
-	mode      Mode
-	compiled  wazero.CompiledModule
-	kept      wazero.CompilationCache // nil without Config.Code
-	limits    Limits
-	maxDepth  int
-	callSlot  uint32    // of the host primitive, a C function pointer
-	rejects   uint32    // the same of trackRejection
-	sizes     uint32    // the same of a function that tells the size of a block of memory
-	base      *snapshot // a context with the prelude evaluated, from which every bundle starts
-	identity  [32]byte  // of module, mode and base, for images
-	permits   chan struct{}
-	large     *turns.Shares[*share] // of calls that take more than most
-	cpu       *cpu
-	spaces    spaces
-	pool      pool
-	life      context.Context // ended by Close
-	end       context.CancelFunc
-	closeOnce sync.Once
-	calls     sync.RWMutex // held for reading by every call: one that sleeps has no permit
+	runtime     wazero.Runtime
+	mode        Mode
+	compiled    wazero.CompiledModule   // with a translation, only its memory
+	translation *aot.Engine             // nil if wazero runs the JavaScript engine
+	kept        wazero.CompilationCache // nil without Config.Code
+	limits      Limits
+	maxDepth    int
+	callSlot    uint32    // of the host primitive, a C function pointer
+	rejects     uint32    // the same of trackRejection
+	sizes       uint32    // the same of a function that tells the size of a block of memory
+	base        *snapshot // a context with the prelude evaluated, from which every bundle starts
+	identity    [32]byte  // of module, mode and base, for images
+	permits     chan struct{}
+	large       *turns.Shares[*share] // of calls that take more than most
+	cpu         *cpu
+	spaces      spaces
+	pool        pool
+	life        context.Context // ended by Close
+	end         context.CancelFunc
+	closeOnce   sync.Once
+	calls       sync.RWMutex // held for reading by every call: one that sleeps has no permit
 }
 
 // New compiles and boots the JavaScript engine: about 0.7 s in Compiler mode. The context bounds that work only.
@@ -124,23 +128,25 @@ func New(ctx context.Context, cfg Config) (*Engine, error) {
 	var rc wazero.RuntimeConfig
 	switch cfg.Mode {
 	case Compiler:
-		// Depth is counted in WebAssembly frames; a frame takes up to some kilobytes of wazero's native stack, which
-		// ends at 50 MB. The interpreter's own ceiling is 2000 frames.
-		rc, e.maxDepth = wazero.NewRuntimeConfigCompiler(), 20_000
+		rc, e.maxDepth = wazero.NewRuntimeConfigCompiler(), maxFrames
 	case Interpreter:
-		rc, e.maxDepth = wazero.NewRuntimeConfigInterpreter(), 1900
+		rc, e.maxDepth = wazero.NewRuntimeConfigInterpreter(), 1900 // its own ceiling is 2000 frames
 	default:
 		return nil, fmt.Errorf("%w: Mode is %d, want Compiler or Interpreter", ErrConfig, cfg.Mode)
 	}
-	rewritten, err := meter.RewriteCorrected(quickjs.QuickJSWASM, corrections)
+	rewritten, err := jsmodule.Metered()
 	if err != nil {
 		return nil, fmt.Errorf("engine: instrument the JavaScript engine: %w", err)
 	}
 	rc = rc.WithDebugInfoEnabled(false).WithMemoryLimitPages(uint32(limits.Memory / pageSize))
-	if err = e.compile(ctx, rc, rewritten.Wasm, cfg.Code); err != nil {
+	module, translated := rewritten.Wasm, aot.Linked && !cfg.untranslated
+	if translated {
+		module, e.maxDepth = aot.MemoryModule(rewritten.MemoryMin), maxFrames
+	}
+	if err = e.compile(ctx, rc, module, cfg.Code); err != nil {
 		err = fmt.Errorf("engine: compile the JavaScript engine: %w", err)
 	} else {
-		err = e.boot(ctx, rewritten)
+		err = e.boot(ctx, rewritten, translated)
 	}
 	if err != nil {
 		_ = e.free(ctx)
@@ -216,7 +222,7 @@ func (e *Engine) closing() bool { return e.life.Err() != nil }
 func (e *Engine) release() { <-e.permits }
 
 // boot provides the module's imports, and takes the base snapshot.
-func (e *Engine) boot(ctx context.Context, rewritten *meter.Result) error {
+func (e *Engine) boot(ctx context.Context, rewritten *meter.Result, translated bool) error {
 	e.callSlot, e.rejects, e.sizes = rewritten.CallSlot, rewritten.RejectSlot, rewritten.SizeSlot
 	if err := instantiateWASI(ctx, e.runtime); err != nil {
 		return fmt.Errorf("engine: host module: %w", err)
@@ -232,10 +238,8 @@ func (e *Engine) boot(ctx context.Context, rewritten *meter.Result) error {
 	if _, err := b.Instantiate(ctx); err != nil {
 		return fmt.Errorf("engine: host module: %w", err)
 	}
-	for _, name := range exportNames {
-		if e.compiled.ExportedFunctions()[name] == nil {
-			return fmt.Errorf("engine: the JavaScript engine does not export %s", name)
-		}
+	if err := e.link(rewritten.Wasm, translated); err != nil {
+		return err
 	}
 	in, err := e.newInstance(ctx)
 	if err != nil {
@@ -247,7 +251,7 @@ func (e *Engine) boot(ctx context.Context, rewritten *meter.Result) error {
 	if e.base, err = e.bootstrap(ctx, in); err != nil {
 		return fmt.Errorf("engine: start the JavaScript engine: %w", st.failure(err))
 	}
-	e.identity = e.base.fingerprint(rewritten.Wasm, e.mode)
+	e.identity = e.base.fingerprint(rewritten.Wasm, e.scriptMode())
 	return nil
 }
 

@@ -5,7 +5,6 @@ import (
 	"fmt"
 
 	"github.com/claviger/claviger/enclave/functions/engine/meter"
-	"github.com/tetratelabs/wazero"
 	"github.com/tetratelabs/wazero/api"
 )
 
@@ -101,7 +100,7 @@ type instance struct {
 }
 
 func (e *Engine) newInstance(ctx context.Context) (*instance, error) {
-	mod, err := e.runtime.InstantiateModule(e.withMemory(ctx), e.compiled, wazero.NewModuleConfig().WithName("").WithStartFunctions())
+	mod, err := e.instantiate(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("engine: instantiate: %w", err)
 	}

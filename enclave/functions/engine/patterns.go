@@ -6,7 +6,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine/pattern"
 )
 
-// patternCall is the number of arguments by which the compiler of regular expressions calls the host (corrections.go). No call of a
+// patternCall is the number of arguments by which the compiler of regular expressions calls the host (package jsmodule). No call of a
 // script has as many.
 const patternCall = 1<<32 - 1
 

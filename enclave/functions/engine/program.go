@@ -101,8 +101,11 @@ func (e *Engine) Load(ctx context.Context, b Bundle) (*Program, error) {
 	st, ctx, cancel := newState(ctx, in, nil, &limits, limits.LoadDeadline)
 	defer cancel()
 	st.place, st.turn, st.past = at, turn, b.past()
-	p, err := e.evaluate(ctx, st, b)
-	if err != nil {
+	var p *Program
+	e.runScript(func() {
+		if p, err = e.evaluate(ctx, st, b); err == nil {
+			return
+		}
 		env := e.base.env
 		err = st.explain(ctx, &env, err)
 		if script, ok := errors.AsType[*ScriptError](err); ok {
@@ -110,6 +113,8 @@ func (e *Engine) Load(ctx context.Context, b Bundle) (*Program, error) {
 			script.logs = &logs
 			st.locate(ctx, &env, b.Code, script)
 		}
+	})
+	if err != nil {
 		return nil, withLimit(limits, err, limits.LoadDeadline, true)
 	}
 	return p, nil
@@ -175,7 +180,8 @@ func (p *Program) Call(ctx context.Context, function string, args []byte, host H
 	st, runCtx, cancel := newState(ctx, in, host, &p.limits, p.limits.Deadline)
 	defer cancel()
 	st.place, st.turn, st.past = at, turn, p.past
-	out, err := st.call(runCtx, p.snap.env, p.anew, function, args)
+	var out []byte
+	p.engine.runScript(func() { out, err = st.call(runCtx, p.snap.env, p.anew, function, args) })
 	err = withLimit(p.limits, err, p.limits.Deadline, false)
 	st.out.end()
 	st.codecs.end()

@@ -1,4 +1,4 @@
-package engine
+package jsmodule
 
 import "github.com/claviger/claviger/enclave/functions/engine/meter"
 

@@ -1,0 +1,8 @@
+//go:build !aot
+
+package aot
+
+// Linked reports whether this build has the translation.
+const Linked = false
+
+var generated bindings

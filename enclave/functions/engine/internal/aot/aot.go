@@ -1,0 +1,98 @@
+package aot
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"iter"
+
+	"github.com/tetratelabs/wazero"
+	"github.com/tetratelabs/wazero/api"
+)
+
+// Translator is the version of wasm2go whose output was reviewed for the guarantees of this package. The generator refuses others.
+const Translator = "v0.4.22"
+
+// MaxFrame bounds the size of a translated function's frame on Go's stack, in bytes. TestFrames checks the compiled code.
+const MaxFrame = 4 << 10
+
+// ErrStale means that the generated code is not the translation of the engine's module.
+var ErrStale = errors.New("the translated JavaScript engine is stale: run 'go generate ./enclave/functions/engine/internal/aot', and build again")
+
+// Digest identifies the translation of a module.
+func Digest(wasm []byte) string {
+	sum := sha256.Sum256(append([]byte("claviger/functions/engine/aot/v1\x00"+Translator+"\x00"), wasm...))
+	return hex.EncodeToString(sum[:])
+}
+
+// bindings connect this package with the generated code. The generator writes them.
+type bindings struct {
+	digest  string
+	imports []importName
+	start   func(*instance) // makes the translated module, and fills in memory, functions and globals
+}
+
+type importName struct{ module, name string }
+
+// Engine makes translated instances. It is safe for concurrent use.
+type Engine struct {
+	host []api.GoModuleFunction // in the order of bindings.imports
+}
+
+// Link connects the translation of wasm with the host modules of a runtime. It needs a build in which [Linked] is true.
+func Link(r wazero.Runtime, wasm []byte) (*Engine, error) {
+	if generated.digest != Digest(wasm) {
+		return nil, ErrStale
+	}
+	e := &Engine{}
+	for _, name := range generated.imports {
+		f := hostFunction(r, name)
+		if f == nil {
+			return nil, fmt.Errorf("the host does not provide %s.%s", name.module, name.name)
+		}
+		e.host = append(e.host, f)
+	}
+	return e, nil
+}
+
+func hostFunction(r wazero.Runtime, name importName) api.GoModuleFunction {
+	module := r.Module(name.module)
+	if module == nil {
+		return nil
+	}
+	definition := module.ExportedFunctionDefinitions()[name.name]
+	if definition == nil {
+		return nil
+	}
+	f, _ := definition.GoFunction().(api.GoModuleFunction)
+	return f
+}
+
+// MemoryModule returns a WebAssembly module that consists of one memory with the given initial number of pages.
+func MemoryModule(pages uint32) []byte {
+	const memorySection = 5
+	memories := binary.AppendUvarint([]byte{1, 0}, uint64(pages)) // one memory, without a maximum
+	return append(append([]byte("\x00asm\x01\x00\x00\x00"), memorySection, byte(len(memories))), memories...)
+}
+
+// Instantiate returns a translated instance that lives in a new instance of [MemoryModule]. Closing the result closes both.
+func (e *Engine) Instantiate(memory api.Module) (api.Module, error) {
+	in := &instance{Module: memory, host: e.host}
+	generated.start(in)
+	if !memory.Memory().Write(0, *in.memory) {
+		return nil, errors.New("the memory is too small for the translated module")
+	}
+	in.syncMemory()
+	return in, nil
+}
+
+// OnOwnStack runs f on a stack that is freed when f returns. Translated code recurses on Go's stack, which can grow to some MiB
+// and shrinks only slowly. Otherwise the goroutine of each idle connection could keep such a stack.
+//
+// f runs in a coroutine. Unlike a go statement, that wakes no thread, and passes a panic on to the caller.
+func OnOwnStack(f func()) {
+	run, _ := iter.Pull(func(func(struct{}) bool) { f() })
+	run()
+}
