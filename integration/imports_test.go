@@ -126,7 +126,7 @@ var house = map[string]rule{
 
 	"policy": {may: []string{"attest/azure", "attest/snp", "attest"}, pure: true},
 
-	"kds":         {may: []string{"policy", "attest", "attest/ear", "attest/oereport", "enclave/secret", "kds/api", "kds/derive", "kds/evidence", "kds/govern", "kds/state"}},
+	"kds":         {may: []string{"policy", "attest", "attest/ear", "attest/oereport", "enclave/secret", "kds/api", "kds/derive", "kds/evidence", "kds/govern", "kds/internal/authority", "kds/state"}},
 	"kds/api":     {pure: true},
 	"kds/derive":  {may: []string{"enclave/secret"}, pure: true},
 	"kds/state":   {may: []string{"kds/api", "kds/derive", "kds/govern"}, pure: true},
@@ -136,6 +136,7 @@ var house = map[string]rule{
 	"kds/tiles":   {may: []string{"kds/api"}},
 	"kds/node":    {may: []string{"*"}},
 
+	"kds/internal/authority":  {may: []string{"enclave/secret", "kds/api"}, pure: true},
 	"kds/node/nodetest":       {},
 	"kds/govern/governtest":   {may: []string{"kds/govern"}},
 	"kds/evidence":            {may: []string{"attest", "attest/pck", "attest/snp", "kds/api", "kds/state", "policy"}},

@@ -207,6 +207,10 @@ func checkContent(body api.AdminBody, level uint64) error {
 		if err = checkRegistersOf(b.Constraint); level < state.LevelDebugRoom {
 			err = fmt.Errorf("dropping registers needs feature level %d, the cluster is at %d; update all nodes first", state.LevelDebugRoom, level)
 		}
+	case *api.BindingsDrop, *api.TeamRights, *api.ClockLead:
+		if level < state.LevelSecrets {
+			err = fmt.Errorf("a statement of kind %s needs feature level %d, the cluster is at %d; update all nodes first", b.AdminKind(), state.LevelSecrets, level)
+		}
 	case *api.MovesAllowance:
 		if level < state.LevelMoves {
 			err = fmt.Errorf("a join key needs feature level %d, the cluster is at %d; update all nodes first", state.LevelMoves, level)

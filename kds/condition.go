@@ -86,9 +86,9 @@ func (c *condition) fresh(keyBound bool) error {
 	return c.rules.Fresh(keyBound)
 }
 
-// covers returns nil if there is such a key, or a *policy.Denied.
+// covers returns nil if there is such a key, or a *policy.Denied. The rules for keys say nothing of secrets and certificates.
 func (c *condition) covers(a ask) error {
-	if c.policy == nil {
+	if c.policy == nil || a.noKey != "" {
 		return nil
 	}
 	return c.rules.Covers(a.name, a.purpose.String())

@@ -3,11 +3,9 @@ package kds
 import (
 	"context"
 	"errors"
-	"slices"
 
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/derive"
-	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/state"
 	"github.com/claviger/claviger/policy"
 )
@@ -45,12 +43,18 @@ func (s *Service) hold(ctx context.Context, ev api.Evidence, req *api.HoldReques
 	claims := u.judged.Verified().Claims()
 	entry := &state.PutHold{Basis: u.basis(), Binding: u.binding, Kind: req.Holder.Kind, Name: req.Holder.Name,
 		Set: holdInState(req.Set), If: holdInState(req.If), TEE: string(claims.TEE), Measurement: claims.Code()}
+	proposed := state.Entry(entry)
 	now, changes, err := s.machine.TryHold(entry)
+	if claims.Debug && at.view.Level >= state.LevelSecrets {
+		debug := &state.PutDebugHold{PutHold: *entry}
+		proposed = debug
+		now, changes, err = s.machine.TryDebugHold(debug)
+	}
 	if changes {
 		if err := s.spendSteps(u, 1, true); err != nil {
 			return api.HoldReply{}, err
 		}
-		now, err = state.Commit[state.Holding](ctx, s.store.Submit, entry)
+		now, err = state.Commit[state.Holding](ctx, s.store.Submit, proposed)
 	}
 	if err != nil {
 		return api.HoldReply{}, err
@@ -178,21 +182,4 @@ func (s *Service) holdersOf(p *state.Policy) (list []api.PolicyHolder, more uint
 	list = append(list, retired...)
 	shown := min(len(list), maxListedHolders)
 	return list[:shown], uint64(len(list) - shown)
-}
-
-// revisionHolds is the first revision of the API whose clients read a retirement that gives holders up.
-const revisionHolds = 11
-
-// withoutOverrides leaves out the statements that an earlier client cannot read. A client accepts gaps, but it needs the last statement.
-func withoutOverrides(p api.Policy) (api.Policy, error) {
-	unreadable := func(text string) bool {
-		st, err := govern.Parse([]byte(text))
-		return err == nil && st.GivesUpHolders()
-	}
-	if unreadable(p.Steps[len(p.Steps)-1].Statement) {
-		return api.Policy{}, api.NewProblem(api.CodeClientOutdated, "update the client: the last statement of this policy is a retirement with --gone or --lose-data-unsafe")
-	}
-	p.Steps = slices.DeleteFunc(p.Steps, func(s api.PolicyStep) bool { return unreadable(s.Statement) })
-	p.Open = slices.DeleteFunc(p.Open, func(o api.PolicyProposal) bool { return unreadable(o.Statement) })
-	return p, nil
 }

@@ -2,6 +2,7 @@ package kds
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -46,7 +47,9 @@ func (s *Service) govern(ctx context.Context, req api.StatementRequest) (api.Sta
 		return api.StatementReply{}, refuseStatement(stageForm, err)
 	}
 	if st.Document != nil {
-		if err := st.Document.Check(); err != nil {
+		team, _, _ := govern.SplitName(st.Document.Policy)
+		rights := s.machine.Rights(team)
+		if err := cmp.Or(st.Document.Check(), st.Document.Certificates.Within(&rights)); err != nil {
 			return api.StatementReply{}, refuseStatement(stageContent, err)
 		}
 	}
@@ -103,7 +106,7 @@ func stageOf(err error) string {
 		stage string
 	}{
 		{state.ErrApprover, stageSignatures}, {state.ErrWithdrawn, stageSignatures}, {state.ErrTeam, stageSignatures}, {state.ErrEpoch, stageEpoch}, {state.ErrOvertaken, stageSequence},
-		{state.ErrPolicy, stageCluster},
+		{state.ErrSecretVersion, stageSequence}, {state.ErrPolicy, stageCluster},
 	} {
 		if errors.Is(err, e.err) {
 			return e.stage
@@ -138,10 +141,39 @@ func (s *Service) policy(ctx context.Context, which string) (api.Policy, error) 
 	if !ok {
 		return api.Policy{}, state.ErrPolicy
 	}
-	if api.Reader(ctx) < revisionHolds {
-		return withoutOverrides(describePolicy(view, p))
+	return forReader(describePolicy(view, p), p.InForce.Number, api.Reader(ctx))
+}
+
+// The first revisions of the API whose clients read a retirement that gives holders up, and a document with writers or certificates.
+const (
+	revisionHolds   = 11
+	revisionSecrets = 12
+)
+
+// forReader leaves out the statements that an earlier client cannot read. A client accepts gaps, but it needs the last statement and the
+// one whose document is in force.
+func forReader(p api.Policy, inForce, reader uint64) (api.Policy, error) {
+	if reader >= revisionSecrets {
+		return p, nil
 	}
-	return describePolicy(view, p), nil
+	tooNew := func(text string) string {
+		switch st, err := govern.Parse([]byte(text)); {
+		case err != nil:
+		case st.GivesUpHolders() && reader < revisionHolds:
+			return "the last statement of this policy is a retirement with --gone or --lose-data-unsafe"
+		case st.Document != nil && st.Document.HasSecretsOrCertificates():
+			return "this policy has writers or certificates"
+		}
+		return ""
+	}
+	for _, s := range p.Steps {
+		if why := tooNew(s.Statement); why != "" && (s.Number == p.Accepted || s.Number == inForce) {
+			return api.Policy{}, api.NewProblem(api.CodeClientOutdated, "update the client: "+why)
+		}
+	}
+	p.Steps = slices.DeleteFunc(p.Steps, func(s api.PolicyStep) bool { return tooNew(s.Statement) != "" })
+	p.Open = slices.DeleteFunc(p.Open, func(o api.PolicyProposal) bool { return tooNew(o.Statement) != "" })
+	return p, nil
 }
 
 // maxShownPast bounds the earlier statements in a reply, in bytes, so that all of

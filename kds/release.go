@@ -1,6 +1,7 @@
 package kds
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,7 +28,7 @@ const attempts = 3
 // the reply is zero.
 func (s *Service) Release(ctx context.Context, ev api.Evidence, req api.KeyRequest) (api.KeyReply, error) {
 	placed := false // in the pace of the policy and the quotas; a decision that is made again keeps its place
-	reply, err := settle(ctx, s, func() (api.KeyReply, error) { return s.release(ctx, ev, req, &placed) })
+	reply, err := settle(ctx, s, func() (api.KeyReply, error) { return s.releaseKey(ctx, ev, &req, &placed) })
 	return reply, s.finish("release", err)
 }
 
@@ -52,7 +53,7 @@ func (s *Service) reconsider(ctx context.Context, applied uint64, err error) (bo
 		return moved, err
 	}
 	switch problemOf(err).Code {
-	case api.CodeEvidenceRefused, api.CodePolicyDenied, api.CodeNotFound:
+	case api.CodeEvidenceRefused, api.CodePolicyDenied, api.CodeNotFound, api.CodeNoSecret, api.CodeUnconfirmed:
 	default:
 		return false, err
 	}
@@ -62,79 +63,102 @@ func (s *Service) reconsider(ctx context.Context, applied uint64, err error) (bo
 	return s.machine.Applied() != applied, err
 }
 
-// release is the whole of a release: everything that stands between evidence
-// and a key is in these lines, in this order.
-func (s *Service) release(ctx context.Context, ev api.Evidence, req api.KeyRequest, placed *bool) (api.KeyReply, error) {
+func (s *Service) releaseKey(ctx context.Context, ev api.Evidence, req *api.KeyRequest, placed *bool) (api.KeyReply, error) {
 	ask, err := parseAsk(req.Check(), req.Constraint, req.Name, req.Purpose)
 	if err != nil {
 		return api.KeyReply{}, err
 	}
-	view, _, err := s.live()
+	var key secret.Key
+	defer func() { key.Destroy() }()
+	g, err := s.release(ctx, ev, ask, placed, func(g *grant) (err error) {
+		g.version, key, err = s.derive(g.view, ask, g.condition, g.realm, req.Version)
+		return err
+	})
 	if err != nil {
 		return api.KeyReply{}, err
+	}
+	return api.KeyReply{
+		Key: key.Reveal(), Purpose: ask.purpose.String(), Constraint: ask.constraint.String(), Name: ask.name,
+		Realm: string(g.realm), Version: g.version, ClusterID: g.view.ClusterID, Epoch: g.view.Epoch, Receipt: *g.receipt,
+	}, nil
+}
+
+// grant is a decision to release a key, a secret or a certificate.
+type grant struct {
+	view      state.View
+	manifest  *api.Manifest
+	judged    *evidence.Assessment
+	condition condition
+	realm     derive.Realm
+	version   api.Version // for the record; the caller of release sets it
+	requestID [16]byte    // of the record
+	receipt   *api.Receipt
+}
+
+// release is the whole of a release: everything that stands between evidence
+// and a key, a secret or a certificate is in these lines, in this order. The
+// caller replies with what find has found, and only if release returns no error.
+func (s *Service) release(ctx context.Context, ev api.Evidence, ask ask, placed *bool, find func(*grant) error) (*grant, error) {
+	view, manifest, err := s.live()
+	if err != nil {
+		return nil, err
 	}
 	// 1. Authenticate: the evidence is genuine, by collateral that cannot go
 	// back, and made for this very channel, so nobody relays another's.
 	a, err := s.judge.Assess(ctx, ev.Quote, ev.Collateral, evidence.ForChannel)
 	if err != nil {
-		return api.KeyReply{}, err
+		return nil, err
 	}
 	claims := a.Verified().Claims()
 	if err := checkBound(claims, &ev); err != nil {
-		return api.KeyReply{}, err
+		return nil, err
 	}
 	// 2. Check: what is genuine is also what the constraint asks for, or the
 	// policy as it is now. Only evidence that passes may write to the log.
 	condition, err := s.condition(ask.constraint)
 	if err != nil {
-		return api.KeyReply{}, err
+		return nil, err
 	}
 	if err := condition.covers(ask); err != nil {
-		return api.KeyReply{}, err
+		return nil, err
 	}
 	if err := condition.fresh(ev.KeyBound()); err != nil {
-		return api.KeyReply{}, err
+		return nil, err
 	}
 	if err := condition.admits(a.Verified(), a.Now()); err != nil {
-		return api.KeyReply{}, err
+		return nil, err
 	}
 	if err := a.Replicate(ctx, s.store.Submit, view.Epoch); err != nil {
-		return api.KeyReply{}, err
+		return nil, err
 	}
-	// 3. Derive, in the realm that follows from the evidence.
-	realm := derive.RealmOf(claims.Root.Simulated, claims.Debug)
-	version, key, err := s.derive(view, ask, condition, realm, req.Version)
-	if err != nil {
-		return api.KeyReply{}, err
+	// 3. Find what was asked for, in the realm that follows from the evidence.
+	g := &grant{view: view, manifest: manifest, judged: a, condition: condition, realm: derive.RealmOf(claims.Root.Simulated, claims.Debug)}
+	if err := find(g); err != nil {
+		return nil, err
 	}
-	defer key.Destroy()
 	// 4. Record: committed by a majority under unchanged policy, collateral
-	// and epoch, or there is no key.
+	// and epoch, or nothing is released.
 	if err := s.ration(condition, a, claims.Platform, *placed); err != nil {
-		return api.KeyReply{}, err
+		return nil, err
 	}
 	*placed = true
-	receipt, err := s.record(ctx, view, a, condition, recordOf(view, a, &claims, ask, realm, version))
-	if err != nil {
-		return api.KeyReply{}, err
+	if err := s.record(ctx, g, ask, &claims); err != nil {
+		return nil, err
 	}
 	s.seen.remember(condition, a, ev.KeyBound())
 	s.firmware.see(&condition, ask, &claims, a.Now())
 	if asks := condition.binding.Text; s.judge.Unseen(a, asks) {
 		s.judge.See(a, asks, condition.rule())
 	}
-	// 5. Reply.
-	return api.KeyReply{
-		Key: key.Reveal(), Purpose: ask.purpose.String(), Constraint: ask.constraint.String(), Name: ask.name,
-		Realm: string(realm), Version: version, ClusterID: view.ClusterID, Epoch: view.Epoch, Receipt: *receipt,
-	}, nil
+	return g, nil
 }
 
-// ask is a parsed request for a key.
+// ask is a parsed request for a key, a secret or a certificate.
 type ask struct {
 	constraint policy.Constraint
 	name       string
-	purpose    derive.Purpose
+	purpose    derive.Purpose // of a key
+	noKey      string         // api.RecordSecret or api.RecordCertificate; empty for a key
 }
 
 // parseAsk parses the parts of a request whose bounds were checked with the
@@ -151,7 +175,7 @@ func parseAsk(bounds error, constraint, name, purpose string) (ask, error) {
 	if err != nil {
 		return ask{}, err
 	}
-	return ask{c, name, p}, nil
+	return ask{constraint: c, name: name, purpose: p}, nil
 }
 
 // resolve turns a requested version, in which 0 means current, into one that
@@ -205,50 +229,54 @@ func (s *Service) derive(view state.View, a ask, b condition, realm derive.Realm
 }
 
 // recordOf says what is released, to whom, and by which decision.
-func recordOf(view state.View, a *evidence.Assessment, claims *attest.Claims, ask ask, realm derive.Realm, v api.Version) api.Record {
-	_, collateral := a.Collateral()
+func recordOf(g *grant, claims *attest.Claims, ask ask) api.Record {
+	_, collateral := g.judged.Collateral()
 	return api.Record{
-		Label: api.RecordLabel, ClusterID: view.ClusterID, Epoch: view.Epoch, Realm: string(realm),
-		Constraint: ask.constraint.String(), Name: ask.name, Purpose: ask.purpose.String(),
-		Generation: v.Generation, Counter: v.Counter, Collateral: collateral, NodePolicy: view.NodePolicy,
+		Label: api.RecordLabel, ClusterID: g.view.ClusterID, Epoch: g.view.Epoch, RequestID: g.requestID, Realm: string(g.realm),
+		Constraint: ask.constraint.String(), Name: ask.name, Purpose: cmp.Or(ask.noKey, ask.purpose.String()),
+		Generation: g.version.Generation, Counter: g.version.Counter, Collateral: collateral, NodePolicy: g.view.NodePolicy,
 		TEE: string(claims.TEE), Measurement: measurement(claims), Platform: claims.Platform.ID(),
-		Status: string(claims.TCB.Status), Time: a.Now().Unix(),
+		Status: string(claims.TCB.Status), Time: g.judged.Now().Unix(),
 	}
 }
 
-// record commits a release and returns the receipt. rec gets its request id
-// here.
-func (s *Service) record(ctx context.Context, view state.View, a *evidence.Assessment, b condition, rec api.Record) (*api.Receipt, error) {
-	id, err := secret.Random(len(rec.RequestID))
+// record commits a release, and gives the grant its request id and its receipt.
+func (s *Service) record(ctx context.Context, g *grant, ask ask, claims *attest.Claims) error {
+	id, err := secret.Random(len(g.requestID))
 	if err != nil {
-		return nil, err
+		return err
 	}
-	copy(rec.RequestID[:], id.Reveal())
+	copy(g.requestID[:], id.Reveal())
+	rec, view := recordOf(g, claims, ask), &g.view
 	raw, err := rec.Marshal()
 	if err != nil {
-		return nil, err
+		return err
 	}
 	opening, err := s.secrets.opening(rec.Generation, rec.RequestID)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	key, version := a.Collateral()
-	at, err := s.commit(ctx, view, b.entry(&state.Release{
+	used := rec.Counter
+	if ask.noKey != "" {
+		used = 0 // the build holds no key of any counter
+	}
+	key, version := g.judged.Collateral()
+	at, err := s.commit(ctx, g.view, g.condition.entry(&state.Release{
 		Epoch: view.Epoch, Generation: rec.Generation, NodePolicy: view.NodePolicy,
 		CollateralKey: key, CollateralVersion: version, Leaf: api.Commitment(opening, raw),
-	}, a, rec.Counter))
+	}, g.judged, used))
 	if err != nil {
-		return nil, err
+		return err
 	}
 	proof := at.proof(at.index)
-	r := &api.Receipt{
+	g.receipt = &api.Receipt{
 		Record: raw, Opening: opening, Index: at.index, TreeSize: at.Size, RootHash: at.Root,
 		Signature: at.signature, Epoch: view.Epoch, ClusterID: view.ClusterID, Proof: make([]api.ID, len(proof)),
 	}
 	for i, h := range proof {
-		r.Proof[i] = h
+		g.receipt.Proof[i] = h
 	}
-	return r, nil
+	return nil
 }
 
 // measurement returns what identifies the code in a record: MRENCLAVE or MRTD, and of other machines all that does.

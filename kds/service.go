@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/sync/singleflight"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/internal/gather"
@@ -128,7 +129,9 @@ type Service struct {
 	records gather.Group[*recording, place]          // of releases, likewise
 	listing chan struct{}                            // see listTurn
 
-	firmware firmwareWatch
+	firmware    firmwareWatch
+	authorities authorities
+	telling     singleflight.Group // of this node's clock
 }
 
 // founded is what a service has checked about the cluster it serves.

@@ -19,7 +19,7 @@ const (
 	// MaxServers bounds the servers of a configuration, nonvoters included.
 	MaxServers = 64
 
-	snapshotLimit = 448 << 20
+	snapshotLimit = 520 << 20
 
 	maxAppendEntries = 64 // entries in one AppendEntries request
 	maxAppendFrame   = maxAppendEntries*(MaxEntry+64) + 4096

@@ -22,6 +22,9 @@ const (
 	AdminMoves      = "moves"     // from feature level 12 on
 
 	AdminDropRegisters = "drop-registers" // from feature level 12 on
+	AdminDropBindings  = "drop-bindings"  // from feature level 14 on
+	AdminTeamRights    = "team-rights"    // likewise
+	AdminClockLead     = "clock-lead"     // likewise
 )
 
 // ErrAdmin says that an admin statement is not one that operators should sign
@@ -42,7 +45,8 @@ type AdminStatement struct {
 }
 
 // AdminBody is what a statement does: *NodePolicyChange, *Ticket, *RemoveSlot,
-// *Stop, *Team, *OperatorsChange, *RegistersConfirmation, *RegistersDrop, *ReleaseQuotas or *MovesAllowance.
+// *Stop, *Team, *OperatorsChange, *RegistersConfirmation, *RegistersDrop, *BindingsDrop, *ReleaseQuotas,
+// *MovesAllowance, *TeamRights or *ClockLead.
 type AdminBody interface {
 	AdminKind() string
 	Check() error // bounds, as far as they can be seen without the state
@@ -222,6 +226,12 @@ func (s *AdminStatement) Open() (AdminBody, error) {
 		body = new(ReleaseQuotas)
 	case AdminMoves:
 		body = new(MovesAllowance)
+	case AdminDropBindings:
+		body = new(BindingsDrop)
+	case AdminTeamRights:
+		body = new(TeamRights)
+	case AdminClockLead:
+		body = new(ClockLead)
 	default:
 		return nil, fmt.Errorf("%w: unknown kind %.40q", ErrAdmin, s.Kind)
 	}

@@ -68,7 +68,7 @@ func checkKey(constraint, name, purpose string) error {
 }
 
 // KeyReply carries a key. Key holds raw bytes in the standard form of the
-// purpose: the bytes themselves, a 32-byte X25519 scalar (x25519, age) or a
+// purpose: the bytes themselves, a 32-byte scalar (x25519, age, p256) or a
 // 32-byte RFC 8032 seed. Formatting a reply never prints it.
 type KeyReply struct {
 	Key        []byte  `json:"key"`
@@ -120,7 +120,7 @@ func (r *PublicKeyRequest) Check() error { return checkKey(r.Constraint, r.Name,
 // PublicKeyReply carries a public key, signed by the cluster identity key
 // together with what it is bound to and whether that can change.
 type PublicKeyReply struct {
-	PublicKey  []byte  `json:"public_key"`          // 32 bytes, x25519 or ed25519
+	PublicKey  []byte  `json:"public_key"`          // 32 bytes; for p256 the uncompressed point, 65 bytes
 	Recipient  string  `json:"recipient,omitempty"` // age1…, for purpose age
 	Purpose    string  `json:"purpose"`
 	Constraint string  `json:"constraint"` // canonical

@@ -110,8 +110,8 @@ type Usage struct {
 
 // PolicyUse says that a build got keys of a counter.
 type PolicyUse struct {
-	Day     string `json:"day"` // the last one on which it did, as in 2027-01-15
-	Counter uint64 `json:"counter"`
+	Day     string `json:"day"`     // the last one on which it did, as in 2027-01-15
+	Counter uint64 `json:"counter"` // 0: secrets or certificates, which have no counter
 	Build
 }
 

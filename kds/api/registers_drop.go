@@ -1,6 +1,9 @@
 package api
 
-import "fmt"
+import (
+	"bytes"
+	"fmt"
+)
 
 // RegistersDrop removes all registers of a constraint for good, and frees their room. The constraint can never have a register again, so
 // its stores stay closed and no host can bring an old state back.
@@ -18,4 +21,52 @@ func (d *RegistersDrop) Check() error {
 		return fmt.Errorf("%w: a constraint of %d bytes", ErrAdmin, len(d.Constraint))
 	}
 	return nil
+}
+
+// MaxBindings is how many bindings one BindingsDrop or BindingList has.
+const MaxBindings = 1024
+
+// BindingsDrop is RegistersDrop for constraints whose text the operators do not know. A BindingList has their ids.
+type BindingsDrop struct {
+	_   struct{} `cbor:",toarray"`
+	IDs []ID     `json:"ids"` // sorted, distinct
+}
+
+// AdminKind returns AdminDropBindings.
+func (*BindingsDrop) AdminKind() string { return AdminDropBindings }
+
+// Check reports the first thing wrong.
+func (d *BindingsDrop) Check() error {
+	if len(d.IDs) == 0 || len(d.IDs) > MaxBindings {
+		return fmt.Errorf("%w: %d bindings, write 1 to %d", ErrAdmin, len(d.IDs), MaxBindings)
+	}
+	for i := 1; i < len(d.IDs); i++ {
+		if bytes.Compare(d.IDs[i-1][:], d.IDs[i][:]) >= 0 {
+			return fmt.Errorf("%w: the ids of bindings are sorted and distinct", ErrAdmin)
+		}
+	}
+	return nil
+}
+
+// BindingsRequest asks which constraints have registers; POST /v1/registers/bindings. The cluster knows only their hashes.
+type BindingsRequest struct {
+	After ID `json:"after,omitzero" since:"12"` // BindingList.Next of the page before
+}
+
+// Check returns nil.
+func (*BindingsRequest) Check() error { return nil }
+
+// BindingList is a page of the constraints that have registers or removed names, sorted by id.
+type BindingList struct {
+	Bindings []Binding `json:"bindings,omitempty" since:"12"`
+	Next     ID        `json:"next,omitzero" since:"12"` // zero on the last page
+}
+
+// Binding says how much room a constraint takes.
+type Binding struct {
+	ID        ID     `json:"id,omitzero" since:"12"`      // see derive.Registers
+	Number    uint64 `json:"number,omitempty" since:"12"` // in the order of their first registers, from 1
+	Registers uint64 `json:"registers,omitempty" since:"12"`
+	Removed   uint64 `json:"removed,omitempty" since:"12"`
+	Debug     bool   `json:"debug,omitempty" since:"12"` // it accepts debug enclaves
 }

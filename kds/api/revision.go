@@ -25,7 +25,8 @@ import (
 //	10 lists of up to MaxLongList accepted states, and Cluster.Node
 //	11 holds, Usage.Holders, moves of nodes and boots that wait in Cluster, AdminRequest.Then,
 //	   Cluster.Firmware, NextEvaluation.Product, and the list of what depends on a firmware
-func KnownRevision() uint64 { return 11 }
+//	12 stored secrets, certificates, CodeNoSecret, CodeUnconfirmed, and the list of bindings
+func KnownRevision() uint64 { return 12 }
 
 // Revision is a revision that an earlier release speaks. It stays as it is.
 //

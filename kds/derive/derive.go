@@ -125,31 +125,31 @@ func (r Root) expand(p Params) (secret.Key, error) {
 
 // Key derives the private or symmetric key that p names, in the standard raw
 // form of its purpose: the bytes themselves for raw and aes-256, the RFC 8032
-// seed for ed25519, the scalar for age, and for x25519 the private key that
+// seed for ed25519, the scalar for age, and for x25519 and p256 the private key that
 // HPKE DeriveKeyPair makes of the derived bytes (RFC 9180 section 7.1.3), as
 // SerializePrivateKey writes it. p.Realm must come from verified evidence.
 func (r Root) Key(p Params) (secret.Key, error) {
 	okm, err := r.expand(p)
-	if err != nil || p.Purpose != X25519 {
+	if err != nil || p.Purpose != X25519 && p.Purpose != P256 {
 		return okm, err
 	}
 	defer okm.Destroy()
 	ikm := okm.Reveal()
 	defer clear(ikm)
-	pair, err := hpke.DHKEM(ecdh.X25519()).DeriveKeyPair(ikm)
+	pair, err := hpke.DHKEM(p.Purpose.curve()).DeriveKeyPair(ikm)
 	if err != nil {
-		return secret.Key{}, fmt.Errorf("derive: x25519: %w", err)
+		return secret.Key{}, fmt.Errorf("derive: %s: %w", p.Purpose, err)
 	}
 	scalar, err := pair.Bytes()
 	if err != nil {
-		return secret.Key{}, fmt.Errorf("derive: x25519: %w", err)
+		return secret.Key{}, fmt.Errorf("derive: %s: %w", p.Purpose, err)
 	}
 	defer clear(scalar)
 	return secret.New(scalar)
 }
 
 // Public derives the public half of the key that p names: 32 bytes for
-// x25519, ed25519 and age. Other purposes are ErrNoHalf.
+// x25519, ed25519 and age, and the uncompressed point for p256. Other purposes are ErrNoHalf.
 func (r Root) Public(p Params) ([]byte, error) {
 	if !p.Purpose.Asymmetric() {
 		return nil, fmt.Errorf("%w: %s", ErrNoHalf, p.Purpose)
@@ -166,11 +166,18 @@ func (r Root) Public(p Params) ([]byte, error) {
 		defer clear(private)
 		return []byte(private.Public().(ed25519.PublicKey)), nil
 	}
-	private, err := ecdh.X25519().NewPrivateKey(raw)
+	private, err := p.Purpose.curve().NewPrivateKey(raw)
 	if err != nil {
 		return nil, fmt.Errorf("derive: %s: %w", p.Purpose, err)
 	}
 	return private.PublicKey().Bytes(), nil
+}
+
+func (p Purpose) curve() ecdh.Curve {
+	if p == P256 {
+		return ecdh.P256()
+	}
+	return ecdh.X25519()
 }
 
 // Key is that of a Root, for a single key.

@@ -31,19 +31,20 @@ var (
 	X25519  = Purpose{"x25519", 32}  // 32-byte input of HPKE DeriveKeyPair, DHKEM(X25519, HKDF-SHA256)
 	Ed25519 = Purpose{"ed25519", 32} // RFC 8032 seed
 	Age     = Purpose{"age", 32}     // scalar of an age X25519 identity
+	P256    = Purpose{"p256", 32}    // 32-byte input of HPKE DeriveKeyPair, DHKEM(P-256, HKDF-SHA256); for ECDSA
 )
 
-// ParsePurpose reads "raw/1" to "raw/64", "aes-256", "x25519", "ed25519" or
-// "age". There is one spelling of each.
+// ParsePurpose reads "raw/1" to "raw/64", "aes-256", "x25519", "ed25519",
+// "age" or "p256". There is one spelling of each.
 func ParsePurpose(text string) (Purpose, error) {
-	for _, p := range []Purpose{AES256, X25519, Ed25519, Age} {
+	for _, p := range []Purpose{AES256, X25519, Ed25519, Age, P256} {
 		if text == p.text {
 			return p, nil
 		}
 	}
 	digits, ok := strings.CutPrefix(text, "raw/")
 	if !ok {
-		return Purpose{}, fmt.Errorf("%w %.40q: use raw/1 to raw/%d, aes-256, x25519, ed25519 or age", ErrPurpose, text, MaxRaw)
+		return Purpose{}, fmt.Errorf("%w %.40q: use raw/1 to raw/%d, aes-256, x25519, ed25519, p256 or age", ErrPurpose, text, MaxRaw)
 	}
 	n, err := strconv.Atoi(digits)
 	if err != nil || n < 1 || n > MaxRaw || strconv.Itoa(n) != digits {
@@ -59,7 +60,7 @@ func (p Purpose) String() string { return p.text }
 func (p Purpose) Size() int { return p.size }
 
 // Asymmetric reports whether the purpose has a public half.
-func (p Purpose) Asymmetric() bool { return p == X25519 || p == Ed25519 || p == Age }
+func (p Purpose) Asymmetric() bool { return p == X25519 || p == Ed25519 || p == Age || p == P256 }
 
 // Realm separates what hardware vouches for from simulation, and production
 // from debug enclaves. It follows from the evidence; a request cannot choose.

@@ -2,6 +2,7 @@ package govern
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -32,6 +33,10 @@ type Document struct {
 	Approvers Approvers     `json:"approvers" yaml:"approvers"`
 	Limits    *Limits       `json:"limits,omitempty" yaml:"limits,omitempty,flow"`
 	Frozen    bool          `json:"frozen,omitempty" yaml:"frozen,omitempty"` // the document is the last one, for ever
+
+	// Writers are public SSH keys. Each of them alone stores and deletes the policy's secrets, as the approvers' threshold does.
+	Writers      []string      `json:"writers,omitempty" yaml:"writers,omitempty"`
+	Certificates *Certificates `json:"certificates,omitempty" yaml:"certificates,omitempty"`
 }
 
 // What evidence has to be bound to, in Document.Freshness.
@@ -74,21 +79,33 @@ func (d *Document) Normal() (*Document, error) {
 		limits := *d.Limits
 		n.Limits = &limits
 	}
-	n.Approvers.Keys = orNil(slices.Clone(d.Approvers.Keys))
+	n.Certificates = d.Certificates.normal()
 	for i := range n.Allow {
 		n.Allow[i] = n.Allow[i].normal()
 	}
 	for i := range n.Keys {
 		n.Keys[i].Purposes = orNil(n.Keys[i].Purposes)
 	}
-	for i, text := range n.Approvers.Keys {
-		key, err := ParseKey(text)
-		if err != nil {
-			return nil, refuse(fmt.Sprintf("approvers.keys, entry %d", i+1), "%v", err)
-		}
-		n.Approvers.Keys[i] = key.String()
+	var err error
+	if n.Approvers.Keys, err = normalKeys("approvers.keys", d.Approvers.Keys); err != nil {
+		return nil, err
+	}
+	if n.Writers, err = normalKeys("writers", d.Writers); err != nil {
+		return nil, err
 	}
 	return &n, n.Check()
+}
+
+// normalKeys returns public SSH keys in their one spelling.
+func normalKeys(place string, list []string) (normal []string, err error) {
+	for i, text := range list {
+		key, err := ParseKey(text)
+		if err != nil {
+			return nil, refuse(fmt.Sprintf("%s, entry %d", place, i+1), "%v", err)
+		}
+		normal = append(normal, key.String())
+	}
+	return normal, nil
 }
 
 func orNil[S ~[]E, E any](s S) S {
@@ -130,7 +147,15 @@ func (d *Document) Check() error {
 			return refuse(fmt.Sprintf("keys, rule %d", i+1), "%v", err)
 		}
 	}
-	return d.Approvers.check()
+	if len(d.Writers) > MaxApprovers {
+		return refuse("writers", "%d keys, there may be %d", len(d.Writers), MaxApprovers)
+	}
+	return cmp.Or(d.Approvers.check(), checkKeys("writers", d.Writers), d.Certificates.check())
+}
+
+// HasSecretsOrCertificates reports whether a document has fields that need feature level 14.
+func (d *Document) HasSecretsOrCertificates() bool {
+	return len(d.Writers) > 0 || d.Certificates != nil
 }
 
 // SplitName takes the name of a policy apart.
@@ -146,7 +171,7 @@ func (k *KeyRule) check() error {
 	}
 	for i, p := range k.Purposes {
 		if _, err := derive.ParsePurpose(p); err != nil {
-			return fmt.Errorf("purposes: %.40q is none; there are raw/1 to raw/64, aes-256, x25519, ed25519 and age", p)
+			return fmt.Errorf("purposes: %.40q is none; there are raw/1 to raw/64, aes-256, x25519, ed25519, p256 and age", p)
 		}
 		if slices.Contains(k.Purposes[:i], p) {
 			return fmt.Errorf("purposes: %s stands twice", p)
@@ -167,17 +192,22 @@ func (a *Approvers) check() error {
 	if a.Threshold == 0 || a.Threshold > uint64(len(a.Keys)) {
 		return refuse("approvers.threshold", "%d of %d keys; write 1 to %d", a.Threshold, len(a.Keys), len(a.Keys))
 	}
+	return checkKeys("approvers.keys", a.Keys)
+}
+
+// checkKeys wants distinct public SSH keys in their one spelling.
+func checkKeys(place string, list []string) error {
 	var seen []string
-	for i, text := range a.Keys {
+	for i, text := range list {
 		key, err := ParseKey(text)
 		if err != nil {
-			return refuse(fmt.Sprintf("approvers.keys, entry %d", i+1), "%v", err)
+			return refuse(fmt.Sprintf("%s, entry %d", place, i+1), "%v", err)
 		}
 		if key.String() != text {
-			return refuse(fmt.Sprintf("approvers.keys, entry %d", i+1), "write %q", key)
+			return refuse(fmt.Sprintf("%s, entry %d", place, i+1), "write %q", key)
 		}
 		if slices.Contains(seen, string(key.Wire)) {
-			return refuse("approvers.keys", "%s stands twice; nobody signs for two", key.Fingerprint())
+			return refuse(place, "%s stands twice; nobody signs for two", key.Fingerprint())
 		}
 		seen = append(seen, string(key.Wire))
 	}

@@ -140,6 +140,19 @@ func Differences(old, d *Document) []string {
 	if a, b := limitText(before.Limits), limitText(d.Limits); a != b {
 		say("releases  %s", b)
 	}
+	for _, key := range d.Writers {
+		if !slices.Contains(before.Writers, key) {
+			say("writer    of secrets, alone: %s", key)
+		}
+	}
+	for _, key := range before.Writers {
+		if !slices.Contains(d.Writers, key) {
+			say("no longer a writer: %s", key)
+		}
+	}
+	if a, b := before.Certificates.words(), d.Certificates.words(); a != b {
+		say("certificates %s", b)
+	}
 	if d.Frozen {
 		say("FREEZES the policy: nothing of this can be changed any more, by nobody")
 	}

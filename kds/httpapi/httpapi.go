@@ -39,6 +39,7 @@ type Ledger interface {
 
 // Public is the whole list of endpoints that answer a client without evidence. They reveal no secret.
 var Public = []string{
+	"GET /v1/certificates/bundle",
 	"GET /v1/cluster",
 	"GET /v1/log/checkpoint",
 	"GET /v1/log/leaves/{from}", // commitments
@@ -52,7 +53,11 @@ var Public = []string{
 	"POST /v1/policies/usage", // only an approver's signature opens it
 	"GET /v1/policies/{id}",
 	"GET /v1/policies/{team}/{name}",
-	"POST /v1/registers/count", // how many there are and how far one is, and not what they hold
+	"POST /v1/registers/count",    // how many there are and how far one is, and not what they hold
+	"POST /v1/registers/bindings", // hashes of constraints
+	"POST /v1/secrets/draft",      // a new key, which opens no stored secret
+	"POST /v1/secrets/list",       // only a signature or evidence opens it
+	"POST /v1/secrets/write",      // what counts is the writers' signatures
 	"GET /v1/openapi.json",
 	"GET /.well-known/jwks.json",
 }
@@ -113,6 +118,13 @@ var routes = []route{
 	{http.MethodGet, "/v1/policies/{team}/{name}", 0, (*handler).policy},
 	{http.MethodPost, "/v1/registers", api.MaxRegisterBody, (*handler).registers},
 	{http.MethodPost, "/v1/registers/count", api.MaxKeyBody, (*handler).countRegisters},
+	{http.MethodPost, "/v1/registers/bindings", api.MaxKeyBody, posted(secretService.Bindings)},
+	{http.MethodPost, "/v1/secrets/draft", api.MaxKeyBody, posted(secretService.DraftSecret)},
+	{http.MethodPost, "/v1/secrets/list", api.MaxPolicyBody, posted(listSecrets)},
+	{http.MethodPost, "/v1/secrets/read", api.MaxKeyBody, posted(readSecret)},
+	{http.MethodPost, "/v1/secrets/write", api.MaxSecretBody, posted(secretService.WriteSecret)},
+	{http.MethodPost, "/v1/certificates", api.MaxKeyBody, posted(certificate)},
+	{http.MethodGet, "/v1/certificates/bundle", 0, (*handler).bundle},
 }
 
 type handler struct {

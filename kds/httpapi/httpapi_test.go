@@ -225,7 +225,7 @@ func TestEvidenceIsRequired(t *testing.T) {
 			w = s.ask(rt.method, rt.path, strings.Repeat("x", api.MaxAttestBody+1), peer)
 			wantProblem(t, w, 401, api.CodeEvidenceMissing)
 		}
-		if closed != 3 || slices.Contains(s.fake.asked, "release") {
+		if closed != 5 || slices.Contains(s.fake.asked, "release") {
 			t.Errorf("%s: %d closed routes, service saw %v", name, closed, s.fake.asked)
 		}
 	}
@@ -511,6 +511,9 @@ func TestOpenAPI(t *testing.T) {
 		"Hold": api.Hold{}, "LiveVersions": api.LiveVersions{}, "PolicyHolder": api.PolicyHolder{},
 		"FirmwareReport": api.FirmwareReport{}, "FirmwareRequest": api.FirmwareRequest{}, "FirmwareList": api.FirmwareList{}, "FirmwareUse": api.FirmwareUse{},
 		"RegisterCountRequest": api.RegisterCountRequest{}, "RegisterCount": api.RegisterCount{},
+		"SecretRequest": api.SecretRequest{}, "SecretReply": api.SecretReply{}, "SecretInfo": api.SecretInfo{}, "SecretDraft": api.SecretDraft{}, "SecretWrite": api.SecretWrite{},
+		"SecretListRequest": api.SecretListRequest{}, "SecretList": api.SecretList{}, "CertificateRequest": api.CertificateRequest{}, "CertificateReply": api.CertificateReply{},
+		"Bundle": api.Bundle{}, "BindingsRequest": api.BindingsRequest{}, "BindingList": api.BindingList{}, "Binding": api.Binding{},
 	} {
 		want := jsonFields(v)
 		var got []string

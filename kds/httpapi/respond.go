@@ -39,8 +39,13 @@ func (h *handler) respond(w http.ResponseWriter, r *http.Request, rt route, repl
 // forget wipes the key of a reply that has been encoded. Copies in the buffers of HTTP and TLS are overwritten by later
 // traffic; this one would stay until it is collected.
 func forget(reply any) {
-	if k, ok := reply.(api.KeyReply); ok {
-		clear(k.Key)
+	switch r := reply.(type) {
+	case api.KeyReply:
+		clear(r.Key)
+	case api.SecretReply:
+		clear(r.Key)
+	case api.SecretDraft:
+		clear(r.Key)
 	}
 }
 

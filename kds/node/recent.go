@@ -90,7 +90,7 @@ func withClientAddress(s *http.Server) *http.Server {
 	return s
 }
 
-// recordingService records the outcome of each request for a key.
+// recordingService records the outcome of each request for a key, a secret or a certificate.
 type recordingService struct {
 	*kds.Service
 	recent *recentDecisions
@@ -98,8 +98,24 @@ type recordingService struct {
 
 func (s recordingService) Release(ctx context.Context, ev api.Evidence, req api.KeyRequest) (api.KeyReply, error) {
 	reply, err := s.Service.Release(ctx, ev, req)
+	s.note(ctx, req, err)
+	return reply, err
+}
+
+func (s recordingService) ReadSecret(ctx context.Context, ev api.Evidence, req api.SecretRequest) (api.SecretReply, error) {
+	reply, err := s.Service.ReadSecret(ctx, ev, req)
+	s.note(ctx, api.KeyRequest{Constraint: req.Constraint, Name: req.Name, Purpose: api.RecordSecret}, err)
+	return reply, err
+}
+
+func (s recordingService) Certificate(ctx context.Context, ev api.Evidence, req api.CertificateRequest) (api.CertificateReply, error) {
+	reply, err := s.Service.Certificate(ctx, ev, req)
+	s.note(ctx, api.KeyRequest{Constraint: req.Constraint, Name: api.RecordCertificate, Purpose: api.RecordCertificate}, err)
+	return reply, err
+}
+
+func (s recordingService) note(ctx context.Context, req api.KeyRequest, err error) {
 	from, _ := ctx.Value(clientAddressKey{}).(string)
 	problem, _ := errors.AsType[*api.Problem](err) // each error of a Service is one
 	s.recent.add(decision{From: from}, &req, problem)
-	return reply, err
 }

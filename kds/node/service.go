@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"sync"
+	"time"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/ratls"
@@ -105,7 +106,30 @@ func (n *Node) serveAPI() error {
 	})
 	n.servers.serve("api", httpapi.InFrames(n.servers.rooms.guard(withClientAddress(httpapi.Server(handler, n.log))), protocolFrames), l, n.servers.draining, n.servers.drained)
 	n.serveEGo(handler, service)
+	n.servers.running.Go(func() { n.answerClocks(n.life.ctx, service) })
 	return nil
+}
+
+// clockEvery is how long another node waits at most until this one sees its question. Only the first certificate after a pause waits for that.
+const clockEvery = 250 * time.Millisecond
+
+// answerClocks tells this node's clock when another node needs it for a certificate.
+func (n *Node) answerClocks(ctx context.Context, service *kds.Service) {
+	for pause := clockEvery; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(pause):
+		}
+		limited, cancel := context.WithTimeout(ctx, httpapi.DefaultTimeout)
+		if err := service.AnswerClock(limited); err != nil {
+			n.log.Debug("this node could not tell its clock", "reason", err)
+			pause = min(2*pause, httpapi.DefaultTimeout)
+		} else {
+			pause = clockEvery
+		}
+		cancel()
+	}
 }
 
 // asRefusal sends a problem's code and words to the peer of a handshake. It says no

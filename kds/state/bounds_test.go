@@ -187,8 +187,10 @@ func TestEntryBounds(t *testing.T) {
 		"recovery, and too many":    {opening(func(e *Recover) { e.Level, e.Size = LevelKeptRoom, largestKept+1 }), false},
 		"recovery, with a list":     {opening(func(e *Recover) { e.Level, e.Size = LevelLongLists, largestKept+maxListSize }), true},
 		"recovery, and more lists":  {opening(func(e *Recover) { e.Level, e.Size = LevelLongLists, largestKept+maxListSize+1 }), false},
-		"recovery, with holds":      {opening(func(e *Recover) { e.Level, e.Size = LevelHolds, largestState }), true},
-		"recovery, and more holds":  {opening(func(e *Recover) { e.Level, e.Size = LevelHolds, largestState+1 }), false},
+		"recovery, with holds":      {opening(func(e *Recover) { e.Level, e.Size = LevelHolds, largestHeld }), true},
+		"recovery, and more holds":  {opening(func(e *Recover) { e.Level, e.Size = LevelHolds, largestHeld+1 }), false},
+		"recovery, with secrets":    {opening(func(e *Recover) { e.Level, e.Size = LevelSecrets, largestState }), true},
+		"recovery, more secrets":    {opening(func(e *Recover) { e.Level, e.Size = LevelSecrets, largestState+1 }), false},
 		"recovery, no hash":         {opening(func(e *Recover) { e.SHA256 = [32]byte{} }), false},
 		"recovery, no approvals":    {opening(func(e *Recover) { e.Approvals = nil }), false},
 	}) {

@@ -27,8 +27,8 @@ const MaxEntry = 96 << 10
 // machines of AMD's and on Azure, level 9 releases that share an entry, level 10 quotas for
 // releases, and statements that accept many registers, level 11 lists of states that come in parts,
 // level 12 nodes that move with a join key, and node policies that wait for an update of the nodes,
-// level 13 demands on Azure's virtual TPM and report, and AMD's bulletins as advisories.
-const highestLevel = 13
+// level 13 demands on Azure's virtual TPM and report, and AMD's bulletins as advisories, level 14 stored secrets and certificates.
+const highestLevel = 14
 
 // KnownLevel returns the highest feature level of this build.
 func KnownLevel() uint64 { return highestLevel }
@@ -401,6 +401,12 @@ func newEntry(kind uint64) Entry {
 		return new(OperateStates)
 	case kindPutHold:
 		return new(PutHold)
+	case kindPutDebugHold:
+		return new(PutDebugHold)
+	case kindPutSecret:
+		return new(PutSecret)
+	case kindTellClock:
+		return new(TellClock)
 	case kindStatesPart:
 		return new(StatesPart)
 	case kindMove:
@@ -488,6 +494,8 @@ func (e *Recover) check() error {
 		limit = largestKept
 	case e.Level < LevelMoves:
 		limit = largestListed
+	case e.Level < LevelSecrets:
+		limit = largestHeld
 	}
 	switch {
 	case e.Level < 2:

@@ -42,7 +42,7 @@ func (*Govern) kind() uint64          { return kindGovern }
 func (*Govern) needs() uint64         { return LevelPolicies }
 func (*ReleaseGoverned) kind() uint64 { return kindGoverned }
 func (e *ReleaseGoverned) needs() uint64 {
-	return max(LevelPolicies, e.Release.needs(), needsOf(e.Use.TEE))
+	return max(LevelPolicies, e.Release.needs(), e.Use.needs())
 }
 
 func (e *Govern) check() error {
@@ -72,8 +72,15 @@ func (e *ReleaseGoverned) check() error {
 	return e.Release.check()
 }
 
+func (u *Use) needs() uint64 {
+	if u.Counter == 0 {
+		return LevelSecrets
+	}
+	return needsOf(u.TEE)
+}
+
 func (u *Use) check() error {
-	if u.Counter == 0 || u.Day > maxUnix/86400 || !slices.Contains(measurements[u.TEE], len(u.Measurement)) {
+	if u.Day > maxUnix/86400 || !slices.Contains(measurements[u.TEE], len(u.Measurement)) {
 		return fmt.Errorf("%w: it does not say who gets the key", ErrEntry)
 	}
 	return nil
@@ -159,6 +166,8 @@ func (d *data) govern(e *Govern, states []byte) (any, error) {
 		return nil, fmt.Errorf("%w: mit and aliascheck in min_tcb need level %d, the cluster is at %d; update all nodes first", ErrLevel, LevelMitigations, d.level)
 	case s.Document != nil && s.Document.FeatureLevel() >= LevelAzureDemands && d.level < LevelAzureDemands: // likewise
 		return nil, fmt.Errorf("%w: stateless_tpm, bound_report and advisories of AMD's need level %d, the cluster is at %d; update all nodes first", ErrLevel, LevelAzureDemands, d.level)
+	case s.Document != nil && s.Document.HasSecretsOrCertificates() && d.level < LevelSecrets: // likewise
+		return nil, fmt.Errorf("%w: writers and certificates need level %d, the cluster is at %d; update all nodes first", ErrLevel, LevelSecrets, d.level)
 	case s.Kind == govern.Create && s.Epoch > 0 && d.level < LevelCreationEpoch: // likewise
 		return nil, fmt.Errorf("%w: a creation names its epoch from level %d on, and the cluster is at %d", ErrLevel, LevelCreationEpoch, d.level)
 	case s.Kind == govern.ConfirmRegisters && d.level < LevelRegisters:

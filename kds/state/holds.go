@@ -13,13 +13,17 @@ import (
 // LevelHolds is the feature level from which the cluster records who needs which version of a key.
 const LevelHolds = 12
 
-const kindPutHold = 60
+const (
+	kindPutHold      = 60
+	kindPutDebugHold = 63
+)
 
 // Limits of holds in bytes. Constraints have a room of their own, because every genuine enclave can make them up. No binding gets more
 // than an eighth of what is free.
 const (
 	policyHoldsRoom     = 32 << 20
 	constraintHoldsRoom = 16 << 20
+	debugHoldsRoom      = constraintHoldsRoom / debugPart // a part of the constraints' room
 	holdsOfConstraint   = 64 << 10
 	holdOverhead        = 128 // beside the name and the wrapped keys
 
@@ -57,6 +61,22 @@ type PutHold struct {
 	Set, If     *Hold // as in api.HoldRequest
 	TEE         string
 	Measurement []byte // as in Admit
+}
+
+// PutDebugHold is the PutHold of a debug enclave. Anybody can start one on any machine, so they have a small room of their own.
+type PutDebugHold struct {
+	_       struct{} `cbor:",toarray"`
+	PutHold PutHold
+}
+
+func (*PutDebugHold) kind() uint64  { return kindPutDebugHold }
+func (*PutDebugHold) needs() uint64 { return LevelSecrets }
+
+func (e *PutDebugHold) check() error {
+	if e.PutHold.Basis.Policy != [32]byte{} {
+		return fmt.Errorf("%w: no policy lets debug enclaves in", ErrEntry)
+	}
+	return e.PutHold.check()
 }
 
 // Holding is the result of PutHold: what the holder has now.
@@ -109,6 +129,8 @@ type holdRow struct {
 	Kind, Name string
 	Hold       Hold
 	Epoch      uint64 // in which the hold was known to be right; 0: in none
+
+	debug bool // it counts in debugHoldsRoom; from LevelSecrets on, it follows the row in a snapshot
 }
 
 func (r *holdRow) key() []byte { return append(bytes.Clone(r.Owner[:]), r.Kind+":"+r.Name...) }
@@ -129,6 +151,7 @@ type holds struct {
 	builds      tree   // of *buildMarks, by policy
 	policies    int    // bytes of all rows and marks of policies
 	constraints int    // bytes of all other rows
+	debug       int    // of these, bytes of debug enclaves
 	lost        uint64 // epoch of the last recovery that may have lost holds; 0: there was none
 }
 
@@ -167,6 +190,9 @@ func (s *holds) account(r *holdRow, change int) {
 	} else {
 		s.constraints += change
 	}
+	if r.debug {
+		s.debug += change
+	}
 }
 
 func (s *holds) add(r *holdRow) {
@@ -184,6 +210,9 @@ func (s *holds) fits(r *holdRow) bool {
 	own, free := s.sizeOf(r.Owner)+r.size(), policyHoldsRoom-s.policies
 	if !r.Governed {
 		free = min(constraintHoldsRoom-s.constraints, holdsOfConstraint*shareOfFree)
+	}
+	if r.debug {
+		free = min(free, debugHoldsRoom-s.debug)
 	}
 	return own*shareOfFree <= free
 }
@@ -236,7 +265,7 @@ func (d *data) holding(which *holdRow, binding [32]byte) (h Holding, row *holdRo
 	return h, row
 }
 
-func (d *data) putHold(e *PutHold) (any, error) {
+func (d *data) putHold(e *PutHold, debug bool) (any, error) {
 	if err := d.current(&e.Basis); err != nil {
 		return nil, err
 	}
@@ -251,7 +280,7 @@ func (d *data) putHold(e *PutHold) (any, error) {
 		return now, nil
 	}
 	next := e.row(*e.Set)
-	next.Epoch, next.Hold.Wrapped = d.epoch, orNil(next.Hold.Wrapped)
+	next.Epoch, next.Hold.Wrapped, next.debug = d.epoch, orNil(next.Hold.Wrapped), debug
 	switch {
 	case e.If != nil && !e.If.equal(&now.Hold):
 		now.Err = ErrHoldConflict
@@ -283,6 +312,18 @@ func (m *Machine) TryHold(e *PutHold) (h Holding, changes bool, err error) {
 	if err := e.check(); err != nil {
 		return h, false, err
 	}
+	return m.tryHold(e)
+}
+
+// TryDebugHold is TryHold for a debug enclave.
+func (m *Machine) TryDebugHold(e *PutDebugHold) (h Holding, changes bool, err error) {
+	if err := e.check(); err != nil {
+		return h, false, err
+	}
+	return m.tryHold(e)
+}
+
+func (m *Machine) tryHold(e Entry) (h Holding, changes bool, err error) {
 	d := m.frozenData()
 	result, err := d.apply(e, m.level)
 	if err != nil {

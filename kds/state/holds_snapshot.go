@@ -1,12 +1,9 @@
 package state
 
 import (
-	"bufio"
 	"bytes"
 	"errors"
 	"io"
-
-	"github.com/claviger/claviger/kds/api"
 )
 
 // Bounds in bytes of the holds in a snapshot, and of one of its values. No value is longer than it counts for the room.
@@ -23,31 +20,21 @@ type holdsSnapshot struct {
 	Lost, Rows, Marks uint64
 }
 
-func (d *data) writeHolds(w io.Writer) (written int64, err error) {
+func (d *data) writeHolds(w io.Writer) (int64, error) {
 	if d.level < LevelHolds {
 		return 0, nil
 	}
-	s, out := &d.holds, bufio.NewWriterSize(w, 64<<10)
-	write := func(v any) error {
-		raw, err := api.MarshalCanonical(v)
-		if err != nil {
-			return err
-		}
-		n, err := out.Write(raw)
-		written += int64(n)
-		return err
-	}
-	if err := write(holdsSnapshot{Lost: s.lost, Rows: uint64(s.rows.len()), Marks: uint64(s.builds.len())}); err != nil {
-		return written, err
-	}
-	for _, t := range []tree{s.rows, s.builds} {
-		for _, v := range t.from(nil) {
-			if err := write(v); err != nil {
-				return written, err
-			}
+	s, out := &d.holds, newValues(w)
+	out.write(holdsSnapshot{Lost: s.lost, Rows: uint64(s.rows.len()), Marks: uint64(s.builds.len())})
+	for _, row := range s.rows.from(nil) {
+		if out.write(row); d.level >= LevelSecrets {
+			out.write(row.(*holdRow).debug)
 		}
 	}
-	return written, out.Flush()
+	for _, marks := range s.builds.from(nil) {
+		out.write(marks)
+	}
+	return out.end()
 }
 
 // restoreHolds reads the holds of a state that has its policies, and checks what Apply would have guaranteed.
@@ -67,6 +54,11 @@ func (d *data) restoreHolds(src *source) error {
 		r := new(holdRow)
 		if err := src.value(maxHoldsValue, r); err != nil {
 			return err
+		}
+		if d.level >= LevelSecrets {
+			if err := src.value(1, &r.debug); err != nil {
+				return err
+			}
 		}
 		if bytes.Compare(last, r.key()) >= 0 || !d.couldHold(r) {
 			return errHoldRows
@@ -97,6 +89,6 @@ func (d *data) couldHold(r *holdRow) bool {
 	if governed {
 		newest = p.Counter
 	}
-	return r.check() == nil && governed == r.Governed && r.Epoch <= d.epoch &&
+	return r.check() == nil && governed == r.Governed && !(governed && r.debug) && r.Epoch <= d.epoch &&
 		r.Hold.Counter > 0 && r.Hold.Counter <= newest && r.Hold.Generation <= d.generation
 }

@@ -211,6 +211,9 @@ type data struct {
 	governed      policies
 	registers     registers
 	holds         holds
+	secrets       secrets
+	rights        tree // of *api.TeamRights, by name
+	authority     authority
 	quotas        quotas
 	lists         lists
 	moves         moves
@@ -362,7 +365,13 @@ func (d *data) apply(e Entry, known uint64) (any, error) {
 	case *StepRegisters:
 		return d.stepRegisters(e)
 	case *PutHold:
-		return d.putHold(e)
+		return d.putHold(e, false)
+	case *PutDebugHold:
+		return d.putHold(&e.PutHold, true)
+	case *PutSecret:
+		return d.putSecret(e)
+	case *TellClock:
+		return d.tellClock(e)
 	case *RaiseLevel:
 		return d.raise(e, known)
 	case *CommitRoots:

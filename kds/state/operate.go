@@ -111,6 +111,22 @@ func (d *data) perform(e *Operate, body api.AdminBody, with beside) error {
 			break // likewise
 		}
 		return d.allowMoves(*b)
+	case *api.BindingsDrop:
+		if d.level < LevelSecrets {
+			break // likewise
+		}
+		return d.dropBindings(b)
+	case *api.TeamRights:
+		if d.level < LevelSecrets {
+			break // likewise
+		}
+		return d.setRights(b)
+	case *api.ClockLead:
+		if d.level < LevelSecrets {
+			break // likewise
+		}
+		d.authority.Lead = b.Hours
+		return nil
 	}
 	return fmt.Errorf("%w: unknown kind", ErrStatement)
 }
@@ -152,5 +168,6 @@ func (d *data) remove(slot string) error {
 	d.expelled = keepLast(MaxRemoved, d.expelled, m.PlatformID)
 	d.tickets = without(d.tickets, func(t ticket) bool { return t.Slot == slot })
 	d.quotas.forget(slot)
+	d.authority.forget(slot)
 	return nil
 }

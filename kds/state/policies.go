@@ -54,7 +54,7 @@ type Policy struct {
 type Use struct {
 	_           struct{} `cbor:",toarray"`
 	Day         uint64   // since 1970, in UTC
-	Counter     uint64
+	Counter     uint64   // 0, from LevelSecrets on: secrets or certificates, which prevent no retirement
 	TEE         string
 	Measurement []byte // as in Admit
 }

@@ -132,6 +132,11 @@ func (p *pending) complete(known uint64) (*data, error) {
 		return nil, err
 	}
 	s := p.statement
+	if p.entry.Level >= LevelSecrets {
+		if d.authority = d.authority.recovered(d.generation, s.AcceptsEntries()); s.AcceptsEntries() {
+			d.secrets.lost = s.Epoch
+		}
+	}
 	d.level, d.epoch, d.generation, d.ended = p.entry.Level, s.Epoch, s.Generation, false
 	d.founding, d.founder, d.tickets, d.lists = true, s.Enclave, nil, nil
 	d.endMoves() // a host may have hidden the entries that withdrew the key or used it up: see RecoverTerms

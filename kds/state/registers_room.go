@@ -99,3 +99,33 @@ func (s *registers) checkLevel(level uint64) error {
 	}
 	return nil
 }
+
+// dropBindings drops the registers of all bindings in the operators' statement, or of none.
+func (d *data) dropBindings(b *api.BindingsDrop) error {
+	next := d.registers
+	for _, id := range b.IDs {
+		if err := next.drop(id); err != nil {
+			return fmt.Errorf("%w: binding %s", err, id)
+		}
+	}
+	d.registers = next
+	return nil
+}
+
+// Bindings looks at the next api.MaxBindings bindings after an id, and lists the constraints among them that take room.
+func (m *Machine) Bindings(after api.ID) (list api.BindingList) {
+	looked := 0
+	for h := range m.frozenData().registers.holders.from(holder{id: after}.key()) {
+		if h.id == after {
+			continue
+		}
+		if !h.governed && h.live+h.removed > 0 {
+			list.Bindings = append(list.Bindings, api.Binding{ID: h.id, Number: uint64(h.number) + 1, Registers: uint64(h.live), Removed: uint64(h.removed), Debug: h.debug})
+		}
+		if looked++; looked == api.MaxBindings {
+			list.Next = h.id
+			break
+		}
+	}
+	return list
+}

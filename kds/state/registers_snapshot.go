@@ -317,6 +317,9 @@ func parseRegisters(src *source, level uint64) (*data, error) {
 	if err := d.restoreHolds(src); err != nil {
 		return nil, err
 	}
+	if err := d.restoreSecrets(src); err != nil {
+		return nil, err
+	}
 	if err := src.ended(); err != nil {
 		return nil, err
 	}

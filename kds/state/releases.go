@@ -118,7 +118,7 @@ func (e *Releases) needs() uint64 {
 		d := &e.Decisions[i]
 		needs = max(needs, d.Basis.CollateralKey.needs())
 		if d.governed() {
-			needs = max(needs, needsOf(d.Use.TEE))
+			needs = max(needs, d.Use.needs())
 		}
 	}
 	return needs

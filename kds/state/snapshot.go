@@ -13,9 +13,10 @@ import (
 // Bounds in bytes: of the snapshot of a cluster, and of any, also of one whose
 // recovery has received a part of such a snapshot.
 const (
-	largestState    = largestListed + maxNodesSize + maxHoldsSize
+	largestState    = largestHeld + maxSecretsSize
 	largestSnapshot = largestState + 2*MaxEntry
 
+	largestHeld     = largestListed + maxNodesSize + maxHoldsSize               // below LevelSecrets
 	largestListed   = largestKept + maxListSize                                 // below LevelMoves; see keptLists
 	largestKept     = largestGoverned + keptRoom + maxRegisterBytes + 1<<10     // below LevelLongLists
 	largestGoverned = MaxState + MaxGoverned + MaxTeams*(api.MaxTeamKeys+1)<<10 // below LevelRegisters
@@ -180,6 +181,10 @@ func (f *frozen) WriteTo(w io.Writer) (int64, error) {
 		return written, err
 	}
 	more, err = f.d.writeHolds(w)
+	if written += more; err != nil {
+		return written, err
+	}
+	more, err = f.d.writeSecrets(w)
 	return written + more, err
 }
 

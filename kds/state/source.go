@@ -1,6 +1,7 @@
 package state
 
 import (
+	"bufio"
 	"fmt"
 	"io"
 
@@ -72,4 +73,32 @@ func (s *source) ended() error {
 		return errMore
 	}
 	return nil
+}
+
+// values writes canonical values for source.value to read. The first error ends the writing.
+type values struct {
+	out     *bufio.Writer
+	written int64
+	err     error
+}
+
+func newValues(w io.Writer) *values { return &values{out: bufio.NewWriterSize(w, 64<<10)} }
+
+func (v *values) write(value any) {
+	if v.err != nil {
+		return
+	}
+	var raw []byte
+	if raw, v.err = api.MarshalCanonical(value); v.err == nil {
+		var n int
+		n, v.err = v.out.Write(raw)
+		v.written += int64(n)
+	}
+}
+
+func (v *values) end() (int64, error) {
+	if v.err != nil {
+		return v.written, v.err
+	}
+	return v.written, v.out.Flush()
 }

@@ -1,0 +1,56 @@
+package api
+
+import (
+	"fmt"
+	"strings"
+	"time"
+)
+
+// maxPublicKey bounds a key in PKIX form, in bytes. A key for P-256 has 91.
+const maxPublicKey = 1 << 10
+
+// TrustDomain returns the SPIFFE trust domain of a cluster.
+func TrustDomain(clusterID ID) string { return clusterID.String()[:32] + ".claviger" }
+
+// CertificateRequest asks for an X.509 certificate; POST /v1/certificates. It names nobody: all names come from the policy.
+type CertificateRequest struct {
+	Constraint string `json:"constraint,omitempty" since:"12"` // POLICY:<id>
+	PublicKey  []byte `json:"public_key,omitempty" since:"12"` // P-256, as DER SubjectPublicKeyInfo
+}
+
+// Check bounds the request before anything reads it.
+func (r *CertificateRequest) Check() error {
+	if len(r.PublicKey) > maxPublicKey {
+		return fmt.Errorf("%w: a public key of %d bytes; send one for P-256", ErrTooLarge, len(r.PublicKey))
+	}
+	return checkKey(r.Constraint, "-", "")
+}
+
+// CertificateReply carries a certificate. All certificates are DER.
+type CertificateReply struct {
+	Chain   [][]byte  `json:"chain,omitempty" since:"12"`  // the leaf, then links to the CAs of earlier generations
+	Bundle  [][]byte  `json:"bundle,omitempty" since:"12"` // as in Bundle
+	Issued  time.Time `json:"issued,omitzero" since:"12"`  // the leaf is valid from a little earlier, because clocks differ
+	Receipt Receipt   `json:"receipt,omitzero" since:"12"`
+}
+
+// Bundle has the cluster's CA certificates; GET /v1/certificates/bundle.
+type Bundle struct {
+	ClusterID    ID       `json:"cluster_id,omitzero" since:"12"`
+	Epoch        uint64   `json:"epoch,omitempty" since:"12"`
+	Certificates [][]byte `json:"certificates,omitempty" since:"12"` // DER, the newest first
+}
+
+// CheckDNSName refuses what is no host name in lower case. An IP address is none.
+func CheckDNSName(name string) error {
+	labels := strings.Split(name, ".")
+	for _, l := range labels {
+		if len(name) > 253 || l == "" || len(l) > 63 || l[0] == '-' || l[len(l)-1] == '-' || strings.Trim(l, "abcdefghijklmnopqrstuvwxyz0123456789-") != "" {
+			return fmt.Errorf("%.80q is no DNS name; write labels of a-z, 0-9 and '-' with dots between them, and other letters in Punycode", name)
+		}
+	}
+	if strings.Trim(labels[len(labels)-1], "0123456789") == "" {
+		return fmt.Errorf("%.80q is an address, and certificates have only names", name)
+	}
+	return nil
+}

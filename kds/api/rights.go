@@ -1,0 +1,78 @@
+package api
+
+import (
+	"fmt"
+	"strings"
+)
+
+// Limits of a team's rights.
+const (
+	DefaultSecretQuota = 4 << 20  // bytes
+	MaxSecretQuota     = 64 << 20 // bytes; all teams together have no more
+	MaxTeamDomains     = 16
+)
+
+// TeamRights says what a team may have beside policies. A statement replaces the earlier one. Without one, a team has DefaultSecretQuota
+// and no domain.
+type TeamRights struct {
+	_           struct{} `cbor:",toarray"`
+	Name        string   `json:"name,omitempty" since:"12"`
+	SecretQuota uint64   `json:"secret_quota,omitempty" since:"12"` // bytes; 0 allows no new secret
+	Domains     []string `json:"domains,omitempty" since:"12"`      // sorted; certificates may name each, and all names below it
+}
+
+// AdminKind returns AdminTeamRights.
+func (*TeamRights) AdminKind() string { return AdminTeamRights }
+
+// Check reports the first thing wrong.
+func (t *TeamRights) Check() error {
+	switch {
+	case !ValidSlot(t.Name):
+		return fmt.Errorf("%w: team %.40q: up to %d of a-z, 0-9 and -", ErrAdmin, t.Name, MaxSlot)
+	case t.SecretQuota > MaxSecretQuota || len(t.Domains) > MaxTeamDomains:
+		return fmt.Errorf("%w: %d bytes of secrets and %d domains for a team, there may be %d and %d", ErrAdmin, t.SecretQuota, len(t.Domains), MaxSecretQuota, MaxTeamDomains)
+	}
+	for i, d := range t.Domains {
+		if err := CheckDNSName(d); err != nil {
+			return fmt.Errorf("%w: %w", ErrAdmin, err)
+		}
+		if i > 0 && t.Domains[i-1] >= d {
+			return fmt.Errorf("%w: the domains of a team are sorted and distinct", ErrAdmin)
+		}
+	}
+	return nil
+}
+
+// MayUse reports whether the team's certificates may have a DNS name, which may be a wildcard.
+func (t *TeamRights) MayUse(name string) bool {
+	for _, d := range t.Domains {
+		if name == d || strings.HasSuffix(name, "."+d) {
+			return true
+		}
+	}
+	return false
+}
+
+// Bounds of ClockLead.Hours.
+const (
+	DefaultClockLead = 72 // covers a weekend without Intel's service
+	MaxClockLead     = 366 * 24
+)
+
+// ClockLead says how far the time in a certificate may be after the newest time that Intel has signed. Sites that import collateral by
+// hand need more than DefaultClockLead. Hosts that advance a majority of the nodes' clocks can gain that much.
+type ClockLead struct {
+	_     struct{} `cbor:",toarray"`
+	Hours uint64   `json:"hours"`
+}
+
+// AdminKind returns AdminClockLead.
+func (*ClockLead) AdminKind() string { return AdminClockLead }
+
+// Check reports the first thing wrong.
+func (c *ClockLead) Check() error {
+	if c.Hours < 36 || c.Hours > MaxClockLead { // nodes ask for collateral once a day
+		return fmt.Errorf("%w: a lead of %d hours, write 36 to %d", ErrAdmin, c.Hours, MaxClockLead)
+	}
+	return nil
+}

@@ -1,0 +1,136 @@
+package kds
+
+import (
+	"context"
+	"crypto/ecdsa"
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/internal/authority"
+	"github.com/claviger/claviger/kds/state"
+	"github.com/claviger/claviger/policy"
+)
+
+// maxLinks is how many recoveries a peer's bundle may be behind, and still accept a certificate.
+const maxLinks = 4
+
+// authorities are the CAs of all generations, made when the first request needs them.
+type authorities struct {
+	mu   sync.Mutex
+	list []*authority.CA // by generation, from 1
+}
+
+func (s *Service) authoritiesOf(view state.View, manifest *api.Manifest) ([]*authority.CA, error) {
+	a := &s.authorities
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for n := uint64(len(a.list)); n < view.Generation; n++ {
+		var before *authority.CA
+		if n > 0 {
+			before = a.list[n-1]
+		}
+		root, err := s.secrets.root(n + 1)
+		if err != nil {
+			return nil, err
+		}
+		ca, err := authority.New(root, view.ClusterID, n+1, manifest.Root.Simulated, before)
+		if err != nil {
+			return nil, err
+		}
+		a.list = append(a.list, ca)
+	}
+	return a.list[:view.Generation], nil
+}
+
+// bundleOf returns the CAs that peers trust, the newest first.
+func (s *Service) bundleOf(list []*authority.CA) (bundle [][]byte) {
+	for _, ca := range slices.Backward(list[s.machine.Authority(s.slot).Oldest-1:]) {
+		bundle = append(bundle, ca.Certificate.Raw)
+	}
+	return bundle
+}
+
+// Bundle returns the cluster's CA certificates to everybody.
+func (s *Service) Bundle(ctx context.Context) (api.Bundle, error) {
+	bundle, err := s.bundle(ctx)
+	return bundle, s.finish("bundle", err)
+}
+
+func (s *Service) bundle(ctx context.Context) (api.Bundle, error) {
+	if err := s.store.Read(ctx); err != nil {
+		return api.Bundle{}, err
+	}
+	view, manifest, err := s.live()
+	if err != nil {
+		return api.Bundle{}, err
+	}
+	list, err := s.authoritiesOf(view, manifest)
+	if err != nil {
+		return api.Bundle{}, err
+	}
+	return api.Bundle{ClusterID: view.ClusterID, Epoch: view.Epoch, Certificates: s.bundleOf(list)}, nil
+}
+
+// Certificate certifies a public key for the enclave whose evidence is bound to the request's channel. All names come from the policy.
+func (s *Service) Certificate(ctx context.Context, ev api.Evidence, req api.CertificateRequest) (api.CertificateReply, error) {
+	placed := false
+	reply, err := settle(ctx, s, func() (api.CertificateReply, error) { return s.certificate(ctx, ev, &req, &placed) })
+	return reply, s.finish("certificate", err)
+}
+
+func (s *Service) certificate(ctx context.Context, ev api.Evidence, req *api.CertificateRequest, placed *bool) (api.CertificateReply, error) {
+	sum := sha256.Sum256(req.PublicKey)
+	ask, err := s.askOfPolicy(ctx, req.Check(), req.Constraint, hex.EncodeToString(sum[:]), api.RecordCertificate)
+	if err != nil {
+		return api.CertificateReply{}, err
+	}
+	key, err := authority.ParseKey(req.PublicKey)
+	if err != nil {
+		return api.CertificateReply{}, api.NewProblem(api.CodeBadRequest, err.Error())
+	}
+	var leaf authority.Leaf
+	g, err := s.release(ctx, ev, ask, placed, func(g *grant) (err error) {
+		g.version = api.Version{Generation: g.view.Generation}
+		leaf, err = s.leafFor(ctx, g, key)
+		return err
+	})
+	if err != nil {
+		return api.CertificateReply{}, err
+	}
+	list, err := s.authoritiesOf(g.view, g.manifest)
+	if err != nil {
+		return api.CertificateReply{}, err
+	}
+	leaf.Serial = g.requestID
+	der, err := list[len(list)-1].Issue(leaf)
+	if err != nil {
+		return api.CertificateReply{}, err
+	}
+	reply := api.CertificateReply{Chain: [][]byte{der}, Bundle: s.bundleOf(list), Issued: leaf.Issued, Receipt: *g.receipt}
+	for _, ca := range slices.Backward(list[max(1, len(list)-maxLinks):]) {
+		reply.Chain = append(reply.Chain, ca.Link)
+	}
+	return reply, nil
+}
+
+// leafFor fills the template from the policy in force.
+func (s *Service) leafFor(ctx context.Context, g *grant, key *ecdsa.PublicKey) (authority.Leaf, error) {
+	name, wanted := g.condition.policy.Name, g.condition.rules.Certificates
+	team, _, _ := strings.Cut(name, "/")
+	rights := s.machine.Rights(team)
+	if err := wanted.Within(&rights); err != nil { // the operators have taken a domain back
+		return authority.Leaf{}, &policy.Denied{Failures: []policy.Failure{{Clause: "certificates.dns",
+			Want: fmt.Sprintf("names in %q", rights.Domains), Got: strings.Join(wanted.DNS, " "), Hint: err.Error()}}}
+	}
+	lifetime, err := wanted.Life()
+	if err != nil {
+		return authority.Leaf{}, err
+	}
+	issued, err := s.timeOfIssue(ctx, g.judged)
+	return authority.Leaf{Key: key, Policy: name, DNS: wanted.Names(), Issued: issued, Lifetime: lifetime}, err
+}

@@ -1,0 +1,91 @@
+package client
+
+import (
+	"context"
+	"crypto/ecdsa"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/claviger/claviger/kds/api"
+)
+
+// Certificate is an X.509 certificate of the cluster's CA, for TLS servers and clients.
+type Certificate struct {
+	Chain   []*x509.Certificate // the leaf first; a peer gets all of them
+	Bundle  []*x509.Certificate // the CAs to trust, the newest first
+	Issued  time.Time           // by the cluster's clocks; renew after half of the time from here to the leaf's end
+	Receipt api.Receipt
+}
+
+// Certificate gets a certificate for a P-256 key. The constraint is POLICY:<id>, and the policy gives names and lifetime.
+func (c *Client) Certificate(ctx context.Context, constraint string, key *ecdsa.PublicKey) (*Certificate, error) {
+	if c.cfg.Attest == nil {
+		return nil, ErrNoEvidence
+	}
+	der, err := x509.MarshalPKIXPublicKey(key)
+	if err != nil {
+		return nil, err
+	}
+	req, sum := api.CertificateRequest{Constraint: constraint, PublicKey: der}, sha256.Sum256(der)
+	parsed, err := checkRequest(&req, constraint)
+	if err != nil {
+		return nil, err
+	}
+	var reply api.CertificateReply
+	var out Certificate
+	err = c.do(ctx, call{http.MethodPost, "/v1/certificates", req, &reply, func(epoch uint64) (err error) {
+		if _, err := c.checkRecord(&reply.Receipt, parsed, api.RecordCertificate, hex.EncodeToString(sum[:]), epoch); err != nil {
+			return err
+		}
+		out = Certificate{Issued: reply.Issued, Receipt: reply.Receipt}
+		if out.Chain, err = parseCertificates(reply.Chain); err != nil {
+			return err
+		}
+		if out.Bundle, err = parseCertificates(reply.Bundle); err != nil {
+			return err
+		}
+		if leaf := out.Chain[0]; !key.Equal(leaf.PublicKey) || len(leaf.URIs) != 1 || !leaf.NotAfter.After(out.Issued) {
+			return errors.New("the certificate is for another key, has no SPIFFE id, or has ended")
+		}
+		return out.Chain[0].CheckSignatureFrom(out.Bundle[0])
+	}})
+	if err != nil {
+		return nil, err
+	}
+	return &out, nil
+}
+
+// Bundle returns the cluster's CA certificates, the newest first. It needs no evidence.
+func (c *Client) Bundle(ctx context.Context) (bundle []*x509.Certificate, err error) {
+	var reply api.Bundle
+	err = c.do(ctx, call{http.MethodGet, "/v1/certificates/bundle", nil, &reply, func(epoch uint64) (err error) {
+		if reply.ClusterID != c.cfg.ClusterID || reply.Epoch < epoch {
+			return fmt.Errorf("it is of cluster %s, epoch %d", reply.ClusterID, reply.Epoch)
+		}
+		bundle, err = parseCertificates(reply.Certificates)
+		return err
+	}})
+	if errors.Is(err, errNoEndpoint) {
+		return nil, ErrOutdated
+	}
+	return bundle, err
+}
+
+func parseCertificates(list [][]byte) ([]*x509.Certificate, error) {
+	if len(list) == 0 {
+		return nil, errors.New("it has no certificate")
+	}
+	parsed := make([]*x509.Certificate, len(list))
+	for i, der := range list {
+		var err error
+		if parsed[i], err = x509.ParseCertificate(der); err != nil {
+			return nil, err
+		}
+	}
+	return parsed, nil
+}

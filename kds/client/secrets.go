@@ -1,0 +1,218 @@
+package client
+
+import (
+	"context"
+	"crypto/aes"
+	"crypto/cipher"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/policy"
+)
+
+// maxSecretPages bounds a list. The cluster has no room for more secrets.
+const maxSecretPages = 2048
+
+// ErrSecretValue says that the writer of a secret has signed a value that cannot be read. The remedy is a new version.
+var ErrSecretValue = errors.New("kds client: the secret was not written correctly; put it again")
+
+// Secret is the newest version of a stored secret. Formatting it never prints the value, and neither does encoding it as JSON.
+type Secret struct {
+	api.SecretInfo
+	Value []byte `json:"-"`
+	// Epoch is the cluster's at the read. Within an epoch, versions only rise. A recovery that loses entries can bring an earlier one back.
+	Epoch   uint64
+	Receipt api.Receipt
+}
+
+// String describes the secret without its value.
+func (s Secret) String() string {
+	return fmt.Sprintf("client.Secret{%s version %d value redacted}", s.Name, s.Version)
+}
+
+// GoString is String.
+func (s Secret) GoString() string { return s.String() }
+
+// Fields returns the variables of a secret in the format api.SecretFields.
+func (s *Secret) Fields() (map[string]string, error) {
+	if s.Format != api.SecretFields {
+		return nil, fmt.Errorf("kds client: the secret %s is a plain value, and has no fields", s.Name)
+	}
+	var fields map[string]string
+	if json.Unmarshal(s.Value, &fields) != nil || fields == nil { // the cause could quote the value
+		return nil, fmt.Errorf("%w: %s is no JSON object of strings", ErrSecretValue, s.Name)
+	}
+	return fields, nil
+}
+
+// Secret reads a secret of a policy. The constraint is POLICY:<id>. A secret that does not exist gives a *api.Problem with
+// api.CodeNoSecret, and only an enclave that the policy lets in gets that answer.
+func (c *Client) Secret(ctx context.Context, constraint, name string) (*Secret, error) {
+	if c.cfg.Attest == nil {
+		return nil, ErrNoEvidence
+	}
+	req := api.SecretRequest{Constraint: constraint, Name: name}
+	parsed, err := checkRequest(&req, constraint)
+	if err != nil {
+		return nil, err
+	}
+	var reply api.SecretReply
+	defer func() { clear(reply.Key) }()
+	err = c.do(ctx, call{http.MethodPost, "/v1/secrets/read", req, &reply, func(epoch uint64) error {
+		record, err := c.checkRecord(&reply.Receipt, parsed, api.RecordSecret, name, epoch)
+		if err == nil && (reply.Secret.Name != name || reply.Secret.Version != record.Counter) {
+			err = fmt.Errorf("it is version %d of %.128q, and the receipt is for version %d", reply.Secret.Version, reply.Secret.Name, record.Counter)
+		}
+		return err
+	}})
+	if err != nil {
+		return nil, err
+	}
+	aead, err := secretCipher(reply.Key)
+	if err != nil {
+		return nil, err
+	}
+	value, err := aead.Open([]byte{}, nil, reply.Ciphertext, nil)
+	if err != nil {
+		return nil, fmt.Errorf("%w: version %d of %s does not open", ErrSecretValue, reply.Secret.Version, name)
+	}
+	return &Secret{SecretInfo: reply.Secret, Value: value, Epoch: reply.Receipt.Epoch, Receipt: reply.Receipt}, nil
+}
+
+// checkRecord proves that a receipt records the release of this thing, in this cluster, epoch and realm.
+func (c *Client) checkRecord(receipt *api.Receipt, constraint policy.Constraint, purpose, name string, epoch uint64) (*api.Record, error) {
+	record, err := receipt.Verify(c.identityKey(), c.cfg.ClusterID)
+	if err != nil {
+		return nil, err
+	}
+	if record.Constraint != constraint.String() || record.Purpose != purpose || record.Name != name {
+		return nil, fmt.Errorf("%w: it records another release than this reply", api.ErrReceipt)
+	}
+	return record, c.checkPlace(record.Realm, record.Epoch, constraint, epoch)
+}
+
+func secretCipher(key []byte) (cipher.AEAD, error) {
+	block, err := aes.NewCipher(key)
+	if err != nil || len(key) != 32 {
+		return nil, fmt.Errorf("%w: a key of %d bytes", ErrReply, len(key))
+	}
+	return cipher.NewGCMWithRandomNonce(block)
+}
+
+// DraftSecret encrypts a value as the next version of a secret. The format is api.SecretBytes or api.SecretFields. The result lacks its
+// signatures: a writer or the approvers sign its Statement, and WriteSecret takes it until the end of the last day.
+func (c *Client) DraftSecret(ctx context.Context, policyID api.ID, name, format string, value []byte, lastDay time.Time) (api.SecretWrite, error) {
+	if len(value) > api.MaxSecret {
+		return api.SecretWrite{}, fmt.Errorf("%w: a secret of %d bytes, the limit is %d", api.ErrTooLarge, len(value), api.MaxSecret)
+	}
+	if format == api.SecretFields {
+		if _, err := (&Secret{SecretInfo: api.SecretInfo{Format: format}, Value: value}).Fields(); err != nil {
+			return api.SecretWrite{}, fmt.Errorf("%w: the fields of a secret are a JSON object of strings", api.ErrMalformed)
+		}
+	}
+	statement, draft, err := c.draft(ctx, policyID, name, lastDay)
+	defer clear(draft.Key)
+	if err != nil {
+		return api.SecretWrite{}, err
+	}
+	aead, err := secretCipher(draft.Key)
+	if err != nil {
+		return api.SecretWrite{}, err
+	}
+	ciphertext := aead.Seal(nil, nil, value, nil)
+	statement.Format, statement.Salt, statement.Ciphertext = format, draft.Salt, sha256.Sum256(ciphertext)
+	text, err := statement.Marshal()
+	return api.SecretWrite{Statement: string(text), Ciphertext: ciphertext}, err
+}
+
+// DraftDeletion is DraftSecret for the deletion of a secret.
+func (c *Client) DraftDeletion(ctx context.Context, policyID api.ID, name string, lastDay time.Time) (api.SecretWrite, error) {
+	statement, draft, err := c.draft(ctx, policyID, name, lastDay)
+	if clear(draft.Key); err != nil {
+		return api.SecretWrite{}, err
+	}
+	statement.Delete = true
+	text, err := statement.Marshal()
+	return api.SecretWrite{Statement: string(text)}, err
+}
+
+func (c *Client) draft(ctx context.Context, policyID api.ID, name string, lastDay time.Time) (*govern.SecretStatement, api.SecretDraft, error) {
+	req := api.SecretRequest{Constraint: policy.Governed(policyID).String(), Name: name}
+	var draft api.SecretDraft
+	if err := req.Check(); err != nil {
+		return nil, draft, err
+	}
+	err := c.do(ctx, call{http.MethodPost, "/v1/secrets/draft", req, &draft, func(epoch uint64) error {
+		if draft.ClusterID != c.cfg.ClusterID || draft.Epoch < epoch {
+			return fmt.Errorf("it is of cluster %s, epoch %d", draft.ClusterID, draft.Epoch)
+		}
+		return nil
+	}})
+	return &govern.SecretStatement{Claviger: govern.SecretLabel, Cluster: draft.ClusterID, Epoch: draft.Epoch, Policy: policyID, PolicyName: draft.PolicyName,
+		Secret: name, Version: draft.Version, Expires: lastDay.UTC().Format(time.DateOnly)}, draft, err
+}
+
+// WriteSecret sends a signed write. The newest write is accepted again and changes nothing, so a call whose end was lost may be repeated.
+func (c *Client) WriteSecret(ctx context.Context, write api.SecretWrite) (api.SecretInfo, error) {
+	if err := write.Check(); err != nil {
+		return api.SecretInfo{}, err
+	}
+	statement, err := govern.ParseSecret([]byte(write.Statement))
+	if err != nil {
+		return api.SecretInfo{}, err
+	}
+	var info api.SecretInfo
+	err = c.do(ctx, call{http.MethodPost, "/v1/secrets/write", write, &info, func(uint64) error {
+		if info.Name != statement.Secret || info.Version != statement.Version {
+			return fmt.Errorf("it answers for version %d of %.128q", info.Version, info.Name)
+		}
+		return nil
+	}})
+	if err != nil {
+		return api.SecretInfo{}, err
+	}
+	return info, nil
+}
+
+// Secrets lists all secrets of a policy after req.After, without their values.
+func (c *Client) Secrets(ctx context.Context, req api.SecretListRequest) (api.SecretList, error) {
+	if _, err := checkRequest(&req, req.Constraint); err != nil {
+		return api.SecretList{}, err
+	}
+	if req.Statement == "" && c.cfg.Attest == nil {
+		return api.SecretList{}, ErrNoEvidence
+	}
+	var all []api.SecretInfo
+	for range maxSecretPages {
+		var page api.SecretList
+		if err := c.do(ctx, call{http.MethodPost, "/v1/secrets/list", req, &page, func(uint64) error { return checkPage(&page, req.After) }}); err != nil {
+			return api.SecretList{}, err
+		}
+		if all = append(all, page.Secrets...); !page.More {
+			page.Secrets = all
+			return page, nil
+		}
+		req.After = all[len(all)-1].Name
+	}
+	return api.SecretList{}, fmt.Errorf("%w: more than %d secrets", api.ErrTooLarge, len(all))
+}
+
+// checkPage wants valid names in order, because programs use them as paths.
+func checkPage(page *api.SecretList, after string) error {
+	if len(page.Secrets) > api.MaxSecretPage || page.More && len(page.Secrets) == 0 {
+		return fmt.Errorf("a page of %d secrets", len(page.Secrets))
+	}
+	for _, s := range page.Secrets {
+		if s.Name <= after || api.CheckSecretName(s.Name) != nil {
+			return fmt.Errorf("the secret %.128q after %q", s.Name, after)
+		}
+		after = s.Name
+	}
+	return nil
+}

@@ -1,0 +1,64 @@
+package kds
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/evidence"
+	"github.com/claviger/claviger/kds/state"
+)
+
+const (
+	// clockSlack is how far a node's clock may be after the time that a majority has told. A minority of hosts gains no more.
+	clockSlack = time.Hour
+	// askAgain is how often a node asks for the others' clocks while it lacks a fresh answer.
+	askAgain = time.Minute
+)
+
+// timeOfIssue returns the time for a certificate, or refuses a clock that may be ahead. Otherwise a host could collect certificates for the
+// days after its build is shut out.
+func (s *Service) timeOfIssue(ctx context.Context, judged *evidence.Assessment) (time.Time, error) {
+	now, a := judged.Now().Truncate(time.Second), s.machine.Authority(s.slot)
+	if now.Sub(a.Agreed) > clockSlack/2 && (a.Told.IsZero() || now.Sub(a.Told).Abs() >= askAgain) { // early, so that steady callers never wait
+		var err error
+		if a, err = s.tellClock(ctx, true); err != nil {
+			return time.Time{}, err
+		}
+	}
+	if now.Sub(a.Agreed) > clockSlack {
+		return time.Time{}, api.NewProblem(api.CodeBusy, fmt.Sprintf(
+			"this node's clock shows %s, and no majority of the nodes has confirmed that yet; if this lasts, compare their clocks", now.Format(time.RFC3339)))
+	}
+	if now.Before(a.Agreed) {
+		now = a.Agreed
+	}
+	// Intel signs a new time every day. AMD's lists last for months, so they bound nothing.
+	if key, _ := judged.Collateral(); key.TEE != "snp" && now.Sub(s.machine.TimeFloor()) > a.Lead {
+		return time.Time{}, api.NewProblem(api.CodeBusy, fmt.Sprintf(
+			"this node's clock shows %s, and the newest collateral is of %s; certificates need fresh collateral, or a longer lead by 'claviger cluster clock-lead'",
+			now.Format(time.RFC3339), s.machine.TimeFloor().Format(time.RFC3339)))
+	}
+	return now, nil
+}
+
+// tellClock commits this node's clock. Callers that come together share one entry.
+func (s *Service) tellClock(ctx context.Context, asks bool) (state.Authority, error) {
+	told, err, _ := s.telling.Do(fmt.Sprint(asks), func() (any, error) {
+		return state.Commit[state.Authority](ctx, s.store.Submit, &state.TellClock{Slot: s.slot, Time: s.judge.Now().Unix(), Asks: asks})
+	})
+	return told.(state.Authority), err
+}
+
+// AnswerClock tells this node's clock if another node has asked for it. A node calls it several times a second.
+func (s *Service) AnswerClock(ctx context.Context) error {
+	if !s.machine.Authority(s.slot).Asked {
+		return nil
+	}
+	if _, _, err := s.live(); err != nil {
+		return err
+	}
+	_, err := s.tellClock(ctx, false)
+	return err
+}

@@ -1,0 +1,95 @@
+package govern
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/claviger/claviger/kds/api"
+)
+
+// Limits of certificates.
+const (
+	DefaultLifetime = 24 * time.Hour
+	MinLifetime     = 5 * time.Second
+	MaxLifetime     = 7 * 24 * time.Hour // a build that is shut out keeps its certificate this long
+	maxDNSNames     = 32
+)
+
+// Certificates says what the certificates of a policy have beside its SPIFFE id.
+type Certificates struct {
+	DNS      []string `json:"dns,omitempty" yaml:"dns,omitempty"`           // in the team's domains; *.example.com is a wildcard
+	Lifetime string   `json:"lifetime,omitempty" yaml:"lifetime,omitempty"` // as in 90m or 12h; empty: DefaultLifetime
+}
+
+// Names returns the DNS names. The receiver may be nil.
+func (c *Certificates) Names() []string {
+	if c == nil {
+		return nil
+	}
+	return c.DNS
+}
+
+// Life returns how long a certificate is valid. The receiver may be nil.
+func (c *Certificates) Life() (time.Duration, error) {
+	if c == nil || c.Lifetime == "" {
+		return DefaultLifetime, nil
+	}
+	life, err := time.ParseDuration(c.Lifetime)
+	if err != nil || life < MinLifetime || life > MaxLifetime || life%time.Second != 0 {
+		return 0, refuse("certificates.lifetime", "%.40q; write whole seconds, minutes or hours from 5s to 168h, as in 12h", c.Lifetime)
+	}
+	return life, nil
+}
+
+func (c *Certificates) normal() *Certificates {
+	if c == nil {
+		return nil
+	}
+	n := &Certificates{Lifetime: c.Lifetime}
+	for _, name := range c.DNS {
+		n.DNS = append(n.DNS, strings.TrimSuffix(strings.ToLower(name), "."))
+	}
+	return n
+}
+
+func (c *Certificates) check() error {
+	if c == nil {
+		return nil
+	}
+	if len(c.DNS) == 0 && c.Lifetime == "" || len(c.DNS) > maxDNSNames {
+		return refuse("certificates", "write dns with 1 to %d names, or lifetime, or leave certificates out", maxDNSNames)
+	}
+	for i, name := range c.DNS {
+		if err := api.CheckDNSName(strings.TrimPrefix(name, "*.")); err != nil {
+			return refuse("certificates.dns", "%v", err)
+		}
+		if slices.Contains(c.DNS[:i], name) {
+			return refuse("certificates.dns", "%s stands twice", name)
+		}
+	}
+	_, err := c.Life()
+	return err
+}
+
+// Within returns nil if a team may use all DNS names. The receiver may be nil.
+func (c *Certificates) Within(team *api.TeamRights) error {
+	for _, name := range c.Names() {
+		if !team.MayUse(name) {
+			return fmt.Errorf("team %s may not use the DNS name %.253q; the operators add its domain with 'claviger cluster rights'", team.Name, name)
+		}
+	}
+	return nil
+}
+
+func (c *Certificates) words() string {
+	text := "have no DNS name"
+	if names := c.Names(); len(names) > 0 {
+		text = "name " + strings.Join(names, ", ")
+	}
+	if c == nil || c.Lifetime == "" {
+		return text + ", and last 24h"
+	}
+	return text + ", and last " + c.Lifetime
+}

@@ -1,0 +1,107 @@
+package govern
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/claviger/claviger/internal/strictjson"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// SecretLabel begins every statement about a secret.
+const SecretLabel = "claviger/secret/v1"
+
+// maxSecretStatement bounds the text in bytes. All its fields have a bound, and together they need less.
+const maxSecretStatement = 1 << 10
+
+// SecretStatement stores or deletes one version of one secret. People sign its text as they sign a Statement. It names epoch and version, so
+// it counts once.
+type SecretStatement struct {
+	Claviger   string `json:"claviger"` // SecretLabel
+	Cluster    api.ID `json:"cluster"`
+	Epoch      uint64 `json:"epoch"`
+	Policy     api.ID `json:"policy"`
+	PolicyName string `json:"policy_name"`
+	Secret     string `json:"secret"`
+	Version    uint64 `json:"version"` // one more than the newest
+	Expires    string `json:"expires"` // as in 2027-01-15: the last day, in UTC
+
+	// A deletion has none of the other three.
+	Delete     bool   `json:"delete,omitempty"`
+	Format     string `json:"format,omitempty"`           // api.SecretBytes or api.SecretFields
+	Salt       api.ID `json:"salt,omitzero"`              // of the api.SecretDraft
+	Ciphertext api.ID `json:"ciphertext_sha256,omitzero"` // of api.SecretWrite.Ciphertext
+}
+
+// Marshal returns the text that signatures are over.
+func (s *SecretStatement) Marshal() ([]byte, error) {
+	if err := s.check(); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
+	}
+	return indented(s)
+}
+
+// ParseSecret reads a text that SecretStatement.Marshal wrote, and nothing else.
+func ParseSecret(text []byte) (*SecretStatement, error) {
+	if len(text) > maxSecretStatement {
+		return nil, fmt.Errorf("%w: %d bytes, the limit is %d", ErrStatement, len(text), maxSecretStatement)
+	}
+	var s SecretStatement
+	if err := strictjson.Decode(text, maxDepth, &s); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
+	}
+	again, err := s.Marshal()
+	if err != nil {
+		return nil, err
+	}
+	if !bytes.Equal(text, again) {
+		return nil, fmt.Errorf("%w: it was written in another form; sign the text as 'claviger secret' wrote it", ErrStatement)
+	}
+	return &s, nil
+}
+
+func (s *SecretStatement) check() error {
+	_, _, named := SplitName(s.PolicyName)
+	day, err := time.Parse(dateOnly, s.Expires)
+	stores := (s.Format == api.SecretBytes || s.Format == api.SecretFields) && !s.Salt.IsZero() && !s.Ciphertext.IsZero()
+	switch {
+	case s.Claviger != SecretLabel:
+		return fmt.Errorf("its label is %.40q, not %s", s.Claviger, SecretLabel)
+	case s.Cluster.IsZero() || s.Epoch == 0 || s.Policy.IsZero() || !named || s.Version == 0:
+		return fmt.Errorf("secret %.80q lacks its cluster, epoch, policy or version", s.Secret)
+	case err != nil || day.Format(dateOnly) != s.Expires:
+		return fmt.Errorf("it expires at %.40q; write a day, as in 2027-01-15", s.Expires)
+	case s.Delete && (s.Format != "" || !s.Salt.IsZero() || !s.Ciphertext.IsZero()), !s.Delete && !stores:
+		return fmt.Errorf("secret %.80q needs either delete, or format, salt and ciphertext_sha256", s.Secret)
+	}
+	return api.CheckSecretName(s.Secret)
+}
+
+// Open reports whether the statement can be carried out at a time. The rules are those of a Statement.
+func (s *SecretStatement) Open(now time.Time) bool {
+	like := Statement{Expires: s.Expires}
+	return !like.Expired(now) && !like.TooLong(now)
+}
+
+// IsWriter reports whether the document names a key as a writer of secrets.
+func (d *Document) IsWriter(wire []byte) bool {
+	return slices.ContainsFunc(d.Writers, func(text string) bool { return bytes.Equal(wireOf(text), wire) })
+}
+
+// MayWrite returns nil if the signatures of these distinct keys store a secret: one of a writer, or those of enough approvers.
+func (d *Document) MayWrite(keys [][]byte) error {
+	var approvers uint64
+	for _, wire := range keys {
+		if _, approves := d.Approvers.Find(wire); approves {
+			approvers++
+		} else if !d.IsWriter(wire) {
+			return fmt.Errorf("a signer is neither a writer nor an approver of %s", d.Policy)
+		}
+	}
+	if approvers < d.Approvers.Threshold && !slices.ContainsFunc(keys, d.IsWriter) {
+		return fmt.Errorf("%d of the %d approvers that %s needs have signed, and no writer", approvers, d.Approvers.Threshold, d.Policy)
+	}
+	return nil
+}

@@ -1,0 +1,157 @@
+// Package authority makes the cluster's X.509 certificates from fixed templates. They follow SPIFFE's X509-SVID standard.
+//
+// Each root generation has one CA. All nodes of all builds must make the same bytes for it, so its certificates have no random part and no
+// time of issue, and the signatures are those of RFC 6979.
+package authority
+
+import (
+	"crypto"
+	"crypto/ecdh"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/hpke"
+	"crypto/sha256"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"errors"
+	"fmt"
+	"io"
+	"math/big"
+	"net/url"
+	"time"
+
+	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/kds/api"
+)
+
+const (
+	keyLabel = "claviger/certificate-authority/v1" // no key that a request can name has this label
+	backdate = 5 * time.Minute                     // for peers whose clocks are behind
+)
+
+// The validity of a CA. RFC 5280, section 4.1.2.5, gives the last second the meaning "no end".
+var (
+	caFrom  = time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC)
+	caUntil = time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)
+)
+
+// ErrKey refuses a public key that is not for P-256.
+var ErrKey = errors.New("the public key is not for P-256, as DER SubjectPublicKeyInfo")
+
+// CA is the certificate authority of one generation.
+type CA struct {
+	Certificate *x509.Certificate // signed by itself
+	// Link has the same name and key, and is signed by the CA before. With it, peers with an older bundle accept new certificates. The first
+	// generation has none.
+	Link []byte
+
+	domain string
+	key    deterministic
+}
+
+// deterministic signs without randomness. The key lives in a closure, where no printer looks.
+type deterministic struct {
+	public *ecdsa.PublicKey
+	sign   func(random io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte, error)
+}
+
+func (d deterministic) Public() crypto.PublicKey { return d.public }
+
+func (d deterministic) Sign(_ io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte, error) {
+	return d.sign(nil, digest, opts)
+}
+
+// New returns the CA of a root generation. Before is that of the generation before it, or nil.
+func New(root secret.Key, clusterID api.ID, generation uint64, simulated bool, before *CA) (*CA, error) {
+	key, err := keyOf(root)
+	if err != nil {
+		return nil, err
+	}
+	ca := &CA{domain: api.TrustDomain(clusterID), key: deterministic{&key.PublicKey, key.Sign}}
+	id, err := keyID(&key.PublicKey)
+	if err != nil {
+		return nil, err
+	}
+	name := "Claviger"
+	if simulated {
+		name = "SIMULATED Claviger"
+	}
+	template := &x509.Certificate{
+		SerialNumber: serial(id[:16]), SubjectKeyId: id, NotBefore: caFrom, NotAfter: caUntil,
+		// A recovery can make a generation a second time, with another root. So the name has a part of the key's id.
+		Subject: pkix.Name{Organization: []string{ca.domain}, CommonName: fmt.Sprintf("%s CA %d %x", name, generation, id[:4])},
+		URIs:    []*url.URL{{Scheme: "spiffe", Host: ca.domain}},
+		IsCA:    true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
+	}
+	der, err := x509.CreateCertificate(nil, template, template, ca.key.public, ca.key)
+	if err != nil {
+		return nil, err
+	}
+	if ca.Certificate, err = x509.ParseCertificate(der); err != nil || before == nil {
+		return ca, err
+	}
+	ca.Link, err = x509.CreateCertificate(nil, template, before.Certificate, ca.key.public, before.key)
+	return ca, err
+}
+
+func keyOf(root secret.Key) (*ecdsa.PrivateKey, error) {
+	seed, err := root.Derive(keyLabel, 32)
+	if err != nil {
+		return nil, err
+	}
+	defer seed.Destroy()
+	ikm := seed.Reveal()
+	defer clear(ikm)
+	pair, err := hpke.DHKEM(ecdh.P256()).DeriveKeyPair(ikm)
+	if err != nil {
+		return nil, err
+	}
+	scalar, err := pair.Bytes()
+	if err != nil {
+		return nil, err
+	}
+	defer clear(scalar)
+	return ecdsa.ParseRawPrivateKey(elliptic.P256(), scalar)
+}
+
+// keyID is method 1 of RFC 7093. Go's own choice has changed between its versions.
+func keyID(key *ecdsa.PublicKey) ([]byte, error) {
+	point, err := key.Bytes()
+	sum := sha256.Sum256(point)
+	return sum[:20], err
+}
+
+// serial is positive, as RFC 5280 demands.
+func serial(b []byte) *big.Int { return new(big.Int).SetBytes(append([]byte{1}, b...)) }
+
+// ParseKey reads the public key of a request.
+func ParseKey(der []byte) (*ecdsa.PublicKey, error) {
+	parsed, err := x509.ParsePKIXPublicKey(der)
+	key, ok := parsed.(*ecdsa.PublicKey)
+	if err != nil || !ok || key.Curve != elliptic.P256() {
+		return nil, ErrKey
+	}
+	return key, nil
+}
+
+// Leaf is all that differs between two certificates.
+type Leaf struct {
+	Key      *ecdsa.PublicKey
+	Serial   [16]byte // the number is the byte 1, then these
+	Policy   string   // team/name
+	DNS      []string
+	Issued   time.Time
+	Lifetime time.Duration
+}
+
+// Issue returns a certificate for TLS servers and clients, as DER.
+func (ca *CA) Issue(l Leaf) ([]byte, error) {
+	return x509.CreateCertificate(nil, &x509.Certificate{
+		SerialNumber: serial(l.Serial[:]), NotBefore: l.Issued.Add(-backdate), NotAfter: l.Issued.Add(l.Lifetime),
+		// Old clients take a common name for a host name, so there is none.
+		Subject:  pkix.Name{Organization: []string{ca.domain}, OrganizationalUnit: []string{l.Policy}},
+		URIs:     []*url.URL{{Scheme: "spiffe", Host: ca.domain, Path: "/" + l.Policy}},
+		DNSNames: l.DNS, BasicConstraintsValid: true,
+		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+	}, ca.Certificate, l.Key, ca.key)
+}

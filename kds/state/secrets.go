@@ -1,0 +1,240 @@
+package state
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/derive"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// LevelSecrets is the feature level from which there are stored secrets, certificates and rights of teams. Debug enclaves have their own
+// room for holds, and operators can drop bindings by their ids.
+const LevelSecrets = 14
+
+const kindPutSecret = 61
+
+const (
+	secretsRoom    = api.MaxSecretQuota // bytes of all teams together
+	secretOverhead = 128                // bytes that a secret counts beside its name, ciphertext and writers
+)
+
+// Reasons why a secret is not written.
+var (
+	ErrSecretVersion = errors.New("state: another write of the secret came first; write it again")
+	ErrSecretQuota   = errors.New("state: there is no room for the secret")
+)
+
+// PutSecret stores or deletes a version of a secret. Every node verifies the signatures in Apply.
+type PutSecret struct {
+	_          struct{} `cbor:",toarray"`
+	Signed     Govern   // its statement is a govern.SecretStatement
+	Ciphertext []byte
+}
+
+// Secret is the newest version of a stored secret. It is read only.
+type Secret struct {
+	_          struct{} `cbor:",toarray"`
+	Policy     [32]byte
+	Name       string
+	Version    uint64
+	Epoch      uint64 // of the write
+	Generation uint64 // of the root that its key comes from
+	Time       int64  // Unix seconds
+	Format     string // empty if it is deleted; the row stays, so that versions only rise
+	Salt       [32]byte
+	Writers    [][32]byte // SHA-256 of their SSH keys
+	Ciphertext []byte
+}
+
+// StoredSecret is the result of PutSecret.
+type StoredSecret struct {
+	Secret  *Secret
+	Changed bool // false: the same write has come before
+}
+
+func (*PutSecret) kind() uint64  { return kindPutSecret }
+func (*PutSecret) needs() uint64 { return LevelSecrets }
+
+func (e *PutSecret) check() error {
+	if len(e.Ciphertext) > api.MaxSecret+api.SecretOverhead {
+		return fmt.Errorf("%w: a ciphertext of %d bytes", ErrEntry, len(e.Ciphertext))
+	}
+	return e.Signed.check()
+}
+
+// Deleted reports whether this version is a deletion.
+func (s *Secret) Deleted() bool { return s.Format == "" }
+
+func secretKey(policy [32]byte, name string) []byte { return append(policy[:], name...) }
+
+// size is what a secret counts for the quota. A missing one counts nothing.
+func (s *Secret) size() uint64 {
+	if s == nil {
+		return 0
+	}
+	return uint64(secretOverhead + len(s.Name) + len(s.Ciphertext) + sha256.Size*len(s.Writers))
+}
+
+// secrets are the stored secrets of all policies. Like everything in the state it is a value.
+type secrets struct {
+	rows  tree   // of *Secret, by secretKey
+	teams tree   // of uint64, by name: the bytes that a team uses
+	bytes uint64 // of all teams
+	lost  uint64 // epoch of the last recovery that may have lost writes; 0: there was none
+}
+
+func (s *secrets) get(policy [32]byte, name string) *Secret {
+	row, _ := s.rows.get(secretKey(policy, name))
+	found, _ := row.(*Secret)
+	return found
+}
+
+func (s *secrets) usedBy(team string) uint64 {
+	used, _ := s.teams.get([]byte(team))
+	n, _ := used.(uint64)
+	return n
+}
+
+// replace puts next in the place of old, which may be nil.
+func (s *secrets) replace(team string, old, next *Secret) {
+	s.rows.put(secretKey(next.Policy, next.Name), next)
+	s.teams.put([]byte(team), s.usedBy(team)+next.size()-old.size())
+	s.bytes += next.size() - old.size()
+}
+
+// fits refuses a write that exceeds a quota. A value that does not grow is always taken, so a full team can still change a password. The
+// hashes of more signers must fit only into the room for all.
+func (s *secrets) fits(team *api.TeamRights, old, next *Secret) error {
+	grows := old == nil || len(next.Ciphertext) > len(old.Ciphertext)
+	if used := s.usedBy(team.Name); grows && used+next.size()-old.size() > team.SecretQuota {
+		return fmt.Errorf("%w: team %s uses %d of its %d bytes; delete a secret, or let the operators raise the quota with 'claviger cluster rights'",
+			ErrSecretQuota, team.Name, used, team.SecretQuota)
+	}
+	if s.bytes+next.size()-old.size() > secretsRoom {
+		return fmt.Errorf("%w: the secrets of all teams have %d bytes, and the cluster takes %d", ErrSecretQuota, s.bytes, secretsRoom)
+	}
+	return nil
+}
+
+func (d *data) putSecret(e *PutSecret) (any, error) {
+	next, p, err := d.signedSecret(e)
+	if err != nil {
+		return nil, err
+	}
+	old, newest := d.secrets.get(p.ID, next.Name), uint64(0)
+	if old != nil {
+		newest = old.Version
+	}
+	switch {
+	case newest == next.Version && old.Epoch == next.Epoch && old.Format == next.Format && old.Salt == next.Salt && bytes.Equal(old.Ciphertext, next.Ciphertext):
+		return StoredSecret{Secret: old}, nil // the answer was lost
+	case next.Version != newest+1:
+		return nil, fmt.Errorf("%w: it is at version %d, and the statement is for %d", ErrSecretVersion, newest, next.Version)
+	case next.Deleted() && (old == nil || old.Deleted()) && d.secretConfirmed(p.ID, old):
+		return nil, fmt.Errorf("%w: %s has no secret %s", ErrStatement, p.Name, next.Name)
+	}
+	team := d.rightsOf(p.team())
+	if err := d.secrets.fits(&team, old, next); err != nil {
+		return nil, err
+	}
+	d.secrets.replace(team.Name, old, next)
+	return StoredSecret{Secret: next, Changed: true}, nil
+}
+
+// signedSecret returns the version that an entry brings, if the right people have signed it for this cluster, epoch and day.
+func (d *data) signedSecret(e *PutSecret) (*Secret, *Policy, error) {
+	s, err := govern.ParseSecret(e.Signed.Statement)
+	if err != nil {
+		return nil, nil, fmt.Errorf("%w: %w", ErrStatement, err)
+	}
+	p, known := d.governed.get(s.Policy)
+	switch {
+	case s.Cluster != d.clusterID || !known:
+		return nil, nil, ErrPolicy
+	case s.PolicyName != p.Name:
+		return nil, nil, fmt.Errorf("%w: the policy is %s, the statement says %s", ErrPolicyName, p.Name, s.PolicyName)
+	case s.Epoch != d.epoch:
+		return nil, nil, ErrEpoch
+	case e.Signed.Time < d.floor || !s.Open(time.Unix(e.Signed.Time, 0)):
+		return nil, nil, fmt.Errorf("%w: its last day is %s", ErrExpired, s.Expires)
+	case s.Delete && len(e.Ciphertext) > 0, !s.Delete && (len(e.Ciphertext) < api.SecretOverhead || sha256.Sum256(e.Ciphertext) != s.Ciphertext):
+		return nil, nil, fmt.Errorf("%w: it was signed for another ciphertext", ErrStatement)
+	}
+	signers, err := e.Signed.signers()
+	if err != nil {
+		return nil, nil, err
+	}
+	document, err := p.Document()
+	if err != nil {
+		return nil, nil, err
+	}
+	next := &Secret{Policy: p.ID, Name: s.Secret, Version: s.Version, Epoch: d.epoch, Generation: d.generation, Time: e.Signed.Time,
+		Format: s.Format, Salt: s.Salt, Ciphertext: orNil(e.Ciphertext)}
+	keys := make([][]byte, len(signers))
+	for i, by := range signers {
+		keys[i], next.Writers = by.key, append(next.Writers, sha256.Sum256(by.key))
+	}
+	if err := document.MayWrite(keys); err != nil {
+		return nil, nil, fmt.Errorf("%w: %w", ErrApprover, err)
+	}
+	return next, p, nil
+}
+
+// secretConfirmed reports whether no later version of a secret can be lost. The secret is nil for a name that the state does not have. A
+// new write confirms one name, and the approvers confirm all together with the policy's registers.
+func (d *data) secretConfirmed(policy [32]byte, s *Secret) bool {
+	if d.secrets.lost == 0 || s != nil && s.Epoch >= d.secrets.lost {
+		return true
+	}
+	for _, realm := range []derive.Realm{derive.Hardware, derive.Simulated} { // a cluster has registers in one of them only
+		if binding, err := derive.Registers(realm, derive.Policy(policy)); err == nil {
+			if h, _ := d.registers.holder(binding, true); d.registers.vouched(&h) >= d.secrets.lost {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// Secret returns the newest version of a secret, or nil. Confirmed is false if a recovery may have lost a later one.
+func (m *Machine) Secret(policy [32]byte, name string) (s *Secret, confirmed bool) {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	s = m.d.secrets.get(policy, name)
+	return s, m.d.secretConfirmed(policy, s)
+}
+
+// SecretPage is a part of a policy's secrets, by name.
+type SecretPage struct {
+	Secrets []*Secret
+	Doubt   uint64 // secrets of an epoch before this one are unconfirmed; 0: none is
+	Used    uint64 // bytes of the team's quota
+}
+
+// Secrets returns up to limit secrets of a policy whose names follow after.
+func (m *Machine) Secrets(p *Policy, after string, limit int) (page SecretPage) {
+	d := m.frozenData()
+	for _, row := range d.secrets.rows.from(secretKey(p.ID, after+"\x00")) {
+		s := row.(*Secret)
+		if s.Policy != p.ID || len(page.Secrets) == limit {
+			break
+		}
+		page.Secrets = append(page.Secrets, s)
+	}
+	if page.Used = d.secrets.usedBy(p.team()); !d.secretConfirmed(p.ID, nil) {
+		page.Doubt = d.secrets.lost
+	}
+	return page
+}
+
+// SecretBytes returns how much of the room for secrets all teams use.
+func (m *Machine) SecretBytes() (used, room uint64) {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return m.d.secrets.bytes, secretsRoom
+}

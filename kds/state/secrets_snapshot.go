@@ -1,0 +1,96 @@
+package state
+
+import (
+	"bytes"
+	"errors"
+	"io"
+
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// Bounds in bytes of the part of a snapshot that LevelSecrets adds, and of its values. No secret is longer than it counts for the room.
+const (
+	maxSecretsSize = maxSecretsHead + MaxTeams*maxRightsValue + secretsRoom
+	maxSecretsHead = 8 << 10
+	maxRightsValue = 64 + api.MaxTeamDomains*256
+	maxSecretValue = api.MaxSecret + 1<<10
+)
+
+var errSecretRows = errors.New("the secrets, rights or clocks do not fit the state")
+
+// secretsSnapshot follows the holds from LevelSecrets on. Then come the rights and the secrets, each a value of its own, sorted.
+type secretsSnapshot struct {
+	_                     struct{} `cbor:",toarray"`
+	Authority             authority
+	Lost, Rights, Secrets uint64
+}
+
+func (d *data) writeSecrets(w io.Writer) (int64, error) {
+	if d.level < LevelSecrets {
+		return 0, nil
+	}
+	out := newValues(w)
+	out.write(secretsSnapshot{Authority: d.authority, Lost: d.secrets.lost, Rights: uint64(d.rights.len()), Secrets: uint64(d.secrets.rows.len())})
+	for _, t := range []tree{d.rights, d.secrets.rows} {
+		for _, v := range t.from(nil) {
+			out.write(v)
+		}
+	}
+	return out.end()
+}
+
+// restoreSecrets reads that part for a state that has its policies, and checks what Apply would have guaranteed.
+func (d *data) restoreSecrets(src *source) error {
+	if d.level < LevelSecrets {
+		return nil
+	}
+	var head secretsSnapshot
+	if err := src.value(maxSecretsHead, &head); err != nil {
+		return err
+	}
+	d.authority, d.secrets.lost = head.Authority, head.Lost
+	if d.authority.Clocks = orNil(d.authority.Clocks); head.Lost > d.epoch {
+		return errSecretRows
+	}
+	if err := d.authority.check(d); err != nil {
+		return err
+	}
+	var team string
+	for range head.Rights {
+		r := new(api.TeamRights)
+		if err := src.value(maxRightsValue, r); err != nil {
+			return err
+		}
+		if r.Name <= team || r.Check() != nil || d.setRights(r) != nil {
+			return errSecretRows
+		}
+		team = r.Name
+	}
+	var last []byte
+	for range head.Secrets {
+		s := new(Secret)
+		if err := src.value(maxSecretValue, s); err != nil {
+			return err
+		}
+		p, known := d.governed.get(s.Policy)
+		key := secretKey(s.Policy, s.Name)
+		if !known || bytes.Compare(last, key) >= 0 || !d.couldStore(s) {
+			return errSecretRows
+		}
+		last, s.Ciphertext = key, orNil(s.Ciphertext)
+		if d.secrets.replace(p.team(), nil, s); d.secrets.bytes > secretsRoom {
+			return ErrFull
+		}
+	}
+	return nil
+}
+
+func (d *data) couldStore(s *Secret) bool {
+	stored := (s.Format == api.SecretBytes || s.Format == api.SecretFields) && s.Salt != [32]byte{} &&
+		len(s.Ciphertext) >= api.SecretOverhead && len(s.Ciphertext) <= api.MaxSecret+api.SecretOverhead
+	deleted := s.Deleted() && s.Salt == [32]byte{} && len(s.Ciphertext) == 0
+	return (stored || deleted) && api.CheckSecretName(s.Name) == nil && s.Version > 0 && s.Time > 0 && s.Time <= maxUnix &&
+		s.Epoch > 0 && s.Epoch <= d.epoch && s.Generation > 0 && s.Generation <= d.generation &&
+		len(s.Writers) > 0 && len(s.Writers) <= govern.MaxApprovers
+}

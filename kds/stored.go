@@ -1,0 +1,249 @@
+package kds
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/state"
+	"github.com/claviger/claviger/policy"
+)
+
+// storedKeyLabel derives the key of one version of a stored secret. No key that a request can name has this label.
+const storedKeyLabel = "claviger/stored-secret/v1"
+
+var (
+	errNoPolicy    = api.NewProblem(api.CodeBadRequest, "secrets and certificates belong to a policy; ask with POLICY:<id>, not with a constraint")
+	errNoSecrets   = api.NewProblem(api.CodeBadRequest, fmt.Sprintf("secrets and certificates need feature level %d; update all nodes first", state.LevelSecrets))
+	errUnconfirmed = api.NewProblem(api.CodeUnconfirmed,
+		"a recovery has lost entries, so the secret may have had a later version; put it again, or let the approvers confirm it with 'claviger policy registers'")
+	errSecretMoved = &state.Rejected{Err: errors.New("the secret has changed since the decision")}
+)
+
+// askOfPolicy parses a request for something that only policies have. Its bounds were checked with the result bounds.
+func (s *Service) askOfPolicy(ctx context.Context, bounds error, constraint, name, what string) (ask, error) {
+	if bounds != nil {
+		return ask{}, bounds
+	}
+	c, err := policy.ParseConstraint(constraint)
+	if err != nil {
+		return ask{}, err
+	}
+	if _, governed := c.Governed(); !governed {
+		return ask{}, errNoPolicy
+	}
+	if s.machine.Level() < state.LevelSecrets {
+		if err := s.store.Read(ctx); err != nil { // this node may be behind
+			return ask{}, err
+		}
+		if s.machine.Level() < state.LevelSecrets {
+			return ask{}, errNoSecrets
+		}
+	}
+	return ask{constraint: c, name: name, noKey: what}, nil
+}
+
+// keyOfSecret derives the key of one version. The policy's counter has no part in it, so no rotation or retirement loses a secret.
+func (s *Service) keyOfSecret(clusterID api.ID, stored *state.Secret) (secret.Key, error) {
+	root, err := s.secrets.root(stored.Generation)
+	if err != nil {
+		return secret.Key{}, err
+	}
+	which, err := api.MarshalCanonical([]any{clusterID, stored.Policy, stored.Name, stored.Version, stored.Salt})
+	if err != nil {
+		return secret.Key{}, err
+	}
+	sum := sha256.Sum256(which)
+	return root.Derive(storedKeyLabel+"/"+hex.EncodeToString(sum[:]), 32)
+}
+
+// ReadSecret releases the newest version of a secret, with its key, to the enclave whose evidence is bound to the request's channel.
+func (s *Service) ReadSecret(ctx context.Context, ev api.Evidence, req api.SecretRequest) (api.SecretReply, error) {
+	placed := false
+	reply, err := settle(ctx, s, func() (api.SecretReply, error) { return s.readSecret(ctx, ev, &req, &placed) })
+	return reply, s.finish("read_secret", err)
+}
+
+func (s *Service) readSecret(ctx context.Context, ev api.Evidence, req *api.SecretRequest, placed *bool) (api.SecretReply, error) {
+	ask, err := s.askOfPolicy(ctx, req.Check(), req.Constraint, req.Name, api.RecordSecret)
+	if err != nil {
+		return api.SecretReply{}, err
+	}
+	var stored *state.Secret
+	g, err := s.release(ctx, ev, ask, placed, func(g *grant) (err error) {
+		if stored, err = s.readable(g.condition.policy, req.Name); err == nil {
+			g.version = api.Version{Generation: stored.Generation, Counter: stored.Version}
+		}
+		return err
+	})
+	if err != nil {
+		return api.SecretReply{}, err
+	}
+	// This node has applied the record, and so every write that was committed before the request.
+	if now, _ := s.machine.Secret(stored.Policy, stored.Name); now == nil || now.Version != stored.Version {
+		return api.SecretReply{}, errSecretMoved
+	}
+	key, err := s.keyOfSecret(g.view.ClusterID, stored)
+	if err != nil {
+		return api.SecretReply{}, err
+	}
+	defer key.Destroy()
+	return api.SecretReply{Secret: infoOf(stored), Ciphertext: stored.Ciphertext, Key: key.Reveal(), Receipt: *g.receipt}, nil
+}
+
+func (s *Service) readable(p *state.Policy, name string) (*state.Secret, error) {
+	stored, confirmed := s.machine.Secret(p.ID, name)
+	switch {
+	case !confirmed:
+		return nil, errUnconfirmed
+	case stored == nil:
+		return nil, api.NewProblem(api.CodeNoSecret, fmt.Sprintf("%s has no secret %s; store it with 'claviger secret put'", p.Name, name))
+	case stored.Deleted():
+		return nil, api.NewProblem(api.CodeNoSecret, fmt.Sprintf("the secret %s of %s was deleted", name, p.Name))
+	}
+	return stored, nil
+}
+
+func infoOf(s *state.Secret) api.SecretInfo {
+	info := api.SecretInfo{Name: s.Name, Version: s.Version, Format: s.Format, Size: max(0, len(s.Ciphertext)-api.SecretOverhead),
+		Time: time.Unix(s.Time, 0).UTC(), Deleted: s.Deleted()}
+	for _, w := range s.Writers {
+		info.Writers = append(info.Writers, "SHA256:"+base64.RawStdEncoding.EncodeToString(w[:]))
+	}
+	return info
+}
+
+// policyNow looks up the policy of a request about secrets, in a state that is not older than the request.
+func (s *Service) policyNow(ctx context.Context, bounds error, constraint string) (*bindingState, error) {
+	at, err := s.versionsNow(ctx, bounds, constraint)
+	switch {
+	case err != nil:
+		return nil, err
+	case at.condition.policy == nil:
+		return nil, errNoPolicy
+	case at.view.Level < state.LevelSecrets:
+		return nil, errNoSecrets
+	}
+	return at, nil
+}
+
+// DraftSecret gives anybody a key for the next version of a secret. The node chooses the salt, so no caller gets a key that another has.
+// The reply must go over an attested channel only.
+func (s *Service) DraftSecret(ctx context.Context, req api.SecretRequest) (api.SecretDraft, error) {
+	draft, err := s.draftSecret(ctx, &req)
+	return draft, s.finish("draft_secret", err)
+}
+
+func (s *Service) draftSecret(ctx context.Context, req *api.SecretRequest) (api.SecretDraft, error) {
+	at, err := s.policyNow(ctx, req.Check(), req.Constraint)
+	if err != nil {
+		return api.SecretDraft{}, err
+	}
+	p := at.condition.policy
+	next := &state.Secret{Policy: p.ID, Name: req.Name, Version: 1, Generation: at.view.Generation}
+	if newest, _ := s.machine.Secret(p.ID, req.Name); newest != nil {
+		next.Version = newest.Version + 1
+	}
+	rand.Read(next.Salt[:])
+	key, err := s.keyOfSecret(at.view.ClusterID, next)
+	if err != nil {
+		return api.SecretDraft{}, err
+	}
+	defer key.Destroy()
+	return api.SecretDraft{ClusterID: at.view.ClusterID, Epoch: at.view.Epoch, PolicyName: p.Name, Version: next.Version, Salt: next.Salt, Key: key.Reveal()}, nil
+}
+
+// WriteSecret stores or deletes a secret. Anybody may send a write, because only its signatures count. A write that Apply would reject
+// stays out of the log, and so does the repetition of the last one.
+func (s *Service) WriteSecret(ctx context.Context, req api.SecretWrite) (api.SecretInfo, error) {
+	info, err := settle(ctx, s, func() (api.SecretInfo, error) { return s.writeSecret(ctx, &req) })
+	return info, s.finish("write_secret", err)
+}
+
+func (s *Service) writeSecret(ctx context.Context, req *api.SecretWrite) (_ api.SecretInfo, err error) {
+	if err := req.Check(); err != nil {
+		return api.SecretInfo{}, err
+	}
+	entry := &state.PutSecret{Signed: state.Govern{Statement: []byte(req.Statement)}, Ciphertext: req.Ciphertext}
+	if entry.Signed.Signatures, err = ordered(entry.Signed.Statement, req.Signatures); err != nil {
+		return api.SecretInfo{}, refuseStatement(stageSignatures, err)
+	}
+	if err := s.store.Read(ctx); err != nil {
+		return api.SecretInfo{}, err
+	}
+	view, _, err := s.live()
+	if err != nil {
+		return api.SecretInfo{}, err
+	}
+	if view.Level < state.LevelSecrets {
+		return api.SecretInfo{}, errNoSecrets
+	}
+	entry.Signed.Time = s.judge.Now().Unix()
+	result, _, err := s.machine.Plan(entry)
+	if err != nil {
+		return api.SecretInfo{}, refuseStatement(stageOf(err), err)
+	}
+	done := result.(state.StoredSecret)
+	if done.Changed {
+		if done, err = state.Commit[state.StoredSecret](ctx, s.store.Submit, entry); err != nil {
+			return api.SecretInfo{}, err
+		}
+	}
+	return infoOf(done.Secret), nil
+}
+
+// ListSecrets describes the secrets of a policy to its approvers and writers, and to the enclaves that it lets in. The evidence is zero for a
+// signed request.
+func (s *Service) ListSecrets(ctx context.Context, ev api.Evidence, req api.SecretListRequest) (api.SecretList, error) {
+	list, err := s.listSecrets(ctx, ev, &req)
+	return list, s.finish("list_secrets", err)
+}
+
+func (s *Service) listSecrets(ctx context.Context, ev api.Evidence, req *api.SecretListRequest) (api.SecretList, error) {
+	at, err := s.policyNow(ctx, req.Check(), req.Constraint)
+	if err != nil {
+		return api.SecretList{}, err
+	}
+	p := at.condition.policy
+	if req.Statement == "" {
+		_, err = s.stepper(ctx, ev, at.constraint)
+	} else {
+		err = s.mayList(at, req)
+	}
+	if err != nil {
+		return api.SecretList{}, err
+	}
+	team, _, _ := strings.Cut(p.Name, "/")
+	page := s.machine.Secrets(p, req.After, api.MaxSecretPage+1)
+	list := api.SecretList{More: len(page.Secrets) > api.MaxSecretPage, Unconfirmed: page.Doubt > 0, Team: s.machine.Rights(team), Used: page.Used}
+	for _, stored := range page.Secrets[:min(len(page.Secrets), api.MaxSecretPage)] {
+		info := infoOf(stored)
+		info.Unconfirmed = stored.Epoch < page.Doubt
+		list.Secrets = append(list.Secrets, info)
+	}
+	return list, nil
+}
+
+// mayList wants the signature of an approver or a writer, for the policy or its team.
+func (s *Service) mayList(at *bindingState, req *api.SecretListRequest) error {
+	st, key, err := s.session(at.view, req.Statement, req.Signature)
+	if err != nil {
+		return err
+	}
+	p, document := at.condition.policy, at.condition.rules.Document
+	if st.Policy != p.ID && !(st.Policy.IsZero() && strings.HasPrefix(p.Name, st.Name+"/")) {
+		return refuseStatement(stageCluster, fmt.Errorf("it is about %s, and the request about %s", st.Name, p.Name))
+	}
+	if _, approves := document.Approvers.Find(key.Wire); !approves && !document.IsWriter(key.Wire) {
+		return refuseStatement(stageSignatures, fmt.Errorf("%s is neither a writer nor an approver of %s", key.Fingerprint(), p.Name))
+	}
+	return nil
+}
