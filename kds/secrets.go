@@ -38,6 +38,7 @@ type Secrets struct {
 	ids      [][32]byte   // of the roots
 	logKeys  []secret.Key // of the roots: see opening
 	seed     secret.Key   // RFC 8032 seed of the identity key
+	origins  *origins     // nil until NextEpoch
 	identity identity
 	ready    atomic.Pointer[readyRoots]
 }
@@ -192,6 +193,13 @@ type secretsForm struct {
 	Roots [][]byte
 }
 
+// secretsFormV2 is the form of secrets with origins. Earlier releases refuse it.
+type secretsFormV2 struct {
+	_       struct{} `cbor:",toarray"`
+	Secrets *secretsForm
+	Origins *origins
+}
+
 const secretsLabel = "claviger/secrets/v1"
 
 // Reveal encodes all secrets in the clear, for the one purpose of handing
@@ -205,6 +213,9 @@ func (s *Secrets) Reveal() ([]byte, error) {
 	defer func() { form.clear() }()
 	for _, r := range s.roots {
 		form.Roots = append(form.Roots, r.Reveal())
+	}
+	if s.origins != nil {
+		return api.MarshalCanonical(secretsFormV2{Secrets: &form, Origins: s.origins})
 	}
 	return api.MarshalCanonical(form)
 }
@@ -221,7 +232,8 @@ func (f *secretsForm) clear() {
 func ParseSecrets(raw []byte, identityKey ed25519.PublicKey) (*Secrets, error) {
 	var form secretsForm
 	defer func() { form.clear() }()
-	if err := api.UnmarshalCanonical(raw, maxSecrets, &form); err != nil {
+	v2 := secretsFormV2{Secrets: &form}
+	if api.UnmarshalCanonical(raw, maxSecrets, &form) != nil && (api.UnmarshalCanonical(raw, maxSecrets, &v2) != nil || v2.Origins == nil) {
 		return nil, fmt.Errorf("%w: they do not decode", ErrSecrets) // the cause could quote them
 	}
 	if form.Label != secretsLabel {
@@ -243,6 +255,11 @@ func ParseSecrets(raw []byte, identityKey ed25519.PublicKey) (*Secrets, error) {
 	}
 	if !s.identity.public.Equal(identityKey) {
 		return nil, fmt.Errorf("%w: they belong to another cluster", ErrSecrets)
+	}
+	if s.origins = v2.Origins; s.origins != nil {
+		if err := s.origins.check(len(roots)); err != nil {
+			return nil, err
+		}
 	}
 	return s, nil
 }

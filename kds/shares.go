@@ -342,5 +342,10 @@ func (s *Secrets) NextGeneration() (*Secrets, error) {
 	if err != nil {
 		return nil, err
 	}
-	return newSecrets(s.seed, append(s.roots[:len(s.roots):len(s.roots)], root)...)
+	next, err := newSecrets(s.seed, append(s.roots[:len(s.roots):len(s.roots)], root)...)
+	if err != nil {
+		return nil, err
+	}
+	next.origins = s.origins
+	return next, nil
 }

@@ -231,7 +231,7 @@ func TestNothingComesFromADisk(t *testing.T) {
 			t.Errorf("Archive.%s gives %v", m.Name, m.Type)
 		}
 	}
-	known := []string{"ID", "Address", "ClusterID", "Epoch", "Machine", "Dialer", "Archive", "ArchiveKey", "NoFsyncUnsafe",
+	known := []string{"ID", "Address", "ClusterID", "Epoch", "Machine", "Dialer", "Archive", "ArchiveKey", "MarkKey", "NoFsyncUnsafe",
 		"Timeouts", "Compaction", "Logger", "Registerer"}
 	for f := range reflect.TypeFor[Config]().Fields() {
 		if !slices.Contains(known, f.Name) {

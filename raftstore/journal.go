@@ -63,6 +63,8 @@ type sealer struct {
 	chain Chain
 	seq   uint64 // of the next record, from 1
 	prev  [32]byte
+
+	markKey secret.Key // zero: no record gets an epoch mark
 }
 
 func newSealer(key secret.Key, chain Chain) (*sealer, error) {
@@ -112,6 +114,9 @@ func (s *sealer) checkpoint() Record {
 func (s *sealer) sealFor(plain, associated []byte) []byte {
 	out := make([]byte, chacha20poly1305.NonceSizeX, sealOverhead+len(plain))
 	rand.Read(out) // never fails: crypto/rand ends the process instead
+	if !s.markKey.IsZero() && (s.seq == 1 || bytes.HasPrefix(associated, []byte(checkpointLabel))) {
+		copy(out[markRandom:], epochMark(s.markKey, s.chain, out))
+	}
 	out = s.aead.Seal(out, out, plain, associated)
 	s.advance(out)
 	return out

@@ -29,6 +29,8 @@ type Config struct {
 	// ArchiveKeySize bytes and must belong to this server id alone.
 	Archive    Archive
 	ArchiveKey secret.Key
+	// MarkKey is optional. It lets a reader without ArchiveKey find the archive's epoch: see MarkedFor.
+	MarkKey secret.Key
 	// NoFsyncUnsafe acknowledges before the archive is durable: after a loss of
 	// a majority's power, recovery may then miss acknowledged entries.
 	NoFsyncUnsafe bool
@@ -105,6 +107,7 @@ func open(cfg Config, between func(*transport) raft.Transport) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
+	seal.markKey = cfg.MarkKey
 	s := &Store{cfg: cfg, log: log, fence: newFence(), stopped: make(chan struct{}), beats: make(chan struct{}, maxBeats)}
 	s.journal = &journal{seal: seal, archive: cfg.Archive, fence: s.fence, relaxed: cfg.NoFsyncUnsafe}
 	s.trans = newTransport(cfg.ID, cfg.Address, cfg.Dialer, cfg.Timeouts, s.fence, log)

@@ -9,6 +9,7 @@ import (
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/kds"
+	"github.com/claviger/claviger/kds/node/internal/recovery"
 	"github.com/claviger/claviger/raftstore"
 )
 
@@ -30,7 +31,11 @@ func (n *Node) become(s *kds.Secrets, m *membership) error {
 	if err != nil {
 		return err
 	}
-	store, err := n.newStore(m, key)
+	markKey, err := recovery.MarkKey(s, n.replica.id)
+	if err != nil {
+		return err
+	}
+	store, err := n.newStore(m, key, markKey)
 	if err != nil {
 		return err
 	}
@@ -73,14 +78,14 @@ func (n *Node) startMember(m *membership) {
 }
 
 // newStore opens the store over a directory that no attempt has used before.
-func (n *Node) newStore(m *membership, key secret.Key) (*raftstore.Store, error) {
+func (n *Node) newStore(m *membership, key, markKey secret.Key) (*raftstore.Store, error) {
 	archive, err := n.archives.take()
 	if err != nil {
 		return nil, err
 	}
 	store, err := n.openStore(raftstore.Config{
 		ID: n.replica.id, Address: n.listeners.peerAddr, ClusterID: m.clusterID, Epoch: m.Epoch,
-		Machine: n.machine, Dialer: n.peers, Archive: archive, ArchiveKey: key, NoFsyncUnsafe: n.cfg.NoFsyncUnsafe,
+		Machine: n.machine, Dialer: n.peers, Archive: archive, ArchiveKey: key, MarkKey: markKey, NoFsyncUnsafe: n.cfg.NoFsyncUnsafe,
 		Timeouts: n.cfg.Timeouts, Logger: n.log, Registerer: n.registry,
 	})
 	if err != nil {

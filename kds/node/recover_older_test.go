@@ -9,7 +9,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Epoch 2 is lost with its root, and its archive is shown: it opens with the first root, and cannot be the source. The operators
+// Epoch 2 is lost with its root, and its archive is shown: the first root tells its epoch, and does not open it. The operators
 // go back to epoch 1, in words. The report names every server that they must account for then, also those of epoch 1 whose
 // slot a boot of epoch 2 has taken: whoever signs can name no others.
 func TestReportNamesTheServersOfOlderEpochs(t *testing.T) {
@@ -30,7 +30,7 @@ func TestReportNamesTheServersOfOlderEpochs(t *testing.T) {
 			if refused != nil {
 				return nil, errors.Join(errOperator, refused)
 			}
-			if a := report.Archive(report.Newest); a == nil || a.Epoch != 2 || !strings.Contains(a.Refused, "do not belong to this history") {
+			if a := report.Archives[len(report.Archives)-1]; a.Epoch != 2 || !strings.Contains(a.Problem, "bring the newest roots-") {
 				t.Errorf("the newest: %+v", a)
 			}
 			s := l.statement(report)

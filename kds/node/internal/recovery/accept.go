@@ -94,6 +94,9 @@ func (r *recovery) judge(ctx context.Context, d *decision, stopped bool) error {
 	if err := r.roots.check(h); err != nil {
 		return err
 	}
+	if err := r.checkHandover(d.secrets, h); stopped && err != nil {
+		return err
+	}
 	if want := r.roots.generationFor(h) + 1; s.Generation != want {
 		return fmt.Errorf("%w: root generation %d is next, the statement says %d", ErrRefused, want, s.Generation)
 	}
@@ -252,7 +255,7 @@ func incarnationIn(members []state.Member, slot string, platform [32]byte) (uint
 // statement and the old state.
 func (r *recovery) epoch(d *decision) (*Epoch, error) {
 	r.roots.tellLeftBehind(r.Log, d.view, d.secrets)
-	secrets, err := d.secrets.NextGeneration()
+	secrets, err := r.nextSecrets(d)
 	if err != nil {
 		return nil, err
 	}

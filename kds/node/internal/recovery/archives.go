@@ -9,7 +9,6 @@ import (
 	"slices"
 
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node/internal/frame"
 	"github.com/claviger/claviger/raftstore"
@@ -23,6 +22,8 @@ const maxEpochs = api.MaxEpoch
 var (
 	// errClosed is about archives while nobody has given back the roots.
 	errClosed      = errors.New("not opened yet: no shares were asked for, and a survivor has the roots; it is opened, and compared, before the epoch opens")
+	errSealed      = errors.New("its first record does not open: it is of another cluster or server, or it has been changed")
+	errLaterRoot   = errors.New("it is sealed under the root of its epoch, which is missing: bring the newest roots-*.wrapped of its node, and shares")
 	errShorterCopy = errors.New("another archive of the same server has been read, and this one does not go beyond it")
 )
 
@@ -72,7 +73,7 @@ func (r *recovery) inspectAll(ctx context.Context, open openFunc) {
 type inspector struct {
 	clusterID api.ID
 	self      api.ID
-	roots     []*kds.Secrets
+	roots     roots
 	records   func(dir string) iter.Seq2[[]byte, error]
 	elsewhere openFunc // takes the place of the roots; may be nil
 }
@@ -107,13 +108,16 @@ func (i *inspector) read(ctx context.Context, dir string, h *History) error {
 }
 
 func (i *inspector) open(ctx context.Context, dir string, h *History, id raftstore.ServerID) error {
-	key, epoch, err := i.keyOf(ctx, dir, id)
+	key, err := i.keyOf(ctx, dir, h, id)
 	if err != nil {
 		return err
 	}
 	defer key.Destroy()
-	h.Epoch, h.Server = epoch, api.ID(id)
-	chain := raftstore.Chain{ClusterID: i.clusterID, Epoch: epoch, Server: id}
+	h.Server = api.ID(id)
+	if err := i.roots.checkSeal(h.root, h.Epoch); err != nil {
+		return err
+	}
+	chain := raftstore.Chain{ClusterID: i.clusterID, Epoch: h.Epoch, Server: id}
 	h.log, err = history.Inspect(stopping(ctx, i.records(dir)), key, chain)
 	return err
 }
@@ -133,42 +137,65 @@ func stopping(ctx context.Context, records iter.Seq2[[]byte, error]) iter.Seq2[[
 	}
 }
 
-// keyOf finds the key and the epoch of an archive: the key follows from the first
-// root, of which one should be held.
-func (i *inspector) keyOf(ctx context.Context, dir string, id raftstore.ServerID) (secret.Key, uint64, error) {
-	var failed error
-	var tried [][32]byte
-	for _, s := range i.roots {
-		first := s.GenerationIDs()[0]
-		if slices.Contains(tried, first) {
-			continue
-		}
-		tried = append(tried, first)
-		key, err := s.ArchiveKey(id)
-		if err != nil {
-			return secret.Key{}, 0, err
-		}
-		epoch, err := i.epochOf(ctx, dir, key, id)
-		if err == nil {
-			return key, epoch, nil
-		}
-		key.Destroy()
-		failed = errors.Join(failed, err)
-	}
-	return secret.Key{}, 0, failed
+// sealing is a root that may seal archives, and their epochs.
+type sealing struct {
+	root        api.ID
+	first, last uint64
 }
 
-// epochOf finds the epoch under which the first record opens.
-func (i *inspector) epochOf(ctx context.Context, dir string, key secret.Key, id raftstore.ServerID) (uint64, error) {
+// keyOf finds the key of an archive, and sets its epoch and root. A root seals the epoch that it was made for, and the first root all others.
+func (i *inspector) keyOf(ctx context.Context, dir string, h *History, id raftstore.ServerID) (secret.Key, error) {
+	var tried []sealing
+	failed, marked := errSealed, uint64(0)
+	for _, s := range i.roots {
+		ids := s.GenerationIDs()
+		for at, epoch := range slices.Backward(s.RootEpochs()) {
+			try := sealing{ids[at], epoch, epoch}
+			if at == 0 {
+				try.first, try.last = 1, maxEpochs
+			}
+			if try.first == 0 || slices.Contains(tried, try) {
+				continue
+			}
+			tried = append(tried, try)
+			key, err := s.ArchiveKeyOf(uint64(at+1), id)
+			if err != nil {
+				return secret.Key{}, err
+			}
+			if h.Epoch, err = i.epochOf(ctx, dir, key, id, try); err == nil {
+				h.root = try.root
+				return key, nil
+			}
+			key.Destroy()
+			switch {
+			case errors.Is(err, errLaterRoot): // another set may have that root
+				failed, marked = err, h.Epoch
+			case !errors.Is(err, errSealed):
+				return secret.Key{}, err
+			}
+		}
+	}
+	if h.Epoch = marked; marked != 0 {
+		h.Server = api.ID(id)
+	}
+	return secret.Key{}, failed
+}
+
+// epochOf finds the epoch under which the first record opens. With errLaterRoot it returns the epoch that the record is marked for.
+func (i *inspector) epochOf(ctx context.Context, dir string, key secret.Key, id raftstore.ServerID, in sealing) (uint64, error) {
 	for first, err := range i.records(dir) {
 		if err != nil {
 			return 0, err
 		}
-		for epoch := uint64(1); epoch <= maxEpochs; epoch++ {
+		for epoch := in.first; epoch <= in.last; epoch++ {
 			if ctx.Err() != nil { // a record of a host's making costs the whole search
 				return 0, ctx.Err()
 			}
-			o, err := raftstore.NewOpener(key, raftstore.Chain{ClusterID: i.clusterID, Epoch: epoch, Server: id})
+			chain := raftstore.Chain{ClusterID: i.clusterID, Epoch: epoch, Server: id}
+			if raftstore.MarkedFor(key, chain, first) {
+				return epoch, errLaterRoot
+			}
+			o, err := raftstore.NewOpener(key, chain)
 			if err != nil {
 				return 0, err
 			}
@@ -176,7 +203,7 @@ func (i *inspector) epochOf(ctx context.Context, dir string, key secret.Key, id 
 				return epoch, nil
 			}
 		}
-		return 0, errors.New("its first record does not open: it is of another cluster or server, or it has been changed")
+		return 0, errSealed
 	}
 	return 0, errors.New("it is empty")
 }

@@ -107,7 +107,7 @@ func (r *recovery) servers() []Server {
 	}
 	for _, h := range r.past {
 		if h.Problem != "" {
-			if h.Epoch > 0 { // nobody says what its server knew, but it has been
+			if !h.Server.IsZero() && h.Epoch > 0 { // nobody says what its server knew, but it has been
 				add(noSlot, h.Server, h.Epoch)
 			}
 			continue

@@ -41,6 +41,9 @@ func (r *recovery) gather(ctx context.Context) {
 		}
 		r.past = append(r.past, h)
 	}
+	if h := r.roots.hiddenEpoch(r.past); h != nil {
+		r.past = append(r.past, h)
+	}
 	if len(r.Survivors) > 0 {
 		r.newest = compare(r.past)
 	} else if r.newest == nil { // archives do not change

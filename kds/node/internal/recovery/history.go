@@ -27,6 +27,7 @@ type History struct {
 
 	Epoch  uint64 // under which a record opened; 0 if none did
 	Server api.ID // whose it is, if one did
+	root   api.ID // id of the root under which an archive opened here; else zero
 	unread End    // of a log that opened and does not replay here; else zero
 
 	Outcome         *replay.Outcome

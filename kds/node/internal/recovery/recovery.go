@@ -90,7 +90,8 @@ type Epoch struct {
 type recovery struct {
 	Config
 	manifest *api.Manifest
-	roots    roots // what shares or survivors have given back
+	roots    roots             // what shares or survivors have given back
+	handed   map[api.ID]api.ID // id of the newest root that a survivor has handed over
 	alive    *Survivors
 	disks    []*History // the archives
 	looked   bool       // they have been opened with the roots

@@ -73,7 +73,7 @@ type roots []*kds.Secrets
 func (rs *roots) hold(s *kds.Secrets) {
 	ids := s.GenerationIDs()
 	for _, have := range *rs {
-		if slices.Equal(have.GenerationIDs(), ids) {
+		if slices.Equal(have.GenerationIDs(), ids) && slices.Equal(have.RootEpochs(), s.RootEpochs()) {
 			return
 		}
 	}
@@ -86,7 +86,7 @@ func (rs *roots) hold(s *kds.Secrets) {
 func (rs roots) of(h *History) *kds.Secrets {
 	v := h.Outcome.Machine.View()
 	for _, s := range rs {
-		if fitting(s, v) == nil {
+		if fitting(s, v) == nil && entitled(s, h) == nil {
 			return s
 		}
 	}
@@ -101,7 +101,7 @@ func (rs roots) check(h *History) error {
 	}
 	var why error
 	for _, s := range rs {
-		why = errors.Join(why, fitting(s, h.Outcome.Machine.View()))
+		why = errors.Join(why, cmp.Or(fitting(s, h.Outcome.Machine.View()), entitled(s, h)))
 	}
 	return why
 }

@@ -29,16 +29,26 @@ func (nobody) Dial(context.Context, raftstore.ServerID, string) (net.Conn, error
 // archive is the disk of a server that was alone in its cluster, with these entries.
 func (w *world) archive(id api.ID, entries []state.Entry) (dir string) {
 	w.t.Helper()
+	return w.archiveOf(w.secrets, 1, id, entries)
+}
+
+// archiveOf is archive for any epoch, written by a holder of these secrets.
+func (w *world) archiveOf(secrets *kds.Secrets, epoch uint64, id api.ID, entries []state.Entry) (dir string) {
+	w.t.Helper()
 	root, server := w.t.TempDir(), raftstore.ServerID(id)
 	disk, err := file.Create(root, server)
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	key, err := w.secrets.ArchiveKey(id)
+	key, err := secrets.ArchiveKey(id)
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	s, err := raftstore.Open(raftstore.Config{ID: server, Address: "h:1", ClusterID: w.id, Epoch: 1, Machine: state.New(), Dialer: nobody{}, Archive: disk, ArchiveKey: key})
+	markKey, err := MarkKey(secrets, server)
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	s, err := raftstore.Open(raftstore.Config{MarkKey: markKey, ID: server, Address: "h:1", ClusterID: w.id, Epoch: epoch, Machine: state.New(), Dialer: nobody{}, Archive: disk, ArchiveKey: key})
 	if err != nil {
 		w.t.Fatal(err)
 	}

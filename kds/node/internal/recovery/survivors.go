@@ -201,7 +201,7 @@ func (r *recovery) stopAll(ctx context.Context, brought *Approvals, s *api.Recov
 			if !v.known() || (v == giver) != gives || !says(s, v.History.Server, api.FateStopped) {
 				continue
 			}
-			if v.Stopped && (!gives || r.roots.of(v.History) != nil) {
+			if held := r.roots.of(v.History); v.Stopped && (!gives || held != nil && r.checkHandover(held, v.History) == nil) {
 				continue
 			}
 			id := v.History.Server
@@ -215,6 +215,10 @@ func (r *recovery) stopAll(ctx context.Context, brought *Approvals, s *api.Recov
 			}
 			if secrets != nil {
 				r.roots.hold(secrets)
+				if r.handed == nil {
+					r.handed = map[api.ID]api.ID{}
+				}
+				r.handed[id] = newestRoot(secrets)
 			}
 		}
 	}
