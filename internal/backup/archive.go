@@ -2,7 +2,6 @@ package backup
 
 import (
 	"archive/zip"
-	"bytes"
 	"cmp"
 	"context"
 	"crypto/ed25519"
@@ -10,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math"
 	"os"
 	"strings"
 
@@ -129,13 +127,28 @@ func (w *Writer) end() error {
 type Backup struct {
 	*Manifest
 	file    *os.File
-	members map[string]*zip.File
+	members map[nameKey]member
+	stores  int   // in the list
+	bytes   int64 // of these
 }
 
 var errPipe = errors.New("a backup cannot come from a pipe, because its list is at its end: save it in a file first")
 
-// Open reads the manifest of a backup. Close it when done.
+// Open is Scan and Load.
 func Open(name string) (*Backup, error) {
+	b, err := Scan(name)
+	if err != nil {
+		return nil, err
+	}
+	if err := b.Load(); err != nil {
+		return nil, errors.Join(fmt.Errorf("%s: %w", name, err), b.Close())
+	}
+	return b, nil
+}
+
+// Scan checks the manifest of a backup, and leaves its stores and files on the disk. Only a hash and a place stay in memory for each store.
+// Close the backup when done.
+func Scan(name string) (*Backup, error) {
 	f, err := os.Open(name)
 	if name == "-" && err != nil {
 		return nil, errPipe
@@ -165,85 +178,59 @@ func open(f *os.File) (*Backup, error) {
 	if _, err := f.ReadAt(begin, 0); err != nil || string(begin) != "PK\x03\x04" {
 		return nil, ErrNone
 	}
-	from := &sparing{ReaderAt: f, left: maxMembers}
-	r, err := zip.NewReader(from, info.Size())
-	if errors.Is(err, errMembers) {
-		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("%w: its end is missing: making or copying it was interrupted", ErrDamaged)
-	}
-	from.left = math.MaxInt64
-	b := &Backup{file: f, members: map[string]*zip.File{}}
-	for _, m := range r.File {
-		if b.members[m.Name] != nil || m.Method != zip.Store {
-			return nil, fmt.Errorf("%w: another program has written member %.80q", ErrDamaged, m.Name)
+	whole := io.NewSectionReader(f, 0, info.Size())
+	b := &Backup{file: f, members: map[nameKey]member{}}
+	err = eachMember(whole, func(name string, m member) error {
+		if _, twice := b.members[keyOf(name)]; twice {
+			return foreignMember(name)
 		}
-		b.members[m.Name] = m
-	}
-	last := b.members[manifestName]
-	if last == nil {
-		return nil, ErrNone
-	}
-	if last.UncompressedSize64 > uint64(info.Size()) {
-		return nil, fmt.Errorf("%w: its list of stores is larger than the file", ErrDamaged)
-	}
-	raw, err := read(last)
-	if err != nil {
-		return nil, fmt.Errorf("%w: its list of stores cannot be read: %w", ErrDamaged, err)
-	}
-	if b.Manifest, err = ParseManifest(raw); err != nil {
-		return nil, err
-	}
-	known := map[string]bool{manifestName: true}
-	if b.Database != nil {
-		known[databaseName] = true
-	} else {
-		for _, s := range b.Stores {
-			known[storePrefix+s.Name] = true
-		}
-		for _, l := range b.Left { // a part of it may be there
-			known[storePrefix+l.Name] = true
-		}
-	}
-	for name := range b.members {
-		if !known[name] {
-			return nil, fmt.Errorf("%w: its list does not name %.100q: it was put together from several backups", ErrDamaged, name)
-		}
-	}
-	return b, nil
-}
-
-// maxMembers bounds what is read to find the members, in bytes. Package zip keeps all of them in memory, and a file can be any size.
-const maxMembers = 64 << 20
-
-var errMembers = errors.New("it has more members than a backup can have")
-
-// sparing reads so much, and no more.
-type sparing struct {
-	io.ReaderAt
-	left int64
-}
-
-func (s *sparing) ReadAt(p []byte, at int64) (int, error) {
-	if s.left -= int64(len(p)); s.left < 0 {
-		return 0, errMembers
-	}
-	return s.ReaderAt.ReadAt(p, at)
-}
-
-func read(f *zip.File) ([]byte, error) {
-	if f.UncompressedSize64 > MaxManifest {
-		return nil, errors.New("it is too large")
-	}
-	r, err := f.Open()
+		b.members[keyOf(name)] = m
+		return nil
+	})
 	if err != nil {
 		return nil, err
 	}
-	defer r.Close()
-	raw := bytes.NewBuffer(make([]byte, 0, f.UncompressedSize64+bytes.MinRead))
-	_, err = raw.ReadFrom(r) // package zip refuses more than the size
-	return raw.Bytes(), err
+	if err := b.readHead(); err != nil {
+		return nil, err
+	}
+	listed, err := b.eachEntry(func(s *Store) error { b.stores, b.bytes = b.stores+1, b.bytes+s.Bytes; return nil }, nil)
+	if err != nil {
+		return nil, err
+	}
+	for _, l := range b.Left { // a part of it may be there
+		listed.isStore[keyOf(l.Name)] = true
+	}
+	err = eachMember(whole, func(name string, _ member) error {
+		store, ok := strings.CutPrefix(name, storePrefix)
+		if name == manifestName || b.Database != nil && name == databaseName || b.Database == nil && ok && listed.isStore[keyOf(store)] {
+			return nil
+		}
+		return fmt.Errorf("%w: its list does not name %.100q: it was put together from several backups", ErrDamaged, name)
+	})
+	if err == nil && b.Database != nil { // that list is short, and a restore writes it in one transaction
+		err = b.Load()
+	}
+	return b, err
+}
+
+// readHead reads the manifest without its stores and files.
+func (b *Backup) readHead() error {
+	list, ok := b.members[keyOf(manifestName)]
+	if !ok {
+		return ErrNone
+	}
+	if list.size > MaxManifest {
+		return unreadableList(errors.New("it is too large"))
+	}
+	r, err := b.openList()
+	if err != nil {
+		return err
+	}
+	head, err := splitList(r, func(string, []byte) error { return nil })
+	if err == nil {
+		b.Manifest, err = ParseManifest(head)
+	}
+	return err
 }
 
 // ReadManifest reads the manifest of a backup, which may be in a file of its own.
@@ -276,12 +263,8 @@ func (b *Backup) Check(ctx context.Context) error {
 	if b.Database != nil {
 		return b.rows(ctx, func([]persist.StoreCommit) error { return nil })
 	}
-	for i := range b.Stores {
-		if err := b.store(ctx, &b.Stores[i], func(r io.Reader) error { _, err := io.Copy(io.Discard, r); return err }); err != nil {
-			return err
-		}
-	}
-	return nil
+	_, err := b.eachEntry(func(s *Store) error { return b.store(ctx, s, func(io.Reader) error { return nil }) }, nil)
+	return err
 }
 
 // store gives the content of a store to use, and fails if it is not what the manifest says.
@@ -292,15 +275,14 @@ func (b *Backup) store(ctx context.Context, s *Store, use func(io.Reader) error)
 // member is store for any member. What names it for people.
 func (b *Backup) member(ctx context.Context, name, what string, bytes int64, hash api.ID, use func(io.Reader) error) error {
 	damaged := func(why error) error { return fmt.Errorf("%w: %s: %w", ErrDamaged, what, why) }
-	m := b.members[name]
-	if m == nil {
+	m, ok := b.members[keyOf(name)]
+	if !ok {
 		return damaged(errors.New("it is missing"))
 	}
-	r, err := m.Open()
+	r, err := m.open(b.file)
 	if err != nil {
 		return damaged(err)
 	}
-	defer r.Close()
 	sum := &measured{Writer: until{ctx}, hash: sha256.New()}
 	from := io.TeeReader(r, sum)
 	err = use(from)
@@ -334,16 +316,10 @@ func (b *Backup) Restore(ctx context.Context, dir string) error {
 		return err
 	}
 	files := persist.Dir(dir)
-	for i := range b.Stores {
-		s := &b.Stores[i]
-		if err := b.store(ctx, s, func(r io.Reader) error { return persist.Restore(files, s.Name, r) }); err != nil {
-			return err
-		}
-	}
-	for _, f := range b.Files {
-		if err := durable.Create(dir+string(os.PathSeparator)+f.Name, f.Content, 0o600); err != nil {
-			return err
-		}
-	}
-	return nil
+	_, err := b.eachEntry(func(s *Store) error {
+		return b.store(ctx, s, func(r io.Reader) error { return persist.Restore(files, s.Name, r) })
+	}, func(f *File) error {
+		return durable.Create(dir+string(os.PathSeparator)+f.Name, f.Content, 0o600)
+	})
+	return err
 }

@@ -151,7 +151,7 @@ func TestRestoredBackupWaitsForPeople(t *testing.T) {
 	if err := Await(t.Context(), dir, home, nil); !errors.Is(err, ErrUnfinished) {
 		t.Errorf("a part of a backup: %v", err)
 	}
-	list, err := read(b.members[manifestName])
+	list, err := listOf(b)
 	if err := errors.Join(err, os.WriteFile(filepath.Join(dir, ListName), list, 0o600)); err != nil {
 		t.Fatal(err)
 	}
@@ -356,7 +356,7 @@ func mix(t *testing.T, first, second string, fitting bool) []byte {
 		from *Backup
 		name string
 	}{{a, "shop"}, {b, "shop-log"}} {
-		if err := w.zip.Copy(m.from.members[storePrefix+m.name]); err != nil {
+		if err := w.zip.Copy(zipMember(t, m.from, storePrefix+m.name)); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -134,7 +134,7 @@ func TestBadBackupsOfADatabase(t *testing.T) {
 		var out bytes.Buffer
 		w := NewWriter(&out, *tuesday.Manifest)
 		change(&w.Manifest)
-		if err := errors.Join(w.zip.Copy(opened(t, monday).members[databaseName]), w.end()); err != nil {
+		if err := errors.Join(w.zip.Copy(zipMember(t, opened(t, monday), databaseName)), w.end()); err != nil {
 			t.Fatal(err)
 		}
 		return out.Bytes()
@@ -236,14 +236,14 @@ func TestBackupsOfTheRelease(t *testing.T) {
 	if err != nil {
 		t.Error(err)
 	}
-	then, err := read(b.members[manifestName])
+	then, err := listOf(b)
 	if err := errors.Join(err, b.Sign(signer)); err != nil {
 		t.Fatal(err)
 	}
 	if now, err := json.MarshalIndent(b.Manifest, "", " "); err != nil || !bytes.Equal(now, then) {
 		t.Errorf("the same list is written as %s: %v", now, err)
 	}
-	list, err := read(opened(t, newSite(t).backup()).members[manifestName])
+	list, err := listOf(opened(t, newSite(t).backup()))
 	if err := errors.Join(err, stored.Read(list, 1, &struct{}{})); !errors.Is(err, stored.ErrLater) {
 		t.Errorf("the list of a database, for release 0.5.0: %v", err)
 	}
@@ -275,7 +275,7 @@ func TestManyStoresInFiles(t *testing.T) {
 		t.Errorf("%d stores in a list of version %d", len(b.Stores), b.Version)
 	}
 	const zip64 = 28 // bytes that a member has more in a large file
-	list, members := int(b.members[manifestName].UncompressedSize64), out.Len()-bytes.Index(out.Bytes(), []byte("PK\x01\x02"))
+	list, members := int(b.members[keyOf(manifestName)].size), out.Len()-bytes.Index(out.Bytes(), []byte("PK\x01\x02"))
 	if 2*list/stores*MaxStores > MaxManifest || (members/stores+zip64)*MaxStores > maxMembers {
 		t.Errorf("%d stores take %d bytes in the list, and %d as members", stores, list, members)
 	}

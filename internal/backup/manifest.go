@@ -224,45 +224,73 @@ var fileName = regexp.MustCompile(`^(runtime|projects|projects\.json|project-[0-
 var appName = regexp.MustCompile(`^[a-z0-9_-]{0,64}$`)
 
 func (m *Manifest) check() error {
-	bad := func(what string, args ...any) error {
-		return fmt.Errorf("%w: its list of stores: %s", ErrDamaged, fmt.Sprintf(what, args...))
-	}
 	if m.Cluster.IsZero() || m.Constraint == "" || len(m.Stores) > MaxStores || len(m.Files) > maxFiles || len(m.Left) > MaxStores {
-		return bad("no cluster or constraint, or too many stores")
+		return badList("no cluster or constraint, or too many stores")
 	}
 	if k := m.keyVersions(); k.Oldest == 0 || k.Oldest > k.Signer {
-		return bad("versions of keys")
+		return badList("versions of keys")
 	}
 	if !appName.MatchString(m.App) {
-		return bad("app %.80q", m.App)
+		return badList("app %.80q", m.App)
 	}
 	if id, governed := strings.CutPrefix(m.Constraint, policyPrefix); governed { // it goes into a command that people copy
 		if _, err := api.ParseID(id); err != nil {
-			return bad("policy %.80q", id)
+			return badList("policy %.80q", id)
 		}
 	}
 	if d := m.Database; d != nil && (d.Stores <= 0 || d.Stores < len(m.Stores) || d.Bytes <= 0 || len(m.Files) > 0 || len(d.Others) > MaxStores) {
-		return bad("its database")
+		return badList("its database")
 	}
-	seen := map[string]bool{}
-	fresh := func(form *regexp.Regexp, name string) bool {
-		ok := form.MatchString(name) && !seen[name]
-		seen[name] = true
-		return ok
-	}
+	entries := newEntryCheck(m)
 	for i := range m.Stores {
-		s := &m.Stores[i]
-		if !fresh(storeName, s.Name) || s.State.IsZero() || (s.Bytes > 0) != (m.Database == nil) || (s.Register == "") != (s.Version == 0) {
-			return bad("store %.80q", s.Name)
-		}
-		if s.Register != "" && (!strings.HasPrefix(s.Register, m.RegisterPrefix()) || !api.ValidName(s.Register)) {
-			return bad("register %.80q holds no state of a store", s.Register)
+		if err := entries.store(&m.Stores[i]); err != nil {
+			return err
 		}
 	}
 	for i := range m.Files {
-		if name := m.Files[i].Name; !fresh(fileName, name) {
-			return bad("file %.80q", name)
+		if err := entries.file(&m.Files[i]); err != nil {
+			return err
 		}
+	}
+	return nil
+}
+
+func badList(what string, args ...any) error {
+	return fmt.Errorf("%w: its list of stores: %s", ErrDamaged, fmt.Sprintf(what, args...))
+}
+
+// entryCheck checks the stores and files of a manifest, one at a time.
+type entryCheck struct {
+	of            *Manifest
+	isStore       map[nameKey]bool // false for a file
+	stores, files int
+}
+
+func newEntryCheck(m *Manifest) *entryCheck { return &entryCheck{of: m, isStore: map[nameKey]bool{}} }
+
+func (c *entryCheck) fresh(form *regexp.Regexp, name string, isStore bool) bool {
+	key := keyOf(name)
+	_, seen := c.isStore[key]
+	c.isStore[key] = isStore
+	return !seen && form.MatchString(name)
+}
+
+func (c *entryCheck) store(s *Store) error {
+	d := c.of.Database
+	switch c.stores++; {
+	case c.stores > MaxStores || d != nil && c.stores > d.Stores:
+		return badList("too many stores")
+	case !c.fresh(storeName, s.Name, true) || s.State.IsZero() || (s.Bytes > 0) != (d == nil) || (s.Register == "") != (s.Version == 0):
+		return badList("store %.80q", s.Name)
+	case s.Register != "" && (!strings.HasPrefix(s.Register, c.of.RegisterPrefix()) || !api.ValidName(s.Register)):
+		return badList("register %.80q holds no state of a store", s.Register)
+	}
+	return nil
+}
+
+func (c *entryCheck) file(f *File) error {
+	if c.files++; c.files > maxFiles || c.of.Database != nil || !c.fresh(fileName, f.Name, false) {
+		return badList("file %.80q", f.Name)
 	}
 	return nil
 }

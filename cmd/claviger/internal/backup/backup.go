@@ -53,7 +53,7 @@ type view struct {
 	common bool // one register stands for all projects
 }
 
-func viewOf(file string, m *backup.Manifest) *view {
+func viewOf(file string, m *backup.Backup) *view {
 	v := &view{File: file, Of: m.What(), Constraint: m.Constraint, Moment: m.Moment, LeftOut: m.Left}
 	v.Stores, v.Bytes = m.Size()
 	if m.Database != nil {
@@ -154,7 +154,7 @@ func create(ctx context.Context, s *cli.Streams, dir, file, url string) error {
 	if err != nil {
 		return fmt.Errorf("there is no backup: %w", err)
 	}
-	b, err := backup.Open(draft.Name())
+	b, err := backup.Scan(draft.Name())
 	if err != nil {
 		return fmt.Errorf("there is no backup: %w", err)
 	}
@@ -165,7 +165,7 @@ func create(ctx context.Context, s *cli.Streams, dir, file, url string) error {
 	if err := draft.Create(); err != nil {
 		return err
 	}
-	v := viewOf(file, b.Manifest)
+	v := viewOf(file, b)
 	v.Next = []string{"To restore it: " + restoreLine(file, b.Manifest)}
 	if err := s.Print(v, v.write); err != nil {
 		return err
@@ -213,7 +213,7 @@ changed since.`,
 			if err := cli.Unused(cmd, "without --cluster: no cluster is asked", "endpoint", "min-epoch"); err != nil && !verifies {
 				return err
 			}
-			b, err := backup.Open(args[0])
+			b, err := backup.Scan(args[0])
 			if err != nil {
 				return err
 			}
@@ -221,9 +221,12 @@ changed since.`,
 			if err := b.Check(ctx); err != nil {
 				return err
 			}
-			v := viewOf(args[0], b.Manifest)
+			v := viewOf(args[0], b)
 			v.Next = []string{"Nobody has verified who made it: name the cluster with --cluster"}
 			if verifies {
+				if err := b.Load(); err != nil {
+					return err
+				}
 				cluster.AllowForStores(cmd, &f, b.Manifest)
 				err := f.Believe(ctx, func(ctx context.Context, c *connect.View) (err error) {
 					v.Changed, err = cluster.Compare(ctx, c, b.Manifest)
@@ -267,7 +270,7 @@ Stores that have changed since the backup stay closed until people accept that t
 			if isDatabase(args[0]) {
 				return cli.Usagef("name the file of the backup first, and then the database")
 			}
-			b, err := backup.Open(args[0])
+			b, err := backup.Scan(args[0])
 			if err != nil {
 				return err
 			}
@@ -289,7 +292,7 @@ Stores that have changed since the backup stay closed until people accept that t
 			if err != nil {
 				return err
 			}
-			v := viewOf(args[0], b.Manifest)
+			v := viewOf(args[0], b)
 			v.Directory, v.Next = dir, next(b.Manifest, dir)
 			if old != "" {
 				v.Next = append(v.Next, "What was in "+dir+" is in "+old+".")

@@ -50,7 +50,7 @@ func restoreDatabase(ctx context.Context, s *cli.Streams, b *backup.Backup, file
 	case err != nil:
 		return fmt.Errorf("nothing was restored: %w", err)
 	}
-	v := viewOf(file, b.Manifest)
+	v := viewOf(file, b)
 	v.Database = placeOf(to) + ", schema " + table.Schema()
 	v.Next = []string{
 		"Stop all processes that still use the old database. Start " + kindOf(b.Manifest) + " with this one. If anything has changed since the backup, nothing is served until " +
