@@ -2,6 +2,7 @@ package measure
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -22,6 +23,8 @@ type Boot struct {
 
 	// Kernel is a unified kernel image with systemd's stub, or a kernel with an EFI stub.
 	Kernel []byte
+	// KernelFile is read in place of Kernel, if it is not nil. The image then takes no memory.
+	KernelFile *io.SectionReader
 	// Initrd is the initial file system of a kernel alone.
 	Initrd []byte
 	// InitrdReader is read to its end in place of Initrd, if it is not nil. The file then takes no memory.
@@ -60,13 +63,13 @@ func (b *Boot) Log() (*Log, error) {
 	if err != nil {
 		return nil, err
 	}
-	raw := b.Kernel
+	file := cmp.Or(b.KernelFile, inMemory(b.Kernel))
 	if b.Memory > 0 {
-		if raw, err = b.patched(initrd); err != nil {
+		if file, err = b.patched(file, initrd); err != nil {
 			return nil, err
 		}
 	}
-	kernel, err := parseProgram(raw)
+	kernel, err := openProgram(file)
 	if err != nil {
 		return nil, err
 	}
@@ -140,8 +143,12 @@ func leavingSteps() []step {
 
 // patched is the kernel with what QEMU writes into the header that Linux has for boot loaders (Documentation/arch/x86/boot.rst): where it puts
 // command line and initial file system.
-func (b *Boot) patched(initrd hashedFile) ([]byte, error) {
-	k := bytes.Clone(b.Kernel)
+func (b *Boot) patched(kernel *io.SectionReader, initrd hashedFile) (*io.SectionReader, error) {
+	k := make([]byte, min(kernel.Size(), 0x1000))
+	if n, err := kernel.ReadAt(k, 0); n < len(k) {
+		return nil, fmt.Errorf("measure: read the image: %w", err)
+	}
+	changed := io.NewSectionReader(newStart{k, kernel}, 0, kernel.Size())
 	if len(k) < 0x1000 || !bytes.Equal(k[0x202:0x206], []byte("HdrS")) || binary.LittleEndian.Uint16(k[0x206:]) < 0x20C || k[0x211]&1 == 0 {
 		return nil, fmt.Errorf("%w: no kernel that QEMU would change; leave the memory out", ErrBoot)
 	}
@@ -151,7 +158,7 @@ func (b *Boot) patched(initrd hashedFile) ([]byte, error) {
 	binary.LittleEndian.PutUint16(k[0x224:], cmdlineAt-kernelAt-0x200)
 	binary.LittleEndian.PutUint32(k[0x228:], cmdlineAt)
 	if initrd.digest == nil {
-		return k, nil
+		return changed, nil
 	}
 	const acpi = 0x28000 // what QEMU keeps free for ACPI tables
 	low := lowMemory(b.Memory)
@@ -165,7 +172,21 @@ func (b *Boot) patched(initrd hashedFile) ([]byte, error) {
 	limit = min(limit, low-acpi-1)
 	binary.LittleEndian.PutUint32(k[0x218:], uint32(limit-initrd.size)&^4095)
 	binary.LittleEndian.PutUint32(k[0x21C:], uint32(initrd.size))
-	return k, nil
+	return changed, nil
+}
+
+// newStart is a file with other bytes at its start.
+type newStart struct {
+	start []byte
+	file  io.ReaderAt
+}
+
+func (f newStart) ReadAt(p []byte, at int64) (int, error) {
+	n, err := f.file.ReadAt(p, at)
+	if n > 0 && at < int64(len(f.start)) {
+		copy(p[:n], f.start[at:])
+	}
+	return n, err
 }
 
 // logOf puts the steps into the registers of the kind.
@@ -196,7 +217,7 @@ func logOf(kind Kind, steps []step) *Log {
 
 // inner is what the program itself measures once it runs.
 func (b *Boot) inner(image *program, initrd hashedFile) ([]step, error) {
-	linux, err := image.section(".linux")
+	linux, err := image.openSection(".linux")
 	if err != nil {
 		return nil, err
 	}
@@ -253,7 +274,7 @@ var stubSections = []struct {
 }
 
 // stub is what systemd's stub and then its kernel measure.
-func (b *Boot) stub(image *program, linux []byte) ([]step, error) {
+func (b *Boot) stub(image *program, linux *io.SectionReader) ([]step, error) {
 	version := image.stubVersion()
 	if version > lastStub {
 		return nil, fmt.Errorf("%w: it begins with systemd-stub %d. From version %d on the stub gives each machine a random secret in its initial file system, so PCR 9 and RTMR2 are different on each. Build the image with one up to version %d",
@@ -264,9 +285,9 @@ func (b *Boot) stub(image *program, linux []byte) ([]step, error) {
 			ErrImage, version, firstStub, lastStub, firstStubTDX)
 	}
 	var steps []step
-	parts := make(map[string][]byte)
+	parts := make(map[string]*io.SectionReader)
 	for _, s := range stubSections {
-		data, err := image.section(s.name)
+		data, err := image.openSection(s.name)
 		if err != nil {
 			return nil, err
 		}
@@ -274,17 +295,25 @@ func (b *Boot) stub(image *program, linux []byte) ([]step, error) {
 			continue
 		}
 		parts[s.name] = data
+		digest, err := b.Kind.sumParts(data)
+		if err != nil {
+			return nil, err
+		}
 		steps = append(steps,
 			step{pcr: 11, kind: evIPL, data: []byte(s.name + "\x00"), text: "name of section " + s.name},
-			step{pcr: 11, kind: evIPL, data: data, text: "section " + s.name})
+			step{pcr: 11, kind: evIPL, hash: digest, text: "section " + s.name})
 	}
-	cmdline := string(bytes.TrimRight(parts[".cmdline"], "\x00"))
+	own, err := image.section(".cmdline")
+	if err != nil {
+		return nil, err
+	}
+	cmdline := string(bytes.TrimRight(own, "\x00"))
 	if b.Cmdline != "" && !b.SecureBoot {
 		cmdline = b.Cmdline
 		steps = append(steps, step{pcr: 12, kind: evIPL, data: utf16Bytes(strings.TrimSpace(cmdline)), text: "command line from the host"})
 	}
 	if !b.SecureBoot && version < ownLoaderStub { // the firmware loads the kernel, and measures it again
-		inner, err := parseProgram(linux)
+		inner, err := openProgram(linux)
 		if err != nil {
 			return nil, err
 		}
@@ -294,45 +323,47 @@ func (b *Boot) stub(image *program, linux []byte) ([]step, error) {
 		}
 		steps = append(steps, step{pcr: 4, kind: evApplication, hash: digest, text: "the kernel in the image"})
 	}
-	signature, err := image.section(".pcrsig")
-	if err != nil {
-		return nil, err
-	}
 	// The stub adds files to the initial file system, each in an archive of its own.
-	var initrds [][]byte
-	for _, part := range [][]byte{parts[".ucode"], parts[".initrd"]} {
-		if part != nil {
-			initrds = append(initrds, part)
+	var initrds []*io.SectionReader
+	for _, name := range []string{".ucode", ".initrd"} {
+		if parts[name] != nil {
+			initrds = append(initrds, parts[name])
 		}
 	}
 	for _, file := range []struct {
-		name  string
-		data  []byte
-		since int
+		name, section string
+		since         int
 	}{
-		{"tpm2-pcr-signature.json", signature, 252}, {"tpm2-pcr-public-key.pem", parts[".pcrpkey"], 252},
-		{"os-release", parts[".osrel"], 257}, {"profile", parts[".profile"], 257},
+		{"tpm2-pcr-signature.json", ".pcrsig", 252}, {"tpm2-pcr-public-key.pem", ".pcrpkey", 252},
+		{"os-release", ".osrel", 257}, {"profile", ".profile", 257},
 	} {
-		if file.data != nil && version >= file.since {
-			initrds = append(initrds, archive(file.name, file.data))
+		data, err := image.section(file.section)
+		if err != nil {
+			return nil, err
+		}
+		if data != nil && version >= file.since {
+			initrds = append(initrds, inMemory(archive(file.name, data)))
 		}
 	}
-	return append(steps, linuxSteps(strings.TrimSpace(cmdline), joinedDigest(b.Kind, initrds))...), nil
+	joined, err := joinedDigest(b.Kind, initrds)
+	if err != nil {
+		return nil, err
+	}
+	return append(steps, linuxSteps(strings.TrimSpace(cmdline), joined)...), nil
 }
 
 // joinedDigest is the hash of the initial file system that the kernel gets, or nil. The stub pads the parts only if there are several.
-func joinedDigest(kind Kind, parts [][]byte) []byte {
+func joinedDigest(kind Kind, parts []*io.SectionReader) ([]byte, error) {
 	if len(parts) == 0 {
-		return nil
+		return nil, nil
 	}
-	h := kind.hash()
+	var padded []*io.SectionReader
 	for _, part := range parts {
-		h.Write(part)
-		if len(parts) > 1 {
-			h.Write(make([]byte, -len(part)&3))
+		if padded = append(padded, part); len(parts) > 1 {
+			padded = append(padded, inMemory(make([]byte, -part.Size()&3)))
 		}
 	}
-	return h.Sum(nil)
+	return kind.sumParts(padded...)
 }
 
 func aligned(b []byte) []byte { return append(b, make([]byte, -len(b)&3)...) }

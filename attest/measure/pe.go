@@ -20,24 +20,45 @@ var ErrImage = errors.New("measure: not a program for EFI")
 
 // program is an EFI program: a PE file.
 type program struct {
-	raw      []byte
+	file     *io.SectionReader
+	raw      []byte // nil unless the whole file is in memory
 	sections []*pe.Section
 
 	headers, checksum, certificate int // size of the headers; where the checksum and the entry for signatures are
 	signatures                     int // size of the signatures at the end
 }
 
-// parseProgram reads the headers of a PE file.
+// maxSmallSection bounds the sections that are read into memory, such as a command line or a key, in bytes.
+const maxSmallSection = 16 << 20
+
+func inMemory(raw []byte) *io.SectionReader {
+	return io.NewSectionReader(bytes.NewReader(raw), 0, int64(len(raw)))
+}
+
+// parseProgram is openProgram for a file in memory.
 func parseProgram(raw []byte) (*program, error) {
-	if len(raw) > MaxImage {
-		return nil, fmt.Errorf("%w: %d bytes, at most %d are read", ErrImage, len(raw), MaxImage)
+	p, err := openProgram(inMemory(raw))
+	if err == nil {
+		p.raw = raw
 	}
-	file, err := pe.NewFile(bytes.NewReader(raw))
+	return p, err
+}
+
+// openProgram reads the headers of a PE file.
+func openProgram(in *io.SectionReader) (*program, error) {
+	if in.Size() > MaxImage {
+		return nil, fmt.Errorf("%w: %d bytes, at most %d are read", ErrImage, in.Size(), MaxImage)
+	}
+	file, err := pe.NewFile(in)
+	var start [4]byte
+	if err == nil {
+		_, err = in.ReadAt(start[:], 0x3C) // pe.NewFile has found the headers there
+	}
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrImage, err)
 	}
-	p := &program{raw: raw, sections: file.Sections}
-	optional := int(binary.LittleEndian.Uint32(raw[0x3C:])) + 4 + binary.Size(pe.FileHeader{}) // pe.NewFile has read it from there
+	p, size := &program{file: in, sections: file.Sections}, int(in.Size())
+	optional := int(binary.LittleEndian.Uint32(start[:])) + 4 + binary.Size(pe.FileHeader{})
 	p.checksum = optional + 64
 	var directories []pe.DataDirectory
 	switch h := file.OptionalHeader.(type) {
@@ -53,7 +74,7 @@ func parseProgram(raw []byte) (*program, error) {
 		return nil, fmt.Errorf("%w: it has no place for signatures", ErrImage)
 	}
 	p.signatures = int(directories[pe.IMAGE_DIRECTORY_ENTRY_SECURITY].Size)
-	if p.headers < p.certificate+8 || p.headers > len(raw) || p.signatures > len(raw)-p.headers {
+	if p.headers < p.certificate+8 || p.headers > size || p.signatures > size-p.headers {
 		return nil, fmt.Errorf("%w: its headers do not fit its size", ErrImage)
 	}
 	return p, nil
@@ -61,26 +82,57 @@ func parseProgram(raw []byte) (*program, error) {
 
 // digest is the Authenticode hash, which firmware measures: of all but the checksum, the signatures and where they are.
 func (p *program) digest(kind Kind) ([]byte, error) {
-	parts := [][]byte{p.raw[:p.checksum], p.raw[p.checksum+4 : p.certificate], p.raw[p.certificate+8 : p.headers]}
+	parts := []*io.SectionReader{p.part(0, p.checksum), p.part(p.checksum+4, p.certificate), p.part(p.certificate+8, p.headers)}
 	sections := slices.DeleteFunc(slices.Clone(p.sections), func(s *pe.Section) bool { return s.Size == 0 })
 	slices.SortStableFunc(sections, func(a, b *pe.Section) int { return cmp.Compare(a.Offset, b.Offset) })
 	end := p.headers
 	for _, s := range sections {
-		if uint64(s.Offset)+uint64(s.Size) > uint64(len(p.raw)) || int(s.Offset) < end {
+		if uint64(s.Offset)+uint64(s.Size) > uint64(p.file.Size()) || int(s.Offset) < end {
 			return nil, fmt.Errorf("%w: section %q is outside, or overlaps another", ErrImage, s.Name)
 		}
 		end = int(s.Offset + s.Size)
-		parts = append(parts, p.raw[s.Offset:end])
+		parts = append(parts, p.part(int(s.Offset), end))
 	}
 	// What follows the sections is hashed too, up to the signatures.
-	if rest := len(p.raw) - p.signatures; rest > end {
-		parts = append(parts, p.raw[end:rest])
+	if rest := int(p.file.Size()) - p.signatures; rest > end {
+		parts = append(parts, p.part(end, rest))
 	}
-	return kind.sum(parts...), nil
+	return kind.sumParts(parts...)
 }
 
-// section returns the data of the one section with a name, as they are in memory; nil if there is none.
+func (p *program) part(start, end int) *io.SectionReader {
+	return io.NewSectionReader(p.file, int64(start), int64(end-start))
+}
+
+// sumParts is sum for parts of files. Each is read from its start.
+func (k Kind) sumParts(parts ...*io.SectionReader) ([]byte, error) {
+	h := k.hash()
+	for _, part := range parts {
+		if _, err := io.CopyN(h, io.NewSectionReader(part, 0, part.Size()), part.Size()); err != nil {
+			return nil, fmt.Errorf("measure: read the image: %w", err)
+		}
+	}
+	return h.Sum(nil), nil
+}
+
+// section is openSection for a small section, which it reads.
 func (p *program) section(name string) ([]byte, error) {
+	in, err := p.openSection(name)
+	if in == nil {
+		return nil, err
+	}
+	if in.Size() > maxSmallSection {
+		return nil, fmt.Errorf("%w: section %s has %d bytes, at most %d are read", ErrImage, name, in.Size(), maxSmallSection)
+	}
+	data := make([]byte, in.Size())
+	if _, err := io.ReadFull(in, data); err != nil {
+		return nil, fmt.Errorf("measure: read the image: %w", err)
+	}
+	return data, nil
+}
+
+// openSection returns the data of the one section with a name, as they are in memory; nil if there is none.
+func (p *program) openSection(name string) (*io.SectionReader, error) {
 	var found *pe.Section
 	for _, s := range p.sections {
 		if s.Name != name {
@@ -95,10 +147,10 @@ func (p *program) section(name string) ([]byte, error) {
 		return nil, nil
 	}
 	start, size := uint64(found.Offset), uint64(found.VirtualSize)
-	if size > uint64(found.Size) || start+size > uint64(len(p.raw)) {
+	if size > uint64(found.Size) || start+size > uint64(p.file.Size()) {
 		return nil, fmt.Errorf("%w: section %s is larger than its data", ErrImage, name)
 	}
-	return p.raw[start : start+size], nil
+	return p.part(int(start), int(start+size)), nil
 }
 
 // stubVersion is the version of the systemd-stub that a unified kernel image begins with; 0 for other programs.

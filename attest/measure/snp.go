@@ -1,6 +1,7 @@
 package measure
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"crypto/sha512"
 	"encoding/binary"
@@ -35,7 +36,8 @@ type SNPGuest struct {
 	// Hashes says that QEMU adds the hashes of kernel, initial file system and command line (kernel-hashes=on).
 	Hashes         bool
 	Kernel, Initrd []byte
-	InitrdReader   io.Reader // as in Boot
+	KernelFile     *io.SectionReader // as in Boot
+	InitrdReader   io.Reader         // as in Boot
 	Cmdline        string
 }
 
@@ -201,12 +203,16 @@ func (g *SNPGuest) hashes(f *firmware) ([]byte, error) {
 	if initrd.digest == nil {
 		initrd.digest = PCR.sum()
 	}
+	kernel, err := PCR.sumParts(cmp.Or(g.KernelFile, inMemory(g.Kernel)))
+	if err != nil {
+		return nil, err
+	}
 	const entrySize = 16 + 2 + sha256.Size
 	table := append(kernelHashes.table[:], binary.LittleEndian.AppendUint16(nil, 18+3*entrySize)...)
 	for _, part := range []struct {
 		name guid
 		sum  []byte
-	}{{kernelHashes.cmdline, PCR.sum([]byte(g.Cmdline + "\x00"))}, {kernelHashes.initrd, initrd.digest}, {kernelHashes.kernel, PCR.sum(g.Kernel)}} {
+	}{{kernelHashes.cmdline, PCR.sum([]byte(g.Cmdline + "\x00"))}, {kernelHashes.initrd, initrd.digest}, {kernelHashes.kernel, kernel}} {
 		table = append(table, part.name[:]...)
 		table = binary.LittleEndian.AppendUint16(table, entrySize)
 		table = append(table, part.sum...)

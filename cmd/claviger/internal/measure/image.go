@@ -115,9 +115,12 @@ func (f *flags) computeSNP(s *cli.Streams, image string) (*view, error) {
 		return nil, err
 	}
 	if image != "" {
-		if g.Kernel, err = readFile(s, image, "kernel", measure.MaxImage); err != nil {
+		kernel, err := openImage(s, image, "kernel")
+		if err != nil {
 			return nil, err
 		}
+		defer kernel.close()
+		g.KernelFile = kernel.content
 	}
 	initrd, done, err := f.openInitrd(s)
 	if err != nil {
@@ -220,9 +223,12 @@ func (f *flags) boot(s *cli.Streams, image string) (*measure.Log, error) {
 	}
 	defer done()
 	b.InitrdReader = initrd
-	if b.Kernel, err = readFile(s, image, "kernel image", measure.MaxImage); err != nil {
+	kernel, err := openImage(s, image, "kernel image")
+	if err != nil {
 		return nil, err
 	}
+	defer kernel.close()
+	b.KernelFile = kernel.content
 	if f.disk != "" {
 		if b.Disk, err = s.ReadStart(f.disk, measure.DiskStart); err != nil {
 			return nil, err
@@ -230,7 +236,7 @@ func (f *flags) boot(s *cli.Streams, image string) (*measure.Log, error) {
 	}
 	l, err := b.Log()
 	if errors.Is(err, measure.ErrImage) || errors.Is(err, measure.ErrBoot) {
-		return nil, refused(image, b.Kernel, files.Program, err)
+		return nil, refused(image, kernel.start, files.Program, err)
 	}
 	return l, f.diskError(b.Disk, err)
 }

@@ -290,6 +290,30 @@ func TestWrongFilesAreNamed(t *testing.T) {
 }
 
 // The test is not parallel, because it counts what the process allocates.
+func TestImageThroughAPipeTakesNoMemory(t *testing.T) {
+	const size = 24 << 20
+	app, err := os.ReadFile(recorded("boot/app.efi"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	name := sparse(t, string(app), size)
+	_, want, _, _ := run(t, name, "--kind=tdx", "--json")
+	in, err := os.Open(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer in.Close()
+	var out bytes.Buffer
+	var before, after runtime.MemStats
+	s := &cli.Streams{In: in, Out: &out, Err: &out}
+	runtime.ReadMemStats(&before)
+	code := cli.Run(t.Context(), Command(s), s, []string{"-", "--kind=tdx", "--json"})
+	runtime.ReadMemStats(&after)
+	if used := after.TotalAlloc - before.TotalAlloc; code != cli.ExitDone || used > size/4 || out.String() != want {
+		t.Errorf("%d bytes, exit code %d, %s; want %s", used, code, &out, want)
+	}
+}
+
 func TestMemory(t *testing.T) {
 	const size = 24 << 20
 	kernel, large, huge := recorded("boot/app.efi"), sparse(t, "", size), sparse(t, "", 2<<30)
@@ -302,7 +326,7 @@ func TestMemory(t *testing.T) {
 	}{
 		{[]string{kernel, "--kind=snp", firmware, "--initrd", large}, cli.ExitDone, size / 4},
 		{[]string{kernel, "--kind=tdx", "--initrd", large}, cli.ExitDone, size / 4},
-		{[]string{large, "--kind=snp", firmware}, cli.ExitDone, size * 3 / 2},
+		{[]string{large, "--kind=snp", firmware}, cli.ExitDone, size / 4},
 		{[]string{huge, "--kind=snp", firmware}, cli.ExitFailed, size / 4},
 	} {
 		var before, after runtime.MemStats
