@@ -174,6 +174,7 @@ var house = map[string]rule{
 	"enclave/webhost/client":             {may: []string{"attest", "enclave/attested", "enclave/mail", "enclave/mailbox/wire", "kds/api", "kds/client", "policy"}},
 	"enclave/mail":                       {may: []string{"enclave/internal/stream", "enclave/secret"}},
 	"enclave/persist":                    {may: []string{"enclave/persist/internal/v1", "enclave/persist/internal/space", "enclave/persist/internal/tree", "enclave/secret"}},
+	"enclave/persist/internal/v1/v1test": {may: []string{"enclave/secret"}},
 	"enclave/persist/internal/v1":        {may: []string{"enclave/secret"}},
 	"enclave/persist/internal/space":     {pure: true},
 	"enclave/persist/internal/tree":      {pure: true},

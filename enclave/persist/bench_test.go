@@ -13,7 +13,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/enclave/persist/internal/v1"
+	"github.com/claviger/claviger/enclave/persist/internal/v1/v1test"
 	"github.com/claviger/claviger/internal/ratiotest"
 )
 
@@ -151,7 +151,7 @@ func releasedCommit(b *testing.B) time.Duration {
 		b.Fatal(err)
 	}
 	defer f.Close()
-	w, err := v1.Create(f, testKey(b, 'k'), "store")
+	w, err := v1test.Create(f, testKey(b, 'k'), "store")
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/enclave/persist/internal/v1"
+	"github.com/claviger/claviger/enclave/persist/internal/v1/v1test"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
@@ -23,7 +23,7 @@ func released(t testing.TB, files *persisttest.Files, register *persisttest.Regi
 			t.Fatal(err)
 		}
 	}
-	w, err := v1.Create(f[0], testKey(t, 'k'), "store")
+	w, err := v1test.Create(f[0], testKey(t, 'k'), "store")
 	if err != nil {
 		t.Fatal(err)
 	}

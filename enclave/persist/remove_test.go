@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/enclave/persist/internal/v1"
+	"github.com/claviger/claviger/enclave/persist/internal/v1/v1test"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
@@ -20,7 +20,7 @@ func storeIn(t *testing.T, files persist.Files, released bool) persist.Options {
 		if err != nil {
 			t.Fatal(err)
 		}
-		w, err := v1.Create(old, o.Key, "s")
+		w, err := v1test.Create(old, o.Key, "s")
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -89,33 +89,6 @@ const (
 	opDelete = 2
 )
 
-func (c change) size() int { return 1 + 2 + 4 + len(c.key) + len(c.value) }
-
-// encodeBody packs changes, in ascending order of keys, and pads with zeros so
-// that the whole record fills sectors.
-func encodeBody(changes []change) []byte {
-	size := 0
-	for _, c := range changes {
-		size += c.size()
-	}
-	total := (overhead + size + sector - 1) / sector * sector
-	b := make([]byte, 0, total-overhead+bodyHead)
-	b = binary.BigEndian.AppendUint32(b, uint32(len(changes)))
-	b = binary.BigEndian.AppendUint32(b, uint32(size))
-	for _, c := range changes {
-		op := byte(opPut)
-		if c.value == nil {
-			op = opDelete
-		}
-		b = append(b, op)
-		b = binary.BigEndian.AppendUint16(b, uint16(len(c.key)))
-		b = binary.BigEndian.AppendUint32(b, uint32(len(c.value)))
-		b = append(b, c.key...)
-		b = append(b, c.value...)
-	}
-	return b[:cap(b)]
-}
-
 // errBody is what is wrong with a body whatever its cause; a sealed body that
 // parses badly was written by a faulty or foreign writer.
 var errBody = errors.New("malformed record body")
@@ -190,13 +163,6 @@ type checkpointEnd struct {
 // endKey names the single entry of a checkpoint's last record; the record kind
 // keeps it apart from entries of the map.
 const endKey = "end"
-
-func (e checkpointEnd) changes() []change {
-	v := binary.BigEndian.AppendUint64(nil, e.seq)
-	v = append(v, e.hash[:]...)
-	v = binary.BigEndian.AppendUint64(v, e.count)
-	return []change{{key: endKey, value: v}}
-}
 
 func parseCheckpointEnd(changes []change) (checkpointEnd, error) {
 	var e checkpointEnd

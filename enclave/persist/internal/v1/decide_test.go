@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/claviger/claviger/enclave/persist/internal/v1/v1test"
 	"github.com/claviger/claviger/enclave/secret"
 )
 
@@ -187,13 +188,17 @@ func (d *disk) WriteAt(p []byte, at int64) (int, error) {
 func TestUnreadableIsNotTorn(t *testing.T) {
 	t.Parallel()
 	d := new(disk)
-	w, err := Create(d, newKey(t), "s")
+	_, err := v1test.Create(d, newKey(t), "s")
+	if err != nil {
+		t.Fatal(err)
+	}
+	state, err := readFile(d, newKey(t), "s")
 	if err != nil {
 		t.Fatal(err)
 	}
 	end := int64(len(d.raw))
 	d.raw = append(d.raw, make([]byte, sector)...) // a first sector that never reached the disk
-	s := &scanner{fileState: fileState{seal: w.state.seal, end: end}, file: d, size: int64(len(d.raw))}
+	s := &scanner{fileState: fileState{seal: state.seal, end: end}, file: d, size: int64(len(d.raw))}
 	if err := s.badFrame(place{generation: 1, kind: kindCommit, seq: 2}, sector); err != errTorn {
 		t.Errorf("a hole at the end: %v, want a torn record", err)
 	}
@@ -207,7 +212,7 @@ func TestUnreadableIsNotTorn(t *testing.T) {
 func TestWriteAndRead(t *testing.T) {
 	t.Parallel()
 	a, b := new(disk), new(disk)
-	w, err := Create(a, newKey(t), "s")
+	w, err := v1test.Create(a, newKey(t), "s")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,7 +1,7 @@
 // Package v1 reads encrypted stores in the format of the first release: two files, of which the live one holds a sealed
 // checkpoint and after it one sealed, hash-chained record for each commit. All of a store is in memory.
 //
-// enclave/persist/DESIGN.md describes the format. [Writer] writes it, for tests of what reads it.
+// enclave/persist/DESIGN.md describes the format. Package v1test writes it, for tests.
 package v1
 
 import (

@@ -3,7 +3,6 @@ package v1
 import (
 	"crypto/cipher"
 	"crypto/hmac"
-	"crypto/rand"
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/hex"
@@ -60,13 +59,6 @@ func (s *sealer) hmac(message []byte) []byte {
 	return m.Sum(nil)
 }
 
-// header makes the authenticated header of one generation.
-func (s *sealer) header(generation uint64) header {
-	h := header{storeID: s.storeID, generation: generation, keyID: s.keyID}
-	copy(h.tag[:], s.headerTag(&h))
-	return h
-}
-
 func (s *sealer) headerTag(h *header) []byte {
 	return s.hmac(framing.Fields("claviger/persist/header/v1", []byte(s.name), h.fields(nil)))
 }
@@ -93,21 +85,6 @@ type place struct {
 
 func (s *sealer) bind(label string, p place) []byte {
 	return framing.Fields(label, []byte(s.name), s.storeID[:], u64(p.generation), []byte{byte(p.kind)}, u64(p.seq), p.prev[:])
-}
-
-// seal returns the whole record: frame (length, kind, tag) and sealed body.
-func (s *sealer) seal(p place, body []byte) ([]byte, error) {
-	n := nonceSize + len(body) + tagSize
-	b := make([]byte, 0, frameSize+n)
-	b = binary.BigEndian.AppendUint32(b, uint32(n))
-	b = append(b, byte(p.kind))
-	b = append(b, s.frameTag(p, uint32(n))...)
-	b = b[:frameSize+nonceSize]
-	nonce := b[frameSize:]
-	if _, err := rand.Read(nonce); err != nil {
-		return nil, err
-	}
-	return s.aead.Seal(b, nonce, body, s.bind("claviger/persist/record/v1", p)), nil
 }
 
 // frameTag authenticates the length of a record before the record is read. With
@@ -147,10 +124,6 @@ func (s *sealer) open(p place, sealed []byte) ([]change, error) {
 
 // The hash chain. A commit's hash covers its whole record, tag included, and the
 // hash before; the register pins it.
-
-func (s *sealer) genesisHash() [32]byte {
-	return sha256.Sum256(framing.Fields("claviger/persist/genesis/v1", []byte(s.name), s.storeID[:]))
-}
 
 func nextHash(prev [32]byte, record []byte) [32]byte {
 	return sha256.Sum256(framing.Fields("claviger/persist/chain/v1", prev[:], record))

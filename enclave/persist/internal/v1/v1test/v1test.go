@@ -1,87 +1,144 @@
-package v1
+// Package v1test writes stores in the format of the first release, for tests of the code that reads them. It shares no code with the reader.
+package v1test
 
 import (
-	"cmp"
+	"crypto/cipher"
+	"crypto/hmac"
 	"crypto/rand"
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/hex"
 	"io"
 	"maps"
 	"slices"
 
+	"golang.org/x/crypto/chacha20poly1305"
+
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/framing"
 )
 
-// chunkSize is how many bytes of entries a checkpoint's record has, about.
-const chunkSize = 256 << 10
+const (
+	sector    = 512
+	frameSize = 4 + 1 + 16
+	chunkSize = 256 << 10 // bytes of entries in a checkpoint's record, about
+
+	kindChunk, kindEnd, kindCommit = 1, 2, 3
+	opPut, opDelete                = 1, 2
+)
 
 // Writer writes one store.
 type Writer struct {
-	to    io.WriterAt
-	state fileState
+	name, id, keyID, macKey []byte
+	aead                    cipher.AEAD
+
+	to              io.WriterAt
+	end             int64
+	generation, seq uint64
+	hash            [32]byte
+	values          map[string][]byte
 }
 
 // Create begins a store in an empty file.
 func Create(to io.WriterAt, key secret.Key, name string) (*Writer, error) {
-	var id [32]byte
-	if _, err := rand.Read(id[:]); err != nil {
+	w := &Writer{name: []byte(name), id: random(32), seq: 1, values: map[string][]byte{}}
+	var dataKey []byte
+	for label, into := range map[string]*[]byte{"data": &dataKey, "mac": &w.macKey, "key-id": &w.keyID} {
+		size := 32
+		if into == &w.keyID {
+			size = 16
+		}
+		derived, err := key.Derive("claviger/persist/"+label+"/v1/"+hex.EncodeToString(w.id), size)
+		if err != nil {
+			return nil, err
+		}
+		*into = derived.Reveal()
+	}
+	var err error
+	if w.aead, err = chacha20poly1305.NewX(dataKey); err != nil {
 		return nil, err
 	}
-	seal, err := newSealer(key, name, id)
-	if err != nil {
-		return nil, err
-	}
-	w := &Writer{to: to, state: fileState{seal: seal, tree: newTree(), seq: 1, hash: seal.genesisHash()}}
+	w.hash = sum("genesis", w.name, w.id)
 	return w, w.Compact(to)
 }
 
 // Commit writes one commit. A nil value deletes.
 func (w *Writer) Commit(values map[string][]byte) error {
-	s := &w.state
-	var changes []change
-	for _, key := range slices.Sorted(maps.Keys(values)) {
-		changes = append(changes, change{key, values[key]})
+	record := w.record(kindCommit, w.seq+1, w.hash, values)
+	for key, value := range values {
+		if w.values[key] = value; value == nil {
+			delete(w.values, key)
+		}
 	}
-	record, err := s.seal.seal(place{s.generation, kindCommit, s.seq + 1, s.hash}, encodeBody(changes))
-	if err != nil {
-		return err
-	}
-	for _, c := range changes {
-		s.apply(c)
-	}
-	_, err = w.to.WriteAt(record, s.end)
-	s.end, s.seq, s.hash = s.end+int64(len(record)), s.seq+1, nextHash(s.hash, record)
+	_, err := w.to.WriteAt(record, w.end)
+	w.end, w.seq, w.hash = w.end+int64(len(record)), w.seq+1, sum("chain", w.hash[:], record)
 	return err
 }
 
-// Head returns what State.Head does.
-func (w *Writer) Head() (seq uint64, hash [32]byte) { return w.state.seq, w.state.hash }
+// Head returns the sequence of the newest commit, and its hash.
+func (w *Writer) Head() (seq uint64, hash [32]byte) { return w.seq, w.hash }
 
 // Compact writes a checkpoint into an empty file and goes on there.
 func (w *Writer) Compact(to io.WriterAt) error {
-	s := &w.state
-	s.generation++
-	h := s.seal.header(s.generation)
-	raw, chain, index := h.append(nil), checkpointHash(&h), uint64(0)
-	add := func(k kind, changes []change) error {
-		record, err := s.seal.seal(place{s.generation, k, index, chain}, encodeBody(changes))
-		raw, chain, index = append(raw, record...), nextHash(chain, record), index+1
-		return err
+	w.generation++
+	raw := slices.Concat([]byte("CLVPRST1"), w.id, u64(w.generation), w.keyID)
+	raw = append(raw, w.mac("header", w.name, raw)...)
+	raw = append(raw, make([]byte, sector-len(raw))...)
+	chain, index := sum("checkpoint", raw), uint64(0)
+	add := func(kind byte, values map[string][]byte) {
+		record := w.record(kind, index, chain, values)
+		raw, chain, index = append(raw, record...), sum("chain", chain[:], record), index+1
 	}
-	var chunk []change
-	var errs []error
-	size := 0
-	s.tree.Ascend(func(e entry) bool {
-		chunk = append(chunk, change(e))
-		if size += len(e.key) + len(e.value); size >= chunkSize {
-			errs = append(errs, add(kindChunk, chunk))
-			chunk, size = nil, 0
+	chunk, size := map[string][]byte{}, 0
+	for i, key := range slices.Sorted(maps.Keys(w.values)) {
+		chunk[key] = w.values[key]
+		if size += len(key) + len(chunk[key]); size >= chunkSize || i == len(w.values)-1 {
+			add(kindChunk, chunk)
+			chunk, size = map[string][]byte{}, 0
 		}
-		return true
-	})
-	if len(chunk) > 0 {
-		errs = append(errs, add(kindChunk, chunk))
 	}
-	errs = append(errs, add(kindEnd, checkpointEnd{s.seq, s.hash, uint64(s.tree.Len())}.changes()))
+	add(kindEnd, map[string][]byte{"end": slices.Concat(u64(w.seq), w.hash[:], u64(uint64(len(w.values))))})
 	_, err := to.WriteAt(raw, 0)
-	w.to, s.end = to, int64(len(raw))
-	return cmp.Or(append(errs, err)...)
+	w.to, w.end = to, int64(len(raw))
+	return err
 }
+
+// record returns the frame and the sealed body. Together they fill whole sectors.
+func (w *Writer) record(kind byte, seq uint64, prev [32]byte, values map[string][]byte) []byte {
+	var entries []byte
+	for _, key := range slices.Sorted(maps.Keys(values)) {
+		op := byte(opPut)
+		if values[key] == nil {
+			op = opDelete
+		}
+		entries = binary.BigEndian.AppendUint16(append(entries, op), uint16(len(key)))
+		entries = append(append(append(entries, u32(len(values[key]))...), key...), values[key]...)
+	}
+	body, nonce := slices.Concat(u32(len(values)), u32(len(entries)), entries), random(w.aead.NonceSize())
+	body = append(body, make([]byte, -(frameSize+len(nonce)+len(body)+w.aead.Overhead())&(sector-1))...)
+	place := func(label string, prev [32]byte) []byte {
+		return framing.Fields(label, w.name, w.id, u64(w.generation), []byte{kind}, u64(seq), prev[:])
+	}
+	sealed := w.aead.Seal(slices.Clone(nonce), nonce, body, place("claviger/persist/record/v1", prev))
+	tag := w.mac("frame", place("place", [32]byte{}), u64(uint64(len(sealed))))
+	return slices.Concat(u32(len(sealed)), []byte{kind}, tag[:16], sealed)
+}
+
+func (w *Writer) mac(label string, fields ...[]byte) []byte {
+	m := hmac.New(sha256.New, w.macKey)
+	m.Write(framing.Fields("claviger/persist/"+label+"/v1", fields...))
+	return m.Sum(nil)
+}
+
+func sum(label string, fields ...[]byte) [32]byte {
+	return sha256.Sum256(framing.Fields("claviger/persist/"+label+"/v1", fields...))
+}
+
+func random(n int) []byte {
+	b := make([]byte, n)
+	rand.Read(b)
+	return b
+}
+
+func u32(n int) []byte    { return binary.BigEndian.AppendUint32(nil, uint32(n)) }
+func u64(n uint64) []byte { return binary.BigEndian.AppendUint64(nil, n) }
