@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"iter"
+	"net/netip"
 	"os"
 
 	"github.com/claviger/claviger/cmd/internal/daemon"
@@ -22,6 +23,8 @@ const (
 type Config struct {
 	// Listen is where nodes connect, host:port. The protocol is plain TCP: loopback, or a network of the hosts' own.
 	Listen string `yaml:"listen"`
+	// Clients are the addresses or networks of the nodes, and of machines that recover. Without the key everybody may connect.
+	Clients []string `yaml:"clients"`
 	// Data is the directory below which each boot gets its own; it is made when missing. It is for one cluster. The server never
 	// removes anything in it: 'claviger cluster prune' does.
 	Data string `yaml:"data"`
@@ -29,6 +32,8 @@ type Config struct {
 	Archive string `yaml:"archive"`
 	// Log says how to log.
 	Log daemon.Log `yaml:"log"`
+
+	networks []netip.Prefix // of Clients
 }
 
 // Resolve checks c and makes its paths absolute, relative ones starting from dir.
@@ -44,6 +49,9 @@ func (c *Config) Resolve(dir string) error {
 		return fmt.Errorf("%w: archive %q: write %s or %s", daemon.ErrConfig, c.Archive, kindBolt, kindFile)
 	}
 	var err error
+	if c.networks, err = parseClients(c.Clients); err != nil {
+		return err
+	}
 	c.Data, err = daemon.Path("data", c.Data, dir)
 	return err
 }

@@ -60,7 +60,7 @@ func serve(ctx context.Context, s *cli.Streams, file string) error {
 		return err
 	}
 	log.Info("ready", "listen", l.Addr().String(), "archive", c.Archive, "data", c.Data)
-	return remote.NewServer(c.backend(), log).Serve(ctx, l)
+	return remote.NewServer(c.backend(), log).Serve(ctx, onlyClients(l, c.networks, log))
 }
 
 // listed is one line of the list, for programs.
