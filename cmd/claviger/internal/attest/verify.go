@@ -145,7 +145,7 @@ func (f *tokenFlags) expect() (time.Time, error) {
 
 // pinnedVerifier pins the cluster in a cluster file.
 func pinnedVerifier(cluster *connect.Flags) (*client.TokenVerifier, error) {
-	file, err := cluster.Pinned()
+	file, err := cluster.PinnedOffline()
 	if err != nil {
 		return nil, err
 	}

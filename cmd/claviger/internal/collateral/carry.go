@@ -190,6 +190,9 @@ func (f *importFlags) run(s *cli.Streams) error {
 	if err != nil {
 		return err
 	}
+	if c, err := attest.ParseCollateral(raw); err == nil && len(c.AMDCRL) > 0 && len(c.TCBInfo) == 0 && (f.issuer != "" || f.choice != ChoiceFlags{}) {
+		return cli.Usagef("--pck-issuer, --update and --evaluation have no effect for AMD's list")
+	}
 	issuers, err := f.issuers(s)
 	if err != nil {
 		return err

@@ -1,7 +1,6 @@
 package collateral
 
 import (
-	"context"
 	"io"
 	"strings"
 	"time"
@@ -9,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/paste"
 	"github.com/claviger/claviger/attest/pcs"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -54,7 +54,7 @@ the service did and what to do, and with --json "reason" names it.`,
   claviger collateral fetch --tee sgx --fmspc 00606a000000 --update early --api-key-file key.txt
   claviger collateral fetch --tee snp --ca Genoa --dir collateral`,
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return Reasoned(f.run(cmd.Context(), s)) },
+		RunE: func(cmd *cobra.Command, _ []string) error { return Reasoned(f.run(cmd, s)) },
 	}
 	flags := cmd.Flags()
 	f.set.register(cmd)
@@ -79,11 +79,19 @@ the service did and what to do, and with --json "reason" names it.`,
 	return cmd
 }
 
-func (f *fetchFlags) run(ctx context.Context, s *cli.Streams) error {
+func (f *fetchFlags) run(cmd *cobra.Command, s *cli.Streams) error {
 	if f.timeout <= 0 || f.attemptTimeout <= 0 || f.attempts <= 0 {
 		return cli.Usagef("--timeout, --attempt-timeout and --attempts must be above zero")
 	}
 	r, err := f.set.request(s)
+	if err != nil {
+		return err
+	}
+	if r.TEE == attest.SNP {
+		err = cli.Unused(cmd, "for AMD's machines: their list comes from AMD's service, or from --amd-url", "url", "root-crl-url", "api-key-file")
+	} else {
+		err = cli.Unused(cmd, "for Intel's machines: name a PCCS with --url", "amd-url")
+	}
 	if err != nil {
 		return err
 	}
@@ -99,7 +107,7 @@ func (f *fetchFlags) run(ctx context.Context, s *cli.Streams) error {
 	if err != nil {
 		return err
 	}
-	set, err := client.Fetch(ctx, r)
+	set, err := client.Fetch(cmd.Context(), r)
 	if err != nil {
 		return orStill(err, d, r)
 	}

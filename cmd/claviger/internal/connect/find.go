@@ -109,6 +109,25 @@ func (f *Flags) Pinned() (*clusterfile.File, error) {
 	return file, nil
 }
 
+// PinnedOffline is Pinned for commands whose answer rests on the file alone. It says which file it has taken from the working directory,
+// because that file may have come with the thing that is checked.
+func (f *Flags) PinnedOffline() (*clusterfile.File, error) {
+	file, err := f.Pinned()
+	if _, dev := f.findCluster(); err != nil || f.Named() || dev != "" {
+		return file, err
+	}
+	m, err := file.ManifestOf()
+	if err != nil {
+		return nil, err
+	}
+	notice := fmt.Sprintf("using %s in this folder, which pins cluster %.16s", clusterName, file.ClusterID)
+	if m.Root.Simulated {
+		notice += "; it is SIMULATED, and protects nothing"
+	}
+	f.Streams.Notice(notice)
+	return file, nil
+}
+
 // Named reports whether a flag or the environment names the cluster. Otherwise the working directory decides.
 func (f *Flags) Named() bool { return f.Cluster != "" || WorldFile(f.Streams, f.Sim) != "" }
 

@@ -234,9 +234,12 @@ type ImageFlags struct {
 	Kind      string
 	Image     sim.Image
 	OutOfDate bool
+
+	cmd *cobra.Command // nil unless the flags are registered
 }
 
 func (f *ImageFlags) Register(cmd *cobra.Command) {
+	f.cmd = cmd
 	flags := cmd.Flags()
 	flags.StringVar(&f.Machine, "machine", "", "`name` of the simulated machine that the enclave runs on")
 	flags.StringVar(&f.Kind, "kind", "sgx", "`kind` of the simulated enclave: sgx, tdx, snp, azure-snp or azure-tdx")
@@ -262,6 +265,11 @@ func (f *ImageFlags) Launch(t *Target) (*sim.Enclave, error) {
 	kind, err := enclave.ParseKind(f.Kind)
 	if err != nil {
 		return nil, cli.Usagef("--kind: %w", err)
+	}
+	if kind != enclave.SGX && f.cmd != nil {
+		if err := cli.Unused(f.cmd, "with --kind "+f.Kind+": only SGX enclaves have it", "signer", "prod", "svn"); err != nil {
+			return nil, err
+		}
 	}
 	f.Image.Kind = kind
 	place, err := simworld.At(t.World, f.Machine, f.OutOfDate)

@@ -21,7 +21,7 @@ network. Each epoch has a log with a name of its own: witnesses need the new key
 		Example: "  claviger log key --cluster cluster.json",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
-			file, err := cluster.Pinned()
+			file, err := cluster.PinnedOffline()
 			if err != nil {
 				return err
 			}

@@ -79,7 +79,7 @@ func verifyReceipt(ctx context.Context, s *cli.Streams, cluster *connect.Flags, 
 	if log == "" && witnesses != "" {
 		return cli.Usagef("--witnesses names who signs the published log: give --log as well")
 	}
-	file, err := cluster.Pinned()
+	file, err := cluster.PinnedOffline()
 	if err != nil {
 		return err
 	}

@@ -61,7 +61,7 @@ func watcherOf(s *cli.Streams, file *clusterfile.File, log, witnesses string) (*
 }
 
 func (f *watchFlags) run(ctx context.Context, s *cli.Streams, log string) error {
-	file, err := f.cluster.Pinned()
+	file, err := f.cluster.PinnedOffline()
 	if err != nil {
 		return err
 	}
