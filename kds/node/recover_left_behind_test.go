@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"testing"
 
 	"github.com/claviger/claviger/internal/atlength"
@@ -9,7 +10,7 @@ import (
 )
 
 // Epoch 2 expels the code of all nodes and is lost; epoch 3 goes on from before it, and operators let that code run on. Its last
-// server lives. Whoever shows the archive of epoch 2 beside it finds that server expelled: it is told by which epoch, and that
+// server lives. Whoever shows archive and roots of epoch 2 beside it finds that server expelled: it is told by which epoch, and that
 // it may leave that one away. Then the new epoch continues what lives.
 func TestPolicyOfAnEpochThatWasLeftBehind(t *testing.T) {
 	atlength.Only(t)
@@ -37,15 +38,16 @@ func TestPolicyOfAnEpochThatWasLeftBehind(t *testing.T) {
 		l.lose(alive)
 
 		both := l.fromSurvivors([]*running{lost, other}, []*running{alive}, nil)
-		approve, calls := both.Approve, 0
-		both.Approve = func(ctx context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
-			if calls++; calls == 2 && !words("expelled its code", "version 2", "of epoch 2", "do not name its archives")(refused) {
-				t.Errorf("a survivor that a policy of before expels: %v", refused)
+		shares := l.recovery([]*running{lost, other})
+		both.Shares, both.Wrapped = shares.Shares, shares.Wrapped
+		both.Approve = func(_ context.Context, report *RecoveryReport, _ error) (*RecoveryApprovals, error) {
+			if why := report.Archives[0].Problem; !words("expelled its code", "version 2", "of epoch 2", "do not name its archives")(errors.New(why)) {
+				t.Errorf("a survivor that a policy of before expels: %q", why)
 			}
-			return approve(ctx, report, refused)
+			return nil, errOperator
 		}
-		if err := l.refusedRecovery("a", both); err == nil || calls != 2 {
-			t.Errorf("%d statements, %v", calls, err)
+		if err := l.refusedRecovery("a", both); !errors.Is(err, errOperator) {
+			t.Error(err)
 		}
 		without := l.fromSurvivors([]*running{other}, []*running{alive}, func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Epoch = 5 })
 		n := l.recoverOn("a", without)

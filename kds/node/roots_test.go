@@ -142,17 +142,17 @@ func TestOneGenerationMadeTwice(t *testing.T) {
 		}
 		r := third(lost)
 		r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
-			if a := report.Archive(report.Newest); a == nil || a.Epoch != 3 || a.Generation != 0 || !strings.Contains(a.Refused, "do not belong to this history") {
+			if a := report.Archives[len(r.Archives)-1]; a.Epoch != 3 || a.Problem == "" {
 				t.Errorf("the newest, with the roots of another epoch: %+v", a)
 			}
 			s := l.statement(report)
-			s.Generation = 3
+			s.Epoch = 4
 			if refused != nil {
 				return nil, errors.Join(errOperator, refused)
 			}
 			return l.sign(s, l.keys[:2]...)
 		}
-		if err := l.refusedRecovery("c", r); !errors.Is(err, kds.ErrRoots) {
+		if err := l.refusedRecovery("c", r); !words("epoch 3 has been opened", "bring the newest roots-")(err) {
 			t.Errorf("the roots of another epoch: %v", err)
 		}
 		last := l.recoverOn("c", third(lost, held))
@@ -180,7 +180,7 @@ func (l *lostSite) carriesOnOne(dead []*running, keys map[string][]byte) {
 	l.t.Helper()
 	r := l.recovery(dead)
 	r.Wrapped = slices.Collect(maps.Keys(keys))
-	r.Approve = l.approve(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Epoch = 5 })
+	r.Approve = l.approve(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Epoch, s.Accept = 5, api.AcceptSentence(false, true) })
 	cfg := l.recoverConfig("a", r)
 	var said logged
 	cfg.Logger = slog.New(slog.NewTextHandler(&said, nil))
