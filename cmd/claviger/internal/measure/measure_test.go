@@ -297,7 +297,10 @@ func TestImageThroughAPipeTakesNoMemory(t *testing.T) {
 		t.Fatal(err)
 	}
 	name := sparse(t, string(app), size)
-	_, want, _, _ := run(t, name, "--kind=tdx", "--json")
+	_, want, problem, code := run(t, name, "--kind=tdx")
+	if code != cli.ExitDone {
+		t.Fatal(problem)
+	}
 	in, err := os.Open(name)
 	if err != nil {
 		t.Fatal(err)
@@ -307,7 +310,7 @@ func TestImageThroughAPipeTakesNoMemory(t *testing.T) {
 	var before, after runtime.MemStats
 	s := &cli.Streams{In: in, Out: &out, Err: &out}
 	runtime.ReadMemStats(&before)
-	code := cli.Run(t.Context(), Command(s), s, []string{"-", "--kind=tdx", "--json"})
+	code = cli.Run(t.Context(), Command(s), s, []string{"-", "--kind=tdx"})
 	runtime.ReadMemStats(&after)
 	if used := after.TotalAlloc - before.TotalAlloc; code != cli.ExitDone || used > size/4 || out.String() != want {
 		t.Errorf("%d bytes, exit code %d, %s; want %s", used, code, &out, want)
