@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// clockSlack is how far a node's clock may be after the time that a majority has told. A minority of hosts gains no more.
+	// clockSlack is how far a node's clock may be from the time that a majority has told. A minority of hosts gains no more.
 	clockSlack = time.Hour
 	// askAgain is how often a node asks for the others' clocks while it lacks a fresh answer.
 	askAgain = time.Minute
@@ -21,18 +21,15 @@ const (
 // days after its build is shut out.
 func (s *Service) timeOfIssue(ctx context.Context, judged *evidence.Assessment) (time.Time, error) {
 	now, a := judged.Now().Truncate(time.Second), s.machine.Authority(s.slot)
-	if now.Sub(a.Agreed) > clockSlack/2 && (a.Told.IsZero() || now.Sub(a.Told).Abs() >= askAgain) { // early, so that steady callers never wait
+	if now.Sub(a.Agreed).Abs() > clockSlack/2 && (a.Told.IsZero() || now.Sub(a.Told).Abs() >= askAgain) { // early, so that steady callers never wait
 		var err error
 		if a, err = s.tellClock(ctx, true); err != nil {
 			return time.Time{}, err
 		}
 	}
-	if now.Sub(a.Agreed) > clockSlack {
+	if now.Sub(a.Agreed).Abs() > clockSlack {
 		return time.Time{}, api.NewProblem(api.CodeBusy, fmt.Sprintf(
 			"this node's clock shows %s, and no majority of the nodes has confirmed that yet; if this lasts, compare their clocks", now.Format(time.RFC3339)))
-	}
-	if now.Before(a.Agreed) {
-		now = a.Agreed
 	}
 	// Intel signs a new time every day. AMD's lists last for months, so they bound nothing.
 	if key, _ := judged.Collateral(); key.TEE != "snp" && now.Sub(s.machine.TimeFloor()) > a.Lead {

@@ -76,3 +76,9 @@ func (c *ClockLead) Check() error {
 	}
 	return nil
 }
+
+// TeamUse has the rights of a team, and how much of its quota it uses; GET /v1/teams/{team}.
+type TeamUse struct {
+	Rights TeamRights `json:"rights,omitzero" since:"12"`
+	Used   uint64     `json:"used,omitempty" since:"12"` // bytes
+}

@@ -58,6 +58,7 @@ var Public = []string{
 	"POST /v1/secrets/draft",      // a new key, which opens no stored secret
 	"POST /v1/secrets/list",       // only a signature or evidence opens it
 	"POST /v1/secrets/write",      // what counts is the writers' signatures
+	"GET /v1/teams/{team}",
 	"GET /v1/openapi.json",
 	"GET /.well-known/jwks.json",
 }
@@ -125,6 +126,7 @@ var routes = []route{
 	{http.MethodPost, "/v1/secrets/write", api.MaxSecretBody, posted(secretService.WriteSecret)},
 	{http.MethodPost, "/v1/certificates", api.MaxKeyBody, posted(certificate)},
 	{http.MethodGet, "/v1/certificates/bundle", 0, (*handler).bundle},
+	{http.MethodGet, "/v1/teams/{team}", 0, (*handler).team},
 }
 
 type handler struct {

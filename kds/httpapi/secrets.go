@@ -4,10 +4,12 @@ import (
 	"context"
 	"net/http"
 
+	"github.com/gorilla/mux"
+
 	"github.com/claviger/claviger/kds/api"
 )
 
-// secretService is a Service that has stored secrets, certificates and the list of bindings. With another one these endpoints do not exist.
+// secretService is a Service that has stored secrets, certificates and the lists of their rooms. With another one these endpoints do not exist.
 type secretService interface {
 	ReadSecret(ctx context.Context, ev api.Evidence, req api.SecretRequest) (api.SecretReply, error)
 	DraftSecret(ctx context.Context, req api.SecretRequest) (api.SecretDraft, error)
@@ -16,6 +18,7 @@ type secretService interface {
 	Certificate(ctx context.Context, ev api.Evidence, req api.CertificateRequest) (api.CertificateReply, error)
 	Bundle(ctx context.Context) (api.Bundle, error)
 	Bindings(ctx context.Context, req api.BindingsRequest) (api.BindingList, error)
+	Team(ctx context.Context, name string) (api.TeamUse, error)
 }
 
 var errNoSecrets = api.NewProblem(api.CodeNotFound, "this node has no secrets and no certificates")
@@ -68,4 +71,12 @@ func (h *handler) bundle(r *http.Request, _ []byte) (any, error) {
 		return nil, errNoSecrets
 	}
 	return service.Bundle(r.Context())
+}
+
+func (h *handler) team(r *http.Request, _ []byte) (any, error) {
+	service, ok := h.service.(secretService)
+	if !ok {
+		return nil, errNoSecrets
+	}
+	return service.Team(r.Context(), mux.Vars(r)["team"])
 }

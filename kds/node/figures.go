@@ -29,12 +29,14 @@ var (
 	fromDesc    = prometheus.NewDesc("claviger_node_next_evaluation_timestamp_seconds", "About when the first of them is refused, in seconds since 1970; 0 if none is.", nil, nil)
 	quotaDesc   = prometheus.NewDesc("claviger_node_release_quota", "Keys for constraints that this node releases in a day at most; 0 below feature level 10, where there is no quota.", nil, nil)
 	spentDesc   = prometheus.NewDesc("claviger_node_release_quota_used", "How many of them are used.", nil, nil)
+	secretsDesc = prometheus.NewDesc("claviger_node_secret_bytes", "Bytes that the stored secrets of all teams count.", nil, nil)
+	roomDesc    = prometheus.NewDesc("claviger_node_secret_bytes_limit", "How many there may be.", nil, nil)
 	knownDesc   = prometheus.NewDesc("claviger_node_known_feature_level", "Highest feature level that this build knows.", nil, nil)
 )
 
 // Describe implements prometheus.Collector.
 func (f *figures) Describe(out chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{answersDesc, usedDesc, limitDesc, quotaDesc, spentDesc, knownDesc, aheadDesc, refusedDesc, fromDesc} {
+	for _, d := range []*prometheus.Desc{answersDesc, usedDesc, limitDesc, quotaDesc, spentDesc, secretsDesc, roomDesc, knownDesc, aheadDesc, refusedDesc, fromDesc} {
 		out <- d
 	}
 }
@@ -64,6 +66,9 @@ func (f *figures) Collect(out chan<- prometheus.Metric) {
 		gauge(usedDesc, float64(u.Registers), owner)
 		gauge(limitDesc, float64(u.Limit), owner)
 	}
+	used, room := machine.SecretBytes()
+	gauge(secretsDesc, float64(used))
+	gauge(roomDesc, float64(room))
 	quotas, free := machine.ReleaseQuotas(f.slot, f.now())
 	gauge(quotaDesc, float64(quotas.Constraints))
 	gauge(spentDesc, float64(quotas.Constraints-free))

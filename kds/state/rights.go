@@ -35,3 +35,11 @@ func (m *Machine) Rights(team string) api.TeamRights {
 	defer m.mu.RUnlock()
 	return m.d.rightsOf(team)
 }
+
+// TeamUse returns the rights of a team and the bytes of its secrets, and whether there is such a team.
+func (m *Machine) TeamUse(team string) (use api.TeamUse, known bool) {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	_, known = m.d.governed.team(team)
+	return api.TeamUse{Rights: m.d.rightsOf(team), Used: m.d.secrets.usedBy(team)}, known
+}

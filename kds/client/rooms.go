@@ -10,6 +10,9 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
+// revisionSecrets is the first revision of the API that has secrets, certificates and the rights of teams.
+const revisionSecrets = 12
+
 // maxBindingPages bounds the list. The cluster has no room for more bindings.
 const maxBindingPages = 1024
 
@@ -36,4 +39,26 @@ func (c *Client) Bindings(ctx context.Context) ([]api.Binding, error) {
 		}
 	}
 	return nil, fmt.Errorf("%w: more than %d bindings", api.ErrTooLarge, len(all))
+}
+
+// Team returns the rights of a team, and how much of its quota for secrets it uses.
+func (c *Client) Team(ctx context.Context, name string) (api.TeamUse, error) {
+	if !api.ValidSlot(name) {
+		return api.TeamUse{}, fmt.Errorf("%w: team %.40q: up to %d of a-z, 0-9 and -", api.ErrMalformed, name, api.MaxSlot)
+	}
+	var use api.TeamUse
+	var revision uint64
+	err := c.do(withShownRevision(ctx, &revision), call{http.MethodGet, "/v1/teams/" + name, nil, &use, func(uint64) error {
+		if use.Rights.Name != name {
+			return fmt.Errorf("it answers for team %.40q", use.Rights.Name)
+		}
+		return use.Rights.Check()
+	}})
+	if errors.Is(err, errNoEndpoint) && revision < revisionSecrets {
+		err = ErrOutdated
+	}
+	if err != nil {
+		return api.TeamUse{}, err
+	}
+	return use, nil
 }

@@ -1,0 +1,135 @@
+package cluster
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/derive"
+)
+
+type bindingsFlags struct {
+	statementFlags
+	keep []string
+	drop string // file
+}
+
+func clusterBindingsCommand(s *cli.Streams) *cobra.Command {
+	var f bindingsFlags
+	cmd := &cobra.Command{
+		Use: "bindings", Short: "List the constraints that have registers, and free their room, as an operator",
+		Long: fmt.Sprintf(`Anybody with a genuine enclave can invent constraints and fill their room for registers. The cluster knows only a hash of each.
+This command lists these ids, the oldest first. --keep leaves your own constraints out.
+
+Save the list, delete the lines of all constraints that may belong to a user, and give the file to --drop-unsafe. A statement takes up to
+%d lines. The stores of these constraints never open again.`, api.MaxBindings) + howToSign,
+		Example: `  claviger cluster bindings --keep C:4fe6… --cluster cluster.json > strangers.txt
+  claviger cluster bindings --keep C:4fe6… --drop-unsafe strangers.txt --key operator.key --cluster cluster.json`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			drops := cmd.Flags().Changed("drop-unsafe")
+			if !drops && (len(f.keys)+len(f.with) > 0 || f.out != "") {
+				return cli.Usagef("there is nothing to sign without --drop-unsafe")
+			}
+			list, err := f.list(cmd)
+			if err != nil {
+				return err
+			}
+			if drops {
+				return f.dropListed(cmd, s, list)
+			}
+			return s.Print(api.BindingList{Bindings: list}, func(w io.Writer) { writeBindings(w, list) })
+		},
+	}
+	cmd.Flags().StringArrayVar(&f.keep, "keep", nil, "`constraint` that is neither listed nor dropped; may be repeated")
+	cmd.Flags().StringVar(&f.drop, "drop-unsafe", "", "`file` whose lines begin with the ids to drop for good")
+	f.register(s, cmd.Flags())
+	return cmd
+}
+
+// list returns the bindings without those of --keep, the oldest first.
+func (f *bindingsFlags) list(cmd *cobra.Command) (list []api.Binding, err error) {
+	var simulated bool
+	err = f.cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) (err error) {
+		simulated = v.Manifest.Root.Simulated
+		list, err = v.Client.Bindings(ctx)
+		return connect.Unreached(err)
+	})
+	if err != nil {
+		return nil, err
+	}
+	for _, text := range f.keep {
+		c, err := typed.ParseConstraint("--keep", text)
+		if err != nil {
+			return nil, err
+		}
+		id, err := derive.Registers(derive.RealmOf(simulated, c.Insecure()), derive.Constraint(c.String()))
+		if err != nil {
+			return nil, err
+		}
+		at := slices.IndexFunc(list, func(b api.Binding) bool { return b.ID == id })
+		if at < 0 { // a mistake would leave the real one unprotected
+			return nil, cli.Usagef("--keep %s: this constraint has no registers, or stands twice; compare it with the app's", c)
+		}
+		list = slices.Delete(list, at, at+1)
+	}
+	slices.SortFunc(list, func(a, b api.Binding) int { return cmp.Compare(a.Number, b.Number) })
+	return list, nil
+}
+
+func writeBindings(w io.Writer, list []api.Binding) {
+	fmt.Fprintf(w, "# %d constraints have registers\n", len(list))
+	for _, b := range list {
+		fmt.Fprintf(w, "%s  number %d, %d registers, %d removed%s\n", b.ID, b.Number, b.Registers, b.Removed, map[bool]string{true: ", DEBUG"}[b.Debug])
+	}
+}
+
+// dropListed makes the statement for the ids in the file. Each must be in the list.
+func (f *bindingsFlags) dropListed(cmd *cobra.Command, s *cli.Streams, list []api.Binding) error {
+	text, err := s.ReadText(f.drop, 256*api.MaxBindings)
+	if err != nil {
+		return err
+	}
+	known := make(map[api.ID]api.Binding, len(list))
+	for _, b := range list {
+		known[b.ID] = b
+	}
+	var drop api.BindingsDrop
+	var registers, production uint64
+	for i, line := range strings.Split(string(text), "\n") {
+		words := strings.Fields(line)
+		if len(words) == 0 || strings.HasPrefix(words[0], "#") {
+			continue
+		}
+		id, err := api.ParseID(strings.ToLower(words[0]))
+		b, listed := known[id]
+		if err != nil || !listed {
+			return cli.Usagef("%s, line %d: %.64q is not in the list, belongs to --keep, or stands twice", f.drop, i+1, words[0])
+		}
+		delete(known, id)
+		drop.IDs, registers = append(drop.IDs, id), registers+b.Registers
+		if !b.Debug {
+			production++
+		}
+	}
+	slices.SortFunc(drop.IDs, func(a, b api.ID) int { return bytes.Compare(a[:], b[:]) })
+	if err := drop.Check(); err != nil {
+		return cli.Usagef("%s: %w", f.drop, err)
+	}
+	return f.run(cmd, s, func(c api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
+		return &drop, []string{
+			fmt.Sprintf("removes ALL %d registers of %d constraints for good; %d of them are not for debug enclaves", registers, len(drop.IDs), production),
+			"their stores and their backups never open again, and they can make no new ones",
+		}, needsSecrets(c)
+	})
+}

@@ -1,0 +1,145 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/state"
+)
+
+type rightsFlags struct {
+	statementFlags
+	quota       uint64 // KiB
+	add, remove []string
+}
+
+func clusterRightsCommand(s *cli.Streams) *cobra.Command {
+	var f rightsFlags
+	cmd := &cobra.Command{
+		Use: "rights TEAM", Short: "Set a team's quota for secrets and its DNS domains, as an operator",
+		Long: `Shows how many bytes of secrets a team may store, and which DNS names its certificates may have. A domain includes all names below it.
+The approvers of each policy choose among these names.
+
+With a flag it makes a statement. Rights that you do not name stay as they are. A policy that names a removed domain gets no certificate
+until its approvers remove the name.` + howToSign,
+		Example: `  claviger cluster rights acme --cluster cluster.json
+  claviger cluster rights acme --domain acme.example --secrets-kib 16384 --key operator.key --cluster cluster.json`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			setsQuota := cmd.Flags().Changed("secrets-kib")
+			changes := setsQuota || len(f.add)+len(f.remove) > 0
+			if !changes && (len(f.keys)+len(f.with) > 0 || f.out != "") {
+				return cli.Usagef("there is nothing to sign without --secrets-kib, --domain or --remove-domain")
+			}
+			var now api.TeamUse
+			err := f.cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) (err error) {
+				now, err = v.Client.Team(ctx, args[0])
+				return connect.Unreached(err)
+			})
+			if err != nil {
+				return err
+			}
+			if !changes {
+				return s.Print(now, func(w io.Writer) { writeRights(w, now) })
+			}
+			next, err := f.changed(now.Rights, setsQuota)
+			if err != nil {
+				return err
+			}
+			return f.run(cmd, s, func(c api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
+				return next, []string{
+					fmt.Sprintf("team %s may store %d KiB of secrets", next.Name, next.SecretQuota>>10),
+					"its certificates may name " + domainsText(next.Domains),
+				}, needsSecrets(c)
+			})
+		},
+	}
+	flags := cmd.Flags()
+	flags.Uint64Var(&f.quota, "secrets-kib", 0, fmt.Sprintf("the team's quota for secrets, in `KiB`; a new team has %d", api.DefaultSecretQuota>>10))
+	flags.StringArrayVar(&f.add, "domain", nil, "add a DNS `domain`; may be repeated")
+	flags.StringArrayVar(&f.remove, "remove-domain", nil, "remove a DNS `domain`; may be repeated")
+	f.register(s, flags)
+	return cmd
+}
+
+// changed returns the rights in force with the changes of the flags.
+func (f *rightsFlags) changed(next api.TeamRights, setsQuota bool) (*api.TeamRights, error) {
+	if f.quota > api.MaxSecretQuota>>10 {
+		return nil, cli.Usagef("--secrets-kib %d: the cluster has room for %d KiB", f.quota, api.MaxSecretQuota>>10)
+	}
+	if setsQuota {
+		next.SecretQuota = f.quota << 10
+	}
+	normal := func(name string) string { return strings.TrimSuffix(strings.ToLower(name), ".") }
+	for _, name := range f.remove {
+		at := slices.Index(next.Domains, normal(name))
+		if at < 0 {
+			return nil, cli.Usagef("--remove-domain %.80q: team %s has %s", name, next.Name, domainsText(next.Domains))
+		}
+		next.Domains = slices.Delete(next.Domains, at, at+1)
+	}
+	for _, name := range f.add {
+		if below, wildcard := strings.CutPrefix(name, "*."); wildcard {
+			return nil, cli.Usagef("--domain %.80q: a domain includes all names below it, so write %.80q", name, below)
+		}
+		next.Domains = append(next.Domains, normal(name))
+	}
+	slices.Sort(next.Domains)
+	next.Domains = slices.Compact(next.Domains)
+	if err := next.Check(); err != nil {
+		return nil, &cli.UsageError{Err: err}
+	}
+	return &next, nil
+}
+
+func domainsText(domains []string) string {
+	if len(domains) == 0 {
+		return "no domain"
+	}
+	return strings.Join(domains, ", ") + " and all names below"
+}
+
+func writeRights(w io.Writer, t api.TeamUse) {
+	table := cli.Rows{W: w}
+	table.Add("team", "%s", t.Rights.Name)
+	table.Add("secrets", "%d of %d KiB", (t.Used+1023)>>10, t.Rights.SecretQuota>>10)
+	table.Add("domains", "%s", domainsText(t.Rights.Domains))
+}
+
+func needsSecrets(c api.Cluster) error {
+	if c.Level < state.LevelSecrets {
+		return fmt.Errorf("this needs feature level %d, and the cluster is at %d; update all nodes first", state.LevelSecrets, c.Level)
+	}
+	return nil
+}
+
+func clusterClockLeadCommand(s *cli.Streams) *cobra.Command {
+	var f statementFlags
+	var lead api.ClockLead
+	cmd := &cobra.Command{
+		Use: "clock-lead", Short: "Let certificates go on with older collateral, as an operator",
+		Long: fmt.Sprintf(`Hosts set the nodes' clocks. So a machine of Intel's gets no certificate that begins more than %d hours after the newest collateral.
+A site that imports collateral by hand needs a longer lead. Hosts that advance the clocks of a majority can get certificates that far ahead.`, api.DefaultClockLead) + howToSign,
+		Example: `  claviger cluster clock-lead --hours 744 --key operator.key --cluster cluster.json`,
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if err := lead.Check(); err != nil {
+				return cli.Usagef("--hours: %w", err)
+			}
+			return f.run(cmd, s, func(c api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
+				return &lead, []string{fmt.Sprintf("certificates may begin up to %d hours after the newest collateral", lead.Hours)}, needsSecrets(c)
+			})
+		},
+	}
+	cmd.Flags().Uint64Var(&lead.Hours, "hours", 0, "the lead, in `hours`")
+	f.register(s, cmd.Flags())
+	return cmd
+}

@@ -1,0 +1,206 @@
+package kds
+
+import (
+	"bytes"
+	"crypto/ecdsa"
+	"crypto/ed25519"
+	"crypto/elliptic"
+	"crypto/x509"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/state"
+)
+
+// caWorld is a cluster whose members each have a clock.
+type caWorld struct {
+	*holdWorld
+	key   *ecdsa.PrivateKey
+	nodes map[string]*Service
+	ahead map[string]time.Duration // of the world's clock
+}
+
+func newCAWorld(t *testing.T, slots ...string) *caWorld {
+	w := &caWorld{holdWorld: newSecretWorld(t), key: must[*ecdsa.PrivateKey](t)(ecdsa.GenerateKey(elliptic.P256(), nil)), ahead: map[string]time.Duration{}}
+	w.gets(w.build(1), 1) // members need collateral
+	for i, slot := range slots {
+		w.admit(slot, byte(i+1))
+	}
+	w.start(slots...)
+	return w
+}
+
+func (w *caWorld) start(slots ...string) {
+	w.nodes = map[string]*Service{}
+	for _, slot := range slots {
+		c := w.config()
+		c.Slot = slot
+		w.nodes[slot] = must[*Service](w.t)(New(c))
+	}
+}
+
+// on runs f at a node's time.
+func (w *caWorld) on(slot string, f func(*Service)) {
+	w.clock = w.clock.Add(w.ahead[slot])
+	f(w.nodes[slot])
+	w.clock = w.clock.Add(-w.ahead[slot])
+}
+
+// ask asks a node as a client does: again, after the other nodes have answered its question. The collateral is of the true time.
+func (w *caWorld) ask(slot string) (reply api.CertificateReply, err error) {
+	ev, req := w.build(1), api.CertificateRequest{Constraint: bound(w.of).Constraint, PublicKey: must[[]byte](w.t)(x509.MarshalPKIXPublicKey(w.key.Public()))}
+	for range 2 {
+		if w.on(slot, func(s *Service) { reply, err = s.Certificate(w.t.Context(), ev, req) }); err == nil {
+			break
+		}
+		for other := range w.nodes {
+			w.on(other, func(s *Service) {
+				if err := s.AnswerClock(w.t.Context()); err != nil {
+					w.t.Fatal(err)
+				}
+			})
+		}
+	}
+	return reply, err
+}
+
+func (w *caWorld) issued(slot string) api.CertificateReply {
+	w.t.Helper()
+	return must[api.CertificateReply](w.t)(w.ask(slot))
+}
+
+func (w *caWorld) wants(c *govern.Certificates) error {
+	_, err := w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = orders(3, func(d *govern.Document) { d.Certificates = c }) }), alice, bob)
+	return err
+}
+
+// verified checks a chain as a TLS peer does.
+func verified(t testing.TB, chain, bundle [][]byte, name string, at time.Time) (*x509.Certificate, error) {
+	pool := func(list [][]byte) *x509.CertPool {
+		p := x509.NewCertPool()
+		for _, der := range list {
+			p.AddCert(must[*x509.Certificate](t)(x509.ParseCertificate(der)))
+		}
+		return p
+	}
+	leaf := must[*x509.Certificate](t)(x509.ParseCertificate(chain[0]))
+	_, err := leaf.Verify(x509.VerifyOptions{Roots: pool(bundle), Intermediates: pool(chain[1:]), DNSName: name, CurrentTime: at})
+	return leaf, err
+}
+
+func TestCertificateHasTheNamesOfItsPolicy(t *testing.T) {
+	w := newCAWorld(t, "a", "b", "c")
+	reply := w.issued("a")
+	leaf := must[*x509.Certificate](t)(verified(t, reply.Chain, w.issued("b").Bundle, "", w.clock))
+	record := must[*api.Record](t)(reply.Receipt.Verify(w.secrets.Identity().Public(), w.id))
+	if len(leaf.URIs) != 1 || leaf.URIs[0].String() != "spiffe://"+api.TrustDomain(w.id)+"/acme/orders" || leaf.IsCA || leaf.DNSNames != nil ||
+		!w.key.PublicKey.Equal(leaf.PublicKey) || !leaf.NotAfter.Equal(w.clock.Add(govern.DefaultLifetime)) {
+		t.Errorf("names %v %v, until %s", leaf.URIs, leaf.DNSNames, leaf.NotAfter)
+	}
+	if record.Purpose != api.RecordCertificate || !bytes.HasSuffix(leaf.SerialNumber.Bytes(), record.RequestID[:]) {
+		t.Errorf("serial number %x, record %+v", leaf.SerialNumber, record)
+	}
+	w.rotate()
+	w.retires(w.retirement(1, "", true), "")
+
+	names := &govern.Certificates{DNS: []string{"shop.acme.example", "*.eu.acme.example"}, Lifetime: "90m"}
+	isRefused(t, "approvers name a domain that the team lacks", w.wants(names), "may not use the DNS name")
+	w.operates(&api.TeamRights{Name: "acme", Domains: []string{"acme.example"}})
+	isRefused(t, "they name one that ends alike", w.wants(&govern.Certificates{DNS: []string{"notacme.example"}}), "may not use the DNS name")
+	isRefused(t, "they want a year", w.wants(&govern.Certificates{Lifetime: "8760h"}), "certificates.lifetime")
+	if err := w.wants(names); err != nil {
+		t.Fatal(err)
+	}
+	reply = w.issued("c")
+	if leaf = must[*x509.Certificate](t)(verified(t, reply.Chain, reply.Bundle, "www.eu.acme.example", w.clock)); leaf.NotAfter.Sub(reply.Issued) != 90*time.Minute {
+		t.Errorf("until %s", leaf.NotAfter)
+	}
+	w.operates(&api.TeamRights{Name: "acme"})
+	_, err := w.ask("a")
+	isRefused(t, "the operators have taken the domain back", err, "certificates.dns")
+
+	for name, key := range map[string]any{"Ed25519": operatorKey.Public().(ed25519.PublicKey), "P-384": must[*ecdsa.PrivateKey](t)(ecdsa.GenerateKey(elliptic.P384(), nil)).Public()} {
+		_, err := w.nodes["a"].Certificate(t.Context(), w.build(1), api.CertificateRequest{Constraint: bound(w.of).Constraint, PublicKey: must[[]byte](t)(x509.MarshalPKIXPublicKey(key))})
+		isRefused(t, "a key for "+name, err, "not for P-256")
+	}
+}
+
+func TestWhatTheHostTriesWithItsClock(t *testing.T) {
+	w := newCAWorld(t, "a", "b", "c")
+	w.ahead["a"] = 2 * time.Hour
+	for range 3 { // asking again gains nothing
+		_, err := w.ask("a")
+		isRefused(t, "one host advances its node's clock by "+w.ahead["a"].String(), err, "no majority of the nodes has confirmed")
+		w.ahead["a"] += time.Hour
+	}
+	if got := w.issued("b").Issued; !got.Equal(w.clock) {
+		t.Errorf("another node issues at %s", got)
+	}
+	w.ahead["b"] = -5 * time.Hour
+	_, err := w.ask("b")
+	isRefused(t, "a host sets its node's clock back", err, "no majority of the nodes has confirmed")
+
+	const week = 7 * 24 * time.Hour
+	w.ahead = map[string]time.Duration{"a": week, "b": week, "c": week}
+	_, err = w.ask("a")
+	isRefused(t, "all hosts advance their clocks by a week", err, "certificates need fresh collateral")
+	clear(w.ahead)
+	if got := w.issued("c").Issued; !got.Equal(w.clock) {
+		t.Errorf("with the clocks set right, a node issues at %s", got)
+	}
+	w.operates(&api.ClockLead{Hours: 8 * 24})
+	w.ahead = map[string]time.Duration{"a": week, "b": week, "c": week}
+	w.issued("a")
+}
+
+func TestClocksAreToldOnlyForCertificates(t *testing.T) {
+	w := newCAWorld(t, "a", "b", "c")
+	told := 0
+	w.store.before = func(e state.Entry) error {
+		if _, ok := e.(*state.TellClock); ok {
+			told++
+		}
+		return nil
+	}
+	for range 20 {
+		w.issued("a")
+		w.clock = w.clock.Add(time.Minute)
+	}
+	w.clock = w.clock.Add(time.Hour)
+	for _, s := range w.nodes {
+		if err := s.AnswerClock(t.Context()); err != nil || told != 3 {
+			t.Errorf("%d entries with clocks, want one for each node: %v", told, err)
+		}
+	}
+}
+
+func TestCertificatesAcrossRecovery(t *testing.T) {
+	w := newCAWorld(t, "a")
+	old := w.issued("a")
+	w.recover()
+	w.start("a", "b")
+	fresh := w.issued("b")
+	if len(fresh.Bundle) != 2 || !bytes.Equal(fresh.Bundle[1], old.Bundle[0]) {
+		t.Fatalf("%d CAs", len(fresh.Bundle))
+	}
+	must[*x509.Certificate](t)(verified(t, fresh.Chain, old.Bundle, "", w.clock))
+	must[*x509.Certificate](t)(verified(t, old.Chain, fresh.Bundle, "", w.clock))
+	if _, err := verified(t, fresh.Chain[:1], old.Bundle, "", w.clock); err == nil {
+		t.Error("the new generation has the old CA")
+	}
+
+	w.clock = w.clock.Add(govern.MaxLifetime)
+	if n := len(w.issued("b").Bundle); n != 2 {
+		t.Errorf("%d CAs while old certificates can be valid", n)
+	}
+	w.clock = w.clock.Add(3 * time.Hour)
+	later := w.issued("b")
+	public := must[api.Bundle](t)(w.nodes["a"].Bundle(t.Context()))
+	if len(later.Bundle) != 1 || !slices.EqualFunc(public.Certificates, fresh.Bundle[:1], bytes.Equal) {
+		t.Errorf("%d CAs after a week", len(later.Bundle))
+	}
+	must[*x509.Certificate](t)(verified(t, later.Chain, old.Bundle, "", w.clock))
+}

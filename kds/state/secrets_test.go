@@ -1,0 +1,156 @@
+package state
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/govern/governtest"
+)
+
+// secretEntry is the first version of a secret, signed by the approvers.
+func secretEntry(t testing.TB, m *Machine, name string, size int) *PutSecret {
+	t.Helper()
+	p, ciphertext := theirs(t, m), make([]byte, size+api.SecretOverhead)
+	s := govern.SecretStatement{Claviger: govern.SecretLabel, Cluster: m.View().ClusterID, Epoch: m.View().Epoch, Policy: p.ID, PolicyName: p.Name, Secret: name, Version: 1,
+		Expires: time.Unix(by(t, nil).Time, 0).UTC().Format(time.DateOnly), Format: api.SecretBytes, Salt: api.ID{1}, Ciphertext: sha256.Sum256(ciphertext)}
+	text, err := s.Marshal()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &PutSecret{Signed: *by(t, text, governtest.New(1), governtest.New(2)), Ciphertext: ciphertext}
+}
+
+func TestSecretsInSnapshotsAndRecoveries(t *testing.T) {
+	t.Parallel()
+	m := governed(t)
+	id := theirs(t, m).ID
+	accept(t, m, secretEntry(t, m, string(bytes.Repeat([]byte("n"), api.MaxSecretName)), api.MaxSecret))
+	want := accept(t, m, secretEntry(t, m, "db", 8)).(StoredSecret).Secret
+	accept(t, m, &TellClock{Slot: "a", Time: 1e9, Asks: true})
+	operate(t, m, &api.TeamRights{Name: "acme", SecretQuota: 5, Domains: []string{"acme.example"}})
+	operate(t, m, &api.ClockLead{Hours: 100})
+	again := restored(t, m)
+	use, _ := again.TeamUse("acme")
+	if !bytes.Equal(snap(t, again), snap(t, m)) || use.Used != m.d.secrets.bytes || use.Rights.SecretQuota != 5 || again.Authority("a") != m.Authority("a") {
+		t.Errorf("a restored state is another one: %+v", use)
+	}
+	for accepted, confirmed := range map[string]bool{"": true, api.AcceptSentence(false, true): false} {
+		next := restored(t, after(t, again, accepted))
+		got, ok := next.Secret(id, "db")
+		if a := next.Authority("a"); ok != confirmed || got.Generation != 1 || !bytes.Equal(got.Ciphertext, want.Ciphertext) || !a.Agreed.IsZero() || a.Oldest != 1 || a.Lead != 100*time.Hour {
+			t.Errorf("after a recovery with %q: %+v, confirmed %t, %+v", accepted, got, ok, a)
+		}
+	}
+	for name, spoil := range map[string]func(*data, *Secret){
+		"no policy": func(_ *data, s *Secret) { s.Policy[0]++ }, "a path": func(_ *data, s *Secret) { s.Name = "../db" },
+		"version 0": func(_ *data, s *Secret) { s.Version = 0 }, "an epoch to come": func(_ *data, s *Secret) { s.Epoch = 2 },
+		"a root to come": func(_ *data, s *Secret) { s.Generation = 2 }, "no writer": func(_ *data, s *Secret) { s.Writers = nil },
+		"deleted, with a value": func(_ *data, s *Secret) { s.Format = "" }, "a loss to come": func(d *data, _ *Secret) { d.secrets.lost = 2 },
+		"a CA to come": func(d *data, _ *Secret) { d.authority.Oldest = 2 }, "a stranger's clock": func(d *data, _ *Secret) { d.authority.Clocks = []toldClock{{Slot: "x", Time: 1}} },
+		"rights of no team": func(d *data, _ *Secret) { d.rights.put([]byte("x"), &api.TeamRights{Name: "x"}) },
+	} {
+		spoilt, s := &Machine{level: m.level, d: m.d}, *want
+		spoil(&spoilt.d, &s)
+		spoilt.d.secrets.rows.put(secretKey(want.Policy, want.Name), &s)
+		if err := New().Restore(bytes.NewReader(snap(t, spoilt))); !errors.Is(err, ErrSnapshot) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+func TestAllTeamsShareTheRoomForSecrets(t *testing.T) {
+	t.Parallel()
+	m := governed(t)
+	m.d.secrets.bytes = secretsRoom - 100
+	rejected(t, "a secret in a full cluster", m, secretEntry(t, m, "db", 8), ErrSecretQuota)
+}
+
+// A build of level 13 must halt at each of these, and a cluster of that level must not accept them.
+func TestEntriesOfSecretsNeedTheirLevel(t *testing.T) {
+	t.Parallel()
+	m := governed(t)
+	noKey := releaseOf(theirs(t, m), 1, 1)
+	noKey.Use.Counter = 0
+	joined, err := Join(noKey)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, e := range []Entry{secretEntry(t, m, "db", 1), &TellClock{Slot: "a", Time: 1}, debugHold(m, 1, "db"), noKey, Together([]Joining{joined})} {
+		if _, err := decode(encode(t, e), LevelSecrets-1); !errors.Is(err, ErrKind) {
+			t.Errorf("%T: %v", e, err)
+		}
+	}
+	m.d.level = LevelSecrets - 1
+	for _, body := range []api.AdminBody{&api.TeamRights{Name: "acme"}, &api.ClockLead{Hours: 40}, &api.BindingsDrop{IDs: []api.ID{{1}}}} {
+		rejected(t, body.AdminKind(), m, signed(statement(t, m, body)), ErrStatement)
+	}
+}
+
+func TestAgreedTimeIsThatOfAMajority(t *testing.T) {
+	t.Parallel()
+	m := run(t, genesis(t), put(1), admit(), joining("b", 2, 2), joining("c", 3, 3), joining("d", 4, 4))
+	for _, step := range []struct {
+		slot       string
+		time, want int64
+	}{{"a", 900, 0}, {"b", 800, 0}, {"c", 100, 100}, {"d", 700, 700}, {"d", 50, 100}} {
+		if accept(t, m, &TellClock{Slot: step.slot, Time: step.time}); m.d.agreedTime() != step.want {
+			t.Errorf("after %+v: %d", step, m.d.agreedTime())
+		}
+	}
+	operate(t, m, &api.RemoveSlot{Slot: "d"})
+	if got := restored(t, m).d.agreedTime(); got != 800 {
+		t.Errorf("without a member: %d", got)
+	}
+	rejected(t, "the clock of a removed node", m, &TellClock{Slot: "d", Time: 1}, ErrSlot)
+}
+
+func debugHold(m *Machine, binding int, name string) *PutDebugHold {
+	return &PutDebugHold{PutHold: PutHold{Basis: basis(m), Binding: sha256.Sum256(fmt.Append(nil, binding)), Kind: api.HolderProgram, Name: name,
+		Set: &Hold{Generation: 1, Counter: 1, Wrapped: make([]byte, api.MaxWrapped)}, TEE: "sgx", Measurement: make([]byte, 32)}}
+}
+
+// Debug enclaves invent constraints until their room is full.
+func TestDebugEnclavesLeaveRoomForHolds(t *testing.T) {
+	t.Parallel()
+	m, binding := governed(t), 0
+	for accept(t, m, debugHold(m, binding, "db")).(Holding).Err == nil {
+		binding++
+	}
+	m = restored(t, m)
+	if got := accept(t, m, debugHold(m, binding, "db")).(Holding); binding == 0 || !errors.Is(got.Err, ErrHoldRoom) || m.d.holds.constraints > debugHoldsRoom {
+		t.Errorf("%d debug bindings take %d bytes, then %v", binding, m.d.holds.constraints, got.Err)
+	}
+	if got := accept(t, m, &debugHold(m, binding, "db").PutHold).(Holding); got.Err != nil {
+		t.Errorf("a production enclave: %v", got.Err)
+	}
+}
+
+func TestOperatorsDropBindingsByTheirIDs(t *testing.T) {
+	t.Parallel()
+	m := run(t, genesis(t), put(1), admit())
+	for i := range api.MaxBindings + 2 {
+		makes(t, m, basis(m), step(StepSwap, sha256.Sum256(fmt.Append(nil, i)), "db", 1, 1))
+	}
+	page := m.Bindings(api.ID{})
+	rest := m.Bindings(page.Next)
+	if len(page.Bindings) != api.MaxBindings || len(rest.Bindings) != 2 || !rest.Next.IsZero() {
+		t.Fatalf("%d bindings, then %+v", len(page.Bindings), rest)
+	}
+	var drop api.BindingsDrop
+	for _, b := range page.Bindings {
+		drop.IDs = append(drop.IDs, b.ID)
+	}
+	unknown := &api.BindingsDrop{IDs: []api.ID{drop.IDs[0], api.ID(bytes.Repeat([]byte{0xff}, 32))}}
+	rejected(t, "a list with an unknown id", m, signed(statement(t, m, unknown)), ErrStatement)
+	operate(t, m, &drop)
+	m = restored(t, m)
+	if used, _ := m.RegisterUse(); used.Registers != 2 || len(m.Bindings(api.ID{}).Bindings) != 0 || !m.Register(drop.IDs[7], api.RegisterName("db"), false).Dropped {
+		t.Errorf("%d registers stay", used.Registers)
+	}
+}
