@@ -18,7 +18,7 @@ type metrics struct {
 func newMetrics(r prometheus.Registerer) (*metrics, error) {
 	m := &metrics{requests: prometheus.NewCounterVec(prometheus.CounterOpts{
 		Namespace: "claviger", Subsystem: "kds", Name: "requests_total",
-		Help: "Finished requests by operation (release, public, attest, cluster, verify, registers) and code; code ok is a success, release with ok a released key.",
+		Help: "Finished requests by operation (such as release, read_secret, certificate, attest, registers) and code; code ok is a success, release with ok a released key.",
 	}, []string{"operation", "code"}), steps: prometheus.NewHistogram(prometheus.HistogramOpts{
 		Namespace: "claviger", Subsystem: "kds", Name: "register_steps",
 		Help: "Steps of registers that this node put into one entry of the log.", Buckets: []float64{1, 4, 16, 64, 256},
