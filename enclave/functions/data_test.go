@@ -294,7 +294,7 @@ func TestExpiryIsHandedOver(t *testing.T) {
 	want(t, call(t, two, "get", "a"), "null")
 	want(t, call(t, two, "get", "b"), `"2"`)
 	o.deploys("3", Settings{Data: DataCode, Discards: hashesOf("1", "2")})
-	if n := o.records("p"); n != 7 {
-		t.Errorf("%d records are left beside the deployment with its marks, its code, the state and the names of the two earlier codes", n-7)
+	if n := o.records("p"); n != 8 {
+		t.Errorf("%d records are left beside the deployment with its marks, its code, the state and the names of the two earlier codes", n-8)
 	}
 }

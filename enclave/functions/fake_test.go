@@ -115,6 +115,8 @@ func (p fakeProgram) run(ctx context.Context, function string, args []string, h 
 	switch function {
 	case "caller":
 		return h.(engine.Callers).Caller().Name, nil
+	case "secret", "secretAndAdd":
+		return fakeSecret(ctx, h, function, args[0])
 	case "echo":
 		return args, nil
 	case "version":

@@ -309,7 +309,7 @@ func TestGlobals(t *testing.T) {
 	if err := json.Unmarshal([]byte(got), &names); err != nil {
 		t.Fatal(err)
 	}
-	want := "atob btoa caller clearInterval clearTimeout console crypto decodeURI decodeURIComponent encodeURI encodeURIComponent escape eval fetch globalThis " +
+	want := "atob btoa caller clearInterval clearTimeout console crypto decodeURI decodeURIComponent encodeURI encodeURIComponent env escape eval fetch globalThis " +
 		"isFinite isNaN kv navigator parseFloat parseInt performance queueMicrotask reportError self setInterval setTimeout structuredClone undefined unescape"
 	if strings.Join(names, " ") != want {
 		t.Errorf("got  %s\nwant %s", strings.Join(names, " "), want)

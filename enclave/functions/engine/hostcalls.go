@@ -186,6 +186,8 @@ func (c *hostCall) run(op int32) value {
 		return c.result()
 	case opCaller:
 		return c.caller()
+	case opSecret:
+		return c.secret()
 	}
 	return c.refuse(refuseInvalid)
 }

@@ -71,6 +71,9 @@ func (e *Engine) binding(bundle *Bundle, l *Limits) [32]byte {
 	} else if bundle.ByCodePoint {
 		b = append(b, "by code point"...)
 	}
+	if bundle.WithoutEnv {
+		b = append(b, "without env"...)
+	}
 	return sha256.Sum256(b)
 }
 

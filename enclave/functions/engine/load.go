@@ -49,6 +49,9 @@ func (st *state) evaluateAgain(ctx context.Context, env *environment, f value) e
 
 // compile reads the source text as a script or, when it does not parse as one, as a module.
 func (st *state) compile(ctx context.Context, env *environment, code []byte) (value, error) {
+	if err := st.hideEnv(ctx, env); err != nil {
+		return 0, err
+	}
 	if err := st.buildParts(ctx, env, partsIn(code)); err != nil {
 		return 0, err
 	}

@@ -16,7 +16,7 @@ var preludeFiles embed.FS
 
 // preludeOrder names the files in the order in which they run. They share one scope: what a file declares, those behind it
 // may use.
-var preludeOrder = [...]string{"start", "repairs", "standard", "locale", "json", "console", "random", "crypto", "kv", "text", "caller", "clone", "timers", "parts", "entry"}
+var preludeOrder = [...]string{"start", "repairs", "standard", "locale", "json", "console", "random", "crypto", "kv", "text", "caller", "env", "clone", "timers", "parts", "entry"}
 
 // prelude is the files as the body of one function of host.
 func prelude() []byte {

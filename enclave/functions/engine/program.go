@@ -23,6 +23,8 @@ type Bundle struct {
 	// ByCodePoint bundles were deployed when localeCompare without a locale compared code points. For them, and for Lenient ones, it still
 	// does: they may keep lists that were sorted so.
 	ByCodePoint bool
+	// WithoutEnv bundles were deployed before there was the global env, and do not find it. They may use that name for something else.
+	WithoutEnv bool
 }
 
 // Program is a bundle that was evaluated once: a snapshot from which every call starts. It is safe for concurrent use.
@@ -44,6 +46,7 @@ type past int32
 const (
 	pastLenient past = 1 << iota
 	pastOrder
+	pastEnv
 )
 
 func (b *Bundle) past() (p past) {
@@ -52,6 +55,9 @@ func (b *Bundle) past() (p past) {
 	}
 	if b.Lenient || b.ByCodePoint {
 		p |= pastOrder
+	}
+	if b.WithoutEnv {
+		p |= pastEnv
 	}
 	return p
 }

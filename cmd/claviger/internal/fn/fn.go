@@ -30,7 +30,7 @@ import (
 func Command(s *cli.Streams) *cobra.Command {
 	return cli.Group("fn", "Confidential functions: start a project, test it, deploy it, call it",
 		fnInitCommand(s), fnBuildCommand(s), fnTestCommand(s), fnHashCommand(s), fnDeployCommand(s), fnMoveCommand(s), fnCallCommand(s), fnResultCommand(s),
-		fnKeyCommand(s), fnListCommand(s), fnLogsCommand(s), fnDeleteCommand(s))
+		fnKeyCommand(s), fnSecretCommand(s), fnListCommand(s), fnLogsCommand(s), fnDeleteCommand(s))
 }
 
 // The files of a project directory.
@@ -92,6 +92,7 @@ type fnFlags struct {
 	cluster connect.Flags
 	dir     string
 	host    string
+	envFile string // with the secrets of local runs
 
 	registered bool // of calls: see functions.Target
 	keyed      bool // calls have a key

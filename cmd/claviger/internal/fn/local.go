@@ -26,6 +26,7 @@ type localRuntime struct {
 	engine  *engine.Engine
 	host    *functions.Host
 	files   string
+	secrets map[string][]byte // that each project gets
 }
 
 // startLocal starts the runtime with what a project asks for. Its functions reach all that they list, and tests also reach.
@@ -85,7 +86,9 @@ func (r *localRuntime) deploy(ctx context.Context, project string, code []byte, 
 	c := &functions.Client{Endpoint: "http://local", HTTP: &http.Client{Transport: inProcess{r.host.Handler()}}, Target: functions.Target{
 		RuntimeKey: r.host.PublicKey(), Runtime: r.runtime, Project: id, Code: functions.HashCode(code), Arguments: settings.Limits.Arguments,
 	}}
-	_, err = c.DeployWith(ctx, r.owner, project, code, 1, settings)
+	if _, err = c.DeployWith(ctx, r.owner, project, code, 1, settings); err == nil && len(r.secrets) > 0 {
+		err = c.PutSecrets(ctx, r.owner, project, r.secrets)
+	}
 	return c, err
 }
 

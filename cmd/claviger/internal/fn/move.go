@@ -33,7 +33,7 @@ func fnMoveCommand(s *cli.Streams) *cobra.Command {
 	var back bool
 	cmd := &cobra.Command{
 		Use: "move", Short: "Move a project with its data to another function host, or to a runtime with other keys",
-		Long: `Moves what the project's functions have stored, and the key that they encrypt with, to the runtime and host in ` + projectFile + `, and
+		Long: `Moves what the project's functions have stored, their secrets, and the key that they encrypt with, to the runtime and host in ` + projectFile + `, and
 deploys the project there. ` + deploymentFile + ` says which runtime has it now, and --from at which host.
 
 The project's owner does this: data goes through this machine, sealed on both ways. Meanwhile nobody can call the project. If the command
@@ -181,6 +181,9 @@ func (m *move) run(ctx context.Context, s *cli.Streams) (err error) {
 		return fmt.Errorf("%s: %w", redact.URL(m.project.Host), err)
 	}
 	if err := m.in(ctx, m.history); err != nil {
+		return err
+	}
+	if err := m.secrets(ctx); err != nil {
 		return err
 	}
 	arrived := []string{}

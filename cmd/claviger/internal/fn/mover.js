@@ -91,3 +91,10 @@ export async function key(token) {
 	admit(token);
 	return await crypto.getProjectKey();
 }
+
+// secrets gives the project's secrets as [name, value], both in Base64. Earlier releases have no env.
+export function secrets(token) {
+	admit(token);
+	const bytes = (value) => typeof value === 'string' ? new TextEncoder().encode(value) : value;
+	return Object.entries(globalThis.env ?? {}).map((pair) => pair.map((part) => base64(bytes(part))));
+}

@@ -59,6 +59,7 @@ project's code, or calls it as callers do:
 	}
 	cmd.Flags().StringVar(&f.dir, "dir", ".", "project `directory`")
 	cmd.Flags().StringVar(&argsFile, "args", "", "read the function's arguments as one JSON array from this `file`; - is standard input")
+	cmd.Flags().StringVar(&f.envFile, "env-file", "", "give the functions the secrets of this .env `file`")
 	cmd.Flags().BoolVar(&logs, "logs", false, "print what tests that pass have logged, too")
 	return cmd
 }
@@ -74,6 +75,9 @@ func fnRun(ctx context.Context, s *cli.Streams, f *fnFlags, function string, arg
 		return err
 	}
 	defer func() { err = errors.Join(err, local.close()) }()
+	if local.secrets, err = readEnvFile(s, f.envFile); err != nil {
+		return err
+	}
 	c, err := local.deploy(ctx, p.Project, source.code, settings)
 	if err != nil {
 		return failedCall(s, err, source.trace())
@@ -118,6 +122,9 @@ func fnTest(ctx context.Context, s *cli.Streams, f *fnFlags, logs bool) (err err
 		return err
 	}
 	defer func() { err = errors.Join(err, t.local.close()) }()
+	if t.local.secrets, err = readEnvFile(s, f.envFile); err != nil {
+		return err
+	}
 	var out struct {
 		Tests  []tested `json:"tests"`
 		Passed int      `json:"passed"`

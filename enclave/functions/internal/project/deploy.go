@@ -38,6 +38,7 @@ type deployment struct {
 	stored  []byte // the deployment, encoded
 	last    uint64 // the sequence number that it has to exceed
 	adopted bool
+	secrets records.Secrets
 }
 
 // Deploy puts a verified deployment into force. The first one makes the project's store.
@@ -48,6 +49,7 @@ func (p *Project) Deploy(ctx context.Context, m *wire.DeployMessage, anew bool) 
 	// 1. Code that does not load changes nothing.
 	start := time.Now()
 	bundle := engine.Bundle{Code: m.Code, Limits: engineLimits(d.settings.Limits, p.pool.Largest), Lenient: m.Revision() < StrictSince, ByCodePoint: m.Revision() < OrderSince}
+	bundle.WithoutEnv = m.Revision() < wire.SinceSecrets
 	program, free, err := p.pool.evaluate(ctx, bundle)
 	if err != nil {
 		return wire.ReplyOf(p.refusal(fmt.Errorf("%w: %w", errLoad, err)))
@@ -69,7 +71,7 @@ func (p *Project) Deploy(ctx context.Context, m *wire.DeployMessage, anew bool) 
 		}
 		return reply
 	}
-	p.setCurrent(newDeployed(p.store, m.Deployment, d.stored, d.adopted, program, free))
+	p.setCurrent(newDeployed(p.store, m.Deployment, d.stored, d.adopted, d.secrets, program, free))
 	p.store.images.keep(program, bundle, took)
 
 	// 3. Other sites learn of it, if the project has ever been without data.
@@ -146,6 +148,12 @@ func (d *deployment) write(tx *persist.Tx, inBranch bool) (beside bool, err erro
 			return false, refused
 		}
 	}
+	if d.secrets, err = records.ReadSecrets(tx); err != nil {
+		return false, err
+	}
+	if d.settings.Data == wire.DataNone && len(d.secrets.List) > 0 {
+		return false, refuseSecretsWithoutData()
+	}
 	if len(before.Owner) > 0 && before.CodeHash != d.Deployment.CodeHash {
 		err = records.NoteCode(tx, before.CodeHash)
 	}
@@ -164,6 +172,9 @@ func (d *deployment) write(tx *persist.Tx, inBranch bool) (beside bool, err erro
 	}
 	if d.Revision() >= OrderSince {
 		err = errors.Join(err, tx.Put([]byte(records.KeyOrder), records.SequenceMark(&d.Deployment)))
+	}
+	if d.Revision() >= wire.SinceSecrets {
+		err = errors.Join(err, tx.Put([]byte(records.KeyEnv), records.SequenceMark(&d.Deployment)))
 	}
 	return beside, errors.Join(err, tx.Put([]byte(records.KeyDeployment), d.stored), records.PutCode(tx, d.Code))
 }

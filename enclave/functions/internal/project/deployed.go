@@ -37,6 +37,7 @@ type deployed struct {
 	callers  callers.List
 	habits   habits
 	keys     userKeys
+	secrets  records.Secrets
 	adopted  atomic.Bool  // the project's key came from another runtime
 	users    atomic.Int32 // running calls, and the Project while this is its current code
 
@@ -48,11 +49,11 @@ type deployed struct {
 }
 
 // newDeployed needs Project.mu.
-func newDeployed(store *storage, d wire.Deployment, stored []byte, adopted bool, program Program, free func()) *deployed {
+func newDeployed(store *storage, d wire.Deployment, stored []byte, adopted bool, secrets records.Secrets, program Program, free func()) *deployed {
 	s, _ := wire.ParseSettings(d.Settings) // verified
 	in := &deployed{
 		Deployment: d, store: store, stored: stored, settings: s, place: records.Place(&s, d.CodeHash), program: program, free: free,
-		callers: callers.New(s.Callers), looked: time.Now(),
+		callers: callers.New(s.Callers), secrets: secrets, looked: time.Now(),
 		keys: userKeys{mu: newLock(), store: store, named: store.named, code: d.CodeHash, pinned: s.Data == wire.DataNone},
 	}
 	if store.beside {
@@ -88,17 +89,18 @@ func (d *deployed) checkInForce(tx *persist.Tx) error {
 	return err
 }
 
-// same reports whether the store has this deployment, and its functions the same key. Nil stands for no code.
+// same reports whether the store has this deployment, and its functions the same key and secrets. Nil stands for no code.
 func (d *deployed) same(tx *persist.Tx) (bool, error) {
 	if d == nil {
 		hasCode, err := records.HasCode(tx)
 		return err == nil && !hasCode, err
 	}
 	adopted, err := tx.Has([]byte(records.KeyAdopted))
-	if err = cmp.Or(err, d.checkInForce(tx)); errors.Is(err, errRedeployed) {
+	changes, cerr := records.SecretChanges(tx)
+	if err = cmp.Or(err, cerr, d.checkInForce(tx)); errors.Is(err, errRedeployed) {
 		return false, nil
 	}
-	return err == nil && adopted == d.adopted.Load(), err
+	return err == nil && adopted == d.adopted.Load() && changes == d.secrets.Changes, err
 }
 
 // takeOverData gives the code the data that it continues, before its first call. After a crash or a deadline, the next call goes on with that.

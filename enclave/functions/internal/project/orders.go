@@ -27,6 +27,7 @@ type order struct {
 func (p *Project) Obey(ctx context.Context, m *wire.OrderMessage) (result any, refused *wire.CallError) {
 	do := map[string]func(order, context.Context) (any, error){
 		wire.OrderDelete: order.delete, wire.OrderAdopt: order.adopt, wire.OrderHistory: order.history, wire.OrderInherit: order.inherit, wire.OrderLogs: order.logs,
+		wire.OrderSecrets: order.listSecrets, wire.OrderPutSecrets: order.putSecrets, wire.OrderDeleteSecrets: order.deleteSecrets,
 	}[m.Do]
 	if do == nil {
 		return nil, wire.Refuse(wire.CodeBadOrder, "this runtime does not know the order %.40q", m.Do)

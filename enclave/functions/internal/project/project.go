@@ -122,11 +122,12 @@ func (p *Project) load(ctx context.Context, is records.Installed) error {
 	mark := records.SequenceMark(&d)
 	program, free, err := p.store.images.load(ctx, engine.Bundle{
 		Code: is.Code, Limits: engineLimits(settings.Limits, p.pool.Largest), Lenient: !bytes.Equal(is.Strict, mark), ByCodePoint: !bytes.Equal(is.Order, mark),
+		WithoutEnv: !bytes.Equal(is.Env, mark),
 	})
 	if err != nil {
 		return fmt.Errorf("%w: %w", errLoad, err)
 	}
-	p.setCurrent(newDeployed(p.store, d, is.Deployment, is.Adopted, program, free))
+	p.setCurrent(newDeployed(p.store, d, is.Deployment, is.Adopted, is.Secrets, program, free))
 	return nil
 }
 

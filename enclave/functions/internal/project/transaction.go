@@ -130,9 +130,9 @@ func beginWithin(ctx context.Context, store *storage, patience time.Duration) (*
 	return store.Draft(ctx, 0)
 }
 
-// checkInForce also checks the project's key after a guess, as the look before a call would have.
+// checkInForce also checks the project's key and secrets after a guess, as the look before a call would have. Reach has done that before a fetch.
 func (t *transaction) checkInForce(tx *persist.Tx) error {
-	if !t.guessed {
+	if !t.guessed || t.fetched.Load() {
 		return t.current.checkInForce(tx)
 	}
 	same, err := t.current.same(tx)

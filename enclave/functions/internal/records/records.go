@@ -20,6 +20,7 @@ const (
 	KeyCode       = "s/code"    // in pieces; a project without it was deleted
 	KeyStrict     = "s/strict"  // the sequence number of the last deployment that is not engine.Bundle.Lenient
 	KeyOrder      = "s/order"   // the same for engine.Bundle.ByCodePoint
+	KeyEnv        = "s/env"     // the same for engine.Bundle.WithoutEnv
 	KeyAdopted    = "s/key"     // the functions' key, if it came from another runtime
 	KeyDeleted    = "s/deleted" // a deletion has begun and not ended
 	KeyBeside     = "s/beside"  // other hosts have the project, too, and it has no data
@@ -77,14 +78,15 @@ func Deployment(tx *persist.Tx) (d wire.Deployment, err error) {
 	return wire.Decode[wire.Deployment](raw)
 }
 
-// SequenceMark is the value of KeyStrict and KeyOrder.
+// SequenceMark is the value of KeyStrict, KeyOrder and KeyEnv.
 func SequenceMark(d *wire.Deployment) []byte { return binary.BigEndian.AppendUint64(nil, d.Sequence) }
 
 // Installed is all that a store says of its deployment.
 type Installed struct {
-	Deployment, Code               []byte
-	Strict, Order, Former, Receipt []byte
-	Adopted, Beside, Deleting      bool
+	Deployment, Code                    []byte
+	Strict, Order, Env, Former, Receipt []byte
+	Secrets                             Secrets
+	Adopted, Beside, Deleting           bool
 }
 
 // ReadInstalled reads it in one transaction, because each one asks the cluster if hosts share a database.
@@ -98,10 +100,13 @@ func ReadInstalled(tx *persist.Tx) (is Installed, err error) {
 	if half {
 		return is, ErrHalf
 	}
-	for key, value := range map[string]*[]byte{KeyDeployment: &is.Deployment, KeyStrict: &is.Strict, KeyOrder: &is.Order, KeyFormer: &is.Former, KeyReceipt: &is.Receipt} {
+	for key, value := range map[string]*[]byte{KeyDeployment: &is.Deployment, KeyStrict: &is.Strict, KeyOrder: &is.Order, KeyEnv: &is.Env, KeyFormer: &is.Former, KeyReceipt: &is.Receipt} {
 		if *value, _, err = tx.Get([]byte(key)); err != nil {
 			return is, err
 		}
+	}
+	if is.Secrets, err = ReadSecrets(tx); err != nil {
+		return is, err
 	}
 	is.Code, err = Code(tx)
 	return is, err

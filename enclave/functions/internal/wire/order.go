@@ -20,6 +20,10 @@ const (
 	OrderHistory = "history"
 	OrderInherit = "inherit"
 	OrderAnew    = "anew" // comes with a deployment
+	// The secrets of a project.
+	OrderSecrets       = "secrets"
+	OrderPutSecrets    = "put secrets"
+	OrderDeleteSecrets = "delete secrets"
 )
 
 // OrderMessage is an order that its owner has signed for one runtime and one use. Its seal hides the owner and the order from the
@@ -31,10 +35,11 @@ type OrderMessage struct {
 	Do         string            `cbor:"4,keyasint"`
 	Owner      ed25519.PublicKey `cbor:"5,keyasint"`
 	Project    string            `cbor:"6,keyasint,omitempty"` // its name
-	After      uint64            `cbor:"7,keyasint,omitempty"` // the log's entries behind that number
+	After      uint64            `cbor:"7,keyasint,omitempty"` // the log's entries behind that number; or SecretList.Version
 	Signature  []byte            `cbor:"8,keyasint"`           // Ed25519 over everything else and the runtime
 	Key        []byte            `cbor:"9,keyasint,omitempty" since:"5"`
 	Past       []byte            `cbor:"10,keyasint,omitempty" since:"6"`
+	Secrets    []Secret          `cbor:"11,keyasint,omitempty" since:"10"`
 }
 
 func (m OrderMessage) Revision() uint64 { return max(1, m.Reader) }
@@ -43,11 +48,14 @@ func (m OrderMessage) Revision() uint64 { return max(1, m.Reader) }
 func (m *OrderMessage) Signed(runtime string) []byte {
 	fields := [][]byte{[]byte(runtime), m.Session[:], m.Invocation[:], binary.BigEndian.AppendUint64(nil, m.Reader),
 		[]byte(m.Do), m.Owner, []byte(m.Project), binary.BigEndian.AppendUint64(nil, m.After)}
-	if len(m.Key) > 0 || len(m.Past) > 0 {
+	if len(m.Key) > 0 || len(m.Past) > 0 || len(m.Secrets) > 0 {
 		fields = append(fields, m.Key)
 	}
-	if len(m.Past) > 0 {
+	if len(m.Past) > 0 || len(m.Secrets) > 0 {
 		fields = append(fields, m.Past)
+	}
+	for _, s := range m.Secrets {
+		fields = append(fields, []byte(s.Name), s.Value)
 	}
 	return framing.Fields("claviger/functions/order/v1", fields...)
 }
@@ -104,6 +112,8 @@ func (m *OrderMessage) Needs() uint64 {
 		return 5
 	case OrderHistory, OrderInherit:
 		return SinceStates
+	case OrderSecrets, OrderPutSecrets, OrderDeleteSecrets:
+		return SinceSecrets
 	}
 	return 4
 }
@@ -127,5 +137,5 @@ type LogEntry struct {
 
 // ReadOnly reports whether the order changes nothing, so that a client may give it twice.
 func (m *OrderMessage) ReadOnly() bool {
-	return m.Do == OrderList || m.Do == OrderLogs || m.Do == OrderHistory
+	return m.Do == OrderList || m.Do == OrderLogs || m.Do == OrderHistory || m.Do == OrderSecrets
 }

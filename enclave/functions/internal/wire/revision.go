@@ -20,7 +20,8 @@ import (
 //	7  projects that begin anew at another host
 //	8  code that finds texts in the order of a locale
 //	9  refusals say whether the call has used fetch
-const Speaks = 9
+//	10 secrets of projects, and the global env
+const Speaks = 10
 
 // Request is a sealed message that says which revision its sender reads.
 type Request interface{ Revision() uint64 }

@@ -50,6 +50,9 @@ interface Crypto {
 	getCodeKey(format: 'raw'): Uint8Array;
 }
 
+/** The project's secrets, from 'claviger fn secret put'. Read them inside a function. A value that is not UTF-8 is a Uint8Array. */
+declare const env: Readonly<Record<string, string | undefined>>;
+
 /** What test files find; 'claviger fn test' runs them. */
 declare module 'claviger:test' {
 	/** Calls a function of the project as a caller does, in a transaction of its own. */

@@ -1,0 +1,216 @@
+package fn
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/internal/dotenv"
+	"github.com/claviger/claviger/internal/redact"
+)
+
+func fnSecretCommand(s *cli.Streams) *cobra.Command {
+	return cli.Group("secret", "Give a project's functions secrets, which they read as env.NAME", secretPutCommand(s), secretListCommand(s), secretDeleteCommand(s))
+}
+
+func secretPutCommand(s *cli.Streams) *cobra.Command {
+	var file, envFile string
+	var values map[string][]byte
+	cmd := ownerCommand(s, &cobra.Command{
+		Use: "put [NAME]", Short: "Set one secret from a file or standard input, or all of a .env file",
+		Long: `Signs the secrets with the owner's key, and seals them to the runtime. Functions get them from the next call on, and so does all
+code that you deploy later. A value has up to 64 KiB, and is kept byte for byte. The project's other secrets stay.`,
+		Example: `  claviger fn secret put API_KEY --file key.txt --dir passwords --sim tour/world.json
+  claviger fn secret put --env-file .env --dir passwords --sim tour/world.json`,
+		Args: cobra.ArbitraryArgs, // cobra's errors would quote a value
+		PreRunE: func(cmd *cobra.Command, args []string) (err error) {
+			switch {
+			case len(args) > 1, len(args) == 1 && strings.Contains(args[0], "="):
+				return cli.Usagef("a value never goes on the command line, where other programs and the shell's history see it; give NAME alone, with --file or standard input")
+			case envFile != "" && len(args) == 0 && file == "":
+				values, err = readEnvFile(s, envFile)
+			case envFile == "" && len(args) == 1:
+				values, err = readSecret(s, args[0], cmp.Or(file, "-"))
+			default:
+				return cli.Usagef("give NAME with --file or standard input, or --env-file alone")
+			}
+			return err
+		},
+	}, func(ctx context.Context, o *owned, _ []string) error {
+		err := o.within(ctx, func(ctx context.Context) error { return o.client.PutSecrets(ctx, o.key, o.project.Project, values) })
+		if err != nil {
+			return withOutcome(o.advise(s, err), err)
+		}
+		out := changedSecrets{Secrets: slices.Sorted(maps.Keys(values))}
+		for _, name := range out.Secrets {
+			for _, oddity := range oddities(values[name]) {
+				out.Notes = append(out.Notes, name+" "+oddity)
+			}
+		}
+		return out.print(s, o, "put")
+	})
+	cmd.Flags().StringVar(&file, "file", "", "read the value from this `file`; default standard input")
+	cmd.Flags().StringVar(&envFile, "env-file", "", "read names and values from this .env `file`; - is standard input")
+	return cmd
+}
+
+func readSecret(s *cli.Streams, name, file string) (map[string][]byte, error) {
+	if err := client.CheckSecret(name, nil); err != nil {
+		return nil, cli.Usagef("%s", withoutKind(err))
+	}
+	value, err := s.ReadFile(file, client.MaxSecret)
+	if err == nil && len(value) == 0 { // most likely a command before the pipe has failed
+		err = cli.Usagef("the value of %s is empty; if you mean that, put a line %[1]s= with --env-file", name)
+	}
+	return map[string][]byte{name: value}, err
+}
+
+// readEnvFile returns nil if no file is named.
+func readEnvFile(s *cli.Streams, file string) (map[string][]byte, error) {
+	if file == "" {
+		return nil, nil
+	}
+	raw, err := s.ReadFile(file, dotenv.MaxSize)
+	if err != nil {
+		return nil, err
+	}
+	entries, err := dotenv.Parse(raw)
+	if err != nil {
+		return nil, cli.Usagef("%s: %w", file, err)
+	}
+	if len(entries) == 0 {
+		return nil, cli.Usagef("%s has no line NAME=value", file)
+	}
+	values := map[string][]byte{}
+	for _, e := range entries {
+		values[e.Name] = []byte(e.Value)
+		if err := client.CheckSecret(e.Name, values[e.Name]); err != nil {
+			return nil, cli.Usagef("%s: line %d: %s", file, e.Line, withoutKind(err))
+		}
+	}
+	return values, nil
+}
+
+// withoutKind returns the text of an error without the sentinel in front.
+func withoutKind(err error) string {
+	return strings.TrimPrefix(strings.TrimPrefix(err.Error(), functions.ErrFormat.Error()+": "), functions.ErrTooLarge.Error()+": ")
+}
+
+// oddities names what people seldom mean to have in a value.
+func oddities(value []byte) (notes []string) {
+	begins := func(mark string) bool { return bytes.HasPrefix(value, []byte(mark)) }
+	for _, o := range []struct {
+		found bool
+		note  string
+	}{
+		{len(value) == 0, "is empty"},
+		{begins("\ufeff") || begins("\xff\xfe") || begins("\xfe\xff"), "begins with a byte-order mark, which is kept"},
+		{bytes.IndexByte(value, 0) >= 0, "has a NUL byte, which is kept"},
+		{bytes.HasSuffix(value, []byte("\n")) || bytes.HasSuffix(value, []byte("\r")), "ends with a line end, which is kept; printf %s writes none"},
+		{!utf8.Valid(value), "is not UTF-8, so functions get bytes and no string"},
+	} {
+		if o.found {
+			notes = append(notes, o.note)
+		}
+	}
+	return notes
+}
+
+// changedSecrets is the result of put and delete.
+type changedSecrets struct {
+	Project string            `json:"project"`
+	Outcome functions.Outcome `json:"outcome"`
+	Secrets []string          `json:"secrets"`
+	Notes   []string          `json:"notes,omitempty"`
+}
+
+func (c changedSecrets) print(s *cli.Streams, o *owned, done string) error {
+	c.Project, c.Outcome = o.project.Project, functions.OutcomeHappened
+	return s.Print(c, func(w io.Writer) {
+		fmt.Fprintf(w, "%s %s\n", done, strings.Join(c.Secrets, ", "))
+		for _, note := range c.Notes {
+			fmt.Fprintf(s.Err, "note: %s\n", note)
+		}
+	})
+}
+
+func secretListCommand(s *cli.Streams) *cobra.Command {
+	return ownerCommand(s, &cobra.Command{
+		Use: "list", Short: "List the names of a project's secrets, never their values",
+		Example: "  claviger fn secret list --dir passwords --sim tour/world.json",
+		Args:    noArguments,
+	}, func(ctx context.Context, o *owned, _ []string) error {
+		var out struct {
+			Secrets []client.SecretInfo `json:"secrets"`
+		}
+		err := o.within(ctx, func(ctx context.Context) (err error) {
+			out.Secrets, err = o.client.Secrets(ctx, o.key, o.project.Project)
+			return err
+		})
+		if err != nil {
+			return o.advise(s, err)
+		}
+		return s.Print(out, func(w io.Writer) {
+			for _, secret := range out.Secrets {
+				fmt.Fprintf(w, "%-32s %6d bytes  %sZ\n", secret.Name, secret.Bytes, secret.Changed.Format(time.DateTime))
+			}
+			if len(out.Secrets) == 0 {
+				fmt.Fprintln(s.Err, "the project has no secrets")
+			}
+		})
+	})
+}
+
+func secretDeleteCommand(s *cli.Streams) *cobra.Command {
+	return ownerCommand(s, &cobra.Command{
+		Use: "delete NAME...", Short: "Delete secrets of a project",
+		Example: "  claviger fn secret delete API_KEY --dir passwords --sim tour/world.json",
+		Args:    cobra.MinimumNArgs(1),
+	}, func(ctx context.Context, o *owned, names []string) error {
+		err := o.within(ctx, func(ctx context.Context) error {
+			return o.client.DeleteSecrets(ctx, o.key, o.project.Project, names...)
+		})
+		if err != nil {
+			return withOutcome(o.advise(s, err), err)
+		}
+		return changedSecrets{Secrets: names}.print(s, o, "deleted")
+	})
+}
+
+// secrets copies the project's secrets to the new host.
+func (m *move) secrets(ctx context.Context) error {
+	pairs, err := call[[][2][]byte](ctx, m, m.old, "secrets")
+	if err != nil {
+		return err
+	}
+	values := map[string][]byte{}
+	for _, pair := range pairs {
+		values[string(pair[0])] = pair[1]
+	}
+	err = m.in(ctx, func(ctx context.Context) error {
+		if len(values) > 0 {
+			return m.new.PutSecrets(ctx, m.owner, m.project.Project, values)
+		}
+		return nil
+	})
+	if errors.Is(err, functions.ErrOutdated) {
+		err = fmt.Errorf("the project has secrets, and this function host cannot keep them: %w", err)
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w", redact.URL(m.project.Host), err)
+	}
+	return nil
+}

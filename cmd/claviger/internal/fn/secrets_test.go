@@ -1,0 +1,66 @@
+package fn
+
+import (
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/internal/atlength"
+)
+
+// TestSecrets follows secrets from files to a function, and on to another host.
+func TestSecrets(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	f := newFunctionHosts(t)
+	f.fresh = true
+	from, to := f.start("one", "fn"), f.start("two", "new")
+	if code, _, errs := claviger(t, f.env, "fn", "init", filepath.Join(f.dir, "pw"), "--host", from.URL); code != 0 {
+		t.Fatal(errs)
+	}
+	file := func(name, text string) string {
+		name = filepath.Join(f.dir, "pw", name)
+		clitest.Write(t, name, text)
+		return name
+	}
+	expect := func(code int, want string, args ...string) {
+		t.Helper()
+		if out, errs := f.fn(code, args...); !regexp.MustCompile(want).MatchString(out+errs) || strings.Contains(out+errs, "hunter2") {
+			t.Errorf("%q prints %s%s", args, out, errs)
+		}
+	}
+	file("index.js", `export const all = () => Object.entries(env).map(([name, v]) => name + ':' + typeof v + ':' + v.length).join(' ');`)
+	file("index.test.js", `import { call, equal } from 'claviger:test';
+export async function both() { equal(env.A, 'hunter2'); equal(await call('all'), 'A:string:7 B:string:3'); }`)
+	dotenv := file(".env", "\ufeffexport A=hunter2 # a comment\r\nB=\"1\r\n2\"\r\n")
+	expect(0, `1 passed`, "test", "--env-file", dotenv)
+	expect(0, `"A:string:7 B:string:3"`, "test", "all", "--env-file", dotenv)
+	expect(1, `Deploy the project`, "secret", "put", "--env-file", dotenv)
+
+	f.fn(0, "deploy")
+	expect(0, `no secrets`, "secret", "list")
+	expect(0, `^put A, B\n$`, "secret", "put", "--env-file", dotenv)
+	expect(0, `(?s)byte-order mark.*NUL.*line end`, "secret", "put", "ODD", "--file", file("odd", "\ufeffhunter2\x00\n"))
+	expect(0, `not UTF-8`, "secret", "put", "RAW", "--file", file("raw", strings.Repeat("\xff", 64<<10)))
+	expect(0, `^deleted B\n$`, "secret", "delete", "B")
+	expect(0, `^A +7 bytes .*\nODD +12 bytes .*\nRAW +65536 bytes .*\n$`, "secret", "list")
+
+	expect(1, `no secret B`, "secret", "delete", "B")
+	expect(2, `never goes on the command line`, "secret", "put", "A", "hunter2")
+	expect(2, `never goes on the command line`, "secret", "put", "A=hunter2")
+	expect(2, `the name of a secret`, "secret", "put", "sk-hunter2")
+	expect(2, `is empty`, "secret", "put", "A", "--file", file("empty", ""))
+	expect(2, `--env-file alone`, "secret", "put", "A", "--env-file", dotenv)
+	expect(2, `line 2: the name of a secret`, "secret", "put", "--env-file", file("bad", "C=1\na.b=hunter2"))
+	expect(1, `65536|64 KiB`, "secret", "put", "A", "--file", file("large", strings.Repeat("x", 64<<10+1)))
+
+	const all = `^"A:string:7 ODD:string:10 RAW:object:65536"\n`
+	expect(0, all, "call", "all")
+	file(projectFile, strings.Replace(clitest.Read(t, filepath.Join(f.dir, "pw", projectFile)), from.URL, to.URL, 1))
+	f.fn(0, "move", "--from", from.URL)
+	f.stop(from)
+	expect(0, all, "call", "all")
+	f.stop(to)
+}

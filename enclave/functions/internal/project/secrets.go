@@ -1,0 +1,108 @@
+package project
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+
+	"github.com/claviger/claviger/enclave/functions/internal/records"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
+	"github.com/claviger/claviger/enclave/persist"
+)
+
+// Secrets are loaded with the code, and deployed.same notices a change. So a function reads them without a transaction, and without the
+// project's turn to write.
+
+// SecretNames implements engine.Secrets.
+func (i *invocation) SecretNames() (names []string) {
+	for _, s := range i.current.secrets.List {
+		names = append(names, s.Name)
+	}
+	return names
+}
+
+// Secret implements engine.Secrets.
+func (i *invocation) Secret(name string) ([]byte, bool) { return i.current.secrets.Find(name) }
+
+// refuseSecretsWithoutData refuses secrets in a project with data: none. The machine's host can deliver such a deployment to an empty
+// disk, and the code would run there without its secrets.
+func refuseSecretsWithoutData() *wire.CallError {
+	return wire.Refuse(wire.CodeBadOrder, "a project with data: none cannot have secrets, because separate hosts share no store; use data: code, or no secrets")
+}
+
+// secretState is what an order about secrets finds in the store.
+type secretState struct {
+	records.Secrets
+	deployment wire.Deployment
+}
+
+func readSecretState(tx *persist.Tx) (s secretState, err error) {
+	if hasCode, err := records.HasCode(tx); err != nil || !hasCode {
+		return s, cmp.Or(err, error(wire.Refuse(wire.CodeProjectNotFound, "deploy the project first")))
+	}
+	if s.deployment, err = records.Deployment(tx); err == nil {
+		s.Secrets, err = records.ReadSecrets(tx)
+	}
+	return s, err
+}
+
+// version is wire.SecretList.Version. The sequence number makes it rise when a deleted project is deployed again, by a host of any release.
+func (s *secretState) version() uint64 { return s.Changes + s.deployment.Sequence }
+
+func (o order) listSecrets(ctx context.Context) (any, error) {
+	s, err := records.Read(ctx, o.store.Map, readSecretState)
+	return wire.SecretList{Version: s.version(), Secrets: append([]wire.SecretInfo{}, s.Info...)}, err
+}
+
+func (o order) putSecrets(ctx context.Context) (any, error) {
+	return o.changeSecrets(ctx, func(tx *persist.Tx, before *secretState) error {
+		if settings, _ := wire.ParseSettings(before.deployment.Settings); settings.Data == wire.DataNone {
+			return refuseSecretsWithoutData()
+		}
+		if mark, _, err := tx.Get([]byte(records.KeyEnv)); err != nil || !bytes.Equal(mark, records.SequenceMark(&before.deployment)) {
+			return cmp.Or(err, error(wire.Refuse(wire.CodeBadOrder, "an earlier release has deployed the code in force, so it has no env; deploy it again first")))
+		}
+		for _, s := range o.Secrets {
+			if err := records.PutSecret(tx, s, o.project.pool.clock()); err != nil {
+				return err
+			}
+		}
+		after, err := records.ReadSecrets(tx)
+		if over := wire.CheckSecrets(after.List); err == nil && over != nil {
+			return wire.Refuse(wire.CodeQuota, "%v", over)
+		}
+		return err
+	})
+}
+
+func (o order) deleteSecrets(ctx context.Context) (any, error) {
+	return o.changeSecrets(ctx, func(tx *persist.Tx, before *secretState) error {
+		for _, s := range o.Secrets {
+			if _, found := before.Find(s.Name); !found {
+				return wire.Refuse(wire.CodeBadOrder, "the project has no secret %s", s.Name)
+			}
+			if err := records.DeleteSecret(tx, s.Name); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// changeSecrets makes a change in one transaction, if the secrets still have the version that the owner has signed.
+func (o order) changeSecrets(ctx context.Context, change func(*persist.Tx, *secretState) error) (any, error) {
+	if err := wire.CheckSecrets(o.Secrets); err != nil {
+		return nil, wire.Refuse(wire.CodeBadOrder, "%v", err)
+	}
+	_, err := o.store.update(ctx, func(tx *persist.Tx) error {
+		before, err := readSecretState(tx)
+		if err != nil {
+			return err
+		}
+		if before.version() != o.After {
+			return wire.Refuse(wire.CodeStaleSequence, "the project's secrets or code have changed since this order was signed; give it again")
+		}
+		return change(tx, &before)
+	})
+	return struct{}{}, err
+}

@@ -1,0 +1,87 @@
+package records
+
+import (
+	"encoding/binary"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
+	"github.com/claviger/claviger/enclave/persist"
+)
+
+const (
+	// prefixSecret is followed by a name. It is outside of prefixSystem, so hosts that know no secrets also delete them with the project.
+	prefixSecret = "secret/"
+	// keySecretChanges counts the changes of secrets, and outlasts a deletion.
+	keySecretChanges = "s/secrets"
+)
+
+type storedSecret struct {
+	Value   []byte `cbor:"1,keyasint,omitempty"`
+	Changed int64  `cbor:"2,keyasint"` // Unix seconds
+}
+
+// Secrets are all secrets of a project in one state of its store.
+type Secrets struct {
+	Changes uint64
+	List    []wire.Secret     // by name
+	Info    []wire.SecretInfo // in the same order
+}
+
+// Find returns the value of a secret.
+func (s *Secrets) Find(name string) (value []byte, found bool) {
+	i, found := slices.BinarySearchFunc(s.List, name, func(s wire.Secret, name string) int { return strings.Compare(s.Name, name) })
+	if !found {
+		return nil, false
+	}
+	return s.List[i].Value, true
+}
+
+// SecretChanges returns how often the secrets have changed.
+func SecretChanges(tx *persist.Tx) (uint64, error) {
+	raw, _, err := tx.Get([]byte(keySecretChanges))
+	if len(raw) != 8 {
+		return 0, err
+	}
+	return binary.BigEndian.Uint64(raw), err
+}
+
+// ReadSecrets reads all secrets.
+func ReadSecrets(tx *persist.Tx) (s Secrets, err error) {
+	for key, raw := range tx.Prefix([]byte(prefixSecret)) {
+		stored, err := wire.DecodeOpen[storedSecret](raw)
+		if err != nil {
+			return Secrets{}, err
+		}
+		name := string(key[len(prefixSecret):])
+		s.List = append(s.List, wire.Secret{Name: name, Value: stored.Value})
+		s.Info = append(s.Info, wire.SecretInfo{Name: name, Bytes: len(stored.Value), Changed: time.Unix(stored.Changed, 0).UTC()})
+	}
+	s.Changes, err = SecretChanges(tx) // also reports an error of the loop
+	return s, err
+}
+
+// PutSecret sets a secret.
+func PutSecret(tx *persist.Tx, s wire.Secret, now time.Time) error {
+	if err := Put(tx, []byte(prefixSecret+s.Name), storedSecret{s.Value, now.Unix()}); err != nil {
+		return err
+	}
+	return countSecretChange(tx)
+}
+
+// DeleteSecret deletes a secret.
+func DeleteSecret(tx *persist.Tx, name string) error {
+	if err := tx.Delete([]byte(prefixSecret + name)); err != nil {
+		return err
+	}
+	return countSecretChange(tx)
+}
+
+func countSecretChange(tx *persist.Tx) error {
+	n, err := SecretChanges(tx)
+	if err != nil {
+		return err
+	}
+	return tx.Put([]byte(keySecretChanges), binary.BigEndian.AppendUint64(nil, n+1))
+}

@@ -1,0 +1,72 @@
+package wire
+
+import (
+	"fmt"
+	"regexp"
+	"time"
+)
+
+// SinceSecrets is the revision from which on runtimes keep secrets, and deployed code has the global env.
+const SinceSecrets = 10
+
+// Limits of a project's secrets.
+const (
+	MaxSecret      = 64 << 10  // bytes of one value
+	MaxSecrets     = 128       // names
+	MaxSecretBytes = 256 << 10 // bytes of all values
+)
+
+// Secret is a name with its value, in an order. An order to delete has no values.
+type Secret struct {
+	Name  string `cbor:"1,keyasint"`
+	Value []byte `cbor:"2,keyasint,omitempty"`
+}
+
+// Format implements fmt.Formatter. It leaves the value out.
+func (s Secret) Format(f fmt.State, _ rune) { fmt.Fprint(f, s.Name) }
+
+// SecretInfo describes a secret without its value.
+type SecretInfo struct {
+	Name    string    `json:"name"`
+	Bytes   int       `json:"bytes"`
+	Changed time.Time `json:"changed"` // by the host's clock
+}
+
+// SecretList answers OrderSecrets.
+type SecretList struct {
+	// Version rises with each change and each deployment. An order to change secrets names it, and is refused under any other version.
+	// So the machine's host cannot hold an order back, and deliver it after a later one.
+	Version uint64       `json:"version"`
+	Secrets []SecretInfo `json:"secrets"`
+}
+
+var secretName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]{0,127}$`)
+
+// CheckSecret refuses a bad name or a large value. The error quotes no bad name, because that may be a value in the wrong place.
+func CheckSecret(s Secret) error {
+	if !secretName.MatchString(s.Name) {
+		return fmt.Errorf(`%w: the name of a secret has 1 to 128 ASCII letters, digits and "_", and begins with no digit`, ErrFormat)
+	}
+	if len(s.Value) > MaxSecret {
+		return fmt.Errorf("%w: a secret has up to %d bytes, and %s has %d", ErrTooLarge, MaxSecret, s.Name, len(s.Value))
+	}
+	return nil
+}
+
+// CheckSecrets refuses an empty list, and one that no project can hold.
+func CheckSecrets(list []Secret) error {
+	if len(list) == 0 {
+		return fmt.Errorf("%w: no secret is named", ErrFormat)
+	}
+	total := 0
+	for _, s := range list {
+		if err := CheckSecret(s); err != nil {
+			return err
+		}
+		total += len(s.Value)
+	}
+	if len(list) > MaxSecrets || total > MaxSecretBytes {
+		return fmt.Errorf("%w: a project has up to %d secrets with %d bytes in all, not %d with %d", ErrTooLarge, MaxSecrets, MaxSecretBytes, len(list), total)
+	}
+	return nil
+}

@@ -1,0 +1,276 @@
+package functions
+
+import (
+	"bytes"
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/records"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+)
+
+// fakeSecret is the fake program's env[name]. The function secretAndAdd also writes.
+func fakeSecret(ctx context.Context, h engine.Host, function, name string) (_ any, err error) {
+	value, found := h.(engine.Secrets).Secret(name)
+	if function == "secretAndAdd" {
+		err = h.KVPut(ctx, "k", value)
+	}
+	if !found {
+		return nil, err
+	}
+	return string(value), err
+}
+
+func (w *world) putSecret(name, value string) error {
+	return w.owned().PutSecrets(w.t.Context(), w.owner, "p", map[string][]byte{name: []byte(value)})
+}
+
+func (w *world) setSecret(value string) {
+	w.t.Helper()
+	if err := w.putSecret("KEY", value); err != nil {
+		w.t.Fatal(err)
+	}
+}
+
+func (w *world) wantSecret(project, code, want string) {
+	w.t.Helper()
+	if got := w.callAt(project, code, "secret", "KEY"); got != want {
+		w.t.Errorf("project %s has the secret %s, want %s", project, got, want)
+	}
+}
+
+// secretOrder seals an order to set KEY, and returns the function that delivers it. Change runs after the signing.
+func (w *world) secretOrder(value string, version uint64, change func(*wire.OrderMessage)) (deliver func() Code) {
+	m := must(wire.SignOrder(w.owner, testRuntime, wire.Session(w.host.session()),
+		wire.OrderMessage{Do: wire.OrderPutSecrets, Project: "p", After: version, Secrets: []wire.Secret{{Name: "KEY", Value: []byte(value)}}}))
+	if change != nil {
+		change(&m)
+	}
+	request, opener := sealed(w.t.(*testing.T), w, wire.OrderInfo(testRuntime), must(wire.Codec.Marshal(m)))
+	return func() Code {
+		return Code(must(wire.OpenReply(opener, must(w.host.Order(w.t.Context(), request)))).Code)
+	}
+}
+
+func TestSecretsOfAProject(t *testing.T) {
+	t.Parallel()
+	var log bytes.Buffer
+	dir := t.TempDir()
+	w := newWorld(t, func(c *Config) {
+		c.Files, c.Logger = persist.Dir(dir), slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
+	})
+	if err := w.putSecret("KEY", "x"); !errors.Is(err, ErrProjectNotFound) {
+		t.Errorf("before a deployment: %v", err)
+	}
+	w.deploy("p", "v1", 1)
+	w.deploy("q", "v1", 1)
+	w.setSecret("hunter2")
+	w.wantSecret("p", "v1", `"hunter2"`)
+	w.wantSecret("q", "v1", `null`)
+	w.deploy("p", "v2", 2)
+	w.wantSecret("p", "v2", `"hunter2"`)
+	w.restart()
+	w.wantSecret("p", "v2", `"hunter2"`)
+	if list, err := w.owned().Secrets(t.Context(), w.owner, "p"); err != nil || len(list) != 1 || list[0].Name != "KEY" || list[0].Bytes != 7 {
+		t.Errorf("the list: %+v, %v", list, err)
+	}
+	for _, name := range must(filepath.Glob(filepath.Join(dir, "*"))) {
+		if raw := must(os.ReadFile(name)); bytes.Contains(raw, []byte("hunter2")) || bytes.Contains(raw, []byte("secret/KEY")) {
+			t.Errorf("%s shows the secret", name)
+		}
+	}
+	if err := w.owned().DeleteSecrets(t.Context(), w.owner, "p", "KEY", "TYPO"); OutcomeOf(err) != OutcomeNotHappened {
+		t.Errorf("deleting a secret that is not there: %v", err)
+	}
+	w.wantSecret("p", "v2", `"hunter2"`)
+	if err := w.owned().DeleteSecrets(t.Context(), w.owner, "p", "KEY"); err != nil {
+		t.Fatal(err)
+	}
+	w.wantSecret("p", "v2", `null`)
+	if w.host.Close(); strings.Contains(log.String(), "hunter2") || strings.Contains(log.String(), "KEY") {
+		t.Errorf("the host's log: %s", &log)
+	}
+}
+
+func TestLimitsOfSecrets(t *testing.T) {
+	t.Parallel()
+	w := newLocalWorld(t)
+	w.deploy("p", "v1", 1)
+	large := strings.Repeat("x", client.MaxSecret)
+	for _, name := range []string{"", "1A", "A-B", "A/B", "é", strings.Repeat("A", 129)} {
+		if err := w.putSecret(name, "x"); !errors.Is(err, ErrFormat) {
+			t.Errorf("the name %q: %v", name, err)
+		}
+	}
+	if err := w.putSecret("A", large+"x"); !errors.Is(err, ErrTooLarge) {
+		t.Errorf("one byte too many: %v", err)
+	}
+	if code := w.secretOrder(large+"x", 1, nil)(); code != CodeBadOrder {
+		t.Errorf("one byte too many, from a client that does not check: %s", code)
+	}
+	for _, name := range []string{"A", "B", "C", "D", "D"} {
+		if err := w.putSecret(name, large); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := w.putSecret("KEY", "x"); !errors.Is(err, ErrQuota) {
+		t.Errorf("one byte too many for the project: %v", err)
+	}
+	w.wantSecret("p", "v1", `null`)
+	empty := map[string][]byte{}
+	for i := range wire.MaxSecrets - 3 {
+		empty[fmt.Sprint("N", i)] = nil
+	}
+	if err := w.owned().PutSecrets(t.Context(), w.owner, "p", empty); !errors.Is(err, ErrQuota) {
+		t.Errorf("one name too many: %v", err)
+	}
+}
+
+func TestHostCannotChooseASecret(t *testing.T) {
+	t.Parallel()
+	w := newSite(t, 1).world
+	w.deploy("p", "v1", 1)
+	held, first := w.secretOrder("held back", 1, nil), w.secretOrder("first", 1, nil)
+	if code := first(); code != "" {
+		t.Fatal(code)
+	}
+	w.setSecret("second")
+	for _, attack := range []struct {
+		deliver func() Code
+		want    Code
+	}{
+		{first, CodeDuplicate},
+		{held, CodeStaleSequence},
+		{w.secretOrder("x", 3, func(m *wire.OrderMessage) { m.Secrets[0].Value = []byte("changed") }), CodeBadSignature},
+		{w.secretOrder("x", 3, func(m *wire.OrderMessage) { m.Secrets[0].Name = "OTHER" }), CodeBadSignature},
+		{w.secretOrder("x", 1, func(m *wire.OrderMessage) { m.After = 3 }), CodeBadSignature},
+	} {
+		if code := attack.deliver(); code != attack.want {
+			t.Errorf("got %q, want %s", code, attack.want)
+		}
+	}
+	stranger := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
+	if err := w.owned().PutSecrets(t.Context(), stranger, "p", map[string][]byte{"KEY": {1}}); !errors.Is(err, ErrProjectNotFound) {
+		t.Errorf("another owner: %v", err)
+	}
+	w.wantSecret("p", "v1", `"second"`)
+
+	held = w.secretOrder("from the life before", 3, nil)
+	must(w.owned().Delete(t.Context(), w.owner, "p"))
+	w.deploy("p", "v1", 2)
+	if code := held(); code != CodeStaleSequence {
+		t.Errorf("an order from before the deletion: %q", code)
+	}
+	w.wantSecret("p", "v1", `null`)
+}
+
+func TestOldSecretIsNotPutBack(t *testing.T) {
+	t.Parallel()
+	w := newSite(t, 1, func(c *Config) { c.Table, c.Address = nil, "" }).world
+	w.deploy("p", "v1", 1)
+	w.setSecret("leaked")
+	old := w.cfg.Files.(*persisttest.Files).Clone()
+	w.setSecret("new")
+	w.host.Close()
+	w.cfg.Files = old
+	w.start()
+	refused(t, w.client("p", "v1"), CodeStorageRolledBack, "secret", "KEY")
+}
+
+// A function that writes begins on a guess of the state, and must get the new value, too.
+func TestSecretChangesOnEveryHost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 3)
+		s.deploys("p", "v1", Settings{})
+		s.cutApart()
+		for i, function := range []string{"secret", "secret", "secretAndAdd", "secretAndAdd", "secretAndAdd", "secretAndAdd"} {
+			s.hosts[i%3].setSecret(fmt.Sprint(i))
+			for _, w := range s.hosts {
+				if got := w.callAt("p", "v1", function, "KEY"); got != fmt.Sprintf(`"%d"`, i) {
+					t.Errorf("%s after change %d: %s", function, i, got)
+				}
+			}
+		}
+	})
+}
+
+func TestSecretsNeedDataAndNewCode(t *testing.T) {
+	t.Parallel()
+	w := newLocalWorld(t)
+	withoutData := func(sequence uint64) error {
+		_, err := w.owned().DeployWith(t.Context(), w.owner, "p", []byte("v1"), sequence, Settings{Data: DataNone})
+		return err
+	}
+	if err := withoutData(1); err != nil {
+		t.Fatal(err)
+	}
+	if err := w.putSecret("KEY", "x"); !strings.Contains(fmt.Sprint(err), "data: none") {
+		t.Errorf("a secret for a project without data: %v", err)
+	}
+	w.deploy("p", "v1", 2)
+	w.setSecret("x")
+	if err := withoutData(3); !strings.Contains(fmt.Sprint(err), "data: none") {
+		t.Errorf("a project with secrets gives up its data: %v", err)
+	}
+	w.edit("p", func(tx *persist.Tx) error { return tx.Delete([]byte(records.KeyEnv)) }) // as an earlier release deploys
+	if err := w.putSecret("KEY", "y"); !strings.Contains(fmt.Sprint(err), "deploy it again") {
+		t.Errorf("a secret for code without env: %v", err)
+	}
+}
+
+func TestSecretsOutliveRotations(t *testing.T) {
+	inFilesAndTable(t, func(t *testing.T, r *rotating) {
+		r.deploy("p", "v1", 1)
+		r.setSecret("x")
+		r.rotateAndRetire()
+		r.rotateAndRetire()
+		r.wantSecret("p", "v1", `"x"`)
+	})
+}
+
+func TestSecretsFollowTheirProject(t *testing.T) {
+	t.Run("through a handover", func(t *testing.T) {
+		e := newEstate(t, true)
+		e.deploy("p", "v1", 1)
+		e.setSecret("x")
+		e.host.Close()
+		if moved, _, err := e.hands(e.files()); err != nil || moved != 1 {
+			t.Fatal(moved, err)
+		}
+		e.boots(e.files(), e.policy)
+		e.wantSecret("p", "v1", `"x"`)
+	})
+	t.Run("from files into a database", func(t *testing.T) {
+		s := newSite(t, 1, func(c *Config) { c.Table, c.Address = nil, "" })
+		s.deploy("p", "v1", 1)
+		s.setSecret("x")
+		s.host0().Close()
+		s.cfg.Table, s.cfg.Address = new(persisttest.Table), "http://host-0"
+		s.start()
+		s.wantSecret("p", "v1", `"x"`)
+		s.join().wantSecret("p", "v1", `"x"`)
+	})
+	t.Run("into a backup", func(t *testing.T) {
+		w, dir := newLocalWorld(t), t.TempDir()
+		w.deploy("p", "v1", 1)
+		w.setSecret("x")
+		if err := backupOf(t, w.host).Restore(t.Context(), dir); err != nil {
+			t.Fatal(err)
+		}
+		w.cfg.Files = persist.Dir(dir)
+		w.start()
+		w.wantSecret("p", "v1", `"x"`)
+	})
+}
