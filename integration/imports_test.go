@@ -38,7 +38,7 @@ var shared = []string{
 // ground are the packages of internal below everything: each has one subject and imports at most others of them. Every package may import
 // them, but pure ones only those that are pure. What else lies in internal builds on the rest of the house, and needs an arrow.
 var ground = []string{
-	"internal/canonical", "internal/durable", "internal/exchange", "internal/framing", "internal/gateway", "internal/gather", "internal/hint", "internal/httpserver", "internal/interrupt", "internal/origin", "internal/origins",
+	"internal/canonical", "internal/dotenv", "internal/durable", "internal/exchange", "internal/framing", "internal/gateway", "internal/gather", "internal/hint", "internal/httpserver", "internal/interrupt", "internal/origin", "internal/origins",
 	"internal/redact", "internal/register", "internal/remember", "internal/revision", "internal/saved", "internal/stored", "internal/strictjson", "internal/threads", "internal/tsm",
 }
 
@@ -62,6 +62,7 @@ var house = map[string]rule{
 	"internal/framing":               {pure: true},
 	"internal/hint":                  {pure: true},
 	"internal/saved":                 {pure: true},
+	"internal/dotenv":                {pure: true, may: []string{"internal/saved"}},
 	"internal/stored":                {pure: true},
 	"kds/api/releasedtest":           {},
 	"internal/revision/revisiontest": {},
@@ -125,7 +126,7 @@ var house = map[string]rule{
 
 	"policy": {may: []string{"attest/azure", "attest/snp", "attest"}, pure: true},
 
-	"kds":         {may: []string{"policy", "attest", "attest/ear", "attest/oereport", "enclave/secret", "kds/api", "kds/derive", "kds/evidence", "kds/govern", "kds/state"}},
+	"kds":         {may: []string{"policy", "attest", "attest/ear", "attest/oereport", "enclave/secret", "kds/api", "kds/derive", "kds/evidence", "kds/govern", "kds/internal/authority", "kds/state"}},
 	"kds/api":     {pure: true},
 	"kds/derive":  {may: []string{"enclave/secret"}, pure: true},
 	"kds/state":   {may: []string{"kds/api", "kds/derive", "kds/govern"}, pure: true},
@@ -135,6 +136,7 @@ var house = map[string]rule{
 	"kds/tiles":   {may: []string{"kds/api"}},
 	"kds/node":    {may: []string{"*"}},
 
+	"kds/internal/authority":  {may: []string{"enclave/secret", "kds/api"}, pure: true},
 	"kds/node/nodetest":       {},
 	"kds/govern/governtest":   {may: []string{"kds/govern"}},
 	"kds/evidence":            {may: []string{"attest", "attest/pck", "attest/snp", "kds/api", "kds/state", "policy"}},
@@ -172,6 +174,7 @@ var house = map[string]rule{
 	"enclave/webhost/client":             {may: []string{"attest", "enclave/attested", "enclave/mail", "enclave/mailbox/wire", "kds/api", "kds/client", "policy"}},
 	"enclave/mail":                       {may: []string{"enclave/internal/stream", "enclave/secret"}},
 	"enclave/persist":                    {may: []string{"enclave/persist/internal/v1", "enclave/persist/internal/space", "enclave/persist/internal/tree", "enclave/secret"}},
+	"enclave/persist/internal/v1/v1test": {may: []string{"enclave/secret"}},
 	"enclave/persist/internal/v1":        {may: []string{"enclave/secret"}},
 	"enclave/persist/internal/space":     {pure: true},
 	"enclave/persist/internal/tree":      {pure: true},
