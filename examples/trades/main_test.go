@@ -1,0 +1,346 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/rsa"
+	"crypto/x509"
+	"encoding/json"
+	"encoding/pem"
+	"errors"
+	"io"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/fstest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/app"
+	"github.com/claviger/claviger/enclave/app/apptest"
+	"github.com/claviger/claviger/enclave/mail"
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/webhost/client"
+	"github.com/claviger/claviger/examples/trades/login"
+)
+
+const (
+	bank = "Madeup Bank"
+	mill = "Pretend Mills"
+	fund = "Nonesuch Fund"
+)
+
+var wheat = terms{Buyer: mill, Seller: bank, Instrument: "WHEAT-MAR", Quantity: 500, PriceCents: 21_050}
+
+// market is the app on a simulated machine. It is also the host, which records all letters, answers and logs.
+type market struct {
+	*apptest.Door
+	t       *testing.T
+	root    *credential
+	config  app.Config
+	site    *apptest.Site
+	machine *apptest.Machine
+	running *apptest.Running
+	ahead   atomic.Int64 // how far the handlers' clock is ahead
+
+	mu         sync.Mutex
+	seen       []byte
+	lastLetter []byte
+}
+
+func newMarket(t *testing.T) *market {
+	m := &market{t: t, root: newRoot(t), site: apptest.New(t)}
+	var err error
+	m.config, err = configure(fstest.MapFS{
+		"trust/cluster.json": {Data: m.site.ClusterFile()},
+		"trust/ca.pem":       {Data: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: m.root.certificate.Raw})},
+	})
+	must(t, err)
+	m.config.Logger = slog.New(slog.NewTextHandler(m, &slog.HandlerOptions{Level: slog.LevelDebug}))
+	for name, topic := range m.config.Topics {
+		m.config.Topics[name] = app.Topic{Handle: func(ctx context.Context, tx *app.Tx, l *app.Letter) error {
+			l.Received = l.Received.Add(time.Duration(m.ahead.Load()))
+			return topic.Handle(ctx, tx, l)
+		}}
+	}
+	m.machine = m.site.Machine("here")
+	m.running = m.machine.Start(m.config)
+	m.Door = apptest.NewDoor(m.running)
+	return m
+}
+
+func (m *market) Write(b []byte) (int, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.seen = append(m.seen, b...)
+	return len(b), nil
+}
+
+func (m *market) Deliver(ctx context.Context, letter io.Reader) (io.ReadCloser, error) {
+	raw, err := io.ReadAll(io.TeeReader(letter, m))
+	if err != nil {
+		return nil, err
+	}
+	m.lastLetter = raw
+	return m.record(m.Door.Deliver(ctx, bytes.NewReader(raw)))
+}
+
+func (m *market) Poll(ctx context.Context, letter io.Reader) (io.ReadCloser, error) {
+	return m.record(m.Door.Poll(ctx, io.TeeReader(letter, m)))
+}
+
+func (m *market) record(answer io.ReadCloser, err error) (io.ReadCloser, error) {
+	if err != nil {
+		return nil, err
+	}
+	defer answer.Close()
+	raw, err := io.ReadAll(io.TeeReader(answer, m))
+	return io.NopCloser(bytes.NewReader(raw)), err
+}
+
+// user is a client with a sender key of its own.
+type user struct {
+	t      *testing.T
+	client *client.Client
+	key    mail.SenderKey
+}
+
+func (m *market) newUser() *user {
+	sender, err := mail.NewRandomSender()
+	must(m.t, err)
+	key, err := m.running.App.Cluster.PublicKey(m.t.Context(), client.KeyRequest(m.config.Name, m.running.App.Policy))
+	must(m.t, err)
+	recipient, err := mail.ParseRecipient(key.PublicKey)
+	must(m.t, err)
+	c, err := client.New(client.Config{Host: m, Recipient: recipient, Sender: sender})
+	must(m.t, err)
+	return &user{t: m.t, client: c, key: sender.Key()}
+}
+
+func (m *market) logIn(c *credential) *user {
+	m.t.Helper()
+	u := m.newUser()
+	if session := ask[login.Session](u, "login", c.sign(u.key, time.Hour)); session.Party != c.certificate.Subject.Organization[0] {
+		m.t.Fatalf("logged in as %q", session.Party)
+	}
+	return u
+}
+
+func (u *user) call(topic string, request any) ([]byte, error) {
+	body, raw := request.([]byte)
+	if !raw {
+		body, _ = json.Marshal(request)
+	}
+	return u.client.Call(u.t.Context(), topic, body)
+}
+
+func ask[Answer any](u *user, topic string, request any) (answer Answer) {
+	u.t.Helper()
+	body, err := u.call(topic, request)
+	must(u.t, err)
+	must(u.t, json.Unmarshal(body, &answer))
+	return answer
+}
+
+func (u *user) refused(topic string, request any, reason string) {
+	u.t.Helper()
+	answer, err := u.call(topic, request)
+	if refusal, ok := errors.AsType[*client.Refused](err); !ok || !strings.Contains(refusal.Text, reason) {
+		u.t.Errorf("%s: %s, %v; want a refusal with %q", topic, answer, err, reason)
+	}
+}
+
+func lists[T comparable](u *user, topic string, want ...T) {
+	u.t.Helper()
+	if got := ask[[]T](u, topic, nil); !slices.Equal(got, want) {
+		u.t.Errorf("%s: %+v, want %+v", topic, got, want)
+	}
+}
+
+func TestTradeCountsWhenBothHaveConfirmed(t *testing.T) {
+	t.Parallel()
+	m := newMarket(t)
+	seller, buyer := m.logIn(m.root.issue(bank)), m.logIn(m.root.issue(mill))
+	proposed := ask[trade](seller, "propose", wheat)
+	seller.refused("confirm", proposed.ID, "the other party")
+	m.logIn(m.root.issue(bank)).refused("confirm", proposed.ID, "the other party") // a colleague
+	lists(buyer, "trades", trade{ID: proposed.ID, terms: wheat, Proposer: bank, Status: "proposed"})
+	lists[position](buyer, "positions")
+	lists[position](seller, "positions")
+
+	confirmed := ask[trade](buyer, "confirm", proposed.ID)
+	back := terms{Buyer: bank, Seller: mill, Instrument: wheat.Instrument, Quantity: 120, PriceCents: 21_100}
+	second := ask[trade](seller, "confirm", ask[trade](buyer, "propose", back).ID)
+	unwanted := ask[trade](seller, "propose", wheat)
+	ask[string](buyer, "cancel", unwanted.ID)
+	buyer.refused("confirm", unwanted.ID, "no trade")
+	buyer.refused("confirm", proposed.ID, "already")
+	seller.refused("cancel", proposed.ID, "already")
+
+	lists(seller, "trades", confirmed, second)
+	lists(buyer, "positions", position{wheat.Instrument, 380})
+	lists(seller, "positions", position{wheat.Instrument, -380})
+	if rest := ask[[]trade](seller, "trades", page{Skip: 1}); !slices.Equal(rest, []trade{second}) {
+		t.Errorf("after the first trade: %+v", rest)
+	}
+}
+
+func TestPartySeesOnlyItsOwnTrades(t *testing.T) {
+	t.Parallel()
+	m := newMarket(t)
+	seller, buyer, other := m.logIn(m.root.issue(bank)), m.logIn(m.root.issue(mill)), m.logIn(m.root.issue(fund))
+	id := ask[trade](seller, "propose", wheat).ID
+	other.refused("confirm", id, "no trade")
+	other.refused("cancel", id, "no trade")
+	other.refused("propose", wheat, "either the buyer or the seller")
+	ask[trade](buyer, "confirm", id)
+	other.refused("confirm", id, "no trade")
+	lists[trade](other, "trades")
+	lists[position](other, "positions")
+	lists(other, "parties", bank, fund, mill)
+
+	stranger := m.newUser()
+	for topic := range m.config.Topics {
+		if topic != "login" {
+			stranger.refused(topic, nil, "log in first")
+		}
+	}
+}
+
+func TestCertificates(t *testing.T) {
+	t.Parallel()
+	m := newMarket(t)
+	stolen := m.root.issue(bank)
+	stolen.key = m.root.issue(fund).key
+	for _, c := range []struct {
+		credential *credential
+		reason     string
+	}{
+		{newRoot(t).issue(bank), "unknown authority"},
+		{m.root.issue(fund).issue(bank), "not accepted"}, // a party is no authority
+		{m.root.issue(bank, expiresIn(-time.Minute)), "expired"},
+		{m.root.issue("Desk", authority, expiresIn(-time.Minute)).issue(bank), "expired"},
+		{m.root.issue(bank, func(c *credential) { c.certificate.ExtKeyUsage[0] = x509.ExtKeyUsageServerAuth }), "key usage"},
+		{m.root.issue(bank, func(c *credential) { c.certificate.KeyUsage = x509.KeyUsageKeyAgreement }), "key usage"},
+		{m.root.issue(fund, func(c *credential) { c.certificate.Subject.Organization = []string{fund, bank} }), "one organization"},
+		{stolen, "has not signed"},
+		{m.root, "1 to 4 certificates"},
+	} {
+		u := m.newUser()
+		u.refused("login", c.credential.sign(u.key, time.Hour), c.reason)
+		u.refused("trades", nil, "log in first")
+	}
+
+	_, edwards, err := ed25519.GenerateKey(rand.Reader)
+	must(t, err)
+	factors, err := rsa.GenerateKey(rand.Reader, 2048)
+	must(t, err)
+	m.logIn(m.root.issue(mill, func(c *credential) { c.key = edwards }))
+	m.logIn(m.root.issue(mill, func(c *credential) { c.key = factors }))
+	lists(m.logIn(m.root.issue("Desk", authority).issue(mill)), "parties", mill)
+}
+
+func TestReplayedLogin(t *testing.T) {
+	t.Parallel()
+	m := newMarket(t)
+	certificate, owner, thief := m.root.issue(bank), m.newUser(), m.newUser()
+	request := certificate.sign(owner.key, time.Hour)
+	ask[login.Session](owner, "login", request)
+	letter := m.lastLetter
+
+	thief.refused("login", request, "for this sender")
+	thief.refused("trades", nil, "log in first")
+	owner.refused("login", request, "used already")
+	longer := request
+	longer.Until += 3600
+	owner.refused("login", longer, "has not signed")
+	owner.refused("login", certificate.sign(owner.key, login.MaxAge+time.Hour), "must end within")
+
+	// After the end of the session, neither the request nor the host's copy of the sealed letter opens another.
+	m.ahead.Store(int64(2 * time.Hour))
+	owner.refused("login", request, "must end within")
+	_, err := m.Deliver(t.Context(), bytes.NewReader(letter))
+	must(t, err)
+	owner.refused("trades", nil, "log in first")
+	ask[login.Session](owner, "login", certificate.sign(owner.key, 3*time.Hour))
+	lists[trade](owner, "trades")
+}
+
+func TestSessionEndsWithCertificate(t *testing.T) {
+	t.Parallel()
+	m := newMarket(t)
+	u := m.logIn(m.root.issue(bank, expiresIn(20*time.Minute)))
+	lists[trade](u, "trades")
+	m.ahead.Store(int64(30 * time.Minute))
+	u.refused("trades", nil, "log in first")
+}
+
+func TestBadRequests(t *testing.T) {
+	t.Parallel()
+	m := newMarket(t)
+	u := m.logIn(m.root.issue(bank))
+	u.refused("propose", wheat, "never logged in")
+	m.logIn(m.root.issue(mill))
+	for reason, change := range map[string]func(*terms){
+		"either the buyer": func(t *terms) { t.Buyer = bank },
+		"instrument":       func(t *terms) { t.Instrument = "'; DROP TABLE trades" },
+		"quantity":         func(t *terms) { t.Quantity = -1 },
+		"price_cents":      func(t *terms) { t.PriceCents = maxPrice + 1 },
+	} {
+		bad := wheat
+		change(&bad)
+		u.refused("propose", bad, reason)
+	}
+	u.refused("propose", []byte(`{"status": "confirmed"}`), "unknown field")
+	u.refused("trades", []byte(`{} {}`), "goes on")
+	u.refused("login", make([]byte, maxRequest+1), "more than")
+	lists[trade](u, "trades")
+}
+
+// The host reads traffic, logs and the disk, moves the app, and puts an older disk back.
+func TestHost(t *testing.T) {
+	t.Parallel()
+	m := newMarket(t)
+	seller, buyer := m.logIn(m.root.issue(bank)), m.logIn(m.root.issue(mill))
+	id := ask[trade](seller, "propose", wheat).ID
+	m.running.Stop()
+	unconfirmed := m.machine.Disk()
+
+	there := m.site.Machine("there")
+	there.SetDisk(unconfirmed)
+	m.running = there.Start(m.config)
+	m.Lead(m.running)
+	ask[trade](buyer, "confirm", id)
+	buyer.refused("confirm", id, "already")
+	lists(buyer, "positions", position{wheat.Instrument, wheat.Quantity})
+	m.running.Stop()
+
+	for name, file := range there.Disk() {
+		m.seen = append(append(m.seen, name...), file...)
+	}
+	for _, secret := range []string{bank, mill, wheat.Instrument, id, "confirm", "SQLite format"} {
+		if bytes.Contains(m.seen, []byte(secret)) {
+			t.Errorf("the host sees %q", secret)
+		}
+	}
+	there.SetDisk(unconfirmed)
+	if err := there.Refused(m.config); !errors.Is(err, persist.ErrRolledBack) {
+		t.Errorf("a disk from before the confirmation: %v", err)
+	}
+}
+
+func TestBuildWithoutTrust(t *testing.T) {
+	t.Parallel()
+	for reason, files := range map[string]fstest.MapFS{
+		"build again":    {"trust/cluster.json": {}},
+		"no certificate": {"trust/cluster.json": {}, "trust/ca.pem": {Data: []byte("not PEM")}},
+	} {
+		if _, err := configure(files); err == nil || !strings.Contains(err.Error(), reason) {
+			t.Errorf("%v, want %q", err, reason)
+		}
+	}
+}
