@@ -16,6 +16,8 @@ import (
 // binaries are built once for all tests of the package.
 var binaries built
 
+var guestTags = "ego"
+
 type built struct {
 	once sync.Once
 	dir  string
@@ -24,7 +26,7 @@ type built struct {
 }
 
 // executable returns the path of a command: "egoguest" for the guest, "claviger" for the command line outside.
-func executable(t *testing.T, name string) string {
+func executable(t testing.TB, name string) string {
 	t.Helper()
 	binaries.once.Do(binaries.build)
 	if binaries.skip != "" {
@@ -44,9 +46,13 @@ func (b *built) build() {
 		return
 	}
 	b.err = errors.Join(
-		b.compile("egoguest", "./cmd/internal/egoguest", "-tags=ego", "-ldflags=-w -linkmode=external -extldflags=-static"),
+		b.compileGuest("egoguest", guestTags),
 		b.compile("claviger", "./cmd/claviger", "-ldflags=-w"),
 	)
+}
+
+func (b *built) compileGuest(name, tags string) error {
+	return b.compile(name, "./cmd/internal/egoguest", "-tags="+tags, "-ldflags=-w -linkmode=external -extldflags=-static")
 }
 
 func (b *built) compile(name, pkg string, flags ...string) error {

@@ -5,6 +5,8 @@
 // all others. The supervisor refuses what EGo refuses. It answers EGo's own calls, for reports and seal keys, from a machine of
 // the simulator.
 //
+// With the tag aot, the guest has the translated JavaScript engine, and BenchmarkJavaScript measures it.
+//
 // # What is imitated
 //
 //   - System calls, with EGo's limits on their arguments: the table in calls_test.go, which names its sources. So files cannot be

@@ -63,7 +63,7 @@ func (r refusal) String() string { return r.call + ": " + unix.ErrnoName(r.errno
 var environment = []string{"GODEBUG=asyncpreemptoff=1", "GOMAXPROCS=28"}
 
 // launch starts a guest. Its standard output and error are those of cmd, whose path and arguments are the guest's.
-func launch(t *testing.T, cmd *exec.Cmd, h host) (*guest, error) {
+func launch(t testing.TB, cmd *exec.Cmd, h host) (*guest, error) {
 	t.Helper()
 	p := plan{Binary: cmd.Path, Args: cmd.Args[1:], Env: environment, Root: t.TempDir(), Mounts: h.mounts}
 	raw, err := json.Marshal(p)

@@ -53,7 +53,7 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 	}, noCheck)
 	fn.Flags().StringVar(&cluster, "cluster-id", "", "the `id` that a released binary has compiled in")
 
-	group.AddCommand(node, fn, probeCommand(s), askCommand(s), serveCommand(s))
+	group.AddCommand(node, fn, probeCommand(s), askCommand(s), serveCommand(s), scriptCommand(s))
 	return cli.Run(ctx, group, s, args)
 }
 

@@ -43,6 +43,7 @@ type Config struct {
 	// by simulated runtimes.
 	Collateral platform.Collateral `yaml:"collateral"`
 	// Engine is "compiler" (the default) or "interpreter", which needs no executable memory: the choice inside EGo.
+	// A build with the tag aot runs JavaScript as translated code with both.
 	Engine string `yaml:"engine"`
 	// MaxCalls bounds the calls in flight; others are refused as busy. Default 64.
 	MaxCalls int `yaml:"max_calls"`

@@ -1,6 +1,6 @@
 // Package engine, for Claviger's own daemons, runs confidential functions written in JavaScript: one bundle, one WebAssembly sandbox per call, no
 // keys and no network. It is QuickJS-NG compiled to WebAssembly under wazero, instrumented by package meter, with a host
-// interface of our own instead of WASI's.
+// interface of our own instead of WASI's. With the build tag aot, that module runs as Go code: see [Engine.Translated].
 //
 // A bundle is loaded once per deployment: Load evaluates it with host calls off and takes a snapshot of linear memory and
 // globals. Every Call starts from a copy of that snapshot, in an instance that one call uses and that is made equal to

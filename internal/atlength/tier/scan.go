@@ -24,7 +24,7 @@ func (t test) String() string { return t.pkg + " " + t.name }
 var marks = map[tier][]string{long: {"atlength.Only", "atlength.Asked"}, release: {"atlength.Release"}}
 
 // ownTags are the build tags that the scripts in .ci test with.
-var ownTags = []string{"race", "sqlite3_dotlk"}
+var ownTags = []string{"aot", "race", "sqlite3_dotlk"}
 
 var testName = regexp.MustCompile(`^Test($|[^a-z])`)
 

@@ -15,9 +15,6 @@ import (
 // Translator is the version of wasm2go whose output was reviewed for the guarantees of this package. The generator refuses others.
 const Translator = "v0.4.22"
 
-// MaxFrame bounds the size of a translated function's frame on Go's stack, in bytes. TestFrames checks the compiled code.
-const MaxFrame = 4 << 10
-
 // ErrStale means that the generated code is not the translation of the engine's module.
 var ErrStale = errors.New("the translated JavaScript engine is stale: run 'go generate ./enclave/functions/engine/internal/aot', and build again")
 

@@ -1,0 +1,137 @@
+//go:build aot
+
+package engine
+
+import (
+	"bytes"
+	"errors"
+	"os/exec"
+	"regexp"
+	"runtime"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/claviger/claviger/internal/atlength"
+	"github.com/claviger/claviger/internal/ratiotest"
+)
+
+// compiledEngine is like the shared engine, but uses wazero's compiler.
+func compiledEngine(t testing.TB) *Engine {
+	t.Helper()
+	e, err := New(t.Context(), Config{Mode: Compiler, Limits: engineFor(t).Limits(), Code: KeptCode(), untranslated: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = e.Close(t.Context()) })
+	if e.Translated() || !engineFor(t).Translated() {
+		t.Fatal("the test does not compare the translation with the compiler")
+	}
+	return e
+}
+
+func loadWith(t testing.TB, e *Engine, source string) *Program {
+	t.Helper()
+	p, err := e.Load(t.Context(), Bundle{Code: []byte(source)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return p
+}
+
+// The identity covers every byte of memory after the prelude, and binds the images of programs. So hosts of both kinds share images.
+func TestTranslationEqualsCompiler(t *testing.T) {
+	t.Parallel()
+	compiled := compiledEngine(t)
+	interpreted, err := New(t.Context(), Config{Mode: Interpreter, Limits: compiled.Limits()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer interpreted.Close(t.Context())
+	const source = `export function f() {
+		const depth = (n) => { try { return depth(n + 1) } catch { return n } }
+		const texts = Array.from({ length: 50000 }, (_, i) => (Math.sin(i) * 2 ** (i % 70)).toString())
+		return [depth(0), texts.sort().join().length, new TextEncoder().encode(texts.join()).length, -1n < 0.5]
+	}`
+	want, err := loadWith(t, compiled, source).Call(t.Context(), "f", []byte("[]"), newHost())
+	if err != nil || want.Usage.Fuel < 100*fuelSlice {
+		t.Fatal(want.Usage, err)
+	}
+	for _, e := range []*Engine{engineFor(t), interpreted} {
+		if e.identity != compiled.identity {
+			t.Errorf("mode %d: the identity differs", e.mode)
+		}
+		got, err := loadWith(t, e, source).Call(t.Context(), "f", []byte("[]"), newHost())
+		if err != nil || !bytes.Equal(got.Value, want.Value) || got.Usage.Fuel != want.Usage.Fuel || got.Usage.Memory != want.Usage.Memory {
+			t.Errorf("mode %d: %s, %+v, %v; want %s, %+v", e.mode, got.Value, got.Usage, err, want.Value, want.Usage)
+		}
+	}
+}
+
+// Each caller is like a connection that stays open after a call that recursed without end. The test measures the process, so it runs alone.
+func TestCallersKeepNoDeepStacks(t *testing.T) {
+	p := load(t, `export const f = () => JSON.parse("[".repeat(1e6))`)
+	stacks := func() int64 {
+		runtime.GC() // frees the stacks of goroutines that have ended, and halves others at most
+		var m runtime.MemStats
+		runtime.ReadMemStats(&m)
+		return int64(m.StackInuse)
+	}
+	before := stacks()
+	const callers = 32
+	var called sync.WaitGroup
+	for range callers {
+		called.Add(1)
+		go func() {
+			if _, err := p.Call(t.Context(), "f", []byte("[]"), newHost()); !errors.Is(err, ErrStack) {
+				t.Error(err)
+			}
+			called.Done()
+			<-t.Context().Done()
+		}()
+	}
+	called.Wait()
+	if kept := (stacks() - before) / callers; kept > 64<<10 {
+		t.Errorf("each caller keeps %d bytes of stack", kept)
+	}
+}
+
+// An overflow of Go's stack ends the process. The deepest stack of the largest frames must fit into what a deep call is charged.
+func TestFramesOfTheTranslation(t *testing.T) {
+	t.Parallel()
+	atlength.Release(t)
+	list := exec.Command("go", "list", "-tags", "aot", "-export", "-f", "{{.Export}}", "./internal/aot/code")
+	list.Env = append(list.Environ(), "GOARCH=amd64")
+	archive, err := list.Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	assembly, err := exec.Command("go", "tool", "objdump", "-s", `code\.(\(\*Module\)\.|fn)`, strings.TrimSpace(string(archive))).Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	frames := regexp.MustCompile(`SUBQ \$(0x[0-9a-f]+), SP`).FindAllSubmatch(assembly, -1)
+	largest := int64(0)
+	for _, frame := range frames {
+		size, _ := strconv.ParseInt(string(frame[1]), 0, 64)
+		largest = max(largest, size)
+	}
+	const overhead = 256 // the return address, the frame pointer, and a wrapper's frame in an indirect call
+	t.Logf("%d frames, the largest has %d bytes", len(frames), largest)
+	if len(frames) < 1000 || (largest+overhead)*maxFrames > deepStacks {
+		t.Errorf("%d frames can take more than %d bytes", maxFrames, deepStacks)
+	}
+}
+
+// BenchmarkTranslatedCall compares the fixed cost of a call. integration/ego compares computation.
+func BenchmarkTranslatedCall(b *testing.B) {
+	caller := func(e *Engine) func() error {
+		p, host := loadWith(b, e, `export const greet = async (name) => "Hello, " + name + await kv.get("k")`), newHost()
+		return func() error {
+			_, err := p.Call(b.Context(), "greet", []byte(`["Ada"]`), host)
+			return err
+		}
+	}
+	ratiotest.Compare(b, "translated", caller(compiledEngine(b)), caller(engineFor(b)))
+}

@@ -1,0 +1,163 @@
+//go:build linux && amd64 && aot
+
+package ego
+
+import (
+	"bufio"
+	_ "embed"
+	"fmt"
+	"io"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/claviger/claviger/internal/atlength"
+)
+
+// With the tag aot, all tests of this package run a guest that has the translated JavaScript engine.
+func init() { guestTags += ",aot" }
+
+// scriptGuest is a process that runs 'egoguest script'.
+type scriptGuest struct {
+	t   testing.TB
+	pid int
+	in  io.Writer
+	out *bufio.Scanner
+	log journal
+}
+
+// startScript starts a binary under EGo's limits, or outside of them.
+func startScript(t testing.TB, binary string, confined, translated bool, args ...string) *scriptGuest {
+	t.Helper()
+	g := &scriptGuest{t: t}
+	cmd := exec.Command(binary, append([]string{"script"}, args...)...)
+	cmd.Stderr = &g.log
+	in, err := cmd.StdinPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	out, err := cmd.StdoutPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if confined {
+		_, err = launch(t, cmd, host{})
+	} else {
+		err = cmd.Start()
+	}
+	skipOrFail(t, err, &g.log)
+	t.Cleanup(func() {
+		_ = cmd.Process.Kill() // it may have ended
+		_ = cmd.Wait()
+	})
+	g.pid, g.in, g.out = cmd.Process.Pid, in, bufio.NewScanner(out)
+	if got, want := g.line(), fmt.Sprint("translated: ", translated); got != want {
+		t.Fatalf("the guest says %q, want %q", got, want)
+	}
+	return g
+}
+
+func (g *scriptGuest) line() string {
+	g.t.Helper()
+	if !g.out.Scan() {
+		g.t.Fatalf("the guest has ended: %s", &g.log)
+	}
+	return g.out.Text()
+}
+
+// call returns the next line that the guest prints.
+func (g *scriptGuest) call(function string) string {
+	g.t.Helper()
+	if _, err := fmt.Fprintln(g.in, function); err != nil {
+		g.t.Fatal(err)
+	}
+	return g.line()
+}
+
+// processorTime reads the guest's clock from outside. Inside EGo's limits, clocks are coarse.
+func (g *scriptGuest) processorTime() time.Duration {
+	g.t.Helper()
+	var used unix.Timespec
+	if err := unix.ClockGettime(int32(^g.pid<<3|2), &used); err != nil { // as clock_getcpuclockid(3) makes the id
+		g.t.Fatal(err)
+	}
+	return time.Duration(used.Nano())
+}
+
+// TestTranslatedHostileCode runs hostile scripts where a signal ends the process, and nothing preempts a goroutine.
+func TestTranslatedHostileCode(t *testing.T) {
+	t.Parallel()
+	atlength.Only(t)
+	const source = `
+		export function deep() { const f = (n) => n ? 1 + f(n - 1) : 0; return f(1500) }
+		export function recursion() { return recursion() + 1 }
+		export function parser() { return JSON.parse("[".repeat(1e6)) }
+		export function memory() { for (const all = []; ; ) all.push(new Uint8Array(1 << 20).fill(1)) }
+		export function division() { return [1 / 0 > 0, (-2147483648) % -1, (-(2n ** 63n) / -1n) > 0n] }
+		export function divisionByZero() { return 1n / 0n }
+		export function endless() { kv.delete("collect"); for (;;); }`
+	g := startScript(t, executable(t, "egoguest"), true, true, "--deadline", "5s", source)
+	for function, want := range map[string]string{
+		"recursion": "call stack", "parser": "recurs", "memory": "memory", "division": "[true,0,true]", "divisionByZero": "RangeError",
+	} {
+		if got := g.call(function); !strings.Contains(got, want) {
+			t.Errorf("%s: %s, want %q", function, got, want)
+		}
+	}
+	// The collector stops all goroutines, so it ends first only if the loop gives way.
+	if first, second := g.call("endless"), g.line(); first != "collected" || !strings.Contains(second, "time") {
+		t.Errorf("an endless loop: %s, then %s", first, second)
+	}
+	if got := g.call("deep"); got != "1500" {
+		t.Errorf("after the hostile calls: %s", got)
+	}
+}
+
+//go:embed testdata/tasks.js
+var tasks string
+
+// BenchmarkJavaScript compares the processor time of five tasks in three processes, which take turns: interpreted and translated under
+// EGo's limits, and compiled by wazero outside. Each ratio is a median, and has the compiler's time as 1.
+func BenchmarkJavaScript(b *testing.B) {
+	translated := startScript(b, executable(b, "egoguest"), true, true, tasks)
+	if err := binaries.compileGuest("untranslated", "ego"); err != nil {
+		b.Fatal(err)
+	}
+	untranslated := filepath.Join(binaries.dir, "untranslated")
+	interpreter := startScript(b, untranslated, true, false, tasks)
+	compiler := startScript(b, untranslated, false, false, "--compile", tasks)
+	for _, task := range []string{"json", "sort", "regexp", "strings", "numeric"} {
+		b.Run(task, func(b *testing.B) {
+			want := compiler.call(task)
+			measure := func(g *scriptGuest, calls int) float64 {
+				before := g.processorTime()
+				for range calls {
+					if got := g.call(task); got != want || strings.HasPrefix(got, "error") {
+						b.Fatalf("%s, and with the compiler %s", got, want)
+					}
+				}
+				return (g.processorTime() - before).Seconds() / float64(calls)
+			}
+			measure(translated, 1) // the first call makes the instance
+			metrics := map[string][]float64{}
+			for b.Loop() {
+				for range 5 {
+					compiled := measure(compiler, 20)
+					metrics["compiler-ms"] = append(metrics["compiler-ms"], 1000*compiled)
+					metrics["translated-ratio"] = append(metrics["translated-ratio"], measure(translated, 20)/compiled)
+					metrics["interpreter-ratio"] = append(metrics["interpreter-ratio"], measure(interpreter, 1)/compiled)
+				}
+			}
+			for unit, all := range metrics {
+				slices.Sort(all)
+				b.ReportMetric(all[len(all)/2], unit)
+			}
+			b.ReportMetric(0, "ns/op")
+		})
+	}
+}
