@@ -1,0 +1,168 @@
+"""Loads a project, and calls its functions. main.c calls load before the snapshot, and call for each call."""
+
+from __future__ import annotations
+
+import gc
+import json
+import os
+import sys
+from importlib.machinery import PathFinder
+from types import CoroutineType
+
+import _claviger
+
+from ._json import encode
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+    from importlib.machinery import ModuleSpec
+    from types import ModuleType
+    from typing import Any
+
+PROJECT = "/project/"
+_COROUTINE = 0x80  # in the flags of a function's code
+_STACK_BYTES = 4096  # that a caller gets
+
+_functions: dict[str, Callable[..., object]] = {}
+_random_state: object = None  # of module random while nobody has used it
+
+
+def _adapt_random(run: Callable[[], None]) -> None:
+    global _random_state
+    _claviger.ignore_random(True)  # each call seeds the generator again
+    try:
+        run()
+    finally:
+        _claviger.ignore_random(False)
+    _random_state = sys.modules["random"].getstate()
+
+
+def _adapt_asyncio(run: Callable[[], None]) -> None:
+    run()
+    __import__("claviger._loop")
+
+
+def _adapt_logging(run: Callable[[], None]) -> None:
+    run()
+    import logging
+
+    class Handler(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            write = (_claviger.log_debug, _claviger.log_info, _claviger.log_warn, _claviger.log_error)
+            write[min(max(record.levelno // 10 - 1, 0), 3)](_utf8(self.format(record)))
+
+    logging.root.addHandler(Handler())
+    logging.root.setLevel(logging.INFO)
+
+
+class _Adapter:
+    """Adapts three modules of the standard library when they are imported. Projects that do not use them have smaller snapshots."""
+
+    modules = {"asyncio": _adapt_asyncio, "logging": _adapt_logging, "random": _adapt_random}
+
+    def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
+        spec: Any = PathFinder.find_spec(name) if name in self.modules else None
+        if spec is None or spec.origin.startswith(PROJECT):
+            return None
+        execute = spec.loader.exec_module
+        spec.loader.exec_module = lambda module: self.modules[name](lambda: execute(module))
+        return spec  # type: ignore[no-any-return]
+
+
+def _utf8(text: str) -> bytes:
+    return text.encode(errors="backslashreplace")
+
+
+def _exports(module: ModuleType) -> dict[str, Callable[..., object]]:
+    """Returns the functions that __all__ names. Without it, they are those that the module defines without a leading underscore."""
+    if (names := getattr(module, "__all__", None)) is None:
+        names = [name for name, value in vars(module).items() if name[0] != "_" and getattr(value, "__module__", None) == module.__name__]
+    return {name: value for name in names if callable(value := getattr(module, name)) and not isinstance(value, type)}
+
+
+def _load() -> list[str]:
+    global _random_state
+    folder, file = os.path.split(PROJECT + os.environ["CLAVIGER_ENTRY"])
+    os.chdir(PROJECT)
+    sys.path[:0] = dict.fromkeys([folder, PROJECT.rstrip("/")])
+    sys.path.append(PROJECT + "packages")
+    sys.meta_path.insert(0, _Adapter())
+    module = __import__(file.removesuffix(".py"))
+    if getattr(module, "__file__", None) != f"{folder}/{file}":
+        raise ImportError(f"{file} has the name of another module: rename it")
+    _functions.update(_exports(module))
+    if not _functions:
+        raise ImportError(f"{file} defines no function that can be called")
+    if any(getattr(getattr(f, "__code__", None), "co_flags", 0) & _COROUTINE for f in _functions.values()):
+        __import__("asyncio")
+    if _random_state is not None and _random_state != sys.modules["random"].getstate():
+        # A module has drawn numbers. Now the engine notices that, and loads the project again for each call.
+        os.urandom(1)
+        _random_state = None
+    gc.collect()
+    gc.freeze()  # the collector skips the snapshot's objects
+    return list(_functions)
+
+
+def _call() -> object:
+    if _random_state is not None:
+        sys.modules["random"].seed(int.from_bytes(os.urandom(32)))
+    result = _functions[_claviger.function_name().decode()](*json.loads(_claviger.input()))
+    if isinstance(result, CoroutineType):
+        import asyncio
+
+        return asyncio.run(result)
+    return result
+
+
+def _source(file: str, line: int) -> str:
+    try:
+        with open(file, encoding="utf-8", errors="replace") as f:
+            return "    " + f.read().split("\n")[line - 1].strip("\ufeff \t")[:200] + "\n"
+    except (OSError, IndexError):
+        return ""
+
+
+def _frames(e: BaseException) -> str:
+    """Formats a traceback from the project's first frame on. Module traceback would be imported again in each failing call."""
+    places: list[tuple[str, int, str]] = []
+    tb = e.__traceback__
+    while tb is not None:
+        code = tb.tb_frame.f_code
+        if code.co_filename.startswith(PROJECT) or places and not code.co_filename.startswith(("<frozen importlib", "/lib/python3.13/claviger/")):
+            places.append((code.co_filename, tb.tb_lineno, f", in {code.co_name}"))
+        tb = tb.tb_next
+    if isinstance(e, SyntaxError) and e.filename and e.lineno:
+        places.append((e.filename, e.lineno, ""))
+    lines = [f'  File "{file.removeprefix(PROJECT)}", line {line}{where}\n' + (_source(file, line) if file.startswith(PROJECT) else "")
+             for file, line, where in (places if len(places) <= 16 else places[:4] + places[-12:])]
+    if len(places) > 16:
+        lines.insert(4, f"  [{len(places) - 16} more frames]\n")
+    return "Traceback (most recent call last):\n" + "".join(lines) if lines else ""
+
+
+def _throw(e: BaseException) -> None:
+    stack, effect = _frames(e), e
+    for _ in range(3):
+        cause = effect.__cause__ or (None if effect.__suppress_context__ else effect.__context__)
+        if cause is None:
+            break
+        stack, effect = f"{_frames(cause)}{type(cause).__name__}: {str(cause)[:200]}\nThis led to:\n{stack}", cause
+    _claviger.throw(_utf8(type(e).__name__), _utf8(str(e)[:4096]), _utf8(stack)[-_STACK_BYTES:].decode(errors="ignore").encode())
+
+
+def _answer(step: Callable[[], object]) -> bytes | None:
+    try:
+        return encode(step())
+    except BaseException as e:
+        _throw(e)
+        return None
+
+
+def load() -> bytes | None:
+    return _answer(_load)
+
+
+def call() -> bytes | None:
+    return _answer(_call)
