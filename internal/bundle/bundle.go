@@ -17,9 +17,10 @@ import (
 
 // Options say what to build.
 type Options struct {
-	Dir    string // the project's folder
-	Entry  string // file in it whose exports can be called
-	Minify bool   // short names and no spaces: less to send, and less to read in it
+	Dir    string  // the project's folder
+	Entry  string  // file in it whose exports can be called
+	Minify bool    // short names and no spaces: less to send, and less to read in it
+	Worker *Worker // nil for ordinary functions
 
 	// Modules are sources that imports find by their names, such as "claviger:test".
 	Modules map[string]string
@@ -88,14 +89,19 @@ func Build(o Options) (*Result, error) {
 	if tsconfig == "" {
 		options.TsconfigRaw = "{}" // or esbuild looks in the folders above
 	}
+	if o.Worker != nil {
+		if err := o.Worker.wrap(r, &options); err != nil {
+			return nil, err
+		}
+	}
 	built := api.Build(options)
 	if len(built.Errors) > 0 { // once more, to say what to do about each
 		r.notes = true
 		built = api.Build(options)
 	}
 	out, err := finish(r, built)
-	if err != nil {
-		return nil, err
+	if err != nil || o.Worker != nil {
+		return out, err
 	}
 	return r.withoutPrivate(options, out)
 }

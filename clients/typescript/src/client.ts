@@ -7,6 +7,7 @@ import { answered, explain, redirect, send } from './gateway.js';
 import { seal } from './mail.js';
 import { Seen, type Memory } from './seen.js';
 import { runtimeKey, type KeyStatement, type RuntimeKey } from './statement.js';
+import { workerRequest, workerResponse } from './worker.js';
 
 /** The file deployment.json, which the owner of the functions gives to callers. */
 export interface Deployment {
@@ -95,6 +96,15 @@ export class Client {
 	async callWith<T = unknown>(options: CallOptions, name: string, ...args: unknown[]): Promise<T> {
 		const r = request(name, args);
 		return result<T>(await this.#send(options, r), r, options);
+	}
+
+	/**
+	 * Sends a request to a project that is a worker, as one call. The URL can be a path alone. Redirects are not followed, and no cookies
+	 * are kept. Every Response is the worker's own: a refusal of the runtime and an uncaught exception throw, as in call.
+	 */
+	async fetch(input: RequestInfo | URL, init?: RequestInit & Pick<CallOptions, 'onLog'>): Promise<Response> {
+		const [sent, signal] = await workerRequest(input, init);
+		return workerResponse(await this.callWith({ ...init, signal }, 'fetch', sent));
 	}
 
 	/**

@@ -140,6 +140,8 @@ func (c *hostCall) run(op int32) value {
 		return c.setURL()
 	case opLocale:
 		return c.localized()
+	case opWorker:
+		return c.worker()
 	case opCause:
 		return c.lastCause()
 	case opPast:

@@ -21,6 +21,8 @@ var partGlobals = map[string][]string{
 	"compression": {"CompressionStream", "DecompressionStream"},
 	"locale":      {}, // of methods
 	"later":       {},
+	"worker":      {"ClavigerWorker"},
+	"namespace":   {},
 }
 
 // partOf is the part of each global.

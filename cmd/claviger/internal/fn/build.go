@@ -110,14 +110,18 @@ func (f *fnFlags) code(s *cli.Streams, p *fnProject) (*fnCode, error) {
 	if err != nil {
 		return nil, err
 	}
-	if finished, exports := bundle.Inspect(p.Bundle, code); finished {
+	if finished, exports := bundle.Inspect(p.Bundle, code); finished && !p.isWorker() {
 		return &fnCode{code: code, name: name, exports: exports}, nil
 	}
 	return f.build(s, p, p.Bundle)
 }
 
 func (f *fnFlags) build(s *cli.Streams, p *fnProject, entry string) (*fnCode, error) {
-	r, err := bundle.Build(bundle.Options{Dir: f.dir, Entry: entry, Minify: p.Minify})
+	worker, err := p.worker()
+	if err != nil {
+		return nil, err
+	}
+	r, err := bundle.Build(bundle.Options{Dir: f.dir, Entry: entry, Minify: p.Minify, Worker: worker})
 	if wrong, ok := errors.AsType[*bundle.Error](err); ok {
 		return nil, buildFailure{wrong}
 	}
@@ -129,12 +133,16 @@ func (f *fnFlags) build(s *cli.Streams, p *fnProject, entry string) (*fnCode, er
 			fmt.Fprintf(s.Err, "warning: %s\n", cli.Plain(w.String()))
 		}
 	}
+	p.warnOfHono(s, r)
 	if most := p.mostCode(); int64(len(r.Code)) > most {
 		hint := ""
 		if !p.Minify {
 			hint = fmt.Sprintf("; 'minify: true' in %s makes it smaller", projectFile)
 		}
 		return nil, fmt.Errorf("the code has %d bytes, and at most %d can be deployed. Most of it: %s%s\n%s", len(r.Code), most, r.Largest(5), hint, p.roomForCode())
+	}
+	if worker != nil {
+		r.Exports = workerExports
 	}
 	return &fnCode{code: r.Code, name: entry, exports: r.Exports, built: r}, nil
 }
@@ -167,7 +175,7 @@ func (e buildFailure) Detail(f *cli.Failure) { f.Messages = e.err.Messages }
 // callable returns what callers can call. The members of an object exported as default are among it, and only the engine knows them all.
 // Code that it refuses has what the module exports.
 func (c *fnCode) callable(ctx context.Context) []string {
-	if len(c.exports) > 0 && !slices.Contains(c.exports, "default") {
+	if len(c.exports) > 0 && !slices.Contains(c.exports, "default") && !slices.Equal(c.exports, workerExports) {
 		return c.exports
 	}
 	limits := engine.Limits{Code: functions.MostCode, Snapshot: 64 << 20, LoadDeadline: testTime}

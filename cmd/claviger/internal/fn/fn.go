@@ -29,7 +29,7 @@ import (
 // Command returns the group with all its commands.
 func Command(s *cli.Streams) *cobra.Command {
 	return cli.Group("fn", "Confidential functions: start a project, test it, deploy it, call it",
-		fnInitCommand(s), fnBuildCommand(s), fnTestCommand(s), fnHashCommand(s), fnDeployCommand(s), fnMoveCommand(s), fnCallCommand(s), fnResultCommand(s),
+		fnInitCommand(s), fnBuildCommand(s), fnTestCommand(s), fnHashCommand(s), fnDeployCommand(s), fnMoveCommand(s), fnCallCommand(s), fnFetchCommand(s), fnResultCommand(s),
 		fnKeyCommand(s), fnSecretCommand(s), fnListCommand(s), fnLogsCommand(s), fnDeleteCommand(s))
 }
 
@@ -50,6 +50,7 @@ type fnProject struct {
 	Host    string `yaml:"host"`    // URL of the function host; not trusted
 
 	fnSettings `yaml:",inline"`
+	fnWorker   `yaml:",inline"`
 
 	written string         // Host, as the file has it
 	reread  *config.Reread // set where releases up to 9879491 have read another name

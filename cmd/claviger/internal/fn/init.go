@@ -1,6 +1,7 @@
 package fn
 
 import (
+	"cmp"
 	"crypto/ed25519"
 	"crypto/rand"
 	"encoding/hex"
@@ -32,7 +33,7 @@ var namesFirmware = regexp.MustCompile(`(^| )(TD|SNP):`)
 
 func fnInitCommand(s *cli.Streams) *cobra.Command {
 	p := newProject{}
-	var typescript bool
+	var typescript, worker bool
 	cmd := &cobra.Command{
 		Use: "init DIR", Short: "Start a project: a password manager to change into your own",
 		Long: `Creates DIR with project.yaml, index.js (a small password manager) with tests, a fresh owner key and a .gitignore that keeps
@@ -61,6 +62,9 @@ other constraint, the projects of a host in a VM end with the provider's next fi
 				}
 				p.code = "entry: src/index.ts              # exported functions can be called"
 			}
+			if worker {
+				p.asWorker()
+			}
 			return fnInit(s, args[0], p)
 		},
 	}
@@ -68,6 +72,8 @@ other constraint, the projects of a host in a VM end with the provider's next fi
 	cmd.Flags().StringVar(&p.host, "host", DefaultHost, "`URL` of the function host")
 	cmd.Flags().StringVar(&p.data, "data", functions.DataProject, "`who` can read what functions store: project, code or sealed")
 	cmd.Flags().BoolVar(&typescript, "typescript", false, "begin in TypeScript, with packages from npm if you like")
+	cmd.Flags().BoolVar(&worker, "worker", false, "begin with a worker, which answers HTTP requests as Hono apps do")
+	cmd.MarkFlagsMutuallyExclusive("typescript", "worker")
 	return cmd
 }
 
@@ -98,6 +104,7 @@ type newProject struct {
 	runtime, host, data string
 	code                string // the line of project.yaml that names it
 	files               []files.New
+	first               string // the first call, with %s for the flags, if the code is no password manager
 }
 
 func fnInit(s *cli.Streams, dir string, p newProject) error {
@@ -147,6 +154,6 @@ host: %s       # carries sealed messages; not trusted
 		dir, sim := shellWord(dir), simFlag(s)
 		fmt.Fprintf(w, "  claviger fn test --dir %s\n", dir)
 		fmt.Fprintf(w, "  claviger fn deploy --dir %s%s\n", dir, sim)
-		fmt.Fprintf(w, "  claviger fn call --dir %s%s add 'my long token' example.org ada hunter2\n", dir, sim)
+		fmt.Fprintf(w, "  claviger fn "+cmp.Or(p.first, "call%s add 'my long token' example.org ada hunter2")+"\n", " --dir "+dir+sim)
 	})
 }

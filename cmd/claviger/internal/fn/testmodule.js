@@ -11,6 +11,15 @@ export async function call(name, ...args) {
 	throw Object.assign(new Error(error.message), { name: error.name || 'CallError', code: error.code, stack });
 }
 
+// request sends a request to a worker as client.fetch() does, and returns its Response.
+export async function request(input, init) {
+	const r = new Request(typeof input === 'string' ? new URL(input, 'http://localhost') : input, init);
+	const body = btoa(Array.from(await r.bytes(), (b) => String.fromCharCode(b)).join(''));
+	const answer = await call('fetch', { worker: 1, method: r.method, url: r.url, headers: [...r.headers], body });
+	if (answer?.worker !== 1) throw new TypeError("the project is no worker: write 'worker: true' into project.yaml");
+	return new Response(answer.body === undefined ? null : Uint8Array.from(atob(answer.body), (c) => c.charCodeAt(0)), answer);
+}
+
 const show = (v) => v instanceof Error ? String(v) : JSON.stringify(v) ?? String(v);
 
 function same(a, b) {

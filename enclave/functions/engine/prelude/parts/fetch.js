@@ -340,4 +340,6 @@ const fetch = async (input, init = {}) => {
 	};
 	return answer({ ...head, type: 'basic' }, empty ? null : { next, stop });
 };
-return { fetch, Headers, Request, Response };
+// streamIn gives the stream of a response, or null if its bytes are all there.
+const streamIn = (response) => bodies.get(response)?.data === undefined ? response.body : null;
+return { fetch, Headers, Request, Response, streamIn };

@@ -57,6 +57,8 @@ declare const env: Readonly<Record<string, string | undefined>>;
 declare module 'claviger:test' {
 	/** Calls a function of the project as a caller does, in a transaction of its own. */
 	export function call<T = unknown>(name: string, ...args: unknown[]): Promise<T>;
+	/** Sends a request to a worker. */
+	export function request(input: string | URL | Request, init?: RequestInit): Promise<Response>;
 	/** Throws unless two values are the same, members and all. */
 	export function equal(got: unknown, want: unknown): void;
 	export function ok(value: unknown, message?: string): asserts value;

@@ -1,0 +1,25 @@
+// A worker's request and response, as the argument and the result of its function fetch.
+
+import { fromBase64, toBase64 } from './bytes.js';
+
+interface WorkerRequest { worker: 1; method: string; url: string; headers: [string, string][]; body: string }
+interface WorkerResponse { worker?: unknown; status: number; statusText: string; headers: [string, string][]; body?: string }
+
+/** Returns the argument for a request, and the request's signal. */
+export async function workerRequest(input: RequestInfo | URL, init?: RequestInit): Promise<[WorkerRequest, AbortSignal]> {
+	const request = new Request(typeof input === 'string' ? new URL(input, 'http://localhost') : input, init);
+	const body = new Uint8Array(await request.arrayBuffer()), headers = new Headers(request.headers);
+	// A browser drops headers such as Cookie from a Request. This one is sealed, and goes to no server that trusts the browser.
+	new Headers(init?.headers).forEach((value, name) => { headers.set(name, value); });
+	if (body.length > 0) headers.set('content-length', String(body.length));
+	else headers.delete('content-length');
+	return [{ worker: 1, method: request.method, url: request.url.replace(/#.*/, ''), headers: [...headers], body: toBase64(body) }, request.signal];
+}
+
+export function workerResponse(result: unknown): Response {
+	const r = result as WorkerResponse | null;
+	if (r?.worker !== 1) throw new TypeError("the project has a function fetch, and is no worker; its owner writes 'worker: true' into project.yaml");
+	const response = new Response(r.body === undefined ? null : fromBase64(r.body), r);
+	// A browser drops Set-Cookie from a Response.
+	return Object.defineProperty(response, 'headers', { value: new Headers(r.headers) });
+}

@@ -1,0 +1,20 @@
+// Requests to the Hono app of integration/worker_test.go, in Node and in browsers.
+
+import { CallError, Client, type Options } from '../src/index.js';
+
+/** Returns what the worker has answered. */
+export async function run(options: Options): Promise<unknown[]> {
+	const client = new Client(options), headers = { authorization: 'Bearer hunter2', 'content-type': 'image/png' }, body = Uint8Array.of(0, 255, 195);
+	const stored = await client.fetch(new Request('https://shop.example/files/raw', { method: 'PUT', headers, body }));
+	const file = await client.fetch('/files/raw', { headers });
+	const form = new FormData();
+	form.set('user', 'adä');
+	const login = await client.fetch('/login', { method: 'POST', body: form }), cookies = login.headers.getSetCookie();
+	const me = await client.fetch('/me', { headers: { cookie: cookies.map((c) => c.split(';')[0]).join('; ') } });
+	const other = new Client({ ...options, deployment: { ...options.deployment, code_hash: '1'.repeat(64) } });
+	return [
+		stored.status, [...new Uint8Array(await file.arrayBuffer())], login.status, cookies.length, await me.text(), (await client.fetch('/files/raw')).status,
+		await other.fetch('/last').catch((e: unknown) => e instanceof CallError && e.code),
+		await client.fetch('/last', { signal: AbortSignal.abort('given up') }).catch((e: unknown) => e),
+	];
+}

@@ -1,0 +1,141 @@
+package fn
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/net/http/httpguts"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/internal/bundle"
+)
+
+// fetchFlags describe a request, with the letters of curl.
+type fetchFlags struct {
+	method, data  string
+	headers       []string
+	include, fail bool
+}
+
+func fnFetchCommand(s *cli.Streams) *cobra.Command {
+	var f fnFlags
+	var r fetchFlags
+	var seen fnSeen
+	var keyFile string
+	cmd := &cobra.Command{
+		Use: "fetch PATH", Short: "Send an HTTP request to a worker, end to end encrypted",
+		Long: `Seals a request as 'claviger fn call' does, and prints the body of the worker's response. The worker's log goes to standard error.
+
+Standard output has only what the worker has answered, and the exit code is then 0 for every status, unless you give --fail. A refusal
+of the runtime, or an exception that the worker does not catch, is an error. Redirects are not followed.`,
+		Example: `  claviger fn fetch --dir notes -X PUT -d 'two bottles' /milk
+  claviger fn fetch --dir notes -i /milk`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			req, err := r.request(s, args[0], cmd.Flags().Changed("data"))
+			if err != nil {
+				return err
+			}
+			ctx, cancel, err := f.cluster.Limited(cmd.Context())
+			if err != nil {
+				return err
+			}
+			defer cancel()
+			c, trace, err := f.caller(ctx, s, keyFile, &seen)
+			if err != nil {
+				return err
+			}
+			defer seen.keep(s, c)
+			response, err := c.Fetch(req.WithContext(ctx))
+			if err != nil {
+				return withOutcome(f.advise(s, seen.explain(failedCall(s, err, trace))), err)
+			}
+			return withOutcome(r.print(s, response, trace), nil)
+		},
+	}
+	f.register(s, cmd)
+	seen.register(cmd)
+	flags := cmd.Flags()
+	flags.StringVarP(&r.method, "request", "X", "", "the `method`; default GET, or POST with --data")
+	flags.StringVarP(&r.data, "data", "d", "", "the `body`; @FILE reads a file, and @- standard input. Its type is that of a form unless you give Content-Type")
+	flags.StringArrayVarP(&r.headers, "header", "H", nil, "a `header` such as 'Content-Type: application/json'; may be repeated")
+	flags.BoolVarP(&r.include, "include", "i", false, "print the status and the headers before the body")
+	flags.BoolVarP(&r.fail, "fail", "f", false, "end with an error, and print no response, if the status is 400 or above")
+	flags.StringVar(&keyFile, "key", "", "`file` with the key that the project's owner gave you, if its callers need one")
+	flags.BoolVar(&f.registered, "registered", false, "refuse a host that keeps the project without a register in the cluster: it could put back older data")
+	cli.MayBeEmpty(flags, "data")
+	return cmd
+}
+
+// request quotes no header in its errors, because headers carry passwords.
+func (r *fetchFlags) request(s *cli.Streams, path string, hasBody bool) (req *http.Request, err error) {
+	if !strings.HasPrefix(path, "/") {
+		return nil, cli.Usagef("the path begins with a slash, as in /notes; --host names the function host")
+	}
+	body, method := []byte(r.data), http.MethodGet
+	if file, found := strings.CutPrefix(r.data, "@"); found {
+		if body, err = s.ReadFile(file, functions.MostArgs); err != nil {
+			return nil, err
+		}
+	}
+	if hasBody {
+		method = http.MethodPost
+	}
+	if req, err = http.NewRequest(strings.ToUpper(cmp.Or(r.method, method)), "http://localhost"+path, bytes.NewReader(body)); err != nil {
+		return nil, &cli.UsageError{Err: err}
+	}
+	for i, line := range r.headers {
+		name, value, found := strings.Cut(line, ":")
+		if value = strings.TrimSpace(value); !found || !httpguts.ValidHeaderFieldName(name) || !httpguts.ValidHeaderFieldValue(value) {
+			return nil, cli.Usagef("header %d is not 'Name: value' on one line", i+1)
+		}
+		req.Header.Add(name, value)
+	}
+	if req.Host = req.Header.Get("Host"); hasBody && req.Header["Content-Type"] == nil {
+		req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+	}
+	return req, nil
+}
+
+func (r *fetchFlags) print(s *cli.Streams, response *client.Response, trace *bundle.Trace) error {
+	var logs []engine.LogLine
+	for _, line := range response.Logs {
+		logs = append(logs, engine.LogLine{Level: line.Level, Text: trace.Text(line.Text)})
+	}
+	body, _ := io.ReadAll(response.Body) // it is in memory
+	if !s.JSON {
+		printLogs(s.Err, logs, response.LogsTruncated)
+	}
+	if r.fail && response.StatusCode >= http.StatusBadRequest {
+		return fmt.Errorf("the worker has answered with status %d", response.StatusCode)
+	}
+	if s.JSON {
+		return s.PrintJSON(struct {
+			Status    int               `json:"status"`
+			Headers   http.Header       `json:"headers"`
+			Body      []byte            `json:"body_base64"`
+			Outcome   functions.Outcome `json:"outcome"`
+			Logs      []engine.LogLine  `json:"logs,omitempty"`
+			Truncated bool              `json:"logs_truncated,omitempty"`
+		}{response.StatusCode, response.Header, body, functions.OutcomeHappened, logs, response.LogsTruncated})
+	}
+	var head strings.Builder
+	if r.include {
+		fmt.Fprintf(&head, "%s %s\n", response.Proto, response.Status)
+		_ = response.Header.Write(&head) // a Builder does not fail
+		head.WriteString("\n")
+	}
+	if s.OutIsTerminal() { // a worker must not give orders to a terminal; files and pipes get the exact bytes
+		body = []byte(cli.Plain(string(body)))
+	}
+	_, err := s.Out.Write(append([]byte(cli.Plain(strings.ReplaceAll(head.String(), "\r\n", "\n"))), body...))
+	return err
+}

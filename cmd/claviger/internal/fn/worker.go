@@ -1,0 +1,100 @@
+package fn
+
+import (
+	"bytes"
+	_ "embed" // the first code of a worker
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/internal/bundle"
+)
+
+// fnWorker are the keys of project.yaml that make a worker. Earlier releases refuse both. So a released project is never taken for a
+// worker, even if it exports an object with a method fetch.
+type fnWorker struct {
+	Worker *bool                 `yaml:"worker"` // the code exports { fetch(request, env, ctx) } as default
+	Env    map[string]fnEnvValue `yaml:"env"`    // members of env; implies Worker
+}
+
+// workerExports are the functions that a worker can have.
+var workerExports = []string{"fetch", "scheduled"}
+
+// fnEnvValue is a member of env: a KV namespace, or a value.
+type fnEnvValue struct {
+	namespace bool
+	json      json.RawMessage
+}
+
+// UnmarshalYAML implements yaml.Unmarshaler.
+func (v *fnEnvValue) UnmarshalYAML(n *yaml.Node) error {
+	if v.namespace = n.Kind == yaml.ScalarNode && n.Style == 0 && n.Value == "kv"; v.namespace {
+		return nil
+	}
+	var out bytes.Buffer
+	if err := writeJSON(&out, n); err != nil {
+		return fmt.Errorf("line %d: env: want kv, or a value that JSON has", n.Line)
+	}
+	v.json = out.Bytes()
+	if number, err := strconv.ParseFloat(out.String(), 64); err == nil && strconv.FormatFloat(number, 'f', -1, 64) != n.Value {
+		return fmt.Errorf("line %d: env: %.40s would change as a number; put it in quotes", n.Line, n.Value)
+	}
+	return nil
+}
+
+// isWorker reports whether the project asks to be one.
+func (w *fnWorker) isWorker() bool { return w.Env != nil || w.Worker != nil && *w.Worker }
+
+// worker returns nil for a project of ordinary functions.
+func (w *fnWorker) worker() (*bundle.Worker, error) {
+	if !w.isWorker() {
+		return nil, nil
+	}
+	if w.Worker != nil && !*w.Worker {
+		return nil, cli.Usagef("%s: env is for workers, and this project has 'worker: false'; write the values into the code", projectFile)
+	}
+	out := &bundle.Worker{Values: map[string]json.RawMessage{}}
+	for _, name := range slices.Sorted(maps.Keys(w.Env)) {
+		switch v := w.Env[name]; {
+		case client.CheckSecret(name, nil) != nil:
+			return nil, cli.Usagef(`%s: env: %.40q is no name: use ASCII letters, digits and "_", and begin with no digit`, projectFile, name)
+		case v.namespace:
+			out.Namespaces = append(out.Namespaces, name)
+		case v.json == nil:
+			return nil, cli.Usagef(`%s: env: %s has no value; write "" for an empty text, or set it with 'claviger fn secret put'`, projectFile, name)
+		default:
+			out.Values[name] = v.json
+		}
+	}
+	return out, nil
+}
+
+// warnOfHono warns of a Hono app that is deployed as ordinary functions.
+func (w *fnWorker) warnOfHono(s *cli.Streams, r *bundle.Result) {
+	if !s.JSON && w.Worker == nil && w.Env == nil && slices.Contains(r.Exports, "default") && bytes.Contains(r.Map, []byte("node_modules/hono/")) {
+		fmt.Fprintf(s.Err, "warning: callers can call every method of the default export. For a Hono app, write 'worker: true' into %s; else 'worker: false'\n", projectFile)
+	}
+}
+
+var (
+	//go:embed worker/index.js
+	firstWorker string
+	//go:embed worker/index.test.js
+	firstWorkerTests string
+)
+
+// asWorker makes a new project a worker.
+func (p *newProject) asWorker() {
+	p.files = []files.New{{Name: "index.js", Content: firstWorker}, {Name: "index.test.js", Content: firstWorkerTests}}
+	p.code = `entry: index.js                  # JavaScript or TypeScript, with packages from npm if you like
+worker: true                     # its default export has fetch(request, env, ctx)
+env: {NOTES: kv, GREETING: hello} # part of the code hash; 'claviger fn secret put' adds secrets`
+	p.first = "fetch%s -X PUT -d 'two bottles' /milk"
+}

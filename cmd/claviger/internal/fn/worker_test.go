@@ -1,0 +1,172 @@
+package fn
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/internal/atlength"
+	"github.com/claviger/claviger/internal/simworld"
+)
+
+// buildProject builds code with these lines of project.yaml.
+func buildProject(t *testing.T, lines, code string) (*fnCode, error) {
+	t.Helper()
+	f := &fnFlags{dir: t.TempDir()}
+	clitest.Write(t, filepath.Join(f.dir, "index.js"), code)
+	clitest.Write(t, filepath.Join(f.dir, projectFile), fmt.Sprintf("project: p\nbundle: index.js\nhost: %s\nruntime: %q\n%s\n", DefaultHost, simworld.RuntimeImage.Constraint(), lines))
+	_, built, _, err := f.source(&cli.Streams{Err: io.Discard})
+	return built, err
+}
+
+// deployProject builds code and deploys it to a runtime in this process, which has the secrets TOKEN and GREETING.
+func deployProject(t *testing.T, lines, code string) (*functions.Client, error) {
+	t.Helper()
+	built, err := buildProject(t, lines, code)
+	if err != nil {
+		t.Fatal(err)
+	}
+	settings := functions.Settings{Limits: functions.Limits{Time: 3 * time.Second}}
+	local, err := startLocal(t.Context(), simworld.RuntimeImage.Constraint(), settings)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = local.close() })
+	local.secrets = map[string][]byte{"TOKEN": []byte("hunter2"), "GREETING": []byte("a secret")}
+	return local.deploy(t.Context(), "p", built.code, settings)
+}
+
+func fetchFrom(t *testing.T, c *functions.Client, method, path string, body []byte) (*client.Response, string, error) {
+	t.Helper()
+	req, err := http.NewRequestWithContext(t.Context(), method, path, bytes.NewReader(body))
+	if err != nil {
+		t.Fatal(err)
+	}
+	req.Header.Set("X-Raw", "é\xff")
+	r, err := c.Fetch(req)
+	if err != nil {
+		return r, "", err
+	}
+	raw, err := io.ReadAll(r.Body)
+	return r, string(raw), err
+}
+
+func TestWorker(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	c, err := deployProject(t, `env: {A: kv, B: kv, GREETING: hello, TEXT: "kv", N: 8080, LIST: [true, x]}`, clitest.Read(t, "testdata/worker.js"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Run("answers", func(t *testing.T) {
+		for _, step := range [][2]string{
+			{"/env", `["hello","hello","kv",8080,[true,"x"],"hunter2",true]`},
+			{"/url?a=b%20c", `http://localhost/url?a=b%20c`},
+			{"https://shop.example/url", `https://shop.example/url`},
+			{"/stream", `012`},
+			{"/later", `now`},
+			{"/get", `["later",null]`},
+			{"/types", `["{\"a\":1}",{"a":1},7,"{\"a\":1}",{"value":{"a":1},"metadata":{"m":1},"cacheStatus":null},null,[["t","{\"a\":1}"],["none",null]]]`},
+			{"/list", `[[["p/1",1,true],["p/é",2,true]],false,[["p/😀",3,true]],true]`},
+			{"/refused", `["TypeError","TypeError","RangeError","RangeError","TypeError","TypeError","RangeError",0]`},
+		} {
+			if _, got, err := fetchFrom(t, c, "GET", step[0], nil); err != nil || got != step[1] {
+				t.Errorf("%s: %s, %v", step[0], got, err)
+			}
+		}
+	})
+	t.Run("bytes and headers", func(t *testing.T) {
+		body := bytes.Repeat([]byte{0, 0xff, 0xc3, '\n'}, 190_000)
+		r, got, err := fetchFrom(t, c, "POST", "/echo", body)
+		if err != nil || got != string(body) {
+			t.Fatalf("%d bytes, %v", len(got), err)
+		}
+		if r.Status != "418 Tea" || r.Header.Get("X-Raw") != "é\xff" || !slices.Equal(r.Header["Set-Cookie"], []string{"a=1, b", "c=2"}) || r.Header["Content-Encoding"] != nil {
+			t.Errorf("%s %v", r.Status, r.Header)
+		}
+		if _, got, err := fetchFrom(t, c, "HEAD", "/url", nil); err != nil || got != "" {
+			t.Errorf("HEAD: %q, %v", got, err)
+		}
+		if _, _, err := fetchFrom(t, c, "POST", "/echo", make([]byte, 800_000)); !errors.Is(err, functions.ErrTooLarge) || functions.OutcomeOf(err) != functions.OutcomeNotHappened {
+			t.Errorf("a large body: %v", err)
+		}
+	})
+	t.Run("a failure is no response, and stores nothing", func(t *testing.T) {
+		for path, want := range map[string]string{
+			"/throw": "changed my mind", "/text": "must return a Response", "/never": "promise_never_settles", "/stalled": "promise_never_settles",
+			"/spin": "deadline_exceeded", "/endless": "limits.result", "/large": "limits.result",
+		} {
+			if r, _, err := fetchFrom(t, c, "DELETE", path, nil); r != nil || !errors.As(err, new(*functions.CallError)) || !strings.Contains(err.Error(), want) {
+				t.Errorf("%s: %v, %v", path, r, err)
+			}
+		}
+		if _, got, err := fetchFrom(t, c, "GET", "/get", nil); err != nil || got != `["later",null]` {
+			t.Errorf("afterwards: %s, %v", got, err)
+		}
+	})
+	t.Run("only fetch and scheduled can be called", func(t *testing.T) {
+		for function, want := range map[string]string{"helper": "function_not_found", "named": "function_not_found", "fetch": "client.fetch()", "scheduled": "<nil>"} {
+			if _, err := c.Call(t.Context(), function, []byte("[]")); !strings.Contains(fmt.Sprint(err), want) {
+				t.Errorf("%s: %v", function, err)
+			}
+		}
+		if _, got, err := fetchFrom(t, c, "GET", "/get", nil); err != nil || got != `["later","scheduled"]` {
+			t.Errorf("after scheduled: %s, %v", got, err)
+		}
+	})
+}
+
+func TestAnObjectWithFetchIsNoWorker(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	c, err := deployProject(t, "", `export default { fetch: (text) => new Response(text), other: () => 1 }`)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for function, want := range map[string]string{"fetch": `"body":"abcd"`, "other": "1"} {
+		if r, err := c.Call(t.Context(), function, []byte(`["abcd"]`)); err != nil || !strings.Contains(string(r.Value), want) {
+			t.Errorf("%s: %s, %v", function, r.Value, err)
+		}
+	}
+	if r, _, err := fetchFrom(t, c, "GET", "/", nil); r != nil || !strings.Contains(fmt.Sprint(err), "worker: true") {
+		t.Errorf("a request: %v, %v", r, err)
+	}
+	if _, err := deployProject(t, "worker: true", `export default { other() {} }`); !strings.Contains(fmt.Sprint(err), "method fetch") {
+		t.Errorf("a worker without fetch: %v", err)
+	}
+}
+
+func TestEnvIsPartOfTheCode(t *testing.T) {
+	t.Parallel()
+	const code = `export default { fetch() {} }`
+	hashes := map[functions.CodeHash]bool{}
+	for _, lines := range []string{"", "worker: true", "env: {}", "env: {A: kv, B: x}", "env: {B: x, A: kv}", "env: {A: 'kv', B: x}", "env: {A: kv, B: y}"} {
+		built, err := buildProject(t, lines, code)
+		if err != nil {
+			t.Fatal(err)
+		}
+		hashes[functions.HashCode(built.code)] = true
+	}
+	if len(hashes) != 5 {
+		t.Errorf("%d code hashes for five meanings", len(hashes))
+	}
+	for lines, want := range map[string]string{
+		"env: {A: }": "has no value", "env: {a-b: x}": "is no name", "env: {V: 1.10}": "in quotes", "env: {ID: 12345678901234567890}": "in quotes",
+		"env: {A: x}\nworker: false": "env is for workers", "env: [A]": "env", "env: {A: x, A: y}": "A",
+	} {
+		if _, err := buildProject(t, lines, code); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: %v", lines, err)
+		}
+	}
+}

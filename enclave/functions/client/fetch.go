@@ -1,0 +1,120 @@
+package client
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
+)
+
+// Response is a worker's own response, with its log. Its Body is in memory.
+type Response struct {
+	*http.Response
+	Logs          []LogLine
+	LogsTruncated bool
+}
+
+// workerMessage is the argument and the result of a worker's function fetch. In headers, a code point up to U+00FF stands for one byte,
+// as in the Fetch Standard.
+type workerMessage struct {
+	Worker     int         `json:"worker"` // 1. It tells a response from the result of an ordinary function that is called fetch.
+	Method     string      `json:"method,omitempty"`
+	URL        string      `json:"url,omitempty"`
+	Status     int         `json:"status,omitempty"`
+	StatusText string      `json:"statusText,omitempty"`
+	Headers    [][2]string `json:"headers,omitempty"`
+	Body       []byte      `json:"body,omitempty"`
+}
+
+// Fetch sends a request to a project that is a worker, as one sealed call under the request's context. It closes the request's body.
+//
+// The URL says only what the worker sees, and can be a path alone; the worker then sees http://localhost. Fetch follows no redirects, and
+// decompresses nothing. Bodies travel as Base64, so they can have three quarters of the project's limits for arguments and results.
+//
+// Every Response is the worker's own, also one with status 500. A refusal of the runtime and an uncaught exception are errors, as for Call.
+func (c *Client) Fetch(req *http.Request) (*Response, error) {
+	args, err := workerArguments(req, min(cmp.Or(c.Target.Arguments, MaxArgs), MostArgs))
+	if err != nil {
+		return nil, wire.NotSent(err)
+	}
+	result, err := c.Call(req.Context(), "fetch", args)
+	if err != nil {
+		return nil, err
+	}
+	var m workerMessage
+	if json.Unmarshal(result.Value, &m) != nil || m.Worker != 1 || m.Status < 200 || m.Status > 599 {
+		return nil, fmt.Errorf("%w: the project has a function fetch, and is no worker; its owner writes 'worker: true' into project.yaml", ErrResult)
+	}
+	return &Response{m.response(req), result.Logs, result.LogsTruncated}, nil
+}
+
+// Fetch is Client.Fetch.
+func (p *Project) Fetch(req *http.Request) (*Response, error) { return p.Client.Fetch(req) }
+
+// workerArguments encodes a request, for a project that takes so many bytes of arguments.
+func workerArguments(req *http.Request, limit int64) (_ []byte, err error) {
+	m := workerMessage{Worker: 1, Method: cmp.Or(req.Method, http.MethodGet)}
+	most := limit / 4 * 3
+	if req.Body != nil {
+		defer req.Body.Close()
+		if m.Body, err = io.ReadAll(io.LimitReader(req.Body, most+1)); err != nil {
+			return nil, fmt.Errorf("functions: reading the request's body: %w", err)
+		}
+	}
+	switch {
+	case req.URL == nil:
+		return nil, fmt.Errorf("%w: the request has no URL", ErrFormat)
+	case int64(len(m.Body)) > most:
+		return nil, fmt.Errorf("%w: the request's body has more than %d bytes; send it in parts, or raise limits.arguments in the project's settings", ErrTooLarge, most)
+	case len(m.Body) > 0 && (m.Method == http.MethodGet || m.Method == http.MethodHead):
+		return nil, fmt.Errorf("%w: a request with the method %s has no body", ErrFormat, m.Method)
+	}
+	m.URL = cmp.Or(req.URL.Scheme, "http") + "://" + cmp.Or(req.Host, req.URL.Host, "localhost") + "/" + strings.TrimPrefix(req.URL.RequestURI(), "/")
+	for _, name := range slices.Sorted(maps.Keys(req.Header)) {
+		for _, value := range req.Header[name] {
+			if !strings.EqualFold(name, "Content-Length") {
+				m.Headers = append(m.Headers, [2]string{name, fromLatin1(value)})
+			}
+		}
+	}
+	if len(m.Body) > 0 {
+		m.Headers = append(m.Headers, [2]string{"Content-Length", strconv.Itoa(len(m.Body))})
+	}
+	return json.Marshal([]workerMessage{m})
+}
+
+func (m *workerMessage) response(req *http.Request) *http.Response {
+	r := &http.Response{
+		StatusCode: m.Status, Status: strings.TrimSpace(fmt.Sprint(m.Status, " ", cmp.Or(toLatin1(m.StatusText), http.StatusText(m.Status)))),
+		Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1, Header: http.Header{},
+		Body: io.NopCloser(bytes.NewReader(m.Body)), ContentLength: int64(len(m.Body)), Request: req,
+	}
+	for _, field := range m.Headers {
+		r.Header.Add(field[0], toLatin1(field[1]))
+	}
+	return r
+}
+
+func fromLatin1(raw string) string {
+	runes := make([]rune, len(raw))
+	for i := range runes {
+		runes[i] = rune(raw[i])
+	}
+	return string(runes)
+}
+
+func toLatin1(text string) string {
+	raw := make([]byte, 0, len(text))
+	for _, r := range text {
+		raw = append(raw, byte(r))
+	}
+	return string(raw)
+}
