@@ -67,11 +67,20 @@ func hostFunction(r wazero.Runtime, name importName) api.GoModuleFunction {
 	return f
 }
 
-// MemoryModule returns a WebAssembly module that consists of one memory with the given initial number of pages.
+// MemoryModule returns a WebAssembly module that has one memory with the given initial number of pages.
+//
+// The module also has an empty start function. So wazero's compiler ends an enclave without an executable heap when the engine
+// starts, and not later, at a tenant's first module.
 func MemoryModule(pages uint32) []byte {
-	const memorySection = 5
-	memories := binary.AppendUvarint([]byte{1, 0}, uint64(pages)) // one memory, without a maximum
-	return append(append([]byte("\x00asm\x01\x00\x00\x00"), memorySection, byte(len(memories))), memories...)
+	const types, functions, memories, start, code = 1, 3, 5, 8, 10 // section ids
+	module := []byte("\x00asm\x01\x00\x00\x00")
+	section := func(id byte, body ...byte) { module = append(append(module, id, byte(len(body))), body...) }
+	section(types, 1, 0x60, 0, 0) // () → ()
+	section(functions, 1, 0)
+	section(memories, binary.AppendUvarint([]byte{1, 0}, uint64(pages))...) // without a maximum
+	section(start, 0)
+	section(code, 1, 2, 0, 0x0b) // no locals, no instructions
+	return module
 }
 
 // Instantiate returns a translated instance that lives in a new instance of [MemoryModule]. Closing the result closes both.

@@ -7,7 +7,7 @@
 // Without the tag, [Linked] is false and no generated file is needed.
 //
 // A translated instance is an api.Module of wazero, so the engine has one set of host functions, snapshots and limits. wazero still
-// owns the instance's memory, in a module that has nothing else: see [MemoryModule].
+// owns the instance's memory, in a module of its own: see [MemoryModule].
 //
 // # Guarantees
 //

@@ -11,7 +11,7 @@ import (
 
 // instance is a translated module with its state. One goroutine uses it at a time. The generated bindings add a method for each import.
 type instance struct {
-	api.Module // has the memory, and no functions or globals
+	api.Module // has the memory, and no exports
 	host       []api.GoModuleFunction
 	ctx        context.Context // of the running call
 
