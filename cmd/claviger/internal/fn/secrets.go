@@ -59,6 +59,9 @@ code that you deploy later. A value has up to 64 KiB, and is kept byte for byte.
 			for _, oddity := range oddities(values[name]) {
 				out.Notes = append(out.Notes, name+" "+oddity)
 			}
+			if _, pinned := o.project.Env[name]; pinned {
+				out.Notes = append(out.Notes, name+" is hidden by env in "+projectFile+"; remove it there, and deploy")
+			}
 		}
 		return out.print(s, o, "put")
 	})
@@ -200,17 +203,33 @@ func (m *move) secrets(ctx context.Context) error {
 	for _, pair := range pairs {
 		values[string(pair[0])] = pair[1]
 	}
-	err = m.in(ctx, func(ctx context.Context) error {
-		if len(values) > 0 {
-			return m.new.PutSecrets(ctx, m.owner, m.project.Project, values)
-		}
-		return nil
-	})
+	err = m.in(ctx, func(ctx context.Context) error { return m.replaceSecrets(ctx, values) })
 	if errors.Is(err, functions.ErrOutdated) {
+		if len(values) == 0 {
+			return nil
+		}
 		err = fmt.Errorf("the project has secrets, and this function host cannot keep them: %w", err)
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", redact.URL(m.project.Host), err)
 	}
 	return nil
+}
+
+// replaceSecrets also deletes the secrets that the new host has from an earlier stay of the project. The owner has deleted them since.
+func (m *move) replaceSecrets(ctx context.Context, values map[string][]byte) error {
+	there, err := m.new.Secrets(ctx, m.owner, m.project.Project)
+	var deleted []string
+	for _, secret := range there {
+		if _, kept := values[secret.Name]; !kept {
+			deleted = append(deleted, secret.Name)
+		}
+	}
+	if len(deleted) > 0 {
+		err = m.new.DeleteSecrets(ctx, m.owner, m.project.Project, deleted...)
+	}
+	if err != nil || len(values) == 0 {
+		return err
+	}
+	return m.new.PutSecrets(ctx, m.owner, m.project.Project, values)
 }

@@ -60,7 +60,15 @@ export async function both() { equal(env.A, 'hunter2'); equal(await call('all'),
 	expect(0, all, "call", "all")
 	file(projectFile, strings.Replace(clitest.Read(t, filepath.Join(f.dir, "pw", projectFile)), from.URL, to.URL, 1))
 	f.fn(0, "move", "--from", from.URL)
-	f.stop(from)
 	expect(0, all, "call", "all")
+
+	f.fn(0, "secret", "delete", "ODD", "RAW")
+	file(projectFile, strings.Replace(clitest.Read(t, filepath.Join(f.dir, "pw", projectFile)), to.URL, from.URL, 1))
+	f.fn(0, "move", "--from", to.URL)
+	expect(0, `^"A:string:7"\n`, "call", "all") // the first host still had the deleted ones
+
+	file(projectFile, clitest.Read(t, filepath.Join(f.dir, "pw", projectFile))+"env: {A: pinned}\n")
+	expect(0, `A is hidden by env`, "secret", "put", "--env-file", dotenv)
+	f.stop(from)
 	f.stop(to)
 }
