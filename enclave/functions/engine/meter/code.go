@@ -158,7 +158,10 @@ func (w *rewriter) enter(out []byte) []byte {
 	out = w.charge(out, 1)
 	out = appendU32(append(out, opGlobalGet), w.gDepth)
 	out = append(out, opI32Const, 1, opI32Add)
-	out = appendU32(append(out, opGlobalSet), w.gDepth)
+	return w.guardDepth(appendU32(append(out, opGlobalSet), w.gDepth))
+}
+
+func (w *rewriter) guardDepth(out []byte) []byte {
 	return w.guard(out, TrapDepth, func(out []byte) []byte {
 		out = appendU32(append(out, opGlobalGet), w.gDepth)
 		out = appendU32(append(out, opGlobalGet), w.gMaxDepth)

@@ -53,10 +53,16 @@ type Correction struct {
 	Old, New []byte // Old must occur exactly once in the functions of the module
 }
 
-// Rewrite instruments a module. It refuses, with ErrModule, what it does not fully understand.
-func Rewrite(wasm []byte) (*Result, error) { return RewriteCorrected(wasm, nil) }
+// Rewrite validates and instruments a build of the JavaScript engine. It refuses, with ErrModule, what it does not fully understand.
+// The module can call the added imports through its table. Use [RewriteForeign] for code of others.
+func Rewrite(wasm []byte) (*Result, error) {
+	if _, err := validated(wasm); err != nil {
+		return nil, err
+	}
+	return RewriteCorrected(wasm, nil)
+}
 
-// RewriteCorrected makes the corrections and instruments the result.
+// RewriteCorrected makes the corrections and instruments the result. It does not validate, so the input must be a pinned module.
 func RewriteCorrected(wasm []byte, corrections []Correction) (*Result, error) {
 	m, err := parseModule(wasm)
 	if err != nil {

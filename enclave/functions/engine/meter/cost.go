@@ -1,0 +1,3 @@
+package meter
+
+func (m *foreign) checkCost() error { return nil }
