@@ -184,7 +184,7 @@ var house = map[string]rule{
 	"enclave/seal":                       {may: []string{"enclave/internal/stream", "enclave", "enclave/secret", "attest", "policy", "kds/api"}},
 	"enclave/persist/persisttest":        {may: []string{"enclave/persist"}},
 	"enclave/functions":                  {may: []string{"enclave/functions/client", "enclave/functions/egress", "enclave/functions/engine", "enclave/functions/internal/catalog", "enclave/functions/internal/keyring", "enclave/functions/internal/newest", "enclave/functions/internal/pause", "enclave/functions/internal/project", "enclave/functions/internal/records", "enclave/functions/internal/site", "enclave/functions/internal/status", "enclave/functions/internal/wire", "enclave/mail", "enclave/persist", "enclave/secret", "internal/backup", "internal/keylife", "internal/stores", "kds/api"}},
-	"enclave/functions/engine":           {may: []string{"enclave/functions/internal/engineapi", "enclave/functions/engine/internal/aot", "enclave/functions/engine/internal/jsmodule", "enclave/functions/engine/locale", "enclave/functions/engine/meter", "enclave/functions/engine/pattern", "enclave/functions/engine/webcrypto", "enclave/functions/engine/weburl", "enclave/internal/turns"}},
+	"enclave/functions/engine":           {may: []string{"enclave/functions/internal/engineapi", "enclave/functions/internal/wasi", "enclave/functions/engine/internal/aot", "enclave/functions/engine/internal/jsmodule", "enclave/functions/engine/locale", "enclave/functions/engine/meter", "enclave/functions/engine/pattern", "enclave/functions/engine/webcrypto", "enclave/functions/engine/weburl", "enclave/internal/turns"}},
 	"enclave/functions/engine/locale":    {},
 	"enclave/functions/engine/meter":     {},
 	"enclave/functions/engine/pattern":   {},
@@ -199,6 +199,7 @@ var house = map[string]rule{
 	"enclave/functions/engine/internal/jsmodule":     {may: []string{"enclave/functions/engine/meter"}},
 
 	"enclave/functions/internal/engineapi": {pure: true},
+	"enclave/functions/internal/wasi":      {},
 	"enclave/functions/internal/callers":   {may: []string{"enclave/functions/internal/wire"}},
 	"enclave/functions/internal/catalog":   {may: []string{"enclave/functions/internal/keyring", "enclave/functions/internal/records", "enclave/functions/internal/wire", "enclave/persist", "internal/backup", "internal/keylife", "internal/stores"}},
 	"enclave/functions/internal/history":   {may: []string{"enclave/functions/internal/keyring", "enclave/functions/internal/wire", "enclave/persist"}},

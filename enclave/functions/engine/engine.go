@@ -110,6 +110,8 @@ type Engine struct {
 	cpu         *cpu
 	spaces      spaces
 	pool        pool
+	modules     moduleCache
+	keptDir     string          // Config.Code
 	life        context.Context // ended by Close
 	end         context.CancelFunc
 	closeOnce   sync.Once
@@ -124,6 +126,7 @@ func New(ctx context.Context, cfg Config) (*Engine, error) {
 	}
 	limits := cfg.Limits
 	e := &Engine{mode: cfg.Mode, pool: pool{max: cfg.Idle, budget: cfg.Budget}, limits: limits, cpu: newCPU(), spaces: spaces{most: cfg.Large}, permits: make(chan struct{}, cfg.Concurrency), large: turns.NewUrgentShares[*share](cfg.Large)}
+	e.keptDir = cfg.Code
 	e.life, e.end = context.WithCancel(context.Background())
 	var rc wazero.RuntimeConfig
 	switch cfg.Mode {
@@ -183,6 +186,8 @@ func (e *Engine) Close(ctx context.Context) error {
 		}
 		e.calls.Lock()
 		defer e.calls.Unlock()
+		for e.pool.trim(ctx) { // modules have runtimes of their own
+		}
 		err = e.free(ctx)
 		e.spaces.close()
 	})

@@ -88,6 +88,9 @@ func (e *Engine) ImageID(b Bundle) (id [32]byte, err error) {
 
 // Image returns the program's evaluated snapshot for [Engine.LoadImage].
 func (p *Program) Image() ([]byte, error) {
+	if _, script := p.code.(javaScript); !script {
+		return nil, fmt.Errorf("%w: a module has none", ErrImage)
+	}
 	base := p.engine.base
 	if p.snap.sp != base.sp || p.snap.stackLow != base.stackLow || p.snap.env != base.env {
 		return nil, fmt.Errorf("%w: the program is not at rest", ErrImage)
@@ -143,7 +146,7 @@ func (e *Engine) LoadImage(b Bundle, image []byte) (*Program, error) {
 	}
 	snap := *e.base
 	snap.runs, snap.pages, snap.maxPages = runs, h.Pages, uint32(limits.Memory/pageSize)
-	p := &Program{engine: e, snap: &snap, limits: limits, binding: h.Binding, exports: h.Exports, anew: h.Anew, past: b.past()}
+	p := &Program{engine: e, code: javaScript{}, snap: &snap, limits: limits, binding: h.Binding, exports: h.Exports, anew: h.Anew, past: b.past()}
 	for _, l := range h.Logs {
 		p.logs = append(p.logs, LogLine{Level: l[0], Text: l[1]})
 	}

@@ -86,6 +86,7 @@ type instance struct {
 	engine *Engine
 	mod    api.Module
 	mem    api.Memory
+	guest  *guest // nil for JavaScript
 	// A wazero function keeps its own native stack and must not be entered twice, so host functions that call back into
 	// the engine have a second set. A third level cannot occur: those calls never run script code. Each is made on first use,
 	// since most calls need few of them.

@@ -36,7 +36,11 @@ func (e *Engine) withMemory(ctx context.Context) context.Context {
 	if !e.linear() {
 		return ctx
 	}
-	return experimental.WithMemoryAllocator(ctx, experimental.MemoryAllocatorFunc(e.spaces.take))
+	// All spaces have one size, whatever maximum a module declares, because any instance may get a kept one.
+	take := func(initial, _ uint64) experimental.LinearMemory {
+		return e.spaces.take(initial, uint64(e.limits.Memory))
+	}
+	return experimental.WithMemoryAllocator(ctx, experimental.MemoryAllocatorFunc(take))
 }
 
 func (s *spaces) take(_, most uint64) experimental.LinearMemory {

@@ -11,7 +11,7 @@ import (
 // it: packages seed generators and make keys while they load, which a snapshot would repeat in every call.
 func (e *Engine) evaluate(ctx context.Context, st *state, b Bundle) (*Program, error) {
 	env := e.base.env
-	p := &Program{engine: e, binding: e.binding(&b, st.limits), limits: *st.limits, past: b.past()}
+	p := &Program{engine: e, code: javaScript{}, binding: e.binding(&b, st.limits), limits: *st.limits, past: b.past()}
 	f, err := st.compile(ctx, &env, b.Code)
 	if err != nil {
 		return nil, err
@@ -117,6 +117,11 @@ func (st *state) exported(ctx context.Context, env *environment, exports value) 
 	if err := json.Unmarshal(text, &names); err != nil {
 		return nil, ErrTrap
 	}
+	return sortedExports(names)
+}
+
+// sortedExports returns the names that can be called.
+func sortedExports(names []string) ([]string, error) {
 	names = slices.DeleteFunc(names, func(n string) bool { return !exportName.MatchString(n) })
 	slices.Sort(names)
 	switch {

@@ -9,11 +9,13 @@ import (
 	"slices"
 	"time"
 	"unicode/utf8"
+
+	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
 )
 
-// Bundle is the code of one deployment: one source text, an ES module or a script that assigns the global cclexports.
+// Bundle is the code of one deployment: an ES module, a script that assigns the global cclexports, or a WebAssembly module.
 type Bundle struct {
-	Code []byte // UTF-8
+	Code []byte // UTF-8, or WebAssembly that may be in gzip
 	// Limits of this program: a zero field takes the engine's, and none may exceed it. Code has no effect.
 	Limits Limits
 	// Lenient bundles were deployed when the engine passed over what it does not know, and owners had no reason to write them otherwise.
@@ -29,15 +31,39 @@ type Bundle struct {
 
 // Program is a bundle that was evaluated once: a snapshot from which every call starts. It is safe for concurrent use.
 type Program struct {
-	engine  *Engine
-	snap    *snapshot
-	binding [32]byte // of its image
-	limits  Limits
-	exports []string
-	logs    []LogLine
-	share   share
-	anew    value // the compiled bundle, if each call evaluates it; else 0
-	past    past
+	engine   *Engine
+	code     runnable
+	codeSize int // bytes of compiled code that the program pays for
+	snap     *snapshot
+	binding  [32]byte // of its image
+	limits   Limits
+	exports  []string
+	logs     []LogLine
+	share    share
+	anew     value // the compiled bundle, if each call evaluates it; else 0
+	past     past
+}
+
+// runnable is the part of a program that depends on its language.
+type runnable interface {
+	instantiate(ctx context.Context, e *Engine) (*instance, error)
+	// reset makes an instance equal to the snapshot. An instance for which that fails is closed.
+	reset(p *Program, in *instance) error
+	run(ctx context.Context, p *Program, st *state, function string, args []byte) ([]byte, error)
+}
+
+// javaScript implements runnable for a script.
+type javaScript struct{}
+
+func (javaScript) instantiate(ctx context.Context, e *Engine) (*instance, error) {
+	return e.newInstance(ctx)
+}
+
+func (javaScript) reset(p *Program, in *instance) error { return in.restore(p.snap) }
+
+func (javaScript) run(ctx context.Context, p *Program, st *state, function string, args []byte) (out []byte, err error) {
+	p.engine.runScript(func() { out, err = st.call(ctx, p.snap.env, p.anew, function, args) })
+	return out, err
 }
 
 // past says what a bundle finds as it was in earlier releases. The numbers are known to prelude/start.js.
@@ -73,6 +99,9 @@ var moduleSyntax = regexp.MustCompile(`(?m)^\s*(export|import)\b`)
 func (e *Engine) Load(ctx context.Context, b Bundle) (*Program, error) {
 	if len(b.Code) > e.limits.Code {
 		return nil, tooLarge("the bundle has", len(b.Code), e.limits.Code, "bundle")
+	}
+	if engineapi.IsModule(b.Code) {
+		return e.loadWasm(ctx, b)
 	}
 	if !utf8.Valid(b.Code) {
 		return nil, &ScriptError{Name: "SyntaxError", Message: "the bundle is not valid UTF-8"}
@@ -140,8 +169,8 @@ func (p *Program) Exports() []string { return slices.Clone(p.exports) }
 // Logs returns what the bundle logged while it was evaluated.
 func (p *Program) Logs() []LogLine { return slices.Clone(p.logs) }
 
-// Size is the number of bytes that the program's snapshot occupies.
-func (p *Program) Size() int { return p.snap.size() }
+// Size is the number of bytes that the program's snapshot and compiled module occupy.
+func (p *Program) Size() int { return p.snap.size() + p.codeSize }
 
 // Limits returns the limits of the program's calls.
 func (p *Program) Limits() Limits { return p.limits }
@@ -186,8 +215,7 @@ func (p *Program) Call(ctx context.Context, function string, args []byte, host H
 	st, runCtx, cancel := newState(ctx, in, host, &p.limits, p.limits.Deadline)
 	defer cancel()
 	st.place, st.turn, st.past = at, turn, p.past
-	var out []byte
-	p.engine.runScript(func() { out, err = st.call(runCtx, p.snap.env, p.anew, function, args) })
+	out, err := p.code.run(runCtx, p, st, function, args)
 	err = withLimit(p.limits, err, p.limits.Deadline, false)
 	st.out.end()
 	st.codecs.end()
@@ -333,11 +361,11 @@ func (p *Program) take(ctx context.Context, at *place) (*instance, error) {
 
 // start makes an instance that is equal to the snapshot, as idle ones already are.
 func (p *Program) start(ctx context.Context) (*instance, error) {
-	in, err := p.engine.newInstance(ctx)
+	in, err := p.code.instantiate(ctx, p.engine)
 	if err != nil {
 		return nil, err
 	}
-	if err := in.restore(p.snap); err != nil {
+	if err := p.code.reset(p, in); err != nil {
 		in.close(ctx)
 		return nil, err
 	}
@@ -347,7 +375,7 @@ func (p *Program) start(ctx context.Context) (*instance, error) {
 // keep recycles an instance after a clean call, or ends it. Either way nothing of the call is left in memory. A call may
 // have been deep on the native stacks.
 func (p *Program) keep(ctx context.Context, in *instance, deep bool) {
-	if in.mem.Size() <= p.snap.pages*pageSize+small && !p.engine.closing() && in.restore(p.snap) == nil {
+	if in.mem.Size() <= p.snap.pages*pageSize+small && !p.engine.closing() && p.code.reset(p, in) == nil {
 		in.grown = in.grown || deep
 		if in.grown && !p.engine.pool.budget.room(in.size()) {
 			in.shedStacks()

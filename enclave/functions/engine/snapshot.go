@@ -49,6 +49,14 @@ func (in *instance) takeSnapshot(env environment, maxPages uint32, limit int) (*
 	s := &snapshot{pages: pages, maxPages: maxPages, sp: uint32(in.sp.Get()), stackLow: in.bottom(), env: env}
 	clear(view[s.stackLow-redZone : s.sp-redZone])
 	wipeFree(view, s.stackLow-redZone-blockOverhead)
+	var err error
+	if s.runs, err = copyNonZero(view, limit); err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+func copyNonZero(view []byte, limit int) (runs []run, err error) {
 	total := 0
 	for at, end := range nonZero(view) {
 		total += end - at
@@ -57,9 +65,9 @@ func (in *instance) takeSnapshot(env environment, maxPages uint32, limit int) (*
 		return nil, overLimit(ErrSnapshot, ": it has %d bytes, and the limit is %s", total, amount(limit))
 	}
 	for at, end := range nonZero(view) {
-		s.runs = append(s.runs, run{at: uint32(at), data: bytes.Clone(view[at:end])})
+		runs = append(runs, run{at: uint32(at), data: bytes.Clone(view[at:end])})
 	}
-	return s, nil
+	return runs, nil
 }
 
 // wipeFree zeroes the blocks that the module's allocator, dlmalloc, has free from one block upwards. They keep what was in them, such as
@@ -124,21 +132,30 @@ func (in *instance) restore(s *snapshot) error {
 	if reached := uint32(in.stackLow.Get()); reached > s.stackLow {
 		rest = gap{s.stackLow - redZone, min(low, reached) - redZone}
 	}
+	writeRuns(view, s.runs, rest)
+	in.sp.Set(uint64(s.sp))
+	in.setStack(s.stackLow, low)
+	in.resetMeter(s)
+	return nil
+}
+
+// writeRuns writes the runs, and zeroes all other memory outside the gap.
+func writeRuns(view []byte, runs []run, rest gap) {
 	at := uint32(0)
-	for _, r := range s.runs {
+	for _, r := range runs {
 		rest.clear(view, at, r.at)
 		at = r.at + uint32(copy(view[r.at:], r.data))
 	}
 	rest.clear(view, at, uint32(len(view)))
-	in.sp.Set(uint64(s.sp))
-	in.setStack(s.stackLow, low)
+}
+
+func (in *instance) resetMeter(s *snapshot) {
 	in.pages.Set(uint64(s.pages))
 	in.maxPages.Set(uint64(min(s.maxPages, s.pages+small/pageSize)))
 	in.depth.Set(0)
 	in.maxDepth.Set(shallow)
 	in.denied.Set(0)
 	in.fuel.Set(0)
-	return nil
 }
 
 // gap is memory that is left as it is; none if its end is before its start.

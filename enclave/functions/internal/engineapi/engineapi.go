@@ -2,6 +2,7 @@
 package engineapi
 
 import (
+	"bytes"
 	"errors"
 	"regexp"
 	"strconv"
@@ -17,6 +18,17 @@ var (
 	ErrArguments  = errors.New("engine: the arguments are not a JSON array")
 	ErrUnsettled  = errors.New("engine: the function's promise never settles: nothing is left that could settle it")
 )
+
+// A bundle that begins with one of these is a WebAssembly module. No source text does.
+const WasmMagic, GzipMagic = "\x00asm", "\x1f\x8b"
+
+// MaxModule is the most bytes of a module, once it is unpacked.
+const MaxModule = 16 << 20
+
+// IsModule reports whether a bundle is a WebAssembly module, plain or in gzip.
+func IsModule(code []byte) bool {
+	return bytes.HasPrefix(code, []byte(WasmMagic)) || bytes.HasPrefix(code, []byte(GzipMagic))
+}
 
 // LogLine is one line that the script wrote.
 type LogLine struct {

@@ -1,0 +1,239 @@
+package engine
+
+import (
+	"bytes"
+	"compress/gzip"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"weak"
+
+	"github.com/claviger/claviger/enclave/functions/engine/meter"
+	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
+	"github.com/claviger/claviger/enclave/functions/internal/wasi"
+	"github.com/tetratelabs/wazero"
+	"github.com/tetratelabs/wazero/api"
+)
+
+// module is a tenant's WebAssembly, metered and compiled. It has a runtime of its own, because a runtime never forgets the types that it
+// has seen. The garbage collector frees both, with the machine code, when no program is left.
+type module struct {
+	meter.Module // without Wasm
+	runtime      wazero.Runtime
+	compiled     wazero.CompiledModule
+	size         int  // bytes that it keeps, by estimate; 0 if the host pays for it
+	catches      bool // it imports last_error, and so handles refusals itself
+}
+
+// moduleCache shares compiled modules between programs.
+type moduleCache struct {
+	mu        sync.Mutex
+	compiled  map[[32]byte]weak.Pointer[module]
+	compiling chan struct{} // has one place
+}
+
+func (c *moduleCache) find(hash [32]byte) (*module, chan struct{}) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.compiled == nil {
+		c.compiled, c.compiling = map[[32]byte]weak.Pointer[module]{}, make(chan struct{}, 1)
+	}
+	return c.compiled[hash].Value(), c.compiling
+}
+
+func (c *moduleCache) add(hash [32]byte, m *module) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	maps.DeleteFunc(c.compiled, func(_ [32]byte, p weak.Pointer[module]) bool { return p.Value() == nil })
+	c.compiled[hash] = weak.Make(m)
+}
+
+// compileModule returns the compiled form of a module, which may be in gzip. One module compiles at a time, on one goroutine, and the
+// meter bounds that work. A module of the host's own is not counted in Program.Size, and its machine code is kept in Config.Code.
+func (e *Engine) compileModule(ctx context.Context, code []byte, hosts bool) (*module, error) {
+	hash := sha256.Sum256(code)
+	m, compiling := e.modules.find(hash)
+	if m != nil {
+		return m, nil
+	}
+	select {
+	case compiling <- struct{}{}:
+		defer func() { <-compiling }()
+	case <-e.life.Done():
+		return nil, ErrClosed
+	case <-ctx.Done():
+		return nil, fmt.Errorf("%w: other modules were compiling: %w", ErrDeadline, ctx.Err())
+	}
+	if m, _ = e.modules.find(hash); m != nil {
+		return m, nil
+	}
+	m, err := e.newModule(context.WithoutCancel(ctx), code, hosts)
+	if err == nil {
+		e.modules.add(hash, m)
+	}
+	return m, err
+}
+
+func badModule(name, format string, args ...any) error {
+	return &ScriptError{Name: name, Message: clip(fmt.Sprintf(format, args...), maxErrorMessage)}
+}
+
+func unpack(code []byte) ([]byte, error) {
+	if !bytes.HasPrefix(code, []byte(engineapi.GzipMagic)) {
+		return code, nil
+	}
+	r, err := gzip.NewReader(bytes.NewReader(code))
+	if err == nil {
+		code, err = io.ReadAll(io.LimitReader(r, engineapi.MaxModule+1))
+	}
+	if err != nil {
+		return nil, badModule("CompileError", "the module's gzip is damaged: %v", err)
+	}
+	return code, nil
+}
+
+// compiledPerByte is what a compiled module keeps for each byte of its metered form: machine code, and wazero's copy of the module.
+var compiledPerByte = map[Mode]int{Compiler: 4, Interpreter: 32}
+
+func (e *Engine) newModule(ctx context.Context, code []byte, hosts bool) (m *module, err error) {
+	defer func() {
+		if recover() != nil { // a fault of wazero's must end only this load
+			m, err = nil, badModule("CompileError", "the compiler failed on this module")
+		}
+	}()
+	if code, err = unpack(code); err != nil {
+		return nil, err
+	}
+	if len(code) > engineapi.MaxModule {
+		return nil, overLimit(ErrTooLarge, ": a module has at most %s; strip its debug information", amount(engineapi.MaxModule))
+	}
+	metered, err := meter.RewriteForeign(code)
+	if err != nil {
+		return nil, badModule("CompileError", "the module is refused%s", strings.TrimPrefix(err.Error(), meter.ErrModule.Error()))
+	}
+	m = &module{Module: *metered, size: compiledPerByte[e.mode] * len(metered.Wasm)}
+	m.Wasm = nil
+	rc := wazero.NewRuntimeConfigInterpreter()
+	if e.mode == Compiler {
+		rc = wazero.NewRuntimeConfigCompiler()
+	}
+	if hosts {
+		m.size = 0
+	}
+	var k *kept
+	if hosts && e.mode == Compiler && e.keptDir != "" {
+		if k, err = openKept(e.keptDir, metered.Wasm); err == nil {
+			rc = rc.WithCompilationCache(k.cache)
+			defer func() { _ = k.drop() }() // unless it was kept
+		}
+	}
+	if int(m.MemoryMin) > e.limits.Memory/pageSize {
+		return nil, m.startsTooLarge(e.limits)
+	}
+	m.runtime = wazero.NewRuntimeWithConfig(ctx, rc.WithDebugInfoEnabled(false).WithMemoryLimitPages(uint32(e.limits.Memory/pageSize)))
+	if err := m.link(ctx); err != nil {
+		return nil, err
+	}
+	if m.compiled, err = m.runtime.CompileModule(ctx, metered.Wasm); err != nil {
+		return nil, badModule("CompileError", "the module does not compile: %v", err)
+	}
+	if k != nil {
+		k.keep()
+	}
+	return m, nil
+}
+
+func (m *module) startsTooLarge(l Limits) error {
+	return overLimit(ErrMemory, " of %s: the module starts with %s; raise limits.memory in the project's settings", amount(l.Memory), amount(int(m.MemoryMin)*pageSize))
+}
+
+// hostFunction is an import that the host offers. Its types have i for an i32, and I for an i64.
+type hostFunction struct {
+	params, results string
+	run             func(g *guest, stack []uint64)
+}
+
+func valueTypes(letters string) (types []api.ValueType) {
+	for _, l := range letters {
+		types = append(types, map[rune]api.ValueType{'i': api.ValueTypeI32, 'I': api.ValueTypeI64}[l])
+	}
+	return types
+}
+
+func findImport(module, name string) (f hostFunction, found bool) {
+	switch module {
+	case "extism:host/env":
+		f, found = extismImports[name]
+	case "extism:host/user":
+		f, found = userImports[name]
+	case wasi.Module:
+		var w wasi.Function
+		w, found = wasi.Functions[name]
+		if f = (hostFunction{w.Params, "i", wasiImport(w)}); name == "proc_exit" {
+			f.results = ""
+		}
+	}
+	return f, found
+}
+
+// link provides the functions that the module imports, and no others.
+func (m *module) link(ctx context.Context) error {
+	metering := m.runtime.NewHostModuleBuilder(meter.ModuleName)
+	metering.NewFunctionBuilder().WithGoModuleFunction(api.GoModuleFunc(refuel), nil, nil).Export(meter.ImportRefuel)
+	metering.NewFunctionBuilder().WithGoModuleFunction(api.GoModuleFunc(trap), valueTypes("i"), nil).Export(meter.ImportTrap)
+	builders := map[string]wazero.HostModuleBuilder{meter.ModuleName: metering}
+	for _, wanted := range m.Imports {
+		f, found := findImport(wanted.Module, wanted.Name)
+		if !found {
+			return badModule("LinkError", "the module imports %.100q from %.100q, which the function host does not have", wanted.Name, wanted.Module)
+		}
+		params, results := valueTypes(f.params), valueTypes(f.results)
+		if !slices.Equal(params, wanted.Params) || !slices.Equal(results, wanted.Results) {
+			names := strings.NewReplacer("i", " i32", "I", " i64")
+			return badModule("LinkError", "the module imports %q with a wrong type; declare it as (param%s) (result%s)", wanted.Name, names.Replace(f.params), names.Replace(f.results))
+		}
+		if builders[wanted.Module] == nil {
+			builders[wanted.Module] = m.runtime.NewHostModuleBuilder(wanted.Module)
+		}
+		run := func(ctx context.Context, stack []uint64) { f.run(stateOf(ctx).in.guest, stack) }
+		builders[wanted.Module].NewFunctionBuilder().WithGoFunction(api.GoFunc(run), params, results).Export(wanted.Name)
+		m.catches = m.catches || wanted.Name == "last_error"
+	}
+	var errs []error
+	for _, b := range builders {
+		_, err := b.Instantiate(ctx)
+		errs = append(errs, err)
+	}
+	return errors.Join(errs...)
+}
+
+// callable reports whether the module exports a function of this name as Extism has them: () → i32, or without a result.
+func (m *module) callable(name string) bool {
+	return slices.ContainsFunc(m.Exports, func(f meter.Function) bool {
+		return f.Name == name && len(f.Params) == 0 && (len(f.Results) == 0 || slices.Equal(f.Results, valueTypes("i")))
+	})
+}
+
+// instantiate makes an instance in which nothing has run.
+func (m *module) instantiate(ctx context.Context, e *Engine) (*instance, error) {
+	mod, err := m.runtime.InstantiateModule(e.withMemory(ctx), m.compiled, wazero.NewModuleConfig().WithName("").WithStartFunctions())
+	if err != nil {
+		return nil, badModule("LinkError", "the module does not start: %v", err)
+	}
+	global := func(name string) api.MutableGlobal { return mod.ExportedGlobal(name).(api.MutableGlobal) } // the meter exports them
+	in := &instance{
+		engine: e, mod: mod, mem: mod.Memory(), guest: &guest{module: m, functions: map[string]api.Function{}},
+		fuel: global(meter.GlobalFuel), depth: global(meter.GlobalDepth), maxDepth: global(meter.GlobalMaxDepth),
+		pages: global(meter.GlobalPages), maxPages: global(meter.GlobalMaxPages), denied: global(meter.GlobalDenied),
+	}
+	for _, name := range m.Globals {
+		in.guest.globals = append(in.guest.globals, global(name))
+	}
+	return in, nil
+}
