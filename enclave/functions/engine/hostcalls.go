@@ -81,6 +81,8 @@ type hostCall struct {
 	bad  bool  // an argument was missing, of another type, or out of bounds
 	exc  value // the engine's own exception, pending
 
+	operands *operands // of a module; nil for a script
+
 	op    int32
 	cause string // why the operation is refused, for the script's exception
 }
@@ -95,18 +97,24 @@ func dispatchHost(ctx context.Context, _ api.Module, stack []uint64) {
 	leave := st.enterHost()
 	defer leave()
 	c := &hostCall{st: st, ctx: ctx, in: st.in, js: stack[0], argc: uint32(stack[2]), argv: uint32(stack[3])}
-	op := c.integer(0)
+	stack[0] = c.perform()
+}
+
+// perform runs the operation that the first argument names.
+func (c *hostCall) perform() (v value) {
+	st, op := c.st, c.integer(0)
 	c.op = op
 	if waiting := st.turn != nil && waits[op]; waiting {
 		st.turn.pause()
 		st.place.stored = st.place.stored || op >= opKVGet && op <= opKVList || op == opKVRelease || op == opKVEntries
-		stack[0] = c.run(op)
+		v = c.run(op)
 		st.turn.resume()
 	} else {
-		stack[0] = c.run(op)
+		v = c.run(op)
 	}
 	st.check() // the host may have taken its time
 	st.next()
+	return v
 }
 
 // waits are the operations in which a call may wait for others.
@@ -213,6 +221,9 @@ func (c *hostCall) failed(err error) value {
 }
 
 func (c *hostCall) arg(i uint32) value {
+	if c.operands != nil {
+		return c.operands.arg(i)
+	}
 	if i >= c.argc || c.argc > 64 {
 		c.bad = true
 		return jsUndefined
@@ -242,6 +253,10 @@ func (c *hostCall) text(i uint32, max int) (text []byte) {
 
 // withText lets use see a string argument of at most max bytes as UTF-8, and its address.
 func (c *hostCall) withText(i uint32, max int, use func(p uint32, b []byte)) {
+	if c.operands != nil {
+		use(0, c.operand(i, max))
+		return
+	}
 	v := c.arg(i)
 	if c.bad || tagOf(v) != tagString && tagOf(v) != tagStringRope {
 		c.bad = true
@@ -287,6 +302,9 @@ func (c *hostCall) bytes(i uint32, max int) []byte {
 
 // array is bytes with their address.
 func (c *hostCall) array(i uint32, max int) (uint32, []byte) {
+	if c.operands != nil {
+		return 0, c.operand(i, max)
+	}
 	v := c.arg(i)
 	if c.bad || tagOf(v) != tagObject || uint32(c.in.reenter(c.ctx, fnTypedArrayType, v)) != uint8Array {
 		c.bad = true
@@ -319,6 +337,9 @@ func (c *hostCall) array(i uint32, max int) (uint32, []byte) {
 func (c *hostCall) give(b []byte) value { return c.make(fnNewUint8ArrayCopy, b) }
 
 func (c *hostCall) make(fn export, b []byte) value {
+	if c.operands != nil {
+		return c.operands.give(b)
+	}
 	p := uint32(c.in.reenter(c.ctx, fnMalloc, uint64(len(b)+1)))
 	if p == 0 {
 		// Let the engine raise its own out-of-memory exception, by asking for what it cannot have either.

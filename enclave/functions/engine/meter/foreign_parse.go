@@ -302,10 +302,10 @@ func (m *foreign) parseData(r *reader) {
 
 // body is a function's code, with the measures that decide how long it compiles.
 type body struct {
-	locals, code                   []byte
-	variables                      int // parameters and locals
-	instructions, calls            int
-	blocks, loops, branches, depth int // depth is the deepest nesting of blocks
+	locals, code            []byte
+	variables               int // parameters and locals
+	instructions, calls     int
+	blocks, loops, branches int
 }
 
 func (m *foreign) parseCode(r *reader) {
@@ -347,7 +347,7 @@ func (m *foreign) parseBody(r *reader, params int) (b body) {
 			fallthrough
 		case opBlock, opIf:
 			depth++
-			b.blocks, b.depth = b.blocks+1, max(b.depth, depth)
+			b.blocks++
 		case opEnd:
 			depth--
 		case opCall, opCallInd:
