@@ -71,7 +71,6 @@ of the runtime, or an exception that the worker does not catch, is an error. Red
 	flags.BoolVarP(&r.fail, "fail", "f", false, "end with an error, and print no response, if the status is 400 or above")
 	flags.StringVar(&keyFile, "key", "", "`file` with the key that the project's owner gave you, if its callers need one")
 	flags.BoolVar(&f.registered, "registered", false, "refuse a host that keeps the project without a register in the cluster: it could put back older data")
-	cli.MayBeEmpty(flags, "data")
 	return cmd
 }
 
