@@ -10,6 +10,9 @@
 //	p, err := e.Load(ctx, engine.Bundle{Code: source})
 //	res, err := p.Call(ctx, "greet", []byte(`["Ada"]`), host)
 //
+// A bundle may also be a WebAssembly module with Extism's interface; docs/webassembly.md describes it. Modules share the operations,
+// limits and scheduling of scripts. Their code is in the files module*.go.
+//
 // # Exports
 //
 // An ES module's exported functions (and those of an object exported as default), or the functions of the global

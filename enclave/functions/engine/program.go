@@ -97,11 +97,11 @@ var moduleSyntax = regexp.MustCompile(`(?m)^\s*(export|import)\b`)
 // the snapshot holds nothing that a later call must not share. A bundle that draws random numbers meanwhile is evaluated again for
 // each call. Its errors are those of Call and ErrNoExports.
 func (e *Engine) Load(ctx context.Context, b Bundle) (*Program, error) {
+	if engineapi.IsModule(b.Code) { // it has a limit of its own
+		return e.loadWasm(ctx, b)
+	}
 	if len(b.Code) > e.limits.Code {
 		return nil, tooLarge("the bundle has", len(b.Code), e.limits.Code, "bundle")
-	}
-	if engineapi.IsModule(b.Code) {
-		return e.loadWasm(ctx, b)
 	}
 	if !utf8.Valid(b.Code) {
 		return nil, &ScriptError{Name: "SyntaxError", Message: "the bundle is not valid UTF-8"}

@@ -85,7 +85,7 @@ type fnCode struct {
 }
 
 // codeName matches names of source files. A project that somebody else has written could otherwise name any file of whoever deploys it.
-var codeName = regexp.MustCompile(`(?i)\.([cm]?[jt]s|[jt]sx)$`)
+var codeName = regexp.MustCompile(`(?i)\.([cm]?[jt]s|[jt]sx|wasm)$`)
 
 // code returns the code of a project. A bundle without imports is the file as it stands, to the byte; everything else is built.
 func (f *fnFlags) code(s *cli.Streams, p *fnProject) (*fnCode, error) {
@@ -102,6 +102,9 @@ func (f *fnFlags) code(s *cli.Streams, p *fnProject) (*fnCode, error) {
 	name := cli.Below(f.dir, p.Bundle)
 	if real, yes := files.Outside(f.dir, name); yes && name != "-" && !codeName.MatchString(real) {
 		return nil, cli.Usagef("%s: bundle: %s is outside of the project's folder, and not called like code, as app.js is: copy it into the project if it shall be sent", file, real)
+	}
+	if isModuleFile(name) {
+		return p.moduleCode(s, name)
 	}
 	code, err := s.ReadFile(name, p.mostCode())
 	if errors.Is(err, cli.ErrTooLarge) {

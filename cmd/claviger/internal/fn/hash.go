@@ -19,6 +19,13 @@ guide says how to compute it without this command.`,
 		Example: "  claviger fn hash --dir passwords\n  claviger fn hash dist/bundle.js",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
+			if len(args) == 1 && isModuleFile(args[0]) {
+				code, err := readModule(s, args[0])
+				if err != nil {
+					return err
+				}
+				return fnHash(s, code)
+			}
 			if len(args) == 1 {
 				code, err := s.ReadFile(args[0], functions.MostCode)
 				if err != nil {

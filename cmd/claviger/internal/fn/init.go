@@ -33,7 +33,7 @@ var namesFirmware = regexp.MustCompile(`(^| )(TD|SNP):`)
 
 func fnInitCommand(s *cli.Streams) *cobra.Command {
 	p := newProject{}
-	var typescript, worker bool
+	var typescript, worker, inGo, inRust bool
 	cmd := &cobra.Command{
 		Use: "init DIR", Short: "Start a project: a password manager to change into your own",
 		Long: `Creates DIR with project.yaml, index.js (a small password manager) with tests, a fresh owner key and a .gitignore that keeps
@@ -65,6 +65,11 @@ other constraint, the projects of a host in a VM end with the provider's next fi
 			if worker {
 				p.asWorker()
 			}
+			if inGo || inRust {
+				if err := p.asModule(inGo); err != nil {
+					return err
+				}
+			}
 			return fnInit(s, args[0], p)
 		},
 	}
@@ -73,7 +78,9 @@ other constraint, the projects of a host in a VM end with the provider's next fi
 	cmd.Flags().StringVar(&p.data, "data", functions.DataProject, "`who` can read what functions store: project, code or sealed")
 	cmd.Flags().BoolVar(&typescript, "typescript", false, "begin in TypeScript, with packages from npm if you like")
 	cmd.Flags().BoolVar(&worker, "worker", false, "begin with a worker, which answers HTTP requests as Hono apps do")
-	cmd.MarkFlagsMutuallyExclusive("typescript", "worker")
+	cmd.Flags().BoolVar(&inGo, "go", false, "begin in Go, compiled to WebAssembly")
+	cmd.Flags().BoolVar(&inRust, "rust", false, "begin in Rust, compiled to WebAssembly")
+	cmd.MarkFlagsMutuallyExclusive("go", "rust", "typescript", "worker")
 	return cmd
 }
 
@@ -104,6 +111,7 @@ type newProject struct {
 	runtime, host, data string
 	code                string // the line of project.yaml that names it
 	files               []files.New
+	build, ignored      string // the command that builds the code, if claviger does not, and its lines for .gitignore
 	first               string // the first call, with %s for the flags, if the code is no password manager
 }
 
@@ -133,7 +141,7 @@ runtime: "%s"
 host: %s       # carries sealed messages; not trusted
 `, name, p.code, "data: "+p.data, p.runtime, p.host)},
 		{Name: "owner.key", Content: hex.EncodeToString(owner.Seed()) + "\n", Secret: true},
-		{Name: files.Ignore, Content: "owner.key\n*.key\n.env\n" + seenFile + "\nbuild/\nnode_modules/\n"},
+		{Name: files.Ignore, Content: "owner.key\n*.key\n.env\n" + seenFile + "\nbuild/\nnode_modules/\n" + p.ignored},
 	}, p.files...)
 	if _, err := files.CreateAll(dir, list); errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("%w; name another folder, or move them away", err)
@@ -152,6 +160,9 @@ host: %s       # carries sealed messages; not trusted
 		fmt.Fprintf(w, "Wrote %s to %s. The owner's public key, for a function host that lists its owners:\n\n", strings.Join(written, ", "), dir)
 		fmt.Fprintf(w, "  %s\n\nNext:\n\n", out.Owner)
 		dir, sim := shellWord(dir), simFlag(s)
+		if p.build != "" {
+			fmt.Fprintf(w, "  (cd %s && %s)\n", dir, p.build)
+		}
 		fmt.Fprintf(w, "  claviger fn test --dir %s\n", dir)
 		fmt.Fprintf(w, "  claviger fn deploy --dir %s%s\n", dir, sim)
 		fmt.Fprintf(w, "  claviger fn "+cmp.Or(p.first, "call%s add 'my long token' example.org ada hunter2")+"\n", " --dir "+dir+sim)

@@ -1,6 +1,6 @@
 // Package meter, for Claviger's own daemons, rewrites a WebAssembly module so that whatever runs inside it is interruptible, metered and unable to
-// overrun its own stack. The input is a trusted, pinned module (the JavaScript engine); the code of tenants is data
-// inside it. The result is ordinary WebAssembly: the same guarantees hold in wazero's compiler and interpreter.
+// overrun its own stack. [RewriteCorrected] is for the pinned JavaScript engine, and [RewriteForeign] for the modules of tenants.
+// The result is ordinary WebAssembly: the same guarantees hold in wazero's compiler and interpreter.
 //
 // The pass adds:
 //
@@ -19,7 +19,14 @@
 //   - Two function imports in the function table, so that C code can call the host through a function pointer, and a
 //     function that tells the size of a block of memory.
 //
-// Spec: WebAssembly Core Specification 2.0, §5 (binary format). Opcodes outside MVP, sign extension, saturating
-// conversion and bulk memory are refused, as is everything that could keep state outside memory and the listed globals
+// Spec: WebAssembly Core Specification 2.0, §5 (binary format). In the JavaScript engine, opcodes outside MVP, sign extension,
+// saturating conversion and bulk memory are refused, as is everything that could keep state outside memory and the listed globals
 // (table writes, passive segments).
+//
+// # Foreign modules
+//
+// A foreign module may use all of WebAssembly 2.0 but SIMD. Its shape is bounded first, then it is validated, and only then rewritten.
+// The order matters, because the pass's globals and functions would make an invalid index valid. It gets neither table slots nor a
+// guard on its stack in linear memory: an overflow there harms only the module. Fuel is also charged by the length of straight code,
+// and depth by the size of a function. Tables get a maximum, and the start function becomes an export.
 package meter

@@ -127,6 +127,9 @@ func (c *imageCache) keep(program Program, b engine.Bundle, took time.Duration) 
 		return
 	}
 	image, err := from.Image()
+	if errors.Is(err, engine.ErrImage) { // a module has none
+		return
+	}
 	if err == nil {
 		err = c.writeFile(b, image)
 		c.share(b, image)

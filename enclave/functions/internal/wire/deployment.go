@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
 	"github.com/claviger/claviger/internal/framing"
 )
 
@@ -50,12 +51,13 @@ func SignDeploymentWith(owner crypto.Signer, project, runtime string, code []byt
 	if !ok {
 		return Deployment{}, fmt.Errorf("%w: the owner's key is not Ed25519", ErrFormat)
 	}
+	settings.webAssembly = engineapi.IsModule(code)
 	signed, err := settings.Encode()
 	if err != nil {
 		return Deployment{}, err
 	}
 	d := Deployment{Project: project, Owner: pub, Runtime: runtime, CodeHash: HashCode(code), Sequence: sequence, Settings: signed}
-	if err := d.checkSizes(code, WithDefaults(settings.Limits)); err != nil {
+	if err := d.checkSizes(code, settings.Limits); err != nil {
 		return Deployment{}, err
 	}
 	if err := settings.checkFor(d.CodeHash); err != nil {
@@ -73,7 +75,10 @@ func SignDeploymentWith(owner crypto.Signer, project, runtime string, code []byt
 }
 
 func (d *Deployment) checkSizes(code []byte, l Limits) error {
-	switch {
+	if l.Bundle == 0 && engineapi.IsModule(code) { // a module has its language's library in it
+		l.Bundle = MostCode
+	}
+	switch l = WithDefaults(l); {
 	case len(code) == 0 || int64(len(code)) > l.Bundle:
 		return fmt.Errorf("%w: a bundle of this project has 1 to %d bytes, not %d; raise limits.bundle in the project's settings", ErrTooLarge, l.Bundle, len(code))
 	case len(d.Runtime) == 0 || len(d.Runtime) > MaxRuntime:
@@ -125,7 +130,7 @@ func VerifyDeployment(d *Deployment, project ProjectID, runtime string, code []b
 	if errors.Is(err, errSetting) {
 		return Refuse(CodeOutdated, "%v; ask who runs the function host to update it", err)
 	}
-	if err = errors.Join(err, s.checkFor(d.CodeHash), d.checkSizes(code, WithDefaults(s.Limits))); err != nil {
+	if err = errors.Join(err, s.checkFor(d.CodeHash), d.checkSizes(code, s.Limits)); err != nil {
 		return Refuse(CodeBadBundle, "%v", err)
 	}
 	return nil

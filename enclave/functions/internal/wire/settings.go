@@ -35,6 +35,9 @@ type Settings struct {
 	Schedules []Schedule
 	// Callers lists the allowed callers. If it is empty, everybody may call.
 	Callers []Caller
+
+	// webAssembly is signed with every module. Hosts that do not know modules then refuse the deployment as too new, also a stored one.
+	webAssembly bool
 }
 
 // LogsOwner is a value of Settings.Logs.
@@ -59,6 +62,8 @@ type settingsDocument struct {
 	Logs      string             `json:"logs,omitempty"`
 	Schedules []scheduleDocument `json:"schedules,omitempty"`
 	Callers   []callerDocument   `json:"callers,omitempty"`
+
+	WebAssembly bool `json:"webassembly,omitempty"`
 }
 
 // Encode returns the bytes that are signed: none for the zero Settings.
@@ -72,7 +77,7 @@ func (s Settings) Encode() ([]byte, error) {
 	}
 	doc := settingsDocument{
 		Data: s.Data, Continues: versions(s.Continues), Discards: versions(s.Discards), Fetch: list.Strings(), Limits: s.Limits.document(),
-		Logs: s.Logs, Schedules: scheduleDocuments(s.Schedules), Callers: callerDocuments(s.Callers),
+		Logs: s.Logs, Schedules: scheduleDocuments(s.Schedules), Callers: callerDocuments(s.Callers), WebAssembly: s.webAssembly,
 	}
 	slices.Sort(doc.Fetch)
 	doc.Fetch = slices.Compact(doc.Fetch)
@@ -146,7 +151,7 @@ func ParseSettings(raw []byte) (Settings, error) {
 		}
 		return Settings{}, fmt.Errorf("%w: the settings: %w", ErrFormat, err)
 	}
-	s := Settings{Data: doc.Data, Fetch: doc.Fetch, Limits: doc.Limits.limits(), Logs: doc.Logs}
+	s := Settings{Data: doc.Data, Fetch: doc.Fetch, Limits: doc.Limits.limits(), Logs: doc.Logs, webAssembly: doc.WebAssembly}
 	for _, d := range doc.Schedules {
 		s.Schedules = append(s.Schedules, d.schedule())
 	}

@@ -1,0 +1,75 @@
+package fn
+
+import (
+	"bytes"
+	"crypto/rand"
+	"io"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/internal/atlength"
+	"github.com/claviger/claviger/internal/simworld"
+)
+
+// newModuleProject starts a project, builds it, and runs its tests.
+func newModuleProject(t *testing.T, inGo bool) {
+	var said bytes.Buffer
+	s, f := &cli.Streams{Out: &said, Err: &said}, &fnFlags{dir: filepath.Join(t.TempDir(), "visits")}
+	p := newProject{runtime: simworld.RuntimeImage.Constraint(), host: DefaultHost, data: functions.DataProject}
+	if err := p.asModule(inGo); err != nil {
+		t.Fatal(err)
+	}
+	if err := fnInit(s, f.dir, p); err != nil || !strings.Contains(said.String(), "sh build.sh") {
+		t.Fatalf("%v\n%s", err, &said)
+	}
+	if err := fnTest(t.Context(), s, f, false); err == nil || !strings.Contains(err.Error(), "Build the module first") {
+		t.Errorf("before the build: %v", err)
+	}
+	if out, err := exec.Command("sh", filepath.Join(f.dir, "build.sh")).CombinedOutput(); err != nil || bytes.Contains(out, []byte("warning")) {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	if err := fnTest(t.Context(), s, f, false); err != nil || !strings.Contains(said.String(), "visitsAreCounted") {
+		t.Fatalf("%v\n%s", err, &said)
+	}
+}
+
+func TestInitGo(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	newModuleProject(t, true)
+}
+
+func TestInitRust(t *testing.T) {
+	atlength.Release(t)
+	t.Parallel()
+	dir, _ := exec.Command("rustc", "--print", "target-libdir", "--target", "wasm32-unknown-unknown").Output()
+	if std, _ := filepath.Glob(filepath.Join(strings.TrimSpace(string(dir)), "libstd-*")); len(std) == 0 {
+		t.Skip("Rust has no target wasm32-unknown-unknown")
+	}
+	newModuleProject(t, false)
+}
+
+func TestReadModule(t *testing.T) {
+	t.Parallel()
+	const header = "\x00asm\x01\x00\x00\x00"
+	noise := make([]byte, functions.MostCode)
+	_, _ = rand.Read(noise)
+	for name, tc := range map[string]struct{ content, begins, fails string }{
+		"small":     {content: header, begins: header},
+		"large":     {content: header + strings.Repeat("x", 4<<20), begins: "\x1f\x8b"},
+		"too large": {content: header + string(noise), fails: "Strip it"},
+		"text":      {content: "(module)", fails: "no WebAssembly module"},
+	} {
+		file := filepath.Join(t.TempDir(), "plugin.wasm")
+		clitest.Write(t, file, tc.content)
+		code, err := readModule(&cli.Streams{Err: io.Discard}, file)
+		if (err != nil) != (tc.fails != "") || err != nil && !strings.Contains(err.Error(), tc.fails) || !bytes.HasPrefix(code, []byte(tc.begins)) {
+			t.Errorf("%s: %.8q, %v", name, code, err)
+		}
+	}
+}

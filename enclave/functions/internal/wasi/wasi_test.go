@@ -1,0 +1,94 @@
+package wasi
+
+import (
+	"testing"
+	"time"
+
+	"github.com/tetratelabs/wazero"
+	"github.com/tetratelabs/wazero/api"
+	standard "github.com/tetratelabs/wazero/imports/wasi_snapshot_preview1"
+)
+
+type quietSystem struct{}
+
+func (quietSystem) Now() time.Time       { return time.Unix(1, 0) }
+func (quietSystem) Sleep(time.Duration)  {}
+func (quietSystem) Random([]byte)        {}
+func (quietSystem) Print(uint32, []byte) {}
+func (quietSystem) Exit(uint32)          {}
+
+func newProcess(t testing.TB) Process {
+	files, err := NewFiles(map[string][]byte{"lib/a": []byte("old")}, map[string][]byte{"lib/a": []byte("hello")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return NewProcess(Config{Files: files, Args: []string{"a"}, Env: []string{"A=b"}})
+}
+
+func TestAllFunctionsHaveTheStandardTypes(t *testing.T) {
+	r := wazero.NewRuntimeWithConfig(t.Context(), wazero.NewRuntimeConfigInterpreter())
+	defer r.Close(t.Context())
+	m, err := standard.NewBuilder(r).Compile(t.Context())
+	if err != nil || len(m.ExportedFunctions()) != len(Functions) {
+		t.Fatalf("%d functions, %v", len(Functions), err)
+	}
+	for name, f := range m.ExportedFunctions() {
+		want := ""
+		for _, p := range f.ParamTypes() {
+			want += map[api.ValueType]string{api.ValueTypeI32: "i", api.ValueTypeI64: "I"}[p]
+		}
+		if got, ok := Functions[name]; !ok || got.Params != want {
+			t.Errorf("%s has %q, want %q", name, got.Params, want)
+		}
+	}
+}
+
+func TestFiles(t *testing.T) {
+	p, memory := newProcess(t), make([]byte, 512)
+	run := func(p *Process, name string, args ...uint64) errno {
+		return errno(Functions[name].Call(p, quietSystem{}, memory, args))
+	}
+	open := func(path string, flags uint64) errno {
+		return run(&p, "path_open", rootFD, 0, 100, uint64(copy(memory[100:], path)), flags, 0, 0, 0, 0)
+	}
+	for path, want := range map[string]errno{"../lib/a": errNoent, "etc/passwd": errNoent, "lib/../../lib/a": errNoent} {
+		if got := open(path, 0); got != want {
+			t.Errorf("%s: %d", path, got)
+		}
+	}
+	if got := open("new", 1); got != errRofs {
+		t.Errorf("creating a file: %d", got)
+	}
+	if got := open("lib/./a", 0); got != success {
+		t.Fatal(got)
+	}
+	fd, snapshot := uint64(memory[0]), p.Clone()
+	le.PutUint64(memory[8:], 3<<32|200) // three bytes at 200
+	for i, want := range []string{"hel", "lo", "", "hel"} {
+		if i == 3 {
+			p = snapshot
+		}
+		if run(&p, "fd_read", fd, 8, 1, 0); string(memory[200:][:memory[0]]) != want {
+			t.Errorf("read %d: %q", i, memory[200:][:memory[0]])
+		}
+	}
+	for _, bad := range []map[string][]byte{{"../a": nil}, {"a": nil, "a/b": nil}, {".": nil}} {
+		if _, err := NewFiles(bad); err == nil {
+			t.Errorf("%v is accepted", bad)
+		}
+	}
+}
+
+// FuzzCall checks that no arguments make a function panic.
+func FuzzCall(f *testing.F) {
+	for _, v := range []uint64{0, 1, 3, 60, 1 << 31, 1<<32 - 1, 1<<64 - 1} {
+		f.Add(uint64(rootFD), v, v, v, make([]byte, 64))
+		f.Add(v, uint64(0), uint64(1), v, []byte("\xff\xff\xff\xff\xff\xff\xff\xff"))
+	}
+	f.Fuzz(func(t *testing.T, a, b, c, d uint64, memory []byte) {
+		for _, function := range Functions {
+			p := newProcess(t)
+			function.Call(&p, quietSystem{}, memory, []uint64{a, b, c, d, b, c, d, b, c})
+		}
+	})
+}
