@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/internal/atlength"
+	"github.com/claviger/claviger/internal/python/pythontest"
 )
 
 var (
@@ -79,5 +80,27 @@ kill $dev
 		if strings.Count(out, want) != 1 {
 			t.Errorf("the pages promise %q once:\n%s", want, out)
 		}
+	}
+}
+
+func TestHospitalsPage(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	interpreter, dir := pythontest.Folder(t), t.TempDir()
+	host := fmt.Sprintf("127.0.0.1:%d", freePorts(t)+301)
+	checkout, err := filepath.Abs("..")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Symlink(checkout, filepath.Join(dir, "claviger")); err != nil {
+		t.Fatal(err)
+	}
+	pages := shellOf(readPage(t, "docs/python.md")) + shellOf(readPage(t, "docs/examples/hospitals.md"))
+	out := runShell(t, dir, `mkdir first; cd first; export CLAVIGER_SIM=claviger-dev/world.json CLAVIGER_PYTHON='`+interpreter+`'
+claviger dev --functions `+host+` >dev.log & dev=$!
+until grep -q 'Interrupt to stop' dev.log; do kill -0 $dev; sleep 0.1; done
+`+strings.ReplaceAll(pages, " --python", " --python --host http://"+host)+"kill $dev\n")
+	if !regexp.MustCompile(`(?m)^0\.(5[5-9]|6[0-5]?)$`).MatchString(out) {
+		t.Errorf("the page promises a risk near 0.6:\n%s", out)
 	}
 }

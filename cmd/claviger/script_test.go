@@ -27,6 +27,8 @@ import (
 	"github.com/claviger/claviger/cmd/internal/simnode"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/internal/atlength"
+	"github.com/claviger/claviger/internal/python"
+	"github.com/claviger/claviger/internal/python/pythontest"
 )
 
 func TestMain(m *testing.M) {
@@ -57,7 +59,7 @@ func TestScripts(t *testing.T) {
 			"freeport": freePort, "await": awaitFile, "awaitport": awaitPort, "awaithost": awaitHost, "awaitout": awaitOut, "samekey": sameKey,
 			"makestore": makeStore, "damage": damage, "constraint": constraintOf, "strictly": strictly, "nodeof": nodeOf, "agematch": ageMatch, "guide": guide,
 			"simquote": simQuote, "sshkey": sshKey, "sshsign": sshSignFile, "jsonfield": jsonField, "tokennonce": tokenNonce, "jwtlib": jwtLibrary, "line": line, "today": today, "blank": blank,
-			"long": longTier,
+			"long": longTier, "python": withPython,
 		},
 		Condition: func(name string) (bool, error) {
 			if name != "cryptsetup" {
@@ -81,6 +83,11 @@ func cacheWithEngine(t *testing.T) string {
 		t.Log(err) // they compile it
 	}
 	return cache
+}
+
+// withPython is "python", which gives a script the interpreter, or skips it.
+func withPython(ts *testscript.TestScript, _ bool, _ []string) {
+	ts.Setenv(python.Variable, pythontest.Folder(ts.Value("t").(testing.TB)))
 }
 
 // longTier is "long", which puts a script into the long tier.

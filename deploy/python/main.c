@@ -21,7 +21,8 @@ block IMPORT("user", last_error)(void);
   X(function_name, , B) X(throw, BBB, I) X(ignore_random, I, I) X(caller, , B) X(schedule, , B)            \
   X(kv_get, B, B) X(kv_put, BB, I) X(kv_put_until, BBI, I) X(kv_delete, B, I) X(kv_list, BBI, B)           \
   X(kv_release, BB, I) X(project_key, , B) X(project_key_at, I, B) X(key_version, , I) X(code_key, , B)    \
-  X(fetch_start, BB, I) X(fetch_read, I, I) X(fetch_cancel, I, I) X(fetch_wait, I, I) X(fetch_result, , B)
+  X(fetch_start, BB, I) X(fetch_read, I, I) X(fetch_cancel, I, I) X(fetch_wait, I, I) X(fetch_result, , B) \
+  X(secret_names, , B)
 #define LOG_FUNCTIONS(X) X(log_debug, B, I) X(log_info, B, I) X(log_warn, B, I) X(log_error, B, I)
 
 #define PARAMETERS_ void

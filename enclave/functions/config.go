@@ -40,6 +40,9 @@ type Config struct {
 	KeyStatement json.RawMessage
 	// Runner runs the bundles.
 	Runner Runner
+	// Python lists folders with Python interpreters, called claviger-python*.tar.gz. The folders need no trust, because code names its
+	// interpreter by a hash. Only a project's first deployment with an interpreter needs the file.
+	Python []string
 	// Files holds the projects' stores, two files and a lock each.
 	Files persist.Files
 	// Table holds the stores instead, where several Hosts serve the same projects. Files then has only what this Host keeps to be

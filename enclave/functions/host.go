@@ -66,6 +66,7 @@ func New(ctx context.Context, cfg Config) (*Host, error) {
 	h.pool = project.NewPool(project.Config{
 		Runtime: cfg.Runtime, Runner: cfg.Runner, Egress: cfg.Egress, Largest: wire.Limits(cfg.Largest), Budget: cfg.Budget, MaxOpen: cfg.MaxOpen, MaxCalls: cfg.MaxCalls,
 		Evaluate: func(ctx context.Context, code []byte) (project.Program, error) { return cfg.Runner.Load(ctx, code) },
+		Python:   cfg.Python,
 		Keys:     h.keys, Local: h.local, Calls: h.calls, Opened: func(store string, needs uint64) { h.rotation.Load().Opened(store, needs) },
 	})
 	h.handler = h.routes()

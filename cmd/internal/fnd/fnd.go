@@ -12,6 +12,8 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"os"
+	"path/filepath"
 	"runtime"
 	"strings"
 	"time"
@@ -31,6 +33,7 @@ import (
 	"github.com/claviger/claviger/internal/holder"
 	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/python"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/policy"
@@ -164,9 +167,9 @@ func Open(ctx context.Context, p Params) (*Service, error) {
 		Keys: s.keys, Runtime: s.Constraint, Runner: functions.NewRunner(s.engine),
 		Files: persist.Dir(p.Data), Registers: s.registers(p.NoFreshnessUnsafe), NoFreshnessUnsafe: p.NoFreshnessUnsafe,
 		MaxCalls: p.MaxCalls, Logger: p.Log, Clock: p.Platform.Clock,
-		Largest: largest,
-		Egress:  egress.New(egress.Config{Permissions: p.Fetch, Resolver: p.Resolver, Clock: p.Platform.Clock}),
-		Owners:  p.Access.Owners, OpenToAnyOwner: p.Access.Anyone, Budget: budget, Registerer: s.registry,
+		Largest: largest, Python: append([]string{filepath.Join(p.Data, "python")}, python.Folders(os.Getenv)...),
+		Egress: egress.New(egress.Config{Permissions: p.Fetch, Resolver: p.Resolver, Clock: p.Platform.Clock}),
+		Owners: p.Access.Owners, OpenToAnyOwner: p.Access.Anyone, Budget: budget, Registerer: s.registry,
 		ProjectBytes: int64(p.Limits.ProjectMiB) << 20, DiskBytes: int64(p.Limits.DiskMiB) << 20, MaxProjects: p.Limits.Projects,
 		TableBytes: int64(p.Limits.StoreMiB) << 20,
 	})

@@ -110,6 +110,7 @@ type Engine struct {
 	cpu         *cpu
 	spaces      spaces
 	pool        pool
+	pythons     interpreters
 	modules     moduleCache
 	keptDir     string          // Config.Code
 	life        context.Context // ended by Close

@@ -11,9 +11,10 @@ import (
 	"unicode/utf8"
 
 	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
+	"github.com/claviger/claviger/internal/python"
 )
 
-// Bundle is the code of one deployment: an ES module, a script that assigns the global cclexports, or a WebAssembly module.
+// Bundle is the code of one deployment: an ES module, a script that assigns the global cclexports, a WebAssembly module, or a project in Python.
 type Bundle struct {
 	Code []byte // UTF-8, or WebAssembly that may be in gzip
 	// Limits of this program: a zero field takes the engine's, and none may exceed it. Code has no effect.
@@ -27,6 +28,9 @@ type Bundle struct {
 	ByCodePoint bool
 	// WithoutEnv bundles were deployed before there was the global env, and do not find it. They may use that name for something else.
 	WithoutEnv bool
+	// Interpreter returns the archive of the interpreter that a bundle in Python names. Load asks only if the engine has not compiled
+	// that one, and checks its hash.
+	Interpreter func() ([]byte, error)
 }
 
 // Program is a bundle that was evaluated once: a snapshot from which every call starts. It is safe for concurrent use.
@@ -102,6 +106,9 @@ func (e *Engine) Load(ctx context.Context, b Bundle) (*Program, error) {
 	}
 	if len(b.Code) > e.limits.Code {
 		return nil, tooLarge("the bundle has", len(b.Code), e.limits.Code, "bundle")
+	}
+	if python.IsBundle(b.Code) {
+		return e.loadPython(ctx, b)
 	}
 	if !utf8.Valid(b.Code) {
 		return nil, &ScriptError{Name: "SyntaxError", Message: "the bundle is not valid UTF-8"}

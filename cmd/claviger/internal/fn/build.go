@@ -28,7 +28,7 @@ func fnBuildCommand(s *cli.Streams) *cobra.Command {
 source map beside it. The same sources give the same code hash on every machine. 'claviger fn deploy' does this itself; nothing
 but claviger is needed.
 
-A bundle without imports is finished: it is deployed as it is, and nothing is written.`,
+A bundle without imports is finished: it is deployed as it is, and nothing is written. The files of a project in Python go into ` + builtPython + `.`,
 		Example: "  claviger fn build --dir passwords",
 		Args:    noArguments,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return fnBuild(cmd.Context(), s, &f) },
@@ -59,6 +59,11 @@ func fnBuild(ctx context.Context, s *cli.Streams, f *fnFlags) error {
 			return err
 		}
 	}
+	if source.python != nil {
+		if out.File, err = source.writePython(f.dir); err != nil {
+			return err
+		}
+	}
 	return s.Print(out, func(w io.Writer) {
 		table := cli.Rows{W: w}
 		table.Add("code", "%s, %d bytes", out.File, out.Bytes)
@@ -82,6 +87,7 @@ type fnCode struct {
 	name    string         // of the finished bundle, or the entry
 	exports []string       // that can be called; of some finished bundles only the runtime knows
 	built   *bundle.Result // nil for a finished bundle
+	python  *pythonCode    // nil for other languages
 }
 
 // codeName matches names of source files. A project that somebody else has written could otherwise name any file of whoever deploys it.
@@ -92,6 +98,9 @@ func (f *fnFlags) code(s *cli.Streams, p *fnProject) (*fnCode, error) {
 	file := filepath.Join(f.dir, projectFile)
 	if p.Entry != "" && p.Bundle != "" {
 		return nil, cli.Usagef("%s: a project has an entry, which its code is built from, or a finished bundle: leave one of them out", file)
+	}
+	if p.isPython() || p.Python != "" {
+		return f.buildPython(s, p)
 	}
 	if p.Entry != "" {
 		return f.build(s, p, p.Entry)
@@ -187,7 +196,7 @@ func (c *fnCode) callable(ctx context.Context) []string {
 		return c.exports
 	}
 	defer e.Close(context.WithoutCancel(ctx))
-	p, err := e.Load(ctx, engine.Bundle{Code: c.code})
+	p, err := e.Load(ctx, engine.Bundle{Code: c.code, Interpreter: c.python.interpreter})
 	if err != nil {
 		return c.exports
 	}

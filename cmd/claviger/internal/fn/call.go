@@ -1,6 +1,7 @@
 package fn
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -218,8 +219,9 @@ func failedCall(s *cli.Streams, err error, t *bundle.Trace) error {
 	failed.Stack, failed.Logs = t.Stack(failed.Stack), tracedLogs(t, failed.Logs)
 	if !s.JSON {
 		printLogs(s.Err, failed.Logs, false)
+		printTraceback(s.Err, failed.Stack)
 	}
-	return callFailure{&failed, t.Place(refused.Stack)}
+	return callFailure{&failed, cmp.Or(t.Place(refused.Stack), pythonPlace(refused.Stack))}
 }
 
 // tracedLogs returns log lines with the places in the sources where the runtime names one.

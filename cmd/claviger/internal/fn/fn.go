@@ -45,6 +45,7 @@ type fnProject struct {
 	Bundle  string `yaml:"bundle"`  // JavaScript file; one without imports is deployed as it is
 	Entry   string `yaml:"entry"`   // in place of Bundle: TypeScript or JavaScript file that a bundle is built from
 	Minify  bool   `yaml:"minify"`  // what is built has short names and no spaces
+	Python  string `yaml:"python"`  // with an Entry in Python: the SHA-256 of its interpreter; default the installed one
 	Owner   string `yaml:"owner"`   // file with the owner's ed25519 seed, 64 hex digits; whoever has it can deploy
 	Runtime string `yaml:"runtime"` // constraint of the function runtime that may run it
 	Host    string `yaml:"host"`    // URL of the function host; not trusted

@@ -33,7 +33,7 @@ var namesFirmware = regexp.MustCompile(`(^| )(TD|SNP):`)
 
 func fnInitCommand(s *cli.Streams) *cobra.Command {
 	p := newProject{}
-	var typescript, worker, inGo, inRust bool
+	var typescript, worker, inGo, inRust, inPython bool
 	cmd := &cobra.Command{
 		Use: "init DIR", Short: "Start a project: a password manager to change into your own",
 		Long: `Creates DIR with project.yaml, index.js (a small password manager) with tests, a fresh owner key and a .gitignore that keeps
@@ -70,6 +70,11 @@ other constraint, the projects of a host in a VM end with the provider's next fi
 					return err
 				}
 			}
+			if inPython {
+				if err := p.inPython(s); err != nil {
+					return err
+				}
+			}
 			return fnInit(s, args[0], p)
 		},
 	}
@@ -80,7 +85,8 @@ other constraint, the projects of a host in a VM end with the provider's next fi
 	cmd.Flags().BoolVar(&worker, "worker", false, "begin with a worker, which answers HTTP requests as Hono apps do")
 	cmd.Flags().BoolVar(&inGo, "go", false, "begin in Go, compiled to WebAssembly")
 	cmd.Flags().BoolVar(&inRust, "rust", false, "begin in Rust, compiled to WebAssembly")
-	cmd.MarkFlagsMutuallyExclusive("go", "rust", "typescript", "worker")
+	cmd.Flags().BoolVar(&inPython, "python", false, "begin in Python")
+	cmd.MarkFlagsMutuallyExclusive("go", "python", "rust", "typescript", "worker")
 	return cmd
 }
 

@@ -30,7 +30,14 @@ type localRuntime struct {
 }
 
 // startLocal starts the runtime with what a project asks for. Its functions reach all that they list, and tests also reach.
-func startLocal(ctx context.Context, runtime string, settings functions.Settings, reach ...string) (*localRuntime, error) {
+func startLocal(ctx context.Context, runtime string, source *fnCode, settings functions.Settings, reach ...string) (*localRuntime, error) {
+	var interpreters []string
+	if source.python != nil {
+		if _, err := source.python.interpreter(); err != nil {
+			return nil, err
+		}
+		interpreters = source.python.folders
+	}
 	here, err := egress.ParseList(append(reach, settings.Fetch...))
 	if err != nil {
 		return nil, err
@@ -55,7 +62,7 @@ func startLocal(ctx context.Context, runtime string, settings functions.Settings
 	}
 	r.host, err = functions.New(ctx, functions.Config{
 		Keys: keys, Runtime: runtime, Runner: functions.NewRunner(r.engine), Files: persist.Dir(r.files), NoFreshnessUnsafe: true,
-		OpenToAnyOwner: true, Budget: budget, MaxProjects: 1 << 16, Largest: largest,
+		OpenToAnyOwner: true, Budget: budget, MaxProjects: 1 << 16, Largest: largest, Python: interpreters,
 		Egress: egress.New(egress.Config{Permissions: egress.Permissions{Plain: here, Private: here}}),
 	})
 	if err != nil {

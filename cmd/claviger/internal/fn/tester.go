@@ -1,6 +1,7 @@
 package fn
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	_ "embed" // the module of tests
@@ -117,7 +118,7 @@ func thrown(e *functions.CallError, place string) string {
 
 // place returns where the functions have thrown.
 func (t *tester) place(stack string) string {
-	if at := t.trace.Place(stack); at != "" {
+	if at := cmp.Or(t.trace.Place(stack), pythonPlace(stack)); at != "" {
 		return at
 	}
 	if line, column, ok := engine.Place(stack); ok {
@@ -128,6 +129,9 @@ func (t *tester) place(stack string) string {
 
 // testStack returns the frames that are not those of claviger:test.
 func testStack(t *bundle.Trace, stack string) (own, place string) {
+	if place = pythonPlace(stack); place != "" {
+		return stack, place
+	}
 	var lines []string
 	for line := range strings.Lines(t.Stack(stack)) {
 		if !strings.Contains(line, moduleName+":") {
@@ -144,6 +148,9 @@ func testStack(t *bundle.Trace, stack string) (own, place string) {
 
 // run runs the tests of one file.
 func (t *tester) run(ctx context.Context, s *cli.Streams, file string) ([]tested, error) {
+	if t.source.python != nil {
+		return t.runPython(ctx, s, file)
+	}
 	built, err := bundle.Build(bundle.Options{Dir: t.dir, Entry: file, Modules: map[string]string{
 		moduleName: fmt.Sprintf("const FUNCTIONS = %q;\n%s", t.url, testModule),
 	}})
@@ -157,9 +164,14 @@ func (t *tester) run(ctx context.Context, s *cli.Streams, file string) ([]tested
 		return nil, cli.Usagef("%s exports no test", file)
 	}
 	trace, _ := bundle.ReadTrace(built.Map, bundle.Folder) // without it, errors name places of the bundle
+	return t.runEach(ctx, s, file, built.Code, built.Exports, trace)
+}
+
+// runEach runs the named functions of a test file's code.
+func (t *tester) runEach(ctx context.Context, s *cli.Streams, file string, code []byte, names []string, trace *bundle.Trace) ([]tested, error) {
 	settings := functions.Settings{Fetch: append([]string{t.origin()}, t.settings.Fetch...), Limits: functions.Limits{Bundle: functions.MostCode, Time: testTime}}
 	var list []tested
-	for _, name := range built.Exports {
+	for _, name := range names {
 		t.tests++
 		called, err := t.local.deploy(ctx, fmt.Sprintf("functions %d", t.tests), t.source.code, t.settings)
 		if err != nil {
@@ -168,7 +180,7 @@ func (t *tester) run(ctx context.Context, s *cli.Streams, file string) ([]tested
 		t.called.Store(called)
 		r := tested{File: file, Name: name}
 		start := time.Now()
-		result, err := t.one(ctx, built.Code, name, settings)
+		result, err := t.one(ctx, code, name, settings)
 		r.Milliseconds, r.Passed, r.Logs = time.Since(start).Milliseconds(), err == nil, tracedLogs(trace, result.Logs)
 		if refused, ok := errors.AsType[*functions.CallError](err); ok {
 			own, place := testStack(trace, refused.Stack)

@@ -40,7 +40,9 @@ project's code, or calls it as callers do:
   export async function anotherTokenIsRefused() {
     await call('add', 'my long token', 'example.org', 'ada', 'hunter2');
     await rejects(call('list', 'another token'), 'wrong token');
-  }`,
+  }
+
+In Python, the tests are the functions test... of the files test_*.py and *_test.py. They import call from claviger.testing.`,
 		Example: `  claviger fn test --dir passwords
   claviger fn test --dir passwords list '"my long token"'`,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -70,7 +72,7 @@ func fnRun(ctx context.Context, s *cli.Streams, f *fnFlags, function string, arg
 	if err != nil {
 		return err
 	}
-	local, err := startLocal(ctx, p.Runtime, settings)
+	local, err := startLocal(ctx, p.Runtime, source, settings)
 	if err != nil {
 		return err
 	}
@@ -106,6 +108,9 @@ func fnTest(ctx context.Context, s *cli.Streams, f *fnFlags, logs bool) (err err
 		return err
 	}
 	files, err := testFiles(f.dir)
+	if source.python != nil {
+		files, err = source.python.testFiles()
+	}
 	if err != nil {
 		return err
 	}
@@ -118,7 +123,7 @@ func fnTest(ctx context.Context, s *cli.Streams, f *fnFlags, logs bool) (err err
 		return err
 	}
 	defer func() { err = errors.Join(err, stop()) }()
-	if t.local, err = startLocal(ctx, p.Runtime, settings, t.origin()); err != nil {
+	if t.local, err = startLocal(ctx, p.Runtime, source, settings, t.origin()); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, t.local.close()) }()
@@ -165,6 +170,7 @@ func (r *tested) write(s *cli.Streams, logs bool) {
 		printLogs(s.Out, r.Logs, false)
 	}
 	if !r.Passed {
+		printTraceback(s.Out, r.Stack)
 		fmt.Fprintf(s.Out, "%s\n", cli.Plain(r.Error))
 	}
 }

@@ -38,7 +38,7 @@ func deployProject(t *testing.T, lines, code string) (*functions.Client, error) 
 		t.Fatal(err)
 	}
 	settings := functions.Settings{Limits: functions.Limits{Time: 3 * time.Second}}
-	local, err := startLocal(t.Context(), simworld.RuntimeImage.Constraint(), settings)
+	local, err := startLocal(t.Context(), simworld.RuntimeImage.Constraint(), &fnCode{}, settings)
 	if err != nil {
 		t.Fatal(err)
 	}

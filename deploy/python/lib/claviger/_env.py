@@ -1,8 +1,13 @@
+import json
+
 import _claviger
 
 
 class Env:
-    """The project's secrets and settings, by name."""
+    """The project's secrets, by name."""
+
+    def names(self) -> list[str]:
+        return list(json.loads(_claviger.secret_names()))
 
     def get_bytes(self, name: str) -> bytes | None:
         return _claviger.config_get(name)

@@ -39,6 +39,8 @@ type deployment struct {
 	last    uint64 // the sequence number that it has to exceed
 	adopted bool
 	secrets records.Secrets
+
+	interpreter []byte // the archive, for code in Python
 }
 
 // Deploy puts a verified deployment into force. The first one makes the project's store.
@@ -47,9 +49,14 @@ func (p *Project) Deploy(ctx context.Context, m *wire.DeployMessage, anew bool) 
 	d.settings, _ = wire.ParseSettings(m.Deployment.Settings) // verified
 
 	// 1. Code that does not load changes nothing.
+	var refused *wire.CallError
+	if d.interpreter, refused = p.interpreterFor(ctx, m.Code); refused != nil {
+		return wire.ReplyOf(refused)
+	}
 	start := time.Now()
 	bundle := engine.Bundle{Code: m.Code, Limits: engineLimits(d.settings.Limits, p.pool.Largest), Lenient: m.Revision() < StrictSince, ByCodePoint: m.Revision() < OrderSince}
 	bundle.WithoutEnv = m.Revision() < wire.SinceSecrets
+	bundle.Interpreter = func() ([]byte, error) { return d.interpreter, nil }
 	program, free, err := p.pool.evaluate(ctx, bundle)
 	if err != nil {
 		return wire.ReplyOf(p.refusal(fmt.Errorf("%w: %w", errLoad, err)))
@@ -111,7 +118,7 @@ func (d *deployment) install(ctx context.Context) (err error) {
 	if err := records.FinishDeletion(ctx, store.Map); err != nil { // that another host has begun
 		return err
 	}
-	reserved := int64(len(d.stored)+len(d.Code)) + 6*entryBytes
+	reserved := int64(len(d.stored)+len(d.Code)+len(d.interpreter)) + 6*entryBytes
 	if err := p.pool.Reserve(ctx, reserved); err != nil {
 		return err
 	}
@@ -176,7 +183,7 @@ func (d *deployment) write(tx *persist.Tx, inBranch bool) (beside bool, err erro
 	if d.Revision() >= wire.SinceSecrets {
 		err = errors.Join(err, tx.Put([]byte(records.KeyEnv), records.SequenceMark(&d.Deployment)))
 	}
-	return beside, errors.Join(err, tx.Put([]byte(records.KeyDeployment), d.stored), records.PutCode(tx, d.Code))
+	return beside, errors.Join(err, tx.Put([]byte(records.KeyDeployment), d.stored), records.PutCode(tx, d.Code), records.PutInterpreter(tx, d.interpreter))
 }
 
 func (d *deployment) announce(ctx context.Context) error {

@@ -29,6 +29,7 @@ type Config struct {
 	Runner            Runner
 	Evaluate          func(ctx context.Context, code []byte) (Program, error) // for a Runner that is no ImageRunner
 	Egress            *egress.Client                                          // nil: functions cannot fetch
+	Python            []string                                                // folders with interpreters
 	Largest           wire.Limits
 	Budget            *engine.Budget
 	MaxOpen, MaxCalls int

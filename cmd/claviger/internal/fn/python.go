@@ -1,0 +1,185 @@
+package fn
+
+import (
+	"context"
+	"embed"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"path"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/internal/bundle"
+	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/python"
+	"github.com/claviger/claviger/internal/python/pack"
+)
+
+//go:embed python
+var pythonTemplate embed.FS
+
+// builtPython is where 'fn build' writes a bundle of Python.
+const builtPython = bundle.Folder + "/python.bundle"
+
+func currentInterpreter(s *cli.Streams) ([]byte, error) {
+	archive, err := python.Current(python.Folders(s.Getenv))
+	if errors.Is(err, python.ErrMissing) {
+		err = fmt.Errorf("%w. %s", err, python.HowToGet)
+	}
+	return archive, err
+}
+
+// inPython makes a new project one in Python. It pins the interpreter that is installed.
+func (p *newProject) inPython(s *cli.Streams) error {
+	archive, err := currentInterpreter(s)
+	if err != nil {
+		return err
+	}
+	hash := python.HashOf(archive)
+	in, err := python.Unpack(archive, hash)
+	if err != nil {
+		return err
+	}
+	p.code = "entry: main.py                   # its functions can be called, except those that begin with _\n" +
+		"python: \"" + hash.String() + "\" # the interpreter; it is part of the code hash"
+	p.files = nil
+	for _, name := range []string{"main.py", "test_main.py", "pyproject.toml"} {
+		raw, err := pythonTemplate.ReadFile("python/" + name)
+		if err != nil {
+			return err
+		}
+		p.files = append(p.files, files.New{Name: name, Content: string(raw)})
+	}
+	for _, name := range slices.Sorted(maps.Keys(in.Typings)) {
+		p.files = append(p.files, files.New{Name: name, Content: string(in.Typings[name])})
+	}
+	return nil
+}
+
+// pythonCode is a project in Python.
+type pythonCode struct {
+	python.Bundle
+	tests   map[string][]byte
+	folders []string // with interpreters
+}
+
+func (p *fnProject) isPython() bool { return strings.HasSuffix(p.Entry, ".py") }
+
+// buildPython needs no interpreter if the project pins one. So callers can compute the code hash without it.
+func (f *fnFlags) buildPython(s *cli.Streams, p *fnProject) (_ *fnCode, err error) {
+	file := filepath.Join(f.dir, projectFile)
+	if !p.isPython() {
+		return nil, cli.Usagef("%s: a project in Python names its main file as in entry: main.py, and only such a project has the key python", file)
+	}
+	if p.Minify || p.isWorker() {
+		return nil, cli.Usagef("%s: minify, worker and env are for JavaScript: leave them out", file)
+	}
+	c := &pythonCode{folders: python.Folders(s.Getenv)}
+	c.Entry = path.Clean(filepath.ToSlash(p.Entry))
+	if p.Python == "" {
+		archive, err := currentInterpreter(s)
+		if err != nil {
+			return nil, err
+		}
+		c.Interpreter = python.HashOf(archive)
+	} else if c.Interpreter, err = python.ParseHash(p.Python); err != nil {
+		return nil, cli.Usagef("%s: python: %v, as 'sha256sum %s' prints them", file, err, python.File)
+	}
+	if c.Files, c.tests, err = pack.Sources(f.dir); err != nil {
+		return nil, err
+	}
+	if _, ok := c.Files[c.Entry]; !ok {
+		return nil, cli.Usagef("%s: entry: %s is not a source file in the project's folder", file, p.Entry)
+	}
+	code := c.Encode()
+	if most := p.mostCode(); int64(len(code)) > most {
+		return nil, fmt.Errorf("the code has %d bytes in %d files, and at most %d can be deployed\n%s", len(code), len(c.Files), most, p.roomForCode())
+	}
+	return &fnCode{code: code, name: p.Entry, python: c}, nil
+}
+
+// interpreter returns the archive that the code names. Other code has none.
+func (c *pythonCode) interpreter() ([]byte, error) {
+	if c == nil {
+		return nil, nil
+	}
+	archive, err := python.Find(c.folders, c.Interpreter)
+	if err == nil {
+		return archive, nil
+	}
+	if other, err := python.Current(c.folders); err == nil {
+		return nil, fmt.Errorf("%s pins the Python interpreter %s, and this machine has another one. Install the pinned one beside it, as claviger-python-old.tar.gz. "+
+			"Or change the code hash, with 'python: %s'", projectFile, c.Interpreter, python.HashOf(other))
+	}
+	return nil, fmt.Errorf("%w. %s", err, python.HowToGet)
+}
+
+// writePython writes the bundle for people who want to read it, or deploy it from Go.
+func (c *fnCode) writePython(dir string) (string, error) {
+	name := filepath.Join(dir, filepath.FromSlash(builtPython))
+	if err := files.StaysBelow(dir, name); err != nil {
+		return "", err
+	}
+	if err := durable.MkdirAll(filepath.Dir(name), 0o755); err != nil {
+		return "", err
+	}
+	return name, files.Replace(name, c.code)
+}
+
+func (c *pythonCode) testFiles() ([]string, error) {
+	if len(c.tests) == 0 {
+		return nil, cli.Usagef("the project has no tests: write functions whose names begin with test into test_main.py, and see 'claviger fn test --help'")
+	}
+	return slices.Sorted(maps.Keys(c.tests)), nil
+}
+
+// runPython runs the tests of one file: its functions whose names begin with "test".
+func (t *tester) runPython(ctx context.Context, s *cli.Streams, file string) ([]tested, error) {
+	c := t.source.python
+	b := python.Bundle{Interpreter: c.Interpreter, Entry: file, Files: maps.Clone(c.Files)}
+	maps.Copy(b.Files, c.tests)
+	b.Files[".functions"] = []byte(t.url) // for claviger.testing
+	code := b.Encode()
+	program, err := t.local.engine.Load(ctx, engine.Bundle{Code: code, Interpreter: c.interpreter})
+	if script, ok := errors.AsType[*engine.ScriptError](err); ok {
+		return nil, failedCall(s, &functions.CallError{Code: functions.CodeScript, Name: script.Name, Message: script.Message, Stack: script.Stack}, nil)
+	}
+	if err != nil {
+		return nil, err
+	}
+	defer program.Close(ctx)
+	names := slices.DeleteFunc(program.Exports(), func(name string) bool { return !strings.HasPrefix(name, "test") })
+	if len(names) == 0 {
+		return nil, cli.Usagef("%s has no function whose name begins with test", file)
+	}
+	return t.runEach(ctx, s, file, code, names, nil)
+}
+
+var pythonFrame = regexp.MustCompile(`(?m)^  File "([^"/][^"]*)", line ([0-9]+)`)
+
+// pythonPlace returns the innermost place of a traceback that lies in the project, or "" for any other stack.
+func pythonPlace(stack string) string {
+	frames := pythonFrame.FindAllStringSubmatch(stack, -1)
+	if frames == nil {
+		return ""
+	}
+	return frames[len(frames)-1][1] + ":" + frames[len(frames)-1][2]
+}
+
+// printTraceback prints a stack of Python. Its lines are indented, so that none passes for a message of this program.
+func printTraceback(w io.Writer, stack string) {
+	if pythonPlace(stack) == "" {
+		return
+	}
+	for line := range strings.Lines(stack) {
+		fmt.Fprintf(w, "  %s\n", cli.Plain(strings.TrimSuffix(line, "\n")))
+	}
+}

@@ -1,0 +1,107 @@
+package engine
+
+import (
+	"context"
+	"fmt"
+	"sync"
+
+	"github.com/claviger/claviger/enclave/functions/internal/wasi"
+	"github.com/claviger/claviger/internal/python"
+)
+
+// interpreter is a compiled Python with its library. All programs that name its hash share it.
+type interpreter struct {
+	module  *module
+	library map[string][]byte
+}
+
+// interpreters stay until the engine closes. Only an operator brings new ones, so there are few.
+type interpreters struct {
+	byHash    sync.Map   // python.Hash → *interpreter
+	unpacking sync.Mutex // an unpacked archive takes much memory
+}
+
+// loadPython imports the entry of a bundle in the interpreter that the bundle names.
+func (e *Engine) loadPython(ctx context.Context, b Bundle) (*Program, error) {
+	limits, err := limitsWithin(b.Limits, e.limits)
+	if err != nil {
+		return nil, err
+	}
+	code, err := python.ParseBundle(b.Code)
+	if err != nil {
+		return nil, &ScriptError{Name: "SyntaxError", Message: err.Error()}
+	}
+	in, err := e.interpreter(ctx, code.Interpreter, b.Interpreter)
+	if err != nil {
+		return nil, err
+	}
+	project := make(map[string][]byte, len(code.Files))
+	for name, content := range code.Files {
+		project["project/"+name] = content
+	}
+	files, err := wasi.NewFiles(in.library, project)
+	if err != nil {
+		return nil, &ScriptError{Name: "SyntaxError", Message: err.Error()}
+	}
+	p, err := e.loadModule(ctx, in.module, limits, wasi.Config{Files: files, Env: []string{"CLAVIGER_ENTRY=" + code.Entry}})
+	if err != nil {
+		return nil, withLimit(limits, pythonError(err), limits.LoadDeadline, true)
+	}
+	p.code, p.codeSize = pythonProgram{p.code}, len(b.Code)+pathBytes*(len(in.library)+len(project))
+	return p, nil
+}
+
+func (e *Engine) interpreter(ctx context.Context, hash python.Hash, read func() ([]byte, error)) (*interpreter, error) {
+	if in, ok := e.pythons.byHash.Load(hash); ok {
+		return in.(*interpreter), nil
+	}
+	e.pythons.unpacking.Lock()
+	defer e.pythons.unpacking.Unlock()
+	if in, ok := e.pythons.byHash.Load(hash); ok {
+		return in.(*interpreter), nil
+	}
+	if read == nil {
+		return nil, python.ErrMissing
+	}
+	archive, err := read()
+	if err != nil {
+		return nil, err
+	}
+	unpacked, err := python.Unpack(archive, hash)
+	if err != nil {
+		return nil, err
+	}
+	m, err := e.compileModule(ctx, unpacked.Module, true)
+	if err != nil {
+		return nil, fmt.Errorf("engine: compile Python: %w", err)
+	}
+	in := &interpreter{m, unpacked.Library}
+	e.pythons.byHash.Store(hash, in)
+	return in, nil
+}
+
+// pathBytes is what a program keeps for each file beside its content, by estimate.
+const pathBytes = 256
+
+// pythonProgram is a module whose exceptions can stand for limits.
+type pythonProgram struct{ runnable }
+
+func (c pythonProgram) run(ctx context.Context, p *Program, st *state, function string, args []byte) ([]byte, error) {
+	out, err := c.runnable.run(ctx, p, st, function, args)
+	return out, pythonError(err)
+}
+
+// pythonError adds the limit that an exception reports. A function can raise the same, and is told the same.
+func pythonError(err error) error {
+	if script, ok := err.(*ScriptError); ok {
+		switch script.Name {
+		case "MemoryError":
+			script.cause = ErrMemory
+		case "RecursionError":
+			script.cause = overLimit(ErrStack, " (RecursionError); use a loop instead of recursion")
+		case "Deadlock": // of claviger._loop
+			script.cause = ErrUnsettled
+		}
+	}
+	return err
+}

@@ -1,0 +1,353 @@
+package engine
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/internal/atlength"
+	"github.com/claviger/claviger/internal/python"
+	"github.com/claviger/claviger/internal/python/pythontest"
+)
+
+var pythonEngine = sync.OnceValues(func() (*Engine, error) {
+	limits := Limits{Memory: 512 << 20, Snapshot: 256 << 20, Code: 16 << 20, Deadline: time.Hour, LoadDeadline: time.Hour}
+	return New(context.Background(), Config{Mode: Compiler, Limits: limits, Concurrency: 8, Budget: NewBudget(1 << 30), Code: KeptCode()})
+})
+
+// tryPython loads files whose entry is main.py.
+func tryPython(t testing.TB, limits Limits, files map[string][]byte) (*Program, error) {
+	t.Helper()
+	archive := pythontest.Archive(t)
+	e, err := pythonEngine()
+	if err != nil {
+		t.Fatal(err)
+	}
+	b := python.Bundle{Interpreter: python.HashOf(archive), Entry: "main.py", Files: files}
+	p, err := e.Load(t.Context(), Bundle{Code: b.Encode(), Limits: limits, Interpreter: func() ([]byte, error) { return archive, nil }})
+	if err == nil {
+		t.Cleanup(func() { p.Close(context.Background()) })
+	}
+	return p, err
+}
+
+// usualLimits are those of a project that asks for none, except for the time.
+var usualLimits = Limits{Memory: 64 << 20, Snapshot: 24 << 20}
+
+// loadPythonCode loads main.py. More has names and contents of other files.
+func loadPythonCode(t testing.TB, main string, more ...string) *Program {
+	t.Helper()
+	files := map[string][]byte{"main.py": []byte(main)}
+	for pair := range slices.Chunk(more, 2) {
+		files[pair[0]] = []byte(pair[1])
+	}
+	p, err := tryPython(t, usualLimits, files)
+	if script, ok := errors.AsType[*ScriptError](err); ok {
+		t.Fatalf("load: %v\n%s%v", err, script.Stack, script.Logs())
+	} else if err != nil {
+		t.Fatalf("load: %v", err)
+	}
+	return p
+}
+
+// pythonAnswers makes a function of each body, and compares its result.
+func pythonAnswers(t *testing.T, top string, host func() Host, cases [][2]string) {
+	t.Helper()
+	for i, c := range cases {
+		def := "def"
+		if strings.Contains(c[0], "await ") {
+			def = "async def"
+		}
+		top += fmt.Sprintf("\n%s f%d():\n %s\n", def, i, strings.ReplaceAll(c[0], "\n", "\n "))
+	}
+	p := loadPythonCode(t, top)
+	for i, c := range cases {
+		res, err := p.Call(t.Context(), fmt.Sprint("f", i), []byte("[]"), host())
+		got := string(res.Value)
+		if script, ok := errors.AsType[*ScriptError](err); ok {
+			got = script.Name + ": " + script.Message
+		}
+		if got != c[1] && (err == nil || !strings.HasPrefix(got, c[1])) {
+			t.Errorf("%s\n got %s (%v) %v\nwant %s", c[0], got, err, res.Logs, c[1])
+		}
+	}
+}
+
+func TestPythonFunctions(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	p := loadPythonCode(t, `
+from os import getcwd
+from helper import double
+import greeting
+class Thing: pass
+calls = 0
+def _hidden(): pass
+def echo(*args): return args
+def count():
+    global calls
+    calls += 1
+    return calls
+def files(): return [double(2), greeting.TEXT, open("assets/a.bin", "rb").read().hex()]
+`, "helper.py", "def double(n): return 2 * n", "packages/greeting/__init__.py", "TEXT = 'hi'", "assets/a.bin", "\x00\xff")
+	if got := p.Exports(); !slices.Equal(got, []string{"count", "echo", "files"}) {
+		t.Errorf("callable: %v", got)
+	}
+	const values = `[1,2.5,12345678901234567890123,"é😀","\ud800",null,true,{"a":[]}]`
+	for _, c := range [][3]string{{"echo", values, values}, {"count", "[]", "1"}, {"count", "[]", "1"}, {"files", "[]", `[4,"hi","00ff"]`}} {
+		if got := call(t, p, c[0], c[1], newHost()); got != c[2] {
+			t.Errorf("%s = %s, want %s", c[0], got, c[2])
+		}
+	}
+	if got := loadPythonCode(t, "from os import getcwd\n__all__ = ['getcwd']\ndef other(): pass").Exports(); !slices.Equal(got, []string{"getcwd"}) {
+		t.Errorf("callable with __all__: %v", got)
+	}
+}
+
+func TestPythonAPI(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	host := func() Host {
+		h := newWeb(func(ctx context.Context, r *FetchRequest) (*FetchResponse, error) {
+			switch r.URL {
+			case "https://never.example/":
+				<-ctx.Done()
+				return nil, ctx.Err()
+			case "https://refused.example/":
+				return nil, &FetchError{"not listed"}
+			}
+			return echoRequest(ctx, r)
+		})
+		h.who = Caller{Name: "acme"}
+		return h
+	}
+	pythonAnswers(t, `
+import asyncio, dataclasses, datetime, decimal, gzip, hashlib, time
+from claviger import *
+@dataclasses.dataclass
+class Point:
+    x: int`, host, [][2]string{
+		{`pass`, `null`},
+		{`return [{1}, Point(2), datetime.date(2030, 1, 2), decimal.Decimal("1.10"), KeyError("k")]`, `[[1],{"x":2},"2030-01-02","1.10",{"name":"KeyError","message":"'k'"}]`},
+		{`return b"x"`, `TypeError: a value of type bytes has no form in JSON`},
+		{`return float("nan")`, `ValueError: Out of range float`},
+		{`raise SystemExit(3)`, `SystemExit: 3`},
+		{`return [gzip.decompress(gzip.compress(b"z")).decode(), hashlib.sha256(b"").hexdigest()[:8]]`, `["z","e3b0c442"]`},
+		{`open("x", "w")`, `OSError: [Errno 69] Read-only file system`},
+		{`kv.put("a", "é"); kv.put("e", b""); return [kv.get("a"), kv.get("e"), kv.get("b"), kv.get_json("b", 7)]`, `["é","",null,7]`},
+		{`return [kv.put("a", "1", if_absent=True), kv.put("a", "2", if_absent=True), kv.increment("a", 2), kv.update("a", lambda n: None), kv.get("a")]`, `[true,false,3,null,null]`},
+		{"for i in range(1500): kv.put(f'k/{i:04}', '')\nall = list(kv.keys('k/')); return [len(all), all[-1], next(kv.keys(after='k/0007'))]", `[1500,"k/1499","k/0008"]`},
+		{`return kv.put("a", "b", ttl=60)`, `true`},
+		{`kv.put("a", 1)`, `TypeError: kv.put takes str or bytes`},
+		{`kv.put("", "")`, `HostError: `},
+		{"try: kv.put('a', 'x' * (2 << 20))\nexcept HostError: return kv.get('a')", `null`},
+		{`return [keys.project().hex()[:4], caller.name(), caller.schedule(), env.get("NOTHING"), "NOTHING" in env]`, `["0707","acme",null,null,false]`},
+		{`r = fetch("https://a.example/x", json=[1]); return [r.status, r.ok, r.headers, r.text()]`,
+			`[201,true,{"x-a":"1, ü"},"POST https://a.example/x follow [[content-type application/json]] [1]"]`},
+		{`fetch("https://refused.example/")`, `HostError: `},
+		{`return [r.text() for r in await asyncio.gather(fetch_async("https://a/"), fetch_async("https://b/"))]`, `["GET https://a/ follow [] ","GET https://b/ follow [] "]`},
+		// The first request never ends, so the second one shows that they run at once.
+		{`slow = asyncio.create_task(fetch_async("https://never.example/")); await asyncio.sleep(0); return [(await fetch_async("https://a/")).status, slow.done()]`, `[201,false]`},
+		{`await asyncio.wait_for(fetch_async("https://never.example/"), 0.01)`, `TimeoutError: `},
+		{`start = time.time(); await asyncio.gather(asyncio.sleep(3600), asyncio.sleep(3600)); return round((time.time() - start) / 3600)`, `1`},
+		{`return asyncio.run(asyncio.sleep(1, "nested"))`, `"nested"`},
+	})
+}
+
+func TestPythonSecrets(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	host := func() Host { return secretHost{newHost(), map[string]string{"A": "é", "BIN": "\xff", "EMPTY": ""}} }
+	pythonAnswers(t, "from claviger import env", host, [][2]string{
+		{`return [env["A"], env.get_bytes("BIN").hex(), env["EMPTY"], env.names()]`, `["é","ff","",["A","BIN","EMPTY"]]`},
+		{`env["B"]`, `KeyError: 'B'`},
+		{`return env`, `TypeError: a value of type Env has no form in JSON`},
+	})
+}
+
+// In SGX, modules are interpreted.
+func TestPythonWithoutCompiler(t *testing.T) {
+	atlength.Release(t)
+	t.Parallel()
+	archive := pythontest.Archive(t)
+	e, err := New(t.Context(), Config{Mode: Interpreter, Limits: Limits{Deadline: time.Hour, LoadDeadline: time.Hour}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer e.Close(t.Context())
+	b := python.Bundle{Interpreter: python.HashOf(archive), Entry: "main.py", Files: map[string][]byte{"main.py": []byte(
+		"import json\ndef add(a, b): return a + b\ndef deep(): json.loads('[' * 100_000)")}}
+	p, err := e.Load(t.Context(), Bundle{Code: b.Encode(), Interpreter: func() ([]byte, error) { return archive, nil }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := p.Call(t.Context(), "deep", []byte("[]"), newHost()); !errors.Is(err, ErrStack) {
+		t.Errorf("recursion: %v", err)
+	}
+	if got := call(t, p, "add", "[1,2]", newHost()); got != "3" {
+		t.Errorf("got %s", got)
+	}
+}
+
+func TestPythonLogs(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	p := loadPythonCode(t, "import logging\ndef f():\n print('a', 1)\n logging.debug('no')\n logging.info('b %d', 2)\n logging.getLogger('x').error('c')\n print('end', end='')")
+	res, err := p.Call(t.Context(), "f", []byte("[]"), newHost())
+	if want := []LogLine{{"log", "a 1"}, {"info", "b 2"}, {"error", "c"}, {"log", "end"}}; err != nil || !slices.Equal(res.Logs, want) {
+		t.Errorf("logs: %v, %v", res.Logs, err)
+	}
+}
+
+func TestPythonTracebacks(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	p := loadPythonCode(t, "import helper\n\ndef f():\n    try:\n        helper.g()\n    except KeyError as e:\n        raise ValueError('no') from e\n", "helper.py", "def g():\n    {}[1]\n")
+	_, err := p.Call(t.Context(), "f", []byte("[]"), newHost())
+	const want = `Traceback (most recent call last):
+  File "main.py", line 5, in f
+    helper.g()
+  File "helper.py", line 2, in g
+    {}[1]
+KeyError: 1
+This led to:
+Traceback (most recent call last):
+  File "main.py", line 7, in f
+    raise ValueError('no') from e
+`
+	if e, ok := errors.AsType[*ScriptError](err); !ok || e.Name != "ValueError" || e.Message != "no" || e.Stack != want {
+		t.Errorf("got %#v", err)
+	}
+	for main, want := range map[string]string{
+		"x = 1\ndef f(:":                        `File "main.py", line 2`,
+		"import numpy":                          "No module named 'numpy'",
+		"from claviger import kv\nkv.get('a')":  "HostError",
+		"from claviger import env\nenv['NAME']": `File "main.py", line 2`,
+		"x = 1":                                 "defines no function",
+	} {
+		_, err := tryPython(t, usualLimits, map[string][]byte{"main.py": []byte(main)})
+		if e, ok := errors.AsType[*ScriptError](err); !ok || !strings.Contains(e.Error()+e.Stack, want) {
+			t.Errorf("loading %q: %#v, want %q", main, err, want)
+		}
+	}
+}
+
+func TestPythonRandomDiffersInEveryCall(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	for name, main := range map[string]string{
+		"imported before the snapshot": "import random\ndef f(): return random.random()",
+		"imported in the call":         "def f():\n import random\n return random.random()",
+		"drawn at the top":             "import random\nx = random.random()\ndef f(): return x",
+		"a generator at the top":       "import random\nr = random.Random()\ndef f(): return r.random()",
+		"a key at the top":             "import secrets\nx = secrets.token_hex()\ndef f(): return x",
+		"uuid":                         "import uuid\ndef f(): return uuid.uuid4()",
+	} {
+		p := loadPythonCode(t, main)
+		if a, b := call(t, p, "f", "[]", newHost()), call(t, p, "f", "[]", newHost()); a == b {
+			t.Errorf("%s: %s twice", name, a)
+		}
+	}
+	p := loadPythonCode(t, "import random\nrandom.seed(42)\ndef f(): return random.random()")
+	if got := call(t, p, "f", "[]", newHost()); got != "0.6394267984578837" {
+		t.Errorf("after a seed: %s", got)
+	}
+	// An import of random alone must not cost a new import in every call.
+	p = loadPythonCode(t, "import random\nprint('loading')\ndef f(): pass")
+	if res, err := p.Call(t.Context(), "f", []byte("[]"), newHost()); err != nil || len(res.Logs) > 0 {
+		t.Errorf("the call logs %v, %v", res.Logs, err)
+	}
+}
+
+func TestPythonMeetsItsLimits(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	main := []byte(`
+import asyncio, json, re, sys
+kept = []
+def _deep(n):
+    x = []
+    for _ in range(n): x = [x]
+    return x
+def fine(): return len(kept)
+def one_block(): bytes(1 << 30)
+def small_objects():
+    while True: kept.append(str(len(kept)) * 9)
+def python(): python()
+def python_unbounded(): sys.setrecursionlimit(1 << 30); python()
+def through_c(): sys.setrecursionlimit(1 << 30); sorted([1], key=lambda _: through_c())
+def json_loads(): json.loads("[" * 200_000)
+def json_dumps(): json.dumps(_deep(200_000))
+def result(): return _deep(200_000)
+def regexp(): re.compile("(" * 50_000 + ")" * 50_000)
+def representation(): repr(_deep(200_000))
+def comparison(): _deep(200_000) == _deep(200_000)
+def iterators():
+    x = iter([1])
+    for _ in range(200_000): x = map(abs, x)
+    next(x)
+async def forever(): await asyncio.Event().wait()
+def loop():
+    while True:
+        try:
+            while True: pass
+        except BaseException: pass
+def backtracking(): re.match("(a+)+b", "a" * 100)
+def arithmetic(): pow(7, 1 << 100_000, (1 << 100_000) + 1)
+`)
+	for _, group := range []struct {
+		limits Limits
+		errors map[string]error
+	}{
+		{usualLimits, map[string]error{
+			"one_block": ErrMemory, "small_objects": ErrMemory, "python": ErrStack, "python_unbounded": ErrMemory, "through_c": ErrStack, "json_loads": ErrStack, "json_dumps": ErrStack,
+			"result": ErrStack, "regexp": ErrStack, "representation": ErrStack, "comparison": ErrStack, "iterators": ErrStack, "forever": ErrUnsettled,
+		}},
+		{Limits{Deadline: 300 * time.Millisecond}, map[string]error{"loop": ErrDeadline, "backtracking": ErrDeadline, "arithmetic": ErrDeadline}},
+	} {
+		p, err := tryPython(t, group.limits, map[string][]byte{"main.py": main})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for function, want := range group.errors {
+			if _, err := p.Call(t.Context(), function, []byte("[]"), newHost()); !errors.Is(err, want) {
+				t.Errorf("%s: %v, want %v", function, err, want)
+			}
+			if want != ErrDeadline && call(t, p, "fine", "[]", newHost()) != "0" {
+				t.Errorf("%s has left something", function)
+			}
+		}
+	}
+}
+
+func TestPythonRunsOnlyThePinnedInterpreter(t *testing.T) {
+	t.Parallel()
+	b := python.Bundle{Interpreter: python.HashOf([]byte("pinned")), Entry: "main.py", Files: map[string][]byte{"main.py": []byte("def f(): pass")}}
+	for _, read := range []func() ([]byte, error){nil, func() ([]byte, error) { return []byte("the host's"), nil }} {
+		if _, err := engineFor(t).Load(t.Context(), Bundle{Code: b.Encode(), Interpreter: read}); !errors.Is(err, python.ErrMissing) {
+			t.Errorf("got %v", err)
+		}
+	}
+	// A host without Python reads the bundle as JavaScript.
+	if _, err := engineFor(t).Load(t.Context(), Bundle{Code: bytes.Join([][]byte{nil, b.Encode()}, []byte(" "))}); err == nil || !strings.Contains(err.Error(), "too old for Python") {
+		t.Errorf("as JavaScript: %v", err)
+	}
+}
+
+func TestPythonIsCompiledOnce(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	first := loadPythonCode(t, "def f(): pass")
+	b := python.Bundle{Interpreter: python.HashOf(pythontest.Archive(t)), Entry: "main.py", Files: map[string][]byte{"main.py": []byte("def g(): pass")}}
+	p, err := first.engine.Load(t.Context(), Bundle{Code: b.Encode(), Interpreter: func() ([]byte, error) { return nil, errors.New("asked again") }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	p.Close(t.Context())
+}

@@ -1,0 +1,89 @@
+package functions
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+	"github.com/claviger/claviger/internal/atlength"
+	"github.com/claviger/claviger/internal/python"
+	"github.com/claviger/claviger/internal/python/pythontest"
+)
+
+func pythonBundle(archive []byte, main string) string {
+	b := python.Bundle{Interpreter: python.HashOf(archive), Entry: "main.py", Files: map[string][]byte{"main.py": []byte(main)}}
+	return string(b.Encode())
+}
+
+// A deployed project needs no interpreter among the host's files: not after an update, a move into a database, or the restore of a backup.
+func TestPythonProjectKeepsItsInterpreter(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	archive, folder := pythontest.Archive(t), t.TempDir()
+	install := func(content []byte) {
+		if err := os.WriteFile(filepath.Join(folder, python.File), content, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	freshEngine := func(c *Config) { // it has compiled no interpreter
+		var err error
+		if c.Runner, err = runnerWith(time.Minute); err != nil {
+			t.Fatal(err)
+		}
+	}
+	code := pythonBundle(archive, "from claviger import kv\ndef count(): return kv.increment('n')")
+	install(archive)
+	s, registers := newCountedSite(t, 1, freshEngine, func(c *Config) { c.Python, c.Table, c.Address = []string{folder}, nil, "" })
+	w := s.world
+	w.deploy("p", code, 1)
+	count := func(want string) {
+		t.Helper()
+		if got := call(t, w.client("p", code), "count"); got != want {
+			t.Fatalf("count is %s, want %s", got, want)
+		}
+	}
+	restart := func() {
+		t.Helper()
+		if err := w.host.Close(); err != nil {
+			t.Fatal(err)
+		}
+		freshEngine(&w.cfg)
+		w.start()
+	}
+	count("1")
+
+	// An update, or a hostile operator, puts another file in its place.
+	install(append(archive, 0))
+	restart()
+	count("2")
+	code = pythonBundle(archive, "from claviger import kv\ndef count(): return kv.increment('n', 10)")
+	w.deploy("p", code, 2)
+	count("12")
+	if _, err := w.client("new", code).Deploy(t.Context(), w.owner, "new", []byte(code), 1); !errors.Is(err, ErrQuota) || !strings.Contains(err.Error(), python.HashOf(archive).String()) {
+		t.Errorf("a new project with an interpreter that the host does not have: %v", err)
+	}
+
+	w.moveTo(new(persisttest.Table), "http://moved")
+	w.moveAll()
+	b, restored := backupOf(t, w.host), new(persisttest.Table)
+	if err := w.host.Close(); err != nil {
+		t.Fatal(err)
+	}
+	n, _, err := registers.register(hostsID).Read(t.Context())
+	if err := errors.Join(err, b.Fill(t.Context(), restored, "b"), registers.register(hostsID).Swap(t.Context(), n+1, b.Stores[0].State)); err != nil {
+		t.Fatal(err)
+	}
+	w.cfg.Table, w.cfg.Files = restored, persisttest.NewFiles()
+	restart()
+	count("22")
+
+	// Other code frees the room.
+	w.deploy("p", "export function f() {}", 3)
+	if _, err := w.client("p", code).Deploy(t.Context(), w.owner, "p", []byte(code), 4); !errors.Is(err, ErrQuota) {
+		t.Errorf("the interpreter outlasts its code: %v", err)
+	}
+}

@@ -1,0 +1,101 @@
+package examples
+
+import (
+	"bytes"
+	"crypto/ed25519"
+	"encoding/json"
+	"math"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/atlength"
+	"github.com/claviger/claviger/internal/python"
+	"github.com/claviger/claviger/internal/python/pack"
+	"github.com/claviger/claviger/internal/python/pythontest"
+)
+
+// deployHospitals deploys main.py for callers with these names, and made_up.py as a second project.
+func deployHospitals(t *testing.T, names ...string) (callers map[string]*project, madeUp *project) {
+	t.Helper()
+	hash := python.HashOf(pythontest.Archive(t))
+	files, _, err := pack.Sources("hospitals")
+	must(t, err)
+	root, err := secret.New([]byte(strings.Repeat("k", 32)))
+	must(t, err)
+	host, err := functions.New(t.Context(), functions.Config{
+		Keys: keys{root}, Runtime: runtime, Runner: functions.NewRunner(start(t)), Files: persisttest.NewFiles(),
+		NoFreshnessUnsafe: true, OpenToAnyOwner: true, Python: []string{pythontest.Folder(t)},
+	})
+	must(t, err)
+	t.Cleanup(func() { _ = host.Close() })
+	server := httptest.NewServer(host.Handler())
+	t.Cleanup(server.Close)
+	public, owner, err := ed25519.GenerateKey(nil)
+	must(t, err)
+	deploy := func(entry string, settings functions.Settings) functions.Target {
+		code := (&python.Bundle{Interpreter: hash, Entry: entry, Files: files}).Encode()
+		id, err := functions.ProjectIDOf(public, entry)
+		must(t, err)
+		c := &functions.Client{Endpoint: server.URL, Target: functions.Target{RuntimeKey: host.PublicKey(), Runtime: runtime, Project: id, Code: functions.HashCode(code)}}
+		_, err = c.DeployWith(t.Context(), owner, entry, code, 1, settings)
+		must(t, err)
+		return c.Target
+	}
+	as := func(to functions.Target, key []byte) *project {
+		to.Key = key
+		return &project{t, &functions.Project{Client: &functions.Client{Endpoint: server.URL, Target: to}}}
+	}
+	keyOf := func(i int) []byte { return bytes.Repeat([]byte{byte(i)}, functions.CallerKeySize) }
+	settings := functions.Settings{Data: functions.DataSealed}
+	for i, name := range names {
+		settings.Callers = append(settings.Callers, functions.Caller{Name: name, Key: functions.HashCallerKey(keyOf(i))})
+	}
+	study := deploy("main.py", settings)
+	callers = map[string]*project{}
+	for i, name := range names {
+		callers[name] = as(study, keyOf(i))
+	}
+	return callers, as(deploy("made_up.py", functions.Settings{}), nil)
+}
+
+func TestHospitals(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	as, madeUp := deployHospitals(t, "north", "south", "west", "insurer")
+	north, south, west := as["north"], as["south"], as["west"]
+	records := func(hospital string, n int) json.RawMessage {
+		return call[json.RawMessage](madeUp, "records", hospital, n)
+	}
+
+	north.refused("3 to 10 hospitals", "begin", []string{"north", "south", "south"})
+	north.want("null", "begin", []string{"north", "south", "west"})
+	as["insurer"].refused("has begun", "begin", []string{"insurer", "north", "south"})
+	as["insurer"].refused("does not take part", "contribute", records("north", 100))
+	north.refused("100 to 1000 records", "contribute", records("north", 1))
+	north.refused("age is a number", "contribute", json.RawMessage(bytes.Replace(records("north", 100), []byte(`"age":`), []byte(`"age":99`), 1)))
+	north.want(`{"north":true,"south":false,"west":false}`, "contribute", records("north", 1000))
+	south.want(`{"north":true,"south":true,"west":false}`, "contribute", records("south", 1000))
+
+	// Nobody gets a model from fewer hospitals, or a second one from other records.
+	north.refused("records of west are missing", "model")
+	north.refused("once", "contribute", records("north", 999))
+	west.want(`{"north":true,"south":true,"west":true}`, "contribute", records("west", 1000))
+	model := call[map[string]float64](south, "model")
+	north.refused("once", "contribute", records("north", 999))
+	as["insurer"].refused("does not take part", "model")
+
+	// The model finds the rule of made_up.py, in the units of the scaled features. The standard errors are about 0.08.
+	for name, want := range map[string]float64{"base": -0.89, "age": 0.04 * 41, "days_in_hospital": 0.05 * 15, "earlier_stays": 0.3 * 5, "medicines": 0} {
+		if got, ok := model[name]; !ok || math.Abs(got-want) > 0.25 {
+			t.Errorf("the weight of %s is %v, want about %v", name, got, want)
+		}
+	}
+	// North has no old patients, and still learns their risk, which is 0.60 by the rule.
+	if risk := call[float64](north, "predict", map[string]int{"age": 90, "days_in_hospital": 10, "earlier_stays": 6, "medicines": 5}); math.Abs(risk-0.60) > 0.06 {
+		t.Errorf("the risk is %v", risk)
+	}
+}
