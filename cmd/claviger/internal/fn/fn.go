@@ -29,7 +29,7 @@ import (
 // Command returns the group with all its commands.
 func Command(s *cli.Streams) *cobra.Command {
 	return cli.Group("fn", "Confidential functions: start a project, test it, deploy it, call it",
-		fnInitCommand(s), fnBuildCommand(s), fnTestCommand(s), fnHashCommand(s), fnDeployCommand(s), fnMoveCommand(s), fnCallCommand(s), fnFetchCommand(s), fnResultCommand(s),
+		fnInitCommand(s), fnBuildCommand(s), fnTestCommand(s), fnHashCommand(s), fnDeployCommand(s), fnMoveCommand(s), fnCallCommand(s), fnFetchCommand(s), fnProxyCommand(s), fnResultCommand(s),
 		fnKeyCommand(s), fnSecretCommand(s), fnListCommand(s), fnLogsCommand(s), fnDeleteCommand(s))
 }
 
@@ -206,11 +206,12 @@ func (f *fnFlags) client(ctx context.Context, host string, to functions.Target) 
 		return nil, err
 	}
 	to.RuntimeKey, to.KeyVersion = key.PublicKey, key.Version.Counter
-	asked := time.Now()
+	asked := time.Now() // the Client asks one question at a time
 	return &functions.Client{
 		Endpoint: host, Target: to, Once: true, HTTP: &http.Client{Transport: patientHost{&f.cluster, http.DefaultTransport}},
 		AskKey: func(ctx context.Context) (api.PublicKeyReply, error) {
-			if time.Since(asked) < time.Second { // the Client asks before its first request
+			if time.Since(asked) < time.Second { // the Client asks before its first request; a second question means that the key has failed
+				asked = time.Time{}
 				return key, nil
 			}
 			return f.runtimeKey(ctx, host, to.Runtime)

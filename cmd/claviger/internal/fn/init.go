@@ -147,7 +147,7 @@ runtime: "%s"
 host: %s       # carries sealed messages; not trusted
 `, name, p.code, "data: "+p.data, p.runtime, p.host)},
 		{Name: "owner.key", Content: hex.EncodeToString(owner.Seed()) + "\n", Secret: true},
-		{Name: files.Ignore, Content: "owner.key\n*.key\n.env\n" + seenFile + "\nbuild/\nnode_modules/\n" + p.ignored},
+		{Name: files.Ignore, Content: "owner.key\n*.key\n.env\n" + seenFile + "\n" + proxyTokenFile + "\nbuild/\nnode_modules/\n" + p.ignored},
 	}, p.files...)
 	if _, err := files.CreateAll(dir, list); errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("%w; name another folder, or move them away", err)

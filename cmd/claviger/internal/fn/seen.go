@@ -54,14 +54,21 @@ func (m *fnSeen) recall(s *cli.Streams, dir string, c *functions.Client) error {
 	return nil
 }
 
+// merge shows a client what other commands have written down meanwhile.
+func (m *fnSeen) merge(c *functions.Client) {
+	if now, err := os.ReadFile(m.name); err == nil && !m.accept && !bytes.Equal(now, m.before) && len(now) <= maxSeenFile && c.ImportState(now) == nil {
+		m.before = now
+	}
+}
+
 // keep writes down what a client has seen, beside what other commands have meanwhile. The call has happened whatever becomes of it.
 func (m *fnSeen) keep(s *cli.Streams, c *functions.Client) {
-	if now, err := os.ReadFile(m.name); err == nil && !m.accept && !bytes.Equal(now, m.before) && len(now) <= maxSeenFile {
-		_ = c.ImportState(now)
-	}
+	m.merge(c)
 	raw, err := c.ExportState()
 	if raw = append(raw, '\n'); err == nil && !bytes.Equal(raw, m.before) && !bytes.Contains(raw, []byte(`"states":[]`)) {
-		err = files.ReplaceBelow(filepath.Dir(m.name), m.name, raw)
+		if err = files.ReplaceBelow(filepath.Dir(m.name), m.name, raw); err == nil {
+			m.before = raw
+		}
 	}
 	if err != nil {
 		fmt.Fprintf(s.Err, "%s cannot be written, so the next call will not notice if the function host has put back older data: %v\n", m.name, err)

@@ -1,0 +1,156 @@
+package fn
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"path/filepath"
+	"sync"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/proxy"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/enclave/functions/engine"
+)
+
+const proxyTokenFile = "proxy.token"
+
+func fnProxyCommand(s *cli.Streams) *cobra.Command {
+	p := &proxiedProject{s: s}
+	var listen, tokenFile, keyFile string
+	var worker bool
+	cmd := &cobra.Command{
+		Use: "proxy", Short: "Let programs in any language call a project, with plain HTTP on this machine",
+		Long: `Takes plain HTTP requests on this machine, and seals them as 'claviger fn call' does: for the runtime and the code of ` + deploymentFile + `.
+
+POST /call/FUNCTION takes a JSON array of arguments. With --worker, every request goes to the project's worker. Each request needs the
+header Claviger-Token with the content of the token file, which is new after each start. Browsers are refused.
+
+The header Claviger-Outcome says whether the call has happened. A response with Claviger-Error is no answer of the project.
+--timeout bounds each call. See docs/proxy.md.`,
+		Example: `  claviger fn proxy --dir passwords
+  claviger fn proxy --dir notes --worker --listen unix:notes/proxy.sock`,
+		Args: noArguments,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if err := p.open(cmd.Context(), keyFile); err != nil {
+				return err
+			}
+			tokenFile = cmp.Or(tokenFile, filepath.Join(p.f.dir, proxyTokenFile))
+			l, err := proxy.Listen(listen, tokenFile)
+			if err != nil {
+				return err
+			}
+			if err = p.announce(l.Address(), tokenFile); err == nil {
+				err = proxy.Serve(cmd.Context(), l, proxy.Config{
+					Project: p, Worker: worker, MaxBody: min(cmp.Or(p.client.Target.Arguments, functions.MaxArgs), functions.MostArgs),
+					Timeout: p.f.cluster.Timeout, Log: slog.New(slog.NewTextHandler(s.Err, nil)),
+				})
+			}
+			return errors.Join(err, l.Close())
+		},
+	}
+	p.f.register(s, cmd)
+	flags := cmd.Flags()
+	flags.StringVar(&listen, "listen", "127.0.0.1:7410", "loopback `address`, or unix:PATH")
+	flags.StringVar(&tokenFile, "token-file", "", "write the callers' token into this `file`; default "+proxyTokenFile+" in the project's directory")
+	flags.BoolVar(&worker, "worker", false, "the project is a worker: pass every request on to it")
+	flags.BoolVar(&p.logs, "logs", false, "print the log of each successful call to standard error; it may hold secrets")
+	flags.StringVar(&keyFile, "key", "", "`file` with the key that the project's owner gave you, if its callers need one")
+	flags.BoolVar(&p.f.registered, "registered", false, "refuse a host that keeps the project without a register in the cluster: it could put back older data")
+	return cmd
+}
+
+// proxiedProject implements proxy.Project with the client of 'claviger fn call'. It shares seen.json with that command.
+//
+// The proxy has no flag to accept older data, because such a flag would stay in the definition of a service.
+type proxiedProject struct {
+	s      *cli.Streams
+	f      fnFlags
+	client *functions.Client
+	logs   bool
+
+	mu   sync.Mutex // guards seen, and keeps the lines of a log together
+	seen fnSeen
+}
+
+func (p *proxiedProject) open(ctx context.Context, keyFile string) error {
+	ctx, cancel, err := p.f.cluster.Limited(ctx)
+	if err != nil {
+		return err
+	}
+	defer cancel()
+	if p.client, _, err = p.f.caller(ctx, p.s, keyFile, &p.seen); err != nil {
+		return err
+	}
+	if usual, ok := http.DefaultTransport.(*http.Transport); ok {
+		pool := usual.Clone()
+		pool.MaxIdleConnsPerHost = pool.MaxIdleConns
+		p.client.HTTP.Transport = patientHost{&p.f.cluster, pool}
+	}
+	return nil
+}
+
+func (p *proxiedProject) announce(address, tokenFile string) error {
+	to := p.client.Target
+	out := map[string]string{"address": address, "token_file": tokenFile, "code_hash": to.Code.String(), "runtime": to.Runtime}
+	return p.s.Print(out, func(w io.Writer) {
+		fmt.Fprintf(w, "Calls go only to the code %s\nin the runtime %s\nListening at %s, with the token in %s. Interrupt to stop.\n", to.Code, to.Runtime, address, tokenFile)
+	})
+}
+
+// Call implements proxy.Project.
+func (p *proxiedProject) Call(ctx context.Context, function string, args []byte) (client.Result, error) {
+	p.before()
+	result, err := p.client.Call(ctx, function, args)
+	out := client.Result{Value: result.Value, LogsTruncated: result.LogsTruncated}
+	for _, line := range result.Logs {
+		out.Logs = append(out.Logs, client.LogLine(line))
+	}
+	return out, p.after(out.Logs, out.LogsTruncated, err)
+}
+
+// Fetch implements proxy.Project.
+func (p *proxiedProject) Fetch(req *http.Request) (*client.Response, error) {
+	p.before()
+	response, err := p.client.Fetch(req)
+	if err != nil {
+		return nil, p.after(nil, false, err)
+	}
+	return response, p.after(response.Logs, response.LogsTruncated, nil)
+}
+
+func (p *proxiedProject) before() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.seen.merge(p.client)
+}
+
+// after stores the newest state before the caller gets the answer, so a crash forgets nothing that a caller knows. It adds advice to err.
+func (p *proxiedProject) after(logs []client.LogLine, truncated bool, err error) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.seen.keep(p.s, p.client)
+	if p.logs {
+		var lines []engine.LogLine
+		for _, line := range logs {
+			lines = append(lines, engine.LogLine(line))
+		}
+		printLogs(p.s.Err, lines, truncated)
+	}
+	switch {
+	case errors.Is(err, functions.ErrCodeHashMismatch):
+		return fmt.Errorf("%w\nIf you trust the new code, get its %s, and start the proxy again", err, deploymentFile)
+	case errors.Is(err, functions.ErrOlderState):
+		return fmt.Errorf("%w\nThe function host has to put the newest data back. If that is lost, stop the proxy, and run 'claviger fn call' or 'fetch' once with --%s", err, acceptFlag)
+	case errors.Is(err, engine.ErrNoFunction): // advise would build the project
+		return err
+	}
+	return p.f.advise(p.s, err)
+}
