@@ -11,7 +11,8 @@
 //	res, err := p.Call(ctx, "greet", []byte(`["Ada"]`), host)
 //
 // A bundle may also be a WebAssembly module with Extism's interface; docs/webassembly.md describes it. Modules share the operations,
-// limits and scheduling of scripts. Their code is in the files module*.go.
+// limits and scheduling of scripts. Their code is in the files module*.go. Python is one such module, which all its projects share:
+// see python.go, and deploy/python for its side.
 //
 // # Exports
 //

@@ -219,7 +219,6 @@ func failedCall(s *cli.Streams, err error, t *bundle.Trace) error {
 	failed.Stack, failed.Logs = t.Stack(failed.Stack), tracedLogs(t, failed.Logs)
 	if !s.JSON {
 		printLogs(s.Err, failed.Logs, false)
-		printTraceback(s.Err, failed.Stack)
 	}
 	return callFailure{&failed, cmp.Or(t.Place(refused.Stack), pythonPlace(refused.Stack))}
 }
