@@ -120,7 +120,7 @@ type guard struct {
 	overTCP bool
 }
 
-// check has three steps. Each one alone stops the pages of current browsers.
+// check refuses browsers, even with the token, and all programs without it.
 func (g guard) check(r *http.Request) *problem {
 	// 1. A page can point its own name at loopback (DNS rebinding). The browser then sends that name, and may send neither header of step 2.
 	if g.overTCP && !isLoopback(r.Host) {
