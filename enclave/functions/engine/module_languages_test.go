@@ -1,0 +1,108 @@
+package engine
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
+	w "github.com/claviger/claviger/enclave/functions/internal/wasmtest"
+	"github.com/claviger/claviger/internal/atlength"
+)
+
+const vowelsInput, vowelsOutput = "confidential functions", `{"count":8}`
+
+// vowelsIn build one function in each language.
+var vowelsIn = map[string]func(t testing.TB) []byte{
+	"JavaScript": func(testing.TB) []byte {
+		return []byte(`export const vowels = (text) => ({count: [...text].filter((c) => 'aeiou'.includes(c)).length})`)
+	},
+	"Go": func(t testing.TB) []byte { return buildGo(t, "vowels") },
+	"Rust": func(t testing.TB) []byte {
+		dir, _ := exec.Command("rustc", "--print", "target-libdir", "--target", "wasm32-unknown-unknown").Output()
+		if std, _ := filepath.Glob(filepath.Join(strings.TrimSpace(string(dir)), "libstd-*")); len(std) == 0 {
+			t.Skip("Rust has no target wasm32-unknown-unknown")
+		}
+		out := filepath.Join(t.TempDir(), "plugin.wasm")
+		return built(t, exec.Command("rustc", "--edition=2021", "--target=wasm32-unknown-unknown", "--crate-type=cdylib", "-Copt-level=3", "-Clto", "-Cstrip=symbols", "-o", out, "testdata/wasm/vowels.rs"), out)
+	},
+	"C": func(t testing.TB) []byte {
+		if _, err := exec.LookPath("wasm-ld-19"); err != nil {
+			t.Skip("clang 19 for WebAssembly is not installed")
+		}
+		out := filepath.Join(t.TempDir(), "plugin.wasm")
+		return built(t, exec.Command("clang-19", "--target=wasm32-wasi", "-O2", "-mexec-model=reactor", "-Wl,--stack-first,--strip-all", "-o", out, "testdata/wasm/vowels.c"), out)
+	},
+}
+
+// TestLanguages runs each module here, and under Extism's own host for Node.
+func TestLanguages(t *testing.T) {
+	atlength.Release(t)
+	dir := t.TempDir()
+	if said, err := exec.Command("npm", "install", "--prefix", dir, "--ignore-scripts", "--no-audit", "--no-fund", "@extism/extism@1.0.3").CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, said)
+	}
+	for language, build := range vowelsIn {
+		t.Run(language, func(t *testing.T) {
+			code := build(t)
+			p := load(t, string(code))
+			if got := call(t, p, "vowels", `["`+vowelsInput+`"]`, newHost()); got != vowelsOutput {
+				t.Errorf("here: %s", got)
+			}
+			if language == "Go" {
+				res, err := load(t, string(buildGo(t, "vowels/kit"))).Call(t.Context(), "kit", []byte("[]"), moduleHost{newHost()})
+				if err == nil || !strings.HasSuffix(err.Error(), "PUT t0ken b") || !slices.Equal(res.Logs, []LogLine{{"warn", "asking"}}) {
+					t.Errorf("the kit: %v, %v", err, res.Logs)
+				}
+			}
+			if language == "Rust" && call(t, p, "compute", "[]", newHost()) != "97" {
+				t.Error("compute is wrong")
+			}
+			if !engineapi.IsModule(code) {
+				return
+			}
+			if err := os.WriteFile(filepath.Join(dir, "plugin.wasm"), code, 0o600); err != nil {
+				t.Fatal(err)
+			}
+			node := exec.Command("node", "--no-warnings", "-e", `require('@extism/extism').createPlugin('plugin.wasm', {useWasi: true}).
+				then((p) => p.call('vowels', process.argv[1])).then((out) => process.stdout.write(out.text()))`, vowelsInput)
+			node.Dir = dir
+			if got, err := node.CombinedOutput(); err != nil || string(got) != vowelsOutput {
+				t.Errorf("under Extism: %s, %v", got, err)
+			}
+		})
+	}
+}
+
+// BenchmarkLanguages reports size, time to load, and calls a second. A cold call needs a new instance.
+func BenchmarkLanguages(b *testing.B) {
+	for language, build := range vowelsIn {
+		b.Run(language, func(b *testing.B) {
+			code, h, e := string(build(b)), newHost(), engineFor(b)
+			if engineapi.IsModule([]byte(code)) { // a custom section, so that no earlier run has compiled it
+				code += "\x00" + w.Sized(w.Sized(strconv.FormatInt(time.Now().UnixNano(), 36)))
+			}
+			start := time.Now()
+			p := load(b, code)
+			loaded := time.Since(start)
+			var cold, warm time.Duration
+			for b.Loop() {
+				e.pool.drop(b.Context(), p)
+				for _, sum := range []*time.Duration{&cold, &warm} {
+					start := time.Now()
+					call(b, p, "vowels", `["`+vowelsInput+`"]`, h)
+					*sum += time.Since(start)
+				}
+			}
+			b.ReportMetric(float64(len(code)), "bytes")
+			b.ReportMetric(loaded.Seconds()*1000, "load-ms")
+			b.ReportMetric(float64(b.N)/cold.Seconds(), "cold/s")
+			b.ReportMetric(float64(b.N)/warm.Seconds(), "warm/s")
+		})
+	}
+}
