@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"compress/gzip"
 	"crypto/rand"
+	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -44,20 +45,14 @@ func counterModule() string {
 func TestLargeModuleOutlastsRestartMoveAndBackup(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
-	w, code := newLocalWorld(t, func(c *Config) { c.Runner = must(runnerWith(time.Minute)) }), counterModule()
+	s, registers := newCountedSite(t, 1, func(c *Config) { c.Runner, c.Table, c.Address = must(runnerWith(time.Minute)), nil, "" })
+	w, code := s.world, counterModule()
 	w.deploy("p", code, 1)
 	count := func(want string) {
 		t.Helper()
 		if got := call(t, w.client("p", code), "count"); got != want {
 			t.Fatalf("count is %s, want %s", got, want)
 		}
-	}
-	restart := func() {
-		t.Helper()
-		if err := w.host.Close(); err != nil {
-			t.Fatal(err)
-		}
-		w.start()
 	}
 	count("1")
 	if _, err := w.client("p", code).Call(t.Context(), "fail", []byte("[]")); err == nil || !strings.Contains(err.Error(), "the module trapped") {
@@ -67,17 +62,25 @@ func TestLargeModuleOutlastsRestartMoveAndBackup(t *testing.T) {
 	if _, err := w.client("p", code).Deploy(t.Context(), w.owner, "p", invalid, 2); err == nil || !strings.Contains(err.Error(), "SIMD") {
 		t.Errorf("a module with SIMD: %v", err)
 	}
-	restart()
+	if err := w.host.Close(); err != nil {
+		t.Fatal(err)
+	}
+	w.start()
 	count("2")
 	w.moveTo(new(persisttest.Table), "http://moved")
 	w.moveAll()
 	count("3")
 	b, restored := backupOf(t, w.host), new(persisttest.Table)
-	if err := b.Fill(t.Context(), restored, "b"); err != nil {
+	if err := w.host.Close(); err != nil {
+		t.Fatal(err)
+	}
+	hosts := registers.register(hostsID)
+	n, _, err := hosts.Read(t.Context())
+	if err := errors.Join(err, b.Fill(t.Context(), restored, "b"), hosts.Swap(t.Context(), n+1, b.Stores[0].State)); err != nil {
 		t.Fatal(err)
 	}
 	w.cfg.Table, w.cfg.Files = restored, persisttest.NewFiles()
-	restart()
+	w.start()
 	count("4")
 }
 

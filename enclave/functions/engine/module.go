@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -52,6 +53,18 @@ func (c *moduleCache) add(hash [32]byte, m *module) {
 	defer c.mu.Unlock()
 	maps.DeleteFunc(c.compiled, func(_ [32]byte, p weak.Pointer[module]) bool { return p.Value() == nil })
 	c.compiled[hash] = weak.Make(m)
+}
+
+// Compile does ahead what takes longest when Load gets a WebAssembly module. The result is kept until release is called. For other
+// bundles it does nothing.
+func (e *Engine) Compile(ctx context.Context, b Bundle) (release func(), err error) {
+	var m *module
+	if engineapi.IsModule(b.Code) {
+		if m, err = e.compileModule(ctx, b.Code, false); err != nil {
+			return nil, err
+		}
+	}
+	return func() { runtime.KeepAlive(m) }, nil
 }
 
 // compileModule returns the compiled form of a module, which may be in gzip. One module compiles at a time, on one goroutine, and the

@@ -34,6 +34,11 @@ type ImageRunner interface {
 	ImageID(b engine.Bundle) ([32]byte, error)
 }
 
+// compiler is a Runner that can do the slow part of a load ahead.
+type compiler interface {
+	Compile(ctx context.Context, b engine.Bundle) (release func(), err error)
+}
+
 // imageProgram is a Program of an ImageRunner.
 type imageProgram interface {
 	Image() ([]byte, error)
@@ -71,6 +76,14 @@ func (p engineProgram) Size() int64 { return int64(p.Program.Size()) + programOv
 
 // evaluate loads a bundle without an image.
 func (pl *Pool) evaluate(ctx context.Context, b engine.Bundle) (Program, func(), error) {
+	// Modules wait for the compiler without a place among the loads, or slow ones would keep all other projects from opening.
+	if runner, ok := pl.Runner.(compiler); ok {
+		release, err := runner.Compile(ctx, b)
+		if err != nil {
+			return nil, nil, err
+		}
+		defer release()
+	}
 	return pl.Load(ctx, func() (Program, error) {
 		if runner, ok := pl.Runner.(ImageRunner); ok {
 			return runner.LoadWithin(ctx, b)
