@@ -1,6 +1,9 @@
 package meter
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // wazero's compiler cannot be interrupted, and some of its passes are quadratic. So the cost of a module is estimated from its shape
 // beforehand. The factors are fitted to the worst shapes that are known; BenchmarkCompileCost compares them with the compiler.
@@ -35,4 +38,42 @@ func (m *foreign) checkCost() error {
 		return refuse("it could take %.0f s to compile, and the limit is %v; leave code out, or split its largest functions", total/1e9, maxCompileTime)
 	}
 	return nil
+}
+
+// operandStack follows the height of a function's operand stack. Operands are as costly to the compiler as locals. The height is right
+// for valid code that can be reached, and other code is not compiled.
+type operandStack struct {
+	height, highest int
+	open            [][2]int // for each block, the heights at its beginning and its end
+}
+
+func (s *operandStack) follow(in *instruction) {
+	op := in.op
+	within := func(first, last byte) bool { return op >= first && op <= last }
+	switch {
+	case op == opBlock, op == opLoop, op == opIf:
+		if op == opIf {
+			s.height--
+		}
+		s.open = append(s.open, [2]int{s.height, s.height + in.net})
+	case op == opElse && len(s.open) > 0:
+		s.height = s.open[len(s.open)-1][0]
+	case op == opEnd && len(s.open) > 0:
+		s.height, s.open = s.open[len(s.open)-1][1], s.open[:len(s.open)-1]
+	case op == opCall:
+		s.height += in.net
+	case op == opCallInd:
+		s.height += in.net - 1
+	case op == opLocalGet, op == opGlobalGet, op == opMemorySize, within(opI32Const, opF64Const), op == opRefNull, op == opRefFunc,
+		op == opPrefixFC && in.index == tableSize:
+		s.height++
+	case op == opLocalSet, op == opGlobalSet, op == opDrop, op == opBrIf, op == opPrefixFC && in.index == tableGrow,
+		within(0x46, 0x4f), within(0x51, 0x66), within(0x6a, 0x78), within(0x7c, 0x8a), within(0x92, 0x98), within(0xa0, 0xa6): // binary operators
+		s.height--
+	case op == opSelect, op == opSelectTyped, op == opTableSet, within(0x36, 0x3e): // stores
+		s.height -= 2
+	case op == opPrefixFC && slices.Contains([]uint32{memoryInit, bulkCopy, bulkFill, tableInit, tableCopy, tableFill}, in.index):
+		s.height -= 3
+	}
+	s.highest = max(s.highest, s.height)
 }

@@ -76,6 +76,7 @@ func (r *reader) valueType() byte {
 // Opcodes that only foreign modules have.
 const (
 	opElse, opSelectTyped, opTableGet, opTableSet = 0x05, 0x1c, 0x25, 0x26
+	opDrop, opSelect                              = 0x1a, 0x1b
 	opF32Const, opF64Const                        = 0x43, 0x44
 	opRefNull, opRefIsNull, opRefFunc             = 0xd0, 0xd1, 0xd2
 )
@@ -88,6 +89,7 @@ type instruction struct {
 	op     byte
 	index  uint32   // of a function; behind opPrefixFC the second opcode
 	labels []uint32 // of a branch
+	net    int      // results less parameters, of a call or a block
 }
 
 // instruction reads the next instruction into in. It refuses an index of a function, type or global that the module does not have,
@@ -97,7 +99,7 @@ func (m *foreign) instruction(r *reader, in *instruction) {
 	*in = instruction{op: op, labels: in.labels[:0]}
 	switch op {
 	case opBlock, opLoop, opIf:
-		m.blockType(r)
+		in.net = m.blockType(r)
 	case opBr, opBrIf:
 		in.labels = append(in.labels, r.u32())
 	case opBrTable:
@@ -105,9 +107,13 @@ func (m *foreign) instruction(r *reader, in *instruction) {
 			in.labels = append(in.labels, r.u32())
 		}
 	case opCall, opRefFunc:
-		in.index = r.index("function", len(m.functions))
+		if in.index = r.index("function", len(m.functions)); r.err == nil {
+			in.net = m.types[m.functions[in.index]].net()
+		}
 	case opCallInd:
-		r.index("type", len(m.types))
+		if t := r.index("type", len(m.types)); r.err == nil {
+			in.net = m.types[t].net()
+		}
 		r.u32()
 	case opGlobalGet, opGlobalSet:
 		r.index("global", m.globals)
@@ -141,18 +147,21 @@ func (m *foreign) instruction(r *reader, in *instruction) {
 }
 
 // blockType reads nothing, a value type, or the index of a function type. The index is a signed number, §5.4.1.
-func (m *foreign) blockType(r *reader) {
+func (m *foreign) blockType(r *reader) (net int) {
 	ahead := *r
 	switch first := ahead.byte(); {
 	case first == blockEmpty:
 		r.byte()
 	case first&0xc0 == 0x40:
 		r.valueType()
+		return 1
 	default:
-		if r.index("type", len(m.types)); r.err == nil && r.b[r.pos-1]&0x40 != 0 {
-			r.fail("invalid block type")
+		if t := r.index("type", len(m.types)); r.err == nil && r.b[r.pos-1]&0x40 == 0 {
+			return m.types[t].net()
 		}
+		r.fail("invalid block type")
 	}
+	return 0
 }
 
 func (r *reader) memoryZero() {

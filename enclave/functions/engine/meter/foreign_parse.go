@@ -30,6 +30,8 @@ var sectionOrder = []byte{secType, secImport, secFunction, secTable, secMemory, 
 
 type funcType struct{ params, results []byte }
 
+func (t funcType) net() int { return len(t.results) - len(t.params) }
+
 // foreign is the outline of a module that nobody vouches for. Sections with indices of functions are kept as the output has them.
 type foreign struct {
 	Module
@@ -303,7 +305,7 @@ func (m *foreign) parseData(r *reader) {
 // body is a function's code, with the measures that decide how long it compiles.
 type body struct {
 	locals, code            []byte
-	variables               int // parameters and locals
+	variables               int // parameters, locals, and the most operands at one time
 	instructions, calls     int
 	blocks, loops, branches int
 }
@@ -333,8 +335,10 @@ func (m *foreign) parseBody(r *reader, params int) (b body) {
 	r.atMost(variables, "locals in one function", maxLocals)
 	b.locals, b.code, b.variables = r.b[start:r.pos], r.b[r.pos:], int(variables)
 	var in instruction
+	var operands operandStack
 	for depth := 1; depth > 0 && r.err == nil; b.instructions++ {
 		m.instruction(r, &in)
+		operands.follow(&in)
 		b.branches += len(in.labels)
 		for _, label := range in.labels {
 			if uint64(label) >= uint64(depth) {
@@ -363,5 +367,6 @@ func (m *foreign) parseBody(r *reader, params int) (b body) {
 			m.SingleUse = m.SingleUse || in.index == dataDrop || in.index >= tableInit && in.index != tableSize
 		}
 	}
+	b.variables += operands.highest
 	return b
 }
