@@ -200,6 +200,7 @@ var house = map[string]rule{
 
 	"enclave/functions/internal/engineapi": {pure: true},
 	"enclave/functions/internal/wasi":      {},
+	"enclave/functions/internal/wasmtest":  {},
 	"enclave/functions/internal/callers":   {may: []string{"enclave/functions/internal/wire"}},
 	"enclave/functions/internal/catalog":   {may: []string{"enclave/functions/internal/keyring", "enclave/functions/internal/records", "enclave/functions/internal/wire", "enclave/persist", "internal/backup", "internal/keylife", "internal/stores"}},
 	"enclave/functions/internal/history":   {may: []string{"enclave/functions/internal/keyring", "enclave/functions/internal/wire", "enclave/persist"}},
