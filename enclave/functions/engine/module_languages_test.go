@@ -22,6 +22,9 @@ var vowelsIn = map[string]func(t testing.TB) []byte{
 	"JavaScript": func(testing.TB) []byte {
 		return []byte(`export const vowels = (text) => ({count: [...text].filter((c) => 'aeiou'.includes(c)).length})`)
 	},
+	"Python": func(testing.TB) []byte {
+		return []byte(`def vowels(text): return {"count": sum(c in "aeiou" for c in text)}`)
+	},
 	"Go": func(t testing.TB) []byte { return buildGo(t, "vowels") },
 	"Rust": func(t testing.TB) []byte {
 		dir, _ := exec.Command("rustc", "--print", "target-libdir", "--target", "wasm32-unknown-unknown").Output()
@@ -40,6 +43,13 @@ var vowelsIn = map[string]func(t testing.TB) []byte{
 	},
 }
 
+func loadIn(t testing.TB, language, code string) *Program {
+	if language == "Python" {
+		return loadPythonCode(t, code)
+	}
+	return load(t, code)
+}
+
 // TestLanguages runs each module here, and under Extism's own host for Node.
 func TestLanguages(t *testing.T) {
 	atlength.Release(t)
@@ -50,7 +60,7 @@ func TestLanguages(t *testing.T) {
 	for language, build := range vowelsIn {
 		t.Run(language, func(t *testing.T) {
 			code := build(t)
-			p := load(t, string(code))
+			p := loadIn(t, language, string(code))
 			if got := call(t, p, "vowels", `["`+vowelsInput+`"]`, newHost()); got != vowelsOutput {
 				t.Errorf("here: %s", got)
 			}
@@ -83,16 +93,17 @@ func TestLanguages(t *testing.T) {
 func BenchmarkLanguages(b *testing.B) {
 	for language, build := range vowelsIn {
 		b.Run(language, func(b *testing.B) {
-			code, h, e := string(build(b)), newHost(), engineFor(b)
+			code, h := string(build(b)), newHost()
+			engineFor(b)                          // its start does not count
 			if engineapi.IsModule([]byte(code)) { // a custom section, so that no earlier run has compiled it
 				code += "\x00" + w.Sized(w.Sized(strconv.FormatInt(time.Now().UnixNano(), 36)))
 			}
 			start := time.Now()
-			p := load(b, code)
+			p := loadIn(b, language, code)
 			loaded := time.Since(start)
 			var cold, warm time.Duration
 			for b.Loop() {
-				e.pool.drop(b.Context(), p)
+				p.Close(b.Context())
 				for _, sum := range []*time.Duration{&cold, &warm} {
 					start := time.Now()
 					call(b, p, "vowels", `["`+vowelsInput+`"]`, h)
