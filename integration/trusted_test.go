@@ -26,7 +26,7 @@ var (
 			"cmd/internal/fnd", "enclave/functions", "enclave/functions/", "enclave/mail", "enclave/persist", "enclave/persist/internal/", "enclave/persist/postgres",
 			"internal/backup", "internal/outage", "internal/readiness", "internal/stores", "enclave/internal/turns",
 		}, trustedByHolders...),
-		"cmd/claviger-guest": append([]string{"cmd/internal/guest", "cmd/internal/luks", "cmd/internal/typed"}, trustedByHolders...),
+		"cmd/claviger-guest": append([]string{"cmd/internal/agent", "cmd/internal/agent/", "cmd/internal/guest", "cmd/internal/luks", "cmd/internal/typed"}, trustedByHolders...),
 	}
 )
 

@@ -25,7 +25,7 @@ func main() { cli.Main(run) }
 func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	s := &cli.Streams{Env: env, In: stdin, Out: stdout, Err: stderr}
 	root := cli.Group(filepath.Base(os.Args[0]), "Keys for a TDX guest: open its disk, start its programs",
-		guest.DiskCommand(s, source), guest.RunCommand(s, source), guest.CredentialsCommand(s, source), guest.RunKeyCommand(s, source))
+		guest.DiskCommand(s, source), guest.RunCommand(s, source), guest.CredentialsCommand(s, source), guest.RunKeyCommand(s, source), guest.AgentCommand(s, source))
 	root.Long = `In an Intel TDX guest, claviger gets keys that a cluster gives to this guest's code and to nothing else.
 
 It runs as root. /etc/claviger/cluster.json says which cluster to trust, and has to be part of the measured image.

@@ -20,7 +20,7 @@ import (
 // Commands play a TDX guest on the simulator. In a real one, main hands them to claviger-guest.
 func Commands(s *cli.Streams) []*cobra.Command {
 	source := func() guest.Source { return &simGuest{s: s} }
-	return []*cobra.Command{guest.DiskCommand(s, source), guest.RunCommand(s, source), guest.CredentialsCommand(s, source), guest.RunKeyCommand(s, source)}
+	return []*cobra.Command{guest.DiskCommand(s, source), guest.RunCommand(s, source), guest.CredentialsCommand(s, source), guest.RunKeyCommand(s, source), guest.AgentCommand(s, source)}
 }
 
 // guestProgram is the binary for TDX guests. This one never holds a production key.
@@ -37,7 +37,7 @@ func Become(args, env []string) {
 		flag, _, _ := strings.Cut(arg, "=")
 		return flag == "--sim" || flag == "--machine" || arg == "--help" || arg == "-h"
 	})
-	if i < 0 || !slices.Contains([]string{"disk", "run", "credentials", "run-key"}, before[i]) || here || os.Getenv(connect.SimVariable) != "" {
+	if i < 0 || !slices.Contains([]string{"disk", "run", "credentials", "run-key", "agent"}, before[i]) || here || os.Getenv(connect.SimVariable) != "" {
 		return
 	}
 	if self, err := os.Executable(); err == nil {

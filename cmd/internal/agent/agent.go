@@ -1,0 +1,169 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/claviger/claviger/internal/keylife"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+)
+
+const (
+	checkEvery = 5 * time.Second // between two questions whether the build is let in
+	callTime   = 5 * time.Second // for one call to the cluster
+
+	// DefaultOffline is the default of the flag for Config.Offline.
+	DefaultOffline = 15 * time.Minute
+	// MinOffline leaves time for two checks.
+	MinOffline = 2 * (checkEvery + callTime)
+)
+
+// Cluster is what the agent needs of a cluster, for one policy.
+type Cluster interface {
+	keylife.Source
+	// Admit returns nil if the cluster lets this build in. The answer is not older than the call.
+	Admit(ctx context.Context) error
+	// Secret reads the newest version of a secret.
+	Secret(ctx context.Context, name string) (*client.Secret, error)
+	// Secrets lists the secrets, also the deleted ones.
+	Secrets(ctx context.Context) (api.SecretList, error)
+}
+
+// Config is what an Agent works with.
+type Config struct {
+	Cluster Cluster
+	// Client is for doors that make other calls, with Agent.Ask. It is nil beside a fake Cluster.
+	Client *client.Client
+	// Policy is the constraint that keys, secrets and certificates belong to.
+	Policy string
+	// Offline is how long the agent serves from its cache after the cluster has last let it in.
+	Offline time.Duration
+	Log     *slog.Logger
+}
+
+// Agent serves the doors of one guest. It is safe for concurrent use.
+type Agent struct {
+	Config
+
+	mu    sync.Mutex // held to change state
+	state atomic.Pointer[state]
+	seen  sync.Map // the name of a secret -> the newest edition that was read; it outlives the cache
+}
+
+// state is the cluster's last word about this build. It is never changed, only replaced.
+type state struct {
+	until time.Time // the end of the admission
+	err   error     // why the agent serves nothing; then cache is nil
+	cache *cache
+}
+
+// New returns an Agent when the cluster has let this build in.
+func New(ctx context.Context, cfg Config) (*Agent, error) {
+	if err := cfg.Cluster.Admit(ctx); err != nil {
+		return nil, err
+	}
+	if _, err := cfg.Cluster.Refresh(ctx); err != nil {
+		return nil, err
+	}
+	a := &Agent{Config: cfg}
+	a.state.Store(&state{until: time.Now().Add(cfg.Offline), cache: newCache()})
+	return a, nil
+}
+
+// Status returns nil while the agent serves. Otherwise the error is ErrRefused or ErrAway. It does not wait.
+func (a *Agent) Status() error {
+	_, err := a.current()
+	return err
+}
+
+func (a *Agent) current() (*cache, error) {
+	s := a.state.Load()
+	if s.err == nil && time.Until(s.until) <= 0 {
+		return nil, fmt.Errorf("%w: it has not answered for %s", ErrAway, a.Offline)
+	}
+	return s.cache, s.err
+}
+
+// Ask makes one call to the cluster, with a time limit. It returns one of the agent's errors. A refusal empties the cache.
+func (a *Agent) Ask(ctx context.Context, call func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, callTime)
+	defer cancel()
+	err := classify(call(ctx))
+	if errors.Is(err, ErrRefused) {
+		a.stop(err)
+	}
+	return err
+}
+
+// stop empties the cache. The agent answers with why until the cluster lets it in again.
+func (a *Agent) stop(why error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	before := a.state.Swap(&state{err: why})
+	if before.err == nil || errors.Is(before.err, ErrRefused) != errors.Is(why, ErrRefused) {
+		a.Log.Error("the agent serves nothing, and has emptied its cache", "error", why)
+	}
+}
+
+// admit extends the admission. The time counts from the question, because the host can delay the answer.
+func (a *Agent) admit(before *state, asked time.Time) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.state.Load() != before { // a refusal came in between
+		return
+	}
+	next := &state{until: asked.Add(a.Offline), cache: before.cache}
+	if before.err != nil || asked.After(before.until) {
+		next.cache = newCache()
+		a.Log.Info("the cluster lets this guest in again")
+	}
+	a.state.Store(next)
+}
+
+// watch follows the cluster's word about this build, and the versions of its keys, until ctx ends.
+func (a *Agent) watch(ctx context.Context) {
+	ticks := time.NewTicker(checkEvery)
+	defer ticks.Stop()
+	for silent := false; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticks.C:
+		}
+		err := a.check(ctx)
+		switch s := a.state.Load(); {
+		case ctx.Err() != nil, s.err != nil:
+		case err != nil && time.Until(s.until) <= 0:
+			a.stop(a.Status())
+		case err != nil && !silent:
+			a.Log.Warn("the cluster does not answer, and the agent serves from its cache", "for", time.Until(s.until).Round(time.Second), "error", err)
+		case err == nil && silent:
+			a.Log.Info("the cluster answers again")
+		}
+		silent = err != nil
+		if c, _ := a.current(); c != nil {
+			c.sweep(a.Offline)
+		}
+	}
+}
+
+func (a *Agent) check(ctx context.Context) error {
+	before, asked := a.state.Load(), time.Now()
+	err := a.Ask(ctx, func(ctx context.Context) error {
+		if err := a.Cluster.Admit(ctx); err != nil {
+			return err
+		}
+		_, err := a.Cluster.Refresh(ctx)
+		return err
+	})
+	if err == nil {
+		a.admit(before, asked)
+	}
+	return err
+}

@@ -1,0 +1,57 @@
+package agent
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/claviger/claviger/internal/keylife"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+)
+
+// Every error of an Agent matches one of these. A door turns them into the codes of its protocol.
+var (
+	ErrRefused  = errors.New("the cluster refuses this guest")
+	ErrNotFound = errors.New("there is no such secret")
+	ErrInvalid  = errors.New("the cluster cannot do this")
+	ErrLimit    = errors.New("a limit of the cluster is reached")
+	ErrAway     = errors.New("the cluster is not available")
+)
+
+// classify adds one of the agent's errors to an error of the cluster's client.
+func classify(err error) error {
+	for _, class := range []error{nil, ErrRefused, ErrNotFound, ErrInvalid, ErrLimit, ErrAway} {
+		if errors.Is(err, class) {
+			return err
+		}
+	}
+	return fmt.Errorf("%w: %w", classOf(err), err)
+}
+
+func classOf(err error) error {
+	switch {
+	case errors.Is(err, keylife.ErrNoRoom):
+		return ErrLimit
+	case errors.Is(err, keylife.ErrRetired), errors.Is(err, keylife.ErrNoVersion), errors.Is(err, client.ErrSecretValue),
+		errors.Is(err, api.ErrMalformed), errors.Is(err, api.ErrTooLarge):
+		return ErrInvalid
+	}
+	// The client makes a Problem only from the words of a node that has proved itself. So the host cannot invent a refusal.
+	p, ok := errors.AsType[*api.Problem](err)
+	if !ok {
+		return ErrAway
+	}
+	switch p.Code {
+	case api.CodePolicyDenied, api.CodeEvidenceRefused, api.CodeEvidenceMissing:
+		return ErrRefused
+	case api.CodeNoSecret:
+		return ErrNotFound
+	case api.CodeUnconfirmed:
+		return ErrInvalid
+	case api.CodeQuota:
+		return ErrLimit
+	case api.CodeBadRequest, api.CodeTooLarge, api.CodeNotFound: // not_found is also the answer for a policy, a route or a key's version
+		return ErrInvalid
+	}
+	return ErrAway
+}

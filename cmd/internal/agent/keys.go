@@ -1,0 +1,74 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/keylife"
+)
+
+const (
+	keyFresh  = time.Hour   // a key never changes; each release is a record in the cluster's log
+	holdFresh = time.Minute // another guest may have moved the hold
+	keyBytes  = 1024        // counted for a key and its prepared form
+)
+
+// Versions returns the versions of a key that its data may have: from the one that its name holds to the newest. With pin, a name
+// without a hold gets one at the newest version, which then cannot be retired. Pin before a key makes ciphertext or signatures.
+func (a *Agent) Versions(ctx context.Context, name string, pin bool) (keylife.Span, error) {
+	key := cacheKey{kind: "hold", name: name}
+	if pin {
+		key.version = 1
+	}
+	held, err := cached(ctx, a, key, holdFresh, func(ctx context.Context) (held uint64, _ int, err error) {
+		if pin {
+			held, err = a.Cluster.Pin(ctx, name, a.Cluster.Live().Newest)
+		} else {
+			held, err = a.Cluster.Held(ctx, keylife.Holder{Kind: keylife.Program, Name: name})
+		}
+		return held, 0, err
+	})
+	live := a.Cluster.Live()
+	return keylife.Span{Oldest: max(held, live.Oldest), Newest: max(held, live.Newest)}, err
+}
+
+// Refresh asks the cluster for the newest version of the keys. It is for data of a version that Versions lacks: another guest may have
+// seen a rotation first. The cluster gets ten such questions a second at most, so the answer can be 100 ms old.
+func (a *Agent) Refresh(ctx context.Context) error {
+	_, err := cached(ctx, a, cacheKey{kind: "live"}, 100*time.Millisecond, func(ctx context.Context) (keylife.Span, int, error) {
+		live, err := a.Cluster.Refresh(ctx)
+		return live, 0, err
+	})
+	return err
+}
+
+// Keep records that the data of a key has no version below oldest any more. The approvers can then retire those versions.
+func (a *Agent) Keep(ctx context.Context, name string, oldest uint64) error {
+	c, err := a.current()
+	if err != nil {
+		return err
+	}
+	defer c.put(cacheKey{kind: "hold", name: name}, nil)
+	defer c.put(cacheKey{kind: "hold", name: name, version: 1}, nil)
+	return a.Ask(ctx, func(ctx context.Context) error {
+		return a.Cluster.Hold(ctx, keylife.Holder{Kind: keylife.Program, Name: name}, oldest)
+	})
+}
+
+// Key returns a version of a key in the form that prepare gives it. All callers with one name and purpose must use the same prepare.
+// The key is of the first root generation, so it stays the same after a recovery.
+func Key[V any](ctx context.Context, a *Agent, name, purpose string, version uint64, prepare func(secret.Key) (V, error)) (none V, _ error) {
+	if version < a.Cluster.Live().Oldest {
+		return none, classify(fmt.Errorf("version %d: %w", version, keylife.ErrRetired))
+	}
+	return cached(ctx, a, cacheKey{purpose, name, version}, keyFresh, func(ctx context.Context) (V, int, error) {
+		key, err := a.Cluster.At(ctx, name, purpose, version)
+		if err != nil {
+			return none, 0, err
+		}
+		prepared, err := prepare(key)
+		return prepared, keyBytes, err
+	})
+}

@@ -1,0 +1,90 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/claviger/claviger/internal/keylife"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+)
+
+const (
+	secretFresh = time.Minute      // each read is a record in the cluster's log
+	listFresh   = 10 * time.Second // a list is no record
+	infoBytes   = 400              // counted for each secret in a list
+)
+
+var errNoPolicy = fmt.Errorf("%w: secrets belong to a policy, and the agent has none: start it with --policy POLICY:<id>", ErrInvalid)
+
+// edition orders the versions of a secret. A recovery begins a new epoch, and may have lost versions.
+type edition struct{ epoch, version uint64 }
+
+// Secret returns the newest version of a secret of the policy. A new version or a deletion shows within a minute. The caller must not
+// change the result.
+func (a *Agent) Secret(ctx context.Context, name string) (*client.Secret, error) {
+	if !strings.HasPrefix(a.Policy, "POLICY:") {
+		return nil, errNoPolicy
+	}
+	return cached(ctx, a, cacheKey{kind: "secret", name: name}, secretFresh, func(ctx context.Context) (*client.Secret, int, error) {
+		s, err := a.Cluster.Secret(ctx, name)
+		if err != nil {
+			return nil, 0, err
+		}
+		return s, len(s.Value) + 2048, a.noRollback(name, edition{s.Epoch, s.Version}) // with its receipt
+	})
+}
+
+// noRollback refuses a version of a secret that is older than one that the agent has read.
+func (a *Agent) noRollback(name string, got edition) error {
+	for {
+		stored, _ := a.seen.LoadOrStore(name, got)
+		seen := stored.(edition)
+		if cmp.Or(cmp.Compare(got.epoch, seen.epoch), cmp.Compare(got.version, seen.version)) < 0 {
+			a.Log.Error("an old version of a secret was refused", "secret", name, "version", got.version, "seen", seen.version)
+			return fmt.Errorf("%w: it shows version %d of the secret, which is older than version %d", ErrAway, got.version, seen.version)
+		}
+		if a.seen.CompareAndSwap(name, seen, got) {
+			return nil
+		}
+	}
+}
+
+// Secrets describes the secrets of the policy, also the deleted ones. The caller must not change the result.
+func (a *Agent) Secrets(ctx context.Context) (api.SecretList, error) {
+	if !strings.HasPrefix(a.Policy, "POLICY:") {
+		return api.SecretList{}, errNoPolicy
+	}
+	return cached(ctx, a, cacheKey{kind: "list"}, listFresh, func(ctx context.Context) (api.SecretList, int, error) {
+		list, err := a.Cluster.Secrets(ctx)
+		return list, len(list.Secrets) * infoBytes, err
+	})
+}
+
+// Connected returns the Cluster behind a client.
+func Connected(c *client.Client, keys *keylife.Keys) Cluster { return connected{keys, c} }
+
+type connected struct {
+	*keylife.Keys
+	client *client.Client
+}
+
+// Admit reads a hold. The cluster judges the evidence for that as it does for a key, and records nothing.
+func (c connected) Admit(ctx context.Context) error {
+	name, err := c.Name(ctx, "claviger/agent")
+	if err == nil && !name.Recorded() {
+		return keylife.ErrNoHolds
+	}
+	return err
+}
+
+func (c connected) Secret(ctx context.Context, name string) (*client.Secret, error) {
+	return c.client.Secret(ctx, c.Constraint(), name)
+}
+
+func (c connected) Secrets(ctx context.Context) (api.SecretList, error) {
+	return c.client.Secrets(ctx, api.SecretListRequest{Constraint: c.Constraint()})
+}
