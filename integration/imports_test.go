@@ -227,6 +227,8 @@ var house = map[string]rule{
 
 	"cmd/internal/egoguest": {may: append([]string{"*"}, shared...)},
 
+	"cmd/internal/agent/svid": {may: []string{"kds/client"}},
+
 	"cmd/claviger":                     {may: append([]string{"*", "internal/simworld"}, groups...), sim: true},
 	"cmd/claviger/internal/lines":      {may: []string{"cmd/internal/cli"}},
 	"cmd/claviger/internal/files":      {may: []string{"attest", "attest/paste", "cmd/internal/cli", "raftstore/archive/file"}},
