@@ -27,7 +27,8 @@ const MaxEntry = 96 << 10
 // machines of AMD's and on Azure, level 9 releases that share an entry, level 10 quotas for
 // releases, and statements that accept many registers, level 11 lists of states that come in parts,
 // level 12 nodes that move with a join key, and node policies that wait for an update of the nodes,
-// level 13 demands on Azure's virtual TPM and report, and AMD's bulletins as advisories, level 14 stored secrets and certificates.
+// level 13 demands on Azure's virtual TPM and report, and AMD's bulletins as advisories, level 14 stored secrets,
+// certificates, and archive keys from the root of their epoch.
 const highestLevel = 14
 
 // KnownLevel returns the highest feature level of this build.

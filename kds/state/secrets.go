@@ -70,8 +70,6 @@ func (e *PutSecret) check() error {
 // Deleted reports whether this version is a deletion.
 func (s *Secret) Deleted() bool { return s.Format == "" }
 
-func secretKey(policy [32]byte, name string) []byte { return append(policy[:], name...) }
-
 // size is what a secret counts for the quota. A missing one counts nothing.
 func (s *Secret) size() uint64 {
 	if s == nil {
@@ -82,16 +80,10 @@ func (s *Secret) size() uint64 {
 
 // secrets are the stored secrets of all policies. Like everything in the state it is a value.
 type secrets struct {
-	rows  tree   // of *Secret, by secretKey
+	rows  secretRows
 	teams tree   // of uint64, by name: the bytes that a team uses
 	bytes uint64 // of all teams
 	lost  uint64 // epoch of the last recovery that may have lost writes; 0: there was none
-}
-
-func (s *secrets) get(policy [32]byte, name string) *Secret {
-	row, _ := s.rows.get(secretKey(policy, name))
-	found, _ := row.(*Secret)
-	return found
 }
 
 func (s *secrets) usedBy(team string) uint64 {
@@ -102,7 +94,7 @@ func (s *secrets) usedBy(team string) uint64 {
 
 // replace puts next in the place of old, which may be nil.
 func (s *secrets) replace(team string, old, next *Secret) {
-	s.rows.put(secretKey(next.Policy, next.Name), next)
+	s.rows.put(next)
 	s.teams.put([]byte(team), s.usedBy(team)+next.size()-old.size())
 	s.bytes += next.size() - old.size()
 }
@@ -126,7 +118,7 @@ func (d *data) putSecret(e *PutSecret) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	old, newest := d.secrets.get(p.ID, next.Name), uint64(0)
+	old, newest := d.secrets.rows.get(p.ID, next.Name), uint64(0)
 	if old != nil {
 		newest = old.Version
 	}
@@ -205,7 +197,7 @@ func (d *data) secretConfirmed(policy [32]byte, s *Secret) bool {
 func (m *Machine) Secret(policy [32]byte, name string) (s *Secret, confirmed bool) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	s = m.d.secrets.get(policy, name)
+	s = m.d.secrets.rows.get(policy, name)
 	return s, m.d.secretConfirmed(policy, s)
 }
 
@@ -219,8 +211,7 @@ type SecretPage struct {
 // Secrets returns up to limit secrets of a policy whose names follow after.
 func (m *Machine) Secrets(p *Policy, after string, limit int) (page SecretPage) {
 	d := m.frozenData()
-	for _, row := range d.secrets.rows.from(secretKey(p.ID, after+"\x00")) {
-		s := row.(*Secret)
+	for s := range d.secrets.rows.from(p.ID, after+"\x00") {
 		if s.Policy != p.ID || len(page.Secrets) == limit {
 			break
 		}

@@ -31,11 +31,12 @@ func (d *data) writeSecrets(w io.Writer) (int64, error) {
 		return 0, nil
 	}
 	out := newValues(w)
-	out.write(secretsSnapshot{Authority: d.authority, Lost: d.secrets.lost, Rights: uint64(d.rights.len()), Secrets: uint64(d.secrets.rows.len())})
-	for _, t := range []tree{d.rights, d.secrets.rows} {
-		for _, v := range t.from(nil) {
-			out.write(v)
-		}
+	out.write(secretsSnapshot{Authority: d.authority, Lost: d.secrets.lost, Rights: uint64(d.rights.len()), Secrets: uint64(d.secrets.rows.count)})
+	for _, r := range d.rights.from(nil) {
+		out.write(r)
+	}
+	for s := range d.secrets.rows.from([32]byte{}, "") {
+		out.write(s)
 	}
 	return out.end()
 }

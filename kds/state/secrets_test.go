@@ -5,6 +5,10 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strconv"
 	"testing"
 	"time"
 
@@ -57,7 +61,7 @@ func TestSecretsInSnapshotsAndRecoveries(t *testing.T) {
 	} {
 		spoilt, s := &Machine{level: m.level, d: m.d}, *want
 		spoil(&spoilt.d, &s)
-		spoilt.d.secrets.rows.put(secretKey(want.Policy, want.Name), &s)
+		spoilt.d.secrets.rows.put(&s)
 		if err := New().Restore(bytes.NewReader(snap(t, spoilt))); !errors.Is(err, ErrSnapshot) {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -152,5 +156,34 @@ func TestOperatorsDropBindingsByTheirIDs(t *testing.T) {
 	m = restored(t, m)
 	if used, _ := m.RegisterUse(); used.Registers != 2 || len(m.Bindings(api.ID{}).Bindings) != 0 || !m.Register(drop.IDs[7], api.RegisterName("db"), false).Dropped {
 		t.Errorf("%d registers stay", used.Registers)
+	}
+}
+
+// Names that begin with other names, in several policies, beside a map.
+func TestSecretRowsStaySorted(t *testing.T) {
+	t.Parallel()
+	random := rand.New(rand.NewPCG(1, 2))
+	var rows, frozen secretRows
+	want := map[string]*Secret{}
+	for i := range 4000 {
+		s := &Secret{Policy: [32]byte{31: byte(random.IntN(3))}, Name: strconv.FormatInt(random.Int64N(1<<random.IntN(12)), 2)}
+		key := string(secretKey(s.Policy, s.Name))
+		if got := rows.get(s.Policy, s.Name); got != want[key] {
+			t.Fatalf("step %d: %s is %v", i, s.Name, got)
+		}
+		rows.put(s)
+		if want[key] = s; i == 100 {
+			frozen = rows
+		}
+	}
+	keys := slices.Sorted(maps.Keys(want))
+	for at := 0; at < len(keys); at += 37 {
+		got := slices.Collect(rows.from(want[keys[at]].Policy, want[keys[at]].Name+"\x00"))
+		if !slices.EqualFunc(got, keys[at+1:], func(s *Secret, key string) bool { return s == want[key] }) {
+			t.Fatalf("after row %d: %d rows of %d", at, len(got), len(keys))
+		}
+	}
+	if n := len(slices.Collect(frozen.from([32]byte{}, ""))); n != frozen.count || rows.count != len(keys) {
+		t.Errorf("an earlier value has %d of its %d rows", n, frozen.count)
 	}
 }

@@ -1,0 +1,71 @@
+package state
+
+import (
+	"bytes"
+	"cmp"
+	"iter"
+	"slices"
+	"strings"
+)
+
+// secretRows are secrets by policy and name. A node of a tree takes more memory than a small secret, so each node has up to maxLeaf of them,
+// as in rows. It is a value: no leaf changes in place.
+type secretRows struct {
+	leaves tree // of []*Secret, by the lowest key that belongs into them
+	count  int
+}
+
+func secretKey(policy [32]byte, name string) []byte { return append(policy[:], name...) }
+
+// find returns the leaf for a secret, where that leaf is, and the secret's place in it.
+func (s *secretRows) find(policy [32]byte, name string) (where []byte, leaf []*Secret, at int, found bool) {
+	where, rows, ok := s.leaves.upTo(secretKey(policy, name))
+	if !ok {
+		return make([]byte, len(policy)), nil, 0, false
+	}
+	leaf = rows.([]*Secret)
+	at, found = slices.BinarySearchFunc(leaf, name, func(s *Secret, name string) int {
+		return cmp.Or(bytes.Compare(s.Policy[:], policy[:]), strings.Compare(s.Name, name))
+	})
+	return where, leaf, at, found
+}
+
+// get returns a secret, or nil.
+func (s *secretRows) get(policy [32]byte, name string) *Secret {
+	if _, leaf, at, found := s.find(policy, name); found {
+		return leaf[at]
+	}
+	return nil
+}
+
+// put adds a secret, or replaces the one with its policy and name.
+func (s *secretRows) put(row *Secret) {
+	where, leaf, at, found := s.find(row.Policy, row.Name)
+	rest := leaf[at:]
+	if found {
+		rest = rest[1:]
+	} else {
+		s.count++
+	}
+	if leaf = slices.Concat(leaf[:at], []*Secret{row}, rest); len(leaf) > maxLeaf {
+		half := len(leaf) / 2
+		s.leaves.put(where, slices.Clone(leaf[:half]))
+		where, leaf = secretKey(leaf[half].Policy, leaf[half].Name), slices.Clone(leaf[half:])
+	}
+	s.leaves.put(where, leaf)
+}
+
+// from returns the secrets in order, from the first that is not before a name.
+func (s *secretRows) from(policy [32]byte, name string) iter.Seq[*Secret] {
+	return func(yield func(*Secret) bool) {
+		where, _, at, _ := s.find(policy, name)
+		for _, leaf := range s.leaves.from(where) {
+			for _, row := range leaf.([]*Secret)[at:] {
+				if !yield(row) {
+					return
+				}
+			}
+			at = 0
+		}
+	}
+}
