@@ -1,0 +1,146 @@
+package vault
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/claviger/claviger/cmd/internal/agent"
+	"github.com/claviger/claviger/internal/saved"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// versionMetadata describes one version of a secret.
+type versionMetadata struct {
+	Version        uint64    `json:"version"`
+	CreatedTime    time.Time `json:"created_time"`
+	DeletionTime   string    `json:"deletion_time"`
+	Destroyed      bool      `json:"destroyed"`
+	CustomMetadata *struct{} `json:"custom_metadata"`
+}
+
+type secretData struct {
+	Data     any             `json:"data"`
+	Metadata versionMetadata `json:"metadata"`
+}
+
+func metadataOf(info *api.SecretInfo) versionMetadata {
+	m := versionMetadata{Version: info.Version, CreatedTime: info.Time.UTC()}
+	if info.Deleted {
+		m.DeletionTime = m.CreatedTime.Format(time.RFC3339Nano)
+	}
+	return m
+}
+
+// kv serves a path below secret/.
+func (s *server) kv(r *http.Request, path string) (reply, error) {
+	kind, name, _ := strings.Cut(path, "/")
+	query := r.URL.Query()
+	list, _ := strconv.ParseBool(query.Get("list"))
+	list = list || r.Method == "LIST"
+	for option := range query {
+		if option != "list" && (option != "version" || kind != "data") {
+			return reply{}, badRequest("the Claviger agent does not support the option %.64q here", option)
+		}
+	}
+	switch {
+	case r.Method != http.MethodGet && r.Method != "LIST":
+		return reply{}, refuse(http.StatusForbidden, "permission denied: a guest only reads secrets. "+
+			"A writer of the policy changes them with 'claviger secret put' and 'claviger secret delete'")
+	case kind == "metadata" && list:
+		return s.list(r.Context(), name)
+	case kind != "data" && kind != "metadata" || list:
+		return reply{}, badRequest("secret/ is KV version 2: read secret/data/NAME or secret/metadata/NAME, or list secret/metadata/")
+	}
+	if err := api.CheckSecretName(name); err != nil {
+		return reply{}, badRequest("%v", err)
+	}
+	if kind == "metadata" {
+		return s.metadata(r.Context(), name)
+	}
+	return s.read(r.Context(), name, query.Get("version"))
+}
+
+func (s *server) read(ctx context.Context, name, versionText string) (reply, error) {
+	version, err := strconv.ParseUint(versionText, 10, 64)
+	if err != nil && versionText != "" {
+		return reply{}, badRequest("version is no number")
+	}
+	secret, err := s.agent.Secret(ctx, name)
+	switch {
+	case err != nil:
+		return reply{}, err
+	case version > secret.Version:
+		return reply{}, agent.ErrNotFound
+	case version != 0 && version < secret.Version:
+		return reply{}, badRequest("the cluster keeps only the newest version of a secret, which is %d", secret.Version)
+	}
+	return data(secretData{fieldsOf(secret.Value), metadataOf(&secret.SecretInfo)}), nil
+}
+
+// fieldsOf gives a value the form of Vault's secrets, which are JSON objects.
+func fieldsOf(value []byte) any {
+	if text, err := saved.Text(value); err == nil && bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) && utf8.Valid(text) && json.Valid(text) {
+		return json.RawMessage(text)
+	}
+	if !utf8.Valid(value) { // a JSON string would change it
+		return struct {
+			Value []byte `json:"value_base64"`
+		}{value}
+	}
+	return struct {
+		Value string `json:"value"`
+	}{string(value)}
+}
+
+// secrets is the list of all secrets. A list that may lack some is refused, because a missing name means 404.
+func (s *server) secrets(ctx context.Context) ([]api.SecretInfo, error) {
+	list, err := s.agent.Secrets(ctx)
+	if err == nil && list.Unconfirmed {
+		err = refuse(http.StatusServiceUnavailable, "a recovery of the cluster has lost entries, so secrets may be missing: "+
+			"the approvers confirm them with 'claviger policy registers'")
+	}
+	return list.Secrets, err
+}
+
+func (s *server) metadata(ctx context.Context, name string) (reply, error) {
+	all, err := s.secrets(ctx)
+	if err != nil {
+		return reply{}, err
+	}
+	i := slices.IndexFunc(all, func(info api.SecretInfo) bool { return info.Name == name })
+	if i < 0 {
+		return reply{}, agent.ErrNotFound
+	}
+	m := metadataOf(&all[i])
+	return data(object{"current_version": m.Version, "oldest_version": m.Version, "max_versions": 1, "cas_required": false, "custom_metadata": nil,
+		"delete_version_after": "0s", "created_time": m.CreatedTime, "updated_time": m.CreatedTime, "versions": object{strconv.FormatUint(m.Version, 10): m}}), nil
+}
+
+// list names the secrets and folders in a folder.
+func (s *server) list(ctx context.Context, folder string) (reply, error) {
+	all, err := s.secrets(ctx)
+	if err != nil {
+		return reply{}, err
+	}
+	if folder != "" && !strings.HasSuffix(folder, "/") {
+		folder += "/"
+	}
+	var keys []string
+	for _, info := range all {
+		if below, ok := strings.CutPrefix(info.Name, folder); ok && !info.Deleted {
+			keys = append(keys, strings.SplitAfterN(below, "/", 2)[0])
+		}
+	}
+	if len(keys) == 0 {
+		return reply{}, agent.ErrNotFound
+	}
+	slices.Sort(keys)
+	return data(object{"keys": slices.Compact(keys)}), nil
+}

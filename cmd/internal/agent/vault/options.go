@@ -1,0 +1,149 @@
+package vault
+
+import (
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"slices"
+	"strconv"
+
+	"github.com/claviger/claviger/internal/httpserver"
+)
+
+const (
+	maxBody  = 4 << 20
+	maxBatch = 10_000
+)
+
+// options are the members of a request's body. Each getter takes its member away, so done can refuse those that nobody has read.
+type options struct {
+	members map[string]json.RawMessage
+	err     error // the first
+}
+
+func readOptions(w http.ResponseWriter, r *http.Request) (*options, error) {
+	if r.URL.RawQuery != "" {
+		return nil, badRequest("transit takes its options in the body, and none in the query")
+	}
+	raw, err := httpserver.ReadBody(w, r, maxBody, nil)
+	if errors.Is(err, httpserver.ErrTooLarge) {
+		return nil, refuse(http.StatusRequestEntityTooLarge, "%v: encrypt large data with a key of transit/datakey", err)
+	}
+	if err != nil {
+		return nil, badRequest("%v", err)
+	}
+	o := new(options)
+	if len(raw) > 0 && json.Unmarshal(raw, &o.members) != nil {
+		return nil, badRequest("failed to parse JSON input: the body is no JSON object")
+	}
+	return o, nil
+}
+
+func (o *options) fail(format string, args ...any) {
+	if o.err == nil {
+		o.err = badRequest(format, args...)
+	}
+}
+
+func (o *options) has(name string) bool {
+	raw, ok := o.members[name]
+	return ok && string(raw) != "null"
+}
+
+// text returns a string, a number or a boolean as text. The vault command sends them all as strings.
+func (o *options) text(name string) (text string) {
+	raw := o.members[name]
+	delete(o.members, name)
+	switch {
+	case len(raw) == 0 || string(raw) == "null":
+	case raw[0] == '"' && !slices.Contains(raw, '\\'):
+		text = string(raw[1 : len(raw)-1])
+	case raw[0] == '"':
+		_ = json.Unmarshal(raw, &text) // readOptions has checked it
+	case raw[0] == '{' || raw[0] == '[':
+		o.fail("%s must be a single value", name)
+	default:
+		text = string(raw)
+	}
+	return text
+}
+
+func (o *options) bytes(name string) []byte {
+	raw, err := base64.StdEncoding.DecodeString(o.text(name))
+	if err != nil {
+		o.fail("%s is not base64 with padding", name)
+	}
+	return raw
+}
+
+// required is bytes for a member that may be empty, but not absent.
+func (o *options) required(name string) []byte {
+	if !o.has(name) {
+		o.fail("missing %s", name)
+	}
+	return o.bytes(name)
+}
+
+func (o *options) number(name string) uint64 {
+	text := o.text(name)
+	n, err := strconv.ParseUint(text, 10, 32)
+	if err != nil && text != "" {
+		o.fail("%s is no whole number from 0", name)
+	}
+	return n
+}
+
+func (o *options) flag(name string) bool {
+	text := o.text(name)
+	yes, err := strconv.ParseBool(text)
+	if err != nil && text != "" {
+		o.fail("%s is neither true nor false", name)
+	}
+	return yes
+}
+
+// batch returns the items of batch_input, or nil. Each also has the remaining members of the request, unless it has its own.
+func (o *options) batch() (items []*options) {
+	if !o.has("batch_input") {
+		return nil
+	}
+	var list []map[string]json.RawMessage
+	if json.Unmarshal(o.members["batch_input"], &list) != nil || len(list) == 0 || len(list) > maxBatch {
+		o.fail("batch_input must be a list of 1 to %d objects", maxBatch)
+		return nil
+	}
+	delete(o.members, "batch_input")
+	shared := 0
+	for name, raw := range o.members {
+		if shared += len(name) + len(raw) + 32; shared*len(list) > 4*maxBody {
+			o.fail("the options beside batch_input are too large for so many items")
+			return nil
+		}
+	}
+	for _, members := range list {
+		if members == nil {
+			members = map[string]json.RawMessage{}
+		}
+		for name, raw := range o.members {
+			if members[name] == nil {
+				members[name] = raw
+			}
+		}
+		items = append(items, &options{members: members})
+	}
+	return items
+}
+
+// unset are the values by which clients say that they do not use an option.
+var unset = []string{`null`, `""`, `false`, `"false"`, `0`, `"0"`, `[]`, `{}`}
+
+// done returns the first fault, or refuses an option that was not read. Some clients repeat the parts of the path in the body.
+func (o *options) done() error {
+	for name, raw := range o.members {
+		if name != "name" && name != "mount_point" && !slices.Contains(unset, string(raw)) {
+			o.fail("the Claviger agent does not support the option %.64q here", name)
+		}
+	}
+	return o.err
+}
