@@ -47,7 +47,9 @@ func refuse(status int, format string, args ...any) error {
 	return &refusal{status, fmt.Sprintf(format, args...)}
 }
 
-func badRequest(format string, args ...any) error { return refuse(http.StatusBadRequest, format, args...) }
+func badRequest(format string, args ...any) error {
+	return refuse(http.StatusBadRequest, format, args...)
+}
 
 // statusOf gives 404 only for a secret that does not exist, because clients then go on without it.
 func statusOf(err error) int {
