@@ -155,6 +155,10 @@ func (n *Node) reopen(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// The archive comes first. Roots without it would tell the next recovery of an epoch whose entries are lost.
+	if err := n.archives.prepare(); err != nil {
+		return fmt.Errorf("node: recovery: epoch %d was not begun, because there is no archive; start again, with a later epoch: %w", e.Statement.Epoch, err)
+	}
 	// Before anything is served under the new root, its wrapped form is on disk.
 	if err := wrapped.Write(n.cfg.DataDir, e.Secrets, e.RecoveryKey); err != nil {
 		return err
