@@ -44,11 +44,14 @@ func (s *Service) hold(ctx context.Context, ev api.Evidence, req *api.HoldReques
 	entry := &state.PutHold{Basis: u.basis(), Binding: u.binding, Kind: req.Holder.Kind, Name: req.Holder.Name,
 		Set: holdInState(req.Set), If: holdInState(req.If), TEE: string(claims.TEE), Measurement: claims.Code()}
 	proposed := state.Entry(entry)
-	now, changes, err := s.machine.TryHold(entry)
+	var now state.Holding
+	var changes bool
 	if claims.Debug && at.view.Level >= state.LevelSecrets {
 		debug := &state.PutDebugHold{PutHold: *entry}
 		proposed = debug
 		now, changes, err = s.machine.TryDebugHold(debug)
+	} else {
+		now, changes, err = s.machine.TryHold(entry)
 	}
 	if changes {
 		if err := s.spendSteps(u, 1, true); err != nil {
