@@ -180,7 +180,9 @@ func (l *lostSite) carriesOnOne(dead []*running, keys map[string][]byte) {
 	l.t.Helper()
 	r := l.recovery(dead)
 	r.Wrapped = slices.Collect(maps.Keys(keys))
-	r.Approve = l.approve(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Epoch, s.Accept = 5, api.AcceptSentence(false, true) })
+	r.Approve = l.approve(func(_ *RecoveryReport, s *api.RecoveryStatement) {
+		s.Epoch, s.Accept = 5, api.AcceptSentence(false, true)
+	})
 	cfg := l.recoverConfig("a", r)
 	var said logged
 	cfg.Logger = slog.New(slog.NewTextHandler(&said, nil))
