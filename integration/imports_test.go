@@ -46,7 +46,7 @@ var ground = []string{
 var groups = []string{
 	"cmd/internal/cli", "cmd/claviger/internal/app", "cmd/claviger/internal/attest", "cmd/claviger/internal/backup", "cmd/claviger/internal/cluster", "cmd/claviger/internal/collateral",
 	"cmd/claviger/internal/console", "cmd/claviger/internal/dev", "cmd/claviger/internal/evidence", "cmd/claviger/internal/firmware", "cmd/claviger/internal/fn", "cmd/claviger/internal/guest", "cmd/claviger/internal/here", "cmd/claviger/internal/key",
-	"cmd/claviger/internal/log", "cmd/claviger/internal/measure", "cmd/claviger/internal/policy", "cmd/claviger/internal/quote", "cmd/claviger/internal/store",
+	"cmd/claviger/internal/log", "cmd/claviger/internal/measure", "cmd/claviger/internal/policy", "cmd/claviger/internal/quote", "cmd/claviger/internal/secret", "cmd/claviger/internal/store",
 }
 
 // group is the rule for a group of commands, which may use others by name.
@@ -221,7 +221,7 @@ var house = map[string]rule{
 	"cmd/internal/luks":        {may: []string{"enclave/secret", "kds/api"}},
 	"cmd/internal/agent":       {may: []string{"enclave/secret", "internal/keylife", "kds/api", "kds/client"}},
 	"cmd/internal/agent/vault": {may: []string{"cmd/internal/agent", "enclave/secret", "kds/api"}},
-	"cmd/internal/guest":       {may: []string{"*", "cmd/internal/agent", "cmd/internal/agent/vault", "cmd/internal/cli", "cmd/internal/config", "cmd/internal/daemon", "cmd/internal/luks", "cmd/internal/typed"}},
+	"cmd/internal/guest":       {may: []string{"*", "cmd/internal/agent", "cmd/internal/agent/vault", "cmd/internal/agent/svid", "cmd/internal/cli", "cmd/internal/config", "cmd/internal/daemon", "cmd/internal/luks", "cmd/internal/typed"}},
 	"internal/simworld":        {may: []string{"*"}, sim: true},
 	"internal/simcluster":      {may: []string{"*", "internal/simworld"}, sim: true},
 	"cmd/internal/story":       {may: append([]string{"*", "internal/simworld", "internal/simcluster"}, shared...), sim: true},
@@ -242,6 +242,7 @@ var house = map[string]rule{
 	"cmd/claviger/internal/backup":     group("cmd/claviger/internal/cluster"),
 	"cmd/claviger/internal/console":    group("cmd/claviger/internal/cluster", "cmd/claviger/internal/collateral", "cmd/claviger/internal/policy"),
 	"cmd/claviger/internal/key":        group("cmd/claviger/internal/policy"),
+	"cmd/claviger/internal/secret":     group("cmd/claviger/internal/policy"),
 	"cmd/claviger/internal/store":      group("cmd/claviger/internal/key", "cmd/internal/fnd"),
 	"cmd/claviger/internal/attest":     group(),
 	"cmd/claviger/internal/evidence":   group(),

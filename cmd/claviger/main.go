@@ -24,6 +24,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/measure"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/claviger/internal/quote"
+	"github.com/claviger/claviger/cmd/claviger/internal/secret"
 	"github.com/claviger/claviger/cmd/claviger/internal/store"
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
@@ -61,6 +62,8 @@ Exit codes: 0 done, 1 refused or failed, 2 wrong usage.`,
 		cluster.Command(s),
 		key.Command(s),
 		policy.Command(s),
+		secret.Command(s),
+		secret.CertificateCommand(s),
 		log.Command(s),
 		console.Command(s),
 		attest.Command(s),

@@ -1,7 +1,6 @@
 package fn
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/functions/client"
@@ -110,21 +110,10 @@ func withoutKind(err error) string {
 }
 
 // oddities names what people seldom mean to have in a value.
-func oddities(value []byte) (notes []string) {
-	begins := func(mark string) bool { return bytes.HasPrefix(value, []byte(mark)) }
-	for _, o := range []struct {
-		found bool
-		note  string
-	}{
-		{len(value) == 0, "is empty"},
-		{begins("\ufeff") || begins("\xff\xfe") || begins("\xfe\xff"), "begins with a byte-order mark, which is kept"},
-		{bytes.IndexByte(value, 0) >= 0, "has a NUL byte, which is kept"},
-		{bytes.HasSuffix(value, []byte("\n")) || bytes.HasSuffix(value, []byte("\r")), "ends with a line end, which is kept; printf %s writes none"},
-		{!utf8.Valid(value), "is not UTF-8, so functions get bytes and no string"},
-	} {
-		if o.found {
-			notes = append(notes, o.note)
-		}
+func oddities(value []byte) []string {
+	notes := files.Oddities(value)
+	if !utf8.Valid(value) {
+		notes = append(notes, "is not UTF-8, so functions get bytes and no string")
 	}
 	return notes
 }

@@ -19,6 +19,8 @@ import (
 
 type policyNewFlags struct {
 	quotes, builds, approvers []string
+	writers                   []string
+	certificates              govern.Certificates
 	threshold                 uint64
 	signer, kernelHashes      bool
 	firmwareSigner            bool
@@ -53,6 +55,16 @@ only be measured then.`,
 					return err
 				}
 				d.Approvers.Keys = append(d.Approvers.Keys, key.String())
+			}
+			for _, name := range f.writers {
+				key, err := cluster.ReadSSHKey(s, name)
+				if err != nil {
+					return err
+				}
+				d.Writers = append(d.Writers, key.String())
+			}
+			if len(f.certificates.DNS) > 0 || f.certificates.Lifetime != "" {
+				d.Certificates = &f.certificates
 			}
 			if f.firmwareSigner && len(f.quotes) == 0 {
 				return cli.Usagef("--firmware-signer needs --from-quote: the quote names the signer")
@@ -95,6 +107,9 @@ only be measured then.`,
 	flags := cmd.Flags()
 	flags.StringArrayVar(&f.approvers, "approver", nil, "`file` with the public SSH key of one who may change the policy; may be repeated")
 	flags.Uint64Var(&f.threshold, "threshold", 1, "how many approvers must sign a change")
+	flags.StringArrayVar(&f.writers, "writer", nil, "`file` with a public SSH key that may put and delete secrets alone; may be repeated")
+	flags.StringArrayVar(&f.certificates.DNS, "dns", nil, "DNS `name` in the policy's certificates; may be repeated")
+	flags.StringVar(&f.certificates.Lifetime, "certificate-lifetime", "", "`duration` of the policy's certificates, from 5s to 168h; default 24h")
 	flags.StringArrayVar(&f.quotes, "from-quote", nil, "`file` with a quote of code that shall get keys; may be repeated")
 	flags.StringArrayVar(&f.builds, "allow", nil, "`build` that shall get keys: C:<mrenclave>, or TD:<mrtd> RTMR1:<…> RTMR2:<…>; may be repeated")
 	flags.BoolVar(&f.kernelHashes, "kernel-hashes", false, "the host adds the hashes of kernel, initial file system and command line to the measurements of SEV-SNP guests (QEMU: kernel-hashes=on)")

@@ -25,7 +25,9 @@ type newDocument struct {
 }
 
 // Restrictions implements config.Restricted. An empty list of alternatives lets nobody in, so it is allowed.
-func (*newDocument) Restrictions() []string { return []string{"allow.", "keys", "limits", "frozen"} }
+func (*newDocument) Restrictions() []string {
+	return []string{"allow.", "keys", "limits", "frozen", "writers", "certificates"}
+}
 
 // readDocument reads a policy as people write it: YAML, or the JSON that a statement has.
 func readDocument(s *cli.Streams, name string) (*govern.Document, error) {

@@ -48,7 +48,7 @@ func (r *Reader) Session(ctx context.Context, team string) (statement string, si
 	r.signing.Lock()
 	defer r.signing.Unlock()
 	if signature = r.signed[string(text)]; signature == nil {
-		if signature, err = sshSign(ctx, r.Streams, r.Key, text); err != nil {
+		if signature, err = Sign(ctx, r.Streams, r.Key, text); err != nil {
 			return "", nil, err
 		}
 		if r.signed == nil {

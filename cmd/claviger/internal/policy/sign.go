@@ -50,7 +50,7 @@ func (f *StepFlags) Register(s *cli.Streams, flags *pflag.FlagSet) {
 	f.cluster.Register(s, flags)
 	flags.StringArrayVar(&f.keys, "key", nil, approveBy)
 	flags.StringVar(&f.out, "out", "", "`file` for the text of the statement, to sign it elsewhere")
-	flags.StringVar(&f.expires, "expires", "", "last `day` on which it may be carried out, as in 2027-01-15; default in two weeks")
+	flags.StringVar(&f.expires, "expires", "", ExpiresHelp)
 }
 
 // step is a statement about a policy on its way.
@@ -76,15 +76,23 @@ const openFor = 14 * 24 * time.Hour
 
 // lastDay is when a statement expires.
 func (f *StepFlags) lastDay() (string, error) {
-	now := f.cluster.Now()
-	if f.expires == "" {
-		return now.Add(openFor).UTC().Format(time.DateOnly), nil
+	day, err := LastDay(f.cluster.Now(), f.expires)
+	return day.Format(time.DateOnly), err
+}
+
+// ExpiresHelp is the help of --expires.
+const ExpiresHelp = "last `day` on which it may be carried out, as in 2027-01-15; default in two weeks"
+
+// LastDay reads the value of --expires, which may be empty.
+func LastDay(now time.Time, expires string) (time.Time, error) {
+	if expires == "" {
+		return now.Add(openFor).UTC(), nil
 	}
-	day, err := time.Parse(time.DateOnly, f.expires)
+	day, err := time.Parse(time.DateOnly, expires)
 	if err != nil || day.Before(now.Add(-24*time.Hour)) || day.After(now.Add(govern.MaxOpen)) {
-		return "", cli.Usagef("--expires %q: write a day within the next %d, as in 2027-01-15", f.expires, int(govern.MaxOpen.Hours()/24))
+		return time.Time{}, cli.Usagef("--expires %q: write a day within the next %d, as in 2027-01-15", expires, int(govern.MaxOpen.Hours()/24))
 	}
-	return f.expires, nil
+	return day, nil
 }
 
 // Following is a statement that follows what the cluster has of a policy.
@@ -141,7 +149,7 @@ func (f *StepFlags) carry(ctx context.Context, s *cli.Streams, v *step) error {
 	}
 	var signatures [][]byte
 	for _, name := range f.keys {
-		raw, err := sshSign(ctx, s, name, v.text)
+		raw, err := Sign(ctx, s, name, v.text)
 		if err != nil {
 			return err
 		}
@@ -169,7 +177,7 @@ func (f *StepFlags) submit(ctx context.Context, s *cli.Streams, v *step, signatu
 			return err
 		}
 	}
-	v.Next = v.next(approverOfDev(&f.cluster, v.Name))
+	v.Next = v.next(ApproverOfDev(&f.cluster, v.Name))
 	return s.Print(v, v.write)
 }
 
@@ -235,8 +243,8 @@ func signAlone(s *cli.Streams, key string, text []byte) ([]byte, error) {
 	return signature.Marshal(), nil
 }
 
-// sshSign has ssh-keygen sign a text, if it is installed: it knows agents, security keys and passphrases.
-func sshSign(ctx context.Context, s *cli.Streams, key string, text []byte) ([]byte, error) {
+// Sign has ssh-keygen sign a text, if it is installed: it knows agents, security keys and passphrases.
+func Sign(ctx context.Context, s *cli.Streams, key string, text []byte) ([]byte, error) {
 	program, err := exec.LookPath("ssh-keygen")
 	if err != nil {
 		return signAlone(s, key, text)
@@ -256,8 +264,8 @@ const (
 	DevApprover = "dev-approver"
 )
 
-// approverOfDev is how a command names the key that approves a policy: by its file, if 'claviger init app' has made it.
-func approverOfDev(f *connect.Flags, policy string) string {
+// ApproverOfDev is how a command names the key that approves a policy: by its file, if 'claviger init app' has made it.
+func ApproverOfDev(f *connect.Flags, policy string) string {
 	if !strings.HasPrefix(policy, DevTeam+"/") {
 		return "…"
 	}

@@ -1,0 +1,22 @@
+package files
+
+import "bytes"
+
+// Oddities names what people seldom mean to have in the value of a secret. Each note completes a sentence about the value.
+func Oddities(value []byte) (notes []string) {
+	begins := func(mark string) bool { return bytes.HasPrefix(value, []byte(mark)) }
+	for _, o := range []struct {
+		found bool
+		note  string
+	}{
+		{len(value) == 0, "is empty"},
+		{begins("\ufeff") || begins("\xff\xfe") || begins("\xfe\xff"), "begins with a byte-order mark, which is kept"},
+		{bytes.IndexByte(value, 0) >= 0, "has a NUL byte, which is kept"},
+		{bytes.HasSuffix(value, []byte("\n")) || bytes.HasSuffix(value, []byte("\r")), "ends with a line end, which is kept; printf %s writes none"},
+	} {
+		if o.found {
+			notes = append(notes, o.note)
+		}
+	}
+	return notes
+}

@@ -1,0 +1,142 @@
+package secret
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/policy"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// listFlags are those of the commands that describe secrets.
+type listFlags struct{ policy.Reader }
+
+func (f *listFlags) register(s *cli.Streams, cmd *cobra.Command) {
+	f.Streams = s
+	f.Cluster.Register(s, cmd.Flags())
+	cmd.Flags().StringVar(&f.Key, "key", "", "`file` of your SSH key: only writers and approvers of the policy are told")
+}
+
+// secrets returns the secrets of a policy, and its document.
+func (f *listFlags) secrets(ctx context.Context, name string) (list api.SecretList, d *govern.Document, err error) {
+	team, _, valid := govern.SplitName(name)
+	if !valid {
+		return list, nil, cli.Usagef("name the policy as TEAM/POLICY, as in acme/shop")
+	}
+	if f.Key == "" {
+		return list, nil, cli.Usagef("--key is missing: only writers and approvers of %s see its secrets' names; add --key %s", name, policy.ApproverOfDev(&f.Cluster, name))
+	}
+	statement, signature, err := f.Session(ctx, team)
+	if err != nil {
+		return list, nil, err
+	}
+	err = f.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
+		var id api.ID
+		if id, d, err = inForce(ctx, v, name); err != nil {
+			return err
+		}
+		list, err = v.Client.Secrets(ctx, api.SecretListRequest{Constraint: "POLICY:" + id.String(), Statement: statement, Signature: signature})
+		return connect.Unreached(err)
+	})
+	return list, d, err
+}
+
+func unconfirmedText(policyName string) string {
+	return "A recovery has lost entries, so later writes and deletions may be missing. Nobody can read an unconfirmed secret.\n" +
+		"Put it again, or confirm all with: claviger policy registers " + policyName + " --confirm"
+}
+
+func stateOf(info api.SecretInfo) string {
+	text := content(info.Format, info.Size)
+	if info.Deleted {
+		text = "deleted"
+	}
+	if info.Unconfirmed {
+		text += ", UNCONFIRMED"
+	}
+	return text
+}
+
+func listCommand(s *cli.Streams) *cobra.Command {
+	var f listFlags
+	cmd := &cobra.Command{
+		Use: "list TEAM/POLICY", Short: "List the secrets of a policy, never their values",
+		Example: "  claviger secret list acme/shop --key ~/.ssh/id_ed25519",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			list, _, err := f.secrets(cmd.Context(), args[0])
+			if err != nil {
+				return err
+			}
+			out := struct {
+				Secrets     []api.SecretInfo `json:"secrets"`
+				Unconfirmed bool             `json:"unconfirmed"`
+				Used        uint64           `json:"used"` // bytes, of the whole team
+				Quota       uint64           `json:"quota"`
+			}{append([]api.SecretInfo{}, list.Secrets...), list.Unconfirmed, list.Used, list.Team.SecretQuota}
+			return s.Print(out, func(w io.Writer) {
+				for _, info := range list.Secrets {
+					fmt.Fprintf(w, "%-32s version %-4d %sZ  %s\n", info.Name, info.Version, info.Time.UTC().Format(time.DateTime), stateOf(info))
+				}
+				if len(list.Secrets) == 0 {
+					fmt.Fprintf(w, "%s has no secrets.\n", args[0])
+				}
+				fmt.Fprintf(w, "\nTeam %s uses %d of %d KiB.\n", list.Team.Name, (list.Used+1023)>>10, list.Team.SecretQuota>>10)
+				if list.Unconfirmed {
+					fmt.Fprintln(w, unconfirmedText(args[0]))
+				}
+			})
+		},
+	}
+	f.register(s, cmd)
+	return cmd
+}
+
+func showCommand(s *cli.Streams) *cobra.Command {
+	var f listFlags
+	cmd := &cobra.Command{
+		Use: "show TEAM/POLICY/NAME", Short: "Show the version and the writers of a secret, never its value",
+		Example: "  claviger secret show acme/shop/payments --key ~/.ssh/id_ed25519",
+		Args:    cobra.ArbitraryArgs,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			p, err := parsePath(args)
+			if err != nil {
+				return err
+			}
+			list, d, err := f.secrets(cmd.Context(), p.policy)
+			if err != nil {
+				return err
+			}
+			at := slices.IndexFunc(list.Secrets, func(info api.SecretInfo) bool { return info.Name == p.name })
+			switch {
+			case at < 0 && list.Unconfirmed:
+				return api.NewProblem(api.CodeUnconfirmed, fmt.Sprintf("%s has no secret %s now, but a recovery has lost entries; if it had one, put it again", p.policy, p.name))
+			case at < 0:
+				return api.NewProblem(api.CodeNoSecret, fmt.Sprintf("%s has no secret %s; see 'claviger secret list %[1]s'", p.policy, p.name))
+			}
+			info := list.Secrets[at]
+			return s.Print(info, func(w io.Writer) {
+				table := cli.Rows{W: w}
+				table.Add("secret", "%s", p)
+				table.Add("version", "%d, %s", info.Version, stateOf(info))
+				table.Add("written", "%sZ", info.Time.UTC().Format(time.DateTime))
+				for _, fingerprint := range info.Writers {
+					table.Add("signed by", "%s", signerText(d, fingerprint))
+				}
+				if info.Unconfirmed {
+					fmt.Fprintf(w, "\n%s\n", unconfirmedText(p.policy))
+				}
+			})
+		},
+	}
+	f.register(s, cmd)
+	return cmd
+}

@@ -1,0 +1,46 @@
+// Package secret has 'claviger secret' and 'claviger certificate'. No command here can read the value of a stored secret.
+package secret
+
+import (
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// Command returns the group with all its commands.
+func Command(s *cli.Streams) *cobra.Command {
+	return cli.Group("secret", "Store passwords and other values that only the builds of a policy read",
+		putCommand(s), deleteCommand(s), approveCommand(s), listCommand(s), showCommand(s))
+}
+
+// path is the full name of a secret, as in acme/shop/db/password.
+type path struct {
+	policy string // acme/shop
+	name   string // db/password
+}
+
+func (p path) String() string { return p.policy + "/" + p.name }
+
+// parsePath reads the only argument of a command. Its errors do not quote an argument that may be a value.
+func parsePath(args []string) (path, error) {
+	if len(args) > 1 || len(args) == 1 && strings.Contains(args[0], "=") {
+		return path{}, cli.Usagef("give one name, as in acme/shop/payments. A value never goes on the command line, where other programs and " +
+			"the shell's history see it: 'claviger secret put' reads it from --file or standard input")
+	}
+	parts := strings.SplitN(strings.Join(args, ""), "/", 3)
+	if len(parts) < 3 {
+		return path{}, cli.Usagef("name the secret as TEAM/POLICY/NAME, as in acme/shop/payments")
+	}
+	p := path{parts[0] + "/" + parts[1], parts[2]}
+	if _, _, valid := govern.SplitName(p.policy); !valid {
+		return path{}, cli.Usagef("the name of a secret begins with its team and policy, which have only a-z, 0-9 and '-', as in acme/shop/payments")
+	}
+	if err := api.CheckSecretName(p.name); err != nil {
+		return path{}, cli.Usagef("%s", strings.TrimPrefix(err.Error(), api.ErrMalformed.Error()+": "))
+	}
+	return p, nil
+}

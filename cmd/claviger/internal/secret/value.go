@@ -1,0 +1,141 @@
+package secret
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/spf13/pflag"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/dotenv"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// valueFlags say where the value of a secret comes from.
+type valueFlags struct {
+	file, envFile string
+	raw           bool
+}
+
+func (f *valueFlags) register(flags *pflag.FlagSet) {
+	flags.StringVar(&f.file, "file", "", "read the value from this `file`; default standard input. A file named .env, X.env or .env.X is read as by --env-file")
+	flags.StringVar(&f.envFile, "env-file", "", "read the lines NAME=value of this `file` as the fields of one secret; - is standard input")
+	flags.BoolVar(&f.raw, "raw", false, "keep the bytes of a .env file, and make no fields")
+}
+
+// value is the content of a secret. Its notes quote nothing of it.
+type value struct {
+	format string
+	bytes  []byte
+	notes  []string
+}
+
+func (f *valueFlags) read(s *cli.Streams) (*value, error) {
+	file := cmp.Or(f.envFile, f.file, "-")
+	if in, ok := s.In.(*os.File); ok && file == "-" {
+		if info, err := in.Stat(); err == nil && info.Mode()&fs.ModeCharDevice != 0 {
+			s.Notice("reading the value from standard input; Ctrl-D ends it")
+		}
+	}
+	switch {
+	case f.envFile != "" && (f.file != "" || f.raw):
+		return nil, cli.Usagef("--env-file goes without --file and --raw")
+	case f.envFile != "":
+		return readFields(s, file)
+	case namedEnv(file) && !f.raw:
+		v, err := readFields(s, file)
+		if err != nil {
+			return nil, fmt.Errorf("%w; --raw stores the file as it is", err)
+		}
+		v.notes = append(v.notes, fmt.Sprintf("%s was read as a .env file, so its lines are the secret's fields; --raw stores the file as it is", file))
+		return v, nil
+	}
+	v, err := readBytes(s, file)
+	if err == nil && !f.raw && looksLikeEnv(v.bytes) {
+		v.notes = append(v.notes, "the value looks like a .env file, and is kept as one value; --env-file makes a field of each line")
+	}
+	return v, err
+}
+
+func namedEnv(file string) bool {
+	base := strings.ToLower(filepath.Base(file))
+	return strings.HasSuffix(base, ".env") || strings.HasPrefix(base, ".env.")
+}
+
+// looksLikeEnv does not count base64, whose padding looks like the end of a name.
+func looksLikeEnv(raw []byte) bool {
+	entries, err := dotenv.Parse(raw)
+	return err == nil && slices.ContainsFunc(entries, func(e dotenv.Entry) bool {
+		return e.Name == strings.ToUpper(e.Name) && strings.Trim(e.Value, "=") != ""
+	})
+}
+
+// sourceOf names a file in a message.
+func sourceOf(file string) string {
+	if file == "-" {
+		return "standard input"
+	}
+	return file
+}
+
+func readBytes(s *cli.Streams, file string) (*value, error) {
+	raw, err := s.ReadFile(file, api.MaxSecret)
+	switch {
+	case errors.Is(err, cli.ErrTooLarge):
+		return nil, cli.Usagef("%s is too large: a secret has up to 64 KiB (%d bytes)", sourceOf(file), api.MaxSecret)
+	case err != nil:
+		return nil, err
+	case len(raw) == 0: // most likely a command before the pipe has failed
+		return nil, cli.Usagef("%s is empty, so nothing was stored; 'claviger secret delete' removes a secret", sourceOf(file))
+	}
+	v := &value{format: api.SecretBytes, bytes: raw}
+	for _, oddity := range files.Oddities(raw) {
+		v.notes = append(v.notes, "the value "+oddity)
+	}
+	return v, nil
+}
+
+func readFields(s *cli.Streams, file string) (*value, error) {
+	raw, err := s.ReadFile(file, dotenv.MaxSize)
+	if err != nil {
+		return nil, err
+	}
+	defer clear(raw)
+	entries, err := dotenv.Parse(raw)
+	if err != nil {
+		return nil, cli.Usagef("%s: %w", sourceOf(file), err)
+	}
+	if len(entries) == 0 {
+		return nil, cli.Usagef("%s has no line NAME=value", sourceOf(file))
+	}
+	v, fields := &value{format: api.SecretFields}, map[string]string{}
+	for _, e := range entries {
+		fields[e.Name] = e.Value
+		oddities := files.Oddities([]byte(e.Value))
+		if strings.Contains(e.Value, "${") {
+			oddities = append(oddities, "has ${, which is kept; nothing is expanded")
+		}
+		for _, oddity := range oddities { // by line, because the name may be a part of a broken value
+			v.notes = append(v.notes, fmt.Sprintf("the value in line %d %s", e.Line, oddity))
+		}
+	}
+	var text bytes.Buffer
+	encoder := json.NewEncoder(&text)
+	encoder.SetEscapeHTML(false)
+	if err := encoder.Encode(fields); err != nil {
+		return nil, err
+	}
+	if v.bytes = bytes.TrimSpace(text.Bytes()); len(v.bytes) > api.MaxSecret {
+		return nil, cli.Usagef("%s is too large: its fields take %d bytes as JSON, and a secret has up to 64 KiB (%d bytes)", sourceOf(file), len(v.bytes), api.MaxSecret)
+	}
+	return v, nil
+}

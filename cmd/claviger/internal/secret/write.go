@@ -1,0 +1,174 @@
+package secret
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/policy"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+)
+
+const howToSign = `
+
+One of the policy's writers signs, or as many approvers as a change of the policy needs. --key names your SSH key, as in 'claviger policy'.
+If other approvers must sign too, --out writes a request file, which they give to 'claviger secret approve'.`
+
+// writeFlags are those of the commands that sign.
+type writeFlags struct {
+	s       *cli.Streams
+	cluster connect.Flags
+	keys    []string
+	out     string // the request file; may be empty
+	expires string
+}
+
+func (f *writeFlags) register(s *cli.Streams, cmd *cobra.Command) {
+	f.s = s
+	f.cluster.Register(s, cmd.Flags())
+	cmd.Flags().StringArrayVar(&f.keys, "key", nil, "`file` of your SSH key, to sign with; may be repeated")
+}
+
+// registerNew is register for the commands that begin a request.
+func (f *writeFlags) registerNew(s *cli.Streams, cmd *cobra.Command) {
+	f.register(s, cmd)
+	cmd.Flags().StringVar(&f.out, "out", "", "`file` for the request, if others must sign too; it does not reveal the value")
+	cmd.Flags().StringVar(&f.expires, "expires", "", policy.ExpiresHelp)
+}
+
+// check finds mistakes before a value is read. Inputs are files that --out must not replace.
+func (f *writeFlags) check(p path, inputs ...string) error {
+	switch {
+	case len(f.keys) == 0 && f.out == "":
+		return cli.Usagef("--key is missing: sign as a writer or approver of %s with --key %s, or write a request for others with --out",
+			p.policy, policy.ApproverOfDev(&f.cluster, p.policy))
+	case cli.IsStdout(f.out):
+		return cli.Usagef("--out needs a file, because the next approver adds a signature to it")
+	}
+	return files.Keeps(f.out, slices.Concat(f.keys, inputs))
+}
+
+// drafter makes the unsigned write of a command.
+type drafter func(ctx context.Context, c *client.Client, policyID api.ID, lastDay time.Time) (api.SecretWrite, error)
+
+// begin drafts a write, and signs and sends it as far as the flags ask.
+func (f *writeFlags) begin(ctx context.Context, p path, notes []string, draft drafter) error {
+	lastDay, err := policy.LastDay(f.cluster.Now(), f.expires)
+	if err != nil {
+		return err
+	}
+	var r *request
+	err = f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+		id, document, err := inForce(ctx, v, p.policy)
+		if err != nil {
+			return err
+		}
+		write, err := draft(ctx, v.Client, id, lastDay)
+		if err != nil {
+			return connect.Unreached(err)
+		}
+		if r, err = newRequest(write); err == nil {
+			r.document, r.notes = document, notes
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return f.advance(ctx, r, true)
+}
+
+func putCommand(s *cli.Streams) *cobra.Command {
+	var f writeFlags
+	var from valueFlags
+	cmd := &cobra.Command{
+		Use: "put TEAM/POLICY/NAME", Short: "Store a value, or a whole .env file, as the next version of a secret",
+		Long: `Encrypts a value on this machine, and stores it in the cluster. Only builds that the policy lets in can read it. A value has up to
+64 KiB, and is kept byte for byte. NAME has A-Z, a-z, 0-9, '_', '-', '.' and '/'.` + howToSign,
+		Example: `  claviger secret put acme/shop/payments --file key.txt --key ~/.ssh/id_ed25519
+  claviger secret put acme/shop/env --env-file .env --key ~/.ssh/id_ed25519
+  claviger secret put acme/shop/payments --file key.txt --key ~/.ssh/id_ed25519 --out request.json`,
+		Args: cobra.ArbitraryArgs, // cobra's errors would quote a value
+		RunE: func(cmd *cobra.Command, args []string) error {
+			p, err := parsePath(args)
+			if err != nil {
+				return err
+			}
+			if err := f.check(p, from.file, from.envFile); err != nil {
+				return err
+			}
+			v, err := from.read(s)
+			if err != nil {
+				return err
+			}
+			defer clear(v.bytes)
+			return f.begin(cmd.Context(), p, v.notes, func(ctx context.Context, c *client.Client, id api.ID, lastDay time.Time) (api.SecretWrite, error) {
+				return c.DraftSecret(ctx, id, p.name, v.format, v.bytes, lastDay)
+			})
+		},
+	}
+	from.register(cmd.Flags())
+	f.registerNew(s, cmd)
+	return cmd
+}
+
+func deleteCommand(s *cli.Streams) *cobra.Command {
+	var f writeFlags
+	cmd := &cobra.Command{
+		Use: "delete TEAM/POLICY/NAME", Short: "Delete a secret",
+		Long:    `The cluster releases the secret no more. Programs that have read it still know it, so also change the password where it is used.` + howToSign,
+		Example: "  claviger secret delete acme/shop/payments --key ~/.ssh/id_ed25519",
+		Args:    cobra.ArbitraryArgs,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			p, err := parsePath(args)
+			if err != nil {
+				return err
+			}
+			if err := f.check(p); err != nil {
+				return err
+			}
+			return f.begin(cmd.Context(), p, nil, func(ctx context.Context, c *client.Client, id api.ID, lastDay time.Time) (api.SecretWrite, error) {
+				return c.DraftDeletion(ctx, id, p.name, lastDay)
+			})
+		},
+	}
+	f.registerNew(s, cmd)
+	return cmd
+}
+
+func approveCommand(s *cli.Streams) *cobra.Command {
+	var f writeFlags
+	var send bool
+	cmd := &cobra.Command{
+		Use: "approve REQUEST", Short: "Read a request file of another approver, and sign it",
+		Long: `Shows what a request of 'claviger secret put --out' or 'delete --out' does, and who has signed it. With --key it adds your signature
+to the file. The last signature that is needed also sends the request to the cluster.
+
+You cannot see the value. Ask the first signer what it is, and compare the statement's hash.`,
+		Example: `  claviger secret approve request.json
+  claviger secret approve request.json --key ~/.ssh/id_ed25519`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if f.out = args[0]; cli.IsStdout(f.out) {
+				return cli.Usagef("name the request's file, because signatures are added to it")
+			}
+			r, err := readRequest(s, f.out)
+			if err != nil {
+				return err
+			}
+			if err := f.cluster.Believe(cmd.Context(), r.compare); err != nil {
+				return err
+			}
+			return f.advance(cmd.Context(), r, send || len(f.keys) > 0)
+		},
+	}
+	f.register(s, cmd)
+	cmd.Flags().BoolVar(&send, "send", false, "send a request that has all its signatures, without signing")
+	return cmd
+}
