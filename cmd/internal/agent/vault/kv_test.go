@@ -1,0 +1,177 @@
+package vault
+
+import (
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/cmd/internal/agent"
+	"github.com/claviger/claviger/kds/api"
+)
+
+func TestValuesBecomeFields(t *testing.T) {
+	inWorld(t, func(w *world) {
+		for i, c := range [][2]string{
+			{"hunter2\n", `{"value":"hunter2\n"}`},
+			{"", `{"value":""}`},
+			{"a\x00b", `{"value":"a\u0000b"}`},
+			{"\ufeffx", "{\"value\":\"\ufeffx\"}"},
+			{"\xff\x00", `{"value_base64":"/wA="}`},
+			{`{"user": "ada", "port": 12345678901234567890}` + "\r\n", `{"user":"ada","port":12345678901234567890}`},
+			{"\ufeff{\"a\":1}", `{"a":1}`},
+			{"\xff\xfe{\x00}\x00", `{}`},
+			{`{broken`, `{"value":"{broken"}`},
+			{`[1]`, `{"value":"[1]"}`},
+		} {
+			w.put(fmt.Sprint("db/v.", i), 1, c[0])
+			w.want(200, `{"data":{"data":`+c[1]+`,"metadata":{"version":1,`, fmt.Sprint("GET secret/data/db/v.", i))
+		}
+	})
+}
+
+func TestKVRoutes(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.put("db", 2, "x")
+		w.put("db/user", 1, "x")
+		w.put("db/more/deep", 1, "x")
+		w.want(200, `"version":2`, "GET secret/data/db?version=2")
+		w.want(200, `"version":2`, "GET secret/data/db?version=0")
+		w.want(400, "only the newest", "GET secret/data/db?version=1")
+		w.want(404, `{"errors":[]}`, "GET secret/data/db?version=3")
+		w.want(404, `{"errors":[]}`, "GET secret/data/none")
+		w.want(400, "no number", "GET secret/data/db?version=x")
+		w.want(400, "depth", "GET secret/data/db?depth=1")
+		w.want(400, "name", "GET secret/data/caf%C3%A9")
+		w.want(400, "version 2", "GET secret/db")
+		w.want(200, `"current_version":2`, "GET secret/metadata/db")
+		w.want(200, `["db","db/"]`, "LIST secret/metadata")
+		w.want(200, `["more/","user"]`, "GET secret/metadata/db?list=true")
+		w.want(404, `[]`, "LIST secret/metadata/none/")
+		w.want(200, `"version":"2"`, "GET sys/internal/ui/mounts/secret/db")
+		w.want(200, `"renewable":false`, "GET auth/token/lookup-self")
+		w.want(400, "not renewable", "PUT auth/token/renew-self")
+		w.want(403, "claviger secret put", `POST secret/data/db {"data":{}}`)
+		w.want(403, "only the mounts", "GET sys/internal/ui/mounts/kv/db")
+		w.want(403, "only the mounts", "GET kv/data/db")
+		w.want(400, "namespaces", "GET secret/data/db", "X-Vault-Namespace", "acme")
+		w.want(400, "wrap", "GET secret/data/db", "X-Vault-Wrap-TTL", "1m")
+		w.want(200, `"value"`, "GET secret/data/db", "X-Vault-Token", "", "Authorization", "Bearer "+testToken)
+	})
+}
+
+func TestFirstReadsShareOneRequest(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.put("db", 1, "one")
+		var readers sync.WaitGroup
+		for range 100 {
+			readers.Go(func() { w.want(200, "one", "GET secret/data/db") })
+		}
+		if readers.Wait(); w.reads != 1 {
+			w.t.Errorf("%d reads at the cluster", w.reads)
+		}
+		w.put("db", 2, "two")
+		time.Sleep(time.Minute)
+		w.want(200, "two", "GET secret/data/db")
+		w.change(func() { delete(w.secrets, "db") })
+		time.Sleep(time.Minute)
+		w.want(404, "[]", "GET secret/data/db")
+	})
+}
+
+func TestCacheIsBounded(t *testing.T) {
+	inWorld(t, func(w *world) {
+		const count = 1100 // of 64 KiB
+		w.put("large", 1, strings.Repeat("x", api.MaxSecret))
+		for i := range 2 * count {
+			name := fmt.Sprint(i % count)
+			w.change(func() { w.secrets[name] = w.secrets["large"] })
+			if _, err := w.server.agent.Secret(w.t.Context(), name); err != nil {
+				w.t.Fatal(err)
+			}
+		}
+		if w.reads <= count || w.reads == 2*count {
+			w.t.Errorf("%d reads at the cluster: the cache must keep most of %d secrets, and not all", w.reads, count)
+		}
+	})
+}
+
+func TestShutOutBetweenTwoReads(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.put("db", 1, "hunter2")
+		w.want(200, "hunter2", "GET secret/data/db")
+		w.want(200, "vault:v1:", `PUT transit/encrypt/k {"plaintext":""}`)
+		w.change(func() { w.refusal = api.CodePolicyDenied })
+		time.Sleep(5*time.Second + 10*time.Millisecond)
+		for _, away := range []bool{false, true} { // cutting the network afterwards brings nothing back
+			w.change(func() { w.away = away })
+			w.want(403, "refuses this guest", "GET secret/data/db")
+			w.want(403, "refuses this guest", "GET secret/data/none")
+			w.want(403, "refuses this guest", `PUT transit/encrypt/k {"plaintext":""}`)
+			w.want(503, `"sealed":true`, "GET sys/health")
+			time.Sleep(time.Minute)
+		}
+		w.change(func() { w.refusal, w.away = "", false })
+		time.Sleep(11 * time.Second)
+		w.want(200, "hunter2", "GET secret/data/db")
+		if synctest.Wait(); w.reads != 2 || strings.Contains(w.log.String(), "hunter2") || strings.Count(w.log.String(), "serves nothing") != 1 {
+			w.t.Errorf("%d reads, and the log\n%s", w.reads, &w.log)
+		}
+	})
+}
+
+func TestClusterAwayForAnHour(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.put("db", 1, "hunter2")
+		w.want(200, "hunter2", "GET secret/data/db")
+		w.want(200, "vault:v1:", `PUT transit/encrypt/k {"plaintext":""}`)
+		w.change(func() { w.away = true })
+		time.Sleep(agent.DefaultOffline - time.Minute)
+		began := time.Now()
+		for range 10 {
+			w.want(200, "hunter2", "GET secret/data/db")
+		}
+		if waited := time.Since(began); waited > time.Second {
+			w.t.Errorf("ten reads have waited for %s", waited)
+		}
+		w.want(200, "vault:v1:", `PUT transit/encrypt/k {"plaintext":""}`)
+		w.want(503, "not available", "GET secret/data/other")
+		for _, wait := range []time.Duration{time.Minute, 45 * time.Minute} {
+			time.Sleep(wait)
+			w.want(503, "has not answered for 15m", "GET secret/data/db")
+			w.want(503, "has not answered for 15m", `PUT transit/encrypt/k {"plaintext":""}`)
+		}
+		w.change(func() { w.away = false })
+		time.Sleep(11 * time.Second)
+		w.want(200, "hunter2", "GET secret/data/db")
+	})
+}
+
+func TestOldVersionIsRefused(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.put("db", 2, "new")
+		w.want(200, "new", "GET secret/data/db")
+		w.put("db", 1, "old")
+		time.Sleep(2 * time.Minute)
+		w.want(200, `"value":"new"`, "GET secret/data/db")
+		time.Sleep(time.Hour)
+		w.want(503, "older than version 2", "GET secret/data/db")
+		w.change(func() { w.secrets["db"].Epoch = 2 }) // people have confirmed it after a recovery
+		w.want(200, `"value":"old"`, "GET secret/data/db")
+	})
+}
+
+func TestRefusalsAreNever404(t *testing.T) {
+	inWorld(t, func(w *world) {
+		for _, c := range []struct {
+			code   api.Code
+			status int
+		}{{api.CodeNotFound, 400}, {api.CodeUnconfirmed, 400}, {api.CodeQuota, 429}, {api.CodeNoQuorum, 503}, {api.CodeEvidenceRefused, 403}} {
+			w.change(func() { w.refusal = c.code })
+			w.want(c.status, `"errors":["`, "GET secret/data/db")
+			w.want(c.status, `"errors":["`, "LIST secret/metadata/")
+		}
+	})
+}

@@ -1,0 +1,93 @@
+package vault
+
+import (
+	"crypto/ecdsa"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/base64"
+	"encoding/pem"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestEncryptionIsBound(t *testing.T) {
+	inWorld(t, func(w *world) {
+		const bound = `"context":"YQ==","associated_data":"Yg=="`
+		text := w.want(200, `"key_version":1`, `PUT transit/encrypt/k {"name":"k","nonce":null,"plaintext":"aGk=",`+bound+`}`)["ciphertext"]
+		w.want(200, `"aGk="`, fmt.Sprintf(`POST transit/decrypt/k {"ciphertext":%q,%s}`, text, bound))
+		for key, others := range map[string][]string{"other": {bound}, "k": {`"context":"YQ=="`, `"associated_data":"Yg=="`, `"context":"YWI="`}} {
+			for _, other := range others {
+				w.want(400, "authentication failed", fmt.Sprintf(`POST transit/decrypt/%s {"ciphertext":%q,%s}`, key, text, other))
+			}
+		}
+		key := w.want(200, "plaintext", `PUT transit/datakey/plaintext/k {"bits":"128"}`)
+		w.want(200, key["plaintext"].(string), fmt.Sprintf(`PUT transit/decrypt/k {"ciphertext":%q}`, key["ciphertext"]))
+		if wrapped := w.want(200, "ciphertext", `PUT transit/datakey/wrapped/k`); wrapped["plaintext"] != nil || len(key["plaintext"].(string)) != 24 {
+			w.t.Errorf("data keys: %v and %v", key, wrapped)
+		}
+		batch := `PUT transit/encrypt/k {"batch_input":[{"plaintext":"aGk=","reference":"a"},{"plaintext":"?","reference":"b"},null]`
+		w.want(400, `"key_version":1,"reference":"a"},{"error":"plaintext is not base64 with padding","reference":"b"},{"error":"missing plaintext"`, batch+`}`)
+		w.want(207, "batch_results", batch+`,"partial_failure_response_code":207}`)
+	})
+}
+
+func TestBadTransitRequests(t *testing.T) {
+	inWorld(t, func(w *world) {
+		for request, text := range map[string]string{
+			`encrypt/k {}`: "missing plaintext", `encrypt/k [`: "JSON", `encrypt/rows {"plaintext":""}`: "missing 'context'",
+			`encrypt/k {"plaintext":"","nonce":"YQ=="}`: "nonce", `encrypt/k {"plaintext":"","convergent_encryption":true}`: "convergent_encryption",
+			`encrypt/k {"plaintext":"","key_version":2}`: "too new", `encrypt/k {"batch_input":[]}`: "batch_input", `encrypt/ec {"plaintext":""}`: "encryption",
+			`encrypt/caf%C3%A9 {}`: "name", `encrypt/a/b {}`: "does not support", `hmac/k {}`: "transit/hmac", `datakey/plaintext/k {"bits":7}`: "bits",
+			`decrypt/k {"ciphertext":"x"}`: "vault:v", `decrypt/k {"ciphertext":"vault:v1:YQ=="}`: "cut", `sign/k {"input":""}`: "--vault-key k=",
+			`sign/ec {"input":"","prehashed":true}`: "32 bytes", `sign/ec/sha1 {"input":""}`: "hash_algorithm", `sign/ec {"input":"","context":"YQ=="}`: "context",
+			`keys/k {"type":"rsa-2048"}`: "--vault-key", `keys/k {"exportable":true}`: "exportable", `keys/k/config {"deletion_allowed":true}`: "deletion_allowed",
+		} {
+			w.want(400, text, "PUT transit/"+request)
+		}
+		w.want(413, "datakey", "PUT transit/encrypt/k "+strings.Repeat("x", maxBody+1))
+		w.want(403, "claviger key rotate", "PUT transit/keys/k/rotate")
+		if holds := w.policy.Holds(); len(holds) > 1 { // key_version is judged after the hold
+			w.t.Errorf("bad requests have left the holds %v", holds)
+		}
+	})
+}
+
+func TestSignatures(t *testing.T) {
+	inWorld(t, func(w *world) {
+		for _, request := range []string{`ed {`, `ec {`, `ec/sha2-384 {`, `ec {"marshaling_algorithm":"jws",`} {
+			signature := w.want(200, "vault:v1:", `PUT transit/sign/`+request+`"input":"aGk="}`)["signature"]
+			w.want(200, `"valid":true`, fmt.Sprintf(`PUT transit/verify/%s"input":"aGk=","signature":%q}`, request, signature))
+			w.want(200, `"valid":false`, fmt.Sprintf(`PUT transit/verify/%s"input":"aG8=","signature":%q}`, request, signature))
+		}
+		text := w.want(200, "", `PUT transit/sign/ec {"input":"aGk="}`)["signature"].(string)
+		signature, _ := base64.StdEncoding.DecodeString(strings.TrimPrefix(text, "vault:v1:"))
+		block, _ := pem.Decode([]byte(w.want(200, typeP256, "GET transit/keys/ec")["keys"].(map[string]any)["1"].(map[string]any)["public_key"].(string)))
+		public, err := x509.ParsePKIXPublicKey(block.Bytes)
+		if hash := sha256.Sum256([]byte("hi")); err != nil || !ecdsa.VerifyASN1(public.(*ecdsa.PublicKey), hash[:], signature) {
+			w.t.Errorf("the public half does not verify the signature: %v", err)
+		}
+	})
+}
+
+func TestRotationAndRetirement(t *testing.T) {
+	inWorld(t, func(w *world) {
+		old := fmt.Sprintf(`{"ciphertext":%q}`, w.want(200, "vault:v1:", `PUT transit/encrypt/k {"plaintext":"aGk="}`)["ciphertext"])
+		w.policy.Rotate()
+		moved := fmt.Sprintf(`{"ciphertext":%q}`, w.want(200, "vault:v2:", "PUT transit/rewrap/k "+old)["ciphertext"])
+		w.want(200, "aGk=", "PUT transit/decrypt/k "+old)
+		if w.policy.Retire() == nil {
+			w.t.Fatal("the version of the old ciphertext was retired")
+		}
+		w.want(200, `"min_decryption_version":2`, `PUT transit/keys/k/config {"min_decryption_version":2}`)
+		w.want(400, "too old", "PUT transit/decrypt/k "+old)
+		if err := w.policy.Retire(); err != nil {
+			w.t.Fatal(err)
+		}
+		w.policy.Rotate()
+		time.Sleep(6 * time.Second)
+		w.want(200, "aGk=", "PUT transit/decrypt/k "+moved)
+		w.want(200, "vault:v3:", `PUT transit/encrypt/k {"plaintext":"aGk="}`)
+	})
+}

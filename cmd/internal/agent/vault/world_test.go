@@ -1,0 +1,124 @@
+package vault
+
+import (
+	"context"
+	"encoding/json"
+	"log/slog"
+	"maps"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/cmd/internal/agent"
+	"github.com/claviger/claviger/internal/keylife/keylifetest"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+)
+
+const testToken = "claviger.AAAAAAAAAAAAAAAAAAAAAAAAAA"
+
+// world is a door, an agent and a fake cluster, in fake time.
+type world struct {
+	*keylifetest.Keys
+	t      *testing.T
+	policy *keylifetest.Policy
+	server *server
+	log    strings.Builder
+
+	mu      sync.Mutex
+	secrets map[string]*client.Secret
+	refusal api.Code // the cluster's answer to everything
+	away    bool
+	reads   int
+}
+
+func inWorld(t *testing.T, test func(w *world)) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := &world{t: t, policy: keylifetest.NewPolicy("acme/shop"), secrets: map[string]*client.Secret{}}
+		w.Keys = w.policy.Keys()
+		a, err := agent.New(t.Context(), agent.Config{Cluster: w, Policy: "POLICY:1", Offline: agent.DefaultOffline, Log: slog.New(slog.NewTextHandler(&w.log, nil))})
+		if err != nil {
+			t.Fatal(err)
+		}
+		w.server = &server{a, []byte(testToken), map[string]keyKind{"ec": {typ: typeP256}, "ed": {typ: typeEd25519}, "rows": {typeAES, true}}}
+		ctx, stop := context.WithCancel(t.Context())
+		defer time.Sleep(time.Minute) // calls to a cluster that is away end
+		defer stop()
+		go a.Run(ctx, nil, func() error { return nil })
+		test(w)
+	})
+}
+
+// answer is what the cluster does before each answer.
+func (w *world) answer(ctx context.Context) error {
+	time.Sleep(time.Millisecond)
+	w.mu.Lock()
+	refusal, away := w.refusal, w.away
+	w.mu.Unlock()
+	switch {
+	case away:
+		<-ctx.Done()
+		return ctx.Err()
+	case refusal != "":
+		return api.NewProblem(refusal, "no")
+	}
+	return nil
+}
+
+func (w *world) Admit(ctx context.Context) error { return w.answer(ctx) }
+
+func (w *world) Secret(ctx context.Context, name string) (*client.Secret, error) {
+	if err := w.answer(ctx); err != nil {
+		return nil, err
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.reads++; w.secrets[name] == nil {
+		return nil, api.NewProblem(api.CodeNoSecret, "none")
+	}
+	return w.secrets[name], nil
+}
+
+func (w *world) Secrets(ctx context.Context) (list api.SecretList, err error) {
+	err = w.answer(ctx)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, name := range slices.Sorted(maps.Keys(w.secrets)) {
+		list.Secrets = append(list.Secrets, w.secrets[name].SecretInfo)
+	}
+	return list, err
+}
+
+func (w *world) change(do func()) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	do()
+}
+
+func (w *world) put(name string, version uint64, value string) {
+	w.change(func() {
+		w.secrets[name] = &client.Secret{SecretInfo: api.SecretInfo{Name: name, Version: version}, Value: []byte(value), Epoch: 1}
+	})
+}
+
+// want sends "METHOD PATH BODY" with the token, and with pairs of header names and values. The reply must have the status and the text.
+func (w *world) want(status int, text, request string, header ...string) map[string]any {
+	w.t.Helper()
+	parts := strings.SplitN(request+" ", " ", 3)
+	r, got := httptest.NewRequest(parts[0], "/v1/"+parts[1], strings.NewReader(strings.TrimSpace(parts[2]))), httptest.NewRecorder()
+	r.Header.Set("X-Vault-Token", testToken)
+	for pair := range slices.Chunk(header, 2) {
+		r.Header.Set(pair[0], pair[1])
+	}
+	w.server.ServeHTTP(got, r)
+	var reply struct{ Data map[string]any }
+	if err := json.Unmarshal(got.Body.Bytes(), &reply); err != nil || got.Code != status || !strings.Contains(got.Body.String(), text) {
+		w.t.Errorf("%.200s: %d %.300s, want %d with %s", request, got.Code, got.Body, status, text)
+	}
+	return reply.Data
+}
