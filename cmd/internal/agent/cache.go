@@ -19,9 +19,10 @@ const (
 
 // cacheKey names an answer of the cluster.
 type cacheKey struct {
-	kind    string // "secret", "list", "hold", or the purpose of a key
+	kind    string // "secret", "list", "hold", "live", or the purpose of a key
 	name    string
 	version uint64
+	strict  bool // no older answer serves while the cluster is away
 }
 
 type entry struct {
@@ -112,7 +113,7 @@ func cached[V any](ctx context.Context, a *Agent, key cacheKey, fresh time.Durat
 		return e.value, err
 	})
 	var impatient <-chan time.Time
-	usable := old != nil && time.Since(old.stale) < a.Offline
+	usable := old != nil && !key.strict && time.Since(old.stale) < a.Offline
 	if usable {
 		if old.slow.Load() {
 			return old.value.(V), nil

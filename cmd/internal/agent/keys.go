@@ -37,7 +37,7 @@ func (a *Agent) Versions(ctx context.Context, name string, pin bool) (keylife.Sp
 // Refresh asks the cluster for the newest version of the keys. It is for data of a version that Versions lacks: another guest may have
 // seen a rotation first. The cluster gets ten such questions a second at most, so the answer can be 100 ms old.
 func (a *Agent) Refresh(ctx context.Context) error {
-	_, err := cached(ctx, a, cacheKey{kind: "live"}, 100*time.Millisecond, func(ctx context.Context) (keylife.Span, int, error) {
+	_, err := cached(ctx, a, cacheKey{kind: "live", strict: true}, 100*time.Millisecond, func(ctx context.Context) (keylife.Span, int, error) {
 		live, err := a.Cluster.Refresh(ctx)
 		return live, 0, err
 	})
@@ -63,7 +63,7 @@ func Key[V any](ctx context.Context, a *Agent, name, purpose string, version uin
 	if version < a.Cluster.Live().Oldest {
 		return none, classify(fmt.Errorf("version %d: %w", version, keylife.ErrRetired))
 	}
-	return cached(ctx, a, cacheKey{purpose, name, version}, keyFresh, func(ctx context.Context) (V, int, error) {
+	return cached(ctx, a, cacheKey{kind: purpose, name: name, version: version}, keyFresh, func(ctx context.Context) (V, int, error) {
 		key, err := a.Cluster.At(ctx, name, purpose, version)
 		if err != nil {
 			return none, 0, err

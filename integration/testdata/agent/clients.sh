@@ -14,7 +14,18 @@ refused 'claviger secret put' vault kv put secret/db a=b
 refused 'Code: 403' vault kv get other/db
 refused 'no namespaces' vault kv get -namespace=acme secret/db
 says 'plaintext' vault write transit/datakey/plaintext/cards bits=128
+claviger secret put acme/shop/old --file key.txt --key alice
+claviger secret delete acme/shop/old --key alice
+soon says 'deletion_time +20' vault kv get secret/old
 echo "PASSED: the vault command"
+
+sockets=$(mktemp -d) # with a short path
+claviger agent --machine m1 --image shop --policy "$POLICY" --vault "unix://$sockets/s" --vault-token-file socket-token &
+soon test -e socket-token
+VAULT_ADDR=unix://$sockets/s VAULT_TOKEN=$(cat socket-token) says '^shop$' vault kv get -field=DB_USER secret/db
+stop $!
+rmdir "$sockets"
+echo "PASSED: a Unix socket"
 
 echo 'password: hunter2' >plain.yaml
 sops --encrypt --hc-vault-transit "$VAULT_ADDR/v1/transit/keys/cards" plain.yaml >sealed.yaml

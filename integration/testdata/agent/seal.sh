@@ -21,7 +21,12 @@ soon server kv put kv/note text=kept
 stop "$VAULT"
 stop "$AGENT"
 
-start_agent --machine m1 --image shop --policy "$POLICY"
+# Python plays systemd, which starts Vault as soon as the agent says that it is ready.
+python3 -c 'import socket; s = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM); s.bind("notify"); assert s.recv(99) == b"READY=1"' &
+systemd=$!
+soon test -S notify
+NOTIFY_SOCKET=notify start_agent --machine m1 --image shop --policy "$POLICY"
+wait $systemd
 start_vault
 soon says '^kept$' server kv get -field=text kv/note
 echo "PASSED: after a restart Vault opens without a person: $(server status | grep Sealed | tr -s ' ')"

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"net/http"
 	"slices"
 	"strconv"
@@ -74,6 +75,11 @@ func (s *server) read(ctx context.Context, name, versionText string) (reply, err
 	}
 	secret, err := s.agent.Secret(ctx, name)
 	switch {
+	case errors.Is(err, agent.ErrNotFound):
+		if info, _ := s.info(ctx, name); info != nil && info.Deleted { // without the list, the plain 404 is still true
+			return reply{http.StatusNotFound, envelope{secretData{nil, metadataOf(info)}}}, nil
+		}
+		return reply{}, err
 	case err != nil:
 		return reply{}, err
 	case version > secret.Version:
@@ -109,16 +115,25 @@ func (s *server) secrets(ctx context.Context) ([]api.SecretInfo, error) {
 	return list.Secrets, err
 }
 
-func (s *server) metadata(ctx context.Context, name string) (reply, error) {
+// info describes a secret, also a deleted one.
+func (s *server) info(ctx context.Context, name string) (*api.SecretInfo, error) {
 	all, err := s.secrets(ctx)
 	if err != nil {
-		return reply{}, err
+		return nil, err
 	}
 	i := slices.IndexFunc(all, func(info api.SecretInfo) bool { return info.Name == name })
 	if i < 0 {
-		return reply{}, agent.ErrNotFound
+		return nil, agent.ErrNotFound
 	}
-	m := metadataOf(&all[i])
+	return &all[i], nil
+}
+
+func (s *server) metadata(ctx context.Context, name string) (reply, error) {
+	info, err := s.info(ctx, name)
+	if err != nil {
+		return reply{}, err
+	}
+	m := metadataOf(info)
 	return data(object{"current_version": m.Version, "oldest_version": m.Version, "max_versions": 1, "cas_required": false, "custom_metadata": nil,
 		"delete_version_after": "0s", "created_time": m.CreatedTime, "updated_time": m.CreatedTime, "versions": object{strconv.FormatUint(m.Version, 10): m}}), nil
 }

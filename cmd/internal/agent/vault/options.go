@@ -26,7 +26,15 @@ func readOptions(w http.ResponseWriter, r *http.Request) (*options, error) {
 	if r.URL.RawQuery != "" {
 		return nil, badRequest("transit takes its options in the body, and none in the query")
 	}
-	raw, err := httpserver.ReadBody(w, r, maxBody, nil)
+	room, taken := httpserver.GuestOf(r.Context()), 0 // the server's room bounds the large bodies that arrive at one time
+	defer func() { room.Give(taken) }()
+	raw, err := httpserver.ReadBody(w, r, maxBody, func(more int64) bool {
+		ok := room.Take(int(more))
+		if ok {
+			taken += int(more)
+		}
+		return ok
+	})
 	if errors.Is(err, httpserver.ErrTooLarge) {
 		return nil, refuse(http.StatusRequestEntityTooLarge, "%v: encrypt large data with a key of transit/datakey", err)
 	}

@@ -89,5 +89,7 @@ func TestRotationAndRetirement(t *testing.T) {
 		time.Sleep(6 * time.Second)
 		w.want(200, "aGk=", "PUT transit/decrypt/k "+moved)
 		w.want(200, "vault:v3:", `PUT transit/encrypt/k {"plaintext":"aGk="}`)
+		w.change(func() { w.away = true }) // another guest may have a later version, so the ciphertext is not called bad
+		w.want(503, "not available", "PUT transit/decrypt/k "+strings.Replace(moved, "vault:v2:", "vault:v4:", 1))
 	})
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/internal/agent"
+	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/internal/keylife/keylifetest"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
@@ -72,13 +73,20 @@ func (w *world) answer(ctx context.Context) error {
 
 func (w *world) Admit(ctx context.Context) error { return w.answer(ctx) }
 
+func (w *world) Refresh(ctx context.Context) (keylife.Span, error) {
+	if err := w.answer(ctx); err != nil {
+		return keylife.Span{}, err
+	}
+	return w.Keys.Refresh(ctx)
+}
+
 func (w *world) Secret(ctx context.Context, name string) (*client.Secret, error) {
 	if err := w.answer(ctx); err != nil {
 		return nil, err
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.reads++; w.secrets[name] == nil {
+	if w.reads++; w.secrets[name] == nil || w.secrets[name].Deleted {
 		return nil, api.NewProblem(api.CodeNoSecret, "none")
 	}
 	return w.secrets[name], nil
