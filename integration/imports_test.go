@@ -221,14 +221,18 @@ var house = map[string]rule{
 	"cmd/internal/luks":        {may: []string{"enclave/secret", "kds/api"}},
 	"cmd/internal/agent":       {may: []string{"enclave/secret", "internal/keylife", "kds/api", "kds/client"}},
 	"cmd/internal/agent/vault": {may: []string{"cmd/internal/agent", "enclave/secret", "kds/api"}},
-	"cmd/internal/guest":       {may: []string{"*", "cmd/internal/agent", "cmd/internal/agent/vault", "cmd/internal/agent/svid", "cmd/internal/cli", "cmd/internal/config", "cmd/internal/daemon", "cmd/internal/luks", "cmd/internal/typed"}},
+	"cmd/internal/guest":       {may: []string{"*", "cmd/internal/agent", "cmd/internal/agent/files", "cmd/internal/agent/renewal", "cmd/internal/agent/spiffe", "cmd/internal/agent/vault", "cmd/internal/agent/svid", "cmd/internal/cli", "cmd/internal/config", "cmd/internal/daemon", "cmd/internal/luks", "cmd/internal/typed"}},
 	"internal/simworld":        {may: []string{"*"}, sim: true},
 	"internal/simcluster":      {may: []string{"*", "internal/simworld"}, sim: true},
 	"cmd/internal/story":       {may: append([]string{"*", "internal/simworld", "internal/simcluster"}, shared...), sim: true},
 
 	"cmd/internal/egoguest": {may: append([]string{"*"}, shared...)},
 
-	"cmd/internal/agent/svid": {may: []string{"kds/client"}},
+	"cmd/internal/agent/svid":     {may: []string{"kds/client"}},
+	"cmd/internal/agent/renewal":  {may: []string{"cmd/internal/agent", "cmd/internal/agent/svid", "kds/api"}},
+	"cmd/internal/agent/spiffe":   {may: []string{"cmd/internal/agent", "cmd/internal/agent/renewal", "cmd/internal/agent/svid"}},
+	"cmd/internal/agent/files":    {may: []string{"cmd/internal/agent", "cmd/internal/agent/renewal", "cmd/internal/agent/svid", "kds/api", "kds/client"}},
+	"cmd/internal/agent/doortest": {may: []string{"*", "cmd/internal/agent", "internal/simcluster"}, sim: true},
 
 	"cmd/claviger":                     {may: append([]string{"*", "internal/simworld"}, groups...), sim: true},
 	"cmd/claviger/internal/lines":      {may: []string{"cmd/internal/cli"}},

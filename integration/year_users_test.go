@@ -59,6 +59,7 @@ var withoutColumn = map[string]string{
 	"cmd/internal/fnd":                   "it starts enclave/functions",
 	"cmd/internal/guest.RunKeyCommand":   "it moves the keys of run and credentials, in their retirement",
 	"cmd/internal/agent":                 "it keeps no data; TestAgent has its rotation, retirement and recovery",
+	"cmd/internal/agent/doortest":        "it runs agents in tests",
 	"cmd/internal/guest.AgentCommand":    "it starts cmd/internal/agent",
 	"cmd/internal/story":                 "the demo keeps no data",
 	"cmd/internal/luks":                  "it is the header of a disk",

@@ -4,10 +4,14 @@ package guest
 
 import (
 	"github.com/claviger/claviger/cmd/internal/agent"
+	"github.com/claviger/claviger/cmd/internal/agent/files"
+	"github.com/claviger/claviger/cmd/internal/agent/renewal"
+	"github.com/claviger/claviger/cmd/internal/agent/spiffe"
 	"github.com/claviger/claviger/cmd/internal/agent/vault"
 )
 
 // agentDoors are the protocols of the agent.
 func agentDoors() []agent.Door {
-	return []agent.Door{new(vault.Door)}
+	certificates := new(renewal.Source)
+	return []agent.Door{new(vault.Door), files.NewDoor(certificates), spiffe.NewDoor(certificates)}
 }

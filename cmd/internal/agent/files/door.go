@@ -1,0 +1,166 @@
+//go:build linux
+
+package files
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/spf13/pflag"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/claviger/claviger/cmd/internal/agent"
+	"github.com/claviger/claviger/cmd/internal/agent/renewal"
+	"github.com/claviger/claviger/cmd/internal/agent/svid"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// Door implements agent.Door.
+type Door struct {
+	certificates  *renewal.Source
+	path          string
+	group         agent.Group
+	only, signals []string
+}
+
+// NewDoor returns a door that writes the secrets of the agent's policy, and the certificates of a source.
+func NewDoor(certificates *renewal.Source) *Door { return &Door{certificates: certificates} }
+
+// Register implements agent.Door.
+func (d *Door) Register(flags *pflag.FlagSet) {
+	flags.StringVar(&d.path, "files", "", "keep secrets and a certificate as files in this `directory`, which must be in memory")
+	flags.Var(&d.group, "files-group", "`group` whose members may read --files, beside root and the agent's user")
+	flags.StringArrayVar(&d.only, "files-only", nil, "write only this `part`: tls, secrets, secrets/NAME or secrets/FOLDER/; may be repeated")
+	flags.StringArrayVar(&d.signals, "files-signal", nil, "`SIGNAL:PIDFILE`: signal a program when files change, as in HUP:/run/nginx.pid; may be repeated")
+}
+
+// Wanted implements agent.Door.
+func (d *Door) Wanted() (bool, error) {
+	if d.path == "" {
+		if d.group.Given() || len(d.only)+len(d.signals) > 0 {
+			return false, errors.New("--files-group, --files-only and --files-signal need --files")
+		}
+		return false, nil
+	}
+	_, _, badPart := d.parts()
+	_, badSignal := parsePrograms(d.signals)
+	return true, errors.Join(badPart, badSignal)
+}
+
+// selection lists names of secrets, and folders with a last slash. The empty string is the folder of all.
+type selection []string
+
+func isFolder(choice string) bool { return choice == "" || strings.HasSuffix(choice, "/") }
+
+func (s selection) has(name string) bool {
+	return slices.ContainsFunc(s, func(choice string) bool { return name == choice || isFolder(choice) && strings.HasPrefix(name, choice) })
+}
+
+func (d *Door) parts() (tls bool, secrets selection, err error) {
+	if len(d.only) == 0 {
+		return true, selection{""}, nil
+	}
+	for _, part := range d.only {
+		switch top, name, _ := strings.Cut(part, "/"); {
+		case top == tlsLink && name == "":
+			tls = true
+		case top != secretsDir:
+			return false, nil, fmt.Errorf("--files-only %s: write tls, secrets, secrets/NAME or secrets/FOLDER/", part)
+		default:
+			if err := api.CheckSecretName(strings.TrimSuffix(name, "/")); err != nil && name != "" {
+				return false, nil, fmt.Errorf("--files-only %s: %w", part, err)
+			}
+			secrets = append(secrets, name)
+		}
+	}
+	return tls, secrets, nil
+}
+
+// Open implements agent.Door. It returns when the first files are there.
+func (d *Door) Open(ctx context.Context, a *agent.Agent) (func(context.Context) error, error) {
+	if !strings.HasPrefix(a.Policy, "POLICY:") {
+		return nil, errors.New("--files: secrets and certificates belong to a policy, and the agent has none: start it with --policy POLICY:<id>")
+	}
+	dir, err := openDirectory(d.path, d.group.ID())
+	if err != nil {
+		return nil, fmt.Errorf("--files: %w", err)
+	}
+	if swaps, _ := os.ReadFile("/proc/swaps"); strings.Count(string(swaps), "\n") > 1 {
+		a.Log.Warn("--files: this guest has swap, so the files can reach a disk; turn it off, or encrypt it")
+	}
+	tasks, err := d.fill(ctx, a, dir)
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("--files: %w", err), dir.close())
+	}
+	return func(ctx context.Context) error {
+		group, ctx := errgroup.WithContext(ctx)
+		for _, task := range tasks {
+			group.Go(func() error { return task(ctx) })
+		}
+		// A file that cannot be written or removed ends the agent, because an old file would look like a current one.
+		if err := errors.Join(group.Wait(), dir.close()); err != nil {
+			return fmt.Errorf("--files: %w", err)
+		}
+		return nil
+	}, nil
+}
+
+// fill writes the first files, and returns the tasks that keep them current.
+func (d *Door) fill(ctx context.Context, a *agent.Agent, dir *directory) (tasks []func(context.Context) error, err error) {
+	tls, selected, _ := d.parts() // Wanted has checked both
+	programs, _ := parsePrograms(d.signals)
+	signals := &signaller{programs: programs, log: a.Log, changes: make(chan struct{}, 1)}
+	if len(selected) > 0 {
+		s := &secrets{agent: a, dir: dir, selected: selected, held: map[string]*secretFile{}}
+		if err := s.first(ctx); err != nil {
+			return nil, err
+		}
+		tasks = append(tasks, func(ctx context.Context) error { return s.follow(ctx, signals.changed) })
+	}
+	if tls {
+		renew, err := d.certificates.Open(ctx, a)
+		if err != nil {
+			return nil, err
+		}
+		first := d.certificates.Current()
+		if err := errors.Join(first.Err, dir.setTLS(tlsFiles(first.SVID))); err != nil {
+			return nil, err
+		}
+		tasks = append(tasks,
+			func(ctx context.Context) error { renew(ctx); return nil },
+			func(ctx context.Context) error { return d.followTLS(ctx, dir, first, signals.changed) })
+	}
+	signals.first()
+	return append(tasks, signals.run), nil
+}
+
+func (d *Door) followTLS(ctx context.Context, dir *directory, written renewal.State, changed func()) error {
+	for {
+		select {
+		case <-ctx.Done():
+		case <-written.Changed:
+		}
+		if ctx.Err() != nil {
+			return nil
+		}
+		now := d.certificates.Current()
+		if now.SVID != written.SVID {
+			if err := dir.setTLS(tlsFiles(now.SVID)); err != nil {
+				return err
+			}
+			changed()
+		}
+		written = now
+	}
+}
+
+func tlsFiles(s *svid.SVID) map[string][]byte {
+	if s == nil {
+		return nil
+	}
+	return map[string][]byte{"key.pem": s.KeyPEM(), "cert.pem": s.ChainPEM(), "both.pem": append(s.ChainPEM(), s.KeyPEM()...), "bundle.pem": s.BundlePEM()}
+}

@@ -1,0 +1,317 @@
+//go:build linux
+
+package files
+
+import (
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/claviger/claviger/cmd/internal/agent/doortest"
+	"github.com/claviger/claviger/cmd/internal/agent/renewal"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+)
+
+type state = doortest.FakeState
+
+type world struct {
+	*doortest.Fake
+	t   *testing.T
+	dir string
+}
+
+func newWorld(t *testing.T) *world {
+	return &world{doortest.NewFake(), t, filepath.Join(doortest.Memory(t), "agent", "files")}
+}
+
+func inFakeTime(t *testing.T, test func(*testing.T, *world)) {
+	synctest.Test(t, func(t *testing.T) { test(t, newWorld(t)) })
+}
+
+func (w *world) open(args ...string) (*doortest.Running, error) {
+	return doortest.Start(w.t, w.Config(), NewDoor(&renewal.Source{Authority: w.Fake}), append([]string{"--files", w.dir}, args...)...)
+}
+
+func (w *world) start(args ...string) *doortest.Running {
+	w.t.Helper()
+	return doortest.Must(w.open(args...))(w.t)
+}
+
+// has waits for the next list, and wants exactly these secrets. They come as name, value, name, value.
+func (w *world) has(pairs ...string) {
+	w.t.Helper()
+	time.Sleep(listEvery + lookEvery)
+	synctest.Wait()
+	got, want, top := map[string]string{}, map[string]string{}, os.DirFS(w.dir+"/secrets")
+	for i := 0; i < len(pairs); i += 2 {
+		want[pairs[i]] = pairs[i+1]
+	}
+	err := fs.WalkDir(top, ".", func(name string, entry fs.DirEntry, err error) error {
+		if err == nil && !entry.IsDir() {
+			got[name] = string(doortest.Must(fs.ReadFile(top, name))(w.t))
+		}
+		return err
+	})
+	if err != nil || !maps.Equal(got, want) {
+		w.t.Fatalf("files %.80q, want %.80q: %v", got, want, err)
+	}
+}
+
+// keys counts the private keys in the directory, also the hidden ones.
+func (w *world) keys() int {
+	return len(doortest.Must(filepath.Glob(w.dir + "/.claviger/tls/*/key.pem"))(w.t))
+}
+
+func refused(t *testing.T, attempt string, err error, text string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), text) {
+		t.Errorf("%s: %v, want %q", attempt, err, text)
+		return
+	}
+	t.Logf("%s: %v", attempt, err)
+}
+
+func TestSecretsFollowTheList(t *testing.T) {
+	inFakeTime(t, func(t *testing.T, w *world) {
+		odd, large := "\ufeffhidden\x00\r\n", strings.Repeat("x", api.MaxSecret)
+		w.Put("db/password", odd)
+		w.Put("large.bin", large)
+		running := w.start()
+		if got := doortest.Must(os.ReadFile(w.dir + "/secrets/db/password"))(t); string(got) != odd || w.keys() != 1 {
+			t.Fatal("the agent is ready before its files")
+		}
+		time.Sleep(10 * time.Minute)
+		w.Put("db/password", "hidden too")
+		if w.has("db/password", "hidden too", "large.bin", large); w.Change(nil).Reads != 3 {
+			t.Errorf("%d reads of three versions", w.Change(nil).Reads)
+		}
+		w.Put("db/password", "")
+		w.Put("large.bin", "")
+		w.Put("db", "a file where a folder was")
+		w.has("db", "a file where a folder was")
+		if err := running.Stop(); err != nil || strings.Contains(running.Log(), "hidden") {
+			t.Errorf("%v, or a secret is in the log", err)
+		}
+		if left := doortest.Must(os.ReadDir(w.dir))(t); len(left) != 1 || w.keys() != 0 {
+			t.Errorf("%v is left", left)
+		}
+	})
+}
+
+func TestOnlyARefusalRemovesFiles(t *testing.T) {
+	inFakeTime(t, func(t *testing.T, w *world) {
+		w.Put("a", "1")
+		w.start()
+		w.Change(func(s *state) { s.Err = doortest.ErrAway })
+		time.Sleep(59 * time.Minute)
+		if w.has("a", "1"); w.keys() != 1 {
+			t.Error("the certificate is gone before its end")
+		}
+		time.Sleep(time.Minute)
+		if w.has("a", "1"); w.keys() != 0 {
+			t.Error("the certificate stays after its end")
+		}
+		w.Change(func(s *state) { s.Err = nil })
+		time.Sleep(time.Minute)
+		doortest.Must(os.Stat(w.dir + "/tls/key.pem"))(t)
+
+		w.Put("a", "2")
+		w.Change(func(s *state) { s.Err = doortest.ErrShutOut })
+		if w.has(); w.keys() != 0 {
+			t.Error("a build that is shut out has a key")
+		}
+		w.Change(func(s *state) { s.Err = nil })
+		if w.has("a", "2"); w.keys() != 1 {
+			t.Error("a build that is let in again has no key")
+		}
+	})
+}
+
+func TestFailedReadsKeepTheFile(t *testing.T) {
+	inFakeTime(t, func(t *testing.T, w *world) {
+		w.Put("a", "1")
+		running := w.start()
+		w.Change(func(s *state) { s.ReadErr = api.NewProblem(api.CodeQuota, "the quota is used") })
+		w.Put("a", "2")
+		w.has("a", "1")
+		reads := w.Change(func(s *state) { s.ReadErr = client.ErrSecretValue }).Reads
+		time.Sleep(time.Minute)
+		if w.has("a", "1"); w.Change(func(s *state) { s.ReadErr = nil }).Reads != reads+1 {
+			t.Error("a broken version was not read exactly once")
+		}
+		w.Put("a", "3")
+		if w.has("a", "3"); strings.Count(running.Log(), "may be old or missing") != 2 {
+			t.Error("the log does not name each problem once")
+		}
+	})
+}
+
+func TestOldVersions(t *testing.T) {
+	inFakeTime(t, func(t *testing.T, w *world) {
+		w.Put("a", "1")
+		old := w.Change(nil).Secrets["a"]
+		w.Put("a", "2")
+		w.Put("lost", "1")
+		running := w.start()
+		w.Change(func(s *state) { s.Secrets["a"] = old })
+		if w.has("a", "2", "lost", "1"); !strings.Contains(running.Log(), "version 1 was refused") {
+			t.Error("an old version is not in the log")
+		}
+		// A recovery loses both last writes.
+		w.Change(func(s *state) {
+			old.Unconfirmed, s.Unconfirmed, s.Epoch = true, true, 2
+			s.Secrets = map[string]client.Secret{"a": old}
+		})
+		w.has("a", "2", "lost", "1")
+		_, err := (&world{w.Fake, t, w.dir + "2"}).open()
+		refused(t, "a start with an unconfirmed secret", err, "policy registers")
+		w.Change(func(s *state) {
+			old.Unconfirmed, s.Unconfirmed = false, false
+			s.Secrets["a"] = old
+		})
+		w.has("a", "1")
+	})
+}
+
+func TestVersionThatComesAgainAfterARecovery(t *testing.T) {
+	inFakeTime(t, func(t *testing.T, w *world) {
+		w.Put("a", "before")
+		w.start()
+		w.has("a", "before")
+		w.Change(func(s *state) { s.Epoch++; clear(s.Secrets) })
+		w.Put("a", "after")
+		w.has("a", "after")
+	})
+}
+
+func TestFileAndFolderOfOneName(t *testing.T) {
+	inFakeTime(t, func(t *testing.T, w *world) {
+		w.Put("a", "1")
+		w.Put("a/b", "2")
+		w.Put("ab", "3")
+		_, err := w.open()
+		refused(t, "a and a/b at the start", err, "the secret a/b: one path cannot be a file and a folder")
+		running := w.start("--files-only", "secrets/a/")
+		if w.has("a/b", "2"); w.keys() != 0 || w.Change(nil).Issued != 0 {
+			t.Error("a certificate that nobody has asked for")
+		}
+		running.Stop()
+
+		w.Put("a", "")
+		running = w.start()
+		w.Put("a", "4")
+		if w.has("a/b", "2", "ab", "3"); !strings.Contains(running.Log(), "the secret a: one path") {
+			t.Error("the log is silent")
+		}
+		w.Put("a/b", "")
+		w.has("a", "4", "ab", "3")
+	})
+}
+
+// The reader opens the directory, and is interrupted by a renewal between its two reads.
+func TestKeyAndCertificateChangeTogether(t *testing.T) {
+	inFakeTime(t, func(t *testing.T, w *world) {
+		w.start()
+		for range 4 {
+			held := doortest.Must(os.OpenRoot(w.dir + "/tls"))(t)
+			cert, issued := doortest.Must(held.ReadFile("cert.pem"))(t), w.Change(nil).Issued
+			for w.Change(nil).Issued == issued {
+				time.Sleep(time.Minute)
+				synctest.Wait()
+			}
+			doortest.Must(tls.X509KeyPair(cert, doortest.Must(held.ReadFile("key.pem"))(t)))(t)
+			held.Close()
+			both := doortest.Must(os.ReadFile(w.dir + "/tls/both.pem"))(t)
+			if doortest.Must(tls.X509KeyPair(both, both))(t); strings.Contains(string(both), string(cert)) || w.keys() != 2 {
+				t.Fatalf("the old certificate, or %d keys", w.keys())
+			}
+		}
+	})
+}
+
+func TestBadFlagsAndDirectories(t *testing.T) {
+	w := newWorld(t)
+	for args, text := range map[string]string{
+		"--files-only db":                     "write tls, secrets",
+		"--files-only secrets/../x":           "begins with a letter",
+		"--files-only secrets/clé":            "cannot contain",
+		"--files-only secrets/none":           "has no secret none",
+		"--files-signal HUP":                  "as in HUP:/run/nginx.pid",
+		"--files-signal RELOAD:/run/x.pid":    "as in HUP:/run/nginx.pid",
+		"--files-group no-such-group":         "no such group",
+		"--files= --files-only tls":           "need --files",
+		"--files /proc/self/claviger/nothing": "is not in memory",
+	} {
+		_, err := w.open(strings.Fields(args)...)
+		refused(t, args, err, text)
+	}
+	doortest.Must(0, os.MkdirAll(w.dir+"2/secrets/theirs", 0o755))(t)
+	_, err := w.open("--files", w.dir+"2")
+	refused(t, "the folder of another program", err, "no agent has made it")
+	doortest.Must(os.Stat(w.dir + "2/secrets/theirs"))(t)
+
+	doortest.Must(0, errors.Join(os.MkdirAll(w.dir+"/secrets/of-a-killed-agent", 0o700), os.MkdirAll(w.dir+"/.claviger/tls/1", 0o700)))(t)
+	w.start()
+	if _, err := os.Stat(w.dir + "/secrets/of-a-killed-agent"); err == nil {
+		t.Error("an old file stays")
+	}
+	_, err = w.open()
+	refused(t, "a second agent", err, "another agent uses")
+	doortest.Must(os.Stat(w.dir + "/tls/key.pem"))(t)
+}
+
+func TestWhatAStrangerTries(t *testing.T) {
+	const group = 4242
+	doortest.AsNobody(t, nil, func() {})
+	w := newWorld(t)
+	w.Put("db/password", "hidden")
+	w.start("--files-group", fmt.Sprint(group))
+	read := func(name string) error { _, err := os.ReadFile(w.dir + name); return err }
+	doortest.AsNobody(t, nil, func() {
+		refused(t, "a stranger reads a secret", read("/secrets/db/password"), "permission denied")
+		refused(t, "a stranger reads the key", read("/tls/key.pem"), "permission denied")
+		_, err := os.ReadDir(w.dir + "/secrets")
+		refused(t, "a stranger lists the secrets", err, "permission denied")
+		refused(t, "a stranger removes the link to the certificate", unix.Unlink(w.dir+"/tls"), "permission denied")
+	})
+	doortest.AsNobody(t, []int{group}, func() {
+		if err := errors.Join(read("/secrets/db/password"), read("/tls/key.pem")); err != nil {
+			t.Errorf("a member of the group: %v", err)
+		}
+		refused(t, "a reader changes a secret", os.WriteFile(w.dir+"/secrets/db/password", nil, 0), "permission denied")
+		refused(t, "a reader adds a CA", os.WriteFile(w.dir+"/tls/bundle.pem", nil, 0), "permission denied")
+		refused(t, "a reader takes the agent's lock", read("/.claviger/lock"), "permission denied")
+	})
+	doortest.Must(0, errors.Join(os.Mkdir(w.dir+"2", 0o755), os.Chown(w.dir+"2", doortest.Nobody, -1)))(t)
+	_, err := w.open("--files", w.dir+"2")
+	refused(t, "a stranger makes the directory before the agent", err, "other users can change")
+
+	// The pid files name this test, and are only read.
+	for attempt, c := range map[string]struct {
+		prepare func(file string) error
+		text    string
+	}{
+		"a stranger's pid file names root's process": {func(f string) error { return os.Chown(f, doortest.Nobody, -1) }, "belongs to user 65534"},
+		"strangers can write the pid file":           {func(f string) error { return os.Chmod(f, 0o666) }, "only its owner can write"},
+		"the pid file is a link to root's":           {func(f string) error { return errors.Join(os.Rename(f, f+"2"), os.Symlink(f+"2", f)) }, "is a link"},
+		"the pid file is a hard link to root's":      {func(f string) error { return os.Link(f, f+"2") }, "with one name"},
+		"the pid file is a pipe that never ends":     {func(f string) error { return errors.Join(os.Remove(f), unix.Mkfifo(f, 0o600)) }, "regular file"},
+		"the pid file names all processes":           {func(f string) error { return os.WriteFile(f, []byte("-1\n"), 0) }, "does not begin with a process id"},
+	} {
+		p := &program{pidFile: t.TempDir() + "/pid"}
+		doortest.Must(0, errors.Join(os.WriteFile(p.pidFile, fmt.Appendln(nil, os.Getpid()), 0o644), c.prepare(p.pidFile)))(t)
+		p.look()
+		refused(t, attempt, p.problem, c.text)
+	}
+}

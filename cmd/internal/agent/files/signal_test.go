@@ -1,0 +1,66 @@
+//go:build linux
+
+package files
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/exec"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/cmd/internal/agent/doortest"
+	"github.com/claviger/claviger/internal/atlength"
+)
+
+// child starts a process that waits, and writes its pid file.
+func child(t *testing.T, pidFile string) *exec.Cmd {
+	cmd := exec.CommandContext(t.Context(), "sleep", "60")
+	doortest.Must(0, cmd.Start())(t)
+	t.Cleanup(func() { cmd.Wait() })
+	doortest.Must(0, os.WriteFile(pidFile, fmt.Appendf(nil, " %d\r\nmore lines\n", cmd.Process.Pid), 0o644))(t)
+	return cmd
+}
+
+func endedBy(cmd *exec.Cmd) syscall.Signal {
+	_ = cmd.Wait()
+	return cmd.ProcessState.Sys().(syscall.WaitStatus).Signal()
+}
+
+func TestSignalAtAChange(t *testing.T) {
+	atlength.Only(t)
+	w, file := newWorld(t), t.TempDir()+"/pid"
+	w.Change(func(s *state) { s.Lifetime = 2 * time.Second })
+	running := child(t, file)
+	w.start("--files-signal", "usr1:"+file)
+	if got := endedBy(running); got != syscall.SIGUSR1 {
+		t.Errorf("a program with the files of an earlier agent got %v", got)
+	}
+	if got := endedBy(child(t, file)); got != syscall.SIGUSR1 || w.Change(nil).Issued < 2 {
+		t.Errorf("the next program got %v, with %d certificates", got, w.Change(nil).Issued)
+	}
+}
+
+func TestNoSignalToAnotherProcess(t *testing.T) {
+	atlength.Only(t)
+	p := &program{signal: syscall.SIGUSR1, pidFile: t.TempDir() + "/pid"}
+	s := &signaller{programs: []*program{p}, log: slog.New(slog.DiscardHandler)}
+	other, earlier := child(t, p.pidFile), time.Now().Add(-time.Minute)
+	doortest.Must(0, os.Chtimes(p.pidFile, earlier, earlier))(t)
+	s.first()
+	refused(t, "the id in an old pid file belongs to a new process", p.problem, "younger than the pid file")
+	if other.Process.Kill(); endedBy(other) != syscall.SIGKILL {
+		t.Error("it got the signal")
+	}
+
+	held := child(t, p.pidFile)
+	p.look()
+	held.Process.Kill()
+	endedBy(held)
+	if p.look(); p.process.WithHandle(func(uintptr) {}) != nil || !errors.Is(p.process.Signal(syscall.Signal(0)), os.ErrProcessDone) {
+		t.Error("the agent does not hold the process that has ended by a pidfd")
+	}
+}

@@ -1,0 +1,44 @@
+package agent
+
+import (
+	"errors"
+	"os/user"
+	"strconv"
+)
+
+// Group is the value of a flag that names a group of users, by name or by number.
+type Group struct {
+	name string
+	id   int
+}
+
+// Given reports whether the flag was given.
+func (g Group) Given() bool { return g.name != "" }
+
+// ID returns the group's number, or -1 without the flag.
+func (g Group) ID() int {
+	if !g.Given() {
+		return -1
+	}
+	return g.id
+}
+
+// Set implements pflag.Value.
+func (g *Group) Set(name string) error {
+	number := name
+	if found, err := user.LookupGroup(name); err == nil {
+		number = found.Gid
+	}
+	id, err := strconv.ParseUint(number, 10, 31)
+	if err != nil {
+		return errors.New("this guest has no such group")
+	}
+	*g = Group{name, int(id)}
+	return nil
+}
+
+// String implements pflag.Value.
+func (g Group) String() string { return g.name }
+
+// Type implements pflag.Value.
+func (Group) Type() string { return "group" }

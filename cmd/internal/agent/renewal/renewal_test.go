@@ -1,0 +1,148 @@
+package renewal
+
+import (
+	"bytes"
+	"context"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/spf13/pflag"
+
+	"github.com/claviger/claviger/cmd/internal/agent"
+	"github.com/claviger/claviger/cmd/internal/agent/doortest"
+	"github.com/claviger/claviger/kds/api"
+)
+
+type state = doortest.FakeState
+
+// door only runs its Source.
+type door struct {
+	Source
+	agent *agent.Agent
+}
+
+func (*door) Register(*pflag.FlagSet) {}
+func (*door) Wanted() (bool, error)   { return true, nil }
+func (d *door) Open(ctx context.Context, a *agent.Agent) (func(context.Context) error, error) {
+	d.agent = a
+	run, err := d.Source.Open(ctx, a)
+	return func(ctx context.Context) error { run(ctx); return nil }, err
+}
+
+func start(t *testing.T, f *doortest.Fake) *door {
+	d := &door{Source: Source{Authority: f}}
+	doortest.Must(doortest.Start(t, f.Config(), d))(t)
+	return d
+}
+
+// next waits for the next State, and returns how long that took.
+func (d *door) next() (State, time.Duration) {
+	began := time.Now()
+	<-d.Current().Changed
+	return d.Current(), time.Since(began)
+}
+
+func TestRenewalByElapsedTime(t *testing.T) {
+	for _, clock := range []time.Duration{0, 1000 * time.Hour, -1000 * time.Hour} {
+		synctest.Test(t, func(t *testing.T) {
+			f := doortest.NewFake()
+			f.Change(func(s *state) { s.Clock = clock })
+			d, waits := start(t, f), map[time.Duration]bool{}
+			for range 5 {
+				before := d.Current().SVID
+				now, took := d.next()
+				if waits[took] = true; now.Err != nil || took < 24*time.Minute || took > 30*time.Minute || bytes.Equal(now.SVID.KeyDER(), before.KeyDER()) {
+					t.Fatalf("clock %s: after %s: %v, or the same key", clock, took, now.Err)
+				}
+			}
+			if len(waits) == 1 {
+				t.Error("no jitter")
+			}
+			s := d.Current().SVID
+			if shown := fmt.Sprintf("%v %+v", s, *s); strings.Contains(shown, strings.Trim(fmt.Sprint(s.KeyDER()), "[]")) {
+				t.Error("the key is printed")
+			}
+		})
+	}
+}
+
+func TestClusterAwayForAnHour(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := doortest.NewFake()
+		d := start(t, f)
+		f.Change(func(s *state) { s.Err = doortest.ErrAway })
+		if now, took := d.next(); took != time.Hour || now.SVID != nil || now.Refused() || !errors.Is(now.Err, agent.ErrAway) {
+			t.Fatalf("after %s: %v", took, now.Err)
+		}
+		f.Change(func(s *state) { s.Err = nil })
+		if now, took := d.next(); now.Err != nil || took > lastRetry {
+			t.Fatalf("after %s: %v", took, now.Err)
+		}
+	})
+}
+
+func TestRefusalEndsTheCertificate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := doortest.NewFake()
+		d := start(t, f)
+		f.Change(func(s *state) { s.Err = doortest.ErrShutOut })
+		if now, took := d.next(); !now.Refused() || now.SVID != nil || took > 6*time.Second {
+			t.Fatalf("after %s: %v", took, now.Err)
+		}
+		f.Change(func(s *state) { s.Err = doortest.ErrAway })
+		time.Sleep(2 * time.Hour)
+		if !d.Current().Refused() {
+			t.Fatal("silence has ended the refusal")
+		}
+		f.Change(func(s *state) { s.Err = nil })
+		if now, took := d.next(); now.Err != nil || took > 7*time.Second {
+			t.Fatalf("after %s: %v", took, now.Err)
+		}
+	})
+}
+
+func TestRefusedNamesLeaveTheOtherDoorsOpen(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := doortest.NewFake()
+		d := start(t, f)
+		f.Change(func(s *state) {
+			s.CertificateErr = &api.Problem{Code: api.CodePolicyDenied, Failures: []api.Failure{{Clause: "certificates.dns"}}}
+		})
+		if now, _ := d.next(); !now.Refused() || d.agent.Status() != nil {
+			t.Fatalf("the certificate: %v; the agent: %v", now.Err, d.agent.Status())
+		}
+		if _, err := doortest.Start(t, f.Config(), &door{Source: Source{Authority: f}}); !errors.Is(err, ErrNames) {
+			t.Errorf("a start: %v", err)
+		}
+	})
+}
+
+func TestNewCABringsARenewal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := doortest.NewFake()
+		d := start(t, f)
+		f.Change(func(s *state) { s.Bundle = append([]*x509.Certificate{{Raw: []byte("CA 2")}}, s.Bundle...) })
+		if now, took := d.next(); len(now.SVID.Bundle) != 2 || took > bundleEvery+statusEvery {
+			t.Fatalf("%d CAs after %s", len(now.SVID.Bundle), took)
+		}
+		if time.Sleep(10 * time.Minute); f.Change(nil).Issued != 2 {
+			t.Errorf("%d certificates", f.Change(nil).Issued)
+		}
+	})
+}
+
+func TestStartWaitsForTheCluster(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := doortest.NewFake()
+		f.Change(func(s *state) { s.CertificateErr = doortest.ErrAway })
+		time.AfterFunc(time.Minute, func() { f.Change(func(s *state) { s.CertificateErr = nil }) })
+		if start(t, f).Current().SVID == nil {
+			t.Error("ready without a certificate")
+		}
+	})
+}

@@ -1,0 +1,239 @@
+//go:build linux
+
+package spiffe
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/x509"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/cmd/internal/agent/doortest"
+	"github.com/claviger/claviger/cmd/internal/agent/renewal"
+	"github.com/claviger/claviger/internal/atlength"
+)
+
+const emptyMessage = "\x00\x00\x00\x00\x00"
+
+type world struct {
+	*doortest.Fake
+	t      *testing.T
+	socket string
+	door   *Door
+}
+
+func newWorld(t *testing.T) *world {
+	f := doortest.NewFake()
+	return &world{f, t, doortest.Memory(t) + "/spiffe.sock", NewDoor(&renewal.Source{Authority: f})}
+}
+
+func (w *world) open(args ...string) (*doortest.Running, error) {
+	return doortest.Start(w.t, w.Config(), w.door, append([]string{"--spiffe", w.socket}, args...)...)
+}
+
+func (w *world) dial() net.Conn {
+	conn := doortest.Must(net.Dial("unix", w.socket))(w.t)
+	w.t.Cleanup(func() { conn.Close() })
+	return conn
+}
+
+func (w *world) dialAsNobody(groups ...int) (conn net.Conn, err error) {
+	doortest.AsNobody(w.t, groups, func() { conn, err = net.Dial("unix", w.socket) })
+	if err == nil {
+		w.t.Cleanup(func() { conn.Close() })
+	}
+	return conn, err
+}
+
+// ask makes one call on a connection. The header comes as name, value, name, value.
+func (w *world) ask(conn net.Conn, method string, body io.Reader, header ...string) *http.Response {
+	w.t.Helper()
+	transport := &http.Transport{Protocols: new(http.Protocols), DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil }}
+	transport.Protocols.SetUnencryptedHTTP2(true)
+	r := doortest.Must(http.NewRequestWithContext(w.t.Context(), "POST", "http://agent/SpiffeWorkloadAPI/"+method, body))(w.t)
+	header = append([]string{"Content-Type", "application/grpc", "workload.spiffe.io", "true"}, header...)
+	for i := 0; i < len(header); i += 2 {
+		if r.Header.Set(header[i], header[i+1]); header[i+1] == "" {
+			r.Header.Del(header[i])
+		}
+	}
+	return doortest.Must(transport.RoundTrip(r))(w.t)
+}
+
+func (w *world) fetch(conn net.Conn, header ...string) *http.Response {
+	w.t.Helper()
+	return w.ask(conn, "FetchX509SVID", strings.NewReader(emptyMessage), header...)
+}
+
+func (w *world) message(r *http.Response) []byte {
+	w.t.Helper()
+	prefix := make([]byte, 5)
+	doortest.Must(io.ReadFull(r.Body, prefix))(w.t)
+	message := make([]byte, binary.BigEndian.Uint32(prefix[1:]))
+	doortest.Must(io.ReadFull(r.Body, message))(w.t)
+	return message
+}
+
+// ends wants a status, and no message before it.
+func (w *world) ends(attempt string, r *http.Response, want code) {
+	w.t.Helper()
+	body := doortest.Must(io.ReadAll(r.Body))(w.t)
+	get := func(name string) string { return cmp.Or(r.Header.Get(name), r.Trailer.Get(name)) }
+	w.t.Logf("%s: gRPC status %s, %s", attempt, get("Grpc-Status"), doortest.Must(url.PathUnescape(get("Grpc-Message")))(w.t))
+	if get("Grpc-Status") != fmt.Sprint(want) || len(body) > 0 {
+		w.t.Errorf("%s: %d bytes, want none and status %d", attempt, len(body), want)
+	}
+}
+
+// closed waits until the agent closes a connection.
+func closed(conn net.Conn) bool {
+	conn.SetReadDeadline(time.Now().Add(time.Minute))
+	_, err := io.Copy(io.Discard, conn)
+	return !errors.Is(err, os.ErrDeadlineExceeded)
+}
+
+func TestBadRequests(t *testing.T) {
+	w := newWorld(t)
+	doortest.Must(w.open())(t)
+	w.ends("no metadata", w.fetch(w.dial(), "workload.spiffe.io", ""), invalidArgument)
+	w.ends("wrong metadata", w.fetch(w.dial(), "workload.spiffe.io", "True"), invalidArgument)
+	for _, c := range []struct {
+		attempt, method, body string
+		want                  code
+	}{
+		{"a message of 4 GiB", "FetchX509SVID", "\x00\xff\xff\xff\xff", resourceExhausted},
+		{"a compressed message", "FetchX509SVID", "\x01\x00\x00\x00\x00", unimplemented},
+		{"half a message", "FetchX509SVID", "\x00\x00\x00\x00\x02x", invalidArgument},
+		{"no message", "FetchX509Bundles", "", invalidArgument},
+		{"a JWT", "FetchJWTSVID", emptyMessage, unimplemented},
+		{"an unknown method", "FetchRootKey", emptyMessage, unimplemented},
+	} {
+		w.ends(c.attempt, w.ask(w.dial(), c.method, strings.NewReader(c.body)), c.want)
+	}
+	if r := w.fetch(w.dial(), "Content-Type", "text/plain"); r.StatusCode != http.StatusUnsupportedMediaType {
+		t.Errorf("no gRPC: %s", r.Status)
+	}
+	other := field(1, []byte("spiffe://fake.claviger/acme/bank"))
+	got := w.message(w.ask(w.dial(), "FetchX509SVID", bytes.NewReader(append([]byte{0, 0, 0, 0, byte(len(other))}, other...))))
+	if !bytes.Contains(got, []byte("/acme/shop")) || bytes.Contains(got, []byte("bank")) {
+		t.Error("a request has chosen the name")
+	}
+}
+
+func TestSocketAndFlags(t *testing.T) {
+	for args, text := range map[string]string{
+		"--spiffe @abstract": "give the path", "--spiffe tcp://127.0.0.1:1": "give the path", "--spiffe /" + strings.Repeat("x", 107): "at most 107",
+		"--spiffe= --spiffe-group 1": "needs --spiffe", "--spiffe " + t.TempDir(): "is no socket",
+	} {
+		if _, err := newWorld(t).open(strings.Fields(args)...); err == nil || !strings.Contains(err.Error(), text) {
+			t.Errorf("%s: %v", args, err)
+		}
+	}
+	w := newWorld(t)
+	stale := doortest.Must(net.ListenUnix("unix", &net.UnixAddr{Name: w.socket}))(t)
+	stale.SetUnlinkOnClose(false)
+	stale.Close()
+	running := doortest.Must(w.open())(t)
+	if _, err := newWorld(t).open("--spiffe", w.socket); err == nil {
+		t.Error("a second agent takes the socket")
+	}
+	w.message(w.fetch(w.dial()))
+	running.Stop()
+	if _, err := os.Lstat(w.socket); err == nil {
+		t.Error("the socket stays")
+	}
+}
+
+func TestStreamsEndWithTheCertificate(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	for cause, want := range map[error]code{doortest.ErrShutOut: permissionDenied, doortest.ErrAway: unavailable} {
+		w := newWorld(t)
+		w.door.patience = time.Second
+		w.Change(func(s *doortest.FakeState) { s.Lifetime = 4 * time.Second })
+		doortest.Must(w.open())(t)
+		svids, bundles := w.fetch(w.dial()), w.ask(w.dial(), "FetchX509Bundles", strings.NewReader(emptyMessage))
+		if w.message(bundles); bytes.Equal(w.message(svids), w.message(svids)) {
+			t.Error("the same certificate twice")
+		}
+		w.Change(func(s *doortest.FakeState) { s.Err = cause })
+		w.ends("an open stream: "+cause.Error(), bundles, want)
+		w.ends("a new call: "+cause.Error(), w.fetch(w.dial()), want)
+	}
+}
+
+func TestSlowCallers(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	w := newWorld(t)
+	w.door.patience = time.Second
+	w.Change(func(s *doortest.FakeState) {
+		s.Lifetime, s.Bundle = 4*time.Second, []*x509.Certificate{{Raw: make([]byte, 5<<20)}} // more than the window of Go's client
+	})
+	doortest.Must(w.open())(t)
+	slow, reader := w.fetch(w.dial()), w.fetch(w.dial())
+	for range 3 {
+		w.message(reader)
+	}
+	if _, err := io.Copy(io.Discard, slow.Body); err == nil {
+		t.Error("the stream of a caller that does not read has not been reset")
+	}
+	never, writer := io.Pipe()
+	defer writer.Close()
+	if r := w.ask(w.dial(), "FetchX509SVID", never); r.Header.Get("Grpc-Status") != fmt.Sprint(invalidArgument) {
+		t.Errorf("a request that never arrives: %v", r.Header)
+	}
+	if !closed(w.dial()) {
+		t.Error("a silent connection stays")
+	}
+}
+
+func TestWhatAStrangerTries(t *testing.T) {
+	const group = 4242
+	w := newWorld(t)
+	running := doortest.Must(w.open("--spiffe-group", fmt.Sprint(group)))(t)
+	_, err := w.dialAsNobody()
+	if t.Logf("a stranger connects: %v", err); !errors.Is(err, os.ErrPermission) {
+		t.Error("the socket's mode lets a stranger in")
+	}
+	doortest.AsNobody(t, nil, func() { err = os.Remove(w.socket) })
+	if t.Logf("a stranger removes the socket, to listen there: %v", err); !errors.Is(err, os.ErrPermission) {
+		t.Error("the socket is gone")
+	}
+	doortest.Must(0, os.Chmod(w.socket, 0o666))(t)
+	w.ends("a stranger asks after a chmod 666", w.fetch(doortest.Must(w.dialAsNobody(group+1))(t)), permissionDenied)
+	if !strings.Contains(running.Log(), "uid=65534") {
+		t.Error("the log does not name the stranger")
+	}
+	many := []int{group}
+	for id := range 100 {
+		many = append(many, 100+id)
+	}
+	w.message(w.fetch(doortest.Must(w.dialAsNobody(many...))(t)))
+
+	for _, c := range []struct {
+		who           string
+		limit, member int
+	}{{"a stranger", maxStrangerConns, 1}, {"a member of the group", maxUserConns, group}} {
+		var last net.Conn
+		for range c.limit + 1 {
+			last = doortest.Must(w.dialAsNobody(c.member))(t)
+		}
+		if began := time.Now(); !closed(last) || time.Since(began) >= strangerTime {
+			t.Errorf("%s has more than %d connections", c.who, c.limit)
+		}
+		w.message(w.fetch(w.dial()))
+		t.Logf("%s opens %d connections: the agent closes the last, and serves other users", c.who, c.limit+1)
+	}
+}
