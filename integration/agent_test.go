@@ -114,7 +114,7 @@ vault secrets enable transit
 func TestAgent(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
-	for name, programs := range map[string][]string{"clients": {"vault", "sops"}, "seal": {"vault"}, "stranger": nil} {
+	for name, programs := range map[string][]string{"clients": {"vault", "sops"}, "seal": {"vault"}, "stranger": nil, "doors": {"openssl"}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			needVaultClients(t, programs...)

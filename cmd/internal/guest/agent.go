@@ -27,9 +27,11 @@ keys and certificates of the guest's policy. See docs/existing-service.md.
 
 The agent keeps answers in memory. It asks the cluster every 5 seconds whether this build is still let in, and a refusal empties its memory.
 While the cluster does not answer, it goes on for the time of --offline. The host can cut the network, so that is also the longest time
-that a shut-out build is served.`,
-		Example: "  claviger agent --vault 127.0.0.1:8200 --vault-token-file /run/claviger-agent/vault-token",
-		Args:    cobra.NoArgs,
+that a shut-out build is served by --vault. A certificate serves until its end, and the secrets of --files stay until the cluster answers.`,
+		Example: `  claviger agent --vault 127.0.0.1:8200 --vault-token-file /run/claviger-agent/vault-token
+  claviger agent --files /run/claviger-agent/files --files-signal HUP:/run/nginx.pid
+  claviger agent --spiffe /run/claviger-agent/spiffe.sock`,
+		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			wanted, err := wantedDoors(doors)
 			if err != nil {
