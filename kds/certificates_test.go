@@ -204,3 +204,20 @@ func TestCertificatesAcrossRecovery(t *testing.T) {
 	}
 	must[*x509.Certificate](t)(verified(t, later.Chain, old.Bundle, "", w.clock))
 }
+
+// The old members keep their slots in a recovery, but only the founder runs. It releases keys alone.
+func TestTheFounderOfAnEpochIssuesAlone(t *testing.T) {
+	w := newCAWorld(t, "a")
+	w.admit("c", 3)
+	w.admit("d", 4)
+	w.recover()
+	w.start("b")
+	w.gets(w.build(1), 1)
+	w.issued("b")
+
+	w.admit("e", 5)
+	w.start("b", "e")
+	w.ahead["b"] = 2 * time.Hour
+	_, err := w.ask("b")
+	isRefused(t, "the founder's clock is ahead of a second node's", err, "no majority of the nodes has confirmed")
+}

@@ -209,7 +209,10 @@ func (w *world) recover() {
 	st := api.RecoveryStatement{Label: api.RecoveryLabel, ClusterID: v.ClusterID, Epoch: v.Epoch + 1, Generation: v.Generation + 1, Enclave: api.ID{2},
 		Source: api.RecoverySource{Epoch: v.Epoch, ServerID: v.Members[0].ServerID, Applied: v.Applied, Chain: api.ID{5}, StateSHA256: sum,
 			LogSize: v.Log.Size, LogRoot: v.Log.Root, NodePolicy: v.NodePolicy},
-		Old: []api.OldServer{{Slot: v.Members[0].Slot, ServerID: v.Members[0].ServerID, Fate: api.FateDestroyed}}, Accept: api.AcceptSentence(false, true)}
+		Accept: api.AcceptSentence(false, true)}
+	for _, m := range v.Members {
+		st.Old = append(st.Old, api.OldServer{Slot: m.Slot, ServerID: m.ServerID, Fate: api.FateDestroyed})
+	}
 	raw := must[[]byte](w.t)(st.Marshal())
 	w.machine = state.New()
 	w.store = &store{machine: w.machine}

@@ -89,12 +89,14 @@ func (d *data) tellClock(e *TellClock) (any, error) {
 	return d.authorityFor(e.Slot), nil
 }
 
-// agreedTime is the latest time that a majority of the members have told, or 0.
+// agreedTime is the latest time that a majority of the members have told, or 0. After a recovery, a slot counts once a node has joined it.
 func (d *data) agreedTime() int64 {
-	times := make([]int64, len(d.members))
-	for i, m := range d.members {
+	var times []int64
+	for _, m := range d.members {
 		if at, found := d.authority.find(m.Slot); found {
-			times[i] = d.authority.Clocks[at].Time
+			times = append(times, d.authority.Clocks[at].Time)
+		} else if m.Admitted > 0 {
+			times = append(times, 0)
 		}
 	}
 	if slices.Sort(times); len(times) == 0 {
