@@ -1,6 +1,7 @@
 package kds
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/evidence"
 	"github.com/claviger/claviger/kds/state"
 	"github.com/claviger/claviger/policy"
 )
@@ -24,7 +26,7 @@ var (
 	errNoPolicy    = api.NewProblem(api.CodeBadRequest, "secrets and certificates belong to a policy; ask with POLICY:<id>, not with a constraint")
 	errNoSecrets   = api.NewProblem(api.CodeBadRequest, fmt.Sprintf("secrets and certificates need feature level %d; update all nodes first", state.LevelSecrets))
 	errUnconfirmed = api.NewProblem(api.CodeUnconfirmed,
-		"a recovery has lost entries, so the secret may have had a later version; put it again, or let the approvers confirm it with 'claviger policy registers'")
+		"a recovery has lost entries, so the secret may have had a later version; put it again, or let the approvers confirm it with 'claviger policy registers --confirm'")
 	errSecretMoved = &state.Rejected{Err: errors.New("the secret has changed since the decision")}
 )
 
@@ -214,7 +216,7 @@ func (s *Service) listSecrets(ctx context.Context, ev api.Evidence, req *api.Sec
 	}
 	p := at.condition.policy
 	if req.Statement == "" {
-		_, err = s.stepper(ctx, ev, at.constraint)
+		err = s.mayRead(ctx, ev, &at.condition)
 	} else {
 		err = s.mayList(at, req)
 	}
@@ -230,6 +232,15 @@ func (s *Service) listSecrets(ctx context.Context, ev api.Evidence, req *api.Sec
 		list.Secrets = append(list.Secrets, info)
 	}
 	return list, nil
+}
+
+// mayRead checks evidence as a release does. So it takes evidence that is bound to a key, if the policy does.
+func (s *Service) mayRead(ctx context.Context, ev api.Evidence, c *condition) error {
+	a, err := s.judge.Assess(ctx, ev.Quote, ev.Collateral, evidence.ForChannel)
+	if err != nil {
+		return err
+	}
+	return cmp.Or(checkBound(a.Verified().Claims(), &ev), c.fresh(ev.KeyBound()), c.admits(a.Verified(), a.Now()))
 }
 
 // mayList wants the signature of an approver or a writer, for the policy or its team.

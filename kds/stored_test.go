@@ -305,6 +305,27 @@ func TestWhoListsSecrets(t *testing.T) {
 	isRefused(t, "a signature for another team", err, "it is about bank")
 }
 
+// Apps with EGo's own helpers have evidence that is bound to a key.
+func TestKeyBoundEvidenceListsWhatItReads(t *testing.T) {
+	w := newSecretWorld(t)
+	w.put("db", []byte("password"))
+	channel, req := w.build(1), api.SecretListRequest{Constraint: bound(w.of).Constraint}
+	ev := api.Evidence{Quote: channel.Quote, Collateral: channel.Collateral, KeyBinding: channel.Binding}
+	w.cannotRead(ev, "db", api.CodePolicyDenied)
+	_, err := w.service.ListSecrets(t.Context(), ev, req)
+	isRefused(t, "a list without 'freshness: key'", err, "freshness")
+
+	document := orders(3, func(d *govern.Document) { d.Freshness = govern.FreshKey })
+	must[api.StatementReply](t)(w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = document }), alice, bob))
+	w.reads(ev, "db", 1, "password")
+	if list, err := w.service.ListSecrets(t.Context(), ev, req); err != nil || len(list.Secrets) != 1 {
+		t.Errorf("%+v: %v", list, err)
+	}
+	ev.KeyBinding[0]++
+	_, err = w.service.ListSecrets(t.Context(), ev, req)
+	isRefused(t, "a list with the quote of another key", err, "binding")
+}
+
 func TestSecretsNeedTheirLevelAndAPolicy(t *testing.T) {
 	w := newHoldWorld(t, state.LevelSecrets-1)
 	isRefused(t, "a read", w.cannotRead(w.build(1), "db", api.CodeBadRequest), "update all nodes")
