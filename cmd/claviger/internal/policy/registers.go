@@ -25,6 +25,8 @@ func policyRegistersCommand(s *cli.Streams) *cobra.Command {
 		Use: "registers POLICY", Short: "Count the registers of a policy, and confirm them or accept a restored backup",
 		Long: clustercmd.WhatConfirming + `
 
+--confirm without --name also confirms the policy's stored secrets. A lost write may have replaced or deleted one, so ask its writers first.
+
 It takes as many approvers as a change of the policy, which stays as it is.` + HowToApprove,
 		Example: `  claviger policy registers acme/orders --cluster cluster.json
   claviger policy registers acme/orders --confirm --key ~/.ssh/id_ed25519 --cluster cluster.json

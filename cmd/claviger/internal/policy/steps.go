@@ -123,7 +123,11 @@ func ExplainStep(st *govern.Statement, old *govern.Document) []string {
 	case govern.RotateKeys:
 		return []string{fmt.Sprintf("keys get counter %d; those of before can still be asked for by their counter", st.Counter)}
 	case govern.ConfirmRegisters:
-		return cluster.RegistersText(st.Register, st.Name, st.Accept, st.Version)
+		says := cluster.RegistersText(st.Register, st.Name, st.Accept, st.Version)
+		if st.Register == "" && st.Accept.IsZero() {
+			says = append(says, "builds read its stored SECRETS again, also those that a lost write had replaced or deleted: put or delete those first")
+		}
+		return says
 	case govern.RetireKeys:
 		return explainRetirement(st)
 	}

@@ -1,0 +1,18 @@
+package policy
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/kds/govern"
+)
+
+func TestApproversAreToldThatTheyConfirmSecrets(t *testing.T) {
+	t.Parallel()
+	for register, want := range map[string]bool{"": true, "db": false} {
+		says := strings.Join(ExplainStep(&govern.Statement{Kind: govern.ConfirmRegisters, Name: "acme/shop", Register: register}, nil), "\n")
+		if strings.Contains(says, "SECRETS") != want {
+			t.Errorf("register %q: %s", register, says)
+		}
+	}
+}
