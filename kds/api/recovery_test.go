@@ -234,7 +234,8 @@ func TestFinalCheckpoint(t *testing.T) {
 }
 
 func FuzzParseAdmin(f *testing.F) {
-	for _, body := range []AdminBody{&Stop{}, &RemoveSlot{Slot: "a"}, &Ticket{Slot: "a", ServerID: ID{1}, PlatformID: ID{2}}, &NodePolicyChange{Parent: 1, Constraints: []string{"C:aa"}}} {
+	for _, body := range []AdminBody{&Stop{}, &RemoveSlot{Slot: "a"}, &Ticket{Slot: "a", ServerID: ID{1}, PlatformID: ID{2}}, &NodePolicyChange{Parent: 1, Constraints: []string{"C:aa"}},
+		&TeamRights{Name: "acme", SecretQuota: 1, Domains: []string{"acme.example"}}, &ClockLead{Hours: 40}, &BindingsDrop{IDs: []ID{{1}}}} {
 		raw, err := NewAdmin(ID{1}, 1, 1, body)
 		if err != nil {
 			f.Fatal(err)

@@ -204,6 +204,8 @@ func FuzzApply(f *testing.F) {
 	for _, b := range []api.AdminBody{&api.Stop{}, &api.RemoveSlot{Slot: "a"}, &api.Ticket{Slot: "b", ServerID: [32]byte{2}, PlatformID: [32]byte{2}}} {
 		f.Add(encode(f, signed(statement(f, run(f, genesis(f)), b))))
 	}
+	f.Add(encode(f, secretEntry(f, governed(f), "db", 8)))
+	f.Add(encode(f, &TellClock{Slot: "a", Time: 1e9, Asks: true}))
 	f.Add([]byte{0x82, 0x18, 0x63, 0x40})
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		m := run(t, genesis(t), put(1), admit())
@@ -242,6 +244,11 @@ func FuzzRestore(f *testing.F) {
 	half := New()
 	half.Apply(1, encode(f, recovery(f, run(f, genesis(f), put(1), admit())).entry()))
 	f.Add(snap(f, half))
+	stored := governed(f)
+	accept(f, stored, secretEntry(f, stored, "db", 8))
+	accept(f, stored, &TellClock{Slot: "a", Time: 1e9, Asks: true})
+	operate(f, stored, &api.TeamRights{Name: "acme", Domains: []string{"acme.example"}})
+	f.Add(snap(f, stored))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		m := New()
 		if err := m.Restore(bytes.NewReader(raw)); err != nil {
