@@ -190,10 +190,10 @@ func (m *move) secrets(ctx context.Context) error {
 		values[string(pair[0])] = pair[1]
 	}
 	err = m.in(ctx, func(ctx context.Context) error {
-		if len(values) > 0 {
-			return m.new.PutSecrets(ctx, m.owner, m.project.Project, values)
+		if err := m.refuseOtherSecrets(ctx, values); err != nil || len(values) == 0 {
+			return err
 		}
-		return nil
+		return m.new.PutSecrets(ctx, m.owner, m.project.Project, values)
 	})
 	if errors.Is(err, functions.ErrOutdated) {
 		err = fmt.Errorf("the project has secrets, and this function host cannot keep them: %w", err)
@@ -202,4 +202,22 @@ func (m *move) secrets(ctx context.Context) error {
 		return fmt.Errorf("%s: %w", redact.URL(m.project.Host), err)
 	}
 	return nil
+}
+
+// refuseOtherSecrets keeps a deleted secret from coming back. An earlier move can have left it at the new host.
+func (m *move) refuseOtherSecrets(ctx context.Context, moving map[string][]byte) error {
+	list, err := m.new.Secrets(ctx, m.owner, m.project.Project)
+	if errors.Is(err, functions.ErrOutdated) {
+		return nil
+	}
+	var others []string
+	for _, secret := range list {
+		if _, moves := moving[secret.Name]; !moves {
+			others = append(others, secret.Name)
+		}
+	}
+	if len(others) > 0 {
+		return fmt.Errorf("this host has the secrets %s, which the old host lacks; remove them with 'claviger fn secret delete'", strings.Join(others, ", "))
+	}
+	return err
 }
