@@ -29,6 +29,8 @@
 // data wherever the files are. Without a policy, only this very build opens it. After a rotation of the policy's keys, the app
 // moves its maps to the new version by itself.
 //
+// [App.Secret] returns a password or another value that people have stored for the app's policy.
+//
 // What a handler changes in its Tx happens together with the letter, or not at all. Files take part with [files.FS.In], and
 // SQLite databases with Update of package enclave/files/sqlite: see [App.Files]. Other changes of a handler can stay when the
 // letter fails. The sender of the letter is told so.

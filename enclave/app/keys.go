@@ -11,7 +11,7 @@ import (
 )
 
 // Key returns the app's key of a name. It is the same key after a rotation and a recovery, until [App.MoveKey]. Approvers cannot retire its version
-// meanwhile. Purposes are aes-256, x25519, ed25519, age and raw/1 to raw/64. The caller destroys the key.
+// meanwhile. Purposes are aes-256, x25519, ed25519, p256, age and raw/1 to raw/64. The caller destroys the key.
 func (a *App) Key(ctx context.Context, name, purpose string) (secret.Key, error) {
 	version, err := a.pinned(ctx, keyPrefix+name)
 	if err != nil {
