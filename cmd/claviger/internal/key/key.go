@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -37,8 +38,8 @@ func (f *Flags) Register(cmd *cobra.Command, constraint string) {
 	flags := cmd.Flags()
 	flags.StringVar(&f.Constraint, "constraint", "", constraint)
 	flags.StringVar(&f.name, "name", "", "`name` of the key: 1 to 256 visible ASCII characters")
-	flags.StringVar(&f.Purpose, "purpose", "", "purpose: raw/1 to raw/64, aes-256, x25519, ed25519 or age")
-	cli.Choices(cmd, "purpose", "aes-256", "x25519", "ed25519", "age", "raw/16", "raw/32", "raw/64")
+	flags.StringVar(&f.Purpose, "purpose", "", "purpose: raw/1 to raw/64, aes-256, x25519, ed25519, p256 or age")
+	cli.Choices(cmd, "purpose", "aes-256", "x25519", "ed25519", "p256", "age", "raw/16", "raw/32", "raw/64")
 	flags.Uint64Var(&f.version.Generation, "generation", 0, "root generation; 0 is the current one")
 	flags.TextVar(&f.version.GenerationID, "generation-id", api.ID{}, "`id` of the root generation, as printed with a key: refused if the cluster holds another root, whatever its number")
 	flags.Lookup("generation-id").DefValue = "" // 64 zeros would tell nobody anything
@@ -191,7 +192,7 @@ func keyText(k secret.Key, purpose string) (string, error) {
 func keyPublicCommand(s *cli.Streams) *cobra.Command {
 	var cluster connect.Flags
 	var key Flags
-	var asAge bool
+	var asAge, asPEM bool
 	var app string
 	cmd := &cobra.Command{
 		Use: "public", Short: "Get the public half of an asymmetric key, before anyone holds the private one",
@@ -207,6 +208,9 @@ recovery. If no program has asked for the name yet, it is the newest version. A 
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := key.checkPublic(asAge); err != nil {
 				return err
+			}
+			if asPEM && !slices.Contains([]string{"p256", "ed25519", "x25519"}, key.Purpose) {
+				return cli.Usagef("--pem needs purpose p256, ed25519 or x25519, not %s", key.Purpose)
 			}
 			t, err := cluster.Open()
 			if err != nil {
@@ -230,6 +234,9 @@ recovery. If no program has asked for the name yet, it is the newest version. A 
 				if err != nil {
 					return err
 				}
+				if asPEM {
+					return printPEM(s, reply)
+				}
 				return printPublic(s, reply, asAge)
 			})
 		},
@@ -237,6 +244,7 @@ recovery. If no program has asked for the name yet, it is the newest version. A 
 	cluster.Register(s, cmd.Flags())
 	key.Register(cmd, "`text` of the constraint that the private half is bound to")
 	cmd.Flags().StringVar(&app, "app", "", "`name` of the app whose code gets the key with App.Key")
+	cmd.Flags().BoolVar(&asPEM, "pem", false, "print the key as PEM and nothing else, as OpenSSL reads it")
 	cmd.Flags().BoolVar(&asAge, "age", false, "print an age recipient and nothing else; implies --purpose age")
 	return cmd
 }

@@ -151,7 +151,7 @@ func KeyVersionsCommand(s *cli.Streams) *cobra.Command {
 				if err != nil {
 					return connect.Unreached(err)
 				}
-				return printVersions(s, versionsOf(&p, events, &api.Usage{}), 0)
+				return printVersions(s, versionsOf(&p, events, &api.Usage{}), &api.Usage{})
 			})
 		},
 	}
@@ -164,7 +164,8 @@ func KeyInventoryCommand(s *cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "inventory POLICY", Short: "See who still needs which version of a policy's keys",
 		Long: `Lists, for each version of the keys, the stores, disks, programs and backups that need it. It also lists the builds that got keys of it, with
-the day on which they last did. 'claviger key retire --help' says how each kind of holder moves to the newest version.`,
+the day on which they last did, and those that got secrets or certificates.
+'claviger key retire --help' says how each kind of holder moves to the newest version.`,
 		Example: "  claviger key inventory acme/orders --cluster cluster.json --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -176,7 +177,7 @@ the day on which they last did. 'claviger key retire --help' says how each kind 
 			if err != nil {
 				return err
 			}
-			return printVersions(s, versionsOf(p, events, u.Usage), u.MoreHolders)
+			return printVersions(s, versionsOf(p, events, u.Usage), u.Usage)
 		},
 	}
 	r.register(s, cmd)
@@ -218,11 +219,15 @@ func versionsOf(p *api.Policy, events []govern.Event, usage *api.Usage) []keyVer
 	return list
 }
 
-func printVersions(s *cli.Streams, list []keyVersion, moreHolders uint64) error {
+func printVersions(s *cli.Streams, list []keyVersion, usage *api.Usage) error {
+	moreHolders := usage.MoreHolders
+	readers := slices.DeleteFunc(slices.Clone(usage.Uses), func(u api.PolicyUse) bool { return u.Counter != 0 })
+	slices.SortStableFunc(readers, func(a, b api.PolicyUse) int { return cmp.Compare(b.Day, a.Day) })
 	out := struct {
-		Versions    []keyVersion `json:"versions"`
-		MoreHolders uint64       `json:"more_holders,omitempty"`
-	}{list, moreHolders}
+		Versions    []keyVersion    `json:"versions"`
+		MoreHolders uint64          `json:"more_holders,omitempty"`
+		Readers     []api.PolicyUse `json:"secrets_or_certificates,omitempty"`
+	}{list, moreHolders, readers}
 	return s.Print(out, func(w io.Writer) {
 		table := cli.Rows{W: w}
 		for _, v := range list {
@@ -237,6 +242,12 @@ func printVersions(s *cli.Streams, list []keyVersion, moreHolders uint64) error 
 			for _, u := range v.Used {
 				table.Add("", "%s", strings.Join([]string{cluster.BuildText(u.Build), "last on " + u.Day}, ", "))
 			}
+		}
+		if len(readers) > 0 {
+			table.Add("no counter", "secrets or certificates, which prevent no retirement")
+		}
+		for _, u := range readers {
+			table.Add("", "%s, last on %s", cluster.BuildText(u.Build), u.Day)
 		}
 		if moreHolders > 0 {
 			fmt.Fprintf(w, "\n%d more holders are not shown; those of the oldest versions come first.\n", moreHolders)
