@@ -6,7 +6,6 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"fmt"
 	"io"
 	"log/slog"
 	"net"
@@ -26,12 +25,12 @@ const farewell = time.Second
 // CredentialsCommand gives keys to systemd, which gives them to services.
 func CredentialsCommand(s *cli.Streams, source func() Source) *cobra.Command {
 	var f flags
-	var keys []string
+	var keys, stored []string
 	var socket string
 	cmd := &cobra.Command{
-		Use: "credentials", Short: "Give keys to services of systemd that ask for them with LoadCredential=",
+		Use: "credentials", Short: "Give keys and secrets to services of systemd that ask for them with LoadCredential=",
 		Long: `Answers on a Unix socket, as LoadCredential= in a service expects it: systemd connects, and the service finds the key as a file in
-$CREDENTIALS_DIRECTORY. Each key is asked for when a service starts, and not kept. The service needs no change and no rights.
+$CREDENTIALS_DIRECTORY. Each key or secret is asked for when a service starts, and not kept. The service needs no change and no rights.
 
 Under systemd the socket comes from claviger-credentials.socket; see docs/guests.md. Only root may connect.` + versionsHelp,
 		Example: "  claviger credentials --key db=db.key\n\n  # in the service\n  LoadCredential=db.key:/run/claviger/credentials",
@@ -41,11 +40,12 @@ Under systemd the socket comes from claviger-credentials.socket; see docs/guests
 			if err != nil {
 				return err
 			}
-			if err := errors.Join(oneEach("--key", given), relate(given)); err != nil {
+			secrets, err := parseSecrets("--secret", stored, false)
+			if err := errors.Join(err, oneEach("--key", given), relate(given), distinct("--secret", placesOf(given, secrets))); err != nil {
 				return err
 			}
-			if len(given) == 0 {
-				return cli.Usagef("which keys? Name one with --key, as in --key db=db.key")
+			if len(given)+len(secrets) == 0 {
+				return cli.Usagef("which keys? Name one with --key, as in --key db=db.key, or give --secret")
 			}
 			log, err := daemon.Log{}.Logger(s)
 			if err != nil {
@@ -56,12 +56,15 @@ Under systemd the socket comes from claviger-credentials.socket; see docs/guests
 				return err
 			}
 			defer l.Close()
-			c := &credentials{given: given, log: log, kept: kept, notify: s.Getenv("NOTIFY_SOCKET")}
+			c := &credentials{given: given, secrets: secrets, log: log, kept: kept, notify: s.Getenv("NOTIFY_SOCKET")}
 			err = f.open(cmd.Context(), func(ctx context.Context, k *session) error {
+				if err := k.needPolicy(); err != nil && len(secrets) > 0 {
+					return err
+				}
 				k.warn = func(text string) { log.Warn(text) }
 				k.warnOfImage(given)
-				log.Info("ready", "socket", l.Addr(), "keys", len(given))
-				c.get = k.get
+				log.Info("ready", "socket", l.Addr(), "keys", len(given), "secrets", len(secrets))
+				c.get, c.getSecret = k.get, k.secretValue
 				return c.serve(ctx, l)
 			})
 			if err != nil {
@@ -72,16 +75,19 @@ Under systemd the socket comes from claviger-credentials.socket; see docs/guests
 	}
 	f.register(s, source(), cmd, startTimeout)
 	cmd.Flags().StringArrayVar(&keys, "key", nil, "`NAME=ID`: a key, and the credential that it is. "+wantedHelp+"; may be repeated")
+	cmd.Flags().StringArrayVar(&stored, "secret", nil, "`NAME=ID`: a stored secret, and the credential that it is. "+secretHelp)
 	cmd.Flags().StringVar(&socket, "socket", "/run/claviger/credentials", "`file` of the socket, if systemd gives none")
 	return cmd
 }
 
 type credentials struct {
-	given  []wanted
-	get    func(context.Context, wanted) ([]byte, error)
-	log    *slog.Logger
-	kept   []*net.UnixConn // of a process that was killed
-	notify string          // systemd's socket for notifications, or empty
+	given     []wanted
+	get       func(context.Context, wanted) ([]byte, error)
+	secrets   []wantedSecret
+	getSecret func(context.Context, wantedSecret) ([]byte, error)
+	log       *slog.Logger
+	kept      []*net.UnixConn // of a process that was killed
+	notify    string          // systemd's socket for notifications, or empty
 }
 
 // serve answers until ctx ends. Readers are few: systemd, once for each start of a service.
@@ -134,6 +140,7 @@ func refuse(conn *net.UnixConn) { _, _ = io.Copy(conn, rand.Reader) }
 // refuseAll refuses who waits for a command that has failed. Nobody else would answer, and their services would wait for ever.
 func (c *credentials) refuseAll(ctx context.Context, l *net.UnixListener, why error) {
 	c.get = func(context.Context, wanted) ([]byte, error) { return nil, why }
+	c.getSecret = func(context.Context, wantedSecret) ([]byte, error) { return nil, why }
 	ctx, cancel := context.WithTimeout(ctx, farewell)
 	defer cancel()
 	_ = c.serve(ctx, l) // what matters is why it failed before
@@ -149,17 +156,25 @@ func requested(from net.Addr) (unit, id string, err error) {
 }
 
 func (c *credentials) answer(ctx context.Context, conn *net.UnixConn, id string) error {
-	for _, w := range c.given {
-		if w.place != id {
-			continue
-		}
-		key, err := c.get(ctx, w)
-		if err != nil {
-			return err
-		}
-		defer clear(key)
-		_, err = conn.Write(key)
+	content, err := c.content(ctx, id)
+	if err != nil {
 		return err
 	}
-	return fmt.Errorf("no --key has this id")
+	defer clear(content)
+	_, err = conn.Write(content)
+	return err
+}
+
+func (c *credentials) content(ctx context.Context, id string) ([]byte, error) {
+	for _, w := range c.given {
+		if w.place == id {
+			return c.get(ctx, w)
+		}
+	}
+	for _, w := range c.secrets {
+		if w.place == id {
+			return c.getSecret(ctx, w)
+		}
+	}
+	return nil, errors.New("no --key has this id, and no --secret")
 }

@@ -290,7 +290,7 @@ func TestWanted(t *testing.T) {
 		t.Error("any number of keys is accepted")
 	}
 	for _, place := range []string{"a/b", "/a", "..", ".", strings.Repeat("x", 256)} {
-		if err := fileName("--key", []wanted{{place: place}}); err == nil {
+		if err := fileName("--key", []string{place}); err == nil {
 			t.Errorf("%q: accepted", place)
 		}
 	}

@@ -5,7 +5,9 @@ package guest
 import (
 	"context"
 	"crypto/ecdh"
+	"crypto/ecdsa"
 	"crypto/ed25519"
+	"crypto/elliptic"
 	"crypto/x509"
 	"encoding/base64"
 	"encoding/hex"
@@ -103,17 +105,17 @@ func parseOne(value, format string) (w wanted, err error) {
 		return w, fmt.Errorf("there is no format %q; use one of %s", w.format, strings.Join(formats, ", "))
 	}
 	w.purpose, err = derive.ParsePurpose(purpose)
-	if err == nil && w.format == "pem" && w.purpose != derive.X25519 && w.purpose != derive.Ed25519 {
-		err = fmt.Errorf("format=pem needs purpose=x25519 or ed25519")
+	if err == nil && w.format == "pem" && w.purpose != derive.X25519 && w.purpose != derive.Ed25519 && w.purpose != derive.P256 {
+		err = fmt.Errorf("format=pem needs purpose=p256, ed25519 or x25519")
 	}
 	return w, err
 }
 
 // fileName refuses places that are no plain file names.
-func fileName(flag string, all []wanted) error {
-	for _, w := range all {
-		if w.place != filepath.Base(w.place) || w.place == "." || w.place == ".." || len(w.place) > 255 {
-			return cli.Usagef("%s: %q is not a plain file name: all keys are in one directory, see the help", flag, w.place)
+func fileName(flag string, places []string) error {
+	for _, place := range places {
+		if place != filepath.Base(place) || place == "." || place == ".." || place == "/" || len(place) > 255 {
+			return cli.Usagef("%s: %q is not a plain file name: all keys are in one directory, see the help", flag, place)
 		}
 	}
 	return nil
@@ -171,12 +173,18 @@ func (w *wanted) write(key secret.Key) ([]byte, error) {
 }
 
 func (w *wanted) pem(raw []byte) ([]byte, error) {
-	var private any = ed25519.NewKeyFromSeed(raw)
-	if w.purpose == derive.X25519 {
-		var err error
-		if private, err = ecdh.X25519().NewPrivateKey(raw); err != nil {
-			return nil, err
-		}
+	var private any
+	var err error
+	switch w.purpose {
+	case derive.X25519:
+		private, err = ecdh.X25519().NewPrivateKey(raw)
+	case derive.P256:
+		private, err = ecdsa.ParseRawPrivateKey(elliptic.P256(), raw)
+	default:
+		private = ed25519.NewKeyFromSeed(raw)
+	}
+	if err != nil {
+		return nil, err
 	}
 	der, err := x509.MarshalPKCS8PrivateKey(private)
 	if err != nil {

@@ -6,8 +6,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"os/exec"
+	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -24,22 +27,28 @@ const (
 // runFlags say which program to run, with which keys.
 type runFlags struct {
 	flags
-	files, variables []string
-	user             string
+	files, variables             []string
+	secretFiles, secretVariables []string
+	certificate                  bool
+	user                         string
 }
 
 // RunCommand starts a program with keys of a cluster.
 func RunCommand(s *cli.Streams, source func() Source) *cobra.Command {
 	var f runFlags
 	cmd := &cobra.Command{
-		Use: "run PROGRAM...", Short: "Start a program with keys that only this guest's code gets",
+		Use: "run PROGRAM...", Short: "Start a program with keys, secrets and a certificate that only this guest's code gets",
 		Long: `Gets keys from the cluster, writes each to a file that is in memory only, and becomes the program. Root's program finds the files in
 ` + keysDir + `, which nobody else sees, and which is gone when the program and all that it has started have ended. In any case $` + KeysVariable + `
 names the directory, and so does $` + credentialsVariable + `, as systemd does.
 
-Only root asks for keys in a TDX guest; --user names the user that the program runs as.` + versionsHelp,
+Only root asks for keys in a TDX guest; --user names the user that the program runs as.
+
+--secret gives the newest version of a secret of the guest's policy. --certificate gives a new key for TLS with a certificate of the
+cluster. Nothing is renewed while the program runs: 'claviger agent --files' does that.` + versionsHelp,
 		Example: `  claviger run --key db=db.key -- /usr/bin/app --key-file ` + keysDir + `/db.key
-  claviger run --user www-data --key 'tls=tls.pem,purpose=ed25519,format=pem' -- app`,
+  claviger run --user www-data --secret payments=payments.txt --certificate -- app
+  claviger run --secret-env-unsafe env -- app`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error { return f.run(cmd.Context(), args) },
 	}
@@ -48,6 +57,9 @@ Only root asks for keys in a TDX guest; --user names the user that the program r
 	flags := cmd.Flags()
 	flags.StringArrayVar(&f.files, "key", nil, "`NAME=FILE`: a file with a key. "+wantedHelp+"; may be repeated")
 	flags.StringArrayVar(&f.variables, "env-unsafe", nil, "`NAME=VARIABLE`: a key in the environment, which every child process inherits and error reports often contain")
+	flags.StringArrayVar(&f.secretFiles, "secret", nil, "`NAME=FILE`: a file with a stored secret. "+secretHelp)
+	flags.StringArrayVar(&f.secretVariables, "secret-env-unsafe", nil, "`NAME=VARIABLE`: a stored secret in the environment; NAME alone sets a variable for each field. "+secretHelp)
+	flags.BoolVar(&f.certificate, "certificate", false, "write tls/key.pem, tls/cert.pem and tls/bundle.pem; they are not renewed")
 	flags.StringVar(&f.user, "user", "", "`name` or number of the user to run the program as")
 	return cmd
 }
@@ -61,23 +73,47 @@ type delivery struct {
 	files   map[string][]byte
 }
 
+// order is what the flags ask for.
+type order struct {
+	files, variables             []wanted
+	secretFiles, secretVariables []wantedSecret
+	certificate                  bool
+}
+
+func (o *order) needsPolicy() bool {
+	return o.certificate || len(o.secretFiles)+len(o.secretVariables) > 0
+}
+
+func (f *runFlags) parse() (*order, error) {
+	o := &order{certificate: f.certificate}
+	var errs [4]error
+	o.files, errs[0] = parseWanted("--key", "raw", f.files)
+	o.variables, errs[1] = parseWanted("--env-unsafe", "hex", f.variables)
+	o.secretFiles, errs[2] = parseSecrets("--secret", f.secretFiles, false)
+	o.secretVariables, errs[3] = parseSecrets("--secret-env-unsafe", f.secretVariables, true)
+	if err := errors.Join(errs[:]...); err != nil {
+		return nil, err
+	}
+	if len(o.files)+len(o.variables) == 0 && !o.needsPolicy() {
+		return nil, cli.Usagef("which keys? Name one with --key, as in --key db=db.key, or give --secret or --certificate")
+	}
+	files := placesOf(o.files, o.secretFiles)
+	if o.certificate && slices.Contains(files, certificateDir) {
+		return nil, cli.Usagef("--certificate writes the directory %s, so no file can have that name", certificateDir)
+	}
+	for _, name := range placesOf(nil, o.secretVariables) {
+		if !variableName.MatchString(name) {
+			return nil, cli.Usagef("--secret-env-unsafe: %q is no name for a variable", name)
+		}
+	}
+	return o, errors.Join(fileName("--key", placesOf(o.files, nil)), fileName("--secret", placesOf(nil, o.secretFiles)), distinct("--secret", files),
+		distinct("--secret-env-unsafe", placesOf(o.variables, o.secretVariables)), oneEach("--env-unsafe", o.variables), relate(o.files, o.variables))
+}
+
 func (f *runFlags) run(ctx context.Context, args []string) error {
-	files, err := parseWanted("--key", "raw", f.files)
+	o, err := f.parse()
 	if err != nil {
 		return err
-	}
-	if err := fileName("--key", files); err != nil {
-		return err
-	}
-	variables, err := parseWanted("--env-unsafe", "hex", f.variables)
-	if err != nil {
-		return err
-	}
-	if err := errors.Join(oneEach("--env-unsafe", variables), relate(files, variables)); err != nil {
-		return err
-	}
-	if len(files)+len(variables) == 0 {
-		return cli.Usagef("which keys? Name one with --key, as in --key db=db.key")
 	}
 	d := &delivery{args: args, env: f.s.Env, files: map[string][]byte{}}
 	if d.program, err = exec.LookPath(args[0]); err != nil {
@@ -86,10 +122,29 @@ func (f *runFlags) run(ctx context.Context, args []string) error {
 	if d.user, err = lookUp(f.user); err != nil {
 		return err
 	}
-	if err := f.open(ctx, func(ctx context.Context, k *session) error { return k.fill(ctx, d, files, variables) }); err != nil {
+	if u := d.user; u != nil { // before the secrets, whose fields must not replace them unnoticed
+		d.set("HOME", u.home)
+		d.set("USER", u.name)
+		d.set("LOGNAME", u.name)
+	}
+	if err := f.open(ctx, func(ctx context.Context, k *session) error { return k.deliver(ctx, d, o) }); err != nil {
 		return err
 	}
 	return d.start()
+}
+
+// deliver gets all that a program shall have.
+func (k *session) deliver(ctx context.Context, d *delivery, o *order) error {
+	if err := k.needPolicy(); err != nil && o.needsPolicy() {
+		return err
+	}
+	if err := k.fill(ctx, d, o.files, o.variables); err != nil {
+		return err
+	}
+	if err := k.fillSecrets(ctx, d, o.secretFiles, o.secretVariables); err != nil || !o.certificate {
+		return err
+	}
+	return k.fillCertificate(ctx, d)
 }
 
 // fill gets all keys of a delivery.
@@ -100,10 +155,9 @@ func (k *session) fill(ctx context.Context, d *delivery, files, variables []want
 			return err
 		}
 		for name, key := range contents {
-			if d.files[name] != nil {
-				return cli.Usagef("--key: the file %s is there twice, once by version=all", name)
+			if err := d.add(name, key); err != nil {
+				return err
 			}
-			d.files[name] = key
 		}
 	}
 	for _, w := range variables {
@@ -118,6 +172,15 @@ func (k *session) fill(ctx context.Context, d *delivery, files, variables []want
 		d.set(w.place, strings.TrimSpace(string(key)))
 	}
 	k.warnOfImage(files, variables)
+	return nil
+}
+
+// add gives the program a file.
+func (d *delivery) add(name string, content []byte) error {
+	if _, twice := d.files[name]; twice {
+		return cli.Usagef("--key: the file %s is there twice, once by version=all", name)
+	}
+	d.files[name] = content
 	return nil
 }
 
@@ -138,6 +201,9 @@ func without(env []string, name string) (left []string) {
 // write puts the keys into a directory in memory.
 func (d *delivery) write(dir string) error {
 	for name, key := range d.files {
+		if err := os.MkdirAll(filepath.Dir(dir+"/"+name), 0o700); err != nil {
+			return err
+		}
 		f, err := os.OpenFile(dir+"/"+name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o400)
 		if err != nil {
 			return fmt.Errorf("keys are written to memory: %w", err)
@@ -151,7 +217,10 @@ func (d *delivery) write(dir string) error {
 			return err
 		}
 	}
-	if d.user != nil {
+	if d.user != nil { // last, so that the user cannot put links into it while root writes
+		if err := os.Lchown(dir+"/"+certificateDir, d.user.uid, d.user.gid); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
 		if err := os.Chown(dir, d.user.uid, d.user.gid); err != nil {
 			return err
 		}

@@ -65,11 +65,6 @@ func lookUp(name string) (*account, error) {
 // start hands over to the program. With the rights for it, this process becomes the program, so signals, exit code and process id are
 // the program's, and the kernel removes the keys after it. Without them, this process stays to do so.
 func (d *delivery) start() error {
-	if d.user != nil {
-		d.set("HOME", d.user.home)
-		d.set("USER", d.user.name)
-		d.set("LOGNAME", d.user.name)
-	}
 	runtime.LockOSThread() // the file system of this thread alone changes, until it becomes the program's
 	err := private(keysDir)
 	if errors.Is(err, unix.EPERM) || errors.Is(err, unix.EACCES) || errors.Is(err, unix.EROFS) {

@@ -31,7 +31,7 @@ var appFiles embed.FS
 
 func InitCommand(s *cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{Use: "init", Short: "Start a project", Args: cli.NoCommand, RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() }}
-	cmd.AddCommand(initAppCommand(s))
+	cmd.AddCommand(initAppCommand(s), initGuestCommand(s))
 	return cmd
 }
 

@@ -140,18 +140,31 @@ func makeDevPolicy(ctx context.Context, v *connect.View, s *cli.Streams, operato
 		return reply.Policy, err
 	}
 	// The team is not there yet, or was made for a key that is gone.
-	key, err := cluster.ReadOperator(s, operator)
-	if err != nil {
-		return api.ID{}, err
-	}
-	now := v.FromLeader(ctx)
-	raw, err := api.NewAdmin(now.ClusterID, now.Epoch, now.AdminSequence+1, &api.Team{Name: policy.DevTeam, Keys: [][]byte{approver.PublicKey().Marshal()}, Policies: 1000})
-	if err != nil {
-		return api.ID{}, err
-	}
-	if _, err = v.Client.Operate(ctx, api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, key)}); err != nil {
+	if err := operate(ctx, v, s, operator, devTeam(approver)); err != nil {
 		return api.ID{}, err
 	}
 	reply, err = v.Client.Govern(ctx, create)
 	return reply.Policy, err
+}
+
+func devTeam(approver ssh.Signer) *api.Team {
+	return &api.Team{Name: policy.DevTeam, Keys: [][]byte{approver.PublicKey().Marshal()}, Policies: 1000}
+}
+
+// operate has the operator of 'claviger dev' sign a statement.
+func operate(ctx context.Context, v *connect.View, s *cli.Streams, operator string, body api.AdminBody) error {
+	key, err := cluster.ReadOperator(s, operator)
+	if err != nil {
+		return err
+	}
+	now, err := v.Client.Cluster(ctx)
+	if err != nil {
+		return err
+	}
+	raw, err := api.NewAdmin(now.ClusterID, now.Epoch, max(now.AdminSequence, v.FromLeader(ctx).AdminSequence)+1, body)
+	if err != nil {
+		return err
+	}
+	_, err = v.Client.Operate(ctx, api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, key)})
+	return err
 }

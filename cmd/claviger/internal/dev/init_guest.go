@@ -1,0 +1,127 @@
+package dev
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/crypto/ssh"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/policy"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/enclave"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/hint"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// devDomain is the DNS name in the certificates of simulated guests.
+const devDomain = "localhost"
+
+func initGuestCommand(s *cli.Streams) *cobra.Command {
+	var f connect.Flags
+	cmd := &cobra.Command{
+		Use: "guest NAME", Short: "Give a simulated guest a policy on 'claviger dev', for secrets and a certificate",
+		Long: `Creates the policy dev/NAME on the cluster of 'claviger dev'. It lets in the simulated TDX guest with the image NAME, and its certificates
+name localhost. A key beside the cluster file approves it and writes its secrets. For another cluster, see 'claviger policy new'.`,
+		Example: "  claviger init guest shop",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if !api.ValidSlot(args[0]) {
+				return cli.Usagef("%q is no name: use up to %d of a-z, 0-9 and '-'", args[0], api.MaxSlot)
+			}
+			dir := filepath.Dir(f.ClusterFile())
+			g := &newGuest{Name: DevPolicy(args[0]), Image: args[0], Approver: filepath.Join(dir, policy.DevApprover), operator: filepath.Join(dir, devOperator)}
+			if err := f.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) error { return connect.Unreached(g.govern(ctx, s, v)) }); err != nil {
+				return err
+			}
+			return s.Print(g, g.write)
+		},
+	}
+	f.Register(s, cmd.Flags())
+	return cmd
+}
+
+type newGuest struct {
+	Name     string `json:"name"`   // of the policy
+	Policy   string `json:"policy"` // its constraint
+	Image    string `json:"image"`
+	Approver string `json:"approver"` // file
+
+	operator string // file
+}
+
+func (g *newGuest) govern(ctx context.Context, s *cli.Streams, v *connect.View) error {
+	if v.Target.World == nil || !exists(g.operator) {
+		return cli.Usagef("this is not the cluster of 'claviger dev'; write a policy with 'claviger policy new'")
+	}
+	approver, err := approverOf(s, g.Approver)
+	if err != nil {
+		return err
+	}
+	d, err := g.document(approver)
+	if err != nil {
+		return err
+	}
+	text, err := (&govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: v.Now.ClusterID, Document: d}).Marshal()
+	if err != nil {
+		return err
+	}
+	if err := g.grantDomain(ctx, s, v, approver); err != nil {
+		return err
+	}
+	id, err := makeDevPolicy(ctx, v, s, g.operator, approver, text, g.Name)
+	if err == nil && id != govern.Hash(text) {
+		return cli.Usagef("the policy %s exists, and was made for something else: choose another name", g.Name)
+	}
+	g.Policy = "POLICY:" + id.String()
+	return err
+}
+
+func (g *newGuest) document(approver ssh.Signer) (*govern.Document, error) {
+	image := sim.Image{Kind: enclave.TDX, Name: g.Image, Version: "1"}
+	c, err := typed.ParseConstraint("the image", strings.TrimSuffix(image.Constraint(), " SEC:STALE"))
+	if err != nil {
+		return nil, err
+	}
+	build, err := govern.AlternativeOf(c)
+	if err != nil {
+		return nil, err
+	}
+	return (&govern.Document{
+		Policy: g.Name, Allow: []govern.Alternative{build}, Certificates: &govern.Certificates{DNS: []string{devDomain}},
+		Approvers: govern.Approvers{Threshold: 1, Keys: []string{publicLine(approver)}},
+	}).Normal()
+}
+
+// grantDomain lets the team use devDomain, and founds the team if need be.
+func (g *newGuest) grantDomain(ctx context.Context, s *cli.Streams, v *connect.View, approver ssh.Signer) error {
+	team, err := v.Client.Team(ctx, policy.DevTeam)
+	if errors.Is(err, &api.Problem{Code: api.CodeNotFound}) {
+		team.Rights = api.TeamRights{Name: policy.DevTeam, SecretQuota: api.DefaultSecretQuota}
+		err = operate(ctx, v, s, g.operator, devTeam(approver))
+	}
+	if err != nil || team.Rights.MayUse(devDomain) {
+		return err
+	}
+	team.Rights.Domains = append(team.Rights.Domains, devDomain)
+	slices.Sort(team.Rights.Domains)
+	return operate(ctx, v, s, g.operator, &team.Rights)
+}
+
+func (g *newGuest) write(w io.Writer) {
+	fmt.Fprintf(w, `The policy %s lets in the simulated image %s. Store a secret, and start a program with it and a certificate for %s:
+
+  claviger secret put %[1]s/password --file password.txt --key %[4]s
+  claviger run --machine vm --image %[2]s --policy %[5]s \
+    --secret password=password.txt --certificate -- sh -c 'ls -R $CLAVIGER_KEYS'
+`, g.Name, g.Image, devDomain, hint.Path(g.Approver), g.Policy)
+}
