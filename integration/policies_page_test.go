@@ -29,3 +29,17 @@ func TestPoliciesPage(t *testing.T) {
 		}
 	}
 }
+
+// TestSecretsPage runs the commands of docs/secrets.md.
+func TestSecretsPage(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	script := shellOf(readPage(t, "docs/secrets.md"))
+	script = "claviger dev --functions " + address(t) + " 2>&1 >dev.log &\nuntil [ -e claviger-dev/cluster.json ]; do sleep 0.1; done\n" + script + "kill %1\nwait\n"
+	out := runShell(t, t.TempDir(), script)
+	for _, want := range []string{"The secret is stored", "correct horse\nbundle.pem\ncert.pem\nkey.pem\n", "ca.pem has the CA"} {
+		if !strings.Contains(out, want) {
+			t.Errorf("the page does not show %q:\n%s", want, out)
+		}
+	}
+}

@@ -221,14 +221,19 @@ func (y *yearWorld) retireUpTo(n *tenant, counter int, interrupt bool, flags ...
 }
 
 // recoverCluster loses all nodes at once. With a join key they come back on other machines. The users run on.
-func (y *yearWorld) recoverCluster(interrupt bool) {
+func (y *yearWorld) recoverCluster(interrupt bool) { y.recoverWith(interrupt) }
+
+// recoverWith takes more flags for the operators' approval.
+func (y *yearWorld) recoverWith(interrupt bool, flags ...string) {
 	known := []string{"--root", "root.pem", "--cluster-id", y.field("cluster_id", "cluster", "status")}
 	for _, constraint := range y.nodePolicy() {
 		known = append(known, "--constraint", constraint)
 	}
 	var archives []string
 	for _, slot := range yearSlots {
-		y.check(y.nodes[slot].cmd.Process.Kill())
+		if y.nodes[slot].lives() {
+			y.check(y.nodes[slot].cmd.Process.Kill())
+		}
 	}
 	for _, slot := range yearSlots {
 		<-y.nodes[slot].done
@@ -241,7 +246,7 @@ func (y *yearWorld) recoverCluster(interrupt bool) {
 		y.nodes["a"].kill()
 		report = y.returnShares(archives, known)
 	}
-	approve := slices.Concat([]string{"cluster", "recover", "approve", "--report", report, "--destroyed", "all"}, known)
+	approve := slices.Concat([]string{"cluster", "recover", "approve", "--report", report, "--destroyed", "all"}, known, flags)
 	if y.joinKey != "" {
 		approve = append(approve, "--moves-by", y.joinKey, "--moves-allow", "100")
 	}

@@ -36,7 +36,7 @@ type yearRow struct {
 // newYear starts all users under one policy.
 func newYear(t *testing.T) *yearWorld {
 	y := newYearWorld(t, "")
-	y.openUsers(y.addTenant("shop", true), userKinds)
+	y.openUsers(y.addTenant("shop", true), slices.Concat(userKinds, policyKinds))
 	return y
 }
 
@@ -152,6 +152,7 @@ func playEach(t *testing.T, interrupt bool) {
 		}
 		y.each(func(c *column) error { return errors.Join(c.restart(syscall.SIGTERM), c.verify()) })
 	}
+	y.searchNodes()
 	summarize(t, "with a policy", rows)
 	y.wantTable(t, rows)
 }

@@ -72,6 +72,8 @@ func TestYearAfterAnUpdate(t *testing.T) {
 	t.Logf("%d users have opened the %d entries of %.7s", len(y.users()), written, releaseWithoutHolds)
 	y.each(func(c *column) error { return c.add("after the update") })
 
+	y.openUsers(afterRecovery, policyKinds) // its policy is older than secrets
+
 	y.rotate(false)
 	for _, n := range y.tenants {
 		const earlier = "build:" + api.EarlierBuilds // all users are updated and have used their keys, so approvers can give it up

@@ -86,8 +86,10 @@ func newYearWorld(t *testing.T, release string) *yearWorld {
 	y.bootNode("b")
 	y.bootNode("c")
 	y.must("sim", "quote", "--machine", "laptop", "--image", "any", "--out", "any.bin", "--root-out", "root.pem")
-	_, err := y.program(nil, "ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "approver")
-	y.check(err)
+	for _, key := range []string{"approver", "writer"} {
+		_, err := y.program(nil, "ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key)
+		y.check(err)
+	}
 	y.must("cluster", "team", "acme", "--member", "approver.pub", "--policies", "3", "--key", "operator.key")
 	return y
 }
@@ -138,6 +140,7 @@ func (y *yearWorld) program(user *column, name string, args ...string) (string, 
 	var out, errs bytes.Buffer
 	cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.Env = &out, &errs, y.dir, y.env
 	err := cmd.Run()
+	y.wantNoMarker(fmt.Sprint("the standard error of ", args), errs.String())
 	if role != "" && (role != admin || user != nil) { // also after an error: the command may have had its effect
 		y.mu.Lock()
 		y.acts = append(y.acts, act{role: role, user: user, statement: slices.Contains(args, "operator.key"), duringOutage: down})
@@ -190,6 +193,9 @@ func (y *yearWorld) daemon(env []string, until []string, name string, args ...st
 	}
 	y.t.Cleanup(func() {
 		lived := p.lives()
+		if p.says(secretMarker) {
+			y.t.Errorf("the log of %s %q has the value of a secret", name, args)
+		}
 		if p.kill(); lived && y.t.Failed() {
 			y.t.Logf("log of %s %q %q:\n%s", name, args, env, p.tail())
 		}
@@ -267,12 +273,13 @@ func (y *yearWorld) addTenant(name string, withPolicy bool) *tenant {
 // openUsers starts users for the first time. Each writes an entry and reads it.
 func (y *yearWorld) openUsers(n *tenant, kinds []userKind) {
 	y.t.Helper()
+	before := len(n.users)
 	for _, kind := range kinds {
 		c := &column{y: y, tenant: n, kind: kind, id: n.name + "-" + kind.id, machine: y.unique("vm-")}
 		c.keyUser = kind.make(c)
 		n.users = append(n.users, c)
 	}
-	y.check(inParallel(n.users, func(c *column) error {
+	y.check(inParallel(n.users[before:], func(c *column) error {
 		if err := c.create(); err != nil {
 			return err
 		}
@@ -297,6 +304,9 @@ func (y *yearWorld) build(kind enclave.Kind, name string, version int) string {
 func (y *yearWorld) allow(n *tenant, versions ...int) {
 	y.t.Helper()
 	args := []string{"policy", "new", n.policyName(), "--approver", "approver.pub"}
+	if y.release == "" {
+		args = append(args, "--writer", "writer.pub")
+	}
 	for _, version := range versions {
 		for _, build := range []string{
 			y.build(y.kind, appName(false), version), y.build(y.kind, appName(true), version),
@@ -372,7 +382,7 @@ func roleOf(args []string) string {
 	case has("reencrypt", "moved") || strings.Contains(line, "version=all") || strings.Contains(line, "keep="):
 		return admin
 	}
-	for _, daily := range []string{"app call ", "fn call ", "run ", "disk open ", "key public ", "backup create "} {
+	for _, daily := range []string{"app call ", "fn call ", "run ", "disk open ", "key public ", "backup create ", "secret put "} {
 		if strings.HasPrefix(line, daily) {
 			return ""
 		}
