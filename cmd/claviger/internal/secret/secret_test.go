@@ -1,0 +1,64 @@
+package secret
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/govern/governtest"
+)
+
+func TestAlteredRequestsAreNotShown(t *testing.T) {
+	ciphertext := []byte("ciphertext")
+	text, err := (&govern.SecretStatement{Claviger: govern.SecretLabel, Cluster: api.ID{1}, Epoch: 1, Policy: api.ID{2}, PolicyName: "acme/shop",
+		Secret: "db", Version: 1, Expires: "2027-01-15", Format: api.SecretBytes, Salt: api.ID{3}, Ciphertext: sha256.Sum256(ciphertext)}).Marshal()
+	if err != nil {
+		t.Fatal(err)
+	}
+	alice := governtest.New(1)
+	signatures := governtest.Signatures(text, alice, alice)
+	if r, err := newRequest(api.SecretWrite{Statement: string(text), Signatures: signatures, Ciphertext: ciphertext}); err != nil || len(r.signers) != 1 {
+		t.Fatalf("a request that one key has signed twice: %v, %v", r, err)
+	}
+	for name, write := range map[string]api.SecretWrite{
+		"another value": {Statement: string(text), Signatures: signatures, Ciphertext: []byte("other")},
+		"another name":  {Statement: strings.Replace(string(text), `"db"`, `"mail"`, 1), Signatures: signatures, Ciphertext: ciphertext},
+	} {
+		if _, err := newRequest(write); err == nil {
+			t.Errorf("%s is taken", name)
+		}
+	}
+}
+
+func TestValues(t *testing.T) {
+	utf16 := []byte{0xff, 0xfe}
+	for _, b := range []byte("KEY=<a>\r\n") {
+		utf16 = append(utf16, b, 0)
+	}
+	for name, c := range map[string]struct {
+		flags      valueFlags
+		in, stored string
+		said       string // in the error or the notes; empty: nothing is said
+	}{
+		"UTF-16":              {valueFlags{envFile: "-"}, string(utf16), `{"KEY":"<a>"}`, ""},
+		"a reference":         {valueFlags{envFile: "-"}, "KEY=${A}", `{"KEY":"${A}"}`, "nothing is expanded"},
+		"only comments":       {valueFlags{envFile: "-"}, "# KEY=a\n", "", "no line NAME=value"},
+		"large fields":        {valueFlags{envFile: "-"}, "KEY=" + strings.Repeat("a", api.MaxSecret), "", "up to 64 KiB"},
+		"variables as bytes":  {valueFlags{}, "KEY=a", "KEY=a", "--env-file"},
+		"base64 with padding": {valueFlags{}, "QUJDRA==", "QUJDRA==", ""},
+	} {
+		var stored, said string
+		if v, err := c.flags.read(&cli.Streams{In: bytes.NewBufferString(c.in)}); err != nil {
+			said = err.Error()
+		} else {
+			stored, said = string(v.bytes), strings.Join(v.notes, "\n")
+		}
+		if stored != c.stored || !strings.Contains(said, c.said) || c.said == "" && said != "" {
+			t.Errorf("%s: stores %q, and says %q", name, stored, said)
+		}
+	}
+}
