@@ -121,7 +121,14 @@ func (r release) write(w io.Writer) {
 		table.Add("published", "in the log at %s", r.Published)
 	}
 	table.Add("at", "%s", r.Time.Format(time.RFC3339))
-	table.Add("key", "%q for %s, generation %d, realm %s", r.Name, r.Purpose, r.Generation, r.Realm)
+	switch r.Purpose {
+	case api.RecordSecret:
+		table.Add("secret", "%q, version %d", r.Name, r.Counter)
+	case api.RecordCertificate:
+		table.Add("certificate", "for the public key with SHA-256 %q, by the CA of generation %d", r.Name, r.Generation)
+	default:
+		table.Add("key", "%q for %s, generation %d, realm %s", r.Name, r.Purpose, r.Generation, r.Realm)
+	}
 	table.Add("bound to", "%s", r.Constraint)
 	table.Add("went to", "%s enclave %s", r.TEE, r.Measurement)
 	table.Add("on platform", "%s, TCB %s", r.Platform, r.TCBStatus)
