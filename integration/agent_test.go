@@ -114,10 +114,13 @@ vault secrets enable transit
 func TestAgent(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
-	for name, programs := range map[string][]string{"clients": {"vault", "sops"}, "seal": {"vault"}, "stranger": nil, "doors": {"openssl"}} {
+	for name, programs := range map[string][]string{"clients": {"vault", "sops"}, "node": {"node"}, "seal": {"vault"}, "stranger": nil, "doors": {"openssl"}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			needVaultClients(t, programs...)
+			if name == "node" && exec.Command("node", "-e", "require('node-vault')").Run() != nil {
+				t.Skip("SKIPPED: node-vault is not installed in NODE_PATH")
+			}
 			script := readPage(t, "integration/testdata/agent/"+name+".sh")
 			out := afterAgentGuide(t, readPage(t, "integration/testdata/agent/lib.sh")+script+"echo 'PASSED: all'\n")
 			if !strings.Contains(out, "PASSED: all") {

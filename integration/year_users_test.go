@@ -58,7 +58,7 @@ var userKinds = []userKind{
 var withoutColumn = map[string]string{
 	"cmd/internal/fnd":                   "it starts enclave/functions",
 	"cmd/internal/guest.RunKeyCommand":   "it moves the keys of run and credentials, in their retirement",
-	"cmd/internal/agent":                 "it keeps no data; TestAgent has its rotation, retirement and recovery",
+	"cmd/internal/agent":                 "it keeps no data; vault.TestLifeOfTransit has its rotation, retirement and recoveries",
 	"cmd/internal/agent/doortest":        "it runs agents in tests",
 	"cmd/internal/guest.AgentCommand":    "it starts cmd/internal/agent",
 	"cmd/internal/story":                 "the demo keeps no data",

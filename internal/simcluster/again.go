@@ -50,10 +50,15 @@ func (c *Cluster) Memory() *Memory {
 // Restart brings a cluster back whose nodes are all gone: its operator opens a new epoch from the disks below dir, in the way that
 // docs/recovery.md describes, and the other nodes join that. Nodes listen where they did, if they can.
 func Restart(ctx context.Context, world *sim.World, dir string, slots []string, m *Memory, log *slog.Logger) (*Cluster, error) {
-	return newCluster(world, dir, log).restart(ctx, slots, m)
+	return newCluster(world, dir, log).restart(ctx, slots, m, false)
 }
 
-func (c *Cluster) restart(ctx context.Context, slots []string, m *Memory) (*Cluster, error) {
+// RestartWithLoss is Restart from the archive of the oldest epoch below dir. The operator accepts that the later epochs are lost.
+func RestartWithLoss(ctx context.Context, world *sim.World, dir string, slots []string, m *Memory, log *slog.Logger) (*Cluster, error) {
+	return newCluster(world, dir, log).restart(ctx, slots, m, true)
+}
+
+func (c *Cluster) restart(ctx context.Context, slots []string, m *Memory, lose bool) (*Cluster, error) {
 	if len(m.Operator) != ed25519.SeedSize {
 		return nil, fmt.Errorf("%w: its memory has no operator's key", ErrCluster)
 	}
@@ -62,14 +67,14 @@ func (c *Cluster) restart(ctx context.Context, slots []string, m *Memory) (*Clus
 	for _, slot := range slots {
 		c.places[slot] = m.Nodes[slot]
 	}
-	if err := c.reopen(ctx, slots[0]); err != nil {
+	if err := c.reopen(ctx, slots[0], lose); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
 	return c.startAll(ctx, slots[1:])
 }
 
 // reopen recovers the cluster on the machine of a slot. What was there before is needed no more then, and goes.
-func (c *Cluster) reopen(ctx context.Context, slot string) error {
+func (c *Cluster) reopen(ctx context.Context, slot string, lose bool) error {
 	archives, wrapped, err := c.disks()
 	if err != nil {
 		return err
@@ -79,7 +84,7 @@ func (c *Cluster) reopen(ctx context.Context, slot string) error {
 		if err != nil {
 			return err
 		}
-		o := &operator{cluster: c}
+		o := &operator{cluster: c, lose: lose}
 		config.Recovery = &node.Recovery{
 			Manifest: c.Pins.Manifest, IdentityKey: c.Pins.IdentityKey, Archives: archives, Wrapped: wrapped,
 			Records: BoltRecords, Shares: o.returnShare, Approve: o.approve,
@@ -122,6 +127,7 @@ func (c *Cluster) disks() (archives, wrapped []string, err error) {
 // operator is the one person of a simulated cluster, at a recovery.
 type operator struct {
 	cluster  *Cluster
+	lose     bool     // the source is the archive of the oldest epoch
 	unopened []string // archives of epochs that were begun and never served anybody
 }
 
@@ -169,6 +175,11 @@ func (o *operator) approve(_ context.Context, r *node.RecoveryReport, refused er
 		return nil, err
 	}
 	a := r.Archive(r.Newest)
+	for i, b := range r.Archives {
+		if o.lose && a != nil && b.Problem == "" && b.Epoch < a.Epoch {
+			a = &r.Archives[i]
+		}
+	}
 	if a == nil {
 		return nil, fmt.Errorf("%w: none of its %d archives can be used%s", ErrCluster, len(r.Archives), problems(r))
 	}

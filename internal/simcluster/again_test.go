@@ -104,7 +104,7 @@ func TestRestart(t *testing.T) {
 				a, err := BoltArchive(dir, id)
 				return &shortArchive{a, records}, err
 			}
-			if _, err := early.restart(t.Context(), Slots[:1], &m); !errors.Is(err, errPower) {
+			if _, err := early.restart(t.Context(), Slots[:1], &m, false); !errors.Is(err, errPower) {
 				t.Fatalf("after %d records: %v", records, err)
 			}
 		}

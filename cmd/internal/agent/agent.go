@@ -33,6 +33,8 @@ type Cluster interface {
 	Secret(ctx context.Context, name string) (*client.Secret, error)
 	// Secrets lists the secrets, also the deleted ones.
 	Secrets(ctx context.Context) (api.SecretList, error)
+	// PolicyName returns the name of the policy with this id or name, or "" if there is none.
+	PolicyName(ctx context.Context, which string) (string, error)
 }
 
 // Config is what an Agent works with.
@@ -90,15 +92,20 @@ func (a *Agent) current() (*cache, error) {
 	return s.cache, s.err
 }
 
-// Ask makes one call to the cluster, with a time limit. It returns one of the agent's errors. A refusal empties the cache.
+// Ask makes one call to the cluster, with a time limit. It returns one of the agent's errors. A refusal empties the cache, unless the
+// cluster says that the build is still let in: a policy can refuse a single key.
 func (a *Agent) Ask(ctx context.Context, call func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, callTime)
-	defer cancel()
-	err := classify(call(ctx))
-	if errors.Is(err, ErrRefused) {
+	err := limited(ctx, call)
+	if errors.Is(err, ErrRefused) && limited(context.WithoutCancel(ctx), a.Cluster.Admit) != nil {
 		a.stop(err)
 	}
 	return err
+}
+
+func limited(ctx context.Context, call func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, callTime)
+	defer cancel()
+	return classify(call(ctx))
 }
 
 // stop empties the cache. The agent answers with why until the cluster lets it in again.
@@ -155,15 +162,17 @@ func (a *Agent) watch(ctx context.Context) {
 
 func (a *Agent) check(ctx context.Context) error {
 	before, asked := a.state.Load(), time.Now()
-	err := a.Ask(ctx, func(ctx context.Context) error {
+	err := limited(ctx, func(ctx context.Context) error {
 		if err := a.Cluster.Admit(ctx); err != nil {
 			return err
 		}
-		_, err := a.Cluster.Refresh(ctx)
+		_, err := a.refresh(ctx)
 		return err
 	})
 	if err == nil {
 		a.admit(before, asked)
+	} else if errors.Is(err, ErrRefused) {
+		a.stop(err)
 	}
 	return err
 }

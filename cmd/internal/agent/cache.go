@@ -19,7 +19,7 @@ const (
 
 // cacheKey names an answer of the cluster.
 type cacheKey struct {
-	kind    string // "secret", "list", "hold", "live", or the purpose of a key
+	kind    string // "secret", "list", "policy", "hold", "pin", "live", or the purpose of a key
 	name    string
 	version uint64
 	strict  bool // no older answer serves while the cluster is away
@@ -72,6 +72,13 @@ func (c *cache) remove(key cacheKey) {
 		c.size -= e.size
 		delete(c.entries, key)
 	}
+}
+
+func (c *cache) clear() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	clear(c.entries)
+	c.size = 0
 }
 
 // sweep removes the entries that have been stale for too long.

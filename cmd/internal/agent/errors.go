@@ -18,6 +18,14 @@ var (
 	ErrAway     = errors.New("the cluster is not available")
 )
 
+// ErrUnconfirmed is the ErrInvalid of a secret or a key that a recovery may have set back. It lasts until people confirm the policy's data.
+var ErrUnconfirmed error = unconfirmed{}
+
+type unconfirmed struct{}
+
+func (unconfirmed) Error() string { return "the cluster waits for the approvers" }
+func (unconfirmed) Unwrap() error { return ErrInvalid }
+
 // classify adds one of the agent's errors to an error of the cluster's client.
 func classify(err error) error {
 	for _, class := range []error{nil, ErrRefused, ErrNotFound, ErrInvalid, ErrLimit, ErrAway} {
@@ -32,6 +40,8 @@ func classOf(err error) error {
 	switch {
 	case errors.Is(err, keylife.ErrNoRoom):
 		return ErrLimit
+	case errors.Is(err, keylife.ErrUnconfirmed):
+		return ErrUnconfirmed
 	case errors.Is(err, keylife.ErrRetired), errors.Is(err, keylife.ErrNoVersion), errors.Is(err, client.ErrSecretValue),
 		errors.Is(err, api.ErrMalformed), errors.Is(err, api.ErrTooLarge):
 		return ErrInvalid
@@ -47,7 +57,7 @@ func classOf(err error) error {
 	case api.CodeNoSecret:
 		return ErrNotFound
 	case api.CodeUnconfirmed:
-		return ErrInvalid
+		return ErrUnconfirmed
 	case api.CodeQuota:
 		return ErrLimit
 	case api.CodeBadRequest, api.CodeTooLarge, api.CodeNotFound: // not_found is also the answer for a policy, a route or a key's version

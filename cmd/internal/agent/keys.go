@@ -19,17 +19,19 @@ const (
 // without a hold gets one at the newest version, which then cannot be retired. Pin before a key makes ciphertext or signatures.
 func (a *Agent) Versions(ctx context.Context, name string, pin bool) (keylife.Span, error) {
 	key := cacheKey{kind: "hold", name: name}
-	if pin {
-		key.version = 1
-	}
-	held, err := cached(ctx, a, key, holdFresh, func(ctx context.Context) (held uint64, _ int, err error) {
-		if pin {
-			held, err = a.Cluster.Pin(ctx, name, a.Cluster.Live().Newest)
-		} else {
-			held, err = a.Cluster.Held(ctx, keylife.Holder{Kind: keylife.Program, Name: name})
-		}
+	held, err := cached(ctx, a, key, holdFresh, func(ctx context.Context) (uint64, int, error) {
+		held, err := a.Cluster.Held(ctx, keylife.Holder{Kind: keylife.Program, Name: name})
 		return held, 0, err
 	})
+	if err == nil && held == 0 && pin {
+		held, err = cached(ctx, a, cacheKey{kind: "pin", name: name, strict: true}, 0, func(ctx context.Context) (uint64, int, error) {
+			held, err := a.Cluster.Pin(ctx, name, a.Cluster.Live().Newest)
+			if c, _ := a.current(); c != nil && err == nil {
+				c.put(key, &entry{value: held, size: entryBytes, stale: time.Now().Add(holdFresh)})
+			}
+			return held, 0, err
+		})
+	}
 	live := a.Cluster.Live()
 	return keylife.Span{Oldest: max(held, live.Oldest), Newest: max(held, live.Newest)}, err
 }
@@ -38,10 +40,21 @@ func (a *Agent) Versions(ctx context.Context, name string, pin bool) (keylife.Sp
 // seen a rotation first. The cluster gets ten such questions a second at most, so the answer can be 100 ms old.
 func (a *Agent) Refresh(ctx context.Context) error {
 	_, err := cached(ctx, a, cacheKey{kind: "live", strict: true}, 100*time.Millisecond, func(ctx context.Context) (keylife.Span, int, error) {
-		live, err := a.Cluster.Refresh(ctx)
+		live, err := a.refresh(ctx)
 		return live, 0, err
 	})
 	return err
+}
+
+// refresh empties the cache if the versions fall. A recovery has then lost entries, and every answer must be asked for again.
+func (a *Agent) refresh(ctx context.Context) (keylife.Span, error) {
+	before := a.Cluster.Live()
+	live, err := a.Cluster.Refresh(ctx)
+	if c, _ := a.current(); c != nil && err == nil && (live.Newest < before.Newest || live.Oldest < before.Oldest) {
+		a.Log.Error("a recovery has lost a rotation or a retirement: the approvers must sign it again", "newest", live.Newest, "was", before.Newest)
+		c.clear()
+	}
+	return live, err
 }
 
 // Keep records that the data of a key has no version below oldest any more. The approvers can then retire those versions.
@@ -51,7 +64,6 @@ func (a *Agent) Keep(ctx context.Context, name string, oldest uint64) error {
 		return err
 	}
 	defer c.put(cacheKey{kind: "hold", name: name}, nil)
-	defer c.put(cacheKey{kind: "hold", name: name, version: 1}, nil)
 	return a.Ask(ctx, func(ctx context.Context) error {
 		return a.Cluster.Hold(ctx, keylife.Holder{Kind: keylife.Program, Name: name}, oldest)
 	})

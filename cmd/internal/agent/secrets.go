@@ -3,6 +3,7 @@ package agent
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -64,6 +65,17 @@ func (a *Agent) Secrets(ctx context.Context) (api.SecretList, error) {
 	})
 }
 
+// PolicyName returns the name of a policy, as team/name, or "" if there is no such policy. The argument is a name or a constraint.
+func (a *Agent) PolicyName(ctx context.Context, which string) (string, error) {
+	if !strings.HasPrefix(a.Policy, "POLICY:") {
+		return "", errNoPolicy
+	}
+	return cached(ctx, a, cacheKey{kind: "policy", name: which}, secretFresh, func(ctx context.Context) (string, int, error) {
+		name, err := a.Cluster.PolicyName(ctx, strings.TrimPrefix(which, "POLICY:"))
+		return name, 0, err
+	})
+}
+
 // Connected returns the Cluster behind a client.
 func Connected(c *client.Client, keys *keylife.Keys) Cluster { return connected{keys, c} }
 
@@ -79,6 +91,26 @@ func (c connected) Admit(ctx context.Context) error {
 		return keylife.ErrNoHolds
 	}
 	return err
+}
+
+// Held refuses while a recovery may have lost the hold, or a rotation. The agent has no store that would notice either.
+func (c connected) Held(ctx context.Context, h keylife.Holder) (uint64, error) {
+	if !c.Governed() {
+		return c.Keys.Held(ctx, h)
+	}
+	name, err := c.Name(ctx, h.Name)
+	if err != nil {
+		return 0, err
+	}
+	return name.Version().Counter, name.Confirmed()
+}
+
+func (c connected) PolicyName(ctx context.Context, which string) (string, error) {
+	found, err := c.client.Policy(ctx, which)
+	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeNotFound {
+		return "", nil
+	}
+	return found.Name, err
 }
 
 func (c connected) Secret(ctx context.Context, name string) (*client.Secret, error) {

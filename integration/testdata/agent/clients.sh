@@ -7,6 +7,11 @@ claviger secret put acme/shop/pay/stripe.key --file key.txt --key alice
 says 'Sealed +false' vault status
 says '^hunter2$' vault kv get -field=DB_PASSWORD secret/db
 vault kv get -mount=secret -field=value pay/stripe.key | cmp - key.txt
+says '^hunter2$' vault kv get -field=DB_PASSWORD secret/acme/shop/db
+says 'pay/' vault kv list secret/acme/shop
+claviger policy new acme/orders --approver alice.pub --from-quote shop.bin >orders.yaml
+claviger policy propose orders.yaml --key alice
+refused 'acme/orders is another policy' vault kv get secret/acme/orders/db
 says 'pay/' vault kv list secret/
 says 'current_version +1' vault kv metadata get secret/db
 refused 'No value found' vault kv get secret/none

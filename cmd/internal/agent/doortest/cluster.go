@@ -2,7 +2,11 @@ package doortest
 
 import (
 	"context"
+	"errors"
+	"io/fs"
 	"log/slog"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -80,11 +84,25 @@ func (c *Cluster) govern(people *client.Client, s *govern.Statement) api.ID {
 
 // SetLifetime changes the policy of a guest.
 func (c *Cluster) SetLifetime(name, lifetime string) {
+	c.Sign(name, govern.Statement{Kind: govern.Change, Document: document(name, lifetime)})
+}
+
+// LimitKeys changes the policy of a guest, so that it has only these keys.
+func (c *Cluster) LimitKeys(name string, rules ...govern.KeyRule) {
+	d := document(name, "1h")
+	d.Keys = rules
+	c.Sign(name, govern.Statement{Kind: govern.Change, Document: d})
+}
+
+// Sign makes the next statement about a guest's policy.
+func (c *Cluster) Sign(name string, s govern.Statement) {
 	people := c.people()
 	p := Must(people.Policy(c.t.Context(), "acme/"+name))(c.t)
-	c.govern(people, &govern.Statement{
-		Kind: govern.Change, Epoch: p.Epoch, Policy: p.ID, After: p.Last, Expires: time.Now().AddDate(0, 0, 1).Format(time.DateOnly), Document: document(name, lifetime),
-	})
+	s.Epoch, s.Policy, s.After, s.Expires = p.Epoch, p.ID, p.Last, time.Now().AddDate(0, 0, 1).Format(time.DateOnly)
+	if s.Document == nil {
+		s.Name = p.Name
+	}
+	c.govern(people, &s)
 }
 
 // Put writes a secret of a guest's policy.
@@ -102,4 +120,26 @@ func (c *Cluster) Recover() {
 		c.t.Fatal(err)
 	}
 	c.nodes = Must(simcluster.Restart(context.Background(), c.nodes.World, c.disks, slots, c.nodes.Memory(), quiet))(c.t)
+}
+
+// Lose runs a function in an epoch of its own, and then recovers the cluster from the epoch before.
+func (c *Cluster) Lose(lost func()) {
+	old := c.t.TempDir()
+	if err := errors.Join(c.nodes.Close(), os.CopyFS(old, os.DirFS(c.disks))); err != nil {
+		c.t.Fatal(err)
+	}
+	c.nodes = Must(simcluster.Restart(context.Background(), c.nodes.World, c.disks, slots, c.nodes.Memory(), quiet))(c.t)
+	lost()
+	if err := c.nodes.Close(); err != nil {
+		c.t.Fatal(err)
+	}
+	for _, name := range Must(fs.Glob(os.DirFS(old), "kds-*/*"))(c.t) {
+		if _, err := os.Stat(filepath.Join(c.disks, name)); err == nil {
+			continue
+		}
+		if err := os.Rename(filepath.Join(old, name), filepath.Join(c.disks, name)); err != nil {
+			c.t.Fatal(err)
+		}
+	}
+	c.nodes = Must(simcluster.RestartWithLoss(context.Background(), c.nodes.World, c.disks, slots, c.nodes.Memory(), quiet))(c.t)
 }

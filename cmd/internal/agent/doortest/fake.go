@@ -78,6 +78,8 @@ func (f *Fake) Put(name, value string) {
 
 func (f *Fake) Admit(context.Context) error { return f.Change(nil).Err }
 
+func (f *Fake) Live() keylife.Span { return keylife.Span{} }
+
 func (f *Fake) Refresh(context.Context) (keylife.Span, error) {
 	return keylife.Span{}, f.Change(nil).Err
 }
@@ -103,6 +105,8 @@ func (f *Fake) Secrets(context.Context) (api.SecretList, error) {
 	}
 	return list, s.Err
 }
+
+func (f *Fake) PolicyName(context.Context, string) (string, error) { return "", f.Change(nil).Err }
 
 func (f *Fake) Bundle(context.Context) ([]*x509.Certificate, error) {
 	s := f.Change(nil)

@@ -13,7 +13,7 @@ import (
 )
 
 // Ciphertext is a random salt and the output of AES-256-GCM. Guests share a key and cannot count its uses, so each message has a key of
-// its own: HKDF-Expand of the label, the salt and the context. Only the last of these varies in length. The nonce can then be zero.
+// its own: HKDF-Expand (SHA-512) of the label, the salt and the context. Only the last of these varies in length. The nonce can then be zero.
 const (
 	messageLabel = "claviger/transit/v1\x00"
 	saltSize     = 24
@@ -107,6 +107,7 @@ func (k *transitKey) encrypt(ctx context.Context, o *options) (object, error) {
 }
 
 func (k *transitKey) decrypt(ctx context.Context, o *options) (object, error) {
+	o.ignore("key_version") // programs send a result of encrypt back whole, and the ciphertext names its version
 	plaintext, err := k.open(ctx, o, k.readBinding(o))
 	return object{"plaintext": plaintext}, err
 }

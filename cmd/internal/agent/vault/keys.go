@@ -86,7 +86,8 @@ func (k *transitKey) usable(ctx context.Context, version uint64) error {
 	case err != nil:
 		return err
 	case version > span.Newest:
-		return badRequest("invalid key version: %d is too new, the newest is %d", version, span.Newest)
+		return badRequest("invalid key version: %d is too new, the newest is %d. "+
+			"If a recovery has lost a rotation, 'claviger key rotate' gives the same keys again", version, span.Newest)
 	case version < span.Oldest:
 		return badRequest("version %d is disallowed by policy (too old): it is retired, or below min_decryption_version %d", version, span.Oldest)
 	}

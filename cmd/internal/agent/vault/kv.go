@@ -15,6 +15,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/agent"
 	"github.com/claviger/claviger/internal/saved"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
 )
 
 // versionMetadata describes one version of a secret.
@@ -55,17 +56,52 @@ func (s *server) kv(r *http.Request, path string) (reply, error) {
 		return reply{}, refuse(http.StatusForbidden, "permission denied: a guest only reads secrets. "+
 			"A writer of the policy changes them with 'claviger secret put' and 'claviger secret delete'")
 	case kind == "metadata" && list:
-		return s.list(r.Context(), name)
+		return s.resolve(r.Context(), name, s.list)
 	case kind != "data" && kind != "metadata" || list:
 		return reply{}, badRequest("secret/ is KV version 2: read secret/data/NAME or secret/metadata/NAME, or list secret/metadata/")
 	}
 	if err := api.CheckSecretName(name); err != nil {
 		return reply{}, badRequest("%v", err)
 	}
-	if kind == "metadata" {
-		return s.metadata(r.Context(), name)
+	return s.resolve(r.Context(), name, func(ctx context.Context, name string) (reply, error) {
+		switch {
+		case name == "":
+			return reply{}, badRequest("this is the name of the policy: add the name of a secret")
+		case kind == "metadata":
+			return s.metadata(ctx, name)
+		}
+		return s.read(ctx, name, query.Get("version"))
+	})
+}
+
+// resolve looks a path up. The path may begin with the name of the guest's policy, as in 'claviger secret put'. Below the name of another
+// policy, a missing secret is a refusal.
+func (s *server) resolve(ctx context.Context, path string, look func(context.Context, string) (reply, error)) (reply, error) {
+	parts := append(strings.SplitN(path, "/", 3), "", "")
+	first, below := parts[0]+"/"+parts[1], parts[2]
+	if _, _, ok := govern.SplitName(first); !ok {
+		return look(ctx, path)
 	}
-	return s.read(r.Context(), name, query.Get("version"))
+	own, err := s.agent.PolicyName(ctx, s.agent.Policy)
+	if err != nil {
+		return reply{}, err
+	}
+	if first == own {
+		if answer, err := look(ctx, below); !errors.Is(err, agent.ErrNotFound) {
+			return answer, err
+		}
+		return look(ctx, path)
+	}
+	if answer, err := look(ctx, path); !errors.Is(err, agent.ErrNotFound) {
+		return answer, err
+	}
+	switch other, err := s.agent.PolicyName(ctx, first); {
+	case err != nil:
+		return reply{}, err
+	case other != "":
+		return reply{}, refuse(http.StatusForbidden, "permission denied: %s is another policy, and this guest reads only the secrets of %s", other, own)
+	}
+	return reply{}, agent.ErrNotFound
 }
 
 func (s *server) read(ctx context.Context, name, versionText string) (reply, error) {

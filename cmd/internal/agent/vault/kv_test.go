@@ -65,6 +65,31 @@ func TestKVRoutes(t *testing.T) {
 	})
 }
 
+func TestPathsWithTheNameOfAPolicy(t *testing.T) {
+	inWorld(t, func(w *world) {
+		for _, name := range []string{"db", "pay/key", "acme/shop/twice", "bank/orders/mine"} {
+			w.put(name, 1, name)
+		}
+		for path, value := range map[string]string{"db": "db", "acme/shop/db": "db", "acme/shop/pay/key": "pay/key",
+			"acme/shop/twice": "acme/shop/twice", "bank/orders/mine": "bank/orders/mine"} {
+			w.want(200, `"value":"`+value+`"`, "GET secret/data/"+path)
+			w.want(200, `"current_version":1`, "GET secret/metadata/"+path)
+		}
+		w.want(200, `"db","pay/"]`, "LIST secret/metadata/acme/shop")
+		w.want(200, `["key"]`, "LIST secret/metadata/acme/shop/pay/")
+		w.want(400, "add the name", "GET secret/data/acme/shop")
+		w.want(404, "[]", "GET secret/data/acme/shop/none")
+		w.want(404, "[]", "GET secret/data/application/dev") // Spring asks for its profiles
+		for _, request := range []string{"GET secret/data/bank/orders/db", "GET secret/metadata/bank/orders/db", "LIST secret/metadata/bank/orders/db/"} {
+			w.want(403, "only the secrets of acme/shop", request)
+		}
+		w.change(func() { w.away = true })
+		time.Sleep(5 * time.Minute)
+		w.want(200, `"value":"db"`, "GET secret/data/acme/shop/db")
+		w.want(503, "not available", "GET secret/data/bank/orders/db")
+	})
+}
+
 func TestFirstReadsShareOneRequest(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.put("db", 1, "one")
@@ -171,7 +196,7 @@ func TestRefusalsAreNever404(t *testing.T) {
 		for _, c := range []struct {
 			code   api.Code
 			status int
-		}{{api.CodeNotFound, 400}, {api.CodeUnconfirmed, 400}, {api.CodeQuota, 429}, {api.CodeNoQuorum, 503}, {api.CodeEvidenceRefused, 403}} {
+		}{{api.CodeNotFound, 400}, {api.CodeUnconfirmed, 503}, {api.CodeQuota, 429}, {api.CodeNoQuorum, 503}, {api.CodeEvidenceRefused, 403}} {
 			w.change(func() { w.refusal = c.code })
 			w.want(c.status, `"errors":["`, "GET secret/data/db")
 			w.want(c.status, `"errors":["`, "LIST secret/metadata/")

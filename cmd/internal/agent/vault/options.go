@@ -54,6 +54,13 @@ func (o *options) fail(format string, args ...any) {
 	}
 }
 
+// ignore takes members away that change nothing here.
+func (o *options) ignore(names ...string) {
+	for _, name := range names {
+		delete(o.members, name)
+	}
+}
+
 func (o *options) has(name string) bool {
 	raw, ok := o.members[name]
 	return ok && string(raw) != "null"
@@ -111,7 +118,7 @@ func (o *options) flag(name string) bool {
 	return yes
 }
 
-// batch returns the items of batch_input, or nil. Each also has the remaining members of the request, unless it has its own.
+// batch returns the items of batch_input, or nil. Each also has the remaining options of the request, unless it has its own.
 func (o *options) batch() (items []*options) {
 	if !o.has("batch_input") {
 		return nil
@@ -121,7 +128,7 @@ func (o *options) batch() (items []*options) {
 		o.fail("batch_input must be a list of 1 to %d objects", maxBatch)
 		return nil
 	}
-	delete(o.members, "batch_input")
+	o.ignore("batch_input", "plaintext", "ciphertext", "input", "signature") // hvac must send these, and they belong to no item
 	shared := 0
 	for name, raw := range o.members {
 		if shared += len(name) + len(raw) + 32; shared*len(list) > 4*maxBody {
@@ -144,12 +151,13 @@ func (o *options) batch() (items []*options) {
 }
 
 // unset are the values by which clients say that they do not use an option.
-var unset = []string{`null`, `""`, `false`, `"false"`, `0`, `"0"`, `[]`, `{}`}
+var unset = []string{`null`, `""`, `false`, `"false"`, `0`, `"0"`, `"0s"`, `[]`, `{}`}
 
-// done returns the first fault, or refuses an option that was not read. Some clients repeat the parts of the path in the body.
+// done returns the first fault, or refuses an option that was not read. Vault ignores those, so a misspelt context binds nothing there.
 func (o *options) done() error {
+	o.ignore("name", "mount_point", "requestOptions", "reference") // node-vault sends all its arguments
 	for name, raw := range o.members {
-		if name != "name" && name != "mount_point" && !slices.Contains(unset, string(raw)) {
+		if !slices.Contains(unset, string(raw)) {
 			o.fail("the Claviger agent does not support the option %.64q here", name)
 		}
 	}

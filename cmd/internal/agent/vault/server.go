@@ -61,6 +61,8 @@ func statusOf(err error) int {
 		return http.StatusNotFound
 	case errors.Is(err, agent.ErrRefused):
 		return http.StatusForbidden
+	case errors.Is(err, agent.ErrUnconfirmed): // the request is good, and works later
+		return http.StatusServiceUnavailable
 	case errors.Is(err, agent.ErrInvalid):
 		return http.StatusBadRequest
 	case errors.Is(err, agent.ErrLimit):
@@ -142,7 +144,7 @@ func (s *server) system(path string) (reply, error) {
 	}
 	switch path {
 	case "auth/token/lookup-self":
-		return data(object{"id": string(s.token), "accessor": "", "display_name": "claviger-agent", "policies": []string{"default"},
+		return data(object{"id": string(s.token), "accessor": "claviger-agent", "display_name": "claviger-agent", "policies": []string{"default"},
 			"type": "service", "ttl": 0, "num_uses": 0, "renewable": false, "expire_time": nil}), nil
 	case "auth/token/renew-self":
 		return reply{}, badRequest("lease is not renewable: the agent's token does not expire")

@@ -67,10 +67,11 @@ type message struct {
 	jws   bool   // the signature is r and s in base64url, not DER in base64
 }
 
-// readMessage also checks that the key signs. The path can name the hash.
+// readMessage also checks that the key signs. The path can name the hash, and old clients call it algorithm.
 func (k *transitKey) readMessage(o *options, pathHash string) message {
 	m := message{input: o.required("input")}
-	hashName, prehashed := cmp.Or(pathHash, o.text("hash_algorithm"), defaultHash), o.flag("prehashed")
+	hashName, prehashed := cmp.Or(pathHash, o.text("hash_algorithm"), o.text("algorithm"), defaultHash), o.flag("prehashed")
+	o.ignore("signature_algorithm", "salt_length") // Vault reads them for RSA only
 	hash, known := hashes[hashName]
 	form := o.text("marshaling_algorithm")
 	m.jws = form == "jws"
@@ -147,6 +148,7 @@ func (k *transitKey) verify(ctx context.Context, o *options, pathHash string) (o
 	if o.text("hmac") != "" {
 		o.fail("the Claviger agent does not support the option hmac")
 	}
+	o.ignore("key_version") // the signature names its version
 	m := k.readMessage(o, pathHash)
 	version, text := o.versioned("signature")
 	signature, err := m.encoding().DecodeString(text)

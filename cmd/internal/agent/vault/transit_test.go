@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"crypto/x509"
 	"encoding/base64"
+	"encoding/json"
 	"encoding/pem"
 	"fmt"
 	"strings"
@@ -30,6 +31,42 @@ func TestEncryptionIsBound(t *testing.T) {
 		batch := `PUT transit/encrypt/k {"batch_input":[{"plaintext":"aGk=","reference":"a"},{"plaintext":"?","reference":"b"},null]`
 		w.want(400, `"key_version":1,"reference":"a"},{"error":"plaintext is not base64 with padding","reference":"b"},{"error":"missing plaintext"`, batch+`}`)
 		w.want(207, "batch_results", batch+`,"partial_failure_response_code":207}`)
+	})
+}
+
+// TestFormatOfCiphertext opens ciphertext that Python's cryptography has made. People store such text, so it must open for ever.
+func TestFormatOfCiphertext(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.want(200, `"aGk="`, `PUT transit/decrypt/k {"context":"YQ==","associated_data":"Yg==",
+			"ciphertext":"vault:v1:AAECAwQFBgcICQoLDA0ODxAREhMUFRYXFO79Q3dOJoSqRH9mMVB9eJlM"}`)
+	})
+}
+
+func TestHabitsOfClients(t *testing.T) {
+	inWorld(t, func(w *world) {
+		// Spring makes a key, and names the hash in two ways.
+		w.want(200, typeAES, `POST transit/keys/k {"type":"aes256-gcm96","derived":false,"convergent_encryption":false,"exportable":false}`)
+		signed := w.want(200, "", `POST transit/sign/ec {"input":"aGk=","algorithm":"sha2-384","signature_algorithm":"pss","prehashed":false}`)
+		verify := fmt.Sprintf(`POST transit/verify/ec {"input":"aGk=","signature":%q,"key_version":1`, signed["signature"])
+		w.want(200, `"valid":true`, verify+`,"hash_algorithm":"sha2-384"}`)
+		w.want(200, `"valid":false`, verify+`}`)
+		// hvac sends data beside a batch. An item never gets it.
+		w.want(400, `[{"error":"missing input"`, verify+`,"hash_algorithm":"sha2-384","batch_input":[{}]}`)
+		w.want(400, `[{"error":"missing plaintext"`, `POST transit/encrypt/k {"plaintext":"","batch_input":[{"reference":"a"}]}`)
+		results, _ := json.Marshal(w.want(200, "", `POST transit/encrypt/k {"plaintext":"","batch_input":[{"plaintext":"aGk="}]}`)["batch_results"])
+		w.want(200, `"aGk="`, fmt.Sprintf(`POST transit/decrypt/k {"ciphertext":"","batch_input":%s}`, results))
+		w.want(200, "vault:v1:", `POST transit/encrypt/k {"name":"k","plaintext":"","requestOptions":{"timeout":500}}`) // node-vault
+		w.want(400, "contxt", `POST transit/encrypt/k {"plaintext":"","contxt":"YQ=="}`)
+	})
+}
+
+// TestNoCiphertextBelowTheHold asks for an old version at a key's first use. Nothing would keep that version from retirement.
+func TestNoCiphertextBelowTheHold(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.policy.Rotate()
+		time.Sleep(6 * time.Second)
+		w.want(200, `"latest_version":2`, "GET transit/keys/k")
+		w.want(400, "too old", `PUT transit/encrypt/k {"plaintext":"","key_version":1}`)
 	})
 }
 

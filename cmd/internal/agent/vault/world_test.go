@@ -102,6 +102,10 @@ func (w *world) Secrets(ctx context.Context) (list api.SecretList, err error) {
 	return list, err
 }
 
+func (w *world) PolicyName(ctx context.Context, which string) (string, error) {
+	return map[string]string{"1": "acme/shop", "bank/orders": "bank/orders"}[which], w.answer(ctx)
+}
+
 func (w *world) change(do func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -1,0 +1,131 @@
+package vault
+
+import (
+	"fmt"
+	"log/slog"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/internal/agent"
+	"github.com/claviger/claviger/cmd/internal/agent/doortest"
+	"github.com/claviger/claviger/internal/atlength"
+	"github.com/claviger/claviger/internal/keylife"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// startGuest returns the door of a new agent at a simulated cluster. It makes no checks by itself: see notice.
+func startGuest(t *testing.T, cfg agent.Config) *world {
+	cfg.Cluster = agent.Connected(cfg.Client, keylife.New(cfg.Client, cfg.Policy))
+	cfg.Offline, cfg.Log = agent.DefaultOffline, slog.New(slog.DiscardHandler)
+	a := doortest.Must(agent.New(t.Context(), cfg))(t)
+	return &world{t: t, server: &server{a, []byte(testToken), map[string]keyKind{"ec": {typ: typeP256}}}}
+}
+
+// notice asks for the versions until the newest is the given one.
+func (w *world) notice(newest uint64) {
+	for a := w.server.agent; a.Cluster.Live().Newest != newest; {
+		if err := a.Refresh(w.t.Context()); err != nil {
+			w.t.Fatal(err)
+		}
+	}
+}
+
+// products makes ciphertext, a data key and a signature. It returns the requests that use them, with a part of each reply.
+func (w *world) products(version int) map[string]string {
+	w.t.Helper()
+	prefix := fmt.Sprint("vault:v", version, ":")
+	text, key := w.want(200, prefix, `PUT transit/encrypt/k {"plaintext":"aGk="}`), w.want(200, prefix, `PUT transit/datakey/plaintext/k`)
+	signed := w.want(200, prefix, `PUT transit/sign/ec {"input":"aGk="}`)
+	return map[string]string{
+		fmt.Sprintf(`PUT transit/decrypt/k {"ciphertext":%q}`, text["ciphertext"]):                `"aGk="`,
+		fmt.Sprintf(`PUT transit/decrypt/k {"ciphertext":%q}`, key["ciphertext"]):                 fmt.Sprint(key["plaintext"]),
+		fmt.Sprintf(`PUT transit/verify/ec {"input":"aGk=","signature":%q}`, signed["signature"]): `"valid":true`,
+	}
+}
+
+func (w *world) accepts(products map[string]string) {
+	w.t.Helper()
+	for request, text := range products {
+		w.want(200, text, request)
+	}
+}
+
+func (w *world) refuses(products map[string]string, status int, text string) {
+	w.t.Helper()
+	for request := range products {
+		w.want(status, text, request)
+	}
+}
+
+func (w *world) keep(oldest int) {
+	w.t.Helper()
+	for _, key := range []string{"k", "ec"} {
+		w.want(200, "", fmt.Sprintf(`PUT transit/keys/%s/config {"min_decryption_version":%d}`, key, oldest))
+	}
+}
+
+func TestLifeOfTransit(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	cluster := doortest.NewCluster(t)
+	cfg := cluster.Guest("shop", "1h")
+	rotate := govern.Statement{Kind: govern.RotateKeys, Counter: 2}
+	running, behind := startGuest(t, cfg), startGuest(t, cfg)
+	first := running.products(1)
+	var second map[string]string
+	cluster.Lose(func() {
+		startGuest(t, cfg).accepts(first) // after a recovery without loss
+		cluster.Sign("shop", rotate)
+		running.notice(2)
+		second = running.products(2)
+		behind.accepts(second)
+		running.keep(2)
+		running.refuses(first, 400, "too old")
+	})
+
+	// The rotation is lost. No guest goes back to version 1 by itself.
+	running.notice(1)
+	for _, guest := range []*world{running, startGuest(t, cfg)} {
+		guest.want(503, "claviger policy registers", `PUT transit/encrypt/k {"plaintext":""}`)
+		guest.want(503, "claviger policy registers", `PUT transit/sign/ec {"input":""}`)
+		guest.refuses(first, 503, "claviger policy registers")
+		guest.refuses(second, 503, "claviger policy registers")
+	}
+	running.want(200, "", `PUT transit/keys/single/config {"min_decryption_version":1}`) // this confirms one key
+	running.want(200, "vault:v1:", `PUT transit/encrypt/single {"plaintext":""}`)
+	cluster.Sign("shop", govern.Statement{Kind: govern.ConfirmRegisters})
+	running.accepts(first)
+	running.refuses(second, 400, "claviger key rotate")
+	cluster.Sign("shop", rotate)
+	running.notice(2)
+	for _, guest := range []*world{running, startGuest(t, cfg)} {
+		guest.accepts(first)
+		guest.accepts(second)
+	}
+
+	running.keep(2)
+	running.want(200, "", `PUT transit/keys/single/config {"min_decryption_version":2}`)
+	cluster.Sign("shop", govern.Statement{Kind: govern.RetireKeys, Counter: 1})
+	cluster.Recover()
+	last := startGuest(t, cfg)
+	last.refuses(first, 400, "too old")
+	last.accepts(second)
+	running.accepts(last.products(2))
+}
+
+// TestRefusedKeyStopsNothingElse asks for a key that the policy does not have. The build is still let in.
+func TestRefusedKeyStopsNothingElse(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	cluster := doortest.NewCluster(t)
+	cfg := cluster.Guest("shop", "1h")
+	cluster.Guest("bank", "1h")
+	cluster.LimitKeys("shop", govern.KeyRule{Name: "transit/k"})
+	cluster.Put("shop", "db", "hunter2")
+	cluster.Put("bank", "db", "other")
+	w := startGuest(t, cfg)
+	w.want(403, "transit/misspelt", `PUT transit/encrypt/misspelt {"plaintext":""}`)
+	w.want(200, "vault:v1:", `PUT transit/encrypt/k {"plaintext":""}`)
+	w.want(200, "hunter2", "GET secret/data/acme/shop/db")
+	w.want(403, "another policy", "GET secret/data/acme/bank/db")
+	w.want(404, "[]", "GET secret/data/acme/none/db")
+}
