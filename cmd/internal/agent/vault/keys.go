@@ -18,7 +18,7 @@ const (
 )
 
 const (
-	keyNameRule  = "the name of a key has 1 to 128 of A-Z a-z 0-9 _ - and ."
+	keyNameRule  = "the name of a key has 1 to 128 of A-Z, a-z, 0-9, '_', '-' and '.'"
 	shownVersion = 256 // most versions in the description of a key; each public half is a release
 )
 

@@ -87,6 +87,7 @@ func TestLifeOfTransit(t *testing.T) {
 	for _, guest := range []*world{running, startGuest(t, cfg)} {
 		guest.want(503, "claviger policy registers", `PUT transit/encrypt/k {"plaintext":""}`)
 		guest.want(503, "claviger policy registers", `PUT transit/sign/ec {"input":""}`)
+		guest.want(503, "recovery", "GET secret/data/perhaps-lost")
 		guest.refuses(first, 503, "claviger policy registers")
 		guest.refuses(second, 503, "claviger policy registers")
 	}
