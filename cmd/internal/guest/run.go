@@ -48,7 +48,7 @@ Only root asks for keys in a TDX guest; --user names the user that the program r
 cluster. Nothing is renewed while the program runs: 'claviger agent --files' does that.` + versionsHelp,
 		Example: `  claviger run --key db=db.key -- /usr/bin/app --key-file ` + keysDir + `/db.key
   claviger run --user www-data --secret payments=payments.txt --certificate -- app
-  claviger run --secret-env-unsafe env -- app`,
+  claviger run --secret-env-unsafe env,fields=DB_USER,DB_PASSWORD -- app`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error { return f.run(cmd.Context(), args) },
 	}
@@ -58,7 +58,7 @@ cluster. Nothing is renewed while the program runs: 'claviger agent --files' doe
 	flags.StringArrayVar(&f.files, "key", nil, "`NAME=FILE`: a file with a key. "+wantedHelp+"; may be repeated")
 	flags.StringArrayVar(&f.variables, "env-unsafe", nil, "`NAME=VARIABLE`: a key in the environment, which every child process inherits and error reports often contain")
 	flags.StringArrayVar(&f.secretFiles, "secret", nil, "`NAME=FILE`: a file with a stored secret. "+secretHelp)
-	flags.StringArrayVar(&f.secretVariables, "secret-env-unsafe", nil, "`NAME=VARIABLE`: a stored secret in the environment; NAME alone sets a variable for each field. "+secretHelp)
+	flags.StringArrayVar(&f.secretVariables, "secret-env-unsafe", nil, "`NAME=VARIABLE`: a stored secret in the environment; NAME,fields=A,B sets the variables A and B from a .env file. "+secretHelp)
 	flags.BoolVar(&f.certificate, "certificate", false, "write tls/key.pem, tls/cert.pem and tls/bundle.pem; they are not renewed")
 	flags.StringVar(&f.user, "user", "", "`name` or number of the user to run the program as")
 	return cmd
@@ -122,7 +122,7 @@ func (f *runFlags) run(ctx context.Context, args []string) error {
 	if d.user, err = lookUp(f.user); err != nil {
 		return err
 	}
-	if u := d.user; u != nil { // before the secrets, whose fields must not replace them unnoticed
+	if u := d.user; u != nil {
 		d.set("HOME", u.home)
 		d.set("USER", u.name)
 		d.set("LOGNAME", u.name)

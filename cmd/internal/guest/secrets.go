@@ -7,7 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -21,14 +21,19 @@ import (
 // wantedSecret is a stored secret that a program shall have, as NAME=PLACE[,field=FIELD].
 type wantedSecret struct {
 	name  string
-	place string // a file name, a variable or the id of a credential; empty: each field is a variable
+	place string // a file name, a variable or the id of a credential
 	field string // empty: the whole value, which is JSON for a secret with fields
 }
 
 const secretHelp = "NAME is without team and policy; ',field=NAME' takes one field of a .env file; may be repeated"
 
-// parseSecrets reads the values of a flag. With allFields, a value may be a name alone.
-func parseSecrets(flag string, values []string, allFields bool) (all []wantedSecret, err error) {
+// variableName also allows the dots and hyphens that .env files and Java's settings have.
+var variableName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_.-]{0,255}$`)
+
+// parseSecrets reads the values of a flag. For variables, NAME,fields=A,B is short for NAME=A,field=A and NAME=B,field=B.
+//
+// The command names every variable. A writer of secrets who chose a name, such as LD_PRELOAD, would run code in the guest.
+func parseSecrets(flag string, values []string, variables bool) (all []wantedSecret, err error) {
 	if len(values) > maxKeys {
 		return nil, cli.Usagef("%s: %d secrets; one command gives up to %d", flag, len(values), maxKeys)
 	}
@@ -36,15 +41,23 @@ func parseSecrets(flag string, values []string, allFields bool) (all []wantedSec
 		names, setting, hasSetting := strings.Cut(value, ",")
 		name, place, hasPlace := strings.Cut(names, "=")
 		field, isField := strings.CutPrefix(setting, "field=")
+		fields, isList := strings.CutPrefix(setting, "fields=")
 		switch err := api.CheckSecretName(name); {
 		case err != nil:
 			return nil, cli.Usagef("%s %q: %w", flag, value, err)
-		case place == "" && (!allFields || hasPlace || hasSetting):
+		case variables && isList && !hasPlace:
+			for field := range strings.SplitSeq(fields, ",") {
+				all = append(all, wantedSecret{name, field, field})
+			}
+		case variables && (place == "" || isList):
+			return nil, cli.Usagef("%s %q: name the variables, as in %s=PASSWORD or %[3]s,fields=DB_USER,DB_PASSWORD", flag, value, name)
+		case place == "":
 			return nil, cli.Usagef("%s %q: say where the program finds the secret, as in %s=password", flag, value, name)
 		case hasSetting && (!isField || field == "" || strings.Contains(field, ",")):
 			return nil, cli.Usagef("%s %q: the only setting of a secret is field=NAME; a program always gets the newest version", flag, value)
+		default:
+			all = append(all, wantedSecret{name, place, field})
 		}
-		all = append(all, wantedSecret{name, place, field})
 	}
 	return all, nil
 }
@@ -55,9 +68,7 @@ func placesOf(keys []wanted, secrets []wantedSecret) (places []string) {
 		places = append(places, w.place)
 	}
 	for _, w := range secrets {
-		if w.place != "" {
-			places = append(places, w.place)
-		}
+		places = append(places, w.place)
 	}
 	return places
 }
@@ -145,12 +156,9 @@ func (k *session) fillSecrets(ctx context.Context, d *delivery, files, variables
 	return d.setSecrets(variables, read, k.warn)
 }
 
-// setSecrets sets the variables that the command names, and then those that the fields of secrets name.
+// setSecrets sets the variables that the command names.
 func (d *delivery) setSecrets(variables []wantedSecret, read map[string]*client.Secret, warn func(string)) error {
 	for _, w := range variables {
-		if w.place == "" {
-			continue
-		}
 		value, err := w.of(read[w.name])
 		if err != nil {
 			return err
@@ -162,24 +170,6 @@ func (d *delivery) setSecrets(variables []wantedSecret, read map[string]*client.
 			warn(fmt.Sprintf("the variable %s ends with a line end, as the secret %s does", w.place, w.name))
 		}
 		d.set(w.place, string(value))
-	}
-	for _, w := range variables {
-		if w.place != "" {
-			continue
-		}
-		fields, err := read[w.name].Fields()
-		if err != nil {
-			return fmt.Errorf("%w; name a variable for it, as in %s=PASSWORD", err, w.name)
-		}
-		for _, field := range slices.Sorted(maps.Keys(fields)) {
-			if field != "" && slices.ContainsFunc(variables, func(named wantedSecret) bool { return named.name == w.name && named.field == field }) {
-				continue
-			}
-			if err := checkField(d.env, w.name, field, fields[field]); err != nil {
-				return err
-			}
-			d.set(field, fields[field])
-		}
 	}
 	return nil
 }
