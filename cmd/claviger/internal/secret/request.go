@@ -78,6 +78,8 @@ func (r *request) add(signature []byte) error {
 
 func (r *request) path() path { return path{r.statement.PolicyName, r.statement.Secret} }
 
+func (r *request) hash() api.ID { return govern.Hash([]byte(r.write.Statement)) }
+
 // inForce returns the id of a policy, and its document.
 func inForce(ctx context.Context, v *connect.View, which string) (api.ID, *govern.Document, error) {
 	p, events, err := policy.Inspect(ctx, v, which)
@@ -210,7 +212,7 @@ type report struct {
 func (r *request) report(file string, missing uint64, done bool) *report {
 	st := r.statement
 	out := &report{Secret: r.path().String(), Policy: st.Policy, Version: st.Version, Delete: st.Delete, Format: st.Format,
-		Size: max(0, len(r.write.Ciphertext)-api.SecretOverhead), Statement: govern.Hash([]byte(r.write.Statement)), Expires: st.Expires,
+		Size: max(0, len(r.write.Ciphertext)-api.SecretOverhead), Statement: r.hash(), Expires: st.Expires,
 		Done: done, Missing: missing, File: file, Notes: r.notes, document: r.document}
 	for _, key := range r.signers {
 		out.Signed = append(out.Signed, key.Fingerprint())
@@ -223,7 +225,7 @@ func (r *request) report(file string, missing uint64, done bool) *report {
 	case done:
 		out.Next = "The secret is stored."
 	case missing > 0:
-		out.Next = fmt.Sprintf("Nothing is changed yet. It waits for %d more: claviger secret approve %s --key …", missing, hint.Path(file))
+		out.Next = fmt.Sprintf("Nothing is changed yet. It waits for %d more: claviger secret approve %s --proposal %s --key …", missing, hint.Path(file), out.Statement)
 	case r.taken:
 		out.Next = fmt.Sprintf("It has all signatures, and the cluster has a version %d already.", st.Version)
 	default:
@@ -246,6 +248,9 @@ func (r *report) write(w, notes io.Writer) {
 	}
 	for _, fingerprint := range r.Signed {
 		table.Add("signed by", "%s", signerText(r.document, fingerprint))
+	}
+	if len(r.Signed) == 0 {
+		table.Add("signed by", "NOBODY: anybody can make such a request, so compare the statement's hash with its author")
 	}
 	fmt.Fprintf(w, "\n%s\n", r.Next)
 	for _, note := range r.Notes {

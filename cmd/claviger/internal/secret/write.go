@@ -2,6 +2,7 @@ package secret
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
@@ -145,22 +146,29 @@ func deleteCommand(s *cli.Streams) *cobra.Command {
 func approveCommand(s *cli.Streams) *cobra.Command {
 	var f writeFlags
 	var send bool
+	var proposal string
 	cmd := &cobra.Command{
 		Use: "approve REQUEST", Short: "Read a request file of another approver, and sign it",
-		Long: `Shows what a request of 'claviger secret put --out' or 'delete --out' does, and who has signed it. With --key it adds your signature
-to the file. The last signature that is needed also sends the request to the cluster.
+		Long: `Shows what a request of 'claviger secret put --out' or 'delete --out' does, and who has signed it. With --key and --proposal, the hash of
+the statement that you have read, it adds your signature to the file. The last signature that is needed also sends the request.
 
 You cannot see the value. Ask the first signer what it is, and compare the statement's hash.`,
 		Example: `  claviger secret approve request.json
-  claviger secret approve request.json --key ~/.ssh/id_ed25519`,
+  claviger secret approve request.json --proposal 4fe6… --key ~/.ssh/id_ed25519`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if f.out = args[0]; cli.IsStdout(f.out) {
 				return cli.Usagef("name the request's file, because signatures are added to it")
 			}
+			if len(f.keys) > 0 && proposal == "" {
+				return cli.Usagef("--key goes with --proposal: look first, without --key, and name the statement that you have read")
+			}
 			r, err := readRequest(s, f.out)
 			if err != nil {
 				return err
+			}
+			if proposal != "" && proposal != r.hash().String() {
+				return fmt.Errorf("nothing was signed: %s has another statement than --proposal names; read it again, without --key and --proposal", f.out)
 			}
 			if err := f.cluster.Believe(cmd.Context(), r.compare); err != nil {
 				return err
@@ -169,6 +177,7 @@ You cannot see the value. Ask the first signer what it is, and compare the state
 		},
 	}
 	f.register(s, cmd)
+	cmd.Flags().StringVar(&proposal, "proposal", "", "`hash` of the statement, as shown without --key")
 	cmd.Flags().BoolVar(&send, "send", false, "send a request that has all its signatures, without signing")
 	return cmd
 }
