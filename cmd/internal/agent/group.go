@@ -2,8 +2,10 @@ package agent
 
 import (
 	"errors"
+	"fmt"
 	"os/user"
 	"strconv"
+	"syscall"
 )
 
 // Group is the value of a flag that names a group of users, by name or by number.
@@ -21,6 +23,14 @@ func (g Group) ID() int {
 		return -1
 	}
 	return g.id
+}
+
+// Explain adds the remedy to an error of chown. The agent's unit for systemd does not allow that call.
+func (g Group) Explain(err error) error {
+	if !g.Given() || !errors.Is(err, syscall.EPERM) {
+		return err
+	}
+	return fmt.Errorf("%w; for the group %s, the agent's unit needs CapabilityBoundingSet=CAP_CHOWN CAP_KILL and SystemCallFilter=@chown", err, g.name)
 }
 
 // Set implements pflag.Value.

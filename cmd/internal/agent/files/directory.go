@@ -65,7 +65,43 @@ func makeInMemory(name string) error {
 	if err != nil {
 		return &fs.PathError{Op: "statfs", Path: name, Err: err}
 	}
-	return inMemory(name, &stat)
+	if err := inMemory(name, &stat); err != nil {
+		return err
+	}
+	return checkPath(name)
+}
+
+// checkPath refuses a path that another user can lead elsewhere. Programs would then read that user's secrets and CAs.
+func checkPath(name string) error {
+	name, err := filepath.Abs(name)
+	if err != nil {
+		return err
+	}
+	var stat unix.Stat_t
+	if err := unix.Lstat(name, &stat); err != nil {
+		return &fs.PathError{Op: "lstat", Path: name, Err: err}
+	}
+	isLink := stat.Mode&unix.S_IFMT == unix.S_IFLNK
+	if stat.Uid != 0 && int(stat.Uid) != os.Geteuid() || !isLink && stat.Mode&0o022 != 0 && stat.Mode&unix.S_ISVTX == 0 {
+		return othersCanChange(name, &stat)
+	}
+	if isLink {
+		target, err := filepath.EvalSymlinks(name)
+		if err == nil {
+			err = checkPath(target)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if name == "/" {
+		return nil
+	}
+	return checkPath(filepath.Dir(name))
+}
+
+func othersCanChange(name string, stat *unix.Stat_t) error {
+	return fmt.Errorf("other users can change %s (owner %d, mode %o): choose a directory that only the agent's user can write", name, stat.Uid, stat.Mode&0o7777)
 }
 
 func inMemory(name string, stat *unix.Statfs_t) error {
@@ -89,7 +125,7 @@ func (d *directory) take() error {
 		return err
 	}
 	if int(stat.Uid) != os.Geteuid() || stat.Mode&0o022 != 0 {
-		return fmt.Errorf("other users can change %s (owner %d, mode %o): choose a directory that only the agent's user can write", name, stat.Uid, stat.Mode&0o7777)
+		return othersCanChange(name, &stat)
 	}
 	if _, err := d.root.Lstat(ownDir); err != nil {
 		for _, entry := range []string{secretsDir, tlsLink} {

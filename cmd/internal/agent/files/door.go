@@ -87,7 +87,7 @@ func (d *Door) Open(ctx context.Context, a *agent.Agent) (func(context.Context) 
 	}
 	dir, err := openDirectory(d.path, d.group.ID())
 	if err != nil {
-		return nil, fmt.Errorf("--files: %w", err)
+		return nil, fmt.Errorf("--files: %w", d.group.Explain(err))
 	}
 	if swaps, _ := os.ReadFile("/proc/swaps"); strings.Count(string(swaps), "\n") > 1 {
 		a.Log.Warn("--files: this guest has swap, so the files can reach a disk; turn it off, or encrypt it")

@@ -296,6 +296,14 @@ func TestWhatAStrangerTries(t *testing.T) {
 	doortest.Must(0, errors.Join(os.Mkdir(w.dir+"2", 0o755), os.Chown(w.dir+"2", doortest.Nobody, -1)))(t)
 	_, err := w.open("--files", w.dir+"2")
 	refused(t, "a stranger makes the directory before the agent", err, "other users can change")
+	_, err = w.open("--files", w.dir+"2/files")
+	refused(t, "a stranger makes the directory above, to exchange the agent's later", err, "other users can change")
+	doortest.Must(0, errors.Join(os.Mkdir(w.dir+"2/roots", 0o755), os.Symlink(w.dir+"2/roots", w.dir+"3")))(t)
+	_, err = w.open("--files", w.dir+"3")
+	refused(t, "root's link leads below the stranger's directory", err, "other users can change")
+	doortest.Must(0, errors.Join(os.Mkdir(w.dir+"4", 0o755), os.Symlink(w.dir+"4", w.dir+"5"), os.Lchown(w.dir+"5", doortest.Nobody, -1)))(t)
+	_, err = w.open("--files", w.dir+"5")
+	refused(t, "a stranger's link leads to root's directory", err, "other users can change")
 
 	// The pid files name this test, and are only read.
 	for attempt, c := range map[string]struct {

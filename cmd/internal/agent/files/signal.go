@@ -181,6 +181,8 @@ func findProcess(file pidFile) (*os.Process, time.Duration, error) {
 	switch {
 	case err != nil:
 		err = fmt.Errorf("process %d does not run, or the agent cannot see it: %v", file.pid, err)
+	case process.WithHandle(func(uintptr) {}) != nil: // package os would signal by the id, which another process can get
+		err = fmt.Errorf("the agent gets no pidfd for %d: it is a thread, or Linux is older than 5.4", file.pid)
 	case file.owner != 0 && strconv.Itoa(int(file.owner)) != user: // the agent sends no signal that the owner could not send
 		err = fmt.Errorf("the pid file belongs to user %d, and process %d to user %s", file.owner, file.pid, user)
 	case sinceBoot()-started+timeSlack < wallClock()-time.Duration(file.written):

@@ -64,3 +64,17 @@ func TestNoSignalToAnotherProcess(t *testing.T) {
 		t.Error("the agent does not hold the process that has ended by a pidfd")
 	}
 }
+
+// Linux gives no pidfd for a thread. The owner of the pid file could end the thread, and wait until root's process has its id.
+func TestNoSignalToTheIDOfAThread(t *testing.T) {
+	for _, thread := range doortest.Must(os.ReadDir("/proc/self/task"))(t) {
+		if thread.Name() != fmt.Sprint(os.Getpid()) {
+			p := &program{pidFile: t.TempDir() + "/pid"}
+			doortest.Must(0, os.WriteFile(p.pidFile, []byte(thread.Name()), 0o644))(t)
+			p.look()
+			refused(t, "the pid file names a thread", p.problem, "no pidfd")
+			return
+		}
+	}
+	t.Fatal("the test has one thread")
+}

@@ -112,7 +112,7 @@ func (d *Door) listen() (*net.UnixListener, error) {
 		err = os.Chmod(d.path(), 0o660)
 	}
 	if err != nil {
-		return nil, errors.Join(err, socket.Close())
+		return nil, errors.Join(d.group.Explain(err), socket.Close())
 	}
 	return socket, nil
 }
