@@ -37,6 +37,9 @@ that a shut-out build is served by --vault. A certificate serves until its end, 
 			if err != nil {
 				return err
 			}
+			if cmd.Flags().Changed("offline") && !cmd.Flags().Changed("vault") {
+				return cli.Usagef("--offline needs --vault: it does not limit certificates, or the secrets of --files")
+			}
 			if offline < agent.MinOffline {
 				return cli.Usagef("--offline %s: write at least %s", offline, agent.MinOffline)
 			}
