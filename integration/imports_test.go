@@ -46,7 +46,7 @@ var ground = []string{
 var groups = []string{
 	"cmd/internal/cli", "cmd/claviger/internal/app", "cmd/claviger/internal/attest", "cmd/claviger/internal/backup", "cmd/claviger/internal/cluster", "cmd/claviger/internal/collateral",
 	"cmd/claviger/internal/console", "cmd/claviger/internal/dev", "cmd/claviger/internal/evidence", "cmd/claviger/internal/firmware", "cmd/claviger/internal/fn", "cmd/claviger/internal/guest", "cmd/claviger/internal/here", "cmd/claviger/internal/key",
-	"cmd/claviger/internal/log", "cmd/claviger/internal/measure", "cmd/claviger/internal/policy", "cmd/claviger/internal/quote", "cmd/claviger/internal/store",
+	"cmd/claviger/internal/log", "cmd/claviger/internal/measure", "cmd/claviger/internal/policy", "cmd/claviger/internal/quote", "cmd/claviger/internal/secret", "cmd/claviger/internal/store",
 }
 
 // group is the rule for a group of commands, which may use others by name.
@@ -229,12 +229,20 @@ var house = map[string]rule{
 	"cmd/internal/fnd":         {may: []string{"*", "cmd/internal/cli", "internal/clusterfile", "cmd/internal/daemon"}},
 	"cmd/internal/clearshare":  {may: []string{"cmd/internal/kdsd", "kds"}},
 	"cmd/internal/luks":        {may: []string{"enclave/secret", "kds/api"}},
-	"cmd/internal/guest":       {may: []string{"*", "cmd/internal/cli", "cmd/internal/config", "cmd/internal/daemon", "cmd/internal/luks", "cmd/internal/typed"}},
+	"cmd/internal/agent":       {may: []string{"enclave/secret", "internal/keylife", "kds/api", "kds/client"}},
+	"cmd/internal/agent/vault": {may: []string{"cmd/internal/agent", "enclave/secret", "kds/api", "kds/govern"}},
+	"cmd/internal/guest":       {may: []string{"*", "cmd/internal/agent", "cmd/internal/agent/files", "cmd/internal/agent/renewal", "cmd/internal/agent/spiffe", "cmd/internal/agent/vault", "cmd/internal/agent/svid", "cmd/internal/cli", "cmd/internal/config", "cmd/internal/daemon", "cmd/internal/luks", "cmd/internal/typed"}},
 	"internal/simworld":        {may: []string{"*"}, sim: true},
 	"internal/simcluster":      {may: []string{"*", "internal/simworld"}, sim: true},
 	"cmd/internal/story":       {may: append([]string{"*", "internal/simworld", "internal/simcluster"}, shared...), sim: true},
 
 	"cmd/internal/egoguest": {may: append([]string{"*"}, shared...)},
+
+	"cmd/internal/agent/svid":     {may: []string{"kds/client"}},
+	"cmd/internal/agent/renewal":  {may: []string{"cmd/internal/agent", "cmd/internal/agent/svid", "kds/api"}},
+	"cmd/internal/agent/spiffe":   {may: []string{"cmd/internal/agent", "cmd/internal/agent/renewal", "cmd/internal/agent/svid"}},
+	"cmd/internal/agent/files":    {may: []string{"cmd/internal/agent", "cmd/internal/agent/renewal", "cmd/internal/agent/svid", "kds/api", "kds/client"}},
+	"cmd/internal/agent/doortest": {may: []string{"*", "cmd/internal/agent", "internal/simcluster"}, sim: true},
 
 	"cmd/claviger":                     {may: append([]string{"*", "internal/simworld"}, groups...), sim: true},
 	"cmd/claviger/internal/lines":      {may: []string{"cmd/internal/cli"}},
@@ -248,6 +256,7 @@ var house = map[string]rule{
 	"cmd/claviger/internal/backup":     group("cmd/claviger/internal/cluster"),
 	"cmd/claviger/internal/console":    group("cmd/claviger/internal/cluster", "cmd/claviger/internal/collateral", "cmd/claviger/internal/policy"),
 	"cmd/claviger/internal/key":        group("cmd/claviger/internal/policy"),
+	"cmd/claviger/internal/secret":     group("cmd/claviger/internal/policy"),
 	"cmd/claviger/internal/store":      group("cmd/claviger/internal/key", "cmd/internal/fnd"),
 	"cmd/claviger/internal/attest":     group(),
 	"cmd/claviger/internal/evidence":   group(),

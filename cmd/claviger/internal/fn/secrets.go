@@ -1,7 +1,6 @@
 package fn
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/functions/client"
@@ -113,21 +113,10 @@ func withoutKind(err error) string {
 }
 
 // oddities names what people seldom mean to have in a value.
-func oddities(value []byte) (notes []string) {
-	begins := func(mark string) bool { return bytes.HasPrefix(value, []byte(mark)) }
-	for _, o := range []struct {
-		found bool
-		note  string
-	}{
-		{len(value) == 0, "is empty"},
-		{begins("\ufeff") || begins("\xff\xfe") || begins("\xfe\xff"), "begins with a byte-order mark, which is kept"},
-		{bytes.IndexByte(value, 0) >= 0, "has a NUL byte, which is kept"},
-		{bytes.HasSuffix(value, []byte("\n")) || bytes.HasSuffix(value, []byte("\r")), "ends with a line end, which is kept; printf %s writes none"},
-		{!utf8.Valid(value), "is not UTF-8, so functions get bytes and no string"},
-	} {
-		if o.found {
-			notes = append(notes, o.note)
-		}
+func oddities(value []byte) []string {
+	notes := files.Oddities(value)
+	if !utf8.Valid(value) {
+		notes = append(notes, "is not UTF-8, so functions get bytes and no string")
 	}
 	return notes
 }
@@ -203,11 +192,13 @@ func (m *move) secrets(ctx context.Context) error {
 	for _, pair := range pairs {
 		values[string(pair[0])] = pair[1]
 	}
-	err = m.in(ctx, func(ctx context.Context) error { return m.replaceSecrets(ctx, values) })
-	if errors.Is(err, functions.ErrOutdated) {
-		if len(values) == 0 {
-			return nil
+	err = m.in(ctx, func(ctx context.Context) error {
+		if err := m.refuseOtherSecrets(ctx, values); err != nil || len(values) == 0 {
+			return err
 		}
+		return m.new.PutSecrets(ctx, m.owner, m.project.Project, values)
+	})
+	if errors.Is(err, functions.ErrOutdated) {
 		err = fmt.Errorf("the project has secrets, and this function host cannot keep them: %w", err)
 	}
 	if err != nil {
@@ -216,20 +207,20 @@ func (m *move) secrets(ctx context.Context) error {
 	return nil
 }
 
-// replaceSecrets also deletes the secrets that the new host has from an earlier stay of the project. The owner has deleted them since.
-func (m *move) replaceSecrets(ctx context.Context, values map[string][]byte) error {
-	there, err := m.new.Secrets(ctx, m.owner, m.project.Project)
-	var deleted []string
-	for _, secret := range there {
-		if _, kept := values[secret.Name]; !kept {
-			deleted = append(deleted, secret.Name)
+// refuseOtherSecrets keeps a deleted secret from coming back. An earlier move can have left it at the new host.
+func (m *move) refuseOtherSecrets(ctx context.Context, moving map[string][]byte) error {
+	list, err := m.new.Secrets(ctx, m.owner, m.project.Project)
+	if errors.Is(err, functions.ErrOutdated) {
+		return nil
+	}
+	var others []string
+	for _, secret := range list {
+		if _, moves := moving[secret.Name]; !moves {
+			others = append(others, secret.Name)
 		}
 	}
-	if len(deleted) > 0 {
-		err = m.new.DeleteSecrets(ctx, m.owner, m.project.Project, deleted...)
+	if len(others) > 0 {
+		return fmt.Errorf("this host has the secrets %s, which the old host lacks; remove them with 'claviger fn secret delete'", strings.Join(others, ", "))
 	}
-	if err != nil || len(values) == 0 {
-		return err
-	}
-	return m.new.PutSecrets(ctx, m.owner, m.project.Project, values)
+	return err
 }

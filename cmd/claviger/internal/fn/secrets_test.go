@@ -62,13 +62,16 @@ export async function both() { equal(env.A, 'hunter2'); equal(await call('all'),
 	f.fn(0, "move", "--from", from.URL)
 	expect(0, all, "call", "all")
 
-	f.fn(0, "secret", "delete", "ODD", "RAW")
+	// The first host still has the secret that the owner deletes now.
+	f.fn(0, "secret", "delete", "ODD")
 	file(projectFile, strings.Replace(clitest.Read(t, filepath.Join(f.dir, "pw", projectFile)), to.URL, from.URL, 1))
+	expect(1, `has the secrets ODD, which`, "move", "--from", to.URL)
+	f.fn(0, "secret", "delete", "ODD")
 	f.fn(0, "move", "--from", to.URL)
-	expect(0, `^"A:string:7"\n`, "call", "all") // the first host still had the deleted ones
+	f.stop(to)
+	expect(0, `^"A:string:7 RAW:object:65536"\n`, "call", "all")
 
 	file(projectFile, clitest.Read(t, filepath.Join(f.dir, "pw", projectFile))+"env: {A: pinned}\n")
 	expect(0, `A is hidden by env`, "secret", "put", "--env-file", dotenv)
 	f.stop(from)
-	f.stop(to)
 }
