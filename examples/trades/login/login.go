@@ -22,7 +22,8 @@ const (
 	// MaxAge is how long a login may be valid.
 	MaxAge = 24 * time.Hour
 
-	maxChain = 4
+	maxChain   = 4
+	maxRSABits = 8192 // as in crypto/tls
 )
 
 // Request is the body of a letter on the topic login.
@@ -39,8 +40,9 @@ type Session struct {
 }
 
 // statement is what the certificate's key signs. The label keeps the signature from meaning anything in another protocol.
-func statement(sender mail.SenderKey, until int64) []byte {
-	return fmt.Appendf(nil, "claviger/examples/trades/login/v1\nsender %x\nuntil %d\n", sender.Bytes(), until)
+// The statement names the chain, because one key can have certificates of several parties.
+func statement(chain [][]byte, sender mail.SenderKey, until int64) []byte {
+	return fmt.Appendf(nil, "claviger/examples/trades/login/v1\nchain %x\nsender %x\nuntil %d\n", chain, sender.Bytes(), until)
 }
 
 // algorithm returns the one signature algorithm for a kind of key.
@@ -62,7 +64,7 @@ func Sign(chain [][]byte, key crypto.Signer, sender mail.SenderKey, until time.T
 	if err != nil {
 		return Request{}, err
 	}
-	signature, err := crypto.SignMessage(key, rand.Reader, statement(sender, until.Unix()), options)
+	signature, err := crypto.SignMessage(key, rand.Reader, statement(chain, sender, until.Unix()), options)
 	if err != nil {
 		return Request{}, err
 	}
@@ -89,7 +91,7 @@ func (r Request) Verify(roots *x509.CertPool, sender mail.SenderKey, now time.Ti
 	if err != nil {
 		return Session{}, err
 	}
-	if leaf.CheckSignature(signed, statement(sender, r.Until), r.Signature) != nil {
+	if leaf.CheckSignature(signed, statement(r.Chain, sender, r.Until), r.Signature) != nil {
 		return Session{}, errors.New("the certificate's key has not signed this login for this sender")
 	}
 	session := Session{Party: leaf.Subject.Organization[0], Ends: time.Unix(r.Until, 0).UTC()}
@@ -111,13 +113,13 @@ func verifyChain(raw [][]byte, roots *x509.CertPool, now time.Time) ([]*x509.Cer
 	}
 	options := x509.VerifyOptions{Roots: roots, Intermediates: x509.NewCertPool(), CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
 	for _, der := range raw[1:] {
-		intermediate, err := x509.ParseCertificate(der)
+		intermediate, err := parse(der)
 		if err != nil {
 			return nil, err
 		}
 		options.Intermediates.AddCert(intermediate)
 	}
-	leaf, err := x509.ParseCertificate(raw[0])
+	leaf, err := parse(raw[0])
 	if err != nil {
 		return nil, err
 	}
@@ -126,4 +128,16 @@ func verifyChain(raw [][]byte, roots *x509.CertPool, now time.Time) ([]*x509.Cer
 		return nil, err
 	}
 	return chains[0], nil
+}
+
+// parse refuses huge keys. A stranger's chain is checked with its own keys first, and all other letters wait meanwhile.
+func parse(der []byte) (*x509.Certificate, error) {
+	certificate, err := x509.ParseCertificate(der)
+	if err != nil {
+		return nil, err
+	}
+	if key, ok := certificate.PublicKey.(*rsa.PublicKey); ok && key.N.BitLen() > maxRSABits {
+		return nil, fmt.Errorf("an RSA key has up to %d bits", maxRSABits)
+	}
+	return certificate, nil
 }
