@@ -257,7 +257,7 @@ func (e *Engine) boot(ctx context.Context, rewritten *meter.Result, translated b
 	if e.base, err = e.bootstrap(ctx, in); err != nil {
 		return fmt.Errorf("engine: start the JavaScript engine: %w", st.failure(err))
 	}
-	e.identity = e.base.fingerprint(rewritten.Wasm, e.scriptMode())
+	e.identity = e.base.fingerprint(rewritten.Wasm, preludeFiles, e.scriptMode())
 	return nil
 }
 

@@ -6,6 +6,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io/fs"
+	"maps"
 	"slices"
 	"unicode/utf8"
 
@@ -43,11 +45,16 @@ type imageHeader struct {
 var imageCodec = canonical.NewWithNull(maxMemory / runSize)
 
 // fingerprint identifies the engine that programs start from: its rewritten module and mode, and the memory and globals
-// that its C library and the prelude left behind.
-func (s *snapshot) fingerprint(wasm []byte, mode Mode) [32]byte {
+// that its C library and the prelude left behind. The prelude's parts are not in that memory, but an image has those that its bundle uses.
+func (s *snapshot) fingerprint(wasm []byte, prelude fs.FS, mode Mode) [32]byte {
 	h := sha256.New()
 	module := sha256.Sum256(wasm)
 	h.Write(module[:])
+	for _, name := range slices.Sorted(maps.Keys(partGlobals)) {
+		source, _ := fs.ReadFile(prelude, "prelude/parts/"+name+".js") // the files are embedded
+		part := sha256.Sum256(source)
+		h.Write(part[:])
+	}
 	e := &s.env
 	_ = binary.Write(h, binary.BigEndian, []uint64{uint64(mode), uint64(s.pages), uint64(s.maxPages), uint64(s.sp), uint64(s.stackLow),
 		uint64(e.runtime), uint64(e.context), e.dispatch, e.later, e.result, e.hold, e.describe, e.timers, e.collect})

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"slices"
 	"testing"
+	"testing/fstest"
 
 	"github.com/claviger/claviger/internal/atlength"
 )
@@ -122,4 +123,15 @@ func FuzzImage(f *testing.F) {
 			t.Error("two encodings")
 		}
 	})
+}
+
+// Otherwise a release that mends only a part would go on with the old part, from the images of its projects.
+func TestImagesAreBoundToTheParts(t *testing.T) {
+	t.Parallel()
+	with := func(source string) [32]byte {
+		return new(snapshot).fingerprint(nil, fstest.MapFS{"prelude/parts/worker.js": {Data: []byte(source)}}, Compiler)
+	}
+	if with("faulty") == with("mended") {
+		t.Error("a changed part leaves the identity as it is")
+	}
 }
