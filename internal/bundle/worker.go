@@ -14,6 +14,7 @@ import (
 type Worker struct {
 	Values     map[string]json.RawMessage // members of env
 	Namespaces []string                   // members of env that are KV namespaces
+	ForTests   bool                       // callers can run scheduled; such code is never deployed
 }
 
 // envModule makes env. It has the name under which workers import env, and runs before their code.
@@ -34,7 +35,11 @@ export const env = ClavigerWorker.bind(%s);
 `, arguments[1:len(arguments)-1])}
 	maps.Copy(modules, r.modules)
 	r.modules = modules
-	code := fmt.Sprintf("import %q;\nimport handler from %q;\nexport default await ClavigerWorker.exports(handler);\n", envModule, options.EntryPoints[0])
+	handler := "handler"
+	if w.ForTests {
+		handler += ", true"
+	}
+	code := fmt.Sprintf("import %q;\nimport handler from %q;\nexport default await ClavigerWorker.exports(%s);\n", envModule, options.EntryPoints[0], handler)
 	options.EntryPoints, options.Stdin = nil, &api.StdinOptions{Contents: code, ResolveDir: r.dir, Sourcefile: "claviger-worker.js"}
 	options.Conditions = []string{"worker", "module"}
 	return nil

@@ -129,7 +129,7 @@ func (f *fnFlags) code(s *cli.Streams, p *fnProject) (*fnCode, error) {
 }
 
 func (f *fnFlags) build(s *cli.Streams, p *fnProject, entry string) (*fnCode, error) {
-	worker, err := p.worker()
+	worker, err := p.worker(f.local)
 	if err != nil {
 		return nil, err
 	}

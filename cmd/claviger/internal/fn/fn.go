@@ -95,6 +95,7 @@ type fnFlags struct {
 	dir     string
 	host    string
 	envFile string // with the secrets of local runs
+	local   bool   // the code runs only in this process
 
 	registered bool // of calls: see functions.Target
 	keyed      bool // calls have a key

@@ -46,6 +46,7 @@ In Python, the tests are the functions test... of the files test_*.py and *_test
 		Example: `  claviger fn test --dir passwords
   claviger fn test --dir passwords list '"my long token"'`,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			f.local = true
 			if len(args) > 0 {
 				array, err := callArguments(s, args[1:], argsFile)
 				if err != nil {

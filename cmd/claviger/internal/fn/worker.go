@@ -53,14 +53,14 @@ func (v *fnEnvValue) UnmarshalYAML(n *yaml.Node) error {
 func (w *fnWorker) isWorker() bool { return w.Env != nil || w.Worker != nil && *w.Worker }
 
 // worker returns nil for a project of ordinary functions.
-func (w *fnWorker) worker() (*bundle.Worker, error) {
+func (w *fnWorker) worker(forTests bool) (*bundle.Worker, error) {
 	if !w.isWorker() {
 		return nil, nil
 	}
 	if w.Worker != nil && !*w.Worker {
 		return nil, cli.Usagef("%s: env is for workers, and this project has 'worker: false'; write the values into the code", projectFile)
 	}
-	out := &bundle.Worker{Values: map[string]json.RawMessage{}}
+	out := &bundle.Worker{Values: map[string]json.RawMessage{}, ForTests: forTests}
 	for _, name := range slices.Sorted(maps.Keys(w.Env)) {
 		switch v := w.Env[name]; {
 		case client.CheckSecret(name, nil) != nil:

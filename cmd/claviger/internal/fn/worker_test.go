@@ -16,6 +16,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/internal/simworld"
 )
@@ -54,6 +55,7 @@ func fetchFrom(t *testing.T, c *functions.Client, method, path string, body []by
 		t.Fatal(err)
 	}
 	req.Header.Set("X-Raw", "é\xff")
+	req.Header.Set("CF-Connecting-IP", "192.0.2.1")
 	r, err := c.Fetch(req)
 	if err != nil {
 		return r, "", err
@@ -74,6 +76,7 @@ func TestWorker(t *testing.T) {
 			{"/env", `["hello","hello","kv",8080,[true,"x"],"hunter2",true]`},
 			{"/url?a=b%20c", `http://localhost/url?a=b%20c`},
 			{"https://shop.example/url", `https://shop.example/url`},
+			{"/headers", `["x-raw"]`},
 			{"/stream", `012`},
 			{"/later", `now`},
 			{"/get", `["later",null]`},
@@ -115,17 +118,82 @@ func TestWorker(t *testing.T) {
 			t.Errorf("afterwards: %s, %v", got, err)
 		}
 	})
-	t.Run("only fetch and scheduled can be called", func(t *testing.T) {
-		for function, want := range map[string]string{"helper": "function_not_found", "named": "function_not_found", "fetch": "client.fetch()", "scheduled": "<nil>"} {
+	t.Run("callers can call only fetch", func(t *testing.T) {
+		for function, want := range map[string]string{"helper": "function_not_found", "named": "function_not_found", "fetch": "client.fetch()", "scheduled": "only a schedule"} {
 			if _, err := c.Call(t.Context(), function, []byte("[]")); !strings.Contains(fmt.Sprint(err), want) {
 				t.Errorf("%s: %v", function, err)
 			}
 		}
-		if _, got, err := fetchFrom(t, c, "GET", "/get", nil); err != nil || got != `["later","scheduled"]` {
+		if _, got, err := fetchFrom(t, c, "GET", "/get", nil); err != nil || got != `["later",null]` {
 			t.Errorf("after scheduled: %s, %v", got, err)
 		}
 	})
 }
+
+// A move takes no expiry dates along. Workers rely on them to end sessions.
+func TestWorkerMoves(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	f := newFunctionHosts(t)
+	f.fresh = true
+	from, to, dir := f.start("one", "fn"), f.start("two", "new"), filepath.Join(f.dir, "pw")
+	if code, _, errs := claviger(t, f.env, "fn", "init", dir, "--worker", "--host", from.URL); code != 0 {
+		t.Fatal(errs)
+	}
+	clitest.Write(t, filepath.Join(dir, "index.js"), `export default {
+	async fetch(request, { NOTES }) {
+		if (request.method === 'PUT') await Promise.all([NOTES.put('a', 'session', { expirationTtl: 3600, metadata: 1 }), NOTES.put('b', 'note')]);
+		if (request.url.endsWith('/later')) await new Promise((resolve) => setTimeout(resolve, 7200_000));
+		const { value, metadata } = await NOTES.getWithMetadata('a');
+		return Response.json([await NOTES.get('a'), value, metadata, await NOTES.get('b'), (await NOTES.list()).keys.map((k) => k.name)]);
+	},
+	scheduled() { console.log('tidied up'); },
+};`)
+	expect := func(code int, want string, args ...string) {
+		t.Helper()
+		if out, errs := f.fn(code, args...); !strings.Contains(out+errs, want) {
+			t.Errorf("%q prints %s%s", args, out, errs)
+		}
+	}
+	const all = `["session","session",1,"note",["a","b"]]`
+	expect(0, "tidied up", "test", "scheduled")
+	f.fn(0, "deploy")
+	expect(0, all, "fetch", "-X", "PUT", "/")
+	clitest.Write(t, filepath.Join(dir, projectFile), strings.Replace(clitest.Read(t, filepath.Join(dir, projectFile)), from.URL, to.URL, 1))
+	f.fn(0, "move", "--from", from.URL)
+	expect(0, all, "fetch", "/")
+	expect(0, `[null,null,null,"note",["b"]]`, "fetch", "/later")
+	expect(1, "only a schedule", "call", "scheduled")
+	f.stop(from)
+	f.stop(to)
+}
+
+func TestScheduleRunsWorker(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	built, err := buildProject(t, "worker: true", `export default { scheduled({ cron }) { console.log(cron); } }`)
+	if err != nil {
+		t.Fatal(err)
+	}
+	e, err := engine.New(t.Context(), engine.Config{Mode: engine.Compiler, Code: engine.KeptCode()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer e.Close(t.Context())
+	p, err := e.Load(t.Context(), engine.Bundle{Code: built.code})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if r, err := p.Call(t.Context(), "scheduled", []byte("[]"), weekly{}); err != nil || len(r.Logs) != 1 || r.Logs[0].Text != "30 4 * * 1" {
+		t.Errorf("%+v, %v", r, err)
+	}
+}
+
+// weekly is the host of a scheduled call that uses no data.
+type weekly struct{ engine.Host }
+
+func (weekly) Caller() engine.Caller { return engine.Caller{Schedule: "30 4 * * 1"} }
+func (weekly) Now() time.Time        { return time.Unix(1e9, 0) }
 
 func TestAnObjectWithFetchIsNoWorker(t *testing.T) {
 	atlength.Only(t)

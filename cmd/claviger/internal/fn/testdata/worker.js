@@ -8,6 +8,7 @@ const streamed = (pull) => new Response(new ReadableStream({ pull }));
 const routes = {
 	env: (_, env) => Response.json([early, env.GREETING, env.TEXT, env.N, env.LIST, env.TOKEN, env === imported]),
 	url: (request) => new Response(request.url),
+	headers: (request) => Response.json([...request.headers.keys()]),
 	echo: (request) => new Response(request.body, {
 		status: 418, statusText: 'Tea',
 		headers: [['set-cookie', 'a=1, b'], ['set-cookie', 'c=2'], ['x-raw', request.headers.get('x-raw')], ['content-encoding', 'gzip']],

@@ -28,23 +28,26 @@ const drained = async (stream) => {
 // each answers for one key, or with a Map for a list of keys.
 const each = (keys, f) => Array.isArray(keys) ? new Map(keys.map((key) => [key, f(keyOf(key))])) : f(keyOf(keys));
 
+// isLive is needed although kv forgets what has expired: 'claviger fn move' takes kv's own dates away.
+const isLive = (details) => !(details?.expiration * 1000 <= Date.now());
+
 class KVNamespace {
 	#values; #details;
 	constructor(name) {
 		this.#values = `${name}/v/`;
 		this.#details = `${name}/k/`;
 	}
-	#value(key, form) {
-		const raw = read(this.#values + key, 'bytes');
-		return raw === null ? null : form(raw);
+	#entry(key, form) {
+		const details = read(this.#details + key, 'json'), raw = details !== null && isLive(details) ? read(this.#values + key, 'bytes') : null;
+		return { value: raw && form(raw), metadata: raw && (details.metadata ?? null), cacheStatus: null };
 	}
 	async get(keys, options) {
 		const form = formOf(options);
-		return each(keys, (key) => this.#value(key, form));
+		return each(keys, (key) => this.#entry(key, form).value);
 	}
 	async getWithMetadata(keys, options) {
 		const form = formOf(options);
-		return each(keys, (key) => ({ value: this.#value(key, form), metadata: read(this.#details + key, 'json')?.metadata ?? null, cacheStatus: null }));
+		return each(keys, (key) => this.#entry(key, form));
 	}
 	async put(name, value, options) {
 		const key = keyOf(name), metadata = options?.metadata ?? undefined;
@@ -67,9 +70,9 @@ class KVNamespace {
 		known('list', options, 'prefix limit cursor');
 		const at = this.#details, cursor = options?.cursor ? at + decodeURIComponent(options.cursor) : undefined;
 		const page = await pageOf({ prefix: at + (options?.prefix ?? ''), limit: Math.min(options?.limit || 1000, 1000), cursor, values: 'json' });
-		const keys = page.keys.map(({ name, value }) => ({ name: name.slice(at.length), ...value }));
+		const keys = page.keys.map(({ name, value }) => ({ name: name.slice(at.length), ...value })).filter(isLive);
 		if (page.list_complete) return { keys, list_complete: true, cacheStatus: null };
-		return { keys, list_complete: false, cursor: encodeURIComponent(keys.at(-1).name), cacheStatus: null };
+		return { keys, list_complete: false, cursor: encodeURIComponent(page.cursor.slice(at.length)), cacheStatus: null };
 	}
 }
 tag({ KVNamespace });

@@ -27,7 +27,9 @@ const withContext = async (handle) => {
 
 const requestOf = (sent) => {
 	if (sent?.worker !== 1) throw new TypeError("this project is a worker: call it with client.fetch() or 'claviger fn fetch'");
-	return new Request(sent.url, { method: sent.method, headers: sent.headers ?? [], body: sent.body ? call(WORKER, sent.body) : null });
+	// Workers trust headers such as CF-Connecting-IP, because Cloudflare sets them. Here they would come from the caller.
+	const headers = (sent.headers ?? []).filter(([name]) => !/^cf-/i.test(name));
+	return new Request(sent.url, { method: sent.method, headers, body: sent.body ? call(WORKER, sent.body) : null });
 };
 
 // bodyOf reads a body to its end, or until no result can hold it.
@@ -73,8 +75,8 @@ const buildRouter = async (app) => {
 	app.router.match('GET', '/');
 };
 
-// exports gives all that callers can call.
-const exports = async (handler) => {
+// exports gives the functions of the project. forTests lets callers run scheduled.
+const exports = async (handler, forTests = false) => {
 	if (typeof handler?.fetch !== 'function' && typeof handler?.scheduled !== 'function') {
 		throw new TypeError('a worker exports an object with the method fetch: export default { fetch(request, env, ctx) { … } }');
 	}
@@ -82,6 +84,7 @@ const exports = async (handler) => {
 	const callable = {
 		fetch: (sent) => withContext(async (ctx) => resultOf(await handler.fetch(requestOf(sent), env, ctx), sent.method)),
 		scheduled: () => withContext(async (ctx) => {
+			if (caller.schedule === null && !forTests) throw new TypeError("only a schedule runs scheduled; try it with 'claviger fn test scheduled'");
 			await handler.scheduled({ cron: caller.schedule ?? '', scheduledTime: Date.now(), noRetry() {} }, env, ctx);
 		}),
 	};
