@@ -53,6 +53,9 @@ func (c *Client) Fetch(req *http.Request) (*Response, error) {
 	if json.Unmarshal(result.Value, &m) != nil || m.Worker != 1 || m.Status < 200 || m.Status > 599 {
 		return nil, fmt.Errorf("%w: the project has a function fetch, and is no worker; its owner writes 'worker: true' into project.yaml", ErrResult)
 	}
+	if !m.hasValidHead() {
+		return nil, fmt.Errorf("%w: the worker's status text or headers have characters that HTTP does not allow", ErrResult)
+	}
 	return &Response{m.response(req), result.Logs, result.LogsTruncated}, nil
 }
 
@@ -89,6 +92,14 @@ func workerArguments(req *http.Request, limit int64) (_ []byte, err error) {
 		m.Headers = append(m.Headers, [2]string{"Content-Length", strconv.Itoa(len(m.Body))})
 	}
 	return json.Marshal([]workerMessage{m})
+}
+
+// hasValidHead repeats a check of the class Response, which a worker can bypass. Callers write status and headers into lines.
+func (m *workerMessage) hasValidHead() bool {
+	invalid := func(text string) bool {
+		return strings.ContainsFunc(text, func(r rune) bool { return r == 0 || r == '\r' || r == '\n' || r > 0xff })
+	}
+	return !invalid(m.StatusText) && !slices.ContainsFunc(m.Headers, func(field [2]string) bool { return invalid(field[0]) || invalid(field[1]) })
 }
 
 func (m *workerMessage) response(req *http.Request) *http.Response {

@@ -105,10 +105,18 @@ func TestWorker(t *testing.T) {
 			t.Errorf("a large body: %v", err)
 		}
 	})
+	t.Run("no line breaks in the head", func(t *testing.T) {
+		for _, path := range []string{"/forged?statusText=a%0Ab", "/forged?value=a%C4%8Ab", "/forged?name=a%0Db"} {
+			if r, _, err := fetchFrom(t, c, "GET", path, nil); !errors.Is(err, functions.ErrResult) {
+				t.Errorf("%s: %+v, %v", path, r, err)
+			}
+		}
+	})
 	t.Run("a failure is no response, and stores nothing", func(t *testing.T) {
 		for path, want := range map[string]string{
 			"/throw": "changed my mind", "/text": "must return a Response", "/never": "promise_never_settles", "/stalled": "promise_never_settles",
 			"/spin": "deadline_exceeded", "/endless": "limits.result", "/large": "limits.result",
+			"/pending": "promise_never_settles",
 		} {
 			if r, _, err := fetchFrom(t, c, "DELETE", path, nil); r != nil || !errors.As(err, new(*functions.CallError)) || !strings.Contains(err.Error(), want) {
 				t.Errorf("%s: %v, %v", path, r, err)

@@ -13,6 +13,10 @@ const routes = {
 		status: 418, statusText: 'Tea',
 		headers: [['set-cookie', 'a=1, b'], ['set-cookie', 'c=2'], ['x-raw', request.headers.get('x-raw')], ['content-encoding', 'gzip']],
 	}),
+	forged(request) {
+		const { statusText = '', name = 'a', value = 'b' } = Object.fromEntries(new URL(request.url).searchParams);
+		return Object.defineProperties(new Response(), { statusText: { value: statusText }, headers: { value: new Map([[name, value]]) } });
+	},
 	stream() {
 		const piece = Uint8Array.of(47);
 		return streamed(async (controller) => {
@@ -48,6 +52,10 @@ const routes = {
 	throw() { throw new Error('changed my mind'); },
 	text: () => 'text',
 	never: () => new Promise(() => {}),
+	pending(_, env, ctx) {
+		ctx.waitUntil(new Promise(() => {}));
+		return new Response('now');
+	},
 	stalled: () => streamed(() => {}),
 	spin() { for (;;); },
 	endless: () => streamed((controller) => controller.enqueue(new Uint8Array(1 << 16))),
