@@ -81,9 +81,8 @@ func TestPythonProjectKeepsItsInterpreter(t *testing.T) {
 	restart()
 	count("22")
 
-	// Other code frees the room.
+	// 'claviger fn move' deploys JavaScript. After --back, the owner deploys the project again.
 	w.deploy("p", "export function f() {}", 3)
-	if _, err := w.client("p", code).Deploy(t.Context(), w.owner, "p", []byte(code), 4); !errors.Is(err, ErrQuota) {
-		t.Errorf("the interpreter outlasts its code: %v", err)
-	}
+	w.deploy("p", code, 4)
+	count("32")
 }

@@ -124,10 +124,15 @@ func HasCode(tx *persist.Tx) (bool, error) { return tx.Has([]byte(KeyCode)) }
 // Code returns the deployed code, or nil.
 func Code(tx *persist.Tx) ([]byte, error) { return getPieces(tx, codePiece) }
 
-// PutCode replaces the code.
+// PutCode replaces the code, and leaves the interpreter.
 func PutCode(tx *persist.Tx, code []byte) error {
-	if err := DeleteAll(tx, KeyCode); err != nil {
-		return err
+	for key := range tx.Keys([]byte(KeyCode)) {
+		if bytes.HasPrefix(key, []byte(prefixInterpreter)) {
+			continue
+		}
+		if err := tx.Delete(key); err != nil {
+			return err
+		}
 	}
 	return putPieces(tx, codePiece, code)
 }
