@@ -11,6 +11,7 @@ from pathlib import Path
 
 # These need a screen, processes or an installation.
 LEFT_OUT = {"_pyrepl", "curses", "ensurepip", "idlelib", "pydoc_data", "site-packages", "test", "tkinter", "turtle.py", "turtledemo", "venv"}
+NEEDED = {"_pyrepl/__init__.py", "_pyrepl/pager.py"}  # by pydoc
 # The other texts among sysconfig's variables describe the build machine.
 VARIABLES = {"ABIFLAGS", "EXT_SUFFIX", "LDVERSION", "MACHDEP", "MULTIARCH", "OPT", "PLATLIBDIR", "SOABI", "TZPATH", "VERSION", "exec_prefix", "prefix"}
 
@@ -24,8 +25,9 @@ def files(work: Path, module: Path, lib: Path) -> Iterator[tuple[str, bytes]]:
     yield "python.wasm", module.read_bytes()
     for folder in work / "python3.13/Lib", lib:
         for path in sorted(folder.rglob("*.py")):
-            if path.relative_to(folder).parts[0] not in LEFT_OUT:
-                yield compiled(path.relative_to(folder).as_posix(), path.read_bytes())
+            name = path.relative_to(folder).as_posix()
+            if name.split("/")[0] not in LEFT_OUT or name in NEEDED:
+                yield compiled(name, path.read_bytes())
     (config,) = work.glob("objects/build/*/_sysconfigdata_*.py")
     found = runpy.run_path(str(config))["build_time_vars"]
     variables = {k: v for k, v in found.items() if k in VARIABLES or k.startswith(("HAVE_", "Py_", "SIZEOF_", "WITH_"))}

@@ -135,6 +135,9 @@ class Point:
     x: int`, host, [][2]string{
 		{`pass`, `null`},
 		{`return [{1}, Point(2), datetime.date(2030, 1, 2), decimal.Decimal("1.10"), KeyError("k")]`, `[[1],{"x":2},"2030-01-02","1.10",{"name":"KeyError","message":"'k'"}]`},
+		{`return datetime.time(1, 2)`, `"01:02:00"`},
+		{`import pydoc; return pydoc.locate("math.tau")`, `6.283185307179586`},
+		{`raise ExceptionGroup("all", [KeyError("first")])`, `KeyError: 'first'`},
 		{`return b"x"`, `TypeError: a value of type bytes has no form in JSON`},
 		{`return float("nan")`, `ValueError: Out of range float`},
 		{`raise SystemExit(3)`, `SystemExit: 3`},
@@ -203,6 +206,11 @@ func TestPythonLogs(t *testing.T) {
 	if want := []LogLine{{"log", "a 1"}, {"info", "b 2"}, {"error", "c"}, {"log", "end"}}; err != nil || !slices.Equal(res.Logs, want) {
 		t.Errorf("logs: %v, %v", res.Logs, err)
 	}
+	p = loadPythonCode(t, "import logging\nlogging.basicConfig(level=logging.DEBUG, format='> %(message)s')\ndef f(): logging.debug('a')")
+	res, err = p.Call(t.Context(), "f", []byte("[]"), newHost())
+	if want := []LogLine{{"debug", "> a"}}; err != nil || !slices.Equal(res.Logs, want) {
+		t.Errorf("after basicConfig: %v, %v", res.Logs, err)
+	}
 }
 
 func TestPythonTracebacks(t *testing.T) {
@@ -212,14 +220,11 @@ func TestPythonTracebacks(t *testing.T) {
 	_, err := p.Call(t.Context(), "f", []byte("[]"), newHost())
 	const want = `Traceback (most recent call last):
   File "main.py", line 5, in f
-    helper.g()
   File "helper.py", line 2, in g
-    {}[1]
-KeyError: 1
+KeyError
 This led to:
 Traceback (most recent call last):
   File "main.py", line 7, in f
-    raise ValueError('no') from e
 `
 	if e, ok := errors.AsType[*ScriptError](err); !ok || e.Name != "ValueError" || e.Message != "no" || e.Stack != want {
 		t.Errorf("got %#v", err)
@@ -234,6 +239,24 @@ Traceback (most recent call last):
 		_, err := tryPython(t, usualLimits, map[string][]byte{"main.py": []byte(main)})
 		if e, ok := errors.AsType[*ScriptError](err); !ok || !strings.Contains(e.Error()+e.Stack, want) {
 			t.Errorf("loading %q: %#v, want %q", main, err, want)
+		}
+	}
+}
+
+func TestPythonErrorsShowNoSourceAndNoCaughtMessage(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	p := loadPythonCode(t, `
+import hmac
+def source(token=1): return hmac.compare_digest(token, "hunter2")
+def caught():
+    try: int("hunter" + str(2))
+    except ValueError: raise PermissionError("denied")
+`)
+	for _, function := range p.Exports() {
+		_, err := p.Call(t.Context(), function, []byte("[]"), newHost())
+		if e, ok := errors.AsType[*ScriptError](err); !ok || strings.Contains(e.Message+e.Stack, "hunter2") {
+			t.Errorf("%s: %#v", function, err)
 		}
 	}
 }

@@ -45,6 +45,7 @@ func Sources(dir string) (files, tests map[string][]byte, err error) {
 			return nil
 		case native.MatchString(name):
 			return fmt.Errorf("%s is a native extension, and functions run only pure Python: remove it, or use a package without one", name)
+		case d.Type() == fs.ModeSymlink && (name == "packages" || name == "assets"): // read refuses it
 		case !whole && path.Ext(name) != ".py":
 			return nil
 		}

@@ -52,4 +52,8 @@ func TestRefusals(t *testing.T) {
 	if os.Symlink("owner.key", filepath.Join(dir, "a.py")) == nil { // Windows needs a privilege for links
 		refused(dir, "a.py is a link")
 	}
+	dir = project(t, "", "data/a.csv")
+	if os.Symlink("data", filepath.Join(dir, "assets")) == nil {
+		refused(dir, "assets is a link")
+	}
 }

@@ -1,6 +1,7 @@
 package fn
 
 import (
+	"cmp"
 	"context"
 	"embed"
 	"errors"
@@ -11,6 +12,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
@@ -174,12 +176,26 @@ func pythonPlace(stack string) string {
 	return frames[len(frames)-1][1] + ":" + frames[len(frames)-1][2]
 }
 
-// printTraceback prints a stack of Python. Its lines are indented, so that none passes for a message of this program.
-func printTraceback(w io.Writer, stack string) {
-	if pythonPlace(stack) == "" {
+// printTraceback prints a stack of Python, and adds the lines of the source. All is indented, so that nothing passes for a message of this
+// program.
+func (c *pythonCode) printTraceback(w io.Writer, stack string) {
+	if c == nil || pythonPlace(stack) == "" {
 		return
 	}
 	for line := range strings.Lines(stack) {
 		fmt.Fprintf(w, "  %s\n", cli.Plain(strings.TrimSuffix(line, "\n")))
+		if at := pythonFrame.FindStringSubmatch(line); at != nil {
+			if source := c.sourceLine(at[1], at[2]); source != "" {
+				fmt.Fprintf(w, "      %.200s\n", cli.Plain(source))
+			}
+		}
 	}
+}
+
+func (c *pythonCode) sourceLine(file, number string) string {
+	lines := strings.Split(cmp.Or(string(c.Files[file]), string(c.tests[file])), "\n")
+	if n, _ := strconv.Atoi(number); n >= 1 && n <= len(lines) {
+		return strings.TrimSpace(lines[n-1])
+	}
+	return ""
 }

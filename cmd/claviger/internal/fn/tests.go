@@ -148,7 +148,7 @@ func fnTest(ctx context.Context, s *cli.Streams, f *fnFlags, logs bool) (err err
 				out.Failed++
 			}
 			if !s.JSON {
-				r.write(s, logs)
+				r.write(s, logs, source.python)
 			}
 		}
 	}
@@ -161,7 +161,7 @@ func fnTest(ctx context.Context, s *cli.Streams, f *fnFlags, logs bool) (err err
 	return nil
 }
 
-func (r *tested) write(s *cli.Streams, logs bool) {
+func (r *tested) write(s *cli.Streams, logs bool, py *pythonCode) {
 	verdict := "ok"
 	if !r.Passed {
 		verdict = "FAILED"
@@ -171,7 +171,7 @@ func (r *tested) write(s *cli.Streams, logs bool) {
 		printLogs(s.Out, r.Logs, false)
 	}
 	if !r.Passed {
-		printTraceback(s.Out, r.Stack)
+		py.printTraceback(s.Out, r.Stack)
 		fmt.Fprintf(s.Out, "%s\n", cli.Plain(r.Error))
 	}
 }

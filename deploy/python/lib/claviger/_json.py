@@ -24,6 +24,7 @@ def _plain(value: object) -> object:
 _CLASSES: "list[tuple[str, str, Callable[[Any], object]]]" = [
     ("claviger", "Response", lambda r: {"status": r.status, "headers": list(r.headers.items()), "body": r.text()}),
     ("datetime", "date", lambda d: d.isoformat()),
+    ("datetime", "time", lambda t: t.isoformat()),
     ("decimal", "Decimal", str),
     ("enum", "Enum", lambda e: e.value),
     ("uuid", "UUID", str),

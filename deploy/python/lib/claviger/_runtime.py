@@ -52,7 +52,16 @@ def _adapt_logging(run: Callable[[], None]) -> None:
             write = (_claviger.log_debug, _claviger.log_info, _claviger.log_warn, _claviger.log_error)
             write[min(max(record.levelno // 10 - 1, 0), 3)](_utf8(self.format(record)))
 
-    logging.root.addHandler(Handler())
+    default, configure = Handler(), logging.basicConfig
+
+    def basic_config(**options: Any) -> None:
+        logging.root.removeHandler(default)  # basicConfig does nothing while there is a handler
+        if options.keys().isdisjoint(("filename", "handlers", "stream")):
+            options["handlers"] = [Handler()]
+        configure(**options)
+
+    logging.basicConfig = basic_config
+    logging.root.addHandler(default)
     logging.root.setLevel(logging.INFO)
 
 
@@ -116,16 +125,8 @@ def _call() -> object:
     return result
 
 
-def _source(file: str, line: int) -> str:
-    try:
-        with open(file, encoding="utf-8", errors="replace") as f:
-            return "    " + f.read().split("\n")[line - 1].strip("\ufeff \t")[:200] + "\n"
-    except (OSError, IndexError):
-        return ""
-
-
 def _frames(e: BaseException) -> str:
-    """Formats a traceback from the project's first frame on. Module traceback would be imported again in each failing call."""
+    """Formats a traceback from the project's first frame on. It has no lines of the source, because any caller gets it."""
     places: list[tuple[str, int, str]] = []
     tb = e.__traceback__
     while tb is not None:
@@ -135,7 +136,7 @@ def _frames(e: BaseException) -> str:
         tb = tb.tb_next
     if isinstance(e, SyntaxError) and e.filename and e.lineno:
         places.append((e.filename, e.lineno, ""))
-    lines = [f'  File "{file.removeprefix(PROJECT)}", line {line}{where}\n' + (_source(file, line) if file.startswith(PROJECT) else "")
+    lines = [f'  File "{file.removeprefix(PROJECT)}", line {line}{where}\n'
              for file, line, where in (places if len(places) <= 16 else places[:4] + places[-12:])]
     if len(places) > 16:
         lines.insert(4, f"  [{len(places) - 16} more frames]\n")
@@ -143,12 +144,15 @@ def _frames(e: BaseException) -> str:
 
 
 def _throw(e: BaseException) -> None:
+    while isinstance(e, BaseExceptionGroup):  # the message of a group only counts its members
+        e = e.exceptions[0]
     stack, effect = _frames(e), e
     for _ in range(3):
         cause = effect.__cause__ or (None if effect.__suppress_context__ else effect.__context__)
         if cause is None:
             break
-        stack, effect = f"{_frames(cause)}{type(cause).__name__}: {str(cause)[:200]}\nThis led to:\n{stack}", cause
+        # The function has caught the cause, so its message is not meant for the caller. It often quotes data.
+        stack, effect = f"{_frames(cause)}{type(cause).__name__}\nThis led to:\n{stack}", cause
     _claviger.throw(_utf8(type(e).__name__), _utf8(str(e)[:4096]), _utf8(stack)[-_STACK_BYTES:].decode(errors="ignore").encode())
 
 
