@@ -1,18 +1,16 @@
 package engine
 
 import (
-	"bytes"
-	"compress/gzip"
 	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"runtime"
 	"slices"
 	"strings"
 	"sync"
+	"time"
 	"weak"
 
 	"github.com/claviger/claviger/enclave/functions/engine/meter"
@@ -28,6 +26,7 @@ type module struct {
 	meter.Module // without Wasm
 	runtime      wazero.Runtime
 	compiled     wazero.CompiledModule
+	hash         [32]byte
 	size         int  // bytes that it keeps, by estimate; 0 if the host pays for it
 	catches      bool // it imports last_error, and so handles refusals itself
 }
@@ -37,7 +36,14 @@ type moduleCache struct {
 	mu        sync.Mutex
 	compiled  map[[32]byte]weak.Pointer[module]
 	compiling chan struct{} // has one place
+	unloaded  []*module     // compiled, but the caller may have left before the load; the oldest is first
 }
+
+// A compiled module waits so long for a load, so that a caller's next attempt finds it. No budget pays for these, so they are few.
+const (
+	unloadedTime = 5 * time.Minute
+	maxUnloaded  = 2
+)
 
 func (c *moduleCache) find(hash [32]byte) (*module, chan struct{}) {
 	c.mu.Lock()
@@ -48,11 +54,23 @@ func (c *moduleCache) find(hash [32]byte) (*module, chan struct{}) {
 	return c.compiled[hash].Value(), c.compiling
 }
 
-func (c *moduleCache) add(hash [32]byte, m *module) {
+func (c *moduleCache) add(m *module) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	maps.DeleteFunc(c.compiled, func(_ [32]byte, p weak.Pointer[module]) bool { return p.Value() == nil })
+	hash := m.hash // the timer must not keep the module
 	c.compiled[hash] = weak.Make(m)
+	if m.size > 0 {
+		c.unloaded = append(slices.Delete(c.unloaded, 0, max(0, len(c.unloaded)+1-maxUnloaded)), m)
+		time.AfterFunc(unloadedTime, func() { c.release(hash) })
+	}
+}
+
+// release leaves a module to its programs.
+func (c *moduleCache) release(hash [32]byte) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.unloaded = slices.DeleteFunc(c.unloaded, func(m *module) bool { return m.hash == hash })
 }
 
 // Compile does ahead what takes longest when Load gets a WebAssembly module. The result is kept until release is called. For other
@@ -67,28 +85,32 @@ func (e *Engine) Compile(ctx context.Context, b Bundle) (release func(), err err
 	return func() { runtime.KeepAlive(m) }, nil
 }
 
-// compileModule returns the compiled form of a module, which may be in gzip. One module compiles at a time, on one goroutine, and the
-// meter bounds that work. A module of the host's own is not counted in Program.Size, and its machine code is kept in Config.Code.
+// compileModule returns the compiled form of a module, which may be in gzip. One module of tenants compiles at a time, and the meter
+// bounds that work. A module of the host's own does not wait for them, is not counted in Program.Size, and has its machine code kept in
+// Config.Code.
 func (e *Engine) compileModule(ctx context.Context, code []byte, hosts bool) (*module, error) {
 	hash := sha256.Sum256(code)
 	m, compiling := e.modules.find(hash)
 	if m != nil {
 		return m, nil
 	}
-	select {
-	case compiling <- struct{}{}:
-		defer func() { <-compiling }()
-	case <-e.life.Done():
-		return nil, ErrClosed
-	case <-ctx.Done():
-		return nil, fmt.Errorf("%w: other modules were compiling: %w", ErrDeadline, ctx.Err())
+	if !hosts {
+		select {
+		case compiling <- struct{}{}:
+			defer func() { <-compiling }()
+		case <-e.life.Done():
+			return nil, ErrClosed
+		case <-ctx.Done():
+			return nil, fmt.Errorf("%w: other modules were compiling: %w", ErrDeadline, ctx.Err())
+		}
 	}
 	if m, _ = e.modules.find(hash); m != nil {
 		return m, nil
 	}
 	m, err := e.newModule(context.WithoutCancel(ctx), code, hosts)
 	if err == nil {
-		e.modules.add(hash, m)
+		m.hash = hash
+		e.modules.add(m)
 	}
 	return m, err
 }
@@ -97,22 +119,10 @@ func badModule(name, format string, args ...any) error {
 	return &ScriptError{Name: name, Message: clip(fmt.Sprintf(format, args...), maxErrorMessage)}
 }
 
-func unpack(code []byte) ([]byte, error) {
-	if !bytes.HasPrefix(code, []byte(engineapi.GzipMagic)) {
-		return code, nil
-	}
-	r, err := gzip.NewReader(bytes.NewReader(code))
-	if err == nil {
-		code, err = io.ReadAll(io.LimitReader(r, engineapi.MaxModule+1))
-	}
-	if err != nil {
-		return nil, badModule("CompileError", "the module's gzip is damaged: %v", err)
-	}
-	return code, nil
-}
-
-// compiledPerByte is what a compiled module keeps for each byte of its metered form: machine code, and wazero's copy of the module.
-var compiledPerByte = map[Mode]int{Compiler: 4, Interpreter: 32}
+const (
+	maxCompiled    = 256 << 20 // bytes that a tenant's module may keep
+	moduleOverhead = 64 << 10  // bytes of its runtime
+)
 
 func (e *Engine) newModule(ctx context.Context, code []byte, hosts bool) (m *module, err error) {
 	defer func() {
@@ -120,24 +130,25 @@ func (e *Engine) newModule(ctx context.Context, code []byte, hosts bool) (m *mod
 			m, err = nil, badModule("CompileError", "the compiler failed on this module")
 		}
 	}()
-	if code, err = unpack(code); err != nil {
-		return nil, err
-	}
-	if len(code) > engineapi.MaxModule {
+	if code, err = engineapi.Unpack(code); errors.Is(err, engineapi.ErrLargeModule) {
 		return nil, overLimit(ErrTooLarge, ": a module has at most %s; strip its debug information", amount(engineapi.MaxModule))
+	} else if err != nil {
+		return nil, badModule("CompileError", "the module's gzip is damaged: %v", err)
 	}
 	metered, err := meter.RewriteForeign(code)
 	if err != nil {
 		return nil, badModule("CompileError", "the module is refused%s", strings.TrimPrefix(err.Error(), meter.ErrModule.Error()))
 	}
-	m = &module{Module: *metered, size: compiledPerByte[e.mode] * len(metered.Wasm)}
+	m = &module{Module: *metered, size: moduleOverhead + metered.Size.Interpreted}
 	m.Wasm = nil
 	rc := wazero.NewRuntimeConfigInterpreter()
 	if e.mode == Compiler {
-		rc = wazero.NewRuntimeConfigCompiler()
+		rc, m.size = wazero.NewRuntimeConfigCompiler(), moduleOverhead+metered.Size.Compiled
 	}
 	if hosts {
 		m.size = 0
+	} else if m.size > maxCompiled {
+		return nil, overLimit(ErrTooLarge, ": the module's code would take about %d MiB on this host, and the limit is %s; leave code out", m.size>>20, amount(maxCompiled))
 	}
 	var k *kept
 	if hosts && e.mode == Compiler && e.keptDir != "" {
@@ -228,9 +239,11 @@ func (m *module) link(ctx context.Context) error {
 
 // callable reports whether the module exports a function of this name as Extism has them: () → i32, or without a result.
 func (m *module) callable(name string) bool {
-	return slices.ContainsFunc(m.Exports, func(f meter.Function) bool {
-		return f.Name == name && len(f.Params) == 0 && (len(f.Results) == 0 || slices.Equal(f.Results, valueTypes("i")))
-	})
+	return slices.ContainsFunc(m.Exports, func(f meter.Function) bool { return f.Name == name && hasExtismType(f) })
+}
+
+func hasExtismType(f meter.Function) bool {
+	return len(f.Params) == 0 && (len(f.Results) == 0 || len(f.Results) == 1 && f.Results[0] == api.ValueTypeI32)
 }
 
 // instantiate makes an instance in which nothing has run.

@@ -21,6 +21,7 @@ type blocks struct {
 const (
 	blockCost = 64      // bytes that a block counts beside its contents
 	maxVars   = 1 << 20 // bytes of all variables, as in Extism
+	maxNames  = 1 << 20 // bytes of output while a module starts
 )
 
 // add takes over data, and returns its address.
@@ -131,6 +132,8 @@ var extismImports = map[string]hostFunction{
 		output := g.part(g.block(s[0]), 0, s[1])
 		if g.st.pause(); len(output) > g.st.limits.Response && g.st.host != nil {
 			g.st.halt(tooLarge("the result has", len(output), g.st.limits.Response, "result"))
+		} else if len(output) > maxNames && g.st.host == nil {
+			g.st.halt(overLimit(ErrTooLarge, ": the list of names has %d bytes, and the limit is %s", len(output), amount(maxNames)))
 		}
 		g.output = bytes.Clone(output)
 	}},

@@ -137,8 +137,9 @@ func (g *guest) fault(format string, args ...any) {
 	g.st.halt(badModule("RuntimeError", format, args...))
 }
 
+// memory returns what memory.size reports. The instance may have more from an earlier call.
 func (g *guest) memory() []byte {
-	view, _ := g.st.in.mem.Read(0, g.st.in.mem.Size())
+	view, _ := g.st.in.mem.Read(0, uint32(g.st.in.pages.Get())*pageSize)
 	return view
 }
 

@@ -59,7 +59,11 @@ func (e *Engine) loadWasm(ctx context.Context, b Bundle) (*Program, error) {
 	if err != nil {
 		return nil, err
 	}
-	return e.loadModule(ctx, m, limits, wasi.Config{Args: []string{"function"}})
+	p, err := e.loadModule(ctx, m, limits, wasi.Config{Args: []string{"function"}})
+	if err == nil || ctx.Err() == nil {
+		e.modules.release(m.hash)
+	}
+	return p, err
 }
 
 // loadModule starts a module with host calls off, and takes its snapshot.
@@ -132,7 +136,7 @@ func (g *guest) load() (*Program, error) {
 func (g *guest) exports() (names []string, err error) {
 	if m := g.module; !m.callable(exportLoad) {
 		for _, f := range m.Exports {
-			if !strings.HasPrefix(f.Name, "_") && m.callable(f.Name) {
+			if !strings.HasPrefix(f.Name, "_") && hasExtismType(f) {
 				names = append(names, f.Name)
 			}
 		}
@@ -152,7 +156,7 @@ func (g *guest) state() (moduleState, error) {
 		s.globals = append(s.globals, global.Get())
 	}
 	var err error
-	s.runs, err = copyNonZero(g.memory()[:s.pages*pageSize], g.st.limits.Snapshot)
+	s.runs, err = copyNonZero(g.memory(), g.st.limits.Snapshot)
 	return s, err
 }
 

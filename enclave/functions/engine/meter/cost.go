@@ -20,8 +20,9 @@ func (m *foreign) cost(b body) (nanoseconds, bytes float64) {
 	merges := edges * (float64(b.variables) + mutable) // each variable may need a value on each edge
 	reloads := float64(b.calls) * (mutable + 6)        // each call reloads the mutable globals, also those of the pass
 	setup := 25_000 + 50*float64(len(m.types)+m.globals+len(m.refs)+b.variables)
-	nanoseconds = setup + 4000*instructions + 20*edges*edges + (1500+50*loops)*merges + 300*reloads
-	return nanoseconds, 2000*instructions + 6000*edges + 400*merges + 300*reloads
+	values := float64(b.values)
+	nanoseconds = setup + 4000*instructions + 15_000*float64(b.indirect) + 600*values + 20*edges*edges + (1500+50*loops)*merges + 300*reloads
+	return nanoseconds, 2000*instructions + 500*values + 6000*edges + 400*merges + 300*reloads
 }
 
 func (m *foreign) checkCost() error {

@@ -90,7 +90,10 @@ type instruction struct {
 	index  uint32   // of a function; behind opPrefixFC the second opcode
 	labels []uint32 // of a branch
 	net    int      // results less parameters, of a call or a block
+	values int      // results and parameters, of a call
 }
+
+func (in *instruction) calls(t funcType) { in.net, in.values = t.net(), len(t.params)+len(t.results) }
 
 // instruction reads the next instruction into in. It refuses an index of a function, type or global that the module does not have,
 // because the pass puts its own there.
@@ -108,11 +111,11 @@ func (m *foreign) instruction(r *reader, in *instruction) {
 		}
 	case opCall, opRefFunc:
 		if in.index = r.index("function", len(m.functions)); r.err == nil {
-			in.net = m.types[m.functions[in.index]].net()
+			in.calls(m.types[m.functions[in.index]])
 		}
 	case opCallInd:
 		if t := r.index("type", len(m.types)); r.err == nil {
-			in.net = m.types[t].net()
+			in.calls(m.types[t])
 		}
 		r.u32()
 	case opGlobalGet, opGlobalSet:

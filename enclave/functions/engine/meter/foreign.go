@@ -21,6 +21,7 @@ type Module struct {
 	Globals   []string   // export names of the input's mutable globals, in their order
 	Start     bool       // the host has to call ExportStart first
 	MemoryMin uint32     // initial memory, in pages
+	Size      Size
 	// SingleUse says that the code changes tables, segments or references. Memory and Globals are then not all of an instance's state.
 	SingleUse bool
 }
@@ -39,6 +40,7 @@ func RewriteForeign(wasm []byte) (*Module, error) {
 		return nil, err
 	}
 	m.Wasm = m.rewrite()
+	m.Size = m.size()
 	out := m.Module // a copy, so that the outline can go
 	return &out, nil
 }

@@ -48,7 +48,7 @@ func (w *foreignRewriter) chargeBody() []byte {
 // by its size, which bounds its frame on the native stack.
 func (w *foreignRewriter) function(out []byte, b body, blockType []byte) []byte {
 	out = append(out, b.locals...)
-	if b.calls > 0 || b.instructions > callLength {
+	if b.calls > 0 || b.instructions > callLength || b.variables > callLength {
 		out = w.charge(out, price(min(b.instructions, longestPath)+b.variables/8))
 	}
 	if b.calls == 0 {

@@ -20,7 +20,8 @@ const (
 	maxTableSize = 1 << 16 // entries of one table, and of all element segments together
 	maxSegments  = 100_000 // the most that Go's linker writes
 	maxLocals    = 10_000  // of one function
-	maxTargets   = 65_520
+	maxAllLocals = 1 << 21 // three bytes declare thousands, and wazero allocates for each
+	maxTargets   = 65_520  // of one br_table, and nested blocks
 )
 
 const secDataCount, secTag = 12, 13
@@ -44,6 +45,8 @@ type foreign struct {
 	refs      []uint32          // functions that code names in ref.func
 	refGlobal map[uint32]uint32 // their places in refs
 	bodies    []body
+	locals    uint64 // of all functions
+	entries   int    // data segments, element segments and elements
 }
 
 // shift returns the index of a function in the output, which has two more imports.
@@ -284,8 +287,10 @@ func (m *foreign) parseElements(r *reader) {
 		}
 	}
 	m.out[secElement] = out
+	m.entries += int(n) + int(total)
 }
 
+// parseData refuses a segment outside memory. wazero would notice it only in an instance, and never free that one's memory.
 func (m *foreign) parseData(r *reader) {
 	const passive, explicit = 1, 2
 	var offset []byte
@@ -297,9 +302,24 @@ func (m *foreign) parseData(r *reader) {
 		if form != passive {
 			offset = m.constant(offset[:0], r)
 		}
-		r.take(int(r.u32()))
+		size := len(r.take(int(r.u32())))
+		if r.err == nil && form != passive && uint64(address(offset))+uint64(size) > uint64(m.MemoryMin)<<16 {
+			r.fail("a data segment outside the initial memory")
+		}
+		m.entries++
 	}
 	m.out[secData], m.out[secDataCount] = m.raw[secData], m.raw[secDataCount]
+}
+
+// address returns the value of an i32.const with its end. Validation refuses other offsets.
+func address(constant []byte) uint32 {
+	digits := constant[1 : len(constant)-1]
+	var v int32
+	for i, digit := range digits {
+		v |= int32(digit&0x7f) << (7 * i)
+	}
+	unused := max(0, 32-7*len(digits))
+	return uint32(v << unused >> unused) // with its sign
 }
 
 // body is a function's code, with the measures that decide how long it compiles.
@@ -308,6 +328,8 @@ type body struct {
 	variables               int // parameters, locals, and the most operands at one time
 	instructions, calls     int
 	blocks, loops, branches int
+	indirect, values        int // calls through tables; parameters and results of all calls
+	size                    Size
 }
 
 func (m *foreign) parseCode(r *reader) {
@@ -333,12 +355,16 @@ func (m *foreign) parseBody(r *reader, params int) (b body) {
 		r.valueType()
 	}
 	r.atMost(variables, "locals in one function", maxLocals)
+	m.locals += variables
+	r.atMost(m.locals, "locals", maxAllLocals)
+	b.size = Size{Compiled: 512 + 8*int(variables), Interpreted: operationBytes * (32 + int(variables))}
 	b.locals, b.code, b.variables = r.b[start:r.pos], r.b[r.pos:], int(variables)
 	var in instruction
 	var operands operandStack
 	for depth := 1; depth > 0 && r.err == nil; b.instructions++ {
 		m.instruction(r, &in)
 		operands.follow(&in)
+		b.size.add(sizeOf(&in))
 		b.branches += len(in.labels)
 		for _, label := range in.labels {
 			if uint64(label) >= uint64(depth) {
@@ -352,10 +378,15 @@ func (m *foreign) parseBody(r *reader, params int) (b body) {
 		case opBlock, opIf:
 			depth++
 			b.blocks++
+			r.atMost(uint64(depth), "nested blocks", maxTargets)
 		case opEnd:
 			depth--
-		case opCall, opCallInd:
+		case opCallInd:
+			b.indirect++
+			fallthrough
+		case opCall:
 			b.calls++
+			b.values += in.values
 		case opRefFunc:
 			if _, known := m.refGlobal[in.index]; !known {
 				m.refGlobal[in.index], m.refs = uint32(len(m.refs)), append(m.refs, in.index)

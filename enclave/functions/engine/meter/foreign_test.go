@@ -134,6 +134,10 @@ var refused = map[string]w.Module{
 	"function 9 does not exist": {Tables: []string{"\x70\x00\x01"}, Elements: []string{"\x00\x41\x00\x0b\x01\x09"}},
 	"entries in a table":        {Tables: []string{"\x70\x00" + w.U(1<<27)}},
 	"locals in one function":    {Functions: []w.Function{{Locals: 1 << 31}}},
+	"locals, and the limit":     {Functions: slices.Repeat([]w.Function{{Locals: 9000}}, 300)},
+	"nested blocks":             withCode(strings.Repeat("\x02\x40", 70_000)),
+	"outside the initial":       {Data: []string{"\x00\x41\x7f\x0b\x01x"}},
+	"a data segment outside":    {Data: []string{"\x00\x41\xff\xff\x03\x0b\x02xy"}},
 	"truncated":                 {Data: []string{"\x01" + w.U(1<<31)}},
 }
 
@@ -196,6 +200,8 @@ func slowShapes(n int) map[string]w.Module {
 		"branches":      one(locals, 0, "\x02\x40"+times("\x20\x00\x0d\x00", n)+set+"\x0b"+use),
 		"br_table":      one(locals, 0, "\x02\x40\x02\x40\x20\x00\x0d\x00"+set+"\x20\x00\x0e"+w.U(n)+times("\x00", n+1)+"\x0b\x0b"+use),
 		"calls":         one(0, 100, times("\x20\x00\x10\x00", n)),
+		"tables":        {Functions: []w.Function{{Params: w.I32, Code: times("\x20\x00\x20\x00\x11\x00\x00", n)}}, Tables: []string{"\x70\x00\x01"}},
+		"wide calls":    {Functions: []w.Function{{Params: times(w.I32, 16), Results: times(w.I32, 16), Code: times("\x20\x00", 16) + times("\x10\x00", n)}}},
 		"live values":   one(0, 1, times("\x20\x00\x28\x02\x00", 4*n)+times("\x6a", 4*n-1)+"\x24\x00"),
 		"conversions":   one(0, 1, "\x20\x00"+times("\xb8\xab", 4*n)+"\x24\x00"),
 	}

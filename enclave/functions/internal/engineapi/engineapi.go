@@ -3,7 +3,9 @@ package engineapi
 
 import (
 	"bytes"
+	"compress/gzip"
 	"errors"
+	"io"
 	"regexp"
 	"strconv"
 )
@@ -28,6 +30,26 @@ const MaxModule = 16 << 20
 // IsModule reports whether a bundle is a WebAssembly module, plain or in gzip.
 func IsModule(code []byte) bool {
 	return bytes.HasPrefix(code, []byte(WasmMagic)) || bytes.HasPrefix(code, []byte(GzipMagic))
+}
+
+// ErrLargeModule reports a module of more than MaxModule bytes.
+var ErrLargeModule = errors.New("engine: the module is too large")
+
+// Unpack returns the module in a bundle for which IsModule holds. The engine runs the result, and the code hash covers it.
+func Unpack(code []byte) ([]byte, error) {
+	if bytes.HasPrefix(code, []byte(GzipMagic)) {
+		r, err := gzip.NewReader(bytes.NewReader(code))
+		if err == nil {
+			code, err = io.ReadAll(io.LimitReader(r, MaxModule+1))
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	if len(code) > MaxModule {
+		return nil, ErrLargeModule
+	}
+	return code, nil
 }
 
 // LogLine is one line that the script wrote.

@@ -1,0 +1,159 @@
+package engine
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/enclave/functions/engine/meter"
+	"github.com/claviger/claviger/enclave/functions/internal/wasi"
+	w "github.com/claviger/claviger/enclave/functions/internal/wasmtest"
+	"github.com/claviger/claviger/internal/atlength"
+	"github.com/tetratelabs/wazero"
+)
+
+// An instance that is used again keeps the pages that it has grown. An error number must not tell the next call so.
+func TestHostFunctionsDoNotShowGrownMemory(t *testing.T) {
+	t.Parallel()
+	const errFault = "\x41\x15"
+	m := exportsF("\x41\x00\x41\x80\x80\x04\x10\x00"+errFault+"\x47"+"\x41\x01\x40\x00\x1a", // clock_res_get(0, 65536) != errFault; grow
+		w.Function{Module: wasi.Module, Name: "clock_res_get", Params: w.I32 + w.I32, Results: w.I32})
+	m.Functions[0].Results = w.I32
+	p := load(t, string(m.Bytes()))
+	for range 3 {
+		call(t, p, "f", "[]", newHost())
+	}
+}
+
+// The interpreter writes every local at each entry, so a short function with many of them is no cheap one.
+func TestLocalsOfShortFunctionsAreCharged(t *testing.T) {
+	t.Parallel()
+	const calls, locals = 1000, 9000
+	m := w.Module{Functions: []w.Function{{Name: "f", Code: strings.Repeat("\x10\x01", calls)}, {Locals: locals}}}
+	res, err := load(t, string(m.Bytes())).Call(t.Context(), "f", []byte("[]"), newHost())
+	if err != nil || res.Usage.Fuel <= fuelSlice {
+		t.Errorf("%d calls cost %d: %v", calls, res.Usage.Fuel, err)
+	}
+}
+
+func TestNamesOfAnInterpreterAreBounded(t *testing.T) {
+	t.Parallel()
+	const size = "\x42\x80\x80\x80\x01" // 2 MiB
+	m := exportsF(size+"\x10\x00"+size+"\x10\x01", extismImport("alloc", w.I64, w.I64), extismImport("output_set", w.I64+w.I64, ""))
+	m.Functions = []w.Function{{Name: exportLoad, Code: m.Functions[0].Code}, {Name: exportCall}}
+	if _, err := engineFor(t).Load(t.Context(), Bundle{Code: m.Bytes()}); err == nil || !strings.Contains(err.Error(), "the list of names has") {
+		t.Error(err)
+	}
+}
+
+// Other modules would take the place of this one, so the test does not run beside others.
+func TestCompilationOutlastsItsCaller(t *testing.T) {
+	e, b := engineFor(t), Bundle{Code: exportsF("\x01\x01\x01").Bytes()}
+	if _, err := e.Compile(t.Context(), b); err != nil {
+		t.Fatal(err)
+	}
+	runtime.GC()
+	if m, _ := e.modules.find(sha256.Sum256(b.Code)); m == nil {
+		t.Error("the next caller has to compile again")
+	}
+	must(e.Load(t.Context(), b))
+	if slices.ContainsFunc(e.modules.unloaded, func(m *module) bool { return m.hash == sha256.Sum256(b.Code) }) {
+		t.Error("the module outlasts its program")
+	}
+}
+
+// The test holds the compiler, so it does not run beside others.
+func TestHostsModuleDoesNotWaitForTenants(t *testing.T) {
+	e := engineFor(t)
+	_, compiling := e.modules.find([32]byte{})
+	compiling <- struct{}{}
+	defer func() { <-compiling }()
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if _, err := e.compileModule(ctx, exportsF("\x01\x01\x01\x01").Bytes(), true); err != nil {
+		t.Error(err)
+	}
+}
+
+// repeated has so many functions that each repeat a piece of code. Function 0 takes and returns 16 values.
+func repeated(functions int, before, piece string, times int, after string) w.Module {
+	wide := strings.Repeat(w.I32, 16)
+	m := exportsF("")
+	m.Functions = append([]w.Function{{Params: wide, Results: wide, Code: "\x00"}, {Name: "f"}},
+		slices.Repeat([]w.Function{{Params: w.I32, Code: before + strings.Repeat(piece, times) + after}}, functions)...)
+	return m
+}
+
+// bulkyShapes compile to the most for each byte.
+func bulkyShapes(functions int) map[string]w.Module {
+	fill, drop := strings.Repeat("\x20\x00", 16), strings.Repeat("\x1a", 16)
+	return map[string]w.Module{
+		"locals":         {Functions: append(slices.Repeat([]w.Function{{Locals: 9000}}, functions), w.Function{Name: "f"})},
+		"wide calls":     repeated(functions, fill, "\x10\x00", 1000, drop),
+		"calls":          repeated(functions, "", "\x10\x01", 1000, ""),
+		"indirect calls": repeated(functions, "", "\x20\x00\x11\x01\x00", 1000, ""),
+		"conversions":    repeated(functions, "\x20\x00\xad", "\xba\xb1", 1000, "\xa7\x24\x00"),
+		"divisions":      repeated(functions, "\x20\x00", "\x20\x00\x6d", 1000, "\x24\x00"),
+		"loads":          repeated(functions, "\x20\x00", "\x28\x02\x00", 1000, "\x24\x00"),
+		"bits":           repeated(functions, "\x20\x00", "\x67", 2000, "\x24\x00"),
+		"tables":         repeated(functions, "", fill[:6]+"\xfc\x0e\x00\x00", 200, ""),
+		"wide returns":   {Functions: append(slices.Repeat([]w.Function{{Params: w.I32, Results: strings.Repeat(w.I32, 16), Code: fill + strings.Repeat("\x20\x00\x0d\x00", 300)}}, functions), w.Function{Name: "f"})},
+		"segments":       {Functions: []w.Function{{Name: "f"}}, Data: slices.Repeat([]string{"\x01\x00"}, 2000*functions)},
+	}
+}
+
+// wazero's cache shows how much machine code there is.
+func TestSizeOfModulesIsNotTooLow(t *testing.T) {
+	atlength.Only(t) // alone, because it measures the heap
+	heap := func() int {
+		var stats runtime.MemStats
+		runtime.GC()
+		runtime.ReadMemStats(&stats)
+		return int(stats.HeapAlloc)
+	}
+	for name, shape := range bulkyShapes(10) {
+		m, dir := must(meter.RewriteForeign(shape.Bytes())), t.TempDir()
+		cache := must(wazero.NewCompilationCacheWithDir(dir))
+		check := func(rc wazero.RuntimeConfig, estimate int) {
+			before := heap()
+			r := wazero.NewRuntimeWithConfig(t.Context(), rc.WithDebugInfoEnabled(false))
+			defer r.Close(t.Context())
+			compiled := must(r.CompileModule(t.Context(), m.Wasm))
+			size := heap() - before
+			runtime.KeepAlive(compiled)
+			for _, file := range must(filepath.Glob(filepath.Join(dir, "*", "*"))) {
+				size += int(must(os.Stat(file)).Size())
+			}
+			if size > (moduleOverhead+estimate)*3/2 {
+				t.Errorf("%s: %d bytes, and %d by estimate", name, size, estimate)
+			}
+		}
+		check(wazero.NewRuntimeConfigInterpreter(), m.Size.Interpreted)
+		if runtime.GOARCH == "amd64" {
+			check(wazero.NewRuntimeConfigCompiler().WithCompilationCache(cache), m.Size.Compiled)
+		}
+		_ = cache.Close(t.Context())
+	}
+}
+
+func TestBulkyModulesAreRefused(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	m := repeated(100, "\x20\x00\xad", "\xba\xb1", 25_000, "\xa7\x24\x00")
+	if _, err := engineFor(t).Load(t.Context(), Bundle{Code: gzipped(m.Bytes())}); !errors.Is(err, ErrTooLarge) {
+		t.Error(err)
+	}
+}
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
