@@ -3,12 +3,17 @@ package functions
 import (
 	"bytes"
 	"compress/gzip"
+	"context"
 	"crypto/rand"
 	"errors"
+	"net/http"
+	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/wasmtest"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/atlength"
@@ -35,11 +40,7 @@ func counterModule() string {
 		Functions: []wasmtest.Function{{Name: "count", Code: count}, {Name: "fail", Code: count + "\x00"}},
 		Data:      []string{"\x00\x41\x00\x0b\x02n0", "\x01" + wasmtest.Sized(string(filler))},
 	}
-	var packed bytes.Buffer
-	w := gzip.NewWriter(&packed)
-	_, _ = w.Write(m.Bytes())
-	_ = w.Close()
-	return packed.String()
+	return string(packed(m.Bytes(), gzip.DefaultCompression))
 }
 
 func TestLargeModuleOutlastsRestartMoveAndBackup(t *testing.T) {
@@ -91,6 +92,93 @@ func TestModulesAreSignedWithASetting(t *testing.T) {
 	for code, want := range map[string]string{"\x00asm": `{"webassembly":true}`, "export {}": ""} {
 		if d := must(SignDeployment(w.owner, "p", testRuntime, []byte(code), 1)); string(d.Settings) != want {
 			t.Errorf("%q has the settings %s", code, d.Settings)
+		}
+	}
+}
+
+func packed(code []byte, level int) []byte {
+	var out bytes.Buffer
+	w := must(gzip.NewWriterLevel(&out, level))
+	_, _ = w.Write(code)
+	_ = w.Close()
+	return out.Bytes()
+}
+
+func TestCodeHashIsThatOfTheModule(t *testing.T) {
+	t.Parallel()
+	module, script := wasmtest.Module{Functions: []wasmtest.Function{{Name: "f"}}}.Bytes(), []byte("export const f = () => 1")
+	fast, best := packed(module, gzip.NoCompression), packed(module, gzip.BestCompression)
+	w := newLocalWorld(t, func(c *Config) { c.Runner = must(runnerWith(time.Minute)) })
+	w.deploy("p", string(fast), 1)
+	for _, code := range [][]byte{module, best} {
+		call(t, w.client("p", string(code)), "f")
+	}
+	long := append(bytes.Clone(module), make([]byte, 16<<20)...)
+	for name, pair := range map[string][2][]byte{
+		"a script":       {script, packed(script, 1)},
+		"gzip in gzip":   {best, packed(best, 1)},
+		"no checksum":    {module, best[:len(best)-8]},
+		"a second part":  {module, append(bytes.Clone(best), packed([]byte{0}, 1)...)},
+		"beyond the end": {long[:16<<20], packed(long, 1)},
+	} {
+		if HashCode(pair[0]) == HashCode(pair[1]) {
+			t.Errorf("%s has the hash of other code", name)
+		}
+	}
+}
+
+// The first host has the project, so the second one relays.
+func TestLargeModuleIsRelayed(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	var largest atomic.Int64
+	s := newSite(t, 2, func(c *Config) {
+		network := c.Peers
+		c.Runner, c.Peers = must(runnerWith(time.Minute)), transport(func(r *http.Request) (*http.Response, error) {
+			if r.ContentLength > MaxCode {
+				largest.Store(r.ContentLength)
+			}
+			return network.RoundTrip(r)
+		})
+	})
+	code := counterModule()
+	for i, h := range []*world{s.hosts[0], s.hosts[1], s.hosts[0]} {
+		h.deploy("p", code, uint64(i+1))
+		if got, want := call(t, s.hosts[1].client("p", code), "count"), strconv.Itoa(i+1); got != want {
+			t.Fatalf("count is %s, want %s", got, want)
+		}
+	}
+	if largest.Load() == 0 {
+		t.Error("no deployment was relayed")
+	}
+}
+
+// largeRunner has programs as large as compiled modules can be.
+type largeRunner struct {
+	Runner
+	size int64
+}
+
+type largeProgram struct {
+	Program
+	size int64
+}
+
+func (p largeProgram) Size() int64 { return p.size }
+
+func (r largeRunner) Load(ctx context.Context, code []byte) (Program, error) {
+	p, err := r.Runner.Load(ctx, code)
+	return largeProgram{p, r.size}, err
+}
+
+func TestCompiledCodeCountsInTheBudget(t *testing.T) {
+	t.Parallel()
+	for size, fits := range map[int64]bool{100 << 20: true, 200 << 20: false} {
+		budget := engine.NewBudget(160 << 20)
+		w := newLocalWorld(t, func(c *Config) { c.Runner, c.Budget = largeRunner{c.Runner, size}, budget })
+		_, err := w.client("p", "v1").Deploy(t.Context(), w.owner, "p", []byte("v1"), 1)
+		if fits && (err != nil || budget.Used() < size) || !fits && (err == nil || !strings.Contains(err.Error(), "memory_mib") || budget.Used() > 1<<20) {
+			t.Errorf("%d bytes: %v, and %d are counted", size, err, budget.Used())
 		}
 	}
 }

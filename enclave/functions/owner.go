@@ -51,11 +51,14 @@ func (h *Host) deploy(ctx context.Context, id wire.ProjectID, sealed []byte) ([]
 // admit checks the signature, the owner and the quotas, before any of the code is evaluated.
 func (h *Host) admit(ctx context.Context, id wire.ProjectID, m *wire.DeployMessage) *wire.CallError {
 	d := &m.Deployment
-	if refused := wire.VerifyDeployment(d, id, h.cfg.Runtime, m.Code); refused != nil {
+	if refused := wire.VerifyOwner(d, id, h.cfg.Runtime, m.Code); refused != nil {
 		return refused
 	}
 	if !h.cfg.OpenToAnyOwner && !slices.ContainsFunc(h.cfg.Owners, func(k ed25519.PublicKey) bool { return k.Equal(d.Owner) }) {
 		return wire.Refuse(wire.CodeOwnerNotAllowed, "this function host takes deployments of listed owners only; ask who runs it to list %x", []byte(d.Owner))
+	}
+	if refused := wire.VerifyCode(d, m.Code); refused != nil {
+		return refused
 	}
 	settings, _ := wire.ParseSettings(d.Settings) // verified
 	if refused := wire.AllowedBy(settings.Limits, h.pool.Largest); refused != nil {

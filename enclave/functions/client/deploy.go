@@ -3,8 +3,10 @@ package client
 import (
 	"context"
 	"crypto"
+	"errors"
 	"fmt"
 
+	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/mail"
 )
@@ -57,5 +59,10 @@ func (c *Client) deploy(ctx context.Context, owner crypto.Signer, project string
 	if err != nil {
 		return Deployed{}, err
 	}
-	return deployedOf(answer)
+	deployed, err := deployedOf(answer)
+	// Hosts without modules hash the gzip itself, before they read the settings.
+	if refused, ok := errors.AsType[*CallError](err); ok && refused.Code == wire.CodeHashMismatch && engineapi.IsModule(code) {
+		err = wire.Refuse(wire.CodeOutdated, "the function host does not know WebAssembly modules; ask who runs it to update it")
+	}
+	return deployed, err
 }

@@ -296,8 +296,14 @@ func (pl *Pool) Load(ctx context.Context, load func() (Program, error)) (program
 		pl.Budget.Release(most)
 		return nil, nil, err
 	}
-	size := min(program.Size(), most)
-	pl.Budget.Release(most - size)
+	size := program.Size()
+	if size <= most {
+		pl.Budget.Release(most - size)
+	} else if err := pl.reserveCode(ctx, size, most); err != nil {
+		program.Close(context.Background())
+		pl.Budget.Release(most)
+		return nil, nil, err
+	}
 	return program, func() {
 		program.Close(context.Background())
 		pl.Budget.Release(size)

@@ -2,6 +2,7 @@ package project
 
 import (
 	"context"
+	"fmt"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
@@ -9,7 +10,7 @@ import (
 
 // Runner runs programs.
 type Runner interface {
-	// Largest is the most bytes that a loaded program keeps.
+	// Largest is the most bytes that a loaded program keeps, beside the compiled code of a module.
 	Largest() int64
 	// Concurrency is how many calls run at once. Others wait.
 	Concurrency() int
@@ -90,6 +91,25 @@ func (pl *Pool) evaluate(ctx context.Context, b engine.Bundle) (Program, func(),
 		}
 		return pl.Evaluate(ctx, b.Code)
 	})
+}
+
+// reserveCode takes the rest of a program's size. Compiled code can make a program larger than Runner.Largest.
+func (pl *Pool) reserveCode(ctx context.Context, size, reserved int64) error {
+	if size > pl.Budget.Limit() {
+		return programTooLarge{size, pl.Budget.Limit()}
+	}
+	return pl.Reserve(ctx, size-reserved)
+}
+
+// programTooLarge is an overLimit.
+type programTooLarge struct{ size, limit int64 }
+
+func (programTooLarge) OverLimit()    {}
+func (programTooLarge) Unwrap() error { return engine.ErrTooLarge }
+
+func (e programTooLarge) Error() string {
+	return fmt.Sprintf("the program takes about %d MiB, and this function host has %d MiB for all projects; ask who runs it to raise limits.memory_mib",
+		e.size>>20, e.limit>>20)
 }
 
 // logsOf converts the engine's lines.

@@ -108,6 +108,14 @@ func CheckSuccessor(d *Deployment, before *Deployment) *CallError {
 // VerifyDeployment checks a deployment that came for a project of this runtime, with its
 // code. Every check has its own refusal; all of them precede any use of the code.
 func VerifyDeployment(d *Deployment, project ProjectID, runtime string, code []byte) *CallError {
+	if refused := VerifyOwner(d, project, runtime, code); refused != nil {
+		return refused
+	}
+	return VerifyCode(d, code)
+}
+
+// VerifyOwner is the first half of VerifyDeployment. It takes little time.
+func VerifyOwner(d *Deployment, project ProjectID, runtime string, code []byte) *CallError {
 	if err := d.checkSizes(code, largestLimits); err != nil {
 		return Refuse(CodeBadBundle, "%v", err)
 	}
@@ -123,6 +131,11 @@ func VerifyDeployment(d *Deployment, project ProjectID, runtime string, code []b
 	if !ed25519.Verify(d.Owner, SignedBytes(d, id), d.Signature) {
 		return Refuse(CodeBadSignature, "the signature does not verify with the owner's key")
 	}
+	return nil
+}
+
+// VerifyCode is the second half of VerifyDeployment. It may unpack a module.
+func VerifyCode(d *Deployment, code []byte) *CallError {
 	if HashCode(code) != d.CodeHash {
 		return Refuse(CodeHashMismatch, "the code is not the one that was signed")
 	}

@@ -1,12 +1,14 @@
 package wire
 
 import (
+	"bytes"
 	"crypto/ed25519"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
 
+	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
 	"github.com/claviger/claviger/internal/framing"
 )
 
@@ -47,8 +49,14 @@ func ProjectIDOf(owner ed25519.PublicKey, name string) (ProjectID, error) {
 }
 
 // HashCode returns the identity of a bundle: SHA-256 over the framed label and
-// the code.
+// the code. A WebAssembly module in gzip has the hash of the module, because compressors differ.
 func HashCode(code []byte) CodeHash {
+	// Other content must not get the hash of its plain form: a script in gzip does not run as that script.
+	if bytes.HasPrefix(code, []byte(engineapi.GzipMagic)) {
+		if module, err := engineapi.Unpack(code); err == nil && bytes.HasPrefix(module, []byte(engineapi.WasmMagic)) {
+			code = module
+		}
+	}
 	return sha256.Sum256(framing.Fields("claviger/functions/code/v1", code))
 }
 
