@@ -16,6 +16,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine/meter"
 	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
 	"github.com/claviger/claviger/enclave/functions/internal/wasi"
+	"github.com/claviger/claviger/internal/python"
 	"github.com/tetratelabs/wazero"
 	"github.com/tetratelabs/wazero/api"
 )
@@ -73,14 +74,18 @@ func (c *moduleCache) release(hash [32]byte) {
 	c.unloaded = slices.DeleteFunc(c.unloaded, func(m *module) bool { return m.hash == hash })
 }
 
-// Compile does ahead what takes longest when Load gets a WebAssembly module. The result is kept until release is called. For other
-// bundles it does nothing.
+// Compile does ahead what takes longest when Load gets a WebAssembly module or Python. The result is kept until release is called. For
+// JavaScript it does nothing.
 func (e *Engine) Compile(ctx context.Context, b Bundle) (release func(), err error) {
 	var m *module
-	if engineapi.IsModule(b.Code) {
-		if m, err = e.compileModule(ctx, b.Code, false); err != nil {
-			return nil, err
-		}
+	switch {
+	case engineapi.IsModule(b.Code):
+		m, err = e.compileModule(ctx, b.Code, false)
+	case python.IsBundle(b.Code) && len(b.Code) <= e.limits.Code: // Load refuses a larger one
+		_, _, err = e.openPython(ctx, b)
+	}
+	if err != nil {
+		return nil, err
 	}
 	return func() { runtime.KeepAlive(m) }, nil
 }

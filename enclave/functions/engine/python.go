@@ -21,17 +21,22 @@ type interpreters struct {
 	unpacking sync.Mutex // an unpacked archive takes much memory
 }
 
+// openPython reads a bundle, and compiles its interpreter if this engine has not yet.
+func (e *Engine) openPython(ctx context.Context, b Bundle) (code *python.Bundle, in *interpreter, err error) {
+	if code, err = python.ParseBundle(b.Code); err != nil {
+		return code, nil, &ScriptError{Name: "SyntaxError", Message: err.Error()}
+	}
+	in, err = e.interpreter(ctx, code.Interpreter, b.Interpreter)
+	return code, in, err
+}
+
 // loadPython imports the entry of a bundle in the interpreter that the bundle names.
 func (e *Engine) loadPython(ctx context.Context, b Bundle) (*Program, error) {
 	limits, err := limitsWithin(b.Limits, e.limits)
 	if err != nil {
 		return nil, err
 	}
-	code, err := python.ParseBundle(b.Code)
-	if err != nil {
-		return nil, &ScriptError{Name: "SyntaxError", Message: err.Error()}
-	}
-	in, err := e.interpreter(ctx, code.Interpreter, b.Interpreter)
+	code, in, err := e.openPython(ctx, b)
 	if err != nil {
 		return nil, err
 	}

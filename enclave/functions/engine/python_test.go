@@ -356,6 +356,9 @@ func TestPythonRunsOnlyThePinnedInterpreter(t *testing.T) {
 		if _, err := engineFor(t).Load(t.Context(), Bundle{Code: b.Encode(), Interpreter: read}); !errors.Is(err, python.ErrMissing) {
 			t.Errorf("got %v", err)
 		}
+		if _, err := engineFor(t).Compile(t.Context(), Bundle{Code: b.Encode(), Interpreter: read}); !errors.Is(err, python.ErrMissing) {
+			t.Errorf("compiling ahead: %v", err)
+		}
 	}
 	// A host without Python reads the bundle as JavaScript.
 	if _, err := engineFor(t).Load(t.Context(), Bundle{Code: bytes.Join([][]byte{nil, b.Encode()}, []byte(" "))}); err == nil || !strings.Contains(err.Error(), "too old for Python") {

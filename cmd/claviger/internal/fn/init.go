@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -44,6 +45,9 @@ other constraint, the projects of a host in a VM end with the provider's next fi
 		Example: "  claviger fn init passwords\n  claviger fn init orders --runtime \"POLICY:$ID\" --host https://fn.example",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
+			if chosen := slices.DeleteFunc([]bool{inGo, inPython, inRust, typescript, worker}, func(set bool) bool { return !set }); len(chosen) > 1 {
+				return cli.Usagef("give only one of --go, --python, --rust, --typescript and --worker")
+			}
 			c, err := typed.ParseConstraint("--runtime", p.runtime)
 			if err != nil {
 				return err
@@ -86,7 +90,6 @@ other constraint, the projects of a host in a VM end with the provider's next fi
 	cmd.Flags().BoolVar(&inGo, "go", false, "begin in Go, compiled to WebAssembly")
 	cmd.Flags().BoolVar(&inRust, "rust", false, "begin in Rust, compiled to WebAssembly")
 	cmd.Flags().BoolVar(&inPython, "python", false, "begin in Python")
-	cmd.MarkFlagsMutuallyExclusive("go", "python", "rust", "typescript", "worker")
 	return cmd
 }
 
