@@ -67,7 +67,7 @@ func TestGuestUnitsStart(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
 	units, err := filepath.Glob("../deploy/systemd/guest/*.service")
-	if err != nil || len(units) != 2 {
+	if err != nil || len(units) != 3 {
 		t.Fatalf("%d units, %v", len(units), err)
 	}
 	for _, unit := range units {
@@ -76,7 +76,9 @@ func TestGuestUnitsStart(t *testing.T) {
 			t.Fatalf("%s does not start claviger", unit)
 		}
 		line, _, _ = strings.Cut(line, "\n")
-		for from, to := range map[string]string{"$OPTIONS": "--config " + guestConfig(t), "$DEVICE": "/dev/null", "%i": "data", "credentials ": "credentials --key db=db.key --socket " + filepath.Join(t.TempDir(), "s") + " "} {
+		for from, to := range map[string]string{"$OPTIONS": "--config " + guestConfig(t), "$DEVICE": "/dev/null", "%i": "data",
+			"credentials ": "credentials --key db=db.key --socket " + filepath.Join(t.TempDir(), "s") + " ",
+			"agent ":       "agent --vault 127.0.0.1:0 --vault-token-file " + filepath.Join(t.TempDir(), "token") + " "} {
 			line = strings.ReplaceAll(line, from, to)
 		}
 		for _, name := range []string{"claviger-guest", "claviger"} { // which hands over to the former beside it
@@ -149,7 +151,7 @@ func TestImagesTakeWhatThereIs(t *testing.T) {
 			}
 		}
 	}
-	if len(built) != 8 || files != 9 {
+	if len(built) != 8 || files != 10 {
 		t.Fatalf("found the commands %q and %d files", built, files)
 	}
 	for _, name := range built {

@@ -235,9 +235,10 @@ func TestYearSecretsAfterALoss(t *testing.T) {
 	var err error
 	service.process, err = y.daemon(nil, []string{"msg=ready"}, "claviger", u.flags("credentials", "--secret", "changed=k", "--socket", service.socket)...)
 	y.check(err)
-	if _, err := service.ask(); err == nil || !service.process.says(unconfirmed) {
-		t.Errorf("a service asks for an unconfirmed secret: %v", err)
+	if _, err := service.ask(); err == nil {
+		t.Error("a service gets an unconfirmed secret")
 	}
+	y.check(service.process.awaitLog(unconfirmed))
 
 	put("again", "changed")
 	y.must("secret", "delete", u.path("deleted"), "--key", "writer")
