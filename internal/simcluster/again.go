@@ -79,23 +79,25 @@ func (c *Cluster) reopen(ctx context.Context, slot string, lose bool) error {
 	if err != nil {
 		return err
 	}
-	for {
+	for shown := slices.Clone(wrapped); ; {
 		config, err := c.config(slot)
 		if err != nil {
 			return err
 		}
 		o := &operator{cluster: c, lose: lose}
 		config.Recovery = &node.Recovery{
-			Manifest: c.Pins.Manifest, IdentityKey: c.Pins.IdentityKey, Archives: archives, Wrapped: wrapped,
+			Manifest: c.Pins.Manifest, IdentityKey: c.Pins.IdentityKey, Archives: archives, Wrapped: shown,
 			Records: BoltRecords, Shares: o.returnShare, Approve: o.approve,
 		}
 		if err = c.boot(ctx, slot, config); err == nil {
 			break
 		}
-		if len(o.unopened) == 0 {
+		before := len(archives) + len(shown)
+		archives = slices.DeleteFunc(archives, func(dir string) bool { return slices.Contains(o.unopened, dir) })
+		shown = slices.DeleteFunc(shown, func(file string) bool { return slices.Contains(o.unopened, filepath.Base(file)) })
+		if len(archives)+len(shown) == before {
 			return err
 		}
-		archives = slices.DeleteFunc(archives, func(dir string) bool { return slices.Contains(o.unopened, dir) })
 	}
 	all, _, err := c.disks()
 	if err != nil {
@@ -128,7 +130,7 @@ func (c *Cluster) disks() (archives, wrapped []string, err error) {
 type operator struct {
 	cluster  *Cluster
 	lose     bool     // the source is the archive of the oldest epoch
-	unopened []string // archives of epochs that were begun and never served anybody
+	unopened []string // archives, and names of wrapped roots, of epochs that were begun and never served anybody
 }
 
 func (o *operator) judge() (node.Judge, error) {
