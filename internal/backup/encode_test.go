@@ -8,6 +8,8 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"runtime/debug"
+	"slices"
 	"testing"
 
 	"github.com/claviger/claviger/internal/framing"
@@ -45,6 +47,9 @@ func TestSignedFormIsThatOfMarshal(t *testing.T) {
 
 // The test is not parallel, because it counts the allocations of the process.
 func TestMemoryForALargeList(t *testing.T) {
+	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
+		t.Skip("the race detector needs memory of its own")
+	}
 	m, name := withStores(4096), filepath.Join(t.TempDir(), "large.backup")
 	raw, _ := json.Marshal(&m)
 	f, err := os.Create(name)
