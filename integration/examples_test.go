@@ -96,10 +96,12 @@ func TestHospitalsPage(t *testing.T) {
 		t.Fatal(err)
 	}
 	pages := shellOf(readPage(t, "docs/python.md")) + shellOf(readPage(t, "docs/examples/hospitals.md"))
+	// The host compiles Python at the first deployment, which is slow beside other tests.
+	patient := strings.NewReplacer(" --python", " --python --host http://"+host, "fn deploy ", "fn deploy --timeout 5m ", "fn call ", "fn call --timeout 5m ")
 	out := runShell(t, dir, `mkdir first; cd first; export CLAVIGER_SIM=claviger-dev/world.json CLAVIGER_PYTHON='`+interpreter+`'
 claviger dev --functions `+host+` >dev.log & dev=$!
 until grep -q 'Interrupt to stop' dev.log; do kill -0 $dev; sleep 0.1; done
-`+strings.ReplaceAll(pages, " --python", " --python --host http://"+host)+"kill $dev\n")
+`+patient.Replace(pages)+"kill $dev\n")
 	if !regexp.MustCompile(`(?m)^0\.(5[5-9]|6[0-5]?)$`).MatchString(out) {
 		t.Errorf("the page promises a risk near 0.6:\n%s", out)
 	}
