@@ -93,7 +93,7 @@ func validate(wasm []byte) (err error) {
 // imports. A valid input names none of them, and no table holds one.
 func (m *foreign) rewrite() []byte {
 	imports, defined, g := uint32(len(m.Imports)), uint32(len(m.functions))+2, uint32(m.globals)
-	w := &foreignRewriter{m: m, fnCharge: defined + 3, gRefs: g + 6, rewriter: rewriter{
+	w := &foreignRewriter{m: m, fnCharge: defined + 3, fnShortCopy: defined + 4, gRefs: g + 6, rewriter: rewriter{
 		fnRefuel: imports, fnTrap: imports + 1, fnGrow: defined, fnCopy: defined + 1, fnFill: defined + 2,
 		gFuel: g, gDepth: g + 1, gMaxDepth: g + 2, gPages: g + 3, gMaxPages: g + 4, gDenied: g + 5,
 	}}
@@ -114,7 +114,7 @@ func (m *foreign) rewrite() []byte {
 	}
 	m.out[secType] = extended(m.raw[secType], types...)
 	m.out[secImport] = extended(m.raw[secImport], imported(ImportRefuel, t), imported(ImportTrap, t+1))
-	m.out[secFunction] = extended(m.raw[secFunction], appendU32(nil, t+2), appendU32(nil, t+3), appendU32(nil, t+3), appendU32(nil, t+2))
+	m.out[secFunction] = extended(m.raw[secFunction], appendU32(nil, t+2), appendU32(nil, t+3), appendU32(nil, t+3), appendU32(nil, t+2), appendU32(nil, t+3))
 	m.out[secGlobal] = extended(m.out[secGlobal], m.addGlobals()...)
 	m.out[secExport] = extended(nil, m.exports...)
 	m.out[secCode] = w.code()

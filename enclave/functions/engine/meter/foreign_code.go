@@ -1,5 +1,7 @@
 package meter
 
+import "slices"
+
 // A foreign function may be one straight line of a megabyte. So the pass follows the longest path since the last charge, and the
 // next charge pays for it.
 const (
@@ -14,16 +16,17 @@ func price(instructions int) int64 { return int64(1 + instructions/perFuel) }
 
 type foreignRewriter struct {
 	rewriter
-	m          *foreign
-	fnCharge   uint32
-	gRefs      uint32
-	blockTypes [][]byte // for each type
-	widest     int      // the most results of any type
+	m           *foreign
+	fnCharge    uint32
+	fnShortCopy uint32
+	gRefs       uint32
+	blockTypes  [][]byte // for each type
+	widest      int      // the most results of any type
 }
 
 func (w *foreignRewriter) code() []byte {
 	m := w.m
-	out := appendU32(make([]byte, 0, 2*len(m.raw[secCode])), uint32(len(m.bodies))+4)
+	out := appendU32(make([]byte, 0, 2*len(m.raw[secCode])), uint32(len(m.bodies))+5)
 	add := func(body []byte) { out = append(appendU32(out, uint32(len(body))), body...) }
 	var buffer []byte
 	for i, b := range m.bodies {
@@ -34,6 +37,7 @@ func (w *foreignRewriter) code() []byte {
 	add(w.bulkBody(bulkCopy))
 	add(w.bulkBody(bulkFill))
 	add(w.chargeBody())
+	add(w.shortCopyBody())
 	return out
 }
 
@@ -42,6 +46,24 @@ func (w *foreignRewriter) chargeBody() []byte {
 	b := appendU32([]byte{0, opGlobalGet}, w.gFuel)
 	b = w.pay(append(b, opLocalGet, 0, opI32Const, itemsShift, opI32ShrU, opI64ExtendI32U))
 	return append(b, opLocalGet, 0, opEnd)
+}
+
+// shortCopyBody is the replacement of memory.copy: (param to i32) (param from i32) (param n i32). Rust copies even single bytes with
+// that instruction, for which wazero saves all registers. So up to 16 bytes move as a first and a last word, which may overlap. Both
+// are loaded before one is stored.
+func (w *foreignRewriter) shortCopyBody() []byte {
+	const to, from, n = 0, 1, 2
+	b := []byte{0, opLocalGet, n, opI32Const, 17, opI32LtU, opIf, blockEmpty}
+	for _, word := range []struct{ size, load, store byte }{{8, 0x29, 0x37}, {4, 0x28, 0x36}, {2, 0x2f, 0x3b}, {1, 0x2d, 0x3a}} {
+		last := func(start byte) []byte {
+			return []byte{opLocalGet, start, opLocalGet, n, opI32Add, opI32Const, word.size, opI32Sub}
+		}
+		load, store := []byte{word.load, 0, 0}, []byte{word.store, 0, 0}
+		b = slices.Concat(b, []byte{opLocalGet, n, opI32Const, word.size - 1, opI32GtU, opIf, blockEmpty},
+			[]byte{opLocalGet, to, opLocalGet, from}, load, last(to), last(from), load, store, store, []byte{opReturn, opEnd})
+	}
+	b = append(b, opEnd, opLocalGet, to, opLocalGet, from, opLocalGet, n, opCall)
+	return append(appendU32(b, w.fnCopy), opEnd)
 }
 
 // function rewrites one body. Its entry pays for the instructions behind its last charge. A function that calls adds to the depth
@@ -131,7 +153,7 @@ func (w *foreignRewriter) replace(out []byte, in *instruction, raw, leave []byte
 	case opPrefixFC:
 		switch in.index {
 		case bulkCopy:
-			return call(w.fnCopy)
+			return call(w.fnShortCopy)
 		case bulkFill:
 			return call(w.fnFill)
 		case memoryInit, tableInit, tableCopy, tableGrow, tableFill: // the last operand is the number of items

@@ -95,6 +95,53 @@ func TestForeignFeatures(t *testing.T) {
 	}
 }
 
+// Short copies have code of their own. Each one must give the result of the instruction, or trap as it does.
+func TestShortCopies(t *testing.T) {
+	t.Parallel()
+	const size = 1 << 16
+	copier := w.Function{Name: "copy", Params: w.I32 + w.I32 + w.I32, Code: "\x20\x00\x20\x01\x20\x02\xfc\x0a\x00\x00"}
+	m, err := RewriteForeign(w.Module{Functions: []w.Function{copier}}.Bytes())
+	if err != nil {
+		t.Fatal(err)
+	}
+	places := []uint32{0, 1, 3, 8, 15, 17, size - 18, size - 16, size - 9, size - 3, size - 1, size, size + 1, 1<<32 - 8, 1<<32 - 1}
+	before := make([]byte, size)
+	for i := range before {
+		before[i] = byte(i)
+	}
+	for _, rc := range []wazero.RuntimeConfig{wazero.NewRuntimeConfig(), wazero.NewRuntimeConfigInterpreter()} {
+		ctx := t.Context()
+		r := wazero.NewRuntimeWithConfig(ctx, rc)
+		defer r.Close(ctx)
+		if _, err := r.NewHostModuleBuilder(ModuleName).NewFunctionBuilder().WithFunc(func() {}).Export(ImportRefuel).
+			NewFunctionBuilder().WithFunc(func(uint32) {}).Export(ImportTrap).Instantiate(ctx); err != nil {
+			t.Fatal(err)
+		}
+		mod, err := r.Instantiate(ctx, m.Wasm)
+		if err != nil {
+			t.Fatal(err)
+		}
+		memory, _ := mod.Memory().Read(0, size)
+		f, want := mod.ExportedFunction("copy"), make([]byte, size)
+		for _, to := range places {
+			for _, from := range places {
+				for n := range uint64(19) {
+					copy(memory, before)
+					_, err := f.Call(ctx, uint64(to), uint64(from), n)
+					if fits := uint64(max(to, from))+n <= size; fits != (err == nil) {
+						t.Fatalf("copy(%d, %d, %d): %v", to, from, n, err)
+					} else if fits {
+						copy(want, before)
+						if copy(want[to:], before[from:][:n]); !bytes.Equal(memory, want) {
+							t.Fatalf("copy(%d, %d, %d) is wrong", to, from, n)
+						}
+					}
+				}
+			}
+		}
+	}
+}
+
 func TestLongCodeIsCharged(t *testing.T) {
 	t.Parallel()
 	work := strings.Repeat("\x41\x00\x1a", 100) // 200 instructions

@@ -1,6 +1,5 @@
 //! Counts vowels, with Extism's interface. `compute` does the work of a typical function: it writes, parses, sorts and sums 500 orders.
 use std::collections::HashMap;
-use std::fmt::Write;
 
 #[link(wasm_import_module = "extism:host/env")]
 extern "C" {
@@ -64,14 +63,32 @@ fn parse(json: &str) -> Option<Vec<Order>> {
     Some(orders)
 }
 
+/// Appends a text and a number. Like the JSON libraries, it avoids `format!`, which is slow.
+fn push(out: &mut String, text: &str, number: u32) {
+    out.push_str(text);
+    let (mut digits, mut start, mut rest) = ([0; 10], 10, number);
+    while rest > 0 || start == 10 {
+        start -= 1;
+        (digits[start], rest) = (b'0' + (rest % 10) as u8, rest / 10);
+    }
+    out.extend(digits[start..].iter().map(|&digit| char::from(digit)));
+}
+
 #[no_mangle]
 pub extern "C" fn compute() -> i32 {
-    let order = |i| Order { id: i, customer: format!("customer-{}", i * 7919 % 97), cents: i * 104729 % 10007 };
+    let order = |i| {
+        let mut customer = String::with_capacity(16);
+        push(&mut customer, "customer-", i * 7919 % 97);
+        Order { id: i, customer, cents: i * 104729 % 10007 }
+    };
     let all: Vec<Order> = (0..std::hint::black_box(500)).map(order).collect();
     let mut json = String::from("[");
     for (i, o) in all.iter().enumerate() {
-        let comma = if i == 0 { "" } else { "," };
-        write!(json, r#"{comma}{{"id":{},"customer":"{}","cents":{}}}"#, o.id, o.customer, o.cents).unwrap();
+        push(&mut json, if i == 0 { r#"{"id":"# } else { r#",{"id":"# }, o.id);
+        json.push_str(r#","customer":""#);
+        json.push_str(&o.customer);
+        push(&mut json, r#"","cents":"#, o.cents);
+        json.push('}');
     }
     let mut orders = parse(&(json + "]")).unwrap();
     orders.sort_by_key(|o| o.cents);
