@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"compress/gzip"
 	"context"
+	"crypto/ed25519"
 	"crypto/rand"
 	"errors"
 	"net/http"
@@ -179,6 +180,35 @@ func TestCompiledCodeCountsInTheBudget(t *testing.T) {
 		_, err := w.client("p", "v1").Deploy(t.Context(), w.owner, "p", []byte("v1"), 1)
 		if fits && (err != nil || budget.Used() < size) || !fits && (err == nil || !strings.Contains(err.Error(), "memory_mib") || budget.Used() > 1<<20) {
 			t.Errorf("%d bytes: %v, and %d are counted", size, err, budget.Used())
+		}
+	}
+}
+
+// ownersRunner notes the owner of each bundle that it compiles.
+type ownersRunner struct {
+	Runner
+	owners chan string
+}
+
+func (r ownersRunner) Compile(_ context.Context, b engine.Bundle) (func(), error) {
+	r.owners <- b.Owner
+	return func() {}, nil
+}
+
+// Owners take turns at the compiler, also when a host has started again.
+func TestCompilerLearnsTheOwner(t *testing.T) {
+	t.Parallel()
+	owners := make(chan string, 2)
+	w := newWorld(t, func(c *Config) { c.Runner = ownersRunner{c.Runner, owners} })
+	w.deploy("p", "v1", 1)
+	w.restart()
+	call(t, w.client("p", "v1"), "version")
+	if len(owners) != 2 {
+		t.Fatalf("%d bundles were compiled", len(owners))
+	}
+	for range 2 {
+		if got := <-owners; got != string(w.owner.Public().(ed25519.PublicKey)) {
+			t.Errorf("the owner is %x", got)
 		}
 	}
 }

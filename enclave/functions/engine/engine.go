@@ -111,7 +111,7 @@ type Engine struct {
 	spaces      spaces
 	pool        pool
 	pythons     interpreters
-	modules     moduleCache
+	modules     *moduleCache
 	keptDir     string          // Config.Code
 	life        context.Context // ended by Close
 	end         context.CancelFunc
@@ -127,7 +127,7 @@ func New(ctx context.Context, cfg Config) (*Engine, error) {
 	}
 	limits := cfg.Limits
 	e := &Engine{mode: cfg.Mode, pool: pool{max: cfg.Idle, budget: cfg.Budget}, limits: limits, cpu: newCPU(), spaces: spaces{most: cfg.Large}, permits: make(chan struct{}, cfg.Concurrency), large: turns.NewUrgentShares[*share](cfg.Large)}
-	e.keptDir = cfg.Code
+	e.keptDir, e.modules = cfg.Code, newModuleCache()
 	e.life, e.end = context.WithCancel(context.Background())
 	var rc wazero.RuntimeConfig
 	switch cfg.Mode {

@@ -16,6 +16,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine/meter"
 	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
 	"github.com/claviger/claviger/enclave/functions/internal/wasi"
+	"github.com/claviger/claviger/enclave/internal/turns"
 	"github.com/claviger/claviger/internal/python"
 	"github.com/tetratelabs/wazero"
 	"github.com/tetratelabs/wazero/api"
@@ -34,10 +35,10 @@ type module struct {
 
 // moduleCache shares compiled modules between programs.
 type moduleCache struct {
-	mu        sync.Mutex
-	compiled  map[[32]byte]weak.Pointer[module]
-	compiling chan struct{} // has one place
-	unloaded  []*module     // compiled, but the caller may have left before the load; the oldest is first
+	compiler *turns.Shares[string] // has one place, for the owners of bundles
+	mu       sync.Mutex
+	compiled map[[32]byte]weak.Pointer[module]
+	unloaded []*module // compiled, but the caller may have left before the load; the oldest is first
 }
 
 // A compiled module waits so long for a load, so that a caller's next attempt finds it. No budget pays for these, so they are few.
@@ -46,13 +47,14 @@ const (
 	maxUnloaded  = 2
 )
 
-func (c *moduleCache) find(hash [32]byte) (*module, chan struct{}) {
+func newModuleCache() *moduleCache {
+	return &moduleCache{compiler: turns.NewShares[string](1), compiled: map[[32]byte]weak.Pointer[module]{}}
+}
+
+func (c *moduleCache) find(hash [32]byte) *module {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.compiled == nil {
-		c.compiled, c.compiling = map[[32]byte]weak.Pointer[module]{}, make(chan struct{}, 1)
-	}
-	return c.compiled[hash].Value(), c.compiling
+	return c.compiled[hash].Value()
 }
 
 func (c *moduleCache) add(m *module) {
@@ -61,10 +63,8 @@ func (c *moduleCache) add(m *module) {
 	maps.DeleteFunc(c.compiled, func(_ [32]byte, p weak.Pointer[module]) bool { return p.Value() == nil })
 	hash := m.hash // the timer must not keep the module
 	c.compiled[hash] = weak.Make(m)
-	if m.size > 0 {
-		c.unloaded = append(slices.Delete(c.unloaded, 0, max(0, len(c.unloaded)+1-maxUnloaded)), m)
-		time.AfterFunc(unloadedTime, func() { c.release(hash) })
-	}
+	c.unloaded = append(slices.Delete(c.unloaded, 0, max(0, len(c.unloaded)+1-maxUnloaded)), m)
+	time.AfterFunc(unloadedTime, func() { c.release(hash) })
 }
 
 // release leaves a module to its programs.
@@ -80,7 +80,7 @@ func (e *Engine) Compile(ctx context.Context, b Bundle) (release func(), err err
 	var m *module
 	switch {
 	case engineapi.IsModule(b.Code):
-		m, err = e.compileModule(ctx, b.Code, false)
+		m, err = e.compileTenants(ctx, b)
 	case python.IsBundle(b.Code) && len(b.Code) <= e.limits.Code: // Load refuses a larger one
 		_, _, err = e.openPython(ctx, b)
 	}
@@ -90,29 +90,27 @@ func (e *Engine) Compile(ctx context.Context, b Bundle) (release func(), err err
 	return func() { runtime.KeepAlive(m) }, nil
 }
 
-// compileModule returns the compiled form of a module, which may be in gzip. One module of tenants compiles at a time, and the meter
-// bounds that work. A module of the host's own does not wait for them, is not counted in Program.Size, and has its machine code kept in
-// Config.Code.
-func (e *Engine) compileModule(ctx context.Context, code []byte, hosts bool) (*module, error) {
-	hash := sha256.Sum256(code)
-	m, compiling := e.modules.find(hash)
-	if m != nil {
+// compileTenants returns the compiled form of a bundle that is a module. One such module compiles at a time, and the meter bounds
+// that work. Owners take turns.
+func (e *Engine) compileTenants(ctx context.Context, b Bundle) (*module, error) {
+	hash := sha256.Sum256(b.Code)
+	if m := e.modules.find(hash); m != nil {
 		return m, nil
 	}
-	if !hosts {
-		select {
-		case compiling <- struct{}{}:
-			defer func() { <-compiling }()
-		case <-e.life.Done():
+	waiting, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(e.life, cancel)()
+	if err := e.modules.compiler.Wait(waiting, b.Owner); err != nil {
+		if e.closing() {
 			return nil, ErrClosed
-		case <-ctx.Done():
-			return nil, fmt.Errorf("%w: other modules were compiling: %w", ErrDeadline, ctx.Err())
 		}
+		return nil, fmt.Errorf("%w: other modules were compiling: %w", ErrDeadline, ctx.Err())
 	}
-	if m, _ = e.modules.find(hash); m != nil {
+	defer e.modules.compiler.Leave(b.Owner)
+	if m := e.modules.find(hash); m != nil {
 		return m, nil
 	}
-	m, err := e.newModule(context.WithoutCancel(ctx), code, hosts)
+	m, err := e.newModule(context.WithoutCancel(ctx), b.Code, false)
 	if err == nil {
 		m.hash = hash
 		e.modules.add(m)
@@ -129,6 +127,8 @@ const (
 	moduleOverhead = 64 << 10  // bytes of its runtime
 )
 
+// newModule meters and compiles a module, which may be in gzip. A module of the host's own is not counted in Program.Size, and has its
+// machine code kept in Config.Code.
 func (e *Engine) newModule(ctx context.Context, code []byte, hosts bool) (m *module, err error) {
 	defer func() {
 		if recover() != nil { // a fault of wazero's must end only this load

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/claviger/claviger/enclave/functions/engine/meter"
 	"github.com/claviger/claviger/enclave/functions/internal/wasi"
@@ -59,7 +60,7 @@ func TestCompilationOutlastsItsCaller(t *testing.T) {
 		t.Fatal(err)
 	}
 	runtime.GC()
-	if m, _ := e.modules.find(sha256.Sum256(b.Code)); m == nil {
+	if m := e.modules.find(sha256.Sum256(b.Code)); m == nil {
 		t.Error("the next caller has to compile again")
 	}
 	must(e.Load(t.Context(), b))
@@ -69,15 +70,24 @@ func TestCompilationOutlastsItsCaller(t *testing.T) {
 }
 
 // The test holds the compiler, so it does not run beside others.
-func TestHostsModuleDoesNotWaitForTenants(t *testing.T) {
-	e := engineFor(t)
-	_, compiling := e.modules.find([32]byte{})
-	compiling <- struct{}{}
-	defer func() { <-compiling }()
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	if _, err := e.compileModule(ctx, exportsF("\x01\x01\x01\x01").Bytes(), true); err != nil {
-		t.Error(err)
+func TestModulesWaitForTheCompiler(t *testing.T) {
+	e, known := engineFor(t), Bundle{Code: exportsF("\x01\x01\x01\x01").Bytes()}
+	program := must(e.Load(t.Context(), known))
+	if err := e.modules.compiler.Wait(t.Context(), "other"); err != nil {
+		t.Fatal(err)
+	}
+	defer e.modules.compiler.Leave("other")
+	if _, err := e.Compile(t.Context(), known); err != nil {
+		t.Errorf("a compiled module: %v", err)
+	}
+	runtime.KeepAlive(program)
+	if _, err := e.newModule(t.Context(), known.Code, true); err != nil {
+		t.Errorf("a module of the host's: %v", err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+	defer cancel()
+	if _, err := e.Compile(ctx, Bundle{Code: exportsF("\x01\x01\x01\x01\x01").Bytes()}); !errors.Is(err, ErrDeadline) {
+		t.Errorf("a new module: %v", err)
 	}
 }
 

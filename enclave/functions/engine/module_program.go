@@ -55,7 +55,7 @@ func (e *Engine) loadWasm(ctx context.Context, b Bundle) (*Program, error) {
 	if err != nil {
 		return nil, err
 	}
-	m, err := e.compileModule(ctx, b.Code, false)
+	m, err := e.compileTenants(ctx, b)
 	if err != nil {
 		return nil, err
 	}

@@ -31,6 +31,8 @@ type Bundle struct {
 	// Interpreter returns the archive of the interpreter that a bundle in Python names. Load asks only if the engine has not compiled
 	// that one, and checks its hash.
 	Interpreter func() ([]byte, error)
+	// Owner names who deployed the bundle. Owners take turns at the compiler of modules.
+	Owner string
 }
 
 // Program is a bundle that was evaluated once: a snapshot from which every call starts. It is safe for concurrent use.

@@ -76,7 +76,7 @@ func (e *Engine) interpreter(ctx context.Context, hash python.Hash, read func() 
 	if err != nil {
 		return nil, err
 	}
-	m, err := e.compileModule(ctx, unpacked.Module, true)
+	m, err := e.newModule(context.WithoutCancel(ctx), unpacked.Module, true)
 	if err != nil {
 		return nil, fmt.Errorf("engine: compile Python: %w", err)
 	}

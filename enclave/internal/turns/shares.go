@@ -16,7 +16,7 @@ type Shares[K comparable] struct {
 	urgent  bool // there is a place for urgent claims, which others hold at no time
 	spare   bool // and it is free
 	held    map[K]int
-	waiting []*claim[K] // in the order in which they came
+	waiting []*claim[K] // in the order in which they came, but an owner who leaves goes to the end
 }
 
 type claim[K comparable] struct {
@@ -114,8 +114,23 @@ func (s *Shares[K]) Leave(owner K) {
 	if s.held[owner]--; s.held[owner] == 0 {
 		delete(s.held, owner)
 	}
+	s.sendBack(owner)
 	for s.next() {
 	}
+}
+
+// sendBack puts the owner's claims behind all others, so owners with equally many places take turns. The caller holds s.mu.
+func (s *Shares[K]) sendBack(owner K) {
+	var own []*claim[K]
+	others := s.waiting[:0]
+	for _, c := range s.waiting {
+		if c.owner == owner {
+			own = append(own, c)
+		} else {
+			others = append(others, c)
+		}
+	}
+	s.waiting = append(others, own...)
 }
 
 // next gives a place to the owner with the fewest who may have one, and reports whether there was any. The caller holds s.mu.

@@ -86,6 +86,30 @@ func TestSharesInOrder(t *testing.T) {
 	})
 }
 
+// At a single place, an owner waits for one claim of each other owner, however many they have.
+func TestOwnersTakeTurnsAtOnePlace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, served := NewShares[rune](1), make(chan rune)
+		for _, owner := range "aaaabbbc" {
+			go func() {
+				if err := s.Wait(t.Context(), owner); err != nil {
+					t.Error(err)
+				}
+				served <- owner
+				s.Leave(owner)
+			}()
+			synctest.Wait()
+		}
+		order := ""
+		for range 8 {
+			order += string(<-served)
+		}
+		if order != "abcababa" {
+			t.Errorf("the order is %s", order)
+		}
+	})
+}
+
 // An urgent claim has a place of its own, when others have all that they may have.
 func TestUrgentShares(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

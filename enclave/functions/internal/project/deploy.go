@@ -55,7 +55,7 @@ func (p *Project) Deploy(ctx context.Context, m *wire.DeployMessage, anew bool) 
 	}
 	start := time.Now()
 	bundle := engine.Bundle{Code: m.Code, Limits: engineLimits(d.settings.Limits, p.pool.Largest), Lenient: m.Revision() < StrictSince, ByCodePoint: m.Revision() < OrderSince}
-	bundle.WithoutEnv = m.Revision() < wire.SinceSecrets
+	bundle.WithoutEnv, bundle.Owner = m.Revision() < wire.SinceSecrets, string(m.Deployment.Owner)
 	bundle.Interpreter = func() ([]byte, error) { return d.interpreter, nil }
 	program, free, err := p.pool.evaluate(ctx, bundle)
 	if err != nil {

@@ -122,7 +122,7 @@ func (p *Project) load(ctx context.Context, is records.Installed) error {
 	mark := records.SequenceMark(&d)
 	program, free, err := p.store.images.load(ctx, engine.Bundle{
 		Code: is.Code, Limits: engineLimits(settings.Limits, p.pool.Largest), Lenient: !bytes.Equal(is.Strict, mark), ByCodePoint: !bytes.Equal(is.Order, mark),
-		WithoutEnv:  !bytes.Equal(is.Env, mark),
+		WithoutEnv: !bytes.Equal(is.Env, mark), Owner: string(d.Owner),
 		Interpreter: func() ([]byte, error) { return records.Read(ctx, p.store.Map, records.Interpreter) },
 	})
 	if err != nil {
