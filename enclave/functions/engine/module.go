@@ -259,7 +259,7 @@ func (m *module) instantiate(ctx context.Context, e *Engine) (*instance, error) 
 	}
 	global := func(name string) api.MutableGlobal { return mod.ExportedGlobal(name).(api.MutableGlobal) } // the meter exports them
 	in := &instance{
-		engine: e, mod: mod, mem: mod.Memory(), guest: &guest{module: m, functions: map[string]api.Function{}},
+		engine: e, mod: mod, mem: mod.Memory(), guest: &guest{module: m},
 		fuel: global(meter.GlobalFuel), depth: global(meter.GlobalDepth), maxDepth: global(meter.GlobalMaxDepth),
 		pages: global(meter.GlobalPages), maxPages: global(meter.GlobalMaxPages), denied: global(meter.GlobalDenied),
 	}

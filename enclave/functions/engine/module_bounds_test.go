@@ -118,24 +118,52 @@ func bulkyShapes(functions int) map[string]w.Module {
 	}
 }
 
+// Large frames grow a native stack to megabytes, before a call counts as deep.
+func TestIdleModulesKeepNoStacks(t *testing.T) {
+	atlength.Only(t) // alone, because it measures the heap
+	const calls, wide = 55, 16
+	recurse := strings.Repeat("\x10\x00", calls) + // these results wait on the stack
+		"\x20\x00\x04\x40\x20\x00\x41\x01\x6b\x10\x01\x1a\x0b" + strings.Repeat("\x7c", calls*wide-1)
+	m := w.Module{Functions: []w.Function{
+		{Results: strings.Repeat(w.I64, wide), Code: strings.Repeat("\x42\x01", wide)},
+		{Params: w.I32, Results: w.I64, Code: recurse},
+	}}
+	descend := func(name string, depth int) w.Function {
+		return w.Function{Name: name, Code: "\x41" + w.U(depth) + "\x10\x01\x1a"}
+	}
+	names := []string{"a", "b", "c"}
+	for _, name := range names {
+		m.Functions = append(m.Functions, descend(name, shallow-10))
+	}
+	m.Functions = append(m.Functions, descend("deep", shallow+10))
+	p := load(t, string(m.Bytes()))
+	before := int64(heap())
+	call(t, p, "deep", "[]", newHost())
+	for _, name := range names {
+		call(t, p, name, "[]", newHost())
+	}
+	kept, in := int64(heap())-before, p.engine.pool.take(p)
+	if in == nil {
+		t.Fatal("no instance is idle")
+	}
+	defer in.close(t.Context())
+	if in.grown || kept > in.size() {
+		t.Errorf("the instance keeps %d bytes, and counts as %d", kept, in.size())
+	}
+}
+
 // wazero's cache shows how much machine code there is.
 func TestSizeOfModulesIsNotTooLow(t *testing.T) {
 	atlength.Only(t) // alone, because it measures the heap
-	heap := func() int {
-		var stats runtime.MemStats
-		runtime.GC()
-		runtime.ReadMemStats(&stats)
-		return int(stats.HeapAlloc)
-	}
 	for name, shape := range bulkyShapes(10) {
 		m, dir := must(meter.RewriteForeign(shape.Bytes())), t.TempDir()
 		cache := must(wazero.NewCompilationCacheWithDir(dir))
 		check := func(rc wazero.RuntimeConfig, estimate int) {
-			before := heap()
+			before := int(heap())
 			r := wazero.NewRuntimeWithConfig(t.Context(), rc.WithDebugInfoEnabled(false))
 			defer r.Close(t.Context())
 			compiled := must(r.CompileModule(t.Context(), m.Wasm))
-			size := heap() - before
+			size := int(heap()) - before
 			runtime.KeepAlive(compiled)
 			for _, file := range must(filepath.Glob(filepath.Join(dir, "*", "*"))) {
 				size += int(must(os.Stat(file)).Size())

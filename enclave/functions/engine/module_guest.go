@@ -16,10 +16,9 @@ import (
 
 // guest is what the instance of a module has beside that of a script.
 type guest struct {
-	module    *module
-	globals   []api.MutableGlobal
-	functions map[string]api.Function // a few, because each keeps a native stack
-	used      bool
+	module  *module
+	globals []api.MutableGlobal
+	used    bool
 	guestCall
 }
 
@@ -51,9 +50,6 @@ func (g *guest) end() {
 	for _, b := range g.blocks.all {
 		clear(b)
 	}
-	if g.st.in.deep() {
-		clear(g.functions)
-	}
 	g.guestCall = guestCall{}
 }
 
@@ -72,14 +68,8 @@ var errExited = errors.New("engine: the module exited")
 // run calls an export. It fails as Extism's do: by an error that it sets, or by a result other than 0.
 func (g *guest) run(export string) error {
 	st := g.st
-	f := g.functions[export]
-	if f == nil {
-		if len(g.functions) > 2 {
-			clear(g.functions)
-		}
-		f = st.in.mod.ExportedFunction(export)
-		g.functions[export] = f
-	}
+	// The function is not kept. It owns a native stack, which large frames grow to megabytes before a call counts as deep.
+	f := st.in.mod.ExportedFunction(export)
 	var status [1]uint64
 	err := f.CallWithStack(g.ctx, status[:])
 	g.flush(0)
