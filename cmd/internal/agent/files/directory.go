@@ -9,6 +9,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"strings"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -86,11 +87,7 @@ func checkPath(name string) error {
 		return othersCanChange(name, &stat)
 	}
 	if isLink {
-		target, err := filepath.EvalSymlinks(name)
-		if err == nil {
-			err = checkPath(target)
-		}
-		if err != nil {
+		if err := checkTarget(name); err != nil {
 			return err
 		}
 	}
@@ -98,6 +95,31 @@ func checkPath(name string) error {
 		return nil
 	}
 	return checkPath(filepath.Dir(name))
+}
+
+// checkTarget checks each step to a link's target. A step can be another user's link, which leads to a safe place only for now.
+func checkTarget(link string) error {
+	target, err := os.Readlink(link)
+	if err != nil {
+		return err
+	}
+	at := filepath.Dir(link)
+	if filepath.IsAbs(target) {
+		at = "/"
+	}
+	for step := range strings.SplitSeq(target, "/") {
+		if at, err = filepath.EvalSymlinks(at); err != nil { // so that ".." means what it means to the kernel
+			return err
+		}
+		at = filepath.Join(at, step)
+		if _, err := os.Stat(at); err != nil { // also for a loop of links
+			return err
+		}
+		if err := checkPath(at); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func othersCanChange(name string, stat *unix.Stat_t) error {

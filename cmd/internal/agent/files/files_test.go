@@ -304,6 +304,9 @@ func TestWhatAStrangerTries(t *testing.T) {
 	doortest.Must(0, errors.Join(os.Mkdir(w.dir+"4", 0o755), os.Symlink(w.dir+"4", w.dir+"5"), os.Lchown(w.dir+"5", doortest.Nobody, -1)))(t)
 	_, err = w.open("--files", w.dir+"5")
 	refused(t, "a stranger's link leads to root's directory", err, "other users can change")
+	doortest.Must(0, errors.Join(os.Symlink(w.dir+"4", w.dir+"2/link"), os.Symlink(w.dir+"2/link", w.dir+"6")))(t)
+	_, err = w.open("--files", w.dir+"6")
+	refused(t, "root's link leads through the stranger's directory, and back to root's", err, "other users can change")
 
 	// The pid files name this test, and are only read.
 	for attempt, c := range map[string]struct {
