@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log"
+	"strings"
 
 	"github.com/claviger/claviger/enclave/app"
 )
@@ -31,7 +32,8 @@ func configure(files fs.FS) (app.Config, error) {
 	if err := errors.Join(clusterErr, authoritiesErr); err != nil {
 		return app.Config{}, fmt.Errorf("put cluster.json and ca.pem into the folder trust, and build again: %w", err)
 	}
-	r := &register{roots: x509.NewCertPool()}
+	name, _ := fs.ReadFile(files, "trust/name.txt") // optional
+	r := &register{name: strings.Trim(string(name), "\ufeff \t\r\n"), roots: x509.NewCertPool()}
 	if !r.roots.AppendCertsFromPEM(authorities) {
 		return app.Config{}, errors.New("trust/ca.pem has no certificate in PEM")
 	}

@@ -52,12 +52,15 @@ type market struct {
 	lastLetter []byte
 }
 
-func newMarket(t *testing.T) *market {
+func newMarket(t *testing.T) *market { return newNamedMarket(t, "") }
+
+func newNamedMarket(t *testing.T, name string) *market {
 	m := &market{t: t, root: newRoot(t), site: apptest.New(t)}
 	var err error
 	m.config, err = configure(fstest.MapFS{
 		"trust/cluster.json": {Data: m.site.ClusterFile()},
 		"trust/ca.pem":       {Data: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: m.root.certificate.Raw})},
+		"trust/name.txt":     {Data: []byte(name)},
 	})
 	must(t, err)
 	m.config.Logger = slog.New(slog.NewTextHandler(m, &slog.HandlerOptions{Level: slog.LevelDebug}))
@@ -268,6 +271,25 @@ func TestReplayedLogin(t *testing.T) {
 	owner.refused("trades", nil, "log in first")
 	ask[login.Session](owner, "login", certificate.sign(owner.key, 3*time.Hour))
 	lists[trade](owner, "trades")
+}
+
+// A clerk's sender key may act at a register for training. The real one trusts the same authority.
+func TestLoginForAnotherRegister(t *testing.T) {
+	t.Parallel()
+	m := newNamedMarket(t, "\ufeffreal\r\n")
+	c, clerk := m.root.issue(bank), m.newUser()
+	signFor := func(register string) login.Request {
+		request, err := login.SignFor(register, c.chain, c.key, clerk.key, time.Now().Add(time.Hour))
+		must(t, err)
+		return request
+	}
+	for _, other := range []string{"training", ""} {
+		request := signFor(other)
+		clerk.refused("login", request, `this one is "real"`)
+		request.Register = "real"
+		clerk.refused("login", request, "has not signed")
+	}
+	ask[login.Session](clerk, "login", signFor("real"))
 }
 
 func TestSessionEndsWithCertificate(t *testing.T) {

@@ -42,6 +42,7 @@ const maxRequest = 32 << 10
 
 // register is the running app.
 type register struct {
+	name  string // that logins must have
 	roots *x509.CertPool
 	db    *sql.DB
 }

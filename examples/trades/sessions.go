@@ -10,6 +10,9 @@ import (
 
 // logIn lets the sender of a letter act for the party that its certificate names.
 func (r *register) logIn(q *sql.Tx, l *app.Letter, request login.Request) (any, error) {
+	if request.Register != r.name {
+		return nil, refuse("the login is for the register %.80q, and this one is %q", request.Register, r.name)
+	}
 	session, err := request.Verify(r.roots, l.Sender, l.Received)
 	if err != nil {
 		return nil, refuse("%v", err)

@@ -28,8 +28,9 @@ const (
 
 // Request is the body of a letter on the topic login.
 type Request struct {
-	Chain     [][]byte `json:"chain"` // DER: the party's certificate, then those of intermediate authorities
-	Until     int64    `json:"until"` // Unix seconds
+	Register  string   `json:"register,omitempty"` // the name of the register; the app must compare it with its own
+	Chain     [][]byte `json:"chain"`              // DER: the party's certificate, then those of intermediate authorities
+	Until     int64    `json:"until"`              // Unix seconds
 	Signature []byte   `json:"signature"`
 }
 
@@ -41,8 +42,13 @@ type Session struct {
 
 // statement is what the certificate's key signs. The label keeps the signature from meaning anything in another protocol.
 // The statement names the chain, because one key can have certificates of several parties.
-func statement(chain [][]byte, sender mail.SenderKey, until int64) []byte {
-	return fmt.Appendf(nil, "claviger/examples/trades/login/v1\nchain %x\nsender %x\nuntil %d\n", chain, sender.Bytes(), until)
+// It names the register, because several can trust one authority.
+func (r Request) statement(sender mail.SenderKey) []byte {
+	text := fmt.Appendf(nil, "claviger/examples/trades/login/v1\nchain %x\nsender %x\nuntil %d\n", r.Chain, sender.Bytes(), r.Until)
+	if r.Register != "" {
+		text = fmt.Appendf(text, "register %x\n", r.Register)
+	}
+	return text
 }
 
 // algorithm returns the one signature algorithm for a kind of key.
@@ -58,17 +64,22 @@ func algorithm(key crypto.PublicKey) (x509.SignatureAlgorithm, crypto.SignerOpts
 	return 0, nil, errors.New("the certificate's key must be ECDSA, Ed25519 or RSA")
 }
 
-// Sign lets sender act for the holder of the chain's first certificate. key is that certificate's private key.
+// Sign is SignFor for registers without a name.
 func Sign(chain [][]byte, key crypto.Signer, sender mail.SenderKey, until time.Time) (Request, error) {
+	return SignFor("", chain, key, sender, until)
+}
+
+// SignFor lets sender act at one register for the holder of the chain's first certificate. key is that certificate's private key.
+func SignFor(register string, chain [][]byte, key crypto.Signer, sender mail.SenderKey, until time.Time) (Request, error) {
 	_, options, err := algorithm(key.Public())
 	if err != nil {
 		return Request{}, err
 	}
-	signature, err := crypto.SignMessage(key, rand.Reader, statement(chain, sender, until.Unix()), options)
-	if err != nil {
+	r := Request{Register: register, Chain: chain, Until: until.Unix()}
+	if r.Signature, err = crypto.SignMessage(key, rand.Reader, r.statement(sender), options); err != nil {
 		return Request{}, err
 	}
-	return Request{Chain: chain, Until: until.Unix(), Signature: signature}, nil
+	return r, nil
 }
 
 // Verify checks a login that came from sender at the time now. Its errors are for the sender.
@@ -91,7 +102,7 @@ func (r Request) Verify(roots *x509.CertPool, sender mail.SenderKey, now time.Ti
 	if err != nil {
 		return Session{}, err
 	}
-	if leaf.CheckSignature(signed, statement(r.Chain, sender, r.Until), r.Signature) != nil {
+	if leaf.CheckSignature(signed, r.statement(sender), r.Signature) != nil {
 		return Session{}, errors.New("the certificate's key has not signed this login for this sender")
 	}
 	session := Session{Party: leaf.Subject.Organization[0], Ends: time.Unix(r.Until, 0).UTC()}
