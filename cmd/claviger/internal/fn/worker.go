@@ -4,6 +4,7 @@ import (
 	"bytes"
 	_ "embed" // the first code of a worker
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -43,7 +44,24 @@ func (v *fnEnvValue) UnmarshalYAML(n *yaml.Node) error {
 		return fmt.Errorf("line %d: env: want kv, or a value that JSON has", n.Line)
 	}
 	v.json = out.Bytes()
-	if number, err := strconv.ParseFloat(out.String(), 64); err == nil && strconv.FormatFloat(number, 'f', -1, 64) != n.Value {
+	return checkNumbers(n)
+}
+
+// checkNumbers refuses a number that JavaScript would not keep as it is written, at any depth. Keys are always text.
+func checkNumbers(n *yaml.Node) error {
+	for i, part := range n.Content {
+		if n.Kind == yaml.MappingNode && i%2 == 0 {
+			continue
+		}
+		if err := checkNumbers(part); err != nil {
+			return err
+		}
+	}
+	var out bytes.Buffer
+	if n.Kind != yaml.ScalarNode || writeJSON(&out, n) != nil {
+		return nil
+	}
+	if number, err := strconv.ParseFloat(out.String(), 64); !errors.Is(err, strconv.ErrSyntax) && strconv.FormatFloat(number, 'f', -1, 64) != n.Value {
 		return fmt.Errorf("line %d: env: %.40s would change as a number; put it in quotes", n.Line, n.Value)
 	}
 	return nil
