@@ -15,6 +15,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/internal/python"
 	"github.com/claviger/claviger/internal/redact"
 )
 
@@ -37,7 +38,8 @@ func fnMoveCommand(s *cli.Streams) *cobra.Command {
 deploys the project there. ` + deploymentFile + ` says which runtime has it now, and --from at which host.
 
 The project's owner does this: data goes through this machine, sealed on both ways. Meanwhile nobody can call the project. If the command
-ends early nothing is lost: give it again to go on, or with --back to leave the project where it was. Entries that expire lose their date.`,
+ends early nothing is lost: give it again to go on, or with --back to leave the project where it was. Entries that expire lose their date.
+The old host keeps a copy of the data, until the project moves there again.`,
 		Example: `  claviger fn move --dir passwords --from http://old.example.org:7401
   claviger fn move --dir passwords --from http://old.example.org:7401 --back`,
 		Args: noArguments,
@@ -48,6 +50,9 @@ ends early nothing is lost: give it again to go on, or with --back to leave the 
 			}
 			if back {
 				return m.back(cmd.Context(), s)
+			}
+			if err := m.check(cmd.Context(), s); err != nil {
+				return fmt.Errorf("%w\nThis command has changed nothing", err)
 			}
 			if err := m.run(cmd.Context(), s); err != nil {
 				return fmt.Errorf("%w\nNothing is lost: give the same command again to go on, or with --back to leave the project where it was", err)
@@ -113,14 +118,41 @@ func (m *move) in(ctx context.Context, step func(context.Context) error) error {
 	return step(ctx)
 }
 
-// install puts the mover in place of the project's code.
-func (m *move) install(ctx context.Context, host, runtime string) (c *functions.Client, err error) {
+// check refuses a move whose last step, the deployment, lacks code or an interpreter. The project would be down by then.
+func (m *move) check(ctx context.Context, s *cli.Streams) error {
+	quiet := *s
+	quiet.Err = io.Discard // the deployment prints the warnings
+	_, source, _, err := m.source(&quiet)
+	if err != nil || source.python == nil {
+		return err
+	}
+	// A host looks for the interpreter before it loads code, and code that does not load changes nothing.
+	const found = "the interpreter is installed"
+	probe := python.Bundle{Interpreter: source.python.Interpreter, Entry: "main.py", Files: map[string][]byte{"main.py": []byte("raise RuntimeError('" + found + "')")}}
+	return m.in(ctx, func(ctx context.Context) error {
+		c, err := m.clientFor(ctx, m.project.Host, m.project.Runtime, probe.Encode())
+		if err == nil {
+			_, err = c.Deploy(ctx, m.owner, m.project.Project, probe.Encode(), 1)
+		}
+		if raised, ok := errors.AsType[*functions.CallError](err); err == nil || ok && raised.Message == found {
+			return nil
+		}
+		return fmt.Errorf("%s: %w", redact.URL(m.project.Host), err)
+	})
+}
+
+func (m *move) clientFor(ctx context.Context, host, runtime string, code []byte) (*functions.Client, error) {
 	id, err := functions.ProjectIDOf(m.owner.Public().(ed25519.PublicKey), m.project.Project)
 	if err != nil {
 		return nil, err
 	}
+	return m.client(ctx, host, functions.Target{Runtime: runtime, Project: id, Code: functions.HashCode(code)})
+}
+
+// install puts the mover in place of the project's code.
+func (m *move) install(ctx context.Context, host, runtime string) (c *functions.Client, err error) {
 	err = m.in(ctx, func(ctx context.Context) error {
-		if c, err = m.client(ctx, host, functions.Target{Runtime: runtime, Project: id, Code: functions.HashCode(m.code)}); err != nil {
+		if c, err = m.clientFor(ctx, host, runtime, m.code); err != nil {
 			return err
 		}
 		answer, err := deployNext(ctx, c, m.owner, m.project.Project, m.code, 0, functions.Settings{})
@@ -176,6 +208,11 @@ func (m *move) run(ctx context.Context, s *cli.Streams) (err error) {
 	key, err := call[[]byte](ctx, m, m.old, "key")
 	if err != nil {
 		return err
+	}
+	for more := 1; more > 0; { // the project may return to a host that it has left
+		if more, err = call[int](ctx, m, m.new, "discard", key); err != nil {
+			return err
+		}
 	}
 	if err := m.in(ctx, func(ctx context.Context) error { return m.new.Adopt(ctx, m.owner, m.project.Project, key) }); err != nil {
 		return fmt.Errorf("%s: %w", redact.URL(m.project.Host), err)

@@ -6,13 +6,17 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/internal/atlength"
+	"github.com/claviger/claviger/internal/python"
+	"github.com/claviger/claviger/internal/python/pythontest"
 )
 
 // TestMovedDataIsTheOwners: whoever reaches a function host can call what is deployed there, and the code that moves a project hands out
@@ -77,7 +81,7 @@ func TestMovedDataIsTheOwners(t *testing.T) {
 		t.Fatalf("the host knows which code is in force, and a stranger is not told: %v", err)
 	}
 	stranger.Target.Code = refused.InForce
-	for _, call := range []string{`key []`, `page [[], 1000]`, `page ["", [], 1000]`, `restore []`, `store [[["x","eA=="]]]`, `part ["x", 0, 1]`, `append ["x","eA=="]`} {
+	for _, call := range []string{`key []`, `page [[], 1000]`, `page ["", [], 1000]`, `restore []`, `discard []`, `store [[["x","eA=="]]]`, `part ["x", 0, 1]`, `append ["x","eA=="]`} {
 		function, args, _ := strings.Cut(call, " ")
 		if r, err := stranger.Call(t.Context(), function, []byte(args)); err == nil {
 			t.Errorf("a stranger calls %s: %s", call, r.Value)
@@ -87,4 +91,137 @@ func TestMovedDataIsTheOwners(t *testing.T) {
 	}
 	f.stop(from)
 	f.stop(to)
+}
+
+// moving is a project between two hosts. Its function visit counts.
+type moving struct {
+	*functionHosts
+	hosts  [2]string // the first one has the project
+	visits int
+}
+
+func newMoving(t *testing.T, language string) *moving {
+	m := &moving{functionHosts: newFunctionHosts(t)}
+	m.fresh = true
+	for i, name := range []string{"one", "two"} {
+		host := m.start(name, name)
+		t.Cleanup(func() { m.stop(host) })
+		m.hosts[i] = host.URL
+	}
+	if code, _, errs := claviger(t, m.env, "fn", "init", m.file(""), language, "--host", m.hosts[0]); code != 0 {
+		t.Fatal(errs)
+	}
+	return m
+}
+
+func (m *moving) file(name string) string { return filepath.Join(m.dir, "pw", name) }
+
+// replace changes a line of project.yaml.
+func (m *moving) replace(key, line string) {
+	name := m.file(projectFile)
+	clitest.Write(m.t, name, regexp.MustCompile(`(?m)^`+key+`:.*`).ReplaceAllString(clitest.Read(m.t, name), line))
+}
+
+func (m *moving) visit() {
+	m.t.Helper()
+	m.visits++
+	if out, _ := m.fn(0, "call", "--host", m.hosts[0], "visit", "ada"); !strings.Contains(out, fmt.Sprint(m.visits)) {
+		m.t.Fatalf("visit %d: %s", m.visits, out)
+	}
+}
+
+func (m *moving) move() {
+	m.t.Helper()
+	m.replace("host", "host: "+m.hosts[1])
+	m.fn(0, "move", "--from", m.hosts[0], "--timeout", "5m") // the host compiles
+	m.hosts[0], m.hosts[1] = m.hosts[1], m.hosts[0]
+}
+
+func (m *moving) thereAndBack() {
+	m.t.Helper()
+	for range 2 {
+		m.move()
+		m.visit()
+	}
+}
+
+// refused wants a move to fail while the project still serves.
+func (m *moving) refused(code int, cause string) {
+	m.t.Helper()
+	m.replace("host", "host: "+m.hosts[1])
+	if _, errs := m.fn(code, "move", "--from", m.hosts[0]); !strings.Contains(errs, cause) || !strings.Contains(errs, "changed nothing") {
+		m.t.Errorf("want %q: %s", cause, errs)
+	}
+	m.visit()
+}
+
+func TestPythonMoves(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	pin := python.HashOf(pythontest.Archive(t)).String()
+	m := newMoving(t, "--python")
+	clitest.Write(t, m.file("main.py"), "from claviger import kv\ndef visit(name): return kv.increment(name)")
+	m.fn(0, "deploy", "--timeout", "5m")
+	m.visit()
+	m.env = append(m.env, python.Variable+"="+t.TempDir()) // only the hosts have the interpreter
+	m.replace("python", `python: ""`)
+	m.refused(1, "the Python interpreter is not installed")
+	m.replace("python", `python: "`+someHash+`"`)
+	m.refused(1, "this function host does not have the Python interpreter "+someHash)
+	m.replace("python", `python: "`+pin+`"`)
+	m.thereAndBack()
+}
+
+func TestLargeModuleMoves(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	m := newMoving(t, "--go")
+	if out, err := exec.Command("sh", m.file("build.sh")).CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	module := clitest.Read(t, m.file("plugin.wasm"))
+	if len(module) <= functions.MaxCode {
+		t.Fatalf("a module of %d bytes is not deployed in gzip", len(module))
+	}
+	m.fn(0, "deploy", "--timeout", "5m")
+	m.visit()
+	if err := os.Remove(m.file("plugin.wasm")); err != nil {
+		t.Fatal(err)
+	}
+	m.refused(2, "Build the module first")
+	clitest.Write(t, m.file("plugin.wasm"), module)
+	m.thereAndBack()
+}
+
+// A host keeps a copy of a project that has left. None of it comes back when the project returns.
+func TestProjectReturns(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	m := newMoving(t, "--python=false")
+	clitest.Write(t, m.file("index.js"), `export async function fill() { for (let i = 0; i < 1100; i++) await kv.put('old/' + i, 'x'); }
+export async function only(key) {
+	const had = await kv.list('');
+	for (let keys; (keys = await kv.list('')).length > 0;) for (const k of keys) await kv.delete(k);
+	await kv.put(key, 'x');
+	return had.join();
+}`)
+	m.fn(0, "deploy")
+	m.fn(0, "call", "fill")
+	m.move()
+	m.fn(0, "call", "only", "a")
+	for _, step := range [][2]string{{"a", "b"}, {"b", "c"}} {
+		m.move()
+		if out, _ := m.fn(0, "call", "only", step[1]); out != `"`+step[0]+`"`+"\n" {
+			t.Errorf("want only the key %s: %.200s", step[0], out)
+		}
+	}
+
+	// A project that was begun anew has another key, so the copy stays.
+	third := m.start("three", "three")
+	defer m.stop(third)
+	m.fn(0, "deploy", "--host", third.URL, "--anew")
+	m.replace("host", "host: "+m.hosts[1])
+	if _, errs := m.fn(1, "move", "--from", third.URL); !strings.Contains(errs, "the project has data") {
+		t.Errorf("a move with another key: %s", errs)
+	}
 }

@@ -86,6 +86,17 @@ export async function restore(token) {
 	return keys.length;
 }
 
+// discard deletes some of the renamed keys of an earlier move away from this host, and says how many there were. It does so only if
+// that move has ended, and if the project that returns has the same key.
+export async function discard(token, projectKey) {
+	admit(token);
+	const [first] = await kv.list('', { limit: 1 });
+	if (!first?.startsWith(moved) || projectKey !== await crypto.getProjectKey()) return 0;
+	const keys = await kv.list(moved, { limit: most });
+	for (const key of keys) await kv.delete(key);
+	return keys.length;
+}
+
 // key is what functions have encrypted with.
 export async function key(token) {
 	admit(token);

@@ -67,13 +67,13 @@ func fetchFrom(t *testing.T, c *functions.Client, method, path string, body []by
 func TestWorker(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
-	c, err := deployProject(t, `env: {A: kv, B: kv, GREETING: hello, TEXT: "kv", N: 8080, LIST: [true, x]}`, clitest.Read(t, "testdata/worker.js"))
+	c, err := deployProject(t, `env: {A: kv, B: kv, GREETING: hello, TEXT: "kv", N: 8080, LIST: [true, x, {1.10: "1.10", n: 1.5}]}`, clitest.Read(t, "testdata/worker.js"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Run("answers", func(t *testing.T) {
 		for _, step := range [][2]string{
-			{"/env", `["hello","hello","kv",8080,[true,"x"],"hunter2",true]`},
+			{"/env", `["hello","hello","kv",8080,[true,"x",{"1.10":"1.10","n":1.5}],"hunter2",true]`},
 			{"/url?a=b%20c", `http://localhost/url?a=b%20c`},
 			{"https://shop.example/url", `https://shop.example/url`},
 			{"/headers", `["x-raw"]`},
@@ -172,6 +172,9 @@ func TestWorkerMoves(t *testing.T) {
 	expect(0, all, "fetch", "/")
 	expect(0, `[null,null,null,"note",["b"]]`, "fetch", "/later")
 	expect(1, "only a schedule", "call", "scheduled")
+	clitest.Write(t, filepath.Join(dir, projectFile), strings.Replace(clitest.Read(t, filepath.Join(dir, projectFile)), to.URL, from.URL, 1))
+	f.fn(0, "move", "--from", to.URL)
+	expect(0, all, "fetch", "/")
 	f.stop(from)
 	f.stop(to)
 }
@@ -239,6 +242,7 @@ func TestEnvIsPartOfTheCode(t *testing.T) {
 	}
 	for lines, want := range map[string]string{
 		"env: {A: }": "has no value", "env: {a-b: x}": "is no name", "env: {V: 1.10}": "in quotes", "env: {ID: 12345678901234567890}": "in quotes",
+		"env: {A: [1, {v: 1.10}]}": "1.10 would change", "env: {A: {id: [12345678901234567890]}}": "in quotes", "env: {COMMIT: 123e456}": "in quotes",
 		"env: {A: x}\nworker: false": "env is for workers", "env: [A]": "env", "env: {A: x, A: y}": "A",
 	} {
 		if _, err := buildProject(t, lines, code); err == nil || !strings.Contains(err.Error(), want) {
