@@ -3,7 +3,7 @@
 import { fromBase64, toBase64 } from './bytes.js';
 
 interface WorkerRequest { worker: 1; method: string; url: string; headers: [string, string][]; body: string }
-interface WorkerResponse { worker?: unknown; status: number; statusText: string; headers: [string, string][]; body?: string }
+interface WorkerResponse { worker?: unknown; status?: unknown; statusText?: unknown; headers?: unknown; body?: unknown }
 
 /** Returns the argument for a request, and the request's signal. */
 export async function workerRequest(input: RequestInfo | URL, init?: RequestInit): Promise<[WorkerRequest, AbortSignal]> {
@@ -16,10 +16,20 @@ export async function workerRequest(input: RequestInfo | URL, init?: RequestInit
 	return [{ worker: 1, method: request.method, url: request.url.replace(/#.*/, ''), headers: [...headers], body: toBase64(body) }, request.signal];
 }
 
+const isField = (field: unknown): field is [string, string] => Array.isArray(field) && field.length === 2 && field.every((part) => typeof part === 'string');
+
+/** Returns the response in a result, or throws a TypeError. Response alone would fill in or convert what is wrong. */
 export function workerResponse(result: unknown): Response {
 	const r = result as WorkerResponse | null;
 	if (r?.worker !== 1) throw new TypeError("the project has a function fetch, and is no worker; its owner writes 'worker: true' into project.yaml");
-	const response = new Response(r.body === undefined ? null : fromBase64(r.body), r);
-	// A browser drops Set-Cookie from a Response.
-	return Object.defineProperty(response, 'headers', { value: new Headers(r.headers) });
+	const { status, statusText = '', headers = [], body } = r, malformed = "the worker's response is malformed";
+	if (typeof status !== 'number' || !Number.isInteger(status) || status < 200 || status > 599) throw new TypeError(`${malformed}: it has no status from 200 to 599`);
+	if (typeof statusText !== 'string' || !Array.isArray(headers) || !headers.every(isField)) throw new TypeError(`${malformed}: its status text or headers are no text`);
+	try {
+		const response = new Response(body === undefined ? null : fromBase64(body), { status, statusText, headers });
+		// A browser drops Set-Cookie from a Response.
+		return Object.defineProperty(response, 'headers', { value: new Headers(headers) });
+	} catch (cause) {
+		throw new TypeError(`${malformed}: HTTP does not allow its status text, headers or body`, { cause });
+	}
 }

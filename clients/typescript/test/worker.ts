@@ -1,6 +1,21 @@
 // Requests to the Hono app of integration/worker_test.go, in Node and in browsers.
 
 import { CallError, Client, type Options } from '../src/index.js';
+import { workerResponse } from '../src/worker.js';
+
+/** Returns the malformed results that are not refused. */
+function acceptedResults(): unknown[] {
+	const heads = [{}, { status: '200' }, { status: 200.5 }, { status: 101 }, { status: 65736 }];
+	const rests = [{ statusText: 1 }, { statusText: 'a\nb' }, { headers: { a: 'b' } }, { headers: [['a', 1]] }, { headers: [['a', 'b\nc']] }, { body: 1 }, { body: '!' }];
+	return [...heads, ...rests.map((rest) => ({ status: 200, ...rest }))].filter((result) => {
+		try {
+			workerResponse({ worker: 1, ...result });
+			return true;
+		} catch (e) {
+			return !(e instanceof TypeError && e.message.includes('malformed'));
+		}
+	});
+}
 
 /** Returns what the worker has answered. */
 export async function run(options: Options): Promise<unknown[]> {
@@ -16,5 +31,6 @@ export async function run(options: Options): Promise<unknown[]> {
 		stored.status, [...new Uint8Array(await file.arrayBuffer())], login.status, cookies.length, await me.text(), (await client.fetch('/files/raw')).status,
 		await other.fetch('/last').catch((e: unknown) => e instanceof CallError && e.code),
 		await client.fetch('/last', { signal: AbortSignal.abort('given up') }).catch((e: unknown) => e),
+		acceptedResults(),
 	];
 }
