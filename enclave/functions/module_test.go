@@ -20,14 +20,16 @@ import (
 	"github.com/claviger/claviger/internal/atlength"
 )
 
-// counterModule has 5 MiB, and 2.5 MiB in gzip. Its function count adds 1 to a digit in kv, and fail does so and then traps.
-func counterModule() string {
+// counterModule has 5 MiB, and 2.5 MiB in gzip. Its function count adds 1 to a digit in kv, and fail does so and then traps. Its function
+// release gives all data to the heir.
+func counterModule(heir CodeHash) string {
 	const i64 = wasmtest.I64
 	const key = "\x42\x00\x42\x01\x10\x00"               // block_from(0, 1)
 	const count = key + "\x10\x02\x42\x01\x10\x01\x1a" + // block_to(kv_get(key), 1)
 		"\x41\x01\x41\x01\x2d\x00\x00\x41\x01\x6a\x3a\x00\x00" + // memory[1]++
 		key + "\x42\x01\x42\x01\x10\x00\x10\x03\x1a" + // kv_put(key, block_from(1, 1))
 		"\x42\x01\x42\x01\x10\x00\x42\x01\x10\x04" // output_set(block_from(1, 1), 1)
+	const release = "\x42\x02\x42\xc0\x00\x10\x00\x42\x00\x10\x05\x1a" // kv_release(block_from(2, 64), 0)
 	filler := make([]byte, 5<<20)
 	_, _ = rand.Read(filler[:len(filler)/2])
 	m := wasmtest.Module{
@@ -37,9 +39,10 @@ func counterModule() string {
 			{Module: "extism:host/user", Name: "kv_get", Params: i64, Results: i64},
 			{Module: "extism:host/user", Name: "kv_put", Params: i64 + i64, Results: i64},
 			{Module: "extism:host/env", Name: "output_set", Params: i64 + i64},
+			{Module: "extism:host/user", Name: "kv_release", Params: i64 + i64, Results: i64},
 		},
-		Functions: []wasmtest.Function{{Name: "count", Code: count}, {Name: "fail", Code: count + "\x00"}},
-		Data:      []string{"\x00\x41\x00\x0b\x02n0", "\x01" + wasmtest.Sized(string(filler))},
+		Functions: []wasmtest.Function{{Name: "count", Code: count}, {Name: "fail", Code: count + "\x00"}, {Name: "release", Code: release}},
+		Data:      []string{"\x00\x41\x00\x0b" + wasmtest.Sized("n0"+heir.String()), "\x01" + wasmtest.Sized(string(filler))},
 	}
 	return string(packed(m.Bytes(), gzip.DefaultCompression))
 }
@@ -48,7 +51,7 @@ func TestLargeModuleOutlastsRestartMoveAndBackup(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
 	s, registers := newCountedSite(t, 1, func(c *Config) { c.Runner, c.Table, c.Address = must(runnerWith(time.Minute)), nil, "" })
-	w, code := s.world, counterModule()
+	w, code := s.world, counterModule(CodeHash{})
 	w.deploy("p", code, 1)
 	count := func(want string) {
 		t.Helper()
@@ -142,7 +145,7 @@ func TestLargeModuleIsRelayed(t *testing.T) {
 			return network.RoundTrip(r)
 		})
 	})
-	code := counterModule()
+	code := counterModule(CodeHash{})
 	for i, h := range []*world{s.hosts[0], s.hosts[1], s.hosts[0]} {
 		h.deploy("p", code, uint64(i+1))
 		if got, want := call(t, s.hosts[1].client("p", code), "count"), strconv.Itoa(i+1); got != want {
