@@ -218,18 +218,19 @@ func (a *appUser) reencrypt(bool) error {
 	return err
 }
 
-// diaryFunctions keeps each entry with the keys that the project and its code had at the time.
+// diaryFunctions keeps each entry with the keys that the project and its code had at the time. The secrets FIRST and LAST end with those entries.
 const diaryFunctions = `
 const keys = () => crypto.getProjectKey() + crypto.getCodeKey();
 const ballast = (i) => String(i % 10).repeat(64 << 10);
 export async function write(number, text) { await kv.put('entry/' + number, JSON.stringify({text, keys: keys()})); }
 export async function fill(from) { for (let i = from; i < from + 16; i++) await kv.put('ballast/' + i, ballast(i)); }
-export async function read() {
+export async function read(withSecret) {
 	const texts = [], now = keys();
 	for (let entry; entry = await kv.get('entry/' + texts.length, 'json');) {
 		if (entry.keys !== now) throw new Error('the keys have changed since ' + entry.text);
 		texts.push(entry.text);
 	}
+	if (withSecret && texts.length > 0 && !(env.FIRST?.endsWith(texts[0]) && env.LAST?.endsWith(texts.at(-1)))) throw new Error('the secrets have changed');
 	for (let i = 0, filled = await kv.get('ballast/0', 'text'); filled && i < 128; i++) {
 		if (await kv.get('ballast/' + i, 'text') !== ballast(i)) throw new Error('ballast/' + i + ' has changed');
 	}
@@ -240,11 +241,12 @@ export async function read() {
 // hostUser is a function host with one project.
 type hostUser struct {
 	storeUser
-	project string
+	project    string
+	withSecret bool // code that the earlier release has deployed can have none
 }
 
 func newHostUser(c *column, inDatabase bool) keyUser {
-	h, adminAddress := &hostUser{newStoreUser(c, "msg=ready", inDatabase), c.id}, address(c.y.t)
+	h, adminAddress := &hostUser{storeUser: newStoreUser(c, "msg=ready", inDatabase), project: c.id}, address(c.y.t)
 	h.launch = func() (*process, error) {
 		more, kind := "", ""
 		if h.database != "" {
@@ -274,6 +276,7 @@ func (h *hostUser) deploy() error {
 		return err
 	}
 	y.write(h.project+"/index.js", diaryFunctions)
+	h.withSecret = y.release == ""
 	_, err := h.c.command("fn", "deploy", "--dir", h.project)
 	return err
 }
@@ -283,12 +286,22 @@ func (h *hostUser) function(args ...string) (string, error) {
 }
 
 func (h *hostUser) write(number int, text string) error {
-	_, err := h.function("write", fmt.Sprint(number), `"`+text+`"`)
+	if _, err := h.function("write", fmt.Sprint(number), `"`+text+`"`); err != nil || !h.withSecret {
+		return err
+	}
+	file, lines := h.project+"/.env", "LAST="+secretMarker+text+"\n"
+	if number == 0 {
+		lines += "FIRST=" + secretMarker + text + "\n"
+	}
+	if err := os.WriteFile(h.c.y.path(file), []byte(lines), 0o600); err != nil {
+		return err
+	}
+	_, err := h.c.command("fn", "secret", "put", "--env-file", file, "--dir", h.project)
 	return err
 }
 
 func (h *hostUser) read() ([]string, error) {
-	out, err := h.function("read")
+	out, err := h.function("read", fmt.Sprint(h.withSecret))
 	return strings.Fields(strings.Trim(out, `"`)), err
 }
 

@@ -91,7 +91,7 @@ func TestYearAfterAnUpdate(t *testing.T) {
 // secondProject restarts a function host, and deploys another project there.
 func (c *column) secondProject() *column {
 	c.y.check(c.restart(syscall.SIGTERM))
-	h := &hostUser{*c.stores(), c.id + "-late"}
+	h := &hostUser{storeUser: *c.stores(), project: c.id + "-late"}
 	second := &column{keyUser: h, y: c.y, tenant: c.tenant, id: h.project}
 	c.y.check(h.deploy())
 	c.y.check(second.add("first"))

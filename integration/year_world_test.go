@@ -382,7 +382,7 @@ func roleOf(args []string) string {
 	case has("reencrypt", "moved") || strings.Contains(line, "version=all") || strings.Contains(line, "keep="):
 		return admin
 	}
-	for _, daily := range []string{"app call ", "fn call ", "run ", "disk open ", "key public ", "backup create ", "secret put "} {
+	for _, daily := range []string{"app call ", "fn call ", "fn secret put ", "run ", "disk open ", "key public ", "backup create ", "secret put "} {
 		if strings.HasPrefix(line, daily) {
 			return ""
 		}
