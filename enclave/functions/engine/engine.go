@@ -127,7 +127,7 @@ func New(ctx context.Context, cfg Config) (*Engine, error) {
 	}
 	limits := cfg.Limits
 	e := &Engine{mode: cfg.Mode, pool: pool{max: cfg.Idle, budget: cfg.Budget}, limits: limits, cpu: newCPU(), spaces: spaces{most: cfg.Large}, permits: make(chan struct{}, cfg.Concurrency), large: turns.NewUrgentShares[*share](cfg.Large)}
-	e.keptDir, e.modules = cfg.Code, newModuleCache()
+	e.keptDir, e.modules, e.pythons.unpacking = cfg.Code, newModuleCache(), make(chan struct{}, 1)
 	e.life, e.end = context.WithCancel(context.Background())
 	var rc wazero.RuntimeConfig
 	switch cfg.Mode {

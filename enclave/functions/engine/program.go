@@ -234,7 +234,7 @@ func (p *Program) Call(ctx context.Context, function string, args []byte, host H
 		in.close(ctx)
 		return res, err
 	}
-	at.free() // an idle instance needs less
+	at.free()                                     // an idle instance needs less
 	p.keep(ctx, in, in.guest == nil && in.deep()) // a module keeps no native stack
 	return res, err
 }

@@ -17,8 +17,8 @@ type interpreter struct {
 
 // interpreters stay until the engine closes. Only an operator brings new ones, so there are few.
 type interpreters struct {
-	byHash    sync.Map   // python.Hash → *interpreter
-	unpacking sync.Mutex // an unpacked archive takes much memory
+	byHash    sync.Map      // python.Hash → *interpreter
+	unpacking chan struct{} // has one place: an unpacked archive takes much memory
 }
 
 // openPython reads a bundle, and compiles its interpreter if this engine has not yet.
@@ -60,8 +60,12 @@ func (e *Engine) interpreter(ctx context.Context, hash python.Hash, read func() 
 	if in, ok := e.pythons.byHash.Load(hash); ok {
 		return in.(*interpreter), nil
 	}
-	e.pythons.unpacking.Lock()
-	defer e.pythons.unpacking.Unlock()
+	select {
+	case e.pythons.unpacking <- struct{}{}:
+		defer func() { <-e.pythons.unpacking }()
+	case <-ctx.Done():
+		return nil, fmt.Errorf("%w: a Python interpreter was compiling: %w", ErrDeadline, ctx.Err())
+	}
 	if in, ok := e.pythons.byHash.Load(hash); ok {
 		return in.(*interpreter), nil
 	}

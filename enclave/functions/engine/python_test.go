@@ -366,6 +366,21 @@ func TestPythonRunsOnlyThePinnedInterpreter(t *testing.T) {
 	}
 }
 
+// A slow store holds up the first use of an interpreter. Other callers still end at their own time.
+func TestCallerDoesNotOutwaitAnInterpreter(t *testing.T) {
+	e, code := engineFor(t), (&python.Bundle{Entry: "main.py", Files: map[string][]byte{"main.py": nil}}).Encode()
+	var second error
+	slowStore := func() ([]byte, error) {
+		gone, cancel := context.WithCancel(t.Context())
+		cancel()
+		_, second = e.Compile(gone, Bundle{Code: code})
+		return nil, python.ErrMissing
+	}
+	if _, err := e.Compile(t.Context(), Bundle{Code: code, Interpreter: slowStore}); !errors.Is(err, python.ErrMissing) || !errors.Is(second, ErrDeadline) {
+		t.Errorf("the first caller: %v; the second: %v", err, second)
+	}
+}
+
 func TestPythonIsCompiledOnce(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
