@@ -54,7 +54,8 @@ func TestYearAfterAnUpdate(t *testing.T) {
 	y.release = ""
 	y.restartNodes(false)
 	y.check(keepTrying(func() error {
-		if status := y.must("cluster", "status", "--json"); !regexp.MustCompile(fmt.Sprintf(`"level":%d\b`, state.KnownLevel())).MatchString(status) {
+		// The cluster's level, not a member's.
+		if status := y.must("cluster", "status"); !regexp.MustCompile(fmt.Sprintf(`root generation \d+, feature level %d\b`, state.KnownLevel())).MatchString(status) {
 			return fmt.Errorf("the feature level has not risen: %s", status)
 		}
 		return nil
