@@ -54,7 +54,9 @@ The old host keeps a copy of the data, until the project moves there again.`,
 			if err := m.check(cmd.Context(), s); err != nil {
 				return fmt.Errorf("%w\nThis command has changed nothing", err)
 			}
-			if err := m.run(cmd.Context(), s); err != nil {
+			if err := m.run(cmd.Context(), s); errors.Is(err, errOneSite) {
+				return err
+			} else if err != nil {
 				return fmt.Errorf("%w\nNothing is lost: give the same command again to go on, or with --back to leave the project where it was", err)
 			}
 			return m.in(cmd.Context(), func(ctx context.Context) error { return fnDeploy(ctx, s, &f, 0, false) })
@@ -74,7 +76,6 @@ type move struct {
 	from     string
 	owner    ed25519.PrivateKey
 	token    string // which the mover asks for
-	code     []byte // of the mover
 	last     uint64 // sequence number at the old host
 	old, new *functions.Client
 }
@@ -87,7 +88,6 @@ func newMove(s *cli.Streams, f *fnFlags, from string) (*move, error) {
 		return nil, err
 	}
 	m := &move{fnFlags: f, from: from, token: rand.Text()}
-	m.code = fmt.Appendf(nil, "const owner = '%s';\n%s", m.token, moverCode)
 	var err error
 	if m.project, err = f.project(); err != nil {
 		return nil, err
@@ -149,15 +149,16 @@ func (m *move) clientFor(ctx context.Context, host, runtime string, code []byte)
 	return m.client(ctx, host, functions.Target{Runtime: runtime, Project: id, Code: functions.HashCode(code)})
 }
 
-// install puts the mover in place of the project's code.
+// install puts the mover in place of the project's code. Each mover has a code hash of its own.
 func (m *move) install(ctx context.Context, host, runtime string) (c *functions.Client, err error) {
+	code := fmt.Appendf(nil, "const owner = '%s'; // %s\n%s", m.token, rand.Text(), moverCode)
 	err = m.in(ctx, func(ctx context.Context) error {
-		if c, err = m.clientFor(ctx, host, runtime, m.code); err != nil {
+		if c, err = m.clientFor(ctx, host, runtime, code); err != nil {
 			return err
 		}
-		answer, err := deployNext(ctx, c, m.owner, m.project.Project, m.code, 0, functions.Settings{})
+		answer, err := deployNext(ctx, c, m.owner, m.project.Project, code, 0, functions.Settings{})
 		if errors.Is(err, functions.ErrElsewhere) && m.last > 0 { // the old host has it, and hands it over
-			answer, err = c.DeployAnew(ctx, m.owner, m.project.Project, m.code, m.last+1, functions.Settings{})
+			answer, err = c.DeployAnew(ctx, m.owner, m.project.Project, code, m.last+1, functions.Settings{})
 		}
 		m.last = answer.Sequence
 		return err
@@ -206,13 +207,13 @@ func (m *move) run(ctx context.Context, s *cli.Streams) (err error) {
 		return err
 	}
 	key, err := call[[]byte](ctx, m, m.old, "key")
-	if err != nil {
+	if errors.Is(err, functions.ErrCodeHashMismatch) { // the second mover has replaced the first
+		return errOneSite
+	} else if err != nil {
 		return err
 	}
-	for more := 1; more > 0; { // the project may return to a host that it has left
-		if more, err = call[int](ctx, m, m.new, "discard", key); err != nil {
-			return err
-		}
+	if err := m.discardCopy(ctx, key); err != nil {
+		return err
 	}
 	if err := m.in(ctx, func(ctx context.Context) error { return m.new.Adopt(ctx, m.owner, m.project.Project, key) }); err != nil {
 		return fmt.Errorf("%s: %w", redact.URL(m.project.Host), err)
@@ -244,6 +245,19 @@ func (m *move) run(ctx context.Context, s *cli.Streams) (err error) {
 		}
 		total += len(page)
 	}
+}
+
+var errOneSite = errors.New("--from and the host of " + projectFile + " lead to the same data, so there is nothing to move\n" +
+	"The data is untouched, but nobody can call the project now: run 'claviger fn deploy'")
+
+// discardCopy deletes the copy that an earlier move has left at the new host. A project without entries may have lost them, and then
+// the copy stays.
+func (m *move) discardCopy(ctx context.Context, key []byte) error {
+	entries, err := call[[]moved](ctx, m, m.old, "page", []string{}, 1)
+	for more := len(entries); more > 0 && err == nil; {
+		more, err = call[int](ctx, m, m.new, "discard", key)
+	}
+	return err
 }
 
 // history takes along which states of the data callers may have seen, or they would take the new host's data for older. Runtimes

@@ -225,3 +225,43 @@ export async function only(key) {
 		t.Errorf("a move with another key: %s", errs)
 	}
 }
+
+// The copy at the first host may be all that is left.
+func TestEmptyProjectDiscardsNoCopy(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	m := newMoving(t, "--python=false")
+	clitest.Write(t, m.file("index.js"), `export const visit = (name) => kv.increment(name), lose = (name) => kv.delete(name)`)
+	m.fn(0, "deploy")
+	m.visit()
+	m.move()
+	m.fn(0, "call", "lose", "ada")
+	m.replace("host", "host: "+m.hosts[1])
+	m.fn(1, "move", "--from", m.hosts[0])
+	m.replace("host", "host: "+m.hosts[0])
+	m.fn(0, "move", "--from", m.hosts[1], "--back")
+	m.fn(0, "deploy", "--host", m.hosts[1])
+	if out, _ := m.fn(0, "call", "--host", m.hosts[1], "--accept-older-state-unsafe", "visit", "ada"); out != "2\n" {
+		t.Errorf("the second visit is number %s", out)
+	}
+}
+
+// Two URLs can lead to one host, or to two hosts of one database. A move between them would rename the only copy, and a second one
+// would discard it.
+func TestMoveWithinOneSiteIsRefused(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	m := newMoving(t, "--python=false")
+	clitest.Write(t, m.file("index.js"), `export const visit = (name) => kv.increment(name)`)
+	m.fn(0, "deploy")
+	m.visit()
+	m.move() // a host accepts the key that it has adopted again
+	m.replace("host", "host: "+strings.Replace(m.hosts[0], "127.0.0.1", "localhost", 1))
+	for range 2 {
+		if _, errs := m.fn(1, "move", "--from", m.hosts[0]); !strings.Contains(errs, "lead to the same data") {
+			t.Errorf("the move says: %s", errs)
+		}
+	}
+	m.fn(0, "deploy")
+	m.visit()
+}
