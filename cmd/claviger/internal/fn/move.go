@@ -54,12 +54,13 @@ The old host keeps a copy of the data, until the project moves there again.`,
 			if err := m.check(cmd.Context(), s); err != nil {
 				return fmt.Errorf("%w\nThis command has changed nothing", err)
 			}
-			if err := m.run(cmd.Context(), s); errors.Is(err, errOneSite) {
-				return err
-			} else if err != nil {
-				return fmt.Errorf("%w\nNothing is lost: give the same command again to go on, or with --back to leave the project where it was", err)
+			if err = m.run(cmd.Context(), s); err == nil {
+				err = m.in(cmd.Context(), func(ctx context.Context) error { return fnDeploy(ctx, s, &f, 0, false) })
 			}
-			return m.in(cmd.Context(), func(ctx context.Context) error { return fnDeploy(ctx, s, &f, 0, false) })
+			if err == nil || errors.Is(err, errOneSite) {
+				return err
+			}
+			return fmt.Errorf("%w\nNothing is lost: give the same command again to go on, or with --back to leave the project where it was", err)
 		},
 	}
 	f.register(s, cmd)
