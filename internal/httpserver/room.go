@@ -1,6 +1,7 @@
 package httpserver
 
 import (
+	"crypto/tls"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -25,7 +26,8 @@ type Room struct {
 	guests  map[*Guest]struct{}
 	taken   int64
 	entered uint64
-	closed  int // since told
+	evicted []net.Conn // until mu is unlocked
+	closed  int        // since told
 	told    time.Time
 }
 
@@ -44,21 +46,35 @@ type Guest struct {
 func (r *Room) Enter(c net.Conn) *Guest {
 	g := &Guest{room: r, conn: c, source: sourceOf(c.RemoteAddr().String())}
 	r.mu.Lock()
-	defer r.mu.Unlock()
+	defer r.unlockAndClose()
 	if r.guests == nil {
 		r.guests = map[*Guest]struct{}{}
 	}
 	if len(r.guests) >= r.Conns {
-		r.closeHeaviest(func(*Guest) int64 { return 1 })
+		r.evictHeaviest(func(*Guest) int64 { return 1 })
 	}
 	r.entered++
 	g.number, r.guests[g] = r.entered, struct{}{}
 	return g
 }
 
-// closeHeaviest closes the heaviest connection of the heaviest source, and among equals an idle one, or else the oldest.
+// unlockAndClose closes the evicted connections before its caller goes on. Otherwise a flood could fill the listener with connections
+// that wait to be closed, and the listener would refuse newcomers.
+func (r *Room) unlockAndClose() {
+	evicted := r.evicted
+	r.evicted = nil
+	r.mu.Unlock()
+	for _, c := range evicted {
+		if secure, ok := c.(*tls.Conn); ok { // its Close may wait for the peer
+			c = secure.NetConn()
+		}
+		_ = c.Close()
+	}
+}
+
+// evictHeaviest evicts the heaviest connection of the heaviest source, and among equals an idle one, or else the oldest.
 // The caller holds mu.
-func (r *Room) closeHeaviest(weight func(*Guest) int64) {
+func (r *Room) evictHeaviest(weight func(*Guest) int64) {
 	sources := map[netip.Addr]int64{}
 	for g := range r.guests {
 		sources[g.source] += weight(g)
@@ -85,7 +101,7 @@ func (r *Room) closeHeaviest(weight func(*Guest) int64) {
 		return
 	}
 	r.remove(worst)
-	go worst.conn.Close() // TLS may wait for the peer
+	r.evicted = append(r.evicted, worst.conn)
 	r.closed++
 	if now := time.Now(); now.Sub(r.told) >= tellAgain {
 		r.Log.Warn("connections are closed: their room is full", "of", r.Name, "closed", r.closed, "last_from", worst.source.String())
@@ -117,14 +133,14 @@ func (g *Guest) Take(n int) bool {
 	}
 	r := g.room
 	r.mu.Lock()
-	defer r.mu.Unlock()
+	defer r.unlockAndClose()
 	if g.gone {
 		return false
 	}
 	g.taken += int64(n)
 	r.taken += int64(n)
 	for r.taken > r.Bytes {
-		r.closeHeaviest(func(g *Guest) int64 { return g.taken })
+		r.evictHeaviest(func(g *Guest) int64 { return g.taken })
 	}
 	return !g.gone
 }

@@ -2,6 +2,7 @@ package httpserver
 
 import (
 	"context"
+	"crypto/tls"
 	"log/slog"
 	"net"
 	"net/http"
@@ -36,6 +37,24 @@ func TestAFullRoomClosesTheOldestOfTheLargestSource(t *testing.T) {
 		t.Fatal("the wrong connection has lost its place")
 	}
 	<-oldest.closed
+}
+
+// The listener has few places beyond those of the room. So a connection must be closed before the next one is accepted.
+func TestAFullRoomClosesAtOnce(t *testing.T) {
+	r := &Room{Conns: 1, Bytes: 100, Log: slog.New(slog.DiscardHandler)}
+	plain, belowTLS := visitorFrom("192.0.2.1"), visitorFrom("192.0.2.2")
+	wantClosed := func(v *visitor) {
+		select {
+		case <-v.closed:
+		default:
+			t.Errorf("the connection from %s is still open", v.from)
+		}
+	}
+	r.Enter(plain)
+	second := r.Enter(tls.Server(belowTLS, &tls.Config{}))
+	wantClosed(plain)
+	second.Take(101)
+	wantClosed(belowTLS)
 }
 
 func TestAFullRoomClosesTheSourceWithMostBytes(t *testing.T) {
