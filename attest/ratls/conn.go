@@ -27,6 +27,9 @@ type Conn struct {
 // Peer says who is at the other end. The byte slices are shared: do not change them.
 func (c *Conn) Peer() Peer { return c.peer }
 
+// NetConn returns the TLS connection below c.
+func (c *Conn) NetConn() net.Conn { return c.Conn }
+
 type peerContextKey struct{}
 
 // ConnContext is for http.Server's field of that name: it makes the peer of an attested channel available to handlers

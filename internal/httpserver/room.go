@@ -1,7 +1,6 @@
 package httpserver
 
 import (
-	"crypto/tls"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -65,11 +64,16 @@ func (r *Room) unlockAndClose() {
 	r.evicted = nil
 	r.mu.Unlock()
 	for _, c := range evicted {
-		if secure, ok := c.(*tls.Conn); ok { // its Close may wait for the peer
-			c = secure.NetConn()
-		}
-		_ = c.Close()
+		_ = belowTLS(c).Close()
 	}
+}
+
+// belowTLS returns the connection below TLS or attested TLS. Their Close waits for a peer that does not read.
+func belowTLS(c net.Conn) net.Conn {
+	if secure, ok := c.(interface{ NetConn() net.Conn }); ok {
+		return belowTLS(secure.NetConn())
+	}
+	return c
 }
 
 // evictHeaviest evicts the heaviest connection of the heaviest source, and among equals an idle one, or else the oldest.
