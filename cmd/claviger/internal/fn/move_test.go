@@ -81,7 +81,7 @@ func TestMovedDataIsTheOwners(t *testing.T) {
 		t.Fatalf("the host knows which code is in force, and a stranger is not told: %v", err)
 	}
 	stranger.Target.Code = refused.InForce
-	for _, call := range []string{`key []`, `page [[], 1000]`, `page ["", [], 1000]`, `restore []`, `discard []`, `store [[["x","eA=="]]]`, `part ["x", 0, 1]`, `append ["x","eA=="]`} {
+	for _, call := range []string{`key []`, `page [[], 1000]`, `page ["", [], 1000]`, `restore []`, `discard []`, `firsts []`, `store [[["x","eA=="]]]`, `part ["x", 0, 1]`, `append ["x","eA=="]`} {
 		function, args, _ := strings.Cut(call, " ")
 		if r, err := stranger.Call(t.Context(), function, []byte(args)); err == nil {
 			t.Errorf("a stranger calls %s: %s", call, r.Value)
@@ -264,4 +264,76 @@ func TestMoveWithinOneSiteIsRefused(t *testing.T) {
 	}
 	m.fn(0, "deploy")
 	m.visit()
+}
+
+// back gives up the last move, or undoes it.
+func (m *moving) back(from string) {
+	m.t.Helper()
+	m.fn(0, "move", "--from", from, "--back")
+	m.replace("host", "host: "+from)
+	m.fn(0, "deploy")
+}
+
+// The longest keys leave no place for the mover's prefix.
+func TestLongKeysMove(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	m := newMoving(t, "--python=false")
+	clitest.Write(t, m.file("index.js"), `const keys = ['a', 'k'.repeat(1005), 'k'.repeat(1006), 'k'.repeat(1024), 'z', 'é'.repeat(512), '\ufeff'.repeat(341)];
+export async function fill() { for (const [i, key] of keys.entries()) await kv.put(key, 'v' + i); }
+export async function all() { return (await Promise.all((await kv.list('')).map(async (key) => keys.indexOf(key) + await kv.get(key)))).join(); }`)
+	m.fn(0, "deploy")
+	m.fn(0, "call", "fill")
+	for i, step := range []func(){m.move, m.move, m.move, func() { m.back(m.hosts[1]) }} {
+		step()
+		if out, _ := m.fn(0, "call", "--accept-older-state-unsafe", "all"); out != `"0v0,1v1,2v2,3v3,4v4,5v5,6v6"`+"\n" {
+			t.Fatalf("after step %d: %s", i, out)
+		}
+	}
+}
+
+// One call cannot rename all of a large copy. This copy has the form that all releases leave.
+func TestBackRestoresLargeValues(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	m := newMoving(t, "--python=false")
+	clitest.Write(t, m.file("index.js"), `export const put = (i) => kv.put('\u{10FFFF}claviger/moved/big/' + i, new Uint8Array(1 << 20));
+export const count = async () => (await kv.list('big/')).length;`)
+	m.fn(0, "deploy")
+	for i := range 33 {
+		m.fn(0, "call", "put", fmt.Sprint(i))
+	}
+	m.replace("host", "host: "+m.hosts[1])
+	m.back(m.hosts[0])
+	if out, _ := m.fn(0, "call", "count"); out != "33\n" {
+		t.Errorf("%s entries are back", out)
+	}
+}
+
+// A move goes on only at the host that has its first entries. Another host would get the rest, or nothing.
+func TestMoveDoesNotGoOnAtAnotherHost(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	m := newMoving(t, "--python=false")
+	clitest.Write(t, m.file("index.js"), `export const put = (key) => kv.put(key, 'x'), all = async () => (await kv.list('')).join();`)
+	m.fn(0, "deploy")
+	m.fn(0, "call", "put", "\U0010FFFFclaviger/moved/a") // as an interrupted move leaves it
+	m.fn(0, "call", "put", "b")
+	refused := func(from, to string) {
+		t.Helper()
+		m.replace("host", "host: "+to)
+		if _, errs := m.fn(1, "move", "--from", from); !strings.Contains(errs, "an earlier move") {
+			t.Errorf("the move says: %s", errs)
+		}
+	}
+	refused(m.hosts[0], m.hosts[1])
+	m.back(m.hosts[0])
+	m.move()
+	m.fn(0, "move", "--from", m.hosts[1]) // the same command again
+	if out, _ := m.fn(0, "call", "all"); out != `"a,b"`+"\n" {
+		t.Errorf("after the move: %s", out)
+	}
+	third := m.start("three", "three")
+	defer m.stop(third)
+	refused(m.hosts[1], third.URL) // the project has left this host
 }

@@ -10,6 +10,10 @@ function admit(token) {
 const moved = '\u{10FFFF}claviger/moved/';
 const most = 1000; // keys of one list
 
+// A long key leaves no place for that prefix. Its value moves to 'long' + hash, and its name to 'long' + hash + '/key'.
+const long = moved + moved;
+const maxKeyBytes = 1024;
+
 const alphabet = 'ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/';
 
 function base64(bytes) {
@@ -32,18 +36,43 @@ function unbase64(text) {
 	return bytes;
 }
 
+// rename returns the size of the value.
 async function rename(from, to) {
 	const value = await kv.get(from, 'bytes');
-	if (value === null) return;
+	if (value === null) return 0;
 	await kv.put(to, value);
 	await kv.delete(from);
+	return value.length;
+}
+
+async function putAside(key) {
+	const bytes = new TextEncoder().encode(moved + key);
+	if (bytes.length <= maxKeyBytes) return await rename(key, moved + key);
+	const short = long + base64(new Uint8Array(await crypto.subtle.digest('SHA-256', bytes)));
+	await kv.put(short + '/key', JSON.stringify(key));
+	return await rename(key, short);
+}
+
+// putBack needs the keys in their order: a long key's value comes before its name.
+async function putBack(key) {
+	const name = key.startsWith(long) ? await kv.get(key + '/key', 'json') : key.slice(moved.length);
+	if (name !== null) return await rename(key, name);
+	await kv.delete(key);
+	return 0;
+}
+
+// firsts gives the first key that is not renamed, and the former name of the first renamed key. '' means none.
+export async function firsts(token) {
+	admit(token);
+	const [first = ''] = await kv.list('', { limit: 1 }), [renamed = ''] = await kv.list(moved, { limit: 1 });
+	return [first.startsWith(moved) ? '' : first, renamed.slice(moved.length)];
 }
 
 // page takes the keys that have arrived, and gives the next ones with their values: [key, Base64, size], of large values the
 // beginning only.
 export async function page(token, arrived, budget) {
 	admit(token);
-	for (const key of arrived) await rename(key, moved + key);
+	for (const key of arrived) await putAside(key);
 	const out = [];
 	for (const key of await kv.list('', { limit: most })) {
 		if (key.startsWith(moved)) break;
@@ -79,10 +108,13 @@ export async function append(token, key, value) {
 }
 
 // restore gives some of the renamed keys their names back, and says how many there were.
-export async function restore(token) {
+export async function restore(token, budget) {
 	admit(token);
 	const keys = await kv.list(moved, { limit: most });
-	for (const key of keys) await rename(key, key.slice(moved.length));
+	for (const key of keys) {
+		budget -= key.length + await putBack(key);
+		if (budget <= 0) break; // a transaction has a limit
+	}
 	return keys.length;
 }
 
