@@ -57,7 +57,7 @@ The old host keeps a copy of the data, until the project moves there again.`,
 			if err = m.run(cmd.Context(), s); err == nil {
 				err = m.in(cmd.Context(), func(ctx context.Context) error { return fnDeploy(ctx, s, &f, 0, false) })
 			}
-			if err == nil || errors.Is(err, errOneSite) || errors.Is(err, errMovedElsewhere) {
+			if _, refused := errors.AsType[moveRefusal](err); err == nil || refused {
 				return err
 			}
 			return fmt.Errorf("%w\nNothing is lost: give the same command again to go on, or with --back to leave the project where it was", err)
@@ -213,10 +213,7 @@ func (m *move) run(ctx context.Context, s *cli.Streams) (err error) {
 	} else if err != nil {
 		return err
 	}
-	if err := m.refuseRest(ctx); err != nil {
-		return err
-	}
-	if err := m.discardCopy(ctx, key); err != nil {
+	if err := m.clearNewHost(ctx, key); err != nil {
 		return err
 	}
 	if err := m.in(ctx, func(ctx context.Context) error { return m.new.Adopt(ctx, m.owner, m.project.Project, key) }); err != nil {
@@ -249,37 +246,6 @@ func (m *move) run(ctx context.Context, s *cli.Streams) (err error) {
 		}
 		total += len(page)
 	}
-}
-
-var errOneSite = errors.New("--from and the host of " + projectFile + " lead to the same data, so there is nothing to move\n" +
-	"The data is untouched, but nobody can call the project now: run 'claviger fn deploy'")
-
-var errMovedElsewhere = errors.New("an earlier move has taken entries from the host of --from, and the host of " + projectFile + " has none of them\n" +
-	"The data is untouched. If that move has ended, name the host that has the project now with --from.\n" +
-	"If it has not ended, or its host has lost the data, give the command with --back, and then move again")
-
-// refuseRest refuses to go on with a move at a host that lacks its first entries. A move renames keys in their order. So a renamed key
-// that is not before all others belongs to an old copy.
-func (m *move) refuseRest(ctx context.Context) error {
-	old, err := call[[2]string](ctx, m, m.old, "firsts")
-	if next, renamed := old[0], old[1]; err != nil || renamed == "" || next != "" && next <= renamed {
-		return err
-	}
-	arrived, err := call[[2]string](ctx, m, m.new, "firsts")
-	if err == nil && arrived[0] == "" {
-		return errMovedElsewhere
-	}
-	return err
-}
-
-// discardCopy deletes the copy that an earlier move has left at the new host. A project without entries may have lost them, and then
-// the copy stays.
-func (m *move) discardCopy(ctx context.Context, key []byte) error {
-	entries, err := call[[]moved](ctx, m, m.old, "page", []string{}, 1)
-	for more := len(entries); more > 0 && err == nil; {
-		more, err = call[int](ctx, m, m.new, "discard", key)
-	}
-	return err
 }
 
 // history takes along which states of the data callers may have seen, or they would take the new host's data for older. Runtimes

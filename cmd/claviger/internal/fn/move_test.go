@@ -81,7 +81,7 @@ func TestMovedDataIsTheOwners(t *testing.T) {
 		t.Fatalf("the host knows which code is in force, and a stranger is not told: %v", err)
 	}
 	stranger.Target.Code = refused.InForce
-	for _, call := range []string{`key []`, `page [[], 1000]`, `page ["", [], 1000]`, `restore []`, `discard []`, `firsts []`, `store [[["x","eA=="]]]`, `part ["x", 0, 1]`, `append ["x","eA=="]`} {
+	for _, call := range []string{`key []`, `page [[], 1000]`, `page ["", [], 1000]`, `restore []`, `discard []`, `remains []`, `store [[["x","eA=="]]]`, `part ["x", 0, 1]`, `append ["x","eA=="]`} {
 		function, args, _ := strings.Cut(call, " ")
 		if r, err := stranger.Call(t.Context(), function, []byte(args)); err == nil {
 			t.Errorf("a stranger calls %s: %s", call, r.Value)
@@ -336,4 +336,55 @@ func TestMoveDoesNotGoOnAtAnotherHost(t *testing.T) {
 	third := m.start("three", "three")
 	defer m.stop(third)
 	refused(m.hosts[1], third.URL) // the project has left this host
+}
+
+// After --back, the abandoned host has entries that the project may delete.
+func TestDeletedEntriesDoNotReturn(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	m := newMoving(t, "--python=false")
+	clitest.Write(t, m.file("index.js"), `const last = '\u{10FFFF}z'; // it sorts behind renamed keys
+export async function fill() { for (let i = 1000; i < 2100; i++) await kv.put('k' + i, 'x'); await kv.put(last, 'y'); }
+export const lose = (key) => kv.delete(key), read = async (key) => [await kv.get(key, 'text'), await kv.get(last, 'text')];`)
+	m.fn(0, "deploy")
+	m.fn(0, "call", "fill")
+	m.move()
+	abandoned, home := m.hosts[0], m.hosts[1]
+	m.fn(0, "move", "--from", home, "--back")
+	m.fn(0, "deploy", "--host", home)
+	m.fn(0, "call", "--host", home, "lose", "k2099")
+	if _, errs := m.fn(1, "move", "--from", home); !strings.Contains(errs, "fn delete") {
+		t.Errorf("the second move: %s", errs)
+	}
+	m.fn(0, "delete", "pw", "--host", abandoned)
+	m.fn(0, "move", "--from", home)
+	if out, _ := m.fn(0, "call", "read", "k2099"); out != `[null,"y"]`+"\n" {
+		t.Errorf("the deleted and the last entry: %s", out)
+	}
+}
+
+func TestRefuseMove(t *testing.T) {
+	t.Parallel()
+	has := func(keys, renamed string) remains { return remains{Keys: strings.Fields(keys), Renamed: renamed} }
+	for name, c := range map[string]struct {
+		from, to remains
+		want     error
+	}{
+		"a new move":                     {has("a b", ""), has("", ""), nil},
+		"an empty project":               {has("", ""), has("", ""), nil},
+		"a return":                       {has("a", ""), has("", "b"), nil},
+		"beside an old copy":             {has("a", "b"), has("", ""), nil},
+		"the first page has arrived":     {has("a b", ""), has("a", ""), nil},
+		"some pages have arrived":        {has("c", "a"), has("a b", ""), nil},
+		"all pages have arrived":         {has("", "a"), has("a b", ""), nil},
+		"pages have arrived elsewhere":   {has("c", "a"), has("", ""), errMovedElsewhere},
+		"from a host that it has left":   {has("", "a"), has("", "a"), errMovedElsewhere},
+		"an entry was deleted since":     {has("a", ""), has("a b", ""), errOccupied},
+		"more than a page was abandoned": {has("a", ""), remains{Keys: []string{"a"}, Many: true}, errOccupied},
+		"an empty project returns":       {has("", ""), has("", "a"), errOccupied},
+	} {
+		if got := refuseMove(c.from, c.to); got != c.want {
+			t.Errorf("%s: %v", name, got)
+		}
+	}
 }

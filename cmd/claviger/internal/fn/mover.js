@@ -9,6 +9,7 @@ function admit(token) {
 // Keys that have arrived at the other host are renamed, so that the next ones come first: this character sorts last.
 const moved = '\u{10FFFF}claviger/moved/';
 const most = 1000; // keys of one list
+const pageKeys = most - 1; // so that one list tells a page from more
 
 // A long key leaves no place for that prefix. Its value moves to 'long' + hash, and its name to 'long' + hash + '/key'.
 const long = moved + moved;
@@ -53,19 +54,31 @@ async function putAside(key) {
 	return await rename(key, short);
 }
 
+// formerName is null for the entry that holds a long key's name.
+async function formerName(key) {
+	return key.startsWith(long) ? await kv.get(key + '/key', 'json') : key.slice(moved.length);
+}
+
 // putBack needs the keys in their order: a long key's value comes before its name.
 async function putBack(key) {
-	const name = key.startsWith(long) ? await kv.get(key + '/key', 'json') : key.slice(moved.length);
+	const name = await formerName(key);
 	if (name !== null) return await rename(key, name);
 	await kv.delete(key);
 	return 0;
 }
 
-// firsts gives the first key that is not renamed, and the former name of the first renamed key. '' means none.
-export async function firsts(token) {
+// waiting lists the first keys that are not renamed. Rare ones sort behind the renamed ones; the first release cannot list these.
+async function waiting(limit) {
+	const list = async (options) => (await kv.list('', options)).filter((key) => !key.startsWith(moved));
+	const keys = await list({ limit });
+	return keys.length > 0 ? keys : await list({ limit, cursor: moved.slice(0, -1) + '0' });
+}
+
+// remains says what this host has of the project.
+export async function remains(token) {
 	admit(token);
-	const [first = ''] = await kv.list('', { limit: 1 }), [renamed = ''] = await kv.list(moved, { limit: 1 });
-	return [first.startsWith(moved) ? '' : first, renamed.slice(moved.length)];
+	const keys = await waiting(most), [renamed = ''] = await kv.list(moved, { limit: 1 });
+	return { keys, many: keys.length > pageKeys, renamed: await formerName(renamed) ?? '' };
 }
 
 // page takes the keys that have arrived, and gives the next ones with their values: [key, Base64, size], of large values the
@@ -74,8 +87,7 @@ export async function page(token, arrived, budget) {
 	admit(token);
 	for (const key of arrived) await putAside(key);
 	const out = [];
-	for (const key of await kv.list('', { limit: most })) {
-		if (key.startsWith(moved)) break;
+	for (const key of await waiting(pageKeys)) {
 		const value = await kv.get(key, 'bytes');
 		if (out.length > 0 && value.length + key.length > budget) break;
 		out.push([key, base64(value.subarray(0, budget)), value.length]);
@@ -122,8 +134,7 @@ export async function restore(token, budget) {
 // that move has ended, and if the project that returns has the same key.
 export async function discard(token, projectKey) {
 	admit(token);
-	const [first] = await kv.list('', { limit: 1 });
-	if (!first?.startsWith(moved) || projectKey !== await crypto.getProjectKey()) return 0;
+	if ((await waiting(1)).length > 0 || projectKey !== await crypto.getProjectKey()) return 0;
 	const keys = await kv.list(moved, { limit: most });
 	for (const key of keys) await kv.delete(key);
 	return keys.length;
