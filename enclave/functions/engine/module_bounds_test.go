@@ -43,6 +43,27 @@ func TestLocalsOfShortFunctionsAreCharged(t *testing.T) {
 	}
 }
 
+// Extism reads the output when the function ends, and does not wipe a block that is freed.
+func TestOutputIsReadAtTheEnd(t *testing.T) {
+	t.Parallel()
+	const block = "\x23\x00" // global 0
+	const alloc, set, free = "\x42\x01\x10\x00\x24\x00", block + "\x42\x01\x10\x01", block + "\x10\x02"
+	store := func(digit string) string { return block + "\x41" + digit + "\x10\x03" }
+	for name, code := range map[string]string{
+		"filled later":       alloc + set + store("7"),
+		"freed":              alloc + store("7") + set + free,
+		"freed and replaced": alloc + set + store("7") + free + alloc + store("8") + free,
+		"set twice":          alloc + store("6") + set + alloc + set + store("7"),
+	} {
+		m := exportsF(code, extismImport("alloc", w.I64, w.I64), extismImport("output_set", w.I64+w.I64, ""),
+			extismImport("free", w.I64, ""), extismImport("store_u8", w.I64+w.I32, ""))
+		m.Globals = []string{w.I64 + "\x01\x42\x00\x0b"}
+		if got := call(t, load(t, string(m.Bytes())), "f", "[]", newHost()); got != "7" {
+			t.Errorf("%s: %s", name, got)
+		}
+	}
+}
+
 func TestNamesOfAnInterpreterAreBounded(t *testing.T) {
 	t.Parallel()
 	const size = "\x42\x80\x80\x80\x01" // 2 MiB

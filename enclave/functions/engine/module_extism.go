@@ -69,6 +69,20 @@ func (g *guest) alloc(n uint64) (address uint64, data []byte) {
 	return g.blocks.add(data), data
 }
 
+func (g *guest) free(s []uint64) {
+	if s[0]>>32 == g.outputBlock {
+		g.copyOutput()
+	}
+	g.blocks.free(s[0])
+}
+
+// copyOutput takes the output out of its block. As in Extism, a module may fill the block after output_set, or free it.
+func (g *guest) copyOutput() {
+	if g.outputBlock != 0 {
+		g.output, g.outputBlock = bytes.Clone(g.output), 0
+	}
+}
+
 func (g *guest) give(data []byte) uint64 {
 	address, to := g.alloc(uint64(len(data)))
 	copy(to, data)
@@ -116,7 +130,7 @@ var extismImports = map[string]hostFunction{
 			s[0], _ = g.alloc(s[0])
 		}
 	}},
-	"free":          {"I", "", func(g *guest, s []uint64) { g.blocks.free(s[0]) }},
+	"free":          {"I", "", (*guest).free},
 	"length":        {"I", "I", blockLength},
 	"length_unsafe": {"I", "I", blockLength},
 	"load_u8":       {"I", "i", func(g *guest, s []uint64) { s[0] = uint64(g.part(g.blocks.at(s[0]), 0, 1)[0]) }},
@@ -135,7 +149,7 @@ var extismImports = map[string]hostFunction{
 		} else if len(output) > maxNames && g.st.host == nil {
 			g.st.halt(overLimit(ErrTooLarge, ": the list of names has %d bytes, and the limit is %s", len(output), amount(maxNames)))
 		}
-		g.output = bytes.Clone(output)
+		g.output, g.outputBlock = output, s[0]>>32
 	}},
 	"error_set": {"I", "", func(g *guest, s []uint64) {
 		if g.thrown = nil; s[0] != 0 {

@@ -34,6 +34,7 @@ type guestCall struct {
 	function      string
 	input, output []byte
 	inputBlock    uint64
+	outputBlock   uint64 // the number of the block that output lies in, or 0
 	thrown        *ScriptError
 	refusal       string    // of the last operation that was refused
 	lines         [2][]byte // the unfinished lines of standard output and error
@@ -72,6 +73,7 @@ func (g *guest) run(export string) error {
 	f := st.in.mod.ExportedFunction(export)
 	var status [1]uint64
 	err := f.CallWithStack(g.ctx, status[:])
+	g.copyOutput()
 	g.flush(0)
 	g.flush(1)
 	switch {
