@@ -143,3 +143,21 @@ func TestNoPlaceForCode(t *testing.T) {
 		}
 	}
 }
+
+// Another process may change or remove kept code while wazero uses it.
+func TestHostsModuleOutlivesItsKeptCode(t *testing.T) {
+	t.Parallel()
+	e, code := &Engine{mode: Compiler, keptDir: t.TempDir(), limits: engineFor(t).limits}, exportsF("").Bytes()
+	must(e.newModule(t.Context(), code, true))
+	place := must(filepath.Glob(filepath.Join(e.keptDir, "*")))[0]
+	file := must(filepath.Glob(filepath.Join(place, keptFiles, "*", "*")))[0]
+	if err := os.WriteFile(file, []byte("no code"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(place, keptSum), must(sumOf(place)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := e.newModule(t.Context(), code, true); err != nil {
+		t.Error(err)
+	}
+}

@@ -155,27 +155,34 @@ func (e *Engine) newModule(ctx context.Context, code []byte, hosts bool) (m *mod
 	} else if m.size > maxCompiled {
 		return nil, overLimit(ErrTooLarge, ": the module's code would take about %d MiB on this host, and the limit is %s; leave code out", m.size>>20, amount(maxCompiled))
 	}
-	var k *kept
-	if hosts && e.mode == Compiler && e.keptDir != "" {
-		if k, err = openKept(e.keptDir, metered.Wasm); err == nil {
-			rc = rc.WithCompilationCache(k.cache)
-			defer func() { _ = k.drop() }() // unless it was kept
-		}
-	}
 	if int(m.MemoryMin) > e.limits.Memory/pageSize {
 		return nil, m.startsTooLarge(e.limits)
 	}
-	m.runtime = wazero.NewRuntimeWithConfig(ctx, rc.WithDebugInfoEnabled(false).WithMemoryLimitPages(uint32(e.limits.Memory/pageSize)))
-	if err := m.link(ctx); err != nil {
+	rc = rc.WithDebugInfoEnabled(false).WithMemoryLimitPages(uint32(e.limits.Memory / pageSize))
+	if hosts && e.mode == Compiler && e.keptDir != "" { // a fault of kept code costs only time
+		if k, err := openKept(e.keptDir, metered.Wasm); err == nil {
+			defer func() { _ = k.drop() }() // unless it was kept
+			if m.compile(ctx, rc.WithCompilationCache(k.cache), metered.Wasm) == nil {
+				k.keep()
+				return m, nil
+			}
+		}
+	}
+	if err := m.compile(ctx, rc, metered.Wasm); err != nil {
 		return nil, err
 	}
-	if m.compiled, err = m.runtime.CompileModule(ctx, metered.Wasm); err != nil {
-		return nil, badModule("CompileError", "the module does not compile: %v", err)
-	}
-	if k != nil {
-		k.keep()
-	}
 	return m, nil
+}
+
+func (m *module) compile(ctx context.Context, rc wazero.RuntimeConfig, wasm []byte) (err error) {
+	m.runtime = wazero.NewRuntimeWithConfig(ctx, rc)
+	if err := m.link(ctx); err != nil {
+		return err
+	}
+	if m.compiled, err = m.runtime.CompileModule(ctx, wasm); err != nil {
+		return badModule("CompileError", "the module does not compile: %v", err)
+	}
+	return nil
 }
 
 func (m *module) startsTooLarge(l Limits) error {
