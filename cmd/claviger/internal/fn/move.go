@@ -39,7 +39,7 @@ deploys the project there. ` + deploymentFile + ` says which runtime has it now,
 
 The project's owner does this: data goes through this machine, sealed on both ways. Meanwhile nobody can call the project. If the command
 ends early nothing is lost: give it again to go on, or with --back to leave the project where it was. Entries that expire lose their date.
-The old host keeps a copy of the data, until the project moves there again.`,
+The old host keeps a copy of the data. Remove it with 'claviger fn delete' before the project moves there again.`,
 		Example: `  claviger fn move --dir passwords --from http://old.example.org:7401
   claviger fn move --dir passwords --from http://old.example.org:7401 --back`,
 		Args: noArguments,
@@ -213,7 +213,7 @@ func (m *move) run(ctx context.Context, s *cli.Streams) (err error) {
 	} else if err != nil {
 		return err
 	}
-	if err := m.clearNewHost(ctx, key); err != nil {
+	if err := m.compareHosts(ctx); err != nil {
 		return err
 	}
 	if err := m.in(ctx, func(ctx context.Context) error { return m.new.Adopt(ctx, m.owner, m.project.Project, key) }); err != nil {

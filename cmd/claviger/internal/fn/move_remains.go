@@ -16,9 +16,9 @@ const (
 	errMovedElsewhere moveRefusal = "an earlier move has taken entries from the host of --from, and the host of " + projectFile + " has none of them\n" +
 		"The data is untouched. If that move has ended, name the host that has the project now with --from.\n" +
 		"If it has not ended, or its host has lost the data, give the command with --back, and then move again"
-	errOccupied moveRefusal = "the project has data at the host of " + projectFile + " that the host of --from does not have\n" +
-		"The data is untouched. If nobody needs it, run 'claviger fn delete' for the host of " + projectFile + ", and move again.\n" +
-		"Otherwise give the command with --back"
+	errOccupied moveRefusal = "the project has data at the host of " + projectFile + ", from an earlier move or deployment\n" +
+		"The data is untouched, but nobody can call the project now. If the host of --from has all that you need, run\n" +
+		"'claviger fn delete' for the host of " + projectFile + ", and move again. Otherwise deploy at the host of --from again"
 )
 
 // remains is what a host has of a project.
@@ -44,24 +44,21 @@ func refuseMove(from, to remains) error {
 		return nil
 	case !firstPage: // entries that were deleted after --back would return
 		return errOccupied
-	case len(from.Keys) == 0 && to.Renamed != "": // the project may have lost its entries, and that copy is all that is left
+	case to.Renamed != "": // that copy may have entries that exist nowhere else, so only the owner deletes it
 		return errOccupied
 	}
 	return nil
 }
 
-// clearNewHost refuses a move that would mix or lose entries, and deletes the copy that an earlier move has left at the new host.
-func (m *move) clearNewHost(ctx context.Context, key []byte) error {
+// compareHosts refuses a move that would mix or lose entries.
+func (m *move) compareHosts(ctx context.Context) error {
 	from, err := call[remains](ctx, m, m.old, "remains")
 	if err != nil {
 		return err
 	}
 	to, err := call[remains](ctx, m, m.new, "remains")
-	if err == nil {
-		err = refuseMove(from, to)
+	if err != nil {
+		return err
 	}
-	for more := 1; more > 0 && err == nil; {
-		more, err = call[int](ctx, m, m.new, "discard", key)
-	}
-	return err
+	return refuseMove(from, to)
 }

@@ -81,7 +81,7 @@ func TestMovedDataIsTheOwners(t *testing.T) {
 		t.Fatalf("the host knows which code is in force, and a stranger is not told: %v", err)
 	}
 	stranger.Target.Code = refused.InForce
-	for _, call := range []string{`key []`, `page [[], 1000]`, `page ["", [], 1000]`, `restore []`, `discard []`, `remains []`, `store [[["x","eA=="]]]`, `part ["x", 0, 1]`, `append ["x","eA=="]`} {
+	for _, call := range []string{`key []`, `page [[], 1000]`, `page ["", [], 1000]`, `restore []`, `remains []`, `store [[["x","eA=="]]]`, `part ["x", 0, 1]`, `append ["x","eA=="]`} {
 		function, args, _ := strings.Cut(call, " ")
 		if r, err := stranger.Call(t.Context(), function, []byte(args)); err == nil {
 			t.Errorf("a stranger calls %s: %s", call, r.Value)
@@ -137,12 +137,19 @@ func (m *moving) move() {
 	m.hosts[0], m.hosts[1] = m.hosts[1], m.hosts[0]
 }
 
+// moveBack returns to a host that keeps a copy.
+func (m *moving) moveBack() {
+	m.t.Helper()
+	m.fn(0, "delete", "pw", "--host", m.hosts[1])
+	m.move()
+}
+
 func (m *moving) thereAndBack() {
 	m.t.Helper()
-	for range 2 {
-		m.move()
-		m.visit()
-	}
+	m.move()
+	m.visit()
+	m.moveBack()
+	m.visit()
 }
 
 // refused wants a move to fail while the project still serves.
@@ -210,7 +217,9 @@ export async function only(key) {
 	m.move()
 	m.fn(0, "call", "only", "a")
 	for _, step := range [][2]string{{"a", "b"}, {"b", "c"}} {
-		m.move()
+		m.replace("host", "host: "+m.hosts[1])
+		m.fn(1, "move", "--from", m.hosts[0])
+		m.moveBack()
 		if out, _ := m.fn(0, "call", "only", step[1]); out != `"`+step[0]+`"`+"\n" {
 			t.Errorf("want only the key %s: %.200s", step[0], out)
 		}
@@ -227,7 +236,7 @@ export async function only(key) {
 }
 
 // The copy at the first host may be all that is left.
-func TestEmptyProjectDiscardsNoCopy(t *testing.T) {
+func TestRefusedReturnKeepsTheCopy(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
 	m := newMoving(t, "--python=false")
@@ -246,8 +255,7 @@ func TestEmptyProjectDiscardsNoCopy(t *testing.T) {
 	}
 }
 
-// Two URLs can lead to one host, or to two hosts of one database. A move between them would rename the only copy, and a second one
-// would discard it.
+// Two URLs can lead to one host, or to two hosts of one database. A move between them would rename the only copy.
 func TestMoveWithinOneSiteIsRefused(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
@@ -284,7 +292,7 @@ export async function fill() { for (const [i, key] of keys.entries()) await kv.p
 export async function all() { return (await Promise.all((await kv.list('')).map(async (key) => keys.indexOf(key) + await kv.get(key)))).join(); }`)
 	m.fn(0, "deploy")
 	m.fn(0, "call", "fill")
-	for i, step := range []func(){m.move, m.move, m.move, func() { m.back(m.hosts[1]) }} {
+	for i, step := range []func(){m.move, m.moveBack, m.moveBack, func() { m.back(m.hosts[1]) }} {
 		step()
 		if out, _ := m.fn(0, "call", "--accept-older-state-unsafe", "all"); out != `"0v0,1v1,2v2,3v3,4v4,5v5,6v6"`+"\n" {
 			t.Fatalf("after step %d: %s", i, out)
@@ -372,7 +380,7 @@ func TestRefuseMove(t *testing.T) {
 	}{
 		"a new move":                     {has("a b", ""), has("", ""), nil},
 		"an empty project":               {has("", ""), has("", ""), nil},
-		"a return":                       {has("a", ""), has("", "b"), nil},
+		"a return":                       {has("a", ""), has("", "b"), errOccupied},
 		"beside an old copy":             {has("a", "b"), has("", ""), nil},
 		"the first page has arrived":     {has("a b", ""), has("a", ""), nil},
 		"some pages have arrived":        {has("c", "a"), has("a b", ""), nil},

@@ -130,16 +130,6 @@ export async function restore(token, budget) {
 	return keys.length;
 }
 
-// discard deletes some of the renamed keys of an earlier move away from this host, and says how many there were. It does so only if
-// that move has ended, and if the project that returns has the same key.
-export async function discard(token, projectKey) {
-	admit(token);
-	if ((await waiting(1)).length > 0 || projectKey !== await crypto.getProjectKey()) return 0;
-	const keys = await kv.list(moved, { limit: most });
-	for (const key of keys) await kv.delete(key);
-	return keys.length;
-}
-
 // key is what functions have encrypted with.
 export async function key(token) {
 	admit(token);

@@ -173,6 +173,7 @@ func TestWorkerMoves(t *testing.T) {
 	expect(0, `[null,null,null,"note",["b"]]`, "fetch", "/later")
 	expect(1, "only a schedule", "call", "scheduled")
 	clitest.Write(t, filepath.Join(dir, projectFile), strings.Replace(clitest.Read(t, filepath.Join(dir, projectFile)), to.URL, from.URL, 1))
+	f.fn(0, "delete", "pw")
 	f.fn(0, "move", "--from", to.URL)
 	expect(0, all, "fetch", "/")
 	f.stop(from)
