@@ -88,10 +88,11 @@ func openAlone(real string, args []string) error {
 	}
 	key := name + ".volume-key"
 	defer os.Remove(key)
+	inherited := []*os.File{os.NewFile(3, "header"), os.NewFile(4, "key")} // once: each os.File closes its descriptor when it is collected
 	with := func(args ...string) ([]byte, error) {
 		cmd := exec.Command(real, args...)
 		cmd.Stderr = os.Stderr
-		cmd.ExtraFiles = []*os.File{os.NewFile(3, "header"), os.NewFile(4, "key")}
+		cmd.ExtraFiles = inherited
 		return cmd.Output()
 	}
 	text, err := with("luksDump", "--dump-json-metadata", flag("--header"))
