@@ -3,8 +3,6 @@ package fn
 import (
 	"context"
 	"crypto/ed25519"
-	"crypto/rand"
-	_ "embed"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -15,15 +13,8 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/functions"
-	"github.com/claviger/claviger/internal/python"
 	"github.com/claviger/claviger/internal/redact"
 )
-
-// moverCode runs on both hosts in place of the project's code while its data is on the way, and stays at the old one. It hands out
-// everything, so it begins with a secret that its functions ask for. The hosts see the hash of the code, and not the code.
-//
-//go:embed mover.js
-var moverCode []byte
 
 // pageBytes is what one call moves. In Base64 it fits the results and arguments that every host allows.
 const pageBytes = 600_000 // a multiple of three, so that only the end of a value has padding
@@ -38,26 +29,25 @@ func fnMoveCommand(s *cli.Streams) *cobra.Command {
 deploys the project there. ` + deploymentFile + ` says which runtime has it now, and --from at which host.
 
 The project's owner does this: data goes through this machine, sealed on both ways. Meanwhile nobody can call the project. If the command
-ends early nothing is lost: give it again to go on, or with --back to leave the project where it was. Entries that expire lose their date.
+ends early nothing is lost: give it again to go on, or with --back to leave the project where it was. A deployment at either host ends
+the move. Entries that expire lose their date.
 The old host keeps a copy of the data. Remove it with 'claviger fn delete' before the project moves there again.`,
 		Example: `  claviger fn move --dir passwords --from http://old.example.org:7401
   claviger fn move --dir passwords --from http://old.example.org:7401 --back`,
 		Args: noArguments,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			m, err := newMove(s, &f, from)
+			m, err := newMove(s, &f, from, back)
 			if err != nil {
 				return err
 			}
 			if back {
 				return m.back(cmd.Context(), s)
 			}
-			if err := m.check(cmd.Context(), s); err != nil {
-				return fmt.Errorf("%w\nThis command has changed nothing", err)
-			}
 			if err = m.run(cmd.Context(), s); err == nil {
 				err = m.in(cmd.Context(), func(ctx context.Context) error { return fnDeploy(ctx, s, &f, 0, false) })
 			}
-			if _, refused := errors.AsType[moveRefusal](err); err == nil || refused {
+			_, refused := errors.AsType[moveRefusal](err)
+			if _, early := errors.AsType[notBegun](err); err == nil || refused || early {
 				return err
 			}
 			return fmt.Errorf("%w\nNothing is lost: give the same command again to go on, or with --back to leave the project where it was", err)
@@ -76,19 +66,18 @@ type move struct {
 	before   *fnDeployment
 	from     string
 	owner    ed25519.PrivateKey
-	token    string // which the mover asks for
-	last     uint64 // sequence number at the old host
-	old, new *functions.Client
+	record   moveRecord
+	old, new *mover
 }
 
-func newMove(s *cli.Streams, f *fnFlags, from string) (*move, error) {
+func newMove(s *cli.Streams, f *fnFlags, from string, back bool) (*move, error) {
 	if from == "" {
 		return nil, cli.Usagef("--from is missing: name the function host that has the project now")
 	}
 	if err := hostURL("--from", from); err != nil {
 		return nil, err
 	}
-	m := &move{fnFlags: f, from: from, token: rand.Text()}
+	m := &move{fnFlags: f, from: from}
 	var err error
 	if m.project, err = f.project(); err != nil {
 		return nil, err
@@ -100,7 +89,7 @@ func newMove(s *cli.Streams, f *fnFlags, from string) (*move, error) {
 	switch {
 	case m.before.Project != m.project.Project:
 		return nil, cli.Usagef("%s is of project %s, %s says %s", name, m.before.Project, projectFile, m.project.Project)
-	case m.before.Runtime == m.project.Runtime && from == m.project.Host:
+	case m.before.Runtime == m.project.Runtime && from == m.project.Host && !back:
 		return nil, cli.Usagef("%s names the runtime and the host that have the project: write there where it shall go", projectFile)
 	case m.before.Data != "" && m.before.Data != functions.DataProject:
 		return nil, fmt.Errorf("what the functions of %s have stored belongs to their code alone: only they can hand it on", m.before.Project)
@@ -119,76 +108,6 @@ func (m *move) in(ctx context.Context, step func(context.Context) error) error {
 	return step(ctx)
 }
 
-// check refuses a move whose last step, the deployment, lacks code or an interpreter. The project would be down by then.
-func (m *move) check(ctx context.Context, s *cli.Streams) error {
-	quiet := *s
-	quiet.Err = io.Discard // the deployment prints the warnings
-	_, source, _, err := m.source(&quiet)
-	if err != nil || source.python == nil {
-		return err
-	}
-	// A host looks for the interpreter before it loads code, and code that does not load changes nothing.
-	const found = "the interpreter is installed"
-	probe := python.Bundle{Interpreter: source.python.Interpreter, Entry: "main.py", Files: map[string][]byte{"main.py": []byte("raise RuntimeError('" + found + "')")}}
-	return m.in(ctx, func(ctx context.Context) error {
-		c, err := m.clientFor(ctx, m.project.Host, m.project.Runtime, probe.Encode())
-		if err == nil {
-			_, err = c.Deploy(ctx, m.owner, m.project.Project, probe.Encode(), 1)
-		}
-		if raised, ok := errors.AsType[*functions.CallError](err); err == nil || ok && raised.Message == found {
-			return nil
-		}
-		return fmt.Errorf("%s: %w", redact.URL(m.project.Host), err)
-	})
-}
-
-func (m *move) clientFor(ctx context.Context, host, runtime string, code []byte) (*functions.Client, error) {
-	id, err := functions.ProjectIDOf(m.owner.Public().(ed25519.PublicKey), m.project.Project)
-	if err != nil {
-		return nil, err
-	}
-	return m.client(ctx, host, functions.Target{Runtime: runtime, Project: id, Code: functions.HashCode(code)})
-}
-
-// install puts the mover in place of the project's code. Each mover has a code hash of its own.
-func (m *move) install(ctx context.Context, host, runtime string) (c *functions.Client, err error) {
-	code := fmt.Appendf(nil, "const owner = '%s'; // %s\n%s", m.token, rand.Text(), moverCode)
-	err = m.in(ctx, func(ctx context.Context) error {
-		if c, err = m.clientFor(ctx, host, runtime, code); err != nil {
-			return err
-		}
-		answer, err := deployNext(ctx, c, m.owner, m.project.Project, code, 0, functions.Settings{})
-		if errors.Is(err, functions.ErrElsewhere) && m.last > 0 { // the old host has it, and hands it over
-			answer, err = c.DeployAnew(ctx, m.owner, m.project.Project, code, m.last+1, functions.Settings{})
-		}
-		m.last = answer.Sequence
-		return err
-	})
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", redact.URL(host), err)
-	}
-	return c, nil
-}
-
-// call calls the mover and reads its result.
-func call[T any](ctx context.Context, m *move, c *functions.Client, function string, args ...any) (result T, err error) {
-	raw, err := json.Marshal(append([]any{m.token}, args...))
-	if err != nil {
-		return result, err
-	}
-	err = m.in(ctx, func(ctx context.Context) error {
-		r, err := c.Call(ctx, function, raw)
-		if err != nil || len(r.Value) == 0 {
-			return err
-		}
-		return json.Unmarshal(r.Value, &result)
-	})
-	if err != nil {
-		return result, fmt.Errorf("%s: %w", c.Endpoint, err)
-	}
-	return result, nil
-}
-
 // moved is one entry on its way: its key, its value in Base64 or the beginning of it, and the value's size.
 type moved struct {
 	key, value string
@@ -200,45 +119,53 @@ func (e *moved) UnmarshalJSON(raw []byte) error {
 	return json.Unmarshal(raw, &[]any{&e.key, &e.value, &e.size})
 }
 
-func (m *move) run(ctx context.Context, s *cli.Streams) (err error) {
-	if m.old, err = m.install(ctx, m.from, m.before.Runtime); err != nil {
+// run brings key, history, secrets and entries to the new host. A later run may repeat each step.
+func (m *move) run(ctx context.Context, s *cli.Streams) error {
+	total := 0
+	err := m.beginOrResume(ctx, s)
+	if err == nil {
+		err = m.keyAndHistory(ctx)
+	}
+	if err == nil {
+		err = m.secrets(ctx)
+	}
+	if err == nil {
+		total, err = m.entries(ctx)
+	}
+	if err != nil && !errors.Is(err, errArrived) {
 		return err
 	}
-	if m.new, err = m.install(ctx, m.project.Host, m.project.Runtime); err != nil {
+	if !s.JSON {
+		fmt.Fprintf(s.Err, "moved %d entries\n", total)
+	}
+	return nil
+}
+
+func (m *move) keyAndHistory(ctx context.Context) error {
+	key, err := call[[]byte](ctx, m.old, "key")
+	if err != nil {
 		return err
 	}
-	key, err := call[[]byte](ctx, m, m.old, "key")
-	if errors.Is(err, functions.ErrCodeHashMismatch) { // the second mover has replaced the first
-		return errOneSite
-	} else if err != nil {
+	err = m.new.step(ctx, m.project.Host, func(ctx context.Context) error { return m.new.Adopt(ctx, m.owner, m.project.Project, key) })
+	if err != nil {
 		return err
 	}
-	if err := m.compareHosts(ctx); err != nil {
-		return err
-	}
-	if err := m.in(ctx, func(ctx context.Context) error { return m.new.Adopt(ctx, m.owner, m.project.Project, key) }); err != nil {
-		return fmt.Errorf("%s: %w", redact.URL(m.project.Host), err)
-	}
-	if err := m.in(ctx, m.history); err != nil {
-		return err
-	}
-	if err := m.secrets(ctx); err != nil {
-		return err
-	}
+	return m.in(ctx, m.history)
+}
+
+// entries returns how many it has moved.
+func (m *move) entries(ctx context.Context) (total int, err error) {
 	arrived := []string{}
-	for total := 0; ; {
-		page, err := call[[]moved](ctx, m, m.old, "page", arrived, pageBytes)
+	for {
+		page, err := call[[]moved](ctx, m.old, "page", m.record.ID, arrived, pageBytes)
 		if err != nil {
-			return err
+			return 0, err
 		}
 		if len(page) == 0 {
-			if !s.JSON {
-				fmt.Fprintf(s.Err, "moved %d entries\n", total)
-			}
-			return nil
+			break
 		}
 		if err := m.store(ctx, page); err != nil {
-			return err
+			return 0, err
 		}
 		arrived = arrived[:0]
 		for _, e := range page {
@@ -246,6 +173,11 @@ func (m *move) run(ctx context.Context, s *cli.Streams) (err error) {
 		}
 		total += len(page)
 	}
+	if _, err := call[any](ctx, m.new, "complete"); err != nil {
+		return 0, err
+	}
+	_, err = call[any](ctx, m.old, "end", m.record.ID)
+	return total, err
 }
 
 // history takes along which states of the data callers may have seen, or they would take the new host's data for older. Runtimes
@@ -263,20 +195,20 @@ func (m *move) history(ctx context.Context) error {
 
 // store writes a page where it shall be.
 func (m *move) store(ctx context.Context, page []moved) error {
-	entries := make([][2]string, len(page))
+	entries := make([][3]any, len(page))
 	for i, e := range page {
-		entries[i] = [2]string{e.key, e.value}
+		entries[i] = [3]any{e.key, e.value, e.size}
 	}
-	if _, err := call[any](ctx, m, m.new, "store", entries); err != nil {
+	if _, err := call[any](ctx, m.new, "store", entries); err != nil {
 		return err
 	}
 	for _, e := range page {
 		for have := pageBytes; have < e.size; have += pageBytes {
-			more, err := call[string](ctx, m, m.old, "part", e.key, have, pageBytes)
+			more, err := call[string](ctx, m.old, "part", e.key, have, pageBytes)
 			if err != nil {
 				return err
 			}
-			if _, err := call[any](ctx, m, m.new, "append", e.key, more); err != nil {
+			if _, err := call[any](ctx, m.new, "append", e.key, have, more); err != nil {
 				return err
 			}
 		}
@@ -284,22 +216,43 @@ func (m *move) store(ctx context.Context, page []moved) error {
 	return nil
 }
 
-// back renames what has arrived elsewhere.
-func (m *move) back(ctx context.Context, s *cli.Streams) (err error) {
-	if m.old, err = m.install(ctx, m.from, m.before.Runtime); err != nil {
+// back shows the entries again that a move has hidden at the old host.
+func (m *move) back(ctx context.Context, s *cli.Streams) error {
+	keeper, err := m.mover(ctx, m.from, m.before.Runtime, roleKeeper)
+	if err != nil {
 		return err
 	}
-	for more := 1; more > 0; {
-		if more, err = call[int](ctx, m, m.old, "restore", pageBytes); err != nil {
-			return err
+	if _, err := call[any](ctx, keeper, "record"); lacksProject(err) {
+		return errNotThere
+	} else if err != nil && !runsOtherCode(err) {
+		return err
+	}
+	if _, err := keeper.install(ctx, 0); err != nil {
+		return err
+	}
+	type restored struct {
+		More, Part bool
+		Kept       string
+	}
+	state := restored{More: true}
+	for state.More {
+		if state, err = call[restored](ctx, keeper, "restore", pageBytes); err != nil {
+			return fmt.Errorf("%w\nNothing is lost: give the same command again", err)
 		}
+	}
+	if state.Part {
+		return errPart
 	}
 	result := struct {
 		Project string `json:"project"`
 		Runtime string `json:"runtime"`
 		Host    string `json:"host"`
-	}{m.project.Project, m.before.Runtime, redact.URL(m.from)}
+		Kept    string `json:"kept_prefix,omitempty"`
+	}{m.project.Project, m.before.Runtime, redact.URL(m.from), state.Kept}
 	return s.Print(result, func(w io.Writer) {
+		if state.Kept != "" {
+			fmt.Fprintf(w, "Some entries were written again after the move began. They keep their new values.\nThe earlier values are under keys that begin with %s\n", state.Kept)
+		}
 		fmt.Fprintf(w, "The data is where it was. Write that runtime and host into %s again, and deploy:\n  runtime: %q\n  host: %s\n", projectFile, m.before.Runtime, redact.URL(m.from))
 	})
 }

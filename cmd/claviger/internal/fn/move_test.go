@@ -1,6 +1,7 @@
 package fn
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -81,12 +82,17 @@ func TestMovedDataIsTheOwners(t *testing.T) {
 		t.Fatalf("the host knows which code is in force, and a stranger is not told: %v", err)
 	}
 	stranger.Target.Code = refused.InForce
-	for _, call := range []string{`key []`, `page [[], 1000]`, `page ["", [], 1000]`, `restore []`, `remains []`, `store [[["x","eA=="]]]`, `part ["x", 0, 1]`, `append ["x","eA=="]`} {
-		function, args, _ := strings.Cut(call, " ")
-		if r, err := stranger.Call(t.Context(), function, []byte(args)); err == nil {
-			t.Errorf("a stranger calls %s: %s", call, r.Value)
-		} else if got := fmt.Sprint(err); !strings.Contains(got, "owner") {
-			t.Errorf("%s: %v", call, err)
+	exported := regexp.MustCompile(`(?m)^export (?:async )?function (\w+)`).FindAllSubmatch(moverCode, -1)
+	if len(exported) != bytes.Count(moverCode, []byte("\nexport ")) {
+		t.Fatalf("the test finds only %d functions of the mover", len(exported))
+	}
+	for _, call := range exported {
+		for _, args := range []string{`[]`, `[""]`} {
+			if r, err := stranger.Call(t.Context(), string(call[1]), []byte(args)); err == nil {
+				t.Errorf("a stranger calls %s: %s", call[1], r.Value)
+			} else if got := fmt.Sprint(err); !strings.Contains(got, "owner") {
+				t.Errorf("%s: %v", call[1], err)
+			}
 		}
 	}
 	f.stop(from)
@@ -225,7 +231,7 @@ export async function only(key) {
 		}
 	}
 
-	// A project that was begun anew has another key, so the copy stays.
+	// A project that was begun anew does not replace the copy.
 	third := m.start("three", "three")
 	defer m.stop(third)
 	m.fn(0, "deploy", "--host", third.URL, "--anew")
@@ -318,34 +324,6 @@ export const count = async () => (await kv.list('big/')).length;`)
 	}
 }
 
-// A move goes on only at the host that has its first entries. Another host would get the rest, or nothing.
-func TestMoveDoesNotGoOnAtAnotherHost(t *testing.T) {
-	atlength.Only(t)
-	t.Parallel()
-	m := newMoving(t, "--python=false")
-	clitest.Write(t, m.file("index.js"), `export const put = (key) => kv.put(key, 'x'), all = async () => (await kv.list('')).join();`)
-	m.fn(0, "deploy")
-	m.fn(0, "call", "put", "\U0010FFFFclaviger/moved/a") // as an interrupted move leaves it
-	m.fn(0, "call", "put", "b")
-	refused := func(from, to string) {
-		t.Helper()
-		m.replace("host", "host: "+to)
-		if _, errs := m.fn(1, "move", "--from", from); !strings.Contains(errs, "an earlier move") {
-			t.Errorf("the move says: %s", errs)
-		}
-	}
-	refused(m.hosts[0], m.hosts[1])
-	m.back(m.hosts[0])
-	m.move()
-	m.fn(0, "move", "--from", m.hosts[1]) // the same command again
-	if out, _ := m.fn(0, "call", "all"); out != `"a,b"`+"\n" {
-		t.Errorf("after the move: %s", out)
-	}
-	third := m.start("three", "three")
-	defer m.stop(third)
-	refused(m.hosts[1], third.URL) // the project has left this host
-}
-
 // After --back, the abandoned host has entries that the project may delete.
 func TestDeletedEntriesDoNotReturn(t *testing.T) {
 	atlength.Only(t)
@@ -368,31 +346,5 @@ export const lose = (key) => kv.delete(key), read = async (key) => [await kv.get
 	m.fn(0, "move", "--from", home)
 	if out, _ := m.fn(0, "call", "read", "k2099"); out != `[null,"y"]`+"\n" {
 		t.Errorf("the deleted and the last entry: %s", out)
-	}
-}
-
-func TestRefuseMove(t *testing.T) {
-	t.Parallel()
-	has := func(keys, renamed string) remains { return remains{Keys: strings.Fields(keys), Renamed: renamed} }
-	for name, c := range map[string]struct {
-		from, to remains
-		want     error
-	}{
-		"a new move":                     {has("a b", ""), has("", ""), nil},
-		"an empty project":               {has("", ""), has("", ""), nil},
-		"a return":                       {has("a", ""), has("", "b"), errOccupied},
-		"beside an old copy":             {has("a", "b"), has("", ""), nil},
-		"the first page has arrived":     {has("a b", ""), has("a", ""), nil},
-		"some pages have arrived":        {has("c", "a"), has("a b", ""), nil},
-		"all pages have arrived":         {has("", "a"), has("a b", ""), nil},
-		"pages have arrived elsewhere":   {has("c", "a"), has("", ""), errMovedElsewhere},
-		"from a host that it has left":   {has("", "a"), has("", "a"), errMovedElsewhere},
-		"an entry was deleted since":     {has("a", ""), has("a b", ""), errOccupied},
-		"more than a page was abandoned": {has("a", ""), remains{Keys: []string{"a"}, Many: true}, errOccupied},
-		"an empty project returns":       {has("", ""), has("", "a"), errOccupied},
-	} {
-		if got := refuseMove(c.from, c.to); got != c.want {
-			t.Errorf("%s: %v", name, got)
-		}
 	}
 }

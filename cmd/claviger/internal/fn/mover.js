@@ -1,5 +1,5 @@
 // What 'claviger fn move' deploys to both function hosts while it moves a project's data. It runs on every release, so it uses
-// what the first one had. Whoever reaches a host may call it, so each function asks for the text that 'fn move' makes for one run and
+// what the first one had. Whoever reaches a host may call it, so each function asks for the token that 'fn move'
 // writes in front of this file as the constant 'owner'.
 
 function admit(token) {
@@ -9,49 +9,32 @@ function admit(token) {
 // Keys that have arrived at the other host are renamed, so that the next ones come first: this character sorts last.
 const moved = '\u{10FFFF}claviger/moved/';
 const most = 1000; // keys of one list
-const pageKeys = most - 1; // so that one list tells a page from more
 
 // A long key leaves no place for that prefix. Its value moves to 'long' + hash, and its name to 'long' + hash + '/key'.
 const long = moved + moved;
 const maxKeyBytes = 1024;
 
-const alphabet = 'ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/';
+const recordKey = long + 'claviger/move'; // at the old host: see moveRecord
+const partKey = long + 'claviger/part'; // at the new host, while entries are missing
+const kept = 'claviger/before-move/'; // values whose names were in use again when the move was given up
 
-function base64(bytes) {
-	let text = '';
-	for (let i = 0; i < bytes.length; i += 3) {
-		const n = bytes[i] << 16 | (bytes[i + 1] ?? 0) << 8 | (bytes[i + 2] ?? 0);
-		text += alphabet[n >> 18] + alphabet[n >> 12 & 63] + (i + 1 < bytes.length ? alphabet[n >> 6 & 63] : '=') + (i + 2 < bytes.length ? alphabet[n & 63] : '=');
-	}
-	return text;
+async function hash(bytes) {
+	return new Uint8Array(await crypto.subtle.digest('SHA-256', bytes)).toBase64();
 }
 
-function unbase64(text) {
-	const size = text.length / 4 * 3 - (text.endsWith('==') ? 2 : text.endsWith('=') ? 1 : 0);
-	const bytes = new Uint8Array(size);
-	for (let i = 0, j = 0; i < text.length; i += 4) {
-		let n = 0;
-		for (let k = 0; k < 4; k++) n = n << 6 | Math.max(0, alphabet.indexOf(text[i + k]));
-		for (let k = 2; k >= 0 && j < size; k--) bytes[j++] = n >> 8 * k & 255;
-	}
-	return bytes;
+async function has(key) {
+	return await kv.get(key, 'bytes') !== null;
 }
 
-// rename returns the size of the value.
-async function rename(from, to) {
-	const value = await kv.get(from, 'bytes');
-	if (value === null) return 0;
-	await kv.put(to, value);
-	await kv.delete(from);
-	return value.length;
-}
-
-async function putAside(key) {
+async function putAside(key, value) {
 	const bytes = new TextEncoder().encode(moved + key);
-	if (bytes.length <= maxKeyBytes) return await rename(key, moved + key);
-	const short = long + base64(new Uint8Array(await crypto.subtle.digest('SHA-256', bytes)));
-	await kv.put(short + '/key', JSON.stringify(key));
-	return await rename(key, short);
+	let hidden = moved + key;
+	if (bytes.length > maxKeyBytes) {
+		hidden = long + await hash(bytes);
+		await kv.put(hidden + '/key', JSON.stringify(key));
+	}
+	await kv.put(hidden, value);
+	await kv.delete(key);
 }
 
 // formerName is null for the entry that holds a long key's name.
@@ -59,12 +42,18 @@ async function formerName(key) {
 	return key.startsWith(long) ? await kv.get(key + '/key', 'json') : key.slice(moved.length);
 }
 
-// putBack needs the keys in their order: a long key's value comes before its name.
+// putBack returns the size of the value. It needs the keys in their order: a long key's value comes before its name.
 async function putBack(key) {
-	const name = await formerName(key);
-	if (name !== null) return await rename(key, name);
+	const name = await formerName(key), value = await kv.get(key, 'bytes');
 	await kv.delete(key);
-	return 0;
+	if (name === null) return 0;
+	const newer = await kv.get(name, 'bytes');
+	if (newer === null) {
+		await kv.put(name, value);
+	} else if (await hash(value) !== await hash(newer)) {
+		await kv.put(kept + [...name].slice(0, 200).join('') + '/' + await hash(value), value);
+	}
+	return value.length;
 }
 
 // waiting lists the first keys that are not renamed. Rare ones sort behind the renamed ones; the first release cannot list these.
@@ -74,23 +63,52 @@ async function waiting(limit) {
 	return keys.length > 0 ? keys : await list({ limit, cursor: moved.slice(0, -1) + '0' });
 }
 
-// remains says what this host has of the project.
-export async function remains(token) {
+export async function record(token) {
 	admit(token);
-	const keys = await waiting(most), [renamed = ''] = await kv.list(moved, { limit: 1 });
-	return { keys, many: keys.length > pageKeys, renamed: await formerName(renamed) ?? '' };
+	return await kv.get(recordKey, 'json');
+}
+
+// recordOf stops a run whose move was given up or replaced.
+async function recordOf(id) {
+	const now = await kv.get(recordKey, 'json');
+	if (now?.id !== id) throw new Error('another run of the command has taken over');
+	return now;
+}
+
+// prepare says whether the new host is without entries.
+export async function prepare(token) {
+	admit(token);
+	if ((await kv.list('', { limit: 2 })).some((key) => key !== recordKey)) return false;
+	await kv.delete(recordKey); // of an empty project that has left
+	return true;
+}
+
+// begin stores the record at the old host, or names what is in the way.
+export async function begin(token, first) {
+	admit(token);
+	if (await has(partKey)) return 'part';
+	if ((await kv.list(moved, { limit: 2 })).some((key) => key !== recordKey)) return 'hidden';
+	await kv.put(recordKey, JSON.stringify(first));
+	return '';
 }
 
 // page takes the keys that have arrived, and gives the next ones with their values: [key, Base64, size], of large values the
 // beginning only.
-export async function page(token, arrived, budget) {
+export async function page(token, id, keys, budget) {
 	admit(token);
-	for (const key of arrived) await putAside(key);
+	const now = await recordOf(id);
+	for (const key of keys) {
+		const value = await kv.get(key, 'bytes');
+		if (value === null) continue; // another run was faster
+		await putAside(key, value);
+		[now.last, now.size] = [key, value.length];
+	}
+	if (keys.length > 0) await kv.put(recordKey, JSON.stringify(now));
 	const out = [];
-	for (const key of await waiting(pageKeys)) {
+	for (const key of await waiting(most)) {
 		const value = await kv.get(key, 'bytes');
 		if (out.length > 0 && value.length + key.length > budget) break;
-		out.push([key, base64(value.subarray(0, budget)), value.length]);
+		out.push([key, value.subarray(0, budget).toBase64(), value.length]);
 		budget -= value.length + key.length;
 		if (budget <= 0) break;
 	}
@@ -100,34 +118,60 @@ export async function page(token, arrived, budget) {
 // part gives more of a large value.
 export async function part(token, key, from, size) {
 	admit(token);
-	return base64((await kv.get(key, 'bytes')).subarray(from, from + size));
+	return (await kv.get(key, 'bytes')).subarray(from, from + size).toBase64();
 }
 
 // store takes what page gave.
 export async function store(token, entries) {
 	admit(token);
-	for (const [key, value] of entries) await kv.put(key, unbase64(value));
+	await kv.put(partKey, '');
+	for (const [key, text, size] of entries) {
+		const value = Uint8Array.fromBase64(text);
+		if (value.length === size || !await has(key)) await kv.put(key, value); // another run may have appended more
+	}
 }
 
 // append takes what part gave.
-export async function append(token, key, value) {
+export async function append(token, key, from, text) {
 	admit(token);
-	const have = await kv.get(key, 'bytes'), more = unbase64(value);
-	const all = new Uint8Array(have.length + more.length);
+	const have = await kv.get(key, 'bytes'), more = Uint8Array.fromBase64(text);
+	if (have.length > from) return;
+	if (have.length < from) throw new Error('a part of a value is missing');
+	const all = new Uint8Array(from + more.length);
 	all.set(have);
-	all.set(more, have.length);
+	all.set(more, from);
 	await kv.put(key, all);
 }
 
-// restore gives some of the renamed keys their names back, and says how many there were.
+// arrived says whether the new host has the last entry that the old host has put aside.
+export async function arrived(token, key, size) {
+	admit(token);
+	return key === '' || (await kv.get(key, 'bytes'))?.length === size;
+}
+
+// complete tells the new host that it has all entries.
+export async function complete(token) {
+	admit(token);
+	await kv.delete(partKey);
+}
+
+// end tells the old host the same.
+export async function end(token, id) {
+	admit(token);
+	await kv.put(recordKey, JSON.stringify({ ...await recordOf(id), ended: true }));
+}
+
+// restore gives some of the renamed keys their names back.
 export async function restore(token, budget) {
 	admit(token);
+	if (await has(partKey)) return { part: true };
+	await kv.delete(recordKey);
 	const keys = await kv.list(moved, { limit: most });
 	for (const key of keys) {
 		budget -= key.length + await putBack(key);
 		if (budget <= 0) break; // a transaction has a limit
 	}
-	return keys.length;
+	return { more: keys.length > 0, kept: (await kv.list(kept, { limit: 1 })).length > 0 ? kept : '' };
 }
 
 // key is what functions have encrypted with.
@@ -140,5 +184,5 @@ export async function key(token) {
 export function secrets(token) {
 	admit(token);
 	const bytes = (value) => typeof value === 'string' ? new TextEncoder().encode(value) : value;
-	return Object.entries(globalThis.env ?? {}).map((pair) => pair.map((part) => base64(bytes(part))));
+	return Object.entries(globalThis.env ?? {}).map((pair) => pair.map((part) => bytes(part).toBase64()));
 }

@@ -184,43 +184,46 @@ func secretDeleteCommand(s *cli.Streams) *cobra.Command {
 
 // secrets copies the project's secrets to the new host.
 func (m *move) secrets(ctx context.Context) error {
-	pairs, err := call[[][2][]byte](ctx, m, m.old, "secrets")
-	if err != nil {
+	if err := m.refuseOtherSecrets(ctx); err != nil { // the owner may have deleted one since an earlier run
+		return err
+	}
+	pairs, err := call[[][2][]byte](ctx, m.old, "secrets")
+	if err != nil || len(pairs) == 0 {
 		return err
 	}
 	values := map[string][]byte{}
 	for _, pair := range pairs {
 		values[string(pair[0])] = pair[1]
 	}
-	err = m.in(ctx, func(ctx context.Context) error {
-		if err := m.refuseOtherSecrets(ctx, values); err != nil || len(values) == 0 {
-			return err
-		}
-		return m.new.PutSecrets(ctx, m.owner, m.project.Project, values)
-	})
-	if errors.Is(err, functions.ErrOutdated) {
-		err = fmt.Errorf("the project has secrets, and this function host cannot keep them: %w", err)
-	}
-	if err != nil {
-		return fmt.Errorf("%s: %w", redact.URL(m.project.Host), err)
-	}
-	return nil
+	return m.new.step(ctx, m.project.Host, func(ctx context.Context) error { return m.new.PutSecrets(ctx, m.owner, m.project.Project, values) })
 }
 
 // refuseOtherSecrets keeps a deleted secret from coming back. An earlier move can have left it at the new host.
-func (m *move) refuseOtherSecrets(ctx context.Context, moving map[string][]byte) error {
-	list, err := m.new.Secrets(ctx, m.owner, m.project.Project)
-	if errors.Is(err, functions.ErrOutdated) {
+func (m *move) refuseOtherSecrets(ctx context.Context) error {
+	moving, err := m.old.secretNames(ctx)
+	if err != nil && !errors.Is(err, functions.ErrOutdated) {
+		return err
+	}
+	there, err := m.new.secretNames(ctx)
+	switch outdated := errors.Is(err, functions.ErrOutdated); {
+	case outdated && len(moving) > 0:
+		return fmt.Errorf("the project has secrets, and this function host cannot keep them: %w", err)
+	case outdated:
 		return nil
 	}
-	var others []string
-	for _, secret := range list {
-		if _, moves := moving[secret.Name]; !moves {
-			others = append(others, secret.Name)
-		}
-	}
-	if len(others) > 0 {
-		return fmt.Errorf("this host has the secrets %s, which the old host lacks; remove them with 'claviger fn secret delete'", strings.Join(others, ", "))
+	if others := slices.DeleteFunc(there, func(name string) bool { return slices.Contains(moving, name) }); len(others) > 0 {
+		return fmt.Errorf("%s has the secrets %s, which the old host lacks; remove them with 'claviger fn secret delete'", redact.URL(m.project.Host), strings.Join(others, ", "))
 	}
 	return err
+}
+
+func (v *mover) secretNames(ctx context.Context) (names []string, err error) {
+	err = v.step(ctx, v.Endpoint, func(ctx context.Context) error {
+		list, err := v.Secrets(ctx, v.move.owner, v.move.project.Project)
+		for _, secret := range list {
+			names = append(names, secret.Name)
+		}
+		return err
+	})
+	return names, err
 }

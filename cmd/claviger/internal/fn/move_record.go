@@ -1,0 +1,175 @@
+package fn
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/internal/redact"
+)
+
+// moveRecord is what the old host keeps about a move.
+type moveRecord struct {
+	ID       string `json:"id"`
+	Host     string `json:"host"`           // the new one
+	Sequence uint64 `json:"sequence"`       // of the receiver
+	Last     string `json:"last,omitempty"` // the last key that has arrived
+	Size     int    `json:"size,omitempty"` // of its value
+	Ended    bool   `json:"ended,omitempty"`
+}
+
+// moveRefusal says why a move cannot go on, and what helps. The same command again would not.
+type moveRefusal string
+
+func (r moveRefusal) Error() string { return string(r) }
+
+const (
+	newHost   = "the host of " + projectFile
+	moveAgain = "give the command with --back, and move again"
+
+	errNotThere moveRefusal = "the host of --from does not have the project. This command has changed nothing"
+	errOneSite  moveRefusal = "--from and " + newHost + " lead to the same data, so there is nothing to move\n" +
+		"The data is untouched, but nobody can call the project now: run 'claviger fn deploy'"
+	errOccupied moveRefusal = "the project has data at " + newHost + ", from an earlier move or deployment\n" +
+		"All data is untouched. But nobody can call the project at that host, until you deploy there again.\n" +
+		"If you need none of its data, run 'claviger fn delete' for that host, and move again"
+	errHidden moveRefusal = "an earlier move has hidden entries at the host of --from, and cannot go on\n" +
+		"All data is untouched, but nobody can call the project there now. If another host has the project, name it with --from.\n" +
+		"Otherwise " + moveAgain + ". That shows the hidden entries again, and keeps what was written since"
+	errPart moveRefusal = "the host of --from has only a part of the project: a move to it has not ended\n" +
+		"All data is untouched. The host that this move came from has all entries: name it with --from, and add --back"
+	errMovedElsewhere moveRefusal = "a move from the host of --from has begun, and " + newHost + " does not wait for it\n" +
+		"This command has changed nothing. The move went to %s\n" +
+		"If that host is meant, and somebody has deployed or deleted the project there, " + moveAgain
+	errEnded moveRefusal = "the project has left the host of --from. This command has changed nothing\n" +
+		"It went to %s: deploy there, or name that host with --from.\n" +
+		"If that host has lost the data, " + moveAgain
+	errLost moveRefusal = newHost + " has lost entries that had arrived. The host of --from has them all:\n" + moveAgain
+)
+
+// errArrived says that an earlier run has done all, and perhaps not heard the last answer.
+var errArrived = errors.New("the project has arrived")
+
+// beginOrResume leaves a sender and a receiver of one move in force.
+func (m *move) beginOrResume(ctx context.Context, s *cli.Streams) (err error) {
+	if m.old, err = m.mover(ctx, m.from, m.before.Runtime, roleSender); err != nil {
+		return err
+	}
+	switch m.record, err = call[moveRecord](ctx, m.old, "record"); {
+	case err == nil && m.record.ID != "":
+		return m.resume(ctx)
+	case lacksProject(err):
+		return errNotThere
+	case err == nil, runsOtherCode(err):
+		return m.begin(ctx, s)
+	}
+	return err
+}
+
+// begin stops the project only after the new host has passed all checks.
+func (m *move) begin(ctx context.Context, s *cli.Streams) error {
+	quiet := *s
+	quiet.Err = io.Discard // the deployment prints the warnings
+	_, source, settings, err := m.source(&quiet)
+	if err != nil {
+		return notBegun{err}
+	}
+	keeper, err := m.mover(ctx, m.from, m.before.Runtime, roleKeeper)
+	if err != nil {
+		return err
+	}
+	m.record = moveRecord{ID: rand.Text(), Host: redact.URL(m.project.Host)}
+	if err := m.prepare(ctx, keeper); err != nil {
+		return err
+	}
+	if _, err := m.new.try(ctx, source.code, settings); err != nil {
+		return notBegun{m.allowance(m.advise(s, failedCall(s, err, source.trace())), settings.Limits)}
+	}
+	if err := m.refuseOtherSecrets(ctx); err != nil {
+		return notBegun{err}
+	}
+
+	if _, err := keeper.install(ctx, 0); err != nil {
+		return err
+	}
+	obstacle, err := call[string](ctx, keeper, "begin", m.record)
+	if refusal, refused := map[string]moveRefusal{"hidden": errHidden, "part": errPart}[obstacle]; refused {
+		return refusal
+	} else if err != nil {
+		return err
+	}
+	_, err = m.old.install(ctx, 0)
+	return err
+}
+
+// notBegun is an error that the old host has not noticed.
+type notBegun struct{ error }
+
+func (e notBegun) Error() string {
+	return e.error.Error() + "\nThis command has changed nothing at the host of --from"
+}
+func (e notBegun) Unwrap() error { return e.error }
+
+// prepare installs the receiver, and refuses a new host that has data.
+func (m *move) prepare(ctx context.Context, keeper *mover) (err error) {
+	sequence, err := keeper.try(ctx, keeper.code, functions.Settings{})
+	if err != nil {
+		return notBegun{err}
+	}
+	if m.new, err = m.mover(ctx, m.project.Host, m.project.Runtime, roleReceiver+m.record.ID); err != nil {
+		return notBegun{err}
+	}
+	if m.record.Sequence, err = m.new.install(ctx, sequence+3); err != nil { // after those of keeper and sender
+		return notBegun{err}
+	}
+	if m.before.Runtime == m.project.Runtime {
+		twin, err := m.mover(ctx, m.from, m.before.Runtime, roleReceiver+m.record.ID)
+		if err != nil {
+			return err
+		}
+		if _, err := call[any](ctx, twin, "record"); err == nil {
+			return errOneSite
+		} else if !runsOtherCode(err) {
+			return err
+		}
+	}
+	if empty, err := call[bool](ctx, m.new, "prepare"); err != nil || empty {
+		return err
+	}
+	return errOccupied
+}
+
+// resume goes on only with the receiver of this move.
+func (m *move) resume(ctx context.Context) (err error) {
+	if m.new, err = m.mover(ctx, m.project.Host, m.project.Runtime, roleReceiver+m.record.ID); err != nil {
+		return err
+	}
+	switch whole, err := call[bool](ctx, m.new, "arrived", m.record.Last, m.record.Size); {
+	case err == nil && !whole:
+		return errLost
+	case !lacksProject(err) && !runsOtherCode(err):
+		return err
+	case !m.record.Ended:
+		return moveRefusal(fmt.Sprintf(string(errMovedElsewhere), cli.Plain(m.record.Host)))
+	}
+	var list functions.Projects
+	err = m.new.step(ctx, m.project.Host, func(ctx context.Context) (err error) {
+		list, err = m.new.Projects(ctx, m.owner)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	followsReceiver := func(p functions.ProjectInfo) bool {
+		return p.Name == m.project.Project && p.Sequence == m.record.Sequence+1 && !p.Deleted
+	}
+	if m.record.Host == redact.URL(m.project.Host) && slices.ContainsFunc(list.Projects, followsReceiver) {
+		return errArrived
+	}
+	return moveRefusal(fmt.Sprintf(string(errEnded), cli.Plain(m.record.Host)))
+}

@@ -1,0 +1,294 @@
+package fn
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/internal/atlength"
+)
+
+// stock has three pages: two small entries, a value of two parts, and one more entry.
+const stock = `export async function fill() {
+	for (const key of ['a', 'b', 'z']) await kv.put(key, 'first');
+	await kv.put('large', new Uint8Array(600_010).fill(7, 599_990));
+}
+export const put = (key, value) => kv.put(key, value);
+export async function all() {
+	const show = async (key) => key === 'large' ? (await kv.get(key, 'bytes')).subarray(599_980).join('') : await kv.get(key, 'text');
+	return (await Promise.all((await kv.list('')).map(async (key) => key.replace(/\/[^/]*=$|\/[\w+/]{43}=$/, '') + '=' + await show(key)))).join(' ');
+}`
+
+var wholeStock = "a=first b=first large=" + strings.Repeat("0", 10) + strings.Repeat("7", 20) + " z=first"
+
+// interrupted is a project whose hosts are reached through a network that can fail.
+type interrupted struct {
+	*moving
+	projects int
+
+	mu     sync.Mutex
+	before func(r *http.Request) (deliver, answer bool)
+}
+
+func newInterrupted(t *testing.T) *interrupted {
+	atlength.Only(t)
+	t.Parallel()
+	m := &interrupted{moving: newMoving(t, "--python=false")}
+	for i, host := range m.hosts {
+		m.hosts[i] = m.through(host)
+	}
+	clitest.Write(t, m.file("index.js"), stock)
+	m.next()
+	return m
+}
+
+// through returns a URL that leads to the host.
+func (m *interrupted) through(host string) string {
+	to, err := url.Parse(host)
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	proxy := httputil.NewSingleHostReverseProxy(to)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		deliver, answer := true, true
+		if m.mu.Lock(); m.before != nil && r.Method == http.MethodPost {
+			deliver, answer = m.before(r)
+		}
+		m.mu.Unlock()
+		if answer {
+			proxy.ServeHTTP(w, r)
+			return
+		}
+		if deliver {
+			proxy.ServeHTTP(httptest.NewRecorder(), r)
+		}
+		http.Error(w, "the network fails", http.StatusBadGateway)
+	}))
+	m.t.Cleanup(server.Close)
+	return server.URL
+}
+
+// next begins another project at the first host, and names the second host in project.yaml.
+func (m *interrupted) next() {
+	m.projects++
+	m.replace("project", fmt.Sprint("project: p", m.projects))
+	m.fn(0, "deploy", "--host", m.hosts[0])
+	m.fn(0, "call", "--host", m.hosts[0], "fill")
+	m.replace("host", "host: "+m.hosts[1])
+}
+
+// cut runs a move whose request number n arrives, and gets no answer. It reports whether the command has made so many requests.
+func (m *interrupted) cut(n int, flags ...string) (wasCut bool) {
+	m.t.Helper()
+	m.mu.Lock()
+	m.before = func(*http.Request) (deliver, answer bool) {
+		n--
+		return n >= 0, n > 0
+	}
+	m.mu.Unlock()
+	code, _, errs := claviger(m.t, m.env, append([]string{"fn", "move", "--dir", m.file(""), "--from", m.hosts[0]}, flags...)...)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.before = nil; (code == 0) != (n > 0) {
+		m.t.Fatalf("exit code %d, with %d requests left: %s", code, n, errs)
+	}
+	return n <= 0
+}
+
+// halfway leaves a move whose first page is at the new host, and hidden at the old one.
+func (m *interrupted) halfway() {
+	m.t.Helper()
+	m.mu.Lock()
+	m.before = func(r *http.Request) (deliver, answer bool) {
+		small := r.ContentLength < pageBytes
+		return small, small
+	}
+	m.mu.Unlock()
+	m.fn(1, "move", "--from", m.hosts[0])
+	m.mu.Lock()
+	m.before = nil
+	m.mu.Unlock()
+}
+
+func (m *interrupted) has(want string) {
+	m.t.Helper()
+	if out, _ := m.fn(0, "call", "all"); out != `"`+want+`"`+"\n" {
+		m.t.Fatalf("project %d has %s", m.projects, out)
+	}
+}
+
+func (m *interrupted) refuses(want string, flags ...string) {
+	m.t.Helper()
+	for range 2 { // the first refusal must not open the way
+		if _, errs := m.fn(1, append([]string{"move", "--from", m.hosts[0]}, flags...)...); !strings.Contains(errs, want) {
+			m.t.Fatalf("want %q: %s", want, errs)
+		}
+	}
+}
+
+// startOver does what the refusals advise.
+func (m *interrupted) startOver() {
+	m.t.Helper()
+	m.fn(0, "move", "--from", m.hosts[0], "--back")
+	m.fn(0, "delete", fmt.Sprint("p", m.projects))
+	m.fn(0, "move", "--from", m.hosts[0])
+}
+
+func TestMoveGoesOnAfterEachRequest(t *testing.T) {
+	m := newInterrupted(t)
+	for n := 1; m.cut(n); n++ {
+		m.fn(0, "move", "--from", m.hosts[0])
+		m.has(wholeStock)
+		m.next()
+	}
+	m.has(wholeStock)
+}
+
+func TestMoveIsGivenUpAfterEachRequest(t *testing.T) {
+	m := newInterrupted(t)
+	for n := 1; m.cut(n); n++ {
+		m.back(m.hosts[0])
+		m.has(wholeStock)
+		m.next()
+	}
+}
+
+// After an interrupted --back, a move brings all entries or none.
+func TestMoveAfterAnInterruptedBack(t *testing.T) {
+	m := newInterrupted(t)
+	refusals := 0
+	for n := 1; ; n++ {
+		m.fn(0, "move", "--from", m.hosts[0])
+		m.fn(0, "delete", fmt.Sprint("p", m.projects))
+		if !m.cut(n, "--back") {
+			break
+		}
+		if code, _, errs := claviger(t, m.env, "fn", "move", "--dir", m.file(""), "--from", m.hosts[0]); code != 0 {
+			if refusals++; !strings.Contains(errs, "--back") {
+				t.Fatalf("the move says: %s", errs)
+			}
+			m.fn(0, "move", "--from", m.hosts[0], "--back")
+			m.fn(0, "move", "--from", m.hosts[0])
+		}
+		m.has(wholeStock)
+		m.next()
+	}
+	if refusals == 0 {
+		t.Error("no move was refused")
+	}
+}
+
+// The third host has the first page of an abandoned move, so it looks like the right one.
+func TestMoveGoesOnOnlyAtItsHost(t *testing.T) {
+	m := newInterrupted(t)
+	host := m.start("three", "three")
+	defer m.stop(host)
+	third := m.through(host.URL)
+	m.replace("host", "host: "+third)
+	m.halfway()
+	m.fn(0, "move", "--from", m.hosts[0], "--back")
+	m.replace("host", "host: "+m.hosts[1])
+	m.halfway()
+	m.refuses("The move went to "+m.hosts[1], "--host", third)
+	m.fn(0, "move", "--from", m.hosts[0])
+	m.has(wholeStock)
+	m.refuses("It went to "+m.hosts[1], "--host", third)
+}
+
+func TestPartOfAProjectDoesNotMoveOn(t *testing.T) {
+	m := newInterrupted(t)
+	third := m.start("three", "three")
+	defer m.stop(third)
+	m.halfway()
+	m.refuses("only a part", "--from", m.hosts[1], "--host", third.URL)
+	m.refuses("only a part", "--from", m.hosts[1], "--back")
+	m.startOver()
+	m.has(wholeStock)
+}
+
+func TestDeploymentEndsAMove(t *testing.T) {
+	m := newInterrupted(t)
+	m.halfway()
+	m.fn(0, "deploy")
+	m.refuses("does not wait for it")
+	m.startOver()
+	m.has(wholeStock)
+}
+
+func TestBackKeepsNewerEntries(t *testing.T) {
+	m := newInterrupted(t)
+	m.halfway()
+	m.fn(0, "delete", "p1")
+	m.fn(0, "deploy", "--host", m.hosts[0])
+	m.fn(0, "call", "--host", m.hosts[0], "put", "a", "second")
+	m.fn(0, "call", "--host", m.hosts[0], "put", "b", "first")
+	m.refuses("has hidden entries")
+	if out, _ := m.fn(0, "move", "--from", m.hosts[0], "--back"); !strings.Contains(out, "claviger/before-move/") {
+		t.Errorf("--back says: %s", out)
+	}
+	m.fn(0, "move", "--from", m.hosts[0])
+	m.has(strings.Replace(wholeStock, "a=first b=first", "a=second b=first claviger/before-move/a=first", 1))
+}
+
+// The new host has the same names with newer values. The old host goes on serving.
+func TestMoveOverwritesNothing(t *testing.T) {
+	m := newInterrupted(t)
+	m.fn(0, "move", "--from", m.hosts[0])
+	m.fn(0, "call", "put", "a", "second")
+	m.fn(0, "move", "--from", m.hosts[0], "--back")
+	m.fn(0, "deploy", "--host", m.hosts[0])
+	m.refuses("the project has data")
+	m.fn(0, "call", "--host", m.hosts[0], "--accept-older-state-unsafe", "all")
+	m.fn(0, "deploy")
+	m.fn(0, "call", "--accept-older-state-unsafe", "all")
+	m.has(strings.Replace(wholeStock, "a=first", "a=second", 1))
+}
+
+func TestMoveNeedsAProject(t *testing.T) {
+	m := newInterrupted(t)
+	m.hosts[0], m.hosts[1] = m.hosts[1], m.hosts[0]
+	m.replace("host", "host: "+m.hosts[1])
+	m.refuses("does not have the project")
+	m.refuses("does not have the project", "--back")
+	m.has(wholeStock)
+}
+
+func TestCodeThatDoesNotLoadStopsNoProject(t *testing.T) {
+	m := newInterrupted(t)
+	clitest.Write(t, m.file("index.js"), stock+"\nthrow new Error('not today');")
+	m.refuses("not today")
+	m.replace("host", "host: "+m.hosts[0])
+	m.has(wholeStock)
+}
+
+// A host without registers does not notice that its files are older. The move does.
+func TestMoveNoticesARestoredHost(t *testing.T) {
+	m := newInterrupted(t)
+	m.fresh = false
+	host := m.start("three", "three")
+	m.replace("host", "host: "+m.through(host.URL))
+	var once sync.Once
+	m.before = func(r *http.Request) (deliver, answer bool) {
+		if r.ContentLength > pageBytes {
+			once.Do(func() {
+				if err := os.CopyFS(filepath.Join(m.dir, "backup"), os.DirFS(filepath.Join(m.dir, "three"))); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		return true, true
+	}
+	m.fn(0, "move", "--from", m.hosts[0])
+	m.stop(host)
+	host = m.start("three", "backup")
+	defer m.stop(host)
+	m.refuses("has lost entries", "--host", host.URL)
+}

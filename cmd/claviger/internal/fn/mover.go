@@ -1,0 +1,126 @@
+package fn
+
+import (
+	"context"
+	"crypto/ed25519"
+	"crypto/hkdf"
+	"crypto/sha256"
+	_ "embed"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/internal/framing"
+	"github.com/claviger/claviger/internal/redact"
+)
+
+// moverCode runs on both hosts in place of the project's code while its data is on the way, and stays at the old one. It hands out
+// everything, so it begins with a token that its functions ask for. The hosts see the hash of the code, and not the code.
+//
+//go:embed mover.js
+var moverCode []byte
+
+// Each role has a code hash of its own, which only the owner can compute. So the code in force tells a later run how far a move is,
+// and that nobody has deployed since.
+const (
+	roleKeeper   = "keeper"    // at the old host, while a move begins or is given up
+	roleSender   = "sender"    // at the old host, from then on
+	roleReceiver = "receiver " // at the new host; the move's id follows
+)
+
+// mover is moverCode in one role at one host.
+type mover struct {
+	*functions.Client
+	move  *move
+	token string
+	code  []byte
+}
+
+// mover changes nothing at the host.
+func (m *move) mover(ctx context.Context, host, runtime, role string) (*mover, error) {
+	id, err := functions.ProjectIDOf(m.owner.Public().(ed25519.PublicKey), m.project.Project)
+	if err != nil {
+		return nil, err
+	}
+	// A broken runtime must not learn the token of another one.
+	token, err := hkdf.Key(sha256.New, m.owner.Seed(), nil, string(framing.Fields("claviger/fn/mover/v1", id[:], []byte(runtime), []byte(role))), 32)
+	if err != nil {
+		return nil, err
+	}
+	v := &mover{move: m, token: hex.EncodeToString(token)}
+	v.code = fmt.Appendf(nil, "const owner = '%s';\n%s", v.token, moverCode)
+	return v, v.step(ctx, host, func(ctx context.Context) (err error) {
+		v.Client, err = m.client(ctx, host, functions.Target{Runtime: runtime, Project: id, Code: functions.HashCode(v.code)})
+		return err
+	})
+}
+
+// step gives one request its time, and names the host in an error.
+func (v *mover) step(ctx context.Context, host string, request func(context.Context) error) error {
+	if err := v.move.in(ctx, request); err != nil {
+		return fmt.Errorf("%s: %w", redact.URL(host), err)
+	}
+	return nil
+}
+
+// install puts the mover in place of the project's code, and returns its sequence number. If another host has the project, the mover
+// begins it here under the number anew. Zero forbids that.
+func (v *mover) install(ctx context.Context, anew uint64) (sequence uint64, err error) {
+	owner, project := v.move.owner, v.move.project.Project
+	err = v.step(ctx, v.Endpoint, func(ctx context.Context) error {
+		answer, err := deployNext(ctx, v.Client, owner, project, v.code, 0, functions.Settings{})
+		if errors.Is(err, functions.ErrElsewhere) && anew > 0 {
+			answer, err = v.DeployAnew(ctx, owner, project, v.code, anew, functions.Settings{})
+		}
+		sequence = answer.Sequence
+		return err
+	})
+	return sequence, err
+}
+
+// try asks a host that has the project whether it could run other code, and returns the sequence number in force. A host loads code
+// before it compares numbers, and the number 1 never replaces anything.
+func (v *mover) try(ctx context.Context, code []byte, settings functions.Settings) (sequence uint64, err error) {
+	err = v.step(ctx, v.Endpoint, func(ctx context.Context) error {
+		answer, err := v.DeployWith(ctx, v.move.owner, v.move.project.Project, code, 1, settings)
+		if sequence = answer.Sequence; errors.Is(err, functions.ErrStaleSequence) {
+			return nil
+		}
+		return err
+	})
+	return sequence, err
+}
+
+// call calls the mover and reads its result.
+func call[T any](ctx context.Context, v *mover, function string, args ...any) (result T, err error) {
+	raw, err := json.Marshal(append([]any{v.token}, args...))
+	if err != nil {
+		return result, err
+	}
+	err = v.step(ctx, v.Endpoint, func(ctx context.Context) error {
+		r, err := v.Call(ctx, function, raw)
+		if err != nil || len(r.Value) == 0 {
+			return err
+		}
+		return json.Unmarshal(r.Value, &result)
+	})
+	return result, err
+}
+
+// lacksProject reports whether a call has failed because the host does not have the project.
+func lacksProject(err error) bool {
+	return errors.Is(err, functions.ErrProjectNotFound) || errors.Is(err, functions.ErrElsewhere)
+}
+
+// runsOtherCode reports whether a call has failed because the host has the project with other code, or with code that does not load.
+func runsOtherCode(err error) bool {
+	for _, passing := range []error{functions.ErrBusy, functions.ErrStorage, functions.ErrRate, functions.ErrStaleSession} {
+		if errors.Is(err, passing) {
+			return false
+		}
+	}
+	_, refused := errors.AsType[*functions.CallError](err)
+	return refused && !lacksProject(err)
+}
