@@ -10,6 +10,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"runtime"
+	"runtime/debug"
 	"time"
 
 	"github.com/tetratelabs/wazero"
@@ -39,10 +41,24 @@ type kept struct {
 	place, fresh string
 }
 
+// compilerName is the folder in which wazero looks. Builds that differ in it must not share a place: one would add its code, and the
+// next would remove the place for its wrong checksum.
+func compilerName() string {
+	version := "dev" // of tests
+	if info, ok := debug.ReadBuildInfo(); ok {
+		for _, module := range info.Deps {
+			if module.Path == "github.com/tetratelabs/wazero" {
+				version = module.Version
+			}
+		}
+	}
+	return "wazero-" + version + "-" + runtime.GOARCH + "-" + runtime.GOOS
+}
+
 // openKept finds the code that was compiled from a module, or room for it.
 func openKept(dir string, module []byte) (k *kept, err error) {
 	id := sha256.Sum256(module)
-	k = &kept{place: filepath.Join(dir, hex.EncodeToString(id[:16]))}
+	k = &kept{place: filepath.Join(dir, hex.EncodeToString(id[:16])+"-"+compilerName())}
 	at := k.place
 	if !whole(k.place) {
 		if err := errors.Join(os.RemoveAll(k.place), os.MkdirAll(dir, 0o700)); err != nil {

@@ -130,6 +130,16 @@ func TestKeptCodeIsShared(t *testing.T) {
 	}
 }
 
+func TestEachCompilerHasItsPlace(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	codeRuns(t, answering(1), dir)
+	folder := must(filepath.Glob(filepath.Join(dir, "*", keptFiles, "*")))[0]
+	if place := filepath.Dir(filepath.Dir(folder)); !strings.HasSuffix(place, "-"+filepath.Base(folder)) {
+		t.Errorf("wazero writes to %s", folder)
+	}
+}
+
 // Where no code can be kept, it is compiled each time.
 func TestNoPlaceForCode(t *testing.T) {
 	t.Parallel()
