@@ -132,11 +132,14 @@ func (m *move) run(ctx context.Context, s *cli.Streams) error {
 	if err == nil {
 		total, err = m.entries(ctx)
 	}
-	if err != nil && !errors.Is(err, errArrived) {
+	result := fmt.Sprintf("moved %d entries", total)
+	if errors.Is(err, errArrived) {
+		result = err.Error()
+	} else if err != nil {
 		return err
 	}
 	if !s.JSON {
-		fmt.Fprintf(s.Err, "moved %d entries\n", total)
+		fmt.Fprintln(s.Err, result)
 	}
 	return nil
 }

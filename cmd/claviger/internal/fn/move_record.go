@@ -38,11 +38,15 @@ const (
 	errOccupied moveRefusal = "the project has data at " + newHost + ", from an earlier move or deployment\n" +
 		"All data is untouched. But nobody can call the project at that host, until you deploy there again.\n" +
 		"If you need none of its data, run 'claviger fn delete' for that host, and move again"
+	errLeaving moveRefusal = "a move away from " + newHost + " has not ended, so that host may have the only whole copy\n" +
+		"All data is untouched. Name that host with --from, and add --back"
 	errHidden moveRefusal = "an earlier move has hidden entries at the host of --from, and cannot go on\n" +
 		"All data is untouched, but nobody can call the project there now. If another host has the project, name it with --from.\n" +
-		"Otherwise " + moveAgain + ". That shows the hidden entries again, and keeps what was written since"
+		"Otherwise " + moveAgain + ". That keeps what was written since, and shows all hidden entries again.\n" +
+		"If the project has left that host once and returned, entries that it has deleted since are among them"
 	errPart moveRefusal = "the host of --from has only a part of the project: a move to it has not ended\n" +
-		"All data is untouched. The host that this move came from has all entries: name it with --from, and add --back"
+		"All data is untouched, but nobody can call the project there now.\n" +
+		"The host that this move came from has all entries: name it with --from, and add --back"
 	errMovedElsewhere moveRefusal = "a move from the host of --from has begun, and " + newHost + " does not wait for it\n" +
 		"This command has changed nothing. The move went to %s\n" +
 		"If that host is meant, and somebody has deployed or deleted the project there, " + moveAgain
@@ -53,7 +57,16 @@ const (
 )
 
 // errArrived says that an earlier run has done all, and perhaps not heard the last answer.
-var errArrived = errors.New("the project has arrived")
+var errArrived = errors.New("an earlier run has ended this move, so no entries are copied now")
+
+// check calls a function of the mover that names what is in the way of a move.
+func (v *mover) check(ctx context.Context, function string, args ...any) error {
+	obstacle, err := call[string](ctx, v, function, args...)
+	if err != nil || obstacle == "" {
+		return err
+	}
+	return map[string]moveRefusal{"occupied": errOccupied, "leaving": errLeaving, "hidden": errHidden, "part": errPart}[obstacle]
+}
 
 // beginOrResume leaves a sender and a receiver of one move in force.
 func (m *move) beginOrResume(ctx context.Context, s *cli.Streams) (err error) {
@@ -97,10 +110,7 @@ func (m *move) begin(ctx context.Context, s *cli.Streams) error {
 	if _, err := keeper.install(ctx, 0); err != nil {
 		return err
 	}
-	obstacle, err := call[string](ctx, keeper, "begin", m.record)
-	if refusal, refused := map[string]moveRefusal{"hidden": errHidden, "part": errPart}[obstacle]; refused {
-		return refusal
-	} else if err != nil {
+	if err := keeper.check(ctx, "begin", m.record); err != nil {
 		return err
 	}
 	_, err = m.old.install(ctx, 0)
@@ -138,10 +148,7 @@ func (m *move) prepare(ctx context.Context, keeper *mover) (err error) {
 			return err
 		}
 	}
-	if empty, err := call[bool](ctx, m.new, "prepare"); err != nil || empty {
-		return err
-	}
-	return errOccupied
+	return m.new.check(ctx, "prepare")
 }
 
 // resume goes on only with the receiver of this move.

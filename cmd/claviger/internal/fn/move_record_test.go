@@ -1,7 +1,10 @@
 package fn
 
 import (
+	"bytes"
 	"fmt"
+	"io"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -10,9 +13,13 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/cmd/internal/fnd"
+	"github.com/claviger/claviger/cmd/internal/story"
 	"github.com/claviger/claviger/internal/atlength"
 )
 
@@ -33,6 +40,7 @@ var wholeStock = "a=first b=first large=" + strings.Repeat("0", 10) + strings.Re
 type interrupted struct {
 	*moving
 	projects int
+	direct   [2]string // the hosts without that network
 
 	mu     sync.Mutex
 	before func(r *http.Request) (deliver, answer bool)
@@ -42,7 +50,8 @@ func newInterrupted(t *testing.T) *interrupted {
 	atlength.Only(t)
 	t.Parallel()
 	m := &interrupted{moving: newMoving(t, "--python=false")}
-	for i, host := range m.hosts {
+	m.direct = m.hosts
+	for i, host := range m.direct {
 		m.hosts[i] = m.through(host)
 	}
 	clitest.Write(t, m.file("index.js"), stock)
@@ -85,19 +94,22 @@ func (m *interrupted) next() {
 	m.replace("host", "host: "+m.hosts[1])
 }
 
+// network sets what becomes of each POST. Nil delivers and answers all.
+func (m *interrupted) network(before func(r *http.Request) (deliver, answer bool)) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.before = before
+}
+
 // cut runs a move whose request number n arrives, and gets no answer. It reports whether the command has made so many requests.
 func (m *interrupted) cut(n int, flags ...string) (wasCut bool) {
 	m.t.Helper()
-	m.mu.Lock()
-	m.before = func(*http.Request) (deliver, answer bool) {
+	m.network(func(*http.Request) (deliver, answer bool) {
 		n--
 		return n >= 0, n > 0
-	}
-	m.mu.Unlock()
+	})
 	code, _, errs := claviger(m.t, m.env, append([]string{"fn", "move", "--dir", m.file(""), "--from", m.hosts[0]}, flags...)...)
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.before = nil; (code == 0) != (n > 0) {
+	if m.network(nil); (code == 0) != (n > 0) {
 		m.t.Fatalf("exit code %d, with %d requests left: %s", code, n, errs)
 	}
 	return n <= 0
@@ -106,16 +118,12 @@ func (m *interrupted) cut(n int, flags ...string) (wasCut bool) {
 // halfway leaves a move whose first page is at the new host, and hidden at the old one.
 func (m *interrupted) halfway() {
 	m.t.Helper()
-	m.mu.Lock()
-	m.before = func(r *http.Request) (deliver, answer bool) {
+	m.network(func(r *http.Request) (deliver, answer bool) {
 		small := r.ContentLength < pageBytes
 		return small, small
-	}
-	m.mu.Unlock()
+	})
 	m.fn(1, "move", "--from", m.hosts[0])
-	m.mu.Lock()
-	m.before = nil
-	m.mu.Unlock()
+	m.network(nil)
 }
 
 func (m *interrupted) has(want string) {
@@ -201,6 +209,9 @@ func TestMoveGoesOnOnlyAtItsHost(t *testing.T) {
 	m.fn(0, "move", "--from", m.hosts[0])
 	m.has(wholeStock)
 	m.refuses("It went to "+m.hosts[1], "--host", third)
+	m.fn(0, "delete", "p1")
+	m.fn(0, "deploy")
+	m.refuses("If that host has lost the data")
 }
 
 func TestPartOfAProjectDoesNotMoveOn(t *testing.T) {
@@ -276,7 +287,7 @@ func TestMoveNoticesARestoredHost(t *testing.T) {
 	host := m.start("three", "three")
 	m.replace("host", "host: "+m.through(host.URL))
 	var once sync.Once
-	m.before = func(r *http.Request) (deliver, answer bool) {
+	m.network(func(r *http.Request) (deliver, answer bool) {
 		if r.ContentLength > pageBytes {
 			once.Do(func() {
 				if err := os.CopyFS(filepath.Join(m.dir, "backup"), os.DirFS(filepath.Join(m.dir, "three"))); err != nil {
@@ -285,10 +296,105 @@ func TestMoveNoticesARestoredHost(t *testing.T) {
 			})
 		}
 		return true, true
-	}
+	})
 	m.fn(0, "move", "--from", m.hosts[0])
 	m.stop(host)
 	host = m.start("three", "backup")
 	defer m.stop(host)
 	m.refuses("has lost entries", "--host", host.URL)
+}
+
+// An owner may swap the two hosts to undo an interrupted move. Advice to delete would then cost the only whole copy.
+func TestMoveToTheHostOfAnOpenMove(t *testing.T) {
+	m := newInterrupted(t)
+	m.halfway()
+	for range 2 {
+		if _, errs := m.fn(1, "move", "--from", m.hosts[1], "--host", m.hosts[0]); strings.Contains(errs, "fn delete") || !strings.Contains(errs, "--back") {
+			t.Fatalf("the move says: %s", errs)
+		}
+	}
+	m.back(m.hosts[0])
+	m.has(wholeStock)
+}
+
+// The new host has the beginning of a large value, and the entry's time ends before the second run.
+func TestExpiryCutsNoValue(t *testing.T) {
+	m := newInterrupted(t)
+	var ahead atomic.Int64
+	host, err := story.StartFunctionHost(t.Context(), m.cluster, "three", filepath.Join(m.dir, "three"), "", slog.New(slog.DiscardHandler), func(p *fnd.Params) {
+		p.Platform.Clock = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer m.stop(host)
+	m.hosts[0] = host.URL
+	clitest.Write(t, m.file("index.js"), strings.Replace(stock, "599_990)", "599_990), { ttl: 1800 }", 1))
+	m.next()
+	m.network(func(r *http.Request) (deliver, answer bool) { return true, r.ContentLength < pageBytes })
+	m.fn(1, "move", "--from", m.hosts[0])
+	m.network(nil)
+	ahead.Store(int64(time.Hour))
+	m.fn(0, "move", "--from", m.hosts[0])
+	m.has(wholeStock)
+}
+
+// The empty value is the last one that a second run finds renamed.
+func TestEmptyValuesMove(t *testing.T) {
+	m := newInterrupted(t)
+	m.fn(0, "call", "--host", m.hosts[0], "put", "b", `""`)
+	want := strings.Replace(wholeStock, "b=first", "b=", 1)
+	m.halfway()
+	m.fn(0, "move", "--from", m.hosts[0])
+	m.has(want)
+	if _, errs := m.fn(0, "move", "--from", m.hosts[0]); !strings.Contains(errs, "an earlier run") {
+		t.Errorf("a move that has ended says: %s", errs)
+	}
+	m.fn(0, "move", "--from", m.hosts[0], "--back")
+	m.fn(0, "delete", "p1")
+	m.fn(0, "move", "--from", m.hosts[0])
+	m.has(want)
+}
+
+// delay interrupts a move at the second call of a function. That request reaches its host later, before the first path with the suffix.
+func (m *interrupted) delay(host int, function, suffix string) {
+	m.t.Helper()
+	var path string
+	var body []byte
+	calls := 0
+	m.network(func(r *http.Request) (deliver, answer bool) {
+		if strings.HasSuffix(r.URL.Path, "/"+function) {
+			if calls++; calls == 2 {
+				path = r.URL.Path
+				body, _ = io.ReadAll(r.Body) // the host would refuse a part
+			}
+		}
+		return calls < 2, calls < 2
+	})
+	m.fn(1, "move", "--from", m.hosts[0])
+	delivered := false
+	m.network(func(r *http.Request) (deliver, answer bool) {
+		if !delivered && strings.HasSuffix(r.URL.Path, suffix) {
+			late, err := http.Post(m.direct[host]+path, "application/json", bytes.NewReader(body))
+			delivered = err == nil && late.Body.Close() == nil && late.StatusCode == http.StatusOK
+		}
+		return true, true
+	})
+	m.t.Cleanup(func() {
+		if m.network(nil); !delivered {
+			m.t.Errorf("the late call of %s has not arrived", function)
+		}
+	})
+}
+
+func TestLateRequestsChangeNothing(t *testing.T) {
+	m := newInterrupted(t)
+	m.delay(1, "store", "/deployments") // when the second run has brought all entries
+	m.fn(0, "move", "--from", m.hosts[0])
+	m.has(wholeStock)
+
+	m.next()
+	m.delay(0, "page", "/page") // it names entries that the next move has not brought
+	m.startOver()
+	m.has(wholeStock)
 }

@@ -75,12 +75,15 @@ async function recordOf(id) {
 	return now;
 }
 
-// prepare says whether the new host is without entries.
+// prepare names what is in the way at the new host.
 export async function prepare(token) {
 	admit(token);
-	if ((await kv.list('', { limit: 2 })).some((key) => key !== recordKey)) return false;
+	if ((await kv.list('', { limit: 2 })).some((key) => key !== recordKey)) {
+		const earlier = await kv.get(recordKey, 'json');
+		return earlier && !earlier.ended ? 'leaving' : 'occupied';
+	}
 	await kv.delete(recordKey); // of an empty project that has left
-	return true;
+	return '';
 }
 
 // begin stores the record at the old host, or names what is in the way.
@@ -108,6 +111,7 @@ export async function page(token, id, keys, budget) {
 	for (const key of await waiting(most)) {
 		const value = await kv.get(key, 'bytes');
 		if (out.length > 0 && value.length + key.length > budget) break;
+		if (value.length > budget) await kv.put(key, value); // it must not expire between its parts
 		out.push([key, value.subarray(0, budget).toBase64(), value.length]);
 		budget -= value.length + key.length;
 		if (budget <= 0) break;
@@ -121,14 +125,16 @@ export async function part(token, key, from, size) {
 	return (await kv.get(key, 'bytes')).subarray(from, from + size).toBase64();
 }
 
-// store takes what page gave.
+// store takes what page gave. A repeated or late request changes nothing.
 export async function store(token, entries) {
 	admit(token);
-	await kv.put(partKey, '');
+	let added = false;
 	for (const [key, text, size] of entries) {
-		const value = Uint8Array.fromBase64(text);
-		if (value.length === size || !await has(key)) await kv.put(key, value); // another run may have appended more
+		const value = Uint8Array.fromBase64(text), first = !await has(key);
+		if (first || value.length === size) await kv.put(key, value); // another run may have appended more
+		added ||= first;
 	}
+	if (added) await kv.put(partKey, '');
 }
 
 // append takes what part gave.
