@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -242,7 +243,9 @@ export async function read(withSecret) {
 type hostUser struct {
 	storeUser
 	project    string
-	withSecret bool // code that the earlier release has deployed can have none
+	withSecret bool     // code that the earlier release has deployed can have none
+	env        []string // of the daemon
+	flags      []string // of the commands that call the project
 }
 
 func newHostUser(c *column, inDatabase bool) keyUser {
@@ -258,7 +261,7 @@ func newHostUser(c *column, inDatabase bool) keyUser {
 		c.y.write(c.id+".yaml", fmt.Sprintf("listen: {api: '%s', admin: '%s'}\ndata: %s\ncluster: cluster.json\nruntime: %q\nopen_to_any_owner: true\n"+
 			"log: {level: info, format: text}\nsim: {world: world.json, machine: %s, image: '%d'%s}\n%s",
 			h.listen, adminAddress, h.data, c.tenant.policy, c.machine, c.y.version, kind, more))
-		return c.y.daemon(nil, []string{h.serving, waitsForPeople}, "claviger-fn-sim", c.id+".yaml")
+		return c.y.daemon(h.env, []string{h.serving, waitsForPeople}, "claviger-fn-sim", c.id+".yaml")
 	}
 	return h
 }
@@ -270,9 +273,14 @@ func (h *hostUser) create() error {
 	return h.deploy()
 }
 
+func (h *hostUser) initProject(flags ...string) error {
+	_, err := h.c.command(append([]string{"fn", "init", h.project, "--host", "http://" + h.listen, "--runtime", h.c.binding(h.c.y.kind, hostImage)}, flags...)...)
+	return err
+}
+
 func (h *hostUser) deploy() error {
 	y := h.c.y
-	if _, err := h.c.command("fn", "init", h.project, "--host", "http://"+h.listen, "--runtime", h.c.binding(y.kind, hostImage)); err != nil {
+	if err := h.initProject(); err != nil {
 		return err
 	}
 	y.write(h.project+"/index.js", diaryFunctions)
@@ -282,7 +290,7 @@ func (h *hostUser) deploy() error {
 }
 
 func (h *hostUser) function(args ...string) (string, error) {
-	return h.call("--accept-older-state-unsafe", append([]string{"fn", "call", "--dir", h.project}, args...)...)
+	return h.call("--accept-older-state-unsafe", slices.Concat([]string{"fn", "call", "--dir", h.project}, h.flags, args)...)
 }
 
 func (h *hostUser) write(number int, text string) error {
@@ -296,7 +304,7 @@ func (h *hostUser) write(number int, text string) error {
 	if err := os.WriteFile(h.c.y.path(file), []byte(lines), 0o600); err != nil {
 		return err
 	}
-	_, err := h.c.command("fn", "secret", "put", "--env-file", file, "--dir", h.project)
+	_, err := h.c.command(append([]string{"fn", "secret", "put", "--env-file", file, "--dir", h.project}, h.flags...)...)
 	return err
 }
 
