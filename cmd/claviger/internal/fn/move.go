@@ -29,8 +29,8 @@ func fnMoveCommand(s *cli.Streams) *cobra.Command {
 deploys the project there. ` + deploymentFile + ` says which runtime has it now, and --from at which host.
 
 The project's owner does this: data goes through this machine, sealed on both ways. Meanwhile nobody can call the project. If the command
-ends early nothing is lost: give it again to go on, or with --back to leave the project where it was. A deployment at either host ends
-the move. Entries that expire lose their date.
+ends early nothing is lost: give it again to go on, or with --back to leave the project where it was. A deployment at either host, or a
+rotation, ends the move. Entries that expire lose their date.
 The old host keeps a copy of the data. Remove it with 'claviger fn delete' before the project moves there again.`,
 		Example: `  claviger fn move --dir passwords --from http://old.example.org:7401
   claviger fn move --dir passwords --from http://old.example.org:7401 --back`,

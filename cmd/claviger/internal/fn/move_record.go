@@ -40,6 +40,9 @@ const (
 		"If you need none of its data, run 'claviger fn delete' for that host, and move again"
 	errLeaving moveRefusal = "a move away from " + newHost + " has not ended, so that host may have the only whole copy\n" +
 		"All data is untouched. Name that host with --from, and add --back"
+	errAbandoned moveRefusal = newHost + " has only a part of an earlier move, which cannot go on\n" +
+		"All data is untouched. Give that move up with --back, at the host that it came from. If you need nothing that functions\n" +
+		"have written at " + newHost + " since, run 'claviger fn delete' for it, and move again"
 	errHidden moveRefusal = "an earlier move has hidden entries at the host of --from, and cannot go on\n" +
 		"All data is untouched, but nobody can call the project there now. If another host has the project, name it with --from.\n" +
 		"Otherwise " + moveAgain + ". That keeps what was written since, and shows all hidden entries again.\n" +
@@ -65,7 +68,7 @@ func (v *mover) check(ctx context.Context, function string, args ...any) error {
 	if err != nil || obstacle == "" {
 		return err
 	}
-	return map[string]moveRefusal{"occupied": errOccupied, "leaving": errLeaving, "hidden": errHidden, "part": errPart}[obstacle]
+	return map[string]moveRefusal{"occupied": errOccupied, "leaving": errLeaving, "abandoned": errAbandoned, "hidden": errHidden, "part": errPart}[obstacle]
 }
 
 // beginOrResume leaves a sender and a receiver of one move in force.
@@ -142,6 +145,7 @@ func (m *move) prepare(ctx context.Context, keeper *mover) (err error) {
 		if err != nil {
 			return err
 		}
+		twin.token, twin.Target.Code = m.new.token, m.new.Target.Code // a rotation may lie between the two
 		if _, err := call[any](ctx, twin, "record"); err == nil {
 			return errOneSite
 		} else if !runsOtherCode(err) {

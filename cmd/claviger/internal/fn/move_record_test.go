@@ -398,3 +398,18 @@ func TestLateRequestsChangeNothing(t *testing.T) {
 	m.startOver()
 	m.has(wholeStock)
 }
+
+// All hosts compare the sequence numbers of a project that has once been without data.
+func TestProjectMovesThatOnceHadNoData(t *testing.T) {
+	m := newInterrupted(t)
+	settings := clitest.Read(t, m.file(projectFile))
+	m.replace("data", "data: none")
+	m.replace("project", "project: p2")
+	m.fn(0, "deploy", "--host", m.hosts[0])
+	m.fn(0, "delete", "p2", "--host", m.hosts[0])
+	clitest.Write(t, m.file(projectFile), settings)
+	m.next()
+	m.halfway()
+	m.fn(0, "move", "--from", m.hosts[0])
+	m.has(wholeStock)
+}

@@ -12,6 +12,7 @@ import (
 	"fmt"
 
 	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/internal/framing"
 	"github.com/claviger/claviger/internal/redact"
 )
@@ -44,17 +45,20 @@ func (m *move) mover(ctx context.Context, host, runtime, role string) (*mover, e
 	if err != nil {
 		return nil, err
 	}
-	// A broken runtime must not learn the token of another one.
-	token, err := hkdf.Key(sha256.New, m.owner.Seed(), nil, string(framing.Fields("claviger/fn/mover/v1", id[:], []byte(runtime), []byte(role))), 32)
+	v := &mover{move: m}
+	err = v.step(ctx, host, func(ctx context.Context) (err error) {
+		v.Client, err = m.client(ctx, host, functions.Target{Runtime: runtime, Project: id})
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}
-	v := &mover{move: m, token: hex.EncodeToString(token)}
+	// A broken build must not learn the token of another runtime, or of the time after a rotation.
+	token, err := hkdf.Key(sha256.New, m.owner.Seed(), nil, string(framing.Fields("claviger/fn/mover/v1", id[:], v.Target.RuntimeKey, []byte(role))), 32)
+	v.token = hex.EncodeToString(token)
 	v.code = fmt.Appendf(nil, "const owner = '%s';\n%s", v.token, moverCode)
-	return v, v.step(ctx, host, func(ctx context.Context) (err error) {
-		v.Client, err = m.client(ctx, host, functions.Target{Runtime: runtime, Project: id, Code: functions.HashCode(v.code)})
-		return err
-	})
+	v.Target.Code = functions.HashCode(v.code)
+	return v, err
 }
 
 // step gives one request its time, and names the host in an error.
@@ -116,7 +120,7 @@ func lacksProject(err error) bool {
 
 // runsOtherCode reports whether a call has failed because the host has the project with other code, or with code that does not load.
 func runsOtherCode(err error) bool {
-	for _, passing := range []error{functions.ErrBusy, functions.ErrStorage, functions.ErrRate, functions.ErrStaleSession} {
+	for _, passing := range []error{functions.ErrBusy, functions.ErrStorage, functions.ErrRate, functions.ErrStaleSession, engine.ErrDeadline} {
 		if errors.Is(err, passing) {
 			return false
 		}

@@ -80,7 +80,8 @@ export async function prepare(token) {
 	admit(token);
 	if ((await kv.list('', { limit: 2 })).some((key) => key !== recordKey)) {
 		const earlier = await kv.get(recordKey, 'json');
-		return earlier && !earlier.ended ? 'leaving' : 'occupied';
+		if (earlier && !earlier.ended) return 'leaving';
+		return await has(partKey) ? 'abandoned' : 'occupied';
 	}
 	await kv.delete(recordKey); // of an empty project that has left
 	return '';

@@ -1,0 +1,73 @@
+package integration
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/internal/atlength"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/govern/governtest"
+)
+
+// A shut-out build may know the token of an earlier mover. So a rotation ends an open move, and the refusals lead to a new one.
+func TestRotationEndsAMove(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	w := newWorld(t)
+	w.node("a", "--genesis")
+	alice := governtest.New(1)
+	w.claviger("cluster", "team", "ops", "--sim", "world.json", "--member", alice.Text(), "--key", "operator.key")
+	runtime := w.approved(alice, "policy: ops/functions\nallow:\n"+w.buildOf("2")+"\napprovers: {threshold: 1, keys: ["+alice.Text()+"]}\n")
+	var hosts [2]string
+	for i, name := range []string{"old", "new"} {
+		api := address(t)
+		w.functionHost(name+".yaml", "2", "data/"+name, runtime, api, address(t))
+		w.start("msg=ready", "claviger-fn-sim", name+".yaml")
+		hosts[i] = "http://" + api
+	}
+	fn := func(code int, want, command, host string, args ...string) {
+		t.Helper()
+		r := w.run(append([]string{"claviger", "fn", command, "--dir", "passwords", "--sim", "world.json", "--host", host}, args...)...)
+		if r.code != code || !strings.Contains(r.stdout+r.stderr, want) {
+			t.Fatalf("fn %s %q: want %q: %+v", command, args, want, r)
+		}
+	}
+	w.claviger("fn", "init", "passwords", "--host", hosts[0], "--runtime", runtime)
+	fn(0, "", "deploy", hosts[0])
+	fn(0, "", "call", hosts[0], "add", `"my long token"`, `"example.org"`, `"ada"`, `"hunter2"`)
+
+	target, err := url.Parse(hosts[1])
+	if err != nil {
+		t.Fatal(err)
+	}
+	proxy := httputil.NewSingleHostReverseProxy(target)
+	failing := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.HasSuffix(r.URL.Path, "/complete") {
+			http.Error(w, "the network fails", http.StatusBadGateway)
+			return
+		}
+		proxy.ServeHTTP(w, r)
+	}))
+	defer failing.Close()
+	fn(1, "Nothing is lost", "move", failing.URL, "--from", hosts[0])
+
+	w.claviger("key", "rotate", "ops/functions", "--sim", "world.json", "--out", "rotate.json")
+	statement, err := os.ReadFile(filepath.Join(w.dir, "rotate.json"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	w.write("rotate.sig", string(alice.Sign(govern.Namespace, statement)))
+	w.claviger("policy", "submit", "rotate.json", "rotate.sig", "--sim", "world.json")
+
+	fn(1, "has only a part of an earlier move", "move", hosts[1], "--from", hosts[0])
+	fn(0, "", "move", hosts[1], "--from", hosts[0], "--back")
+	fn(0, "", "delete", hosts[1], "passwords")
+	fn(0, "", "move", hosts[1], "--from", hosts[0])
+	fn(0, "hunter2", "call", hosts[1], "get", `"my long token"`, `"example.org"`)
+}
