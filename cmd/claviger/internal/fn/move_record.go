@@ -37,12 +37,14 @@ const (
 		"The data is untouched, but nobody can call the project now: run 'claviger fn deploy'"
 	errOccupied moveRefusal = "the project has data at " + newHost + ", from an earlier move or deployment\n" +
 		"All data is untouched. But nobody can call the project at that host, until you deploy there again.\n" +
+		"If the project was last in use there, that data is the newest: deploy there, and delete nothing.\n" +
 		"If you need none of its data, run 'claviger fn delete' for that host, and move again"
 	errLeaving moveRefusal = "a move away from " + newHost + " has not ended, so that host may have the only whole copy\n" +
 		"All data is untouched. Name that host with --from, and add --back"
 	errAbandoned moveRefusal = newHost + " has only a part of an earlier move, which cannot go on\n" +
-		"All data is untouched. Give that move up with --back, at the host that it came from. If you need nothing that functions\n" +
-		"have written at " + newHost + " since, run 'claviger fn delete' for it, and move again"
+		"All data is untouched, but nobody can call the project there now.\n" +
+		"Unless you have given that move up already, name the host that it came from with --from, and add --back.\n" +
+		"If you need nothing that functions have written at " + newHost + " since, run 'claviger fn delete' for it, and move again"
 	errHidden moveRefusal = "an earlier move has hidden entries at the host of --from, and cannot go on\n" +
 		"All data is untouched, but nobody can call the project there now. If another host has the project, name it with --from.\n" +
 		"Otherwise " + moveAgain + ". That keeps what was written since, and shows all hidden entries again.\n" +
@@ -52,7 +54,7 @@ const (
 		"The host that this move came from has all entries: name it with --from, and add --back"
 	errMovedElsewhere moveRefusal = "a move from the host of --from has begun, and " + newHost + " does not wait for it\n" +
 		"This command has changed nothing. The move went to %s\n" +
-		"If that host is meant, and somebody has deployed or deleted the project there, " + moveAgain
+		"If that host is meant, a deployment, a deletion or a rotation there has ended the move: " + moveAgain
 	errEnded moveRefusal = "the project has left the host of --from. This command has changed nothing\n" +
 		"It went to %s: deploy there, or name that host with --from.\n" +
 		"If that host has lost the data, " + moveAgain

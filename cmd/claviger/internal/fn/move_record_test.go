@@ -67,6 +67,9 @@ func (m *interrupted) through(host string) string {
 	}
 	proxy := httputil.NewSingleHostReverseProxy(to)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// The server closes the original body when the answer begins. A proxy that still reads it would then cut the answer.
+		body, _ := io.ReadAll(r.Body) // the host would refuse a part
+		r.Body = io.NopCloser(bytes.NewReader(body))
 		deliver, answer := true, true
 		if m.mu.Lock(); m.before != nil && r.Method == http.MethodPost {
 			deliver, answer = m.before(r)
@@ -229,7 +232,7 @@ func TestDeploymentEndsAMove(t *testing.T) {
 	m := newInterrupted(t)
 	m.halfway()
 	m.fn(0, "deploy")
-	m.refuses("does not wait for it")
+	m.refuses("a deployment, a deletion or a rotation there has ended the move")
 	m.startOver()
 	m.has(wholeStock)
 }
@@ -256,7 +259,7 @@ func TestMoveOverwritesNothing(t *testing.T) {
 	m.fn(0, "call", "put", "a", "second")
 	m.fn(0, "move", "--from", m.hosts[0], "--back")
 	m.fn(0, "deploy", "--host", m.hosts[0])
-	m.refuses("the project has data")
+	m.refuses("deploy there, and delete nothing")
 	m.fn(0, "call", "--host", m.hosts[0], "--accept-older-state-unsafe", "all")
 	m.fn(0, "deploy")
 	m.fn(0, "call", "--accept-older-state-unsafe", "all")
