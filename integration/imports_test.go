@@ -39,7 +39,7 @@ var shared = []string{
 // them, but pure ones only those that are pure. What else lies in internal builds on the rest of the house, and needs an arrow.
 var ground = []string{
 	"internal/canonical", "internal/dotenv", "internal/durable", "internal/exchange", "internal/framing", "internal/gateway", "internal/gather", "internal/hint", "internal/httpserver", "internal/interrupt", "internal/origin", "internal/origins",
-	"internal/redact", "internal/register", "internal/remember", "internal/revision", "internal/saved", "internal/stored", "internal/strictjson", "internal/threads", "internal/tsm",
+	"internal/redact", "internal/register", "internal/remember", "internal/revision", "internal/saved", "internal/stored", "internal/strictjson", "internal/tcp", "internal/threads", "internal/tsm",
 }
 
 // groups are the commands of claviger.
@@ -58,6 +58,7 @@ func group(others ...string) rule {
 var house = map[string]rule{
 	"internal/canonical":             {pure: true},
 	"internal/durable":               {},
+	"internal/tcp":                   {},
 	"internal/exchange":              {may: []string{"internal/httpserver"}},
 	"internal/framing":               {pure: true},
 	"internal/hint":                  {pure: true},

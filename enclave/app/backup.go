@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"net"
 	"net/http"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/internal/stores"
+	"github.com/claviger/claviger/internal/tcp"
 )
 
 // offerBackups lets people who can read the data folder take backups and move the maps into a database, over the web host or, without one, over an address of this machine alone. Ended
@@ -19,7 +19,7 @@ import (
 func (a *App) offerBackups(ctx context.Context, handler http.Handler) (with http.Handler, ended func(), err error) {
 	listener, ended := a.listener, func() {}
 	if listener == nil {
-		if listener, err = net.Listen("tcp", "127.0.0.1:0"); err != nil {
+		if listener, err = tcp.Listen("127.0.0.1:0"); err != nil {
 			return nil, nil, err
 		}
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/claviger/claviger/internal/gateway"
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/internal/redact"
+	"github.com/claviger/claviger/internal/tcp"
 )
 
 // Path is where a Door is on the listener of its process.
@@ -184,7 +185,7 @@ func ask(ctx context.Context, dir, url, method string, body io.Reader) (*http.Re
 // send sends a request whose answer is of a kind.
 func (a *access) send(ctx context.Context, req *http.Request, kind string) (*http.Response, error) {
 	client := http.Client{
-		Transport:     &http.Transport{DisableCompression: true, DisableKeepAlives: true},
+		Transport:     &http.Transport{DialContext: tcp.Dialer{}.DialContext, DisableCompression: true, DisableKeepAlives: true},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
 	res, err := client.Do(req)

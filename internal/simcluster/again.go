@@ -53,7 +53,7 @@ func Restart(ctx context.Context, world *sim.World, dir string, slots []string, 
 	return newCluster(world, dir, log).restart(ctx, slots, m, false)
 }
 
-// RestartWithLoss is Restart from the archive of the oldest epoch below dir. The operator accepts that the later epochs are lost.
+// RestartWithLoss is Restart from the oldest archive below dir. The operator accepts that all later entries are lost.
 func RestartWithLoss(ctx context.Context, world *sim.World, dir string, slots []string, m *Memory, log *slog.Logger) (*Cluster, error) {
 	return newCluster(world, dir, log).restart(ctx, slots, m, true)
 }
@@ -129,7 +129,7 @@ func (c *Cluster) disks() (archives, wrapped []string, err error) {
 // operator is the one person of a simulated cluster, at a recovery.
 type operator struct {
 	cluster  *Cluster
-	lose     bool     // the source is the archive of the oldest epoch
+	lose     bool     // the source is the oldest archive
 	unopened []string // archives, and names of wrapped roots, of epochs that were begun and never served anybody
 }
 
@@ -178,7 +178,7 @@ func (o *operator) approve(_ context.Context, r *node.RecoveryReport, refused er
 	}
 	a := r.Archive(r.Newest)
 	for i, b := range r.Archives {
-		if o.lose && a != nil && b.Problem == "" && b.Epoch < a.Epoch {
+		if o.lose && a != nil && b.Problem == "" && (b.Epoch < a.Epoch || b.Epoch == a.Epoch && b.Index < a.Index) {
 			a = &r.Archives[i]
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/internal/addressbook"
 	"github.com/claviger/claviger/internal/redact"
+	"github.com/claviger/claviger/internal/tcp"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -108,7 +109,7 @@ func (c Config) withDefaults() Config {
 		c.Clock = time.Now
 	}
 	if c.Net == nil {
-		c.Net = (&net.Dialer{}).DialContext
+		c.Net = tcp.Dialer{}.DialContext
 	}
 	if c.AttemptTimeout <= 0 {
 		c.AttemptTimeout = DefaultAttemptTimeout

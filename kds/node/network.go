@@ -4,19 +4,18 @@ import (
 	"context"
 	"net"
 	"time"
+
+	"github.com/claviger/claviger/internal/tcp"
 )
 
-// network carries a node's connections. Tests in fake time have one in memory.
-type network interface {
-	Listen(addr string) (net.Listener, error)
-	DialContext(ctx context.Context, network, addr string) (net.Conn, error)
-}
+// network carries a node's connections. Tests in fake time that run in parallel have one each.
+type network = tcp.Network
 
 func (c *Config) listen(addr string) (net.Listener, error) {
 	if c.network != nil {
 		return c.network.Listen(addr)
 	}
-	return net.Listen("tcp", addr)
+	return tcp.Listen(addr)
 }
 
 // dial connects to another node. A timeout of zero means none.
@@ -24,5 +23,5 @@ func (c *Config) dial(ctx context.Context, addr string, timeout time.Duration) (
 	if c.network != nil {
 		return c.network.DialContext(ctx, "tcp", addr)
 	}
-	return (&net.Dialer{Timeout: timeout}).DialContext(ctx, "tcp", addr)
+	return tcp.Dialer{Timeout: timeout}.DialContext(ctx, "tcp", addr)
 }

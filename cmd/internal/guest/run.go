@@ -130,7 +130,15 @@ func (f *runFlags) run(ctx context.Context, args []string) error {
 	if err := f.open(ctx, func(ctx context.Context, k *session) error { return k.deliver(ctx, d, o) }); err != nil {
 		return err
 	}
+	if inProcess, ok := f.source.(program); ok {
+		return inProcess.Start(d.files)
+	}
 	return d.start()
+}
+
+// program is a Source that is also the program of 'run'. A test in fake time cannot become another process.
+type program interface {
+	Start(files map[string][]byte) error
 }
 
 // deliver gets all that a program shall have.

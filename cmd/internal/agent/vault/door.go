@@ -19,6 +19,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/agent"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/httpserver"
+	"github.com/claviger/claviger/internal/tcp"
 )
 
 // Door implements agent.Door.
@@ -82,7 +83,7 @@ func (d *Door) listen() (net.Listener, error) {
 	if d.socket != "" {
 		return agent.ListenUnix(d.socket, 0o666) // the token guards it, as it guards a port
 	}
-	return net.Listen("tcp", d.tcp.String())
+	return tcp.Listen(d.tcp.String())
 }
 
 // Open implements agent.Door.
