@@ -37,7 +37,7 @@ const arriving = "arriving"
 
 // takeOver moves a map that is bound to this very build to the app's policy, into files. Wrong is the policy's refusal of the map.
 func (a *App) takeOver(ctx context.Context, name string, wrong error) error {
-	if a.build == a.Policy {
+	if a.build == a.Policy || errors.Is(wrong, persist.ErrLostRotation) { // the key of a build has one version
 		return wrong
 	}
 	dir := filepath.Join(a.data, arriving)

@@ -204,7 +204,7 @@ func (a *App) openMap(ctx context.Context, name string) (m *persist.Map, err err
 	switch {
 	case errors.Is(err, persist.ErrRetired):
 		return nil, fmt.Errorf("app: map %q in %s is from before a retirement of the keys, or belongs to another app: put a newer copy there: %w", name, where, err)
-	case errors.Is(err, persist.ErrWrongKey):
+	case errors.Is(err, persist.ErrWrongKey) && !errors.Is(err, persist.ErrLostRotation):
 		return nil, fmt.Errorf("app: map %q in %s belongs to another build, policy, app or cluster. If the build that wrote it has no Config.Policy, start that one: its log says how people hand the data to a policy: %w", name, where, err)
 	case err != nil:
 		return nil, fmt.Errorf("app: map %q in %s: %w", name, where, a.admission(ctx, a.Policy, err))

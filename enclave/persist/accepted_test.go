@@ -71,6 +71,9 @@ func TestAcceptedBackup(t *testing.T) {
 		if got := contents(t, m); strings.Contains(got, "a=") {
 			t.Errorf("%s: the backup has %.80q", name, got)
 		}
+		if s, err := m.Stats(); err != nil || s.AcceptedFrom == 0 || s.AcceptedFrom > s.Registered-4 {
+			t.Errorf("%s: three commits and an acceptance after the backup: %+v, %v", name, s, err)
+		}
 		register.Refuse = 2 // the machine stops between disk and register
 		if err := put(t.Context(), m, "a", "4"); !errors.Is(err, persist.ErrFailed) {
 			t.Errorf("%s: %v", name, err)

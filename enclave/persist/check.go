@@ -22,6 +22,10 @@ type Stats struct {
 	UsedBytes  int64  `json:"used_bytes"` // of them in use
 	Digest     string `json:"digest"`     // of this state, in hexadecimal: by it people can accept it as the newest
 
+	// AcceptedFrom is 0 unless people have accepted this state. Then it is the version that the register had when the state was written.
+	// It is 0 again after the next commit.
+	AcceptedFrom uint64 `json:"-"`
+
 	// Versions of the key; see KeyVersions. They are 0 for a store that was never rotated and was opened with Options.Key.
 	KeyVersion      uint64 `json:"key_version,omitempty"`       // the one that opens the store
 	FirstKeyVersion uint64 `json:"first_key_version,omitempty"` // the one that the store was made with
@@ -37,7 +41,7 @@ func (m *Map) Stats() (Stats, error) {
 	return Stats{
 		Version: v.version, Registered: v.registered, Entries: int64(v.entries), Bytes: int64(v.bytes),
 		FileBytes: int64(v.room.end) * pageSize, UsedBytes: int64(v.room.used) * pageSize,
-		Digest: hex.EncodeToString(v.digest[:]),
+		Digest: hex.EncodeToString(v.digest[:]), AcceptedFrom: v.writtenAs,
 
 		KeyVersion: v.seal.version, FirstKeyVersion: v.seal.first, OlderPages: len(v.seal.older) > 0,
 	}, nil

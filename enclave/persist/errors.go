@@ -30,6 +30,8 @@ var (
 	ErrWrongKey = v1.ErrWrongKey
 	// ErrRetired comes with ErrWrongKey if the store may be under a version of its key that [KeyVersions] no longer gives.
 	ErrRetired = errors.New("the version of its key is retired")
+	// ErrLostRotation comes with ErrWrongKey if the store is under a later version of its key than [KeyVersions] has.
+	ErrLostRotation = errors.New("a recovery may have lost a rotation")
 	// ErrLocked: another Map on this machine has the store open.
 	ErrLocked = errors.New("persist: the store is open elsewhere on this machine")
 	// ErrConflict: another writer advanced the register, and the Map must be opened again. Unless the error is ErrFailed as well,

@@ -13,6 +13,7 @@ import (
 type head struct {
 	version    uint64   // from 1
 	registered uint64   // version of the register; 0 without one
+	writtenAs  uint64   // in memory only: see Stats.AcceptedFrom
 	prev       [32]byte // digest of the version before
 	root       tree.Ref
 	entries    uint64

@@ -1,6 +1,7 @@
 package persist
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -68,7 +69,7 @@ func (o *Options) freshSealer(ctx context.Context) (s *sealer, err error) {
 }
 
 // tryKeys calls use with each live key, the newest first, until it returns something other than ErrWrongKey. A store names the version of its key
-// only after a rotation.
+// only after a rotation. A key that is refused does not end the search, because the cluster must learn of the version that the store needs.
 func (o *Options) tryKeys(ctx context.Context, use func(secret.Key, uint64) error) error {
 	if o.Keys == nil {
 		return use(o.Key, 0)
@@ -85,13 +86,19 @@ func (o *Options) tryKeys(ctx context.Context, use func(secret.Key, uint64) erro
 	if isKeyFailure(err) && tried >= oldest && tried <= newest {
 		return err
 	}
+	var refused error
 	for version := newest; version >= max(oldest, 1); version-- {
 		if version == tried {
 			continue
 		}
-		if err := withKey(ctx, o.Keys, version, use); !errors.Is(err, ErrWrongKey) {
+		if err := withKey(ctx, o.Keys, version, use); isKeyFailure(err) {
+			refused = cmp.Or(refused, err)
+		} else if !errors.Is(err, ErrWrongKey) {
 			return err
 		}
+	}
+	if refused != nil {
+		return refused
 	}
 	if oldest > 1 {
 		return fmt.Errorf("%w, or %w: versions up to %d are", ErrWrongKey, ErrRetired, oldest-1)
@@ -195,7 +202,7 @@ func (k *storeKeys) fetch(ctx context.Context, label keyLabel) error {
 	case label.version < oldest:
 		return fmt.Errorf("%w: %w: it needs version %d", ErrWrongKey, ErrRetired, label.version)
 	case label.version > newest:
-		return fmt.Errorf("%w: it needs version %d, and the newest is %d. If a recovery has lost a rotation, rotate the keys again", ErrWrongKey, label.version, newest)
+		return fmt.Errorf("%w: it needs version %d, and the newest is %d, so %w: rotate the keys again with 'claviger key rotate'", ErrWrongKey, label.version, newest, ErrLostRotation)
 	case err != nil:
 		return err
 	}

@@ -100,7 +100,9 @@ func (m *Map) acceptV1(ctx context.Context, opts *Options, old *v1.State) (first
 	case err != nil:
 		return first, err
 	case digest == hash:
-		first.registered = n + 1 // another number if people accepted this state
+		if first.registered = n + 1; n != seq { // people have accepted this state
+			first.writtenAs = seq
+		}
 		return first, nil
 	case n == seq-1 && digest == before:
 		if opts.ReadOnly {

@@ -197,7 +197,14 @@ func (p *onFiles) sealedHeads() (heads [][]byte, err error) {
 			heads = append(heads, raw)
 		}
 	}
-	slices.SortFunc(heads, func(a, b []byte) int { return cmp.Compare(claims(b), claims(a)) })
+	// A head without a label never follows one with a label. It may be torn, and then it would ask for a key that the store has left.
+	labelLength := func(raw []byte) int {
+		label, _ := splitLabel(raw)
+		return len(label)
+	}
+	slices.SortFunc(heads, func(a, b []byte) int {
+		return cmp.Or(cmp.Compare(labelLength(b), labelLength(a)), cmp.Compare(claims(b), claims(a)))
+	})
 	return heads, nil
 }
 

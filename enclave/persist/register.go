@@ -1,6 +1,7 @@
 package persist
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -110,6 +111,9 @@ const (
 func (v *version) against(n uint64, digest [32]byte) freshness {
 	switch {
 	case v.digest == digest:
+		if v.registered != n {
+			v.writtenAs = cmp.Or(v.writtenAs, v.registered)
+		}
 		v.registered = n
 		return newest
 	case v.registered == 0 && n == 0 && digest == [32]byte{}:

@@ -4,9 +4,11 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -20,8 +22,12 @@ import (
 type rotatingKeys struct {
 	mu             sync.Mutex
 	oldest, newest uint64
-	away           error // the answer to every question
+	away           error    // the answer to every question
+	disabled       uint64   // this version and all before it are refused
+	refused        []uint64 // for that reason
 }
+
+var errDisabled = errors.New("the version is disabled")
 
 func firstKeys() *rotatingKeys { return &rotatingKeys{oldest: 1, newest: 1} }
 
@@ -45,6 +51,10 @@ func (k *rotatingKeys) Ask(context.Context) (uint64, uint64, error) {
 func (k *rotatingKeys) Key(_ context.Context, version uint64) (secret.Key, error) {
 	if oldest, newest := k.Known(); version < oldest || version > newest || k.away != nil {
 		return secret.Key{}, errors.Join(fmt.Errorf("no version %d", version), k.away)
+	}
+	if version <= k.disabled {
+		k.refused = append(k.refused, version)
+		return secret.Key{}, errDisabled
 	}
 	sum := sha256.Sum256(fmt.Append(nil, version))
 	return secret.New(sum[:])
@@ -469,4 +479,52 @@ func TestMapContinuesInATable(t *testing.T) {
 		t.Error(err)
 	}
 	wantOpen(t, o, persist.ErrRolledBack)
+}
+
+// A store that was never rotated does not name its version. So each disabled version is asked for, and none makes it look foreign.
+func TestStoreUnderADisabledKey(t *testing.T) {
+	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
+		m := mustCreate(t, o)
+		want := fillMixed(t, m, 10)
+		m.Close()
+		keys.newest, keys.disabled = 3, 2
+		if _, err := persist.Open(t.Context(), o); !errors.Is(err, errDisabled) || errors.Is(err, persist.ErrWrongKey) || !slices.Contains(keys.refused, 1) {
+			t.Fatalf("%v; the versions %v were refused", err, keys.refused)
+		}
+		keys.disabled = 0
+		wantWhole(t, o, want)
+	})
+}
+
+// Power fails while a head is written, so the head has no label.
+func TestTornHeadAsksForNoOldKey(t *testing.T) {
+	t.Parallel()
+	keys, files := firstKeys(), persisttest.NewFiles()
+	o := persist.Options{Name: "store", Keys: keys, Register: new(persisttest.Register), Files: files}
+	m := mustCreate(t, o)
+	want := fillMixed(t, m, 10)
+	keys.set(1, 2)
+	mustRekey(t, m, 2)
+	stats, _ := m.Stats()
+	m.Close()
+	const pageSize = 4096
+	raw, next := files.Bytes("store.a"), stats.Version+1001
+	binary.BigEndian.PutUint64(raw[(1+next%2)*pageSize:], next)
+	files.Set("store.a", raw)
+	keys.disabled = 1
+	wantWhole(t, o, want)
+	if len(keys.refused) > 0 {
+		t.Errorf("the versions %v were asked for", keys.refused)
+	}
+}
+
+func TestStoreAfterALostRotation(t *testing.T) {
+	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
+		m := mustCreate(t, o)
+		keys.set(1, 2)
+		mustRekey(t, m, 2)
+		m.Close()
+		keys.set(1, 1)
+		wantOpen(t, o, persist.ErrLostRotation)
+	})
 }

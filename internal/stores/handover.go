@@ -42,6 +42,9 @@ func (s *Handover) Move(ctx context.Context) error {
 	if s.Copied != nil { // before the old store opens: who removes its register has written here later
 		var err error
 		if tries, _, err = s.Copied.Read(ctx); err != nil {
+			if wrong := peek(ctx, s.From); errors.Is(wrong, persist.ErrWrongKey) { // then that register is no cause
+				return wrong
+			}
 			return err
 		}
 	}
