@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -121,6 +122,32 @@ func guestConfig(t *testing.T) string {
 		t.Fatal(err)
 	}
 	return config
+}
+
+// kernelCommandLine matches that setting of mkosi, with its indented lines.
+var kernelCommandLine = regexp.MustCompile(`(?m)^KernelCommandLine=(.*(?:\n[ \t]+.*)*)`)
+
+// TestImagesIgnoreUEFIVariables: the owner of a VM sets these variables, and no register shows them.
+func TestImagesIgnoreUEFIVariables(t *testing.T) {
+	profiles, err := filepath.Glob("../deploy/image/mkosi.profiles/*.conf")
+	if err != nil || len(profiles) == 0 {
+		t.Fatalf("the profiles %q: %v", profiles, err)
+	}
+	for _, profile := range profiles {
+		var options []string
+		recipe := readPage(t, "deploy/image/mkosi.conf") + readPage(t, profile[len("../"):])
+		for _, setting := range kernelCommandLine.FindAllStringSubmatch(recipe, -1) {
+			added := strings.Fields(setting[1])
+			if options = append(options, added...); len(added) == 0 { // an empty setting resets the list
+				options = nil
+			}
+		}
+		for _, option := range []string{"efi=noruntime", "nohibernate", "noresume"} {
+			if !slices.Contains(options, option) || slices.Contains(options, "efi=runtime") {
+				t.Errorf("%s boots without %s: %q", profile, option, options)
+			}
+		}
+	}
 }
 
 // TestImagesTakeWhatThereIs: what the container file and the description of the disk image copy is a command, or a file.
