@@ -282,6 +282,7 @@ var house = map[string]rule{
 	"examples/conclavepass":            {may: []string{"*"}, sim: true},
 	"integration":                      {may: []string{"*"}, sim: true},
 	"integration/ego":                  {},
+	"integration/size":                 {},
 }
 
 // source is what the checker sees of one package: enough to judge it, and small enough to write by hand in a test.
