@@ -14,9 +14,9 @@ func (m *Manifest) Encode(w io.Writer) error { return m.encode(w, "\n") }
 // encode writes what json.Marshal returns, with a separator before each entry of a list. Signatures are over the form without one.
 func (m *Manifest) encode(w io.Writer, separator string) error {
 	head := *m
-	head.Stores, head.Files, head.Left, head.Keys, head.Signature = nil, nil, nil, nil, nil
+	head.Stores, head.Files, head.Left, head.Keys, head.Signature, head.AppKeys = nil, nil, nil, nil, nil, nil
 	front, errFront := json.Marshal(&head)
-	back, errBack := json.Marshal(&Manifest{Keys: m.Keys, Signature: m.Signature})
+	back, errBack := json.Marshal(&Manifest{Keys: m.Keys, Signature: m.Signature, AppKeys: m.AppKeys})
 	if err := errors.Join(errFront, errBack); err != nil {
 		return err
 	}

@@ -30,6 +30,7 @@ func TestSignedFormIsThatOfMarshal(t *testing.T) {
 	t.Parallel()
 	full := withStores(3)
 	full.Version, full.App, full.Database, full.Keys, full.Signature = 3, "shop", &Database{Stores: 3}, &KeyVersions{1, 2}, []byte{1}
+	full.AppKeys = &AppKeys{1, []byte{2}}
 	full.Files, full.Left = []File{{"runtime", []byte("x")}, {}}, []Left{{"a", `"stores":null} <&>`}}
 	for _, m := range []Manifest{{}, {Stores: []Store{}}, withStores(1), full} {
 		var whole bytes.Buffer
@@ -38,7 +39,7 @@ func TestSignedFormIsThatOfMarshal(t *testing.T) {
 			t.Errorf("got %s, want %s: %v", &whole, want, err)
 		}
 		got, err := m.message()
-		m.Signature = nil
+		m.Signature, m.AppKeys = nil, nil
 		if raw, _ := json.Marshal(&m); err != nil || !bytes.Equal(got, framing.Fields("claviger/backup/v1", raw)) {
 			t.Errorf("the message is %q: %v", got, err)
 		}
@@ -71,4 +72,33 @@ func TestMemoryForALargeList(t *testing.T) {
 	}
 	allocates("writing", 6, func() error { return NewWriter(f, m).Close(ed25519.NewKeyFromSeed(make([]byte, 32)), 1) })
 	allocates("reading", 6, func() error { _, err := ReadManifest(name); return err })
+}
+
+// The host must not make a backup look younger than its data. Without the member, a backup is one that does not say it.
+func TestAppKeysAreSigned(t *testing.T) {
+	t.Parallel()
+	key := ed25519.NewKeyFromSeed(make([]byte, 32))
+	signed := func(stores int, oldest uint64) Manifest {
+		m := withStores(stores)
+		m.Keys, m.AppKeys = &KeyVersions{2, 2}, &AppKeys{Oldest: oldest}
+		if err := m.Sign(key); err != nil {
+			t.Fatal(err)
+		}
+		return m
+	}
+	m := signed(1, 1)
+	for name, c := range map[string]struct {
+		keys *AppKeys
+		want error
+	}{
+		"as it was signed":      {m.AppKeys, nil},
+		"as an earlier release": {nil, nil},
+		"another version":       {&AppKeys{2, m.AppKeys.Signature}, ErrSignature},
+		"of another backup":     {signed(2, 2).AppKeys, ErrSignature},
+	} {
+		m.AppKeys = c.keys
+		if err := m.Verify(key.Public().(ed25519.PublicKey)); err != c.want {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
 }

@@ -63,6 +63,18 @@ type Manifest struct {
 	Left       []Left       `json:"left_out,omitempty"`  // stores that could not be copied
 	Keys       *KeyVersions `json:"keys,omitempty"`      // nil: all keys are of version 1
 	Signature  []byte       `json:"signature,omitempty"` // Ed25519, by the key of KeyRequest
+	AppKeys    *AppKeys     `json:"app_keys,omitempty"`  // only with Keys; nil: the backup does not say
+}
+
+// AppKeys says which versions of App.Key and App.Seal the data in the stores may need. The stores open without them. Earlier releases verify a
+// manifest without this member, so it has a signature of its own.
+type AppKeys struct {
+	Oldest    uint64 `json:"oldest"`
+	Signature []byte `json:"signature"`
+}
+
+func (m *Manifest) appKeysMessage() []byte {
+	return framing.Fields("claviger/backup/app-keys/v1", m.Signature, binary.BigEndian.AppendUint64(nil, m.AppKeys.Oldest))
 }
 
 // KeyVersions says which versions of a policy's keys a backup needs. It ends when Oldest is retired.
@@ -71,7 +83,7 @@ type KeyVersions struct {
 	Signer uint64 `json:"signer"`
 }
 
-// OldestKey returns the version whose retirement ends the backup.
+// OldestKey returns the version whose retirement ends the backup's stores.
 func (m *Manifest) OldestKey() uint64 { return m.keyVersions().Oldest }
 
 func (m *Manifest) keyVersions() KeyVersions {
@@ -156,7 +168,7 @@ func (m *Manifest) KeyRequest() api.PublicKeyRequest {
 
 func (m *Manifest) message() ([]byte, error) {
 	unsigned := *m
-	unsigned.Signature = nil
+	unsigned.Signature, unsigned.AppKeys = nil, nil
 	size, err := unsigned.size("")
 	if err != nil {
 		return nil, err
@@ -181,10 +193,13 @@ func (m *Manifest) Sign(key ed25519.PrivateKey) error {
 		return err
 	}
 	text, err := m.message()
-	if err == nil {
-		m.Signature = ed25519.Sign(key, text)
+	if err != nil {
+		return err
 	}
-	return err
+	if m.Signature = ed25519.Sign(key, text); m.AppKeys != nil {
+		m.AppKeys.Signature = ed25519.Sign(key, m.appKeysMessage())
+	}
+	return nil
 }
 
 // Verify wants the signature of a key.
@@ -193,7 +208,8 @@ func (m *Manifest) Verify(key ed25519.PublicKey) error {
 	if err != nil {
 		return err
 	}
-	if len(key) != ed25519.PublicKeySize || !ed25519.Verify(key, text, m.Signature) {
+	if len(key) != ed25519.PublicKeySize || !ed25519.Verify(key, text, m.Signature) ||
+		m.AppKeys != nil && !ed25519.Verify(key, m.appKeysMessage(), m.AppKeys.Signature) {
 		return ErrSignature
 	}
 	return nil
@@ -227,7 +243,7 @@ func (m *Manifest) check() error {
 	if m.Cluster.IsZero() || m.Constraint == "" || len(m.Stores) > MaxStores || len(m.Files) > maxFiles || len(m.Left) > MaxStores {
 		return badList("no cluster or constraint, or too many stores")
 	}
-	if k := m.keyVersions(); k.Oldest == 0 || k.Oldest > k.Signer {
+	if k := m.keyVersions(); k.Oldest == 0 || k.Oldest > k.Signer || m.AppKeys != nil && m.AppKeys.Oldest == 0 {
 		return badList("versions of keys")
 	}
 	if !appName.MatchString(m.App) {

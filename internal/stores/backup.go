@@ -39,7 +39,11 @@ func WriteBackup(ctx context.Context, to io.Writer, m backup.Manifest, keys keyl
 	stores, _ := w.Size()
 	log.Info("a backup was made", "stores", stores, "left_out", len(w.Left))
 	holder := keylife.Holder{Kind: keylife.Backup, Name: w.Owner() + "@" + w.Moment.Format(time.RFC3339)}
-	if err := keys.Hold(ctx, holder, w.OldestKey()); err != nil && !errors.Is(err, keylife.ErrNoHolds) {
+	oldest := w.OldestKey()
+	if w.AppKeys != nil {
+		oldest = min(oldest, w.AppKeys.Oldest)
+	}
+	if err := keys.Hold(ctx, holder, oldest); err != nil && !errors.Is(err, keylife.ErrNoHolds) {
 		log.Warn("the cluster has not noted the backup, so 'claviger key retire' will not name it", "error", err)
 	}
 	return nil

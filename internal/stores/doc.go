@@ -4,7 +4,7 @@
 //	open               [Keys] gives a store the versions of its key
 //	rotate             [Rotation] moves all stores to the newest version, and tells the cluster
 //	back up            [WriteBackup], with [CopyFiles] or the Writer's Table
-//	accept a backup    package backup waits for people, in a [Home]
+//	accept a backup    package backup waits for people, in a [Home]; a [History] says which keys the accepted data needs
 //	hand over          people name a policy ([Heir]), and the build moves its stores there ([Handover])
 //	move               [Move] brings a store from files into a database; [ServeMoves] takes the order for that
 //

@@ -59,17 +59,7 @@ func (mv *Move) Continue(ctx context.Context, m *persist.Map) error {
 // clear removes half a copy of m from the database.
 func (mv *Move) clear(ctx context.Context, m *persist.Map) error {
 	// A process that copies the store at this moment cannot finish after this commit. If one has finished, the commit fails.
-	nothing := []byte("claviger/moving/" + rand.Text())
-	err := m.Update(ctx, func(tx *persist.Tx) error {
-		if err := tx.Put(nothing, nil); !errors.Is(err, persist.ErrTooLarge) {
-			return errors.Join(err, tx.Delete(nothing))
-		}
-		for key, value := range tx.Scan(nil, nil) { // a full store takes no new key
-			return tx.Put(key, value)
-		}
-		return nil
-	})
-	if err != nil {
+	if err := CommitUnchanged(ctx, m); err != nil {
 		return err
 	}
 	switch err := peek(ctx, mv.To); {
@@ -83,6 +73,20 @@ func (mv *Move) clear(ctx context.Context, m *persist.Map) error {
 		return err
 	}
 	return mv.To.Table.Remove(ctx, mv.To.Name)
+}
+
+// CommitUnchanged gives a store a new state with the same contents.
+func CommitUnchanged(ctx context.Context, m *persist.Map) error {
+	nothing := []byte("claviger/moving/" + rand.Text())
+	return m.Update(ctx, func(tx *persist.Tx) error {
+		if err := tx.Put(nothing, nil); !errors.Is(err, persist.ErrTooLarge) {
+			return errors.Join(err, tx.Delete(nothing))
+		}
+		for key, value := range tx.Scan(nil, nil) { // a full store takes no new key
+			return tx.Put(key, value)
+		}
+		return nil
+	})
 }
 
 // peek opens a store without changing anything, and closes it.

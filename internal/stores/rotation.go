@@ -121,7 +121,8 @@ func (r *Rotation) advance(ctx context.Context) error {
 	}
 	r.needs, r.recorded = r.target, time.Time{}
 	_, err = r.hold(ctx, live)
-	r.Log.Info("all stores have moved to the newest version of their keys: make a new backup, and then retire the old version",
+	r.Log.Info("all stores have moved to the newest version of their keys. When 'claviger key inventory' shows no other holder of the old version, "+
+		"make a new backup. Then switch the old version off with 'claviger key disable', wait some weeks, and only then retire it",
 		"version", r.target, "stores", count, "took", time.Since(began).Round(time.Millisecond))
 	return err
 }

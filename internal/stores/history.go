@@ -1,0 +1,74 @@
+package stores
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+
+	"github.com/claviger/claviger/enclave/persist"
+)
+
+// History says which version a key had while a store was in each of its states. It lies in registers, so the host cannot change it, and it
+// outlives the store's disk. The function returns the register of a page, from 0 on.
+type History func(page int) (persist.Register, error)
+
+// Change says that a key left the version From while the store's register had the version At.
+type Change struct{ At, From uint64 }
+
+// A page has four changes in place of a digest. Each has 64 bits.
+const (
+	changesInPage = 4
+	versionBits   = 20
+)
+
+// Read returns all changes, the oldest first.
+func (h History) Read(ctx context.Context) (changes []Change, err error) {
+	for page := 0; len(changes) == page*changesInPage; page++ {
+		r, err := h(page)
+		if err != nil {
+			return nil, err
+		}
+		n, raw, err := r.Read(ctx)
+		if err != nil {
+			return nil, err
+		}
+		for i := range min(n, changesInPage) {
+			packed := binary.BigEndian.Uint64(raw[8*i:])
+			changes = append(changes, Change{At: packed >> versionBits, From: packed % (1 << versionBits)})
+		}
+	}
+	return changes, nil
+}
+
+// Add records a change. Of two changes in the same state only the first counts. Two writers at once can get persist.ErrConflict.
+func (h History) Add(ctx context.Context, c Change) error {
+	if c.At >= 1<<(64-versionBits) || c.From >= 1<<versionBits {
+		return fmt.Errorf("%w: version %d of a key, at version %d of a store", persist.ErrTooLarge, c.From, c.At)
+	}
+	changes, err := h.Read(ctx)
+	if err != nil || len(changes) > 0 && changes[len(changes)-1].At >= c.At {
+		return err
+	}
+	page := len(changes) / changesInPage
+	r, err := h(page)
+	if err != nil {
+		return err
+	}
+	var raw [32]byte
+	changes = append(changes[page*changesInPage:], c)
+	for i, c := range changes {
+		binary.BigEndian.PutUint64(raw[8*i:], c.At<<versionBits|c.From)
+	}
+	return r.Swap(ctx, uint64(len(changes)), raw)
+}
+
+// VersionAt returns the version that the key had for a state of the store, or 0 if it has not changed since. The state at the time of a
+// change counts as after it, because its owner has moved the data first.
+func VersionAt(changes []Change, state uint64) uint64 {
+	for _, c := range changes {
+		if state < c.At {
+			return c.From
+		}
+	}
+	return 0
+}
