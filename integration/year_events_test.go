@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+
+	"github.com/claviger/claviger/enclave/sim"
 )
 
 // yearEvent is a row of docs/year.md. It is played as the other pages prescribe. With interrupt, processes are killed in the middle of it.
@@ -83,13 +85,27 @@ func (y *yearWorld) restartNodes(interrupt bool) {
 
 // newFirmware is announced by the provider, and let in before it arrives.
 func (y *yearWorld) newFirmware(interrupt bool) {
-	endorsement := y.unique("endorsement-")
-	y.must("sim", "firmware", "--announce", endorsement)
-	y.must("cluster", "firmware", endorsement, "--key", "operator.key")
+	y.announceFirmware(interrupt)
+	y.installFirmware(interrupt)
+}
+
+func (y *yearWorld) announceFirmware(bool) {
+	y.endorsement = y.unique("endorsement-")
+	y.must("sim", "firmware", "--announce", y.endorsement)
+	y.must("cluster", "firmware", y.endorsement, "--key", "operator.key")
+	y.letFirmwareIn()
+}
+
+// letFirmwareIn gives the announced firmware to the builds of all policies.
+func (y *yearWorld) letFirmwareIn() {
 	for _, n := range y.governed() {
-		y.must("policy", "firmware", n.policyName(), endorsement, "--key", "approver")
+		y.must("policy", "firmware", n.policyName(), y.endorsement, "--key", "approver")
 	}
+}
+
+func (y *yearWorld) installFirmware(interrupt bool) {
 	y.must("sim", "firmware")
+	y.endorsement = ""
 	if y.firmware++; interrupt {
 		y.killUsers()
 	}
@@ -110,21 +126,35 @@ func (y *yearWorld) newKernel(interrupt bool) {
 	for _, n := range y.governed() {
 		y.allow(n, y.version)
 	}
+	if y.endorsement != "" {
+		y.letFirmwareIn()
+	}
 }
 
 // newRelease gives new images to the nodes, and then to the users.
 func (y *yearWorld) newRelease(interrupt bool) {
 	y.nodeVersion++
-	next := y.build(guestKind, nodeImage, y.nodeVersion)
-	args := []string{"cluster", "policy", "--add", next, "--key", "operator.key"}
+	next := []string{y.build(guestKind, nodeImage, y.nodeVersion)}
+	if y.endorsement != "" {
+		next = append(next, sim.Image{Kind: guestKind, Name: nodeImage, Version: fmt.Sprint(y.nodeVersion), Firmware: y.firmware + 1}.Constraint())
+	}
+	slices.Sort(next)
+	args := []string{"cluster", "policy", "--key", "operator.key"}
+	for _, line := range next {
+		args = append(args, "--add", line)
+	}
 	for _, old := range y.nodePolicy() {
-		args = append(args, "--then-remove", old)
+		flag := "--remove" // its firmware is gone
+		if slices.ContainsFunc(next, func(line string) bool { return strings.Fields(line)[0] == strings.Fields(old)[0] }) {
+			flag = "--then-remove"
+		}
+		args = append(args, flag, old)
 	}
 	y.must(args...)
 	y.restartNodes(interrupt)
 	y.newKernel(interrupt)
 	y.check(keepTrying(func() error {
-		if now := y.nodePolicy(); !slices.Equal(now, []string{next}) {
+		if now := y.nodePolicy(); !slices.Equal(now, next) {
 			return fmt.Errorf("the old build of the nodes has not ended: %q", now)
 		}
 		return nil

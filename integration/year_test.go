@@ -171,6 +171,16 @@ func TestYearEventsInterrupted(t *testing.T) {
 	playEach(t, true)
 }
 
+// TestYearReleaseBeforeFirmwareArrives plays a release between the announcement of a firmware and its arrival.
+func TestYearReleaseBeforeFirmwareArrives(t *testing.T) {
+	atlength.Release(t)
+	t.Parallel()
+	y := newYear(t)
+	for _, e := range []yearEvent{{"announcement", (*yearWorld).announceFirmware}, releaseEvent, {"arrival", (*yearWorld).installFirmware}, releaseEvent} {
+		y.play(e, false)
+	}
+}
+
 // otherKey matches what users say when their image has other keys than their data.
 var otherKey = regexp.MustCompile(`sealed under another key|signed for another runtime|belongs to exactly one image|has got another key|identity did not match`)
 

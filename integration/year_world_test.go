@@ -27,8 +27,10 @@ type yearWorld struct {
 	release  string       // suffix of the programs of an earlier release; empty: this tree
 	kind     enclave.Kind // of apps and function hosts
 	firmware uint16
-	version  int // of the users' images
-	tenants  []*tenant
+
+	endorsement string // file of the firmware that is announced and has not arrived; usually empty
+	version     int    // of the users' images
+	tenants     []*tenant
 
 	slots       map[string]*nodeSlot
 	nodeVersion int

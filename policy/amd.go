@@ -161,7 +161,7 @@ func (k *checker) snp(e *attest.SNPClaims) {
 	if !matches(k.snps, e.Measurement[:]) && !matches(k.snpKeys, e.IDKeyDigest[:]) {
 		k.otherKinds("snp", false)
 		for _, want := range k.snps {
-			k.alternative("SNP", want, hex.EncodeToString(e.Measurement[:]), hintCode)
+			k.alternative("SNP", want, hex.EncodeToString(e.Measurement[:]), hintSNP)
 		}
 		for _, want := range k.snpKeys {
 			k.alternative("SNPKEY", want, hex.EncodeToString(e.IDKeyDigest[:]), "the guest was launched without an id block by this key")

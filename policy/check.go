@@ -99,6 +99,8 @@ func (k *checker) alternative(key string, want []byte, got, hint string) {
 
 const (
 	hintCode  = "the evidence is of another program or version; ask with a constraint that names it, or run the program named"
+	hintMRTD  = "MRTD measures the VM's firmware, so the firmware differs; if the provider has replaced it, let in what 'claviger here' prints"
+	hintSNP   = "the VM's firmware differs, or its number of vCPUs, or a kernel that is measured with it; if you expect that, let in what 'claviger here' prints"
 	hintKind  = "this alternative is for another kind of TEE than the evidence"
 	hintField = "the field of the evidence differs; compare with the reference values of the image"
 	hintPhase = hintField + ". systemd extends this register while the system starts and stops: take the value after systemd-pcrphase.service " +
@@ -141,7 +143,7 @@ func (k *checker) tdx(e *attest.TDXClaims) {
 	if !slices.ContainsFunc(k.tds, func(b []byte) bool { return bytes.Equal(b, e.MRTD[:]) }) {
 		k.otherKinds("tdx", true)
 		for _, want := range k.tds {
-			k.alternative("TD", want, hex.EncodeToString(e.MRTD[:]), hintCode)
+			k.alternative("TD", want, hex.EncodeToString(e.MRTD[:]), hintMRTD)
 		}
 		k.amdAlternatives("tdx")
 	}

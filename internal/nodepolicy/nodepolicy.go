@@ -22,6 +22,8 @@ var (
 	// whatever becomes of the platform. Only operators can bring that about: a
 	// quote says what runs, and the constraints are theirs.
 	ErrCode = errors.New("the code is not one of those that the policy names")
+	// ErrFirmware is beside ErrCode where a constraint fails only by what measures a VM's firmware. A provider can replace that at any time.
+	ErrFirmware = errors.New("the VM's firmware is not one of those that the policy names")
 )
 
 // Check reports nil if one of the constraints accepts the evidence. Debug
@@ -31,7 +33,7 @@ func Check(constraints []string, v *attest.Verified, now time.Time) error {
 		return fmt.Errorf("%w: %w: it is a debug enclave, whose host reads its memory", ErrRefused, ErrCode)
 	}
 	var denials []error
-	code := false // whether one constraint accepts the code
+	code, firmware := false, false // whether one constraint accepts the code, or all but the firmware
 	for _, text := range constraints {
 		c, err := policy.ParseConstraint(text)
 		if err != nil || c.Insecure() || c.String() != text {
@@ -46,10 +48,13 @@ func Check(constraints []string, v *attest.Verified, now time.Time) error {
 		if onlyOutdated(v, err) {
 			denials = append(denials, ErrOutdated)
 		}
-		code = code || acceptsCode(err)
+		code, firmware = code || acceptsCode(err), firmware || onlyFirmware(v, err)
 	}
 	if !code {
 		denials = append(denials, ErrCode)
+	}
+	if !code && firmware {
+		denials = append(denials, ErrFirmware)
 	}
 	return fmt.Errorf("%w: %w", ErrRefused, errors.Join(denials...))
 }
@@ -58,6 +63,16 @@ func Check(constraints []string, v *attest.Verified, now time.Time) error {
 func onlyOutdated(v *attest.Verified, err error) bool {
 	status := v.Claims().TCB.Status
 	return acceptsCode(err) && status != attest.StatusRevoked && status != attest.StatusNotSupported
+}
+
+// onlyFirmware reports whether a denial is about the launch measurement of a VM, and at most about RTMR0 beside it, which the firmware extends.
+func onlyFirmware(v *attest.Verified, err error) bool {
+	d, ok := errors.AsType[*policy.Denied](err)
+	launch := func(f policy.Failure) bool {
+		return f.Clause == "TD" && v.Claims().TDX != nil || f.Clause == "SNP" && v.Claims().SNP != nil
+	}
+	other := func(f policy.Failure) bool { return f.Alternative == "" && f.Clause != "RTMR0" }
+	return ok && slices.ContainsFunc(d.Failures, launch) && !slices.ContainsFunc(d.Failures, other)
 }
 
 // platformClauses are those of package policy, beside SEC, that do not look at code.

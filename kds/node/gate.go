@@ -32,6 +32,9 @@ const (
 	codeRecovered  ratls.Code = "recovered" // to a server of an epoch that has ended
 )
 
+// codeFirmware refuses join/1 to a boot until the operators let its firmware in. Boots of earlier releases end at it.
+const codeFirmware ratls.Code = "firmware"
+
 // gate judges who connects to this node, and whom it connects to.
 type gate struct {
 	clusterID api.ID // pinned; zero for a founder, who joins nobody
@@ -147,6 +150,10 @@ func (g *gate) inbound(ctx context.Context, hello ratls.Hello, ev ratls.Evidence
 	}
 	if errors.Is(err, evidence.ErrStale) { // our trouble, not the joiner's: it shall try again
 		return nil, &ratls.RefusedError{Code: ratls.CodeInternal, Message: err.Error()}
+	}
+	if errors.Is(err, nodepolicy.ErrFirmware) && hello.Protocol == protocolJoin {
+		return nil, &ratls.RefusedError{Code: codeFirmware, Message: "the node policy does not name this VM's firmware; this boot waits until the operators let it in " +
+			"with 'claviger cluster firmware', or with 'claviger cluster policy --add' and the constraint of 'claviger here': " + err.Error()}
 	}
 	if err != nil {
 		return nil, err

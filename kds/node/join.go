@@ -154,7 +154,7 @@ func final(err error) bool {
 		return !r.Retry
 	}
 	if r, ok := errors.AsType[*ratls.RefusedError](err); ok {
-		return r.Code != ratls.CodeInternal
+		return r.Code != ratls.CodeInternal && r.Code != codeFirmware
 	}
 	if errors.Is(err, evidence.ErrStale) || errors.Is(err, errLeaderUnfit) || errors.Is(err, errBehind) {
 		return false

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -151,4 +152,35 @@ func TestOtherKindsWaitForAnUpdate(t *testing.T) {
 	s.operate(admin, wider)
 	s.awaitReady(s.run(s.config("d", s.launch("machine-d", of(enclave.SNP, nodeImage)))))
 	l.report(t, "update to the release with other makers", time.Since(start))
+}
+
+// The provider replaces the firmware without an announcement. Other code on that firmware still ends.
+func TestNodeOnNewFirmwareWaitsForTheOperators(t *testing.T) {
+	t.Parallel()
+	for _, kind := range []enclave.Kind{enclave.TDX, enclave.SNP} {
+		inFakeTime(t, func(t *testing.T) {
+			s, image := newSite(t), of(kind, nodeImage)
+			s.policy = []string{image.Constraint()}
+			first := s.config("a", s.launch("machine-a", image))
+			s.genesis(&first)
+			s.awaitReady(s.run(first))
+			firmware, err := s.world.UpdateVMFirmware("machine-b")
+			if err != nil {
+				t.Fatal(err)
+			}
+			if err := s.refused(s.config("b", s.launch("machine-b", of(enclave.TDX, appImage)))); !strings.Contains(err.Error(), "node policy") {
+				t.Errorf("other code: %v", err)
+			}
+			n := s.run(s.config("b", s.launch("machine-b", image)))
+			poll(t, "the refusal", func() bool { return strings.Contains(n.waiting().Error(), "claviger cluster firmware") })
+			if n.replica.member.Load() != nil {
+				t.Fatal("the node is a member before the operators have signed")
+			}
+			image.Firmware = firmware
+			both := []string{s.policy[0], image.Constraint()}
+			slices.Sort(both)
+			s.operate(s.client(s.endpoints()...), &api.NodePolicyChange{Parent: 1, Constraints: both})
+			s.awaitReady(n)
+		})
+	}
 }

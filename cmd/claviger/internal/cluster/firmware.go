@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
@@ -51,11 +52,31 @@ arrives, and no node is refused for it.
 // addFirmware adds lines that differ from lines in force by their firmware alone. So they may be as weak as those.
 func (f *policyFlags) addFirmware(c api.Cluster, m *api.Manifest, added []firmware.Entry) (api.AdminBody, []string, error) {
 	for _, e := range added {
-		f.add = append(f.add, firmwareTokens[e.TEE]+e.Firmware+" "+e.Build)
+		f.add = append(f.add, constraintOf(e))
 	}
 	f.acceptWeak = true
 	return f.change(c, m)
 }
+
+// checkFirmware warns of each firmware of the policy that a new build does not get. It refuses to end such a firmware by --then-remove: nodes
+// that restart on it would stay out, and nobody sees that before it arrives.
+func (f *policyFlags) checkFirmware(old, next []string) (says []string, err error) {
+	var ending []string
+	then, waits := f.then.(*api.NodePolicyChange)
+	for _, e := range firmware.Lacking(firmwareEntries(old), firmwareEntries(next)) {
+		if waits && e.FirmwareIn(firmwareEntries(next)) && !e.FirmwareIn(firmwareEntries(then.Constraints)) {
+			ending = append(ending, fmt.Sprintf("--add %q", constraintOf(e)))
+		}
+		says = append(says, fmt.Sprintf("ATTENTION: the new build is refused on firmware %.16s…; if a machine can still get that firmware, also --add %q", e.Firmware, constraintOf(e)))
+	}
+	if len(ending) > 0 {
+		return nil, cli.Usagef("the node policy has another firmware, which the new build does not get, so nodes that restart on it would stay out. Also give %s. "+
+			"If no machine has that firmware or will get it, name its constraints with --remove in place of --then-remove", strings.Join(ending, " "))
+	}
+	return says, nil
+}
+
+func constraintOf(e firmware.Entry) string { return firmwareTokens[e.TEE] + e.Firmware + " " + e.Build }
 
 var firmwareTokens = map[attest.TEE]string{attest.TDX: "TD:", attest.SNP: "SNP:"}
 

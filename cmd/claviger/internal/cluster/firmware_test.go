@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -8,6 +9,7 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/cmd/claviger/internal/firmware"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/state"
 )
 
 // Google's measurement beside KERNEL_HASHES would let in any kernel. Builds that can run there keep all their demands.
@@ -49,5 +51,37 @@ func TestFirmwareExtendsAWeakLine(t *testing.T) {
 	}
 	if _, _, err := (&policyFlags{add: []string{next}}).change(c, m); err == nil || !strings.Contains(err.Error(), "AMDCPU") {
 		t.Errorf("the same line by --add: %v", err)
+	}
+}
+
+// The operators have let an announced firmware in, and sign a release before it arrives.
+func TestReleaseKeepsAnnouncedFirmware(t *testing.T) {
+	t.Parallel()
+	line := func(firmware, build string) string {
+		return "TD:" + strings.Repeat(firmware, 48) + " RTMR1:" + strings.Repeat("01", 48) + " RTMR2:" + strings.Repeat(build, 48) + " SEC:STALE"
+	}
+	old := []string{line("a1", "0a"), line("b2", "0a")}
+	today, announced := line("a1", "0b"), line("b2", "0b")
+	m := &api.Manifest{NodePolicy: old}
+	c := api.Cluster{Level: state.LevelMoves, NodePolicy: 1, NodePolicyNow: old}
+	for name, test := range map[string]struct {
+		flags          policyFlags
+		refused, warns bool
+	}{
+		"the announced firmware would end": {policyFlags{add: []string{today}, thenRemove: old}, true, false},
+		"it keeps only the old build":      {policyFlags{add: []string{today}, thenRemove: old[:1]}, false, true},
+		"nothing is removed yet":           {policyFlags{add: []string{today}}, false, true},
+		"the operators end it now":         {policyFlags{add: []string{today}, remove: old[1:], thenRemove: old[:1]}, false, true},
+		"the build gets both":              {policyFlags{add: []string{today, announced}, thenRemove: old}, false, false},
+		"a third firmware replaces both":   {policyFlags{add: []string{line("c3", "0b")}, thenRemove: old}, false, false},
+		"only a removal":                   {policyFlags{thenRemove: old[:1]}, false, false},
+	} {
+		_, says, err := test.flags.change(c, m)
+		advice := fmt.Sprintf("--add %q", announced)
+		if (err != nil) != test.refused || err != nil && !strings.Contains(err.Error(), advice) {
+			t.Errorf("%s: %v", name, err)
+		} else if err == nil && strings.Contains(strings.Join(says, "\n"), advice) != test.warns {
+			t.Errorf("%s: %q", name, says)
+		}
 	}
 }

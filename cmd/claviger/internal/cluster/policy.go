@@ -34,7 +34,9 @@ compare every measurement with a build that you trust.
 
 For a new release or new firmware, --add the new constraint and --then-remove the old one. Then restart one node after the other. The
 cluster removes the old constraint by itself, when all members satisfy the policy without it. Another change of the policy or of the
-operators cancels a removal that waits.` + howToSign,
+operators cancels a removal that waits.
+
+If the policy has several firmwares, such as one that is announced, --add the new build once for each. The command names what is missing.` + howToSign,
 		Example: `  claviger cluster policy --cluster cluster.json
   claviger cluster policy --cluster cluster.json --add "C:9f31… SEC:SECURE" --then-remove "C:40aa… SEC:SECURE" --key alice.key --out policy.json
   claviger cluster policy --cluster cluster.json --add "C:9f31… SEC:SECURE" --then-remove "C:40aa… SEC:SECURE" --key bob.key --with policy.json
@@ -98,7 +100,11 @@ func (f *policyFlags) change(c api.Cluster, m *api.Manifest) (api.AdminBody, []s
 	}
 	change := &api.NodePolicyChange{Parent: now.Version, Constraints: list}
 	later, err := f.follow(c, change)
-	return change, append(says, later...), err
+	if err != nil {
+		return nil, nil, err
+	}
+	warnings, err := f.checkFirmware(now.Constraints, list)
+	return change, slices.Concat(says, later, warnings), err
 }
 
 // follow makes the policy of --then-remove, and says what becomes of it and of one that waits already.

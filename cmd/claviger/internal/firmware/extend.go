@@ -153,3 +153,26 @@ func (f *Flags) launches(e *endorsement, tee attest.TEE) ([]launch, error) {
 	}
 	return slices.DeleteFunc(all, func(l launch) bool { return !slices.ContainsFunc(sizes, func(size uint) bool { return fits(l, size) }) }), nil
 }
+
+// Lacking returns the entries that a change of a policy leaves out. The change adds a build for a firmware that the policy has, and nothing
+// for another firmware of the policy. That one may be announced, and the build would be refused when it arrives.
+func Lacking(old, next []Entry) (lacking []Entry) {
+	added := slices.DeleteFunc(slices.Clone(next), func(e Entry) bool { return slices.Contains(old, e) })
+	for _, build := range added {
+		if !build.FirmwareIn(old) {
+			continue // the change is about firmware
+		}
+		for _, other := range old {
+			build.Firmware = other.Firmware
+			if other.TEE == build.TEE && !other.FirmwareIn(added) && !slices.Contains(next, build) && !slices.Contains(lacking, build) {
+				lacking = append(lacking, build)
+			}
+		}
+	}
+	return lacking
+}
+
+// FirmwareIn reports whether a list has a build for the firmware of the entry.
+func (e Entry) FirmwareIn(list []Entry) bool {
+	return slices.ContainsFunc(list, func(other Entry) bool { return other.TEE == e.TEE && other.Firmware == e.Firmware })
+}

@@ -3,6 +3,8 @@ package policy
 import (
 	"context"
 	"encoding/json"
+	"fmt"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -41,6 +43,20 @@ no VM waits.
 	f.Register(s, cmd.Flags())
 	next.Register(cmd.Flags())
 	return cmd
+}
+
+// aboutFirmware names each firmware of a policy that a new build does not get. Old is nil for the first document.
+func aboutFirmware(old, d *govern.Document) (says []string) {
+	if old == nil {
+		return nil
+	}
+	for _, e := range firmware.Lacking(firmwareEntries(old), firmwareEntries(d)) {
+		line := fmt.Sprintf("ATTENTION: a new build is refused on firmware %.16s…; if a VM can still get that firmware, repeat 'claviger policy firmware'", e.Firmware)
+		if !slices.Contains(says, line) {
+			says = append(says, line)
+		}
+	}
+	return says
 }
 
 // firmwareEntries returns the alternatives that could run on Google's firmware. Build is the alternative in JSON, without its firmware.

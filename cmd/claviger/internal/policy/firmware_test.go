@@ -2,6 +2,7 @@ package policy
 
 import (
 	"reflect"
+	"strings"
 	"testing"
 
 	"github.com/claviger/claviger/kds/govern"
@@ -21,5 +22,24 @@ func TestFirmwareEntries(t *testing.T) {
 	entries := firmwareEntries(d)
 	if again, err := alternativesOf(entries); err != nil || !reflect.DeepEqual(again, d.Allow[:2]) || !entries[0].RTMR0 {
 		t.Errorf("%+v, %v", entries, err)
+	}
+}
+
+func TestANewBuildWithoutTheAnnouncedFirmwareIsNamed(t *testing.T) {
+	t.Parallel()
+	allow := func(builds ...string) *govern.Document {
+		d := new(govern.Document)
+		for _, b := range builds {
+			firmware, kernel, _ := strings.Cut(b, "/")
+			d.Allow = append(d.Allow, govern.Alternative{TDX: &govern.TDX{MRTD: firmware, RTMR1: "01", RTMR2: kernel}})
+		}
+		return d
+	}
+	old := allow("aa/01", "bb/01")
+	if says := remarks(old, allow("aa/01", "bb/01", "aa/02", "aa/03"), 0); len(says) != 1 || !strings.Contains(says[0], "refused on firmware bb") {
+		t.Errorf("%q", says)
+	}
+	if says := remarks(old, allow("aa/02", "bb/02"), 0); len(says) > 0 {
+		t.Errorf("the build has both: %q", says)
 	}
 }

@@ -125,7 +125,8 @@ func ExplainStep(st *govern.Statement, old *govern.Document) []string {
 	case govern.ConfirmRegisters:
 		says := cluster.RegistersText(st.Register, st.Name, st.Accept, st.Version)
 		if st.Register == "" && st.Accept.IsZero() {
-			says = append(says, "builds read its stored SECRETS again, also those that a lost write had replaced or deleted: put or delete those first")
+			says = append(says, "builds get its stored SECRETS and certificates again, also a build whose shut-out was lost, and secrets that a lost write had replaced or deleted",
+				"CONFIRM LAST: first sign lost shut-outs, rotations, disables, enables and handovers again, then repeat lost writes of secrets, and open every store")
 		}
 		return says
 	case govern.RetireKeys:
@@ -145,7 +146,7 @@ func explainProposal(st *govern.Statement, old *govern.Document, level uint64) [
 
 // remarks is what approvers must know about a document beside its words. Old is nil for the first document.
 func remarks(old, d *govern.Document, level uint64) []string {
-	return append(aboutNamed(old, d, level), warnings(d)...)
+	return slices.Concat(aboutNamed(old, d, level), aboutFirmware(old, d), warnings(d))
 }
 
 // aboutNamed says what min_svn means for the enclaves that a document names, if it has both. Old is nil for the first document.

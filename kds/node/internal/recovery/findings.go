@@ -81,7 +81,12 @@ func (r *recovery) mayContinue(h *History) error {
 		return err
 	}
 	if version := h.Outcome.Source.NodePolicy; version < r.MinNodePolicy {
-		return fmt.Errorf("%w: its node policy is version %d, and the operators have seen version %d", ErrRefused, version, r.MinNodePolicy)
+		err := fmt.Errorf("%w: its node policy is version %d, and the operators have seen version %d", ErrRefused, version, r.MinNodePolicy)
+		if version+1 == r.MinNodePolicy && len(h.Outcome.Machine.View().NextNodePolicy) > 0 {
+			// Only people know whether the removal came later: a host could hide the archive that has it.
+			return fmt.Errorf("%w, which still waits here (--then-remove); if the update never ended, start again with min_node_policy: %d", err, version)
+		}
+		return err
 	}
 	return nil
 }
