@@ -242,13 +242,13 @@ func TestYearSecretsAfterALoss(t *testing.T) {
 
 	put("again", "changed")
 	y.must("secret", "delete", u.path("deleted"), "--key", "writer")
+	want("changed", unconfirmed)
+
+	y.must("policy", "registers", n.policyName(), "--confirm", "--key", "approver")
 	if value, err := service.ask(); err != nil || value != secretMarker+"again\n" {
 		t.Errorf("a service gets %q, %v", value, err)
 	}
 	want("deleted", "was deleted")
-	want("forgotten", unconfirmed)
-
-	y.must("policy", "registers", n.policyName(), "--confirm", "--key", "approver")
 	want("forgotten", "[old]")
 	want("added", "has no secret")
 	y.each(func(c *column) error { return errors.Join(c.verify(), c.add("after the loss")) })

@@ -120,6 +120,9 @@ func (s *Service) certificate(ctx context.Context, ev api.Evidence, req *api.Cer
 
 // leafFor fills the template from the policy in force.
 func (s *Service) leafFor(ctx context.Context, g *grant, key *ecdsa.PublicKey) (authority.Leaf, error) {
+	if err := s.checkConfirmed(g.condition.policy); err != nil {
+		return authority.Leaf{}, err
+	}
 	name, wanted := g.condition.policy.Name, g.condition.rules.Certificates
 	team, _, _ := strings.Cut(name, "/")
 	rights := s.machine.Rights(team)

@@ -6,6 +6,7 @@ import (
 	"crypto/ed25519"
 	"crypto/elliptic"
 	"crypto/x509"
+	"errors"
 	"slices"
 	"testing"
 	"time"
@@ -177,11 +178,20 @@ func TestClocksAreToldOnlyForCertificates(t *testing.T) {
 	}
 }
 
+// confirm is the approvers' word after the first recovery.
+func (w *caWorld) confirm() {
+	must[api.StatementReply](w.t)(w.governs(w.after(govern.ConfirmRegisters, func(s *govern.Statement) { s.Epoch = 2 }), alice, bob))
+}
+
 func TestCertificatesAcrossRecovery(t *testing.T) {
 	w := newCAWorld(t, "a")
 	old := w.issued("a")
 	w.recover()
 	w.start("a", "b")
+	if _, err := w.ask("b"); !errors.Is(err, &api.Problem{Code: api.CodeUnconfirmed}) {
+		t.Errorf("a build whose shut-out may be lost asks before the approvers have confirmed: %v", err)
+	}
+	w.confirm()
 	fresh := w.issued("b")
 	if len(fresh.Bundle) != 2 || !bytes.Equal(fresh.Bundle[1], old.Bundle[0]) {
 		t.Fatalf("%d CAs", len(fresh.Bundle))
@@ -213,6 +223,7 @@ func TestTheFounderOfAnEpochIssuesAlone(t *testing.T) {
 	w.recover()
 	w.start("b")
 	w.gets(w.build(1), 1)
+	w.confirm()
 	w.issued("b")
 
 	w.admit("e", 5)

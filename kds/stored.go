@@ -25,8 +25,6 @@ const storedKeyLabel = "claviger/stored-secret/v1"
 var (
 	errNoPolicy    = api.NewProblem(api.CodeBadRequest, "secrets and certificates belong to a policy; ask with POLICY:<id>, not with a constraint")
 	errNoSecrets   = api.NewProblem(api.CodeBadRequest, fmt.Sprintf("secrets and certificates need feature level %d; update all nodes first", state.LevelSecrets))
-	errUnconfirmed = api.NewProblem(api.CodeUnconfirmed,
-		"a recovery has lost entries, so the secret may have had a later version; put it again, or let the approvers confirm it with 'claviger policy registers --confirm'")
 	errSecretMoved = &state.Rejected{Err: errors.New("the secret has changed since the decision")}
 )
 
@@ -101,11 +99,21 @@ func (s *Service) readSecret(ctx context.Context, ev api.Evidence, req *api.Secr
 	return api.SecretReply{Secret: infoOf(stored), Ciphertext: stored.Ciphertext, Key: key.Reveal(), Receipt: *g.receipt}, nil
 }
 
+// checkConfirmed refuses the secrets and certificates of a policy that a recovery may have set back. The host chooses which entries are lost.
+func (s *Service) checkConfirmed(p *state.Policy) error {
+	if _, confirmed := s.machine.Secret(p.ID, ""); confirmed {
+		return nil
+	}
+	return api.NewProblem(api.CodeUnconfirmed, fmt.Sprintf("a recovery has lost entries, perhaps a change of the policy or of a secret; "+
+		"let the approvers sign again what is missing, and then run 'claviger policy registers %s --confirm'", p.Name))
+}
+
 func (s *Service) readable(p *state.Policy, name string) (*state.Secret, error) {
-	stored, confirmed := s.machine.Secret(p.ID, name)
+	if err := s.checkConfirmed(p); err != nil {
+		return nil, err
+	}
+	stored, _ := s.machine.Secret(p.ID, name)
 	switch {
-	case !confirmed:
-		return nil, errUnconfirmed
 	case stored == nil:
 		return nil, api.NewProblem(api.CodeNoSecret, fmt.Sprintf("%s has no secret %s; store it with 'claviger secret put'", p.Name, name))
 	case stored.Deleted():
@@ -228,7 +236,7 @@ func (s *Service) listSecrets(ctx context.Context, ev api.Evidence, req *api.Sec
 	list := api.SecretList{More: len(page.Secrets) > api.MaxSecretPage, Unconfirmed: page.Doubt > 0, Team: s.machine.Rights(team), Used: page.Used}
 	for _, stored := range page.Secrets[:min(len(page.Secrets), api.MaxSecretPage)] {
 		info := infoOf(stored)
-		info.Unconfirmed = stored.Epoch < page.Doubt
+		info.Unconfirmed = list.Unconfirmed
 		list.Secrets = append(list.Secrets, info)
 	}
 	return list, nil

@@ -258,12 +258,15 @@ func TestSecretsWaitAfterARecoveryWithLoss(t *testing.T) {
 	}
 	isRefused(t, "a write of the old epoch", w.sends(before, ciphertext, writer), "another epoch")
 	w.put("db", []byte("new"))
-	w.reads(w.build(1), "db", 2, "new")
+	w.cannotRead(w.build(1), "db", api.CodeUnconfirmed) // the recovery may have lost a shut-out, too
+	w.put("lost", nil)
+	isRefused(t, "a second deletion", w.tryPut("lost", nil), "has no secret lost")
 	list := must[api.SecretList](t)(w.service.ListSecrets(t.Context(), w.build(1), api.SecretListRequest{Constraint: bound(w.of).Constraint}))
-	if !list.Unconfirmed || list.Secrets[0].Unconfirmed || !list.Secrets[1].Unconfirmed {
+	if !list.Unconfirmed || !list.Secrets[0].Unconfirmed || !list.Secrets[1].Unconfirmed {
 		t.Errorf("%+v", list)
 	}
 	must[api.StatementReply](t)(w.governs(w.after(govern.ConfirmRegisters, func(s *govern.Statement) { s.Epoch = 2 }), alice, bob))
+	w.reads(w.build(1), "db", 2, "new")
 	w.reads(w.build(1), "mail", 1, "token")
 	w.cannotRead(w.build(1), "unknown", api.CodeNoSecret)
 }

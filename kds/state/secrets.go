@@ -127,7 +127,8 @@ func (d *data) putSecret(e *PutSecret) (any, error) {
 		return StoredSecret{Secret: old}, nil // the answer was lost
 	case next.Version != newest+1:
 		return nil, fmt.Errorf("%w: it is at version %d, and the statement is for %d", ErrSecretVersion, newest, next.Version)
-	case next.Deleted() && (old == nil || old.Deleted()) && d.secretConfirmed(p.ID, old):
+	case next.Deleted() && (old == nil || old.Deleted()) && (d.secretsConfirmed(p.ID) || old != nil && old.Epoch >= d.secrets.lost):
+		// After a loss, a writer may delete once what a lost write has made.
 		return nil, fmt.Errorf("%w: %s has no secret %s", ErrStatement, p.Name, next.Name)
 	}
 	team := d.rightsOf(p.team())
@@ -177,10 +178,10 @@ func (d *data) signedSecret(e *PutSecret) (*Secret, *Policy, error) {
 	return next, p, nil
 }
 
-// secretConfirmed reports whether no later version of a secret can be lost. The secret is nil for a name that the state does not have. A
-// new write confirms one name, and the approvers confirm all together with the policy's registers.
-func (d *data) secretConfirmed(policy [32]byte, s *Secret) bool {
-	if d.secrets.lost == 0 || s != nil && s.Epoch >= d.secrets.lost {
+// secretsConfirmed reports whether the approvers have confirmed a policy's registers since the last recovery that lost entries. A new write
+// confirms nothing, because the same recovery may have lost the shut-out of a build.
+func (d *data) secretsConfirmed(policy [32]byte) bool {
+	if d.secrets.lost == 0 {
 		return true
 	}
 	for _, realm := range []derive.Realm{derive.Hardware, derive.Simulated} { // a cluster has registers in one of them only
@@ -193,18 +194,19 @@ func (d *data) secretConfirmed(policy [32]byte, s *Secret) bool {
 	return false
 }
 
-// Secret returns the newest version of a secret, or nil. Confirmed is false if a recovery may have lost a later one.
+// Secret returns the newest version of a secret, or nil. Confirmed is false from a recovery that lost entries until the approvers have
+// confirmed the policy. It is the same for all names.
 func (m *Machine) Secret(policy [32]byte, name string) (s *Secret, confirmed bool) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	s = m.d.secrets.rows.get(policy, name)
-	return s, m.d.secretConfirmed(policy, s)
+	return s, m.d.secretsConfirmed(policy)
 }
 
 // SecretPage is a part of a policy's secrets, by name.
 type SecretPage struct {
 	Secrets []*Secret
-	Doubt   uint64 // secrets of an epoch before this one are unconfirmed; 0: none is
+	Doubt   uint64 // epoch of the recovery since which all secrets are unconfirmed; 0: they are confirmed
 	Used    uint64 // bytes of the team's quota
 }
 
@@ -217,7 +219,7 @@ func (m *Machine) Secrets(p *Policy, after string, limit int) (page SecretPage) 
 		}
 		page.Secrets = append(page.Secrets, s)
 	}
-	if page.Used = d.secrets.usedBy(p.team()); !d.secretConfirmed(p.ID, nil) {
+	if page.Used = d.secrets.usedBy(p.team()); !d.secretsConfirmed(p.ID) {
 		page.Doubt = d.secrets.lost
 	}
 	return page

@@ -23,7 +23,8 @@ import (
 // WhatConfirming is what people have to know before they confirm registers.
 const WhatConfirming = `A register tells a store of an enclave which version of its data is the newest. After a recovery that lost entries
 (--accept-lost-entries), a register may be behind its store, and the cluster takes nothing for the newest until it is confirmed. A store
-whose data is newer does that by itself when it is opened. Let every store open first. What is left needs the word of people.
+whose data is newer does that by itself when it is opened. So sign lost changes again first, such as a rotation or a handover, and
+then let every store open. What is left needs the word of people.
 To confirm means: what the register holds is the newest. Data that is newer than that is refused from then on, and so ask first who wrote any.
 
 A store that was restored from a backup is refused, because its host could have put old files back. When its disk is lost and the backup is all
@@ -71,6 +72,9 @@ Operators confirm the registers of constraints. Those of a policy are its approv
 			}
 			return f.run(cmd, s, func(now api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
 				says := RegistersText(f.name, f.owner(), body.Accept, body.Version)
+				if body.Accept.IsZero() {
+					says = append(says, "CONFIRM LAST: first sign lost handovers again, and open every store")
+				}
 				if f.every && now.Level < state.LevelCreationEpoch {
 					says = append(says, "policies that are created from then on have new registers")
 				}

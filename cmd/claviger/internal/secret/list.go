@@ -50,8 +50,8 @@ func (f *listFlags) secrets(ctx context.Context, name string) (list api.SecretLi
 }
 
 func unconfirmedText(policyName string) string {
-	return "A recovery has lost entries, so later writes and deletions may be missing. Nobody can read an unconfirmed secret.\n" +
-		"Put it again, or confirm all with: claviger policy registers " + policyName + " --confirm"
+	return "A recovery has lost entries, so later writes and deletions may be missing. Nobody can read a secret until the approvers confirm.\n" +
+		"They first sign lost changes of the policy again. Writers then repeat lost writes. The last step is: claviger policy registers " + policyName + " --confirm"
 }
 
 func stateOf(info api.SecretInfo) string {

@@ -179,7 +179,7 @@ func (s *secrets) update(ctx context.Context, listed api.SecretInfo) (problem, e
 		return nil, nil
 	case listed.Unconfirmed:
 		f.asked = stamp{} // the new epoch can bring back a version that was refused
-		return errors.New("a recovery has lost entries, so it may be old; put it again, or confirm it with 'claviger policy registers'"), nil
+		return errors.New("a recovery has lost entries, so it may be old; the approvers confirm it with 'claviger policy registers'"), nil
 	case stampOf(listed) == f.asked:
 		return f.problem, nil
 	case s.dir.inTheWay(listed.Name):
