@@ -99,7 +99,7 @@ func firstCluster(u *newUser) {
 		"--node 127.0.0.1:%d --node 127.0.0.1:%d --node 127.0.0.1:%d", u.port+1, u.port+2, u.port+3))
 	founder := u.starts("clavigerd-sim --genesis production/a/node.yaml", "the genesis waits")
 	const approve = "claviger cluster approve --statement production/a/data/genesis/genesis-statement.json"
-	id := regexp.MustCompile(`--cluster-id [0-9a-f]{64}`).FindString(u.types(approve, `^operators +2 of 3`, `^open slots +2 .*\n +anybody's machine .* gets the root secrets`, `^join key `, "^Nothing was signed"))
+	id := regexp.MustCompile(`--cluster-id [0-9a-f]{64}`).FindString(u.types(approve, `^operators +2 of 3`, `^join key .*\n +lets 2 more nodes join, which get the root secrets`, "^Nothing was signed"))
 	u.types(approve+" "+id+" --key alice.key --out alice.json", "^Wrote 1 of 2")
 	u.types(approve+" "+id+" --key bob.key --with alice.json", "^Wrote 2 approvals")
 	founder("founded a cluster")

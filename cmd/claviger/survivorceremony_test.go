@@ -46,9 +46,10 @@ func TestSurvivorCeremony(t *testing.T) {
 	s.say("Who is dead cannot be stopped, but destroyed.")
 	approve(2, "--stopped", "all")
 	s.say("And who lives is not destroyed.")
-	approve(2, "--stopped", "d", "--destroyed", "all")
+	approve(2, "--stopped", "d", "--destroyed", "e,all")
+	s.say("The survivors need no flag, and the statement is the same as with one.")
 	read := statementIn(t, approve(0, "--stopped", "d,e", "--destroyed", "all"))
-	approve(0, "--stopped", "d,e", "--destroyed", "all", "--statement", read, "--key", "alice.key", "--key", "carol.key")
+	approve(0, "--destroyed", "all", "--statement", read, "--key", "alice.key", "--key", "carol.key")
 	s.ready("a")
 	s.tell("a", "RECOVERED")
 	for _, slot := range []string{"d", "e"} {

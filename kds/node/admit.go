@@ -163,16 +163,23 @@ func (a *admissions) entitle(ctx context.Context, c *ratls.Conn, req joinRequest
 		return state.Member{}, nil, err
 	}
 	holder, err := a.slots.holder(req.Slot, joiner, platform)
-	if !errors.Is(err, state.ErrTicket) {
+	var signature []byte
+	switch {
+	case errors.Is(err, state.ErrTicket):
+		signature, err = a.moves.signature(c, req, platform)
+	case err != nil || holder.Slot != "":
 		return holder, nil, err
+	case !isClosed(a.life.ready): // a founder has not put the join key in force yet
+		err = errBusy
+	default:
+		err = a.moves.guardOpenSlot(c, req, platform)
 	}
-	signature, err := a.moves.signature(c, req, platform)
 	if errors.Is(err, state.ErrMove) { // the boot waits, and its log has the command that lets it in
 		a.waiting.note(api.WaitingNode{Slot: req.Slot, ServerID: joiner, PlatformID: platform}, time.Now())
 		err = &frame.Refusal{Retry: true, Text: fmt.Sprintf("slot %s on this machine needs a ticket of the operators (%s); this boot waits for one: "+
 			"claviger cluster join --slot %[1]s --server %[3]s --platform %s", req.Slot, strings.TrimPrefix(err.Error(), state.ErrMove.Error()+": "), api.ID(joiner), api.ID(platform))}
 	}
-	if err != nil {
+	if err != nil || signature == nil {
 		return state.Member{}, nil, err
 	}
 	mv, err := a.moves.begin(ctx, req.Slot, signature)

@@ -35,6 +35,22 @@ func (m *moves) signature(c *ratls.Conn, req joinRequest, platform [32]byte) ([]
 	if err := m.replica.machine.Movable(req.Slot, platform); err != nil {
 		return nil, err
 	}
+	return m.askForKey(c, req)
+}
+
+// guardOpenSlot demands the join key of a joiner that takes a new slot without a ticket, while such a key is in force. That costs no move.
+// An error matches state.ErrMove if the joiner needs a ticket.
+func (m *moves) guardOpenSlot(c *ratls.Conn, req joinRequest, platform [32]byte) error {
+	view := m.replica.view()
+	if view.Moves.Key.IsZero() || slices.Contains(view.Tickets, api.Ticket{Slot: req.Slot, ServerID: c.Peer().Key, PlatformID: platform}) {
+		return nil
+	}
+	_, err := m.askForKey(c, req)
+	return err
+}
+
+// askForKey returns the joiner's signature by the join key in force.
+func (m *moves) askForKey(c *ratls.Conn, req joinRequest) ([]byte, error) {
 	if err := frame.Send(c, kindAskKey, joinIndex{}); err != nil { // the joiner knows the message: mayAsk has checked its level
 		return nil, err
 	}

@@ -122,6 +122,28 @@ func TestJoinKeyMovesASilentNode(t *testing.T) {
 	})
 }
 
+// A stranger's machine satisfies the node policy, and reaches the leader before the cluster's own nodes.
+func TestOpenSlotNeedsTheJoinKeyInForce(t *testing.T) {
+	t.Parallel()
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		s.openSlots = 1
+		s.start("a")
+		s.operate(s.client(s.endpoints()...), allowMoves(5))
+		s.waitsFor("is not the one in force", s.mover("b", "stranger", s.operator))
+		keyless := s.launch("machine-c", nodeImage)
+		n := s.waitsFor("has no join key", s.config("c", keyless))
+		s.operate(s.client(s.endpoints()...), &api.Ticket{Slot: "c", ServerID: api.ID(n.ServerID()), PlatformID: s.platformOf(keyless)})
+		s.awaitReady(s.runNode(n))
+
+		s.awaitReady(s.run(s.mover("b", "machine-b", testJoinKey)))
+		if moves := s.leader().replica.view().Moves; moves.Left != 5 {
+			t.Errorf("a new node has cost a move: %+v", moves)
+		}
+		s.waitsFor("moves only slots that exist", s.mover("d", "machine-d", testJoinKey))
+	})
+}
+
 // The leader names a boot that waits, until a ticket has let it in.
 func TestUsedUpJoinKeyLeavesTheTicket(t *testing.T) {
 	t.Parallel()

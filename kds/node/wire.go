@@ -19,7 +19,7 @@ var ErrJoin = frame.ErrProtocol
 // The messages of join/1:
 //
 //	joiner → member: request
-//	member → joiner: ask for the join key (only for a move, from feature level 12 on)
+//	member → joiner: ask for the join key (for a move or an open slot, from feature level 12 on)
 //	joiner → member: signature (likewise)
 //	member → joiner: redirect | refusal | grant
 //	joiner → member: ack (the store runs, the secrets are held)

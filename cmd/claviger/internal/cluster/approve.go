@@ -268,8 +268,7 @@ func (v *genesisView) write(w io.Writer) {
 	case !v.Simulated:
 		table.Add("recovery key", "NONE: all keys are lost for ever once a majority of the nodes is lost at a time")
 	}
-	writeOpenSlots(table, v.OpenSlots)
-	writeFirstJoinKey(table, v.Moves)
+	writeAdmission(table, v.OpenSlots, v.Moves)
 	table.Add("identity key", "%s", v.IdentityKey)
 	table.Add("manifest", "SHA-256 %s", v.ManifestHash)
 	fmt.Fprintln(w)

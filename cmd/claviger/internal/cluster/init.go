@@ -36,8 +36,8 @@ needs no secret: the operators read all of its decisions again in 'claviger clus
 --here is a file with the output of 'claviger here' on a machine with the nodes' image. Give one for each kind of machine. --operator is a
 file with the output of 'claviger cluster operator-key --share-key'. Both may be text or JSON.
 
-The nodes after the first get an open slot each, so they join without a ticket. Until they have joined, any machine that satisfies the node
-policy can take such a slot. Check the members before you use the cluster. With --tickets and --moves 0, the operators approve each machine.`,
+The nodes after the first join with the join key. Check the members before you use the cluster. With --tickets and --moves 0, the operators
+approve each machine. With --moves 0 alone, any machine that satisfies the node policy can take the place of a node that has not joined yet.`,
 		Example: `  claviger cluster init production --here here.txt --operator alice.txt --operator bob.txt --operator carol.txt \
     --node kds-a.example --node kds-b.example --node kds-c.example`,
 		Args: cobra.ExactArgs(1),
@@ -56,7 +56,7 @@ policy can take such a slot. Check the members before you use the cluster. With 
 	flags.StringVar(&f.name, "name", "", "`name` of the cluster; default that of DIR")
 	flags.Uint64Var(&f.threshold, "threshold", 0, "`number` of operators who must sign; default more than half")
 	flags.Uint64Var(&f.moves, "moves", 20, "`number` of moves to other machines that the join key allows; 0 makes no join key")
-	flags.BoolVar(&f.tickets, "tickets", false, "leave no slot open: each further node waits for 'claviger cluster join'")
+	flags.BoolVar(&f.tickets, "tickets", false, "let each further node wait for 'claviger cluster join'")
 	flags.StringVar(&f.sim, "sim", "", connect.WorldHelp+", if the machines of --here are simulated")
 	return cmd
 }
@@ -215,8 +215,7 @@ func (c *founding) write(w io.Writer) {
 	}
 	table.Add("operators", "%d of %d must sign", c.Threshold, len(c.Operators))
 	table.List("", c.Operators)
-	writeOpenSlots(table, c.OpenSlots)
-	writeFirstJoinKey(table, c.Moves)
+	writeAdmission(table, c.OpenSlots, c.Moves)
 	for _, n := range c.Nodes {
 		table.Add("node "+n.Slot, "%s, in %s", n.Peer, filepath.Join(c.Dir, n.Slot))
 	}
@@ -238,18 +237,18 @@ func (c *founding) write(w io.Writer) {
 	}
 }
 
-// writeOpenSlots shows the open slots of a genesis, and what they give away.
-func writeOpenSlots(table cli.Rows, open uint64) {
-	table.Add("open slots", "%d machines may join without a ticket of the operators", open)
+// writeAdmission shows which machines a genesis lets in without a ticket, and what that gives away.
+func writeAdmission(table cli.Rows, open uint64, moves *api.MovesAllowance) {
+	if moves == nil {
+		table.Add("open slots", "%d machines may join without a ticket of the operators", open)
+		if open > 0 {
+			table.Add("", "  anybody's machine that satisfies the node policy and reaches a peer port can take one, and gets the root secrets")
+		}
+		return
+	}
+	table.Add("join key", "%s", moves.Key)
 	if open > 0 {
-		table.Add("", "  anybody's machine that satisfies the node policy and reaches a peer port can take one, and gets the root secrets")
+		table.Add("", "  lets %d more nodes join, which get the root secrets; check them with 'claviger cluster status' before you use the cluster", open)
 	}
-}
-
-// writeFirstJoinKey shows the join key of a genesis, if it has one.
-func writeFirstJoinKey(table cli.Rows, moves *api.MovesAllowance) {
-	if moves != nil {
-		table.Add("join key", "%s", moves.Key)
-		table.Add("", "  lets the hosts of the nodes move them to other machines that satisfy the node policy, %d times in all", moves.Allow)
-	}
+	table.Add("", "  lets the hosts of the nodes move them to other machines that satisfy the node policy, %d times in all", moves.Allow)
 }

@@ -32,7 +32,7 @@ func clusterMovesCommand(s *cli.Streams) *cobra.Command {
 
 With --by and --allow it makes a statement: a node that has this key as join_key in its configuration may take its slot on another machine,
 so many times for all nodes together. The node must satisfy the node policy, the old node of the slot must be silent, and nodes move one at a
-time. A new slot still needs a ticket. Make the key with 'claviger cluster operator-key', and use it for nothing else.
+time. A node beyond those of the founding still needs a ticket. Make the key with 'claviger cluster operator-key', and use it for nothing else.
 
 The hosts of the nodes can read the key. With it they choose the machines that hold the root secrets.
 

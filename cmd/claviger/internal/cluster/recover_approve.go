@@ -39,9 +39,11 @@ func recoverApproveCommand(s *cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "approve", Short: "Sign which archive the new epoch continues",
 		Long: `Verifies a report as inspect does, and signs the statement that opens the new epoch: which archive it continues (--source), in the one
-enclave that wrote the report, and what became of every server of the old epoch. A server is --stopped if its signed final
-checkpoint was shown to the enclave, or if it lives: then this statement stops it, and its answer is the proof. It is --destroyed if you have seen to it that it runs no more, --lost if you do not know.
-"all" stands for all servers that are not named otherwise.
+enclave that wrote the report, and what became of every server of the old epoch. Usually '--destroyed all' says that: the statement stops
+the survivors that answer the enclave, and you have made sure that no other old node runs.
+
+Servers can also be named one by one, and "all" is then the rest. A server is --stopped if its signed final checkpoint was shown to the
+enclave, or if it lives. Such servers need no flag. It is --destroyed if you have seen to it that it runs no more, --lost if you do not know.
 
 What a recovery costs is accepted in words, which are signed, and never more than it costs. With a server that is --lost,
 --accept-lost-servers: its clients may be answered from the past, and what it acknowledges is lost. With a source that is not the
@@ -262,7 +264,11 @@ func (f *recoverApproveFlags) fates(servers []node.ReportedServer) ([]api.OldSer
 	var list []api.OldServer
 	for _, o := range servers {
 		fate, ok := said[o.ServerID]
-		if !ok {
+		switch {
+		case ok:
+		case o.Alive && rest != api.FateLost, o.Final && rest == "": // the enclave has the proof, or gets it
+			fate = api.FateStopped
+		default:
 			fate = rest
 		}
 		if err := checkFate(o, fate); err != nil {
@@ -277,7 +283,7 @@ func (f *recoverApproveFlags) fates(servers []node.ReportedServer) ([]api.OldSer
 func checkFate(o node.ReportedServer, fate string) error {
 	switch {
 	case fate == "":
-		return cli.Usagef("what became of server %.16s of slot %s? Name it with --stopped, --destroyed or --lost", o.ServerID, o.Slot)
+		return cli.Usagef("what became of server %.16s of slot %s? Make sure that no old node runs but the survivors in the report, and say so with --destroyed all. If you cannot, give --lost all", o.ServerID, o.Slot)
 	case fate == api.FateDestroyed && o.Alive && !o.Stopped:
 		return cli.Usagef("server %.16s of slot %s has answered the enclave, so it is not destroyed: name it with --stopped, and it will be", o.ServerID, o.Slot)
 	case fate == api.FateStopped && !o.Final && !o.Alive:
