@@ -8,17 +8,29 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/claviger/claviger/internal/atlength"
+	"github.com/claviger/claviger/internal/revision"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-// A shut-out build may know the token of an earlier mover. So a rotation ends an open move, and the refusals lead to a new one.
+// A shut-out build may know the token of an earlier mover. So a rotation ends an open move of the script, and the refusals lead to a new one.
 func TestRotationEndsAMove(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
+	rotateInAMove(t, true)
+}
+
+func TestMoveGoesOnAfterARotation(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	rotateInAMove(t, false)
+}
+
+func rotateInAMove(t *testing.T, byScript bool) {
 	w := newWorld(t)
 	w.node("a", "--genesis")
 	alice := governtest.New(1)
@@ -47,8 +59,15 @@ func TestRotationEndsAMove(t *testing.T) {
 		t.Fatal(err)
 	}
 	proxy := httputil.NewSingleHostReverseProxy(target)
+	proxy.ModifyResponse = func(r *http.Response) error {
+		if byScript {
+			r.Header.Set(revision.Header, "10")
+		}
+		return nil
+	}
+	var orders atomic.Int32
 	failing := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if strings.HasSuffix(r.URL.Path, "/complete") {
+		if strings.HasSuffix(r.URL.Path, "/complete") || !byScript && r.URL.Path == "/v1/orders" && orders.Add(1) == 3 { // the first page
 			http.Error(w, "the network fails", http.StatusBadGateway)
 			return
 		}
@@ -65,9 +84,13 @@ func TestRotationEndsAMove(t *testing.T) {
 	w.write("rotate.sig", string(alice.Sign(govern.Namespace, statement)))
 	w.claviger("policy", "submit", "rotate.json", "rotate.sig", "--sim", "world.json")
 
-	fn(1, "has only a part of an earlier move", "move", hosts[1], "--from", hosts[0])
-	fn(0, "", "move", hosts[1], "--from", hosts[0], "--back")
-	fn(0, "", "delete", hosts[1], "passwords")
+	if byScript {
+		fn(1, "has only a part of an earlier move", "move", hosts[1], "--from", hosts[0])
+		fn(0, "", "move", hosts[1], "--from", hosts[0], "--back")
+		fn(0, "", "delete", hosts[1], "passwords")
+	} else {
+		fn(1, "project_elsewhere", "call", hosts[0], "list", `"my long token"`)
+	}
 	fn(0, "", "move", hosts[1], "--from", hosts[0])
 	fn(0, "hunter2", "call", hosts[1], "get", `"my long token"`, `"example.org"`)
 }

@@ -3,10 +3,14 @@ package functions
 import (
 	"bytes"
 	"errors"
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/internal/project"
@@ -214,4 +218,45 @@ func TestDeletionSurvivesCrashes(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A request that the host has kept back names a copy that is gone.
+func TestKeptDeletionSparesALaterProject(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newSite(t, 1).world
+		w.deploy("p", "v1", 1)
+
+		// The host keeps the deletion. A client may ask for the list first, so the host keeps the last order of a whole try.
+		var orders, keep int
+		var kept []byte
+		c := w.client("p", "v1")
+		c.HTTP = &http.Client{Transport: tripper(func(r *http.Request) (*http.Response, error) {
+			if r.URL.Path == "/v1/orders" {
+				if orders++; orders == keep {
+					kept, _ = io.ReadAll(r.Body)
+					return nil, errors.New("no answer")
+				}
+			}
+			return local{w.host.Handler()}.RoundTrip(r)
+		})}
+		if _, err := c.Delete(t.Context(), w.owner, "p"); err != nil {
+			t.Fatal(err)
+		}
+		w.deploy("p", "v1", 2)
+		keep = 2 * orders
+		if _, err := c.Delete(t.Context(), w.owner, "p"); OutcomeOf(err) != OutcomeUnknown {
+			t.Fatal(err)
+		}
+		if _, err := c.Delete(t.Context(), w.owner, "p"); err != nil { // the owner repeats it
+			t.Fatal(err)
+		}
+
+		w.deploy("p", "v2", 3)
+		call(t, w.client("p", "v2"), "put", "balance", "100")
+		time.Sleep(6 * time.Hour)
+		w.host.Handler().ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "/v1/orders", bytes.NewReader(kept)))
+		if res, err := w.client("p", "v2").Call(t.Context(), "get", args("balance")); err != nil || string(res.Value) != `"100"` {
+			t.Errorf("an order from before deployment 3 has deleted it, 6 hours later: %s, %v", res.Value, err)
+		}
+	})
 }

@@ -246,6 +246,8 @@ func (p fakeProgram) run(ctx context.Context, function string, args []string, h 
 		return nil, wake(ctx)
 	case "keyAt":
 		return keyAtVersion(ctx, h, args[0])
+	case "newestKey":
+		return h.(engine.KeyVersions).NewestKeyVersion(), nil
 	case "codeKey":
 		return h.(engine.CodeKeeper).CodeKey(ctx)
 	case "release":

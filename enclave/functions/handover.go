@@ -140,9 +140,11 @@ func (r *handover) complete(ctx context.Context, to *persist.Map, id, named wire
 		}
 		receipt, _, _ = tx.Get([]byte(records.KeyReceipt)) // an error ends the transaction
 		shared, _ := records.ProjectKeyID(tx, id, named)
-		keys[records.KeyInherited] = records.ProjectKeyName(shared)
-		if adopted, _ := tx.Has([]byte(records.KeyAdopted)); !adopted {
-			keys[records.KeyAdopted] = records.ProjectKeyName(shared)
+		keys[records.KeyAdopted], keys[string(records.InheritedKey(1))] = records.ProjectKeyName(shared), records.ProjectKeyName(shared)
+		for at := range keys {
+			if brought, _, _ := tx.Get([]byte(at)); len(brought) > 0 { // by a move
+				delete(keys, at)
+			}
 		}
 		d, err = records.Deployment(tx)
 		return err

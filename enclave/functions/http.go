@@ -27,7 +27,7 @@ import (
 //	GET  /v1/runtime/key                      the key service's signed statement of that key
 //	POST /v1/projects/{project}/deployments   a sealed deployment
 //	POST /v1/functions/{project}/{name}       a sealed call
-//	POST /v1/orders                           a sealed order of an owner: list, delete, logs, secrets
+//	POST /v1/orders                           a sealed order of an owner: list, delete, logs, secrets, the steps of a move
 //	POST /v1/peers                            sealed questions of other Hosts of the Table
 //
 // Both GET routes take ?key_version=N, by which a client tells the host of a rotation. With ?project=ID, the session is one of the Host that

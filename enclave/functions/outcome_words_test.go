@@ -28,7 +28,10 @@ func TestOutcomesAreTrue(t *testing.T) {
 			_, err := c.Deploy(w.t.Context(), w.owner, "p", []byte("v2"), 2)
 			return err
 		}, replaced},
-		"delete": {func(w *world, c *Client) error { _, err := c.Delete(w.t.Context(), w.owner, "p"); return err }, replaced},
+		"delete": {func(w *world, c *Client) error {
+			_, err := c.twin().DeleteCopy(w.t.Context(), w.owner, "p", must(w.owned().twin().Copy(w.t.Context(), w.owner, "p")).Name)
+			return err
+		}, replaced},
 	}
 	// saysBusy refuses requests of one method in the clear. It delivers a refused POST all the same.
 	saysBusy := func(method string, host http.RoundTripper) tripper {
@@ -81,6 +84,11 @@ func TestOutcomeOfAResult(t *testing.T) {
 		synctest.Wait()
 		if _, err := c.Result(t.Context(), failed); OutcomeOf(err) != OutcomeNotHappened {
 			t.Errorf("a call that has thrown: %s, %v", OutcomeOf(err), err)
+		}
+		lied := w.client("p", "v1")
+		lied.HTTP = &http.Client{Transport: forged(local{w.host.Handler()})}
+		if _, err := lied.Delete(t.Context(), w.owner, "p"); OutcomeOf(err) != OutcomeNotHappened || !errors.Is(err, ErrReply) {
+			t.Errorf("a deletion that has not learned of its copy: %s, %v", OutcomeOf(err), err)
 		}
 		must(c.Delete(t.Context(), w.owner, "p"))
 		if _, err := c.Result(t.Context(), done); OutcomeOf(err) != OutcomeUnknown {

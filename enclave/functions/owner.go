@@ -42,10 +42,11 @@ func (h *Host) deploy(ctx context.Context, id wire.ProjectID, sealed []byte) ([]
 		return nil, err
 	}
 	defer p.Release()
-	if refused := h.takeAnewOrder(ctx, &m); refused != nil {
+	anew, refused := h.takeAnewOrder(ctx, &m)
+	if refused != nil {
 		return answer(wire.ReplyOf(refused))
 	}
-	return answer(p.Deploy(ctx, &m, len(m.Anew) > 0))
+	return answer(p.Deploy(ctx, &m, anew))
 }
 
 // admit checks the signature, the owner and the quotas, before any of the code is evaluated.
@@ -71,15 +72,16 @@ func (h *Host) admit(ctx context.Context, id wire.ProjectID, m *wire.DeployMessa
 }
 
 // takeAnewOrder checks the owner's order to begin a project here that another site has, if a deployment has one. It counts once.
-func (h *Host) takeAnewOrder(ctx context.Context, m *wire.DeployMessage) *wire.CallError {
+func (h *Host) takeAnewOrder(ctx context.Context, m *wire.DeployMessage) (*wire.OrderMessage, *wire.CallError) {
 	if len(m.Anew) == 0 {
-		return nil
+		return nil, nil
 	}
 	order, err := wire.Decode[wire.OrderMessage](m.Anew)
-	if d := &m.Deployment; err != nil || order.Do != wire.OrderAnew || order.Project != d.Project || order.After != d.Sequence || !d.Owner.Equal(order.Owner) {
-		return wire.Refuse(wire.CodeBadOrder, "the order to begin the project anew is not for this deployment")
+	begins := order.Do == wire.OrderAnew && order.Move == nil || order.Do == wire.OrderReceive && order.Move != nil
+	if d := &m.Deployment; err != nil || !begins || order.Project != d.Project || order.After != d.Sequence || !d.Owner.Equal(order.Owner) {
+		return nil, wire.Refuse(wire.CodeBadOrder, "the order to begin the project anew is not for this deployment")
 	}
-	return h.takeOrder(ctx, &order)
+	return &order, h.takeOrder(ctx, &order)
 }
 
 // takeOrder lets an order with its owner's signature pass, once.

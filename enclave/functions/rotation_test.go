@@ -552,3 +552,45 @@ func TestOldSnapshotFinishesNoRotation(t *testing.T) {
 		}
 	})
 }
+
+// A rotation pins a key only if the code has the text "getProjectKey". Python and modules say project_key, and later code is not known yet.
+func TestProjectWithoutDataAsksForItsKeyLater(t *testing.T) {
+	for name, c := range map[string]struct{ before, after string }{
+		"control":            {"getProjectKey", "getProjectKey"},
+		"Python or a module": {"project_key", "project_key"},
+		"later code":         {"v1", "getProjectKey"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r := newRotating(t, false)
+				r.deploys("p", c.before, Settings{Data: DataNone})
+				r.policy.Rotate()
+				r.settle()
+				first := r.otherHost(persisttest.NewFiles())
+				r.deploys("p", c.after, Settings{Data: DataNone})
+				there := call(t, r.client("p", c.after), "key")
+
+				r.otherHost(first)
+				if c.after != c.before {
+					r.deploys("p", c.after, Settings{Data: DataNone})
+				}
+				if here := call(t, r.client("p", c.after), "key"); here != there {
+					t.Errorf("the first host gives %s, and a new host %s", here, there)
+				}
+			})
+		})
+	}
+}
+
+// Its functions have had the key without a pin, and callers may keep what they have encrypted.
+func TestProjectThatHadDataKeepsItsKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRotating(t, false)
+		key := call(t, r.deploys("p", "v1", Settings{}), "key")
+		r.deploys("p", "v1", Settings{Data: DataNone})
+		r.rotateAndRetire()
+		if call(t, r.client("p", "v1"), "key") != key {
+			t.Error("the project has another key")
+		}
+	})
+}

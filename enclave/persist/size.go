@@ -37,3 +37,6 @@ func (m *Map) Bytes() int64 {
 
 // Bytes is what Map.Bytes returns once the transaction is committed.
 func (tx *Tx) Bytes() int64 { return int64(tx.live) }
+
+// Exceed lets the transaction make the store up to n bytes larger than Limits.Store. It is for records that a full store must still take.
+func (tx *Tx) Exceed(n uint32) { tx.beyond = uint64(n) }

@@ -30,6 +30,7 @@ type Tx struct {
 	err     error // of reading, which ends the transaction
 
 	entries, live uint64
+	beyond        uint64         // see Exceed
 	size          int            // encoded bytes of changes
 	changes       map[string]int // and of each
 	along         []StoreCommit  // what the Table has to take in the same step; see Heads
@@ -338,7 +339,7 @@ func (tx *Tx) Put(key, value []byte) error {
 	} else {
 		entries++
 	}
-	if live > uint64(l.Store) && live > tx.live {
+	if live > uint64(l.Store)+tx.beyond && live > tx.live {
 		return fmt.Errorf("%w: the store holds up to %d bytes", ErrTooLarge, l.Store)
 	}
 	value = append(make([]byte, 0, len(value)), value...)

@@ -95,7 +95,7 @@ func TestOnlyReadingOrdersAreRepeated(t *testing.T) {
 		give func(*Client) error
 		want string
 	}{
-		"delete":  {func(c *Client) error { _, err := c.Delete(ctx, testOwner, "p"); return err }, "GET POST"},
+		"delete":  {func(c *Client) error { _, err := c.DeleteCopy(ctx, testOwner, "p", "name"); return err }, "GET POST"},
 		"adopt":   {func(c *Client) error { return c.Adopt(ctx, testOwner, "p", []byte("key")) }, "GET POST"},
 		"inherit": {func(c *Client) error { return c.Inherit(ctx, testOwner, "p", []byte("past")) }, "GET POST"},
 		"anew": {func(c *Client) error {

@@ -20,17 +20,17 @@ func (c *Client) Deploy(ctx context.Context, owner crypto.Signer, project string
 
 // DeployWith is Deploy with settings. It returns ErrOutdated if the runtime does not know them.
 func (c *Client) DeployWith(ctx context.Context, owner crypto.Signer, project string, code []byte, sequence uint64, settings Settings) (Deployed, error) {
-	return c.deploy(ctx, owner, project, code, sequence, settings, false)
+	return c.deploy(ctx, owner, project, code, sequence, settings, nil)
 }
 
 // DeployAnew is for a deployment that DeployWith has refused with ErrElsewhere. The project begins at this host without data, although
 // another host has some. Its functions get another project key, unless Adopt follows. The sequence number must exceed all earlier ones,
 // or the host could deliver an earlier deployment afterwards.
 func (c *Client) DeployAnew(ctx context.Context, owner crypto.Signer, project string, code []byte, sequence uint64, settings Settings) (Deployed, error) {
-	return c.deploy(ctx, owner, project, code, sequence, settings, true)
+	return c.deploy(ctx, owner, project, code, sequence, settings, &wire.OrderMessage{Do: wire.OrderAnew})
 }
 
-func (c *Client) deploy(ctx context.Context, owner crypto.Signer, project string, code []byte, sequence uint64, settings Settings, anew bool) (Deployed, error) {
+func (c *Client) deploy(ctx context.Context, owner crypto.Signer, project string, code []byte, sequence uint64, settings Settings, anew *wire.OrderMessage) (Deployed, error) {
 	d, err := SignDeploymentWith(owner, project, c.Target.Runtime, code, sequence, settings)
 	if err != nil {
 		return Deployed{}, wire.NotSent(err)
@@ -39,13 +39,14 @@ func (c *Client) deploy(ctx context.Context, owner crypto.Signer, project string
 		return Deployed{}, wire.NotSent(fmt.Errorf("%w: owner and name give project %s, not %s", ErrConfig, id, c.Target.Project))
 	}
 	// The order to begin anew is never repeated, so it needs a fresh session; see order.
-	runtime, err := c.currentRuntime(ctx, anew)
+	runtime, err := c.currentRuntime(ctx, anew != nil)
 	if err != nil {
 		return Deployed{}, wire.NotSent(err)
 	}
 	m := wire.DeployMessage{Deployment: d, Code: code}
-	if anew {
-		if m.Anew, err = signOrder(owner, c.Target.Runtime, runtime.session, wire.OrderMessage{Do: wire.OrderAnew, Project: project, After: sequence}); err != nil {
+	if anew != nil {
+		anew.Project, anew.After = project, sequence
+		if m.Anew, err = signOrder(owner, c.Target.Runtime, runtime.session, *anew); err != nil {
 			return Deployed{}, wire.NotSent(err)
 		}
 	}

@@ -42,7 +42,7 @@ func TestClientBehindAGateway(t *testing.T) {
 		}
 		_, call := c.Call(t.Context(), "add", []byte("[]"))
 		_, deployment := c.Deploy(t.Context(), owner, "shop", []byte("code"), 1)
-		_, order := c.Delete(t.Context(), owner, "shop")
+		_, order := c.DeleteCopy(t.Context(), owner, "shop", "name")
 		for _, err := range []error{call, deployment, order} {
 			if !errors.Is(err, ErrUnknown) || strings.Count(err.Error(), "may have run") != 1 || !strings.Contains(err.Error(), want) {
 				t.Errorf("status %d: %v", status, err)

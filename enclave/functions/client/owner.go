@@ -16,9 +16,16 @@ func (c *Client) Projects(ctx context.Context, owner crypto.Signer) (Projects, e
 	return order[Projects](ctx, c, owner, wire.OrderMessage{Do: wire.OrderList})
 }
 
-// Delete deletes a project with all its data. There is no way back.
+// Delete deletes the copy of a project that the host shows now, with all its data. There is no way back. After a move, use DeleteCopy: the old host
+// could show the new host's copy.
 func (c *Client) Delete(ctx context.Context, owner crypto.Signer, project string) (Deleted, error) {
-	return order[Deleted](ctx, c, owner, wire.OrderMessage{Do: wire.OrderDelete, Project: project})
+	found, err := c.Copy(ctx, owner, project)
+	if errors.Is(err, ErrOutdated) { // later runtimes refuse this order
+		return order[Deleted](ctx, c, owner, wire.OrderMessage{Do: wire.OrderDelete, Project: project})
+	} else if err != nil {
+		return Deleted{}, wire.BeforeRequest(err)
+	}
+	return c.DeleteCopy(ctx, owner, project, found.Name)
 }
 
 // OwnerLog returns the entries of a project's log after a number, in order. The log has scheduled calls, and the calls of callers who

@@ -25,13 +25,15 @@ func fnMoveCommand(s *cli.Streams) *cobra.Command {
 	var back bool
 	cmd := &cobra.Command{
 		Use: "move", Short: "Move a project with its data to another function host, or to a runtime with other keys",
-		Long: `Moves what the project's functions have stored, their secrets, and the key that they encrypt with, to the runtime and host in ` + projectFile + `, and
-deploys the project there. ` + deploymentFile + ` says which runtime has it now, and --from at which host.
+		Long: `Moves a project with data: project to the runtime and host in ` + projectFile + `, and deploys it there. ` + deploymentFile + ` says which runtime
+has it now, and --from at which host. Entries, secrets and all versions of the project's key go along. Within one runtime, so do accepted
+calls, their results, the owner's log and the keys of getCodeKey.
 
-The project's owner does this: data goes through this machine, sealed on both ways. Meanwhile nobody can call the project. If the command
-ends early nothing is lost: give it again to go on, or with --back to leave the project where it was. A deployment at either host, or a
-rotation, ends the move. Entries that expire lose their date.
-The old host keeps a copy of the data. Remove it with 'claviger fn delete' before the project moves there again.`,
+The data goes through this machine, sealed on both ways. Meanwhile nobody can call the project. If the command ends early nothing is lost:
+give it again to go on, or with --back to let the old host serve again. The old host keeps a frozen copy, and the command prints how to remove it.
+
+If a host is of an earlier release, a script takes the place of the project's code. It moves only entries, secrets and the key of
+getProjectKey. Entries lose their dates, and a deployment or a rotation ends that move.`,
 		Example: `  claviger fn move --dir passwords --from http://old.example.org:7401
   claviger fn move --dir passwords --from http://old.example.org:7401 --back`,
 		Args: noArguments,
@@ -41,9 +43,15 @@ The old host keeps a copy of the data. Remove it with 'claviger fn delete' befor
 				return err
 			}
 			if back {
-				return m.back(cmd.Context(), s)
+				if err = m.thaw(cmd.Context(), s); errors.Is(err, errNeedsScript) {
+					err = m.back(cmd.Context(), s)
+				}
+				return err
 			}
-			if err = m.run(cmd.Context(), s); err == nil {
+			if err = m.byRuntime(cmd.Context(), s); errors.Is(err, errNeedsScript) {
+				err = m.run(cmd.Context(), s)
+			}
+			if err == nil {
 				err = m.in(cmd.Context(), func(ctx context.Context) error { return fnDeploy(ctx, s, &f, 0, false) })
 			}
 			_, refused := errors.AsType[moveRefusal](err)
@@ -108,6 +116,29 @@ func (m *move) in(ctx context.Context, step func(context.Context) error) error {
 	return step(ctx)
 }
 
+// connect returns a client of the project at one host.
+func (m *move) connect(ctx context.Context, host, runtime string) (c *functions.Client, err error) {
+	id, err := functions.ProjectIDOf(m.owner.Public().(ed25519.PublicKey), m.project.Project)
+	if err != nil {
+		return nil, err
+	}
+	err = m.in(ctx, func(ctx context.Context) (err error) {
+		if c, err = m.client(ctx, host, functions.Target{Runtime: runtime, Project: id}); err != nil {
+			err = fmt.Errorf("%s: %w", redact.URL(host), err)
+		}
+		return err
+	})
+	return c, err
+}
+
+// quietSource leaves the warnings to the deployment after the move.
+func (m *move) quietSource(s *cli.Streams) (*fnCode, functions.Settings, error) {
+	quiet := *s
+	quiet.Err = io.Discard
+	_, source, settings, err := m.source(&quiet)
+	return source, settings, err
+}
+
 // moved is one entry on its way: its key, its value in Base64 or the beginning of it, and the value's size.
 type moved struct {
 	key, value string
@@ -119,7 +150,7 @@ func (e *moved) UnmarshalJSON(raw []byte) error {
 	return json.Unmarshal(raw, &[]any{&e.key, &e.value, &e.size})
 }
 
-// run brings key, history, secrets and entries to the new host. A later run may repeat each step.
+// run brings key, history, secrets and entries to the new host, by the script. A later run may repeat each step.
 func (m *move) run(ctx context.Context, s *cli.Streams) error {
 	total := 0
 	err := m.beginOrResume(ctx, s)
@@ -246,16 +277,7 @@ func (m *move) back(ctx context.Context, s *cli.Streams) error {
 	if state.Part {
 		return errPart
 	}
-	result := struct {
-		Project string `json:"project"`
-		Runtime string `json:"runtime"`
-		Host    string `json:"host"`
-		Kept    string `json:"kept_prefix,omitempty"`
-	}{m.project.Project, m.before.Runtime, redact.URL(m.from), state.Kept}
-	return s.Print(result, func(w io.Writer) {
-		if state.Kept != "" {
-			fmt.Fprintf(w, "Some entries were written again after the move began. They keep their new values.\nThe earlier values are under keys that begin with %s\n", state.Kept)
-		}
-		fmt.Fprintf(w, "The data is where it was. Write that runtime and host into %s again, and deploy:\n  runtime: %q\n  host: %s\n", projectFile, m.before.Runtime, redact.URL(m.from))
-	})
+	result := m.wentBack()
+	result.Kept = state.Kept
+	return result.print(s)
 }

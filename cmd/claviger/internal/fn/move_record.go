@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -91,10 +90,18 @@ func (m *move) beginOrResume(ctx context.Context, s *cli.Streams) (err error) {
 
 // begin stops the project only after the new host has passed all checks.
 func (m *move) begin(ctx context.Context, s *cli.Streams) error {
-	quiet := *s
-	quiet.Err = io.Discard // the deployment prints the warnings
-	_, source, settings, err := m.source(&quiet)
+	source, settings, err := m.quietSource(s)
 	if err != nil {
+		return notBegun{err}
+	}
+	if namesKeyVersion.Match(source.code) {
+		return errKeyVersions
+	}
+	// A new store derives the key of a code from the newest version.
+	if namesCodeKey.Match(source.code) && (m.before.Runtime != m.project.Runtime || m.old.Target.KeyVersion > 1) {
+		return errCodeKey
+	}
+	if err := m.old.refuseOwnData(ctx); err != nil {
 		return notBegun{err}
 	}
 	keeper, err := m.mover(ctx, m.from, m.before.Runtime, roleKeeper)

@@ -21,6 +21,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/fnd"
 	"github.com/claviger/claviger/cmd/internal/story"
 	"github.com/claviger/claviger/internal/atlength"
+	"github.com/claviger/claviger/internal/revision"
 )
 
 // stock has three pages: two small entries, a value of two parts, and one more entry.
@@ -36,11 +37,12 @@ export async function all() {
 
 var wholeStock = "a=first b=first large=" + strings.Repeat("0", 10) + strings.Repeat("7", 20) + " z=first"
 
-// interrupted is a project whose hosts are reached through a network that can fail.
+// interrupted is a project whose hosts are reached through a network that can fail. The hosts pass for released ones, so the script moves it.
 type interrupted struct {
 	*moving
 	projects int
 	direct   [2]string // the hosts without that network
+	released atomic.Bool
 
 	mu     sync.Mutex
 	before func(r *http.Request) (deliver, answer bool)
@@ -51,6 +53,7 @@ func newInterrupted(t *testing.T) *interrupted {
 	t.Parallel()
 	m := &interrupted{moving: newMoving(t, "--python=false")}
 	m.direct = m.hosts
+	m.released.Store(true)
 	for i, host := range m.direct {
 		m.hosts[i] = m.through(host)
 	}
@@ -66,6 +69,12 @@ func (m *interrupted) through(host string) string {
 		m.t.Fatal(err)
 	}
 	proxy := httputil.NewSingleHostReverseProxy(to)
+	proxy.ModifyResponse = func(r *http.Response) error {
+		if m.released.Load() {
+			r.Header.Set(revision.Header, "10")
+		}
+		return nil
+	}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		// The server closes the original body when the answer begins. A proxy that still reads it would then cut the answer.
 		body, _ := io.ReadAll(r.Body) // the host would refuse a part
@@ -86,6 +95,13 @@ func (m *interrupted) through(host string) string {
 	}))
 	m.t.Cleanup(server.Close)
 	return server.URL
+}
+
+// byScript returns a URL at which a host passes for a released one.
+func byScript(f *functionHosts, host string) string {
+	m := &interrupted{moving: &moving{functionHosts: f}}
+	m.released.Store(true)
+	return m.through(host)
 }
 
 // next begins another project at the first host, and names the second host in project.yaml.

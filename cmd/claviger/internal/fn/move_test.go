@@ -28,14 +28,15 @@ func TestMovedDataIsTheOwners(t *testing.T) {
 	f := newFunctionHosts(t)
 	f.fresh = true // the cluster knows that a host has the project
 	from, to := f.start("one", "fn"), f.start("two", "new")
-	if code, _, errs := claviger(t, f.env, "fn", "init", filepath.Join(f.dir, "pw"), "--host", from.URL); code != 0 {
+	old := byScript(f, from.URL)
+	if code, _, errs := claviger(t, f.env, "fn", "init", filepath.Join(f.dir, "pw"), "--host", old); code != 0 {
 		t.Fatal(errs)
 	}
 	f.fn(0, "deploy")
 	f.fn(0, "call", "add", `"my long token"`, `"example.org"`, `"ada"`, `"hunter2"`)
 	_, errs := f.fn(1, "deploy", "--host", to.URL)
 	command := regexp.MustCompile(`(?m)^  claviger (fn move .*)$`).FindStringSubmatch(errs)
-	if command == nil || !strings.HasSuffix(command[1], " --from "+from.URL) || strings.Contains(errs, "rolled_back") {
+	if command == nil || !strings.HasSuffix(command[1], " --from "+old) || strings.Contains(errs, "rolled_back") {
 		t.Fatalf("the second host says %s", errs)
 	}
 	name := filepath.Join(f.dir, "pw", projectFile)
@@ -236,7 +237,7 @@ export async function only(key) {
 	defer m.stop(third)
 	m.fn(0, "deploy", "--host", third.URL, "--anew")
 	m.replace("host", "host: "+m.hosts[1])
-	if _, errs := m.fn(1, "move", "--from", third.URL); !strings.Contains(errs, "the project has data") {
+	if _, errs := m.fn(1, "move", "--from", third.URL); !strings.Contains(errs, "has a frozen copy") {
 		t.Errorf("a move with another key: %s", errs)
 	}
 }
@@ -293,6 +294,7 @@ func TestLongKeysMove(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
 	m := newMoving(t, "--python=false")
+	m.hosts[0] = byScript(m.functionHosts, m.hosts[0])
 	clitest.Write(t, m.file("index.js"), `const keys = ['a', 'k'.repeat(1005), 'k'.repeat(1006), 'k'.repeat(1024), 'z', 'é'.repeat(512), '\ufeff'.repeat(341)];
 export async function fill() { for (const [i, key] of keys.entries()) await kv.put(key, 'v' + i); }
 export async function all() { return (await Promise.all((await kv.list('')).map(async (key) => keys.indexOf(key) + await kv.get(key)))).join(); }`)

@@ -2,14 +2,15 @@ package fn
 
 import (
 	"context"
-	"crypto/ed25519"
 	"crypto/hkdf"
+	"crypto/rand"
 	"crypto/sha256"
 	_ "embed"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/functions/engine"
@@ -17,7 +18,7 @@ import (
 	"github.com/claviger/claviger/internal/redact"
 )
 
-// moverCode runs on both hosts in place of the project's code while its data is on the way, and stays at the old one. It hands out
+// moverCode is for hosts of releases that move no projects. It runs on both hosts in place of the project's code while its data is on the way, and stays at the old one. It hands out
 // everything, so it begins with a token that its functions ask for. The hosts see the hash of the code, and not the code.
 //
 //go:embed mover.js
@@ -41,18 +42,11 @@ type mover struct {
 
 // mover changes nothing at the host.
 func (m *move) mover(ctx context.Context, host, runtime, role string) (*mover, error) {
-	id, err := functions.ProjectIDOf(m.owner.Public().(ed25519.PublicKey), m.project.Project)
+	c, err := m.connect(ctx, host, runtime)
 	if err != nil {
 		return nil, err
 	}
-	v := &mover{move: m}
-	err = v.step(ctx, host, func(ctx context.Context) (err error) {
-		v.Client, err = m.client(ctx, host, functions.Target{Runtime: runtime, Project: id})
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
+	v, id := &mover{Client: c, move: m}, c.Target.Project
 	// A broken build must not learn the token of another runtime, or of the time after a rotation.
 	token, err := hkdf.Key(sha256.New, m.owner.Seed(), nil, string(framing.Fields("claviger/fn/mover/v1", id[:], v.Target.RuntimeKey, []byte(role))), 32)
 	v.token = hex.EncodeToString(token)
@@ -95,6 +89,32 @@ func (v *mover) try(ctx context.Context, code []byte, settings functions.Setting
 		return err
 	})
 	return sequence, err
+}
+
+// refuseOwnData asks the host whether the data belongs to the code in force alone. The mover would find none of it. A runtime checks a caller's
+// promise before it looks for the function, and the name here is none that code exports.
+func (v *mover) refuseOwnData(ctx context.Context) error {
+	probe := functions.Client{Endpoint: v.Endpoint, HTTP: v.HTTP, Target: v.Target, Once: true, AskKey: v.AskKey}
+	probe.Target.Promise = functions.DataCode
+	for {
+		err := v.step(ctx, v.Endpoint, func(ctx context.Context) error {
+			_, err := probe.Call(ctx, "claviger_"+rand.Text(), []byte("[]"))
+			return err
+		})
+		refused, ok := errors.AsType[*functions.CallError](err)
+		switch {
+		case errors.Is(err, functions.ErrOutdated): // it knows no promises
+			return nil
+		case !ok || !runsOtherCode(err):
+			return err
+		case refused.Code == functions.CodeHashMismatch && probe.Target.Code == v.Target.Code:
+			probe.Target.Code = refused.InForce
+		case refused.Code == functions.CodePromise && strings.HasSuffix(refused.Message, "data: "+functions.DataProject):
+			return nil
+		default:
+			return fmt.Errorf("the host of --from does not say that the project has data: project, and other data cannot move: %w", err)
+		}
+	}
 }
 
 // call calls the mover and reads its result.

@@ -14,7 +14,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/typed"
 	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/internal/bundle"
 	"github.com/claviger/claviger/internal/redact"
 )
@@ -33,6 +35,13 @@ func ownerCommand(s *cli.Streams, cmd *cobra.Command, run func(context.Context, 
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
 		if o.project, err = o.fnFlags.project(); err != nil {
 			return err
+		}
+		if runtime, _ := cmd.Flags().GetString(runtimeFlag); runtime != "" {
+			c, err := typed.ParseConstraint("--"+runtimeFlag, runtime)
+			if err != nil {
+				return err
+			}
+			o.project.Runtime = c.String()
 		}
 		if o.key, err = ReadOwner(s, cli.Below(o.dir, o.project.Owner)); err != nil {
 			return err
@@ -99,28 +108,32 @@ func fnListCommand(s *cli.Streams) *cobra.Command {
 }
 
 func fnDeleteCommand(s *cli.Streams) *cobra.Command {
-	return ownerCommand(s, &cobra.Command{
+	var name string
+	cmd := ownerCommand(s, &cobra.Command{
 		Use: "delete PROJECT", Short: "Delete a project with all its data",
 		Long: `Deletes one of the owner's projects on the function host, by its name, with everything that its functions have stored. There is no
-way back. The files here stay.`,
+way back. The files here stay. After 'claviger fn move', give the command that it has printed: --copy spares every other copy, wherever the
+host's address leads.`,
 		Example: "  claviger fn delete passwords --dir passwords --sim tour/world.json",
 		Args:    cobra.ExactArgs(1),
 	}, func(ctx context.Context, o *owned, args []string) error {
-		var d functions.Deleted
+		var d client.Deleted
 		err := o.within(ctx, func(ctx context.Context) (err error) {
-			d, err = o.client.Delete(ctx, o.key, args[0])
+			d, err = o.delete(ctx, args[0], name)
 			return err
 		})
 		if errors.Is(err, functions.ErrProjectNotFound) {
 			err = fmt.Errorf("%w\n'claviger fn list%s' shows the projects there", err, o.again())
 		}
-		if err != nil {
+		if _, unsent := errors.AsType[outcomeError](err); unsent {
+			return err
+		} else if err != nil {
 			return withOutcome(err, err)
 		}
 		out := struct {
 			Project string            `json:"project"`
 			Outcome functions.Outcome `json:"outcome"`
-			functions.Deleted
+			client.Deleted
 		}{args[0], functions.OutcomeHappened, d}
 		return s.Print(out, func(w io.Writer) {
 			fmt.Fprintf(w, "deleted %s\n", cli.Plain(args[0]))
@@ -129,6 +142,31 @@ way back. The files here stay.`,
 			}
 		})
 	})
+	cmd.Flags().StringVar(&name, "copy", "", "delete only the copy of this `name`, which 'claviger fn move' prints")
+	cmd.Flags().String(runtimeFlag, "", "`constraint` of the host's runtime; default that of "+projectFile)
+	return cmd
+}
+
+const runtimeFlag = "runtime"
+
+// delete ends the copy of a name, or else the one that the host shows. The address of an old host may lead to the new one. So a moved copy that
+// serves needs its name, unless the host is that of project.yaml.
+func (o *owned) delete(ctx context.Context, project, name string) (client.Deleted, error) {
+	c := ownerClient(o.client)
+	if name == "" && o.project.Host != o.project.written {
+		found, err := c.Copy(ctx, o.key, project)
+		if found.Role == client.RoleArrived || found.Role == client.RoleThawed {
+			err = fmt.Errorf("--host leads to a copy that serves since a move, with sequence %d. It is not the copy that a move has left behind. %s\n"+
+				"Check where that address leads. If you do mean this copy, add --copy %s", found.Sequence, unchanged, shellWord(found.Name))
+		}
+		if name = found.Name; err != nil && !errors.Is(err, functions.ErrOutdated) {
+			return client.Deleted{}, outcomeError{err, functions.OutcomeNotHappened}
+		}
+	}
+	if name == "" {
+		return c.Delete(ctx, o.key, project)
+	}
+	return c.DeleteCopy(ctx, o.key, project, name)
 }
 
 func fnLogsCommand(s *cli.Streams) *cobra.Command {

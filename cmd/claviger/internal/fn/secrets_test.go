@@ -59,7 +59,7 @@ export async function both() { equal(env.A, 'hunter2'); equal(await call('all'),
 	const all = `^"A:string:7 ODD:string:10 RAW:object:65536"\n`
 	expect(0, all, "call", "all")
 	file(projectFile, strings.Replace(clitest.Read(t, filepath.Join(f.dir, "pw", projectFile)), from.URL, to.URL, 1))
-	f.fn(0, "move", "--from", from.URL)
+	f.fn(0, "move", "--from", byScript(f, from.URL))
 	expect(0, all, "call", "all")
 
 	// The first host still has the secret that the owner deletes now.
@@ -67,7 +67,7 @@ export async function both() { equal(env.A, 'hunter2'); equal(await call('all'),
 	file(projectFile, strings.Replace(clitest.Read(t, filepath.Join(f.dir, "pw", projectFile)), to.URL, from.URL, 1))
 	expect(1, `has the secrets ODD, which`, "move", "--from", to.URL)
 	f.fn(0, "secret", "delete", "ODD")
-	f.fn(0, "move", "--from", to.URL)
+	f.fn(0, "move", "--from", byScript(f, to.URL))
 	f.stop(to)
 	expect(0, `^"A:string:7 RAW:object:65536"\n`, "call", "all")
 

@@ -38,6 +38,9 @@ func newState(life, term randomID, version uint64) State {
 	return State(binary.BigEndian.AppendUint64(append(life[:], term[:]...), version))
 }
 
+// Life returns the random bytes that all states of one life have.
+func (s State) Life() []byte { return s[:wire.IDSize] }
+
 func (s State) life() randomID        { return randomID(s[:]) }
 func (s State) term() randomID        { return randomID(s[wire.IDSize:]) }
 func (s State) version() uint64       { return binary.BigEndian.Uint64(s[2*wire.IDSize:]) }

@@ -53,8 +53,8 @@ func (m Marks) openAny(tx *persist.Tx, id wire.ProjectID, mark []byte) (s State,
 	if s, ok = m.Open(id, mark); ok {
 		return s, true, nil
 	}
-	old, _, err := tx.Get([]byte(keyOldMarkKeys))
-	for key := range slices.Chunk(keyring.Merge(old, m.Old()), keyring.KeySize) {
+	old, err := MarkKeys(tx, m.Old())
+	for key := range slices.Chunk(old, keyring.KeySize) {
 		aead, err := chacha20poly1305.NewX(key)
 		if err != nil {
 			return s, false, err
@@ -119,6 +119,12 @@ func (r *record) refusal(seen State) *wire.CallError {
 		return wire.Refuse(wire.CodeOlderState, "the caller has seen newer data of this project: the host has put back an older copy")
 	}
 	return wire.Refuse(wire.CodeOlderState, "the caller has seen other data of this project: the host has put back an older copy, which has changed since")
+}
+
+// MarkKeys returns the old mark keys in a project's store, together with more.
+func MarkKeys(tx *persist.Tx, more []byte) ([]byte, error) {
+	old, _, err := tx.Get([]byte(keyOldMarkKeys))
+	return keyring.Merge(old, more), err
 }
 
 // KeepMarkKeys adds old mark keys to those in a project's store.

@@ -31,6 +31,7 @@ type Key struct {
 	Peers     cipher.AEAD // seals messages between hosts
 	Entries   cipher.AEAD // seals the catalog's files
 	Marks     cipher.AEAD
+	Moves     cipher.AEAD // seals the pages of a project that moves to another host
 }
 
 // Ring has all live versions.
@@ -62,7 +63,7 @@ func Open(ctx context.Context, source keylife.Source) (_ *Ring, err error) {
 
 func (r *Ring) derive(version uint64, key secret.Key) (*Key, error) {
 	k, old := &Key{Version: version}, Old{}
-	var errs [7]error
+	var errs [8]error
 	keep := func(raw []byte) ([]byte, error) { return slices.Clone(raw), nil }
 	k.Identity, errs[0] = mail.NewIdentity(key)
 	old.Entries, errs[1] = Derive(key, "claviger/functions/card/v1", keep)
@@ -71,6 +72,7 @@ func (r *Ring) derive(version uint64, key secret.Key) (*Key, error) {
 	k.Marks, errs[4] = chacha20poly1305.NewX(old.Marks)
 	k.Sessions, errs[5] = Derive(key, "claviger/functions/session/v1", aes.NewCipher)
 	k.Peers, errs[6] = Derive(key, "claviger/functions/peers/v1", chacha20poly1305.NewX)
+	k.Moves, errs[7] = Derive(key, "claviger/functions/move/v1", chacha20poly1305.NewX)
 	if err := errors.Join(errs[:]...); err != nil {
 		return nil, err
 	}

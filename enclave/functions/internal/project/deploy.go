@@ -33,19 +33,22 @@ type deployment struct {
 	*wire.DeployMessage
 	project  *Project
 	settings wire.Settings
-	anew     bool // the owner has ordered to begin the project here, although another site has it
+	anew     bool            // the owner has ordered to begin the project here, although another site has it
+	arrives  *wire.MoveOrder // set if the project then waits for the data of that site
 
-	stored  []byte // the deployment, encoded
-	last    uint64 // the sequence number that it has to exceed
-	adopted bool
-	secrets records.Secrets
+	stored []byte            // the deployment, encoded
+	last   uint64            // the sequence number that it has to exceed
+	found  records.Installed // what the code gets from the store: keys and secrets
 
 	interpreter []byte // the archive, for code in Python
 }
 
-// Deploy puts a verified deployment into force. The first one makes the project's store.
-func (p *Project) Deploy(ctx context.Context, m *wire.DeployMessage, anew bool) *wire.ReplyMessage {
-	d := &deployment{DeployMessage: m, project: p, anew: anew}
+// Deploy puts a verified deployment into force. The first one makes the project's store. Anew is the verified order that has come with it, or nil.
+func (p *Project) Deploy(ctx context.Context, m *wire.DeployMessage, anew *wire.OrderMessage) *wire.ReplyMessage {
+	d := &deployment{DeployMessage: m, project: p, anew: anew != nil}
+	if d.anew {
+		d.arrives = anew.Move
+	}
 	d.settings, _ = wire.ParseSettings(m.Deployment.Settings) // verified
 
 	// 1. Code that does not load changes nothing.
@@ -72,14 +75,18 @@ func (p *Project) Deploy(ctx context.Context, m *wire.DeployMessage, anew bool) 
 		if errors.Is(err, newest.ErrBehind) {
 			err = wire.Refuse(wire.CodeStaleSequence, "another function host has the deployment with sequence %d; sign this one with a higher one", d.last)
 		}
-		reply := wire.ReplyOf(p.refusal(err))
+		reply := wire.ReplyOf(p.ownerRefusal(err))
 		if _, decided := err.(*wire.CallError); decided {
 			reply.Sequence = d.last
 		}
 		return reply
 	}
-	p.setCurrent(newDeployed(p.store, m.Deployment, d.stored, d.adopted, d.secrets, program, free))
+	d.found.Deployment = d.stored
+	p.setCurrent(newDeployed(p.store, m.Deployment, &d.found, program, free))
 	p.store.images.keep(program, bundle, took)
+	if p.store.moving = d.arrives != nil; p.store.moving {
+		p.setCurrent(nil)
+	}
 
 	// 3. Other sites learn of it, if the project has ever been without data.
 	if err := d.announce(ctx); err != nil {
@@ -89,6 +96,9 @@ func (p *Project) Deploy(ctx context.Context, m *wire.DeployMessage, anew bool) 
 
 	// 4. The first call would do the rest, if it fails here.
 	p.describe(ctx, p.pool.clock())
+	if p.store.moving {
+		return &wire.ReplyMessage{Sequence: m.Deployment.Sequence}
+	}
 	p.warn("taking over a project's data", p.current.takeOverData(ctx))
 	p.pool.log.Info("deployed", "project", p.id.String(), "code_hash", m.Deployment.CodeHash.String(), "sequence", m.Deployment.Sequence)
 	return &wire.ReplyMessage{Sequence: m.Deployment.Sequence, Origins: p.current.origins}
@@ -131,6 +141,9 @@ func (d *deployment) install(ctx context.Context) (err error) {
 		if err == nil {
 			beside, err = d.write(tx, store.named != p.id)
 		}
+		if err == nil && d.arrives != nil {
+			err = d.awaitPages(tx)
+		}
 		return err
 	})
 	if err == nil {
@@ -155,16 +168,16 @@ func (d *deployment) write(tx *persist.Tx, inBranch bool) (beside bool, err erro
 			return false, refused
 		}
 	}
-	if d.secrets, err = records.ReadSecrets(tx); err != nil {
+	if d.found.Secrets, err = records.ReadSecrets(tx); err != nil {
 		return false, err
 	}
-	if d.settings.Data == wire.DataNone && len(d.secrets.List) > 0 {
+	if d.settings.Data == wire.DataNone && len(d.found.Secrets.List) > 0 {
 		return false, refuseSecretsWithoutData()
 	}
-	if len(before.Owner) > 0 && before.CodeHash != d.Deployment.CodeHash {
-		err = records.NoteCode(tx, before.CodeHash)
+	if d.found.KeyShift, err = records.KeyShift(tx); err == nil && len(before.Owner) > 0 {
+		err = d.noteReplaced(tx, &before)
 	}
-	d.adopted, _ = tx.Has([]byte(records.KeyAdopted)) // an error ends the transaction
+	d.found.Adopted, _ = tx.Has([]byte(records.KeyAdopted)) // an error ends the transaction
 	beside, _ = tx.Has([]byte(records.KeyBeside))
 	switch noData := d.settings.Data == wire.DataNone; {
 	case beside && !noData && !d.anew:
@@ -184,6 +197,17 @@ func (d *deployment) write(tx *persist.Tx, inBranch bool) (beside bool, err erro
 		err = errors.Join(err, tx.Put([]byte(records.KeyEnv), records.SequenceMark(&d.Deployment)))
 	}
 	return beside, errors.Join(err, tx.Put([]byte(records.KeyDeployment), d.stored), records.PutCode(tx, d.Code), records.PutInterpreter(tx, d.interpreter))
+}
+
+// noteReplaced lets the next rotation copy the keys that the deployment before may have used.
+func (d *deployment) noteReplaced(tx *persist.Tx, before *wire.Deployment) (err error) {
+	if before.CodeHash != d.Deployment.CodeHash {
+		err = records.NoteCode(tx, before.CodeHash)
+	}
+	if settings, _ := wire.ParseSettings(before.Settings); settings.Data != wire.DataNone && d.settings.Data == wire.DataNone {
+		err = errors.Join(err, tx.Put([]byte(records.KeyHadData), nil))
+	}
+	return err
 }
 
 func (d *deployment) announce(ctx context.Context) error {

@@ -49,21 +49,19 @@ type deployed struct {
 }
 
 // newDeployed needs Project.mu.
-func newDeployed(store *storage, d wire.Deployment, stored []byte, adopted bool, secrets records.Secrets, program Program, free func()) *deployed {
+func newDeployed(store *storage, d wire.Deployment, is *records.Installed, program Program, free func()) *deployed {
 	s, _ := wire.ParseSettings(d.Settings) // verified
 	in := &deployed{
-		Deployment: d, store: store, stored: stored, settings: s, place: records.Place(&s, d.CodeHash), program: program, free: free,
-		callers: callers.New(s.Callers), secrets: secrets, looked: time.Now(),
-		keys: userKeys{mu: newLock(), store: store, named: store.named, code: d.CodeHash, pinned: s.Data == wire.DataNone},
+		Deployment: d, store: store, stored: is.Deployment, settings: s, place: records.Place(&s, d.CodeHash), program: program, free: free,
+		callers: callers.New(s.Callers), secrets: is.Secrets, looked: time.Now(),
+		keys: newUserKeys(store),
 	}
-	if store.beside {
-		in.keys.named = store.project.id
-	}
+	in.keys.code, in.keys.shift, in.keys.pinned = d.CodeHash, is.KeyShift, s.Data == wire.DataNone
 	if out := store.project.pool.Egress; out != nil {
 		list, _ := egress.ParseList(s.Fetch)
 		in.way = out.Project(list)
 	}
-	in.adopted.Store(adopted)
+	in.adopted.Store(is.Adopted)
 	in.users.Store(1)
 	return in
 }

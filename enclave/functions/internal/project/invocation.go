@@ -90,7 +90,7 @@ func (i *invocation) ProjectKey(ctx context.Context) ([]byte, error) {
 }
 
 // NewestKeyVersion implements engine.KeyVersions.
-func (i *invocation) NewestKeyVersion() uint64 { return i.project.pool.Local.Keys.Live().Newest }
+func (i *invocation) NewestKeyVersion() uint64 { return i.current.keys.newestVersion() }
 
 // ProjectKeyAt implements engine.KeyVersions.
 func (i *invocation) ProjectKeyAt(ctx context.Context, version uint64) ([]byte, error) {

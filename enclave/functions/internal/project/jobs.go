@@ -117,7 +117,7 @@ func work(ctx context.Context, p *Project) (due time.Time) {
 	r.store = r.current.store
 	r.store.flushLog(ctx)
 	p.warn("forgetting what has expired", r.store.sweep(ctx, r.clock()))
-	if due, err = r.runNext(ctx); errors.Is(err, errTaken) {
+	if due, err = r.runNext(ctx); errors.Is(err, errTaken) || errors.Is(err, errMoving) {
 		return r.clock()
 	} else if err != nil {
 		p.warn("a project's schedules and accepted calls", err)

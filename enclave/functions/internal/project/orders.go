@@ -2,19 +2,19 @@ package project
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/internal/history"
 	"github.com/claviger/claviger/enclave/functions/internal/records"
+	"github.com/claviger/claviger/enclave/functions/internal/transfer"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
 // ProjectKeySize is the size of the key that a project's functions share, in bytes.
-const ProjectKeySize = 32
+const ProjectKeySize = records.KeySize
 
 // order is an order of the project's owner. Its methods need Project.mu and an open store.
 type order struct {
@@ -29,6 +29,9 @@ func (p *Project) Obey(ctx context.Context, m *wire.OrderMessage) (result any, r
 		wire.OrderDelete: order.delete, wire.OrderAdopt: order.adopt, wire.OrderHistory: order.history, wire.OrderInherit: order.inherit, wire.OrderLogs: order.logs,
 		wire.OrderSecrets: order.listSecrets, wire.OrderPutSecrets: order.putSecrets, wire.OrderDeleteSecrets: order.deleteSecrets,
 	}[m.Do]
+	if step := copyOrders[m.Do]; step != nil && m.Move != nil {
+		do = func(o order, ctx context.Context) (any, error) { return step(copyOrder{o}, ctx) }
+	}
 	if do == nil {
 		return nil, wire.Refuse(wire.CodeBadOrder, "this runtime does not know the order %.40q", m.Do)
 	}
@@ -38,7 +41,7 @@ func (p *Project) Obey(ctx context.Context, m *wire.OrderMessage) (result any, r
 		return err
 	})
 	if err != nil {
-		return nil, p.refusal(err)
+		return nil, p.ownerRefusal(err)
 	}
 	return result, nil
 }
@@ -70,7 +73,7 @@ func (o order) adopt(ctx context.Context) (any, error) {
 		if err != nil || bytes.Equal(have, o.Key) {
 			return err
 		}
-		if len(have) > 0 || records.Any(tx, records.PrefixUser) || records.Any(tx, records.PrefixCode) {
+		if len(have) > 0 || records.HasEntries(tx) {
 			return wire.Refuse(wire.CodeBadOrder, "functions: the project has data, and with it a key of its own")
 		}
 		return tx.Put([]byte(records.KeyAdopted), o.Key)
@@ -90,7 +93,7 @@ func (o order) delete(ctx context.Context) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	d, err := records.Deployment(tx)
+	d, err := o.deploymentToDelete(tx)
 	tx.Rollback()
 	settings, _ := wire.ParseSettings(d.Settings)
 	if err == nil && settings.Data == wire.DataNone {
@@ -101,6 +104,7 @@ func (o order) delete(ctx context.Context) (any, error) {
 	}
 	p.setCurrent(nil)
 	p.log.take()
+	o.store.moving = false
 	var deleted wire.Deleted
 	if p.pool.Local.Registers != nil || p.site.Shared() || settings.Data == wire.DataSealed {
 		deleted.Kept, err = o.emptyStore(ctx)
@@ -113,14 +117,31 @@ func (o order) delete(ctx context.Context) (any, error) {
 	return deleted, err
 }
 
+// deploymentToDelete refuses a deletion that is for another copy. Earlier clients name none. A later client names none only if a host has told it
+// that the runtime is older, and that host may have passed the order on.
+func (o order) deploymentToDelete(tx *persist.Tx) (d wire.Deployment, err error) {
+	if o.Move != nil {
+		_, err = transfer.ReadNamed(tx, o.store.named, o.Move)
+	} else if o.Revision() >= wire.SinceMoves {
+		err = wire.Refuse(wire.CodeBadOrder, "the deletion was made for a host of an earlier release, and has reached a later one; check the address, and give it again")
+	}
+	if err != nil {
+		return d, err
+	}
+	return records.Deployment(tx)
+}
+
 // emptyStore leaves the deployment of a sealed project, and of any other only the sequence number.
 func (o order) emptyStore(ctx context.Context) (sealed bool, err error) {
 	p, withdrawn := o.project, false
 	err = o.store.Update(ctx, func(tx *persist.Tx) error {
-		d, err := records.Deployment(tx) // another host may have just deployed
-		receipt, rerr := records.Receipt(tx)
+		d, err := o.deploymentToDelete(tx) // another host may have just deployed
+		if err != nil {
+			return err
+		}
+		receipt, err := records.Receipt(tx)
 		settings, _ := wire.ParseSettings(d.Settings)
-		if err = cmp.Or(err, rerr); err == nil && settings.Data == wire.DataNone {
+		if err == nil && settings.Data == wire.DataNone {
 			withdrawn, err = true, p.newest().Withdraw(ctx, d.Sequence, receipt)
 		}
 		if sealed = settings.Data == wire.DataSealed; err == nil && !sealed {

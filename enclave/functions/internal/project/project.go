@@ -85,21 +85,23 @@ func (p *Project) openStore(ctx context.Context, mode catalog.Mode) (installed r
 	return installed, err
 }
 
-// withStore calls use while the store is open and p.mu is held. A store without loaded code is closed afterwards.
-func (p *Project) withStore(ctx context.Context, use func() error) error {
+// withStore calls use while the store is open and p.mu is held. A store without loaded code is closed afterwards, unless the next page of a move needs it.
+func (p *Project) withStore(ctx context.Context, use func() error) (err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if _, err := p.openStore(ctx, catalog.Existing); err != nil {
 		return err
 	}
-	defer p.closeUnloaded()
-	return use()
+	if err = use(); err != nil || p.store != nil && !p.store.moving {
+		p.closeUnloaded()
+	}
+	return err
 }
 
 // load verifies the stored deployment and loads its code. After an error nothing is loaded. The caller holds p.mu.
 func (p *Project) load(ctx context.Context, is records.Installed) error {
 	p.setCurrent(nil)
-	if p.store.beside = is.Beside; is.Deployment == nil || is.Code == nil {
+	if p.store.beside, p.store.moving = is.Beside, is.Moving; is.Deployment == nil || is.Code == nil {
 		return nil
 	}
 	d, err := wire.Decode[wire.Deployment](is.Deployment)
@@ -128,7 +130,7 @@ func (p *Project) load(ctx context.Context, is records.Installed) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", errLoad, err)
 	}
-	p.setCurrent(newDeployed(p.store, d, is.Deployment, is.Adopted, is.Secrets, program, free))
+	p.setCurrent(newDeployed(p.store, d, &is, program, free))
 	return nil
 }
 
@@ -194,6 +196,8 @@ func (p *Project) inForce(ctx context.Context) (*deployed, error) {
 	switch {
 	case err != nil:
 		return nil, err
+	case p.store.moving:
+		return nil, errMoving
 	case p.current == nil:
 		return nil, wire.Refuse(wire.CodeProjectNotFound, "deploy the project first")
 	}

@@ -78,7 +78,7 @@ func testProject(t *testing.T) *Project {
 func deploy(t *testing.T, p *Project, code string, sequence uint64, s wire.Settings) *deployed {
 	t.Helper()
 	d := must(client.SignDeploymentWith(testOwner, "p", "test", []byte(code), sequence, s))
-	if reply := p.Deploy(t.Context(), &wire.DeployMessage{Deployment: d, Code: []byte(code)}, false); reply.Code != "" {
+	if reply := p.Deploy(t.Context(), &wire.DeployMessage{Deployment: d, Code: []byte(code)}, nil); reply.Code != "" {
 		t.Fatalf("%+v", reply)
 	}
 	return p.current
@@ -107,7 +107,7 @@ func TestLateWorkLeavesNothing(t *testing.T) {
 	t.Parallel()
 	p := testProject(t)
 	current := deploy(t, p, "v1", 1, wire.Settings{Data: wire.DataSealed, Schedules: []wire.Schedule{{Every: time.Hour, Function: "f"}}})
-	if _, err := (order{project: p, store: p.store}).delete(t.Context()); err != nil {
+	if _, err := (order{OrderMessage: &wire.OrderMessage{}, project: p, store: p.store}).delete(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	late := &records.Job{Function: "f", Code: current.CodeHash, ID: wire.NewInvocation(), TellOwner: true}

@@ -11,6 +11,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/history"
 	"github.com/claviger/claviger/enclave/functions/internal/newest"
 	"github.com/claviger/claviger/enclave/functions/internal/records"
+	"github.com/claviger/claviger/enclave/functions/internal/transfer"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
@@ -51,6 +52,10 @@ func (p *Project) refusal(err error) *wire.CallError {
 		return NotFound(p.id)
 	case is(catalog.ErrElsewhere):
 		return wire.Refuse(wire.CodeElsewhere, "another function host has the project, or this one has lost its files")
+	case is(errMoving):
+		return wire.Refuse(wire.CodeElsewhere, "%v", errMoving)
+	case is(transfer.ErrSeal):
+		return wire.Refuse(wire.CodeBadOrder, "%v", transfer.ErrSeal)
 	case is(newest.ErrBehind):
 		return wire.Refuse(wire.CodeElsewhere, "%v; its owner deploys it here, too", newest.ErrBehind)
 	case is(errCutOff):
@@ -96,6 +101,14 @@ func (p *Project) refusal(err error) *wire.CallError {
 		return wire.Refuse(wire.CodeBusy, "%v", wire.ErrUnreached)
 	}
 	return wire.Refuse(wire.CodeStorage, "%v", err)
+}
+
+// ownerRefusal is refusal for a deployment or an order.
+func (p *Project) ownerRefusal(err error) *wire.CallError {
+	if errors.Is(err, errMoving) {
+		return wire.Refuse(wire.CodeBadOrder, "%v; end that move with 'claviger fn move', give it up with --back, or remove this copy with 'claviger fn delete'", errMoving)
+	}
+	return p.refusal(err)
 }
 
 // engineLimitCodes are the limits that a script can run into. A limit counts more than the exception that it became.

@@ -56,6 +56,7 @@ type rotation struct {
 	cluster keylife.Source
 	live    keylife.Span
 	pins    map[string]uint64 // names of keys → the pinned version
+	unused  map[string]bool   // names of keys that no function has had at any host
 	fetched map[keyAt][]byte  // nil for a key that a transaction has lacked
 }
 
@@ -93,10 +94,12 @@ func (r *rotation) copyUserKeys(ctx context.Context) error {
 // readPins finds the pinned versions of the keys that have no copy yet. Only a project without data has pins. Its functions get the pinned
 // version, which can differ from that of this host's store.
 //
-// A key that the code in force names gets its pin here at the latest. Otherwise a new site would pin another version than the copy has.
+// A key without a pin gets no copy, because a new site would pin another version than the copy has. Release 0.7.0 gives keys without a pin, so a key
+// that the code in force names gets its pin here. A project that has had data may have used any key without a pin, and keeps all.
 func (r *rotation) readPins(ctx context.Context) error {
 	id := r.store.project.id
 	var from uint64
+	var hadData bool
 	inUse := map[string]bool{} // names of keys → the code in force names the key
 	err := r.store.View(ctx, func(tx *persist.Tx) (err error) {
 		if from, err = records.DerivedVersion(tx); err != nil || from >= r.live.Newest {
@@ -106,6 +109,7 @@ func (r *rotation) readPins(ctx context.Context) error {
 		if settings, _ := wire.ParseSettings(d.Settings); err != nil || settings.Data != wire.DataNone {
 			return err
 		}
+		hadData = records.Any(tx, records.KeyHadData) || records.HasEntries(tx)
 		text, terr := records.Code(tx)
 		named, nerr := records.ProjectKeyID(tx, id, r.store.named)
 		codes, err := records.Codes(tx)
@@ -122,7 +126,7 @@ func (r *rotation) readPins(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.pins = map[string]uint64{}
+	r.pins, r.unused = map[string]uint64{}, map[string]bool{}
 	for name, used := range inUse {
 		if used && from >= r.live.Oldest {
 			r.pins[name], err = r.cluster.Pin(ctx, name, from)
@@ -132,6 +136,7 @@ func (r *rotation) readPins(ctx context.Context) error {
 		if err != nil && !errors.Is(err, keylife.ErrNoHolds) {
 			return fmt.Errorf("functions: asking for the version of a key: %w", err)
 		}
+		r.unused[name] = err == nil && r.pins[name] == 0 && !used && !hadData
 	}
 	return nil
 }
@@ -146,7 +151,9 @@ func (r *rotation) writeCopies(tx *persist.Tx) error {
 	for _, named := range []wire.ProjectID{r.store.named, shared} {
 		name := records.ProjectKeyName(named)
 		for version := cmp.Or(r.pins[name], from); version < r.live.Newest; version++ {
-			wanted[string(records.ProjectKeyCopy(named, version))] = keyAt{name, version}
+			if place := string(records.ProjectKeyCopy(named, version)); !records.Any(tx, place) { // a move may have brought it
+				wanted[place] = keyAt{name, version}
+			}
 		}
 	}
 	codes, err := records.Codes(tx)
@@ -156,10 +163,12 @@ func (r *rotation) writeCopies(tx *persist.Tx) error {
 			wanted[string(records.CodeKeyCopy(code))] = keyAt{name, cmp.Or(r.pins[name], from)}
 		}
 	}
+	tx.Exceed(records.Reserve)
 	for place, at := range wanted {
 		switch key := r.fetched[at]; {
+		case r.unused[at.name]:
 		case at.version < r.live.Oldest:
-			err = errors.Join(err, tx.Put([]byte(place), retiredKey))
+			err = errors.Join(err, tx.Put([]byte(place), records.RetiredKey))
 		case key == nil:
 			r.fetched[at], err = nil, errors.Join(err, errMoreKeys)
 		default:

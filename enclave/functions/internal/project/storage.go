@@ -37,6 +37,7 @@ type storage struct {
 	project *Project
 	named   wire.ProjectID  // names the keys and the register; see catalog.Catalog.Locate
 	beside  bool            // see records.KeyBeside; guarded by Project.mu
+	moving  bool            // see records.Moving; guarded by Project.mu
 	opened  persist.Instant // before the first transaction
 	images  *imageCache
 	grant   catalog.Grant
@@ -123,7 +124,7 @@ func (s *storage) prepare(ctx context.Context) (is records.Installed, err error)
 	}
 	stats, serr := s.Stats()
 	if err = cmp.Or(err, serr); err == nil {
-		s.beside = is.Beside
+		s.beside, s.moving = is.Beside, is.Moving
 		pl.Opened(catalog.StoreName(s.project.id), min(stores.Needs(&stats), derived))
 	}
 	return is, err
@@ -184,8 +185,18 @@ func (s *storage) seal(ctx context.Context, tx *persist.Tx) (history.State, erro
 	return p.pool.terms.Advance(ctx, p.id, tx)
 }
 
-// update commits changes that callers may see, and returns the new state.
-func (s *storage) update(ctx context.Context, change func(*persist.Tx) error) (next history.State, err error) {
+// update commits changes that callers may see, and returns the new state. It refuses a copy that moves.
+func (s *storage) update(ctx context.Context, change func(*persist.Tx) error) (history.State, error) {
+	return s.commit(ctx, func(tx *persist.Tx) error {
+		if moving, err := records.Moving(tx); err != nil || moving {
+			return cmp.Or(err, errMoving)
+		}
+		return change(tx)
+	})
+}
+
+// commit is update for any copy.
+func (s *storage) commit(ctx context.Context, change func(*persist.Tx) error) (next history.State, err error) {
 	err = s.UpdateGrouped(ctx, func(tx *persist.Tx) (err error) {
 		if err = change(tx); err == nil {
 			next, err = s.seal(ctx, tx)
@@ -260,9 +271,10 @@ func (s *storage) beginHistory(ctx context.Context) history.State {
 
 // entry describes the store for the catalog. It takes over what the store does not know from the entry before, and a plan from mine.
 func (s *storage) entry(ctx context.Context, before, mine *catalog.Entry, deployed time.Time) (e catalog.Entry, err error) {
-	var hasCode, hasJobs bool
+	var hasCode, hasJobs, moving bool
 	d, err := records.Read(ctx, s.Map, func(tx *persist.Tx) (wire.Deployment, error) {
 		hasCode, _ = records.HasCode(tx) // an error ends the transaction
+		moving, _ = records.Moving(tx)
 		hasJobs = records.Any(tx, records.PrefixJob)
 		return records.Deployment(tx)
 	})
@@ -272,7 +284,7 @@ func (s *storage) entry(ctx context.Context, before, mine *catalog.Entry, deploy
 	settings, _ := wire.ParseSettings(d.Settings)
 	e = catalog.Entry{
 		Owner: d.Owner, Project: d.Project, Code: d.CodeHash, Sequence: d.Sequence,
-		Works: hasJobs || hasCode && len(settings.Schedules) > 0, Deleted: !hasCode,
+		Works: !moving && (hasJobs || hasCode && len(settings.Schedules) > 0), Deleted: !hasCode,
 	}
 	if s.Shared() {
 		e.Bytes = wire.RoundUp(s.Bytes())

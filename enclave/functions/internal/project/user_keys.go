@@ -13,21 +13,41 @@ import (
 	"github.com/claviger/claviger/internal/keylife"
 )
 
-// retiredKey stands in the store for a key whose version was retired before a rotation could copy it.
-var retiredKey = []byte{0}
-
-var errKeyRetired = errors.New("functions: the version of this key is retired")
+var errKeyRetired = errors.New("functions: the version of this key is retired, or from before the project")
 
 // userKeys are the keys that the functions of one deployment get. Each comes from its copy in the store, or else from the cluster.
 type userKeys struct {
 	store  *storage
 	named  wire.ProjectID // names the project's key
 	code   wire.CodeHash
-	pinned bool // the project has no data; see pin
+	shift  uint64 // see records.KeyShift
+	pinned bool   // the project has no data; see pin
 
 	mu              lock // guards the rest. A key is zero until a function asks for it
 	project, ofCode secret.Key
 	versions        map[uint64]secret.Key // of the project's key
+}
+
+// newUserKeys needs Project.mu.
+func newUserKeys(store *storage) userKeys {
+	if store.beside {
+		return userKeys{mu: newLock(), store: store, named: store.project.id}
+	}
+	return userKeys{mu: newLock(), store: store, named: store.named}
+}
+
+func (k *userKeys) newestVersion() uint64 {
+	return k.store.project.pool.Local.Keys.Live().Newest + k.shift
+}
+
+// revealOrRetired returns a key as a store keeps it.
+func revealOrRetired(key secret.Key, err error) ([]byte, error) {
+	if errors.Is(err, errKeyRetired) {
+		return records.RetiredKey, nil
+	} else if err != nil {
+		return nil, err
+	}
+	return key.Reveal(), nil
 }
 
 // keySource says where a key comes from.
@@ -53,7 +73,7 @@ func (k *userKeys) find(ctx context.Context, pin bool, locate func(*persist.Tx, 
 	switch {
 	case err != nil:
 		return secret.Key{}, err
-	case len(from.copy) == len(retiredKey):
+	case records.IsRetired(from.copy):
 		return secret.Key{}, errKeyRetired
 	case len(from.copy) > 0:
 		return secret.New(from.copy)
@@ -147,16 +167,14 @@ func (k *userKeys) projectKeyAt(ctx context.Context, version uint64) (secret.Key
 		return key, nil
 	}
 	key, err := k.find(ctx, false, func(tx *persist.Tx, from *keySource) (err error) {
-		if version == 1 {
-			from.copy, _, err = tx.Get([]byte(records.KeyInherited))
+		ofRuntime := version - min(version, k.shift)
+		if from.copy, _, err = tx.Get(records.InheritedKey(version)); err == nil && len(from.copy) == 0 {
+			from.copy, _, err = tx.Get(records.ProjectKeyCopy(k.named, ofRuntime))
 		}
-		if err == nil && len(from.copy) == 0 {
-			from.copy, _, err = tx.Get(records.ProjectKeyCopy(k.named, version))
+		if err == nil && len(from.copy) == 0 && ofRuntime < from.version && !k.pinned { // no rotation would keep it
+			err = errKeyRetired
 		}
-		if err == nil && len(from.copy) == 0 && version < from.version && !k.pinned { // no rotation would keep it
-			err = fmt.Errorf("functions: the project began with version %d of its key", from.version)
-		}
-		from.name, from.version = records.ProjectKeyName(k.named), version
+		from.name, from.version = records.ProjectKeyName(k.named), ofRuntime
 		return err
 	})
 	if err != nil {
@@ -174,12 +192,16 @@ func (k *userKeys) codeKey(ctx context.Context) (_ secret.Key, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.ofCode.IsZero() {
-		k.ofCode, err = k.find(ctx, k.pinned, func(tx *persist.Tx, from *keySource) (err error) {
-			if from.copy, _, err = tx.Get(records.CodeKeyCopy(k.code)); len(from.copy) == 0 {
-				from.name = records.CodeKeyName(k.store.project.id, k.code)
-			}
-			return err
-		})
+		k.ofCode, err = k.keyOfCode(ctx, k.code)
 	}
 	return k.ofCode, err
+}
+
+func (k *userKeys) keyOfCode(ctx context.Context, code wire.CodeHash) (secret.Key, error) {
+	return k.find(ctx, k.pinned, func(tx *persist.Tx, from *keySource) (err error) {
+		if from.copy, _, err = tx.Get(records.CodeKeyCopy(code)); len(from.copy) == 0 {
+			from.name = records.CodeKeyName(k.store.project.id, code)
+		}
+		return err
+	})
 }

@@ -53,6 +53,16 @@ func Unset(tx *persist.Tx, key []byte) error {
 	return errors.Join(clearExpiry(tx, key), tx.Delete(key))
 }
 
+// GetWithExpiry returns a value, and when it expires. That is the zero time if the value stays.
+func GetWithExpiry(tx *persist.Tx, key []byte) (value []byte, expires time.Time, err error) {
+	value, _, err = tx.Get(key)
+	record, _, rerr := tx.Get(expiresKey(key))
+	if len(record) > instantSize && bytes.Equal(record[instantSize:], valueHash(value)) {
+		expires = time.UnixMilli(int64(binary.BigEndian.Uint64(record)))
+	}
+	return value, expires, errors.Join(err, rerr)
+}
+
 // expiryOf returns when an entry expires, or the zero time.
 func expiryOf(tx *persist.Tx, key []byte) (time.Time, error) {
 	record, ok, err := tx.Get(expiresKey(key))

@@ -17,9 +17,9 @@ import (
 // its changes, so both happen together and once.
 const (
 	PrefixJob    = "j/" // then when it is due, and the invocation
-	prefixArgs   = "a/" // then the invocation: the arguments, in pieces
-	prefixResult = "d/" // then the invocation: the reply, in pieces that expire
-	prefixRan    = "t/" // then the hash of a schedule → when it last ran, in Unix milliseconds
+	PrefixArgs   = "a/" // then the invocation: the arguments, in pieces
+	PrefixResult = "d/" // then the invocation: the reply, in pieces that expire
+	PrefixRan    = "t/" // then the hash of a schedule → when it last ran, in Unix milliseconds
 
 	// ResultsKept is how long a result can be asked for.
 	ResultsKept = 24 * time.Hour
@@ -55,8 +55,8 @@ func (j *Job) Key() []byte {
 	return append(binary.BigEndian.AppendUint64([]byte(PrefixJob), uint64(max(0, j.Accepted, j.Due))), j.ID[:]...)
 }
 
-func (j *Job) argsPrefix() string            { return prefixArgs + string(j.ID[:]) }
-func resultPrefix(id wire.Invocation) string { return prefixResult + string(id[:]) }
+func (j *Job) argsPrefix() string            { return PrefixArgs + string(j.ID[:]) }
+func resultPrefix(id wire.Invocation) string { return PrefixResult + string(id[:]) }
 
 // Put adds the job behind those that wait.
 func (j *Job) Put(tx *persist.Tx) error {
@@ -139,7 +139,7 @@ func Enqueue(tx *persist.Tx, s *wire.Schedule, code wire.CodeHash, now time.Time
 	}
 	// A schedule that has changed is a new one.
 	hash := sha256.Sum256(framing.Fields("claviger/functions/schedule/v1", []byte(s.String()), []byte(s.Function), wire.ScheduleArgs(s)))
-	key := append([]byte(prefixRan), hash[:16]...)
+	key := append([]byte(PrefixRan), hash[:16]...)
 	last, _, err := tx.Get(key)
 	if err != nil {
 		return next, err

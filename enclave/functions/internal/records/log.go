@@ -10,7 +10,7 @@ import (
 
 // The owner's log has an entry for each scheduled call, and for each call whose caller agrees. The oldest entries make room for new ones.
 const (
-	prefixLog     = "l/" // then the entry's number
+	PrefixLog     = "l/" // then the entry's number
 	MaxLogEntries = 1000
 	MaxLogBytes   = 1 << 20
 )
@@ -20,9 +20,9 @@ func AppendLog(tx *persist.Tx, entries ...wire.LogEntry) error {
 	var sizes []int
 	var keys [][]byte
 	total, last := 0, uint64(0)
-	for key, entry := range tx.Prefix([]byte(prefixLog)) {
+	for key, entry := range tx.Prefix([]byte(PrefixLog)) {
 		keys, sizes, total = append(keys, key), append(sizes, len(entry)), total+len(entry)
-		last = binary.BigEndian.Uint64(key[len(prefixLog):])
+		last = binary.BigEndian.Uint64(key[len(PrefixLog):])
 	}
 	for _, e := range entries {
 		last++
@@ -31,7 +31,7 @@ func AppendLog(tx *persist.Tx, entries ...wire.LogEntry) error {
 		if err != nil {
 			return err
 		}
-		key := binary.BigEndian.AppendUint64([]byte(prefixLog), last)
+		key := binary.BigEndian.AppendUint64([]byte(PrefixLog), last)
 		if err := tx.Put(key, raw); err != nil {
 			return err
 		}
@@ -48,8 +48,8 @@ func AppendLog(tx *persist.Tx, entries ...wire.LogEntry) error {
 
 // ReadLog returns the entries behind a number.
 func ReadLog(tx *persist.Tx, after uint64) (entries []wire.LogEntry, err error) {
-	for key, raw := range tx.Prefix([]byte(prefixLog)) {
-		if binary.BigEndian.Uint64(key[len(prefixLog):]) <= after {
+	for key, raw := range tx.Prefix([]byte(PrefixLog)) {
+		if binary.BigEndian.Uint64(key[len(PrefixLog):]) <= after {
 			continue
 		}
 		var e wire.LogEntry

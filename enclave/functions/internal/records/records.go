@@ -28,8 +28,38 @@ const (
 	KeyHalf       = "s/half"    // a handover has not copied everything
 	KeyFormer     = "s/runtime" // the runtime before a handover, for which the deployment was signed
 
+	KeyHadData = "s/had-data" // the project has had a deployment with data before one without
+
 	PrefixUser = "u/" // data that all code of the project shares
 )
+
+// Reserve is how many bytes a store may have beyond its limit, so that a full project can move, and can follow a rotation.
+const Reserve = 256 << 10
+
+// markMoving stands before the deployment of a copy that is frozen, or that waits for pages. A host of an earlier release cannot parse that. So it
+// neither serves nor replaces the copy, and calls that it has begun find other code in force.
+const markMoving = "moving:"
+
+// Moving reports whether the copy is frozen, or waits for pages.
+func Moving(tx *persist.Tx) (bool, error) {
+	raw, _, err := tx.Get([]byte(KeyDeployment))
+	return bytes.HasPrefix(raw, []byte(markMoving)), err
+}
+
+// SetMoving stops a deployed copy, or lets it serve.
+func SetMoving(tx *persist.Tx, moving bool) error {
+	raw, _, err := tx.Get([]byte(KeyDeployment))
+	if err != nil {
+		return err
+	}
+	if raw = bytes.TrimPrefix(raw, []byte(markMoving)); moving {
+		raw = append([]byte(markMoving), raw...)
+	}
+	return tx.Put([]byte(KeyDeployment), raw)
+}
+
+// HasEntries reports whether functions have stored anything.
+func HasEntries(tx *persist.Tx) bool { return Any(tx, PrefixUser) || Any(tx, PrefixCode) }
 
 // ErrHalf refuses an unfinished copy, which the machine's host could put in the store's place.
 var ErrHalf = fmt.Errorf("%w: it is a copy that was never finished", persist.ErrCorrupt)
@@ -75,7 +105,7 @@ func Deployment(tx *persist.Tx) (d wire.Deployment, err error) {
 	if err != nil || !ok {
 		return d, err
 	}
-	return wire.Decode[wire.Deployment](raw)
+	return wire.Decode[wire.Deployment](bytes.TrimPrefix(raw, []byte(markMoving)))
 }
 
 // SequenceMark is the value of KeyStrict, KeyOrder and KeyEnv.
@@ -86,7 +116,9 @@ type Installed struct {
 	Deployment, Code                    []byte
 	Strict, Order, Env, Former, Receipt []byte
 	Secrets                             Secrets
+	KeyShift                            uint64
 	Adopted, Beside, Deleting           bool
+	Moving                              bool // the rest is not read then
 }
 
 // ReadInstalled reads it in one transaction, because each one asks the cluster if hosts share a database.
@@ -99,6 +131,12 @@ func ReadInstalled(tx *persist.Tx) (is Installed, err error) {
 	}
 	if half {
 		return is, ErrHalf
+	}
+	if is.Moving, err = Moving(tx); err != nil || is.Moving {
+		return is, err
+	}
+	if is.KeyShift, err = KeyShift(tx); err != nil {
+		return is, err
 	}
 	for key, value := range map[string]*[]byte{KeyDeployment: &is.Deployment, KeyStrict: &is.Strict, KeyOrder: &is.Order, KeyEnv: &is.Env, KeyFormer: &is.Former, KeyReceipt: &is.Receipt} {
 		if *value, _, err = tx.Get([]byte(key)); err != nil {

@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// prefixSecret is followed by a name. It is outside of prefixSystem, so hosts that know no secrets also delete them with the project.
-	prefixSecret = "secret/"
+	// PrefixSecret is followed by a name. It is outside of prefixSystem, so hosts that know no secrets also delete them with the project.
+	PrefixSecret = "secret/"
 	// keySecretChanges counts the changes of secrets, and outlasts a deletion.
 	keySecretChanges = "s/secrets"
 )
@@ -49,12 +49,12 @@ func SecretChanges(tx *persist.Tx) (uint64, error) {
 
 // ReadSecrets reads all secrets.
 func ReadSecrets(tx *persist.Tx) (s Secrets, err error) {
-	for key, raw := range tx.Prefix([]byte(prefixSecret)) {
+	for key, raw := range tx.Prefix([]byte(PrefixSecret)) {
 		stored, err := wire.DecodeOpen[storedSecret](raw)
 		if err != nil {
 			return Secrets{}, err
 		}
-		name := string(key[len(prefixSecret):])
+		name := string(key[len(PrefixSecret):])
 		s.List = append(s.List, wire.Secret{Name: name, Value: stored.Value})
 		s.Info = append(s.Info, wire.SecretInfo{Name: name, Bytes: len(stored.Value), Changed: time.Unix(stored.Changed, 0).UTC()})
 	}
@@ -64,7 +64,7 @@ func ReadSecrets(tx *persist.Tx) (s Secrets, err error) {
 
 // PutSecret sets a secret.
 func PutSecret(tx *persist.Tx, s wire.Secret, now time.Time) error {
-	if err := Put(tx, []byte(prefixSecret+s.Name), storedSecret{s.Value, now.Unix()}); err != nil {
+	if err := Put(tx, []byte(PrefixSecret+s.Name), storedSecret{s.Value, now.Unix()}); err != nil {
 		return err
 	}
 	return countSecretChange(tx)
@@ -72,7 +72,7 @@ func PutSecret(tx *persist.Tx, s wire.Secret, now time.Time) error {
 
 // DeleteSecret deletes a secret.
 func DeleteSecret(tx *persist.Tx, name string) error {
-	if err := tx.Delete([]byte(prefixSecret + name)); err != nil {
+	if err := tx.Delete([]byte(PrefixSecret + name)); err != nil {
 		return err
 	}
 	return countSecretChange(tx)

@@ -53,7 +53,7 @@ type DeployMessage struct {
 	Deployment Deployment `cbor:"1,keyasint"`
 	Code       []byte     `cbor:"2,keyasint"`
 	Reader     uint64     `cbor:"3,keyasint,omitempty" since:"2,hint"`
-	// Anew is an orderMessage: the project may begin here without data, although another host has it.
+	// Anew is an orderMessage: the project may begin here without data, although another host has it. With OrderReceive it waits for that data.
 	Anew []byte `cbor:"4,keyasint,omitempty" since:"7"`
 }
 

@@ -40,6 +40,7 @@ type OrderMessage struct {
 	Key        []byte            `cbor:"9,keyasint,omitempty" since:"5"`
 	Past       []byte            `cbor:"10,keyasint,omitempty" since:"6"`
 	Secrets    []Secret          `cbor:"11,keyasint,omitempty" since:"10"`
+	Move       *MoveOrder        `cbor:"12,keyasint,omitempty" since:"11"`
 }
 
 func (m OrderMessage) Revision() uint64 { return max(1, m.Reader) }
@@ -56,6 +57,10 @@ func (m *OrderMessage) Signed(runtime string) []byte {
 	}
 	for _, s := range m.Secrets {
 		fields = append(fields, []byte(s.Name), s.Value)
+	}
+	if o := m.Move; o != nil {
+		return framing.Fields("claviger/functions/order/v2", append(fields,
+			[]byte(o.Copy), []byte(o.ID), []byte(o.Runtime), []byte(o.Host), binary.BigEndian.AppendUint64(nil, uint64(o.Bytes)), o.Cursor, o.Page)...)
 	}
 	return framing.Fields("claviger/functions/order/v1", fields...)
 }
@@ -105,7 +110,8 @@ func SignOrder(owner crypto.Signer, runtime string, session Session, m OrderMess
 	return m, nil
 }
 
-// Needs returns the revision from which on runtimes know the order.
+// Needs returns the revision from which on runtimes know the order. An order with a MoveOrder goes to earlier hosts too, because they
+// may relay it to a later one.
 func (m *OrderMessage) Needs() uint64 {
 	switch m.Do {
 	case OrderAdopt:
@@ -137,5 +143,5 @@ type LogEntry struct {
 
 // ReadOnly reports whether the order changes nothing, so that a client may give it twice.
 func (m *OrderMessage) ReadOnly() bool {
-	return m.Do == OrderList || m.Do == OrderLogs || m.Do == OrderHistory || m.Do == OrderSecrets
+	return m.Do == OrderList || m.Do == OrderLogs || m.Do == OrderHistory || m.Do == OrderSecrets || m.Do == OrderCopy || m.Do == OrderExport
 }

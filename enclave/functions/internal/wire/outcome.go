@@ -125,6 +125,21 @@ type unsentError struct{ error }
 
 func (e unsentError) Unwrap() error { return e.error }
 
+// BeforeRequest marks the error of a question that has kept a request from being sent. The question's own outcome does not count.
+func BeforeRequest(err error) error {
+	if open, ok := err.(unknownError); ok {
+		err = open.error
+	}
+	return NotSent(questionError{err})
+}
+
+type questionError struct{ error }
+
+func (e questionError) Is(target error) bool {
+	return target != ErrUnknown && errors.Is(e.error, target)
+}
+func (e questionError) As(target any) bool { return errors.As(e.error, target) }
+
 // MayHaveRun marks an error that came after a request was sent, and that proves nothing about the request.
 func MayHaveRun(err error) error {
 	if _, marked := errors.AsType[unknownError](err); marked {

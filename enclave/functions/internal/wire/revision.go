@@ -21,7 +21,8 @@ import (
 //	8  code that finds texts in the order of a locale
 //	9  refusals say whether the call has used fetch
 //	10 secrets of projects, and the global env
-const Speaks = 10
+//	11 moves by the runtime, and deletions that name their copy
+const Speaks = 11
 
 // Request is a sealed message that says which revision its sender reads.
 type Request interface{ Revision() uint64 }

@@ -1,0 +1,233 @@
+package fn
+
+import (
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/cmd/internal/fnd"
+	"github.com/claviger/claviger/cmd/internal/story"
+	"github.com/claviger/claviger/internal/atlength"
+)
+
+func TestDeletingTheOldCopySparesTheMovedProject(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	m := newMoving(t, "--python=false")
+	var behind atomic.Pointer[url.URL] // what the old address leads to
+	leadTo := func(host string) {
+		to, err := url.Parse(host)
+		if err != nil {
+			t.Fatal(err)
+		}
+		behind.Store(to)
+	}
+	leadTo(m.hosts[0])
+	old := httptest.NewServer(http.Handler(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(behind.Load()) }}))
+	defer old.Close()
+	m.hosts[0] = old.URL
+	m.replace("host", "host: "+old.URL)
+	clitest.Write(t, m.file("index.js"), "export const visit = (name) => kv.increment(name);")
+	m.fn(0, "deploy")
+	m.visit()
+	m.move()
+	m.visit() // only the new host has this
+
+	leadTo(m.hosts[0])
+	_, out, errs := claviger(t, m.env, "fn", "delete", "pw", "--dir", m.file(""), "--host", old.URL)
+	if code, got, why := claviger(t, m.env, "fn", "call", "--dir", m.file(""), "visit", "ada"); code != 0 || strings.TrimSpace(got) != "3" {
+		t.Errorf("the command for the old host says %q, and the new host now answers: %s%s", out+errs, got, why)
+	}
+}
+
+// afterMove returns what a function answers at the host that should have the project after a move.
+func afterMove(m *moving, function string) (answer, said string) {
+	m.replace("host", "host: "+m.hosts[1])
+	code, _, said := claviger(m.t, m.env, "fn", "move", "--dir", m.file(""), "--from", m.hosts[0], "--timeout", "5m")
+	serving := m.hosts[0]
+	if code == 0 {
+		serving = m.hosts[1]
+	}
+	_, out, errs := claviger(m.t, m.env, "fn", "call", "--dir", m.file(""), "--host", serving, function)
+	return strings.TrimSpace(out + errs), fmt.Sprint("status ", code, ", ", regexp.MustCompile(`moved \d+ entries`).FindString(said))
+}
+
+func TestMoveAsksTheHostWhoseDataItIs(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	m := newMoving(t, "--python=false")
+	clitest.Write(t, m.file("index.js"), "export const count = () => kv.increment('n');")
+	m.fn(0, "deploy")
+	before := clitest.Read(t, m.file(deploymentFile))
+	m.replace("data", "data: code")
+	m.fn(0, "deploy")
+	m.fn(0, "call", "count")
+	clitest.Write(t, m.file(deploymentFile), before) // that deployment came from another checkout, such as CI's
+	if got, said := afterMove(m, "count"); got != "2" {
+		t.Errorf("the move says %q, and the counter then answers %s", said, got)
+	}
+}
+
+func TestMoveKeepsVersionsOfTheProjectKey(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	m := newMoving(t, "--python=false")
+	clitest.Write(t, m.file("index.js"), `const key = (version) => crypto.subtle.importKey('raw', crypto.getProjectKeyAt(version, 'raw'), 'AES-GCM', false, ['encrypt', 'decrypt']);
+const how = {name: 'AES-GCM', iv: new Uint8Array(12)};
+export async function store() { await kv.put('v', new Uint8Array(await crypto.subtle.encrypt(how, await key(1), Uint8Array.of(7)))); }
+export async function read() { return new Uint8Array(await crypto.subtle.decrypt(how, await key(1), await kv.get('v', 'bytes')))[0]; }`)
+	m.fn(0, "deploy")
+	m.fn(0, "call", "store")
+	if out, _ := m.fn(0, "call", "read"); strings.TrimSpace(out) != "7" {
+		t.Fatal(out)
+	}
+	if got, said := afterMove(m, "read"); got != "7" {
+		t.Errorf("the move says %q, and the data then reads: %s", said, got)
+	}
+}
+
+func TestNearlyFullProjectMoves(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	m := &moving{functionHosts: newFunctionHosts(t)}
+	for i, name := range []string{"small", "large"} {
+		host, err := story.StartFunctionHost(t.Context(), m.cluster, name, filepath.Join(m.dir, name), "", slog.New(slog.DiscardHandler),
+			func(p *fnd.Params) { p.NoFreshnessUnsafe, p.Limits.ProjectMiB = false, 1+63*i })
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { m.stop(host) })
+		m.hosts[i] = host.URL
+	}
+	if code, _, errs := claviger(t, m.env, "fn", "init", m.file(""), "--host", m.hosts[0]); code != 0 {
+		t.Fatal(errs)
+	}
+	// The project has 90 % of its 1 MiB.
+	clitest.Write(t, m.file("index.js"), `export async function fill() {
+	for (let i = 0; i < 6; i++) await kv.put('picture/' + i, new Uint8Array(157_000).fill(1));
+}
+export const last = async () => (await kv.get('picture/5', 'bytes'))[0];`)
+	m.fn(0, "deploy")
+	m.fn(0, "call", "fill")
+	m.replace("host", "host: "+m.hosts[1])
+	var code int
+	var errs string
+	for range 3 {
+		if code, _, errs = claviger(t, m.env, "fn", "move", "--dir", m.file(""), "--from", m.hosts[0], "--timeout", "5m"); code == 0 {
+			break
+		}
+	}
+	serving := m.hosts[0]
+	if code == 0 {
+		serving = m.hosts[1]
+	}
+	if _, out, _ := claviger(t, m.env, "fn", "call", "--dir", m.file(""), "--host", serving, "last"); strings.TrimSpace(out) != "1" {
+		t.Errorf("after three tries no host serves the project; the command says: %s", errs)
+	}
+}
+
+// printedCommand returns the arguments of the command that a message advises.
+func printedCommand(t *testing.T, message string) []string {
+	t.Helper()
+	found := regexp.MustCompile(`(?m)^  claviger (fn delete .*)$`).FindStringSubmatch(message)
+	if found == nil {
+		t.Fatalf("no command in: %s", message)
+	}
+	return strings.Fields(found[1])
+}
+
+func TestPrintedDeletionsEndOneCopy(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	m := newMoving(t, "--python=false")
+	clitest.Write(t, m.file("index.js"), "export const visit = (name) => kv.increment(name);")
+	m.fn(0, "deploy")
+	m.visit()
+	home, away := m.hosts[0], m.hosts[1]
+	m.replace("host", "host: "+away)
+	_, said := m.fn(0, "move", "--from", home)
+	ofFrozen := printedCommand(t, said)
+	if code, _, errs := claviger(t, m.env, append(ofFrozen, "--host", away)...); code != 1 || !strings.Contains(errs, "has another one") {
+		t.Errorf("the old copy's deletion at the new host: %s", errs)
+	}
+	if _, errs := m.fn(1, "deploy", "--host", home); !strings.Contains(errs, "--back") {
+		t.Errorf("a deployment at the frozen host: %s", errs)
+	}
+
+	_, said = m.fn(0, "move", "--from", home, "--back")
+	if !strings.Contains(said, "may have newer data") {
+		t.Errorf("--back after the end of a move: %s", said)
+	}
+	if code, _, _ := claviger(t, m.env, ofFrozen...); code != 1 {
+		t.Error("the frozen copy's deletion has ended the thawed one")
+	}
+	if code, _, errs := claviger(t, m.env, printedCommand(t, said)...); code != 0 {
+		t.Error(errs)
+	}
+	m.visit()
+	m.fn(1, "call", "--host", away, "visit", "ada")
+}
+
+// The command goes on, or goes back, after each request whose answer is lost.
+func TestRuntimeMoveIsCutAtEachRequest(t *testing.T) {
+	m := newInterrupted(t)
+	m.released.Store(false)
+	for n := 1; m.cut(n); n++ {
+		m.fn(0, "move", "--from", m.hosts[0])
+		m.has(wholeStock)
+		m.next()
+		m.cut(n)
+		m.back(m.hosts[0])
+		m.has(wholeStock)
+		m.next()
+	}
+	m.has(wholeStock)
+}
+
+func TestFrozenProjectGoesOnlyToItsHost(t *testing.T) {
+	m := newInterrupted(t)
+	m.released.Store(false)
+	third := m.start("three", "three")
+	defer m.stop(third)
+	m.halfway()
+	m.refuses("The move went to "+m.hosts[1], "--host", third.URL)
+	m.refuses("only a part", "--from", m.hosts[1], "--host", third.URL)
+	m.refuses("only a part", "--from", m.hosts[1], "--back")
+	m.fn(0, "move", "--from", m.hosts[0])
+	m.has(wholeStock)
+	m.refuses("this is the only whole copy", "--from", m.hosts[1], "--host", m.hosts[0])
+}
+
+// The hosts are updated while the script has hidden entries. The runtime would take those for the project's.
+func TestScriptEndsItsMoveAfterAnUpdate(t *testing.T) {
+	m := newInterrupted(t)
+	m.halfway()
+	m.released.Store(false)
+	m.fn(0, "move", "--from", m.hosts[0])
+	m.has(wholeStock)
+}
+
+func TestScriptRefusesWhatItCannotMove(t *testing.T) {
+	m := newInterrupted(t)
+	clitest.Write(t, m.file("index.js"), stock+"\nexport const key = () => crypto.getProjectKeyAt(1, 'raw');")
+	m.refuses("Update both function hosts")
+
+	clitest.Write(t, m.file("index.js"), stock)
+	before := clitest.Read(t, m.file(deploymentFile))
+	m.replace("data", "data: code")
+	m.fn(0, "deploy", "--host", m.hosts[0])
+	m.fn(0, "call", "--host", m.hosts[0], "fill")
+	clitest.Write(t, m.file(deploymentFile), before)
+	m.refuses("does not say that the project has data: project")
+	m.replace("host", "host: "+m.hosts[0])
+	m.has(wholeStock)
+}

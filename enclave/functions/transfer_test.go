@@ -1,0 +1,595 @@
+package functions
+
+import (
+	"bytes"
+	"crypto/ed25519"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/enclave/functions/internal/catalog"
+	"github.com/claviger/claviger/enclave/functions/internal/records"
+	"github.com/claviger/claviger/enclave/functions/internal/transfer"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
+	"github.com/claviger/claviger/enclave/mail"
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/atlength"
+	"github.com/claviger/claviger/internal/backup"
+	"github.com/claviger/claviger/internal/keylife/keylifetest"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// twoSites has the project "p" at the old site.
+type twoSites struct {
+	t        *testing.T
+	old, new *rotating
+	// network carries the owner's orders and deployments, if it is set.
+	network func(to http.RoundTripper, r *http.Request) (*http.Response, error)
+}
+
+// withSecondSite adds a site of the same kind. With another runtime, it has a policy and registers of its own.
+func withSecondSite(t *testing.T, old *rotating, runtime string) *twoSites {
+	s := &twoSites{t: t, old: old, new: &rotating{policy: old.policy}}
+	if runtime != testRuntime {
+		s.new.policy = keylifetest.NewPolicy(runtime)
+	}
+	s.new.testSite = newSite(t, 1, func(c *Config) {
+		if c.Keys, c.Runtime, c.ProjectBytes = s.new.policy.Keys(), runtime, old.cfg.ProjectBytes; old.cfg.Table == nil {
+			c.Table, c.Address = nil, ""
+		}
+		if runtime == testRuntime {
+			c.Registers = func(id ProjectID) persist.Register {
+				if wire.ProjectID(id) == catalog.HostsID { // a runtime has one database, so the test gives each site its register
+					id[0]++
+				}
+				return old.cfg.Registers(id)
+			}
+		}
+	})
+	s.new.owner, s.new.target.Runtime = old.owner, runtime
+	synctest.Wait()
+	old.deploy("p", "v1", 1)
+	return s
+}
+
+func betweenSites(t *testing.T, test func(*testing.T, *twoSites)) {
+	inFilesAndTable(t, func(t *testing.T, r *rotating) { test(t, withSecondSite(t, r, testRuntime)) })
+}
+
+// inspect returns a move whose requests go to the hosts of a site in turn.
+func (s *twoSites) inspect() (*client.Move, error) {
+	at := func(r *rotating) *client.Client {
+		c := r.client("p", "v1").twin()
+		c.HTTP = &http.Client{Transport: tripper(func(req *http.Request) (*http.Response, error) {
+			if s.network == nil || req.Method == http.MethodGet {
+				return r.RoundTrip(req)
+			}
+			return s.network(r, req)
+		})}
+		return c
+	}
+	m := &client.Move{From: at(s.old), To: at(s.new), Owner: s.old.owner, Project: "p"}
+	return m, m.Inspect(s.t.Context())
+}
+
+func (s *twoSites) begin() (*client.Move, error) {
+	m, err := s.inspect()
+	if err == nil && m.Old.Role != client.RoleFrozen {
+		err = m.Begin(s.t.Context(), []byte("v1"), client.Settings{})
+	}
+	return m, err
+}
+
+func (s *twoSites) move() error {
+	m, err := s.begin()
+	if err != nil {
+		return err
+	}
+	return m.Finish(s.t.Context())
+}
+
+func (s *twoSites) must(err error) {
+	s.t.Helper()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// cutAfter lets n requests pass. The next one fails, with or without its delivery.
+func (s *twoSites) cutAfter(n int, deliver bool) {
+	s.network = func(to http.RoundTripper, r *http.Request) (*http.Response, error) {
+		if n--; n >= 0 {
+			return to.RoundTrip(r)
+		}
+		if n == -1 && deliver {
+			_, _ = to.RoundTrip(r)
+		}
+		return nil, errNoAnswer
+	}
+}
+
+// halfway leaves the first of three pages at the new site.
+func (s *twoSites) halfway() {
+	s.t.Helper()
+	m := must(s.begin())
+	s.cutAfter(2, false)
+	if m.Finish(s.t.Context()) == nil {
+		s.t.Fatal("the move has ended")
+	}
+	s.network = nil
+	if m, err := s.inspect(); err != nil || !m.Joined() || m.New.Entries != 2 {
+		s.t.Fatalf("half a move: %+v, %v", m.New, err)
+	}
+}
+
+// fill stores three pages, and returns all that functions can tell of the project.
+func (s *twoSites) fill() string {
+	c := s.old.client("p", "v1")
+	s.old.setSecret("hunter2")
+	call(s.t, c, "put", "a", "small")
+	for _, key := range []string{"b", "c", "d"} {
+		call(s.t, c, "put", key, strings.Repeat(key, 600_000))
+	}
+	return s.contents(s.old)
+}
+
+func (s *twoSites) contents(r *rotating) (all string) {
+	s.t.Helper()
+	c := r.client("p", "v1")
+	for _, key := range []string{"a", "b", "c", "d"} {
+		all += HashCode([]byte(call(s.t, c, "get", key))).String()[:8]
+	}
+	return all + call(s.t, c, "secret", "KEY") + call(s.t, c, "key") + call(s.t, c, "keyAt", "1") + call(s.t, c, "codeKey")
+}
+
+func (s *twoSites) has(r *rotating, want string) {
+	s.t.Helper()
+	if got := s.contents(r); got != want {
+		s.t.Fatalf("the project has %s, and had %s", got, want)
+	}
+}
+
+func (s *twoSites) rotateAndRetire() {
+	s.t.Helper()
+	s.old.policy.Rotate()
+	s.old.settle()
+	s.must(s.old.policy.Retire())
+	s.old.boot()
+	s.new.boot()
+}
+
+func TestMoveBringsAllOfAProject(t *testing.T) {
+	atlength.Only(t)
+	betweenSites(t, func(t *testing.T, s *twoSites) {
+		s.old.deploy("p", "earlier", 2)
+		earlierKey := call(t, s.old.client("p", "earlier"), "codeKey")
+		s.old.deploy("p", "v1", 3)
+		want, early := s.fill(), s.old.client("p", "v1")
+		call(t, early, "get", "a") // its mark is under a version that gets retired
+		s.rotateAndRetire()
+		if s.old.cfg.Table != nil {
+			s.old.join()
+			s.new.join()
+		}
+		c := s.old.client("p", "v1")
+		second := call(t, c, "keyAt", "2")
+		call(t, c, "lend", "lent", "v", "1h")
+		ended := must(c.Start(t.Context(), "echo", args("result")))
+		synctest.Wait()
+		running := must(c.Start(t.Context(), "addSlowly", args("once")))
+		s.old.entered()
+		time.Sleep(time.Second)
+
+		s.must(s.move())
+		s.old.resume()
+		s.new.entered()
+		s.new.resume()
+		synctest.Wait()
+		for i := range s.old.hosts {
+			refused(t, s.old.at(i, "p", "v1"), CodeElsewhere, "echo")
+		}
+		c = s.new.client("p", "v1")
+		early.HTTP, early.Target = c.HTTP, c.Target
+		call(t, early, "get", "a")
+		if res, err := c.Result(t.Context(), ended); err != nil || string(res.Value) != `["result"]` {
+			t.Errorf("the result: %s, %v", res.Value, err)
+		}
+		if _, err := c.Result(t.Context(), running); err != nil || call(t, c, "get", "once") != `"s"` || call(t, c, "get", "lent") != `"v"` {
+			t.Errorf("the accepted call, or the entry with a date: %v", err)
+		}
+		time.Sleep(time.Hour)
+		s.rotateAndRetire()
+		s.has(s.new, want)
+		if c = s.new.client("p", "v1"); call(t, c, "keyAt", "2") != second || call(t, c, "get", "lent") != "null" {
+			t.Error("version 2 has changed, or an entry has lost its date")
+		}
+		if call(t, s.new.deploys("p", "earlier", Settings{}), "codeKey") != earlierKey {
+			t.Error("earlier code has another key")
+		}
+	})
+}
+
+func TestMoveIsCutAtEachRequest(t *testing.T) {
+	atlength.Only(t)
+	for _, how := range []struct{ table, deliver, back bool }{{false, true, false}, {true, true, true}, {true, false, false}, {false, false, true}} {
+		t.Run(fmt.Sprint(how), func(t *testing.T) {
+			t.Parallel()
+			for n, cut := 0, true; cut; n++ {
+				synctest.Test(t, func(t *testing.T) {
+					s := withSecondSite(t, newRotating(t, how.table), testRuntime)
+					want := s.fill()
+					s.cutAfter(n, how.deliver)
+					cut, s.network = s.move() != nil, nil
+					m, err := s.inspect()
+					s.must(err)
+					if _, err := s.new.client("p", "v1").Call(t.Context(), "echo", args()); err == nil && m.Old.Role != client.RoleFrozen {
+						t.Fatalf("after request %d both sites serve", n)
+					} else if err == nil {
+						s.has(s.new, want)
+					}
+					if how.back {
+						s.must(m.Back(t.Context()))
+						s.has(s.old, want)
+						if m.New.Role == client.RoleArrived {
+							must(m.To.DeleteCopy(t.Context(), m.Owner, "p", m.New.Name))
+						}
+					}
+					s.must(s.move())
+					s.has(s.new, want)
+				})
+			}
+		})
+	}
+}
+
+func TestOpenMoveOutlivesRotationAndRestart(t *testing.T) {
+	atlength.Only(t)
+	betweenSites(t, func(t *testing.T, s *twoSites) {
+		want := s.fill()
+		s.halfway()
+		s.rotateAndRetire()
+		refused(t, s.new.client("p", "v1"), CodeElsewhere, "get", "a")
+		s.must(s.move())
+		s.has(s.new, want)
+		s.must(must(s.inspect()).Back(t.Context()))
+		s.has(s.old, want)
+	})
+}
+
+// The project is frozen before any key has left it.
+func TestFrozenProjectKeepsItsKeysInARetirement(t *testing.T) {
+	atlength.Only(t)
+	betweenSites(t, func(t *testing.T, s *twoSites) {
+		want := s.fill()
+		must(s.begin())
+		s.rotateAndRetire()
+		s.must(s.move())
+		s.has(s.new, want)
+	})
+}
+
+// restore puts a site's backup on a new disk, whose states people have accepted.
+func (s *twoSites) restore(r *rotating) {
+	var out bytes.Buffer
+	w := backup.NewWriter(&out, backup.Manifest{Cluster: api.ID{1}, Constraint: testRuntime})
+	file, dir := filepath.Join(s.t.TempDir(), "b"), s.t.TempDir()
+	s.must(errors.Join(r.host0().Backup(s.t.Context(), w), w.Close(r.owner, 1), os.WriteFile(file, out.Bytes(), 0o600)))
+	read := must(backup.Open(file))
+	defer read.Close()
+	s.must(read.Restore(s.t.Context(), dir))
+	for _, store := range read.Stores {
+		register := r.cfg.Registers(must(ParseProjectID(strings.TrimPrefix(store.Register, "functions/store/"))))
+		n, _, err := register.Read(s.t.Context())
+		s.must(errors.Join(err, register.Swap(s.t.Context(), n+1, store.State)))
+	}
+	r.otherHost(persist.Dir(dir))
+}
+
+func TestOpenMoveOutlivesRestoredBackups(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := withSecondSite(t, newRotating(t, false), testRuntime)
+		want := s.fill()
+		s.halfway()
+		for _, r := range []*rotating{s.old, s.new} {
+			s.restore(r)
+			refused(t, r.client("p", "v1"), CodeElsewhere, "get", "a")
+		}
+		s.must(s.move())
+		s.has(s.new, want)
+	})
+}
+
+func TestFullProjectMovesAndRotates(t *testing.T) {
+	atlength.Only(t)
+	inFilesAndTable(t, func(t *testing.T, r *rotating) {
+		r.cfg.ProjectBytes = 1 << 20
+		r.boot()
+		s := withSecondSite(t, r, testRuntime)
+		c, size := r.client("p", "v1"), 0
+		for step := 1 << 19; step > 0; step /= 2 { // to the last byte
+			if _, err := c.Call(t.Context(), "put", args("a", strings.Repeat("x", size+step))); err == nil {
+				size += step
+			}
+		}
+		refused(t, c, CodeStorageFull, "put", "b", "")
+		must(s.begin())
+		s.rotateAndRetire()
+		s.must(s.move())
+		if got := call(t, s.new.client("p", "v1"), "get", "a"); len(got) != size+2 {
+			t.Errorf("%d of %d bytes have arrived", len(got)-2, size)
+		}
+	})
+}
+
+func TestSmallerHostStopsNoProject(t *testing.T) {
+	betweenSites(t, func(t *testing.T, s *twoSites) {
+		want := s.fill()
+		s.new.cfg.ProjectBytes = 1 << 20
+		s.new.boot()
+		if err := s.move(); err == nil || !strings.Contains(err.Error(), "allows 1048576") {
+			t.Errorf("the move says: %v", err)
+		}
+		s.has(s.old, want)
+	})
+}
+
+// The old runtime has three versions, and the new one has one. Its next rotation must give a key that the owner has not seen.
+func TestMoveToAnotherRuntimeKeepsVersionsApart(t *testing.T) {
+	atlength.Only(t)
+	inFilesAndTable(t, func(t *testing.T, r *rotating) {
+		s := withSecondSite(t, r, policyRuntime)
+		versions := func(r *rotating) (all string) {
+			for _, version := range []string{"1", "2", "3"} {
+				all += call(t, r.client("p", "v1"), "keyAt", version)
+			}
+			return all + call(t, r.client("p", "v1"), "key")
+		}
+		r.rotateAndRetire()
+		r.rotateAndRetire()
+		want := versions(r)
+		s.must(s.move())
+		if got := call(t, s.new.client("p", "v1"), "newestKey"); got != "3" {
+			t.Errorf("the newest version is %s", got)
+		}
+		s.new.rotateAndRetire()
+		c := s.new.deploys("p", "v1", Settings{})
+		fourth := call(t, c, "keyAt", call(t, c, "newestKey"))
+		s.new.rotateAndRetire()
+		if versions(s.new) != want || strings.Contains(want, fourth) || call(t, s.new.client("p", "v1"), "keyAt", "4") != fourth {
+			t.Error("a version has changed, or the rotation has given an old key")
+		}
+	})
+}
+
+// give is an order of an owner who does not keep to the protocol.
+func give(r *rotating, do string, o wire.MoveOrder) (*wire.ReplyMessage, error) {
+	runtime := r.target.Runtime
+	m := must(wire.SignOrder(r.owner, runtime, wire.Session(r.host0().session()), wire.OrderMessage{Do: do, Project: "p", Move: &o}))
+	sealed, opener, err := mail.SealRequest(must(mail.ParseRecipient(r.host0().PublicKey())), wire.OrderInfo(runtime), nil, must(wire.Codec.Marshal(m)))
+	if err != nil {
+		return nil, err
+	}
+	reply := must(wire.OpenReply(opener, must(r.host0().Order(r.t.Context(), sealed))))
+	return reply, reply.Err()
+}
+
+func (s *twoSites) page(m *client.Move) (page []byte) {
+	s.must(json.Unmarshal(must(give(s.old, wire.OrderExport, wire.MoveOrder{Copy: m.Old.Name, Cursor: m.New.Cursor})).Value, &page))
+	return page
+}
+
+// Results belong to their callers, and the key of a code to that code. The owner sees all pages and cursors.
+func TestOwnerReadsNoResultsOrCodeKeys(t *testing.T) {
+	for _, runtime := range []string{testRuntime, policyRuntime} {
+		synctest.Test(t, func(t *testing.T) {
+			s := withSecondSite(t, newRotating(t, false), runtime)
+			c := s.old.client("p", "v1")
+			var codeKey []byte
+			s.must(json.Unmarshal([]byte(call(t, c, "codeKey")), &codeKey))
+			secrets := [][]byte{codeKey, []byte("for the caller")}
+			for range 2 { // a page ends behind a result
+				id := must(c.Start(t.Context(), "echo", args(strings.Repeat("for the caller", 50_000))))
+				secrets = append(secrets, id[:])
+				synctest.Wait()
+			}
+			for m := must(s.begin()); m.New.Role == client.RoleArriving; m = must(s.inspect()) {
+				page := s.page(m)
+				for i, secret := range secrets {
+					if bytes.Contains(page, secret) || bytes.Contains(m.New.Cursor, secret) {
+						t.Errorf("on the way to %s, the owner reads secret %d", runtime, i)
+					}
+				}
+				must(give(s.new, wire.OrderImport, wire.MoveOrder{Copy: m.New.Name, Page: page}))
+			}
+		})
+	}
+}
+
+func TestOwnerPlantsNothingForCode(t *testing.T) {
+	for _, runtime := range []string{testRuntime, policyRuntime} {
+		synctest.Test(t, func(t *testing.T) {
+			s := withSecondSite(t, newRotating(t, false), runtime)
+			code, key := wire.HashCode([]byte("v1")), make([]byte, records.KeySize)
+			receive := must(s.inspect())
+			for _, data := range []string{DataCode, DataSealed, DataNone} {
+				if receive.Begin(t.Context(), []byte("v1"), client.Settings{Data: data}) == nil {
+					t.Fatalf("a project arrives with data: %s", data)
+				}
+			}
+			m := must(s.begin())
+			plant := func(place string) error {
+				page := transfer.Page{Last: true, ProjectKey: key, Entries: []transfer.Entry{{Key: []byte(place), Value: key}}}
+				_, err := give(s.new, wire.OrderImport, wire.MoveOrder{Copy: m.New.Name, Page: must(wire.Codec.Marshal(page))})
+				return err
+			}
+			for _, place := range []string{string(records.CodeKeyCopy(code)), records.PrefixCode + string(code[:]) + "/k", records.KeyCode, "v/9", "j/1", "l/", "secret/a b"} {
+				if plant(place) == nil {
+					t.Fatalf("%s takes the entry %q", runtime, place)
+				}
+			}
+			if err := plant("u/k"); (err == nil) != (runtime == policyRuntime) {
+				t.Errorf("%s, an entry of the project: %v", runtime, err)
+			}
+		})
+	}
+}
+
+func TestDataOfCodeDoesNotMove(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := withSecondSite(t, newRotating(t, false), testRuntime)
+		stays := func(why string) {
+			t.Helper()
+			m := must(s.inspect())
+			if _, err := give(s.old, wire.OrderFreeze, wire.MoveOrder{Copy: m.Old.Name, ID: "x"}); err == nil || !strings.Contains(err.Error(), why) {
+				t.Errorf("want %q: %v", why, err)
+			}
+			if _, err := give(s.old, wire.OrderExport, wire.MoveOrder{Copy: m.Old.Name}); err == nil {
+				t.Error("a copy that is not frozen gives a page")
+			}
+		}
+		s.old.deploys("p", "own", Settings{Data: DataNone})
+		stays("data: none")
+		call(t, s.old.deploys("p", "own", Settings{Data: DataCode}), "put", "k", "v")
+		stays("data: code")
+		s.old.deploys("p", "v1", Settings{})
+		stays(HashCode([]byte("own")).String() + " has data of its own")
+		s.old.deploys("p", "v1", Settings{Discards: []CodeHash{HashCode([]byte("own"))}})
+		must(s.old.client("p", "v1").Start(t.Context(), "wait", args()))
+		s.old.entered()
+		stays("accepted calls wait")
+		s.old.resume()
+		synctest.Wait()
+		s.must(s.move())
+		s.old, s.new = s.new, s.old
+		s.old.deploys("p", "v1", Settings{Data: DataSealed})
+		stays("data: sealed")
+	})
+}
+
+func TestPagesComeOnceAndInOrder(t *testing.T) {
+	for _, runtime := range []string{testRuntime, policyRuntime} {
+		synctest.Test(t, func(t *testing.T) {
+			s := withSecondSite(t, newRotating(t, false), runtime)
+			s.fill()
+			m := must(s.begin())
+			first := s.page(m)
+			takes := func(page []byte) bool {
+				_, err := give(s.new, wire.OrderImport, wire.MoveOrder{Copy: m.New.Name, Page: page})
+				return err == nil
+			}
+			if takes(first[:len(first)-1]) || !takes(first) || takes(first) {
+				t.Fatal("the first page does not count whole and once")
+			}
+			second := s.page(must(s.inspect()))
+			s.must(must(s.inspect()).Back(t.Context()))
+			if m = must(s.begin()); takes(second) {
+				t.Error("the second page counts without the first")
+			}
+		})
+	}
+}
+
+// Both operators keep one request of a move that is then given up. They deliver it to both sites during the next move.
+func TestKeptRequestsOfAMoveChangeNothing(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	for n, more := 0, true; more; n++ {
+		synctest.Test(t, func(t *testing.T) {
+			s := withSecondSite(t, newRotating(t, false), testRuntime)
+			s.fill()
+			left := n
+			var path string
+			var kept []byte
+			s.network = func(to http.RoundTripper, r *http.Request) (*http.Response, error) {
+				if left--; left != -1 {
+					return to.RoundTrip(r)
+				}
+				path, kept = r.URL.Path, must(io.ReadAll(r.Body))
+				return nil, errNoAnswer
+			}
+			_ = s.move() // one request of these fails
+			for done := false; !done; {
+				m, err := s.inspect()
+				if done = err == nil && m.Back(t.Context()) == nil; done && m.New.Role == client.RoleArrived {
+					s.network = nil
+					must(m.To.DeleteCopy(t.Context(), m.Owner, "p", m.New.Name))
+				}
+			}
+			if more, s.network = kept != nil, nil; !more {
+				return
+			}
+			call(t, s.old.client("p", "v1"), "put", "a", "newer")
+			want := s.contents(s.old)
+			s.halfway()
+			for _, r := range []*rotating{s.old, s.new} {
+				r.host0().Handler().ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, path, bytes.NewReader(kept)))
+			}
+			s.must(s.move())
+			s.has(s.new, want)
+			refused(t, s.old.client("p", "v1"), CodeElsewhere, "echo")
+		})
+	}
+}
+
+func TestCallThatOutlastsAFreezeStoresNothing(t *testing.T) {
+	betweenSites(t, func(t *testing.T, s *twoSites) {
+		failed := make(chan error)
+		go func() {
+			_, err := s.old.client("p", "v1").Call(t.Context(), "addSlowly", args("k"))
+			failed <- err
+		}()
+		s.old.entered()
+		s.must(s.move())
+		s.old.resume()
+		if err := <-failed; OutcomeOf(err) != OutcomeNotHappened {
+			t.Errorf("the call says: %v", err)
+		}
+		if err := s.old.putSecret("LATE", "x"); OutcomeOf(err) != OutcomeNotHappened {
+			t.Errorf("a secret for the frozen copy: %v", err)
+		}
+	})
+}
+
+// Each release parses the stored deployment before it serves, replaces or deletes a project.
+func TestEarlierHostsCannotUseACopyThatMoves(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := withSecondSite(t, newRotating(t, false), testRuntime)
+		must(s.begin())
+		s.old.edit("p", func(tx *persist.Tx) error {
+			raw, _, err := tx.Get([]byte(records.KeyDeployment))
+			if _, perr := wire.DecodeOpen[wire.Deployment](raw); perr == nil {
+				t.Error("the deployment parses")
+			}
+			return err
+		})
+	})
+}
+
+// The old host says that it is of an earlier release, and passes the deletion on.
+func TestHostCannotStripADeletionOfItsCopy(t *testing.T) {
+	betweenSites(t, func(t *testing.T, s *twoSites) {
+		m := must(wire.SignOrder(s.old.owner, testRuntime, wire.Session(s.old.host0().session()), wire.OrderMessage{Do: wire.OrderDelete, Project: "p"}))
+		for _, c := range []struct {
+			reader  uint64
+			deletes bool
+		}{{wire.SinceMoves, false}, {wire.SinceMoves - 1, true}} {
+			m.Reader, m.Invocation = c.reader, wire.NewInvocation()
+			m.Signature = ed25519.Sign(s.old.owner, m.Signed(testRuntime))
+			sealed, opener, err := mail.SealRequest(must(mail.ParseRecipient(s.old.host0().PublicKey())), wire.OrderInfo(testRuntime), nil, must(wire.Codec.Marshal(m)))
+			s.must(err)
+			if err := must(wire.OpenReply(opener, must(s.old.host0().Order(t.Context(), sealed)))).Err(); (err == nil) != c.deletes {
+				t.Errorf("a deletion without a copy from a client of revision %d: %v", c.reader, err)
+			}
+		}
+	})
+}
