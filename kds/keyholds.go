@@ -2,10 +2,14 @@ package kds
 
 import (
 	"context"
+	"encoding/hex"
 	"errors"
+	"slices"
+	"time"
 
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/derive"
+	"github.com/claviger/claviger/kds/evidence"
 	"github.com/claviger/claviger/kds/state"
 	"github.com/claviger/claviger/policy"
 )
@@ -59,11 +63,58 @@ func (s *Service) hold(ctx context.Context, ev api.Evidence, req *api.HoldReques
 		}
 		now, err = state.Commit[state.Holding](ctx, s.store.Submit, proposed)
 	}
+	if err == nil && errors.Is(now.Err, state.ErrHoldUnsigned) {
+		var offered state.Holding
+		offered, err = state.Commit[state.Holding](ctx, s.store.Submit,
+			&state.OfferKeys{Basis: entry.Basis, Name: entry.Name, Hold: *entry.Set, Hashes: req.Hashes, By: requesterOf(u.judged)})
+		now.Err = offered.Err
+	}
 	if err != nil {
 		return api.HoldReply{}, err
 	}
-	return api.HoldReply{ClusterID: u.view.ClusterID, Epoch: u.view.Epoch, Live: liveOf(u.view, &u.condition), Outcome: holdOutcome(now.Err),
-		Hold: api.Hold{Generation: now.Hold.Generation, Counter: now.Hold.Counter, Wrapped: now.Hold.Wrapped, Kept: now.Hold.Kept}, Unconfirmed: now.Unconfirmed}, nil
+	return s.holdReply(u, req, now), nil
+}
+
+func (s *Service) holdReply(u *stepper, req *api.HoldRequest, now state.Holding) api.HoldReply {
+	reply := api.HoldReply{ClusterID: u.view.ClusterID, Epoch: u.view.Epoch, Live: liveOf(u.view, &u.condition), Outcome: holdOutcome(now.Err),
+		Hold: api.Hold{Generation: now.Hold.Generation, Counter: now.Hold.Counter, Wrapped: now.Hold.Wrapped, Kept: now.Hold.Kept}, Unconfirmed: now.Unconfirmed}
+	if req.List {
+		for _, n := range s.machine.Holders(u.basis().Policy, u.binding, req.Holder, req.After, maxListedHolders) {
+			reply.Listed = append(reply.Listed, api.PolicyHolder{Kind: n.Holder.Kind, Name: n.Holder.Name, Generation: n.Generation, Counter: n.Counter, HandedOver: n.HandedOver})
+		}
+	} else if p := u.condition.policy; p != nil && req.Holder.Kind == api.HolderProgram {
+		if now.Hold.Counter == 0 {
+			reply.First = s.machine.FirstCounter(p)
+		}
+		reply.Handed, reply.Offered = s.machine.Handover(p.ID, req.Holder.Name)
+	}
+	return reply
+}
+
+func requesterOf(a *evidence.Assessment) state.Requester {
+	claims := a.Verified().Claims()
+	return state.Requester{Time: a.Now().Unix(), TEE: string(claims.TEE), Measurement: claims.Code(), Platform: claims.Platform.ID()}
+}
+
+// noteRequest tells the holds of a request for a key, if they do not know of it yet. Clients of revisions 11 and 12 do not say whether
+// they hold a key, so the marks of their builds decide. Earlier clients hold none, but another program of their image may.
+func (s *Service) noteRequest(ctx context.Context, g *grant, req *api.KeyRequest) error {
+	p := g.condition.policy
+	if p == nil {
+		return nil
+	}
+	entry := &state.NoteRequest{Basis: (&stepper{view: g.view, judged: g.judged, condition: g.condition}).basis(),
+		Name: req.Name, Generation: g.version.Generation, Counter: g.version.Counter, By: requesterOf(g.judged)}
+	if reader := api.Reader(ctx); reader < revisionHolds {
+		entry.Unheld = s.machine.Records(p, entry.By.TEE, entry.By.Measurement)
+	} else {
+		entry.Unheld = reader >= revisionDisabling && !req.Held
+	}
+	if !s.machine.IsNews(entry) {
+		return nil
+	}
+	_, err := state.Commit[state.Noted](ctx, s.store.Submit, entry)
+	return err
 }
 
 func holdInState(h *api.Hold) *state.Hold {
@@ -85,12 +136,18 @@ func holdOutcome(err error) string {
 		return api.HoldFull
 	case errors.Is(err, state.ErrHoldUnconfirmed):
 		return api.HoldUnconfirmed
+	case errors.Is(err, state.ErrHoldOffered):
+		return api.HoldOffered
 	}
 	return api.HoldConflict
 }
 
 func liveOf(view state.View, c *condition) api.LiveVersions {
-	return api.LiveVersions{Generation: view.Generation, Counter: c.counter, Retired: c.retired}
+	live := api.LiveVersions{Generation: view.Generation, Counter: c.counter, Retired: c.retired}
+	if c.policy != nil {
+		live.Disabled = c.policy.Disabled()
+	}
+	return live
 }
 
 // bindingState is a constraint in a state that is not older than the request.
@@ -145,6 +202,10 @@ func (s *Service) versions(ctx context.Context, req *api.VersionsRequest) (api.V
 		pin := s.machine.Pinned(id, binding, req.Name)
 		reply.Pinned = api.Version{Generation: pin.Hold.Generation, Counter: pin.Hold.Counter}
 		reply.HandedOver, reply.Unconfirmed = len(pin.Hold.Wrapped) > 0, pin.Unconfirmed
+		if p := at.condition.policy; p != nil && pin.Hold.Counter == 0 {
+			_, offered := s.machine.Handover(id, req.Name)
+			reply.HandedOver, reply.First = offered != nil, s.machine.FirstCounter(p)
+		}
 	}
 	if p := at.condition.policy; reply.Holds && req.Retire > 0 && p != nil {
 		reply.Retirement = retirementOf(s.machine.Needs(p), p.Retired, req.Retire)
@@ -168,21 +229,31 @@ func retirementOf(needs []state.Need, retired, counter uint64) *api.Retirement {
 	return r
 }
 
-// holdersOf lists the holders of a policy for its approvers, and counts those that do not fit. Holders of retired keys come last.
+// holdersOf lists the holders of a policy for its approvers, and counts those that do not fit. Refusals and offers come first, and
+// holders of retired keys last.
 func (s *Service) holdersOf(p *state.Policy) (list []api.PolicyHolder, more uint64) {
-	var retired []api.PolicyHolder
+	var waiting, retired []api.PolicyHolder
 	for _, n := range s.machine.Needs(p) {
 		h := api.PolicyHolder{Kind: n.Holder.Kind, Name: n.Holder.Name, Generation: n.Generation, Counter: n.Counter}
 		if n.Use != nil {
 			h.Build = new(buildOf(n.Use.TEE, n.Use.Measurement))
 		}
-		if n.Counter <= p.Retired {
+		if h.HandedOver = n.HandedOver; n.By != nil {
+			h.Build, h.Time, h.Platform, h.Signed = new(buildOf(n.By.TEE, n.By.Measurement)), time.Unix(n.By.Time, 0).UTC(), n.By.Platform, n.HandedOver
+		}
+		if !n.Offer.IsZero() {
+			h.Offer = &api.Offer{ID: n.Offer, Code: hex.EncodeToString(n.By.Measurement), Replaces: n.Replaces}
+		}
+		switch {
+		case n.Counter <= p.Retired:
 			retired = append(retired, h)
-		} else {
+		case h.Kind == api.HolderAsked || h.Kind == api.HolderHandover:
+			waiting = append(waiting, h)
+		default:
 			list = append(list, h)
 		}
 	}
-	list = append(list, retired...)
+	list = slices.Concat(waiting, list, retired)
 	shown := min(len(list), maxListedHolders)
 	return list[:shown], uint64(len(list) - shown)
 }

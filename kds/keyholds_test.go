@@ -44,10 +44,20 @@ func (w *holdWorld) holds(ev api.Evidence, req api.HoldRequest, outcome string) 
 	return reply
 }
 
+// gets asks for a key as a client of release 0.8.0, which does not say whether it holds the key.
 func (w *holdWorld) gets(ev api.Evidence, counter uint64) {
+	must[api.KeyReply](w.t)(w.asks(revisionSecrets, ev, "db", counter))
+}
+
+func (w *holdWorld) asks(revision uint64, ev api.Evidence, name string, counter uint64) (api.KeyReply, error) {
 	req := bound(w.of)
-	req.Version.Counter = counter
-	w.release(ev, req)
+	req.Name, req.Version.Counter = name, counter
+	return w.service.Release(api.WithReader(w.t.Context(), revision), ev, req)
+}
+
+func (w *holdWorld) switches(kind govern.Kind, counter uint64) error {
+	_, err := w.governs(w.after(kind, func(s *govern.Statement) { s.Counter = counter }), alice, bob)
+	return err
 }
 
 func (w *holdWorld) rotate() {
@@ -169,6 +179,86 @@ func TestForgottenUseStillCounts(t *testing.T) {
 		w.gets(w.build(n+1), 2)
 	}
 	w.retires(w.retirement(1, "", false), "build:earlier")
+}
+
+// In a VM the build is the whole image. One program in it records holds, and another does not.
+func TestUnheldKeyGetsAHolder(t *testing.T) {
+	w := newHoldWorld(t, state.KnownLevel())
+	image := w.build(1)
+	w.holds(image, w.request("backup:notes@1", 1), api.HoldDone)
+	must[api.KeyReply](t)(w.asks(1, image, "of-curl", 1))
+	must[api.KeyReply](t)(w.asks(api.KnownRevision(), image, "blobs", 1))
+	before := w.machine.Applied()
+	must[api.KeyReply](t)(w.asks(api.KnownRevision(), image, "blobs", 1))
+	if entries := w.machine.Applied() - before; entries != 1 {
+		t.Errorf("a key that has its holder costs %d entries", entries)
+	}
+	w.rotate()
+	w.retires(w.retirement(1, "", false), "by named:blobs (counter 1), named:of-curl (counter 1).")
+}
+
+func TestListsOfRequestsAreBounded(t *testing.T) {
+	w := newHoldWorld(t, state.KnownLevel())
+	ev := w.build(1)
+	w.rotate()
+	if err := w.switches(govern.DisableKeys, 1); err != nil {
+		t.Fatal(err)
+	}
+	const askers = 40
+	before := w.machine.Applied()
+	for i := range 3 * askers {
+		if _, err := w.asks(api.KnownRevision(), ev, fmt.Sprint("db", i%askers), 1); !errors.Is(err, &api.Problem{Code: api.CodeDisabled}) {
+			t.Fatal(err)
+		}
+	}
+	p, _ := w.machine.Policy(w.of.ID)
+	list, _ := w.service.holdersOf(p)
+	if entries := w.machine.Applied() - before; len(list) != 33 || entries > 34 || list[32].Name != api.OtherHolders {
+		t.Fatalf("%d holders by %d entries", len(list), entries)
+	}
+	var asked []string
+	for _, h := range list[:32] {
+		asked = append(asked, h.Kind+":"+h.Name)
+	}
+	w.retires(w.retirement(1, strings.Join(asked, " "), false), "build:others")
+	w.retires(w.retirement(1, strings.Join(asked, " ")+" build:others", false), "")
+}
+
+func TestNoRefusalWithoutItsRecord(t *testing.T) {
+	w := newHoldWorld(t, state.KnownLevel())
+	w.gets(w.build(1), 1)
+	w.rotate()
+	if err := w.switches(govern.DisableKeys, 1); err != nil {
+		t.Fatal(err)
+	}
+	w.store.before = func(state.Entry) error { return ErrNoQuorum }
+	if _, err := w.asks(api.KnownRevision(), w.build(1), "db", 1); !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) {
+		t.Errorf("a refusal that the cluster could not record: %v", err)
+	}
+	w.store.before = nil
+	if _, err := w.service.Policy(api.WithReader(t.Context(), revisionSecrets), "acme/orders"); !errors.Is(err, &api.Problem{Code: api.CodeClientOutdated}) {
+		t.Errorf("an earlier client is told %v", err)
+	}
+}
+
+func TestDisablingWaitsForAllNodes(t *testing.T) {
+	w := newHoldWorld(t, state.LevelDisabling-1)
+	w.rotate()
+	if err := w.switches(govern.DisableKeys, 1); err == nil || !strings.Contains(err.Error(), "update all nodes") {
+		t.Errorf("beside nodes of release 0.8.0: %v", err)
+	}
+	must[api.KeyReply](t)(w.asks(api.KnownRevision(), w.build(1), "db", 1))
+	handed := w.request("program:handed", 2)
+	handed.Set.Wrapped = []byte("the keys of an image")
+	w.holds(w.build(1), handed, api.HoldDone)
+
+	must[state.Raised](t)(state.Commit[state.Raised](t.Context(), w.store.Submit, &state.RaiseLevel{Epoch: 1, Level: state.LevelDisabling}))
+	p, _ := w.machine.Policy(w.of.ID)
+	if list, _ := w.service.holdersOf(p); len(list) != 1 || !list[0].HandedOver || list[0].Signed {
+		t.Errorf("a handover from before the update: %+v", list)
+	}
+	handed.Holder.Name = "later"
+	w.holds(w.build(1), handed, api.HoldOffered)
 }
 
 func TestSameHoldCostsNoEntry(t *testing.T) {

@@ -144,16 +144,18 @@ func (s *Service) policy(ctx context.Context, which string) (api.Policy, error) 
 	return forReader(describePolicy(view, p), p.InForce.Number, api.Reader(ctx))
 }
 
-// The first revisions of the API whose clients read a retirement that gives holders up, and a document with writers or certificates.
+// The first revisions of the API whose clients read a retirement that gives holders up, a document with writers or certificates, and
+// the statements of state.LevelDisabling.
 const (
-	revisionHolds   = 11
-	revisionSecrets = 12
+	revisionHolds     = 11
+	revisionSecrets   = 12
+	revisionDisabling = 13
 )
 
 // forReader leaves out the statements that an earlier client cannot read. A client accepts gaps, but it needs the last statement and the
 // one whose document is in force.
 func forReader(p api.Policy, inForce, reader uint64) (api.Policy, error) {
-	if reader >= revisionSecrets {
+	if reader >= revisionDisabling {
 		return p, nil
 	}
 	tooNew := func(text string) string {
@@ -161,7 +163,9 @@ func forReader(p api.Policy, inForce, reader uint64) (api.Policy, error) {
 		case err != nil:
 		case st.GivesUpHolders() && reader < revisionHolds:
 			return "the last statement of this policy is a retirement with --gone or --lose-data-unsafe"
-		case st.Document != nil && st.Document.HasSecretsOrCertificates():
+		case st.NeedsDisabling():
+			return "the last statement of this policy is of feature level 15: " + string(st.Kind)
+		case st.Document != nil && st.Document.HasSecretsOrCertificates() && reader < revisionSecrets:
 			return "this policy has writers or certificates"
 		}
 		return ""
@@ -182,7 +186,7 @@ const maxShownPast = 48 << 10
 
 func describePolicy(view state.View, p *state.Policy) api.Policy {
 	out := api.Policy{ClusterID: view.ClusterID, Epoch: view.Epoch, ID: p.ID, Name: p.Name, Last: p.Last, Accepted: p.Accepted,
-		Counter: p.Counter, Retired: p.Retired, Steps: []api.PolicyStep{step(p.InForce)}, Open: []api.PolicyProposal{}}
+		Counter: p.Counter, Retired: p.Retired, Disabled: p.Disabled(), Roots: p.Roots(), Steps: []api.PolicyStep{step(p.InForce)}, Open: []api.PolicyProposal{}}
 	size := 0
 	for _, past := range slices.Backward(p.Past) {
 		if size += len(past.Statement); size > maxShownPast {

@@ -53,7 +53,7 @@ func (s *Service) reconsider(ctx context.Context, applied uint64, err error) (bo
 		return moved, err
 	}
 	switch problemOf(err).Code {
-	case api.CodeEvidenceRefused, api.CodePolicyDenied, api.CodeNotFound, api.CodeNoSecret, api.CodeUnconfirmed:
+	case api.CodeEvidenceRefused, api.CodePolicyDenied, api.CodeNotFound, api.CodeNoSecret, api.CodeUnconfirmed, api.CodeDisabled:
 	default:
 		return false, err
 	}
@@ -71,7 +71,17 @@ func (s *Service) releaseKey(ctx context.Context, ev api.Evidence, req *api.KeyR
 	var key secret.Key
 	defer func() { key.Destroy() }()
 	g, err := s.release(ctx, ev, ask, placed, func(g *grant) (err error) {
-		g.version, key, err = s.derive(g.view, ask, g.condition, g.realm, req.Version)
+		if g.version, err = resolve(g.view, g.condition, req.Version); err != nil {
+			return err
+		}
+		// The holds learn of the request first, also if its version is disabled: a retirement must not pass over this user.
+		if err := s.noteRequest(ctx, g, req); err != nil {
+			return err
+		}
+		root, params, err := s.params(g.view, ask, g.condition, g.realm, g.version)
+		if err == nil {
+			key, err = root.Key(params)
+		}
 		return err
 	})
 	if err != nil {
@@ -207,25 +217,17 @@ func resolve(view state.View, b condition, v api.Version) (api.Version, error) {
 	return v, nil
 }
 
-// params resolves the version and names the key.
-func (s *Service) params(view state.View, a ask, b condition, realm derive.Realm, v api.Version) (api.Version, derive.Root, derive.Params, error) {
-	v, err := resolve(view, b, v)
-	if err != nil {
-		return api.Version{}, derive.Root{}, derive.Params{}, err
+// params names the key of a version that exists, unless that version is disabled.
+func (s *Service) params(view state.View, a ask, b condition, realm derive.Realm, v api.Version) (derive.Root, derive.Params, error) {
+	if p := b.policy; p != nil {
+		if v.Counter <= p.Disabled() {
+			return derive.Root{}, derive.Params{}, api.NewProblem(api.CodeDisabled,
+				fmt.Sprintf("version %d of the keys is disabled, until the approvers run 'claviger key enable %s'", v.Counter, p.Name))
+		}
+		v.Generation = max(v.Generation, p.RootOf(v.Counter)) // former operators may know an older root
 	}
 	root, err := s.secrets.rootOf(view.ClusterID, v.Generation)
-	return v, root, derive.Params{
-		Realm: realm, Binding: b.binding, Name: a.name, Purpose: a.purpose, Counter: v.Counter,
-	}, err
-}
-
-func (s *Service) derive(view state.View, a ask, b condition, realm derive.Realm, v api.Version) (api.Version, secret.Key, error) {
-	version, root, params, err := s.params(view, a, b, realm, v)
-	if err != nil {
-		return api.Version{}, secret.Key{}, err
-	}
-	key, err := root.Key(params)
-	return version, key, err
+	return root, derive.Params{Realm: realm, Binding: b.binding, Name: a.name, Purpose: a.purpose, Counter: v.Counter}, err
 }
 
 // recordOf says what is released, to whom, and by which decision.
@@ -315,7 +317,11 @@ func (s *Service) publicKey(ctx context.Context, req api.PublicKeyRequest) (api.
 		return api.PublicKeyReply{}, err
 	}
 	realm := derive.RealmOf(manifest.Root.Simulated, ask.constraint.Insecure())
-	version, root, params, err := s.params(view, ask, condition, realm, req.Version)
+	version, err := resolve(view, condition, req.Version)
+	if err != nil {
+		return api.PublicKeyReply{}, err
+	}
+	root, params, err := s.params(view, ask, condition, realm, version)
 	if err != nil {
 		return api.PublicKeyReply{}, err
 	}

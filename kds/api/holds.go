@@ -3,12 +3,14 @@ package api
 import (
 	"fmt"
 	"strings"
+	"time"
 )
 
 // Limits of holds.
 const (
 	MaxHolderName = MaxName + 64 // bytes: the name of a key, and room to tell two of its holders apart
 	MaxWrapped    = 4 << 10      // bytes of Hold.Wrapped
+	MaxHashes     = 2 << 10      // bytes of HoldRequest.Hashes
 	MaxHoldBody   = 32 << 10     // JSON body of a HoldRequest
 )
 
@@ -20,6 +22,15 @@ const (
 	HolderNamed   = "named"   // the oldest version of a key that a program has asked for by its number
 	HolderBackup  = "backup"  // named HOLDER@TIME; it does not prevent a retirement
 	HolderBuild   = "build"   // a build that got keys and records no holds; only the cluster lists this kind
+
+	HolderAsked    = "asked"    // named KEY@ASKER: a build on a machine was refused a disabled version; only the cluster lists this kind
+	HolderHandover = "handover" // keys that a build has offered for a name, until the approvers sign; only the cluster lists this kind
+)
+
+// Holders of the kind HolderBuild that stand for users of keys whom the cluster cannot list.
+const (
+	LostHolders  = "lost"   // a recovery has lost entries, which may have named them
+	OtherHolders = "others" // the list had no room for them
 )
 
 // EarlierBuilds names one holder of the kind HolderBuild. It stands for all users of keys that the cluster cannot list: they got a key below
@@ -38,6 +49,9 @@ func ParseHolder(text string) (Holder, error) {
 	h := Holder{kind, name}
 	if kind == HolderBuild && ValidName(name) {
 		return h, nil
+	}
+	if kind == HolderAsked || kind == HolderHandover {
+		return h, Holder{HolderNamed, name}.Check()
 	}
 	return h, h.Check()
 }
@@ -86,6 +100,13 @@ type HoldRequest struct {
 	Holder     Holder `json:"holder"`
 	Set        *Hold  `json:"set,omitempty"` // absent: only read; zero: remove the holder
 	If         *Hold  `json:"if,omitempty"`  // Set counts only while the holder has this
+
+	// Hashes go with wrapped keys that are offered to a policy. The cluster keeps them as the approvers signed them, and builds cannot
+	// change them. So later builds notice if somebody has wrapped other keys.
+	Hashes string `json:"hashes,omitempty" since:"13,hint"`
+	// List asks for the holders of this kind whose names begin with that of Holder, from the one after After on.
+	List  bool   `json:"list,omitempty" since:"13"`
+	After string `json:"after,omitempty" since:"13"`
 }
 
 // Check bounds the request before anything reads it.
@@ -95,6 +116,9 @@ func (r *HoldRequest) Check() error {
 	}
 	if r.If != nil && r.Set == nil {
 		return fmt.Errorf("%w: if goes with set", ErrMalformed)
+	}
+	if r.List && r.Set != nil || len(r.After) > MaxHolderName || len(r.Hashes) > MaxHashes {
+		return fmt.Errorf("%w: a list changes nothing; after has up to %d bytes, and hashes up to %d", ErrMalformed, MaxHolderName, MaxHashes)
 	}
 	for _, h := range []*Hold{r.Set, r.If} {
 		if h == nil {
@@ -110,7 +134,7 @@ func (r *HoldRequest) Check() error {
 	return r.Holder.Check()
 }
 
-// Outcomes of a HoldRequest. Only HoldDone has changed something.
+// Outcomes of a HoldRequest. Only HoldDone has changed the hold.
 const (
 	HoldDone        = "done"
 	HoldConflict    = "conflict"    // the holder has something else than If
@@ -119,6 +143,9 @@ const (
 	HoldFull        = "full"        // there is no room for the hold
 	HoldUnconfirmed = "unconfirmed" // If cannot be judged: see HoldReply.Unconfirmed
 	HoldUnsupported = "unsupported" // the cluster is below feature level 12
+
+	// HoldOffered says that keys which were handed over for the name wait for the policy's approvers. They may be those of Set.
+	HoldOffered = "handover_waits_for_signatures"
 )
 
 // HoldReply says what a holder has after a request. It is not older than the request.
@@ -131,6 +158,18 @@ type HoldReply struct {
 	// Unconfirmed says that a recovery has lost entries, and so a program may have had another version. It ends when people confirm the
 	// registers of the binding, or with a Set without If.
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
+
+	// First is the counter for an app's name that has no hold: the newest, unless the name may have data that the cluster does not know of.
+	First   uint64         `json:"first,omitempty" since:"13"`
+	Handed  *HandedKeys    `json:"handed,omitempty" since:"13"`  // of a program: its counter 1, also after a move to a later one
+	Offered *HandedKeys    `json:"offered,omitempty" since:"13"` // of a program: keys that wait for the approvers
+	Listed  []PolicyHolder `json:"listed,omitempty" since:"13"`  // for List, by name; ask again until there are none
+}
+
+// HandedKeys are the keys that a name had under another constraint.
+type HandedKeys struct {
+	Hold   Hold   `json:"hold"`
+	Hashes string `json:"hashes,omitempty"` // see HoldRequest
 }
 
 // LiveVersions are the versions of a binding's keys that the cluster releases: each generation from 1, with each counter above Retired.
@@ -138,6 +177,7 @@ type LiveVersions struct {
 	Generation uint64 `json:"generation"` // the newest
 	Counter    uint64 `json:"counter"`    // the newest
 	Retired    uint64 `json:"retired"`
+	Disabled   uint64 `json:"disabled,omitempty" since:"13"` // this counter and those before it are refused for now
 }
 
 // VersionsRequest asks for the versions of a constraint's keys; POST /v1/keys/versions. It needs no evidence.
@@ -166,6 +206,7 @@ type VersionsReply struct {
 	HandedOver  bool        `json:"handed_over,omitempty"` // programs get the key that Name had under another constraint
 	Unconfirmed bool        `json:"unconfirmed,omitempty"` // see HoldReply
 	Retirement  *Retirement `json:"retirement,omitempty"`
+	First       uint64      `json:"first,omitempty" since:"13"` // see HoldReply
 }
 
 // Retirement says what the retirement of a counter would do. Everybody may ask, so it names backups only. Usage names all holders.
@@ -181,5 +222,18 @@ type PolicyHolder struct {
 	Name       string `json:"name"`
 	Generation uint64 `json:"generation,omitempty"` // absent for a build
 	Counter    uint64 `json:"counter"`
-	Build      *Build `json:"build,omitempty"` // of the kind HolderBuild, except EarlierBuilds
+	Build      *Build `json:"build,omitempty"` // that got the keys, was refused them, or has offered them
+
+	Time       time.Time `json:"time,omitzero" since:"13"`     // of the last refusal, or of the offer
+	Platform   ID        `json:"platform,omitzero" since:"13"` // the machine of Build
+	HandedOver bool      `json:"handed_over,omitempty" since:"13"`
+	Signed     bool      `json:"signed,omitempty" since:"13"` // approvers have signed the handover
+	Offer      *Offer    `json:"offer,omitempty" since:"13"`  // of the kind HolderHandover
+}
+
+// Offer has what approvers sign of keys that a build offers.
+type Offer struct {
+	ID       ID     `json:"id"`
+	Code     string `json:"code"`               // all that identifies the build, in hex
+	Replaces bool   `json:"replaces,omitempty"` // programs of the policy have had another key of this name
 }

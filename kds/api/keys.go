@@ -30,6 +30,8 @@ func (e *Evidence) KeyBound() bool { return e.Binding == [64]byte{} && e.KeyBind
 // roots are lost with it, makes the generation again. The id is the root's own, and
 // the same number with another id means other keys. Whoever seals data for years
 // keeps the id beside it, and asks for it.
+//
+// A counter of a policy may be newer than a generation. It then uses the root of its own day: see CounterRoot.
 type Version struct {
 	Generation   uint64 `json:"generation"`
 	Counter      uint64 `json:"counter"`
@@ -46,6 +48,9 @@ type KeyRequest struct {
 	Name       string  `json:"name"`
 	Purpose    string  `json:"purpose"`
 	Version    Version `json:"version,omitzero"`
+	// Held says that the caller records which versions of this key it needs: see HoldRequest. Without it, a policy's key gets a
+	// holder of the kind HolderNamed.
+	Held bool `json:"held,omitempty" since:"13,hint"`
 }
 
 // Check bounds the request before anything reads it.
@@ -112,6 +117,7 @@ type PublicKeyRequest struct {
 	Name       string  `json:"name"`
 	Purpose    string  `json:"purpose"`
 	Version    Version `json:"version,omitzero"`
+	Held       bool    `json:"held,omitempty" since:"13,hint"` // has no effect; programs convert a KeyRequest to this type
 }
 
 // Check bounds the request before anything reads it.

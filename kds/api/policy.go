@@ -62,6 +62,26 @@ type Policy struct {
 	Retired   uint64           `json:"retired"`  // nobody gets keys of this counter or one before it; 0: there are none
 	Steps     []PolicyStep     `json:"steps"`    // statements that were carried out, oldest first; the last with a document has the one in force. The oldest may be forgotten
 	Open      []PolicyProposal `json:"open"`     // statements that wait for approvals
+
+	Disabled uint64        `json:"disabled,omitempty" since:"13"` // nobody gets keys of this counter or one before it, for now
+	Roots    []CounterRoot `json:"roots,omitempty" since:"13"`    // the last may be that of the next counter
+}
+
+// CounterRoot says that the keys of the counters from From on come from no root before Generation.
+type CounterRoot struct {
+	From       uint64 `json:"from"`
+	Generation uint64 `json:"generation"`
+}
+
+// RootOf returns the oldest root generation that the keys of a counter come from.
+func (p *Policy) RootOf(counter uint64) (generation uint64) {
+	generation = FirstGeneration
+	for _, r := range p.Roots {
+		if r.From <= counter {
+			generation = r.Generation
+		}
+	}
+	return generation
 }
 
 // PolicyStep is a statement that was carried out.

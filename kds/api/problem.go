@@ -34,13 +34,14 @@ const (
 	CodeQuota           Code = "quota_used"        // somebody has had as many keys as the operators' quotas allow for now; nothing was released
 	CodeNoSecret        Code = "no_secret"         // the policy lets the caller in, and has no such secret
 	CodeUnconfirmed     Code = "unconfirmed"       // a recovery has lost entries, and people have not confirmed the secret yet
+	CodeDisabled        Code = "version_disabled"  // the approvers have switched this version of the keys off, and can switch it on again
 )
 
 var statusOf = map[Code]int{
 	CodeBadRequest: 400, CodeTooLarge: 413, CodeEvidenceMissing: 401, CodeEvidenceRefused: 403,
 	CodePolicyDenied: 403, CodeNotFound: 404, CodeNotLeader: 307, CodeNoQuorum: 503, CodeBusy: 503, CodeStale: 409,
 	CodeHalted: 503, CodeInternal: 500, CodeStatement: 403, CodeEnded: 410, CodeNodeOutdated: 501, CodeClientOutdated: 406,
-	CodeQuota: 429, CodeNoSecret: 404, CodeUnconfirmed: 409,
+	CodeQuota: 429, CodeNoSecret: 404, CodeUnconfirmed: 409, CodeDisabled: 409,
 }
 
 // later has the codes that revision 1 does not know: when they came, and what
@@ -54,6 +55,7 @@ var later = map[Code]struct {
 	CodeQuota:          {9, CodeBusy},
 	CodeNoSecret:       {12, CodeNotFound},
 	CodeUnconfirmed:    {12, CodePolicyDenied},
+	CodeDisabled:       {13, CodeNotFound},
 }
 
 // Since returns the revision that introduced the code.

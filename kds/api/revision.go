@@ -26,7 +26,8 @@ import (
 //	11 holds, Usage.Holders, moves of nodes and boots that wait in Cluster, AdminRequest.Then,
 //	   Cluster.Firmware, NextEvaluation.Product, and the list of what depends on a firmware
 //	12 stored secrets, certificates, CodeNoSecret, CodeUnconfirmed, and the list of bindings
-func KnownRevision() uint64 { return 12 }
+//	13 disabled versions, CodeDisabled, KeyRequest.Held, offers of keys, lists of holds, and Policy.Roots
+func KnownRevision() uint64 { return 13 }
 
 // Revision is a revision that an earlier release speaks. It stays as it is.
 //

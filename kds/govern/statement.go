@@ -6,7 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"strings"
+	"slices"
 	"time"
 
 	"github.com/claviger/claviger/internal/saved"
@@ -34,6 +34,12 @@ const (
 	RotateKeys Kind = "rotate-keys" // keys get another counter; those of earlier ones stay
 	RetireKeys Kind = "retire-keys" // nobody gets keys of a counter, or of one before it, any more
 	Reject     Kind = "reject"      // another statement, which waits for approvals; signed by one approver
+
+	DisableKeys    Kind = "disable-keys"    // nobody gets keys of a counter, or of one before it, until EnableKeys
+	EnableKeys     Kind = "enable-keys"     // all disabled counters give their keys again
+	MoveHolders    Kind = "move-holders"    // the data of holders has another version
+	SettleHandover Kind = "settle-handover" // programs get the keys that a build has offered, or the offers end
+
 	// ConfirmRegisters says, after a recovery that lost entries, that the registers of the policy are right as they stand, or one of
 	// them; or that one of them takes an earlier state of its store for the newest. It changes nothing about the policy, and the next
 	// statement does not follow it.
@@ -56,7 +62,7 @@ type Statement struct {
 	Name     string    `json:"name,omitempty"`     // of the policy, where there is no document; of Read without a policy: the team
 	After    api.ID    `json:"after,omitzero"`     // the last statement that was carried out
 	Expires  string    `json:"expires,omitempty"`  // as in 2027-01-15: the last day, in UTC
-	Counter  uint64    `json:"counter,omitempty"`  // of RotateKeys: the new one; of RetireKeys: the last to go
+	Counter  uint64    `json:"counter,omitempty"`  // of RotateKeys: the new one; of RetireKeys and DisableKeys: the last to go
 	Proposal api.ID    `json:"proposal,omitzero"`  // of Reject: the hash of what is rejected
 	Register string    `json:"register,omitempty"` // of ConfirmRegisters: the name of the only one; absent: all
 	Accept   api.ID    `json:"accept,omitzero"`    // of ConfirmRegisters: the digest of a state that the register shall take; without Register: see AcceptsMany
@@ -67,6 +73,12 @@ type Statement struct {
 	Gone string `json:"gone,omitempty"`
 	// LoseDataUnsafe carries out a RetireKeys though holders need the keys.
 	LoseDataUnsafe bool `json:"lose_data_unsafe,omitempty"`
+
+	// Holders of MoveHolders get the version Generation.Counter: KIND:NAME, with spaces between them. Without a generation it is the first.
+	// The Generation of RotateKeys is the root of the counter. Without it, the cluster chooses.
+	Holders    string    `json:"holders,omitempty"`
+	Generation uint64    `json:"generation,omitempty"`
+	Handover   *Handover `json:"handover,omitempty"` // of SettleHandover
 }
 
 // dateOnly is how Expires is written.
@@ -150,13 +162,8 @@ func (s *Statement) check() error {
 	if !api.ValidAcceptance(s.Register, s.Accept, s.Version) || !s.Accept.IsZero() && s.Kind != ConfirmRegisters {
 		return bad("a state is accepted for one register, in place of the version that it holds, or a list of states")
 	}
-	if s.Kind != RetireKeys && s.GivesUpHolders() {
-		return bad("only a retirement gives holders up")
-	}
-	for _, holder := range strings.Fields(s.Gone) {
-		if _, err := api.ParseHolder(holder); err != nil {
-			return bad(err.Error())
-		}
+	if err := s.checkHolders(); err != nil {
+		return bad(err.Error())
 	}
 	if s.Kind == Read {
 		if s.Document != nil || s.Counter != 0 || !s.Proposal.IsZero() || !s.After.IsZero() {
@@ -168,9 +175,9 @@ func (s *Statement) check() error {
 		return s.checkPlace(bad)
 	}
 	documented := s.Kind == Create || s.Kind == Change
-	counted := s.Kind == RotateKeys || s.Kind == RetireKeys
+	counted := slices.Contains([]Kind{RotateKeys, RetireKeys, DisableKeys, MoveHolders}, s.Kind)
 	switch {
-	case !documented && !counted && s.Kind != Reject && s.Kind != ConfirmRegisters:
+	case !documented && !counted && !slices.Contains([]Kind{Reject, ConfirmRegisters, EnableKeys, SettleHandover}, s.Kind):
 		return bad(fmt.Sprintf("unknown kind %.40q", s.Kind))
 	case documented != (s.Document != nil) || documented != (s.Name == ""):
 		return bad("it needs a document, or else the name of the policy")
@@ -205,9 +212,6 @@ func (s *Statement) checkTime(bad func(string) error) error {
 	}
 	return nil
 }
-
-// GivesUpHolders reports whether a statement has fields that need feature level 12.
-func (s *Statement) GivesUpHolders() bool { return s.LoseDataUnsafe || s.Gone != "" }
 
 // Hash identifies a statement. That of the first one is the policy's id.
 func Hash(text []byte) api.ID { return sha256.Sum256(text) }

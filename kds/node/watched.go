@@ -42,6 +42,12 @@ func (w *watched) Apply(index uint64, entry []byte) any {
 	case state.Operated:
 		w.event(slog.LevelInfo, "a statement of the operators was carried out", "kind", r.Kind, "sequence", r.Sequence)
 		w.follow(w.View())
+	case state.Governed:
+		if r.Switched && r.Disabled > 0 {
+			w.event(slog.LevelInfo, "approvers have disabled keys", "policy", api.ID(r.Policy), "up_to_counter", r.Disabled)
+		} else if r.Switched {
+			w.event(slog.LevelInfo, "approvers have enabled keys again", "policy", api.ID(r.Policy))
+		}
 	case state.Recovered:
 		w.whole()
 	}

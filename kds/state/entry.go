@@ -28,8 +28,8 @@ const MaxEntry = 96 << 10
 // releases, and statements that accept many registers, level 11 lists of states that come in parts,
 // level 12 nodes that move with a join key, and node policies that wait for an update of the nodes,
 // level 13 demands on Azure's virtual TPM and report, and AMD's bulletins as advisories, level 14 stored secrets,
-// certificates, and archive keys from the root of their epoch.
-const highestLevel = 14
+// certificates, and archive keys from the root of their epoch, level 15 disabled versions, signed handovers, and new roots for new counters.
+const highestLevel = 15
 
 // KnownLevel returns the highest feature level of this build.
 func KnownLevel() uint64 { return highestLevel }
@@ -404,6 +404,10 @@ func newEntry(kind uint64) Entry {
 		return new(PutHold)
 	case kindPutDebugHold:
 		return new(PutDebugHold)
+	case kindNoteRequest:
+		return new(NoteRequest)
+	case kindOfferKeys:
+		return new(OfferKeys)
 	case kindPutSecret:
 		return new(PutSecret)
 	case kindTellClock:

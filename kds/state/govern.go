@@ -36,6 +36,9 @@ type Governed struct {
 	Policy  [32]byte
 	Done    bool   // the statement has been carried out
 	Missing uint64 // signatures, if it waits for more
+
+	Switched bool   // it has disabled or enabled keys
+	Disabled uint64 // with Switched: see Policy.Disabled
 }
 
 func (*Govern) kind() uint64          { return kindGovern }
@@ -176,6 +179,8 @@ func (d *data) govern(e *Govern, states []byte) (any, error) {
 		return nil, ErrOneState
 	case s.GivesUpHolders() && d.level < LevelHolds: // builds of before cannot read it
 		return nil, fmt.Errorf("%w: holders are recorded from level %d on, and the cluster is at %d; a retirement needs no override", ErrLevel, LevelHolds, d.level)
+	case s.NeedsDisabling() && d.level < LevelDisabling: // likewise
+		return nil, fmt.Errorf("%w: this statement needs level %d, the cluster is at %d; update all nodes first", ErrLevel, LevelDisabling, d.level)
 	case len(states) > 0 && !s.AcceptsMany():
 		return nil, errIdleStates
 	case [32]byte(s.Cluster) != [32]byte(d.clusterID):
@@ -214,6 +219,11 @@ func (d *data) govern(e *Govern, states []byte) (any, error) {
 			return nil, fmt.Errorf("%w: %s is none of its approvers", ErrApprover, p.Name)
 		}
 	}
+	if s.Kind == govern.RotateKeys {
+		if err := d.allowsRotation(p, s); err != nil {
+			return nil, err
+		}
+	}
 	var confirmed registers
 	if s.Kind == govern.ConfirmRegisters {
 		var already bool
@@ -238,10 +248,12 @@ func (d *data) govern(e *Govern, states []byte) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if s.Kind == govern.RetireKeys { // with each signature, so that the first approver learns of it
-		if err := d.mayRetire(p, s); err != nil {
-			return nil, err
-		}
+	after, carriedOut := *d, next
+	if err := after.changeHolds(p, &carriedOut, s); err != nil { // with each signature, so that the first approver learns of a refusal
+		return nil, err
+	}
+	if result.Done {
+		next = carriedOut
 	}
 	if s.Kind == govern.Change && result.Done {
 		next.held = d.level >= LevelNamedBuilds
@@ -257,8 +269,11 @@ func (d *data) govern(e *Govern, states []byte) (any, error) {
 	if s.Kind == govern.ConfirmRegisters && result.Done {
 		d.registers = confirmed
 	}
-	if s.Kind == govern.RetireKeys && result.Done {
-		d.holds.retire(p.ID, s)
+	if result.Done {
+		d.holds = after.holds
+	}
+	if result.Switched = result.Done && (s.Kind == govern.DisableKeys || s.Kind == govern.EnableKeys); result.Switched {
+		result.Disabled = next.Disabled()
 	}
 	return result, nil
 }
@@ -303,6 +318,10 @@ func (d *data) create(e *Govern, s *govern.Statement, signers []approval) (any, 
 	}
 	p := &Policy{ID: id, Name: name, Accepted: 1, Last: id, Counter: 1, Floors: floors, held: d.level >= LevelNamedBuilds,
 		InForce: Step{Number: 1, Time: e.Time, Statement: e.Statement, Signatures: e.Signatures}}
+	if d.level >= LevelDisabling {
+		p.versions.NextRoot, p.versions.Checked = d.holds.nextRoot, s.Epoch
+		p.versions.Roots = p.rootsWith(1, 0)
+	}
 	if err := d.putPolicy(p); err != nil {
 		return nil, err
 	}
@@ -350,9 +369,14 @@ func (p *Policy) propose(e *Govern, s *govern.Statement, old *govern.Document, s
 		p.InForce = step
 		return true, 0, nil
 	case govern.RotateKeys:
-		p.Counter = s.Counter
+		p.versions.Roots = p.rootsWith(s.Counter, s.Generation)
+		p.Counter = max(p.Counter, s.Counter)
 	case govern.RetireKeys:
-		p.Retired = s.Counter
+		if p.Retired = s.Counter; p.Retired >= p.Disabled() {
+			p.versions.Disabled = 0
+		}
+	case govern.DisableKeys, govern.EnableKeys:
+		p.versions.Disabled = s.Counter
 	}
 	p.keep(step)
 	return true, 0, nil
@@ -368,14 +392,12 @@ func (p *Policy) allows(s *govern.Statement, old *govern.Document) ([]govern.Flo
 			return nil, fmt.Errorf("%w: %w", ErrStatement, err)
 		}
 		return floors, nil
-	case govern.RotateKeys:
-		if s.Counter != p.Counter+1 {
-			return nil, fmt.Errorf("%w: they are at %d, so %d comes next", ErrCounter, p.Counter, p.Counter+1)
-		}
 	case govern.RetireKeys:
 		if s.Counter <= p.Retired || s.Counter >= p.Counter {
 			return nil, fmt.Errorf("%w: they are at %d, which stays, and those up to %d are retired", ErrCounter, p.Counter, p.Retired)
 		}
+	case govern.DisableKeys, govern.EnableKeys:
+		return p.Floors, p.allowsSwitch(s)
 	}
 	return p.Floors, nil
 }

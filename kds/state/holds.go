@@ -25,7 +25,7 @@ const (
 	constraintHoldsRoom = 16 << 20
 	debugHoldsRoom      = constraintHoldsRoom / debugPart // a part of the constraints' room
 	holdsOfConstraint   = 64 << 10
-	holdOverhead        = 128 // beside the name and the wrapped keys
+	holdOverhead        = 128 // beside the name and the wrapped keys; a requester counts as much again
 
 	// maxBackups is how many backups of one holder are listed. The oldest gives way.
 	maxBackups = 32
@@ -46,6 +46,10 @@ type Hold struct {
 	Generation, Counter uint64
 	Wrapped             []byte // read only
 	Kept                bool
+}
+
+func (h *Hold) api() api.Hold {
+	return api.Hold{Generation: h.Generation, Counter: h.Counter, Wrapped: h.Wrapped, Kept: h.Kept}
 }
 
 func (h *Hold) equal(o *Hold) bool {
@@ -99,7 +103,7 @@ func (e *PutHold) check() error {
 		if h == nil {
 			continue
 		}
-		if err := e.row(*h).check(); err != nil {
+		if err := errors.Join(e.row(*h).check(), api.Holder{Kind: e.Kind, Name: e.Name}.Check()); err != nil {
 			return fmt.Errorf("%w: %w", ErrEntry, err)
 		}
 	}
@@ -131,17 +135,44 @@ type holdRow struct {
 	Epoch      uint64 // in which the hold was known to be right; 0: in none
 
 	debug bool // it counts in debugHoldsRoom; from LevelSecrets on, it follows the row in a snapshot
+	note  holdNote
+}
+
+// holdNote follows a row in a snapshot from LevelDisabling on.
+type holdNote struct {
+	_      struct{}   `cbor:",toarray"`
+	Newest uint64     // the highest counter that the name was asked for, or less than that of the hold
+	By     *Requester // that was refused, or has offered the keys
+	Hashes string     // of the keys that were handed over: see api.HoldRequest
+	Former *Hold      // the keys that were handed over, after a move to the policy's own
 }
 
 func (r *holdRow) key() []byte { return append(bytes.Clone(r.Owner[:]), r.Kind+":"+r.Name...) }
-func (r *holdRow) size() int   { return holdOverhead + len(r.Name) + len(r.Hold.Wrapped) }
+
+func (r *holdRow) size() int {
+	size := holdOverhead + len(r.Name) + len(r.note.Hashes)
+	if handed := r.handed(); handed != nil {
+		size += len(handed.Wrapped)
+	}
+	if r.note.By != nil {
+		size += holdOverhead + len(r.note.By.Measurement)
+	}
+	return size
+}
+
+// newest returns the highest counter that the holder is known to have had.
+func (r *holdRow) newest() uint64 { return max(r.Hold.Counter, r.note.Newest) }
 
 func (r *holdRow) check() error {
-	if r.Kind != api.HolderProgram && (!r.Governed || len(r.Hold.Wrapped) > 0) {
+	wrapped, offer := len(r.Hold.Wrapped) > 0, r.Kind == api.HolderHandover
+	switch {
+	case r.Kind != api.HolderProgram && (!r.Governed || wrapped != offer):
 		return errors.New("only a program has wrapped keys, or a hold under a constraint")
+	case r.Kind == api.HolderBuild, len(r.note.Hashes) > api.MaxHashes, r.note.By == nil && (offer || r.Kind == api.HolderAsked):
+		return errors.New("the holder lacks a part, or is of another kind")
 	}
-	hold := api.Hold{Generation: r.Hold.Generation, Counter: r.Hold.Counter, Wrapped: r.Hold.Wrapped, Kept: r.Hold.Kept}
-	return errors.Join(api.Holder{Kind: r.Kind, Name: r.Name}.Check(), hold.Check())
+	_, err := api.ParseHolder(r.Kind + ":" + r.Name)
+	return errors.Join(err, new(r.Hold.api()).Check())
 }
 
 // holds say who needs which version of a key. Like everything in the state it is a value.
@@ -153,6 +184,11 @@ type holds struct {
 	constraints int    // bytes of all other rows
 	debug       int    // of these, bytes of debug enclaves
 	lost        uint64 // epoch of the last recovery that may have lost holds; 0: there was none
+	nextRoot    uint64 // keyVersions.NextRoot of a new policy
+}
+
+func (s *holds) find(owner [32]byte, kind, name string) *holdRow {
+	return s.get(append(owner[:], kind+":"+name...))
 }
 
 func (s *holds) get(key []byte) *holdRow {
@@ -281,6 +317,15 @@ func (d *data) putHold(e *PutHold, debug bool) (any, error) {
 	}
 	next := e.row(*e.Set)
 	next.Epoch, next.Hold.Wrapped, next.debug = d.epoch, orNil(next.Hold.Wrapped), debug
+	var refusal error
+	if next.Governed && d.level >= LevelDisabling && (e.Kind == api.HolderProgram || e.Kind == api.HolderNamed) {
+		if refusal = next.follow(old); refusal == nil && old == nil && d.holds.find(next.Owner, api.HolderHandover, e.Name) != nil {
+			refusal = ErrHoldOffered // the data may be under the offered key
+		}
+		if e.Kind == api.HolderProgram && old != nil && e.If != nil && !e.Set.Kept && len(e.Set.Wrapped) == 0 {
+			retired = 0 // restored data sets its name back. A retired version then gives a refusal, and never another key
+		}
+	}
 	switch {
 	case e.If != nil && !e.If.equal(&now.Hold):
 		now.Err = ErrHoldConflict
@@ -291,10 +336,12 @@ func (d *data) putHold(e *PutHold, debug bool) (any, error) {
 			d.holds.remove(old)
 			now.changed = true
 		}
-	case e.Set.Counter <= retired:
+	case next.Hold.Counter <= retired:
 		now.Err = ErrHoldRetired
 	case e.Set.Counter > newest || e.Set.Generation > d.generation:
 		now.Err = ErrHoldVersion
+	case refusal != nil:
+		now.Err = refusal
 	default:
 		if e.If != nil && now.Unconfirmed { // apps begin with version 1.1: it gets its protection, and stays in doubt
 			next.Epoch = 0
@@ -338,6 +385,30 @@ func (m *Machine) Pinned(policy, binding [32]byte, name string) Holding {
 	which := &PutHold{Basis: Basis{Policy: policy}, Kind: api.HolderProgram, Name: name, Binding: binding}
 	h, _ := m.frozenData().holding(which.row(Hold{}), binding)
 	return h
+}
+
+// Holders lists up to limit holders of one kind whose names begin with a prefix, from the one after a name on. Policy is zero for a constraint.
+func (m *Machine) Holders(policy, binding [32]byte, which api.Holder, after string, limit int) (list []Need) {
+	s := m.frozenData().holds
+	for r := range s.of(ownerOf(policy, binding), which.String()) {
+		if r.Name > after && len(list) < limit {
+			list = append(list, s.needOf(r))
+		}
+	}
+	return list
+}
+
+// FirstCounter returns the counter for an app's name that has no hold. A build that was shut out may know all but the newest. But
+// releases without holds gave the oldest, and a hold that a recovery has lost most likely had the newest of that day.
+func (m *Machine) FirstCounter(p *Policy) uint64 {
+	d := m.frozenData()
+	switch {
+	case len(d.holds.unrecorded(p)) > 0:
+		return p.Retired + 1
+	case p.versions.Checked < d.holds.lost:
+		return max(p.versions.LostAt, p.Retired+1)
+	}
+	return p.Counter
 }
 
 // frozenData returns a copy of the state, which Apply does not change.

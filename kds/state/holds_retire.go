@@ -19,7 +19,11 @@ var ErrNeeded = errors.New("state: the keys are still needed")
 type Need struct {
 	Holder              api.Holder
 	Generation, Counter uint64
-	Use                 *Use // of one build of the kind api.HolderBuild; read only
+	Use                 *Use       // of one build of the kind api.HolderBuild; read only
+	By                  *Requester // that was refused, or has offered the keys; read only
+	HandedOver          bool       // the name has keys of another constraint; they are signed if By is set
+	Offer               api.ID     // of the kind api.HolderHandover
+	Replaces            bool       // programs have had another key than that of the offer
 }
 
 // Prevents reports whether the holder prevents the retirement of its counter.
@@ -34,11 +38,30 @@ func (d *data) needs(p *Policy) []Need {
 	}
 	var list []Need
 	for r := range d.holds.of(p.ID, "") {
-		list = append(list, Need{Holder: api.Holder{Kind: r.Kind, Name: r.Name}, Generation: r.Hold.Generation, Counter: r.Hold.Counter})
+		list = append(list, d.holds.needOf(r))
 	}
 	list = append(list, d.holds.unrecorded(p)...)
+	if d.level >= LevelDisabling && p.versions.Checked < d.holds.lost {
+		list = append(list, Need{Holder: lostHolders, Counter: p.Retired + 1})
+	}
+	if p.versions.Unlisted > p.Retired {
+		list = append(list, Need{Holder: api.Holder{Kind: api.HolderBuild, Name: api.OtherHolders}, Counter: p.Retired + 1})
+	}
 	slices.SortStableFunc(list, func(a, b Need) int { return cmp.Compare(a.Counter, b.Counter) })
 	return list
+}
+
+var lostHolders = api.Holder{Kind: api.HolderBuild, Name: api.LostHolders}
+
+func (s *holds) needOf(r *holdRow) Need {
+	n := Need{Holder: api.Holder{Kind: r.Kind, Name: r.Name}, Generation: r.Hold.Generation, Counter: r.Hold.Counter}
+	switch {
+	case r.Kind == api.HolderHandover:
+		n.By, n.Offer, n.Replaces = r.note.By, r.offerID(), s.replaces(r)
+	case r.Kind == api.HolderAsked || len(r.Hold.Wrapped) > 0:
+		n.By, n.HandedOver = r.note.By, r.Kind == api.HolderProgram
+	}
+	return n
 }
 
 // namedInRefusal is how many holders a refusal names.
@@ -62,25 +85,115 @@ func (d *data) mayRetire(p *Policy, s *govern.Statement) error {
 	if len(names) > 0 {
 		return fmt.Errorf("%w by %s. Move them to the newest version; 'claviger key retire --help' says how", ErrNeeded, strings.Join(names, ", "))
 	}
+	if !d.policyConfirmed(p) {
+		return fmt.Errorf("%w, perhaps: a recovery has lost entries, which may have named holders. Start all users of the policy, then confirm with 'claviger policy registers'", ErrNeeded)
+	}
+	return nil
+}
+
+// policyConfirmed reports whether no recovery has lost entries since the approvers last confirmed the registers of a policy.
+func (d *data) policyConfirmed(p *Policy) bool {
+	if d.holds.lost == 0 {
+		return true
+	}
 	m, err := api.ParseManifest(d.manifest)
 	if err != nil {
-		return err
+		return false
 	}
 	binding, err := derive.Registers(derive.RealmOf(m.Root.Simulated, false), derive.Policy(p.ID))
-	if err == nil && !d.holdsConfirmed(binding, true) {
-		err = fmt.Errorf("%w, perhaps: a recovery has lost entries, which may have named holders. Start all users of the policy, then confirm with 'claviger policy registers'", ErrNeeded)
+	return err == nil && d.holdsConfirmed(binding, true)
+}
+
+// changeHolds does to the holds what a statement says. P is the policy after the statement; it may get further changes.
+func (d *data) changeHolds(before, p *Policy, s *govern.Statement) error {
+	switch s.Kind {
+	case govern.RetireKeys:
+		if err := d.mayRetire(before, s); err != nil {
+			return err
+		}
+		d.retire(p, before.Retired, s)
+	case govern.MoveHolders:
+		return d.moveHolders(before, s)
+	case govern.SettleHandover:
+		return d.settleOffers(before, s.Handover)
 	}
-	return err
+	return nil
 }
 
 // retire forgets the holders that end with a retirement. A program stays, so that its name gets a refusal and never another key. So
-// does a store, unless the approvers say that it is gone.
-func (s *holds) retire(policy [32]byte, st *govern.Statement) {
+// does a store, unless the approvers say that it is gone. The approvers give up the retired versions only: a name that has had
+// a later one goes on holding the later ones.
+func (d *data) retire(p *Policy, retired uint64, st *govern.Statement) {
 	gone := strings.Fields(st.Gone)
-	for r := range s.of(policy, "") {
-		stays := r.Kind == api.HolderProgram || r.Kind == api.HolderStore && !slices.Contains(gone, r.Kind+":"+r.Name)
-		if r.Hold.Counter <= st.Counter && !stays {
-			s.remove(r)
+	if d.level >= LevelDisabling && slices.Contains(gone, lostHolders.String()) {
+		p.versions.Checked = d.epoch
+	}
+	var later []*holdRow
+	for r := range d.holds.of(p.ID, "") {
+		if r.Hold.Counter > st.Counter {
+			continue
+		}
+		if stays := r.Kind == api.HolderProgram || r.Kind == api.HolderStore && !slices.Contains(gone, r.Kind+":"+r.Name); !stays {
+			d.holds.remove(r)
+		}
+		if r.note.Newest > st.Counter && r.Hold.Counter > retired && len(r.Hold.Wrapped) == 0 {
+			later = append(later, r)
 		}
 	}
+	for _, r := range later {
+		next := &holdRow{Owner: p.ID, Governed: true, Kind: api.HolderNamed, Name: r.Name, Epoch: d.epoch,
+			Hold: Hold{Generation: r.Hold.Generation, Counter: st.Counter + 1}, note: holdNote{Newest: r.note.Newest}}
+		if r.Kind == api.HolderAsked {
+			next.Kind, next.note.By = r.Kind, r.note.By
+		}
+		old := d.holds.get(next.key())
+		if old != nil {
+			next.note.Newest = max(next.note.Newest, old.newest())
+		}
+		if d.holds.replace(old, next) != nil {
+			p.versions.Unlisted = max(p.versions.Unlisted, r.note.Newest)
+		}
+	}
+}
+
+// moveHolders gives holders the version that, by the approvers' word, their data has.
+func (d *data) moveHolders(p *Policy, s *govern.Statement) error {
+	to := Hold{Generation: max(s.Generation, api.FirstGeneration), Counter: s.Counter}
+	if to.Counter > p.Counter || to.Generation > d.generation {
+		return fmt.Errorf("%w: version %d.%d does not exist; the newest is %d.%d", ErrCounter, to.Generation, to.Counter, d.generation, p.Counter)
+	}
+	before := d.holds
+	for text := range strings.FieldsSeq(s.Holders) {
+		kind, name, _ := strings.Cut(text, ":")
+		if before.find(p.ID, kind, name) == nil {
+			return fmt.Errorf("%w: %s is no holder; see 'claviger key inventory %s'", ErrStatement, text, p.Name)
+		}
+		if err := d.moveHolder(p, d.holds.find(p.ID, kind, name), to); err != nil {
+			return fmt.Errorf("%w: %s: %w", ErrStatement, text, err)
+		}
+	}
+	return nil
+}
+
+func (d *data) moveHolder(p *Policy, old *holdRow, to Hold) error {
+	if old == nil { // it has gone with an earlier holder of the statement
+		return nil
+	}
+	if old.Kind == api.HolderAsked {
+		if to.Counter <= old.newest() {
+			return fmt.Errorf("it has asked for version %d, so name a later one", old.newest())
+		}
+		d.holds.remove(old)
+		return nil
+	}
+	next := *old
+	next.Hold, next.Epoch = to, d.epoch
+	next.Hold.Kept = old.Kind == api.HolderProgram
+	if err := next.follow(old); err != nil || next.Hold.Counter <= p.Retired {
+		return cmp.Or(err, ErrHoldRetired)
+	}
+	if named := d.holds.find(p.ID, api.HolderNamed, old.Name); next.Hold.Kept && named != nil && named.Hold.Counter < to.Counter {
+		d.holds.remove(named)
+	}
+	return d.holds.replace(old, &next)
 }

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"errors"
 	"io"
+
+	"github.com/claviger/claviger/kds/api"
 )
 
 // Bounds in bytes of the holds in a snapshot, and of one of its values. No value is longer than it counts for the room.
@@ -26,9 +28,15 @@ func (d *data) writeHolds(w io.Writer) (int64, error) {
 	}
 	s, out := &d.holds, newValues(w)
 	out.write(holdsSnapshot{Lost: s.lost, Rows: uint64(s.rows.len()), Marks: uint64(s.builds.len())})
+	if d.level >= LevelDisabling {
+		out.write(s.nextRoot)
+	}
 	for _, row := range s.rows.from(nil) {
 		if out.write(row); d.level >= LevelSecrets {
 			out.write(row.(*holdRow).debug)
+		}
+		if d.level >= LevelDisabling {
+			out.write(row.(*holdRow).note)
 		}
 	}
 	for _, marks := range s.builds.from(nil) {
@@ -46,7 +54,15 @@ func (d *data) restoreHolds(src *source) error {
 	if err := src.value(maxHoldsValue, &head); err != nil {
 		return err
 	}
-	if d.holds.lost = head.Lost; head.Lost > d.epoch {
+	if d.level >= LevelDisabling {
+		if err := src.value(maxHoldsValue, &d.holds.nextRoot); err != nil {
+			return err
+		}
+		if err := d.governed.all(func(p *Policy) error { return p.checkVersions(d.generation, d.epoch) }); err != nil {
+			return err
+		}
+	}
+	if d.holds.lost = head.Lost; head.Lost > d.epoch || d.holds.nextRoot > d.generation {
 		return errHoldRows
 	}
 	var last []byte
@@ -57,6 +73,11 @@ func (d *data) restoreHolds(src *source) error {
 		}
 		if d.level >= LevelSecrets {
 			if err := src.value(1, &r.debug); err != nil {
+				return err
+			}
+		}
+		if d.level >= LevelDisabling {
+			if err := src.value(maxHoldsValue, &r.note); err != nil {
 				return err
 			}
 		}
@@ -89,6 +110,10 @@ func (d *data) couldHold(r *holdRow) bool {
 	if governed {
 		newest = p.Counter
 	}
-	return r.check() == nil && governed == r.Governed && !(governed && r.debug) && r.Epoch <= d.epoch &&
+	if by, former := r.note.By, r.note.Former; by != nil && by.check() != nil ||
+		former != nil && (r.Kind != api.HolderProgram || len(former.Wrapped) == 0 || former.Counter > newest || new(former.api()).Check() != nil) {
+		return false
+	}
+	return r.check() == nil && r.note.Newest <= newest && governed == r.Governed && !(governed && r.debug) && r.Epoch <= d.epoch &&
 		r.Hold.Counter > 0 && r.Hold.Counter <= newest && r.Hold.Generation <= d.generation
 }

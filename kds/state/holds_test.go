@@ -24,7 +24,7 @@ func putsHold(t *testing.T, m *Machine, name string, set, condition *Hold) Holdi
 
 func TestHoldsOutliveSnapshotAndRecovery(t *testing.T) {
 	t.Parallel()
-	m, want := governed(t), Hold{Generation: 1, Counter: 1, Wrapped: []byte("wrapped")}
+	m, want := governed(t), Hold{Generation: 1, Counter: 1, Kept: true}
 	putsHold(t, m, "db", &want, &Hold{})
 	before := snap(t, m)
 	again := restored(t, m)
@@ -68,7 +68,9 @@ func TestHoldsAfterALoss(t *testing.T) {
 		t.Errorf("the holder has named its version: %+v", got)
 	}
 	accept(t, m, by(t, following(t, m, govern.RotateKeys, func(s *govern.Statement) { s.Counter = 2 }), alice, bob))
-	retirement := by(t, following(t, m, govern.RetireKeys, func(s *govern.Statement) { s.Counter, s.Gone = 1, "program:known program:lost program:of-an-app" }), alice, bob)
+	retirement := by(t, following(t, m, govern.RetireKeys, func(s *govern.Statement) {
+		s.Counter, s.Gone = 1, "program:known program:lost program:of-an-app build:lost"
+	}), alice, bob)
 	if err, _ := next(t, m, retirement).(error); !errors.Is(err, ErrNeeded) {
 		t.Errorf("a retirement while holders may be missing: %v", err)
 	}

@@ -368,6 +368,10 @@ func (d *data) apply(e Entry, known uint64) (any, error) {
 		return d.putHold(e, false)
 	case *PutDebugHold:
 		return d.putHold(&e.PutHold, true)
+	case *NoteRequest:
+		return d.noteRequest(e)
+	case *OfferKeys:
+		return d.offerKeys(e)
 	case *PutSecret:
 		return d.putSecret(e)
 	case *TellClock:

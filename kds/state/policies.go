@@ -47,6 +47,8 @@ type Policy struct {
 	// What a policy has from LevelWithdrawals on: see laterPolicy.
 	held      bool          // the document in force came there at LevelNamedBuilds or later
 	withdrawn []withdrawals // by key
+
+	versions keyVersions
 }
 
 // Use says that a build got keys of a counter. There is one for each build and
@@ -112,7 +114,7 @@ func total(list [][]byte) (n int) {
 
 // size is what a policy counts for MaxGoverned.
 func (p *Policy) size() int {
-	n := 512 + p.InForce.size() + 80*len(p.Floors)
+	n := 512 + p.InForce.size() + 80*len(p.Floors) + 16*len(p.versions.Roots)
 	for i := range p.Past {
 		n += p.Past[i].size()
 	}

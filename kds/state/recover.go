@@ -137,10 +137,19 @@ func (p *pending) complete(known uint64) (*data, error) {
 			d.secrets.lost = s.Epoch
 		}
 	}
+	var root uint64 // for new counters
+	if !s.AcceptsEntries() {
+		root = s.Generation
+	} else if d.level >= LevelDisabling && s.Generation-1 > d.generation {
+		root = s.Generation - 1
+	}
 	d.level, d.epoch, d.generation, d.ended = p.entry.Level, s.Epoch, s.Generation, false
 	d.founding, d.founder, d.tickets, d.lists = true, s.Enclave, nil, nil
 	d.endMoves() // a host may have hidden the entries that withdrew the key or used it up: see RecoverTerms
 	d.governed = d.governed.settled()
+	if d.level >= LevelDisabling {
+		d.recoverVersions(root, s.AcceptsEntries())
+	}
 	if s.AcceptsEntries() && d.level >= LevelRegisters { // registers may have been further in what is lost
 		d.registers.lost = s.Epoch
 	}

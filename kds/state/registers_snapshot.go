@@ -303,6 +303,12 @@ func parseRegisters(src *source, level uint64) (*data, error) {
 			return err
 		}
 		p.held, p.withdrawn = more.Held, orNil(more.Withdrawn)
+		if s.Governed.State.Level >= LevelDisabling {
+			if err := src.value(maxVersionsSize, &p.versions); err != nil {
+				return err
+			}
+			p.versions.Roots = orNil(p.versions.Roots)
+		}
 		return checkWithdrawals(p.withdrawn)
 	})
 	if err != nil {

@@ -195,6 +195,10 @@ func (d *data) encoded(p *Policy) ([]byte, error) {
 		return raw, err
 	}
 	more, err := api.MarshalCanonical(laterPolicy{Held: p.held, Withdrawn: p.withdrawn})
+	if raw = append(raw, more...); err != nil || d.level < LevelDisabling {
+		return raw, err
+	}
+	more, err = api.MarshalCanonical(p.versions)
 	return append(raw, more...), err
 }
 

@@ -1,0 +1,143 @@
+package state
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/claviger/claviger/internal/handover"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+const kindOfferKeys = 65
+
+// Reasons why the hold of a program is not written.
+var (
+	ErrHoldUnsigned = errors.New("state: keys are handed over by an offer, which the approvers sign")
+	ErrHoldOffered  = errors.New("state: a handover of the name waits for the approvers")
+)
+
+// OfferKeys offers a policy the keys that a name had under another constraint. Programs get them when the approvers have signed.
+type OfferKeys struct {
+	_      struct{} `cbor:",toarray"`
+	Basis  Basis
+	Name   string
+	Hold   Hold   // with the wrapped keys
+	Hashes string // see api.HoldRequest
+	By     Requester
+}
+
+func (*OfferKeys) kind() uint64  { return kindOfferKeys }
+func (*OfferKeys) needs() uint64 { return LevelDisabling }
+
+func (e *OfferKeys) check() error {
+	if err := errors.Join(e.row().check(), e.By.check()); err != nil || e.Basis.Policy == [32]byte{} {
+		return fmt.Errorf("%w: an offer without a policy, keys or a build", ErrEntry)
+	}
+	return e.Basis.check()
+}
+
+func (e *OfferKeys) row() *holdRow {
+	return &holdRow{Owner: e.Basis.Policy, Governed: true, Kind: api.HolderHandover, Name: e.Name, Hold: e.Hold, Epoch: e.Basis.Epoch,
+		note: holdNote{By: &e.By, Hashes: e.Hashes}}
+}
+
+func (d *data) offerKeys(e *OfferKeys) (any, error) {
+	if err := d.current(&e.Basis); err != nil {
+		return nil, err
+	}
+	p, _ := d.governed.get(e.Basis.Policy)
+	if e.Hold.Counter <= p.Retired || e.Hold.Counter > p.Counter || e.Hold.Generation > d.generation {
+		return nil, ErrHoldVersion
+	}
+	d.holds.markRecording(p, e.By.TEE, e.By.Measurement)
+	old := d.holds.find(p.ID, api.HolderHandover, e.Name)
+	if old != nil && old.note.Hashes == e.Hashes && old.Hold.Counter == e.Hold.Counter && bytes.Equal(old.note.By.Measurement, e.By.Measurement) &&
+		handover.SameKeys(old.Hold.Wrapped, e.Hold.Wrapped) {
+		return Holding{Err: ErrHoldOffered}, nil // a repeated offer must not end the signatures of the first
+	}
+	if err := d.holds.replace(old, e.row()); err != nil {
+		return Holding{Err: err}, nil
+	}
+	return Holding{Err: ErrHoldOffered}, nil
+}
+
+// offerID names an offer in a statement. The wrapped keys are random, so it tells nothing of the hashes.
+func (r *holdRow) offerID() api.ID {
+	raw, _ := api.MarshalCanonical([]any{"claviger/offer/v1", r.Name, r.Hold, r.note.Hashes})
+	return sha256.Sum256(raw)
+}
+
+// handed returns the hold with the keys that were handed over to a program, also after it has moved to the policy's own keys.
+func (r *holdRow) handed() *Hold {
+	if len(r.Hold.Wrapped) > 0 {
+		return &r.Hold
+	}
+	return r.note.Former
+}
+
+// follow gives the next row of a program what the old one knows. A build may encrypt handed keys again, but only approvers bring new
+// ones. Counter 1 of such a name always means those keys, so a move to a later counter can be taken back.
+func (r *holdRow) follow(old *holdRow) error {
+	var handed *Hold
+	if old != nil {
+		r.note, handed = old.note, old.handed()
+		r.note.Newest = old.newest()
+	}
+	r.note.Former = nil
+	switch {
+	case len(r.Hold.Wrapped) > 0 && (handed == nil || !handover.SameKeys(handed.Wrapped, r.Hold.Wrapped)):
+		return ErrHoldUnsigned
+	case len(r.Hold.Wrapped) > 0 || handed == nil:
+	case r.Hold.Counter > 1:
+		r.note.Former = handed
+	default:
+		r.Hold = *handed
+	}
+	return nil
+}
+
+// settleOffers carries out a statement that accepts or rejects offers.
+func (d *data) settleOffers(p *Policy, h *govern.Handover) error {
+	for _, key := range h.Keys {
+		offer, old := d.holds.find(p.ID, api.HolderHandover, key.Name), d.holds.find(p.ID, api.HolderProgram, key.Name)
+		if offer == nil || offer.offerID() != key.Offer || offer.note.By.TEE != h.TEE || hex.EncodeToString(offer.note.By.Measurement) != h.Code ||
+			key.Replaces != d.holds.replaces(offer) {
+			return fmt.Errorf("%w: the offer of the key %s is gone or has changed; look at it again with 'claviger key handover %s'", ErrStatement, key.Name, p.Name)
+		}
+		if d.holds.remove(offer); h.Reject {
+			continue
+		}
+		next := *offer
+		next.Kind, next.Epoch = api.HolderProgram, d.epoch
+		if err := d.holds.replace(old, &next); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// replaces reports whether programs have had another key for the name of an offer.
+func (s *holds) replaces(offer *holdRow) bool {
+	program := s.find(offer.Owner, api.HolderProgram, offer.Name)
+	if program == nil {
+		return s.find(offer.Owner, api.HolderNamed, offer.Name) != nil
+	}
+	return len(program.Hold.Wrapped) == 0 || program.note.Hashes == "" || !strings.HasPrefix(offer.note.Hashes, program.note.Hashes)
+}
+
+// Handover returns the keys that were handed over for a name, and those that wait for the approvers. Each is nil if there are none.
+func (m *Machine) Handover(policy [32]byte, name string) (handed, offered *api.HandedKeys) {
+	s := m.frozenData().holds
+	keys := func(r *holdRow) *api.HandedKeys {
+		if r == nil || r.handed() == nil {
+			return nil
+		}
+		return &api.HandedKeys{Hold: r.handed().api(), Hashes: r.note.Hashes}
+	}
+	return keys(s.find(policy, api.HolderProgram, name)), keys(s.find(policy, api.HolderHandover, name))
+}

@@ -1,0 +1,142 @@
+package state
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// LevelDisabling is the feature level from which a version can be disabled, approvers sign handovers, and counters leave old roots.
+const LevelDisabling = 15
+
+const (
+	maxRoots        = 2 * MaxGenerations // of one policy
+	maxVersionsSize = 64 + 16*maxRoots   // bytes of its encoded keyVersions
+)
+
+// keyVersions is what a policy knows of its keys from LevelDisabling on.
+type keyVersions struct {
+	_        struct{} `cbor:",toarray"`
+	Disabled uint64   // this counter and those before it are refused; 0: none is
+	NextRoot uint64   // the generation that new counters get; 0: each generation has keys of its own
+	Roots    []counterRoot
+	Unlisted uint64 // the highest counter that has a holder for which the list had no room
+	Checked  uint64 // the epoch in which approvers last said that the list lacks no holder of lost entries
+	LostAt   uint64 // the newest counter at the first loss after that
+}
+
+// counterRoot says that the counters from From on use no root before Generation.
+type counterRoot struct {
+	_                struct{} `cbor:",toarray"`
+	From, Generation uint64
+}
+
+// Disabled returns the highest counter that is disabled, or 0.
+func (p *Policy) Disabled() uint64 { return p.versions.Disabled }
+
+// RootOf returns the oldest root generation that the keys of a counter come from. The counter may be one that does not exist yet.
+func (p *Policy) RootOf(counter uint64) uint64 {
+	if counter > p.Counter {
+		return max(p.versions.NextRoot, api.FirstGeneration)
+	}
+	for _, r := range slices.Backward(p.versions.Roots) {
+		if r.From <= counter {
+			return r.Generation
+		}
+	}
+	return api.FirstGeneration
+}
+
+// Roots lists the counters at which RootOf changes, with the next counter.
+func (p *Policy) Roots() (list []api.CounterRoot) {
+	for _, r := range p.rootsWith(p.Counter+1, 0) {
+		list = append(list, api.CounterRoot{From: r.From, Generation: r.Generation})
+	}
+	return list
+}
+
+// rootsWith returns the roots after one counter has got a generation, or for 0 that of new counters.
+func (p *Policy) rootsWith(counter, generation uint64) []counterRoot {
+	list := slices.DeleteFunc(slices.Clone(p.versions.Roots), func(r counterRoot) bool { return r.From == counter || r.From == counter+1 })
+	list = append(list, counterRoot{Generation: api.FirstGeneration}, counterRoot{From: counter, Generation: cmp.Or(generation, p.RootOf(p.Counter+1))})
+	if counter < p.Counter {
+		list = append(list, counterRoot{From: counter + 1, Generation: p.RootOf(counter + 1)})
+	}
+	slices.SortFunc(list, func(a, b counterRoot) int { return cmp.Compare(a.From, b.From) })
+	return orNil(slices.CompactFunc(list, func(a, b counterRoot) bool { return a.Generation == b.Generation })[1:])
+}
+
+// allowsRotation says whether a statement may make a counter. While a loss is open, it may also give another root to a counter that was
+// made again: the first guess may have been wrong.
+func (d *data) allowsRotation(p *Policy, s *govern.Statement) error {
+	repairs := s.Generation > 0 && p.versions.Checked < d.holds.lost && s.Counter > max(p.versions.LostAt, p.Retired) && s.Counter <= p.Counter
+	switch {
+	case s.Counter != p.Counter+1 && !repairs:
+		return fmt.Errorf("%w: they are at %d, so %d comes next", ErrCounter, p.Counter, p.Counter+1)
+	case s.Generation > d.generation:
+		return fmt.Errorf("%w: %d; the newest is %d", ErrGeneration, s.Generation, d.generation)
+	case len(p.rootsWith(s.Counter, s.Generation)) > maxRoots:
+		return ErrFull
+	}
+	return nil
+}
+
+// recoverVersions chooses the root for new counters when an epoch begins. No other event changes it. So a rotation or a creation that
+// a recovery has lost gives the same keys when people sign it again.
+//
+// Root is the new generation after a recovery without loss. After a loss it is that of the last epoch that was skipped, or else 0.
+// Nothing changes while an earlier loss is unconfirmed.
+func (d *data) recoverVersions(root uint64, loses bool) {
+	if root > 0 && d.registers.assured >= d.registers.lost {
+		d.holds.nextRoot = root
+	}
+	before := d.governed
+	_ = before.all(func(p *Policy) error {
+		next := *p
+		if loses && p.versions.Checked >= d.holds.lost {
+			next.versions.LostAt = p.Counter
+		}
+		if root > 0 && d.policyConfirmed(p) {
+			next.versions.NextRoot = root
+		}
+		d.governed.byID.put(p.ID[:], &next)
+		return nil
+	})
+}
+
+// allowsSwitch says whether a statement may disable or enable keys.
+func (p *Policy) allowsSwitch(s *govern.Statement) error {
+	disabled := p.Disabled()
+	switch {
+	case s.Kind == govern.EnableKeys && disabled == 0:
+		return fmt.Errorf("%w: no version of %s is disabled", ErrCounter, p.Name)
+	case s.Kind == govern.EnableKeys:
+	case s.Counter > p.Counter:
+		return fmt.Errorf("%w: version %d does not exist; the newest is %d", ErrCounter, s.Counter, p.Counter)
+	case s.Counter == p.Counter:
+		return fmt.Errorf("%w: version %d is the newest, which stays; run 'claviger key rotate %s' first", ErrCounter, s.Counter, p.Name)
+	case s.Counter <= p.Retired:
+		return fmt.Errorf("%w: version %d is retired already", ErrCounter, s.Counter)
+	case s.Counter <= disabled:
+		return fmt.Errorf("%w: the versions up to %d are disabled already; 'claviger key enable %s' gives them back", ErrCounter, disabled, p.Name)
+	}
+	return nil
+}
+
+// checkVersions finds what Apply would not have left behind.
+func (p *Policy) checkVersions(generation, epoch uint64) error {
+	v := &p.versions
+	valid := v.Disabled < p.Counter && (v.Disabled == 0 || v.Disabled > p.Retired) && v.NextRoot <= generation && max(v.Unlisted, v.LostAt) <= p.Counter && v.Checked <= epoch
+	last := counterRoot{Generation: api.FirstGeneration}
+	for _, r := range v.Roots {
+		valid = valid && r.From > last.From && r.From <= p.Counter && r.Generation > 0 && r.Generation != last.Generation && r.Generation <= generation
+		last = r
+	}
+	if !valid {
+		return fmt.Errorf("policy %s: the versions of its keys do not fit each other", p.Name)
+	}
+	return nil
+}
