@@ -14,16 +14,29 @@ var (
 	ErrRetired     = errors.New("the approvers of the policy have retired this version of the keys")
 	ErrNoVersion   = errors.New("the cluster has no such version of the keys")
 	ErrNoRoom      = errors.New("the cluster has no room to record another holder of these keys")
+	ErrWaiting     = errors.New("its handover waits for the signatures of the policy's approvers")
 	ErrUnconfirmed = errors.New("a recovery of the cluster has lost entries, so this name may have had another version. " +
 		"If no name got a new version shortly before the recovery, confirm that with 'claviger policy registers' or, without a policy, 'claviger cluster registers'")
 )
+
+// ErrDisabled matches the cluster's refusal of a disabled version. That refusal says what to type.
+var ErrDisabled error = &api.Problem{Code: api.CodeDisabled}
+
+func (k *Keys) waiting(name string) error {
+	return fmt.Errorf("key %s: %w: claviger key handover %s --key KEY", name, ErrWaiting, strings.TrimPrefix(k.constraint, "POLICY:"))
+}
 
 // Governed reports whether the keys belong to a policy. Only such keys are rotated and retired.
 func (k *Keys) Governed() bool { return strings.HasPrefix(k.constraint, "POLICY:") }
 
 // step reads or writes a hold. A conflict is no error: the reply has what the holder has now.
 func (k *Keys) step(ctx context.Context, h Holder, set, condition *api.Hold) (api.HoldReply, error) {
-	reply, err := k.cluster.Hold(ctx, api.HoldRequest{Constraint: k.constraint, Holder: api.Holder{Kind: string(h.Kind), Name: h.Name}, Set: set, If: condition})
+	return k.ask(ctx, api.HoldRequest{Holder: api.Holder{Kind: string(h.Kind), Name: h.Name}, Set: set, If: condition})
+}
+
+func (k *Keys) ask(ctx context.Context, req api.HoldRequest) (api.HoldReply, error) {
+	req.Constraint = k.constraint
+	reply, err := k.cluster.Hold(ctx, req)
 	if err != nil {
 		return reply, err
 	}
@@ -32,6 +45,8 @@ func (k *Keys) step(ctx context.Context, h Holder, set, condition *api.Hold) (ap
 		return reply, nil
 	case api.HoldUnsupported:
 		return reply, ErrNoHolds
+	case api.HoldOffered:
+		return reply, k.waiting(req.Holder.Name)
 	case api.HoldRetired:
 		err = ErrRetired
 	case api.HoldNoVersion:
@@ -43,7 +58,24 @@ func (k *Keys) step(ctx context.Context, h Holder, set, condition *api.Hold) (ap
 	default:
 		err = fmt.Errorf("the cluster answers %.40q", reply.Outcome)
 	}
-	return reply, fmt.Errorf("%s %s: %w", h.Kind, h.Name, err)
+	return reply, fmt.Errorf("%s %s: %w", req.Holder.Kind, req.Holder.Name, err)
+}
+
+// List returns the holders of a kind whose names begin with a prefix, by name. Nodes of earlier releases give ErrNoHolds.
+func (k *Keys) List(ctx context.Context, kind Kind, prefix string) (all []api.PolicyHolder, _ error) {
+	for after := ""; ; after = all[len(all)-1].Name {
+		reply, err := k.ask(ctx, api.HoldRequest{Holder: api.Holder{Kind: string(kind), Name: prefix}, List: true, After: after})
+		if errors.Is(err, &api.Problem{Code: api.CodeNodeOutdated}) {
+			err = ErrNoHolds
+		}
+		if err != nil {
+			return nil, err
+		}
+		if len(reply.Listed) == 0 {
+			return all, nil
+		}
+		all = append(all, reply.Listed...)
+	}
 }
 
 // Held implements Source. Under an inline constraint every holder needs version 1.
@@ -74,17 +106,35 @@ func (k *Keys) HoldVersion(ctx context.Context, h Holder, v api.Version) error {
 
 // Pin implements Source. It returns a retired version, too: At refuses that.
 func (k *Keys) Pin(ctx context.Context, name string, first uint64) (uint64, error) {
+	return k.onName(ctx, name, func(n *Name) (uint64, error) { return n.Counter(ctx, first) })
+}
+
+// ForWriting is Name.ForWriting for users of At.
+func (k *Keys) ForWriting(ctx context.Context, name string) (uint64, error) {
+	return k.onName(ctx, name, func(n *Name) (uint64, error) { return n.ForWriting(ctx, n.Live().Counter) })
+}
+
+// Moved is Name.Moved for users of At.
+func (k *Keys) Moved(ctx context.Context, name string, version uint64) error {
+	_, err := k.onName(ctx, name, func(n *Name) (uint64, error) {
+		return version, n.Moved(ctx, api.Version{Generation: api.FirstGeneration, Counter: version})
+	})
+	return err
+}
+
+// onName does something to a name whose user gets its keys from At. Under an inline constraint, such a name has version 1.
+func (k *Keys) onName(ctx context.Context, name string, do func(*Name) (uint64, error)) (uint64, error) {
 	if !k.Governed() {
 		return 1, nil
 	}
-	reply, err := k.step(ctx, Holder{Program, name}, &api.Hold{Generation: api.FirstGeneration, Counter: first}, &api.Hold{})
+	n, err := k.Name(ctx, name)
 	switch {
 	case err != nil:
 		return 0, err
-	case reply.Unconfirmed && reply.Live.Counter > 1: // with one version, the doubt is a lost rotation, and the caller's store notices that
-		return 0, fmt.Errorf("key %s: %w", name, ErrUnconfirmed)
-	case reply.Hold.Generation != api.FirstGeneration || len(reply.Hold.Wrapped) > 0:
+	case !n.Recorded():
+		return 0, ErrNoHolds
+	case n.handed != nil:
 		return 0, fmt.Errorf("key %s belongs to a program of 'claviger run': use another name", name)
 	}
-	return reply.Hold.Counter, nil
+	return do(n)
 }

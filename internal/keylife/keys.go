@@ -2,6 +2,7 @@ package keylife
 
 import (
 	"context"
+	"errors"
 	"sync"
 
 	"github.com/claviger/claviger/enclave/secret"
@@ -58,18 +59,38 @@ func (k *Keys) Refresh(ctx context.Context) (Span, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if question > k.answers {
-		k.live, k.answers = Span{now.Live.Retired + 1, now.Live.Counter}, question
+		k.live, k.answers = Span{now.Live.Retired + 1, now.Live.Counter, now.Live.Disabled}, question
 	}
 	return k.live, nil
 }
 
 // At implements Source.
 func (k *Keys) At(ctx context.Context, name, purpose string, version uint64) (secret.Key, error) {
-	key, _, err := k.cluster.Key(ctx, api.KeyRequest{
-		Constraint: k.constraint, Name: name, Purpose: purpose, Version: api.Version{Generation: api.FirstGeneration, Counter: version},
-	})
-	return key, err
+	return k.AtVersion(ctx, name, purpose, api.Version{Generation: api.FirstGeneration, Counter: version})
 }
+
+// AtVersion is At for any root generation. The caller records a hold for the key.
+func (k *Keys) AtVersion(ctx context.Context, name, purpose string, v api.Version) (secret.Key, error) {
+	key, _, err := k.cluster.Key(ctx, api.KeyRequest{Constraint: k.constraint, Name: name, Purpose: purpose, Version: v, Held: true})
+	if !errors.Is(err, &api.Problem{Code: api.CodeNotFound}) || !k.Governed() {
+		return key, err
+	}
+	switch live, unknown := k.Refresh(ctx); { // a missing policy has the same code
+	case unknown != nil:
+		return key, err
+	case v.Counter < live.Oldest:
+		return key, versionError{err, ErrRetired}
+	}
+	return key, versionError{err, ErrNoVersion}
+}
+
+// versionError is the cluster's refusal of a version, which also matches its cause.
+type versionError struct {
+	error
+	cause error
+}
+
+func (e versionError) Unwrap() []error { return []error{e.error, e.cause} }
 
 // Key implements Unversioned with the newest version that Live knows.
 func (k *Keys) Key(ctx context.Context, name, purpose string) (secret.Key, error) {

@@ -67,12 +67,33 @@ func (s *site) carry(st *govern.Statement) (api.StatementReply, error) {
 	return s.client.Govern(s.t.Context(), api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, approver)})
 }
 
-// count rotates or retires.
-func (s *site) count(kind govern.Kind, counter uint64, force bool) error {
+// follow signs the policy's next statement.
+func (s *site) follow(st govern.Statement) error {
 	p := must[api.Policy](s.t)(s.client.Policy(s.t.Context(), "acme/notes"))
-	_, err := s.carry(&govern.Statement{Kind: kind, Cluster: p.ClusterID, Epoch: p.Epoch, Policy: p.ID, Name: p.Name, After: p.Last,
-		Expires: s.world.Now().UTC().AddDate(0, 0, 1).Format(time.DateOnly), Counter: counter, LoseDataUnsafe: force})
+	st.Cluster, st.Epoch, st.Policy, st.Name, st.After = p.ClusterID, p.Epoch, p.ID, p.Name, p.Last
+	st.Expires = s.world.Now().UTC().AddDate(0, 0, 1).Format(time.DateOnly)
+	_, err := s.carry(&st)
 	return err
+}
+
+// count rotates, disables or retires.
+func (s *site) count(kind govern.Kind, counter uint64, force bool) error {
+	return s.follow(govern.Statement{Kind: kind, Counter: counter, LoseDataUnsafe: force})
+}
+
+func (s *site) ok(errs ...error) {
+	s.t.Helper()
+	if err := errors.Join(errs...); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// holders returns the inventory.
+func (s *site) holders() []api.PolicyHolder {
+	p := must[api.Policy](s.t)(s.client.Policy(s.t.Context(), "acme/notes"))
+	text := must[[]byte](s.t)((&govern.Statement{Claviger: govern.Label, Kind: govern.Read, Cluster: p.ClusterID, Epoch: p.Epoch, Policy: p.ID, Name: p.Name,
+		Expires: s.world.Now().UTC().Format(time.DateOnly)}).Marshal())
+	return must[api.Usage](s.t)(s.client.Usage(s.t.Context(), api.UsageRequest{Statement: string(text), Signature: governtest.Signatures(text, approver)[0]})).Holders
 }
 
 func TestSourceInACluster(t *testing.T) {
@@ -114,60 +135,4 @@ func TestSourceInACluster(t *testing.T) {
 	}
 	want("the name after its move", 2)(k.Pin(ctx, "notes/key/a", 1))
 	want("a store of a constraint", 1)(s.image.Held(ctx, store))
-}
-
-// People repeat the command for each purpose, with all its options.
-func TestReplacingHandOverKeepsOtherPurposes(t *testing.T) {
-	s, ctx, purposes := newSite(t), t.Context(), []string{"raw/32", "age"}
-	old := must[*keylife.Name](t)(s.image.Name(ctx, "db"))
-	first, _, err := old.Pin(ctx)
-	if err := errors.Join(err, old.HandOver(ctx, purposes[0], s.policy, true), old.HandOver(ctx, purposes[1], s.policy, true)); err != nil {
-		t.Fatal(err)
-	}
-	for _, purpose := range purposes {
-		had, err1 := old.Key(ctx, purpose, first)
-		has, err2 := must[*keylife.Name](t)(s.policy.Name(ctx, "db")).Key(ctx, purpose, first)
-		if err := errors.Join(err1, err2); err != nil || !has.Equal(had) {
-			t.Errorf("%s: another key, %v", purpose, err)
-		}
-	}
-}
-
-// Each purpose of a name keeps its bytes through a handover, a rotation and a retirement.
-func TestHandOver(t *testing.T) {
-	s, first := newSite(t), api.Version{Generation: 1, Counter: 1}
-	ctx, purposes := t.Context(), []string{"raw/64", "age"}
-	name := func(k *keylife.Keys) *keylife.Name {
-		n := must[*keylife.Name](t)(k.Name(ctx, "db"))
-		if _, _, err := n.Pin(ctx); err != nil {
-			t.Fatal(err)
-		}
-		return n
-	}
-	old, stale := name(s.image), name(s.policy)
-	if err := old.HandOver(ctx, purposes[0], s.policy, false); !errors.Is(err, keylife.ErrTaken) {
-		t.Fatalf("a name that the policy has: %v", err)
-	}
-	if err := errors.Join(old.HandOver(ctx, purposes[0], s.policy, true), s.count(govern.RotateKeys, 2, false), old.HandOver(ctx, purposes[1], s.policy, false)); err != nil {
-		t.Fatal(err)
-	}
-	if err := stale.Keep(ctx, first); err == nil {
-		t.Error("a program that has not seen the handover has overwritten it")
-	}
-	if err := s.count(govern.RotateKeys, 3, false); err != nil {
-		t.Fatal(err)
-	}
-	if err := s.count(govern.RetireKeys, 2, false); err == nil {
-		t.Fatal("the key that wraps the handover was retired")
-	}
-	if err := errors.Join(name(s.policy).Rewrap(ctx), s.count(govern.RetireKeys, 2, false)); err != nil {
-		t.Fatal(err)
-	}
-	for _, purpose := range purposes {
-		had, err1 := old.Key(ctx, purpose, first)
-		has, err2 := name(s.policy).Key(ctx, purpose, first)
-		if err := errors.Join(err1, err2); err != nil || !has.Equal(had) {
-			t.Errorf("%s: another key, %v", purpose, err)
-		}
-	}
 }

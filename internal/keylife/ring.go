@@ -60,7 +60,7 @@ func (r *Ring[T]) All() []T { return r.held.Load().list }
 // Newest returns the version that new things are sealed with.
 func (r *Ring[T]) Newest() T { return r.All()[0] }
 
-// Follow gets the versions that the last Refresh of the Source has added, and drops the retired ones. After an error the Ring is unchanged.
+// Follow gets the versions that the last Refresh of the Source has added, and drops the retired and disabled ones. After an error the Ring is unchanged.
 func (r *Ring[T]) Follow(ctx context.Context) error {
 	if r.held.Load().span == r.keys.Live() {
 		return nil
@@ -68,11 +68,11 @@ func (r *Ring[T]) Follow(ctx context.Context) error {
 	r.following.Lock()
 	defer r.following.Unlock()
 	before, now := r.held.Load(), &versions[T]{span: r.keys.Live()}
-	if now.span.Oldest == 0 || now.span.Oldest > now.span.Newest {
+	if now.span.Oldest == 0 || now.span.OldestEnabled() > now.span.Newest {
 		return fmt.Errorf("the key %s has no live version", r.name)
 	}
-	for version := now.span.Newest; version >= now.span.Oldest; version-- {
-		if version >= before.span.Oldest && version <= before.span.Newest {
+	for version := now.span.Newest; version >= now.span.OldestEnabled(); version-- {
+		if version >= before.span.OldestEnabled() && version <= before.span.Newest {
 			now.list = append(now.list, before.list[before.span.Newest-version])
 			continue
 		}

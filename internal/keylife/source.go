@@ -8,11 +8,19 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// Span names the versions of a binding's keys that the cluster releases: the counters from Oldest to Newest. The first version is 1.
-type Span struct{ Oldest, Newest uint64 }
+// Span names the versions of a binding's keys that are not retired: the counters from Oldest to Newest. The first version is 1.
+type Span struct {
+	Oldest, Newest uint64
+	// Disabled and the versions before it are refused for now; 0: none is. Ask for such a version if data needs it, and only then:
+	// the cluster takes the refusal for a holder.
+	Disabled uint64
+}
+
+// OldestEnabled returns the oldest version that the cluster releases now.
+func (s Span) OldestEnabled() uint64 { return max(s.Oldest, s.Disabled+1) }
 
 // First is the span of keys that were never rotated.
-var First = Span{1, 1}
+var First = Span{Oldest: 1, Newest: 1}
 
 // Kind says what needs a version of a key.
 type Kind string
@@ -33,7 +41,7 @@ type Holder struct {
 
 // Source gives the versions of the keys of one binding, and records which of them are needed. It is safe for concurrent use.
 //
-// All keys are of the first root generation, because stored data must open after a recovery of the cluster, too.
+// It asks for the first root generation, because stored data must open after a recovery, too. The cluster gives each counter the root of its day.
 type Source interface {
 	// Live returns the versions that the last Refresh has seen. It does not wait.
 	Live() Span

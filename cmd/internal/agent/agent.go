@@ -27,6 +27,9 @@ const (
 // Cluster is what the agent needs of a cluster, for one policy.
 type Cluster interface {
 	keylife.Source
+	// ForWriting and Moved are those of keylife.Keys.
+	ForWriting(ctx context.Context, name string) (oldest uint64, err error)
+	Moved(ctx context.Context, name string, version uint64) error
 	// Admit returns nil if the cluster lets this build in. The answer is not older than the call.
 	Admit(ctx context.Context) error
 	// Secret reads the newest version of a secret.

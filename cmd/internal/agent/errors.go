@@ -42,7 +42,8 @@ func classOf(err error) error {
 		return ErrLimit
 	case errors.Is(err, keylife.ErrUnconfirmed):
 		return ErrUnconfirmed
-	case errors.Is(err, keylife.ErrRetired), errors.Is(err, keylife.ErrNoVersion), errors.Is(err, client.ErrSecretValue),
+	case errors.Is(err, keylife.ErrRetired), errors.Is(err, keylife.ErrNoVersion), errors.Is(err, keylife.ErrDisabled), errors.Is(err, keylife.ErrWaiting),
+		errors.Is(err, client.ErrSecretValue),
 		errors.Is(err, api.ErrMalformed), errors.Is(err, api.ErrTooLarge):
 		return ErrInvalid
 	}

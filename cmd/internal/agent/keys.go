@@ -15,17 +15,17 @@ const (
 	keyBytes  = 1024        // counted for a key and its prepared form
 )
 
-// Versions returns the versions of a key that its data may have: from the one that its name holds to the newest. With pin, a name
-// without a hold gets one at the newest version, which then cannot be retired. Pin before a key makes ciphertext or signatures.
+// Versions returns the versions of a key that its data may have: from the one that its name holds to the newest. With pin, the
+// cluster holds the newest version afterwards. Pin before a key makes ciphertext or signatures.
 func (a *Agent) Versions(ctx context.Context, name string, pin bool) (keylife.Span, error) {
 	key := cacheKey{kind: "hold", name: name}
 	held, err := cached(ctx, a, key, holdFresh, func(ctx context.Context) (uint64, int, error) {
 		held, err := a.Cluster.Held(ctx, keylife.Holder{Kind: keylife.Program, Name: name})
 		return held, 0, err
 	})
-	if err == nil && held == 0 && pin {
+	if err == nil && held < a.Cluster.Live().Oldest && pin {
 		held, err = cached(ctx, a, cacheKey{kind: "pin", name: name, strict: true}, 0, func(ctx context.Context) (uint64, int, error) {
-			held, err := a.Cluster.Pin(ctx, name, a.Cluster.Live().Newest)
+			held, err := a.Cluster.ForWriting(ctx, name)
 			if c, _ := a.current(); c != nil && err == nil {
 				c.put(key, &entry{value: held, size: entryBytes, stale: time.Now().Add(holdFresh)})
 			}
@@ -33,7 +33,7 @@ func (a *Agent) Versions(ctx context.Context, name string, pin bool) (keylife.Sp
 		})
 	}
 	live := a.Cluster.Live()
-	return keylife.Span{Oldest: max(held, live.Oldest), Newest: max(held, live.Newest)}, err
+	return keylife.Span{Oldest: max(held, live.Oldest), Newest: max(held, live.Newest), Disabled: live.Disabled}, err
 }
 
 // Refresh asks the cluster for the newest version of the keys. It is for data of a version that Versions lacks: another guest may have
@@ -64,18 +64,21 @@ func (a *Agent) Keep(ctx context.Context, name string, oldest uint64) error {
 		return err
 	}
 	defer c.put(cacheKey{kind: "hold", name: name}, nil)
-	return a.Ask(ctx, func(ctx context.Context) error {
-		return a.Cluster.Hold(ctx, keylife.Holder{Kind: keylife.Program, Name: name}, oldest)
-	})
+	return a.Ask(ctx, func(ctx context.Context) error { return a.Cluster.Moved(ctx, name, oldest) })
 }
 
 // Key returns a version of a key in the form that prepare gives it. All callers with one name and purpose must use the same prepare.
-// The key is of the first root generation, so it stays the same after a recovery.
+// The key stays the same after a recovery.
 func Key[V any](ctx context.Context, a *Agent, name, purpose string, version uint64, prepare func(secret.Key) (V, error)) (none V, _ error) {
-	if version < a.Cluster.Live().Oldest {
+	live := a.Cluster.Live()
+	if version < live.Oldest {
 		return none, classify(fmt.Errorf("version %d: %w", version, keylife.ErrRetired))
 	}
-	return cached(ctx, a, cacheKey{kind: purpose, name: name, version: version}, keyFresh, func(ctx context.Context) (V, int, error) {
+	which, fresh := cacheKey{kind: purpose, name: name, version: version}, keyFresh
+	if version <= live.Disabled { // the cluster must refuse it, and so learn of this user
+		which.strict, fresh = true, 0
+	}
+	return cached(ctx, a, which, fresh, func(ctx context.Context) (V, int, error) {
 		key, err := a.Cluster.At(ctx, name, purpose, version)
 		if err != nil {
 			return none, 0, err

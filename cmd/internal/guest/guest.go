@@ -141,7 +141,27 @@ func (s *session) within(ctx context.Context, call func(context.Context) error) 
 		})
 		defer notice.Stop()
 	}
-	return explained(call(ctx), s.endpoints)
+	err := call(ctx)
+	if s.timeout >= startTimeout && waitsForApprovers(err) {
+		s.warn(fmt.Sprintf("%v; waiting for up to %s", err, s.timeout))
+		for again := err; waitsForApprovers(again) && ctx.Err() == nil; {
+			select {
+			case <-ctx.Done():
+			case <-time.After(askApproversEvery):
+				if again = call(ctx); again == nil || ctx.Err() == nil { // the end of the wait must not hide its cause
+					err = again
+				}
+			}
+		}
+	}
+	return explained(err, s.endpoints)
+}
+
+const askApproversEvery = 3 * time.Second
+
+// waitsForApprovers reports whether one statement of the policy's approvers ends a refusal.
+func waitsForApprovers(err error) bool {
+	return errors.Is(err, keylife.ErrDisabled) || errors.Is(err, keylife.ErrWaiting)
 }
 
 // trusts reports whether keys that are bound to a constraint are ones that strangers cannot have: those of exactly this image, and

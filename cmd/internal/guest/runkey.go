@@ -35,6 +35,7 @@ type runKeyResult struct {
 	Live        api.LiveVersions `json:"live"`
 	HandedOver  bool             `json:"handed_over"`
 	Unconfirmed bool             `json:"unconfirmed"`
+	Waiting     string           `json:"waiting,omitempty"` // says that a handover waits for signatures
 }
 
 func (r *runKeyResult) write(w io.Writer) {
@@ -42,16 +43,23 @@ func (r *runKeyResult) write(w io.Writer) {
 	table.Add("key", "%s", r.Key)
 	table.Add("bound to", "%s", r.BoundTo)
 	switch {
+	case r.Version.Counter == 0 && r.Waiting != "":
+		table.Add("version", "none yet: programs are refused until the approvers have signed")
 	case r.Version.Counter == 0:
 		table.Add("version", "none yet: it gets the newest when a program asks")
-	case r.Version.Counter <= r.Live.Retired:
-		table.Add("version", "%s, which is RETIRED", versionText(r.Version))
 	case r.HandedOver:
 		table.Add("version", "%s of the image that handed it over", versionText(r.Version))
+	case r.Version.Counter <= r.Live.Retired:
+		table.Add("version", "%s, which is RETIRED", versionText(r.Version))
+	case r.Version.Counter <= r.Live.Disabled:
+		table.Add("version", "%s, which is DISABLED until the approvers run 'claviger key enable'", versionText(r.Version))
 	default:
 		table.Add("version", "%s", versionText(r.Version))
 	}
-	table.Add("live", "1.%d to %d.%d", r.Live.Retired+1, r.Live.Generation, r.Live.Counter)
+	table.Add("live", "1.%d to %d.%d", max(r.Live.Retired, r.Live.Disabled)+1, r.Live.Generation, r.Live.Counter)
+	if r.Waiting != "" {
+		table.Add("WAITING", "%s", r.Waiting)
+	}
 	if r.Unconfirmed {
 		table.Add("attention", "%v", keylife.ErrUnconfirmed)
 	}
@@ -80,7 +88,10 @@ func onName(s *cli.Streams, source Source, cmd *cobra.Command, change func(ctx c
 				if err != nil {
 					return fmt.Errorf("key %s: %w", args[0], err)
 				}
-				out := &runKeyResult{args[0], k.policy, n.Version(), n.Live(), n.HandedOver(), n.Confirmed() != nil}
+				out := &runKeyResult{args[0], k.policy, n.Version(), n.Live(), n.HandedOver(), n.Confirmed() != nil, ""}
+				if err := n.Waiting(); err != nil {
+					out.Waiting = err.Error()
+				}
 				return s.Print(out, out.write)
 			})
 		})
@@ -136,14 +147,15 @@ func runKeyHandOverCommand(s *cli.Streams, source Source) *cobra.Command {
 	var purpose, from string
 	var replace bool
 	cmd := onName(s, source, &cobra.Command{
-		Use: "handover NAME", Short: "Give a key of exactly this image to a policy",
-		Long: `Afterwards every image of the policy gets the same bytes for the name as this image does, also after new firmware. Run this in the old
-image, which the policy must let in. Repeat it for each purpose that the name is used with.
+		Use: "handover NAME", Short: "Offer a key of exactly this image to a policy",
+		Long: `Run this in the old image, which the policy must let in. Repeat it for each purpose that the name is used with. The offer then waits
+for the policy's approvers, who sign it with 'claviger key handover'. Afterwards every image of the policy gets the same bytes for the name
+as this image does, also after new firmware.
 
-The cluster stores the key, encrypted under a key of the policy. After a rotation, the next start of the program encrypts it under the new
-version. The key itself stays the same, and this image can still get it. For a new key, use a new name.`,
+The cluster stores the key, encrypted under a key of the policy. The key is counter 1 of the name, and this image can get it for ever.
+Later counters are the policy's own keys: rotate, and move the data there.`,
 		Example: "  claviger run-key handover db --policy POLICY:<id>", Args: cobra.ExactArgs(1),
-	}, func(ctx context.Context, k *session, _ *keylife.Name, args []string) error {
+	}, func(ctx context.Context, k *session, heir *keylife.Name, args []string) error {
 		if !k.keys.Governed() {
 			return cli.Usagef("--policy POLICY:<id> is missing: name the policy that gets the key")
 		}
@@ -161,8 +173,11 @@ version. The key itself stays the same, and this image can still get it. For a n
 		if _, err := k.pin(ctx, old, args[0]); err != nil {
 			return err
 		}
-		if err = old.HandOver(ctx, purpose, k.keys, replace); errors.Is(err, keylife.ErrTaken) {
+		switch err = old.HandOver(ctx, purpose, heir, replace); {
+		case errors.Is(err, keylife.ErrTaken):
 			return fmt.Errorf("%w. If no data is under that key, add --replace-unsafe", err)
+		case errors.Is(err, keylife.ErrWaiting): // the result says so
+			return nil
 		}
 		return err
 	})

@@ -3,6 +3,7 @@
 package guest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -142,16 +143,16 @@ func keepVersion(ctx context.Context, n *keylife.Name, w *wanted) error {
 	if !n.Recorded() {
 		return nil
 	}
-	if err := n.Keep(ctx, w.version); err != nil || w.stillNumbered {
-		return err
+	if w.stillNumbered {
+		return n.Keep(ctx, w.version)
 	}
-	return n.Release(ctx, w.version)
+	return n.Moved(ctx, w.version)
 }
 
 // pin returns the version of a name, and tells people when that is decided.
 func (k *session) pin(ctx context.Context, n *keylife.Name, name string) (api.Version, error) {
-	v, first, err := n.Pin(ctx)
-	switch {
+	v, first, err := n.Pin(ctx, n.Newest()) // earlier releases gave the newest
+	switch err = cmp.Or(err, n.Confirmed()); {
 	case errors.Is(err, keylife.ErrNoRoom):
 		err = fmt.Errorf("%w. Without a policy, ',version=%s' gives the newest key and needs no room", err, versionText(n.Newest()))
 	case err != nil:
@@ -165,19 +166,6 @@ func (k *session) pin(ctx context.Context, n *keylife.Name, name string) (api.Ve
 	return v, err
 }
 
-// liveVersions lists up to maxVersions versions, the newest first, and reports whether that is all.
-func liveVersions(live api.LiveVersions) (list []api.Version, complete bool) {
-	for generation := live.Generation; generation > 0; generation-- {
-		for counter := live.Counter; counter > live.Retired; counter-- {
-			if len(list) == maxVersions {
-				return list, false
-			}
-			list = append(list, api.Version{Generation: generation, Counter: counter})
-		}
-	}
-	return list, true
-}
-
 // contents asks for a key, and returns its files by their names. The caller clears them.
 func (k *session) contents(ctx context.Context, w *wanted) (files map[string][]byte, err error) {
 	n, selected, err := k.resolve(ctx, w)
@@ -186,7 +174,11 @@ func (k *session) contents(ctx context.Context, w *wanted) (files map[string][]b
 	}
 	versions := []api.Version{selected}
 	if w.everyVersion() {
-		live, complete := liveVersions(n.Live())
+		live, complete := n.Enabled(maxVersions)
+		if disabled := n.Live().Disabled; disabled > 0 && selected.Counter > disabled {
+			k.warn(fmt.Sprintf("key %s lacks its versions up to counter %d, which are disabled until the approvers run 'claviger key enable %s'",
+				w.name, disabled, strings.TrimPrefix(k.policy, "POLICY:")))
+		}
 		if !complete && w.selection == allVersions {
 			return nil, fmt.Errorf("it has more than %d versions: name those that the program needs", maxVersions)
 		}

@@ -2,6 +2,7 @@
 package keylifetest
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/keylife"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // Policy is what a cluster knows of one policy. It is safe for concurrent use.
@@ -51,6 +53,20 @@ func (p *Policy) RetireUnsafe() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.live.Oldest = p.live.Newest
+}
+
+// Disable refuses all versions but the newest, until Enable.
+func (p *Policy) Disable() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.live.Disabled = p.live.Newest - 1
+}
+
+// Enable gives the disabled versions back.
+func (p *Policy) Enable() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.live.Disabled = 0
 }
 
 // Holds returns all holders with their versions.
@@ -97,6 +113,10 @@ func (k *Keys) At(_ context.Context, name, purpose string, version uint64) (secr
 	if live := k.policy.live; version < live.Oldest || version > live.Newest {
 		return secret.Key{}, fmt.Errorf("no version %d of %s: there are %d to %d", version, name, live.Oldest, live.Newest)
 	}
+	if version <= k.policy.live.Disabled {
+		k.policy.holds[keylife.Holder{Kind: api.HolderAsked, Name: name}] = version
+		return secret.Key{}, api.NewProblem(api.CodeDisabled, fmt.Sprintf("version %d of the keys is disabled, until the approvers run 'claviger key enable %s'", version, k.policy.name))
+	}
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q %d", k.policy.name, name, purpose, version))
 	return secret.New(sum[:])
 }
@@ -132,4 +152,18 @@ func (k *Keys) Pin(_ context.Context, name string, first uint64) (uint64, error)
 		k.policy.holds[h] = first
 	}
 	return k.policy.holds[h], nil
+}
+
+// ForWriting is that of keylife.Keys.
+func (k *Keys) ForWriting(_ context.Context, name string) (uint64, error) {
+	k.policy.mu.Lock()
+	defer k.policy.mu.Unlock()
+	h := keylife.Holder{Kind: keylife.Program, Name: name}
+	k.policy.holds[h] = max(cmp.Or(k.policy.holds[h], k.policy.live.Newest), k.policy.live.Oldest)
+	return k.policy.holds[h], nil
+}
+
+// Moved is that of keylife.Keys.
+func (k *Keys) Moved(ctx context.Context, name string, version uint64) error {
+	return k.Hold(ctx, keylife.Holder{Kind: keylife.Program, Name: name}, version)
 }

@@ -27,7 +27,7 @@ var (
 
 // Fake is a cluster without a network. It implements agent.Cluster and renewal.Authority, but has no keys.
 type Fake struct {
-	keylife.Source
+	agent.Cluster
 
 	mu    sync.Mutex
 	state FakeState

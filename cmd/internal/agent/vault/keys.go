@@ -117,7 +117,7 @@ func (k *transitKey) describe(ctx context.Context) (reply, error) {
 		return reply{}, err
 	}
 	encrypts, versions := k.typ == typeAES, object{}
-	for v := span.Newest; v >= span.Oldest && len(versions) < shownVersion; v-- {
+	for v := span.Newest; v >= span.OldestEnabled() && len(versions) < shownVersion; v-- {
 		var about any = 0 // Vault has the time of creation here, and a derived key has none
 		if !encrypts {
 			key, err := k.signer(ctx, v)

@@ -3,12 +3,15 @@ package vault
 import (
 	"fmt"
 	"log/slog"
+	"net/http/httptest"
+	"strings"
 	"testing"
 
 	"github.com/claviger/claviger/cmd/internal/agent"
 	"github.com/claviger/claviger/cmd/internal/agent/doortest"
 	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/internal/keylife"
+	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -105,7 +108,7 @@ func TestLifeOfTransit(t *testing.T) {
 
 	running.keep(2)
 	running.want(200, "", `PUT transit/keys/single/config {"min_decryption_version":2}`)
-	cluster.Sign("shop", govern.Statement{Kind: govern.RetireKeys, Counter: 1})
+	cluster.Sign("shop", govern.Statement{Kind: govern.RetireKeys, Counter: 1, Gone: "build:lost"})
 	cluster.Recover()
 	last := startGuest(t, cfg)
 	last.refuses(first, 400, "too old")
@@ -129,4 +132,72 @@ func TestRefusedKeyStopsNothingElse(t *testing.T) {
 	w.want(200, "hunter2", "GET secret/data/acme/shop/db")
 	w.want(403, "another policy", "GET secret/data/acme/bank/db")
 	w.want(404, "[]", "GET secret/data/acme/none/db")
+}
+
+// A retirement with an override leaves the key's holder at the retired counter. The agent then encrypts under the next version.
+func TestTransitIsHeldAgainAfterAnOverride(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	for name, override := range map[string]govern.Statement{
+		"gone":             {Kind: govern.RetireKeys, Counter: 1, Gone: "program:transit/cards"},
+		"lose-data-unsafe": {Kind: govern.RetireKeys, Counter: 1, LoseDataUnsafe: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			cluster := doortest.NewCluster(t)
+			cfg := cluster.Guest("shop", "1h")
+			holders := func(counter uint64) int {
+				reply := doortest.Must(cfg.Client.Versions(t.Context(), api.VersionsRequest{Constraint: cfg.Policy, Retire: counter}))(t)
+				return int(reply.Retirement.Holders)
+			}
+			startGuest(t, cfg).want(200, "vault:v1:", `PUT transit/encrypt/cards {"plaintext":"aGk="}`)
+			cluster.Sign("shop", govern.Statement{Kind: govern.RotateKeys, Counter: 2})
+			if holders(1) != 1 {
+				t.Fatal("control: the first use has made no holder")
+			}
+			cluster.Sign("shop", override) // the data of version 1 was moved, or was a trial
+
+			guest, got := startGuest(t, cfg), httptest.NewRecorder()
+			request := httptest.NewRequest("PUT", "/v1/transit/encrypt/cards", strings.NewReader(`{"plaintext":"aGk="}`))
+			request.Header.Set("X-Vault-Token", testToken)
+			if guest.server.ServeHTTP(got, request); got.Code != 200 {
+				t.Logf("the agent refuses, so nothing can be lost: %s", got.Body)
+				return
+			}
+			decrypt := fmt.Sprintf(`PUT transit/decrypt/cards {"ciphertext":%q}`,
+				guest.want(200, "vault:v2:", `PUT transit/encrypt/cards {"plaintext":"aGk="}`)["ciphertext"])
+
+			cluster.Sign("shop", govern.Statement{Kind: govern.RotateKeys, Counter: 3}) // a year later
+			if holders(2) > 0 {
+				return
+			}
+			t.Error("ciphertext of version 2 exists, and no holder prevents the retirement of counter 2")
+			cluster.Sign("shop", govern.Statement{Kind: govern.RetireKeys, Counter: 2}) // without an override
+			startGuest(t, cfg).want(200, "aGk=", decrypt)
+		})
+	}
+}
+
+func TestTransitWithADisabledVersion(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	cluster := doortest.NewCluster(t)
+	cfg := cluster.Guest("shop", "1h")
+	guest := startGuest(t, cfg)
+	decrypt := fmt.Sprintf(`PUT transit/decrypt/cards {"ciphertext":%q}`, guest.want(200, "vault:v1:", `PUT transit/encrypt/cards {"plaintext":"aGk="}`)["ciphertext"])
+	guest.want(200, "vault:v1:", `PUT transit/sign/ec {"input":"aGk="}`)
+	holders := func() uint64 {
+		return doortest.Must(cfg.Client.Versions(t.Context(), api.VersionsRequest{Constraint: cfg.Policy, Retire: 1}))(t).Retirement.Holders
+	}
+	cluster.Sign("shop", govern.Statement{Kind: govern.RotateKeys, Counter: 2})
+	cluster.Sign("shop", govern.Statement{Kind: govern.DisableKeys, Counter: 1})
+	guest.notice(2)
+	guest.want(200, "vault:v2:", `PUT transit/encrypt/cards {"plaintext":"aGk="}`)
+	guest.want(200, `"latest_version":2`, `GET transit/keys/ec`)
+	before := holders()
+	guest.want(400, "claviger key enable acme/shop", decrypt) // though the agent has the key in its cache
+	if after := holders(); before != 2 || after != 3 {
+		t.Errorf("%d holders before the refusal, and %d after it", before, after)
+	}
+	cluster.Sign("shop", govern.Statement{Kind: govern.EnableKeys})
+	guest.want(200, "aGk=", decrypt)
 }

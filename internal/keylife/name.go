@@ -1,0 +1,250 @@
+package keylife
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// named is the kind of holder for the oldest version of a key that a program has asked for by its number.
+const named Kind = api.HolderNamed
+
+// Name is the name of a key that users' code gets, at one moment: in an app, a function, a guest's program or transit. The name has
+// one version, which stays until its data has moved. It is not safe for concurrent use.
+//
+// Names of guests' programs can have any root generation, because earlier releases gave them the newest. All others have the first.
+type Name struct {
+	keys   *Keys
+	name   string
+	state  api.HoldReply
+	handed *handedKeys // the name's counter 1, if a build has handed it over
+}
+
+// Name looks up the name of a key. It changes nothing.
+func (k *Keys) Name(ctx context.Context, name string) (*Name, error) {
+	n := &Name{keys: k, name: name}
+	if err := n.write(ctx, api.HoldRequest{}); err != nil && !errors.Is(err, ErrNoHolds) {
+		return nil, err
+	}
+	return n, nil
+}
+
+// write makes a step of the name's hold, and takes over the answer.
+func (n *Name) write(ctx context.Context, req api.HoldRequest) error {
+	req.Holder = api.Holder{Kind: api.HolderProgram, Name: n.name}
+	reply, err := n.keys.ask(ctx, req)
+	if err != nil && !errors.Is(err, ErrNoHolds) {
+		return err
+	}
+	if n.state, n.handed = reply, nil; reply.Handed == nil && len(reply.Hold.Wrapped) > 0 { // a node of an earlier release
+		reply.Handed = &api.HandedKeys{Hold: reply.Hold}
+	}
+	if reply.Handed != nil {
+		n.handed, err = parseHanded(reply.Handed)
+	}
+	return err
+}
+
+// swap replaces the hold that was read, so that it cannot overwrite a handover that came in between.
+func (n *Name) swap(ctx context.Context, next *api.Hold, hashes string) error {
+	if err := n.write(ctx, api.HoldRequest{Set: next, If: new(n.state.Hold), Hashes: hashes}); err != nil {
+		return err
+	}
+	if n.state.Outcome == api.HoldConflict {
+		return errors.New("another program has changed the key's version at the same time: try again")
+	}
+	return nil
+}
+
+// Recorded reports whether the cluster records the versions of names. It does from feature level 12 on.
+func (n *Name) Recorded() bool { return n.state.Outcome != api.HoldUnsupported }
+
+// HandedOver reports whether the name's version is a key that a build has handed over.
+func (n *Name) HandedOver() bool { return len(n.state.Hold.Wrapped) > 0 }
+
+// Version returns the version that the name has. It is zero if the name has none yet.
+func (n *Name) Version() api.Version {
+	if n.HandedOver() {
+		return api.Version{Generation: n.handed.Current, Counter: 1}
+	}
+	return api.Version{Generation: n.state.Hold.Generation, Counter: n.state.Hold.Counter}
+}
+
+// Live returns the versions of the binding's own keys.
+func (n *Name) Live() api.LiveVersions { return n.state.Live }
+
+// Newest returns the newest version that can be asked for. After a rotation it is never a key that was handed over.
+func (n *Name) Newest() api.Version {
+	if n.handed != nil && n.state.Live.Counter == 1 {
+		return api.Version{Generation: n.handed.Generations, Counter: 1}
+	}
+	return api.Version{Generation: n.state.Live.Generation, Counter: n.state.Live.Counter}
+}
+
+// Enabled lists up to limit versions that can be asked for, the newest first, and reports whether these are all.
+func (n *Name) Enabled(limit int) (list []api.Version, complete bool) {
+	live := n.state.Live
+	for generation := live.Generation; generation > 0; generation-- {
+		for counter := live.Counter; counter > max(live.Retired, live.Disabled) && len(list) <= limit; counter-- {
+			if counter > 1 || n.handed == nil {
+				list = append(list, api.Version{Generation: generation, Counter: counter})
+			}
+		}
+		if h := n.handed; h != nil && generation <= h.Generations && h.wrappedAt.Counter > max(live.Retired, live.Disabled) {
+			list = append(list, api.Version{Generation: generation, Counter: 1})
+		}
+	}
+	return list[:min(len(list), limit)], len(list) <= limit
+}
+
+// Confirmed returns nil unless a recovery may have lost the name's version, or its handover.
+func (n *Name) Confirmed() error {
+	if n.state.Unconfirmed {
+		return ErrUnconfirmed
+	}
+	return nil
+}
+
+// FirstOfApp returns the version for an app's name that has none yet. First is that of api.HoldReply.
+func FirstOfApp(live api.LiveVersions, first uint64) api.Version {
+	return api.Version{Generation: api.FirstGeneration, Counter: max(first, live.Retired+1)}
+}
+
+// Pin returns the version of the name. A name without one gets first; then given is true.
+func (n *Name) Pin(ctx context.Context, first api.Version) (v api.Version, given bool, err error) {
+	if !n.Recorded() {
+		return first, false, nil
+	}
+	if n.state.Hold.Counter == 0 {
+		if err := n.write(ctx, api.HoldRequest{Set: holdOf(first), If: &api.Hold{}}); err != nil {
+			return v, false, err
+		}
+		given = n.state.Outcome == api.HoldDone
+	}
+	return n.Version(), given, nil
+}
+
+// Counter is Pin for a name of the first generation. A name without a version gets first, or for 0 that of FirstOfApp.
+// It returns a retired version, too: Key refuses that.
+func (n *Name) Counter(ctx context.Context, first uint64) (uint64, error) {
+	v, _, err := n.Pin(ctx, FirstOfApp(n.state.Live, cmp.Or(first, n.state.First)))
+	switch {
+	case err != nil:
+		return 0, err
+	case n.state.Unconfirmed && n.state.Live.Counter > 1: // with one version, the doubt is a lost rotation, and the caller's store notices that
+		return 0, fmt.Errorf("key %s: %w", n.name, ErrUnconfirmed)
+	case v.Generation != api.FirstGeneration:
+		return 0, fmt.Errorf("key %s belongs to a program of 'claviger run': use another name", n.name)
+	}
+	return v.Counter, nil
+}
+
+// ForWriting is Counter for a user that writes under the newest version, and reads all from the name's own on. No retirement can
+// pass over these versions afterwards, also if approvers have given up an earlier one.
+func (n *Name) ForWriting(ctx context.Context, first uint64) (uint64, error) {
+	oldest, err := n.Counter(ctx, first)
+	if live := n.state.Live; err == nil && n.Recorded() && n.state.Hold.Counter <= live.Retired {
+		oldest = live.Retired + 1
+		err = n.write(ctx, api.HoldRequest{Set: holdOf(FirstOfApp(live, oldest)), If: new(n.state.Hold)}) // after a conflict, another writer has done it
+	}
+	return oldest, err
+}
+
+func holdOf(v api.Version) *api.Hold { return &api.Hold{Generation: v.Generation, Counter: v.Counter} }
+
+// holdAt returns the hold that gives the name a version.
+func (n *Name) holdAt(v api.Version) (*api.Hold, error) {
+	if n.handed == nil || v.Counter > 1 {
+		return holdOf(v), nil
+	}
+	if err := n.handed.has(v); err != nil {
+		return nil, err
+	}
+	next := n.handed.Keys
+	next.Current = v.Generation
+	return wrappedHold(&next, n.handed.wrappedAt)
+}
+
+// Keep gives the name a version: its holder has moved its data there.
+func (n *Name) Keep(ctx context.Context, v api.Version) error {
+	next, err := n.holdAt(v)
+	if err != nil || !n.Recorded() {
+		return cmp.Or(err, ErrNoHolds)
+	}
+	if next.Kept = true; n.state.Unconfirmed {
+		return n.write(ctx, api.HoldRequest{Set: next})
+	}
+	return n.swap(ctx, next, "")
+}
+
+// Moved is Keep, and also says that no program needs an earlier version that it has asked for by its number.
+func (n *Name) Moved(ctx context.Context, v api.Version) error {
+	if err := n.Keep(ctx, v); err != nil || !n.keys.Governed() {
+		return err
+	}
+	now, err := n.keys.step(ctx, Holder{named, n.name}, nil, nil)
+	if err == nil && now.Hold.Counter > 0 && now.Hold.Counter < v.Counter {
+		_, err = n.keys.step(ctx, Holder{named, n.name}, &api.Hold{}, &now.Hold)
+	}
+	return err
+}
+
+// SetBack gives the name the counter of data that people have restored. From feature level 15 on it may be retired: Key then refuses.
+func (n *Name) SetBack(ctx context.Context, counter uint64) error {
+	v := api.Version{Generation: api.FirstGeneration, Counter: counter}
+	if n.Version() == v {
+		return nil
+	}
+	if n.state.Unconfirmed {
+		return n.write(ctx, api.HoldRequest{Set: holdOf(v)})
+	}
+	return n.swap(ctx, holdOf(v), "")
+}
+
+// MovedPast reports whether Keep has given the name a later version than v.
+func (n *Name) MovedPast(v api.Version) bool {
+	now := n.Version()
+	return n.state.Hold.Kept && cmp.Or(cmp.Compare(now.Counter, v.Counter), cmp.Compare(now.Generation, v.Generation)) > 0
+}
+
+// Need records that a program asks for a version by its number. The cluster keeps the oldest such version until Moved.
+func (n *Name) Need(ctx context.Context, v api.Version) error {
+	if !n.keys.Governed() || !n.Recorded() || n.handed != nil && v.Counter == 1 {
+		return nil
+	}
+	for have := (api.Hold{}); ; {
+		reply, err := n.keys.step(ctx, Holder{named, n.name}, holdOf(v), &have)
+		if have = reply.Hold; err != nil || have.Counter > reply.Live.Retired && have.Counter <= v.Counter {
+			return err
+		}
+	}
+}
+
+// Forget removes all that the cluster knows of the name. Keys that were handed over are lost to the policy.
+func (n *Name) Forget(ctx context.Context) error {
+	if err := n.write(ctx, api.HoldRequest{Set: &api.Hold{}}); err != nil {
+		return err
+	}
+	return n.keys.HoldVersion(ctx, Holder{named, n.name}, api.Version{})
+}
+
+// Key returns one version of the name's key. The caller destroys it.
+func (n *Name) Key(ctx context.Context, purpose string, v api.Version) (secret.Key, error) {
+	switch {
+	case n.handed != nil && v.Counter == 1:
+		return n.handedKey(ctx, purpose, v)
+	case v.Counter <= n.state.Live.Retired:
+		return secret.Key{}, fmt.Errorf("version %d.%d: %w", v.Generation, v.Counter, ErrRetired)
+	case n.state.Hold.Counter == 0 && n.state.Offered != nil:
+		return secret.Key{}, n.Waiting()
+	case n.HandedOver(): // the name's hold follows the wrapping, and so does not protect the policy's own keys
+		if err := n.Need(ctx, v); err != nil {
+			return secret.Key{}, err
+		}
+	}
+	return n.keys.AtVersion(ctx, n.name, purpose, v)
+}
