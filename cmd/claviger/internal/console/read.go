@@ -222,6 +222,9 @@ func (r *consoleReader) policy(req *http.Request) (any, error) {
 		Policy  *policy.Life             `json:"policy"`
 		Effects map[string]*policy.Trial `json:"effects"` // by statement
 		Problem string                   `json:"effects_problem,omitempty"`
+
+		Versions        []policy.VersionLines `json:"versions,omitempty"`
+		VersionsProblem string                `json:"versions_problem,omitempty"`
 	}{Effects: map[string]*policy.Trial{}}
 	var p api.Policy
 	err := r.Cluster.Believe(req.Context(), func(ctx context.Context, v *connect.View) error {
@@ -235,6 +238,9 @@ func (r *consoleReader) policy(req *http.Request) (any, error) {
 	})
 	if err != nil {
 		return nil, err
+	}
+	if out.Versions, err = r.Inventory(req.Context(), &p); err != nil {
+		out.VersionsProblem = cli.Plain(err.Error())
 	}
 	for _, open := range p.Open {
 		t, err := r.effect(req.Context(), &p, open)

@@ -25,7 +25,8 @@ import (
 
 // Command returns the group with all its commands.
 func Command(s *cli.Streams) *cobra.Command {
-	return cli.Group("key", "Ask a cluster for keys, rotate and retire those of a policy, see what a sealed blob needs", keyDeriveCommand(s), keyPublicCommand(s), policy.KeyVersionsCommand(s), policy.KeyInventoryCommand(s), keyRotateCommand(s), keyRetireCommand(s), keyInspectCommand(s))
+	return cli.Group("key", "Ask a cluster for keys, rotate and disable those of a policy, see what a sealed blob needs", keyDeriveCommand(s), keyPublicCommand(s), policy.KeyVersionsCommand(s), policy.KeyInventoryCommand(s),
+		keyRotateCommand(s), keyMovedCommand(s), keyDisableCommand(s), keyEnableCommand(s), keyRetireCommand(s), keyHandOverCommand(s), keyInspectCommand(s))
 }
 
 // Flags name a key.

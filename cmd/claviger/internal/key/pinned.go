@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -24,8 +25,8 @@ func versionInUse(ctx context.Context, c *client.Client, req *api.PublicKeyReque
 	case now.Pinned.Counter > 0:
 		v = now.Pinned
 	case ofApp:
-		v = api.Version{Generation: api.FirstGeneration, Counter: live.Retired + 1}
-		note = fmt.Sprintf("The app has not asked for this key yet. Do not retire counter %d before it has.", v.Counter)
+		v = keylife.FirstOfApp(live, now.First)
+		note = "The app has not asked for this key yet. Do not rotate or retire the keys before it has."
 	default:
 		v = api.Version{Generation: live.Generation, Counter: live.Counter}
 		note = fmt.Sprintf("The cluster knows no program with the key %s, so this is its newest version. For a key of App.Key, add --app. "+

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
@@ -23,9 +24,51 @@ func explainRetirement(st *govern.Statement) []string {
 	return says
 }
 
-// retirementEffects asks the cluster what a retirement would do now. Other statements have no such effects.
+func explainMove(st *govern.Statement) (says []string) {
+	for holder := range strings.FieldsSeq(st.Holders) {
+		line := fmt.Sprintf("%s has NO data under a counter before %d", holder, st.Counter)
+		if strings.HasPrefix(holder, api.HolderProgram+":") {
+			line += fmt.Sprintf(", and gets the key of version %d.%d from now on", max(st.Generation, api.FirstGeneration), st.Counter)
+		}
+		says = append(says, line)
+	}
+	return says
+}
+
+func explainHandover(h *govern.Handover) []string {
+	says := []string{fmt.Sprintf("the build %s %s offers keys, and knows them for ever", h.TEE, h.Code)}
+	for _, key := range h.Keys {
+		switch {
+		case h.Reject:
+			says = append(says, "REJECTS the key "+key.Name+": programs get another one")
+		case key.Replaces:
+			says = append(says, "all builds get its key "+key.Name+", which REPLACES the one that they have had")
+		default:
+			says = append(says, "all builds get its key "+key.Name)
+		}
+	}
+	return says
+}
+
+// Signs reports whether the command has a key to sign with.
+func (f *StepFlags) Signs() bool { return len(f.keys) > 0 }
+
+// Holders asks for the holders of a policy, with the first key of the flags.
+func (f *StepFlags) Holders(ctx context.Context, which string) ([]api.PolicyHolder, error) {
+	r := Reader{Streams: f.cluster.Streams, Cluster: f.cluster}
+	if f.Signs() {
+		r.Key = f.keys[0]
+	}
+	_, u, err := r.usageOf(ctx, which, nil)
+	if err != nil {
+		return nil, err
+	}
+	return u.Holders, nil
+}
+
+// retirementEffects asks the cluster what a retirement or a disabling would do now. Other statements have no such effects.
 func retirementEffects(ctx context.Context, v *connect.View, st *govern.Statement) (says []string, err error) {
-	if st.Kind != govern.RetireKeys {
+	if st.Kind != govern.RetireKeys && st.Kind != govern.DisableKeys {
 		return nil, nil
 	}
 	now, err := v.Client.Versions(ctx, api.VersionsRequest{Constraint: "POLICY:" + st.Policy.String(), Retire: st.Counter})
@@ -38,6 +81,8 @@ func retirementEffects(ctx context.Context, v *connect.View, st *govern.Statemen
 	}
 	inventory := "see 'claviger key inventory " + st.Name + "'"
 	switch {
+	case st.Kind == govern.DisableKeys:
+		return []string{fmt.Sprintf("holders that still need these keys: %d, and backups: %d; %s", r.Holders, uint64(len(r.Backups))+r.MoreBackups, inventory)}, nil
 	case r.Holders > 0 && st.GivesUpHolders():
 		says = append(says, fmt.Sprintf("holders that still need these keys: %d; %s", r.Holders, inventory))
 	case r.Holders > 0:
@@ -58,6 +103,18 @@ func holderText(h *api.PolicyHolder) string {
 	switch {
 	case h.Kind == api.HolderBuild && h.Name == api.EarlierBuilds:
 		return fmt.Sprintf("may be needed by %s: users of keys from before the cluster's records", name)
+	case h.Kind == api.HolderBuild && h.Name == api.LostHolders:
+		return fmt.Sprintf("may be needed by %s: disks and programs whose records a recovery has lost", name)
+	case h.Kind == api.HolderBuild && h.Name == api.OtherHolders:
+		return fmt.Sprintf("may be needed by %s: more users of keys than the list has room for", name)
+	case h.Build != nil && h.Kind == api.HolderAsked:
+		return fmt.Sprintf("REFUSED to %s: %s on machine %s, last at %s", name, cluster.BuildText(*h.Build), h.Platform, h.Time.Format(time.RFC3339))
+	case h.Build != nil && h.Kind == api.HolderHandover:
+		return fmt.Sprintf("needed by %s, which WAITS for 'claviger key handover': offered by %s at %s", name, cluster.BuildText(*h.Build), h.Time.Format(time.RFC3339))
+	case h.Build != nil && h.Signed:
+		return fmt.Sprintf("needed by %s, a signed handover of %s, which knows the key for ever", name, cluster.BuildText(*h.Build))
+	case h.HandedOver:
+		return fmt.Sprintf("needed by %s, an UNSIGNED handover: the build that made it knows the key for ever", name)
 	case h.Build != nil:
 		return fmt.Sprintf("may be needed by %s, %s, which does not say what it needs", name, cluster.BuildText(*h.Build))
 	case h.Kind == api.HolderBackup:

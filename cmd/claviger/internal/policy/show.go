@@ -21,6 +21,7 @@ type Life struct {
 	Constraint string           `json:"constraint"` // what keys are asked for with
 	Counter    uint64           `json:"counter"`
 	Retired    uint64           `json:"retired"`
+	Disabled   uint64           `json:"disabled,omitempty"`
 	Says       []string         `json:"says"`
 	Document   *govern.Document `json:"document"`
 	History    []lifeEvent      `json:"history"` // oldest first
@@ -92,7 +93,7 @@ enough of the approvers of its time has been checked. --document prints the poli
 
 func LifeOf(p *api.Policy, events []govern.Event, level uint64) (*Life, error) {
 	now := govern.InForce(events)
-	life := &Life{ID: p.ID.String(), Name: p.Name, Constraint: "POLICY:" + p.ID.String(), Counter: p.Counter, Retired: p.Retired,
+	life := &Life{ID: p.ID.String(), Name: p.Name, Constraint: "POLICY:" + p.ID.String(), Counter: p.Counter, Retired: p.Retired, Disabled: p.Disabled,
 		Says: append(now.Describe(), warnings(now)...), Document: now, History: []lifeEvent{}, Open: []lifeEvent{}, Forgotten: p.Accepted - uint64(len(events))}
 	var old *govern.Document
 	for i, e := range events {
@@ -151,7 +152,7 @@ func keyNames(keys []govern.Key, documents ...*govern.Document) []string {
 func (l *Life) write(w io.Writer, history bool) {
 	table := cli.Rows{W: w}
 	table.Add("policy", "%s, id %s", l.Name, l.ID)
-	table.Add("keys", "counter %d%s; ask for them with the constraint %s", l.Counter, retiredText(l.Retired), l.Constraint)
+	table.Add("keys", "counter %d%s; ask for them with the constraint %s", l.Counter, upTo("retired", l.Retired)+upTo("DISABLED", l.Disabled), l.Constraint)
 	table.List("says", l.Says)
 	for _, o := range l.Open {
 		fmt.Fprintln(w)
@@ -174,9 +175,9 @@ func (l *Life) write(w io.Writer, history bool) {
 	}
 }
 
-func retiredText(n uint64) string {
-	if n == 0 {
+func upTo(state string, counter uint64) string {
+	if counter == 0 {
 		return ""
 	}
-	return fmt.Sprintf(", retired up to %d", n)
+	return fmt.Sprintf(", %s up to %d", state, counter)
 }

@@ -121,6 +121,9 @@ func ExplainStep(st *govern.Statement, old *govern.Document) []string {
 	case govern.Change:
 		return govern.Differences(old, st.Document)
 	case govern.RotateKeys:
+		if st.Generation > 0 {
+			return []string{fmt.Sprintf("keys of counter %d come from the root of generation %d; if the counter exists, its keys CHANGE", st.Counter, st.Generation)}
+		}
 		return []string{fmt.Sprintf("keys get counter %d; those of before can still be asked for by their counter", st.Counter)}
 	case govern.ConfirmRegisters:
 		says := cluster.RegistersText(st.Register, st.Name, st.Accept, st.Version)
@@ -131,6 +134,14 @@ func ExplainStep(st *govern.Statement, old *govern.Document) []string {
 		return says
 	case govern.RetireKeys:
 		return explainRetirement(st)
+	case govern.DisableKeys:
+		return []string{fmt.Sprintf("nobody gets keys of counter %d or before, until 'claviger key enable %s'. Nothing is lost", st.Counter, st.Name)}
+	case govern.EnableKeys:
+		return []string{"all disabled counters give their keys again"}
+	case govern.MoveHolders:
+		return explainMove(st)
+	case govern.SettleHandover:
+		return explainHandover(st.Handover)
 	}
 	return []string{"rejects statement " + st.Proposal.String()}
 }

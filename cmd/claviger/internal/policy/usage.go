@@ -132,7 +132,8 @@ func (t *Trial) write(w io.Writer) {
 // keyVersion is one counter of a policy's keys.
 type keyVersion struct {
 	Counter uint64          `json:"counter"`
-	State   string          `json:"state"` // current, old or retired
+	State   string          `json:"state"`          // current, old, disabled or retired
+	Root    uint64          `json:"root,omitempty"` // the generation of its root, if that is not the first
 	Since   *time.Time      `json:"since,omitempty"`
 	Used    []api.PolicyUse `json:"used,omitempty"`
 
@@ -163,8 +164,8 @@ func KeyInventoryCommand(s *cli.Streams) *cobra.Command {
 	var r Reader
 	cmd := &cobra.Command{
 		Use: "inventory POLICY", Short: "See who still needs which version of a policy's keys",
-		Long: `Lists, for each version of the keys, the stores, disks, programs and backups that need it. It also lists the builds that got keys of it, with
-the day on which they last did, and those that got secrets or certificates.
+		Long: `Lists, for each version of the keys, the stores, disks, programs and backups that need it, and who was refused it while it was disabled.
+It also lists the builds that got keys of it, with the day on which they last did, and those that got secrets or certificates.
 'claviger key retire --help' says how each kind of holder moves to the newest version.`,
 		Example: "  claviger key inventory acme/orders --cluster cluster.json --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(1),
@@ -197,6 +198,11 @@ func versionsOf(p *api.Policy, events []govern.Event, usage *api.Usage) []keyVer
 			v.State = "current"
 		case n <= p.Retired:
 			v.State = "retired"
+		case n <= p.Disabled:
+			v.State = "disabled"
+		}
+		if root := p.RootOf(n); root > api.FirstGeneration {
+			v.Root = root
 		}
 		for i, e := range events {
 			if e.Kind == govern.RotateKeys && e.Counter == n || e.Kind == govern.Create && n == 1 {
@@ -219,6 +225,32 @@ func versionsOf(p *api.Policy, events []govern.Event, usage *api.Usage) []keyVer
 	return list
 }
 
+// VersionLines is one version of a policy's keys, with a line for each holder.
+type VersionLines struct {
+	Counter uint64   `json:"counter"`
+	State   string   `json:"state"`
+	Holders []string `json:"holders"`
+}
+
+// Inventory lists the versions of a policy's keys with their holders.
+func (r *Reader) Inventory(ctx context.Context, p *api.Policy) (list []VersionLines, _ error) {
+	u, err := r.Usage(ctx, p, nil)
+	if err != nil {
+		return nil, err
+	}
+	for _, v := range versionsOf(p, nil, u.Usage) {
+		lines := VersionLines{v.Counter, v.State, []string{}}
+		for i := range v.Holders {
+			lines.Holders = append(lines.Holders, holderText(&v.Holders[i]))
+		}
+		list = append(list, lines)
+	}
+	if u.MoreHolders > 0 {
+		list[len(list)-1].Holders = append(list[len(list)-1].Holders, fmt.Sprintf("%d more holders are not shown", u.MoreHolders))
+	}
+	return list, nil
+}
+
 func printVersions(s *cli.Streams, list []keyVersion, usage *api.Usage) error {
 	moreHolders := usage.MoreHolders
 	readers := slices.DeleteFunc(slices.Clone(usage.Uses), func(u api.PolicyUse) bool { return u.Counter != 0 })
@@ -234,6 +266,9 @@ func printVersions(s *cli.Streams, list []keyVersion, usage *api.Usage) error {
 			since := ""
 			if v.Since != nil {
 				since = ", since " + v.Since.Format(time.RFC3339)
+			}
+			if v.Root > 0 {
+				since += fmt.Sprintf(", from the root of generation %d", v.Root)
 			}
 			table.Add(fmt.Sprintf("counter %d", v.Counter), "%s", v.State+since)
 			for i := range v.Holders {

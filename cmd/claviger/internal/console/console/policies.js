@@ -9,6 +9,7 @@ import { ask, el, fill, link, list, part, prose, route, table, when } from './pa
 /** @typedef {{lose: Evidence[], gain: Evidence[], keep: Evidence[], more: number, missing?: string[]}} Trial */
 /** @typedef {{kind: string, statement: string, says: string[], signed: string[], rejected?: string[], expires?: string, accepts_backup?: boolean, time?: string, number?: number}} LifeEvent */
 /** @typedef {{id: string, name: string, constraint: string, counter: number, retired: number, says: string[], history: LifeEvent[], open: LifeEvent[]}} Policy */
+/** @typedef {{counter: number, state: string, holders: string[]}} Version */
 /** @typedef {{id: string, name: string, open: number, counter: number, accepted: number}} PolicyLine */
 
 /**
@@ -62,8 +63,8 @@ function affected(title, look, evidence) {
 
 /** @param {string} name */
 async function showPolicy(name) {
-	/** @type {{policy: Policy, effects: Record<string, Trial>, effects_problem?: string}} */
-	const { policy: p, effects, effects_problem: problem } = await ask(`/data/policies/${name.split('/').map(encodeURIComponent).join('/')}`);
+	/** @type {{policy: Policy, effects: Record<string, Trial>, effects_problem?: string, versions?: Version[], versions_problem?: string}} */
+	const { policy: p, effects, effects_problem: problem, versions, versions_problem: unlisted } = await ask(`/data/policies/${name.split('/').map(encodeURIComponent).join('/')}`);
 	if (name !== chosen()) return; // a later answer counts
 	const waiting = p.open.map((o) => {
 		const effect = effects[o.statement];
@@ -78,5 +79,8 @@ async function showPolicy(name) {
 	fill('policy',
 		el('h2', '', p.name), el('div', 'card', list(p.says.map(prose)), el('p', 'label', 'Apps ask for its keys with'), el('pre', '', el('code', '', p.constraint))),
 		...(problem ? [el('p', 'bad', problem)] : []), ...waiting,
+		el('h2', '', 'Versions of its keys'), versions ? table('', ['counter', 'state', 'holders'], versions.toReversed().map((v) => [
+			String(v.counter), el('span', v.state === 'disabled' ? 'care' : '', v.state), v.holders.length ? list(v.holders.map(prose)) : 'none']))
+			: el('p', 'card quiet', `The holders are not shown: ${unlisted ?? ''}`),
 		el('h2', '', 'History'), table('', ['statement', 'when', 'what', 'signed by'], p.history.toReversed().map((e) => [`${e.number ?? ''} ${e.kind}`, when(e.time), list(e.says.map(prose)), prose(e.signed.join(', '))])));
 }

@@ -1,0 +1,152 @@
+package key
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/policy"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/hint"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+func keyMovedCommand(s *cli.Streams) *cobra.Command {
+	var f policy.StepFlags
+	var to api.Version
+	var allAsked bool
+	var asked []string
+	cmd := stepCommand(s, &f, govern.MoveHolders, &cobra.Command{
+		Use: "moved POLICY [HOLDER...]", Short: "Say that the data of holders has moved to another version",
+		Long: `Encrypt the data again first. The holders then no longer prevent the retirement of earlier versions, and a holder of the kind program
+gets the key of this version. The same command with the earlier counter takes that back.
+
+HOLDER is of the kind program, named or asked, as 'claviger key inventory' shows it.`,
+		Example: `  claviger key moved acme/orders program:db --counter 2 --cluster cluster.json --key ~/.ssh/id_ed25519
+  claviger key moved acme/orders --all-asked --counter 2 --cluster cluster.json --key ~/.ssh/id_ed25519`,
+		Args: cobra.MinimumNArgs(1),
+		PreRunE: func(cmd *cobra.Command, args []string) error {
+			if err := checkHolders("", args[1:]); err != nil || !allAsked {
+				return err
+			}
+			holders, err := f.Holders(cmd.Context(), args[0])
+			for _, h := range holders {
+				if h.Kind == api.HolderAsked && h.Counter < to.Counter {
+					asked = append(asked, h.Kind+":"+h.Name)
+				}
+			}
+			return err
+		},
+	}, func(st *keyStep, holders []string) error {
+		st.Holders, st.Counter, st.Generation = strings.Join(append(holders, asked...), " "), to.Counter, to.Generation
+		programs := slices.ContainsFunc(holders, func(h string) bool { return strings.HasPrefix(h, api.HolderProgram+":") })
+		switch p := st.policy; {
+		case to.Counter == 0 || to.Counter > p.Counter:
+			return cli.Usagef("--counter %d: write the version that the data has now, from %d to %d", to.Counter, p.Retired+1, p.Counter)
+		case st.Holders == "":
+			return cli.Usagef("there is no holder to move: name one as 'claviger key inventory %s' shows it", p.Name)
+		case programs && to.Generation == 0 && p.RootOf(to.Counter) < st.newestRoot:
+			return cli.Usagef("--generation is missing: since a recovery, counter %d has several keys. For version 2.%[1]d of 'claviger run', write --generation 2. "+
+				"For apps and transit, write --generation 1", to.Counter)
+		}
+		return nil
+	})
+	cmd.Flags().Uint64Var(&to.Counter, "counter", 0, "`counter` of the version that the data has now")
+	cmd.Flags().Uint64Var(&to.Generation, "generation", 0, "root `generation` of that version; the command says when it is needed")
+	cmd.Flags().BoolVar(&allAsked, "all-asked", false, "also move all holders that were refused an earlier version")
+	return cmd
+}
+
+// offer is the keys that one build offers.
+type offer struct {
+	Hash     string           `json:"offer"`
+	Says     []string         `json:"says"`
+	Handover *govern.Handover `json:"handover"`
+}
+
+// offersOf groups the offered keys by their builds. With names, it takes only those.
+func offersOf(holders []api.PolicyHolder, names []string) []offer {
+	offers := []offer{}
+	for _, h := range holders {
+		if h.Offer == nil || h.Build == nil || len(names) > 0 && !slices.Contains(names, h.Name) {
+			continue
+		}
+		at := slices.IndexFunc(offers, func(o offer) bool {
+			return o.Handover.TEE == h.Build.TEE && o.Handover.Code == h.Offer.Code && len(o.Handover.Keys) < keysOfOffer
+		})
+		if at < 0 {
+			at, offers = len(offers), append(offers, offer{Handover: &govern.Handover{TEE: h.Build.TEE, Code: h.Offer.Code}})
+		}
+		o := &offers[at]
+		o.Handover.Keys = append(o.Handover.Keys, govern.OfferedKey{Name: h.Name, Offer: h.Offer.ID, Replaces: h.Offer.Replaces})
+		text, _ := json.Marshal(o.Handover)
+		o.Hash = api.ID(sha256.Sum256(text)).String()
+		o.Says = policy.ExplainStep(&govern.Statement{Kind: govern.SettleHandover, Handover: o.Handover}, nil)
+	}
+	return offers
+}
+
+const keysOfOffer = 20 // fit one statement
+
+func keyHandOverCommand(s *cli.Streams) *cobra.Command {
+	var f policy.StepFlags
+	var chosen string
+	var reject bool
+	var offers []offer
+	cmd := stepCommand(s, &f, govern.SettleHandover, &cobra.Command{
+		Use: "handover POLICY [NAME...]", Short: "Accept keys that a build without a policy offers",
+		Long: `A build that has data under its own keys offers these keys to a policy. All builds of the policy get them when the approvers have
+signed. Accept only offers that you expect: the offering build knows these keys for ever, also after you shut it out.
+
+Without --offer, the command lists the offers and signs none. Only approvers are told, so it needs --key. NAME limits it to these keys.`,
+		Example: `  claviger key handover acme/orders --cluster cluster.json --key ~/.ssh/id_ed25519
+  claviger key handover acme/orders --offer 4fe6… --cluster cluster.json --key ~/.ssh/id_ed25519`,
+		Args: cobra.MinimumNArgs(1),
+	}, func(st *keyStep, _ []string) error {
+		at := slices.IndexFunc(offers, func(o offer) bool { return o.Hash == chosen })
+		if at < 0 {
+			return fmt.Errorf("no such offer waits: it was signed, rejected or changed; look again without --offer")
+		}
+		st.Handover = offers[at].Handover
+		st.Handover.Reject = reject
+		return nil
+	})
+	sign := cmd.RunE
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		holders, err := f.Holders(cmd.Context(), args[0])
+		if err != nil {
+			return err
+		}
+		if offers = offersOf(holders, args[1:]); chosen != "" {
+			return sign(cmd, args)
+		}
+		return s.Print(map[string]any{"offers": offers}, func(w io.Writer) { writeOffers(w, offers, args, reject) })
+	}
+	cmd.Flags().StringVar(&chosen, "offer", "", "`hash` of the offer to sign, as shown without this flag")
+	cmd.Flags().BoolVar(&reject, "reject", false, "end the offer, so that programs get the policy's own keys")
+	return cmd
+}
+
+func writeOffers(w io.Writer, offers []offer, args []string, reject bool) {
+	command := "claviger key handover"
+	for _, arg := range args {
+		command += " " + hint.Word(arg)
+	}
+	if reject {
+		command += " --reject"
+	}
+	table := cli.Rows{W: w}
+	for _, o := range offers {
+		table.List("offer", o.Says)
+		fmt.Fprintf(w, "\nNothing was signed. To sign: %s --offer %s --key …\n\n", command, o.Hash)
+	}
+	if len(offers) == 0 {
+		fmt.Fprintln(w, "No offer waits. A build offers its keys with 'claviger run-key handover', and an app does it at its start.")
+	}
+}
