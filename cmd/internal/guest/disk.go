@@ -112,7 +112,9 @@ wherever it is moved to or restored, and to nobody else. The disk says itself wh
 The host owns the disk. Therefore only disks are opened whose keys belong to exactly this image, or to the policy that the
 configuration or --policy names: the host could offer one whose key it has, too, and read what is written there.
 
-An empty disk is formatted with --format-if-empty, and one that holds anything at all never.`,
+An empty disk is formatted with --format-if-empty, and one that holds anything at all never.
+
+If the approvers have disabled the disk's version, the command waits until they enable it. With a --timeout below 15m it fails at once.`,
 		Example: "  claviger disk open /dev/vdb data --format-if-empty --mkfs ext4\n  mount /dev/mapper/data /srv",
 		Args:    cobra.ExactArgs(2),
 		RunE:    func(cmd *cobra.Command, args []string) error { return f.run(cmd.Context(), args[0], args[1]) },
@@ -151,9 +153,6 @@ func (f *openFlags) run(ctx context.Context, device, mapped string) error {
 				if err := v.Open(ctx, s, key, mapped, f.discard); err != nil {
 					return err
 				}
-				if err := k.holdDisk(ctx, v, &s.Binding, s.Version); err != nil { // the disk is open, and its data is fine
-					k.warn(fmt.Sprintf("%s: %v", device, err))
-				}
 				k.warnOfDisk(&s.Binding, device, mapped)
 				return nil
 			})
@@ -168,9 +167,9 @@ func (f *openFlags) run(ctx context.Context, device, mapped string) error {
 func diskTestCommand(s *cli.Streams, source Source) *cobra.Command {
 	var f diskFlags
 	cmd := &cobra.Command{
-		Use: "test DEVICE NAME", Short: "See whether this guest can open a disk, and change nothing",
+		Use: "test DEVICE NAME", Short: "See whether this guest can open a disk, without changing it",
 		Long: `Gets the disk's key and tries it on the disk's header. Nothing is opened: this also works while the disk is in use, and with a
-file that holds a copy of a disk.`,
+file that holds a copy of a disk. The cluster learns which version the disk needs.`,
 		Example: "  claviger disk test /dev/vdb data", Args: cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name, err := f.keyName(args[1])
@@ -238,7 +237,7 @@ func (k *session) unlock(ctx context.Context, v *luks.Volume, device, name strin
 			refused = errors.Join(refused, err)
 			continue
 		}
-		key, _, err := k.ask(ctx, api.KeyRequest{Constraint: s.Constraint, Name: s.Name, Purpose: s.Purpose, Version: s.Version})
+		key, err := k.slotKey(ctx, v, &s.Binding, device)
 		if err != nil {
 			return fmt.Errorf("%s: no key for this disk: %w", device, err)
 		}

@@ -104,7 +104,7 @@ func (f *formatFlags) prepare(ctx context.Context, s *cli.Streams, k *session, d
 }
 
 func (f *formatFlags) format(ctx context.Context, s *cli.Streams, k *session, device, mapped, name string) error {
-	key, reply, err := k.key(ctx, name, diskPurpose)
+	key, reply, err := k.newDiskKey(ctx, name)
 	if err != nil {
 		return fmt.Errorf("%s: no key for this disk: %w", device, err)
 	}

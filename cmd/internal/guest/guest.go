@@ -14,7 +14,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/holder"
 	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/internal/platform"
@@ -115,20 +114,6 @@ func explained(err error, endpoints []string) error {
 		do = "nothing listens there: see whether its nodes run, and whether the cluster file has their addresses"
 	}
 	return fmt.Errorf("no keys: the cluster did not answer at %s: %w; %s", strings.Join(endpoints, ", "), err, do)
-}
-
-// key gets a key in its newest version, bound to the session's policy.
-func (s *session) key(ctx context.Context, name, purpose string) (secret.Key, api.KeyReply, error) {
-	return s.ask(ctx, api.KeyRequest{Constraint: s.policy, Name: name, Purpose: purpose})
-}
-
-// ask gets a key within the timeout.
-func (s *session) ask(ctx context.Context, r api.KeyRequest) (k secret.Key, reply api.KeyReply, err error) {
-	err = s.within(ctx, func(ctx context.Context) (err error) {
-		k, reply, err = s.client.Key(ctx, r)
-		return err
-	})
-	return k, reply, err
 }
 
 // within gives calls to the cluster the timeout.

@@ -25,8 +25,9 @@ func diskRekeyCommand(s *cli.Streams, source Source) *cobra.Command {
 opens, and the same command goes on. It works while the disk is in use. With another --policy than the disk's, the disk changes to that
 policy: a disk of exactly this image can be taken along to the next image so.
 
-The data are not encrypted anew: who has had the older key and a copy of the disk's header reads them, also the new ones. The host can
-put the old header back, until 'claviger key retire' ends the old key.`,
+This does not shut a build out of the disk, because the data is not encrypted again. A build that could open the disk reads later writes
+too. To end that, format a new disk after the rotation, and copy the data. The host can put the old header back, until 'claviger key
+disable' or 'claviger key retire' ends the old key. Run the command for each clone of the disk.`,
 		Example: "  claviger key rotate acme/orders --key ~/.ssh/id_ed25519    # by an approver\n  claviger disk rekey /dev/vdb data",
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -45,6 +46,8 @@ put the old header back, until 'claviger key retire' ends the old key.`,
 				if err := k.rekey(ctx, args[0], name); err != nil {
 					return err
 				}
+				k.warn(args[0] + ": the data is not encrypted again, so a build that could open this disk reads all of it, also later writes; " +
+					"to shut such a build out, copy the data to a new disk")
 				return withVolume(ctx, args[0], func(v *luks.Volume) error { return printDisk(s, v, args[0], "only its newest key opens it", false) })
 			})
 		},
@@ -56,7 +59,7 @@ put the old header back, until 'claviger key retire' ends the old key.`,
 
 // rekey adds the newest key unless an interrupted run has done so, and then removes the others.
 func (k *session) rekey(ctx context.Context, device, name string) error {
-	next, reply, err := k.key(ctx, name, diskPurpose)
+	next, reply, err := k.newDiskKey(ctx, name)
 	if err != nil {
 		return fmt.Errorf("%s: no new key for this disk: %w", device, err)
 	}
@@ -71,7 +74,12 @@ func (k *session) rekey(ctx context.Context, device, name string) error {
 					return k.keepOnly(ctx, v, s, next)
 				}
 			}
-			return k.unlock(ctx, v, device, name, func(_ luks.Slot, old secret.Key) error { return v.Add(ctx, old, want, next) })
+			return k.unlock(ctx, v, device, name, func(_ luks.Slot, old secret.Key) error {
+				if err := k.within(ctx, func(ctx context.Context) error { return k.lowerHold(ctx, v, &want) }); err != nil { // it may be another policy's
+					return err
+				}
+				return v.Add(ctx, old, want, next)
+			})
 		})
 		if err != nil || done {
 			return err
