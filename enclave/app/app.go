@@ -46,7 +46,9 @@ type App struct {
 	life     *keylife.Keys // of Policy
 	rotation *stores.Rotation
 	letters  atomic.Pointer[letterKeys]
-	sealing  atomic.Pointer[sealing]
+	keys     *givenKeys
+	blobs    blobKeys
+	started  atomic.Bool           // Config.Start has returned
 	lacks    atomic.Pointer[error] // see Ready
 
 	end context.CancelCauseFunc // ends the app, for a reason
@@ -107,7 +109,7 @@ func (a *App) bind(ctx context.Context) (err error) {
 		}
 	}
 	a.life = keylife.New(a.Cluster, a.Policy)
-	a.rotation = a.newRotation()
+	a.rotation, a.keys, a.blobs.app = a.newRotation(), a.newGivenKeys(), a
 	if _, err := a.life.Refresh(ctx); err != nil {
 		return fmt.Errorf("app: the keys of %s: %w", a.Policy, a.admission(ctx, a.Policy, err))
 	}
@@ -123,7 +125,7 @@ func (a *App) close() error {
 	if a.disconnect != nil {
 		a.disconnect()
 	}
-	if s := a.sealing.Load(); s != nil {
+	if s := a.blobs.current.Load(); s != nil {
 		errs = append(errs, s.Close())
 	}
 	return errors.Join(append(errs, a.Cluster.Close(), a.place.Close())...)

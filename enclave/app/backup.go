@@ -66,7 +66,7 @@ func (a *App) awaitAcceptance(ctx context.Context) error {
 // backup writes a backup of all maps. Those whose files are there are opened for it, which moves them if the app has a database.
 func (a *App) backup(ctx context.Context, asked *backup.Request, to io.Writer) error {
 	m := backup.Manifest{App: a.cfg.Name, Cluster: a.place.Cluster.ClusterID, Constraint: a.Policy}
-	err := stores.WriteBackup(ctx, to, m, a.life, a.Log, func(w *backup.Writer) error {
+	err := stores.WriteBackup(ctx, to, m, a.life, a.Log, func(w *backup.Writer) (err error) {
 		if err := w.Fits(len(asked.Stores)); err != nil {
 			return err
 		}
@@ -78,6 +78,9 @@ func (a *App) backup(ctx context.Context, asked *backup.Request, to io.Writer) e
 			if _, err := a.touch(ctx, name); err != nil {
 				w.LeaveOut(stored, err)
 			}
+		}
+		if w.AppKeys, err = a.keys.forBackup(ctx); err != nil {
+			return err
 		}
 		if a.database() != nil {
 			return a.backupTable(ctx, w)

@@ -8,7 +8,6 @@ import (
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/durable"
-	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/internal/stores"
 )
 
@@ -26,11 +25,9 @@ func (a *App) heir(ctx context.Context) (string, error) {
 	if heir, err := stores.Heir(ctx, r); heir != "" || err != nil && !a.cfg.NoFreshnessUnsafe {
 		return heir, err
 	}
-	stores.WarnWithoutPolicy(a.Log, a.build, HeirRegister+a.cfg.Name, a.cfg.Name, "start this build again, and set Config.Policy in the next one")
+	stores.WarnWithoutPolicy(a.Log, a.build, HeirRegister+a.cfg.Name, a.cfg.Name, "start this build again, and follow its log. Then set Config.Policy in the next build")
 	return a.build, nil
 }
-
-func (a *App) buildKeys() *keylife.Keys { return keylife.New(a.Cluster, a.build) }
 
 // arriving is the directory in which a map is made that takes the place of another one.
 const arriving = "arriving"
@@ -45,7 +42,7 @@ func (a *App) takeOver(ctx context.Context, name string, wrong error) error {
 		return durable.Rename(filepath.Join(dir, file), filepath.Join(a.data, file))
 	}}
 	var from, to, copied error
-	s.From, from = a.options(name, a.buildKeys())
+	s.From, from = a.options(name, a.keys.own.keys)
 	s.To, to = a.options(name, a.life)
 	if !a.cfg.NoFreshnessUnsafe {
 		s.Copied, copied = a.Cluster.Register(a.build, a.cfg.Name+"/copied/"+name)

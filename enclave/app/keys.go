@@ -1,139 +1,190 @@
 package app
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
-	"github.com/claviger/claviger/enclave/seal"
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/keylife"
+	"github.com/claviger/claviger/kds/api"
 )
 
-// Key returns the app's key of a name. It is the same key after a rotation and a recovery, until [App.MoveKey]. Approvers cannot retire its version
-// meanwhile. Purposes are aes-256, x25519, ed25519, p256, age and raw/1 to raw/64. The caller destroys the key.
+// Key returns the app's key of a name. It is the same key after a rotation, a recovery and a handover, until [App.MoveKey]. Approvers cannot retire
+// its version meanwhile. When people accept an older copy of a map, the name gets the version that it had for that copy.
+// Purposes are aes-256, x25519, ed25519, p256, age and raw/1 to raw/64. The caller destroys the key.
 func (a *App) Key(ctx context.Context, name, purpose string) (secret.Key, error) {
-	version, err := a.pinned(ctx, keyPrefix+name)
-	if err != nil {
-		return secret.Key{}, err
-	}
-	return a.keyAt(ctx, keyPrefix+name, purpose, version)
+	return a.keys.get(ctx, keyPrefix+name, purpose, 0)
 }
 
 // KeyVersions returns the version that [App.Key] gives for a name, and the newest one. They differ after a rotation of the policy's keys.
 func (a *App) KeyVersions(ctx context.Context, name string) (current, newest uint64, err error) {
-	live, err := a.life.Refresh(ctx)
+	n, err := a.keys.lookUp(ctx, keyPrefix+name, "")
+	if err == nil && n == nil {
+		return 1, 1, nil
+	}
 	if err == nil {
-		current, err = a.pinned(ctx, keyPrefix+name)
+		current, err = a.keys.pin(ctx, n, n.Counter)
 	}
 	if err != nil {
 		return 0, 0, err
 	}
-	return current, live.Newest, nil
+	return current, n.Live().Counter, nil
 }
 
 // KeyAt returns one version of the key of a name. The versions from the current one on cannot be retired. The caller destroys the key.
 func (a *App) KeyAt(ctx context.Context, name, purpose string, version uint64) (secret.Key, error) {
-	if _, err := a.pinned(ctx, keyPrefix+name); err != nil {
-		return secret.Key{}, err
+	if version == 0 {
+		return secret.Key{}, fmt.Errorf("%w: the versions of a key count from 1", ErrConfig)
 	}
-	return a.keyAt(ctx, keyPrefix+name, purpose, version)
+	return a.keys.get(ctx, keyPrefix+name, purpose, version)
 }
 
 // MoveKey says that nothing needs the key of a name in an earlier version any more. From then on [App.Key] gives this version, at all instances,
-// and approvers can retire the earlier ones.
+// and approvers can retire the earlier ones. Call it after the last commit that has moved data.
 func (a *App) MoveKey(ctx context.Context, name string, version uint64) error {
-	return a.move(ctx, keyPrefix+name, version)
-}
-
-// Seal encrypts a blob that the app, or other code that the policy lets in, opens anywhere with Unseal and the same additional data. It uses the
-// newest version of the key. Approvers cannot retire a version that blobs may need, until [App.MoveSealed].
-func (a *App) Seal(ctx context.Context, plaintext, additionalData []byte) ([]byte, error) {
-	s, err := a.sealer(ctx)
+	n, err := a.keys.lookUp(ctx, keyPrefix+name, "")
 	if err != nil {
-		return nil, err
+		return err
 	}
-	return s.Seal(ctx, plaintext, additionalData)
-}
-
-// Unseal opens what Seal made.
-func (a *App) Unseal(ctx context.Context, sealed, additionalData []byte) ([]byte, error) {
-	s, err := a.sealer(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return s.Unseal(ctx, sealed, additionalData)
-}
-
-// MoveSealed says that all blobs of earlier versions have been sealed again, or are no longer needed. [seal.Inspect] tells the version of a blob,
-// as its counter.
-func (a *App) MoveSealed(ctx context.Context, version uint64) error {
-	return a.move(ctx, sealName, version)
+	return a.keys.move(ctx, keyPrefix+name, n, version)
 }
 
 // Names of keys, behind that of the app.
 const (
-	keyPrefix = "key/"
-	sealName  = "seal"
+	keyPrefix      = "key/"
+	sealName       = "seal"
+	handedSealName = "seal/handed" // the key of blobs from before a handover
 )
 
-func (a *App) keyAt(ctx context.Context, name, purpose string, version uint64) (secret.Key, error) {
-	if version == 0 { // the cluster would take it for the newest
-		return secret.Key{}, fmt.Errorf("%w: the versions of a key count from 1", ErrConfig)
-	}
-	k, err := a.life.At(ctx, a.cfg.Name+"/"+name, purpose, version)
-	return k, a.admission(ctx, a.Policy, err)
+// givenKeys are the keys that the app's own code encrypts with. Its methods take names without that of the app.
+type givenKeys struct {
+	app     *App
+	own     buildKeys
+	history keyHistory
 }
 
-// pinned returns the version that a name has. A name begins with the oldest live one, because releases up to 0.7.0 gave version 1 and left no record.
-func (a *App) pinned(ctx context.Context, name string) (uint64, error) {
-	if !keylife.Rotates(a.life) {
-		return 1, nil
+func (a *App) newGivenKeys() *givenKeys {
+	return &givenKeys{
+		app:     a,
+		own:     buildKeys{app: a, keys: keylife.New(a.Cluster, a.build), purposes: map[string][]string{}},
+		history: keyHistory{app: a, accepted: map[string]bool{}, wanted: map[string]uint64{}},
 	}
-	version, err := a.life.Pin(ctx, a.cfg.Name+"/"+name, a.life.Live().Oldest)
-	if errors.Is(err, keylife.ErrNoHolds) {
-		return 1, nil
-	}
-	return version, a.admission(ctx, a.Policy, err)
 }
 
-func (a *App) move(ctx context.Context, name string, version uint64) error {
-	live, err := a.life.Refresh(ctx)
-	if err != nil {
+// keyName returns the name that the cluster has for a key.
+func (a *App) keyName(name string) string { return a.cfg.Name + "/" + name }
+
+// lookUp returns the policy's name, or nil if the key belongs to this build alone. The purpose is empty if no key is asked for.
+func (k *givenKeys) lookUp(ctx context.Context, name, purpose string) (*keylife.Name, error) {
+	a := k.app
+	if !a.life.Governed() {
+		return nil, nil
+	}
+	n, err := a.life.Name(ctx, a.keyName(name))
+	if err != nil || k.own.keeps(name, purpose, n) {
+		return nil, a.admission(ctx, a.Policy, err)
+	}
+	return n, nil
+}
+
+// pin returns the version of a name, by n.Counter or n.ForWriting.
+func (k *givenKeys) pin(ctx context.Context, n *keylife.Name, counter func(context.Context, uint64) (uint64, error)) (uint64, error) {
+	if !n.Recorded() { // releases up to 0.7.0 gave version 1, too
+		return 1, nil
+	}
+	isNew := n.Version().Counter == 0
+	version, err := counter(ctx, 0)
+	if err == nil && isNew && version > 1 {
+		k.history.noteBeginning(ctx, version)
+	}
+	return version, k.app.admission(ctx, k.app.Policy, err)
+}
+
+// get returns a version of a key, or for 0 the version that the name has.
+func (k *givenKeys) get(ctx context.Context, name, purpose string, version uint64) (secret.Key, error) {
+	return awaitEnabled(ctx, k.app, func() (secret.Key, error) {
+		n, err := k.lookUp(ctx, name, purpose)
+		if err != nil {
+			return secret.Key{}, err
+		}
+		if n == nil {
+			return k.own.get(ctx, name, purpose, max(version, 1))
+		}
+		wanted, err := k.pin(ctx, n, n.Counter)
+		if err != nil {
+			return secret.Key{}, err
+		}
+		if version == 0 && wanted > 1 {
+			k.history.given.Store(true)
+		}
+		key, err := n.Key(ctx, purpose, firstRoot(cmp.Or(version, wanted)))
+		return key, k.app.admission(ctx, k.app.Policy, err)
+	})
+}
+
+func firstRoot(counter uint64) api.Version {
+	return api.Version{Generation: api.FirstGeneration, Counter: counter}
+}
+
+// checkVersion refuses a version that a name cannot move to. A nil name has version 1 only.
+func checkVersion(n *keylife.Name, version uint64) error {
+	oldest, newest := uint64(1), uint64(1)
+	if n != nil {
+		oldest, newest = n.Live().Retired+1, n.Live().Counter
+	}
+	if (version < oldest || version > newest) && (n == nil || version != 1 || !n.HandedOver()) {
+		return fmt.Errorf("%w: the keys have the versions %d to %d, and not %d", ErrConfig, oldest, newest, version)
+	}
+	return nil
+}
+
+// move gives a name that was looked up another version.
+func (k *givenKeys) move(ctx context.Context, name string, n *keylife.Name, version uint64) error {
+	if err := checkVersion(n, version); err != nil || n == nil {
 		return err
 	}
-	if version < live.Oldest || version > live.Newest {
-		return fmt.Errorf("%w: the keys have the versions %d to %d, and not %d", ErrConfig, live.Oldest, live.Newest, version)
+	switch from := n.Version().Counter; {
+	case from == 0 && version > 1:
+		k.history.noteBeginning(ctx, version)
+	case from != 0 && from != version:
+		if err := k.history.noteChange(ctx, name, from); err != nil {
+			return err
+		}
 	}
-	if !keylife.Rotates(a.life) {
-		return nil
-	}
-	return a.life.Hold(ctx, keylife.Holder{Kind: keylife.Program, Name: a.cfg.Name + "/" + name}, version)
+	return n.Moved(ctx, firstRoot(version))
 }
 
-// sealing is a Sealer that has no key in memory from before a version.
-type sealing struct {
-	*seal.Sealer
-	since uint64
+// list returns the holds of all names. Their names are without that of the app.
+func (k *givenKeys) list(ctx context.Context) (held []api.PolicyHolder, err error) {
+	all, err := k.app.life.List(ctx, keylife.Program, k.app.keyName(""))
+	for _, h := range all {
+		h.Name = strings.TrimPrefix(h.Name, k.app.keyName(""))
+		if strings.HasPrefix(h.Name, keyPrefix) || h.Name == sealName || h.Name == handedSealName {
+			held = append(held, h)
+		}
+	}
+	return held, err
 }
 
-// sealer returns the Sealer for the newest version.
-func (a *App) sealer(ctx context.Context) (*seal.Sealer, error) {
-	newest := a.life.Live().Newest
-	before := a.sealing.Load()
-	if before != nil && before.since == newest {
-		return before.Sealer, nil
+// forBackup returns the oldest version that a name has, or nil if the cluster cannot list the names. Ask before the copy, because names move on.
+func (k *givenKeys) forBackup(ctx context.Context) (*backup.AppKeys, error) {
+	live := k.app.life.Live()
+	if live.Newest == 1 {
+		return nil, nil
 	}
-	if _, err := a.pinned(ctx, sealName); err != nil {
-		return nil, err
+	held, err := k.list(ctx)
+	if errors.Is(err, keylife.ErrNoHolds) {
+		return nil, nil
 	}
-	constraints := []string{a.Policy}
-	if a.cfg.Policy == "" && a.Policy != a.build { // blobs from before the handover still open here
-		constraints = append(constraints, a.build)
+	needs := &backup.AppKeys{Oldest: live.Newest}
+	for _, h := range held {
+		if h.Counter >= live.Oldest { // approvers have given the others up
+			needs.Oldest = min(needs.Oldest, h.Counter)
+		}
 	}
-	s, err := seal.New(seal.Config{Keys: a.Cluster, Constraints: constraints, Name: a.cfg.Name + "/" + sealName})
-	if err == nil {
-		a.sealing.CompareAndSwap(before, &sealing{s, newest}) // the one before stays open for calls that use it
-	}
-	return s, err
+	return needs, err
 }

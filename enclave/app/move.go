@@ -39,7 +39,7 @@ func (a *App) moveOf(name string) (*stores.Move, error) {
 	o.Stopped = nil
 	mv := &stores.Move{From: o, To: a.inTable(o), Check: withoutFiles}
 	if a.build != a.Policy {
-		former, err := a.options(name, a.buildKeys())
+		former, err := a.options(name, a.keys.own.keys)
 		if err != nil {
 			return nil, err
 		}

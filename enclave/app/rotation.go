@@ -74,6 +74,8 @@ func (a *App) recordFirstMap(ctx context.Context) {
 // firstMapEvery is the time between two looks at the open maps.
 const firstMapEvery = time.Second
 
+var errNoList = errors.New("app: Config.Table cannot list its stores, because it is no persist.Snapshotter")
+
 // allMaps names the stores that may be the app's: those that are open, in the directory, or in the database.
 func (a *App) allMaps(ctx context.Context) ([]string, error) {
 	names, err := stores.InDirectory(a.data)
@@ -82,7 +84,7 @@ func (a *App) allMaps(ctx context.Context) ([]string, error) {
 		shared, err = stores.InTable(ctx, table, a.cfg.Name)
 		names = append(names, shared...)
 	} else if err == nil && a.database() != nil {
-		err = errors.New("app: Config.Table cannot list its stores, because it is no persist.Snapshotter")
+		err = errNoList
 	}
 	found := map[string]bool{}
 	for _, stored := range append(names, a.openMaps()...) {

@@ -19,6 +19,7 @@ import (
 	"github.com/claviger/claviger/internal/hint"
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/internal/interrupt"
+	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/internal/redact"
 )
 
@@ -77,7 +78,9 @@ func Run(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return redact.Error(err, cfg.Getenv("CLAVIGER_ENDPOINTS"))
 	}
-	err = a.run(running)
+	if err = a.run(running); ctx.Err() != nil && errors.Is(err, keylife.ErrDisabled) {
+		err = nil // asked to end while it waited for the approvers
+	}
 	if why, ended := errors.AsType[*storeEnded](context.Cause(running)); ended {
 		err = errors.Join(why, err)
 	}
@@ -102,6 +105,12 @@ func (a *App) run(ctx context.Context) error {
 	} else if err != nil {
 		return err
 	}
+	if err := a.keys.own.offerAll(ctx); err != nil {
+		return err
+	}
+	if err := a.keys.history.openAll(ctx); err != nil {
+		return err
+	}
 	defer a.followRotations(ctx)()
 	if err := a.listen(); err != nil {
 		return err
@@ -121,6 +130,7 @@ func (a *App) run(ctx context.Context) error {
 			return err
 		}
 	}
+	a.started.Store(true)
 	watching, stop := context.WithCancel(ctx)
 	var watch sync.WaitGroup
 	watch.Go(func() { a.watchWrites(watching) })

@@ -33,7 +33,7 @@ func (a *App) Map(ctx context.Context, name string) (*persist.Map, error) {
 		return nil, err
 	}
 	defer done()
-	m, err := a.mapOf(ctx, s, name)
+	m, err := awaitEnabled(ctx, a, func() (*persist.Map, error) { return a.mapOf(ctx, s, name) })
 	if err != nil || !a.keep(func() { s.lent = true }) {
 		return nil, cmp.Or(err, persist.ErrClosed)
 	}
@@ -92,7 +92,7 @@ func (a *App) Files(ctx context.Context, name string) (*files.FS, error) {
 	if a.keep(func() { shared = a.table != nil; a.usesFiles = !shared }); shared {
 		return nil, errFiles
 	}
-	m, err := a.mapOf(ctx, s, name)
+	m, err := awaitEnabled(ctx, a, func() (*persist.Map, error) { return a.mapOf(ctx, s, name) })
 	if err != nil {
 		return nil, err
 	}
@@ -194,6 +194,9 @@ func (a *App) openMap(ctx context.Context, name string) (m *persist.Map, err err
 	if full, err := filepath.Abs(where); err == nil {
 		where = full
 	}
+	if a.cfg.Policy == "" && a.life.Live().Disabled > 0 { // otherwise a map of this build would ask for the disabled keys of the policy
+		_ = a.takeOver(ctx, name, nil) // opening it says what is wrong
+	}
 	if a.database() != nil {
 		where, o = "the database", a.inTable(o)
 		err = a.arrive(ctx, name)
@@ -205,9 +208,12 @@ func (a *App) openMap(ctx context.Context, name string) (m *persist.Map, err err
 	case errors.Is(err, persist.ErrRetired):
 		return nil, fmt.Errorf("app: map %q in %s is from before a retirement of the keys, or belongs to another app: put a newer copy there: %w", name, where, err)
 	case errors.Is(err, persist.ErrWrongKey) && !errors.Is(err, persist.ErrLostRotation):
-		return nil, fmt.Errorf("app: map %q in %s belongs to another build, policy, app or cluster. If the build that wrote it has no Config.Policy, start that one: its log says how people hand the data to a policy: %w", name, where, err)
+		return nil, fmt.Errorf("app: map %q in %s belongs to another build, policy, app or cluster. If the build that wrote it has no Config.Policy, start that one: its log says how people hand the data to a policy. If a recovery has lost a rotation, run 'claviger key rotate' again: %w", name, where, err)
 	case err != nil:
 		return nil, fmt.Errorf("app: map %q in %s: %w", name, where, a.admission(ctx, a.Policy, err))
+	}
+	if err := a.keys.history.opened(ctx, name, m); err != nil {
+		return nil, errors.Join(fmt.Errorf("app: map %q in %s: giving the keys the versions of its accepted state: %w", name, where, err), m.Close())
 	}
 	a.noteOwner(ctx, name, m.Shared())
 	if stats, err := m.Stats(); err == nil {

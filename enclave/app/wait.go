@@ -9,6 +9,7 @@ import (
 
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/internal/clusterfile"
+	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"
 )
@@ -57,6 +58,24 @@ func (a *App) await(ctx context.Context, what, at string, ask func(context.Conte
 		if said.IsZero() || time.Since(said) >= sayTime {
 			said = time.Now()
 			a.Log.Warn("waiting for "+what, "at", at, "reason", err)
+		}
+	}
+}
+
+// awaitEnabled calls get. While the app starts, it waits if a version of the keys is disabled, because an error would end the app.
+func awaitEnabled[T any](ctx context.Context, a *App, get func() (T, error)) (T, error) {
+	for {
+		before := a.life.Live()
+		got, err := get()
+		if !errors.Is(err, keylife.ErrDisabled) || a.started.Load() {
+			return got, err
+		}
+		a.Log.Warn("waiting for the approvers of the policy", "reason", err)
+		for again := time.Now().Add(sayTime); a.life.Live() == before && time.Now().Before(again) && !a.started.Load(); {
+			if !pause(ctx, time.Second) {
+				return got, err
+			}
+			_, _ = a.life.Refresh(ctx) // asking for the keys would use up the machine's quota
 		}
 	}
 }

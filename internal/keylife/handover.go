@@ -173,7 +173,7 @@ func (n *Name) HandOver(ctx context.Context, purpose string, heir *Name, replace
 	if !heir.Recorded() {
 		return ErrNoHolds
 	}
-	next := handover.Keys{From: sha256.Sum256([]byte(n.keys.constraint)), Current: n.Version().Generation, Generations: n.Live().Generation}
+	next := handover.Keys{From: sha256.Sum256([]byte(n.keys.constraint)), Current: max(n.Version().Generation, api.FirstGeneration), Generations: n.Live().Generation}
 	inherited := heir.handed != nil && heir.handed.From == next.From
 	if err := heir.mayInherit(ctx, inherited, next.Current); err != nil && !replaceUnsafe {
 		return err

@@ -10,6 +10,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/hint"
+	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"
 )
@@ -42,7 +43,7 @@ func Command(build, register, policy string) string {
 func Admission(err error, constraint string, own func() (string, error), approver string) error {
 	problem, refused := errors.AsType[*api.Problem](err)
 	id, bound := strings.CutPrefix(constraint, governed)
-	if !refused || !bound {
+	if !refused || !bound || errors.Is(err, keylife.ErrRetired) || errors.Is(err, keylife.ErrNoVersion) { // these have the code of a missing policy
 		return err
 	}
 	switch problem.Code {

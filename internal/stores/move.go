@@ -62,13 +62,14 @@ func (mv *Move) clear(ctx context.Context, m *persist.Map) error {
 	if err := CommitUnchanged(ctx, m); err != nil {
 		return err
 	}
+	if mv.Former != nil && errors.Is(peek(ctx, *mv.Former), persist.ErrRemoved) { // first, because that store would ask for disabled keys
+		return mv.To.Table.Remove(ctx, mv.To.Name)
+	}
 	switch err := peek(ctx, mv.To); {
 	case err == nil:
 		return persist.ErrConflict // cannot be: the register holds that commit
 	case errors.Is(err, persist.ErrWrongKey):
-		if mv.Former == nil || !errors.Is(peek(ctx, *mv.Former), persist.ErrRemoved) {
-			return ErrNameTaken
-		}
+		return ErrNameTaken
 	case !errors.Is(err, persist.ErrRolledBack): // nobody knows whose store it is
 		return err
 	}

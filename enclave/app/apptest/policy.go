@@ -87,6 +87,58 @@ func (p *Policy) Retire() error {
 	})
 }
 
+// Disable refuses all versions of the keys but the newest, until Enable.
+func (p *Policy) Disable() {
+	p.site.t.Helper()
+	if err := p.follow(func(st *govern.Statement, now *api.Policy) {
+		st.Kind, st.Name, st.Counter = govern.DisableKeys, now.Name, now.Counter-1
+	}); err != nil {
+		p.site.t.Fatalf("disabling keys of policy %s: %v", p.name, err)
+	}
+}
+
+// Enable gives the disabled versions back.
+func (p *Policy) Enable() {
+	p.site.t.Helper()
+	if err := p.follow(func(st *govern.Statement, now *api.Policy) { st.Kind, st.Name = govern.EnableKeys, now.Name }); err != nil {
+		p.site.t.Fatalf("enabling keys of policy %s: %v", p.name, err)
+	}
+}
+
+// holders returns the inventory.
+func (p *Policy) holders() (list []api.PolicyHolder, err error) {
+	err = p.site.asked(func(ctx context.Context, c *client.Client) error {
+		now, err := c.Cluster(ctx)
+		if err != nil {
+			return err
+		}
+		text, err := (&govern.Statement{
+			Claviger: govern.Label, Kind: govern.Read, Cluster: now.ClusterID, Epoch: now.Epoch, Name: team, Expires: p.site.world.Now().UTC().Format(time.DateOnly),
+		}).Marshal()
+		if err != nil {
+			return err
+		}
+		usage, err := c.Usage(ctx, api.UsageRequest{Statement: string(text), Signature: governtest.Signatures(text, approver)[0], Policy: p.id})
+		list = usage.Holders
+		return err
+	})
+	return list, err
+}
+
+// acceptOffers has the approver sign for each key that a build has offered.
+func (p *Policy) acceptOffers() error {
+	holders, err := p.holders()
+	for _, h := range holders {
+		if h.Offer != nil && err == nil {
+			err = p.follow(func(st *govern.Statement, now *api.Policy) {
+				st.Kind, st.Name = govern.SettleHandover, now.Name
+				st.Handover = &govern.Handover{TEE: h.Build.TEE, Code: h.Offer.Code, Keys: []govern.OfferedKey{{Name: h.Name, Offer: h.Offer.ID, Replaces: h.Offer.Replaces}}}
+			})
+		}
+	}
+	return err
+}
+
 // follow has the approver sign the policy's next statement.
 func (p *Policy) follow(fill func(*govern.Statement, *api.Policy)) error {
 	return p.site.asked(func(ctx context.Context, c *client.Client) error {
@@ -105,9 +157,10 @@ func (p *Policy) follow(fill func(*govern.Statement, *api.Policy)) error {
 }
 
 // Inherit has the operators hand the data of a build without app.Config.Policy to the policy. The build does it when it starts again, if the
-// policy lets it in.
+// policy lets it in. The approver accepts the keys that it offers, whenever an app starts.
 func (p *Policy) Inherit(build app.Config) {
 	p.site.t.Helper()
+	p.site.heirs = append(p.site.heirs, p)
 	err := p.site.asked(func(ctx context.Context, c *client.Client) error {
 		return p.site.operate(ctx, c, func(api.Cluster) api.AdminBody {
 			return &api.RegistersConfirmation{Constraint: imageOf(build).Constraint(), Name: app.HeirRegister + build.Name, Accept: p.id}

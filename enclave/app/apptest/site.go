@@ -30,7 +30,8 @@ type Site struct {
 	lost  *simcluster.Memory // while the cluster is lost
 	pins  []byte
 
-	policies int // how many there are
+	policies int       // how many there are
+	heirs    []*Policy // see Policy.Inherit
 }
 
 var slots = simcluster.Slots[:1]
@@ -214,8 +215,13 @@ func (m *Machine) start(cfg app.Config) (*Running, error) {
 	ctx, stop := context.WithCancel(context.Background())
 	r := &Running{site: m.site, name: cfg.Name, stop: stop, done: make(chan error, 1)}
 	ready := make(chan struct{})
-	start := cfg.Start
+	start, heirs := cfg.Start, m.site.heirs
 	cfg.Start = func(ctx context.Context, a *app.App) error {
+		for _, p := range heirs {
+			if err := p.acceptOffers(); err != nil {
+				return err
+			}
+		}
 		if start != nil {
 			if err := start(ctx, a); err != nil {
 				return err

@@ -46,6 +46,7 @@ type view struct {
 	Others     []string         `json:"of_other_apps,omitempty"` // stores in the database with a name that the app could have
 	Signed     *bool            `json:"signed,omitempty"`        // by the enclave; absent if no cluster was asked
 	Changed    []cluster.Behind `json:"changed,omitempty"`       // stores that have changed since
+	Doubt      string           `json:"doubt,omitempty"`         // why data that an app has encrypted itself may not open
 	Directory  string           `json:"directory,omitempty"`
 	Database   string           `json:"database,omitempty"` // that it was restored to, without role and password
 	Next       []string         `json:"next"`
@@ -95,6 +96,9 @@ func (v *view) write(w io.Writer) {
 func (v *view) complete() error {
 	if len(v.LeftOut) > 0 {
 		return fmt.Errorf("%s can be restored, but %d stores are not in it", v.File, len(v.LeftOut))
+	}
+	if v.Doubt != "" {
+		return fmt.Errorf("%s: %s", v.File, v.Doubt)
 	}
 	return nil
 }
@@ -201,7 +205,7 @@ func checkCommand(s *cli.Streams) *cobra.Command {
 		Use: "check FILE", Short: "Find out whether a backup is whole, without touching anything",
 		Long: `Reads the whole backup, and compares it with the hashes in its list of stores. With a cluster it also verifies that the enclave has signed this
 list. The enclave signs only what it could open, so no key is needed to know that every page is genuine. Then the command says how many stores have
-changed since.`,
+changed since. The exit code is 1 if the backup needs a version of the keys that is disabled or retired.`,
 		Example: "  claviger backup check 2026-12-24.backup --cluster cluster.json",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -229,14 +233,18 @@ changed since.`,
 				}
 				cluster.AllowForStores(cmd, &f, b.Manifest)
 				err := f.Believe(ctx, func(ctx context.Context, c *connect.View) (err error) {
-					v.Changed, err = cluster.Compare(ctx, c, b.Manifest)
+					if v.Changed, err = cluster.Compare(ctx, c, b.Manifest); err == nil {
+						v.Doubt, err = cluster.DoubtAppKeys(ctx, c, b.Manifest)
+					}
 					return err
 				})
 				if err != nil {
 					return err
 				}
 				v.Signed, v.Next = new(true), []string{"It can be restored."}
-				if len(v.Changed) > 0 {
+				if v.Doubt != "" {
+					v.Next = []string{"Do not rely on it: make a new backup."}
+				} else if len(v.Changed) > 0 {
 					v.Next = []string{"It can be restored. People must then accept that the changes since are lost."}
 				}
 			}

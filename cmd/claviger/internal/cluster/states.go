@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -82,6 +83,29 @@ func Compare(ctx context.Context, v *connect.View, m *backup.Manifest) ([]Behind
 	return changed(m.Stores, now, v.Now.Level >= state.LevelQuotas), nil
 }
 
+// DoubtAppKeys says why data that an app has encrypted itself may not open after a restore, or nothing. Compare has verified the manifest.
+func DoubtAppKeys(ctx context.Context, v *connect.View, m *backup.Manifest) (string, error) {
+	if m.App == "" || m.OldestKey() == 1 { // Compare has asked for version 1
+		return "", nil
+	}
+	now, err := v.Client.Versions(ctx, api.VersionsRequest{Constraint: m.Constraint})
+	return doubtAt(m, now.Live), connect.Unreached(err)
+}
+
+func doubtAt(m *backup.Manifest, live api.LiveVersions) string {
+	version, needs := uint64(1), "its release has not recorded the versions of App.Key and App.Seal, so its data may need"
+	if m.AppKeys != nil {
+		version, needs = m.AppKeys.Oldest, "its data of App.Key or App.Seal needs"
+	}
+	switch {
+	case version <= live.Retired:
+		return fmt.Sprintf("%s version %d, which is retired: only other data can be restored", needs, version)
+	case version <= live.Disabled:
+		return fmt.Sprintf("%s version %d, which is disabled until the approvers run 'claviger key enable %s'", needs, version, strings.TrimPrefix(m.Constraint, "POLICY:"))
+	}
+	return ""
+}
+
 // changed returns the stores that have changed since, by what their registers hold now. One that people have accepted already has not. Exact says
 // that the nodes were asked for the state, too. After a loss of entries that people have confirmed, a register can hold an earlier version than the
 // backup has, or the same of another history: the store does not open with it either.
@@ -116,7 +140,15 @@ func AcceptAll(ctx context.Context, v *connect.View, m *backup.Manifest, begun .
 	if len(behind) == 0 {
 		return nil, cli.Usagef("no store has changed since this backup, or all are accepted, so there is nothing to accept: start %s", m.What())
 	}
-	return acceptingAt(v.Now.Level, m, behind, begun)
+	doubt, err := DoubtAppKeys(ctx, v, m)
+	if err != nil {
+		return nil, err
+	}
+	a, err := acceptingAt(v.Now.Level, m, behind, begun)
+	if err == nil && doubt != "" {
+		a.Says = append(a.Says, doubt)
+	}
+	return a, err
 }
 
 // acceptingAt makes the longest list that a feature level takes. But people may have begun to sign a short one, before an update of the cluster or

@@ -110,3 +110,24 @@ func TestOneStatementForAllStores(t *testing.T) {
 	m.Left = make([]backup.Left, 2) // signers learn of them
 	accepts(state.LevelLongLists, 3000, "2 stores are NOT in this backup")
 }
+
+func TestDoubtAboutTheKeysOfAnApp(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		keys *backup.AppKeys
+		live api.LiveVersions
+		want string
+	}{
+		"all live":                      {&backup.AppKeys{Oldest: 1}, api.LiveVersions{}, ""},
+		"moved":                         {&backup.AppKeys{Oldest: 2}, api.LiveVersions{Retired: 1}, ""},
+		"retired":                       {&backup.AppKeys{Oldest: 1}, api.LiveVersions{Retired: 1}, "needs version 1, which is retired"},
+		"disabled":                      {&backup.AppKeys{Oldest: 2}, api.LiveVersions{Retired: 1, Disabled: 2}, "'claviger key enable 91'"},
+		"an earlier release":            {nil, api.LiveVersions{}, ""},
+		"an earlier release, a retired": {nil, api.LiveVersions{Retired: 1}, "may need version 1"},
+	} {
+		got := doubtAt(&backup.Manifest{Constraint: "POLICY:91", AppKeys: c.keys}, c.live)
+		if !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
+			t.Errorf("%s: %q", name, got)
+		}
+	}
+}

@@ -1,0 +1,209 @@
+package apptest
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/enclave/app"
+	"github.com/claviger/claviger/enclave/webhost/client"
+	"github.com/claviger/claviger/internal/keylife"
+	"github.com/claviger/claviger/kds/api"
+)
+
+const disabledSentence = "version 1 of the keys is disabled, until the approvers run 'claviger key enable apps/policy-1'"
+
+func wantDisabled(t *testing.T, what string, err error) {
+	t.Helper()
+	if !errors.Is(err, keylife.ErrDisabled) || !strings.Contains(err.Error(), disabledSentence) {
+		t.Errorf("%s: %v", what, err)
+	}
+}
+
+// wantAsked compares the names of the keys that the cluster has refused.
+func wantAsked(t *testing.T, p *Policy, want string) {
+	t.Helper()
+	var names []string
+	for _, h := range holdersOfKind(t, p, api.HolderAsked) {
+		name, _, _ := strings.Cut(h.Name, "@")
+		names = append(names, name)
+	}
+	if got := strings.Join(names, " "); got != want {
+		t.Errorf("the cluster has refused %q, want %q", got, want)
+	}
+}
+
+// The app has its keys in memory when they are disabled. Its map is from a copy that people have accepted.
+func TestRunningAppWithADisabledVersion(t *testing.T) {
+	inFilesAndTable(t, func(t *testing.T, v *vault) {
+		ctx := t.Context()
+		key, blob := keyOf(t, v.App, "db", "aes-256"), sealed(t, v.App, "old")
+		v.write("")
+		old := v.snapshot("")
+		v.rotate()
+		wantBlob(t, v.App, blob, "old")
+		v.policy.Disable()
+		wantBlob(t, v.App, sealed(t, v.App, "new"), "new")
+		_, err := v.App.Unseal(ctx, blob, nil)
+		wantDisabled(t, "Unseal", err)
+
+		v.putBack(old, true)
+		v.restart("msg=ready")
+		_, err = v.App.Key(ctx, "db", "aes-256")
+		wantDisabled(t, "Key", err)
+		_, err = v.App.Map(ctx, "")
+		wantDisabled(t, "Map", err)
+		if _, state := v.register(""); state != old.states[""] {
+			t.Error("the map has changed")
+		}
+		wantAsked(t, v.policy, "vault/key/db vault/seal vault/store/")
+
+		v.policy.Enable()
+		v.write("")
+		wantBlob(t, v.App, blob, "old")
+		if !keyOf(t, v.App, "db", "aes-256").Equal(key) {
+			t.Error("another key after the version is enabled")
+		}
+	})
+}
+
+func TestStartWaitsForADisabledVersion(t *testing.T) {
+	t.Parallel()
+	v := newVault(t, nil)
+	v.write("")
+	keyOf(t, v.App, "db", "aes-256")
+	blob := sealed(t, v.App, "old")
+	v.Stop()
+	v.policy.Rotate()
+	for _, c := range []struct {
+		what  string
+		start func(context.Context, *app.App) error
+	}{
+		{"Files", func(ctx context.Context, a *app.App) error { _, err := a.Files(ctx, ""); return err }},
+		{"Key", func(ctx context.Context, a *app.App) error { _, err := a.Key(ctx, "db", "aes-256"); return err }},
+		{"Unseal", func(ctx context.Context, a *app.App) error { _, err := a.Unseal(ctx, blob, nil); return err }},
+	} {
+		v.policy.Disable()
+		cfg, waits := logged(v.cfg, `waiting for the approvers of the policy" reason=`)
+		cfg.Start, cfg.Cluster, cfg.Getenv = c.start, v.site.ClusterFile(), v.machine.Getenv
+		ctx, stop := context.WithCancel(t.Context())
+		ended := make(chan error)
+		go func() { ended <- app.Run(ctx, cfg) }()
+		if line := <-waits; !strings.Contains(line, disabledSentence) {
+			t.Errorf("%s: %s", c.what, line)
+		}
+		if stop(); <-ended != nil {
+			t.Errorf("%s: the app fails when it is asked to end", c.what)
+		}
+
+		var running *Running
+		go func() {
+			var err error
+			running, err = v.machine.start(cfg)
+			ended <- err
+		}()
+		<-waits
+		v.policy.Enable()
+		ok(t, <-ended)
+		running.Stop()
+	}
+}
+
+// The app asks for its key before it opens its map.
+func TestRestoreOfACopyUnderADisabledVersion(t *testing.T) {
+	inFilesAndTable(t, func(t *testing.T, v *vault) {
+		first := keyOf(t, v.App, "db", "aes-256")
+		v.write("")
+		old := v.snapshot("")
+		v.rotate()
+		ok(t, v.App.MoveKey(t.Context(), "db", 2))
+		v.policy.Disable()
+		v.putBack(old, true)
+
+		cfg, waits := logged(v.cfg, disabledSentence)
+		cfg.Start = func(ctx context.Context, a *app.App) error {
+			key, err := a.Key(ctx, "db", "aes-256")
+			if err == nil && !key.Equal(first) {
+				err = errors.New("App.Key gives another key than that of the copy")
+			}
+			return err
+		}
+		started := make(chan error)
+		go func() {
+			_, err := v.machine.start(cfg)
+			started <- err
+		}()
+		select {
+		case <-waits:
+		case err := <-started:
+			t.Fatalf("the app does not wait: %v", err)
+		}
+		if err := v.policy.Retire(); err == nil || !strings.Contains(err.Error(), "asked:vault/store/") {
+			t.Errorf("a retirement while the app waits: %v", err)
+		}
+		v.policy.Enable()
+		ok(t, <-started)
+	})
+}
+
+// Letters, maps, keys, blobs and a backup: an app whose data has moved does not hold up the retirement.
+func TestMovedAppAsksForNoDisabledVersion(t *testing.T) {
+	inFilesAndTable(t, func(t *testing.T, v *vault) {
+		ctx := t.Context()
+		v.cfg.Topics = map[string]app.Topic{"echo": {Handle: func(_ context.Context, tx *app.Tx, l *app.Letter) error { return tx.Answer(l, l.Body) }}}
+		v.restart("msg=ready")
+		v.write("closed")
+		keyOf(t, v.App, "db", "aes-256")
+		sealed(t, v.App, "old")
+		v.rotate()
+		ok(t, v.App.MoveKey(ctx, "db", 2), v.App.MoveSealed(ctx, 2))
+		v.policy.Disable()
+
+		v.restart("msg=ready")
+		v.backUp()
+		v.restart("all stores have moved")
+		v.write("closed", "new")
+		keyOf(t, v.App, "db", "aes-256")
+		keyOf(t, v.App, "new", "aes-256")
+		wantBlob(t, v.App, sealed(t, v.App, "new"), "new")
+		_, err := v.Client().Call(ctx, "echo", []byte("a"))
+		ok(t, err)
+
+		cluster := filepath.Join(t.TempDir(), "cluster.json")
+		ok(t, os.WriteFile(cluster, v.site.ClusterFile(), 0o600))
+		toFirst := client.Options{Cluster: cluster, URL: v.App.URL, App: "vault", Policy: v.cfg.Policy, KeyVersion: 1, Root: v.site.world.Root()}
+		call := func() error {
+			c, err := client.Open(ctx, toFirst)
+			if err == nil {
+				_, err = c.Call(ctx, "echo", []byte("b"))
+			}
+			return err
+		}
+		wantDisabled(t, "a letter to version 1", call())
+		wantAsked(t, v.policy, "")
+		v.policy.Enable()
+		ok(t, call(), v.policy.Retire())
+	})
+}
+
+// A map of a build does not say which key it has.
+func TestHandoverToAPolicyWithADisabledVersion(t *testing.T) {
+	inFilesAndTable(t, func(t *testing.T, v *vault) {
+		v.cfg.Policy = ""
+		v.restart("msg=ready")
+		v.write("")
+		key := keyOf(t, v.App, "db", "aes-256")
+		v.policy.Rotate()
+		v.policy.Disable()
+		v.policy.Inherit(v.cfg)
+		v.restart("msg=ready")
+		v.write("")
+		wantAsked(t, v.policy, "")
+		if !keyOf(t, v.App, "db", "aes-256").Equal(key) {
+			t.Error("another key after the handover")
+		}
+	})
+}

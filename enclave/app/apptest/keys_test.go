@@ -1,0 +1,330 @@
+package apptest
+
+import (
+	"errors"
+	"log/slog"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/enclave/app"
+	"github.com/claviger/claviger/enclave/seal"
+	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/keylife"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+func ok(t *testing.T, errs ...error) {
+	t.Helper()
+	if err := errors.Join(errs...); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func keyOf(t *testing.T, a *app.App, name, purpose string) secret.Key {
+	t.Helper()
+	key, err := a.Key(t.Context(), name, purpose)
+	ok(t, err)
+	return key
+}
+
+func sealed(t *testing.T, a *app.App, text string) []byte {
+	t.Helper()
+	blob, err := a.Seal(t.Context(), []byte(text), nil)
+	ok(t, err)
+	return blob
+}
+
+func wantBlob(t *testing.T, a *app.App, blob []byte, want string) {
+	t.Helper()
+	if text, err := a.Unseal(t.Context(), blob, nil); err != nil || string(text) != want {
+		t.Errorf("a blob has %q, want %q: %v", text, want, err)
+	}
+}
+
+// logged returns the Config with a log, and a channel that gets each line with a text.
+func logged(cfg app.Config, text string) (app.Config, <-chan string) {
+	lines := make(chan string, 64)
+	cfg.Logger = slog.New(slog.NewTextHandler(linesWith{text, lines}, nil))
+	return cfg, lines
+}
+
+type linesWith struct {
+	text  string
+	lines chan<- string
+}
+
+func (w linesWith) Write(line []byte) (int, error) {
+	if strings.Contains(string(line), w.text) {
+		w.lines <- string(line)
+	}
+	return len(line), nil
+}
+
+// The blobs of version 1 were sessions, so the approvers give them up. What the app seals afterwards has version 2.
+func TestSealIsHeldAgainAfterAnOverride(t *testing.T) {
+	t.Parallel()
+	site, cfg, ctx := New(t), app.Config{Name: "vault"}, t.Context()
+	m, p := site.Machine("m"), site.Policy(cfg)
+	cfg.Policy = p.Constraint()
+	running := m.Start(cfg)
+	if _, err := running.App.Seal(ctx, []byte("a session"), nil); err != nil {
+		t.Fatal(err)
+	}
+	running.Stop()
+
+	p.Rotate()
+	if p.Retire() == nil {
+		t.Fatal("the first retirement was not refused")
+	}
+	if err := p.follow(func(st *govern.Statement, now *api.Policy) {
+		st.Kind, st.Name, st.Counter, st.Gone = govern.RetireKeys, now.Name, 1, "program:vault/seal"
+	}); err != nil {
+		t.Fatal(err)
+	}
+
+	running = m.Start(cfg)
+	blob, err := running.App.Seal(ctx, []byte("a contract"), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	running.Stop()
+
+	p.Rotate()
+	if p.Retire() == nil {
+		_, err := m.Start(cfg).App.Unseal(ctx, blob, nil)
+		t.Errorf("version 2 was retired without an override, although the app has never called MoveSealed. The blob: %v", err)
+	}
+}
+
+// An instance notices a rotation within 5 seconds, or never while it does not reach the cluster. MoveSealed at another instance does not wait for it.
+func TestNoInstanceSealsBelowTheHold(t *testing.T) {
+	t.Parallel()
+	site, cfg, ctx := New(t), app.Config{Name: "vault"}, t.Context()
+	p := site.Policy(cfg)
+	cfg.Policy = p.Constraint()
+	first, second := site.Machine("m").Start(cfg).App, site.Machine("n").Start(cfg).App
+	if _, err := second.Seal(ctx, []byte("a session"), nil); err != nil {
+		t.Fatal(err)
+	}
+
+	p.Rotate()
+	if err := first.MoveSealed(ctx, 2); err != nil { // no blob of version 1 is needed at this moment
+		t.Fatal(err)
+	}
+	blob, err := second.Seal(ctx, []byte("a contract"), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ok(t, p.Retire())
+	if _, err := site.Machine("o").Start(cfg).App.Unseal(ctx, blob, nil); err != nil {
+		t.Errorf("a blob from after MoveSealed is lost: %v", err)
+	}
+}
+
+// The policy has had holds from its first day, so no earlier release can have used the name. 'claviger run' and the agent give the newest version here.
+func TestNewNameOfAnAppGetsTheNewVersion(t *testing.T) {
+	t.Parallel()
+	site, old, ctx := New(t), app.Config{Name: "vault"}, t.Context()
+	mended := old
+	mended.Version = "2"
+	p := site.Policy(old)
+	old.Policy, mended.Policy = p.Constraint(), p.Constraint()
+
+	running := site.Machine("m").Start(old)
+	known, _, err := running.App.Cluster.Key(ctx, api.KeyRequest{Constraint: old.Policy, Name: "vault/key/db2", Purpose: "aes-256"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	running.Stop()
+
+	p.Allow(mended)
+	p.Rotate()
+	key, err := site.Machine("m").Start(mended).App.Key(ctx, "db2", "aes-256")
+	if err != nil || key.Equal(known) {
+		t.Errorf("the first App.Key of a name, after the rotation, is the key of version 1, or none: %v", err)
+	}
+}
+
+// docs/policies.md names "a program that uses kds/client without Client.Hold" as the holder build:HASH. In a VM, the build is the whole
+// image. One disk, map or run key in it makes the cluster believe that all its programs say what they need.
+func TestUnheldKeyOfARecordingBuildPreventsARetirement(t *testing.T) {
+	t.Parallel()
+	for _, alsoHolds := range []bool{false, true} { // the first one is the control
+		site, cfg, ctx := New(t), app.Config{Name: "vault"}, t.Context()
+		m, p := site.Machine("m"), site.Policy(cfg)
+		cfg.Policy = p.Constraint()
+		box := func(a *app.App) *seal.Sealer { // as in docs/app-reference.md, "Single blobs"
+			s, err := seal.New(seal.Config{Keys: a.Cluster, Constraints: []string{cfg.Policy}})
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(func() { s.Close() })
+			return s
+		}
+		running := m.Start(cfg)
+		blob, err := box(running.App).Seal(ctx, []byte("a contract"), nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		running.Stop()
+
+		p.Rotate()
+		a := m.Start(cfg).App
+		if alsoHolds {
+			if err := a.MoveKey(ctx, "another", 2); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if p.Retire() == nil {
+			_, err := box(a).Unseal(ctx, blob, nil)
+			t.Errorf("the build holds another key: %t. Version 1 was retired without an override. The blob: %v", alsoHolds, err)
+		}
+	}
+}
+
+// The first build cannot be changed to encrypt its data again: a changed build is another build.
+func TestAppKeyOutlivesTheHandover(t *testing.T) {
+	t.Parallel()
+	site, first, ctx := New(t), app.Config{Name: "vault"}, t.Context()
+	next := first
+	next.Version = "2"
+	m := site.Machine("m")
+
+	running := m.Start(first)
+	key, err := running.App.Key(ctx, "db", "aes-256")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := running.App.Map(ctx, ""); err != nil {
+		t.Fatal(err)
+	}
+	running.Stop()
+
+	p := site.Policy(first, next)
+	p.Inherit(first)
+	next.Policy = p.Constraint()
+	for _, build := range []app.Config{first, next} {
+		running, err := m.start(build)
+		if err != nil {
+			t.Fatalf("the build %q refuses: %v", build.Version, err)
+		}
+		if _, err := running.App.Map(ctx, ""); err != nil {
+			t.Fatalf("the build %q refuses: %v", build.Version, err)
+		}
+		if now, err := running.App.Key(ctx, "db", "aes-256"); err != nil || !now.Equal(key) {
+			t.Errorf("after the handover, the build with Version %q does not get the same key from App.Key: %v", build.Version, err)
+		}
+		running.Stop()
+	}
+}
+
+// The build has blobs from both sides of a recovery, and a name with two purposes. It asks for none of them after the handover has begun.
+func TestKeysWaitForTheApprovers(t *testing.T) {
+	t.Parallel()
+	site, first, ctx := New(t), app.Config{Name: "vault"}, t.Context()
+	m := site.Machine("m")
+	running := m.Start(first)
+	cipher, signer, early := keyOf(t, running.App, "db", "aes-256"), keyOf(t, running.App, "db", "raw/32"), sealed(t, running.App, "early")
+	running.Stop()
+	site.LoseCluster()
+	site.RecoverCluster()
+	running = m.Start(first)
+	late := sealed(t, running.App, "late")
+	running.Stop()
+
+	next := app.Config{Name: "vault", Version: "2"}
+	p := site.Policy(first, next)
+	next.Policy = p.Constraint()
+	p.Inherit(first)
+	site.heirs = nil // nobody signs yet
+	command := "claviger key handover " + p.id.String()
+	watched, lines := logged(first, command)
+	old := m.Start(watched).App
+	if len(lines) != 3 || !keyOf(t, old, "db", "aes-256").Equal(cipher) {
+		t.Errorf("%d lines name the command, or the first build has another key meanwhile", len(lines))
+	}
+	wantBlob(t, old, early, "early")
+	between, unused := sealed(t, old, "between"), keyOf(t, old, "new", "aes-256")
+
+	heir := site.Machine("n").Start(next).App
+	_, kerr := heir.Key(ctx, "db", "aes-256")
+	_, uerr := heir.Unseal(ctx, early, nil)
+	for _, err := range []error{kerr, uerr, heir.MoveKey(ctx, "db", 1)} {
+		if !errors.Is(err, keylife.ErrWaiting) || !strings.Contains(err.Error(), command) {
+			t.Errorf("before the approvers have signed: %v", err)
+		}
+	}
+
+	ok(t, p.acceptOffers())
+	p.Rotate()
+	for _, a := range []*app.App{old, heir} {
+		if !keyOf(t, a, "db", "aes-256").Equal(cipher) || !keyOf(t, a, "db", "raw/32").Equal(signer) || !keyOf(t, a, "new", "aes-256").Equal(unused) {
+			t.Error("another key after the handover")
+		}
+		wantBlob(t, a, early, "early")
+		wantBlob(t, a, late, "late")
+		wantBlob(t, a, between, "between")
+	}
+	stranger := site.Machine("o").Start(app.Config{Name: "vault", Version: "3"}).App
+	if _, err := heir.Unseal(ctx, sealed(t, stranger, "forged"), nil); !errors.Is(err, seal.ErrForeign) {
+		t.Errorf("a blob of a build that has handed nothing over: %v", err)
+	}
+
+	if err := p.Retire(); err == nil || !strings.Contains(err.Error(), "vault/seal/handed") {
+		t.Errorf("a retirement while the old blobs are needed: %v", err)
+	}
+	ok(t, heir.MoveKey(ctx, "db", 2), heir.MoveKey(ctx, "new", 2), heir.MoveSealed(ctx, 2), p.Retire())
+	if now := keyOf(t, old, "db", "aes-256"); now.Equal(cipher) || !now.Equal(keyOf(t, heir, "db", "aes-256")) {
+		t.Error("the first build has not followed the move")
+	}
+}
+
+// The next build has run too early. The first one keeps its key, and approvers are told that its offer replaces another.
+func TestHandoverOfANameThatThePolicyHas(t *testing.T) {
+	t.Parallel()
+	site, first, next := New(t), app.Config{Name: "vault"}, app.Config{Name: "vault", Version: "2"}
+	p := site.Policy(first, next)
+	next.Policy = p.Constraint()
+	own := keyOf(t, site.Machine("m").Start(first).App, "db", "aes-256")
+	heir := site.Machine("n").Start(next).App
+	early := keyOf(t, heir, "db", "aes-256")
+	p.Inherit(first)
+	site.heirs = nil
+	if !keyOf(t, site.Machine("m").Start(first).App, "db", "aes-256").Equal(own) || !keyOf(t, heir, "db", "aes-256").Equal(early) {
+		t.Error("a key has changed without a signature")
+	}
+	if offers := holdersOfKind(t, p, api.HolderHandover); len(offers) != 1 || !offers[0].Offer.Replaces {
+		t.Fatalf("the offers are %+v", offers)
+	}
+	if ok(t, p.acceptOffers()); !keyOf(t, heir, "db", "aes-256").Equal(own) {
+		t.Error("the next build does not get the key that the approvers have chosen")
+	}
+}
+
+func holdersOfKind(t *testing.T, p *Policy, kind string) (list []api.PolicyHolder) {
+	t.Helper()
+	all, err := p.holders()
+	ok(t, err)
+	for _, h := range all {
+		if h.Kind == kind {
+			list = append(list, h)
+		}
+	}
+	return list
+}
+
+func TestRetiredVersionIsNoMissingPolicy(t *testing.T) {
+	t.Parallel()
+	site, cfg := New(t), app.Config{Name: "vault"}
+	p := site.Policy(cfg)
+	cfg.Policy = p.Constraint()
+	p.Rotate()
+	ok(t, p.Retire())
+	a := site.Machine("m").Start(cfg).App
+	for version, want := range map[uint64]error{1: keylife.ErrRetired, 3: keylife.ErrNoVersion} {
+		if _, err := a.KeyAt(t.Context(), "db", "aes-256", version); !errors.Is(err, want) || strings.Contains(err.Error(), "policy propose") {
+			t.Errorf("version %d: %v", version, err)
+		}
+	}
+}

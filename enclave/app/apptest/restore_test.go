@@ -1,0 +1,365 @@
+package apptest
+
+import (
+	"errors"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/enclave/app"
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+	"github.com/claviger/claviger/internal/backup"
+	"github.com/claviger/claviger/internal/keylife"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// The app moves its key as docs/rotation.md shows it. Its disk is lost before the next backup, and people accept the last one.
+func TestRestoredAppKeepsTheKeyOfItsData(t *testing.T) {
+	t.Parallel()
+	site, cfg, ctx := New(t), app.Config{Name: "vault"}, t.Context()
+	m, p := site.Machine("m"), site.Policy(cfg)
+	cfg.Policy = p.Constraint()
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	// note stands for data under a version of the key.
+	note := func(a *app.App, version byte) (was byte) {
+		t.Helper()
+		store, err := a.Map(ctx, "")
+		check(err)
+		check(store.Update(ctx, func(tx *persist.Tx) error {
+			if raw, found, err := tx.Get([]byte("version")); err != nil || found {
+				was = append(raw, 0)[0]
+			}
+			if version == 0 {
+				return nil
+			}
+			return tx.Put([]byte("version"), []byte{version})
+		}))
+		return was
+	}
+	state := func(a *app.App) (uint64, [32]byte) {
+		t.Helper()
+		r, err := a.Cluster.Register(cfg.Policy, "vault/store/")
+		check(err)
+		n, digest, err := r.Read(ctx)
+		check(err)
+		return n, digest
+	}
+	startAndMove := func(m *Machine) *Running {
+		moved, with := make(chan struct{}, 8), cfg
+		with.Logger = slog.New(slog.NewTextHandler(onText{"all stores have moved", func() { moved <- struct{}{} }}, nil))
+		running := m.Start(with)
+		<-moved
+		return running
+	}
+
+	running := m.Start(cfg)
+	first, err := running.App.Key(ctx, "db", "aes-256")
+	check(err)
+	note(running.App, 1)
+	_, saved := state(running.App)
+	backup := m.Disk()
+	running.Stop()
+
+	p.Rotate()
+	running = startAndMove(m)
+	note(running.App, 2)
+	check(running.App.MoveKey(ctx, "db", 2))
+	last, _ := state(running.App)
+	running.Stop()
+
+	other := site.Machine("other")
+	other.SetDisk(backup)
+	check(p.follow(func(st *govern.Statement, now *api.Policy) {
+		st.Kind, st.Name, st.Register, st.Accept, st.Version = govern.ConfirmRegisters, now.Name, "vault/store/", saved, last
+	}))
+	a := startAndMove(other).App
+	if got := note(a, 0); got != 1 {
+		t.Fatalf("the restored data has version %d", got)
+	}
+
+	key, kerr := a.Key(ctx, "db", "aes-256")
+	current, newest, verr := a.KeyVersions(ctx, "db")
+	if check(errors.Join(kerr, verr)); !key.Equal(first) || current != 1 {
+		t.Errorf("the data is under version 1. App.Key gives another key, or KeyVersions says %d of %d", current, newest)
+	}
+	if p.Retire() == nil {
+		_, err := a.KeyAt(ctx, "db", "aes-256", 1)
+		t.Errorf("version 1 was retired without an override, and the data is lost: %v", err)
+	}
+}
+
+// vault is an app under a policy, with its maps in files or in a table.
+type vault struct {
+	t       *testing.T
+	site    *Site
+	policy  *Policy
+	machine *Machine
+	cfg     app.Config
+	*Running
+}
+
+// snapshot is a copy of all that a vault stores.
+type snapshot struct {
+	disk   Disk
+	table  *persisttest.Table
+	states map[string]api.ID // by map
+}
+
+func inFilesAndTable(t *testing.T, test func(t *testing.T, v *vault)) {
+	t.Parallel()
+	for place, table := range map[string]persist.Table{"files": nil, "table": new(persisttest.Table)} {
+		t.Run(place, func(t *testing.T) {
+			t.Parallel()
+			test(t, newVault(t, table))
+		})
+	}
+}
+
+func newVault(t *testing.T, table persist.Table) *vault {
+	v := &vault{t: t, site: New(t), cfg: app.Config{Name: "vault", Table: table}}
+	v.policy, v.machine = v.site.Policy(v.cfg), v.site.Machine("m")
+	v.cfg.Policy = v.policy.Constraint()
+	v.restart("msg=ready")
+	return v
+}
+
+// restart starts the app, and waits for a line of its log.
+func (v *vault) restart(until string) {
+	if v.Running != nil {
+		v.Stop()
+	}
+	cfg, lines := logged(v.cfg, until)
+	v.Running = v.machine.Start(cfg)
+	<-lines
+}
+
+func (v *vault) rotate() {
+	v.Stop()
+	v.policy.Rotate()
+	v.restart("all stores have moved")
+}
+
+func (v *vault) write(names ...string) {
+	v.t.Helper()
+	for _, name := range names {
+		m, err := v.App.Map(v.t.Context(), name)
+		ok(v.t, err)
+		ok(v.t, m.Update(v.t.Context(), func(tx *persist.Tx) error {
+			old, _, err := tx.Get([]byte("k"))
+			return errors.Join(err, tx.Put([]byte("k"), append(old, 'x')))
+		}))
+	}
+}
+
+func (v *vault) register(name string) (uint64, api.ID) {
+	r, err := v.App.Cluster.Register(v.cfg.Policy, "vault/store/"+name)
+	ok(v.t, err)
+	n, digest, err := r.Read(v.t.Context())
+	ok(v.t, err)
+	return n, digest
+}
+
+func (v *vault) snapshot(names ...string) snapshot {
+	s := snapshot{disk: v.machine.Disk(), states: map[string]api.ID{}}
+	if table, shared := v.cfg.Table.(*persisttest.Table); shared {
+		s.table = table.Clone()
+	}
+	for _, name := range names {
+		_, s.states[name] = v.register(name)
+	}
+	return s
+}
+
+// putBack ends the app, and lets the host put a copy in place. The approver accepts the maps that have changed since, if accept is set.
+func (v *vault) putBack(s snapshot, accept bool) {
+	changed := map[string]uint64{}
+	for name, state := range s.states {
+		if n, now := v.register(name); now != state && accept {
+			changed[name] = n
+		}
+	}
+	v.Stop()
+	for name, n := range changed {
+		v.accept(name, s.states[name], n)
+	}
+	if v.machine.SetDisk(s.disk); s.table != nil {
+		v.cfg.Table = s.table.Clone()
+	}
+}
+
+func (v *vault) accept(name string, state api.ID, inPlaceOf uint64) {
+	ok(v.t, v.policy.follow(func(st *govern.Statement, now *api.Policy) {
+		st.Kind, st.Name, st.Register, st.Accept, st.Version = govern.ConfirmRegisters, now.Name, "vault/store/"+name, state, inPlaceOf
+	}))
+}
+
+func (v *vault) restore(s snapshot) {
+	v.putBack(s, true)
+	v.restart("all stores have moved")
+}
+
+func (v *vault) wantVersion(name string, want uint64, when string) {
+	v.t.Helper()
+	if current, _, err := v.App.KeyVersions(v.t.Context(), name); err != nil || current != want {
+		v.t.Fatalf("%s, %s has version %d, want %d: %v", when, name, current, want, err)
+	}
+}
+
+// All copies are from after the rotation, so the key of the maps says nothing. The map "idle" is the same on both sides of the move.
+func TestNamesFollowTheAcceptedCopy(t *testing.T) {
+	inFilesAndTable(t, func(t *testing.T, v *vault) {
+		ctx := t.Context()
+		first, blob := keyOf(t, v.App, "db", "aes-256"), sealed(t, v.App, "text")
+		v.write("accounts", "idle")
+		v.rotate()
+		before := v.snapshot("accounts", "idle")
+		v.write("accounts")
+		ok(t, v.App.MoveKey(ctx, "db", 2), v.App.MoveSealed(ctx, 2))
+		after := v.snapshot("accounts", "idle")
+		v.write("accounts", "idle")
+		younger := keyOf(t, v.App, "younger", "aes-256")
+
+		v.putBack(before, false)
+		v.restart("msg=ready")
+		v.wantVersion("db", 2, "with a copy that nobody has accepted")
+		v.restore(after)
+		v.wantVersion("db", 2, "with a copy from after the move")
+
+		v.restore(before)
+		if !keyOf(t, v.App, "db", "aes-256").Equal(first) || !keyOf(t, v.App, "younger", "aes-256").Equal(younger) {
+			t.Error("with a copy from before the move, App.Key gives another key")
+		}
+		if err := v.policy.Retire(); err == nil || !strings.Contains(err.Error(), "vault/key/db") || !strings.Contains(err.Error(), "vault/seal") {
+			t.Fatalf("a retirement of what the copy needs: %v", err)
+		}
+		wantBlob(t, v.App, blob, "text")
+
+		v.restore(after)
+		v.wantVersion("db", 2, "after people have taken the acceptance back")
+
+		v.restore(before)
+		ok(t, v.App.MoveKey(ctx, "db", 2))
+		v.restart("msg=ready")
+		v.wantVersion("db", 2, "after a move without a write, and a restart")
+	})
+}
+
+// People accept later data for one map only. The other one has got data under version 1 since.
+func TestNameStaysLowForAMapThatNeedsIt(t *testing.T) {
+	t.Parallel()
+	v := newVault(t, nil)
+	keyOf(t, v.App, "db", "aes-256")
+	v.write("a", "b")
+	v.rotate()
+	before := v.snapshot("a", "b")
+	v.write("a", "b")
+	ok(t, v.App.MoveKey(t.Context(), "db", 2))
+	after := v.snapshot("a")
+	v.restore(before)
+	v.write("b")
+	after.disk["vault-b.a"] = v.machine.Disk()["vault-b.a"]
+	v.restore(after)
+	v.wantVersion("db", 1, "with maps of two times")
+}
+
+// The app keeps its key in memory, and opens its map later.
+func TestAcceptanceEndsAnAppThatHasALaterKey(t *testing.T) {
+	t.Parallel()
+	v := newVault(t, nil)
+	first := keyOf(t, v.App, "db", "aes-256")
+	v.write("")
+	before := v.snapshot("")
+	v.rotate()
+	ok(t, v.App.MoveKey(t.Context(), "db", 2))
+	last, _ := v.register("")
+	v.putBack(before, false)
+	v.restart("msg=ready")
+	keyOf(t, v.App, "db", "aes-256")
+	v.accept("", before.states[""], last)
+	if _, err := v.App.Map(t.Context(), ""); err == nil {
+		t.Fatal("the map opens beside the later key")
+	}
+	if err := v.Wait(); err == nil || !strings.Contains(err.Error(), "start the app again") {
+		t.Errorf("the app ends with %v", err)
+	}
+	if v.restart("msg=ready"); !keyOf(t, v.App, "db", "aes-256").Equal(first) {
+		t.Error("another key after the next start")
+	}
+}
+
+func TestRestoredNameOfARetiredVersionIsRefused(t *testing.T) {
+	t.Parallel()
+	v := newVault(t, nil)
+	keyOf(t, v.App, "db", "aes-256")
+	v.write("")
+	v.rotate()
+	before := v.snapshot("")
+	v.write("")
+	ok(t, v.App.MoveKey(t.Context(), "db", 2), v.policy.Retire())
+	v.putBack(before, true)
+	v.restart("msg=ready")
+	if _, err := v.App.Key(t.Context(), "db", "aes-256"); !errors.Is(err, keylife.ErrRetired) {
+		t.Errorf("the key of data that is lost: %v", err)
+	}
+	ok(t, v.App.MoveKey(t.Context(), "db", 2))
+	keyOf(t, v.App, "db", "aes-256")
+}
+
+// Approvers and release 0.8.0 move a name without a history. A name that began after the copy looks the same.
+func TestRestoreAfterAMoveWithoutAHistory(t *testing.T) {
+	t.Parallel()
+	for _, want := range []uint64{1, 2} {
+		v := newVault(t, nil)
+		if v.write(""); want == 1 {
+			keyOf(t, v.App, "db", "aes-256")
+		}
+		before := v.snapshot("")
+		v.rotate()
+		keyOf(t, v.App, "db", "aes-256")
+		_, err := v.App.Cluster.Hold(t.Context(), api.HoldRequest{
+			Constraint: v.cfg.Policy, Holder: api.Holder{Kind: api.HolderProgram, Name: "vault/key/db"}, Set: &api.Hold{Generation: 1, Counter: 2},
+		})
+		ok(t, err)
+		v.restore(before)
+		v.wantVersion("db", want, "after the acceptance")
+	}
+}
+
+func (v *vault) backUp() *backup.Backup {
+	v.t.Helper()
+	name := filepath.Join(v.t.TempDir(), "backup")
+	f, err := os.Create(name)
+	ok(v.t, err)
+	ok(v.t, backup.Fetch(v.t.Context(), v.machine.Dir(), "", backup.Request{Stores: []string{"vault"}}, f), f.Close())
+	b, err := backup.Open(name)
+	ok(v.t, err)
+	v.t.Cleanup(func() { b.Close() })
+	return b
+}
+
+func TestBackupCountsTheKeysOfItsData(t *testing.T) {
+	inFilesAndTable(t, func(t *testing.T, v *vault) {
+		sealed(t, v.App, "text")
+		v.write("")
+		v.rotate()
+		v.restart("msg=ready")
+		b := v.backUp()
+		holders := holdersOfKind(t, v.policy, api.HolderBackup)
+		if b.OldestKey() != 2 || b.AppKeys.Oldest != 1 || len(holders) != 1 || holders[0].Counter != 1 {
+			t.Errorf("before the move, the backup needs %+v and %+v, and the cluster has %+v", b.Keys, b.AppKeys, holders)
+		}
+		ok(t, v.App.MoveSealed(t.Context(), 2))
+		if b := v.backUp(); b.AppKeys.Oldest != 2 {
+			t.Errorf("after the move, the backup needs %+v", b.AppKeys)
+		}
+	})
+}
