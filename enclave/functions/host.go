@@ -70,14 +70,16 @@ func New(ctx context.Context, cfg Config) (*Host, error) {
 		Keys:     h.keys, Local: h.local, Calls: h.calls, Opened: func(store string, needs uint64) { h.rotation.Load().Opened(store, needs) },
 	})
 	h.handler = h.routes()
-	if err := h.registerMetrics(); err != nil {
-		return nil, err
-	}
 	h.watchKeys()
 	if cfg.Table != nil {
 		if err := h.join(ctx, cfg.Table, cfg.Address, nil); err != nil {
 			return nil, errors.Join(err, h.pool.Close())
 		}
+	}
+	if err := h.registerMetrics(); err != nil { // only now, so that New can be called again after the Table has failed
+		return nil, errors.Join(err, h.Close())
+	}
+	if cfg.Table != nil {
 		return h, nil
 	}
 	h.startRotation(func() (string, error) { return files.Disk.Holder(true) })

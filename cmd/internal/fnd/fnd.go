@@ -156,13 +156,11 @@ func Open(ctx context.Context, p Params) (*Service, error) {
 	if err != nil {
 		return nil, errors.Join(s.bound.admission(err), s.Close())
 	}
-	keyCtx, cancel := context.WithTimeout(ctx, keyTimeout)
-	defer cancel()
 	var table persist.Table
 	if s.table != nil {
 		table = s.table
 	}
-	s.host, err = functions.New(keyCtx, functions.Config{
+	s.host, err = newHost(ctx, p.Waiting, functions.Config{
 		Table: table, Address: p.Shared.Address,
 		Keys: s.keys, Runtime: s.Constraint, Runner: functions.NewRunner(s.engine),
 		Files: persist.Dir(p.Data), Registers: s.registers(p.NoFreshnessUnsafe), NoFreshnessUnsafe: p.NoFreshnessUnsafe,
@@ -177,6 +175,31 @@ func Open(ctx context.Context, p Params) (*Service, error) {
 		return nil, errors.Join(s.bound.admission(err), s.Close())
 	}
 	return s, nil
+}
+
+// askApprovers is the time between two tries to open a database that waits for approvers.
+const askApprovers = 5 * time.Second
+
+// waitsForApprovers reports whether a store opens when approvers have enabled its key, or have signed a lost rotation again.
+func waitsForApprovers(err error) bool {
+	return errors.Is(err, keylife.ErrDisabled) || errors.Is(err, persist.ErrLostRotation)
+}
+
+// newHost waits while the store of a database's hosts needs a version of the keys that the cluster does not give. Without waiting, it tries once.
+func newHost(ctx context.Context, waiting func(error), cfg functions.Config) (*functions.Host, error) {
+	for {
+		limited, cancel := context.WithTimeout(ctx, keyTimeout)
+		host, err := functions.New(limited, cfg)
+		if cancel(); waiting == nil || !waitsForApprovers(err) {
+			return host, err
+		}
+		waiting(err)
+		select {
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case <-time.After(askApprovers):
+		}
+	}
 }
 
 // Handler returns the API.

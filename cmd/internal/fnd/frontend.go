@@ -19,9 +19,11 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/daemon"
 	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/internal/readiness"
+	"github.com/claviger/claviger/kds/api"
 )
 
 const (
@@ -74,9 +76,22 @@ func newFrontend(endpoints, origins []string, log *slog.Logger) *frontend {
 	f := &frontend{endpoints: strings.Join(endpoints, ", "), log: log, started: time.Now()}
 	f.closed = allowOrigins(origins, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Retry-After", "5")
-		httpserver.Refuse(w, http.StatusServiceUnavailable, functions.CodeUnavailable, "this function host is starting; try again, or another host")
+		httpserver.Refuse(w, http.StatusServiceUnavailable, functions.CodeUnavailable, f.whyClosed())
 	}))
 	return f
+}
+
+// whyClosed is for callers. It leaves out other reasons, which may name addresses of the site.
+func (f *frontend) whyClosed() string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if problem, ok := errors.AsType[*api.Problem](f.reason); ok && problem.Code == api.CodeDisabled {
+		return "the database of this function host needs an earlier key, and " + problem.Detail
+	}
+	if errors.Is(f.reason, persist.ErrLostRotation) {
+		return "a recovery may have lost a rotation, but no data: this function host waits until the approvers repeat 'claviger key rotate'"
+	}
+	return "this function host is starting; try again, or another host"
 }
 
 // waits is [Params.Waiting].
@@ -90,7 +105,7 @@ func (f *frontend) waits(err error) {
 			f.log.Warn("waiting for the database", "reason", err)
 			return
 		}
-		if errors.Is(err, backup.ErrNotAccepted) {
+		if errors.Is(err, backup.ErrNotAccepted) || waitsForApprovers(err) {
 			f.log.Warn("waiting for people", "reason", err)
 			return
 		}
@@ -114,7 +129,7 @@ func (f *frontend) ready(context.Context) error {
 	if f.reason == nil {
 		return &readiness.Lack{Part: readiness.PartCluster, Err: errors.New("starting: the cluster has not given the runtime its keys yet")}
 	}
-	if errors.Is(f.reason, backup.ErrNotAccepted) {
+	if errors.Is(f.reason, backup.ErrNotAccepted) || waitsForApprovers(f.reason) {
 		return &readiness.Lack{Part: readiness.PartOperators, Err: f.reason}
 	}
 	if errors.Is(f.reason, errDatabase) {

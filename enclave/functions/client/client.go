@@ -67,6 +67,7 @@ type knowledge struct {
 	lineKey []byte    // that line goes to
 	until   time.Time // when line is given up
 	least   uint64    // revision that the runtime has proved
+	marked  uint64    // version of the keys when the newest mark came
 }
 
 // currentLine returns the line to seal calls with. It returns nil if the runtime is older than lines.
@@ -193,7 +194,7 @@ func (c *Client) callOnce(ctx context.Context, runtime runtimeSays, function str
 	if err := known.seen.learn(m.Seen, answer); err != nil {
 		return nil, wire.MayHaveRun(err)
 	}
-	return answer, nil
+	return c.noteKeyVersion(answer), nil
 }
 
 // callDocument seals a call, and returns the body of its HTTP request.

@@ -18,6 +18,8 @@ type savedStates struct {
 	States  []string `json:"states"`      // Base64
 	// Constraint stays when the key is rotated. Releases up to 7247d04 do not write it.
 	Constraint string `json:"runtime,omitempty"`
+	// KeyVersion is the version of the keys when the newest state was seen, after a rotation.
+	KeyVersion uint64 `json:"key_version,omitempty"`
 }
 
 const savedVersion = 1
@@ -33,6 +35,9 @@ func (c *Client) ExportState() ([]byte, error) {
 	known.mu.Lock()
 	defer known.mu.Unlock()
 	doc := savedStates{Project: c.Target.Project.String(), Runtime: base64.StdEncoding.EncodeToString(c.knownKey().public), States: []string{}, Constraint: c.Target.Runtime}
+	if known.marked > 1 {
+		doc.KeyVersion = known.marked
+	}
 	for _, s := range known.seen.marks() {
 		doc.States = append(doc.States, base64.StdEncoding.EncodeToString(s))
 	}
@@ -79,7 +84,23 @@ func (c *Client) ImportState(saved []byte) error {
 	for _, s := range states {
 		known.seen.add(s)
 	}
+	known.marked = max(known.marked, doc.KeyVersion)
 	return nil
+}
+
+// noteKeyVersion remembers under which version of the keys a mark has come. A runtime cannot open the mark after a recovery has lost that version, and
+// takes that for a rollback. The caller must not accept older data then, so it gets another refusal.
+func (c *Client) noteKeyVersion(answer *wire.ReplyMessage) *wire.ReplyMessage {
+	known := c.known()
+	known.mu.Lock()
+	defer known.mu.Unlock()
+	switch version := c.knownKey().version; {
+	case answer.Code == CodeOlderState && version > 0 && version < known.marked:
+		return wire.ReplyOf(wire.LostRotation())
+	case len(answer.State) > 0:
+		known.marked = version
+	}
+	return answer
 }
 
 // AcceptOlderStateUnsafe makes the Client forget all states. The next call accepts the project's data, however old it is. Newer writes

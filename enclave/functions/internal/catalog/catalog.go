@@ -89,6 +89,15 @@ func (c *Config) Register(named wire.ProjectID) persist.Register {
 	return c.Registers(named)
 }
 
+// OrLostRotation follows a message about a store that no key opens. A store names its version only if a rotation has changed it, so one that
+// began under a lost version looks foreign.
+func (c *Config) OrLostRotation() string {
+	if !keylife.Rotates(c.Keys) {
+		return ""
+	}
+	return ". After a recovery, a lost rotation can be the cause: no data is lost then, and the approvers repeat 'claviger key rotate'"
+}
+
 // StoreKeys returns the keys of the store that an id names.
 func (c *Config) StoreKeys(named wire.ProjectID) stores.Keys {
 	return stores.Keys{Source: c.Keys, Name: storeKeyName(named)}

@@ -30,6 +30,7 @@ type EntryFiles struct {
 	mu       sync.Mutex // guards the files, and the rest
 	old      keyring.Old
 	oldUnder *keyring.Key // the newest key when old was saved
+	oldFrom  *keyring.Key // and the oldest, which an enabled version replaces
 }
 
 // NewEntryFiles reads nothing yet.
@@ -81,7 +82,7 @@ func (c *EntryFiles) KeepOldKeys() (keyring.Old, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	live := c.keys.All()
-	if c.oldUnder == live[0] || live[0].Version == 1 {
+	if c.oldUnder == live[0] && c.oldFrom == live[len(live)-1] || live[0].Version == 1 {
 		return c.old, nil
 	}
 	sealed, err := c.readSealed(OldKeysFile)
@@ -90,12 +91,15 @@ func (c *EntryFiles) KeepOldKeys() (keyring.Old, error) {
 	}
 	saved, under := openSealed[keyring.Old](live, sealed, []byte(oldKeysLabel))
 	c.old = c.keys.OldBefore(live[0].Version, saved.With(c.old))
+	if len(sealed) > 0 && under == nil && c.keys.LacksDisabled() { // the file may open again
+		return c.old, nil
+	}
 	if len(c.old.Entries) > 0 && (under != live[0] || !bytes.Equal(saved.Entries, c.old.Entries)) {
 		if err := c.writeSealed(OldKeysFile, live[0], c.old, []byte(oldKeysLabel)); err != nil {
 			return c.old, err
 		}
 	}
-	c.oldUnder = live[0]
+	c.oldUnder, c.oldFrom = live[0], live[len(live)-1]
 	return c.old, nil
 }
 

@@ -59,8 +59,8 @@ func OpenTable(ctx context.Context, cfg *Config, table persist.Table, create boo
 		open = persist.OpenOrCreate
 	}
 	store, err := open(ctx, o)
-	if errors.Is(err, persist.ErrWrongKey) && !errors.Is(err, persist.ErrRetired) {
-		err = fmt.Errorf("%w: the database belongs to hosts of another runtime; configure the same one, or another database", err)
+	if errors.Is(err, persist.ErrWrongKey) && !errors.Is(err, persist.ErrRetired) && !errors.Is(err, persist.ErrLostRotation) {
+		err = fmt.Errorf("%w: the database belongs to hosts of another runtime; configure the same one, or another database%s", err, cfg.OrLostRotation())
 	}
 	if err == nil {
 		err = CheckRegister(store, o.Register)

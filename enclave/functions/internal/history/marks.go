@@ -99,7 +99,7 @@ func (m Marks) Check(tx *persist.Tx, id wire.ProjectID, shown [][]byte) (refused
 			return nil, err
 		}
 		if !ok {
-			return wire.Refuse(wire.CodeOlderState, "what the caller keeps of the project's data is damaged, or of another runtime"), nil
+			return wire.Refuse(wire.CodeOlderState, "what the caller keeps of the project's data is damaged, of another runtime, or from after a rotation that a recovery has lost"), nil
 		}
 		if there, err := r.includes(s); err != nil {
 			return nil, err

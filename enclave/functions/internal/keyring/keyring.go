@@ -34,9 +34,10 @@ type Key struct {
 	Moves     cipher.AEAD // seals the pages of a project that moves to another host
 }
 
-// Ring has all live versions.
+// Ring has all live versions that are enabled.
 type Ring struct {
 	*keylife.Ring[*Key]
+	source keylife.Source
 
 	mu  sync.Mutex
 	had map[uint64]Old // each version that this process has had. A retirement can come before they are saved
@@ -47,7 +48,7 @@ func Open(ctx context.Context, source keylife.Source) (_ *Ring, err error) {
 	if _, err := source.Refresh(ctx); err != nil {
 		return nil, fmt.Errorf("functions: asking for the versions of the keys: %w", err)
 	}
-	r := &Ring{had: map[uint64]Old{}}
+	r := &Ring{source: source, had: map[uint64]Old{}}
 	r.Ring, err = keylife.NewRing(ctx, source, wire.KeyInvoke, func(ctx context.Context, version uint64, key secret.Key) (*Key, error) {
 		k, err := r.derive(version, key)
 		if stater, ok := source.(keylife.Stater); ok && err == nil {
@@ -59,6 +60,12 @@ func Open(ctx context.Context, source keylife.Source) (_ *Ring, err error) {
 		return nil, fmt.Errorf("functions: getting the invocation key: %w", err)
 	}
 	return r, nil
+}
+
+// LacksDisabled reports whether versions are missing that can come back.
+func (r *Ring) LacksDisabled() bool {
+	all := r.All()
+	return all[len(all)-1].Version > r.source.Live().Oldest
 }
 
 func (r *Ring) derive(version uint64, key secret.Key) (*Key, error) {

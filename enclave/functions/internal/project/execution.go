@@ -13,6 +13,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/status"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/keylife"
 )
 
 // A run that others have overtaken is followed by another one. The last run keeps the turn to write, so that it cannot be overtaken.
@@ -97,7 +98,9 @@ func (e *execution) failure(inv *invocation, thrown error) (refused *wire.CallEr
 		refused = p.engineRefusal(thrown)
 	case late && !errors.Is(err, persist.ErrOutcome) && !errors.Is(err, persist.ErrFailed): // or the changes may be there
 		refused = wire.Refuse(wire.CodeDeadline, "the call ended while it waited for the project's data")
-	case errors.Is(err, errKey):
+	case errors.Is(err, errKeyRetired), errors.Is(err, errKey) && errors.Is(err, keylife.ErrRetired):
+		refused = wire.Refuse(wire.CodeInternal, "the function has asked for a version of a key that is retired, or from before the project")
+	case errors.Is(err, errKey) && !waitsForApprovers(err):
 		refused = wire.Refuse(wire.CodeInternal, "the key service did not give the project's key; try again")
 	default:
 		if e.current.store.stopped(err) {

@@ -142,7 +142,7 @@ func (r *jobRunner) hasWork(ctx context.Context) (now bool, due time.Time) {
 		return nil
 	})
 	p.warn("looking for what a project has to do", err)
-	return now || err != nil && p.site.Shared() && !errors.Is(err, persist.ErrNotFound), due // the database may be away
+	return now || waitsForApprovers(err) || err != nil && p.site.Shared() && !errors.Is(err, persist.ErrNotFound), due // the database may be away
 }
 
 // runNext turns schedules that are due into jobs, and runs the first job of this host.

@@ -14,10 +14,17 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/transfer"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/keylife"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // errStoreStopped says that the commit of another call has stopped the store. This call has stored nothing.
 var errStoreStopped = errors.New("functions: the project's store has failed under another call")
+
+// waitsForApprovers reports whether a store opens again when approvers have enabled its key, or have signed a lost rotation again.
+func waitsForApprovers(err error) bool {
+	return errors.Is(err, keylife.ErrDisabled) || errors.Is(err, persist.ErrLostRotation)
+}
 
 // NotFound refuses a request for a project that has no store.
 func NotFound(id wire.ProjectID) *wire.CallError {
@@ -48,6 +55,13 @@ func (p *Project) refusal(err error) *wire.CallError {
 			return wire.Refuse(wire.CodeStorage, "the database says that it has no room; nobody knows whether the change happened")
 		}
 		return wire.Refuse(wire.CodeStorage, "the database or the cluster did not confirm a change in time; nobody knows whether it happened")
+	case is(keylife.ErrDisabled):
+		problem, _ := errors.AsType[*api.Problem](err)
+		p.warn("a project needs a disabled version of the keys", err)
+		return wire.Refuse(wire.CodeBusy, "the project needs an earlier key, and %s", problem.Detail)
+	case is(persist.ErrLostRotation):
+		p.warn("a project needs a later version of the keys than the cluster has", err)
+		return wire.LostRotation()
 	case is(persist.ErrNotFound):
 		return NotFound(p.id)
 	case is(catalog.ErrElsewhere):
@@ -78,12 +92,12 @@ func (p *Project) refusal(err error) *wire.CallError {
 	case is(history.ErrPutBack):
 		return wire.Refuse(wire.CodeOlderState, "%v; who runs this function host puts the newest copy back, or starts it again to leave the decision to callers", history.ErrPutBack)
 	case is(persist.ErrRetired):
-		p.pool.log.Error("a project does not open with the live versions of its key. If it is from before a retirement, put a newer copy there", "project", p.id.String(), "error", err)
-		return wire.Refuse(wire.CodeStorage, "the project's data is under a key that is retired, or belongs to another runtime")
+		p.pool.log.Error("a project does not open with the live versions of its key. If it is from before a retirement, put a newer copy there"+p.pool.Local.OrLostRotation(), "project", p.id.String(), "error", err)
+		return wire.Refuse(wire.CodeStorage, "the project's data is under a key that is retired, or belongs to another runtime%s", p.pool.Local.OrLostRotation())
 	case is(persist.ErrWrongKey):
-		p.pool.log.Error("a project belongs to another runtime. If that is one build, because no runtime was configured, start that build like this once more: its log says how people hand its projects to a policy",
+		p.pool.log.Error("a project belongs to another runtime. If that is one build, because no runtime was configured, start that build like this once more: its log says how people hand its projects to a policy"+p.pool.Local.OrLostRotation(),
 			"project", p.id.String(), "error", err)
-		return wire.Refuse(wire.CodeStorage, "the project belongs to another runtime; who runs this function host finds in its log what helps")
+		return wire.Refuse(wire.CodeStorage, "the project belongs to another runtime; who runs this function host finds in its log what helps%s", p.pool.Local.OrLostRotation())
 	case is(persist.ErrNoRoom):
 		return wire.Refuse(wire.CodeStorageFull, "the database of this function host has no room; nothing was changed")
 	case is(persist.ErrTooLarge):

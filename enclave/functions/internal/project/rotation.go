@@ -44,7 +44,7 @@ func (pl *Pool) Rekey(ctx context.Context, id wire.ProjectID) error {
 		return errors.Join(kept, store.Rekey(ctx))
 	})
 	if errors.Is(err, persist.ErrNotFound) ||
-		errors.Is(err, persist.ErrWrongKey) && (pl.Local.Registers == nil || !at.Shared() && pl.Local.Foreign(ctx, id)) {
+		errors.Is(err, persist.ErrWrongKey) && !waitsForApprovers(err) && (pl.Local.Registers == nil || !at.Shared() && pl.Local.Foreign(ctx, id)) {
 		return nil
 	}
 	return err
@@ -182,7 +182,11 @@ func (r *rotation) writeCopies(tx *persist.Tx) error {
 // sealed anew.
 func (r *rotation) copyMarkKeys(ctx context.Context) error {
 	p, local := r.store.project, r.store.project.pool.Local
-	if err := p.pool.Keys.Follow(ctx); err != nil {
+	follow := p.pool.Keys.Follow
+	if r.live.Disabled > 0 && len(r.fetched) > 0 { // this host may not have seen yet that the old version is enabled
+		follow = p.pool.Keys.Refresh
+	}
+	if err := follow(ctx); err != nil {
 		return err
 	}
 	old, err := local.KeepOldKeys()

@@ -57,19 +57,23 @@ type keySource struct {
 	copy    []byte // empty if the cluster derives the key
 }
 
-// find returns a key, after locate has looked in the store for its source.
-func (k *userKeys) find(ctx context.Context, pin bool, locate func(*persist.Tx, *keySource) error) (secret.Key, error) {
-	var from keySource
-	err := k.store.View(ctx, func(tx *persist.Tx) (err error) {
+// source lets locate look in the store for the source of a key.
+func (k *userKeys) source(ctx context.Context, pin bool, locate func(*persist.Tx, *keySource) error) (from keySource, err error) {
+	err = k.store.View(ctx, func(tx *persist.Tx) (err error) {
 		if from.version, err = records.DerivedVersion(tx); err != nil {
 			return err
 		}
 		return locate(tx, &from)
 	})
-	cluster := k.store.project.pool.Local.Keys
 	if err == nil && pin && from.name != "" {
-		err = from.pin(ctx, cluster)
+		err = from.pin(ctx, k.store.project.pool.Local.Keys)
 	}
+	return from, err
+}
+
+// find returns the key of a source.
+func (k *userKeys) find(ctx context.Context, pin bool, locate func(*persist.Tx, *keySource) error) (secret.Key, error) {
+	from, err := k.source(ctx, pin, locate)
 	switch {
 	case err != nil:
 		return secret.Key{}, err
@@ -78,7 +82,7 @@ func (k *userKeys) find(ctx context.Context, pin bool, locate func(*persist.Tx, 
 	case len(from.copy) > 0:
 		return secret.New(from.copy)
 	}
-	return deriveUserKey(ctx, cluster, keyAt{from.name, from.version})
+	return deriveUserKey(ctx, k.store.project.pool.Local.Keys, keyAt{from.name, from.version})
 }
 
 // keyAt names one version of a key.
@@ -134,19 +138,21 @@ func (k *userKeys) projectKey(ctx context.Context) (_ secret.Key, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.project.IsZero() {
-		k.project, err = k.find(ctx, k.pinned, func(tx *persist.Tx, from *keySource) (err error) {
-			if from.copy, _, err = tx.Get([]byte(records.KeyAdopted)); err != nil || len(from.copy) > 0 {
-				return err
-			}
-			from.name = records.ProjectKeyName(k.named)
-			for at, key := range tx.Prefix(records.ProjectKeyCopies(k.named)) {
-				from.version, from.copy = binary.BigEndian.Uint64(at[len(at)-8:]), key
-				break
-			}
-			return nil
-		})
+		k.project, err = k.find(ctx, k.pinned, k.locateProjectKey)
 	}
 	return k.project, err
+}
+
+func (k *userKeys) locateProjectKey(tx *persist.Tx, from *keySource) (err error) {
+	if from.copy, _, err = tx.Get([]byte(records.KeyAdopted)); err != nil || len(from.copy) > 0 {
+		return err
+	}
+	from.name = records.ProjectKeyName(k.named)
+	for at, key := range tx.Prefix(records.ProjectKeyCopies(k.named)) {
+		from.version, from.copy = binary.BigEndian.Uint64(at[len(at)-8:]), key
+		break
+	}
+	return nil
 }
 
 // forgetProjectKey makes the next call read the key again.
@@ -158,13 +164,15 @@ func (k *userKeys) forgetProjectKey() {
 
 // projectKeyAt returns one version of the project's key.
 func (k *userKeys) projectKeyAt(ctx context.Context, version uint64) (secret.Key, error) {
-	if _, err := k.projectKey(ctx); err != nil && !errors.Is(err, errKeyRetired) { // a project without data gets its pin
-		return secret.Key{}, err
-	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if key, ok := k.versions[version]; ok {
 		return key, nil
+	}
+	if k.pinned { // the project gets its pin. The pinned version may be disabled, and is not needed here
+		if _, err := k.source(ctx, true, k.locateProjectKey); err != nil {
+			return secret.Key{}, err
+		}
 	}
 	key, err := k.find(ctx, false, func(tx *persist.Tx, from *keySource) (err error) {
 		ofRuntime := version - min(version, k.shift)

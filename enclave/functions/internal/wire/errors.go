@@ -226,6 +226,12 @@ func Untaken(e *CallError) *CallError {
 	return stale
 }
 
+// LostRotation refuses a request that needs a later version of the keys than the cluster has.
+func LostRotation() *CallError {
+	return Refuse(CodeBusy, "the project has used a later version of the keys than the cluster has. A recovery may have lost a rotation, but no data: "+
+		"the project works again when the approvers of the runtime's policy repeat 'claviger key rotate'")
+}
+
 // StaleSession refuses a session that the process does not know.
 func StaleSession() *CallError {
 	return Refuse(CodeStaleSession, "ask the runtime for its session and seal the call again")
