@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 
@@ -15,19 +16,20 @@ import (
 // guestDisk is the name below /dev/mapper, where the kernel opens disks.
 const guestDisk = "claviger-test"
 
-// TestGuest is the life of a TDX guest's disk, on the simulator: a first start, a move to another machine, an update, a new key, and the
-// host's attempts at it. What people type and see is in testdata/guest.txt.
-func TestGuest(t *testing.T) {
+// guestSite is a cluster with the policy acme/orders, which lets image 1 in.
+type guestSite struct {
+	*recoverySite
+	on    []string // flags that name the cluster
+	bound string   // the policy's constraint
+}
+
+func newGuestSite(t *testing.T) *guestSite {
 	atlength.Only(t)
 	t.Parallel()
-	if why := withoutDisks(); why != "" {
-		t.Skip(why)
-	}
 	if _, err := exec.LookPath("ssh-keygen"); err != nil {
 		t.Skip("SKIPPED: ssh-keygen is not installed")
 	}
-	t.Log(howDisksOpen())
-	s := newRecoverySite(t)
+	s := &guestSite{recoverySite: newRecoverySite(t), on: []string{"--sim", "world.json", "--cluster", "cluster.json"}}
 	for _, name := range []string{"alice", "bob", "carol"} {
 		s.quiet(0, "cluster", "operator-key", "--out", name+".key")
 		id, err := age.GenerateX25519Identity()
@@ -37,22 +39,91 @@ func TestGuest(t *testing.T) {
 		s.recipients = append(s.recipients, id.Recipient().String())
 	}
 	s.foundWith()
-	on := []string{"--sim", "world.json", "--cluster", "cluster.json"}
 	s.say("Erin says which images have the keys of the policy acme/orders.")
 	s.sshKeys("erin")
-	s.quiet(0, append([]string{"cluster", "team", "acme", "--member", "erin.pub", "--key", "alice.key", "--key", "bob.key"}, on...)...)
-	allow := func(version string) {
+	s.quiet(0, append([]string{"cluster", "team", "acme", "--member", "erin.pub", "--key", "alice.key", "--key", "bob.key"}, s.on...)...)
+	s.allow("1")
+	s.bound = strings.TrimSpace(s.answer(append([]string{"policy", "show", "acme/orders", "--constraint"}, s.on...)...))
+	return s
+}
+
+// approve types a command as the policy's approver.
+func (s *guestSite) approve(code int, args ...string) string {
+	s.t.Helper()
+	return s.run(code, slices.Concat(args, []string{"--key", "erin"}, s.on)...)
+}
+
+func (s *guestSite) allow(version string) {
+	s.t.Helper()
+	s.quiet(0, "sim", "quote", "--sim", "world.json", "--machine", "builder", "--kind", "tdx", "--image", "orders", "--image-version", version, "--out", "image.bin")
+	s.typed("claviger policy new acme/orders --approver erin.pub --from-quote image.bin >orders.yaml    # image %s", version)
+	document := s.quiet(0, "policy", "new", "acme/orders", "--approver", "erin.pub", "--from-quote", "image.bin")
+	if err := os.WriteFile(s.path("orders.yaml"), []byte(document), 0o600); err != nil {
+		s.t.Fatal(err)
+	}
+	s.approve(0, "policy", "propose", "orders.yaml")
+}
+
+// TestDisable finds a holder that the cluster does not know. What people type and see is in testdata/disable.txt.
+func TestDisable(t *testing.T) {
+	s := newGuestSite(t)
+	if _, err := exec.LookPath("openssl"); err != nil {
+		t.Skip("SKIPPED: openssl is not installed")
+	}
+	program := func(code int, machine, key, script string) string {
 		t.Helper()
-		s.quiet(0, "sim", "quote", "--sim", "world.json", "--machine", "builder", "--kind", "tdx", "--image", "orders", "--image-version", version, "--out", "image.bin")
-		s.typed("claviger policy new acme/orders --approver erin.pub --from-quote image.bin >orders.yaml    # image %s", version)
-		document := s.quiet(0, "policy", "new", "acme/orders", "--approver", "erin.pub", "--from-quote", "image.bin")
-		if err := os.WriteFile(s.path("orders.yaml"), []byte(document), 0o600); err != nil {
+		return s.run(code, slices.Concat([]string{"run", "--key", key, "--timeout", "30s", "--policy", s.bound, "--machine", machine, "--image", "orders"}, s.on,
+			[]string{"--", "sh", script})...)
+	}
+	says := func(out string, parts ...string) {
+		t.Helper()
+		for _, part := range parts {
+			if !strings.Contains(out, part) {
+				t.Errorf("%q is missing in:\n%s", part, out)
+			}
+		}
+	}
+	const cipher = "openssl enc -aes-256-ctr -pbkdf2 -pass file:$CLAVIGER_KEYS/k"
+	for name, script := range map[string]string{"write.sh": "echo 4 apples, 2 pears | " + cipher + " -out archive", "read.sh": cipher + " -d -in archive"} {
+		if err := os.WriteFile(s.path(name), []byte(script), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		s.run(0, append([]string{"policy", "propose", "orders.yaml", "--key", "erin"}, on...)...)
 	}
-	allow("1")
-	bound := strings.TrimSpace(s.answer(append([]string{"policy", "show", "acme/orders", "--constraint"}, on...)...))
+	s.say("A job on machine 2 encrypts an archive once a year, with version 1.1 of the key db.")
+	program(0, "m2", "db=k,format=hex,version=1.1", "write.sh")
+	s.say("Erin rotates. She has forgotten the job, and says that all data of the key has moved. So the cluster knows no holder of version 1.")
+	s.approve(0, "key", "rotate", "acme/orders")
+	s.approve(0, "key", "moved", "acme/orders", "named:db", "--counter", "2")
+	if out := s.approve(0, "key", "inventory", "acme/orders"); strings.Contains(out, "version 1.1") {
+		t.Errorf("the cluster knows the job:\n%s", out)
+	}
+	s.say("A retirement would lose the archive now. She disables the version instead.")
+	says(s.run(0, append([]string{"key", "retire", "acme/orders", "--counter", "1"}, s.on...)...), "NEVER disabled")
+	says(s.approve(2, "key", "disable", "acme/orders", "--counter", "2"), "which stays")
+	s.approve(0, "key", "disable", "acme/orders", "--counter", "1")
+	s.say("The job runs again, and is refused.")
+	says(program(1, "m2", "db=k,format=hex,version=1.1", "read.sh"), "version 1 of the keys is disabled", "claviger key enable acme/orders")
+	says(s.approve(0, "key", "inventory", "acme/orders"), "disabled", "REFUSED to asked:db@", "on machine")
+	says(s.approve(1, "key", "retire", "acme/orders", "--counter", "1", "--gone", "named:db"), "needed by asked:db@")
+	s.say("Erin takes it back, and the job has its data.")
+	s.approve(0, "key", "enable", "acme/orders")
+	says(s.approve(1, "key", "enable", "acme/orders"), "no version of acme/orders is disabled")
+	says(program(0, "m2", "db=k,format=hex,version=1.1", "read.sh"), "4 apples, 2 pears")
+	says(s.run(0, append([]string{"policy", "history", "acme/orders"}, s.on...)...), "disable-keys", "enable-keys")
+	s.tell("a", "approvers have disabled keys")
+	s.tell("a", "approvers have enabled keys")
+	s.matches("testdata/disable.txt")
+}
+
+// TestGuest is the life of a TDX guest's disk, on the simulator: a first start, a move to another machine, an update, a new key, and the
+// host's attempts at it. What people type and see is in testdata/guest.txt.
+func TestGuest(t *testing.T) {
+	s := newGuestSite(t)
+	if why := withoutDisks(); why != "" {
+		t.Skip(why)
+	}
+	t.Log(howDisksOpen())
+	on, bound, allow := s.on, s.bound, s.allow
 	disk := func(code int, machine, version, command string, more ...string) string {
 		t.Helper()
 		args := append([]string{"disk", command, "disk.img", guestDisk}, more...)

@@ -254,7 +254,7 @@ func (s *recoverySite) tell(slot, what string) {
 
 var (
 	logTime = regexp.MustCompile(`time=\S+ `)
-	waits   = regexp.MustCompile(`(?m)^waiting for the cluster .*\n`) // on a busy machine
+	waits   = regexp.MustCompile(`(?m)^(waiting for the cluster|go: downloading) .*\n`) // on a busy or a new machine
 	longID  = regexp.MustCompile(`\b([0-9a-f]{16})[0-9a-f]{16,}\b`)
 	// varying is what differs between runs in a line: ids, numbers, slots, keys of people, times and the width of columns.
 	varying = regexp.MustCompile(`@[0-9a-f-]{36}|[0-9]+\.[0-9]+s\b|AAAA[0-9A-Za-z+/=]+|SHA256:[0-9A-Za-z+/]+|age1[0-9a-z]+|20[0-9-]+T[0-9:]+Z|\b[0-9a-f]{8}\b|\b([0-9a-f]{16}…?|[0-9]+|[a-e])(\b|$)|\s+`)

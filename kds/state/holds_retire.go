@@ -165,10 +165,15 @@ func (d *data) moveHolders(p *Policy, s *govern.Statement) error {
 	before := d.holds
 	for text := range strings.FieldsSeq(s.Holders) {
 		kind, name, _ := strings.Cut(text, ":")
-		if before.find(p.ID, kind, name) == nil {
+		old := d.holds.find(p.ID, kind, name)
+		switch {
+		case before.find(p.ID, kind, name) != nil:
+		case kind == api.HolderProgram && !d.policyConfirmed(p): // a recovery may have lost its hold
+			old = &holdRow{Owner: p.ID, Governed: true, Kind: kind, Name: name}
+		default:
 			return fmt.Errorf("%w: %s is no holder; see 'claviger key inventory %s'", ErrStatement, text, p.Name)
 		}
-		if err := d.moveHolder(p, d.holds.find(p.ID, kind, name), to); err != nil {
+		if err := d.moveHolder(p, old, to); err != nil {
 			return fmt.Errorf("%w: %s: %w", ErrStatement, text, err)
 		}
 	}
@@ -195,5 +200,5 @@ func (d *data) moveHolder(p *Policy, old *holdRow, to Hold) error {
 	if named := d.holds.find(p.ID, api.HolderNamed, old.Name); next.Hold.Kept && named != nil && named.Hold.Counter < to.Counter {
 		d.holds.remove(named)
 	}
-	return d.holds.replace(old, &next)
+	return d.holds.replace(d.holds.get(next.key()), &next)
 }

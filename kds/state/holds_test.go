@@ -68,6 +68,10 @@ func TestHoldsAfterALoss(t *testing.T) {
 		t.Errorf("the holder has named its version: %+v", got)
 	}
 	accept(t, m, by(t, following(t, m, govern.RotateKeys, func(s *govern.Statement) { s.Counter = 2 }), alice, bob))
+	accept(t, m, by(t, following(t, m, govern.MoveHolders, func(s *govern.Statement) { s.Holders, s.Counter = "program:forgotten", 2 }), alice, bob))
+	if got := putsHold(t, restored(t, m), "forgotten", nil, nil); got.Hold.Counter != 2 || got.Unconfirmed {
+		t.Errorf("the approvers have named its version: %+v", got)
+	}
 	retirement := by(t, following(t, m, govern.RetireKeys, func(s *govern.Statement) {
 		s.Counter, s.Gone = 1, "program:known program:lost program:of-an-app build:lost"
 	}), alice, bob)
