@@ -68,13 +68,22 @@ func (m *Machine) IsNews(e *NoteRequest) bool {
 	if !ok || m.d.level < LevelDisabling {
 		return false
 	}
-	old, next := m.d.holds.rowFor(p, e)
-	return next != nil && (old != nil || e.Counter > p.versions.Unlisted || m.d.holds.listsMore(next))
+	s := m.d.holds
+	if e.marksBuild(p) && s.markRecording(p, e.By.TEE, e.By.Measurement) {
+		return true
+	}
+	old, next := s.rowFor(p, e)
+	return next != nil && (old != nil || e.Counter > p.versions.Unlisted || s.listsMore(next))
 }
+
+// marksBuild reports whether the holders of a build's names stand for the build from now on.
+func (e *NoteRequest) marksBuild(p *Policy) bool { return e.Unheld && e.Counter > p.Disabled() }
 
 // Records reports whether a build has recorded a hold of a policy.
 func (m *Machine) Records(p *Policy, tee string, measurement []byte) bool {
-	marks, _ := m.frozenData().holds.marksOf(p)
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	marks, _ := m.d.holds.marksOf(p)
 	return slices.Contains(marks.Recording, buildIDOf(tee, measurement))
 }
 
@@ -86,8 +95,8 @@ func (d *data) noteRequest(e *NoteRequest) (any, error) {
 	if e.Counter <= p.Retired || e.Counter > p.Counter || e.Generation > d.generation {
 		return nil, ErrHoldVersion
 	}
-	if e.Unheld && e.Counter > p.Disabled() {
-		d.holds.markRecording(p, e.By.TEE, e.By.Measurement) // the names stand for the build
+	if e.marksBuild(p) {
+		d.holds.markRecording(p, e.By.TEE, e.By.Measurement)
 	}
 	old, next := d.holds.rowFor(p, e)
 	if next != nil && (old == nil && !d.holds.listsMore(next) || d.holds.replace(old, next) != nil) {

@@ -265,7 +265,7 @@ func printVersions(s *cli.Streams, list []keyVersion, usage *api.Usage) error {
 		for _, v := range list {
 			since := ""
 			if v.Since != nil {
-				since = ", since " + v.Since.Format(time.RFC3339)
+				since = ", made " + v.Since.Format(time.RFC3339)
 			}
 			if v.Root > 0 {
 				since += fmt.Sprintf(", from the root of generation %d", v.Root)
