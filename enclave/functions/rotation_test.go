@@ -594,3 +594,15 @@ func TestProjectThatHadDataKeepsItsKey(t *testing.T) {
 		}
 	})
 }
+
+// unpinnable is a cluster that records no pins for now.
+type unpinnable struct{ *keylifetest.Keys }
+
+func (unpinnable) Pin(context.Context, string, uint64) (uint64, error) { return 0, keylife.ErrWaiting }
+
+func TestProjectWithoutDataGetsNoKeyWithoutAPin(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1, func(c *Config) { c.Keys = unpinnable{keylifetest.NewPolicy("p").Keys()} })
+		refused(t, s.deploys("p", "v1", Settings{Data: DataNone}), CodeInternal, "key")
+	})
+}

@@ -101,6 +101,7 @@ func (e *execution) failure(inv *invocation, thrown error) (refused *wire.CallEr
 	case errors.Is(err, errKeyRetired), errors.Is(err, errKey) && errors.Is(err, keylife.ErrRetired):
 		refused = wire.Refuse(wire.CodeInternal, "the function has asked for a version of a key that is retired, or from before the project")
 	case errors.Is(err, errKey) && !waitsForApprovers(err):
+		p.warn("a function did not get its key", err)
 		refused = wire.Refuse(wire.CodeInternal, "the key service did not give the project's key; try again")
 	default:
 		if e.current.store.stopped(err) {

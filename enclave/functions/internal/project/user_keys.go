@@ -110,7 +110,8 @@ func (s *keySource) pin(ctx context.Context, cluster keylife.Source) error {
 	case len(s.copy) > 0:
 	case err == nil:
 		s.version = version
-	case cluster.Live().Newest > 1 && !errors.Is(err, keylife.ErrNoHolds):
+	case errors.Is(err, keylife.ErrNoHolds), errors.Is(err, keylife.ErrUnconfirmed) && cluster.Live().Newest == 1:
+	default: // a key without a pin would be another one after the next rotation
 		return fmt.Errorf("functions: asking for the version of a key: %w", err)
 	}
 	return nil
