@@ -103,7 +103,7 @@ var house = map[string]rule{
 	"internal/stores":      {may: []string{"enclave/persist", "enclave/secret", "internal/backup", "internal/keylife", "kds/api", "kds/client", "policy"}},
 
 	"internal/keylife":             {may: []string{"enclave/secret", "kds/api", "kds/client"}},
-	"internal/keylife/keylifetest": {may: []string{"enclave/secret", "internal/keylife"}},
+	"internal/keylife/keylifetest": {may: []string{"enclave/secret", "internal/keylife", "kds/api"}},
 
 	"attest":                  {may: []string{"attest/azure", "attest/snp", "attest/internal/dcap", "attest/sgx", "attest/tdx", "attest/pck", "attest/tcb"}, pure: true},
 	"attest/internal/dcap":    {pure: true},

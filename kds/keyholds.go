@@ -77,10 +77,11 @@ func (s *Service) hold(ctx context.Context, ev api.Evidence, req *api.HoldReques
 
 func (s *Service) holdReply(u *stepper, req *api.HoldRequest, now state.Holding) api.HoldReply {
 	reply := api.HoldReply{ClusterID: u.view.ClusterID, Epoch: u.view.Epoch, Live: liveOf(u.view, &u.condition), Outcome: holdOutcome(now.Err),
-		Hold: api.Hold{Generation: now.Hold.Generation, Counter: now.Hold.Counter, Wrapped: now.Hold.Wrapped, Kept: now.Hold.Kept}, Unconfirmed: now.Unconfirmed}
+		Hold: api.Hold{Generation: now.Hold.Generation, Counter: now.Hold.Counter, Wrapped: now.Hold.Wrapped, Kept: now.Hold.Kept}, Unconfirmed: now.Unconfirmed, MovedFrom: now.MovedFrom}
 	if req.List {
 		for _, n := range s.machine.Holders(u.basis().Policy, u.binding, req.Holder, req.After, maxListedHolders) {
-			reply.Listed = append(reply.Listed, api.PolicyHolder{Kind: n.Holder.Kind, Name: n.Holder.Name, Generation: n.Generation, Counter: n.Counter, HandedOver: n.HandedOver})
+			reply.Listed = append(reply.Listed, api.PolicyHolder{Kind: n.Holder.Kind, Name: n.Holder.Name, Generation: n.Generation, Counter: n.Counter,
+				HandedOver: n.HandedOver, MovedFrom: n.MovedFrom})
 		}
 	} else if p := u.condition.policy; p != nil && req.Holder.Kind == api.HolderProgram {
 		if now.Hold.Counter == 0 {

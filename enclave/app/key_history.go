@@ -85,10 +85,35 @@ func (h *keyHistory) eachMap(ctx context.Context, use func(mapName string, state
 // noteChange records that a name is about to leave a version.
 func (h *keyHistory) noteChange(ctx context.Context, name string, from uint64) error {
 	err := h.eachMap(ctx, func(mapName string, state uint64) error {
-		return h.of(name, mapName).Add(ctx, stores.Change{At: state, From: from})
+		if err := h.of(name, mapName).Add(ctx, stores.Change{At: state, From: from}); !errors.Is(err, persist.ErrConflict) {
+			return err
+		}
+		return nil // another call has just recorded it
 	})
 	if err != nil {
 		return fmt.Errorf("app: recording that backups need version %d of %s: %w", from, name, err)
+	}
+	return nil
+}
+
+// followApprovers records a move by 'claviger key moved', before the app uses the new version. Until then the app's data counts as not moved.
+func (h *keyHistory) followApprovers(ctx context.Context, name string, n *keylife.Name) error {
+	return n.FollowApprovers(ctx, func(from uint64) error { return h.noteChange(ctx, name, from) })
+}
+
+// followAll is followApprovers for a list of names.
+func (h *keyHistory) followAll(ctx context.Context, held []api.PolicyHolder) error {
+	for _, holder := range held {
+		if holder.MovedFrom == 0 {
+			continue
+		}
+		n, err := h.app.life.Name(ctx, h.app.keyName(holder.Name))
+		if err == nil {
+			err = h.followApprovers(ctx, holder.Name, n)
+		}
+		if err != nil {
+			return err
+		}
 	}
 	return nil
 }
@@ -121,6 +146,9 @@ func (h *keyHistory) opened(ctx context.Context, mapName string, m *persist.Map)
 			h.app.Log.Warn("people have accepted a copy of a map, but App.Key and App.Seal keep their versions, because the cluster's nodes are too old to list them", "map", mapName)
 		}
 	}
+	if err == nil {
+		err = h.followAll(ctx, held)
+	}
 	for i := 0; i < len(held) && err == nil; i++ {
 		err = h.setBack(ctx, held[i].Name, mapName, &stats)
 	}
@@ -143,7 +171,7 @@ func (h *keyHistory) setBack(ctx context.Context, name, mapName string, stats *p
 	}
 	current := n.Version().Counter
 	then := cmp.Or(stores.VersionAt(changes, stats.AcceptedFrom), current)
-	if len(changes) == 0 && stats.KeyVersion < current { // the name is younger than the map, or it was moved by approvers or by release 0.8.0
+	if len(changes) == 0 && stats.KeyVersion < current { // the name is younger than the map, or release 0.8.0 has moved it
 		if r, err := h.beginnings(current); err == nil && stores.Unused(ctx, r) {
 			then = stats.KeyVersion
 		}
@@ -184,6 +212,9 @@ func (h *keyHistory) openAll(ctx context.Context) error {
 		} else if _, err := awaitEnabled(ctx, a, open); errors.Is(err, keylife.ErrDisabled) { // a closed map may need other versions of the names
 			return err
 		}
+	}
+	if err := h.followAll(ctx, held); err != nil {
+		return err
 	}
 	for name, version := range h.wanted {
 		if err := h.setForward(ctx, name, version); err != nil {

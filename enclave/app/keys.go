@@ -13,8 +13,9 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Key returns the app's key of a name. It is the same key after a rotation, a recovery and a handover, until [App.MoveKey]. Approvers cannot retire
-// its version meanwhile. When people accept an older copy of a map, the name gets the version that it had for that copy.
+// Key returns the app's key of a name. It is the same key after a rotation, a recovery and a handover, until 'claviger key moved' or
+// [App.MoveKey]. Approvers cannot retire its version meanwhile.
+// When people accept an older copy of a map, the name gets the version that it had for that copy.
 // Purposes are aes-256, x25519, ed25519, p256, age and raw/1 to raw/64. The caller destroys the key.
 func (a *App) Key(ctx context.Context, name, purpose string) (secret.Key, error) {
 	return a.keys.get(ctx, keyPrefix+name, purpose, 0)
@@ -85,6 +86,9 @@ func (k *givenKeys) lookUp(ctx context.Context, name, purpose string) (*keylife.
 		return nil, nil
 	}
 	n, err := a.life.Name(ctx, a.keyName(name))
+	if err == nil {
+		err = k.history.followApprovers(ctx, name, n)
+	}
 	if err != nil || k.own.keeps(name, purpose, n) {
 		return nil, a.admission(ctx, a.Policy, err)
 	}
@@ -179,6 +183,9 @@ func (k *givenKeys) forBackup(ctx context.Context) (*backup.AppKeys, error) {
 	held, err := k.list(ctx)
 	if errors.Is(err, keylife.ErrNoHolds) {
 		return nil, nil
+	}
+	if err == nil {
+		err = k.history.followAll(ctx, held)
 	}
 	needs := &backup.AppKeys{Oldest: live.Newest}
 	for _, h := range held {

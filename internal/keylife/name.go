@@ -193,6 +193,17 @@ func (n *Name) Moved(ctx context.Context, v api.Version) error {
 	return err
 }
 
+// FollowApprovers calls note once, with the earlier counter, if approvers have moved the name.
+func (n *Name) FollowApprovers(ctx context.Context, note func(from uint64) error) error {
+	if n.state.MovedFrom == 0 || n.state.Unconfirmed {
+		return nil
+	}
+	if err := note(n.state.MovedFrom); err != nil {
+		return err
+	}
+	return n.write(ctx, api.HoldRequest{Set: new(n.state.Hold), If: new(n.state.Hold)})
+}
+
 // SetBack gives the name the counter of data that people have restored. From feature level 15 on it may be retired: Key then refuses.
 func (n *Name) SetBack(ctx context.Context, counter uint64) error {
 	v := api.Version{Generation: api.FirstGeneration, Counter: counter}

@@ -159,6 +159,8 @@ type HoldReply struct {
 	// registers of the binding, or with a Set without If.
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
 
+	// MovedFrom is the counter that a program had before approvers moved it. The program's next write of the hold ends it.
+	MovedFrom uint64 `json:"moved_from,omitempty" since:"13"`
 	// First is the counter for an app's name that has no hold: the newest, unless the name may have data that the cluster does not know of.
 	First   uint64         `json:"first,omitempty" since:"13"`
 	Handed  *HandedKeys    `json:"handed,omitempty" since:"13"`  // of a program: its counter 1, also after a move to a later one
@@ -227,8 +229,9 @@ type PolicyHolder struct {
 	Time       time.Time `json:"time,omitzero" since:"13"`     // of the last refusal, or of the offer
 	Platform   ID        `json:"platform,omitzero" since:"13"` // the machine of Build
 	HandedOver bool      `json:"handed_over,omitempty" since:"13"`
-	Signed     bool      `json:"signed,omitempty" since:"13"` // approvers have signed the handover
-	Offer      *Offer    `json:"offer,omitempty" since:"13"`  // of the kind HolderHandover
+	Signed     bool      `json:"signed,omitempty" since:"13"`     // approvers have signed the handover
+	Offer      *Offer    `json:"offer,omitempty" since:"13"`      // of the kind HolderHandover
+	MovedFrom  uint64    `json:"moved_from,omitempty" since:"13"` // see HoldReply
 }
 
 // Offer has what approvers sign of keys that a build offers.

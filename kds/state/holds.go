@@ -86,8 +86,9 @@ func (e *PutDebugHold) check() error {
 // Holding is the result of PutHold: what the holder has now.
 type Holding struct {
 	Hold        Hold
-	Unconfirmed bool  // see api.HoldReply
-	Err         error // why Set was not written
+	Unconfirmed bool   // see api.HoldReply
+	Err         error  // why Set was not written
+	MovedFrom   uint64 // see api.HoldReply
 
 	changed bool
 }
@@ -145,6 +146,8 @@ type holdNote struct {
 	By     *Requester // that was refused, or has offered the keys
 	Hashes string     // of the keys that were handed over: see api.HoldRequest
 	Former *Hold      // the keys that were handed over, after a move to the policy's own
+
+	MovedFrom uint64 // see api.HoldReply
 }
 
 func (r *holdRow) key() []byte { return append(bytes.Clone(r.Owner[:]), r.Kind+":"+r.Name...) }
@@ -295,7 +298,7 @@ func (d *data) holdsConfirmed(binding [32]byte, governed bool) bool {
 func (d *data) holding(which *holdRow, binding [32]byte) (h Holding, row *holdRow) {
 	var epoch uint64
 	if row = d.holds.get(which.key()); row != nil {
-		h.Hold, epoch = row.Hold, row.Epoch
+		h.Hold, h.MovedFrom, epoch = row.Hold, row.note.MovedFrom, row.Epoch
 	}
 	h.Unconfirmed = which.Kind == api.HolderProgram && epoch < d.holds.lost && !d.holdsConfirmed(binding, which.Governed)
 	return h, row
@@ -312,7 +315,7 @@ func (d *data) putHold(e *PutHold, debug bool) (any, error) {
 	}
 	now, old := d.holding(e.row(Hold{}), e.Binding)
 	now.changed = marked
-	if e.Set == nil || e.Set.equal(&now.Hold) && !now.Unconfirmed && (old == nil || e.Set.Counter > retired) {
+	if e.Set == nil || e.Set.equal(&now.Hold) && !now.Unconfirmed && now.MovedFrom == 0 && (old == nil || e.Set.Counter > retired) {
 		return now, nil
 	}
 	next := e.row(*e.Set)
@@ -350,7 +353,7 @@ func (d *data) putHold(e *PutHold, debug bool) (any, error) {
 		now.changed = now.changed || now.Err == nil
 	}
 	after, _ := d.holding(next, e.Binding)
-	now.Hold, now.Unconfirmed = after.Hold, after.Unconfirmed
+	now.Hold, now.Unconfirmed, now.MovedFrom = after.Hold, after.Unconfirmed, after.MovedFrom
 	return now, nil
 }
 

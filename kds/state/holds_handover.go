@@ -80,6 +80,14 @@ func (r *holdRow) handed() *Hold {
 	return r.note.Former
 }
 
+// counterOfName returns the counter that a program knows its key by. The hold of keys that were handed over has that of their wrapping.
+func (h *Hold) counterOfName() uint64 {
+	if len(h.Wrapped) > 0 {
+		return 1
+	}
+	return h.Counter
+}
+
 // follow gives the next row of a program what the old one knows. A build may encrypt handed keys again, but only approvers bring new
 // ones. Counter 1 of such a name always means those keys, so a move to a later counter can be taken back.
 func (r *holdRow) follow(old *holdRow) error {
@@ -88,7 +96,7 @@ func (r *holdRow) follow(old *holdRow) error {
 		r.note, handed = old.note, old.handed()
 		r.note.Newest = old.newest()
 	}
-	r.note.Former = nil
+	r.note.Former, r.note.MovedFrom = nil, 0
 	switch {
 	case len(r.Hold.Wrapped) > 0 && (handed == nil || !handover.SameKeys(handed.Wrapped, r.Hold.Wrapped)):
 		return ErrHoldUnsigned

@@ -24,6 +24,7 @@ type Need struct {
 	HandedOver          bool       // the name has keys of another constraint; they are signed if By is set
 	Offer               api.ID     // of the kind api.HolderHandover
 	Replaces            bool       // programs have had another key than that of the offer
+	MovedFrom           uint64     // see api.HoldReply
 }
 
 // Prevents reports whether the holder prevents the retirement of its counter.
@@ -54,7 +55,7 @@ func (d *data) needs(p *Policy) []Need {
 var lostHolders = api.Holder{Kind: api.HolderBuild, Name: api.LostHolders}
 
 func (s *holds) needOf(r *holdRow) Need {
-	n := Need{Holder: api.Holder{Kind: r.Kind, Name: r.Name}, Generation: r.Hold.Generation, Counter: r.Hold.Counter}
+	n := Need{Holder: api.Holder{Kind: r.Kind, Name: r.Name}, Generation: r.Hold.Generation, Counter: r.Hold.Counter, MovedFrom: r.note.MovedFrom}
 	switch {
 	case r.Kind == api.HolderHandover:
 		n.By, n.Offer, n.Replaces = r.note.By, r.offerID(), s.replaces(r)
@@ -197,7 +198,10 @@ func (d *data) moveHolder(p *Policy, old *holdRow, to Hold) error {
 	if err := next.follow(old); err != nil || next.Hold.Counter <= p.Retired {
 		return cmp.Or(err, ErrHoldRetired)
 	}
-	if named := d.holds.find(p.ID, api.HolderNamed, old.Name); next.Hold.Kept && named != nil && named.Hold.Counter < to.Counter {
+	if from := cmp.Or(old.note.MovedFrom, old.Hold.counterOfName()); old.Kind == api.HolderProgram && from != to.Counter {
+		next.note.MovedFrom = from
+	}
+	if named := d.holds.find(p.ID, api.HolderNamed, old.Name); old.Kind == api.HolderProgram && named != nil && named.Hold.Counter < to.Counter {
 		d.holds.remove(named)
 	}
 	return d.holds.replace(d.holds.get(next.key()), &next)

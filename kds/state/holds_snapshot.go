@@ -114,6 +114,6 @@ func (d *data) couldHold(r *holdRow) bool {
 		former != nil && (r.Kind != api.HolderProgram || len(former.Wrapped) == 0 || former.Counter > newest || new(former.api()).Check() != nil) {
 		return false
 	}
-	return r.check() == nil && r.note.Newest <= newest && governed == r.Governed && !(governed && r.debug) && r.Epoch <= d.epoch &&
+	return r.check() == nil && max(r.note.Newest, r.note.MovedFrom) <= newest && governed == r.Governed && !(governed && r.debug) && r.Epoch <= d.epoch &&
 		r.Hold.Counter > 0 && r.Hold.Counter <= newest && r.Hold.Generation <= d.generation
 }

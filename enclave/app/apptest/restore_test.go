@@ -314,7 +314,43 @@ func TestRestoredNameOfARetiredVersionIsRefused(t *testing.T) {
 	keyOf(t, v.App, "db", "aes-256")
 }
 
-// Approvers and release 0.8.0 move a name without a history. A name that began after the copy looks the same.
+// The copy is from after the rotation, and the app learns of the move in another way each time, or never.
+func TestRestoreAfterApproversHaveMovedAName(t *testing.T) {
+	t.Parallel()
+	for name, notice := range map[string]func(*vault){
+		"never":      nil,
+		"by its use": func(v *vault) { v.wantVersion("db", 2, "after the move") },
+		"at a start": func(v *vault) { v.restart("msg=ready") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			v := newVault(t, nil)
+			first := keyOf(t, v.App, "db", "aes-256")
+			v.write("")
+			v.rotate()
+			before := v.snapshot("")
+			v.write("")
+			ok(t, v.policy.follow(func(st *govern.Statement, now *api.Policy) {
+				st.Kind, st.Name, st.Holders, st.Counter = govern.MoveHolders, now.Name, "program:vault/key/db", 2
+			}))
+			if notice != nil {
+				notice(v)
+				v.write("")
+				after := v.snapshot("")
+				v.write("")
+				v.restore(after)
+				v.wantVersion("db", 2, "with a copy from after the move")
+			}
+			for range 2 {
+				if v.restore(before); !keyOf(t, v.App, "db", "aes-256").Equal(first) || v.policy.Retire() == nil {
+					t.Fatal("with a copy from before the move, App.Key gives another key, or its version was retired")
+				}
+			}
+		})
+	}
+}
+
+// Release 0.8.0 moves a name without a history. A name that began after the copy looks the same.
 func TestRestoreAfterAMoveWithoutAHistory(t *testing.T) {
 	t.Parallel()
 	for _, want := range []uint64{1, 2} {
