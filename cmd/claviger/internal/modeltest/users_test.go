@@ -1,0 +1,208 @@
+//go:build linux
+
+package modeltest
+
+import (
+	"cmp"
+	"context"
+	"crypto/aes"
+	"crypto/cipher"
+	"crypto/sha256"
+	"errors"
+	"strings"
+
+	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/backup"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// program is a user of keys, written as its guide says. Each call starts its process if that does not run.
+type program interface {
+	start(instance int) error
+	stop()
+	// write encrypts an entry, with the key that the program gets by default, or with the newest version.
+	write(instance int, e *entry, newest bool) error
+	// read returns the texts of entries. An entry that does not open with the key that was given has another text.
+	read(entries []entry) ([]string, error)
+	// sayMoved tells the cluster which version the data has.
+	sayMoved(api.Version) error
+	backup(file string) (backupFile, error)
+	restore(backupFile) error
+	// handOver is the part of the user's own build in a handover to the policy. With again, a recovery has lost that.
+	handOver(again bool) error
+	// steal is a thief's attempt on an entry with one key.
+	steal(e entry, with loot) (text string)
+}
+
+// userKind describes a program.
+type userKind struct {
+	name  string
+	new   func(*user) program
+	image string    // empty: an app of this name
+	keys  []keyName // that its data is under
+
+	follows       bool // it writes under the newest version by itself
+	pinned        bool // its name keeps a version, and its data does not say which
+	container     bool // its entries are in a store or on a disk
+	generations   bool // it asks for the newest root generation, and not for the first
+	lags          bool // its guide says to wait between a rotation and a move, for the other instances
+	twoInstances  bool
+	withoutPolicy bool // at first
+}
+
+type keyName struct{ name, purpose string }
+
+var userKinds = []userKind{
+	{name: "map", new: newMapApp, keys: appKeys("map"), follows: true, container: true},
+	{name: "appkey", new: newKeyApp, keys: appKeys("appkey", "key/db"), pinned: true, container: true, twoInstances: true},
+	{name: "appseal", new: newSealApp, keys: appKeys("appseal", "seal"), follows: true, container: true, twoInstances: true},
+	{name: "oldkey", new: newKeyApp, keys: appKeys("oldkey", "key/db"), pinned: true, container: true, withoutPolicy: true},
+	{name: "oldseal", new: newSealApp, keys: appKeys("oldseal", "seal", "seal/handed"), follows: true, container: true, withoutPolicy: true},
+	{name: "sealer", new: newSealer, image: guestImage, keys: []keyName{{"sealer", "aes-256"}}, generations: true, follows: true},
+	{name: "kv", new: newProject, image: guestImage, keys: projectKeys("kv")[1:], follows: true, container: true},
+	{name: "projectkey", new: newProject, image: guestImage, keys: projectKeys("projectkey"), container: true},
+	{name: "dataless", new: newProject, image: guestImage, keys: projectKeys("dataless"), pinned: true, twoInstances: true},
+	{name: "disk", new: newDisk, image: guestImage, keys: []keyName{{"disk/data", "raw/32"}}, container: true},
+	{name: "run", new: newRun, image: guestImage, keys: []keyName{{"run", "raw/32"}}, generations: true, pinned: true},
+	{name: "oldrun", new: newRun, image: guestImage, keys: []keyName{{"oldrun", "raw/32"}}, generations: true, pinned: true, withoutPolicy: true},
+	{name: "inbox", new: newInbox, image: guestImage, keys: []keyName{{"inbox", "age"}}, generations: true},
+	{name: "transit", new: newTransit, image: guestImage, keys: []keyName{{"transit/cards", "aes-256"}}, lags: true, follows: true, twoInstances: true},
+	{name: "secret", new: newSecrets, image: guestImage},
+}
+
+// plain has the methods of a program without a process or a handover. Its backup is a copy of the entries.
+type plain struct{ u *user }
+
+var errCannot = errors.New("this user cannot do that")
+
+func (plain) start(int) error                   { return nil }
+func (plain) stop()                             {}
+func (plain) handOver(bool) error               { return errCannot }
+func (plain) backup(string) (backupFile, error) { return backupFile{}, nil }
+
+// restore tells the cluster that the data is older now.
+func (p plain) restore(backupFile) error { return p.u.sayMoved(p.u.oldestVersion()) }
+
+// backupFile is what the test knows of a backup.
+type backupFile struct {
+	file    string
+	holder  string // as 'key retire' lists it; empty if the cluster does not know the backup
+	counter uint64 // whose retirement ends it; 0 if only the entries tell
+}
+
+// describeBackup reads a backup of stores.
+func describeBackup(file string) (backupFile, error) {
+	m, err := backup.ReadManifest(file)
+	if err != nil {
+		return backupFile{}, err
+	}
+	if len(m.Left) > 0 {
+		return backupFile{}, errors.New(m.Left[0].Reason)
+	}
+	return backupFile{file, m.Owner() + "@" + m.Moment.Format("2006-01-02T15:04:05Z07:00"), m.OldestKey()}, nil
+}
+
+// restoreStores follows "Accept a backup" in docs/backups.md.
+func (u *user) restoreStores(b backupFile) error {
+	if _, err := u.w.claviger("backup", "restore", b.file, u.dir); err != nil {
+		return err
+	}
+	refused := u.w.sign("policy", "registers", policyName, "--accept-all", b.file) // also if no store has changed since
+	if err := u.start(0); err != nil {
+		return errors.Join(err, refused)
+	}
+	return nil
+}
+
+// pinnedVersion returns the version that the cluster has for the name of the user's first key. A key that was handed over has the version
+// that it had in its own build.
+func (u *user) pinnedVersion() api.Version {
+	ask := func(constraint string) api.VersionsReply {
+		return must(u.w.people.Versions(u.w.ctx(), api.VersionsRequest{Constraint: constraint, Name: u.keys[0].name}))
+	}
+	reply := ask(u.constraint())
+	if reply.HandedOver {
+		reply = ask(u.imageOf(u.firstBuild).Constraint())
+	}
+	return cmp.Or(api.Version{Generation: reply.Pinned.Generation, Counter: reply.Pinned.Counter}, u.newestVersion())
+}
+
+func cipherOf(key []byte) cipher.AEAD {
+	sum := sha256.Sum256(key)
+	return must(cipher.NewGCMWithRandomNonce(must(aes.NewCipher(sum[:]))))
+}
+
+func encrypt(key []byte, text string) []byte { return cipherOf(key).Seal(nil, nil, []byte(text), nil) }
+
+// decrypt returns nothing for another key.
+func decrypt(key, sealed []byte) string {
+	text, _ := cipherOf(key).Open(nil, nil, sealed, nil)
+	return string(text)
+}
+
+// eachEntry reads entries one by one.
+func eachEntry(entries []entry, read func(entry) (string, error)) (texts []string, err error) {
+	for _, e := range entries {
+		text, err := read(e)
+		if err != nil {
+			return nil, err
+		}
+		texts = append(texts, text)
+	}
+	return texts, nil
+}
+
+// process is a daemon that runs in a goroutine.
+type process struct {
+	cancel context.CancelFunc
+	ended  chan struct{}
+	err    error
+}
+
+// startProcess returns when run has called ready, or has failed. A process that still waits after the test's patience is ended.
+func (w *world) startProcess(run func(ctx context.Context, ready func()) error) (*process, error) {
+	ctx, cancel := context.WithCancel(context.Background())
+	p, ready := &process{cancel: cancel, ended: make(chan struct{})}, make(chan struct{})
+	go func() {
+		defer close(p.ended)
+		p.err = run(ctx, func() { close(ready) })
+	}()
+	select {
+	case <-ready:
+		return p, nil
+	case <-p.ended:
+	case <-w.ctx().Done():
+	}
+	p.stop()
+	return nil, errors.Join(errors.New("the process does not start"), p.err)
+}
+
+func (p *process) runs() bool {
+	if p == nil {
+		return false
+	}
+	select {
+	case <-p.ended:
+		return false
+	default:
+		return true
+	}
+}
+
+func (p *process) stop() {
+	if p != nil {
+		p.cancel()
+		<-p.ended
+	}
+}
+
+// reveal returns the bytes of a key that a call has given.
+func reveal(key secret.Key, err error) ([]byte, error) {
+	if err != nil {
+		return nil, err
+	}
+	return key.Reveal(), nil
+}
+
+// instanceDir is the folder of an instance. Only the first one has stores.
+func (u *user) instanceDir(instance int) string { return u.dir + strings.Repeat("-second", instance) }

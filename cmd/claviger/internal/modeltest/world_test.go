@@ -1,0 +1,264 @@
+//go:build linux
+
+package modeltest
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/ed25519"
+	"encoding/json"
+	"encoding/pem"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/crypto/ssh"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/backup"
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/key"
+	"github.com/claviger/claviger/cmd/claviger/internal/policy"
+	"github.com/claviger/claviger/cmd/claviger/internal/secret"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/faulttest"
+	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/simcluster"
+	"github.com/claviger/claviger/internal/simworld"
+	"github.com/claviger/claviger/internal/tcp"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/govern/governtest"
+)
+
+const (
+	policyName = "acme/shop"
+	guestImage = "guest" // all users but apps are one build, as in a VM
+	patience   = 30 * time.Second
+)
+
+var (
+	slots = simcluster.Slots[:1]
+	quiet = slog.New(slog.DiscardHandler)
+)
+
+// world is a node with one policy, its people and its users.
+type world struct {
+	t       *testing.T
+	dir     string
+	network faulttest.Network
+	done    tally
+	logf    func(string, ...any)
+	numbers int
+
+	nodes      *simcluster.Cluster
+	people     *client.Client
+	policy     api.ID
+	constraint string
+
+	cast    []*userKind // of the whole sequence
+	users   []*user     // in the order of their first steps
+	thieves []*thief
+
+	builds  builds // that the approvers want
+	letIn   builds // that the cluster knows
+	highest uint64 // counter that was ever signed
+
+	copied  nodeCopy
+	repairs *repairs // nil unless a recovery has lost entries, and nobody has followed the guide yet
+}
+
+// builds are numbered from 1. Users run the newest.
+type builds struct{ oldest, newest int }
+
+func newWorld(t *testing.T, s sequence, done tally, logf func(string, ...any)) *world {
+	w := &world{t: t, dir: t.TempDir(), done: done, logf: logf, builds: builds{1, 1}, letIn: builds{1, 1}, highest: 1}
+	if logf == nil {
+		w.logf = func(string, ...any) {}
+	}
+	for i, kind := range userKinds {
+		if slices.ContainsFunc(s, func(s step) bool { return s.user == kind.name }) {
+			w.cast = append(w.cast, &userKinds[i])
+		}
+	}
+	t.Cleanup(tcp.Replace(&w.network))
+	t.Cleanup(w.close)
+	w.nodes = must(simcluster.Start(t.Context(), must(sim.CreateWorld(w.path("world.json"))), w.path("nodes"), slots, quiet))
+	w.people = must(w.nodes.Client(nil))
+	w.writeFile("cluster.json", must(json.Marshal(w.nodes.File())))
+	for n, name := range []string{1: "approver", 2: "writer"} {
+		if name != "" {
+			w.writeFile(name, pem.EncodeToMemory(must(ssh.MarshalPrivateKey(ed25519.NewKeyFromSeed(bytes.Repeat([]byte{byte(n)}, 32)), ""))))
+		}
+	}
+	w.writeFile("operator", fmt.Appendf(nil, "%x\n", w.nodes.Operator.Seed()))
+	w.operate(&api.Team{Name: "acme", Keys: [][]byte{governtest.New(1).Wire()}, Policies: 1})
+	w.operate(&api.TeamRights{Name: "acme", SecretQuota: 1 << 20})
+	w.policy = w.govern(&govern.Statement{Kind: govern.Create, Document: w.document()})
+	w.constraint = "POLICY:" + w.policy.String()
+	w.copyNode()
+	return w
+}
+
+func (w *world) close() {
+	for _, u := range w.users {
+		u.stop()
+	}
+	for _, thief := range w.thieves {
+		thief.cluster.Close()
+	}
+	if w.people != nil {
+		w.people.Close()
+	}
+	if w.nodes != nil {
+		w.nodes.Close()
+	}
+	time.Sleep(time.Hour) // goroutines that only wait for a time-out end
+}
+
+// check ends the sequence at an error.
+func check(err error) {
+	if err != nil {
+		panic(failure{fmt.Errorf("%w: %w", errRefused, err)})
+	}
+}
+
+func must[V any](value V, err error) V {
+	check(err)
+	return value
+}
+
+func (w *world) path(name string) string { return filepath.Join(w.dir, name) }
+
+func (w *world) writeFile(name string, content []byte) string {
+	check(os.WriteFile(w.path(name), content, 0o600))
+	return w.path(name)
+}
+
+// newName returns a name that the world has not used.
+func (w *world) newName(prefix string) string {
+	w.numbers++
+	return fmt.Sprint(prefix, "-", w.numbers)
+}
+
+// ctx bounds one call.
+func (w *world) ctx() context.Context {
+	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	w.t.Cleanup(cancel)
+	return ctx
+}
+
+// claviger runs a command of people.
+func (w *world) claviger(args ...string) (string, error) {
+	groups := map[string]commandGroup{"cluster": cluster.Command, "key": key.Command, "policy": policy.Command, "secret": secret.Command, "backup": backup.Command}
+	return w.command(w.ctx(), args, groups[args[0]])
+}
+
+type commandGroup = func(*cli.Streams) *cobra.Command
+
+// command builds only one group, because cobra keeps flags for ever.
+func (w *world) command(ctx context.Context, args []string, group commandGroup) (string, error) {
+	var out, said bytes.Buffer
+	code := clitest.Program(group)(ctx, args, []string{"CLAVIGER_SIM=" + w.path("world.json")}, strings.NewReader(""), &out, &said)
+	w.logf("$ claviger %s\n%s%s", strings.Join(args, " "), &out, &said)
+	if code != 0 {
+		return out.String(), fmt.Errorf("claviger %s %s: %s", args[0], args[1], strings.TrimSpace(said.String()))
+	}
+	return out.String(), nil
+}
+
+// sign runs a command with the approver's key.
+func (w *world) sign(args ...string) error {
+	_, err := w.claviger(append(args, "--key", w.path("approver"))...)
+	return err
+}
+
+// asOperator runs a command with the key of the cluster's operator.
+func (w *world) asOperator(args ...string) (string, error) {
+	return w.claviger(append(args, "--key", w.path("operator"))...)
+}
+
+// operate carries out a statement of the cluster's operator.
+func (w *world) operate(body api.AdminBody) {
+	now := must(w.people.Cluster(w.ctx()))
+	raw := must(api.NewAdmin(now.ClusterID, now.Epoch, now.AdminSequence+1, body))
+	must(w.people.Operate(w.ctx(), api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, w.nodes.Operator)}))
+}
+
+// govern carries out a statement of the approver.
+func (w *world) govern(s *govern.Statement) api.ID {
+	s.Claviger, s.Cluster = govern.Label, w.nodes.Pins.ClusterID
+	text := must(s.Marshal())
+	return must(w.people.Govern(w.ctx(), api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, governtest.New(1))})).Policy
+}
+
+// document lets in the builds that the approvers want.
+func (w *world) document() *govern.Document {
+	d := &govern.Document{
+		Policy: policyName, Approvers: govern.Approvers{Threshold: 1, Keys: []string{governtest.New(1).Text()}}, Writers: []string{governtest.New(2).Text()},
+	}
+	named := map[string]bool{}
+	for build := w.builds.oldest; build <= w.builds.newest; build++ {
+		for _, kind := range append([]*userKind{{image: guestImage}}, w.cast...) {
+			if code := fmt.Sprintf("%x", kind.imageOf(build).MREnclave()); !named[code] {
+				named[code], d.Allow = true, append(d.Allow, govern.Alternative{SGX: &govern.SGX{Enclave: code}})
+			}
+		}
+	}
+	return must(d.Normal())
+}
+
+// changePolicy makes the cluster let in the builds that the approvers want.
+func (w *world) changePolicy() {
+	if w.letIn == w.builds {
+		return
+	}
+	now := must(w.people.Policy(w.ctx(), policyName))
+	w.govern(&govern.Statement{
+		Kind: govern.Change, Document: w.document(), Epoch: now.Epoch, Policy: now.ID, After: now.Last, Expires: tomorrow(),
+	})
+	w.letIn = w.builds
+}
+
+func (k *userKind) imageOf(build int) sim.Image {
+	image := sim.App(cmp.Or(k.image, k.name))
+	image.Version = fmt.Sprint(build)
+	return image
+}
+
+// place is a build of a user on a machine.
+func (w *world) place(machine string, kind *userKind, build int) *platform.Place {
+	p := must(must(simworld.At(w.nodes.World, machine, false)).Launch(kind.imageOf(build)))
+	p.Cluster = w.nodes.File()
+	return p
+}
+
+// live returns the versions of the policy's keys.
+func (w *world) live() api.LiveVersions {
+	return must(w.people.Versions(w.ctx(), api.VersionsRequest{Constraint: w.constraint})).Live
+}
+
+func versionText(v api.Version) string { return fmt.Sprintf("%d.%d", v.Generation, v.Counter) }
+
+// holders returns what 'key inventory' shows.
+func (w *world) holders() []api.PolicyHolder {
+	text := must((&govern.Statement{
+		Claviger: govern.Label, Kind: govern.Read, Cluster: w.nodes.Pins.ClusterID, Epoch: must(w.people.Cluster(w.ctx())).Epoch, Policy: w.policy, Name: policyName, Expires: tomorrow(),
+	}).Marshal())
+	holders := must(w.people.Usage(w.ctx(), api.UsageRequest{Statement: string(text), Signature: governtest.New(1).Sign(govern.Namespace, text)})).Holders
+	for _, h := range holders {
+		w.logf("holder %s:%s needs counter %d", h.Kind, h.Name, h.Counter)
+	}
+	return holders
+}
+
+func tomorrow() string { return time.Now().AddDate(0, 0, 1).Format(time.DateOnly) }
