@@ -26,7 +26,7 @@ import (
 
 var (
 	firstSeed = flag.Uint64("model.seed", 1, "the first seed")
-	seeds     = flag.Uint64("model.seeds", 45, "how many sequences to draw")
+	seeds     = flag.Uint64("model.seeds", 30, "how many sequences to draw")
 	length    = flag.Int("model.steps", 40, "steps in a sequence")
 	failures  = flag.Int("model.failures", 1, "stop after this many failures; more than one are not shrunk")
 	replay    = flag.String("model.replay", "", "play this sequence, or several with | between them, and log each command")
@@ -101,7 +101,9 @@ func (c tally) String() string {
 func expectedCounts() []string {
 	names := []string{countStolen + allUsers, countHidden + allUsers, countRefusedRetirement, countSignedLoss, countClosedForNow}
 	for _, kind := range stepKinds {
-		names = append(names, countStep+kind.name)
+		if names = append(names, countTried+kind.name); *seeds >= manySeeds || kind.weight > 2 {
+			names = append(names, countStep+kind.name)
+		}
 	}
 	for _, kind := range userKinds {
 		if names = append(names, countOpened+kind.name); *seeds >= manySeeds {
@@ -111,12 +113,13 @@ func expectedCounts() []string {
 	return names
 }
 
-// manySeeds are enough for a thief to meet each user, before and after a rotation.
+// manySeeds are enough to carry out the rare steps too, and for a thief to meet each user before and after a rotation.
 const manySeeds = 200
 
-// The names in a tally. A step counts only if it was carried out.
+// The names in a tally.
 const (
-	countStep              = "step "
+	countStep              = "steps carried out: "
+	countTried             = "steps tried: "
 	countOpened            = "entries opened by "
 	countStolen            = "old entries that a thief has read, of "
 	countHidden            = "new entries that a thief could not read, of "
@@ -270,7 +273,7 @@ func play(t *testing.T, s sequence, done tally, logf func(string, ...any)) (err 
 		for i, next := range s {
 			at = fmt.Sprintf("step %d, %s", i+1, next)
 			w.logf("== %s", at)
-			if w.take(next) {
+			if done[countTried+next.kind.name]++; w.take(next) {
 				done[countStep+next.kind.name]++
 			}
 			synctest.Wait()

@@ -73,6 +73,9 @@ func (w *world) user(name string) *user {
 	if u.withoutPolicy {
 		u.firstBuild, u.ownBuild, u.floor = w.builds.newest, w.builds.newest, 0
 	}
+	if u.image == "" && slices.ContainsFunc(w.holders(), func(h api.PolicyHolder) bool { return h.Kind == api.HolderBuild }) {
+		u.floor = 0 // docs/rotation.md: an app's name may then have data that the cluster does not know
+	}
 	check(os.Mkdir(u.dir, 0o700))
 	u.program = u.new(u)
 	w.users = append(w.users, u)

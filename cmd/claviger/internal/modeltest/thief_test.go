@@ -42,6 +42,7 @@ func (w *world) addThieves(oldest, newest int) {
 			t := &thief{w, kind, build, must(w.nodes.Client(tee)), map[api.KeyRequest]secret.Key{}, w.highest}
 			w.thieves = append(w.thieves, t)
 			t.collect()
+			must(t.cluster.Hold(w.ctx(), api.HoldRequest{Constraint: w.constraint, Holder: api.Holder{Kind: api.HolderProgram, Name: "none"}})) // else it is a holder
 		}
 	}
 	for _, u := range w.users {
