@@ -309,24 +309,54 @@ func TestOpenMoveOutlivesRestoredBackups(t *testing.T) {
 	})
 }
 
+// withFullProject has two sites with the same limit. Size is that of the only value.
+func withFullProject(t *testing.T, r *rotating) (s *twoSites, size int) {
+	r.cfg.ProjectBytes = 1 << 20
+	r.boot()
+	s = withSecondSite(t, r, testRuntime)
+	c := r.client("p", "v1")
+	for step := 1 << 19; step > 0; step /= 2 { // to the last byte
+		if _, err := c.Call(t.Context(), "put", args("a", strings.Repeat("x", size+step))); err == nil {
+			size += step
+		}
+	}
+	refused(t, c, CodeStorageFull, "put", "b", "")
+	return s, size
+}
+
 func TestFullProjectMovesAndRotates(t *testing.T) {
 	atlength.Only(t)
 	inFilesAndTable(t, func(t *testing.T, r *rotating) {
-		r.cfg.ProjectBytes = 1 << 20
-		r.boot()
-		s := withSecondSite(t, r, testRuntime)
-		c, size := r.client("p", "v1"), 0
-		for step := 1 << 19; step > 0; step /= 2 { // to the last byte
-			if _, err := c.Call(t.Context(), "put", args("a", strings.Repeat("x", size+step))); err == nil {
-				size += step
-			}
-		}
-		refused(t, c, CodeStorageFull, "put", "b", "")
+		s, size := withFullProject(t, r)
 		must(s.begin())
 		s.rotateAndRetire()
 		s.must(s.move())
 		if got := call(t, s.new.client("p", "v1"), "get", "a"); len(got) != size+2 {
 			t.Errorf("%d of %d bytes have arrived", len(got)-2, size)
+		}
+	})
+}
+
+// A rotation and a thaw leave the store above its limit. 'fn move' ends with a deployment, and advises one after --back.
+func TestProjectAboveItsLimitMovesAndDeploys(t *testing.T) {
+	atlength.Only(t)
+	inFilesAndTable(t, func(t *testing.T, r *rotating) {
+		s, _ := withFullProject(t, r)
+		deploy := func(r *rotating, code string, sequence uint64) error {
+			_, err := r.client("p", code).Deploy(t.Context(), r.owner, "p", []byte(code), sequence)
+			return err
+		}
+		s.must(must(s.begin()).Back(t.Context()))
+		if err := deploy(s.old, "v1", 10); err != nil {
+			t.Errorf("the deployment after a thaw: %v", err)
+		}
+		s.rotateAndRetire()
+		s.must(s.move())
+		if err := deploy(s.new, "v1", 20); err != nil {
+			t.Errorf("the deployment after the move: %v", err)
+		}
+		if err := deploy(s.new, "larger", 21); err == nil || !strings.Contains(err.Error(), "storage_full") {
+			t.Errorf("other code, beyond the limit: %v", err)
 		}
 	})
 }

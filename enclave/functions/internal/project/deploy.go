@@ -168,6 +168,9 @@ func (d *deployment) write(tx *persist.Tx, inBranch bool) (beside bool, err erro
 			return false, refused
 		}
 	}
+	if before.CodeHash == d.Deployment.CodeHash { // the move of a full project ends with such a deployment
+		tx.Exceed(records.Reserve)
+	}
 	if d.found.Secrets, err = records.ReadSecrets(tx); err != nil {
 		return false, err
 	}

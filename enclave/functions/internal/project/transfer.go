@@ -112,7 +112,7 @@ func (o copyOrder) importPage(ctx context.Context) (any, error) {
 // awaitPages is the last step of a deployment that comes with wire.OrderReceive.
 func (d *deployment) awaitPages(tx *persist.Tx) error {
 	pl := d.project.pool
-	if most := pl.Local.ProjectBytes; d.arrives.Bytes > most {
+	if most := pl.Local.ProjectBytes; d.arrives.Bytes > most+records.Reserve/2 { // a rotation or a move may have used a part of the reserve
 		return wire.Refuse(wire.CodeStorageFull, "the project has %d bytes, and this function host allows %d; ask its operator for room", d.arrives.Bytes, most)
 	}
 	c, err := transfer.Read(tx, d.project.store.named)
