@@ -361,6 +361,21 @@ func TestProjectAboveItsLimitMovesAndDeploys(t *testing.T) {
 	})
 }
 
+// The owner has seen the keys of the old runtime. A later project of the same name must not get them.
+func TestDeletionEndsTheKeysThatAMoveHasBrought(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := withSecondSite(t, newRotating(t, false), policyRuntime)
+		brought := call(t, s.old.client("p", "v1"), "key")
+		s.must(s.move())
+		m := must(s.inspect())
+		must(m.To.DeleteCopy(t.Context(), m.Owner, "p", m.New.Name))
+		s.new.deploy("p", "v1", 10)
+		if c := s.new.client("p", "v1"); call(t, c, "key") == brought || call(t, c, "keyAt", "1") == brought {
+			t.Error("the next project has a key of the deleted one")
+		}
+	})
+}
+
 func TestSmallerHostStopsNoProject(t *testing.T) {
 	betweenSites(t, func(t *testing.T, s *twoSites) {
 		want := s.fill()

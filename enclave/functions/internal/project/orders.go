@@ -147,7 +147,7 @@ func (o order) emptyStore(ctx context.Context) (sealed bool, err error) {
 		if sealed = settings.Data == wire.DataSealed; err == nil && !sealed {
 			err = records.Put(tx, []byte(records.KeyDeployment), &wire.Deployment{Sequence: d.Sequence})
 		}
-		return errors.Join(err, records.DeleteAll(tx, records.KeyCode), tx.Put([]byte(records.KeyDeleted), nil))
+		return errors.Join(err, records.DeleteAll(tx, records.KeyCode), records.ForgetInheritedKeys(tx, o.store.named), tx.Put([]byte(records.KeyDeleted), nil))
 	})
 	begun := err == nil || withdrawn
 	if err == nil {

@@ -53,6 +53,14 @@ func InheritKeys(tx *persist.Tx, named wire.ProjectID, projectKey []byte, versio
 	return err
 }
 
+// ForgetInheritedKeys deletes the copies that InheritKeys has made. They are system keys, which FinishDeletion leaves.
+func ForgetInheritedKeys(tx *persist.Tx, named wire.ProjectID) error {
+	if !Any(tx, keyShift) {
+		return nil
+	}
+	return DeleteAll(tx, string(ProjectKeyCopies(named)))
+}
+
 // ProjectKeyName is the name of the project's key in the cluster.
 func ProjectKeyName(named wire.ProjectID) string { return "functions/project/" + named.String() }
 
