@@ -376,6 +376,23 @@ func TestDeletionEndsTheKeysThatAMoveHasBrought(t *testing.T) {
 	})
 }
 
+// The owner asks for the copy before and after a caller stores a password, or leaves it in a result.
+func TestOwnerLearnsNoLengthFromACopy(t *testing.T) {
+	for _, data := range []string{DataSealed, DataProject} {
+		synctest.Test(t, func(t *testing.T) {
+			s := withSecondSite(t, newRotating(t, false), testRuntime)
+			c, sizes := s.old.deploys("p", "v1", Settings{Data: data}), map[int64]bool{}
+			for _, password := range []string{"short", "longer", "the longest"} {
+				call(t, c, "put", "ada", password)
+				sizes[must(s.inspect()).Old.Bytes] = true
+			}
+			if len(sizes) == 3 {
+				t.Errorf("with data: %s the owner sees the sizes %v", data, sizes)
+			}
+		})
+	}
+}
+
 func TestSmallerHostStopsNoProject(t *testing.T) {
 	betweenSites(t, func(t *testing.T, s *twoSites) {
 		want := s.fill()

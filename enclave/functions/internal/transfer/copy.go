@@ -21,7 +21,8 @@ const (
 	keyRecord = "move"
 	// prefixScript begins the entries that the script for earlier runtimes hides, and its own.
 	prefixScript = records.PrefixUser + "\U0010FFFFclaviger/moved/"
-	maxLabel     = 2 << 10 // bytes of a move's id and host
+	maxLabel     = 2 << 10  // bytes of a move's id and host
+	sizeStep     = 64 << 10 // the unit of wire.Copy.Bytes; records.Reserve has room for the rest
 )
 
 // record is what a store keeps of its last move.
@@ -79,8 +80,11 @@ func refuse(format string, args ...any) error {
 // Describe answers the owner. Private says that the project would stay with this runtime.
 func (c *Copy) Describe(seals Seals, private bool) wire.Copy {
 	d := wire.Copy{
-		Name: c.name, Sequence: c.deployment.Sequence, Bytes: c.tx.Map().Bytes(), HasData: c.hasData(), Obstacle: c.obstacle(private),
+		Name: c.name, Sequence: c.deployment.Sequence, HasData: c.hasData(), Obstacle: c.obstacle(private),
 		Role: c.move.Role, Move: c.move.ID, Host: c.move.Host, Entries: c.move.Entries,
+	}
+	if d.Obstacle == "" { // the owner must not learn the length of a result, or anything of data that belongs to the code
+		d.Bytes = c.tx.Map().Bytes() &^ (sizeStep - 1)
 	}
 	switch hasCode, _ := records.HasCode(c.tx); { // an error ends the transaction
 	case !hasCode:

@@ -42,7 +42,7 @@ type Copy struct {
 	// Name differs between all copies of a project. It changes with each deployment, and with each new Role.
 	Name     string `json:"name"`
 	Sequence uint64 `json:"sequence"`
-	Bytes    int64  `json:"bytes"`
+	Bytes    int64  `json:"bytes"`              // rounded down; zero with an Obstacle
 	HasData  bool   `json:"has_data,omitempty"` // entries, secrets, accepted calls, or a key from another host
 	Obstacle string `json:"obstacle,omitempty"` // why the project cannot move away
 	Role     Role   `json:"role,omitempty"`
