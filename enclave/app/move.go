@@ -37,7 +37,12 @@ func (a *App) moveOf(name string) (*stores.Move, error) {
 		return nil, fmt.Errorf("%w: Config.NoFreshnessUnsafe: data without a register stays where it is. To begin anew in the database, take %s.a away", ErrConfig, o.Name)
 	}
 	o.Stopped = nil
-	mv := &stores.Move{From: o, To: a.inTable(o), Check: withoutFiles}
+	mv := &stores.Move{From: o, To: a.inTable(o), Check: func(ctx context.Context, m *persist.Map) error {
+		if err := withoutFiles(ctx, m); err != nil {
+			return err
+		}
+		return a.keys.history.opened(ctx, name, m) // the copy in the database does not show that people have accepted the map
+	}}
 	if a.build != a.Policy {
 		former, err := a.options(name, a.keys.own.keys)
 		if err != nil {

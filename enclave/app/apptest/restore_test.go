@@ -350,6 +350,22 @@ func TestRestoreAfterApproversHaveMovedAName(t *testing.T) {
 	}
 }
 
+// The restored files go into a database before the app opens them.
+func TestAcceptedFilesSetNamesBackOnTheirWayIntoATable(t *testing.T) {
+	t.Parallel()
+	v := newVault(t, nil)
+	keyOf(t, v.App, "db", "aes-256")
+	v.write("")
+	v.rotate()
+	before := v.snapshot("")
+	v.write("")
+	ok(t, v.App.MoveKey(t.Context(), "db", 2))
+	v.putBack(before, true)
+	v.cfg.Table = new(persisttest.Table)
+	v.restart("msg=ready")
+	v.wantVersion("db", 1, "with a copy from before the move")
+}
+
 // Release 0.8.0 moves a name without a history. A name that began after the copy looks the same.
 func TestRestoreAfterAMoveWithoutAHistory(t *testing.T) {
 	t.Parallel()
