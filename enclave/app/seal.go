@@ -49,6 +49,9 @@ func (a *App) MoveSealed(ctx context.Context, version uint64) error {
 		if err != nil || name == handedSealName && n.Version().Counter == 0 {
 			return err
 		}
+		if err := a.keys.history.followApprovers(ctx, name, n); err != nil {
+			return err
+		}
 		if name == sealName && n.Version().Counter < version && version > 1 && !pause(ctx, sealLease) {
 			return context.Cause(ctx)
 		}

@@ -366,6 +366,23 @@ func TestAcceptedFilesSetNamesBackOnTheirWayIntoATable(t *testing.T) {
 	v.wantVersion("db", 1, "with a copy from before the move")
 }
 
+// The approvers say that the blobs have moved, and then the app says so too.
+func TestMoveSealedKeepsTheRecordOfTheApprovers(t *testing.T) {
+	t.Parallel()
+	v := newVault(t, nil)
+	sealed(t, v.App, "text")
+	v.write("")
+	v.rotate()
+	before := v.snapshot("")
+	v.write("")
+	ok(t, v.policy.follow(func(st *govern.Statement, now *api.Policy) {
+		st.Kind, st.Name, st.Holders, st.Counter = govern.MoveHolders, now.Name, "program:vault/seal", 2
+	}), v.App.MoveSealed(t.Context(), 2))
+	if v.restore(before); v.policy.Retire() == nil {
+		t.Error("the version of the restored blobs was retired without an override")
+	}
+}
+
 // Release 0.8.0 moves a name without a history. A name that began after the copy looks the same.
 func TestRestoreAfterAMoveWithoutAHistory(t *testing.T) {
 	t.Parallel()
