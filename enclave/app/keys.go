@@ -36,7 +36,8 @@ func (a *App) KeyVersions(ctx context.Context, name string) (current, newest uin
 	return current, n.Live().Counter, nil
 }
 
-// KeyAt returns one version of the key of a name. The versions from the current one on cannot be retired. The caller destroys the key.
+// KeyAt returns one version of the key of a name. The versions from the current one on cannot be retired. Nor can an earlier one that it has
+// given, until the name has moved. The caller destroys the key.
 func (a *App) KeyAt(ctx context.Context, name, purpose string, version uint64) (secret.Key, error) {
 	if version == 0 {
 		return secret.Key{}, fmt.Errorf("%w: the versions of a key count from 1", ErrConfig)
@@ -125,7 +126,13 @@ func (k *givenKeys) get(ctx context.Context, name, purpose string, version uint6
 		if version == 0 && wanted > 1 {
 			k.history.given.Store(true)
 		}
-		key, err := n.Key(ctx, purpose, firstRoot(cmp.Or(version, wanted)))
+		v := firstRoot(cmp.Or(version, wanted))
+		if v.Counter < wanted && v.Counter > n.Live().Retired && !n.MovedPast(v) { // the name has begun with a later version, and does not hold this one
+			if err := n.Need(ctx, v); err != nil {
+				return secret.Key{}, err
+			}
+		}
+		key, err := n.Key(ctx, purpose, v)
 		return key, k.app.admission(ctx, k.app.Policy, err)
 	})
 }
@@ -187,8 +194,12 @@ func (k *givenKeys) forBackup(ctx context.Context) (*backup.AppKeys, error) {
 	if err == nil {
 		err = k.history.followAll(ctx, held)
 	}
+	var numbered []api.PolicyHolder // see KeyAt
+	if err == nil {
+		numbered, err = k.app.life.List(ctx, api.HolderNamed, k.app.keyName(keyPrefix))
+	}
 	needs := &backup.AppKeys{Oldest: live.Newest}
-	for _, h := range held {
+	for _, h := range append(held, numbered...) {
 		if h.Counter >= live.Oldest { // approvers have given the others up
 			needs.Oldest = min(needs.Oldest, h.Counter)
 		}

@@ -146,6 +146,26 @@ func TestNewNameOfAnAppGetsTheNewVersion(t *testing.T) {
 	}
 }
 
+// The app writes all records under one version, and has not left version 1 yet. A customer who comes after the rotation gets a new name.
+func TestVersionBelowThatOfANewNameIsHeld(t *testing.T) {
+	t.Parallel()
+	v, ctx := newVault(t, nil), t.Context()
+	v.write("")
+	v.rotate()
+	_, err := v.App.KeyAt(ctx, "customer", "aes-256", 1)
+	ok(t, err)
+	if err := v.policy.Retire(); err == nil || !strings.Contains(err.Error(), "vault/key/customer") {
+		t.Fatalf("a retirement of the version that KeyAt gave: %v", err)
+	}
+	v.restart("msg=ready")
+	if needs := v.backUp().AppKeys; needs.Oldest != 1 {
+		t.Errorf("a backup needs %+v", needs)
+	}
+	ok(t, v.App.MoveKey(ctx, "customer", 2))
+	_, err = v.App.KeyAt(ctx, "customer", "aes-256", 1) // the app has said that nothing needs it
+	ok(t, err, v.policy.Retire())
+}
+
 // docs/policies.md names "a program that uses kds/client without Client.Hold" as the holder build:HASH. In a VM, the build is the whole
 // image. One disk, map or run key in it makes the cluster believe that all its programs say what they need.
 func TestUnheldKeyOfARecordingBuildPreventsARetirement(t *testing.T) {
