@@ -15,6 +15,7 @@ import (
 	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/internal/stores"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
 )
 
 // keyHistory gives names the versions that they had for data which people have accepted. Each change of a name records how far the register of
@@ -90,7 +91,9 @@ func (h *keyHistory) noteChange(ctx context.Context, name string, from uint64) e
 		}
 		return nil // another call has just recorded it
 	})
-	if err != nil {
+	if errors.Is(err, client.ErrRegisterRoom) { // an error would keep the app from its key, and from starting
+		h.app.Log.Warn("the policy has no room for the register that records a move. After a restore of earlier data, set the name back with 'claviger key moved'", "key", name, "was", from)
+	} else if err != nil {
 		return fmt.Errorf("app: recording that backups need version %d of %s: %w", from, name, err)
 	}
 	return nil

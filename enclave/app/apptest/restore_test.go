@@ -2,18 +2,22 @@ package apptest
 
 import (
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/claviger/claviger/enclave/app"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
+	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -381,6 +385,33 @@ func TestMoveSealedKeepsTheRecordOfTheApprovers(t *testing.T) {
 	if v.restore(before); v.policy.Retire() == nil {
 		t.Error("the version of the restored blobs was retired without an override")
 	}
+}
+
+// Each name takes a register for each map, so an app with many of both can use up those of its policy.
+func TestNamesMoveWithoutRoomForTheirHistory(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	v, ctx := newVault(t, nil), t.Context()
+	keyOf(t, v.App, "db", "aes-256")
+	v.write("")
+	v.rotate()
+	var all sync.WaitGroup
+	for i := range 512 {
+		all.Go(func() {
+			for n, err := 0, error(nil); err == nil; n++ {
+				var r *client.Register
+				if r, err = v.App.Cluster.Register(v.cfg.Policy, fmt.Sprint("other/", i, "/", n)); err == nil {
+					err = r.Swap(ctx, 1, [32]byte{1})
+				}
+			}
+		})
+	}
+	all.Wait()
+	ok(t, v.policy.follow(func(st *govern.Statement, now *api.Policy) {
+		st.Kind, st.Name, st.Holders, st.Counter = govern.MoveHolders, now.Name, "program:vault/key/db", 2
+	}))
+	v.restart("no room")
+	v.wantVersion("db", 2, "after the move")
 }
 
 // Release 0.8.0 moves a name without a history. A name that began after the copy looks the same.
