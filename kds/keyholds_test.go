@@ -11,6 +11,7 @@ import (
 	"github.com/claviger/claviger/attest/sgx"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/govern/governtest"
 	"github.com/claviger/claviger/kds/state"
 )
 
@@ -235,10 +236,6 @@ func TestNoRefusalWithoutItsRecord(t *testing.T) {
 	if _, err := w.asks(api.KnownRevision(), w.build(1), "db", 1); !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) {
 		t.Errorf("a refusal that the cluster could not record: %v", err)
 	}
-	w.store.before = nil
-	if _, err := w.service.Policy(api.WithReader(t.Context(), revisionSecrets), "acme/orders"); !errors.Is(err, &api.Problem{Code: api.CodeClientOutdated}) {
-		t.Errorf("an earlier client is told %v", err)
-	}
 }
 
 func TestDisablingWaitsForAllNodes(t *testing.T) {
@@ -250,7 +247,9 @@ func TestDisablingWaitsForAllNodes(t *testing.T) {
 	must[api.KeyReply](t)(w.asks(api.KnownRevision(), w.build(1), "db", 1))
 	handed := w.request("program:handed", 2)
 	handed.Set.Wrapped = []byte("the keys of an image")
-	w.holds(w.build(1), handed, api.HoldDone)
+	if w.holds(w.build(1), handed, api.HoldDone).Handed != nil {
+		t.Error("a client would think that the cluster keeps these keys after a move")
+	}
 
 	must[state.Raised](t)(state.Commit[state.Raised](t.Context(), w.store.Submit, &state.RaiseLevel{Epoch: 1, Level: state.LevelDisabling}))
 	p, _ := w.machine.Policy(w.of.ID)
@@ -317,4 +316,61 @@ func TestHoldsNeedTheirLevel(t *testing.T) {
 	w.rotate()
 	w.retires(w.retirement(1, "", true), "level")
 	w.retires(w.retirement(1, "", false), "")
+}
+
+// A program on the new kds/client gets keys while nodes are still being updated.
+func TestOneNameDoesNotStandForEarlierOnes(t *testing.T) {
+	w := newHoldWorld(t, state.LevelDisabling-1)
+	must[api.KeyReply](t)(w.asks(api.KnownRevision(), w.build(1), "tenant-1", 1))
+	must[state.Raised](t)(state.Commit[state.Raised](t.Context(), w.store.Submit, &state.RaiseLevel{Epoch: 1, Level: state.LevelDisabling}))
+	w.rotate()
+	w.retires(w.retirement(1, "", false), "build:")
+	must[api.KeyReply](t)(w.asks(api.KnownRevision(), w.build(1), "tenant-2", 2))
+	w.retires(w.retirement(1, "", false), "build:")
+}
+
+// Earlier releases gave an app's names the oldest version. So new names get it too, until approvers say that those builds have moved.
+func TestNewNameBesideBuildsWithoutHolds(t *testing.T) {
+	w := newHoldWorld(t, state.LevelHolds-1)
+	w.gets(w.build(1), 1)
+	for level := uint64(state.LevelHolds); level <= state.LevelDisabling; level++ {
+		must[state.Raised](t)(state.Commit[state.Raised](t.Context(), w.store.Submit, &state.RaiseLevel{Epoch: 1, Level: level}))
+	}
+	w.rotate()
+	w.gets(w.build(2), 2)
+	w.rotate()
+	name := w.request("program:app/key/new", 0)
+	name.Set = nil
+	for range 2 { // build:earlier, and the second build
+		if first := w.holds(w.build(3), name, api.HoldDone).First; first != 1 {
+			t.Fatalf("beside an old build, a new name gets counter %d", first)
+		}
+		p, _ := w.machine.Policy(w.of.ID)
+		list, _ := w.service.holdersOf(p)
+		must[api.StatementReply](t)(w.governs(w.after(govern.MoveHolders, func(s *govern.Statement) { s.Holders, s.Counter = "build:"+list[0].Name, 3 }), alice, bob))
+	}
+	if first := w.holds(w.build(3), name, api.HoldDone).First; first != 3 {
+		t.Errorf("after their move, a new name gets counter %d", first)
+	}
+	w.gets(w.build(2), 2)
+	w.retires(w.retirement(2, "", false), "build:")
+}
+
+// The Vault door of a 0.8.0 agent reads its policy for each path like myapp/db.
+func TestEarlierClientReadsAPolicyWithDisabledKeys(t *testing.T) {
+	w := newHoldWorld(t, state.KnownLevel())
+	w.rotate()
+	if err := w.switches(govern.DisableKeys, 1); err != nil {
+		t.Fatal(err)
+	}
+	earlier := api.WithReader(t.Context(), revisionSecrets)
+	p := must[api.Policy](t)(w.service.Policy(earlier, "acme/orders"))
+	if events := must[[]govern.Event](t)(govern.Trace(&p)); len(events) != 2 {
+		t.Errorf("it is shown %d statements", len(events))
+	}
+	text := must[[]byte](t)(w.after(govern.RotateKeys, func(s *govern.Statement) { s.Claviger, s.Cluster, s.Counter, s.After = govern.Label, w.id, 3, p.Last }).Marshal())
+	_, err := w.service.Govern(earlier, api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, alice)})
+	if err == nil || !strings.Contains(err.Error(), "update the client") {
+		t.Errorf("its next statement: %v", err)
+	}
 }

@@ -58,6 +58,9 @@ func (s *Service) govern(ctx context.Context, req api.StatementRequest) (api.Sta
 		proposed = &state.GovernStates{Govern: *entry, States: req.States}
 	}
 	done, err := s.commitGovern(ctx, proposed)
+	if p, refused := errors.AsType[*api.Problem](err); refused && p.Stage == stageSequence && api.Reader(ctx) < revisionDisabling {
+		p.Detail += "; if the policy shows no newer statement, update the client"
+	}
 	if err != nil {
 		return api.StatementReply{}, err
 	}
@@ -163,13 +166,20 @@ func forReader(p api.Policy, inForce, reader uint64) (api.Policy, error) {
 		case err != nil:
 		case st.GivesUpHolders() && reader < revisionHolds:
 			return "the last statement of this policy is a retirement with --gone or --lose-data-unsafe"
-		case st.NeedsDisabling():
-			return "the last statement of this policy is of feature level 15: " + string(st.Kind)
 		case st.Document != nil && st.Document.HasSecretsOrCertificates() && reader < revisionSecrets:
 			return "this policy has writers or certificates"
 		}
 		return ""
 	}
+	// An agent of release 0.8.0 reads its policy while it serves. So statements about keys must not keep it from that.
+	aboutKeys := func(text string) bool {
+		st, err := govern.Parse([]byte(text))
+		return err == nil && st.NeedsDisabling()
+	}
+	p.Steps = slices.DeleteFunc(p.Steps, func(s api.PolicyStep) bool { return aboutKeys(s.Statement) })
+	p.Open = slices.DeleteFunc(p.Open, func(o api.PolicyProposal) bool { return aboutKeys(o.Statement) })
+	last := p.Steps[len(p.Steps)-1] // that of the document in force is left at least
+	p.Accepted, p.Last = last.Number, govern.Hash([]byte(last.Statement))
 	for _, s := range p.Steps {
 		if why := tooNew(s.Statement); why != "" && (s.Number == p.Accepted || s.Number == inForce) {
 			return api.Policy{}, api.NewProblem(api.CodeClientOutdated, "update the client: "+why)

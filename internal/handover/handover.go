@@ -43,10 +43,21 @@ func (k *Keys) Find(purpose string) int {
 	return slices.IndexFunc(k.Purposes, func(p Purpose) bool { return p.Name == purpose })
 }
 
+// Extends reports whether a name gets the same keys from later as from earlier, and perhaps keys of more purposes.
+func Extends(earlier, later []byte) bool {
+	x, xerr := Parse(earlier)
+	y, yerr := Parse(later)
+	return xerr == nil && yerr == nil && x.Current == y.Current && x.begins(y)
+}
+
+func (k *Keys) begins(other *Keys) bool {
+	return k.From == other.From && k.Generations == other.Generations &&
+		slices.EqualFunc(k.Purposes, other.Purposes[:min(len(k.Purposes), len(other.Purposes))], func(p, q Purpose) bool { return p.Name == q.Name })
+}
+
 // SameKeys reports whether two wrapped values name the same keys. Only a holder of the policy's keys can compare the bytes.
 func SameKeys(a, b []byte) bool {
 	x, xerr := Parse(a)
 	y, yerr := Parse(b)
-	return xerr == nil && yerr == nil && x.From == y.From && x.Generations == y.Generations &&
-		slices.EqualFunc(x.Purposes, y.Purposes, func(p, q Purpose) bool { return p.Name == q.Name })
+	return xerr == nil && yerr == nil && len(x.Purposes) == len(y.Purposes) && x.begins(y)
 }

@@ -52,6 +52,13 @@ func hashOf(purpose string, plain []byte) string {
 	return hex.EncodeToString(sum[:]) + " "
 }
 
+// wasOffered reports whether the keys of a purpose are those that the approvers have signed for.
+func (h *handedKeys) wasOffered(purpose string, plain []byte) bool {
+	hashes := strings.SplitAfter(h.hashes, " ")
+	at := h.Find(purpose)
+	return h.hashes == "" || at < len(hashes) && hashes[at] == hashOf(purpose, plain)
+}
+
 func (h *handedKeys) has(v api.Version) error {
 	if v.Generation == 0 || v.Generation > h.Generations {
 		return fmt.Errorf("%w: an image has handed this name over, so counter 1 has the versions 1.1 to %d.1 only", ErrNoVersion, h.Generations)
@@ -104,7 +111,7 @@ func (n *Name) unwrap(ctx context.Context, p handover.Purpose) ([]byte, error) {
 		return nil, err
 	}
 	plain, err := aead.Open(nil, nil, p.Sealed, h.From[:])
-	if err != nil || h.Generations == 0 || uint64(len(plain))%h.Generations != 0 || h.hashes != "" && !strings.Contains(h.hashes, hashOf(p.Name, plain)) {
+	if err != nil || h.Generations == 0 || uint64(len(plain))%h.Generations != 0 || !h.wasOffered(p.Name, plain) {
 		return nil, errors.New("the keys that were handed over do not open, or a build has replaced them: hand them over again, in the old image")
 	}
 	return plain, nil
@@ -113,6 +120,12 @@ func (n *Name) unwrap(ctx context.Context, p handover.Purpose) ([]byte, error) {
 func (n *Name) handedKey(ctx context.Context, purpose string, v api.Version) (secret.Key, error) {
 	if err := n.handed.has(v); err != nil {
 		return secret.Key{}, err
+	}
+	if counter := n.handedCounter(); counter > n.state.Live.Retired && counter <= n.state.Live.Disabled { // the cluster must refuse it, and so learn of this user
+		key, err := n.keys.At(ctx, n.name, purpose, counter)
+		if key.Destroy(); err != nil {
+			return secret.Key{}, err
+		}
 	}
 	at := n.handed.Find(purpose)
 	if err := n.Waiting(); at < 0 && err != nil {

@@ -3,12 +3,15 @@ package keylife_test
 import (
 	"crypto/aes"
 	"crypto/cipher"
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/framing"
 	"github.com/claviger/claviger/internal/handover"
 	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/kds/api"
@@ -182,7 +185,7 @@ func TestBuildCannotSwapASignedHandover(t *testing.T) {
 }
 
 func TestMoveAwayFromAHandoverCanBeTakenBack(t *testing.T) {
-	s, ctx, second := newSite(t), t.Context(), api.Version{Generation: 1, Counter: 2}
+	s, ctx := newSite(t), t.Context()
 	s.offers("raw/32", false)
 	s.ok(s.follow(s.waiting()), s.count(govern.RotateKeys, 2, false))
 	for _, move := range []func(api.Version) error{
@@ -198,5 +201,79 @@ func TestMoveAwayFromAHandoverCanBeTakenBack(t *testing.T) {
 			}
 			s.inherits("raw/32")
 		}
+	}
+}
+
+var second = api.Version{Generation: 1, Counter: 2}
+
+// --key db=new,keep=1.2 --key db=old,version=1.1, as guest.resolve does it.
+func TestHandedKeyThatIsAskedForByNumberHasAHolder(t *testing.T) {
+	s, ctx := newSite(t), t.Context()
+	s.offers("raw/32", false)
+	s.ok(s.follow(s.waiting()), s.count(govern.RotateKeys, 2, false))
+	s.ok(s.name(s.policy).Rewrap(ctx), s.name(s.policy).Keep(ctx, second), s.count(govern.RotateKeys, 3, false))
+	n := s.name(s.policy)
+	s.ok(n.Rewrap(ctx), n.Keep(ctx, api.Version{Generation: 1, Counter: 3}), s.name(s.policy).Need(ctx, first))
+	s.inherits("raw/32")
+	s.refuses(1, "named:db")
+}
+
+func TestHandedKeyEndsWithTheOldestVersion(t *testing.T) {
+	s, ctx := newSite(t), t.Context()
+	s.offers("raw/32", false)
+	s.ok(s.follow(s.waiting()), s.count(govern.RotateKeys, 2, false), s.name(s.policy).Rewrap(ctx)) // the start that moves the data
+	s.ok(s.follow(govern.Statement{Kind: govern.MoveHolders, Holders: "program:db", Counter: 2}), s.count(govern.DisableKeys, 1, false))
+	if _, err := s.name(s.policy).Key(ctx, "raw/32", first); !errors.Is(err, keylife.ErrDisabled) {
+		t.Errorf("version 1.1 while it is disabled: %v", err)
+	}
+	s.refuses(1, "asked:db@")
+	s.ok(s.count(govern.RetireKeys, 1, true))
+	if err := s.name(s.policy).Keep(ctx, first); !errors.Is(err, keylife.ErrRetired) {
+		t.Errorf("a move back after the retirement: %v", err)
+	}
+}
+
+func TestOfferCannotHideThatItReplacesAKey(t *testing.T) {
+	s, ctx := newSite(t), t.Context()
+	s.offers("raw/32", false)
+	s.ok(s.follow(s.waiting()))
+	request := api.HoldRequest{Constraint: s.policy.Constraint(), Holder: api.Holder{Kind: api.HolderProgram, Name: "db"}}
+	now := must[api.HoldReply](t)(s.client.Hold(ctx, request))
+	keys := must[*handover.Keys](t)(handover.Parse(now.Hold.Wrapped))
+	wrapping := must[secret.Key](t)(must[secret.Key](t)(s.policy.At(ctx, "db", "raw/32", 1)).Derive("claviger/handover-key/v1", 32))
+	aead := must[cipher.AEAD](t)(cipher.NewGCMWithRandomNonce(must[cipher.Block](t)(aes.NewCipher(wrapping.Reveal()))))
+	own := []byte("a key that the offering build ha")
+	sum := sha256.Sum256(framing.Fields("claviger/handover-hash/v1", []byte("raw/32"), own))
+	keys.Purposes[0].Sealed = aead.Seal(nil, nil, own, keys.From[:])
+	keys.Purposes = append(keys.Purposes, handover.Purpose{Name: "age"})
+	now.Hold.Wrapped = must[[]byte](t)(keys.Marshal())
+	request.Set, request.Hashes = &now.Hold, now.Handed.Hashes+hex.EncodeToString(sum[:])+" "
+	must[api.HoldReply](t)(s.client.Hold(ctx, request))
+	st := s.waiting()
+	s.ok(s.follow(st))
+	key, err := s.name(s.policy).Key(ctx, "raw/32", first)
+	if err == nil && string(key.Reveal()) == string(own) && !st.Handover.Keys[0].Replaces {
+		t.Error("the key was replaced, and the statement did not say REPLACES")
+	}
+}
+
+func TestOneBuildCannotEndASignedHandover(t *testing.T) {
+	s, ctx := newSite(t), t.Context()
+	s.offers("raw/32", false)
+	s.ok(s.follow(s.waiting()), s.name(s.policy).Forget(ctx))
+	if _, _, err := s.name(s.policy).Pin(ctx, first); !errors.Is(err, keylife.ErrWaiting) {
+		t.Errorf("after a build has removed the name: %v", err)
+	}
+	s.ok(s.follow(s.waiting()))
+	s.inherits("raw/32")
+}
+
+func TestOfferStopsNoProgramThatHasItsKey(t *testing.T) {
+	s, ctx := newSite(t), t.Context()
+	_, _, err := s.name(s.policy).Pin(ctx, first)
+	s.ok(err)
+	s.offers("raw/32", true)
+	if err := s.name(s.policy).Need(ctx, first); err != nil {
+		t.Errorf("version=1.1 of a name that has this version: %v", err)
 	}
 }

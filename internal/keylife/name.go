@@ -40,7 +40,7 @@ func (n *Name) write(ctx context.Context, req api.HoldRequest) error {
 	if err != nil && !errors.Is(err, ErrNoHolds) {
 		return err
 	}
-	if n.state, n.handed = reply, nil; reply.Handed == nil && len(reply.Hold.Wrapped) > 0 { // a node of an earlier release
+	if n.state, n.handed = reply, nil; reply.Handed == nil && len(reply.Hold.Wrapped) > 0 { // below feature level 15
 		reply.Handed = &api.HandedKeys{Hold: reply.Hold}
 	}
 	if reply.Handed != nil {
@@ -94,11 +94,19 @@ func (n *Name) Enabled(limit int) (list []api.Version, complete bool) {
 				list = append(list, api.Version{Generation: generation, Counter: counter})
 			}
 		}
-		if h := n.handed; h != nil && generation <= h.Generations && h.wrappedAt.Counter > max(live.Retired, live.Disabled) {
+		if n.handed != nil && generation <= n.handed.Generations && n.handedCounter() > max(live.Retired, live.Disabled) {
 			list = append(list, api.Version{Generation: generation, Counter: 1})
 		}
 	}
 	return list[:min(len(list), limit)], len(list) <= limit
+}
+
+// handedCounter returns the counter of the policy that keys which were handed over end with. After a move away from them, it is the oldest.
+func (n *Name) handedCounter() uint64 {
+	if n.HandedOver() {
+		return n.state.Hold.Counter
+	}
+	return min(n.handed.wrappedAt.Counter, n.state.Live.Retired+1)
 }
 
 // Confirmed returns nil unless a recovery may have lost the name's version, or its handover.
@@ -131,6 +139,9 @@ func (n *Name) Pin(ctx context.Context, first api.Version) (v api.Version, given
 // Counter is Pin for a name of the first generation. A name without a version gets first, or for 0 that of FirstOfApp.
 // It returns a retired version, too: Key refuses that.
 func (n *Name) Counter(ctx context.Context, first uint64) (uint64, error) {
+	if n.state.Unconfirmed && n.state.Hold.Counter == 0 && n.keys.Governed() && first == 0 { // the recovery may have lost a handover
+		return 0, cmp.Or(n.Waiting(), fmt.Errorf("key %s: %w", n.name, ErrUnconfirmed))
+	}
 	v, _, err := n.Pin(ctx, FirstOfApp(n.state.Live, cmp.Or(first, n.state.First)))
 	switch {
 	case err != nil:
@@ -158,6 +169,9 @@ func holdOf(v api.Version) *api.Hold { return &api.Hold{Generation: v.Generation
 
 // holdAt returns the hold that gives the name a version.
 func (n *Name) holdAt(v api.Version) (*api.Hold, error) {
+	if n.handed != nil && v.Counter > 1 && n.state.Handed == nil { // the cluster would forget the keys
+		return nil, fmt.Errorf("%w: an image has handed this name over, so it can move only when all nodes of the cluster are updated", ErrNoVersion)
+	}
 	if n.handed == nil || v.Counter > 1 {
 		return holdOf(v), nil
 	}
@@ -224,8 +238,11 @@ func (n *Name) MovedPast(v api.Version) bool {
 
 // Need records that a program asks for a version by its number. The cluster keeps the oldest such version until Moved.
 func (n *Name) Need(ctx context.Context, v api.Version) error {
-	if !n.keys.Governed() || !n.Recorded() || n.handed != nil && v.Counter == 1 {
+	if !n.keys.Governed() || !n.Recorded() || n.HandedOver() && v.Counter == 1 {
 		return nil
+	}
+	if n.handed != nil && v.Counter == 1 {
+		v.Counter = n.handedCounter()
 	}
 	for have := (api.Hold{}); ; {
 		reply, err := n.keys.step(ctx, Holder{named, n.name}, holdOf(v), &have)
@@ -235,7 +252,7 @@ func (n *Name) Need(ctx context.Context, v api.Version) error {
 	}
 }
 
-// Forget removes all that the cluster knows of the name. Keys that were handed over are lost to the policy.
+// Forget removes all that the cluster knows of the name. Keys that were handed over become an offer again, which the approvers can reject.
 func (n *Name) Forget(ctx context.Context) error {
 	if err := n.write(ctx, api.HoldRequest{Set: &api.Hold{}}); err != nil {
 		return err

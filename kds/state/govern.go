@@ -370,7 +370,9 @@ func (p *Policy) propose(e *Govern, s *govern.Statement, old *govern.Document, s
 		return true, 0, nil
 	case govern.RotateKeys:
 		p.versions.Roots = p.rootsWith(s.Counter, s.Generation)
-		p.Counter = max(p.Counter, s.Counter)
+		if s.Counter > p.Counter {
+			p.Counter, p.versions.NextRoot = s.Counter, max(p.versions.NextRoot, s.Generation)
+		}
 	case govern.RetireKeys:
 		if p.Retired = s.Counter; p.Retired >= p.Disabled() {
 			p.versions.Disabled = 0

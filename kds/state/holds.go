@@ -322,18 +322,21 @@ func (d *data) putHold(e *PutHold, debug bool) (any, error) {
 	next.Epoch, next.Hold.Wrapped, next.debug = d.epoch, orNil(next.Hold.Wrapped), debug
 	var refusal error
 	if next.Governed && d.level >= LevelDisabling && (e.Kind == api.HolderProgram || e.Kind == api.HolderNamed) {
-		if refusal = next.follow(old); refusal == nil && old == nil && d.holds.find(next.Owner, api.HolderHandover, e.Name) != nil {
+		if refusal = next.follow(old); refusal == nil && d.holds.find(next.Owner, api.HolderProgram, e.Name) == nil && d.holds.find(next.Owner, api.HolderHandover, e.Name) != nil {
 			refusal = ErrHoldOffered // the data may be under the offered key
 		}
-		if e.Kind == api.HolderProgram && old != nil && e.If != nil && !e.Set.Kept && len(e.Set.Wrapped) == 0 {
+		if e.Kind == api.HolderProgram && old != nil && e.If != nil && e.Set.Counter > 0 && !e.Set.Kept && len(e.Set.Wrapped) == 0 {
 			retired = 0 // restored data sets its name back. A retired version then gives a refusal, and never another key
 		}
 	}
 	switch {
 	case e.If != nil && !e.If.equal(&now.Hold):
 		now.Err = ErrHoldConflict
-	case e.If != nil && now.Unconfirmed && (old != nil || !e.Set.equal(&Hold{Generation: 1, Counter: 1})):
+	case e.If != nil && now.Unconfirmed && refusal == nil && (old != nil || !e.Set.equal(&Hold{Generation: 1, Counter: 1})):
 		now.Err = ErrHoldUnconfirmed
+	case e.Set.Counter == 0 && old != nil && old.handed() != nil && old.handed().Counter > retired && next.Governed && d.level >= LevelDisabling:
+		now.Err = d.holds.offerAgain(old, &Requester{Time: max(d.floor, 1), TEE: e.TEE, Measurement: e.Measurement})
+		now.changed = now.changed || now.Err == nil
 	case e.Set.Counter == 0:
 		if old != nil {
 			d.holds.remove(old)

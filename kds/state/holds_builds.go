@@ -3,6 +3,7 @@ package state
 import (
 	"crypto/sha256"
 	"encoding/hex"
+	"errors"
 	"slices"
 
 	"github.com/claviger/claviger/kds/api"
@@ -93,6 +94,31 @@ func (s *holds) markUse(p *Policy, u Use, kept []Use) {
 	if !stored || marks.Earlier != before {
 		s.setMarks(marks)
 	}
+}
+
+// moveBuilds ends a holder of the kind api.HolderBuild for all counters before one. A build that asks for such a counter again is a holder again.
+func (d *data) moveBuilds(p *Policy, name string, counter uint64) error {
+	marks, _ := d.holds.marksOf(p)
+	switch {
+	case name == api.LostHolders:
+		p.versions.Checked = d.epoch
+	case name == api.OtherHolders && p.versions.Unlisted < counter:
+		p.versions.Unlisted = 0
+	case name == api.OtherHolders, name == api.EarlierBuilds && marks.Earlier >= counter:
+		return errors.New("it may have this version too, so name a later one")
+	default:
+		p.Uses = orNil(slices.DeleteFunc(slices.Clone(p.Uses), func(u Use) bool {
+			id := u.build()
+			return u.Counter > 0 && u.Counter < counter && (name == hex.EncodeToString(id[:8]) || name == api.EarlierBuilds && u.Counter <= marks.Earlier)
+		}))
+		if name == api.EarlierBuilds {
+			marks.Earlier = 0
+		}
+		if !d.holds.setMarks(marks) {
+			return ErrHoldRoom
+		}
+	}
+	return nil
 }
 
 // unrecorded returns the builds that got keys which are not retired, and that record no holds. Each has the oldest such counter.

@@ -2,6 +2,7 @@ package state
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
@@ -64,6 +65,19 @@ func (d *data) offerKeys(e *OfferKeys) (any, error) {
 		return Holding{Err: err}, nil
 	}
 	return Holding{Err: ErrHoldOffered}, nil
+}
+
+// offerAgain turns a handover that a build wants to remove into an offer. So only approvers end it, by their rejection.
+func (s *holds) offerAgain(program *holdRow, remover *Requester) error {
+	offer := &holdRow{Owner: program.Owner, Governed: true, Kind: api.HolderHandover, Name: program.Name, Hold: *program.handed(), Epoch: program.Epoch,
+		note: holdNote{By: cmp.Or(program.note.By, remover), Hashes: program.note.Hashes}}
+	after := *s
+	after.remove(program)
+	err := after.replace(after.get(offer.key()), offer)
+	if err == nil {
+		*s = after
+	}
+	return err
 }
 
 // offerID names an offer in a statement. The wrapped keys are random, so it tells nothing of the hashes.
@@ -135,14 +149,16 @@ func (s *holds) replaces(offer *holdRow) bool {
 	if program == nil {
 		return s.find(offer.Owner, api.HolderNamed, offer.Name) != nil
 	}
-	return len(program.Hold.Wrapped) == 0 || program.note.Hashes == "" || !strings.HasPrefix(offer.note.Hashes, program.note.Hashes)
+	return !handover.Extends(program.Hold.Wrapped, offer.Hold.Wrapped) || program.note.Hashes == "" || !strings.HasPrefix(offer.note.Hashes, program.note.Hashes)
 }
 
-// Handover returns the keys that were handed over for a name, and those that wait for the approvers. Each is nil if there are none.
+// Handover returns the keys that were handed over for a name, and those that wait for the approvers. Each is nil if there are
+// none, and below LevelDisabling.
 func (m *Machine) Handover(policy [32]byte, name string) (handed, offered *api.HandedKeys) {
-	s := m.frozenData().holds
+	d := m.frozenData()
+	s := &d.holds
 	keys := func(r *holdRow) *api.HandedKeys {
-		if r == nil || r.handed() == nil {
+		if r == nil || r.handed() == nil || d.level < LevelDisabling {
 			return nil
 		}
 		return &api.HandedKeys{Hold: r.handed().api(), Hashes: r.note.Hashes}

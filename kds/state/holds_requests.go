@@ -1,6 +1,8 @@
 package state
 
 import (
+	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"slices"
@@ -76,8 +78,12 @@ func (m *Machine) IsNews(e *NoteRequest) bool {
 	return next != nil && (old != nil || e.Counter > p.versions.Unlisted || s.listsMore(next))
 }
 
-// marksBuild reports whether the holders of a build's names stand for the build from now on.
-func (e *NoteRequest) marksBuild(p *Policy) bool { return e.Unheld && e.Counter > p.Disabled() }
+// marksBuild reports whether the holders of a build's names stand for the build from now on. They cannot if it has had live keys
+// before, because nobody has noted those names.
+func (e *NoteRequest) marksBuild(p *Policy) bool {
+	return e.Unheld && e.Counter > p.Disabled() &&
+		!slices.ContainsFunc(p.Uses, func(u Use) bool { return u.Counter > p.Retired && bytes.Equal(u.Measurement, e.By.Measurement) })
+}
 
 // Records reports whether a build has recorded a hold of a policy.
 func (m *Machine) Records(p *Policy, tee string, measurement []byte) bool {
@@ -139,7 +145,7 @@ func (s *holds) rowFor(p *Policy, e *NoteRequest) (old, next *holdRow) {
 	if old == nil || e.Counter < old.Hold.Counter {
 		next.Hold = Hold{Generation: e.Generation, Counter: e.Counter}
 	}
-	if next.note.By = by; old != nil {
+	if next.note.By = cmp.Or(by, next.note.By); old != nil {
 		next.note.Newest = max(old.newest(), e.Counter)
 	}
 	return old, next

@@ -114,7 +114,7 @@ func (d *data) changeHolds(before, p *Policy, s *govern.Statement) error {
 		}
 		d.retire(p, before.Retired, s)
 	case govern.MoveHolders:
-		return d.moveHolders(before, s)
+		return d.moveHolders(p, s)
 	case govern.SettleHandover:
 		return d.settleOffers(before, s.Handover)
 	}
@@ -131,6 +131,11 @@ func (d *data) retire(p *Policy, retired uint64, st *govern.Statement) {
 	}
 	var later []*holdRow
 	for r := range d.holds.of(p.ID, "") {
+		if r.note.Former != nil { // these keys count as the oldest live version. The old build must still see that they were handed over
+			next, ended := *r, *r.note.Former
+			ended.Counter, next.note.Former = 1, &ended
+			_ = d.holds.replace(r, &next) // its size stays
+		}
 		if r.Hold.Counter > st.Counter {
 			continue
 		}
@@ -163,12 +168,16 @@ func (d *data) moveHolders(p *Policy, s *govern.Statement) error {
 	if to.Counter > p.Counter || to.Generation > d.generation {
 		return fmt.Errorf("%w: version %d.%d does not exist; the newest is %d.%d", ErrCounter, to.Generation, to.Counter, d.generation, p.Counter)
 	}
-	before := d.holds
+	before := d.needs(p)
 	for text := range strings.FieldsSeq(s.Holders) {
 		kind, name, _ := strings.Cut(text, ":")
-		old := d.holds.find(p.ID, kind, name)
+		old, listed := d.holds.find(p.ID, kind, name), slices.ContainsFunc(before, func(n Need) bool { return n.Holder == api.Holder{Kind: kind, Name: name} })
 		switch {
-		case before.find(p.ID, kind, name) != nil:
+		case listed && kind == api.HolderBuild:
+			if err := d.moveBuilds(p, name, to.Counter); err != nil {
+				return fmt.Errorf("%w: %s: %w", ErrStatement, text, err)
+			}
+		case listed:
 		case kind == api.HolderProgram && !d.policyConfirmed(p): // a recovery may have lost its hold
 			old = &holdRow{Owner: p.ID, Governed: true, Kind: kind, Name: name}
 		default:
@@ -182,7 +191,7 @@ func (d *data) moveHolders(p *Policy, s *govern.Statement) error {
 }
 
 func (d *data) moveHolder(p *Policy, old *holdRow, to Hold) error {
-	if old == nil { // it has gone with an earlier holder of the statement
+	if old == nil { // a build, or it has gone with an earlier holder of the statement
 		return nil
 	}
 	if old.Kind == api.HolderAsked {

@@ -69,10 +69,10 @@ func (p *Policy) rootsWith(counter, generation uint64) []counterRoot {
 	return orNil(slices.CompactFunc(list, func(a, b counterRoot) bool { return a.Generation == b.Generation })[1:])
 }
 
-// allowsRotation says whether a statement may make a counter. While a loss is open, it may also give another root to a counter that was
-// made again: the first guess may have been wrong.
+// allowsRotation says whether a statement may make a counter. It may also give a live counter another root, because that counter may
+// repeat one that a recovery has lost. A recovery from old copies does not even notice the loss.
 func (d *data) allowsRotation(p *Policy, s *govern.Statement) error {
-	repairs := s.Generation > 0 && p.versions.Checked < d.holds.lost && s.Counter > max(p.versions.LostAt, p.Retired) && s.Counter <= p.Counter
+	repairs := s.Generation > 0 && s.Counter > p.Retired && s.Counter <= p.Counter
 	switch {
 	case s.Counter != p.Counter+1 && !repairs:
 		return fmt.Errorf("%w: they are at %d, so %d comes next", ErrCounter, p.Counter, p.Counter+1)

@@ -3,11 +3,15 @@ package state
 import (
 	"bytes"
 	"errors"
+	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/internal/handover"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/derive"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -110,7 +114,7 @@ func TestRootsOfCounters(t *testing.T) {
 	want("the lost rotation had another root", 1, 2, 3, 2)
 	accept(t, m, counting(t, m, govern.RotateKeys, 3, 2))
 	want("that was a mistake", 1, 2, 2, 2)
-	rejected(t, "a counter from before the loss", m, counting(t, m, govern.RotateKeys, 2, 3), ErrCounter)
+	rejected(t, "a repeated rotation without a root", m, counting(t, m, govern.RotateKeys, 3, 0), ErrCounter)
 	rejected(t, "a root to come", m, counting(t, m, govern.RotateKeys, 5, 9), ErrGeneration)
 
 	accept(t, m, by(t, following(t, m, govern.ConfirmRegisters, func(*govern.Statement) {}), alice, bob))
@@ -127,5 +131,148 @@ func TestRootsOfCounters(t *testing.T) {
 	}
 	accept(t, m, retirement("build:lost"))
 	accept(t, m, retirement(""))
-	rejected(t, "a repair after the loss is settled", m, counting(t, m, govern.RotateKeys, 3, 3), ErrCounter)
+	rejected(t, "another root for a retired counter", m, counting(t, m, govern.RotateKeys, 2, 3), ErrCounter)
+}
+
+func wrappedKeys(purposes ...string) []byte {
+	k := handover.Keys{Current: 1, Generations: 1}
+	for _, p := range purposes {
+		k.Purposes = append(k.Purposes, handover.Purpose{Name: p, Sealed: make([]byte, 60)})
+	}
+	raw, _ := k.Marshal()
+	return raw
+}
+
+func confirmsPolicy(t *testing.T, m *Machine) {
+	accept(t, m, by(t, following(t, m, govern.ConfirmRegisters, func(*govern.Statement) {}), alice, bob))
+}
+
+// All archives are last night's copies, so the recovery sees no loss, and refuses --accept-lost-entries.
+func TestRotationThatIsLostWithoutNoticeCanBeRepaired(t *testing.T) {
+	m := governed(t)
+	lastNight := restored(t, m)
+	rotates(t, m)
+	had := theirs(t, m).RootOf(2)
+	m = after(t, lastNight, "")
+	rotates(t, m)
+	accept(t, m, counting(t, m, govern.RotateKeys, 2, had))
+	if p := theirs(t, m); p.RootOf(2) != had || p.Counter != 2 {
+		t.Errorf("counter 2 had root %d, and has %d after the repair", had, p.RootOf(2))
+	}
+}
+
+// recovery.md, step 7: sign lost handovers again, and confirm last.
+func TestLostOfferCanBeMadeAgainBeforeTheConfirmation(t *testing.T) {
+	m := after(t, governed(t), api.AcceptEntriesSentence)
+	got := putsHold(t, m, "db", &Hold{Generation: 2, Counter: 1, Wrapped: wrappedKeys("raw/32")}, &Hold{}) // as Name.HandOver
+	if got.Err != ErrHoldUnsigned {                                                                        // which the service turns into an offer
+		t.Errorf("the lost offer cannot be made again: %v", got.Err)
+	}
+}
+
+func TestRotationStaysOnARootThatApproversChose(t *testing.T) {
+	m := after(t, governed(t), api.AcceptEntriesSentence)
+	confirmsPolicy(t, m)
+	accept(t, m, counting(t, m, govern.RotateKeys, 2, 2))
+	rotates(t, m)
+	if p := theirs(t, m); p.RootOf(3) < p.RootOf(2) {
+		t.Errorf("counter 2 has root %d, and counter 3 has root %d", p.RootOf(2), p.RootOf(3))
+	}
+}
+
+func TestEveryStateOfHoldsRestores(t *testing.T) {
+	carried := map[string]int{}
+	for seed := range uint64(6) {
+		r := rand.New(rand.NewPCG(seed, 1))
+		m := governed(t)
+		for range 120 {
+			p, b, v := theirs(t, m), basis(m), m.View()
+			b.Policy, b.Last = p.ID, p.Last
+			binding, _ := derive.Registers(derive.Simulated, derive.Policy(p.ID))
+			name := []string{"a", "b", strings.Repeat("n", api.MaxName)}[r.IntN(3)]
+			counter, generation := 1+r.Uint64N(p.Counter), 1+r.Uint64N(v.Generation)
+			who := Requester{Time: 1000 + r.Int64N(500), TEE: "sgx", Measurement: make([]byte, 32), Platform: [32]byte{byte(r.IntN(2))}}
+			needs := m.Needs(p)
+			var some []string
+			for _, n := range needs {
+				if r.IntN(4) > 0 && len(some) < 8 {
+					some = append(some, n.Holder.String())
+				}
+			}
+			sign := func(kind govern.Kind, fill func(*govern.Statement)) Entry {
+				return by(t, following(t, m, kind, fill), alice, bob)
+			}
+			var e Entry
+			what := r.IntN(16)
+			switch what {
+			case 0:
+				e = counting(t, m, govern.RotateKeys, p.Counter+1, r.Uint64N(v.Generation+1))
+			case 1:
+				e = counting(t, m, govern.RotateKeys, counter, generation)
+			case 2:
+				e = counting(t, m, govern.DisableKeys, counter, 0)
+			case 3:
+				e = counting(t, m, govern.EnableKeys, 0, 0)
+			case 4:
+				e = sign(govern.RetireKeys, func(s *govern.Statement) {
+					s.Counter, s.Gone, s.LoseDataUnsafe = counter, strings.Join(some, " "), r.IntN(3) == 0
+				})
+			case 5:
+				e = sign(govern.MoveHolders, func(s *govern.Statement) {
+					s.Counter, s.Generation, s.Holders = counter, generation, []string{"program:", "named:"}[r.IntN(2)]+name
+				})
+			case 6:
+				e = &OfferKeys{Basis: b, Name: name, Hold: Hold{Generation: generation, Counter: counter, Wrapped: wrappedKeys("raw/32")}, Hashes: strings.Repeat("h", r.IntN(2)*api.MaxHashes), By: who}
+			case 7:
+				for _, n := range needs {
+					if !n.Offer.IsZero() {
+						e = sign(govern.SettleHandover, func(s *govern.Statement) {
+							s.Handover = &govern.Handover{TEE: "sgx", Code: fmt.Sprintf("%x", who.Measurement), Reject: r.IntN(4) == 0, Keys: []govern.OfferedKey{{Name: n.Holder.Name, Offer: n.Offer, Replaces: n.Replaces}}}
+						})
+					}
+				}
+			case 8:
+				if v.Epoch < 5 {
+					m = after(t, m, []string{"", api.AcceptEntriesSentence}[r.IntN(2)])
+				}
+			case 9:
+				e = sign(govern.ConfirmRegisters, func(*govern.Statement) {})
+			case 10, 11, 12:
+				e = &NoteRequest{Basis: b, Name: name, Generation: generation, Counter: counter, Unheld: r.IntN(2) == 0, By: who}
+			default:
+				h := &PutHold{Basis: b, Binding: binding, Kind: []string{"program", "program", "named", "store"}[r.IntN(4)], Name: name, TEE: "sgx", Measurement: who.Measurement,
+					Set: &Hold{Generation: generation, Counter: counter, Kept: r.IntN(2) == 0}}
+				if r.IntN(8) == 0 {
+					h.Set = &Hold{}
+				} else if h.Kind == "program" && r.IntN(3) == 0 {
+					h.Set.Wrapped = wrappedKeys("raw/32")
+				}
+				if row := m.d.holds.find(p.ID, h.Kind, name); row != nil && r.IntN(2) == 0 {
+					h.If = new(row.Hold)
+				}
+				e = h
+			}
+			if e != nil {
+				if _, refused := m.Apply(m.View().Applied+1, encode(t, e)).(error); !refused {
+					carried[fmt.Sprint(what)]++
+				}
+			}
+			fromItsSnapshot(t, m)
+		}
+	}
+	if len(carried) < 15 {
+		t.Errorf("some kinds of entries never counted: %v", carried)
+	}
+}
+
+func TestNewNamesAfterALoss(t *testing.T) {
+	t.Parallel()
+	m := after(t, governed(t), api.AcceptEntriesSentence)
+	confirmsPolicy(t, m)
+	rotates(t, m)
+	lost := m.FirstCounter(theirs(t, m))
+	accept(t, m, by(t, following(t, m, govern.MoveHolders, func(s *govern.Statement) { s.Holders, s.Counter = "build:lost", 2 }), alice, bob))
+	if listed := m.FirstCounter(theirs(t, fromItsSnapshot(t, m))); lost != 1 || listed != 2 {
+		t.Errorf("a name without a hold gets counter %d while its hold may be lost, and %d afterwards", lost, listed)
+	}
 }

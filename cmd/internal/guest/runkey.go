@@ -131,7 +131,7 @@ func runKeyForgetCommand(s *cli.Streams, source Source) *cobra.Command {
 	cmd := onName(s, source, &cobra.Command{
 		Use: "forget NAME", Short: "Say that no data needs a key any more",
 		Long: `The name no longer prevents a retirement. A program that asks for it again gets the newest version, which may be another key. A key that
-an image has handed over is lost to the policy.`,
+an image has handed over waits for the approvers again, who end it with 'claviger key handover --reject'.`,
 		Example: "  claviger run-key forget db --lose-data-unsafe", Args: cobra.ExactArgs(1),
 	}, func(ctx context.Context, _ *session, n *keylife.Name, _ []string) error {
 		if !loseData {

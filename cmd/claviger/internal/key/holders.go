@@ -27,7 +27,7 @@ func keyMovedCommand(s *cli.Streams) *cobra.Command {
 		Long: `Encrypt the data again first. The holders then no longer prevent the retirement of earlier versions, and a holder of the kind program
 gets the key of this version. The same command with the earlier counter takes that back.
 
-HOLDER is of the kind program, named or asked, as 'claviger key inventory' shows it.`,
+HOLDER is of the kind program, named, asked or build, as 'claviger key inventory' shows it.`,
 		Example: `  claviger key moved acme/orders program:db --counter 2 --cluster cluster.json --key ~/.ssh/id_ed25519
   claviger key moved acme/orders --all-asked --counter 2 --cluster cluster.json --key ~/.ssh/id_ed25519`,
 		Args: cobra.MinimumNArgs(1),

@@ -157,7 +157,7 @@ The cluster refuses while a holder needs these keys, and names it. 'claviger key
   named     a version that a program has asked for by itself. The same
   asked     was refused a disabled version. Enable the version, and move the data. Then the same
   handover  a key that waits for 'claviger key handover'
-  build     users that the cluster cannot list. Update and restart all users, check the inventory, and name the holder with --gone
+  build     users that the cluster cannot list. Update and restart all users, and check the inventory. Then 'claviger key moved'
 
 Name a holder that is gone for good with --gone.`,
 		Example: `  claviger key retire acme/orders --counter 1 --cluster cluster.json --key ~/.ssh/id_ed25519

@@ -20,6 +20,9 @@ func explainRetirement(st *govern.Statement) []string {
 	}
 	for _, holder := range strings.Fields(st.Gone) {
 		says = append(says, holder+" is gone for good: if it still has data, that is LOST")
+		if holder == api.HolderBuild+":"+api.LostHolders {
+			says = append(says, "the inventory lists ALL users of the keys again, also for later counters")
+		}
 	}
 	return says
 }
@@ -27,6 +30,9 @@ func explainRetirement(st *govern.Statement) []string {
 func explainMove(st *govern.Statement) (says []string) {
 	for holder := range strings.FieldsSeq(st.Holders) {
 		line := fmt.Sprintf("%s has NO data under a counter before %d", holder, st.Counter)
+		if holder == api.HolderBuild+":"+api.LostHolders {
+			line = "the inventory lists ALL users of the keys again, for all counters"
+		}
 		if strings.HasPrefix(holder, api.HolderProgram+":") {
 			line += fmt.Sprintf(", and gets the key of version %d.%d from now on", max(st.Generation, api.FirstGeneration), st.Counter)
 		}
