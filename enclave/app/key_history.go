@@ -85,7 +85,14 @@ func (h *keyHistory) eachMap(ctx context.Context, use func(mapName string, state
 
 // noteChange records that a name is about to leave a version.
 func (h *keyHistory) noteChange(ctx context.Context, name string, from uint64) error {
-	err := h.eachMap(ctx, func(mapName string, state uint64) error {
+	room, err := h.app.Cluster.CountRegisters(ctx, api.RegisterCountRequest{Constraint: h.app.Policy})
+	if err != nil {
+		return err
+	}
+	err = h.eachMap(ctx, func(mapName string, state uint64) error {
+		if room.Registers++; room.Registers > room.Limit/4 { // the rest is for the policy's stores
+			return client.ErrRegisterRoom
+		}
 		if err := h.of(name, mapName).Add(ctx, stores.Change{At: state, From: from}); !errors.Is(err, persist.ErrConflict) {
 			return err
 		}

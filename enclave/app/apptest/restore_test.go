@@ -387,7 +387,7 @@ func TestMoveSealedKeepsTheRecordOfTheApprovers(t *testing.T) {
 	}
 }
 
-// Each name takes a register for each map, so an app with many of both can use up those of its policy.
+// Each name takes a register for each map, so an app with many of both could use up those of its policy.
 func TestNamesMoveWithoutRoomForTheirHistory(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
@@ -398,7 +398,7 @@ func TestNamesMoveWithoutRoomForTheirHistory(t *testing.T) {
 	var all sync.WaitGroup
 	for i := range 512 {
 		all.Go(func() {
-			for n, err := 0, error(nil); err == nil; n++ {
+			for n, err := 0, error(nil); err == nil && n < 8; n++ { // a quarter of the room
 				var r *client.Register
 				if r, err = v.App.Cluster.Register(v.cfg.Policy, fmt.Sprint("other/", i, "/", n)); err == nil {
 					err = r.Swap(ctx, 1, [32]byte{1})
