@@ -118,6 +118,7 @@ func (b *buildKeys) offer(ctx context.Context, name, purpose string) error {
 	}
 	own, err := b.keys.Name(ctx, a.keyName(name))
 	if err == nil {
+		own = own.Unpinned()
 		err = own.HandOver(ctx, purpose, heir, false)
 	}
 	if errors.Is(err, keylife.ErrTaken) { // the approvers choose, and are told that the other key ends

@@ -176,6 +176,14 @@ func (n *Name) wrap(ctx context.Context, keys handover.Keys, plain func(handover
 	return hold, hashes, err
 }
 
+// Unpinned returns the name as if it had no version, so that HandOver offers version 1.1. An app without a policy always gets that one, also
+// if a guest's command has given the name another.
+func (n *Name) Unpinned() *Name {
+	bare := *n
+	bare.state.Hold, bare.handed = api.Hold{}, nil
+	return &bare
+}
+
 // HandOver offers the name's keys of one purpose to a name of a policy, in all generations. The error is ErrWaiting until the approvers have
 // signed. Programs of the policy then get the same bytes. The name must have its version, and belong to an inline constraint. Purposes that this
 // constraint has offered before stay. With replaceUnsafe, the policy loses what else it had for the name.

@@ -78,6 +78,7 @@ func TestSequencesThatHaveFailed(t *testing.T) {
 	atlength.Only(t)
 	for _, text := range []string{
 		"plant-handover; write dataless; reject-handover; rotate; write-at-second-instance dataless",
+		"write oldkey; recover; plant-handover; handover oldkey",
 		"write dataless; rotate; key-moved dataless; write-at-second-instance dataless",
 	} {
 		if err := play(t, parseSequence(t, text), tally{}, nil); err != nil {
