@@ -2,8 +2,6 @@ package keylife
 
 import (
 	"context"
-	"crypto/aes"
-	"crypto/cipher"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
@@ -79,44 +77,6 @@ func (n *Name) Inherits(constraint, purpose string) bool {
 	return n.handed != nil && n.handed.From == sha256.Sum256([]byte(constraint)) && n.handed.Find(purpose) >= 0
 }
 
-// wrapper returns the cipher for the keys of a purpose, under a version of the policy's key.
-func (n *Name) wrapper(ctx context.Context, purpose string, v api.Version) (cipher.AEAD, error) {
-	if v.Counter <= n.state.Live.Retired {
-		return nil, fmt.Errorf("the handover is under counter %d: %w", v.Counter, ErrRetired)
-	}
-	key, err := n.keys.AtVersion(ctx, n.name, purpose, v)
-	if err != nil {
-		return nil, err
-	}
-	defer key.Destroy()
-	wrapping, err := key.Derive(wrapLabel, 32)
-	if err != nil {
-		return nil, err
-	}
-	defer wrapping.Destroy()
-	raw := wrapping.Reveal()
-	defer clear(raw)
-	block, err := aes.NewCipher(raw)
-	if err != nil {
-		return nil, err
-	}
-	return cipher.NewGCMWithRandomNonce(block)
-}
-
-// unwrap returns the keys of a purpose in the clear. The caller clears them.
-func (n *Name) unwrap(ctx context.Context, p handover.Purpose) ([]byte, error) {
-	h := n.handed
-	aead, err := n.wrapper(ctx, p.Name, h.wrappedAt)
-	if err != nil {
-		return nil, err
-	}
-	plain, err := aead.Open(nil, nil, p.Sealed, h.From[:])
-	if err != nil || h.Generations == 0 || uint64(len(plain))%h.Generations != 0 || !h.wasOffered(p.Name, plain) {
-		return nil, errors.New("the keys that were handed over do not open, or a build has replaced them: hand them over again, in the old image")
-	}
-	return plain, nil
-}
-
 func (n *Name) handedKey(ctx context.Context, purpose string, v api.Version) (secret.Key, error) {
 	if err := n.handed.has(v); err != nil {
 		return secret.Key{}, err
@@ -134,7 +94,7 @@ func (n *Name) handedKey(ctx context.Context, purpose string, v api.Version) (se
 	if at < 0 {
 		return secret.Key{}, fmt.Errorf("an image has handed this name over, but not for the purpose %s: do that in the old image, or use another name", purpose)
 	}
-	plain, err := n.unwrap(ctx, n.handed.Purposes[at])
+	plain, err := n.wrapper().unwrap(ctx, n.handed, n.handed.Purposes[at])
 	if err != nil {
 		return secret.Key{}, err
 	}
@@ -148,32 +108,12 @@ func (n *Name) Rewrap(ctx context.Context) error {
 	if !n.HandedOver() || n.state.Hold.Counter >= n.state.Live.Counter {
 		return nil
 	}
-	hold, _, err := n.wrap(ctx, n.handed.Keys, func(p handover.Purpose) ([]byte, error) { return n.unwrap(ctx, p) })
+	hold, _, err := n.wrapper().wrap(ctx, n.handed.Keys, func(p handover.Purpose) ([]byte, error) { return n.wrapper().unwrap(ctx, n.handed, p) })
 	if err != nil {
 		return err
 	}
 	hold.Kept = n.state.Hold.Kept
 	return n.write(ctx, api.HoldRequest{Set: hold, If: new(n.state.Hold)}) // after a conflict, another guest has done it
-}
-
-// wrap encrypts the keys of each purpose under the policy's newest version. It clears what plain returns.
-func (n *Name) wrap(ctx context.Context, keys handover.Keys, plain func(handover.Purpose) ([]byte, error)) (_ *api.Hold, hashes string, _ error) {
-	newest := api.Version{Generation: n.state.Live.Generation, Counter: n.state.Live.Counter}
-	keys.Purposes = slices.Clone(keys.Purposes)
-	for i, p := range keys.Purposes {
-		aead, err := n.wrapper(ctx, p.Name, newest)
-		if err != nil {
-			return nil, "", err
-		}
-		raw, err := plain(p)
-		if err != nil {
-			return nil, "", err
-		}
-		keys.Purposes[i].Sealed, hashes = aead.Seal(nil, nil, raw, keys.From[:]), hashes+hashOf(p.Name, raw)
-		clear(raw)
-	}
-	hold, err := wrappedHold(&keys, newest)
-	return hold, hashes, err
 }
 
 // Unpinned returns the name as if it had no version, so that HandOver offers version 1.1. An app without a policy always gets that one, also
@@ -210,7 +150,9 @@ func (n *Name) HandOver(ctx context.Context, purpose string, heir *Name, replace
 	if next.Find(purpose) < 0 {
 		next.Purposes = append(slices.Clone(next.Purposes), handover.Purpose{Name: purpose})
 	}
-	hold, hashes, err := heir.wrap(ctx, next, func(p handover.Purpose) ([]byte, error) { return n.generations(ctx, p.Name, next.Generations) })
+	hold, hashes, err := heir.wrapper().wrap(ctx, next, func(p handover.Purpose) ([]byte, error) {
+		return n.keys.generations(ctx, n.name, p.Name, next.Generations)
+	})
 	if err != nil {
 		return err
 	}
@@ -225,9 +167,9 @@ func (n *Name) HandOver(ctx context.Context, purpose string, heir *Name, replace
 }
 
 // generations returns the first keys of a purpose, one after another. The caller clears them.
-func (n *Name) generations(ctx context.Context, purpose string, count uint64) (plain []byte, _ error) {
+func (k *Keys) generations(ctx context.Context, name, purpose string, count uint64) (plain []byte, _ error) {
 	for generation := range count {
-		key, err := n.keys.AtVersion(ctx, n.name, purpose, api.Version{Generation: generation + 1, Counter: 1})
+		key, err := k.AtVersion(ctx, name, purpose, api.Version{Generation: generation + 1, Counter: 1})
 		if err != nil {
 			clear(plain)
 			return nil, err

@@ -1,0 +1,79 @@
+package keylife
+
+import (
+	"context"
+	"crypto/aes"
+	"crypto/cipher"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/claviger/claviger/internal/handover"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// wrapper encrypts the keys of a handover under the policy's keys of the same name.
+type wrapper struct {
+	keys *Keys
+	name string
+	live api.LiveVersions
+}
+
+func (n *Name) wrapper() wrapper { return wrapper{n.keys, n.name, n.state.Live} }
+
+// cipher returns the cipher for the keys of a purpose, under a version of the policy's key.
+func (w wrapper) cipher(ctx context.Context, purpose string, v api.Version) (cipher.AEAD, error) {
+	if v.Counter <= w.live.Retired {
+		return nil, fmt.Errorf("the handover is under counter %d: %w", v.Counter, ErrRetired)
+	}
+	key, err := w.keys.AtVersion(ctx, w.name, purpose, v)
+	if err != nil {
+		return nil, err
+	}
+	defer key.Destroy()
+	wrapping, err := key.Derive(wrapLabel, 32)
+	if err != nil {
+		return nil, err
+	}
+	defer wrapping.Destroy()
+	raw := wrapping.Reveal()
+	defer clear(raw)
+	block, err := aes.NewCipher(raw)
+	if err != nil {
+		return nil, err
+	}
+	return cipher.NewGCMWithRandomNonce(block)
+}
+
+// unwrap returns the keys of a purpose in the clear. The caller clears them.
+func (w wrapper) unwrap(ctx context.Context, h *handedKeys, p handover.Purpose) ([]byte, error) {
+	aead, err := w.cipher(ctx, p.Name, h.wrappedAt)
+	if err != nil {
+		return nil, err
+	}
+	plain, err := aead.Open(nil, nil, p.Sealed, h.From[:])
+	if err != nil || h.Generations == 0 || uint64(len(plain))%h.Generations != 0 || !h.wasOffered(p.Name, plain) {
+		return nil, errors.New("the keys that were handed over do not open, or a build has replaced them: hand them over again, in the old image")
+	}
+	return plain, nil
+}
+
+// wrap encrypts the keys of each purpose under the policy's newest version. It clears what plain returns.
+func (w wrapper) wrap(ctx context.Context, keys handover.Keys, plain func(handover.Purpose) ([]byte, error)) (_ *api.Hold, hashes string, _ error) {
+	newest := api.Version{Generation: w.live.Generation, Counter: w.live.Counter}
+	keys.Purposes = slices.Clone(keys.Purposes)
+	for i, p := range keys.Purposes {
+		aead, err := w.cipher(ctx, p.Name, newest)
+		if err != nil {
+			return nil, "", err
+		}
+		raw, err := plain(p)
+		if err != nil {
+			return nil, "", err
+		}
+		keys.Purposes[i].Sealed, hashes = aead.Seal(nil, nil, raw, keys.From[:]), hashes+hashOf(p.Name, raw)
+		clear(raw)
+	}
+	hold, err := wrappedHold(&keys, newest)
+	return hold, hashes, err
+}
