@@ -55,9 +55,6 @@ func (s *Statement) checkHolders() error {
 		if i < len(moved) && !slices.Contains([]string{api.HolderProgram, api.HolderNamed, api.HolderAsked, api.HolderBuild}, holder.Kind) {
 			return fmt.Errorf("approvers move holders of the kinds program, named, asked and build; 'claviger key retire --help' says how %s moves", text)
 		}
-		if i < len(moved) && holder.Kind == api.HolderProgram && (strings.HasPrefix(holder.Name, "functions/project/") || strings.HasPrefix(holder.Name, "functions/code/")) {
-			return fmt.Errorf("%s is a key of functions, and cannot move, because their hosts keep copies: delete the project, or give it up with 'key retire --gone'", text)
-		}
 	}
 	if h := s.Handover; h != nil {
 		_, err := hex.DecodeString(h.Code)

@@ -168,7 +168,7 @@ func (d *data) moveHolders(p *Policy, s *govern.Statement) error {
 	if to.Counter > p.Counter || to.Generation > d.generation {
 		return fmt.Errorf("%w: version %d.%d does not exist; the newest is %d.%d", ErrCounter, to.Generation, to.Counter, d.generation, p.Counter)
 	}
-	before := d.needs(p)
+	before, afterLoss := d.needs(p), p.versions.Checked < d.holds.lost || !d.policyConfirmed(p)
 	for text := range strings.FieldsSeq(s.Holders) {
 		kind, name, _ := strings.Cut(text, ":")
 		old, listed := d.holds.find(p.ID, kind, name), slices.ContainsFunc(before, func(n Need) bool { return n.Holder == api.Holder{Kind: kind, Name: name} })
@@ -177,8 +177,10 @@ func (d *data) moveHolders(p *Policy, s *govern.Statement) error {
 			if err := d.moveBuilds(p, name, to.Counter); err != nil {
 				return fmt.Errorf("%w: %s: %w", ErrStatement, text, err)
 			}
+		case kind == api.HolderProgram && ofFunctions(name) && !afterLoss:
+			return fmt.Errorf("%w: %s is a key of functions, and cannot move, because their hosts keep copies: delete the project, or give it up with 'key retire --gone'", ErrStatement, text)
 		case listed:
-		case kind == api.HolderProgram && !d.policyConfirmed(p): // a recovery may have lost its hold
+		case kind == api.HolderProgram && afterLoss: // the recovery may have lost its hold
 			old = &holdRow{Owner: p.ID, Governed: true, Kind: kind, Name: name}
 		default:
 			return fmt.Errorf("%w: %s is no holder; see 'claviger key inventory %s'", ErrStatement, text, p.Name)
@@ -188,6 +190,11 @@ func (d *data) moveHolders(p *Policy, s *govern.Statement) error {
 		}
 	}
 	return nil
+}
+
+// ofFunctions reports whether a name is that of a project without data, or of its code.
+func ofFunctions(name string) bool {
+	return strings.HasPrefix(name, "functions/project/") || strings.HasPrefix(name, "functions/code/")
 }
 
 func (d *data) moveHolder(p *Policy, old *holdRow, to Hold) error {
