@@ -39,6 +39,13 @@ var (
 	errRefused = errors.New("a step that must work has failed")
 )
 
+// rareSequences reach the counts that drawn sequences can miss.
+var rareSequences = map[string]string{
+	countClosedForNow:              "write secret; recover-from-copy; read secret",
+	countStep + "retire-gone-lost": "write secret; recover-from-copy; confirm-too-early; rotate; retire-gone-lost",
+	countHidden + "disk":           "write disk; shut-out; rotate; moved disk; write disk",
+}
+
 func TestModel(t *testing.T) {
 	atlength.Only(t)
 	wrapCryptsetup(t)
@@ -52,6 +59,11 @@ func TestModel(t *testing.T) {
 		return
 	}
 	done, failed := tally{}, 0
+	for count, text := range rareSequences {
+		if err := play(t, parseSequence(t, text), done, nil); err != nil || done[count] == 0 {
+			t.Errorf("%s: it has reached %q %d times: %v", text, count, done[count], err)
+		}
+	}
 	for seed := *firstSeed; seed < *firstSeed+*seeds && failed < *failures; seed++ {
 		drawn := drawSequence(seed, *length)
 		if err := play(t, drawn, done, nil); err != nil {
@@ -78,6 +90,9 @@ func TestSequencesThatHaveFailed(t *testing.T) {
 	atlength.Only(t)
 	for _, text := range []string{
 		"plant-handover; write dataless; reject-handover; rotate; write-at-second-instance dataless",
+		"write dataless; rotate; recover-from-copy",
+		"write appkey; recover-from-copy; confirm-too-early",
+		"write oldseal; handover oldseal; recover-from-copy",
 		"write oldkey; recover; plant-handover; handover oldkey",
 		"write dataless; rotate; key-moved dataless; write-at-second-instance dataless",
 	} {

@@ -3,10 +3,12 @@
 package modeltest
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -42,6 +44,7 @@ type project struct {
 	hosts    [2]*functionHost
 	deployed map[string]bool // by folder
 	counter  uint64          // of the key that its code asks for; 0: getProjectKey()
+	pinned   uint64          // the counter of a project without data, as the inventory has shown it
 }
 
 type functionHost struct {
@@ -81,8 +84,10 @@ func (p *project) start(instance int) (err error) {
 		p.hosts[instance] = h
 	}
 	if p.deployed[dir] {
-		_, err = p.send(instance, request{}) // opens the store
-		return err
+		// This opens the store. A deployment with an unknown outcome may have failed, and a project without data is then deployed again.
+		if _, err = p.send(instance, request{}); u.container || !errors.Is(err, fnclient.ErrProjectNotFound) {
+			return err
+		}
 	}
 	var settings fnclient.Settings
 	if !u.container {
@@ -144,11 +149,15 @@ func (p *project) write(instance int, e *entry, newest bool) (err error) {
 	if e.sealed, err = p.send(instance, r); err != nil {
 		return err
 	}
+	if !u.container {
+		p.pinned = cmp.Or(must(u.w.people.Versions(u.w.ctx(), api.VersionsRequest{Constraint: u.policy(), Name: u.keys[0].name})).Pinned.Counter, p.pinned)
+	}
 	e.promised, e.asked = max(e.promised, r.Counter), r.Counter
 	if e.version = (api.Version{Generation: api.FirstGeneration, Counter: r.Counter}); r.Stored {
 		e.version = api.Version{} // the store keeps all versions of the key
 	} else if r.Counter == 0 {
 		e.version = u.pinnedVersion()
+		e.version.Counter = cmp.Or(p.pinned, e.version.Counter) // the host keeps its key while the cluster has lost the pin
 	}
 	return nil
 }
@@ -163,10 +172,12 @@ func (p *project) read(entries []entry) ([]string, error) {
 	})
 }
 
-// sayMoved only changes the code: functions tell the cluster nothing.
+// sayMoved changes the code: functions tell the cluster nothing. After a loss, approvers also put the pin of a project without data back.
 func (p *project) sayMoved(v api.Version) error {
-	p.counter = v.Counter
-	return nil
+	if p.counter = v.Counter; p.u.container || p.u.w.repairs == nil {
+		return nil
+	}
+	return p.u.w.sign("key", "moved", policyName, "program:"+p.u.keys[0].name, "--generation", "1", "--counter", fmt.Sprint(cmp.Or(p.pinned, v.Counter)))
 }
 
 func (p *project) handOver(bool) error { return errCannot }

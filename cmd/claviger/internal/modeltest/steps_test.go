@@ -3,6 +3,7 @@
 package modeltest
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -14,7 +15,6 @@ import (
 	"github.com/claviger/claviger/internal/simcluster"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
-	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
 // stepKind is an event or a command. Its function reports whether it was carried out.
@@ -63,9 +63,8 @@ var stepKinds = []stepKind{
 	{name: "backup", weight: 3, after: "write", ofUser: (*user).backUp},
 	{name: "restore", weight: 1, always: true, after: "backup", ofUser: (*user).restoreBackup},
 
-	{name: "recover", weight: 1, ofAll: func(w *world) bool { return w.recoverCluster(false) }},
-	{name: "copy-node", weight: 2, ofAll: (*world).copyNode},
-	{name: "recover-from-copy", weight: 2, ofAll: func(w *world) bool { return w.recoverCluster(true) }},
+	{name: "recover", weight: 3, ofAll: (*world).copyNode},
+	{name: "recover-from-copy", weight: 2, ofAll: (*world).recoverFromCopy},
 	{name: "repair", weight: 2, always: true, after: "recover-from-copy", ofAll: (*world).repair},
 	{name: "confirm-too-early", weight: 2, always: true, after: "recover-from-copy", ofAll: (*world).confirmTooEarly},
 }
@@ -209,31 +208,34 @@ type repairs struct {
 	confirmed bool // too early
 }
 
+// copyNode ends the epoch, and keeps a copy of the node's disk. A copy from the middle of an epoch would lose nothing, because a recovery
+// passes over it beside the whole archive.
 func (w *world) copyNode() bool {
+	check(w.nodes.Kill(slots[0]))
 	check(os.RemoveAll(w.copied.dir))
 	w.copied = nodeCopy{dir: w.path(w.newName("node")), letIn: w.letIn}
 	check(os.CopyFS(w.copied.dir, os.DirFS(w.path("nodes/kds-a"))))
+	w.nodes = must(simcluster.Restart(w.t.Context(), w.nodes.World, w.path("nodes"), slots, w.nodes.Memory(), quiet))
 	return true
 }
 
-// recoverCluster ends the node as a loss of power would, while the users run on. With lose, the operators sign for the older copy of its disk.
-func (w *world) recoverCluster(lose bool) bool {
-	restart, before := simcluster.Restart, w.nodes
-	if lose {
-		w.operate(&api.Team{Name: w.newName("team"), Keys: [][]byte{governtest.New(1).Wire()}, Policies: 1}) // so that the copy is behind
-		restart, w.letIn = simcluster.RestartWithLoss, w.copied.letIn
-		check(os.Rename(w.copied.dir, w.path("nodes/kds-copy")))
-		if w.repairs == nil {
-			w.repairs = new(repairs)
-		}
-		w.repairs.handovers = append(w.repairs.handovers, w.copied.handovers...)
-		for _, u := range w.users {
-			u.noteLostEntries()
-		}
+// recoverFromCopy loses the epoch that began with the last copy.
+func (w *world) recoverFromCopy() bool {
+	w.letIn = w.copied.letIn
+	check(os.Rename(w.copied.dir, w.path("nodes/kds-copy")))
+	if w.repairs == nil {
+		w.repairs = new(repairs)
 	}
-	check(before.Kill(slots[0]))
-	w.nodes = must(restart(w.t.Context(), before.World, w.path("nodes"), slots, before.Memory(), quiet))
+	w.repairs.handovers = append(w.repairs.handovers, w.copied.handovers...)
+	for _, u := range w.users {
+		u.noteLostEntries()
+	}
+	check(w.nodes.Kill(slots[0]))
+	w.nodes = must(simcluster.RestartWithLoss(w.t.Context(), w.nodes.World, w.path("nodes"), slots, w.nodes.Memory(), quiet))
 	check(os.RemoveAll(w.path("nodes/kds-copy")))
+	if !slices.ContainsFunc(w.holders(), isLostHolder) {
+		check(errors.New("the recovery has lost no entries"))
+	}
 	return w.copyNode()
 }
 
@@ -278,13 +280,18 @@ func (w *world) repair() bool {
 		check(err)
 	}
 	for _, u := range w.users {
-		if err := u.start(0); err != nil && w.repairs.confirmed {
-			w.accept(err.Error() + u.logged())
+		if err := cmp.Or(u.start(0), u.readAll()); err != nil && w.repairs.confirmed {
+			w.accept(u.logged() + "\n" + err.Error())
+			u.shutDown()
 		}
 	}
 	w.repairs = nil
 	for _, u := range w.users {
 		u.verify()
+	}
+	// 4. All users have run again, so the inventory lists them.
+	if slices.ContainsFunc(w.holders(), isLostHolder) {
+		check(w.sign("key", "moved", policyName, "build:lost", "--counter", fmt.Sprint(w.live().Counter)))
 	}
 	return true
 }
