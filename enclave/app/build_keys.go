@@ -22,6 +22,7 @@ const levelOfOffers = 15
 type buildKeys struct {
 	app  *App
 	keys *keylife.Keys
+	file usedKeysFile
 
 	mu       sync.Mutex
 	purposes map[string][]string // by name: those that are recorded, or offered
@@ -72,6 +73,8 @@ func (b *buildKeys) noteUse(ctx context.Context, name, purpose string) {
 		err = b.offer(ctx, name, purpose)
 	} else if err != nil {
 		a.Log.Warn("the cluster has not recorded a key of this build. After a handover to a policy, let this build use all its keys once", "key", name, "error", err)
+	} else if err := b.file.add(ctx, usedKey{name, purpose}); err != nil {
+		a.Log.Warn("only the cluster has recorded a key of this build", "key", name, "file", b.file.path(), "error", err)
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -96,10 +99,22 @@ func (b *buildKeys) offerAll(ctx context.Context) error {
 	default:
 		return err
 	}
+	var used []usedKey
+	if a.cfg.Policy == "" && err == nil {
+		if used, err = b.file.read(ctx); err != nil {
+			a.Log.Warn("a list of this build's keys does not open. If a recovery has lost entries, let this build use all its keys once", "file", b.file.path(), "error", err)
+		}
+	}
 	for _, r := range records {
 		purpose, name, _ := strings.Cut(strings.TrimPrefix(r.Name, a.keyName(usedPrefix)), ":")
-		b.purposes[name] = append(b.purposes[name], purpose)
-		if err := b.offer(ctx, name, purpose); err != nil && !errors.Is(err, keylife.ErrTaken) {
+		used = append(used, usedKey{name, purpose})
+	}
+	for _, key := range used {
+		if slices.Contains(b.purposes[key.Name], key.Purpose) {
+			continue
+		}
+		b.purposes[key.Name] = append(b.purposes[key.Name], key.Purpose)
+		if err := b.offer(ctx, key.Name, key.Purpose); err != nil && !errors.Is(err, keylife.ErrTaken) {
 			return err
 		}
 	}

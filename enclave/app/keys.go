@@ -72,7 +72,7 @@ type givenKeys struct {
 func (a *App) newGivenKeys() *givenKeys {
 	return &givenKeys{
 		app:     a,
-		own:     buildKeys{app: a, keys: keylife.New(a.Cluster, a.build), purposes: map[string][]string{}},
+		own:     buildKeys{app: a, keys: keylife.New(a.Cluster, a.build), file: usedKeysFile{app: a}, purposes: map[string][]string{}},
 		history: keyHistory{app: a, accepted: map[string]bool{}, wanted: map[string]uint64{}},
 	}
 }

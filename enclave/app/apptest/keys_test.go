@@ -3,6 +3,8 @@ package apptest
 import (
 	"errors"
 	"log/slog"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -297,6 +299,31 @@ func TestKeysWaitForTheApprovers(t *testing.T) {
 	ok(t, heir.MoveKey(ctx, "db", 2), heir.MoveKey(ctx, "new", 2), heir.MoveSealed(ctx, 2), p.Retire())
 	if now := keyOf(t, old, "db", "aes-256"); now.Equal(cipher) || !now.Equal(keyOf(t, heir, "db", "aes-256")) {
 		t.Error("the first build has not followed the move")
+	}
+}
+
+// The host replaces the list of used keys, so that the approvers sign for a key that the build has never used.
+func TestHostAddsNoKeyToAnOffer(t *testing.T) {
+	t.Parallel()
+	site, first := New(t), app.Config{Name: "vault"}
+	m, hosts := site.Machine("m"), site.Machine("of-the-host")
+	running := m.Start(first)
+	keyOf(t, running.App, "db", "aes-256")
+	running.Stop()
+	keyOf(t, hosts.Start(app.Config{Name: "vault", Version: "of-the-host"}).App, "planted", "aes-256")
+	own, err := os.ReadFile(filepath.Join(m.Dir(), "vault.keys"))
+	foreign, ferr := os.ReadFile(filepath.Join(hosts.Dir(), "vault.keys"))
+	ok(t, err, ferr)
+
+	p := site.Policy(first)
+	p.Inherit(first)
+	site.heirs = nil // nobody signs
+	for _, list := range [][]byte{foreign, own[:len(own)-1], []byte(`[{"Name":"key/planted","Purpose":"aes-256"}]`)} {
+		ok(t, os.WriteFile(filepath.Join(m.Dir(), "vault.keys"), list, 0o600))
+		m.Start(first).Stop()
+		if offers := holdersOfKind(t, p, api.HolderHandover); len(offers) != 1 || offers[0].Name != "vault/key/db" {
+			t.Errorf("the offers are %v", offers)
+		}
 	}
 }
 

@@ -122,15 +122,12 @@ func (m *mapApp) backup(file string) (backupFile, error) {
 }
 
 // handOver follows the warning in the app's log.
-func (m *mapApp) handOver(again bool) error {
+func (m *mapApp) handOver(bool) error {
 	u := m.u
 	u.shutDown()
 	_, refused := u.w.asOperator("cluster", "registers", "--constraint", u.constraint(), "--name", app.HeirRegister+u.name, "--accept", u.w.policy.String())
 	if err := m.start(0); err != nil { // a second signature is refused, and that does not matter
 		return errors.Join(err, refused)
-	}
-	if again { // a recovery may have lost the record of its keys, so the build uses them all
-		_ = u.readAll()
 	}
 	return nil
 }

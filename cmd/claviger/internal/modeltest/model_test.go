@@ -93,6 +93,10 @@ func TestSequencesThatHaveFailed(t *testing.T) {
 		"write dataless; rotate; recover-from-copy",
 		"write appkey; recover-from-copy; confirm-too-early",
 		"write oldseal; handover oldseal; recover-from-copy",
+		"rotate; write oldkey; handover oldkey; recover-from-copy",
+		"rotate; write oldseal; handover oldseal; shut-out; rotate; recover-from-copy",
+		"write oldseal; handover oldseal; plant-handover",
+		"shut-out; write oldseal; handover oldseal; recover-from-copy",
 		"write oldkey; recover; plant-handover; handover oldkey",
 		"write dataless; rotate; key-moved dataless; write-at-second-instance dataless",
 	} {

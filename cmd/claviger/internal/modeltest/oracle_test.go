@@ -15,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -174,6 +175,8 @@ func (u *user) verify() bool {
 	case wrong && u.w.repairs != nil && u.w.repairs.confirmed, !wrong && u.w.closedForNow():
 		u.w.done[countClosedForNow]++
 		return false
+	case errors.Is(err, keylife.ErrWaiting) && u.w.rejectOffers(): // the refusal names the command that lists a planted offer
+		err = u.readAll()
 	case !wrong:
 		time.Sleep(time.Minute + noticeTime)
 		err = u.readAll()

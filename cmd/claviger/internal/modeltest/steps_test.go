@@ -43,7 +43,7 @@ var stepKinds = []stepKind{
 	{name: "shut-out", weight: 3, ofAll: (*world).shutOut},
 	{name: "handover", weight: 3, always: true, only: func(k *userKind) bool { return k.withoutPolicy }, ofUser: (*user).handOverToPolicy},
 	{name: "plant-handover", weight: 2, ofAll: (*world).plantHandovers},
-	{name: "reject-handover", weight: 1, always: true, after: "plant-handover", ofAll: func(w *world) bool { return w.settleOffers(func(string) bool { return true }, "--reject") }},
+	{name: "reject-handover", weight: 1, always: true, after: "plant-handover", ofAll: (*world).rejectOffers},
 
 	{name: "rotate", weight: 5, always: true, ofAll: (*world).rotate},
 	{name: "moved", weight: 4, always: true, after: "rotate", ofUser: func(u *user) bool { return u.encryptAgain(u.sayMoved) }},
@@ -154,6 +154,10 @@ func (w *world) settleOffers(pick func(code string) bool, more ...string) (settl
 	return settled
 }
 
+func (w *world) rejectOffers() bool {
+	return w.settleOffers(func(string) bool { return true }, "--reject")
+}
+
 const loseDataUnsafe = "--lose-data-unsafe"
 
 // isLostHolder picks the holder that stands for all which a recovery may have lost.
@@ -257,8 +261,12 @@ func (w *world) repair() bool {
 	if w.repairs == nil {
 		return false
 	}
-	// 1. Sign the lost changes again. A shut-out comes before its rotation.
+	// 1. Sign the lost changes again. A build is let in before its handover, and shut out before its rotation.
 	_ = w.sign("key", "enable", policyName) // nothing may be disabled
+	wanted := w.builds
+	w.builds.oldest = w.letIn.oldest
+	w.changePolicy()
+	w.builds = wanted
 	for _, u := range w.repairs.handovers {
 		u.ownBuild = u.firstBuild
 		_ = u.offerAndSign(true) // the entries are checked below
@@ -321,6 +329,7 @@ func (w *world) closedForNow() bool {
 // audit ends each sequence. People undo what can be undone. Then each entry must open, also on another machine, and from the last backup.
 func (w *world) audit() {
 	w.repair()
+	w.rejectOffers()
 	if w.closedForNow() {
 		check(w.sign("key", "enable", policyName))
 	}

@@ -129,7 +129,7 @@ func ExplainStep(st *govern.Statement, old *govern.Document) []string {
 		says := cluster.RegistersText(st.Register, st.Name, st.Accept, st.Version)
 		if st.Register == "" && st.Accept.IsZero() {
 			says = append(says, "builds get certificates and its stored SECRETS again, also a build whose shut-out was lost, and secrets that a lost write had replaced or deleted",
-				"CONFIRM LAST: first sign lost shut-outs, rotations, disables, enables and handovers again, then repeat lost writes of secrets, and open every store")
+				"CONFIRM LAST: first sign lost handovers, shut-outs, rotations, disables and enables again, then repeat lost writes of secrets, and open every store")
 		}
 		return says
 	case govern.RetireKeys:

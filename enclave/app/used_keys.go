@@ -1,0 +1,77 @@
+package app
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"path/filepath"
+	"slices"
+	"sync"
+
+	"github.com/claviger/claviger/enclave/seal"
+	"github.com/claviger/claviger/internal/durable"
+)
+
+// usedKeysFile is a second record of the keys that a build without a policy has used. A recovery can lose the cluster's record, and a handover
+// would then leave keys out. The file is sealed to the build, so the host cannot add a name.
+type usedKeysFile struct {
+	app *App
+	mu  sync.Mutex
+}
+
+// usedKey is an entry of that file.
+type usedKey struct{ Name, Purpose string }
+
+// maxUsedKeysFile is far above the names that the cluster records.
+const maxUsedKeysFile = 1 << 20
+
+func (f *usedKeysFile) path() string { return filepath.Join(f.app.data, f.app.cfg.Name+".keys") }
+
+func (f *usedKeysFile) sealer() (*seal.Sealer, error) {
+	return seal.New(seal.Config{Keys: f.app.Cluster, Constraints: []string{f.app.build}, Name: f.app.keyName("used")})
+}
+
+// read returns no keys if the file is missing, or is of another build.
+func (f *usedKeysFile) read(ctx context.Context) (used []usedKey, _ error) {
+	sealed, err := durable.Read(f.path(), maxUsedKeysFile)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	s, err := f.sealer()
+	if err != nil {
+		return nil, err
+	}
+	defer s.Close()
+	text, err := s.Unseal(ctx, sealed, nil)
+	if errors.Is(err, seal.ErrForeign) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	return used, json.Unmarshal(text, &used)
+}
+
+func (f *usedKeysFile) add(ctx context.Context, key usedKey) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	used, err := f.read(ctx)
+	if err != nil || slices.Contains(used, key) {
+		return err
+	}
+	s, err := f.sealer()
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+	text, err := json.Marshal(append(used, key))
+	if err == nil {
+		text, err = s.Seal(ctx, text, nil)
+	}
+	if err != nil {
+		return err
+	}
+	return durable.Replace(f.path(), text, 0o600)
+}
