@@ -273,6 +273,9 @@ func (u *user) noteRetirement(counter uint64, signed []api.PolicyHolder, unknown
 	if unknownToo || slices.ContainsFunc(signed, func(h api.PolicyHolder) bool { return !whole(h) }) {
 		u.givenUp = counter
 		u.giveUp(ofRetiredKey)
+		if u.saved != nil && !u.container { // such entries are in no backup
+			u.saved.entries = slices.DeleteFunc(u.saved.entries, ofRetiredKey)
+		}
 	}
 	if unknownToo && u.w.repairs != nil || slices.ContainsFunc(signed, whole) {
 		u.shutDown() // it is gone, so it writes no more
@@ -304,7 +307,9 @@ func (u *user) sayAgain() {
 		}
 	}
 	if oldest := u.oldestVersion(); oldest.Counter != 0 {
-		_ = u.sayMoved(oldest)
+		if err := u.sayMoved(oldest); err != nil && u.ownBuild == 0 {
+			u.w.logf("approvers correct the version, after %v: %v", err, u.signMoved(oldest))
+		}
 	}
 }
 

@@ -106,7 +106,12 @@ const noticeTime = 6 * time.Second
 
 func (w *world) rotate() bool {
 	check(w.sign("key", "rotate", policyName))
-	w.highest = max(w.highest, w.live().Counter)
+	now := must(w.people.Policy(w.ctx(), policyName))
+	if now.Counter > w.highest {
+		w.highest, w.roots[now.Counter] = now.Counter, now.RootOf(now.Counter)
+	} else if root := w.roots[now.Counter]; root != now.RootOf(now.Counter) { // a lost rotation has got another root: see 'key rotate --help'
+		check(w.sign("key", "rotate", policyName, "--counter", fmt.Sprint(now.Counter), "--generation", fmt.Sprint(root)))
+	}
 	for _, u := range w.users {
 		u.notices = time.Now().Add(noticeTime)
 	}

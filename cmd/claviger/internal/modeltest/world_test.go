@@ -69,9 +69,10 @@ type world struct {
 	users   []*user     // in the order of their first steps
 	thieves []*thief
 
-	builds  builds // that the approvers want
-	letIn   builds // that the cluster knows
-	highest uint64 // counter that was ever signed
+	builds  builds            // that the approvers want
+	letIn   builds            // that the cluster knows
+	highest uint64            // counter that was ever signed
+	roots   map[uint64]uint64 // by counter: the generation that it got at first
 
 	copied  nodeCopy
 	repairs *repairs // nil unless a recovery has lost entries, and nobody has followed the guide yet
@@ -81,7 +82,7 @@ type world struct {
 type builds struct{ oldest, newest int }
 
 func newWorld(t *testing.T, s sequence, done tally, logf func(string, ...any)) *world {
-	w := &world{t: t, dir: t.TempDir(), done: done, logf: logf, builds: builds{1, 1}, letIn: builds{1, 1}, highest: 1}
+	w := &world{t: t, dir: t.TempDir(), done: done, logf: logf, builds: builds{1, 1}, letIn: builds{1, 1}, highest: 1, roots: map[uint64]uint64{}}
 	if logf == nil {
 		w.logf = func(string, ...any) {}
 	}
