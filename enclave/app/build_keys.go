@@ -69,12 +69,15 @@ func (b *buildKeys) noteUse(ctx context.Context, name, purpose string) {
 	if err == nil {
 		_, _, err = record.Pin(ctx, firstRoot(1))
 	}
+	if err == nil { // so the cluster's room bounds the file
+		if err := b.file.add(ctx, usedKey{name, purpose}); err != nil {
+			a.Log.Warn("only the cluster has recorded a key of this build", "key", name, "file", b.file.path(), "error", err)
+		}
+	}
 	if a.life.Governed() {
 		err = b.offer(ctx, name, purpose)
 	} else if err != nil {
 		a.Log.Warn("the cluster has not recorded a key of this build. After a handover to a policy, let this build use all its keys once", "key", name, "error", err)
-	} else if err := b.file.add(ctx, usedKey{name, purpose}); err != nil {
-		a.Log.Warn("only the cluster has recorded a key of this build", "key", name, "file", b.file.path(), "error", err)
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -12,6 +12,7 @@ import (
 	"github.com/claviger/claviger/enclave/seal"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/keylife"
+	"github.com/claviger/claviger/internal/simcluster"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -324,6 +325,42 @@ func TestHostAddsNoKeyToAnOffer(t *testing.T) {
 		if offers := holdersOfKind(t, p, api.HolderHandover); len(offers) != 1 || offers[0].Name != "vault/key/db" {
 			t.Errorf("the offers are %v", offers)
 		}
+	}
+}
+
+// The first build uses another name after its handover has begun. A recovery then loses the handover, and the cluster's list of keys.
+func TestKeyFromDuringAHandoverIsOfferedAfterALoss(t *testing.T) {
+	t.Parallel()
+	site, first, next := New(t), app.Config{Name: "vault"}, app.Config{Name: "vault", Version: "2"}
+	m, p := site.Machine("m"), site.Policy(first, next)
+	copied := t.TempDir()
+	site.LoseCluster()
+	ok(t, os.CopyFS(copied, os.DirFS(filepath.Join(site.disks, "kds-"+slots[0]))))
+	site.RecoverCluster()
+
+	running := m.Start(first)
+	keyOf(t, running.App, "early", "aes-256")
+	running.Stop()
+	p.Inherit(first)
+	running = m.Start(first)
+	keyOf(t, running.App, "late", "aes-256")
+	running.Stop()
+	ok(t, p.acceptOffers())
+
+	site.LoseCluster()
+	ok(t, os.Rename(copied, filepath.Join(site.disks, "kds-copy")))
+	recovered, err := simcluster.RestartWithLoss(t.Context(), site.world, site.disks, slots, site.lost, slog.New(slog.DiscardHandler))
+	ok(t, err)
+	site.kds, site.lost = recovered, nil
+	p.Inherit(first)
+	site.heirs = nil // nobody signs
+	m.Start(first).Stop()
+	var offered []string
+	for _, h := range holdersOfKind(t, p, api.HolderHandover) {
+		offered = append(offered, h.Name)
+	}
+	if strings.Join(offered, " ") != "vault/key/early vault/key/late" {
+		t.Errorf("the offers are %v", offered)
 	}
 }
 
