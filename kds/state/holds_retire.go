@@ -177,7 +177,7 @@ func (d *data) moveHolders(p *Policy, s *govern.Statement) error {
 			if err := d.moveBuilds(p, name, to.Counter); err != nil {
 				return fmt.Errorf("%w: %s: %w", ErrStatement, text, err)
 			}
-		case kind == api.HolderProgram && ofFunctions(name) && !afterLoss:
+		case kind == api.HolderProgram && ofFunctions(name) && !afterLoss && (old == nil || old.note.MovedFrom != to.Counter): // a move can be taken back
 			return fmt.Errorf("%w: %s is a key of functions, and cannot move, because their hosts keep copies: delete the project, or give it up with 'key retire --gone'", ErrStatement, text)
 		case listed:
 		case kind == api.HolderProgram && afterLoss: // the recovery may have lost its hold

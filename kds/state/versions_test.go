@@ -276,3 +276,21 @@ func TestNewNamesAfterALoss(t *testing.T) {
 		t.Errorf("a name without a hold gets counter %d while its hold may be lost, and %d afterwards", lost, listed)
 	}
 }
+
+// The approvers end build:lost, and by mistake move the pin of a project in the same statement.
+func TestMoveOfAProjectsPinCanBeTakenBack(t *testing.T) {
+	t.Parallel()
+	const pin = "program:functions/project/p"
+	m := after(t, governed(t), api.AcceptEntriesSentence)
+	moved := func(holders string, counter uint64) *Govern {
+		return by(t, following(t, m, govern.MoveHolders, func(s *govern.Statement) { s.Holders, s.Counter = holders, counter }), alice, bob)
+	}
+	accept(t, m, moved(pin, 1))
+	confirmsPolicy(t, m)
+	rotates(t, m)
+	rotates(t, m)
+	accept(t, m, moved("build:lost "+pin, 3))
+	rejected(t, "a move to a third version", m, moved(pin, 2), ErrStatement)
+	accept(t, m, moved(pin, 1))
+	rejected(t, "a move without a loss", m, moved(pin, 3), ErrStatement)
+}
