@@ -89,16 +89,23 @@ func (h *keyHistory) noteChange(ctx context.Context, name string, from uint64) e
 	if err != nil {
 		return err
 	}
+	var noRoom error
 	err = h.eachMap(ctx, func(mapName string, state uint64) error {
-		if room.Registers++; room.Registers > room.Limit/4 { // the rest is for the policy's stores
-			return client.ErrRegisterRoom
+		history := h.of(name, mapName)
+		if earlier, err := history.Read(ctx); err != nil {
+			return err
+		} else if len(earlier) == 0 { // a history that has begun must go on, because a gap gives a wrong version
+			if room.Registers++; room.Registers > room.Limit/4 { // the rest is for the policy's stores
+				noRoom = client.ErrRegisterRoom
+				return nil
+			}
 		}
-		if err := h.of(name, mapName).Add(ctx, stores.Change{At: state, From: from}); !errors.Is(err, persist.ErrConflict) {
+		if err := history.Add(ctx, stores.Change{At: state, From: from}); !errors.Is(err, persist.ErrConflict) {
 			return err
 		}
 		return nil // another call has just recorded it
 	})
-	if errors.Is(err, client.ErrRegisterRoom) { // an error would keep the app from its key, and from starting
+	if err = cmp.Or(err, noRoom); errors.Is(err, client.ErrRegisterRoom) { // an error would keep the app from its key, and from starting
 		h.app.Log.Warn("the policy has no room for the register that records a move. After a restore of earlier data, set the name back with 'claviger key moved'", "key", name, "was", from)
 	} else if err != nil {
 		return fmt.Errorf("app: recording that backups need version %d of %s: %w", from, name, err)

@@ -202,6 +202,9 @@ func (k *givenKeys) forBackup(ctx context.Context) (*backup.AppKeys, error) {
 	for _, h := range append(held, numbered...) {
 		if h.Counter >= live.Oldest { // approvers have given the others up
 			needs.Oldest = min(needs.Oldest, h.Counter)
+			if h.HandedOver { // after a move, its key ends with the oldest version
+				needs.Oldest = live.Oldest
+			}
 		}
 	}
 	return needs, err

@@ -387,26 +387,65 @@ func TestMoveSealedKeepsTheRecordOfTheApprovers(t *testing.T) {
 	}
 }
 
-// Each name takes a register for each map, so an app with many of both could use up those of its policy.
-func TestNamesMoveWithoutRoomForTheirHistory(t *testing.T) {
-	atlength.Only(t)
+// The key is handed over after a rotation, so version 2 encrypts it. After a move it still ends with version 1.
+func TestBackupWithAHandedKeyNeedsTheOldestVersion(t *testing.T) {
 	t.Parallel()
-	v, ctx := newVault(t, nil), t.Context()
+	v := &vault{t: t, site: New(t), cfg: app.Config{Name: "vault"}}
+	v.policy, v.machine = v.site.Policy(v.cfg), v.site.Machine("m")
+	v.policy.Rotate()
+	v.restart("msg=ready")
 	keyOf(t, v.App, "db", "aes-256")
+	v.policy.Inherit(v.cfg)
+	v.restart("msg=ready")
 	v.write("")
-	v.rotate()
+	if needs := v.backUp().AppKeys; needs.Oldest != 1 {
+		t.Errorf("a backup needs version %d", needs.Oldest)
+	}
+}
+
+func (v *vault) fillRegisters() {
 	var all sync.WaitGroup
 	for i := range 512 {
 		all.Go(func() {
 			for n, err := 0, error(nil); err == nil && n < 8; n++ { // a quarter of the room
 				var r *client.Register
 				if r, err = v.App.Cluster.Register(v.cfg.Policy, fmt.Sprint("other/", i, "/", n)); err == nil {
-					err = r.Swap(ctx, 1, [32]byte{1})
+					err = r.Swap(v.t.Context(), 1, [32]byte{1})
 				}
 			}
 		})
 	}
 	all.Wait()
+}
+
+// Other stores take the room between two moves of a name.
+func TestHistoryOfANameGoesOnWithoutRoom(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	v := newVault(t, nil)
+	keyOf(t, v.App, "db", "aes-256")
+	v.write("")
+	v.rotate()
+	ok(t, v.App.MoveKey(t.Context(), "db", 2))
+	v.write("")
+	between := v.snapshot("")
+	v.fillRegisters()
+	v.rotate()
+	v.write("")
+	ok(t, v.App.MoveKey(t.Context(), "db", 3))
+	v.restore(between)
+	v.wantVersion("db", 2, "with a copy from between the moves")
+}
+
+// Each name takes a register for each map, so an app with many of both could use up those of its policy.
+func TestNamesMoveWithoutRoomForTheirHistory(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	v := newVault(t, nil)
+	keyOf(t, v.App, "db", "aes-256")
+	v.write("")
+	v.rotate()
+	v.fillRegisters()
 	ok(t, v.policy.follow(func(st *govern.Statement, now *api.Policy) {
 		st.Kind, st.Name, st.Holders, st.Counter = govern.MoveHolders, now.Name, "program:vault/key/db", 2
 	}))
