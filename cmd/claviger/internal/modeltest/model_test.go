@@ -97,9 +97,8 @@ func TestSequencesThatHaveFailed(t *testing.T) {
 		"rotate; write oldseal; handover oldseal; shut-out; rotate; recover-from-copy",
 		"write oldseal; handover oldseal; plant-handover",
 		"shut-out; write oldseal; handover oldseal; recover-from-copy",
-		"moved appkey; recover; rotate; write appkey; moved appkey; recover-from-copy",
-		"rotate; write projectkey; recover-from-copy; confirm-too-early; recover",
-		"write-at-second-instance dataless; move-machine dataless; rotate; backup dataless; retire-gone dataless",
+		"write appkey; recover; rotate; moved appkey; recover-from-copy",
+		"rotate; write oldkey; handover oldkey; backup oldkey; moved oldkey; retire; restore oldkey",
 		"write oldkey; recover; plant-handover; handover oldkey",
 		"write dataless; rotate; key-moved dataless; write-at-second-instance dataless",
 	} {

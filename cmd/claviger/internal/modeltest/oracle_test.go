@@ -300,6 +300,9 @@ func (u *user) noteLostEntries() {
 // sayAgain starts the user after a recovery that lost entries, and tells the cluster which version its entries have.
 func (u *user) sayAgain() {
 	u.shutDown()
+	if oldest := u.oldestVersion(); oldest.Counter != 0 && u.image == "" && u.pinned && u.ownBuild == 0 { // App.MoveKey is refused until the confirmation
+		_ = u.signMoved(oldest) // the name may be no holder
+	}
 	_ = u.start(0) // verify has the last word
 	for i := range u.entries {
 		if u.entries[i].promised == forEver { // a stored secret
