@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"testing/synctest"
 
 	"github.com/claviger/claviger/enclave/app"
 	"github.com/claviger/claviger/enclave/persist"
@@ -113,6 +114,7 @@ func (m *mapApp) restore(b backupFile) error      { return m.u.restoreStores(b) 
 func (m *mapApp) backup(file string) (backupFile, error) {
 	err := m.start(0)
 	if err == nil {
+		synctest.Wait() // the app serves backups only after Config.Start
 		_, err = m.u.w.claviger("backup", "create", m.u.dir, file)
 	}
 	if err != nil {
