@@ -104,9 +104,7 @@ func (b *buildKeys) offerAll(ctx context.Context) error {
 	}
 	var used []usedKey
 	if a.cfg.Policy == "" && err == nil {
-		if used, err = b.file.read(ctx); err != nil {
-			a.Log.Warn("a list of this build's keys does not open. If a recovery has lost entries, let this build use all its keys once", "file", b.file.path(), "error", err)
-		}
+		used = b.file.readOrWarn(ctx)
 	}
 	for _, r := range records {
 		purpose, name, _ := strings.Cut(strings.TrimPrefix(r.Name, a.keyName(usedPrefix)), ":")

@@ -1,9 +1,12 @@
 package app
 
 import (
+	"cmp"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io/fs"
 	"path/filepath"
 	"slices"
@@ -26,13 +29,17 @@ type usedKey struct{ Name, Purpose string }
 // maxUsedKeysFile is far above the names that the cluster records.
 const maxUsedKeysFile = 1 << 20
 
-func (f *usedKeysFile) path() string { return filepath.Join(f.app.data, f.app.cfg.Name+".keys") }
+// path names the build, because another build may run in the same directory.
+func (f *usedKeysFile) path() string {
+	build := sha256.Sum256([]byte(f.app.build))
+	return filepath.Join(f.app.data, fmt.Sprintf("%s.%x.keys", f.app.cfg.Name, build[:4]))
+}
 
 func (f *usedKeysFile) sealer() (*seal.Sealer, error) {
 	return seal.New(seal.Config{Keys: f.app.Cluster, Constraints: []string{f.app.build}, Name: f.app.keyName("used")})
 }
 
-// read returns no keys if the file is missing, or is of another build.
+// read returns no keys if the file is missing.
 func (f *usedKeysFile) read(ctx context.Context) (used []usedKey, _ error) {
 	sealed, err := durable.Read(f.path(), maxUsedKeysFile)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -46,12 +53,23 @@ func (f *usedKeysFile) read(ctx context.Context) (used []usedKey, _ error) {
 	}
 	defer s.Close()
 	text, err := s.Unseal(ctx, sealed, nil)
-	if errors.Is(err, seal.ErrForeign) {
-		return nil, nil
-	} else if err != nil {
+	if err != nil {
 		return nil, err
 	}
 	return used, json.Unmarshal(text, &used)
+}
+
+// readOrWarn is read for a handover. It warns if the cluster's record may lack keys, and the file cannot make up for that. No backup has the file.
+func (f *usedKeysFile) readOrWarn(ctx context.Context) []usedKey {
+	used, err := f.read(ctx)
+	if len(used) > 0 {
+		return used
+	}
+	if n, unknown := f.app.life.Name(ctx, f.app.keyName(sealName)); err != nil || unknown != nil || n.Confirmed() != nil {
+		f.app.Log.Warn("this build may not know all its keys. If a recovery has lost entries, let it use all its keys once, so that it offers them",
+			"file", f.path(), "error", cmp.Or(err, fs.ErrNotExist))
+	}
+	return nil
 }
 
 func (f *usedKeysFile) add(ctx context.Context, key usedKey) error {

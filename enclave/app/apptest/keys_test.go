@@ -312,15 +312,22 @@ func TestHostAddsNoKeyToAnOffer(t *testing.T) {
 	keyOf(t, running.App, "db", "aes-256")
 	running.Stop()
 	keyOf(t, hosts.Start(app.Config{Name: "vault", Version: "of-the-host"}).App, "planted", "aes-256")
-	own, err := os.ReadFile(filepath.Join(m.Dir(), "vault.keys"))
-	foreign, ferr := os.ReadFile(filepath.Join(hosts.Dir(), "vault.keys"))
+	listAt := func(m *Machine) string {
+		files, err := filepath.Glob(filepath.Join(m.Dir(), "vault.*.keys"))
+		if len(files) != 1 {
+			t.Fatal(files, err)
+		}
+		return files[0]
+	}
+	own, err := os.ReadFile(listAt(m))
+	foreign, ferr := os.ReadFile(listAt(hosts))
 	ok(t, err, ferr)
 
 	p := site.Policy(first)
 	p.Inherit(first)
 	site.heirs = nil // nobody signs
 	for _, list := range [][]byte{foreign, own[:len(own)-1], []byte(`[{"Name":"key/planted","Purpose":"aes-256"}]`)} {
-		ok(t, os.WriteFile(filepath.Join(m.Dir(), "vault.keys"), list, 0o600))
+		ok(t, os.WriteFile(listAt(m), list, 0o600))
 		m.Start(first).Stop()
 		if offers := holdersOfKind(t, p, api.HolderHandover); len(offers) != 1 || offers[0].Name != "vault/key/db" {
 			t.Errorf("the offers are %v", offers)

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"testing/synctest"
 
 	"github.com/claviger/claviger/enclave/app"
@@ -128,8 +129,18 @@ func (m *mapApp) handOver(bool) error {
 	u := m.u
 	u.shutDown()
 	_, refused := u.w.asOperator("cluster", "registers", "--constraint", u.constraint(), "--name", app.HeirRegister+u.name, "--accept", u.w.policy.String())
+	logged := len(u.logged())
 	if err := m.start(0); err != nil { // a second signature is refused, and that does not matter
 		return errors.Join(err, refused)
+	}
+	if strings.Contains(u.logged()[logged:], "let it use all its keys") {
+		for _, e := range u.entries { // they are checked afterwards
+			if u.pinned {
+				_, _ = m.apps[0].Key(u.w.ctx(), "db", "aes-256")
+			} else {
+				_, _ = m.apps[0].Unseal(u.w.ctx(), e.sealed, nil)
+			}
+		}
 	}
 	return nil
 }

@@ -99,6 +99,10 @@ func TestSequencesThatHaveFailed(t *testing.T) {
 		"shut-out; write oldseal; handover oldseal; recover-from-copy",
 		"write appkey; recover; rotate; moved appkey; recover-from-copy",
 		"rotate; write oldkey; handover oldkey; backup oldkey; moved oldkey; retire; restore oldkey",
+		"write oldkey; handover oldkey; backup oldkey; restore oldkey; recover-from-copy",
+		"write oldseal; handover oldseal; backup oldseal; restore oldseal; recover-from-copy",
+		"rotate; write projectkey; recover-from-copy; confirm-too-early; recover",
+		"write-at-second-instance dataless; move-machine dataless; rotate; backup dataless; retire-gone dataless",
 		"write oldkey; recover; plant-handover; handover oldkey",
 		"write dataless; rotate; key-moved dataless; write-at-second-instance dataless",
 	} {

@@ -274,7 +274,9 @@ func (u *user) noteRetirement(counter uint64, signed []api.PolicyHolder, unknown
 		u.givenUp = counter
 		u.giveUp(ofRetiredKey)
 		if u.saved != nil && !u.container { // such entries are in no backup
-			u.saved.entries = slices.DeleteFunc(u.saved.entries, ofRetiredKey)
+			if u.saved.entries = slices.DeleteFunc(u.saved.entries, ofRetiredKey); len(u.saved.entries) == 0 {
+				u.saved = nil
+			}
 		}
 	}
 	if unknownToo && u.w.repairs != nil || slices.ContainsFunc(signed, whole) {
