@@ -218,6 +218,9 @@ func (u *user) encryptAgain(say func(api.Version) error) bool {
 
 // signMoved is sayMoved by the approvers.
 func (u *user) signMoved(v api.Version) error {
+	if !u.generations { // the header of an app's blob names another one
+		v.Generation = api.FirstGeneration
+	}
 	command := []string{"key", "moved", policyName, "--generation", fmt.Sprint(v.Generation), "--counter", fmt.Sprint(v.Counter)}
 	for _, h := range u.w.holders() {
 		if u.owns(h) && (h.Kind == api.HolderProgram || h.Kind == api.HolderNamed) {
