@@ -1,9 +1,13 @@
 package raftstore
 
 import (
+	"context"
 	"errors"
 	"time"
 )
+
+// patientArchive is an Archive with deadlines that it can lift. A write that is late must not fail, because that stops the store for good.
+type patientArchive interface{ WaitWhile(context.Context) }
 
 // errDiskHangs keeps a leader silent.
 var errDiskHangs = errors.New("raftstore: entries have been on their way to the archive for too long; look at the disk")

@@ -132,6 +132,9 @@ func open(cfg Config, between func(*transport) raft.Transport) (*Store, error) {
 	s.trans.leader.Store(&leader)
 	s.watchLeader()
 	s.metrics.register()
+	if a, ok := cfg.Archive.(patientArchive); ok {
+		a.WaitWhile(s.trans.ctx) // ends at the beginning of Shutdown
+	}
 	go s.guard()
 	go s.space()
 	go (&warmer{t: s.trans}).run()

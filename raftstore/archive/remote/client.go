@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"iter"
 	"net"
+	"sync"
 	"time"
 
 	"github.com/claviger/claviger/raftstore"
@@ -16,7 +17,8 @@ import (
 // Options of a client. The zero value is complete.
 type Options struct {
 	// Timeout bounds each exchange with the server, and for Records and List each
-	// of its frames; default 10 s. A server that takes longer has failed.
+	// of its frames; default 10 s. A server that takes longer has failed, except
+	// while a store runs: see Archive.WaitWhile.
 	Timeout time.Duration
 	// Dial makes the connection; default is TCP. Inside EGo the address must be
 	// numeric: there is no resolver.
@@ -35,6 +37,27 @@ type link struct {
 	conn    net.Conn
 	r       *bufio.Reader
 	timeout time.Duration
+
+	mu      sync.Mutex // guards patient, and is held while a deadline is set
+	patient bool       // exchanges have no deadline
+}
+
+// renewDeadline gives the next read or write its time.
+func (l *link) renewDeadline() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.patient {
+		return l.conn.SetDeadline(time.Time{})
+	}
+	return l.conn.SetDeadline(time.Now().Add(l.timeout))
+}
+
+// setPatient also holds for the exchange that is under way.
+func (l *link) setPatient(patient bool) {
+	l.mu.Lock()
+	l.patient = patient
+	l.mu.Unlock()
+	_ = l.renewDeadline() // fails only on a closed connection
 }
 
 func (o Options) dial(ctx context.Context, address string) (*link, error) {
@@ -56,7 +79,7 @@ func (o Options) dial(ctx context.Context, address string) (*link, error) {
 // send writes whole frames before the deadline. Where that fails, the server may
 // have said why before it closed the connection.
 func (l *link) send(frames []byte) error {
-	if err := l.conn.SetDeadline(time.Now().Add(l.timeout)); err != nil {
+	if err := l.renewDeadline(); err != nil {
 		return err
 	}
 	_, err := l.conn.Write(frames)
@@ -72,7 +95,7 @@ func (l *link) send(frames []byte) error {
 
 // answer reads one frame of the types allowed before the deadline. A fault becomes its error.
 func (l *link) answer(allowed ...frameType) (frameType, []byte, error) {
-	if err := l.conn.SetReadDeadline(time.Now().Add(l.timeout)); err != nil {
+	if err := l.renewDeadline(); err != nil {
 		return 0, nil, err
 	}
 	t, payload, err := readFrame(l.r, nil, append(allowed, frameFault)...)
@@ -114,6 +137,15 @@ func Create(ctx context.Context, address string, name Name, o Options) (*Archive
 		return nil, errors.Join(ctx.Err(), err, l.conn.Close())
 	}
 	return a, nil
+}
+
+// WaitWhile lifts the timeout until ctx ends. A store calls it for its lifetime, because a failed write stops the store for good, and a
+// server that is silent may only be paused.
+func (a *Archive) WaitWhile(ctx context.Context) {
+	if l := a.link; l != nil {
+		l.setPatient(true)
+		context.AfterFunc(ctx, func() { l.setPatient(false) })
+	}
 }
 
 func (a *Archive) fail(err error) error {

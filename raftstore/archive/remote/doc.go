@@ -10,9 +10,9 @@
 // them back. A server that lies can do what a disk that lies can do: lose
 // records after it has acknowledged them, keep old ones, or refuse. It cannot
 // read, change, reorder or invent one. The client treats every byte from it as
-// hostile: a frame's length is bounded by its type before memory is taken, every
-// exchange has a deadline, and any error is final and stops the store (and not
-// the process, which keeps the roots).
+// hostile: a frame's length is bounded by its type before memory is taken, and
+// any error is final and stops the store (and not the process, which keeps the
+// roots). Silence is no error while a store runs: the store waits, as for a disk.
 //
 // # Protocol, version 1
 //

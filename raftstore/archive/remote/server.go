@@ -20,7 +20,7 @@ const (
 	maxWriters = 64               // archives that are written at once; each takes up to a frame of memory
 	roomConns  = 256              // all other connections
 	roomBytes  = 32 << 20         // for their answers
-	stepTime   = 30 * time.Second // for the rest of a frame once it has begun, and to write an answer
+	stepTime   = 30 * time.Second // for the rest of a first frame, and to write an answer
 	firstTime  = 10 * time.Second // for the first frame of a connection
 	drainTime  = time.Second      // in which the client may read the fault that ended its connection
 	stopTime   = 10 * time.Second // for requests under way when the server stops
@@ -139,7 +139,8 @@ func (s *Server) cut() {
 	}
 }
 
-// next reads a frame; how long the client takes to begin one is its own affair, or first.
+// next reads a frame that must begin within first. With 0 the frame has no deadline at all. That is for writers: either machine may be
+// paused in the middle of a frame, and a closed connection stops a node for good.
 func (s *Server) next(conn net.Conn, r io.Reader, first time.Duration, allowed ...frameType) (frameType, []byte, error) {
 	idle := time.Time{}
 	if first > 0 {
@@ -154,7 +155,13 @@ func (s *Server) next(conn net.Conn, r io.Reader, first time.Duration, allowed .
 	if err != nil {
 		return 0, nil, err
 	}
-	return readFrame(r, func() { conn.SetReadDeadline(time.Now().Add(stepTime)) }, allowed...)
+	return readFrame(r, func() {
+		var rest time.Time
+		if first > 0 {
+			rest = time.Now().Add(stepTime)
+		}
+		conn.SetReadDeadline(rest)
+	}, allowed...)
 }
 
 func write(conn net.Conn, frame []byte) error {

@@ -1,0 +1,117 @@
+package remote
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/raftstore"
+	"github.com/claviger/claviger/raftstore/archive/file"
+)
+
+// pausing is a client's connection that stands still once, in the middle of a write.
+type pausing struct {
+	net.Conn
+	write *atomic.Int64 // a time.Duration
+}
+
+func (c pausing) Write(p []byte) (int, error) {
+	n, err := c.Conn.Write(p[:1])
+	if err != nil {
+		return n, err
+	}
+	time.Sleep(time.Duration(c.write.Swap(0)))
+	n, err = c.Conn.Write(p[1:])
+	return n + 1, err
+}
+
+// stallingDisk waits in its next Sync.
+type stallingDisk struct {
+	raftstore.Archive
+	stall *atomic.Int64
+}
+
+func (d stallingDisk) Sync() error {
+	time.Sleep(time.Duration(d.stall.Swap(0)))
+	return d.Archive.Sync()
+}
+
+// loner is a machine without state, and a dialer without peers.
+type loner struct{ raftstore.Dialer }
+
+func (loner) Apply(uint64, []byte) any       { return nil }
+func (loner) Snapshot() (io.WriterTo, error) { return nil, errors.ErrUnsupported }
+func (loner) Restore(io.Reader) error        { return errors.ErrUnsupported }
+
+// pauses are the places where the way to the disk can stand still.
+type pauses struct{ disk, write atomic.Int64 }
+
+// leadOver starts a server, and a cluster of one store that writes there.
+func leadOver(t *testing.T, p *pauses) *raftstore.Store {
+	l, id := pipeListener{conns: make(chan net.Conn)}, raftstore.ServerID{1}
+	server := NewServer(Directory{Root: t.TempDir(), Make: func(root string, id raftstore.ServerID) (raftstore.Archive, error) {
+		a, err := file.Create(root, id)
+		return stallingDisk{a, &p.disk}, err
+	}}, nil)
+	served := make(chan error)
+	go func() { served <- server.Serve(t.Context(), l) }()
+	t.Cleanup(func() { <-served })
+	archive, err := Create(t.Context(), "server", Name{Attempt: 1, Server: id}, Options{Dial: func(ctx context.Context, address string) (net.Conn, error) {
+		conn, err := l.dial(ctx, address)
+		return pausing{conn, &p.write}, err
+	}})
+	key, keyErr := secret.Random(raftstore.ArchiveKeySize)
+	if err := errors.Join(err, keyErr); err != nil {
+		t.Fatal(err)
+	}
+	s, err := raftstore.Open(raftstore.Config{ID: id, Address: "a", ClusterID: [32]byte{1}, Machine: loner{}, Dialer: loner{}, Archive: archive, ArchiveKey: key})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := s.Genesis(); err != nil {
+		t.Fatal(err)
+	}
+	<-s.LeaderChanges()
+	synctest.Wait()
+	return s
+}
+
+func TestAPauseStopsNoStore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var p pauses
+		s := leadOver(t, &p)
+		defer s.Shutdown()
+		for place, pause := range map[string]*atomic.Int64{"the disk": &p.disk, "half a frame": &p.write} {
+			pause.Store(int64(2 * time.Minute))
+			done := make(chan error, 1)
+			go func() { _, _, err := s.Propose(t.Context(), []byte("entry")); done <- err }()
+			time.Sleep(time.Minute)
+			hung := s.DiskHangs()
+			if err := <-done; err != nil || !hung || s.DiskHangs() {
+				t.Fatalf("a pause at %s: %v; the disk hung: %t, and hangs: %t", place, err, hung, s.DiskHangs())
+			}
+		}
+	})
+}
+
+// Operators stop a node, also for a recovery, whatever its archive server does.
+func TestASilentServerHoldsNoShutdown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var p pauses
+		s := leadOver(t, &p)
+		p.disk.Store(int64(time.Hour))
+		go s.Propose(t.Context(), []byte("entry"))
+		time.Sleep(time.Minute)
+		began := time.Now()
+		if err := s.Shutdown(); !errors.Is(err, os.ErrDeadlineExceeded) || time.Since(began) > (Options{}).timeout() {
+			t.Errorf("after %v: %v", time.Since(began), err)
+		}
+	})
+}
