@@ -65,7 +65,7 @@ var errRunOut = errors.New("kds: the collateral has run out, and others are told
 
 // rejected is the verdict on evidence that is not genuine.
 func (s *Service) rejected(req api.AttestRequest, verdict api.Verdict, err error) (api.Verdict, error) {
-	verdict, err = verdictOn(verdict, err)
+	verdict, err = verdictOn(verdict, s.withholdVerdict(err))
 	if err != nil {
 		return api.Verdict{}, err
 	}
@@ -90,7 +90,7 @@ func (s *Service) appraised(req api.AttestRequest, verdict api.Verdict, v *attes
 		if condition, err = s.condition(c); err == nil {
 			denied := condition.admits(v, verdict.Time)
 			if said, err = policyOf(c, claims, denied); err == nil && denied != nil {
-				verdict, err = verdictOn(verdict, denied)
+				verdict, err = verdictOn(verdict, s.withholdVerdict(denied))
 			} else if condition.policy != nil && !condition.rules.Knows(v, verdict.Time) {
 				said.Executables = ear.Unrecognized // whatever the firmware booted
 			}

@@ -18,7 +18,7 @@ func (s *Service) finish(operation string, err error) error {
 		s.metrics.count(operation, "ok")
 		return nil
 	}
-	p := problemOf(err)
+	p := problemOf(s.withholdVerdict(err))
 	if e, ok := errors.AsType[*NotLeaderError](err); ok {
 		p.Leader = s.leader(e)
 	}
@@ -30,6 +30,20 @@ func (s *Service) finish(operation string, err error) error {
 	}
 	s.metrics.count(operation, string(p.Code))
 	return p
+}
+
+// withholdVerdict replaces a refusal of evidence that this node's own clock or collateral may have caused. Apps end after a refusal, and
+// agents delete their files. All other errors pass.
+func (s *Service) withholdVerdict(err error) error {
+	p := problemOf(err)
+	if s.doubt == nil || !p.MayDependOnClock() {
+		return err
+	}
+	why := s.doubt()
+	if why == nil {
+		return err
+	}
+	return api.NewProblem(api.CodeBusy, "this node cannot judge evidence now; ask another node. It is "+why.Error())
 }
 
 // leader completes what the store said with the address of the member. It is

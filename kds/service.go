@@ -84,6 +84,9 @@ type Config struct {
 	Leaves func(from uint64) (first uint64, leaves [][32]byte)
 	// Report says how the disk and the certificates of this node are; nil: Cluster says nothing of them.
 	Report func() api.NodeReport
+	// CannotJudge says why this node doubts its own clock or collateral. While it returns an error, the service refuses no evidence, and
+	// answers "busy" in that place. Nil: the node never doubts.
+	CannotJudge func() error
 
 	// Deprecated: set Store.
 	Replica Replica
@@ -124,6 +127,7 @@ type Service struct {
 	slot    string
 	quotas  quotas
 	report  func() api.NodeReport // may be nil
+	doubt   func() error          // Config.CannotJudge; may be nil
 	leaves  func(from uint64) (first uint64, leaves [][32]byte)
 	steps   gather.Group[proposal, state.StepResult] // of registers, on their way into the log
 	records gather.Group[*recording, place]          // of releases, likewise
@@ -161,7 +165,7 @@ func New(c Config) (*Service, error) {
 	}
 	service := &Service{Config: c, store: store, judge: judge, machine: judge.Machine(), secrets: c.Secrets,
 		slot: c.Slot, peers: c.Peers, logger: c.Logger, metrics: m, rules: remember.New[*govern.Rules](rememberedRules, govern.MaxStatement), leaves: c.Leaves,
-		listing: make(chan struct{}, 1), report: c.Report}
+		listing: make(chan struct{}, 1), report: c.Report, doubt: c.CannotJudge}
 	service.firmware.started = judge.Now()
 	m.firmware.service.Store(service)
 	service.steps.Do, service.steps.Most, service.steps.Width = service.commitSteps, state.MaxSteps, entriesAtOnce

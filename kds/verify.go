@@ -12,7 +12,7 @@ import (
 // Verify checks that evidence is genuine and of the channel that ev.Binding
 // belongs to, with the replicated collateral or a newer one that comes with
 // it. It changes nothing; to accept it needs no quorum, and a refusal counts as
-// for a release: clients do not ask another node after it. It is for the
+// for a release: older clients ask no other node after it. It is for the
 // handshake of a channel. Release decides again by itself.
 func (s *Service) Verify(ctx context.Context, ev api.Evidence) (*attest.Verified, error) {
 	v, err := settle(ctx, s, func() (*attest.Verified, error) { return s.verify(ctx, ev) })

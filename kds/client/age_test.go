@@ -52,7 +52,8 @@ func TestOldChannelGetsNoKey(t *testing.T) {
 			time.Sleep(50 * time.Second)
 		}
 		ask := func(ctx context.Context) error {
-			return c.attempt(ctx, "a:1", call{http.MethodPost, "/v1/keys", keyRequest, new(api.KeyReply), func(uint64) error { return nil }})
+			_, err := c.attempt(ctx, "a:1", call{http.MethodPost, "/v1/keys", keyRequest, new(api.KeyReply), func(uint64) error { return nil }})
+			return err
 		}
 		if p, ok := errors.AsType[*api.Problem](ask(s.Context())); !ok || fateOf(p) != later {
 			s.Errorf("on the old channel: %v", p)

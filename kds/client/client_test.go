@@ -216,7 +216,7 @@ func TestHandshakeCodes(t *testing.T) {
 		ratls.CodeInternal:   {Code: api.CodeInternal, Status: 500},
 	} {
 		r := &ratls.RefusedError{Code: from, Message: "why"}
-		err := refusedBy(r, r)
+		err := refusedBy(r, r, api.ID{})
 		p, ok := errors.AsType[*api.Problem](err)
 		if !ok || p.Code != want.Code || p.Status != want.Status || p.Stage != want.Stage || p.Detail != "why" {
 			t.Errorf("%s: %+v", from, p)

@@ -115,13 +115,13 @@ func TestFateOfHandshakes(t *testing.T) {
 	}{
 		{ratls.CodeInternal, false, later}, {ratls.CodeInternal, true, later},
 		{ratls.Code(api.CodeNoQuorum), true, later}, {ratls.Code(api.CodeNoQuorum), false, unproved},
-		{ratls.Code(api.CodeEvidenceRefused), true, final}, {ratls.Code(api.CodeEvidenceRefused), false, unproved},
+		{ratls.CodeNoEvidence, true, final}, {ratls.Code(api.CodeEvidenceRefused), true, doubted}, {ratls.Code(api.CodeEvidenceRefused), false, unproved},
 		{ratls.Code(api.CodeEnded), true, unproved}, {ratls.Code(api.CodeEnded), false, unproved},
 	} {
 		r := &ratls.RefusedError{Code: tt.code}
 		var err error = r
 		if tt.proved {
-			err = refusedBy(r, r)
+			err = refusedBy(r, r, api.ID{})
 		}
 		if got := fateOf(fmt.Errorf("a:1: %w", err)); got != tt.want {
 			t.Errorf("%s, proved %v: %v", tt.code, tt.proved, got)

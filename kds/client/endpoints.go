@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -47,6 +48,13 @@ func (e *endpoints) order() (list, spare []string) {
 		}
 	}
 	return append(list, last...), spare
+}
+
+// majority is more than half of the members, or of the configured endpoints while no members are known.
+func (e *endpoints) majority() int {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return cmp.Or(len(e.members), len(e.configured))/2 + 1
 }
 
 // prefer begins the next calls with an endpoint that has answered.

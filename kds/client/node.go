@@ -29,12 +29,13 @@ type node struct {
 type refusedError struct {
 	error
 	problem *api.Problem
+	server  api.ID
 }
 
 func (e *refusedError) Unwrap() []error { return []error{e.error, e.problem} }
 
 // refusedBy turns the channel's codes into the service's where they mean the same; the others pass as they are.
-func refusedBy(err error, r *ratls.RefusedError) error {
+func refusedBy(err error, r *ratls.RefusedError, server api.ID) error {
 	code := api.Code(r.Code)
 	stage := ""
 	switch r.Code {
@@ -47,7 +48,7 @@ func refusedBy(err error, r *ratls.RefusedError) error {
 	}
 	p := api.NewProblem(code, r.Message)
 	p.Stage = stage
-	return &refusedError{err, p}
+	return &refusedError{err, p, server}
 }
 
 // dialer opens channels for a protocol. The transport calls it for each connection of its pool.
@@ -92,7 +93,7 @@ func (c *Client) dial(ctx context.Context, protocol, network, addr string) (*rat
 	})
 	if err != nil {
 		if r, ok := errors.AsType[*ratls.RefusedError](err); ok && proved != nil {
-			return nil, refusedBy(err, r)
+			return nil, refusedBy(err, r, proved.server)
 		}
 		return nil, err
 	}

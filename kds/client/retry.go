@@ -41,6 +41,7 @@ type fate int
 const (
 	later    fate = iota // passing trouble: another endpoint, or the same one after a pause
 	unproved             // the endpoint is not a node of ours, of an epoch that has ended, or at fault: leave it alone in this call
+	doubted              // the answer is no, but the host of that node could have caused it: see tour.refused
 	final                // the answer is no, or the fault is on this side
 )
 
@@ -51,6 +52,8 @@ func fateOf(err error) fate {
 		switch {
 		case r.Code == ratls.CodeInternal || proved && api.Code(r.Code).Retry():
 			return later
+		case proved && (r.Code == ratls.CodeEvidence || r.Code == ratls.CodeUnbound || r.Code == ratls.CodeStale):
+			return doubted
 		case proved && api.Code(r.Code) != api.CodeEnded:
 			return final
 		default:
@@ -87,6 +90,8 @@ func fateOfProblem(p *api.Problem) fate {
 	switch {
 	case p.Code.Retry():
 		return later
+	case p.MayDependOnClock():
+		return doubted
 	case p.Code.Known():
 		return final
 	case p.Status == http.StatusServiceUnavailable, p.Status == http.StatusTooManyRequests:
@@ -122,6 +127,7 @@ func (c *Client) ask(ctx context.Context, cl call, failed func(error)) error {
 	}
 	c.renew()
 	t := newTour(c.endpoints.order())
+	t.majority = c.endpoints.majority()
 	for {
 		endpoint, pause, ok := t.next()
 		if !ok {
@@ -130,17 +136,17 @@ func (c *Client) ask(ctx context.Context, cl call, failed func(error)) error {
 		if err := sleep(ctx, pause); err != nil {
 			return ended(ctx, t.failures())
 		}
-		err := c.attempt(ctx, endpoint, cl)
+		server, err := c.attempt(ctx, endpoint, cl)
 		if err == nil {
 			c.endpoints.prefer(endpoint)
 			return nil
 		}
-		if fateOf(err) == final {
+		if f := fateOf(err); f == final || f == doubted && t.refused(endpoint, server) {
 			return err
 		}
 		failed(err)
 		c.endpoints.putLast(endpoint)
-		if ctx.Err() != nil {
+		if ctx.Err() != nil && fateOf(err) != doubted {
 			t.cut(endpoint, err)
 			return ended(ctx, t.failures())
 		}
@@ -171,17 +177,22 @@ func sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// attempt sends the call to one endpoint and reads the answer.
-func (c *Client) attempt(ctx context.Context, endpoint string, cl call) error {
+// attempt sends the call to one endpoint and reads the answer. It also returns the node that has answered, if one has.
+func (c *Client) attempt(ctx context.Context, endpoint string, cl call) (server api.ID, err error) {
+	defer func() {
+		if r, ok := errors.AsType[*refusedError](err); ok {
+			server = r.server
+		}
+	}()
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.AttemptTimeout)
 	defer cancel()
 	request, err := c.encode(ctx, endpoint, cl.request)
 	if err != nil {
-		return err
+		return server, err
 	}
-	res, epoch, err := c.send(ctx, endpoint, cl.method, cl.path, request)
+	res, peer, err := c.send(ctx, endpoint, cl.method, cl.path, request)
 	if err != nil {
-		return err
+		return server, err
 	}
 	defer res.Body.Close()
 	shown := c.learn(endpoint, res)
@@ -189,13 +200,13 @@ func (c *Client) attempt(ctx context.Context, endpoint string, cl call) error {
 		*to = shown
 	}
 	if shown < request.spoke && res.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s: an older node has taken this address, of revision %d after %d: asking it anew", endpoint, shown, request.spoke)
+		return server, fmt.Errorf("%s: an older node has taken this address, of revision %d after %d: asking it anew", endpoint, shown, request.spoke)
 	}
-	return readReply(res, cl, epoch)
+	return peer.Key, readReply(res, cl, peer.Epoch)
 }
 
-// send sends a request to one endpoint. The reply must not be of an epoch below the one returned.
-func (c *Client) send(ctx context.Context, endpoint, method, path string, request encoded) (*http.Response, uint64, error) {
+// send sends a request to one endpoint. The reply must not be of an epoch below that of the peer.
+func (c *Client) send(ctx context.Context, endpoint, method, path string, request encoded) (*http.Response, ratls.Peer, error) {
 	var peer ratls.Peer
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(info httptrace.GotConnInfo) {
 		if conn, ok := info.Conn.(*ratls.Conn); ok {
@@ -204,7 +215,7 @@ func (c *Client) send(ctx context.Context, endpoint, method, path string, reques
 	}})
 	req, err := http.NewRequestWithContext(ctx, method, "https://"+endpoint+path, bytes.NewReader(request.body))
 	if err != nil {
-		return nil, 0, fmt.Errorf("%w: %w", ErrConfig, err)
+		return nil, ratls.Peer{}, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
 	if request.body != nil {
 		req.Header.Set("Content-Type", "application/json")
@@ -213,14 +224,14 @@ func (c *Client) send(ctx context.Context, endpoint, method, path string, reques
 	epoch := c.Epoch()
 	res, err := c.transport.RoundTrip(req)
 	if err != nil {
-		return nil, 0, fmt.Errorf("%s: %w", endpoint, err)
+		return nil, ratls.Peer{}, fmt.Errorf("%s: %w", endpoint, err)
 	}
 	if peer.Verified == nil || peer.Epoch < epoch {
 		// A pooled connection to a node of an epoch that has since been left: it must not answer any more.
 		c.transport.Renew()
-		return nil, 0, errors.Join(fmt.Errorf("%s: the connection is of epoch %d, %d was seen: connecting anew", endpoint, peer.Epoch, epoch), res.Body.Close())
+		return nil, ratls.Peer{}, errors.Join(fmt.Errorf("%s: the connection is of epoch %d, %d was seen: connecting anew", endpoint, peer.Epoch, epoch), res.Body.Close())
 	}
-	return res, max(epoch, peer.Epoch), nil
+	return res, peer, nil
 }
 
 // readReply decodes and checks the reply, or returns the refusal in its place.

@@ -2,6 +2,7 @@ package client
 
 import (
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -22,7 +23,10 @@ type tour struct {
 	hops   int // hints followed in this round
 	pause  time.Duration
 	errs   map[string]error // last error by endpoint
-	barred map[string]bool  // did not prove to be a node
+	barred map[string]bool  // did not prove to be a node, or has refused
+
+	majority int               // of the nodes
+	refusers map[string]api.ID // by endpoint: the nodes whose refusal is doubted
 }
 
 func newTour(endpoints, spare []string) *tour {
@@ -65,10 +69,28 @@ func (t *tour) backoff() time.Duration {
 	return t.pause/2 + rand.N(t.pause/2)
 }
 
+// refused counts a refusal that one host could have caused, and reports whether it is final now: a majority of the nodes has refused, or
+// every endpoint has. Nodes count by their ids, because one node can have several addresses.
+func (t *tour) refused(endpoint string, server api.ID) bool {
+	if t.refusers == nil {
+		t.refusers = map[string]api.ID{}
+	}
+	t.refusers[endpoint] = server
+	nodes := map[api.ID]bool{}
+	for _, id := range t.refusers {
+		nodes[id] = true
+	}
+	return len(nodes) >= t.majority || !slices.ContainsFunc(slices.Concat(t.all, t.spare), func(e string) bool { return t.refusers[e].IsZero() })
+}
+
 // failed takes note of an error that is not final.
 func (t *tour) failed(endpoint string, err error) {
+	f := fateOf(err)
+	if f == doubted { // as text only: callers act on a refusal that they find in an error
+		err = fmt.Errorf("%s refuses, and no majority of the nodes has confirmed that: %v", endpoint, err)
+	}
 	t.errs[endpoint] = err
-	if fateOf(err) == unproved {
+	if f == unproved || f == doubted {
 		t.barred[endpoint] = true
 		return
 	}

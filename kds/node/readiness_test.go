@@ -1,6 +1,8 @@
 package node
 
 import (
+	"context"
+	"errors"
 	"net/http"
 	"strings"
 	"sync"
@@ -9,6 +11,7 @@ import (
 
 	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/raftstore"
 	"github.com/claviger/claviger/raftstore/archive/file"
 )
@@ -112,6 +115,41 @@ func TestAFollowerWhoseDiskHangsIsNotReady(t *testing.T) {
 	if r := c.report(); r.Disk != api.DiskHangs {
 		t.Errorf("it reports %+v", r)
 	}
+	if err := s.commits(c)(); !errors.Is(err, errAskElsewhere) {
+		t.Errorf("it does not send its callers on: %v", err)
+	}
 	answer()
 	poll(t, "it is ready again", func() bool { code, _ := readyz(t, c); return code == http.StatusOK })
+}
+
+// A follower whose clock jumps ahead takes all collateral for expired. It says that it cannot judge, and the others serve.
+func TestAWrongClockRefusesNobody(t *testing.T) {
+	t.Parallel()
+	inFakeTime(t, func(t *testing.T) {
+		s, clock := newSite(t), &offset{}
+		s.start("a", "b")
+		cfg := s.config("c", s.launch("machine-c", nodeImage))
+		cfg.Clock = clock.now
+		c := s.run(cfg)
+		s.awaitReady(c)
+		follows := s.client(c.APIAddr())
+		alone, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: []string{c.APIAddr()}, NoMembers: true, Root: s.world.Root(),
+			Net: s.dial, Attest: s.attest(s.launch("machine-app", appImage))})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer alone.Close()
+		s.key(follows)
+		s.key(alone)
+		time.Sleep(2 * time.Second) // the first client learns the members
+		clock.days(40)
+		s.key(follows)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, _, err := alone.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}); !errors.Is(err, &api.Problem{Code: api.CodeBusy}) {
+			t.Errorf("the node with the wrong clock says: %v", err)
+		}
+		clock.days(-40)
+		s.key(alone)
+	})
 }

@@ -81,7 +81,8 @@ var apiBounds = httpserver.Bounds{Conns: 4096, PerSource: 2048}
 func (n *Node) serveAPI() error {
 	m, store := n.replica.member.Load(), n.replica.store.Load()
 	service, err := kds.New(kds.Config{Slot: n.cfg.Slot, Store: anywhere{store, n.survivors.fence}, Judge: n.gate.judge, Secrets: n.replica.secrets,
-		Peers: func() kds.Peers { return replicationOf(store) }, Logger: n.log, Registerer: n.registry, Leaves: n.ledger.leaves, Report: n.report})
+		Peers: func() kds.Peers { return replicationOf(store) }, Logger: n.log, Registerer: n.registry, Leaves: n.ledger.leaves, Report: n.report,
+		CannotJudge: n.prover.expired})
 	if err != nil {
 		return err
 	}

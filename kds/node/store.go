@@ -22,12 +22,23 @@ var _ kds.Store = anywhere{}
 
 // Submit commits entry through the leader and returns the result of Apply here.
 func (r anywhere) Submit(ctx context.Context, entry []byte) (uint64, any, error) {
+	if r.store.DiskHangs() {
+		return 0, nil, r.say(errAskElsewhere)
+	}
 	index, result, err := r.store.Submit(ctx, entry)
 	return index, result, r.say(err)
 }
 
 // Read waits for what was committed before the call, which the leader proves.
-func (r anywhere) Read(ctx context.Context) error { return r.say(r.store.Read(ctx)) }
+func (r anywhere) Read(ctx context.Context) error {
+	if r.store.DiskHangs() {
+		return r.say(errAskElsewhere)
+	}
+	return r.say(r.store.Read(ctx))
+}
+
+// errAskElsewhere answers at once while the disk hangs. This node applies no entry then, so a request would only wait for its timeout.
+var errAskElsewhere = api.NewProblem(api.CodeNoQuorum, "the disk of this node does not answer, and nothing was released; ask another node")
 
 // say tells clients of a node that was stopped for a recovery where to go, and
 // nothing else, whatever came of what they asked.

@@ -1,0 +1,100 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/kds/api"
+)
+
+var threeNodes = []string{"a:1", "b:1", "c:1"}
+
+func (n *member) answers(before func(context.Context) error) {
+	n.service.mu.Lock()
+	defer n.service.mu.Unlock()
+	n.service.before = before
+}
+
+// keyWithin asks for a key, beginning with the endpoint a:1.
+func (s *site) keyWithin(c *Client, limit time.Duration) (time.Duration, error) {
+	c.endpoints.prefer("a:1")
+	ctx, cancel := context.WithTimeout(s.Context(), limit)
+	defer cancel()
+	began := time.Now()
+	_, _, err := c.Key(ctx, keyRequest)
+	return time.Since(began), err
+}
+
+func denial(failures ...api.Failure) *api.Problem {
+	p := api.NewProblem(api.CodePolicyDenied, "no")
+	p.Failures = failures
+	return p
+}
+
+func TestOneNodesRefusalEndsNothing(t *testing.T) {
+	inRequest := func(p *api.Problem) func(*site, string) {
+		return func(s *site, addr string) { s.node(addr).answers(func(context.Context) error { return p }) }
+	}
+	inHandshake := func(code ratls.Code) func(*site, string) {
+		return func(s *site, addr string) {
+			s.node(addr, func(n *nodeConfig) {
+				n.channel = func(c *ratls.Config) {
+					c.Verify = func(context.Context, ratls.Hello, ratls.Evidence) (*attest.Verified, error) {
+						return nil, &ratls.RefusedError{Code: code, Message: "expired"}
+					}
+				}
+			})
+		}
+	}
+	for name, refusing := range map[string]func(*site, string){
+		"evidence":      inRequest(api.NewProblem(api.CodeEvidenceRefused, "expired")),
+		"EXPIRE":        inRequest(denial(api.Failure{Alternative: "allow 1: C:aa", Clause: "C"}, api.Failure{Alternative: "allow 2", Clause: "EXPIRE"})),
+		"handshake":     inHandshake(ratls.CodeEvidence),
+		"date of quote": inHandshake(ratls.CodeStale),
+	} {
+		t.Run(name, func(t *testing.T) {
+			inSite(t, func(s *site) {
+				refusing(s, "a:1")
+				c := s.client(threeNodes)
+				if _, err := s.keyWithin(c, time.Minute); !errors.Is(err, context.DeadlineExceeded) || errors.As(err, new(*api.Problem)) || errors.As(err, new(*ratls.RefusedError)) {
+					s.Errorf("one of three refuses, and two are away: %v", err)
+				}
+				if _, err := s.keyWithin(s.client([]string{"a:1"}), time.Minute); !errors.As(err, new(*api.Problem)) {
+					s.Errorf("the only known node refuses: %v", err)
+				}
+				s.net.hosts["alias:1"] = s.net.hosts["a:1"]
+				if _, err := s.keyWithin(s.client([]string{"a:1", "alias:1", "c:1"}), time.Minute); errors.As(err, new(*api.Problem)) {
+					s.Errorf("one node refuses at two addresses: %v", err)
+				}
+				refusing(s, "b:1")
+				if took, err := s.keyWithin(c, time.Minute); !errors.As(err, new(*api.Problem)) || took > 0 {
+					s.Errorf("two of three refuse: %v after %v", err, took)
+				}
+				s.node("d:1")
+				c = s.client([]string{"a:1", "c:1", "d:1"})
+				if _, err := s.keyWithin(c, time.Minute); err != nil {
+					s.Errorf("one refuses, and one serves: %v", err)
+				}
+				if order, _ := c.endpoints.order(); order[0] != "d:1" {
+					s.Errorf("the next call asks %q", order)
+				}
+			})
+		})
+	}
+}
+
+// No clock causes the denial of a build. So one node is enough for it, also where collateral has expired besides.
+func TestAShutOutNeedsOneNode(t *testing.T) {
+	inSite(t, func(s *site) {
+		s.node("a:1").answers(func(context.Context) error {
+			return denial(api.Failure{Alternative: "allow 1: C:aa", Clause: "C"}, api.Failure{Alternative: "allow 1", Clause: "EXPIRE"})
+		})
+		if took, err := s.keyWithin(s.client(threeNodes), time.Minute); !errors.Is(err, &api.Problem{Code: api.CodePolicyDenied}) || took > 0 {
+			s.Errorf("%v after %v", err, took)
+		}
+	})
+}

@@ -1,0 +1,44 @@
+package kds
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// Clients and nodes know by its clauses whether a clock can have caused a denial. A node in doubt gives only the other denials.
+func TestANodeInDoubtWithholdsVerdicts(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		constraint string
+		status     attest.Status
+		days       time.Duration
+		code       api.Code
+		timed      bool
+	}{
+		"expired collateral": {constraint, attest.StatusUpToDate, 40, api.CodeEvidenceRefused, true},
+		"EXPIRE":             {constraint + " EXPIRE:P1D", attest.StatusUpToDate, 3, api.CodePolicyDenied, true},
+		"status":             {code + " SEC:SECURE", attest.StatusOutOfDate, 0, api.CodePolicyDenied, true},
+		"no debug enclave":   {code + " SEC:INSECURE", attest.StatusUpToDate, 0, api.CodePolicyDenied, false},
+		"another build":      {"C:b" + constraint[3:] + " EXPIRE:P1D", attest.StatusUpToDate, 3, api.CodePolicyDenied, false},
+	} {
+		w, req := newWorld(t), request()
+		ev := w.evidence(w.platform("machine", c.status), app())
+		req.Constraint, w.clock = c.constraint, w.clock.Add(c.days*24*time.Hour)
+		if p := w.refused(name, ev, req, c.code); p.MayDependOnClock() != c.timed {
+			t.Errorf("%s: %+v", name, p)
+		}
+		w.service.doubt = func() error { return errors.New("not ready") }
+		if !c.timed {
+			w.refused(name, ev, req, c.code)
+			continue
+		}
+		w.refused(name, ev, req, api.CodeBusy)
+		if v, err := w.service.Attest(t.Context(), api.AttestRequest{Quote: ev.Quote, Collateral: ev.Collateral, Constraint: c.constraint}); !errors.Is(err, &api.Problem{Code: api.CodeBusy}) {
+			t.Errorf("%s: the verdict is %t, %v", name, v.OK, err)
+		}
+	}
+}
