@@ -16,8 +16,8 @@ import (
 // here. The leader does a SafeRead; another server asks the leader, which runs
 // the same round for it and names the index that must be applied. All that wait
 // here share one question, and all questions share the leader's rounds. It
-// writes nothing. It tries again while leaders change, for as long as an
-// election takes at most; then it says ErrNoQuorum, or *NotLeaderError where a
+// writes nothing. It tries again while leaders change, for as long as
+// Submit does; then it says ErrNoQuorum, or *NotLeaderError where a
 // leader is known that cannot be reached from here.
 func (s *Store) Read(ctx context.Context) error {
 	search := &search{s: s}

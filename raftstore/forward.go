@@ -26,7 +26,7 @@ var errNotTaken = errors.New("raftstore: the proposal was not taken")
 // server of the configuration can. Errors are those of Propose, and mean the same.
 //
 // A proposal that no leader has taken is tried again, with the next leader, for
-// as long as an election takes at most; then Submit says ErrNoQuorum, or
+// as long as two failovers take at most; then Submit says ErrNoQuorum, or
 // *NotLeaderError where a leader is known that cannot be reached from here. One
 // that may have been taken is never sent again: where another leader, or the
 // connection to it, was lost before its outcome was known, Submit says

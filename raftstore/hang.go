@@ -20,7 +20,7 @@ func (t *transport) mayLead() error {
 	if d < t.timeouts.Disk {
 		return nil
 	}
-	if t.warned.again("disk", time.Now()) {
+	if !t.warned.again("disk", time.Now()) {
 		t.log.Error("the disk hangs; this leader is silent, so that another one is elected", "seconds", d.Seconds())
 	}
 	return errDiskHangs

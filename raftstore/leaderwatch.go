@@ -17,6 +17,7 @@ type leaderWatch struct {
 	changed chan struct{} // closed and replaced at every change
 	last    raft.ServerID // the leader known last; never empty once there was one
 	count   uint64        // how often it became another one
+	lostAt  time.Time     // since when no leader is known; zero while one is, and before the first
 }
 
 func newLeaderWatch() *leaderWatch {
@@ -35,6 +36,16 @@ func (w *leaderWatch) changes() uint64 {
 	return w.count
 }
 
+// leaderless is for how long no leader has been known.
+func (w *leaderWatch) leaderless() time.Duration {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.lostAt.IsZero() {
+		return 0
+	}
+	return time.Since(w.lostAt)
+}
+
 // observe takes in that id leads, empty if nobody is known to, and reports
 // whether it is another leader than the last one.
 func (w *leaderWatch) observe(id raft.ServerID) (another bool) {
@@ -42,6 +53,11 @@ func (w *leaderWatch) observe(id raft.ServerID) (another bool) {
 	defer w.mu.Unlock()
 	close(w.changed)
 	w.changed = make(chan struct{})
+	if id != "" {
+		w.lostAt = time.Time{}
+	} else if w.lostAt.IsZero() {
+		w.lostAt = time.Now()
+	}
 	if another = id != "" && id != w.last; another {
 		w.last = id
 		w.count++
@@ -84,12 +100,17 @@ type search struct {
 	until time.Time // zero before the first failure
 }
 
-// patience is how long an election takes at most where nothing is in its way:
-// followers notice the loss of a leader after one to three heartbeat timeouts,
-// for they look every one to two whether there was a contact in the last one,
-// and one round of an election takes as long as its timeout, and twice that at most.
+// patience is how long a call waits for a leader: twice the time of a failover, so 7 s by default. Followers notice the loss of a leader
+// after up to three heartbeat timeouts, and one round of an election takes up to two election timeouts.
+//
+// After a few such times without a leader, this is an outage. Then callers with short deadlines shall learn the reason.
 func (s *Store) patience() time.Duration {
-	return 3*s.cfg.Timeouts.Heartbeat + 2*max(s.cfg.Timeouts.Election, s.cfg.Timeouts.Heartbeat)
+	election := max(s.cfg.Timeouts.Election, s.cfg.Timeouts.Heartbeat)
+	patience := 2 * (3*s.cfg.Timeouts.Heartbeat + 2*election)
+	if s.leaders.leaderless() > 3*patience {
+		return election
+	}
+	return patience
 }
 
 // again waits until it may be worth another try, and says no when the patience

@@ -1,7 +1,9 @@
 package raftstore
 
 import (
+	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -27,6 +29,7 @@ const (
 // pulse is what a leader knows of the heartbeats to one peer. It must be made with newPulse.
 type pulse struct {
 	busy chan struct{} // holds a token while a heartbeat is on its way
+	long atomic.Int64  // round trips in a row that were too long
 
 	mu    sync.Mutex
 	sent  time.Time     // the newest heartbeat that was answered
@@ -126,6 +129,7 @@ func (t *transport) heartbeat(id raft.ServerID, target raft.ServerAddress, args 
 		case a.err != nil:
 		case a.resp.Success && a.resp.Term == again.Term:
 			p.answered(sent, again.Term, stamp)
+			t.noteRoundTrip(id, sent)
 		default:
 			p.refused()
 		}
@@ -143,6 +147,21 @@ func (t *transport) heartbeat(id raft.ServerID, target raft.ServerAddress, args 
 	a := <-got
 	*resp = a.resp
 	return a.err
+}
+
+// longTrips in a row are no hiccup.
+const longTrips = 8
+
+// noteRoundTrip warns of a peer that is too far away for the timeouts. One heartbeat is under way at a time, and the next follows up to a
+// fifth of the timeout later. So the peer begins to miss its leader at about three quarters of the timeout.
+func (t *transport) noteRoundTrip(id raft.ServerID, sent time.Time) {
+	p, took, limit := t.pulse(id), time.Since(sent), t.timeouts.Heartbeat*3/4
+	if took <= limit {
+		p.long.Store(0)
+	} else if p.long.Add(1) >= longTrips && !t.warned.again("round trips", time.Now()) {
+		t.log.Warn("round trips are too long for the timeouts, so elections can fail; raise timeout_scale on all nodes",
+			"peer", fmt.Sprintf("%.12s", id), "took", took.Round(time.Millisecond), "limit", limit)
+	}
 }
 
 func (t *transport) pulse(id raft.ServerID) *pulse {

@@ -69,7 +69,7 @@ func TestIdleLeaderIsQuietAndReadsAtOnce(t *testing.T) {
 		net.dropping(func(ServerID, ServerID, []byte) bool { sent.Add(1); return false })
 		const seconds = 100
 		time.Sleep(seconds * time.Second)
-		if n := sent.Load() / seconds; n < 20 || n > 50 {
+		if n := sent.Load() / seconds; n < 8 || n > 20 {
 			t.Errorf("%d requests a second between three servers without work", n)
 		}
 		for range 100 {

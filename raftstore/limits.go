@@ -1,6 +1,9 @@
 package raftstore
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // Every bound of the package, in bytes unless the name says otherwise.
 const (
@@ -46,31 +49,33 @@ const (
 // it is installed, so that heartbeats are answered while it streams.
 func SnapshotLimit() int { return snapshotLimit }
 
-// Timeouts are the times of replication. A zero field takes its default.
+// Timeouts are the times of replication. A zero field takes its default. The defaults serve servers that are up to 150 ms apart, each way.
 // No safety decision depends on any of them.
 type Timeouts struct {
-	Heartbeat time.Duration // follower without contact before it campaigns; default 200 ms
-	Election  time.Duration // candidate before it campaigns again; default 200 ms
-	Lease     time.Duration // leader without a majority before it steps down, longer where answers are slow; default 150 ms
+	Heartbeat time.Duration // follower without contact before it campaigns; default 500 ms
+	Election  time.Duration // candidate before it campaigns again; default 1 s
+	Lease     time.Duration // leader without a majority before it steps down, longer where answers are slow; default 500 ms
 	Commit    time.Duration // idle time before followers are told the commit index; default 20 ms
-	RPC       time.Duration // one request and its reply, dialling excluded; default 1 s, plus 1 s per MiB sent
+	RPC       time.Duration // one request and its reply, dialling excluded; default 2 s, plus 1 s per MiB sent
 	Dial      time.Duration // an outbound channel, attestation included; default 3 s
 	Disk      time.Duration // leader's one write of entries before it falls silent and another one is elected; default 3 s
+
+	Scale uint8 // multiplies all defaults but that of Commit, for slower networks; default 1
 }
 
 func (t Timeouts) withDefaults() Timeouts {
 	set := func(d *time.Duration, v time.Duration) {
 		if *d == 0 {
-			*d = v
+			*d = v * time.Duration(max(t.Scale, 1))
 		}
 	}
-	set(&t.Heartbeat, 200*time.Millisecond)
-	set(&t.Election, 200*time.Millisecond)
-	set(&t.Lease, 150*time.Millisecond)
-	set(&t.Commit, 20*time.Millisecond)
-	set(&t.RPC, time.Second)
+	set(&t.Heartbeat, 500*time.Millisecond)
+	set(&t.Election, time.Second)
+	set(&t.Lease, 500*time.Millisecond)
+	set(&t.RPC, 2*time.Second)
 	set(&t.Dial, 3*time.Second)
 	set(&t.Disk, 3*time.Second)
+	t.Commit = cmp.Or(t.Commit, 20*time.Millisecond)
 	return t
 }
 

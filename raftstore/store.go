@@ -193,7 +193,7 @@ func (s *Store) abdicate() {
 }
 
 // Genesis makes this server the only voter of a new cluster, once; it becomes
-// leader within the election timeout. It is the caller who answers for there
+// leader at once. It is the caller who answers for there
 // being one genesis per cluster id.
 func (s *Store) Genesis() error {
 	f := s.raft.BootstrapCluster(raft.Configuration{Servers: []raft.Server{{
@@ -201,6 +201,7 @@ func (s *Store) Genesis() error {
 	}}})
 	switch err := f.Error(); {
 	case err == nil:
+		_, _ = s.trans.dispatch(&raft.TimeoutNowRequest{RPCHeader: s.trans.rpcHeader()}, nil) // otherwise it campaigns after its timeout
 		return s.fence.check()
 	case errors.Is(err, raft.ErrCantBootstrap):
 		return ErrNotFresh

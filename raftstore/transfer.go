@@ -124,10 +124,9 @@ func (s *Store) successor(ctx context.Context, term uint64, patience time.Durati
 // depose tells to that it shall campaign now, and waits until this server leads no more. What it tells may be on its way
 // for longer than that; a server that is told so by one which it does not follow does nothing.
 func (s *Store) depose(ctx context.Context, term uint64, patience time.Duration, to raft.Server) error {
-	h := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(s.cfg.ID.String()), Addr: []byte(s.trans.addr)}
 	told := make(chan error, 1)
 	go func() { // ends with the request's own deadline, or with the transport
-		told <- s.trans.TimeoutNow(to.ID, to.Address, &raft.TimeoutNowRequest{RPCHeader: h}, &raft.TimeoutNowResponse{})
+		told <- s.trans.TimeoutNow(to.ID, to.Address, &raft.TimeoutNowRequest{RPCHeader: s.trans.rpcHeader()}, &raft.TimeoutNowResponse{})
 	}()
 	limit := time.NewTimer(patience)
 	defer limit.Stop()

@@ -167,11 +167,13 @@ func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, arg
 
 // RequestPreVote asks whether a vote would be given.
 func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+	sent := time.Now()
 	rep, err := t.callVote(id, target, framePreVote, wireVote{Header: toWireHeader(args.RPCHeader), Term: args.Term,
 		LastIndex: args.LastLogIndex, LastTerm: args.LastLogTerm})
 	if err != nil {
 		return err
 	}
+	t.noteRoundTrip(id, sent) // a cluster that is too slow to elect has no heartbeats
 	*resp = raft.RequestPreVoteResponse{Term: rep.Term, Granted: rep.OK}
 	return nil
 }
@@ -267,6 +269,11 @@ func isRefusal(err error) bool {
 // header is how this server names itself.
 func (t *transport) header() wireHeader {
 	return wireHeader{Version: uint8(raft.ProtocolVersionMax), ID: []byte(t.self.String()), Addr: []byte(t.addr)}
+}
+
+// rpcHeader is the same for raft.
+func (t *transport) rpcHeader() raft.RPCHeader {
+	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(t.self.String()), Addr: []byte(t.addr)}
 }
 
 // target checks that the address raft uses belongs to the id it names.

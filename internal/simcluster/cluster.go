@@ -28,12 +28,6 @@ import (
 // Slots are the places of a cluster; each node runs on a machine of its own, called kds-<slot>.
 var Slots = []string{"a", "b", "c"}
 
-// timeouts are above the defaults: three nodes, a function host and their clients share one process here, and a busy
-// laptop must not look like a dead leader.
-var timeouts = raftstore.Timeouts{
-	Heartbeat: 400 * time.Millisecond, Election: 400 * time.Millisecond, Lease: 300 * time.Millisecond,
-}
-
 // bootTimeout bounds the start of one node until it is a voter.
 const bootTimeout = time.Minute
 
@@ -130,7 +124,7 @@ func (c *Cluster) config(slot string) (node.Config, error) {
 		TEE: tee, Root: c.World.Root(), Collateral: c.World.Collateral, EarlyCollateral: c.World.EarlyCollateral, Slot: slot, ClusterID: c.Pins.ClusterID,
 		PeerListen: cmp.Or(before.Peer, anyPort), APIListen: cmp.Or(before.API, anyPort), AdminListen: anyPort,
 		DataDir: c.dataOf(slot), Archive: c.archive,
-		Timeouts: timeouts, Clock: c.World.Now, Logger: c.log,
+		Clock: c.World.Now, Logger: c.log,
 	}, nil
 }
 

@@ -223,6 +223,9 @@ func (c *Client) send(ctx context.Context, endpoint, method, path string, reques
 	c.say(req.Header, request.needs)
 	epoch := c.Epoch()
 	res, err := c.transport.RoundTrip(req)
+	if err != nil && ctx.Err() != nil && peer.Verified != nil {
+		err = fmt.Errorf("no answer yet (a node holds a request while too few nodes answer it): %w", err)
+	}
 	if err != nil {
 		return nil, ratls.Peer{}, fmt.Errorf("%s: %w", endpoint, err)
 	}

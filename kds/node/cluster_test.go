@@ -155,6 +155,7 @@ func TestNoQuorumIsQuickAndTyped(t *testing.T) {
 		poll(t, "the leader has noticed", func() bool {
 			return errors.Is(translate(leader.replica.store.Load().SafeRead(t.Context())), kds.ErrNoQuorum)
 		})
+		time.Sleep(time.Minute) // at first a node holds requests, because a leader may come
 		ctx, cancel := context.WithTimeout(t.Context(), slow*4*time.Second)
 		defer cancel()
 		start := time.Now()

@@ -88,9 +88,8 @@ func newSite(t testing.TB) *site {
 	return &site{t: t, memory: memory, world: sim.NewWorld(seed, nil), operator: ed25519.NewKeyFromSeed(make([]byte, 32)), policy: []string{nodeImage.Constraint()}, openSlots: api.MaxOpenSlots}
 }
 
-// timeouts are laxer than the defaults: tests share two cores with others.
-var timeouts = raftstore.Timeouts{Heartbeat: slow * 300 * time.Millisecond, Election: slow * 300 * time.Millisecond,
-	Lease: slow * 250 * time.Millisecond, RPC: slow * 3 * time.Second}
+// timeouts are those of production, except under the race detector.
+var timeouts = raftstore.Timeouts{Scale: (slow + 1) / 2}
 
 // patience bounds each wait of a test for what must happen. It is no measure of speed: it only ends a test that hangs.
 const patience = 2 * time.Minute

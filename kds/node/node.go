@@ -53,7 +53,7 @@ type tuning struct {
 }
 
 var defaultTuning = tuning{channelAge: 15 * time.Minute, sweepEvery: 10 * time.Minute, foretellEvery: 10 * time.Minute, supersedeGrace: 3 * time.Second,
-	expelGrace: 15 * time.Second, paceBurst: 6, paceRefill: 5 * time.Second, reconcileEvery: time.Second, joinPatience: 5 * time.Second, reach: 10 * time.Second, aliveProbe: 500 * time.Millisecond, aliveLook: 5 * time.Second,
+	expelGrace: 15 * time.Second, paceBurst: 6, paceRefill: 5 * time.Second, reconcileEvery: time.Second, joinPatience: 5 * time.Second, reach: 10 * time.Second, aliveProbe: 3 * time.Second, aliveLook: 5 * time.Second,
 	moveSilence: memberSilence, moveProbe: 3 * time.Second}
 
 // Node is one boot of one node. Each of its parts knows those that it needs, and

@@ -11,14 +11,12 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/kds/api"
-	"github.com/claviger/claviger/raftstore"
 )
 
-// The measuring form: CLAVIGER_TEST_ALL=1 go test -run 'TestRollingUpgrade|TestSurgeUpgrade' -v ./kds/node -upgrade.clients=16 -upgrade.hold=5s -upgrade.defaults
+// The measuring form: CLAVIGER_TEST_ALL=1 go test -run 'TestRollingUpgrade|TestSurgeUpgrade' -v ./kds/node -upgrade.clients=16 -upgrade.hold=5s
 var (
-	upgradeClients  = flag.Int("upgrade.clients", 3, "apps that ask for keys during an upgrade")
-	upgradeHold     = flag.Duration("upgrade.hold", 100*time.Millisecond, "time between two steps of an upgrade")
-	upgradeDefaults = flag.Bool("upgrade.defaults", false, "run upgrades with the store's default timeouts, on an idle machine")
+	upgradeClients = flag.Int("upgrade.clients", 3, "apps that ask for keys during an upgrade")
+	upgradeHold    = flag.Duration("upgrade.hold", 100*time.Millisecond, "time between two steps of an upgrade")
 )
 
 // requestPatience is how long an app waits for one key during an upgrade.
@@ -28,16 +26,6 @@ func newImage() sim.Image {
 	v2 := nodeImage
 	v2.Version = "2"
 	return v2
-}
-
-func upgradeSite(t *testing.T) *site {
-	s := newSite(t)
-	s.tune = func(n *Node) {
-		if *upgradeDefaults {
-			n.cfg.Timeouts = raftstore.Timeouts{}
-		}
-	}
-	return s
 }
 
 // report says what an upgrade cost, and fails the test if a request failed.
@@ -60,7 +48,7 @@ func (l *load) report(t *testing.T, what string, took time.Duration) {
 func TestRollingUpgrade(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
-	s := upgradeSite(t)
+	s := newSite(t)
 	v2 := newImage()
 	s.start("a", "b", "c")
 	admin := s.client(s.endpoints()...)
@@ -112,7 +100,7 @@ func (s *site) others(not *running) (list []*running) {
 func TestSurgeUpgrade(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
-	s := upgradeSite(t)
+	s := newSite(t)
 	s.openSlots = 2 // for b and c
 	nodes := s.start("a", "b", "c")
 	a := nodes[0]

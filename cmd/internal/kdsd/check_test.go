@@ -44,6 +44,8 @@ func TestCheckOfANode(t *testing.T) {
 		{"an address with a hyphen from a word processor", FoundDoomed, good + "join: ['kds\u2011b:7101']\n" + genesis, "node.yaml:6: join: "},
 		{"a join key that is missing", FoundDoomed, good + "join_key: join.key\n" + genesis, "node.yaml:6: join_key: "},
 		{"a join key that is none", FoundDoomed, good + "join_key: node.yaml\n" + genesis, "is not a join key"},
+		{"longer timeouts", FoundDoomed, good + "timeout_scale: 10\n" + genesis, ""},
+		{"too long timeouts", FoundDoomed, good + "timeout_scale: 256\n" + genesis, "timeout_scale 256: write 1 to 10"},
 		{"a recovery from nothing", Recover, good, "recovery section"},
 	} {
 		clitest.Write(t, file, c.text)

@@ -25,6 +25,8 @@ const (
 
 	fsyncAlways  = "always"
 	fsyncRelaxed = "relaxed"
+
+	maxTimeoutScale = 10
 )
 
 // Archive makes the archive of one boot below dir.
@@ -67,6 +69,8 @@ type Config struct {
 	// Fsync is "always" (the default), or "relaxed": what is acknowledged is in the memory of a majority and not yet on
 	// their disks. If a majority is lost at once, power or kill -9, recovery may then miss what clients were told.
 	Fsync string `yaml:"fsync"`
+	// TimeoutScale multiplies the timeouts of replication, 1 to 10. The default 1 serves nodes that are up to 150 ms apart, each way.
+	TimeoutScale int `yaml:"timeout_scale"`
 	// Archives are the kinds that the binary offers besides "file". The binary sets it before Resolve; no file can.
 	Archives map[string]Archive `yaml:"-"`
 	// Cluster is the cluster file: --genesis writes it, every other start reads it and joins that cluster.
@@ -149,6 +153,9 @@ func (c *Config) Resolve(dir string) error {
 	}
 	if err := c.checkArchive(); err != nil {
 		return daemon.At("archive", err)
+	}
+	if c.TimeoutScale < 0 || c.TimeoutScale > maxTimeoutScale {
+		return daemon.At("timeout_scale", fmt.Errorf("%w: timeout_scale %d: write 1 to %d", daemon.ErrConfig, c.TimeoutScale, maxTimeoutScale))
 	}
 	for _, p := range []struct {
 		key  string

@@ -20,6 +20,7 @@ import (
 	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
+	"github.com/claviger/claviger/raftstore"
 )
 
 // Platform is where a node runs, and what only some binaries offer there.
@@ -43,7 +44,7 @@ func Run(ctx context.Context, c *Config, p Platform, mode Mode, log *slog.Logger
 		PeerListen: c.Listen.Peer, APIListen: c.Listen.API, AdminListen: c.Listen.Admin, EGoListen: c.Listen.EGo,
 		PeerAdvertise: c.Advertise.Peer, APIAdvertise: c.Advertise.API,
 		DataDir: c.Data, Archive: c.makeArchive(), NoFsyncUnsafe: c.Fsync == fsyncRelaxed, Clock: p.Clock, Logger: log,
-		Registry: prometheus.NewRegistry(),
+		Registry: prometheus.NewRegistry(), Timeouts: raftstore.Timeouts{Scale: uint8(c.TimeoutScale)},
 	}
 	public := c.openCertificate(log)
 	nc.Certificates = c.showCertificates(public, nc.Registry)

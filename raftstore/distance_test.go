@@ -1,0 +1,118 @@
+package raftstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// A leader is cut off, between servers whose requests take a whole round trip to arrive. The others elect a leader. Votes split at random,
+// so the limit is wide.
+func TestFailoverBetweenRegions(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		oneWay time.Duration
+		scale  uint8
+	}{{0, 1}, {30 * time.Millisecond, 1}, {75 * time.Millisecond, 1}, {150 * time.Millisecond, 1}, {600 * time.Millisecond, 4}} {
+		t.Run(fmt.Sprint(c.oneWay), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				net := newTestNet()
+				for _, name := range []string{"a", "b", "c"} {
+					net.timeouts[name] = Timeouts{Scale: c.scale}
+				}
+				nodes := net.cluster(t, "a", "b", "c")
+				a, b := nodes[0], nodes[1]
+				var lost atomic.Bool
+				net.dropping(func(from, to ServerID, _ []byte) bool {
+					time.Sleep(2 * c.oneWay)
+					return lost.Load() && (from == a.id || to == a.id)
+				})
+				defer time.Sleep(time.Minute) // for the requests that are under way
+				defer net.dropping(nil)
+				time.Sleep(10 * time.Second)
+				leader := leaderOf(t, nodes...)
+				if leader != a {
+					t.Fatal("the distance alone has cost the leader")
+				}
+				lost.Store(true)
+				began := time.Now()
+				for b.Read(t.Context()) != nil {
+					if time.Since(began) > time.Duration(c.scale)*time.Minute {
+						t.Fatalf("no leader after %d terms", b.Term())
+					}
+				}
+				t.Logf("the first answer after %v, in term %d", time.Since(began), b.Term())
+			})
+		})
+	}
+}
+
+// lineCounter counts the lines of a log that have a text.
+type lineCounter struct {
+	text  string
+	lines atomic.Int64
+}
+
+func (c *lineCounter) Write(p []byte) (int, error) {
+	if strings.Contains(string(p), c.text) {
+		c.lines.Add(1)
+	}
+	return len(p), nil
+}
+
+func TestLongRoundTripsAreSaid(t *testing.T) {
+	for _, c := range []struct {
+		name  string
+		scale uint8
+		trips []time.Duration // in ms, repeated
+		said  bool
+	}{
+		{"three regions", 1, []time.Duration{300}, false},
+		{"hiccups", 1, []time.Duration{900, 900, 900, 10}, false},
+		{"too far", 1, []time.Duration{450}, true},
+		{"scaled", 2, []time.Duration{450}, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			log := &lineCounter{text: "timeout_scale"}
+			tr := newTransport(ServerID{1}, "a:1", failingDialer{}, Timeouts{Scale: c.scale}.withDefaults(), newFence(), slog.New(slog.NewTextHandler(log, nil)))
+			defer tr.Close()
+			for i := range 3 * longTrips {
+				tr.noteRoundTrip(ServerID{2}.raftID(), time.Now().Add(-c.trips[i%len(c.trips)]*time.Millisecond))
+			}
+			if n := log.lines.Load(); n > 1 || (n == 1) != c.said {
+				t.Errorf("%s: %d warnings", c.name, n)
+			}
+		})
+	}
+}
+
+// Without a majority a call is held. In a long outage it soon learns the reason instead.
+func TestACallWaitsForALeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		net := newTestNet()
+		nodes := net.cluster(t, "a", "b", "c")
+		a := nodes[0]
+		everyRequest := func(ServerID, ServerID, []byte) bool { return true }
+		net.dropping(everyRequest)
+		time.Sleep(2 * time.Second)
+		done := submitting(t.Context(), a, "held")
+		time.Sleep(1500 * time.Millisecond)
+		net.dropping(nil)
+		if got := <-done; got.err != nil {
+			t.Fatalf("after a pause: %v", got.err)
+		}
+		net.dropping(everyRequest)
+		time.Sleep(time.Minute)
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		defer cancel()
+		if _, _, err := a.Submit(ctx, []byte("refused")); !errors.Is(err, ErrNoQuorum) {
+			t.Errorf("in an outage: %v", err)
+		}
+	})
+}
