@@ -79,7 +79,7 @@ func (s *Service) bundle(ctx context.Context) (api.Bundle, error) {
 // Certificate certifies a public key for the enclave whose evidence is bound to the request's channel. All names come from the policy.
 func (s *Service) Certificate(ctx context.Context, ev api.Evidence, req api.CertificateRequest) (api.CertificateReply, error) {
 	placed := false
-	reply, err := settle(ctx, s, func() (api.CertificateReply, error) { return s.certificate(ctx, ev, &req, &placed) })
+	reply, err := settleRelease(ctx, s, func() (api.CertificateReply, error) { return s.certificate(ctx, ev, &req, &placed) })
 	return reply, s.finish("certificate", err)
 }
 

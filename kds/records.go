@@ -2,6 +2,7 @@ package kds
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"github.com/claviger/claviger/kds/api"
@@ -28,6 +29,19 @@ type place struct {
 	index     uint64
 	proof     func(index uint64) [][32]byte
 	void      error // why there is none
+}
+
+// settleRelease is settle for a key, a secret or a certificate. It also decides anew when a change of the leader leaves the record's fate
+// unknown. That is safe here: at worst the log has the record of a release that reached nobody, as after a lost reply. Steps of registers,
+// holds and statements are not repeated, because their second result could hide the first.
+func settleRelease[T any](ctx context.Context, s *Service, decide func() (T, error)) (T, error) {
+	return settle(ctx, s, func() (T, error) {
+		for round := 1; ; round++ {
+			if decision, err := decide(); !errors.Is(err, ErrOutcomeUnknown) || round == attempts {
+				return decision, err
+			}
+		}
+	})
 }
 
 // commit puts the record of a release into the log. From state.LevelBatches on it shares an entry with those that arrive together.

@@ -28,7 +28,7 @@ const attempts = 3
 // the reply is zero.
 func (s *Service) Release(ctx context.Context, ev api.Evidence, req api.KeyRequest) (api.KeyReply, error) {
 	placed := false // in the pace of the policy and the quotas; a decision that is made again keeps its place
-	reply, err := settle(ctx, s, func() (api.KeyReply, error) { return s.releaseKey(ctx, ev, &req, &placed) })
+	reply, err := settleRelease(ctx, s, func() (api.KeyReply, error) { return s.releaseKey(ctx, ev, &req, &placed) })
 	return reply, s.finish("release", err)
 }
 

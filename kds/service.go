@@ -48,6 +48,8 @@ type Peers struct {
 // Errors of a Store.
 var (
 	ErrNoQuorum = errors.New("kds: too few nodes answer")
+	// ErrOutcomeUnknown is the ErrNoQuorum of an entry that was under way when the leader changed. The next leader may be there already.
+	ErrOutcomeUnknown = fmt.Errorf("%w, and the entry may have been committed", ErrNoQuorum)
 	// ErrBusy says that as many proposals as the store takes at once are under
 	// way; nothing was written.
 	ErrBusy = errors.New("kds: too many proposals are under way")

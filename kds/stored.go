@@ -68,7 +68,7 @@ func (s *Service) keyOfSecret(clusterID api.ID, stored *state.Secret) (secret.Ke
 // ReadSecret releases the newest version of a secret, with its key, to the enclave whose evidence is bound to the request's channel.
 func (s *Service) ReadSecret(ctx context.Context, ev api.Evidence, req api.SecretRequest) (api.SecretReply, error) {
 	placed := false
-	reply, err := settle(ctx, s, func() (api.SecretReply, error) { return s.readSecret(ctx, ev, &req, &placed) })
+	reply, err := settleRelease(ctx, s, func() (api.SecretReply, error) { return s.readSecret(ctx, ev, &req, &placed) })
 	return reply, s.finish("read_secret", err)
 }
 

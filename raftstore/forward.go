@@ -32,7 +32,8 @@ var errNotTaken = errors.New("raftstore: the proposal was not taken")
 // connection to it, was lost before its outcome was known, Submit says
 // ErrOutcomeUnknown. It says so, too, where the entry is known to be committed
 // and its result is not known here: when this server caught up past it by a
-// snapshot. It also says so where this server lost its own leadership on the way.
+// snapshot. A leader that is deposed on the way waits for the next one, and sees
+// what came of the entry.
 func (s *Store) Submit(ctx context.Context, entry []byte) (uint64, any, error) {
 	if err := checkEntrySize(entry); err != nil {
 		return 0, nil, err
@@ -56,7 +57,7 @@ func (s *Store) submitOnce(ctx context.Context, entry []byte) (uint64, any, erro
 	if s.raft.State() != raft.Leader {
 		return s.forwards.submit(ctx, entry)
 	}
-	return s.commit(ctx, entry)
+	return s.submitHere(ctx, entry)
 }
 
 // usable refuses what this server must not answer, whoever leads.

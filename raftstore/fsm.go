@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 
 	"github.com/hashicorp/raft"
 )
@@ -29,6 +30,7 @@ type fsm struct {
 	log     *slog.Logger
 
 	results  results
+	restored atomic.Uint64 // counts snapshots that were installed
 	progress progress
 	halt     sync.Once
 	haltedCh chan struct{} // closed when the machine has halted
@@ -191,6 +193,7 @@ func (f *fsm) Restore(rc io.ReadCloser) error {
 	if now, _ := f.progress.get(); applied < now { // see installSnapshot, which does not let it come to this
 		return fmt.Errorf("%w: a snapshot of %d where %d is applied", ErrPeer, applied, now)
 	}
+	f.restored.Add(1)
 	if err := f.restore(rc, applied); err != nil {
 		return err
 	}

@@ -2,24 +2,26 @@ package raftstore
 
 import (
 	"errors"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 )
 
 // A leader is deposed with an entry that nobody else has, with one that the next leader commits, and with one that comes
-// back in a snapshot or among very many equal ones. Its caller hears that the outcome is unknown, and the entry is never sent again.
-func TestSubmitLosesItsOwnLeadership(t *testing.T) {
+// back in a snapshot or among very many equal ones. Whoever asked it hears what came of the first two, and each is in the log once.
+func TestSubmitOutlivesItsOwnLeadership(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		reaches, compacts bool
 		equal             int
+		want              error
 	}{
-		"many are equal to it":   {reaches: true, equal: maxCandidates},
+		"many are equal to it":   {reaches: true, equal: maxCandidates, want: ErrOutcomeUnknown},
 		"nobody else has it":     {},
 		"the next leader has it": {reaches: true},
-		"a snapshot may have it": {reaches: true, compacts: true},
-		"a snapshot without it":  {compacts: true},
+		"a snapshot may have it": {reaches: true, compacts: true, want: ErrOutcomeUnknown},
+		"a snapshot without it":  {compacts: true, want: ErrOutcomeUnknown},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -58,11 +60,11 @@ func TestSubmitLosesItsOwnLeadership(t *testing.T) {
 				net.dropping(nil)
 				net.pipes.Cut(func(from, to ServerID) bool { return from == a.id || to == a.id })
 				got := <-done
-				if !errors.Is(got.err, ErrOutcomeUnknown) {
+				if !errors.Is(got.err, c.want) || c.want == nil && got.err != nil {
 					t.Fatalf("%+v", got)
 				}
 				want := 1 + c.equal
-				if !c.reaches {
+				if c.want != nil && !c.reaches {
 					want = 0
 				}
 				time.Sleep(time.Second)
@@ -70,6 +72,9 @@ func TestSubmitLosesItsOwnLeadership(t *testing.T) {
 					list := n.machine.list()
 					if count(list, "mine") != want {
 						t.Errorf("the entry is %d times in %q", count(list, "mine"), list)
+					}
+					if c.want == nil && got.result != 1+slices.Index(list, "mine") {
+						t.Errorf("the result is %v", got.result)
 					}
 				}
 			})

@@ -53,7 +53,9 @@ func (s *Store) commit(ctx context.Context, entry []byte) (uint64, any, error) {
 	start := time.Now()
 	s.metrics.proposing.Inc()
 	defer s.metrics.proposing.Dec()
+	term := s.raft.CurrentTerm()
 	f, err := s.apply(bytes.Clone(entry), wait(ctx))
+	inTerm := s.raft.CurrentTerm() == term // apply returns when raft's main loop has the entry, so it is of this term
 	if err == nil {
 		err = s.awaitRaft(ctx, f)
 	}
@@ -61,7 +63,12 @@ func (s *Store) commit(ctx context.Context, entry []byte) (uint64, any, error) {
 		if refused := s.notAppended(err); refused != nil {
 			return 0, nil, refused
 		}
-		return 0, nil, s.unknown(ctx, err)
+		unknown := s.unknown(ctx, err)
+		// After the stop of the store, raft may still write to the future.
+		if inTerm && errors.Is(err, raft.ErrLeadershipLost) && !s.isStopped() && f.Index() > 0 {
+			unknown = &lostEntry{f.Index(), term, unknown}
+		}
+		return 0, nil, unknown
 	}
 	done, ok := f.Response().(applied)
 	if !ok || done.halted {

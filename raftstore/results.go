@@ -22,6 +22,7 @@ type results struct {
 type wanted struct {
 	submitters int
 	found      []found // by index, until their submitters have taken them
+	dropped    bool    // there were more
 }
 
 type found struct {
@@ -61,9 +62,17 @@ func (r *results) applied(hash [32]byte, index, term uint64, result any) {
 		return
 	}
 	if len(w.found) == maxCandidates {
-		w.found = slices.Delete(w.found, 0, 1) // of a submitter that has gone, or of another server's entry
+		w.found, w.dropped = slices.Delete(w.found, 0, 1), true // of a submitter that has gone, or of another server's entry
 	}
 	w.found = append(w.found, found{index, term, result})
+}
+
+// complete reports whether take knows every entry with this hash that was applied.
+func (r *results) complete(hash [32]byte) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	w := r.wanted[hash]
+	return w != nil && !w.dropped
 }
 
 // take is the result of the entry with this hash at index, if it has this term.

@@ -59,6 +59,9 @@ func translate(err error) error {
 	if errors.Is(err, raftstore.ErrBusy) {
 		return errors.Join(kds.ErrBusy, err)
 	}
+	if errors.Is(err, raftstore.ErrOutcomeUnknown) {
+		return errors.Join(kds.ErrOutcomeUnknown, err)
+	}
 	if errors.Is(err, raftstore.ErrNoQuorum) || errors.Is(err, raftstore.ErrStopped) {
 		return errors.Join(kds.ErrNoQuorum, err)
 	}
