@@ -52,8 +52,8 @@ func TestOldChannelGetsNoKey(t *testing.T) {
 			time.Sleep(50 * time.Second)
 		}
 		ask := func(ctx context.Context) error {
-			_, err := c.attempt(ctx, "a:1", call{http.MethodPost, "/v1/keys", keyRequest, new(api.KeyReply), func(uint64) error { return nil }})
-			return err
+			cl := call{http.MethodPost, "/v1/keys", keyRequest, new(api.KeyReply), func(uint64) error { return nil }}
+			return c.fetch(ctx, "a:1", cl).read(ctx, cl)
 		}
 		if p, ok := errors.AsType[*api.Problem](ask(s.Context())); !ok || fateOf(p) != later {
 			s.Errorf("on the old channel: %v", p)

@@ -346,7 +346,7 @@ func (s *site) silent(address string) *pipes {
 	return l
 }
 
-// An endpoint that accepts and says nothing costs one attempt's time, no more.
+// An endpoint that accepts and says nothing costs a second, no more.
 func TestSilentEndpoint(t *testing.T) {
 	inSite(t, func(s *site) {
 		defer s.silent("a:1").Close()
@@ -357,14 +357,14 @@ func TestSilentEndpoint(t *testing.T) {
 		if _, _, err := c.Key(s.Context(), keyRequest); err != nil {
 			s.Fatal(err)
 		}
-		if d := time.Since(start); d != 5*time.Second {
-			s.Errorf("took %v, want the attempt's timeout", d)
+		if d := time.Since(start); d != firstPatience {
+			s.Errorf("took %v, want %v", d, firstPatience)
 		}
 	})
 }
 
-// A node that fell silent, whose host is gone, was the one that answered last. Calls that have less time than an attempt may
-// take must get past it: the first one is lost, and those that follow begin with others.
+// A node that fell silent, whose host is gone, was the one that answered last. Calls that end before a second node is
+// asked must get past it: the first one is lost, and those that follow begin with others.
 func TestSilentNodeIsNotPreferredForEver(t *testing.T) {
 	inSite(t, func(s *site) {
 		defer s.silent("a:1").Close()
@@ -373,7 +373,7 @@ func TestSilentNodeIsNotPreferredForEver(t *testing.T) {
 		c := s.client([]string{"a:1", "b:1", "c:1"})
 		c.endpoints.prefer("a:1")
 		for i := range 20 {
-			ctx, cancel := context.WithTimeout(s.Context(), 2*time.Second)
+			ctx, cancel := context.WithTimeout(s.Context(), firstPatience/2)
 			_, _, err := c.Key(ctx, keyRequest)
 			cancel()
 			if (err == nil) != (i > 0) {

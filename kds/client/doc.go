@@ -39,8 +39,11 @@
 //
 // An endpoint is not asked again in the same call if it does not prove to be a node of the cluster, reports an internal fault,
 // or says that its epoch has ended. When no endpoint is left, the call fails with their answers, and with [ErrNode] if one of
-// them was not a node. A call begins with the endpoint that answered last, and ends with those that did not answer. So calls
-// with less time than Config.AttemptTimeout also get past a silent endpoint.
+// them was not a node. A call begins with the endpoint that answered last, and ends with those that were slow, silent or
+// alone in a refusal.
+//
+// If an answer takes a second, the client also asks the next node, and takes the first answer. So the log can have two records of
+// one release. Statements and writes of secrets and holds go to one node at a time, after that node has shown that it answers.
 //
 // Nodes can be older or newer than the client; package api explains how. If a request needs a newer node, it goes to one that
 // is updated already. While there is none, it fails with [ErrOutdated].

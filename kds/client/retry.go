@@ -128,30 +128,7 @@ func (c *Client) ask(ctx context.Context, cl call, failed func(error)) error {
 	c.renew()
 	t := newTour(c.endpoints.order())
 	t.majority = c.endpoints.majority()
-	for {
-		endpoint, pause, ok := t.next()
-		if !ok {
-			return fmt.Errorf("kds client: no endpoint proved to be a node of cluster %s that can answer: %w", c.cfg.ClusterID, t.failures())
-		}
-		if err := sleep(ctx, pause); err != nil {
-			return ended(ctx, t.failures())
-		}
-		server, err := c.attempt(ctx, endpoint, cl)
-		if err == nil {
-			c.endpoints.prefer(endpoint)
-			return nil
-		}
-		if f := fateOf(err); f == final || f == doubted && t.refused(endpoint, server) {
-			return err
-		}
-		failed(err)
-		c.endpoints.putLast(endpoint)
-		if ctx.Err() != nil && fateOf(err) != doubted {
-			t.cut(endpoint, err)
-			return ended(ctx, t.failures())
-		}
-		t.failed(endpoint, err)
-	}
+	return c.race(ctx, cl, t, failed)
 }
 
 // ended is the error of a call whose context ended, with what was in the way.
@@ -177,32 +154,48 @@ func sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// attempt sends the call to one endpoint and reads the answer. It also returns the node that has answered, if one has.
-func (c *Client) attempt(ctx context.Context, endpoint string, cl call) (server api.ID, err error) {
-	defer func() {
-		if r, ok := errors.AsType[*refusedError](err); ok {
-			server = r.server
-		}
-	}()
+// answer is what one endpoint has sent, before it is decoded.
+type answer struct {
+	endpoint string
+	err      error // why there is no answer
+
+	server   api.ID // the node that has answered, or refused the handshake
+	epoch    uint64 // the reply must not be of a lower one
+	revision uint64 // of the API at that node
+	status   int
+	body     []byte // may hold a key: clear it
+}
+
+// fetch sends the call to one endpoint. It does not touch cl.reply, so several can run at once.
+func (c *Client) fetch(ctx context.Context, endpoint string, cl call) answer {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.AttemptTimeout)
 	defer cancel()
 	request, err := c.encode(ctx, endpoint, cl.request)
 	if err != nil {
-		return server, err
+		return noAnswer(endpoint, err)
 	}
 	res, peer, err := c.send(ctx, endpoint, cl.method, cl.path, request)
 	if err != nil {
-		return server, err
+		return noAnswer(endpoint, err)
 	}
 	defer res.Body.Close()
-	shown := c.learn(endpoint, res)
-	if to, ok := ctx.Value(shownRevision{}).(*uint64); ok && cl.path != pathCluster { // follow asks for the cluster with the same ctx
-		*to = shown
+	a := answer{endpoint: endpoint, server: peer.Key, epoch: peer.Epoch, revision: c.learn(endpoint, res), status: res.StatusCode}
+	if a.revision < request.spoke && res.StatusCode != http.StatusOK {
+		return noAnswer(endpoint, fmt.Errorf("%s: an older node has taken this address, of revision %d after %d: asking it anew", endpoint, a.revision, request.spoke))
 	}
-	if shown < request.spoke && res.StatusCode != http.StatusOK {
-		return server, fmt.Errorf("%s: an older node has taken this address, of revision %d after %d: asking it anew", endpoint, shown, request.spoke)
+	// One buffer of the announced size: a growing one would leave copies of a key behind.
+	buf := bytes.NewBuffer(make([]byte, 0, min(max(res.ContentLength, 512), api.MaxReplyBody)+1))
+	_, a.err = buf.ReadFrom(io.LimitReader(res.Body, api.MaxReplyBody+1))
+	a.body = buf.Bytes()
+	return a
+}
+
+func noAnswer(endpoint string, err error) answer {
+	a := answer{endpoint: endpoint, err: err}
+	if r, ok := errors.AsType[*refusedError](err); ok {
+		a.server = r.server
 	}
-	return peer.Key, readReply(res, cl, peer.Epoch)
+	return a
 }
 
 // send sends a request to one endpoint. The reply must not be of an epoch below that of the peer.
@@ -237,27 +230,27 @@ func (c *Client) send(ctx context.Context, endpoint, method, path string, reques
 	return res, peer, nil
 }
 
-// readReply decodes and checks the reply, or returns the refusal in its place.
-func readReply(res *http.Response, cl call, epoch uint64) error {
-	// One buffer of the announced size: a growing one would leave copies of a key behind.
-	raw := make([]byte, 0, min(max(res.ContentLength, 512), api.MaxReplyBody)+1)
-	buf := bytes.NewBuffer(raw)
-	if _, err := buf.ReadFrom(io.LimitReader(res.Body, api.MaxReplyBody+1)); err != nil {
-		return err
+// read decodes and checks the reply, or returns the refusal in its place.
+func (a answer) read(ctx context.Context, cl call) error {
+	defer clear(a.body)
+	if a.err != nil {
+		return a.err
 	}
-	defer func() { clear(buf.Bytes()) }()
-	if res.StatusCode != http.StatusOK {
+	if to, ok := ctx.Value(shownRevision{}).(*uint64); ok && cl.path != pathCluster { // follow asks for the cluster with the same ctx
+		*to = a.revision
+	}
+	if a.status != http.StatusOK {
 		p := new(api.Problem)
-		if err := api.DecodeOpen(buf.Bytes(), api.MaxReplyBody, p); err != nil || p.Code == "" {
-			return fmt.Errorf("%w: status %d without a problem document", ErrReply, res.StatusCode)
+		if err := api.DecodeOpen(a.body, api.MaxReplyBody, p); err != nil || p.Code == "" {
+			return fmt.Errorf("%w: status %d without a problem document", ErrReply, a.status)
 		}
-		p.Status = res.StatusCode
+		p.Status = a.status
 		return p
 	}
-	if err := api.DecodeOpen(buf.Bytes(), api.MaxReplyBody, cl.reply); err != nil {
+	if err := api.DecodeOpen(a.body, api.MaxReplyBody, cl.reply); err != nil {
 		return fmt.Errorf("%w: %w", ErrReply, err)
 	}
-	if err := cl.check(epoch); err != nil {
+	if err := cl.check(a.epoch); err != nil {
 		return fmt.Errorf("%w: %w", ErrReply, err)
 	}
 	return nil

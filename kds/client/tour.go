@@ -25,6 +25,7 @@ type tour struct {
 	errs   map[string]error // last error by endpoint
 	barred map[string]bool  // did not prove to be a node, or has refused
 
+	running  []string          // asked, and no answer yet; the oldest first
 	majority int               // of the nodes
 	refusers map[string]api.ID // by endpoint: the nodes whose refusal is doubted
 }
@@ -33,7 +34,7 @@ func newTour(endpoints, spare []string) *tour {
 	return &tour{all: endpoints, spare: spare, round: slices.Clone(endpoints), errs: map[string]error{}, barred: map[string]bool{}}
 }
 
-// next returns the endpoint to ask after pause, or false when none is left.
+// next returns the endpoint to ask after pause, or false when none is left that is not being asked.
 func (t *tour) next() (endpoint string, pause time.Duration, ok bool) {
 	if t.hint != "" {
 		endpoint, t.hint = t.hint, ""
@@ -43,12 +44,12 @@ func (t *tour) next() (endpoint string, pause time.Duration, ok bool) {
 	}
 	// An address that is gone may take a whole attempt's time. So an election is waited for without them, but a long outage is not.
 	if len(t.round) == 0 && !t.spared && (!t.heard || t.pause == lastPause) {
-		t.round, t.spared = t.unbarred(t.spare), true
+		t.round, t.spared = t.askable(t.spare), true
 	}
 	if len(t.round) == 0 {
 		t.hops, t.heard, t.spared = 0, false, false
-		if t.round = t.unbarred(t.all); len(t.round) == 0 {
-			t.round, t.spared = t.unbarred(t.spare), true
+		if t.round = t.askable(t.all); len(t.round) == 0 {
+			t.round, t.spared = t.askable(t.spare), true
 		}
 		if len(t.round) == 0 {
 			return "", 0, false
@@ -59,8 +60,19 @@ func (t *tour) next() (endpoint string, pause time.Duration, ok bool) {
 	return endpoint, pause, true
 }
 
-func (t *tour) unbarred(endpoints []string) []string {
-	return slices.DeleteFunc(slices.Clone(endpoints), func(e string) bool { return t.barred[e] })
+func (t *tour) askable(endpoints []string) []string {
+	return slices.DeleteFunc(slices.Clone(endpoints), func(e string) bool { return t.barred[e] || slices.Contains(t.running, e) })
+}
+
+// begin notes that an endpoint is asked.
+func (t *tour) begin(endpoint string) { t.running = append(t.running, endpoint) }
+
+// end notes that an endpoint has answered or failed. It returns those that were asked earlier and have not.
+func (t *tour) end(endpoint string) (overtaken []string) {
+	i := slices.Index(t.running, endpoint)
+	overtaken = slices.Clone(t.running[:i])
+	t.running = slices.Delete(t.running, i, i+1)
+	return overtaken
 }
 
 // backoff doubles up to lastPause, with half of it at random: clients that failed together must not return together.
@@ -100,7 +112,7 @@ func (t *tour) failed(endpoint string, err error) {
 		return
 	}
 	// A hint is only an address: whoever answers there proves itself like any other.
-	if to := p.Leader.APIAddr; to != endpoint && addressbook.Valid(to) && !t.barred[to] {
+	if to := p.Leader.APIAddr; to != endpoint && addressbook.Valid(to) && !t.barred[to] && !slices.Contains(t.running, to) {
 		t.hint = to
 	}
 }

@@ -1,0 +1,116 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/claviger/claviger/kds/api"
+)
+
+// firstPatience is how long a call waits for one node before it also asks the next. It doubles with each further node, so that a cluster
+// that is slow as a whole gets few extra requests.
+const firstPatience = time.Second
+
+// errOvertaken is the end of an attempt that was still under way when another one succeeded. Its node may have carried it out.
+var errOvertaken = errors.New("kds client: another node has answered first")
+
+// oneAtATime reports whether two nodes must not work on the call at once. The late copy of a write could undo a later write of a hold,
+// and the second copy of a statement could be refused because of the first. Steps of registers name their version, so they are safe.
+func (cl call) oneAtATime() bool {
+	switch r := cl.request.(type) {
+	case api.AdminRequest, api.StatementRequest, api.SecretWrite:
+		return true
+	case api.HoldRequest:
+		return r.Set != nil
+	}
+	return false
+}
+
+// race asks the endpoints of the tour until one ends the call. A late attempt goes on beside the next one, because it may only wait for a
+// slow quote. The caller cancels ctx afterwards.
+//
+// For a call that goes to one node at a time, a harmless question races in its place. The node that answers first gets the call.
+func (c *Client) race(ctx context.Context, cl call, t *tour, failed func(error)) error {
+	probing := cl.oneAtATime() && len(t.all)+len(t.spare) > 1
+	answers, over := make(chan answer), make(chan struct{})
+	defer close(over)
+	attempt := func(endpoint string, pause time.Duration) {
+		a := noAnswer(endpoint, sleep(ctx, pause))
+		if a.err == nil && probing {
+			a = c.probe(ctx, endpoint)
+		} else if a.err == nil {
+			a = c.fetch(ctx, endpoint, cl)
+		}
+		select {
+		case answers <- a:
+		case <-over:
+			clear(a.body)
+		}
+	}
+	for patience := firstPatience; ; {
+		var late <-chan time.Time
+		if ctx.Err() == nil { // otherwise only the attempts under way are collected
+			if endpoint, pause, ok := t.next(); ok {
+				t.begin(endpoint)
+				go attempt(endpoint, pause)
+				late = time.After(pause + patience)
+			}
+		}
+		if len(t.running) == 0 {
+			if ctx.Err() != nil {
+				return ended(ctx, t.failures())
+			}
+			return fmt.Errorf("kds client: no endpoint proved to be a node of cluster %s that can answer: %w", c.cfg.ClusterID, t.failures())
+		}
+		select {
+		case <-late:
+			patience = min(2*patience, c.cfg.AttemptTimeout)
+		case a := <-answers:
+			if probing && a.err == nil {
+				a = c.fetch(ctx, a.endpoint, cl)
+			}
+			if done, err := c.settle(ctx, cl, t, a, failed); done {
+				return err
+			}
+		}
+	}
+}
+
+// probe asks a question that changes nothing. The answer has no error if a node is there.
+func (c *Client) probe(ctx context.Context, endpoint string) answer {
+	ctx, cancel := context.WithTimeout(ctx, c.cfg.AttemptTimeout)
+	defer cancel()
+	_, err := c.revisionOf(ctx, endpoint, math.MaxUint64)
+	return noAnswer(endpoint, err)
+}
+
+// settle takes the answer of one attempt, and reports whether it ends the call.
+func (c *Client) settle(ctx context.Context, cl call, t *tour, a answer, failed func(error)) (done bool, err error) {
+	overtaken := t.end(a.endpoint)
+	err = a.read(ctx, cl)
+	if err == nil {
+		for _, slow := range overtaken {
+			c.endpoints.putLast(slow)
+		}
+		if len(t.running) > 0 {
+			failed(errOvertaken)
+		}
+		c.endpoints.prefer(a.endpoint)
+		return true, nil
+	}
+	f := fateOf(err)
+	if f == final || f == doubted && t.refused(a.endpoint, a.server) {
+		return true, err
+	}
+	failed(err)
+	c.endpoints.putLast(a.endpoint)
+	if ctx.Err() != nil && f != doubted {
+		t.cut(a.endpoint, err)
+	} else {
+		t.failed(a.endpoint, err)
+	}
+	return false, nil
+}

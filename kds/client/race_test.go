@@ -1,0 +1,118 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/kds/api"
+)
+
+func taking(d time.Duration) func(context.Context) error {
+	return func(ctx context.Context) error { return sleep(ctx, d) }
+}
+
+func TestALateAnswerCostsASecond(t *testing.T) {
+	inSite(t, func(s *site) {
+		a, b := s.node("a:1"), s.node("b:1")
+		c := s.client([]string{"a:1", "b:1"}, func(c *Config) { c.NoMembers = true })
+		if _, err := s.keyWithin(c, time.Minute); err != nil || b.service.count() != 0 {
+			s.Fatalf("a prompt answer: %v, and %d other requests", err, b.service.count())
+		}
+		a.answers(taking(time.Hour))
+		if took, err := s.keyWithin(c, 2*time.Second); err != nil || took != firstPatience {
+			s.Errorf("beside a frozen node: %v after %v", err, took)
+		}
+		if !c.endpoints.mute["a:1"] || c.endpoints.preferred != "b:1" {
+			s.Errorf("the slow node is not avoided: %+v", c.endpoints)
+		}
+		a.answers(taking(3 * time.Second))
+		b.answers(taking(time.Hour))
+		if took, err := s.keyWithin(c, time.Minute); err != nil || took != 3*time.Second {
+			s.Errorf("the first attempt did not go on: %v after %v", err, took)
+		}
+	})
+}
+
+func TestSlowQuotesSurviveTheSecondNode(t *testing.T) {
+	inSite(t, func(s *site) {
+		for _, addr := range threeNodes {
+			s.node(addr)
+		}
+		defer time.Sleep(time.Minute) // the other handshakes end
+		c := s.client(threeNodes, func(c *Config) {
+			quote := c.Attest
+			c.AttemptTimeout, c.NoMembers = DefaultAttemptTimeout, true
+			c.Attest = func(ctx context.Context, data [64]byte) (ratls.Evidence, error) {
+				time.Sleep(4 * time.Second)
+				return quote(ctx, data)
+			}
+		})
+		// One quote is for the boot. These nodes want another one for the connection.
+		if took, err := s.keyWithin(c, time.Minute); err != nil || took > 8*time.Second {
+			s.Errorf("%v after %v", err, took)
+		}
+	})
+}
+
+// The first node may have made the swap. So a register that has moved on is no conflict.
+func TestAnOvertakenSwapIsUnknown(t *testing.T) {
+	inSite(t, func(s *site) {
+		a, b := s.node("a:1"), s.node("b:1")
+		a.answers(taking(time.Hour))
+		a.service.holds = func(api.RegisterStep) api.RegisterResult {
+			return api.RegisterResult{Outcome: api.RegisterConflict, Version: 8, Digest: api.ID{2}, Epoch: 5}
+		}
+		b.service.holds = a.service.holds
+		c := s.client([]string{"a:1", "b:1"})
+		c.endpoints.prefer("a:1")
+		r, err := c.Register(keyRequest.Constraint, "store")
+		if err != nil {
+			s.Fatal(err)
+		}
+		began := time.Now()
+		if err := r.Swap(s.Context(), 7, [32]byte{1}); !errors.Is(err, ErrOutcome) || time.Since(began) != firstPatience {
+			s.Errorf("%v after %v", err, time.Since(began))
+		}
+	})
+}
+
+// A statement gets past a frozen node, and a slow node has it alone.
+func TestAStatementGoesToOneNode(t *testing.T) {
+	inSite(t, func(s *site) {
+		var frozen atomic.Bool
+		var taken atomic.Int64
+		for _, addr := range threeNodes {
+			s.node(addr, func(n *nodeConfig) {
+				n.build = func(h http.Handler) http.Handler {
+					return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+						switch {
+						case addr == "a:1" && frozen.Load():
+							<-r.Context().Done()
+						case r.URL.Path == pathAdmin:
+							taken.Add(1)
+							time.Sleep(4 * time.Second)
+							w.Write([]byte("{}"))
+						default:
+							h.ServeHTTP(w, r)
+						}
+					})
+				}
+			})
+		}
+		c := s.client(threeNodes, func(c *Config) { c.NoMembers = true })
+		for _, want := range []time.Duration{4 * time.Second, firstPatience + 4*time.Second} {
+			c.endpoints.prefer("a:1")
+			began := time.Now()
+			err := c.do(s.Context(), call{http.MethodPost, pathAdmin, api.AdminRequest{}, new(struct{}), func(uint64) error { return nil }})
+			if n := taken.Swap(0); err != nil || n != 1 || time.Since(began) != want {
+				s.Errorf("%d nodes took it: %v after %v", n, err, time.Since(began))
+			}
+			frozen.Store(true)
+		}
+	})
+}
