@@ -134,6 +134,6 @@ func (s *Service) leafFor(ctx context.Context, g *grant, key *ecdsa.PublicKey) (
 	if err != nil {
 		return authority.Leaf{}, err
 	}
-	issued, err := s.timeOfIssue(ctx, g.judged)
+	issued, err := s.timeOfIssue(ctx, g.judged, lifetime)
 	return authority.Leaf{Key: key, Policy: name, DNS: wanted.Names(), Issued: issued, Lifetime: lifetime}, err
 }

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/claviger/claviger/kds/api"
@@ -155,6 +156,46 @@ func TestWhatTheHostTriesWithItsClock(t *testing.T) {
 	w.operates(&api.ClockLead{Hours: 8 * 24})
 	w.ahead = map[string]time.Duration{"a": week, "b": week, "c": week}
 	w.issued("a")
+}
+
+// One node's clock is wrong. It refuses, or its certificate is valid from now until its renewal.
+func TestCertificatesOfAWrongClockAreValid(t *testing.T) {
+	w := newCAWorld(t, "a", "b", "c")
+	if err := w.wants(&govern.Certificates{Lifetime: "1h"}); err != nil {
+		t.Fatal(err)
+	}
+	w.build(1)
+	w.clock = w.clock.Add(2 * time.Hour) // the collateral is older than all clocks
+	w.issued("b")
+	for minutes, issues := range map[time.Duration]bool{59: true, 10: true, -10: true, -20: false, -59: false} {
+		w.ahead["a"] = minutes * time.Minute
+		reply, err := w.ask("a")
+		if !issues {
+			isRefused(t, "a clock is off by "+w.ahead["a"].String(), err, "compare their clocks")
+			continue
+		}
+		for _, later := range []time.Duration{-time.Minute, 30 * time.Minute} {
+			if err == nil {
+				_, err = verified(t, reply.Chain, reply.Bundle, "", w.clock.Add(later))
+			}
+		}
+		if err != nil {
+			t.Errorf("a clock is off by %s: %v", w.ahead["a"], err)
+		}
+	}
+}
+
+// The majority has told its time long ago, and a node's clock has stood still since.
+func TestTheAgreedTimeRunsOn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var c agreedClock
+		told := time.Unix(1e9, 0)
+		c.follow(told)
+		time.Sleep(time.Hour)
+		if got, corrected := c.follow(told), c.follow(told.Add(-time.Minute)); got.Sub(told) != time.Hour || corrected.Sub(told) != -time.Minute {
+			t.Errorf("an hour after %s: %s, and after a correction %s", told, got, corrected)
+		}
+	})
 }
 
 func TestClocksAreToldOnlyForCertificates(t *testing.T) {

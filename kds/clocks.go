@@ -3,31 +3,49 @@ package kds
 import (
 	"context"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/evidence"
+	"github.com/claviger/claviger/kds/internal/authority"
 	"github.com/claviger/claviger/kds/state"
 )
 
-const (
-	// clockSlack is how far a node's clock may be from the time that a majority has told. A minority of hosts gains no more.
-	clockSlack = time.Hour
-	// askAgain is how often a node asks for the others' clocks while it lacks a fresh answer.
-	askAgain = time.Minute
-)
+// askAgain is how often a node asks for the others' clocks while it lacks a fresh answer.
+const askAgain = time.Minute
+
+// agreedClock runs on from the time that a majority has told last. It shows a node that its own clock is behind.
+type agreedClock struct {
+	mu     sync.Mutex
+	agreed time.Time
+	seen   time.Time // only for the elapsed time
+}
+
+// follow takes the state's agreed time, and returns a time that the majority's clocks have reached by now.
+func (c *agreedClock) follow(agreed time.Time) time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !agreed.Equal(c.agreed) || c.seen.IsZero() {
+		c.agreed, c.seen = agreed, time.Now()
+	}
+	return agreed.Add(time.Since(c.seen))
+}
 
 // timeOfIssue returns the time for a certificate, or refuses a clock that may be ahead. Otherwise a host could collect certificates for the
-// days after its build is shut out.
-func (s *Service) timeOfIssue(ctx context.Context, judged *evidence.Assessment) (time.Time, error) {
+// days after its build is shut out. It also refuses a clock so far behind that the certificate could end before its renewal.
+func (s *Service) timeOfIssue(ctx context.Context, judged *evidence.Assessment, lifetime time.Duration) (time.Time, error) {
 	now, a := judged.Now().Truncate(time.Second), s.machine.Authority(s.slot)
-	if now.Sub(a.Agreed).Abs() > clockSlack/2 && (a.Told.IsZero() || now.Sub(a.Told).Abs() >= askAgain) { // early, so that steady callers never wait
+	offBy := func(slack time.Duration) bool {
+		return now.Sub(a.Agreed).Abs() > slack || s.agreed.follow(a.Agreed).Sub(now) > max(lifetime/4, askAgain)
+	}
+	if offBy(authority.ClockSlack/2) && (a.Told.IsZero() || now.Sub(a.Told).Abs() >= askAgain) { // early, so that steady callers never wait
 		var err error
 		if a, err = s.tellClock(ctx, true); err != nil {
 			return time.Time{}, err
 		}
 	}
-	if now.Sub(a.Agreed).Abs() > clockSlack {
+	if offBy(authority.ClockSlack) {
 		return time.Time{}, api.NewProblem(api.CodeBusy, fmt.Sprintf(
 			"this node's clock shows %s, and no majority of the nodes has confirmed that yet; if this lasts, compare their clocks", now.Format(time.RFC3339)))
 	}
@@ -50,7 +68,8 @@ func (s *Service) tellClock(ctx context.Context, asks bool) (state.Authority, er
 
 // AnswerClock tells this node's clock if another node has asked for it. A node calls it several times a second.
 func (s *Service) AnswerClock(ctx context.Context) error {
-	if !s.machine.Authority(s.slot).Asked {
+	a := s.machine.Authority(s.slot)
+	if s.agreed.follow(a.Agreed); !a.Asked {
 		return nil
 	}
 	if _, _, err := s.live(); err != nil {

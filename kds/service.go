@@ -138,6 +138,7 @@ type Service struct {
 	firmware    firmwareWatch
 	authorities authorities
 	telling     singleflight.Group // of this node's clock
+	agreed      agreedClock
 }
 
 // founded is what a service has checked about the cluster it serves.

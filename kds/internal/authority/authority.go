@@ -26,8 +26,11 @@ import (
 
 const (
 	keyLabel = "claviger/certificate-authority/v1" // no key that a request can name has this label
-	backdate = 5 * time.Minute                     // for peers whose clocks are behind
+	backdate = ClockSlack + 5*time.Minute          // for a node whose clock is ahead, and peers whose clocks are behind
 )
+
+// ClockSlack is how far a node's clock may be from the time that a majority has told. A minority of hosts gains no more.
+const ClockSlack = time.Hour
 
 // The validity of a CA. RFC 5280, section 4.1.2.5, gives the last second the meaning "no end".
 var (
