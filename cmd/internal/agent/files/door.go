@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -113,6 +114,9 @@ func (d *Door) Open(ctx context.Context, a *agent.Agent) (func(context.Context) 
 func (d *Door) fill(ctx context.Context, a *agent.Agent, dir *directory) (tasks []func(context.Context) error, err error) {
 	tls, selected, _ := d.parts() // Wanted has checked both
 	programs, _ := parsePrograms(d.signals)
+	for i, p := range programs {
+		p.record = filepath.Join(d.path, ownDir, fmt.Sprint("program-", i))
+	}
 	signals := &signaller{programs: programs, log: a.Log, changes: make(chan struct{}, 1)}
 	if len(selected) > 0 {
 		s := &secrets{agent: a, dir: dir, selected: selected, held: map[string]*secretFile{}}

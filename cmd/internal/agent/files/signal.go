@@ -32,10 +32,12 @@ var realUser = regexp.MustCompile(`(?m)^Uid:\s+(\d+)`)
 // program is the process that a pid file names.
 //
 // The agent looks at the file every second, and holds the process by a pidfd while the file stays the same. So a process that gets the
-// same id later gets no signal. At the first look, the process must be older than the file. Only that check needs the wall clock.
+// same id later gets no signal. At the first look, the process must be older than the file. Only that check needs the wall clock,
+// and NTP can step it forward. So a record tells the next agent which process has passed.
 type program struct {
 	signal  syscall.Signal
 	pidFile string
+	record  string // a file that only the agent's user can write
 
 	file    pidFile // at the last look
 	process *os.Process
@@ -141,7 +143,7 @@ func (p *program) look() {
 			p.process.Release()
 		}
 		p.file = file
-		p.process, p.started, p.verdict = findProcess(file)
+		p.process, p.started, p.verdict = p.findProcess()
 	}
 	p.problem = p.verdict
 }
@@ -171,13 +173,16 @@ func readPIDFile(name string) (pidFile, error) {
 	return pidFile{pid: int(pid), owner: stat.Uid, written: info.ModTime().UnixNano()}, nil
 }
 
-// findProcess returns the process that has written a pid file, and the time of its start.
-func findProcess(file pidFile) (*os.Process, time.Duration, error) {
+// findProcess returns the process that has written the pid file, and the time of its start.
+func (p *program) findProcess() (*os.Process, time.Duration, error) {
+	file := p.file
 	process, err := os.FindProcess(file.pid) // first the pidfd: if /proc then shows a later process, no signal arrives
 	if err != nil {
 		return nil, 0, err
 	}
 	started, user, err := describe(file.pid)
+	identity := fmt.Append(nil, p.pidFile, file, started)
+	passed, _ := os.ReadFile(p.record)
 	switch {
 	case err != nil:
 		err = fmt.Errorf("process %d does not run, or the agent cannot see it: %v", file.pid, err)
@@ -185,9 +190,10 @@ func findProcess(file pidFile) (*os.Process, time.Duration, error) {
 		err = fmt.Errorf("the agent gets no pidfd for %d: it is a thread, or Linux is older than 5.4", file.pid)
 	case file.owner != 0 && strconv.Itoa(int(file.owner)) != user: // the agent sends no signal that the owner could not send
 		err = fmt.Errorf("the pid file belongs to user %d, and process %d to user %s", file.owner, file.pid, user)
-	case sinceBoot()-started+timeSlack < wallClock()-time.Duration(file.written):
+	case !bytes.Equal(passed, identity) && sinceBoot()-started+timeSlack < wallClock()-time.Duration(file.written):
 		err = fmt.Errorf("process %d is younger than the pid file, so it is another program", file.pid)
 	default:
+		_ = os.WriteFile(p.record, identity, 0o600) // without it, the next agent goes by the clock
 		return process, started, nil
 	}
 	process.Release()

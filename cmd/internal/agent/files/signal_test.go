@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"os"
 	"os/exec"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -77,4 +78,27 @@ func TestNoSignalToTheIDOfAThread(t *testing.T) {
 		}
 	}
 	t.Fatal("the test has one thread")
+}
+
+// A test cannot step the clock. After a step forward, the pid file seems older than its process, and so it does here.
+func TestSignalsOutlastAStepOfTheClock(t *testing.T) {
+	atlength.Only(t)
+	dir := t.TempDir()
+	running := child(t, dir+"/pid")
+	first := &program{pidFile: dir + "/pid", record: dir + "/record"}
+	first.look()
+	step := time.Unix(0, first.file.written).Add(-time.Minute)
+	doortest.Must(0, os.Chtimes(first.pidFile, step, step))(t)
+	restart := func() *program {
+		p := &program{signal: syscall.SIGUSR1, pidFile: first.pidFile, record: first.record}
+		(&signaller{programs: []*program{p}, log: slog.New(slog.DiscardHandler)}).first()
+		return p
+	}
+	refused(t, "the record is of another pid file", restart().problem, "younger than the pid file")
+
+	record := strings.Replace(string(doortest.Must(os.ReadFile(first.record))(t)), fmt.Sprint(first.file.written), fmt.Sprint(step.UnixNano()), 1)
+	doortest.Must(0, os.WriteFile(first.record, []byte(record), 0o600))(t)
+	if p := restart(); p.problem != nil || endedBy(running) != syscall.SIGUSR1 {
+		t.Errorf("the next agent gave no signal: %v", p.problem)
+	}
 }
