@@ -232,7 +232,7 @@ var house = map[string]rule{
 	"cmd/internal/fnd":         {may: []string{"*", "cmd/internal/cli", "internal/clusterfile", "cmd/internal/daemon"}},
 	"cmd/internal/clearshare":  {may: []string{"cmd/internal/kdsd", "kds"}},
 	"cmd/internal/luks":        {may: []string{"enclave/secret", "kds/api"}},
-	"cmd/internal/agent":       {may: []string{"enclave/secret", "internal/keylife", "kds/api", "kds/client"}},
+	"cmd/internal/agent":       {may: []string{"attest", "attest/pck", "attest/snp", "enclave/secret", "internal/keylife", "kds/api", "kds/client"}},
 	"cmd/internal/agent/vault": {may: []string{"cmd/internal/agent", "enclave/secret", "kds/api", "kds/govern"}},
 	"cmd/internal/guest":       {may: []string{"*", "cmd/internal/agent", "cmd/internal/agent/files", "cmd/internal/agent/renewal", "cmd/internal/agent/spiffe", "cmd/internal/agent/vault", "cmd/internal/agent/svid", "cmd/internal/cli", "cmd/internal/config", "cmd/internal/daemon", "cmd/internal/luks", "cmd/internal/typed"}},
 	"internal/simworld":        {may: []string{"*"}, sim: true},

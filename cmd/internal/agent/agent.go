@@ -15,8 +15,9 @@ import (
 )
 
 const (
-	checkEvery = 5 * time.Second // between two questions whether the build is let in
-	callTime   = 5 * time.Second // for one call to the cluster
+	checkEvery = 5 * time.Second  // between two questions whether the build is let in
+	callTime   = 5 * time.Second  // for one call to the cluster that the agent repeats by itself
+	hiccup     = 25 * time.Second // a program waits so long for a silent cluster: clouds pause a VM for 20 seconds
 
 	// DefaultOffline is the default of the flag for Config.Offline.
 	DefaultOffline = 15 * time.Minute
@@ -59,6 +60,14 @@ type Agent struct {
 	mu    sync.Mutex // held to change state
 	state atomic.Pointer[state]
 	seen  sync.Map // the name of a secret -> the newest edition that was read; it outlives the cache
+
+	outage atomic.Pointer[outage] // nil while the cluster answers the checks
+}
+
+// outage is a row of checks without an answer.
+type outage struct {
+	since time.Time
+	err   error // of the last check
 }
 
 // state is the cluster's last word about this build. It is never changed, only replaced.
@@ -95,18 +104,22 @@ func (a *Agent) current() (*cache, error) {
 	return s.cache, s.err
 }
 
-// Ask makes one call to the cluster, with a time limit. It returns one of the agent's errors. A refusal empties the cache, unless the
-// cluster says that the build is still let in: a policy can refuse a single key.
+// Ask makes one call to the cluster, with a time limit. It returns one of the agent's errors. A refusal empties the cache only if the
+// cluster refuses the build, too: a policy can refuse a single key.
 func (a *Agent) Ask(ctx context.Context, call func(context.Context) error) error {
-	err := limited(ctx, call)
-	if errors.Is(err, ErrRefused) && limited(context.WithoutCancel(ctx), a.Cluster.Admit) != nil {
+	return a.askWithin(ctx, callTime, call)
+}
+
+func (a *Agent) askWithin(ctx context.Context, limit time.Duration, call func(context.Context) error) error {
+	err := limited(ctx, limit, call)
+	if errors.Is(err, ErrRefused) && errors.Is(limited(context.WithoutCancel(ctx), callTime, a.Cluster.Admit), ErrRefused) {
 		a.stop(err)
 	}
 	return err
 }
 
-func limited(ctx context.Context, call func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, callTime)
+func limited(ctx context.Context, limit time.Duration, call func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	return classify(call(ctx))
 }
@@ -165,13 +178,20 @@ func (a *Agent) watch(ctx context.Context) {
 
 func (a *Agent) check(ctx context.Context) error {
 	before, asked := a.state.Load(), time.Now()
-	err := limited(ctx, func(ctx context.Context) error {
+	err := limited(ctx, callTime, func(ctx context.Context) error {
 		if err := a.Cluster.Admit(ctx); err != nil {
 			return err
 		}
 		_, err := a.refresh(ctx)
 		return err
 	})
+	if earlier := a.outage.Load(); !errors.Is(err, ErrAway) {
+		a.outage.Store(nil)
+	} else if earlier == nil {
+		a.outage.Store(&outage{asked, err})
+	} else {
+		a.outage.Store(&outage{earlier.since, err})
+	}
 	if err == nil {
 		a.admit(before, asked)
 	} else if errors.Is(err, ErrRefused) {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/singleflight"
@@ -14,7 +13,7 @@ import (
 const (
 	cacheBytes = 64 << 20
 	entryBytes = 512         // counted for each entry, beside its content
-	patience   = time.Second // how long a reader waits for the cluster if the cache has an older answer
+	patience   = time.Second // how long a reader waits for the cluster if the cache has an older answer that is no secret
 )
 
 // cacheKey names an answer of the cluster.
@@ -28,8 +27,7 @@ type cacheKey struct {
 type entry struct {
 	value any
 	size  int
-	stale time.Time   // from then on the cluster is asked again
-	slow  atomic.Bool // the cluster has not answered such a question in time, so readers do not wait
+	stale time.Time // from then on the cluster is asked again
 }
 
 // cache has the answers of one admission. A refusal drops it whole, with the calls that would still fill it.
@@ -103,12 +101,21 @@ func cached[V any](ctx context.Context, a *Agent, key cacheKey, fresh time.Durat
 	if old != nil && time.Until(old.stale) > 0 {
 		return old.value.(V), nil
 	}
+	usable, limit := old != nil && !key.strict && time.Since(old.stale) < a.Offline, hiccup
+	if o := a.outage.Load(); o != nil {
+		if usable {
+			return old.value.(V), nil
+		}
+		if limit -= time.Since(o.since); limit <= 0 {
+			return none, o.err
+		}
+	}
 	answer := c.calls.DoChan(fmt.Sprint(key), func() (any, error) {
 		if e := c.get(key); e != nil && e != old { // another call has ended meanwhile
 			return e.value, nil
 		}
 		e := &entry{stale: time.Now().Add(fresh)}
-		err := a.Ask(context.WithoutCancel(ctx), func(ctx context.Context) (err error) {
+		err := a.askWithin(context.WithoutCancel(ctx), max(limit, callTime), func(ctx context.Context) (err error) {
 			e.value, e.size, err = fetch(ctx)
 			return err
 		})
@@ -120,11 +127,9 @@ func cached[V any](ctx context.Context, a *Agent, key cacheKey, fresh time.Durat
 		return e.value, err
 	})
 	var impatient <-chan time.Time
-	usable := old != nil && !key.strict && time.Since(old.stale) < a.Offline
-	if usable {
-		if old.slow.Load() {
-			return old.value.(V), nil
-		}
+	if usable && key.kind == "secret" { // it may be replaced, and a slow cluster still answers
+		impatient = time.After(callTime)
+	} else if usable {
 		impatient = time.After(patience)
 	}
 	select {
@@ -139,7 +144,6 @@ func cached[V any](ctx context.Context, a *Agent, key cacheKey, fresh time.Durat
 	case <-ctx.Done():
 		return none, classify(ctx.Err())
 	}
-	old.slow.Store(true)
 	if err := a.Status(); err != nil {
 		return none, err
 	}

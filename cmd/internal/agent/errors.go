@@ -3,7 +3,12 @@ package agent
 import (
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/attest/pck"
+	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
@@ -47,14 +52,15 @@ func classOf(err error) error {
 		errors.Is(err, api.ErrMalformed), errors.Is(err, api.ErrTooLarge):
 		return ErrInvalid
 	}
-	// The client makes a Problem only from the words of a node that has proved itself. So the host cannot invent a refusal.
+	// The client makes a Problem only from the words of a node that has proved itself.
 	p, ok := errors.AsType[*api.Problem](err)
 	if !ok {
 		return ErrAway
 	}
-	switch p.Code {
-	case api.CodePolicyDenied, api.CodeEvidenceRefused, api.CodeEvidenceMissing:
+	if shutsOut(p) {
 		return ErrRefused
+	}
+	switch p.Code {
 	case api.CodeNoSecret:
 		return ErrNotFound
 	case api.CodeUnconfirmed:
@@ -65,4 +71,23 @@ func classOf(err error) error {
 		return ErrInvalid
 	}
 	return ErrAway
+}
+
+// shutsOut reports whether a refusal is about this guest. The host of a node sets its clock, so a refusal for old collateral is only an outage.
+func shutsOut(p *api.Problem) bool {
+	return p.Code == api.CodePolicyDenied && !onlyExpired(p.Failures) || p.Code == api.CodeEvidenceRefused && namesRevocation(p.Detail)
+}
+
+// onlyExpired reports whether an alternative of a policy fails for the age of the collateral alone.
+func onlyExpired(failures []api.Failure) bool {
+	alternative := func(f api.Failure) string { return strings.SplitN(f.Alternative, ":", 2)[0] } // as in "allow 2: C:…"
+	return slices.ContainsFunc(failures, func(f api.Failure) bool {
+		return !slices.ContainsFunc(failures, func(g api.Failure) bool { return g.Clause != "EXPIRE" && alternative(g) == alternative(f) })
+	})
+}
+
+// namesRevocation goes by the text, because a revoked machine has the code and stage of an expired list, and a handshake carries no more.
+func namesRevocation(detail string) bool {
+	return strings.Contains(detail, "stage "+string(attest.StageRevocation)) &&
+		(strings.Contains(detail, pck.ErrRevoked.Error()) || strings.Contains(detail, snp.ErrRevoked.Error()))
 }

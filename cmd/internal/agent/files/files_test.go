@@ -17,6 +17,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/attest/pck"
+	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/cmd/internal/agent/doortest"
 	"github.com/claviger/claviger/cmd/internal/agent/renewal"
 	"github.com/claviger/claviger/kds/api"
@@ -324,5 +327,45 @@ func TestWhatAStrangerTries(t *testing.T) {
 		doortest.Must(0, errors.Join(os.WriteFile(p.pidFile, fmt.Appendln(nil, os.Getpid()), 0o644), c.prepare(p.pidFile)))(t)
 		p.look()
 		refused(t, attempt, p.problem, c.text)
+	}
+}
+
+func TestOnlyAVerdictRemovesTheFiles(t *testing.T) {
+	refusal := func(stage attest.Stage, why error) error {
+		return api.NewProblem(api.CodeEvidenceRefused, (&attest.Error{Stage: stage, Err: why}).Error())
+	}
+	denial := func(failures ...api.Failure) error {
+		return &api.Problem{Code: api.CodePolicyDenied, Failures: failures}
+	}
+	expired := refusal(attest.StageRevocation, snp.ErrCRLExpired)
+	tooOld, otherCode := api.Failure{Alternative: "allow 1", Clause: "EXPIRE"}, api.Failure{Alternative: "allow 1: C:aa", Clause: "C"}
+	for name, c := range map[string]struct {
+		err  error
+		gone bool
+	}{
+		"an expired list":            {expired, false},
+		"revoked collateral":         {refusal(attest.StageCollateral, pck.ErrRevoked), false},
+		"max_age":                    {denial(tooOld), false},
+		"max_age, and another build": {denial(tooOld, api.Failure{Alternative: "allow 2: C:bb", Clause: "C"}), false},
+		"words of a stranger":        {errors.New(refusal(attest.StageRevocation, pck.ErrRevoked).Error()), false},
+		"a shut-out, and max_age":    {denial(tooOld, otherCode), true},
+		"a shut-out":                 {denial(otherCode), true},
+		"a revocation by Intel":      {refusal(attest.StageRevocation, pck.ErrRevoked), true},
+		"a revocation by AMD":        {refusal(attest.StageRevocation, snp.ErrRevoked), true},
+	} {
+		inFakeTime(t, func(t *testing.T, w *world) {
+			w.Put("db", "hunter2")
+			w.start()
+			w.Change(func(s *state) { s.Err = c.err })
+			for _, wait := range []time.Duration{6 * time.Second, time.Minute} {
+				time.Sleep(wait)
+				synctest.Wait()
+				for _, file := range []string{"/secrets/db", "/tls/key.pem"} {
+					if _, err := os.Stat(w.dir + file); (err != nil) != c.gone {
+						t.Errorf("%s, after %s: %s: %v", name, wait, file, err)
+					}
+				}
+			}
+		})
 	}
 }

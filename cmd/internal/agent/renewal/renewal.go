@@ -1,7 +1,7 @@
 // Package renewal keeps the current certificate of an agent, for all doors.
 //
-// Each renewal has a new key. All times are elapsed times, because the host sets the guest's wall clock. A certificate serves until its
-// end, also while the cluster is away. A refusal ends it at once.
+// Each renewal has a new key. All deadlines are elapsed times, because the host sets the guest's wall clock. That clock only chooses between
+// two certificates, or brings a renewal forward. A certificate serves until its end, also while the cluster is away. A refusal ends it at once.
 package renewal
 
 import (
@@ -48,6 +48,12 @@ func (s State) Refused() bool {
 	return errors.Is(s.Err, agent.ErrRefused) || errors.Is(s.Err, ErrNames)
 }
 
+// issued is a certificate with the time of its request. The lifetime counts from there, because the host can delay the answer.
+type issued struct {
+	*svid.SVID
+	asked time.Time
+}
+
 // Source has the current certificate. The zero value asks the agent's client.
 type Source struct {
 	Authority Authority
@@ -57,6 +63,8 @@ type Source struct {
 	due      time.Time           // of the next request
 	retry    time.Duration       // the wait after the last failure
 	lifetime time.Duration       // of the last certificate
+	keep     time.Time           // until then the current certificate may stay in place of one that is not valid
+	early    *issued             // the next certificate, while it is not valid yet
 	bundle   []*x509.Certificate // the last answer to the question for the CAs
 
 	mu      sync.Mutex
@@ -128,33 +136,62 @@ func (s *Source) checkBundle(ctx context.Context) {
 	}
 	// Nodes drop an old CA at different times. The same answer causes only one renewal, because renewals count against a quota.
 	if held := s.Current().SVID; held != nil && differs(held.Bundle) && differs(s.bundle) {
-		s.due = time.Now()
+		s.due, s.early = time.Now(), nil
 	}
 	s.bundle = bundle
 }
 
-// renew asks for one certificate, and sets the time of the next request.
+// renew gets one certificate, and sets the time of the next attempt.
 func (s *Source) renew(ctx context.Context) error {
-	asked := time.Now() // the lifetime counts from the question, because the host can delay the answer
-	var got *svid.SVID
-	err := s.agent.Ask(ctx, func(ctx context.Context) (err error) {
-		got, err = svid.Get(ctx, s.Authority, s.agent.Policy)
-		if refusesNames(err) { // keys and secrets go on, so this is no ErrRefused
-			return fmt.Errorf("%w: %w: %w", agent.ErrInvalid, ErrNames, err)
+	got, err := s.fetch(ctx)
+	held := s.Current().SVID
+	trusted := held != nil && validNow(held) // the guest's clock fits the cluster's
+	if err == nil && trusted && !validNow(got.SVID) && time.Until(s.keep) > 0 {
+		if wait := time.Until(got.Chain[0].NotBefore); wait > 0 {
+			s.early, s.due = got, time.Now().Add(min(wait, time.Until(s.keep)))
+			s.agent.Log.Warn("the new certificate is not valid yet, so the old one stays; compare the clocks of the nodes", "for", wait.Round(time.Second))
+			return nil
 		}
-		return err
-	})
-	if err == nil && time.Since(asked) >= got.Lifetime {
-		err = fmt.Errorf("%w: the certificate arrived after its end", agent.ErrAway)
+		err = fmt.Errorf("%w: the new certificate has ended already; compare the clocks of the nodes", agent.ErrAway)
 	}
 	if err != nil {
 		s.failed(ctx, err)
 		return err
 	}
-	s.retry, s.lifetime, s.due = 0, got.Lifetime, asked.Add(jitter(got.Lifetime/2))
-	s.set(got, nil, asked.Add(got.Lifetime))
+	left := got.Lifetime
+	if trusted && validNow(got.SVID) { // a node whose clock is behind gives less time
+		left = max(min(left, got.Chain[0].NotAfter.Sub(got.asked)), left/20)
+	}
+	s.retry, s.lifetime, s.due, s.keep = 0, left, got.asked.Add(jitter(left/2)), got.asked.Add(left-left/10)
+	s.set(got.SVID, nil, got.asked.Add(got.Lifetime))
 	s.agent.Log.Info("new certificate", "id", got.ID(), "serial", got.Chain[0].SerialNumber.Text(16), "lifetime", got.Lifetime.Round(time.Second))
 	return nil
+}
+
+// validNow reports whether a peer with the guest's wall clock accepts a certificate.
+func validNow(s *svid.SVID) bool {
+	return time.Until(s.Chain[0].NotBefore) <= 0 && time.Until(s.Chain[0].NotAfter) > 0
+}
+
+// fetch returns the certificate that has waited for its start, or asks for one.
+func (s *Source) fetch(ctx context.Context) (*issued, error) {
+	if got := s.early; got != nil {
+		if s.early = nil; time.Since(got.asked) < got.Lifetime {
+			return got, nil
+		}
+	}
+	got := &issued{asked: time.Now()}
+	err := s.agent.Ask(ctx, func(ctx context.Context) (err error) {
+		got.SVID, err = svid.Get(ctx, s.Authority, s.agent.Policy)
+		if refusesNames(err) { // keys and secrets go on, so this is no ErrRefused
+			return fmt.Errorf("%w: %w: %w", agent.ErrInvalid, ErrNames, err)
+		}
+		return err
+	})
+	if err == nil && time.Since(got.asked) >= got.Lifetime {
+		err = fmt.Errorf("%w: the certificate arrived after its end", agent.ErrAway)
+	}
+	return got, err
 }
 
 func refusesNames(err error) bool {
@@ -177,7 +214,7 @@ func (s *Source) failed(ctx context.Context, err error) {
 }
 
 func (s *Source) refuse(why error) {
-	if !s.Current().Refused() {
+	if s.early = nil; !s.Current().Refused() {
 		s.set(nil, why, time.Time{})
 	}
 }

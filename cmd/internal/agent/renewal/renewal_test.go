@@ -146,3 +146,37 @@ func TestStartWaitsForTheCluster(t *testing.T) {
 		}
 	})
 }
+
+// A policy refuses a single key, and the cluster is silent a moment later.
+func TestARefusedKeyAndAPauseAreNoShutOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := doortest.NewFake()
+		d := start(t, f)
+		f.Change(func(s *state) { s.Err = doortest.ErrAway })
+		_ = d.agent.Ask(t.Context(), func(context.Context) error { return api.NewProblem(api.CodePolicyDenied, "no such key") })
+		if time.Sleep(time.Minute); d.Current().SVID == nil {
+			t.Error(d.Current().Err)
+		}
+	})
+}
+
+// A node of an earlier release issues by its wrong clock. Peers have the guest's time.
+func TestAValidCertificateStaysUntilTheNextIsValid(t *testing.T) {
+	for _, clock := range []time.Duration{10 * time.Minute, -50 * time.Minute, -time.Hour} {
+		synctest.Test(t, func(t *testing.T) {
+			f := doortest.NewFake()
+			d := start(t, f)
+			first := d.Current().SVID
+			f.Change(func(s *state) { s.Clock = clock })
+			time.AfterFunc(50*time.Minute, func() { f.Change(func(s *state) { s.Clock = 0 }) })
+			for began := time.Now(); time.Since(began) < 2*time.Hour; time.Sleep(10 * time.Second) {
+				if s := d.Current().SVID; s == nil || !validNow(s) {
+					t.Fatalf("clock %s: no valid certificate after %s", clock, time.Since(began))
+				}
+			}
+			if d.Current().SVID == first {
+				t.Error("no renewal")
+			}
+		})
+	}
+}

@@ -196,10 +196,75 @@ func TestRefusalsAreNever404(t *testing.T) {
 		for _, c := range []struct {
 			code   api.Code
 			status int
-		}{{api.CodeNotFound, 400}, {api.CodeUnconfirmed, 503}, {api.CodeQuota, 429}, {api.CodeNoQuorum, 503}, {api.CodeEvidenceRefused, 403}} {
+		}{{api.CodeNotFound, 400}, {api.CodeUnconfirmed, 503}, {api.CodeQuota, 429}, {api.CodeNoQuorum, 503},
+			{api.CodeEvidenceRefused, 503}, {api.CodePolicyDenied, 403}} {
 			w.change(func() { w.refusal = c.code })
 			w.want(c.status, `"errors":["`, "GET secret/data/db")
 			w.want(c.status, `"errors":["`, "LIST secret/metadata/")
 		}
+	})
+}
+
+// A read during an outage gets the old value. That must end with the outage.
+func TestNoOldSecretAfterAShortOutage(t *testing.T) {
+	inWorld(t, func(w *world) {
+		for _, name := range []string{"db", "mail", "control"} {
+			w.put(name, 1, "leaked")
+			w.want(200, "leaked", "GET secret/data/"+name)
+		}
+		time.Sleep(2 * time.Minute)
+		w.change(func() { w.away = true })
+		w.want(200, "leaked", "GET secret/data/db")
+		w.want(200, "leaked", "GET secret/data/mail")
+		time.Sleep(10 * time.Second)
+		w.change(func() { w.away = false })
+		time.Sleep(time.Minute)
+
+		w.put("db", 2, "changed")
+		w.put("control", 2, "changed")
+		w.change(func() { delete(w.secrets, "mail") })
+		time.Sleep(10 * time.Minute) // then the service starts again, and reads each secret once
+		w.want(200, "changed", "GET secret/data/control")
+		w.want(200, "changed", "GET secret/data/db")
+		w.want(404, "[]", "GET secret/data/mail")
+	})
+}
+
+// Spring asks for several paths at its start, and most of them do not exist.
+func TestAnAbsentClusterIsSaidAtOnce(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.change(func() { w.away = true })
+		time.Sleep(5 * time.Minute)
+		began := time.Now()
+		w.want(503, "not available", "GET secret/data/application")
+		if waited := time.Since(began); waited > 2*time.Second {
+			w.t.Errorf("the 503 took %s, five minutes after the agent has noticed the outage", waited)
+		}
+	})
+}
+
+func TestNoOldSecretFromASlowCluster(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.put("db", 1, "leaked")
+		w.want(200, "leaked", "GET secret/data/db")
+		w.put("db", 2, "changed")
+		w.change(func() { w.slow = 2 * time.Second })
+		time.Sleep(10 * time.Minute)
+		w.want(200, "changed", "GET secret/data/db")
+	})
+}
+
+func TestRequestsOutlastAPause(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.put("db", 1, "hunter2")
+		w.change(func() { w.away = true })
+		var programs sync.WaitGroup
+		for i := range 20 {
+			programs.Go(func() { w.want(200, "hunter2", "GET secret/data/db") })
+			programs.Go(func() { w.want(200, "vault:v1:", fmt.Sprintf(`PUT transit/encrypt/k%d {"plaintext":""}`, i)) })
+			time.Sleep(time.Second)
+		}
+		w.change(func() { w.away = false })
+		programs.Wait()
 	})
 }

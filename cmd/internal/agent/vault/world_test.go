@@ -34,6 +34,7 @@ type world struct {
 	secrets map[string]*client.Secret
 	refusal api.Code // the cluster's answer to everything
 	away    bool
+	slow    time.Duration // of each answer
 	reads   int
 }
 
@@ -57,14 +58,21 @@ func inWorld(t *testing.T, test func(w *world)) {
 
 // answer is what the cluster does before each answer.
 func (w *world) answer(ctx context.Context) error {
-	time.Sleep(time.Millisecond)
+	w.mu.Lock()
+	slow := w.slow
+	w.mu.Unlock()
+	time.Sleep(time.Millisecond + slow)
 	w.mu.Lock()
 	refusal, away := w.refusal, w.away
 	w.mu.Unlock()
 	switch {
-	case away:
-		<-ctx.Done()
-		return ctx.Err()
+	case away: // a client asks again until its deadline
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(time.Second):
+			return w.answer(ctx)
+		}
 	case refusal != "":
 		return api.NewProblem(refusal, "no")
 	}
