@@ -103,14 +103,18 @@ type used struct{ registers, removed, bindings uint64 }
 
 // registers are the cells that tell stores which of their states is the newest.
 type registers struct {
-	holders rows[holder]
-	cells   rows[cell]
-	graves  rows[grave]
-	inline  used   // by constraints
-	debug   used   // of that, by debug enclaves
-	lost    uint64 // epoch of the last recovery in which the operators accepted that entries are lost; 0: there was none
-	assured uint64 // the last epoch in which the operators confirmed the registers of all constraints
-	spares  bool   // fewRegisters counts: it follows from the level, and is set before each use
+	holders               rows[holder]
+	cells                 rows[cell]
+	graves                rows[grave]
+	inline                used   // by constraints
+	debug                 used   // of that, by debug enclaves
+	lost                  uint64 // epoch of the last recovery in which the operators accepted that entries are lost; 0: there was none
+	assured               uint64 // the last epoch in which the operators confirmed the registers of all constraints
+	dropped, droppedDebug uint64 // bindings of inline and of debug that the operators have dropped
+
+	// These follow from the level: see atLevel.
+	spares      bool // fewRegisters counts
+	keepsPlaces bool // dropped bindings count
 }
 
 // room reports whether a binding that has own of a limit may have one more, where others of its kind have used some of all.
@@ -243,7 +247,7 @@ func (s *registers) enter(h *holder) error {
 	if _, known := s.holders.get(h.key()); known {
 		return nil
 	}
-	if !s.room(0, s.usedBy(h.governed).bindings, MaxRegisterBindings, h.governed) {
+	if !s.hasPlace(h.governed) {
 		return fmt.Errorf("%w: too many bindings have registers", ErrNoRoom)
 	}
 	s.holders.put(*h)

@@ -15,6 +15,39 @@ const LevelDebugRoom = 12
 // debugPart divides the limits of registers for debug enclaves: they get a sixteenth of the constraints' half.
 const debugPart = 16
 
+// maxFreedPlaces is how many dropped bindings give their places to other constraints. Their rows stay, in a part of the policies' half that
+// api.MaxPolicies leaves free.
+const maxFreedPlaces = MaxRegisterBindings/2 - api.MaxPolicies
+
+// atLevel sets the rules of a feature level. It comes before each change.
+func (s *registers) atLevel(level uint64) {
+	s.spares, s.keepsPlaces = level >= LevelKeptRoom, level < LevelDisabling
+}
+
+// hasPlace reports whether one more binding may have registers.
+func (s *registers) hasPlace(governed bool) bool {
+	taken := s.usedBy(governed).bindings
+	if !governed && !s.keepsPlaces && s.holders.count < MaxRegisterBindings {
+		taken -= min(s.dropped, maxFreedPlaces)
+	}
+	return s.room(0, taken, MaxRegisterBindings, governed)
+}
+
+// countDropped counts a binding that the operators have dropped.
+func (s *registers) countDropped(h *holder) {
+	if s.dropped++; h.debug {
+		s.droppedDebug++
+	}
+}
+
+// HasBinding reports whether a binding has its place among the registers.
+func (m *Machine) HasBinding(id [32]byte) bool {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	_, known := m.d.registers.holder(id, false)
+	return known
+}
+
 // debugRoom reports whether the debug enclaves' room has a place for a binding that has own of the limit all.
 func (s *registers) debugRoom(h *holder, own uint32, used, all uint64) bool {
 	return !h.debug || s.room(uint64(own), used, all/debugPart, false)
@@ -25,7 +58,11 @@ func (s *registers) markDebug(h *holder) error {
 	if h.debug || h.governed {
 		return nil
 	}
-	if !s.room(0, s.debug.bindings, MaxRegisterBindings/debugPart, false) {
+	taken := s.debug.bindings
+	if !s.keepsPlaces {
+		taken -= s.droppedDebug
+	}
+	if !s.room(0, taken, MaxRegisterBindings/debugPart, false) {
 		return fmt.Errorf("%w: too many bindings of debug enclaves have registers", ErrNoRoom)
 	}
 	h.debug = true
@@ -40,7 +77,7 @@ func (u *used) add(h *holder) {
 	u.removed += uint64(h.removed)
 }
 
-// drop frees all registers and removed names of a constraint. The binding stays, and every name of it is removed for good: a register that
+// drop frees all registers and removed names of a constraint. The binding's row stays, and every name of it is removed for good: a register that
 // began again at version 0 would let the host lead an old copy of a store through all its versions.
 func (s *registers) drop(id [32]byte) error {
 	h, known := s.holder(id, false)
@@ -67,6 +104,9 @@ func (s *registers) drop(id [32]byte) error {
 	if h.debug {
 		s.debug.registers -= uint64(h.live)
 		s.debug.removed -= uint64(h.removed)
+	}
+	if !h.dropped {
+		s.countDropped(&h)
 	}
 	h.live, h.removed, h.dropped = 0, 0, true
 	s.holders.put(h)

@@ -87,3 +87,60 @@ func TestDebugRoomAndDropNeedTheirLevel(t *testing.T) {
 	rejected(t, "a step", m, &StepRegisters{Bases: []Basis{basis(m)}, Steps: []RegisterStep{step(StepDebugSwap, id, "db", 2, 2)}}, ErrLevel)
 	rejected(t, "a drop", m, signed(statement(t, m, &api.RegistersDrop{Constraint: "C:aa"})), ErrStatement)
 }
+
+// A stranger spells one constraint in many ways, and makes one register for each. The debug room is tried because it is small;
+// the constraints' half has the same rule.
+func TestDroppingBindingsMakesRoomForBindings(t *testing.T) {
+	var s registers
+	swap := func(binding int) error {
+		s.begin()
+		defer s.end()
+		e := step(StepDebugSwap, [32]byte{1, byte(binding >> 16), byte(binding >> 8), byte(binding)}, "db", 1, 1)
+		_, err := s.step(&e, false, 1)
+		return err
+	}
+	taken := 0
+	for swap(taken) == nil {
+		taken++
+	}
+	const honest = 1 << 23
+	if err := swap(honest); !errors.Is(err, ErrNoRoom) {
+		t.Fatalf("after %d bindings: %v", taken, err)
+	}
+	for binding := range taken {
+		if err := s.drop([32]byte{1, byte(binding >> 16), byte(binding >> 8), byte(binding)}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := swap(honest); err != nil {
+		t.Errorf("all %d bindings of the stranger are dropped, %d registers are left, and a new build gets: %v", taken, s.cells.count, err)
+	}
+}
+
+// Old and new nodes must refuse the same steps.
+func TestDroppedPlacesAreFreeFromTheirLevelOn(t *testing.T) {
+	t.Parallel()
+	for level, want := range map[uint64]error{LevelDisabling - 1: ErrNoRoom, LevelDisabling: nil} {
+		g := genesis(t)
+		g.Level = level
+		m := run(t, g, put(1), admit())
+		makes(t, m, basis(m), step(StepDebugSwap, binding(t, "C:aa"), "db", 1, 1), step(StepSwap, binding(t, "C:bb"), "db", 1, 1))
+		for _, text := range []string{"C:aa", "C:aa", "C:bb"} {
+			operate(t, m, &api.RegistersDrop{Constraint: text})
+		}
+		for _, m := range []*Machine{restored(t, m), m} {
+			m.d.registers.inline.bindings, m.d.registers.debug.bindings = MaxRegisterBindings/2, MaxRegisterBindings/2/debugPart
+			got := makes(t, m, basis(m), step(StepDebugSwap, [32]byte{1}, "db", 1, 1), step(StepDebugSwap, [32]byte{2}, "db", 1, 1),
+				step(StepSwap, [32]byte{3}, "db", 1, 1), step(StepSwap, [32]byte{4}, "db", 1, 1))
+			for i, want := range []error{want, ErrNoRoom, want, ErrNoRoom} {
+				if !errors.Is(got[i].Err, want) {
+					t.Errorf("level %d, step %d: %v, want %v", level, i, got[i].Err, want)
+				}
+			}
+		}
+	}
+	s := registers{inline: used{bindings: MaxRegisterBindings/2 + maxFreedPlaces}, dropped: MaxRegisterBindings / 2}
+	if s.hasPlace(false) {
+		t.Error("dropped bindings take the places of policies")
+	}
+}

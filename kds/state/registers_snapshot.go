@@ -257,6 +257,9 @@ func (s *registers) replaceHolders(sorted []holder) (err error) {
 		if h.debug {
 			s.debug.add(&h)
 		}
+		if h.dropped {
+			s.countDropped(&h)
+		}
 		return h, nil
 	})
 	return err

@@ -130,7 +130,7 @@ func (d *data) stepRegisters(e *StepRegisters) (any, error) {
 	for i := range e.Bases {
 		void[i] = d.current(&e.Bases[i])
 	}
-	d.registers.spares = d.level >= LevelKeptRoom
+	d.registers.atLevel(d.level)
 	if len(e.Steps) > 1 { // one alone has nothing to share
 		d.registers.begin()
 		defer d.registers.end()
@@ -203,7 +203,7 @@ func (d *data) confirmed(b derive.Binding, w *word, governed bool) (next registe
 		return next, false, err
 	}
 	next = d.registers
-	next.spares = d.level >= LevelKeptRoom
+	next.atLevel(d.level)
 	if w.name == "" && w.accept != [32]byte{} {
 		already, err = next.acceptAll(id, governed, d.epoch, d.level, w)
 		return next, already, err
