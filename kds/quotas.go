@@ -45,6 +45,7 @@ type quotas struct {
 	policies spenders // apart from them, because made-up constraints must not displace a policy
 
 	steppers, debugSteppers spenders // machines; see spendSteps
+	paced, debugPaced       spenders // machines; see paceSteps
 
 	refusedMachines, refusedBindings refusals
 }
@@ -137,10 +138,8 @@ func (s *Service) ration(b condition, a *evidence.Assessment, on attest.Platform
 	case !limited:
 		return nil
 	}
-	platform, own := on.ID(), set.Machine
-	if on.Product != "" && on.ChipID == (attest.Platform{}).ChipID { // one id for all machines of a provider
-		own = set.Binding
-	}
+	platform := on.ID()
+	own, _ := keysOf(on, set)
 	q := &s.quotas
 	machine, binding, among := spender{which: platform}, spender{}, &q.bindings
 	if b.policy != nil {

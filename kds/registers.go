@@ -171,6 +171,9 @@ func (s *Service) change(ctx context.Context, u *stepper, steps []api.RegisterSt
 	if changes = changes[:kept]; kept == 0 {
 		return results, nil
 	}
+	if err := s.paceSteps(u, kept); err != nil {
+		return nil, err
+	}
 	if err := u.judged.Replicate(ctx, s.store.Submit, u.view.Epoch); err != nil {
 		return nil, err
 	}

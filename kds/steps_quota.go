@@ -13,26 +13,44 @@ import (
 const (
 	keysPerStep = 60 // by default, a day is enough for all registers of a constraint
 	leastSteps  = 4 * api.MaxRegisterSteps
+
+	// bindingCost is what the first register of a constraint costs, because places for bindings are few.
+	bindingCost = 64
+)
+
+// All steps of a machine's constraints have a pace, for each key of its quota. By default that is 11,850 in a second, or 740 in debug mode.
+const (
+	stepsPerKey      = 1024
+	debugStepsPerKey = stepsPerKey / 16
+	leastBurst       = 4 * leastSteps
 )
 
 // rationSteps counts the costly steps of a request against the quota of its machine. Above the quota it returns their results, by their
 // places in changes, and they must stay out of the log. The request goes on, because a client sends the steps of all its stores together.
 func (s *Service) rationSteps(ctx context.Context, u *stepper, changes []proposal) (map[int]*state.StepResult, error) {
-	if u.condition.policy != nil || s.spendSteps(u, len(s.costlySteps(changes)), false) == nil {
+	if u.condition.policy != nil || s.spendSteps(u, s.costOf(u, s.costlySteps(changes)), false) == nil {
 		return nil, nil
 	}
 	if err := s.store.Read(ctx); err != nil { // a node that is behind does not know the newest registers
 		return nil, err
 	}
 	costly := s.costlySteps(changes)
-	if s.spendSteps(u, len(costly), true) == nil {
+	if s.spendSteps(u, s.costOf(u, costly), true) == nil {
 		return nil, nil
 	}
 	return costly, nil
 }
 
+// costOf returns what costly steps take of the quota.
+func (s *Service) costOf(u *stepper, costly map[int]*state.StepResult) int {
+	if len(costly) > 0 && !s.machine.HasBinding(u.binding) {
+		return len(costly) + bindingCost - 1
+	}
+	return len(costly)
+}
+
 // costlySteps finds the steps of a constraint on names without a register, each with its result if no register may be made. Steps on
-// registers in use are free, refused ones too: honest hosts lose races, and a good swap takes as much of the log.
+// registers in use count only for paceSteps, refused ones too: honest hosts lose races, and a good swap takes as much of the log.
 func (s *Service) costlySteps(changes []proposal) map[int]*state.StepResult {
 	costly := map[int]*state.StepResult{}
 	for i := range changes {
@@ -67,10 +85,7 @@ func (s *Service) spendSteps(u *stepper, n int, final bool) error {
 		return nil
 	}
 	claims := u.judged.Verified().Claims()
-	keys, flag := set.Machine, "machine"
-	if on := claims.Platform; on.Product != "" && on.ChipID == (attest.Platform{}).ChipID { // one id for all machines of a provider
-		keys, flag = set.Binding, "binding"
-	}
+	keys, flag := keysOf(claims.Platform, set)
 	quota, platform := max(keys/keysPerStep, leastSteps), claims.Platform.ID()
 	among := &s.quotas.steppers
 	if claims.Debug {
@@ -94,4 +109,42 @@ func (s *Service) spendSteps(u *stepper, n int, final bool) error {
 	}
 	return api.NewProblem(api.CodeQuota, fmt.Sprintf("this machine has had its %d new registers and changes of holds for a day, and nothing has changed; "+
 		"they come back evenly. Use a policy, or ask the operators for more with 'claviger cluster quotas --%s'", quota, flag))
+}
+
+// keysOf returns a machine's quota for keys, and the flag that changes it.
+func keysOf(on attest.Platform, set api.ReleaseQuotas) (keys uint64, flag string) {
+	if on.Product != "" && on.ChipID == (attest.Platform{}).ChipID { // one id for all machines of a provider
+		return set.Binding, "binding"
+	}
+	return set.Machine, "machine"
+}
+
+// paceSteps counts n steps of a constraint that go into the log, or refuses all. A machine may send the steps of a minute at once.
+func (s *Service) paceSteps(u *stepper, n int) error {
+	if u.condition.policy != nil {
+		return nil
+	}
+	now := u.judged.Now()
+	set, _ := s.machine.ReleaseQuotas(s.slot, now)
+	if set == (api.ReleaseQuotas{}) {
+		return nil
+	}
+	claims := u.judged.Verified().Claims()
+	keys, flag := keysOf(claims.Platform, set)
+	usual, _ := keysOf(claims.Platform, api.DefaultReleaseQuotas())
+	daily, among := max(keys, usual)*stepsPerKey, &s.quotas.paced // a low quota for keys must not slow the stores of production
+	if claims.Debug {
+		daily, among = max(keys*debugStepsPerKey, leastBurst), &s.quotas.debugPaced
+	}
+	s.quotas.mu.Lock()
+	defer s.quotas.mu.Unlock()
+	one := among.of(spender{which: claims.Platform.ID()}, now, daily)
+	if one.used+float64(n) <= float64(max(daily/(24*60), leastBurst)) {
+		one.used += float64(n)
+		return nil
+	}
+	s.quotas.refusedMachines.note(one, set, now)
+	s.metrics.stepsOverQuota.Add(float64(n))
+	return api.NewProblem(api.CodeQuota, fmt.Sprintf("this machine changes the registers of its constraints faster than %d times in a day, and nothing has changed; "+
+		"ask again in a moment. Use a policy, or ask the operators for more with 'claviger cluster quotas --%s'", daily, flag))
 }

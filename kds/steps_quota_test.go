@@ -3,6 +3,7 @@ package kds
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -79,7 +80,7 @@ func TestTheQuotaOfStepsStopsOnlyCostlyOnes(t *testing.T) {
 	machine, text := w.platform("shared", attest.StatusUpToDate), code+" SEC:INSECURE"
 	stranger := w.evidence(machine, app(debug))
 	must[api.RegisterReply](t)(w.steps(stranger, text, swap("a", 1, 1)))
-	for range leastSteps - 1 {
+	for range leastSteps - bindingCost {
 		must[api.RegisterReply](t)(w.steps(stranger, text, swap("never", 2, 1)))
 	}
 	atQuota := func() int { return must[api.Cluster](t)(w.service.Cluster(t.Context())).Node.MachinesAtQuota }
@@ -162,5 +163,62 @@ func TestDroppedRegistersAreNotCalledRemoved(t *testing.T) {
 		if reply, err := w.steps(ev, constraint, step); err == nil || !strings.Contains(err.Error(), "dropped") {
 			t.Errorf("%s %s: %+v, %v", step.Kind, step.Name, reply, err)
 		}
+	}
+}
+
+// This is TestRefusedStepsHaveAQuota with one more request at the start.
+func TestRefusedStepsOnAnOwnRegisterHaveAQuota(t *testing.T) {
+	w, _ := rationing(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
+	stranger, text := w.evidence(w.platform("stranger", attest.StatusUpToDate), app(debug)), code+" SEC:INSECURE"
+	must[api.RegisterReply](t)(w.steps(stranger, text, swap("a", 1, 1)))
+	steps := make([]api.RegisterStep, api.MaxRegisterSteps)
+	for i := range steps {
+		steps[i] = swap("a", 1<<63, 1)
+	}
+	written := 0
+	w.store.before = func(e state.Entry) error {
+		written += len(must[[]byte](t)(state.Encode(e)))
+		return nil
+	}
+	const requests = 200
+	for range requests {
+		if reply, err := w.steps(stranger, text, steps...); err == nil && reply.Results[0].Outcome != api.RegisterConflict {
+			t.Fatalf("%+v", reply.Results[0])
+		}
+	}
+	if written > 1<<20 {
+		t.Errorf("%d requests of a debug enclave that change nothing have written %d KiB to the log, %d bytes each", requests, written>>10, written/requests)
+	}
+}
+
+func TestStepsOfConstraintsHaveAPace(t *testing.T) {
+	w, _ := rationing(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
+	on := w.platform("fast", attest.StatusUpToDate)
+	ev := w.evidence(on, app())
+	w.outcomes(ev, swap("db", 1, 1))
+	for _, one := range w.service.quotas.paced.new {
+		one.used += 711_000 // a minute of its pace has 711,111
+	}
+	steps := slices.Repeat([]api.RegisterStep{swap("db", 9, 1)}, 100)
+	w.outcomes(ev, steps...)
+	if _, err := w.steps(ev, constraint, steps...); !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
+		t.Errorf("above the pace: %v", err)
+	}
+	w.outcomes(w.evidence(w.platform("other", attest.StatusUpToDate), app()), steps...)
+	w.clock = w.clock.Add(time.Second)
+	w.outcomes(ev, steps...)
+}
+
+func TestOneMachineMakesFewBindings(t *testing.T) {
+	w, _ := rationing(t, api.DefaultReleaseQuotas())
+	stranger, made := w.evidence(w.platform("stranger", attest.StatusUpToDate), app()), 0
+	for binding := range 300 {
+		reply := must[api.RegisterReply](t)(w.steps(stranger, fmt.Sprintf("%s C:%064x", constraint, binding+1), swap("db", 1, 1)))
+		if reply.Results[0].Outcome == api.RegisterDone {
+			made++
+		}
+	}
+	if made != 260 {
+		t.Errorf("one machine has made %d bindings in a day", made)
 	}
 }
