@@ -27,7 +27,7 @@ func (s *Store) apply(entry []byte, timeout time.Duration) (raft.ApplyFuture, er
 	b := &s.backlog
 	b.mu.Lock()
 	entries, bytes := s.logs.behind(s.raft.CommitIndex())
-	if b.entries+entries >= maxUncommitted || b.bytes+bytes+len(entry) > maxUncommittedBytes {
+	if b.entries+entries >= maxUncommitted || b.bytes+bytes+len(entry) > maxUncommittedBytes || s.logFull(b.bytes+len(entry)) {
 		b.mu.Unlock()
 		return nil, ErrBusy
 	}

@@ -2,10 +2,13 @@ package raftstore
 
 import (
 	"bytes"
+	"errors"
 	"io"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 // forgetful is a machine that refuses everything, and an archive that keeps nothing in this process.
@@ -38,6 +41,50 @@ func TestTheLogIsBoundedInBytes(t *testing.T) {
 		time.Sleep(10 * time.Minute)
 		if n, kept := a.logs.behind(0); kept > most {
 			t.Errorf("ten minutes after the last entry, a state of 5 bytes has a log of %d entries and %d MiB in memory", n, kept>>20)
+		}
+	})
+}
+
+// TestTheLogIsBoundedInBytes waits a minute after each 16 MiB. This writer does not wait: it sends 16 MiB a second, and may be refused.
+func TestTheLogIsBoundedWhileItGrows(t *testing.T) {
+	atlength.Only(t)
+	synctest.Test(t, func(t *testing.T) {
+		const size, perSecond, most = 128 << 10, 16 << 20, 128 << 20
+		net := newTestNet()
+		net.machines["a"], net.archives["a"] = forgetful{}, forgetful{}
+		a := net.cluster(t, "a")[0]
+		entry, peak := make([]byte, size), uint64(0)
+		for range 45 * perSecond / size {
+			if _, _, err := a.Propose(t.Context(), entry); err != nil && !errors.Is(err, ErrBusy) {
+				t.Fatal(err)
+			}
+			time.Sleep(time.Second * size / perSecond)
+			_, kept := a.logs.behind(0)
+			peak = max(peak, uint64(kept))
+		}
+		if peak > most {
+			t.Errorf("at %d MiB a second, a state of 5 bytes had a log of %d MiB in memory; it is cut at %d", perSecond>>20, peak>>20, largeLog>>20)
+		}
+	})
+}
+
+// This writer is faster than every look at the log.
+func TestAFullLogRefusesUntilItIsCut(t *testing.T) {
+	atlength.Only(t)
+	synctest.Test(t, func(t *testing.T) {
+		net := newTestNet()
+		net.machines["a"], net.archives["a"] = forgetful{}, forgetful{}
+		a, entry := net.cluster(t, "a")[0], make([]byte, 128<<10)
+		var err error
+		for n := 0; err == nil && n < 2000; n++ {
+			_, _, err = a.Propose(t.Context(), entry)
+		}
+		if _, kept := a.logs.behind(0); !errors.Is(err, ErrBusy) || kept > 2*largeLog {
+			t.Fatalf("with a log of %d MiB: %v", kept>>20, err)
+		}
+		time.Sleep(time.Second)
+		if _, _, err := a.Propose(t.Context(), entry); err != nil {
+			t.Errorf("a second later: %v", err)
 		}
 	})
 }

@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"context"
 	"math"
 	"sort"
 	"time"
@@ -14,13 +15,33 @@ const largeState = 16 << 20
 
 // The log is in memory, so its bytes count beside its entries.
 const (
-	largeLog      = 64 << 20 // a longer log is cut, however few its entries are
+	largeLog      = 64 << 20 // a longer log is cut at once, however few its entries are; see logLimits
 	trailingBytes = 32 << 20 // stay behind a snapshot at most
 )
 
+// sizeEvery is the time between two looks at the size of the log. Raft's own looks are too rare for a fast writer.
+const sizeEvery = 250 * time.Millisecond
+
+// logLimits returns the bytes above which the log is cut at once, and above which a leader takes no entries until that cut.
+func (s *Store) logLimits() (cut, full int) {
+	_, size := s.snaps.last()
+	cut = max(largeLog, int(size)+trailingBytes)
+	return cut, cut + largeLog
+}
+
+// logFull reports whether the log has no room for n more bytes.
+func (s *Store) logFull(n int) bool {
+	_, bytes := s.logs.behind(0)
+	if bytes+n <= largeLog { // the usual case takes no lock of the snapshots
+		return false
+	}
+	_, full := s.logLimits()
+	return bytes+n > full
+}
+
 // space says from time to time whether another snapshot is due. It ends with the store.
 func (s *Store) space() {
-	tick := time.NewTicker(s.cfg.Compaction.Interval)
+	tick := time.NewTicker(min(s.cfg.Compaction.Interval, sizeEvery))
 	defer tick.Stop()
 	for {
 		select {
@@ -30,20 +51,19 @@ func (s *Store) space() {
 		}
 		now := s.raft.ReloadableConfig()
 		next := now
-		switch _, bytes := s.logs.behind(0); {
-		case !s.snapshotDue():
+		if next.SnapshotThreshold = s.cfg.Compaction.Threshold; !s.snapshotDue() {
 			next.SnapshotThreshold = math.MaxInt64
-		case bytes > largeLog:
-			next.SnapshotThreshold = 1
-		default:
-			next.SnapshotThreshold = s.cfg.Compaction.Threshold
 		}
 		next.TrailingLogs = s.logs.trailing(s.cfg.Compaction.Trailing, trailingBytes)
-		if next == now {
-			continue
+		if next != now {
+			if err := s.raft.ReloadConfig(next); err != nil { // cannot happen: raft took the rest before
+				s.log.Error("the distance of snapshots cannot be changed", "error", err)
+			}
 		}
-		if err := s.raft.ReloadConfig(next); err != nil { // cannot happen: raft took the rest before
-			s.log.Error("the distance of snapshots cannot be changed", "error", err)
+		_, bytes := s.logs.behind(0)
+		// No snapshot cuts entries that are not applied. So a second one at the same index needs a shorter trail.
+		if cut, _ := s.logLimits(); bytes > cut && !s.Halted() && (next != now || s.AppliedIndex() > s.snaps.newest()) {
+			_ = s.Compact(context.Background()) // raft logs a failure, and the next look tries again
 		}
 	}
 }
