@@ -1,9 +1,11 @@
 package kds
 
 import (
+	"context"
 	"time"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/internal/remember"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/derive"
@@ -65,6 +67,19 @@ func (c *condition) admits(v *attest.Verified, now time.Time) error {
 		return c.constraint.Check(v, now)
 	}
 	return c.rules.Admit(v, now)
+}
+
+// letIn is admits for the sender of a request. A policy that names its code also takes its connection out of the room for strangers.
+// A constraint proves nothing, because strangers write their own. Nor does debug mode, in which the host changes the code.
+func (c *condition) letIn(ctx context.Context, a *evidence.Assessment) error {
+	v := a.Verified()
+	if err := c.admits(v, a.Now()); err != nil || c.policy == nil {
+		return err
+	}
+	if guest := httpserver.GuestOf(ctx); guest.Bounded() && !v.Claims().Debug && c.rules.Knows(v, a.Now()) {
+		guest.Exempt()
+	}
+	return nil
 }
 
 // rule is admits to keep for later: it does not hold the policy, with all that was ever said of it. A call of admits needs no memory.

@@ -129,7 +129,7 @@ func (s *Service) stepper(ctx context.Context, ev api.Evidence, constraint polic
 	if u.condition, err = s.condition(constraint); err != nil {
 		return nil, err
 	}
-	if err := u.condition.admits(a.Verified(), a.Now()); err != nil {
+	if err := u.condition.letIn(ctx, a); err != nil {
 		return nil, err
 	}
 	u.binding, err = derive.Registers(u.realm, u.condition.binding)

@@ -135,7 +135,7 @@ func (s *Service) release(ctx context.Context, ev api.Evidence, ask ask, placed 
 	if err := condition.fresh(ev.KeyBound()); err != nil {
 		return nil, err
 	}
-	if err := condition.admits(a.Verified(), a.Now()); err != nil {
+	if err := condition.letIn(ctx, a); err != nil {
 		return nil, err
 	}
 	if err := a.Replicate(ctx, s.store.Submit, view.Epoch); err != nil {

@@ -248,7 +248,10 @@ func (s *Service) mayRead(ctx context.Context, ev api.Evidence, c *condition) er
 	if err != nil {
 		return err
 	}
-	return cmp.Or(checkBound(a.Verified().Claims(), &ev), c.fresh(ev.KeyBound()), c.admits(a.Verified(), a.Now()))
+	if err := cmp.Or(checkBound(a.Verified().Claims(), &ev), c.fresh(ev.KeyBound())); err != nil {
+		return err
+	}
+	return c.letIn(ctx, a)
 }
 
 // mayList wants the signature of an approver or a writer, for the policy or its team.

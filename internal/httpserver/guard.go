@@ -63,7 +63,7 @@ func Guard(s *http.Server, roomOf func(context.Context) *Room) *http.Server {
 		}
 	}
 	s.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if g := GuestOf(r.Context()); g != nil {
+		if g := GuestOf(r.Context()); g.Bounded() {
 			g.serve(handler, w, r)
 			return
 		}

@@ -18,7 +18,8 @@ type Room struct {
 	Name  string // of the clients, for the log
 	Conns int
 	Bytes int64
-	Body  int // how much of each request's body counts; a handler that keeps more bounds the rest itself [Own]
+	Each  int64 // more bytes for each connection, so that all of them can wait for an answer at one time
+	Body  int   // how much of each request's body counts; a handler that keeps more bounds the rest itself [Own]
 	Log   *slog.Logger
 
 	mu      sync.Mutex
@@ -39,6 +40,7 @@ type Guest struct {
 	taken  int64       // guarded by room.mu
 	gone   bool        // guarded by room.mu
 	idle   atomic.Bool // between two requests
+	known  atomic.Bool // see Exempt
 }
 
 // Enter lets a connection in, until Leave. If there are too many, one of the source with most connections is closed.
@@ -130,20 +132,31 @@ func (g *Guest) Leave() {
 	g.room.remove(g)
 }
 
+// Exempt takes a connection out of its room, for a client that has proved to be no stranger. It then has no bounds.
+func (g *Guest) Exempt() {
+	if g.Bounded() {
+		g.known.Store(true)
+		g.Leave()
+	}
+}
+
+// Bounded reports whether a room counts what the connection takes.
+func (g *Guest) Bounded() bool { return g != nil && !g.known.Load() }
+
 // Take counts n bytes until Give, or until the connection ends. False means that the connection has lost its place and is closed.
 func (g *Guest) Take(n int) bool {
-	if g == nil {
+	if !g.Bounded() {
 		return true
 	}
 	r := g.room
 	r.mu.Lock()
 	defer r.unlockAndClose()
 	if g.gone {
-		return false
+		return g.known.Load()
 	}
 	g.taken += int64(n)
 	r.taken += int64(n)
-	for r.taken > r.Bytes {
+	for r.taken > r.Bytes+r.Each*int64(len(r.guests)) {
 		r.evictHeaviest(func(g *Guest) int64 { return g.taken })
 	}
 	return !g.gone
@@ -151,7 +164,7 @@ func (g *Guest) Take(n int) bool {
 
 // Give returns bytes that were taken.
 func (g *Guest) Give(n int) {
-	if g == nil {
+	if !g.Bounded() {
 		return
 	}
 	g.room.mu.Lock()

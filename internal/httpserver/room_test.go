@@ -75,6 +75,27 @@ func TestAFullRoomClosesTheSourceWithMostBytes(t *testing.T) {
 	}
 }
 
+func TestAnExemptGuestTakesNothing(t *testing.T) {
+	r := &Room{Conns: 1, Bytes: 100, Log: slog.New(slog.DiscardHandler)}
+	app := r.Enter(visitorFrom("192.0.2.1"))
+	app.Take(60)
+	app.Exempt()
+	stranger := r.Enter(visitorFrom("192.0.2.1"))
+	if app.Give(60); !stranger.Take(100) || !app.Take(1000) || r.taken != 100 || r.closed != 0 || !r.told.IsZero() {
+		t.Errorf("%d bytes are taken, want 100; or a connection was closed", r.taken)
+	}
+}
+
+func TestARoomGrowsWithItsGuests(t *testing.T) {
+	r := &Room{Conns: 99, Bytes: 100, Each: 10, Log: slog.New(slog.DiscardHandler)}
+	for range 50 {
+		r.Enter(visitorFrom("192.0.2.1")).Take(10)
+	}
+	if greedy := r.Enter(visitorFrom("192.0.2.1")); !greedy.Take(110) || greedy.Take(1) || len(r.guests) != 50 {
+		t.Errorf("%d guests have %d bytes", len(r.guests), r.taken)
+	}
+}
+
 func TestGuardCountsRequestsUntilTheirEnd(t *testing.T) {
 	r := &Room{Conns: 9, Bytes: 1 << 20, Log: slog.New(slog.DiscardHandler)}
 	var during int64

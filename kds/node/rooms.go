@@ -10,22 +10,27 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// The size of each room.
+// The size of each room. Apps with a constraint never leave theirs, so it has places for a large site, each with one request.
 const (
-	roomConns = 1024
-	roomBytes = 32 << 20
+	roomConns    = 1024
+	roomBytes    = 32 << 20
+	enclaveConns = 4096
+	enclaveBytes = 40 << 10
 )
 
 // maxHeader bounds a header, because a room cannot count an unfinished one above TLS. HTTP/1 allows 4 KiB more.
 const maxHeader = 4 << 10
 
-// rooms bound what clients without evidence, and debug enclaves, take of a node on all its listeners together.
-type rooms struct{ strangers, debug *httpserver.Room }
+// rooms bound what strangers take of a node on all its attested listeners together. Anybody can rent a production enclave, so its
+// connection has a room until the service exempts it for a policy. The host's probes have their own room.
+type rooms struct{ strangers, debug, enclaves, admin *httpserver.Room }
 
 func newRooms(log *slog.Logger) rooms {
 	return rooms{
 		strangers: &httpserver.Room{Name: "clients without evidence", Conns: roomConns, Bytes: roomBytes, Body: api.MaxAttestBody, Log: log},
 		debug:     &httpserver.Room{Name: "debug enclaves", Conns: roomConns, Bytes: roomBytes, Body: api.MaxAttestBody, Log: log},
+		enclaves:  &httpserver.Room{Name: "enclaves without a policy", Conns: enclaveConns, Bytes: roomBytes, Each: enclaveBytes, Body: api.MaxAttestBody, Log: log},
+		admin:     &httpserver.Room{Name: "clients of the admin listener", Conns: roomConns, Bytes: roomBytes, Log: log},
 	}
 }
 
@@ -35,7 +40,7 @@ func (r rooms) guard(s *http.Server) *http.Server {
 	return httpserver.Guard(s, r.of)
 }
 
-// of returns the room of a connection. Production enclaves have none.
+// of returns the room of a connection.
 func (r rooms) of(ctx context.Context) *httpserver.Room {
 	channel, _ := ratls.FromContext(ctx)
 	verified := channel.Verified
@@ -48,5 +53,5 @@ func (r rooms) of(ctx context.Context) *httpserver.Room {
 	case verified.Claims().Debug:
 		return r.debug
 	}
-	return nil
+	return r.enclaves
 }

@@ -4,11 +4,13 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"io"
 	"net"
 	"net/http"
 	"runtime"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -201,5 +203,127 @@ func TestAdminTakesTheHeadersOfAProxy(t *testing.T) {
 	}
 	if res.Body.Close(); res.StatusCode != http.StatusOK {
 		t.Error(res.Status)
+	}
+}
+
+// This is TestUnreadAnswersShareARoom with one bit changed: the stranger launches his own code without debug mode.
+func TestUnknownProductionEnclavesShareARoom(t *testing.T) {
+	const clients, room = 16, 64 // MiB
+	atlength.Only(t)
+	s := newSite(t)
+	addr := s.start("a")[0].APIAddr()
+	app := s.framed(addr, s.verify())
+	var apps sync.WaitGroup
+	for range 32 { // the log of any cluster that has served for a while
+		apps.Go(func() {
+			for range api.MaxLeaves / 32 {
+				if _, err := app.ask(t.Context(), api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}); err != nil {
+					t.Error(err)
+					return
+				}
+			}
+		})
+	}
+	apps.Wait()
+
+	image := appImage
+	image.Name, image.Signer = "stranger", "stranger"
+	dial := s.channels(&ratls.Config{Protocols: []string{protocolFrames}, ClusterID: s.pins.ClusterID, Verify: s.verify(),
+		Attest: s.attest(s.launch("machine-stranger", image))})
+	before, sent := heapInUse(), 0
+	var conns []net.Conn
+	for range clients {
+		c, err := dial(t.Context(), "tcp", addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		conns = append(conns, c)
+	}
+	for _, c := range conns {
+		for id := range uint32(exchange.MaxRequests) {
+			n, _ := c.Write(requestFrame(id+1, http.MethodGet, "/v1/log/leaves/0", nil)) // a node may hang up
+			sent += n
+		}
+	}
+	for range 3 { // a busy machine needs a while for the answers
+		if kept := stillKept(before); kept > room {
+			t.Fatalf("%d connections of an unknown enclave have sent %d KiB, and the node keeps %d MiB for them; it takes %d of one address",
+				clients, sent>>10, max(kept, stillKept(before)), apiBounds.PerSource)
+		}
+	}
+}
+
+// heldRequest is a connection to the API, from an address of its own.
+type heldRequest struct {
+	net.Conn
+	number int
+}
+
+func (c heldRequest) RemoteAddr() net.Addr {
+	return &net.TCPAddr{IP: net.IP{0x20, 0x01, 0x0d, 0xb8, 0, 0, byte(c.number >> 8), byte(c.number), 15: 1}, Port: 1}
+}
+
+func (heldRequest) Close() error { return nil }
+
+// The strangers enter the API's room directly, because a test has no thousand networks. Each counts as a POST does whose short body
+// has not come yet. One /48 of IPv6 has 65,536 such sources.
+func TestStrangersAtTheAPILeaveTheProbesAlone(t *testing.T) {
+	const request = 32<<10 + 100
+	n := newSite(t).start("a")[0]
+	probe := func(path string) error {
+		c := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+		res, err := c.Get("http://" + n.AdminAddr() + path)
+		if err != nil {
+			return err
+		}
+		defer res.Body.Close()
+		_, err = io.Copy(io.Discard, res.Body)
+		return err
+	}
+	paths := []string{"/healthz", "/readyz", "/metrics"}
+	for _, path := range paths {
+		if err := probe(path); err != nil {
+			t.Fatal("without strangers:", err)
+		}
+	}
+	room := n.servers.rooms.of(t.Context())
+	for i := range int(room.Bytes / request) {
+		g := room.Enter(heldRequest{number: i})
+		defer g.Leave()
+		g.Take(request)
+	}
+	for _, path := range paths {
+		if err := probe(path); err != nil {
+			t.Errorf("beside %d strangers at the API: %v", room.Bytes/request, err)
+		}
+	}
+}
+
+// The room has one place, so each newcomer closes the connection before it.
+func TestOnlyAPolicyTakesAConnectionOutOfItsRoom(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	n := s.start("a")[0]
+	n.servers.rooms.enclaves.Conns = 1
+	governed, foreign := s.policyWith(n, "shop", ""), s.policyWith(n, "bank", "", nodeImage)
+	for constraint, stays := range map[string]bool{governed: true, foreign: false, appImage.Constraint(): false} {
+		var dials atomic.Int32
+		dial := s.dialer(protocolFrames, s.verify())
+		counted := ratls.DialFunc(func(ctx context.Context, network, addr string) (*ratls.Conn, error) {
+			dials.Add(1)
+			return dial(ctx, network, addr)
+		})
+		app := &visitor{&http.Client{Transport: counted.FramesTransport(nil)}, "https://" + n.APIAddr() + "/v1/keys"}
+		req := api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"}
+		if _, err := app.ask(t.Context(), req); (err != nil) != (constraint == foreign) {
+			t.Fatalf("%s: %v", constraint, err)
+		}
+		req.Constraint = appImage.Constraint()
+		if _, err := s.framed(n.APIAddr(), s.verify()).ask(t.Context(), req); err != nil {
+			t.Fatal("a newcomer:", err)
+		}
+		if _, err := app.ask(t.Context(), req); (err == nil && dials.Load() == 1) != stays {
+			t.Errorf("%s: %d connections, and %v", constraint, dials.Load(), err)
+		}
 	}
 }

@@ -73,8 +73,8 @@ func (s *servers) serve(what string, srv server, l net.Listener, drain <-chan st
 	})
 }
 
-// apiBounds has room for the apps of a large site, which may all come from one address.
-var apiBounds = httpserver.Bounds{Conns: 4096, PerSource: 2048}
+// apiBounds has room for the apps of a large site, which may all come from one address. Full rooms leave places for apps with a policy.
+var apiBounds = httpserver.Bounds{Conns: enclaveConns + 3*roomConns, PerSource: 2048}
 
 // serveAPI starts the key derivation service. It runs from promotion on:
 // before it, this boot is nobody's to ask.
@@ -155,6 +155,6 @@ func (n *Node) serveAdmin() {
 	if n.listeners.admin != nil {
 		l := httpserver.Bounds{Conns: 2 * roomConns}.Listen(n.listeners.admin, n.log)
 		server := httpapi.Server(n.recent.with(httpapi.Admin(n.readiness, n.registry, n.log)), n.log)
-		n.servers.serve("admin", httpserver.Guard(server, n.servers.rooms.of), l, nil, nil)
+		n.servers.serve("admin", httpserver.Guard(server, func(context.Context) *httpserver.Room { return n.servers.rooms.admin }), l, nil, nil)
 	}
 }
