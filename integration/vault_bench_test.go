@@ -156,25 +156,7 @@ func startKeys(b *testing.B) *keyNodes {
 	if err != nil {
 		b.Fatal(err)
 	}
-	verifier, err := attest.NewVerifier(attest.Config{Root: world.Root()})
-	if err != nil {
-		b.Fatal(err)
-	}
-	k := &keyNodes{config: &ratls.Config{
-		Protocols: []string{client.ProtocolFrames}, ClusterID: file.ClusterID, HandshakeTimeout: 30 * time.Second,
-		Boot: &ratls.Boot{Attest: ratls.Attester(app.Quote, world.Collateral)},
-		Verify: func(_ context.Context, _ ratls.Hello, ev ratls.Evidence) (*attest.Verified, error) {
-			quote, err := attest.Parse(ev.Quote)
-			if err != nil {
-				return nil, err
-			}
-			collateral, err := attest.ParseCollateral(ev.Collateral)
-			if err != nil {
-				return nil, err
-			}
-			return verifier.Verify(quote, collateral, time.Now())
-		},
-	}}
+	k := &keyNodes{config: attestedConfig(b, world, file.ClusterID, client.ProtocolFrames, &ratls.Boot{Attest: ratls.Attester(app.Quote, world.Collateral)})}
 	if k.request, err = json.Marshal(api.KeyRequest{Constraint: sim.App("app").Constraint(), Name: "db", Purpose: "aes-256"}); err != nil {
 		b.Fatal(err)
 	}
@@ -193,6 +175,29 @@ func startKeys(b *testing.B) *keyNodes {
 		}
 	}
 	return k
+}
+
+// attestedConfig is that of an app which speaks to nodes without kds/client.
+func attestedConfig(t testing.TB, world *sim.World, cluster api.ID, protocol string, boot *ratls.Boot) *ratls.Config {
+	t.Helper()
+	verifier, err := attest.NewVerifier(attest.Config{Root: world.Root()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &ratls.Config{
+		Protocols: []string{protocol}, ClusterID: cluster, HandshakeTimeout: 30 * time.Second, Boot: boot,
+		Verify: func(_ context.Context, _ ratls.Hello, ev ratls.Evidence) (*attest.Verified, error) {
+			quote, err := attest.Parse(ev.Quote)
+			if err != nil {
+				return nil, err
+			}
+			collateral, err := attest.ParseCollateral(ev.Collateral)
+			if err != nil {
+				return nil, err
+			}
+			return verifier.Verify(quote, collateral, time.Now())
+		},
+	}
 }
 
 func (k *keyNodes) client() *http.Client {

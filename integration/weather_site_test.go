@@ -1,0 +1,206 @@
+//go:build linux
+
+package integration
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/enclave"
+)
+
+// weatherSite is three nodes with their default settings and an archive server. The nodes reach each other and the server through slow links.
+type weatherSite struct {
+	*yearWorld
+	seats   [3]seat // only the addresses
+	network slowLink
+	disks   [3]slowLink
+	paused  pauses
+	archive *process
+	users   []*process
+	running map[*process]string // with their names: all that the test has started and not killed
+}
+
+// newWeatherSite founds a cluster with the programs of a release, or of this tree.
+func newWeatherSite(t testing.TB, release string) *weatherSite {
+	t.Helper()
+	s := &weatherSite{paused: pauses{}, running: map[*process]string{}, yearWorld: &yearWorld{
+		world: &world{t: t, dir: t.TempDir(), nodes: map[string]*process{}}, release: release, kind: enclave.TDX, version: 1,
+	}}
+	s.env = append(os.Environ(), "CLAVIGER_SIM=world.json")
+	s.must("sim", "init", ".", "--port", fmt.Sprint(freePorts(t)))
+	archive := address(t)
+	s.write("archive.yaml", "listen: "+archive+"\ndata: archives\narchive: file\n")
+	s.archive = s.launch("archive", "", "claviger-archive", "archive.yaml")
+	s.check(keepTrying(func() error {
+		c, err := net.Dial("tcp", archive)
+		if err != nil {
+			return err
+		}
+		return c.Close()
+	}))
+	var peers []string
+	for i, slot := range yearSlots {
+		file := s.path(slot + ".yaml")
+		s.seats[i].api, s.seats[i].admin = configured(t, file, "api: "), configured(t, file, "admin: ")
+		peers = append(peers, s.network.to(t, configured(t, file, "peer: ")))
+	}
+	for i, slot := range yearSlots {
+		s.write(slot+".yaml", regexp.MustCompile(`(?m)^join: .*`).ReplaceAllString(textOf(t, s.path(slot+".yaml")),
+			fmt.Sprintf("join: [%s, %s]\nadvertise: {peer: %q}", peers[(i+1)%3], peers[(i+2)%3], peers[i])))
+		s.edit(slot, "archive: bolt", "archive_server: "+s.disks[i].to(t, archive)+"\narchive: remote")
+		s.edit(slot, "sim: {", "sim: {clock: clock-"+slot+", ")
+	}
+	s.nodes["a"] = s.launch("node-a", "msg=ready", "clavigerd-sim", "--genesis", "a.yaml")
+	s.startNode(1)
+	s.startNode(2)
+	s.awaitWhole()
+	return s
+}
+
+// launch starts a daemon, and waits for a text in its log.
+func (s *weatherSite) launch(name, until, program string, args ...string) *process {
+	s.t.Helper()
+	p, err := s.daemon(nil, []string{until}, program, args...)
+	s.check(err)
+	return s.watch(name, p)
+}
+
+// watch expects a process to run until the test ends. With -artifacts, go test keeps its whole log.
+func (s *weatherSite) watch(name string, p *process) *process {
+	s.running[p] = name
+	file := filepath.Join(s.t.ArtifactDir(), s.unique(name+"-")+".log")
+	s.t.Cleanup(func() {
+		p.kill()
+		s.check(os.WriteFile(file, []byte(p.log.String()), 0o600))
+	})
+	return p
+}
+
+func (s *weatherSite) startNode(node int) {
+	s.t.Helper()
+	slot := yearSlots[node]
+	s.nodes[slot] = s.launch("node-"+slot, "", "clavigerd-sim", slot+".yaml")
+}
+
+func (s *weatherSite) kill(p *process) {
+	delete(s.running, p)
+	p.kill()
+}
+
+// ended names the processes that have ended by themselves, and the nodes that have stopped for good.
+func (s *weatherSite) ended() (names []string) {
+	for p, name := range s.running {
+		if !p.lives() {
+			names = append(names, fmt.Sprintf("%s (%v)", name, p.cmd.ProcessState))
+		}
+	}
+	for i, slot := range yearSlots {
+		if m, _ := s.seats[i].metrics(); m["claviger_raft_failed"]+m["claviger_raft_halted"] != 0 {
+			names = append(names, "the store of node-"+slot)
+		}
+	}
+	return names
+}
+
+func (s *weatherSite) awaitWhole() (leader int) {
+	s.t.Helper()
+	s.check(keepTrying(func() error {
+		if names := s.ended(); len(names) > 0 {
+			s.t.Fatalf("processes that ended: %s", strings.Join(names, ", "))
+		}
+		leader = -1
+		for i, slot := range yearSlots {
+			if why := s.seats[i].readyz(); why != "" {
+				return fmt.Errorf("node %s is not ready: %s", slot, why)
+			}
+			m, err := s.seats[i].metrics()
+			if err != nil || m["claviger_raft_members"] != 3 {
+				return errors.Join(err, fmt.Errorf("node %s counts %v members", slot, m["claviger_raft_members"]))
+			}
+			if m["claviger_raft_leader"] == 1 {
+				leader = i
+			}
+		}
+		if leader < 0 {
+			return errors.New("no node leads")
+		}
+		return nil
+	}))
+	return leader
+}
+
+func (s *weatherSite) begin(sc scene, nodes []int) (end func()) {
+	var processes []*process
+	for _, node := range nodes {
+		processes = append(processes, s.nodes[yearSlots[node]])
+	}
+	switch sc.kind {
+	case nodesPaused:
+		return s.paused.begin(processes...)
+	case usersPaused:
+		return s.paused.begin(s.users...)
+	case archiveSilent:
+		return s.paused.begin(s.archive)
+	case diskStalls:
+		return s.disks[nodes[0]].stall()
+	case nodesApart:
+		return s.network.delayBy(sc.amount)
+	case clockWrong:
+		file := "clock-" + yearSlots[nodes[0]]
+		s.write(file, fmt.Sprint(int64(sc.amount/time.Second)))
+		return func() { s.write(file, "0") }
+	case nodeKilled:
+		s.kill(processes[0])
+		return func() { s.startNode(nodes[0]) }
+	}
+	panic(sc.name)
+}
+
+// addShop creates a policy with one secret.
+func (s *weatherSite) addShop() *tenant {
+	s.t.Helper()
+	if _, err := exec.LookPath("ssh-keygen"); err != nil {
+		s.t.Skip("SKIPPED: ssh-keygen is not installed")
+	}
+	for _, key := range []string{"approver", "writer"} {
+		_, err := s.program(nil, "ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key)
+		s.check(err)
+	}
+	s.must("cluster", "team", "acme", "--member", "approver.pub", "--key", "operator.key")
+	shop := s.addTenant("shop", true)
+	s.write("password", weatherSecret)
+	s.must("secret", "put", "acme/shop/db", "--file", "password", "--key", "approver")
+	return shop
+}
+
+const weatherSecret = secretMarker + "password"
+
+// runningAgent serves Vault's API and files.
+type runningAgent struct {
+	*process
+	door  vault
+	files string
+}
+
+// startAgent starts an agent in a guest of today's image.
+func (s *weatherSite) startAgent(n *tenant) runningAgent {
+	s.t.Helper()
+	memory, err := os.MkdirTemp("/dev/shm", "claviger-test-")
+	s.check(err)
+	s.t.Cleanup(func() { os.RemoveAll(memory) })
+	listen, token := address(s.t), filepath.Join(memory, "token")
+	a := runningAgent{files: filepath.Join(memory, "files")}
+	a.process = s.launch("agent", "msg=ready", "claviger", "agent", "--machine", s.unique("vm-"), "--image", guestImage,
+		"--image-version", fmt.Sprint(s.version), "--policy", n.policy, "--vault", listen, "--vault-token-file", token, "--files", a.files)
+	a.door = vault{url: "http://" + listen, token: strings.TrimSpace(textOf(s.t, token))}
+	return a
+}
