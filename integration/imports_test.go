@@ -98,6 +98,7 @@ var house = map[string]rule{
 	"internal/platform": {may: []string{"attest/snp", "enclave/azurevm", "enclave/snpguest", "internal/addressbook", "internal/clusterfile", "attest", "internal/paste", "attest/pcs", "attest/ratls", "kds/api",
 		"enclave", "enclave/ego", "enclave/secret", "enclave/tdxguest"}},
 	"internal/addressbook": {may: []string{"kds/api"}},
+	"internal/refusal":     {may: []string{"attest", "attest/pck", "attest/snp", "kds/api"}},
 	"internal/outage":      {may: []string{"kds/api", "kds/client", "internal/readiness"}},
 	"internal/holder":      {may: []string{"enclave/seal", "internal/addressbook", "internal/platform", "kds/client"}},
 	"internal/stores":      {may: []string{"enclave/persist", "enclave/secret", "internal/backup", "internal/keylife", "kds/api", "kds/client", "policy"}},
@@ -131,13 +132,13 @@ var house = map[string]rule{
 
 	"policy": {may: []string{"attest/azure", "attest/snp", "attest"}, pure: true},
 
-	"kds":         {may: []string{"policy", "attest", "attest/ear", "attest/oereport", "enclave/secret", "kds/api", "kds/derive", "kds/evidence", "kds/govern", "kds/internal/authority", "kds/state"}},
+	"kds":         {may: []string{"policy", "attest", "attest/ear", "attest/oereport", "enclave/secret", "internal/refusal", "kds/api", "kds/derive", "kds/evidence", "kds/govern", "kds/internal/authority", "kds/state"}},
 	"kds/api":     {pure: true},
 	"kds/derive":  {may: []string{"enclave/secret"}, pure: true},
 	"kds/state":   {may: []string{"kds/api", "kds/derive", "kds/govern"}, pure: true},
 	"kds/govern":  {may: []string{"attest", "policy", "kds/api", "kds/derive"}, pure: true},
 	"kds/httpapi": {may: []string{"kds/api", "internal/readiness", "attest/ratls"}},
-	"kds/client":  {may: []string{"attest", "attest/ear", "attest/ratls", "enclave/secret", "internal/addressbook", "internal/clusterfile", "kds/api", "kds/derive", "kds/govern", "policy"}},
+	"kds/client":  {may: []string{"attest", "attest/ear", "attest/ratls", "enclave/secret", "internal/addressbook", "internal/clusterfile", "internal/refusal", "kds/api", "kds/derive", "kds/govern", "policy"}},
 	"kds/tiles":   {may: []string{"kds/api"}},
 	"kds/node":    {may: []string{"*"}},
 
@@ -232,7 +233,7 @@ var house = map[string]rule{
 	"cmd/internal/fnd":         {may: []string{"*", "cmd/internal/cli", "internal/clusterfile", "cmd/internal/daemon"}},
 	"cmd/internal/clearshare":  {may: []string{"cmd/internal/kdsd", "kds"}},
 	"cmd/internal/luks":        {may: []string{"enclave/secret", "kds/api"}},
-	"cmd/internal/agent":       {may: []string{"attest", "attest/pck", "attest/snp", "enclave/secret", "internal/keylife", "kds/api", "kds/client"}},
+	"cmd/internal/agent":       {may: []string{"enclave/secret", "internal/keylife", "internal/refusal", "kds/api", "kds/client"}},
 	"cmd/internal/agent/vault": {may: []string{"cmd/internal/agent", "enclave/secret", "kds/api", "kds/govern"}},
 	"cmd/internal/guest":       {may: []string{"*", "cmd/internal/agent", "cmd/internal/agent/files", "cmd/internal/agent/renewal", "cmd/internal/agent/spiffe", "cmd/internal/agent/vault", "cmd/internal/agent/svid", "cmd/internal/cli", "cmd/internal/config", "cmd/internal/daemon", "cmd/internal/luks", "cmd/internal/typed"}},
 	"internal/simworld":        {may: []string{"*"}, sim: true},

@@ -14,7 +14,7 @@ var (
 	trustedByAll = []string{
 		"attest", "attest/azure", "attest/internal/dcap", "attest/oereport", "attest/pck", "attest/pcs", "attest/sgx", "attest/snp", "attest/tcb", "attest/tdx",
 		"attest/ear", "attest/ratls", "internal/paste", "policy", "enclave", "enclave/azurevm", "enclave/ego", "enclave/internal/queue", "enclave/secret", "enclave/snpguest", "enclave/tdxguest",
-		"kds/api", "kds/derive", "kds/govern", "cmd/internal/cli", "cmd/internal/config", "cmd/internal/daemon", "internal/addressbook", "internal/clusterfile", "internal/platform",
+		"kds/api", "kds/derive", "kds/govern", "cmd/internal/cli", "cmd/internal/config", "cmd/internal/daemon", "internal/addressbook", "internal/clusterfile", "internal/platform", "internal/refusal",
 	}
 	trustedByHolders = []string{"enclave/internal/stream", "enclave/seal", "internal/holder", "internal/keylife", "kds/client"}
 	trustedBy        = map[string][]string{

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -28,7 +29,7 @@ func TestANodeInDoubtWithholdsVerdicts(t *testing.T) {
 		w, req := newWorld(t), request()
 		ev := w.evidence(w.platform("machine", c.status), app())
 		req.Constraint, w.clock = c.constraint, w.clock.Add(c.days*24*time.Hour)
-		if p := w.refused(name, ev, req, c.code); p.MayDependOnClock() != c.timed {
+		if p := w.refused(name, ev, req, c.code); refusal.KindOf(p).OneHostCanCause() != c.timed {
 			t.Errorf("%s: %+v", name, p)
 		}
 		w.service.doubt = func() error { return errors.New("not ready") }

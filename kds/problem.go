@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/derive"
 	"github.com/claviger/claviger/kds/state"
@@ -35,8 +36,7 @@ func (s *Service) finish(operation string, err error) error {
 // withholdVerdict replaces a refusal of evidence that this node's own clock or collateral may have caused. Apps end after a refusal, and
 // agents delete their files. All other errors pass.
 func (s *Service) withholdVerdict(err error) error {
-	p := problemOf(err)
-	if s.doubt == nil || !p.MayDependOnClock() {
+	if s.doubt == nil || !refusal.KindOf(problemOf(err)).OneHostCanCause() {
 		return err
 	}
 	why := s.doubt()

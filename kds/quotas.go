@@ -51,9 +51,9 @@ type quotas struct {
 }
 
 // refusals say who was refused lately for a quota of their own.
-type refusals map[*spending]refusal
+type refusals map[*spending]quotaRefusal
 
-type refusal struct {
+type quotaRefusal struct {
 	at time.Time
 	by api.ReleaseQuotas
 }
@@ -67,13 +67,13 @@ func (r *refusals) note(who *spending, by api.ReleaseQuotas, now time.Time) {
 		*r = refusals{}
 	}
 	if _, known := (*r)[who]; known || r.count(by, now) < api.MaxAtQuota {
-		(*r)[who] = refusal{now, by}
+		(*r)[who] = quotaRefusal{now, by}
 	}
 }
 
 // count forgets the refusals that are old, or by other quotas than today's, and counts the rest.
 func (r refusals) count(set api.ReleaseQuotas, now time.Time) int {
-	maps.DeleteFunc(r, func(_ *spending, last refusal) bool { return last.by != set || now.Sub(last.at) > lately })
+	maps.DeleteFunc(r, func(_ *spending, last quotaRefusal) bool { return last.by != set || now.Sub(last.at) > lately })
 	return len(r)
 }
 

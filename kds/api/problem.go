@@ -2,8 +2,6 @@ package api
 
 import (
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 	"time"
 	"unicode"
@@ -173,24 +171,4 @@ func (p *Problem) Error() string {
 func (p *Problem) Is(target error) bool {
 	t, ok := target.(*Problem)
 	return ok && t.Code == p.Code
-}
-
-// MayDependOnClock reports whether a node with a wrong clock could give this refusal to an enclave that other nodes let in. That holds for
-// all refused evidence. It holds for a denial that only the age of collateral or the status of a platform causes, because AMD's bulletins
-// count from a day on. It does not hold for a build that is shut out.
-func (p *Problem) MayDependOnClock() bool {
-	if p.Code != CodePolicyDenied {
-		return p.Code == CodeEvidenceRefused
-	}
-	onlyTimed := map[string]bool{} // by the alternative of a policy; a constraint has one
-	for _, f := range p.Failures {
-		allow, _, _ := strings.Cut(f.Alternative, ":")
-		if !strings.HasPrefix(allow, "allow ") {
-			allow = ""
-		}
-		timed := f.Clause == "EXPIRE" || f.Clause == "ADVISORY" || strings.HasPrefix(f.Clause, "SEC:") && strings.HasPrefix(f.Want, "UpToDate")
-		before, seen := onlyTimed[allow]
-		onlyTimed[allow] = timed && (before || !seen)
-	}
-	return slices.Contains(slices.Collect(maps.Values(onlyTimed)), true)
 }

@@ -33,9 +33,9 @@
 // long as too few nodes answer. A refusal is final. It is an *api.Problem, and also a *ratls.RefusedError if the node refused the
 // handshake.
 //
-// A host can make its own node refuse evidence, with a wrong clock. So such a refusal (api.Problem.MayDependOnClock) is final only
-// from a majority of the members, or from all endpoints that the client knows. Until then the call goes on, and its error has
-// the refusal as text only.
+// A host can make its own node refuse evidence, with a wrong clock. So a refusal of evidence, or a denial for old collateral or firmware,
+// is final only from a majority of the members, or from all endpoints that the client knows. Until then the call goes on, and its
+// error has the refusal as text only. One node is enough for a revoked machine and for a build that is shut out.
 //
 // An endpoint is not asked again in the same call if it does not prove to be a node of the cluster, reports an internal fault,
 // or says that its epoch has ended. When no endpoint is left, the call fails with their answers, and with [ErrNode] if one of

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -52,7 +53,7 @@ func fateOf(err error) fate {
 		switch {
 		case r.Code == ratls.CodeInternal || proved && api.Code(r.Code).Retry():
 			return later
-		case proved && (r.Code == ratls.CodeEvidence || r.Code == ratls.CodeUnbound || r.Code == ratls.CodeStale):
+		case proved && refusal.KindOf(err).OneHostCanCause():
 			return doubted
 		case proved && api.Code(r.Code) != api.CodeEnded:
 			return final
@@ -90,7 +91,7 @@ func fateOfProblem(p *api.Problem) fate {
 	switch {
 	case p.Code.Retry():
 		return later
-	case p.MayDependOnClock():
+	case refusal.KindOf(p).OneHostCanCause():
 		return doubted
 	case p.Code.Known():
 		return final

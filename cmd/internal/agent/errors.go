@@ -3,13 +3,9 @@ package agent
 import (
 	"errors"
 	"fmt"
-	"slices"
-	"strings"
 
-	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/pck"
-	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/internal/keylife"
+	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -57,7 +53,7 @@ func classOf(err error) error {
 	if !ok {
 		return ErrAway
 	}
-	if shutsOut(p) {
+	if refusal.KindOf(p).IsVerdict() {
 		return ErrRefused
 	}
 	switch p.Code {
@@ -71,23 +67,4 @@ func classOf(err error) error {
 		return ErrInvalid
 	}
 	return ErrAway
-}
-
-// shutsOut reports whether a refusal is about this guest. The host of a node sets its clock, so a refusal for old collateral is only an outage.
-func shutsOut(p *api.Problem) bool {
-	return p.Code == api.CodePolicyDenied && !onlyExpired(p.Failures) || p.Code == api.CodeEvidenceRefused && namesRevocation(p.Detail)
-}
-
-// onlyExpired reports whether an alternative of a policy fails for the age of the collateral alone.
-func onlyExpired(failures []api.Failure) bool {
-	alternative := func(f api.Failure) string { return strings.SplitN(f.Alternative, ":", 2)[0] } // as in "allow 2: C:…"
-	return slices.ContainsFunc(failures, func(f api.Failure) bool {
-		return !slices.ContainsFunc(failures, func(g api.Failure) bool { return g.Clause != "EXPIRE" && alternative(g) == alternative(f) })
-	})
-}
-
-// namesRevocation goes by the text, because a revoked machine has the code and stage of an expired list, and a handshake carries no more.
-func namesRevocation(detail string) bool {
-	return strings.Contains(detail, "stage "+string(attest.StageRevocation)) &&
-		(strings.Contains(detail, pck.ErrRevoked.Error()) || strings.Contains(detail, snp.ErrRevoked.Error()))
 }

@@ -64,7 +64,7 @@ func (a *Agent) Keep(ctx context.Context, name string, oldest uint64) error {
 		return err
 	}
 	defer c.put(cacheKey{kind: "hold", name: name}, nil)
-	return a.Ask(ctx, func(ctx context.Context) error { return a.Cluster.Moved(ctx, name, oldest) })
+	return a.askWithin(ctx, hiccup, func(ctx context.Context) error { return a.Cluster.Moved(ctx, name, oldest) })
 }
 
 // Key returns a version of a key in the form that prepare gives it. All callers with one name and purpose must use the same prepare.
