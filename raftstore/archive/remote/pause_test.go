@@ -16,10 +16,15 @@ import (
 	"github.com/claviger/claviger/raftstore/archive/file"
 )
 
-// pausing is a client's connection that stands still once, in the middle of a write.
+// pausing is a client's connection that stands still once, in the middle of a write or before a read.
 type pausing struct {
 	net.Conn
-	write *atomic.Int64 // a time.Duration
+	write, read *atomic.Int64 // each a time.Duration
+}
+
+func (c pausing) Read(p []byte) (int, error) {
+	time.Sleep(time.Duration(c.read.Swap(0)))
+	return c.Conn.Read(p)
 }
 
 func (c pausing) Write(p []byte) (int, error) {
@@ -51,7 +56,7 @@ func (loner) Snapshot() (io.WriterTo, error) { return nil, errors.ErrUnsupported
 func (loner) Restore(io.Reader) error        { return errors.ErrUnsupported }
 
 // pauses are the places where the way to the disk can stand still.
-type pauses struct{ disk, write atomic.Int64 }
+type pauses struct{ disk, write, read atomic.Int64 }
 
 // leadOver starts a server, and a cluster of one store that writes there.
 func leadOver(t *testing.T, p *pauses) *raftstore.Store {
@@ -65,7 +70,7 @@ func leadOver(t *testing.T, p *pauses) *raftstore.Store {
 	t.Cleanup(func() { <-served })
 	archive, err := Create(t.Context(), "server", Name{Attempt: 1, Server: id}, Options{Dial: func(ctx context.Context, address string) (net.Conn, error) {
 		conn, err := l.dial(ctx, address)
-		return pausing{conn, &p.write}, err
+		return pausing{conn, &p.write, &p.read}, err
 	}})
 	key, keyErr := secret.Random(raftstore.ArchiveKeySize)
 	if err := errors.Join(err, keyErr); err != nil {
@@ -88,7 +93,7 @@ func TestAPauseStopsNoStore(t *testing.T) {
 		var p pauses
 		s := leadOver(t, &p)
 		defer s.Shutdown()
-		for place, pause := range map[string]*atomic.Int64{"the disk": &p.disk, "half a frame": &p.write} {
+		for place, pause := range map[string]*atomic.Int64{"the disk": &p.disk, "half a frame": &p.write, "the answer": &p.read} {
 			pause.Store(int64(2 * time.Minute))
 			done := make(chan error, 1)
 			go func() { _, _, err := s.Propose(t.Context(), []byte("entry")); done <- err }()

@@ -9,6 +9,7 @@ import (
 	"iter"
 	"log/slog"
 	"net"
+	"os"
 	"sync"
 	"time"
 
@@ -172,6 +173,19 @@ func write(conn net.Conn, frame []byte) error {
 	return err
 }
 
+// writeWithoutDeadline answers a writer: see next. The listener gives each write a deadline of its own, which a pause of this machine can pass.
+func writeWithoutDeadline(conn net.Conn, frame []byte) error {
+	for {
+		if err := conn.SetWriteDeadline(time.Time{}); err != nil {
+			return err
+		}
+		n, err := conn.Write(frame)
+		if frame = frame[n:]; !errors.Is(err, os.ErrDeadlineExceeded) {
+			return err
+		}
+	}
+}
+
 // refuse tells the client why its connection ends, and gives it a moment to
 // read that: bytes of its that nobody reads would make the system discard it.
 func refuse(conn net.Conn, err error) {
@@ -309,7 +323,7 @@ func (s *Server) follow(conn net.Conn, r io.Reader, archive raftstore.Archive, l
 			}
 			answer = appendFrame(nil, frameFault, fault(err))
 		}
-		if err := write(conn, answer); err != nil {
+		if err := writeWithoutDeadline(conn, answer); err != nil {
 			return held, false, err
 		}
 	}
