@@ -51,7 +51,8 @@ type App struct {
 	started  atomic.Bool           // Config.Start has returned
 	lacks    atomic.Pointer[error] // see Ready
 
-	end context.CancelCauseFunc // ends the app, for a reason
+	running context.Context         // ends with the app
+	end     context.CancelCauseFunc // ends the app, for a reason
 
 	storeNames sync.Map // by the name of the map: see chooseName
 
@@ -71,7 +72,7 @@ func open(ctx context.Context, cfg Config, end context.CancelCauseFunc) (*App, e
 	if err != nil {
 		return nil, err
 	}
-	a := &App{Log: cfg.Logger, cfg: cfg, end: end, stores: map[string]*store{}}
+	a := &App{Log: cfg.Logger, cfg: cfg, running: ctx, end: end, stores: map[string]*store{}}
 	if a.data, err = cfg.dataFolder(); err != nil {
 		return nil, err
 	}

@@ -244,9 +244,11 @@ func (a *App) options(name string, keys *keylife.Keys) (o persist.Options, err e
 		Cache: a.cache, Group: &a.group, NoFreshnessUnsafe: a.cfg.NoFreshnessUnsafe,
 		Stopped: func(reason error) { a.end(&storeEnded{name, reason}) },
 	}
-	if !o.NoFreshnessUnsafe {
-		o.Register, err = a.Cluster.Register(keys.Constraint(), a.registerOf(name))
+	if o.NoFreshnessUnsafe {
+		return o, nil
 	}
+	register, err := a.Cluster.Register(keys.Constraint(), a.registerOf(name))
+	o.Register = patientRegister{register, a}
 	return o, err
 }
 

@@ -185,12 +185,13 @@ func waitsForApprovers(err error) bool {
 	return errors.Is(err, keylife.ErrDisabled) || errors.Is(err, persist.ErrLostRotation)
 }
 
-// newHost waits while the store of a database's hosts needs a version of the keys that the cluster does not give. Without waiting, it tries once.
+// newHost waits while the cluster is silent, or does not give a version of the keys that the database needs. Without waiting, it tries once.
 func newHost(ctx context.Context, waiting func(error), cfg functions.Config) (*functions.Host, error) {
 	for {
 		limited, cancel := context.WithTimeout(ctx, keyTimeout)
 		host, err := functions.New(limited, cfg)
-		if cancel(); waiting == nil || !waitsForApprovers(err) {
+		silent := err != nil && limited.Err() != nil && ctx.Err() == nil
+		if cancel(); waiting == nil || !silent && !waitsForApprovers(err) {
 			return host, err
 		}
 		waiting(err)

@@ -294,6 +294,29 @@ func TestLossOfTheSite(t *testing.T) {
 	}
 }
 
+// A map gives its register 30 seconds. The app must outlast them.
+func TestAWriteOutlastsAnOutage(t *testing.T) {
+	atlength.Release(t)
+	t.Parallel()
+	site := apptest.New(t)
+	running := site.Machine("m").Start(journal)
+	orders, written := got(running.App.Map(t.Context(), "orders"))(t), make(chan error, 1)
+	site.LoseCluster()
+	go func() {
+		written <- orders.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put([]byte("order"), []byte("1")) })
+	}()
+	select {
+	case err := <-written:
+		t.Fatalf("without a cluster, the write has ended with %v", err)
+	case <-time.After(40 * time.Second):
+	}
+	site.RecoverCluster()
+	if err := <-written; err != nil {
+		t.Fatal(err)
+	}
+	say(t, running.Client(), "one", "one")
+}
+
 // TestTwins: the host runs the app twice from copies of one disk. Whoever writes first goes on; the other one answers nobody, and ends.
 func TestTwins(t *testing.T) {
 	t.Parallel()

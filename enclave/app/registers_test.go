@@ -1,0 +1,74 @@
+package app
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+)
+
+// faultyRegister refuses swaps until a time.
+type faultyRegister struct {
+	persisttest.Register
+	until time.Time
+	fault error // nil: silence
+}
+
+func (r *faultyRegister) Receipt() []byte                     { return nil }
+func (r *faultyRegister) Prove(context.Context, []byte) error { return nil }
+func (r *faultyRegister) HowToAccept([32]byte) string         { return "" }
+
+func (r *faultyRegister) Swap(ctx context.Context, version uint64, digest [32]byte) error {
+	if r.fault != nil && time.Now().Before(r.until) {
+		return r.fault
+	}
+	if !pause(ctx, time.Until(r.until)) {
+		return ctx.Err()
+	}
+	return r.Register.Swap(ctx, version, digest)
+}
+
+func TestOnlyAVerdictStopsAMap(t *testing.T) {
+	t.Parallel()
+	const outage, never = time.Hour, 1000 * time.Hour
+	for name, c := range map[string]struct {
+		fault     error
+		appEndsIn time.Duration
+		stopsIn   time.Duration // at the latest
+	}{
+		"silence":            {nil, never, never},
+		"old collateral":     {api.NewProblem(api.CodeEvidenceRefused, "expired"), never, never},
+		"a wrong clock here": {client.ErrNode, never, never},
+		"no quote":           {ratls.ErrAttest, never, never},
+		"a shut-out":         {api.NewProblem(api.CodePolicyDenied, "no"), never, 0},
+		"the app ends":       {nil, time.Minute, time.Minute + swapTime},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			running, end := context.WithTimeout(t.Context(), c.appEndsIn)
+			defer end()
+			key, keyErr := secret.Random(32)
+			register, stopped := new(faultyRegister), false
+			m, err := persist.Create(t.Context(), persist.Options{Files: persisttest.NewFiles(), Name: "shop", Key: key, Stopped: func(error) { stopped = true },
+				Register: patientRegister{register, &App{Log: slog.New(slog.DiscardHandler), running: running}}})
+			if err := errors.Join(keyErr, err); err != nil {
+				t.Fatal(err)
+			}
+			defer m.Close()
+			began := time.Now()
+			register.until, register.fault = began.Add(outage), c.fault
+			err = m.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put([]byte("order"), []byte("1")) })
+			if want := c.stopsIn != never; stopped != want || (err != nil) != want || time.Since(began) > min(c.stopsIn, outage+swapPause) {
+				t.Errorf("%s: after %v, stopped: %t, error: %v", name, time.Since(began), stopped, err)
+			}
+		})
+	}
+}
