@@ -11,7 +11,7 @@ import (
 )
 
 // mostOfClient bounds what a page has to load for the TypeScript client, minified and compressed.
-const mostOfClient = 43_000
+const mostOfClient = 43_500
 
 // TestTypeScriptClientSize prints what the client takes in a page: all of it, and for one use alone.
 func TestTypeScriptClientSize(t *testing.T) {

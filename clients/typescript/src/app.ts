@@ -5,6 +5,7 @@ import { AttestationError } from './attest/errors.js';
 import type { Policy } from './attest/policy.js';
 import { concat, equal, toHex, utf8, type Bytes } from './bytes.js';
 import { decode, encode, type Value } from './cbor.js';
+import { Endpoints } from './endpoints.js';
 import { AppError, HostError } from './errors.js';
 import { History, noID, type Keeper, type Place } from './history.js';
 import { attested, post, type Host } from './host.js';
@@ -75,9 +76,9 @@ export class App {
 		this.#sender = from;
 	}
 
-	/** Asks the host at this URL for evidence of the enclave, and verifies it here. */
-	static async at(url: string, policy: Policy, options: AppOptions = {}): Promise<App> {
-		const host = { url: url.replace(/\/+$/, ''), policy, fetch: (...to: Parameters<typeof fetch>) => (options.fetch ?? fetch)(...to) };
+	/** Asks the host at this URL for evidence of the enclave, and verifies it here. A list names several instances of one app. */
+	static async at(url: string | readonly string[], policy: Policy, options: AppOptions = {}): Promise<App> {
+		const host = { endpoints: new Endpoints(url), policy, fetch: (...to: Parameters<typeof fetch>) => (options.fetch ?? fetch)(...to) };
 		const { sender, memory } = options;
 		if (sender === undefined && memory !== undefined) throw new TypeError('a memory belongs to a sender: name both');
 		const history = await History.of(memory), resumes = sender !== undefined && history.empty, to = await current(host, history, options.signal);
@@ -356,9 +357,8 @@ function message(raw: Bytes): Message {
 /** Asks for evidence, and again where its collateral is older than before: another instance of the app may know the newest. */
 async function current(host: Host, history: History, signal: AbortSignal | undefined): Promise<Attested & { keyType: Suite }> {
 	for (let attempt = 1; ; attempt++) {
-		const to = await attested(host, signal);
 		try {
-			return suitable(to, history);
+			return await host.endpoints.race(async (url, until) => suitable(await attested(host, url, until), history), signal);
 		} catch (e) {
 			if (attempt === attempts || !(e instanceof AttestationError) || e.code !== 'old_collateral') throw e;
 		}

@@ -2,6 +2,7 @@ import { unlessAborted } from './abort.js';
 import { readJSON } from './body.js';
 import { framed, fromBase64, fromHex, hash, toBase64, toHex, utf8, type Bytes } from './bytes.js';
 import { decode, encode, type Value } from './cbor.js';
+import { Endpoints } from './endpoints.js';
 import { CallError, HostError, type LogLine } from './errors.js';
 import { answered, explain, redirect, send } from './gateway.js';
 import { seal } from './mail.js';
@@ -25,8 +26,8 @@ export interface Deployment {
 }
 
 export interface Options {
-	/** URL of the function host, which is not trusted. */
-	host: string;
+	/** URL of the function host, which is not trusted. A list names several hosts of one database. */
+	host: string | readonly string[];
 	/** The cluster's id. It has to come from a place that you trust, such as your own page: who chooses it chooses the keys. */
 	cluster: string;
 	deployment: Deployment;
@@ -70,6 +71,7 @@ interface Request { name: string; args: Bytes; invocation: Bytes; later?: boolea
 /** Calls the functions of one project. The page seals each call, and the enclave seals its answer. */
 export class Client {
 	readonly #o: Options;
+	readonly #hosts: Endpoints;
 	#key: Promise<RuntimeKey> | undefined;
 	#keyAsked = 0; // when, for #key
 	#keyVersion: number; // the newest that is known
@@ -79,7 +81,8 @@ export class Client {
 	#least = 1; // revision that the runtime itself has proved
 
 	constructor(options: Options) {
-		this.#o = { ...options, host: options.host.replace(/\/+$/, '') };
+		this.#o = { ...options };
+		this.#hosts = new Endpoints(options.host);
 		this.#keyVersion = options.deployment.key_version ?? 1;
 		if (!Number.isSafeInteger(this.#keyVersion) || this.#keyVersion < 1) throw new TypeError('key_version of the deployment is no version');
 	}
@@ -197,13 +200,26 @@ export class Client {
 		const project = hash(project_id, 'a project id'), code = hash(code_hash, 'a code hash');
 		const info = framed('claviger/functions/call/v1', utf8(runtime), project, utf8(name), code);
 		const { sealed, open } = await seal(key, info, message);
-		const response = await this.#fetch(`/v1/functions/${project_id}/${name}`, {
-			method: 'POST', headers: { 'Content-Type': 'application/json' }, signal: options.signal ?? null,
-			body: JSON.stringify({ code_hash, request: toBase64(sealed) }),
-		});
-		const answer = decode(await open(fromBase64((await readJSON(response, maxDocument)).reply)));
-		if (!(answer instanceof Map)) throw new TypeError('the reply is malformed');
-		return answer;
+		return this.#sendCall(async (url, signal) => {
+			const response = await this.#fetch(`${url}/v1/functions/${project_id}/${name}`, signal, {
+				method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify({ code_hash, request: toBase64(sealed) }),
+			});
+			const answer = decode(await open(fromBase64((await readJSON(response, maxDocument)).reply)));
+			if (!(answer instanceof Map)) throw new TypeError('the reply is malformed');
+			return answer;
+		}, options.signal);
+	}
+
+	/** Goes on to the next host only if one says that it has not taken the call. After a lost answer, the call could run twice. */
+	async #sendCall<T>(post: (url: string, signal?: AbortSignal) => Promise<T>, signal?: AbortSignal): Promise<T> {
+		const probe = async (url: string, until?: AbortSignal) => readJSON(await this.#fetch(`${url}/v1/runtime`, until), maxDocument);
+		for (let asked = 1; ; asked++) {
+			try {
+				return await this.#hosts.sendToOne(probe, post, signal);
+			} catch (e) {
+				if (asked === this.#hosts.count || !(e instanceof HostError) || !['busy', 'unavailable'].includes(e.code)) throw e;
+			}
+		}
 	}
 
 	#message(session: Bytes, r: Request, revision: number, seen: string[]): Bytes {
@@ -251,36 +267,36 @@ export class Client {
 	#runtimeKey(): Promise<RuntimeKey> {
 		if (this.#rotates && performance.now() - this.#keyAsked > keyTime) this.#key = undefined;
 		if (this.#key === undefined) this.#keyAsked = performance.now();
-		return this.#key ??= this.#once(async () => {
-			const least = this.#keyVersion, response = await this.#fetch(`/v1/runtime/key${this.#query}`, {});
+		return this.#key ??= this.#once(() => this.#hosts.race(async (url, signal) => {
+			const least = this.#keyVersion, response = await this.#fetch(`${url}/v1/runtime/key${this.#query}`, signal);
 			const key = await runtimeKey(await readJSON(response, maxDocument) as unknown as KeyStatement, this.#o.cluster, this.#o.deployment.runtime, least);
 			this.#keyVersion = Math.max(this.#keyVersion, key.version);
 			return key;
-		}, () => { this.#key = undefined; });
+		}), () => { this.#key = undefined; });
 	}
 
 	/** What the host says of its runtime. A false session makes the enclave refuse, and nothing else. */
 	#ask(): Promise<Runtime> {
 		if (this.#o.once === true && performance.now() - this.#asked > askAgain) this.#runtime = undefined;
 		if (this.#runtime === undefined) this.#asked = performance.now();
-		return this.#runtime ??= this.#once(async () => {
+		return this.#runtime ??= this.#once(() => this.#hosts.race(async (url, signal) => {
 			// With the project, a site can hand out a session of the host that serves it.
 			const query = this.#query, project = encodeURIComponent(this.#o.deployment.project_id);
-			const response = await this.#fetch(`/v1/runtime${query === '' ? '?' : `${query}&`}project=${project}`, {});
+			const response = await this.#fetch(`${url}/v1/runtime${query === '' ? '?' : `${query}&`}project=${project}`, signal);
 			const session = fromBase64((await readJSON(response, maxDocument)).session);
 			const revision = Number(response.headers.get(revisionHeader) ?? 1);
 			if (session.length !== 16 || !Number.isInteger(revision)) throw new TypeError('the function host says nothing sensible of its runtime');
 			return { session, revision };
-		}, () => { this.#runtime = undefined; });
+		}), () => { this.#runtime = undefined; });
 	}
 
 	async #once<T>(ask: () => Promise<T>, forget: () => void): Promise<T> {
 		try { return await ask(); } catch (e) { forget(); throw e; }
 	}
 
-	async #fetch(path: string, init: RequestInit): Promise<Response> {
+	async #fetch(url: string, signal: AbortSignal | undefined, init: RequestInit = {}): Promise<Response> {
 		const headers = { ...init.headers as Record<string, string>, [revisionHeader]: String(speaks) };
-		const response = await send(this.#o.fetch ?? fetch, this.#o.host + path, { ...init, headers });
+		const response = await send(this.#o.fetch ?? fetch, url, { ...init, headers, signal: signal ?? null });
 		if (answered(response)) return response;
 		const { code, detail } = await readJSON(response, maxProblem).catch((): Record<string, unknown> => ({}));
 		const why = redirect(response) ?? text(detail, explain(response, response.statusText));

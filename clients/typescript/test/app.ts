@@ -34,6 +34,22 @@ export async function run({ policy: fixed, vectors }: Setting, site: string): Pr
 		const big = new Uint8Array(300_000).map((_, i) => i % 251), back = await app.call('echo', big);
 		check(`a large one ${kind}`, back.length === big.length && back.every((b, i) => b === big[i]), back.length);
 	}
+	// Several instances: the first one gets a fault, before or after its evidence was verified.
+	const faulty = 'http://faulty.invalid/', unavailable = () => Promise.resolve(new Response('{"code":"unavailable","detail":"no"}', { status: 503 }));
+	for (const [name, fault, early] of [
+		['is frozen', () => new Promise<Response>(() => undefined), true], ['has false evidence', () => Promise.resolve(new Response('{}')), true], ['fails later', unavailable, false],
+	] as const) {
+		let broken = early, asked = 0;
+		const several = await App.at([faulty, url], policy, { fetch: (to, init) => {
+			if (typeof to !== 'string' || !to.startsWith(faulty)) return fetch(to, init);
+			if (!broken) return fetch(to.replace(faulty, url), init);
+			asked++;
+			return fault();
+		} });
+		broken = true;
+		const got = [await outcome(several.call('echo', 'a')), await outcome(several.call('echo', 'b')), asked];
+		check(`the first instance ${name}`, got.join() === 'a,b,1', got);
+	}
 	let proofs = 0;
 	const rotating = await App.at(`${url}rotating/`, policy, { fetch: (to, init) => {
 		if (typeof to === 'string' && to.includes('/attestation')) proofs++;

@@ -160,5 +160,29 @@ export async function run({ host, cluster, deployment }: Setting): Promise<{ che
 	await refused('busy in the clear', (e) => e instanceof HostError && e.outcome === 'unknown', client({ fetch: busyFor('POST') }).call('list', token));
 	await refused('a result without a host', (e) => e instanceof HostError && e.outcome === 'unknown', client({ fetch: busyFor('GET') }).result('00'.repeat(16)));
 	await refused('a host that is none', (e) => e instanceof HostError && e.status === 404, new Client({ host: `${host}/x`, cluster, deployment }).call('list', token));
+
+	// Several hosts: the first one has a fault, and the second is the real one.
+	const beside = async (fault: Fetch) => {
+		let asked = 0;
+		const c = new Client({ host: ['http://faulty.invalid', host], cluster, deployment, fetch: (url, init) => {
+			if (!address(url).startsWith('http://faulty.invalid')) return fetch(url, init);
+			asked++;
+			return fault(address(url).replace('http://faulty.invalid', host), init);
+		} });
+		const list = () => c.call<string[]>('list', token).then((l) => l.length, (e: unknown) => e);
+		const first = await list(), before = asked;
+		return { first, next: await list(), askedAgain: asked > before };
+	};
+	for (const [name, fault] of Object.entries<Fetch>({
+		'is frozen': () => new Promise(() => undefined),
+		'refuses all': () => Promise.resolve(new Response('{"code":"not_found"}', { status: 404 })),
+		'has a false key': (url) => address(url).includes('/runtime/key') ? Promise.resolve(json({})) : new Promise(() => undefined),
+		'is busy': busyFor('POST'),
+	})) {
+		const got = await beside(fault);
+		check(`the first host ${name}`, got.first === 2 && got.next === 2 && !got.askedAgain, got);
+	}
+	const lost = await beside((url, init) => init?.method === 'POST' ? Promise.reject(new TypeError('the answer is lost')) : fetch(url, init));
+	check('a call without an answer goes to no second host', lost.first instanceof TypeError && lost.next === 2 && !lost.askedAgain, lost);
 	return { checks, failed };
 }
