@@ -31,7 +31,16 @@ func heapInUse() int {
 
 // stillKept is by how much the heap has grown, when the handlers have done their work and no time limit has ended a connection yet.
 func stillKept(before int) int {
-	time.Sleep(3 * time.Second)
+	time.Sleep(2 * time.Second)
+	var was, now runtime.MemStats
+	runtime.ReadMemStats(&now)
+	for range 10 { // handlers that still work leave garbage, which a collection counts as kept
+		time.Sleep(time.Second)
+		was = now
+		if runtime.ReadMemStats(&now); now.TotalAlloc-was.TotalAlloc < 1<<20 {
+			break
+		}
+	}
 	runtime.GC() // pools give up what they have at the second time
 	return heapInUse() - before
 }
@@ -69,7 +78,7 @@ func requestFrame(id uint32, method, target string, body []byte) []byte {
 
 // Sixteen clients ask for leaves of the log, and are slow to read the answers.
 func TestUnreadAnswersShareARoom(t *testing.T) {
-	const clients, room = 16, 64 // MiB
+	const clients, room = 16, 48 // MiB
 	atlength.Only(t)
 	s := newSite(t)
 	addr := s.start("a")[0].APIAddr()
