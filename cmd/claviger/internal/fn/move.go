@@ -171,6 +171,7 @@ func (m *move) run(ctx context.Context, s *cli.Streams) error {
 	}
 	if !s.JSON {
 		fmt.Fprintln(s.Err, result)
+		fmt.Fprintln(s.Err, "accepted calls, their results and the owner's log stay at the old host, because a host is of an earlier release")
 	}
 	return nil
 }
@@ -279,5 +280,6 @@ func (m *move) back(ctx context.Context, s *cli.Streams) error {
 	}
 	result := m.wentBack()
 	result.Kept = state.Kept
+	result.Warning = "if the move had ended, the new host may have newer data. This host lacks all that was stored there" // the script does not know
 	return result.print(s)
 }

@@ -169,6 +169,16 @@ func (m *interrupted) startOver() {
 	m.fn(0, "move", "--from", m.hosts[0])
 }
 
+func TestScriptSaysWhatAMoveLeavesBehind(t *testing.T) {
+	m := newInterrupted(t)
+	if _, said := m.fn(0, "move", "--from", m.hosts[0]); !strings.Contains(said, "results and the owner's log stay at the old host") {
+		t.Errorf("the move: %s", said)
+	}
+	if _, said := m.fn(0, "move", "--from", m.hosts[0], "--back"); !strings.Contains(said, "may have newer data") {
+		t.Errorf("--back after its end: %s", said)
+	}
+}
+
 func TestMoveGoesOnAfterEachRequest(t *testing.T) {
 	m := newInterrupted(t)
 	for n := 1; m.cut(n); n++ {
