@@ -7,9 +7,11 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/egress"
+	"github.com/claviger/claviger/internal/atlength"
 )
 
 const payments = `
@@ -65,5 +67,71 @@ func TestBusyMeansThatNothingWasSent(t *testing.T) {
 	all.Wait()
 	if n := charged.Load(); n > 2 {
 		t.Errorf("two orders were charged %d times", n)
+	}
+}
+
+// The wait for the project's turn is not the call's own time.
+func TestQueuedCallsAreNotCutOffAfterTheirFetch(t *testing.T) {
+	atlength.Only(t)
+	const code = payments
+	runner, err := hurriedRunner() // a call has one second
+	if err != nil {
+		t.Fatal(err)
+	}
+	var charged, stored atomic.Int64
+	bank := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+		charged.Add(1)
+		time.Sleep(300 * time.Millisecond)
+	}))
+	defer bank.Close()
+	own, err := egress.ParseList([]string{bank.URL})
+	if err != nil {
+		t.Fatal(err)
+	}
+	w := newWorld(t, func(c *Config) {
+		c.Runner, c.Egress = runner, egress.New(egress.Config{Permissions: egress.Permissions{Private: own}})
+	})
+	w.scheduled(code, 1, Settings{Fetch: []string{bank.URL}})
+	call(t, w.client("p", code), "pay", bank.URL) // alone it succeeds
+	charged.Store(0)
+
+	var callers sync.WaitGroup
+	for range 20 { // half as many again as the project can serve
+		callers.Go(func() {
+			if _, err := w.client("p", code).Call(t.Context(), "pay", args(bank.URL)); err == nil {
+				stored.Add(1)
+			}
+		})
+		time.Sleep(200 * time.Millisecond)
+	}
+	callers.Wait()
+	if charged.Load() != stored.Load() || stored.Load() == 0 {
+		t.Errorf("20 calls in 4 s, each needs 0.3 s of its second: the server was asked %d times, and %d calls were stored", charged.Load(), stored.Load())
+	}
+}
+
+// A call that has waited for long gets no chance to be cut off after its request. A call without requests is late, and succeeds.
+func TestLongWaitIsRefusedBeforeTheFetch(t *testing.T) {
+	t.Parallel()
+	for wait, want := range map[time.Duration]error{20 * time.Second: nil, 30 * time.Second: ErrBusy} {
+		synctest.Test(t, func(t *testing.T) {
+			o := newOwner(t, withEgress)
+			c := o.deploys("v1", mayFetch)
+			var calls sync.WaitGroup
+			calls.Go(func() { call(t, c, "askAdd", "a") })
+			o.entered()
+			calls.Go(func() { call(t, c, "add", "b") })
+			calls.Go(func() {
+				if _, err := c.Call(t.Context(), "askAdd", args("c")); !errors.Is(err, want) || OutcomeOf(err) == OutcomeUnknown {
+					t.Errorf("after %v: %v", wait, err)
+				}
+			})
+			time.Sleep(wait)
+			if o.resume(); want == nil {
+				o.entered()
+				o.resume()
+			}
+			calls.Wait()
+		})
 	}
 }

@@ -101,7 +101,8 @@ func (s server) serveRuntime(w http.ResponseWriter, r *http.Request) error {
 	if id, err := wire.ParseProjectID(r.URL.Query().Get(wire.ProjectParameter)); err == nil {
 		of = &id
 	}
-	session := s.host.pool.Site().Session(r.Context(), of)
+	session, speaks := s.host.pool.Site().Session(r.Context(), of)
+	w.Header().Set(revision.Header, strconv.FormatUint(speaks, 10))
 	reader, err := revision.Parse(r.Header.Values(revision.Header))
 	if err != nil {
 		reader = 1
@@ -123,7 +124,9 @@ func (s server) serveCall(w http.ResponseWriter, r *http.Request) error {
 			return nil, err
 		}
 		reply, err := s.host.call(ctx, id, r.PathValue("name"), code, sealed)
-		if r.Header.Get(site.RelayHeader) != "" && s.host.pool.Stateless(id) {
+		if shared := s.host.shared.Load(); shared != nil && !s.host.pool.Stateless(id) {
+			shared.NeedsOwner(id)
+		} else if shared != nil && r.Header.Get(site.RelayHeader) != "" {
 			w.Header().Set(site.AnyHostHeader, "1")
 		}
 		return reply, err
@@ -229,7 +232,7 @@ func (s server) answer(w http.ResponseWriter, r *http.Request, body []byte, memb
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), project.CallTimeout+h.cfg.Largest.Time)
+	ctx, cancel := context.WithTimeout(r.Context(), h.pool.CallTime())
 	defer cancel()
 	reply, err := run(ctx, sealed)
 	if err != nil || reply == nil {

@@ -60,7 +60,7 @@ func TestLeavingForANewHost(t *testing.T) {
 		s := newSite(t, 1)
 		next := s.join()
 		s.host0().Leave(t.Context())
-		if s.host0().pool.Site().Session(t.Context(), nil) != wire.Session(next.host.session()) {
+		if session, _ := s.host0().pool.Site().Session(t.Context(), nil); session != wire.Session(next.host.session()) {
 			t.Error("the host ends, and its callers have its session")
 		}
 	})

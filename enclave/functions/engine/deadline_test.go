@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
 )
 
 // TestWaitingForAProcessorIsNotACallsTime, but it does not let a call go on for ever.
@@ -83,5 +85,28 @@ func TestWaitingForMemoryIsNotACallsTime(t *testing.T) {
 		host.resume <- struct{}{}
 		host.resume <- struct{}{}
 		all.Wait()
+	})
+}
+
+// A wait that the Host marks may be longer than any other. Waits of two goroutines may overlap.
+func TestWaitingForTheHostIsNotACallsTime(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		ctx, deadline, cancel := withDeadline(t.Context(), time.Second)
+		defer cancel()
+		time.Sleep(400 * time.Millisecond)
+		for _, start := range []func(){engineapi.StopDeadline(ctx), deadline.stop(), engineapi.StopDeadline(ctx)} {
+			time.Sleep(time.Minute)
+			start()
+		}
+		time.Sleep(599 * time.Millisecond)
+		if deadline.over() || ctx.Err() != nil {
+			t.Fatal("the call has ended after 999 ms of its own")
+		}
+		time.Sleep(time.Millisecond)
+		synctest.Wait()
+		if engineapi.StopDeadline(ctx); !deadline.over() || ctx.Err() == nil {
+			t.Error("the call goes on after a second of its own")
+		}
 	})
 }

@@ -4,6 +4,7 @@ package engineapi
 import (
 	"bytes"
 	"compress/gzip"
+	"context"
 	"errors"
 	"io"
 	"regexp"
@@ -69,4 +70,19 @@ func Place(stack string) (line, column int, ok bool) {
 	line, _ = strconv.Atoi(m[1]) // up to seven digits
 	column, _ = strconv.Atoi(m[2])
 	return line, column, true
+}
+
+type deadlineStopKey struct{}
+
+// WithDeadlineStop gives the context of a call the function that StopDeadline uses.
+func WithDeadlineStop(ctx context.Context, stop func() (start func())) context.Context {
+	return context.WithValue(ctx, deadlineStopKey{}, stop)
+}
+
+// StopDeadline lets the time limit of a call stand still until start is called. The context that was given to the engine must bound the wait.
+func StopDeadline(ctx context.Context) (start func()) {
+	if stop, ok := ctx.Value(deadlineStopKey{}).(func() func()); ok {
+		return stop()
+	}
+	return func() {}
 }

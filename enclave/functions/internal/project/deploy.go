@@ -94,8 +94,10 @@ func (p *Project) Deploy(ctx context.Context, m *wire.DeployMessage, anew *wire.
 		return wire.ReplyOf(wire.Refuse(wire.CodeStorage, "the deployment is in force here. But the cluster did not take it down, and other function hosts may go on with the one before: deploy again"))
 	}
 
-	// 4. The first call would do the rest, if it fails here.
-	p.describe(ctx, p.pool.clock())
+	// 4. The first call would do the rest, if it fails here. A project with schedules may never get a call.
+	if !p.describe(ctx, p.pool.clock()) && !p.store.moving && len(d.settings.Schedules) > 0 {
+		return wire.ReplyOf(wire.Refuse(wire.CodeStorage, "the deployment is in force. But the host could not note its schedules yet, and a restart may stop them: deploy again"))
+	}
 	if p.store.moving {
 		return &wire.ReplyMessage{Sequence: m.Deployment.Sequence}
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
 	"github.com/claviger/claviger/enclave/functions/internal/status"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
@@ -39,13 +40,25 @@ type execution struct {
 	usage               engine.Usage
 	outdated            bool // the guess may be wrong, and the function has had no effect
 	triedKV, triedFetch atomic.Bool
+	waited              atomic.Int64 // nanoseconds; see beginWait
+}
+
+// beginWait marks a wait for other calls or for the store. That time is not the function's own.
+func (e *execution) beginWait(ctx context.Context) (end func()) {
+	began, start := time.Now(), engineapi.StopDeadline(ctx)
+	return func() {
+		e.waited.Add(int64(time.Since(began)))
+		start()
+	}
 }
 
 // run runs the function until no other call has overtaken it.
 func (e *execution) run(ctx context.Context) *wire.ReplyMessage {
 	for runs, start := 0, time.Now(); ; runs++ {
 		e.running.Waits.Store(runs == 0)
+		endWait := e.beginWait(ctx)
 		err := e.project.pool.running.Wait(ctx, e.project)
+		endWait()
 		if e.running.Waits.Store(false); err != nil {
 			return wire.ReplyOf(wire.Refuse(wire.CodeDeadline, "the call waited too long for others of the project"))
 		}

@@ -146,6 +146,7 @@ func (i *invocation) Sleep() func(context.Context) error {
 	}
 	i.leave()
 	return func(ctx context.Context) error {
+		defer i.beginWait(ctx)()
 		if i.project.pool.running.Wait(ctx, i.project) != nil {
 			return context.Cause(ctx)
 		}

@@ -18,6 +18,10 @@ import (
 const (
 	// RetryAfter is the time until a job is tried again that has failed for a fault of the machine.
 	RetryAfter = 30 * time.Second
+	// longestRetry bounds the pause that grows while a project is refused for another reason.
+	longestRetry = 15 * time.Minute
+	// mostTakeovers is how many processes in a row may take a job over. The job itself may be what ends them.
+	mostTakeovers = 5
 	// planFrom is how far away the next work must be for a catalog.Plan. Noting a plan costs a write.
 	planFrom = 10 * time.Minute
 )
@@ -42,7 +46,7 @@ func acceptJob(ctx context.Context, current *deployed, j *records.Job) *wire.Rep
 		return j.Accept(tx)
 	})
 	if store.settle(reserved); errors.Is(err, persist.ErrOutcome) { // the job may be in the store
-		p.pool.Worker.Go(func(ctx context.Context) { p.pool.Worker.lookForJobs(ctx, p.id) })
+		p.pool.Worker.describeLater(p.id)
 	}
 	if err != nil {
 		return wire.ReplyOf(p.refusal(err))
@@ -96,11 +100,12 @@ type jobRunner struct {
 	clock   func() time.Time
 }
 
-// work does one thing that is due in a project, and returns when the next one is. The zero time is never.
-func work(ctx context.Context, p *Project) (due time.Time) {
+// work does one thing that is due in a project, and returns when the next one is. The zero time is never. Stuck says that the work has failed
+// for a reason that may last.
+func work(ctx context.Context, p *Project) (due time.Time, stuck bool) {
 	r := &jobRunner{project: p, clock: p.pool.clock}
 	if now, later := r.hasWork(ctx); !now {
-		return later
+		return later, false
 	}
 	err := p.follow(ctx)
 	if err == nil {
@@ -108,22 +113,29 @@ func work(ctx context.Context, p *Project) (due time.Time) {
 	}
 	if err != nil {
 		code := p.refusal(err).Code
-		if p.pool.Calls.Ended(p.id, code); passing[code] {
-			due = r.clock().Add(RetryAfter)
+		if p.pool.Calls.Ended(p.id, code); code == wire.CodeProjectNotFound || errors.Is(err, errMoving) {
+			return due, false // a deployment or the end of the move wakes the project again
 		}
-		return due // a new deployment wakes the project again
+		if !passing[code] {
+			p.warn("a project's schedules and accepted calls wait", errors.New(string(code))) // the error may have text of the script
+		}
+		return r.clock().Add(RetryAfter), !passing[code]
 	}
 	defer r.current.release()
 	r.store = r.current.store
 	r.store.flushLog(ctx)
 	p.warn("forgetting what has expired", r.store.sweep(ctx, r.clock()))
-	if due, err = r.runNext(ctx); errors.Is(err, errTaken) || errors.Is(err, errMoving) {
-		return r.clock()
+	if due, err = r.runNext(ctx); errors.Is(err, errTaken) || errors.Is(err, errMoving) || errors.Is(err, errRedeployed) {
+		return r.clock(), false
 	} else if err != nil {
 		p.warn("a project's schedules and accepted calls", err)
-		return r.clock().Add(RetryAfter)
+		return r.clock().Add(RetryAfter), lacksRoom(err)
 	}
-	return due
+	return due, false
+}
+
+func lacksRoom(err error) bool {
+	return errors.Is(err, persist.ErrTooLarge) || errors.Is(err, catalog.ErrTableFull) || errors.Is(err, catalog.ErrDisk)
 }
 
 // hasWork reports whether the project's code is needed now, or else when. It costs only the project's entry, if there is one.
@@ -142,7 +154,8 @@ func (r *jobRunner) hasWork(ctx context.Context) (now bool, due time.Time) {
 		return nil
 	})
 	p.warn("looking for what a project has to do", err)
-	return now || waitsForApprovers(err) || err != nil && p.site.Shared() && !errors.Is(err, persist.ErrNotFound), due // the database may be away
+	foreign := !p.site.Shared() && (errors.Is(err, persist.ErrWrongKey) || errors.Is(err, persist.ErrRetired))
+	return now || waitsForApprovers(err) || err != nil && !foreign && !errors.Is(err, persist.ErrNotFound), due // disk or database may be away
 }
 
 // runNext turns schedules that are due into jobs, and runs the first job of this host.
@@ -193,10 +206,10 @@ func (r *jobRunner) enqueue(ctx context.Context) (next time.Time, err error) {
 	}
 	err = r.store.Update(ctx, func(tx *persist.Tx) error {
 		next = time.Time{}
-		err := d.checkInForce(tx)
+		err := cmp.Or(d.checkInForce(tx), records.ForgetOtherSchedules(tx, d.settings.Schedules))
 		for i := 0; err == nil && i < len(d.settings.Schedules); i++ {
 			var at time.Time
-			if at, err = records.Enqueue(tx, &d.settings.Schedules[i], d.CodeHash, now, r.project.site.Self()); next.IsZero() || at.Before(next) {
+			if at, err = records.Enqueue(tx, &d.settings.Schedules[i], d.CodeHash, now, r.project.site.Self(), r.project.site.Shared()); next.IsZero() || at.Before(next) {
 				next = at
 			}
 		}
@@ -215,16 +228,30 @@ func (r *jobRunner) plan(ctx context.Context, due time.Time) {
 	defer p.mu.Unlock()
 	if p.store != nil && (p.entry.Sequence != r.current.Sequence || p.entry.Due != due.UnixMilli()) {
 		p.entry.Plan, p.entry.Sequence = catalog.Plan{Due: due.UnixMilli(), Planned: now.UnixMilli()}, r.current.Sequence
-		p.describe(ctx, time.Time{})
+		if p.writeEntry(ctx, time.Time{}) != nil { // describe would wake the project, which would plan again at once
+			p.pool.Worker.describeLater(p.id)
+		} else if p.entry.Works && p.entry.Due == 0 {
+			p.pool.Worker.Wake(p.id)
+		}
 	}
 }
 
 // take makes a job this host's. If the attempt can fetch, the store says so first, because the process may end before it can tell.
+//
+// From its second takeover on, a job is also put off in the store, and runs now. So it waits behind the others if this process ends, too.
 func (r *jobRunner) take(ctx context.Context, j *records.Job) error {
 	self := r.project.site.Self()
 	mayFetch := r.current.mayFetch() && j.Schedule == "" // a schedule has no result
 	if bytes.Equal(j.Host, self) && (j.Fetched || !mayFetch) {
 		return nil
+	}
+	taken := *j
+	if taken.Host = self; !bytes.Equal(j.Host, self) {
+		if taken.Takeovers++; taken.Takeovers > 1 {
+			wait := RetryAfter << (min(taken.Takeovers, mostTakeovers) - 2)
+			wait += wait * time.Duration(j.ID[0]) / 256 // jobs that have ended together do not start together
+			taken.Due = r.clock().Add(wait).UnixMilli()
+		}
 	}
 	err := r.store.Update(ctx, func(tx *persist.Tx) error {
 		now, there, err := records.Get[records.Job](tx, j.Key())
@@ -232,10 +259,11 @@ func (r *jobRunner) take(ctx context.Context, j *records.Job) error {
 			return cmp.Or(err, errTaken)
 		}
 		j.Fetched = j.Fetched || now.Fetched
-		now.Host, now.Fetched = self, now.Fetched || mayFetch
-		return records.Put(tx, j.Key(), &now)
+		taken.Fetched = j.Fetched || mayFetch && taken.Takeovers <= mostTakeovers
+		tx.Exceed(records.AnyExcess)
+		return cmp.Or(r.current.checkInForce(tx), tx.Delete(j.Key()), records.Put(tx, taken.Key(), &taken))
 	})
-	j.Host = self
+	j.Host, j.Takeovers, j.Due = self, taken.Takeovers, taken.Due
 	return err
 }
 
@@ -244,7 +272,11 @@ func (r *jobRunner) run(ctx context.Context, j *records.Job) error {
 	p, start := r.project, time.Now()
 	end := func(tx *persist.Tx, reply *wire.ReplyMessage) error { return r.end(tx, j, reply, time.Since(start)) }
 	var reply *wire.ReplyMessage
-	if refused := r.current.serves(j.Code, j.Promise, j.Trusted); refused != nil {
+	givenUp := j.Takeovers > mostTakeovers
+	if givenUp {
+		reply = wire.ReplyOf(wire.Refuse(wire.CodeInternal, "%d processes of function hosts have ended before the call did; it is not tried again", j.Takeovers))
+		p.warn("giving up a call that nobody waits for", errors.New(reply.Message))
+	} else if refused := r.current.serves(j.Code, j.Promise, j.Trusted); refused != nil {
 		reply = wire.ReplyOf(refused)
 	} else {
 		e := &execution{project: p, current: r.current, function: j.Function, args: j.Args, caller: callerOf(j), running: p.pool.Calls.Begin(p.id, ""), end: end}
@@ -257,19 +289,35 @@ func (r *jobRunner) run(ctx context.Context, j *records.Job) error {
 	if j.Fetched {
 		noteFetched(reply)
 	}
-	now := r.clock()
-	_, err := r.store.update(ctx, func(tx *persist.Tx) error {
-		stored, there, err := records.Get[records.Job](tx, j.Key())
-		if err != nil || !there || !bytes.Equal(stored.Host, j.Host) { // the project was deleted, or another host has taken the job
-			return cmp.Or(err, errTaken)
-		}
-		if !passing[reply.Code] || now.Sub(time.UnixMilli(j.Accepted)) > records.ResultsKept {
-			return end(tx, reply)
-		}
+	change := func(do func(*persist.Tx) error) error {
+		_, err := r.store.update(ctx, func(tx *persist.Tx) error {
+			stored, there, err := records.Get[records.Job](tx, j.Key())
+			if err != nil || !there || !bytes.Equal(stored.Host, j.Host) { // the project was deleted, or another host has taken the job
+				return cmp.Or(err, errTaken)
+			}
+			defer tx.Exceed(records.AnyExcess) // for the history
+			return do(tx)
+		})
+		return err
+	}
+	if now := r.clock(); passing[reply.Code] && !givenUp && now.Sub(time.UnixMilli(j.Accepted)) <= records.ResultsKept {
 		later := *j
-		later.Due, later.Fetched = now.Add(RetryAfter).UnixMilli(), reply.Fetched
-		return errors.Join(j.Delete(tx), later.Put(tx))
-	})
+		later.Due, later.Fetched, later.Takeovers = now.Add(RetryAfter).UnixMilli(), reply.Fetched, 0
+		return change(func(tx *persist.Tx) error {
+			tx.Exceed(records.AnyExcess)
+			return errors.Join(j.Delete(tx), later.Put(tx))
+		})
+	}
+	// A job that stayed for lack of room would run again, and would keep those behind it waiting.
+	err := change(func(tx *persist.Tx) error { return end(tx, reply) })
+	if lacksRoom(err) {
+		short := &wire.ReplyMessage{Code: reply.Code, Message: "the project has no room for the message and the log", Fetched: reply.Fetched, Truncated: true}
+		err = change(func(tx *persist.Tx) error { return end(tx, short) })
+	}
+	if lacksRoom(err) {
+		p.warn("a call that nobody waits for has failed, and ends without a result", err)
+		err = change(j.Delete)
+	}
 	return err
 }
 
@@ -283,11 +331,12 @@ func (r *jobRunner) end(tx *persist.Tx, j *records.Job, reply *wire.ReplyMessage
 		return errors.Join(errTaken, err)
 	}
 	err, now := j.Delete(tx), r.clock()
-	if err == nil && (j.Schedule != "" || j.TellOwner) {
-		err = records.AppendLog(tx, logEntry(j.Function, j.Code, reply, now, took, callerOf(j)))
-	}
 	if err == nil && j.Schedule == "" {
 		err = records.PutResult(tx, j.ID, reply, now)
 	}
+	if err == nil && (j.Schedule != "" || j.TellOwner) {
+		err = records.AppendLog(tx, logEntry(j.Function, j.Code, reply, now, took, callerOf(j)))
+	}
+	tx.Exceed(records.AnyExcess) // for the history
 	return err
 }

@@ -68,7 +68,7 @@ func (pl *Pool) Await(ctx context.Context, id wire.ProjectID) (done func(), err 
 	if held == nil {
 		return func() {}, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, CallTimeout+pl.Largest.Time)
+	ctx, cancel := context.WithTimeout(ctx, pl.CallTime())
 	defer cancel()
 	if err := held.wait(ctx); err != nil {
 		return nil, err

@@ -82,7 +82,7 @@ func (l *ownerLog) take() []wire.LogEntry {
 	return entries
 }
 
-// flushLog writes the entries that wait. Entries that do not fit the store are lost.
+// flushLog writes the entries that wait. After an error they are lost.
 func (s *storage) flushLog(ctx context.Context) {
 	entries := s.project.log.take()
 	if len(entries) == 0 {

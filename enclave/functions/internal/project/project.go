@@ -233,28 +233,37 @@ func (p *Project) closeUnloaded() {
 	}
 }
 
-// describeTries is how often describe writes while other hosts change the project.
-const describeTries = 10
+// describe brings the project's entry in the catalog up to date, now or later, and wakes the worker if there is work. Deployed is the time of a new
+// deployment, or zero. It reports whether the entry is written. The caller holds p.mu, and the store is open.
+func (p *Project) describe(ctx context.Context, deployed time.Time) (written bool) {
+	err := p.writeEntry(ctx, deployed)
+	if p.warn("writing a project's entry in the catalog", err); err != nil {
+		p.pool.Worker.describeLater(p.id)
+	}
+	if p.entry.Works && p.entry.Due == 0 {
+		p.pool.Worker.Wake(p.id)
+	}
+	return err == nil
+}
 
-// describe brings the project's entry in the catalog up to date, and wakes the worker if there is work. Deployed is the time of a new deployment,
-// or zero. Another host may change the project meanwhile, so each write is followed by another look. The caller holds p.mu, and the store is open.
-func (p *Project) describe(ctx context.Context, deployed time.Time) {
-	var now catalog.Entry
-	for range describeTries {
+// entryTries is how often writeEntry writes while other hosts change the project.
+const entryTries = 10
+
+// writeEntry looks again after each write, because another host may change the project meanwhile.
+func (p *Project) writeEntry(ctx context.Context, deployed time.Time) error {
+	mine := p.entry
+	for range entryTries {
 		before := p.site.Read(p.id)
-		var err error
-		if now, err = p.store.entry(ctx, cmp.Or(before, &catalog.Entry{}), &p.entry, deployed); err != nil {
-			return
+		now, err := p.store.entry(ctx, cmp.Or(before, &catalog.Entry{}), &mine, deployed)
+		if err != nil {
+			return err
 		}
-		if before == nil && len(now.Owner) == 0 || before != nil && reflect.DeepEqual(*before, now) {
+		if p.entry = now; before == nil && len(now.Owner) == 0 || before != nil && reflect.DeepEqual(*before, now) {
 			break
 		}
 		if err := p.site.Write(p.id, &now); err != nil {
-			p.warn("writing a project's entry in the catalog", err)
-			break
+			return err
 		}
 	}
-	if p.entry = now; now.Works && now.Due == 0 {
-		p.pool.Worker.Wake(p.id)
-	}
+	return nil
 }

@@ -44,7 +44,7 @@ func (p *Project) refusal(err error) *wire.CallError {
 	if refused, decided := err.(*wire.CallError); decided {
 		return refused
 	}
-	for _, passing := range []error{errDeleting, errMemory, errStoreStopped, catalog.ErrWriteRate} {
+	for _, passing := range []error{errDeleting, errMemory, errStoreStopped, errWaited, catalog.ErrWriteRate} {
 		if is(passing) && !is(persist.ErrOutcome) {
 			return wire.Refuse(wire.CodeBusy, "%v; try again", passing)
 		}

@@ -22,11 +22,15 @@ const (
 	turnTime  = 50 * time.Millisecond  // for which a call keeps the turn
 	waitTurn  = 250 * time.Millisecond // for which a call waits for the turn if it may need none
 	mostRedos = 100                    // of the same steps, before the function runs again
+	// waitBeforeFetch is how long a call may have waited when it first asks another server, unless its time limit is longer. The rest of
+	// Pool.CallTime is then enough for the function and its commit.
+	waitBeforeFetch = 25 * time.Second
 )
 
 var (
 	errNoData    = errors.New("functions: the project stores nothing")
 	errOvertaken = errors.New("functions: other calls changed the project's data first")
+	errWaited    = errors.New("functions: the call has waited too long for others of the project, and has sent no request")
 	// errAdopted says that the project got the key of another runtime after the call had asked for the one before.
 	errAdopted = errors.New("functions: the project has got another key")
 )
@@ -64,6 +68,7 @@ func (t *transaction) begin(ctx context.Context) error {
 		t.triedKV.Store(true)
 		return t.note(errNoData)
 	}
+	defer t.beginWait(ctx)()
 	habit := t.current.habits.of(t.function)
 	patience := waitTurn
 	switch {
@@ -261,6 +266,7 @@ func (t *transaction) Reach(ctx context.Context) error {
 		return t.err
 	}
 	var err error
+	endWait := t.beginWait(ctx)
 	if t.tx != nil && t.tx.Drafted() && t.fetchNeedsTurn() {
 		err = t.redo(ctx)
 	}
@@ -268,6 +274,10 @@ func (t *transaction) Reach(ctx context.Context) error {
 		err = t.retry(ctx, func() error { return t.confirm(ctx) })
 	} else if err == nil {
 		err = t.confirm(ctx)
+	}
+	endWait()
+	if err == nil && time.Duration(t.waited.Load()) > max(waitBeforeFetch, wire.WithDefaults(t.current.settings.Limits).Time) {
+		err = errWaited
 	}
 	t.fetched.Store(err == nil)
 	return t.note(err)

@@ -3,6 +3,7 @@ package project
 import (
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"sync"
@@ -17,11 +18,12 @@ import (
 // Worker does the work that no caller waits for: jobs, schedules and the owners' logs. One job of a project runs at a time, and all of them
 // take at most half of the instances. A project whose time has not come costs a timer.
 type Worker struct {
-	pool    *Pool
-	ctx     context.Context
-	stop    context.CancelFunc
-	places  chan struct{}
-	running sync.WaitGroup
+	pool        *Pool
+	ctx         context.Context
+	stop        context.CancelFunc
+	places      chan struct{}
+	running     sync.WaitGroup
+	undescribed sync.Map // the projects for which describeLater waits
 
 	mu     sync.Mutex // guards the alarms
 	alarms map[wire.ProjectID]*alarm
@@ -33,6 +35,7 @@ type alarm struct {
 	again      bool      // and has to do so once more
 	due, since time.Time // by the host's clock, while none does
 	timer      *time.Timer
+	stuckPause time.Duration // after the last turn, if that was stuck; only the goroutine uses it
 }
 
 func newWorker(pl *Pool) *Worker {
@@ -80,7 +83,12 @@ func (w *Worker) Wake(id wire.ProjectID) {
 	w.running.Go(func() {
 		for more := true; more; {
 			since := w.pool.clock()
-			due := w.turn(id)
+			due, stuck := w.turn(id)
+			if a.stuckPause = min(max(2*a.stuckPause, RetryAfter), longestRetry); stuck {
+				due = w.pool.clock().Add(a.stuckPause)
+			} else {
+				a.stuckPause = 0
+			}
 			w.pool.Calls.Planned(id, due)
 			more = w.rest(id, a, since, due)
 		}
@@ -127,42 +135,51 @@ func (w *Worker) setTimer(id wire.ProjectID, a *alarm) {
 	})
 }
 
-// turn does one thing that is due, and returns when the next one is.
-func (w *Worker) turn(id wire.ProjectID) (due time.Time) {
+// turn calls work when there is a place for it.
+func (w *Worker) turn(id wire.ProjectID) (due time.Time, stuck bool) {
 	select {
 	case w.places <- struct{}{}:
 		defer func() { <-w.places }()
 	case <-w.ctx.Done():
-		return due
+		return due, false
 	}
 	if known, err := w.pool.Known(w.ctx, id); err == nil && !known {
-		return due
+		return due, false
 	}
 	waiting, stop := context.WithTimeout(w.ctx, HoldTime) // a project that moves must not keep the place from others
 	p, err := w.pool.Acquire(waiting, id, max(1, w.pool.MaxCalls/2))
 	stop()
 	if err != nil {
-		return w.pool.clock().Add(RetryAfter)
+		return w.pool.clock().Add(RetryAfter), false
 	}
 	defer p.Release()
-	ctx, cancel := context.WithTimeout(w.ctx, CallTimeout+w.pool.Largest.Time)
+	ctx, cancel := context.WithTimeout(w.ctx, w.pool.CallTime())
 	defer cancel()
 	return work(ctx, p)
 }
 
-// lookForJobs wakes a project as soon as its store answers again. Its entry then tells other hosts, too.
-func (w *Worker) lookForJobs(ctx context.Context, id wire.ProjectID) {
-	describe := func(p *Project) error {
-		err := p.store.View(ctx, func(*persist.Tx) error { return nil })
+// describeLater writes a project's entry as soon as store and catalog answer again, and wakes the project. Without the entry, neither other
+// hosts nor the next process would know of its work.
+func (w *Worker) describeLater(id wire.ProjectID) {
+	if _, waits := w.undescribed.LoadOrStore(id, true); waits {
+		return
+	}
+	w.Go(func(ctx context.Context) {
+		if pause.For(ctx, site.Pulse) != nil {
+			return
+		}
+		w.undescribed.Delete(id)
+		err := w.pool.withStore(ctx, id, func(p *Project) error {
+			err := p.writeEntry(ctx, time.Time{})
+			if p.store.stopped(err) {
+				p.warn("closing a failed store", p.detach().close())
+			}
+			return err
+		})
 		if err == nil {
-			p.describe(ctx, time.Time{})
+			w.Wake(id)
+		} else if !errors.Is(err, persist.ErrNotFound) {
+			w.describeLater(id)
 		}
-		return err
-	}
-	for try := 0; try < site.MissedExpired && pause.For(ctx, site.Pulse) == nil; try++ {
-		if w.pool.withStore(ctx, id, describe) == nil {
-			break
-		}
-	}
-	w.Wake(id)
+	})
 }

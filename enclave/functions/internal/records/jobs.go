@@ -27,6 +27,8 @@ const (
 	MaxJobs = 1000
 	// ClockSkew is how far the clocks of hosts may differ, without a schedule running twice.
 	ClockSkew = 5 * time.Minute
+	// longestPutOff is more than any job is put off. A job that is due later was put off by a wrong clock.
+	longestPutOff = 15 * time.Minute
 )
 
 // ErrTooManyJobs refuses a job beyond MaxJobs.
@@ -43,8 +45,10 @@ type Job struct {
 	TellOwner bool            `cbor:"7,keyasint,omitempty"`
 	Schedule  string          `cbor:"8,keyasint,omitempty"`  // in place of a caller
 	Due       int64           `cbor:"9,keyasint,omitempty"`  // of the next try
-	Host      []byte          `cbor:"10,keyasint,omitempty"` // the process that runs it, where there are several
+	Host      []byte          `cbor:"10,keyasint,omitempty"` // the process that runs it
 	Fetched   bool            `cbor:"11,keyasint,omitempty"` // an attempt may have sent requests to other servers
+	Takeovers int             `cbor:"12,keyasint,omitempty"` // by other processes, since an attempt has last ended
+	RunOf     []byte          `cbor:"13,keyasint,omitempty"` // the key of its schedule
 
 	ID   wire.Invocation `cbor:"-"`
 	Args []byte          `cbor:"-"`
@@ -109,6 +113,7 @@ func NextJob(tx *persist.Tx, fits func(*Job) bool) (*Job, error) {
 
 // PutResult keeps a reply for ResultsKept.
 func PutResult(tx *persist.Tx, id wire.Invocation, reply *wire.ReplyMessage, now time.Time) error {
+	tx.Exceed(Reserve / 4)
 	raw, err := wire.Codec.Marshal(reply)
 	for i, piece := range slices.Collect(slices.Chunk(raw, persist.MaxValue)) {
 		if err == nil {
@@ -128,29 +133,54 @@ func Result(tx *persist.Tx, id wire.Invocation) (*wire.ReplyMessage, error) {
 	return &reply, err
 }
 
-// Enqueue adds one job if a schedule is due, however many were missed. It returns when the schedule is due next.
+// ranKey names a schedule. A schedule that has changed is a new one.
+func ranKey(s *wire.Schedule) []byte {
+	hash := sha256.Sum256(framing.Fields("claviger/functions/schedule/v1", []byte(s.String()), []byte(s.Function), wire.ScheduleArgs(s)))
+	return append([]byte(PrefixRan), hash[:16]...)
+}
+
+// ForgetOtherSchedules deletes the last runs of schedules that are no longer in force. So deployments cannot make a full store grow.
+func ForgetOtherSchedules(tx *persist.Tx, inForce []wire.Schedule) (err error) {
+	keys := slices.Collect(tx.Keys([]byte(PrefixRan)))
+	for i := range inForce {
+		kept := ranKey(&inForce[i])
+		keys = slices.DeleteFunc(keys, func(key []byte) bool { return bytes.Equal(key, kept) })
+	}
+	for _, key := range keys {
+		err = errors.Join(err, tx.Delete(key))
+	}
+	return err
+}
+
+// Enqueue adds one job if a schedule is due, however many were missed. It adds none while the run before waits, so a full store can take it.
+// It returns when the schedule is due next.
 //
-// A new schedule begins to count now. So does one whose last run is in the future, because somebody has turned the clock back. Host is empty on
-// a single host. With several hosts, the clock of the one before may be ahead by ClockSkew.
-func Enqueue(tx *persist.Tx, s *wire.Schedule, code wire.CodeHash, now time.Time, host []byte) (next time.Time, err error) {
+// A new schedule begins to count now. So does one whose last run is in the future, because somebody has turned the clock back. With several
+// hosts, the clock of the one before may be ahead by ClockSkew.
+func Enqueue(tx *persist.Tx, s *wire.Schedule, code wire.CodeHash, now time.Time, host []byte, severalHosts bool) (next time.Time, err error) {
+	tx.Exceed(AnyExcess)
 	timetable, err := wire.Timetable(s)
 	if err != nil {
 		return next, err
 	}
-	// A schedule that has changed is a new one.
-	hash := sha256.Sum256(framing.Fields("claviger/functions/schedule/v1", []byte(s.String()), []byte(s.Function), wire.ScheduleArgs(s)))
-	key := append([]byte(PrefixRan), hash[:16]...)
+	key := ranKey(s)
 	last, _, err := tx.Get(key)
 	if err != nil {
 		return next, err
 	}
 	if len(last) == instantSize {
 		ran := time.UnixMilli(int64(binary.BigEndian.Uint64(last)))
-		if next = timetable.Next(ran.UTC()); next.After(now) && (!ran.After(now) || len(host) > 0 && ran.Sub(now) <= ClockSkew) {
+		if next = timetable.Next(ran.UTC()); next.After(now) && (!ran.After(now) || severalHosts && ran.Sub(now) <= ClockSkew) {
 			return next, nil
 		}
-		if !ran.After(now) {
-			j := Job{Function: s.Function, Code: code, Accepted: now.UnixMilli(), Schedule: s.String(), Host: host, ID: wire.NewInvocation(), Args: wire.ScheduleArgs(s)}
+		waiting, err := NextJob(tx, func(j *Job) bool {
+			return bytes.Equal(j.RunOf, key) && j.Code == code && j.Due < now.Add(longestPutOff).UnixMilli()
+		})
+		if err != nil {
+			return next, err
+		}
+		if waiting == nil && !ran.After(now) {
+			j := Job{Function: s.Function, Code: code, Accepted: now.UnixMilli(), Schedule: s.String(), RunOf: key, Host: host, ID: wire.NewInvocation(), Args: wire.ScheduleArgs(s)}
 			if err := j.Put(tx); err != nil {
 				return next, err
 			}

@@ -7,6 +7,7 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
+	"math"
 
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
@@ -34,7 +35,11 @@ const (
 )
 
 // Reserve is how many bytes a store may have beyond its limit, so that a full project can move, and can follow a rotation.
+// Results of jobs may take a quarter of it.
 const Reserve = 256 << 10
+
+// AnyExcess is for persist.Tx.Exceed. It is for records that have a small bound of their own, and that a full project needs to go on.
+const AnyExcess = math.MaxUint32
 
 // markMoving stands before the deployment of a copy that is frozen, or that waits for pages. A host of an earlier release cannot parse that. So it
 // neither serves nor replaces the copy, and calls that it has begun find other code in force.

@@ -15,7 +15,6 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/internal/pause"
 	"github.com/claviger/claviger/enclave/functions/internal/status"
-	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/gather"
 )
@@ -184,20 +183,20 @@ func (ms *members) silent(m *member) bool {
 }
 
 // probe asks a member for a session, and notes how it answers. The member learns of this process in that way.
-func (ms *members) probe(ctx context.Context, m *member) (wire.Session, reach) {
+func (ms *members) probe(ctx context.Context, m *member) (verdict, reach) {
 	got, err := m.questions.Call(ctx, question{Do: askSession, By: ms.self})
 	switch {
 	case ctx.Err() != nil: // says nothing about the member
-		return wire.Session{}, declines
+		return verdict{}, declines
 	case err != nil:
 		ms.note(m, isSilent, err)
-		return wire.Session{}, isSilent
+		return verdict{}, isSilent
 	case got[0].Code != "":
 		ms.note(m, declines, got[0].refusal())
-		return wire.Session{}, declines
+		return verdict{}, declines
 	}
 	ms.note(m, answers, nil)
-	return got[0].Session, answers
+	return got[0], answers
 }
 
 // note records how a member has answered. One that does not answer gets no requests, until a probe finds it back.

@@ -27,7 +27,7 @@ func TestOldHostOwnsNoProject(t *testing.T) {
 	n.joinOld()
 	s := n.join()
 	id := foreignProject(s)
-	if s.Session(t.Context(), &id) != s.sessions.Current() || s.owner(t.Context(), id) != nil {
+	if session, _ := s.Session(t.Context(), &id); session != s.sessions.Current() || s.owner(t.Context(), id) != nil {
 		t.Error("callers of a new host depend on an old one")
 	}
 }

@@ -58,6 +58,7 @@ type verdict struct {
 	Code    wire.Code    `cbor:"1,keyasint,omitempty"`
 	Message string       `cbor:"2,keyasint,omitempty"`
 	Session wire.Session `cbor:"3,keyasint"`
+	Speaks  uint64       `cbor:"20,keyasint,omitempty"` // the revision of the host that gives the session
 }
 
 func (v *verdict) refusal() *wire.CallError {
@@ -242,7 +243,7 @@ func (s *Shared) answer(ctx context.Context, q *question) verdict {
 		if !s.willing() {
 			return verdict{Code: wire.CodeUnavailable, Message: "this host is about to end, or does not reach its database"}
 		}
-		return verdict{Session: s.sessions.Current()}
+		return verdict{Session: s.sessions.Current(), Speaks: wire.Speaks}
 	case askBegin, askEnd:
 		return verdictOf(s.countForOldHost(ctx, q))
 	}

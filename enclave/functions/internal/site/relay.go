@@ -219,3 +219,10 @@ func (a *anyHostProjects) has(id wire.ProjectID) bool {
 	since, ok := a.since[id]
 	return ok && time.Since(since) < anyHostTime
 }
+
+// NeedsOwner ends what an owner's AnyHostHeader has allowed. A later deployment may have data, or callers with limits.
+func (s *Shared) NeedsOwner(id wire.ProjectID) {
+	s.anyHost.mu.Lock()
+	defer s.anyHost.mu.Unlock()
+	delete(s.anyHost.since, id)
+}

@@ -167,7 +167,8 @@ func (s *Shared) beat(ctx context.Context) error {
 			return err
 		}
 		for id, record := range r.hosts {
-			if s.members.expired(id, record.Beat) {
+			replaced := !joined && id != self && record.Address == s.address // a host that restarts often would else own most schedules
+			if replaced || s.members.expired(id, record.Beat) {
 				delete(r.hosts, id)
 				err = errors.Join(err, tx.Delete(memberKey(id)))
 			}

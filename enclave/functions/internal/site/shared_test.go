@@ -96,7 +96,7 @@ func TestLeavingHostGivesTheSessionOfAnother(t *testing.T) {
 		leaving.anyHost.add(wire.ProjectID{2})
 		leaving.Leave(t.Context())
 		for _, project := range []*wire.ProjectID{nil, {1}, {2}} {
-			if leaving.Session(t.Context(), project) != next.sessions.Current() {
+			if session, _ := leaving.Session(t.Context(), project); session != next.sessions.Current() {
 				t.Errorf("callers of project %v have the session of the host that ends", project)
 			}
 		}

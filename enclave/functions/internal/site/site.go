@@ -17,7 +17,7 @@ type Site interface {
 
 	// Shared reports whether other processes can change the stores.
 	Shared() bool
-	// Self names this process in jobs. It is nil on a single host.
+	// Self names this process in jobs.
 	Self() []byte
 	// Owns reports whether this process looks after the project's schedules, and after jobs of processes that are gone.
 	Owns(id wire.ProjectID) bool
@@ -27,8 +27,9 @@ type Site interface {
 	// Relay passes a request to the project's owner, and gives the owner's response to answer. It returns false if this process must serve the
 	// request itself. After an error, this process must not serve it.
 	Relay(r *http.Request, id wire.ProjectID, body []byte, answer func(*http.Response)) (relayed bool, err error)
-	// Session returns a session for new requests. With a project, that is a session of its owner.
-	Session(ctx context.Context, project *wire.ProjectID) wire.Session
+	// Session returns a session for new requests. With a project, that is a session of its owner. Speaks is the highest revision of the
+	// protocol that both this process and the session's giver know.
+	Session(ctx context.Context, project *wire.ProjectID) (_ wire.Session, speaks uint64)
 	// Take takes an invocation once, whichever process has given its session. Ours says that a process of this runtime has given it.
 	//
 	// Final is for a request that clients send again after wire.CodeStaleSession. With that refusal, its session has ended for good.
@@ -55,7 +56,7 @@ type Single struct {
 func (*Single) Shared() bool { return false }
 
 // Self implements Site.
-func (*Single) Self() []byte { return nil }
+func (s *Single) Self() []byte { return s.Sessions.self[:] }
 
 // Owns implements Site.
 func (*Single) Owns(wire.ProjectID) bool { return true }
@@ -69,7 +70,9 @@ func (*Single) Relay(*http.Request, wire.ProjectID, []byte, func(*http.Response)
 }
 
 // Session implements Site.
-func (s *Single) Session(context.Context, *wire.ProjectID) wire.Session { return s.Sessions.Current() }
+func (s *Single) Session(context.Context, *wire.ProjectID) (wire.Session, uint64) {
+	return s.Sessions.Current(), wire.Speaks
+}
 
 // Take implements Site.
 func (s *Single) Take(ctx context.Context, session wire.Session, invocation wire.Invocation, _ bool) (*wire.CallError, bool) {

@@ -1,6 +1,7 @@
 package site
 
 import (
+	"cmp"
 	"context"
 	"errors"
 
@@ -9,8 +10,11 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
+// firstOwnersSpeak is the revision of release 0.8.0. Its hosts own projects, and do not tell each other their revision.
+const firstOwnersSpeak = 10
+
 // Session implements Site. With a session of the project's owner, the owner need not ask another host before each call.
-func (s *Shared) Session(ctx context.Context, project *wire.ProjectID) wire.Session {
+func (s *Shared) Session(ctx context.Context, project *wire.ProjectID) (wire.Session, uint64) {
 	for ctx.Err() == nil {
 		var giver *member
 		if project != nil {
@@ -22,11 +26,11 @@ func (s *Shared) Session(ctx context.Context, project *wire.ProjectID) wire.Sess
 		if giver == nil {
 			break
 		}
-		if session, now := s.members.probe(ctx, giver); now == answers {
-			return session
+		if got, now := s.members.probe(ctx, giver); now == answers {
+			return got.Session, min(wire.Speaks, cmp.Or(got.Speaks, firstOwnersSpeak))
 		}
 	}
-	return s.sessions.Current()
+	return s.sessions.Current(), wire.Speaks
 }
 
 // Take implements Site. Only the process that has given a session knows its invocations, so other hosts ask that one.

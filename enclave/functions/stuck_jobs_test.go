@@ -1,0 +1,329 @@
+package functions
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/records"
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+)
+
+// fillWithSmallEntries writes as any function does, until the project refuses.
+func fillWithSmallEntries(t *testing.T, c *Client) {
+	t.Helper()
+	call(t, c, "put", "old", strings.Repeat("v", 5000))
+	for i := 0; ; i++ {
+		_, err := c.Call(t.Context(), "put", args(fmt.Sprint("k", i), "v"))
+		if refusal, ok := errors.AsType[*CallError](err); ok && refusal.Code == CodeStorageFull {
+			return
+		} else if err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// A schedule can make room in a full project.
+func TestFullProjectRunsItsSchedule(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newLocalWorld(t, func(c *Config) { c.ProjectBytes = 20_000 })
+		w.scheduled("v1", 1, Settings{Schedules: []Schedule{{Every: 15 * time.Minute, Function: "delete", Args: args("old")}}})
+		synctest.Wait()
+		c := w.client("p", "v1")
+		fillWithSmallEntries(t, c)
+		time.Sleep(3 * time.Hour)
+		if call(t, c, "get", "old") != "null" {
+			entries, _ := c.OwnerLog(t.Context(), w.owner, "p", 0)
+			t.Errorf("the schedule that deletes old data has not run in 3 hours; the owner's log has %d entries", len(entries))
+		}
+	})
+}
+
+// A job that finds no room ends with that refusal, and the next one runs.
+func TestFullProjectEndsItsJobs(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newLocalWorld(t, func(c *Config) { c.ProjectBytes = 20_000 })
+		w.deploy("p", "v1", 1)
+		c := w.client("p", "v1")
+		start(t, c, "wait")
+		w.entered()
+		time.Sleep(time.Second)
+		start(t, c, "delete", "old") // it would make room
+		fillWithSmallEntries(t, c)
+		runs, ended := 1, time.After(48*time.Hour)
+		w.resume()
+		for waiting := true; waiting; {
+			select {
+			case <-w.runner.inside:
+				runs++
+				w.resume()
+			case <-ended:
+				waiting = false
+			}
+		}
+		if runs > 3 || call(t, c, "get", "old") != "null" {
+			t.Errorf("in two days, one accepted call has run %d times; the call behind it has deleted the entry: %v", runs, call(t, c, "get", "old") == "null")
+		}
+	})
+}
+
+// slowOnceRunner runs out of time in one load.
+type slowOnceRunner struct {
+	Runner
+	slow *atomic.Bool
+}
+
+func (r slowOnceRunner) Load(ctx context.Context, code []byte) (Program, error) {
+	if r.slow.Swap(false) {
+		return nil, engine.ErrDeadline
+	}
+	return r.Runner.Load(ctx, code)
+}
+
+// A project that has only schedules gets no call that would wake it.
+func TestScheduleOutlivesOneSlowLoad(t *testing.T) {
+	t.Parallel()
+	for name, fault := range map[string]bool{"control": false, "the first load is too slow": true} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var slow atomic.Bool
+				w := newLocalWorld(t, func(c *Config) { c.Runner = slowOnceRunner{c.Runner, &slow} })
+				w.scheduled("v1", 1, Settings{Schedules: []Schedule{{Every: 5 * time.Minute, Function: "add", Args: args("runs")}}})
+				synctest.Wait()
+				slow.Store(fault)
+				w.reboot(t)
+				time.Sleep(24*time.Hour + time.Minute)
+				if runs := strings.Count(call(t, w.client("p", "v1"), "get", "runs"), "x"); runs < 270 {
+					t.Errorf("a schedule for each 5 minutes has run %d times in a day", runs)
+				}
+			})
+		})
+	}
+}
+
+// A schedule has at most one run that waits.
+func TestFailingScheduleDoesNotPileUp(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var fail atomic.Bool // the cluster refuses the project's key, for example for a quota
+		fail.Store(true)
+		w := newLocalWorld(t, func(c *Config) { c.Keys = failingKeys{c.Keys, &fail} })
+		w.scheduled("v1", 1, Settings{Schedules: []Schedule{{Every: time.Minute, Function: "key"}}})
+		time.Sleep(time.Hour + time.Second)
+		synctest.Wait()
+		tries, waiting := w.runner.ran.Load(), w.countKeys("p", records.PrefixJob)
+		fail.Store(false)
+		time.Sleep(40 * time.Second)
+		if burst := w.runner.ran.Load() - tries; burst > 2 || tries > 200 {
+			t.Errorf("in an hour, a schedule for each minute was tried %d times, and %d runs wait; afterwards it has run %d times in 40 s", tries, waiting, burst)
+		}
+	})
+}
+
+// The operator has lowered the limit far below the project's size, so no result has room.
+func TestJobsEndFarAboveTheLimit(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newLocalWorld(t)
+		w.scheduled("v1", 1, Settings{Schedules: []Schedule{{Every: time.Hour, Function: "delete", Args: args("old")}}})
+		c := w.client("p", "v1")
+		call(t, c, "put", "old", strings.Repeat("v", 2*records.Reserve))
+		id := start(t, c, "wait")
+		w.entered()
+		w.cfg.ProjectBytes = 20_000
+		w.reboot(t)
+		w.entered()
+		w.resume()
+		synctest.Wait()
+		c = w.client("p", "v1")
+		if _, err := c.Result(t.Context(), id); !errors.Is(err, ErrNoInvocation) {
+			t.Errorf("the result: %v", err)
+		}
+		time.Sleep(time.Hour + time.Minute)
+		if call(t, c, "get", "old") != "null" {
+			t.Error("the schedule has not run")
+		}
+	})
+}
+
+// The log of a full project has the newest runs, and leaves the reserve to results, moves and rotations.
+func TestLogOfAFullProjectStopsGrowing(t *testing.T) {
+	t.Parallel()
+	for _, function := range []string{"echo", "missing"} {
+		synctest.Test(t, func(t *testing.T) {
+			const runs = 200
+			w := newLocalWorld(t, func(c *Config) { c.ProjectBytes = 20_000 })
+			w.scheduled("v1", 1, Settings{Schedules: []Schedule{{Every: time.Minute, Function: function}}})
+			synctest.Wait()
+			c := w.client("p", "v1")
+			fillWithSmallEntries(t, c)
+			time.Sleep(runs*time.Minute + time.Second)
+			entries, err := c.OwnerLog(t.Context(), w.owner, "p", 0)
+			if err != nil || len(entries) < 10 || len(entries) > runs/2 || entries[len(entries)-1].Number != runs {
+				t.Errorf("%s: %d entries, %v", function, len(entries), err)
+			}
+		})
+	}
+}
+
+// Code that never loads is tried less and less often, and its schedule goes on when it does.
+func TestPauseGrowsWhileCodeDoesNotLoad(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newLocalWorld(t)
+		w.scheduled("v1", 1, Settings{Schedules: []Schedule{{Every: time.Minute, Function: "echo"}}})
+		synctest.Wait()
+		var loads atomic.Int64
+		w.cfg.Runner = loadCounter{w.runner, &loads}
+		w.runner.fail.Store(true)
+		w.reboot(t)
+		time.Sleep(5 * time.Hour)
+		w.runner.fail.Store(false)
+		tries := loads.Load()
+		time.Sleep(16 * time.Minute)
+		if ran := w.runner.ran.Load(); tries < 20 || tries > 30 || ran == 0 {
+			t.Errorf("%d loads in five hours, and %d runs afterwards", tries, ran)
+		}
+	})
+}
+
+type loadCounter struct {
+	Runner
+	loads *atomic.Int64
+}
+
+func (r loadCounter) Load(ctx context.Context, code []byte) (Program, error) {
+	r.loads.Add(1)
+	return r.Runner.Load(ctx, code)
+}
+
+// Schedules that differ only in their arguments do not wait for each other.
+func TestSchedulesOfOneFunctionAllRun(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newLocalWorld(t)
+		w.scheduled("v1", 1, Settings{Schedules: []Schedule{{Every: time.Hour, Function: "add", Args: args("a")}, {Every: time.Hour, Function: "add", Args: args("b")}}})
+		time.Sleep(time.Hour + time.Minute)
+		if c := w.client("p", "v1"); call(t, c, "get", "a")+call(t, c, "get", "b") != `"x""x"` {
+			t.Error("a schedule has not run")
+		}
+		w.scheduled("v1", 2, Settings{Schedules: []Schedule{{Every: time.Hour, Function: "echo"}}})
+		synctest.Wait()
+		if n := w.countKeys("p", records.PrefixRan); n != 1 {
+			t.Errorf("the store remembers %d schedules, and one is in force", n)
+		}
+	})
+}
+
+// A run that a wrong clock has put off for weeks does not stop its schedule.
+func TestRunOfAWrongClockStopsNoSchedule(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var ahead atomic.Int64
+		var fail atomic.Bool
+		w := newLocalWorld(t, func(c *Config) {
+			c.Keys, c.Clock = failingKeys{c.Keys, &fail}, func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
+		})
+		w.scheduled("v1", 1, Settings{Schedules: []Schedule{{Every: time.Hour, Function: "key"}}})
+		synctest.Wait()
+		fail.Store(true)
+		ahead.Store(int64(1000 * time.Hour))
+		time.Sleep(2*time.Minute + time.Second)
+		ahead.Store(0)
+		fail.Store(false)
+		tries := w.runner.ran.Load()
+		time.Sleep(2*time.Hour + 2*time.Minute)
+		if runs := w.runner.ran.Load() - tries; tries == 0 || runs != 2 {
+			t.Errorf("%d tries with the wrong clock, and %d runs in two hours afterwards", tries, runs)
+		}
+	})
+}
+
+// Each run of one job ends the process. The job behind it runs soon, and the job itself is given up.
+func TestJobThatEndsItsHostIsGivenUp(t *testing.T) {
+	t.Parallel()
+	for _, shared := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			var w *world
+			var crash func()
+			if shared {
+				s := newSite(t, 1)
+				w, crash = s.world, func() { s.kill(len(s.hosts) - 1); w = s.join() }
+			} else {
+				w = newLocalWorld(t)
+				crash = func() {
+					w.cfg.Files = w.cfg.Files.(*persisttest.Files).Crash(func(int) int { return 0 })
+					w.reboot(t)
+				}
+			}
+			w.deploy("p", "v1", 1)
+			deadly := start(t, w.client("p", "v1"), "wait")
+			time.Sleep(time.Second)
+			start(t, w.client("p", "v1"), "add", "n")
+			runs := 0
+			for ended, waiting := time.After(time.Hour), true; waiting && runs < 20; {
+				select {
+				case <-w.runner.inside:
+					if runs++; runs == 4 && call(t, w.client("p", "v1"), "get", "n") != `"x"` {
+						t.Error("the job behind it still waits")
+					}
+					crash()
+				case <-ended:
+					waiting = false
+				}
+			}
+			_, err := w.client("p", "v1").Result(t.Context(), deadly)
+			if refusal, ok := errors.AsType[*CallError](err); runs != 6 || !ok || refusal.Code != CodeInternal {
+				t.Errorf("with a table: %t; %d runs, and the result: %v", shared, runs, err)
+			}
+		})
+	}
+}
+
+// failingEntries cannot write the entries of the catalog while they fail.
+type failingEntries struct {
+	persist.Files
+	entry string
+	fail  *atomic.Bool
+}
+
+func (f failingEntries) Create(name string) (persist.File, error) {
+	if f.fail.Load() && strings.HasPrefix(name, f.entry) {
+		return nil, persisttest.ErrInjected
+	}
+	return f.Files.Create(name)
+}
+
+// The next process learns of a schedule only from the project's entry.
+func TestScheduleOutlivesAFailedEntry(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var fail atomic.Bool
+		w := newLocalWorld(t)
+		w.deploy("p", "v1", 1)
+		w.cfg.Files = failingEntries{w.cfg.Files, entryName(w.project("p")), &fail}
+		w.reboot(t)
+		fail.Store(true)
+		hourly := Settings{Schedules: []Schedule{{Every: time.Hour, Function: "echo"}}}
+		if _, err := w.client("p", "v1").DeployWith(t.Context(), w.owner, "p", []byte("v1"), 2, hourly); OutcomeOf(err) != OutcomeUnknown {
+			t.Errorf("the deployment: %v", err)
+		}
+		time.Sleep(10 * time.Minute)
+		fail.Store(false)
+		time.Sleep(time.Minute)
+		w.reboot(t)
+		time.Sleep(3 * time.Hour)
+		if runs := w.runner.ran.Load(); runs != 3 {
+			t.Errorf("%d runs in three hours", runs)
+		}
+	})
+}
