@@ -45,7 +45,7 @@ func BenchmarkBesideVault(b *testing.B) {
 	if _, err := exec.LookPath("vault"); err != nil {
 		b.Skip("SKIPPED: there is no vault in the PATH")
 	}
-	v, k := startVault(b), startKeys(b)
+	v, k := startVault(b, func(address string) string { return address }), startKeys(b)
 	pairs := []struct{ name, ours, theirs string }{
 		{"key", "release", "data key"},
 		{"connect", "new channel and release", "login and read"},
@@ -261,6 +261,10 @@ type vault struct {
 	roots        *x509.CertPool
 	token        string // of an app
 	role, secret string // to log in with
+
+	dir, root, unsealKey string
+	urls                 [3]string
+	nodes                [3]*process
 }
 
 func (v *vault) client() *http.Client {
@@ -298,7 +302,8 @@ func (v *vault) login() error {
 	return v.send(c, "GET", "kv/data/app", reply.Auth.Token, nil, nil)
 }
 
-func startVault(b *testing.B) *vault {
+// startVault starts the nodes. They reach each other at the addresses that advertise gives for their own.
+func startVault(b *testing.B, advertise func(address string) string) *vault {
 	b.Helper()
 	dir := b.TempDir()
 	base, mark, err := nodetest.Ports(1, 2, 3, 11, 12, 13)
@@ -306,29 +311,24 @@ func startVault(b *testing.B) *vault {
 		b.Fatal(err)
 	}
 	b.Cleanup(func() { mark.Close() })
-	v := &vault{url: fmt.Sprintf("https://127.0.0.1:%d", base+1), roots: certify(b, dir)}
+	v := &vault{url: fmt.Sprintf("https://127.0.0.1:%d", base+1), roots: certify(b, dir), dir: dir}
 	admin := v.client()
 	var init struct {
 		Keys []string `json:"keys_base64"`
 		Root string   `json:"root_token"`
 	}
 	for i := range 3 {
-		node := v.at(fmt.Sprintf("https://127.0.0.1:%d", base+1+i))
-		startVaultNode(b, dir, i, node.url, fmt.Sprintf("https://127.0.0.1:%d", base+11+i), v.url)
+		v.urls[i] = fmt.Sprintf("https://127.0.0.1:%d", base+1+i)
+		cluster := fmt.Sprint("127.0.0.1:", base+11+i)
+		v.configureNode(b, i, cluster, advertise(cluster))
+		v.startNode(b, i)
 		if i == 0 {
 			eventually(b, func() error {
-				return node.send(admin, "PUT", "sys/init", "", map[string]any{"secret_shares": 1, "secret_threshold": 1}, &init)
+				return v.send(admin, "PUT", "sys/init", "", map[string]any{"secret_shares": 1, "secret_threshold": 1}, &init)
 			})
+			v.root, v.unsealKey = init.Root, init.Keys[0]
 		}
-		eventually(b, func() error {
-			var seal struct{ Sealed bool }
-			err := node.send(admin, "PUT", "sys/unseal", "", map[string]any{"key": init.Keys[0]}, &seal)
-			if err == nil && seal.Sealed && i == 0 {
-				err = errors.New("it is sealed")
-			}
-			return err
-		})
-		eventually(b, func() error { return node.send(admin, "GET", "sys/leader", "", nil, nil) })
+		v.unseal(b, i)
 	}
 	do := func(method, path string, body map[string]any, reply any) {
 		eventually(b, func() error { return v.send(admin, method, path, init.Root, body, reply) })
@@ -381,9 +381,9 @@ func startVault(b *testing.B) *vault {
 	return v
 }
 
-// startVaultNode starts a server that ends with the benchmark.
-func startVaultNode(b *testing.B, dir string, i int, api, cluster, leader string) {
+func (v *vault) configureNode(b *testing.B, i int, cluster, advertised string) {
 	b.Helper()
+	dir, api := v.dir, v.urls[i]
 	data, name := filepath.Join(dir, fmt.Sprint("data-", i)), filepath.Join(dir, fmt.Sprint(i, ".hcl"))
 	config := fmt.Sprintf(`
 disable_mlock = true
@@ -404,29 +404,41 @@ listener "tcp" {
   tls_key_file = %q
   tls_min_version = "tls13"
 }
-`, api, cluster, data, i, leader, filepath.Join(dir, "ca.pem"), strings.TrimPrefix(api, "https://"), strings.TrimPrefix(cluster, "https://"),
+`, api, "https://"+advertised, data, i, v.url, filepath.Join(dir, "ca.pem"), strings.TrimPrefix(api, "https://"), cluster,
 		filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"))
 	if err := errors.Join(os.Mkdir(data, 0o700), os.WriteFile(name, []byte(config), 0o600)); err != nil {
 		b.Fatal(err)
 	}
-	log, err := os.Create(filepath.Join(dir, fmt.Sprint(i, ".log")))
-	if err != nil {
+}
+
+// startNode starts a server that ends with the benchmark.
+func (v *vault) startNode(b *testing.B, i int) {
+	b.Helper()
+	p := &process{cmd: exec.Command("vault", "server", "-config", filepath.Join(v.dir, fmt.Sprint(i, ".hcl")))}
+	if err := p.launch(p.cmd.StderrPipe, p.cmd.Start); err != nil {
 		b.Fatal(err)
 	}
-	cmd := exec.Command("vault", "server", "-config", name)
-	cmd.Stdout, cmd.Stderr = log, log
-	if err := cmd.Start(); err != nil {
-		b.Fatal(err)
-	}
+	v.nodes[i] = p
 	b.Cleanup(func() {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
-		log.Close()
-		if b.Failed() {
-			raw, _ := os.ReadFile(log.Name())
-			b.Logf("log of Vault's node %d:\n%s", i, raw[max(0, len(raw)-2000):])
+		if p.kill(); b.Failed() {
+			b.Logf("log of Vault's node %d:\n%s", i, p.tail())
 		}
 	})
+}
+
+func (v *vault) unseal(b *testing.B, i int) {
+	b.Helper()
+	node, admin := v.at(v.urls[i]), v.client()
+	defer admin.CloseIdleConnections()
+	eventually(b, func() error {
+		var seal struct{ Sealed bool }
+		err := node.send(admin, "PUT", "sys/unseal", "", map[string]any{"key": v.unsealKey}, &seal)
+		if err == nil && seal.Sealed && i == 0 { // the others join first
+			err = errors.New("it is sealed")
+		}
+		return err
+	})
+	eventually(b, func() error { return node.send(admin, "GET", "sys/leader", "", nil, nil) })
 }
 
 // eventually repeats what a server refuses that has just started.

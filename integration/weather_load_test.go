@@ -43,6 +43,7 @@ type loadCounts struct {
 	requests, failed, wrong int
 	// unserved are the failures of callers that ask one node once, while that node or a majority was away.
 	unserved int
+	atKilled int // those of them whose node was killed
 	longest  time.Duration
 }
 
@@ -101,8 +102,10 @@ func (l *steadyLoad) request(caller int) {
 		n.wrong++
 	default:
 		n.failed++
-		if away := l.past.nodesAway(began, began.Add(took)); c.node != anyNode && (away[c.node] || len(away) > 1) {
-			n.unserved++
+		if away := l.past.nodesAway(began, began.Add(took)); c.node != anyNode && (away[c.node] != nil || len(away) > 1) {
+			if n.unserved++; slices.Contains(away[c.node], nodeKilled) {
+				n.atKilled++
+			}
 			return
 		}
 	}
@@ -155,5 +158,6 @@ func (l *steadyLoad) kinds() (kinds []string) {
 }
 
 func (n loadCounts) plus(m loadCounts) loadCounts {
-	return loadCounts{n.requests + m.requests, n.failed + m.failed, n.wrong + m.wrong, n.unserved + m.unserved, max(n.longest, m.longest)}
+	return loadCounts{n.requests + m.requests, n.failed + m.failed, n.wrong + m.wrong, n.unserved + m.unserved, n.atKilled + m.atKilled,
+		max(n.longest, m.longest)}
 }

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	longestScene = 20 * time.Second // also of two scenes together
+	longestScene = 20 * time.Second // also of two scenes together, if both stop something
 	shortPause   = 3 * time.Second  // a node holds requests through such a pause and the election after it
 	farApart     = 150 * time.Millisecond
 	oneDay       = 24 * time.Hour
@@ -54,18 +54,19 @@ var (
 	followerPaused  = scene{name: "a follower paused", kind: nodesPaused, nodes: []int{1}}
 	followersPaused = scene{name: "both followers paused", kind: nodesPaused, nodes: []int{1, 2}}
 	leaderKilled    = scene{name: "the leader killed", kind: nodeKilled, nodes: []int{0}}
+	leaderStalls    = scene{name: "the leader's disk stalls", kind: diskStalls, nodes: []int{0}}
+	followerStalls  = scene{name: "a follower's disk stalls", kind: diskStalls, nodes: []int{2}}
+	archiveStops    = scene{name: "the archive server is silent", kind: archiveSilent, nodes: []int{0, 1, 2}}
+	leaderAhead     = scene{name: "the leader's clock 40 days ahead", kind: clockWrong, nodes: []int{0}, amount: 40 * oneDay}
+	followerAhead   = scene{name: "a follower's clock 40 days ahead", kind: clockWrong, nodes: []int{2}, amount: 40 * oneDay}
+	everyUserPaused = scene{name: "host, app and agent paused", kind: usersPaused}
 
 	weatherScenes = []scene{
 		allPaused, leaderPaused, followerPaused, followersPaused, leaderKilled, apartBy(75 * time.Millisecond), apartBy(farApart),
-		{name: "the leader's disk stalls", kind: diskStalls, nodes: []int{0}},
-		{name: "a follower's disk stalls", kind: diskStalls, nodes: []int{2}},
-		{name: "the archive server is silent", kind: archiveSilent, nodes: []int{0, 1, 2}},
-		{name: "the leader's clock 40 days ahead", kind: clockWrong, nodes: []int{0}, amount: 40 * oneDay},
-		{name: "a follower's clock 40 days ahead", kind: clockWrong, nodes: []int{2}, amount: 40 * oneDay},
+		leaderStalls, followerStalls, archiveStops, leaderAhead, followerAhead, everyUserPaused,
 		{name: "the leader's clock an hour ahead", kind: clockWrong, nodes: []int{0}, amount: time.Hour},
 		{name: "the leader's clock a day behind", kind: clockWrong, nodes: []int{0}, amount: -oneDay},
 		{name: "a follower's clock nine years behind", kind: clockWrong, nodes: []int{1}, amount: -9 * 365 * oneDay},
-		{name: "host, app and agent paused", kind: usersPaused},
 	}
 )
 
@@ -106,13 +107,27 @@ func weatherSchedule(seed uint64) (next func() weatherRound) {
 		if deck, pair = deck[1:], !pair; !pair {
 			return weatherRound{first}
 		}
-		// Two lost nodes need a recovery, and two wrong clocks are a majority.
-		others := slices.DeleteFunc(slices.Clone(weatherScenes), func(s scene) bool {
-			return s.name == first.name || s.kind == first.kind && s.kind != nodesPaused && s.kind != diskStalls
-		})
+		others := slices.DeleteFunc(slices.Clone(weatherScenes), func(s scene) bool { return !first.goesWith(s) })
 		start := time.Duration(random.Int64N(int64(first.length) / 2)).Truncate(100 * time.Millisecond)
-		return weatherRound{first, others[random.IntN(len(others))].during(start, min(length(), longestScene-start))}
+		second := others[random.IntN(len(others))].during(start, length())
+		if first.stops() && second.stops() {
+			second.length = min(second.length, longestScene-start)
+		}
+		return weatherRound{first, second}
 	}
+}
+
+// stops reports whether the scene takes a process or its disk away.
+func (s scene) stops() bool { return s.kind != clockWrong && s.kind != nodesApart }
+
+func (s scene) goesWith(next scene) bool {
+	switch {
+	case s.kind == nodeKilled: // nothing more can happen to that node
+		return !slices.Equal(s.nodes, next.nodes)
+	case s.kind == next.kind: // two wrong clocks would be a majority
+		return s.name != next.name && (s.kind == nodesPaused || s.kind == diskStalls)
+	}
+	return true
 }
 
 func TestWeatherSchedule(t *testing.T) {
@@ -124,7 +139,7 @@ func TestWeatherSchedule(t *testing.T) {
 			t.Fatalf("round %d is %v", i, round)
 		}
 		for _, s := range round {
-			if s.start >= round[0].length || s.length <= 0 || s.start+s.length > longestScene {
+			if s.start >= round[0].length || s.length <= 0 || s.stops() && round[0].stops() && s.start+s.length > longestScene {
 				t.Errorf("round %d is %v", i, round)
 			}
 		}
@@ -191,19 +206,19 @@ func (r *weatherRecord) forget() {
 	r.scenes = nil
 }
 
-// nodesAway returns the nodes that could not serve at some time of a request. A short pause does not count. A killed node is away until
-// the cluster is whole again.
-func (r *weatherRecord) nodesAway(from, to time.Time) map[int]bool {
+// nodesAway returns the nodes that could not serve at some time of a request, and why. A short pause does not count. A killed node
+// is away until the cluster is whole again.
+func (r *weatherRecord) nodesAway(from, to time.Time) map[int][]sceneKind {
 	const comeback = 2 * time.Second // a node needs a moment to notice that its trouble is over
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	away := map[int]bool{}
+	away := map[int][]sceneKind{}
 	for _, s := range r.scenes {
 		mild := s.kind == nodesPaused && s.length <= shortPause || s.kind == clockWrong && s.amount.Abs() <= oneDay
 		over := s.kind != nodeKilled && from.After(s.began.Add(s.length+comeback))
 		for _, node := range s.at {
 			if !mild && !over && s.began.Before(to) {
-				away[node] = true
+				away[node] = append(away[node], s.kind)
 			}
 		}
 	}

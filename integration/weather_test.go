@@ -8,6 +8,7 @@ import (
 	"flag"
 	"fmt"
 	"io/fs"
+	"iter"
 	"os"
 	"path/filepath"
 	"slices"
@@ -32,36 +33,63 @@ var (
 // The exception is a caller that asks one node once. It may fail while that node or a majority is away, and these failures are counted apart.
 func TestWeather(t *testing.T) {
 	atlength.Release(t)
-	s := newWeatherSite(t, "")
-	shop := s.addShop()
-	load := startLoad(t, slices.Concat(s.keyCallers(), []steadyCaller{s.commandCaller(), s.functionCaller(shop), s.appCaller(shop)}, s.agentCallers(shop)))
-	next, rounds, total := weatherSchedule(*weatherSeed), 0, map[string]loadCounts{}
+	next := weatherSchedule(*weatherSeed)
 	for range *weatherSkip {
 		next()
 	}
-	began := time.Now()
+	t.Log("seed", *weatherSeed)
+	playWeather(t, func(yield func(weatherRound) bool) {
+		for began := time.Now(); time.Since(began) < *weatherTime && yield(next()); {
+		}
+	})
+}
+
+// TestWeatherAtItsWorst has the hardest rounds, which a schedule may miss.
+func TestWeatherAtItsWorst(t *testing.T) {
+	atlength.Release(t)
+	const second, rest = time.Second, longestScene - time.Second
+	playWeather(t, slices.Values([]weatherRound{
+		{allPaused.during(0, longestScene), apartBy(farApart).during(9*second, longestScene)},
+		{followersPaused.during(0, longestScene), apartBy(farApart).during(9*second, longestScene)},
+		{archiveStops.during(0, longestScene), leaderKilled.during(second, rest)},
+		{leaderKilled.during(0, 5*second), followerPaused.during(0, longestScene)},
+		{followerAhead.during(0, longestScene), leaderKilled.during(second, 5*second)},
+		{leaderAhead.during(0, longestScene), allPaused.during(second, longestScene)},
+		{leaderStalls.during(0, longestScene), followerStalls.during(second, rest)},
+		{everyUserPaused.during(0, longestScene), leaderPaused.during(second, rest)},
+	}))
+}
+
+func playWeather(t *testing.T, schedule iter.Seq[weatherRound]) {
+	s := newWeatherSite(t, "")
+	shop := s.addShop()
+	load := startLoad(t, slices.Concat(s.keyCallers(), []steadyCaller{s.commandCaller(), s.functionCaller(shop), s.appCaller(shop)}, s.agentCallers(shop)))
+	rounds, total, began := 0, map[string]loadCounts{}, time.Now()
 	defer func() {
 		table := "| client | requests | failed | wrong | longest wait |\n|---|---|---|---|---|\n"
 		for _, kind := range load.kinds() {
 			n := total[kind]
 			table += fmt.Sprintf("| %s | %d | %d | %d | %.1f s |\n", kind, n.requests, n.failed, n.wrong, n.longest.Seconds())
 		}
-		t.Logf("seed %d, %d rounds in %v:\n%sFailures of plain HTTP while its node or a majority was away: %d. Processes that ended: %d.",
-			*weatherSeed, rounds, time.Since(began).Round(time.Second), table, total[plainHTTP].unserved, len(s.ended()))
+		t.Logf("%d rounds in %v:\n%sFailures of plain HTTP while its node or a majority was away: %d. Processes that ended: %d.",
+			rounds, time.Since(began).Round(time.Second), table, total[plainHTTP].unserved, len(s.ended()))
 	}()
-	for ; time.Since(began) < *weatherTime; rounds++ {
-		round := next()
+	for round := range schedule {
+		rounds++
 		t.Logf("%s round %d: %v", time.Now().Format("15:04:05.000"), *weatherSkip+rounds, round)
 		counts, failures := load.play(round, s)
 		var longest time.Duration
 		for kind, n := range counts {
 			total[kind], longest = total[kind].plus(n), max(longest, n.longest)
 		}
-		t.Logf("  the longest wait was %.1f s", longest.Seconds())
+		t.Logf("  the longest wait was %.1f s; plain HTTP failed %d times", longest.Seconds(), counts[plainHTTP].failed)
 		wantNoFailures(t, failures)
 	}
 	load.stop()
-	_, failures := load.take()
+	counts, failures := load.take()
+	for kind, n := range counts {
+		total[kind] = total[kind].plus(n)
+	}
 	wantNoFailures(t, failures)
 	for _, c := range load.callers {
 		if c.audit == nil {
@@ -117,8 +145,8 @@ func TestLeaderKilledAtADistance(t *testing.T) {
 			wantNoFailures(t, failures)
 			total = total.plus(counts[goClient]).plus(counts[plainHTTP])
 		}
-		table += fmt.Sprintf("| %v | %s | %d | %d | %s s |\n", delay, strings.Join(terms, ", "), total.requests-total.unserved,
-			total.failed-total.unserved, strings.Join(times, ", "))
+		table += fmt.Sprintf("| %v | %s | %d | %d | %s s |\n", delay, strings.Join(terms, ", "), total.requests-total.atKilled,
+			total.failed-total.atKilled, strings.Join(times, ", "))
 	}
 	t.Logf("without the requests that only the killed node could answer:\n%s", table)
 }
