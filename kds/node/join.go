@@ -10,7 +10,10 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/attest/pck"
 	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/attest/tcb"
 	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/evidence"
@@ -145,8 +148,20 @@ func fromMember(err error) bool {
 // in a moment: leaders of code that is not accepted any more hand over.
 var errLeaderUnfit = errors.New("node: the cluster's present leader is refused")
 
+// errLeaderDisagrees is about a leader that refuses evidence which another member has just accepted. Its host may have set its clock.
+var errLeaderDisagrees = errors.New("node: only the leader refuses this boot's evidence")
+
+// outOfDate reports whether this boot has refused a member for a date. The clock of a VM that has just started may be wrong.
+func outOfDate(err error) bool {
+	return errors.Is(err, attest.ErrClock) || errors.Is(err, pck.ErrValidity) || errors.Is(err, tcb.ErrValidity) ||
+		errors.Is(err, snp.ErrExpired) || errors.Is(err, snp.ErrCRLExpired)
+}
+
 // final tells what another attempt cannot cure: a refusal of ours or of theirs.
 func final(err error) bool {
+	if errors.Is(err, errLeaderDisagrees) || outOfDate(err) {
+		return false
+	}
 	if r, ok := errors.AsType[*RefusedError](err); ok {
 		return !r.Retry
 	}
@@ -169,6 +184,9 @@ func (j *joiner) via(ctx context.Context, addr string) error {
 		next, err := j.at(ctx, addr)
 		if err != nil && hop > 0 && errors.Is(err, ErrNodePolicy) {
 			return fmt.Errorf("%w: %w", errLeaderUnfit, err)
+		}
+		if r, ok := errors.AsType[*ratls.RefusedError](err); ok && hop > 0 && r.Code == ratls.CodeEvidence {
+			return fmt.Errorf("%w: %w", errLeaderDisagrees, err)
 		}
 		if err != nil || next == "" {
 			return err

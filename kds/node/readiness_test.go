@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/http"
 	"strings"
 	"sync"
@@ -152,4 +153,33 @@ func TestAWrongClockRefusesNobody(t *testing.T) {
 		clock.days(-40)
 		s.key(alone)
 	})
+}
+
+// A boot waits while its own clock or the leader's is wrong, and joins when the clock is right again.
+func TestAWrongClockEndsNoJoiner(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	for _, wrong := range []string{"leader", "joiner"} {
+		for _, days := range []int{40, -3000} {
+			t.Run(fmt.Sprint(wrong, days), func(t *testing.T) {
+				t.Parallel()
+				inFakeTime(t, func(t *testing.T) {
+					s, clocks := newSite(t), map[string]*offset{"leader": {}, "joiner": {}}
+					cfg := s.config("a", s.launch("machine-a", nodeImage))
+					cfg.Clock = clocks["leader"].now
+					s.genesis(&cfg)
+					s.awaitReady(s.run(cfg))
+					s.start("b")
+
+					clocks[wrong].days(days)
+					cfg = s.config("c", s.launch("machine-c", nodeImage))
+					cfg.Clock = clocks["joiner"].now
+					joiner := s.run(cfg)
+					time.Sleep(20 * time.Second)
+					clocks[wrong].days(-days)
+					s.awaitReady(joiner)
+				})
+			})
+		}
+	}
 }
