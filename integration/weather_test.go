@@ -48,16 +48,18 @@ func TestWeather(t *testing.T) {
 func TestWeatherAtItsWorst(t *testing.T) {
 	atlength.Release(t)
 	const second, rest = time.Second, longestScene - time.Second
-	playWeather(t, slices.Values([]weatherRound{
+	rounds := []weatherRound{
 		{allPaused.during(0, longestScene), apartBy(farApart).during(9*second, longestScene)},
 		{followersPaused.during(0, longestScene), apartBy(farApart).during(9*second, longestScene)},
 		{archiveStops.during(0, longestScene), leaderKilled.during(second, rest)},
 		{leaderKilled.during(0, 5*second), followerPaused.during(0, longestScene)},
 		{followerAhead.during(0, longestScene), leaderKilled.during(second, 5*second)},
+		{leaderAhead.during(0, longestScene), leaderKilled.during(second, 5*second)},
 		{leaderAhead.during(0, longestScene), allPaused.during(second, longestScene)},
 		{leaderStalls.during(0, longestScene), followerStalls.during(second, rest)},
 		{everyUserPaused.during(0, longestScene), leaderPaused.during(second, rest)},
-	}))
+	}
+	playWeather(t, slices.Values(rounds[min(*weatherSkip, len(rounds)):]))
 }
 
 func playWeather(t *testing.T, schedule iter.Seq[weatherRound]) {
