@@ -300,7 +300,11 @@ func TestAWriteOutlastsAnOutage(t *testing.T) {
 	t.Parallel()
 	site := apptest.New(t)
 	running := site.Machine("m").Start(journal)
-	orders, written := got(running.App.Map(t.Context(), "orders"))(t), make(chan error, 1)
+	orders, err := running.App.Map(t.Context(), "orders")
+	if err != nil {
+		t.Fatal(err)
+	}
+	written := make(chan error, 1)
 	site.LoseCluster()
 	go func() {
 		written <- orders.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put([]byte("order"), []byte("1")) })
