@@ -47,8 +47,16 @@ func (h *handler) logLeaves(r *http.Request, _ []byte) (any, error) {
 	if !httpserver.GuestOf(r.Context()).Take(0) { // the connection has lost its place meanwhile
 		return nil, errLeavesBusy
 	}
-	return l.LogLeaves(r.Context(), from)
+	leaves, err := l.LogLeaves(r.Context(), from)
+	if err != nil {
+		return nil, err
+	}
+	body, err := api.MarshalFor(leaves, api.Reader(r.Context())) // within the turn, because encoding takes most of the memory
+	return encodedReply(body), err
 }
+
+// encodedReply is a reply that its route has encoded.
+type encodedReply []byte
 
 // leafTurns is how many pages of leaves are made at a time.
 const leafTurns = 4

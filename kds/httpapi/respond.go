@@ -19,8 +19,8 @@ const codeOK = "ok"
 
 // respond writes the one response of a request and returns its code for the metrics.
 func (h *handler) respond(w http.ResponseWriter, r *http.Request, rt route, reply any, err error) string {
-	var body []byte
-	if err == nil {
+	body, encoded := reply.(encodedReply)
+	if err == nil && !encoded {
 		if body, err = api.MarshalFor(reply, api.Reader(r.Context())); err != nil {
 			err = fmt.Errorf("encoding the reply: %w", err)
 		}
