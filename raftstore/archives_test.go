@@ -11,7 +11,6 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/raftstore"
@@ -62,7 +61,7 @@ func TestStoreOnEachArchive(t *testing.T) {
 				t.Fatal(err)
 			}
 			s, err := raftstore.Open(raftstore.Config{ID: id, Address: "a", ClusterID: [32]byte{1}, Machine: &counter{}, Dialer: nobody{},
-				Archive: archive, ArchiveKey: key, Timeouts: raftstore.Timeouts{Heartbeat: 20 * time.Millisecond, Election: 20 * time.Millisecond, Lease: 20 * time.Millisecond}})
+				Archive: archive, ArchiveKey: key})
 			if err != nil {
 				t.Fatal(err)
 			}

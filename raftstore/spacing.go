@@ -43,7 +43,7 @@ func (s *Store) logFull(n int) bool {
 func (s *Store) space() {
 	tick := time.NewTicker(min(s.cfg.Compaction.Interval, sizeEvery))
 	defer tick.Stop()
-	for {
+	for trailing := s.cfg.Compaction.Trailing; ; {
 		select {
 		case <-s.stopped:
 			return
@@ -54,7 +54,9 @@ func (s *Store) space() {
 		if next.SnapshotThreshold = s.cfg.Compaction.Threshold; !s.snapshotDue() {
 			next.SnapshotThreshold = math.MaxInt64
 		}
-		next.TrailingLogs = s.logs.trailing(s.cfg.Compaction.Trailing, trailingBytes)
+		if fits := s.logs.trailing(s.cfg.Compaction.Trailing, trailingBytes); fits != trailing { // tests shorten the trail in raft itself
+			next.TrailingLogs, trailing = fits, fits
+		}
 		if next != now {
 			if err := s.raft.ReloadConfig(next); err != nil { // cannot happen: raft took the rest before
 				s.log.Error("the distance of snapshots cannot be changed", "error", err)
