@@ -119,17 +119,18 @@ func wantNoFailures(t *testing.T, failures []string) {
 func TestLeaderKilledAtADistance(t *testing.T) {
 	atlength.Release(t)
 	s := newWeatherSite(t, "")
-	load, probes := startLoad(t, s.keyCallers()), slices.DeleteFunc(s.keyCallers(), func(c steadyCaller) bool { return c.kind != goClient })
+	load, others := startLoad(t, s.keyCallers()), s.keyCallers()
+	probe := others[slices.IndexFunc(others, func(c steadyCaller) bool { return c.kind == goClient })]
 	table := "| each way | terms | requests | failed | first answer after |\n|---|---|---|---|---|\n"
 	for _, delay := range []time.Duration{0, 30 * time.Millisecond, 75 * time.Millisecond, farApart} {
 		var terms, times []string
 		var total loadCounts
 		for range *weatherRepeats {
 			together := s.network.delayBy(delay)
-			time.Sleep(3 * time.Second) // the nodes get used to the distance
-			leader := s.awaitWhole()
-			survivor, probe := (leader+1)%3, probes[leader]
 			s.check(probe.ask(t.Context()))
+			time.Sleep(3 * time.Second) // the nodes get used to the distance, and the probe learns the members
+			leader := s.awaitWhole()
+			survivor := (leader + 1) % 3
 			before := s.term(survivor)
 
 			killed := time.Now()
@@ -141,9 +142,9 @@ func TestLeaderKilledAtADistance(t *testing.T) {
 			times = append(times, fmt.Sprintf("%.1f", time.Since(killed).Seconds()))
 			terms = append(terms, fmt.Sprint(s.term(survivor)-before))
 
+			together()
 			restart()
 			counts, failures := load.play(nil, s)
-			together()
 			wantNoFailures(t, failures)
 			total = total.plus(counts[goClient]).plus(counts[plainHTTP])
 		}
