@@ -177,15 +177,16 @@ func (a *Agent) watch(ctx context.Context) {
 }
 
 func (a *Agent) check(ctx context.Context) error {
-	before, asked := a.state.Load(), time.Now()
+	before, asked, answered := a.state.Load(), time.Now(), false
 	err := limited(ctx, callTime, func(ctx context.Context) error {
 		if err := a.Cluster.Admit(ctx); err != nil {
 			return err
 		}
+		answered = true // a cluster that is too slow for both calls can still give a new secret
 		_, err := a.refresh(ctx)
 		return err
 	})
-	if earlier := a.outage.Load(); !errors.Is(err, ErrAway) {
+	if earlier := a.outage.Load(); answered || !errors.Is(err, ErrAway) {
 		a.outage.Store(nil)
 	} else if earlier == nil {
 		a.outage.Store(&outage{asked, err})

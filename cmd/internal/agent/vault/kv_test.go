@@ -254,6 +254,18 @@ func TestNoOldSecretFromASlowCluster(t *testing.T) {
 	})
 }
 
+// A check makes two calls within 5 seconds. So it fails beside a cluster that still answers each read in time.
+func TestNoOldSecretWhileOnlyTheChecksFail(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.put("db", 1, "leaked")
+		w.want(200, "leaked", "GET secret/data/db")
+		w.put("db", 2, "changed")
+		w.change(func() { w.slow = 3 * time.Second })
+		time.Sleep(10 * time.Minute)
+		w.want(200, "changed", "GET secret/data/db")
+	})
+}
+
 func TestRequestsOutlastAPause(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.put("db", 1, "hunter2")

@@ -61,7 +61,11 @@ func (w *world) answer(ctx context.Context) error {
 	w.mu.Lock()
 	slow := w.slow
 	w.mu.Unlock()
-	time.Sleep(time.Millisecond + slow)
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(time.Millisecond + slow):
+	}
 	w.mu.Lock()
 	refusal, away := w.refusal, w.away
 	w.mu.Unlock()
