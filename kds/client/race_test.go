@@ -81,6 +81,37 @@ func TestAnOvertakenSwapIsUnknown(t *testing.T) {
 	})
 }
 
+// Each node has its own quota. So the first node may have made the register for which the second has no room.
+func TestAnOvertakenSwapStaysUnknownWithoutRoom(t *testing.T) {
+	inSite(t, func(s *site) {
+		var movedOn atomic.Bool
+		a, b := s.node("a:1"), s.node("b:1")
+		a.answers(taking(time.Hour))
+		a.service.holds = func(api.RegisterStep) api.RegisterResult {
+			if movedOn.Load() {
+				return api.RegisterResult{Outcome: api.RegisterConflict, Version: 2, Digest: api.ID{2}, Epoch: 5}
+			}
+			return api.RegisterResult{Outcome: api.RegisterFull, Confirmed: true}
+		}
+		b.service.holds = a.service.holds
+		c := s.client([]string{"a:1", "b:1"})
+		c.endpoints.prefer("a:1")
+		r, err := c.Register(keyRequest.Constraint, "store")
+		if err != nil {
+			s.Fatal(err)
+		}
+		for range 2 {
+			if err := r.Swap(s.Context(), 1, [32]byte{1}); !errors.Is(err, ErrRegisterRoom) {
+				s.Fatal(err)
+			}
+		}
+		movedOn.Store(true)
+		if err := r.Swap(s.Context(), 1, [32]byte{1}); !errors.Is(err, ErrOutcome) {
+			s.Error(err)
+		}
+	})
+}
+
 // A statement gets past a frozen node, and a slow node has it alone.
 func TestAStatementGoesToOneNode(t *testing.T) {
 	inSite(t, func(s *site) {

@@ -218,11 +218,12 @@ func (r *Register) Swap(ctx context.Context, version uint64, digest [32]byte) er
 	same := func(other api.RegisterStep) bool { return other.Version == version && other.Digest == st.Digest }
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if errors.Is(err, register.ErrConflict) && a.Version > version && slices.ContainsFunc(r.unsure, same) {
+	conflict, wasUnsure := errors.Is(err, register.ErrConflict), slices.ContainsFunc(r.unsure, same)
+	if conflict && a.Version > version && wasUnsure {
 		return outcomeError(r.name, version, a.Version)
 	}
 	r.unsure = slices.DeleteFunc(r.unsure, same)
-	if a.Outcome == "" && err != nil || errors.Is(err, ErrOutcome) { // there was no answer
+	if err != nil && !conflict && (a.Outcome == "" || a.lost || wasUnsure) { // one node's "no room" says nothing about another attempt
 		r.unsure = append(r.unsure[max(0, len(r.unsure)+1-maxUnsure):], st)
 	}
 	return err
