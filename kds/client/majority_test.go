@@ -3,11 +3,13 @@ package client
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -95,6 +97,49 @@ func TestAShutOutNeedsOneNode(t *testing.T) {
 		})
 		if took, err := s.keyWithin(s.client(threeNodes), time.Minute); !errors.Is(err, &api.Problem{Code: api.CodePolicyDenied}) || took > 0 {
 			s.Errorf("%v after %v", err, took)
+		}
+	})
+}
+
+// The agent removes its files for old firmware, and keeps them for old collateral. So one node must not choose between the two.
+func TestAMajorityAgreesOnTheKindOfRefusal(t *testing.T) {
+	expired := api.NewProblem(api.CodeEvidenceRefused, "expired")
+	oldFirmware := denial(api.Failure{Alternative: "allow 1", Clause: "tcb.accept"})
+	for name, c := range map[string]struct {
+		answers []*api.Problem // in the order of asking
+		want    refusal.Kind
+	}{
+		"one node causes no verdict":    {[]*api.Problem{expired, oldFirmware, expired}, refusal.Unproved},
+		"one node holds off no verdict": {[]*api.Problem{oldFirmware, expired, oldFirmware}, refusal.OldPlatform},
+		"the only two nodes differ":     {[]*api.Problem{expired, oldFirmware}, refusal.Unproved},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inSite(t, func(s *site) {
+				var asked atomic.Int64
+				endpoints := threeNodes[:len(c.answers)]
+				for _, addr := range endpoints {
+					s.node(addr).answers(func(context.Context) error { return c.answers[asked.Add(1)-1] })
+				}
+				if _, err := s.keyWithin(s.client(endpoints), time.Minute); refusal.KindOf(err) != c.want {
+					s.Errorf("kind %d, want %d: %v", refusal.KindOf(err), c.want, err)
+				}
+			})
+		})
+	}
+}
+
+func TestOneNodesFaultInAHandshakeEndsNoCall(t *testing.T) {
+	inSite(t, func(s *site) {
+		s.node("a:1", func(n *nodeConfig) {
+			n.channel = func(c *ratls.Config) {
+				c.Verify = func(context.Context, ratls.Hello, ratls.Evidence) (*attest.Verified, error) {
+					return nil, &ratls.RefusedError{Code: ratls.Code(api.CodeInternal), Message: "the service failed"}
+				}
+			}
+		})
+		s.node("b:1")
+		if _, err := s.keyWithin(s.client(threeNodes), time.Minute); err != nil {
+			s.Error(err)
 		}
 	})
 }

@@ -102,8 +102,13 @@ func (c *Client) settle(ctx context.Context, cl call, t *tour, a answer, failed 
 		return true, nil
 	}
 	f := fateOf(err)
-	if f == final || f == doubted && t.refused(a.endpoint, a.server) {
+	if f == final {
 		return true, err
+	}
+	if f == doubted {
+		if agreed := t.refused(a.endpoint, a.server, err); agreed != nil {
+			return true, agreed
+		}
 	}
 	failed(err)
 	c.endpoints.putLast(a.endpoint)

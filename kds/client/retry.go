@@ -55,10 +55,10 @@ func fateOf(err error) fate {
 			return later
 		case proved && refusal.KindOf(err).OneHostCanCause():
 			return doubted
-		case proved && api.Code(r.Code) != api.CodeEnded:
+		case proved && api.Code(r.Code) != api.CodeEnded && api.Code(r.Code) != api.CodeInternal:
 			return final
 		default:
-			return unproved // words of someone who has shown nothing, or of an epoch that has ended
+			return unproved // words of someone who has shown nothing, of an epoch that has ended, or of a node at fault
 		}
 	}
 	if p, ok := errors.AsType[*api.Problem](err); ok {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/internal/addressbook"
+	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -25,9 +26,15 @@ type tour struct {
 	errs   map[string]error // last error by endpoint
 	barred map[string]bool  // did not prove to be a node, or has refused
 
-	running  []string          // asked, and no answer yet; the oldest first
-	majority int               // of the nodes
-	refusers map[string]api.ID // by endpoint: the nodes whose refusal is doubted
+	running  []string           // asked, and no answer yet; the oldest first
+	majority int                // of the nodes
+	refusers map[string]refuser // by endpoint
+}
+
+// refuser is a node whose refusal is doubted.
+type refuser struct {
+	server api.ID
+	err    error
 }
 
 func newTour(endpoints, spare []string) *tour {
@@ -81,18 +88,29 @@ func (t *tour) backoff() time.Duration {
 	return t.pause/2 + rand.N(t.pause/2)
 }
 
-// refused counts a refusal that one host could have caused, and reports whether it is final now: a majority of the nodes has refused, or
-// every endpoint has. Nodes count by their ids, because one node can have several addresses.
-func (t *tour) refused(endpoint string, server api.ID) bool {
+// refused counts a refusal that one host could have caused. It returns the call's refusal once that is final: a majority of the nodes has
+// given one of the same kind, or every endpoint has refused. Then the lightest one counts. Nodes count by their ids, because one node can
+// have several addresses.
+func (t *tour) refused(endpoint string, server api.ID, err error) error {
 	if t.refusers == nil {
-		t.refusers = map[string]api.ID{}
+		t.refusers = map[string]refuser{}
 	}
-	t.refusers[endpoint] = server
-	nodes := map[api.ID]bool{}
-	for _, id := range t.refusers {
-		nodes[id] = true
+	t.refusers[endpoint] = refuser{server, err}
+	agreeing, lightest := map[api.ID]bool{}, err
+	for _, r := range t.refusers {
+		if kind := refusal.KindOf(r.err); kind == refusal.KindOf(err) {
+			agreeing[r.server] = true
+		} else if kind < refusal.KindOf(lightest) {
+			lightest = r.err
+		}
 	}
-	return len(nodes) >= t.majority || !slices.ContainsFunc(slices.Concat(t.all, t.spare), func(e string) bool { return t.refusers[e].IsZero() })
+	if len(agreeing) >= t.majority {
+		return err
+	}
+	if slices.ContainsFunc(slices.Concat(t.all, t.spare), func(e string) bool { return t.refusers[e].err == nil }) {
+		return nil
+	}
+	return lightest
 }
 
 // failed takes note of an error that is not final.
