@@ -10,10 +10,12 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hashicorp/raft"
 )
 
 // A leader is cut off, between servers whose requests take a whole round trip to arrive. The others elect a leader. Votes split at random,
-// so the limit is wide.
+// so the limit is wide. A handshake takes four round trips, which is longer than a lease, and the first winner must stay all the same.
 func TestFailoverBetweenRegions(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -27,7 +29,7 @@ func TestFailoverBetweenRegions(t *testing.T) {
 					net.timeouts[name] = Timeouts{Scale: c.scale}
 				}
 				nodes := net.cluster(t, "a", "b", "c")
-				a, b := nodes[0], nodes[1]
+				a, b, third := nodes[0], nodes[1], nodes[2]
 				var lost atomic.Bool
 				net.dropping(func(from, to ServerID, _ []byte) bool {
 					time.Sleep(2 * c.oneWay)
@@ -40,14 +42,24 @@ func TestFailoverBetweenRegions(t *testing.T) {
 				if leader != a {
 					t.Fatal("the distance alone has cost the leader")
 				}
+				net.handshake.Store(int64(8 * c.oneWay))
 				lost.Store(true)
 				began := time.Now()
-				for b.Read(t.Context()) != nil {
-					if time.Since(began) > time.Duration(c.scale)*time.Minute {
+				for b.raft.State() != raft.Leader && third.raft.State() != raft.Leader {
+					if time.Sleep(10 * time.Millisecond); time.Since(began) > time.Duration(c.scale)*time.Minute {
 						t.Fatalf("no leader after %d terms", b.Term())
 					}
 				}
+				won := max(b.Term(), third.Term())
+				for b.Read(t.Context()) != nil {
+					if time.Since(began) > time.Duration(c.scale)*time.Minute {
+						t.Fatalf("no answer after %d terms", b.Term())
+					}
+				}
 				t.Logf("the first answer after %v, in term %d", time.Since(began), b.Term())
+				if time.Sleep(10 * time.Second); b.Term() != won {
+					t.Errorf("the winner of term %d did not stay: the term is %d", won, b.Term())
+				}
 			})
 		})
 	}

@@ -9,6 +9,7 @@ import (
 const (
 	warmEvery    = time.Second // between looks at what is missing, up to half as much again
 	warmAtOnce   = 4           // dials at a time
+	warmPerPeer  = 2           // a new leader sends heartbeats beside entries, and its lease is shorter than a handshake
 	minWarmPause = 500 * time.Millisecond
 	maxWarmPause = 30 * time.Second // to a peer that cannot be reached
 	// maxIdleAge is when an idle connection is replaced: the caller's channels
@@ -16,7 +17,7 @@ const (
 	maxIdleAge = 5 * time.Minute
 )
 
-// warmer keeps a connection open from each server of the configuration to each
+// warmer keeps connections open from each server of the configuration to each
 // other one. Followers do not talk to each other until a leader is lost; an
 // election would begin with handshakes, which attest and take longer than it.
 type warmer struct {
@@ -48,7 +49,7 @@ func (w *warmer) run() {
 	}
 }
 
-// missing are the members without a connection, if this server is one, and
+// missing are the members with too few connections, if this server is one, and
 // forgets those who are none.
 func (w *warmer) missing(list []Member, now time.Time) (want []Member) {
 	member, known := false, map[ServerID]bool{}
@@ -115,17 +116,18 @@ func (t *transport) warm(m Member) error {
 	return nil
 }
 
-// connected reports whether a connection to peer is open, in use or idle, that any request may use and that is not about to be
+// connected reports whether warmPerPeer connections to peer are open, in use or idle, that any request may use and that are not about to be
 // replaced. Pipelines and streams do not count: when one of them ends, heartbeats must go on at once.
 func (t *transport) connected(peer ServerID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	usable := 0
 	for c := range t.open[peer] {
 		if c.shared && time.Since(c.begun) < maxIdleAge {
-			return true
+			usable++
 		}
 	}
-	return false
+	return usable >= warmPerPeer
 }
 
 // prune closes idle connections dialled before old.

@@ -105,11 +105,11 @@ func TestIdleConnectionsAreReplacedAndClosed(t *testing.T) {
 		all := members20(tr.self)
 		tr.members.update(1, all)
 		time.Sleep(time.Minute)
-		if got := d.dials.Load(); got != 20 {
+		if got := d.dials.Load(); got != 20*warmPerPeer {
 			t.Errorf("%d dials for 20 peers", got)
 		}
 		time.Sleep(time.Hour)
-		if got := d.dials.Load(); got < 20*11 || got > 20*13 {
+		if got := d.dials.Load(); got < 20*11*warmPerPeer || got > 20*13*warmPerPeer {
 			t.Errorf("%d dials in an hour", got)
 		}
 		gone := ServerID{100}
