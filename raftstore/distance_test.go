@@ -14,8 +14,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A leader is cut off, between servers whose requests take a whole round trip to arrive. The others elect a leader. Votes split at random,
-// so the limit is wide. A handshake takes four round trips, which is longer than a lease, and the first winner must stay all the same.
+// A leader is cut off, between servers whose requests take a whole round trip to arrive. The others elect a leader. A handshake takes four round trips,
+// which is longer than a lease. The first winner must stay all the same.
 func TestFailoverBetweenRegions(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -125,6 +125,44 @@ func TestACallWaitsForALeader(t *testing.T) {
 		defer cancel()
 		if _, _, err := a.Submit(ctx, []byte("refused")); !errors.Is(err, ErrNoQuorum) {
 			t.Errorf("in an outage: %v", err)
+		}
+	})
+}
+
+func TestCrossingPreVotesElectOneCandidate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		net := newTestNet()
+		nodes := net.cluster(t, "a", "b", "c")
+		low, high := nodes[1], nodes[2]
+		if low.id.raftID() > high.id.raftID() {
+			low, high = high, low
+		}
+		time.Sleep(10 * time.Second)
+		var delay atomic.Int64
+		net.dropping(func(_, _ ServerID, request []byte) bool {
+			time.Sleep(time.Duration(delay.Load()))
+			return len(request) < 5 || frameType(request[4]) != framePreVote // so nobody leads
+		})
+		defer time.Sleep(time.Minute) // for the requests that are under way
+		defer net.dropping(nil)
+		time.Sleep(10 * time.Second)
+		granted := func(from, to *testNode) bool {
+			var resp raft.RequestPreVoteResponse
+			args := &raft.RequestPreVoteRequest{RPCHeader: from.trans.rpcHeader(), Term: 1000, LastLogIndex: 1000, LastLogTerm: 999}
+			if err := from.trans.RequestPreVote(to.id.raftID(), to.trans.addr, args, &resp); err != nil {
+				t.Error(err)
+			}
+			return resp.Granted
+		}
+		if synctest.Wait(); !granted(high, low) {
+			t.Fatal("a pre-vote that crosses no other is refused")
+		}
+		delay.Store(int64(100 * time.Millisecond))
+		ofLow := make(chan bool)
+		go func() { ofLow <- granted(low, high) }()
+		time.Sleep(10 * time.Millisecond)
+		if ofHigh, ofLow := granted(high, low), <-ofLow; ofHigh || !ofLow {
+			t.Errorf("the server with the higher id goes on: %t; the other: %t", ofHigh, ofLow)
 		}
 	})
 }

@@ -229,7 +229,11 @@ func (t *transport) handleVote(peer ServerID, ft frameType, payload []byte) (wir
 		if electing && last != "" {
 			h.Addr = []byte(last)
 		}
-		return t.dispatch(&raft.RequestPreVoteRequest{RPCHeader: h, Term: w.Term, LastLogIndex: w.LastIndex, LastLogTerm: w.LastTerm}, nil)
+		rep, err := t.dispatch(&raft.RequestPreVoteRequest{RPCHeader: h, Term: w.Term, LastLogIndex: w.LastIndex, LastLogTerm: w.LastTerm}, nil)
+		if rep.OK && peer.raftID() < t.self.raftID() {
+			t.gaveWay.Add(1)
+		}
+		return rep, err
 	}
 	// Raft campaigns on any TimeoutNow, past pre-vote and past a healthy leader.
 	if leader := t.leader.Load(); leader == nil || (*leader)() != peer.raftID() {

@@ -45,6 +45,7 @@ type transport struct {
 	leader                    atomic.Pointer[func() raft.ServerID]
 	host                      host // what peers ask of this server beside raft; set before anybody is served
 	refused                   atomic.Uint64
+	gaveWay                   atomic.Uint64 // pre-votes that were given to servers with a lower id
 	uses                      atomic.Uint64 // see inboundConn
 	growing                   diskLock      // held while raft takes entries or a snapshot
 	settling                  *diskLock     // held while a snapshot is installed: see fsmSnapshot.Persist; set before anybody is served
@@ -165,16 +166,17 @@ func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, arg
 	return nil
 }
 
-// RequestPreVote asks whether a vote would be given.
+// RequestPreVote asks whether a vote would be given. Of two servers that ask each other at once, the one with the higher id gives way.
+// Otherwise both would vote for themselves, and between regions every third election would fail.
 func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
-	sent := time.Now()
+	sent, gaveWay := time.Now(), t.gaveWay.Load()
 	rep, err := t.callVote(id, target, framePreVote, wireVote{Header: toWireHeader(args.RPCHeader), Term: args.Term,
 		LastIndex: args.LastLogIndex, LastTerm: args.LastLogTerm})
 	if err != nil {
 		return err
 	}
 	t.noteRoundTrip(id, sent) // a cluster that is too slow to elect has no heartbeats
-	*resp = raft.RequestPreVoteResponse{Term: rep.Term, Granted: rep.OK}
+	*resp = raft.RequestPreVoteResponse{Term: rep.Term, Granted: rep.OK && t.gaveWay.Load() == gaveWay}
 	return nil
 }
 
