@@ -178,7 +178,8 @@ func (n *Node) assemble(verifier *attest.Verifier) error {
 	slots := &slots{life: life, replica: n.replica, peers: n.peers, clock: time.Now, tune: tune, metrics: n.metrics, log: log}
 	n.admissions = &admissions{life: life, replica: n.replica, gate: n.gate, peers: n.peers, slots: slots, fence: fence, turn: change,
 		moves: &moves{replica: n.replica, peers: n.peers, turn: newTurn(), tune: tune}, metrics: n.metrics, log: log}
-	n.reconciler = &reconciler{replica: n.replica, peers: n.peers, checks: checks, turn: change, asked: reconcile, tune: tune, metrics: n.metrics, log: log}
+	n.reconciler = &reconciler{replica: n.replica, peers: n.peers, checks: checks, turn: change, asked: reconcile, tune: tune, metrics: n.metrics, log: log,
+		cannotJudge: n.prover.expired}
 	n.rollout = &rollout{replica: n.replica, judge: judge, checks: checks, prover: n.prover, tune: tune, log: log}
 	n.machine = &watched{Machine: n.replica.machine, replica: n.replica, slot: n.cfg.Slot, policies: policies, departure: n.departure, ending: n.ending,
 		sweep: sweep, reconcile: reconcile, log: log}

@@ -183,3 +183,28 @@ func TestAWrongClockEndsNoJoiner(t *testing.T) {
 		}
 	}
 }
+
+// A node whose clock is weeks ahead refuses new channels. If it wins an election over its old ones, it hands over, and the others serve.
+func TestALeaderWithAWrongClockStopsNobody(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	inFakeTime(t, func(t *testing.T) {
+		s, clock := newSite(t), &offset{}
+		s.start("a", "b")
+		cfg := s.config("c", s.launch("machine-c", nodeImage))
+		cfg.Clock = clock.now
+		c := s.run(cfg)
+		s.awaitReady(c)
+		app := s.client(s.endpoints()...)
+		s.key(app)
+		time.Sleep(time.Minute)
+		clock.days(40)
+		if err := s.leader().replica.store.Load().TransferLeadershipTo(t.Context(), c.replica.id); err != nil {
+			t.Fatal(err)
+		}
+		began := time.Now()
+		if s.key(app); time.Since(began) > 10*time.Second {
+			t.Errorf("the key came after %v", time.Since(began))
+		}
+	})
+}

@@ -24,6 +24,23 @@ type reconciler struct {
 	tune    *tuning
 	metrics *metrics
 	log     *slog.Logger
+
+	cannotJudge func() error // why this node doubts its own clock or collateral
+	handedOver  time.Time    // for that reason
+}
+
+// handOverEvery keeps leadership from circling when the collateral of all nodes has run out.
+const handOverEvery = time.Minute
+
+// handOverInDoubt gives up leadership if this node cannot judge evidence. It then refuses new channels, so followers could not forward.
+func (r *reconciler) handOverInDoubt(ctx context.Context) bool {
+	why := r.cannotJudge()
+	if why == nil || time.Since(r.handedOver) < handOverEvery || r.replica.store.Load().TransferLeadership(ctx) != nil {
+		return false
+	}
+	r.handedOver = time.Now()
+	r.log.Warn("handed leadership over", "reason", why)
+	return true
 }
 
 // run looks from time to time, and when it is asked to, until ctx ends.
@@ -39,7 +56,7 @@ func (r *reconciler) run(ctx context.Context) {
 		case <-r.asked:
 			timer.Stop()
 		}
-		if !r.replica.isLeader() {
+		if !r.replica.isLeader() || r.handOverInDoubt(ctx) {
 			continue
 		}
 		err := r.reconcile(ctx)
