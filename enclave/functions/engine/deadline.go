@@ -13,7 +13,14 @@ const patience = 3
 
 // deadline ends a call's context when its time is over. Time in which other calls have the processors, or the places that it needs, does
 // not count: a busy host would fail correct calls. A wait that the Host marks with engineapi.StopDeadline has only the Host's own bound.
-type deadline struct{ own, withWaits countdown }
+type deadline struct {
+	own, withWaits countdown
+
+	mu     sync.Mutex // guards the rest
+	marked int        // waits that the Host has marked
+	idle   bool       // the script waits for the Host. Otherwise it may compute while a request waits
+	resume func()     // not nil while a marked wait stops the time
+}
 
 // withDeadline returns a context that ends at the deadline. cancel must be called.
 func withDeadline(ctx context.Context, limit time.Duration) (ended context.Context, d *deadline, cancel context.CancelFunc) {
@@ -23,7 +30,7 @@ func withDeadline(ctx context.Context, limit time.Duration) (ended context.Conte
 		own:       countdown{at: now.Add(limit), timer: time.AfterFunc(limit, end)},
 		withWaits: countdown{at: now.Add(patience * limit), timer: time.AfterFunc(patience*limit, end)},
 	}
-	return engineapi.WithDeadlineStop(ctx, d.stopWholly), d, func() {
+	return engineapi.WithDeadlineStop(ctx, d.markWait), d, func() {
 		d.stopWholly()
 		end()
 	}
@@ -43,6 +50,26 @@ func (d *deadline) stopWholly() (start func()) {
 	return func() {
 		d.own.start()
 		d.withWaits.start()
+	}
+}
+
+// markWait lets all time stand still until end is called, but only while the script is idle.
+func (d *deadline) markWait() (end func()) {
+	d.change(func() { d.marked++ })
+	return func() { d.change(func() { d.marked-- }) }
+}
+
+func (d *deadline) setIdle(idle bool) { d.change(func() { d.idle = idle }) }
+
+func (d *deadline) change(apply func()) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	apply()
+	if stands := d.marked > 0 && d.idle; stands && d.resume == nil {
+		d.resume = d.stopWholly()
+	} else if !stands && d.resume != nil {
+		d.resume()
+		d.resume = nil
 	}
 }
 

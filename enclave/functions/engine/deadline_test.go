@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"context"
 	"errors"
 	"sync"
 	"testing"
@@ -95,6 +96,7 @@ func TestWaitingForTheHostIsNotACallsTime(t *testing.T) {
 		ctx, deadline, cancel := withDeadline(t.Context(), time.Second)
 		defer cancel()
 		time.Sleep(400 * time.Millisecond)
+		deadline.setIdle(true)
 		for _, start := range []func(){engineapi.StopDeadline(ctx), deadline.stop(), engineapi.StopDeadline(ctx)} {
 			time.Sleep(time.Minute)
 			start()
@@ -109,4 +111,26 @@ func TestWaitingForTheHostIsNotACallsTime(t *testing.T) {
 			t.Error("the call goes on after a second of its own")
 		}
 	})
+}
+
+// A request waits for the Host on its own goroutine. The script must not get that time for computing.
+func TestScriptComputesInItsOwnTimeBesideAWaitingRequest(t *testing.T) {
+	t.Parallel()
+	const limit = 100 * time.Millisecond
+	code := `export function spin() { fetch("https://a.example/"); for (;;) {} }`
+	p, err := engineFor(t).Load(t.Context(), Bundle{Code: []byte(code), Limits: Limits{Deadline: limit}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.Close(context.Background())
+	host := newWeb(func(ctx context.Context, _ *FetchRequest) (*FetchResponse, error) {
+		defer engineapi.StopDeadline(ctx)()
+		<-ctx.Done()
+		return nil, ctx.Err()
+	})
+	whole, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	if _, err := p.Call(whole, "spin", []byte("[]"), host); !errors.Is(err, ErrDeadline) || whole.Err() != nil {
+		t.Errorf("a call with a limit of %v has computed until its caller's context ended: %v", limit, err)
+	}
 }

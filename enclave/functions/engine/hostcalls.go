@@ -107,7 +107,9 @@ func (c *hostCall) perform() (v value) {
 	if waiting := st.turn != nil && waits[op]; waiting {
 		st.turn.pause()
 		st.place.stored = st.place.stored || op >= opKVGet && op <= opKVList || op == opKVRelease || op == opKVEntries
+		st.deadline.setIdle(true)
 		v = c.run(op)
+		st.deadline.setIdle(false)
 		st.turn.resume()
 	} else {
 		v = c.run(op)
