@@ -401,16 +401,27 @@ func (a *tally) check(t *testing.T, c *functions.Client) {
 }
 
 // checkSchedule looks how often a schedule for each minute has run: once at most for each minute that has begun on the clock of any host.
+// With sixteen hosts or more it waits for the first run. Dead processes own the schedule for a part of the time, and a clock may be ahead.
 func (a *tally) checkSchedule(t *testing.T, c *functions.Client, deployed time.Time) {
 	t.Helper()
+	const manyHosts, firstRun = 16, 5 * time.Minute
 	var runs int64
-	insist(t, func() error {
-		r, err := c.Call(t.Context(), "ticks", []byte("[]"))
-		if err != nil {
-			return err
+	for ; ; time.Sleep(time.Second) {
+		insist(t, func() error {
+			r, err := c.Call(t.Context(), "ticks", []byte("[]"))
+			if err != nil {
+				return err
+			}
+			return json.Unmarshal(r.Value, &runs)
+		})
+		if runs > 0 || *hosts < manyHosts {
+			break
 		}
-		return json.Unmarshal(r.Value, &runs)
-	})
+		if time.Since(deployed) > *hostsTime+firstRun {
+			t.Errorf("the schedule has not run in %v", time.Since(deployed).Round(time.Second))
+			break
+		}
+	}
 	var behind, ahead time.Duration
 	for i := range *hosts {
 		behind, ahead = min(behind, wrongClock(i)), max(ahead, wrongClock(i))
