@@ -20,18 +20,25 @@ export class Endpoints {
 
 	get count(): number { return this.#urls.length; }
 
-	/** Asks a question that changes nothing. A late or failed attempt starts the next. If all fail, the first error counts. */
+	/** Asks a question that changes nothing. A late or failed attempt starts the next, in a circle. If all have failed, the first error counts. */
 	async race<T>(ask: Ask<T>, signal?: AbortSignal): Promise<T> {
-		const urls = this.#urls, over = new AbortController(), errors: Error[] = [];
+		const urls = this.#urls, over = new AbortController(), pending = new Set<number>();
 		if (urls.length === 1) return ask(urls[0] as string, signal);
-		let timer: ReturnType<typeof setTimeout> | undefined, asked = 0;
+		let timer: ReturnType<typeof setTimeout> | undefined, asked = 0, firstError: Error | undefined;
 		const [winner, answer] = await unlessAborted(new Promise<[number, T]>((resolve, reject) => {
 			const askNext = () => {
-				const i = asked++, url = urls[i];
-				if (url === undefined || over.signal.aborted) return;
+				if (over.signal.aborted) return;
+				const i = asked++ % urls.length;
 				clearTimeout(timer);
 				timer = setTimeout(askNext, patience);
-				ask(url, over.signal).then((got) => resolve([i, got]), (e: Error) => errors.push(e) < urls.length ? askNext() : reject(errors[0] ?? e));
+				if (pending.has(i)) return;
+				pending.add(i);
+				ask(urls[i] as string, over.signal).then((got) => resolve([i, got]), (e: Error) => {
+					firstError ??= e;
+					pending.delete(i);
+					if (asked < urls.length) askNext();
+					else if (pending.size === 0) reject(firstError);
+				});
 			};
 			askNext();
 		}), signal).finally(() => {

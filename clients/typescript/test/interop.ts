@@ -182,6 +182,13 @@ export async function run({ host, cluster, deployment }: Setting): Promise<{ che
 		const got = await beside(fault);
 		check(`the first host ${name}`, got.first === 2 && got.next === 2 && !got.askedAgain, got);
 	}
+	let failures = 1;
+	const recovering = new Client({ host: ['http://frozen.invalid', host], cluster, deployment, fetch: (url, init) => {
+		if (address(url).startsWith('http://frozen.invalid')) return new Promise(() => undefined);
+		return failures-- > 0 ? Promise.reject(new TypeError('the host restarts')) : fetch(url, init);
+	} });
+	const recovered = await recovering.call<string[]>('list', token);
+	check('a host that has failed is asked again beside a frozen one', recovered.length === 2, recovered);
 	const lost = await beside((url, init) => init?.method === 'POST' ? Promise.reject(new TypeError('the answer is lost')) : fetch(url, init));
 	check('a call without an answer goes to no second host', lost.first instanceof TypeError && lost.next === 2 && !lost.askedAgain, lost);
 	return { checks, failed };
