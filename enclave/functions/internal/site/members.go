@@ -47,11 +47,12 @@ type member struct {
 	questions gather.Group[question, verdict]
 	heard     *[numbersKept]uint64 // see member.repeats
 
-	beat   uint64
-	missed int // pulses of this process without a sign of life of the member
-	passed int // pulses for which the member is not the committer
-	reach  reach
-	owns   bool // see memberRecord.Owns
+	beat     uint64
+	missed   int // pulses of this process without a sign of life of the member
+	passed   int // pulses for which the member is not the committer
+	reach    reach
+	owns     bool // see memberRecord.Owns
+	replaced bool // see memberRecord.Replaced
 }
 
 // members is the other processes of the site, as this one knows them.
@@ -125,6 +126,9 @@ func (ms *members) update(hosts map[processID]memberRecord, pulsed bool) (change
 			m.missed++
 			left = left || m.missed == MissedGone
 		}
+		if m != nil && m.replaced != r.Replaced {
+			m.replaced, changed = r.Replaced, true
+		}
 	}
 	return changed || left, left
 }
@@ -148,6 +152,7 @@ func (ms *members) alive(id []byte) bool {
 }
 
 func anyMember(*member) bool         { return true }
+func notReplaced(m *member) bool     { return !m.replaced }
 func answeringMember(m *member) bool { return m.reach == answers }
 func possibleOwner(m *member) bool   { return m.reach == answers && m.owns }
 

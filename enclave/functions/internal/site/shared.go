@@ -29,6 +29,8 @@ type memberRecord struct {
 	Ended   uint32 `cbor:"3,keyasint,omitempty"` // its sessions up to this number are over; see Shared.Take
 	// Owns says that the process takes relayed requests. Hosts up to release 0.7.0 get none, because they do not tell that they are about to end.
 	Owns bool `cbor:"4,keyasint,omitempty"`
+	// Replaced says that a later process has its address, so it gets no schedules. Its next pulse ends that, if it lives after all.
+	Replaced bool `cbor:"5,keyasint,omitempty"`
 }
 
 func memberKey(id processID) []byte { return append([]byte(prefixMember), id[:]...) }
@@ -167,10 +169,12 @@ func (s *Shared) beat(ctx context.Context) error {
 			return err
 		}
 		for id, record := range r.hosts {
-			replaced := !joined && id != self && record.Address == s.address // a host that restarts often would else own most schedules
-			if replaced || s.members.expired(id, record.Beat) {
+			if s.members.expired(id, record.Beat) {
 				delete(r.hosts, id)
 				err = errors.Join(err, tx.Delete(memberKey(id)))
+			} else if !joined && id != self && record.Address == s.address { // a host that restarts often would else own most schedules
+				record.Replaced = true
+				r.hosts[id], err = record, errors.Join(err, records.Put(tx, memberKey(id), record))
 			}
 		}
 		mine, listed := r.hosts[self]
@@ -230,7 +234,9 @@ func (*Shared) Shared() bool { return true }
 func (s *Shared) Self() []byte { return s.sessions.self[:] }
 
 // Owns implements Site. It goes by signs of life alone, so hosts agree on it also if they do not reach each other.
-func (s *Shared) Owns(id wire.ProjectID) bool { return s.members.first(id[:], true, anyMember) == nil }
+func (s *Shared) Owns(id wire.ProjectID) bool {
+	return s.members.first(id[:], true, notReplaced) == nil
+}
 
 // Alive implements Site.
 func (s *Shared) Alive(process []byte) bool { return s.members.alive(process) }
