@@ -44,8 +44,8 @@ type Config struct {
 	// them. A call for which there is no room waits for a place among the large ones. Default: a budget of the Engine's own with 16 MiB
 	// for each processor, or Idle × 8 MiB if Idle or Concurrency is set.
 	//
-	// Memory is bounded by Large × Limits.Memory, the budget, and Limits.Snapshot for each program, which the loader of the program
-	// accounts for.
+	// Memory is bounded by the budget, the large calls, and the programs, which their loader accounts for. A large call has Limits.Memory,
+	// and half as much or 32 MiB for its native stack and a module's blocks.
 	Budget *Budget
 	// Code is a directory in which the Compiler leaves its machine code, so that the next Engine starts in a tenth of the time. Who can
 	// write there decides what runs: it is for tools and the simulator, see KeptCode, and never for an enclave, whose disk is its
@@ -95,9 +95,8 @@ func (c Config) withDefaults() (Config, error) {
 type Engine struct {
 	runtime     wazero.Runtime
 	mode        Mode
-	compiled    wazero.CompiledModule   // with a translation, only its memory
-	translation *aot.Engine             // nil if wazero runs the JavaScript engine
-	kept        wazero.CompilationCache // nil without Config.Code
+	compiled    wazero.CompiledModule // with a translation, only its memory
+	translation *aot.Engine           // nil if wazero runs the JavaScript engine
 	limits      Limits
 	maxDepth    int
 	callSlot    uint32    // of the host primitive, a C function pointer
@@ -112,7 +111,7 @@ type Engine struct {
 	pool        pool
 	pythons     interpreters
 	modules     *moduleCache
-	keptDir     string          // Config.Code
+	keptDir     string          // Config.Code, for the Compiler
 	life        context.Context // ended by Close
 	end         context.CancelFunc
 	closeOnce   sync.Once
@@ -127,12 +126,12 @@ func New(ctx context.Context, cfg Config) (*Engine, error) {
 	}
 	limits := cfg.Limits
 	e := &Engine{mode: cfg.Mode, pool: pool{max: cfg.Idle, budget: cfg.Budget}, limits: limits, cpu: newCPU(), spaces: spaces{most: cfg.Large}, permits: make(chan struct{}, cfg.Concurrency), large: turns.NewUrgentShares[*share](cfg.Large)}
-	e.keptDir, e.modules, e.pythons.unpacking = cfg.Code, newModuleCache(), make(chan struct{}, 1)
+	e.modules, e.pythons.unpacking = newModuleCache(), make(chan struct{}, 1)
 	e.life, e.end = context.WithCancel(context.Background())
 	var rc wazero.RuntimeConfig
 	switch cfg.Mode {
 	case Compiler:
-		rc, e.maxDepth = wazero.NewRuntimeConfigCompiler(), maxFrames
+		rc, e.maxDepth, e.keptDir = wazero.NewRuntimeConfigCompiler(), maxFrames, cfg.Code
 	case Interpreter:
 		rc, e.maxDepth = wazero.NewRuntimeConfigInterpreter(), 1900 // its own ceiling is 2000 frames
 	default:
@@ -143,17 +142,22 @@ func New(ctx context.Context, cfg Config) (*Engine, error) {
 		return nil, fmt.Errorf("engine: instrument the JavaScript engine: %w", err)
 	}
 	rc = rc.WithDebugInfoEnabled(false).WithMemoryLimitPages(uint32(limits.Memory / pageSize))
-	module, translated := rewritten.Wasm, aot.Linked && !cfg.untranslated
+	module, translated := rewritten.Compilable, aot.Linked && !cfg.untranslated
 	if translated {
 		module, e.maxDepth = aot.MemoryModule(rewritten.MemoryMin), maxFrames
 	}
-	if err = e.compile(ctx, rc, module, cfg.Code); err != nil {
+	err = withKeptCode(e.keptDir, module, rc, func(rc wazero.RuntimeConfig) (err error) {
+		e.runtime = wazero.NewRuntimeWithConfig(ctx, rc)
+		e.compiled, err = e.runtime.CompileModule(ctx, module)
+		return err
+	})
+	if err != nil {
 		err = fmt.Errorf("engine: compile the JavaScript engine: %w", err)
 	} else {
 		err = e.boot(ctx, rewritten, translated)
 	}
 	if err != nil {
-		_ = e.free(ctx)
+		_ = e.runtime.Close(ctx)
 		e.spaces.close()
 		return nil, err
 	}
@@ -189,7 +193,7 @@ func (e *Engine) Close(ctx context.Context) error {
 		defer e.calls.Unlock()
 		for e.pool.trim(ctx) { // modules have runtimes of their own
 		}
-		err = e.free(ctx)
+		err = e.runtime.Close(ctx)
 		e.spaces.close()
 	})
 	return err

@@ -157,6 +157,9 @@ func (in *instance) size() int64 {
 	if in.grown {
 		n += deepStacks
 	}
+	if in.guest != nil {
+		n += int64(in.guest.module.InstanceBytes)
+	}
 	return n
 }
 

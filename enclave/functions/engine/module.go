@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 	"weak"
 
 	"github.com/claviger/claviger/enclave/functions/engine/meter"
@@ -28,8 +27,7 @@ type module struct {
 	meter.Module // without Wasm
 	runtime      wazero.Runtime
 	compiled     wazero.CompiledModule
-	hash         [32]byte
-	size         int  // bytes that it keeps, by estimate; 0 if the host pays for it
+	size         int  // bytes that it keeps; 0 for a module of the host's own
 	catches      bool // it imports last_error, and so handles refusals itself
 }
 
@@ -38,14 +36,7 @@ type moduleCache struct {
 	compiler *turns.Shares[string] // has one place, for the owners of bundles
 	mu       sync.Mutex
 	compiled map[[32]byte]weak.Pointer[module]
-	unloaded []*module // compiled, but the caller may have left before the load; the oldest is first
 }
-
-// A compiled module waits so long for a load, so that a caller's next attempt finds it. No budget pays for these, so they are few.
-const (
-	unloadedTime = 5 * time.Minute
-	maxUnloaded  = 2
-)
 
 func newModuleCache() *moduleCache {
 	return &moduleCache{compiler: turns.NewShares[string](1), compiled: map[[32]byte]weak.Pointer[module]{}}
@@ -57,21 +48,11 @@ func (c *moduleCache) find(hash [32]byte) *module {
 	return c.compiled[hash].Value()
 }
 
-func (c *moduleCache) add(m *module) {
+func (c *moduleCache) add(hash [32]byte, m *module) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	maps.DeleteFunc(c.compiled, func(_ [32]byte, p weak.Pointer[module]) bool { return p.Value() == nil })
-	hash := m.hash // the timer must not keep the module
 	c.compiled[hash] = weak.Make(m)
-	c.unloaded = append(slices.Delete(c.unloaded, 0, max(0, len(c.unloaded)+1-maxUnloaded)), m)
-	time.AfterFunc(unloadedTime, func() { c.release(hash) })
-}
-
-// release leaves a module to its programs.
-func (c *moduleCache) release(hash [32]byte) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.unloaded = slices.DeleteFunc(c.unloaded, func(m *module) bool { return m.hash == hash })
 }
 
 // Compile does ahead what takes longest when Load gets a WebAssembly module or Python. The result is kept until release is called. For
@@ -95,7 +76,7 @@ func (e *Engine) Compile(ctx context.Context, b Bundle) (release func(), err err
 func (e *Engine) compileTenants(ctx context.Context, b Bundle) (*module, error) {
 	hash := sha256.Sum256(b.Code)
 	if m := e.modules.find(hash); m != nil {
-		return m, nil
+		return m, b.reserve(m.size, 0)
 	}
 	waiting, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -108,14 +89,21 @@ func (e *Engine) compileTenants(ctx context.Context, b Bundle) (*module, error) 
 	}
 	defer e.modules.compiler.Leave(b.Owner)
 	if m := e.modules.find(hash); m != nil {
-		return m, nil
+		return m, b.reserve(m.size, 0)
 	}
-	m, err := e.newModule(context.WithoutCancel(ctx), b.Code, false)
-	if err == nil {
-		m.hash = hash
-		e.modules.add(m)
+	m, err := e.newModule(context.WithoutCancel(ctx), b, false)
+	if err != nil {
+		return nil, err
 	}
-	return m, err
+	e.modules.add(hash, m)
+	return m, b.reserve(m.size, 0)
+}
+
+func (b *Bundle) reserve(kept, compiling int) error {
+	if b.Reserve == nil {
+		return nil
+	}
+	return b.Reserve(int64(kept), int64(compiling))
 }
 
 func badModule(name, format string, args ...any) error {
@@ -124,21 +112,27 @@ func badModule(name, format string, args ...any) error {
 
 const (
 	maxCompiled    = 256 << 20 // bytes that a tenant's module may keep
+	maxCompiling   = 448 << 20 // and that it may take while it compiles
+	meteringFactor = 6         // bytes that the meter needs for each byte of a module
 	moduleOverhead = 64 << 10  // bytes of its runtime
 )
 
 // newModule meters and compiles a module, which may be in gzip. A module of the host's own is not counted in Program.Size, and has its
 // machine code kept in Config.Code.
-func (e *Engine) newModule(ctx context.Context, code []byte, hosts bool) (m *module, err error) {
+func (e *Engine) newModule(ctx context.Context, b Bundle, hosts bool) (m *module, err error) {
 	defer func() {
 		if recover() != nil { // a fault of wazero's must end only this load
 			m, err = nil, badModule("CompileError", "the compiler failed on this module")
 		}
 	}()
-	if code, err = engineapi.Unpack(code); errors.Is(err, engineapi.ErrLargeModule) {
+	code, err := engineapi.Unpack(b.Code)
+	if errors.Is(err, engineapi.ErrLargeModule) {
 		return nil, overLimit(ErrTooLarge, ": a module has at most %s; strip its debug information", amount(engineapi.MaxModule))
 	} else if err != nil {
 		return nil, badModule("CompileError", "the module's gzip is damaged: %v", err)
+	}
+	if err := b.reserve(0, meteringFactor*len(code)); err != nil {
+		return nil, err
 	}
 	metered, err := meter.RewriteForeign(code)
 	if err != nil {
@@ -146,32 +140,30 @@ func (e *Engine) newModule(ctx context.Context, code []byte, hosts bool) (m *mod
 	}
 	m = &module{Module: *metered, size: moduleOverhead + metered.Size.Interpreted}
 	m.Wasm = nil
-	rc := wazero.NewRuntimeConfigInterpreter()
+	rc, compiling := wazero.NewRuntimeConfigInterpreter(), metered.Compiling.Interpreted
 	if e.mode == Compiler {
-		rc, m.size = wazero.NewRuntimeConfigCompiler(), moduleOverhead+metered.Size.Compiled
-	}
-	if hosts {
-		m.size = 0
-	} else if m.size > maxCompiled {
-		return nil, overLimit(ErrTooLarge, ": the module's code would take about %d MiB on this host, and the limit is %s; leave code out", m.size>>20, amount(maxCompiled))
+		rc, m.size, compiling = wazero.NewRuntimeConfigCompiler(), moduleOverhead+metered.Size.Compiled, metered.Compiling.Compiled
 	}
 	if int(m.MemoryMin) > e.limits.Memory/pageSize {
 		return nil, m.startsTooLarge(e.limits)
 	}
 	rc = rc.WithDebugInfoEnabled(false).WithMemoryLimitPages(uint32(e.limits.Memory / pageSize))
-	if hosts && e.mode == Compiler && e.keptDir != "" { // a fault of kept code costs only time
-		if k, err := openKept(e.keptDir, metered.Wasm); err == nil {
-			defer func() { _ = k.drop() }() // unless it was kept
-			if m.compile(ctx, rc.WithCompilationCache(k.cache), metered.Wasm) == nil {
-				k.keep()
-				return m, nil
-			}
-		}
+	compile := func(rc wazero.RuntimeConfig) error { return m.compile(ctx, rc, metered.Wasm) }
+	if hosts {
+		m.size = 0
+		return m, withKeptCode(e.keptDir, metered.Wasm, rc, compile)
 	}
-	if err := m.compile(ctx, rc, metered.Wasm); err != nil {
-		return nil, err
+	if m.size > maxCompiled || m.size+compiling > maxCompiling {
+		return nil, overLimit(ErrTooLarge, ": the module's code would take about %d MiB on this host, and %d MiB while it compiles; the limits are %s and %s; leave code out",
+			m.size>>20, (m.size+compiling)>>20, amount(maxCompiled), amount(maxCompiling))
 	}
-	return m, nil
+	if err = b.reserve(m.size, compiling); err == nil {
+		err = compile(rc)
+	}
+	if err == nil && e.mode == Compiler {
+		m.size = max(m.size, moduleOverhead+len(metered.Wasm)+2*m.InstanceBytes+machineCodeBytes(m.compiled))
+	}
+	return m, err
 }
 
 func (m *module) compile(ctx context.Context, rc wazero.RuntimeConfig, wasm []byte) (err error) {
@@ -237,7 +229,11 @@ func (m *module) link(ctx context.Context) error {
 		if builders[wanted.Module] == nil {
 			builders[wanted.Module] = m.runtime.NewHostModuleBuilder(wanted.Module)
 		}
-		run := func(ctx context.Context, stack []uint64) { f.run(stateOf(ctx).in.guest, stack) }
+		run := func(ctx context.Context, stack []uint64) {
+			st := stateOf(ctx)
+			st.checkStack()
+			f.run(st.in.guest, stack)
+		}
 		builders[wanted.Module].NewFunctionBuilder().WithGoFunction(api.GoFunc(run), params, results).Export(wanted.Name)
 		m.catches = m.catches || wanted.Name == "last_error"
 	}

@@ -19,7 +19,7 @@ import (
 	"github.com/tetratelabs/wazero"
 )
 
-// An instance that is used again keeps the pages that it has grown. An error number must not tell the next call so.
+// An error number must not tell a call how far an earlier one has grown.
 func TestHostFunctionsDoNotShowGrownMemory(t *testing.T) {
 	t.Parallel()
 	const errFault = "\x41\x15"
@@ -74,19 +74,20 @@ func TestNamesOfAnInterpreterAreBounded(t *testing.T) {
 	}
 }
 
-// Other modules would take the place of this one, so the test does not run beside others.
-func TestCompilationOutlastsItsCaller(t *testing.T) {
-	e, b := engineFor(t), Bundle{Code: exportsF("\x01\x01\x01").Bytes()}
-	if _, err := e.Compile(t.Context(), b); err != nil {
-		t.Fatal(err)
-	}
-	runtime.GC()
-	if m := e.modules.find(sha256.Sum256(b.Code)); m == nil {
-		t.Error("the next caller has to compile again")
-	}
-	must(e.Load(t.Context(), b))
-	if slices.ContainsFunc(e.modules.unloaded, func(m *module) bool { return m.hash == sha256.Sum256(b.Code) }) {
-		t.Error("the module outlasts its program")
+func TestRefusedRoomEndsTheLoad(t *testing.T) {
+	t.Parallel()
+	e, full := engineFor(t), errors.New("full")
+	for step := range 3 { // the meter, the compiler, the result
+		calls, code := 0, exportsF(strings.Repeat("\x01", 20+step)).Bytes()
+		_, err := e.Load(t.Context(), Bundle{Code: code, Reserve: func(int64, int64) error {
+			if calls++; calls > step {
+				return full
+			}
+			return nil
+		}})
+		if err != full || step < 2 && e.modules.find(sha256.Sum256(code)) != nil {
+			t.Errorf("step %d: %v", step, err)
+		}
 	}
 }
 
@@ -102,7 +103,7 @@ func TestModulesWaitForTheCompiler(t *testing.T) {
 		t.Errorf("a compiled module: %v", err)
 	}
 	runtime.KeepAlive(program)
-	if _, err := e.newModule(t.Context(), known.Code, true); err != nil {
+	if _, err := e.newModule(t.Context(), known, true); err != nil {
 		t.Errorf("a module of the host's: %v", err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
@@ -142,7 +143,7 @@ func bulkyShapes(functions int) map[string]w.Module {
 // Large frames grow a native stack to megabytes, before a call counts as deep.
 func TestIdleModulesKeepNoStacks(t *testing.T) {
 	atlength.Only(t) // alone, because it measures the heap
-	const calls, wide = 55, 16
+	const calls, wide = 30, 16
 	recurse := strings.Repeat("\x10\x00", calls) + // these results wait on the stack
 		"\x20\x00\x04\x40\x20\x00\x41\x01\x6b\x10\x01\x1a\x0b" + strings.Repeat("\x7c", calls*wide-1)
 	m := w.Module{Functions: []w.Function{

@@ -27,6 +27,7 @@ type guestCall struct {
 	ctx     context.Context
 	st      *state
 	process wasi.Process
+	stack   nativeStack // of the export that runs
 	blocks  blocks
 	vars    map[string][]byte
 	varSize int
@@ -71,6 +72,7 @@ func (g *guest) run(export string) error {
 	st := g.st
 	// The function is not kept. It owns a native stack, which large frames grow to megabytes before a call counts as deep.
 	f := st.in.mod.ExportedFunction(export)
+	g.stack = nativeStackOf(f)
 	var status [1]uint64
 	err := f.CallWithStack(g.ctx, status[:])
 	g.copyOutput()
@@ -129,7 +131,7 @@ func (g *guest) fault(format string, args ...any) {
 	g.st.halt(badModule("RuntimeError", format, args...))
 }
 
-// memory returns what memory.size reports. The instance may have more from an earlier call.
+// memory returns what memory.size reports. The instance may have more.
 func (g *guest) memory() []byte {
 	view, _ := g.st.in.mem.Read(0, uint32(g.st.in.pages.Get())*pageSize)
 	return view

@@ -59,11 +59,7 @@ func (e *Engine) loadWasm(ctx context.Context, b Bundle) (*Program, error) {
 	if err != nil {
 		return nil, err
 	}
-	p, err := e.loadModule(ctx, m, limits, wasi.Config{Args: []string{"function"}})
-	if err == nil || ctx.Err() == nil {
-		e.modules.release(m.hash)
-	}
-	return p, err
+	return e.loadModule(ctx, m, limits, wasi.Config{Args: []string{"function"}})
 }
 
 // loadModule starts a module with host calls off, and takes its snapshot.
@@ -76,10 +72,8 @@ func (e *Engine) loadModule(ctx context.Context, m *module, limits Limits, syste
 		return nil, err
 	}
 	defer at.leave()
-	if !at.fits(ctx, sizeWith(int64(m.MemoryMin)*pageSize+small)) {
-		if err := at.enlarge(ctx); err != nil {
-			return nil, e.tooLate(err)
-		}
+	if err := at.reserve(ctx, sizeWith(int64(m.MemoryMin)*pageSize+small)+m.callBytes()); err != nil {
+		return nil, err
 	}
 	turn, err := e.cpu.begin(ctx, at.owner, true)
 	if err != nil {
@@ -129,7 +123,7 @@ func (g *guest) load() (*Program, error) {
 	}
 	// Calls get room for the pages of the whole load, which they may repeat.
 	snap := &snapshot{runs: code.at.runs, pages: uint32(st.in.pages.Get()), maxPages: uint32(st.limits.Memory / pageSize)}
-	return &Program{engine: st.in.engine, code: code, snap: snap, limits: *st.limits, exports: exports, logs: st.logs.all(), codeSize: g.module.size}, nil
+	return &Program{engine: st.in.engine, code: code, snap: snap, limits: *st.limits, exports: exports, logs: st.logs.all(), codeSize: g.module.size, callBytes: g.module.callBytes()}, nil
 }
 
 // exports returns the sorted names of the functions, after the load.
@@ -166,13 +160,15 @@ func (c *moduleProgram) instantiate(ctx context.Context, e *Engine) (*instance, 
 
 var errSingleUse = errors.New("engine: the instance cannot be reset")
 
-// reset writes every byte of memory and every mutable global.
+// reset writes every byte of memory and every mutable global. Memory cannot shrink, and loads reach all of it. So a tenant's module
+// always starts with the same real size. Python's code has no such loads.
 func (c *moduleProgram) reset(p *Program, in *instance) error {
-	if c.SingleUse && in.guest.used {
+	have := in.mem.Size() / pageSize
+	if c.SingleUse && in.guest.used || have > p.snap.pages && c.size > 0 {
 		return errSingleUse
 	}
-	if have := in.mem.Size() / pageSize; have < c.at.pages {
-		if _, ok := in.mem.Grow(c.at.pages - have); !ok {
+	if have < p.snap.pages {
+		if _, ok := in.mem.Grow(p.snap.pages - have); !ok {
 			return ErrMemory
 		}
 	}

@@ -23,6 +23,17 @@ func (p *place) enter(ctx context.Context) error {
 	return err
 }
 
+// reserve finds memory for a new instance: so many bytes of the budget, or else a place among the large calls.
+func (p *place) reserve(ctx context.Context, bytes int64) error {
+	if p.fits(ctx, bytes) {
+		return nil
+	}
+	if err := p.enlarge(ctx); err != nil {
+		return p.engine.tooLate(err)
+	}
+	return nil
+}
+
 // fits finds so many bytes in the budget.
 func (p *place) fits(ctx context.Context, bytes int64) bool {
 	if !p.engine.pool.spare(ctx, bytes) {
@@ -86,6 +97,7 @@ func (st *state) enlarge() {
 		}
 		st.next()
 	}
+	st.grew = true
 	st.in.maxPages.Set(uint64(st.limits.Memory / pageSize))
 }
 
@@ -96,11 +108,17 @@ func (st *state) sleep() (wake func() error) {
 	if !ok {
 		return stay
 	}
-	budget, bytes := st.in.engine.pool.budget, int64(0)
+	pool, bytes := &st.in.engine.pool, int64(0)
+	budget := pool.budget
 	if st.place.large { // others have their bytes
-		bytes = st.in.size()
+		bytes = st.heldBytes()
 	}
-	if !budget.Reserve(bytes) {
+	// Modules that have grown leave half of the budget free. Their places go to others, which grow beside the budget.
+	if st.grew && st.in.guest != nil {
+		if !pool.spare(st.ctx, bytes) {
+			return stay
+		}
+	} else if !budget.Reserve(bytes) {
 		return stay
 	}
 	again := host.Sleep()

@@ -33,21 +33,25 @@ type Bundle struct {
 	Interpreter func() ([]byte, error)
 	// Owner names who deployed the bundle. Owners take turns at the compiler of modules.
 	Owner string
+	// Reserve, if set, learns how many bytes a module needs from now on: for its code, and beside that while it compiles. It is called
+	// before each step of the compilation, and at the end. It may wait. An error ends the load.
+	Reserve func(kept, compiling int64) error
 }
 
 // Program is a bundle that was evaluated once: a snapshot from which every call starts. It is safe for concurrent use.
 type Program struct {
-	engine   *Engine
-	code     runnable
-	codeSize int // bytes of compiled code that the program pays for
-	snap     *snapshot
-	binding  [32]byte // of its image
-	limits   Limits
-	exports  []string
-	logs     []LogLine
-	share    share
-	anew     value // the compiled bundle, if each call evaluates it; else 0
-	past     past
+	engine    *Engine
+	code      runnable
+	codeSize  int   // bytes of compiled code that the program pays for
+	callBytes int64 // that each call of a module holds beside its instance
+	snap      *snapshot
+	binding   [32]byte // of its image
+	limits    Limits
+	exports   []string
+	logs      []LogLine
+	share     share
+	anew      value // the compiled bundle, if each call evaluates it; else 0
+	past      past
 }
 
 // runnable is the part of a program that depends on its language.
@@ -124,10 +128,8 @@ func (e *Engine) Load(ctx context.Context, b Bundle) (*Program, error) {
 		return nil, err
 	}
 	defer at.leave()
-	if !at.fits(ctx, sizeWith(int64(e.base.pages*pageSize+small))) {
-		if err := at.enlarge(ctx); err != nil {
-			return nil, e.tooLate(err)
-		}
+	if err := at.reserve(ctx, sizeWith(int64(e.base.pages*pageSize+small))); err != nil {
+		return nil, err
 	}
 	turn, err := e.cpu.begin(ctx, at.owner, true)
 	if err != nil {
@@ -351,7 +353,7 @@ func (st *state) idle(ctx context.Context, env *environment) (bool, error) {
 
 // take finds memory for a call, in the budget or else among the large calls, and an idle instance if there is one.
 func (p *Program) take(ctx context.Context, at *place) (*instance, error) {
-	pool, bytes := &p.engine.pool, sizeWith(int64(p.snap.pages*pageSize+small))
+	pool, bytes := &p.engine.pool, sizeWith(int64(p.snap.pages*pageSize+small))+p.callBytes
 	in := pool.take(p)
 	if in != nil && in.grown {
 		bytes += deepStacks

@@ -3,6 +3,9 @@ package engine
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
+	"strings"
 	"sync"
 
 	"github.com/claviger/claviger/enclave/functions/internal/wasi"
@@ -40,6 +43,10 @@ func (e *Engine) loadPython(ctx context.Context, b Bundle) (*Program, error) {
 	if err != nil {
 		return nil, err
 	}
+	paths := countPaths(code.Files)
+	if paths > maxPaths {
+		return nil, overLimit(ErrTooLarge, ": the bundle has %d files and folders, and the limit is %d", paths, maxPaths)
+	}
 	project := make(map[string][]byte, len(code.Files))
 	for name, content := range code.Files {
 		project["project/"+name] = content
@@ -52,7 +59,7 @@ func (e *Engine) loadPython(ctx context.Context, b Bundle) (*Program, error) {
 	if err != nil {
 		return nil, withLimit(limits, pythonError(err), limits.LoadDeadline, true)
 	}
-	p.code, p.codeSize = pythonProgram{p.code}, len(b.Code)+pathBytes*(len(in.library)+len(project))
+	p.code, p.codeSize = pythonProgram{p.code}, len(b.Code)+pathBytes*(len(in.library)+paths)
 	return p, nil
 }
 
@@ -80,7 +87,7 @@ func (e *Engine) interpreter(ctx context.Context, hash python.Hash, read func() 
 	if err != nil {
 		return nil, err
 	}
-	m, err := e.newModule(context.WithoutCancel(ctx), unpacked.Module, true)
+	m, err := e.newModule(context.WithoutCancel(ctx), Bundle{Code: unpacked.Module}, true)
 	if err != nil {
 		return nil, fmt.Errorf("engine: compile Python: %w", err)
 	}
@@ -89,8 +96,23 @@ func (e *Engine) interpreter(ctx context.Context, hash python.Hash, read func() 
 	return in, nil
 }
 
-// pathBytes is what a program keeps for each file beside its content, by estimate.
-const pathBytes = 256
+const (
+	pathBytes = 256     // that a program keeps for each file or folder beside its content, by estimate
+	maxPaths  = 1 << 15 // files and folders of a bundle
+)
+
+// countPaths returns the number of files and folders.
+func countPaths(files map[string][]byte) (n int) {
+	before := ""
+	for _, name := range slices.Sorted(maps.Keys(files)) {
+		common := 0
+		for common < min(len(name), len(before)) && name[common] == before[common] {
+			common++
+		}
+		n, before = n+1+strings.Count(name[common:], "/"), name
+	}
+	return n
+}
 
 // pythonProgram is a module whose exceptions can stand for limits.
 type pythonProgram struct{ runnable }

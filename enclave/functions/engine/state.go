@@ -39,6 +39,7 @@ type state struct {
 	out      *outside // nil before the first request
 	ended    answer   // what wait has announced
 	codecs   codecs
+	grew     bool // the call has taken more than a small one may
 	drawn    bool // the bundle that is evaluated has drawn random numbers
 	collator locale.Collators
 	past     past
@@ -130,6 +131,7 @@ func (st *state) pause() {
 // refuel is called by the instrumented code whenever its fuel is used up.
 func refuel(ctx context.Context, _ api.Module, _ []uint64) {
 	st := stateOf(ctx)
+	st.checkStack()
 	st.pause()
 	st.slices++
 	st.in.fuel.Set(fuelSlice)
@@ -138,6 +140,7 @@ func refuel(ctx context.Context, _ api.Module, _ []uint64) {
 // trap is called by the instrumented code when a stack limit is exceeded.
 func trap(ctx context.Context, _ api.Module, stack []uint64) {
 	st := stateOf(ctx)
+	st.checkStack()
 	switch meter.Trap(stack[0]) {
 	case meter.TrapStack:
 		if st.in.deepen() {

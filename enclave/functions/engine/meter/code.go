@@ -17,124 +17,32 @@ const (
 // The instructions behind opPrefixFC that move any number of bytes.
 const bulkCopy, bulkFill = 10, 11
 
+// The functions that the pass defines, in their order. The JavaScript engine has none from fnCharge on.
+const (
+	fnGrow = iota
+	fnSize
+	fnCopy
+	fnFill
+	fnCharge
+	fnShortCopy
+)
+
 // rewriter holds what the emitted code refers to.
 type rewriter struct {
-	firstDefined uint32 // function indices from here on are shifted
-	shift        uint32
-	fnRefuel     uint32
-	fnTrap       uint32
-	fnGrow       uint32
-	fnSize       uint32
-	fnCopy       uint32
-	fnFill       uint32
-	gFuel        uint32
-	gDepth       uint32
-	gMaxDepth    uint32
-	gStackLow    uint32
-	gStackSize   uint32
-	gPages       uint32
-	gMaxPages    uint32
-	gDenied      uint32
+	m                *foreign
+	fnRefuel, fnTrap uint32
+	fnDefined        uint32   // the first function that the pass defines
+	fnRemainders     uint32   // the first of the functions for remainders, or 0
+	blockTypes       [][]byte // for each type
+	widest           int      // the most results of any type
+	meterGlobals
 }
 
-func (w *rewriter) fn(i uint32) uint32 {
-	if i >= w.firstDefined {
-		return i + w.shift
-	}
-	return i
-}
-
-// body rewrites one function body (locals and expression, without its size).
-func (w *rewriter) body(in []byte, result byte) ([]byte, error) {
-	r := &reader{b: in}
-	groups := r.u32()
-	for i := uint32(0); i < groups && r.err == nil; i++ {
-		r.u32()
-		r.byte()
-	}
-	if r.err != nil {
-		return nil, r.err
-	}
-	out := append([]byte(nil), in[:r.pos]...)
-	calls, err := hasCalls(in[r.pos:])
-	if err != nil {
-		return nil, err
-	}
-	if calls {
-		// The whole body becomes a block, so that a branch to the function's own label also passes the decrement.
-		out = w.enter(out)
-		out = append(out, opBlock, result)
-	}
-	if out, err = w.expression(out, r, calls); err != nil {
-		return nil, err
-	}
-	if calls {
-		out = w.leave(out)
-		out = append(out, opEnd)
-	}
-	return out, r.end()
-}
-
-// hasCalls reports whether an expression calls anything. A function that does not, and has no loop, runs a bounded
-// number of instructions and is paid for by its caller.
-func hasCalls(expr []byte) (bool, error) {
-	r := &reader{b: expr}
-	for r.more() {
-		switch op := r.byte(); op {
-		case opCall, opCallInd:
-			return true, nil
-		default:
-			r.skipImmediates(op)
-		}
-	}
-	return false, r.err
-}
-
-// expression copies instructions up to and including the end that closes the function, instrumenting on the way.
-func (w *rewriter) expression(out []byte, r *reader, counted bool) ([]byte, error) {
-	for depth := 1; depth > 0 && r.err == nil; {
-		start := r.pos
-		op := r.byte()
-		switch op {
-		case opCall:
-			out = appendU32(append(out, opCall), w.fn(r.u32()))
-			continue
-		case opMemorySize:
-			r.byte()
-			out = appendU32(append(out, opGlobalGet), w.gPages)
-			continue
-		case opMemoryGrow:
-			r.byte()
-			out = appendU32(append(out, opCall), w.fnGrow)
-			continue
-		case opGlobalSet:
-			index := r.u32()
-			out = appendU32(append(out, opGlobalSet), index)
-			if index == 0 {
-				out = w.guardStack(out)
-			}
-			continue
-		case opPrefixFC:
-			if bulk := w.bulk(r); bulk != 0 {
-				out = appendU32(append(out, opCall), bulk)
-				continue
-			}
-		case opReturn:
-			if counted {
-				out = w.leave(out)
-			}
-		case opEnd:
-			depth--
-		case opBlock, opIf, opLoop:
-			depth++
-		}
-		r.skipImmediates(op)
-		out = append(out, r.b[start:r.pos]...)
-		if op == opLoop {
-			out = w.charge(out, 1)
-		}
-	}
-	return out, r.err
+// meterGlobals are the indices of the pass's globals.
+type meterGlobals struct {
+	gFuel, gDepth, gMaxDepth, gPages, gMaxPages, gDenied uint32
+	gStackLow, gStackSize                                uint32 // of the JavaScript engine
+	gRefs                                                uint32 // the first of those that stand for ref.func
 }
 
 // charge emits: fuel -= n; if fuel < 0 { refuel() }.
@@ -153,26 +61,20 @@ func (w *rewriter) pay(out []byte) []byte {
 	return append(out, opEnd)
 }
 
-// enter emits the fuel charge and: depth += 1; if depth > max { trap(depth) }. The host may raise max and return.
-func (w *rewriter) enter(out []byte) []byte {
-	out = w.charge(out, 1)
+// changeDepth emits: depth = depth op frames.
+func (w *rewriter) changeDepth(out []byte, op byte, frames int64) []byte {
 	out = appendU32(append(out, opGlobalGet), w.gDepth)
-	out = append(out, opI32Const, 1, opI32Add)
-	return w.guardDepth(appendU32(append(out, opGlobalSet), w.gDepth))
+	out = appendS64(append(out, opI32Const), frames)
+	return appendU32(append(out, op, opGlobalSet), w.gDepth)
 }
 
+// guardDepth emits: if depth > max { trap(depth) }. The host may raise max and return.
 func (w *rewriter) guardDepth(out []byte) []byte {
 	return w.guard(out, TrapDepth, func(out []byte) []byte {
 		out = appendU32(append(out, opGlobalGet), w.gDepth)
 		out = appendU32(append(out, opGlobalGet), w.gMaxDepth)
 		return append(out, opI32GtU)
 	})
-}
-
-func (w *rewriter) leave(out []byte) []byte {
-	out = appendU32(append(out, opGlobalGet), w.gDepth)
-	out = append(out, opI32Const, 1, opI32Sub)
-	return appendU32(append(out, opGlobalSet), w.gDepth)
 }
 
 // guardStack emits: if sp - stackLow > stackSize (unsigned) { trap(stack) }. One comparison finds a pointer below the
@@ -226,20 +128,6 @@ func (w *rewriter) growBody() []byte {
 	return append(b, opEnd)
 }
 
-// bulk returns the function that stands for memory.copy or memory.fill, and moves past the instruction. For others it is 0.
-func (w *rewriter) bulk(r *reader) uint32 {
-	ahead := *r
-	switch ahead.u32() {
-	case bulkCopy:
-		r.skipPrefixed()
-		return w.fnCopy
-	case bulkFill:
-		r.skipPrefixed()
-		return w.fnFill
-	}
-	return 0
-}
-
 // Compiled code cannot be interrupted within an instruction, so a long copy is made in pieces. Each takes some ten microseconds
 // and is paid for before it begins.
 const (
@@ -290,52 +178,4 @@ func sizeBody() []byte {
 	b := []byte{0, opLocalGet, 0, opI32Eqz, opIf, blockEmpty, opI32Const, 0, opReturn, opEnd}
 	b = append(b, opLocalGet, 0, opI32Const, 4, opI32Sub, opI32Load, 2, 0)
 	return append(b, opI32Const, 0x78, opI32And, opI32Const, 4, opI32Sub, opEnd) // & -8 - 4
-}
-
-// skipImmediates moves past the operands of op, refusing what the pass does not know.
-func (r *reader) skipImmediates(op byte) {
-	switch {
-	case op == opBlock || op == opLoop || op == opIf:
-		r.skipLEB(5) // block type: s33
-	case op == opBr || op == opBrIf || op == opCall || op >= opLocalGet && op <= opGlobalSet:
-		r.u32()
-	case op == opBrTable:
-		for n := r.u32(); n > 0 && r.err == nil; n-- {
-			r.u32()
-		}
-		r.u32()
-	case op == opCallInd:
-		r.u32()
-		r.u32()
-	case op >= 0x28 && op <= 0x3e: // loads and stores: align, offset
-		r.u32()
-		r.u32()
-	case op == opMemorySize || op == opMemoryGrow:
-		r.byte()
-	case op == opI32Const:
-		r.skipLEB(5)
-	case op == opI64Const:
-		r.skipLEB(10)
-	case op == 0x43:
-		r.take(4)
-	case op == 0x44:
-		r.take(8)
-	case op == opPrefixFC:
-		r.skipPrefixed()
-	case op <= 0x01, op == 0x05, op == opEnd, op == opReturn, op == 0x1a, op == 0x1b, op >= 0x45 && op <= 0xc4:
-	default:
-		r.fail("unknown opcode")
-	}
-}
-
-func (r *reader) skipPrefixed() {
-	switch sub := r.u32(); {
-	case sub <= 7: // saturating conversions
-	case sub == 10: // memory.copy
-		r.take(2)
-	case sub == 11: // memory.fill
-		r.take(1)
-	default: // memory.init and table instructions would change state that a snapshot does not hold
-		r.fail("unsupported bulk instruction")
-	}
 }

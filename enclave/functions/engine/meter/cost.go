@@ -12,13 +12,17 @@ const (
 	maxCompileMemory = 256 << 20 // bytes for one function; the compiler uses them again for the next
 )
 
+// edges counts the edges of a function's control flow, with those of the charges.
+func (b body) edges() float64 { return float64(b.blocks + b.branches + 2*(b.loops+b.charges)) }
+
+// merges bounds the copies of values: each variable may need one on each edge.
+func (m *foreign) merges(b body) float64 { return b.edges() * float64(b.variables+len(m.mutable)) }
+
 // cost estimates the time and the memory that a function takes to compile.
 func (m *foreign) cost(b body) (nanoseconds, bytes float64) {
 	instructions, loops := float64(b.instructions), float64(b.loops)
-	edges := float64(b.blocks+b.branches) + 2*loops + 2*instructions/longestPath // of the control flow, with the charges
-	mutable := float64(len(m.mutable))
-	merges := edges * (float64(b.variables) + mutable) // each variable may need a value on each edge
-	reloads := float64(b.calls) * (mutable + 6)        // each call reloads the mutable globals, also those of the pass
+	edges, merges, mutable := b.edges(), m.merges(b), float64(len(m.mutable))
+	reloads := float64(b.calls) * (mutable + 6) // each call reloads the mutable globals, also those of the pass
 	setup := 25_000 + 50*float64(len(m.types)+m.globals+len(m.refs)+b.variables)
 	values := float64(b.values)
 	nanoseconds = setup + 4000*instructions + 15_000*float64(b.indirect) + 600*values + 20*edges*edges + (1500+50*loops)*merges + 300*reloads

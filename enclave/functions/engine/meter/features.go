@@ -73,10 +73,10 @@ func (r *reader) valueType() byte {
 	return t
 }
 
-// Opcodes that only foreign modules have.
+// More opcodes.
 const (
 	opElse, opSelectTyped, opTableGet, opTableSet = 0x05, 0x1c, 0x25, 0x26
-	opDrop, opSelect                              = 0x1a, 0x1b
+	opNop, opDrop, opSelect                       = 0x01, 0x1a, 0x1b
 	opF32Const, opF64Const                        = 0x43, 0x44
 	opRefNull, opRefIsNull, opRefFunc             = 0xd0, 0xd1, 0xd2
 )
@@ -87,7 +87,7 @@ const memoryInit, dataDrop, tableInit, elemDrop, tableCopy, tableGrow, tableSize
 // instruction is one instruction of a foreign module.
 type instruction struct {
 	op     byte
-	index  uint32   // of a function; behind opPrefixFC the second opcode
+	index  uint32   // of a function or a global; behind opPrefixFC the second opcode
 	labels []uint32 // of a branch
 	net    int      // results less parameters, of a call or a block
 	values int      // results and parameters, of a call
@@ -119,8 +119,8 @@ func (m *foreign) instruction(r *reader, in *instruction) {
 		}
 		r.u32()
 	case opGlobalGet, opGlobalSet:
-		r.index("global", m.globals)
-	case opTableGet, opTableSet:
+		in.index = r.index("global", m.globals)
+	case opTableGet, opTableSet, opLocalGet, opLocalSet, opLocalTee:
 		r.u32()
 	case opSelectTyped:
 		if r.byte() != 1 {
@@ -129,7 +129,7 @@ func (m *foreign) instruction(r *reader, in *instruction) {
 		r.valueType()
 	case opRefNull:
 		r.valueType()
-	case opRefIsNull:
+	case opUnreachable, opNop, opElse, opEnd, opReturn, opDrop, opSelect, opRefIsNull:
 	case opMemorySize, opMemoryGrow:
 		r.memoryZero()
 	case opPrefixFC:
@@ -146,6 +146,25 @@ func (m *foreign) instruction(r *reader, in *instruction) {
 		r.lacks(featureThreads)
 	default:
 		r.skipImmediates(op)
+	}
+}
+
+// skipImmediates moves past the operands of a load, a store or a numeric instruction. It refuses all others.
+func (r *reader) skipImmediates(op byte) {
+	switch {
+	case op >= 0x28 && op <= 0x3e: // loads and stores: align, offset
+		r.u32()
+		r.u32()
+	case op == opI32Const:
+		r.skipLEB(5)
+	case op == opI64Const:
+		r.skipLEB(10)
+	case op == opF32Const:
+		r.take(4)
+	case op == opF64Const:
+		r.take(8)
+	case op < 0x45 || op > 0xc4:
+		r.fail("unknown opcode")
 	}
 }
 

@@ -24,7 +24,16 @@ const (
 	maxTargets   = 65_520  // of one br_table, and nested blocks
 )
 
-const secDataCount, secTag = 12, 13
+// Section ids of the binary format, §5.5.2.
+const (
+	secCustom, secType, secImport, secFunction, secTable, secMemory = 0, 1, 2, 3, 4, 5
+	secGlobal, secExport, secStart, secElement, secCode, secData    = 6, 7, 8, 9, 10, 11
+	secDataCount, secTag                                            = 12, 13
+)
+
+const typeI32, typeI64, kindFunc, kindGlobal = 0x7f, 0x7e, 0, 3
+
+var magic = []byte("\x00asm\x01\x00\x00\x00")
 
 // sectionOrder is the order of sections in a module, §5.5.16.
 var sectionOrder = []byte{secType, secImport, secFunction, secTable, secMemory, secGlobal, secExport, secStart, secElement, secDataCount, secCode, secData}
@@ -33,9 +42,10 @@ type funcType struct{ params, results []byte }
 
 func (t funcType) net() int { return len(t.results) - len(t.params) }
 
-// foreign is the outline of a module that nobody vouches for. Sections with indices of functions are kept as the output has them.
+// foreign is the outline of the input. Sections with indices of functions are kept as the output has them.
 type foreign struct {
 	Module
+	engine    bool           // the input is the JavaScript engine
 	raw, out  [secTag][]byte // sections; nil if absent
 	types     []funcType
 	functions []uint32 // their types, imports first
@@ -47,20 +57,34 @@ type foreign struct {
 	bodies    []body
 	locals    uint64 // of all functions
 	entries   int    // data segments, element segments and elements
+	slots     int    // the most entries that the tables can have
+	added     meterGlobals
 }
 
-// shift returns the index of a function in the output, which has two more imports.
+// addedImports returns the names of the pass's imports.
+func (m *foreign) addedImports() []string {
+	if m.engine {
+		return []string{ImportRefuel, ImportTrap, ImportCall, ImportReject}
+	}
+	return []string{ImportRefuel, ImportTrap}
+}
+
+// shift returns the index of a function in the output, which has more imports.
 func (m *foreign) shift(i uint32) uint32 {
 	if int(i) >= len(m.Imports) {
-		return i + 2
+		return i + uint32(len(m.addedImports()))
 	}
 	return i
 }
 
-func parseForeign(wasm []byte) (*foreign, error) {
-	m := &foreign{refGlobal: map[uint32]uint32{}}
-	if err := m.split(wasm); err != nil {
-		return nil, err
+func (m *foreign) parse(wasm []byte, corrections []Correction) error {
+	m.refGlobal = map[uint32]uint32{}
+	err := m.split(wasm)
+	if err == nil && len(corrections) > 0 {
+		err = m.correct(corrections)
+	}
+	if err != nil {
+		return err
 	}
 	parsers := [secTag]func(*reader){
 		secType: m.parseTypes, secImport: m.parseImports, secFunction: m.parseFunctions, secTable: m.parseTables, secMemory: m.parseMemory,
@@ -75,10 +99,10 @@ func parseForeign(wasm []byte) (*foreign, error) {
 			r.b = []byte{0} // an empty vector
 		}
 		if parsers[id](r); r.end() != nil {
-			return nil, r.err
+			return r.err
 		}
 	}
-	return m, nil
+	return nil
 }
 
 // split finds the sections. Custom ones are dropped: nothing in them runs.
@@ -173,6 +197,7 @@ func (m *foreign) parseTables(r *reader) {
 		initial, maximum := r.limits(maxTableSize)
 		r.atMost(uint64(initial), "entries in a table", maxTableSize)
 		out = appendU32(appendU32(append(out, t, 1), initial), min(maximum, maxTableSize))
+		m.slots += int(min(maximum, maxTableSize))
 	}
 	m.out[secTable] = out
 }
@@ -225,14 +250,16 @@ func (m *foreign) parseGlobals(r *reader) {
 	m.globals, m.out[secGlobal] = int(n), out
 }
 
-// parseExports keeps the functions that the module defines. The host needs no other export.
+// parseExports keeps the functions that the module defines. The host needs other exports only of the JavaScript engine.
 func (m *foreign) parseExports(r *reader) {
 	for range r.count("exports", maxExports) {
 		name := r.name()
 		if strings.HasPrefix(name, ModuleName+".") {
 			r.fail("an export with a reserved name")
 		}
-		if r.byte() != kindFunc {
+		if kind := r.byte(); kind != kindFunc && m.engine {
+			m.export(name, kind, r.u32())
+		} else if kind != kindFunc {
 			r.u32()
 		} else if i := r.index("function", len(m.functions)); r.err == nil && int(i) >= len(m.Imports) {
 			t := m.types[m.functions[i]]
@@ -327,6 +354,7 @@ type body struct {
 	locals, code            []byte
 	variables               int // parameters, locals, and the most operands at one time
 	instructions, calls     int
+	charges                 int // that the pass puts into straight code
 	blocks, loops, branches int
 	indirect, values        int // calls through tables; parameters and results of all calls
 	size                    Size
@@ -361,6 +389,7 @@ func (m *foreign) parseBody(r *reader, params int) (b body) {
 	b.locals, b.code, b.variables = r.b[start:r.pos], r.b[r.pos:], int(variables)
 	var in instruction
 	var operands operandStack
+	paths := pathLengths{open: []label{{}}}
 	for depth := 1; depth > 0 && r.err == nil; b.instructions++ {
 		m.instruction(r, &in)
 		operands.follow(&in)
@@ -369,8 +398,14 @@ func (m *foreign) parseBody(r *reader, params int) (b body) {
 		for _, label := range in.labels {
 			if uint64(label) >= uint64(depth) {
 				r.fail("invalid: a branch leaves its function")
+				return b
 			}
 		}
+		if paths.reach(&in) > 0 {
+			b.charges++
+			b.size.add(chargeSize)
+		}
+		paths.pass(&in)
 		switch in.op {
 		case opLoop:
 			b.loops++

@@ -217,7 +217,7 @@ func FuzzRewriteForeign(f *testing.F) {
 		if err != nil {
 			return
 		}
-		input, _ := parseForeign(wasm)
+		input, _ := validated(wasm)
 		r := wazero.NewRuntimeWithConfig(t.Context(), wazero.NewRuntimeConfigInterpreter())
 		defer r.Close(t.Context())
 		for name, module := range map[string][]byte{"input": assemble(&input.raw), "output": m.Wasm} { // without custom sections
@@ -249,6 +249,7 @@ func slowShapes(n int) map[string]w.Module {
 		"calls":         one(0, 100, times("\x20\x00\x10\x00", n)),
 		"tables":        {Functions: []w.Function{{Params: w.I32, Code: times("\x20\x00\x20\x00\x11\x00\x00", n)}}, Tables: []string{"\x70\x00\x01"}},
 		"wide calls":    {Functions: []w.Function{{Params: times(w.I32, 16), Results: times(w.I32, 16), Code: times("\x20\x00", 16) + times("\x10\x00", n)}}},
+		"charges":       one(locals, 0, set+"\x20\x00"+times("\x40\x00", 4*n)+"\x1a"+use),
 		"live values":   one(0, 1, times("\x20\x00\x28\x02\x00", 4*n)+times("\x6a", 4*n-1)+"\x24\x00"),
 		"conversions":   one(0, 1, "\x20\x00"+times("\xb8\xab", 4*n)+"\x24\x00"),
 	}
@@ -275,7 +276,7 @@ func BenchmarkCompileCost(b *testing.B) {
 				}
 				largest = wasm
 			}
-			m, _ := parseForeign(largest)
+			m, _ := validated(largest)
 			estimate, _ := m.cost(m.bodies[0])
 			for b.Loop() {
 				out, _ := RewriteForeign(largest)

@@ -351,7 +351,7 @@ func TestRefusals(t *testing.T) {
 		"start function":    append(sample(), secStart, 1, 0),
 		"sections twice":    append(sample(), secMemory, 3, 1, 0, 1),
 		"the last one too":  append(sample(), secCode, 1, 0),
-		"a later section":   append(sample(), secCount, 1, 0),
+		"a later section":   append(sample(), secDataCount, 1, 0),
 		"an unknown type":   replace([]byte{2, 3, 1, 4}, []byte{2, 3, 1, 7}),
 	} {
 		if res, err := Rewrite(wasm); res != nil || !errors.Is(err, ErrModule) {
@@ -367,12 +367,8 @@ func TestEngine(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	m, err := parseModule(quickjs.QuickJSWASM)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if m.imports != 21 || m.tableMin != res.CallSlot || m.memoryMin != 3 {
-		t.Errorf("%d imports, table of %d, memory of %d pages", m.imports, m.tableMin, m.memoryMin)
+	if res.CallSlot != 0x244 || res.MemoryMin != 3 { // a correction calls that slot
+		t.Errorf("a table of %d, memory of %d pages", res.CallSlot, res.MemoryMin)
 	}
 	again, err := Rewrite(quickjs.QuickJSWASM)
 	if err != nil || !bytes.Equal(again.Wasm, res.Wasm) {

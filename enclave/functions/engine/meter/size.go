@@ -11,8 +11,11 @@ func (s *Size) add(other Size) {
 
 const (
 	operationBytes = 64 // of one operation of the interpreter
+	mergeBytes     = 14 // of machine code that copies one value
 	entryBytes     = 64 // of a segment or an element
 )
+
+var chargeSize = Size{100, 10 * operationBytes}
 
 // sizeOf returns the size of one instruction with its instrumentation. The figures were measured on amd64.
 func sizeOf(in *instruction) Size {
@@ -42,11 +45,19 @@ func sizeOf(in *instruction) Size {
 	return Size{code + 20*len(in.labels), operationBytes * (operations + len(in.labels))}
 }
 
-func (m *foreign) size() Size {
+// estimateSizes needs the output.
+func (m *foreign) estimateSizes() {
 	both := len(m.Wasm) + entryBytes*m.entries
-	total := Size{both, both}
+	m.Size = Size{both, both}
+	var largest Size // wazero uses the memory of one function again for the next
+	var copies int   // honest code has few of those that it could have, so Size leaves them out
 	for _, b := range m.bodies {
-		total.add(b.size)
+		m.Size.add(b.size)
+		_, bytes := m.cost(b)
+		largest = Size{max(largest.Compiled, int(bytes)), max(largest.Interpreted, 3*b.size.Interpreted)}
+		copies += mergeBytes * int(m.merges(b))
 	}
-	return total
+	// At its end the compiler has all machine code twice.
+	m.Compiling = Size{copies + max(largest.Compiled, m.Size.Compiled+copies), largest.Interpreted + len(m.Wasm)}
+	m.InstanceBytes = 8*m.slots + entryBytes/2*(m.entries+len(m.functions))
 }

@@ -12,6 +12,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/claviger/claviger/enclave/functions/egress"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/history"
@@ -67,6 +69,7 @@ type Pool struct {
 	terms   history.Terms
 	running *turns.Shares[*Project] // the Runner's instances
 	loading chan struct{}           // one token for each program that is being loaded
+	newCode *semaphore.Weighted     // bytes of modules from their compilation to the end of their load
 
 	mu       sync.Mutex // guards the rest
 	site     site.Site
@@ -82,6 +85,7 @@ func NewPool(cfg Config) *Pool {
 		Config: cfg, Marks: history.Marks{Keys: cfg.Keys, Old: cfg.Local.OldMarkKeys}, WorthKeeping: 50 * time.Millisecond,
 		log: cfg.Local.Logger, clock: cfg.Local.Clock, running: turns.NewShares[*Project](cfg.Runner.Concurrency()),
 		loading: make(chan struct{}, max(1, cfg.Budget.Limit()/2/max(1, cfg.Runner.Largest()))),
+		newCode: semaphore.NewWeighted(cfg.Budget.Limit() / 2),
 		site:    cfg.Local, projects: map[wire.ProjectID]*Project{},
 	}
 	pl.Worker = newWorker(pl)
@@ -280,35 +284,4 @@ func (pl *Pool) Reserve(ctx context.Context, n int64) error {
 		}
 	}
 	return nil
-}
-
-// Load calls load within the budget, and returns what closes the program. A program's size is known only afterwards. So each load takes room
-// for the largest, and loads beyond half of the budget wait: a crowd after a start is no reason to refuse calls.
-func (pl *Pool) Load(ctx context.Context, load func() (Program, error)) (program Program, free func(), err error) {
-	select {
-	case pl.loading <- struct{}{}:
-		defer func() { <-pl.loading }()
-	case <-ctx.Done():
-		return nil, nil, ctx.Err()
-	}
-	most := pl.Runner.Largest()
-	if err := pl.Reserve(ctx, most); err != nil {
-		return nil, nil, err
-	}
-	if program, err = load(); err != nil {
-		pl.Budget.Release(most)
-		return nil, nil, err
-	}
-	size := program.Size()
-	if size <= most {
-		pl.Budget.Release(most - size)
-	} else if err := pl.reserveCode(ctx, size, most); err != nil {
-		program.Close(context.Background())
-		pl.Budget.Release(most)
-		return nil, nil, err
-	}
-	return program, func() {
-		program.Close(context.Background())
-		pl.Budget.Release(size)
-	}, nil
 }

@@ -2,7 +2,6 @@ package project
 
 import (
 	"context"
-	"fmt"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
@@ -74,43 +73,6 @@ func asProgram(p *engine.Program, err error) (Program, error) {
 }
 
 func (p engineProgram) Size() int64 { return int64(p.Program.Size()) + programOverhead }
-
-// evaluate loads a bundle without an image.
-func (pl *Pool) evaluate(ctx context.Context, b engine.Bundle) (Program, func(), error) {
-	// Modules wait for the compiler without a place among the loads, or slow ones would keep all other projects from opening.
-	if runner, ok := pl.Runner.(compiler); ok {
-		release, err := runner.Compile(ctx, b)
-		if err != nil {
-			return nil, nil, err
-		}
-		defer release()
-	}
-	return pl.Load(ctx, func() (Program, error) {
-		if runner, ok := pl.Runner.(ImageRunner); ok {
-			return runner.LoadWithin(ctx, b)
-		}
-		return pl.Evaluate(ctx, b.Code)
-	})
-}
-
-// reserveCode takes the rest of a program's size. Compiled code can make a program larger than Runner.Largest.
-func (pl *Pool) reserveCode(ctx context.Context, size, reserved int64) error {
-	if size > pl.Budget.Limit() {
-		return programTooLarge{size, pl.Budget.Limit()}
-	}
-	return pl.Reserve(ctx, size-reserved)
-}
-
-// programTooLarge is an overLimit.
-type programTooLarge struct{ size, limit int64 }
-
-func (programTooLarge) OverLimit()    {}
-func (programTooLarge) Unwrap() error { return engine.ErrTooLarge }
-
-func (e programTooLarge) Error() string {
-	return fmt.Sprintf("the program takes about %d MiB, and this function host has %d MiB for all projects; ask who runs it to raise limits.memory_mib",
-		e.size>>20, e.limit>>20)
-}
 
 // logsOf converts the engine's lines.
 func logsOf(lines []engine.LogLine) (logs []wire.LogMessage) {

@@ -60,3 +60,12 @@ func (m Module) Bytes() []byte {
 	out += section("\x09", m.Elements) + "\x0c" + Sized(U(len(m.Data))) + section("\x0a", bodies) + section("\x0b", m.Data)
 	return []byte(out)
 }
+
+// Merging returns a function of one i32 in which so many blocks end, each with other values in all locals. It runs some code after that.
+func Merging(locals, blocks int, then string) Function {
+	var set, use string
+	for i := range locals {
+		set, use = set+"\x20\x00\x28\x02\x00\x21"+U(i+1), use+"\x20\x00\x20"+U(i+1)+"\x36\x02\x00"
+	}
+	return Function{Params: I32, Locals: locals, Code: set + strings.Repeat("\x02\x40\x20\x00\x0d\x00", blocks) + set + strings.Repeat("\x0b", blocks) + then + use}
+}
