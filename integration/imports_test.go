@@ -38,7 +38,7 @@ var shared = []string{
 // ground are the packages of internal below everything: each has one subject and imports at most others of them. Every package may import
 // them, but pure ones only those that are pure. What else lies in internal builds on the rest of the house, and needs an arrow.
 var ground = []string{
-	"internal/canonical", "internal/dotenv", "internal/durable", "internal/exchange", "internal/framing", "internal/gateway", "internal/gather", "internal/handover", "internal/hint", "internal/httpserver", "internal/interrupt", "internal/origin", "internal/origins",
+	"internal/canonical", "internal/dotenv", "internal/durable", "internal/exchange", "internal/framing", "internal/gateway", "internal/gather", "internal/handover", "internal/heappace", "internal/hint", "internal/httpserver", "internal/interrupt", "internal/origin", "internal/origins",
 	"internal/redact", "internal/register", "internal/remember", "internal/revision", "internal/saved", "internal/stored", "internal/strictjson", "internal/tcp", "internal/threads", "internal/tsm",
 }
 
@@ -60,6 +60,7 @@ var house = map[string]rule{
 	"internal/durable":               {},
 	"internal/tcp":                   {},
 	"internal/exchange":              {may: []string{"internal/httpserver"}},
+	"internal/heappace":              {},
 	"internal/framing":               {pure: true},
 	"internal/handover":              {pure: true, may: []string{"internal/canonical"}},
 	"internal/hint":                  {pure: true},

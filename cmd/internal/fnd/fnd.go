@@ -14,7 +14,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"time"
 
@@ -30,6 +29,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/postgres"
 	"github.com/claviger/claviger/internal/clusterfile"
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/heappace"
 	"github.com/claviger/claviger/internal/holder"
 	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/internal/platform"
@@ -242,8 +242,8 @@ func runtimeOf(text string) (string, error) {
 	return c.String(), nil
 }
 
-// heapFloor is the part of limits.memory_mib by which the heap may grow before Go collects, at least.
-const heapFloor = 4
+// garbagePart is the part of limits.memory_mib by which the heap may grow before Go collects.
+const garbagePart = 4
 
 // Run opens the service and serves it on the configured addresses until ctx ends.
 func Run(ctx context.Context, c *Config, p Platform, log *slog.Logger) error {
@@ -296,10 +296,7 @@ func Run(ctx context.Context, c *Config, p Platform, log *slog.Logger) error {
 		return err
 	}
 	defer admin.Close()
-	// Go collects when the heap has doubled, and a small one doubles many times a second. Each time calls wait, above all beside
-	// functions that compute much. This counts as heap, and takes no memory while nobody touches it.
-	floor := make([]byte, int64(c.Limits.MemoryMiB)<<20/heapFloor)
-	defer runtime.KeepAlive(floor)
+	defer heappace.Start(int64(c.Limits.MemoryMiB) << 20 / garbagePart)()
 	params.registry = prometheus.NewRegistry()
 	d := newFrontend(file.Endpoints, c.CORS, log)
 	params.Waiting, params.Moving = d.waits, d.moving.Store

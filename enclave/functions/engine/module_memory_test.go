@@ -90,7 +90,8 @@ func TestSleepingModulesStayWithinTheBudget(t *testing.T) {
 	if got := heapOfCalls(t, e, Bundle{Code: blocks("")}, calls); got > allowed {
 		t.Fatalf("the control, which does not wait: %d MiB", got>>20)
 	}
-	for name, code := range map[string][]byte{"30 MiB of blocks": blocks(waitFor(1000)), "a deep stack": deepModule(5000, 0, 55, measureHeap+waitFor(2000))} {
+	for name, code := range map[string][]byte{"30 MiB of blocks": blocks(waitFor(1000)), "a deep stack": deepModule(2000, 0, 55, measureHeap+waitFor(1000)),
+		"too deep a stack": deepModule(5000, 0, 55, measureHeap+waitFor(2000))} {
 		if got := heapOfCalls(t, e, Bundle{Code: code}, calls); got > allowed {
 			t.Errorf("%d calls with %s keep %d MiB, and the engine's settings allow %d", calls, name, got>>20, allowed>>20)
 		}
@@ -111,6 +112,9 @@ func TestStackOfAModuleStaysWithinItsLimit(t *testing.T) {
 		t.Fatalf("the control, without the translation: %d MiB", got>>20)
 	}
 	e.maxDepth = maxFrames // as New sets it with the tag aot
+	if got := heapOfCalls(t, e, Bundle{Code: deepModule(200, 9990, 100, measureHeap)}, 1); got < 8<<20 {
+		t.Errorf("a stack within the limit: %d MiB", got>>20)
+	}
 	if got := heapOfCalls(t, e, b, 1); got > memory {
 		t.Errorf("one call with a limit of 4 MiB keeps %d MiB of stack, and the host's largest limit is %d", got>>20, memory>>20)
 	}

@@ -22,7 +22,7 @@ func (m *foreign) merges(b body) float64 { return b.edges() * float64(b.variable
 func (m *foreign) cost(b body) (nanoseconds, bytes float64) {
 	instructions, loops := float64(b.instructions), float64(b.loops)
 	edges, merges, mutable := b.edges(), m.merges(b), float64(len(m.mutable))
-	reloads := float64(b.calls) * (mutable + 6) // each call reloads the mutable globals, also those of the pass
+	reloads := float64(b.calls+b.helpers+b.loops+b.charges) * (mutable + 6) // each call and each charge reloads the mutable globals, also those of the pass
 	setup := 25_000 + 50*float64(len(m.types)+m.globals+len(m.refs)+b.variables)
 	values := float64(b.values)
 	nanoseconds = setup + 4000*instructions + 15_000*float64(b.indirect) + 600*values + 20*edges*edges + (1500+50*loops)*merges + 300*reloads

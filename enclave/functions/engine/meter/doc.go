@@ -19,9 +19,8 @@
 //   - Two function imports in the function table, so that C code can call the host through a function pointer, and a
 //     function that tells the size of a block of memory.
 //
-// Spec: WebAssembly Core Specification 2.0, §5 (binary format). In the JavaScript engine, opcodes outside MVP, sign extension,
-// saturating conversion and bulk memory are refused, as is everything that could keep state outside memory and the listed globals
-// (table writes, passive segments).
+// Spec: WebAssembly Core Specification 2.0, §5 (binary format). One pass rewrites both kinds. In the JavaScript engine it
+// refuses everything that could keep state outside memory and the listed globals, such as table writes and passive segments.
 //
 // # Foreign modules
 //

@@ -354,6 +354,7 @@ type body struct {
 	locals, code            []byte
 	variables               int // parameters, locals, and the most operands at one time
 	instructions, calls     int
+	helpers                 int // instructions that become calls of the pass's functions
 	charges                 int // that the pass puts into straight code
 	blocks, loops, branches int
 	indirect, values        int // calls through tables; parameters and results of all calls
@@ -406,6 +407,9 @@ func (m *foreign) parseBody(r *reader, params int) (b body) {
 			b.size.add(chargeSize)
 		}
 		paths.pass(&in)
+		if in.op == opMemoryGrow || in.op == opPrefixFC && in.index >= memoryInit || wrongRemainders && slices.Contains(remainders, in.op) {
+			b.helpers++
+		}
 		switch in.op {
 		case opLoop:
 			b.loops++

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
@@ -138,6 +139,45 @@ func TestShortCopies(t *testing.T) {
 					}
 				}
 			}
+		}
+	}
+}
+
+// Remainders among many live values are right with wazero's compiler, also as calls. The interpreter has the right results.
+func TestRemainders(t *testing.T) {
+	t.Parallel()
+	random := rand.New(rand.NewPCG(1, 2))
+	for locals := 20; locals < 40; locals++ {
+		get := func() string { return "\x20" + w.U(random.IntN(locals)) }
+		var code, sum string
+		for i := range locals { // memory[0] is 0, but the compiler does not know that
+			code += "\x41\x00\x28\x02\x00\x41" + w.U(1<<21+random.IntN(1<<26)) + "\x6a\x21" + w.U(i)
+			sum += "\x20" + w.U(i) + "\x73"
+		}
+		for range 60 {
+			a, b, op := get(), get()+"\x41\x10\x76\x41\x01\x72", remainders[random.IntN(4)] // b>>16 | 1
+			rest := a + b + string([]byte{op})
+			if op > 0x80 {
+				rest = a + "\xac" + b + "\xac" + string([]byte{op}) + "\xa7"
+			}
+			code += rest + get() + "\x6b\x21" + w.U(random.IntN(locals))
+		}
+		m, err := validated(w.Module{Functions: []w.Function{{Name: "f", Results: w.I32, Locals: locals, Code: code + "\x41\x00" + sum}}}.Bytes())
+		if err != nil {
+			t.Fatal(err)
+		}
+		m.addGlobals()
+		run := func(callRemainders bool, rc wazero.RuntimeConfig) uint64 {
+			m.Wasm = m.rewrite(callRemainders)
+			result, _, err := runMetered(t, &m.Module, rc, 10)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return result[0]
+		}
+		want := run(false, wazero.NewRuntimeConfigInterpreter())
+		if here, called := run(wrongRemainders, wazero.NewRuntimeConfig()), run(true, wazero.NewRuntimeConfig()); here != want || called != want {
+			t.Errorf("%d locals: %#x, and %#x with calls, want %#x", locals, here, called, want)
 		}
 	}
 }

@@ -2,11 +2,14 @@ package wire
 
 import (
 	"bytes"
+	"compress/gzip"
 	"crypto/ed25519"
 	"crypto/rand"
 	"crypto/sha256"
+	"encoding/binary"
 	"encoding/hex"
 	"fmt"
+	"io"
 
 	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
 	"github.com/claviger/claviger/internal/framing"
@@ -51,13 +54,31 @@ func ProjectIDOf(owner ed25519.PublicKey, name string) (ProjectID, error) {
 // HashCode returns the identity of a bundle: SHA-256 over the framed label and
 // the code. A WebAssembly module in gzip has the hash of the module, because compressors differ.
 func HashCode(code []byte) CodeHash {
+	const label = "claviger/functions/code/v1"
 	// Other content must not get the hash of its plain form: a script in gzip does not run as that script.
-	if bytes.HasPrefix(code, []byte(engineapi.GzipMagic)) {
-		if module, err := engineapi.Unpack(code); err == nil && bytes.HasPrefix(module, []byte(engineapi.WasmMagic)) {
-			code = module
-		}
+	size, isModule := copyModule(io.Discard, code)
+	if !isModule {
+		return sha256.Sum256(framing.Fields(label, code))
 	}
-	return sha256.Sum256(framing.Fields("claviger/functions/code/v1", code))
+	h := sha256.New()
+	h.Write(binary.BigEndian.AppendUint32(framing.Fields(label), uint32(size)))
+	copyModule(h, code)
+	return CodeHash(h.Sum(nil))
+}
+
+// copyModule writes what engineapi.Unpack returns for gzip, and reports whether that is a module. It holds little of it at a time, because
+// many deployments are checked at once.
+func copyModule(w io.Writer, packed []byte) (size int64, isModule bool) {
+	r, err := gzip.NewReader(bytes.NewReader(packed))
+	if err != nil {
+		return 0, false
+	}
+	var head bytes.Buffer
+	if _, err := io.CopyN(&head, r, int64(len(engineapi.WasmMagic))); err != nil || head.String() != engineapi.WasmMagic {
+		return 0, false
+	}
+	size, err = io.Copy(w, io.LimitReader(io.MultiReader(&head, r), engineapi.MaxModule+1))
+	return size, err == nil && size <= engineapi.MaxModule
 }
 
 func (id ProjectID) String() string { return hex.EncodeToString(id[:]) }
