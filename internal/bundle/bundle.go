@@ -95,6 +95,10 @@ func Build(o Options) (*Result, error) {
 		}
 	}
 	built := api.Build(options)
+	if len(built.Errors) > 0 && o.Worker != nil {
+		r.modules[envModule] += laterExports
+		built = api.Build(options)
+	}
 	if len(built.Errors) > 0 { // once more, to say what to do about each
 		r.notes = true
 		built = api.Build(options)

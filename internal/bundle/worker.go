@@ -20,6 +20,11 @@ type Worker struct {
 // envModule makes env. It has the name under which workers import env, and runs before their code.
 const envModule = "cloudflare:workers"
 
+// laterExports join envModule only if the build fails without them. Even unused text changes minified names, and so code hashes.
+const laterExports = `if (!ClavigerWorker.waitUntil) throw new Error('this function host is too old for this import of cloudflare:workers; ask its operator to update it');
+export const { waitUntil, WorkerEntrypoint } = ClavigerWorker;
+`
+
 // wrap makes a build export only what the runtime's ClavigerWorker makes of the entry. Any change of this text changes code hashes.
 func (w *Worker) wrap(r *resolver, options *api.BuildOptions) error {
 	values := [][]any{}

@@ -2,9 +2,11 @@ package engine
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"slices"
 	"strings"
+	"unicode/utf16"
 	"unicode/utf8"
 
 	"golang.org/x/text/encoding"
@@ -54,13 +56,47 @@ func (c *hostCall) encoding() value {
 	if name == "iso-2022-jp" { // what its bytes mean depends on all before them
 		return mkInt(int32(len(src)))
 	}
-	_, rest := c.transcode(e, src)
+	_, rest := c.transcode(decoderOf(e, name), src)
 	return mkInt(int32(rest))
 }
 
+func decoderOf(e encoding.Encoding, name string) transform.Transformer {
+	switch name {
+	case "utf-16le":
+		return utf16Decoder{order: binary.LittleEndian}
+	case "utf-16be":
+		return utf16Decoder{order: binary.BigEndian}
+	}
+	return e.NewDecoder()
+}
+
+// utf16Decoder writes one U+FFFD for each lone surrogate. The decoder of x/text takes two low surrogates for one error.
+type utf16Decoder struct {
+	transform.NopResetter
+	order binary.ByteOrder
+}
+
+// Transform implements transform.Transformer. It leaves an incomplete character at the end unread.
+func (d utf16Decoder) Transform(dst, src []byte, _ bool) (written, read int, err error) {
+	for ; read+2 <= len(src); read += 2 {
+		if written+utf8.UTFMax > len(dst) {
+			return written, read, transform.ErrShortDst
+		}
+		r := rune(d.order.Uint16(src[read:]))
+		if isHigh := r&0xfc00 == 0xd800; isHigh && read+4 > len(src) {
+			break
+		} else if isHigh && d.order.Uint16(src[read+2:])&0xfc00 == 0xdc00 {
+			read += 2
+			r = utf16.DecodeRune(r, rune(d.order.Uint16(src[read:])))
+		}
+		written += utf8.EncodeRune(dst[written:], r)
+	}
+	return written, read, nil
+}
+
 // transcode decodes src up to the bytes at its end that begin a character and do not complete it. It gives way to other calls.
-func (c *hostCall) transcode(e encoding.Encoding, src []byte) (out []byte, rest int) {
-	decoder, piece := e.NewDecoder(), make([]byte, min(64<<10, 3*len(src)+16)) // pieces of a stream can be small
+func (c *hostCall) transcode(decoder transform.Transformer, src []byte) (out []byte, rest int) {
+	piece := make([]byte, min(64<<10, 3*len(src)+16)) // pieces of a stream can be small
 	for {
 		n, read, err := decoder.Transform(piece, src, false)
 		out, src = append(out, piece[:n]...), src[read:]
@@ -83,7 +119,7 @@ func (c *hostCall) decodeAs(b []byte, fatal bool) value {
 		out, wrong = c.decodeBytes(table, b)
 	} else {
 		var rest int
-		if out, rest = c.transcode(e, b); rest > 0 {
+		if out, rest = c.transcode(decoderOf(e, name), b); rest > 0 {
 			out = append(out, replacement...) // one for all of it
 		}
 		wrong = bytes.Count(out, replacement) - replacements(name, b)

@@ -15,14 +15,15 @@ var partGlobals = map[string][]string{
 	"stream": {"ReadableStream", "ReadableStreamDefaultReader", "ReadableStreamDefaultController", "WritableStream",
 		"WritableStreamDefaultWriter", "WritableStreamDefaultController", "TransformStream", "TransformStreamDefaultController",
 		"CountQueuingStrategy", "ByteLengthQueuingStrategy", "TextEncoderStream", "TextDecoderStream"},
-	"form":        {"Blob", "File", "FormData"},
-	"fetch":       {"fetch", "Headers", "Request", "Response"},
-	"subtle":      {"CryptoKey"},
-	"compression": {"CompressionStream", "DecompressionStream"},
-	"locale":      {}, // of methods
-	"later":       {},
-	"worker":      {"ClavigerWorker"},
-	"namespace":   {},
+	"form":         {"Blob", "File", "FormData"},
+	"fetch":        {"fetch", "Headers", "Request", "Response"},
+	"subtle":       {"CryptoKey"},
+	"compression":  {"CompressionStream", "DecompressionStream"},
+	"locale":       {}, // of methods
+	"later":        {},
+	"worker":       {"ClavigerWorker"},
+	"namespace":    {},
+	"workerstream": {}, // only workers have its globals
 }
 
 // partOf is the part of each global.
@@ -34,6 +35,9 @@ var partOf = func() map[string]string {
 		}
 	}
 	of["subtle"] = "subtle" // of crypto
+	for _, name := range []string{"IdentityTransformStream", "FixedLengthStream", "DigestStream"} {
+		of[name] = "stream" // the larger part below workerstream
+	}
 	return of
 }()
 

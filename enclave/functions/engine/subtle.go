@@ -4,6 +4,7 @@ import (
 	"crypto/aes"
 	"crypto/cipher"
 	"crypto/hmac"
+	"crypto/md5"
 	"crypto/sha1"
 	"crypto/sha256"
 	"crypto/sha512"
@@ -43,6 +44,8 @@ func (c *hostCall) crypto(op int32) value {
 
 func hashOf(bits int32) func() hash.Hash {
 	switch bits {
+	case 5: // for workers
+		return md5.New
 	case 1:
 		return sha1.New
 	case 256:

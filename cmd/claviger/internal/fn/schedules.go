@@ -53,8 +53,12 @@ func writeJSON(out *bytes.Buffer, n *yaml.Node) error {
 		return writeList(out, n)
 	case yaml.ScalarNode:
 		if n.Style&(yaml.SingleQuotedStyle|yaml.DoubleQuotedStyle|yaml.LiteralStyle|yaml.FoldedStyle) == 0 {
-			if n.Value == "" || n.Value == "~" {
+			switch n.Value { // all spellings of YAML 1.2
+			case "", "~", "Null", "NULL":
 				out.WriteString("null")
+				return nil
+			case "True", "TRUE", "False", "FALSE":
+				out.WriteString(strings.ToLower(n.Value))
 				return nil
 			}
 			if n.Value[0] != '"' && json.Valid([]byte(n.Value)) {

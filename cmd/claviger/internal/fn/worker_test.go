@@ -76,7 +76,7 @@ func TestWorker(t *testing.T) {
 			{"/env", `["hello","hello","kv",8080,[true,"x",{"1.10":"1.10","n":1.5}],"hunter2",true]`},
 			{"/url?a=b%20c", `http://localhost/url?a=b%20c`},
 			{"https://shop.example/url", `https://shop.example/url`},
-			{"/headers", `["x-raw"]`},
+			{"/headers", `["host","x-raw"]`},
 			{"/stream", `012`},
 			{"/later", `now`},
 			{"/get", `["later",null]`},
@@ -95,7 +95,7 @@ func TestWorker(t *testing.T) {
 		if err != nil || got != string(body) {
 			t.Fatalf("%d bytes, %v", len(got), err)
 		}
-		if r.Status != "418 Tea" || r.Header.Get("X-Raw") != "é\xff" || !slices.Equal(r.Header["Set-Cookie"], []string{"a=1, b", "c=2"}) || r.Header["Content-Encoding"] != nil {
+		if r.Status != "418 Tea" || r.Header.Get("X-Raw") != "é\ufffd" || !slices.Equal(r.Header["Set-Cookie"], []string{"a=1, b", "c=2"}) || r.Header["Content-Encoding"] != nil {
 			t.Errorf("%s %v", r.Status, r.Header)
 		}
 		if _, got, err := fetchFrom(t, c, "HEAD", "/url", nil); err != nil || got != "" {
@@ -207,6 +207,30 @@ type weekly struct{ engine.Host }
 func (weekly) Caller() engine.Caller { return engine.Caller{Schedule: "30 4 * * 1"} }
 func (weekly) Now() time.Time        { return time.Unix(1e9, 0) }
 
+func TestWorkerAsClass(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	c, err := deployProject(t, "env: {A: kv, FLAGS: [False, TRUE, Null, 'False', no]}", `import { WorkerEntrypoint, waitUntil } from 'cloudflare:workers';
+export default class extends WorkerEntrypoint {
+	async fetch() {
+		waitUntil(scheduler.wait(5).then(() => this.env.A.put('k', 'later')));
+		return Response.json([await this.env.A.get('k'), this.env.FLAGS]);
+	}
+	helper() {}
+}`)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, stored := range []string{`null`, `"later"`} {
+		if _, got, err := fetchFrom(t, c, "GET", "/", nil); err != nil || got != `[`+stored+`,[false,true,null,"False","no"]]` {
+			t.Errorf("%s, %v", got, err)
+		}
+	}
+	if _, err := c.Call(t.Context(), "helper", []byte("[]")); !strings.Contains(fmt.Sprint(err), "function_not_found") {
+		t.Errorf("another method: %v", err)
+	}
+}
+
 func TestAnObjectWithFetchIsNoWorker(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
@@ -240,6 +264,10 @@ func TestEnvIsPartOfTheCode(t *testing.T) {
 	}
 	if len(hashes) != 5 {
 		t.Errorf("%d code hashes for five meanings", len(hashes))
+	}
+	// Callers have pinned the hashes of released workers.
+	if built, err := buildProject(t, "worker: true", code); err != nil || bytes.Contains(built.code, []byte("WorkerEntrypoint")) {
+		t.Errorf("a worker has exports of cloudflare:workers that it does not import, or %v", err)
 	}
 	for lines, want := range map[string]string{
 		"env: {A: }": "has no value", "env: {a-b: x}": "is no name", "env: {V: 1.10}": "in quotes", "env: {ID: 12345678901234567890}": "in quotes",

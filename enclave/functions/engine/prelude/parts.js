@@ -19,7 +19,8 @@ const tag = (classes) => {
 };
 // report tells the log of an exception that nobody can catch.
 const report = (e) => console.error(e);
-const lib = { call, decode, encode, bytes, buffer, joined, dom, hide, usv, fromHex, tag, report, setTimeout, outside, giveUp,
+// In a worker, lib.isWorker is true. The parts then follow Cloudflare's workerd where it leaves the standards.
+const lib = { isWorker: false, call, decode, encode, bytes, buffer, joined, dom, hide, usv, fromHex, tag, report, setTimeout, outside, giveUp,
 	envOf, kv: { read, write, remove, until, pageOf, known, unicode },
 	lenient, URL_PARSE, URL_SET, FETCH, READ, CANCEL, RANDOM, DIGEST, HMAC, SEAL, OPEN, WEB_CRYPTO, CODEC };
 const built = create(null);

@@ -15,7 +15,7 @@ const transformer = (format, compresses) => {
 	};
 	return {
 		transform(chunk, controller) {
-			const data = bytes(chunk);
+			const data = lib.isWorker && typeof chunk === 'string' ? lib.encode(chunk) : bytes(chunk);
 			for (let at = 0; at < data.length; at += most) step(controller, data.subarray(at, at + most), 0);
 		},
 		flush(controller) { step(controller, none, 1); },

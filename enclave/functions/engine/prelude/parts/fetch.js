@@ -1,23 +1,28 @@
 // fetch, by the Fetch Standard of the WHATWG, as far as there is no page and no user: no origins, cookies, caches and modes.
-const { call, dom, tag, usv, encode, decode, bytes, buffer, joined, outside, giveUp, FETCH, READ } = lib;
+const { call, dom, tag, usv, encode, decode, bytes, buffer, joined, fromHex, outside, giveUp, FETCH, READ } = lib;
 
 // --- headers -----------------------------------------------------------------------------------------------------
 const token = /^[!#$%&'*+\-.^_`|~0-9A-Za-z]+$/, badValue = /[\0\r\n]|[^\0-\xff]/;
+// In a list of headers, a code point stands for one byte. Workers read and write these bytes as UTF-8.
+const isUTF8 = (s) => lib.isWorker && /[^\0-\x7f]/.test(s), bytesOfCodes = (s) => Uint8Array.from(s, (c) => c.charCodeAt(0));
+const toWire = (s) => isUTF8(s) ? Array.from(encode(s), (b) => String.fromCharCode(b)).join('') : s;
+const fromWire = (s) => isUTF8(s) ? decode(bytesOfCodes(s), false) : s;
 const nameOf = (v) => {
 	const s = `${v}`;
 	if (!token.test(s)) throw new TypeError(`${JSON.stringify(s)} is no name of a header`);
 	return s.toLowerCase();
 };
 const valueOf = (v) => {
-	const s = `${v}`.replace(/^[\t\n\r ]+|[\t\n\r ]+$/g, '');
+	const s = toWire(`${v}`).replace(/^[\t\n\r ]+|[\t\n\r ]+$/g, '');
 	if (badValue.test(s)) throw new TypeError('a value of a header has characters that do not belong there');
 	return s;
 };
-let listOf, freeze;
+let listOf, sortedOf, freeze;
 class Headers {
 	#list = []; #fixed = false; #view = null; // sorted, until something changes
 	static {
 		listOf = (h) => h.#list;
+		sortedOf = (h) => h.#sorted();
 		freeze = (h) => { h.#fixed = true; return h; };
 	}
 	constructor(init = undefined) {
@@ -45,9 +50,9 @@ class Headers {
 	get(name) {
 		name = nameOf(name);
 		const all = this.#list.filter((f) => f[0] === name);
-		return all.length === 0 ? null : all.map((f) => f[1]).join(', ');
+		return all.length === 0 ? null : fromWire(all.map((f) => f[1]).join(', '));
 	}
-	getSetCookie() { return this.#list.filter((f) => f[0] === 'set-cookie').map((f) => f[1]); }
+	getSetCookie() { return this.#list.filter((f) => f[0] === 'set-cookie').map((f) => fromWire(f[1])); }
 	has(name) { name = nameOf(name); return this.#list.some((f) => f[0] === name); }
 	set(name, value) {
 		name = nameOf(name);
@@ -69,7 +74,10 @@ class Headers {
 		});
 	}
 	forEach(f, self) { for (const [name, value] of this) f.call(self, value, name, this); }
-	* entries() { for (let i = 0, all; i < (all = this.#sorted()).length; i++) yield [...all[i]]; }
+	* entries() {
+		const atStart = lib.isWorker ? this.#sorted() : null; // so a worker's loop can delete headers
+		for (let i = 0, all; i < (all = atStart ?? this.#sorted()).length; i++) yield [all[i][0], fromWire(all[i][1])];
+	}
 	* keys() { for (const [name] of this.entries()) yield name; }
 	* values() { for (const [, value] of this.entries()) yield value; }
 }
@@ -94,6 +102,9 @@ const extract = (v) => {
 			const { boundary, body } = lib.part('form').write(v);
 			return { body: { data: body }, type: `multipart/form-data; boundary=${boundary}` };
 		}
+		if (lib.isWorker && (v[Symbol.asyncIterator] ?? v[Symbol.iterator]) !== undefined && v.toString === Object.prototype.toString) {
+			return extract(lib.part('stream').ReadableStream.from(v));
+		}
 	}
 	return { body: { data: encode(usv(v)) }, type: 'text/plain;charset=UTF-8' };
 };
@@ -101,18 +112,24 @@ const used = (b) => b !== null && (!!b.used || b.stream !== undefined && lib.par
 const locked = (b) => b !== null && b.stream !== undefined && b.stream.locked;
 const streamOf = (b) => {
 	if (b.stream !== undefined) return b.stream;
-	const { data, next, stop } = b, { readable, cancelReadable, recordOf } = lib.part('stream');
+	const { data, next, stop } = b, { readable, cancelReadable, lock, recordOf } = lib.part('stream');
 	b.stream = readable(async (controller) => {
 		const piece = data ?? await next();
 		if (piece !== undefined && piece.length > 0) controller.enqueue(piece);
 		if (piece === undefined || data !== undefined) controller.close();
 	}, () => stop?.());
 	b.data = b.next = undefined;
-	if (b.used) cancelReadable(recordOf(b.stream)).catch(() => {});
+	if (b.used) cancelReadable(lock(recordOf(b.stream)).r).catch(() => {}); // a read body must not look empty
 	return b.stream;
 };
+// pieceOf gives the bytes of a chunk. Workers can write any kind of bytes, and text too if the body is sent.
+const pieceOf = (chunk, isSent) => {
+	if (chunk instanceof Uint8Array) return chunk;
+	if (!lib.isWorker) throw new TypeError('a body has chunks of Uint8Array only');
+	return isSent && typeof chunk === 'string' ? encode(chunk) : bytes(chunk, 'a body has chunks of bytes only');
+};
 // consume gives all bytes of a body, once.
-const consume = async (b) => {
+const consume = async (b, isSent = false) => {
 	if (b === null) return new Uint8Array(0);
 	if (used(b) || locked(b)) throw new TypeError('the body was read already');
 	if (b.stream === undefined) {
@@ -126,21 +143,21 @@ const consume = async (b) => {
 	for (;;) {
 		const { value, done } = await s.read(reader);
 		if (done) return joined(pieces);
-		if (!(value instanceof Uint8Array)) {
-			const e = new TypeError('a body has chunks of Uint8Array only');
+		try { pieces.push(pieceOf(value, isSent)); } catch (e) {
 			s.cancelReadable(reader.r, e).catch(() => {});
 			throw e;
 		}
-		pieces.push(value);
 	}
 };
 const copy = (owner, b) => {
 	if (used(b) || locked(b)) throw new TypeError('the body was read already');
-	if (b === null || b.data !== undefined) return b === null ? null : { data: b.data };
+	if (b === null || b.data !== undefined) return b === null ? null : { data: b.data.slice() };
 	const [one, other] = streamOf(b).tee();
 	b.stream = one;
 	return { stream: other };
 };
+// mediaTypeOf gives the usual form of a content type, or '' if it is none.
+const mediaTypeOf = (text) => /^[^\s/;]+\/[^\s/;]+\s*(;|$)/.test(text) ? text.replace(/^[^;]*|;[^;="]*=/g, (s) => s.replace(/\s/g, '').toLowerCase()) : '';
 const bodies = new WeakMap(); // Request and Response → body
 const withBody = (Class) => {
 	const members = {
@@ -150,14 +167,17 @@ const withBody = (Class) => {
 		async bytes() { return consume(bodies.get(this)); },
 		async text() { return decode(await consume(bodies.get(this)), false).replace(/^\uFEFF/, ''); },
 		async json() { return JSON.parse(await this.text()); },
-		async blob() { const b = await consume(bodies.get(this)); return new (lib.part('form').Blob)([b], { type: this.headers.get('content-type') ?? '' }); },
+		async blob() {
+			const data = await consume(bodies.get(this)), type = this.headers.get('content-type') ?? '', { Blob, withType } = lib.part('form');
+			return lib.isWorker ? withType(new Blob([data]), mediaTypeOf(type)) : new Blob([data], { type });
+		},
 		async formData() {
 			const type = this.headers.get('content-type') ?? '', form = lib.part('form');
 			const boundary = type.match(/^multipart\/form-data\s*;.*?\bboundary=(?:"([^"]+)"|([^\s;]+))/i);
 			if (boundary) return form.read(await consume(bodies.get(this)), boundary[1] ?? boundary[2]);
 			if (!/^application\/x-www-form-urlencoded\s*(;|$)/i.test(type)) throw new TypeError('the content type is none of a form');
 			const out = new form.FormData();
-			for (const [name, value] of new (lib.part('url').URLSearchParams)(await this.text())) out.append(name, value);
+			for (const [name, value] of new (lib.part('url').URLSearchParams)(`?${await this.text()}`)) out.append(name, value);
 			return out;
 		},
 	};
@@ -170,6 +190,7 @@ const withBody = (Class) => {
 const methodOf = (v) => {
 	const s = `${v}`, up = s.toUpperCase();
 	if (!token.test(s)) throw new TypeError(`${JSON.stringify(s)} is no method`);
+	if (lib.isWorker && up !== 'CONNECT') return up; // the host still refuses to send TRACE
 	if (up === 'CONNECT' || up === 'TRACE' || up === 'TRACK') throw new TypeError(`the method ${up} is not possible`);
 	return ['DELETE', 'GET', 'HEAD', 'OPTIONS', 'POST', 'PUT'].includes(up) ? up : s;
 };
@@ -187,14 +208,14 @@ class Request {
 		init ??= {};
 		if (from === null) {
 			const u = new (lib.part('url').URL)(input);
-			if (u.username !== '' || u.password !== '') throw new TypeError('a URL to fetch has no user name and no password: use a header');
+			if (!lib.isWorker && (u.username !== '' || u.password !== '')) throw new TypeError('a URL to fetch has no user name and no password: use a header');
 			this.#url = u.href;
 		} else this.#url = from.#url;
 		this.#method = init.method !== undefined ? methodOf(init.method) : from?.#method ?? 'GET';
 		this.#redirect = choice('redirect', init.redirect ?? from?.#redirect, ['follow', 'error', 'manual']);
 		this.#cache = choice('cache', init.cache ?? from?.#cache, ['default', 'no-store', 'reload', 'no-cache', 'force-cache', 'only-if-cached']);
 		this.#credentials = choice('credentials', init.credentials ?? from?.#credentials, ['same-origin', 'omit', 'include']);
-		this.#mode = choice('mode', init.mode ?? from?.#mode, ['cors', 'no-cors', 'same-origin']);
+		this.#mode = choice('mode', lib.isWorker && init.mode === 'navigate' ? undefined : init.mode ?? from?.#mode, ['cors', 'no-cors', 'same-origin']);
 		const signal = init.signal !== undefined ? init.signal : from?.#signal;
 		if (signal !== null && signal !== undefined) {
 			if (!is('event', 'AbortSignal', signal)) throw new TypeError('signal is no AbortSignal');
@@ -205,10 +226,10 @@ class Request {
 		if (init.body !== undefined && init.body !== null) {
 			if (this.#method === 'GET' || this.#method === 'HEAD') throw new TypeError(`a request with the method ${this.#method} has no body`);
 			const made = extract(init.body);
-			if (made.body.stream !== undefined && init.duplex !== 'half') throw new TypeError("a request whose body is a stream needs duplex: 'half'");
+			if (made.body.stream !== undefined && init.duplex !== 'half' && !lib.isWorker) throw new TypeError("a request whose body is a stream needs duplex: 'half'");
 			if (made.type !== null && !this.#headers.has('content-type')) this.#headers.append('content-type', made.type);
 			body = made.body;
-		} else if (from !== null && bodies.get(from) !== null) {
+		} else if (from !== null && bodies.get(from) !== null && !(lib.isWorker && init.body === null)) {
 			const b = bodies.get(from);
 			if (used(b) || locked(b)) throw new TypeError('the body was read already');
 			body = { ...b };
@@ -240,14 +261,15 @@ class Request {
 }
 
 // --- responses ---------------------------------------------------------------------------------------------------
-let answer;
+let answer, isEncoded;
 class Response {
-	#status; #text; #headers; #url = ''; #redirected = false; #type = 'default';
+	#status; #text; #headers; #url = ''; #redirected = false; #type = 'default'; #isEncoded;
 	static {
+		isEncoded = (r) => r.#isEncoded; // the worker has compressed the body itself
 		answer = (head, body) => {
 			const r = new Response();
 			r.#status = head.status;
-			r.#text = head.statusText;
+			r.#text = fromWire(head.statusText);
 			r.#url = head.url;
 			r.#redirected = head.redirected;
 			r.#type = head.type;
@@ -262,25 +284,30 @@ class Response {
 		const status = init?.status === undefined ? 200 : Math.trunc(init.status);
 		if (!(status >= 200 && status <= 599)) throw new RangeError('a status is 200 to 599');
 		const text = init?.statusText === undefined ? '' : `${init.statusText}`;
-		if (/[^\t -~\x80-\xff]/.test(text)) throw new TypeError('a status text has characters that do not belong there');
+		if (/[^\t -~\x80-\xff]/.test(toWire(text))) throw new TypeError('a status text has characters that do not belong there');
 		this.#status = status;
 		this.#text = text;
 		this.#headers = new Headers(init?.headers);
-		const made = extract(body);
-		if (made.body !== null && [204, 205, 304].includes(status)) throw new TypeError(`a response with status ${status} has no body`);
+		this.#isEncoded = init instanceof Response ? init.#isEncoded : init?.encodeBody === 'manual';
+		let made = extract(body);
+		if (made.body !== null && [204, 205, 304].includes(status)) {
+			if (!lib.isWorker || made.body.data?.length !== 0) throw new TypeError(`a response with status ${status} has no body`);
+			made = extract(null);
+		}
 		if (made.type !== null && !this.#headers.has('content-type')) this.#headers.append('content-type', made.type);
 		bodies.set(this, made.body);
 	}
 	static error() { return answer({ status: 0, statusText: '', url: '', redirected: false, type: 'error', header: [] }, null); }
 	static redirect(url, status = 302) {
 		const to = new (lib.part('url').URL)(url).href;
+		if (lib.isWorker) status = Number(status);
 		if (![301, 302, 303, 307, 308].includes(status)) throw new RangeError(`${status} is no redirect`);
 		return answer({ status, statusText: '', url: '', redirected: false, type: 'default', header: [['location', to]] }, null);
 	}
 	static json(data, init = {}) {
 		const text = JSON.stringify(data);
-		if (text === undefined) throw new TypeError('the value has no JSON');
-		const r = new Response(text, init);
+		if (text === undefined && !lib.isWorker) throw new TypeError('the value has no JSON');
+		const r = new Response(`${text}`, init);
 		if (!new Headers(init?.headers).has('content-type')) r.#headers.set('content-type', 'application/json');
 		return r;
 	}
@@ -323,13 +350,21 @@ const begin = (signal, stop, op, a, b) => new Promise((resolve, reject) => {
 	}, op, a, b);
 	signal?.addEventListener('abort', abort);
 });
+const responseOfDataURL = (url) => {
+	const [, type, base64, text] = url.match(/^data:([^,]*?)(;\s*base64)?,(.*)$/i) ?? [];
+	if (text === undefined) throw new TypeError('a data URL has a comma before its data');
+	const data = base64 ? bytesOfCodes(atob(decode(fromHex(text), false))) : fromHex(text);
+	return new Response(data, { statusText: 'OK', headers: { 'content-type': mediaTypeOf(type) || 'text/plain;charset=US-ASCII' } });
+};
 const fetch = async (input, init = {}) => {
 	const request = new Request(input, init), { url, method, header, redirect, signal } = sent(request);
 	signal?.throwIfAborted();
-	const body = bodies.get(request) === null ? undefined : await consume(bodies.get(request));
+	const body = bodies.get(request) === null ? undefined : await consume(bodies.get(request), true);
 	signal?.throwIfAborted();
-	const at = url.indexOf('#');
-	const asked = JSON.stringify({ method, url: at < 0 ? url : url.slice(0, at), redirect, header });
+	const at = url.indexOf('#'), to = at < 0 ? url : url.slice(0, at);
+	if (lib.isWorker && to.startsWith('data:')) return responseOfDataURL(to);
+	// Only a worker's URL can have a user and a password. workerd does not send them.
+	const asked = JSON.stringify({ method, url: to.includes('@') ? to.replace(/^(https?:\/\/)[^/]*@/, '$1') : to, redirect, header });
 	const head = await begin(signal, giveUp, FETCH, asked, body);
 	const empty = !head.body || method === 'HEAD' || [204, 205, 304].includes(head.status);
 	if (empty && head.body) call(lib.CANCEL, head.id);
@@ -338,8 +373,17 @@ const fetch = async (input, init = {}) => {
 		signal?.throwIfAborted();
 		return begin(signal, (id) => { giveUp(id); stop(); }, READ, head.id);
 	};
-	return answer({ ...head, type: 'basic' }, empty ? null : { next, stop });
+	return answer({ ...head, type: lib.isWorker ? 'default' : 'basic' }, empty ? null : { next, stop });
 };
 // streamIn gives the stream of a response, or null if its bytes are all there.
 const streamIn = (response) => bodies.get(response)?.data === undefined ? response.body : null;
-return { fetch, Headers, Request, Response, streamIn };
+// appendRaw adds a header whose value is bytes.
+const appendRaw = (headers, name, value) => {
+	headers.append(name, value); // checks both
+	const field = listOf(headers).at(-1);
+	field[1] = fromWire(field[1]);
+	if (badValue.test(field[1])) throw new TypeError('a header has a code point that is no byte');
+};
+const rawHeadersOf = (headers) => headers instanceof Headers ? sortedOf(headers) : [...headers];
+const knownLengthOf = (response) => bodies.get(response)?.data?.length;
+return { fetch, Headers, Request, Response, streamIn, pieceOf, toWire, appendRaw, rawHeadersOf, knownLengthOf, isEncoded };

@@ -2,8 +2,10 @@
 const { bytes, buffer, joined, decode, encode, dom, tag, usv } = lib;
 
 const blobs = new WeakMap(); // Blob → its bytes, which never change
+let withType;
 class Blob {
 	#type;
+	static { withType = (blob, type) => { blob.#type = type; return blob; }; } // keeps capital letters
 	constructor(parts = [], options = {}) {
 		if (Object(parts) !== parts || typeof parts[Symbol.iterator] !== 'function') throw new TypeError('want a list of parts');
 		const pieces = [];
@@ -25,7 +27,7 @@ class Blob {
 	}
 	async arrayBuffer() { return buffer(blobs.get(this).slice()); }
 	async bytes() { return blobs.get(this).slice(); }
-	async text() { return decode(blobs.get(this), false).replace(/^\uFEFF/, ''); }
+	async text() { return decode(blobs.get(this), false).replace(/^\uFEFF/, lib.isWorker ? '$&' : ''); }
 	stream() {
 		let left = blobs.get(this).slice();
 		return lib.part('stream').readable((controller) => {
@@ -54,11 +56,12 @@ class FormData {
 		if (args.length < 2) throw new TypeError('want a name and a value');
 		const [name, value, file] = args;
 		if (!(value instanceof Blob)) {
-			if (args.length > 2) throw new TypeError('only a Blob has a file name');
+			if (args.length > 2 && !lib.isWorker) throw new TypeError('only a Blob has a file name');
 			return [usv(name), usv(value)];
 		}
 		if (value instanceof File && file === undefined) return [usv(name), value];
-		return [usv(name), new File([value], file === undefined ? 'blob' : file, { type: value.type, lastModified: value.lastModified })];
+		const unnamed = lib.isWorker ? name : 'blob';
+		return [usv(name), new File([value], file === undefined ? unnamed : file, { type: value.type, lastModified: value.lastModified })];
 	}
 	append(name, value, file) { this.#list.push(this.#entry([...arguments])); }
 	set(name, value, file) {
@@ -89,10 +92,23 @@ const write = (form) => {
 		if (value instanceof Blob) {
 			head += `; filename="${escape(value.name)}"\r\nContent-Type: ${value.type || 'application/octet-stream'}`;
 			pieces.push(encode(`${head}\r\n\r\n`), blobs.get(value), encode('\r\n'));
-		} else pieces.push(encode(`${head}\r\n\r\n${lines(value)}\r\n`));
+		} else pieces.push(encode(`${head}\r\n\r\n${lib.isWorker ? value : lines(value)}\r\n`));
 	}
 	pieces.push(encode(`--${boundary}--\r\n`));
 	return { boundary, body: joined(pieces) };
+};
+
+// partOf reads the headers of one part.
+const partOf = (fields) => {
+	const get = (re) => fields.match(re)?.[1].replace(/%22/g, '"').replace(/%0D/gi, '\r').replace(/%0A/gi, '\n');
+	return { name: get(/^content-disposition:\s*form-data;.*?\bname="([^"]*)"/im), file: get(/^content-disposition:.*?\bfilename="([^"]*)"/im),
+		type: get(/^content-type:\s*(.*?)\s*$/im) ?? 'text/plain' };
+};
+// workerPartOf knows backslashes in place of percent signs. A file input that was left empty is a text.
+const workerPartOf = (fields) => {
+	const parameters = fields.match(/^content-disposition:\s*form-data(;.*)/im)?.[1].matchAll(/;\s*(\w+)="((?:\\.|[^"\\])*)"/g) ?? [];
+	const { name, filename } = Object.fromEntries(Array.from(parameters, ([, key, value]) => [key.toLowerCase(), value.replace(/\\(.)/g, '$1')]));
+	return { name, file: filename || undefined, type: fields.match(/^content-type:\s*(.*?)\s*$/im)?.[1] ?? '' };
 };
 
 // read is the inverse of write. Bytes are looked through as text in which each character is one of them.
@@ -101,20 +117,20 @@ const read = (body, boundary) => {
 	let s = '';
 	for (let i = 0; i < body.length; i += 4096) s += String.fromCharCode(...body.subarray(i, i + 4096));
 	const line = `--${boundary}`, text = (a, b) => decode(body.slice(a, b), false);
-	let at = s.startsWith(line) ? line.length : s.indexOf(`\r\n${line}`) + line.length + 2;
-	if (at < line.length + 2 && !s.startsWith(line)) throw bad();
+	const eol = lib.isWorker && s[s.indexOf(line) + line.length] === '\n' ? '\n' : '\r\n', gap = eol + eol, next = eol + line;
+	let at = s.startsWith(line) ? line.length : s.indexOf(next) + next.length;
+	if (at < next.length && !s.startsWith(line)) throw bad();
 	while (!s.startsWith('--', at)) {
-		const head = s.indexOf('\r\n', at) + 2, data = s.indexOf('\r\n\r\n', head - 2) + 4, end = s.indexOf(`\r\n${line}`, data - 2);
-		if (head < 2 || data < 4 || end < 0) throw bad();
-		const fields = text(head, data), get = (re) => fields.match(re)?.[1].replace(/%22/g, '"').replace(/%0D/gi, '\r').replace(/%0A/gi, '\n');
-		const name = get(/^content-disposition:\s*form-data;.*?\bname="([^"]*)"/im), file = get(/^content-disposition:.*?\bfilename="([^"]*)"/im);
+		const head = s.indexOf(eol, at) + eol.length, data = s.indexOf(gap, head - eol.length) + gap.length, end = s.indexOf(next, data - eol.length);
+		if (head < eol.length || data < gap.length || end < 0) throw bad();
+		const { name, file, type } = (lib.isWorker ? workerPartOf : partOf)(text(head, data));
 		if (name === undefined) throw bad();
 		if (file === undefined) form.append(name, text(data, end).replace(/^\uFEFF/, ''));
-		else form.append(name, new File([body.slice(data, end)], file, { type: get(/^content-type:\s*(.*?)\s*$/im) ?? 'text/plain' }));
-		at = end + 2 + line.length;
+		else form.append(name, lib.isWorker ? withType(new File([body.slice(data, end)], file), type) : new File([body.slice(data, end)], file, { type }));
+		at = end + next.length;
 	}
 	return form;
 };
 // copy is for structuredClone.
 const copy = (v) => v instanceof File ? new File([v], v.name, { type: v.type, lastModified: v.lastModified }) : new Blob([v], { type: v.type });
-return { Blob, File, FormData, copy, write, read, bytesOf: (blob) => blobs.get(blob) };
+return { Blob, File, FormData, copy, write, read, withType, bytesOf: (blob) => blobs.get(blob) };

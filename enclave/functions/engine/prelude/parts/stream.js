@@ -146,6 +146,11 @@ const read = (reader) => {
 	pullMore(c);
 	return q.promise;
 };
+// unread puts the rest of a chunk back. If the chunk was the last one, the stream closes again behind the rest.
+const unread = (r, rest) => {
+	r.c.queue.unshift({ value: rest, size: 0 });
+	if (r.state === 'closed' && r.c.closing) r.state = 'readable';
+};
 const tee = (r) => {
 	const reader = lock(r), branches = [], cancelled = [], reasons = [], all = defer();
 	let reading = false, again = false;
@@ -226,6 +231,7 @@ class ReadableStream {
 		return cancelReadable(this.#r, reason);
 	}
 	getReader(options = {}) {
+		if (lib.isWorker && options?.mode === 'byob') return new (lib.part('workerstream').ReadableStreamBYOBReader)(this);
 		if (options?.mode !== undefined) throw new TypeError('readers that bring their own buffer are not there: leave mode out');
 		return new ReadableStreamDefaultReader(this);
 	}
@@ -414,6 +420,7 @@ const unlockWriter = (writer) => {
 const write = (writer, chunk) => {
 	const { w } = writer;
 	if (w === null) return Promise.reject(new TypeError('the writer was released'));
+	if (w.c.convert !== undefined) try { chunk = w.c.convert(chunk); } catch (e) { return Promise.reject(e); } // see workerstream.js
 	let size = 1;
 	try { size = w.c.sizeOf(chunk); } catch (e) { if (w.state === 'writable') startErroring(w, e); }
 	if (writer.w !== w) return Promise.reject(new TypeError('the writer was released'));
@@ -623,4 +630,10 @@ const classes = { ReadableStream, ReadableStreamDefaultReader, ReadableStreamDef
 	WritableStreamDefaultController, TransformStream, TransformStreamDefaultController, CountQueuingStrategy, ByteLengthQueuingStrategy,
 	TextEncoderStream, TextDecoderStream };
 tag(classes);
-return { ...classes, readable: (pull, cancel) => wrap(ReadableStream, readable(nothing, pull, cancel, strategyOf(undefined, 0))), recordOf, lock, unlock, read, cancelReadable };
+// byteStream is the stream of a body or a Blob.
+const byteStream = (pull, cancel) => {
+	const r = readable(nothing, pull, cancel, strategyOf(undefined, 0));
+	r.c.bytes = true;
+	return wrap(ReadableStream, r);
+};
+return { ...classes, readable: byteStream, recordOf, writableOf, lock, unlock, read, unread, cancelReadable };

@@ -30,17 +30,18 @@ const families = {
 };
 const names = new Map(Object.keys(families).map((name) => [name.toUpperCase(), name]));
 const nameOf = (a) => {
-	const name = names.get(String(Object(a) === a ? a.name : a).toUpperCase());
+	const given = String(Object(a) === a ? a.name : a).toUpperCase(), name = lib.isWorker && given === 'NODE-ED25519' ? 'Ed25519' : names.get(given);
 	if (name === undefined) throw dom(`the algorithm is not supported: want one of ${[...names.values()].join(', ')}`, 'NotSupportedError');
 	return name;
 };
 const isAES = (name) => name.startsWith('AES-'), isRSA = (name) => name.startsWith('RSA');
 const curved = (name) => name === 'ECDSA' || name === 'ECDH';
 const hashOf = (a) => {
-	const m = /^SHA-(1|256|384|512)$/i.exec(String(Object(a) === a ? a.name : a));
+	const m = (lib.isWorker ? /^(?:SHA-(1|256|384|512)|MD(5))$/i : /^SHA-(1|256|384|512)$/i).exec(String(Object(a) === a ? a.name : a));
 	if (m === null) throw dom('the hash is missing or not supported: want SHA-256, SHA-384, SHA-512 or SHA-1', 'NotSupportedError');
-	return Number(m[1]);
+	return Number(m[1] ?? m[2]);
 };
+const hashNamed = (a) => ({ name: hashOf(a) === 5 ? 'MD5' : `SHA-${hashOf(a)}` });
 // blockOf is the length of an HMAC key, in bits, where nobody names another.
 const blockOf = (hash) => hashOf(hash) > 256 ? 1024 : 512;
 
@@ -69,7 +70,7 @@ const newSecret = (raw, algorithm, extractable, usages) => {
 	if (families[name] === derives) {
 		if (extractable) throw dom(`${name} keys are not extractable`, 'SyntaxError');
 	} else is.length = 8 * n;
-	if (name === 'HMAC') is.hash = { name: `SHA-${hashOf(algorithm.hash)}` };
+	if (name === 'HMAC') is.hash = hashNamed(algorithm.hash);
 	return new CryptoKey(token, raw, 'secret', is, extractable, list);
 };
 // newPair makes a key of two that belong together, from bytes that the host has read.
@@ -80,13 +81,14 @@ const newHalf = (der, type, algorithm, extractable, usages) => {
 		const { n, e } = JSON.parse(decode(run({ do: 'export', format: 'jwk', algorithm: name }, der), true));
 		is.modulusLength = 8 * Math.floor(n.length * 3 / 4);
 		is.publicExponent = fromURL(e);
-		is.hash = { name: `SHA-${hashOf(algorithm.hash)}` };
+		is.hash = hashNamed(algorithm.hash);
 	}
 	return new CryptoKey(token, der, type, is, extractable, checked(usages, families[name][type], name, type));
 };
 
 const toURL = (raw) => btoa(Array.from(raw, (b) => String.fromCharCode(b)).join('')).replace(/\+/g, '-').replace(/\//g, '_').replace(/=+$/, '');
 const fromURL = (text) => {
+	if (lib.isWorker && typeof text === 'string') text = text.replace(/==?$/, '').replaceAll('+', '-').replaceAll('/', '_');
 	if (typeof text !== 'string' || !/^[A-Za-z0-9_-]*$/.test(text)) throw dom('this is no Base64 for URLs', 'DataError');
 	return Uint8Array.from(atob(text.replace(/-/g, '+').replace(/_/g, '/')), (c) => c.charCodeAt(0));
 };
@@ -94,7 +96,8 @@ const fromURL = (text) => {
 // algsOf gives what alg says in a JWK of this kind, the usual name first; nothing if the algorithm has no names.
 const algsOf = (name, bits, hash, curve) => {
 	const sha = hash === undefined ? 0 : hashOf(hash);
-	return { 'AES-GCM': [`A${bits}GCM`], 'AES-CBC': [`A${bits}CBC`], 'AES-CTR': [`A${bits}CTR`], 'AES-KW': [`A${bits}KW`], HMAC: [`HS${sha}`], Ed25519: [name, 'EdDSA'],
+	return { 'AES-GCM': [`A${bits}GCM`], 'AES-CBC': [`A${bits}CBC`], 'AES-CTR': [`A${bits}CTR`], 'AES-KW': [`A${bits}KW`], HMAC: [`HS${sha}`],
+		Ed25519: lib.isWorker ? ['EdDSA', name] : [name, 'EdDSA'],
 		ECDSA: [{ 'P-256': 'ES256', 'P-384': 'ES384', 'P-521': 'ES512' }[curve]], 'RSASSA-PKCS1-v1_5': [`RS${sha}`], 'RSA-PSS': [`PS${sha}`],
 		'RSA-OAEP': [sha === 1 ? name : `${name}-${sha}`] }[name] ?? [];
 };
@@ -154,14 +157,24 @@ const may = (algorithm, key, usage) => {
 const crypt = (what, usage, algorithm, key, data) => {
 	const raw = may(algorithm, key, usage), name = key.algorithm.name;
 	if (name === 'AES-GCM') {
-		if (algorithm.tagLength !== undefined && algorithm.tagLength !== 128) throw dom('tagLength is 128 here', 'NotSupportedError');
+		const { tagLength = 128 } = algorithm;
+		if (tagLength !== 128 && !lib.isWorker) throw dom('tagLength is 128 here', 'NotSupportedError');
 		const iv = bytes(algorithm.iv, 'AES-GCM takes an iv, as bytes');
 		if (iv.length === 0 || iv.length > 128) throw dom(`an iv of AES-GCM has 1 to 128 bytes, best 12, and this one has ${iv.length}`, 'OperationError');
 		const aad = algorithm.additionalData === undefined ? none : bytes(algorithm.additionalData, 'AES-GCM takes additionalData as bytes');
+		if (tagLength !== 128) return buffer(withShortTag(what, tagLength, (plain) => call(SEAL, raw, iv, aad, plain), bytes(data)));
 		return buffer(call(what === 'encrypt' ? SEAL : OPEN, raw, iv, aad, bytes(data)));
 	}
 	const third = { 'AES-CBC': 'iv', 'AES-CTR': 'counter', 'RSA-OAEP': 'label' }[name], given = algorithm[third];
 	return buffer(run({ do: what, length: algorithm.length, ...about(key.algorithm) }, raw, bytes(data), given === undefined && (name === 'RSA-OAEP' || name === 'AES-KW') ? none : bytes(given, `${name} takes ${third}, as bytes`)));
+};
+// withShortTag is AES-GCM with the first bits of the tag (NIST SP 800-38D, 7). GCM encrypts by a key stream, so seal also decrypts.
+const withShortTag = (what, bits, seal, data) => {
+	if (![32, 64, 96, 104, 112, 120].includes(bits)) throw dom('tagLength is 32, 64, 96, 104, 112, 120 or 128', 'OperationError');
+	if (what === 'encrypt') return seal(data).slice(0, data.length + bits / 8);
+	const size = data.length - bits / 8, plain = size < 0 ? null : seal(data.subarray(0, size)).slice(0, size);
+	if (plain !== null && same(seal(plain).subarray(size, data.length), data.subarray(size))) return plain;
+	throw dom('decryption failed: the key, iv or additionalData is wrong, or the ciphertext is damaged', 'OperationError');
 };
 const same = (a, b) => {
 	if (a.length !== b.length) return false;
@@ -238,6 +251,13 @@ hide(subtle, {
 		return importKey(format, format === 'jwk' ? JSON.parse(decode(bytes(raw), true)) : raw, of, extractable, usages);
 	},
 });
+// extendForWorkers runs here or in worker.js, whichever is built later.
+const extendForWorkers = () => hide(subtle, { timingSafeEqual(one, other) {
+	const a = bytes(one), b = bytes(other);
+	if (a.length !== b.length) throw new TypeError('timingSafeEqual compares bytes of the same length');
+	return same(a, b);
+} });
+if (lib.isWorker) extendForWorkers();
 tag({ CryptoKey });
 const copyKey = (key) => new CryptoKey(token, bytesOf(key), key.type, { ...key.algorithm }, key.extractable, [...key.usages]);
-return { subtle, CryptoKey, copyKey };
+return { subtle, CryptoKey, copyKey, hashOf, extendForWorkers };

@@ -90,7 +90,13 @@ class URLSearchParams {
 const need = (args, n) => { if (args.length < n) throw new TypeError(`${n} arguments are needed, there are ${args.length}`); };
 Object.defineProperty(URLSearchParams.prototype, Symbol.iterator, { value: URLSearchParams.prototype.entries, writable: true, configurable: true });
 
-const parse = (url, base) => call(URL_PARSE, usv(url), base === undefined ? undefined : usv(base))?.split('\n');
+// partsOf splits the host's answer. For workers it escapes ^ in a path, as the newest standard does.
+const partsOf = (answer) => {
+	const parts = answer?.split('\n');
+	if (!lib.isWorker || !parts?.[PATHNAME].includes('^')) return parts;
+	return call(URL_SET, parts[HREF], PATHNAME, parts[PATHNAME].replaceAll('^', '%5E')).split('\n');
+};
+const parse = (url, base) => partsOf(call(URL_PARSE, usv(url), base === undefined ? undefined : usv(base)));
 let make = false;
 class URL {
 	#parts;
@@ -109,7 +115,7 @@ class URL {
 		try { return new URL(parts); } finally { make = false; }
 	}
 	#set(part, value) {
-		this.#parts = call(URL_SET, this.#parts[HREF], part, usv(value)).split('\n');
+		this.#parts = partsOf(call(URL_SET, this.#parts[HREF], part, usv(value)));
 		if (part === SEARCH && this.#params !== null) refresh(this.#params, this.#parts[SEARCH]);
 	}
 	get href() { return this.#parts[HREF]; }
