@@ -88,6 +88,7 @@ type fnCode struct {
 	exports []string       // that can be called; of some finished bundles only the runtime knows
 	built   *bundle.Result // nil for a finished bundle
 	python  *pythonCode    // nil for other languages
+	worker  bool
 }
 
 // codeName matches names of source files. A project that somebody else has written could otherwise name any file of whoever deploys it.
@@ -156,7 +157,7 @@ func (f *fnFlags) build(s *cli.Streams, p *fnProject, entry string) (*fnCode, er
 	if worker != nil {
 		r.Exports = workerExports
 	}
-	return &fnCode{code: r.Code, name: entry, exports: r.Exports, built: r}, nil
+	return &fnCode{code: r.Code, name: entry, exports: r.Exports, built: r, worker: worker != nil}, nil
 }
 
 // mostCode is how many bytes of code the project may have.

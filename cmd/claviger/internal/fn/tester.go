@@ -152,7 +152,7 @@ func (t *tester) run(ctx context.Context, s *cli.Streams, file string) ([]tested
 		return t.runPython(ctx, s, file)
 	}
 	built, err := bundle.Build(bundle.Options{Dir: t.dir, Entry: file, Modules: map[string]string{
-		moduleName: fmt.Sprintf("const FUNCTIONS = %q;\n%s", t.url, testModule),
+		moduleName: fmt.Sprintf("const FUNCTIONS = %q, IS_WORKER = %t;\n%s", t.url, t.source.worker, testModule),
 	}})
 	if wrong, ok := errors.AsType[*bundle.Error](err); ok {
 		return nil, buildFailure{wrong}

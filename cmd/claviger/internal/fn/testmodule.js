@@ -1,5 +1,8 @@
 // What test files import as 'claviger:test'.
 
+// A worker's tests have the worker's API, also for the modules that they import.
+if (IS_WORKER) ClavigerWorker.bind([], []);
+
 // call calls a function of the project as a caller does, sealed and in a transaction of its own.
 export async function call(name, ...args) {
 	const { stack } = new Error(); // names the test, which is not to be seen behind an await
@@ -11,13 +14,18 @@ export async function call(name, ...args) {
 	throw Object.assign(new Error(error.message), { name: error.name || 'CallError', code: error.code, stack });
 }
 
+// In a message, a code point of a header stands for one byte of its UTF-8.
+const codesOf = (bytes) => Array.from(bytes, (b) => String.fromCharCode(b)).join(''), bytesOf = (codes) => Uint8Array.from(codes, (c) => c.charCodeAt(0));
+const toWire = (text) => codesOf(new TextEncoder().encode(text)), fromWire = (codes) => new TextDecoder().decode(bytesOf(codes));
+
 // request sends a request to a worker as client.fetch() does, and returns its Response.
 export async function request(input, init) {
 	const r = new Request(typeof input === 'string' ? new URL(input, 'http://localhost') : input, init);
-	const body = btoa(Array.from(await r.bytes(), (b) => String.fromCharCode(b)).join(''));
-	const answer = await call('fetch', { worker: 1, method: r.method, url: r.url, headers: [...r.headers], body });
+	const headers = Array.from(r.headers, (field) => field.map(toWire)), body = btoa(codesOf(await r.bytes()));
+	const answer = await call('fetch', { worker: 1, method: r.method, url: r.url, headers, body });
 	if (answer?.worker !== 1) throw new TypeError("the project is no worker: write 'worker: true' into project.yaml");
-	return new Response(answer.body === undefined ? null : Uint8Array.from(atob(answer.body), (c) => c.charCodeAt(0)), answer);
+	return new Response(answer.body === undefined ? null : bytesOf(atob(answer.body)),
+		{ status: answer.status, statusText: fromWire(answer.statusText), headers: answer.headers.map((field) => field.map(fromWire)) });
 }
 
 const show = (v) => v instanceof Error ? String(v) : JSON.stringify(v) ?? String(v);

@@ -207,6 +207,24 @@ type weekly struct{ engine.Host }
 func (weekly) Caller() engine.Caller { return engine.Caller{Schedule: "30 4 * * 1"} }
 func (weekly) Now() time.Time        { return time.Unix(1e9, 0) }
 
+func TestTestsOfAWorkerHaveItsAPI(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	dir := filepath.Join(t.TempDir(), "p")
+	if code, _, errs := claviger(t, nil, "fn", "init", dir, "--worker"); code != 0 {
+		t.Fatal(errs)
+	}
+	clitest.Write(t, filepath.Join(dir, "index.js"), `export default { fetch: ({ headers: h }) => new Response(h.get('host') + h.get('content-length'), { headers: { a: h.get('a') + '€' } }) };`)
+	clitest.Write(t, filepath.Join(dir, "index.test.js"), `import { equal, request } from 'claviger:test';
+export async function asInAWorker() {
+	const r = await request('/', { method: 'POST', body: 'abc', headers: { a: 'Łódź' } });
+	equal([r.headers.get('a'), await r.text(), typeof crypto.subtle.timingSafeEqual], ['Łódź€', 'localhost3', 'function']);
+}`)
+	if code, out, errs := claviger(t, nil, "fn", "test", "--dir", dir); code != 0 || !strings.Contains(out+errs, "asInAWorker") {
+		t.Errorf("exit code %d: %s%s", code, out, errs)
+	}
+}
+
 func TestWorkerAsClass(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()

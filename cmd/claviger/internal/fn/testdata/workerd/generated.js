@@ -1,5 +1,6 @@
 // Cases that are drawn from env.SEED. A case depends only on the seed and its name, and its result shows its input.
-// They avoid what differences.txt lists: escapes that are no UTF-8, the clone of a body that a loop has read, and an identity stream behind another stage.
+// They avoid what differences.txt lists: escapes that are no UTF-8, an identity stream behind another stage, and the clone of a body that
+// was empty or that a loop has read.
 import { env } from 'cloudflare:workers';
 import { attempt, chunksOf, generators, origin, streamOf, utf8, valueResponse } from './cases.js';
 import { partsOf } from './text.js';
@@ -50,7 +51,7 @@ computed('base64', async ({ text, bytes, below }) => {
 	return [input, await attempt(() => atob(input)), btoa(byteText(bytes(below(9))))];
 });
 computed('body', async ({ pick, list, text, split }) => {
-	const input = text(9, letters), kind = pick('text', 'bytes', 'stream', 'blob'), steps = list(4, () => pick('text', 'bytes', 'json', 'clone', 'rewrap', 'chunks', 'used'));
+	const input = `1${text(4, letters)}`, kind = pick('text', 'bytes', 'stream', 'blob'), steps = list(4, () => pick('text', 'bytes', 'json', 'clone', 'rewrap', 'chunks', 'used'));
 	let r = new Response({ text: input, bytes: utf8(input), stream: streamOf(...split(utf8(input))), blob: new Blob([input]) }[kind]);
 	const own = { clone: () => r.clone().text(), rewrap() { r = new Response(r.body, r); }, chunks: async () => new Blob(await chunksOf(r.body)).text(), used: () => r.bodyUsed }, results = [];
 	if (steps.includes('chunks')) steps.splice(steps.indexOf('chunks'), 4, 'chunks', 'used', 'text');

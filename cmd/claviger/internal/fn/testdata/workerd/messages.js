@@ -73,6 +73,7 @@ values('response', {
 	'clone of a locked body': () => { const r = new Response('a'); r.body.getReader(); return r.clone().status; },
 	'clones have their own bytes': async () => { const a = new Response('a'), b = a.clone(); (await a.bytes())[0] = 98; return b.text(); },
 	'clone of a body that a loop has read': async () => { const r = new Response('a'); await chunksOf(r.body); return r.clone().text(); },
+	'clone of an empty stream that was read': async () => { const r = new Response(streamOf()); await r.text(); return r.clone().text(); },
 	'stream of a read body': async () => { const r = new Response('a'); await r.text(); return [r.body.locked, await attempt(() => chunksOf(r.body))]; },
 	'read twice': async () => { const r = new Response('a'); await r.text(); return r.text(); },
 	'null is read twice': async () => { const r = new Response(); await r.text(); return [await r.text(), r.bodyUsed]; },
