@@ -105,11 +105,16 @@ func (c *Cluster) Sign(name string, s govern.Statement) {
 	c.govern(people, &s)
 }
 
-// Put writes a secret of a guest's policy.
+// Put writes a secret of a guest's policy. An empty value deletes it.
 func (c *Cluster) Put(name, secret, value string) {
-	people := c.people()
+	people, lastDay := c.people(), time.Now().AddDate(0, 0, 1)
 	p := Must(people.Policy(c.t.Context(), "acme/"+name))(c.t)
-	write := Must(people.DraftSecret(c.t.Context(), p.ID, secret, api.SecretBytes, []byte(value), time.Now().AddDate(0, 0, 1)))(c.t)
+	var write api.SecretWrite
+	if value == "" {
+		write = Must(people.DraftDeletion(c.t.Context(), p.ID, secret, lastDay))(c.t)
+	} else {
+		write = Must(people.DraftSecret(c.t.Context(), p.ID, secret, api.SecretBytes, []byte(value), lastDay))(c.t)
+	}
 	write.Signatures = governtest.Signatures([]byte(write.Statement), approver)
 	Must(people.WriteSecret(c.t.Context(), write))(c.t)
 }

@@ -1,0 +1,299 @@
+package vault
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/internal/agent/doortest"
+	"github.com/claviger/claviger/internal/atlength"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// comparedCase is a request of testdata/beside_vault.txt, with the difference that the file admits for it.
+type comparedCase struct{ request, difference string }
+
+// readCases also returns the rows of the table of differences.
+func readCases(t *testing.T) (cases []comparedCase, rows []string) {
+	explained := true // whether the last row has a case
+	for line := range strings.Lines(string(doortest.Must(os.ReadFile("testdata/beside_vault.txt"))(t))) {
+		request, difference, _ := strings.Cut(strings.TrimSpace(line), " => ")
+		switch {
+		case request == "" || request[0] == '#':
+		case request[0] == '|' && explained:
+			rows, explained = append(rows, request), false
+		case request[0] == '|' || (difference == "") != (rows == nil):
+			t.Fatalf("each row needs a case, and exactly the cases below a row have a difference: %s", line)
+		default:
+			cases, explained = append(cases, comparedCase{request, difference}), true
+		}
+	}
+	if !explained {
+		t.Fatal("the last row has no case")
+	}
+	return cases, rows
+}
+
+func TestPageListsTheDifferencesFromVault(t *testing.T) {
+	t.Parallel()
+	_, rows := readCases(t)
+	page := strings.ReplaceAll(string(doortest.Must(os.ReadFile("../../../../docs/agent.md"))(t)), "\r", "")
+	if table := "| difference from Vault | reason |\n|---|---|\n" + strings.Join(rows, "\n") + "\n\n"; !strings.Contains(page, table) {
+		t.Errorf("docs/agent.md must have this table:\n%s", table)
+	}
+}
+
+// TestBesideVault sends the same requests to the agent and to a genuine Vault.
+func TestBesideVault(t *testing.T) {
+	atlength.Release(t)
+	genuine, ours := startGenuineVault(t), startComparedAgent(t)
+	cases, rows := readCases(t)
+	differing := 0
+	for _, c := range cases {
+		theirReply, ourReply := genuine.send(c.request), ours.send(c.request)
+		found := differences(theirReply, ourReply)
+		if found != "" {
+			differing++
+		}
+		if found != c.difference {
+			t.Errorf("%s\nfound:  %s\nlisted: %s\nVault:  %.900s\nagent:  %.900s", c.request, found, c.difference, theirReply.body, ourReply.body)
+		}
+	}
+	if t.Logf("%d cases; %d differ, for %d listed reasons", len(cases), differing, len(rows)); len(cases) == 0 {
+		t.Error("nothing was compared")
+	}
+}
+
+type comparedReply struct {
+	status int
+	body   []byte
+}
+
+// ownValue matches the members whose values are random, or tell of one server or one moment. Only their types are compared.
+var ownValue = regexp.MustCompile(`(request_id|_time|_time_utc|\.ciphertext|\.signature|\.public_key|\.error|\.keys\.\d+|accessor|uuid|description|` +
+	`^\.data\.(id|display_name|path|policies\[0\])|^\.(version|type|build_date|cluster_name|cluster_id|storage_type))$`)
+
+// members flattens a JSON value. Each path gets its value, or only its type.
+func members(path string, value any, into map[string]string) {
+	switch v := value.(type) {
+	case map[string]any:
+		into[path] = "object"
+		for name, member := range v {
+			if name == "plaintext" && v["ciphertext"] != nil { // a data key
+				member = fmt.Sprint(len(fmt.Sprint(member)), " characters")
+			}
+			members(path+"."+name, member, into)
+		}
+	case []any:
+		if into[path] = "list"; path == ".errors" { // clients show the texts, and ask only whether there are any
+			into[path] = fmt.Sprint("list, empty: ", len(v) == 0)
+			return
+		}
+		for i, item := range v {
+			members(fmt.Sprintf("%s[%d]", path, i), item, into)
+		}
+	case nil:
+		into[path] = "null"
+	default:
+		if into[path] = fmt.Sprintf("%#v", v); ownValue.MatchString(path) && v != "" {
+			into[path] = fmt.Sprintf("%T", v)
+		}
+	}
+}
+
+// differences names Vault's status and the agent's, or else the members that the agent lacks (-), adds (+) or has otherwise (~).
+func differences(theirs, ours comparedReply) string {
+	if theirs.status != ours.status {
+		return fmt.Sprint(theirs.status, " ", ours.status)
+	}
+	flatten := func(body []byte) map[string]string {
+		var value any = string(body)
+		_ = json.Unmarshal(body, &value) // other text is compared as it is
+		flat := map[string]string{}
+		members("", value, flat)
+		return flat
+	}
+	want, got := flatten(theirs.body), flatten(ours.body)
+	both := maps.Clone(want)
+	maps.Copy(both, got)
+	var found []string
+	parent := "none"
+	for _, path := range slices.Sorted(maps.Keys(both)) {
+		if want[path] == got[path] || strings.HasPrefix(path, parent+".") || strings.HasPrefix(path, parent+"[") {
+			continue
+		}
+		sign := "~"
+		if parent = path; got[path] == "" {
+			sign = "-"
+		} else if want[path] == "" {
+			sign = "+"
+		}
+		found = append(found, sign+strings.TrimPrefix(path, "."))
+	}
+	return strings.Join(found, " ")
+}
+
+// comparedServer is one side of the comparison.
+type comparedServer struct {
+	t          *testing.T
+	url, token string
+	endless    string   // a token that does not expire, for auth/token
+	products   []string // pairs of a placeholder and this server's ciphertext or signature
+}
+
+// send takes "[HEADER:VALUE] METHOD PATH [BODY]".
+func (s *comparedServer) send(request string) comparedReply {
+	s.t.Helper()
+	request = strings.NewReplacer(append(s.products, "$token", s.token)...).Replace(request)
+	header := http.Header{"X-Vault-Token": {s.token}}
+	if strings.Contains(request, " auth/token/") {
+		header.Set("X-Vault-Token", s.endless)
+	}
+	if rest, ok := strings.CutPrefix(request, "["); ok {
+		line, rest, _ := strings.Cut(rest, "] ")
+		name, value, _ := strings.Cut(line, ":")
+		if request = rest; name == "Authorization" {
+			header.Del("X-Vault-Token")
+		}
+		header.Set(name, value)
+	}
+	parts := strings.SplitN(request+" ", " ", 3)
+	r := doortest.Must(http.NewRequestWithContext(s.t.Context(), parts[0], s.url+"/v1/"+parts[1], strings.NewReader(strings.TrimSpace(parts[2]))))(s.t)
+	r.Header = header
+	reply := doortest.Must(http.DefaultClient.Do(r))(s.t)
+	defer reply.Body.Close()
+	return comparedReply{reply.StatusCode, bytes.TrimSpace(doortest.Must(io.ReadAll(reply.Body))(s.t))}
+}
+
+// prepare sends a request that must succeed, and returns the reply's data.
+func (s *comparedServer) prepare(request string) map[string]any {
+	s.t.Helper()
+	reply := s.send(request)
+	if reply.status >= 300 {
+		s.t.Fatalf("%s: %d %s", request, reply.status, reply.body)
+	}
+	var body struct{ Data map[string]any }
+	_ = json.Unmarshal(reply.body, &body) // some replies have no body
+	return body.Data
+}
+
+var (
+	comparedKeys = map[string]keyKind{"k": {typ: typeAES}, "other": {typ: typeAES}, "moved": {typ: typeAES}, "rows": {typeAES, true},
+		"ec": {typ: typeP256}, "ed": {typ: typeEd25519}}
+	// comparedSecrets are written in this order. An empty value deletes.
+	comparedSecrets = [][2]string{{"db", `{"user":"ada","port":5432,"tls":{"on":true}}`}, {"twice", `{"n":1}`}, {"twice", `{"n":2}`},
+		{"pay/stripe.key", `{"value":"sk"}`}, {"pay/more/deep", `{"a":"b"}`}, {"acme/shop", `{"named":"as the policy"}`}, {"old/gone", `{"a":"b"}`}, {"old/gone", ""}}
+)
+
+// makeProducts creates the keys. It makes ciphertext and signatures before a rotation and after it, such as $k1 and $k2.
+func (s *comparedServer) makeProducts(rotate func()) {
+	for name, kind := range comparedKeys {
+		s.prepare(fmt.Sprintf(`POST transit/keys/%s {"type":%q,"derived":%t}`, name, kind.typ, kind.derived))
+	}
+	for version := 1; version <= 2; version++ {
+		for _, p := range [][3]string{
+			{"k", "ciphertext", `encrypt/k {"plaintext":"aGk="}`}, {"moved", "ciphertext", `encrypt/moved {"plaintext":"aGk="}`},
+			{"empty", "ciphertext", `encrypt/k {"plaintext":""}`}, {"rows", "ciphertext", `encrypt/rows {"plaintext":"aGk=","context":"YQ=="}`},
+			{"bound", "ciphertext", `encrypt/k {"plaintext":"aGk=","associated_data":"Yg=="}`},
+			{"context", "ciphertext", `encrypt/k {"plaintext":"aGk=","context":"YQ=="}`},
+			{"ec", "signature", `sign/ec {"input":"aGk="}`}, {"ed", "signature", `sign/ed {"input":"aGk="}`},
+			{"jws", "signature", `sign/ec {"input":"aGk=","marshaling_algorithm":"jws"}`}, {"sha384-", "signature", `sign/ec/sha2-384 {"input":"aGk="}`},
+		} {
+			s.products = append(s.products, fmt.Sprint("$", p[0], version), fmt.Sprint(s.prepare("POST transit/" + p[2])[p[1]]))
+		}
+		if version == 1 {
+			rotate()
+		}
+	}
+}
+
+func startComparedAgent(t *testing.T) *comparedServer {
+	cluster := doortest.NewCluster(t)
+	cfg := cluster.Guest("shop", "1h")
+	cluster.Guest("bank", "1h")
+	for _, secret := range comparedSecrets {
+		cluster.Put("shop", secret[0], secret[1])
+	}
+	guest := startGuest(t, cfg)
+	guest.server.keys = comparedKeys
+	door := httptest.NewServer(guest.server)
+	t.Cleanup(door.Close)
+	s := &comparedServer{t: t, url: door.URL, token: testToken, endless: testToken}
+	s.makeProducts(func() {
+		cluster.Sign("shop", govern.Statement{Kind: govern.RotateKeys, Counter: 2})
+		guest.notice(2)
+	})
+	return s
+}
+
+// guestRights are the rights of the agent's token, as a policy of Vault.
+const guestRights = `
+path "secret/*" { capabilities = ["read", "list"] }
+path "transit/*" { capabilities = ["create", "update", "read", "list"] }
+path "transit/keys/+/rotate" { capabilities = ["deny"] }`
+
+// readyWriter closes ready when Vault says that it has started.
+type readyWriter struct {
+	log   bytes.Buffer
+	ready chan struct{}
+}
+
+func (w *readyWriter) Write(p []byte) (int, error) {
+	if mark := []byte("Root Token:"); !bytes.Contains(w.log.Bytes(), mark) {
+		if w.log.Write(p); bytes.Contains(w.log.Bytes(), mark) {
+			close(w.ready)
+		}
+	}
+	return len(p), nil
+}
+
+func runVault(t *testing.T) (url string) {
+	if _, err := exec.LookPath("vault"); err != nil {
+		t.Skip("SKIPPED: vault comes from conda-forge, and micromamba has not installed it")
+	}
+	free := doortest.Must(net.Listen("tcp", "127.0.0.1:0"))(t)
+	free.Close()
+	cmd := exec.CommandContext(t.Context(), "vault", "server", "-dev", "-dev-no-store-token", "-dev-root-token-id=root", "-dev-listen-address="+free.Addr().String())
+	out, ended := &readyWriter{ready: make(chan struct{})}, make(chan error, 1)
+	cmd.Env, cmd.Stdout, cmd.Stderr = []string{"HOME=" + t.TempDir(), "PATH=" + os.Getenv("PATH")}, out, out
+	go func() { ended <- cmd.Run() }()
+	select {
+	case err := <-ended:
+		t.Fatalf("Vault has ended: %v\n%s", err, &out.log)
+	case <-out.ready:
+	}
+	t.Cleanup(func() { <-ended })
+	return "http://" + free.Addr().String()
+}
+
+func startGenuineVault(t *testing.T) *comparedServer {
+	s := &comparedServer{t: t, url: runVault(t), token: "root", endless: "root"}
+	s.prepare(`POST sys/mounts/transit {"type":"transit"}`)
+	s.prepare(fmt.Sprintf(`PUT sys/policies/acl/guest {"policy":%q}`, guestRights))
+	s.prepare(`POST auth/token/create {"id":"guest","policies":["guest"]}`)
+	for _, secret := range comparedSecrets {
+		if secret[1] == "" {
+			s.prepare("DELETE secret/data/" + secret[0])
+		} else {
+			s.prepare(fmt.Sprintf(`POST secret/data/%s {"data":%s}`, secret[0], secret[1]))
+		}
+	}
+	s.makeProducts(func() {
+		for name := range comparedKeys {
+			s.prepare("POST transit/keys/" + name + "/rotate")
+		}
+	})
+	s.token = "guest"
+	return s
+}
