@@ -65,6 +65,15 @@ func (c *cache) put(key cacheKey, e *entry) {
 	c.size += e.size
 }
 
+// expire makes the next reader ask the cluster. The entry still serves in an outage.
+func (c *cache) expire(key cacheKey) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if e := c.entries[key]; e != nil && time.Until(e.stale) > 0 {
+		c.entries[key] = &entry{value: e.value, size: e.size, stale: time.Now()}
+	}
+}
+
 func (c *cache) remove(key cacheKey) {
 	if e := c.entries[key]; e != nil {
 		c.size -= e.size

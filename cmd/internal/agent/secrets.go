@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -39,6 +40,28 @@ func (a *Agent) Secret(ctx context.Context, name string) (*client.Secret, error)
 	})
 }
 
+// SecretAtLeast is Secret for a reader who knows of a version. The error is ErrNotFound only if the cluster has no such version yet.
+func (a *Agent) SecretAtLeast(ctx context.Context, name string, version uint64) (*client.Secret, error) {
+	s, err := a.Secret(ctx, name)
+	if err != nil || s.Version >= version {
+		return s, err
+	}
+	list, err := a.listSecrets(ctx, cacheKey{kind: "list", strict: true}, 100*time.Millisecond) // a list is no record, but a read is
+	if err != nil {
+		return nil, err
+	}
+	if !list.Unconfirmed && !slices.ContainsFunc(list.Secrets, func(info api.SecretInfo) bool { return info.Name == name && info.Version >= version }) {
+		return nil, ErrNotFound
+	}
+	if c, _ := a.current(); c != nil {
+		c.expire(cacheKey{kind: "secret", name: name})
+	}
+	if s, err = a.Secret(ctx, name); err == nil && s.Version < version {
+		return nil, fmt.Errorf("%w: version %d of the secret has not arrived", ErrAway, version)
+	}
+	return s, err
+}
+
 // noRollback refuses a version of a secret that is older than one that the agent has read.
 func (a *Agent) noRollback(name string, got edition) error {
 	for {
@@ -59,7 +82,11 @@ func (a *Agent) Secrets(ctx context.Context) (api.SecretList, error) {
 	if !strings.HasPrefix(a.Policy, "POLICY:") {
 		return api.SecretList{}, errNoPolicy
 	}
-	return cached(ctx, a, cacheKey{kind: "list"}, listFresh, func(ctx context.Context) (api.SecretList, int, error) {
+	return a.listSecrets(ctx, cacheKey{kind: "list"}, listFresh)
+}
+
+func (a *Agent) listSecrets(ctx context.Context, key cacheKey, fresh time.Duration) (api.SecretList, error) {
+	return cached(ctx, a, key, fresh, func(ctx context.Context) (api.SecretList, int, error) {
 		list, err := a.Cluster.Secrets(ctx)
 		return list, len(list.Secrets) * infoBytes, err
 	})

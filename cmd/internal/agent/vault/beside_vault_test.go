@@ -81,8 +81,8 @@ type comparedReply struct {
 }
 
 // ownValue matches the members whose values are random, or tell of one server or one moment. Only their types are compared.
-var ownValue = regexp.MustCompile(`(request_id|_time|_time_utc|\.ciphertext|\.signature|\.public_key|\.error|\.keys\.\d+|accessor|uuid|description|` +
-	`^\.data\.(id|display_name|path|policies\[0\])|^\.(version|type|build_date|cluster_name|cluster_id|storage_type))$`)
+var ownValue = regexp.MustCompile(`(request_id|mount_type|_time|_time_utc|_lease_ttl|running_plugin_version|\.kdf|\.ciphertext|\.signature|\.public_key|\.error|\.keys\.\d+|accessor|uuid|description|` +
+	`^\.data\.(id|display_name|policies\[0\])|^\.(version|type|build_date|cluster_name|cluster_id|storage_type))$`)
 
 // members flattens a JSON value. Each path gets its value, or only its type.
 func members(path string, value any, into map[string]string) {
@@ -96,8 +96,7 @@ func members(path string, value any, into map[string]string) {
 			members(path+"."+name, member, into)
 		}
 	case []any:
-		if into[path] = "list"; path == ".errors" { // clients show the texts, and ask only whether there are any
-			into[path] = fmt.Sprint("list, empty: ", len(v) == 0)
+		if into[path] = "list"; path == ".errors" || path == ".warnings" { // texts for people
 			return
 		}
 		for i, item := range v {
@@ -106,7 +105,7 @@ func members(path string, value any, into map[string]string) {
 	case nil:
 		into[path] = "null"
 	default:
-		if into[path] = fmt.Sprintf("%#v", v); ownValue.MatchString(path) && v != "" {
+		if into[path] = fmt.Sprintf("%#v", v); ownValue.MatchString(path) && (v != "" || !strings.HasSuffix(path, "deletion_time")) {
 			into[path] = fmt.Sprintf("%T", v)
 		}
 	}
@@ -121,10 +120,18 @@ func differences(theirs, ours comparedReply) string {
 		var value any = string(body)
 		_ = json.Unmarshal(body, &value) // other text is compared as it is
 		flat := map[string]string{}
-		members("", value, flat)
+		if members("", value, flat); flat[".warnings"] == "null" {
+			flat[".warnings"] = "list"
+		}
+		if theirs.status == http.StatusNotFound && flat[".errors"] != "" { // Vault's Go client takes only an empty list for "no such secret"
+			flat[".errors"] = string(body)
+		}
 		return flat
 	}
 	want, got := flatten(theirs.body), flatten(ours.body)
+	if (want[".errors"] == "") != (got[".errors"] == "") {
+		return "one has errors, one has data"
+	}
 	both := maps.Clone(want)
 	maps.Copy(both, got)
 	var found []string
@@ -193,7 +200,8 @@ var (
 		"ec": {typ: typeP256}, "ed": {typ: typeEd25519}}
 	// comparedSecrets are written in this order. An empty value deletes.
 	comparedSecrets = [][2]string{{"db", `{"user":"ada","port":5432,"tls":{"on":true}}`}, {"twice", `{"n":1}`}, {"twice", `{"n":2}`},
-		{"pay/stripe.key", `{"value":"sk"}`}, {"pay/more/deep", `{"a":"b"}`}, {"acme/shop", `{"named":"as the policy"}`}, {"old/gone", `{"a":"b"}`}, {"old/gone", ""}}
+		{"pay/stripe.key", `{"value":"sk"}`}, {"pay/more/deep", `{"a":"b"}`}, {"acme/shop", `{"named":"as the policy"}`}, {"old/kept", `{"a":"b"}`},
+		{"old/gone", `{"a":"b"}`}, {"old/gone", ""}}
 )
 
 // makeProducts creates the keys. It makes ciphertext and signatures before a rotation and after it, such as $k1 and $k2.

@@ -1,6 +1,7 @@
 package vault
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"regexp"
@@ -124,21 +125,23 @@ func (k *transitKey) describe(ctx context.Context) (reply, error) {
 			if err != nil {
 				return reply{}, err
 			}
-			about = object{"name": key.curve, "public_key": key.public}
+			about = object{"name": key.curve, "public_key": key.public, "creation_time": noTime, "certificate_chain": "", "hybrid_public_key": ""}
 		}
 		versions[strconv.FormatUint(v, 10)] = about
 	}
-	return data(object{"name": k.name, "type": k.typ, "keys": versions, "latest_version": span.Newest, "min_decryption_version": span.Oldest,
+	about := object{"name": k.name, "type": k.typ, "keys": versions, "latest_version": span.Newest, "min_decryption_version": span.Oldest,
 		"min_encryption_version": 0, "derived": k.derived, "exportable": false, "deletion_allowed": false, "allow_plaintext_backup": false,
-		"supports_encryption": encrypts, "supports_decryption": encrypts, "supports_derivation": encrypts, "supports_signing": !encrypts}), nil
+		"supports_encryption": encrypts, "supports_decryption": encrypts, "supports_derivation": encrypts, "supports_signing": !encrypts,
+		"auto_rotate_period": 0, "imported_key": false, "min_available_version": 0}
+	if k.derived {
+		about["kdf"], about["convergent_encryption"] = "hkdf_sha512", false
+	}
+	return data(about), nil
 }
 
 // create succeeds if the key is what the request asks for. Every name has a key already.
 func (k *transitKey) create(ctx context.Context, o *options) (reply, error) {
-	asked := keyKind{o.text("type"), o.flag("derived")}
-	if asked.typ == "" {
-		asked.typ = typeAES
-	}
+	asked := keyKind{cmp.Or(o.text("type"), k.typ), o.flag("derived")}
 	if err := o.done(); err != nil {
 		return reply{}, err
 	}
@@ -152,11 +155,12 @@ func (k *transitKey) create(ctx context.Context, o *options) (reply, error) {
 	return k.describe(ctx)
 }
 
-// configure takes min_decryption_version as the version that the cluster holds for the key.
+// configure takes min_decryption_version as the version that the cluster holds for the key. Zero is the oldest that is not retired.
 func (k *transitKey) configure(ctx context.Context, o *options) (reply, error) {
-	oldest := o.number("min_decryption_version")
+	given := o.has("min_decryption_version")
+	oldest := cmp.Or(o.number("min_decryption_version"), k.agent.Cluster.Live().Oldest)
 	err := o.done()
-	if err == nil && oldest > 0 {
+	if err == nil && given {
 		err = k.agent.Keep(ctx, k.id(), oldest)
 	}
 	if err != nil {

@@ -2,6 +2,7 @@ package vault
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -44,7 +45,8 @@ func metadataOf(info *api.SecretInfo) versionMetadata {
 func (s *server) kv(r *http.Request, path string) (reply, error) {
 	kind, name, _ := strings.Cut(path, "/")
 	query := r.URL.Query()
-	list, _ := strconv.ParseBool(query.Get("list"))
+	list, badList := strconv.ParseBool(cmp.Or(query.Get("list"), "false"))
+	version, badVersion := strconv.ParseInt(cmp.Or(query.Get("version"), "0"), 10, 64)
 	list = list || r.Method == "LIST"
 	for option := range query {
 		if option != "list" && (option != "version" || kind != "data") {
@@ -55,29 +57,36 @@ func (s *server) kv(r *http.Request, path string) (reply, error) {
 	case r.Method != http.MethodGet && r.Method != "LIST":
 		return reply{}, refuse(http.StatusForbidden, "permission denied: a guest only reads secrets. "+
 			"A writer of the policy changes them with 'claviger secret put' and 'claviger secret delete'")
+	case badList != nil:
+		return reply{}, badRequest("list is neither true nor false")
+	case badVersion != nil:
+		return reply{}, badRequest("version is no number")
 	case kind == "metadata" && list:
+		if name != "" && !strings.HasSuffix(name, "/") {
+			name += "/"
+		}
 		return s.resolve(r.Context(), name, s.list)
 	case kind != "data" && kind != "metadata" || list:
 		return reply{}, badRequest("secret/ is KV version 2: read secret/data/NAME or secret/metadata/NAME, or list secret/metadata/")
 	}
-	if err := api.CheckSecretName(name); err != nil {
-		return reply{}, badRequest("%v", err)
-	}
 	return s.resolve(r.Context(), name, func(ctx context.Context, name string) (reply, error) {
 		switch {
-		case name == "":
-			return reply{}, badRequest("this is the name of the policy: add the name of a secret")
+		case api.CheckSecretName(name) != nil: // Spring asks for names such as application,prod, and goes on after a 404
+			return reply{}, cmp.Or(s.agent.Status(), agent.ErrNotFound)
 		case kind == "metadata":
 			return s.metadata(ctx, name)
 		}
-		return s.read(ctx, name, query.Get("version"))
+		return s.read(ctx, name, uint64(max(version, 0)))
 	})
 }
 
-// resolve looks a path up. The path may begin with the name of the guest's policy, as in 'claviger secret put'. Below the name of another
-// policy, a missing secret is a refusal.
+// resolve looks up a secret, or a folder with its last slash. The path may begin with the name of the guest's policy, as in
+// 'claviger secret put'. Below the name of another policy, a missing secret is a refusal.
 func (s *server) resolve(ctx context.Context, path string, look func(context.Context, string) (reply, error)) (reply, error) {
-	parts := append(strings.SplitN(path, "/", 3), "", "")
+	parts := strings.SplitN(path, "/", 3)
+	if len(parts) < 3 {
+		return look(ctx, path)
+	}
 	first, below := parts[0]+"/"+parts[1], parts[2]
 	if _, _, ok := govern.SplitName(first); !ok {
 		return look(ctx, path)
@@ -86,13 +95,12 @@ func (s *server) resolve(ctx context.Context, path string, look func(context.Con
 	if err != nil {
 		return reply{}, err
 	}
-	if first == own {
+	if first == own && !s.isListed(ctx, path) {
 		if answer, err := look(ctx, below); !errors.Is(err, agent.ErrNotFound) {
 			return answer, err
 		}
-		return look(ctx, path)
 	}
-	if answer, err := look(ctx, path); !errors.Is(err, agent.ErrNotFound) {
+	if answer, err := look(ctx, path); first == own || !errors.Is(err, agent.ErrNotFound) {
 		return answer, err
 	}
 	switch other, err := s.agent.PolicyName(ctx, first); {
@@ -104,22 +112,25 @@ func (s *server) resolve(ctx context.Context, path string, look func(context.Con
 	return reply{}, agent.ErrNotFound
 }
 
-func (s *server) read(ctx context.Context, name, versionText string) (reply, error) {
-	version, err := strconv.ParseUint(versionText, 10, 64)
-	if err != nil && versionText != "" {
-		return reply{}, badRequest("version is no number")
-	}
-	secret, err := s.agent.Secret(ctx, name)
+// isListed reports whether a secret or a folder has exactly this path. Without the list, the lookup that follows has the error.
+func (s *server) isListed(ctx context.Context, path string) bool {
+	all, _ := s.secrets(ctx)
+	return slices.ContainsFunc(all, func(info api.SecretInfo) bool {
+		return !info.Deleted && (info.Name == path || strings.HasSuffix(path, "/") && strings.HasPrefix(info.Name, path))
+	})
+}
+
+// read answers for a version, or for the newest with 0.
+func (s *server) read(ctx context.Context, name string, version uint64) (reply, error) {
+	secret, err := s.agent.SecretAtLeast(ctx, name, version)
 	switch {
 	case errors.Is(err, agent.ErrNotFound):
-		if info, _ := s.info(ctx, name); info != nil && info.Deleted { // without the list, the plain 404 is still true
-			return reply{http.StatusNotFound, envelope{secretData{nil, metadataOf(info)}}}, nil
+		if info, _ := s.info(ctx, name); info != nil && info.Deleted && version <= info.Version { // without the list, the plain 404 is still true
+			return reply{http.StatusNotFound, &envelope{Data: secretData{nil, metadataOf(info)}}}, nil
 		}
 		return reply{}, err
 	case err != nil:
 		return reply{}, err
-	case version > secret.Version:
-		return reply{}, agent.ErrNotFound
 	case version != 0 && version < secret.Version:
 		return reply{}, badRequest("the cluster keeps only the newest version of a secret, which is %d", secret.Version)
 	}
@@ -179,9 +190,6 @@ func (s *server) list(ctx context.Context, folder string) (reply, error) {
 	all, err := s.secrets(ctx)
 	if err != nil {
 		return reply{}, err
-	}
-	if folder != "" && !strings.HasSuffix(folder, "/") {
-		folder += "/"
 	}
 	var keys []string
 	for _, info := range all {

@@ -47,7 +47,10 @@ func TestKVRoutes(t *testing.T) {
 		w.want(404, `{"errors":[]}`, "GET secret/data/none")
 		w.want(400, "no number", "GET secret/data/db?version=x")
 		w.want(400, "depth", "GET secret/data/db?depth=1")
-		w.want(400, "name", "GET secret/data/caf%C3%A9")
+		for _, name := range []string{"caf%C3%A9", "application,prod", "shop/prod,eu", "my%20app", "db/", "bank/orders"} {
+			w.want(404, `{"errors":[]}`, "GET secret/data/"+name)
+			w.want(404, `{"errors":[]}`, "GET secret/metadata/"+name)
+		}
 		w.want(400, "version 2", "GET secret/db")
 		w.want(200, `"current_version":2`, "GET secret/metadata/db")
 		w.want(200, `["db","db/"]`, "LIST secret/metadata")
@@ -75,14 +78,17 @@ func TestPathsWithTheNameOfAPolicy(t *testing.T) {
 			w.want(200, `"value":"`+value+`"`, "GET secret/data/"+path)
 			w.want(200, `"current_version":1`, "GET secret/metadata/"+path)
 		}
-		w.want(200, `"db","pay/"]`, "LIST secret/metadata/acme/shop")
+		w.want(200, `["twice"]`, "LIST secret/metadata/acme/shop")
 		w.want(200, `["key"]`, "LIST secret/metadata/acme/shop/pay/")
-		w.want(400, "add the name", "GET secret/data/acme/shop")
+		w.want(404, "[]", "GET secret/data/acme/shop")
 		w.want(404, "[]", "GET secret/data/acme/shop/none")
 		w.want(404, "[]", "GET secret/data/application/dev") // Spring asks for its profiles
 		for _, request := range []string{"GET secret/data/bank/orders/db", "GET secret/metadata/bank/orders/db", "LIST secret/metadata/bank/orders/db/"} {
 			w.want(403, "only the secrets of acme/shop", request)
 		}
+		w.change(func() { delete(w.secrets, "acme/shop/twice") })
+		time.Sleep(11 * time.Second)
+		w.want(200, `"db","pay/"]`, "LIST secret/metadata/acme/shop")
 		w.change(func() { w.away = true })
 		time.Sleep(5 * time.Minute)
 		w.want(200, `"value":"db"`, "GET secret/data/acme/shop/db")
@@ -278,5 +284,42 @@ func TestRequestsOutlastAPause(t *testing.T) {
 		}
 		w.change(func() { w.away = false })
 		programs.Wait()
+	})
+}
+
+// The list is 10 seconds old at most, and a value a minute.
+func TestAVersionThatMetadataNamesIsNo404(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.put("db", 1, "one")
+		w.want(200, "one", "GET secret/data/db")
+		w.put("db", 2, "two")
+		time.Sleep(15 * time.Second)
+		w.want(200, `"current_version":2`, "GET secret/metadata/db")
+		w.want(200, "two", "GET secret/data/db?version=2")
+		w.put("db", 3, "three") // the writer tells the service at once
+		time.Sleep(time.Second)
+		w.want(200, "three", "GET secret/data/db?version=3")
+		if w.want(404, "[]", "GET secret/data/db?version=4"); w.reads != 3 {
+			w.t.Errorf("%d reads of three versions", w.reads)
+		}
+		w.change(func() { w.away = true })
+		time.Sleep(time.Second)
+		w.want(503, "not available", "GET secret/data/db?version=4")
+		w.want(200, "three", "GET secret/data/db")
+	})
+}
+
+func TestEveryListedSecretCanBeRead(t *testing.T) {
+	inWorld(t, func(w *world) {
+		longest := strings.Repeat("n", 128)
+		names := []string{"db", "acme/shop", "acme/shop/db", "bank/orders", longest}
+		for _, name := range names {
+			w.put(name, 1, name)
+		}
+		for _, name := range names {
+			w.want(200, `"value":"`+name+`"`, "GET secret/data/"+name)
+		}
+		w.want(200, longest, "GET secret/data/acme/shop/"+longest)
+		w.want(200, `["db"]`, "LIST secret/metadata/acme/shop/")
 	})
 }

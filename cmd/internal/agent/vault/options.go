@@ -4,6 +4,7 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net/http"
 	"slices"
 	"strconv"
@@ -14,6 +15,8 @@ import (
 const (
 	maxBody  = 4 << 20
 	maxBatch = 10_000
+	// maxBodyWithProducts lets all ciphertext and signatures come back. Each item has grown by some 130 bytes, and clients escape "/" and "+".
+	maxBodyWithProducts = 6 << 20
 )
 
 // options are the members of a request's body. Each getter takes its member away, so done can refuse those that nobody has read.
@@ -22,13 +25,13 @@ type options struct {
 	err     error // the first
 }
 
-func readOptions(w http.ResponseWriter, r *http.Request) (*options, error) {
+func readOptions(w http.ResponseWriter, r *http.Request, limit int64) (*options, error) {
 	if r.URL.RawQuery != "" {
 		return nil, badRequest("transit takes its options in the body, and none in the query")
 	}
 	room, taken := httpserver.GuestOf(r.Context()), 0 // the server's room bounds the large bodies that arrive at one time
 	defer func() { room.Give(taken) }()
-	raw, err := httpserver.ReadBody(w, r, maxBody, func(more int64) bool {
+	raw, err := httpserver.ReadBody(w, r, limit, func(more int64) bool {
 		ok := room.Take(int(more))
 		if ok {
 			taken += int(more)
@@ -37,6 +40,9 @@ func readOptions(w http.ResponseWriter, r *http.Request) (*options, error) {
 	})
 	if errors.Is(err, httpserver.ErrTooLarge) {
 		return nil, refuse(http.StatusRequestEntityTooLarge, "%v: encrypt large data with a key of transit/datakey", err)
+	}
+	if errors.Is(err, httpserver.ErrNoRoom) { // the request is good, and clients repeat it after 503
+		return nil, refuse(http.StatusServiceUnavailable, "%v", err)
 	}
 	if err != nil {
 		return nil, badRequest("%v", err)
@@ -52,6 +58,11 @@ func (o *options) fail(format string, args ...any) {
 	if o.err == nil {
 		o.err = badRequest(format, args...)
 	}
+}
+
+// failWhole is fail for a fault that no item of a batch is to blame for.
+func (o *options) failWhole(format string, args ...any) {
+	o.err = &refusal{http.StatusBadRequest, fmt.Sprintf(format, args...), true}
 }
 
 // ignore takes members away that change nothing here.
@@ -92,9 +103,9 @@ func (o *options) bytes(name string) []byte {
 	return raw
 }
 
-// required is bytes for a member that may be empty, but not absent.
+// required is bytes for a member that may be empty, but not absent. Go's clients write an empty slice as null.
 func (o *options) required(name string) []byte {
-	if !o.has(name) {
+	if o.members[name] == nil {
 		o.fail("missing %s", name)
 	}
 	return o.bytes(name)
@@ -155,10 +166,11 @@ var unset = []string{`null`, `""`, `false`, `"false"`, `0`, `"0"`, `"0s"`, `[]`,
 
 // done returns the first fault, or refuses an option that was not read. Vault ignores those, so a misspelt context binds nothing there.
 func (o *options) done() error {
-	o.ignore("name", "mount_point", "requestOptions", "reference") // node-vault sends all its arguments
+	o.ignore("name", "mount_point", "requestOptions")      // node-vault sends all its arguments
+	o.ignore("reference", "partial_failure_response_code") // VaultSharp has the same members in a request and in an item
 	for name, raw := range o.members {
-		if !slices.Contains(unset, string(raw)) {
-			o.fail("the Claviger agent does not support the option %.64q here", name)
+		if o.err == nil && !slices.Contains(unset, string(raw)) {
+			o.failWhole("the Claviger agent does not support the option %.64q here", name)
 		}
 	}
 	return o.err

@@ -1,11 +1,13 @@
 package vault
 
 import (
+	"crypto/rand"
 	"crypto/subtle"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/claviger/claviger/cmd/internal/agent"
@@ -22,29 +24,46 @@ type server struct {
 // object is a JSON object of a reply.
 type object = map[string]any
 
-// reply is a status with its JSON body, or with none for nil.
+// reply is a status with its JSON body.
 type reply struct {
 	status int
 	body   any
 }
 
-// envelope is the body of most replies. Clients need no other member of Vault's.
+// envelope is the body of most replies. Typed clients demand the members beside data.
 type envelope struct {
-	Data any `json:"data"`
+	Data          any       `json:"data"`
+	RequestID     string    `json:"request_id"`
+	LeaseID       string    `json:"lease_id"`
+	LeaseDuration int       `json:"lease_duration"`
+	Renewable     bool      `json:"renewable"`
+	WrapInfo      *struct{} `json:"wrap_info"`
+	Warnings      []string  `json:"warnings"`
+	Auth          *struct{} `json:"auth"`
+	MountType     string    `json:"mount_type"`
 }
 
-func data(v any) reply { return reply{http.StatusOK, envelope{v}} }
+func data(v any) reply { return reply{http.StatusOK, &envelope{Data: v}} }
+
+var mountTypes = map[string]string{"secret": "kv", "transit": "transit", "auth": "token"}
+
+func newUUID() string {
+	var id [16]byte
+	rand.Read(id[:])
+	return fmt.Sprintf("%x-%x-%x-%x-%x", id[:4], id[4:6], id[6:8], id[8:10], id[10:])
+}
 
 // refusal is an error with its status. Its text never has a value of a request's body.
 type refusal struct {
 	status int
 	text   string
+	whole  bool // in a batch, the fault is that of the request and not of one item
 }
 
 func (r *refusal) Error() string { return r.text }
 
 func refuse(status int, format string, args ...any) error {
-	return &refusal{status, fmt.Sprintf(format, args...)}
+	return &refusal{status: status, text: fmt.Sprintf(format, args...)}
 }
 
 func badRequest(format string, args ...any) error {
@@ -82,9 +101,9 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		answer = reply{statusOf(err), object{"errors": texts}}
 	}
-	if answer.body == nil {
-		w.WriteHeader(answer.status)
-		return
+	if e, ok := answer.body.(*envelope); ok {
+		mount, _, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/v1/"), "/")
+		e.RequestID, e.MountType = newUUID(), mountTypes[mount]
 	}
 	body, err := json.Marshal(answer.body)
 	if err != nil { // the cause could quote a secret
@@ -96,14 +115,16 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func (s *server) route(w http.ResponseWriter, r *http.Request) (reply, error) {
 	path, ok := strings.CutPrefix(r.URL.Path, "/v1/")
 	switch {
-	case r.Header.Get("X-Vault-Namespace") != "":
+	case ok && statusMembers[path] != nil:
+		return s.status(r, path)
+	case !slices.Contains([]string{"", "root"}, strings.Trim(r.Header.Get("X-Vault-Namespace"), "/")):
 		return reply{}, badRequest("the Claviger agent has no namespaces: unset VAULT_NAMESPACE")
-	case r.Header.Get("X-Vault-Wrap-Ttl") != "":
+	case !slices.Contains([]string{"", "0", "0s"}, r.Header.Get("X-Vault-Wrap-Ttl")):
 		return reply{}, badRequest("the Claviger agent does not wrap responses: leave X-Vault-Wrap-TTL out")
-	case ok && (path == "sys/health" || path == "sys/seal-status" || path == "sys/leader"):
-		return s.status(path), nil
 	case !s.authentic(r):
 		return reply{}, refuse(http.StatusForbidden, "permission denied: send the token that the agent has written to its --vault-token-file")
+	case strings.Contains(path, "//"):
+		return reply{}, badRequest("the path has an empty part")
 	}
 	switch mount, rest, _ := strings.Cut(path, "/"); mount {
 	case "secret":
@@ -111,7 +132,7 @@ func (s *server) route(w http.ResponseWriter, r *http.Request) (reply, error) {
 	case "transit":
 		return s.transit(w, r, rest)
 	}
-	return s.system(path)
+	return s.system(r, path)
 }
 
 func (s *server) authentic(r *http.Request) bool {
@@ -120,36 +141,4 @@ func (s *server) authentic(r *http.Request) bool {
 		token, _ = strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
 	}
 	return subtle.ConstantTimeCompare([]byte(token), s.token) == 1
-}
-
-// status answers without a token. An agent that serves nothing calls itself sealed.
-func (s *server) status(path string) reply {
-	sealed := s.agent.Status() != nil
-	body := object{"type": "claviger", "initialized": true, "sealed": sealed, "standby": false, "ha_enabled": false}
-	if sealed && path == "sys/health" {
-		return reply{http.StatusServiceUnavailable, body}
-	}
-	return reply{http.StatusOK, body}
-}
-
-// system answers what clients ask about mounts and about their token.
-func (s *server) system(path string) (reply, error) {
-	if below, ok := strings.CutPrefix(path, "sys/internal/ui/mounts/"); ok {
-		switch mount, _, _ := strings.Cut(below, "/"); mount {
-		case "secret":
-			return data(object{"path": "secret/", "type": "kv", "options": object{"version": "2"}}), nil
-		case "transit":
-			return data(object{"path": "transit/", "type": "transit", "options": nil}), nil
-		}
-	}
-	switch path {
-	case "auth/token/lookup-self":
-		return data(object{"id": string(s.token), "accessor": "claviger-agent", "display_name": "claviger-agent", "policies": []string{"default"},
-			"type": "service", "ttl": 0, "num_uses": 0, "renewable": false, "expire_time": nil}), nil
-	case "auth/token/renew-self":
-		return reply{}, badRequest("lease is not renewable: the agent's token does not expire")
-	case "auth/token/revoke-self":
-		return reply{}, badRequest("all programs of the guest share this token: to revoke it, remove its file and restart the agent")
-	}
-	return reply{}, refuse(http.StatusForbidden, "permission denied: the Claviger agent has only the mounts secret/ and transit/")
 }

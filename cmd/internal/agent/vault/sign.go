@@ -12,6 +12,7 @@ import (
 	_ "crypto/sha3"
 	_ "crypto/sha512"
 	"crypto/x509"
+	"encoding/asn1"
 	"encoding/base64"
 	"encoding/pem"
 	"math/big"
@@ -77,21 +78,21 @@ func (k *transitKey) readMessage(o *options, pathHash string) message {
 	m.jws = form == "jws"
 	switch {
 	case k.typ == typeAES:
-		o.fail("key type %s does not support signing: start the agent with --vault-key %s=%s or %[2]s=%[4]s", k.typ, k.name, typeP256, typeEd25519)
+		o.failWhole("key type %s does not support signing: start the agent with --vault-key %s=%s or %[2]s=%[4]s", k.typ, k.name, typeP256, typeEd25519)
 	case form != "" && form != "asn1" && !m.jws:
-		o.fail("marshaling_algorithm must be asn1 or jws")
+		o.failWhole("marshaling_algorithm must be asn1 or jws")
 	case k.typ == typeEd25519:
 		if prehashed || hashName != defaultHash {
-			o.fail("ed25519 signs the input itself: leave prehashed and hash_algorithm out")
+			o.failWhole("ed25519 signs the input itself: leave prehashed and hash_algorithm out")
 		}
-	case !known:
-		o.fail("hash_algorithm must be sha2 or sha3 with 224, 256, 384 or 512 bits, such as sha2-256")
+	case !known && (hashName != "none" || !prehashed):
+		o.failWhole("hash_algorithm must be sha2 or sha3 with 224, 256, 384 or 512 bits, such as sha2-256")
 	case !prehashed:
 		h := hash.New()
 		h.Write(m.input)
 		m.input = h.Sum(nil)
-	case len(m.input) != hash.Size():
-		o.fail("prehashed input must have the %d bytes of its hash_algorithm", hash.Size())
+	case len(m.input) < 20 || len(m.input) > 64: // ECDSA would sign only the start of a longer text
+		o.fail("prehashed input must be a hash, of 20 to 64 bytes")
 	}
 	return m
 }
@@ -146,7 +147,7 @@ func (k *transitKey) sign(ctx context.Context, o *options, pathHash string) (obj
 
 func (k *transitKey) verify(ctx context.Context, o *options, pathHash string) (object, error) {
 	if o.text("hmac") != "" {
-		o.fail("the Claviger agent does not support the option hmac")
+		o.failWhole("the Claviger agent does not support the option hmac")
 	}
 	o.ignore("key_version") // the signature names its version
 	m := k.readMessage(o, pathHash)
@@ -154,6 +155,9 @@ func (k *transitKey) verify(ctx context.Context, o *options, pathHash string) (o
 	signature, err := m.encoding().DecodeString(text)
 	if err != nil {
 		o.fail("invalid signature: it is not base64")
+	}
+	if _, err := asn1.Unmarshal(signature, new(struct{ R, S *big.Int })); err != nil && k.typ == typeP256 && !m.jws {
+		o.fail("invalid signature: it is not ASN.1; see marshaling_algorithm")
 	}
 	if err := o.done(); err != nil {
 		return nil, err

@@ -51,7 +51,7 @@ func TestHabitsOfClients(t *testing.T) {
 		w.want(200, `"valid":true`, verify+`,"hash_algorithm":"sha2-384"}`)
 		w.want(200, `"valid":false`, verify+`}`)
 		// hvac sends data beside a batch. An item never gets it.
-		w.want(400, `[{"error":"missing input"`, verify+`,"hash_algorithm":"sha2-384","batch_input":[{}]}`)
+		w.want(200, `[{"error":"missing input"`, verify+`,"hash_algorithm":"sha2-384","batch_input":[{}]}`)
 		w.want(400, `[{"error":"missing plaintext"`, `POST transit/encrypt/k {"plaintext":"","batch_input":[{"reference":"a"}]}`)
 		results, _ := json.Marshal(w.want(200, "", `POST transit/encrypt/k {"plaintext":"","batch_input":[{"plaintext":"aGk="}]}`)["batch_results"])
 		w.want(200, `"aGk="`, fmt.Sprintf(`POST transit/decrypt/k {"ciphertext":"","batch_input":%s}`, results))
@@ -78,7 +78,7 @@ func TestBadTransitRequests(t *testing.T) {
 			`encrypt/k {"plaintext":"","key_version":2}`: "too new", `encrypt/k {"batch_input":[]}`: "batch_input", `encrypt/ec {"plaintext":""}`: "encryption",
 			`encrypt/caf%C3%A9 {}`: "name", `encrypt/a/b {}`: "does not support", `hmac/k {}`: "transit/hmac", `datakey/plaintext/k {"bits":7}`: "bits",
 			`decrypt/k {"ciphertext":"x"}`: "vault:v", `decrypt/k {"ciphertext":"vault:v1:YQ=="}`: "cut", `sign/k {"input":""}`: "--vault-key k=",
-			`sign/ec {"input":"","prehashed":true}`: "32 bytes", `sign/ec/sha1 {"input":""}`: "hash_algorithm", `sign/ec {"input":"","context":"YQ=="}`: "context",
+			`sign/ec {"input":"","prehashed":true}`: "20 to 64 bytes", `sign/ec/sha1 {"input":""}`: "hash_algorithm", `sign/ec {"input":"","context":"YQ=="}`: "context",
 			`keys/k {"type":"rsa-2048"}`: "--vault-key", `keys/k {"exportable":true}`: "exportable", `keys/k/config {"deletion_allowed":true}`: "deletion_allowed",
 		} {
 			w.want(400, text, "PUT transit/"+request)
@@ -117,6 +117,9 @@ func TestRotationAndRetirement(t *testing.T) {
 		if w.policy.Retire() == nil {
 			w.t.Fatal("the version of the old ciphertext was retired")
 		}
+		w.want(200, `"min_decryption_version":2`, `PUT transit/keys/k/config {"min_decryption_version":2}`)
+		w.want(200, `"min_decryption_version":2`, `PUT transit/keys/k/config {"min_decryption_version":null}`)
+		w.want(200, `"min_decryption_version":1`, `PUT transit/keys/k/config {"min_decryption_version":0}`)
 		w.want(200, `"min_decryption_version":2`, `PUT transit/keys/k/config {"min_decryption_version":2}`)
 		w.want(400, "too old", "PUT transit/decrypt/k "+old)
 		if err := w.policy.Retire(); err != nil {
