@@ -2,6 +2,7 @@ package kds
 
 import (
 	"bytes"
+	"context"
 	"crypto/ecdsa"
 	"crypto/ed25519"
 	"crypto/elliptic"
@@ -194,6 +195,20 @@ func TestTheAgreedTimeRunsOn(t *testing.T) {
 		time.Sleep(time.Hour)
 		if got, corrected := c.follow(told), c.follow(told.Add(-time.Minute)); got.Sub(told) != time.Hour || corrected.Sub(told) != -time.Minute {
 			t.Errorf("an hour after %s: %s, and after a correction %s", told, got, corrected)
+		}
+	})
+}
+
+func TestTheFirstCertificateIsNoRefusal(t *testing.T) {
+	w := newCAWorld(t, "a", "b", "c")
+	synctest.Test(t, func(t *testing.T) {
+		ev, req := w.build(1), api.CertificateRequest{Constraint: bound(w.of).Constraint, PublicKey: must[[]byte](t)(x509.MarshalPKIXPublicKey(w.key.Public()))}
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		defer cancel()
+		answered := make(chan error, 1)
+		time.AfterFunc(250*time.Millisecond, func() { answered <- w.nodes["b"].AnswerClock(ctx) })
+		if _, err := w.nodes["a"].Certificate(ctx, ev, req); errors.Join(err, <-answered) != nil {
+			t.Errorf("the first request, or the other node's answer, has failed: %v", err)
 		}
 	})
 }

@@ -12,8 +12,11 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// askAgain is how often a node asks for the others' clocks while it lacks a fresh answer.
-const askAgain = time.Minute
+const (
+	askAgain      = time.Minute     // how often a node asks for the others' clocks while it lacks a fresh answer
+	clocksArrive  = 2 * time.Second // how long after that question a request waits for the answers
+	lookForClocks = 20 * time.Millisecond
+)
 
 // agreedClock runs on from the time that a majority has told last. It shows a node that its own clock is behind.
 type agreedClock struct {
@@ -44,6 +47,13 @@ func (s *Service) timeOfIssue(ctx context.Context, judged *evidence.Assessment, 
 		if a, err = s.tellClock(ctx, true); err != nil {
 			return time.Time{}, err
 		}
+	}
+	// The first request after a pause waits for the answers, because a refusal would alarm the operators. Half of its time stays for the record.
+	deadline, _ := ctx.Deadline()
+	wait := min(clocksArrive-now.Sub(a.Told).Abs(), time.Until(deadline)/2)
+	for ; wait > 0 && offBy(authority.ClockSlack) && ctx.Err() == nil; wait -= lookForClocks {
+		time.Sleep(lookForClocks)
+		a = s.machine.Authority(s.slot)
 	}
 	if offBy(authority.ClockSlack) {
 		return time.Time{}, api.NewProblem(api.CodeBusy, fmt.Sprintf(
