@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -194,8 +195,10 @@ func (d *directory) mkdir(name string) error {
 	return d.root.Chmod(name, d.dirMode)
 }
 
-func (d *directory) create(name string, content []byte) error {
-	f, err := d.root.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o400)
+// write makes a file, or writes over it in place. No reader may have it open.
+func (d *directory) write(name string, content []byte) error {
+	_ = d.root.Chmod(name, 0o600) // if the file exists, OpenFile reports the failure
+	f, err := d.root.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o400)
 	if err != nil {
 		return err
 	}
@@ -210,7 +213,7 @@ func (d *directory) create(name string, content []byte) error {
 
 func (d *directory) putSecret(name string, value []byte) error {
 	name = path.Join(secretsDir, name)
-	if err := errors.Join(d.mkdir(path.Dir(name)), d.create(ownDir+"/secret", value)); err != nil {
+	if err := errors.Join(d.mkdir(path.Dir(name)), d.write(ownDir+"/secret", value)); err != nil {
 		return err
 	}
 	return d.root.Rename(ownDir+"/secret", name)
@@ -234,26 +237,40 @@ func (d *directory) inTheWay(name string) bool {
 	return errors.Is(err, syscall.ENOTDIR) || err == nil && info.IsDir()
 }
 
-// setTLS replaces all files below tlsLink in one step. The files before stay until the next change, for a reader that has followed the
-// link already. Nil removes all.
+// setTLS replaces all files below tlsLink in one step. Nil removes all. Two folders take turns, so the files before stay until the next
+// change, for a reader that has followed the link already.
+//
+// A watch of inotify follows the link once, and then sticks to that folder or file. So both folders keep their files, and all are touched.
 func (d *directory) setTLS(files map[string][]byte) error {
 	const all = ownDir + "/tls"
 	if files == nil {
 		return errors.Join(d.root.RemoveAll(tlsLink), d.root.RemoveAll(all))
 	}
-	target := func(generation int) string { return fmt.Sprint(all, "/", generation) }
+	before := fmt.Sprint(all, "/", d.generation%2)
 	d.generation++
-	next := target(d.generation)
+	next := fmt.Sprint(all, "/", d.generation%2)
 	if err := d.mkdir(next); err != nil {
 		return err
 	}
 	for name, content := range files {
-		if err := d.create(next+"/"+name, content); err != nil {
+		if err := d.write(next+"/"+name, content); err != nil {
 			return err
 		}
 	}
 	if err := d.root.Symlink(next, all+"/link"); err != nil {
 		return err
 	}
-	return errors.Join(d.root.Rename(all+"/link", tlsLink), d.root.RemoveAll(target(d.generation-2)))
+	err := d.root.Rename(all+"/link", tlsLink)
+	for name := range files {
+		err = errors.Join(err, d.touch(before+"/"+name), d.touch(next+"/"+name))
+	}
+	return err
+}
+
+// touch sets only the time of modification, which inotify reports as a write. The file may be missing.
+func (d *directory) touch(name string) error {
+	if err := d.root.Chtimes(name, time.Time{}, time.Now()); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
 }

@@ -222,6 +222,29 @@ func TestFileAndFolderOfOneName(t *testing.T) {
 	})
 }
 
+// The watches are set once, as with Node's fs.watch. Each renewal must reach them.
+func TestWatchersHearEveryRenewal(t *testing.T) {
+	inFakeTime(t, func(t *testing.T, w *world) {
+		w.start()
+		watches := map[string]int{}
+		for _, path := range []string{"/tls", "/tls/cert.pem", "/tls/key.pem", "/tls/both.pem", "/tls/bundle.pem"} {
+			watches[path] = doortest.Must(unix.InotifyInit1(unix.IN_NONBLOCK))(t)
+			defer unix.Close(watches[path])
+			doortest.Must(unix.InotifyAddWatch(watches[path], w.dir+path, unix.IN_MODIFY))(t)
+		}
+		for renewal := range 4 {
+			for issued := w.Change(nil).Issued; w.Change(nil).Issued == issued; synctest.Wait() {
+				time.Sleep(time.Minute)
+			}
+			for path, events := range watches {
+				if n, err := unix.Read(events, make([]byte, 4096)); n <= 0 {
+					t.Errorf("renewal %d: no event for %s: %v", renewal, path, err)
+				}
+			}
+		}
+	})
+}
+
 // The reader opens the directory, and is interrupted by a renewal between its two reads.
 func TestKeyAndCertificateChangeTogether(t *testing.T) {
 	inFakeTime(t, func(t *testing.T, w *world) {
