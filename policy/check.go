@@ -103,8 +103,8 @@ const (
 	hintSNP   = "the VM's firmware differs, or its number of vCPUs, or a kernel that is measured with it; if you expect that, let in what 'claviger here' prints"
 	hintKind  = "this alternative is for another kind of TEE than the evidence"
 	hintField = "the field of the evidence differs; compare with the reference values of the image"
-	hintPhase = hintField + ". systemd extends this register while the system starts and stops: take the value after systemd-pcrphase.service " +
-		"and start the program after that unit, or mask the units systemd-pcrphase* in the image"
+	hintPhase = hintField + ". A new image changes this register. If the image is the same, systemd may have extended it: " +
+		"take the value after systemd-pcrphase.service and start the program after that unit, or mask the units systemd-pcrphase* in the image"
 )
 
 // hintOf is for a register or field that differs.

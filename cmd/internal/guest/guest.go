@@ -7,6 +7,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -139,7 +141,28 @@ func (s *session) within(ctx context.Context, call func(context.Context) error) 
 			}
 		}
 	}
-	return explained(err, s.endpoints)
+	return s.withAdmission(explained(err, s.endpoints))
+}
+
+// withAdmission adds the command that lets this image in, if the policy's lines refuse it.
+func (s *session) withAdmission(err error) error {
+	id, governed := strings.CutPrefix(s.policy, "POLICY:")
+	p, refused := errors.AsType[*api.Problem](err)
+	if !governed || !refused || !namesOtherImages(p.Failures) {
+		return err
+	}
+	build, _, _ := strings.Cut(cmp.Or(s.image, "MEASUREMENTS-OF-THE-IMAGE"), " SEC:")
+	return fmt.Errorf("%w; if it is this image that the policy does not name, its approvers let it in: claviger policy allow %s %s --key KEY", err, id, build)
+}
+
+var measurementClause = regexp.MustCompile(`^(allow|TEE|C|S|TD|SNP|SNPKEY|RTMR\d|PCR\d+)$`)
+
+// namesOtherImages reports whether each line of a policy fails for a measurement. If one fails only for the machine, no new line helps.
+func namesOtherImages(failures []api.Failure) bool {
+	line := func(f api.Failure) string { return strings.SplitN(f.Alternative, ":", 2)[0] } // as in "allow 2: C:…"
+	return len(failures) > 0 && !slices.ContainsFunc(failures, func(f api.Failure) bool {
+		return !slices.ContainsFunc(failures, func(g api.Failure) bool { return line(g) == line(f) && measurementClause.MatchString(g.Clause) })
+	})
 }
 
 const askApproversEvery = 3 * time.Second
