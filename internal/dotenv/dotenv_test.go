@@ -3,6 +3,7 @@ package dotenv
 import (
 	"encoding/binary"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -16,6 +17,8 @@ func TestValues(t *testing.T) {
 		"A=b==": "b==", "A=$HOME ${B}": "$HOME ${B}", `A=C:\new`: `C:\new`, `A=it's "so"`: `it's "so"`, "A\u00a0=\u00a0b": "b",
 		`A=' b #\n$C\' # d`: ` b #\n$C\`, "A=`'\"`": `'"`, `A="\n\r\t\\n\"\$\d$B"`: "\n\r\t\\n\"$\\d$B",
 		"A=\"b\r\n# c\r\n\"\r\n": "b\n# c\n", "```\nA=b\n```": "b", "# c\rA=b\r": "b",
+		`A='it\'s'`: "it's", `A='\'a\\b\'' # c`: `'a\b'`, "A='it\\'s\nso'": "it's\nso",
+		"A=b\u00a0# c": "b", "A=b\u202f# c": "b", "A=\u3000b\u2009": "b", "A='b'\u2003# c": "b", "A=b\u00a0c": "b\u00a0c",
 	} {
 		if got, err := Parse([]byte(text)); err != nil || len(got) != 1 || got[0].Name != "A" || got[0].Value != want {
 			t.Errorf("%q: %+v, %v", text, got, err)
@@ -23,14 +26,31 @@ func TestValues(t *testing.T) {
 	}
 }
 
+func TestNotesNameWhatOtherToolsReadOtherwise(t *testing.T) {
+	t.Parallel()
+	for text, want := range map[string]string{
+		"A=x${B}": "expand", "A='${B}'": "expand", `A="x/$B"`: "expand", "A=$(date)": "expand", "A='$B'": "", `A="\$B"`: "", "A=5$": "",
+		"A=b#c": "#", "A='b#c'": "", "A=b # $c": "", `A='\\host'`: "backslash", `A="it\'s"`: "backslash", `A="C:\\app\n"`: "", `A='it\'s'`: "",
+		"A=b\u200b": "invisible",
+	} {
+		got, err := Parse([]byte(text))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if notes := strings.Join(got[0].Notes, "\n"); !strings.Contains(notes, want) || want == "" && notes != "" {
+			t.Errorf("%s: %q, want %q", text, notes, want)
+		}
+	}
+}
+
 func TestAFileIsTheSameHoweverItWasSaved(t *testing.T) {
 	t.Parallel()
 	const text = "# keys\nexport=1\n\nPEM='a\nb'\nexported.x-y=東京😀\n"
-	want := []Entry{{"export", "1", 2}, {"PEM", "a\nb", 4}, {"exported.x-y", "東京😀", 6}}
+	want := []Entry{{"export", "1", 2, nil}, {"PEM", "a\nb", 4, nil}, {"exported.x-y", "東京😀", 6, nil}}
 	windows := "\ufeff" + strings.ReplaceAll(text, "\n", "\r\n")
 	wide, _ := binary.Append(nil, binary.LittleEndian, utf16.Encode([]rune(windows)))
 	for _, raw := range []string{text, windows, string(wide), strings.Replace(text, "PEM", "\ufeffPEM", 1)} {
-		if got, err := Parse([]byte(raw)); err != nil || !slices.Equal(got, want) {
+		if got, err := Parse([]byte(raw)); err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%q: %+v, %v", raw, got, err)
 		}
 	}
@@ -45,6 +65,7 @@ func TestErrorsNameTheLineAndQuoteNothing(t *testing.T) {
 		"=hunter2":                           "line 1: a name begins",
 		"A='1\n2'\nB=\"hunter2\\\"":          "line 3: the value has no closing quote",
 		"A=\"hunter2\nB=\"hunter2\"":         "line 1: text follows",
+		`A='hunter2\' #s'`:                   "line 1: \\' may be an apostrophe",
 		"A=“hunter2”":                        "line 1: the value begins with a typographic quote",
 		"hunter2=\n\nexport hunter2=hunter2": "line 3: line 1 sets the same name",
 		"A=hunter2\xfc":                      "save it as UTF-8",

@@ -37,11 +37,11 @@ type listed struct {
 	pflag.SliceValue
 }
 
-// checks are the flags that name a check, or a thing to be checked. Of two values the last would win, and the answer would look like
-// one for both. Other flags may be overridden, as wrapper scripts do.
+// checks are the flags that name a check, a thing to be checked, or an input that other tools add up.
+// Of two values the last would win, and the answer would look like one for both. Other flags may be overridden, as wrapper scripts do.
 var checks = strings.Fields(`constraint policy runtime nonce report-data cluster-id generation-id min-epoch statement proposal witnesses
 	check register batch quote evidence root bundle collateral tcb-info qe-identity tcb-chain pck-crl root-crl amd-crl
-	log good-log machine-log firmware initrd cmdline disk`)
+	log good-log machine-log firmware initrd cmdline disk env-file file data`)
 
 var errTwice = errors.New("the flag is given twice, and only one value can count")
 

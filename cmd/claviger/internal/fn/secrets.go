@@ -29,6 +29,7 @@ func fnSecretCommand(s *cli.Streams) *cobra.Command {
 func secretPutCommand(s *cli.Streams) *cobra.Command {
 	var file, envFile string
 	var values map[string][]byte
+	var notes []string
 	cmd := ownerCommand(s, &cobra.Command{
 		Use: "put [NAME]", Short: "Set one secret from a file or standard input, or all of a .env file",
 		Long: `Signs the secrets with the owner's key, and seals them to the runtime. Functions get them from the next call on, and so does all
@@ -41,9 +42,12 @@ code that you deploy later. A value has up to 64 KiB, and is kept byte for byte.
 			case len(args) > 1, len(args) == 1 && strings.Contains(args[0], "="):
 				return cli.Usagef("a value never goes on the command line, where other programs and the shell's history see it; give NAME alone, with --file or standard input")
 			case envFile != "" && len(args) == 0 && file == "":
-				values, err = readEnvFile(s, envFile)
+				values, notes, err = readEnvFile(s, envFile)
 			case envFile == "" && len(args) == 1:
 				values, err = readSecret(s, args[0], cmp.Or(file, "-"))
+				if dotenv.Resembles(values[args[0]]) {
+					notes = []string{args[0] + " looks like a .env file, and is kept as one value; --env-file makes a secret of each line"}
+				}
 			default:
 				return cli.Usagef("give NAME with --file or standard input, or --env-file alone")
 			}
@@ -54,7 +58,7 @@ code that you deploy later. A value has up to 64 KiB, and is kept byte for byte.
 		if err != nil {
 			return withOutcome(o.advise(s, err), err)
 		}
-		out := changedSecrets{Secrets: slices.Sorted(maps.Keys(values))}
+		out := changedSecrets{Secrets: slices.Sorted(maps.Keys(values)), Notes: notes}
 		for _, name := range out.Secrets {
 			for _, oddity := range oddities(values[name]) {
 				out.Notes = append(out.Notes, name+" "+oddity)
@@ -82,29 +86,41 @@ func readSecret(s *cli.Streams, name, file string) (map[string][]byte, error) {
 }
 
 // readEnvFile returns nil if no file is named.
-func readEnvFile(s *cli.Streams, file string) (map[string][]byte, error) {
+func readEnvFile(s *cli.Streams, file string) (values map[string][]byte, notes []string, _ error) {
 	if file == "" {
-		return nil, nil
+		return nil, nil, nil
 	}
 	raw, err := s.ReadFile(file, dotenv.MaxSize)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	entries, err := dotenv.Parse(raw)
 	if err != nil {
-		return nil, cli.Usagef("%s: %w", file, err)
+		return nil, nil, cli.Usagef("%s: %w", file, err)
 	}
 	if len(entries) == 0 {
-		return nil, cli.Usagef("%s has no line NAME=value", file)
+		return nil, nil, cli.Usagef("%s has no line NAME=value", file)
 	}
-	values := map[string][]byte{}
+	values = map[string][]byte{}
 	for _, e := range entries {
 		values[e.Name] = []byte(e.Value)
 		if err := client.CheckSecret(e.Name, values[e.Name]); err != nil {
-			return nil, cli.Usagef("%s: line %d: %s", file, e.Line, withoutKind(err))
+			return nil, nil, cli.Usagef("%s: line %d: %s", file, e.Line, withoutKind(err))
+		}
+		for _, note := range e.Notes {
+			notes = append(notes, e.Name+" "+note)
 		}
 	}
-	return values, nil
+	return values, notes, nil
+}
+
+// readLocalSecrets is readEnvFile for a local run, whose result has no place for notes.
+func readLocalSecrets(s *cli.Streams, file string) (map[string][]byte, error) {
+	values, notes, err := readEnvFile(s, file)
+	for _, note := range notes {
+		s.Notice("note: " + note)
+	}
+	return values, err
 }
 
 // withoutKind returns the text of an error without the sentinel in front.

@@ -37,6 +37,7 @@ export async function both() { equal(env.A, 'hunter2'); equal(await call('all'),
 	dotenv := file(".env", "\ufeffexport A=hunter2 # a comment\r\nB=\"1\r\n2\"\r\n")
 	expect(0, `1 passed`, "test", "--env-file", dotenv)
 	expect(0, `"A:string:7 B:string:3"`, "test", "all", "--env-file", dotenv)
+	expect(0, `note: B has a \$ that other tools expand`, "test", "all", "--env-file", file("refers", "B=${A}"))
 	expect(1, `Deploy the project`, "secret", "put", "--env-file", dotenv)
 
 	f.fn(0, "deploy")
@@ -44,6 +45,8 @@ export async function both() { equal(env.A, 'hunter2'); equal(await call('all'),
 	expect(0, `^put A, B\n$`, "secret", "put", "--env-file", dotenv)
 	expect(0, `(?s)byte-order mark.*NUL.*line end`, "secret", "put", "ODD", "--file", file("odd", "\ufeffhunter2\x00\n"))
 	expect(0, `not UTF-8`, "secret", "put", "RAW", "--file", file("raw", strings.Repeat("\xff", 64<<10)))
+	expect(0, `note: B has a \$ that other tools expand`, "secret", "put", "--env-file", file("refers", "B=${A}"))
+	expect(0, `note: B looks like a .env file`, "secret", "put", "B", "--file", dotenv)
 	expect(0, `^deleted B\n$`, "secret", "delete", "B")
 	expect(0, `^A +7 bytes .*\nODD +12 bytes .*\nRAW +65536 bytes .*\n$`, "secret", "list")
 

@@ -78,7 +78,7 @@ func fnRun(ctx context.Context, s *cli.Streams, f *fnFlags, function string, arg
 		return err
 	}
 	defer func() { err = errors.Join(err, local.close()) }()
-	if local.secrets, err = readEnvFile(s, f.envFile); err != nil {
+	if local.secrets, err = readLocalSecrets(s, f.envFile); err != nil {
 		return err
 	}
 	c, err := local.deploy(ctx, p.Project, source.code, settings)
@@ -128,7 +128,7 @@ func fnTest(ctx context.Context, s *cli.Streams, f *fnFlags, logs bool) (err err
 		return err
 	}
 	defer func() { err = errors.Join(err, t.local.close()) }()
-	if t.local.secrets, err = readEnvFile(s, f.envFile); err != nil {
+	if t.local.secrets, err = readLocalSecrets(s, f.envFile); err != nil {
 		return err
 	}
 	var out struct {

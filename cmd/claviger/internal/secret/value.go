@@ -9,7 +9,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"github.com/spf13/pflag"
@@ -60,7 +59,7 @@ func (f *valueFlags) read(s *cli.Streams) (*value, error) {
 		return v, nil
 	}
 	v, err := readBytes(s, file)
-	if err == nil && !f.raw && looksLikeEnv(v.bytes) {
+	if err == nil && !f.raw && dotenv.Resembles(v.bytes) {
 		v.notes = append(v.notes, "the value looks like a .env file, and is kept as one value; --env-file makes a field of each line")
 	}
 	return v, err
@@ -69,14 +68,6 @@ func (f *valueFlags) read(s *cli.Streams) (*value, error) {
 func namedEnv(file string) bool {
 	base := strings.ToLower(filepath.Base(file))
 	return strings.HasSuffix(base, ".env") || strings.HasPrefix(base, ".env.")
-}
-
-// looksLikeEnv does not count base64, whose padding looks like the end of a name.
-func looksLikeEnv(raw []byte) bool {
-	entries, err := dotenv.Parse(raw)
-	return err == nil && slices.ContainsFunc(entries, func(e dotenv.Entry) bool {
-		return e.Name == strings.ToUpper(e.Name) && strings.Trim(e.Value, "=") != ""
-	})
 }
 
 // sourceOf names a file in a message.
@@ -120,11 +111,7 @@ func readFields(s *cli.Streams, file string) (*value, error) {
 	v, fields := &value{format: api.SecretFields}, map[string]string{}
 	for _, e := range entries {
 		fields[e.Name] = e.Value
-		oddities := files.Oddities([]byte(e.Value))
-		if strings.Contains(e.Value, "${") {
-			oddities = append(oddities, "has ${, which is kept; nothing is expanded")
-		}
-		for _, oddity := range oddities { // by line, because the name may be a part of a broken value
+		for _, oddity := range append(files.Oddities([]byte(e.Value)), e.Notes...) { // by line, because the name may be a part of a broken value
 			v.notes = append(v.notes, fmt.Sprintf("the value in line %d %s", e.Line, oddity))
 		}
 	}
