@@ -104,7 +104,8 @@ func (s *secrets) replace(team string, old, next *Secret) {
 func (s *secrets) fits(team *api.TeamRights, old, next *Secret) error {
 	grows := old == nil || len(next.Ciphertext) > len(old.Ciphertext)
 	if used := s.usedBy(team.Name); grows && used+next.size()-old.size() > team.SecretQuota {
-		return fmt.Errorf("%w: team %s uses %d of its %d bytes; delete a secret, or let the operators raise the quota with 'claviger cluster rights'",
+		return fmt.Errorf("%w: team %s uses %d of its %d bytes; delete a secret, which frees its value but not its name, "+
+			"or let the operators raise the quota with 'claviger cluster rights'",
 			ErrSecretQuota, team.Name, used, team.SecretQuota)
 	}
 	if s.bytes+next.size()-old.size() > secretsRoom {

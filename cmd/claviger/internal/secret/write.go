@@ -2,8 +2,11 @@ package secret
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -85,9 +88,50 @@ func (f *writeFlags) begin(ctx context.Context, p path, notes []string, draft dr
 	return f.advance(ctx, r, true)
 }
 
+// checkFolders refuses a new name that is a folder of another secret, or lies below one. Each agent with --files would fail at its next start.
+func (f *writeFlags) checkFolders(ctx context.Context, p path, v *value) error {
+	const unchecked = "the name was not compared with those of the other secrets: "
+	if len(f.keys) == 0 || !isRegular(f.keys[0]) { // a pipe can be read only once
+		v.notes = append(v.notes, unchecked+"that needs a --key in a file")
+		return nil
+	}
+	reader := listFlags{policy.Reader{Streams: f.s, Cluster: f.cluster, Key: f.keys[0]}}
+	list, _, err := reader.secrets(ctx, p.policy)
+	if refusal, ok := errors.AsType[*api.Problem](err); ok { // the write says more about a wrong key
+		v.notes = append(v.notes, unchecked+refusal.Detail)
+	} else if err != nil {
+		return err
+	}
+	if other := inTheWay(p.name, list.Secrets); other != "" {
+		return fmt.Errorf("nothing was changed: %s has the secret %s, and 'claviger agent --files' cannot write %s beside it; "+
+			"choose another name, or add --no-files if no guest needs both as files", p.policy, other, p.name)
+	}
+	return nil
+}
+
+func isRegular(file string) bool {
+	info, err := os.Stat(file)
+	return err == nil && info.Mode().IsRegular()
+}
+
+// inTheWay returns a secret that cannot be a file beside a new name, or "".
+func inTheWay(name string, secrets []api.SecretInfo) (other string) {
+	for _, info := range secrets {
+		switch {
+		case info.Deleted:
+		case info.Name == name: // its password must stay changeable
+			return ""
+		case strings.HasPrefix(info.Name, name+"/") || strings.HasPrefix(name, info.Name+"/"):
+			other = info.Name
+		}
+	}
+	return other
+}
+
 func putCommand(s *cli.Streams) *cobra.Command {
 	var f writeFlags
 	var from valueFlags
+	var withoutFiles bool
 	cmd := &cobra.Command{
 		Use: "put TEAM/POLICY/NAME", Short: "Store a value, or a whole .env file, as the next version of a secret",
 		Long: `Encrypts a value on this machine, and stores it in the cluster. Only builds that the policy lets in can read it. A value has up to
@@ -109,12 +153,18 @@ func putCommand(s *cli.Streams) *cobra.Command {
 				return err
 			}
 			defer clear(v.bytes)
+			if !withoutFiles {
+				if err := f.checkFolders(cmd.Context(), p, v); err != nil {
+					return err
+				}
+			}
 			return f.begin(cmd.Context(), p, v.notes, func(ctx context.Context, c *client.Client, id api.ID, lastDay time.Time) (api.SecretWrite, error) {
 				return c.DraftSecret(ctx, id, p.name, v.format, v.bytes, lastDay)
 			})
 		},
 	}
 	from.register(cmd.Flags())
+	cmd.Flags().BoolVar(&withoutFiles, "no-files", false, "allow names such as db beside db/password, which 'claviger agent --files' cannot both write; it saves one signature")
 	f.registerNew(s, cmd)
 	return cmd
 }
