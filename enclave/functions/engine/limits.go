@@ -10,7 +10,7 @@ type Limits struct {
 	Memory       int           // bytes of linear memory, a multiple of 64 KiB; 64 MiB
 	Snapshot     int           // bytes of memory that are not zero once the bundle is evaluated; 8 MiB or Memory, if less
 	Deadline     time.Duration // wall time of one call without its waiting for processor and memory, which adds twice as much at most; 5 s
-	LoadDeadline time.Duration // the same of evaluating a bundle; 5 s, with the Interpreter 30 s
+	LoadDeadline time.Duration // the same of evaluating a bundle; 5 s, which Python raises to 15 s; with the Interpreter 30 s
 	Code         int           // bytes of a bundle; 1 MiB
 	Request      int           // bytes of the arguments' JSON; 1 MiB
 	Response     int           // bytes of the result's JSON; 1 MiB
@@ -76,7 +76,7 @@ func defaultedLimits(l Limits) (Limits, error) {
 	}
 	for _, d := range []*time.Duration{&l.Deadline, &l.LoadDeadline} {
 		if *d == 0 {
-			*d = 5 * time.Second
+			*d = defaultDeadline
 		}
 		if *d < time.Millisecond || *d > time.Hour {
 			return l, fmt.Errorf("%w: a deadline of %v, want 1ms to 1h", ErrConfig, *d)
@@ -94,6 +94,8 @@ func orValue(v, d int) int {
 	}
 	return v
 }
+
+const defaultDeadline = 5 * time.Second
 
 // limitsWithin fills zero fields from max and refuses what exceeds it.
 func limitsWithin(l, max Limits) (Limits, error) {

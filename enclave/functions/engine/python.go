@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/claviger/claviger/enclave/functions/internal/wasi"
 	"github.com/claviger/claviger/internal/python"
@@ -26,6 +27,9 @@ type interpreters struct {
 
 // openPython reads a bundle, and compiles its interpreter if this engine has not yet.
 func (e *Engine) openPython(ctx context.Context, b Bundle) (code *python.Bundle, in *interpreter, err error) {
+	if most := max(e.limits.Code, python.MaxBundle); len(b.Code) > most {
+		return nil, nil, tooLarge("the bundle has", len(b.Code), most, "bundle")
+	}
 	if code, err = python.ParseBundle(b.Code); err != nil {
 		return code, nil, &ScriptError{Name: "SyntaxError", Message: err.Error()}
 	}
@@ -33,11 +37,17 @@ func (e *Engine) openPython(ctx context.Context, b Bundle) (code *python.Bundle,
 	return code, in, err
 }
 
+// importDeadline replaces the default of Limits.LoadDeadline. Python compiles packages while it imports them, which takes seconds.
+const importDeadline = 15 * time.Second
+
 // loadPython imports the entry of a bundle in the interpreter that the bundle names.
 func (e *Engine) loadPython(ctx context.Context, b Bundle) (*Program, error) {
 	limits, err := limitsWithin(b.Limits, e.limits)
 	if err != nil {
 		return nil, err
+	}
+	if b.Limits.LoadDeadline == 0 && limits.LoadDeadline == defaultDeadline {
+		limits.LoadDeadline = importDeadline
 	}
 	code, in, err := e.openPython(ctx, b)
 	if err != nil {
@@ -128,6 +138,10 @@ func pythonError(err error) error {
 		switch script.Name {
 		case "MemoryError":
 			script.cause = ErrMemory
+		case "SystemError": // CPython drops a MemoryError if it has no room for the traceback's frames (take_ownership in frame.c)
+			if script.Message == "error return without exception set" {
+				script.cause = ErrMemory
+			}
 		case "RecursionError":
 			script.cause = overLimit(ErrStack, " (RecursionError); use a loop instead of recursion")
 		case "Deadlock": // of claviger._loop

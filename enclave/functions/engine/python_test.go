@@ -147,6 +147,7 @@ class Point:
 		{`return [kv.put("a", "1", if_absent=True), kv.put("a", "2", if_absent=True), kv.increment("a", 2), kv.update("a", lambda n: None), kv.get("a")]`, `[true,false,3,null,null]`},
 		{"for i in range(1500): kv.put(f'k/{i:04}', '')\nall = list(kv.keys('k/')); return [len(all), all[-1], next(kv.keys(after='k/0007'))]", `[1500,"k/1499","k/0008"]`},
 		{`return kv.put("a", "b", ttl=60)`, `true`},
+		{`return kv.put("a", "b", ttl=datetime.timedelta(hours=1))`, `true`},
 		{`kv.put("a", 1)`, `TypeError: kv.put takes str or bytes`},
 		{`kv.put("", "")`, `HostError: `},
 		{"try: kv.put('a', 'x' * (2 << 20))\nexcept HostError: return kv.get('a')", `null`},

@@ -1,29 +1,47 @@
+from __future__ import annotations
+
 import json
+from collections.abc import Iterator, Mapping
 
 import _claviger
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import overload
 
-class Env:
-    """The project's secrets, by name."""
+
+class Env(Mapping[str, str]):
+    """The project's secrets, by name. They are not in os.environ, where any library would find them."""
+
+    __hash__ = object.__hash__
 
     def names(self) -> list[str]:
         return list(json.loads(_claviger.secret_names()))
 
-    def get_bytes(self, name: str) -> bytes | None:
-        return _claviger.config_get(name)
+    if TYPE_CHECKING:
+        @overload
+        def get_bytes(self, name: str) -> bytes | None: ...
+        @overload
+        def get_bytes[T](self, name: str, default: T) -> bytes | T: ...
 
-    def get(self, name: str) -> str | None:
-        value = self.get_bytes(name)
-        return None if value is None else value.decode()
+    def get_bytes(self, name: str, default: object = None) -> object:
+        value = _claviger.config_get(name)
+        return default if value is None else value
 
     def __getitem__(self, name: str) -> str:
-        value = self.get(name)
+        value = self.get_bytes(name)
         if value is None:
             raise KeyError(name)
-        return value
+        return value.decode(errors="surrogateescape")  # as os.environ does
 
-    def __contains__(self, name: str) -> bool:
-        return self.get_bytes(name) is not None
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.names())
+
+    def __len__(self) -> int:
+        return len(self.names())
+
+    def copy(self) -> dict[str, str]:
+        return dict(self)
 
 
 env = Env()

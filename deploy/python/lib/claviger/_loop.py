@@ -3,8 +3,10 @@
 import asyncio
 import math
 import time
+from typing import Any
 
-from . import _fetch
+from . import _fetch, _sockets
+from ._runtime import log_lost_exception
 
 _waiting: dict[int, asyncio.Future[None]] = {}
 
@@ -44,6 +46,10 @@ class _Selector:
 
 class _Loop(asyncio.BaseEventLoop):
     _selector = _Selector()
+    getaddrinfo = getnameinfo = _sockets.refuse  # they would fail for lack of threads
+
+    def default_exception_handler(self, context: dict[str, Any]) -> None:
+        log_lost_exception(context["message"].partition("(")[0], context.get("exception"))  # arguments of a callback follow the bracket
 
     def _process_events(self, events: None) -> None:
         pass

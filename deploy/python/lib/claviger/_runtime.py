@@ -6,12 +6,16 @@ import gc
 import json
 import os
 import sys
+import time
+import warnings
 from importlib.machinery import PathFinder
 from types import CoroutineType
 
 import _claviger
 
+from . import _sockets
 from ._json import encode
+from ._strftime import strftime
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -65,17 +69,39 @@ def _adapt_logging(run: Callable[[], None]) -> None:
     logging.root.setLevel(logging.INFO)
 
 
-class _Adapter:
-    """Adapts three modules of the standard library when they are imported. Projects that do not use them have smaller snapshots."""
+def _adapt_ssl(run: Callable[[], None]) -> None:
+    raise ModuleNotFoundError("No module named '_ssl', because " + _sockets.ADVICE, name="_ssl")
 
-    modules = {"asyncio": _adapt_asyncio, "logging": _adapt_logging, "random": _adapt_random}
+
+def _adapt_zoneinfo(common: Any) -> None:
+    load = common.load_tzdata
+
+    def load_tzdata(key: str) -> object:
+        if PathFinder.find_spec("tzdata") is None:
+            raise common.ZoneInfoNotFoundError(f"No time zone found with key {key}: install the package tzdata into the folder packages")
+        return load(key)
+
+    common.load_tzdata = load_tzdata
+
+
+class _Adapter:
+    """Adapts some modules when they are imported. Projects that do not use them have smaller snapshots."""
+
+    modules = {"asyncio": _adapt_asyncio, "logging": _adapt_logging, "random": _adapt_random, "ssl": _adapt_ssl}
+    afterwards = {
+        "http.client": _sockets.adapt_http_client, "socket": _sockets.adapt_socket, "urllib3.connectionpool": _sockets.adapt_urllib3,
+        "zoneinfo._common": _adapt_zoneinfo,
+    }
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
-        spec: Any = PathFinder.find_spec(name) if name in self.modules else None
-        if spec is None or spec.origin.startswith(PROJECT):
+        spec: Any = PathFinder.find_spec(name, path) if name in self.modules or name in self.afterwards else None
+        if spec is None or spec.origin is None or spec.origin.startswith(PROJECT) and not name.startswith("urllib3."):
             return None
         execute = spec.loader.exec_module
-        spec.loader.exec_module = lambda module: self.modules[name](lambda: execute(module))
+        if name in self.modules:
+            spec.loader.exec_module = lambda module: self.modules[name](lambda: execute(module))
+        else:
+            spec.loader.exec_module = lambda module: (execute(module), self.afterwards[name](module))
         return spec  # type: ignore[no-any-return]
 
 
@@ -97,6 +123,10 @@ def _load() -> list[str]:
     sys.path[:0] = dict.fromkeys([folder, PROJECT.rstrip("/")])
     sys.path.append(PROJECT + "packages")
     sys.meta_path.insert(0, _Adapter())
+    time.strftime = strftime  # type: ignore[assignment]
+    # The caller gets the log. So what Python logs by itself must not quote the source.
+    warnings.formatwarning = _format_warning
+    sys.unraisablehook = lambda lost: log_lost_exception("Exception ignored", lost.exc_value)
     module = __import__(file.removesuffix(".py"))
     if getattr(module, "__file__", None) != f"{folder}/{file}":
         raise ImportError(f"{file} has the name of another module: rename it")
@@ -141,6 +171,15 @@ def _frames(e: BaseException) -> str:
     if len(places) > 16:
         lines.insert(4, f"  [{len(places) - 16} more frames]\n")
     return "Traceback (most recent call last):\n" + "".join(lines) if lines else ""
+
+
+def _format_warning(message: Warning | str, category: type[Warning], filename: str, lineno: int, line: str | None = None) -> str:
+    return f"{filename.removeprefix(PROJECT)}:{lineno}: {category.__name__}: {message}\n"
+
+
+def log_lost_exception(title: str, e: BaseException | None) -> None:
+    """Logs an exception that has not ended the call. The log gets neither its message nor the source."""
+    _claviger.log_error(_utf8(title if e is None else f"{title}\n{_frames(e)}{type(e).__name__}"))
 
 
 def _throw(e: BaseException) -> None:

@@ -16,21 +16,36 @@ from ._json import encode
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
-    from datetime import datetime
-    from typing import Any
+    from datetime import datetime, timedelta
+    from typing import Any, overload
 
 _PAGE = 1000
 
 
-def get_bytes(key: str) -> bytes | None:
-    """Returns a value, or None."""
-    return _claviger.kv_get(key)
+if TYPE_CHECKING:
+    @overload
+    def get_bytes(key: str) -> bytes | None: ...
+    @overload
+    def get_bytes[T](key: str, default: T) -> bytes | T: ...
 
 
-def get(key: str) -> str | None:
-    """Returns a value as text, or None."""
+def get_bytes(key: str, default: object = None) -> object:
+    """Returns a value, or the default."""
+    value = _claviger.kv_get(key)
+    return default if value is None else value
+
+
+if TYPE_CHECKING:
+    @overload
+    def get(key: str) -> str | None: ...
+    @overload
+    def get[T](key: str, default: T) -> str | T: ...
+
+
+def get(key: str, default: object = None) -> object:
+    """Returns a value as text, or the default."""
     value = get_bytes(key)
-    return None if value is None else value.decode()
+    return default if value is None else value.decode()
 
 
 def get_json(key: str, default: Any = None) -> Any:
@@ -39,10 +54,17 @@ def get_json(key: str, default: Any = None) -> Any:
     return default if value is None else json.loads(value)
 
 
-def put(key: str, value: str | bytes, *, if_absent: bool = False, ttl: float | None = None, expires: datetime | None = None) -> bool:
+def put(key: str, value: str | bytes | bytearray | memoryview, *, if_absent: bool = False, ttl: float | timedelta | None = None,
+        expires: datetime | None = None) -> bool:
     """Stores a value, and reports whether it did."""
+    if isinstance(value, (bytearray, memoryview)):
+        value = bytes(value)
     if not isinstance(value, (str, bytes)):
         raise TypeError(f"kv.put takes str or bytes, not {type(value).__name__}; kv.put_json takes other values")
+    if ttl is not None and hasattr(ttl, "total_seconds"):
+        ttl = ttl.total_seconds()
+    if expires is not None and not hasattr(expires, "timestamp"):
+        raise TypeError(f"expires takes a datetime, not {type(expires).__name__}")
     if ttl is not None and (expires is not None or not 0 < ttl <= 1e11):
         raise ValueError("kv.put takes either a ttl above 0 seconds, or expires")
     until = time.time() + ttl if ttl is not None else expires.timestamp() if expires is not None else None
@@ -55,7 +77,7 @@ def put(key: str, value: str | bytes, *, if_absent: bool = False, ttl: float | N
     return True
 
 
-def put_json(key: str, value: object, *, if_absent: bool = False, ttl: float | None = None, expires: datetime | None = None) -> bool:
+def put_json(key: str, value: object, *, if_absent: bool = False, ttl: float | timedelta | None = None, expires: datetime | None = None) -> bool:
     """Stores a value as JSON, and reports whether it did."""
     return put(key, encode(value), if_absent=if_absent, ttl=ttl, expires=expires)
 
@@ -65,7 +87,7 @@ def delete(key: str) -> None:
     _claviger.kv_delete(key)
 
 
-def update(key: str, change: Callable[[Any], Any], *, ttl: float | None = None, expires: datetime | None = None) -> Any:
+def update(key: str, change: Callable[[Any], Any], *, ttl: float | timedelta | None = None, expires: datetime | None = None) -> Any:
     """Replaces a JSON value with change(value), and returns it. None stands for no entry, in both directions."""
     value = change(get_json(key))
     if value is None:
@@ -75,7 +97,7 @@ def update(key: str, change: Callable[[Any], Any], *, ttl: float | None = None, 
     return value
 
 
-def increment(key: str, by: float = 1, *, ttl: float | None = None, expires: datetime | None = None) -> Any:
+def increment(key: str, by: float = 1, *, ttl: float | timedelta | None = None, expires: datetime | None = None) -> Any:
     """Adds to a number, and returns the new number."""
     return update(key, lambda n: (0 if n is None else n) + by, ttl=ttl, expires=expires)
 
