@@ -74,7 +74,7 @@ var house = map[string]rule{
 	"internal/backup":                {may: []string{"enclave/persist", "kds/api"}},
 	"internal/bundle":                {},
 	"internal/python":                {},
-	"internal/python/pack":           {},
+	"internal/python/pack":           {may: []string{"internal/python"}},
 	"internal/python/pythontest":     {may: []string{"internal/python"}},
 	"internal/interrupt":             {},
 	"internal/redact":                {},
@@ -216,7 +216,7 @@ var house = map[string]rule{
 	"enclave/functions/internal/site":      {may: []string{"enclave/functions/internal/catalog", "enclave/functions/internal/keyring", "enclave/functions/internal/pause", "enclave/functions/internal/records", "enclave/functions/internal/status", "enclave/functions/internal/wire", "enclave/persist"}},
 	"enclave/functions/internal/status":    {may: []string{"enclave/functions/internal/wire"}},
 	"enclave/functions/internal/transfer":  {may: []string{"enclave/functions/internal/history", "enclave/functions/internal/records", "enclave/functions/internal/wire", "enclave/persist"}},
-	"enclave/functions/internal/wire":      {may: []string{"enclave/functions/internal/allowlist", "enclave/functions/internal/engineapi", "enclave/mail"}},
+	"enclave/functions/internal/wire":      {may: []string{"enclave/functions/internal/allowlist", "enclave/functions/internal/engineapi", "enclave/mail", "internal/python"}},
 	"enclave/functions/client":             {may: []string{"attest", "enclave/functions/internal/engineapi", "enclave/functions/internal/wire", "enclave/mail", "kds/api", "kds/client", "policy"}},
 
 	"enclave/files":                         {may: []string{"enclave/persist"}},

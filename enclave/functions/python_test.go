@@ -19,6 +19,32 @@ func pythonBundle(archive []byte, main string) string {
 	return string(b.Encode())
 }
 
+func TestPythonHasTheLargestBundleByDefault(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	archive := pythontest.Archive(t)
+	w := newLocalWorld(t, func(c *Config) {
+		var err error
+		if c.Runner, err = runnerWith(time.Minute); err != nil {
+			t.Fatal(err)
+		}
+		c.Python = []string{pythontest.Folder(t)}
+	})
+	files := map[string][]byte{"main.py": []byte("def one(): return 1"), "assets/a.txt": []byte(strings.Repeat("x", MostCode-1000))}
+	code := string((&python.Bundle{Interpreter: python.HashOf(archive), Entry: "main.py", Files: files}).Encode())
+	w.deploy("p", code, 1)
+	if err := w.host.Close(); err != nil {
+		t.Fatal(err)
+	}
+	w.start()
+	if got := call(t, w.client("p", code), "one"); got != "1" {
+		t.Errorf("after a restart: %s", got)
+	}
+	if _, err := SignDeploymentWith(w.owner, "p", testRuntime, []byte(code), 2, Settings{Limits: Limits{Bundle: MaxCode}}); !errors.Is(err, ErrTooLarge) {
+		t.Errorf("with a lower limit: %v", err)
+	}
+}
+
 // A deployed project needs no interpreter among the host's files: not after an update, a move into a database, or the restore of a backup.
 func TestPythonProjectKeepsItsInterpreter(t *testing.T) {
 	atlength.Only(t)

@@ -18,7 +18,7 @@ const (
 	// Variable names one more folder with archives.
 	Variable = "CLAVIGER_PYTHON"
 	// HowToGet is the remedy for ErrMissing.
-	HowToGet = "Put " + File + " from a release beside claviger, or into the folder $" + Variable + ". In a clone of the source, deploy/python/build makes it"
+	HowToGet = "Run deploy/python/build in a clone of the source. Or put a copy of its " + File + " beside claviger, or into the folder $" + Variable
 
 	extension = ".tar.gz"
 	// maxArchive leaves room for the largest bundle in the transaction of a deployment.

@@ -78,6 +78,9 @@ func (b *Bundle) Encode() []byte {
 	return out.Bytes()
 }
 
+// MaxBundle is the most bytes of a bundle. A project has them without asking, because packages are not minified.
+const MaxBundle = 3 << 20
+
 const maxFiles, maxPath = 10_000, 512
 
 // ParseBundle reads code whose size the caller has bounded.

@@ -62,7 +62,7 @@ func (e *Engine) Compile(ctx context.Context, b Bundle) (release func(), err err
 	switch {
 	case engineapi.IsModule(b.Code):
 		m, err = e.compileTenants(ctx, b)
-	case python.IsBundle(b.Code) && len(b.Code) <= e.limits.Code: // Load refuses a larger one
+	case python.IsBundle(b.Code):
 		_, _, err = e.openPython(ctx, b)
 	}
 	if err != nil {

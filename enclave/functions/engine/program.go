@@ -110,11 +110,11 @@ func (e *Engine) Load(ctx context.Context, b Bundle) (*Program, error) {
 	if engineapi.IsModule(b.Code) { // it has a limit of its own
 		return e.loadWasm(ctx, b)
 	}
+	if python.IsBundle(b.Code) { // so has Python
+		return e.loadPython(ctx, b)
+	}
 	if len(b.Code) > e.limits.Code {
 		return nil, tooLarge("the bundle has", len(b.Code), e.limits.Code, "bundle")
-	}
-	if python.IsBundle(b.Code) {
-		return e.loadPython(ctx, b)
 	}
 	if !utf8.Valid(b.Code) {
 		return nil, &ScriptError{Name: "SyntaxError", Message: "the bundle is not valid UTF-8"}

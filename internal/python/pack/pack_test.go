@@ -1,9 +1,11 @@
 package pack
 
 import (
+	"bytes"
 	"maps"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -38,6 +40,31 @@ func TestSources(t *testing.T) {
 	}
 }
 
+func TestNativeModulesOfPackagesGetStandIns(t *testing.T) {
+	files, _, err := Sources(project(t, "pure", "packages/a/_fast.cpython-313-x86_64-linux-gnu.so", "packages/a.libs/libz-1f.so.1",
+		"packages/b/m.cp313-win_amd64.pyd", "packages/b/m.py", "packages/b/n.py", "packages/b/n.so"))
+	want := map[string][]byte{"packages/a/_fast.py": []byte(nativeStandIn), "packages/b/m.py": []byte("pure"), "packages/b/n.py": []byte("pure")}
+	if err != nil || !maps.EqualFunc(files, want, bytes.Equal) {
+		t.Errorf("got %q, %v", files, err)
+	}
+}
+
+func TestLargeFilesAreNamedAndNotRead(t *testing.T) {
+	dir := project(t, "x", "assets/model.bin", "main.py", "packages/p/a.py", "packages/p/b.py")
+	for name, size := range map[string]int64{"assets/model.bin": 60e6, "packages/p/a.py": 1e6, "packages/p/b.py": 2e6} {
+		if err := os.Truncate(filepath.Join(dir, name), size); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	_, _, err := Sources(dir)
+	runtime.ReadMemStats(&after)
+	if err == nil || !strings.Contains(err.Error(), "assets/model.bin 60000 KB, packages/p 3000 KB, main.py 1 KB") || after.TotalAlloc-before.TotalAlloc > most {
+		t.Errorf("got %v, after %d bytes", err, after.TotalAlloc-before.TotalAlloc)
+	}
+}
+
 func TestRefusals(t *testing.T) {
 	refused := func(dir, want string) {
 		t.Helper()
@@ -45,7 +72,7 @@ func TestRefusals(t *testing.T) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
-	const native = "packages/numpy/_core.cpython-313-x86_64-linux-gnu.so"
+	const native = "_core.cpython-313-x86_64-linux-gnu.so"
 	refused(project(t, "", native), native+" is a native extension")
 	refused(project(t, "\xff\xfea\x00", "main.py"), "UTF-16")
 	dir := project(t, "", "owner.key")

@@ -163,6 +163,9 @@ func (f *fnFlags) build(s *cli.Streams, p *fnProject, entry string) (*fnCode, er
 // mostCode is how many bytes of code the project may have.
 func (p *fnProject) mostCode() int64 {
 	l, _ := p.Limits.parse("") // deploying says what is wrong with them
+	if p.isPython() && l.Bundle == 0 {
+		return functions.MostCode
+	}
 	return max(l.Bundle, functions.MaxCode)
 }
 

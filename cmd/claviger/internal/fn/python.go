@@ -2,7 +2,6 @@ package fn
 
 import (
 	"cmp"
-	"context"
 	"embed"
 	"errors"
 	"fmt"
@@ -17,8 +16,6 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/enclave/functions"
-	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/internal/bundle"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/python"
@@ -103,7 +100,8 @@ func (f *fnFlags) buildPython(s *cli.Streams, p *fnProject) (_ *fnCode, err erro
 	}
 	code := c.Encode()
 	if most := p.mostCode(); int64(len(code)) > most {
-		return nil, fmt.Errorf("the code has %d bytes in %d files, and at most %d can be deployed\n%s", len(code), len(c.Files), most, p.roomForCode())
+		return nil, fmt.Errorf("the code has %d bytes in %d files, and at most %d can be deployed. Most of it: %s\n%s",
+			len(code), len(c.Files), most, pack.Largest(c.Files), p.roomForCode())
 	}
 	return &fnCode{code: code, name: p.Entry, python: c}, nil
 }
@@ -134,35 +132,6 @@ func (c *fnCode) writePython(dir string) (string, error) {
 		return "", err
 	}
 	return name, files.Replace(name, c.code)
-}
-
-func (c *pythonCode) testFiles() ([]string, error) {
-	if len(c.tests) == 0 {
-		return nil, cli.Usagef("the project has no tests: write functions whose names begin with test into test_main.py, and see 'claviger fn test --help'")
-	}
-	return slices.Sorted(maps.Keys(c.tests)), nil
-}
-
-// runPython runs the tests of one file: its functions whose names begin with "test".
-func (t *tester) runPython(ctx context.Context, s *cli.Streams, file string) ([]tested, error) {
-	c := t.source.python
-	b := python.Bundle{Interpreter: c.Interpreter, Entry: file, Files: maps.Clone(c.Files)}
-	maps.Copy(b.Files, c.tests)
-	b.Files[".functions"] = []byte(t.url) // for claviger.testing
-	code := b.Encode()
-	program, err := t.local.engine.Load(ctx, engine.Bundle{Code: code, Interpreter: c.interpreter})
-	if script, ok := errors.AsType[*engine.ScriptError](err); ok {
-		return nil, failedCall(s, &functions.CallError{Code: functions.CodeScript, Name: script.Name, Message: script.Message, Stack: script.Stack}, nil)
-	}
-	if err != nil {
-		return nil, err
-	}
-	defer program.Close(ctx)
-	names := slices.DeleteFunc(program.Exports(), func(name string) bool { return !strings.HasPrefix(name, "test") })
-	if len(names) == 0 {
-		return nil, cli.Usagef("%s has no function whose name begins with test", file)
-	}
-	return t.runEach(ctx, s, file, code, names, nil)
 }
 
 var pythonFrame = regexp.MustCompile(`(?m)^  File "([^"/][^"]*)", line ([0-9]+)`)

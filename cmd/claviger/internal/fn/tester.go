@@ -129,8 +129,9 @@ func (t *tester) place(stack string) string {
 
 // testStack returns the frames that are not those of claviger:test.
 func testStack(t *bundle.Trace, stack string) (own, place string) {
-	if place = pythonPlace(stack); place != "" {
-		return stack, place
+	if pythonPlace(stack) != "" {
+		own = runnerFrames.ReplaceAllString(stack, "")
+		return own, pythonPlace(own)
 	}
 	var lines []string
 	for line := range strings.Lines(t.Stack(stack)) {
@@ -169,7 +170,6 @@ func (t *tester) run(ctx context.Context, s *cli.Streams, file string) ([]tested
 
 // runEach runs the named functions of a test file's code.
 func (t *tester) runEach(ctx context.Context, s *cli.Streams, file string, code []byte, names []string, trace *bundle.Trace) ([]tested, error) {
-	settings := functions.Settings{Fetch: append([]string{t.origin()}, t.settings.Fetch...), Limits: functions.Limits{Bundle: functions.MostCode, Time: testTime}}
 	var list []tested
 	for _, name := range names {
 		t.tests++
@@ -180,8 +180,13 @@ func (t *tester) runEach(ctx context.Context, s *cli.Streams, file string, code 
 		t.called.Store(called)
 		r := tested{File: file, Name: name}
 		start := time.Now()
-		result, err := t.one(ctx, code, name, settings)
-		r.Milliseconds, r.Passed, r.Logs = time.Since(start).Milliseconds(), err == nil, tracedLogs(trace, result.Logs)
+		var result functions.Result
+		if t.source.python != nil {
+			result, r.Skipped, err = t.runPythonTest(ctx, code, name)
+		} else {
+			result, err = t.one(ctx, code, name, "[]")
+		}
+		r.Milliseconds, r.Passed, r.Logs = time.Since(start).Milliseconds(), err == nil && r.Skipped == "", tracedLogs(trace, result.Logs)
 		if refused, ok := errors.AsType[*functions.CallError](err); ok {
 			own, place := testStack(trace, refused.Stack)
 			r.Error, r.Stack, r.Logs = thrown(refused, place), own, tracedLogs(trace, refused.Logs)
@@ -194,10 +199,11 @@ func (t *tester) runEach(ctx context.Context, s *cli.Streams, file string, code 
 }
 
 // one runs one test, in a project of its own: it has no data yet.
-func (t *tester) one(ctx context.Context, code []byte, name string, settings functions.Settings) (functions.Result, error) {
+func (t *tester) one(ctx context.Context, code []byte, name, args string) (functions.Result, error) {
+	settings := functions.Settings{Fetch: append([]string{t.origin()}, t.settings.Fetch...), Limits: functions.Limits{Bundle: functions.MostCode, Time: testTime}}
 	c, err := t.local.deploy(ctx, fmt.Sprintf("test %d", t.tests), code, settings)
 	if err != nil {
 		return functions.Result{}, err
 	}
-	return c.Call(ctx, name, []byte("[]"))
+	return c.Call(ctx, name, []byte(args))
 }

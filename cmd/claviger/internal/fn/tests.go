@@ -42,7 +42,8 @@ project's code, or calls it as callers do:
     await rejects(call('list', 'another token'), 'wrong token');
   }
 
-In Python, the tests are the functions test... of the files test_*.py and *_test.py. They import call from claviger.testing.`,
+In Python, the tests are the functions test... of the files test_*.py and *_test.py, also those in a class Test... or a
+unittest.TestCase. They import call from claviger.testing.`,
 		Example: `  claviger fn test --dir passwords
   claviger fn test --dir passwords list '"my long token"'`,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -97,6 +98,7 @@ type tested struct {
 	File         string           `json:"file"`
 	Name         string           `json:"name"`
 	Passed       bool             `json:"passed"`
+	Skipped      string           `json:"skipped,omitempty"` // why the test has not run
 	Milliseconds int64            `json:"milliseconds"`
 	Error        string           `json:"error,omitempty"`
 	Stack        string           `json:"stack,omitempty"`
@@ -132,9 +134,10 @@ func fnTest(ctx context.Context, s *cli.Streams, f *fnFlags, logs bool) (err err
 		return err
 	}
 	var out struct {
-		Tests  []tested `json:"tests"`
-		Passed int      `json:"passed"`
-		Failed int      `json:"failed"`
+		Tests   []tested `json:"tests"`
+		Passed  int      `json:"passed"`
+		Failed  int      `json:"failed"`
+		Skipped int      `json:"skipped,omitempty"`
 	}
 	for _, file := range files {
 		list, err := t.run(ctx, s, file)
@@ -144,6 +147,8 @@ func fnTest(ctx context.Context, s *cli.Streams, f *fnFlags, logs bool) (err err
 		for _, r := range list {
 			if out.Tests = append(out.Tests, r); r.Passed {
 				out.Passed++
+			} else if r.Skipped != "" {
+				out.Skipped++
 			} else {
 				out.Failed++
 			}
@@ -152,7 +157,11 @@ func fnTest(ctx context.Context, s *cli.Streams, f *fnFlags, logs bool) (err err
 			}
 		}
 	}
-	if err := s.Print(out, func(w io.Writer) { fmt.Fprintf(w, "%d passed, %d failed\n", out.Passed, out.Failed) }); err != nil {
+	summary := fmt.Sprintf("%d passed, %d failed", out.Passed, out.Failed)
+	if out.Skipped > 0 {
+		summary += fmt.Sprintf(", %d skipped", out.Skipped)
+	}
+	if err := s.Print(out, func(w io.Writer) { fmt.Fprintln(w, summary) }); err != nil {
 		return err
 	}
 	if out.Failed > 0 {
@@ -162,6 +171,10 @@ func fnTest(ctx context.Context, s *cli.Streams, f *fnFlags, logs bool) (err err
 }
 
 func (r *tested) write(s *cli.Streams, logs bool, py *pythonCode) {
+	if r.Skipped != "" {
+		fmt.Fprintf(s.Out, "%-6s  %s  %s  %s\n", "SKIP", cli.Plain(r.File), cli.Plain(r.Name), cli.Plain(r.Skipped))
+		return
+	}
 	verdict := "ok"
 	if !r.Passed {
 		verdict = "FAILED"

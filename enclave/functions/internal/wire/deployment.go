@@ -9,6 +9,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
 	"github.com/claviger/claviger/internal/framing"
+	"github.com/claviger/claviger/internal/python"
 )
 
 // Deployment is the owner's signed statement that a bundle is in force.
@@ -75,7 +76,7 @@ func SignDeploymentWith(owner crypto.Signer, project, runtime string, code []byt
 }
 
 func (d *Deployment) checkSizes(code []byte, l Limits) error {
-	if l.Bundle == 0 && engineapi.IsModule(code) { // a module has its language's library in it
+	if l.Bundle == 0 && (engineapi.IsModule(code) || python.IsBundle(code)) { // they have whole libraries in them
 		l.Bundle = MostCode
 	}
 	switch l = WithDefaults(l); {
