@@ -1,6 +1,6 @@
 // CompressionStream and DecompressionStream, by the Compression Standard of the WHATWG.
 const { call, bytes, tag, CODEC } = lib;
-const { TransformStream } = lib.part('stream');
+const { TransformStream, recordOf } = lib.part('stream');
 const most = 1 << 20, none = new Uint8Array(0);
 
 const transformer = (format, compresses) => {
@@ -25,14 +25,19 @@ const known = (format) => {
 	if (!['gzip', 'deflate', 'deflate-raw'].includes(`${format}`)) throw new TypeError('want gzip, deflate or deflate-raw');
 	return `${format}`;
 };
+const pairOf = (format, compresses) => {
+	const pair = new TransformStream(transformer(known(format), compresses));
+	recordOf(pair.readable).c.bytes = true;
+	return pair;
+};
 const inside = new WeakMap(); // stream → its TransformStream
 class CompressionStream {
-	constructor(format) { inside.set(this, new TransformStream(transformer(known(format), 1))); }
+	constructor(format) { inside.set(this, pairOf(format, 1)); }
 	get readable() { return inside.get(this).readable; }
 	get writable() { return inside.get(this).writable; }
 }
 class DecompressionStream {
-	constructor(format) { inside.set(this, new TransformStream(transformer(known(format), 0))); }
+	constructor(format) { inside.set(this, pairOf(format, 0)); }
 	get readable() { return inside.get(this).readable; }
 	get writable() { return inside.get(this).writable; }
 }

@@ -175,6 +175,7 @@ const tee = (r) => {
 		return all.promise;
 	};
 	for (const i of [0, 1]) branches.push(readable(nothing, pull, cancel(i), strategyOf(undefined, 1)));
+	for (const b of branches) b.c.bytes = r.c.bytes;
 	reader.closed.promise.catch((e) => {
 		for (const b of branches) errorReadable(b.c, e);
 		if (!cancelled[0] || !cancelled[1]) all.resolve();

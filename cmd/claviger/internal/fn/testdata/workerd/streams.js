@@ -33,6 +33,8 @@ values('stream', {
 		streamOf(...[...'abcde'].map(utf8)).pipeTo(pair.writable);
 		return [await reader.readAtLeast(2, new Uint8Array(2)), await reader.read(new Uint8Array(2), { min: 2 }), await reader.readAtLeast(2, new Uint8Array(2)), await reader.read(new Uint8Array(1))];
 	},
+	'read a branch into a buffer': () => new Response('abc').body.tee()[0].getReader({ mode: 'byob' }).read(new Uint8Array(2)),
+	'read gzip into a buffer': () => streamOf(utf8('a')).pipeThrough(new CompressionStream('gzip')).getReader({ mode: 'byob' }).readAtLeast(2, new Uint8Array(2)),
 	'read objects into a buffer': () => streamOf(1).getReader({ mode: 'byob' }),
 	byobRequest: () => textOf(new ReadableStream({ type: 'bytes', autoAllocateChunkSize: 1, pull(c) { c.byobRequest.view[0] = 97; c.byobRequest.respond(1); c.close(); } })),
 	pipeTo: async () => { const log = []; await streamOf(1, 2).pipeTo(new WritableStream({ write(c) { log.push(c); }, close() { log.push('end'); } })); return log; },
