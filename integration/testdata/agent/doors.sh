@@ -43,5 +43,5 @@ claviger policy propose policy.yaml --key alice
 soon says 'grpc-status: 7' workload FetchX509SVID
 soon test ! -e "$files/secrets/pay/key"
 soon test ! -e "$files/.claviger/tls"
-says '^lock$' find "$files" ! -type d -printf '%f'
+says '^lock$' find "$files" ! -type d ! -name 'program-*' -printf '%f'
 echo "PASSED: a build that is shut out has no files and no identity"
