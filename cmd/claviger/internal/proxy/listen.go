@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"net/url"
 	"os"
+	"strconv"
 	"strings"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -20,6 +21,7 @@ import (
 // Listener is a socket on this machine, with the token that its callers need.
 type Listener struct {
 	socket    net.Listener
+	twin      net.Listener // at the other address of localhost; may be nil
 	guard     guard
 	tokenFile string
 }
@@ -33,14 +35,16 @@ func Listen(address, tokenFile string) (*Listener, error) {
 	var err error
 	if isUnix {
 		l.socket, err = listenUnix(path)
-	} else {
-		l.socket, err = listenLoopback(address)
+	} else if l.socket, err = listenLoopback(address); err == nil {
+		if l.twin, err = listenTwin(l.socket.Addr().(*net.TCPAddr)); err != nil {
+			_ = l.socket.Close()
+		}
 	}
 	if err != nil {
 		return nil, err
 	}
 	if err := l.writeToken(); err != nil { // after listening, so a second start leaves the first proxy's token alone
-		return nil, errors.Join(err, l.socket.Close())
+		return nil, errors.Join(err, l.Close())
 	}
 	return l, nil
 }
@@ -50,6 +54,24 @@ func listenLoopback(address string) (net.Listener, error) {
 		return nil, cli.Usagef("--listen %.80q: the proxy speaks in the clear, so write a loopback address such as 127.0.0.1:7410, or unix:PATH", address)
 	}
 	return net.Listen("tcp", address)
+}
+
+// listenTwin takes the same port at the other address of localhost. Another user who listens there would get the token from callers
+// that use the name. The result is nil if localhost has no such address.
+func listenTwin(at *net.TCPAddr) (net.Listener, error) {
+	other, ok := map[string]string{"127.0.0.1": "::1", "::1": "127.0.0.1"}[at.IP.String()]
+	if !ok {
+		return nil, nil
+	}
+	twin, err := net.Listen("tcp", net.JoinHostPort(other, strconv.Itoa(at.Port)))
+	if err == nil {
+		return twin, nil
+	}
+	if probe, missing := net.Listen("tcp", net.JoinHostPort(other, "0")); missing == nil {
+		_ = probe.Close()
+		return nil, fmt.Errorf("callers of localhost could reach another program; choose another port with --listen: %w", err)
+	}
+	return nil, nil
 }
 
 func listenUnix(path string) (net.Listener, error) {
@@ -105,9 +127,24 @@ func (l *Listener) Address() string {
 	return "unix:" + l.socket.Addr().String()
 }
 
-// Close removes the token, so that callers send nothing to the next owner of the port.
+func (l *Listener) sockets() []net.Listener {
+	if l.twin == nil {
+		return []net.Listener{l.socket}
+	}
+	return []net.Listener{l.socket, l.twin}
+}
+
+// Close removes the token, and then frees the port.
 func (l *Listener) Close() error {
-	_ = l.socket.Close() // Serve has usually closed it
+	err := l.removeToken()
+	for _, socket := range l.sockets() {
+		_ = socket.Close() // Serve has usually closed it
+	}
+	return err
+}
+
+// removeToken comes before the port is freed, so that callers send nothing to its next owner.
+func (l *Listener) removeToken() error {
 	if l.storedToken() != l.guard.token {
 		return nil
 	}

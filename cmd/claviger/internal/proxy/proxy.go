@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 	"unicode/utf8"
 
@@ -54,14 +55,28 @@ type Config struct {
 
 // Serve answers requests until ctx ends. Calls in progress then have a moment to finish.
 func Serve(ctx context.Context, l *Listener, c Config) error {
-	server := httpserver.Server{
-		Handler: newHandler(c, l.guard), Log: c.Log, Quiet: true,
-		Bounds: httpserver.Bounds{Conns: maxConnections}, Memory: 32<<20 + 2*maxCalls*client.MostArgs,
+	serving, stop := context.WithCancel(context.WithoutCancel(ctx))
+	h, errs := newHandler(c, l.guard), make([]error, len(l.sockets()))
+	ending, end := context.WithCancel(ctx)
+	defer end()
+	var servers sync.WaitGroup
+	for i, socket := range l.sockets() {
+		servers.Go(func() {
+			defer end()
+			server := httpserver.Server{
+				Handler: h, Log: c.Log, Quiet: true,
+				Bounds: httpserver.Bounds{Conns: maxConnections}, Memory: 32<<20 + 2*maxCalls*client.MostArgs,
+			}
+			if err := server.Serve(serving, socket); !errors.Is(err, serving.Err()) {
+				errs[i] = err
+			}
+		})
 	}
-	if err := server.Serve(ctx, l.socket); !errors.Is(err, ctx.Err()) {
-		return err
-	}
-	return nil
+	<-ending.Done()
+	err := l.removeToken()
+	stop()
+	servers.Wait()
+	return errors.Join(append(errs, err)...)
 }
 
 type handler struct {

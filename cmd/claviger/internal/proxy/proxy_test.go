@@ -229,3 +229,73 @@ func TestUnixSocket(t *testing.T) {
 		t.Errorf("left behind: %v", left)
 	}
 }
+
+// Most systems resolve localhost to ::1 first. Another user who listens there would get the token.
+func TestNobodyElseAnswersForLocalhost(t *testing.T) {
+	other, err := net.Listen("tcp", "[::1]:0")
+	if err != nil {
+		return // nobody can listen there
+	}
+	defer other.Close()
+	token := filepath.Join(t.TempDir(), "token")
+	if _, err := Listen(strings.Replace(other.Addr().String(), "[::1]", "127.0.0.1", 1), token); err == nil {
+		t.Error("the proxy starts beside another program")
+	}
+	for _, address := range []string{"127.0.0.1:0", "[::1]:0"} {
+		l, err := Listen(address, token)
+		if err != nil {
+			t.Fatal(err)
+		}
+		ctx, stop := context.WithCancel(t.Context())
+		ended := make(chan error)
+		go func() { ended <- Serve(ctx, l, testConfig(&fakeProject{}, false)) }()
+		_, port, _ := net.SplitHostPort(l.socket.Addr().String())
+		for _, at := range []string{"127.0.0.1:" + port, "[::1]:" + port} {
+			if thief, err := net.Listen("tcp", at); err == nil {
+				t.Errorf("another program listens at %s: %v", at, thief.Close())
+			}
+			r, _ := http.NewRequest("POST", "http://"+at+"/call/f", strings.NewReader("[]"))
+			r.Host, r.Close = "localhost:"+port, true
+			r.Header.Set(tokenHeader, l.storedToken())
+			if response, err := new(http.Transport).RoundTrip(r); err != nil || response.Body.Close() != nil || response.StatusCode != 200 {
+				t.Errorf("%s: %v, %v", at, response, err)
+			}
+		}
+		stop()
+		if err := errors.Join(<-ended, l.Close()); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+type watchedSocket struct {
+	net.Listener
+	beforeClose func()
+}
+
+func (s watchedSocket) Close() error {
+	s.beforeClose()
+	return s.Listener.Close()
+}
+
+func TestTokenGoesBeforeThePort(t *testing.T) {
+	for _, serves := range []bool{true, false} {
+		l, err := Listen("127.0.0.1:0", filepath.Join(t.TempDir(), "token"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		var closed atomic.Bool
+		l.socket = watchedSocket{l.socket, func() {
+			if closed.Store(true); l.storedToken() != "" {
+				t.Error("the port is free, and callers still find a token")
+			}
+		}}
+		ctx, stop := context.WithCancel(t.Context())
+		if stop(); serves {
+			err = Serve(ctx, l, testConfig(&fakeProject{}, false))
+		}
+		if err := errors.Join(err, l.Close()); err != nil || !closed.Load() {
+			t.Errorf("closed: %t, %v", closed.Load(), err)
+		}
+	}
+}
