@@ -129,12 +129,20 @@ func ParseLog(raw []byte) (*Log, error) {
 	if len(raw) > MaxLog {
 		return nil, fmt.Errorf("%w: %d bytes, at most %d are read", ErrLogSize, len(raw), MaxLog)
 	}
+	if len(raw) == 0 || unused(raw) {
+		return nil, fmt.Errorf("%w: it is empty. Some VMs have firmware that writes no log", ErrLogFormat)
+	}
 	// The first event has the layout of TPM 1.2, and says which digests the others have.
 	r := &reader{rest: raw}
-	r.u32() // register
+	register := r.u32()
 	kind, _, data := EventType(r.u32()), r.take(20), []byte(nil)
 	data = r.take(uint64(r.u32()))
-	if r.bad || kind != evNoAction || !bytes.HasPrefix(data, specID) {
+	switch {
+	case r.bad && bytes.Contains(raw[:min(len(raw), 32+len(specID))], specID):
+		return nil, fmt.Errorf("%w: it ends within its first event", ErrLogFormat)
+	case r.bad || register >= uint32(PCR.registers()) && !bytes.HasPrefix(data, specID):
+		return nil, fmt.Errorf("%w: it does not begin with an event", ErrLogFormat)
+	case kind != evNoAction || !bytes.HasPrefix(data, specID):
 		return nil, fmt.Errorf("%w: it does not begin with %q. Logs of TPM 1.2 have no digests that evidence could be compared with", ErrLogFormat, specID[:15])
 	}
 	sizes, err := digestSizes(data[len(specID):])

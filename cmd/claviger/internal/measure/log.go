@@ -1,7 +1,6 @@
 package measure
 
 import (
-	"bytes"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -81,9 +80,7 @@ func readLog(s *cli.Streams, name string) (*measure.Log, error) {
 	l, err := measure.ParseLog(raw)
 	switch {
 	case err == nil:
-	case bytes.HasPrefix(raw, []byte("CCEL")):
-		return nil, fmt.Errorf("%s: it is the ACPI table that points to the log. The log is /sys/firmware/acpi/tables/data/CCEL", name)
-	case files.IsText(raw):
+	case files.IsText(raw) && files.KindOf(raw) == "":
 		return nil, fmt.Errorf("%s: it is text, as tpm2_eventlog prints it. Give the binary log", name)
 	default:
 		return nil, refused(name, raw, files.EventLog, err)

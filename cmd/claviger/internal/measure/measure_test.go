@@ -282,8 +282,15 @@ func TestWrongFilesAreNamed(t *testing.T) {
 		"ELF":            {sparse(t, "\x7fELF", 4096), "--kind=tdx"},
 		"for EFI":        {"--kind=snp", "--firmware", kernel},
 		"data/CCEL":      {"--log", sparse(t, "CCEL", 56)},
+		"table of a TPM": {"--log", sparse(t, "TPM2", 76)},
+		"IMA":            {"--log", sparse(t, "\x0a"+string(make([]byte, 23))+"\x06\x00\x00\x00ima-ng", 200)},
+		"it is empty":    {"--log", sparse(t, "", 0)},
+		"writes no log":  {"--log", sparse(t, "", 65536)},
+		"with an event":  {"--log", sparse(t, "\x80\x01\x02", 4096)},
+		"a certificate":  {"--log", sparse(t, "-----BEGIN CERTIFICATE-----", 27)},
+		"file is empty":  {"--kind=snp", "--firmware", sparse(t, "", 0)},
 	} {
-		if _, _, problem, code := run(t, args...); code == cli.ExitDone || !strings.Contains(problem, says) {
+		if _, _, problem, code := run(t, args...); code == cli.ExitDone || !strings.Contains(problem, says) || strings.Contains(problem, "TPM 1.2") {
 			t.Errorf("%s: %d, %s", says, code, problem)
 		}
 	}

@@ -80,8 +80,13 @@ func openImage(s *cli.Streams, name, what string) (*imageFile, error) {
 
 // refused is the error of a parser, with the name of the file. A file of another kind is named for what it is.
 func refused(name string, raw []byte, want files.Kind, err error) error {
-	if kind := files.KindOf(raw); kind != "" && kind != want {
+	switch kind := files.KindOf(raw); {
+	case want == files.EventLog && kind != "" && kind != want: // the parser's guess would mislead
+		return fmt.Errorf("%s: %w: it is %s", name, measure.ErrLogFormat, kind)
+	case kind != "" && kind != want:
 		return fmt.Errorf("%s: %w: it is %s", name, err, kind)
+	case len(raw) == 0 && want != files.EventLog:
+		return fmt.Errorf("%s: %w: the file is empty", name, err)
 	}
 	return fmt.Errorf("%s: %w", name, err)
 }
