@@ -1,6 +1,7 @@
 package functions
 
 import (
+	"errors"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -85,4 +86,43 @@ func TestSleeperWithTheTurnWakes(t *testing.T) {
 			t.Errorf("the calls have waited for %v", d)
 		}
 	})
+}
+
+// A failed call has an unknown outcome only if one of its requests has had a connection.
+func TestOnlySentRequestsMakeTheOutcomeUnknown(t *testing.T) {
+	t.Parallel()
+	runner, err := realRunner()
+	if err != nil {
+		t.Fatal(err)
+	}
+	const unlisted = "http://127.0.0.1:2"
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/away" {
+			http.Redirect(w, r, unlisted, http.StatusFound)
+		} else if r.URL.Path == "/broken" {
+			panic(http.ErrAbortHandler)
+		}
+	}))
+	defer server.Close()
+	withoutTLS := strings.Replace(server.URL, "http:", "https:", 1)
+	own, err := egress.ParseList([]string{server.URL, withoutTLS})
+	if err != nil {
+		t.Fatal(err)
+	}
+	o := newOwner(t, func(c *Config) {
+		c.Runner, c.Egress = runner, egress.New(egress.Config{Permissions: egress.Permissions{Private: own}})
+	})
+	c := o.deploys(`export async function f(...urls) { for (const url of urls) await fetch(url).catch(() => {}); throw new Error("no") }`,
+		Settings{Fetch: []string{server.URL, withoutTLS, "http://127.0.0.1:1", "https://127.0.0.1:1"}})
+	for outcome, cases := range map[Outcome][][]string{
+		OutcomeNotHappened: {{unlisted}, {"http://127.0.0.1:1"}, {"https://127.0.0.1:1"}, {withoutTLS}, {unlisted, withoutTLS}},
+		OutcomeUnknown:     {{server.URL}, {server.URL + "/away"}, {server.URL + "/broken"}, {server.URL, unlisted}, {unlisted, server.URL}},
+	} {
+		for _, urls := range cases {
+			_, err := c.Call(t.Context(), "f", args(urls...))
+			if e, ok := errors.AsType[*CallError](err); !ok || e.Code != CodeScript || OutcomeOf(err) != outcome {
+				t.Errorf("%q: %v, want %s", urls, err, outcome)
+			}
+		}
+	}
 }

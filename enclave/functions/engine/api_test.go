@@ -15,10 +15,25 @@ func eval(t *testing.T, body string, h Host) string {
 	return call(t, load(t, "export async function f() {"+body+"\n}"), "f", "[]", h)
 }
 
+func TestLoggedErrorHasItsPlace(t *testing.T) {
+	t.Parallel()
+	p := load(t, `function inner() { return new RangeError("r") }
+		export function f() { const e = new Error("e", {cause: inner()}); e.cause.cause = e; console.error(e); console.log("%o", e); reportError(e) }`)
+	res, err := p.Call(t.Context(), "f", []byte("[]"), newHost())
+	if err != nil || len(res.Logs) != 3 {
+		t.Fatal(res.Logs, err)
+	}
+	for _, line := range res.Logs {
+		if !strings.HasPrefix(line.Text, "Error: e\n    at f (bundle:2:") || !strings.Contains(line.Text, ")\ncaused by RangeError: r\n    at inner (bundle:1:") {
+			t.Error(line.Text)
+		}
+	}
+}
+
 func TestConsole(t *testing.T) {
 	t.Parallel()
 	p := load(t, `console.log("loading"); export function f() {
-		console.log("a", 1, null, undefined, {x: [1n < 2]}, new TypeError("t"), Symbol("s"), 10n);
+		console.log("a", 1, null, undefined, {x: [1n < 2]}, Object.assign(new TypeError("t"), {stack: ""}), Symbol("s"), 10n);
 		console.debug("d"); console.info("i"); console.warn("w"); console.error("e"); console.trace("\ud800");
 		console.log({get x() { throw 1 }});
 	} export function flood() { for (let i = 0; i < 1000; i++) console.log("x".repeat(1000)) }

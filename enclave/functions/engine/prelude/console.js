@@ -1,4 +1,10 @@
 // --- console -------------------------------------------------------------------------------------------------
+// errorText shows where an error and its first causes were made.
+const errorText = (e, depth) => {
+	const at = typeof e.stack === 'string' ? slice(frames(e.stack), 0, 2048) : '';
+	const own = `${e.name}: ${e.message}${includes(at, '    at ') ? `\n${substitute(at, /\n+$/, '')}` : ''}`;
+	return depth < 3 && e.cause instanceof Error ? `${own}\ncaused by ${errorText(e.cause, depth + 1)}` : own;
+};
 const text = (v) => {
 	try {
 		switch (typeof v) {
@@ -7,7 +13,7 @@ const text = (v) => {
 		case 'function': return '[function]';
 		}
 		if (v === null) return 'null';
-		if (v instanceof Error) return `${v.name}: ${v.message}`;
+		if (v instanceof Error) return errorText(v, 0);
 		const s = shownAs(v, objectTag);
 		return typeof s === 'string' ? s : objectTag(v);
 	} catch {

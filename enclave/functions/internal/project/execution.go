@@ -93,7 +93,7 @@ func (e *execution) runOnce(ctx context.Context, last bool) (reply *wire.ReplyMe
 	}
 	reply.State = e.project.pool.Marks.Seal(e.project.id, state)
 	if inv.fetched.Load() { // other servers would hear of a second run
-		if reply.Code != "" {
+		if reply.Code != "" && inv.sent.Load() > 0 {
 			noteFetched(reply)
 		}
 		return reply, false

@@ -4,6 +4,8 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"net/http/httptrace"
+	"sync/atomic"
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/egress"
@@ -132,7 +134,12 @@ func (i *invocation) Fetch(ctx context.Context, r *engine.FetchRequest) (*engine
 	if err := i.Reach(ctx); err != nil {
 		return nil, err
 	}
-	return i.out().Fetch(ctx, r)
+	var connected atomic.Bool
+	response, err := i.out().Fetch(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }}), r)
+	if err != nil && !connected.Load() {
+		i.sent.Add(-1)
+	}
+	return response, err
 }
 
 // Sleep implements engine.Sleeper. A call with the turn to write keeps its place, because others of its project wait for it. They may

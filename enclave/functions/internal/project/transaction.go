@@ -38,8 +38,9 @@ var (
 // transaction is the data of one run of a function.
 type transaction struct {
 	*execution
-	last    bool        // it keeps the turn to its end
-	fetched atomic.Bool // it may have reached other servers
+	last    bool         // it keeps the turn to its end
+	fetched atomic.Bool  // it may have reached other servers
+	sent    atomic.Int64 // requests that Reach has allowed, without those that have failed before they had a connection
 
 	mu       sync.Mutex // guards the rest. A timer and the run's requests to servers use it, too
 	tx       *persist.Tx
@@ -256,16 +257,20 @@ func (t *transaction) fetchNeedsTurn() bool {
 
 // Reach comes before a request to another server. The function cannot run again afterwards. So the request waits until the state is confirmed,
 // and the call keeps the turn.
-func (t *transaction) Reach(ctx context.Context) error {
+func (t *transaction) Reach(ctx context.Context) (err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	defer func() {
+		if err == nil {
+			t.sent.Add(1)
+		}
+	}()
 	switch {
 	case t.over:
 		return context.Canceled
 	case t.err != nil, t.fetched.Load():
 		return t.err
 	}
-	var err error
 	endWait := t.beginWait(ctx)
 	if t.tx != nil && t.tx.Drafted() && t.fetchNeedsTurn() {
 		err = t.redo(ctx)
