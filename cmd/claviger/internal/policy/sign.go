@@ -169,7 +169,7 @@ func (f *StepFlags) submit(ctx context.Context, s *cli.Streams, v *step, signatu
 	}
 	if len(signatures) > 0 {
 		err := f.cluster.Believe(ctx, func(ctx context.Context, c *connect.View) error {
-			reply, err := c.Client.Govern(ctx, api.StatementRequest{Statement: string(v.text), Signatures: signatures, States: f.states})
+			reply, err := f.send(ctx, c, v, signatures)
 			v.Policy, v.Done, v.Missing = reply.Policy.String(), reply.Done, reply.Missing
 			return connect.Unreached(err)
 		})
@@ -179,6 +179,50 @@ func (f *StepFlags) submit(ctx context.Context, s *cli.Streams, v *step, signatu
 	}
 	v.Next = v.next(ApproverOfDev(&f.cluster, v.Name))
 	return s.Print(v, v.write)
+}
+
+// send brings the signatures to the cluster. The cluster refuses all of them for one key without the right, and does not name that key.
+func (f *StepFlags) send(ctx context.Context, c *connect.View, v *step, signatures [][]byte) (api.StatementReply, error) {
+	request := api.StatementRequest{Statement: string(v.text), Signatures: signatures, States: f.states}
+	reply, err := c.Client.Govern(ctx, request)
+	if !refusesSigner(err) {
+		return reply, err
+	}
+	if v.Kind != string(govern.Create) {
+		return reply, fmt.Errorf("%w%s", err, f.nameStrangers(ctx, c, v, signatures))
+	}
+	// One member of the team creates a policy. Its approvers need not be members.
+	for i := 0; i < len(signatures) && len(signatures) > 1 && refusesSigner(err); i++ {
+		request.Signatures = signatures[i : i+1]
+		if reply, err = c.Client.Govern(ctx, request); err == nil {
+			v.Signed = v.Signed[i : i+1]
+		}
+	}
+	return reply, err
+}
+
+func refusesSigner(err error) bool {
+	p, ok := errors.AsType[*api.Problem](err)
+	return ok && p.Stage == "signatures"
+}
+
+// nameStrangers returns a line for each key that has signed and is no approver of the policy in force.
+func (f *StepFlags) nameStrangers(ctx context.Context, c *connect.View, v *step, signatures [][]byte) (lines string) {
+	_, events, err := Inspect(ctx, c, v.Name)
+	if err != nil {
+		return ""
+	}
+	for i, raw := range signatures {
+		key, _ := govern.Verify(v.text, raw) // submit has verified it
+		if _, found := govern.InForce(events).Approvers.Find(key.Wire); !found {
+			name := key.Fingerprint()
+			if len(f.keys) == len(signatures) {
+				name = f.keys[i] + " (" + name + ")"
+			}
+			lines += "\nThe key " + name + " is no approver of the policy in force. Sign without it"
+		}
+	}
+	return lines
 }
 
 func (v *step) next(key string) string {
@@ -250,7 +294,7 @@ func Sign(ctx context.Context, s *cli.Streams, key string, text []byte) ([]byte,
 		return signAlone(s, key, text)
 	}
 	var out, said bytes.Buffer
-	sign := exec.CommandContext(ctx, program, "-Y", "sign", "-n", govern.Namespace, "-f", key)
+	sign := exec.CommandContext(ctx, program, "-q", "-Y", "sign", "-n", govern.Namespace, "-f", key)
 	sign.Env, sign.Stdin, sign.Stdout, sign.Stderr = slices.Clone(s.Env), bytes.NewReader(text), &out, io.MultiWriter(&said, s.Err)
 	if err := sign.Run(); err != nil {
 		return nil, fmt.Errorf("ssh-keygen did not sign with %s: %w: %s", key, err, strings.TrimSpace(said.String()))
