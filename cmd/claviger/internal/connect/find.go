@@ -67,6 +67,12 @@ func (f *Flags) ClusterFile() string {
 	return name
 }
 
+// IsDev reports whether the cluster is one of 'claviger dev', in any directory.
+func (f *Flags) IsDev() bool {
+	_, err := os.Stat(filepath.Join(filepath.Dir(f.ClusterFile()), "dev-operator.key"))
+	return err == nil && f.Simulated()
+}
+
 // findCluster has the one order in which all commands look for the cluster file. Dev is the directory of 'claviger dev', if the file is there
 // and nobody has named it.
 func (f *Flags) findCluster() (name, dev string) {

@@ -20,6 +20,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/postgres"
+	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
 
@@ -81,14 +82,21 @@ func (f *storeFlags) look(ctx context.Context, path string, do func(context.Cont
 		return err
 	}
 	defer c.Close()
-	m, err := f.open(ctx, c, path)
+	request := f.key.Request()
+	m, err := f.open(ctx, c, path, request)
+	if errors.Is(err, persist.ErrWrongKey) && f.cluster.IsDev() && request.Version == (api.Version{Counter: request.Version.Counter}) {
+		now, _ := c.Cluster(ctx) // each start of dev adds a generation; without an answer the refusal stands
+		for request.Version.Generation++; request.Version.Generation < now.Generation && errors.Is(err, persist.ErrWrongKey); request.Version.Generation++ {
+			m, err = f.open(ctx, c, path, request)
+		}
+	}
 	if err != nil {
 		return err
 	}
 	return errors.Join(do(ctx, m), m.Close())
 }
 
-func (f *storeFlags) open(ctx context.Context, c *client.Client, path string) (*persist.Map, error) {
+func (f *storeFlags) open(ctx context.Context, c *client.Client, path string, request api.KeyRequest) (*persist.Map, error) {
 	o := persist.Options{
 		Files: persist.Dir(filepath.Dir(path)), Name: strings.TrimSuffix(strings.TrimSuffix(filepath.Base(path), ".a"), ".b"),
 		NoFreshnessUnsafe: f.registerName == "", ReadOnly: true,
@@ -99,7 +107,7 @@ func (f *storeFlags) open(ctx context.Context, c *client.Client, path string) (*
 	}
 	defer cancel()
 	answered := connect.Patiently(f.cluster.Streams, "the cluster to answer", f.cluster.Timeout)
-	o.Key, _, err = c.Key(limit, f.key.Request())
+	o.Key, _, err = c.Key(limit, request)
 	answered()
 	if err != nil {
 		return nil, connect.Unreached(err)
