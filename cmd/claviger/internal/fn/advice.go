@@ -6,6 +6,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -24,9 +25,13 @@ func (f *fnFlags) advise(s *cli.Streams, err error) error {
 	case errors.Is(err, functions.ErrProjectNotFound):
 		text = "Deploy the project there, or name the function host that has it with --host"
 	case errors.Is(err, engine.ErrNoFunction):
-		if names := f.functions(s); len(names) > 0 {
-			text = "The project here exports " + strings.Join(names, ", ")
+		if here := f.localCode(s); here.code != nil && f.deployed != (functions.CodeHash{}) && f.deployed != functions.HashCode(here.code) {
+			text = fmt.Sprintf(undeployedCode, f.again())
+		} else if len(here.exports) > 0 {
+			text = "The project here exports " + strings.Join(here.exports, ", ")
 		}
+	case err != nil && refusedOrigin.MatchString(err.Error()):
+		text = f.fetchAdvice(err.Error())
 	case errors.Is(err, functions.ErrCaller) && !f.keyed:
 		text = "Call with --key and the file that the project's owner gave you"
 	case errors.Is(err, functions.ErrWrongRuntime):
@@ -36,6 +41,25 @@ func (f *fnFlags) advise(s *cli.Streams, err error) error {
 		return err
 	}
 	return fmt.Errorf("%w\n%s", err, text)
+}
+
+// refusedOrigin matches the runtime's refusal of a server. It arrives only as the text of an exception or of a log line.
+var refusedOrigin = regexp.MustCompile("(https?://[^\\s,]+)(, to which \\S+ redirects,)? has no [^\\n]*`fetch\\.(plain|private)`")
+
+// fetchAdvice names the flag of 'claviger dev' that takes the place of an operator's setting, if the text asks for one.
+func (f *fnFlags) fetchAdvice(text string) string {
+	m := refusedOrigin.FindStringSubmatch(text)
+	if m == nil || !f.cluster.Simulated() {
+		return ""
+	}
+	return fmt.Sprintf("On your own machine, start the function host with 'claviger dev --fetch %s'", shellWord(m[1]))
+}
+
+// adviseOnLogs is for a function that has caught the refusal of a server, and logged it.
+func (f *fnFlags) adviseOnLogs(s *cli.Streams, logs []engine.LogLine) {
+	if i := slices.IndexFunc(logs, func(line engine.LogLine) bool { return refusedOrigin.MatchString(line.Text) }); i >= 0 {
+		warn(s, f.fetchAdvice(logs[i].Text))
+	}
 }
 
 // allowance says how 'claviger dev' allows what a project asks for. On other hosts their operators decide.

@@ -113,6 +113,7 @@ func (f *fnFlags) code(s *cli.Streams, p *fnProject) (*fnCode, error) {
 	if real, yes := files.Outside(f.dir, name); yes && name != "-" && !codeName.MatchString(real) {
 		return nil, cli.Usagef("%s: bundle: %s is outside of the project's folder, and not called like code, as app.js is: copy it into the project if it shall be sent", file, real)
 	}
+	warn(s, f.staleBundle(p))
 	if isModuleFile(name) {
 		return p.moduleCode(s, name)
 	}

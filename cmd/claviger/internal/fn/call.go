@@ -77,6 +77,7 @@ runs, if the host has put back older data since.`,
 			if err != nil {
 				return withOutcome(f.advise(s, seen.explain(failedCall(s, err, trace))), err)
 			}
+			defer f.adviseOnLogs(s, result.Logs)
 			return withOutcome(printResult(s, result, trace), nil)
 		},
 	}
@@ -84,7 +85,7 @@ runs, if the host has put back older data since.`,
 		if len(args) > 0 {
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
-		return f.functions(s), cobra.ShellCompDirectiveNoFileComp
+		return f.localCode(s).exports, cobra.ShellCompDirectiveNoFileComp
 	}
 	f.register(s, cmd)
 	seen.register(cmd)
@@ -96,17 +97,17 @@ runs, if the host has put back older data since.`,
 	return cmd
 }
 
-// functions lists what the project here has to call, as far as its code is there.
-func (f *fnFlags) functions(s *cli.Streams) []string {
+// localCode returns the code of the project here. It is empty if the code is missing or broken.
+func (f *fnFlags) localCode(s *cli.Streams) *fnCode {
 	p, err := f.project()
 	if err != nil {
-		return nil
+		return &fnCode{}
 	}
 	source, err := f.code(s, p)
 	if err != nil {
-		return nil
+		return &fnCode{}
 	}
-	return source.exports
+	return source
 }
 
 // callArguments returns one JSON array.
@@ -160,7 +161,8 @@ func (f *fnFlags) caller(ctx context.Context, s *cli.Streams, keyFile string, se
 	if err != nil {
 		return nil, nil, err
 	}
-	to.Registered = f.registered
+	to.Registered, f.deployed = f.registered, to.Code
+	f.warnOfUndeployed(s)
 	if f.keyed = keyFile != ""; f.keyed {
 		if to.Key, err = readCallerKey(s, keyFile); err != nil {
 			return nil, nil, err
@@ -227,7 +229,7 @@ func failedCall(s *cli.Streams, err error, t *bundle.Trace) error {
 func tracedLogs(t *bundle.Trace, lines []engine.LogLine) []engine.LogLine {
 	out := slices.Clone(lines)
 	for i := range out {
-		out[i].Text = t.Text(out[i].Text)
+		out[i].Text = t.Stack(t.Text(out[i].Text))
 	}
 	return out
 }

@@ -115,6 +115,9 @@ func fnDeploy(ctx context.Context, s *cli.Streams, f *fnFlags, sequence uint64, 
 	if p.reread != nil && answer.Sequence == 1 {
 		d.Note = fmt.Sprintf("this is a new project. %s, %s", projectFile, p.reread)
 	}
+	if s.JSON && d.Note == "" { // people have got a warning
+		d.Note = f.staleBundle(p)
+	}
 	written := d.save(out)
 	source.keep(s, f.dir, deployedBundle)
 	if err := s.Print(d, d.write); err != nil {

@@ -15,7 +15,6 @@ import (
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
-	"github.com/claviger/claviger/internal/bundle"
 )
 
 // fetchFlags describe a request, with the letters of curl.
@@ -58,7 +57,12 @@ of the runtime, or an exception that the worker does not catch, is an error. Red
 			if err != nil {
 				return withOutcome(f.advise(s, seen.explain(failedCall(s, err, trace))), err)
 			}
-			return withOutcome(r.print(s, response, trace), nil)
+			var logs []engine.LogLine
+			for _, line := range response.Logs {
+				logs = append(logs, engine.LogLine(line))
+			}
+			defer f.adviseOnLogs(s, logs)
+			return withOutcome(r.print(s, response, tracedLogs(trace, logs)), nil)
 		},
 	}
 	f.register(s, cmd)
@@ -66,7 +70,7 @@ of the runtime, or an exception that the worker does not catch, is an error. Red
 	flags := cmd.Flags()
 	flags.StringVarP(&r.method, "request", "X", "", "the `method`; default GET, or POST with --data")
 	flags.StringVarP(&r.data, "data", "d", "", "the `body`; @FILE reads a file, and @- standard input. Its type is that of a form unless you give Content-Type")
-	flags.StringArrayVarP(&r.headers, "header", "H", nil, "a `header` such as 'Content-Type: application/json'; may be repeated")
+	flags.StringArrayVarP(&r.headers, "header", "H", nil, "a `header` such as 'Content-Type: application/json'; may be repeated. @FILE reads one from each line, which keeps secrets off the command line")
 	flags.BoolVarP(&r.include, "include", "i", false, "print the status and the headers before the body")
 	flags.BoolVarP(&r.fail, "fail", "f", false, "end with an error, and print no response, if the status is 400 or above")
 	flags.StringVar(&keyFile, "key", "", "`file` with the key that the project's owner gave you, if its callers need one")
@@ -78,6 +82,10 @@ of the runtime, or an exception that the worker does not catch, is an error. Red
 func (r *fetchFlags) request(s *cli.Streams, path string, hasBody bool) (req *http.Request, err error) {
 	if !strings.HasPrefix(path, "/") {
 		return nil, cli.Usagef("the path begins with a slash, as in /notes; --host names the function host")
+	}
+	headers, err := r.headerLines(s)
+	if err != nil {
+		return nil, err
 	}
 	body, method := []byte(r.data), http.MethodGet
 	if file, found := strings.CutPrefix(r.data, "@"); found {
@@ -91,7 +99,7 @@ func (r *fetchFlags) request(s *cli.Streams, path string, hasBody bool) (req *ht
 	if req, err = http.NewRequest(strings.ToUpper(cmp.Or(r.method, method)), "http://localhost"+path, bytes.NewReader(body)); err != nil {
 		return nil, &cli.UsageError{Err: err}
 	}
-	for i, line := range r.headers {
+	for i, line := range headers {
 		name, value, found := strings.Cut(line, ":")
 		if value = strings.TrimSpace(value); !found || !httpguts.ValidHeaderFieldName(name) || !httpguts.ValidHeaderFieldValue(value) {
 			return nil, cli.Usagef("header %d is not 'Name: value' on one line", i+1)
@@ -104,11 +112,34 @@ func (r *fetchFlags) request(s *cli.Streams, path string, hasBody bool) (req *ht
 	return req, nil
 }
 
-func (r *fetchFlags) print(s *cli.Streams, response *client.Response, trace *bundle.Trace) error {
-	var logs []engine.LogLine
-	for _, line := range response.Logs {
-		logs = append(logs, engine.LogLine{Level: line.Level, Text: trace.Text(line.Text)})
+// maxHeaderFile bounds a file with headers, in bytes.
+const maxHeaderFile = 64 << 10
+
+// headerLines returns the headers of the flags, with the lines of each @FILE in its place.
+func (r *fetchFlags) headerLines(s *cli.Streams) (lines []string, _ error) {
+	for _, header := range r.headers {
+		file, found := strings.CutPrefix(header, "@")
+		if !found {
+			lines = append(lines, header)
+			continue
+		}
+		if header == "@-" && r.data == "@-" {
+			return nil, cli.Usagef("standard input can hold the headers or the body: put one of them into a file")
+		}
+		text, err := s.ReadText(file, maxHeaderFile)
+		if err != nil {
+			return nil, err
+		}
+		more := strings.FieldsFunc(string(text), func(c rune) bool { return c == '\n' || c == '\r' })
+		if len(more) == 0 {
+			return nil, cli.Usagef("%s holds no header", file)
+		}
+		lines = append(lines, more...)
 	}
+	return lines, nil
+}
+
+func (r *fetchFlags) print(s *cli.Streams, response *client.Response, logs []engine.LogLine) error {
 	body, _ := io.ReadAll(response.Body) // it is in memory
 	if !s.JSON {
 		printLogs(s.Err, logs, response.LogsTruncated)

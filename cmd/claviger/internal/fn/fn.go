@@ -99,6 +99,8 @@ type fnFlags struct {
 
 	registered bool // of calls: see functions.Target
 	keyed      bool // calls have a key
+
+	deployed functions.CodeHash // that calls pin; zero in other commands
 }
 
 func (f *fnFlags) register(s *cli.Streams, cmd *cobra.Command) {

@@ -61,8 +61,9 @@ day.`,
 				}
 			}
 			if err != nil {
-				return withOutcome(seen.explain(failedCall(s, err, trace)), err)
+				return withOutcome(f.advise(s, seen.explain(failedCall(s, err, trace))), err)
 			}
+			defer f.adviseOnLogs(s, result.Logs)
 			return withOutcome(printResult(s, result, trace), nil)
 		},
 	}
