@@ -72,20 +72,20 @@ func TestHospitals(t *testing.T) {
 	}
 
 	north.refused("3 to 10 hospitals", "begin", []string{"north", "south", "south"})
-	north.want("null", "begin", []string{"north", "south", "west"})
+	study := call[string](north, "begin", []string{"north", "south", "west"})
 	as["insurer"].refused("has begun", "begin", []string{"insurer", "north", "south"})
-	as["insurer"].refused("does not take part", "contribute", records("north", 100))
-	north.refused("100 to 1000 records", "contribute", records("north", 1))
-	north.refused("age is a number", "contribute", json.RawMessage(bytes.Replace(records("north", 100), []byte(`"age":`), []byte(`"age":99`), 1)))
-	north.want(`{"north":true,"south":false,"west":false}`, "contribute", records("north", 1000))
-	south.want(`{"north":true,"south":true,"west":false}`, "contribute", records("south", 1000))
+	as["insurer"].refused("does not take part", "contribute", study, records("north", 100))
+	north.refused("100 to 1000 records", "contribute", study, records("north", 1))
+	north.refused("age is a number", "contribute", study, json.RawMessage(bytes.Replace(records("north", 100), []byte(`"age":`), []byte(`"age":99`), 1)))
+	north.want(`{"north":true,"south":false,"west":false}`, "contribute", study, records("north", 1000))
+	south.want(`{"north":true,"south":true,"west":false}`, "contribute", study, records("south", 1000))
 
 	// Nobody gets a model from fewer hospitals, or a second one from other records.
 	north.refused("records of west are missing", "model")
-	north.refused("once", "contribute", records("north", 999))
-	west.want(`{"north":true,"south":true,"west":true}`, "contribute", records("west", 1000))
+	north.refused("once", "contribute", study, records("north", 999))
+	west.want(`{"north":true,"south":true,"west":true}`, "contribute", study, records("west", 1000))
 	model := call[map[string]float64](south, "model")
-	north.refused("once", "contribute", records("north", 999))
+	north.refused("once", "contribute", study, records("north", 999))
 	as["insurer"].refused("does not take part", "model")
 
 	// The model finds the rule of made_up.py, in the units of the scaled features. The standard errors are about 0.08.
@@ -98,4 +98,24 @@ func TestHospitals(t *testing.T) {
 	if risk := call[float64](north, "predict", map[string]int{"age": 90, "days_in_hospital": 10, "earlier_stays": 6, "medicines": 5}); math.Abs(risk-0.60) > 0.06 {
 		t.Errorf("the risk is %v", risk)
 	}
+}
+
+// The owner lets South and West give their records, and then begins again with the same code, and poses as both.
+func TestHospitalNoticesAnotherStudy(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	names := []string{"north", "south", "west"}
+	fill := func() (north *project, study string, records json.RawMessage) {
+		as, madeUp := deployHospitals(t, names...)
+		study, records = call[string](as["north"], "begin", names), call[json.RawMessage](madeUp, "records", "north", 100)
+		for _, name := range names[1:] {
+			call[json.RawMessage](as[name], "contribute", study, records)
+		}
+		as["west"].want(`{"given":{"north":false,"south":true,"west":true},"study":"`+study+`"}`, "status")
+		return as["north"], study, records
+	}
+	_, told, _ := fill()
+	north, _, records := fill()
+	north.refused("another study", "contribute", told, records)
+	north.refused("records of north are missing", "model")
 }

@@ -1,4 +1,4 @@
-"""Prints made-up records of one hospital, as arguments for contribute: python3 made_up.py north|south|west."""
+"""Prints made-up records of one hospital, as arguments for contribute: python3 made_up.py north|south|west STUDY."""
 
 import json
 import math
@@ -19,4 +19,4 @@ def records(hospital: str, count: int = 500) -> list[dict[str, int | bool]]:
 
 
 if __name__ == "__main__":
-    print(json.dumps([records(sys.argv[1])]))
+    print(json.dumps([sys.argv[2], records(sys.argv[1])]))

@@ -5,6 +5,7 @@ No function returns a record. The model is trained once, when all hospitals have
 """
 
 import math
+import os
 from typing import Any
 
 from claviger import caller, kv
@@ -72,39 +73,48 @@ def _fit(rows: list[Row]) -> list[float]:
     return weights
 
 
-def begin(hospitals: list[str]) -> None:
-    """Names the hospitals that take part, once."""
+def _given() -> dict[str, bool]:
+    _, hospitals = _member()
+    given = set(kv.keys("records/"))
+    return {name: f"records/{name}" in given or kv.get("model") is not None for name in hospitals}
+
+
+def begin(hospitals: list[str]) -> str:
+    """Names the hospitals that take part, once. Returns the study's id, which no other study has, even with the same project and code."""
     if not isinstance(hospitals, list) or not all(isinstance(name, str) for name in hospitals):
         raise TypeError("give a list of the hospitals' names")
     if not FEWEST_HOSPITALS <= len(set(hospitals)) <= MOST_HOSPITALS or _hospital() not in hospitals:
         raise ValueError(f"a study has {FEWEST_HOSPITALS} to {MOST_HOSPITALS} hospitals, and yours is among them")
     if not kv.put_json("hospitals", sorted(set(hospitals)), if_absent=True):
         raise PermissionError("the study has begun")
+    study = os.urandom(16).hex()
+    kv.put_json("study", study)
+    return study
 
 
-def status() -> dict[str, bool]:
-    """Shows which hospitals take part, and whether each has given its records."""
-    _, hospitals = _member()
-    given = set(kv.keys("records/"))
-    return {name: f"records/{name}" in given or kv.get("model") is not None for name in hospitals}
+def status() -> dict[str, Any]:
+    """Shows the study's id, which hospitals take part, and whether each has given its records."""
+    return {"given": _given(), "study": kv.get_json("study")}
 
 
-def contribute(records: list[dict[str, Any]]) -> dict[str, bool]:
+def contribute(study: str, records: list[dict[str, Any]]) -> dict[str, bool]:
     """Gives a hospital's records, once. A second model from nearly the same records would reveal the difference."""
     name, _ = _member()
-    if status()[name]:
+    if study != kv.get_json("study"):
+        raise PermissionError("this is another study: its owner may have begun again")
+    if _given()[name]:
         raise PermissionError("a hospital gives its records once")
     if not isinstance(records, list) or not FEWEST_RECORDS <= len(records) <= MOST_RECORDS:
         raise ValueError(f"give {FEWEST_RECORDS} to {MOST_RECORDS} records")
     if not all(isinstance(record, dict) and isinstance(record.get("came_back"), bool) for record in records):
         raise ValueError("each record has came_back, which is true or false")
     kv.put_json(f"records/{name}", [[*_scaled(record), float(record["came_back"])] for record in records])
-    return status()
+    return _given()
 
 
 def model() -> dict[str, float]:
     """Returns the weights. The first call trains the model, and deletes the records."""
-    if missing := [name for name, given in status().items() if not given]:
+    if missing := [name for name, given in _given().items() if not given]:
         raise LookupError(f"the records of {', '.join(missing)} are missing")
     if kv.get("model") is None:
         keys = list(kv.keys("records/"))
