@@ -8,6 +8,9 @@ import (
 	"crypto/rand"
 	"errors"
 	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -212,6 +215,69 @@ func TestCompilerLearnsTheOwner(t *testing.T) {
 	for range 2 {
 		if got := <-owners; got != string(w.owner.Public().(ed25519.PublicKey)) {
 			t.Errorf("the owner is %x", got)
+		}
+	}
+}
+
+// lateCompiler ends a context when a compilation is done.
+type lateCompiler struct {
+	engineRunner
+	compilations *atomic.Int32
+	leave        context.CancelFunc
+}
+
+func (r lateCompiler) Compile(ctx context.Context, b engine.Bundle) (func(), error) {
+	r.compilations.Add(1)
+	release, err := r.engineRunner.Compile(ctx, b)
+	r.leave()
+	return release, err
+}
+
+// Without this, a caller whose patience is shorter than the compilation would never get an answer.
+func TestCompilationOutlastsItsCaller(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	w := newLocalWorld(t, func(c *Config) { c.Runner = must(runnerWith(time.Minute)) })
+	code := string(wasmtest.Module{Functions: []wasmtest.Function{{Name: "f"}}}.Bytes())
+	w.deploy("p", code, 1)
+	if err := w.host.Close(); err != nil {
+		t.Fatal(err)
+	}
+	ctx, leave := context.WithCancel(t.Context())
+	runner := lateCompiler{must(runnerWith(time.Minute)).(engineRunner), new(atomic.Int32), leave}
+	w.cfg.Runner = runner
+	w.start()
+	if _, err := w.client("p", code).Call(ctx, "f", args()); err == nil {
+		t.Error("the caller has not left")
+	}
+	if call(t, w.client("p", code), "f"); runner.compilations.Load() != 1 {
+		t.Errorf("%d compilations", runner.compilations.Load())
+	}
+}
+
+// The module is close to the largest that the meter accepts.
+func TestLargeGoModuleFitsTheDefaultHost(t *testing.T) {
+	atlength.Release(t)
+	file := filepath.Join(t.TempDir(), "plugin.wasm")
+	build := exec.Command("go", "build", "-buildmode=c-shared", "-trimpath", "-ldflags=-s -w", "-o", file, "./engine/testdata/wasm/large")
+	build.Env = append(os.Environ(), "GOOS=wasip1", "GOARCH=wasm")
+	if said, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, said)
+	}
+	module := must(os.ReadFile(file))
+	if len(module) < 7<<20 {
+		t.Fatalf("the module has only %d bytes", len(module))
+	}
+	code := string(packed(module, gzip.BestCompression))
+	for _, mode := range []engine.Mode{engine.Compiler, engine.Interpreter} {
+		budget, largest := engine.NewBudget(512<<20), Limits{Snapshot: 24 << 20, Time: 5 * time.Minute}
+		e := must(engine.New(t.Context(), engine.Config{Mode: mode, Budget: budget, Limits: largest.Engine(), Code: engine.KeptCode()}))
+		w := newLocalWorld(t, func(c *Config) { c.Runner, c.Budget = NewRunner(e), budget })
+		w.deploy("p", code, 1)
+		call(t, w.client("p", code), "f")
+		t.Logf("mode %d: %d KiB count as %d MiB", mode, len(module)>>10, budget.Used()>>20)
+		if err := errors.Join(w.host.Close(), e.Close(t.Context())); err != nil {
+			t.Error(err)
 		}
 	}
 }

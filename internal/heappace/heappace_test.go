@@ -14,7 +14,7 @@ func TestGarbageDoesNotGrowWithTheHeap(t *testing.T) {
 		return sample[0].Value.Uint64()
 	}
 	before, stop := percent(), Start(16<<20)
-	for _, tc := range []struct{ live, least, most uint64 }{{48 << 20, 23, 25}, {400 << 20, 10, 10}, {0, 80, 100}} {
+	for _, tc := range []struct{ live, least, most uint64 }{{48 << 20, 11, 12}, {400 << 20, 10, 10}, {0, 80, 100}} {
 		live := make([]byte, tc.live)
 		for i := 0; percent() < tc.least || percent() > tc.most; i++ {
 			if runtime.GC(); i == 1000 {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"runtime"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -113,6 +114,7 @@ func badModule(name, format string, args ...any) error {
 const (
 	maxCompiled    = 256 << 20 // bytes that a tenant's module may keep
 	maxCompiling   = 448 << 20 // and that it may take while it compiles
+	largeGarbage   = 64 << 20  // bytes of a compilation that are worth a collection
 	meteringFactor = 6         // bytes that the meter needs for each byte of a module
 	moduleOverhead = 64 << 10  // bytes of its runtime
 )
@@ -159,6 +161,9 @@ func (e *Engine) newModule(ctx context.Context, b Bundle, hosts bool) (m *module
 	}
 	if err = b.reserve(m.size, compiling); err == nil {
 		err = compile(rc)
+	}
+	if err == nil && compiling > largeGarbage { // the budget gets these bytes back next, and instances take theirs outside Go's heap
+		debug.FreeOSMemory()
 	}
 	if err == nil && e.mode == Compiler {
 		m.size = max(m.size, moduleOverhead+len(metered.Wasm)+2*m.InstanceBytes+machineCodeBytes(m.compiled))

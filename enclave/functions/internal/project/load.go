@@ -30,6 +30,11 @@ func (pl *Pool) evaluate(ctx context.Context, b engine.Bundle) (Program, func(),
 		}
 		defer release()
 	}
+	if room.newCode > 0 && ctx.Err() != nil { // the caller has left during the compilation, and its next call should find the program
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), CallTimeout)
+		defer cancel()
+	}
 	return room.load(ctx, func() (Program, error) {
 		if runner, ok := pl.Runner.(ImageRunner); ok {
 			return runner.LoadWithin(ctx, b)
