@@ -20,13 +20,17 @@ func machineCodeBytes(compiled wazero.CompiledModule) (n int) {
 }
 
 // nativeStack is the slice in which wazero keeps the frames of a running function. It doubles when it is full.
-type nativeStack struct{ slice reflect.Value }
-
-func nativeStackOf(f api.Function) nativeStack {
-	return nativeStack{reflect.ValueOf(f).Elem().FieldByName("stack")}
+type nativeStack struct {
+	slice     reflect.Value
+	itemBytes int
 }
 
-func (s nativeStack) bytes() int { return s.slice.Cap() * int(s.slice.Type().Elem().Size()) }
+func nativeStackOf(f api.Function) nativeStack {
+	slice := reflect.ValueOf(f).Elem().FieldByName("stack")
+	return nativeStack{slice, int(slice.Type().Elem().Size())}
+}
+
+func (s nativeStack) bytes() int { return s.slice.Cap() * s.itemBytes }
 
 // shallowStack is the most native stack of a module that has not gone deep, in bytes.
 const shallowStack = 3 << 20

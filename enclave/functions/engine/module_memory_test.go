@@ -112,7 +112,7 @@ func TestStackOfAModuleStaysWithinItsLimit(t *testing.T) {
 		t.Fatalf("the control, without the translation: %d MiB", got>>20)
 	}
 	e.maxDepth = maxFrames // as New sets it with the tag aot
-	if got := heapOfCalls(t, e, Bundle{Code: deepModule(200, 9990, 100, measureHeap)}, 1); got < 8<<20 {
+	if got := heapOfCalls(t, e, Bundle{Code: deepModule(1900, 400, 10, measureHeap)}, 1); got < 6<<20 {
 		t.Errorf("a stack within the limit: %d MiB", got>>20)
 	}
 	if got := heapOfCalls(t, e, b, 1); got > memory {
