@@ -273,9 +273,18 @@ func TestLargeGoModuleFitsTheDefaultHost(t *testing.T) {
 		budget, largest := engine.NewBudget(512<<20), Limits{Snapshot: 24 << 20, Time: 5 * time.Minute}
 		e := must(engine.New(t.Context(), engine.Config{Mode: mode, Budget: budget, Limits: largest.Engine(), Code: engine.KeptCode()}))
 		w := newLocalWorld(t, func(c *Config) { c.Runner, c.Budget = NewRunner(e), budget })
+		var most int64 // it compiles ahead, because a busy machine can take longer than a deployment waits
+		release, err := e.Compile(t.Context(), engine.Bundle{Code: []byte(code), Reserve: func(kept, compiling int64) error {
+			most = max(most, kept+compiling)
+			return nil
+		}})
+		if err != nil || most > budget.Limit()/4*3 {
+			t.Fatalf("the compilation takes %d MiB: %v", most>>20, err)
+		}
 		w.deploy("p", code, 1)
+		release()
 		call(t, w.client("p", code), "f")
-		t.Logf("mode %d: %d KiB count as %d MiB", mode, len(module)>>10, budget.Used()>>20)
+		t.Logf("mode %d: %d KiB count as %d MiB, and as %d while they compile", mode, len(module)>>10, budget.Used()>>20, most>>20)
 		if err := errors.Join(w.host.Close(), e.Close(t.Context())); err != nil {
 			t.Error(err)
 		}
