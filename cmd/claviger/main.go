@@ -42,8 +42,8 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 func tree(s *cli.Streams) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "claviger",
-		Short: "Keys for enclaves, verdicts on quotes, functions that run in secret",
-		Long: `claviger works with quotes, collateral, keys and functions.
+		Short: "Keys, secrets and certificates for enclaves, and functions that run in secret",
+		Long: `claviger gives keys, secrets and certificates to code in enclaves, and runs confidential functions.
 
 Start with 'claviger demo': it tells the whole story on the simulator in half a minute. 'claviger dev' keeps a
 simulated cluster running for you to try things on.
@@ -52,32 +52,21 @@ Exit codes: 0 done, 1 refused or failed, 2 wrong usage.`,
 		Args: cli.NoCommand,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	root.AddCommand(
-		dev.DemoCommand(s),
-		dev.DevCommand(s),
-		dev.InitCommand(s),
-		quote.Command(s),
-		collateral.Command(s),
-		dev.SimCommand(s),
-		cluster.Command(s),
-		key.Command(s),
-		policy.Command(s),
-		secret.Command(s),
-		secret.CertificateCommand(s),
-		log.Command(s),
-		console.Command(s),
-		attest.Command(s),
-		evidence.Command(s),
-		here.Command(s),
-		measure.Command(s),
-		firmware.Command(s),
-		store.Command(s),
-		app.Command(s),
-		backup.Command(s),
-		fn.Command(s),
-		quote.BenchCommand(s),
-		versionCommand(s),
-	)
-	root.AddCommand(guest.Commands(s)...)
+	addGroup := func(title string, commands ...*cobra.Command) {
+		root.AddGroup(&cobra.Group{ID: title, Title: title})
+		for _, cmd := range commands {
+			cmd.GroupID = title
+			root.AddCommand(cmd)
+		}
+	}
+	addGroup("For developers of apps and functions:",
+		dev.DemoCommand(s), dev.DevCommand(s), dev.InitCommand(s), dev.SimCommand(s), app.Command(s), fn.Command(s), key.Command(s), policy.Command(s))
+	addGroup("For guests, which are confidential VMs with existing services:",
+		append(guest.Commands(s), secret.Command(s), secret.CertificateCommand(s))...)
+	addGroup("For operators of a cluster and of function hosts:",
+		cluster.Command(s), console.Command(s), log.Command(s), backup.Command(s), store.Command(s), here.Command(s), measure.Command(s), firmware.Command(s))
+	addGroup("To judge evidence:",
+		quote.Command(s), evidence.Command(s), attest.Command(s), collateral.Command(s), quote.BenchCommand(s))
+	root.AddCommand(versionCommand(s))
 	return root
 }

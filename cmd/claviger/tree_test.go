@@ -1,8 +1,10 @@
 package main
 
 import (
+	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/atlength"
 	"github.com/claviger/claviger/internal/commandtest"
 )
@@ -17,4 +19,25 @@ func TestLostResultsAreFailures(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
 	commandtest.FailsWithoutOutput(t, run)
+}
+
+func TestHelpHasGroups(t *testing.T) {
+	t.Parallel()
+	for _, cmd := range tree(&cli.Streams{}).Commands() {
+		if cmd.GroupID == "" && cmd.Name() != "version" {
+			t.Errorf("the command %s is in no group", cmd.Name())
+		}
+	}
+	for line, wanted := range map[string][]string{
+		"--help":      {"claviger gives keys, secrets and certificates", "\nFor developers", "\nFor guests", "\nFor operators"},
+		"init --help": {"claviger fn init"},
+	} {
+		var out strings.Builder
+		code := run(t.Context(), strings.Fields(line), nil, nil, &out, &out)
+		for _, want := range wanted {
+			if code != 0 || !strings.Contains(out.String(), want) {
+				t.Errorf("claviger %s: exit code %d, want %q in:\n%s", line, code, want, &out)
+			}
+		}
+	}
 }

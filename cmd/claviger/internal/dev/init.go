@@ -30,7 +30,17 @@ import (
 var appFiles embed.FS
 
 func InitCommand(s *cli.Streams) *cobra.Command {
-	cmd := &cobra.Command{Use: "init", Short: "Start a project", Args: cli.NoCommand, RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() }}
+	cmd := &cobra.Command{
+		Use: "init", Short: "Start an app or a guest; functions start with 'fn init'",
+		Long: `Choose by what you have:
+
+  claviger init guest NAME   an existing service in any language, which runs in a confidential VM
+  claviger init app NAME     a new service in Go, with an encrypted store
+  claviger fn init NAME      functions in JavaScript, Python or WebAssembly, which run on a function host
+
+Operators found a cluster with 'claviger cluster init'.`,
+		Args: cli.NoCommand, RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+	}
 	cmd.AddCommand(initAppCommand(s), initGuestCommand(s))
 	return cmd
 }
