@@ -43,6 +43,14 @@ func blockOf(t *testing.T, page, language string) string {
 	return found[1]
 }
 
+// policyOfAlice takes the place of the guide's policy for scripts that change it, and so need their own approver.
+const policyOfAlice = `ssh-keygen -q -t ed25519 -N '' -C alice -f alice
+claviger cluster team acme --member alice.pub --key claviger-dev/dev-operator.key
+claviger sim quote --kind tdx --machine m1 --image shop --out shop.bin
+claviger policy new acme/shop --approver alice.pub --from-quote shop.bin >policy.yaml
+claviger policy propose policy.yaml --key alice
+`
+
 // afterAgentGuide types the section "Try it" of the guide in a folder with the example, and then a script.
 func afterAgentGuide(t *testing.T, more string) string {
 	t.Helper()
@@ -54,6 +62,9 @@ func afterAgentGuide(t *testing.T, more string) string {
 	}
 	_, section, _ := strings.Cut(page, "\n## Try it")
 	section, _, _ = strings.Cut(section, "\n## ")
+	if more != "" {
+		section = strings.NewReplacer("claviger init guest shop\n", policyOfAlice, "dev/shop", "acme/shop", "claviger-dev/dev-approver", "alice").Replace(section)
+	}
 	start := `trap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT
 python3() { ` + debianPython + ` "$@"; }
 SERVER=` + address(t) + `

@@ -9,8 +9,6 @@ import (
 	"strings"
 	"testing"
 
-	"filippo.io/age"
-
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
@@ -23,11 +21,10 @@ var (
 	hereConstraint = regexp.MustCompile(`(?m)^(?:constraint +|In the node policy:\n)((?:SNP|TD):.*)$`)
 	hereAllow      = regexp.MustCompile(`In a policy:\n((?:.+\n)+)`)
 	toldCluster    = regexp.MustCompile(`(?m)^cluster.*\b([0-9a-f]{64})\b`)
-	publicKey      = regexp.MustCompile(`\b([0-9a-f]{64})\b`)
 )
 
 // TestFirstKeyInEachPlace types the steps of docs/machines.md on a fake of each place. The programs run their code for real
-// hardware. Only the root of trust, the addresses and age-keygen differ from the page. With -v the test prints what people see.
+// hardware. Only the root of trust and the addresses differ from the page. With -v the test prints what people see.
 func TestFirstKeyInEachPlace(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
@@ -42,8 +39,8 @@ func TestFirstKeyInEachPlace(t *testing.T) {
 	for _, found := range stepBlock.FindAllStringSubmatch(string(page), -1) {
 		blocks = append(blocks, strings.TrimSpace(stepComment.ReplaceAllString(found[1], "")))
 	}
-	if len(blocks) != 8 {
-		t.Fatalf("the steps have %d blocks, and this test knows 8", len(blocks))
+	if len(blocks) != 7 {
+		t.Fatalf("the steps have %d blocks, and this test knows 7", len(blocks))
 	}
 	for place := range fakePlaces {
 		t.Run(place, func(t *testing.T) {
@@ -54,7 +51,7 @@ func TestFirstKeyInEachPlace(t *testing.T) {
 }
 
 func firstKey(t *testing.T, place string, blocks []string) {
-	look, keys, nodeFile, start, approve, letIn, guestFile, ask := blocks[0], blocks[1], blocks[2], blocks[3], blocks[4], blocks[5], blocks[6], blocks[7]
+	look, found, start, approve, letIn, guestFile, ask := blocks[0], blocks[1], blocks[2], blocks[3], blocks[4], blocks[5], blocks[6]
 	fake, nodePlace := fakePlaces[place], place
 	if fake.provider != "" {
 		nodePlace = "c3-and-xeon"
@@ -85,21 +82,19 @@ func firstKey(t *testing.T, place string, blocks []string) {
 		t.Errorf("wrong warning of Milan:\n%s", ofSecond)
 	}
 
-	share, err := age.GenerateX25519Identity()
+	found = strings.NewReplacer("ADDRESS", "127.0.0.1", "CONSTRAINT", first.reads(hereConstraint, ofFirst)).Replace(found)
+	for line := range strings.SplitSeq(found, "\n") {
+		first.types(0, line)
+	}
+	const nodeFile, clusterFile = "first/a/node.yaml", "first/a/cluster.json"
+	written, err := os.ReadFile(first.path(nodeFile))
 	if err != nil {
 		t.Fatal(err)
 	}
-	var printed string
-	for line := range strings.SplitSeq(keys, "\n") {
-		if !strings.HasPrefix(line, "age-keygen ") {
-			printed += first.types(0, line)
-		}
-	}
 	ports := unusedPorts(t, 3)
-	first.save("node.yaml", strings.NewReplacer("ADDRESS", "127.0.0.1", "0.0.0.0", "127.0.0.1",
+	first.save(nodeFile, strings.NewReplacer(
 		":7101", fmt.Sprint(":", ports[0]), ":7201", fmt.Sprint(":", ports[1]), ":7301", fmt.Sprint(":", ports[2]),
-		"CONSTRAINT", first.reads(hereConstraint, ofFirst), "OPERATOR", first.reads(publicKey, printed), "RECIPIENT", share.Recipient().String(),
-	).Replace(redirected(nodeFile)))
+	).Replace(redirected(string(written))))
 
 	node := first.begins(first.on(start), "genesis-statement.json")
 	defer func() {
@@ -111,15 +106,16 @@ func firstKey(t *testing.T, place string, blocks []string) {
 	read, sign, _ := strings.Cut(approve, "\n")
 	id := first.reads(toldCluster, first.types(0, read+" --root root.pem"))
 	first.types(0, strings.Replace(sign, "CLUSTER-ID", id, 1)+" --root root.pem")
-	first.await("cluster.json")
+	first.await(clusterFile)
 
 	first.save("allow.yaml", second.reads(hereAllow, ofSecond))
+	var printed string
 	for line := range strings.SplitSeq(letIn, "\n") {
 		printed = first.types(0, line)
 	}
 	guestFile = strings.Replace(guestFile, "POLICY:<id>", policyID.FindString(printed), 1)
 
-	cluster, err := os.ReadFile(first.path("cluster.json"))
+	cluster, err := os.ReadFile(first.path(clusterFile))
 	if err != nil {
 		t.Fatal(err)
 	}
