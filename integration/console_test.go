@@ -269,7 +269,7 @@ func lookAtConsole(ctx context.Context, t *testing.T, url, save string) error {
 		if len(page.Small) > 0 && window.width < 600 {
 			t.Errorf("too small for a finger: %q", page.Small)
 		}
-		want := []string{"Simulated.", "3 of 3 nodes answer", "Keys released", "db key, policy acme/orders", "policy_denied", "days left", "passwords", "Team acme",
+		want := []string{"Simulated.", "3 of 3 nodes answer", "Keys, secrets and certificates", "db key, policy acme/orders", "policy_denied", "days left", "passwords", "Team acme",
 			"Waiting: change", "LOSES access", "want ISVSVN of at least 2, got ISVSVN 1",
 			"A change of the policy acme/orders waits for 1 more signature", "It can come from bob", "answered in the last ten minutes"}
 		if save == "" {

@@ -259,7 +259,7 @@ var house = map[string]rule{
 	"cmd/claviger/internal/cluster":    group("cmd/claviger/internal/firmware", "cmd/claviger/internal/collateral", "cmd/claviger/internal/quote", "cmd/internal/clearshare", "cmd/internal/kdsd"),
 	"cmd/claviger/internal/policy":     group("cmd/claviger/internal/firmware", "cmd/claviger/internal/collateral", "cmd/claviger/internal/quote", "cmd/claviger/internal/cluster"),
 	"cmd/claviger/internal/backup":     group("cmd/claviger/internal/cluster"),
-	"cmd/claviger/internal/console":    group("cmd/claviger/internal/cluster", "cmd/claviger/internal/collateral", "cmd/claviger/internal/policy"),
+	"cmd/claviger/internal/console":    group("cmd/claviger/internal/cluster", "cmd/claviger/internal/collateral", "cmd/claviger/internal/policy", "cmd/claviger/internal/secret"),
 	"cmd/claviger/internal/key":        group("cmd/claviger/internal/policy"),
 	"cmd/claviger/internal/secret":     group("cmd/claviger/internal/policy"),
 	"cmd/claviger/internal/store":      group("cmd/claviger/internal/key", "cmd/internal/fnd"),

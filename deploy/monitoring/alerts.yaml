@@ -156,11 +156,11 @@ groups:
           description: When it is used up, apps with a constraint wait for keys, and those with a policy do not. Look for an app that restarts without end, or for a stranger who fills the log. The log of {{ $labels.instance }} names machines that have used up their own quota. 'claviger cluster quotas' changes the quotas, and a policy for your app gives it a quota of its own.
 
       - alert: ClavigerReleasesRefused
-        expr: rate(claviger_kds_requests_total{operation="release", code="quota_used"}[15m]) > 0
+        expr: sum without (operation) (rate(claviger_kds_requests_total{operation=~"release|read_secret|certificate", code="quota_used"}[15m])) > 0
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} refuses keys, because a quota is used up"
+          summary: "{{ $labels.instance }} refuses keys, secrets or certificates, because a quota is used up"
           description: The log of {{ $labels.instance }} says whose, and which machine asks. If that is an app of yours, see why it asks so often, or raise the quota with 'claviger cluster quotas'. If it is not, nothing is to be done.
 
       - alert: ClavigerMemberBehind

@@ -204,6 +204,16 @@ tests:
         eval_time: 55m
         exp_samples: [{labels: '{alertname="ClavigerReleaseQuota"}', value: 1}, {labels: '{alertname="ClavigerReleasesRefused"}', value: 1}]
 
+  - name: guests get no secrets and no certificates, because a quota is used up
+    interval: 1m
+    input_series:
+      - {series: 'claviger_kds_requests_total{job="claviger", instance="a:7301", operation="read_secret", code="quota_used"}', values: 0+10x60}
+      - {series: 'claviger_kds_requests_total{job="claviger", instance="b:7301", operation="certificate", code="quota_used"}', values: 0+10x60}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", alertname="ClavigerReleasesRefused"})
+        eval_time: 35m
+        exp_samples: [{labels: '{alertname="ClavigerReleasesRefused"}', value: 2}]
+
   - name: a database comes back at an older state, and one call notices
     interval: 1m
     input_series:

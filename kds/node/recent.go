@@ -22,6 +22,7 @@ const maxRecent = 32
 type decision struct {
 	Time  time.Time `json:"time"`
 	From  string    `json:"from,omitempty"`  // the client's address
+	Kind  string    `json:"kind,omitempty"`  // of the request; empty for a handshake
 	Code  api.Code  `json:"code,omitempty"`  // empty for a release
 	Stage string    `json:"stage,omitempty"` // of evidence that was refused in the handshake
 
@@ -90,7 +91,8 @@ func withClientAddress(s *http.Server) *http.Server {
 	return s
 }
 
-// recordingService records the outcome of each request for a key, a secret or a certificate.
+// recordingService records the outcome of each request for a key, a secret or a certificate. A program may begin with another request, and
+// then never gets that far. So other requests are recorded if their evidence is refused. The console counts the metrics by the same rule.
 type recordingService struct {
 	*kds.Service
 	recent *recentDecisions
@@ -98,24 +100,48 @@ type recordingService struct {
 
 func (s recordingService) Release(ctx context.Context, ev api.Evidence, req api.KeyRequest) (api.KeyReply, error) {
 	reply, err := s.Service.Release(ctx, ev, req)
-	s.note(ctx, req, err)
+	s.note(ctx, "key", req.Constraint, req.Name, err)
 	return reply, err
 }
 
 func (s recordingService) ReadSecret(ctx context.Context, ev api.Evidence, req api.SecretRequest) (api.SecretReply, error) {
 	reply, err := s.Service.ReadSecret(ctx, ev, req)
-	s.note(ctx, api.KeyRequest{Constraint: req.Constraint, Name: req.Name, Purpose: api.RecordSecret}, err)
+	s.note(ctx, "secret", req.Constraint, req.Name, err)
 	return reply, err
 }
 
 func (s recordingService) Certificate(ctx context.Context, ev api.Evidence, req api.CertificateRequest) (api.CertificateReply, error) {
 	reply, err := s.Service.Certificate(ctx, ev, req)
-	s.note(ctx, api.KeyRequest{Constraint: req.Constraint, Name: api.RecordCertificate, Purpose: api.RecordCertificate}, err)
+	s.note(ctx, "certificate", req.Constraint, "", err)
 	return reply, err
 }
 
-func (s recordingService) note(ctx context.Context, req api.KeyRequest, err error) {
+func (s recordingService) Hold(ctx context.Context, ev api.Evidence, req api.HoldRequest) (api.HoldReply, error) {
+	reply, err := s.Service.Hold(ctx, ev, req)
+	s.noteRefusedEvidence(ctx, "key holder", req.Constraint, req.Holder.Name, err)
+	return reply, err
+}
+
+func (s recordingService) ListSecrets(ctx context.Context, ev api.Evidence, req api.SecretListRequest) (api.SecretList, error) {
+	reply, err := s.Service.ListSecrets(ctx, ev, req)
+	s.noteRefusedEvidence(ctx, "list of secrets", req.Constraint, "", err)
+	return reply, err
+}
+
+func (s recordingService) Registers(ctx context.Context, ev api.Evidence, req api.RegisterRequest) (api.RegisterReply, error) {
+	reply, err := s.Service.Registers(ctx, ev, req)
+	s.noteRefusedEvidence(ctx, "register", req.Constraint, "", err)
+	return reply, err
+}
+
+func (s recordingService) noteRefusedEvidence(ctx context.Context, kind, constraint, name string, err error) {
+	if p, ok := errors.AsType[*api.Problem](err); ok && (p.Code == api.CodePolicyDenied || p.Code == api.CodeEvidenceRefused) {
+		s.note(ctx, kind, constraint, name, err)
+	}
+}
+
+func (s recordingService) note(ctx context.Context, kind, constraint, name string, err error) {
 	from, _ := ctx.Value(clientAddressKey{}).(string)
 	problem, _ := errors.AsType[*api.Problem](err) // each error of a Service is one
-	s.recent.add(decision{From: from}, &req, problem)
+	s.recent.add(decision{From: from, Kind: kind}, &api.KeyRequest{Constraint: constraint, Name: name}, problem)
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// fewMoves is the count below which status warns, as the alert does: five nodes could not all move once more.
-const fewMoves = 5
+// FewMoves is the count below which status warns, as the alert does: five nodes could not all move once more.
+const FewMoves = 5
 
 type movesFlags struct {
 	statementFlags
@@ -137,7 +137,7 @@ func writeJoinKey(table cli.Rows, m api.Moves) {
 	default:
 		table.Add("join key", "%s. Moves left: %d, so far: %d", m.Key, m.Left, m.Count)
 	}
-	if m.Left < fewMoves {
+	if m.Left < FewMoves {
 		table.Add("", "ALLOW MORE MOVES: check the last ones with 'claviger cluster moves', then sign with --by and --allow")
 	}
 }

@@ -94,10 +94,19 @@ claviger_kds_requests_total{code="ok",operation="verify"} 9
 claviger_kds_requests_total{code="not_found",operation="public"} 100
 claviger_kds_requests_total{code="policy_denied",operation="release"} 2
 claviger_kds_requests_total{code="evidence_refused",operation="verify"} 1
+claviger_kds_requests_total{code="ok",operation="read_secret"} 10
+claviger_kds_requests_total{code="ok",operation="certificate"} 20
+claviger_kds_requests_total{code="no_secret",operation="read_secret"} 10
+claviger_kds_requests_total{code="quota_used",operation="certificate"} 20
+claviger_kds_requests_total{code="policy_denied",operation="hold"} 100
+claviger_kds_requests_total{code="policy_denied",operation="list_secrets"} 200
+claviger_kds_requests_total{code="evidence_refused",operation="registers"} 400
+claviger_kds_requests_total{code="ok",operation="hold"} 7
+claviger_kds_requests_total{code="statement_refused",operation="list_secrets"} 7
 claviger_node_rejoin_seconds 1
 `
 	const host = "claviger_fn_calls_total{outcome=\"answered\"} 7\nclaviger_fn_calls_total{outcome=\"deadline\"} 2\nclaviger_fn_busy_total 3\n"
-	if c, err := nodeMetrics.parse(node); c != (counters{served: 1_500_000, refused: 3}) || err != nil {
+	if c, err := nodeMetrics.parse(node); c != (counters{served: 1_500_030, refused: 733}) || err != nil {
 		t.Errorf("node: %+v, %v", c, err)
 	}
 	if c, err := hostMetrics.parse(host); c != (counters{served: 7, refused: 5}) || err != nil {

@@ -33,8 +33,9 @@ func Command(s *cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "console", Short: "Show the cluster, its policies and function hosts in your browser",
 		Long: `Serves a page on this machine and prints its address. The overview names each fault once, with what to do, and has charts of releases, calls
-and refusals. Other views have the newest releases and refusals, function hosts and projects, the members of the cluster, and the policies of
-your teams. For a change of a policy, the page shows which apps would gain or lose access. The page changes nothing: it shows the commands that do.
+and refusals. Other views have the newest releases and refusals, function hosts and projects, the cluster's members and operators, and the policies of
+your teams. A policy has its certificates, the names and versions of its secrets, and the holders of its keys. For a change, the page shows which
+apps would gain or lose access. The page changes nothing: it shows the commands that do.
 
 Give the admin address of each node with --node, and of each function host with --functions. The console finds those of 'claviger dev' by itself.
 The command verifies the answers of the cluster. Nothing proves the answers of admin addresses, so their reasons are in quotation marks.

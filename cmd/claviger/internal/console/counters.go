@@ -5,11 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // counters are what a daemon has counted since its start.
@@ -71,8 +73,17 @@ var nodeMetrics = metricKind{"claviger_node_", func(name, labels string) (served
 	if name != "claviger_kds_requests_total" {
 		return false, false
 	}
-	ok, release := strings.Contains(labels, `code="ok"`), strings.Contains(labels, `operation="release"`)
-	return ok && release, !ok && (release || strings.Contains(labels, `operation="verify"`)) // verify is the handshake
+	is := func(label string, values ...string) bool {
+		return slices.ContainsFunc(values, func(v string) bool { return strings.Contains(labels, label+`="`+v+`"`) })
+	}
+	// These are the requests that a node lists at /recent.
+	switch ok := is("code", "ok"); {
+	case is("operation", "release", "read_secret", "certificate"):
+		return ok, !ok
+	case is("operation", "verify"): // the handshake
+		return false, !ok
+	}
+	return false, is("operation", "hold", "list_secrets", "registers") && is("code", string(api.CodePolicyDenied), string(api.CodeEvidenceRefused))
 }}
 
 var hostMetrics = metricKind{"claviger_fn_", func(name, labels string) (served, refused bool) {

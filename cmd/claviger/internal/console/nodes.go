@@ -44,7 +44,16 @@ func memberWaits(c *cluster.View, now time.Time) (all []wait) {
 			all = append(all, evaluationWait(&e))
 		}
 	}
-	return slices.Concat(all, firmwareWaits(&c.FirmwareRisk), quotaWaits(c), ownQuotaWaits(c))
+	return slices.Concat(all, movesWaits(c.Moves), firmwareWaits(&c.FirmwareRisk), quotaWaits(c), ownQuotaWaits(c))
+}
+
+// movesWaits is about a join key that will soon be used up.
+func movesWaits(m api.Moves) []wait {
+	if m.Key.IsZero() || m.Left >= cluster.FewMoves {
+		return nil
+	}
+	return []wait{{gradeHarms, "The join key allows " + count(int(m.Left), "more move", "more moves") + ".",
+		"Without moves, a node that restarts on another machine waits for the operators.", nil, "Check the last moves. Then sign for more, with --by and --allow:", "claviger cluster moves"}}
 }
 
 // adminWaits is about admin addresses of nodes that give no metrics. Nodes that do not answer at all have their own waits.

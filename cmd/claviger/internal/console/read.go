@@ -3,11 +3,13 @@ package console
 import (
 	"context"
 	"crypto/ed25519"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -18,6 +20,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
+	"github.com/claviger/claviger/cmd/claviger/internal/secret"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -97,8 +100,19 @@ func (r *consoleReader) clusterNow(req *http.Request) (any, error) {
 		Cluster *cluster.View          `json:"cluster"`
 		Health  []cluster.MemberHealth `json:"health"`
 		Now     time.Time              `json:"now"` // where the cluster is
+
+		Operators []string `json:"operators"` // public keys, hex
+		Threshold uint64   `json:"threshold"`
 	}{}
 	err := r.Cluster.Look(req.Context(), func(ctx context.Context, v *connect.View) error {
+		mandate, err := v.Now.Mandate(v.Manifest)
+		if err != nil {
+			return err
+		}
+		out.Operators, out.Threshold = nil, mandate.Operators.Threshold
+		for _, key := range mandate.Operators.Keys {
+			out.Operators = append(out.Operators, hex.EncodeToString(key))
+		}
 		out.Cluster = cluster.Status(ctx, v)
 		if r.operator != nil {
 			out.Cluster.ListFirmware(ctx, &r.Cluster, r.operator)
@@ -223,8 +237,10 @@ func (r *consoleReader) policy(req *http.Request) (any, error) {
 		Effects map[string]*policy.Trial `json:"effects"` // by statement
 		Problem string                   `json:"effects_problem,omitempty"`
 
-		Versions        []policy.VersionLines `json:"versions,omitempty"`
-		VersionsProblem string                `json:"versions_problem,omitempty"`
+		Inventory        *policy.Inventory `json:"inventory,omitempty"`
+		InventoryProblem string            `json:"inventory_problem,omitempty"`
+		Secrets          *secret.Overview  `json:"secrets,omitempty"`
+		SecretsProblem   string            `json:"secrets_problem,omitempty"`
 	}{Effects: map[string]*policy.Trial{}}
 	var p api.Policy
 	err := r.Cluster.Believe(req.Context(), func(ctx context.Context, v *connect.View) error {
@@ -239,8 +255,15 @@ func (r *consoleReader) policy(req *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if out.Versions, err = r.Inventory(req.Context(), &p); err != nil {
-		out.VersionsProblem = cli.Plain(err.Error())
+	showFingerprints(out.Policy.Says)
+	for _, e := range out.Policy.History {
+		showFingerprints(e.Says)
+	}
+	if out.Inventory, err = r.Inventory(req.Context(), &p); err != nil {
+		out.InventoryProblem = cli.Plain(err.Error())
+	}
+	if out.Secrets, err = secret.OverviewOf(req.Context(), &r.Reader, p.Name); err != nil {
+		out.SecretsProblem = cli.Plain(err.Error())
 	}
 	for _, open := range p.Open {
 		t, err := r.effect(req.Context(), &p, open)
@@ -253,6 +276,20 @@ func (r *consoleReader) policy(req *http.Request) (any, error) {
 		}
 	}
 	return out, nil
+}
+
+var sshKey = regexp.MustCompile(`\S+ AAAA[\w+/=]{40,}`)
+
+// showFingerprints replaces the SSH keys in lines. The page cuts long words, and all keys of one type begin alike.
+func showFingerprints(lines []string) {
+	for i, line := range lines {
+		lines[i] = sshKey.ReplaceAllStringFunc(line, func(text string) string {
+			if key, err := govern.ParseKey(text); err == nil {
+				return key.Fingerprint()
+			}
+			return text
+		})
+	}
 }
 
 var errNoKey = errors.New("who would gain or lose access is told to approvers: start the console with --team and --key")

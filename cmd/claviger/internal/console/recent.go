@@ -22,9 +22,11 @@ type event struct {
 	Time       time.Time `json:"time"`
 	By         string    `json:"by"`             // the node or the function hosts
 	From       string    `json:"from,omitempty"` // the client's address
+	Kind       string    `json:"kind,omitempty"` // of the request, such as key, secret or certificate
 	Key        string    `json:"key,omitempty"`
 	Constraint string    `json:"constraint,omitempty"`
 	Project    string    `json:"project,omitempty"` // its name, or the beginning of its id
+	Calls      int       `json:"calls,omitempty"`   // that the project has had refused lately
 	Code       string    `json:"code,omitempty"`
 	Stage      string    `json:"stage,omitempty"`
 	Means      string    `json:"means,omitempty"`  // the page's own words
@@ -39,13 +41,16 @@ type events struct {
 	Nodes    int      `json:"nodes"` // how many admin addresses were asked
 }
 
-// keyRefusals explains why a node refuses a key.
+// keyRefusals explains why a node refuses a key, a secret or a certificate.
 var keyRefusals = map[api.Code]string{
 	api.CodePolicyDenied:    "The enclave is genuine, but the constraint or policy does not allow it",
 	api.CodeEvidenceRefused: "The node does not accept the enclave's evidence",
 	api.CodeNotFound:        "The cluster has no such policy or version of the key",
+	api.CodeNoSecret:        "The policy has no such secret; store it with 'claviger secret put'",
+	api.CodeDisabled:        "The approvers have disabled this version of the keys; 'claviger key enable' brings it back",
+	api.CodeUnconfirmed:     "A recovery has lost entries, and the approvers have not confirmed the policy yet",
 	api.CodeQuota:           "A quota for keys is used up",
-	api.CodeBusy:            "Too many requests came at once, or for one policy",
+	api.CodeBusy:            "Too many requests came at once or for one policy, or the nodes' clocks differ",
 	api.CodeNoQuorum:        "Too few nodes answered",
 	api.CodeNotLeader:       "Another node leads; clients ask that one",
 	api.CodeStale:           "A policy or the collateral changed meanwhile; clients ask again",
@@ -102,7 +107,7 @@ func (h *hosts) recent(ctx context.Context, at string) events {
 				continue
 			}
 			all = append(all, event{
-				Time: e.Time.UTC(), By: "node " + answer.Slot, From: short(e.From, mostName), Key: short(e.Key, mostName),
+				Time: e.Time.UTC(), By: "node " + answer.Slot, From: short(e.From, mostName), Kind: short(e.Kind, mostName), Key: short(e.Key, mostName),
 				Constraint: short(e.Constraint, mostName), Code: short(e.Code, mostName), Stage: short(e.Stage, mostName),
 				Means: keyRefusals[api.Code(e.Code)], Reason: short(e.Reason, 2*mostSaid),
 			})
@@ -121,7 +126,7 @@ func refusedCalls(hosts []hostView, names map[string]string) (e events) {
 	for _, p := range projectsOf(hosts, names) {
 		if !p.RefusedAt.IsZero() {
 			e.Refusals = append(e.Refusals, event{
-				Time: p.RefusedAt, By: "function host " + strings.Join(p.Hosts, ", "), Project: p.title(),
+				Time: p.RefusedAt, By: "function host " + strings.Join(p.Hosts, ", "), Project: p.title(), Calls: p.Refused,
 				Code: string(p.Refusal), Means: cmp.Or(faults[p.Refusal].Means, harmless[p.Refusal]),
 			})
 		}

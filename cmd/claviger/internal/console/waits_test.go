@@ -223,3 +223,14 @@ func TestWaitsNameTheCause(t *testing.T) {
 		}
 	}
 }
+
+func TestFewMovesLeft(t *testing.T) {
+	t.Parallel()
+	for left, want := range map[uint64]string{0: "allows 0 more moves.", 1: "allows 1 more move.", cluster.FewMoves: ""} {
+		c := members("")
+		c.Moves = api.Moves{Key: api.ID{1}, Left: left}
+		if got := memberWaits(c, night); (len(got) == 1) != (want != "") || want != "" && !strings.HasSuffix(got[0].What, want) {
+			t.Errorf("%d moves left: %+v", left, got)
+		}
+	}
+}

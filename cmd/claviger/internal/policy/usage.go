@@ -225,30 +225,35 @@ func versionsOf(p *api.Policy, events []govern.Event, usage *api.Usage) []keyVer
 	return list
 }
 
-// VersionLines is one version of a policy's keys, with a line for each holder.
-type VersionLines struct {
+// Inventory is who needs the keys of a policy, and who has got keys, secrets or certificates of it.
+type Inventory struct {
+	Versions    []versionLines  `json:"versions"`
+	MoreHolders uint64          `json:"more_holders,omitempty"`
+	Uses        []api.PolicyUse `json:"uses"`
+}
+
+// versionLines is one version of a policy's keys, with a line for each holder.
+type versionLines struct {
 	Counter uint64   `json:"counter"`
 	State   string   `json:"state"`
 	Holders []string `json:"holders"`
 }
 
-// Inventory lists the versions of a policy's keys with their holders.
-func (r *Reader) Inventory(ctx context.Context, p *api.Policy) (list []VersionLines, _ error) {
+// Inventory has what 'key inventory' shows.
+func (r *Reader) Inventory(ctx context.Context, p *api.Policy) (*Inventory, error) {
 	u, err := r.Usage(ctx, p, nil)
 	if err != nil {
 		return nil, err
 	}
+	all := &Inventory{MoreHolders: u.MoreHolders, Uses: append([]api.PolicyUse{}, u.Uses...)}
 	for _, v := range versionsOf(p, nil, u.Usage) {
-		lines := VersionLines{v.Counter, v.State, []string{}}
+		lines := versionLines{v.Counter, v.State, []string{}}
 		for i := range v.Holders {
 			lines.Holders = append(lines.Holders, holderText(&v.Holders[i]))
 		}
-		list = append(list, lines)
+		all.Versions = append(all.Versions, lines)
 	}
-	if u.MoreHolders > 0 {
-		list[len(list)-1].Holders = append(list[len(list)-1].Holders, fmt.Sprintf("%d more holders are not shown", u.MoreHolders))
-	}
-	return list, nil
+	return all, nil
 }
 
 func printVersions(s *cli.Streams, list []keyVersion, usage *api.Usage) error {

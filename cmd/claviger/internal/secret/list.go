@@ -25,8 +25,8 @@ func (f *listFlags) register(s *cli.Streams, cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.Key, "key", "", "`file` of your SSH key: only writers and approvers of the policy are told")
 }
 
-// secrets returns the secrets of a policy, and its document.
-func (f *listFlags) secrets(ctx context.Context, name string) (list api.SecretList, d *govern.Document, err error) {
+// listSecrets returns the secrets of a policy, and its document.
+func listSecrets(ctx context.Context, f *policy.Reader, name string) (list api.SecretList, d *govern.Document, err error) {
 	team, _, valid := govern.SplitName(name)
 	if !valid {
 		return list, nil, cli.Usagef("name the policy as TEAM/POLICY, as in acme/shop")
@@ -47,6 +47,30 @@ func (f *listFlags) secrets(ctx context.Context, name string) (list api.SecretLi
 		return connect.Unreached(err)
 	})
 	return list, d, err
+}
+
+// Overview describes the secrets of a policy for the console. It has no values.
+type Overview struct {
+	List    []api.SecretInfo `json:"list"` // Writers also have their names
+	Warning string           `json:"warning,omitempty"`
+}
+
+// OverviewOf asks for the secrets of the policy TEAM/POLICY.
+func OverviewOf(ctx context.Context, r *policy.Reader, name string) (*Overview, error) {
+	list, d, err := listSecrets(ctx, r, name)
+	if err != nil {
+		return nil, err
+	}
+	o := &Overview{List: append([]api.SecretInfo{}, list.Secrets...)}
+	for _, info := range o.List {
+		for i, fingerprint := range info.Writers {
+			info.Writers[i] = signerText(d, fingerprint)
+		}
+	}
+	if list.Unconfirmed {
+		o.Warning = unconfirmedText(name)
+	}
+	return o, nil
 }
 
 func unconfirmedText(policyName string) string {
@@ -72,7 +96,7 @@ func listCommand(s *cli.Streams) *cobra.Command {
 		Example: "  claviger secret list acme/shop --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			list, _, err := f.secrets(cmd.Context(), args[0])
+			list, _, err := listSecrets(cmd.Context(), &f.Reader, args[0])
 			if err != nil {
 				return err
 			}
@@ -111,7 +135,7 @@ func showCommand(s *cli.Streams) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			list, d, err := f.secrets(cmd.Context(), p.policy)
+			list, d, err := listSecrets(cmd.Context(), &f.Reader, p.policy)
 			if err != nil {
 				return err
 			}

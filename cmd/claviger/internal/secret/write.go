@@ -95,8 +95,8 @@ func (f *writeFlags) checkFolders(ctx context.Context, p path, v *value) error {
 		v.notes = append(v.notes, unchecked+"that needs a --key in a file")
 		return nil
 	}
-	reader := listFlags{policy.Reader{Streams: f.s, Cluster: f.cluster, Key: f.keys[0]}}
-	list, _, err := reader.secrets(ctx, p.policy)
+	reader := policy.Reader{Streams: f.s, Cluster: f.cluster, Key: f.keys[0]}
+	list, _, err := listSecrets(ctx, &reader, p.policy)
 	if refusal, ok := errors.AsType[*api.Problem](err); ok { // the write says more about a wrong key
 		v.notes = append(v.notes, unchecked+refusal.Detail)
 	} else if err != nil {

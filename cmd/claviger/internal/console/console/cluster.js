@@ -1,10 +1,11 @@
 // @ts-check
 // The cluster and its members.
-import { ask, count, el, fill, link, list, prose, short, table } from './page.js';
+import { ask, count, el, facts, fill, link, list, prose, short, table } from './page.js';
 
 /** @typedef {{tee: string, measurement: string, rtmr?: string[], host_data?: string, pcrs?: Record<string, string>}} Build */
 /** @typedef {Build & {slot: string, api_addr: string, voter: boolean, leader: boolean, lag?: number, tcb_status: string, level: number}} Member */
-/** @typedef {{cluster_id: string, epoch: number, node_policy_version: number, node_policy: string[], log_size: number, log_root: string, ended?: boolean, majority?: boolean, survives_loss_of: number, members: Member[], firmware_risk?: FirmwareRisk}} Cluster */
+/** @typedef {{cluster_id: string, epoch: number, node_policy_version: number, node_policy: string[], log_size: number, log_root: string, ended?: boolean, majority?: boolean, survives_loss_of: number, members: Member[], firmware_risk?: FirmwareRisk, moves?: Moves}} Cluster */
+/** @typedef {{key?: string, left?: number, count?: number}} Moves */
 /** @typedef {{since?: string, keys?: number, policies?: number, node_policy?: boolean, incomplete?: boolean, uncounted?: string[], unlisted?: string, lost?: string[], waiting?: string[]}} FirmwareRisk */
 /** @typedef {{slot: string, answers: boolean, alone?: boolean, stuck?: boolean, node?: {disk?: string}, collateral_until?: string}} Health */
 
@@ -41,6 +42,11 @@ function role(m, h) {
 	return fault ? el('span', 'bad', fault) : el('span', 'good', 'voter');
 }
 
+/** @param {Moves} m */
+const moves = ({ key, left = 0, count: made = 0 }) => el('div', 'card',
+	key && left ? '' : el('p', key ? 'bad' : '', `${key ? 'The join key is used up' : 'No join key is in force'}. A node that restarts on another machine needs a ticket of the operators.`),
+	facts({ ...(key ? { 'Join key': short(key), 'Moves left': String(left) } : {}), 'Moves so far': String(made) }));
+
 /** @param {FirmwareRisk | undefined} r */
 function firmware(r) {
 	const title = el('h2', '', 'After a firmware update');
@@ -73,21 +79,23 @@ function state(c, health) {
 const tile = (...children) => fill('cluster-tile', el('div', 'card', el('h2', '', link('cluster', 'Cluster')), ...children));
 
 export async function showCluster() {
-	/** @type {Promise<{cluster: Cluster, health: Health[], now: string}>} */
+	/** @type {Promise<{cluster: Cluster, health: Health[], now: string, operators: string[], threshold: number}>} */
 	const answer = ask('/data/cluster');
 	answer.catch(() => tile(el('p', 'figure bad', 'No answer')));
-	const { cluster: c, health, now: today } = await answer;
+	const { cluster: c, health, now: today, operators, threshold } = await answer;
 	const answering = `${health.filter((h) => h.answers).length} of ${count(c.members.length, 'node answers', 'nodes answer')}.`;
 	const spare = c.majority !== undefined || c.ended ? 'No key is released.' : c.survives_loss_of ? `The cluster survives the loss of ${c.survives_loss_of}.` : 'The next loss stops the cluster.';
-	const facts = { Epoch: String(c.epoch), Voters: String(c.members.filter((m) => m.voter).length), Log: count(c.log_size, 'entry', 'entries'), Id: el('code', '', c.cluster_id) };
+	const figures = { Epoch: String(c.epoch), Voters: String(c.members.filter((m) => m.voter).length), Log: count(c.log_size, 'entry', 'entries'), Id: el('code', '', c.cluster_id) };
 	tile(state(c, health), el('p', 'quiet', `${answering} ${spare}`));
 	fill('cluster',
-		el('div', 'card', state(c, health), el('p', '', `${answering} ${spare}`), el('dl', '', ...Object.entries(facts).flatMap(([name, value]) => [el('dt', '', name), el('dd', '', value)]))),
+		el('div', 'card', state(c, health), el('p', '', `${answering} ${spare}`), facts(figures)),
 		el('h2', '', 'Nodes'),
 		table('', ['node', 'state', 'behind by', 'collateral', 'TCB at admission', 'code'], c.members.map((m) => {
 			const h = health.find(({ slot }) => slot === m.slot);
 			return [`Node ${m.slot}`, role(m, h), m.lag === undefined || !h?.answers ? 'unknown' : count(m.lag, 'entry', 'entries'), daysLeft(h?.collateral_until, today),
 				el('span', m.tcb_status === 'UpToDate' ? '' : 'bad', m.tcb_status), code(m)];
 		})),
+		el('h2', '', 'Operators'), el('div', 'card', el('p', '', `${threshold} of ${operators.length} must sign a change of the cluster.`), list(operators.map((key) => el('code', '', key)))),
+		el('h2', '', 'Moves to other machines'), moves(c.moves ?? {}),
 		el('h2', '', `Node policy, version ${c.node_policy_version}`), el('div', 'card', list(c.node_policy.map(prose))), ...firmware(c.firmware_risk));
 }

@@ -113,6 +113,9 @@ export function table(title, heads, rows) {
 		as('thead', 'rowgroup', as('tr', 'row', ...heads.map((h) => as('th', 'columnheader', h)))), as('tbody', 'rowgroup', ...body));
 }
 
+/** @param {Record<string, Node | string>} values */
+export const facts = (values) => el('dl', '', ...Object.entries(values).flatMap(([name, value]) => [el('dt', '', name), el('dd', '', value)]));
+
 /** @param {(Node | string)[]} lines */
 export const list = (lines) => el('ul', '', ...lines.map((line) => el('li', '', line)));
 
@@ -123,11 +126,11 @@ export const list = (lines) => el('ul', '', ...lines.map((line) => el('li', '', 
 export const short = (text) => el('code', text.length > 20 ? 'short' : '', text);
 
 /**
- * A sentence whose hashes and keys are cut. The name of an SSH key moves before the key.
+ * A sentence whose hashes and fingerprints are cut. The name of an approver moves before the fingerprint.
  * @param {string} text
  */
-export const prose = (text) => el('span', '', ...text.replace(/^approver +(\S+ AAAA\S+) (.+)$/, 'approver $2, $1')
-	.split(/(\b[0-9a-f]{64,}\b|\bAAAA[\w+/=]{40,}|\bSHA256:[\w+/]{43})/).map((piece, i) => i % 2 ? short(piece) : piece));
+export const prose = (text) => el('span', '', ...text.replace(/^approver +(SHA256:\S+) (.+)$/, 'approver $2, $1')
+	.split(/(\b[0-9a-f]{40,}\b|(?<=\bSHA256:)[\w+/]{43})/).map((piece, i) => i % 2 ? short(piece) : piece));
 
 /**
  * A value, with a remark below it.

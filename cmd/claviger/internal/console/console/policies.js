@@ -1,15 +1,16 @@
 // @ts-check
 // The policies of the teams, and what their open changes would do.
 import { code } from './cluster.js';
-import { ask, el, fill, link, list, part, prose, route, table, when } from './page.js';
+import { ask, count, el, facts, fill, link, list, part, prose, route, short, table, when } from './page.js';
 
 /** @typedef {import('./cluster.js').Build} Build */
 /** @typedef {{clause: string, alternative?: string, want: string, got: string}} Failure */
 /** @typedef {Build & {tcb_status: string, last: string, releases: number, svn?: number, failures?: Failure[]}} Evidence */
 /** @typedef {{lose: Evidence[], gain: Evidence[], keep: Evidence[], more: number, missing?: string[]}} Trial */
 /** @typedef {{kind: string, statement: string, says: string[], signed: string[], rejected?: string[], expires?: string, accepts_backup?: boolean, time?: string, number?: number}} LifeEvent */
-/** @typedef {{id: string, name: string, constraint: string, counter: number, retired: number, says: string[], history: LifeEvent[], open: LifeEvent[]}} Policy */
-/** @typedef {{counter: number, state: string, holders: string[]}} Version */
+/** @typedef {{id: string, name: string, constraint: string, counter: number, retired: number, says: string[], document: {certificates?: {dns?: string[], lifetime?: string}}, history: LifeEvent[], open: LifeEvent[]}} Policy */
+/** @typedef {{versions: {counter: number, state: string, holders: string[]}[], more_holders?: number, uses: (Build & {counter: number, day: string})[]}} Inventory */
+/** @typedef {{list: {name: string, version: number, size?: number, time?: string, writers?: string[], deleted?: boolean}[], warning?: string}} Secrets */
 /** @typedef {{id: string, name: string, open: number, counter: number, accepted: number}} PolicyLine */
 
 /**
@@ -58,17 +59,63 @@ function affected(title, look, evidence) {
 	if (!evidence.length) return '';
 	return el('div', '', el('strong', look, title), el('ul', '', ...evidence.map((w) => el('li', '', code(w),
 		`${w.svn === undefined ? '' : `, security version ${w.svn}`}, TCB ${w.tcb_status}, releases: ${w.releases}, the last at ${when(w.last)}`,
-		list((w.failures ?? []).map((f) => `${f.alternative ?? ''} ${f.clause}: want ${f.want}, got ${f.got}`))))));
+		list((w.failures ?? []).map((f) => prose(`${f.alternative ?? ''} ${f.clause}: want ${f.want}, got ${f.got}`)))))));
 }
+
+const measurement = /\b([A-Z][A-Z0-9_]+|enclave) ([0-9a-f]{64,})\b/g;
+
+/**
+ * The lines of a change. If it replaces builds, each measurement gets a line, and those that only one side has are marked.
+ * @param {string[]} says
+ * @param {boolean} whole Approvers must see whole hashes.
+ */
+function changeList(says, whole) {
+	const sides = ['lets in ', 'shuts out '];
+	const values = sides.map((side) => new Set(says.filter((line) => line.startsWith(side)).flatMap((line) => line.match(measurement) ?? [])));
+	return list(says.map((line) => {
+		const side = sides.findIndex((start) => line.startsWith(start)), other = values[1 - side];
+		if (!other?.size) return whole ? line : prose(line);
+		const pieces = line.split(measurement); // text, name, value, text, and so on
+		return el('span', '', ...pieces.map((piece, i) => {
+			if (i % 3 !== 1) return i % 3 ? '' : piece;
+			const value = pieces[i + 1] ?? '';
+			return other.has(`${piece} ${value}`) ? el('div', 'quiet', `${piece} `, short(value), ' unchanged')
+				: el('div', '', el('mark', '', `${piece} differs`), ' ', whole ? el('code', '', value) : short(value));
+		}));
+	}));
+}
+
+/**
+ * The builds that got keys of a counter. Counter 0 stands for secrets and certificates.
+ * @param {Inventory} inventory
+ * @param {number} counter
+ */
+function builds(inventory, counter) {
+	const uses = inventory.uses.filter((u) => u.counter === counter).toReversed();
+	return uses.length ? list(uses.map((u) => el('span', '', `last on ${u.day}: `, code(u)))) : 'none';
+}
+
+/** @param {Inventory} inventory */
+const versionTable = (inventory) => [
+	table('', ['version', 'state', 'holders', 'builds that got keys'], inventory.versions.toReversed().map((v) => [
+		`Version ${v.counter}`, el('span', v.state === 'disabled' ? 'care' : '', v.state), v.holders.length ? list(v.holders.map(prose)) : 'none', builds(inventory, v.counter)])),
+	inventory.more_holders ? el('p', 'care', `${inventory.more_holders} more holders are not shown.`) : ''];
+
+/** @param {Secrets} secrets */
+const secretTable = (secrets) => [secrets.warning ? el('p', 'bad', secrets.warning) : '',
+	secrets.list.length ? table('', ['name', 'version', 'size', 'written', 'signed by'], secrets.list.map((s) => [
+		s.name, String(s.version), s.deleted ? el('span', 'care', 'deleted') : count(s.size ?? 0, 'byte', 'bytes'), when(s.time), list((s.writers ?? []).map(prose))]))
+		: el('p', 'card quiet', 'The policy has no secrets.')];
 
 /** @param {string} name */
 async function showPolicy(name) {
-	/** @type {{policy: Policy, effects: Record<string, Trial>, effects_problem?: string, versions?: Version[], versions_problem?: string}} */
-	const { policy: p, effects, effects_problem: problem, versions, versions_problem: unlisted } = await ask(`/data/policies/${name.split('/').map(encodeURIComponent).join('/')}`);
+	/** @type {{policy: Policy, effects: Record<string, Trial>, effects_problem?: string, inventory?: Inventory, inventory_problem?: string, secrets?: Secrets, secrets_problem?: string}} */
+	const { policy: p, effects, effects_problem: problem, inventory, inventory_problem: noInventory, secrets, secrets_problem: noSecrets }
+		= await ask(`/data/policies/${name.split('/').map(encodeURIComponent).join('/')}`);
 	if (name !== chosen()) return; // a later answer counts
 	const waiting = p.open.map((o) => {
 		const effect = effects[o.statement];
-		return el('div', 'card waiting', el('h3', '', `Waiting: ${o.kind}, until ${o.expires ?? ''}`), list(o.says), // approvers must see whole hashes
+		return el('div', 'card waiting', el('h3', '', `Waiting: ${o.kind}, until ${o.expires ?? ''}`), changeList(o.says, true),
 			el('p', '', prose(`Signed by ${o.signed.join(', ') || 'nobody'}.${o.rejected?.length ? ` Rejected by ${o.rejected.join(', ')}.` : ''}`)),
 			...(effect ? [affected('LOSES access', 'bad', effect.lose), affected('Gains access', 'good', effect.gain), affected('Keeps access', '', effect.keep),
 				effect.missing ? el('p', 'bad', `No answer from ${effect.missing.join(', ')}: whoever got keys there may lose access, too.`)
@@ -79,8 +126,10 @@ async function showPolicy(name) {
 	fill('policy',
 		el('h2', '', p.name), el('div', 'card', list(p.says.map(prose)), el('p', 'label', 'Apps ask for its keys with'), el('pre', '', el('code', '', p.constraint))),
 		...(problem ? [el('p', 'bad', problem)] : []), ...waiting,
-		el('h2', '', 'Versions of its keys'), versions ? table('', ['counter', 'state', 'holders'], versions.toReversed().map((v) => [
-			String(v.counter), el('span', v.state === 'disabled' ? 'care' : '', v.state), v.holders.length ? list(v.holders.map(prose)) : 'none']))
-			: el('p', 'card quiet', `The holders are not shown: ${unlisted ?? ''}`),
-		el('h2', '', 'History'), table('', ['statement', 'when', 'what', 'signed by'], p.history.toReversed().map((e) => [`${e.number ?? ''} ${e.kind}`, when(e.time), list(e.says.map(prose)), prose(e.signed.join(', '))])));
+		el('h2', '', 'Versions of its keys'), ...(inventory ? versionTable(inventory) : [el('p', 'card quiet', `The holders are not shown: ${noInventory ?? ''}`)]),
+		el('h2', '', 'Secrets'), ...(secrets ? secretTable(secrets) : [el('p', 'card quiet', `The secrets are not shown: ${noSecrets ?? ''}`)]),
+		el('h2', '', 'Certificates'), el('div', 'card', facts({ 'DNS names': p.document.certificates?.dns?.join(', ') ?? 'none', Lifetime: p.document.certificates?.lifetime ?? '24h' }),
+			...(inventory ? [el('p', 'label', 'Builds that got certificates or secrets'), builds(inventory, 0)] : []),
+			el('p', 'quiet', 'The cluster keeps no list of certificates. The view ', link('activity', 'Activity'), ' has the newest ones.')),
+		el('h2', '', 'History'), table('', ['statement', 'when', 'what', 'signed by'], p.history.toReversed().map((e) => [`${e.number ?? ''} ${e.kind}`, when(e.time), changeList(e.says, false), prose(e.signed.join(', '))])));
 }

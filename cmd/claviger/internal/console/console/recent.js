@@ -3,14 +3,14 @@
 import { ago, ask, el, fill, keep, link, prose, short } from './page.js';
 import { policyNames } from './policies.js';
 
-/** @typedef {{time: string, by: string, from?: string, key?: string, constraint?: string, project?: string, code?: string, stage?: string, means?: string, reason?: string}} Event */
+/** @typedef {{time: string, by: string, from?: string, kind?: string, calls?: number, key?: string, constraint?: string, project?: string, code?: string, stage?: string, means?: string, reason?: string}} Event */
 
 /** @param {Event} e */
 function subject(e) {
-	if (e.project) return [el('strong', '', e.project), ' project'];
-	if (!e.key) return [el('strong', '', e.from?.replace(/:\d+$/, '') ?? 'A client'), e.stage ? ' connection' : ' key request'];
-	const policy = policyNames.get(e.constraint ?? '');
-	return [el('strong', '', e.key), ' key, ', policy ? `policy ${policy}` : short(e.constraint ?? '')];
+	if (e.project) return [el('strong', '', e.project), ' project', (e.calls ?? 0) > 1 ? `, the last of ${e.calls} refused calls in ten minutes` : ''];
+	const kind = e.kind ?? (e.stage ? 'connection' : 'request'), policy = policyNames.get(e.constraint ?? '');
+	if (!e.constraint) return [el('strong', '', e.from?.replace(/:\d+$/, '') ?? 'A client'), ` ${kind}`];
+	return [el('strong', '', e.key ?? kind), e.key ? ` ${kind}, ` : ', ', policy ? `policy ${policy}` : short(e.constraint)];
 }
 
 /**
@@ -43,10 +43,10 @@ export async function showRecent() {
 	const { releases, refusals, missing, nodes } = await ask('/data/recent');
 	const none = missing.length || !nodes ? 'None is known.' : 'None since the daemons started.';
 	fill('recent', ...missing.map((text) => el('p', 'care', text)),
-		nodes ? '' : el('p', '', 'To see released and refused keys, start the console with ', el('code', '', '--node http://ADMIN-ADDRESS'), ' for each node.'),
+		nodes ? '' : el('p', '', 'To see releases and refusals of the nodes, start the console with ', el('code', '', '--node http://ADMIN-ADDRESS'), ' for each node.'),
 		el('h2', '', 'Newest refusals'), ...eventList('refusals', refusals, none),
 		el('h2', '', 'Newest releases'), ...eventList('releases', releases, none),
-		el('p', 'quiet', 'A function host tells the last refusal of each project. A node tells names of keys and failed clauses only on the simulator. ',
+		el('p', 'quiet', 'Each list has the newest 30, and the overview counts all. A function host tells only the last refusal of each project. A node tells names and failed clauses only on the simulator. ',
 			'On hardware they are hidden from its host, and the app gets them in its error. Nothing proves these lists.'));
 	fill('last-refusals', ...(refusals.length ? [el('h2', '', 'Newest refusals'), el('ol', 'events', ...refusals.slice(0, 3).map((e) => item(e, false))),
 		link('activity', 'All refusals and releases', 'more')] : []));
