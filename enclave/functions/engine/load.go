@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"regexp"
 	"slices"
 )
 
@@ -117,12 +118,12 @@ func (st *state) exported(ctx context.Context, env *environment, exports value) 
 	if err := json.Unmarshal(text, &names); err != nil {
 		return nil, ErrTrap
 	}
-	return sortedExports(names)
+	return sortedExports(names, exportName)
 }
 
 // sortedExports returns the names that can be called.
-func sortedExports(names []string) ([]string, error) {
-	names = slices.DeleteFunc(names, func(n string) bool { return !exportName.MatchString(n) })
+func sortedExports(names []string, valid *regexp.Regexp) ([]string, error) {
+	names = slices.DeleteFunc(names, func(n string) bool { return !valid.MatchString(n) })
 	slices.Sort(names)
 	switch {
 	case len(names) == 0:

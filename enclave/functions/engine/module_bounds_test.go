@@ -217,3 +217,29 @@ func must[T any](v T, err error) T {
 	}
 	return v
 }
+
+// nanosecondHost has a clock that moves 7 ns at each look.
+type nanosecondHost struct {
+	*testHost
+	looks *int64
+}
+
+func (h nanosecondHost) Now() time.Time {
+	*h.looks++
+	return time.Unix(1_800_000_000, 7**h.looks)
+}
+
+func TestModulesHaveNoStopwatch(t *testing.T) {
+	now := func(at string) string { return "\x41\x01\x42\x00\x41" + at + "\x10\x00\x1a" } // clock_time_get(monotonic, 0, at)
+	const cancel = "\x42\x00\x10\x01\x1a"                                                 // fetch_cancel(0)
+	const difference = "\x41\x08\x29\x03\x00\x41\x00\x29\x03\x00\x7d\xa7"                 // the function fails with it, unless it is 0
+	for _, between := range []string{"", cancel} {                                        // the first is the control
+		m := exportsF(now("\x00")+between+now("\x08")+difference,
+			w.Function{Module: wasi.Module, Name: "clock_time_get", Params: w.I32 + w.I64 + w.I32, Results: w.I32},
+			w.Function{Module: "extism:host/user", Name: "fetch_cancel", Params: w.I64, Results: w.I64})
+		m.Functions[0].Results = w.I32
+		if res, err := load(t, string(m.Bytes())).Call(t.Context(), "f", []byte("[]"), nanosecondHost{newHost(), new(int64)}); err != nil {
+			t.Errorf("the module has measured nanoseconds, with %d counted host calls: %v", res.Usage.HostCalls, err)
+		}
+	}
+}

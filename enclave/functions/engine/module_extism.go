@@ -6,16 +6,17 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 )
 
 // blocks is Extism's memory, which lies outside the module's own. An address has the number of its block, from 1, in the upper half,
-// and an offset in the lower.
+// and an offset in the lower. A number is used once, so a second free never hits another block. The kit for Go frees some blocks twice.
 type blocks struct {
-	all    [][]byte // nil when free
-	unused []int
-	size   int
+	all  map[uint32][]byte
+	last uint32
+	size int
 }
 
 const (
@@ -29,31 +30,36 @@ func (b *blocks) add(data []byte) uint64 {
 	if data == nil {
 		data = []byte{}
 	}
-	b.size += len(data) + blockCost
-	i := len(b.all)
-	if n := len(b.unused); n > 0 {
-		i, b.unused = b.unused[n-1], b.unused[:n-1]
-		b.all[i] = data
-	} else {
-		b.all = append(b.all, data)
+	if b.all == nil {
+		b.all = map[uint32][]byte{}
 	}
-	return uint64(i+1) << 32
+	b.last = b.last%math.MaxInt32 + 1 // an address is never negative, as a refusal is
+	b.all[b.last], b.size = data, b.size+len(data)+blockCost
+	return uint64(b.last) << 32
 }
 
 // at returns the bytes from an address to the end of its block, or nil.
 func (b *blocks) at(address uint64) []byte {
-	if i, offset := address>>32-1, uint64(uint32(address)); i < uint64(len(b.all)) && offset <= uint64(len(b.all[i])) {
-		return b.all[i][offset:]
+	if data, offset := b.all[uint32(address>>32)], uint64(uint32(address)); offset <= uint64(len(data)) {
+		return data[offset:]
 	}
 	return nil
 }
 
 func (b *blocks) free(address uint64) {
 	if data := b.at(address); data != nil && uint32(address) == 0 {
-		i := int(address>>32 - 1)
 		clear(data)
-		b.all[i], b.unused, b.size = nil, append(b.unused, i), b.size-len(data)-blockCost
+		delete(b.all, uint32(address>>32))
+		b.size -= len(data) + blockCost
 	}
+}
+
+// freeAll wipes the blocks, which may hold keys.
+func (b *blocks) freeAll() {
+	for _, data := range b.all {
+		clear(data)
+	}
+	b.all, b.size = nil, 0
 }
 
 // alloc makes a block. All blocks together may have half of the limit of memory.
@@ -69,17 +75,22 @@ func (g *guest) alloc(n uint64) (address uint64, data []byte) {
 	return g.blocks.add(data), data
 }
 
-func (g *guest) free(s []uint64) {
-	if s[0]>>32 == g.outputBlock {
-		g.copyOutput()
+func (g *guest) free(addresses ...uint64) {
+	for _, address := range addresses {
+		if address>>32 == g.outputAt>>32 {
+			g.copyOutput()
+		}
+		if address == g.inputBlock {
+			g.input = nil
+		}
+		g.blocks.free(address)
 	}
-	g.blocks.free(s[0])
 }
 
 // copyOutput takes the output out of its block. As in Extism, a module may fill the block after output_set, or free it.
 func (g *guest) copyOutput() {
-	if g.outputBlock != 0 {
-		g.output, g.outputBlock = bytes.Clone(g.output), 0
+	if g.outputAt != 0 {
+		g.output, g.outputAt = bytes.Clone(g.output), 0
 	}
 }
 
@@ -113,12 +124,22 @@ func (g *guest) text(address uint64, limit int) string {
 	return clip(string(data[:min(len(data), limit+1)]), limit)
 }
 
+// freeing makes an import that frees the blocks of its parameters, as Extism's hosts do. The kits rely on that.
+func freeing(f hostFunction) hostFunction {
+	return hostFunction{f.params, f.results, func(g *guest, s []uint64) {
+		var addresses [2]uint64
+		copy(addresses[:], s[:len(f.params)])
+		f.run(g, s)
+		g.free(addresses[:len(f.params)]...)
+	}}
+}
+
 func logImport(level string) hostFunction {
-	return hostFunction{"I", "", func(g *guest, s []uint64) {
+	return freeing(hostFunction{"I", "", func(g *guest, s []uint64) {
 		g.st.pause()
 		data := g.block(s[0])
 		g.st.logs.add(level, data[:min(len(data), maxLogLine+1)])
-	}}
+	}})
 }
 
 func blockLength(g *guest, s []uint64) { s[0] = uint64(len(g.blocks.at(s[0]))) }
@@ -130,7 +151,7 @@ var extismImports = map[string]hostFunction{
 			s[0], _ = g.alloc(s[0])
 		}
 	}},
-	"free":          {"I", "", (*guest).free},
+	"free":          {"I", "", func(g *guest, s []uint64) { g.free(s[0]) }},
 	"length":        {"I", "I", blockLength},
 	"length_unsafe": {"I", "I", blockLength},
 	"load_u8":       {"I", "i", func(g *guest, s []uint64) { s[0] = uint64(g.part(g.blocks.at(s[0]), 0, 1)[0]) }},
@@ -149,7 +170,7 @@ var extismImports = map[string]hostFunction{
 		} else if len(output) > maxNames && g.st.host == nil {
 			g.st.halt(overLimit(ErrTooLarge, ": the list of names has %d bytes, and the limit is %s", len(output), amount(maxNames)))
 		}
-		g.output, g.outputBlock = output, s[0]>>32
+		g.output, g.outputAt = output, s[0]
 	}},
 	"error_set": {"I", "", func(g *guest, s []uint64) {
 		if g.thrown = nil; s[0] != 0 {
@@ -157,11 +178,27 @@ var extismImports = map[string]hostFunction{
 		}
 	}},
 
-	"config_get": operation(opSecret, "b"),
-	"var_get":    {"I", "I", (*guest).varGet},
-	"var_set":    {"II", "", (*guest).varSet},
+	// No kit uses these six.
+	"input_set":     {"II", "", func(g *guest, s []uint64) { g.input, g.inputBlock = g.part(g.block(s[0]), 0, s[1]), s[0] }},
+	"output_offset": {"", "I", func(g *guest, s []uint64) { s[0] = g.outputAt }},
+	"output_length": {"", "I", func(g *guest, s []uint64) { s[0] = uint64(len(g.output)) }},
+	"memory_bytes":  {"", "I", func(g *guest, s []uint64) { s[0] = uint64(g.blocks.size) }},
+	"error_get": {"", "I", func(g *guest, s []uint64) {
+		if s[0] = 0; g.thrown != nil {
+			s[0] = g.give([]byte(g.thrown.Message))
+		}
+	}},
+	"reset": {"", "", func(g *guest, _ []uint64) {
+		g.st.pause()
+		g.blocks.freeAll()
+		g.input, g.inputBlock, g.output, g.outputAt, g.thrown = nil, 0, nil, 0, nil
+	}},
 
-	"http_request":     {"II", "I", (*guest).httpRequest},
+	"config_get": freeing(operation(opSecret, "b")),
+	"var_get":    freeing(hostFunction{"I", "I", (*guest).varGet}),
+	"var_set":    freeing(hostFunction{"II", "", (*guest).varSet}),
+
+	"http_request":     freeing(hostFunction{"II", "I", (*guest).httpRequest}),
 	"http_status_code": {"", "i", func(g *guest, s []uint64) { s[0] = uint64(g.response.Status) }},
 	"http_headers":     {"", "I", (*guest).httpHeaders},
 
@@ -200,14 +237,17 @@ func (g *guest) varSet(s []uint64) {
 // httpRequest is fetch, and reads the whole body.
 func (g *guest) httpRequest(s []uint64) {
 	var r struct {
-		URL, Method string
-		Headers     map[string]string
+		URL, Method     string
+		Headers, Header map[string]string // the second is the older name
 	}
 	if raw := g.block(s[0]); len(raw) > maxHead || json.Unmarshal(raw, &r) != nil {
 		g.fault("http_request wants JSON with url, method and headers, of at most %s", amount(maxHead))
 	}
 	if g.st.out != nil && len(g.st.out.way) > 0 {
 		g.fault("http_request cannot run while fetch_start or fetch_read is under way")
+	}
+	if r.Headers == nil {
+		r.Headers = r.Header
 	}
 	var header [][2]string
 	for _, name := range slices.Sorted(maps.Keys(r.Headers)) {

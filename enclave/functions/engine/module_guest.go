@@ -35,7 +35,7 @@ type guestCall struct {
 	function      string
 	input, output []byte
 	inputBlock    uint64
-	outputBlock   uint64 // the number of the block that output lies in, or 0
+	outputAt      uint64 // the address of output while it lies in a block, or 0
 	thrown        *ScriptError
 	refusal       string    // of the last operation that was refused
 	lines         [2][]byte // the unfinished lines of standard output and error
@@ -47,11 +47,8 @@ func (g *guest) begin(ctx context.Context, st *state, process wasi.Process) {
 	g.used, g.guestCall = true, guestCall{ctx: ctx, st: st, process: process}
 }
 
-// end wipes the blocks, which may hold keys.
 func (g *guest) end() {
-	for _, b := range g.blocks.all {
-		clear(b)
-	}
+	g.blocks.freeAll()
 	g.guestCall = guestCall{}
 }
 
@@ -107,6 +104,8 @@ func (g *guest) explain(err error) error {
 		return st.stop
 	case !trapped:
 		return ErrTrap
+	case g.module.isCommand() && g.function != exportMain:
+		reason += "; it is a command, whose other exports may need a library: " + howToBuildLibrary
 	}
 	return g.crashed("the module trapped: " + reason)
 }

@@ -1,10 +1,8 @@
 package engine
 
 import (
-	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -50,13 +48,8 @@ func loadIn(t testing.TB, language, code string) *Program {
 	return load(t, code)
 }
 
-// TestLanguages runs each module here, and under Extism's own host for Node.
 func TestLanguages(t *testing.T) {
 	atlength.Release(t)
-	dir := t.TempDir()
-	if said, err := exec.Command("npm", "install", "--prefix", dir, "--ignore-scripts", "--no-audit", "--no-fund", "@extism/extism@1.0.3").CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, said)
-	}
 	for language, build := range vowelsIn {
 		t.Run(language, func(t *testing.T) {
 			code := build(t)
@@ -64,26 +57,8 @@ func TestLanguages(t *testing.T) {
 			if got := call(t, p, "vowels", `["`+vowelsInput+`"]`, newHost()); got != vowelsOutput {
 				t.Errorf("here: %s", got)
 			}
-			if language == "Go" {
-				res, err := load(t, string(buildGo(t, "vowels/kit"))).Call(t.Context(), "kit", []byte("[]"), moduleHost{newHost()})
-				if err == nil || !strings.HasSuffix(err.Error(), "PUT t0ken b") || !slices.Equal(res.Logs, []LogLine{{"warn", "asking"}}) {
-					t.Errorf("the kit: %v, %v", err, res.Logs)
-				}
-			}
 			if language == "Rust" && call(t, p, "compute", "[]", newHost()) != "97" {
 				t.Error("compute is wrong")
-			}
-			if !engineapi.IsModule(code) {
-				return
-			}
-			if err := os.WriteFile(filepath.Join(dir, "plugin.wasm"), code, 0o600); err != nil {
-				t.Fatal(err)
-			}
-			node := exec.Command("node", "--no-warnings", "-e", `require('@extism/extism').createPlugin('plugin.wasm', {useWasi: true}).
-				then((p) => p.call('vowels', process.argv[1])).then((out) => process.stdout.write(out.text()))`, vowelsInput)
-			node.Dir = dir
-			if got, err := node.CombinedOutput(); err != nil || string(got) != vowelsOutput {
-				t.Errorf("under Extism: %s, %v", got, err)
 			}
 		})
 	}

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -16,6 +17,13 @@ import (
 
 // A module with these exports names its functions itself, as an interpreter does.
 const exportLoad, exportCall = "claviger_load", "claviger_call"
+
+// exportMain runs the main function of a command.
+const exportMain = "_start"
+
+const howToBuildLibrary = "-buildmode=c-shared (Go), crate-type cdylib (Rust) or -mexec-model=reactor (clang)"
+
+func (m *module) isCommand() bool { return m.callable(exportMain) && !m.callable(initializers[0]) }
 
 // moduleProgram implements runnable for a module.
 type moduleProgram struct {
@@ -126,22 +134,28 @@ func (g *guest) load() (*Program, error) {
 	return &Program{engine: st.in.engine, code: code, snap: snap, limits: *st.limits, exports: exports, logs: st.logs.all(), codeSize: g.module.size, callBytes: g.module.callBytes()}, nil
 }
 
+// moduleExportName also allows hyphens, which the names of Extism's plug-ins often have.
+var moduleExportName = regexp.MustCompile(`^[A-Za-z_$][A-Za-z0-9_$-]{0,127}$`)
+
 // exports returns the sorted names of the functions, after the load.
 func (g *guest) exports() (names []string, err error) {
 	if m := g.module; !m.callable(exportLoad) {
 		for _, f := range m.Exports {
-			if !strings.HasPrefix(f.Name, "_") && hasExtismType(f) {
+			switch {
+			case !hasExtismType(f) || strings.HasPrefix(f.Name, "_") && (f.Name != exportMain || !m.isCommand()):
+			case moduleExportName.MatchString(f.Name):
 				names = append(names, f.Name)
+			default:
+				g.st.logs.add("engine", fmt.Appendf(nil, "the export %.100q cannot be called: use letters, digits, _ and - in its name", f.Name))
 			}
 		}
 		if len(names) == 0 {
-			return nil, badModule("LinkError", "the module exports no function without parameters that returns an i32; "+
-				"build a library: -buildmode=c-shared (Go), crate-type cdylib (Rust) or -mexec-model=reactor (clang)")
+			return nil, badModule("LinkError", "the module exports no function without parameters that returns an i32; build a library: %s", howToBuildLibrary)
 		}
 	} else if !m.callable(exportCall) || json.Unmarshal(g.output, &names) != nil {
 		return nil, badModule("LinkError", "%s must output a JSON array of names, and needs the export %s", exportLoad, exportCall)
 	}
-	return sortedExports(slices.Compact(slices.Sorted(slices.Values(names))))
+	return sortedExports(slices.Compact(slices.Sorted(slices.Values(names))), moduleExportName)
 }
 
 func (g *guest) state() (moduleState, error) {

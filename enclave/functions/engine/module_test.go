@@ -17,10 +17,10 @@ import (
 )
 
 // buildGo builds the module in a directory of testdata/wasm.
-func buildGo(t testing.TB, dir string) []byte {
+func buildGo(t testing.TB, dir string, flags ...string) []byte {
 	t.Helper()
 	out := filepath.Join(t.TempDir(), "plugin.wasm")
-	cmd := exec.Command("go", "build", "-buildmode=c-shared", "-trimpath", "-ldflags=-s -w", "-o", out, ".")
+	cmd := exec.Command("go", append([]string{"build", "-buildmode=c-shared", "-trimpath", "-ldflags=-s -w", "-o", out}, flags...)...)
 	cmd.Dir, cmd.Env = filepath.Join("testdata", "wasm", dir), append(os.Environ(), "GOOS=wasip1", "GOARCH=wasm")
 	return built(t, cmd, out)
 }

@@ -67,7 +67,7 @@ func (st *state) clock() time.Time { return st.now.Add(st.ahead) }
 
 func (st *state) tick() {
 	if st.host != nil {
-		st.now = st.host.Now()
+		st.now = st.host.Now().Truncate(time.Millisecond) // a finer clock would be a stopwatch for side channels
 	}
 }
 

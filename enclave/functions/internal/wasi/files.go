@@ -75,7 +75,7 @@ var stream = &node{kind: kindDevice}
 
 // descriptor returns what the first argument names.
 func (c *call) descriptor() descriptor {
-	if c.arg(0) < rootFD {
+	if fd := c.arg(0); fd < rootFD && !c.closed[fd] {
 		return descriptor{node: stream}
 	}
 	d, ok := c.open[c.arg(0)]
@@ -86,7 +86,9 @@ func (c *call) descriptor() descriptor {
 }
 
 func (c *call) close() errno {
-	c.descriptor()
+	if c.descriptor().node == stream {
+		c.closed[c.arg(0)] = true
+	}
 	delete(c.open, c.arg(0))
 	return success
 }
@@ -114,16 +116,22 @@ func (c *call) stat(n *node, at uint32) errno {
 
 func (c *call) filestat() errno { return c.stat(c.descriptor().node, c.arg(1)) }
 
-func (c *call) pathStat() errno { return c.stat(c.find(), c.arg(4)) }
+func (c *call) pathStat() errno { return c.stat(c.find(2), c.arg(4)) }
 
-// find returns the node at the path in arguments 2 and 3, from the directory in argument 0.
-func (c *call) find() *node {
+// readlink finds no links.
+func (c *call) readlink() errno {
+	c.find(1)
+	return errInval
+}
+
+// find returns the node at the path in arguments i and i+1, from the directory in argument 0.
+func (c *call) find(i int) *node {
 	dir := c.descriptor()
 	if dir.kind != kindDirectory {
 		panic(errNotdir)
 	}
-	if c.arg(3) <= maxPath {
-		if n := c.config.Files.nodes[path.Join(dir.path, string(c.bytes(c.arg(2), c.arg(3))))]; n != nil {
+	if c.arg(i+1) <= maxPath {
+		if n := c.config.Files.nodes[path.Join(dir.path, string(c.bytes(c.arg(i), c.arg(i+1))))]; n != nil {
 			return n
 		}
 	}
@@ -135,7 +143,7 @@ func (c *call) pathOpen() errno {
 	if c.arg(4)&(create|truncate) != 0 {
 		return errRofs
 	}
-	n := c.find()
+	n := c.find(2)
 	switch {
 	case n.kind == kindFile && c.arg(4)&directory != 0:
 		return errNotdir
@@ -201,7 +209,7 @@ func (c *call) read() errno {
 
 func (c *call) write() errno {
 	fd := c.arg(0)
-	if fd != 1 && fd != 2 {
+	if fd != 1 && fd != 2 || c.closed[fd] {
 		return errBadf
 	}
 	return c.put32(c.arg(3), c.transfer(func(buffer []byte) int {

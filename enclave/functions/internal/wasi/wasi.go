@@ -27,10 +27,11 @@ type System interface {
 	Exit(code uint32)
 }
 
-// Process is the state of one instance. One goroutine uses it.
+// Process is the state of one instance. The zero value has no files. One goroutine uses it.
 type Process struct {
 	config Config
 	open   map[uint32]descriptor
+	closed [rootFD]bool // the standard streams
 }
 
 // NewProcess returns the state before a module has run.
@@ -43,7 +44,7 @@ func NewProcess(c Config) Process {
 }
 
 // Clone returns an independent copy.
-func (p Process) Clone() Process { return Process{p.config, maps.Clone(p.open)} }
+func (p Process) Clone() Process { return Process{p.config, maps.Clone(p.open), p.closed} }
 
 type errno uint64
 
@@ -60,14 +61,19 @@ type Function struct {
 
 func answer(e errno) func(*call) errno { return func(*call) errno { return e } }
 
+// answerIfOpen is answer for a function whose first argument is a descriptor.
+func answerIfOpen(e errno) func(*call) errno {
+	return func(c *call) errno { c.descriptor(); return e }
+}
+
 // Functions are all imports, by name.
 var Functions = map[string]Function{
 	"args_get":          {"ii", func(c *call) errno { return c.strings(c.config.Args) }},
 	"args_sizes_get":    {"ii", func(c *call) errno { return c.sizes(c.config.Args) }},
 	"environ_get":       {"ii", func(c *call) errno { return c.strings(c.config.Env) }},
 	"environ_sizes_get": {"ii", func(c *call) errno { return c.sizes(c.config.Env) }},
-	"clock_res_get":     {"ii", func(c *call) errno { return c.put64(c.arg(1), uint64(time.Millisecond)) }},
-	"clock_time_get":    {"iIi", func(c *call) errno { return c.put64(c.arg(2), c.now()) }},
+	"clock_res_get":     {"ii", func(c *call) errno { return c.putTime(c.arg(1), uint64(time.Millisecond)) }},
+	"clock_time_get":    {"iIi", func(c *call) errno { return c.putTime(c.arg(2), c.now()) }},
 	"random_get":        {"ii", func(c *call) errno { c.system.Random(c.bytes(c.arg(0), c.arg(1))); return success }},
 	"proc_exit":         {"i", func(c *call) errno { c.system.Exit(c.arg(0)); return success }},
 	"poll_oneoff":       {"iiii", (*call).poll},
@@ -78,16 +84,16 @@ var Functions = map[string]Function{
 	"fd_prestat_get": {"ii", (*call).prestat}, "fd_prestat_dir_name": {"iii", (*call).prestatName},
 	"fd_seek": {"iIii", (*call).seek}, "fd_tell": {"ii", (*call).tell}, "fd_write": {"iiii", (*call).write},
 	"path_filestat_get": {"iiiii", (*call).pathStat}, "path_open": {"iiiiiIIii", (*call).pathOpen},
-	"fd_advise": {"iIIi", answer(success)}, "fd_fdstat_set_flags": {"ii", answer(success)}, "path_readlink": {"iiiiii", answer(errInval)},
+	"fd_advise": {"iIIi", answerIfOpen(success)}, "fd_fdstat_set_flags": {"ii", answerIfOpen(success)}, "path_readlink": {"iiiiii", (*call).readlink},
 
-	"fd_allocate": {"iII", answer(errRofs)}, "fd_filestat_set_size": {"iI", answer(errRofs)}, "fd_filestat_set_times": {"iIIi", answer(errRofs)},
-	"fd_pwrite": {"iiiIi", answer(errRofs)}, "path_create_directory": {"iii", answer(errRofs)}, "path_link": {"iiiiiii", answer(errRofs)},
-	"path_filestat_set_times": {"iiiiIIi", answer(errRofs)}, "path_remove_directory": {"iii", answer(errRofs)},
-	"path_rename": {"iiiiii", answer(errRofs)}, "path_symlink": {"iiiii", answer(errRofs)}, "path_unlink_file": {"iii", answer(errRofs)},
+	"fd_allocate": {"iII", answerIfOpen(errRofs)}, "fd_filestat_set_size": {"iI", answerIfOpen(errRofs)}, "fd_filestat_set_times": {"iIIi", answerIfOpen(errRofs)},
+	"fd_pwrite": {"iiiIi", answerIfOpen(errRofs)}, "path_create_directory": {"iii", answerIfOpen(errRofs)}, "path_link": {"iiiiiii", answerIfOpen(errRofs)},
+	"path_filestat_set_times": {"iiiiIIi", answerIfOpen(errRofs)}, "path_remove_directory": {"iii", answerIfOpen(errRofs)},
+	"path_rename": {"iiiiii", answerIfOpen(errRofs)}, "path_symlink": {"iiiii", answer(errRofs)}, "path_unlink_file": {"iii", answerIfOpen(errRofs)},
 
-	"fd_datasync": {"i", answer(errInval)}, "fd_sync": {"i", answer(errInval)}, "fd_fdstat_set_rights": {"iII", answer(errNosys)},
-	"fd_renumber": {"ii", answer(errNosys)}, "proc_raise": {"i", answer(errNosys)}, "sock_accept": {"iii", answer(errNosys)},
-	"sock_recv": {"iiiiii", answer(errNosys)}, "sock_send": {"iiiii", answer(errNosys)}, "sock_shutdown": {"ii", answer(errNosys)},
+	"fd_datasync": {"i", answerIfOpen(errInval)}, "fd_sync": {"i", answerIfOpen(errInval)}, "fd_fdstat_set_rights": {"iII", answerIfOpen(errNosys)},
+	"fd_renumber": {"ii", answerIfOpen(errNosys)}, "proc_raise": {"i", answer(errNosys)}, "sock_accept": {"iii", answerIfOpen(errNosys)},
+	"sock_recv": {"iiiiii", answerIfOpen(errNosys)}, "sock_send": {"iiiii", answerIfOpen(errNosys)}, "sock_shutdown": {"ii", answerIfOpen(errNosys)},
 }
 
 // Call runs the function on an instance's memory, and returns the error number.
@@ -159,6 +165,15 @@ func (c *call) strings(list []string) errno {
 		at += uint32(copy(c.bytes(at, uint32(len(s)+1)), s+"\x00"))
 	}
 	return success
+}
+
+// putTime answers for the clock in the first argument.
+func (c *call) putTime(at uint32, nanoseconds uint64) errno {
+	const clocks = 4 // real time, monotonic time, and the time of the process and of the thread
+	if c.arg(0) >= clocks {
+		return errInval
+	}
+	return c.put64(at, nanoseconds)
 }
 
 // now is the time of every clock. It is never 0, which Go's runtime takes for a broken clock.

@@ -79,6 +79,36 @@ func TestFiles(t *testing.T) {
 	}
 }
 
+func TestErrorNumbers(t *testing.T) {
+	p, memory := newProcess(t), append([]byte("lib/a"), make([]byte, 64)...)
+	before := p.Clone()
+	for _, step := range []struct {
+		process *Process
+		name    string
+		args    []uint64
+		want    errno
+	}{
+		{&p, "clock_time_get", []uint64{3, 0, 8}, success},
+		{&p, "clock_time_get", []uint64{4, 0, 8}, errInval},
+		{&p, "clock_res_get", []uint64{4, 8}, errInval},
+		{&p, "path_readlink", []uint64{rootFD, 0, 5, 8, 8, 16}, errInval},
+		{&p, "path_readlink", []uint64{rootFD, 0, 2, 8, 8, 16}, errNoent},
+		{&p, "path_unlink_file", []uint64{rootFD, 0, 5}, errRofs},
+		{&p, "fd_fdstat_set_flags", []uint64{1, 0}, success},
+		{&p, "fd_close", []uint64{1}, success},
+		{&p, "fd_close", []uint64{1}, errBadf},
+		{&p, "fd_fdstat_set_flags", []uint64{1, 0}, errBadf},
+		{&p, "fd_advise", []uint64{9, 0, 0, 0}, errBadf},
+		{&p, "fd_write", []uint64{1, 8, 0, 8}, errBadf},
+		{&p, "fd_write", []uint64{2, 8, 0, 8}, success},
+		{&before, "fd_write", []uint64{1, 8, 0, 8}, success},
+	} {
+		if got := errno(Functions[step.name].Call(step.process, quietSystem{}, memory, step.args)); got != step.want {
+			t.Errorf("%s%v: %d, want %d", step.name, step.args, got, step.want)
+		}
+	}
+}
+
 // FuzzCall checks that no arguments make a function panic.
 func FuzzCall(f *testing.F) {
 	for _, v := range []uint64{0, 1, 3, 60, 1 << 31, 1<<32 - 1, 1<<64 - 1} {
