@@ -7,6 +7,7 @@ import (
 	"io"
 	"path/filepath"
 	"reflect"
+	"regexp"
 
 	"go.yaml.in/yaml/v3"
 
@@ -67,7 +68,7 @@ func parse[T any](raw []byte) (T, fitter, error) {
 	}
 	document, err := only(text)
 	if err != nil {
-		return zero, f, hint(err, text)
+		return zero, f, hint(adviseQuotes(err, text), text)
 	}
 	if err := f.fit(document, reflect.TypeFor[T](), ""); err != nil {
 		return zero, f, hint(err, text)
@@ -88,6 +89,21 @@ func hint(err error, text []byte) error {
 			return fmt.Errorf("%w; line %d has a non-breaking space, as copied from a page: type a plain one", err, n)
 		case bytes.IndexByte(indent, '\t') >= 0 && len(bytes.TrimSpace(line)) > 0:
 			return fmt.Errorf("%w; line %d is indented with a tab: use spaces", err, n)
+		}
+	}
+	return err
+}
+
+// unquoted matches a line with a value that YAML takes for syntax: *.example.org, @daily, or the * of a schedule.
+var unquoted = regexp.MustCompile("^[^#\"']*?(^|: |- |\\[|,) *([*@`%])")
+
+// adviseQuotes adds to an error of syntax the first line that lacks quotes.
+func adviseQuotes(err error, text []byte) error {
+	n := 0
+	for line := range bytes.Lines(text) {
+		n++
+		if m := unquoted.FindSubmatch(line); m != nil && errors.Is(err, ErrInvalid) {
+			return fmt.Errorf("%w; line %d has a value that begins with %s: put it in quotes", err, n, m[2])
 		}
 	}
 	return err
