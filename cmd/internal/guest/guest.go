@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/typed"
 	"github.com/claviger/claviger/internal/holder"
 	"github.com/claviger/claviger/internal/keylife"
 	"github.com/claviger/claviger/internal/platform"
@@ -87,9 +88,9 @@ func (f *flags) open(ctx context.Context, use func(context.Context, *session) er
 	}
 	s.policy = s.image
 	if bound != "" {
-		c, err := policy.ReadConstraint(bound)
+		c, err := typed.ParseConstraint("policy", bound)
 		if err != nil {
-			return cli.Usagef("policy: %w", err)
+			return err
 		}
 		s.policy = c.String()
 	}

@@ -40,6 +40,9 @@ func ParseInstant(text string) (time.Time, error) {
 // ParseConstraint reads the constraint that somebody gave to a flag or a key, and returns the form that goes on to others.
 func ParseConstraint(where, text string) (policy.Constraint, error) {
 	c, err := policy.ReadConstraint(text)
+	if team, name, _ := strings.Cut(text, "/"); err != nil && api.ValidSlot(team) && api.ValidSlot(name) {
+		return c, cli.Usagef("%s: %s is the name of a policy, and its id is needed: 'claviger policy show %[2]s --constraint' prints that", where, text)
+	}
 	if err != nil {
 		return c, cli.Usagef("%s: %w", where, err)
 	}
