@@ -39,6 +39,7 @@ type Cluster struct {
 	World *sim.World
 	Pins  node.Pins
 
+	name   string
 	dir    string
 	log    *slog.Logger
 	nodes  map[string]*running
@@ -59,17 +60,19 @@ type running struct {
 }
 
 func newCluster(world *sim.World, dir string, log *slog.Logger) *Cluster {
-	return &Cluster{World: world, dir: dir, log: log, nodes: map[string]*running{}, places: map[string]Place{}, archive: BoltArchive}
+	return &Cluster{World: world, name: "story", dir: dir, log: log, nodes: map[string]*running{}, places: map[string]Place{}, archive: BoltArchive}
 }
 
 // Start founds a cluster on simulated machines, one for each slot, and waits until all nodes vote. Archives go below dir.
 func Start(ctx context.Context, world *sim.World, dir string, slots []string, log *slog.Logger) (*Cluster, error) {
-	return StartAt(ctx, world, dir, slots, nil, log)
+	return newCluster(world, dir, log).startAll(ctx, slots)
 }
 
-// StartAt is Start for nodes that listen at places of an earlier cluster, if they can: who looks for that finds out what has happened.
+// StartAt is Start for 'claviger dev'. The cluster keeps its first CA through all restarts. Its nodes listen at the places of an earlier
+// cluster, if they can, so that clients of that cluster find out what has happened.
 func StartAt(ctx context.Context, world *sim.World, dir string, slots []string, places map[string]Place, log *slog.Logger) (*Cluster, error) {
 	c := newCluster(world, dir, log)
+	c.name = "claviger-dev" // package kds knows this name
 	maps.Copy(c.places, places)
 	return c.startAll(ctx, slots)
 }
@@ -165,7 +168,7 @@ func (c *Cluster) genesis() (*node.Genesis, error) {
 	}
 	c.Operator = private
 	return &node.Genesis{
-		Name: "story", NodePolicy: []string{simworld.NodeImage.Constraint()},
+		Name: c.name, NodePolicy: []string{simworld.NodeImage.Constraint()},
 		Operators: api.Operators{Threshold: 1, Keys: [][]byte{public}},
 		OpenSlots: api.MaxOpenSlots, // simulated machines join without people
 		Approve:   node.ApproveWith(c.World.Root(), c.World.Now, private),

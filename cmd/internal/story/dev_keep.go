@@ -45,14 +45,11 @@ func (d *Dev) startCluster(ctx context.Context, o *DevOptions, world *sim.World)
 	}
 	if kept != nil {
 		d.cluster, err = simcluster.Restart(ctx, world, data, slots, kept, o.Log)
-		switch {
-		case err == nil:
-			d.Restored = true
-			return writeKept(name, d.cluster.Memory())
-		case !errors.Is(err, simcluster.ErrSpent):
+		if err != nil {
 			return fmt.Errorf("the cluster of the last run does not come back; --fresh begins a new one: %w", err)
 		}
-		d.Note = "This is a new cluster. The last one had been started as often as a cluster can be."
+		d.Restored = true
+		return writeKept(name, d.cluster.Memory())
 	}
 	if err := discard(data, name); err != nil {
 		return err
