@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"regexp"
 	"slices"
 )
 
@@ -118,12 +117,12 @@ func (st *state) exported(ctx context.Context, env *environment, exports value) 
 	if err := json.Unmarshal(text, &names); err != nil {
 		return nil, ErrTrap
 	}
-	return sortedExports(names, exportName)
+	return sortedExports(names)
 }
 
 // sortedExports returns the names that can be called.
-func sortedExports(names []string, valid *regexp.Regexp) ([]string, error) {
-	names = slices.DeleteFunc(names, func(n string) bool { return !valid.MatchString(n) })
+func sortedExports(names []string) ([]string, error) {
+	names = slices.DeleteFunc(names, func(n string) bool { return !exportName.MatchString(n) })
 	slices.Sort(names)
 	switch {
 	case len(names) == 0:

@@ -27,6 +27,7 @@ var differencesFromExtism = map[string]string{
 	"freed_by_var_set": `"0 0"`,
 	"part_of_block":    `"cde"`,
 	"get_with_body":    `"201 GET text 8 b\n"`,
+	"with-hyphen":      "engine: the bundle exports no function of this name",
 	"go_command":       `"text"`,
 }
 
@@ -199,7 +200,7 @@ func TestDocsListTheDifferencesFromExtism(t *testing.T) {
 		t.Fatal(err)
 	}
 	var rows []string
-	for _, row := range regexp.MustCompile(`(?m)^\|.*<!-- (\w+) --> \|$`).FindAllSubmatch(page, -1) {
+	for _, row := range regexp.MustCompile(`(?m)^\|.*<!-- (\S+) --> \|$`).FindAllSubmatch(page, -1) {
 		rows = append(rows, string(row[1]))
 	}
 	if want := slices.Sorted(maps.Keys(differencesFromExtism)); !slices.Equal(slices.Sorted(slices.Values(rows)), want) {

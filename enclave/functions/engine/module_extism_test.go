@@ -75,11 +75,13 @@ func TestFunctionsOfTheKernelThatNoKitUses(t *testing.T) {
 
 func TestNamesOfExports(t *testing.T) {
 	t.Parallel()
-	library := load(t, string(w.Module{Functions: []w.Function{{Name: "_initialize"}, {Name: "_start"}, {Name: "count-vowels"}, {Name: "a b"}}}.Bytes()))
-	if !slices.Equal(library.Exports(), []string{"count-vowels"}) || len(library.logs) != 1 || !strings.Contains(library.logs[0].Text, `"a b" cannot be called`) {
+	library := load(t, string(w.Module{Functions: []w.Function{{Name: "_initialize"}, {Name: "_start"}, {Name: "count-vowels"}, {Name: "a b"},
+		{Name: "x-y", Code: "\x00"}, {Name: "x_y"}}}.Bytes()))
+	if !slices.Equal(library.Exports(), []string{"count_vowels", "x_y"}) || len(library.logs) != 1 || !strings.Contains(library.logs[0].Text, `"a b" cannot be called`) {
 		t.Errorf("a library has %v, and logs %v", library.Exports(), library.logs)
 	}
-	call(t, library, "count-vowels", "[]", newHost())
+	call(t, library, "count_vowels", "[]", newHost())
+	call(t, library, "x_y", "[]", newHost()) // x-y would trap
 }
 
 func TestCommands(t *testing.T) {

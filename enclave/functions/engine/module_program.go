@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -134,8 +133,20 @@ func (g *guest) load() (*Program, error) {
 	return &Program{engine: st.in.engine, code: code, snap: snap, limits: *st.limits, exports: exports, logs: st.logs.all(), codeSize: g.module.size, callBytes: g.module.callBytes()}, nil
 }
 
-// moduleExportName also allows hyphens, which the names of Extism's plug-ins often have.
-var moduleExportName = regexp.MustCompile(`^[A-Za-z_$][A-Za-z0-9_$-]{0,127}$`)
+// functionName is the name that callers use for an export. Extism's plug-ins often have hyphens, which a call cannot carry.
+func functionName(export string) string { return strings.ReplaceAll(export, "-", "_") }
+
+// exportOf is the inverse of functionName. An export with exactly that name comes first.
+func (m *module) exportOf(function string) string {
+	if !m.callable(function) {
+		for _, f := range m.Exports {
+			if functionName(f.Name) == function && hasExtismType(f) {
+				return f.Name
+			}
+		}
+	}
+	return function
+}
 
 // exports returns the sorted names of the functions, after the load.
 func (g *guest) exports() (names []string, err error) {
@@ -143,8 +154,8 @@ func (g *guest) exports() (names []string, err error) {
 		for _, f := range m.Exports {
 			switch {
 			case !hasExtismType(f) || strings.HasPrefix(f.Name, "_") && (f.Name != exportMain || !m.isCommand()):
-			case moduleExportName.MatchString(f.Name):
-				names = append(names, f.Name)
+			case exportName.MatchString(functionName(f.Name)) && f.Name[0] != '-':
+				names = append(names, functionName(f.Name))
 			default:
 				g.st.logs.add("engine", fmt.Appendf(nil, "the export %.100q cannot be called: use letters, digits, _ and - in its name", f.Name))
 			}
@@ -155,7 +166,7 @@ func (g *guest) exports() (names []string, err error) {
 	} else if !m.callable(exportCall) || json.Unmarshal(g.output, &names) != nil {
 		return nil, badModule("LinkError", "%s must output a JSON array of names, and needs the export %s", exportLoad, exportCall)
 	}
-	return sortedExports(slices.Compact(slices.Sorted(slices.Values(names))), moduleExportName)
+	return sortedExports(slices.Compact(slices.Sorted(slices.Values(names))))
 }
 
 func (g *guest) state() (moduleState, error) {
@@ -212,7 +223,7 @@ func (c *moduleProgram) run(ctx context.Context, _ *Program, st *state, function
 	if c.callable(exportLoad) {
 		function = exportCall
 	} else {
-		args = inputOf(args)
+		function, args = c.exportOf(function), inputOf(args)
 	}
 	g.input = bytes.Clone(args)
 	g.inputBlock = g.blocks.add(g.input)
