@@ -32,7 +32,7 @@ func (pl *Pool) evaluate(ctx context.Context, b engine.Bundle) (Program, func(),
 	}
 	if room.newCode > 0 && ctx.Err() != nil { // the caller has left during the compilation, and its next call should find the program
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), CallTimeout)
+		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), callTimeout)
 		defer cancel()
 	}
 	return room.load(ctx, func() (Program, error) {
