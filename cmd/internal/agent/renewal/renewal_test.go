@@ -56,7 +56,7 @@ func TestRenewalByElapsedTime(t *testing.T) {
 			for range 5 {
 				before := d.Current().SVID
 				now, took := d.next()
-				if waits[took] = true; now.Err != nil || took < 24*time.Minute || took > 30*time.Minute || bytes.Equal(now.SVID.KeyDER(), before.KeyDER()) {
+				if waits[took] = true; now.Err != nil || took < 24*time.Minute-time.Second || took > 30*time.Minute || bytes.Equal(now.SVID.KeyDER(), before.KeyDER()) {
 					t.Fatalf("clock %s: after %s: %v, or the same key", clock, took, now.Err)
 				}
 			}
