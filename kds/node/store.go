@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"
@@ -22,7 +23,7 @@ var _ kds.Store = anywhere{}
 
 // Submit commits entry through the leader and returns the result of Apply here.
 func (r anywhere) Submit(ctx context.Context, entry []byte) (uint64, any, error) {
-	if r.store.DiskHangs() {
+	if r.diskHangs() {
 		return 0, nil, r.say(errAskElsewhere)
 	}
 	index, result, err := r.store.Submit(ctx, entry)
@@ -31,11 +32,22 @@ func (r anywhere) Submit(ctx context.Context, entry []byte) (uint64, any, error)
 
 // Read waits for what was committed before the call, which the leader proves.
 func (r anywhere) Read(ctx context.Context) error {
-	if r.store.DiskHangs() {
+	if r.diskHangs() {
 		return r.say(errAskElsewhere)
 	}
 	return r.say(r.store.Read(ctx))
 }
+
+// diskHangs looks twice. After a pause of the whole machine, a healthy write looks late for a moment.
+func (r anywhere) diskHangs() bool {
+	if !r.store.DiskHangs() {
+		return false
+	}
+	time.Sleep(secondLook)
+	return r.store.DiskHangs()
+}
+
+const secondLook = 200 * time.Millisecond
 
 // errAskElsewhere answers at once while the disk hangs. This node applies no entry then, so a request would only wait for its timeout.
 var errAskElsewhere = api.NewProblem(api.CodeNoQuorum, "the disk of this node does not answer, and nothing was released; ask another node")
