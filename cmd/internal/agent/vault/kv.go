@@ -95,7 +95,7 @@ func (s *server) resolve(ctx context.Context, path string, look func(context.Con
 	if err != nil {
 		return reply{}, err
 	}
-	if first == own && !s.isListed(ctx, path) {
+	if first == own {
 		if answer, err := look(ctx, below); !errors.Is(err, agent.ErrNotFound) {
 			return answer, err
 		}
@@ -110,14 +110,6 @@ func (s *server) resolve(ctx context.Context, path string, look func(context.Con
 		return reply{}, refuse(http.StatusForbidden, "permission denied: %s is another policy, and this guest reads only the secrets of %s", other, own)
 	}
 	return reply{}, agent.ErrNotFound
-}
-
-// isListed reports whether a secret or a folder has exactly this path. Without the list, the lookup that follows has the error.
-func (s *server) isListed(ctx context.Context, path string) bool {
-	all, _ := s.secrets(ctx)
-	return slices.ContainsFunc(all, func(info api.SecretInfo) bool {
-		return !info.Deleted && (info.Name == path || strings.HasSuffix(path, "/") && strings.HasPrefix(info.Name, path))
-	})
 }
 
 // read answers for a version, or for the newest with 0.

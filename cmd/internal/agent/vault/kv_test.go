@@ -78,7 +78,7 @@ func TestPathsWithTheNameOfAPolicy(t *testing.T) {
 			w.want(200, `"value":"`+value+`"`, "GET secret/data/"+path)
 			w.want(200, `"current_version":1`, "GET secret/metadata/"+path)
 		}
-		w.want(200, `["twice"]`, "LIST secret/metadata/acme/shop")
+		w.want(200, `"db","pay/"]`, "LIST secret/metadata/acme/shop")
 		w.want(200, `["key"]`, "LIST secret/metadata/acme/shop/pay/")
 		w.want(404, "[]", "GET secret/data/acme/shop")
 		w.want(404, "[]", "GET secret/data/acme/shop/none")
@@ -86,9 +86,6 @@ func TestPathsWithTheNameOfAPolicy(t *testing.T) {
 		for _, request := range []string{"GET secret/data/bank/orders/db", "GET secret/metadata/bank/orders/db", "LIST secret/metadata/bank/orders/db/"} {
 			w.want(403, "only the secrets of acme/shop", request)
 		}
-		w.change(func() { delete(w.secrets, "acme/shop/twice") })
-		time.Sleep(11 * time.Second)
-		w.want(200, `"db","pay/"]`, "LIST secret/metadata/acme/shop")
 		w.change(func() { w.away = true })
 		time.Sleep(5 * time.Minute)
 		w.want(200, `"value":"db"`, "GET secret/data/acme/shop/db")
@@ -312,7 +309,7 @@ func TestAVersionThatMetadataNamesIsNo404(t *testing.T) {
 func TestEveryListedSecretCanBeRead(t *testing.T) {
 	inWorld(t, func(w *world) {
 		longest := strings.Repeat("n", 128)
-		names := []string{"db", "acme/shop", "acme/shop/db", "bank/orders", longest}
+		names := []string{"db", "acme/shop", "acme/shop/own", "bank/orders", longest}
 		for _, name := range names {
 			w.put(name, 1, name)
 		}
@@ -320,6 +317,15 @@ func TestEveryListedSecretCanBeRead(t *testing.T) {
 			w.want(200, `"value":"`+name+`"`, "GET secret/data/"+name)
 		}
 		w.want(200, longest, "GET secret/data/acme/shop/"+longest)
-		w.want(200, `["db"]`, "LIST secret/metadata/acme/shop/")
+	})
+}
+
+// The path that 'claviger secret put' has got reads that secret, also beside a secret whose name begins with the policy's.
+func TestThePathOfSecretPutKeepsItsValue(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.put("db", 1, "short")
+		w.put("acme/shop/db", 1, "long")
+		w.want(200, `"value":"short"`, "GET secret/data/acme/shop/db")
+		w.want(200, `"value":"long"`, "GET secret/data/acme/shop/acme/shop/db")
 	})
 }
