@@ -39,9 +39,10 @@ type listed struct {
 
 // checks are the flags that name a check, a thing to be checked, or an input that other tools add up.
 // Of two values the last would win, and the answer would look like one for both. Other flags may be overridden, as wrapper scripts do.
+// COMMAND:FLAG counts in that command only.
 var checks = strings.Fields(`constraint policy runtime nonce report-data cluster-id generation-id min-epoch statement proposal witnesses
 	check register batch quote evidence root bundle collateral tcb-info qe-identity tcb-chain pck-crl root-crl amd-crl
-	log good-log machine-log firmware initrd cmdline disk env-file file data`)
+	log good-log machine-log firmware initrd cmdline disk env-file file fetch:data`)
 
 var errTwice = errors.New("the flag is given twice, and only one value can count")
 
@@ -92,7 +93,7 @@ func strict(cmd *cobra.Command) {
 			}
 			if list, ok := f.Value.(pflag.SliceValue); ok {
 				f.Value = listed{filled{f.Value}, list}
-			} else if slices.Contains(checks, f.Name) && f.Value.Type() != "bool" {
+			} else if (slices.Contains(checks, f.Name) || slices.Contains(checks, cmd.Name()+":"+f.Name)) && f.Value.Type() != "bool" {
 				f.Value = &once{Value: f.Value}
 			} else if f.Value.Type() == "string" {
 				f.Value = filled{f.Value}

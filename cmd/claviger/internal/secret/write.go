@@ -88,7 +88,7 @@ func (f *writeFlags) begin(ctx context.Context, p path, notes []string, draft dr
 	return f.advance(ctx, r, true)
 }
 
-// checkFolders refuses a new name that is a folder of another secret, or lies below one. Each agent with --files would fail at its next start.
+// checkFolders notes a new name that is a folder of another secret, or lies below one. Each agent with --files fails at its next start.
 func (f *writeFlags) checkFolders(ctx context.Context, p path, v *value) error {
 	const unchecked = "the name was not compared with those of the other secrets: "
 	if len(f.keys) == 0 || !isRegular(f.keys[0]) { // a pipe can be read only once
@@ -103,8 +103,8 @@ func (f *writeFlags) checkFolders(ctx context.Context, p path, v *value) error {
 		return err
 	}
 	if other := inTheWay(p.name, list.Secrets); other != "" {
-		return fmt.Errorf("nothing was changed: %s has the secret %s, and 'claviger agent --files' cannot write %s beside it; "+
-			"choose another name, or add --no-files if no guest needs both as files", p.policy, other, p.name)
+		v.notes = append(v.notes, fmt.Sprintf("%s has the secret %s, and 'claviger agent --files' DOES NOT START with %s beside it; "+
+			"if a guest needs both as files, delete one and choose another name", p.policy, other, p.name))
 	}
 	return nil
 }
@@ -119,7 +119,7 @@ func inTheWay(name string, secrets []api.SecretInfo) (other string) {
 	for _, info := range secrets {
 		switch {
 		case info.Deleted:
-		case info.Name == name: // its password must stay changeable
+		case info.Name == name: // its first version has got the note
 			return ""
 		case strings.HasPrefix(info.Name, name+"/") || strings.HasPrefix(name, info.Name+"/"):
 			other = info.Name
@@ -164,7 +164,7 @@ func putCommand(s *cli.Streams) *cobra.Command {
 		},
 	}
 	from.register(cmd.Flags())
-	cmd.Flags().BoolVar(&withoutFiles, "no-files", false, "allow names such as db beside db/password, which 'claviger agent --files' cannot both write; it saves one signature")
+	cmd.Flags().BoolVar(&withoutFiles, "no-files", false, "do not look for names such as db beside db/password, which 'claviger agent --files' cannot both write; it saves one signature")
 	f.registerNew(s, cmd)
 	return cmd
 }
