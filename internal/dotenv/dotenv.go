@@ -121,11 +121,13 @@ func quoted(text string) (e Entry, rest string, err error) {
 	value := inner
 	if quote == '"' {
 		value = escapes.Replace(inner)
-	} else if quote == '\'' && strings.HasSuffix(inner, `\`) && strings.Contains(tail, "'") && isComment(tail) {
-		return Entry{}, "", errors.New(`\' may be an apostrophe, or a backslash at the end of the value; use double quotes`)
-	} else if quote == '\'' && strings.HasSuffix(inner, `\`) && !isComment(tail) {
-		inner, tail, rest, closed = cutQuoted(text, true)
-		value = singleEscapes.Replace(inner)
+	} else if quote == '\'' && strings.HasSuffix(inner, `\`) {
+		if !isComment(tail) {
+			inner, tail, rest, closed = cutQuoted(text, true)
+			value = singleEscapes.Replace(inner)
+		} else if _, after, _, closes := cutQuoted("'"+tail, true); closes && isComment(after) {
+			return Entry{}, "", errors.New(`\' may be an apostrophe, or a backslash at the end of the value; use double quotes`)
+		}
 	}
 	switch {
 	case !closed:

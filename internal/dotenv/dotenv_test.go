@@ -18,6 +18,7 @@ func TestValues(t *testing.T) {
 		`A=' b #\n$C\' # d`: ` b #\n$C\`, "A=`'\"`": `'"`, `A="\n\r\t\\n\"\$\d$B"`: "\n\r\t\\n\"$\\d$B",
 		"A=\"b\r\n# c\r\n\"\r\n": "b\n# c\n", "```\nA=b\n```": "b", "# c\rA=b\r": "b",
 		`A='it\'s'`: "it's", `A='\'a\\b\'' # c`: `'a\b'`, "A='it\\'s\nso'": "it's\nso",
+		`A='C:\data\' # Ada's disk`: `C:\data\`, `A='C:\data\' # not 'D:'`: `C:\data\`,
 		"A=b\u00a0# c": "b", "A=b\u202f# c": "b", "A=\u3000b\u2009": "b", "A='b'\u2003# c": "b", "A=b\u00a0c": "b\u00a0c",
 	} {
 		if got, err := Parse([]byte(text)); err != nil || len(got) != 1 || got[0].Name != "A" || got[0].Value != want {
