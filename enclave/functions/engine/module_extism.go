@@ -17,10 +17,12 @@ type blocks struct {
 	all  map[uint32][]byte
 	last uint32
 	size int
+	most int // blocks at one time; a map keeps its room for them
 }
 
 const (
 	blockCost = 64      // bytes that a block counts beside its contents
+	mapSlack  = 16      // bytes that an entry takes beyond that when the map has just doubled
 	maxVars   = 1 << 20 // bytes of all variables, as in Extism
 	maxNames  = 1 << 20 // bytes of output while a module starts
 )
@@ -35,6 +37,7 @@ func (b *blocks) add(data []byte) uint64 {
 	}
 	b.last = b.last%math.MaxInt32 + 1 // an address is never negative, as a refusal is
 	b.all[b.last], b.size = data, b.size+len(data)+blockCost
+	b.most = max(b.most, len(b.all))
 	return uint64(b.last) << 32
 }
 
@@ -59,8 +62,11 @@ func (b *blocks) freeAll() {
 	for _, data := range b.all {
 		clear(data)
 	}
-	b.all, b.size = nil, 0
+	b.all, b.size, b.most = nil, 0, 0
 }
+
+// heldBytes also counts what the map keeps of freed blocks.
+func (b *blocks) heldBytes() int { return b.size + (b.most-len(b.all))*blockCost + b.most*mapSlack }
 
 // alloc makes a block. All blocks together may have half of the limit of memory.
 func (g *guest) alloc(n uint64) (address uint64, data []byte) {
@@ -80,7 +86,7 @@ func (g *guest) free(addresses ...uint64) {
 		if address>>32 == g.outputAt>>32 {
 			g.copyOutput()
 		}
-		if address == g.inputBlock {
+		if address == g.inputBlock>>32<<32 { // input_set can name a part of the block
 			g.input = nil
 		}
 		g.blocks.free(address)

@@ -53,7 +53,7 @@ func (m *module) callBytes() int64 { return int64(2*small + m.InstanceBytes) }
 func (st *state) heldBytes() int64 {
 	n := st.in.size()
 	if g := st.in.guest; g != nil {
-		n += int64(g.blocks.size + g.varSize + g.stack.bytes() + st.moved)
+		n += int64(g.blocks.heldBytes() + len(g.output) + g.varSize + g.stack.bytes() + st.moved)
 	} else if st.in.deep() && !st.in.grown {
 		n += deepStacks
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -168,5 +169,41 @@ func TestCallsDoNotSeeHowFarEarlierOnesGrew(t *testing.T) {
 	call(t, p, "grow", `["secret7"]`, newHost())
 	if after := reachable(); after != before {
 		t.Errorf("later calls found out that an earlier one had %d bytes of input", after-before)
+	}
+}
+
+// sleepHost calls a function when a call goes to sleep.
+type sleepHost struct {
+	*webHost
+	onSleep func()
+}
+
+func (h sleepHost) Sleep() func(context.Context) error {
+	h.onSleep()
+	return h.webHost.Sleep()
+}
+
+func TestSleeperKeepsNothingUncountedOfFreedBlocks(t *testing.T) {
+	atlength.Only(t) // alone, because it measures the heap
+	budget := NewBudget(512 << 20)
+	e := must(New(t.Context(), Config{Mode: Compiler, Budget: budget, Code: KeptCode(), Limits: Limits{Deadline: time.Minute}}))
+	defer e.Close(t.Context())
+	imports := slices.Concat(sleeperImports, []w.Function{extismImport("free", w.I64, ""), extismImport("input_set", w.I64+w.I64, "")})
+	const alloc, free, inputSet = "\x10\x02", "\x10\x03", "\x10\x04"
+	const secondBlock, thirdBlock = "\x42\x80\x80\x80\x80\x20", "\x42\x80\x80\x80\x80\x30" // the input is the first
+	repeat := func(code string) string {                                                   // global 0 counts to 500,000
+		return "\x41\x00\x24\x00\x03\x40" + code + "\x23\x00\x41\x01\x6a\x24\x00\x23\x00\x41" + w.U(500_000) + "\x49\x0d\x00\x0b"
+	}
+	for name, code := range map[string]string{
+		"an input inside a block": "\x42" + w.U(30<<20) + alloc + "\x42\x01\x7c\x42\x01" + inputSet + secondBlock + free,
+		"many small blocks":       repeat("\x42\x01"+alloc+"\x1a") + repeat("\x23\x00\xad\x42\x20\x86"+thirdBlock+"\x7c"+free),
+	} {
+		p := must(e.Load(t.Context(), Bundle{Code: exportsF(code+waitFor(1), imports...).Bytes()}))
+		before, kept, counted := int64(heap()), int64(0), int64(0)
+		call(t, p, "f", "[]", sleepHost{newWeb(nil), func() { kept, counted = int64(heap())-before, budget.Used() }})
+		if counted == 0 || kept > counted {
+			t.Errorf("%s: the sleeping call keeps %d MiB, and the budget counts %d", name, kept>>20, counted>>20)
+		}
+		p.Close(t.Context())
 	}
 }
