@@ -290,3 +290,19 @@ func TestLargeGoModuleFitsTheDefaultHost(t *testing.T) {
 		}
 	}
 }
+
+// The code in force cannot make room for its successor.
+func TestModuleThatFitsTwiceCanBeReplaced(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	budget := engine.NewBudget(32 << 20)
+	e := must(engine.New(t.Context(), engine.Config{Mode: engine.Interpreter, Budget: budget, Limits: engine.Limits{Snapshot: 1 << 20, Deadline: time.Minute}}))
+	defer e.Close(context.Background())
+	w := newLocalWorld(t, func(c *Config) { c.Runner, c.Budget, c.ProjectBytes = NewRunner(e), budget, 4<<20 })
+	bulk := wasmtest.Function{Params: wasmtest.I32, Code: "\x20\x00" + strings.Repeat("\x67", 75_000) + "\x1a"} // 4.6 MiB of the interpreter's code
+	for i, name := range []string{"f", "g"} {
+		code := string(wasmtest.Module{Functions: []wasmtest.Function{{Name: name}, bulk, bulk}}.Bytes())
+		w.deploy("p", code, uint64(i+1))
+		call(t, w.client("p", code), name)
+	}
+}

@@ -60,7 +60,11 @@ func (p *Project) Deploy(ctx context.Context, m *wire.DeployMessage, anew *wire.
 	bundle := engine.Bundle{Code: m.Code, Limits: engineLimits(d.settings.Limits, p.pool.Largest), Lenient: m.Revision() < StrictSince, ByCodePoint: m.Revision() < OrderSince}
 	bundle.WithoutEnv, bundle.Owner = m.Revision() < wire.SinceSecrets, string(m.Deployment.Owner)
 	bundle.Interpreter = func() ([]byte, error) { return d.interpreter, nil }
-	program, free, err := p.pool.evaluate(ctx, bundle)
+	var inForce int64
+	if _, current := p.loaded(); current != nil {
+		inForce = current.program.Size()
+	}
+	program, free, err := p.pool.evaluate(ctx, bundle, inForce)
 	if err != nil {
 		return wire.ReplyOf(p.refusal(fmt.Errorf("%w: %w", errLoad, err)))
 	}

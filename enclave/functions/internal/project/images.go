@@ -89,7 +89,7 @@ func (c *imageCache) load(ctx context.Context, b engine.Bundle) (Program, func()
 		}
 	}
 	start := time.Now()
-	program, free, err := pl.evaluate(ctx, b)
+	program, free, err := pl.evaluate(ctx, b, 0)
 	if err == nil {
 		c.keep(program, b, time.Since(start))
 	}

@@ -14,11 +14,12 @@ type loadRoom struct {
 	pool    *Pool
 	bytes   int64
 	newCode int64 // of Pool.newCode
+	inForce int64 // bytes of the program that this one is to replace
 }
 
-// evaluate loads a bundle without an image.
-func (pl *Pool) evaluate(ctx context.Context, b engine.Bundle) (Program, func(), error) {
-	room := &loadRoom{pool: pl}
+// evaluate loads a bundle without an image. The project's program of inForce bytes stays loaded meanwhile.
+func (pl *Pool) evaluate(ctx context.Context, b engine.Bundle, inForce int64) (Program, func(), error) {
+	room := &loadRoom{pool: pl, inForce: inForce}
 	defer room.release()
 	// Modules wait for the compiler without a place among the loads, or slow ones would keep all other projects from opening.
 	if runner, ok := pl.Runner.(compiler); ok {
@@ -84,7 +85,8 @@ const (
 )
 
 // reserveModule implements engine.Bundle.Reserve. Modules that are not loaded yet have half of the budget, or one has more alone. A
-// compilation leaves a quarter of the budget to others, so on a small host it may take more than is counted.
+// compilation leaves a quarter of the budget to others, and up to another quarter to the program in force. So on a small host it may
+// take more than is counted.
 func (r *loadRoom) reserveModule(ctx context.Context, kept, compiling int64) error {
 	pl, limit := r.pool, r.pool.Budget.Limit()
 	if compiling == 0 || kept > limit {
@@ -92,7 +94,7 @@ func (r *loadRoom) reserveModule(ctx context.Context, kept, compiling int64) err
 		r.newCode = min(r.newCode, kept)
 		return r.resize(ctx, kept)
 	}
-	bytes := max(kept, min(kept+compiling, limit/4*3))
+	bytes := max(kept, min(kept+compiling, limit/4*3-min(r.inForce, limit/4)))
 	pl.newCode.Release(r.newCode)
 	if r.newCode = 0; pl.newCode.Acquire(ctx, min(bytes, limit/2)) != nil {
 		return fmt.Errorf("%w: other modules were loading: %w", engine.ErrDeadline, ctx.Err())
