@@ -24,7 +24,7 @@ func TestLoggedErrorHasItsPlace(t *testing.T) {
 		t.Fatal(res.Logs, err)
 	}
 	for _, line := range res.Logs {
-		if !strings.HasPrefix(line.Text, "Error: e\n    at f (bundle:2:") || !strings.Contains(line.Text, ")\ncaused by RangeError: r\n    at inner (bundle:1:") {
+		if !strings.HasPrefix(line.Text, "Error: e\n    at f (bundle:2:") || !strings.Contains(line.Text, ")\ncaused by RangeError\n    at inner (bundle:1:") {
 			t.Error(line.Text)
 		}
 	}

@@ -1,8 +1,8 @@
 // --- console -------------------------------------------------------------------------------------------------
-// errorText shows where an error and its first causes were made.
+// errorText shows where an error and its first causes were made. A cause's message stays out: the caller reads the log, and the code has not logged it.
 const errorText = (e, depth) => {
 	const at = typeof e.stack === 'string' ? slice(frames(e.stack), 0, 2048) : '';
-	const own = `${e.name}: ${e.message}${includes(at, '    at ') ? `\n${substitute(at, /\n+$/, '')}` : ''}`;
+	const own = `${e.name}${depth === 0 ? `: ${e.message}` : ''}${includes(at, '    at ') ? `\n${substitute(at, /\n+$/, '')}` : ''}`;
 	return depth < 3 && e.cause instanceof Error ? `${own}\ncaused by ${errorText(e.cause, depth + 1)}` : own;
 };
 const text = (v) => {
