@@ -163,7 +163,7 @@ func (n *Name) HandOver(ctx context.Context, purpose string, heir *Name, replace
 	if inherited {
 		return nil
 	}
-	return heir.keys.HoldVersion(ctx, Holder{named, heir.name}, api.Version{})
+	return heir.keys.HoldVersion(ctx, Holder{Named, heir.name}, api.Version{})
 }
 
 // generations returns the first keys of a purpose, one after another. The caller clears them.
@@ -190,7 +190,7 @@ func (n *Name) mayInherit(ctx context.Context, inherited bool, generation uint64
 		}
 		return nil
 	}
-	numbered, err := n.keys.Held(ctx, Holder{named, n.name})
+	numbered, err := n.keys.Held(ctx, Holder{Named, n.name})
 	if err == nil && (n.state.Hold.Counter > 0 || numbered > 0) {
 		return ErrTaken
 	}

@@ -122,6 +122,19 @@ func (k *Keys) Moved(ctx context.Context, name string, version uint64) error {
 	return err
 }
 
+// Need is Name.Need for users of a Source. Only a cluster's keys are retired, so other sources record nothing.
+func Need(ctx context.Context, source Source, name string, version uint64) error {
+	k, ofCluster := source.(*Keys)
+	if !ofCluster {
+		return nil
+	}
+	n, err := k.Name(ctx, name)
+	if err != nil {
+		return err
+	}
+	return n.Need(ctx, api.Version{Generation: api.FirstGeneration, Counter: version})
+}
+
 // onName does something to a name whose user gets its keys from At. Under an inline constraint, such a name has version 1.
 func (k *Keys) onName(ctx context.Context, name string, do func(*Name) (uint64, error)) (uint64, error) {
 	if !k.Governed() {

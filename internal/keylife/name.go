@@ -10,9 +10,6 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// named is the kind of holder for the oldest version of a key that a program has asked for by its number.
-const named Kind = api.HolderNamed
-
 // Name is the name of a key that users' code gets, at one moment: in an app, a function, a guest's program or transit. The name has
 // one version, which stays until its data has moved. It is not safe for concurrent use.
 //
@@ -200,9 +197,9 @@ func (n *Name) Moved(ctx context.Context, v api.Version) error {
 	if err := n.Keep(ctx, v); err != nil || !n.keys.Governed() {
 		return err
 	}
-	now, err := n.keys.step(ctx, Holder{named, n.name}, nil, nil)
+	now, err := n.keys.step(ctx, Holder{Named, n.name}, nil, nil)
 	if err == nil && now.Hold.Counter > 0 && now.Hold.Counter < v.Counter {
-		_, err = n.keys.step(ctx, Holder{named, n.name}, &api.Hold{}, &now.Hold)
+		_, err = n.keys.step(ctx, Holder{Named, n.name}, &api.Hold{}, &now.Hold)
 	}
 	return err
 }
@@ -245,7 +242,7 @@ func (n *Name) Need(ctx context.Context, v api.Version) error {
 		v.Counter = n.handedCounter()
 	}
 	for have := (api.Hold{}); ; {
-		reply, err := n.keys.step(ctx, Holder{named, n.name}, holdOf(v), &have)
+		reply, err := n.keys.step(ctx, Holder{Named, n.name}, holdOf(v), &have)
 		if have = reply.Hold; err != nil || have.Counter > reply.Live.Retired && have.Counter <= v.Counter {
 			return err
 		}
@@ -257,7 +254,7 @@ func (n *Name) Forget(ctx context.Context) error {
 	if err := n.write(ctx, api.HoldRequest{Set: &api.Hold{}}); err != nil {
 		return err
 	}
-	return n.keys.HoldVersion(ctx, Holder{named, n.name}, api.Version{})
+	return n.keys.HoldVersion(ctx, Holder{Named, n.name}, api.Version{})
 }
 
 // Key returns one version of the name's key. The caller destroys it.

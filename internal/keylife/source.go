@@ -30,6 +30,7 @@ const (
 	Store   Kind = "store"   // all stores of one app or function host
 	Disk    Kind = "disk"    // an encrypted disk
 	Program Kind = "program" // a key that users' code was given; the holder's name is the key's name
+	Named   Kind = "named"   // the oldest version of such a key that the code has asked for by its number
 	Backup  Kind = "backup"  // a backup does not prevent a retirement, but people are told that it ends
 )
 

@@ -128,6 +128,9 @@ func unpinKeys(ctx context.Context, store *storage) error {
 	for i := 0; err == nil && i < len(names); i++ {
 		err = p.pool.Local.Keys.Hold(ctx, keylife.Holder{Kind: keylife.Program, Name: names[i]}, 0)
 	}
+	if err == nil {
+		err = p.pool.Local.Keys.Hold(ctx, keylife.Holder{Kind: keylife.Named, Name: records.ProjectKeyName(store.named)}, 0)
+	}
 	if errors.Is(err, keylife.ErrNoHolds) {
 		return nil
 	}
@@ -170,13 +173,15 @@ func (k *userKeys) projectKeyAt(ctx context.Context, version uint64) (secret.Key
 	if key, ok := k.versions[version]; ok {
 		return key, nil
 	}
+	var pin keySource
 	if k.pinned { // the project gets its pin. The pinned version may be disabled, and is not needed here
-		if _, err := k.source(ctx, true, k.locateProjectKey); err != nil {
+		var err error
+		if pin, err = k.source(ctx, true, k.locateProjectKey); err != nil {
 			return secret.Key{}, err
 		}
 	}
+	ofRuntime := version - min(version, k.shift)
 	key, err := k.find(ctx, false, func(tx *persist.Tx, from *keySource) (err error) {
-		ofRuntime := version - min(version, k.shift)
 		if from.copy, _, err = tx.Get(records.InheritedKey(version)); err == nil && len(from.copy) == 0 {
 			from.copy, _, err = tx.Get(records.ProjectKeyCopy(k.named, ofRuntime))
 		}
@@ -186,6 +191,9 @@ func (k *userKeys) projectKeyAt(ctx context.Context, version uint64) (secret.Key
 		from.name, from.version = records.ProjectKeyName(k.named), ofRuntime
 		return err
 	})
+	if err == nil && ofRuntime > 0 && ofRuntime < pin.version { // the pin keeps only later versions from a retirement
+		err = keylife.Need(ctx, k.store.project.pool.Local.Keys, records.ProjectKeyName(k.named), ofRuntime)
+	}
 	if err != nil {
 		return secret.Key{}, err
 	}
