@@ -100,6 +100,9 @@ func (r runProgram) sayMoved(v api.Version) error {
 }
 
 func (r runProgram) handOver(again bool) error {
+	if first := r.u.oldestVersion(); again && first.Counter == 1 { // the recovery may have lost the version that the old build's name had
+		_ = r.sayMoved(first)
+	}
 	_, err := r.u.guest("run-key", "handover", r.u.name, "--policy", r.u.w.constraint, fmt.Sprint("--replace-unsafe=", again))
 	return err
 }

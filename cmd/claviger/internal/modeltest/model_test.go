@@ -103,6 +103,11 @@ func TestSequencesThatHaveFailed(t *testing.T) {
 		"write oldseal; handover oldseal; backup oldseal; restore oldseal; recover-from-copy",
 		"rotate; write projectkey; recover-from-copy; confirm-too-early; recover",
 		"write-at-second-instance dataless; move-machine dataless; rotate; backup dataless; retire-gone dataless",
+		"write oldrun; handover oldrun; recover-from-copy",
+		"handover oldrun; write oldrun; recover-from-copy",
+		"write appkey; rotate; key-moved appkey; recover-from-copy; confirm-too-early",
+		"moved dataless; rotate; write dataless; retire",
+		"rotate; write oldkey; handover oldkey; backup oldkey; key-moved-too-early oldkey",
 		"write oldkey; recover; plant-handover; handover oldkey",
 		"write dataless; rotate; key-moved dataless; write-at-second-instance dataless",
 	} {

@@ -227,6 +227,9 @@ func (u *user) signMoved(v api.Version) error {
 			command = append(command, h.Kind+":"+h.Name)
 		}
 	}
+	if u.w.repairs != nil && u.pinned && u.image == "" && !slices.Contains(command, "program:"+u.keys[0].name) { // the recovery has lost this holder
+		command = append(command, "program:"+u.keys[0].name)
+	}
 	return u.w.sign(command...)
 }
 
@@ -235,6 +238,9 @@ func (u *user) signMovedTooEarly() bool {
 	newest := u.newestVersion()
 	if u.ownBuild != 0 || u.signMoved(newest) != nil {
 		return false
+	}
+	if s := u.saved; s != nil && slices.EqualFunc(s.entries, u.entries, func(a, b entry) bool { return a.name == b.name }) {
+		u.saved = nil // they have signed for this very data, so its restore sets no name back
 	}
 	u.givenUp = newest.Counter - 1
 	u.giveUp(func(e entry) bool { return e.version.Counter != 0 && e.version != newest })

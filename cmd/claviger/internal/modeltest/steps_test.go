@@ -296,6 +296,8 @@ func (w *world) repair() bool {
 		if err := cmp.Or(u.start(0), u.readAll()); err != nil && w.repairs.confirmed {
 			w.accept(u.logged() + "\n" + err.Error())
 			u.shutDown()
+			_ = u.start(0)
+			u.sayAgain() // an acceptance can set a name back
 		}
 	}
 	w.repairs = nil
