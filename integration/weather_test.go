@@ -52,6 +52,7 @@ func TestWeatherAtItsWorst(t *testing.T) {
 		{allPaused.during(0, longestScene), apartBy(farApart).during(9*second, longestScene)},
 		{followersPaused.during(0, longestScene), apartBy(farApart).during(9*second, longestScene)},
 		{archiveStops.during(0, longestScene), leaderKilled.during(second, rest)},
+		{archiveStops.during(0, longestScene), leaderAhead.during(5*second, longestScene)},
 		{leaderKilled.during(0, 5*second), followerPaused.during(0, longestScene)},
 		{followerAhead.during(0, longestScene), leaderKilled.during(second, 5*second)},
 		{leaderAhead.during(0, longestScene), leaderKilled.during(second, 5*second)},

@@ -199,12 +199,15 @@ func TestALeaderWithAWrongClockStopsNobody(t *testing.T) {
 		s.key(app)
 		time.Sleep(time.Minute)
 		clock.days(40)
-		if err := s.leader().replica.store.Load().TransferLeadershipTo(t.Context(), c.replica.id); err != nil {
-			t.Fatal(err)
-		}
-		began := time.Now()
-		if s.key(app); time.Since(began) > 10*time.Second {
-			t.Errorf("the key came after %v", time.Since(began))
+		for range 2 { // it can win again
+			if err := s.leader().replica.store.Load().TransferLeadershipTo(t.Context(), c.replica.id); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(3 * time.Second)
+			began := time.Now()
+			if s.key(app); time.Since(began) > 5*time.Second || s.leader() == c {
+				t.Fatalf("the key came after %v, or the node with the wrong clock still leads", time.Since(began))
+			}
 		}
 	})
 }

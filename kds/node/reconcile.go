@@ -25,20 +25,24 @@ type reconciler struct {
 	metrics *metrics
 	log     *slog.Logger
 
-	cannotJudge func() error // why this node doubts its own clock or collateral
-	handedOver  time.Time    // for that reason
+	cannotJudge func() error  // why this node doubts its own clock or collateral
+	handedOver  time.Time     // for that reason
+	pause       time.Duration // until the next time. It grows, because the node with the longest log can win again at once
 }
 
-// handOverEvery keeps leadership from circling when the collateral of all nodes has run out.
-const handOverEvery = time.Minute
+// longestHandOverPause keeps leadership from circling when the collateral of all nodes has run out.
+const longestHandOverPause = time.Minute
 
 // handOverInDoubt gives up leadership if this node cannot judge evidence. It then refuses new channels, so followers could not forward.
 func (r *reconciler) handOverInDoubt(ctx context.Context) bool {
 	why := r.cannotJudge()
-	if why == nil || time.Since(r.handedOver) < handOverEvery || r.replica.store.Load().TransferLeadership(ctx) != nil {
+	if why == nil || time.Since(r.handedOver) < r.pause || r.replica.store.Load().TransferLeadership(ctx) != nil {
 		return false
 	}
-	r.handedOver = time.Now()
+	if time.Since(r.handedOver) > 10*longestHandOverPause {
+		r.pause = 0
+	}
+	r.handedOver, r.pause = time.Now(), min(max(2*r.pause, time.Second/2), longestHandOverPause)
 	r.log.Warn("handed leadership over", "reason", why)
 	return true
 }
