@@ -70,6 +70,7 @@ var withoutColumn = map[string]string{
 	"enclave/functions/internal/keyring": "it is a part of enclave/functions",
 	"enclave/functions/internal/project": "it is a part of enclave/functions",
 	"enclave/app/apptest":                "it runs apps in their tests",
+	"cmd/claviger/internal/store":        "it only reads the stores of apps and hosts",
 	"internal/holder":                    "it takes only the constraint of an image from enclave/seal",
 	"enclave/seal":                       "the app's columns seal blobs",
 	"internal/keylife":                   "the other users get their keys through it",
