@@ -142,5 +142,5 @@ func (s *Service) leafFor(ctx context.Context, g *grant, key *ecdsa.PublicKey) (
 		return authority.Leaf{}, err
 	}
 	issued, err := s.timeOfIssue(ctx, g.judged, lifetime)
-	return authority.Leaf{Key: key, Policy: name, DNS: wanted.Names(), Issued: issued, Lifetime: lifetime}, err
+	return authority.Leaf{Key: key, Policy: name, DNS: wanted.Names(), Issued: issued, Ahead: s.clockAhead(issued), Lifetime: lifetime}, err
 }

@@ -68,6 +68,11 @@ func (s *Service) timeOfIssue(ctx context.Context, judged *evidence.Assessment, 
 	return now, nil
 }
 
+// clockAhead returns by how many whole minutes this node's clock may be ahead of the majority's.
+func (s *Service) clockAhead(now time.Time) time.Duration {
+	return min(max(now.Sub(s.agreed.follow(s.machine.Authority(s.slot).Agreed)), 0), authority.ClockSlack).Truncate(time.Minute)
+}
+
 // tellClock commits this node's clock. Callers that come together share one entry.
 func (s *Service) tellClock(ctx context.Context, asks bool) (state.Authority, error) {
 	told, err, _ := s.telling.Do(fmt.Sprint(asks), func() (any, error) {

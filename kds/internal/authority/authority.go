@@ -26,7 +26,7 @@ import (
 
 const (
 	keyLabel = "claviger/certificate-authority/v1" // no key that a request can name has this label
-	backdate = ClockSlack + 5*time.Minute          // for a node whose clock is ahead, and peers whose clocks are behind
+	backdate = 5 * time.Minute                     // for peers whose clocks are behind
 )
 
 // ClockSlack is how far a node's clock may be from the time that a majority has told. A minority of hosts gains no more.
@@ -144,13 +144,14 @@ type Leaf struct {
 	Policy   string   // team/name
 	DNS      []string
 	Issued   time.Time
+	Ahead    time.Duration // of the node's clock, against that of the majority
 	Lifetime time.Duration
 }
 
 // Issue returns a certificate for TLS servers and clients, as DER.
 func (ca *CA) Issue(l Leaf) ([]byte, error) {
 	return x509.CreateCertificate(nil, &x509.Certificate{
-		SerialNumber: serial(l.Serial[:]), NotBefore: l.Issued.Add(-backdate), NotAfter: l.Issued.Add(l.Lifetime),
+		SerialNumber: serial(l.Serial[:]), NotBefore: l.Issued.Add(-backdate - l.Ahead), NotAfter: l.Issued.Add(l.Lifetime),
 		// Old clients take a common name for a host name, so there is none.
 		Subject:  pkix.Name{Organization: []string{ca.domain}, OrganizationalUnit: []string{l.Policy}},
 		URIs:     []*url.URL{{Scheme: "spiffe", Host: ca.domain, Path: "/" + l.Policy}},
