@@ -52,8 +52,10 @@ Exit codes: 0 done, 1 refused or failed, 2 wrong usage.`,
 		Args: cli.NoCommand,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
+	heading := "Available Commands:\n\n" // scripts find the list by this line, and its end by the next one without an indent
 	addGroup := func(title string, commands ...*cobra.Command) {
-		root.AddGroup(&cobra.Group{ID: title, Title: title})
+		root.AddGroup(&cobra.Group{ID: title, Title: heading + " " + title})
+		heading = ""
 		for _, cmd := range commands {
 			cmd.GroupID = title
 			root.AddCommand(cmd)
@@ -67,6 +69,9 @@ Exit codes: 0 done, 1 refused or failed, 2 wrong usage.`,
 		cluster.Command(s), console.Command(s), log.Command(s), backup.Command(s), store.Command(s), here.Command(s), measure.Command(s), firmware.Command(s))
 	addGroup("To judge evidence:",
 		quote.Command(s), evidence.Command(s), attest.Command(s), collateral.Command(s), quote.BenchCommand(s))
-	root.AddCommand(versionCommand(s))
+	const others = "Others:"
+	addGroup(others, versionCommand(s))
+	root.SetHelpCommandGroupID(others)
+	root.SetCompletionCommandGroupID(others)
 	return root
 }

@@ -24,12 +24,12 @@ func TestLostResultsAreFailures(t *testing.T) {
 func TestHelpHasGroups(t *testing.T) {
 	t.Parallel()
 	for _, cmd := range tree(&cli.Streams{}).Commands() {
-		if cmd.GroupID == "" && cmd.Name() != "version" {
+		if cmd.GroupID == "" {
 			t.Errorf("the command %s is in no group", cmd.Name())
 		}
 	}
 	for line, wanted := range map[string][]string{
-		"--help":      {"claviger gives keys, secrets and certificates", "\nFor developers", "\nFor guests", "\nFor operators"},
+		"--help":      {"claviger gives keys, secrets and certificates", "\nAvailable Commands:\n\n For developers", "\n For guests", "\n For operators"},
 		"init --help": {"claviger fn init"},
 	} {
 		var out strings.Builder
