@@ -108,6 +108,7 @@ func TestSequencesThatHaveFailed(t *testing.T) {
 		"write appkey; rotate; key-moved appkey; recover-from-copy; confirm-too-early",
 		"moved dataless; rotate; write dataless; retire",
 		"rotate; write oldkey; handover oldkey; backup oldkey; key-moved-too-early oldkey",
+		"write oldkey; handover oldkey; recover-from-copy; repair; recover-from-copy",
 		"write oldkey; recover; plant-handover; handover oldkey",
 		"write dataless; rotate; key-moved dataless; write-at-second-instance dataless",
 	} {

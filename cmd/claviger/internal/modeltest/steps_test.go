@@ -276,6 +276,9 @@ func (w *world) repair() bool {
 		u.ownBuild = u.firstBuild
 		_ = u.offerAndSign(true) // the entries are checked below
 		u.ownBuild = 0
+		if !slices.Contains(w.copied.handovers, u) { // the next recovery can lose it again
+			w.copied.handovers = append(w.copied.handovers, u)
+		}
 	}
 	for _, thief := range w.thieves {
 		thief.collect()
