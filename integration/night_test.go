@@ -119,7 +119,7 @@ func (n *night) failures(t *testing.T) []failure {
 	}, {
 		name:  "a machine has used up its quota",
 		cause: quota("1"), goesOn: asks, mend: quota("1000"),
-		alert: "refuses keys, because a quota is used up", lingers: true, console: "1 machine has used up its quota",
+		alert: "refuses keys, secrets or certificates, because a quota is used up", lingers: true, console: "1 machine has used up its quota",
 	}, {
 		name:  "Intel publishes its next evaluation",
 		cause: func() { n.claviger("sim", "evaluation", "--sim", "world.json") }, goesOn: asks,
