@@ -186,7 +186,7 @@ func (r *laboratoryRun) reviveEnded() error {
 		switch {
 		case slot.home.lives() && slot.home.failed(): // of a full disk, and only noticed now
 			slot.home.kill()
-		case slot.home.isReady() && strings.Contains(slot.home.readyz(), chaosSuperseded):
+		case slot.home.isReady() && saysSuperseded(slot.home.readyz()):
 			slot.home.kill() // its clone was admitted and is gone: it waits for its operator
 		case slot.home.lives():
 			continue

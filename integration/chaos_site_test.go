@@ -19,6 +19,8 @@ import (
 
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/node"
+	"github.com/claviger/claviger/kds/state"
 )
 
 // A site is the directory of a run and all that is in it.
@@ -298,8 +300,11 @@ func (b *boot) line(text string, log io.Writer) {
 	}
 }
 
-// chaosSuperseded is what a boot says that ends because a newer one has its slot.
-const chaosSuperseded = "a newer boot has this slot"
+// saysSuperseded reports whether a boot says that a newer one has its slot. A member finds that out itself. A boot that still joins
+// hears it from the leader.
+func saysSuperseded(text string) bool {
+	return strings.Contains(text, node.ErrSuperseded.Error()) || strings.Contains(text, state.ErrSuperseded.Error())
+}
 
 // judge decides whether the process was allowed to end.
 func (b *boot) judge(err error) {
@@ -308,7 +313,7 @@ func (b *boot) judge(err error) {
 	}
 	text := b.Tail()
 	switch {
-	case strings.Contains(text, chaosSuperseded) && time.Now().Unix()-b.seat.slot.cloned.Load() < 300:
+	case saysSuperseded(text) && time.Now().Unix()-b.seat.slot.cloned.Load() < 300:
 	case b.seat.mustNotJoin.Load():
 	case !b.ready.Load() && b.seat.mayEnd.Load():
 	default:
