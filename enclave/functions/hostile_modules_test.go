@@ -60,6 +60,7 @@ func hungryModules() map[string]wasmtest.Module {
 		"deep stacks":         deep,
 		"huge frames":         frames(300, 200, 200),
 		"bulky code":          module(sleep, bulk...),
+		"quick calls":         module("", bulk...), // its projects are idle, and so push each other out
 		"endless starts":      starts,
 		"copies of locals":    module(sleep, slices.Repeat([]function{wasmtest.Merging(500, 500, "")}, 4)...),
 		"tables":              tables,

@@ -2,21 +2,15 @@ package engine
 
 import (
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
-	"runtime"
 	"runtime/debug"
 	"slices"
 	"strings"
-	"sync"
-	"weak"
 
 	"github.com/claviger/claviger/enclave/functions/engine/meter"
 	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
 	"github.com/claviger/claviger/enclave/functions/internal/wasi"
-	"github.com/claviger/claviger/enclave/internal/turns"
-	"github.com/claviger/claviger/internal/python"
 	"github.com/tetratelabs/wazero"
 	"github.com/tetratelabs/wazero/api"
 )
@@ -29,92 +23,7 @@ type module struct {
 	compiled     wazero.CompiledModule
 	size         int  // bytes that it keeps; 0 for a module of the host's own
 	catches      bool // it imports last_error, and so handles refusals itself
-}
-
-// moduleCache shares compiled modules between programs.
-type moduleCache struct {
-	compiler *turns.Shares[string] // has one place, for the owners of bundles
-	mu       sync.Mutex
-	compiled map[[32]byte]weak.Pointer[module]
-}
-
-func newModuleCache() *moduleCache {
-	return &moduleCache{compiler: turns.NewShares[string](1), compiled: map[[32]byte]weak.Pointer[module]{}}
-}
-
-func (c *moduleCache) find(hash [32]byte) *module {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.compiled[hash].Value()
-}
-
-func (c *moduleCache) add(hash [32]byte, m *module) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.compiled[hash] = weak.Make(m)
-	runtime.AddCleanup(m, func(entry weak.Pointer[module]) { c.forget(hash, entry) }, c.compiled[hash])
-}
-
-func (c *moduleCache) forget(hash [32]byte, entry weak.Pointer[module]) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.compiled[hash] == entry {
-		delete(c.compiled, hash)
-	}
-}
-
-// payFor reserves the module's bytes, or forgets the module. Each lookup saves a module from the running collection, so callers who are
-// refused would otherwise keep modules that the budget does not count.
-func (c *moduleCache) payFor(b Bundle, hash [32]byte, m *module) error {
-	err := b.reserve(m.size, 0)
-	if err != nil {
-		c.forget(hash, weak.Make(m))
-	}
-	return err
-}
-
-// Compile does ahead what takes longest when Load gets a WebAssembly module or Python. The result is kept until release is called. For
-// JavaScript it does nothing.
-func (e *Engine) Compile(ctx context.Context, b Bundle) (release func(), err error) {
-	var m *module
-	switch {
-	case engineapi.IsModule(b.Code):
-		m, err = e.compileTenants(ctx, b)
-	case python.IsBundle(b.Code):
-		_, _, err = e.openPython(ctx, b)
-	}
-	if err != nil {
-		return nil, err
-	}
-	return func() { runtime.KeepAlive(m) }, nil
-}
-
-// compileTenants returns the compiled form of a bundle that is a module. One such module compiles at a time, and the meter bounds
-// that work. Owners take turns.
-func (e *Engine) compileTenants(ctx context.Context, b Bundle) (*module, error) {
-	hash := sha256.Sum256(b.Code)
-	if m := e.modules.find(hash); m != nil {
-		return m, e.modules.payFor(b, hash, m)
-	}
-	waiting, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(e.life, cancel)()
-	if err := e.modules.compiler.Wait(waiting, b.Owner); err != nil {
-		if e.closing() {
-			return nil, ErrClosed
-		}
-		return nil, fmt.Errorf("%w: other modules were compiling: %w", ErrDeadline, ctx.Err())
-	}
-	defer e.modules.compiler.Leave(b.Owner)
-	if m := e.modules.find(hash); m != nil {
-		return m, e.modules.payFor(b, hash, m)
-	}
-	m, err := e.newModule(context.WithoutCancel(ctx), b, false)
-	if err != nil {
-		return nil, err
-	}
-	e.modules.add(hash, m)
-	return m, e.modules.payFor(b, hash, m)
+	holders      int  // guarded by moduleCache.mu
 }
 
 func (b *Bundle) reserve(kept, compiling int) error {

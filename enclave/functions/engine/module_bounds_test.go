@@ -2,7 +2,6 @@ package engine
 
 import (
 	"context"
-	"crypto/sha256"
 	"errors"
 	"os"
 	"path/filepath"
@@ -85,7 +84,7 @@ func TestRefusedRoomEndsTheLoad(t *testing.T) {
 			}
 			return nil
 		}})
-		if err != full || e.modules.find(sha256.Sum256(code)) != nil {
+		if err != full || isCached(e, code) {
 			t.Errorf("step %d: %v", step, err)
 		}
 	}

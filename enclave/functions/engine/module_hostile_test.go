@@ -2,8 +2,6 @@ package engine
 
 import (
 	"context"
-	"crypto/sha256"
-	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -137,32 +135,6 @@ func TestModulesAreReset(t *testing.T) {
 		if idle := p.engine.pool.count(p); idle > tc.idle {
 			t.Errorf("%s: %d idle instances", name, idle)
 		}
-	}
-}
-
-func TestCompiledModulesAreShared(t *testing.T) {
-	t.Parallel()
-	code := string(exportsF("\x01\x01").Bytes())
-	a, b := load(t, code), load(t, code)
-	if a.code.(*moduleProgram).module != b.code.(*moduleProgram).module {
-		t.Error("the module was compiled twice")
-	}
-	if _, err := a.Image(); !errors.Is(err, ErrImage) {
-		t.Errorf("the image of a module: %v", err)
-	}
-}
-
-// Callers who find no room must not keep a module alive by asking for it again.
-func TestModuleWithoutRoomIsForgotten(t *testing.T) {
-	t.Parallel()
-	e, code, full := engineFor(t), exportsF("\x01\x01\x01\x01\x01").Bytes(), errors.New("full")
-	release := must(e.Compile(t.Context(), Bundle{Code: code}))
-	defer release()
-	if _, err := e.Compile(t.Context(), Bundle{Code: code, Reserve: func(int64, int64) error { return full }}); err != full {
-		t.Fatal(err)
-	}
-	if e.modules.find(sha256.Sum256(code)) != nil {
-		t.Error("the next caller finds the module")
 	}
 }
 

@@ -62,11 +62,17 @@ func (e *Engine) loadWasm(ctx context.Context, b Bundle) (*Program, error) {
 	if err != nil {
 		return nil, err
 	}
-	m, err := e.compileTenants(ctx, b)
+	m, release, err := e.holdModule(ctx, b)
 	if err != nil {
 		return nil, err
 	}
-	return e.loadModule(ctx, m, limits, wasi.Config{Args: []string{"function"}})
+	p, err := e.loadModule(ctx, m, limits, wasi.Config{Args: []string{"function"}})
+	if err != nil {
+		release()
+		return nil, err
+	}
+	p.releaseModule = release
+	return p, nil
 }
 
 // loadModule starts a module with host calls off, and takes its snapshot.

@@ -52,6 +52,8 @@ type Program struct {
 	share     share
 	anew      value // the compiled bundle, if each call evaluates it; else 0
 	past      past
+
+	releaseModule func() // nil unless the bundle is a module
 }
 
 // runnable is the part of a program that depends on its language.
@@ -186,8 +188,14 @@ func (p *Program) Size() int { return p.snap.size() + p.codeSize }
 // Limits returns the limits of the program's calls.
 func (p *Program) Limits() Limits { return p.limits }
 
-// Close gives up the program's idle instances. Calls still running finish, and later ones work, only slower.
-func (p *Program) Close(ctx context.Context) { p.engine.pool.drop(ctx, p) }
+// Close gives up the program's idle instances. Calls still running finish, and later ones work, only slower. Later loads compile
+// a module again, unless another program has it open.
+func (p *Program) Close(ctx context.Context) {
+	p.engine.pool.drop(ctx, p)
+	if p.releaseModule != nil {
+		p.releaseModule()
+	}
+}
 
 // Call runs one exported function on a fresh copy of the snapshot and returns its result as JSON (undefined becomes
 // null). args is a JSON array. Host errors, limits and exceptions are typed; Result holds logs and usage in any case.

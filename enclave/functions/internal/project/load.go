@@ -13,6 +13,7 @@ import (
 type loadRoom struct {
 	pool    *Pool
 	bytes   int64
+	code    int64 // of bytes: those of the compiled module
 	newCode int64 // of Pool.newCode
 	inForce int64 // bytes of the program that this one is to replace
 }
@@ -61,7 +62,7 @@ func (r *loadRoom) load(ctx context.Context, load func() (Program, error)) (prog
 	case <-ctx.Done():
 		return nil, nil, ctx.Err()
 	}
-	if err := r.resize(ctx, min(r.bytes+pl.Runner.Largest(), pl.Budget.Limit())); err != nil {
+	if err := r.resize(ctx, min(r.code+pl.Runner.Largest(), pl.Budget.Limit())); err != nil {
 		return nil, nil, err
 	}
 	if program, err = load(); err != nil {
@@ -90,9 +91,11 @@ const (
 func (r *loadRoom) reserveModule(ctx context.Context, kept, compiling int64) error {
 	pl, limit := r.pool, r.pool.Budget.Limit()
 	if compiling == 0 || kept > limit {
-		pl.newCode.Release(max(0, r.newCode-kept))
-		r.newCode = min(r.newCode, kept)
-		return r.resize(ctx, kept)
+		// The compiler's room goes to the load, because a refused load throws the compilation away.
+		bytes := max(kept, min(r.bytes, kept+pl.Runner.Largest()))
+		pl.newCode.Release(max(0, r.newCode-bytes))
+		r.code, r.newCode = kept, min(r.newCode, bytes)
+		return r.resize(ctx, bytes)
 	}
 	bytes := max(kept, min(kept+compiling, limit/4*3-min(r.inForce, limit/4)))
 	pl.newCode.Release(r.newCode)

@@ -1,0 +1,41 @@
+package project
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	"github.com/claviger/claviger/enclave/functions/engine"
+)
+
+// crowdedCompiler is a Runner whose compilation ends while others take all free bytes of the budget.
+type crowdedCompiler struct {
+	stub
+	budget *engine.Budget
+	taken  int64
+}
+
+func (c *crowdedCompiler) Compile(_ context.Context, b engine.Bundle) (release func(), err error) {
+	err = errors.Join(b.Reserve(1<<20, 8<<20), b.Reserve(1<<20, 0))
+	c.taken = c.budget.Limit() - c.budget.Used()
+	c.budget.Reserve(c.taken)
+	return func() {}, err
+}
+
+func TestCompiledModuleKeepsRoomForItsLoad(t *testing.T) {
+	t.Parallel()
+	pl := testProject(t).pool
+	before, crowd := pl.Budget.Used(), &crowdedCompiler{budget: pl.Budget}
+	pl.Runner = crowd
+	_, free, err := pl.evaluate(t.Context(), engine.Bundle{}, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	free()
+	if left := pl.Budget.Used() - crowd.taken - before; left != 0 {
+		t.Errorf("%d bytes of the budget stay reserved", left)
+	}
+	if !pl.newCode.TryAcquire(pl.Budget.Limit() / 2) {
+		t.Error("the room for new code is not free again")
+	}
+}
