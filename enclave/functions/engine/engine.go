@@ -38,7 +38,7 @@ type Config struct {
 	// for each processor, or Concurrency if that is set.
 	Large int
 	// Idle is the number of clean instances kept for later calls, over all programs; the longest unused is given up
-	// first. Default: Concurrency.
+	// first. The compiled module of a closed program counts as one. Default: Concurrency.
 	Idle int
 	// Budget is where the bytes of instances come from, some MiB each. Calls take up to half of it, and idle instances make room for
 	// them. A call for which there is no room waits for a place among the large ones. Default: a budget of the Engine's own with 16 MiB
@@ -126,7 +126,7 @@ func New(ctx context.Context, cfg Config) (*Engine, error) {
 	}
 	limits := cfg.Limits
 	e := &Engine{mode: cfg.Mode, pool: pool{max: cfg.Idle, budget: cfg.Budget}, limits: limits, cpu: newCPU(), spaces: spaces{most: cfg.Large}, permits: make(chan struct{}, cfg.Concurrency), large: turns.NewUrgentShares[*share](cfg.Large)}
-	e.modules, e.pythons.unpacking = newModuleCache(), make(chan struct{}, 1)
+	e.modules, e.pythons.unpacking = newModuleCache(&e.pool), make(chan struct{}, 1)
 	e.life, e.end = context.WithCancel(context.Background())
 	var rc wazero.RuntimeConfig
 	switch cfg.Mode {
@@ -170,10 +170,10 @@ func (e *Engine) Concurrency() int { return cap(e.permits) }
 // Limits returns the limits in force, with defaults filled in.
 func (e *Engine) Limits() Limits { return e.limits }
 
-// Trim ends the longest unused idle instance, for those who need its bytes of the budget, and reports whether there was one.
+// Trim ends the longest unused idle instance or module, for those who need its bytes of the budget, and reports whether there was one.
 func (e *Engine) Trim(ctx context.Context) bool { return e.pool.trim(ctx) }
 
-// Ended returns how many idle instances were given up so far to make room.
+// Ended returns how many idle instances and modules were given up so far to make room.
 func (e *Engine) Ended() int64 {
 	e.pool.mu.Lock()
 	defer e.pool.mu.Unlock()
@@ -191,6 +191,9 @@ func (e *Engine) Close(ctx context.Context) error {
 		}
 		e.calls.Lock()
 		defer e.calls.Unlock()
+		e.pool.mu.Lock()
+		e.pool.max = 0 // programs may close later
+		e.pool.mu.Unlock()
 		for e.pool.trim(ctx) { // modules have runtimes of their own
 		}
 		err = e.runtime.Close(ctx)

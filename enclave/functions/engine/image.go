@@ -153,7 +153,7 @@ func (e *Engine) LoadImage(b Bundle, image []byte) (*Program, error) {
 	}
 	snap := *e.base
 	snap.runs, snap.pages, snap.maxPages = runs, h.Pages, uint32(limits.Memory/pageSize)
-	p := &Program{engine: e, code: javaScript{}, snap: &snap, limits: limits, binding: h.Binding, exports: h.Exports, anew: h.Anew, past: b.past()}
+	p := &Program{engine: e, share: &share{}, code: javaScript{}, snap: &snap, limits: limits, binding: h.Binding, exports: h.Exports, anew: h.Anew, past: b.past()}
 	for _, l := range h.Logs {
 		p.logs = append(p.logs, LogLine{Level: l[0], Text: l[1]})
 	}

@@ -40,7 +40,7 @@ func crowded(t *testing.T, calls int64) *Program {
 	}
 	e.pool.budget.limit = 2 * calls * sizeWith(int64(p.snap.pages*pageSize+small))
 	t.Cleanup(func() {
-		if e.large.Held(&p.share) != 0 {
+		if e.large.Held(p.share) != 0 {
 			t.Error("a call has ended and keeps its place")
 		}
 		if err := e.Close(context.Background()); err != nil {

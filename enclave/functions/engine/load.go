@@ -11,7 +11,7 @@ import (
 // it: packages seed generators and make keys while they load, which a snapshot would repeat in every call.
 func (e *Engine) evaluate(ctx context.Context, st *state, b Bundle) (*Program, error) {
 	env := e.base.env
-	p := &Program{engine: e, code: javaScript{}, binding: e.binding(&b, st.limits), limits: *st.limits, past: b.past()}
+	p := &Program{engine: e, share: &share{}, code: javaScript{}, binding: e.binding(&b, st.limits), limits: *st.limits, past: b.past()}
 	f, err := st.compile(ctx, &env, b.Code)
 	if err != nil {
 		return nil, err

@@ -84,7 +84,7 @@ func TestRefusedRoomEndsTheLoad(t *testing.T) {
 			}
 			return nil
 		}})
-		if err != full || isCached(e, code) {
+		if err != full || step < 2 && isCached(e, code) {
 			t.Errorf("step %d: %v", step, err)
 		}
 	}

@@ -13,53 +13,68 @@ import (
 	"github.com/claviger/claviger/internal/python"
 )
 
-// moduleCache shares compiled modules between their holders: loads and open programs. Only holders pay for a module. So the cache forgets
-// a module with its last holder. Each lookup would otherwise save it from the garbage collector, outside all budgets.
+// moduleCache shares compiled modules. A budget counts each of them: that of a holder, which is a load or an open program, or else that of the
+// pool. The cache forgets a module that the pool gives up. If it waited for the garbage collector, lookups could keep the module alive.
 type moduleCache struct {
 	compiler *turns.Shares[string] // has one place, for the owners of bundles
+	pool     *pool
 	mu       sync.Mutex
 	compiled map[[32]byte]weak.Pointer[module] // weak, because a program need not be closed
 }
 
-func newModuleCache() *moduleCache {
-	return &moduleCache{compiler: turns.NewShares[string](1), compiled: map[[32]byte]weak.Pointer[module]{}}
+func newModuleCache(p *pool) *moduleCache {
+	return &moduleCache{compiler: turns.NewShares[string](1), pool: p, compiled: map[[32]byte]weak.Pointer[module]{}}
 }
 
 // hold returns the module with this hash, or nil. The caller is a holder until it calls release.
 func (c *moduleCache) hold(hash [32]byte) (m *module, release func()) {
 	c.mu.Lock()
-	defer c.mu.Unlock()
 	if m = c.compiled[hash].Value(); m == nil {
+		c.mu.Unlock()
 		return nil, nil
 	}
-	return m, c.addHolderLocked(hash, m)
+	m.holders++
+	c.mu.Unlock()
+	c.pool.remove(m)
+	return m, sync.OnceFunc(cachedModule{c, hash, m}.release)
 }
 
 // add makes the caller the first holder of a module.
 func (c *moduleCache) add(hash [32]byte, m *module) (release func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.compiled[hash] = weak.Make(m)
+	c.compiled[hash], m.holders = weak.Make(m), 1
 	runtime.AddCleanup(m, func(entry weak.Pointer[module]) { c.forget(hash, entry) }, c.compiled[hash])
-	return c.addHolderLocked(hash, m)
+	return sync.OnceFunc(cachedModule{c, hash, m}.release)
 }
 
-func (c *moduleCache) addHolderLocked(hash [32]byte, m *module) (release func()) {
-	m.holders++
-	return sync.OnceFunc(func() {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		if m.holders--; m.holders == 0 {
-			delete(c.compiled, hash)
-		}
-	})
-}
-
+// forget removes an entry, unless its module has a holder.
 func (c *moduleCache) forget(hash [32]byte, entry weak.Pointer[module]) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.compiled[hash] == entry {
+	if m := entry.Value(); c.compiled[hash] == entry && (m == nil || m.holders == 0) {
 		delete(c.compiled, hash)
+	}
+}
+
+// cachedModule implements poolItem.
+type cachedModule struct {
+	cache  *moduleCache
+	hash   [32]byte
+	module *module
+}
+
+func (c cachedModule) size() int64           { return int64(c.module.size) }
+func (c cachedModule) close(context.Context) { c.cache.forget(c.hash, weak.Make(c.module)) }
+
+// release ends one hold. The last holder leaves the module to the pool: a retry or a changed secret soon loads the same code again.
+func (c cachedModule) release() {
+	c.cache.mu.Lock()
+	c.module.holders--
+	last := c.module.holders == 0
+	c.cache.mu.Unlock()
+	if last {
+		c.cache.pool.put(context.Background(), c.module, c)
 	}
 }
 

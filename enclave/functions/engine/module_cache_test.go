@@ -1,19 +1,20 @@
 package engine
 
 import (
+	"context"
 	"crypto/sha256"
 	"errors"
 	"runtime"
 	"runtime/debug"
+	"strings"
 	"testing"
+	"weak"
 )
 
 func isCached(e *Engine, code []byte) bool {
-	m, release := e.modules.hold(sha256.Sum256(code))
-	if m != nil {
-		release()
-	}
-	return m != nil
+	e.modules.mu.Lock()
+	defer e.modules.mu.Unlock()
+	return e.modules.compiled[sha256.Sum256(code)].Value() != nil
 }
 
 func TestCompiledModulesAreShared(t *testing.T) {
@@ -28,47 +29,96 @@ func TestCompiledModulesAreShared(t *testing.T) {
 	}
 }
 
-// Callers must not keep a module alive by asking for it again, while nobody pays for it.
-func TestModuleIsForgottenWithItsLastHolder(t *testing.T) {
-	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // a collection would hide the fault
-	e, ctx, full := engineFor(t), t.Context(), errors.New("full")
-	code := exportsF("\x01\x01\x01\x01\x01").Bytes()
-	expect := func(when string, want bool) {
-		t.Helper()
-		if got := isCached(e, code); got != want {
-			t.Errorf("%s: cached is %t", when, got)
-		}
-	}
-
-	release := must(e.Compile(ctx, Bundle{Code: code}))
-	if _, err := e.Compile(ctx, Bundle{Code: code, Reserve: func(int64, int64) error { return full }}); err != full {
-		t.Fatal(err)
-	}
-	expect("another caller has found no room", true)
-	release()
-	expect("no load has followed the compilation", false)
-
-	first, second := must(e.Load(ctx, Bundle{Code: code})), must(e.Load(ctx, Bundle{Code: code}))
-	first.Close(ctx)
-	first.Close(ctx)
-	expect("one of two programs is closed", true)
-	second.Close(ctx)
-	expect("both programs are closed", false)
-	call(t, second, "f", "[]", newHost())
-
-	traps := exportsF("\x01\x01\x01\x00")
-	traps.Functions[0].Name = initializers[0]
-	code = traps.Bytes()
-	if _, err := e.Load(ctx, Bundle{Code: code}); !isScriptError(err) {
-		t.Fatal(err)
-	}
-	expect("the start has failed", false)
+// engineWithBudget returns an engine that no other test uses.
+func engineWithBudget(t *testing.T) (*Engine, *Budget) {
+	budget := NewBudget(64 << 20)
+	e := must(New(t.Context(), Config{Mode: Interpreter, Budget: budget}))
+	t.Cleanup(func() { e.Close(context.Background()) })
+	return e, budget
 }
 
-func TestModuleOfAnUnclosedProgramIsCollected(t *testing.T) {
-	e, code := engineFor(t), exportsF("\x01\x01\x01\x01\x01\x01").Bytes()
-	must(e.Load(t.Context(), Bundle{Code: code}))
-	if runtime.GC(); isCached(e, code) {
-		t.Error("the cache keeps the module")
+// Callers must not keep a module alive by asking for it again, while no budget counts it.
+func TestModuleWithoutAHolderIsCountedOrForgotten(t *testing.T) {
+	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // a collection would hide the fault
+	e, budget := engineWithBudget(t)
+	ctx, full, traps := t.Context(), errors.New("full"), exportsF("\x00")
+	traps.Functions[0].Name = initializers[0]
+	good := exportsF("\x01").Bytes()
+	for name, tc := range map[string]struct {
+		code []byte
+		use  func(Bundle)
+	}{
+		"no load follows": {good, func(b Bundle) { must(e.Compile(ctx, b))() }},
+		"the program is closed twice": {good, func(b Bundle) {
+			p := must(e.Load(ctx, b))
+			p.Close(ctx)
+			p.Close(ctx)
+		}},
+		"the start fails": {traps.Bytes(), func(b Bundle) {
+			if _, err := e.Load(ctx, b); !isScriptError(err) {
+				t.Error(err)
+			}
+		}},
+		"the caller has no room": {good, func(b Bundle) {
+			b.Reserve = func(_, compiling int64) error {
+				if compiling == 0 {
+					return full
+				}
+				return nil
+			}
+			if _, err := e.Load(ctx, b); err != full {
+				t.Error(err)
+			}
+		}},
+	} {
+		for range 2 { // the second use finds the module
+			tc.use(Bundle{Code: tc.code})
+			if !isCached(e, tc.code) || len(e.pool.items) != 1 || budget.Used() < moduleOverhead {
+				t.Errorf("%s: %d idle items count %d bytes", name, len(e.pool.items), budget.Used())
+			}
+		}
+		if e.Trim(ctx); isCached(e, tc.code) || budget.Used() != 0 {
+			t.Errorf("%s: the module outlasts Trim, with %d bytes", name, budget.Used())
+		}
+		budget.Reserve(budget.Limit())
+		if tc.use(Bundle{Code: tc.code}); isCached(e, tc.code) {
+			t.Errorf("%s: the module stays beside a full budget", name)
+		}
+		budget.Release(budget.Limit())
+	}
+}
+
+func TestModuleStaysWhileAProgramIsOpen(t *testing.T) {
+	t.Parallel()
+	e, budget := engineWithBudget(t)
+	ctx, b := t.Context(), Bundle{Code: exportsF("\x01").Bytes()}
+	first, second := must(e.Load(ctx, b)), must(e.Load(ctx, b))
+	first.Close(ctx)
+	if e.Trim(ctx) || budget.Used() != 0 || !isCached(e, b.Code) {
+		t.Errorf("the pool had the module, or the cache has lost it; %d bytes count", budget.Used())
+	}
+	second.Close(ctx)
+	e.Trim(ctx)
+	call(t, second, "f", "[]", newHost())
+}
+
+func TestUnusedModulesAreCollected(t *testing.T) {
+	e, _ := engineWithBudget(t)
+	var modules []weak.Pointer[module]
+	for i := range 4 {
+		p := must(e.Load(t.Context(), Bundle{Code: exportsF(strings.Repeat("\x01", i)).Bytes()}))
+		call(t, p, "f", "[]", newHost())
+		modules = append(modules, weak.Make(p.code.(*moduleProgram).module))
+		if i > 0 { // a program need not be closed
+			p.Close(t.Context())
+		}
+	}
+	for e.Trim(t.Context()) {
+	}
+	runtime.GC()
+	for i, m := range modules {
+		if m.Value() != nil {
+			t.Errorf("module %d stays in memory", i)
+		}
 	}
 }

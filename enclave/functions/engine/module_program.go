@@ -136,7 +136,10 @@ func (g *guest) load() (*Program, error) {
 	}
 	// Calls get room for the pages of the whole load, which they may repeat.
 	snap := &snapshot{runs: code.at.runs, pages: uint32(st.in.pages.Get()), maxPages: uint32(st.limits.Memory / pageSize)}
-	return &Program{engine: st.in.engine, code: code, snap: snap, limits: *st.limits, exports: exports, logs: st.logs.all(), codeSize: g.module.size, callBytes: g.module.callBytes()}, nil
+	return &Program{
+		engine: st.in.engine, share: &share{}, code: code, snap: snap, limits: *st.limits, exports: exports, logs: st.logs.all(),
+		codeSize: g.module.size, callBytes: g.module.callBytes(),
+	}, nil
 }
 
 // functionName is the name that callers use for an export. Extism's plug-ins often have hyphens, which a call cannot carry.

@@ -6,42 +6,52 @@ import (
 	"sync"
 )
 
-// pool keeps clean instances for the next calls: a bounded number and, from a budget, of bytes over all programs. The
-// longest unused is given up first.
+// pool keeps clean instances for the next calls, and compiled modules for the next loads: a bounded number and, from a budget,
+// of bytes over all programs. The longest unused is given up first.
 type pool struct {
 	mu     sync.Mutex
 	items  []idle // oldest first
 	max    int
 	budget *Budget
-	ended  int64 // instances given up to make room
+	ended  int64 // items given up to make room
 }
 
-// idle is an instance at rest, equal to its program's snapshot.
+// idle is an instance that equals its program's snapshot, or a module without a holder.
 type idle struct {
-	owner *Program
-	in    *instance
+	owner any // a *Program, or the *module
+	item  poolItem
 	bytes int64
+}
+
+type poolItem interface {
+	size() int64
+	close(context.Context)
 }
 
 // take removes the program's most recently used instance, or returns nil.
 func (p *pool) take(owner *Program) *instance {
+	in, _ := p.remove(owner).(*instance)
+	return in
+}
+
+func (p *pool) remove(owner any) poolItem {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for i, it := range slices.Backward(p.items) {
 		if it.owner == owner {
 			p.items = slices.Delete(p.items, i, i+1)
 			p.budget.Release(it.bytes)
-			return it.in
+			return it.item
 		}
 	}
 	return nil
 }
 
-// put adds an instance and ends the oldest while there are too many or they are too large. When others use up the budget,
-// the instance itself ends.
-func (p *pool) put(ctx context.Context, owner *Program, in *instance) {
-	it := idle{owner, in, in.size()}
-	var out []*instance
+// put adds an item and ends the oldest while there are too many or they are too large. When others use up the budget,
+// the item itself ends.
+func (p *pool) put(ctx context.Context, owner any, item poolItem) {
+	it := idle{owner, item, item.size()}
+	var out []poolItem
 	p.mu.Lock()
 	for len(p.items) >= p.max && len(p.items) > 0 {
 		out = append(out, p.oldest())
@@ -54,39 +64,39 @@ func (p *pool) put(ctx context.Context, owner *Program, in *instance) {
 	if kept {
 		p.items = append(p.items, it)
 	} else {
-		out = append(out, in)
+		out = append(out, item)
 	}
 	p.ended += int64(len(out))
 	p.mu.Unlock()
-	for _, in := range out {
-		in.close(ctx)
+	for _, item := range out {
+		item.close(ctx)
 	}
 }
 
-// oldest removes the longest unused instance. The caller holds p.mu.
-func (p *pool) oldest() *instance {
+// oldest removes the longest unused item. The caller holds p.mu.
+func (p *pool) oldest() poolItem {
 	it := p.items[0]
 	p.items = slices.Delete(p.items, 0, 1)
 	p.budget.Release(it.bytes)
-	return it.in
+	return it.item
 }
 
-// trim ends the longest unused instance and reports whether there was one.
+// trim ends the longest unused item and reports whether there was one.
 func (p *pool) trim(ctx context.Context) bool {
 	p.mu.Lock()
 	if len(p.items) == 0 {
 		p.mu.Unlock()
 		return false
 	}
-	in := p.oldest()
+	item := p.oldest()
 	p.ended++
 	p.mu.Unlock()
-	in.close(ctx)
+	item.close(ctx)
 	return true
 }
 
 // spare takes n bytes of the budget for a call, and reports whether it did. Half of the budget stays free for what its owner needs
-// meanwhile. Idle instances make room if that is enough.
+// meanwhile. Idle items make room if that is enough.
 func (p *pool) spare(ctx context.Context, n int64) bool {
 	n += p.budget.Limit() / 2
 	p.mu.Lock()

@@ -49,8 +49,8 @@ type Program struct {
 	limits    Limits
 	exports   []string
 	logs      []LogLine
-	share     share
-	anew      value // the compiled bundle, if each call evaluates it; else 0
+	share     *share // apart, or the scheduler's records would keep a closed program in memory
+	anew      value  // the compiled bundle, if each call evaluates it; else 0
 	past      past
 
 	releaseModule func() // nil unless the bundle is a module
@@ -188,8 +188,8 @@ func (p *Program) Size() int { return p.snap.size() + p.codeSize }
 // Limits returns the limits of the program's calls.
 func (p *Program) Limits() Limits { return p.limits }
 
-// Close gives up the program's idle instances. Calls still running finish, and later ones work, only slower. Later loads compile
-// a module again, unless another program has it open.
+// Close gives up the program's idle instances. Calls still running finish, and later ones work, only slower. A compiled module stays
+// for later loads while Config.Budget has room for it.
 func (p *Program) Close(ctx context.Context) {
 	p.engine.pool.drop(ctx, p)
 	if p.releaseModule != nil {
@@ -208,7 +208,7 @@ func (p *Program) Call(ctx context.Context, function string, args []byte, host H
 	}
 	p.engine.calls.RLock()
 	defer p.engine.calls.RUnlock()
-	at := &place{engine: p.engine, owner: &p.share}
+	at := &place{engine: p.engine, owner: p.share}
 	if err := at.enter(ctx); err != nil {
 		return Result{}, err
 	}
@@ -217,7 +217,7 @@ func (p *Program) Call(ctx context.Context, function string, args []byte, host H
 	if err != nil {
 		return Result{}, err
 	}
-	turn, err := p.engine.cpu.begin(ctx, &p.share, in == nil)
+	turn, err := p.engine.cpu.begin(ctx, p.share, in == nil)
 	if err != nil {
 		if in != nil {
 			p.engine.pool.put(ctx, p, in)

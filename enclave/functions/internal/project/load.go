@@ -20,8 +20,11 @@ type loadRoom struct {
 
 // evaluate loads a bundle without an image. The project's program of inForce bytes stays loaded meanwhile.
 func (pl *Pool) evaluate(ctx context.Context, b engine.Bundle, inForce int64) (Program, func(), error) {
-	room := &loadRoom{pool: pl, inForce: inForce}
-	defer room.release()
+	room, releaseModule := &loadRoom{pool: pl, inForce: inForce}, func() {}
+	defer func() {
+		room.release()
+		releaseModule() // second, because the engine needs room to keep the module of a failed load
+	}()
 	// Modules wait for the compiler without a place among the loads, or slow ones would keep all other projects from opening.
 	if runner, ok := pl.Runner.(compiler); ok {
 		counted := b
@@ -30,7 +33,7 @@ func (pl *Pool) evaluate(ctx context.Context, b engine.Bundle, inForce int64) (P
 		if err != nil {
 			return nil, nil, err
 		}
-		defer release()
+		releaseModule = release
 	}
 	if room.newCode > 0 && ctx.Err() != nil { // the caller has left during the compilation, and its next call should find the program
 		var cancel context.CancelFunc
@@ -75,8 +78,8 @@ func (r *loadRoom) load(ctx context.Context, load func() (Program, error)) (prog
 	}
 	r.bytes = 0
 	return program, func() {
-		program.Close(context.Background())
 		pl.Budget.Release(size)
+		program.Close(context.Background()) // second, because the engine needs room to keep a module
 	}, nil
 }
 
@@ -91,7 +94,7 @@ const (
 func (r *loadRoom) reserveModule(ctx context.Context, kept, compiling int64) error {
 	pl, limit := r.pool, r.pool.Budget.Limit()
 	if compiling == 0 || kept > limit {
-		// The compiler's room goes to the load, because a refused load throws the compilation away.
+		// The compiler's room goes to the load, because the module of a refused load is soon pushed out.
 		bytes := max(kept, min(r.bytes, kept+pl.Runner.Largest()))
 		pl.newCode.Release(max(0, r.newCode-bytes))
 		r.code, r.newCode = kept, min(r.newCode, bytes)
