@@ -89,19 +89,25 @@ func TestHostileModulesStayWithinTheBudget(t *testing.T) {
 			continue
 		}
 		for _, kind := range slices.Sorted(maps.Keys(kinds)) {
-			t.Run(name+"/"+kind, func(t *testing.T) { attackWithModules(t, engine.Mode(mode), kinds[kind]) })
+			t.Run(name+"/"+kind, func(t *testing.T) { attackWithModules(t, engine.Mode(mode), mostOfOneKind, kinds[kind]) })
 		}
 		var all []wasmtest.Module
 		for _, kind := range slices.Sorted(maps.Keys(kinds)) {
 			all = append(all, kinds[kind])
 		}
-		t.Run(name+"/all kinds", func(t *testing.T) { attackWithModules(t, engine.Mode(mode), all...) })
+		t.Run(name+"/all kinds", func(t *testing.T) { attackWithModules(t, engine.Mode(mode), mostOfAllKinds, all...) })
 	}
 }
 
-const hostBudget = 512 << 20
+const (
+	hostBudget    = 512 << 20
+	mostOfOneKind = hostBudget * 13 / 10
+	// Some kinds fill the budget, while others hold the large calls beside it. docs/cluster-reference.md tells operators to plan for that:
+	// a quarter for garbage, and three times call_memory_mib for each processor.
+	mostOfAllKinds = hostBudget + hostBudget/4 + 2*3*64<<20
+)
 
-func attackWithModules(t *testing.T, mode engine.Mode, kinds ...wasmtest.Module) {
+func attackWithModules(t *testing.T, mode engine.Mode, most int64, kinds ...wasmtest.Module) {
 	var codes [32][]byte
 	for i := range codes {
 		m := kinds[i%len(kinds)]
@@ -159,8 +165,8 @@ func attackWithModules(t *testing.T, mode engine.Mode, kinds ...wasmtest.Module)
 	peak := residentMiB(t, "VmHWM") - before
 	t.Logf("%d MiB, %.2f of the budget; honest deployments took up to %.1f s (script) and %.1f s (module); %v",
 		peak, float64(peak<<20)/hostBudget, script.Seconds(), module.Seconds(), outcomes)
-	if peak<<20 > hostBudget*13/10 {
-		t.Error("that is more than 1.3 times the budget")
+	if peak<<20 > most {
+		t.Errorf("that is more than %d MiB", most>>20)
 	}
 	if outcomes["deployment"]+outcomes["deployment "+string(CodeDeadline)] == 0 {
 		t.Error("no module has run")
