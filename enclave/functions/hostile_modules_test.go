@@ -80,9 +80,9 @@ func residentMiB(t *testing.T, key string) (size int64) {
 // TestHostileModulesStayWithinTheBudget lets 32 owners deploy and call modules of one kind at once, and then modules of all kinds. It prints the
 // peak of the process's real memory, and the longest waits of an honest owner's deployments.
 func TestHostileModulesStayWithinTheBudget(t *testing.T) {
-	atlength.Release(t)                             // alone, because it measures the process
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2)) // each processor adds two large calls
-	defer heappace.Start(hostBudget / 4)()          // as the daemon does
+	atlength.Release(t)                                          // alone, because it measures the process
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(hostProcessors)) // each processor adds two large calls
+	defer heappace.Start(hostBudget / 4)()                       // as the daemon does
 	kinds := hungryModules()
 	for mode, name := range []string{engine.Compiler: "compiler", engine.Interpreter: "interpreter"} {
 		if name == "" {
@@ -100,11 +100,12 @@ func TestHostileModulesStayWithinTheBudget(t *testing.T) {
 }
 
 const (
-	hostBudget    = 512 << 20
-	mostOfOneKind = hostBudget * 13 / 10
+	hostBudget     = 512 << 20
+	hostProcessors = 2
+	mostOfOneKind  = hostBudget * 13 / 10
 	// Some kinds fill the budget, while others hold the large calls beside it. docs/cluster-reference.md tells operators to plan for that:
-	// a quarter for garbage, and three times call_memory_mib for each processor.
-	mostOfAllKinds = hostBudget + hostBudget/4 + 2*3*64<<20
+	// a quarter for garbage, and three times call_memory_mib for each processor. The peaks are near 1.5 times the budget.
+	mostOfAllKinds = hostBudget + hostBudget/4 + hostProcessors*3*(64<<20)
 )
 
 func attackWithModules(t *testing.T, mode engine.Mode, most int64, kinds ...wasmtest.Module) {

@@ -2,6 +2,8 @@ package functions
 
 import (
 	"context"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -13,6 +15,7 @@ import (
 // watchedCompiler counts real compilations, and lets the caller leave if its request has needed one.
 type watchedCompiler struct {
 	engineRunner
+	budget       *engine.Budget
 	compilations atomic.Int32
 	compiled     atomic.Bool
 	leave        context.CancelFunc // may be nil
@@ -20,10 +23,14 @@ type watchedCompiler struct {
 }
 
 func newWatchedCompiler(t *testing.T) *watchedCompiler {
-	e := must(engine.New(t.Context(), engine.Config{Mode: engine.Interpreter}))
+	budget := engine.NewBudget(128 << 20)
+	e := must(engine.New(t.Context(), engine.Config{Mode: engine.Interpreter, Budget: budget}))
 	t.Cleanup(func() { e.Close(context.Background()) })
-	return &watchedCompiler{engineRunner: NewRunner(e).(engineRunner)}
+	return &watchedCompiler{engineRunner: NewRunner(e).(engineRunner), budget: budget}
 }
+
+// configure lets host and engine share one budget, as the daemon does.
+func (r *watchedCompiler) configure(c *Config) { c.Runner, c.Budget = r, r.budget }
 
 func (r *watchedCompiler) Compile(ctx context.Context, b engine.Bundle) (func(), error) {
 	reserve := b.Reserve
@@ -54,7 +61,7 @@ var smallModule = string(wasmtest.Module{Functions: []wasmtest.Function{{Name: "
 func TestNewSecretNeedsNoCompilation(t *testing.T) {
 	t.Parallel()
 	r, code := newWatchedCompiler(t), smallModule
-	w := newLocalWorld(t, func(c *Config) { c.Runner = r })
+	w := newLocalWorld(t, r.configure)
 	w.deploy("p", code, 1)
 	for _, v := range []string{"a", "b", "c"} {
 		w.setSecret(v)
@@ -68,13 +75,14 @@ func TestNewSecretNeedsNoCompilation(t *testing.T) {
 func TestModuleOutlastsACallerWhoLeaves(t *testing.T) {
 	t.Parallel()
 	code := smallModule
-	w := newLocalWorld(t, func(c *Config) { c.Runner = newWatchedCompiler(t) })
+	w := newLocalWorld(t, newWatchedCompiler(t).configure)
 	w.deploy("p", code, 1)
 	if err := w.host.Close(); err != nil {
 		t.Fatal(err)
 	}
 	r := newWatchedCompiler(t)
-	w.cfg.Runner, r.inLoad = r, true
+	r.configure(&w.cfg)
+	r.inLoad = true
 	w.start()
 	var err error
 	for range 5 {
@@ -95,11 +103,14 @@ func TestModuleOutlastsAnOwnerWhoLeaves(t *testing.T) {
 			var w *world
 			switch place {
 			case "files":
-				w = newLocalWorld(t, func(c *Config) { c.Runner = r })
+				w = newLocalWorld(t, r.configure)
 			case "registers":
-				w = newSite(t, 1, func(c *Config) { c.Runner, c.Table, c.Address = r, nil, "" }).world
+				w = newSite(t, 1, func(c *Config) {
+					r.configure(c)
+					c.Table, c.Address = nil, ""
+				}).world
 			default:
-				w = newSite(t, 1, func(c *Config) { c.Runner = r }).world
+				w = newSite(t, 1, r.configure).world
 			}
 			var err error
 			for i := range 5 {
@@ -120,7 +131,7 @@ func TestModuleOutlastsAnOwnerWhoLeaves(t *testing.T) {
 func TestUpdateCompilesOnce(t *testing.T) {
 	t.Parallel()
 	r, old := newWatchedCompiler(t), smallModule
-	w := newLocalWorld(t, func(c *Config) { c.Runner = r })
+	w := newLocalWorld(t, r.configure)
 	w.deploy("p", old, 1)
 	r.compilations.Store(0)
 	code := wasmtest.Module{Functions: []wasmtest.Function{{Name: "g"}}}.Bytes()
@@ -133,5 +144,26 @@ func TestUpdateCompilesOnce(t *testing.T) {
 	}
 	if n := r.compilations.Load(); n != 1 {
 		t.Errorf("%d compilations", n)
+	}
+}
+
+// The two modules together take more than half of the budget.
+func TestCallOfANeighbourUndoesNoCompilation(t *testing.T) {
+	t.Parallel()
+	large := func(name string) string { // 39 MiB in the interpreter
+		bulk := slices.Repeat([]wasmtest.Function{{Params: wasmtest.I32, Code: "\x20\x00" + strings.Repeat("\x67", 20_000) + "\x1a"}}, 30)
+		return string(packed(wasmtest.Module{Functions: append(bulk, wasmtest.Function{Name: name})}.Bytes(), 1))
+	}
+	r, update := newWatchedCompiler(t), large("g")
+	w := newLocalWorld(t, r.configure)
+	w.deploy("neighbour", smallModule, 1)
+	w.deploy("p", large("f"), 1)
+	r.compilations.Store(0)
+	if last, err := w.client("p", update).Deploy(t.Context(), w.owner, "p", []byte(update), 1); last != 1 || err == nil {
+		t.Fatal(last, err)
+	}
+	call(t, w.client("neighbour", smallModule), "f")
+	if w.deploy("p", update, 2); r.compilations.Load() != 1 {
+		t.Errorf("%d compilations", r.compilations.Load())
 	}
 }

@@ -172,7 +172,7 @@ func (f *frontend) serve(ctx context.Context, listener, admin net.Listener, regi
 	}, []string{"method", "code"})
 	registry.MustRegister(requests, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 		prometheus.NewCounterFunc(prometheus.CounterOpts{
-			Name: "claviger_fn_instances_ended_total", Help: "Idle instances ended to make room.",
+			Name: "claviger_fn_instances_ended_total", Help: "Idle instances and modules ended to make room.",
 		}, func() float64 {
 			if s := f.open.Load(); s != nil {
 				return float64(s.engine.Ended())

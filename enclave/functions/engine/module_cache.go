@@ -13,8 +13,8 @@ import (
 	"github.com/claviger/claviger/internal/python"
 )
 
-// moduleCache shares compiled modules. A budget counts each of them: that of a holder, which is a load or an open program, or else that of the
-// pool. The cache forgets a module that the pool gives up. If it waited for the garbage collector, lookups could keep the module alive.
+// moduleCache shares compiled modules. Holders pay for a module: loads and open programs. After the last of them the
+// pool pays. The cache forgets a module that the pool gives up. If it waited for the garbage collector, lookups could keep the module alive.
 type moduleCache struct {
 	compiler *turns.Shares[string] // has one place, for the owners of bundles
 	pool     *pool

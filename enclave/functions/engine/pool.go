@@ -96,21 +96,29 @@ func (p *pool) trim(ctx context.Context) bool {
 }
 
 // spare takes n bytes of the budget for a call, and reports whether it did. Half of the budget stays free for what its owner needs
-// meanwhile. Idle items make room if that is enough.
+// meanwhile. Idle modules may have half of that, or any call could undo a compilation. Idle items make room if that is enough.
 func (p *pool) spare(ctx context.Context, n int64) bool {
-	n += p.budget.Limit() / 2
-	p.mu.Lock()
-	idle := int64(0)
-	for _, it := range p.items {
-		idle += it.bytes
-	}
-	p.mu.Unlock()
-	for !p.budget.room(n) {
-		if !p.budget.room(n-idle) || !p.trim(ctx) {
+	for half := p.budget.Limit() / 2; ; {
+		all, modules := p.idleBytes()
+		if p.budget.room(n + half - min(modules, half/2)) {
+			return p.budget.Reserve(n)
+		}
+		if !p.budget.room(n+half-all) || !p.trim(ctx) {
 			return false
 		}
 	}
-	return p.budget.Reserve(n - p.budget.Limit()/2)
+}
+
+func (p *pool) idleBytes() (all, modules int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, it := range p.items {
+		all += it.bytes
+		if _, ok := it.owner.(*module); ok {
+			modules += it.bytes
+		}
+	}
+	return all, modules
 }
 
 // drop ends the program's instances.

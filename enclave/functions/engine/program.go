@@ -188,8 +188,8 @@ func (p *Program) Size() int { return p.snap.size() + p.codeSize }
 // Limits returns the limits of the program's calls.
 func (p *Program) Limits() Limits { return p.limits }
 
-// Close gives up the program's idle instances. Calls still running finish, and later ones work, only slower. A compiled module stays
-// for later loads while Config.Budget has room for it.
+// Close gives up the program's idle instances. Calls still running finish, and later ones work, only slower. A compiled module becomes
+// idle, and may serve a later load.
 func (p *Program) Close(ctx context.Context) {
 	p.engine.pool.drop(ctx, p)
 	if p.releaseModule != nil {

@@ -269,7 +269,7 @@ func (pl *Pool) Stateless(id wire.ProjectID) bool {
 // errMemory says that the memory in use leaves no room.
 var errMemory = errors.New("functions: the memory is in use")
 
-// Reserve takes bytes from the budget. To make room, idle instances end, and then idle projects close. The caller may hold the lock of a project
+// Reserve takes bytes from the budget. To make room, idle instances and modules end, and then idle projects close. The caller may hold the lock of a project
 // that it has acquired.
 func (pl *Pool) Reserve(ctx context.Context, n int64) error {
 	for !pl.Budget.Reserve(n) {
