@@ -174,8 +174,8 @@ func (b *balancer) try(r *http.Request) (*http.Response, error) {
 var toHosts = &http.Transport{MaxIdleConnsPerHost: 100, IdleConnTimeout: 90 * time.Second}
 
 // TestFunctionHostsAreKilled lets callers change data through a balancer while one function host after the other is killed and started
-// again, and the database fails over. Each call happens once if it was acknowledged, and once at most in any case; those of one caller
-// happen in their order. One host in four has a wrong clock, and a schedule runs no more often for that.
+// again, and the database fails over. Each call happens once if it was acknowledged, and once at most in any case. The acknowledged calls of
+// one caller happen in their order. One host in four has a wrong clock, and a schedule runs no more often for that.
 func TestFunctionHostsAreKilled(t *testing.T) {
 	atlength.Only(t)
 	site := startFunctionSite(t, *hosts, true)
@@ -322,8 +322,10 @@ type outcome struct {
 	never  bool // it was refused
 }
 
-// call adds one number after the other, and begins no further one when ctx has ended.
+// call adds one number after the other, and begins no further one when ctx has ended. Each answer names the call that ran before it. That is
+// the last acknowledged one, or one with an unknown outcome. Such a call may run late, but only one answer can name it.
 func (a *tally) call(ctx context.Context, t *testing.T, c *functions.Client, caller string) {
+	unknown := map[int]bool{}
 	for n, last := 1, 0; ctx.Err() == nil; n++ {
 		args, _ := json.Marshal([]any{caller, n})
 		begin := time.Now()
@@ -342,12 +344,18 @@ func (a *tally) call(ctx context.Context, t *testing.T, c *functions.Client, cal
 		if err == nil {
 			a.done++
 			before := 0
-			if json.Unmarshal(r.Value, &before) != nil || before < last || before >= n {
+			if json.Unmarshal(r.Value, &before) != nil || before != last && !unknown[before] {
 				a.violations++
-				t.Errorf("VIOLATION: %s has added %d after %s, and %d was acknowledged", caller, n, r.Value, last)
+				t.Errorf("VIOLATION: %s has added %d after %s; %d was acknowledged, and these are unknown: %v", caller, n, r.Value, last, unknown)
+			} else if before < last {
+				t.Logf("call %d of %s had an unknown outcome, and ran after %d", before, caller, last)
 			}
+			delete(unknown, before)
 			last = n
 		} else {
+			if !o.never {
+				unknown[n] = true
+			}
 			a.failed++
 			a.errors[plainly(reason(err))]++
 		}
