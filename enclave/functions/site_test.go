@@ -171,7 +171,11 @@ func (w *world) callAt(project, code, function string, list ...string) string {
 	return string(res.Value)
 }
 
-func (s *testSite) host0() *Host { return s.hosts[0].host }
+func (s *testSite) host0() *Host {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.hosts[0].host
+}
 
 type transport func(*http.Request) (*http.Response, error)
 
