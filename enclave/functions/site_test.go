@@ -60,6 +60,16 @@ func (s *testSite) join() *world {
 	return w
 }
 
+// start boots the first host again, while others may send it requests.
+func (s *testSite) start() {
+	s.t.Helper()
+	next := *s.world
+	next.start()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.world.host = next.host
+}
+
 // kill ends a host without a word to the others.
 func (s *testSite) kill(i int) {
 	s.mu.Lock()
