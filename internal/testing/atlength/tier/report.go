@@ -91,7 +91,7 @@ func (r *report) end(t test, e event) {
 	switch e.Action {
 	case "pass":
 		r.passed++
-		if r.verbose {
+		if r.verbose || strings.Contains(log, "WARNING: DATA RACE") { // go test can file the report under another test
 			fmt.Fprint(r.out, log)
 		}
 	case "fail":
