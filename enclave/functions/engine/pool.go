@@ -96,7 +96,7 @@ func (p *pool) trim(ctx context.Context) bool {
 }
 
 // spare takes n bytes of the budget for a call, and reports whether it did. Half of the budget stays free for what its owner needs
-// meanwhile. Idle modules may have half of that, or any call could undo a compilation. Idle items make room if that is enough.
+// meanwhile. Idle modules may have half of that, so that calls seldom undo a compilation. The oldest idle items make room if that is enough.
 func (p *pool) spare(ctx context.Context, n int64) bool {
 	for half := p.budget.Limit() / 2; ; {
 		all, modules := p.idleBytes()
