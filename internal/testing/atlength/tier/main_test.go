@@ -67,7 +67,7 @@ func TestForgottenAndFailingTestsFailTheRun(t *testing.T) {
 		{"a TestMain without tests", "short", "", `func TestMain(*testing.M) {}`, "TestBase is in no tier: go test did not start it"},
 		{"a pattern without tests", "all -run TestGone ./...", "", `func TestX(*testing.T) {}`, "no test ran"},
 		{"a failure", "short", "", `func TestX(t *testing.T) { t.Error("the cause") }`, "the cause"},
-		{"a race", "short", "", `func TestX(*testing.T) { println("WARNING: DATA", "RACE") }; func TestY(t *testing.T) { t.Fail() }`, "WARNING: DATA RACE"},
+		{"a race", "short", "", `func TestX(t *testing.T) { println("WARNING: DATA", "RACE"); atlength.Only(t) }; func TestY(t *testing.T) { t.Fail() }`, "WARNING: DATA RACE"},
 		{"a crash", "short", "", `func TestX(*testing.T) { go panic("the cause"); select {} }`, "panic: the cause"},
 		{"a compile error", "short", "", `func TestX(*testing.T) { missing() }`, "undefined: missing"},
 	} {

@@ -88,15 +88,15 @@ func (r *report) end(t test, e event) {
 	if !strings.Contains(t.name, "/") {
 		r.seconds[t] = e.Elapsed
 	}
+	hasRace := strings.Contains(log, "WARNING: DATA RACE") // go test can file the report under another test
+	if e.Action == "fail" || e.Action == "pass" && r.verbose || hasRace {
+		fmt.Fprint(r.out, log)
+	}
 	switch e.Action {
 	case "pass":
 		r.passed++
-		if r.verbose || strings.Contains(log, "WARNING: DATA RACE") { // go test can file the report under another test
-			fmt.Fprint(r.out, log)
-		}
 	case "fail":
 		r.failed++
-		fmt.Fprint(r.out, log)
 	case "skip":
 		r.checkSkip(t, log)
 	}
