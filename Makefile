@@ -5,7 +5,7 @@
 build:
 	go build -o bin/ ./cmd/...
 
-# Binaries that everybody can build again, into dist; see docs/deploy.md.
+# Binaries that everybody can build again, into dist; see docs/how-to/install.md.
 release:
 	deploy/release
 

@@ -1,4 +1,4 @@
-// Package examples tests the examples: index.js in a directory is the code, and docs/examples has its page. Each is deployed on a function
+// Package examples tests the examples: index.js in a directory is the code, and README.md is its page. Each is deployed on a function
 // host with the production engine, and called as by people who do not know each other.
 package examples
 

@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	agentGuide   = "docs/existing-service.md"
+	agentGuide   = "docs/tutorials/existing-service.md"
 	agentExample = "examples/existing-service/shop.py"
 	agentAddress = "127.0.0.1:8200" // in the guide; tests take a free one
 	debianPython = "/usr/bin/python3"

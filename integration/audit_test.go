@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	auditPage     = "docs/audit.md"
+	auditPage     = "docs/audit/README.md"
 	maxAuditWords = 1200
 )
 

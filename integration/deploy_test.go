@@ -34,9 +34,9 @@ func TestUnitsStartTheDaemons(t *testing.T) {
 	}
 	defer taken.Close()
 	configs := daemonConfigurations(t)
-	archive := configurations(t, "docs/deploy.md")
+	archive := configurations(t, "docs/how-to/install.md")
 	if len(archive) != 1 {
-		t.Fatalf("docs/deploy.md has %d configurations", len(archive))
+		t.Fatalf("docs/how-to/install.md has %d configurations", len(archive))
 	}
 	configs["claviger-archive"] = replaceOnce(t, archive[0], "127.0.0.1:7400", taken.Addr().String())
 	units, err := filepath.Glob("../deploy/systemd/*.service")
@@ -94,9 +94,9 @@ func TestGuestUnitsStart(t *testing.T) {
 // guestConfig writes the configuration of the guide, with a cluster file.
 func guestConfig(t *testing.T) string {
 	t.Helper()
-	shown := configurations(t, "docs/guests.md")
+	shown := configurations(t, "docs/how-to/guests.md")
 	if len(shown) != 1 {
-		t.Fatalf("docs/guests.md has %d configurations", len(shown))
+		t.Fatalf("docs/how-to/guests.md has %d configurations", len(shown))
 	}
 	m := api.Manifest{Version: api.ManifestVersion, Name: "test", Root: api.RootOfTrust{ID: [32]byte{1}}, NodePolicy: []string{"C:aa"}, Nonce: [32]byte{2},
 		Operators: api.Operators{Threshold: 1, Keys: [][]byte{bytes.Repeat([]byte{3}, 32)}}}

@@ -14,7 +14,7 @@ import (
 	"testing"
 )
 
-// named matches a test as docs/attacks.md names it: `package.Test`.
+// named matches a test as docs/audit/attacks.md names it: `package.Test`.
 var named = regexp.MustCompile("`([a-z0-9/-]+)\\.(Test[A-Za-z0-9_]+)`")
 
 var writeAttacks = flag.Bool("attacks.write", false, "correct the packages of the tests in the tables of attacks")
@@ -22,7 +22,7 @@ var writeAttacks = flag.Bool("attacks.write", false, "correct the packages of th
 // TestAttacksNameTests: every test in the tables of attacks exists, in the package that the page names.
 func TestAttacksNameTests(t *testing.T) {
 	t.Parallel()
-	checkNamedTests(t, "docs/attacks.md", 250)
+	checkNamedTests(t, "docs/audit/attacks.md", 250)
 	checkNamedTests(t, "raftstore/DESIGN.md", 50)
 }
 

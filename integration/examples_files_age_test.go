@@ -16,13 +16,13 @@ import (
 
 var filesPictures = flag.String("files.pictures", "", "write pictures of the page of examples/files into this directory")
 
-// TestFilesExample runs the commands of docs/examples/files.md. Then two people use the example's page in Chromium.
+// TestFilesExample runs the commands of examples/files/README.md. Then two people use the example's page in Chromium.
 func TestFilesExample(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
 	needPrograms(t, "jq", "openssl")
 	dir, host, run := readerOf(t)
-	out := run(shellOf(readPage(t, "docs/examples/files.md")))
+	out := run(shellOf(readPage(t, "examples/files/README.md")))
 	if !strings.Contains(out, "5 passed, 0 failed") || !strings.HasSuffix(out, "the same\nthere is no such file, or it is not shared with you\n") {
 		t.Errorf("the page's commands print:\n%s", out)
 	}
@@ -34,7 +34,7 @@ func TestFilesExample(t *testing.T) {
 		t.Fatal(err)
 	}
 	bundleFor(t, "../examples/files/page/page.ts", filepath.Join(site, "page.js"))
-	_, setting, _ := strings.Cut(readPage(t, "docs/examples/files.md"), "```bash\n")
+	_, setting, _ := strings.Cut(readPage(t, "examples/files/README.md"), "```bash\n")
 	setting, _, _ = strings.Cut(setting, "setting.json\n")
 	run(replaceOnce(t, setting, "http://127.0.0.1:7401", host, "../claviger/examples/files/page", site) + "setting.json")
 	server := httptest.NewServer(http.FileServer(http.Dir(site)))
@@ -114,13 +114,13 @@ func useFilesPage(t *testing.T, b *browser, site, file, digest string) {
 	b.await(t, "$('.file') === null && !$('#none').hidden")
 }
 
-// TestAgeExample runs the commands of docs/examples/age.md. Then the real function meets a minor, a thief, and a question without a date.
+// TestAgeExample runs the commands of examples/age/README.md. Then the real function meets a minor, a thief, and a question without a date.
 func TestAgeExample(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
 	_, _, run := readerOf(t)
 	// Other tests run while the host compiles the module.
-	out := run(replaceOnce(t, shellOf(readPage(t, "docs/examples/age.md")), "fn deploy", "fn deploy --timeout 5m") + `
+	out := run(replaceOnce(t, shellOf(readPage(t, "examples/age/README.md")), "fn deploy", "fn deploy --timeout 5m") + `
 prove() { ./age present "$1" "$2" question.json shop.example 18 | claviger fn call --dir proofs prove --args - 2>&1; }
 ./age issue issuer.key holder.pub 2090-01-01 2099-12-31 >minor.json
 if prove holder.key minor.json; then exit 1; fi

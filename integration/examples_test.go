@@ -18,8 +18,8 @@ var (
 	kept  = regexp.MustCompile(`\b([a-z]+)='"…"'`)
 )
 
-// TestExamplePages does what the pages below docs/examples say, on a cluster of its own. Then it hands data of one version of a
-// function's code over to the next, as docs/function-developers.md says.
+// TestExamplePages does what the READMEs of the examples say, on a cluster of its own. Then it hands data of one version of a
+// function's code over to the next, as docs/how-to/functions.md says.
 func TestExamplePages(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
@@ -38,13 +38,13 @@ until grep -q 'Interrupt to stop' dev.log; do kill -0 $dev; sleep 0.1; done
 member() { grep -o "\"$1\":\"[^\"]*\"" answer | cut -d: -f2-; }
 `
 	for _, name := range []string{"auction", "salaries", "private-set-intersection"} {
-		page := shellOf(readPage(t, "docs/examples/"+name+".md"))
+		page := shellOf(readPage(t, "examples/"+name+"/README.md"))
 		if !kept.MatchString(page) {
 			t.Fatalf("%s.md keeps nothing", name)
 		}
 		script += kept.ReplaceAllString(asked.ReplaceAllString(page, "$0 | tee answer"), "$1=$$(member $1)")
 	}
-	_, hash, _ := strings.Cut(readPage(t, "docs/function-reference.md"), "```bash\n")
+	_, hash, _ := strings.Cut(readPage(t, "docs/reference/functions.md"), "```bash\n")
 	hash, _, _ = strings.Cut(hash, "```")
 	script += `
 claviger fn init notes --data code
@@ -95,7 +95,7 @@ func TestHospitalsPage(t *testing.T) {
 	if err := os.Symlink(checkout, filepath.Join(dir, "claviger")); err != nil {
 		t.Fatal(err)
 	}
-	pages := shellOf(readPage(t, "docs/python.md")) + shellOf(readPage(t, "docs/examples/hospitals.md"))
+	pages := shellOf(readPage(t, "docs/how-to/python.md")) + shellOf(readPage(t, "examples/hospitals/README.md"))
 	// The host compiles Python at the first deployment, which is slow beside other tests.
 	patient := strings.NewReplacer(" --python", " --python --host http://"+host, "fn deploy ", "fn deploy --timeout 5m ", "fn call ", "fn call --timeout 5m ")
 	out := runShell(t, dir, `mkdir first; cd first; export CLAVIGER_SIM=claviger-dev/world.json CLAVIGER_PYTHON='`+interpreter+`'

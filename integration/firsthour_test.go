@@ -214,13 +214,13 @@ func (u *newUser) write(name string, raw []byte) {
 // program matches a Go file of a page and the name that stands above it.
 var program = regexp.MustCompile("(?s)`([a-z/]+\\.go)`:\n\n```go\n(.*?)```")
 
-// TestFirstApp does what docs/first-app.md says: it makes the app and runs every command. The commands of docs/app-reference.md and
-// the example of docs/function-developers.md follow on the same cluster. Only the ports differ, and what runs in other terminals
+// TestFirstApp does what docs/tutorials/first-app.md says: it makes the app and runs every command. The commands of docs/reference/go-sdk.md and
+// the example of docs/how-to/functions.md follow on the same cluster. Only the ports differ, and what runs in other terminals
 // runs in the background.
 func TestFirstApp(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
-	page, base, dir := readPage(t, "docs/first-app.md"), freePorts(t), t.TempDir()
+	page, base, dir := readPage(t, "docs/tutorials/first-app.md"), freePorts(t), t.TempDir()
 	host, pcs, own := fmt.Sprintf("127.0.0.1:%d", base+301), fmt.Sprint(base+302), fmt.Sprintf("127.0.0.1:%d", base+203)
 	writeFirstApp(t, dir, page, host)
 	checkout, err := filepath.Abs("..")
@@ -239,7 +239,7 @@ func TestFirstApp(t *testing.T) {
 		"go -C notes mod tidy\ngo -C notes run ./call ", "mkdir notes/call\ncp ../main.go notes/call\ngo -C notes run ./call ",
 	)
 	out := runShell(t, dir, strings.ReplaceAll(script, "claviger app call notes", "claviger app call --url http://"+own+" notes")+
-		replaceOnce(t, shellOf(readPage(t, "docs/app-reference.md")),
+		replaceOnce(t, shellOf(readPage(t, "docs/reference/go-sdk.md")),
 			"--port 7500 ", "--port "+pcs+" ", "http://127.0.0.1:7500", "http://127.0.0.1:"+pcs,
 		)+`
 claviger fn init hello --host http://`+host+`
@@ -271,7 +271,7 @@ func writeFirstApp(t *testing.T, dir, page, host string) {
 	if len(programs) != 1 {
 		t.Fatalf("the page has %d programs", len(programs))
 	}
-	_, function, _ := strings.Cut(readPage(t, "docs/function-developers.md"), "```js\nexport async function visit")
+	_, function, _ := strings.Cut(readPage(t, "docs/how-to/functions.md"), "```js\nexport async function visit")
 	function, _, _ = strings.Cut("export async function visit"+function, "```")
 	for name, text := range map[string]string{"hello.js": function, "main.go": strings.ReplaceAll(programs[0][2], "127.0.0.1:7401", host)} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {

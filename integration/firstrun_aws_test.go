@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	awsPage = "docs/first-run-aws.md"
+	awsPage = "docs/how-to/aws.md"
 	// awsNodes stands on the page for the module's output "nodes".
 	awsNodes = "--node 198.51.100.1 --node 198.51.100.2 --node 198.51.100.3"
 )
@@ -79,7 +79,7 @@ func TestFirstRunOnAWS(t *testing.T) {
 		command = strings.ReplaceAll(command, awsNodes, nodes)
 		switch {
 		case strings.HasPrefix(command, "aws "), strings.HasPrefix(command, "tofu "):
-		case strings.Contains(shellOf(readPage(t, "docs/first-run.md")), command+"\n"): // the builds, which images.TestFirstRun runs
+		case strings.Contains(shellOf(readPage(t, "docs/how-to/google.md")), command+"\n"): // the builds, which images.TestFirstRun runs
 		case strings.HasPrefix(command, "ssh "):
 			findHash := regexp.MustCompile(`[0-9a-f]{64}  db\.key`).FindString
 			if first, again := findHash(u.types(playedShop+command)), findHash(u.types(playedShop+command)); first == "" || first != again {

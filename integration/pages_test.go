@@ -50,13 +50,13 @@ func shellOf(page string) string {
 	return script.String()
 }
 
-// TestTour runs every command of docs/tour.md, as written but for the ports, which other tests may be using, and the build,
+// TestTour runs every command of docs/tutorials/cluster.md, as written but for the ports, which other tests may be using, and the build,
 // which has happened.
 func TestTour(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
 	port := freePorts(t)
-	checkTour(t, runShell(t, t.TempDir(), replaceOnce(t, shellOf(readPage(t, "docs/tour.md")),
+	checkTour(t, runShell(t, t.TempDir(), replaceOnce(t, shellOf(readPage(t, "docs/tutorials/cluster.md")),
 		"go build -o bin/ ./cmd/...\n", "", `PATH="$PWD/bin:$PATH" `, "",
 		"claviger sim init --again tour\n", fmt.Sprintf("claviger sim init --again tour --port %d\n", port),
 		"claviger fn init passwords\n", fmt.Sprintf("claviger fn init passwords --host http://127.0.0.1:%d\n", port+301),
@@ -120,14 +120,14 @@ func checkTour(t *testing.T, out string) {
 	}
 }
 
-// TestGuestsPage runs the commands of docs/guests.md that need no TDX guest and no device mapper.
+// TestGuestsPage runs the commands of docs/how-to/guests.md that need no TDX guest and no device mapper.
 func TestGuestsPage(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
 	if _, err := exec.LookPath("cryptsetup"); err != nil || runtime.GOOS != "linux" {
 		t.Skip("SKIPPED: cryptsetup is not installed")
 	}
-	script := shellOf(readPage(t, "docs/guests.md"))
+	script := shellOf(readPage(t, "docs/how-to/guests.md"))
 	script = "claviger dev --functions " + address(t) + " 2>&1 >dev.log &\nuntil [ -e claviger-dev/cluster.json ]; do sleep 0.1; done\n" + script + "kill %1\nwait\n"
 	out := runShell(t, t.TempDir(), script)
 	for _, want := range []string{"formatted", "its key opens it", "RTMR2", "refused: another image", "/db.key"} {
@@ -137,7 +137,7 @@ func TestGuestsPage(t *testing.T) {
 	}
 }
 
-// TestPublicPage verifies what a node serves over plain HTTP with the tools that docs/public.md names, and sees them refuse what
+// TestPublicPage verifies what a node serves over plain HTTP with the tools that docs/how-to/public-api.md names, and sees them refuse what
 // somebody changed on the way.
 func TestPublicPage(t *testing.T) {
 	atlength.Only(t)
@@ -148,7 +148,7 @@ func TestPublicPage(t *testing.T) {
 		}
 	}
 	public := address(t)
-	page := replaceOnce(t, shellOf(readPage(t, "docs/public.md")), "url=http://127.0.0.1:7443\n", "url=http://"+public+"\n")
+	page := replaceOnce(t, shellOf(readPage(t, "docs/how-to/public-api.md")), "url=http://127.0.0.1:7443\n", "url=http://"+public+"\n")
 	out := runShell(t, t.TempDir(), "claviger dev --functions "+address(t)+" --public "+public+" >dev.log 2>&1 &\n"+
 		"until grep -q 'Interrupt to stop' dev.log; do kill -0 $!; sleep 0.1; done\n"+page+
 		"jq -r '\"pinned \" + .cluster_id' claviger-dev/cluster.json\n"+
@@ -165,7 +165,7 @@ func TestPublicPage(t *testing.T) {
 	}
 }
 
-// TestTradesPage runs docs/examples/trades.md. It compiles SQLite, which takes a minute. The app's own tests are in its module.
+// TestTradesPage runs examples/trades/README.md. It compiles SQLite, which takes a minute. The app's own tests are in its module.
 func TestTradesPage(t *testing.T) {
 	atlength.Release(t)
 	t.Parallel()
@@ -178,7 +178,7 @@ func TestTradesPage(t *testing.T) {
 		t.Fatal(err)
 	}
 	listen := fmt.Sprintf("127.0.0.1:%d", base+302)
-	page := replaceOnce(t, shellOf(readPage(t, "docs/examples/trades.md")),
+	page := replaceOnce(t, shellOf(readPage(t, "examples/trades/README.md")),
 		"bin/trades &\n", "CLAVIGER_LISTEN="+listen+" bin/trades & app=$!\nuntil curl -fs http://"+listen+"/enclave/readyz; do kill -0 $app; sleep 0.1; done\n",
 		"claviger app call ", "claviger app call --url http://"+listen+" ",
 	)
@@ -192,14 +192,14 @@ kill $app $dev`, base+301, page))
 	}
 }
 
-// TestPoliciesPage runs every command of docs/policies.md, in the world of a cluster that 'claviger dev' keeps running.
+// TestPoliciesPage runs every command of docs/how-to/policies.md, in the world of a cluster that 'claviger dev' keeps running.
 func TestPoliciesPage(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
 	if _, err := exec.LookPath("ssh-keygen"); err != nil {
 		t.Skip("ssh-keygen is not installed")
 	}
-	script := shellOf(readPage(t, "docs/policies.md"))
+	script := shellOf(readPage(t, "docs/how-to/policies.md"))
 	script = "claviger dev --functions " + address(t) + " 2>&1 >dev.log &\nuntil [ -e claviger-dev/cluster.json ]; do sleep 0.1; done\n" + script + "kill %1\nwait\n"
 	out := runShell(t, t.TempDir(), script)
 	keys := regexp.MustCompile(`(?m)^key +([0-9a-f]{64})$`).FindAllStringSubmatch(out, -1)
@@ -213,11 +213,11 @@ func TestPoliciesPage(t *testing.T) {
 	}
 }
 
-// TestSecretsPage runs the commands of docs/secrets.md.
+// TestSecretsPage runs the commands of docs/how-to/secrets.md.
 func TestSecretsPage(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
-	script := shellOf(readPage(t, "docs/secrets.md"))
+	script := shellOf(readPage(t, "docs/how-to/secrets.md"))
 	script = "claviger dev --functions " + address(t) + " 2>&1 >dev.log &\nuntil [ -e claviger-dev/cluster.json ]; do sleep 0.1; done\n" + script + "kill %1\nwait\n"
 	out := runShell(t, t.TempDir(), script)
 	for _, want := range []string{"The secret is stored", "correct horse\nbundle.pem\ncert.pem\nkey.pem\n", "ca.pem has the CA"} {
@@ -243,7 +243,7 @@ func configurations(t *testing.T, page string) (blocks []string) {
 // key that they show.
 func daemonConfigurations(t *testing.T) map[string]string {
 	t.Helper()
-	all := configurations(t, "docs/cluster-reference.md")
+	all := configurations(t, "docs/reference/configuration.md")
 	if len(all) != 5 {
 		t.Fatalf("%d configurations", len(all))
 	}
@@ -265,7 +265,7 @@ func daemonConfigurations(t *testing.T) map[string]string {
 func TestConfigurationsOfThePages(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
-	all, recovery := daemonConfigurations(t), configurations(t, "docs/cluster-reference.md")[3:]
+	all, recovery := daemonConfigurations(t), configurations(t, "docs/reference/configuration.md")[3:]
 	if code, out := started(t, "clavigerd", strings.Replace(all["clavigerd"], recovery[0], recovery[1], 1)); !pastConfiguration.MatchString(out) {
 		t.Errorf("for a rehearsal clavigerd ends with exit code %d:\n%s", code, out)
 	}
@@ -384,11 +384,11 @@ func cells(t testing.TB, page, section string) (rows [][2]string) {
 
 var quoted = regexp.MustCompile("`([a-z_]+)`")
 
-// documentedMetrics are those in docs/cluster-reference.md, where `_x` has the subsystem of the name before it.
+// documentedMetrics are those in docs/reference/configuration.md, where `_x` has the subsystem of the name before it.
 func documentedMetrics(t testing.TB) map[string]bool {
 	t.Helper()
 	names := map[string]bool{}
-	for _, row := range cells(t, "cluster-reference.md", "Looking") {
+	for _, row := range cells(t, "reference/configuration.md", "Looking") {
 		prefix := ""
 		for _, m := range quoted.FindAllStringSubmatch(row[0], -1) {
 			if words := strings.SplitN(m[1], "_", 3); words[0] == "claviger" {
@@ -425,12 +425,12 @@ func (w *world) metricsAreDocumented() {
 	documented := documentedMetrics(w.t)
 	for name := range documented {
 		if !have[name] {
-			w.t.Errorf("docs/cluster-reference.md describes %s, which no node exports", name)
+			w.t.Errorf("docs/reference/configuration.md describes %s, which no node exports", name)
 		}
 	}
 	for name := range have {
 		if !documented[name] {
-			w.t.Errorf("docs/cluster-reference.md does not describe %s", name)
+			w.t.Errorf("docs/reference/configuration.md does not describe %s", name)
 		}
 	}
 	for name := range watchedMetrics(w.t) {
@@ -448,7 +448,7 @@ func (w *world) metricsAreDocumented() {
 func TestRefusalsAreDocumented(t *testing.T) {
 	t.Parallel()
 	documented := map[api.Code]string{}
-	for _, row := range cells(t, "cluster-reference.md", "What clients see") {
+	for _, row := range cells(t, "reference/configuration.md", "What clients see") {
 		codes, statuses := quoted.FindAllStringSubmatch(row[0], -1), strings.Split(row[1], ",")
 		if _, err := strconv.Atoi(strings.TrimSpace(statuses[0])); err != nil {
 			continue // the heading
@@ -460,7 +460,7 @@ func TestRefusalsAreDocumented(t *testing.T) {
 	codes := 0
 	for _, code := range problemCodes(t) {
 		if codes++; documented[code] != strconv.Itoa(code.Status()) {
-			t.Errorf("docs/cluster-reference.md gives status %q to %s, which has %d", documented[code], code, code.Status())
+			t.Errorf("docs/reference/configuration.md gives status %q to %s, which has %d", documented[code], code, code.Status())
 		}
 	}
 	if codes < 10 || len(documented) != codes {

@@ -31,7 +31,7 @@ func needPrograms(t *testing.T, programs ...string) {
 	}
 }
 
-// readerOf runs 'claviger dev' in a directory beside the checkout, as docs/first-app.md does. run runs commands of a page there.
+// readerOf runs 'claviger dev' in a directory beside the checkout, as docs/tutorials/first-app.md does. run runs commands of a page there.
 func readerOf(t *testing.T) (dir, host string, run func(script string) string) {
 	t.Helper()
 	dir = filepath.Join(t.TempDir(), "first")
@@ -52,13 +52,13 @@ func readerOf(t *testing.T) (dir, host string, run func(script string) string) {
 	}
 }
 
-// TestProxyPage calls through the proxy with curl, Python and Java, as docs/proxy.md says, but on another port.
+// TestProxyPage calls through the proxy with curl, Python and Java, as docs/how-to/proxy.md says, but on another port.
 func TestProxyPage(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
 	needPrograms(t, "curl", "python3", "java")
 	dir, _, run := readerOf(t)
-	page, listen := readPage(t, "docs/proxy.md"), address(t)
+	page, listen := readPage(t, "docs/how-to/proxy.md"), address(t)
 	for _, name := range []string{"call.py", "Call.java"} {
 		code := readPage(t, "examples/callers/"+name)
 		if !strings.Contains(page, "\n"+code+"```") {

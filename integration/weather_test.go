@@ -167,7 +167,7 @@ func (s *weatherSite) term(node int) float64 {
 // TestShutOutRemovesFiles measures the time from a policy that shuts a build out until its agent has removed the secret and the TLS key.
 func TestShutOutRemovesFiles(t *testing.T) {
 	atlength.Release(t)
-	const promised, probeInterval = 6 * time.Second, 5 * time.Second // docs/agent.md
+	const promised, probeInterval = 6 * time.Second, 5 * time.Second // docs/reference/agent.md
 	release := ""
 	if *shutOutCommit != "" {
 		ofRelease(t, *shutOutCommit, "claviger", "clavigerd-sim", "claviger-archive")

@@ -20,7 +20,7 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-const yearPage = "docs/year.md"
+const yearPage = "docs/explanation/durability.md"
 
 // What happens to the data of a user.
 const (
@@ -165,7 +165,7 @@ func (y *yearWorld) playAll(events []yearEvent, interrupt bool) (rows []yearRow)
 	return rows
 }
 
-// TestYearEvents measures the first table of docs/year.md.
+// TestYearEvents measures the first table of docs/explanation/durability.md.
 func TestYearEvents(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
@@ -192,7 +192,7 @@ func TestYearReleaseBeforeFirmwareArrives(t *testing.T) {
 // otherKey matches what users say when their image has other keys than their data.
 var otherKey = regexp.MustCompile(`sealed under another key|signed for another runtime|belongs to exactly one image|has got another key|identity did not match`)
 
-// TestYearWithoutPolicy measures the second table of docs/year.md.
+// TestYearWithoutPolicy measures the second table of docs/explanation/durability.md.
 func TestYearWithoutPolicy(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
@@ -412,7 +412,7 @@ func (c *column) secondProject() *column {
 }
 
 // adopt is for a program that got a new key from the earlier release at each rotation and recovery. Its name now has the newest version, which
-// does not open the first entry. docs/guests.md has the two ways to it: keep= gives the first key, and version=all gives every key.
+// does not open the first entry. docs/how-to/guests.md has the two ways to it: keep= gives the first key, and version=all gives every key.
 func (p *programUser) adopt(first string) error {
 	if _, err := p.read(); !errors.Is(err, errOtherKey) {
 		return fmt.Errorf("the newest key on the first entry: %v", err)

@@ -1,7 +1,7 @@
 //go:build linux
 
 // Command claviger-init is the first process in the images of key nodes and function hosts. It prepares the kernel, gets an address,
-// mounts the data, and runs one daemon. docs/deploy.md describes the images.
+// mounts the data, and runs one daemon. docs/how-to/install.md describes the images.
 //
 // The owner of the VM is the adversary. So the init takes no arguments, no environment and no input from the console or the firmware.
 // It reads numbers from DHCP and NTP, and disks. It starts no program but the daemon.
@@ -56,7 +56,7 @@ func main() {
 	log.SetFlags(0)
 	log.SetPrefix("claviger-init: ")
 	if os.Getpid() != 1 {
-		fmt.Println("This program is the first process of an image, and no command. See docs/deploy.md.\n\nUsage:\n  claviger-init")
+		fmt.Println("This program is the first process of an image, and no command. See docs/how-to/install.md.\n\nUsage:\n  claviger-init")
 		if !slices.Contains(os.Args, "--help") {
 			os.Exit(2)
 		}

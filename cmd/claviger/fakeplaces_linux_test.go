@@ -42,7 +42,7 @@ import (
 	"github.com/claviger/claviger/internal/tsm"
 )
 
-// fakePlace is a place of docs/machines.md, with the limits that the sources of Linux and the providers' guides name.
+// fakePlace is a place of docs/reference/platforms.md, with the limits that the sources of Linux and the providers' guides name.
 type fakePlace struct {
 	kind         enclave.Kind
 	milan        bool

@@ -264,7 +264,7 @@ func (s *recoverySite) said() string {
 	return strings.TrimLeft(longID.ReplaceAllString(text, "$1…"), "\n")
 }
 
-// matches compares the transcript with the one in a file, which docs/recovery.md shows to operators: both have the same kinds of lines.
+// matches compares the transcript with the one in a file, which docs/how-to/recovery.md shows to operators: both have the same kinds of lines.
 // With CLAVIGER_TRANSCRIPT set the file is written anew.
 func (s *recoverySite) matches(file string) {
 	s.t.Helper()

@@ -17,7 +17,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No node of the cluster has a leader, so nothing is written and no key is released
-          description: Most nodes are gone or cut off, or Prometheus reaches none of them. End no process of a node that still runs, because its memory may have the last copy of the keys. Type 'claviger cluster status', and repair the network, the machines or their disks. If most nodes have ended, read docs/recovery.md before you start or stop any.
+          description: Most nodes are gone or cut off, or Prometheus reaches none of them. End no process of a node that still runs, because its memory may have the last copy of the keys. Type 'claviger cluster status', and repair the network, the machines or their disks. If most nodes have ended, read docs/how-to/recovery.md before you start or stop any.
 
       - alert: ClavigerMemberSilent
         expr: claviger_node_member_answers == 0
@@ -55,7 +55,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is not ready: {{ $labels.part }}"
-          description: "'claviger cluster logs' and /readyz of {{ $labels.instance }} give the reason. The table of docs/cluster-reference.md says what to look at."
+          description: "'claviger cluster logs' and /readyz of {{ $labels.instance }} give the reason. The table of docs/reference/configuration.md says what to look at."
 
       - alert: ClavigerStoreFailed
         expr: claviger_raft_failed == 1
@@ -228,7 +228,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Functions of {{ $labels.instance }} cannot use their data: {{ $labels.outcome }}"
-          description: "storage_rolled_back: somebody has put back an older state of the files or of the database. Put the newest one back. If it is lost, read docs/backups.md. storage_failed: the disk or the database refuses. The log of {{ $labels.instance }} names the project and the reason."
+          description: "storage_rolled_back: somebody has put back an older state of the files or of the database. Put the newest one back. If it is lost, read docs/how-to/backups.md. storage_failed: the disk or the database refuses. The log of {{ $labels.instance }} names the project and the reason."
 
       - alert: ClavigerFunctionStoreFull
         expr: max by (job) (claviger_fn_store_bytes / (claviger_fn_store_limit_bytes > 0)) > 0.9
@@ -281,4 +281,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} may refuse connections while another node is down"
-          description: Raise limits.connections, or limits.connections_per_address if workloads share an address. docs/sizes.md has the memory that they need.
+          description: Raise limits.connections, or limits.connections_per_address if workloads share an address. docs/reference/sizing.md has the memory that they need.

@@ -74,7 +74,7 @@ tests:
           - exp_labels: {job: claviger, instance: 'a:7301', part: quorum, severity: warning}
             exp_annotations:
               summary: "a:7301 is not ready: quorum"
-              description: "'claviger cluster logs' and /readyz of a:7301 give the reason. The table of docs/cluster-reference.md says what to look at."
+              description: "'claviger cluster logs' and /readyz of a:7301 give the reason. The table of docs/reference/configuration.md says what to look at."
 
   - name: Prometheus does not reach the leader, and the others follow it
     interval: 1m

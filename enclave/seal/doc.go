@@ -6,7 +6,7 @@
 //	plaintext, err = box.Unseal(ctx, sealed, additionalData)  // was: ecrypto.Unseal(sealed, additionalData)
 //
 // It replaces EGo's package ecrypto, whose keys belong to one processor. [Unique] and [Product] return the constraints for the
-// two kinds of keys in ecrypto. A policy, as above, also lets in later builds that people approve: see docs/policies.md.
+// two kinds of keys in ecrypto. A policy, as above, also lets in later builds that people approve: see docs/how-to/policies.md.
 //
 // [Sealer.Writer] and [Sealer.Reader] are for data that does not fit in memory.
 //

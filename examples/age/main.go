@@ -1,4 +1,4 @@
-// Command age plays the issuer, the holder and the verifier of the proof of age. See docs/examples/age.md.
+// Command age plays the issuer, the holder and the verifier of the proof of age. See examples/age/README.md.
 package main
 
 import (

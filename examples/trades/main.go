@@ -1,5 +1,5 @@
 // The app trades is a register of trades between companies, which log in with X.509 certificates. Each company sees only its own trades.
-// The owner of the machine sees none. docs/examples/trades.md shows how to run it.
+// The owner of the machine sees none. examples/trades/README.md shows how to run it.
 package main
 
 import (

@@ -73,7 +73,7 @@ type reading struct {
 // orders is the constraint of the simulated app that asks for keys: image orders, version 1.
 const orders = "C:a733bc6c260cfa95ee729a14e12640b1b36db67ea0fc5f502ec3cd63459998ab"
 
-// recoverCluster brings a stored cluster back as docs/recovery.md describes it: one node recovers, and the others join.
+// recoverCluster brings a stored cluster back as docs/how-to/recovery.md describes it: one node recovers, and the others join.
 func (s *site) recoverCluster(want *clusterCase) error {
 	if want.Archive == devFolder {
 		return s.dev()

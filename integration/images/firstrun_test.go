@@ -15,10 +15,10 @@ import (
 	"github.com/claviger/claviger/internal/testing/atlength"
 )
 
-// firstRunBlocks returns the shell blocks of docs/first-run.md, in their order.
+// firstRunBlocks returns the shell blocks of docs/how-to/google.md, in their order.
 func firstRunBlocks(t *testing.T) (blocks []string) {
 	t.Helper()
-	for _, block := range codeBlock.FindAllStringSubmatch(readPage(t, "first-run.md"), -1) {
+	for _, block := range codeBlock.FindAllStringSubmatch(readPage(t, "how-to/google.md"), -1) {
 		if block[1] == "sh" {
 			blocks = append(blocks, block[2])
 		}
@@ -28,7 +28,7 @@ func firstRunBlocks(t *testing.T) (blocks []string) {
 
 // TestFirstRunLeavesNoCommandOut: TestFirstRun runs the shell blocks. So the other blocks may have only Google's commands.
 func TestFirstRunLeavesNoCommandOut(t *testing.T) {
-	page := readPage(t, "first-run.md")
+	page := readPage(t, "how-to/google.md")
 	for _, block := range codeBlock.FindAllStringSubmatch(page, -1) {
 		for line := range strings.Lines(block[2]) {
 			if block[1] != "sh" && (!strings.HasPrefix(line, "gcloud ") || strings.Contains(line, "--command")) {
@@ -68,7 +68,7 @@ sudo() {
     claviger run --machine shop --image ubuntu --cluster cluster.json "${@:5}"
 }`
 
-// TestFirstRun follows docs/first-run.md. The image that the page packs for Google boots up to its daemon's refusal. The nodes then get
+// TestFirstRun follows docs/how-to/google.md. The image that the page packs for Google boots up to its daemon's refusal. The nodes then get
 // the image with the simulated daemon.
 func TestFirstRun(t *testing.T) {
 	atlength.Release(t)

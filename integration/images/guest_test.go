@@ -40,7 +40,7 @@ func prepareGuest(s *site, options ...string) *guest {
 	policy := find(s.t, s.run("claviger policy propose shop.yaml"+approver), `(POLICY:[0-9a-f]{64})`)
 	s.run("claviger secret put acme/shop/password --file password.txt" + approver)
 
-	agentLines := find(s.t, readFile(s.t, filepath.Join(checkout, "docs/existing-service.md")), "(?s)```ini\n(\\[Unit\\].*?)```")
+	agentLines := find(s.t, readFile(s.t, filepath.Join(checkout, "docs/tutorials/existing-service.md")), "(?s)```ini\n(\\[Unit\\].*?)```")
 	files := map[string]string{
 		"etc/claviger/guest.yaml":                        "policy: " + policy + "\n",
 		"etc/claviger/cluster.json":                      readFile(s.t, filepath.Join(s.dir, "cluster.json")),

@@ -69,9 +69,9 @@ func TestLostMajorityIsSaid(t *testing.T) {
 	}
 	poll(t, "the log says so", func() bool {
 		text := said.String()
-		return strings.Contains(text, "THE MAJORITY IS GONE") && strings.Contains(text, "docs/recovery.md") && strings.Contains(text, "voters=3 answer=1")
+		return strings.Contains(text, "THE MAJORITY IS GONE") && strings.Contains(text, "docs/how-to/recovery.md") && strings.Contains(text, "voters=3 answer=1")
 	})
-	if code, body := readyz(t, a); code == http.StatusOK || !strings.Contains(body, "docs/recovery.md") {
+	if code, body := readyz(t, a); code == http.StatusOK || !strings.Contains(body, "docs/how-to/recovery.md") {
 		t.Errorf("readiness: %d %q", code, body)
 	}
 }
@@ -95,9 +95,9 @@ func TestAllRestartedIsSaid(t *testing.T) {
 	}
 	for i, n := range again {
 		poll(t, "the log says so", func() bool {
-			return strings.Contains(logs[i].String(), "the majority is gone") && strings.Contains(logs[i].String(), "docs/recovery.md")
+			return strings.Contains(logs[i].String(), "the majority is gone") && strings.Contains(logs[i].String(), "docs/how-to/recovery.md")
 		})
-		if code, body := readyz(t, n); code == http.StatusOK || !strings.Contains(body, "docs/recovery.md") {
+		if code, body := readyz(t, n); code == http.StatusOK || !strings.Contains(body, "docs/how-to/recovery.md") {
 			t.Errorf("readiness: %d %q", code, body)
 		}
 	}

@@ -28,7 +28,7 @@ var (
 	errNoLeader  = errors.New("not ready: no leader is known. If that lasts, a majority of the nodes is gone or cut off: " + lostMajorityAdvice)
 )
 
-const lostMajorityAdvice = "end no process of a node that still runs, its memory may have the last copy of the roots; see docs/recovery.md"
+const lostMajorityAdvice = "end no process of a node that still runs, its memory may have the last copy of the roots; see docs/how-to/recovery.md"
 
 // checkReadiness returns nil if this node can serve requests. Otherwise it returns the first reason why it cannot.
 func (n *Node) checkReadiness(context.Context) error {

@@ -313,7 +313,7 @@ func Run(ctx context.Context, c *Config, p Platform, log *slog.Logger) error {
 		if err == nil {
 			s.bound.advise(log)
 			if params.Mode == engine.Interpreter && !s.engine.Translated() {
-				log.Warn("JavaScript is interpreted: a build with the tag aot runs it about 100 times as fast, see docs/deploy.md")
+				log.Warn("JavaScript is interpreted: a build with the tag aot runs it about 100 times as fast, see docs/how-to/install.md")
 			}
 			d.open.Store(s) // scripts call as soon as they read the next line
 			log.Info("ready", "api", listener.Addr(), "admin", admin.Addr(), "constraint", s.Constraint, "cluster", file.ClusterID)

@@ -23,7 +23,7 @@ func AgentCommand(s *cli.Streams, source func() Source) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "agent", Short: "Serve secrets, keys and certificates to programs in any language",
 		Long: `The agent proves the guest's code to the cluster, and serves the programs of the guest. The cluster decides what it gets: the secrets,
-keys and certificates of the guest's policy. See docs/existing-service.md.
+keys and certificates of the guest's policy. See docs/tutorials/existing-service.md.
 
 The agent keeps answers in memory. It asks the cluster every 5 seconds whether this build is still let in, and a refusal empties its memory.
 While the cluster does not answer, it goes on for the time of --offline. The host can cut the network, so that is also the longest time

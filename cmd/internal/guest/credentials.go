@@ -32,7 +32,7 @@ func CredentialsCommand(s *cli.Streams, source func() Source) *cobra.Command {
 		Long: `Answers on a Unix socket, as LoadCredential= in a service expects it: systemd connects, and the service finds the key as a file in
 $CREDENTIALS_DIRECTORY. Each key or secret is asked for when a service starts, and not kept. The service needs no change and no rights.
 
-Under systemd the socket comes from claviger-credentials.socket; see docs/guests.md. Only root may connect.` + versionsHelp,
+Under systemd the socket comes from claviger-credentials.socket; see docs/how-to/guests.md. Only root may connect.` + versionsHelp,
 		Example: "  claviger credentials --key db=db.key\n\n  # in the service\n  LoadCredential=db.key:/run/claviger/credentials",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -10,7 +10,7 @@
 //	p, err := e.Load(ctx, engine.Bundle{Code: source})
 //	res, err := p.Call(ctx, "greet", []byte(`["Ada"]`), host)
 //
-// A bundle may also be a WebAssembly module with Extism's interface; docs/webassembly.md describes it. Modules share the operations,
+// A bundle may also be a WebAssembly module with Extism's interface; docs/how-to/webassembly.md describes it. Modules share the operations,
 // limits and scheduling of scripts. Their code is in the files module*.go. Python is one such module, which all its projects share:
 // see python.go, and deploy/python for its side.
 //

@@ -19,6 +19,6 @@
 //
 // # How
 //
-// DESIGN.md in the directory enclave has the tables and their reasons; docs/cluster-reference.md says how to set up the database.
+// DESIGN.md in the directory enclave has the tables and their reasons; docs/reference/configuration.md says how to set up the database.
 // Connections are those of pgx: its URL parameters and environment variables apply, TLS included.
 package postgres

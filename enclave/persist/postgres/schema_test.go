@@ -84,7 +84,7 @@ func TestSchemasAreApart(t *testing.T) {
 	wantHead(t, b, "s", 0, "b/1")
 }
 
-// TestRights opens a schema that an administrator made, with the rights that docs/cluster-reference.md names and with fewer.
+// TestRights opens a schema that an administrator made, with the rights that docs/reference/configuration.md names and with fewer.
 func TestRights(t *testing.T) {
 	server := postgrestest.Shared(t)
 	server.Exec(t, "create database rights")
@@ -129,7 +129,7 @@ func TestWrongURL(t *testing.T) {
 	}
 }
 
-// TestDiskUse measures what docs/cluster-reference.md and DESIGN.md say about disks.
+// TestDiskUse measures what docs/reference/configuration.md and DESIGN.md say about disks.
 func TestDiskUse(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	table := open(t, Config{URL: url, Schema: schema})

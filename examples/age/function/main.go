@@ -1,6 +1,6 @@
 //go:build wasip1
 
-// The function of the proof of age, as a WebAssembly module. See docs/examples/age.md.
+// The function of the proof of age, as a WebAssembly module. See examples/age/README.md.
 package main
 
 import (

@@ -49,7 +49,7 @@ func (c *Cluster) Memory() *Memory {
 }
 
 // Restart brings a cluster back whose nodes are all gone: its operator opens a new epoch from the disks below dir, in the way that
-// docs/recovery.md describes, and the other nodes join that. Nodes listen where they did, if they can.
+// docs/how-to/recovery.md describes, and the other nodes join that. Nodes listen where they did, if they can.
 func Restart(ctx context.Context, world *sim.World, dir string, slots []string, m *Memory, log *slog.Logger) (*Cluster, error) {
 	return New(world, dir, log).restart(ctx, slots, m, false)
 }

@@ -36,7 +36,7 @@ A recovery from a disk that is older than the change still counts the former ope
 
 Each operator gets a share of a new recovery key: give --recipient for every one of them. It takes a file with the output of
 'claviger cluster operator-key', or KEY=age1…, where some digits of the public key will do.
-The nodes write the encrypted shares into shares-N in their data directories. Rehearse with them (docs/recovery.md) before you rely on
+The nodes write the encrypted shares into shares-N in their data directories. Rehearse with them (docs/how-to/recovery.md) before you rely on
 them. What the old shares open stays open to whoever has enough of them and a disk of the cluster: have them destroyed. With --old-shares
 no new ones are made.
 

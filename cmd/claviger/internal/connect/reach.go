@@ -24,7 +24,7 @@ func Patiently(s *cli.Streams, what string, timeout time.Duration) (done func())
 }
 
 // RecoveryPage is where to go on when a majority is gone.
-const RecoveryPage = "docs/recovery.md"
+const RecoveryPage = "docs/how-to/recovery.md"
 
 // Unreached adds to the error of a call that got no answer in time what to do about its cause.
 func Unreached(err error) error {

@@ -161,11 +161,11 @@ func (s *site) clusterWaits() (all []wait, down bool) {
 	case c.Majority != nil && disksStop(c):
 		return []wait{{gradeStops, "Too few nodes can write to their disks. The cluster releases no key and writes nothing.", diskFaults(c),
 			append(waiting, "apps that ask for keys"),
-			"End no node: its memory may have the last copy of the keys. Repair the disks or the archive servers. If most nodes have failed for good, read docs/recovery.md.", status}}, true
+			"End no node: its memory may have the last copy of the keys. Repair the disks or the archive servers. If most nodes have failed for good, read docs/how-to/recovery.md.", status}}, true
 	case c.Majority != nil && !*c.Majority:
 		return []wait{{gradeStops, "Most nodes of the cluster are gone. It releases no key and writes nothing.", "No answer from " + strings.Join(silent(c), ", ") + ".",
 			append(waiting, "apps that ask for keys"),
-			"End no node that still runs: its memory may have the last copy of the keys. Repair the machines or the network. If most nodes have ended, read docs/recovery.md before you start any.", status}}, true
+			"End no node that still runs: its memory may have the last copy of the keys. Repair the machines or the network. If most nodes have ended, read docs/how-to/recovery.md before you start any.", status}}, true
 	case c.Majority != nil:
 		return []wait{{gradeStops, "Nobody leads the cluster. It releases no key and writes nothing.",
 			"An election ends within seconds. If this lasts, the disks of most nodes are full or broken, or the nodes do not reach each other.",
@@ -297,7 +297,7 @@ const byLimits = "Its owner can ask for more in project.yaml, up to the limits i
 // faults has the refusals that are not the caller's own doing.
 var faults = map[functions.Code]fault{
 	functions.CodeStorage:           {gradeStops, "The disk, the database or the cluster did not take a change", "The log of the function host has the reason."},
-	functions.CodeStorageRolledBack: {gradeStops, "Somebody has put back an older state of the data", "Put the newest one back. If it is lost, read docs/backups.md."},
+	functions.CodeStorageRolledBack: {gradeStops, "Somebody has put back an older state of the data", "Put the newest one back. If it is lost, read docs/how-to/backups.md."},
 	functions.CodeStorageFull:       {gradeHarms, "The data have reached a limit", "Its owner deletes data, or you raise limits.project_mib, disk_mib or store_mib."},
 	functions.CodeInternal:          {gradeHarms, "The runtime has failed", "The log of the function host has the reason."},
 	functions.CodeBusy:              {gradeHarms, "There was no room for more calls", "See which calls run for long."},

@@ -34,7 +34,7 @@ POST /call/FUNCTION takes a JSON array of arguments. With --worker, every reques
 header Claviger-Token with the content of the token file, which is new after each start. Browsers are refused.
 
 The header Claviger-Outcome says whether the call has happened. A response with Claviger-Error is no answer of the project.
---timeout bounds each call. See docs/proxy.md.`,
+--timeout bounds each call. See docs/how-to/proxy.md.`,
 		Example: `  claviger fn proxy --dir passwords
   claviger fn proxy --dir notes --worker --listen unix:notes/proxy.sock`,
 		Args: noArguments,

@@ -70,7 +70,7 @@ func TestWorkersGiveWorkerdsRecordedAnswers(t *testing.T) {
 
 func TestReferenceListsDifferencesFromWorkerd(t *testing.T) {
 	t.Parallel()
-	_, table, _ := strings.Cut(clitest.Read(t, "../../../../docs/function-reference.md"), "| unlike in workerd | because |\n|---|---|\n")
+	_, table, _ := strings.Cut(clitest.Read(t, "../../../../docs/reference/functions.md"), "| unlike in workerd | because |\n|---|---|\n")
 	table, _, _ = strings.Cut(table, "\n\n")
 	if _, rows := readAnswers(t, "differences.txt"); table != strings.Join(rows, "\n") {
 		t.Errorf("the reference has\n%s\n\nand differences.txt has\n%s", table, strings.Join(rows, "\n"))

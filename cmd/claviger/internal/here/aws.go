@@ -13,7 +13,7 @@ func (v *view) writeAWS(table *cli.Rows) {
 	if v.NoNodes {
 		table.Add("nodes", "cannot run in an enclave. Found the cluster on instances with NitroTPM")
 	} else {
-		table.Add("programs", "count only if the boot measures them. With a stock AMI, every customer of AWS can satisfy this constraint; see docs/guests.md")
+		table.Add("programs", "count only if the boot measures them. With a stock AMI, every customer of AWS can satisfy this constraint; see docs/how-to/guests.md")
 	}
 	if slices.ContainsFunc(v.Kinds, func(r platform.Report) bool { return r.Kind == "snp" && r.Checks[0].State == platform.Met }) {
 		table.Add("SEV-SNP", "is on too, but proves no kernel here. Nodes use NitroTPM. Start other programs with %s=1, or they use SEV-SNP", platform.NitroTPMVariable)

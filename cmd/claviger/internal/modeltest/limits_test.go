@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// limit is a limit that docs/threat-model.md states. A sequence that runs into one ends there, by a panic, and is counted.
+// limit is a limit that docs/explanation/threat-model.md states. A sequence that runs into one ends there, by a panic, and is counted.
 type limit string
 
 const (

@@ -43,7 +43,7 @@ type refusedWorkload interface {
 	removeRecordNamedIn(refusal string) bool
 }
 
-// operators follow docs/recovery.md. They remember nothing between two steps.
+// operators follow docs/how-to/recovery.md. They remember nothing between two steps.
 type operators struct{ site }
 
 // repairReport is the output of 'claviger repair --json'.

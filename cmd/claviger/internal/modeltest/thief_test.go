@@ -60,7 +60,7 @@ func (w *world) plantHandovers() bool {
 	return slices.ContainsFunc(w.holders(), func(h api.PolicyHolder) bool { return h.Kind == api.HolderHandover })
 }
 
-// letIn is true again after a recovery has lost the shut-out. docs/recovery.md says that such a build gets keys.
+// letIn is true again after a recovery has lost the shut-out. docs/how-to/recovery.md says that such a build gets keys.
 func (t *thief) letIn() bool { return t.w.allowed().has(t.build) }
 
 // collect asks for all keys that it lacks: those of the policy, and those of its own build. It says that it holds them, so that it prevents no

@@ -115,7 +115,7 @@ func describeBackup(file string) (backupFile, error) {
 	return backupFile{file, m.Owner() + "@" + m.Moment.Format("2006-01-02T15:04:05Z07:00"), m.OldestKey()}, nil
 }
 
-// restoreStores follows "Accept a backup" in docs/backups.md.
+// restoreStores follows "Accept a backup" in docs/how-to/backups.md.
 func (u *user) restoreStores(b backupFile) error {
 	if _, err := u.w.claviger("backup", "restore", b.file, u.dir); err != nil {
 		return err

@@ -67,7 +67,7 @@ func (s *site) open(dir string) (err error) {
 	for _, name := range s.keyFiles {
 		key, err := cluster.ReadOperator(s.Streams, name)
 		if err != nil {
-			return fmt.Errorf("%w\nName the folder of 'claviger cluster init', and your key with --management-key. If all admin keys are lost, see docs/cluster-guide.md", err)
+			return fmt.Errorf("%w\nName the folder of 'claviger cluster init', and your key with --management-key. If all admin keys are lost, see docs/how-to/bootstrap.md", err)
 		}
 		certificate, err := door.Certificate(key)
 		if err != nil {

@@ -1,7 +1,7 @@
 // Package proxy turns plain HTTP requests of programs on this machine into sealed calls of one project. It serves 'claviger fn proxy'.
 //
 // The proxy calls with its user's keys and returns secrets in the clear. So it answers only programs that can read its token file, and no
-// browser. docs/proxy.md describes the interface.
+// browser. docs/how-to/proxy.md describes the interface.
 package proxy
 
 import (

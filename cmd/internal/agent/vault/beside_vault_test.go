@@ -48,9 +48,9 @@ func readCases(t *testing.T) (cases []comparedCase, rows []string) {
 func TestPageListsTheDifferencesFromVault(t *testing.T) {
 	t.Parallel()
 	_, rows := readCases(t)
-	page := strings.ReplaceAll(string(doortest.Must(os.ReadFile("../../../../docs/agent.md"))(t)), "\r", "")
+	page := strings.ReplaceAll(string(doortest.Must(os.ReadFile("../../../../docs/reference/agent.md"))(t)), "\r", "")
 	if table := "| difference from Vault | reason |\n|---|---|\n" + strings.Join(rows, "\n") + "\n\n"; !strings.Contains(page, table) {
-		t.Errorf("docs/agent.md must have this table:\n%s", table)
+		t.Errorf("docs/reference/agent.md must have this table:\n%s", table)
 	}
 }
 

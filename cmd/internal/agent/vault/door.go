@@ -1,5 +1,5 @@
 // Package vault serves a part of HashiCorp Vault's HTTP API from an agent: KV version 2 under secret/, for reading, and transit.
-// docs/agent.md has the routes.
+// docs/reference/agent.md has the routes.
 package vault
 
 import (

@@ -8,7 +8,7 @@ async function repeatRequest(_url, { method, headers, body }) {
   return new Response(Buffer.from(`${method} ${text}`), { status: 201, headers });
 }
 
-// asResult applies the rules of docs/webassembly.md to an output.
+// asResult applies the rules of docs/how-to/webassembly.md to an output.
 function asResult(output) {
   const bytes = Buffer.from(output?.bytes() ?? []);
   const text = bytes.toString();
