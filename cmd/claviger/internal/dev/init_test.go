@@ -44,3 +44,15 @@ func TestAppsBuildWithACheckout(t *testing.T) {
 		}
 	}
 }
+
+// The README of a new app says how to get its hashes before it has ever run.
+func TestNewAppNamesTheCommandsForItsHashes(t *testing.T) {
+	t.Parallel()
+	a := newApp{name: "notes"}
+	list, err := a.files()
+	for _, command := range []string{"ego uniqueid notes ", "ego signerid notes "} {
+		if !slices.ContainsFunc(list, func(f files.New) bool { return f.Name == "README.md" && strings.Contains(f.Content, command) }) {
+			t.Errorf("README.md lacks %q; %v", command, err)
+		}
+	}
+}

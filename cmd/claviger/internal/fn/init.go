@@ -85,6 +85,7 @@ other constraint, the projects of a host in a VM end with the provider's next fi
 	cmd.Flags().StringVar(&p.runtime, "runtime", simworld.RuntimeImage.Constraint(), "`constraint` of the function runtime that may run the project")
 	cmd.Flags().StringVar(&p.host, "host", DefaultHost, "`URL` of the function host")
 	cmd.Flags().StringVar(&p.data, "data", client.DataProject, "`who` can read what functions store: project, code or sealed")
+	cmd.Flags().StringVar(&p.owner, "owner", "", "use the existing owner key in this `file` instead of creating one; project.yaml refers to it, and it is not copied")
 	cmd.Flags().BoolVar(&typescript, "typescript", false, "begin in TypeScript, with packages from npm if you like")
 	cmd.Flags().BoolVar(&worker, "worker", false, "begin with a worker, which answers HTTP requests as Hono apps do")
 	cmd.Flags().BoolVar(&inGo, "go", false, "begin in Go, compiled to WebAssembly")
@@ -118,10 +119,34 @@ func simFlag(s *cli.Streams) string {
 // newProject is what fn init writes.
 type newProject struct {
 	runtime, host, data string
+	owner               string // the file of an existing owner key; empty to create a key
 	code                string // the line of project.yaml that names it
 	files               []files.New
 	build, ignored      string // the command that builds the code, if claviger does not, and its lines for .gitignore
 	first               string // the first call, with %s for the flags, if the code is no password manager
+}
+
+// chooseOwner returns the owner's public key, the value of 'owner' in project.yaml, and the key file to create, if any. dir is absolute.
+func (p newProject) chooseOwner(s *cli.Streams, dir string) (public ed25519.PublicKey, setting string, create []files.New, err error) {
+	if p.owner == "" {
+		public, key, err := ed25519.GenerateKey(rand.Reader)
+		if err != nil {
+			return nil, "", nil, err
+		}
+		return public, "owner.key", []files.New{{Name: "owner.key", Content: hex.EncodeToString(key.Seed()) + "\n", Secret: true}}, nil
+	}
+	path, err := filepath.Abs(p.owner)
+	if err != nil {
+		return nil, "", nil, err
+	}
+	key, err := ReadOwner(s, path)
+	if err != nil {
+		return nil, "", nil, fmt.Errorf("--owner: %w", err)
+	}
+	if relative, err := filepath.Rel(dir, path); err == nil && !filepath.IsAbs(p.owner) {
+		path = relative
+	}
+	return key.Public().(ed25519.PublicKey), fmt.Sprintf("%q", filepath.ToSlash(path)), nil, nil
 }
 
 func fnInit(s *cli.Streams, dir string, p newProject) error {
@@ -136,22 +161,22 @@ func fnInit(s *cli.Streams, dir string, p newProject) error {
 	if !ProjectName.MatchString(name) {
 		return cli.Usagef("the project is called like its directory, and %q is no name: use up to 64 of a-z, 0-9 and '-'", name)
 	}
-	public, owner, err := ed25519.GenerateKey(rand.Reader)
+	public, owner, keyFile, err := p.chooseOwner(s, full)
 	if err != nil {
 		return err
 	}
-	list := append([]files.New{
+	list := slices.Concat([]files.New{
 		{Name: projectFile, Content: fmt.Sprintf(`# A project of confidential functions. Paths are relative to this file.
 project: %s
 %s
-owner: owner.key                 # whoever has this key can deploy; keep it out of version control
+owner: %-25s # whoever has this key can deploy; keep it out of version control
 %-32s # who reads what is stored. project: all code that you deploy; code: only the version that stored it
 runtime: "%s"
 host: %s       # carries sealed messages; not trusted
-`, name, p.code, "data: "+p.data, p.runtime, p.host)},
-		{Name: "owner.key", Content: hex.EncodeToString(owner.Seed()) + "\n", Secret: true},
+`, name, p.code, owner, "data: "+p.data, p.runtime, p.host)},
+	}, keyFile, []files.New{
 		{Name: files.Ignore, Content: "owner.key\n*.key\n.env\n" + seenFile + "\n" + proxyTokenFile + "\nbuild/\nnode_modules/\n" + p.ignored},
-	}, p.files...)
+	}, p.files)
 	if _, err := files.CreateAll(dir, list); errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("%w; name another folder, or move them away", err)
 	} else if err != nil {
