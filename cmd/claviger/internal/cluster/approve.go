@@ -325,7 +325,7 @@ func (v *genesisView) write(w io.Writer) {
 	case v.Approvals == "" && len(v.Approved) > 0:
 		fmt.Fprintf(w, "Signed. The node says that it has %d of %d approvals. When they suffice, 'claviger cluster apply' or 'setup' goes on.\n", v.AtNode, v.Threshold)
 	case v.Approvals == "":
-		fmt.Fprintln(w, "Nothing was signed. If all of this is as you agreed, sign it with --key and --cluster-id "+v.ClusterID+".")
+		fmt.Fprintln(w, "Nothing was signed, so nothing has changed. If all of this is as you agreed, sign it with --key and --cluster-id "+v.ClusterID+".")
 	case missing > 0:
 		fmt.Fprintf(w, "Wrote %d of %d approvals to %s. The next operator adds theirs with --with %s.\n", len(v.Approved), v.Threshold, v.Approvals, remedy.Path(v.Approvals))
 	default:

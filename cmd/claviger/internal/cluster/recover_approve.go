@@ -442,7 +442,7 @@ func (v *statementView) write(w io.Writer) {
 	fmt.Fprintln(w)
 	switch n := len(v.Approved); {
 	case v.Out == "":
-		fmt.Fprintf(w, "Nothing was signed. If all of this is so, sign it with --key and --statement %.16s.\n", v.SHA256)
+		fmt.Fprintf(w, "Nothing was signed, so nothing has changed. If all of this is so, sign it with --key and --statement %.16s.\n", v.SHA256)
 	case n < v.Needed:
 		fmt.Fprintf(w, "Wrote %d of %d approvals to %s. The next operator adds theirs with --with %s.\n", n, v.Needed, v.Out, remedy.Path(v.Out))
 	default:

@@ -261,7 +261,7 @@ func (f *statementFlags) next(cmd *cobra.Command, ch *change) string {
 	case ch.Accepted != nil:
 		return "The cluster has accepted it. 'claviger cluster status' shows what has become of it."
 	case len(ch.Signed) == 0:
-		return fmt.Sprintf("Nothing was signed. If this is what the operators have agreed on, give the same command with --key; %d of %d must sign.",
+		return fmt.Sprintf("Nothing was signed, so nothing has changed. If this is what the operators have agreed on, give the same command with --key; %d of %d must sign.",
 			ch.Threshold, len(ch.operators.Keys))
 	}
 	next := fmt.Sprintf("%d of %d signatures are in %s. The next operator gives the same command with --with %s and --key.", len(ch.Signed), ch.Threshold, ch.File, remedy.Path(ch.File))

@@ -146,7 +146,7 @@ func writeOffers(w io.Writer, offers []offer, args []string, reject bool) {
 	table := cli.Rows{W: w}
 	for _, o := range offers {
 		table.List("offer", o.Says)
-		fmt.Fprintf(w, "\nNothing was signed. To sign: %s --offer %s --key …\n\n", command, o.Hash)
+		fmt.Fprintf(w, "\nNothing was signed, so nothing has changed. To sign: %s --offer %s --key …\n\n", command, o.Hash)
 	}
 	if len(offers) == 0 {
 		fmt.Fprintln(w, "No offer waits. A build offers its keys with 'claviger run-key handover', and an app does it at its start.")

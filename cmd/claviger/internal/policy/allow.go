@@ -67,17 +67,23 @@ func (f *StepFlags) allow(ctx context.Context, v *connect.View, which string, bu
 
 // allowMore is the policy in force with the builds that choose returns for it.
 func (f *StepFlags) allowMore(ctx context.Context, v *connect.View, which string, choose func(*govern.Document) ([]govern.Alternative, error)) (*govern.Statement, []string, error) {
+	return f.changeAllowed(ctx, v, which, func(old *govern.Document) ([]govern.Alternative, error) {
+		builds, err := choose(old)
+		return slices.Concat(old.Allow, builds), err
+	})
+}
+
+// changeAllowed drafts a change of the current policy that replaces its list of builds with the one that choose returns.
+func (f *StepFlags) changeAllowed(ctx context.Context, v *connect.View, which string, choose func(*govern.Document) ([]govern.Alternative, error)) (*govern.Statement, []string, error) {
 	p, events, err := Inspect(ctx, v, which)
 	if err != nil {
 		return nil, nil, err
 	}
 	old := govern.InForce(events)
-	builds, err := choose(old)
-	if err != nil {
+	d := *old
+	if d.Allow, err = choose(old); err != nil {
 		return nil, nil, err
 	}
-	d := *old
-	d.Allow = slices.Concat(old.Allow, builds)
 	if err := d.Check(); err != nil {
 		return nil, nil, &cli.UsageError{Err: err}
 	}

@@ -12,7 +12,7 @@ import (
 // Command returns the group with all its commands.
 func Command(s *cli.Streams) *cobra.Command {
 	return cli.Group("policy", "Say which builds get the same keys, and change it together",
-		policyNewCommand(s), policyCheckCommand(s), policyDiffCommand(s), policyDryRunCommand(s), policyProposeCommand(s), policyAllowCommand(s), policyFirmwareCommand(s), policyShowCommand(s), policyHistoryCommand(s), policyListCommand(s),
+		policyNewCommand(s), policyCheckCommand(s), policyDiffCommand(s), policyDryRunCommand(s), policyProposeCommand(s), policyAllowCommand(s), policyRevokeCommand(s), policyFirmwareCommand(s), policyShowCommand(s), policyHistoryCommand(s), policyListCommand(s),
 		policyApproveCommand(s), policyRejectCommand(s), policySubmitCommand(s), policyRegistersCommand(s))
 }
 

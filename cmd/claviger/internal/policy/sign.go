@@ -46,6 +46,7 @@ type StepFlags struct {
 	keys     []string
 	out      string
 	expires  string
+	dryRun   bool
 	journals []string // besides those of the keys
 	states   []byte   // beside the statement: see api.EncodeStates
 }
@@ -191,6 +192,9 @@ func (f *StepFlags) submit(ctx context.Context, s *cli.Streams, v *step, signatu
 		}
 	}
 	v.Next = v.next(ApproverOfDev(&f.cluster, v.Name))
+	if f.dryRun && v.File == "" {
+		v.Next = "Nothing was signed, so nothing has changed. To sign, repeat the command without --dry-run."
+	}
 	return s.Print(v, v.write)
 }
 
@@ -253,9 +257,9 @@ func (v *step) next(key string) string {
 		if v.backup {
 			with = " --accept-all BACKUP"
 		}
-		return fmt.Sprintf("Nothing was signed. Sign the file with\n  ssh-keygen -Y sign -n %s -f KEY %s\nand send it with\n  claviger policy submit %s %s.sig%s", govern.Namespace, file, file, file, with)
+		return fmt.Sprintf("Nothing was signed, so nothing has changed. Sign the file with\n  ssh-keygen -Y sign -n %s -f KEY %s\nand send it with\n  claviger policy submit %s %s.sig%s", govern.Namespace, file, file, file, with)
 	}
-	return strings.TrimSuffix("Nothing was signed. If this is what you want, give the same command with --key "+key, " …") + "."
+	return strings.TrimSuffix("Nothing was signed, so nothing has changed. To sign, repeat the command with --key "+key, " …") + "."
 }
 
 func (v *step) write(w io.Writer) {

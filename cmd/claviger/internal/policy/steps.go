@@ -166,7 +166,7 @@ func explainProposal(st *govern.Statement, old *govern.Document, level uint64) [
 
 // remarks is what approvers must know about a document beside its words. Old is nil for the first document.
 func remarks(old, d *govern.Document, level uint64) []string {
-	return slices.Concat(aboutNamed(old, d, level), aboutFirmware(old, d), warnings(d))
+	return slices.Concat(aboutNamed(old, d, level), aboutFirmware(old, d), warnings(d), adviseRotation(old, d))
 }
 
 // aboutNamed says what min_svn means for the enclaves that a document names, if it has both. Old is nil for the first document.

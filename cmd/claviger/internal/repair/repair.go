@@ -250,7 +250,7 @@ func (c *command) survey(ctx context.Context, v *connect.View) error {
 		return err
 	}
 	c.rememberSkips()
-	c.report.Next = "Nothing was signed. Check that each command is still wanted, and run them in this order with --key."
+	c.report.Next = "Nothing was signed, so nothing has changed. Check that each command is still wanted, and run them in this order with --key."
 	if c.report.Complete = len(c.report.Tasks) == 0; c.report.Complete {
 		c.report.Next = "These journals show no lost statement. 'claviger repair POLICY --key …' also checks a policy's secrets and confirmation."
 	}

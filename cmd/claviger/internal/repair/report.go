@@ -140,7 +140,7 @@ func (r *report) conclude(signed, sawHolders bool) {
 	}
 	switch {
 	case done < len(r.Steps) && !signed:
-		r.Next = "Nothing was signed. To sign these steps, run the command with --key and the same journals, and without --dry-run."
+		r.Next = "Nothing was signed, so nothing has changed. To sign these steps, run the command with --key and the same journals, and without --dry-run."
 	case done < len(r.Steps):
 		r.Next += fmt.Sprintf("More approvers must sign. The next one runs the same command with their --key and --with %s.", remedy.Path(r.File))
 	case r.waitsForPeople() && r.Unconfirmed:

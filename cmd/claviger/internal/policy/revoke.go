@@ -1,0 +1,130 @@
+package policy
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+func policyRevokeCommand(s *cli.Streams) *cobra.Command {
+	var f StepFlags
+	cmd := &cobra.Command{
+		Use: "revoke POLICY BUILD", Short: "Revoke a build's access to the policy's keys",
+		Long: `Proposes to remove every entry of the policy that has the measurements in BUILD. Write BUILD as for 'claviger policy allow'.
+With an approver's --key, the command also lists the workloads that lose access, among those that the nodes have seen since they started.
+A revoked build still knows the keys and secrets that it has obtained, so run 'claviger key rotate' afterwards and replace the secrets.` + HowToApprove,
+		Example: "  claviger policy revoke acme/orders C:4fe6… --cluster cluster.json --key ~/.ssh/id_ed25519",
+		Args:    cobra.MinimumNArgs(2),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			build, err := buildOf(&cli.Streams{Err: io.Discard}, "BUILD", strings.Join(args[1:], " ")) // its warnings are about allowing
+			if err != nil {
+				return err
+			}
+			losses := f.describeLosses(cmd.Context(), args[0], build)
+			if f.dryRun {
+				f.keys = nil
+			}
+			return f.Run(cmd, s, func(ctx context.Context, v *connect.View) (*govern.Statement, []string, error) {
+				st, says, err := f.draftRevocation(ctx, v, args[0], build)
+				return st, append(says, losses...), err
+			})
+		},
+	}
+	f.Register(s, cmd.Flags())
+	cmd.Flags().BoolVar(&f.dryRun, "dry-run", false, "use --key only to list the workloads that would lose access, and change nothing")
+	return cmd
+}
+
+// draftRevocation returns the statement that removes a build from the current policy, and its description.
+func (f *StepFlags) draftRevocation(ctx context.Context, v *connect.View, which string, build govern.Alternative) (*govern.Statement, []string, error) {
+	var broader []string
+	st, says, err := f.changeAllowed(ctx, v, which, func(old *govern.Document) (kept []govern.Alternative, err error) {
+		for _, entry := range old.Allow {
+			names, mayAllow := matchBuild(entry, build)
+			if names {
+				continue
+			}
+			if kept = append(kept, entry); mayAllow {
+				broader = append(broader, "WARNING: this remaining entry may still allow the build: "+entry.String())
+			}
+		}
+		if len(kept) == len(old.Allow) {
+			return nil, fmt.Errorf("no entry of %s has these measurements, so nothing was revoked.\n"+
+				"If a broader entry such as a signer allows the build, edit the output of 'claviger policy show %s --document' and submit it with 'claviger policy propose'", old.Policy, which)
+		}
+		return kept, nil
+	})
+	return st, append(says, broader...), err
+}
+
+// matchBuild compares a policy entry with a build. The entry names the build if it has all of the build's measurements, whatever it
+// demands of the platform. It may allow the build if it is for the same TEE and none of its measurements differs.
+func matchBuild(entry, build govern.Alternative) (names, mayAllow bool) {
+	names, mayAllow = true, true
+	has := fieldsBySection(entry)
+	for section, fields := range fieldsBySection(build) {
+		for name, value := range fields {
+			if measurement, ok := value.(string); ok && has[section][name] != measurement {
+				names = false
+				mayAllow = mayAllow && has[section][name] == nil && (has[section] != nil || section == "pcrs")
+			}
+		}
+	}
+	return names, mayAllow
+}
+
+// fieldsBySection returns an entry as the document spells it, such as ["sgx"]["enclave"], so that matching covers every kind of TEE.
+func fieldsBySection(a govern.Alternative) (sections map[string]map[string]any) {
+	raw, _ := json.Marshal(a)
+	_ = json.Unmarshal(raw, &sections) // skips the booleans beside the sections, which are not measurements
+	return sections
+}
+
+// describeLosses lists the workloads that a revocation affects. A failure is only reported, because it must not delay a revocation.
+func (f *StepFlags) describeLosses(ctx context.Context, which string, build govern.Alternative) (says []string) {
+	if info, err := os.Stat(cmp.Or(f.keys...)); err != nil || !info.Mode().IsRegular() { // a pipe can be read only once
+		return []string{"to list the workloads that lose access, use --dry-run with --key and an approver's key file"}
+	}
+	var st *govern.Statement
+	var seen *seenUsage
+	err := f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
+		st, _, err = f.draftRevocation(ctx, v, which, build)
+		return connect.Unreached(err)
+	})
+	if err == nil {
+		_, seen, err = (&Reader{Streams: f.cluster.Streams, Cluster: f.cluster, Key: f.keys[0]}).usageOf(ctx, which, st.Document)
+	}
+	if err != nil {
+		return []string{"cannot list the workloads that lose access: " + err.Error()}
+	}
+	for _, w := range TrialOf(which, seen).Lose {
+		says = append(says, fmt.Sprintf("LOSES access: %s, which last obtained a key at %s", cluster.BuildText(w.Build), w.Last.Format(time.RFC3339)))
+	}
+	if len(seen.missing) > 0 || seen.More > 0 {
+		return append(says, "more workloads may lose access: a node did not answer, or its list was truncated")
+	} else if says == nil {
+		return []string{"no workload that has obtained a key since the nodes started loses access"}
+	}
+	return says
+}
+
+// adviseRotation tells everyone who proposes or approves the removal of an entry what should follow it.
+func adviseRotation(old, d *govern.Document) []string {
+	if old == nil || !(plan.Step{Statement: govern.Statement{Document: d}, Before: old}).Revokes() {
+		return nil
+	}
+	return []string{"a revoked build keeps the keys and secrets that it has: afterwards, run 'claviger key rotate " + d.Policy + "' and replace the secrets"}
+}
