@@ -95,6 +95,9 @@ func openApp(ctx context.Context, cfg Config, end context.CancelCauseFunc) (*App
 
 // bindKeys chooses the constraint that the app's keys are bound to.
 func (a *App) bindKeys(ctx context.Context) (err error) {
+	if err := a.cfg.bindToSigner(ctx, a.TEE); err != nil {
+		return err
+	}
 	a.buildConstraint, err = holder.Constraint(ctx, a.place)
 	if a.cfg.Policy != "" && errors.Is(err, policy.ErrUnknownKernel) {
 		// An SEV-SNP guest cannot identify its own build. So all its data belongs to the policy.

@@ -8,8 +8,11 @@ import (
 	"net/http"
 	"strings"
 
+	"github.com/claviger/claviger/enclave"
+	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/enclave/mailbox"
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/seal"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"
@@ -37,12 +40,25 @@ type Config struct {
 	// Policy is the constraint that decides which builds get the app's keys and data. Use POLICY:<id> for builds that people approve, or
 	// S:<signer> PROD:<n>. If it is empty, only this build gets them, so the next build starts without data.
 	Policy string
+	// SealToSigner binds the app's keys and data to the signer and product id of the running SGX enclave. It has the same effect as writing
+	// S:<signer> PROD:<n> in Policy, so you can switch between the two forms without losing data. Policy may add clauses such as SEC:SECURE or
+	// REVOKE:<n>. Changing a clause changes all keys.
+	//
+	// Builds with any security version share the data, unless Policy has REVOKE. There is no key rotation, no App.Secret, and no handover of
+	// data from or to another constraint. Use POLICY:<id> if you need those.
+	//
+	// Clients must verify the signer and product id, never only MRENCLAVE. A host can sign the same code with its own key. That instance cannot
+	// read your data, but the host can obtain its keys and read the messages sent to it.
+	SealToSigner bool
 	// MinEpoch is the lowest epoch of the cluster that the app trusts. After a recovery of the cluster, set it to the new epoch in the next build.
 	// Otherwise a host that has kept old nodes alive can lead the app back to them.
 	MinEpoch uint64
 	// Topics has the handlers for letters from clients, by topic. Letters are encrypted end to end. If there is a topic, the app accepts letters
 	// over HTTP.
 	Topics map[string]Topic
+	// Padding hides the size of the app's responses from the host: for example mail.Fixed(64<<10) or mail.NewMovingMaximum(100). It applies to
+	// all topics and clients of an instance. Clients choose the padding of their own messages. Default: mail.PowersOfTwo.
+	Padding mail.Padding
 	// Origins are the web sites whose pages may send letters, such as https://shop.example.org. The value '*' allows all sites.
 	Origins []string
 	// Routes adds plain HTTP routes to the web host. The host and the network can read and change this traffic.
@@ -60,6 +76,10 @@ type Config struct {
 	NoFreshnessUnsafe bool
 	// Version is only for the simulator, where the measurement is a hash of Name and Version. Real hardware measures the program itself.
 	Version string
+	// SimSigner names the key that signs the simulated enclave, and sim.Image.MRSigner returns its hash. Real hardware ignores it.
+	SimSigner string
+	// SimProduct and SimSVN are the product id and security version of the simulated SGX enclave. Real hardware takes them from enclave.json.
+	SimProduct, SimSVN uint16
 	// Logger gets the app's log, which includes the errors of Start and Stop. The host can read it. Default: text on standard error.
 	Logger *slog.Logger
 	// Getenv reads the host's settings: see the package documentation. Default: the environment.
@@ -84,7 +104,7 @@ func (c *Config) checkAndParse() (*clusterfile.File, *api.Manifest, error) {
 	if err != nil {
 		return nil, nil, fmt.Errorf("%w: Cluster: %w", ErrConfig, err)
 	}
-	if c.Policy != "" {
+	if c.Policy != "" && !c.SealToSigner { // otherwise bindToSigner completes it first
 		p, err := policy.ParseConstraint(c.Policy)
 		if err != nil {
 			return nil, nil, fmt.Errorf("%w: Policy: %w", ErrConfig, err)
@@ -98,6 +118,25 @@ func (c *Config) checkAndParse() (*clusterfile.File, *api.Manifest, error) {
 		}
 	}
 	return file, manifest, c.checkDatabaseURL()
+}
+
+// bindToSigner adds the running enclave's signer and product id to Policy, if SealToSigner is set.
+func (c *Config) bindToSigner(ctx context.Context, tee enclave.TEE) error {
+	if !c.SealToSigner {
+		return nil
+	}
+	constraints, err := seal.Product(ctx, tee)
+	if err != nil {
+		return fmt.Errorf("app: Config.SealToSigner: %w", err)
+	}
+	// Keys derive from the constraint, so take the one without a security version: an update must not change it. Policy may set SEC.
+	own, _, _ := strings.Cut(constraints[len(constraints)-1], " SEC:")
+	p, err := policy.ParseConstraint(strings.TrimSpace(own + " " + c.Policy))
+	if err != nil {
+		return fmt.Errorf("%w: with SealToSigner, Policy can only add clauses such as SEC:SECURE or REVOKE:2: %w", ErrConfig, err)
+	}
+	c.Policy = p.String()
+	return nil
 }
 
 func validName(s string) bool {

@@ -38,7 +38,7 @@ func (a *App) openMailbox(ctx context.Context, mux *http.ServeMux) error {
 		return fmt.Errorf("app: the key of letters: %w", a.addAdmissionHint(ctx, a.Policy, err))
 	}
 	keys := letterKeys{ring}
-	if a.Box, err = mailbox.New(mailbox.Config{Versions: keys.listIdentities, Store: store, Topics: a.durableTopics(), Beside: a.maps.countChangesOutsideLetter, Logger: a.Log}); err != nil {
+	if a.Box, err = mailbox.New(mailbox.Config{Versions: keys.listIdentities, Store: store, Topics: a.durableTopics(), Beside: a.maps.countChangesOutsideLetter, Padding: a.cfg.Padding, Logger: a.Log}); err != nil {
 		return err
 	}
 	host, err := webhost.New(webhost.Config{Mailbox: a.Box, Origins: a.cfg.Origins, Ready: a.Ready})

@@ -24,6 +24,15 @@ import (
 // backup, and has what it had then.
 func TestBackupOfAnApp(t *testing.T) {
 	t.Parallel()
+	backUpAndRestore(t, app.Config{Name: "diary"}) // without a web host
+}
+
+func TestBackupOfAnAppSealedToItsSigner(t *testing.T) {
+	t.Parallel()
+	backUpAndRestore(t, app.Config{Name: "diary", SealToSigner: true})
+}
+
+func backUpAndRestore(t *testing.T, diary app.Config) {
 	site := New(t)
 	old := site.Machine("old")
 	note := func(a *app.App, name, text string) {
@@ -36,7 +45,6 @@ func TestBackupOfAnApp(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	diary := app.Config{Name: "diary"} // without a web host
 	running := old.Start(diary)
 	note(running.App, "", "one")
 	note(running.App, "archive", "long ago")

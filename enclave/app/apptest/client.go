@@ -14,7 +14,7 @@ import (
 )
 
 // Client returns a new client of the app at its current address. The client trusts the builds that the app's policy admits. Without a policy,
-// it trusts exactly this build.
+// it trusts exactly this build, or with Config.SealToSigner all builds of its signer and product.
 func (r *Running) Client() *client.Client {
 	r.site.t.Helper()
 	return r.ClientAt(&client.HTTP{URL: r.App.URL + "/enclave"})
@@ -48,6 +48,10 @@ func (r *Running) configureTrust(cfg *client.Config) error {
 	}
 	if cfg.Verifier, err = attest.NewVerifier(attest.Config{Root: r.site.world.Root()}); err != nil {
 		return err
+	}
+	if r.sealsToSigner {
+		cfg.Constraint = bound
+		return nil
 	}
 	own, err := seal.Unique(ctx, r.App.TEE)
 	if err != nil {

@@ -190,6 +190,8 @@ type Running struct {
 	appName string
 	stop    context.CancelFunc
 	done    chan error
+
+	sealsToSigner bool
 }
 
 // Start runs an app until Stop or the end of the test. Config.Cluster may be empty. Start fails the test if the app does not start.
@@ -218,7 +220,7 @@ func (m *Machine) tryStart(cfg app.Config) (*Running, error) {
 		m.site.allowAWS()
 	}
 	ctx, stop := context.WithCancel(context.Background())
-	r := &Running{site: m.site, appName: cfg.Name, stop: stop, done: make(chan error, 1)}
+	r := &Running{site: m.site, appName: cfg.Name, sealsToSigner: cfg.SealToSigner, stop: stop, done: make(chan error, 1)}
 	ready := make(chan struct{})
 	start, heirs := cfg.Start, m.site.heirs
 	cfg.Start = func(ctx context.Context, a *app.App) error {
