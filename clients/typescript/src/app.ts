@@ -10,6 +10,7 @@ import { AppError, HostError } from './errors.js';
 import { History, noID, type Keeper, type Place } from './history.js';
 import { attested, post, type Host } from './host.js';
 import { isSuite, newSender, sealLetter, senderOf, type Heading, type Sender, type Suite } from './letter.js';
+import { powersOfTwo, type Padding } from './padding.js';
 
 export interface AppOptions {
 	signal?: AbortSignal;
@@ -19,6 +20,8 @@ export interface AppOptions {
 	sender?: CryptoKeyPair;
 	/** Remembers what the sender has written and read. Where it has nothing, the enclave’s memory counts, whatever its host did to that. */
 	memory?: Keeper;
+	/** Hides the size of this client’s messages from the host. The app pads its own responses. Default: the next power of two, at least 1 KiB. */
+	padding?: Padding;
 }
 
 /** What an app has sent by itself, or in answer to send. */
@@ -54,6 +57,7 @@ export class App {
 	readonly #host: Host;
 	readonly #sender: Sender;
 	readonly #history: History;
+	readonly #padding: Padding;
 	/** The enclave may know more of the sender. */
 	readonly #resumes: boolean;
 	readonly #turns = new Map<string, Promise<unknown>>();
@@ -67,13 +71,14 @@ export class App {
 	/** A question for posts that is on its way. It ends when nobody waits for it. */
 	#polling: { done: Promise<void>; stop: AbortController; waiting: number } | undefined;
 
-	private constructor(host: Host, to: Attested & { keyType: Suite }, from: Sender, history: History, resumes: boolean) {
+	private constructor(host: Host, to: Attested & { keyType: Suite }, from: Sender, history: History, resumes: boolean, padding: Padding = powersOfTwo) {
 		this.#host = host;
 		this.#to = to;
 		this.#history = history;
 		this.#seen = this.#history.post.number;
 		this.#resumes = resumes;
 		this.#sender = from;
+		this.#padding = padding;
 	}
 
 	/** Asks the host at this URL for evidence of the enclave, and verifies it here. A list names several instances of one app. */
@@ -83,7 +88,7 @@ export class App {
 		const { sender, memory } = options;
 		if (sender === undefined && memory !== undefined) throw new TypeError('a memory belongs to a sender: name both');
 		const history = await History.of(memory), resumes = sender !== undefined && history.empty, to = await current(host, history, options.signal);
-		return new App(host, to, sender === undefined ? await newSender() : await senderOf(sender), history, resumes);
+		return new App(host, to, sender === undefined ? await newSender() : await senderOf(sender), history, resumes, options.padding);
 	}
 
 	/** What the evidence says about enclave and machine. */
@@ -295,7 +300,7 @@ export class App {
 			let received = false;
 			try {
 				if (performance.now() - this.#provedAt > renewAfter || this.#hasEvidenceEnded()) await this.#prove(signal);
-				const { keyType, key } = this.#to, { letter, open } = await sealLetter(keyType, key, this.#sender, what, heading, contents());
+				const { keyType, key } = this.#to, { letter, open } = await sealLetter(keyType, key, this.#sender, what, heading, contents(), this.#padding);
 				const answer = await post(this.#host, path, letter, signal);
 				received = true;
 				const opened = message(await open(answer));

@@ -10,5 +10,6 @@ export type { Policy } from './attest/policy.js';
 export type { SNPClaims } from './attest/snp.js';
 export { Client, type CallOptions, type Deployment, type Options } from './client.js';
 export { AppError, CallError, HostError, outcomeOf, type LogLine, type Outcome } from './errors.js';
+export { fixedPadding, movingMaximum, type Padding } from './padding.js';
 export type { Memory } from './seen.js';
 export { StatementError, type KeyStatement } from './statement.js';

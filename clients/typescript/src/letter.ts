@@ -3,6 +3,7 @@
 import { CipherSuite, DhkemP256HkdfSha256, DhkemX25519HkdfSha256, ExportOnly, HkdfSha256 } from '@hpke/core';
 
 import { concat, equal, framed, utf8, type Bytes } from './bytes.js';
+import type { Padding } from './padding.js';
 
 /** The kinds of keys that letters are sealed to, by the name that an app’s attestation has. */
 const suites = {
@@ -14,7 +15,7 @@ export type Suite = keyof typeof suites;
 
 export const isSuite = (name: string): name is Suite => Object.hasOwn(suites, name);
 
-const letterVersion = 3, answerVersion = 4, chunkSize = 64 << 10, tagSize = 16, lengthSize = 4, least = 1 << 10;
+const letterVersion = 3, answerVersion = 4, chunkSize = 64 << 10, tagSize = 16, lengthSize = 4;
 
 const malformed = () => new TypeError('the answer is malformed');
 
@@ -43,7 +44,7 @@ export interface Heading { topic: string; sequence: number; id: Bytes; previous:
 export type AnswerOpener = (sealed: Bytes) => Promise<Bytes>;
 
 /** Seals a letter. info says what it is for. */
-export async function sealLetter(suite: Suite, to: Bytes, from: Sender, info: string, heading: Heading, body: Bytes): Promise<{ letter: Bytes; open: AnswerOpener }> {
+export async function sealLetter(suite: Suite, to: Bytes, from: Sender, info: string, heading: Heading, body: Bytes, padding: Padding): Promise<{ letter: Bytes; open: AnswerOpener }> {
 	const { number, hpke } = suites[suite], kind = Uint8Array.of(number), envelope = new Uint8Array(0);
 	const reply = await hpke.kem.generateKeyPair(), replyKey = new Uint8Array(await hpke.kem.serializePublicKey(reply.publicKey));
 	const recipientPublicKey = await hpke.kem.deserializePublicKey(to.slice().buffer);
@@ -51,7 +52,7 @@ export async function sealLetter(suite: Suite, to: Bytes, from: Sender, info: st
 	const secret = async (name: string) => new Uint8Array(await sender.export(utf8(name).buffer, 32));
 	const signature = await from.sign(framed('claviger/mail/sender/v2', kind, to, await secret(exports.binder)));
 	const head = framed('claviger/mail/head/v2', heading.id, heading.previous, count(heading.sequence), utf8(heading.topic), from.key, signature, replyKey);
-	const chunks = await sealChunks(await secret(exports.payload), concat(head, body)), answerSecret = await secret(exports.answer);
+	const chunks = await sealChunks(await secret(exports.payload), concat(head, body), padding), answerSecret = await secret(exports.answer);
 	let next = 1;
 	return {
 		letter: concat(Uint8Array.of(letterVersion, number, 0, 0), new Uint8Array(sender.enc), ...chunks),
@@ -84,17 +85,13 @@ const box = (key: Bytes) => crypto.subtle.importKey('raw', key, 'AES-GCM', false
 /** A chunk is sealed with its place, and whether it is the last one. */
 const place = (i: number, last: boolean) => ({ name: 'AES-GCM', iv: concat(new Uint8Array(3), count(i), Uint8Array.of(last ? 1 : 0)) });
 
-/** Pads to powers of two, so that the host learns little of the size; above 4 MiB to eighths of one. */
-function padded(n: number): number {
-	const power = 2 ** Math.ceil(Math.log2(Math.max(n, least)));
-	return power <= 4 << 20 ? power : Math.ceil(n / (power / 16)) * (power / 16);
-}
-
-async function sealChunks(key: Bytes, contents: Bytes): Promise<Bytes[]> {
-	const room = chunkSize - lengthSize, used = Math.max(1, Math.ceil(contents.length / room)), size = padded(contents.length + used * lengthSize);
+async function sealChunks(key: Bytes, contents: Bytes, padding: Padding): Promise<Bytes[]> {
+	const room = chunkSize - lengthSize, used = Math.max(1, Math.ceil(contents.length / room)), needed = contents.length + used * lengthSize;
+	const size = Math.max(needed, padding(needed));
+	if (!Number.isSafeInteger(size)) throw new RangeError('padding must return a whole number of bytes');
 	const aes = await box(key), all = Math.ceil(size / chunkSize), chunks: Bytes[] = [];
 	for (let i = 0; i < all; i++) {
-		const piece = contents.subarray(i * room, (i + 1) * room), chunk = new Uint8Array(i < all - 1 ? chunkSize : size - i * chunkSize);
+		const piece = contents.subarray(i * room, (i + 1) * room), chunk = new Uint8Array(i < all - 1 ? chunkSize : Math.max(lengthSize, size - i * chunkSize));
 		new DataView(chunk.buffer).setUint32(0, piece.length);
 		chunk.set(piece, lengthSize);
 		chunks.push(new Uint8Array(await crypto.subtle.encrypt(place(i, i === all - 1), aes, chunk)));

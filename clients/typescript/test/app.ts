@@ -3,7 +3,7 @@
 
 import { DhkemP256HkdfSha256, DhkemX25519HkdfSha256 } from '@hpke/core';
 
-import { App, AppError, AttestationError, HostError, type AppOptions, type Policy } from '../src/index.js';
+import { App, AppError, AttestationError, HostError, fixedPadding, movingMaximum, type AppOptions, type Padding, type Policy } from '../src/index.js';
 import { openAnswer } from '../src/letter.js';
 import { fromBase64, fromHex } from '../src/bytes.js';
 
@@ -34,6 +34,25 @@ export async function run({ policy: fixed, vectors }: Setting, site: string): Pr
 		const big = new Uint8Array(300_000).map((_, i) => i % 251), back = await app.call('echo', big);
 		check(`a large one ${kind}`, back.length === big.length && back.every((b, i) => b === big[i]), back.length);
 	}
+	/** Sends messages of these lengths, and returns the sizes that the host sees. */
+	const sizesWith = async (padding: Padding | undefined, ...lengths: number[]) => {
+		const sizes: number[] = [], app = await App.at(url, policy, { ...padding && { padding }, fetch: async (to, init) => {
+			if (typeof to === 'string' && to.endsWith('/deliver')) sizes.push((await new Response(init?.body).arrayBuffer()).byteLength);
+			return fetch(to, init);
+		} });
+		for (const n of lengths) check(`a padded message of ${n} bytes arrives`, (await app.call('echo', new Uint8Array(n))).length === n, n);
+		return sizes;
+	};
+	for (const [name, padding, distinct] of [
+		['default', undefined, 2], ['fixed', fixedPadding(20_000), 1], ['one byte beyond a chunk', fixedPadding(65_537), 1],
+		['moving', movingMaximum(10), 1], ['too small', () => 0, 3],
+	] as const) {
+		const sizes = await sizesWith(padding, 9000, 1, 100);
+		check(`padding: ${name}`, sizes.length === 3 && new Set(sizes).size === distinct, sizes);
+	}
+	const moving = movingMaximum(2), window = [5000, 1, 1].map((n) => moving(n)), invalid = await outcome(sizesWith(() => NaN, 1));
+	check('the moving maximum forgets old sizes', window.join() === '5000,5000,1024', window);
+	check('an invalid padding', invalid instanceof RangeError, invalid);
 	// Several instances: the first one gets a fault, before or after its evidence was verified.
 	const faulty = 'http://faulty.invalid/', unavailable = () => Promise.resolve(new Response('{"code":"unavailable","detail":"no"}', { status: 503 }));
 	for (const [name, fault, early] of [
