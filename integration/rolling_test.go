@@ -95,7 +95,7 @@ func (w *world) end(slot string) {
 func (w *world) refused(slot string) {
 	w.t.Helper()
 	w.end(slot)
-	if r := w.run("clavigerd-sim", slot+".yaml"); r.code != 1 || !strings.Contains(r.stderr, "the code is not one of those that the policy names") {
+	if r := w.run("clavigerd-sim", slot+".yaml"); r.code != 1 || !strings.Contains(r.stderr, "the code is not allowed by the policy") {
 		w.t.Errorf("node %s, of code that is not accepted: exit code %d\n%s", slot, r.code, r.stderr)
 	}
 }

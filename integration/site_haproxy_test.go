@@ -94,7 +94,7 @@ func TestHAProxy(t *testing.T) {
 		t.Errorf("the calls were answered by %v, and not by the owner alone", hosts)
 	}
 	_, err = c.Call(t.Context(), "tick", []byte("[]"))
-	if !errors.Is(err, functions.ErrStorage) || !strings.Contains(err.Error(), "no room") {
+	if !errors.Is(err, functions.ErrStorage) || !strings.Contains(err.Error(), "is full") {
 		t.Errorf("a call that writes to the full database: %v", err)
 	}
 }

@@ -142,18 +142,18 @@ func nitroEncodingFaults() map[string]nitroFault {
 	return map[string]nitroFault{
 		"nothing": {}, "COSE's tag": splice("", 0, 0, "d2"), "an empty map without a length": splice("", 6, 7, "bfff"), "a long form of a length": splice("", 1, 2, "5804"),
 		"an array without a length": finished("", func(raw []byte) []byte { raw[0] = 0x9f; return append(raw, 0xff) }),
-		"a fifth member":            finished("no COSE_Sign1", func(raw []byte) []byte { raw[0] = 0x9f; return append(raw, 0, 0xff) }),
+		"a fifth member":            finished("not a COSE_Sign1", func(raw []byte) []byte { raw[0] = 0x9f; return append(raw, 0, 0xff) }),
 		"a header in chunks":        splice("", 1, 6, "5f42a101423822ff"), "a chunk of text": splice("unknown type", 1, 6, "5f6161ff"),
 		"a cut signature": finished("truncated", func(raw []byte) []byte { return raw[:len(raw)-1] }), "the first byte alone": finished("truncated", func(raw []byte) []byte { return raw[:1] }),
 		"a length of 2^64-1":   splice("truncated", payloadAt, payloadAt+3, "5bffffffffffffffff"),
-		"a byte after the end": finished("bytes after its end", func(raw []byte) []byte { return append(raw, 0) }),
+		"a byte after the end": finished("trailing bytes", func(raw []byte) []byte { return append(raw, 0) }),
 		"too many bytes":       finished("too large", func(raw []byte) []byte { return append(raw, make([]byte, nitro.MaxDocument)...) }),
 		"a deep header":        splice("too deeply", 6, 7, strings.Repeat("81", 5000)+"00"), "ES256": splice("ES384", 1, 6, "43a10126"),
 		"an unprotected header": splice("unprotected header", 6, 7, "a10400"), "a tag inside": splice("unknown type", payloadAt, payloadAt, "d818"),
 		"a short signature":              finished("96 bytes", func(raw []byte) []byte { raw[len(raw)-signatureItem+1]--; return raw[:len(raw)-1] }),
 		"a changed signature":            finished("does not verify", func(raw []byte) []byte { raw[len(raw)-1]++; return raw }),
 		"a zero signature":               finished("does not verify", func(raw []byte) []byte { clear(raw[len(raw)-96:]); return raw }),
-		"a byte after the payload's end": payload("bytes after its end", func(p []byte) []byte { return append(p, 0) }),
+		"a byte after the payload's end": payload("trailing bytes", func(p []byte) []byte { return append(p, 0) }),
 		// Only the signature refuses the first one, so both have read the text.
 		"a text in chunks": digest("does not verify", "7f6353484163333834ff"), "a letter in two chunks": digest("UTF-8", "7f61c361a9ff"),
 	}
@@ -182,7 +182,7 @@ func nitroPayloadFaults() map[string]nitroFault {
 		"no module": withField("module_id", "", "module_id"), "a module of another form": withField("module_id", "\ufeffé", ""), "a module that is no UTF-8": withField("module_id", rawCBOR("61ff"), "UTF-8"),
 		"SHA-256": withField("digest", "SHA256", "SHA384"), "no time": withField("timestamp", 0, "timestamp"), "a float for a time": withField("timestamp", float64(forgedAt.UnixMilli()), "timestamp"),
 		"a time of 64 bits": withField("timestamp", uint64(1<<64-1), "timestamp"), "a time with a fraction": withField("timestamp", forgedAt.UnixMilli()+120, ""),
-		"the latest time": withField("timestamp", forgedAt.Add(nitro.MaxSkew).UnixMilli(), ""), "a later time": withField("timestamp", forgedAt.Add(nitro.MaxSkew).UnixMilli()+1, "the document is from"),
+		"the latest time": withField("timestamp", forgedAt.Add(nitro.MaxSkew).UnixMilli(), ""), "a later time": withField("timestamp", forgedAt.Add(nitro.MaxSkew).UnixMilli()+1, "the document is not valid before"),
 		"no user_data": withField("user_data", nil, ""), "empty user_data": withField("user_data", []byte{}, ""), "65 bytes of user_data": withField("user_data", bytes.Repeat([]byte{1}, 65), ""),
 		"too much user_data": withField("user_data", make([]byte, 1025), "user_data must"), "a text for a nonce": withField("nonce", "x", "nonce must"), "undefined for a nonce": withField("nonce", rawCBOR("f7"), "unknown type"),
 		"the longest key": withField("public_key", make([]byte, 1024), ""), "an empty key": withField("public_key", []byte{}, "public_key must"),
@@ -212,11 +212,11 @@ func nitroChainFaults() map[string]nitroFault {
 		return certificate(leaf, says, func(c *x509.Certificate) { c.NotBefore = forgedAt.Add(in) })
 	}
 	return map[string]nitroFault{
-		"the leaf's last instant": {later: 3 * time.Hour}, "a leaf that has ended": {later: 3*time.Hour + time.Millisecond, says: "was good until"},
-		"a leaf that begins in 3 s": begins(3*time.Second, ""), "a leaf that begins in 5 min": begins(nitro.MaxSkew, ""), "a leaf that begins later": begins(nitro.MaxSkew+time.Second, "is from"),
-		"an issuer that has ended":   certificate(zone, "was good until", func(c *x509.Certificate) { c.NotAfter = forgedAt.Add(-time.Second) }),
+		"the leaf's last instant": {later: 3 * time.Hour}, "a leaf that has ended": {later: 3*time.Hour + time.Millisecond, says: "expired at"},
+		"a leaf that begins in 3 s": begins(3*time.Second, ""), "a leaf that begins in 5 min": begins(nitro.MaxSkew, ""), "a leaf that begins later": begins(nitro.MaxSkew+time.Second, "is not valid before"),
+		"an issuer that has ended":   certificate(zone, "expired at", func(c *x509.Certificate) { c.NotAfter = forgedAt.Add(-time.Second) }),
 		"an issuer that ends first":  certificate(instance, "", func(c *x509.Certificate) { c.NotAfter = forgedAt.Add(time.Minute) }),
-		"an issuer of tomorrow":      certificate(region, "is from", func(c *x509.Certificate) { c.NotBefore = forgedAt.Add(24 * time.Hour) }),
+		"an issuer of tomorrow":      certificate(region, "is not valid before", func(c *x509.Certificate) { c.NotBefore = forgedAt.Add(24 * time.Hour) }),
 		"no authority":               certificate(zone, "may not issue", func(c *x509.Certificate) { c.IsCA, c.MaxPathLen = false, -1 }),
 		"an issuer for lists":        certificate(instance, "may not issue", func(c *x509.Certificate) { c.KeyUsage = x509.KeyUsageCRLSign }),
 		"a path that is too long":    certificate(region, "may not issue", func(c *x509.Certificate) { c.MaxPathLen = 1 }),
@@ -224,7 +224,7 @@ func nitroChainFaults() map[string]nitroFault {
 		"an authority for a leaf":    certificate(leaf, "may not sign", func(c *x509.Certificate) { c.IsCA = true }),
 		"a leaf for key agreement":   certificate(leaf, "may not sign", func(c *x509.Certificate) { c.KeyUsage = x509.KeyUsageKeyAgreement }),
 		"a leaf without limits":      certificate(leaf, "", func(c *x509.Certificate) { c.BasicConstraintsValid = false }),
-		"a leaf signed with SHA-256": certificate(leaf, "another algorithm", func(c *x509.Certificate) { c.SignatureAlgorithm = x509.ECDSAWithSHA256 }),
+		"a leaf signed with SHA-256": certificate(leaf, "unexpected algorithm", func(c *x509.Certificate) { c.SignatureAlgorithm = x509.ECDSAWithSHA256 }),
 		"critical name constraints": certificate(zone, "critical extension", func(c *x509.Certificate) {
 			c.PermittedDNSDomains, c.PermittedDNSDomainsCritical = []string{"example.org"}, true
 		}),

@@ -171,7 +171,7 @@ func fullDiskDuringRotation(y *yearWorld, n *tenant) {
 	y.thaw()
 	y.each(func(c *column) error {
 		p := c.stores().process
-		return errors.Join(p.Await(patience, "the stores have not moved"), p.Await(patience, "no space left on device", "has no room"))
+		return errors.Join(p.Await(patience, "the stores have not moved"), p.Await(patience, "no space left on device", "has no room", "is full"))
 	})
 	y.refusedForStores(n)
 	for _, undo := range makeRoom {

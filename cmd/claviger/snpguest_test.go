@@ -46,7 +46,7 @@ func TestPolicyInAnSNPGuest(t *testing.T) {
 	if err := os.WriteFile(d.path("fn.yaml"), []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if out := d.begins(host+" fn.yaml", "msg=ready").Output(); !hostReady.MatchString(out) || strings.Contains(out, "only this very build") {
+	if out := d.begins(host+" fn.yaml", "msg=ready").Output(); !hostReady.MatchString(out) || strings.Contains(out, "only this exact build") {
 		t.Errorf("the function host: %s", out)
 	}
 }

@@ -115,7 +115,7 @@ func (a *App) bindKeys(ctx context.Context) (err error) {
 	a.policyKeys = keylife.New(a.Cluster, a.Policy)
 	a.rotation, a.keys, a.blobKeys.app = a.newRotation(), a.newAppKeys(), a
 	if _, err := a.policyKeys.Refresh(ctx); err != nil {
-		return fmt.Errorf("app: the keys of %s: %w", a.Policy, a.addAdmissionHint(ctx, a.Policy, err))
+		return fmt.Errorf("app: getting the keys of %s: %w", a.Policy, a.addAdmissionHint(ctx, a.Policy, err))
 	}
 	return nil
 }

@@ -158,17 +158,17 @@ func TestConfigurations(t *testing.T) {
 		want   string
 	}{
 		"no name":             {func(c *app.Config) { c.Name = "" }, nil, "Name"},
-		"a name of a path":    {func(c *app.Config) { c.Name = "../shop" }, nil, "write 1 to 64 of a-z"},
+		"a name of a path":    {func(c *app.Config) { c.Name = "../shop" }, nil, "use 1 to 64 characters from a-z"},
 		"no cluster file":     {func(c *app.Config) { c.Cluster = []byte("{}") }, nil, "Cluster: not a cluster file"},
 		"a policy's name":     {func(c *app.Config) { c.Policy = "acme/orders" }, nil, "Policy: "},
 		"no list of nodes":    {nil, []string{"CLAVIGER_ENDPOINTS", "here"}, "is not host:port"},
-		"no duration":         {nil, []string{"CLAVIGER_WAIT", "long"}, "write a duration"},
+		"no duration":         {nil, []string{"CLAVIGER_WAIT", "long"}, "use a duration"},
 		"no list of ports":    {nil, []string{"CLAVIGER_VSOCK", "8001"}, "write each node once"},
-		"no enclave":          {nil, []string{"CLAVIGER_VSOCK", "node:7201=8001"}, "no Nitro Enclave"},
-		"no world":            {nil, []string{"CLAVIGER_SIM", "nothing.json"}, "the folder of 'claviger dev', or name its world file"},
-		"another world":       {func(c *app.Config) { c.Cluster = other.ClusterFile() }, nil, "the world of another cluster"},
-		"nobody answers":      {nil, []string{"CLAVIGER_ENDPOINTS", "127.0.0.1:1", "CLAVIGER_WAIT", "1ms"}, "start them, or name others in CLAVIGER_ENDPOINTS"},
-		"an address in use":   {func(c *app.Config) { c.Topics = letters }, []string{"CLAVIGER_LISTEN", taken.Addr().String()}, "name a free address"},
+		"no enclave":          {nil, []string{"CLAVIGER_VSOCK", "node:7201=8001"}, "not a Nitro Enclave"},
+		"no world":            {nil, []string{"CLAVIGER_SIM", "nothing.json"}, "the folder of 'claviger dev', or set the variable to its world file"},
+		"another world":       {func(c *app.Config) { c.Cluster = other.ClusterFile() }, nil, "does not belong to the embedded cluster"},
+		"nobody answers":      {nil, []string{"CLAVIGER_ENDPOINTS", "127.0.0.1:1", "CLAVIGER_WAIT", "1ms"}, "start the nodes, or set CLAVIGER_ENDPOINTS"},
+		"an address in use":   {func(c *app.Config) { c.Topics = letters }, []string{"CLAVIGER_LISTEN", taken.Addr().String()}, "use a free address"},
 		"a directory in use":  {nil, []string{"CLAVIGER_DATA", "/dev/null/data"}, "CLAVIGER_DATA"},
 		"a misspelt TCB":      {nil, []string{"CLAVIGER_SIM_TCB", "outofdate"}, "write out-of-date or up-to-date"},
 		"another TCB setting": {nil, []string{"CLAVIGER_SIM_COLLATERAL_AGE", "old"}, "such as 960h"},
@@ -201,7 +201,7 @@ func TestOtherClusters(t *testing.T) {
 		t.Errorf("the nodes of another cluster: %v", err)
 	}
 	site.ExpelNodes()
-	if err := m.Refused(app.Config{Name: "shop"}); !strings.Contains(err.Error(), "the operators of the cluster do not accept") {
+	if err := m.Refused(app.Config{Name: "shop"}); !strings.Contains(err.Error(), "not allowed by the cluster's node policy") {
 		t.Errorf("nodes that the operators have shut out: %v", err)
 	}
 }

@@ -56,7 +56,7 @@ func (a *App) awaitAcceptance(ctx context.Context) error {
 	waiting := func(err error) {
 		if time.Since(said) >= acceptanceLogInterval {
 			said = time.Now()
-			a.Log.Warn("waiting for people, or for the cluster", "reason", err)
+			a.Log.Warn("waiting for approval of the restored backup, or for the cluster", "reason", err)
 		}
 	}
 	if err := backup.Await(ctx, a.dataDir, home, waiting); err != nil || a.maps.database() == nil {

@@ -75,14 +75,14 @@ func (b *buildKeys) recordUse(ctx context.Context, name, purpose string) {
 	}
 	full = errors.Is(err, keylife.ErrNoRoom)
 	if failed := b.file.addKey(ctx, usedKey{name, purpose}); failed != nil {
-		a.Log.Warn("the list of this build's keys lacks one. After a handover to a policy, let this build use all its keys once", "key", name, "file", b.file.path(), "error", failed)
+		a.Log.Warn("a key could not be added to this build's key list. After a handover to a policy, make this build use each of its keys once", "key", name, "file", b.file.path(), "error", failed)
 	}
 	if a.policyKeys.Governed() {
 		err = b.offerKey(ctx, name, purpose)
 	} else if full { // the handover warns if the file is lost
 		err = nil
 	} else if err != nil {
-		a.Log.Warn("the cluster has not recorded a key of this build. After a handover to a policy, let this build use all its keys once", "key", name, "error", err)
+		a.Log.Warn("the cluster did not record a key of this build. After a handover to a policy, make this build use each of its keys once", "key", name, "error", err)
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -103,7 +103,7 @@ func (b *buildKeys) offerAll(ctx context.Context) error {
 	case a.cfg.Policy != "": // ignore the error: a build with Config.Policy normally has no keys of its own to offer
 		return nil
 	case errors.Is(err, keylife.ErrNoHolds):
-		a.Log.Warn("later builds get only those keys of App.Key and App.Seal that this build uses from now on: update the cluster's nodes, and start this build again")
+		a.Log.Warn("the cluster's nodes are too old to list this build's keys, so later builds get only the App.Key and App.Seal keys that it uses from now on: update the nodes, and restart this build")
 	default:
 		return err
 	}
@@ -149,11 +149,11 @@ func (b *buildKeys) offerKey(ctx context.Context, name, purpose string) error {
 		}
 	}
 	if errors.Is(err, keylife.ErrWaiting) {
-		a.Log.Warn("later builds do not get a key of this build yet", "reason", err)
+		a.Log.Warn("a key of this build is not yet available to later builds", "reason", err)
 		return nil
 	}
 	if err != nil {
-		a.Log.Error("a key of this build was not offered to the policy: start this build again before you replace it", "key", name, "error", err)
+		a.Log.Error("a key of this build was not offered to the policy: restart this build before you replace it", "key", name, "error", err)
 	}
 	return err
 }

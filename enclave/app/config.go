@@ -87,11 +87,11 @@ type Config struct {
 }
 
 // ErrConfig means that a Config is invalid. The error's text names the field.
-var ErrConfig = errors.New("app: unusable configuration")
+var ErrConfig = errors.New("app: invalid configuration")
 
 func (c *Config) checkAndParse() (*clusterfile.File, *api.Manifest, error) {
 	if !validName(c.Name) {
-		return nil, nil, fmt.Errorf("%w: Name %.80q: write 1 to 64 of a-z, 0-9, - and _", ErrConfig, c.Name)
+		return nil, nil, fmt.Errorf("%w: Name %.80q: use 1 to 64 characters from a-z, 0-9, - and _", ErrConfig, c.Name)
 	}
 	if len(c.Cluster) == 0 {
 		return nil, nil, fmt.Errorf("%w: Cluster is empty; embed the cluster file with //go:embed cluster.json", ErrConfig)

@@ -22,9 +22,9 @@ func (c *Config) checkDatabaseURL() error {
 	case url == "":
 		return nil
 	case c.Table != nil:
-		return fmt.Errorf("%w: CLAVIGER_STORE: this app has a database of its own, in Config.Table; unset the variable", ErrConfig)
+		return fmt.Errorf("%w: CLAVIGER_STORE: this app already has a database in Config.Table; unset the variable", ErrConfig)
 	case !strings.HasPrefix(url, "postgres://") && !strings.HasPrefix(url, "postgresql://"):
-		return fmt.Errorf("%w: CLAVIGER_STORE: write postgres://role@host:5432/database?sslmode=verify-full", ErrConfig)
+		return fmt.Errorf("%w: CLAVIGER_STORE: use the form postgres://role@host:5432/database?sslmode=verify-full", ErrConfig)
 	}
 	if err := (postgres.Config{URL: url}).Check(); err != nil {
 		return fmt.Errorf("%w: CLAVIGER_STORE: %w", ErrConfig, err)
@@ -56,7 +56,7 @@ func (ms *mapSet) connectDatabase(ctx context.Context) error {
 	})
 	switch {
 	case late:
-		return fmt.Errorf("app: the database has not answered: start it, or name another one in CLAVIGER_STORE: %w", err)
+		return fmt.Errorf("app: the database did not respond: start it, or set CLAVIGER_STORE to another one: %w", err)
 	case errors.Is(err, postgres.ErrConfig):
 		return fmt.Errorf("%w: CLAVIGER_STORE: %w", ErrConfig, err)
 	case err != nil:
@@ -116,7 +116,7 @@ func (ms *mapSet) switchToDatabase(table *postgres.Table, url string) error {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
 	if ms.stores == nil {
-		return errors.New("the app is ending")
+		return errors.New("the app is shutting down")
 	}
 	if ms.usesFiles {
 		return errFilesInDatabase

@@ -12,7 +12,7 @@ func TestStoreSetting(t *testing.T) {
 	t.Parallel()
 	for url, want := range map[string]string{
 		"": "", "postgres://app@db.example/app?sslmode=verify-full": "", "'postgresql://app@db.example/app'\r": "",
-		"app:s3cret@db.example": "write postgres://", "postgres://app:s3cret@db.example:port/app": "CLAVIGER_STORE: ",
+		"app:s3cret@db.example": "use the form postgres://", "postgres://app:s3cret@db.example:port/app": "CLAVIGER_STORE: ",
 		"postgres://app@db.example/app?password=s3cret&sslmode=all": "CLAVIGER_STORE: ",
 	} {
 		c := Config{Getenv: func(string) string { return url }}

@@ -49,24 +49,24 @@
 //
 // # The environment
 //
-// The owner of the machine sets these variables. They say where things are, and nothing about trust:
+// The owner of the machine sets these variables. They configure locations and addresses, and never whom the app trusts:
 //
 //	CLAVIGER_DATA       directory of the stores; default data
-//	CLAVIGER_STORE      database of the stores instead, for several instances:
+//	CLAVIGER_STORE      PostgreSQL database to use instead of that directory, so that several instances can run:
 //	                    postgres://role@host:5432/database?sslmode=verify-full
-//	CLAVIGER_LISTEN     address of the web host; default 127.0.0.1:8080
-//	CLAVIGER_ENDPOINTS  addresses of the cluster's nodes, with commas, if those in the cluster file have changed
+//	CLAVIGER_LISTEN     address on which the app listens for HTTP; default 127.0.0.1:8080
+//	CLAVIGER_ENDPOINTS  comma-separated addresses of the cluster's nodes, if those in the cluster file have changed
 //	CLAVIGER_VSOCK      in a Nitro Enclave: each node's address, with the vsock port that the parent forwards to it:
 //	                    10.0.1.10:7201=8001,10.0.2.10:7201=8002
 //	CLAVIGER_NITRO_TPM  1 on an EC2 instance with SEV-SNP, to use NitroTPM instead
-//	CLAVIGER_WAIT       how long to wait for the cluster and the database at the start, such as 5m; default for ever. The log says that it waits
+//	CLAVIGER_WAIT       how long to wait for the cluster and the database at startup, such as 5m; default no limit
 //	CLAVIGER_PCCS       URL of a PCCS for collateral; default Intel's own service
 //	CLAVIGER_SIM        world file of the simulator; default claviger-dev/world.json, in this folder or above
-//	CLAVIGER_MACHINE    name of the simulated machine; default that of the host
+//	CLAVIGER_MACHINE    name of the simulated machine; default the host name
 //	CLAVIGER_SIM_KIND   TEE of the simulated machine: sgx, tdx, snp, azure-snp, azure-tdx, nitro-tpm or nitro; default sgx
 //	CLAVIGER_SIM_TCB    out-of-date for a simulated machine that has missed an update; default up-to-date
 //	CLAVIGER_SIM_COLLATERAL_AGE
-//	                    how old the collateral is that the simulated host shows, such as 960h
+//	                    age of the collateral that the simulated host provides, such as 960h
 //
-// EGo passes on only what enclave.json names. The app takes no arguments except --help, which prints this list.
+// EGo passes on only the variables that enclave.json lists. The app takes no arguments except --help, which prints this list.
 package app

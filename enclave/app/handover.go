@@ -43,7 +43,7 @@ func (a *App) findDataOwner(ctx context.Context) (string, error) {
 	if heir, err := a.readHeir(ctx); heir != "" || err != nil && !a.cfg.NoFreshnessUnsafe {
 		return heir, err
 	}
-	stores.WarnWithoutPolicy(a.Log, a.buildConstraint, HeirRegister+a.cfg.Name, a.cfg.Name, "start this build again, and follow its log. Then set Config.Policy in the next build")
+	stores.WarnWithoutPolicy(a.Log, a.buildConstraint, HeirRegister+a.cfg.Name, a.cfg.Name, "restart this build, and follow the instructions in its log. Then set Config.Policy in the next build")
 	return a.buildConstraint, nil
 }
 
@@ -76,12 +76,12 @@ func (a *App) handOverMap(ctx context.Context, name string, wrong error) error {
 	}
 	switch err := s.Move(ctx); {
 	case errors.Is(err, stores.ErrOutdated):
-		return fmt.Errorf("%w: put back a newer copy of the directory, or delete %s.a to begin anew", err, s.To.Name)
+		return fmt.Errorf("%w: restore a newer copy of the directory, or delete %s.a to start without its data", err, s.To.Name)
 	case errors.Is(err, persist.ErrWrongKey):
 		return wrong
 	case err != nil:
 		return err
 	}
-	a.Log.Info("a map was moved to the app's policy: make a new backup, since older ones open no more", "map", name, "policy", a.Policy)
+	a.Log.Info("a map was handed over to the app's policy: make a new backup, because older backups can no longer be opened", "map", name, "policy", a.Policy)
 	return nil
 }

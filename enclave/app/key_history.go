@@ -111,7 +111,7 @@ func (h *keyHistory) recordVersionChange(ctx context.Context, name string, from 
 		return nil // another call has just recorded it
 	})
 	if err = cmp.Or(err, noRoom); errors.Is(err, client.ErrRegisterRoom) { // only warn, because after an error the app could neither get its key nor start
-		h.app.Log.Warn("the policy has no room for the register that records a move. After a restore of earlier data, set the name back with 'claviger key moved'", "key", name, "was", from)
+		h.app.Log.Warn("the policy's register quota is exhausted, so the change of key version was not recorded. If you restore older data, reset the key's version with 'claviger key moved'", "key", name, "was", from)
 	} else if err != nil {
 		return fmt.Errorf("app: recording that backups need version %d of %s: %w", from, name, err)
 	}

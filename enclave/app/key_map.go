@@ -36,7 +36,7 @@ const completeSince = "since"
 const recordsInCommit = 256
 
 // errRecordChanged means that another call or instance has written a record first.
-var errRecordChanged = errors.New("app: the key record was changed at the same time")
+var errRecordChanged = errors.New("app: the key record was changed concurrently")
 
 func (km *keyMap) storeName() string { return backup.KeyMapName(km.app.cfg.Name) }
 

@@ -123,6 +123,6 @@ func (k *appKeys) viewHolds(ctx context.Context) (holds map[string]*keylife.Hold
 // syncOrWarn calls syncRecords. A failure does not stop the app, because App.Key compares the record of its name again.
 func (k *appKeys) syncOrWarn(ctx context.Context) {
 	if err := k.syncRecords(ctx); err != nil && !errors.Is(err, keylife.ErrNoHolds) && ctx.Err() == nil {
-		k.app.Log.Warn("the key records were not compared with the cluster", "error", err)
+		k.app.Log.Warn("the key records could not be checked against the cluster", "error", err)
 	}
 }

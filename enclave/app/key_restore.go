@@ -74,7 +74,7 @@ func (h *keyHistory) applyAcceptance(ctx context.Context, mapName string, m *per
 		err = h.restoreNames(ctx, mapName, stats)
 	}
 	if errors.Is(err, keylife.ErrNoHolds) {
-		h.app.Log.Warn("people have accepted a copy of a map, but App.Key and App.Seal keep their versions, because the cluster's nodes are too old to list them", "map", mapName)
+		h.app.Log.Warn("a restored copy of a map was accepted, but App.Key and App.Seal keep their key versions, because the cluster's nodes are too old to list them", "map", mapName)
 	} else if err != nil {
 		return err
 	}
@@ -99,7 +99,7 @@ func (h *keyHistory) restoreNames(ctx context.Context, accepted string, stats pe
 		case errors.Is(err, keylife.ErrDisabled):
 			return err
 		case errors.Is(err, persist.ErrRolledBack):
-			undecided = fmt.Errorf("the map %q shares its keys, so accept that one too, or put its newest copy back: %w", mapName, err)
+			undecided = fmt.Errorf("the map %q shares its keys, so accept that map too, or restore its newest copy: %w", mapName, err)
 		case !errors.Is(err, persist.ErrNotFound): // it may be the newest copy
 			all[mapName] = persist.Stats{Registered: state}
 		}
@@ -117,7 +117,7 @@ func (h *keyHistory) restoreNames(ctx context.Context, accepted string, stats pe
 		}
 	}
 	if changed != "" && h.gaveKey.Load() {
-		err = fmt.Errorf("people have accepted a copy that needs another version of %s than this process may have", changed)
+		err = fmt.Errorf("an accepted copy of the data needs a different version of %s than this process may be using", changed)
 		h.app.end(&mapStoppedError{accepted, err})
 	}
 	for mapName, stats := range all {
@@ -161,10 +161,10 @@ func (h *keyHistory) restoreName(ctx context.Context, name, accepted string, all
 			err = n.SetBack(ctx, version)
 		}
 		w.Follow(n.View())
-		a.Log.Warn("people have accepted other data, so a key gets the version of that data again", "key", name, "version", version, "was", current)
+		a.Log.Warn("restored data was accepted, so a key is reset to the version which that data uses", "key", name, "version", version, "was", current)
 	default:
 		err = w.Record.Dispute(ctx, n, version)
-		a.Log.Error("after a restore, the maps need different versions of a key. App.Key refuses until the approvers choose one with 'claviger repair'",
+		a.Log.Error("after a restore, the maps need different versions of a key. App.Key fails until the approvers choose one with 'claviger repair'",
 			"key", name, "version", current, "other", version)
 	}
 	if err == nil && isKey {

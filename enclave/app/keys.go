@@ -44,7 +44,7 @@ func (a *App) KeyVersions(ctx context.Context, name string) (current, newest uin
 // earlier version, that version is protected too, until the name moves to a later version. The caller destroys the key.
 func (a *App) KeyAt(ctx context.Context, name, purpose string, version uint64) (secret.Key, error) {
 	if version == 0 {
-		return secret.Key{}, fmt.Errorf("%w: the versions of a key count from 1", ErrConfig)
+		return secret.Key{}, fmt.Errorf("%w: key versions start at 1", ErrConfig)
 	}
 	return a.keys.getKey(ctx, keyPrefix+name, purpose, version)
 }
@@ -150,7 +150,7 @@ func checkVersion(n *keylife.Name, version uint64) error {
 		oldest, newest = n.Live().Retired+1, n.Live().Counter
 	}
 	if (version < oldest || version > newest) && (n == nil || version != 1 || !n.HandedOver()) {
-		return fmt.Errorf("%w: the keys have the versions %d to %d, and not %d", ErrConfig, oldest, newest, version)
+		return fmt.Errorf("%w: the available key versions are %d to %d, not %d", ErrConfig, oldest, newest, version)
 	}
 	return nil
 }

@@ -35,7 +35,7 @@ func (a *App) openMailbox(ctx context.Context, mux *http.ServeMux) error {
 	}
 	ring, err := keylife.NewRing(ctx, a.policyKeys, a.cfg.Name+"/letters", a.newLetterKey)
 	if err != nil {
-		return fmt.Errorf("app: the key of letters: %w", a.addAdmissionHint(ctx, a.Policy, err))
+		return fmt.Errorf("app: getting the mail key: %w", a.addAdmissionHint(ctx, a.Policy, err))
 	}
 	keys := letterKeys{ring}
 	if a.Box, err = mailbox.New(mailbox.Config{Versions: keys.listIdentities, Store: store, Topics: a.durableTopics(), Beside: a.maps.countChangesOutsideLetter, Padding: a.cfg.Padding, Logger: a.Log}); err != nil {
@@ -99,7 +99,7 @@ func (a *App) letterKeyFollower(ctx context.Context) func(keylife.Span) {
 		defer cancel()
 		if err := keys.Follow(limited); err != nil && ctx.Err() == nil && live != failed {
 			failed = live
-			a.Log.Warn("the key of letters has not followed a rotation yet; the app tries again", "error", err)
+			a.Log.Warn("the mail key could not be updated after a rotation; retrying", "error", err)
 		}
 	}
 }

@@ -107,7 +107,7 @@ func (ms *mapSet) getFileSystem(ctx context.Context, name string) (*files.FS, er
 // lockStore returns the store of a name, with its openLock held. The caller calls done to release the lock.
 func (ms *mapSet) lockStore(ctx context.Context, name string) (s *store, done func(), err error) {
 	if name != "" && !validName(name) || strings.HasSuffix(name, ms.app.storeNames.spareSuffix()) {
-		return nil, nil, fmt.Errorf("%w: a map's name is 1 to 64 of a-z, 0-9, - and _, not %.80q", ErrConfig, name)
+		return nil, nil, fmt.Errorf("%w: a map name must have 1 to 64 characters from a-z, 0-9, - and _, not %.80q", ErrConfig, name)
 	}
 	ms.mu.Lock()
 	if ms.stores == nil {
@@ -207,14 +207,14 @@ func (ms *mapSet) openMap(ctx context.Context, name string) (m *persist.Map, err
 	}
 	switch a.keys.history.noteOpening(name, err); {
 	case errors.Is(err, persist.ErrRetired):
-		return nil, fmt.Errorf("app: map %q in %s is from before a retirement of the keys, or belongs to another app: put a newer copy there: %w", name, where, err)
+		return nil, fmt.Errorf("app: map %q in %s uses a retired key version, or belongs to another app: restore a newer copy: %w", name, where, err)
 	case errors.Is(err, persist.ErrWrongKey) && !errors.Is(err, persist.ErrLostRotation):
-		return nil, fmt.Errorf("app: map %q in %s belongs to another build, policy, app or cluster. If the build that wrote it has no Config.Policy, start that one: its log says how people hand the data to a policy. If a recovery has lost a rotation, run 'claviger repair': %w", name, where, err)
+		return nil, fmt.Errorf("app: map %q in %s belongs to another build, policy, app or cluster. If the build that wrote it has neither Config.Policy nor SealToSigner, start that build: its log explains how to hand the data over to a policy. If a recovery has lost a rotation, run 'claviger repair': %w", name, where, err)
 	case err != nil:
 		return nil, fmt.Errorf("app: map %q in %s: %w", name, where, a.addAdmissionHint(ctx, a.Policy, err))
 	}
 	if err := a.keys.history.applyAcceptance(ctx, name, m); err != nil {
-		return nil, errors.Join(fmt.Errorf("app: map %q in %s: giving the keys the versions of its accepted state: %w", name, where, err), m.Close())
+		return nil, errors.Join(fmt.Errorf("app: map %q in %s: resetting key versions to those of the accepted data: %w", name, where, err), m.Close())
 	}
 	if err := a.keys.records.flush(ctx); err != nil {
 		return nil, errors.Join(err, m.Close())
@@ -299,9 +299,9 @@ func (ms *mapSet) explainLostMap(ctx context.Context, o persist.Options, err err
 	if there, xerr := storeExists(ctx, o); xerr != nil {
 		return errors.Join(err, xerr)
 	} else if there && o.Table != nil {
-		return fmt.Errorf("if another instance moves it into the database, wait until that is ready, or start that one again; else: %w", err)
+		return fmt.Errorf("if another instance is migrating it into the database, wait until it finishes, or restart that instance; otherwise: %w", err)
 	} else if there {
-		return fmt.Errorf("if the newest data is in another directory, name that in CLAVIGER_DATA; else: %w", err)
+		return fmt.Errorf("if the newest data is in another directory, set CLAVIGER_DATA to it; otherwise: %w", err)
 	}
 	empty := o
 	empty.Register, empty.NoFreshnessUnsafe = nil, true
@@ -315,11 +315,11 @@ func (ms *mapSet) explainLostMap(ctx context.Context, o persist.Options, err err
 	if m, err = persist.Open(ctx, o); err == nil { // impossible, because the register holds another state
 		return errors.Join(persist.ErrRolledBack, m.Close())
 	}
-	missing := "its files are missing: if they are in another directory, name that in CLAVIGER_DATA. Else end the app, and put the newest copy there"
+	missing := "its files are missing: if they are in another directory, set CLAVIGER_DATA to it. Otherwise stop the app, and restore the newest copy"
 	if o.Table != nil {
-		missing = "it is not in the database. If another instance has it in files, start that one first: it moves them there. Else restore the newest copy of the database"
+		missing = "it is not in the database. If another instance has it in files, start that instance first so that it migrates them. Otherwise restore the newest copy of the database"
 	}
-	return fmt.Errorf("%s. If there is none, the app can begin anew without data, in the empty map that it has made: %w", missing, err)
+	return fmt.Errorf("%s. If no copy exists, the app can start over with the empty map that it has created: %w", missing, err)
 }
 
 func storeExists(ctx context.Context, o persist.Options) (bool, error) {
@@ -384,7 +384,7 @@ func (ms *mapSet) isInUse() bool {
 	return ms.table != nil || len(ms.stores) > 0
 }
 
-var errNoList = errors.New("app: Config.Table cannot list its stores, because it is no persist.Snapshotter")
+var errNoList = errors.New("app: Config.Table cannot list its stores, because it does not implement persist.Snapshotter")
 
 // listAllStores returns the stores that may belong to the app. It includes the open stores, the stores in the data directory, and the stores
 // in the database.

@@ -12,7 +12,7 @@ import (
 )
 
 // errOtherWorld means that the simulator's world file does not belong to the embedded cluster.
-var errOtherWorld = fmt.Errorf("%w: CLAVIGER_SIM: that is the world of another cluster than the embedded one: take both files from the directory of one 'claviger dev'", ErrConfig)
+var errOtherWorld = fmt.Errorf("%w: CLAVIGER_SIM: the world file does not belong to the embedded cluster: take both files from the same 'claviger dev' directory", ErrConfig)
 
 // findPlace finds out where the app runs. The embedded cluster file decides whether the app uses the simulator.
 func (c *Config) findPlace(file *clusterfile.File, manifest *api.Manifest, data string) (p *platform.Place, err error) {

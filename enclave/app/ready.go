@@ -13,7 +13,7 @@ import (
 // in the log.
 var publicReasons = map[string]string{
 	readiness.PartCluster:  "the key cluster does not confirm this instance's writes",
-	readiness.PartQuorum:   "too few nodes of the key cluster answer",
+	readiness.PartQuorum:   "too few nodes of the key cluster are reachable",
 	readiness.PartDatabase: "this instance cannot read or write the app's database",
 	readiness.PartDisk:     "this instance cannot write to its disk",
 }
@@ -35,12 +35,12 @@ func (a *App) watchReadiness(ctx context.Context) {
 		case lack == nil:
 			missing = ""
 			a.whyNotReady.Store(nil)
-			a.Log.Info("this instance serves again")
+			a.Log.Info("this instance is ready again")
 		case lack.Part != missing:
 			missing = lack.Part
 			var public error = &httpapi.Lack{Part: lack.Part, Err: errors.New(publicReasons[lack.Part])}
 			a.whyNotReady.Store(&public)
-			a.Log.Warn("this instance cannot serve: clients have to use others", "missing", lack.Part, "reason", lack.Err)
+			a.Log.Warn("this instance is not ready, so clients must use other instances", "missing", lack.Part, "reason", lack.Err)
 		}
 	})
 }

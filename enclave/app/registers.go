@@ -38,7 +38,7 @@ func (r retryingRegister) Swap(ctx context.Context, version uint64, digest [32]b
 	a, err := r.app, r.clusterRegister.Swap(ctx, version, digest)
 	for said := false; isOutage(err) && a.maps.database() == nil && pause.For(a.lifetime, swapPause) == nil; said = true {
 		if !said {
-			a.Log.Warn("a write waits for the cluster", "reason", err)
+			a.Log.Warn("a write is waiting for the cluster", "reason", err)
 		}
 		again, cancel := context.WithTimeout(a.lifetime, swapTimeout)
 		err = r.clusterRegister.Swap(again, version, digest)

@@ -45,7 +45,7 @@ func (a *App) awaitFirstMap(ctx context.Context) bool {
 		return true
 	}
 	if live := a.policyKeys.Live(); live.Oldest < live.Newest {
-		a.Log.Info("this instance sees no stores, so it moves none to the newest version of the keys")
+		a.Log.Info("this instance found none of the app's stores, so it re-encrypts none with the newest key version")
 	}
 	for len(a.maps.listOpenStores()) == 0 {
 		if pause.For(ctx, firstMapPollInterval) != nil {

@@ -37,7 +37,7 @@ func Main(cfg Config) {
 	ctx, stop := interrupt.Context(func() { cfg.Logger.Info(interrupt.Notice) }, os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	if names := unknownSettings(os.Environ()); len(names) > 0 {
-		cfg.Logger.Warn("an app has no such settings; --help lists those that there are", "names", names)
+		cfg.Logger.Warn("ignoring unknown settings; --help lists the valid ones", "names", names)
 	}
 	if err := Run(ctx, cfg); err != nil {
 		cfg.Logger.Error("the app has ended", "error", err)
@@ -102,7 +102,7 @@ type mapStoppedError struct {
 }
 
 func (e *mapStoppedError) Error() string {
-	return fmt.Sprintf("app: map %q takes nothing any more: start the app again: %v", e.mapName, e.reason)
+	return fmt.Sprintf("app: map %q no longer accepts writes: restart the app: %v", e.mapName, e.reason)
 }
 
 func (e *mapStoppedError) Unwrap() error { return e.reason }
@@ -148,7 +148,7 @@ func (a *App) startAndServe(ctx context.Context) error {
 	defer stop()
 	handler, ended, err := a.serveAdminOrders(ctx, mux)
 	if err != nil { // go on without backups: with a full disk, the app can still serve reads
-		a.Log.Warn("'claviger backup create' does not work until the app starts again", "error", err)
+		a.Log.Warn("'claviger backup create' is unavailable until the app restarts", "error", err)
 		handler, ended = mux, func() {}
 	}
 	a.Log.Info("ready", "app", a.cfg.Name, "runs_on", a.TEE.Kind(), "policy", a.Policy)
@@ -185,7 +185,7 @@ func (a *App) openListener() (err error) {
 		return nil
 	}
 	if a.listener, err = net.Listen("tcp", cmp.Or(a.cfg.Getenv("CLAVIGER_LISTEN"), "127.0.0.1:8080")); err != nil {
-		return fmt.Errorf("%w: CLAVIGER_LISTEN: name a free address of this machine, such as 0.0.0.0:8443: %w", ErrConfig, err)
+		return fmt.Errorf("%w: CLAVIGER_LISTEN: use a free address of this machine, such as 0.0.0.0:8443: %w", ErrConfig, err)
 	}
 	a.URL = "http://" + a.listener.Addr().String()
 	return nil

@@ -17,7 +17,7 @@ var ErrNoSecret error = &api.Problem{Code: api.CodeNoSecret}
 // keep the result in memory.
 func (a *App) Secret(ctx context.Context, name string) (*client.Secret, error) {
 	if !strings.HasPrefix(a.Policy, "POLICY:") {
-		return nil, fmt.Errorf("%w: secrets belong to a policy; name one in Config.Policy", ErrConfig)
+		return nil, fmt.Errorf("%w: secrets require a policy; set Config.Policy to POLICY:<id>", ErrConfig)
 	}
 	s, err := a.Cluster.Secret(ctx, a.Policy, name)
 	return s, a.addAdmissionHint(ctx, a.Policy, err)

@@ -30,7 +30,7 @@ func (c *Config) makeDataDir() (string, error) {
 	}
 	// Refuse an unexpanded ~ or variable. It would create a directory in a place that no backup covers.
 	if _, err := os.Lstat(name); err != nil && textfile.ForShell(name) {
-		return "", fmt.Errorf("%w: CLAVIGER_DATA is %s, and neither ~ nor variables are replaced here: write out what you mean", ErrConfig, name)
+		return "", fmt.Errorf("%w: CLAVIGER_DATA is %s, but ~ and variables are not expanded: use the full path", ErrConfig, name)
 	}
 	if err := durable.MkdirAll(name, 0o700); err != nil {
 		return "", fmt.Errorf("%w: CLAVIGER_DATA: %w", ErrConfig, err)

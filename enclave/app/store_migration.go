@@ -18,7 +18,7 @@ type storeMigration struct{ app *App }
 
 // errFilesInDatabase refuses App.Files for an app with a database. Instances cannot share files, because package files keeps their state
 // in the memory of one process.
-var errFilesInDatabase = fmt.Errorf("%w: App.Files: only one instance can use files, and SQLite in them. Unset CLAVIGER_STORE, or keep this data in App.Map", ErrConfig)
+var errFilesInDatabase = fmt.Errorf("%w: App.Files: files and SQLite databases cannot be shared between instances. Unset CLAVIGER_STORE, or keep this data in App.Map", ErrConfig)
 
 func checkNoFileSystem(ctx context.Context, m *persist.Map) error {
 	return m.View(ctx, func(tx *persist.Tx) error {
@@ -37,7 +37,7 @@ func (sm *storeMigration) planMigration(name string) (*stores.Move, error) {
 		return nil, err
 	}
 	if o.Register == nil {
-		return nil, fmt.Errorf("%w: Config.NoFreshnessUnsafe: data without a register stays where it is. To begin anew in the database, take %s.a away", ErrConfig, o.Name)
+		return nil, fmt.Errorf("%w: Config.NoFreshnessUnsafe: data without a rollback register cannot be migrated. To start with an empty map in the database, remove %s.a", ErrConfig, o.Name)
 	}
 	o.Stopped = nil
 	mv := &stores.Move{From: o, To: a.maps.withDatabase(o), Check: func(ctx context.Context, m *persist.Map) error {
@@ -93,14 +93,14 @@ func (sm *storeMigration) migrateClosedMap(ctx context.Context, name string) err
 func (sm *storeMigration) finishMigration(name string, failed error) error {
 	a := sm.app
 	if failed != nil {
-		return fmt.Errorf("moving it into the database: %w", failed)
+		return fmt.Errorf("migrating it into the database: %w", failed)
 	}
 	prefix := stores.Departed
 	if owner, _ := a.storeNames.readOwnerFile(prefix + a.storeNames.storeOf(name)); owner != "" { // another app has a store with that name
 		prefix += "old."
 	}
 	file, err := stores.SetAside(persist.Dir(a.dataDir), a.storeNames.storeOf(name), prefix)
-	a.Log.Info("a map is in the database now; its file is an old copy", "map", name, "copy", file)
+	a.Log.Info("a map was migrated into the database; its file is now an outdated copy", "map", name, "copy", file)
 	return err
 }
 
@@ -134,7 +134,7 @@ func (sm *storeMigration) migrateAllMaps(ctx context.Context, o *stores.MoveOrde
 	say(*news)
 	for _, name := range inFiles {
 		if _, err := a.maps.openAndMigrate(ctx, name); ctx.Err() != nil {
-			return errors.New("the app is ending")
+			return errors.New("the app is shutting down")
 		} else if err != nil {
 			say(news.Leaving(a.storeNames.storeOf(name), err.Error()))
 			continue
@@ -168,15 +168,15 @@ func (sm *storeMigration) adoptDatabase(ctx context.Context, o *stores.MoveOrder
 	a := sm.app
 	switch has := a.maps.database() != nil; {
 	case o.Address != "":
-		return errors.New("--address is for function hosts")
+		return errors.New("--address applies only to function hosts")
 	case has && o.Store != "" && o.Store != a.maps.tableURL:
-		return errors.New("the app has a database already, with another URL. Leave the URL out to go on with that one")
+		return errors.New("the app already uses a database with a different URL. Omit the URL to continue with that database")
 	case has:
 		return nil
 	case o.Store == "":
-		return errors.New("the app has no database yet: name its URL")
+		return errors.New("the app has no database yet: pass its URL")
 	case a.cfg.NoFreshnessUnsafe:
-		return errors.New("maps move only with registers, and this app has Config.NoFreshnessUnsafe")
+		return errors.New("migrating maps requires rollback registers, but this app sets Config.NoFreshnessUnsafe")
 	}
 	for _, name := range inFiles {
 		m, err := a.maps.openAndMigrate(ctx, name)

@@ -175,7 +175,7 @@ func (n *storeNames) writeOwnerNote(ctx context.Context, name string, shared boo
 		err = durable.Replace(filepath.Join(a.dataDir, stored+ownerSuffix), []byte(a.cfg.Name+"\n"), 0o600)
 	}
 	if err != nil && !errors.Is(err, persist.ErrConflict) { // another instance was first
-		a.Log.Warn("the name of the app was not noted beside a store", "store", stored, "error", err)
+		a.Log.Warn("the app's name could not be recorded next to a store", "store", stored, "error", err)
 	}
 }
 

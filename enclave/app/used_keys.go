@@ -74,14 +74,14 @@ func (f *usedKeysFile) readOrWarn(ctx context.Context, inCluster []api.PolicyHol
 		size += 128 + len(h.Name)
 	}
 	if size > nearlyFull {
-		f.app.Log.Warn("this build has more keys than the cluster can list, so it offers those in its file. If that file is full or was restored, let it use all its keys once",
+		f.app.Log.Warn("this build has more keys than the cluster can list, so it offers the policy those in its local key list. If that file is full or was restored, make the build use each of its keys once",
 			"file", f.path(), "keys", len(used))
 	}
 	if len(used) > 0 {
 		return used
 	}
 	if n, unknown := f.app.policyKeys.Name(ctx, f.app.keyName(sealName)); err != nil || unknown != nil || n.Confirmed() != nil {
-		f.app.Log.Warn("this build may not know all its keys. If a recovery has lost entries, let it use all its keys once, so that it offers them",
+		f.app.Log.Warn("this build's key list may be incomplete. If a recovery has lost entries, make the build use each of its keys once, so that it offers them to the policy",
 			"file", f.path(), "error", cmp.Or(err, fs.ErrNotExist))
 	}
 	return nil

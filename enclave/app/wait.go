@@ -28,7 +28,7 @@ func (c *Config) parseWaitLimit() (time.Duration, error) {
 	}
 	d, err := time.ParseDuration(text)
 	if err != nil || d <= 0 {
-		return 0, fmt.Errorf("%w: CLAVIGER_WAIT is %.40q; write a duration, such as 5m, or nothing to wait for ever", ErrConfig, text)
+		return 0, fmt.Errorf("%w: CLAVIGER_WAIT is %.40q; use a duration such as 5m, or leave it empty to wait indefinitely", ErrConfig, text)
 	}
 	return d, nil
 }
@@ -54,7 +54,7 @@ func (a *App) awaitAnswer(ctx context.Context, what, at string, ask func(context
 		case !silent:
 			return false, err
 		case limit > 0 && time.Since(began) >= limit:
-			return true, fmt.Errorf("no answer in %v: %w", limit, err)
+			return true, fmt.Errorf("no response within %v: %w", limit, err)
 		}
 		if said.IsZero() || time.Since(said) >= waitLogInterval {
 			said = time.Now()
@@ -93,7 +93,7 @@ func (a *App) awaitCluster(ctx context.Context, file *clusterfile.File) error {
 	case err == nil || ctx.Err() != nil || errors.Is(err, ErrConfig):
 		return err
 	case late:
-		return fmt.Errorf("app: no node of the cluster has answered at %s: start them, or name others in CLAVIGER_ENDPOINTS: %w", at, err)
+		return fmt.Errorf("app: no cluster node responded at %s: start the nodes, or set CLAVIGER_ENDPOINTS to their addresses: %w", at, err)
 	}
 	return a.explainClusterError(err, at, file.ClusterID)
 }
@@ -107,10 +107,10 @@ func (a *App) explainClusterError(err error, at string, cluster api.ID) error {
 	case problem || refused:
 		return fmt.Errorf("app: the cluster refuses this app: %w", err)
 	case denied:
-		return fmt.Errorf("app: the nodes at %s run code, or are on machines, that the operators of the cluster do not accept: they have to update them, or let that code in with 'claviger cluster policy': %w", at, err)
+		return fmt.Errorf("app: the code or platform of the nodes at %s is not allowed by the cluster's node policy. The operators must update the nodes, or allow that code with 'claviger cluster policy': %w", at, err)
 	case errors.Is(err, ratls.ErrEpoch):
-		return fmt.Errorf("app: the nodes at %s are of an epoch before Config.MinEpoch, which a recovery has ended: name those of the new one in CLAVIGER_ENDPOINTS: %w", at, err)
+		return fmt.Errorf("app: the nodes at %s belong to an epoch before Config.MinEpoch, which a recovery has replaced: set CLAVIGER_ENDPOINTS to the nodes of the current epoch: %w", at, err)
 	}
-	return fmt.Errorf("%w: Cluster: what answers at %s is no node of cluster %s. Embed the cluster file of those nodes, or name the nodes of this cluster in CLAVIGER_ENDPOINTS: %w",
+	return fmt.Errorf("%w: Cluster: the server at %s is not a node of cluster %s. Embed the cluster file of those nodes, or set CLAVIGER_ENDPOINTS to the nodes of this cluster: %w",
 		ErrConfig, at, cluster, err)
 }

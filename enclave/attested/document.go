@@ -32,9 +32,9 @@ var (
 	// ErrDocument: the bytes are no document of a version known here.
 	ErrDocument = errors.New("attested: not an attestation document")
 	// ErrOtherKey: the quote is genuine, and vouches for another key than the one beside it.
-	ErrOtherKey = errors.New("attested: the quote does not vouch for this key")
+	ErrOtherKey = errors.New("attested: the quote does not bind this key")
 	// ErrOld: the document was not made for the challenge, so it may be of any age.
-	ErrOld = errors.New("attested: the document is not an answer to this challenge")
+	ErrOld = errors.New("attested: the document does not cover this challenge")
 )
 
 // document is the JSON form.
@@ -132,7 +132,7 @@ func (e *Expect) findCollateral(d *document) (*attest.Collateral, error) {
 // parse reads the JSON. Members that came later are ignored: nothing vouches for them.
 func parse(raw []byte) (*document, error) {
 	if len(raw) > MaxDocument {
-		return nil, fmt.Errorf("%w: %d bytes, of at most %d", ErrDocument, len(raw), MaxDocument)
+		return nil, fmt.Errorf("%w: %d bytes exceed the limit of %d", ErrDocument, len(raw), MaxDocument)
 	}
 	var d document
 	if err := strictjson.DecodeOpen(raw, 8, &d); err != nil {

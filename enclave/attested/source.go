@@ -22,7 +22,7 @@ const (
 )
 
 // ErrBusy: too many challenges wait for one quote.
-var ErrBusy = errors.New("attested: too many ask at the same time")
+var ErrBusy = errors.New("attested: too many concurrent requests")
 
 // Config says what a Source shows.
 type Config struct {
@@ -99,7 +99,7 @@ func (s *Source) Document(ctx context.Context) ([]byte, error) {
 // Challenged returns a document that was made after challenge was known, of ChallengeSize bytes.
 func (s *Source) Challenged(ctx context.Context, challenge []byte) ([]byte, error) {
 	if len(challenge) != ChallengeSize {
-		return nil, fmt.Errorf("%w: a challenge has %d bytes", ErrDocument, ChallengeSize)
+		return nil, fmt.Errorf("%w: a challenge must have %d bytes", ErrDocument, ChallengeSize)
 	}
 	s.mu.Lock()
 	b := s.join(&s.challenged)

@@ -15,7 +15,7 @@ import (
 )
 
 // ErrDocument is returned when the device answers with something else than the document that was asked for.
-var ErrDocument = errors.New("awsnitro: unusable document")
+var ErrDocument = errors.New("awsnitro: invalid attestation document")
 
 // Config configures a TEE. Its zero value works.
 type Config struct {
@@ -93,11 +93,11 @@ func decodeAnswer(raw []byte) (document []byte, err error) {
 	}
 	switch _, err := cbor.UnmarshalFirst(raw, &answer); {
 	case err != nil:
-		return nil, fmt.Errorf("the device's answer cannot be read: %w", err)
+		return nil, fmt.Errorf("cannot parse the device's response: %w", err)
 	case answer.Error != "":
-		return nil, fmt.Errorf("the device answers with the error %.40q", answer.Error)
+		return nil, fmt.Errorf("the device returned the error %.40q", answer.Error)
 	case len(answer.Attestation.Document) == 0:
-		return nil, errors.New("the device's answer has no document")
+		return nil, errors.New("the device's response has no document")
 	}
 	return answer.Attestation.Document, nil
 }
@@ -115,7 +115,7 @@ func (t *TEE) checkDocument(document []byte, reportData [enclave.ReportDataSize]
 		return err
 	}
 	if q.ReportData() != reportData {
-		return errors.New("it binds other report data than was asked for")
+		return errors.New("it does not bind the requested report data")
 	}
 	return nil
 }
@@ -125,5 +125,5 @@ func (*TEE) SealingKey(_ context.Context, label string) (secret.Key, error) {
 	if err := enclave.CheckLabel(label); err != nil {
 		return secret.Key{}, err
 	}
-	return secret.Key{}, unsupported(errors.New("guests have no sealing key; get a key from the KDS"))
+	return secret.Key{}, unsupported(errors.New("guests have no sealing key; get a key from the key cluster"))
 }

@@ -114,18 +114,18 @@ func TestWrongAnswers(t *testing.T) {
 		good := newKernel(t, world, kind).Answer
 		whole := good(encodeRequest(data))
 		for want, answer := range map[string][]byte{
-			"other report data":  good(encodeRequest([64]byte{2})),
-			"its kind is":        newKernel(t, world, bothKinds[1-i]).Answer(encodeRequest(data)),
-			`"InvalidOperation"`: good(nil),
-			"has no document":    encodeRequest(data),
-			"cannot be read":     {0x5a, 0, 1, 0, 0},
-			"unusable document":  bytes.Replace(whole, []byte("module_id"), []byte("module_ix"), 1),
+			"other report data":            good(encodeRequest([64]byte{2})),
+			"its kind is":                  newKernel(t, world, bothKinds[1-i]).Answer(encodeRequest(data)),
+			`"InvalidOperation"`:           good(nil),
+			"has no document":              encodeRequest(data),
+			"cannot parse":                 {0x5a, 0, 1, 0, 0},
+			"invalid attestation document": bytes.Replace(whole, []byte("module_id"), []byte("module_ix"), 1),
 		} {
 			k := newKernel(t, world, kind)
 			k.Answer = func([]byte) []byte { return answer }
 			if raw, err := quoteOn(t.Context(), k, kind, data); raw != nil || !errors.Is(err, ErrDocument) || !strings.Contains(err.Error(), want) {
 				t.Errorf("%s: %v; want %s", kind, err, want)
-			} else if e, _ := errors.AsType[*documentError](err); want == "unusable document" && !bytes.Contains(e.RejectedQuote(), []byte("module_ix")) {
+			} else if e, _ := errors.AsType[*documentError](err); want == "invalid attestation document" && !bytes.Contains(e.RejectedQuote(), []byte("module_ix")) {
 				t.Errorf("%s: the error lacks the document", kind)
 			}
 		}
@@ -144,7 +144,7 @@ func TestInstanceNamesTheCause(t *testing.T) {
 		change     func(kernel)
 		need, text string
 	}{
-		"a laptop":       {func(k kernel) { k.Files["/sys/class/dmi/id/sys_vendor"] = "LENOVO" }, tsm.NeedGuest, "no EC2 instance"},
+		"a laptop":       {func(k kernel) { k.Files["/sys/class/dmi/id/sys_vendor"] = "LENOVO" }, tsm.NeedGuest, "not an EC2 instance"},
 		"no UEFI":        {func(k kernel) { noTPM(k); delete(k.Files, "/sys/firmware/efi") }, tsm.NeedUEFI, "without UEFI"},
 		"no TPM":         {noTPM, tsm.NeedDevice, "--tpm-support v2.0"},
 		"an old unit":    {func(k kernel) { clear(k.Devices) }, tsm.NeedRights, "DeviceAllow="},
@@ -153,8 +153,8 @@ func TestInstanceNamesTheCause(t *testing.T) {
 		"a full TPM":     {refuse(0x12a, 0x14b), tsm.NeedRoom, "memory is full"},
 		"an owner":       {refuse(0x12a, 0x9a2), tsm.NeedRights, "has a password"},
 		"a lockout":      {refuse(0x137, 0x921), tsm.NeedQuote, "is locked"},
-		"no command":     {refuse(0x20000001, 0x143), tsm.NeedQuote, "does not know AWS's command"},
-		"a failing read": {refuse(0x14e, 0x101), tsm.NeedQuote, "reading the answer"},
+		"no command":     {refuse(0x20000001, 0x143), tsm.NeedQuote, "does not support AWS's attestation command"},
+		"a failing read": {refuse(0x14e, 0x101), tsm.NeedQuote, "reading the response"},
 	} {
 		k := newKernel(t, world, enclave.NitroTPM)
 		c.change(k)

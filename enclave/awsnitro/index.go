@@ -112,10 +112,10 @@ func (x *index) readItem() (read []byte, _ error) {
 		size := min(pieceSize, x.size-at)
 		piece, err := tpm2.NVRead{AuthHandle: x.handle(), NVIndex: x.handle(), Size: size, Offset: at}.Execute(x.tpm)
 		if err != nil {
-			return nil, fmt.Errorf("reading the answer: %w", err)
+			return nil, fmt.Errorf("reading the response: %w", err)
 		}
 		if n := len(piece.Data.Buffer); n != int(size) {
-			return nil, fmt.Errorf("reading the answer: the TPM gives %d bytes for %d", n, size)
+			return nil, fmt.Errorf("reading the response: the TPM returned %d bytes instead of %d", n, size)
 		}
 		read = append(read, piece.Data.Buffer...)
 		if !errors.Is(cbor.Wellformed(read), io.ErrUnexpectedEOF) {
@@ -140,7 +140,7 @@ func (x *index) runCommand(code tpm2.TPMCC) error {
 	case err != nil:
 		return err
 	case len(answer) < headerSize:
-		return errors.New("the TPM does not answer")
+		return errors.New("the TPM does not respond")
 	case be.Uint32(answer[6:]) != 0:
 		return tpm2.TPMRC(be.Uint32(answer[6:]))
 	}

@@ -36,7 +36,7 @@ type instance struct{ tsm.Kernel }
 func OpenInstance(c Config) (*TEE, error) {
 	m := instance{c.kernel()}
 	if vendor := m.readDMI("sys_vendor"); vendor != "Amazon EC2" {
-		return nil, unsupported(&tsm.Fault{Need: tsm.NeedGuest, Err: fmt.Errorf("the firmware names the vendor %q", vendor), Remedy: "this is no EC2 instance on AWS's Nitro system"})
+		return nil, unsupported(&tsm.Fault{Need: tsm.NeedGuest, Err: fmt.Errorf("the firmware reports the vendor %q", vendor), Remedy: "this is not an EC2 instance on the AWS Nitro System"})
 	}
 	if err := refuseOtherGuests(m, c.BesideSNP); err != nil {
 		return nil, unsupported(err)
@@ -69,7 +69,7 @@ func (m instance) explainOpen(err error) error {
 	case noTPM:
 		return &tsm.Fault{Need: tsm.NeedDevice, Err: err, Remedy: "this instance has no NitroTPM; " + registerImage + ". Its type must support NitroTPM, and its kernel needs the driver tpm_crb"}
 	}
-	return &tsm.Fault{Need: tsm.NeedRights, Err: err, Remedy: "only root and the user tss use " + tpmDevice + "; a unit gets it with BindPaths=, DeviceAllow= and CAP_DAC_OVERRIDE"}
+	return &tsm.Fault{Need: tsm.NeedRights, Err: err, Remedy: "only root and the user tss can use " + tpmDevice + "; in a systemd unit, grant access with BindPaths=, DeviceAllow= and CAP_DAC_OVERRIDE"}
 }
 
 // awaitDevice opens the TPM, and waits while another program has it.
@@ -107,7 +107,7 @@ func (m instance) askTPM(ctx context.Context, request []byte) ([]byte, error) {
 }
 
 func (m instance) explainCommand(err error) error {
-	fault := &tsm.Fault{Need: tsm.NeedQuote, Err: err, Remedy: "the NitroTPM gives no document"}
+	fault := &tsm.Fault{Need: tsm.NeedQuote, Err: err, Remedy: "the NitroTPM returned no attestation document"}
 	switch defining := errors.Is(err, errDefine); {
 	case defining && (errors.Is(err, tpm2.TPMRCSize) || errors.Is(err, tpm2.TPMRCValue)):
 		fault.Need, fault.Remedy = tsm.NeedRoom, fmt.Sprintf(
@@ -121,7 +121,7 @@ func (m instance) explainCommand(err error) error {
 	case errors.Is(err, tpm2.TPMRCLockout):
 		fault.Remedy = "the TPM is locked; unlock it with 'tpm2_dictionarylockout --clear-lockout'"
 	case errors.Is(err, tpm2.TPMRCCommandCode):
-		fault.Remedy = "this TPM does not know AWS's command for documents; choose a newer instance type, such as c7i"
+		fault.Remedy = "this TPM does not support AWS's attestation command; choose a newer instance type, such as c7i"
 	}
 	return fault
 }

@@ -26,7 +26,7 @@ func OpenEnclave(c Config) (*TEE, error) {
 		err = device.Close()
 	}
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, unsupported(&tsm.Fault{Need: tsm.NeedGuest, Err: err, Remedy: "this is no Nitro Enclave: it has no " + nsmDevice + ". Start an enclave with 'nitro-cli run-enclave'"})
+		return nil, unsupported(&tsm.Fault{Need: tsm.NeedGuest, Err: err, Remedy: "this is not a Nitro Enclave: it has no " + nsmDevice + ". Start an enclave with 'nitro-cli run-enclave'"})
 	}
 	if err := refuseOtherGuests(k, false); err != nil {
 		return nil, unsupported(err)
@@ -44,7 +44,7 @@ func askNSM(k tsm.Kernel, request []byte) ([]byte, error) {
 	binary.NativeEndian.PutUint64(raw[8:], uint64(len(request)))
 	binary.NativeEndian.PutUint64(raw[24:], uint64(len(answer)))
 	if err := k.Ioctl(nsmDevice, nsmIoctlRaw, raw, tsm.Pointer{At: raw, To: request}, tsm.Pointer{At: raw[16:], To: answer}); err != nil {
-		return nil, &tsm.Fault{Need: tsm.NeedQuote, Err: err, Remedy: nsmDevice + " gives no document; start the enclave again"}
+		return nil, &tsm.Fault{Need: tsm.NeedQuote, Err: err, Remedy: nsmDevice + " returned no attestation document; restart the enclave"}
 	}
 	return answer[:min(binary.NativeEndian.Uint64(raw[24:]), nsmMaxAnswer)], nil
 }

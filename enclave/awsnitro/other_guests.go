@@ -13,7 +13,7 @@ func refuseOtherGuests(k tsm.Kernel, besideSNP bool) error {
 	const device = "AWS's device"
 	switch signs := tsm.ReadSigns(k); {
 	case signs.Hidden != nil:
-		return &tsm.Fault{Need: tsm.NeedGuest, Err: signs.Hidden, Remedy: "let the program read /proc/cpuinfo and /sys, which show that this is no guest of another kind"}
+		return &tsm.Fault{Need: tsm.NeedGuest, Err: signs.Hidden, Remedy: "let the program read /proc/cpuinfo and /sys, so that it can rule out another kind of confidential VM"}
 	case signs.TDX:
 		return tsm.OtherGuest("Intel TDX", device)
 	case signs.HyperV:

@@ -21,7 +21,7 @@ import (
 
 // ErrOtherTD is returned when the host's service answers with a quote of another trust domain than the paravisor's. With that one, this
 // VM would ask for the keys of the host's code.
-var ErrOtherTD = errors.New("azurevm: the quote is of another trust domain: the host has exchanged it")
+var ErrOtherTD = errors.New("azurevm: the quote belongs to another trust domain: the host has substituted it")
 
 // Config configures a TEE. Its zero value works; the first three fields are for packages of this module, and for tests.
 type Config struct {
@@ -98,12 +98,12 @@ func (t *TEE) tpm() (transport.TPMCloser, error) {
 	f, err := t.config.Kernel.Open(Device)
 	switch {
 	case errors.Is(err, fs.ErrPermission) && !t.microsoft():
-		return nil, &tsm.Fault{Need: tsm.NeedGuest, Err: err, Remedy: "this is no confidential VM on Azure: it is no machine of Microsoft's"}
+		return nil, &tsm.Fault{Need: tsm.NeedGuest, Err: err, Remedy: "this is not an Azure confidential VM: the machine's vendor is not Microsoft"}
 	case errors.Is(err, fs.ErrNotExist):
-		return nil, &tsm.Fault{Need: tsm.NeedGuest, Err: err, Remedy: "this is no confidential VM on Azure: it has no virtual TPM. There, choose a VM of type DCas, DCes, ECas or ECes, " +
-			"with the security type ConfidentialVM"}
+		return nil, &tsm.Fault{Need: tsm.NeedGuest, Err: err, Remedy: "this is not an Azure confidential VM: it has no virtual TPM. On Azure, choose " +
+			"a VM of type DCas, DCes, ECas or ECes, with the security type ConfidentialVM"}
 	case errors.Is(err, fs.ErrPermission):
-		return nil, &tsm.Fault{Need: tsm.NeedRights, Err: err, Remedy: "only root and the group tss use " + Device + "; a unit gets it with DeviceAllow="}
+		return nil, &tsm.Fault{Need: tsm.NeedRights, Err: err, Remedy: "only root and the group tss can use " + Device + "; in a systemd unit, grant access with DeviceAllow="}
 	case err != nil:
 		return nil, err
 	}
@@ -144,7 +144,7 @@ func (t *TEE) readReport() (*parsed, error) {
 	raw, err := readNV(tpm, reportIndex)
 	t.lastRead = time.Now()
 	if err != nil {
-		return nil, &tsm.Fault{Need: tsm.NeedGuest, Err: err, Remedy: "this machine has a TPM, and no paravisor of Azure's behind it: it is no confidential VM on Azure"}
+		return nil, &tsm.Fault{Need: tsm.NeedGuest, Err: err, Remedy: "this is not an Azure confidential VM: it has a TPM, but no paravisor"}
 	}
 	r, err := azure.ParseReport(raw)
 	if err != nil {
@@ -187,13 +187,13 @@ func (t *TEE) Quote(ctx context.Context, reportData [enclave.ReportDataSize]byte
 				parts.Message, parts.Signature, err = quote(tpm, challenge[:])
 			}
 			if err != nil {
-				return nil, &tsm.Fault{Need: tsm.NeedQuote, Err: err, Remedy: "the virtual TPM gives no quote; see whether another program has changed its key " + fmt.Sprintf("%#x", uint32(attestationKey))}
+				return nil, &tsm.Fault{Need: tsm.NeedQuote, Err: err, Remedy: "the virtual TPM returned no quote; check whether another program has changed its key " + fmt.Sprintf("%#x", uint32(attestationKey))}
 			}
 			if h.report.quotes(&parts) {
 				return attest.AzureEvidence(parts)
 			}
 		}
-		return nil, errors.New("azurevm: the virtual TPM's quotes do not fit its registers: a program extends them without end, or its key is not the one that the paravisor vouches for")
+		return nil, errors.New("azurevm: the virtual TPM's quotes do not match its PCRs: either a program keeps extending them, or its key is not the one that the paravisor attests")
 	})
 }
 
@@ -212,5 +212,5 @@ func (*TEE) SealingKey(_ context.Context, label string) (secret.Key, error) {
 	if err := enclave.CheckLabel(label); err != nil {
 		return secret.Key{}, err
 	}
-	return secret.Key{}, fmt.Errorf("azurevm: %w: guests have no sealing key; get a key from the KDS", enclave.ErrUnsupported)
+	return secret.Key{}, fmt.Errorf("azurevm: %w: guests have no sealing key; get a key from the key cluster", enclave.ErrUnsupported)
 }

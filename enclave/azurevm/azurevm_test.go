@@ -402,7 +402,7 @@ func TestWhatIsMissing(t *testing.T) {
 		{"not root, elsewhere", func() (io.ReadWriteCloser, error) {
 			v.vendor = "LENOVO\n"
 			return fails(syscall.EACCES)()
-		}, nil, tsm.NeedGuest, "no machine of Microsoft's"},
+		}, nil, tsm.NeedGuest, "vendor is not Microsoft"},
 		{"a TPM of another machine", func() (io.ReadWriteCloser, error) {
 			other := *v
 			other.below.Report, other.renew = nil, nil

@@ -16,7 +16,7 @@ const reportPace = 2100 * time.Millisecond
 // maxBindings bounds the tries for one report. Other programs of the VM share the index and the pace, so a try can be lost to them.
 const maxBindings = 5
 
-var errUnbound = errors.New("the paravisor makes no report over this program's data")
+var errUnbound = errors.New("the paravisor returned no report that binds this program's data")
 
 // boundReport returns a report of the paravisor that has the user data.
 func (t *TEE) boundReport(ctx context.Context, userData [64]byte) (*parsed, error) {
@@ -38,7 +38,7 @@ func (t *TEE) boundReport(ctx context.Context, userData [64]byte) (*parsed, erro
 		}
 	}
 	return nil, &tsm.Fault{Need: tsm.NeedQuote, Err: errUnbound,
-		Remedy: "see whether other programs of this VM ask for reports all the time; else the paravisor is too old for bound reports: stop and start the VM"}
+		Remedy: "check whether other programs in this VM keep requesting reports; otherwise the paravisor is too old for bound reports: stop and start the VM"}
 }
 
 func (t *TEE) writeUserData(userData [64]byte) error {
@@ -49,7 +49,7 @@ func (t *TEE) writeUserData(userData [64]byte) error {
 	defer tpm.Close()
 	if err := writeNV(tpm, userDataIndex, userData[:]); err != nil {
 		return &tsm.Fault{Need: tsm.NeedQuote, Err: err, Remedy: fmt.Sprintf(
-			"the virtual TPM takes no data for its report; if another program has defined the index, remove it with 'tpm2_nvundefine %#x'", uint32(userDataIndex))}
+			"the virtual TPM rejects the report data; if another program has defined the index, remove it with 'tpm2_nvundefine %#x'", uint32(userDataIndex))}
 	}
 	return nil
 }

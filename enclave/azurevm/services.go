@@ -48,7 +48,7 @@ const hardwareLife = time.Hour
 const silence = time.Minute
 
 // errUnfit says that an answer of the host's service does not vouch for the paravisor's report.
-var errUnfit = errors.New("the answer is for another report")
+var errUnfit = errors.New("the response is for another report")
 
 // vouched returns what vouches for the TPM's key in a quote over reportData.
 func (t *TEE) vouched(ctx context.Context, reportData [64]byte) (*hardware, error) {
@@ -83,9 +83,9 @@ func (t *TEE) vouched(ctx context.Context, reportData [64]byte) (*hardware, erro
 		h = new(*earlier)
 		h.until = now.Add(silence)
 	case errors.Is(err, errUnfit):
-		return nil, &tsm.Fault{Need: NeedService, Err: err, Remedy: "the local service of Azure's host gives a wrong answer: try again later, or stop and start the VM to get another host"}
+		return nil, &tsm.Fault{Need: NeedService, Err: err, Remedy: "Azure's instance metadata service returned an invalid response: try again later, or stop and start the VM to get another host"}
 	default:
-		return nil, &tsm.Fault{Need: NeedService, Err: err, Remedy: "the local service of Azure's host does not answer: see that no firewall rule and no route of this VM keeps 169.254.169.254 away"}
+		return nil, &tsm.Fault{Need: NeedService, Err: err, Remedy: "Azure's instance metadata service does not respond: check that no firewall rule or route of this VM blocks 169.254.169.254"}
 	}
 	t.hardware = h
 	return h, nil
@@ -111,10 +111,10 @@ func (t *TEE) certificates(ctx context.Context, r *snp.Report) (leaf, issuer []b
 	first, _ := pem.Decode([]byte(answer.Leaf))
 	second, _ := pem.Decode([]byte(answer.Chain)) // the intermediate comes first, then the root
 	if first == nil || second == nil {
-		return nil, nil, errors.New("the answer has no certificates")
+		return nil, nil, errors.New("the response has no certificates")
 	}
 	if !r.SignedBy(first.Bytes) || !issuedBy(first.Bytes, second.Bytes) { // hosts can keep the certificate of their earlier firmware
-		return nil, nil, fmt.Errorf("%w: its certificates are not those of the key that signed", errUnfit)
+		return nil, nil, fmt.Errorf("%w: its certificates do not match the signing key", errUnfit)
 	}
 	return first.Bytes, second.Bytes, nil
 }
@@ -150,7 +150,7 @@ func (t *TEE) tdQuote(ctx context.Context, r *parsed) ([]byte, error) {
 	case q.TDX() == nil || !tdxguest.SameTD(raw, r.TDReport):
 		return nil, ErrOtherTD
 	case r.Vouched(q.ReportData()) != nil:
-		return nil, fmt.Errorf("%w: its quote has other report data", errUnfit)
+		return nil, fmt.Errorf("%w: its quote has different report data", errUnfit)
 	}
 	return raw, nil
 }
@@ -177,7 +177,7 @@ func (t *TEE) ask(ctx context.Context, method, url string, body []byte, into any
 	case answer.StatusCode != http.StatusOK:
 		return fmt.Errorf("%s answers %d: %.200q", url, answer.StatusCode, raw)
 	case len(raw) > maxAnswer:
-		return fmt.Errorf("%s answers with more than %d bytes", url, maxAnswer)
+		return fmt.Errorf("%s returned more than %d bytes", url, maxAnswer)
 	}
 	return json.Unmarshal(raw, into)
 }

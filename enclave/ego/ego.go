@@ -25,7 +25,7 @@ var (
 
 	// ErrOtherEnclave is returned when the quote is of another enclave. The host sees the report data, and can have an enclave of its own make a
 	// genuine quote over them. With that one, this enclave would ask for the keys of the host's code, and encrypt with them.
-	ErrOtherEnclave = errors.New("ego: the quote is of another enclave: the host has exchanged it")
+	ErrOtherEnclave = errors.New("ego: the quote belongs to another enclave: the host has substituted it")
 
 	// ErrSealKey is returned when the runtime's seal key has not 16 bytes.
 	ErrSealKey = errors.New("ego: seal key from the runtime has a wrong size")
@@ -175,7 +175,7 @@ func strip(report []byte, reportData [enclave.ReportDataSize]byte) ([]byte, erro
 		return nil, fmt.Errorf("%w: quote says %d bytes of signature data, %d follow", ErrReport, size, rest)
 	}
 	if !bytes.Equal(quote[reportDataAt:][:len(reportData)], reportData[:]) {
-		return nil, fmt.Errorf("%w: the quote binds other report data than was asked for", ErrReport)
+		return nil, fmt.Errorf("%w: the quote does not bind the requested report data", ErrReport)
 	}
 	return bytes.Clone(quote), nil
 }

@@ -22,26 +22,26 @@ var (
 	ErrCorrupt = errors.New("files: a record of the file system is damaged")
 	// ErrInUse: this process has the file system open already. Use that FS: two
 	// would undo each other's changes.
-	ErrInUse = errors.New("files: the file system is open already in this process")
+	ErrInUse = errors.New("files: the file system is already open in this process")
 	// ErrTaken: another process has changed the file system since this one opened
 	// it. What was not synced is lost; open it again, in one process only.
 	ErrTaken = errors.New("files: another process uses the file system; open it again")
 	// ErrTooLarge: Commit was asked for more than MaxAtomic bytes.
-	ErrTooLarge = errors.New("files: too much for one atomic write")
+	ErrTooLarge = errors.New("files: too much data for one atomic write")
 	// ErrBusy: a transaction has changed the same file or directory, and does not
 	// end. If it is the caller's own, the caller has to use the FS that In returned.
-	ErrBusy = errors.New("files: a transaction that has not ended has changed the same; within it, use the file system of FS.In")
+	ErrBusy = errors.New("files: an open transaction has changed the same file or directory; inside that transaction, use the file system returned by FS.In")
 	// ErrOptions: the Options are not usable; the message names the field.
-	ErrOptions = errors.New("files: bad options")
+	ErrOptions = errors.New("files: invalid options")
 )
 
 // Internal signals: the operation is tried again after what they ask for.
 var (
 	errFull = errors.New("files: the changes in memory must be committed first")
-	errCut  = errors.New("files: what a truncation left must be removed first")
+	errCut  = errors.New("files: blocks left over from a truncation must be removed first")
 
-	errJoint = errors.New("files: a transaction that has changed the same must end first")
-	errLater = errors.New("files: the space is freed after a transaction")
+	errJoint = errors.New("files: a conflicting transaction must finish first")
+	errLater = errors.New("files: the space is freed only after an open transaction finishes")
 )
 
 func pathError(op, name string, err error) error {

@@ -56,10 +56,10 @@ func Open(ctx context.Context, m *persist.Map, opts Options) (*FS, error) {
 		return nil, fmt.Errorf("%w: the map is missing", ErrOptions)
 	}
 	if len(opts.Prefix) > MaxPrefix {
-		return nil, fmt.Errorf("%w: Prefix has up to %d bytes", ErrOptions, MaxPrefix)
+		return nil, fmt.Errorf("%w: Prefix can have at most %d bytes", ErrOptions, MaxPrefix)
 	}
 	if (opts.Ledger.Map == nil) != (len(opts.Ledger.Key) == 0) || len(opts.Ledger.Key) > persist.MaxKey {
-		return nil, fmt.Errorf("%w: Ledger has Map and Key, of up to %d bytes, or none of them", ErrOptions, persist.MaxKey)
+		return nil, fmt.Errorf("%w: Ledger needs both Map and a Key of at most %d bytes, or neither", ErrOptions, persist.MaxKey)
 	}
 	s := &store{
 		mu: new(sync.RWMutex), ledger: Ledger{opts.Ledger.Map, slices.Clone(opts.Ledger.Key)},

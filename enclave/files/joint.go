@@ -34,7 +34,7 @@ func (f *FS) In(tx Transaction) (*FS, error) {
 	s := f.s.root()
 	p, err := tx.Join(s, s.join)
 	if err != nil {
-		return nil, fmt.Errorf("files: taking part in a transaction: %w", err)
+		return nil, fmt.Errorf("files: joining a transaction: %w", err)
 	}
 	return &FS{s: p.(*joint).inner, dir: f.dir}, nil
 }
@@ -67,14 +67,14 @@ func (s *store) join(tx *persist.Tx) (persist.Partner, error) {
 	same := tx.Map() == s.m
 	if !same {
 		if s.ledger.Map == nil {
-			return nil, fmt.Errorf("%w: the transaction is one of another map, which Ledger does not name", ErrOptions)
+			return nil, fmt.Errorf("%w: the transaction belongs to another map, which is not set in Ledger", ErrOptions)
 		}
 		m, err := s.ledger.Map(s.ctx)
 		if err != nil {
 			return nil, err
 		}
 		if m != tx.Map() {
-			return nil, fmt.Errorf("%w: the transaction is neither one of the file system's map nor of that in Ledger", ErrOptions)
+			return nil, fmt.Errorf("%w: the transaction belongs neither to the file system's map nor to the map in Ledger", ErrOptions)
 		}
 	}
 	for {
@@ -193,7 +193,7 @@ func (s *store) makeRoom(o *op) error {
 	full := j == nil || j.same || j.inner.active.size+o.size > s.pace.buffer
 	s.mu.RUnlock()
 	if full {
-		return fmt.Errorf("%w: the files that one transaction changes have up to %d bytes", persist.ErrTooLarge, s.pace.buffer)
+		return fmt.Errorf("%w: one transaction can change at most %d bytes of files", persist.ErrTooLarge, s.pace.buffer)
 	}
 	return s.commit()
 }
@@ -325,7 +325,7 @@ func (j *joint) Done(outcome error) {
 		o.apply()
 	}
 	if s.down == nil && unknown(outcome) && (j.frozen != nil || j.noted > 0) {
-		s.down = fmt.Errorf("files: the file system must be opened again, the outcome of a transaction is unknown: %w", outcome)
+		s.down = fmt.Errorf("files: the outcome of a transaction is unknown, so the file system must be reopened: %w", outcome)
 	}
 	if j.noted > 0 {
 		o := &op{view: view{store: s}}
@@ -354,7 +354,7 @@ func (j *joint) Done(outcome error) {
 // finish ends what a crash has left of a transaction of another Map: it has happened if the ledger has its token.
 func (s *store) finish() error {
 	if s.ledger.Map == nil {
-		return fmt.Errorf("%w: Ledger: a crash interrupted a transaction of another map that changes these files, and only that map knows whether it happened", ErrOptions)
+		return fmt.Errorf("%w: Ledger is required: a crash interrupted another map's transaction on these files, and only that map records whether it committed", ErrOptions)
 	}
 	happened, err := s.decide()
 	if err != nil {

@@ -405,7 +405,7 @@ func (s *store) settle(fresh token, failed error) error {
 	if err != nil {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.down = fmt.Errorf("files: the file system must be opened again, the outcome of a commit is unknown: %w", err)
+		s.down = fmt.Errorf("files: the outcome of a commit is unknown, so the file system must be reopened: %w", err)
 		return failed
 	}
 	if now.token == fresh {

@@ -35,7 +35,7 @@ func (s *store) orphan() (found uint64, kind byte, err error) {
 		v.scan(from, from+last, func(key string, value []byte) bool {
 			raw := strings.TrimPrefix(key, from)
 			if len(raw) != 8 || len(value) != 1 || value[0] != orphanGone && value[0] != orphanCut {
-				bad = fmt.Errorf("%w: what is to be removed", ErrCorrupt)
+				bad = fmt.Errorf("%w: the list of pending deletions", ErrCorrupt)
 				return false
 			}
 			inode := binary.BigEndian.Uint64([]byte(raw))

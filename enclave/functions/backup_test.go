@@ -257,7 +257,7 @@ func TestBackupOfASiteNamesWhatItLacks(t *testing.T) {
 			}
 		}
 		lacks(s.host0(), map[string]string{hidden: "missing in the database", stuck: "files of the host at http://with-files"})
-		lacks(w.host, map[string]string{hidden: "missing in the database", stuck: "files of this host"})
+		lacks(w.host, map[string]string{hidden: "missing in the database", stuck: "this host's files"})
 		disk.Set(stuck+".a", whole)
 		lacks(w.host, map[string]string{hidden: "missing in the database"})
 		lacks(s.host0(), map[string]string{hidden: "missing in the database"})

@@ -22,9 +22,9 @@ const bodyBytes = 64 << 20 // the budget
 var bodyPace = httpserver.Pace{Grace: 5 * time.Second, Rate: 256 << 10}
 
 var (
-	errLength  = errors.New("functions: a request says the length of its body")
-	errTimeout = errors.New("functions: the body came too slowly")
-	errBodies  = errors.New("functions: the bodies of other requests take the room")
+	errLength  = errors.New("functions: the request needs a Content-Length")
+	errTimeout = errors.New("functions: timed out reading the request body")
+	errBodies  = errors.New("functions: the memory for request bodies is exhausted")
 )
 
 // readBody reads the whole body, at most maxDocument bytes. The caller gives its
@@ -55,7 +55,7 @@ func readPaced(control interface{ SetReadDeadline(time.Time) error }, from io.Re
 		// with the body's deadline.
 		_ = control.SetReadDeadline(time.Time{})
 	case errors.Is(err, httpserver.ErrTooLarge):
-		err = fmt.Errorf("%w: the body has %d bytes of %d", ErrTooLarge, length, most)
+		err = fmt.Errorf("%w: the body has %d bytes, and the limit is %d", ErrTooLarge, length, most)
 	case errors.Is(err, httpserver.ErrSlow):
 		err = errTimeout
 	case errors.Is(err, httpserver.ErrNoRoom):

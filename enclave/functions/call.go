@@ -31,7 +31,7 @@ func (h *Host) call(ctx context.Context, id wire.ProjectID, function string, cod
 		return wire.SealReply(sealer, wire.ReplyOf(refused), r.CallMessage)
 	}
 	if r.CallMessage, err = wire.ParseRequest[wire.CallMessage](body); err != nil {
-		return refuse(wire.RefuseRequest(err, wire.CodeBadArguments, "the sealed call is malformed"))
+		return refuse(wire.RefuseRequest(err, wire.CodeBadArguments, "the encrypted call is malformed"))
 	}
 
 	// 2. The project gets as many permits as are left for others, and at most half. An invented project gets no place among the open ones.

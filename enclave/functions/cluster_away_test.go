@@ -89,7 +89,7 @@ func TestCallsWhileTheTableIsFull(t *testing.T) {
 		c := s.deploys("p", "v1", Settings{})
 		call(t, c, "add", "count")
 		on.Store(true)
-		if _, err := c.Call(t.Context(), "add", args("count")); !errors.Is(err, ErrUnknown) || !strings.Contains(err.Error(), "no room") {
+		if _, err := c.Call(t.Context(), "add", args("count")); !errors.Is(err, ErrUnknown) || !strings.Contains(err.Error(), "it is full") {
 			t.Errorf("the first write: %v, want ErrUnknown with its cause", err)
 		}
 		time.Sleep(time.Second)

@@ -137,7 +137,7 @@ func (c *Config) withDefaults() (Config, error) {
 		d.Budget = engine.NewBudget(512 << 20)
 	}
 	if most := min(project.MostPages, d.ProjectBytes) + project.StoreBytes + 2*d.Runner.Largest(); d.Budget.Limit() < most {
-		return d, fmt.Errorf("%w: a Budget of %d bytes does not hold one project: %d", ErrConfig, d.Budget.Limit(), most)
+		return d, fmt.Errorf("%w: a Budget of %d bytes is too small for one project, which needs %d", ErrConfig, d.Budget.Limit(), most)
 	}
 	d.MaxCalls = cmp.Or(d.MaxCalls, 64)
 	if d.Clock == nil {

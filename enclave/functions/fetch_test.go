@@ -40,7 +40,7 @@ func TestFetchFollowsTheSettings(t *testing.T) {
 	fails(o.deploys("1", Settings{Fetch: []string{"https://other.example"}}), "is not listed")
 	o.refusedWith(ErrFormat, "1", Settings{Fetch: []string{"other.example"}})
 
-	fails(newOwner(t).deploys("1", Settings{Fetch: []string{server.URL}}), "switched it off")
+	fails(newOwner(t).deploys("1", Settings{Fetch: []string{server.URL}}), "disabled fetch")
 }
 
 // A call that waits for a server leaves its instance to others, unless it has the turn to write.

@@ -15,7 +15,7 @@ import (
 // maxFrame is the largest sealed call with its names. A larger frame could be relayed as a document that its owner does not read.
 const maxFrame = mail.MaxSealed + 1<<10
 
-var errNoFrames = &wire.Problem{Status: http.StatusBadRequest, Code: wire.CodeBadRequest, Detail: "this request gets no upgrade to " + frames.Protocol + "; send calls with POST"}
+var errNoFrames = &wire.Problem{Status: http.StatusBadRequest, Code: wire.CodeBadRequest, Detail: "this request cannot be upgraded to " + frames.Protocol + "; send calls with POST"}
 
 // serveFrames upgrades a connection for the calls of one project.
 func (s server) serveFrames(w http.ResponseWriter, r *http.Request) error {

@@ -57,7 +57,7 @@ type handover struct {
 // log says why.
 func (h *Handover) Run(ctx context.Context) (moved, left int, err error) {
 	if h.From.Registers != nil && h.To.Registers == nil {
-		return 0, 0, fmt.Errorf("%w: projects that have registers need To.Registers", ErrConfig)
+		return 0, 0, fmt.Errorf("%w: projects with rollback registers need To.Registers", ErrConfig)
 	}
 	pages := persist.NewCache(handoverCache)
 	r := &handover{
@@ -83,10 +83,10 @@ func (r *handover) count(ctx context.Context, id wire.ProjectID, err error) (lef
 	case ctx.Err() != nil:
 	case err != nil:
 		r.left++
-		r.Logger.Error("a project did not move to the policy; start this build again to try once more", "project", id.String(), "error", err)
+		r.Logger.Error("a project could not be handed over to the policy; restart this build to retry", "project", id.String(), "error", err)
 	default:
 		r.moved++
-		r.Logger.Info("a project was moved to the policy: make a new backup, since older ones open no more", "project", id.String(), "policy", r.To.Runtime)
+		r.Logger.Info("a project was handed over to the policy: make a new backup, because older backups can no longer be opened", "project", id.String(), "policy", r.To.Runtime)
 	}
 	return err != nil
 }
@@ -202,7 +202,7 @@ func (r *handover) emptyTable(ctx context.Context) (err error) {
 		var mine [32]byte
 		_, _ = rand.Read(mine[:]) // never fails
 		if err := r.Copied(ProjectID(catalog.HostsID)).Swap(ctx, endings+1, mine); err != nil {
-			return fmt.Errorf("functions: ending the hosts' store of this build; if another host has done that, start again: %w", err)
+			return fmt.Errorf("functions: retiring this build's shared host store; if another host has already done that, restart this one: %w", err)
 		}
 	}
 	return r.Table.Remove(ctx, catalog.HostsStore)
@@ -227,7 +227,7 @@ func (r *handover) takeProjects(ctx context.Context, table *catalog.Table) error
 		}
 	}
 	if err == nil && left > 0 {
-		err = errors.Join(ctx.Err(), fmt.Errorf("functions: %d projects are still in the database, and belong to this build: the log says why", left))
+		err = errors.Join(ctx.Err(), fmt.Errorf("functions: %d projects in the database still belong to this build: see the log for the cause", left))
 	}
 	return err
 }
@@ -255,7 +255,7 @@ func (r *handover) takeProject(ctx context.Context, table *catalog.Table, disk *
 	}
 	if err = s.Move(ctx); errors.Is(err, stores.ErrOutdated) { // its copy has arrived before
 		if here, _ := persist.Exists(r.Files, name); !here {
-			return fmt.Errorf("another host has begun the handover, and has the project in its files: start that one first: %w", err)
+			return fmt.Errorf("another host has started the handover and has the project in its files: start that host first: %w", err)
 		}
 	} else if err != nil {
 		return err

@@ -125,7 +125,7 @@ func (h *Host) Backup(ctx context.Context, w *backup.Writer) error {
 	if live := h.local.Keys.Live(); live.Oldest < live.Newest { // a store can be under a new version before it has copies of the functions' keys
 		needs, err := h.rotation.Load().Recorded(ctx)
 		if err != nil {
-			return fmt.Errorf("functions: asking which version of the keys the projects need: %w", err)
+			return fmt.Errorf("functions: looking up the key version that the projects need: %w", err)
 		}
 		w.Needs(needs)
 	}
@@ -134,7 +134,7 @@ func (h *Host) Backup(ctx context.Context, w *backup.Writer) error {
 			if err := h.MoveProject(ctx, id); ctx.Err() != nil || errors.Is(err, ErrNoTable) {
 				return cmp.Or(ctx.Err(), err)
 			} else if err != nil {
-				w.LeaveOut(catalog.StoreName(wire.ProjectID(id)), fmt.Errorf("it is in the files of this host, and has not moved into the database: %w", err))
+				w.LeaveOut(catalog.StoreName(wire.ProjectID(id)), fmt.Errorf("it is still in this host's files, and has not been migrated into the database: %w", err))
 			}
 		}
 	}

@@ -60,7 +60,7 @@ func (h *Host) routes() http.Handler {
 		})
 		mux.HandleFunc(route.path, func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Allow", strings.Replace(route.method, http.MethodGet, "GET, HEAD", 1))
-			httpserver.Refuse(w, http.StatusMethodNotAllowed, wire.CodeMethod, "the resource has no such method")
+			httpserver.Refuse(w, http.StatusMethodNotAllowed, wire.CodeMethod, "this method is not allowed for the resource")
 		})
 	}
 	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) { s.writeError(w, errNoResource) })
@@ -91,7 +91,7 @@ func (s server) serveKey(w http.ResponseWriter, r *http.Request) error {
 		statement = s.host.cfg.KeyStatement
 	}
 	if len(statement) == 0 {
-		return &wire.Problem{Status: http.StatusNotFound, Code: wire.CodeNotFound, Detail: "this function host has no statement of the key service to relay"}
+		return &wire.Problem{Status: http.StatusNotFound, Code: wire.CodeNotFound, Detail: "this function host has no signed key statement from the cluster"}
 	}
 	return writeJSON(w, statement)
 }
@@ -321,11 +321,11 @@ func (s server) writeError(w http.ResponseWriter, err error) {
 		w.Header().Set("Connection", "close")
 		p = &wire.Problem{Status: http.StatusRequestTimeout, Code: wire.CodeTimeout, Detail: err.Error()}
 	case is(project.ErrClosed):
-		p = &wire.Problem{Status: http.StatusServiceUnavailable, Code: wire.CodeUnavailable, Detail: "the runtime is shutting down; try another"}
+		p = &wire.Problem{Status: http.StatusServiceUnavailable, Code: wire.CodeUnavailable, Detail: "the runtime is shutting down; try another host"}
 	case is(ErrFormat):
 		p = &wire.Problem{Status: http.StatusBadRequest, Code: wire.CodeBadRequest, Detail: err.Error()}
 	default:
-		p = &wire.Problem{Status: http.StatusInternalServerError, Code: wire.CodeInternal, Detail: "the runtime failed; whether the call happened is unknown"}
+		p = &wire.Problem{Status: http.StatusInternalServerError, Code: wire.CodeInternal, Detail: "the runtime failed; it is unknown whether the call ran"}
 	}
 	if p.Code == wire.CodeBusy {
 		w.Header().Set("Retry-After", "1")

@@ -32,7 +32,7 @@ func (h *Host) deploy(ctx context.Context, id wire.ProjectID, sealed []byte) ([]
 		return wire.SealReply(sealer, reply, m)
 	}
 	if err != nil {
-		return answer(wire.ReplyOf(wire.RefuseRequest(err, wire.CodeBadBundle, "the sealed deployment is malformed")))
+		return answer(wire.ReplyOf(wire.RefuseRequest(err, wire.CodeBadBundle, "the encrypted deployment is malformed")))
 	}
 	if refused := h.admit(ctx, id, &m); refused != nil {
 		return answer(wire.ReplyOf(refused))
@@ -56,7 +56,7 @@ func (h *Host) admit(ctx context.Context, id wire.ProjectID, m *wire.DeployMessa
 		return refused
 	}
 	if !h.cfg.OpenToAnyOwner && !slices.ContainsFunc(h.cfg.Owners, func(k ed25519.PublicKey) bool { return k.Equal(d.Owner) }) {
-		return wire.Refuse(wire.CodeOwnerNotAllowed, "this function host takes deployments of listed owners only; ask who runs it to list %x", []byte(d.Owner))
+		return wire.Refuse(wire.CodeOwnerNotAllowed, "this function host accepts deployments only from listed owners; ask its operator to list %x", []byte(d.Owner))
 	}
 	if refused := wire.VerifyCode(d, m.Code); refused != nil {
 		return refused
@@ -79,7 +79,7 @@ func (h *Host) takeAnewOrder(ctx context.Context, m *wire.DeployMessage) (*wire.
 	order, err := wire.Decode[wire.OrderMessage](m.Anew)
 	begins := order.Do == wire.OrderAnew && order.Move == nil || order.Do == wire.OrderReceive && order.Move != nil
 	if d := &m.Deployment; err != nil || !begins || order.Project != d.Project || order.After != d.Sequence || !d.Owner.Equal(order.Owner) {
-		return nil, wire.Refuse(wire.CodeBadOrder, "the order to begin the project anew is not for this deployment")
+		return nil, wire.Refuse(wire.CodeBadOrder, "the command to reset the project does not match this deployment")
 	}
 	return &order, h.takeOrder(ctx, &order)
 }
@@ -101,7 +101,7 @@ func (h *Host) Order(ctx context.Context, sealed []byte) ([]byte, error) {
 	}
 	m, err := wire.ParseRequest[wire.OrderMessage](body)
 	if err != nil {
-		return wire.SealReply(sealer, wire.ReplyOf(wire.RefuseRequest(err, wire.CodeBadOrder, "the sealed order is malformed")), m)
+		return wire.SealReply(sealer, wire.ReplyOf(wire.RefuseRequest(err, wire.CodeBadOrder, "the encrypted command is malformed")), m)
 	}
 	var result any
 	refused := h.takeOrder(ctx, &m)

@@ -69,7 +69,7 @@ func (h *Host) watchKeys() {
 		}
 		if err != nil && ctx.Err() == nil && live != failed {
 			failed = live
-			h.cfg.Logger.Warn("the invocation key has not followed a rotation yet; the host tries again", "error", err)
+			h.cfg.Logger.Warn("the invocation key could not be updated after a rotation; retrying", "error", err)
 		}
 	}
 	follow(context.Background(), h.local.Keys.Live()) // before the first entry of the catalog is read

@@ -54,10 +54,10 @@ func (r *ReturnAddress) Write(out io.Writer, envelope []byte, number uint64, pad
 		return nil, ErrKey
 	}
 	if len(envelope) > MaxEnvelope {
-		return nil, fmt.Errorf("%w: an envelope has up to %d bytes", ErrTooLarge, MaxEnvelope)
+		return nil, fmt.Errorf("%w: an envelope can have at most %d bytes", ErrTooLarge, MaxEnvelope)
 	}
 	if number == 0 {
-		return nil, fmt.Errorf("%w: answers are numbered from 1", ErrFormat)
+		return nil, fmt.Errorf("%w: responses are numbered from 1", ErrFormat)
 	}
 	enc, sender, err := hpke.NewSender(r.to.key, kdf(), hpke.ExportOnly(), answerInfo(r.suite, r.secret, envelope))
 	if err != nil {
@@ -166,11 +166,11 @@ func ParseAnswers(raw []byte) (*Answers, error) {
 	in := bytes.NewReader(raw)
 	fields, err := readFields(in, openerLabel, 1, 4<<10, exportSize, 8)
 	if err != nil || in.Len() != 0 || len(fields[0]) != 1 || len(fields[2]) != exportSize || len(fields[3]) != 8 {
-		return nil, fmt.Errorf("%w: not an opener of answers", ErrFormat)
+		return nil, fmt.Errorf("%w: invalid response opener", ErrFormat)
 	}
 	k, ok := kinds[Suite(fields[0][0])]
 	if !ok {
-		return nil, fmt.Errorf("%w: not an opener of answers", ErrFormat)
+		return nil, fmt.Errorf("%w: invalid response opener", ErrFormat)
 	}
 	key, err := k.kem.NewPrivateKey(fields[1])
 	if err != nil {
@@ -178,7 +178,7 @@ func ParseAnswers(raw []byte) (*Answers, error) {
 	}
 	a := &Answers{key: key, secret: fields[2], next: binary.BigEndian.Uint64(fields[3])}
 	if again, err := a.Bytes(); err != nil || !bytes.Equal(again, raw) { // a private key has several forms
-		return nil, fmt.Errorf("%w: not an opener of answers", ErrFormat)
+		return nil, fmt.Errorf("%w: invalid response opener", ErrFormat)
 	}
 	return a, nil
 }

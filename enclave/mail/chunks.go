@@ -9,7 +9,7 @@ import (
 )
 
 // ErrCut: a letter ends too early. What was read of it is genuine, and not all.
-var ErrCut = errors.New("mail: the letter was cut off")
+var ErrCut = errors.New("mail: the message is truncated")
 
 // newWriter writes the sealed part of a letter: a padded stream. No key seals more than one letter.
 func newWriter(out io.Writer, key []byte, padding Padding) (*stream.Writer, error) {
@@ -34,5 +34,5 @@ func explain(err error) error {
 	case errors.Is(err, stream.ErrPadding):
 		return ErrFormat
 	}
-	return fmt.Errorf("mail: reading a letter: %w", err)
+	return fmt.Errorf("mail: reading a message: %w", err)
 }

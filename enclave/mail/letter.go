@@ -64,9 +64,9 @@ func (h Heading) Next() Heading {
 func (h *Heading) check() error {
 	switch {
 	case len(h.Envelope) > MaxEnvelope:
-		return fmt.Errorf("%w: an envelope has up to %d bytes, not %d", ErrTooLarge, MaxEnvelope, len(h.Envelope))
+		return fmt.Errorf("%w: an envelope can have at most %d bytes, not %d", ErrTooLarge, MaxEnvelope, len(h.Envelope))
 	case len(h.Topic) == 0 || len(h.Topic) > MaxTopic || !utf8.ValidString(h.Topic):
-		return fmt.Errorf("%w: a topic has 1 to %d bytes of UTF-8", ErrFormat, MaxTopic)
+		return fmt.Errorf("%w: a topic must have 1 to %d bytes of UTF-8", ErrFormat, MaxTopic)
 	case h.Sequence == 0 || h.ID == LetterID{} || (h.Sequence == 1) != (h.Previous == LetterID{}):
 		return fmt.Errorf("%w: the heading was not made by NewHeading and Next", ErrFormat)
 	}
@@ -101,7 +101,7 @@ func (s *Sender) Write(out io.Writer, to *Recipient, info []byte, h Heading, pad
 	}
 	replyKey, err := kinds[suite].kem.GenerateKey()
 	if err != nil {
-		return nil, fmt.Errorf("mail: making a key for answers: %w", err)
+		return nil, fmt.Errorf("mail: generating a response key: %w", err)
 	}
 	enc, sender, err := hpke.NewSender(to.key, kdf(), hpke.ExportOnly(), letterInfo(info)(suite, h.Envelope))
 	if err != nil {
@@ -113,7 +113,7 @@ func (s *Sender) Write(out io.Writer, to *Recipient, info []byte, h Heading, pad
 	}
 	signature, err := s.sign(signed(suite, to.Bytes(), keys.binder))
 	if err != nil {
-		return nil, fmt.Errorf("mail: signing a letter: %w", err)
+		return nil, fmt.Errorf("mail: signing a message: %w", err)
 	}
 	head := framing.Fields(headLabel, h.ID[:], h.Previous[:], binary.BigEndian.AppendUint64(nil, h.Sequence), []byte(h.Topic),
 		[]byte(s.public.raw), signature, replyKey.PublicKey().Bytes())
@@ -235,7 +235,7 @@ func unreadable(err error) error {
 	if err == io.EOF || err == io.ErrUnexpectedEOF {
 		return ErrFormat
 	}
-	return fmt.Errorf("mail: reading a letter: %w", err)
+	return fmt.Errorf("mail: reading a message: %w", err)
 }
 
 // readAgreement reads what is in front of the chunks, for a key, and returns what the sender's key agreement gives.
@@ -248,7 +248,7 @@ func readAgreement(in io.Reader, want byte, key hpke.PrivateKey, info func(s Sui
 		return 0, nil, secrets{}, ErrFormat
 	}
 	if s != suiteOf(key.KEM()) {
-		return 0, nil, secrets{}, fmt.Errorf("%w: it is sealed to a key of %v", ErrOpen, s)
+		return 0, nil, secrets{}, fmt.Errorf("%w: it is encrypted to a key of type %v", ErrOpen, s)
 	}
 	enc := make([]byte, kinds[s].encoded)
 	if _, err := io.ReadFull(in, enc); err != nil {

@@ -16,12 +16,12 @@ import (
 // Errors of this package; match them with errors.Is.
 var (
 	// ErrKey: a public or private key is missing, or not one of the kind that is needed here.
-	ErrKey = errors.New("mail: not a usable key")
+	ErrKey = errors.New("mail: invalid key")
 	// ErrFormat: the bytes are not a message of a version known here.
-	ErrFormat = errors.New("mail: not a sealed message of this version")
+	ErrFormat = errors.New("mail: not an encrypted message of this format version")
 	// ErrOpen: the message does not open with this key, info and aad. It gives no
 	// further reason, as that would tell an attacker which of them was right.
-	ErrOpen = errors.New("mail: the message does not open")
+	ErrOpen = errors.New("mail: the message cannot be decrypted")
 	// ErrTooLarge: the plaintext or the sealed message exceeds its limit.
 	ErrTooLarge = errors.New("mail: message too large")
 )

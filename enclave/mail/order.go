@@ -13,16 +13,16 @@ import (
 // What an Order refuses; match with errors.Is. Beside them there is ErrSender.
 var (
 	// ErrDuplicate: a letter with this number has been accepted.
-	ErrDuplicate = errors.New("mail: the letter has been accepted before")
+	ErrDuplicate = errors.New("mail: the message was already accepted")
 	// ErrGap: letters before this one are missing: lost, held back, or accepted by a receiver whose state was put back.
-	ErrGap = errors.New("mail: letters before this one are missing")
+	ErrGap = errors.New("mail: earlier messages are missing")
 	// ErrForked: sender and receiver remember different letters with the number before, or with this one. One of them was put
 	// back to an older state, or the sender runs twice.
-	ErrForked = errors.New("mail: sender and receiver remember different letters")
+	ErrForked = errors.New("mail: sender and receiver have different message histories")
 	// ErrVoid: the letter was refused, or given up by its sender. It is not taken any more.
-	ErrVoid = errors.New("mail: the letter was refused or given up before")
+	ErrVoid = errors.New("mail: the message was already refused or abandoned")
 	// ErrTopic: the receiver takes no letters on this topic.
-	ErrTopic = errors.New("mail: no such topic here")
+	ErrTopic = errors.New("mail: no such topic")
 )
 
 // OrderError is the refusal of a genuine letter, or answer, that is not the next one.
@@ -37,9 +37,9 @@ type OrderError struct {
 // Error implements error.
 func (e *OrderError) Error() string {
 	if e.Topic == "" {
-		return fmt.Sprintf("%v: answer %d came, %d is next", e.Err, e.Got, e.Want)
+		return fmt.Sprintf("%v: received response %d, expected %d", e.Err, e.Got, e.Want)
 	}
-	return fmt.Sprintf("%v: letter %d on %q came, %d is next", e.Err, e.Got, e.Topic, e.Want)
+	return fmt.Sprintf("%v: received message %d on %q, expected %d", e.Err, e.Got, e.Topic, e.Want)
 }
 
 // Unwrap returns the kind of refusal.
@@ -81,7 +81,7 @@ func (o *Order) Accept(t Table, l *Letter) error {
 // Check says whether Accept would take a letter now, and changes nothing. It spares reading the contents of one that is refused.
 func (o *Order) Check(t Table, l *Letter) error {
 	if l == nil || l.Sender == (SenderKey{}) {
-		return fmt.Errorf("%w: the letter was not opened", ErrSender)
+		return fmt.Errorf("%w: the message was not decrypted", ErrSender)
 	}
 	return o.next(t, l.Sender, &l.Heading)
 }
@@ -105,7 +105,7 @@ func (o *Order) next(t Table, from SenderKey, h *Heading) error {
 		return fmt.Errorf("%w: %q", ErrTopic, h.Topic)
 	}
 	if o.Senders != nil && !o.Senders(from) {
-		return fmt.Errorf("%w: this receiver takes no letters from %v", ErrSender, from)
+		return fmt.Errorf("%w: this receiver does not accept messages from %v", ErrSender, from)
 	}
 	last, err := o.Last(t, from, h.Topic)
 	if err != nil {
@@ -136,7 +136,7 @@ func (o *Order) Last(t Table, from SenderKey, topic string) (last Taken, err err
 		return last, err
 	}
 	if len(state) != 1+8+len(last.ID) || state[0] > 1 {
-		return last, fmt.Errorf("%w: the state of topic %q is not an order's", ErrFormat, topic)
+		return last, fmt.Errorf("%w: the stored ordering state of topic %q is invalid", ErrFormat, topic)
 	}
 	return Taken{binary.BigEndian.Uint64(state[1:]), LetterID(state[9:]), state[0] == 1}, nil
 }

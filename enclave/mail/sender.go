@@ -39,7 +39,7 @@ func ParseSenderKey(raw []byte) (SenderKey, error) {
 			return SenderKey{string(raw)}, nil
 		}
 	}
-	return SenderKey{}, fmt.Errorf("%w: a sender's key is Ed25519 (32 bytes) or an uncompressed point of P-256 (65 bytes)", ErrKey)
+	return SenderKey{}, fmt.Errorf("%w: a sender key must be Ed25519 (32 bytes) or an uncompressed P-256 point (65 bytes)", ErrKey)
 }
 
 // Bytes returns the raw public key.
@@ -119,7 +119,7 @@ func (s *Sender) sign(message []byte) ([]byte, error) {
 	}
 	var point struct{ R, S *big.Int }
 	if rest, err := asn1.Unmarshal(der, &point); err != nil || len(rest) != 0 || point.R.BitLen() > 256 || point.S.BitLen() > 256 || point.R.Sign() < 0 || point.S.Sign() < 0 {
-		return nil, fmt.Errorf("%w: the key made no signature of ECDSA", ErrKey)
+		return nil, fmt.Errorf("%w: the key did not produce an ECDSA signature", ErrKey)
 	}
 	signature := make([]byte, signatureSize)
 	point.R.FillBytes(signature[:32])

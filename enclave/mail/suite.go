@@ -50,7 +50,7 @@ func ParseSuite(name string) (Suite, error) {
 			return s, nil
 		}
 	}
-	return 0, fmt.Errorf("%w: no suite %.32q; there are x25519, p256 and mlkem768-x25519", ErrKey, name)
+	return 0, fmt.Errorf("%w: unknown suite %.32q; use x25519, p256 or mlkem768-x25519", ErrKey, name)
 }
 
 // suiteOf returns the suite that a key belongs to, zero for none.

@@ -19,14 +19,14 @@ import (
 // Errors of this package; match them with errors.Is.
 var (
 	// ErrConfig: the Config is incomplete; the message names the field.
-	ErrConfig = errors.New("mailbox: unusable configuration")
+	ErrConfig = errors.New("mailbox: invalid configuration")
 	// ErrFull: there is no room for another letter, post or sender.
-	ErrFull = errors.New("mailbox: no room")
+	ErrFull = errors.New("mailbox: no capacity")
 	// ErrBusy: too many letters arrive at the same time. The same letter can be delivered again.
-	ErrBusy = errors.New("mailbox: too many letters arrive at the same time")
+	ErrBusy = errors.New("mailbox: too many concurrent messages")
 	// ErrUnavailable: the store, which several Boxes share, does not answer this one, or Config.Versions has failed. The letter may have
 	// been taken: the same one can be delivered again, to any of them.
-	ErrUnavailable = errors.New("mailbox: the store does not answer")
+	ErrUnavailable = errors.New("mailbox: the store is unavailable")
 	// ErrClosed: the Box was closed.
 	ErrClosed = errors.New("mailbox: closed")
 )
@@ -155,15 +155,15 @@ func New(cfg Config) (*Box, error) {
 	case cfg.Identity == nil && cfg.Versions == nil:
 		return nil, fmt.Errorf("%w: Identity is missing", ErrConfig)
 	case cfg.Versions != nil && (cfg.Identity != nil || len(cfg.Others) > 0):
-		return nil, fmt.Errorf("%w: Versions takes the place of Identity and Others", ErrConfig)
+		return nil, fmt.Errorf("%w: Versions cannot be combined with Identity or Others", ErrConfig)
 	case cfg.Store == nil:
 		return nil, fmt.Errorf("%w: Store is missing", ErrConfig)
 	case len(cfg.Topics) == 0:
-		return nil, fmt.Errorf("%w: Topics is empty, so no letter would be taken", ErrConfig)
+		return nil, fmt.Errorf("%w: Topics is empty, so no message would be accepted", ErrConfig)
 	case len(cfg.Others) > 8:
-		return nil, fmt.Errorf("%w: Others has up to 8 keys", ErrConfig)
+		return nil, fmt.Errorf("%w: Others can have at most 8 keys", ErrConfig)
 	case len(cfg.Prefix) > 64:
-		return nil, fmt.Errorf("%w: Prefix has up to 64 bytes", ErrConfig)
+		return nil, fmt.Errorf("%w: Prefix can have at most 64 bytes", ErrConfig)
 	}
 	for name, t := range cfg.Topics {
 		if t.Handle != nil && t.Stream != nil {
@@ -264,5 +264,5 @@ func codeOf(err error) (code wire.Code, detail string) {
 			return k.code, k.err.Error()
 		}
 	}
-	return wire.Failed, "the app could not act on the letter; nothing happened"
+	return wire.Failed, "the app could not process the message; nothing happened to its data"
 }

@@ -63,9 +63,9 @@ type arrival struct {
 func sealedSize(contents int64) int64 { return 2*contents + 1<<20 }
 
 // errOutdated answers what a later client may have said.
-var errOutdated = &Refusal{Text: "this mailbox does not understand the client: ask who runs it to update it"}
+var errOutdated = &Refusal{Text: "this mailbox does not support the client's protocol: ask the app's operator to update it"}
 
-var errRead = errors.New("mailbox: the letter did not arrive")
+var errRead = errors.New("mailbox: the message was not received intact")
 
 // readError marks what nobody can answer: the letter did not arrive whole and genuine.
 func readError(err error) error {
@@ -246,23 +246,23 @@ func (b *Box) refuse(ctx context.Context, l *arrival, why error) (*wire.Reply, e
 		case err == nil:
 		case errors.Is(err, ErrFull), errors.Is(err, errForgotten):
 			if l.acted && reply.Code != wire.Full { // it may act later, or have acted at another instance
-				reply.Code, reply.Detail = wire.Unknown, "the app has refused the letter, and could not note that; ask what became of it"
+				reply.Code, reply.Detail = wire.Unknown, "the app refused the message, but could not record the refusal; ask for the message's status"
 			}
 		case b.silent(err) && !stays:
 			return nil, b.unavailable(ctx, err)
 		default:
-			reply.Code, reply.Detail = wire.Unknown, "the store failed; ask what became of the letter"
-			b.cfg.Logger.ErrorContext(ctx, "a refused letter could not be marked", "topic", l.Topic, "error", err)
+			reply.Code, reply.Detail = wire.Unknown, "the store failed; ask for the message's status"
+			b.cfg.Logger.ErrorContext(ctx, "the refusal of a message could not be recorded", "topic", l.Topic, "error", err)
 		}
 	}
 	switch reply.Code {
 	case wire.Refused, wire.Full, wire.TooLarge, wire.Failed:
 		if l.twice || stays && reply.Code != wire.Refused { // a Refusal is the app's word, but it does not know of its earlier runs
-			reply.Code, reply.Detail = wire.Unknown, "the app has failed, and what it had changed in files or other stores by then stays; it does not act on this letter again"
+			reply.Code, reply.Detail = wire.Unknown, "the app failed, and its changes to files or other stores up to that point remain; it will not process this message again"
 		}
 	}
 	if reply.Code == wire.Failed || reply.Code == wire.Unknown {
-		b.cfg.Logger.ErrorContext(ctx, "a letter could not be handled", "topic", l.Topic, "error", forHost(why))
+		b.cfg.Logger.ErrorContext(ctx, "a message could not be handled", "topic", l.Topic, "error", forHost(why))
 	}
 	err := b.cfg.Store.View(ctx, func(tx *persist.Tx) error { return b.tell(tx, reply, l.Sender, l.Topic) })
 	if err != nil && b.silent(err) && !stays {
@@ -324,7 +324,7 @@ func (b *Box) answer(l opened, reply *wire.Reply, stream io.Reader, out io.Write
 	}
 	if stream != nil {
 		if err := guarded(func() error { _, err := io.Copy(w, stream); return err }); err != nil {
-			return fmt.Errorf("mailbox: writing an answer: %w", err) // without Close its receiver sees that it is cut off
+			return fmt.Errorf("mailbox: writing a response: %w", err) // without Close its receiver sees that it is cut off
 		}
 	}
 	return w.Close()

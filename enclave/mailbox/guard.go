@@ -36,7 +36,7 @@ func raised() string {
 		}
 		begun = begun || f.Function == "runtime.gopanic"
 		if !more {
-			return "an unknown place"
+			return "an unknown location"
 		}
 	}
 }

@@ -26,9 +26,9 @@ const clockSlack = 60 * 60
 func (l *Limits) idleDays() int64 { return int64(l.Idle.Seconds()) / daySeconds }
 
 var (
-	errClock = errors.New("mailbox: the letter is not of these days: set the client's clock right")
+	errClock = errors.New("mailbox: the message's timestamp is outside the accepted range: correct the client's clock")
 	// errForgotten: a letter of a day of which something was forgotten will never be taken.
-	errForgotten = fmt.Errorf("%w, or write a new letter", errClock)
+	errForgotten = fmt.Errorf("%w, or send a new message", errClock)
 )
 
 func (b *Box) today() int64 { return b.cfg.Clock().Unix() / daySeconds }

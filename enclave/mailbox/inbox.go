@@ -39,7 +39,7 @@ type storedLetter struct {
 }
 
 // ErrDone: the letter was acknowledged or given back, another Box of the same store has it by now, or it does not come from Next.
-var ErrDone = errors.New("mailbox: the letter is not in hand")
+var ErrDone = errors.New("mailbox: the message is not currently being handled")
 
 // queue is who has which waiting letter in hand. A restart forgets it: the letters are handed out again.
 type queue struct {
@@ -101,7 +101,7 @@ func (tx *Tx) enqueue(l *Letter) error {
 	t, limits := &tx.totals, &tx.box.cfg.Limits
 	size := int64(len(l.Body))
 	if t.Waiting >= limits.Waiting || t.WaitingBytes+size > limits.WaitingBytes {
-		return fmt.Errorf("%w for another letter: %d wait", ErrFull, t.Waiting)
+		return fmt.Errorf("%w for another message: %d are queued", ErrFull, t.Waiting)
 	}
 	t.Arrivals, t.Waiting, t.WaitingBytes = t.Arrivals+1, t.Waiting+1, t.WaitingBytes+size
 	tx.queued = true

@@ -190,7 +190,7 @@ func (o *others) missing(tx *persist.Tx) (gone []boxID, err error) {
 	there := map[boxID]*sign{}
 	for key, raw := range tx.Prefix(prefix) {
 		if len(key) != len(prefix)+len(boxID{}) || len(raw) != 8 {
-			return nil, errors.New("mailbox: the store holds something else in place of a sign of life")
+			return nil, errors.New("mailbox: the store contains an invalid heartbeat record")
 		}
 		id, life := boxID(key[len(prefix):]), binary.BigEndian.Uint64(raw)
 		if id == o.me {
@@ -349,7 +349,7 @@ func (b *Box) silent(err error) bool {
 // unavailable is ErrUnavailable for a reason. The log has the first of several.
 func (b *Box) unavailable(ctx context.Context, why error) error {
 	if !b.others.silent.Swap(true) {
-		b.cfg.Logger.WarnContext(ctx, "the store does not answer: letters have to go to other instances", "error", why)
+		b.cfg.Logger.WarnContext(ctx, "the store is unavailable, so messages must go to other instances", "error", why)
 	}
 	return fmt.Errorf("%w: %w", ErrUnavailable, why)
 }

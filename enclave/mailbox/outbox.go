@@ -83,7 +83,7 @@ func (tx *Tx) Answer(l *Letter, body []byte) error {
 
 func (tx *Tx) post(to mail.SenderKey, p wire.Post) error {
 	if to == (mail.SenderKey{}) || len(p.Topic) > mail.MaxTopic {
-		return fmt.Errorf("%w: a post needs a receiver, and a topic of up to %d bytes", ErrConfig, mail.MaxTopic)
+		return fmt.Errorf("%w: an outgoing message needs a receiver, and a topic of at most %d bytes", ErrConfig, mail.MaxTopic)
 	}
 	if err := tx.expire(); err != nil {
 		return err
@@ -94,7 +94,7 @@ func (tx *Tx) post(to mail.SenderKey, p wire.Post) error {
 	}
 	limits, cost := &tx.box.cfg.Limits, int64(len(p.Body))+postCost
 	if int64(box.Last-box.Floor) >= limits.Posts || box.Bytes+cost > limits.PostBytes+postCost || tx.totals.PostBytes+cost > limits.AllPostBytes+postCost {
-		return fmt.Errorf("%w for another post: its receiver has %d that were not fetched, all receivers have %d bytes", ErrFull, box.Last-box.Floor, tx.totals.PostBytes)
+		return fmt.Errorf("%w for another outgoing message: its receiver has %d unfetched messages, and all receivers together have %d bytes", ErrFull, box.Last-box.Floor, tx.totals.PostBytes)
 	}
 	if err := tx.remember(key, tx.box.today()); err != nil {
 		return err
@@ -130,7 +130,7 @@ func (tx *Tx) drop(key []byte, box *outbox, through uint64) error {
 	for ; box.Floor < min(through, box.Last); box.Floor++ {
 		at, p := append(slices.Clone(key), number(box.Floor+1)...), storedPost{}
 		if ok, err := get(tx.Tx, at, &p); err != nil || !ok {
-			return fmt.Errorf("mailbox: post %d is missing: %w", box.Floor+1, err)
+			return fmt.Errorf("mailbox: outgoing message %d is missing: %w", box.Floor+1, err)
 		}
 		if err := remove(tx.Tx, at, p.Size); err != nil {
 			return err
@@ -184,7 +184,7 @@ func (b *Box) postsAfter(tx *persist.Tx, key []byte, box *outbox, after uint64) 
 	for n := max(after, box.Floor) + 1; n <= box.Last && len(posts) < wire.MaxPosts/2; n++ {
 		at, p := append(slices.Clone(key), number(n)...), storedPost{}
 		if ok, err := get(tx, at, &p); err != nil || !ok {
-			return nil, fmt.Errorf("mailbox: post %d is missing: %w", n, err)
+			return nil, fmt.Errorf("mailbox: outgoing message %d is missing: %w", n, err)
 		}
 		if size += int(p.Size); len(posts) > 0 && size > maxBatch {
 			break

@@ -48,7 +48,7 @@ func (b *Box) Poll(ctx context.Context, in io.Reader, out io.Writer) error {
 		if b.silent(err) {
 			return b.unavailable(ctx, err)
 		}
-		b.cfg.Logger.ErrorContext(ctx, "a question could not be answered", "error", err)
+		b.cfg.Logger.ErrorContext(ctx, "a poll request failed", "error", err)
 		reply = new(wire.Reply)
 		reply.Code, reply.Detail = codeOf(err)
 	}
@@ -151,7 +151,7 @@ func (tx *Tx) acknowledge(from mail.SenderKey, had uint64, id wire.ID) error {
 }
 
 // errBehind: the client has posts that this mailbox does not know to have sent. Its store was put back to an older copy.
-var errBehind = errors.New("mailbox: the client has a post that this mailbox does not know: its store was put back to an older state")
+var errBehind = errors.New("mailbox: the client has received a message that this mailbox has no record of: its store was rolled back")
 
 // check compares the last post that the client has with the one that was sent under that number. Which one it was is forgotten
 // below the floor.

@@ -54,7 +54,7 @@ func get(tx *persist.Tx, key []byte, v any) (bool, error) {
 
 func decode(raw []byte, v any) error {
 	if err := wire.Unmarshal(raw, v); err != nil {
-		return fmt.Errorf("mailbox: the store holds something else under a key of the mailbox's: %w", err) // keys name senders
+		return fmt.Errorf("mailbox: the store contains invalid data under a key reserved for the mailbox: %w", err) // keys name senders
 	}
 	return nil
 }
@@ -91,7 +91,7 @@ func getBody(tx *persist.Tx, key []byte, size int64) ([]byte, error) {
 			return nil, err
 		}
 		if !ok {
-			return nil, errors.New("mailbox: the store lacks a part of a letter or post")
+			return nil, errors.New("mailbox: part of a message is missing from the store")
 		}
 		body = append(body, part...)
 	}

@@ -125,7 +125,7 @@ func TestNoBlobs(t *testing.T) {
 		"a later release":   []byte("CLVSEAL2 and so on"),
 		"within its header": []byte(Magic),
 		"of 65535 bytes":    huge,
-		"which key":         zero,
+		"identify its key":  zero,
 		"constraint is":     loose,
 	} {
 		if _, err := s.Unseal(t.Context(), raw, aad); !errors.Is(err, ErrFormat) || !strings.Contains(err.Error(), want) {

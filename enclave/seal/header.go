@@ -93,11 +93,11 @@ func (h *Header) check() error {
 	c, err := policy.ParseConstraint(h.Constraint)
 	switch {
 	case err != nil || c.String() != h.Constraint:
-		return fmt.Errorf("%w: its constraint is none", ErrFormat)
+		return fmt.Errorf("%w: its constraint is invalid", ErrFormat)
 	case !api.ValidName(h.Name):
 		return fmt.Errorf("%w: its key has no valid name", ErrFormat)
 	case h.ClusterID.IsZero() || h.Version.Generation == 0 || h.Version.Counter == 0:
-		return fmt.Errorf("%w: it does not say which key it needs", ErrFormat)
+		return fmt.Errorf("%w: it does not identify its key", ErrFormat)
 	}
 	return nil
 }
@@ -117,7 +117,7 @@ func notOurs(raw []byte) error {
 	case bytes.HasPrefix(raw, []byte(Magic[:7])):
 		return fmt.Errorf("%w of this version: a later release of claviger made it", ErrFormat)
 	case len(raw) > 4 && raw[1] < 8 && raw[2] == 0 && raw[3] == 0: // the length of SGX key information
-		return fmt.Errorf("%w: if EGo's ecrypto made it, ecrypto.Unseal opens it on the machine that sealed it; seal it anew then", ErrFormat)
+		return fmt.Errorf("%w: if EGo's ecrypto created it, open it with ecrypto.Unseal on the machine that sealed it, then seal it again", ErrFormat)
 	}
 	return fmt.Errorf("%w: it begins with %.8x", ErrFormat, raw)
 }

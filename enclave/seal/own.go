@@ -11,8 +11,8 @@ import (
 )
 
 // ErrDebug says that this is a debug enclave.
-var ErrDebug = errors.New("this is a debug enclave, whose host reads its memory: start a production build, " +
-	"or write the constraint yourself, with SEC:INSECURE")
+var ErrDebug = errors.New("this is a debug enclave, so the host can read its memory: start a production " +
+	"build, or write the constraint yourself with SEC:INSECURE")
 
 // Unique returns the constraint that exactly the running code satisfies, for Config.Constraints: see policy.Of. No other build opens what is bound to it, as with ecrypto.SealWithUniqueKey.
 //
@@ -25,7 +25,7 @@ func Unique(ctx context.Context, tee enclave.TEE) ([]string, error) {
 	}
 	c, err := policy.Of(q, false)
 	if errors.Is(err, policy.ErrUnknownKernel) {
-		return nil, fmt.Errorf("seal: %w: %w; use a policy, which lets in the builds that people approve", enclave.ErrUnsupported, err)
+		return nil, fmt.Errorf("seal: %w: %w; use a policy that lists the approved builds", enclave.ErrUnsupported, err)
 	}
 	if err != nil {
 		return nil, err
@@ -46,7 +46,7 @@ func Product(ctx context.Context, tee enclave.TEE) ([]string, error) {
 	}
 	x := q.SGX()
 	if x == nil {
-		return nil, fmt.Errorf("seal: %w: guests have no signer; use a policy, which lets in the builds that people approve", enclave.ErrUnsupported)
+		return nil, fmt.Errorf("seal: %w: guests have no signer; use a policy that lists the approved builds", enclave.ErrUnsupported)
 	}
 	any := fmt.Sprintf("S:%x PROD:%d", x.Report.MRSigner, x.Report.ISVProdID)
 	var texts []string

@@ -59,7 +59,7 @@ type Sealer struct {
 // New returns a Sealer. It asks the cluster for nothing yet.
 func New(cfg Config) (*Sealer, error) {
 	if cfg.Keys == nil {
-		return nil, fmt.Errorf("%w: Keys is nil; give it a client of kds/client", ErrConfig)
+		return nil, fmt.Errorf("%w: Keys is nil; set it to a client from package kds/client", ErrConfig)
 	}
 	s := &Sealer{name: cfg.Name, keys: newKeyring(&cfg)}
 	if s.name == "" {
@@ -69,7 +69,7 @@ func New(cfg Config) (*Sealer, error) {
 		return nil, fmt.Errorf("%w: Name %.80q: write 1 to %d visible ASCII characters", ErrConfig, s.name, api.MaxName)
 	}
 	if len(cfg.Constraints) == 0 {
-		return nil, fmt.Errorf("%w: Constraints is empty; say which code opens the blobs", ErrConfig)
+		return nil, fmt.Errorf("%w: Constraints is empty; set it to the code that may open the blobs", ErrConfig)
 	}
 	for _, text := range cfg.Constraints {
 		c, err := policy.ParseConstraint(text)
@@ -136,7 +136,7 @@ func (s *Sealer) resume(ctx context.Context, r io.Reader, additionalData []byte)
 		return Header{}, nil, err
 	}
 	if h.Name != s.name || !slices.Contains(s.constraints, h.Constraint) {
-		return h, nil, &BlobError{h, fmt.Errorf("%w: this opens keys named %s of %.300q; list the constraint if you trust all that satisfy it to give you data", ErrForeign, s.name, s.constraints)}
+		return h, nil, &BlobError{h, fmt.Errorf("%w: it opens blobs with the key name %s under %.300q; add the blob's constraint only if you trust data from all code that satisfies it", ErrForeign, s.name, s.constraints)}
 	}
 	key, from, err := s.keys.get(ctx, s.request(h.Constraint, h.Version))
 	if err != nil {
@@ -144,7 +144,7 @@ func (s *Sealer) resume(ctx context.Context, r io.Reader, additionalData []byte)
 	}
 	defer key.Destroy()
 	if from.cluster != h.ClusterID {
-		return h, nil, &BlobError{h, fmt.Errorf("%w: it is of cluster %s, and the keys come from cluster %s", ErrForeign, h.ClusterID, from.cluster)}
+		return h, nil, &BlobError{h, fmt.Errorf("%w: it belongs to cluster %s, but the keys come from cluster %s", ErrForeign, h.ClusterID, from.cluster)}
 	}
 	box, err := newBox(key, header, additionalData)
 	return h, box, err
@@ -154,4 +154,4 @@ func (s *Sealer) request(constraint string, v api.Version) api.KeyRequest {
 	return api.KeyRequest{Constraint: constraint, Name: s.name, Purpose: Purpose, Version: v}
 }
 
-var errNoKey = errors.New("the cluster's answer has no key of 32 bytes")
+var errNoKey = errors.New("the cluster's response does not contain a 32-byte key")

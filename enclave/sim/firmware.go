@@ -32,7 +32,7 @@ func (w *World) UpdateVMFirmware(machines ...string) (firmware uint16, err error
 		maps.Copy(updated, h.VMFirmwareOf)
 		for _, name := range machines {
 			if name == "" || len(name) > MaxField {
-				return fmt.Errorf("%w: a machine's name has 1 to %d bytes", ErrHistory, MaxField)
+				return fmt.Errorf("%w: a machine's name must have 1 to %d bytes", ErrHistory, MaxField)
 			}
 			updated[name] = firmware
 		}

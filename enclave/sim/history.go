@@ -18,7 +18,7 @@ import (
 )
 
 // ErrHistory says that something cannot happen in a world; the text says why.
-var ErrHistory = errors.New("sim: this cannot happen in the world")
+var ErrHistory = errors.New("sim: invalid change to the simulated world")
 
 const (
 	maxHistory     = 64 << 10 // bytes of its file
@@ -146,7 +146,7 @@ func (w *World) adopt(h history) error {
 	p.looked = time.Now()
 	known := len(p.history.Evaluations)
 	if len(h.Evaluations) < known || !slices.Equal(h.Evaluations[:known], p.history.Evaluations) {
-		return fmt.Errorf("%w: what Intel has published stays", ErrHistory)
+		return fmt.Errorf("%w: published TCB evaluations cannot be changed", ErrHistory)
 	}
 	for _, day := range h.Evaluations[known:] {
 		counts, err := time.Parse(time.DateOnly, day)
@@ -206,11 +206,11 @@ func (w *World) PublishEvaluation(from time.Time) error {
 	now, from := w.Now().UTC(), from.UTC().Truncate(24*time.Hour)
 	first, last := w.born.Add(-newestFirmware).AddDate(1, 0, 1).UTC().Truncate(24*time.Hour), now.AddDate(1, 0, 0)
 	if from.Before(first) || from.After(last) || !from.After(now) {
-		return fmt.Errorf("%w: an evaluation from %s on; name a day from %s to %s", ErrHistory, from.Format(time.DateOnly), first.Format(time.DateOnly), last.Format(time.DateOnly))
+		return fmt.Errorf("%w: an evaluation cannot start on %s; choose a day from %s to %s", ErrHistory, from.Format(time.DateOnly), first.Format(time.DateOnly), last.Format(time.DateOnly))
 	}
 	return w.change(func(h *history) error {
 		if n := len(h.Evaluations); n > 0 && h.Evaluations[n-1] >= from.Format(time.DateOnly) {
-			return fmt.Errorf("%w: there is an evaluation from %s on already; name a later day", ErrHistory, h.Evaluations[n-1])
+			return fmt.Errorf("%w: an evaluation already starts on %s; choose a later day", ErrHistory, h.Evaluations[n-1])
 		}
 		h.Evaluations = append(h.Evaluations, from.Format(time.DateOnly))
 		return nil
@@ -233,7 +233,7 @@ func (w *World) UpdateFirmware(machines ...string) error {
 func (w *World) MoveTo(day time.Time) error {
 	now, day := w.Now().UTC().Truncate(24*time.Hour), day.UTC().Truncate(24*time.Hour)
 	if !day.After(now) {
-		return fmt.Errorf("%w: it is %s already; name a later day", ErrHistory, now.Format(time.DateOnly))
+		return fmt.Errorf("%w: the simulated date is already %s; choose a later day", ErrHistory, now.Format(time.DateOnly))
 	}
 	return w.change(func(h *history) error {
 		h.Ahead += int64(day.Sub(now) / time.Second)

@@ -173,7 +173,7 @@ func (e *Enclave) SealingKey(ctx context.Context, label string) (secret.Key, err
 		return secret.Key{}, err
 	}
 	if e.image.Kind != enclave.SGX {
-		return secret.Key{}, fmt.Errorf("sim: %w: guests have no sealing key; get a key from the KDS", enclave.ErrUnsupported)
+		return secret.Key{}, fmt.Errorf("sim: %w: guests have no sealing key; get a key from the key cluster", enclave.ErrUnsupported)
 	}
 	code := e.image.MREnclave()
 	bound, err := e.machine.root.Derive(fmt.Sprintf("seal/%s/debug=%t", hex.EncodeToString(code[:]), e.image.Debug),

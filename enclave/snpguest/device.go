@@ -29,12 +29,12 @@ func (t *TEE) ioctl(reportData [64]byte) (answer, error) {
 		tsm.Pointer{At: request[8:], To: ext}, tsm.Pointer{At: request[16:], To: out}, tsm.Pointer{At: ext[96:], To: table})
 	switch {
 	case errors.Is(err, fs.ErrPermission):
-		return answer{}, &tsm.Fault{Need: tsm.NeedRights, Err: err, Remedy: "give this process the device " + device + "; a unit gets it with DeviceAllow="}
+		return answer{}, &tsm.Fault{Need: tsm.NeedRights, Err: err, Remedy: "give this process the device " + device + "; in a systemd unit, grant access with DeviceAllow="}
 	case err != nil:
 		return answer{}, err
 	}
 	if status := binary.LittleEndian.Uint32(out); status != 0 {
-		return answer{}, fmt.Errorf("%w: the secure processor answers with status %#x", ErrReport, status)
+		return answer{}, fmt.Errorf("%w: the secure processor returned status %#x", ErrReport, status)
 	}
 	return answer{out[reportAt : reportAt+snp.ReportSize], table}, nil
 }

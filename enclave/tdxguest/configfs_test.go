@@ -60,7 +60,7 @@ func TestQuoteFromABusyDevice(t *testing.T) {
 		{"busy twice", &fake{errs: []error{syscall.EBUSY, syscall.EBUSY}}, nil, "", 150 * time.Millisecond, 150 * time.Millisecond},
 		{"would block", &fake{errs: []error{syscall.EWOULDBLOCK}}, nil, "", 50 * time.Millisecond, 50 * time.Millisecond},
 		{"a signal, then busy with it", &fake{errs: []error{syscall.EINTR, syscall.EBUSY}}, nil, "", 150 * time.Millisecond, 150 * time.Millisecond},
-		{"busy for ever", &fake{errs: always(syscall.EBUSY)}, syscall.EBUSY, "busy all the time", 45 * time.Second, 45 * time.Second},
+		{"busy for ever", &fake{errs: always(syscall.EBUSY)}, syscall.EBUSY, "stayed busy", 45 * time.Second, 45 * time.Second},
 		{"no host", &fake{errs: []error{syscall.ETIMEDOUT}, takes: 30 * time.Second}, syscall.ETIMEDOUT, "quote generation service", 30 * time.Second, 30 * time.Second},
 		{"a host that fails", &fake{errs: []error{syscall.EIO}}, syscall.EIO, "quote generation service", 0, 0},
 		{"disturbed twice", &fake{disturb: 2}, nil, "", 150 * time.Millisecond, 150 * time.Millisecond},

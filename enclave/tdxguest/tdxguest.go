@@ -22,14 +22,14 @@ var ErrQuote = errors.New("tdxguest: malformed quote from the kernel")
 // domain. The host sees the report data, and can have a TD of its own make a
 // genuine quote over them. With that one, this TD would ask for the keys of the
 // host's code, and encrypt with them.
-var ErrOtherTD = errors.New("tdxguest: the quote is of another trust domain: the host has exchanged it")
+var ErrOtherTD = errors.New("tdxguest: the quote belongs to another trust domain: the host has substituted it")
 
 // maxExtended bounds the quotes during which the RTMRs are extended. Programs of
 // this TD may do that at any time.
 const maxExtended = 5
 
-var errExtended = errors.New("tdxguest: no quote shows the measurements that this trust domain has: " +
-	"either a program extends an RTMR without end, or the host has exchanged the quotes")
+var errExtended = errors.New("tdxguest: no quote matches this trust domain's measurements: either a program " +
+	"keeps extending an RTMR, or the host has substituted the quotes")
 
 // TEE is the trust domain that this process runs in. Only Open makes one that
 // works. It is safe for concurrent use.
@@ -73,8 +73,8 @@ func (t *TEE) report(reportData [enclave.ReportDataSize]byte) ([]byte, error) {
 	request := make([]byte, len(reportData)+reportSize) // struct tdx_report_req
 	copy(request, reportData[:])
 	if err := t.reports.Kernel.Ioctl(device, getReport, request); err != nil {
-		return nil, &tsm.Fault{Need: tsm.NeedDevice, Err: err, Remedy: "it needs the device " + device + ", to tell its own quotes from those that the host has made elsewhere; " +
-			"a unit with PrivateDevices= gets it with BindPaths= and DeviceAllow="}
+		return nil, &tsm.Fault{Need: tsm.NeedDevice, Err: err, Remedy: "it needs the device " + device + " to detect quotes that the host has substituted; in a systemd unit with " +
+			"PrivateDevices=, grant access with BindPaths= and DeviceAllow="}
 	}
 	return request[len(reportData):], nil
 }
@@ -104,7 +104,7 @@ func (t *TEE) Quote(ctx context.Context, reportData [enclave.ReportDataSize]byte
 		}
 		if raw[0] >= cborArray {
 			return nil, &tsm.Fault{Need: tsm.NeedQuote, Err: fmt.Errorf("%w: it is in CBOR", ErrQuote),
-				Remedy: "the TDX module of this host signs quotes itself (DICE), which cannot be verified yet; on the host, let Intel's quoting enclave make them, with qgsd"}
+				Remedy: "this host's TDX module signs quotes itself (DICE), which is not supported yet; configure the host to use Intel's quoting enclave through qgsd"}
 		}
 		quote, err := check(raw, reportData)
 		if err != nil {
@@ -127,7 +127,7 @@ func (t *TEE) Quote(ctx context.Context, reportData [enclave.ReportDataSize]byte
 // noService says what can be done about a host that makes no quotes.
 func noService(err error) error {
 	return &tsm.Fault{Need: tsm.NeedQuote, Err: err,
-		Remedy: "the host's quote generation service does not answer, or has failed; on the host, look at qgsd, its log and its vsock, and give QEMU a quote-generation-socket"}
+		Remedy: "the host's quote generation service failed or did not respond; on the host, check qgsd, its log and its vsock, and give QEMU a quote-generation-socket"}
 }
 
 // trouble says where to look, if an error of the kernel tells.
@@ -136,7 +136,7 @@ func trouble(err error) error {
 	case errors.Is(err, syscall.ETIMEDOUT), errors.Is(err, syscall.EIO):
 		return noService(err)
 	case tsm.Busy(err):
-		return &tsm.Fault{Need: tsm.NeedQuote, Err: err, Remedy: "the device has been busy all the time; another process of this guest may ask for quotes without end"}
+		return &tsm.Fault{Need: tsm.NeedQuote, Err: err, Remedy: "the device stayed busy; another process in this guest may be requesting quotes continuously"}
 	}
 	return err
 }
@@ -146,7 +146,7 @@ func (*TEE) SealingKey(_ context.Context, label string) (secret.Key, error) {
 	if err := enclave.CheckLabel(label); err != nil {
 		return secret.Key{}, err
 	}
-	return secret.Key{}, fmt.Errorf("tdxguest: %w: TDX has no sealing key; get a key from the KDS", enclave.ErrUnsupported)
+	return secret.Key{}, fmt.Errorf("tdxguest: %w: TDX has no sealing key; get a key from the key cluster", enclave.ErrUnsupported)
 }
 
 // Layout of TDX quotes (Intel TDX DCAP Quoting Library API, appendix A.3), in bytes.
@@ -207,7 +207,7 @@ func check(raw []byte, reportData [enclave.ReportDataSize]byte) ([]byte, error) 
 		size = int(min(binary.LittleEndian.Uint32(raw[headerSize+2:]), maxQuote))
 		if size == bodyExSize {
 			return nil, &tsm.Fault{Need: tsm.NeedQuote, Err: fmt.Errorf("%w: version 5 with body type 4", ErrQuote),
-				Remedy: "the host makes quotes with instance ids, and there are no published rules for judging them; let its quote generation service make body type 2 or 3"}
+				Remedy: "the host generates quotes with instance ids, for which no verification rules are published; configure its quote generation service for body type 2 or 3"}
 		}
 		if size != body10Size && size != body15Size {
 			return nil, fmt.Errorf("%w: version 5 with a body of %d bytes", ErrQuote, size)
@@ -221,14 +221,14 @@ func check(raw []byte, reportData [enclave.ReportDataSize]byte) ([]byte, error) 
 	}
 	signature := binary.LittleEndian.Uint32(raw[end-4:])
 	if uint64(signature) > uint64(len(raw)-end) {
-		return nil, fmt.Errorf("%w: %d bytes of signature data, %d are there", ErrQuote, signature, len(raw)-end)
+		return nil, fmt.Errorf("%w: %d bytes of signature data declared, %d present", ErrQuote, signature, len(raw)-end)
 	}
 	end += int(signature)
 	if rest := raw[end:]; !bytes.Equal(rest, make([]byte, len(rest))) {
 		return nil, fmt.Errorf("%w: %d bytes that are not padding follow it", ErrQuote, len(rest))
 	}
 	if !bytes.Equal(raw[body+reportDataAt:][:len(reportData)], reportData[:]) {
-		return nil, fmt.Errorf("%w: it binds other report data than was asked for", ErrQuote)
+		return nil, fmt.Errorf("%w: it does not bind the requested report data", ErrQuote)
 	}
 	return bytes.Clone(raw[:end]), nil
 }

@@ -47,7 +47,7 @@ func TestQuote(t *testing.T) {
 
 func TestQuoteRefusesMalformed(t *testing.T) {
 	end := headerSize + body10Size
-	causes := map[string]string{"empty": "look at qgsd", "by the module": "DICE", "instance id": "instance ids"}
+	causes := map[string]string{"empty": "check qgsd", "by the module": "DICE", "instance id": "instance ids"}
 	for name, mangle := range map[string]func(b []byte) []byte{
 		"empty":          func([]byte) []byte { return nil },
 		"header only":    func(b []byte) []byte { return b[:headerSize] },

@@ -21,7 +21,7 @@ import (
 )
 
 // ErrConfig: the Config is incomplete; the message names the field.
-var ErrConfig = errors.New("webhost: unusable configuration")
+var ErrConfig = errors.New("webhost: invalid configuration")
 
 // Mailbox takes letters and answers questions for posts, as a *mailbox.Box does. Both write a sealed answer, or return an error
 // before they have written anything.
@@ -146,7 +146,7 @@ func (h *Host) route(w http.ResponseWriter, r *http.Request) {
 		allow = "GET, HEAD"
 	}
 	w.Header().Set("Allow", allow)
-	httpserver.Refuse(w, http.StatusMethodNotAllowed, CodeMethod, "the resource has no such method")
+	httpserver.Refuse(w, http.StatusMethodNotAllowed, CodeMethod, "this method is not allowed for the resource")
 }
 
 func (h *Host) ready(w http.ResponseWriter, _ *http.Request) {
@@ -167,7 +167,7 @@ func (h *Host) attestation(w http.ResponseWriter, r *http.Request) {
 	} else {
 		challenge, bad := hex.DecodeString(text)
 		if bad != nil || len(challenge) != attested.ChallengeSize {
-			httpserver.Refuse(w, http.StatusBadRequest, CodeMalformed, fmt.Sprintf("a challenge has %d hexadecimal digits", 2*attested.ChallengeSize))
+			httpserver.Refuse(w, http.StatusBadRequest, CodeMalformed, fmt.Sprintf("a challenge must be %d hexadecimal digits", 2*attested.ChallengeSize))
 			return
 		}
 		raw, err = h.cfg.Attestation.Challenged(r.Context(), challenge)
@@ -176,8 +176,8 @@ func (h *Host) attestation(w http.ResponseWriter, r *http.Request) {
 	case errors.Is(err, attested.ErrBusy):
 		busy(w)
 	case err != nil:
-		h.cfg.Logger.ErrorContext(r.Context(), "there is no evidence to show", "error", err)
-		httpserver.Refuse(w, http.StatusServiceUnavailable, CodeUnavailable, "the app has no evidence at the moment; its log says why")
+		h.cfg.Logger.ErrorContext(r.Context(), "attestation evidence is unavailable", "error", err)
+		httpserver.Refuse(w, http.StatusServiceUnavailable, CodeUnavailable, "the app cannot provide attestation evidence at the moment; see its log for the cause")
 	default:
 		httpserver.Write(w, http.StatusOK, "application/json", raw)
 	}
@@ -187,7 +187,7 @@ func (h *Host) attestation(w http.ResponseWriter, r *http.Request) {
 func (h *Host) letters(places chan struct{}, run func(context.Context, io.Reader, io.Writer) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if r.ContentLength > h.cfg.Limits.Letter {
-			httpserver.Refuse(w, http.StatusRequestEntityTooLarge, CodeTooLarge, fmt.Sprintf("a letter has up to %d bytes", h.cfg.Limits.Letter))
+			httpserver.Refuse(w, http.StatusRequestEntityTooLarge, CodeTooLarge, fmt.Sprintf("a message can have at most %d bytes", h.cfg.Limits.Letter))
 			return
 		}
 		select {
@@ -214,22 +214,22 @@ func (h *Host) failed(w http.ResponseWriter, begun bool, err error) {
 	switch {
 	case errors.Is(err, mailbox.ErrUnavailable): // before the others: it wraps how the connection to the store has ended
 		w.Header().Set("Retry-After", "1")
-		httpserver.Refuse(w, http.StatusServiceUnavailable, CodeUnavailable, "this instance of the app does not reach its data or its keys; send the same letter again")
+		httpserver.Refuse(w, http.StatusServiceUnavailable, CodeUnavailable, "this instance of the app cannot reach its data or its keys; send the same message again")
 	case errors.Is(err, mailbox.ErrBusy):
 		busy(w)
 	case errors.Is(err, mail.ErrOpen):
-		httpserver.Refuse(w, http.StatusBadRequest, CodeCannotOpen, "the letter does not open: ask for the attestation again, and seal to the key there")
+		httpserver.Refuse(w, http.StatusBadRequest, CodeCannotOpen, "the message cannot be decrypted: fetch the attestation document again, and encrypt to its key")
 	case errors.Is(err, mail.ErrSender), errors.Is(err, mail.ErrFormat), errors.Is(err, mail.ErrCut), errors.Is(err, io.ErrUnexpectedEOF):
-		httpserver.Refuse(w, http.StatusBadRequest, CodeMalformed, "not a whole letter of this version")
+		httpserver.Refuse(w, http.StatusBadRequest, CodeMalformed, "the message is truncated, or has an unsupported format")
 	case errors.Is(err, mail.ErrTooLarge), isTooLarge(err):
-		httpserver.Refuse(w, http.StatusRequestEntityTooLarge, CodeTooLarge, fmt.Sprintf("a letter has up to %d bytes", h.cfg.Limits.Letter))
+		httpserver.Refuse(w, http.StatusRequestEntityTooLarge, CodeTooLarge, fmt.Sprintf("a message can have at most %d bytes", h.cfg.Limits.Letter))
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		w.Header().Set("Connection", "close")
-		httpserver.Refuse(w, http.StatusRequestTimeout, CodeTimeout, "the letter came too slowly")
+		httpserver.Refuse(w, http.StatusRequestTimeout, CodeTimeout, "timed out reading the message")
 	case errors.Is(err, mailbox.ErrClosed):
 		httpserver.Refuse(w, http.StatusServiceUnavailable, CodeUnavailable, "the app is stopping; try again")
 	default:
-		httpserver.Refuse(w, http.StatusInternalServerError, CodeInternal, "the app failed; send the same letter again")
+		httpserver.Refuse(w, http.StatusInternalServerError, CodeInternal, "the app failed; send the same message again")
 	}
 }
 
@@ -240,5 +240,5 @@ func isTooLarge(err error) bool {
 
 func busy(w http.ResponseWriter) {
 	w.Header().Set("Retry-After", "1")
-	httpserver.Refuse(w, http.StatusServiceUnavailable, CodeBusy, "too many ask at the same time; try again")
+	httpserver.Refuse(w, http.StatusServiceUnavailable, CodeBusy, "too many concurrent requests; try again")
 }

@@ -318,7 +318,7 @@ func TestBadRequests(t *testing.T) {
 		u.refused("propose", bad, reason)
 	}
 	u.refused("propose", []byte(`{"status": "confirmed"}`), "unknown field")
-	u.refused("trades", []byte(`{} {}`), "goes on")
+	u.refused("trades", []byte(`{} {}`), "trailing data")
 	u.refused("login", make([]byte, maxRequest+1), "more than")
 	lists[trade](u, "trades")
 }

@@ -99,7 +99,7 @@ func decode(body []byte, request any) error {
 		return refuse("the request is not the JSON of this topic: %v", err)
 	}
 	if _, err := d.Token(); err != io.EOF {
-		return refuse("the request goes on after its JSON")
+		return refuse("the request has trailing data after its JSON")
 	}
 	return nil
 }

@@ -36,7 +36,7 @@ func NewWriter(to io.Writer, m Manifest) *Writer { return &Writer{Manifest: m, z
 // Fits refuses more stores in files than a manifest lists. Ask before the first one is copied.
 func (w *Writer) Fits(stores int) error {
 	if stores > MaxStores {
-		return fmt.Errorf("a backup has up to %d stores in files, and here are %d: move them into a database", MaxStores, stores)
+		return fmt.Errorf("a backup can hold at most %d file-based stores, but there are %d: migrate them into a database", MaxStores, stores)
 	}
 	return nil
 }
@@ -114,7 +114,7 @@ func (w *Writer) end() error {
 		return err
 	}
 	if size > MaxManifest {
-		return fmt.Errorf("the list of stores has %d bytes, the limit is %d", size, MaxManifest)
+		return fmt.Errorf("the manifest has %d bytes, the limit is %d", size, MaxManifest)
 	}
 	last, err := w.zip.CreateHeader(&zip.FileHeader{Name: manifestName, Method: zip.Store})
 	if err == nil {
@@ -132,7 +132,7 @@ type Backup struct {
 	bytes   int64 // of these
 }
 
-var errPipe = errors.New("a backup cannot come from a pipe, because its list is at its end: save it in a file first")
+var errPipe = errors.New("a backup cannot be read from a pipe, because its manifest is at the end: save it to a file first")
 
 // Open is Scan and Load.
 func Open(name string) (*Backup, error) {
@@ -169,7 +169,7 @@ func open(f *os.File) (*Backup, error) {
 		return nil, err
 	}
 	if info.IsDir() {
-		return nil, fmt.Errorf("%w. This is a directory: if it is a copy of the data, put it back as it is", ErrNone)
+		return nil, fmt.Errorf("%w. This is a directory: if it is a copy of the data directory, copy it back directly", ErrNone)
 	}
 	if info.Mode()&(os.ModeNamedPipe|os.ModeSocket) != 0 {
 		return nil, errPipe
@@ -205,7 +205,7 @@ func open(f *os.File) (*Backup, error) {
 		if name == manifestName || b.Database != nil && name == databaseName || b.Database == nil && ok && listed.isStore[keyOf(store)] {
 			return nil
 		}
-		return fmt.Errorf("%w: its list does not name %.100q: it was put together from several backups", ErrDamaged, name)
+		return fmt.Errorf("%w: its manifest does not list %.100q, so it was assembled from several backups", ErrDamaged, name)
 	})
 	if err == nil && b.Database != nil { // that list is short, and a restore writes it in one transaction
 		err = b.Load()
@@ -297,7 +297,7 @@ func (b *Backup) member(ctx context.Context, name, what string, bytes int64, has
 	case err != nil:
 		return err
 	case sum.bytes != bytes || api.ID(sum.hash.Sum(nil)) != hash:
-		return damaged(errors.New("it is another one than the list names: the backup was put together from several"))
+		return damaged(errors.New("it does not match the manifest, so the backup was assembled from several backups"))
 	}
 	return nil
 }
@@ -310,7 +310,7 @@ func (u until) Write(p []byte) (int, error) { return len(p), u.Err() }
 // Restore puts all files into a directory, which has to be empty or new.
 func (b *Backup) Restore(ctx context.Context, dir string) error {
 	if b.Database != nil {
-		return errors.New("the backup is of a database, and goes into one")
+		return errors.New("this is a database backup, which must be restored into a database")
 	}
 	if err := durable.MkdirAll(dir, 0o700); err != nil {
 		return err

@@ -251,7 +251,7 @@ func TestBadBackups(t *testing.T) {
 		t.Errorf("a directory: %v", err)
 	}
 	// A hostile host puts a store of Monday into Tuesday's backup. The sizes are the same, and it mends the checksums of the ZIP file.
-	refused("stores of two backups", mix(t, monday, tuesday, false), ErrDamaged, "put together from several")
+	refused("stores of two backups", mix(t, monday, tuesday, false), ErrDamaged, "assembled from several")
 	refused("stores of two backups, and a list that fits", mix(t, monday, tuesday, true), ErrSignature, "")
 	if bytes.Equal(whole, later) {
 		t.Error("both backups are the same")
@@ -306,7 +306,7 @@ func TestTooManyMembers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := check(keep(t, "bad", members(t, whole))); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), "more members") {
+	if err := check(keep(t, "bad", members(t, whole))); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), "too many entries") {
 		t.Error(err)
 	}
 }

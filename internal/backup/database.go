@@ -75,13 +75,13 @@ func (b *Backup) rows(ctx context.Context, put func([]persist.StoreCommit) error
 	err := b.member(ctx, databaseName, "the copy of the database", d.Bytes, d.SHA256, func(r io.Reader) error {
 		stores, err := persist.RestoreRows(r, func(part []persist.StoreCommit) error {
 			if i := slices.IndexFunc(part, func(s persist.StoreCommit) bool { return !b.mayHave(s.Store) }); i >= 0 {
-				return fmt.Errorf("%w: %s is no store of %s", persist.ErrCorrupt, part[i].Store, b.What())
+				return fmt.Errorf("%w: %s is not a store of %s", persist.ErrCorrupt, part[i].Store, b.What())
 			}
 			refused = put(part)
 			return refused
 		})
 		if err == nil && stores != d.Stores {
-			err = fmt.Errorf("%w: it has %d stores, and the list says %d", persist.ErrCorrupt, stores, d.Stores)
+			err = fmt.Errorf("%w: it has %d stores, but the manifest lists %d", persist.ErrCorrupt, stores, d.Stores)
 		}
 		return err
 	})
@@ -110,7 +110,7 @@ type Filler interface {
 // there wait for people: see AwaitTable. They name the backup as file.
 func (b *Backup) Fill(ctx context.Context, to Filler, file string) error {
 	if b.Database == nil {
-		return errors.New("the backup has stores in files, and goes into a directory")
+		return errors.New("this is a backup of files, which must be restored into a directory")
 	}
 	list, err := b.list(filepath.Base(file))
 	if err != nil {
@@ -174,7 +174,7 @@ func readList(ctx context.Context, table persist.Table, name string) (m *Manifes
 		return nil, "", err
 	}
 	if len(h.Sealed) < 4 || binary.BigEndian.Uint32(h.Sealed) > MaxManifest/listPiece {
-		return nil, "", fmt.Errorf("%w: its list of stores", ErrDamaged)
+		return nil, "", fmt.Errorf("%w: its manifest", ErrDamaged)
 	}
 	if file = string(h.Sealed[4:]); !plainFile.MatchString(file) {
 		file = anyFile
@@ -220,7 +220,7 @@ func AwaitTable(ctx context.Context, table persist.Table, h *Home, waiting func(
 			return err
 		}
 		left = still
-		return fmt.Errorf("%w. If nothing newer is left, stop all processes that use the old database. Then people accept the backup with one statement: %s",
+		return fmt.Errorf("%w. If no newer data exists, stop all processes that use the old database. Then accept the backup with one signed statement: %s",
 			ErrNotAccepted, m.AcceptCommand(file))
 	})
 	if err != nil {

@@ -19,8 +19,8 @@ import (
 const maxMembers = 64 << 20
 
 var (
-	errMembers = fmt.Errorf("%w: it has more members than a backup can have", ErrDamaged)
-	errNoEnd   = fmt.Errorf("%w: its end is missing: making or copying it was interrupted", ErrDamaged)
+	errMembers = fmt.Errorf("%w: the archive has too many entries", ErrDamaged)
+	errNoEnd   = fmt.Errorf("%w: it is truncated, because creating or copying it was interrupted", ErrDamaged)
 )
 
 // nameKey stands for a name in maps with an entry for each store.
@@ -90,7 +90,7 @@ func eachMember(f *io.SectionReader, use func(name string, m member) error) erro
 			return foreignMember(name)
 		}
 		if whole := uint64(f.Size()); size != stored || header > whole || size > whole {
-			return fmt.Errorf("%w: member %.80q is larger than the file, or has two sizes", ErrDamaged, name)
+			return fmt.Errorf("%w: archive entry %.80q is larger than the file, or has inconsistent sizes", ErrDamaged, name)
 		}
 		if err := use(name, member{int64(header), int64(size), little.Uint32(fixed[16:])}); err != nil {
 			return err
@@ -103,7 +103,7 @@ func eachMember(f *io.SectionReader, use func(name string, m member) error) erro
 }
 
 func foreignMember(name string) error {
-	return fmt.Errorf("%w: another program has written member %.80q", ErrDamaged, name)
+	return fmt.Errorf("%w: archive entry %.80q was written by another program", ErrDamaged, name)
 }
 
 // widen replaces the numbers that do not fit into 32 bits by those in the ZIP64 field (section 4.5.3).

@@ -91,7 +91,7 @@ func (d *Door) knows(r *http.Request) bool {
 // ServeHTTP implements http.Handler.
 func (d *Door) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if !d.knows(r) {
-		httpserver.Refuse(w, http.StatusNotFound, "not_found", "there is nothing here")
+		httpserver.Refuse(w, http.StatusNotFound, "not_found", "not found")
 		return
 	}
 	if r.Method == http.MethodHead { // see Running
@@ -104,7 +104,7 @@ func (d *Door) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // ServeAuthorized makes a backup for a request that the caller has authorized without the token.
 func (d *Door) ServeAuthorized(w http.ResponseWriter, r *http.Request) {
 	if !d.busy.CompareAndSwap(false, true) {
-		httpserver.Refuse(w, http.StatusConflict, "busy", "another backup is being made, or the stores move into a database: wait for its end")
+		httpserver.Refuse(w, http.StatusConflict, "busy", "another backup or a migration into a database is in progress: wait until it finishes")
 		return
 	}
 	defer d.busy.Store(false)
@@ -152,7 +152,7 @@ func (b *begun) Write(p []byte) (int, error) {
 }
 
 // ErrNotRunning says that no process answers for a data directory.
-var ErrNotRunning = errors.New("no running app or function host has its data there")
+var ErrNotRunning = errors.New("no running app or function host uses that data directory")
 
 // accessTo reads how the process is reached that has its data in a directory.
 func accessTo(dir, url string) (*access, error) {
@@ -251,7 +251,7 @@ func Receive(res *http.Response, to io.Writer) error {
 		return err
 	}
 	if err != nil {
-		return fmt.Errorf("the process has not sent all of it: %w", err)
+		return fmt.Errorf("the process sent an incomplete backup: %w", err)
 	}
 	if why := res.Trailer.Get(outcomeTrailer); why != "" {
 		return errors.New(why)

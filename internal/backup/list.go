@@ -14,7 +14,7 @@ import (
 const entryDepth = 30
 
 func unreadableList(why error) error {
-	return fmt.Errorf("%w: its list of stores cannot be read: %w", ErrDamaged, why)
+	return fmt.Errorf("%w: its manifest cannot be read: %w", ErrDamaged, why)
 }
 
 // splitList reads a manifest, and gives each entry of "stores" and "files" to use. It returns the manifest with these two lists empty.

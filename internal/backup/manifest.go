@@ -40,11 +40,11 @@ const (
 // Errors of reading.
 var (
 	// ErrNone says that a file is no backup.
-	ErrNone = errors.New("no backup: 'claviger backup create' writes one")
+	ErrNone = errors.New("not a backup: create one with 'claviger backup create'")
 	// ErrDamaged says that a backup is not as it was written.
 	ErrDamaged = errors.New("the backup is damaged")
 	// ErrSignature says that a manifest is not the word of the enclaves that it names.
-	ErrSignature = errors.New("the enclave has not signed this list of stores: it was changed, or put together from several backups")
+	ErrSignature = errors.New("the enclave's signature on the backup's manifest is invalid: it was changed, or assembled from several backups")
 )
 
 // policyPrefix begins the constraint of data that belongs to a policy. Its id follows.
@@ -218,13 +218,13 @@ func (m *Manifest) Verify(key ed25519.PublicKey) error {
 // ParseManifest reads a manifest. It proves nothing.
 func ParseManifest(raw []byte) (*Manifest, error) {
 	if bytes.Count(raw, []byte(",")) > maxCommas {
-		return nil, fmt.Errorf("%w: its list of stores has too many entries", ErrDamaged)
+		return nil, fmt.Errorf("%w: its manifest has too many entries", ErrDamaged)
 	}
 	var m Manifest
 	if err := statefile.Read(raw, newestVersion, &m); errors.Is(err, statefile.ErrLater) {
 		return nil, err
 	} else if err != nil {
-		return nil, fmt.Errorf("%w: its list of stores: %w", ErrDamaged, err)
+		return nil, fmt.Errorf("%w: its manifest: %w", ErrDamaged, err)
 	}
 	return &m, m.check()
 }
@@ -244,7 +244,7 @@ func (m *Manifest) check() error {
 		return badList("no cluster or constraint, or too many stores")
 	}
 	if k := m.keyVersions(); k.Oldest == 0 || k.Oldest > k.Signer || m.AppKeys != nil && m.AppKeys.Oldest == 0 {
-		return badList("versions of keys")
+		return badList("key versions")
 	}
 	if !appName.MatchString(m.App) {
 		return badList("app %.80q", m.App)
@@ -272,7 +272,7 @@ func (m *Manifest) check() error {
 }
 
 func badList(what string, args ...any) error {
-	return fmt.Errorf("%w: its list of stores: %s", ErrDamaged, fmt.Sprintf(what, args...))
+	return fmt.Errorf("%w: its manifest: %s", ErrDamaged, fmt.Sprintf(what, args...))
 }
 
 // entryCheck checks the stores and files of a manifest, one at a time.
@@ -299,7 +299,7 @@ func (c *entryCheck) store(s *Store) error {
 	case !c.fresh(storeName, s.Name, true) || s.State.IsZero() || (s.Bytes > 0) != (d == nil) || (s.Register == "") != (s.Version == 0):
 		return badList("store %.80q", s.Name)
 	case s.Register != "" && (!strings.HasPrefix(s.Register, c.of.RegisterPrefix()) || !api.ValidName(s.Register)):
-		return badList("register %.80q holds no state of a store", s.Register)
+		return badList("register %.80q does not contain a store's state", s.Register)
 	}
 	return nil
 }

@@ -42,7 +42,7 @@ const (
 )
 
 // ErrBusy says that the Door makes a backup or follows another order.
-var ErrBusy = errors.New("a backup or an earlier command is still at work")
+var ErrBusy = errors.New("a backup or an earlier command is still running")
 
 // orderKey seals the orders for one path.
 func orderKey(secret, path string) cipher.AEAD {
@@ -81,7 +81,7 @@ func WithOrders[Order, Line any](d *Door, dir, path string, do func(order *Order
 		}
 		var order Order
 		if err != nil || again || json.Unmarshal(raw, &order) != nil {
-			httpserver.Refuse(w, http.StatusNotFound, "not_found", "there is nothing here")
+			httpserver.Refuse(w, http.StatusNotFound, "not_found", "not found")
 			return
 		}
 		if !d.busy.CompareAndSwap(false, true) {
@@ -122,7 +122,7 @@ func Give[Order, Line any](ctx context.Context, dir, url, path string, order *Or
 		return err
 	}
 	if raw = key.Seal(nil, nil, raw, nil); len(raw) > maxOrder {
-		return fmt.Errorf("the order has %d bytes, and a process takes %d", len(raw), maxOrder)
+		return fmt.Errorf("the command has %d bytes, and the limit is %d", len(raw), maxOrder)
 	}
 	a.URL = strings.TrimSuffix(a.URL, Path) + path
 	req, err := gateway.NewRequest(ctx, http.MethodPost, a.URL, bytes.NewReader(raw))
@@ -138,17 +138,17 @@ func Give[Order, Line any](ctx context.Context, dir, url, path string, order *Or
 		return ErrBusy
 	}
 	if why := gateway.Explain(res); why != "" {
-		return fmt.Errorf("%s: %s: %s; the order may have run all the same", redact.URL(a.URL), res.Status, why)
+		return fmt.Errorf("%s: %s: %s; the command may have run anyway", redact.URL(a.URL), res.Status, why)
 	}
 	if res.StatusCode != http.StatusOK {
-		return fmt.Errorf("%w: %s answers with status %d", ErrNotRunning, redact.URL(a.URL), res.StatusCode)
+		return fmt.Errorf("%w: %s returned status %d", ErrNotRunning, redact.URL(a.URL), res.StatusCode)
 	}
 	lines := bufio.NewScanner(res.Body)
 	lines.Buffer(nil, maxLine)
 	for id, heard := sha256.Sum256(raw), uint64(0); lines.Scan(); heard++ {
 		var sealed []byte
 		if err := json.Unmarshal(lines.Bytes(), &sealed); err != nil {
-			return fmt.Errorf("the answer breaks off: %w", cmp.Or(lines.Err(), err))
+			return fmt.Errorf("the response is truncated: %w", cmp.Or(lines.Err(), err))
 		}
 		plain, err := key.Open(nil, nil, sealed, lineLabel(id, heard))
 		if err != nil {
@@ -161,7 +161,7 @@ func Give[Order, Line any](ctx context.Context, dir, url, path string, order *Or
 		each(line)
 	}
 	if err := lines.Err(); err != nil {
-		return fmt.Errorf("the answer breaks off: %w", err)
+		return fmt.Errorf("the response is truncated: %w", err)
 	}
 	return nil
 }

@@ -30,7 +30,7 @@ func IsRestoredName(name string) bool {
 const Unfinished = "restoring\n"
 
 // ErrUnfinished says that restoring a backup was interrupted.
-var ErrUnfinished = errors.New("restoring the backup is under way, or was interrupted: then delete what is there, and restore it again")
+var ErrUnfinished = errors.New("a restore is in progress or was interrupted. If it was interrupted, delete the partial data and restore the backup again")
 
 // ErrNotAccepted says that a restored backup waits for people.
 var ErrNotAccepted = errors.New("the data is from a backup, and some of it has changed since")
@@ -96,7 +96,7 @@ func Await(ctx context.Context, dir string, h *Home, waiting func(error)) error 
 			return err
 		}
 		left = still
-		return fmt.Errorf("%w: %d of %d stores. If nothing newer is left, people accept that with one statement: %s. Removing %s opens the others only",
+		return fmt.Errorf("%w: %d of %d stores. If no newer data exists, accept the backup with one signed statement: %s. If you remove %s instead, only the unchanged stores open",
 			ErrNotAccepted, len(left), len(m.Stores), m.AcceptCommand(name), name)
 	})
 	if err != nil {

@@ -48,8 +48,8 @@ type batch struct {
 
 // Faults of callers, and of Do.
 var (
-	errQuestions = errors.New("gather: a call has more questions than a batch takes")
-	errAnswers   = errors.New("gather: there are not as many answers as questions")
+	errQuestions = errors.New("gather: a call has more requests than fit in a batch")
+	errAnswers   = errors.New("gather: the numbers of responses and requests differ")
 )
 
 // Call asks questions and waits for the answers, or for the end of ctx: then nobody knows what has come of them. While there is a place

@@ -70,10 +70,10 @@ func Build(o Options) (*Result, error) {
 	}
 	entry := filepath.Clean(filepath.FromSlash(o.Entry))
 	if !filepath.IsLocal(entry) {
-		return nil, problem("%s is outside of the project's folder, and what is built is inside", o.Entry)
+		return nil, problem("%s is outside of the project's folder, which must contain all sources", o.Entry)
 	}
 	if at, err := os.Stat(filepath.Join(dir, entry)); err != nil || at.IsDir() {
-		return nil, problem("%s does not exist, or is no file", filepath.Join(o.Dir, entry))
+		return nil, problem("%s does not exist, or is not a file", filepath.Join(o.Dir, entry))
 	}
 	space := findWorkspace(dir)
 	tsconfig, err := findConfig(dir, space)
@@ -141,11 +141,11 @@ func finish(r *resolver, built api.BuildResult) (*Result, error) {
 		case ".map":
 			out.Map = f.Contents
 		default:
-			return nil, problem("the build has a second file, %s: what a function needs is in its code, or in kv", filepath.Base(f.Path))
+			return nil, problem("the build produced a second file, %s: put everything that a function needs into its code, or into kv", filepath.Base(f.Path))
 		}
 	}
 	if out.Code == nil || out.Map == nil {
-		return nil, errors.New("bundle: esbuild gave no code")
+		return nil, errors.New("bundle: esbuild produced no code")
 	}
 	return out, nil
 }

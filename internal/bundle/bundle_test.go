@@ -163,7 +163,7 @@ func TestProblems(t *testing.T) {
 		"an unknown package": {"-- index.ts --\nexport * from §'@a/b/c';", "the package @a/b is not installed: run 'npm install @a/b'"},
 		"a missing file":     {"-- index.ts --\nexport * from §'./other';", "./other does not exist"},
 		"a missing export":   {"-- index.ts --\nimport { §a } from './b';\nexport const c = a;\n-- b.ts --\nexport const b = 1;", `No matching export in "b.ts" for import "a"`},
-		"a part that is not": {"-- index.ts --\nexport * from §'p/x';\n-- node_modules/p/package.json --\n{\"exports\": {\".\": \"./a.js\"}}\n-- node_modules/p/a.js --\n", "the package p has nothing for browsers called p/x"},
+		"a part that is not": {"-- index.ts --\nexport * from §'p/x';\n-- node_modules/p/package.json --\n{\"exports\": {\".\": \"./a.js\"}}\n-- node_modules/p/a.js --\n", "the package p has no browser export named p/x"},
 		"a file above":       {"-- index.ts --\nexport * from §'../../outside';", "is outside of the project's folder"},
 		"a tsconfig above":   {"-- index.ts --\n-- tsconfig.json --\n{\"extends\": \"../base\"}", "tsconfig.json extends"},
 		"a preset":           {"-- index.ts --\n-- tsconfig.json --\n{\"extends\": \"@tsconfig/node20\"}", "which is not installed: run 'npm install'"},
@@ -221,7 +221,7 @@ func TestFoldersAbove(t *testing.T) {
 	}
 	lay(t, parent, "-- package.json --\n{\"browser\": {\"hoisted\": false}}\n")
 	lay(t, dir, "-- package.json --\n{}\n")
-	if _, err := Build(Options{Dir: dir, Entry: "index.js"}); err == nil || !strings.Contains(err.Error(), `write "browser": {} to the project's package.json`) {
+	if _, err := Build(Options{Dir: dir, Entry: "index.js"}); err == nil || !strings.Contains(err.Error(), `add "browser": {} to the project's package.json`) {
 		t.Errorf("%v", err)
 	}
 	lay(t, dir, "-- package.json --\n{\"browser\": {}}\n")

@@ -125,7 +125,7 @@ func (r *resolver) absent(name, importer string) string {
 	}
 	pkg := packageName(name)
 	if r.space.installed(r.dir, pkg) {
-		return fmt.Sprintf("the package %s has nothing for browsers called %s", pkg, name)
+		return fmt.Sprintf("the package %s has no browser export named %s", pkg, name)
 	}
 	if r.lists(pkg) {
 		return fmt.Sprintf("the package %s%s is not installed: run 'npm install'", pkg, from)

@@ -96,10 +96,10 @@ func ownPackage(dir string) error {
 		name := filepath.ToSlash(filepath.Join(at, "package.json"))
 		above, browser := manifest(at)
 		if above && !found {
-			return problem("%s is outside of the project's folder and would take part in the build: give the project a package.json of its own; {} is enough", name)
+			return problem("%s is outside of the project's folder and would affect the build: give the project a package.json of its own; {} is enough", name)
 		}
 		if browser && !replaces {
-			return problem(`%s is outside of the project's folder, and what it has under "browser" would take part in the build: write "browser": {} to the project's package.json`, name)
+			return problem(`%s is outside of the project's folder, and its "browser" field would affect the build: add "browser": {} to the project's package.json`, name)
 		}
 	}
 	return nil

@@ -69,7 +69,7 @@ func inside(dir, name string) bool {
 
 // outside says what to do about a file that is not in the project.
 func outside(name string) string {
-	text := filepath.ToSlash(name) + " is outside of the project's folder, and what is built is inside: "
+	text := filepath.ToSlash(name) + " is outside of the project's folder, which must contain all sources: "
 	if pkg := packageOf(filepath.ToSlash(name)); pkg != "" {
 		return text + "install " + pkg + " in the project with 'npm install " + pkg + "'"
 	}

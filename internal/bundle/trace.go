@@ -21,7 +21,7 @@ func ReadTrace(raw []byte, folder string) (t *Trace, err error) {
 	// The library trusts what a map says of itself, and this one may be damaged.
 	defer func() {
 		if r := recover(); r != nil {
-			t, err = nil, fmt.Errorf("bundle: the source map makes no sense: %v", r)
+			t, err = nil, fmt.Errorf("bundle: invalid source map: %v", r)
 		}
 	}()
 	c, err := sourcemap.Parse("", raw)

@@ -62,7 +62,7 @@ func wrong(text string) string {
 	case u.Port() == "" && strings.HasSuffix(u.Host, ":"), u.Port() != "" && !validPort(u.Port()):
 		return "has no valid port"
 	case u.Scheme == "https" && u.Port() == "443", u.Scheme == "http" && u.Port() == "80":
-		return "has the scheme's own port, which browsers leave out"
+		return "has the scheme's default port, which browsers omit"
 	}
 	return ""
 }

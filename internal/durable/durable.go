@@ -34,7 +34,7 @@ var draftName = regexp.MustCompile(`^\.tmp-[A-Z2-7]{26,}$`)
 func IsDraft(name string) bool { return draftName.MatchString(name) }
 
 // ErrDash refuses to make a file or directory that is called "-". People who write that mean standard output.
-var ErrDash = errors.New("- stands for standard output, which is not possible here: name a file or directory")
+var ErrDash = errors.New("standard output (-) is not supported here: give a file or directory")
 
 // Begin makes a draft for a file with a name and a mode. The mode is not subject to the umask. Drop must be called in any case.
 func Begin(name string, mode fs.FileMode) (*Draft, error) {

@@ -159,7 +159,7 @@ func TestBadServers(t *testing.T) {
 		want string
 	}{
 		"an answer":               {answered(1, "200", "x"), "200 x"},
-		"to another request":      {answered(2, "200", "x"), "nobody waits"},
+		"to another request":      {answered(2, "200", "x"), "unexpected response"},
 		"an interim answer":       {answered(1, "103", ""), "status"},
 		"a status too high":       {answered(1, "1000", ""), "status"},
 		"a word for a status":     {answered(1, "yes", ""), "status"},
@@ -167,7 +167,7 @@ func TestBadServers(t *testing.T) {
 		"half an answer":          {answered(1, "200", "x")[:12], "lost"},
 		"nothing":                 {nil, "lost"},
 		"a huge answer":           {framing.AppendHead(nil, kindAnswer, int(kindAnswer.most())+1), "malformed"},
-		"always the end":          {small(kindClosing, 0), "takes no more requests"},
+		"always the end":          {small(kindClosing, 0), "accepts no more requests"},
 		"the end after an answer": {join(answered(1, "200", "x"), small(kindClosing, 1)), "200 x"},
 	} {
 		t.Run(name, func(t *testing.T) {

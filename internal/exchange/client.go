@@ -20,7 +20,7 @@ const (
 
 var (
 	// errElsewhere says that a server has not looked at a request, and will not.
-	errElsewhere = errors.New("exchange: the server takes no more requests on this connection")
+	errElsewhere = errors.New("exchange: the server accepts no more requests on this connection")
 	errLost      = errors.New("exchange: the connection is lost")
 )
 
@@ -204,7 +204,7 @@ func (c *clientConn) hear(k kind, id uint32, raw []byte) error {
 	case kindAnswer:
 		w := c.waiting[id]
 		if w == nil {
-			return fmt.Errorf("%w: an answer to request %d, which nobody waits for", ErrFrame, id)
+			return fmt.Errorf("%w: unexpected response to request %d", ErrFrame, id)
 		}
 		if w.abandoned {
 			clear(raw) // it may hold a key

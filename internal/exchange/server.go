@@ -188,7 +188,7 @@ func (w *writer) Write(b []byte) (int, error) {
 	w.WriteHeader(http.StatusOK)
 	if w.body += len(b); w.body > MaxBody { // a part of it must not look like the whole
 		w.fail()
-		return 0, fmt.Errorf("exchange: the answer exceeds %d bytes", MaxBody)
+		return 0, fmt.Errorf("exchange: the response exceeds %d bytes", MaxBody)
 	}
 	old := w.frame
 	w.frame = append(w.frame, b...)

@@ -260,7 +260,7 @@ func (j *job) request() (*http.Request, error) {
 	method, target, host := m.words[0], m.words[1], m.words[2]
 	u, err := url.ParseRequestURI(target)
 	if err != nil || target[0] != '/' || method == "" || strings.Trim(method, "ABCDEFGHIJKLMNOPQRSTUVWXYZ") != "" {
-		return nil, fmt.Errorf("%w: unusable request line", ErrFrame)
+		return nil, fmt.Errorf("%w: invalid request line", ErrFrame)
 	}
 	var blank http.Request
 	r := blank.WithContext(j.ctx)

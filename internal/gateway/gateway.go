@@ -110,20 +110,20 @@ func Join(base, path string) string {
 // web page. It returns "" for other answers. Call it when the answer is not in the server's own format.
 func Explain(res *http.Response) string {
 	if to, err := res.Location(); err == nil && res.StatusCode/100 == 3 {
-		return fmt.Sprintf("the answer is a redirect to %.200q: name the new address", redact.URL(to.String()))
+		return fmt.Sprintf("the response is a redirect to %.200q: use the new address", redact.URL(to.String()))
 	}
 	switch res.StatusCode {
 	case http.StatusBadGateway, http.StatusServiceUnavailable:
-		return "a gateway got no answer from the server behind it"
+		return "a gateway got no response from the upstream server"
 	case http.StatusGatewayTimeout:
-		return "a gateway stopped waiting for the server behind it"
+		return "a gateway timed out waiting for the upstream server"
 	case http.StatusUnauthorized, http.StatusProxyAuthRequired:
-		return "a gateway demands a login"
+		return "a gateway requires a login"
 	case http.StatusRequestEntityTooLarge:
 		return "the request is too large for a gateway"
 	}
 	if strings.HasPrefix(res.Header.Get("Content-Type"), "text/html") {
-		return "the answer is a web page, from a gateway or another server: check the URL"
+		return "the response is a web page from a gateway or another server: check the URL"
 	}
 	return ""
 }

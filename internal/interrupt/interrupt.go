@@ -10,7 +10,7 @@ import (
 )
 
 // Notice is for people who wait for a process to end.
-const Notice = "stopping: work in progress is being finished; press Ctrl+C again to end at once"
+const Notice = "stopping after the work in progress; press Ctrl+C again to exit immediately"
 
 // grace is the time in which a second interrupt does not count. Programs such as sudo pass on a signal that the terminal has sent, too.
 const grace = 500 * time.Millisecond

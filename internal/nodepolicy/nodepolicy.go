@@ -17,13 +17,13 @@ var (
 	ErrRefused = errors.New("node: the evidence does not satisfy the cluster's node policy")
 	// ErrOutdated is beside ErrRefused where the code is right and the platform
 	// genuine, and only its TCB status or the age of the TCB info fails.
-	ErrOutdated = errors.New("the platform's TCB has fallen behind the policy")
+	ErrOutdated = errors.New("the platform's TCB is older than the policy requires")
 	// ErrCode is beside ErrRefused where no constraint accepts the code itself,
 	// whatever becomes of the platform. Only operators can bring that about: a
 	// quote says what runs, and the constraints are theirs.
-	ErrCode = errors.New("the code is not one of those that the policy names")
+	ErrCode = errors.New("the code is not allowed by the policy")
 	// ErrFirmware is beside ErrCode where a constraint fails only by what measures a VM's firmware. A provider can replace that at any time.
-	ErrFirmware = errors.New("the VM's firmware is not one of those that the policy names")
+	ErrFirmware = errors.New("the VM's firmware is not allowed by the policy")
 	// ErrEnclave refuses a Nitro Enclave as a node, and a line of a node policy that names one.
 	ErrEnclave = errors.New("a Nitro Enclave cannot be a node, because it has no disk and no network; use an instance with NitroTPM")
 )
@@ -48,7 +48,7 @@ func TimeToJudge(quote []byte, now time.Time) time.Time {
 // enclaves never pass, whatever a constraint says.
 func Check(constraints []string, v *attest.Verified, now time.Time) error {
 	if v.Claims().Debug {
-		return fmt.Errorf("%w: %w: it is a debug enclave, whose host reads its memory", ErrRefused, ErrCode)
+		return fmt.Errorf("%w: %w: it is a debug enclave, so the host can read its memory", ErrRefused, ErrCode)
 	}
 	if v.Claims().TEE == attest.Nitro {
 		return fmt.Errorf("%w: %w: %w", ErrRefused, ErrCode, ErrEnclave)
@@ -58,7 +58,7 @@ func Check(constraints []string, v *attest.Verified, now time.Time) error {
 	for _, text := range constraints {
 		c, err := policy.ParseConstraint(text)
 		if err != nil || c.Insecure() || c.String() != text {
-			denials = append(denials, fmt.Errorf("constraint %.80q cannot govern nodes", text))
+			denials = append(denials, fmt.Errorf("constraint %.80q cannot be used in a node policy", text))
 			continue
 		}
 		err = c.CheckNode(v, now)

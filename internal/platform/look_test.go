@@ -116,7 +116,7 @@ func TestLookSaysWhatIsMissing(t *testing.T) {
 		remedy string
 	}{
 		"nothing":              {guest{}, "", ""},
-		"a laptop":             {guest{foreign: true, mkdir: syscall.ENOENT}, tsm.NeedGuest, "rent a machine of that type"},
+		"a laptop":             {guest{foreign: true, mkdir: syscall.ENOENT}, tsm.NeedGuest, "use a machine of that type"},
 		"an AMD guest":         {guest{provider: "sev_guest"}, tsm.NeedGuest, "no Intel TDX guest"},
 		"configfs":             {guest{unmounted: true, mkdir: syscall.ENOENT}, tsm.NeedConfigfs, "mount -t configfs configfs /sys/kernel/config"},
 		"the module, or Linux": {guest{mkdir: syscall.ENOENT}, tsm.NeedConfigfs, `modprobe tdx_guest'; if there is none, install it (Ubuntu: linux-modules-extra), or boot Linux 6.7 or later; this is "6.1.0-test"`},

@@ -71,16 +71,16 @@ func (a *Archive) measure(dir string) error {
 // then has all that an ended boot has acknowledged.
 func CheckSettled(c api.Cluster) error {
 	if c.Ended {
-		return api.NewProblem(api.CodeEnded, "the operators have ended this epoch: what comes next is a recovery, which reads archives; nothing was deleted")
+		return api.NewProblem(api.CodeEnded, "the operators have ended this epoch, and the next recovery needs the archives; nothing was deleted")
 	}
 	for _, m := range c.Members {
 		if !m.Voter {
-			return fmt.Errorf("the newest boot of slot %s does not vote yet, so an older archive may be needed still; nothing was deleted. Wait until 'claviger cluster status' shows a voter in every slot, or remove the slot", m.Slot)
+			return fmt.Errorf("the newest server of slot %s does not vote yet, so an older archive may still be needed; nothing was deleted. Wait until 'claviger cluster status' shows a voter in every slot, or remove the slot", m.Slot)
 		}
 	}
 	if len(c.Voters) != len(c.Members) {
-		return fmt.Errorf("%d servers vote for %d slots: one whose slot was removed votes still, and its archive counts until the others have all that it has; nothing was deleted. "+
-			"Its removal waits until a majority of the other nodes answers: make them healthy", len(c.Voters), len(c.Members))
+		return fmt.Errorf("%d servers vote for %d slots: the server of a removed slot is still a voter, and its archive is needed until the others "+
+			"have caught up; nothing was deleted. Its removal needs a quorum of the other nodes: make sure that they are healthy", len(c.Voters), len(c.Members))
 	}
 	return nil
 }
@@ -92,7 +92,7 @@ func Judge(archives []Archive, members []api.Member, isRecent func(Archive) bool
 		if holder := slices.IndexFunc(members, func(m api.Member) bool { return m.ServerID == api.ID(a.Name.Server) }); holder >= 0 {
 			ours, archives[i].Keep = true, "runs in slot "+members[holder].Slot
 		} else if isRecent(a) {
-			archives[i].Keep = "written to lately"
+			archives[i].Keep = "recently modified"
 		}
 	}
 	return ours

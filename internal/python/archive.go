@@ -93,11 +93,11 @@ type Interpreter struct {
 // Unpack reads an archive, unless it has another hash.
 func Unpack(archive []byte, hash Hash) (*Interpreter, error) {
 	if HashOf(archive) != hash {
-		return nil, fmt.Errorf("%w: the archive has another hash than %s", ErrMissing, hash)
+		return nil, fmt.Errorf("%w: the archive's hash is not %s", ErrMissing, hash)
 	}
 	in, err := unpack(archive)
 	if err != nil {
-		return nil, fmt.Errorf("the archive %s is no Python interpreter: %w", hash, err)
+		return nil, fmt.Errorf("the archive %s is not a Python interpreter: %w", hash, err)
 	}
 	return in, nil
 }
@@ -118,7 +118,7 @@ func unpack(archive []byte) (*Interpreter, error) {
 			return nil, err
 		}
 		if room -= h.Size; h.Size < 0 || room < 0 || !filepath.IsLocal(h.Name) {
-			return nil, fmt.Errorf("%.80q is too large, or no valid path", h.Name)
+			return nil, fmt.Errorf("%.80q is too large, or is not a valid path", h.Name)
 		}
 		content := make([]byte, h.Size)
 		if _, err := io.ReadFull(files, content); err != nil {

@@ -33,7 +33,7 @@ func (h Hash) String() string { return hex.EncodeToString(h[:]) }
 func ParseHash(text string) (Hash, error) {
 	raw, err := hex.DecodeString(text)
 	if err != nil || len(raw) != len(Hash{}) {
-		return Hash{}, errors.New("the hash of an interpreter has 64 hex digits")
+		return Hash{}, errors.New("an interpreter hash must be 64 hex digits")
 	}
 	return Hash(raw), nil
 }
@@ -88,10 +88,10 @@ func ParseBundle(code []byte) (*Bundle, error) {
 	raw, ok := bytes.CutPrefix(code, []byte(header))
 	var d document
 	if !ok || strictjson.Decode(raw, 3, &d) != nil {
-		return nil, errors.New("the code is not a bundle of Python as 'claviger fn build' makes it")
+		return nil, errors.New("the code is not a Python bundle from 'claviger fn build'")
 	}
 	if len(d.Files) > maxFiles {
-		return nil, fmt.Errorf("a bundle has at most %d files", maxFiles)
+		return nil, fmt.Errorf("a bundle can have at most %d files", maxFiles)
 	}
 	hash, err := ParseHash(d.Interpreter)
 	if err != nil {
@@ -108,7 +108,7 @@ func ParseBundle(code []byte) (*Bundle, error) {
 		b.Files[f.Path], last = append(f.Binary, f.Text...), f.Path
 	}
 	if _, ok := b.Files[b.Entry]; !ok || !strings.HasSuffix(b.Entry, ".py") {
-		return nil, fmt.Errorf("the entry %.80q is not among the bundle's files of Python", b.Entry)
+		return nil, fmt.Errorf("the entry %.80q is not among the bundle's Python files", b.Entry)
 	}
 	return b, nil
 }

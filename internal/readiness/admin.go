@@ -42,7 +42,7 @@ func Admin(ready func(context.Context) error, gatherer prometheus.Gatherer, log 
 	}))).Methods(reads()...)
 	r.MethodNotAllowedHandler = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Allow", strings.Join(reads(), ", "))
-		httpserver.Write(w, http.StatusMethodNotAllowed, "text/plain; charset=utf-8", []byte("this is for reading: GET or HEAD\n"))
+		httpserver.Write(w, http.StatusMethodNotAllowed, "text/plain; charset=utf-8", []byte("this endpoint is read-only: use GET or HEAD\n"))
 	})
 	return httpserver.RefuseRebinding(r, "/healthz", "/readyz")
 }

@@ -8,6 +8,6 @@ import (
 
 // ClockMetric exports a daemon's clock, which an alert compares with the time of the scrape.
 func ClockMetric(now func() time.Time) prometheus.Collector {
-	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "claviger_clock_timestamp_seconds", Help: "The clock of this process, in seconds since 1970."},
+	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "claviger_clock_timestamp_seconds", Help: "Current time of this process's clock, in Unix seconds."},
 		func() float64 { return float64(now().UnixMilli()) / 1000 })
 }

@@ -90,9 +90,9 @@ func (r *probe) missing(ctx context.Context) (text, part string) {
 }
 
 var (
-	readyDesc   = prometheus.NewDesc("claviger_ready", "1 while /readyz says that this process is ready.", nil, nil)
-	missingDesc = prometheus.NewDesc("claviger_missing", "1 for the part without which this process is not ready, 0 for the others.", []string{"part"}, nil)
-	buildDesc   = prometheus.NewDesc("claviger_build_info", "1, with the release and the revision of this binary.", []string{"release", "revision"}, nil)
+	readyDesc   = prometheus.NewDesc("claviger_ready", "1 if /readyz reports this process as ready, otherwise 0.", nil, nil)
+	missingDesc = prometheus.NewDesc("claviger_missing", "1 for the component that keeps this process from being ready, 0 for the others.", []string{"part"}, nil)
+	buildDesc   = prometheus.NewDesc("claviger_build_info", "Always 1. The labels give the software release and source revision of this binary.", []string{"release", "revision"}, nil)
 )
 
 // Describe implements prometheus.Collector.

@@ -74,13 +74,13 @@ func Parse(text string) (*url.URL, error) {
 	shown := URL(text)
 	switch {
 	case err != nil && shown == text:
-		return nil, fmt.Errorf("%.200q is no URL: %w", text, errors.Unwrap(err))
+		return nil, fmt.Errorf("%.200q is not a valid URL: %w", text, errors.Unwrap(err))
 	case err != nil:
-		return nil, fmt.Errorf("%.200q is no URL: %s", shown, advice)
+		return nil, fmt.Errorf("%.200q is not a valid URL: %s", shown, advice)
 	}
 	rest := text[len(scheme.FindString(text)):]
 	if end := strings.IndexAny(rest, "/?#"); u.Host != "" && end >= 0 && endOfUser(rest) > end {
-		return nil, fmt.Errorf("%.200q has an @ behind its host: %s", shown, advice)
+		return nil, fmt.Errorf("%.200q has an @ after its host: %s", shown, advice)
 	}
 	return u, nil
 }

@@ -33,13 +33,13 @@ type Value interface {
 }
 
 // ErrLater says that a reader is too old for a value, and that nothing can be left out for it.
-var ErrLater = errors.New("the reader is older than what has to be said")
+var ErrLater = errors.New("the reader's API revision is too old for this message")
 
 // Header is the HTTP header in which each side says its revision, in decimal digits. One without it speaks revision 1.
 const Header = "Claviger-Revision"
 
 // ErrHeader says that a header names no revision.
-var ErrHeader = errors.New("a revision is one decimal number from 1")
+var ErrHeader = errors.New("a revision must be a single positive decimal number")
 
 // Parse reads the values of a header that names a revision.
 func Parse(values []string) (uint64, error) {
@@ -178,7 +178,7 @@ func cut(v reflect.Value, reader uint64) error {
 		}
 	}
 	if e, ok := v.Interface().(Value); ok && e.Since() > reader {
-		return fmt.Errorf("%w: %v came with revision %d, the reader has %d", ErrLater, e, e.Since(), reader)
+		return fmt.Errorf("%w: %v requires revision %d, but the reader has %d", ErrLater, e, e.Since(), reader)
 	}
 	return nil
 }
@@ -192,7 +192,7 @@ func cutField(f reflect.StructField, v reflect.Value, reader uint64) error {
 	case tag.Since <= reader:
 		return cut(v, reader)
 	case tag.Signed:
-		return fmt.Errorf("%w: %s came with revision %d and is signed, the reader has %d", ErrLater, f.Name, tag.Since, reader)
+		return fmt.Errorf("%w: %s requires revision %d and is signed, but the reader has %d", ErrLater, f.Name, tag.Since, reader)
 	}
 	v.SetZero()
 	return nil

@@ -30,7 +30,7 @@ import (
 const depth = 32
 
 // ErrLater says that a file needs a later program.
-var ErrLater = errors.New("a later version of Claviger wrote this file, and it holds what this one does not know: update this program")
+var ErrLater = errors.New("a later version of Claviger wrote this file in a format that this version does not support: update this program")
 
 // Read reads the content of a file, whose version may be up to the one that its reader knows, into v, a pointer to a struct.
 func Read(raw []byte, knows uint64, v any) error {
@@ -46,9 +46,9 @@ func Read(raw []byte, knows uint64, v any) error {
 	}
 	switch n := head.Version; {
 	case n != nil && *n == 0:
-		return fmt.Errorf("%w: versions count from 1", strictjson.ErrForm)
+		return fmt.Errorf("%w: versions start at 1", strictjson.ErrForm)
 	case n != nil && *n > knows:
-		return fmt.Errorf("%w (version %d of its format, this program knows %d)", ErrLater, *n, knows)
+		return fmt.Errorf("%w (format version %d; this program supports %d)", ErrLater, *n, knows)
 	}
 	return strictjson.DecodeOpen(text, depth, v)
 }

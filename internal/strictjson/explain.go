@@ -64,9 +64,9 @@ func malformed(raw []byte, err *json.SyntaxError) error {
 	case len(bytes.TrimSpace(raw)) == 0:
 		return errors.New("it is empty")
 	case err.Error() == "unexpected end of JSON input":
-		return fmt.Errorf("line %d: it ends too early", line)
+		return fmt.Errorf("line %d: unexpected end of input", line)
 	case (c == '}' || c == ']') && bytes.HasSuffix(before, []byte(",")):
-		advice = "leave out the comma before it"
+		advice = "remove the comma before it"
 	case c == '/' || c == '#':
 		advice = "JSON has no comments"
 	case c == '\'' || c == '“' || c == '”' || c == '„' || c == '‘' || c == '’':
@@ -76,7 +76,7 @@ func malformed(raw []byte, err *json.SyntaxError) error {
 	}
 	if advice != "" {
 		c, _ := utf8.DecodeRune(rest)
-		return fmt.Errorf("line %d: %q cannot stand there: %s", line, c, advice)
+		return fmt.Errorf("line %d: unexpected %q: %s", line, c, advice)
 	}
 	return fmt.Errorf("line %d: %w", line, err)
 }

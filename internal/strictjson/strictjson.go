@@ -111,9 +111,9 @@ func member(dec *json.Decoder, keys map[string]bool, members bool) error {
 	key, _ := token.(string)
 	switch {
 	case keys[key]:
-		return fmt.Errorf("key %.40q stands twice", key)
+		return fmt.Errorf("key %.40q appears twice", key)
 	case members && !plain(key):
-		return fmt.Errorf("no member is called %.40q", key)
+		return fmt.Errorf("unknown field %.40q", key)
 	}
 	keys[key] = true
 	return nil

@@ -15,7 +15,7 @@ var (
 	// ErrText says that a file is not text, or breaks off within a character.
 	ErrText = errors.New("not text in UTF-8 or UTF-16")
 	// ErrEncoding says that a file is text in a code page such as Windows-1252. Which one cannot be told, so names in it would be altered.
-	ErrEncoding = errors.New("saved in another encoding than UTF-8; save it as UTF-8")
+	ErrEncoding = errors.New("not encoded as UTF-8; save it as UTF-8")
 )
 
 // Text returns the content of a text file in UTF-8, without a byte-order mark, and without the fence of Markdown that was copied with it.

@@ -46,19 +46,19 @@ const (
 // explain finds out which need is behind an error of the configfs calls.
 func (r Reports) explain(err error) error {
 	p := r.Provider
-	none, rent := "this is no "+p.Guest, "; rent a machine of that type, and see that its confidential mode is on"
+	none, rent := "this is not an "+p.Guest, "; use a machine of that type, and check that its confidential mode is enabled"
 	switch {
 	case errors.Is(err, ErrProvider):
 		return &Fault{NeedGuest, none, err}
 	case p.Flag != "" && r.flagless():
-		return &Fault{NeedGuest, none + ": its processor does not show " + p.Flag + rent, err}
+		return &Fault{NeedGuest, none + ": its processor does not report " + p.Flag + rent, err}
 	case p.Sign != "" && r.absent(p.Sign) && !r.absent(path.Dir(p.Sign)):
 		return &Fault{NeedGuest, none + ": there is no " + p.Sign + rent, err}
 	case errors.Is(err, fs.ErrPermission):
 		// Entries belong to root, whoever makes them, and whoever owns the directory.
-		return &Fault{NeedRights, "only root makes quotes in " + reportDir + ", and processes with the capability CAP_DAC_OVERRIDE", err}
+		return &Fault{NeedRights, "only root can request quotes in " + reportDir + ", or a process with the capability CAP_DAC_OVERRIDE", err}
 	case errors.Is(err, syscall.EROFS):
-		return &Fault{NeedRights, reportDir + " is mounted read-only here; a unit with ProtectKernelTunables= gets it with ReadWritePaths=, a container with a volume", err}
+		return &Fault{NeedRights, reportDir + " is mounted read-only; use ReadWritePaths= in a systemd unit with ProtectKernelTunables=, or a volume in a container", err}
 	case errors.Is(err, syscall.ENXIO):
 		return &Fault{NeedDriver, "the kernel has no driver for quotes; load the module " + p.Module + ", with 'modprobe " + p.Module + "'", err}
 	case errors.Is(err, fs.ErrNotExist) && !r.mounted():
@@ -66,7 +66,7 @@ func (r Reports) explain(err error) error {
 	case errors.Is(err, fs.ErrNotExist):
 		return &Fault{NeedConfigfs, "load the module " + p.Module + ", with 'modprobe " + p.Module + "'; if there is none, install it (Ubuntu: linux-modules-extra), or boot Linux 6.7 or later" + r.release(), err}
 	}
-	return &Fault{NeedDriver, "the kernel makes no report", err}
+	return &Fault{NeedDriver, "the kernel returned no report", err}
 }
 
 // absent reports whether there is no such file or directory.

@@ -52,7 +52,7 @@ func (Linux) Open(device string) (io.ReadWriteCloser, error) {
 		return nil, err
 	}
 	if info, err := f.Stat(); err != nil || info.Mode()&os.ModeDevice == 0 {
-		return nil, errors.Join(&fs.PathError{Op: "open", Path: device, Err: errors.New("this is no device")}, err, f.Close())
+		return nil, errors.Join(&fs.PathError{Op: "open", Path: device, Err: errors.New("not a device")}, err, f.Close())
 	}
 	// Fd makes the file block. A TPM then answers before the write returns, and no signal interrupts go-tpm's poll for the answer.
 	_ = f.Fd()

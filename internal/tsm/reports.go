@@ -30,9 +30,9 @@ const (
 
 var (
 	// ErrDisturbed says that somebody else writes to the entries that this process makes.
-	ErrDisturbed = errors.New("another process writes to our entry in " + reportDir)
+	ErrDisturbed = errors.New("another process is writing to this program's entry in " + reportDir)
 	// ErrProvider says that the machine is a guest of another maker.
-	ErrProvider = errors.New("the kernel makes reports of another kind")
+	ErrProvider = errors.New("the kernel provides reports for another kind of TEE")
 )
 
 // Provider is a maker's driver behind configfs-tsm.

@@ -51,5 +51,5 @@ func findDirectory(k Kernel, name string) (bool, error) {
 // OtherGuest refuses a device on a guest of another kind. The host of that guest could play the device, and relay its own machine's
 // evidence. The guest would then ask for the keys of the host's code.
 func OtherGuest(guest, device string) *Fault {
-	return &Fault{Need: NeedGuest, Err: fmt.Errorf("this is a guest of %s", guest), Remedy: "use the guest's own evidence, because its host could play " + device}
+	return &Fault{Need: NeedGuest, Err: fmt.Errorf("this is a guest of %s", guest), Remedy: "use the guest's own evidence, because its host could emulate " + device}
 }

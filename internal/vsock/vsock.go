@@ -64,7 +64,7 @@ func (p Ports) Route(place *platform.Place, dial Dialer) error {
 		return err
 	}
 	if place.TEE.Kind() != enclave.Nitro {
-		return errors.New("this machine is no Nitro Enclave; leave the setting out")
+		return errors.New("this machine is not a Nitro Enclave; remove the setting")
 	}
 	if dial == nil {
 		dial = dialParent
@@ -73,7 +73,7 @@ func (p Ports) Route(place *platform.Place, dial Dialer) error {
 	place.Dial = func(ctx context.Context, _, node string) (net.Conn, error) {
 		port, forwarded := p[node]
 		if !forwarded {
-			return nil, &net.OpError{Op: "dial", Net: "vsock", Err: fmt.Errorf("no port leads to the node %.80s; forward one on the parent, and add it to the vsock setting", node)}
+			return nil, &net.OpError{Op: "dial", Net: "vsock", Err: fmt.Errorf("no vsock port is configured for the node %.80s; forward one on the parent, and add it to the vsock setting", node)}
 		}
 		conn, err := dial(ctx, port)
 		if err != nil {

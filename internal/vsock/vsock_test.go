@@ -55,7 +55,7 @@ func TestRoute(t *testing.T) {
 	if _, err := place.Dial(t.Context(), "tcp", "b:1"); !errors.Is(err, syscall.ECONNRESET) || !strings.Contains(err.Error(), "port 8002 of the parent") {
 		t.Errorf("a port that nobody forwards: %v", err)
 	}
-	if _, err := place.Dial(t.Context(), "tcp", "c:1"); err == nil || !strings.Contains(err.Error(), "no port leads to the node c:1") {
+	if _, err := place.Dial(t.Context(), "tcp", "c:1"); err == nil || !strings.Contains(err.Error(), "no vsock port is configured for the node c:1") {
 		t.Errorf("a new member: %v", err)
 	}
 	if !slices.Equal(dialed, []uint32{8002}) {

@@ -250,7 +250,7 @@ func TestRecoveryByANewerBuild(t *testing.T) {
 		"for the old epoch":   {func(s *api.AdminStatement, _ *api.NodePolicyChange) { s.Epoch-- }, "comes next"},
 		"after another":       {func(s *api.AdminStatement, _ *api.NodePolicyChange) { s.Sequence++ }, "comes next"},
 		"of another version":  {func(_ *api.AdminStatement, b *api.NodePolicyChange) { b.Parent++ }, "comes next"},
-		"that names old code": {func(_ *api.AdminStatement, b *api.NodePolicyChange) { b.Constraints = []string{nodeImage.Constraint()} }, "the code is not one of those"},
+		"that names old code": {func(_ *api.AdminStatement, b *api.NodePolicyChange) { b.Constraints = []string{nodeImage.Constraint()} }, "the code is not allowed"},
 	} {
 		err := l.refused(attempt(func(r *RecoveryReport, s *api.RecoveryStatement) *api.AdminRequest { return policy(r, s, tc.change) }))
 		if err == nil || !strings.Contains(err.Error(), tc.want) {

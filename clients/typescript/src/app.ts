@@ -86,7 +86,7 @@ export class App {
 		requireWebCrypto();
 		const host = { endpoints: new Endpoints(url), policy, fetch: (...to: Parameters<typeof fetch>) => (options.fetch ?? fetch)(...to) };
 		const { sender, memory } = options;
-		if (sender === undefined && memory !== undefined) throw new TypeError('a memory belongs to a sender: name both');
+		if (sender === undefined && memory !== undefined) throw new TypeError('the memory option requires a sender');
 		const history = await History.of(memory), resumes = sender !== undefined && history.empty, to = await current(host, history, options.signal);
 		return new App(host, to, sender === undefined ? await newSender() : await senderOf(sender), history, resumes, options.padding);
 	}
@@ -135,7 +135,7 @@ export class App {
 	/** The letters on a topic have an order, so one goes out at a time. named is told the id of each that does. */
 	#send(topic: string, message: string | Uint8Array, signal: AbortSignal | undefined, named: (id: string) => void): Promise<void> {
 		const body = typeof message === 'string' ? utf8(message) : new Uint8Array(message), { length } = utf8(topic);
-		if (length === 0 || length > 255) return Promise.reject(new TypeError('a topic has 1 to 255 bytes'));
+		if (length === 0 || length > 255) return Promise.reject(new TypeError('a topic must have 1 to 255 bytes'));
 		const sent = (this.#turns.get(topic) ?? Promise.resolve()).then(() => {
 			signal?.throwIfAborted();
 			return this.#deliver(topic, body, signal, named);
@@ -165,7 +165,7 @@ export class App {
 		if ((code === 'gap' || code === 'forked') && this.#isForgotten(topic, before, answer)) return this.#deliver(topic, body, signal, named);
 		if (code === 'gap' || code === 'forked' || !placed && (code === '' || code === 'duplicate')) throw misplaced(answer, next);
 		if (!placed) {
-			const why = `${text(answer.get(reply.detail))}: the app has not noted that, so its host may deliver the letter later`;
+			const why = `${text(answer.get(reply.detail))}: the app did not record this, so its host may deliver the message later`;
 			throw new AppError(neverNoted.includes(code) ? code : 'unknown', why, true);
 		}
 		if (taken) this.#arrived(answer);
@@ -249,7 +249,7 @@ export class App {
 			this.#seen = number;
 			this.#history.skip({ number, id: new Uint8Array(id), at: this.#seconds(), posted: 0 });
 			await this.#history.save();
-			if (!first) throw new AppError('missed', 'posts of the app have expired before they were fetched; the next ones are complete again');
+			if (!first) throw new AppError('missed', 'messages from the app expired before they were fetched; later messages are complete');
 		}
 		this.#arrived(answer);
 	}
@@ -336,7 +336,7 @@ const randomID = () => crypto.getRandomValues(new Uint8Array(16));
 /** Marks a post that nobody wants as done. If that cannot be saved it comes again, to the next App with the same memory. */
 const drop = (post: Post): void => { post.done().catch(() => undefined); };
 
-const malformed = () => new TypeError('the answer is malformed');
+const malformed = () => new TypeError('the response is malformed');
 
 /** What is zero is left out of a message, but for ids. */
 const withoutZeros = (members: [number, Value][]): Message => new Map(members.filter(([, v]) => v !== 0));
@@ -349,10 +349,10 @@ function isLast(answer: Message, { sequence, id }: Place): boolean {
 
 const text = (v: Value | undefined): string => typeof v === 'string' ? v : '';
 
-const rolledBack = () => new AppError('rolled_back', 'the enclave does not remember what it has taken: its host has put its store back or lost it; ask whoever runs the app');
+const rolledBack = () => new AppError('rolled_back', 'the enclave’s state was rolled back or lost; ask the operator to restore it');
 
 function misplaced(answer: Message, { sequence }: Place): AppError {
-	return Number(answer.get(reply.last) ?? 0) <= sequence ? rolledBack() : new AppError('stale', 'the enclave remembers later messages: this client’s memory was put back, or is in use twice');
+	return Number(answer.get(reply.last) ?? 0) <= sequence ? rolledBack() : new AppError('stale', 'this client’s state was rolled back, or another client uses it');
 }
 
 const refusal = (answer: Message) => new AppError(text(answer.get(reply.code)), text(answer.get(reply.detail)));
@@ -380,10 +380,10 @@ async function current(host: Host, history: History, signal: AbortSignal | undef
 /** Takes evidence with a key that letters can be sealed to. Older collateral than before may hide a revocation; letters save what was seen. */
 function suitable(a: Attested, history: History): Attested & { keyType: Suite } {
 	const { keyType, claims: { snp, nitro, tcb: { evaluation_number: evaluation } } } = a;
-	if (!isSuite(keyType)) throw new AttestationError('unsupported', 'key', `the app has a key of the type ${keyType}`);
+	if (!isSuite(keyType)) throw new AttestationError('unsupported', 'key', `unsupported key type ${keyType}`);
 	if (snp !== undefined || nitro !== undefined) return { ...a, keyType }; // Intel's numbers do not concern other makers
 	if (evaluation < history.evaluation) {
-		throw new AttestationError('old_collateral', 'policy', `the TCB info has the evaluation data number ${evaluation}, and it was ${history.evaluation} before`);
+		throw new AttestationError('old_collateral', 'policy', `the TCB evaluation data number ${evaluation} is lower than the previous ${history.evaluation}`);
 	}
 	history.evaluation = evaluation;
 	return { ...a, keyType };

@@ -12,7 +12,7 @@ export async function read({ body, status }: Response, limit: number): Promise<B
 		parts.push(value);
 		if ((size += value.length) <= limit) continue;
 		await reader.cancel();
-		throw new HostError('too_large', `the answer has more than ${limit} bytes: check the URL`, status);
+		throw new HostError('too_large', `the response has more than ${limit} bytes: check the URL`, status);
 	}
 	return concat(...parts);
 }
@@ -20,6 +20,6 @@ export async function read({ body, status }: Response, limit: number): Promise<B
 /** Reads a body as JSON, of which nothing is known. */
 export async function readJSON(response: Response, limit: number): Promise<Record<string, unknown>> {
 	const value = JSON.parse(new TextDecoder().decode(await read(response, limit))) as unknown;
-	if (typeof value !== 'object' || value === null) throw new TypeError('the host answers with something else than a JSON object');
+	if (typeof value !== 'object' || value === null) throw new TypeError('the response is not a JSON object');
 	return value as Record<string, unknown>;
 }

@@ -23,7 +23,7 @@ export function equal(a: Uint8Array, b: Uint8Array): boolean {
 
 /** Reads the hexadecimal digits of so many bytes. */
 export function fromHex(text: string, bytes: number, what: string): Bytes {
-	if (text.length !== 2 * bytes || !/^[0-9a-f]*$/.test(text)) throw new TypeError(`${what} has ${2 * bytes} lower-case hexadecimal digits`);
+	if (text.length !== 2 * bytes || !/^[0-9a-f]*$/.test(text)) throw new TypeError(`${what} must be ${2 * bytes} lower-case hexadecimal digits`);
 	return Uint8Array.from({ length: bytes }, (_, i) => parseInt(text.slice(2 * i, 2 * i + 2), 16));
 }
 

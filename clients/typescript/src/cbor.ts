@@ -6,7 +6,7 @@ import { concat, utf8, type Bytes } from './bytes.js';
 export type Value = number | boolean | string | Uint8Array | Value[] | Map<number, Value>;
 
 function head(type: number, n: number): Bytes {
-	if (!Number.isSafeInteger(n) || n < 0) throw new TypeError('a number is no whole one from 0 on'); // it would pass for another one
+	if (!Number.isSafeInteger(n) || n < 0) throw new TypeError('a number must be a non-negative integer'); // it would pass for another one
 	if (n < 24) return Uint8Array.of(type << 5 | n);
 	if (n < 2 ** 8) return Uint8Array.of(type << 5 | 24, n);
 	if (n < 2 ** 16) return Uint8Array.of(type << 5 | 25, n >> 8, n);
@@ -34,7 +34,7 @@ export function encode(v: Value): Bytes {
 export type Item = number | boolean | string | null | Bytes | Item[] | Map<number | string, Item>;
 
 /** Reads one value and nothing behind it. */
-export const decode = (raw: Uint8Array): Value => new Reader(raw, false, () => new TypeError('the reply is malformed')).readAll() as Value;
+export const decode = (raw: Uint8Array): Value => new Reader(raw, false, () => new TypeError('the response is malformed')).readAll() as Value;
 
 /** Is like decode for any CBOR without tags, whose keys are integers or texts. bad makes the error for a reason. */
 export const decodeItem = (raw: Uint8Array, bad: (why: string) => Error): Item => new Reader(raw, true, bad).readAll();
@@ -48,7 +48,7 @@ class Reader {
 
 	readAll(): Item {
 		const item = this.#read(0);
-		if (this.#at !== this.raw.length) throw this.bad('there are bytes after its end');
+		if (this.#at !== this.raw.length) throw this.bad('it has trailing bytes');
 		return item;
 	}
 

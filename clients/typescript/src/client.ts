@@ -85,7 +85,7 @@ export class Client {
 		this.#o = { ...options };
 		this.#hosts = new Endpoints(options.host);
 		this.#keyVersion = options.deployment.key_version ?? 1;
-		if (!Number.isSafeInteger(this.#keyVersion) || this.#keyVersion < 1) throw new TypeError('key_version of the deployment is no version');
+		if (!Number.isSafeInteger(this.#keyVersion) || this.#keyVersion < 1) throw new TypeError('the deployment has an invalid key_version');
 	}
 
 	/**
@@ -159,7 +159,7 @@ export class Client {
 	async #attempt(options: CallOptions, r: Request): Promise<Map<number, Value>> {
 		const [seen, { session, revision }] = await unlessAborted(Promise.all([this.#memory(), this.#ask()]), options.signal);
 		const shown = seen.states, speaks = await this.#truly(options, r.name, revision);
-		if (shown.length > 0 && speaks === 1) throw new HostError('runtime_outdated', 'the runtime is of the first release, and cannot say whether its data is older than what was seen here', 0);
+		if (shown.length > 0 && speaks === 1) throw new HostError('runtime_outdated', 'the runtime does not support rollback detection; ask the operator to update it', 0);
 		// Whether it knows states is for the runtime to say, and not for its host.
 		const message = this.#message(session, r, shown.length > 0 ? Math.max(speaks, sinceStates) : speaks, shown);
 		r.sent = true;
@@ -208,7 +208,7 @@ export class Client {
 				method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify({ code_hash, request: toBase64(sealed) }),
 			});
 			const answer = decode(await open(fromBase64((await readJSON(response, maxDocument)).reply)));
-			if (!(answer instanceof Map)) throw new TypeError('the reply is malformed');
+			if (!(answer instanceof Map)) throw new TypeError('the response is malformed');
 			return answer;
 		}, options.signal);
 	}
@@ -229,7 +229,7 @@ export class Client {
 		const m = new Map<number, Value>([[1, session], [2, r.invocation], [3, r.args]]);
 		const { data, continues = [], logs } = this.#o.deployment, { key } = this.#o;
 		const needs = (least: number, what: string) => {
-			if (revision < least) throw new HostError('runtime_outdated', `the runtime knows no ${what}: ask who runs it to update it`, 0);
+			if (revision < least) throw new HostError('runtime_outdated', `the runtime does not support ${what}; ask the operator to update it`, 0);
 		};
 		if (revision >= 2) m.set(4, speaks);
 		if (data !== undefined && data !== 'project') {
@@ -242,7 +242,7 @@ export class Client {
 			m.set(7, fromHex(key.trim(), 32, 'a caller’s key'));
 		}
 		if (logs === 'owner' && revision >= 4) m.set(8, true);
-		if (r.later === true || r.result !== undefined) needs(4, 'calls whose result comes later');
+		if (r.later === true || r.result !== undefined) needs(4, 'asynchronous calls');
 		if (r.later === true) m.set(9, true);
 		if (r.result !== undefined) m.set(10, r.result);
 		if (seen.length > 0) m.set(11, seen.map(fromBase64));
@@ -288,7 +288,7 @@ export class Client {
 			const response = await this.#fetch(`${url}/v1/runtime${query === '' ? '?' : `${query}&`}project=${project}`, signal);
 			const session = fromBase64((await readJSON(response, maxDocument)).session);
 			const revision = Number(response.headers.get(revisionHeader) ?? 1);
-			if (session.length !== 16 || !Number.isInteger(revision)) throw new TypeError('the function host says nothing sensible of its runtime');
+			if (session.length !== 16 || !Number.isInteger(revision)) throw new TypeError('the function host’s runtime information is malformed');
 			return { session, revision };
 		}), () => { this.#runtime = undefined; });
 	}
@@ -303,14 +303,14 @@ export class Client {
 		if (answered(response)) return response;
 		const { code, detail } = await readJSON(response, maxProblem).catch((): Record<string, unknown> => ({}));
 		const why = redirect(response) ?? text(detail, explain(response, response.statusText));
-		throw new HostError(text(code, 'unknown'), init.method === 'POST' ? `${why}; the call may have run all the same` : why, response.status);
+		throw new HostError(text(code, 'unknown'), init.method === 'POST' ? `${why}; the call may have run anyway` : why, response.status);
 	}
 }
 
 const text = (v: unknown, otherwise = ''): string => typeof v === 'string' ? v : otherwise;
 
 function request(name: string, args: unknown[]): Request {
-	if (!/^[A-Za-z0-9_$]{1,128}$/.test(name)) throw new TypeError(`${JSON.stringify(name)} is no name of a function`);
+	if (!/^[A-Za-z0-9_$]{1,128}$/.test(name)) throw new TypeError(`invalid function name ${JSON.stringify(name)}`);
 	return { name, args: utf8(JSON.stringify(args)), invocation: crypto.getRandomValues(new Uint8Array(16)) };
 }
 
@@ -332,6 +332,6 @@ function refusal(reply: Map<number, Value>, r: Request, options: CallOptions): v
 function result<T>(reply: Map<number, Value>, r: Request, options: CallOptions): T {
 	refusal(reply, r, options);
 	const value = reply.get(2);
-	if (!(value instanceof Uint8Array)) throw new TypeError('the reply is malformed');
+	if (!(value instanceof Uint8Array)) throw new TypeError('the response is malformed');
 	return JSON.parse(new TextDecoder().decode(value)) as T;
 }

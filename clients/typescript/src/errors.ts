@@ -59,7 +59,7 @@ export class HostError extends Error {
 	readonly #detail: string;
 
 	constructor(code: string, message: string, readonly status: number, readonly outcome: Outcome = 'unknown') {
-		super(`${printable(message)} (said by the host, HTTP status ${status})`);
+		super(`${printable(message)} (reported by the host, HTTP status ${status})`);
 		this.code = printable(code);
 		this.#detail = message;
 	}

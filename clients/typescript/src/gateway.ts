@@ -9,7 +9,7 @@ export async function send(by: typeof fetch, url: string, init: RequestInit): Pr
 		return await by(url, init);
 	} catch (e) {
 		if (!(e instanceof TypeError) || !url.includes('@')) throw e;
-		throw new TypeError(`the request to ${shown(url)} failed. fetch takes no login in a URL: send it as a header, with the option fetch`);
+		throw new TypeError(`the request to ${shown(url)} failed: fetch does not support a login in the URL; send it as a header with the fetch option`);
 	}
 }
 
@@ -21,16 +21,16 @@ export const answered = (response: Response): boolean => response.ok && !isPage(
 /** Names a redirect after which a POST has failed. Pages cannot see its status, and so cannot refuse it beforehand. */
 export function redirect(response: Response): string | undefined {
 	if (!response.redirected || response.status !== 405 && !isPage(response)) return undefined;
-	return `the request was redirected to ${shown(response.url)}, which can turn a POST into a GET: name the new address`;
+	return `the request was redirected to ${shown(response.url)}, which can turn a POST into a GET: use the new address`;
 }
 
 /** Describes a response that is not in the server's own format. */
 export function explain(response: Response, otherwise: string): string {
 	const { status } = response;
-	if (status === 502 || status === 503) return 'a gateway got no answer from the server behind it';
-	if (status === 504) return 'a gateway stopped waiting for the server behind it';
-	if (status === 401 || status === 407) return 'a gateway demands a login';
+	if (status === 502 || status === 503) return 'a gateway got no response from the upstream server';
+	if (status === 504) return 'a gateway timed out waiting for the upstream server';
+	if (status === 401 || status === 407) return 'a gateway requires a login';
 	if (status === 413) return 'the request is too large for a gateway';
-	if (status >= 300 && status < 400) return `the answer is a redirect to ${shown(response.headers.get('Location') ?? 'another place')}: name the new address`;
-	return isPage(response) ? 'the answer is a web page, from a gateway or another server: check the URL' : otherwise;
+	if (status >= 300 && status < 400) return `the response is a redirect to ${shown(response.headers.get('Location') ?? 'another URL')}: use the new address`;
+	return isPage(response) ? 'the response is a web page from a gateway or another server: check the URL' : otherwise;
 }

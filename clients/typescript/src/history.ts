@@ -74,7 +74,7 @@ export class History {
 			for (const letter of calls) this.#calls.add(letter);
 			this.evaluation = evaluation;
 		} catch {
-			throw new TypeError('what load returns is nothing that save was given');
+			throw new TypeError('the saved state is malformed');
 		}
 	}
 

@@ -33,7 +33,7 @@ export function post({ endpoints, fetch }: Host, path: string, letter: Bytes, si
 		const response = await send(fetch, `${url}/${path}`, {
 			method: 'POST', headers: { 'Content-Type': 'application/octet-stream' }, body: letter, signal: signal ?? null,
 		});
-		if (!answered(response)) throw await problem(response, path === 'deliver' ? '; the app may have taken the letter all the same' : '');
+		if (!answered(response)) throw await problem(response, path === 'deliver' ? '; the app may have accepted the message anyway' : '');
 		return read(response, maxAnswer);
 	}, signal);
 }
@@ -43,6 +43,6 @@ async function problem(response: Response, outcome = ''): Promise<HostError> {
 		const { code, detail } = await readJSON(response, maxProblem);
 		if (typeof code === 'string' && typeof detail === 'string') return new HostError(code, (redirect(response) ?? detail) + outcome, response.status);
 	} catch { /* not the host of an app */ }
-	const why = redirect(response) ?? explain(response, 'this is no enclave app, or something in front of it fails: check the URL');
+	const why = redirect(response) ?? explain(response, 'the server is not an enclave app, or a gateway failed: check the URL');
 	return new HostError('unknown', why + outcome, response.status);
 }

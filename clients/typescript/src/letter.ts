@@ -17,7 +17,7 @@ export const isSuite = (name: string): name is Suite => Object.hasOwn(suites, na
 
 const letterVersion = 3, answerVersion = 4, chunkSize = 64 << 10, tagSize = 16, lengthSize = 4;
 
-const malformed = () => new TypeError('the answer is malformed');
+const malformed = () => new TypeError('the response is malformed');
 
 const exports = { payload: 'claviger/mail/payload/v2', binder: 'claviger/mail/binder/v2', answer: 'claviger/mail/answer-secret/v2' };
 
@@ -27,7 +27,7 @@ export interface Sender { key: Bytes; sign: (message: Bytes) => Promise<Bytes> }
 /** Returns the sender with a pair of Ed25519 or ECDSA with P-256. */
 export async function senderOf({ publicKey, privateKey }: CryptoKeyPair): Promise<Sender> {
 	const key = new Uint8Array(await crypto.subtle.exportKey('raw', publicKey)), algorithm = { name: publicKey.algorithm.name, hash: 'SHA-256' };
-	if (key.length !== 32 && key.length !== 65) throw new TypeError('a sender has a key of Ed25519, or of ECDSA with P-256');
+	if (key.length !== 32 && key.length !== 65) throw new TypeError('a sender key must be Ed25519 or ECDSA P-256');
 	return { key, sign: async (message) => new Uint8Array(await crypto.subtle.sign(algorithm, privateKey, message)) };
 }
 
@@ -88,7 +88,7 @@ const place = (i: number, last: boolean) => ({ name: 'AES-GCM', iv: concat(new U
 async function sealChunks(key: Bytes, contents: Bytes, padding: Padding): Promise<Bytes[]> {
 	const room = chunkSize - lengthSize, used = Math.max(1, Math.ceil(contents.length / room)), needed = contents.length + used * lengthSize;
 	const size = Math.max(needed, padding(needed));
-	if (!Number.isSafeInteger(size)) throw new RangeError('padding must return a whole number of bytes');
+	if (!Number.isSafeInteger(size)) throw new RangeError('padding must return an integer');
 	const aes = await box(key), all = Math.ceil(size / chunkSize), chunks: Bytes[] = [];
 	for (let i = 0; i < all; i++) {
 		const piece = contents.subarray(i * room, (i + 1) * room), chunk = new Uint8Array(i < all - 1 ? chunkSize : Math.max(lengthSize, size - i * chunkSize));

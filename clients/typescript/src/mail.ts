@@ -28,7 +28,7 @@ function pad(key: Uint8Array, plaintext: Uint8Array): Bytes {
 function unpad(padded: Uint8Array): { key: Uint8Array; plaintext: Uint8Array } {
 	const n = padded.length < least ? -1 : new DataView(padded.buffer, padded.byteOffset).getUint32(keySize);
 	if (n < 0 || n > most || bucket(prefix + n) !== padded.length || padded.subarray(prefix + n).some((b) => b !== 0)) {
-		throw new TypeError('the reply is malformed');
+		throw new TypeError('the response is malformed');
 	}
 	return { key: padded.subarray(0, keySize), plaintext: padded.slice(prefix, prefix + n) };
 }
@@ -48,10 +48,10 @@ export async function seal(to: Bytes, info: Uint8Array, plaintext: Uint8Array): 
 	return {
 		sealed: concat(Uint8Array.of(version), new Uint8Array(sender.enc), new Uint8Array(ciphertext)),
 		async open(sealed) {
-			if (sealed[0] !== version || sealed.length < 1 + keySize + least + tagSize) throw new TypeError('the reply is malformed');
+			if (sealed[0] !== version || sealed.length < 1 + keySize + least + tagSize) throw new TypeError('the response is malformed');
 			const recipient = await suite.createRecipientContext({ recipientKey: reply.privateKey, enc: sealed.slice(1, 1 + keySize).buffer, info: replyInfo });
 			const { key, plaintext } = unpad(new Uint8Array(await recipient.open(sealed.slice(1 + keySize).buffer)));
-			if (!equal(key, new Uint8Array(keySize))) throw new TypeError('the reply is malformed');
+			if (!equal(key, new Uint8Array(keySize))) throw new TypeError('the response is malformed');
 			return plaintext;
 		},
 	};

@@ -35,8 +35,8 @@ export class Seen {
 		const text = await this.memory?.load();
 		if (text === undefined || text === null || text === '') return;
 		const saved = JSON.parse(text) as Partial<Saved>;
-		if (!Array.isArray(saved.states)) throw new TypeError('what the memory has kept is no list of states');
-		if (saved.states.some((s) => fromBase64(s).length > maxMark)) throw new TypeError('what the memory has kept is too large');
+		if (!Array.isArray(saved.states)) throw new TypeError('the saved state is malformed');
+		if (saved.states.some((s) => fromBase64(s).length > maxMark)) throw new TypeError('the saved state is too large');
 		// Another project or runtime has a history of its own, but a rotation of a policy’s keys makes no other runtime. Earlier releases did not
 		// save the runtime. In doubt the marks stay: the enclave refuses foreign ones aloud.
 		const { project, runtime, key, version } = this.issuer;
@@ -53,7 +53,7 @@ export class Seen {
 
 	/** Takes the mark of an answer in place of those that its call has shown: the runtime has found them in its history. */
 	async learn(shown: string[], answer: Bytes): Promise<void> {
-		if (answer.length > maxMark) throw new TypeError('the reply is malformed');
+		if (answer.length > maxMark) throw new TypeError('the response is malformed');
 		this.#over = [...this.#over, ...shown].slice(-4 * most);
 		this.#states = this.#states.filter((s) => !shown.includes(s));
 		this.#add(toBase64(answer));

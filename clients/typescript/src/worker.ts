@@ -21,15 +21,15 @@ const isField = (field: unknown): field is [string, string] => Array.isArray(fie
 /** Returns the response in a result, or throws a TypeError. Response alone would fill in or convert what is wrong. */
 export function workerResponse(result: unknown): Response {
 	const r = result as WorkerResponse | null;
-	if (r?.worker !== 1) throw new TypeError("the project has a function fetch, and is no worker; its owner writes 'worker: true' into project.yaml");
+	if (r?.worker !== 1) throw new TypeError("the project is not a worker; its owner must set 'worker: true' in project.yaml");
 	const { status, statusText = '', headers = [], body } = r, malformed = "the worker's response is malformed";
-	if (typeof status !== 'number' || !Number.isInteger(status) || status < 200 || status > 599) throw new TypeError(`${malformed}: it has no status from 200 to 599`);
-	if (typeof statusText !== 'string' || !Array.isArray(headers) || !headers.every(isField)) throw new TypeError(`${malformed}: its status text or headers are no text`);
+	if (typeof status !== 'number' || !Number.isInteger(status) || status < 200 || status > 599) throw new TypeError(`${malformed}: its status must be 200 to 599`);
+	if (typeof statusText !== 'string' || !Array.isArray(headers) || !headers.every(isField)) throw new TypeError(`${malformed}: its status text and headers must be strings`);
 	try {
 		const response = new Response(body === undefined ? null : fromBase64(body), { status, statusText, headers });
 		// A browser drops Set-Cookie from a Response.
 		return Object.defineProperty(response, 'headers', { value: new Headers(headers) });
 	} catch (cause) {
-		throw new TypeError(`${malformed}: HTTP does not allow its status text, headers or body`, { cause });
+		throw new TypeError(`${malformed}: invalid status text, headers or body`, { cause });
 	}
 }

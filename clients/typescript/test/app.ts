@@ -50,8 +50,8 @@ export async function run({ policy: fixed, vectors }: Setting, site: string): Pr
 		const sizes = await sizesWith(padding, 9000, 1, 100);
 		check(`padding: ${name}`, sizes.length === 3 && new Set(sizes).size === distinct, sizes);
 	}
-	const moving = movingMaximum(2), window = [5000, 1, 1].map((n) => moving(n)), invalid = await outcome(sizesWith(() => NaN, 1));
-	check('the moving maximum forgets old sizes', window.join() === '5000,5000,1024', window);
+	const lastTwo = movingMaximum(2), recent = [5000, 1, 1].map((n) => lastTwo(n)), invalid = await outcome(sizesWith(() => NaN, 1));
+	check('the moving maximum forgets old sizes', recent.join() === '5000,5000,1024', recent);
 	check('an invalid padding', invalid instanceof RangeError, invalid);
 	// Several instances: the first one gets a fault, before or after its evidence was verified.
 	const faulty = 'http://faulty.invalid/', unavailable = () => Promise.resolve(new Response('{"code":"unavailable","detail":"no"}', { status: 503 }));

@@ -130,7 +130,7 @@ export async function run({ host, cluster, deployment }: Setting): Promise<{ che
 		}
 	}
 	const coloured: Fetch = () => Promise.resolve(new Response(JSON.stringify({ code: 'x\u001b[2J', detail: `\u202e\u0007${'é'.repeat(5000)}` }), { status: 500 }));
-	await refused('a host that writes to a terminal', (e) => e instanceof HostError && e.code === 'x?[2J' && /^\?\?é{1000,1100} \(said/.test(e.message), client({ fetch: coloured }).call('list', token));
+	await refused('a host that writes to a terminal', (e) => e instanceof HostError && e.code === 'x?[2J' && /^\?\?é{1000,1100} \(reported/.test(e.message), client({ fetch: coloured }).call('list', token));
 
 	// A false session makes the enclave refuse. The client asks again, a few times.
 	let asked = 0;

@@ -96,11 +96,11 @@ export async function run({ now, root, documents }: Setting, site: string): Prom
 
 	// The clock of the device. Collateral is from the start of the day, and good for 30.
 	const at = (days: number, change: Partial<Policy> = {}) => judge('sgx', policy(build, { now: () => new Date(now + days * day), ...change }));
-	await expect('a clock that is a day behind', 'clock_behind', at(-1), 'set the clock of this device');
+	await expect('a clock that is a day behind', 'clock_behind', at(-1), 'the clock of this device is behind');
 	await expect('a day of tolerance', 'accepted', at(-1, { clockToleranceSeconds: 86_400 }));
-	await expect('a clock that is a month ahead', 'expired', at(31), 'set it');
+	await expect('a clock that is a month ahead', 'expired', at(31), 'the clock of this device is ahead');
 	await expect('collateral of four days', 'accepted', at(3, { maxCollateralDays: 4 }));
-	await expect('older collateral', 'old_collateral', at(5, { maxCollateralDays: 4 }), 'set it');
+	await expect('older collateral', 'old_collateral', at(5, { maxCollateralDays: 4 }), 'the clock of this device is ahead');
 	await expect('this device’s clock', 'expired', verifyAttestation(document('of long ago'), { code: build, simulatedRoot: root }), 'the clock of this device says 20');
 
 	// A host that changes what it carries.
@@ -114,7 +114,7 @@ export async function run({ now, root, documents }: Setting, site: string): Prom
 	for (const [name, change, want] of changes) await expect(`the host shows ${name}`, want, judge('sgx', policy(build), change));
 	await expect('a member of a later version', 'accepted', judge('sgx', policy(build), { later: [1.5, -1, null] }));
 	await expect('something else', 'malformed', verifyAttestation('<!doctype html>', policy(build)));
-	await expect('too much', 'malformed', verifyAttestation(document('sgx') + ' '.repeat(512 << 10), policy(build)), 'at most');
+	await expect('too much', 'malformed', verifyAttestation(document('sgx') + ' '.repeat(512 << 10), policy(build)), 'the limit is');
 	await expect('a repeated key', 'malformed', verifyAttestation(document('sgx').replace('{', `{"public_key":"${own}",`), policy(build)), 'repeated');
 	await expect('without a challenge', 'replayed', verifyAttestation(document('sgx'), policy(build), new Uint8Array(32)));
 	await expect('for another challenge', 'replayed', verifyAttestation(document('for a challenge'), policy(build), new Uint8Array(32).fill(1)));

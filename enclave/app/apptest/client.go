@@ -148,7 +148,7 @@ func (d *Door) Attestation(ctx context.Context, challenge []byte) ([]byte, error
 	return to.Attestation(ctx, challenge)
 }
 
-var errAnswerLost = errors.New("apptest: the answer was lost")
+var errAnswerLost = errors.New("apptest: the response was lost")
 
 // Deliver implements client.Host.
 func (d *Door) Deliver(ctx context.Context, letter io.Reader) (io.ReadCloser, error) {

@@ -157,7 +157,7 @@ func TestLateAdoption(t *testing.T) {
 	next.Version = "2"
 	p := site.Policy(next)
 	next.Policy = p.Constraint()
-	if err := m.Refused(next); !errors.Is(err, persist.ErrWrongKey) || !strings.Contains(err.Error(), "start that one") {
+	if err := m.Refused(next); !errors.Is(err, persist.ErrWrongKey) || !strings.Contains(err.Error(), "start that build") {
 		t.Errorf("the next build, before anybody has said so: %v", err)
 	}
 	p.Inherit(journal)
@@ -177,7 +177,7 @@ func TestLateAdoption(t *testing.T) {
 
 	newest := m.Disk()
 	m.SetDisk(old)
-	if err := m.Refused(journal); !strings.Contains(err.Error(), "it was moved to a policy") {
+	if err := m.Refused(journal); !strings.Contains(err.Error(), "it was handed over to a policy") {
 		t.Errorf("the files of before: %v", err)
 	}
 	m.SetDisk(apptest.Disk{"journal.a": old["journal.a"], "arriving/journal.a": newest["journal.a"]})

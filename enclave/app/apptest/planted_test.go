@@ -36,7 +36,7 @@ func TestAppWithAPolicyRefusesDataOfItsBareBuild(t *testing.T) {
 	if _, err := honest.Unseal(ctx, blob, nil); err == nil {
 		t.Error("App.Unseal accepts the host's blob")
 	}
-	if _, err := honest.Map(ctx, "orders"); !errors.Is(err, persist.ErrWrongKey) || !strings.Contains(err.Error(), "hand the data to a policy") {
+	if _, err := honest.Map(ctx, "orders"); !errors.Is(err, persist.ErrWrongKey) || !strings.Contains(err.Error(), "hand the data over to a policy") {
 		t.Errorf("opening the host's map: %v", err)
 	}
 }

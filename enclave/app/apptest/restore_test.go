@@ -298,7 +298,7 @@ func TestAcceptanceEndsAnAppThatHasALaterKey(t *testing.T) {
 	if _, err := v.App.Map(t.Context(), ""); err == nil {
 		t.Fatal("the map opens beside the later key")
 	}
-	if err := v.Wait(); err == nil || !strings.Contains(err.Error(), "start the app again") {
+	if err := v.Wait(); err == nil || !strings.Contains(err.Error(), "restart the app") {
 		t.Errorf("the app ends with %v", err)
 	}
 	if v.restart("msg=ready"); !keyOf(t, v.App, "db", "aes-256").Equal(first) {

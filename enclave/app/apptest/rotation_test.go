@@ -201,7 +201,7 @@ func TestAppWithFilesRefusesToMove(t *testing.T) {
 	m, ready := apptest.New(t).Machine("m"), watchLog(&cfg, "msg=ready")
 	m.Start(cfg)
 	<-ready
-	if news := orderMove(t.Context(), m, "postgres://app@127.0.0.1:1/app"); news.Begun || !strings.Contains(news.Reason, "only one instance can use files") {
+	if news := orderMove(t.Context(), m, "postgres://app@127.0.0.1:1/app"); news.Begun || !strings.Contains(news.Reason, "cannot be shared between instances") {
 		t.Errorf("%+v", news)
 	}
 	if note, err := stores.ReadNote(m.Dir()); err != nil || note.Store != "" {

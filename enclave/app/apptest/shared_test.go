@@ -31,7 +31,7 @@ func TestInstancesShareADatabase(t *testing.T) {
 
 	shared := journal
 	shared.Table = new(persisttest.Table)
-	if err := site.Machine("early").Refused(shared); !errors.Is(err, persist.ErrRolledBack) || !strings.Contains(err.Error(), "If another instance has it in files, start that one first") {
+	if err := site.Machine("early").Refused(shared); !errors.Is(err, persist.ErrRolledBack) || !strings.Contains(err.Error(), "If another instance has it in files, start that instance first") {
 		t.Errorf("an instance that comes before the data: %v", err)
 	}
 	copied := old.Clone("copied")
@@ -87,7 +87,7 @@ func TestHalfAMove(t *testing.T) {
 		t.Errorf("a move that fails: %v", err)
 	}
 	shared.Table = table
-	if err := site.Machine("other").Refused(shared); !errors.Is(err, persist.ErrRolledBack) || !strings.Contains(err.Error(), "start that one again") {
+	if err := site.Machine("other").Refused(shared); !errors.Is(err, persist.ErrRolledBack) || !strings.Contains(err.Error(), "restart that instance") {
 		t.Errorf("half a copy: %v", err)
 	}
 	say(t, m.Start(shared).Client(), "two", "one two")
@@ -192,7 +192,7 @@ func TestFilesStayInFiles(t *testing.T) {
 	shared := cfg
 	shared.Table = new(persisttest.Table)
 	shared.Start = func(ctx context.Context, a *app.App) error { _, err := a.Map(ctx, ""); return err }
-	if err := m.Refused(shared); !errors.Is(err, app.ErrConfig) || !strings.Contains(err.Error(), "only one instance can use files") {
+	if err := m.Refused(shared); !errors.Is(err, app.ErrConfig) || !strings.Contains(err.Error(), "cannot be shared between instances") {
 		t.Errorf("a map with files: %v", err)
 	}
 	m.Start(cfg)

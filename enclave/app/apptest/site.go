@@ -67,7 +67,7 @@ func startSite(t testing.TB, file string, world *sim.World) *Site {
 			return
 		}
 		if err := s.kds.Close(); err != nil {
-			t.Errorf("ending the cluster: %v", err)
+			t.Errorf("stopping the cluster: %v", err)
 		}
 	})
 	if s.clusterFile, err = json.Marshal(s.kds.File()); err != nil {
@@ -210,7 +210,7 @@ func (m *Machine) Refused(cfg app.Config) error {
 	r, err := m.tryStart(cfg)
 	if err == nil {
 		r.Stop()
-		m.site.t.Fatalf("the app starts on %s", m.name)
+		m.site.t.Fatalf("the app started on %s, but was expected to fail", m.name)
 	}
 	return err
 }
@@ -301,7 +301,7 @@ func (r *Running) Wait() error {
 		r.done <- nil // for the end of the test
 		return err
 	case <-limit.C:
-		r.site.t.Fatalf("the app goes on after %v", waitLimit)
+		r.site.t.Fatalf("the app is still running after %v", waitLimit)
 		return nil
 	}
 }

@@ -46,13 +46,13 @@ func Open(fsys *files.FS, name string, opts Options) (*sql.DB, error) {
 		return nil, &fs.PathError{Op: "open", Path: name, Err: fs.ErrInvalid}
 	}
 	if opts.Params.Has("vfs") {
-		return nil, errors.New("sqlite: the parameter vfs is taken: the database is where Open is told")
+		return nil, errors.New("sqlite: the vfs parameter is not allowed, because the database is in the file system passed to Open")
 	}
 	if opts.Memory == 0 {
 		opts.Memory = defaultMemory
 	}
 	if opts.Memory < 1<<20 || opts.Memory > maxMemory {
-		return nil, fmt.Errorf("sqlite: Memory is from 1 MiB to 4 GiB, not %d bytes", opts.Memory)
+		return nil, fmt.Errorf("sqlite: Memory must be between 1 MiB and 4 GiB, not %d bytes", opts.Memory)
 	}
 	c := &connector{name: "claviger-" + rand.Text(), system: &system{fs: fsys}, opts: opts}
 	params := url.Values{"vfs": {c.name}}

@@ -22,10 +22,10 @@ import (
 )
 
 var (
-	errInTransaction = errors.New("sqlite: the file system belongs to a transaction: open the database with the one that it comes from, and change it with Update")
-	errNotOurs       = errors.New("sqlite: Update needs a database of Open")
+	errInTransaction = errors.New("sqlite: the file system belongs to a transaction: open the database on the underlying file system, and change it with Update")
+	errNotOurs       = errors.New("sqlite: Update needs a database returned by Open")
 	errLog           = errors.New("sqlite: Update needs a database without a write-ahead log and without PRAGMA locking_mode=exclusive")
-	errReaders       = errors.New("sqlite: the transaction cannot happen while somebody reads the database: close all rows and transactions")
+	errReaders       = errors.New("sqlite: the transaction cannot commit while the database is being read: close all rows and transactions")
 )
 
 // readTime is how long a transaction waits for those who read when it is to happen, as the driver waits for locks.
@@ -244,7 +244,7 @@ func (j *joint) holder() *file {
 // Prepare implements persist.Partner. It keeps readers out: the pages that they go on to read would be of another state.
 func (j *joint) Prepare() error {
 	if j.bad != nil {
-		return fmt.Errorf("sqlite: a database was written in part: %w", j.bad)
+		return fmt.Errorf("sqlite: a database was only partially written: %w", j.bad)
 	}
 	l := j.locks
 	l.mu.Lock()

@@ -179,7 +179,7 @@ func (c *Client) callOnce(ctx context.Context, runtime runtimeSays, function str
 	}
 	if len(m.Seen) > 0 {
 		if speaks == 1 {
-			return nil, wire.NotSent(fmt.Errorf("%w: it is of the first release, which cannot say whether the project's data is older than what this caller has seen", ErrOutdated))
+			return nil, wire.NotSent(fmt.Errorf("%w: it runs the first software release, which cannot detect a rollback of data that this caller has seen", ErrOutdated))
 		}
 		speaks = max(speaks, wire.SinceStates) // an older runtime refuses the call itself
 	}

@@ -36,7 +36,7 @@ func (c *Client) deploy(ctx context.Context, owner crypto.Signer, project string
 		return Deployed{}, wire.NotSent(err)
 	}
 	if id, _ := d.ProjectID(); id != c.Target.Project { // signing has checked owner and name
-		return Deployed{}, wire.NotSent(fmt.Errorf("%w: owner and name give project %s, not %s", ErrConfig, id, c.Target.Project))
+		return Deployed{}, wire.NotSent(fmt.Errorf("%w: the owner and name identify project %s, not %s", ErrConfig, id, c.Target.Project))
 	}
 	// The order to begin anew is never repeated, so it needs a fresh session; see order.
 	runtime, err := c.currentRuntime(ctx, anew != nil)
@@ -63,7 +63,7 @@ func (c *Client) deploy(ctx context.Context, owner crypto.Signer, project string
 	deployed, err := deployedOf(answer)
 	// Hosts without modules hash the gzip itself, before they read the settings.
 	if refused, ok := errors.AsType[*CallError](err); ok && refused.Code == wire.CodeHashMismatch && engineapi.IsModule(code) {
-		err = wire.Refuse(wire.CodeOutdated, "the function host does not know WebAssembly modules; ask who runs it to update it")
+		err = wire.Refuse(wire.CodeOutdated, "the function host does not support WebAssembly modules; ask its operator to update it")
 	}
 	return deployed, err
 }

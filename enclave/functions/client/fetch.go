@@ -51,7 +51,7 @@ func (c *Client) Fetch(req *http.Request) (*Response, error) {
 	}
 	var m workerMessage
 	if json.Unmarshal(result.Value, &m) != nil || m.Worker != 1 || m.Status < 200 || m.Status > 599 {
-		return nil, fmt.Errorf("%w: the project has a function fetch, and is no worker; its owner writes 'worker: true' into project.yaml", ErrResult)
+		return nil, fmt.Errorf("%w: the project exports fetch, but is not a worker; its owner must set 'worker: true' in project.yaml", ErrResult)
 	}
 	if !m.hasValidHead() {
 		return nil, fmt.Errorf("%w: the worker's status text or headers have characters that HTTP does not allow", ErrResult)
@@ -78,7 +78,7 @@ func workerArguments(req *http.Request, limit int64) (_ []byte, err error) {
 	case int64(len(m.Body)) > most:
 		return nil, fmt.Errorf("%w: the request's body has more than %d bytes; send it in parts, or raise limits.arguments in the project's settings", ErrTooLarge, most)
 	case len(m.Body) > 0 && (m.Method == http.MethodGet || m.Method == http.MethodHead):
-		return nil, fmt.Errorf("%w: a request with the method %s has no body", ErrFormat, m.Method)
+		return nil, fmt.Errorf("%w: a %s request cannot have a body", ErrFormat, m.Method)
 	}
 	m.URL = cmp.Or(req.URL.Scheme, "http") + "://" + cmp.Or(req.Host, req.URL.Host, "localhost") + "/" + strings.TrimPrefix(req.URL.RequestURI(), "/")
 	for _, name := range slices.Sorted(maps.Keys(req.Header)) {

@@ -92,7 +92,7 @@ func (c *Client) withKey(ctx context.Context, send func(key []byte) error) error
 	case !bytes.Equal(newest.public, key.public):
 		return send(newest.public)
 	case asking != nil:
-		return fmt.Errorf("%w; the runtime's key may have been retired, and the cluster did not name the newest: %v", err, asking)
+		return fmt.Errorf("%w; the runtime's key may have been retired, and the cluster did not return the newest one: %v", err, asking)
 	}
 	return err
 }

@@ -85,7 +85,7 @@ func (m *Move) Inspect(ctx context.Context) error {
 	}
 	for _, c := range []*Client{m.From, m.To} { // such a host may have relayed the order to a later one
 		if runtime, ok := c.keptRuntime(); ok && runtime.revision < wire.SinceMoves && m.Old.Role != RoleFrozen {
-			return fmt.Errorf("%w: %s speaks revision %d, and moves no projects", ErrOutdated, redact.URL(c.Endpoint), runtime.revision)
+			return fmt.Errorf("%w: %s uses protocol revision %d, which cannot migrate projects", ErrOutdated, redact.URL(c.Endpoint), runtime.revision)
 		}
 	}
 	return nil
@@ -116,7 +116,7 @@ func (m *Move) Begin(ctx context.Context, code []byte, settings Settings) error 
 		return err
 	}
 	if m.New.Move != id {
-		return wire.NotSent(fmt.Errorf("%w: %s shows another copy than the one that waits for this move", ErrConfig, redact.URL(m.To.Endpoint)))
+		return wire.NotSent(fmt.Errorf("%w: %s presented a different copy of the project than the target of this migration", ErrConfig, redact.URL(m.To.Endpoint)))
 	}
 	return moveOrder(ctx, m, m.From, wire.OrderFreeze, wire.MoveOrder{Copy: m.Old.Name, ID: id, Runtime: m.To.Target.Runtime, Host: redact.URL(m.To.Endpoint)}, &m.Old)
 }
@@ -140,7 +140,7 @@ func (m *Move) Joined() bool {
 // Finish brings the pages that the new host lacks. That host serves the project when it has the last one.
 func (m *Move) Finish(ctx context.Context) (err error) {
 	if !m.Joined() {
-		return wire.NotSent(fmt.Errorf("%w: the new host does not wait for this move", ErrConfig))
+		return wire.NotSent(fmt.Errorf("%w: the new host is not expecting this migration", ErrConfig))
 	}
 	for err == nil && m.New.Role == RoleArriving {
 		var page []byte

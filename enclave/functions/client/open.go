@@ -51,7 +51,7 @@ func Open(ctx context.Context, o Options) (*Project, error) {
 		return nil, err
 	}
 	if o.Host == "" {
-		return nil, fmt.Errorf("%w: Host is missing: name the URL of the function host", ErrConfig)
+		return nil, fmt.Errorf("%w: Host is missing: set it to the URL of the function host", ErrConfig)
 	}
 	key, err := o.askKey(ctx, to.Runtime)
 	if err != nil {
@@ -90,7 +90,7 @@ func (o *Options) target() (to Target, err error) {
 		return Target{}, fmt.Errorf("%s: %w", o.Deployment, err)
 	}
 	if o.Code == "" && o.Runtime == "" {
-		return Target{}, fmt.Errorf("%w: say whom you trust: set Code to the hash of the code that you have read ('claviger fn hash' prints it), or Runtime to a constraint. %s names code %s and runtime %s",
+		return Target{}, fmt.Errorf("%w: no trusted code is specified: set Code to the hash of the code that you have reviewed ('claviger fn hash' prints it), or Runtime to a constraint. %s specifies code %s and runtime %s",
 			ErrConfig, o.Deployment, to.Code, to.Runtime)
 	}
 	if o.Code != "" {
@@ -122,7 +122,7 @@ func ParseTarget(deployment []byte) (to Target, err error) {
 		Logs      string   `json:"logs"`
 	}
 	if len(deployment) > maxTargetFile {
-		return to, fmt.Errorf("%w: a deployment file has up to %d bytes", ErrTooLarge, maxTargetFile)
+		return to, fmt.Errorf("%w: a deployment file can have at most %d bytes", ErrTooLarge, maxTargetFile)
 	}
 	if err := statefile.Read(deployment, 1, &file); err != nil {
 		return to, err

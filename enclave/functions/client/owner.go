@@ -65,7 +65,7 @@ func (c *Client) orderOnce(ctx context.Context, owner crypto.Signer, m wire.Orde
 		return nil, wire.NotSent(err)
 	}
 	if runtime.revision < m.Needs() {
-		return nil, wire.NotSent(fmt.Errorf("%w: it speaks revision %d, and does not take this order", ErrOutdated, runtime.revision))
+		return nil, wire.NotSent(fmt.Errorf("%w: it uses protocol revision %d, which does not support this command", ErrOutdated, runtime.revision))
 	}
 	body, err := signOrder(owner, c.Target.Runtime, runtime.session, m)
 	if err != nil {

@@ -32,10 +32,10 @@ func sealCall(t Target, function string, m wire.CallMessage, runtime uint64, lin
 		return nil, nil, err
 	}
 	if most := min(cmp.Or(t.Arguments, MaxArgs), MostArgs); int64(len(m.Args)) > most {
-		return nil, nil, fmt.Errorf("%w: arguments have up to %d bytes, not %d; raise limits.arguments in the project's settings", ErrTooLarge, most, len(m.Args))
+		return nil, nil, fmt.Errorf("%w: arguments can have at most %d bytes, not %d; raise limits.arguments in the project's settings", ErrTooLarge, most, len(m.Args))
 	}
 	if len(t.Key) != 0 && len(t.Key) != CallerKeySize {
-		return nil, nil, fmt.Errorf("%w: a caller's key has %d bytes, not %d", ErrFormat, CallerKeySize, len(t.Key))
+		return nil, nil, fmt.Errorf("%w: a caller key must have %d bytes, not %d", ErrFormat, CallerKeySize, len(t.Key))
 	}
 	m = t.demands(m)
 	m.Reader = wire.Speaks

@@ -48,14 +48,14 @@ func (c *Client) ExportState() ([]byte, error) {
 // stores. A rotation of keys does not change the runtime. A document about another project is refused.
 func (c *Client) ImportState(saved []byte) error {
 	if len(saved) > maxSaved {
-		return fmt.Errorf("%w: saved states have up to %d bytes", ErrTooLarge, maxSaved)
+		return fmt.Errorf("%w: saved states can have at most %d bytes", ErrTooLarge, maxSaved)
 	}
 	var doc savedStates
 	if err := statefile.Read(saved, savedVersion, &doc); err != nil {
 		return fmt.Errorf("%w: the saved states: %w", ErrFormat, err)
 	}
 	if doc.Project != c.Target.Project.String() {
-		return fmt.Errorf("%w: the saved states are of project %.64q", ErrConfig, doc.Project)
+		return fmt.Errorf("%w: the saved states belong to project %.64q", ErrConfig, doc.Project)
 	}
 	key, err := wire.ParseBase64("runtime_key", doc.Runtime)
 	if err != nil {
@@ -68,7 +68,7 @@ func (c *Client) ImportState(saved []byte) error {
 			return err
 		}
 		if len(mark) == 0 || len(mark) > wire.MaxMark {
-			return fmt.Errorf("%w: a state has 1 to %d bytes", ErrFormat, wire.MaxMark)
+			return fmt.Errorf("%w: a state must have 1 to %d bytes", ErrFormat, wire.MaxMark)
 		}
 		states = append(states, string(mark))
 	}

@@ -196,7 +196,7 @@ func (c *Client) do(ctx context.Context, method, path string, body []byte, membe
 	var raw bytes.Buffer
 	raw.Grow(int(max(0, min(resp.ContentLength, 64<<10))) + bytes.MinRead) // ReadFrom wants this much room to find the end
 	if _, err := raw.ReadFrom(io.LimitReader(resp.Body, wire.MaxDocument+1)); err != nil {
-		return 0, fmt.Errorf("functions: the answer of %s: %w", redact.URL(c.Endpoint), err)
+		return 0, fmt.Errorf("functions: reading the response of %s: %w", redact.URL(c.Endpoint), err)
 	}
 	if resp.StatusCode != http.StatusOK {
 		err := wire.ParseProblem(resp.StatusCode, raw.Bytes())

@@ -45,23 +45,23 @@ func reason(err error) string {
 	)
 	switch {
 	case errors.Is(err, errPrivate):
-		return "has no public address: ask the operator of this function host to add it to `fetch.private`, and list it in project.yaml without a star"
+		return "has no public address: ask the operator of this function host to add it to `fetch.private`, and list it in project.yaml without a wildcard"
 	case errors.Is(err, errNoAddress), errors.As(err, &dns) && dns.IsNotFound:
-		return "has no address: look for a typing error in the name"
+		return "has no address: check the spelling of the host name"
 	case errors.As(err, &dns):
-		return "could not be looked up: the function host's DNS server fails"
+		return "could not be looked up: the function host's DNS server failed"
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return "refuses connections"
 	case errors.As(err, &wait) && wait.Timeout(), errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded):
-		return "does not answer in time"
+		return "did not respond in time"
 	case errors.As(err, &record):
 		return "does not speak TLS at this port"
 	case errors.As(err, &alert):
-		return "broke off the TLS handshake: it may want TLS below 1.2 or a client's certificate"
+		return "aborted the TLS handshake: it may require TLS below 1.2 or a client certificate"
 	case errors.Is(err, gzip.ErrHeader), errors.Is(err, gzip.ErrChecksum), errors.Is(err, zlib.ErrHeader), errors.Is(err, zlib.ErrChecksum), errors.As(err, &flated):
 		return "sent a body that does not decompress"
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, syscall.ECONNRESET), errors.Is(err, syscall.EPIPE), errors.Is(err, net.ErrClosed):
-		return "ended the connection before its answer was complete"
+		return "closed the connection before its response was complete"
 	}
 	if _, ok := errors.AsType[*net.OpError](err); ok {
 		return "cannot be reached"
@@ -81,7 +81,7 @@ func certificate(err error) string {
 	case errors.As(err, &name):
 		return "has a certificate for another name"
 	case errors.As(err, &unknown):
-		return "has a certificate that no public authority vouches for"
+		return "has a certificate that is not signed by a public authority"
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
 		return "has a certificate that has expired or is not valid yet, by the clock of the function host"
 	case errors.As(err, &other):

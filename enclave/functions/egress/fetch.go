@@ -124,13 +124,13 @@ func (c *Call) send(ctx context.Context, q *request) (*http.Response, error) {
 	listed, named := allowlist.Find(p.list, q.to)
 	switch {
 	case permitted.Off:
-		return nil, refuse("the operator of this function host has switched it off")
+		return nil, refuse("the operator of this function host has disabled fetch")
 	case !listed:
 		return nil, refuse(q.name() + " is not listed: add it to `fetch` in project.yaml, as in `fetch: [" + q.to.String() + "]`, and deploy again")
 	case q.to.Scheme == "http" && !permitted.plain(q.to):
 		return nil, refuse(q.name() + " has no TLS: use https, or ask the operator of this function host to add it to `fetch.plain`")
 	case c.left.Add(-1) < 0:
-		return nil, refuse("a call makes up to 256 requests, redirects included")
+		return nil, refuse("a call can make at most 256 requests, including redirects")
 	}
 	r, err := q.http(context.WithValue(ctx, hopKey{}, hop{ctx: ctx, project: p, to: q.to, named: named}))
 	if err != nil {
@@ -147,7 +147,7 @@ func (c *Call) send(ctx context.Context, q *request) (*http.Response, error) {
 	return resp, nil
 }
 
-var errProtocol = errors.New("egress: nobody asked for another protocol")
+var errProtocol = errors.New("egress: unexpected protocol upgrade")
 
 func isRedirect(status int) bool {
 	return slices.Contains([]int{301, 302, 303, 307, 308}, status)

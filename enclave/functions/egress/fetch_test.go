@@ -86,8 +86,8 @@ func TestRefusedRequests(t *testing.T) {
 		"user name":                                                             {URL: "https://u:p@a.example/"},
 		"neither https":                                                         {URL: "file:///etc/passwd"},
 		"TRACE is not":                                                          {URL: "https://a.example/", Method: "trace"},
-		"no HTTP token":                                                         {URL: "https://a.example/", Method: "GET / HTTP/1.1\r\n"},
-		"none of follow":                                                        {URL: "https://a.example/", Redirect: "x"},
+		"not a valid HTTP token":                                                {URL: "https://a.example/", Method: "GET / HTTP/1.1\r\n"},
+		"must be follow":                                                        {URL: "https://a.example/", Redirect: "x"},
 	} {
 		_, err := c.Fetch(t.Context(), &r)
 		refused(t, err, want)
@@ -95,7 +95,7 @@ func TestRefusedRequests(t *testing.T) {
 	off := w.config()
 	off.Off = true
 	_, err := get(t, w.call(t, off, "https://a.example"), "https://a.example")
-	refused(t, err, "switched it off")
+	refused(t, err, "disabled fetch")
 	sameList(t, "dialled", w.took(), nil)
 }
 
@@ -181,7 +181,7 @@ func TestEndlessRedirects(t *testing.T) {
 		refused(t, err, "more than 20 redirects")
 	}
 	_, err := get(t, c, "https://a.example")
-	refused(t, err, "up to 256 requests")
+	refused(t, err, "at most 256 requests")
 	if asked != MaxRequests {
 		t.Errorf("the server was asked %d times, want %d", asked, MaxRequests)
 	}

@@ -39,7 +39,7 @@ func TestInterceptedTLS(t *testing.T) {
 	cfg := w.config()
 	cfg.Roots = nil // the embedded ones
 	_, err := get(t, w.call(t, cfg, "https://a.example"), "https://a.example")
-	refused(t, err, "no public authority vouches for")
+	refused(t, err, "not signed by a public authority")
 
 	cfg = w.config()
 	cfg.Clock = func() time.Time { return time.Now().Add(2 * time.Hour) }
@@ -132,7 +132,7 @@ func TestSilentServer(t *testing.T) {
 			c := w.call(t, cfg, "https://a.example", "http://a.example")
 			start := time.Now()
 			_, err := get(t, c, test.url)
-			refused(t, err, "does not answer in time")
+			refused(t, err, "did not respond in time")
 			if took := time.Since(start); took != test.most {
 				t.Errorf("%s: ended after %v, want %v", name, took, test.most)
 			}
@@ -213,7 +213,7 @@ func TestCompressed(t *testing.T) {
 		"deflate": {pack(zl, plain), plain, ""}, "deflate, ": {pack(fl, plain), plain, ""},
 		"deflate, gzip": {pack(gz, pack(zl, plain)), plain, ""}, "br": {"\x0b\x02", "", "compressed with br"}, "gzip, Zstd": {"x", "", "compressed with zstd"}, "aws-chunked": {"x", "x", ""}, "gzip, identity": {"", "", ""},
 		"gzip, gzip, gzip": {pack(gz, pack(gz, pack(gz, plain))), "", "more than twice"},
-		" gzip":            {plain, "", "does not decompress"}, "gzip ": {pack(gz, plain)[:30], "", "before its answer was complete"},
+		" gzip":            {plain, "", "does not decompress"}, "gzip ": {pack(gz, plain)[:30], "", "before its response was complete"},
 	} {
 		w := newWorld(t, map[string]http.Handler{"a.example": http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Encoding", coding)

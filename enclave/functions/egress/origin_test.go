@@ -39,12 +39,12 @@ func TestParseList(t *testing.T) {
 		"": "is empty", " \t": "is empty", "api.example.org": "write https://", "ftp://a.example": "scheme", "://a.example": "scheme",
 		"https://a.example/v1": "more than an origin", "https://a.example?x": "more than an origin", "https://a.example#x": "more than an origin",
 		"https://ada:pw@a.example": "user name", "https://a.example:0": "port", "https://a.example:65536": "port", "https://a.example:": "port",
-		"https://a.example:x": "port", "https://": "host's name", "https:///a.example": "more than an origin", "https://a..example": "host's name", "https://a.example.": "host's name",
-		"https://a b.example": "host's name", "https://a.example,https://b.example": "more than an origin", "https://%61.example": "host's name",
+		"https://a.example:x": "port", "https://": "invalid host name", "https:///a.example": "more than an origin", "https://a..example": "invalid host name", "https://a.example.": "invalid host name",
+		"https://a b.example": "invalid host name", "https://a.example,https://b.example": "more than an origin", "https://%61.example": "invalid host name",
 		"https://*": "star", "https://*.org": "two labels", "https://*.127.0.0.1": "two labels", "https://a*.example.org": "star", "https://*.*.example.org": "star",
-		"http://*.example.org": "list each name", "https://127.1": "host's name", "https://0x7f.0x1": "host's name", "https://2130706433": "host's name",
-		"https://010.0.0.1": "host's name", "https://[127.0.0.1]": "brackets", "https://[::1": "brackets", "https://[fe80::1%eth0]": "brackets",
-		"https://" + strings.Repeat("a", 64) + ".example": "host's name", "https://" + strings.Repeat("a.", 130) + "example": "host's name",
+		"http://*.example.org": "list each name", "https://127.1": "invalid host name", "https://0x7f.0x1": "invalid host name", "https://2130706433": "invalid host name",
+		"https://010.0.0.1": "invalid host name", "https://[127.0.0.1]": "brackets", "https://[::1": "brackets", "https://[fe80::1%eth0]": "brackets",
+		"https://" + strings.Repeat("a", 64) + ".example": "invalid host name", "https://" + strings.Repeat("a.", 130) + "example": "invalid host name",
 	} {
 		if l, err := ParseList([]string{"https://good.example", text}); !errors.Is(err, ErrList) || !strings.Contains(err.Error(), want) || l.Strings() != nil {
 			t.Errorf("%q: %v, %v; want ErrList with %q", text, l, err, want)

@@ -41,7 +41,7 @@ func newRequest(r *engine.FetchRequest) (*request, error) {
 	switch r.Redirect {
 	case "", "follow", "error", "manual":
 	default:
-		return nil, refuse("redirect is none of follow, error and manual")
+		return nil, refuse("redirect must be follow, error or manual")
 	}
 	if q.header, err = requestHeader(r.Header); err != nil {
 		return nil, err
@@ -60,10 +60,10 @@ func parseMethod(method string) (string, error) {
 	case "GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS":
 		return upper, nil
 	case "CONNECT", "TRACE", "TRACK":
-		return "", refuse("the method " + upper + " is not possible")
+		return "", refuse("the method " + upper + " is not allowed")
 	}
 	if len(method) > 64 || !httpguts.ValidHeaderFieldName(method) {
-		return "", refuse("the method is no HTTP token")
+		return "", refuse("the method is not a valid HTTP token")
 	}
 	return method, nil
 }

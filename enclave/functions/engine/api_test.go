@@ -57,7 +57,7 @@ func TestConsole(t *testing.T) {
 		}
 	}
 	if res, err = p.Call(t.Context(), "flood", []byte("[]"), newHost()); err != nil || !res.LogsTruncated || len(res.Logs) != 67 ||
-		res.Logs[66] != (LogLine{Level: "engine", Text: "934 more lines were cut"}) {
+		res.Logs[66] != (LogLine{Level: "engine", Text: "934 more lines were dropped"}) {
 		t.Errorf("flood: %d lines, truncated %v, %v", len(res.Logs), res.LogsTruncated, err)
 	}
 	if res, err = p.Call(t.Context(), "wide", []byte("[]"), newHost()); err != nil || !res.LogsTruncated || len(res.Logs[0].Text) > maxLogLine ||
@@ -165,7 +165,7 @@ func TestHostFailure(t *testing.T) {
 			t.Errorf("%s: %v", fn, err)
 		}
 	}
-	if got := call(t, p, "caught", "[]", h); got != `"OperationError: the host could not do it"` {
+	if got := call(t, p, "caught", "[]", h); got != `"OperationError: the host operation failed"` {
 		t.Error(got)
 	}
 }

@@ -19,7 +19,7 @@ const (
 )
 
 // errJunk: something follows the end of what was compressed.
-var errJunk = errors.New("engine: there is more behind the end of the compressed data")
+var errJunk = errors.New("engine: trailing bytes after the compressed data")
 
 // codecs are those of one call, by number, that have not ended.
 type codecs struct {

@@ -16,7 +16,7 @@ type CodeKeeper interface {
 }
 
 // errNoCodeKeeper: the host knows the project only.
-var errNoCodeKeeper = errors.New("engine: the host keeps nothing for single versions of the code")
+var errNoCodeKeeper = errors.New("engine: the host does not support storage per code version")
 
 func (c *hostCall) codeKey() value {
 	if !c.st.charge(0) {

@@ -11,7 +11,7 @@ import (
 // bundle; what the tenant's own code threw is in ScriptError and belongs to the caller and the owner only.
 var (
 	// ErrConfig reports a Config that New does not accept.
-	ErrConfig = errors.New("engine: bad configuration")
+	ErrConfig = errors.New("engine: invalid configuration")
 	// ErrClosed reports a call on an engine after Close.
 	ErrClosed = errors.New("engine: closed")
 	// ErrDeadline reports code that ran longer than its time limit or than the caller's context.

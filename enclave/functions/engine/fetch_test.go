@@ -93,7 +93,7 @@ func TestFetchFails(t *testing.T) {
 	if _, err := p.Call(t.Context(), "f", []byte("[]"), host); !errors.Is(err, ErrHost) || !errors.Is(err, errBroken) {
 		t.Errorf("%v, want the host's error beside ErrHost", err)
 	}
-	if got := eval(t, `return fetch("https://a").catch((e) => e.message)`, newHost()); !strings.Contains(got, "no way out") {
+	if got := eval(t, `return fetch("https://a").catch((e) => e.message)`, newHost()); !strings.Contains(got, "no outbound network access") {
 		t.Errorf("a host without a way out: %s", got)
 	}
 	if _, err := engineFor(t).Load(t.Context(), Bundle{Code: []byte(`await fetch("https://a"); export const f = 1`)}); err == nil || !strings.Contains(err.Error(), "from inside a function") {
@@ -293,7 +293,7 @@ func TestFetchThatNobodyAwaits(t *testing.T) {
 		`await Promise.race([fetch("https://a/never"), fetch("https://a/")]).then((r) => r.text())`: 1,
 	} {
 		res, err := load(t, "export async function f() { "+body+"; return 1 }").Call(t.Context(), "f", []byte("[]"), host)
-		if err != nil || len(res.Logs) != min(want, 1) || want > 0 && !strings.Contains(res.Logs[0].Text, fmt.Sprintf("ended: %d; await fetch", want)) {
+		if err != nil || len(res.Logs) != min(want, 1) || want > 0 && !strings.Contains(res.Logs[0].Text, fmt.Sprintf("finished: %d; await fetch", want)) {
 			t.Errorf("%s: %q, %v", body, res.Logs, err)
 		}
 	}

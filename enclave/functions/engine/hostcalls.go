@@ -452,7 +452,7 @@ func (c *hostCall) kvPut(key string) value {
 }
 
 // errNoExpiry: the host keeps all entries.
-var errNoExpiry = errors.New("engine: the host's entries cannot expire")
+var errNoExpiry = errors.New("engine: the host does not support expiring entries")
 
 // kvPutUntil puts an entry that expires at the Unix time, in milliseconds, that the last argument has in digits.
 func (c *hostCall) kvPutUntil(key string, v []byte) value {
@@ -513,7 +513,7 @@ func (c *hostCall) kvEntries(keys []string) value {
 }
 
 // errNoPages: the host lists the first keys only.
-var errNoPages = errors.New("engine: the host cannot go on with a list of keys")
+var errNoPages = errors.New("engine: the host does not support paginated key lists")
 
 func (st *state) list(prefix, after string, limit int) ([]string, error) {
 	if after == "" {

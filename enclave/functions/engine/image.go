@@ -96,11 +96,11 @@ func (e *Engine) ImageID(b Bundle) (id [32]byte, err error) {
 // Image returns the program's evaluated snapshot for [Engine.LoadImage].
 func (p *Program) Image() ([]byte, error) {
 	if _, script := p.code.(javaScript); !script {
-		return nil, fmt.Errorf("%w: a module has none", ErrImage)
+		return nil, fmt.Errorf("%w: WebAssembly modules have no images", ErrImage)
 	}
 	base := p.engine.base
 	if p.snap.sp != base.sp || p.snap.stackLow != base.stackLow || p.snap.env != base.env {
-		return nil, fmt.Errorf("%w: the program is not at rest", ErrImage)
+		return nil, fmt.Errorf("%w: the program is not idle", ErrImage)
 	}
 	h := imageHeader{Binding: p.binding, Pages: p.snap.pages, Exports: p.exports, Anew: p.anew}
 	for _, l := range p.logs {

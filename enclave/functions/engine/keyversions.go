@@ -13,7 +13,7 @@ type KeyVersions interface {
 	ProjectKeyAt(ctx context.Context, version uint64) ([]byte, error)
 }
 
-var errNoKeyVersions = errors.New("the keys of this host have no versions")
+var errNoKeyVersions = errors.New("this host does not support key versions")
 
 // keyVersion gives a version of the project's key, or for 0 the number of the newest one.
 func (c *hostCall) keyVersion() value {

@@ -43,7 +43,7 @@ func (l *logBuffer) note(level, text string) {
 func (l *logBuffer) all() []LogLine {
 	lines := l.lines
 	if l.dropped > 0 {
-		lines = append(lines, LogLine{Level: "engine", Text: fmt.Sprintf("%d more lines were cut", l.dropped)})
+		lines = append(lines, LogLine{Level: "engine", Text: fmt.Sprintf("%d more lines were dropped", l.dropped)})
 	}
 	return append(lines, l.notes...)
 }

@@ -55,7 +55,7 @@ func (e *Engine) newModule(ctx context.Context, b Bundle, hosts bool) (m *module
 	}()
 	code, err := engineapi.Unpack(b.Code)
 	if errors.Is(err, engineapi.ErrLargeModule) {
-		return nil, overLimit(ErrTooLarge, ": a module has at most %s; strip its debug information", amount(engineapi.MaxModule))
+		return nil, overLimit(ErrTooLarge, ": a module can have at most %s; strip its debug information", amount(engineapi.MaxModule))
 	} else if err != nil {
 		return nil, badModule("CompileError", "the module's gzip is damaged: %v", err)
 	}

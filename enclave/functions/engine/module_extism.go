@@ -110,7 +110,7 @@ func (g *guest) give(data []byte) uint64 {
 func (g *guest) block(address uint64) []byte {
 	data := g.blocks.at(address)
 	if data == nil && address != 0 {
-		g.fault("the module passed %#x, which is no block", address)
+		g.fault("the module passed %#x, which is not an allocated block", address)
 	}
 	return data
 }
@@ -232,7 +232,7 @@ func (g *guest) varSet(s []uint64) {
 		return
 	}
 	if g.varSize += len(name) + len(value) + blockCost; g.varSize > maxVars {
-		g.fault("the variables of a call have at most %s; use kv", amount(maxVars))
+		g.fault("the variables of a call can hold at most %s; use kv", amount(maxVars))
 	}
 	if g.vars == nil {
 		g.vars = map[string][]byte{}
@@ -247,10 +247,10 @@ func (g *guest) httpRequest(s []uint64) {
 		Headers, Header map[string]string // the second is the older name
 	}
 	if raw := g.block(s[0]); len(raw) > maxHead || json.Unmarshal(raw, &r) != nil {
-		g.fault("http_request wants JSON with url, method and headers, of at most %s", amount(maxHead))
+		g.fault("http_request expects JSON with url, method and headers, of at most %s", amount(maxHead))
 	}
 	if g.st.out != nil && len(g.st.out.way) > 0 {
-		g.fault("http_request cannot run while fetch_start or fetch_read is under way")
+		g.fault("http_request cannot run while fetch_start or fetch_read is in progress")
 	}
 	if r.Headers == nil {
 		r.Headers = r.Header

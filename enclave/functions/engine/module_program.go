@@ -261,7 +261,7 @@ func resultOf(output []byte, limit int) ([]byte, error) {
 	case len(output) == 0:
 		return []byte("null"), nil
 	case !utf8.Valid(output):
-		return nil, &ScriptError{Name: "TypeError", Message: "JSON has no form for bytes that are no text: output them as Base64"}
+		return nil, &ScriptError{Name: "TypeError", Message: "JSON cannot represent binary data: output it as Base64"}
 	case !json.Valid(output):
 		output, _ = json.Marshal(string(output)) // a string always encodes
 	}

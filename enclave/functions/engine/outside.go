@@ -203,7 +203,7 @@ func (o *outside) unanswered() (n int) {
 // number answers with the number of what has begun.
 func (c *hostCall) number(id int32) value {
 	if id == 0 {
-		return c.tooMany(maxUnderWay, "requests and reads under way", "await some before you start more")
+		return c.tooMany(maxUnderWay, "requests and reads in progress", "await some before you start more")
 	}
 	return mkInt(id)
 }
@@ -312,7 +312,7 @@ func (c *hostCall) result() value {
 		return c.answer(a.piece)
 	}
 	a.drop()
-	reason := "the host could not do it"
+	reason := "the host operation failed"
 	if refusal, ok := errors.AsType[*FetchError](a.err); ok {
 		reason = refusal.Reason
 	} else if c.st.hostErr == nil && c.st.ctx.Err() == nil {

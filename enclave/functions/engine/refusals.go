@@ -40,7 +40,7 @@ func withLimit(l Limits, err error, deadline time.Duration, loading bool) error 
 	case err == ErrDeadline:
 		return overLimit(err, " of %v; raise limits.time in the project's settings", deadline)
 	case err == ErrStack:
-		return overLimit(err, " of %s, some 2000 nested calls; use a loop instead of recursion", amount(jsStackSize))
+		return overLimit(err, " of %s, about 2000 nested calls; use a loop instead of recursion", amount(jsStackSize))
 	}
 	return err
 }
@@ -70,9 +70,9 @@ const (
 // oversized has the script's word for each argument that can be too large, and the remedy.
 var oversized = map[argument]struct{ name, remedy string }{
 	{opKVGet, 1}: {"the kv key", "use its hash"}, {opKVPut, 1}: {"the kv key", "use its hash"}, {opKVDelete, 1}: {"the kv key", "use its hash"},
-	{opKVList, 1}: {"the prefix", "no key is so long"}, {opKVEntries, 1}: {"the prefix", "no key is so long"},
+	{opKVList, 1}: {"the prefix", "keys cannot be that long"}, {opKVEntries, 1}: {"the prefix", "keys cannot be that long"},
 	{opKVList, 3}: {"the cursor", "pass the one that kv.list returned"}, {opKVEntries, 3}: {"the cursor", "pass the one that kv.list returned"},
-	{opKVRelease, 2}: {"the prefix", "no key is so long"},
+	{opKVRelease, 2}: {"the prefix", "keys cannot be that long"},
 	{opKVPut, 2}:     {"the kv value", "split it over several keys"},
 	{opDigest, 2}:    {"the data", "hash it in pieces"}, {opHMAC, 3}: {"the data", cryptoInPieces},
 	{opSeal, 3}: {"additionalData", "pass its digest"}, {opOpen, 3}: {"additionalData", "pass its digest"},
@@ -96,7 +96,7 @@ func (c *hostCall) oversize(i uint32, n, limit int) {
 
 // tooMany refuses one more of something that a call may have only so many of.
 func (c *hostCall) tooMany(limit int, things, remedy string) value {
-	c.cause = fmt.Sprintf("a call has at most %d %s; %s", limit, things, remedy)
+	c.cause = fmt.Sprintf("a call can have at most %d %s; %s", limit, things, remedy)
 	return c.refuse(refuseQuota)
 }
 

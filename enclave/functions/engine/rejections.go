@@ -73,13 +73,13 @@ func (st *state) finish(ctx context.Context, env *environment) error {
 			}
 		}
 		if n := st.out.unanswered(); err == nil && !ran && n > 0 {
-			st.logs.note("error", fmt.Sprintf("requests that were given up, because the function returned before they had ended: %d; await fetch", n))
+			st.logs.note("error", fmt.Sprintf("requests cancelled because the function returned before they finished: %d; await fetch", n))
 		}
 		if err != nil || !ran {
 			return err
 		}
 	}
-	st.logs.note("error", "the function returned before work that it had begun was done: await it")
+	st.logs.note("error", "the function returned before its asynchronous work finished: await it")
 	return nil
 }
 
@@ -96,7 +96,7 @@ func (st *state) report(ctx context.Context, env *environment) error {
 			if !isScriptError(err) {
 				return err
 			}
-			st.logs.note("error", "a promise that nobody awaited was rejected: "+text(err))
+			st.logs.note("error", "unhandled promise rejection: "+text(err))
 		}
 		for _, v := range []value{r.promise, r.reason} {
 			if _, err := st.in.call(ctx, fnFreeValue, uint64(env.context), v); err != nil {
@@ -105,7 +105,7 @@ func (st *state) report(ctx context.Context, env *environment) error {
 		}
 	}
 	if left.more > 0 {
-		st.logs.note("error", fmt.Sprintf("and so were %d more", left.more))
+		st.logs.note("error", fmt.Sprintf("%d more unhandled rejections", left.more))
 	}
 	st.rejected = rejections{} // describing a reason may run the script's code
 	return nil

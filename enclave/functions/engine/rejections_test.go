@@ -10,7 +10,7 @@ import (
 // TestNobodyAwaits: the caller is told of what failed when nobody waited for it, and of nothing else.
 func TestNobodyAwaits(t *testing.T) {
 	t.Parallel()
-	const rejected = "a promise that nobody awaited was rejected: "
+	const rejected = "unhandled promise rejection: "
 	for name, tc := range map[string]struct {
 		body string
 		want []string // log lines
@@ -59,10 +59,10 @@ func TestManyRejections(t *testing.T) {
 		if (err != nil) != (args != "[1000]") || len(res.Logs) != 256+1+maxReported+1 {
 			t.Fatalf("%s: %d lines, %v", args, len(res.Logs), err)
 		}
-		if l := res.Logs[256].Text; l != "44 more lines were cut" {
+		if l := res.Logs[256].Text; l != "44 more lines were dropped" {
 			t.Errorf("%s: %q", args, l)
 		}
-		if l := res.Logs[len(res.Logs)-1].Text; l != "and so were 992 more" {
+		if l := res.Logs[len(res.Logs)-1].Text; l != "992 more unhandled rejections" {
 			t.Errorf("%s: %q", args, l)
 		}
 	}

@@ -151,7 +151,7 @@ func (c *hostCall) webCrypto() value {
 	var r webcrypto.Request
 	text := c.text(1, 1<<10)
 	if err := json.Unmarshal(text, &r); err != nil && !c.bad {
-		c.bad, c.cause = true, "in an algorithm, length, saltLength and iterations are whole numbers, and namedCurve is a string"
+		c.bad, c.cause = true, "an algorithm's length, saltLength and iterations must be integers, and its namedCurve must be a string"
 	}
 	padding := 0
 	if r.Do == "decrypt" && r.Algorithm == "AES-CBC" {

@@ -28,7 +28,7 @@ var (
 	// ErrCut says that the end of a stream is missing. It is an ErrDamaged.
 	ErrCut = fmt.Errorf("%w: the end is missing", ErrDamaged)
 	// ErrPadding says that a chunk opens, but that its contents have another encoding.
-	ErrPadding = errors.New("a chunk is not padded as its contents want it")
+	ErrPadding = errors.New("a chunk has invalid padding")
 )
 
 // Box seals or opens the chunks of one stream, in their order.

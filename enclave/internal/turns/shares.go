@@ -104,7 +104,7 @@ func (s *Shares[K]) Leave(owner K) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.held[owner] == 0 {
-		panic("turns: left a place that was not taken")
+		panic("turns: released a slot that was not acquired")
 	}
 	if s.urgent && !s.spare {
 		s.spare = true

@@ -82,11 +82,11 @@ func New(cfg Config) (*Client, error) {
 	case cfg.Recipient == nil && (cfg.Verifier == nil || cfg.Constraint.IsZero()):
 		return nil, fmt.Errorf("%w: set Verifier and Constraint, or Recipient", ErrConfig)
 	case cfg.Recipient == nil && cfg.AskKey != nil:
-		return nil, fmt.Errorf("%w: AskKey renews a Recipient: set both", ErrConfig)
+		return nil, fmt.Errorf("%w: AskKey requires Recipient: set both", ErrConfig)
 	case len(cfg.Envelope) > mail.MaxEnvelope:
-		return nil, fmt.Errorf("%w: Envelope has up to %d bytes", ErrConfig, mail.MaxEnvelope)
+		return nil, fmt.Errorf("%w: Envelope can have at most %d bytes", ErrConfig, mail.MaxEnvelope)
 	case cfg.Sender == nil && len(cfg.State) > 0:
-		return nil, fmt.Errorf("%w: State belongs to a Sender", ErrConfig)
+		return nil, fmt.Errorf("%w: State requires Sender", ErrConfig)
 	}
 	if cfg.Sender == nil {
 		var err error
@@ -206,7 +206,7 @@ func (c *Client) recent(proof *attested.Proof) error {
 	defer c.mu.Unlock()
 	claims := proof.Verified.Claims()
 	if now, before := claims.Collateral.TCBEvaluation, c.state.Evaluation; claims.SNP == nil && claims.Nitro == nil && now < before {
-		return fmt.Errorf("%w: TCB evaluation %d, and %d before", ErrCollateral, now, before)
+		return fmt.Errorf("%w: TCB evaluation %d, previously %d", ErrCollateral, now, before)
 	}
 	return nil
 }
@@ -314,8 +314,8 @@ func (c *Client) sealed(ctx context.Context, work func(to *mail.Recipient) error
 func (c *Client) explainKey(err error) error {
 	switch {
 	case c.cfg.AskKey != nil:
-		return fmt.Errorf("%w; the letter went to the newest key of the policy: check the names of app and policy. An app of a release that "+
-			"does not follow rotations has version 1 only: update the app, or name that version", err)
+		return fmt.Errorf("%w; the message was encrypted to the policy's newest key: check the app name and the policy. An "+
+			"app whose SDK predates key rotation has only version 1: update the app, or request that version", err)
 	case c.cfg.Recipient != nil:
 		return fmt.Errorf("%w; if the policy's keys were retired, or this sender has used a newer version, ask the cluster for Config.Recipient again, or set Config.AskKey", err)
 	}
@@ -339,7 +339,7 @@ func (c *Client) begin(out io.Writer, to *mail.Recipient, h mail.Heading) (*mail
 func (c *Client) readAnswer(answers *mail.Answers, in io.Reader) (*wire.Reply, *mail.Answer, error) {
 	a, err := answers.Open(in)
 	if err != nil {
-		return nil, nil, fmt.Errorf("client: the host shows something else than the enclave's answer: %w", err)
+		return nil, nil, fmt.Errorf("client: the host returned something other than the enclave's response: %w", err)
 	}
 	reply, err := wire.ReadReply(a)
 	if err == nil && reply.OldKey {

@@ -42,7 +42,7 @@ func (p *Problem) Is(target error) bool {
 
 // Error implements error.
 func (p *Problem) Error() string {
-	return fmt.Sprintf("the host answers with status %d, %.64s: %.256s", p.Status, p.Code, p.Detail)
+	return fmt.Sprintf("the host returned status %d, %.64s: %.256s", p.Status, p.Code, p.Detail)
 }
 
 // HTTP is the Host that package webhost serves.
@@ -97,7 +97,7 @@ func readProblem(response *http.Response) *Problem {
 	p := new(Problem)
 	raw, err := io.ReadAll(io.LimitReader(response.Body, 16<<10))
 	if err != nil || json.Unmarshal(raw, p) != nil || p.Code == "" {
-		p = &Problem{Code: "unknown", Detail: cmp.Or(gateway.Explain(response), "this is no enclave app, or something in front of it fails: check the URL")}
+		p = &Problem{Code: "unknown", Detail: cmp.Or(gateway.Explain(response), "the server is not an enclave app, or a gateway failed: check the URL")}
 	}
 	p.Status = response.StatusCode
 	if seconds, err := strconv.ParseUint(response.Header.Get("Retry-After"), 10, 16); err == nil {

@@ -45,7 +45,7 @@ type Options struct {
 func Open(ctx context.Context, o Options) (*Client, error) {
 	switch {
 	case o.Policy == "":
-		return nil, fmt.Errorf("%w: Policy is missing: say whom you trust, as the app's Config.Policy does, such as POLICY:<id>", ErrConfig)
+		return nil, fmt.Errorf("%w: Policy is missing: set it to the constraint that you trust, such as the app's POLICY:<id>", ErrConfig)
 	case o.URL == "" || o.App == "":
 		return nil, fmt.Errorf("%w: set URL and App", ErrConfig)
 	}
@@ -111,7 +111,7 @@ func (c *Config) ReadSender(file string) error {
 	}
 	seed, err := hex.DecodeString(strings.TrimSpace(string(text)))
 	if err != nil || len(seed) != ed25519.SeedSize {
-		return fmt.Errorf("%w: %s is no sender's key", ErrConfig, file)
+		return fmt.Errorf("%w: %s is not a sender key", ErrConfig, file)
 	}
 	if c.State, err = read(file+SenderMemory, maxState); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err

@@ -96,7 +96,7 @@ func (c *Client) poll(ctx context.Context, changed <-chan struct{}) error {
 		if again, err := c.forgotPosts(reply); again || err != nil {
 			return err
 		}
-		return fmt.Errorf("%w: it does not know post %d", ErrRolledBack, q.After)
+		return fmt.Errorf("%w: it has no record of its message %d", ErrRolledBack, q.After)
 	}
 	if err := c.missed(reply); err != nil {
 		return err

@@ -111,7 +111,7 @@ func rewind(contents io.Reader) func() error {
 	}
 	return func() error {
 		if !ok || err != nil {
-			return fmt.Errorf("%w: they are no io.Seeker", errContents)
+			return fmt.Errorf("%w: they do not implement io.Seeker", errContents)
 		}
 		if _, err := seeker.Seek(start, io.SeekStart); err != nil {
 			return fmt.Errorf("%w: %w", errContents, err)
@@ -150,7 +150,7 @@ func (c *Client) upload(ctx context.Context, to *mail.Recipient, h mail.Heading,
 	answer := bufio.NewReader(body)
 	if _, err := answer.Peek(1); err != nil { // Deliver may return before the letter has begun
 		body.Close()
-		return nil, nil, fmt.Errorf("client: the host gives no answer: %w", err)
+		return nil, nil, fmt.Errorf("client: no response from the host: %w", err)
 	}
 	var opener *mail.Answers
 	select {
@@ -376,7 +376,7 @@ func misplaced(topic string, here place, reply *wire.Reply) error {
 	if reply.Last > here.Sequence {
 		why = ErrStale
 	}
-	return fmt.Errorf("%w: letter %d was sent on %q, and the last one that it knows is %d: %s", why, here.Sequence, topic, reply.Last, reply.Detail)
+	return fmt.Errorf("%w: message %d was sent on %q, but the last one that the enclave knows is %d: %s", why, here.Sequence, topic, reply.Last, reply.Detail)
 }
 
 // Taken reports whether the enclave has taken the last letter on a topic, which is unknown after ErrUnknown and may be after a
@@ -397,9 +397,9 @@ func (c *Client) Taken(ctx context.Context, topic string) (bool, error) {
 		err = fmt.Errorf("%w: %w", ErrUnknown, err)
 	case err != nil:
 	case last.Sequence < before.Sequence:
-		err = fmt.Errorf("%w: the enclave has forgotten this sender since", ErrUnknown)
+		err = fmt.Errorf("%w: the enclave's record of this sender has since expired", ErrUnknown)
 	case last.Sequence == 1 && last.Void && c.ahead(last):
-		err = fmt.Errorf("%w: it is dated in the future, and the enclave may have forgotten this sender by then", ErrUnknown)
+		err = fmt.Errorf("%w: it is dated in the future, and the enclave's record of this sender may expire before then", ErrUnknown)
 	}
 	return err == nil && last.Sequence > 0 && !last.Void, err
 }

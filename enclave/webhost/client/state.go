@@ -75,7 +75,7 @@ func readState(raw []byte, sender mail.SenderKey) (*state, error) {
 		return nil, fmt.Errorf("%w: %w", ErrState, err)
 	}
 	if s.Version != stateVersion {
-		return nil, fmt.Errorf("%w: it is of version %d; update this program", ErrState, s.Version)
+		return nil, fmt.Errorf("%w: it has format version %d; update this program", ErrState, s.Version)
 	}
 	if s.Sender != sender.String() {
 		return nil, fmt.Errorf("%w: it belongs to the sender %.64s, and not to %v", ErrState, s.Sender, sender)

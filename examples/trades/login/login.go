@@ -120,7 +120,7 @@ func verifyChain(raw [][]byte, roots *x509.CertPool, now time.Time) ([]*x509.Cer
 		return nil, errors.New("no authority is trusted")
 	}
 	if len(raw) < 1 || len(raw) > maxChain {
-		return nil, fmt.Errorf("a chain has 1 to %d certificates", maxChain)
+		return nil, fmt.Errorf("a chain must have 1 to %d certificates", maxChain)
 	}
 	options := x509.VerifyOptions{Roots: roots, Intermediates: x509.NewCertPool(), CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
 	for _, der := range raw[1:] {
@@ -148,7 +148,7 @@ func parse(der []byte) (*x509.Certificate, error) {
 		return nil, err
 	}
 	if key, ok := certificate.PublicKey.(*rsa.PublicKey); ok && key.N.BitLen() > maxRSABits {
-		return nil, fmt.Errorf("an RSA key has up to %d bits", maxRSABits)
+		return nil, fmt.Errorf("an RSA key can have at most %d bits", maxRSABits)
 	}
 	return certificate, nil
 }

@@ -12,8 +12,8 @@ import (
 
 // Refusals of Choose.
 var (
-	ErrConflict  = errors.New("the data and the cluster disagree about the version of the key")
-	ErrAmbiguous = errors.New("a recovery may have lost the version of this name")
+	ErrConflict  = errors.New("the data and the cluster disagree about the key version")
+	ErrAmbiguous = errors.New("a recovery may have lost the record of this key's version")
 )
 
 // Workload is what one user of a key name knows by itself.
@@ -69,11 +69,11 @@ func Choose(w *Workload, h *HoldView) (api.Version, Action, error) {
 	// 1. Restored data has contradicted the hold, and nobody has decided since.
 	case h.Stamp.Disputed, r.Conflict > 0 && !movedSince(r, h):
 		return api.Version{Generation: api.FirstGeneration, Counter: r.Conflict}, 0,
-			fmt.Errorf("%w: after a restore, some data needs another version than %d", ErrConflict, h.Version.Counter)
+			fmt.Errorf("%w: after a restore, some data needs a version other than %d", ErrConflict, h.Version.Counter)
 
 	// 2. Keys that were handed over exist only in the hold, so no record can bring them back.
 	case r.HandedOver && !held:
-		return api.Version{}, 0, fmt.Errorf("%w: its handover is lost, so start the old build to offer the key again", ErrOtherKey)
+		return api.Version{}, 0, fmt.Errorf("%w: its handover was lost, so start the old build to offer the key again", ErrOtherKey)
 
 	// 3. The cluster was rolled back behind the record. A revoked build could forge a record, so a record never lowers the version.
 	case w.Authentic && r.Revision.Index > 0 && r.Revision.Epoch < h.Epoch && h.Stamp.Revision.Before(r.Revision) &&
@@ -99,7 +99,7 @@ func Choose(w *Workload, h *HoldView) (api.Version, Action, error) {
 		has = describe(h.Version, api.ID{})
 	}
 	if r.HasReceived(h.Version) {
-		has += ", which is right if the data was re-encrypted with it"
+		has += ", which is correct only if the data was re-encrypted with it"
 	}
 	return r.Version, 0, fmt.Errorf("%w: the data needs %s, and the cluster has %s", ErrConflict, describe(r.Version, r.rootOf(r.Version)), has)
 }

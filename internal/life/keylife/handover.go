@@ -16,7 +16,7 @@ import (
 )
 
 // ErrTaken refuses a handover that would replace a key which the policy's programs have already received.
-var ErrTaken = errors.New("programs of the policy have had another key of this name")
+var ErrTaken = errors.New("workloads of the policy have already used another key with this name")
 
 const (
 	wrapLabel = "claviger/handover-key/v1"
@@ -59,7 +59,7 @@ func (h *handedKeys) wasOffered(purpose string, plain []byte) bool {
 
 func (h *handedKeys) checkVersion(v api.Version) error {
 	if v.Generation == 0 || v.Generation > h.Generations {
-		return fmt.Errorf("%w: an image has handed this name over, so counter 1 has the versions 1.1 to %d.1 only", ErrNoVersion, h.Generations)
+		return fmt.Errorf("%w: this key was handed over from an image, so key version 1 exists only as 1.1 to %d.1", ErrNoVersion, h.Generations)
 	}
 	return nil
 }
@@ -92,7 +92,7 @@ func (n *Name) handedKey(ctx context.Context, purpose string, v api.Version) (se
 		return secret.Key{}, err
 	}
 	if at < 0 {
-		return secret.Key{}, fmt.Errorf("an image has handed this name over, but not for the purpose %s: do that in the old image, or use another name", purpose)
+		return secret.Key{}, fmt.Errorf("this key was handed over from an image, but not for the purpose %s: run the handover for that purpose in the old image, or use another name", purpose)
 	}
 	plain, err := n.newWrapper().unwrapKeys(ctx, n.handed, n.handed.Purposes[at])
 	if err != nil {
@@ -132,7 +132,7 @@ func (n *Name) Unpinned() *Name {
 // stay in the offer. With replaceUnsafe, the offer replaces any other key that the policy had for the name.
 func (n *Name) HandOver(ctx context.Context, purpose string, heir *Name, replaceUnsafe bool) error {
 	if n.keys.Governed() || !heir.keys.Governed() {
-		return errors.New("keys are handed over from a constraint to a policy")
+		return errors.New("keys can only be handed over from a constraint to a policy")
 	}
 	if !heir.Recorded() {
 		return ErrNoHolds

@@ -11,12 +11,12 @@ import (
 
 // These errors are refusals by a cluster that records holds.
 var (
-	ErrRetired     = errors.New("the approvers of the policy have retired this version of the keys")
-	ErrNoVersion   = errors.New("the cluster has no such version of the keys")
-	ErrNoRoom      = errors.New("the cluster has no room to record another holder of these keys")
-	ErrWaiting     = errors.New("its handover waits for the signatures of the policy's approvers")
-	ErrUnconfirmed = errors.New("a recovery of the cluster has lost entries, so this name may have had another version. " +
-		"The approvers of a policy run 'claviger repair'. Without a policy, the operators confirm with 'claviger cluster registers'")
+	ErrRetired     = errors.New("the approvers of the policy have retired this key version")
+	ErrNoVersion   = errors.New("the cluster has no such key version")
+	ErrNoRoom      = errors.New("the cluster has reached its limit of recorded holders for these keys")
+	ErrWaiting     = errors.New("its handover is waiting for the signatures of the policy's approvers")
+	ErrUnconfirmed = errors.New("a cluster recovery has lost entries, so this key may have used a different version. Ask the policy's approvers " +
+		"to run 'claviger repair'. Without a policy, the operators must confirm with 'claviger cluster registers'")
 )
 
 // ErrDisabled matches the cluster's refusal of a disabled version. The text of that refusal contains the command that
@@ -65,7 +65,7 @@ func (k *Keys) requestHold(ctx context.Context, req api.HoldRequest) (api.HoldRe
 	case api.HoldUnconfirmed:
 		err = ErrUnconfirmed
 	default:
-		err = fmt.Errorf("the cluster answers %.40q", reply.Outcome)
+		err = fmt.Errorf("unexpected response from the cluster: %.40q", reply.Outcome)
 	}
 	return reply, fmt.Errorf("%s %s: %w", req.Holder.Kind, req.Holder.Name, err)
 }
@@ -171,7 +171,7 @@ func (k *Keys) withName(ctx context.Context, name string, do func(*Name) (uint64
 	case !n.Recorded():
 		return 0, ErrNoHolds
 	case n.handed != nil:
-		return 0, fmt.Errorf("key %s belongs to a program of 'claviger run': use another name", name)
+		return 0, fmt.Errorf("key %s belongs to a workload of 'claviger run': use another name", name)
 	}
 	return do(n)
 }

@@ -144,7 +144,7 @@ func holdOf(v api.Version) *api.Hold { return &api.Hold{Generation: v.Generation
 // holdAt returns the hold that gives the name a version.
 func (n *Name) holdAt(v api.Version) (*api.Hold, error) {
 	if n.handed != nil && v.Counter > 1 && n.lastReply.Handed == nil { // below feature level 15, the cluster would lose the handed-over keys
-		return nil, fmt.Errorf("%w: an image has handed this name over, so it can move only when all nodes of the cluster are updated", ErrNoVersion)
+		return nil, fmt.Errorf("%w: this key was handed over from an image, so its version can change only after all cluster nodes are updated", ErrNoVersion)
 	}
 	if n.handed == nil || v.Counter > 1 {
 		return holdOf(v), nil

@@ -12,7 +12,7 @@ import (
 )
 
 // ErrOtherKey refuses a key whose bytes differ from those that the workload's data was encrypted with.
-var ErrOtherKey = errors.New("the cluster would give another key than the data was encrypted with")
+var ErrOtherKey = errors.New("the cluster would release a different key than the one that encrypted the data")
 
 const (
 	checkLabel = "claviger/key-check/v1"

@@ -21,7 +21,7 @@ const (
 )
 
 // ErrCrowded is the error of Ring.Refresh while too many other callers wait.
-var ErrCrowded = errors.New("too many requests wait for the newest version of a key")
+var ErrCrowded = errors.New("too many requests are waiting for the newest key version")
 
 // Ring holds one X25519 key in all its live versions. T is the value that the caller derives from each version. A Ring is safe for concurrent
 // use.

@@ -13,7 +13,7 @@ import (
 // maxHoldWrites bounds how often a hold is written while other workloads keep changing it.
 const maxHoldWrites = 8
 
-var errContended = errors.New("another program has changed the key's version at the same time: try again")
+var errContended = errors.New("another workload changed the key's version concurrently: try again")
 
 // View returns the name's hold as of the last request.
 func (n *Name) View() *HoldView {
@@ -35,7 +35,7 @@ func (w *Workload) Select(ctx context.Context, n *Name) (api.Version, error) {
 		case err != nil:
 			return api.Version{}, reportRefusal(ctx, n, err, api.WantedConflict, v, w.Record.rootOf(v))
 		case v.Generation != api.FirstGeneration && !w.NewestGeneration:
-			return api.Version{}, fmt.Errorf("key %s belongs to a program of 'claviger run': use another name", n.name)
+			return api.Version{}, fmt.Errorf("key %s belongs to a workload of 'claviger run': use another name", n.name)
 		case !n.Recorded():
 			return v, nil
 		case action == UseHold:
@@ -67,11 +67,11 @@ func reportRefusal(ctx context.Context, n *Name, cause error, reason string, v a
 	}
 	var more string
 	if errors.Is(cause, ErrAmbiguous) {
-		more = ". If no name was lost, 'claviger key moved POLICY build:lost' ends this for all new names"
+		more = ". If no key name was lost, 'claviger key moved POLICY build:lost' clears this error for all new names"
 	} else if errors.Is(cause, ErrConflict) {
-		more = fmt.Sprintf(", or name the version with 'claviger key moved POLICY %s'", remedy.Word("program:"+n.name))
+		more = fmt.Sprintf(", or to choose the version with 'claviger key moved POLICY %s'", remedy.Word("program:"+n.name))
 	}
-	return fmt.Errorf("%w. The approvers run 'claviger repair %s'%s", cause, policy, more)
+	return fmt.Errorf("%w. Ask the approvers to run 'claviger repair %s'%s", cause, policy, more)
 }
 
 // Report tells the approvers if a record needs another version than the hold has. They see that before they confirm the holds.

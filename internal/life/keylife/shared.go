@@ -47,7 +47,7 @@ func (s *Shared) Derive(ctx context.Context, withKey bool) (counter uint64, key 
 }
 
 // ErrOnlyInCopy refuses a shared key that differs from the copy which another host has published.
-var ErrOnlyInCopy = fmt.Errorf("%w: another host has the key in its store, from before a handover, a move or a rotation", ErrOtherKey)
+var ErrOnlyInCopy = fmt.Errorf("%w: another host has the key in its store, from before a handover, a migration or a rotation", ErrOtherKey)
 
 // Publish makes sure that no other host derives a key that differs from this host's copy. The argument counter is the version of the
 // copy, or 0 if it is not known to be one of the policy's keys. If another host has published another copy, the error is ErrOtherKey.

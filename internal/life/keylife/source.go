@@ -62,7 +62,7 @@ type Source interface {
 }
 
 // ErrNoHolds is the error of Held, Hold and Pin in a cluster below feature level 12.
-var ErrNoHolds = errors.New("the cluster does not record who needs which version of a key: update all of its nodes")
+var ErrNoHolds = errors.New("the cluster is too old to record which key versions are in use: update all of its nodes")
 
 // watchInterval is the time that a running process may take to notice a rotation or a retirement.
 const watchInterval = 5 * time.Second

@@ -24,7 +24,7 @@ func (n *Name) newWrapper() keyWrapper { return keyWrapper{n.keys, n.name, n.las
 // newCipher returns the cipher that wraps the keys of a purpose. Its key is derived from version v of the policy's key.
 func (w keyWrapper) newCipher(ctx context.Context, purpose string, v api.Version) (cipher.AEAD, error) {
 	if v.Counter <= w.live.Retired {
-		return nil, fmt.Errorf("the handover is under counter %d: %w", v.Counter, ErrRetired)
+		return nil, fmt.Errorf("the handover is encrypted with key version %d: %w", v.Counter, ErrRetired)
 	}
 	key, err := w.keys.AtVersion(ctx, w.name, purpose, v)
 	if err != nil {
@@ -53,7 +53,7 @@ func (w keyWrapper) unwrapKeys(ctx context.Context, h *handedKeys, p handover.Pu
 	}
 	plain, err := aead.Open(nil, nil, p.Sealed, h.From[:])
 	if err != nil || h.Generations == 0 || uint64(len(plain))%h.Generations != 0 || !h.wasOffered(p.Name, plain) {
-		return nil, errors.New("the keys that were handed over do not open, or a build has replaced them: hand them over again, in the old image")
+		return nil, errors.New("the keys that were handed over cannot be decrypted, or a build has replaced them: run the handover again in the old image")
 	}
 	return plain, nil
 }

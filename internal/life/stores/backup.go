@@ -22,7 +22,7 @@ import (
 func WriteBackup(ctx context.Context, to io.Writer, m backup.Manifest, keys keylife.Source, log *slog.Logger, fill func(*backup.Writer) error) error {
 	live, err := keys.Refresh(ctx)
 	if err != nil {
-		return fmt.Errorf("asking for the versions of the keys: %w", err)
+		return fmt.Errorf("looking up the key versions: %w", err)
 	}
 	w := backup.NewWriter(to, m)
 	seed, err := keys.At(ctx, w.KeyName(), backup.KeyPurpose, live.Newest) // sign with the newest version, because a shut-out build knows the older ones
@@ -48,7 +48,7 @@ func WriteBackup(ctx context.Context, to io.Writer, m backup.Manifest, keys keyl
 		oldest = min(oldest, w.AppKeys.Oldest)
 	}
 	if err := keys.Hold(ctx, holder, oldest); err != nil && !errors.Is(err, keylife.ErrNoHolds) {
-		log.Warn("the cluster has not noted the backup, so 'claviger key retire' will not name it", "error", err)
+		log.Warn("the cluster did not record the backup, so 'claviger key retire' will not list it", "error", err)
 	}
 	return nil
 }

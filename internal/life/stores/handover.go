@@ -12,11 +12,11 @@ import (
 )
 
 // ErrOutdated means that the store was handed over, and that these files are older than the handover.
-var ErrOutdated = errors.New("it was moved to a policy, and its files are from before that")
+var ErrOutdated = errors.New("it was handed over to a policy, but its files predate the handover")
 
 // ErrRegisterGone means that a store has a register, but the handover runs without registers. That is refused, because the host
 // decides whether a process uses registers. The host must not be able to remove a store's rollback protection.
-var ErrRegisterGone = fmt.Errorf("%w: it has a register in the cluster, and this host runs without", persist.ErrRolledBack)
+var ErrRegisterGone = fmt.Errorf("%w: it has a rollback register in the cluster, but this host runs without registers", persist.ErrRolledBack)
 
 // Handover gives a store of the running build to a policy. Only this build can do that, because the keys of a build without a policy are bound
 // to its own code. The store may be in files or in a database. Its copy is always in files.

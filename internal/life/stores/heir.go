@@ -50,11 +50,11 @@ func Admission(err error, constraint string, own func() (string, error), approve
 	}
 	switch problem.Code {
 	case api.CodeNotFound:
-		return fmt.Errorf("%w; if nobody has created it yet: claviger policy propose FILE --key %s", err, remedy.Path(approver))
+		return fmt.Errorf("%w; if the policy has not been created yet, run: claviger policy propose FILE --key %s", err, remedy.Path(approver))
 	case api.CodePolicyDenied:
 		if build, oerr := own(); oerr == nil {
 			code, _, _ := strings.Cut(build, " SEC:")
-			return fmt.Errorf("%w; if it is this build that the policy does not name, its approvers let it in: claviger policy allow %s %s --key %s%s", err, id, code, remedy.Path(approver), Weakness(build))
+			return fmt.Errorf("%w; if this build is missing from the policy, its approvers can allow it: claviger policy allow %s %s --key %s%s", err, id, code, remedy.Path(approver), Weakness(build))
 		}
 	}
 	return err
@@ -64,8 +64,8 @@ func Admission(err error, constraint string, own func() (string, error), approve
 // data over to a policy. The parameter named "then" is the last step of those instructions.
 func WarnWithoutPolicy(log *slog.Logger, build, register, name, then string) {
 	code, _, _ := strings.Cut(build, " SEC:")
-	log.Warn("only this very build can open the data. A new build ends it, and in a confidential VM so does new firmware of the provider. "+
-		"Create a policy that names this build, let the cluster's operators give the command, "+then+Weakness(build), "build", build,
+	log.Warn("only this exact build can decrypt the data. A new build loses access, and in a confidential VM so does this build after a firmware "+
+		"update by the provider. Create a policy that allows this build, have the cluster's operators run the command in this log entry, "+then+Weakness(build), "build", build,
 		"policy", fmt.Sprintf("claviger policy new TEAM/%s --allow '%s' --approver KEY.pub >policy.yaml; claviger policy propose policy.yaml --key KEY", name, code),
 		"command", Command(build, register, "ID-OF-THE-POLICY"))
 }
@@ -87,5 +87,5 @@ func Weakness(build string) string {
 	if text == "" {
 		return ""
 	}
-	return text + ". In a policy, name the build as 'claviger here' or 'claviger measure' prints it"
+	return text + ". In a policy, use the constraint that 'claviger here' or 'claviger measure' prints"
 }

@@ -53,18 +53,18 @@ func ServeMoves(door *backup.Door, data string, log *slog.Logger, h http.Handler
 		var news MoveNews
 		err := move(o, &news, func(line MoveNews) {
 			if line.Left != nil {
-				log.Error("a store has not moved into the database", "store", line.Left.Name, "reason", line.Left.Reason)
+				log.Error("a store could not be migrated into the database", "store", line.Left.Name, "reason", line.Left.Reason)
 			}
 			say(line)
 		})
 		if news.Ended = true; err != nil {
 			news.Reason = err.Error()
-			log.Error("'claviger store move' has not ended well: give it again", "begun", news.Begun, "error", err)
+			log.Error("'claviger store move' failed: run it again", "begun", news.Begun, "error", err)
 		}
 		say(news)
 	}, h)
 	if err != nil {
-		log.Warn("'claviger store move' does not work until this process starts again", "error", err)
+		log.Warn("'claviger store move' is unavailable until this process restarts", "error", err)
 		return h
 	}
 	return with
@@ -99,7 +99,7 @@ func (n Note) Write(data string) error {
 	name := filepath.Join(data, NoteFile)
 	if err := durable.Replace(name, append(raw, '\n'), 0o600); err != nil {
 		_ = os.Remove(name) // the file may exist if only the last step of Replace has failed
-		return fmt.Errorf("noting the database for the next start: %w", err)
+		return fmt.Errorf("saving the database setting for the next start: %w", err)
 	}
 	return nil
 }
@@ -116,7 +116,7 @@ func ReadNote(data string) (n Note, err error) {
 		err = errors.New("it is damaged") // the parser's error may show the password
 	}
 	if err != nil {
-		return Note{}, fmt.Errorf("%s does not say which database has the data: %w", name, err)
+		return Note{}, fmt.Errorf("cannot read the database setting from %s: %w", name, err)
 	}
 	return n, nil
 }

@@ -87,7 +87,7 @@ func (r *Rotation) Run(ctx context.Context) {
 		} else if rest = min(2*rest, maxBackoff); rest > 2*pollInterval && ctx.Err() == nil {
 			// The first failure is not logged. If the cluster refuses this process at startup, the process exits with a better
 			// message.
-			r.Log.Warn("the stores have not moved to the newest version of their keys, or the cluster does not know it; this is tried again",
+			r.Log.Warn("the stores have not moved to the newest key version, or the cluster has not recorded that; retrying",
 				"left", len(r.storesLeft), "error", err)
 		}
 		select {
@@ -125,8 +125,8 @@ func (r *Rotation) runDueSteps(ctx context.Context) error {
 	}
 	r.oldestNeeded, r.recordedAt = r.targetVersion, time.Time{}
 	_, err = r.updateHold(ctx, live)
-	r.Log.Info("all stores have moved to the newest version of their keys. When 'claviger key inventory' shows no other holder of the old version, "+
-		"make a new backup. Then switch the old version off with 'claviger key disable', wait some weeks, and only then retire it",
+	r.Log.Info("all stores have moved to the newest key version. When 'claviger key inventory' shows no other holder of the old version, "+
+		"make a new backup. Then disable the old version with 'claviger key disable', wait a few weeks, and only then retire it",
 		"version", r.targetVersion, "stores", count, "took", time.Since(began).Round(time.Millisecond))
 	return err
 }

@@ -110,8 +110,8 @@ func (s *Store) keep(hash python.Hash, archive []byte) error {
 func (s *Store) refused() error { return errors.New("it is not downloaded, because " + s.refusal) }
 
 func (s *Store) missing(hash python.Hash, cause error) error {
-	return fmt.Errorf("%w, and %w\nGet %s on any machine, and put it beside claviger, or into the folder $%s. "+
-		"Or name a server in $%s, or run deploy/python/build in a clone of the source",
+	return fmt.Errorf("%w, and %w\nGet %s on any machine, and put it next to claviger or into the folder $%s. Alternatively, "+
+		"set $%s to a mirror, or run deploy/python/build in a clone of the source",
 		python.ErrMissing, cause, s.shownAddress(hash), python.Variable, MirrorVariable)
 }
 
@@ -147,12 +147,12 @@ func (s *Store) fetch(ctx context.Context, hash python.Hash) ([]byte, error) {
 	}
 	defer response.Body.Close()
 	if response.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("the server answers %d %s%s", response.StatusCode, http.StatusText(response.StatusCode), gateway.ProxyNote(nil, request))
+		return nil, fmt.Errorf("the server returned %d %s%s", response.StatusCode, http.StatusText(response.StatusCode), gateway.ProxyNote(nil, request))
 	}
 	archive, err := io.ReadAll(io.TeeReader(io.LimitReader(response.Body, python.MaxArchive+1), timerReset{silent, s.silence}))
 	switch {
 	case err != nil:
-		return nil, fmt.Errorf("it was cut after %d bytes: %w", len(archive), cmp.Or(context.Cause(ctx), err))
+		return nil, fmt.Errorf("it was truncated after %d bytes: %w", len(archive), cmp.Or(context.Cause(ctx), err))
 	case len(archive) > python.MaxArchive:
 		return nil, fmt.Errorf("the file has more than %d MiB", python.MaxArchive>>20)
 	case python.HashOf(archive) != hash:

@@ -83,7 +83,7 @@ func TestBadDownloadsAreRefused(t *testing.T) {
 		serve http.HandlerFunc
 		want  string
 	}{
-		"cut":                  {sendHalf, "cut after 75000 bytes"},
+		"cut":                  {sendHalf, "truncated after 75000 bytes"},
 		"cut without a length": {func(w http.ResponseWriter, _ *http.Request) { w.Write(archive[:9]) }, "the file of 9 bytes has the SHA-256"},
 		"empty":                {func(http.ResponseWriter, *http.Request) {}, "the file of 0 bytes"},
 		"another hash":         {func(w http.ResponseWriter, _ *http.Request) { w.Write(bytes.ToUpper(archive)) }, hash.String() + " is pinned"},

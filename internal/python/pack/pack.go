@@ -69,7 +69,7 @@ func Sources(dir string) (files, tests map[string][]byte, err error) {
 			return err
 		}
 		if !info.Mode().IsRegular() { // even a link inside the project could name owner.key
-			return fmt.Errorf("%s is a link or a special file: put a copy in its place", name)
+			return fmt.Errorf("%s is a link or a special file: replace it with a copy", name)
 		}
 		sizes[name] = info.Size()
 		if total += info.Size(); total > most { // the rest is only measured

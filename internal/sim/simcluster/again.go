@@ -69,7 +69,7 @@ func RestartWithLoss(ctx context.Context, world *sim.World, dir string, slots []
 
 func (c *Cluster) restart(ctx context.Context, slots []string, m *Memory, lose bool) (*Cluster, error) {
 	if len(m.Operator) != ed25519.SeedSize {
-		return nil, fmt.Errorf("%w: its memory has no operator's key", ErrCluster)
+		return nil, fmt.Errorf("%w: its saved state has no operator key", ErrCluster)
 	}
 	c.Pins = node.Pins{ClusterID: m.ClusterID, Manifest: m.Manifest, IdentityKey: m.IdentityKey}
 	c.Operator, c.share = ed25519.NewKeyFromSeed(m.Operator), m.Share

@@ -19,7 +19,7 @@ func FromEnvironment(getenv func(string) string, image sim.Image) (*platform.Pla
 	file := cmp.Or(getenv("CLAVIGER_SIM"), filepath.Join(cmp.Or(FindDev(), DevDirectory), WorldFile))
 	world, err := sim.OpenWorld(file)
 	if err != nil {
-		return nil, fmt.Errorf("CLAVIGER_SIM: the embedded cluster is a simulated one: %w; start the app in or below the folder of 'claviger dev', or name its world file", err)
+		return nil, fmt.Errorf("CLAVIGER_SIM: the embedded cluster is simulated: %w; start the app in or below the folder of 'claviger dev', or set the variable to its world file", err)
 	}
 	collateral, err := collateralOf(world, getenv("CLAVIGER_SIM_COLLATERAL_AGE"))
 	if err != nil {

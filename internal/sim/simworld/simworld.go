@@ -133,7 +133,7 @@ func (p *Place) reached(fetch source) source {
 	}
 	return func(ctx context.Context, quote []byte) (*attest.Collateral, error) {
 		if _, err := os.Stat(p.noCollateral); err == nil {
-			return nil, fmt.Errorf("the simulated source of collateral does not answer while %s exists", p.noCollateral)
+			return nil, fmt.Errorf("the simulated collateral service is unavailable while %s exists", p.noCollateral)
 		}
 		return fetch(ctx, quote)
 	}

@@ -24,10 +24,10 @@ interface Issuer { certificate: Certificate; product: Product; kind: string; roo
 /** What a signing key's certificate says of its machine. */
 interface Machine { certificate: Certificate; kind: string; product: Product; tcb: Bytes; chip: Bytes; provider: string | undefined }
 
-const untrusted = (what: string) => new Fault('untrusted', what, 'whoever runs the app has to send the certificates as AMD issues them for this machine');
+const untrusted = (what: string) => new Fault('untrusted', what, 'ask the operator to send AMD’s certificates for this machine unchanged');
 
 const read = (der: Bytes, importInfo: (keyInfo: Bytes) => Promise<CryptoKey | undefined>): Promise<Certificate> => {
-	if (der.length > maxCertificate) throw new Fault('malformed', `a certificate has ${der.length} bytes, of at most ${maxCertificate}`);
+	if (der.length > maxCertificate) throw new Fault('malformed', `a certificate has ${der.length} bytes; the limit is ${maxCertificate}`);
 	return parseCertificate(der, importInfo);
 };
 
@@ -46,7 +46,7 @@ async function rootOf(product: Product, trusted: string, amd: AMDRoots, { extens
 	if (!simulated && modulus !== undefined) keyInfo = concat(fromHex('30820222300d06092a864886f70d01010105000382020f003082020a0282020100', 33, 'a key'), fromBase64(modulus), Uint8Array.of(2, 3, 1, 0, 1));
 	if (simulated && authority !== undefined) keyInfo = concat(fromHex(p256, 26, 'a key'), new Der(authority).only(tag.sequence).read(0x80).body);
 	const key = keyInfo && await importIssuer(keyInfo), id = keyInfo ? toHex(await sha256(keyInfo)) : '';
-	if (key === undefined || simulated && id !== trusted) throw new Fault('untrusted', `the evidence is not under the trusted root ${simulated ? trusted : 'of AMD’s'}`);
+	if (key === undefined || simulated && id !== trusted) throw new Fault('untrusted', `the evidence is not under the trusted root ${simulated ? trusted : 'of AMD'}`);
 	return { key, id, name: simulated ? 'simulated' : `amd-${product}`, simulated };
 }
 
@@ -56,7 +56,7 @@ async function openIssuer(der: Bytes, trusted: string, amd: AMDRoots): Promise<I
 	const product = (['Milan', 'Genoa', 'Turin'] as const).find((p) => by === `ARK-${p}`), kind = name === `SEV-${product}` ? 'VCEK' : name === `SEV-VLEK-${product}` ? 'VLEK' : undefined;
 	const constraints = extensions.get(oid.constraints), authority = constraints !== undefined && new Der(constraints).only(tag.sequence);
 	if (product === undefined || kind === undefined || !authority || authority.next !== tag.bool || authority.read(tag.bool).body[0] !== 255) {
-		throw untrusted(`the certificate “${name}”, issued by “${by}”, does not stand between a root of AMD’s and the key of a machine`);
+		throw untrusted(`the certificate “${name}”, issued by “${by}”, is not an AMD intermediate CA`);
 	}
 	const root = await rootOf(product, trusted, amd, certificate);
 	if (!await verifies(root.key, signed, signature)) throw untrusted(`the root key of ${product} did not sign the certificate “${name}”`);
@@ -70,23 +70,23 @@ async function openLeaf(der: Bytes): Promise<Machine> {
 	const certificate = await read(der, importP384), field = (id: string) => certificate.extensions.get(amdExtensions + id);
 	const one = <T>(id: string, value: (from: Der) => T): T => {
 		const raw = field(id), from = new Der(raw ?? new Uint8Array());
-		if (raw === undefined) throw untrusted(`the certificate of the machine lacks AMD’s extension ${id}`);
+		if (raw === undefined) throw untrusted(`the machine certificate has no AMD extension ${id}`);
 		const v = value(from);
 		from.end();
 		return v;
 	};
 	const text = (from: Der) => new TextDecoder().decode(from.read([12, 19].includes(from.next) ? from.next : 22).body), name = one('02', text).split('-')[0];
 	const product = (['Milan', 'Genoa', 'Turin'] as const).find((p) => p === name), turin = product === 'Turin', tcb = new Uint8Array(8);
-	if (product === undefined || one('01', (from) => from.number()) !== (turin ? 1 : 0)) throw untrusted('the certificate of the machine is for another kind of processor than Milan, Genoa and Turin');
+	if (product === undefined || one('01', (from) => from.number()) !== (turin ? 1 : 0)) throw untrusted('the machine certificate is not for Milan, Genoa or Turin');
 	for (const [id, places] of Object.entries(versions)) {
 		const at = places[turin ? 1 : 0] ?? -1;
 		if (at < 0) continue;
 		const version = one(id, (from) => from.number());
-		if (version > 255) throw untrusted('the certificate of the machine has a version that does not exist');
+		if (version > 255) throw untrusted('the machine certificate has an invalid version');
 		tcb[at] = version;
 	}
 	const chip = field('04') ?? new Uint8Array(), provider = field('05') && one('05', text), isChip = chip.length === (turin ? 8 : 64) && !provider;
-	if (!isChip && (chip.length > 0 || !provider)) throw untrusted('the certificate names neither a chip nor a cloud provider');
+	if (!isChip && (chip.length > 0 || !provider)) throw untrusted('the machine certificate has no chip or cloud provider');
 	return { certificate, kind: isChip ? 'VCEK' : 'VLEK', product, tcb, chip: concat(chip, new Uint8Array(64 - chip.length)), provider };
 }
 
@@ -108,24 +108,24 @@ async function openList(raw: Bytes, { product, root }: Issuer, clock: Clock): Pr
 export async function verifyGuest({ report, leaf: leafRaw, issuer: issuerRaw }: Guest, crl: Bytes, hash: string, trusted: string, amd: AMDRoots, clock: Clock): Promise<Claims> {
 	const { issuer, leaf } = await step('chain', async () => {
 		const issuer = await openIssuer(issuerRaw, trusted, amd), leaf = await openLeaf(leafRaw);
-		if (!await verifies(issuer.certificate.key, leaf.certificate.signed, leaf.certificate.signature)) throw untrusted(`“${issuer.certificate.name}” did not sign the certificate of the machine`);
-		if (leaf.kind !== issuer.kind || leaf.product !== issuer.product) throw untrusted(`“${issuer.certificate.name}” vouches for no ${leaf.kind} of ${leaf.product}`);
+		if (!await verifies(issuer.certificate.key, leaf.certificate.signed, leaf.certificate.signature)) throw untrusted(`“${issuer.certificate.name}” did not sign the machine certificate`);
+		if (leaf.kind !== issuer.kind || leaf.product !== issuer.product) throw untrusted(`“${issuer.certificate.name}” may not issue a ${leaf.kind} for ${leaf.product}`);
 		for (const { name, from, to } of [issuer.certificate, leaf.certificate]) checkTimes(`the certificate “${name}”`, from, to, clock);
 		return { issuer, leaf };
 	});
 	const list = await openList(crl, issuer, clock), { product, chip, provider } = leaf;
 	await step('revocation', () => checkRevoked(list, issuer.certificate));
 	await step('chain', () => {
-		if (report.key !== leaf.kind) throw untrusted(`a ${report.key} has signed the report, and the certificate is that of a ${leaf.kind}`);
+		if (report.key !== leaf.kind) throw untrusted(`a ${report.key} signed the report, but the certificate is for a ${leaf.kind}`);
 	});
 	await step('signature', async () => {
 		if (!await crypto.subtle.verify({ name: 'ECDSA', hash: 'SHA-384' }, leaf.certificate.key, report.signature, report.signed)) throw new Fault('forged', 'the signature of the SEV-SNP report does not verify');
 	});
 	await step('chain', () => {
-		if (report.cpu && productOf(report.cpu) !== product) throw untrusted(`the certificate is for ${product}, and the report is from ${productOf(report.cpu)}`);
-		if (!equal(report.reportedTCB, leaf.tcb)) throw untrusted('the certificate is for other firmware than the report');
+		if (report.cpu && productOf(report.cpu) !== product) throw untrusted(`the certificate is for ${product}, but the report is from ${productOf(report.cpu)}`);
+		if (!equal(report.reportedTCB, leaf.tcb)) throw untrusted('the certificate does not match the report’s firmware');
 		// The host may mask the chip's id. The key is the chip's anyway.
-		if (leaf.kind === 'VCEK' && report.chip.some((b) => b !== 0) && !equal(report.chip, chip)) throw untrusted('the certificate is for another chip than the report');
+		if (leaf.kind === 'VCEK' && report.chip.some((b) => b !== 0) && !equal(report.chip, chip)) throw untrusted('the certificate does not match the report’s chip');
 	});
 	return amdClaims(report, { ...issuer, chip, provider }, list, [issuer.certificate, leaf.certificate], hash, clock);
 }

@@ -53,16 +53,16 @@ function parseParavisor(raw: Bytes): Paravisor {
 	if (raw.length < jsonAt || raw.length > most.report) throw new Fault('malformed', `the paravisor’s report has ${raw.length} bytes`);
 	const v = new DataView(raw.buffer, raw.byteOffset, raw.length), version = v.getUint32(4, true);
 	const [size = 0, format, kind = 0, algorithm = 0, length = 0] = [0, 1, 2, 3, 4].map((n) => v.getUint32(runtimeAt + 4 * n, true)), hash = ['', 'SHA-256', 'SHA-384', 'SHA-512'][algorithm];
-	if (toHex(raw.subarray(0, 4)) !== '48434c41') throw new Fault('malformed', 'this is no report of Azure’s paravisor');
-	if (version !== 1 && version !== 2 || format !== 1 || !hash || kind !== 2 && kind !== 4) throw new Fault('unsupported', `the paravisor’s report is of version ${version}, with runtime data of version ${format}, hash ${algorithm} and hardware ${kind}`);
-	if (size !== length + 20 || length > raw.length - jsonAt || raw.subarray(jsonAt + length).some((b) => b !== 0)) throw new Fault('malformed', 'the paravisor’s report has another length than it says');
+	if (toHex(raw.subarray(0, 4)) !== '48434c41') throw new Fault('malformed', 'invalid Azure paravisor report');
+	if (version !== 1 && version !== 2 || format !== 1 || !hash || kind !== 2 && kind !== 4) throw new Fault('unsupported', `unsupported paravisor report: version ${version}, runtime data version ${format}, hash ${algorithm}, hardware ${kind}`);
+	if (size !== length + 20 || length > raw.length - jsonAt || raw.subarray(jsonAt + length).some((b) => b !== 0)) throw new Fault('malformed', 'the paravisor’s report has an invalid length');
 	const runtime = raw.subarray(jsonAt, jsonAt + length), hardware = raw.subarray(hardwareAt, runtimeAt);
 	return { version, hash, runtime, report: kind === 2 ? parseGuestReport(hardware) : undefined, ...parseRuntime(parseJson(runtime, 'the runtime data')) };
 }
 
 function parseRuntime(from: JsonObject): Pick<Paravisor, 'modulus' | 'userData' | 'vm'> {
 	const keys = from.objects('keys', 16).filter((key) => key.members.get('kid') === 'HCLAkPub'), [key] = keys;
-	if (key === undefined || keys.length > 1) throw new Fault('malformed', 'the runtime data name no attestation key, or several');
+	if (key === undefined || keys.length > 1) throw new Fault('malformed', 'the runtime data must have one attestation key');
 	const modulus = key.string('n'), raw = strictBase64(modulus.replace(/-/g, '+').replace(/_/g, '/').padEnd(Math.ceil(modulus.length / 4) * 4, '='));
 	if (key.string('kty') !== 'RSA' || key.string('e') !== 'AQAB' || raw.length < 256 || raw.length > 512 || (raw[0] ?? 0) < 128) throw new Fault('unsupported', 'the attestation key is not RSA with 2048 to 4096 bits');
 	const vm = from.has('vm-configuration') ? JSON.parse(from.object('vm-configuration').text) as Record<string, unknown> : null;
@@ -80,8 +80,8 @@ function parseMessage(raw: Bytes): TPMQuote {
 		return raw.subarray(at, at += n);
 	};
 	const number = (bytes: number) => take(bytes).reduce((n, b) => n * 256 + b, 0), sized = () => take(number(2));
-	if (raw.length > most.message) throw new Fault('malformed', `the TPM’s quote has ${raw.length} bytes, of at most ${most.message}`);
-	if (number(4) !== 0xff544347 || number(2) !== 0x8018) throw new Fault('malformed', 'this was not made by a TPM, or is no quote of PCRs');
+	if (raw.length > most.message) throw new Fault('malformed', `the TPM’s quote has ${raw.length} bytes; the limit is ${most.message}`);
+	if (number(4) !== 0xff544347 || number(2) !== 0x8018) throw new Fault('malformed', 'this is not a TPM quote of PCRs');
 	sized(); // the name of the key
 	const challenge = sized();
 	take(8 + 4 + 4 + 1 + 8); // clock and firmware
@@ -91,18 +91,18 @@ function parseMessage(raw: Bytes): TPMQuote {
 		selections.push({ bank, registers: Array.from({ length: 8 * bits.length }, (_, n) => n).filter((n) => ((bits[n >> 3] ?? 0) >> (n & 7) & 1) === 1) });
 	}
 	const digest = sized();
-	if (at !== raw.length) throw new Fault('malformed', 'there are bytes behind the TPM’s quote');
+	if (at !== raw.length) throw new Fault('malformed', 'the TPM’s quote has trailing bytes');
 	return { challenge, selections, digest };
 }
 
-const otherTPM = 'believe nothing of it: somebody else than the paravisor may play the virtual TPM';
+const otherTPM = 'do not trust the evidence: the virtual TPM may be forged';
 
 /** Verifies that the hardware vouches for the attestation key. hardware is what it has been proved to say. */
 async function checkVouched({ report, hash, runtime }: Paravisor, hardware: Claims): Promise<void> {
 	// The guest's own system can ask for a report, too, and put what it likes into it. It has a lower level.
-	if (report !== undefined && report.vmpl !== 0) throw new Fault('not_genuine', `the hardware’s report is not the paravisor’s: it was asked for at VMPL ${report.vmpl}`, otherTPM);
+	if (report !== undefined && report.vmpl !== 0) throw new Fault('not_genuine', `the report is from VMPL ${report.vmpl}, not from the paravisor`, otherTPM);
 	const want = toHex(new Uint8Array(await crypto.subtle.digest(hash, runtime)));
-	if (hardware.report_data !== want.padEnd(128, '0')) throw new Fault('not_genuine', 'the hardware does not vouch for the attestation key of the virtual TPM', otherTPM);
+	if (hardware.report_data !== want.padEnd(128, '0')) throw new Fault('not_genuine', 'the hardware report does not bind the attestation key of the virtual TPM', otherTPM);
 }
 
 const challengeOf = (reportData: Bytes) => sha256(concat(utf8('claviger/azure/v1'), reportData));
@@ -117,10 +117,10 @@ async function quoted({ paravisor, message, signature, pcrs, reportData }: VM): 
 	const covered = selections.flatMap(({ registers }) => registers), banks = selections.map(({ bank }) => bank);
 	// Only the bank of SHA-256 (11) comes with the evidence. Others can be named, with no register in them.
 	if (new Set(banks).size !== banks.length || selections.some(({ bank, registers: some }) => ![4, 11, 12, 13].includes(bank) || bank !== 11 && some.length > 0 || some.some((n) => n >= registers))) {
-		throw new Fault('forged', 'the TPM has quoted other registers than those in the evidence');
+		throw new Fault('forged', 'the TPM’s quote does not match the PCR selection');
 	}
 	const value = (n: number) => pcrs.subarray(32 * n, 32 * n + 32);
-	if (!equal(await sha256(concat(...covered.map(value))), digest)) throw new Fault('forged', 'the PCRs are not those that the TPM has quoted');
+	if (!equal(await sha256(concat(...covered.map(value))), digest)) throw new Fault('forged', 'the TPM’s quote does not match the PCR values');
 	if (!equal(challenge, await challengeOf(reportData))) throw new Fault('forged', 'the TPM’s quote does not bind the report data');
 	return Object.fromEntries(covered.map((n) => [n, toHex(value(n))]));
 }

@@ -53,18 +53,18 @@ export interface List extends Signed {
 /** Reads what certificates and revocation lists have in common: content, algorithm, signature. */
 function open(der: Bytes, allowed = algorithms): { content: Der; algorithm: string; signed: Bytes; signature: Bytes } {
 	const outer = new Der(der).only(tag.sequence), content = outer.read(tag.sequence), algorithm = toHex(outer.read(tag.sequence).whole);
-	if (!allowed.includes(algorithm)) throw new Fault('unsupported', 'a certificate or revocation list is signed by another algorithm than its maker uses');
+	if (!allowed.includes(algorithm)) throw new Fault('unsupported', 'a certificate or revocation list has an unexpected algorithm');
 	const signature = bits(outer.only(tag.bits).body);
 	return { content, algorithm, signed: content.whole, signature: algorithm === ecdsaWithSHA256 ? rawSignature(signature, 32) : signature };
 }
 
 /** Reads the algorithm in what is signed, which has to be the one beside it. */
 function sameAlgorithm(content: Der, algorithm: string): void {
-	if (toHex(content.read(tag.sequence).whole) !== algorithm) throw new Fault('malformed', 'a certificate or revocation list names two algorithms');
+	if (toHex(content.read(tag.sequence).whole) !== algorithm) throw new Fault('malformed', 'a certificate or revocation list has two algorithms');
 }
 
 function bits(body: Bytes): Bytes {
-	if (body[0] !== 0) throw new Fault('malformed', 'a signature is no whole number of bytes');
+	if (body[0] !== 0) throw new Fault('malformed', 'a signature has an invalid length');
 	return body.subarray(1);
 }
 
@@ -95,23 +95,23 @@ function extensions(list: Der, ...known: string[]): { found: Map<string, Bytes>;
 export function commonName(name: Der): string {
 	const names = name.all(tag.set).flatMap((set) => set.all(tag.sequence)).filter((pair) => pair.oid() === oid.name);
 	const [only] = names;
-	if (only === undefined || names.length > 1) throw new Fault('malformed', 'a certificate has no common name, or several');
+	if (only === undefined || names.length > 1) throw new Fault('malformed', 'a certificate must have one common name');
 	const text = new TextDecoder().decode(only.read(only.next).body);
-	if (!/^[ -~]{1,64}$/.test(text)) throw new Fault('malformed', 'a certificate has no plain name'); // it may end up in a message
+	if (!/^[ -~]{1,64}$/.test(text)) throw new Fault('malformed', 'a certificate has an invalid name'); // it may end up in a message
 	return text;
 }
 
 /** Reads a certificate whose key is of the kind that importInfo takes. */
 export async function parseCertificate(der: Bytes, importInfo: (keyInfo: Bytes) => Promise<CryptoKey | undefined> = importP256, allowed = algorithms): Promise<Certificate> {
 	const { content, algorithm, signed, signature } = open(der, allowed);
-	if (content.read(0xa0).only(tag.int).body[0] !== 2) throw new Fault('unsupported', 'a certificate is not of X.509 version 3');
+	if (content.read(0xa0).only(tag.int).body[0] !== 2) throw new Fault('unsupported', 'a certificate is not X.509 version 3');
 	const serial = content.unsigned();
 	sameAlgorithm(content, algorithm);
 	const issuer = content.read(tag.sequence).whole, validity = content.read(tag.sequence), subject = content.read(tag.sequence);
 	const from = validity.instant(), to = validity.instant(), keyInfo = content.read(tag.sequence).whole;
 	validity.end();
 	const key = await importInfo(keyInfo);
-	if (key === undefined) throw new Fault('unsupported', 'the key of a certificate is of another kind than its use demands');
+	if (key === undefined) throw new Fault('unsupported', 'a certificate has an unexpected key type');
 	const { found, critical } = extensions(content.only(0xa3).only(tag.sequence), oid.keyUsage, oid.constraints);
 	return {
 		signed, signature, issuer, subject: subject.whole, serial, name: commonName(subject), from, to, key, keyInfo,
@@ -135,7 +135,7 @@ function authority(constraints: Bytes | undefined, keyUsage: Bytes | undefined):
  */
 export function parseChain(pem: Bytes, count: number): Promise<Certificate[]> {
 	const parts = trimmed(pem).split('-----END CERTIFICATE-----');
-	if (parts.pop() !== '' || parts.length !== count) throw new Fault('malformed', `there are not ${count} PEM certificates where they belong`);
+	if (parts.pop() !== '' || parts.length !== count) throw new Fault('malformed', `expected ${count} PEM certificates`);
 	return Promise.all(parts.map((part) => parseCertificate(unwrap(part, 'CERTIFICATE'))));
 }
 
@@ -148,7 +148,7 @@ function trimmed(pem: Bytes): string {
 
 function unwrap(part: string, kind: string): Bytes {
 	const begin = `-----BEGIN ${kind}-----`, text = part.replace(/^[ \t\r\n]+/, '');
-	if (!text.startsWith(begin)) throw new Fault('malformed', `there is text where “${begin}” belongs`);
+	if (!text.startsWith(begin)) throw new Fault('malformed', `expected “${begin}”`);
 	return strictBase64(text.slice(begin.length).trim().replace(/[\r\n]/g, ''));
 }
 
@@ -156,7 +156,7 @@ function unwrap(part: string, kind: string): Bytes {
 export function strictBase64(text: string): Bytes {
 	let raw: Bytes | undefined;
 	try { raw = fromBase64(text); } catch { /* see below */ }
-	if (raw === undefined || toBase64(raw) !== text) throw new Fault('malformed', 'something is not in Base64');
+	if (raw === undefined || toBase64(raw) !== text) throw new Fault('malformed', 'invalid Base64');
 	return raw;
 }
 
@@ -164,13 +164,13 @@ export function strictBase64(text: string): Bytes {
 export function parseList(raw: Bytes): List {
 	const text = raw[0] === tag.sequence ? '' : trimmed(raw), end = '-----END X509 CRL-----';
 	const { content, algorithm, signed, signature } = open(text.endsWith(end) ? unwrap(text.slice(0, -end.length), 'X509 CRL') : raw);
-	if (content.number() !== 1) throw new Fault('unsupported', 'a revocation list is not of version 2');
+	if (content.number() !== 1) throw new Fault('unsupported', 'a revocation list is not version 2');
 	sameAlgorithm(content, algorithm);
 	const issuer = content.read(tag.sequence).whole, from = content.instant(), to = content.instant();
 	const revoked = content.next === tag.sequence ? content.read(tag.sequence).all(tag.sequence) : [];
 	const { found } = extensions(content.only(0xa0).only(tag.sequence), oid.authority, oid.number), number = found.get(oid.number);
 	if (number === undefined || [...found.keys()].some((id) => id !== oid.authority && id !== oid.number) || to < from) {
-		throw new Fault('unsupported', 'a revocation list has no number or end, or covers only a part');
+		throw new Fault('unsupported', 'a revocation list is partial, or has no number or expiry');
 	}
 	return { signed, signature, issuer, from, to, number: BigInt(`0x${new Der(number).unsigned()}`).toString(), revoked: new Set(revoked.map(revokedSerial)) };
 }
@@ -207,6 +207,6 @@ export async function checkIssued(what: string, by: Certificate, it: Signed): Pr
 /** Says whether now lies within two times, both included. */
 export function checkTimes(what: string, from: number, to: number, { now, tolerance }: Clock): void {
 	const clock = `the clock of this device says ${shown(Math.floor(now / 1000) * 1000)}`;
-	if (now + tolerance < from) throw new Fault('clock_behind', `${what} is from ${shown(from)}, and ${clock}`);
-	if (now - tolerance > to) throw new Fault('expired', `${what} was good until ${shown(to)}, and ${clock}`);
+	if (now + tolerance < from) throw new Fault('clock_behind', `${what} is not valid before ${shown(from)}, and ${clock}`);
+	if (now - tolerance > to) throw new Fault('expired', `${what} expired at ${shown(to)}, and ${clock}`);
 }

@@ -70,8 +70,8 @@ export function checkSigner(rootList: List, { leaf, root }: SigningChain): void 
 /** The key is pinned and no certificate, because Intel has issued two under one key. */
 async function checkRoot(certificate: Certificate, root: string): Promise<void> {
 	const { key, keyInfo, name, issuer, subject, signed, signature } = certificate, id = toHex(await sha256(keyInfo));
-	if (id !== root) throw new Fault('untrusted', `the evidence is under the root ${id}, and the trusted one is ${root}`);
-	if (name !== names.root || !equal(issuer, subject)) throw new Fault('untrusted', `the root certificate is called “${name}”`);
+	if (id !== root) throw new Fault('untrusted', `the evidence is under the root ${id}, not under the trusted root ${root}`);
+	if (name !== names.root || !equal(issuer, subject)) throw new Fault('untrusted', `unexpected root certificate “${name}”`);
 	if (!await verifies(key, signed, signature)) throw new Fault('forged', 'the signature of the root certificate does not verify');
 	checkUse(certificate, true);
 }
@@ -92,7 +92,7 @@ export async function checkList(what: string, list: List, issuer: Certificate, c
 }
 
 function checkIssuer(what: string, list: List, issuer: Certificate): void {
-	if (!equal(list.issuer, issuer.subject)) throw new Fault('wrong_collateral', `${what} is not that of “${issuer.name}”`);
+	if (!equal(list.issuer, issuer.subject)) throw new Fault('wrong_collateral', `${what} is not issued by “${issuer.name}”`);
 }
 
 export function checkRevoked(list: List, { serial, name }: Certificate): void {

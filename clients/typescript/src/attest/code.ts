@@ -64,25 +64,25 @@ export interface NitroEnclave { nitro: Record<0 | 1 | 2, string> & { 3?: string 
 /** Measurements, in hexadecimal. */
 export type Code = Build | Signer | Image | Guest | AzureImage | NitroInstance | NitroEnclave;
 
-export const wrong = (what: string): never => { throw new AttestationError('policy', 'policy', `the policy is of no use: ${what}`); };
+export const wrong = (what: string): never => { throw new AttestationError('policy', 'policy', `invalid policy: ${what}`); };
 
 export function refuse(code: AttestationCode, what: string, todo?: string): never { throw new AttestationError(code, 'policy', what, todo); }
 
 /** In JavaScript nobody else notices a key that is misspelled, and so has no effect. */
 export function onlyKeys(o: unknown, known: string[], what: string): void {
-	if (typeof o !== 'object' || o === null) return wrong(`${what} is no object`);
+	if (typeof o !== 'object' || o === null) return wrong(`${what} must be an object`);
 	const unknown = Object.keys(o).find((key) => !known.includes(key));
-	if (unknown !== undefined) wrong(`${what} has “${unknown}”, and can have ${known.join(', ')}`);
+	if (unknown !== undefined) wrong(`${what} has an unknown key “${unknown}”; use ${known.join(', ')}`);
 }
 
 export function number(n: unknown, what: string): number {
-	return typeof n === 'number' && n >= 0 && n < Infinity ? n : wrong(`${what} is no number from 0 on`);
+	return typeof n === 'number' && n >= 0 && n < Infinity ? n : wrong(`${what} must be a non-negative integer`);
 }
 
 export function hex(text: unknown, bytes: number, what: string, zeros = false): string {
 	const digits = typeof text === 'string' ? text.trim().replace(/^0x/i, '').toLowerCase() : '';
 	return digits.length === 2 * bytes && /^[0-9a-f]+$/.test(digits) && (zeros || /[1-9a-f]/.test(digits)) ? digits
-		: wrong(`${what} is not ${2 * bytes} hexadecimal digits${zeros ? '' : ', or nothing but zeros'}`);
+		: wrong(`${what} must be ${2 * bytes} hexadecimal digits${zeros ? '' : ', not all zeros'}`);
 }
 
 /** What evidence shows, by the names of the policy. */
@@ -119,7 +119,7 @@ function keysOf(code: Code): { known: string[]; needed: string[] } {
 }
 
 export function readCode(code: Code): Demands {
-	if (typeof code !== 'object' || code === null) wrong('its code is no object');
+	if (typeof code !== 'object' || code === null) wrong('code must be an object');
 	if ('nitro' in code || 'nitroTPM' in code) return readAWSCode(code);
 	const { known, needed } = keysOf(code), demands: Demands = new Map(), there = Object.entries(code).filter(([, value]) => value !== undefined) as [string, unknown][];
 	onlyKeys(code, known, 'its code');
@@ -133,12 +133,12 @@ export function readCode(code: Code): Demands {
 		if (size !== undefined) equals(key, hex(value, size, key, key === 'hostData'));
 		else if (key === 'minSVN') atLeast('svn', number(value, key));
 		else if (key === 'minGuestSVN') atLeast('guestSVN', number(value, key));
-		else if (key === 'vmpl') equals(key, [0, 1, 2, 3].includes(value as number) ? value as number : wrong('vmpl is no number from 0 to 3'));
+		else if (key === 'vmpl') equals(key, [0, 1, 2, 3].includes(value as number) ? value as number : wrong('vmpl must be 0 to 3'));
 		else if (key === 'processors') demands.set('processor', oneOf([value].flat()));
 		else if (key === 'minTCB') demands.set('firmware', recent([value].flat()));
 		else if (key === 'pcrs') for (const [n, want] of readPCRs(value)) equals(`pcr${n}`, want);
 		else if (key === 'product') equals(key, number(value, key));
-		else if (value !== true) wrong(`${key} can be true, or be left out`);
+		else if (value !== true) wrong(`${key} must be true or omitted`);
 		else if (assurances.includes(key)) equals(key, 'true');
 	}
 	return demands;
@@ -151,14 +151,14 @@ function readAWSCode(code: NitroInstance | NitroEnclave): Demands {
 	const all = readRegisters(value, key, [...codePCRs[tee], ...optional], 48);
 	if (!codePCRs[tee].every((n) => all.has(n))) wrong(`${key} needs all of ${codePCRs[tee].join(', ')}, or the owner of the account could run other code`);
 	if (tee === 'nitro-tpm') checkKernelMeasured(all);
-	else if (isZero(all.get(0))) wrong('register 0 of nitro is zero, as in debug mode, and names no code');
+	else if (isZero(all.get(0))) wrong('PCR 0 of nitro is zero, as in debug mode, and names no code');
 	const demands: Demands = new Map([['tee', (got) => got === tee]]);
 	for (const [n, want] of all) demands.set(`pcr${n}`, (got) => got === want);
 	return demands;
 }
 
 function oneOf(names: unknown[]): (got: unknown) => boolean {
-	if (names.length === 0 || !names.every((name) => products.includes(name as string))) wrong(`processors can hold ${products.join(', ')}`);
+	if (names.length === 0 || !names.every((name) => products.includes(name as string))) wrong(`processors must be among ${products.join(', ')}`);
 	return (got) => names.includes(got);
 }
 
@@ -168,12 +168,12 @@ function recent(texts: unknown[]): (got: unknown, claims: Claims) => boolean {
 		const [product = '', ...parts] = String(text).split('-'), least: Record<string, number> = {};
 		for (const part of parts) {
 			const [, name = '', version] = /^(fmc|bootloader|tee|snp|microcode)([1-9]\d{0,2})$/.exec(part) ?? [], key = name === 'bootloader' ? 'boot_loader' : name;
-			if (name === '' || key in least || Number(version) > 255 || key === 'fmc' && product !== 'turin') wrong(`minTCB has “${String(text)}”; write product and versions, as in genoa-snp23-microcode84`);
+			if (name === '' || key in least || Number(version) > 255 || key === 'fmc' && product !== 'turin') wrong(`invalid minTCB “${String(text)}”; use the form genoa-snp23-microcode84`);
 			least[key] = Number(version);
 		}
-		return products.includes(product) && parts.length > 0 ? [product, least as Least] : wrong('minTCB holds texts such as genoa-snp23-microcode84');
+		return products.includes(product) && parts.length > 0 ? [product, least as Least] : wrong('invalid minTCB; use the form genoa-snp23-microcode84');
 	}));
-	if (all.size === 0 || all.size !== texts.length) wrong('minTCB has one text for each product');
+	if (all.size === 0 || all.size !== texts.length) wrong('minTCB must have one entry per product');
 	return (_, { snp, platform }) => {
 		const least = all.get((platform.product ?? '').toLowerCase());
 		return snp !== undefined && (least === undefined || [snp.reported_tcb, snp.committed_tcb, snp.launch_tcb].every((got) => below(got, least).length === 0));
@@ -198,12 +198,12 @@ const isZero = (register = '') => /^0*$/.test(register);
 
 function checkKernelMeasured(all: Map<number, string>): void {
 	const empty = (n: number) => isZero(all.get(n)) || separators.includes((all.get(n) ?? '').slice(0, 16));
-	if (empty(4) || empty(9) && empty(11)) wrong('its pcrs measure no kernel or no command line, and the host could boot any: use an image with Linux 6.1 or later, or a unified kernel image');
+	if (empty(4) || empty(9) && empty(11)) wrong('pcrs do not measure the kernel or command line, so the host could boot any: use Linux 6.1 or later, or a unified kernel image');
 }
 
 function readPCRs(value: unknown): Map<number, string> {
 	const all = readRegisters(value, 'pcrs', Array.from({ length: 24 }, (_, n) => n), 32);
-	if (!kernelPCRs.every((n) => all.has(n))) wrong(`pcrs needs all of ${kernelPCRs.join(', ')}, or the host could boot a kernel or command line of its own; zeros say that nothing was measured there`);
+	if (!kernelPCRs.every((n) => all.has(n))) wrong(`pcrs needs all of ${kernelPCRs.join(', ')}, not all zeros, or the host could boot any kernel or command line`);
 	checkKernelMeasured(all);
 	return all;
 }
@@ -227,10 +227,10 @@ export function checkCode(claims: Claims, codes: Demands[]): void {
 	const all = codes.map(differs), matching = codes.find((_, i) => all[i]?.length === 0);
 	if (matching === undefined) {
 		const keys = [...new Set(all.flat())].filter((key) => key in got);
-		refuse('wrong_code', `another program answers: ${keys.map((key) => `${key} is ${got[key]}`).join(', ') || `it runs on ${claims.tee}`}`);
+		refuse('wrong_code', `unexpected code: ${keys.map((key) => `${key} is ${got[key]}`).join(', ') || `it runs on ${claims.tee}`}`);
 	}
 	if (claims.tdx) checkAttributes(claims.tdx.td_attributes, matching.has('mrservicetd'));
-	if (claims.snp?.policy.migrate_ma) refuse('td_attributes', 'a migration agent could carry the memory of this guest to another machine', 'whoever runs the app has to start the guest without it');
+	if (claims.snp?.policy.migrate_ma) refuse('td_attributes', 'this guest can be moved to another machine by a migration agent', 'ask the operator to start the guest without it');
 }
 
 /** Bits of TDATTRIBUTES (Intel TDX Module ABI specification, TD_PARAMS). */
@@ -239,7 +239,7 @@ const td = { separation: 27n, noInterrupts: 28n, migratable: 29n, protectionKeys
 function checkAttributes(littleEndian: string, named: boolean): void {
 	const bits = BigInt(`0x${(littleEndian.match(/../g) ?? []).reverse().join('')}`), has = (bit: bigint) => (bits >> bit & 1n) === 1n;
 	const known = Object.values(td).reduce((all, bit) => all | 1n << bit, 0n);
-	if (!has(td.noInterrupts)) refuse('td_attributes', 'the host can interrupt this TD at memory accesses of its choice: SEPT_VE_DISABLE is not set');
-	if ((bits & ~known) !== 0n) refuse('td_attributes', `this TD has attributes that are not known here: ${(bits & ~known).toString(16)}`);
+	if (!has(td.noInterrupts)) refuse('td_attributes', 'the host can interrupt this TD at any memory access: SEPT_VE_DISABLE is not set');
+	if ((bits & ~known) !== 0n) refuse('td_attributes', `this TD has unknown attributes: ${(bits & ~known).toString(16)}`);
 	if (has(td.migratable) && !named) refuse('td_attributes', 'this TD can be moved to another machine by a service TD that the policy does not name as mrservicetd');
 }

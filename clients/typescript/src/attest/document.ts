@@ -21,12 +21,12 @@ const challengeSize = 32;
 function readCollateral(from: JsonObject): AnyCollateral {
 	const version = from.number('claviger_collateral', 65535), part = (key: string) => strictBase64(from.string(key));
 	if (version === 2 && from.members.size === 2) return { amdCRL: part('amd_crl') };
-	if (version !== 1 || from.members.size !== 6) throw new Fault('unsupported', 'the collateral is of another version, or has more than belongs there');
+	if (version !== 1 || from.members.size !== 6) throw new Fault('unsupported', 'the collateral has an unsupported version or unknown fields');
 	return { tcbInfo: part('tcb_info'), qeIdentity: part('qe_identity'), tcbSigningChain: part('tcb_signing_chain'), pckCRL: part('pck_crl'), rootCRL: part('root_crl') };
 }
 
 function open(raw: Bytes, limit: number, what: string): JsonObject {
-	if (raw.length > limit) throw new Fault('malformed', `${what} has ${raw.length} bytes, of at most ${limit}`);
+	if (raw.length > limit) throw new Fault('malformed', `${what} has ${raw.length} bytes; the limit is ${limit}`);
 	return parseJson(raw, what);
 }
 
@@ -62,7 +62,7 @@ export interface Attested { claims: Claims; keyType: string; key: Bytes }
 export async function verifyAttestation(document: string | Uint8Array, policy: Policy, challenge?: Uint8Array): Promise<Attested> {
 	const rules = readPolicy(policy), { quote, collateral, keyType, key, challenges } = await step('parse', () => {
 		const from = open(bytes(document), maxDocument, 'the attestation document'), version = from.number('claviger_attestation', 65535);
-		if (version !== 1) throw new Fault('unsupported', `the attestation document is of version ${version}`, 'update this client');
+		if (version !== 1) throw new Fault('unsupported', `unsupported attestation document version ${version}`, 'update this client');
 		const quote = strictBase64(from.string('quote'));
 		return {
 			quote, collateral: isNitro(quote) ? undefined : readCollateral(from.object('collateral')), keyType: from.string('key_type'),
@@ -72,10 +72,10 @@ export async function verifyAttestation(document: string | Uint8Array, policy: P
 	const claims = await verifyEvidence(quote, collateral, rules.root, rules.clock());
 	rules.check(claims);
 	const size = (claims.nitro?.user_data ?? '').length / 2;
-	if (claims.nitro && size !== 64) throw new AttestationError('wrong_key', 'key', `user_data has ${size} bytes, and only 64 bind a key`);
+	if (claims.nitro && size !== 64) throw new AttestationError('wrong_key', 'key', `user_data has ${size} bytes, not 64`);
 	const bound = framed(challenges.length === 0 ? label : challengeLabel, utf8(keyType), key, ...challenges);
 	if (claims.report_data !== toHex(new Uint8Array(await crypto.subtle.digest('SHA-512', bound)))) {
-		throw new AttestationError('wrong_key', 'key', 'the quote vouches for another key than the one beside it');
+		throw new AttestationError('wrong_key', 'key', 'the quote does not bind the document’s key');
 	}
 	if (challenge !== undefined && !challenges.some((c) => equal(c, challenge))) {
 		throw new AttestationError('replayed', 'key', 'the evidence was not made for this request');

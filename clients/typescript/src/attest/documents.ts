@@ -52,10 +52,10 @@ const most = { levels: 64, modules: 64, advisories: 256, version: 65535, evaluat
 /** Verifies the signature over the very bytes of the object in an envelope, and returns that object. */
 async function open(envelope: Bytes, name: string, what: string, signer: CryptoKey): Promise<JsonObject> {
 	const outer = parseJson(envelope, what), inner = outer.object(name), signature = outer.hex('signature', 64);
-	if (outer.members.size !== 2) throw new Fault('malformed', `${what} has something unsigned beside it`);
+	if (outer.members.size !== 2) throw new Fault('malformed', `${what} has unsigned fields`);
 	if (await verifies(signer, utf8(inner.text), signature)) return inner;
 	const rewritten = JSON.stringify(JSON.parse(inner.text)) !== inner.text;
-	throw new Fault('forged', `the signature of ${what} does not verify`, rewritten ? 'the app’s host has to keep it as Intel’s service sends it: something has written it again' : undefined);
+	throw new Fault('forged', `the signature of ${what} does not verify`, rewritten ? 'ask the operator to send Intel’s collateral unchanged' : undefined);
 }
 
 const dates = (from: JsonObject): Document => ({
@@ -76,7 +76,7 @@ export async function tcbInfo(envelope: Bytes, signer: CryptoKey): Promise<TCBIn
 	const from = await open(envelope, 'tcbInfo', 'the TCB info', signer), version = from.number('version', most.version);
 	const tee = version === 3 ? from.string('id') : 'SGX';
 	if (version !== 2 && version !== 3 || tee !== 'SGX' && tee !== 'TDX' || from.number('tcbType', most.version) !== 0) {
-		throw new Fault('unsupported', `the TCB info is of version ${version} for ${tee}`);
+		throw new Fault('unsupported', `unsupported TCB info version ${version} for ${tee}`);
 	}
 	const levels = from.objects('tcbLevels', most.levels).map((l) => tcbLevel(l, tee, version));
 	// Fixed widths: the order of these texts is that of the three, one after the other.
@@ -119,7 +119,7 @@ function modules(from: JsonObject, tee: string, version: number): Pick<TCBInfo, 
 /** Verifies and reads a QE identity, but for its dates. */
 export async function qeIdentity(envelope: Bytes, signer: CryptoKey): Promise<QEIdentity> {
 	const from = await open(envelope, 'enclaveIdentity', 'the QE identity', signer), id = from.string('id');
-	if (from.number('version', most.version) !== 2 || id !== 'QE' && id !== 'TD_QE') throw new Fault('unsupported', `the QE identity is one of ${id}, or of another version`);
+	if (from.number('version', most.version) !== 2 || id !== 'QE' && id !== 'TD_QE') throw new Fault('unsupported', `unsupported QE identity ${id} or version`);
 	return {
 		tee: id === 'QE' ? 'SGX' : 'TDX', ...dates(from), signer: from.hex('mrsigner', 32), product: from.number('isvprodid', 65535),
 		misc: { want: from.hex('miscselect', 4), mask: from.hex('miscselectMask', 4) },

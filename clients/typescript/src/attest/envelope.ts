@@ -17,16 +17,16 @@ const begins = (raw: Bytes, with_: Bytes) => with_.every((b, i) => raw[i] === b)
 /** Reads evidence of every kind. */
 export function parseEvidence(raw: Bytes): Evidence {
 	if (!begins(raw, family)) return { quote: parseQuote(raw) };
-	if (!begins(raw, label)) throw new Fault('unsupported', 'the evidence is of a later version');
+	if (!begins(raw, label)) throw new Fault('unsupported', 'unsupported evidence version');
 	if (raw.length > maxQuote) throw new Fault('malformed', `evidence of ${raw.length} bytes is too large`);
 	const kind = raw[label.length], parts = split(raw.subarray(label.length + 1)), [first, second, third, fourth, fifth, sixth, seventh] = parts;
 	if (kind === 1 && parts.length === 3 && first && second && third) return { guest: { report: parseGuestReport(first), leaf: second, issuer: third } };
-	if (kind !== 2 || parts.length > 7 || !first || !second || !third || !fourth || !fifth || !sixth) throw new Fault('unsupported', `the evidence is of kind ${kind}, in ${parts.length} parts`);
+	if (kind !== 2 || parts.length > 7 || !first || !second || !third || !fourth || !fifth || !sixth) throw new Fault('unsupported', `unsupported evidence kind ${kind} with ${parts.length} parts`);
 	const vm = parseVM([first, second, third, fourth, fifth]), { report } = vm.paravisor;
-	if ((report === undefined) !== (seventh === undefined)) throw new Fault('malformed', 'what vouches for the hardware is of another maker than its report');
+	if ((report === undefined) !== (seventh === undefined)) throw new Fault('malformed', 'the hardware evidence does not match the report’s vendor');
 	if (report !== undefined && seventh !== undefined) return { vm, guest: { report, leaf: sixth, issuer: seventh } };
 	const quote = parseQuote(sixth);
-	if (!quote.body.tdx) throw new Fault('malformed', 'there is another quote where that of a TD belongs');
+	if (!quote.body.tdx) throw new Fault('malformed', 'expected a TDX quote');
 	return { vm, quote };
 }
 

@@ -68,9 +68,9 @@ const nameOf = (version: number): string => `TDX_${version.toString(16).toUpperC
 
 function checkModule(info: TCBInfo, td: TD): void {
 	const version = td.svn[1] ?? 0, want = version > 0 ? info.modules.get(nameOf(version)) : info.module;
-	if (version > 0 && want === undefined) throw new Fault('not_genuine', `Intel knows no TDX module ${nameOf(version)}`);
+	if (version > 0 && want === undefined) throw new Fault('not_genuine', `unknown TDX module ${nameOf(version)}`);
 	if (want === undefined || !equal(td.attributes, want.attributes) || td.attributes.some((b) => b !== 0) || !equal(td.signer, want.signer)) {
-		throw new Fault('not_genuine', 'the TDX module is not one that Intel describes');
+		throw new Fault('not_genuine', 'the TDX module does not match Intel’s collateral');
 	}
 }
 

@@ -14,7 +14,7 @@ export function productOf({ family, model }: CPU): Product {
 	if (family === 0x19 && high === 0) return 'Milan';
 	if (family === 0x19 && (high === 1 || high === 10)) return 'Genoa';
 	if (family === 0x1a && high < 2) return 'Turin';
-	throw new Fault('unsupported', `the processor is of another generation than Milan, Genoa and Turin: family ${family}, model ${model}`);
+	throw new Fault('unsupported', `the processor is not Milan, Genoa or Turin: family ${family}, model ${model}`);
 }
 
 /** The versions of the firmware, one byte a component. raw is the order of the report, which depends on the product. */

@@ -19,7 +19,7 @@ export function parseJson(raw: Bytes, what: string): JsonObject {
 	}
 	const parser = new Parser(text, what), document = parser.value(0);
 	parser.end();
-	if (!(document instanceof JsonObject)) throw parser.fault('it is no object');
+	if (!(document instanceof JsonObject)) throw parser.fault('expected an object');
 	return document;
 }
 
@@ -41,14 +41,14 @@ class Parser {
 	}
 
 	end(): void {
-		if (this.#next(/[^]/y) !== undefined) throw this.fault('there is text behind it');
+		if (this.#next(/[^]/y) !== undefined) throw this.fault('it has trailing bytes');
 	}
 
 	value(depth: number): Json {
 		if (++this.#values > most.values || depth > most.depth) throw this.fault('it has too many or too deeply nested values');
 		const token = this.#next(/[{["]|true|false|null|-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?/y);
 		switch (token) {
-		case undefined: throw this.fault('there is no value');
+		case undefined: throw this.fault('a value is missing');
 		case '"': return this.#string();
 		case '{': return this.#object(depth);
 		case 'true': return true;
@@ -74,7 +74,7 @@ class Parser {
 		this.#members(/\}/y, () => {
 			if (this.#next(/"/y) === undefined) throw this.fault('a key is missing');
 			const key = this.#string();
-			if (members.has(key) || members.size === most.keys) throw this.fault(`the key ${JSON.stringify(key.slice(0, 40))} is repeated, or one too many`);
+			if (members.has(key) || members.size === most.keys) throw this.fault(`repeated key ${JSON.stringify(key.slice(0, 40))}, or too many keys`);
 			if (this.#next(/:/y) === undefined) throw this.fault('a colon is missing');
 			members.set(key, this.value(depth + 1));
 		});
@@ -86,12 +86,12 @@ class Parser {
 		const start = this.#at - 1, { text } = this;
 		for (; text[this.#at] !== '"'; this.#at++) {
 			if (text[this.#at] === '\\') this.#at++;
-			if (this.#at >= text.length) throw this.fault('a string has no end');
+			if (this.#at >= text.length) throw this.fault('a string is truncated');
 		}
 		try {
 			return JSON.parse(text.slice(start, ++this.#at)) as string;
 		} catch {
-			throw this.fault('a string has a wrong escape or a control character');
+			throw this.fault('a string has an invalid escape or a control character');
 		}
 	}
 }
@@ -102,7 +102,7 @@ export class JsonObject {
 
 	has(key: string): boolean { return this.members.has(key); }
 
-	fault(key: string): Fault { return new Fault('malformed', `${this.what} is malformed: ${key} is missing or not what belongs there`); }
+	fault(key: string): Fault { return new Fault('malformed', `${this.what} is malformed: ${key} is missing or invalid`); }
 
 	#read<T extends Json>(key: string, fits: (v: Json | undefined) => v is T): T {
 		const v = this.members.get(key);

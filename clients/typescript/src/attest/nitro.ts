@@ -37,7 +37,7 @@ const withoutTag = (raw: Bytes) => raw.subarray(raw[0] === 0xd2 ? 1 : 0);
 /** A document begins with an array of four members, or of indefinite length. No other evidence does. */
 export const isNitro = (raw: Bytes): boolean => [0x84, 0x9f].includes(withoutTag(raw)[0] ?? 0);
 
-const malformed = (why: string) => new Fault('malformed', `AWS’s document is malformed: ${why}`, 'ask whoever runs the app to pass on the document unchanged');
+const malformed = (why: string) => new Fault('malformed', `AWS’s document is malformed: ${why}`, 'ask the operator to send the document unchanged');
 
 function readBytes(item: Item | undefined, what: string, least: number, most: number): Bytes {
 	if (item instanceof Uint8Array && item.length >= least && item.length <= most) return item;
@@ -46,10 +46,10 @@ function readBytes(item: Item | undefined, what: string, least: number, most: nu
 
 /** Reads a document for which isNitro is true. */
 export function parseNitro(raw: Bytes): NitroDocument {
-	if (raw.length > maxDocument) throw malformed(`it is too large, with ${raw.length} bytes of at most ${maxDocument}`);
+	if (raw.length > maxDocument) throw malformed(`it is too large: it has ${raw.length} bytes; the limit is ${maxDocument}`);
 	const [header, unprotected, payload, signature, ...more] = decodeItem(withoutTag(raw), malformed) as Item[];
-	if (more.length > 0) throw malformed('it is no COSE_Sign1 structure');
-	if (!(header instanceof Uint8Array) || toHex(header) !== es384) throw malformed('its protected header is not that of the algorithm ES384');
+	if (more.length > 0) throw malformed('it is not a COSE_Sign1 structure');
+	if (!(header instanceof Uint8Array) || toHex(header) !== es384) throw malformed('its protected header is not ES384');
 	if (!(unprotected instanceof Map) || unprotected.size > 0) throw malformed('it has an unprotected header');
 	if (!(signature instanceof Uint8Array) || signature.length !== 96) throw malformed('its signature must have 96 bytes');
 	// The signature covers the payload as it was received, in whichever encoding.
@@ -59,7 +59,7 @@ export function parseNitro(raw: Bytes): NitroDocument {
 
 function parsePayload(raw: Bytes): Omit<NitroDocument, 'signed' | 'signature'> {
 	const fields = decodeItem(raw, malformed);
-	if (!(fields instanceof Map)) throw malformed('its payload is no map');
+	if (!(fields instanceof Map)) throw malformed('its payload is not a map');
 	const moduleID = fields.get('module_id'), timestamp = fields.get('timestamp'), bundle = fields.get('cabundle');
 	if (typeof moduleID !== 'string' || moduleID === '') throw malformed('it has no module_id');
 	if (fields.get('digest') !== 'SHA384') throw malformed('its digest is not SHA384');

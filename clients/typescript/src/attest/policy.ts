@@ -40,12 +40,12 @@ export function readPolicy(p: Policy): Rules {
 	onlyKeys(p, keys, 'it');
 	const codes = [p.code].flat().map(readCode), tcb = [p.tcb ?? 'UpToDate'].flat(), advisories = p.advisories && [p.advisories].flat();
 	if (codes.length === 0) wrong('it names no code');
-	if (!tcb.every((s) => statuses.includes(s))) wrong(`tcb can hold ${statuses.join(', ')}`);
+	if (!tcb.every((s) => statuses.includes(s))) wrong(`tcb must be among ${statuses.join(', ')}`);
 	const least = number(p.minEvaluation ?? 0, 'minEvaluation'), days = p.maxCollateralDays === undefined ? Infinity : number(p.maxCollateralDays, 'maxCollateralDays');
 	const tolerance = number(p.clockToleranceSeconds ?? 300, 'clockToleranceSeconds') * 1000, tell = p.now ?? (() => new Date());
 	const clock = () => {
 		const now = typeof tell === 'function' ? tell().getTime() : NaN;
-		return { now: Number.isNaN(now) ? wrong('now is no function that tells the time') : now, tolerance };
+		return { now: Number.isNaN(now) ? wrong('now must be a function that returns a Date') : now, tolerance };
 	};
 	clock();
 	return {
@@ -56,9 +56,9 @@ export function readPolicy(p: Policy): Rules {
 			checkTCB(claims, tcb, advisories);
 			if (claims.nitro) return; // AWS has no collateral
 			const { evaluation_number: evaluation } = claims.tcb, { tcb_info_issue_date: info, amd_crl_issue_date: issued = info } = claims.collateral;
-			if (evaluation < least && !claims.snp) refuse('old_collateral', `the TCB info has the evaluation data number ${evaluation}, and the policy takes ${least}`);
+			if (evaluation < least && !claims.snp) refuse('old_collateral', `the TCB evaluation data number ${evaluation} is lower than the required ${least}`);
 			const { now } = clock();
-			if (now - tolerance - Date.parse(issued) > days * 86_400_000) refuse('old_collateral', `the ${claims.snp ? 'revocation list' : 'TCB info'} is from ${issued}, and the policy takes ${days} days`);
+			if (now - tolerance - Date.parse(issued) > days * 86_400_000) refuse('old_collateral', `the ${claims.snp ? 'revocation list' : 'TCB info'} is from ${issued}; the limit is ${days} days`);
 		},
 	};
 }

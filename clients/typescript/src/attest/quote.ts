@@ -77,7 +77,7 @@ class Fields {
 	/** Takes what has its length in front, and has to be all that is left. */
 	rested(): Fields {
 		const size = this.number(4);
-		if (size !== this.left) throw new Fault('malformed', `the quote says that ${size} bytes follow, and ${this.left} do`);
+		if (size !== this.left) throw new Fault('malformed', `the quote has ${this.left} bytes left, not ${size}`);
 		return this;
 	}
 }
@@ -110,10 +110,10 @@ export function parseQuote(raw: Bytes): Quote {
 	f.bytes(4);
 	const vendor = toHex(f.bytes(16));
 	f.bytes(20);
-	if (raw.subarray(0, 16).every((b) => b >= 32 && b < 127)) throw new Fault('malformed', 'this is text and no quote', 'decode the hexadecimal digits or Base64 first');
+	if (raw.subarray(0, 16).every((b) => b >= 32 && b < 127)) throw new Fault('malformed', 'the quote is text, not binary', 'decode the hexadecimal digits or Base64 first');
 	if (version === 1 && keyType === 0) throw new Fault('malformed', 'this is an Open Enclave report', 'pass the quote in it, which begins after 16 bytes');
 	if (![3, 4, 5].includes(version) || keyType !== 2 || vendor !== qeVendor || !(tee === 0 && version !== 4 || tee === 0x81 && version !== 3)) {
-		throw new Fault('unsupported', `the quote is of version ${version}, TEE ${tee}, key type ${keyType} and QE vendor ${vendor}`);
+		throw new Fault('unsupported', `unsupported quote version ${version}, TEE ${tee}, key type ${keyType} or QE vendor ${vendor}`);
 	}
 	const body = parseBody(f, version, tee), signed = raw.subarray(0, raw.length - f.left);
 	return { version, body, signed, ...parseSignature(f.rested(), version) };
@@ -122,7 +122,7 @@ export function parseQuote(raw: Bytes): Quote {
 function parseBody(f: Fields, version: number, tee: number): Quote['body'] {
 	const type = version === 5 ? f.number(2) : tee === 0 ? 1 : 2, sizes: Record<number, number> = tee === 0 ? { 1: reportSize } : { 2: 584, 3: 648 };
 	// What type 4 adds says that the TD was elsewhere before, and how that counts is not published.
-	if (sizes[type] === undefined || version === 5 && f.number(4) !== sizes[type]) throw new Fault('unsupported', `the quote has a body of type ${type}`);
+	if (sizes[type] === undefined || version === 5 && f.number(4) !== sizes[type]) throw new Fault('unsupported', `unsupported quote body type ${type}`);
 	return tee === 0 ? { sgx: parseReport(f.bytes(reportSize)) } : { tdx: parseTD(f, type === 3) };
 }
 
@@ -130,11 +130,11 @@ function parseSignature(f: Fields, version: number): Omit<Quote, 'version' | 'bo
 	const signature = f.bytes(64), key = f.bytes(64);
 	if (version !== 3) {
 		const kind = f.number(2);
-		if (kind !== 6) throw new Fault('malformed', `the quote has certification data of type ${kind} in place of a QE report`);
+		if (kind !== 6) throw new Fault('malformed', `the quote has no QE report (certification data of type ${kind})`);
 		f.rested();
 	}
 	const qeReport = f.bytes(reportSize), qeSignature = f.bytes(64), authentication = f.bytes(f.number(2)), kind = f.number(2), chain = f.rested().bytes(f.left);
-	if (kind !== 5) throw new Fault('no_pck_chain', `the quote names its machine without proving it (certification data of type ${kind})`);
+	if (kind !== 5) throw new Fault('no_pck_chain', `the quote has no PCK certificate (certification data of type ${kind})`);
 	const vouched = new Uint8Array(64 + authentication.length);
 	vouched.set(key);
 	vouched.set(authentication, 64);

@@ -75,13 +75,13 @@ const bit = (bits: bigint, n: number): boolean => (bits >> BigInt(n) & 1n) === 1
 
 /** Reads a report; all bytes have to belong to it. */
 export function parseGuestReport(raw: Bytes): GuestReport {
-	if (raw.length !== reportSize) throw new Fault('malformed', `an SEV-SNP report has ${reportSize} bytes, and this one ${raw.length}`);
+	if (raw.length !== reportSize) throw new Fault('malformed', `the SEV-SNP report has ${raw.length} bytes, not ${reportSize}`);
 	const v = view(raw), version = v.getUint32(0, true), algorithm = v.getUint32(0x34, true), policy = v.getBigUint64(8, true), flags = v.getUint32(0x48, true);
-	if (version < 2 || version > 6 || algorithm !== 1) throw new Fault('unsupported', `the SEV-SNP report is of version ${version} and signed by algorithm ${algorithm}`);
+	if (version < 2 || version > 6 || algorithm !== 1) throw new Fault('unsupported', `unsupported SEV-SNP report version ${version} or algorithm ${algorithm}`);
 	// CPUID came with version 3, and the vectors of mitigations with version 5. The new fields of version 6 are zeros on all known processors.
 	const reserved = [[0x4c, 0x50], [version < 3 ? 0x188 : 0x18b, 0x1a0], [0x1eb, 0x1ec], [0x1ef, 0x1f0], [version < 5 ? 0x1f8 : 0x208, signedSize], [0x2d0, 0x2e8], [0x318, reportSize]];
 	if (!bit(policy, 17) || policy >> 26n !== 0n || flags > 31 || reserved.some(([from, to]) => raw.subarray(from, to).some((b) => b !== 0))) {
-		throw new Fault('unsupported', 'the SEV-SNP report has something in a reserved field');
+		throw new Fault('unsupported', 'the SEV-SNP report has data in a reserved field');
 	}
 	const [family = 0, model = 0, stepping = 0] = raw.subarray(0x188), signature = new Uint8Array(96);
 	signature.set(raw.slice(0x2a0, 0x2d0).reverse());

@@ -49,15 +49,15 @@ export interface Verified { info: TCBInfo; identity: QEIdentity; rootList: List;
 export async function verifyEvidence(raw: Bytes, collateral: AnyCollateral | undefined, root: string, clock: Clock, amd: AMDRoots = amdRoots, aws = awsRoot): Promise<Claims> {
 	requireWebCrypto();
 	if (isNitro(raw)) return verifyNitro(await step('parse', () => parseNitro(raw)), root, aws, clock);
-	if (collateral === undefined) throw new AttestationError('malformed', 'parse', 'there is no collateral, and the evidence is no document of AWS');
+	if (collateral === undefined) throw new AttestationError('malformed', 'parse', 'the collateral is missing');
 	const { quote, guest, vm } = await step('parse', () => {
 		for (const [part, { length }] of Object.entries(collateral) as [keyof typeof limits, Bytes][]) {
-			if (length === 0 || length > limits[part]) throw new Fault('malformed', `the part ${part} of the collateral has ${length} bytes of at most ${limits[part]}`);
+			if (length === 0 || length > limits[part]) throw new Fault('malformed', `the collateral’s ${part} has ${length} bytes; the limit is ${limits[part]}`);
 		}
 		return parseEvidence(raw);
 	});
 	if ((guest !== undefined) !== ('amdCRL' in collateral)) {
-		throw new AttestationError('wrong_collateral', guest ? 'collateral' : 'revocation', `the evidence is from a machine of ${guest ? 'AMD' : 'Intel'}’s, and the collateral is not`);
+		throw new AttestationError('wrong_collateral', guest ? 'collateral' : 'revocation', `the evidence is from ${guest ? 'AMD' : 'Intel'}, but the collateral is not`);
 	}
 	const hardware = guest ? await verifyGuest(guest, (collateral as AMDCollateral).amdCRL, toHex(await hash(collateral)), root, amd, clock)
 		: await verifyQuoted(quote, collateral as Collateral, root, clock);
@@ -103,12 +103,12 @@ async function verifyLists(c: Collateral, chain: Chain, clock: Clock): Promise<{
 /** Verifies that the signer is not revoked, and that the documents are in force and for the machine of the quote. */
 function checkCollateral({ body }: Quote, { machine }: Chain, { rootList, signer, info, identity }: Verified, clock: Clock): void {
 	checkSigner(rootList, signer);
-	if (info.tee !== identity.tee) throw new Fault('wrong_collateral', `TCB info for ${info.tee} is beside the QE identity of ${identity.tee}`);
+	if (info.tee !== identity.tee) throw new Fault('wrong_collateral', `the TCB info is for ${info.tee}, but the QE identity is for ${identity.tee}`);
 	checkDates('the TCB info', info, clock);
 	checkDates('the QE identity', identity, clock);
 	const tee = body.tdx ? 'TDX' : 'SGX';
 	if (info.tee !== tee || !equal(info.fmspc, machine.fmspc) || !equal(info.pceID, machine.pceID)) {
-		throw new Fault('wrong_collateral', `the TCB info is for ${info.tee} on machines ${toHex(info.fmspc)}, and the quote is from ${tee} on ${toHex(machine.fmspc)}`);
+		throw new Fault('wrong_collateral', `the TCB info is for ${info.tee} on ${toHex(info.fmspc)}, but the quote is from ${tee} on ${toHex(machine.fmspc)}`);
 	}
 }
 
@@ -116,13 +116,13 @@ function checkCollateral({ body }: Quote, { machine }: Chain, { rootList, signer
 async function openQE(quote: Quote, chain: Chain): Promise<Report> {
 	if (!await verifies(chain.leaf.key, quote.qeReport, quote.qeSignature)) throw new Fault('forged', 'the signature of the QE report does not verify');
 	const report = parseReport(quote.qeReport);
-	if (!equal(await sha256(quote.vouched), report.reportData.subarray(0, 32))) throw new Fault('not_genuine', 'the quoting enclave does not vouch for the attestation key');
+	if (!equal(await sha256(quote.vouched), report.reportData.subarray(0, 32))) throw new Fault('not_genuine', 'the QE report does not bind the attestation key');
 	return report;
 }
 
 function checkQE(report: Report, identity: QEIdentity): void {
 	if (!matches(report.misc, identity.misc) || !matches(report.attributes, identity.attributes) || !equal(report.signer, identity.signer) || report.product !== identity.product) {
-		throw new Fault('not_genuine', 'the quoting enclave is not the one that Intel describes');
+		throw new Fault('not_genuine', 'the quoting enclave does not match Intel’s collateral');
 	}
 }
 

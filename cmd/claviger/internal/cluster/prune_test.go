@@ -42,7 +42,7 @@ func TestRuling(t *testing.T) {
 	}
 }
 
-// What runs stays in all its attempts, and so does what was written to lately; a directory without either is not this cluster's.
+// What runs stays in all its attempts, and so does what was recently modified; a directory without either is not this cluster's.
 func TestJudgeArchives(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
@@ -57,7 +57,7 @@ func TestJudgeArchives(t *testing.T) {
 	if err := p.judge(members, now.Add(-time.Hour)); err != nil || p.Ended != 1 || p.Bytes != 4 {
 		t.Fatalf("%+v, %v", p, err)
 	}
-	for i, want := range []string{"runs in slot a", "runs in slot a", "", "written to lately", "written to lately"} {
+	for i, want := range []string{"runs in slot a", "runs in slot a", "", "recently modified", "recently modified"} {
 		if p.Archives[i].Keep != want {
 			t.Errorf("archive %d: keep %q, want %q", i, p.Archives[i].Keep, want)
 		}

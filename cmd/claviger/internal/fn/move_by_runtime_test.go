@@ -156,7 +156,7 @@ func TestPrintedDeletionsEndOneCopy(t *testing.T) {
 	m.replace("host", "host: "+away)
 	_, said := m.fn(0, "move", "--from", home)
 	ofFrozen := printedCommand(t, said)
-	if code, _, errs := claviger(t, m.env, append(ofFrozen, "--host", away)...); code != 1 || !strings.Contains(errs, "has another one") {
+	if code, _, errs := claviger(t, m.env, append(ofFrozen, "--host", away)...); code != 1 || !strings.Contains(errs, "has a different copy") {
 		t.Errorf("the old copy's deletion at the new host: %s", errs)
 	}
 	if _, errs := m.fn(1, "deploy", "--host", home); !strings.Contains(errs, "--back") {

@@ -53,10 +53,10 @@ export async function both() { equal(env.A, 'hunter2'); equal(await call('all'),
 	expect(1, `no secret B`, "secret", "delete", "B")
 	expect(2, `never goes on the command line`, "secret", "put", "A", "hunter2")
 	expect(2, `never goes on the command line`, "secret", "put", "A=hunter2")
-	expect(2, `the name of a secret`, "secret", "put", "sk-hunter2")
+	expect(2, `a secret name`, "secret", "put", "sk-hunter2")
 	expect(2, `is empty`, "secret", "put", "A", "--file", file("empty", ""))
 	expect(2, `--env-file alone`, "secret", "put", "A", "--env-file", dotenv)
-	expect(2, `line 2: the name of a secret`, "secret", "put", "--env-file", file("bad", "C=1\na.b=hunter2"))
+	expect(2, `line 2: a secret name`, "secret", "put", "--env-file", file("bad", "C=1\na.b=hunter2"))
 	expect(1, `65536|64 KiB`, "secret", "put", "A", "--file", file("large", strings.Repeat("x", 64<<10+1)))
 
 	const all = `^"A:string:7 ODD:string:10 RAW:object:65536"\n`

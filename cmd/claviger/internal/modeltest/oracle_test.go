@@ -391,7 +391,7 @@ func (u *user) restoreBackup() bool {
 			err = u.restore(u.saved.backupFile)
 		}
 	}
-	if err != nil && strings.Contains(err.Error(), "opens the others only") && u.w.past.journalGap { // each store then names what it needs
+	if err != nil && strings.Contains(err.Error(), "only the unchanged stores open") && u.w.past.journalGap { // each store then names what it needs
 		check(os.Remove(filepath.Join(u.dir, "backup.json")))
 	}
 	if err != nil && !u.risk.disturbed {

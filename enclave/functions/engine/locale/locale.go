@@ -49,7 +49,7 @@ var (
 func formatOf(locale string) (*format, error) {
 	f := formats[locale]
 	if f == nil {
-		return nil, fmt.Errorf("%w: the locale %.40q; there are en-US, en-GB, de-DE, fr-FR, es-ES and it-IT", ErrUnsupported, locale)
+		return nil, fmt.Errorf("%w: the locale %.40q; use en-US, en-GB, de-DE, fr-FR, es-ES or it-IT", ErrUnsupported, locale)
 	}
 	return f, nil
 }
@@ -92,7 +92,7 @@ func Number(locale string, options []byte, number string) (string, error) {
 		most = 0
 	case "currency":
 		if symbol == "" {
-			return "", fmt.Errorf("%w: the currency %.10q; there are USD, EUR, GBP, CHF and JPY", ErrUnsupported, o.Currency)
+			return "", fmt.Errorf("%w: the currency %.10q; use USD, EUR, GBP, CHF or JPY", ErrUnsupported, o.Currency)
 		}
 		if least, most = 2, 2; strings.EqualFold(o.Currency, "JPY") {
 			least, most = 0, 0
@@ -217,7 +217,7 @@ func Date(locale string, options []byte, what string, at time.Time) (string, err
 		return "", err
 	}
 	if zone := strings.ToUpper(o.Zone); zone != "" && zone != "UTC" && zone != "GMT" && zone != "ETC/UTC" && zone != "ETC/GMT" {
-		return "", fmt.Errorf("%w: the time zone %.40q; there is UTC", ErrUnsupported, o.Zone)
+		return "", fmt.Errorf("%w: the time zone %.40q; only UTC is available", ErrUnsupported, o.Zone)
 	}
 	if at = at.UTC(); at.Year() < 1 || at.Year() > 9999 {
 		return "", fmt.Errorf("%w: the year %d", ErrUnsupported, at.Year())
@@ -251,7 +251,7 @@ const maxCompared = 512 << 10
 // Compare returns -1, 0 or 1.
 func (s *Collators) Compare(locale string, options []byte, a, b string) (int, error) {
 	if len(a)+len(b) > maxCompared {
-		return 0, fmt.Errorf("%w: comparing texts of %d bytes by a locale", ErrUnsupported, len(a)+len(b))
+		return 0, fmt.Errorf("%w: locale-aware comparison of strings of %d bytes", ErrUnsupported, len(a)+len(b))
 	}
 	key := locale + "\x00" + string(options)
 	c := s.made[key]

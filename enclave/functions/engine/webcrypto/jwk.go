@@ -91,7 +91,7 @@ func (k *jwk) elliptic() (public, private any, err error) {
 	}
 	size := (curve.Params().BitSize + 7) / 8
 	if len(k.X) != size || len(k.Y) != size {
-		return nil, nil, fmt.Errorf("%w: x and y of %s have %d bytes each", ErrData, k.Curve, size)
+		return nil, nil, fmt.Errorf("%w: x and y of %s must have %d bytes each", ErrData, k.Curve, size)
 	}
 	point := append(append([]byte{4}, k.X...), k.Y...)
 	pub, err := ecdsa.ParseUncompressedPublicKey(curve, point)
@@ -110,7 +110,7 @@ func (k *jwk) elliptic() (public, private any, err error) {
 
 func (k *jwk) octets() (public, private any, err error) {
 	if len(k.X) != 32 || k.D != nil && len(k.D) != 32 {
-		return nil, nil, fmt.Errorf("%w: x and d have 32 bytes each", ErrData)
+		return nil, nil, fmt.Errorf("%w: x and d must have 32 bytes each", ErrData)
 	}
 	if k.Curve == "Ed25519" {
 		pub := ed25519.PublicKey(k.X)
@@ -125,7 +125,7 @@ func (k *jwk) octets() (public, private any, err error) {
 	}
 	pub, err := ecdh.X25519().NewPublicKey(k.X)
 	if err != nil {
-		return nil, nil, fmt.Errorf("%w: x is no X25519 public key", ErrData)
+		return nil, nil, fmt.Errorf("%w: x is not an X25519 public key", ErrData)
 	}
 	if k.D == nil {
 		return pub, nil, nil
@@ -140,14 +140,14 @@ func (k *jwk) octets() (public, private any, err error) {
 func (k *jwk) rsa() (public, private any, err error) {
 	e := k.E.int()
 	if len(k.N) == 0 || len(k.N) > maxModulus/8 || !e.IsInt64() || e.Int64() > 1<<31-1 || e.Int64() < 2 {
-		return nil, nil, fmt.Errorf("%w: an RSA key has an n of up to %d bits, and an e from 2 to 2^31-1", ErrData, maxModulus)
+		return nil, nil, fmt.Errorf("%w: an RSA key must have an n of at most %d bits, and an e from 2 to 2^31-1", ErrData, maxModulus)
 	}
 	pub := rsa.PublicKey{N: k.N.int(), E: int(e.Int64())}
 	if k.D == nil {
 		return &pub, nil, nil
 	}
 	if len(k.P) == 0 || len(k.Q) == 0 || max(len(k.P), len(k.Q), len(k.D)) > maxModulus/8 {
-		return nil, nil, fmt.Errorf("%w: an RSA key comes with its primes", ErrUnsupported)
+		return nil, nil, fmt.Errorf("%w: an RSA private key must include its primes", ErrUnsupported)
 	}
 	key := &rsa.PrivateKey{PublicKey: pub, D: k.D.int(), Primes: []*big.Int{k.P.int(), k.Q.int()}}
 	if err := key.Validate(); err != nil {

@@ -56,7 +56,7 @@ const maxKey = 4 << 10
 // readPrivate reads a PKCS #8 key and checks that it is one for the algorithm.
 func readPrivate(r *Request, der []byte) (any, error) {
 	if len(der) > maxKey {
-		return nil, fmt.Errorf("%w: a key has up to %d bytes, and this one has %d", ErrUnsupported, maxKey, len(der))
+		return nil, fmt.Errorf("%w: a key can have at most %d bytes, and this one has %d", ErrUnsupported, maxKey, len(der))
 	}
 	key, err := x509.ParsePKCS8PrivateKey(der)
 	if err != nil {
@@ -71,7 +71,7 @@ func readPrivate(r *Request, der []byte) (any, error) {
 
 func readPublic(r *Request, der []byte) (any, error) {
 	if len(der) > maxKey {
-		return nil, fmt.Errorf("%w: a key has up to %d bytes, and this one has %d", ErrUnsupported, maxKey, len(der))
+		return nil, fmt.Errorf("%w: a key can have at most %d bytes, and this one has %d", ErrUnsupported, maxKey, len(der))
 	}
 	key, err := x509.ParsePKIXPublicKey(der)
 	if err != nil {
@@ -93,7 +93,7 @@ func (r *Request) check(public any) error {
 		ok, kind = r.Algorithm == "Ed25519", "Ed25519"
 	case *rsa.PublicKey:
 		if key.N.BitLen() > maxModulus || key.N.BitLen() < 2048 {
-			return fmt.Errorf("%w: an RSA key has 2048 to %d bits, and this one has %d", ErrUnsupported, maxModulus, key.N.BitLen())
+			return fmt.Errorf("%w: an RSA key must have 2048 to %d bits, but this one has %d", ErrUnsupported, maxModulus, key.N.BitLen())
 		}
 		ok, kind = isRSA(r.Algorithm), "RSA"
 	}
@@ -161,7 +161,7 @@ func rawPublic(r *Request, data []byte) (any, error) {
 		return key, nil
 	case "Ed25519":
 		if len(data) != ed25519.PublicKeySize {
-			return nil, fmt.Errorf("%w: an Ed25519 public key has 32 bytes, not %d", ErrData, len(data))
+			return nil, fmt.Errorf("%w: an Ed25519 public key must have 32 bytes, not %d", ErrData, len(data))
 		}
 		return ed25519.PublicKey(data), nil
 	}

@@ -145,7 +145,7 @@ func crypt(r *Request, key, data, third []byte) ([]byte, error) {
 func (r *Request) ctr(block cipher.Block, counter, data []byte) ([]byte, error) {
 	bits := r.Length
 	if bits < 1 || bits > 128 {
-		return nil, fmt.Errorf("%w: the length of a counter is 1 to 128 bits", ErrOperation)
+		return nil, fmt.Errorf("%w: the counter length must be 1 to 128 bits", ErrOperation)
 	}
 	period := new(big.Int).Lsh(big.NewInt(1), uint(bits))
 	if big.NewInt(int64((len(data)+aes.BlockSize-1)/aes.BlockSize)).Cmp(period) > 0 {
@@ -178,7 +178,7 @@ func cbc(r *Request, block cipher.Block, data, iv []byte) ([]byte, error) {
 		return out, nil
 	}
 	if len(data) == 0 || len(data)%aes.BlockSize != 0 {
-		return nil, fmt.Errorf("%w: a ciphertext of AES-CBC has whole blocks of 16 bytes, and this one has %d bytes", ErrOperation, len(data))
+		return nil, fmt.Errorf("%w: an AES-CBC ciphertext must be a multiple of 16 bytes, but this one has %d bytes", ErrOperation, len(data))
 	}
 	out := make([]byte, len(data))
 	r.inPieces(out, data, cipher.NewCBCDecrypter(block, iv).CryptBlocks)
@@ -230,7 +230,7 @@ func derive(r *Request, key, data, third []byte) ([]byte, error) {
 		return nil, err
 	}
 	if r.Length < 0 || r.Length > maxDerived {
-		return nil, fmt.Errorf("%w: up to %d bytes are derived", ErrOperation, maxDerived)
+		return nil, fmt.Errorf("%w: at most %d bytes can be derived", ErrOperation, maxDerived)
 	}
 	var out []byte
 	switch r.Algorithm {
@@ -238,7 +238,7 @@ func derive(r *Request, key, data, third []byte) ([]byte, error) {
 		out, err = hkdf.Key(newHash, key, third, string(data), r.Length)
 	case "PBKDF2":
 		if r.Iterations < 1 || r.Iterations > MaxIterations/max(1, (r.Length+31)/32) {
-			return nil, fmt.Errorf("%w: PBKDF2 has 1 to %d iterations for each 32 bytes", ErrOperation, MaxIterations)
+			return nil, fmt.Errorf("%w: PBKDF2 allows 1 to %d iterations for each 32 bytes", ErrOperation, MaxIterations)
 		}
 		out, err = pbkdf2.Key(newHash, string(key), third, r.Iterations, r.Length)
 	default:
@@ -269,7 +269,7 @@ func agree(r *Request, der, peer []byte) ([]byte, error) {
 		ok = err == nil
 	}
 	if !ok {
-		return nil, fmt.Errorf("%w: the public key is not one for %.40s", ErrData, r.Algorithm)
+		return nil, fmt.Errorf("%w: the public key is not valid for %.40s", ErrData, r.Algorithm)
 	}
 	secret, err := mine.ECDH(theirs)
 	if err != nil {
@@ -289,5 +289,5 @@ func exchanger(key crypto.PrivateKey) (*ecdh.PrivateKey, error) {
 		}
 		return k, nil
 	}
-	return nil, fmt.Errorf("%w: the private key is not one for ECDH or X25519", ErrData)
+	return nil, fmt.Errorf("%w: the private key is not an ECDH or X25519 key", ErrData)
 }

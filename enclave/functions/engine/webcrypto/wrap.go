@@ -21,7 +21,7 @@ func wrap(r *Request, block cipher.Block, data []byte) ([]byte, error) {
 	encrypts := r.Do == "encrypt"
 	if !encrypts {
 		if len(data) < 8 {
-			return nil, fmt.Errorf("%w: a wrapped key has at least %d bytes, and this one has %d", ErrOperation, leastWrapped+8, len(data))
+			return nil, fmt.Errorf("%w: a wrapped key must have at least %d bytes, but this one has %d", ErrOperation, leastWrapped+8, len(data))
 		}
 		data = append(data[8:len(data):len(data)], data[:8]...) // the mark's place is the end while we work
 	} else {
@@ -56,7 +56,7 @@ func wrap(r *Request, block cipher.Block, data []byte) ([]byte, error) {
 	}
 	if subtle.ConstantTimeCompare(mark, wrapMark[:]) != 1 {
 		clear(keys)
-		return nil, fmt.Errorf("%w: the key was wrapped with another one, or is damaged", ErrOperation)
+		return nil, fmt.Errorf("%w: the key was wrapped with a different key, or is damaged", ErrOperation)
 	}
 	return keys, nil
 }

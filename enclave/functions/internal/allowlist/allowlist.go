@@ -58,7 +58,7 @@ type List struct{ origins []Origin }
 // around an entry and a slash behind it change nothing.
 func Parse(entries []string) (List, error) {
 	if len(entries) > MaxOrigins {
-		return List{}, fmt.Errorf("%w: %d entries; up to %d are possible", ErrList, len(entries), MaxOrigins)
+		return List{}, fmt.Errorf("%w: %d entries; the limit is %d", ErrList, len(entries), MaxOrigins)
 	}
 	var l List
 	for _, text := range entries {
@@ -104,11 +104,11 @@ func parseEntry(text string) (Origin, error) {
 	}
 	authority, path, _ := strings.Cut(rest, "/")
 	if path != "" || strings.ContainsAny(authority, "?#") {
-		return Origin{}, errors.New("has more than an origin: leave out what follows the host; every path of a listed origin may be called")
+		return Origin{}, errors.New("has more than an origin: remove everything after the host; all paths of a listed origin are allowed")
 	}
 	var below bool
 	if authority, below = strings.CutPrefix(authority, "*."); strings.Contains(authority, "*") {
-		return Origin{}, errors.New("has a star in the wrong place: https://*.example.org stands for all names below example.org")
+		return Origin{}, errors.New("has a misplaced wildcard: https://*.example.org matches all names below example.org")
 	}
 	o, err := ParseOrigin(strings.ToLower(scheme), authority)
 	if err != nil {
@@ -119,9 +119,9 @@ func parseEntry(text string) (Origin, error) {
 	}
 	switch _, err := netip.ParseAddr(o.Host); {
 	case o.Scheme != "https":
-		return Origin{}, errors.New("has a star and plain HTTP, where the machine's host could answer for any name: list each name")
+		return Origin{}, errors.New("combines a wildcard with plain HTTP, so the machine's host could impersonate any name: list each name")
 	case err == nil || !strings.Contains(o.Host, "."):
-		return Origin{}, errors.New("stands for too much: write at least two labels behind the star, as in https://*.example.org")
+		return Origin{}, errors.New("is too broad: put at least two labels after the wildcard, as in https://*.example.org")
 	}
 	o.Below = true
 	return o, nil
@@ -167,7 +167,7 @@ func parseHost(text string) (string, error) {
 		}
 		return a.String(), nil
 	}
-	bad := fmt.Errorf("has %.60q in the place of a host's name", text)
+	bad := fmt.Errorf("has the invalid host name %.60q", text)
 	if text == "" || len(text) > 4*maxHost {
 		return "", bad
 	}

@@ -53,13 +53,13 @@ func (c List) Find(key []byte, function string, now time.Time) (*Use, *wire.Call
 	}
 	switch u := c[wire.HashCallerKey(key)]; {
 	case len(key) == 0:
-		return nil, wire.Refuse(wire.CodeCaller, "the project takes calls with a key only; ask its owner for one")
+		return nil, wire.Refuse(wire.CodeCaller, "the project requires a caller key; ask its owner for one")
 	case u == nil:
-		return nil, wire.Refuse(wire.CodeCaller, "the project's owner does not list the key of this call")
+		return nil, wire.Refuse(wire.CodeCaller, "the project's owner has not authorized this caller key")
 	case !u.caller.Until.IsZero() && !now.Before(u.caller.Until):
-		return nil, wire.Refuse(wire.CodeCaller, "the key of %q was good until %s; ask the project's owner for another", u.caller.Name, u.caller.Until.UTC().Format(time.RFC3339))
+		return nil, wire.Refuse(wire.CodeCaller, "the key of %q expired at %s; ask the project's owner for a new one", u.caller.Name, u.caller.Until.UTC().Format(time.RFC3339))
 	case len(u.caller.Functions) > 0 && !slices.Contains(u.caller.Functions, function):
-		return nil, wire.Refuse(wire.CodeCaller, "the key of %q is not for this function", u.caller.Name)
+		return nil, wire.Refuse(wire.CodeCaller, "the key of %q is not authorized for this function", u.caller.Name)
 	default:
 		return u, nil
 	}
@@ -73,10 +73,10 @@ func (u *Use) Begin() *wire.CallError {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.caller.AtOnce > 0 && u.inFlight >= u.caller.AtOnce {
-		return wire.Refuse(wire.CodeRate, "%q has %d calls in flight, as many as its key allows; try again", u.caller.Name, u.inFlight)
+		return wire.Refuse(wire.CodeRate, "%q has reached its key's limit of %d calls in flight; try again", u.caller.Name, u.inFlight)
 	}
 	if u.calls != nil && !u.calls.Allow() {
-		return wire.Refuse(wire.CodeRate, "%q has made the %d calls a minute that its key allows; try again", u.caller.Name, u.caller.PerMinute)
+		return wire.Refuse(wire.CodeRate, "%q has reached its key's limit of %d calls a minute; try again", u.caller.Name, u.caller.PerMinute)
 	}
 	u.inFlight++
 	return nil

@@ -95,7 +95,7 @@ func (c *Config) OrLostRotation() string {
 	if !keylife.Rotates(c.Keys) {
 		return ""
 	}
-	return ". After a recovery, a lost rotation can be the cause: no data is lost then, and the approvers repeat 'claviger key rotate'"
+	return ". If a recovery has lost a rotation, the data is intact, and the approvers must repeat 'claviger key rotate'"
 }
 
 // StoreKeys returns the keys of the store that an id names.
@@ -112,10 +112,10 @@ func (c *Config) StoreOptions(store string, named wire.ProjectID) persist.Option
 
 // Errors of a catalog.
 var (
-	ErrProjects  = errors.New("functions: the runtime keeps as many projects as it may")
+	ErrProjects  = errors.New("functions: the runtime has reached its project limit")
 	ErrDisk      = errors.New("functions: the disk quota is used up")
-	ErrTableFull = errors.New("functions: the projects of this site have used up their room in the database")
-	ErrWriteRate = errors.New("functions: the project has written more than the database keeps room for in ten minutes")
+	ErrTableFull = errors.New("functions: the database quota for all projects is used up")
+	ErrWriteRate = errors.New("functions: the project has exceeded its database write quota for ten minutes")
 	// ErrElsewhere says that this host has no store of a project, and the cluster knows of one.
 	ErrElsewhere = errors.New("functions: another function host has the project, or this one has lost its files")
 )

@@ -60,13 +60,13 @@ func OpenTable(ctx context.Context, cfg *Config, table persist.Table, create boo
 	}
 	store, err := open(ctx, o)
 	if errors.Is(err, persist.ErrWrongKey) && !errors.Is(err, persist.ErrRetired) && !errors.Is(err, persist.ErrLostRotation) {
-		err = fmt.Errorf("%w: the database belongs to hosts of another runtime; configure the same one, or another database%s", err, cfg.OrLostRotation())
+		err = fmt.Errorf("%w: the database belongs to hosts with another runtime; configure the same runtime, or use another database%s", err, cfg.OrLostRotation())
 	}
 	if err == nil {
 		err = CheckRegister(store, o.Register)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("functions: opening the hosts' store: %w", err)
+		return nil, fmt.Errorf("functions: opening the shared host store: %w", err)
 	}
 	t := &Table{Store: store, cfg: cfg, table: table, images: Images{cfg, table, store}}
 	if _, joint := table.(persist.Joint); joint && o.Register != nil {

@@ -20,7 +20,7 @@ import (
 const Apart = "apart-"
 
 // ErrNoRegisters refuses a move without registers.
-var ErrNoRegisters = fmt.Errorf("%w: a project moves into a database only with registers in the cluster", wire.ErrConfig)
+var ErrNoRegisters = fmt.Errorf("%w: migrating a project into a database requires rollback registers in the cluster", wire.ErrConfig)
 
 func (t *Table) inFiles(id wire.ProjectID) bool {
 	here, _ := persist.Exists(t.cfg.Files, StoreName(id))
@@ -45,7 +45,7 @@ func (t *Table) Receive(ctx context.Context, from *Files, id wire.ProjectID) err
 	}
 	if errors.Is(err, ErrElsewhere) {
 		file, err := stores.SetAside(files, name, Apart)
-		t.cfg.Logger.Warn("another function host has brought this project into the database, with other data: it goes on with that. What this host had stays in a file",
+		t.cfg.Logger.Warn("another function host has already migrated this project into the database with different data, which stays in use. This host's data is kept in a file",
 			"project", id.String(), "file", file)
 		return err
 	}
@@ -56,7 +56,7 @@ func (t *Table) Receive(ctx context.Context, from *Files, id wire.ProjectID) err
 		return err
 	}
 	file, err := stores.SetAside(files, name, stores.Departed)
-	t.cfg.Logger.Info("a project is in the database now; its files are an old copy", "project", id.String(), "copy", file)
+	t.cfg.Logger.Info("a project was migrated into the database; its files are now an outdated copy", "project", id.String(), "copy", file)
 	return err
 }
 

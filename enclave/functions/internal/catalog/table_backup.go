@@ -50,7 +50,7 @@ func (t *Table) Announce(ctx context.Context, address string, coming []wire.Proj
 		})
 	}
 	if err != nil {
-		return fmt.Errorf("functions: telling the other hosts of projects in files: %w", err)
+		return fmt.Errorf("functions: announcing file-based projects to the other hosts: %w", err)
 	}
 	return nil
 }
@@ -86,7 +86,7 @@ func (t *Table) Backup(ctx context.Context, w *backup.Writer, _ func(wire.Projec
 	}
 	for _, name := range slices.Sorted(maps.Keys(c.coming)) {
 		if id, _ := ProjectOf(name); !t.inFiles(id) { // the host has named its own
-			w.LeaveOut(name, fmt.Errorf("it is still in the files of the host at %.200s: let that host move it into the database, and make another backup", c.coming[name]))
+			w.LeaveOut(name, fmt.Errorf("it is still in the files of the host at %.200s: let that host migrate it into the database, and make another backup", c.coming[name]))
 		}
 	}
 	return nil
@@ -104,7 +104,7 @@ func (c *census) read(tx *persist.Tx) (names []string, err error) {
 	idOf := func(key []byte, prefix string) wire.ProjectID {
 		id, ok := idIn(key, prefix)
 		if !ok {
-			err = fmt.Errorf("%w: a key of the hosts' store", wire.ErrFormat)
+			err = fmt.Errorf("%w: a key of the shared host store", wire.ErrFormat)
 		}
 		return id
 	}

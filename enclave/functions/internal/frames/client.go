@@ -23,7 +23,7 @@ const (
 
 var (
 	// ErrNotTaken says that the host has not begun with a call. The caller sends it over HTTP.
-	ErrNotTaken = errors.New("functions: the call was not taken in frames")
+	ErrNotTaken = errors.New("functions: the call was not accepted on the framed connection")
 
 	errRefused = errors.New("functions: no upgrade")
 )
@@ -100,7 +100,7 @@ func (c *clientConn) next(most int) (kind uint8, id uint32, rest []byte, err err
 		return 0, 0, nil, err
 	}
 	if n-exchange.IDSize > int64(most) {
-		return 0, 0, nil, fmt.Errorf("%w: the answer is too long", wire.ErrFormat)
+		return 0, 0, nil, fmt.Errorf("%w: the response is too long", wire.ErrFormat)
 	}
 	id, rest, err = c.in.Contents(int(n))
 	return kind, id, rest, err
@@ -134,7 +134,7 @@ func (c *clientConn) readAnswer() ([]byte, error) {
 		case id == c.last && kind == kindEnd && len(rest) >= 2:
 			return parseDocument(int(binary.BigEndian.Uint16(rest)), append(document, rest[2:]...))
 		default:
-			return nil, fmt.Errorf("%w: a frame of kind %d answers no call", wire.ErrFormat, kind)
+			return nil, fmt.Errorf("%w: a frame of kind %d matches no call", wire.ErrFormat, kind)
 		}
 	}
 }

@@ -36,7 +36,7 @@ func appendCall(b []byte, id uint32, code wire.CodeHash, function string, sealed
 func ParseCall(raw []byte) (code wire.CodeHash, function string, sealed []byte, err error) {
 	const nameAt = len(code) + 1
 	if len(raw) < nameAt || len(raw) < nameAt+int(raw[nameAt-1]) {
-		return code, "", nil, fmt.Errorf("%w: the frame ends before its sealed call", wire.ErrFormat)
+		return code, "", nil, fmt.Errorf("%w: the frame ends before its encrypted call", wire.ErrFormat)
 	}
 	end := nameAt + int(raw[nameAt-1])
 	function = string(raw[nameAt:end])

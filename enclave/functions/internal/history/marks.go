@@ -99,7 +99,7 @@ func (m Marks) Check(tx *persist.Tx, id wire.ProjectID, shown [][]byte) (refused
 			return nil, err
 		}
 		if !ok {
-			return wire.Refuse(wire.CodeOlderState, "what the caller keeps of the project's data is damaged, of another runtime, or from after a rotation that a recovery has lost"), nil
+			return wire.Refuse(wire.CodeOlderState, "the caller's saved project state is damaged, belongs to another runtime, or dates from after a rotation that a recovery has lost"), nil
 		}
 		if there, err := r.includes(s); err != nil {
 			return nil, err
@@ -114,11 +114,11 @@ func (m Marks) Check(tx *persist.Tx, id wire.ProjectID, shown [][]byte) (refused
 func (r *record) refusal(seen State) *wire.CallError {
 	switch {
 	case r.newest == State{} || r.newest.life() != seen.life():
-		return wire.Refuse(wire.CodeOlderState, "the caller has seen data of this project which was never here: the project begins anew, and its owner has not deleted it here")
+		return wire.Refuse(wire.CodeOlderState, "the caller has seen project data that this host never had: the project has started over here, although its owner did not delete it")
 	case r.newest.version() < seen.version():
-		return wire.Refuse(wire.CodeOlderState, "the caller has seen newer data of this project: the host has put back an older copy")
+		return wire.Refuse(wire.CodeOlderState, "the caller has seen newer data of this project: the host has rolled it back")
 	}
-	return wire.Refuse(wire.CodeOlderState, "the caller has seen other data of this project: the host has put back an older copy, which has changed since")
+	return wire.Refuse(wire.CodeOlderState, "the caller has seen different data of this project: the host has rolled it back, and it has changed since")
 }
 
 // MarkKeys returns the old mark keys in a project's store, together with more.

@@ -10,7 +10,7 @@ import (
 )
 
 // ErrPutBack says that this process has seen a newer state than the store has.
-var ErrPutBack = errors.New("functions: the machine's host has put back an older copy of the project's data while the runtime was running")
+var ErrPutBack = errors.New("functions: the machine's host rolled back the project's data while the runtime was running")
 
 // Terms is what a process remembers of the stores that it has served. A project that is opened again goes on in the same term, so the
 // machine's host cannot make many terms by closing it. The zero Terms is ready.

@@ -20,7 +20,7 @@ func Export(tx *persist.Tx) ([]byte, error) {
 }
 
 // ErrNoHistory says that bytes are not from Export.
-var ErrNoHistory = errors.New("this is no history of a project")
+var ErrNoHistory = errors.New("invalid project history")
 
 // Inherit adds the history of another store, whose data comes here. It changes nothing of this store's own life.
 func Inherit(tx *persist.Tx, exported []byte) error {

@@ -46,7 +46,7 @@ type Ring struct {
 // Open gets the live versions.
 func Open(ctx context.Context, source keylife.Source) (_ *Ring, err error) {
 	if _, err := source.Refresh(ctx); err != nil {
-		return nil, fmt.Errorf("functions: asking for the versions of the keys: %w", err)
+		return nil, fmt.Errorf("functions: looking up the key versions: %w", err)
 	}
 	r := &Ring{source: source, had: map[uint64]Old{}}
 	r.Ring, err = keylife.NewRing(ctx, source, wire.KeyInvoke, func(ctx context.Context, version uint64, key secret.Key) (*Key, error) {

@@ -64,7 +64,7 @@ func (c *call) answer(ctx context.Context) *wire.ReplyMessage {
 	// 1. Find the code in force, and refuse a caller that has seen newer data than the store has.
 	current, err := c.admit(ctx)
 	if _, decided := err.(*wire.CallError); err != nil && ctx.Err() != nil {
-		return c.untaken(wire.Refuse(wire.CodeDeadline, "the call was given up before it began"))
+		return c.untaken(wire.Refuse(wire.CodeDeadline, "the call was cancelled before it started"))
 	} else if err != nil {
 		c.outdated = c.guessed && decided
 		return c.untaken(p.refusal(err))
@@ -126,7 +126,7 @@ func (c *call) answer(ctx context.Context) *wire.ReplyMessage {
 func (c *call) admit(ctx context.Context) (*deployed, error) {
 	p := c.project
 	if len(c.Seen) > wire.MaxMarks {
-		return nil, wire.Refuse(wire.CodeBadArguments, "a call shows up to %d states", wire.MaxMarks)
+		return nil, wire.Refuse(wire.CodeBadArguments, "a call can include at most %d saved states", wire.MaxMarks)
 	}
 	if err := p.site.Away(); err != nil {
 		return nil, err
@@ -162,10 +162,10 @@ func (c *call) check(d *deployed) (*callers.Use, *wire.CallError) {
 	}
 	caller, refused := d.callers.Find(c.Key, c.Function, c.project.pool.clock())
 	if most := wire.WithDefaults(d.settings.Limits).Arguments; refused == nil && int64(len(c.Args)) > most {
-		refused = wire.Refuse(wire.CodeBadArguments, "the arguments have %d bytes, and this project takes %d", len(c.Args), most)
+		refused = wire.Refuse(wire.CodeBadArguments, "the arguments have %d bytes, and this project's limit is %d", len(c.Args), most)
 	}
 	if refused == nil && c.Later && d.settings.Data == wire.DataNone {
-		refused = wire.Refuse(wire.CodeBadArguments, "the project stores nothing, and so no results for later: wait for the call")
+		refused = wire.Refuse(wire.CodeBadArguments, "the project has no storage, so it cannot keep the results of asynchronous calls: make a synchronous call")
 	}
 	return caller, refused
 }
@@ -176,12 +176,12 @@ func (c *call) confirmRegister(ctx context.Context) *wire.CallError {
 	case err == nil:
 		return nil
 	case errors.Is(err, persist.ErrOptions):
-		return wire.Refuse(wire.CodePromise, "the caller wants data that cannot be put back, and this host keeps the project without a register in the cluster")
+		return wire.Refuse(wire.CodePromise, "the caller requires rollback protection, but this host keeps the project without a rollback register")
 	case store.stopped(err):
 		_ = c.project.closeStore(store) // the next call opens it, and says what is wrong
 		return c.project.refusal(err)
 	}
-	return wire.Refuse(wire.CodeBusy, "the cluster does not say whether this host has the newest data; try again")
+	return wire.Refuse(wire.CodeBusy, "the cluster could not confirm that this host has the newest data; try again")
 }
 
 // untaken leaves the outcome of a foreign call open.
@@ -198,7 +198,7 @@ func (c *call) forOtherProcess(reply *wire.ReplyMessage) *wire.ReplyMessage {
 	ofCode := !c.triedKV.Load() && (reply.Code == "" || reply.Code == wire.CodeScript || reply.Code == wire.CodeFunctionNotFound)
 	switch {
 	case c.triedFetch.Load():
-		return c.untaken(wire.Refuse(wire.CodeScript, "the project's settings here allow no fetch"))
+		return c.untaken(wire.Refuse(wire.CodeScript, "the project's settings on this host do not allow fetch"))
 	case ofCode, c.Promise == wire.DataNone, reply.Code == wire.CodeStaleSession:
 		return reply
 	}

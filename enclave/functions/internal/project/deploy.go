@@ -94,18 +94,18 @@ func (p *Project) Deploy(ctx context.Context, m *wire.DeployMessage, anew *wire.
 
 	// 3. Other sites learn of it, if the project has ever been without data.
 	if err := d.announce(ctx); err != nil {
-		p.warn("announcing a deployment", err)
-		return wire.ReplyOf(wire.Refuse(wire.CodeStorage, "the deployment is in force here. But the cluster did not take it down, and other function hosts may go on with the one before: deploy again"))
+		p.warn("announcing a deployment failed", err)
+		return wire.ReplyOf(wire.Refuse(wire.CodeStorage, "the deployment is active on this host, but the cluster did not record it, so other function hosts may keep running the previous one: deploy again"))
 	}
 
 	// 4. The first call would do the rest, if it fails here. A project with schedules may never get a call.
 	if !p.describe(ctx, p.pool.clock()) && !p.store.moving && len(d.settings.Schedules) > 0 {
-		return wire.ReplyOf(wire.Refuse(wire.CodeStorage, "the deployment is in force. But the host could not note its schedules yet, and a restart may stop them: deploy again"))
+		return wire.ReplyOf(wire.Refuse(wire.CodeStorage, "the deployment is active, but the host could not save its schedules, so a restart may stop them: deploy again"))
 	}
 	if p.store.moving {
 		return &wire.ReplyMessage{Sequence: m.Deployment.Sequence}
 	}
-	p.warn("taking over a project's data", p.current.takeOverData(ctx))
+	p.warn("taking over a project's data failed", p.current.takeOverData(ctx))
 	p.pool.log.Info("deployed", "project", p.id.String(), "code_hash", m.Deployment.CodeHash.String(), "sequence", m.Deployment.Sequence)
 	return &wire.ReplyMessage{Sequence: m.Deployment.Sequence, Origins: p.current.origins}
 }

@@ -22,7 +22,7 @@ import (
 )
 
 // errRedeployed says that a deployment came between the start of a call and its first kv operation. Old code must not touch the data of newer code.
-var errRedeployed = errors.New("functions: other code was deployed")
+var errRedeployed = errors.New("functions: different code was deployed")
 
 // deployed is a verified deployment with its loaded code, in one open store.
 type deployed struct {
@@ -122,7 +122,7 @@ func (d *deployed) takeOverData(ctx context.Context) (err error) {
 	if d.ready = err == nil; d.ready && d.keys.pinned {
 		ctx, cancel := context.WithTimeout(ctx, catalog.LookTime)
 		defer cancel()
-		d.store.project.warn("pinning the keys of a project without data", d.keys.publish(ctx))
+		d.store.project.warn("pinning the keys of a stateless project failed", d.keys.publish(ctx))
 	}
 	return err
 }
@@ -134,13 +134,13 @@ func (d *deployed) serves(code wire.CodeHash, promise string, trusted []wire.Cod
 	}
 	switch data := d.settings.Data; {
 	case d.CodeHash != code:
-		return refuse(wire.CodeHashMismatch, "the code in force is %s under sequence %d", d.CodeHash, d.Sequence)
+		return refuse(wire.CodeHashMismatch, "the deployed code is %s, with sequence %d", d.CodeHash, d.Sequence)
 	case promise == "", data == wire.DataNone && (promise == wire.DataNone || promise == wire.DataCode):
 		return nil
 	case wire.Promised(promise) < 0 && promise != wire.DataNone:
-		return refuse(wire.CodePromise, "this runtime does not know the promise %.40q", promise)
+		return refuse(wire.CodePromise, "this runtime does not support the data mode %.40q", promise)
 	case promise == wire.DataNone || wire.Promised(promise) > wire.Promised(data):
-		return refuse(wire.CodePromise, "the caller wants data: %s, and the owner deployed this code with data: %s", promise, cmp.Or(data, wire.DataProject))
+		return refuse(wire.CodePromise, "the caller requires data: %s, but the owner deployed this code with data: %s", promise, cmp.Or(data, wire.DataProject))
 	}
 	for _, origin := range d.origins {
 		switch {
@@ -162,7 +162,7 @@ func (d *deployed) harmless() bool {
 	return d.settings.Data == wire.DataNone && len(d.settings.Fetch) == 0
 }
 
-var errCutOff = errors.New("functions: the cluster does not say whether the project's code has been replaced")
+var errCutOff = errors.New("functions: the cluster could not confirm that the project's code is current")
 
 // LookAgain is how long a host relies on the register with the newest deployment.
 const LookAgain = time.Minute
@@ -182,7 +182,7 @@ func (d *deployed) stillNewest(ctx context.Context) error {
 	receipt, _ := records.Read(ctx, d.store.Map, records.Receipt) // a stopped store is no reason to refuse calls that need none
 	_, d.doubt = d.store.project.newest().Check(ctx, &d.Deployment, receipt, false)
 	if d.looked = time.Now(); d.doubt != nil && !errors.Is(d.doubt, newest.ErrBehind) {
-		d.store.project.warn("calls of a project without data are refused as busy until the cluster answers", d.doubt)
+		d.store.project.warn("calls to a stateless project are refused as busy until the cluster responds", d.doubt)
 		d.doubt = errCutOff
 	}
 	return d.doubt

@@ -60,7 +60,7 @@ func (e *execution) run(ctx context.Context) *wire.ReplyMessage {
 		err := e.project.pool.running.Wait(ctx, e.project)
 		endWait()
 		if e.running.Waits.Store(false); err != nil {
-			return wire.ReplyOf(wire.Refuse(wire.CodeDeadline, "the call waited too long for others of the project"))
+			return wire.ReplyOf(wire.Refuse(wire.CodeDeadline, "the call timed out waiting for other calls to the project"))
 		}
 		reply, again := e.runOnce(ctx, runs >= manyRuns || runs >= someRuns && time.Since(start) >= longRuns)
 		if !again || ctx.Err() != nil {
@@ -110,15 +110,15 @@ func (e *execution) failure(inv *invocation, thrown error) (refused *wire.CallEr
 	case err == nil:
 		refused = p.engineRefusal(thrown)
 	case late && !errors.Is(err, persist.ErrOutcome) && !errors.Is(err, persist.ErrFailed): // or the changes may be there
-		refused = wire.Refuse(wire.CodeDeadline, "the call ended while it waited for the project's data")
+		refused = wire.Refuse(wire.CodeDeadline, "the call was cancelled while it waited for the project's data")
 	case errors.Is(err, errKeyRetired), errors.Is(err, errKey) && errors.Is(err, keylife.ErrRetired):
-		refused = wire.Refuse(wire.CodeInternal, "the function has asked for a version of a key that is retired, or from before the project")
+		refused = wire.Refuse(wire.CodeInternal, "the function requested a key version that is retired, or older than the project")
 	case errors.Is(err, errKey) && !waitsForApprovers(err):
-		p.warn("a function did not get its key", err)
-		refused = wire.Refuse(wire.CodeInternal, "the key service did not give the project's key; try again")
+		p.warn("a function could not get its key", err)
+		refused = wire.Refuse(wire.CodeInternal, "the key cluster did not release the project's key; try again")
 	default:
 		if e.current.store.stopped(err) {
-			p.warn("closing a failed store", p.closeStore(e.current.store))
+			p.warn("a failed store could not be closed", p.closeStore(e.current.store))
 		}
 		refused = p.refusal(err)
 	}

@@ -162,7 +162,7 @@ func (c *imageCache) share(b engine.Bundle, image []byte) {
 
 func (c *imageCache) note(what string, err error) {
 	if err != nil {
-		c.project.pool.log.Info("an evaluated program is not "+what, "project", c.project.id.String(), "error", err)
+		c.project.pool.log.Info("an evaluated program could not be "+what, "project", c.project.id.String(), "error", err)
 	}
 }
 

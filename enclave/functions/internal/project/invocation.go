@@ -17,7 +17,7 @@ import (
 
 var (
 	errKey      = errors.New("functions: no project key")
-	errNoWayOut = &engine.FetchError{Reason: "the operator of this function host has switched it off"}
+	errNoWayOut = &engine.FetchError{Reason: "the operator of this function host has disabled fetch"}
 )
 
 // invocation is all that one run of a function can reach. It implements engine.Host and its extensions.

@@ -30,7 +30,7 @@ const (
 var passing = map[wire.Code]bool{wire.CodeBusy: true, wire.CodeInternal: true, wire.CodeStorage: true}
 
 // errTaken says that another host has the job, or that it has ended.
-var errTaken = errors.New("functions: another host has taken the call")
+var errTaken = errors.New("functions: another host has taken over the call")
 
 // acceptJob keeps a call for later. Its reply says that the job is durable.
 func acceptJob(ctx context.Context, current *deployed, j *records.Job) *wire.ReplyMessage {
@@ -64,7 +64,7 @@ func acceptJob(ctx context.Context, current *deployed, j *records.Job) *wire.Rep
 // jobResult answers with the reply of a job.
 func jobResult(ctx context.Context, store *storage, invocation []byte) *wire.ReplyMessage {
 	if len(invocation) != wire.IDSize {
-		return wire.ReplyOf(wire.Refuse(wire.CodeBadArguments, "an invocation has %d bytes", wire.IDSize))
+		return wire.ReplyOf(wire.Refuse(wire.CodeBadArguments, "an invocation id must have %d bytes", wire.IDSize))
 	}
 	p, id := store.project, wire.Invocation(invocation)
 	reply, err := records.Read(ctx, store.Map, func(tx *persist.Tx) (*wire.ReplyMessage, error) {
@@ -79,12 +79,12 @@ func jobResult(ctx context.Context, store *storage, invocation []byte) *wire.Rep
 			return reply, nil
 		}
 		if waits, _ := records.Waiting(tx, id); waits {
-			return wire.ReplyOf(wire.Refuse(wire.CodePending, "the call has not ended; ask again")), nil
+			return wire.ReplyOf(wire.Refuse(wire.CodePending, "the call has not finished; ask again later")), nil
 		}
 		if beside {
-			return wire.ReplyOf(wire.Refuse(wire.CodeElsewhere, "this function host has the project without data; only the one with its data knows the call")), nil
+			return wire.ReplyOf(wire.Refuse(wire.CodeElsewhere, "this function host does not have the project's data; ask the host that has it for the result")), nil
 		}
-		return wire.ReplyOf(wire.Refuse(wire.CodeNoInvocation, "the runtime has no result of this call: it has not arrived, or ended more than %v ago", records.ResultsKept)), nil
+		return wire.ReplyOf(wire.Refuse(wire.CodeNoInvocation, "the runtime has no result for this call: it never arrived, or finished more than %v ago", records.ResultsKept)), nil
 	})
 	if err != nil {
 		return wire.ReplyOf(p.refusal(err))
@@ -117,18 +117,18 @@ func work(ctx context.Context, p *Project) (due time.Time, stuck bool) {
 			return due, false // a deployment or the end of the move wakes the project again
 		}
 		if !passing[code] {
-			p.warn("a project's schedules and accepted calls wait", errors.New(string(code))) // the error may have text of the script
+			p.warn("a project's scheduled and asynchronous calls are delayed", errors.New(string(code))) // the error may have text of the script
 		}
 		return r.clock().Add(RetryAfter), !passing[code]
 	}
 	defer r.current.release()
 	r.store = r.current.store
 	r.store.flushLog(ctx)
-	p.warn("forgetting what has expired", r.store.sweep(ctx, r.clock()))
+	p.warn("removing expired entries failed", r.store.sweep(ctx, r.clock()))
 	if due, err = r.runNext(ctx); errors.Is(err, errTaken) || errors.Is(err, errMoving) || errors.Is(err, errRedeployed) {
 		return r.clock(), false
 	} else if err != nil {
-		p.warn("a project's schedules and accepted calls", err)
+		p.warn("running a project's scheduled and asynchronous calls failed", err)
 		return r.clock().Add(RetryAfter), lacksRoom(err)
 	}
 	return due, false
@@ -153,7 +153,7 @@ func (r *jobRunner) hasWork(ctx context.Context) (now bool, due time.Time) {
 		now = p.entry.Works
 		return nil
 	})
-	p.warn("looking for what a project has to do", err)
+	p.warn("looking up a project's pending calls failed", err)
 	foreign := !p.site.Shared() && (errors.Is(err, persist.ErrWrongKey) || errors.Is(err, persist.ErrRetired))
 	return now || waitsForApprovers(err) || err != nil && !foreign && !errors.Is(err, persist.ErrNotFound), due // disk or database may be away
 }
@@ -274,8 +274,8 @@ func (r *jobRunner) run(ctx context.Context, j *records.Job) error {
 	var reply *wire.ReplyMessage
 	givenUp := j.Takeovers > mostTakeovers
 	if givenUp {
-		reply = wire.ReplyOf(wire.Refuse(wire.CodeInternal, "%d processes of function hosts have ended before the call did; it is not tried again", j.Takeovers))
-		p.warn("giving up a call that nobody waits for", errors.New(reply.Message))
+		reply = wire.ReplyOf(wire.Refuse(wire.CodeInternal, "%d function host processes stopped while running this call; it will not be retried", j.Takeovers))
+		p.warn("abandoning an asynchronous call failed", errors.New(reply.Message))
 	} else if refused := r.current.serves(j.Code, j.Promise, j.Trusted); refused != nil {
 		reply = wire.ReplyOf(refused)
 	} else {
@@ -311,11 +311,11 @@ func (r *jobRunner) run(ctx context.Context, j *records.Job) error {
 	// A job that stayed for lack of room would run again, and would keep those behind it waiting.
 	err := change(func(tx *persist.Tx) error { return end(tx, reply) })
 	if lacksRoom(err) {
-		short := &wire.ReplyMessage{Code: reply.Code, Message: "the project has no room for the message and the log", Fetched: reply.Fetched, Truncated: true}
+		short := &wire.ReplyMessage{Code: reply.Code, Message: "the project has no storage left for the error message and the log", Fetched: reply.Fetched, Truncated: true}
 		err = change(func(tx *persist.Tx) error { return end(tx, short) })
 	}
 	if lacksRoom(err) {
-		p.warn("a call that nobody waits for has failed, and ends without a result", err)
+		p.warn("an asynchronous call failed, and no result was stored", err)
 		err = change(j.Delete)
 	}
 	return err

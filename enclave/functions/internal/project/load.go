@@ -141,6 +141,6 @@ func (programTooLarge) OverLimit()    {}
 func (programTooLarge) Unwrap() error { return engine.ErrTooLarge }
 
 func (e programTooLarge) Error() string {
-	return fmt.Sprintf("the program takes about %d MiB, and this function host has %d MiB for all projects; ask who runs it to raise limits.memory_mib",
+	return fmt.Sprintf("the program needs about %d MiB, but this function host has %d MiB for all projects; ask its operator to raise limits.memory_mib",
 		e.size>>20, e.limit>>20)
 }

@@ -33,7 +33,7 @@ func (p *Project) Obey(ctx context.Context, m *wire.OrderMessage) (result any, r
 		do = func(o order, ctx context.Context) (any, error) { return step(copyOrder{o}, ctx) }
 	}
 	if do == nil {
-		return nil, wire.Refuse(wire.CodeBadOrder, "this runtime does not know the order %.40q", m.Do)
+		return nil, wire.Refuse(wire.CodeBadOrder, "this runtime does not support the command %.40q", m.Do)
 	}
 	err := p.withStore(ctx, func() (err error) {
 		defer p.store.settle(0)
@@ -66,7 +66,7 @@ func (o order) inherit(ctx context.Context) (any, error) {
 // adopt gives a project the key that its functions had on another runtime, before there is any data. The same key again changes nothing.
 func (o order) adopt(ctx context.Context) (any, error) {
 	if len(o.Key) != ProjectKeySize {
-		return nil, wire.Refuse(wire.CodeBadOrder, "a project's key has %d bytes", ProjectKeySize)
+		return nil, wire.Refuse(wire.CodeBadOrder, "a project key must have %d bytes", ProjectKeySize)
 	}
 	_, err := o.store.update(ctx, func(tx *persist.Tx) error {
 		have, _, err := tx.Get([]byte(records.KeyAdopted))
@@ -74,7 +74,7 @@ func (o order) adopt(ctx context.Context) (any, error) {
 			return err
 		}
 		if len(have) > 0 || records.HasEntries(tx) {
-			return wire.Refuse(wire.CodeBadOrder, "functions: the project has data, and with it a key of its own")
+			return wire.Refuse(wire.CodeBadOrder, "functions: the project already has data, and therefore its own key")
 		}
 		return tx.Put([]byte(records.KeyAdopted), o.Key)
 	})
@@ -123,7 +123,7 @@ func (o order) deploymentToDelete(tx *persist.Tx) (d wire.Deployment, err error)
 	if o.Move != nil {
 		_, err = transfer.ReadNamed(tx, o.store.named, o.Move)
 	} else if o.Revision() >= wire.SinceMoves {
-		err = wire.Refuse(wire.CodeBadOrder, "the deletion was made for a host of an earlier release, and has reached a later one; check the address, and give it again")
+		err = wire.Refuse(wire.CodeBadOrder, "the deletion was prepared for an older software release than this host runs; check the address, and repeat the command")
 	}
 	if err != nil {
 		return d, err
@@ -154,13 +154,13 @@ func (o order) emptyStore(ctx context.Context) (sealed bool, err error) {
 		err = records.FinishDeletion(ctx, o.store.Map)
 	}
 	if err != nil && begun { // a refusal would say that the project is still there
-		p.warn("deleting a project", err)
-		return false, wire.Refuse(wire.CodeStorage, "the deletion has begun and not ended; give the order again")
+		p.warn("deleting a project failed", err)
+		return false, wire.Refuse(wire.CodeStorage, "the deletion started but did not finish; run the command again")
 	}
 	if err != nil {
 		return false, err
 	}
-	p.warn("removing an evaluated program", o.store.images.remove(ctx))
+	p.warn("removing an evaluated program failed", o.store.images.remove(ctx))
 	p.describe(ctx, time.Time{})
 	return sealed, nil
 }

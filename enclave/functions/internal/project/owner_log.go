@@ -88,7 +88,7 @@ func (s *storage) flushLog(ctx context.Context) {
 	if len(entries) == 0 {
 		return
 	}
-	s.project.warn("writing the owner's log", s.Update(ctx, func(tx *persist.Tx) error {
+	s.project.warn("writing the owner's log failed", s.Update(ctx, func(tx *persist.Tx) error {
 		if hasCode, err := records.HasCode(tx); err != nil || !hasCode { // the project was deleted, and its log with it
 			return err
 		}

@@ -47,7 +47,7 @@ var (
 	ErrClosed  = errors.New("functions: the runtime is shutting down")
 	ErrBusy    = errors.New("functions: too many projects are in use")
 	ErrCrowded = errors.New("functions: too many calls of the project are in flight")
-	ErrHeld    = errors.New("functions: the project is moving into the database")
+	ErrHeld    = errors.New("functions: the project is being migrated into the database")
 )
 
 // Pool has the projects that are open. Lock order: Pool.mu before Project.mu.
@@ -186,7 +186,7 @@ func (pl *Pool) closeIdle() bool {
 		return false
 	}
 	pl.Calls.Evicted()
-	idle.warn("closing an idle project", pl.drop(idle))
+	idle.warn("closing an idle project failed", pl.drop(idle))
 	return true
 }
 
@@ -267,7 +267,7 @@ func (pl *Pool) Stateless(id wire.ProjectID) bool {
 }
 
 // errMemory says that the memory in use leaves no room.
-var errMemory = errors.New("functions: the memory is in use")
+var errMemory = errors.New("functions: the memory budget is exhausted")
 
 // Reserve takes bytes from the budget. To make room, idle instances and modules end, and then idle projects close. The caller may hold the lock of a project
 // that it has acquired.

@@ -229,7 +229,7 @@ func (p *Project) closeStore(only *storage) error {
 // closeUnloaded closes the store if no code is loaded. No call has it then. The caller holds p.mu.
 func (p *Project) closeUnloaded() {
 	if p.current == nil {
-		p.warn("closing a store", p.detach().close())
+		p.warn("closing a store failed", p.detach().close())
 	}
 }
 
@@ -237,7 +237,7 @@ func (p *Project) closeUnloaded() {
 // deployment, or zero. It reports whether the entry is written. The caller holds p.mu, and the store is open.
 func (p *Project) describe(ctx context.Context, deployed time.Time) (written bool) {
 	err := p.writeEntry(ctx, deployed)
-	if p.warn("writing a project's entry in the catalog", err); err != nil {
+	if p.warn("writing a project's catalog entry failed", err); err != nil {
 		p.pool.Worker.describeLater(p.id)
 	}
 	if p.entry.Works && p.entry.Due == 0 {

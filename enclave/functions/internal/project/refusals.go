@@ -19,7 +19,7 @@ import (
 )
 
 // errStoreStopped says that the commit of another call has stopped the store. This call has stored nothing.
-var errStoreStopped = errors.New("functions: the project's store has failed under another call")
+var errStoreStopped = errors.New("functions: the project's store failed during another call")
 
 // waitsForApprovers reports whether a store opens again when approvers have enabled its key, or have signed a lost rotation again.
 func waitsForApprovers(err error) bool {
@@ -51,22 +51,22 @@ func (p *Project) refusal(err error) *wire.CallError {
 	}
 	switch {
 	case is(persist.ErrOutcome):
-		if p.warn("a project's store", err); is(persist.ErrNoRoom) { // the database may lie
-			return wire.Refuse(wire.CodeStorage, "the database says that it has no room; nobody knows whether the change happened")
+		if p.warn("a project's store failed", err); is(persist.ErrNoRoom) { // the database may lie
+			return wire.Refuse(wire.CodeStorage, "the database reports that it is full; it is unknown whether the change was committed")
 		}
-		return wire.Refuse(wire.CodeStorage, "the database or the cluster did not confirm a change in time; nobody knows whether it happened")
+		return wire.Refuse(wire.CodeStorage, "the database or the cluster did not confirm a change in time; it is unknown whether it was committed")
 	case is(keylife.ErrDisabled):
 		problem, _ := errors.AsType[*api.Problem](err)
-		p.warn("a project needs a disabled version of the keys", err)
+		p.warn("a project needs a disabled key version", err)
 		return wire.Refuse(wire.CodeBusy, "the project needs an earlier key, and %s", problem.Detail)
 	case is(keylife.ErrOnlyInCopy):
-		p.warn("a project's key is at another function host", err)
-		return wire.Refuse(wire.CodeElsewhere, "this function host would derive another key than the project has used. Call the host that had the project first, which keeps the key in its store")
+		p.warn("a project's key is stored on another function host", err)
+		return wire.Refuse(wire.CodeElsewhere, "this function host would derive a different key than the project has used. Call the project's original host, which keeps the key in its store")
 	case is(keylife.ErrConflict), is(keylife.ErrAmbiguous), is(keylife.ErrOtherKey):
-		p.warn("a project does not get its key", err)
-		return wire.Refuse(wire.CodeBusy, "the cluster may have lost the version of the project's key. The approvers of the host's policy run 'claviger repair'")
+		p.warn("a project cannot get its key", err)
+		return wire.Refuse(wire.CodeBusy, "the cluster may have lost the version of the project's key. Ask the approvers of the host's policy to run 'claviger repair'")
 	case is(persist.ErrLostRotation):
-		p.warn("a project needs a later version of the keys than the cluster has", err)
+		p.warn("a project needs a later key version than the cluster has", err)
 		return wire.LostRotation()
 	case is(persist.ErrNotFound):
 		return NotFound(p.id)
@@ -77,47 +77,47 @@ func (p *Project) refusal(err error) *wire.CallError {
 	case is(transfer.ErrSeal):
 		return wire.Refuse(wire.CodeBadOrder, "%v", transfer.ErrSeal)
 	case is(newest.ErrBehind):
-		return wire.Refuse(wire.CodeElsewhere, "%v; its owner deploys it here, too", newest.ErrBehind)
+		return wire.Refuse(wire.CodeElsewhere, "%v; ask its owner to deploy it on this host too", newest.ErrBehind)
 	case is(errCutOff):
-		return wire.Refuse(wire.CodeBusy, "%v; try again, or another host", errCutOff)
+		return wire.Refuse(wire.CodeBusy, "%v; try again, or use another host", errCutOff)
 	case is(wire.ErrUnreached):
 		return wire.Refuse(wire.CodeBusy, "%v", wire.ErrUnreached)
 	case is(errNoData):
-		return &wire.CallError{Code: wire.CodeScript, Name: "Error", Message: "the project is deployed with data: none, and so its functions have no kv"}
+		return &wire.CallError{Code: wire.CodeScript, Name: "Error", Message: "the project is deployed with data: none, so its functions cannot use kv"}
 	case is(errRedeployed):
-		return wire.Refuse(wire.CodeHashMismatch, "other code was deployed while the call ran")
+		return wire.Refuse(wire.CodeHashMismatch, "different code was deployed while the call ran")
 	case is(errOvertaken), is(persist.ErrAborted), lostToRival(p.site, err):
 		return wire.Refuse(wire.CodeBusy, "other calls changed the project's data first; try again")
 	case is(errAdopted):
 		return wire.Refuse(wire.CodeBusy, "%v while the call ran; try again", errAdopted)
 	case is(records.ErrTooManyJobs):
-		return wire.Refuse(wire.CodeBusy, "%v: %d; try again when some have ended", records.ErrTooManyJobs, records.MaxJobs)
+		return wire.Refuse(wire.CodeBusy, "%v: %d; try again when some have finished", records.ErrTooManyJobs, records.MaxJobs)
 	case is(persist.ErrRolledBack), is(persist.ErrConflict) && !is(persist.ErrFailed):
-		p.warn("a project's store is not the newest", err)
+		p.warn("a project's store was rolled back", err)
 		return wire.Refuse(wire.CodeStorageRolledBack, "%v", err)
 	case is(history.ErrPutBack):
-		return wire.Refuse(wire.CodeOlderState, "%v; who runs this function host puts the newest copy back, or starts it again to leave the decision to callers", history.ErrPutBack)
+		return wire.Refuse(wire.CodeOlderState, "%v; the operator of this function host must restore the newest copy, or restart the host to leave the decision to callers", history.ErrPutBack)
 	case is(persist.ErrRetired):
-		p.pool.log.Error("a project does not open with the live versions of its key. If it is from before a retirement, put a newer copy there"+p.pool.Local.OrLostRotation(), "project", p.id.String(), "error", err)
-		return wire.Refuse(wire.CodeStorage, "the project's data is under a key that is retired, or belongs to another runtime%s", p.pool.Local.OrLostRotation())
+		p.pool.log.Error("a project cannot be decrypted with any live key version. If it uses a retired version, restore a newer copy"+p.pool.Local.OrLostRotation(), "project", p.id.String(), "error", err)
+		return wire.Refuse(wire.CodeStorage, "the project's data is encrypted with a retired key version, or belongs to another runtime%s", p.pool.Local.OrLostRotation())
 	case is(persist.ErrWrongKey):
-		p.pool.log.Error("a project belongs to another runtime. If that is one build, because no runtime was configured, start that build like this once more: its log says how people hand its projects to a policy"+p.pool.Local.OrLostRotation(),
+		p.pool.log.Error("a project belongs to another runtime. If it was written by a build with no runtime configured, start that build again in the same way: its log explains how to hand its projects over to a policy"+p.pool.Local.OrLostRotation(),
 			"project", p.id.String(), "error", err)
-		return wire.Refuse(wire.CodeStorage, "the project belongs to another runtime; who runs this function host finds in its log what helps%s", p.pool.Local.OrLostRotation())
+		return wire.Refuse(wire.CodeStorage, "the project belongs to another runtime; ask the operator of this function host to check its log%s", p.pool.Local.OrLostRotation())
 	case is(persist.ErrNoRoom):
-		return wire.Refuse(wire.CodeStorageFull, "the database of this function host has no room; nothing was changed")
+		return wire.Refuse(wire.CodeStorageFull, "the database of this function host is full; nothing was changed")
 	case is(persist.ErrTooLarge):
 		return wire.Refuse(wire.CodeStorageFull, "%v", err)
 	case is(catalog.ErrTableFull):
-		return wire.Refuse(wire.CodeStorageFull, "%v; delete data, or ask who runs this host for room", catalog.ErrTableFull)
+		return wire.Refuse(wire.CodeStorageFull, "%v; delete data, or ask the host's operator for more capacity", catalog.ErrTableFull)
 	case is(catalog.ErrDisk):
 		return wire.Refuse(wire.CodeStorageFull, "%v", catalog.ErrDisk)
 	case is(catalog.ErrProjects):
-		return wire.Refuse(wire.CodeQuota, "%v; ask who runs this host for room", err)
+		return wire.Refuse(wire.CodeQuota, "%v; ask the host's operator for more capacity", err)
 	case is(errLoad):
 		return p.engineRefusal(err)
 	}
-	if p.warn("a project's store", err); p.site.Shared() && !is(persist.ErrCorrupt) {
+	if p.warn("a project's store failed", err); p.site.Shared() && !is(persist.ErrCorrupt) {
 		return wire.Refuse(wire.CodeBusy, "%v", wire.ErrUnreached)
 	}
 	return wire.Refuse(wire.CodeStorage, "%v", err)
@@ -126,7 +126,7 @@ func (p *Project) refusal(err error) *wire.CallError {
 // ownerRefusal is refusal for a deployment or an order.
 func (p *Project) ownerRefusal(err error) *wire.CallError {
 	if errors.Is(err, errMoving) {
-		return wire.Refuse(wire.CodeBadOrder, "%v; end that move with 'claviger fn move', give it up with --back, or remove this copy with 'claviger fn delete'", errMoving)
+		return wire.Refuse(wire.CodeBadOrder, "%v; finish the migration with 'claviger fn move', cancel it with --back, or remove this copy with 'claviger fn delete'", errMoving)
 	}
 	return p.refusal(err)
 }

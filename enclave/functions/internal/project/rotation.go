@@ -18,7 +18,7 @@ import (
 // rekeyLocked is the size in bytes up to which calls wait for the rotation of a project that is not loaded. Loading its code would take longer.
 const rekeyLocked = 4 << 20
 
-var errStaying = errors.New("functions: the project is in the files of this host, and has not moved into the database")
+var errStaying = errors.New("functions: the project is still in this host's files, and has not been migrated into the database")
 
 // Rekey moves a project to the newest version of the keys. A project that is gone, or belongs to another runtime, is no error.
 func (pl *Pool) Rekey(ctx context.Context, id wire.ProjectID) error {
@@ -143,7 +143,7 @@ func (r *rotation) readPins(ctx context.Context) error {
 			r.pins[name], err = r.cluster.Held(ctx, keylife.Holder{Kind: keylife.Program, Name: name})
 		}
 		if err != nil && !errors.Is(err, keylife.ErrNoHolds) {
-			return fmt.Errorf("functions: asking for the version of a key: %w", err)
+			return fmt.Errorf("functions: looking up a key version: %w", err)
 		}
 		r.unused[name] = err == nil && r.pins[name] == 0 && !used && !hadData
 	}
@@ -204,7 +204,7 @@ func (r *rotation) copyMarkKeys(ctx context.Context) error {
 	}
 	err = r.store.Update(ctx, func(tx *persist.Tx) error { return history.KeepMarkKeys(tx, old.Marks) })
 	if errors.Is(err, persist.ErrTooLarge) { // one owner must not hold up the rotation of all
-		p.pool.log.Warn("a project is full: after the retirement, other hosts may refuse callers with old marks as older_state", "project", p.id.String())
+		p.pool.log.Warn("a project's storage is full: after the old key version is retired, other hosts may refuse callers that have old saved states with older_state", "project", p.id.String())
 	} else if err != nil {
 		return err
 	}

@@ -60,7 +60,7 @@ func (o order) putSecrets(ctx context.Context) (any, error) {
 			return refuseSecretsWithoutData()
 		}
 		if mark, _, err := tx.Get([]byte(records.KeyEnv)); err != nil || !bytes.Equal(mark, records.SequenceMark(&before.deployment)) {
-			return cmp.Or(err, error(wire.Refuse(wire.CodeBadOrder, "an earlier release has deployed the code in force, so it has no env; deploy it again first")))
+			return cmp.Or(err, error(wire.Refuse(wire.CodeBadOrder, "the code was deployed by an older software release, so it has no env; deploy it again first")))
 		}
 		for _, s := range o.Secrets {
 			if err := records.PutSecret(tx, s, o.project.pool.clock()); err != nil {
@@ -100,7 +100,7 @@ func (o order) changeSecrets(ctx context.Context, change func(*persist.Tx, *secr
 			return err
 		}
 		if before.version() != o.After {
-			return wire.Refuse(wire.CodeStaleSequence, "the project's secrets or code have changed since this order was signed; give it again")
+			return wire.Refuse(wire.CodeStaleSequence, "the project's secrets or code have changed since this command was signed; run it again")
 		}
 		return change(tx, &before)
 	})

@@ -41,10 +41,10 @@ func (s *keySource) pin(ctx context.Context, store *storage, withKey bool) (key 
 	if errors.Is(err, keylife.ErrNoHolds) {
 		return secret.Key{}, nil
 	} else if err != nil { // a key without a hold would be another one after the next rotation
-		return secret.Key{}, fmt.Errorf("functions: asking for the version of a key: %w", err)
+		return secret.Key{}, fmt.Errorf("functions: looking up a key version: %w", err)
 	}
 	if s.version = version; !shared.Record.Equal(&before) { // calls need no writable store, and the hold still protects the key
-		store.project.warn("storing a key record", store.Update(ctx, func(tx *persist.Tx) error {
+		store.project.warn("storing a key record failed", store.Update(ctx, func(tx *persist.Tx) error {
 			raw, err := json.Marshal(shared.Record)
 			tx.Exceed(records.Reserve)
 			return errors.Join(err, tx.Put(place, raw))
@@ -63,7 +63,7 @@ func (s *keySource) publishCopy(ctx context.Context, p *Project, shared *keylife
 	if err = shared.Publish(ctx, own, s.copyOf); errors.Is(err, keylife.ErrOtherKey) {
 		return err
 	}
-	p.warn("publishing the check value of a key", err)
+	p.warn("publishing the check value of a key failed", err)
 	return nil
 }
 

@@ -262,7 +262,7 @@ func (s *storage) checkMarks(ctx context.Context, shown [][]byte) error {
 // beginHistory gives a state to a store from a release that kept none. A full store has none until it has room.
 func (s *storage) beginHistory(ctx context.Context) history.State {
 	now, err := s.update(ctx, func(*persist.Tx) error { return nil })
-	if s.project.warn("beginning a project's history", err); s.stopped(err) {
+	if s.project.warn("starting a project's history failed", err); s.stopped(err) {
 		_ = s.project.closeStore(s) // the next call opens it again, and says what is wrong
 	}
 	s.settle(0)

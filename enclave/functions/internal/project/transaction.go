@@ -27,11 +27,11 @@ const (
 )
 
 var (
-	errNoData    = errors.New("functions: the project stores nothing")
+	errNoData    = errors.New("functions: the project has no storage")
 	errOvertaken = errors.New("functions: other calls changed the project's data first")
-	errWaited    = errors.New("functions: the call has waited too long for others of the project, and has sent no request")
+	errWaited    = errors.New("functions: the call timed out waiting for other calls to the project, and has sent no request")
 	// errAdopted says that the project got the key of another runtime after the call had asked for the one before.
-	errAdopted = errors.New("functions: the project has got another key")
+	errAdopted = errors.New("functions: the project's key has changed")
 )
 
 // transaction is the data of one run of a function.

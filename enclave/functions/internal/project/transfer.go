@@ -12,7 +12,7 @@ import (
 )
 
 // errMoving refuses all use of a copy that is frozen, or that waits for pages.
-var errMoving = errors.New("the project is stopped at this function host, because its owner moves it or has moved it")
+var errMoving = errors.New("the project is stopped on this function host, because its owner is migrating it or has migrated it")
 
 // copyOrder is an order about one copy of the project: a step of a move to another host.
 type copyOrder struct{ order }
@@ -60,7 +60,7 @@ func (o copyOrder) afterChange(ctx context.Context, err error) (any, error) {
 	o.project.describe(ctx, time.Time{})
 	c, err := o.readCopy(ctx)
 	if err != nil { // another code would say that nothing has happened
-		return nil, wire.Refuse(wire.CodeStorage, "the order is carried out, but the store has failed afterwards")
+		return nil, wire.Refuse(wire.CodeStorage, "the command was executed, but the store failed afterwards")
 	}
 	o.store.moving = c.Role == wire.RoleFrozen || c.Role == wire.RoleArriving
 	return c, nil
@@ -113,7 +113,7 @@ func (o copyOrder) importPage(ctx context.Context) (any, error) {
 func (d *deployment) awaitPages(tx *persist.Tx) error {
 	pl := d.project.pool
 	if most := pl.Local.ProjectBytes; d.arrives.Bytes > most+records.Reserve/2 { // a rotation or a move may have used a part of the reserve
-		return wire.Refuse(wire.CodeStorageFull, "the project has %d bytes, and this function host allows %d; ask its operator for room", d.arrives.Bytes, most)
+		return wire.Refuse(wire.CodeStorageFull, "the project has %d bytes, but this function host allows %d; ask its operator for a larger quota", d.arrives.Bytes, most)
 	}
 	c, err := transfer.Read(tx, d.project.store.named)
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/internal/life/keylife"
 )
 
-var errKeyRetired = errors.New("functions: the version of this key is retired, or from before the project")
+var errKeyRetired = errors.New("functions: this key version is retired, or older than the project")
 
 // userKeys are the keys that the functions of one deployment get. Each comes from its copy in the store, or else from the cluster.
 type userKeys struct {

@@ -163,7 +163,7 @@ func (w *Worker) describeLater(id wire.ProjectID) {
 		err := w.pool.withStore(ctx, id, func(p *Project) error {
 			err := p.writeEntry(ctx, time.Time{})
 			if p.store.stopped(err) {
-				p.warn("closing a failed store", p.detach().close())
+				p.warn("a failed store could not be closed", p.detach().close())
 			}
 			return err
 		})

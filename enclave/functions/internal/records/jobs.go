@@ -32,7 +32,7 @@ const (
 )
 
 // ErrTooManyJobs refuses a job beyond MaxJobs.
-var ErrTooManyJobs = errors.New("functions: the project has accepted as many calls as it may")
+var ErrTooManyJobs = errors.New("functions: the project's queue of asynchronous calls is full")
 
 // Job runs only while the code is in force that its caller has pinned.
 type Job struct {

@@ -67,7 +67,7 @@ func SetMoving(tx *persist.Tx, moving bool) error {
 func HasEntries(tx *persist.Tx) bool { return Any(tx, PrefixUser) || Any(tx, PrefixCode) }
 
 // ErrHalf refuses an unfinished copy, which the machine's host could put in the store's place.
-var ErrHalf = fmt.Errorf("%w: it is a copy that was never finished", persist.ErrCorrupt)
+var ErrHalf = fmt.Errorf("%w: it is an incomplete copy", persist.ErrCorrupt)
 
 // Read returns what a function reads from a store.
 func Read[T any](ctx context.Context, store *persist.Map, read func(*persist.Tx) (T, error)) (v T, err error) {

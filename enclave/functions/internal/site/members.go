@@ -211,7 +211,7 @@ func (ms *members) note(m *member, now reach, why error) {
 	m.reach = now
 	ms.mu.Unlock()
 	if now == isSilent && before != isSilent {
-		ms.log.Warn("another function host does not answer: other hosts serve its projects, and calls with its sessions are refused", "address", m.address, "error", why)
+		ms.log.Warn("another function host is unreachable: other hosts now serve its projects, and calls that use its sessions are refused", "address", m.address, "error", why)
 	}
 	if before != answers || now == answers {
 		return
@@ -236,7 +236,7 @@ func (ms *members) greet() {
 }
 
 // errNoCommits says that a process is of release 0.5.0, or has no registers.
-var errNoCommits = errors.New("functions: this host makes no commits for others")
+var errNoCommits = errors.New("functions: this host does not commit for other hosts")
 
 // committer returns the way to the process that makes the commits of all hosts, or nil if this one makes its own. Hosts need not agree on it.
 func (ms *members) committer() persist.Courier {
@@ -259,7 +259,7 @@ func (ms *members) committer() persist.Courier {
 			ms.mu.Lock()
 			defer ms.mu.Unlock()
 			if m.passed == 0 && !errors.Is(err, errNoCommits) {
-				ms.log.Info("the function host that commits for all gave no answer: the next one is asked for a while", "address", m.address, "error", err)
+				ms.log.Info("the function host that coordinates commits did not respond; using the next host temporarily", "address", m.address, "error", err)
 			}
 			m.passed = committerPulses
 		}

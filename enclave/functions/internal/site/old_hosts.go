@@ -53,7 +53,7 @@ func (s *Shared) countForOldHost(ctx context.Context, q *question) *wire.CallErr
 	var by *member
 	if q.By != (processID{}) {
 		if by, _ = s.find(ctx, q.By); by == nil {
-			return wire.Refuse(wire.CodeBusy, "the function host that counts the caller's calls does not know this one; try again")
+			return wire.Refuse(wire.CodeBusy, "the function host that enforces the caller's limits does not know this host; try again")
 		}
 	}
 	o := &s.counts
@@ -79,11 +79,11 @@ func (s *Shared) countForOldHost(ctx context.Context, q *question) *wire.CallErr
 		delete(c.inFlight, q.Invocation)
 	case inFlight:
 	case repeated:
-		return wire.Refuse(wire.CodeBusy, "the network between function hosts has repeated or delayed a question; try again")
+		return wire.Refuse(wire.CodeBusy, "a request between function hosts was duplicated or delayed; try again")
 	case q.AtOnce > 0 && len(c.inFlight) >= q.AtOnce:
-		return wire.Refuse(wire.CodeRate, "%d calls are in flight, as many as the caller's key allows; try again", len(c.inFlight))
+		return wire.Refuse(wire.CodeRate, "the caller has reached its key's limit of %d calls in flight; try again", len(c.inFlight))
 	case q.PerMinute > 0 && !c.calls.Allow():
-		return wire.Refuse(wire.CodeRate, "the caller has made the %d calls a minute that its key allows; try again", q.PerMinute)
+		return wire.Refuse(wire.CodeRate, "the caller has reached its key's limit of %d calls a minute; try again", q.PerMinute)
 	case q.AtOnce > 0:
 		c.inFlight[q.Invocation] = oldHostCall{by, time.Now()}
 	}

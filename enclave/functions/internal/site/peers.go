@@ -138,7 +138,7 @@ func newPost(ctx context.Context, to *member, path string, body io.Reader) (*htt
 func (p *peers) ask(ctx context.Context, to *member, asks []question) ([]verdict, error) {
 	reply, err := p.exchange(ctx, to, peerRequest{Asks: asks})
 	if err == nil && len(reply.Verdicts) != len(asks) {
-		err = fmt.Errorf("%w: %d answers to %d questions", wire.ErrFormat, len(reply.Verdicts), len(asks))
+		err = fmt.Errorf("%w: %d responses to %d requests", wire.ErrFormat, len(reply.Verdicts), len(asks))
 	}
 	return reply.Verdicts, err
 }
@@ -216,7 +216,7 @@ func (s *Shared) ServePeer(ctx context.Context, body []byte) ([]byte, error) {
 	case err != nil:
 		return nil, err
 	case m.To != s.sessions.self:
-		return nil, fmt.Errorf("%w: this is not the process that is asked: hosts need addresses of their own", wire.ErrFormat)
+		return nil, fmt.Errorf("%w: the request reached the wrong process: each host needs its own address", wire.ErrFormat)
 	case len(m.Asks) > mostQuestions:
 		return nil, fmt.Errorf("%w: %d questions", wire.ErrTooLarge, len(m.Asks))
 	}
@@ -241,11 +241,11 @@ func (s *Shared) answer(ctx context.Context, q *question) verdict {
 			s.members.background(func(ctx context.Context) { _, _ = s.find(ctx, q.By) })
 		}
 		if !s.willing() {
-			return verdict{Code: wire.CodeUnavailable, Message: "this host is about to end, or does not reach its database"}
+			return verdict{Code: wire.CodeUnavailable, Message: "this host is shutting down, or cannot reach its database"}
 		}
 		return verdict{Session: s.sessions.Current(), Speaks: wire.Speaks}
 	case askBegin, askEnd:
 		return verdictOf(s.countForOldHost(ctx, q))
 	}
-	return verdict{Code: wire.CodeOutdated, Message: "this host does not know the question"}
+	return verdict{Code: wire.CodeOutdated, Message: "this host does not support the request"}
 }

@@ -41,7 +41,7 @@ func TestPeersAreTheRuntime(t *testing.T) {
 	if _, err := ask(repeating, memberOf(two)); !errors.Is(err, wire.ErrCannotOpen) {
 		t.Errorf("the answer to another question: %v", err)
 	}
-	if _, err := ask(one.peers, &member{id: two.sessions.self, address: one.address}); err == nil || !strings.Contains(err.Error(), "addresses of their own") {
+	if _, err := ask(one.peers, &member{id: two.sessions.self, address: one.address}); err == nil || !strings.Contains(err.Error(), "its own address") {
 		t.Errorf("another host answers: %v", err)
 	}
 	stranger := newPeers(must(keyring.Open(t.Context(), keylifetest.NewPolicy("other").Keys())), n)

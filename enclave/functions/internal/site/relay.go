@@ -33,12 +33,12 @@ const (
 
 // Answers to the caller.
 var (
-	errDeclined  = &wire.Problem{Status: http.StatusServiceUnavailable, Code: wire.CodeUnavailable, Detail: "this host is about to end, or does not reach its database; try another"}
-	errOwnerLost = &wire.Problem{Status: http.StatusBadGateway, Code: wire.CodeInternal, Detail: "the function host that serves the project has not answered; whether the request happened is unknown"}
+	errDeclined  = &wire.Problem{Status: http.StatusServiceUnavailable, Code: wire.CodeUnavailable, Detail: "this host is shutting down, or cannot reach its database; try another host"}
+	errOwnerLost = &wire.Problem{Status: http.StatusBadGateway, Code: wire.CodeInternal, Detail: "the function host that serves the project did not respond; it is unknown whether the request ran"}
 )
 
 // errNotTaken says that the owner has certainly not begun with a request.
-var errNotTaken = errors.New("functions: the owner has not taken the request")
+var errNotTaken = errors.New("functions: the host that serves the project did not accept the request")
 
 // owner returns the member that serves a project, or nil for this process.
 func (s *Shared) owner(ctx context.Context, id wire.ProjectID) *member {

@@ -127,7 +127,7 @@ func (s *Sessions) Use(id wire.Session, invocation wire.Invocation) *wire.CallEr
 		return wire.StaleSession()
 	}
 	if _, ok := in.seen[invocation]; ok {
-		return wire.Refuse(wire.CodeDuplicate, "the runtime has taken this invocation already")
+		return wire.Refuse(wire.CodeDuplicate, "the runtime has already accepted this invocation")
 	}
 	if len(in.seen) >= s.limit { // late requests have filled the old session
 		return wire.StaleSession()

@@ -36,7 +36,7 @@ type memberRecord struct {
 func memberKey(id processID) []byte { return append([]byte(prefixMember), id[:]...) }
 
 // ErrLeaving says that the host is about to end.
-var ErrLeaving = errors.New("functions: this host is about to end")
+var ErrLeaving = errors.New("functions: this host is shutting down")
 
 // Config is what a host needs to join a site.
 type Config struct {
@@ -111,11 +111,11 @@ func (s *Shared) noteTrouble(err error) {
 	switch {
 	case err == nil || s.trouble != nil || errors.Is(err, context.Canceled):
 	case errors.Is(err, persist.ErrNoRoom):
-		s.log.Warn("the database has no room: calls that write data are refused", "error", err)
+		s.log.Warn("the database is full: calls that write data are refused", "error", err)
 	case errors.Is(err, persist.ErrRolledBack):
-		s.log.Warn("the database was put back to an older state: projects refuse it until people accept it", "error", err)
+		s.log.Warn("the database was rolled back: projects are unavailable until the older state is explicitly accepted", "error", err)
 	default:
-		s.log.Warn("this host does not reach the database or the cluster: calls are refused as busy", "error", err)
+		s.log.Warn("this host cannot reach the database or the cluster: calls are refused as busy", "error", err)
 	}
 	s.trouble = err
 }
@@ -129,7 +129,7 @@ func (s *Shared) Close() error {
 	ctx, cancel := context.WithTimeout(context.Background(), catalog.StoreTime)
 	defer cancel()
 	if err := s.Store.Update(ctx, func(tx *persist.Tx) error { return tx.Delete(memberKey(s.sessions.self)) }); err != nil {
-		s.log.Warn("leaving the other hosts: they notice it a little later", "error", err)
+		s.log.Warn("this host could not deregister; the other hosts will detect its absence shortly", "error", err)
 	}
 	return s.Store.Close()
 }

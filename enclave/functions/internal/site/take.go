@@ -40,7 +40,7 @@ func (s *Shared) Session(ctx context.Context, project *wire.ProjectID) (wire.Ses
 func (s *Shared) Take(ctx context.Context, session wire.Session, invocation wire.Invocation, final bool) (*wire.CallError, bool) {
 	name, ours, err := s.sessions.giver(ctx, session)
 	if err != nil && final {
-		return wire.Refuse(wire.CodeStorage, "the session may be another function host's, and the cluster does not answer; nobody knows whether the request has happened"), false
+		return wire.Refuse(wire.CodeStorage, "the session may belong to another function host, and the cluster is unreachable; it is unknown whether the request ran"), false
 	}
 	if !ours || name.process == s.sessions.self {
 		return s.takeHere(ctx, session, invocation, final), ours
@@ -59,7 +59,7 @@ func (s *Shared) Take(ctx context.Context, session wire.Session, invocation wire
 		}
 	}
 	if final && endSessions(ctx, s.Store, name) != nil { // the giver may have taken the request, or may take it later
-		return wire.Refuse(wire.CodeStorage, "another function host does not answer, nor does the database; nobody knows whether the request has happened"), true
+		return wire.Refuse(wire.CodeStorage, "another function host and the database are both unreachable; it is unknown whether the request ran"), true
 	}
 	return wire.StaleSession(), true
 }
@@ -79,7 +79,7 @@ func (s *Shared) takeHere(ctx context.Context, session wire.Session, invocation 
 		return listed, err
 	})
 	if err != nil || !listed { // a process that was forgotten joins again with its next pulse
-		return wire.Refuse(wire.CodeBusy, "this function host does not reach the others; try again")
+		return wire.Refuse(wire.CodeBusy, "this function host cannot reach the other hosts; try again")
 	}
 	if name.number > mine.Ended {
 		return nil

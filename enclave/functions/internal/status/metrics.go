@@ -20,15 +20,15 @@ func newMetrics() metrics {
 		return prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, []string{"outcome"})
 	}
 	return metrics{
-		calls:       byOutcome("claviger_fn_calls_total", "Calls that opened, by outcome; answered includes what the function itself threw."),
-		deployments: byOutcome("claviger_fn_deployments_total", "Deployments that opened, by outcome."),
+		calls:       byOutcome("claviger_fn_calls_total", "Calls that were decrypted, by outcome. The outcome answered includes exceptions thrown by the function."),
+		deployments: byOutcome("claviger_fn_deployments_total", "Deployments that were decrypted, by outcome."),
 		durations: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name: "claviger_fn_call_duration_seconds", Help: "Duration of calls, rounded up to powers of two milliseconds.",
 			Buckets: prometheus.ExponentialBuckets(0.001, 2, 15),
 		}),
-		evictions: counter("claviger_fn_projects_closed_total", "Idle projects closed to make room."),
-		busy:      counter("claviger_fn_busy_total", "Requests refused because calls, bodies or memory in use left no room."),
-		relayed:   counter("claviger_fn_relayed_total", "Requests passed on to the host that serves their project."),
+		evictions: counter("claviger_fn_projects_closed_total", "Idle projects that were closed to free capacity."),
+		busy:      counter("claviger_fn_busy_total", "Requests refused because the limit on concurrent calls, request bodies or memory was reached."),
+		relayed:   counter("claviger_fn_relayed_total", "Requests forwarded to the host that serves their project."),
 	}
 }
 

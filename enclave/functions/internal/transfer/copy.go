@@ -68,7 +68,7 @@ func Read(tx *persist.Tx, named wire.ProjectID) (*Copy, error) {
 func ReadNamed(tx *persist.Tx, named wire.ProjectID, o *wire.MoveOrder) (*Copy, error) {
 	c, err := Read(tx, named)
 	if err == nil && c.name != o.Copy {
-		return nil, refuse("the order is for the copy %.32q of the project, and this host has another one now", o.Copy)
+		return nil, refuse("the command is for copy %.32q of the project, but this host now has a different copy", o.Copy)
 	}
 	return c, err
 }
@@ -115,18 +115,18 @@ func (c *Copy) obstacle(private bool) string {
 	case !hasCode:
 		return "the project is deleted"
 	case c.move.Role == wire.RoleFrozen, c.move.Role == wire.RoleArriving, records.Any(c.tx, prefixScript):
-		return "the project is in another move"
+		return "another migration of the project is in progress"
 	case settings.Data == wire.DataNone:
-		return "the project is deployed with data: none, so there is nothing to move: deploy it at the new host"
+		return "the project is deployed with data: none, so there is nothing to migrate: deploy it on the new host"
 	case wire.OwnData(&settings):
-		return fmt.Sprintf("the project is deployed with data: %s, so its data belongs to the code alone: only the code can hand it on", settings.Data)
+		return fmt.Sprintf("the project is deployed with data: %s, so only its code can export the data", settings.Data)
 	}
 	for key := range c.tx.Keys([]byte(records.PrefixCode)) {
-		return fmt.Sprintf("the code %.32x has data of its own, which cannot move: if you do not need it, list that hash under discards, and deploy", key[len(records.PrefixCode):])
+		return fmt.Sprintf("the code %.32x has private data that cannot be migrated: if you do not need it, list that hash under discards, and deploy", key[len(records.PrefixCode):])
 	}
 	if !private {
 		if j, _ := records.NextJob(c.tx, func(j *records.Job) bool { return j.Schedule == "" }); j != nil {
-			return "accepted calls wait, and their callers have sealed them to this runtime: move when they have ended"
+			return "pending asynchronous calls are encrypted to this runtime: wait until they finish, then migrate"
 		}
 	}
 	return ""
@@ -143,17 +143,17 @@ func (c *Copy) Freeze(o *wire.MoveOrder, private bool) error {
 // Receive makes a copy wait for pages that has just got its deployment.
 func (c *Copy) Receive(o *wire.MoveOrder, private bool) error {
 	if settings, _ := wire.ParseSettings(c.deployment.Settings); cmp.Or(settings.Data, wire.DataProject) != wire.DataProject {
-		return refuse("a project arrives with data: project, because its owner can choose what arrives")
+		return refuse("the target project must use data: project, because its owner controls the imported data")
 	}
 	if c.hasData() {
-		return refuse("the project has data at this host")
+		return refuse("the project already has data on this host")
 	}
 	return c.begin(record{Role: wire.RoleArriving, ID: o.ID, Private: private})
 }
 
 func (c *Copy) begin(r record) error {
 	if r.ID == "" || len(r.ID)+len(r.Host) > maxLabel {
-		return refuse("a move has an id, and that has up to %d bytes with its host", maxLabel)
+		return refuse("a migration needs an id, which together with its host can have at most %d bytes", maxLabel)
 	}
 	return c.save(r)
 }

@@ -68,7 +68,7 @@ func (c *Copy) Export(seals Seals, cursor, oldMarkKeys []byte) (p *Page, err err
 		return nil, refuse("the project is not frozen")
 	}
 	if !bytes.Equal(c.move.State, c.state[:]) {
-		return nil, refuse("a host of an earlier release has changed the frozen project: give the move up, and move again")
+		return nil, refuse("a host with an older software release has changed the frozen project: cancel the migration, and start it again")
 	}
 	p = &Page{move: c.move}
 	if p.After, err = seals.open(&c.move, kindCursor, cursor); err != nil {
@@ -120,7 +120,7 @@ func (p *Page) Seal(seals Seals) ([]byte, error) {
 func (c *Copy) Import(seals Seals, sealed []byte, newest uint64) error {
 	r := c.move
 	if r.Role != wire.RoleArriving {
-		return refuse("the project waits for no pages")
+		return refuse("the project is not expecting migration data")
 	}
 	raw, err := seals.open(&r, kindPage, sealed)
 	if err != nil {
@@ -128,7 +128,7 @@ func (c *Copy) Import(seals Seals, sealed []byte, newest uint64) error {
 	}
 	p, err := wire.Decode[Page](raw)
 	if err != nil || !bytes.Equal(p.After, r.After) {
-		return refuse("this is not the next page of the move")
+		return refuse("this is not the next page of the migration")
 	}
 	c.tx.Exceed(records.Reserve)
 	if len(p.After) == 0 {
@@ -142,7 +142,7 @@ func (c *Copy) Import(seals Seals, sealed []byte, newest uint64) error {
 		}
 	}
 	if secrets, err := records.ReadSecrets(c.tx); err != nil || len(secrets.List) > 0 && wire.CheckSecrets(secrets.List) != nil {
-		return cmp.Or(c.tx.Err(), refuse("the page has secrets that no project can have"))
+		return cmp.Or(c.tx.Err(), refuse("the page contains invalid secrets"))
 	}
 	if p.Last {
 		r.Role, r.After = wire.RoleArrived, nil
@@ -153,7 +153,7 @@ func (c *Copy) Import(seals Seals, sealed []byte, newest uint64) error {
 func (c *Copy) importEntry(r *record, e Entry) error {
 	under := func(prefix string) bool { return bytes.HasPrefix(e.Key, []byte(prefix)) }
 	if bytes.Compare(e.Key, r.After) <= 0 || !slices.ContainsFunc(r.prefixes(), under) {
-		return refuse("the page has an entry that is out of order, or that no move brings")
+		return refuse("the page contains an entry that is out of order, or not allowed in a migration")
 	}
 	if r.After = e.Key; under(records.PrefixUser) {
 		r.Entries++
@@ -167,7 +167,7 @@ func (c *Copy) importEntry(r *record, e Entry) error {
 
 func (c *Copy) importKeysAndHistory(p *Page, newest uint64) error {
 	if slices.ContainsFunc(append(p.Versions, p.ProjectKey), func(key []byte) bool { return len(key) != records.KeySize && !records.IsRetired(key) }) {
-		return refuse("a project's key has %d bytes", records.KeySize)
+		return refuse("a project key must have %d bytes", records.KeySize)
 	}
 	err := history.Inherit(c.tx, p.History)
 	if errors.Is(err, history.ErrNoHistory) {
@@ -188,7 +188,7 @@ type Seals struct {
 const kindPage, kindCursor = "page", "cursor"
 
 // ErrSeal says that a page or a cursor is not of this move, or under another version of the keys.
-var ErrSeal = errors.New("the page or its cursor does not open; after a rotation, go on with the move in a minute")
+var ErrSeal = errors.New("the page or its cursor cannot be decrypted; if the keys were just rotated, resume the migration in a minute")
 
 func (s Seals) label(r *record, kind string) []byte {
 	return framing.Fields("claviger/functions/move/v1", []byte(kind), s.Project[:], []byte(r.ID))

@@ -31,11 +31,11 @@ func NewFiles(layers ...map[string][]byte) (*Files, error) {
 	f := &Files{nodes: map[string]*node{".": {path: ".", inode: 1, kind: kindDirectory}}}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		if !fs.ValidPath(name) || len(name) > maxPath {
-			return nil, fmt.Errorf("%.100q is no path of a file", name)
+			return nil, fmt.Errorf("%.100q is not a valid file path", name)
 		}
 		n := f.add(name, kindFile)
 		if n == nil {
-			return nil, fmt.Errorf("%.100q needs one name for a file and a directory", name)
+			return nil, fmt.Errorf("%.100q uses the same name for a file and a directory", name)
 		}
 		n.data = all[name]
 	}

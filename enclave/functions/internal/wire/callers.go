@@ -58,15 +58,15 @@ func checkCallers(list []Caller) error {
 	for _, c := range list {
 		switch {
 		case len(c.Name) == 0 || len(c.Name) > MaxName:
-			return fmt.Errorf("%w: a caller's name has 1 to %d bytes", ErrFormat, MaxName)
+			return fmt.Errorf("%w: a caller's name must have 1 to %d bytes", ErrFormat, MaxName)
 		case names[c.Name]:
 			return fmt.Errorf("%w: two callers are called %q", ErrFormat, c.Name)
 		case c.Key == [32]byte{} || keys[c.Key]:
-			return fmt.Errorf("%w: caller %q has no key of its own", ErrFormat, c.Name)
+			return fmt.Errorf("%w: caller %q needs a key of its own", ErrFormat, c.Name)
 		case c.PerMinute < 0 || c.PerMinute > 1e6 || c.AtOnce < 0 || c.AtOnce > 1e6:
-			return fmt.Errorf("%w: caller %q: a limit is a number of calls up to a million", ErrFormat, c.Name)
+			return fmt.Errorf("%w: caller %q: a limit must be a number of calls up to one million", ErrFormat, c.Name)
 		case !c.Until.IsZero() && (c.Until.Unix() <= 0 || c.Until.Nanosecond() != 0):
-			return fmt.Errorf("%w: caller %q: until is an instant in whole seconds after 1970", ErrFormat, c.Name)
+			return fmt.Errorf("%w: caller %q: until must be a time after 1970, in whole seconds", ErrFormat, c.Name)
 		}
 		for _, f := range c.Functions {
 			if err := CheckFunction(f); err != nil {

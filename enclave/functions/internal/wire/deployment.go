@@ -81,9 +81,9 @@ func (d *Deployment) checkSizes(code []byte, l Limits) error {
 	}
 	switch l = WithDefaults(l); {
 	case len(code) == 0 || int64(len(code)) > l.Bundle:
-		return fmt.Errorf("%w: a bundle of this project has 1 to %d bytes, not %d; raise limits.bundle in the project's settings", ErrTooLarge, l.Bundle, len(code))
+		return fmt.Errorf("%w: a bundle of this project must have 1 to %d bytes, not %d; raise limits.bundle in the project's settings", ErrTooLarge, l.Bundle, len(code))
 	case len(d.Runtime) == 0 || len(d.Runtime) > MaxRuntime:
-		return fmt.Errorf("%w: a runtime's constraint has 1 to %d bytes", ErrFormat, MaxRuntime)
+		return fmt.Errorf("%w: a runtime's constraint must have 1 to %d bytes", ErrFormat, MaxRuntime)
 	case d.Sequence == 0:
 		return fmt.Errorf("%w: sequence numbers begin at 1", ErrFormat)
 	}
@@ -97,11 +97,11 @@ func CheckSuccessor(d *Deployment, before *Deployment) *CallError {
 	}
 	promised, err := ParseSettings(before.Settings)
 	if err != nil {
-		return Refuse(CodeInternal, "the settings in force: %v", err)
+		return Refuse(CodeInternal, "the current settings: %v", err)
 	}
 	now, err := ParseSettings(d.Settings)
 	if promised.Data == DataSealed && (err != nil || d.CodeHash != before.CodeHash || now.Data != DataSealed) {
-		return Refuse(CodeSealed, "the project is sealed: it takes only code %s with data: sealed; start a new project for other code", before.CodeHash)
+		return Refuse(CodeSealed, "the project is immutable: it accepts only code %s with data: sealed; create a new project for other code", before.CodeHash)
 	}
 	return nil
 }
@@ -123,7 +123,7 @@ func VerifyOwner(d *Deployment, project ProjectID, runtime string, code []byte) 
 	// The id is the hash of the owner's key: another key is another project.
 	id, err := d.ProjectID()
 	if err != nil || id != project {
-		return Refuse(CodeNotOwner, "the deployment's owner and name are not those of project %s", project)
+		return Refuse(CodeNotOwner, "the deployment's owner and name do not match project %s", project)
 	}
 	// A deployment for another runtime must not be carried over by its holder.
 	if d.Runtime != runtime {
@@ -142,7 +142,7 @@ func VerifyCode(d *Deployment, code []byte) *CallError {
 	}
 	s, err := ParseSettings(d.Settings)
 	if errors.Is(err, errSetting) {
-		return Refuse(CodeOutdated, "%v; ask who runs the function host to update it", err)
+		return Refuse(CodeOutdated, "%v; ask the function host's operator to update it", err)
 	}
 	if err = errors.Join(err, s.checkFor(d.CodeHash), d.checkSizes(code, s.Limits)); err != nil {
 		return Refuse(CodeBadBundle, "%v", err)

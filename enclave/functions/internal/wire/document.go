@@ -17,7 +17,7 @@ const CodeUnknown Code = "unknown"
 func ParseProblem(status int, raw []byte) error {
 	p := &Problem{}
 	if len(raw) > 64<<10 || json.Unmarshal(raw, p) != nil || p.Code == "" {
-		p = &Problem{Code: CodeUnknown, Detail: "the answer is not that of a function host"}
+		p = &Problem{Code: CodeUnknown, Detail: "the response did not come from a function host"}
 	}
 	p.Status = status
 	p.Code, p.Detail = Code(printable(string(p.Code))), printable(p.Detail)
@@ -39,7 +39,7 @@ func printable(text string) string {
 // form. The standard decoder would accept duplicates and names in another case. Other members are refused, unless open is set.
 func ParseDocument(raw []byte, members map[string]*string, open bool) error {
 	if len(raw) > MaxDocument {
-		return fmt.Errorf("%w: the document has %d bytes of %d", ErrTooLarge, len(raw), MaxDocument)
+		return fmt.Errorf("%w: the document has %d bytes, and the limit is %d", ErrTooLarge, len(raw), MaxDocument)
 	}
 	if parsePlain(raw, members) {
 		return nil

@@ -46,7 +46,7 @@ func ProjectIDOf(owner ed25519.PublicKey, name string) (ProjectID, error) {
 		return ProjectID{}, fmt.Errorf("%w: the owner's key has %d bytes", ErrFormat, len(owner))
 	}
 	if len(name) == 0 || len(name) > MaxName {
-		return ProjectID{}, fmt.Errorf("%w: a project's name has 1 to %d bytes", ErrFormat, MaxName)
+		return ProjectID{}, fmt.Errorf("%w: a project's name must have 1 to %d bytes", ErrFormat, MaxName)
 	}
 	return sha256.Sum256(framing.Fields("claviger/functions/project/v1", owner, []byte(name))), nil
 }
@@ -89,7 +89,7 @@ func (h CodeHash) String() string { return hex.EncodeToString(h[:]) }
 func ParseProjectID(text string) (ProjectID, error) {
 	id, err := parseHash(text)
 	if err != nil {
-		return ProjectID{}, fmt.Errorf("%w: a project id has 64 lower-case hexadecimal digits", ErrFormat)
+		return ProjectID{}, fmt.Errorf("%w: a project id must be 64 lower-case hexadecimal digits", ErrFormat)
 	}
 	return ProjectID(id), nil
 }
@@ -98,7 +98,7 @@ func ParseProjectID(text string) (ProjectID, error) {
 func ParseCodeHash(text string) (CodeHash, error) {
 	h, err := parseHash(text)
 	if err != nil {
-		return CodeHash{}, fmt.Errorf("%w: a code hash has 64 lower-case hexadecimal digits", ErrFormat)
+		return CodeHash{}, fmt.Errorf("%w: a code hash must be 64 lower-case hexadecimal digits", ErrFormat)
 	}
 	return CodeHash(h), nil
 }
@@ -122,7 +122,7 @@ func CheckFunction(name string) error {
 		ok = ok && ('a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || c == '_' || c == '$')
 	}
 	if !ok {
-		return fmt.Errorf("%w: a function's name has 1 to %d of A-Z, a-z, 0-9, _ and $", ErrFormat, MaxName)
+		return fmt.Errorf("%w: a function name must have 1 to %d characters from A-Z, a-z, 0-9, _ and $", ErrFormat, MaxName)
 	}
 	return nil
 }
@@ -152,7 +152,7 @@ func (i Invocation) String() string { return hex.EncodeToString(i[:]) }
 func ParseInvocation(text string) (i Invocation, err error) {
 	raw, err := hex.DecodeString(text)
 	if err != nil || len(raw) != len(i) || hex.EncodeToString(raw) != text {
-		return i, fmt.Errorf("%w: an invocation has %d lower-case hexadecimal digits", ErrFormat, 2*len(i))
+		return i, fmt.Errorf("%w: an invocation id must be %d lower-case hexadecimal digits", ErrFormat, 2*len(i))
 	}
 	return Invocation(raw), nil
 }

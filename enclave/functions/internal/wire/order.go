@@ -105,7 +105,7 @@ func SignOrder(owner crypto.Signer, runtime string, session Session, m OrderMess
 	m.Session, m.Invocation, m.Owner, m.Reader = session, NewInvocation(), pub, Speaks
 	var err error
 	if m.Signature, err = owner.Sign(nil, m.Signed(runtime), crypto.Hash(0)); err != nil {
-		return m, fmt.Errorf("functions: signing the order: %w", err)
+		return m, fmt.Errorf("functions: signing the command: %w", err)
 	}
 	return m, nil
 }

@@ -151,7 +151,7 @@ func MayHaveRun(err error) error {
 type unknownError struct{ error }
 
 func (e unknownError) Error() string {
-	return e.error.Error() + "; the request may have run all the same"
+	return e.error.Error() + "; the request may have run anyway"
 }
 func (e unknownError) Unwrap() error        { return e.error }
 func (e unknownError) Is(target error) bool { return target == ErrUnknown }

@@ -38,7 +38,7 @@ func EncodeRequest(m Request, runtime uint64) ([]byte, error) {
 		return Codec.Marshal(m)
 	}
 	if needs, _ := revision.Of(m); needs > runtime {
-		return nil, fmt.Errorf("%w: it speaks revision %d, and this needs %d", ErrOutdated, runtime, needs)
+		return nil, fmt.Errorf("%w: it uses protocol revision %d, but this request needs %d", ErrOutdated, runtime, needs)
 	}
 	known, err := revision.For(m, runtime)
 	if err != nil {
@@ -76,7 +76,7 @@ func SealReply(sealer *mail.ReplySealer, reply any, to Request) ([]byte, error) 
 // RefuseRequest is the answer to a request that parseRequest refused.
 func RefuseRequest(err error, code Code, format string, args ...any) *CallError {
 	if errors.Is(err, ErrOutdated) {
-		return Refuse(CodeOutdated, "this runtime speaks revision %d of the protocol, and the request is of a later one; ask who runs the function host to update it", Speaks)
+		return Refuse(CodeOutdated, "this runtime uses protocol revision %d, but the request needs a later one; ask the function host's operator to update it", Speaks)
 	}
 	return Refuse(code, format, args...)
 }

@@ -58,14 +58,14 @@ func Timetable(s *Schedule) (cron.Schedule, error) {
 		return cron.Every(s.Every), nil
 	}
 	if strings.ContainsAny(s.Cron, "=@") { // time zones and names, which the package has beside the fields
-		return nil, fmt.Errorf("%w: the schedule %.80q is not five fields of cron; times are UTC", ErrFormat, s.Cron)
+		return nil, fmt.Errorf("%w: the schedule %.80q is not a cron expression with five fields; times are UTC", ErrFormat, s.Cron)
 	}
 	t, err := crontab(s.Cron)
 	if err != nil {
 		return nil, fmt.Errorf("%w: the schedule %.80q: %w", ErrFormat, s.Cron, err)
 	}
 	if t.Next(time.Unix(0, 0).UTC()).IsZero() {
-		return nil, fmt.Errorf("%w: the schedule %.80q names no day that exists", ErrFormat, s.Cron)
+		return nil, fmt.Errorf("%w: the schedule %.80q matches no date", ErrFormat, s.Cron)
 	}
 	return t, nil
 }
@@ -124,9 +124,9 @@ func (p patient) Next(after time.Time) (at time.Time) {
 func (s *Schedule) check() error {
 	switch {
 	case (s.Every == 0) == (s.Cron == ""):
-		return fmt.Errorf("%w: a schedule has either an interval or the fields of cron", ErrFormat)
+		return fmt.Errorf("%w: a schedule needs either an interval or a cron expression", ErrFormat)
 	case s.Every != 0 && (s.Every < leastInterval || s.Every%time.Second != 0):
-		return fmt.Errorf("%w: a schedule's interval is at least %v, in whole seconds", ErrFormat, leastInterval)
+		return fmt.Errorf("%w: a schedule's interval must be at least %v, in whole seconds", ErrFormat, leastInterval)
 	}
 	if err := CheckFunction(s.Function); err != nil {
 		return err

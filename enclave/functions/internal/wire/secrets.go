@@ -45,10 +45,10 @@ var secretName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]{0,127}$`)
 // CheckSecret refuses a bad name or a large value. The error quotes no bad name, because that may be a value in the wrong place.
 func CheckSecret(s Secret) error {
 	if !secretName.MatchString(s.Name) {
-		return fmt.Errorf(`%w: the name of a secret has 1 to 128 ASCII letters, digits and "_", and begins with no digit`, ErrFormat)
+		return fmt.Errorf(`%w: a secret name must have 1 to 128 ASCII letters, digits and "_", and must not start with a digit`, ErrFormat)
 	}
 	if len(s.Value) > MaxSecret {
-		return fmt.Errorf("%w: a secret has up to %d bytes, and %s has %d", ErrTooLarge, MaxSecret, s.Name, len(s.Value))
+		return fmt.Errorf("%w: a secret can have at most %d bytes, and %s has %d", ErrTooLarge, MaxSecret, s.Name, len(s.Value))
 	}
 	return nil
 }
@@ -56,7 +56,7 @@ func CheckSecret(s Secret) error {
 // CheckSecrets refuses an empty list, and one that no project can hold.
 func CheckSecrets(list []Secret) error {
 	if len(list) == 0 {
-		return fmt.Errorf("%w: no secret is named", ErrFormat)
+		return fmt.Errorf("%w: no secret is specified", ErrFormat)
 	}
 	total := 0
 	for _, s := range list {
@@ -66,7 +66,7 @@ func CheckSecrets(list []Secret) error {
 		total += len(s.Value)
 	}
 	if len(list) > MaxSecrets || total > MaxSecretBytes {
-		return fmt.Errorf("%w: a project has up to %d secrets with %d bytes in all, not %d with %d", ErrTooLarge, MaxSecrets, MaxSecretBytes, len(list), total)
+		return fmt.Errorf("%w: a project can have at most %d secrets with %d bytes in all, not %d with %d", ErrTooLarge, MaxSecrets, MaxSecretBytes, len(list), total)
 	}
 	return nil
 }

@@ -92,7 +92,7 @@ func (s Settings) Encode() ([]byte, error) {
 		return nil, nil
 	}
 	if len(raw) > MaxSettings {
-		return nil, fmt.Errorf("%w: settings have up to %d bytes, not %d", ErrTooLarge, MaxSettings, len(raw))
+		return nil, fmt.Errorf("%w: settings can have at most %d bytes, not %d", ErrTooLarge, MaxSettings, len(raw))
 	}
 	return raw, nil
 }
@@ -132,7 +132,7 @@ func parseVersions(texts []string) (list []CodeHash, err error) {
 }
 
 // errSetting: settings have a member that this program does not know.
-var errSetting = errors.New("functions: an unknown setting")
+var errSetting = errors.New("functions: unknown setting")
 
 // ParseSettings is the strict inverse of Encode.
 func ParseSettings(raw []byte) (Settings, error) {
@@ -140,7 +140,7 @@ func ParseSettings(raw []byte) (Settings, error) {
 		return Settings{}, nil
 	}
 	if len(raw) > MaxSettings {
-		return Settings{}, fmt.Errorf("%w: settings have up to %d bytes, not %d", ErrTooLarge, MaxSettings, len(raw))
+		return Settings{}, fmt.Errorf("%w: settings can have at most %d bytes, not %d", ErrTooLarge, MaxSettings, len(raw))
 	}
 	var doc settingsDocument
 	d := json.NewDecoder(bytes.NewReader(raw))
@@ -185,19 +185,19 @@ func (s *Settings) check() error {
 	case "", DataProject, DataCode, DataSealed:
 	case DataNone:
 		if len(s.Schedules) > 0 {
-			return fmt.Errorf("%w: schedules need a store, which says when they last ran; data: none goes without", ErrFormat)
+			return fmt.Errorf("%w: schedules need storage to record their last run, so they cannot be used with data: none", ErrFormat)
 		}
 	default:
 		return fmt.Errorf("%w: data is %.40q: write project, code, sealed or none", ErrFormat, s.Data)
 	}
 	if len(s.Continues) > 0 && !OwnData(s) {
-		return fmt.Errorf("%w: continues goes with data: code or data: sealed; what all code shares stays with the project anyway", ErrFormat)
+		return fmt.Errorf("%w: continues requires data: code or data: sealed; shared project data is kept without it", ErrFormat)
 	}
 	if s.Logs != "" && s.Logs != LogsOwner {
 		return fmt.Errorf("%w: logs is %.40q: write owner, or leave it out", ErrFormat, s.Logs)
 	}
 	if len(s.Schedules) > MaxSchedules {
-		return fmt.Errorf("%w: a project has up to %d schedules", ErrFormat, MaxSchedules)
+		return fmt.Errorf("%w: a project can have at most %d schedules", ErrFormat, MaxSchedules)
 	}
 	for i := range s.Schedules {
 		if err := s.Schedules[i].check(); err != nil {
@@ -214,11 +214,11 @@ func (s *Settings) check() error {
 func (s *Settings) checkFor(code CodeHash) error {
 	for _, gone := range s.Discards {
 		if OwnData(s) && gone == code || !OwnData(s) && gone == (CodeHash{}) {
-			return fmt.Errorf("%w: discards names the data of the code that is deployed", ErrFormat)
+			return fmt.Errorf("%w: discards must not list the code that is being deployed", ErrFormat)
 		}
 	}
 	if slices.Contains(s.Continues, code) {
-		return fmt.Errorf("%w: continues names the code that is deployed", ErrFormat)
+		return fmt.Errorf("%w: continues must not list the code that is being deployed", ErrFormat)
 	}
 	return nil
 }
