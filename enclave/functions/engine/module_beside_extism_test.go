@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/atlength"
 )
 
-// differencesFromExtism has our answers to the cases that Extism's host for Node answers otherwise. docs/how-to/webassembly.md has the reasons.
+// differencesFromExtism has our answers to the cases that Extism's host for Node answers otherwise. docs/reference/webassembly.md has the reasons.
 var differencesFromExtism = map[string]string{
 	"state":            `"1 0"`,
 	"binary":           "TypeError",
@@ -195,7 +195,7 @@ func ourAnswer(t *testing.T, p *Program, c extismCase) (answer string) {
 }
 
 func TestDocsListTheDifferencesFromExtism(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/how-to/webassembly.md")
+	page, err := os.ReadFile("../../../docs/reference/webassembly.md")
 	if err != nil {
 		t.Fatal(err)
 	}
