@@ -77,7 +77,7 @@ func (v *Verifier) verifyAzure(q *Quote, c *Collateral, now time.Time, opts []Op
 // caller's to set.
 func (v *Verifier) amdClaims(r *snp.Report, e snp.Endorsement, c *Collateral, now time.Time, o options) (*Claims, error) {
 	if !c.amd() {
-		return nil, refuse(StageCollateral, "fetch AMD's revocation list for this machine", fmt.Errorf("%w: it has no list of AMD's", ErrMismatch))
+		return nil, refuse(StageCollateral, "fetch AMD's revocation list for this machine", fmt.Errorf("%w: it contains no AMD revocation list", ErrMismatch))
 	}
 	e.CRL = c.AMDCRL
 	proof, err := v.amd.Verify(r, e, now, o.grace)
@@ -199,13 +199,13 @@ func refuseAMD(err error) error {
 		hint  string
 	}{
 		{snp.ErrEarly, StageChain, "set the clock: this machine's is behind AMD's"},
-		{snp.ErrCRLExpired, StageRevocation, "fetch AMD's revocation list again; if it is fresh, this machine's clock is ahead: set it"},
-		{snp.ErrCRL, StageRevocation, "fetch the list of the machine's product: AMD has one for each"},
-		{snp.ErrRevoked, StageRevocation, "give the machine the certificates that AMD issues now"},
-		{snp.ErrExpired, StageChain, "let the machine fetch its certificate again"},
+		{snp.ErrCRLExpired, StageRevocation, "fetch AMD's revocation list again; if it is fresh, this machine's clock is ahead and must be corrected"},
+		{snp.ErrCRL, StageRevocation, "fetch the revocation list for this machine's processor; AMD publishes one per product"},
+		{snp.ErrRevoked, StageRevocation, "install AMD's current certificates on the machine"},
+		{snp.ErrExpired, StageChain, "fetch the machine's certificate again"},
 		{snp.ErrKeyKind, StageChain, "send the certificate of the key that signed the report: VCEK or VLEK"},
 		{snp.ErrProduct, StageChain, "send the certificate of this machine"},
-		{snp.ErrTCB, StageChain, "the machine's firmware has changed: let it fetch its certificate again"},
+		{snp.ErrTCB, StageChain, "the machine's firmware has changed; fetch its certificate again"},
 		{snp.ErrChipID, StageChain, "send the certificate of this machine"},
 		{snp.ErrSignature, StageSignature, "discard the report: it was changed or forged, or the certificate is that of another machine"},
 	} {

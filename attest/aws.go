@@ -57,8 +57,8 @@ func (c *NitroClaims) code(t TEE) (code []byte) {
 func parseNitro(raw []byte) (*Quote, error) {
 	d, err := nitro.Parse(raw)
 	if err != nil {
-		return nil, refuse(StageParse, "ask the machine for a new document of AWS, and pass on its bytes unchanged; "+
-			"a TD's quote in CBOR (DICE) cannot be verified here", err)
+		return nil, refuse(StageParse, "ask the machine for a new AWS attestation document, and pass it on unchanged; "+
+			"a TD quote in CBOR (DICE) is not supported", err)
 	}
 	return &Quote{raw: bytes.Clone(raw), nitro: d}, nil
 }
@@ -156,13 +156,13 @@ func (v *Verifier) verifyNitro(q *Quote, c *Collateral, now time.Time) (*Verifie
 
 // verifyNitroCollateral verifies the document that proves a time. It is judged at its own time, so it lasts as long as AWS's root.
 func (v *Verifier) verifyNitroCollateral(c *Collateral, now time.Time) (CollateralClaims, error) {
-	const hint = "leave the collateral out, or make it from a new document of AWS"
+	const hint = "leave the collateral out, or make it from a new AWS attestation document"
 	set := CollateralClaims{EarliestExpiry: awsRoot().NotAfter}
 	if c == nil || !c.aws() && !c.amd() && !c.intel() {
 		return set, nil
 	}
 	if !c.aws() {
-		return CollateralClaims{}, refuse(StageCollateral, hint, fmt.Errorf("%w: it is of another maker than AWS", ErrMismatch))
+		return CollateralClaims{}, refuse(StageCollateral, hint, fmt.Errorf("%w: it is from a vendor other than AWS", ErrMismatch))
 	}
 	if err := c.check(); err != nil {
 		return CollateralClaims{}, refuse(StageParse, hint, fmt.Errorf("%w: %w", ErrBundle, err))
@@ -190,7 +190,7 @@ func refuseAWS(err error) error {
 	case errors.Is(err, nitro.ErrEarly):
 		return refuse(StageChain, hintBehindAWS, err)
 	case errors.Is(err, nitro.ErrExpired):
-		return refuse(StageChain, "ask the machine for a new document, because one lasts three hours at most; if it is fresh, this machine's clock is ahead: set it", err)
+		return refuse(StageChain, "ask the machine for a new document, because each is valid for at most three hours; if it is fresh, this machine's clock is ahead and must be corrected", err)
 	case errors.Is(err, nitro.ErrSignature):
 		return refuse(StageSignature, "discard the document: it was changed or forged", err)
 	}

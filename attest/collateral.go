@@ -198,7 +198,7 @@ func (c *Collateral) check() error {
 			return fmt.Errorf("nitro is %d bytes, the limit is %d", len(c.Nitro), nitro.MaxDocument)
 		}
 		if c.amd() || c.intel() {
-			return errors.New("it is of two makers")
+			return errors.New("it mixes collateral of two vendors")
 		}
 		return nil
 	}
@@ -207,7 +207,7 @@ func (c *Collateral) check() error {
 			return fmt.Errorf("amd_crl is %d bytes, the limit is %d", len(c.AMDCRL), snp.MaxCRL)
 		}
 		if c.intel() {
-			return errors.New("it is of two makers")
+			return errors.New("it mixes collateral of two vendors")
 		}
 		return nil
 	}

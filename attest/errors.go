@@ -86,11 +86,11 @@ func refuse(stage Stage, hint string, err error) error {
 func refuseFor(stage Stage, hint string, err error) error {
 	switch {
 	case errors.Is(err, pck.ErrEarly), errors.Is(err, tcb.ErrEarly):
-		hint = "set the clock: this machine's is behind that of whoever signed this"
+		hint = "set the clock: this machine's is behind the signer's"
 	case errors.Is(err, pck.ErrValidity), errors.Is(err, tcb.ErrValidity):
-		hint = "fetch the collateral again; if it is fresh, this machine's clock is ahead: set it"
+		hint = "fetch the collateral again; if it is fresh, this machine's clock is ahead and must be corrected"
 		if stage == StageChain {
-			hint = "take a new quote, with the certificate that Intel has issued since; if that does not help, this machine's clock is ahead: set it"
+			hint = "get a new quote with Intel's current certificate; if that does not help, this machine's clock is ahead and must be corrected"
 		}
 	case errors.Is(err, pck.ErrRevoked):
 		hint = "move the enclave to another machine: Intel has revoked a certificate of this one"
@@ -98,9 +98,9 @@ func refuseFor(stage Stage, hint string, err error) error {
 			hint = "fetch the collateral again: Intel has revoked the certificate that signed it"
 		}
 	case errors.Is(err, pck.ErrCRLIssuer):
-		hint = "pass each list in its place, and the one of the CA that issued the PCK certificate: there are two, platform and processor"
+		hint = "check that the two lists are not swapped, and that the PCK list is from the CA that issued the PCK certificate (platform or processor)"
 	case errors.Is(err, tcb.ErrRewritten):
-		hint = "save the document exactly as the service sends it: something on the way has written it again"
+		hint = "save the document exactly as the service sends it: this copy was reformatted"
 	}
 	return refuse(stage, hint, err)
 }

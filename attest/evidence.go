@@ -110,7 +110,7 @@ func parseEnvelope(raw []byte) (*Quote, error) {
 	for len(rest) > 0 {
 		part, after, err := framing.First(rest, len(rest))
 		if err != nil || len(parts) == 8 {
-			return fail(fmt.Errorf("%w: part %d of the envelope is truncated or too many", ErrUnsupported, len(parts)+1))
+			return fail(fmt.Errorf("%w: part %d of the envelope is truncated or unexpected", ErrUnsupported, len(parts)+1))
 		}
 		parts, rest = append(parts, part), after
 	}
@@ -146,7 +146,7 @@ func parseAzure(parts [][]byte) (*azureEvidence, error) {
 		return nil, err
 	}
 	if (e.report.SNP != nil) != (len(parts) == 7) {
-		return nil, fmt.Errorf("%w: what vouches for the hardware is of another maker than its report", ErrUnsupported)
+		return nil, fmt.Errorf("%w: the endorsement and the hardware report are from different vendors", ErrUnsupported)
 	}
 	if e.report.SNP != nil {
 		e.snp = snp.Endorsement{Leaf: parts[5], Issuer: parts[6]}
@@ -156,7 +156,7 @@ func parseAzure(parts [][]byte) (*azureEvidence, error) {
 		return nil, err
 	}
 	if e.td.tdx == nil {
-		return nil, fmt.Errorf("%w: in place of a TD quote there is %s evidence", ErrUnsupported, e.td.TEE())
+		return nil, fmt.Errorf("%w: expected a TD quote, got %s evidence", ErrUnsupported, e.td.TEE())
 	}
 	return e, nil
 }

@@ -30,7 +30,7 @@ func TestSizesAtTheLimits(t *testing.T) {
 	copy(envelope, envelopeLabel)
 	for _, raw := range [][]byte{make([]byte, sgx.HeaderSize), make([]byte, MaxQuote), envelope} {
 		_, err := ParseEvidence(raw)
-		if err == nil || strings.Contains(err.Error(), "the limit is") || strings.Contains(err.Error(), "bytes are no quote") {
+		if err == nil || strings.Contains(err.Error(), "the limit is") || strings.Contains(err.Error(), "bytes are too few for a quote") {
 			t.Errorf("%d bytes: %v", len(raw), err)
 		}
 	}

@@ -22,7 +22,7 @@ func TestParseHints(t *testing.T) {
 		raw  []byte
 		says string
 	}{
-		"padded with zeros":      {append(bytes.Clone(raw), make([]byte, 1000)...), fmt.Sprintf("has %d bytes: leave out the 1000", len(raw))},
+		"padded with zeros":      {append(bytes.Clone(raw), make([]byte, 1000)...), fmt.Sprintf("has %d bytes: remove the 1000", len(raw))},
 		"hexadecimal":            {[]byte(hex.EncodeToString(raw)), "this is text"},
 		"Base64":                 {[]byte(base64.StdEncoding.EncodeToString(raw)), "this is text"},
 		"an Open Enclave report": {append([]byte{1, 0, 0, 0, 2, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0}, raw...), "Open Enclave report"},
@@ -58,7 +58,7 @@ func TestHintsNameTheCause(t *testing.T) {
 		"a clock an hour behind":  {good, simNow.Add(-25 * time.Hour), attest.StageRevocation, "is behind"},
 		"a clock a year ahead":    {good, simNow.AddDate(1, 0, 0), attest.StageRevocation, "clock is ahead"},
 		"a clock a century ahead": {good, simNow.AddDate(100, 0, 0), attest.StageChain, "clock is ahead"},
-		"lists exchanged":         {&exchanged, simNow, attest.StageRevocation, "each list in its place"},
+		"lists exchanged":         {&exchanged, simNow, attest.StageRevocation, "lists are not swapped"},
 		"an indented document":    {&indented, simNow, attest.StageCollateral, "exactly as the service sends it"},
 	} {
 		_, err := w.verifier.Verify(q, tc.collateral, tc.at)

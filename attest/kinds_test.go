@@ -97,7 +97,7 @@ func TestHintOfAnExpiredChain(t *testing.T) {
 	t.Parallel()
 	o := newOther(t)
 	q := must[*attest.Quote](t)(attest.ParseEvidence(o.kinds(t, "a")[attest.SGX]))
-	if err := o.verifier.VerifyChain(q, o.now.AddDate(100, 0, 0)); err == nil || !strings.Contains(err.Error(), "take a new quote") {
+	if err := o.verifier.VerifyChain(q, o.now.AddDate(100, 0, 0)); err == nil || !strings.Contains(err.Error(), "get a new quote") {
 		t.Error(err)
 	}
 }

@@ -59,7 +59,7 @@ func parseOwned(raw []byte) (*Quote, error) {
 		return fail(fmt.Errorf("%w: %d bytes, the limit is %d", ErrUnsupported, len(raw), MaxQuote))
 	}
 	if len(raw) < sgx.HeaderSize {
-		return fail(fmt.Errorf("%w: %d bytes are no quote", ErrUnsupported, len(raw)))
+		return fail(fmt.Errorf("%w: %d bytes are too few for a quote", ErrUnsupported, len(raw)))
 	}
 	q := &Quote{raw: raw}
 	var err error
@@ -96,12 +96,12 @@ func malformedHint(raw []byte) string {
 	const array = 0x80 // the first byte of arrays and tags in CBOR; a quote of the quoting enclave begins with a small number
 	switch n, err := QuoteSize(raw); {
 	case len(raw) > 0 && raw[0] >= array:
-		return "this may be a quote that the TDX module has signed itself (DICE, in CBOR), which cannot be verified here: let the host make quotes with " +
-			"Intel's quoting enclave (qgsd), of version 4 or 5; if it is a document of AWS, read it with ParseEvidence"
+		return "this may be a quote that the TDX module has signed itself (DICE, in CBOR), which cannot be verified here: let the host make quotes with Intel's " +
+			"quoting enclave (qgsd), of version 4 or 5; if it is an AWS attestation document, read it with ParseEvidence"
 	case err == nil && n < len(raw):
-		return fmt.Sprintf("the quote itself has %d bytes: leave out the %d behind it", n, len(raw)-n)
+		return fmt.Sprintf("the quote itself has %d bytes: remove the %d that follow it", n, len(raw)-n)
 	case bytes.HasPrefix(raw, []byte(envelopeLabel)):
-		return "this is evidence of another maker's machine: read it with ParseEvidence, or give this program a newer version"
+		return "this is another vendor's evidence: read it with ParseEvidence, or update this program"
 	case len(raw) >= text && !bytes.ContainsFunc(raw[:text], func(r rune) bool { return r < ' ' || r > '~' }):
 		return "this is text: a quote is binary, so decode the hexadecimal digits or Base64 first"
 	case len(raw) >= 4 && binary.LittleEndian.Uint32(raw) == 1:
@@ -136,7 +136,7 @@ func missingChain(certType uint16, data []byte) error {
 func QuoteSize(raw []byte) (int, error) {
 	fail := func(err error) (int, error) { return 0, refuse(StageParse, "pass the whole quote", err) }
 	if len(raw) < sgx.HeaderSize {
-		return fail(fmt.Errorf("%w: %d bytes are no quote", ErrUnsupported, len(raw)))
+		return fail(fmt.Errorf("%w: %d bytes are too few for a quote", ErrUnsupported, len(raw)))
 	}
 	if bytes.HasPrefix(raw, []byte(envelopeLabel)) || nitro.Begins(raw) {
 		return len(raw), nil // nothing pads an envelope, or a document of AWS
@@ -160,7 +160,7 @@ func QuoteSize(raw []byte) (int, error) {
 	}
 	size := uint64(n) + 4 + uint64(binary.LittleEndian.Uint32(raw[n:]))
 	if size > uint64(len(raw)) || size > MaxQuote {
-		return fail(fmt.Errorf("%w: it says %d bytes, %d are there", ErrUnsupported, size, len(raw)))
+		return fail(fmt.Errorf("%w: it declares %d bytes, but %d are present", ErrUnsupported, size, len(raw)))
 	}
 	return int(size), nil
 }

@@ -99,7 +99,7 @@ func (v *Verifier) openDocuments(c *Collateral, lists *collateralSet, signing *p
 		return nil, err
 	}
 	if (set.info.ID == tcb.TDX) != (set.identity.ID == tcb.TDQE) {
-		return nil, fmt.Errorf("%w: TCB info for %s beside the QE identity of %s", ErrMismatch, set.info.ID, set.identity.ID)
+		return nil, fmt.Errorf("%w: TCB info for %s does not match the QE identity of %s", ErrMismatch, set.info.ID, set.identity.ID)
 	}
 	set.facts = set.gather(c.Hash())
 	return set, nil

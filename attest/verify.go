@@ -204,7 +204,7 @@ func (v *Verifier) checkInput(q *Quote, c *Collateral, now time.Time) error {
 		return refuse(StageParse, "fetch the collateral again", fmt.Errorf("%w: %w", ErrBundle, err))
 	}
 	if c.aws() {
-		return refuse(StageCollateral, "fetch the collateral for this machine", fmt.Errorf("%w: it is a document of AWS", ErrMismatch))
+		return refuse(StageCollateral, "fetch the collateral for this machine", fmt.Errorf("%w: it is an AWS attestation document", ErrMismatch))
 	}
 	return nil
 }
@@ -335,7 +335,7 @@ func enclaveReport(r *sgx.Report) tcb.EnclaveReport {
 // verifyReport verifies that the attestation key signed the quote's header and body.
 func (v *Verifier) verifyReport(q *Quote, p *parts, qe *qeHalf) error {
 	if qe.key == nil {
-		return fmt.Errorf("%w: the attestation key is no point on P-256", ErrSignature)
+		return fmt.Errorf("%w: the attestation key is not a point on P-256", ErrSignature)
 	}
 	var buffer [maxSigned]byte
 	signed := q.appendSigned(buffer[:0])

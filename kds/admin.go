@@ -140,11 +140,11 @@ func checkStatement(view state.View, signed api.SignedAdmin, recipients []string
 	case view.Ended:
 		return nil, errEnded
 	case st.Sequence != view.Sequence+1:
-		return nil, refuseStatement(stageSequence, fmt.Errorf("it is number %d, the next one is %d; look at the cluster again, then make and sign a new one",
+		return nil, refuseStatement(stageSequence, fmt.Errorf("it has sequence number %d, but the next one is %d; check the cluster's status, then create and sign a new statement",
 			st.Sequence, view.Sequence+1))
 	}
 	if len(recipients) > 0 && view.Level < state.LevelRecipients { // older builds halt at such an entry
-		return nil, refuseStatement(stageContent, fmt.Errorf("recipients beside a statement need feature level %d, the cluster is at %d", state.LevelRecipients, view.Level))
+		return nil, refuseStatement(stageContent, fmt.Errorf("recipients attached to a statement need feature level %d, the cluster is at %d", state.LevelRecipients, view.Level))
 	}
 	if c, ok := body.(*api.OperatorsChange); ok && view.Level >= state.LevelRecipients {
 		if body, err = c.Full(recipients); err != nil {
@@ -161,18 +161,18 @@ func checkFollowingPolicy(view state.View, st *api.AdminStatement, then *api.Fol
 		return nil
 	}
 	if view.Level < state.LevelMoves {
-		return fmt.Errorf("a policy that waits needs feature level %d, the cluster is at %d; update all nodes first", state.LevelMoves, view.Level)
+		return fmt.Errorf("a pending node policy needs feature level %d, the cluster is at %d; update all nodes first", state.LevelMoves, view.Level)
 	}
 	_, body, err := (&api.SignedAdmin{Statement: then.Statement, Approvals: then.Approvals}).Verify(&view.Operators, view.ClusterID)
 	if err != nil {
-		return fmt.Errorf("the policy that follows it: %w", err)
+		return fmt.Errorf("the follow-up policy: %w", err)
 	}
 	p, ok := body.(*api.NodePolicyChange)
 	switch {
 	case !ok || st.Kind != api.AdminNodePolicy:
 		return errors.New("both statements must be changes of the node policy")
 	case st.Sequence <= view.Sequence && !slices.Equal(p.Constraints, view.NextNodePolicy) && !slices.Equal(p.Constraints, view.NodePolicyText):
-		return errors.New("it was carried out without the policy that follows it; remove the old constraint with a new statement")
+		return errors.New("it was applied without its follow-up policy; remove the old constraint with a new statement")
 	}
 	return nil
 }
@@ -251,7 +251,7 @@ func checkNodeConstraint(text string, level uint64) error {
 		return err
 	}
 	if c.Insecure() {
-		return fmt.Errorf("%.80q accepts debug enclaves, whose hosts read their memory", text)
+		return fmt.Errorf("%.80q accepts debug enclaves, whose memory the host can read", text)
 	}
 	if c.AWSKind() == attest.Nitro {
 		return fmt.Errorf("%.80q names a Nitro Enclave, which cannot be a node; name an instance with NITROTPM", text)
@@ -260,7 +260,7 @@ func checkNodeConstraint(text string, level uint64) error {
 		return fmt.Errorf("%.80q has tokens that some nodes of this cluster do not know; update all nodes first, until feature level %d", text, needed)
 	}
 	if _, governed := c.Governed(); governed {
-		return fmt.Errorf("%.80q names a policy for keys; the node policy names code", text)
+		return fmt.Errorf("%.80q refers to a key policy; the node policy must name code directly", text)
 	}
 	return nil
 }

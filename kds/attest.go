@@ -61,7 +61,7 @@ func (s *Service) assessQuote(ctx context.Context, req api.AttestRequest) (*evid
 
 // errCollateralExpired refuses expired collateral even in the node policy's grace period. That period does not apply to relying
 // parties.
-var errCollateralExpired = errors.New("kds: the collateral has run out, and others are told nothing by it")
+var errCollateralExpired = errors.New("kds: the collateral has expired, so it cannot support an attestation result")
 
 // signRejection returns the verdict on evidence that is not genuine.
 func (s *Service) signRejection(req api.AttestRequest, verdict api.Verdict, err error) (api.Verdict, error) {

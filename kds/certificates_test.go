@@ -136,7 +136,7 @@ func TestWhatTheHostTriesWithItsClock(t *testing.T) {
 	w.ahead["a"] = 2 * time.Hour
 	for range 3 { // asking again gains nothing
 		_, err := w.ask("a")
-		isRefused(t, "one host advances its node's clock by "+w.ahead["a"].String(), err, "no majority of the nodes has confirmed")
+		isRefused(t, "one host advances its node's clock by "+w.ahead["a"].String(), err, "no quorum has confirmed")
 		w.ahead["a"] += time.Hour
 	}
 	if got := w.issued("b").Issued; !got.Equal(w.clock) {
@@ -144,7 +144,7 @@ func TestWhatTheHostTriesWithItsClock(t *testing.T) {
 	}
 	w.ahead["b"] = -5 * time.Hour
 	_, err := w.ask("b")
-	isRefused(t, "a host sets its node's clock back", err, "no majority of the nodes has confirmed")
+	isRefused(t, "a host sets its node's clock back", err, "no quorum has confirmed")
 
 	const week = 7 * 24 * time.Hour
 	w.ahead = map[string]time.Duration{"a": week, "b": week, "c": week}
@@ -172,7 +172,7 @@ func TestCertificatesOfAWrongClockAreValid(t *testing.T) {
 		w.ahead["a"] = minutes * time.Minute
 		reply, err := w.ask("a")
 		if !issues {
-			isRefused(t, "a clock is off by "+w.ahead["a"].String(), err, "compare their clocks")
+			isRefused(t, "a clock is off by "+w.ahead["a"].String(), err, "compare the nodes' clocks")
 			continue
 		}
 		for _, later := range []time.Duration{-time.Minute, 30 * time.Minute} {
@@ -288,5 +288,5 @@ func TestTheFounderOfAnEpochIssuesAlone(t *testing.T) {
 	w.start("b", "e")
 	w.ahead["b"] = 2 * time.Hour
 	_, err := w.ask("b")
-	isRefused(t, "the founder's clock is ahead of a second node's", err, "no majority of the nodes has confirmed")
+	isRefused(t, "the founder's clock is ahead of a second node's", err, "no quorum has confirmed")
 }

@@ -69,13 +69,13 @@ func (s *Service) timeOfIssue(ctx context.Context, assessment *evidence.Assessme
 	}
 	if s.agreedClock.checked.Store(true); offBy(authority.ClockSlack) {
 		return time.Time{}, api.NewProblem(api.CodeBusy, fmt.Sprintf(
-			"this node's clock shows %s, and no majority of the nodes has confirmed that yet; if this lasts, compare their clocks", now.Format(time.RFC3339)))
+			"this node's clock shows %s, which no quorum has confirmed yet; if this persists, compare the nodes' clocks", now.Format(time.RFC3339)))
 	}
 	// Intel's collateral and AWS's document are renewed daily, so their time limits how far the clock can be ahead. AMD issues its
 	// lists too rarely for that.
 	if key, _ := assessment.Collateral(); key.TEE != "snp" && now.Sub(s.machine.TimeFloor()) > a.Lead {
 		return time.Time{}, api.NewProblem(api.CodeBusy, fmt.Sprintf(
-			"this node's clock shows %s, and the newest collateral is of %s; certificates need fresh collateral, or a longer lead by 'claviger cluster clock-lead'",
+			"this node's clock shows %s, and the newest collateral is dated %s; certificates need fresh collateral, or a longer lead by 'claviger cluster clock-lead'",
 			now.Format(time.RFC3339), s.machine.TimeFloor().Format(time.RFC3339)))
 	}
 	return now, nil

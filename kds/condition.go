@@ -26,7 +26,7 @@ type condition struct {
 
 const maxCachedRules = 4096
 
-var errGrace = api.NewProblem(api.CodeBadRequest, "GRACE stands in a node policy: how old collateral may be is the same for all keys of a cluster; use EXPIRE")
+var errGrace = api.NewProblem(api.CodeBadRequest, "GRACE is valid only in a node policy, because it applies to all keys of the cluster; use EXPIRE")
 
 func (s *Service) lookUpCondition(c policy.Constraint) (condition, error) {
 	if c.Grace() > 0 {
@@ -95,7 +95,7 @@ func (c *condition) evidenceChecker() func(*attest.Verified, time.Time) error {
 // covers only a TLS key, so its age is unknown.
 func (c *condition) checkKeyBoundAllowed(keyBound bool) error {
 	if c.policy == nil && keyBound {
-		return govern.NotFresh("ask with a policy that says 'freshness: key' in the place of a constraint")
+		return govern.NotFresh("use a policy with 'freshness: key' instead of a constraint")
 	}
 	if c.policy == nil {
 		return nil

@@ -139,7 +139,7 @@ func (a *Assessment) Replicate(ctx context.Context, r Replica, epoch uint64) err
 func (c *Config) storeAndJudge() (Store, *evidence.Judge, error) {
 	store := c.Store
 	if (store == nil) == (c.Replica == nil) {
-		return nil, nil, errors.New("a Store is required, and no Replica beside it")
+		return nil, nil, errors.New("Store is required, and Replica must not be set")
 	}
 	if store == nil {
 		store = replicaStore{c.Replica}
@@ -151,7 +151,7 @@ func (c *Config) storeAndJudge() (Store, *evidence.Judge, error) {
 		c.Assessor = &Assessor{Machine: c.Machine, Verifier: c.Verifier, Source: c.Collateral, Clock: c.Clock, Logger: c.Logger}
 	}
 	if c.Assessor.Machine != c.Machine || c.Assessor.Verifier != c.Verifier {
-		return nil, nil, errors.New("the Assessor is of another node")
+		return nil, nil, errors.New("the Assessor belongs to another node")
 	}
 	judge, err := c.Assessor.ensureJudge()
 	return store, judge, err

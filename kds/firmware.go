@@ -165,11 +165,11 @@ func (s *Service) firmwareList(ctx context.Context, req api.FirmwareRequest) (ap
 
 var (
 	firmwareKeysDesc = prometheus.NewDesc("claviger_kds_firmware_lost_keys",
-		"Keys that this node has released to VMs in the last 30 days, and that one firmware update would end.", nil, nil)
+		"Keys that this node has released to VMs in the last 30 days, and that one firmware update would make unavailable.", nil, nil)
 	firmwarePoliciesDesc = prometheus.NewDesc("claviger_kds_firmware_waiting_policies",
-		"Policies that name a firmware by value, so that VMs wait for signatures after an update; of teams, or the node policy.", []string{"of"}, nil)
+		"Policies, including the node policy, that pin a firmware measurement, so that VMs need approval after a firmware update.", []string{"of"}, nil)
 	firmwareIncompleteDesc = prometheus.NewDesc("claviger_kds_firmware_incomplete",
-		"1 if this node had no room to count some of these keys or policies.", nil, nil)
+		"1 if this node reached its tracking limit and did not count some of these keys or policies.", nil, nil)
 )
 
 // firmwareMetrics exports the report of the newest service. A node makes a second service when it rejoins in the same process.

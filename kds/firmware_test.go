@@ -77,7 +77,7 @@ func TestWhatAFirmwareUpdateEnds(t *testing.T) {
 		t.Errorf("%+v: %q", r, names)
 	}
 	const metric = "claviger_kds_firmware_lost_keys"
-	want := "# HELP " + metric + " Keys that this node has released to VMs in the last 30 days, and that one firmware update would end.\n# TYPE " + metric + " gauge\n" + metric + " 1\n"
+	want := "# HELP " + metric + " Keys that this node has released to VMs in the last 30 days, and that one firmware update would make unavailable.\n# TYPE " + metric + " gauge\n" + metric + " 1\n"
 	if err := testutil.GatherAndCompare(w.registry, strings.NewReader(want), metric); err != nil {
 		t.Error(err)
 	}

@@ -25,7 +25,7 @@ func TestGraceOfTheNodePolicy(t *testing.T) {
 		t.Error("another key")
 	}
 	verdict := must[api.Verdict](t)(w.service.Attest(t.Context(), api.AttestRequest{Quote: ev.Quote, Collateral: ev.Collateral}))
-	if verdict.OK || !strings.Contains(verdict.Error, "has run out") {
+	if verdict.OK || !strings.Contains(verdict.Error, "has expired") {
 		t.Errorf("a verdict by collateral that has run out: %+v", verdict)
 	}
 	w.clock = start.AddDate(0, 0, 50)

@@ -21,7 +21,7 @@ func newMetrics(r prometheus.Registerer) (*metrics, error) {
 		Help: "Finished requests by operation (such as release, read_secret, certificate, attest, registers) and code; code ok is a success, release with ok a released key.",
 	}, []string{"operation", "code"}), steps: prometheus.NewHistogram(prometheus.HistogramOpts{
 		Namespace: "claviger", Subsystem: "kds", Name: "register_steps",
-		Help: "Steps of registers that this node put into one entry of the log.", Buckets: []float64{1, 4, 16, 64, 256},
+		Help: "Rollback register operations that this node batched into one Raft log entry.", Buckets: []float64{1, 4, 16, 64, 256},
 	}), stepsOverQuota: prometheus.NewCounter(prometheus.CounterOpts{
 		Namespace: "claviger", Subsystem: "kds", Name: "steps_over_quota_total",
 		Help: "New registers and changes of holds that this node refused, because their machine had used up its quota.",

@@ -8,7 +8,7 @@ import (
 	"golang.org/x/time/rate"
 )
 
-var errRateLimit = errors.New("kds: more releases than the policy allows")
+var errRateLimit = errors.New("kds: the policy's rate limit for key releases is exceeded")
 
 // policyRateLimits enforces the releases_per_minute of each policy.
 type policyRateLimits struct {

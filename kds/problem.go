@@ -43,7 +43,7 @@ func (s *Service) withholdVerdict(err error) error {
 	if why == nil {
 		return err
 	}
-	return api.NewProblem(api.CodeBusy, "this node cannot judge evidence now; ask another node. It is "+why.Error())
+	return api.NewProblem(api.CodeBusy, "this node cannot verify evidence now; ask another node. It is "+why.Error())
 }
 
 // leaderWithAddress returns the leader. If the error has no address, it takes the address from the list of members. It returns nil
@@ -76,7 +76,7 @@ func problemOf(err error) *api.Problem {
 		return api.NewProblem(api.CodeQuota, e.Error())
 	}
 	if e, ok := errors.AsType[*policy.Denied](err); ok {
-		p := api.NewProblem(api.CodePolicyDenied, "the evidence is genuine, but the constraint does not allow it; each failed clause says what to do")
+		p := api.NewProblem(api.CodePolicyDenied, "the evidence is genuine, but not allowed")
 		for _, f := range e.Failures {
 			p.Failures = append(p.Failures, api.Failure(f))
 		}
@@ -92,7 +92,7 @@ func problemOf(err error) *api.Problem {
 		return api.NewProblem(api.CodeStale, "policy or collateral changed during the request, and nothing was released; ask again")
 	}
 	if _, ok := errors.AsType[*NotLeaderError](err); ok {
-		return api.NewProblem(api.CodeNotLeader, "another node leads; ask that one")
+		return api.NewProblem(api.CodeNotLeader, "this node is not the leader; ask the leader")
 	}
 	if e, ok := errors.AsType[*policy.ParseError](err); ok && !errors.Is(e, policy.ErrTooLong) {
 		return api.NewProblem(api.CodeBadRequest, e.Error())
@@ -108,7 +108,7 @@ func problemOf(err error) *api.Problem {
 			return p
 		}
 	}
-	return api.NewProblem(api.CodeInternal, "the service failed; the node's log says more")
+	return api.NewProblem(api.CodeInternal, "internal error; see the node's log")
 }
 
 // sentinelProblems gives each sentinel its code. If detail is empty, the client gets the error's own text. Such texts are safe to
@@ -133,9 +133,9 @@ var sentinelProblems = []struct {
 	{state.ErrPolicy, api.CodeNotFound, "", "this cluster has no such policy; compare the id, and the cluster, with 'claviger policy show'"},
 	{ErrNotFounded, api.CodeNoQuorum, "", "this node has not joined a cluster yet; ask another node or try again"},
 	{ErrNoQuorum, api.CodeNoQuorum, "", "too few nodes of the cluster answer, and nothing was released; try again"},
-	{ErrBusy, api.CodeBusy, "", "as many requests as the cluster takes at once are under way, and nothing was released; try again in a moment"},
+	{ErrBusy, api.CodeBusy, "", "the cluster has too many requests in progress, and nothing was released; try again in a moment"},
 	{evidence.ErrClockBehind, api.CodeBusy, "", ""},
-	{errRateLimit, api.CodeBusy, "", "this node has released as many keys of the policy as its limits allow in a minute; try again in a moment"},
+	{errRateLimit, api.CodeBusy, "", "this node has reached the policy's limit of key releases per minute; try again in a moment"},
 	{context.DeadlineExceeded, api.CodeNoQuorum, "", "the cluster did not answer in time, and nothing was released; try again"},
-	{context.Canceled, api.CodeNoQuorum, "", "the request was given up, and nothing was released"},
+	{context.Canceled, api.CodeNoQuorum, "", "the request was cancelled, and nothing was released"},
 }

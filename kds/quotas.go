@@ -21,12 +21,12 @@ type quotaError struct {
 }
 
 func (e *quotaError) Error() string {
-	return fmt.Sprintf("%s has had the %d keys that this node releases in a day, and nothing was released; they come back evenly, so ask again in a moment. "+
-		"Operators change the quota with 'claviger cluster quotas --%s'", e.subject, e.quota, e.flag)
+	return fmt.Sprintf("%s has used its daily quota of %d keys on this node, and nothing was released; try again in a moment, as the quota refills continuously. "+
+		"Operators can change it with 'claviger cluster quotas --%s'", e.subject, e.quota, e.flag)
 }
 
 func sharedQuotaError(set api.ReleaseQuotas) *quotaError {
-	return &quotaError{"everybody with a constraint, together,", set.Constraints, "constraints"}
+	return &quotaError{"the pool that all constraints share", set.Constraints, "constraints"}
 }
 
 // The last 1/reserveDivisor of the constraints' shared quota is a reserve. A machine gets keys from the reserve only if it has used
@@ -185,7 +185,7 @@ const quotaLogInterval = 12 * time.Hour
 func (s *Service) logQuotaUsedUp(u *spending, e *quotaError, platform [32]byte) error {
 	if u.refilledAt.Sub(u.loggedAt) >= quotaLogInterval {
 		u.loggedAt = u.refilledAt
-		s.logger.Warn("a quota for releases is used up", "by", e.subject, "quota", e.quota, slog.String("platform", api.ID(platform).String()))
+		s.logger.Warn("a quota for key releases is used up", "by", e.subject, "quota", e.quota, slog.String("platform", api.ID(platform).String()))
 	}
 	return e
 }

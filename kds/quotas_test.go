@@ -128,11 +128,11 @@ func TestQuotasOfConstraintsAndPolicies(t *testing.T) {
 		}
 		w.release(one, req)
 		w.release(one, req)
-		if p := w.refused("a third key for one machine", one, req, api.CodeQuota); !strings.HasPrefix(p.Detail, "this machine has had the 2 keys") || p.Status != 429 {
+		if p := w.refused("a third key for one machine", one, req, api.CodeQuota); !strings.HasPrefix(p.Detail, "this machine has used its daily quota of 2 keys") || p.Status != 429 {
 			t.Errorf("%+v", p)
 		}
 		w.release(two, req)
-		if p := w.refused("a fourth key", two, req, api.CodeQuota); !strings.HasPrefix(p.Detail, who+" has had the 3 keys") || !strings.Contains(p.Detail, "claviger cluster quotas --binding") {
+		if p := w.refused("a fourth key", two, req, api.CodeQuota); !strings.HasPrefix(p.Detail, who+" has used its daily quota of 3 keys") || !strings.Contains(p.Detail, "claviger cluster quotas --binding") {
 			t.Errorf("%+v", p)
 		}
 	}
@@ -198,7 +198,7 @@ func TestRefusalsDoNotFillTheNodesLog(t *testing.T) {
 			w.fills(on)
 		}
 	}
-	if n := strings.Count(log.String(), "a quota for releases is used up"); n != 3 {
+	if n := strings.Count(log.String(), "a quota for key releases is used up"); n != 3 {
 		t.Errorf("%d lines for three machines: %s", n, log.String())
 	}
 }
@@ -217,7 +217,7 @@ func TestQuotaEndsDuringARelease(t *testing.T) {
 		return w.take(w.platform("two", attest.StatusUpToDate), 0)
 	}
 	reply, err := w.service.Release(t.Context(), ev, request())
-	if p, ok := errors.AsType[*api.Problem](err); !ok || p.Code != api.CodeQuota || !strings.HasPrefix(p.Detail, "everybody with a constraint") || reply.Key != nil {
+	if p, ok := errors.AsType[*api.Problem](err); !ok || p.Code != api.CodeQuota || !strings.HasPrefix(p.Detail, "the pool that all constraints share") || reply.Key != nil {
 		t.Errorf("%v, with a key: %t", err, reply.Key != nil)
 	}
 }

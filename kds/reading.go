@@ -34,7 +34,7 @@ func (s *Service) authorizePolicyRead(view state.View, req api.UsageRequest) (*s
 		return nil, err
 	}
 	if _, ok := rules.Approvers.Find(key.Wire); !ok {
-		return nil, refuseStatement(stageSignatures, fmt.Errorf("%w: %s is none of its approvers", state.ErrApprover, key.Fingerprint()))
+		return nil, refuseStatement(stageSignatures, fmt.Errorf("%w: %s is not one of its approvers", state.ErrApprover, key.Fingerprint()))
 	}
 	return p, nil
 }
@@ -51,7 +51,7 @@ func (s *Service) verifyReadStatement(view state.View, statement string, signatu
 	case err != nil:
 		return refuse(stageForm, err)
 	case st.Kind != govern.Read:
-		return refuse(stageForm, fmt.Errorf("it is to be carried out, not to read by: %s", st.Kind))
+		return refuse(stageForm, fmt.Errorf("it is not a read statement: %s", st.Kind))
 	case st.Cluster != view.ClusterID:
 		return refuse(stageCluster, state.ErrPolicy)
 	case st.Epoch != view.Epoch:

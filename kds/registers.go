@@ -17,11 +17,11 @@ import (
 
 // errNoRegisters is returned until all nodes support registers.
 var errNoRegisters = api.NewProblem(api.CodeNodeOutdated, fmt.Sprintf(
-	"the cluster has registers from feature level %d on, which it reaches by itself once every node has been updated; 'claviger cluster status' shows who is behind", state.LevelRegisters))
+	"rollback registers need feature level %d, which the cluster reaches automatically once every node is updated; 'claviger cluster status' shows which are outdated", state.LevelRegisters))
 
 // errDropped means that the operators have dropped a constraint's registers. The outcome "removed" would be wrong here. A store
 // treats "removed" as a decision of its owner, such as the end of a migration.
-var errDropped = api.NewProblem(api.CodeBadRequest, "the operators have dropped the registers of this constraint for good; begin anew with another constraint or a policy")
+var errDropped = api.NewProblem(api.CodeBadRequest, "the operators have permanently dropped the registers of this constraint; start over with another constraint or a policy")
 
 var errHandoverRegister = api.NewProblem(api.CodeBadRequest,
 	"a workload cannot change the register that hands its data to a policy; the operators sign that with 'claviger cluster registers --accept'")

@@ -128,7 +128,7 @@ func (s *Secrets) Check(committed [][32]byte) error {
 		case i >= len(s.rootIDs):
 			return fmt.Errorf("%w: the root of generation %d, id %.16s, is missing", ErrRoots, i+1, api.ID(want))
 		case s.rootIDs[i] != want:
-			return fmt.Errorf("%w: generation %d has id %.16s there, and these have %.16s: they are of another epoch, which made the same generation, or of nobody",
+			return fmt.Errorf("%w: generation %d has id %.16s in the cluster, but %.16s here: these roots are from another epoch with the same generation, or are invalid",
 				ErrRoots, i+1, api.ID(want), api.ID(s.rootIDs[i]))
 		}
 	}
@@ -226,10 +226,10 @@ func ParseSecrets(raw []byte, identityKey ed25519.PublicKey) (*Secrets, error) {
 	defer func() { form.wipeSecrets() }()
 	v2 := secretsFormV2{Secrets: &form}
 	if api.UnmarshalCanonical(raw, maxSecrets, &form) != nil && (api.UnmarshalCanonical(raw, maxSecrets, &v2) != nil || v2.Origins == nil) {
-		return nil, fmt.Errorf("%w: they do not decode", ErrSecrets) // the decoder's error could contain secrets
+		return nil, fmt.Errorf("%w: they cannot be decoded", ErrSecrets) // the decoder's error could contain secrets
 	}
 	if form.Label != secretsLabel {
-		return nil, fmt.Errorf("%w: another version", ErrSecrets)
+		return nil, fmt.Errorf("%w: unsupported format version", ErrSecrets)
 	}
 	seed, err := secret.New(form.Seed)
 	if err != nil {

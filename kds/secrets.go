@@ -108,7 +108,7 @@ func (s *Service) checkConfirmed(p *state.Policy) error {
 		return nil
 	}
 	return api.NewProblem(api.CodeUnconfirmed, fmt.Sprintf("a recovery has lost entries, perhaps a change of the policy or of a secret; "+
-		"let the approvers sign again what is missing, and then run 'claviger policy registers %s --confirm'", p.Name))
+		"ask the approvers to sign the missing changes again, and then run 'claviger policy registers %s --confirm'", p.Name))
 }
 
 func (s *Service) findReadableSecret(p *state.Policy, name string) (*state.Secret, error) {

@@ -191,7 +191,7 @@ func TestWhatTheHostTriesWithSecrets(t *testing.T) {
 
 	held, three := w.draft("db", []byte("three"))
 	w.clock = w.clock.Add(24 * time.Hour)
-	isRefused(t, "the host holds a write back for a day", w.sends(held, three, writer), "its last day")
+	isRefused(t, "the host holds a write back for a day", w.sends(held, three, writer), "its expiry date")
 
 	for _, purpose := range []string{api.RecordSecret, api.RecordCertificate} {
 		req := bound(w.of)

@@ -48,7 +48,7 @@ var (
 	// leader may already exist.
 	ErrOutcomeUnknown = fmt.Errorf("%w, and the entry may have been committed", ErrNoQuorum)
 	// ErrBusy means that the store's limit of concurrent proposals is reached. Nothing was written.
-	ErrBusy = errors.New("kds: too many proposals are under way")
+	ErrBusy = errors.New("kds: too many proposals are in progress")
 )
 
 // NotLeaderError means that another node leads.
@@ -60,9 +60,9 @@ type NotLeaderError struct {
 // Error names the leader if it is known.
 func (e *NotLeaderError) Error() string {
 	if e.Leader.IsZero() {
-		return "kds: this node does not lead and knows no leader"
+		return "kds: this node is not the leader and knows no leader"
 	}
-	return fmt.Sprintf("kds: node %s leads", e.Leader)
+	return fmt.Sprintf("kds: node %s is the leader", e.Leader)
 }
 
 // ErrConfig means that New has refused a Config.
@@ -181,7 +181,7 @@ var ErrNotFounded = errors.New("kds: this node has not joined a cluster yet")
 
 // ErrMismatch means that the node is misconfigured. Its verifier or its secrets do not match the cluster's root of trust or
 // identity key.
-var ErrMismatch = errors.New("kds: node and cluster do not belong together")
+var ErrMismatch = errors.New("kds: the node does not match the cluster")
 
 // checkedView returns the state and the manifest, if this service may serve the cluster. It refuses a halted state machine, and a
 // state machine without a cluster. It also refuses a cluster with another root of trust, other roots or another identity key.
@@ -206,7 +206,7 @@ func (s *Service) checkedView() (state.View, *api.Manifest, error) {
 	root := s.judge.Verifier().Root()
 	switch {
 	case manifest.Root.ID != root.ID() || manifest.Root.Simulated != root.Simulated:
-		return state.View{}, nil, fmt.Errorf("%w: the manifest names another root of trust than the verifier's", ErrMismatch)
+		return state.View{}, nil, fmt.Errorf("%w: the manifest's root of trust differs from the verifier's", ErrMismatch)
 	case !s.secrets.Identity().Public().Equal(asEd25519Key(view.IdentityKey)):
 		return state.View{}, nil, fmt.Errorf("%w: the identity key is another cluster's", ErrMismatch)
 	}
@@ -228,7 +228,7 @@ func parseCanonical(text string) (policy.Constraint, error) {
 	return c, err
 }
 
-var errEnded = api.NewProblem(api.CodeEnded, "the operators have ended this epoch; what comes next is a recovery into a new one, whose nodes answer")
+var errEnded = api.NewProblem(api.CodeEnded, "the operators have ended this epoch; the cluster is unavailable until it is recovered into a new one")
 
 // liveView is like checkedView, but it also refuses an epoch that the operators have ended. Such an epoch must not answer about
 // keys or evidence, because the next epoch may answer differently. And its final checkpoints need a state that no longer changes.

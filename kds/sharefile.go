@@ -38,7 +38,7 @@ func parseRecipient(text string) (age.Recipient, error) {
 	kind, _, found := strings.Cut(strings.TrimPrefix(text, "age1"), "1")
 	switch {
 	case strings.HasPrefix(text, "AGE-SECRET-KEY-"):
-		return nil, fmt.Errorf("%w: this is a secret key, which has been seen here now: make another one, and write its recipient, which begins with age1", ErrRecipient)
+		return nil, fmt.Errorf("%w: this is a secret key, and it is now exposed: create a new one, and write its recipient, which begins with age1", ErrRecipient)
 	case !strings.HasPrefix(text, "age1"):
 		return nil, fmt.Errorf("%w: %.20q does not begin with age1; age-keygen prints one as the public key", ErrRecipient, text)
 	case !found:
@@ -48,7 +48,7 @@ func parseRecipient(text string) (age.Recipient, error) {
 	case kind == "tag" || kind == "tagpq":
 		r, err = tag.ParseRecipient(text)
 	default:
-		return nil, fmt.Errorf("%w: %.20q is for a plugin, which is a program that an enclave cannot start; hardware keys have recipients that begin with age1tag, too", ErrRecipient, text)
+		return nil, fmt.Errorf("%w: %.20q needs an age plugin, which an enclave cannot run; for a hardware key, use its recipient that begins with age1tag", ErrRecipient, text)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRecipient, err)

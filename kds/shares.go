@@ -172,7 +172,7 @@ func checkShares(shares []Share) ([]secretsharing.Share, error) {
 		case s.Key != first.Key || s.Threshold != first.Threshold:
 			return nil, fmt.Errorf("%w: share %d belongs to another set than share %d", ErrShares, s.Index, first.Index)
 		case seen[s.Index]:
-			return nil, fmt.Errorf("%w: share %d is there twice", ErrShares, s.Index)
+			return nil, fmt.Errorf("%w: share %d appears twice", ErrShares, s.Index)
 		}
 		seen[s.Index] = true
 		p, err := s.toShamirShare()
@@ -225,7 +225,7 @@ func ParseShare(raw []byte) (Share, error) {
 	var form shareForm
 	defer func() { clear(form.Value) }()
 	if err := api.UnmarshalCanonical(raw, maxShare, &form); err != nil || form.Label != shareLabel {
-		return Share{}, fmt.Errorf("%w: a share that does not decode", ErrShares) // the decoder's error could contain the share
+		return Share{}, fmt.Errorf("%w: a share that cannot be decoded", ErrShares) // the decoder's error could contain the share
 	}
 	value, err := secret.New(form.Value)
 	if err != nil {
@@ -249,7 +249,7 @@ func (s Share) Seal(to, info []byte) ([]byte, error) {
 	kem, kdf, aead := hpkeSuite()
 	public, err := kem.NewPublicKey(to)
 	if err != nil {
-		return nil, fmt.Errorf("%w: the recovering enclave's key does not decode", ErrShares)
+		return nil, fmt.Errorf("%w: the recovering enclave's key cannot be decoded", ErrShares)
 	}
 	bound, err := api.MarshalCanonical([]any{sealLabel, info})
 	if err != nil {
@@ -282,7 +282,7 @@ func (r *ShareRecipient) Public() []byte { return r.public }
 // Open decrypts a share that was sealed to this recipient with the same info.
 func (r *ShareRecipient) Open(sealed, info []byte) (Share, error) {
 	if len(sealed) > maxSealed {
-		return Share{}, fmt.Errorf("%w: a sealed share of %d bytes", ErrShares, len(sealed))
+		return Share{}, fmt.Errorf("%w: an encrypted share of %d bytes", ErrShares, len(sealed))
 	}
 	bound, err := api.MarshalCanonical([]any{sealLabel, info})
 	if err != nil {
@@ -290,7 +290,7 @@ func (r *ShareRecipient) Open(sealed, info []byte) (Share, error) {
 	}
 	plain, err := r.open(bound, sealed)
 	if err != nil {
-		return Share{}, fmt.Errorf("%w: a share that was not sealed to this enclave", ErrShares)
+		return Share{}, fmt.Errorf("%w: a share that was not encrypted to this enclave", ErrShares)
 	}
 	defer clear(plain)
 	return ParseShare(plain)
@@ -315,7 +315,7 @@ func WrapSecrets(s *Secrets, recoveryPublic []byte) ([]byte, error) {
 	kem, kdf, aead := hpkeSuite()
 	public, err := kem.NewPublicKey(recoveryPublic)
 	if err != nil {
-		return nil, fmt.Errorf("%w: the recovery key does not decode", ErrWrapped)
+		return nil, fmt.Errorf("%w: the recovery key cannot be decoded", ErrWrapped)
 	}
 	plain, err := s.Reveal()
 	if err != nil {
@@ -342,7 +342,7 @@ func UnwrapSecrets(wrapped []byte, shares []Share, identity ed25519.PublicKey) (
 	}
 	switch {
 	case form.Label != wrapLabel:
-		return nil, fmt.Errorf("%w: another version", ErrWrapped)
+		return nil, fmt.Errorf("%w: unsupported format version", ErrWrapped)
 	case !identity.Equal(asEd25519Key(form.Identity)):
 		return nil, fmt.Errorf("%w: they belong to another cluster", ErrWrapped)
 	}
@@ -351,7 +351,7 @@ func UnwrapSecrets(wrapped []byte, shares []Share, identity ed25519.PublicKey) (
 		return nil, err
 	}
 	if form.Key != shares[0].Key {
-		return nil, fmt.Errorf("%w: they are wrapped to another recovery key than the shares'", ErrWrapped)
+		return nil, fmt.Errorf("%w: they are wrapped to a different recovery key than the shares restore", ErrWrapped)
 	}
 	info, err := form.hpkeInfo()
 	if err != nil {

@@ -125,8 +125,8 @@ func (s *Service) spendSteps(u *registerUser, n int, final bool) error {
 		s.logger.Warn("a quota for new registers and holds is used up", "quota", quota, "platform", api.ID(platform).String(),
 			"constraint", u.condition.binding.Text)
 	}
-	return api.NewProblem(api.CodeQuota, fmt.Sprintf("this machine has had its %d new registers and changes of holds for a day, and nothing has changed; "+
-		"they come back evenly. Use a policy, or ask the operators for more with 'claviger cluster quotas --%s'", quota, flag))
+	return api.NewProblem(api.CodeQuota, fmt.Sprintf("this machine has used its daily quota of %d new registers and changes of holds, and nothing has changed; "+
+		"the quota refills continuously. Use a policy, or ask the operators to raise it with 'claviger cluster quotas --%s'", quota, flag))
 }
 
 // machineKeyQuota returns a machine's quota for keys, and the flag that changes it.

@@ -36,7 +36,7 @@ func (s *Service) verifyEvidence(ctx context.Context, ev api.Evidence) (*attest.
 }
 
 // ErrBinding means that the evidence is not bound to this channel.
-var ErrBinding = errors.New("kds: the evidence is not of this channel")
+var ErrBinding = errors.New("kds: the evidence is not bound to this channel")
 
 // checkChannelOrKeyBinding is like checkBinding, but it also accepts evidence that is bound to a TLS key. The caller must run
 // condition.checkKeyBoundAllowed before it grants anything to such evidence.

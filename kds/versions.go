@@ -34,7 +34,7 @@ func resolveExactly(m *state.Machine, view state.View, c condition, req *api.Key
 	}
 	if root := c.rootOf(v); cmp.Or(needed, root) != root {
 		wanted = &api.Wanted{Reason: api.WantedRoot, Generation: needed, Counter: v.Counter, Root: rootID(view, needed)}
-		return api.Version{}, wanted, fmt.Errorf("%w: the data needs counter %d from root %d (%.16s), but that counter now uses root %d. The approvers run 'claviger repair %s'",
+		return api.Version{}, wanted, fmt.Errorf("%w: the data needs key version %d from root %d (%.16s), but that key version now uses root %d. The approvers run 'claviger repair %s'",
 			ErrVersion, v.Counter, needed, wanted.Root, root, c.policy.Name)
 	}
 	return v, nil, nil
@@ -55,11 +55,11 @@ func resolveVersion(view state.View, c condition, v api.Version) (api.Version, e
 		return api.Version{}, fmt.Errorf("%w: %d.%d; the newest is %d.%d", ErrVersion, v.Generation, v.Counter, view.Generation, c.counter)
 	}
 	if v.Counter <= c.retired {
-		return api.Version{}, fmt.Errorf("%w: the approvers of the policy have retired counter %d and all before it", ErrVersion, c.retired)
+		return api.Version{}, fmt.Errorf("%w: the approvers of the policy have retired key version %d and all before it", ErrVersion, c.retired)
 	}
 	id := rootID(view, v.Generation)
 	if !v.GenerationID.IsZero() && v.GenerationID != id {
-		return api.Version{}, fmt.Errorf("%w: the cluster holds no root of that number with id %s; if an epoch made it that a recovery has left behind, it is lost with that epoch",
+		return api.Version{}, fmt.Errorf("%w: the cluster has no root of that generation with id %s; if it was created in an epoch that a recovery abandoned, it is lost",
 			ErrVersion, v.GenerationID)
 	}
 	v.GenerationID = id

@@ -122,7 +122,7 @@ func (c Constraint) DemandsMitigations() bool {
 
 // addTCB reads the least firmware of one product, as in genoa-snp23-microcode84.
 func (c *clauses) addTCB(value string) *ParseError {
-	const form = "write the product and the least versions, as in genoa-snp23-microcode84; the parts are fmc (turin only), bootloader, tee, snp and microcode, 1 to 255, " +
+	const form = "write the product and the minimum versions, as in genoa-snp23-microcode84; the parts are fmc (turin only), bootloader, tee, snp and microcode, 1 to 255, " +
 		"the mitigation bits mit0 to mit63, and aliascheck"
 	name, rest, _ := strings.Cut(value, "-")
 	product := products[name]
@@ -174,19 +174,19 @@ func (k *checker) snp(e *attest.SNPClaims) {
 		k.fail(hostDataToken, hex.EncodeToString(want), hex.EncodeToString(e.HostData[:]), hintField)
 	}
 	if name := strings.ToLower(string(e.Product)); len(k.cpus) > 0 && !slices.Contains(k.cpus, name) {
-		k.fail(cpuToken, strings.Join(k.cpus, " or "), name, "run the guest on another processor")
+		k.fail(cpuToken, strings.Join(k.cpus, " or "), name, "this processor model is not allowed; run the guest on another processor")
 	}
 	if least, given := k.amdTCB[e.Product]; given {
 		if below := least.missing(e); below != "" {
-			k.fail(amdTCBToken, strings.Join(k.tcbValues(), " "), below, "update the machine's firmware and microcode, commit the update, and launch the guest again")
+			k.fail(amdTCBToken, strings.Join(k.tcbValues(), " "), below, "the firmware is too old; update the machine's firmware and microcode, commit the update, and launch the guest again")
 		}
 	}
 	if e.Policy&snp.PolicyMigration != 0 {
-		k.fail("MIGRATE_MA", "cleared", "set", "a migration agent could carry the guest's memory away: start the guest without it")
+		k.fail("MIGRATE_MA", "cleared", "set", "a migration agent could export the guest's memory: start the guest without it")
 	}
 	if k.node && k.claims.Platform.ChipID == (snp.ChipID{}) {
-		k.fail("CHIP_ID", "a key of the chip's own (VCEK), for a node of the cluster", "a key of "+strconv.Quote(e.Provider),
-			"operators admit nodes machine by machine, and all with such a key look the same: run the node on another machine")
+		k.fail("CHIP_ID", "a chip-specific key (VCEK), for a node of the cluster", "a key of "+strconv.Quote(e.Provider),
+			"nodes are admitted per machine, and machines with a provider's key cannot be told apart: run the node on another machine")
 	}
 	want := uint32(0)
 	if k.vmpl != nil {
@@ -207,7 +207,7 @@ func (k *checker) pcrs(e *attest.AzureClaims) {
 		got, quoted := e.PCRs[n]
 		switch {
 		case !quoted:
-			k.fail(key, hex.EncodeToString(want), "not quoted", "let the VM quote all PCRs")
+			k.fail(key, hex.EncodeToString(want), "not quoted", "the TPM quote lacks a PCR; make the VM quote all PCRs")
 		case string(got[:]) != string(want):
 			k.fail(key, hex.EncodeToString(want), hex.EncodeToString(got[:]), hintOf(key))
 		}
@@ -217,11 +217,11 @@ func (k *checker) pcrs(e *attest.AzureClaims) {
 // assurances checks what protects the attestation key of the virtual TPM.
 func (k *checker) assurances(e *attest.AzureClaims) {
 	if k.statelessTPM && !e.StatelessTPM {
-		k.fail(statelessTPMToken, "a virtual TPM that is made anew at each start", "one whose state may come from the host",
+		k.fail(statelessTPMToken, "a virtual TPM that is recreated at each start", "one whose state may come from the host",
 			"create the VM with the encryption type NonPersistedTPM")
 	}
 	if k.boundReport && !e.BoundReport {
-		k.fail(boundReportToken, "a report of the hardware that was made for this evidence", "a report of unknown age",
+		k.fail(boundReportToken, "a hardware report made for this evidence", "a report of unknown age",
 			"update the program, and start it with CLAVIGER_BOUND_REPORT=1")
 	}
 }

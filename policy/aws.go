@@ -53,7 +53,7 @@ var (
 var awsTokens = slices.Concat(nitroTPM.tokens(), nitroEnclave.tokens())
 
 // hintDebugEnclave explains why no constraint names an enclave in debug mode.
-const hintDebugEnclave = "an enclave in debug mode has registers of zeros, so its code has no name; start it without --debug-mode and --attach-console"
+const hintDebugEnclave = "an enclave in debug mode reports all-zero PCRs, so its code cannot be identified; start it without --debug-mode and --attach-console"
 
 func (a *awsKind) tokens() (tokens []string) {
 	for _, r := range a.registers {

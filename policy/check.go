@@ -43,7 +43,7 @@ func (c Constraint) check(claims attest.Claims, now time.Time, node bool) error 
 	}
 	if parsed.governed != nil {
 		return &Denied{[]Failure{{Clause: governedToken, Want: "a constraint that names code", Got: c.canonical,
-			Hint: "only the cluster knows who satisfies its policy: ask it for a key or a verdict"}}}
+			Hint: "only the cluster can evaluate a policy: ask it for a key or a verdict"}}}
 	}
 	k := &checker{clauses: parsed.clauses, claims: claims, now: now, node: node}
 	if now.IsZero() {
@@ -82,7 +82,7 @@ func (k *checker) machine() {
 	switch {
 	case azure != k.azure():
 		k.fail("PCR4", "PCRs in the constraint for VMs on Azure, and for no other machines", string(c.TEE)+" evidence",
-			"name the PCRs of the VM's virtual TPM: there alone are its kernel and command line measured")
+			"name the PCRs of the virtual TPM for Azure VMs, and only for them: nothing else measures their kernel and command line")
 	case azure && c.Azure != nil:
 		k.pcrs(c.Azure)
 		k.assurances(c.Azure)
@@ -102,13 +102,13 @@ func (k *checker) alternative(key string, want []byte, got, hint string) {
 }
 
 const (
-	hintCode  = "the evidence is of another program or version; ask with a constraint that names it, or run the program named"
-	hintMRTD  = "MRTD measures the VM's firmware, so the firmware differs; if the provider has replaced it, let in what 'claviger here' prints"
-	hintSNP   = "the VM's firmware differs, or its number of vCPUs, or a kernel that is measured with it; if you expect that, let in what 'claviger here' prints"
-	hintKind  = "this alternative is for another kind of TEE than the evidence"
-	hintField = "the field of the evidence differs; compare with the reference values of the image"
-	hintPhase = hintField + ". A new image changes this register. If the image is the same, systemd may have extended it: " +
-		"take the value after systemd-pcrphase.service and start the program after that unit, or mask the units systemd-pcrphase* in the image"
+	hintCode  = "this build has a different measurement or signer; add it to the policy or constraint, or run an allowed build"
+	hintMRTD  = "the VM's firmware differs (MRTD); if the provider has replaced it, allow the constraint that 'claviger here' prints"
+	hintSNP   = "the VM's firmware differs, or its number of vCPUs, or a kernel that is measured with it; if you expect that, allow the constraint that 'claviger here' prints"
+	hintKind  = "an alternative is for a different kind of TEE"
+	hintField = "a measured value differs; compare with the reference values of the image"
+	hintPhase = "the VM booted a different image; add it to the policy or constraint, or boot an allowed image. " +
+		"If the image is unchanged, systemd may have extended the register: measure and start the program after systemd-pcrphase.service, or mask systemd-pcrphase* in the image"
 )
 
 // hintOf is for a register or field that differs.
@@ -135,7 +135,7 @@ func (k *checker) sgx(e *attest.SGXClaims) {
 		k.amdAlternatives("sgx")
 	}
 	if k.prod != nil && e.ISVProdID != *k.prod {
-		k.fail("PROD", fmt.Sprint(*k.prod), fmt.Sprint(e.ISVProdID), "the signer signed another product")
+		k.fail("PROD", fmt.Sprint(*k.prod), fmt.Sprint(e.ISVProdID), "the enclave has a different product id")
 	}
 	if k.revoke != nil && uint32(e.ISVSVN) < uint32(*k.revoke)+1 {
 		k.fail("REVOKE", fmt.Sprintf("ISVSVN of at least %d", uint32(*k.revoke)+1), fmt.Sprintf("ISVSVN %d", e.ISVSVN),
@@ -209,7 +209,7 @@ func (k *checker) security() {
 	switch {
 	case k.sec == Insecure && !k.claims.Debug:
 		k.fail(sec, "a debug enclave", "a production enclave",
-			"INSECURE accepts debug enclaves only, so that their keys never meet production; use STALE or SECURE")
+			"INSECURE accepts debug enclaves only, so that their keys stay separate from production keys; use STALE or SECURE")
 	case k.sec != Insecure && k.claims.Debug:
 		k.fail(sec, "a production enclave", "a debug enclave",
 			"the host can read a debug enclave; build it without debug, or name it with SEC:INSECURE for tests")
@@ -244,7 +244,7 @@ func statusHint(s attest.Status) string {
 	case attest.StatusRevoked:
 		return "Intel has revoked this TCB level; move to another platform or update its firmware and microcode"
 	case attest.StatusNotSupported, "":
-		return "no TCB level of Intel's matches this platform; fetch current collateral, or use another platform"
+		return "no Intel TCB level matches this platform; fetch current collateral, or use another platform"
 	case attest.StatusTDRelaunchAdvised, attest.StatusTDRelaunchAdvisedConfigurationNeeded:
 		return "the platform has been updated since the TD started; relaunch the TD"
 	case attest.StatusConfigurationNeeded:
@@ -252,7 +252,7 @@ func statusHint(s attest.Status) string {
 	case attest.StatusSWHardeningNeeded, attest.StatusConfigurationAndSWHardeningNeeded:
 		return "harden program and platform as the advisories say, or accept the risk with SEC:STALE"
 	}
-	return "update the platform's firmware and microcode, or accept the risk with SEC:STALE"
+	return "the platform's TCB is out of date; update its firmware and microcode, or accept the risk with SEC:STALE"
 }
 
 // age enforces EXPIRE: the TCB info in force may be so old and not older.
@@ -270,7 +270,7 @@ func (k *checker) age() {
 	k.failures = append(k.failures, Failure{
 		Clause: "EXPIRE", Want: "TCB info no older than " + k.expire.String(),
 		Got:     fmt.Sprintf("issued %s, now %s", issued.UTC().Format(time.RFC3339), k.now.UTC().Format(time.RFC3339)),
-		TCBDate: k.claims.TCB.Date, Hint: "fetch current collateral and ask again",
+		TCBDate: k.claims.TCB.Date, Hint: "the collateral is too old; fetch current collateral and try again",
 	})
 }
 
@@ -278,7 +278,7 @@ func (k *checker) age() {
 func (k *checker) collateral() {
 	tcb := &k.claims.TCB
 	if k.evaluation != nil && k.claims.SNP == nil && int64(tcb.EvaluationNumber) < int64(*k.evaluation) {
-		k.fail(evaluationToken, fmt.Sprint(*k.evaluation), fmt.Sprint(tcb.EvaluationNumber), "fetch newer collateral; Intel numbers it")
+		k.fail(evaluationToken, fmt.Sprint(*k.evaluation), fmt.Sprint(tcb.EvaluationNumber), "the collateral's TCB evaluation number is too low; fetch newer collateral")
 	}
 	if len(k.advisories) == 0 || tcb.Status == attest.StatusUpToDate {
 		return
@@ -286,6 +286,6 @@ func (k *checker) collateral() {
 	open := slices.DeleteFunc(slices.Clone(tcb.Advisories), func(a string) bool { return slices.Contains(k.advisories, a) })
 	if len(open) > 0 {
 		k.failures = append(k.failures, Failure{Clause: advisoryToken, Want: "none but " + strings.Join(k.advisories, " "), Got: strings.Join(open, " "),
-			Advisories: tcb.Advisories, TCBDate: tcb.Date, Hint: "do what the advisories ask for, or accept them by name"})
+			Advisories: tcb.Advisories, TCBDate: tcb.Date, Hint: "the platform is affected by security advisories; apply their mitigations, or accept them by name"})
 	}
 }

@@ -20,7 +20,7 @@ func (c *clauses) check() *ParseError {
 	sgx, td, amd := len(c.codes)+len(c.signers) > 0, len(c.tds) > 0, len(c.snps)+len(c.snpKeys) > 0
 	switch {
 	case c.sec == Secure && len(c.advisories) > 0:
-		return refuse(advisoryToken, ErrUnused, "SEC:SECURE accepts platforms that lack nothing; remove one of them")
+		return refuse(advisoryToken, ErrUnused, "SEC:SECURE accepts only fully patched platforms; remove one of the two tokens")
 	case !sgx && !td && !amd:
 		return refuse("", ErrMissing, "name the code: at least one of C:<mrenclave>, S:<mrsigner>, TD:<mrtd> and SNP:<measurement>; on AWS, NITROTPM:<pcr4> or NITRO:<pcr0>")
 	case len(c.signers) > 0 && c.prod == nil:
@@ -41,12 +41,12 @@ func (c *clauses) check() *ParseError {
 	} {
 		for _, key := range kind.tokens {
 			if !kind.there && c.given(key) {
-				return refuse(key, ErrUnused, "it concerns %s, and no %s stands beside it", kind.maker, kind.alternatives)
+				return refuse(key, ErrUnused, "it applies to %s, and the constraint has no %s", kind.maker, kind.alternatives)
 			}
 		}
 	}
 	if !amd && c.namesBulletin() {
-		return refuse(advisoryToken, ErrUnused, "AMD's bulletins concern SEV-SNP, and no SNP or SNPKEY stands beside them")
+		return refuse(advisoryToken, ErrUnused, "AMD's bulletins apply to SEV-SNP, and the constraint has no SNP or SNPKEY")
 	}
 	if c.azure() {
 		return c.checkAzure()

@@ -172,7 +172,7 @@ func parse(text string) (*clauses, *ParseError) {
 		seen[key] = true
 	}
 	if seen[governedToken] && len(seen) > 1 {
-		return nil, refuse(governedToken, ErrUnused, "the policy says everything; nothing stands beside it")
+		return nil, refuse(governedToken, ErrUnused, "a policy reference cannot be combined with other tokens")
 	}
 	c.aws = c.awsKind()
 	if perr := c.check(); perr != nil {
@@ -193,7 +193,7 @@ func (c *clauses) token(token string, seen map[string]bool) (string, *ParseError
 	case !slices.Contains(canonicalOrder, key):
 		return "", refuse(key, ErrUnknown, "known tokens, in capitals: %s", strings.Join(canonicalOrder, " "))
 	case seen[key] && !slices.Contains(repeated, key):
-		return "", refuse(key, ErrDuplicate, "it may stand once; remove one")
+		return "", refuse(key, ErrDuplicate, "it may appear only once; remove one")
 	case slices.Contains(flags, key) && colon:
 		return "", refuse(key, ErrValue, "it takes no value; write it without a colon")
 	case !slices.Contains(flags, key) && value == "":

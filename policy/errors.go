@@ -64,24 +64,24 @@ type Denied struct {
 	Failures []Failure
 }
 
-// Error names each failed clause with want, got and hint.
+// Error gives each distinct hint first, because it has the cause and the remedy. The failed clauses follow, with their long values.
 func (d *Denied) Error() string {
 	var b strings.Builder
 	b.WriteString("policy: denied")
-	for i, f := range d.Failures {
-		if i == 0 {
-			b.WriteString(": ")
-		} else {
-			b.WriteString("; ")
+	for _, f := range d.Failures {
+		if hint := " (" + f.Hint + ")"; f.Hint != "" && !strings.Contains(b.String(), hint) {
+			b.WriteString(hint)
 		}
-		if f.Alternative != "" && f.Alternative != f.Clause+":"+f.Want { // which of several, where the clause does not say it
-			b.WriteString(f.Alternative + ": ")
+	}
+	for _, f := range d.Failures {
+		b.WriteString("; ")
+		if name := strings.TrimRight(strings.TrimSuffix(f.Alternative, f.Clause+":"+f.Want), ": "); name != "" { // which of several, where the clause does not say it
+			b.WriteString(name + ": ")
 		}
 		fmt.Fprintf(&b, "%s: want %s, got %s", f.Clause, f.Want, f.Got)
 		if len(f.Advisories) > 0 {
 			fmt.Fprintf(&b, " [%s]", strings.Join(f.Advisories, " "))
 		}
-		fmt.Fprintf(&b, " (%s)", f.Hint)
 	}
 	return b.String()
 }

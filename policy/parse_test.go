@@ -205,7 +205,7 @@ func TestErrorTexts(t *testing.T) {
 		`policy: constraint: missing token: name the code`:         &ParseError{Err: ErrMissing, Hint: "name the code"},
 		`policy: constraint token "C": empty value: write a value`: &ParseError{Token: "C", Err: ErrEmpty, Hint: "write a value"},
 		"policy: denied": &Denied{},
-		"policy: denied: PROD: want 1, got 2 (change it); SEC:SECURE: want UpToDate, got OutOfDate [INTEL-SA-00001 INTEL-SA-00002] (update)": d,
+		"policy: denied (change it) (update); PROD: want 1, got 2; SEC:SECURE: want UpToDate, got OutOfDate [INTEL-SA-00001 INTEL-SA-00002]": d,
 	} {
 		if err.Error() != want {
 			t.Errorf("%q, want %q", err, want)

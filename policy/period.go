@@ -31,7 +31,7 @@ func parsePeriod(text string) (period, error) {
 	for rest != "" {
 		end := strings.IndexFunc(rest, func(r rune) bool { return r < '0' || r > '9' })
 		if end < 1 {
-			return period{}, fmt.Errorf("want a number and one of Y, M, W, D at %.8q; hours and smaller are not taken", rest)
+			return period{}, fmt.Errorf("want a number and one of Y, M, W, D at %.8q; hours and smaller are not supported", rest)
 		}
 		n, err := strconv.Atoi(rest[:end])
 		if err != nil || end > maxPeriodDigits || (end > 1 && rest[0] == '0') {
@@ -45,7 +45,7 @@ func parsePeriod(text string) (period, error) {
 		units, rest = units[at+1:], rest[end+1:]
 	}
 	if p == (period{}) || p.months > maxPeriodMonths || p.days > maxPeriodDays {
-		return period{}, fmt.Errorf("a period is longer than zero and at most 100 years")
+		return period{}, fmt.Errorf("a period must be longer than zero and at most 100 years")
 	}
 	return p, nil
 }

@@ -26,22 +26,22 @@ func (k *checker) tdAttributes(e *attest.TDXClaims) {
 	bits := binary.LittleEndian.Uint64(e.TDAttributes[:])
 	shown := fmt.Sprintf("TDATTRIBUTES %016x", bits)
 	if debug := bits&tdDebug != 0; debug != k.claims.Debug {
-		k.fail("DEBUG", "one answer whether this is a debug TD", shown, "the claims contradict each other; report this as a fault")
+		k.fail("DEBUG", "consistent debug attributes", shown, "the claims contradict each other; report this as a bug")
 	}
 	if bits&tdSeptVEDisable == 0 {
-		k.fail("SEPT_VE_DISABLE", "set", shown, "without it the host can interrupt the TD at memory accesses of its choice; start the TD with it")
+		k.fail("SEPT_VE_DISABLE", "set", shown, "the host can interrupt this TD at memory accesses of its choice; start the TD with SEPT_VE_DISABLE")
 	}
 	if unknown := bits &^ tdKnown; unknown != 0 {
 		k.fail("TDATTRIBUTES", "known attributes only", fmt.Sprintf("unknown bits %016x", unknown),
-			"what these attributes allow is not known to this version; start the TD without them or update the service")
+			"the TD has attributes that this version does not know; start the TD without them or update the service")
 	}
 	if bits&tdMigratable == 0 {
 		return
 	}
 	switch _, named := k.fields["SERVICETD"]; {
 	case k.node:
-		k.fail("MIGRATABLE", "cleared, for a node of the cluster", shown, "start the TD without it: root secrets must not move with a TD")
+		k.fail("MIGRATABLE", "cleared, for a node of the cluster", shown, "root secrets must not migrate with a TD; start the TD without MIGRATABLE")
 	case !named: // a named one that differs has failed as SERVICETD
-		k.fail("MIGRATABLE", "cleared, or the service TD named", shown, "start the TD without it, or name its service TD with SERVICETD:<hex>")
+		k.fail("MIGRATABLE", "cleared, or the service TD named", shown, "the TD can be migrated; start it without MIGRATABLE, or name its service TD with SERVICETD:<hex>")
 	}
 }

@@ -231,7 +231,7 @@ func (c *clauses) addAlternative(key, value string) *ParseError {
 		return perr
 	}
 	if bytes.Count(raw, []byte{0}) == len(raw) {
-		return refuse(key, ErrValue, "all zeros is nobody's measurement")
+		return refuse(key, ErrValue, "all zeros is not a valid measurement")
 	}
 	if slices.ContainsFunc(*list, func(b []byte) bool { return bytes.Equal(b, raw) }) {
 		return refuse(key, ErrDuplicate, "the value %s… appears twice; remove one", value[:8])
@@ -248,7 +248,7 @@ func (c *clauses) addAdvisory(value string) *ParseError {
 	case slices.Contains(c.advisories, value):
 		return refuse(advisoryToken, ErrDuplicate, "%s appears twice; remove one", value)
 	case len(c.advisories) == maxAdvisories:
-		return refuse(advisoryToken, ErrValue, "there may be %d; update the platforms", maxAdvisories)
+		return refuse(advisoryToken, ErrValue, "the limit is %d; update the platforms", maxAdvisories)
 	}
 	c.advisories = append(c.advisories, value)
 	slices.Sort(c.advisories)
@@ -274,7 +274,7 @@ func parseHex(key, value string, size int) ([]byte, *ParseError) {
 		return nil, refuse(key, ErrValue, hintAWSRegisters)
 	}
 	if err != nil || len(raw) != size {
-		return nil, refuse(key, ErrValue, "use %d hexadecimal digits alone, the bytes in the order of the quote; got %d characters", 2*size, len(value))
+		return nil, refuse(key, ErrValue, "use exactly %d hexadecimal digits, in the quote's byte order; got %d characters", 2*size, len(value))
 	}
 	return raw, nil
 }

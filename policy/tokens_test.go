@@ -92,9 +92,9 @@ func TestErrorsAreShort(t *testing.T) {
 			t.Errorf("%q: %v", token, err)
 		}
 	}
-	for alternative, want := range map[string]string{"": "C: want", "C:aa": "C: want", "allow 2: C:aa": "allow 2: C:aa: C: want"} {
+	for alternative, want := range map[string]string{"": "C: want", "C:aa": "C: want", "allow 2: C:aa": "allow 2: C: want", "allow 2: S:bb": "allow 2: S:bb: C: want"} {
 		err := &Denied{[]Failure{{Alternative: alternative, Clause: "C", Want: "aa"}}}
-		if !strings.HasPrefix(err.Error(), "policy: denied: "+want) {
+		if !strings.HasPrefix(err.Error(), "policy: denied; "+want) {
 			t.Errorf("%q: %v", alternative, err)
 		}
 	}

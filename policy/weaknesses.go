@@ -9,7 +9,7 @@ import (
 var (
 	ErrAnyProcessor = errors.New("it names no processor, so it accepts AMD's Milan, whose owner can forge reports of any code")
 	ErrAnyDriver    = errors.New("it lacks PCR2, so another VM on Azure can run a UEFI driver and imitate the other registers")
-	ErrAnyFirmware  = errors.New("its least firmware leaves out a processor that it accepts, so that processor passes with any firmware")
+	ErrAnyFirmware  = errors.New("its minimum firmware omits a processor that it accepts, so that processor passes with any firmware")
 )
 
 // Weaknesses returns the ways in which the constraint accepts more machines than it seems to: [ErrAnyProcessor], [ErrAnyDriver] and

@@ -25,9 +25,9 @@ var (
 	ErrQuoteShort     = errors.New("the TPM quote is truncated")
 	ErrQuoteTrailing  = errors.New("bytes after the end of the TPM quote")
 	ErrQuoteMagic     = errors.New("this was not made by a TPM")
-	ErrQuoteType      = errors.New("the TPM attested something else than PCRs")
+	ErrQuoteType      = errors.New("the TPM attestation is not a PCR quote")
 	ErrQuoteSignature = errors.New("the attestation key did not sign this quote")
-	ErrSelection      = errors.New("the PCR values are not those of the quote's selection")
+	ErrSelection      = errors.New("the PCR values do not match the quote's selection")
 	ErrPCRs           = errors.New("the PCR values are not what the TPM quoted")
 )
 
@@ -163,7 +163,7 @@ func (q *Quote) pick(banks map[Algorithm]Bank) (map[Algorithm]Bank, error) {
 	for _, s := range q.Selections {
 		size := s.Algorithm.size()
 		if size == 0 || quoted[s.Algorithm] != nil {
-			return nil, fmt.Errorf("%w: bank %#x, unknown or twice", ErrSelection, s.Algorithm)
+			return nil, fmt.Errorf("%w: bank %#x is unknown or repeated", ErrSelection, s.Algorithm)
 		}
 		quoted[s.Algorithm] = make(Bank, bits.OnesCount32(s.PCRs))
 		for rest := s.PCRs; rest != 0; rest &= rest - 1 {

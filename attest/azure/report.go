@@ -28,7 +28,7 @@ const TDReportSize = 1024
 var (
 	ErrShort       = errors.New("the report is truncated")
 	ErrTrailing    = errors.New("bytes after the end of the report")
-	ErrMagic       = errors.New("this is no report of Azure's paravisor")
+	ErrMagic       = errors.New("this is not an Azure paravisor report")
 	ErrVersion     = errors.New("unknown version of the report")
 	ErrRuntimeData = errors.New("the hardware does not vouch for the runtime data")
 	ErrVMPL        = errors.New("the hardware report was not made by the paravisor")
@@ -89,11 +89,11 @@ func ParseReport(raw []byte) (*Report, error) {
 		return nil, fmt.Errorf("%w: runtime data of %d bytes in a part of %d", ErrShort, length, size)
 	}
 	if uint64(len(raw)-jsonAt) < length {
-		return nil, fmt.Errorf("%w: runtime data of %d bytes, %d are there", ErrShort, length, len(raw)-jsonAt)
+		return nil, fmt.Errorf("%w: runtime data of %d bytes, but only %d are present", ErrShort, length, len(raw)-jsonAt)
 	}
 	data, rest := raw[jsonAt:jsonAt+length], raw[jsonAt+length:]
 	if len(bytes.TrimRight(rest, "\x00")) > 0 {
-		return nil, fmt.Errorf("%w: %d of them behind the runtime data", ErrTrailing, len(rest))
+		return nil, fmt.Errorf("%w: %d of them after the runtime data", ErrTrailing, len(rest))
 	}
 	hashes := [...]crypto.Hash{1: crypto.SHA256, 2: crypto.SHA384, 3: crypto.SHA512}
 	if hash == 0 || hash >= uint32(len(hashes)) {
@@ -186,7 +186,7 @@ func parseRuntimeData(raw []byte) (*said, error) {
 // paravisor's; the guest's own system could have written any runtime data.
 func (r *Report) Vouched(reportData [64]byte) error {
 	if r.SNP != nil && r.SNP.VMPL != 0 {
-		return fmt.Errorf("%w: it was asked for at VMPL %d", ErrVMPL, r.SNP.VMPL)
+		return fmt.Errorf("%w: it was requested at VMPL %d", ErrVMPL, r.SNP.VMPL)
 	}
 	h := r.Hash.New()
 	h.Write(r.RuntimeData)

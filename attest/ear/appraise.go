@@ -297,7 +297,7 @@ func (a *Appraisal) check() error {
 	case genuine != (a.Claims != nil):
 		return fmt.Errorf("%w: claims and submodule %s", ErrInconsistent, a.Label)
 	case statusNames[a.Status] == "" || a.Status != None && a.Status < worst || a.Status == None && worst > Affirming:
-		return fmt.Errorf("%w: status %s beside a vector of tier %s", ErrInconsistent, a.Status, worst)
+		return fmt.Errorf("%w: status %s does not match a vector of tier %s", ErrInconsistent, a.Status, worst)
 	case a.Status == Affirming && (!genuine || worst != Affirming || !a.Verdict.OK || len(a.PolicyIDs) == 0 || len(a.Verdict.Failures) > 0):
 		return fmt.Errorf("%w: affirming without a policy that accepts genuine evidence", ErrInconsistent)
 	case genuine && !a.Verdict.OK && a.Status != Contraindicated:

@@ -52,7 +52,7 @@ func NewKeys(keys ...ed25519.PublicKey) (Keys, error) {
 			return Keys{}, err
 		}
 		if _, known := out.find(t.id); known {
-			return Keys{}, fmt.Errorf("%w: a key stands twice", ErrInput)
+			return Keys{}, fmt.Errorf("%w: duplicate key", ErrInput)
 		}
 		out.keys = append(out.keys, t)
 	}

@@ -142,7 +142,7 @@ func (st *Statement) prepare() error {
 	lifetime := st.Expires.Unix() - st.IssuedAt.Unix()
 	switch {
 	case !validText(st.Issuer) || !validText(st.Verifier.Developer) || !validText(st.Verifier.Build):
-		return fmt.Errorf("%w: issuer, developer and build are texts of 1 to %d bytes", ErrInput, maxText)
+		return fmt.Errorf("%w: issuer, developer and build must each have 1 to %d bytes", ErrInput, maxText)
 	case st.IssuedAt.Unix() <= 0 || lifetime <= 0 || lifetime > int64(MaxLifetime/time.Second):
 		return fmt.Errorf("%w: valid for %d s from %s", ErrInput, lifetime, st.IssuedAt)
 	case st.Algorithm != "" && !st.Algorithm.known():
@@ -159,7 +159,7 @@ func (st *Statement) prepare() error {
 	}
 	issued, end := st.IssuedAt.Unix(), e.Nitro.NotAfter.Unix()
 	if end < issued {
-		return fmt.Errorf("%w: the document of AWS has ended at %s", ErrInput, e.Nitro.NotAfter)
+		return fmt.Errorf("%w: the AWS attestation document expired at %s", ErrInput, e.Nitro.NotAfter)
 	}
 	st.Expires = time.Unix(min(st.Expires.Unix(), max(end, issued+1)), 0) // a result is valid for at least one second
 	return nil
@@ -184,7 +184,7 @@ func sign(s Signer, a Algorithm, payload []byte) (string, error) {
 		return "", err
 	}
 	if !ed25519.Verify(t.key, []byte(signed), sig) {
-		return "", fmt.Errorf("%w: the signer's own", ErrSignature)
+		return "", fmt.Errorf("%w: the signer produced an invalid signature", ErrSignature)
 	}
 	return signed + "." + base64.RawURLEncoding.EncodeToString(sig), nil
 }

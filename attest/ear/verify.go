@@ -150,7 +150,7 @@ func (r *Result) read(o object) error {
 		return err
 	}
 	if profile != Profile { // first: another draft may have no tier "none", or other claims
-		return fmt.Errorf("%w: profile %.60q, want %s. The drafts differ in what their words mean: ask the verifier for a result of this one, or update this program",
+		return fmt.Errorf("%w: profile %.60q, want %s. The EAR drafts define their claims differently: ask the verifier for a result in this profile, or update this program",
 			ErrMalformed, profile, Profile)
 	}
 	err := errors.Join(o.need("iss", &r.Issuer), o.may("eat_nonce", &nonce), o.need("ear_status", &status))
@@ -250,7 +250,7 @@ func (r *Result) times(o object, now time.Time) error {
 	case now.Add(Leeway).Before(from):
 		return fmt.Errorf("%w: valid from %s, and this machine's clock says %s: it is behind", ErrNotYetValid, from.Format(time.RFC3339), clock)
 	case !now.Before(r.Expires):
-		return fmt.Errorf("%w: good until %s, it is %s: ask for a new result; if this is one, this machine's clock is ahead",
+		return fmt.Errorf("%w: valid until %s, and the time is %s: ask for a new result; if it is new, this machine's clock is ahead",
 			ErrExpired, r.Expires.Format(time.RFC3339), clock)
 	}
 	return nil

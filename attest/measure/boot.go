@@ -108,7 +108,7 @@ func (b *Boot) Log() (*Log, error) {
 	}
 	l := logOf(b.Kind, steps)
 	if version := kernel.stubVersion(); version >= ownLoaderStub {
-		l.Unchecked = append(l.Unchecked, fmt.Sprintf("what systemd-stub %d measures is from its source, not from the log of a boot", version))
+		l.Unchecked = append(l.Unchecked, fmt.Sprintf("the measurements of systemd-stub %d are derived from its source code, and were not confirmed by a boot log", version))
 	}
 	return l, nil
 }
@@ -165,7 +165,7 @@ func (b *Boot) patched(kernel *io.SectionReader, initrd hashedFile) (*io.Section
 	}
 	changed := io.NewSectionReader(newStart{k, kernel}, 0, kernel.Size())
 	if len(k) < 0x1000 || !bytes.Equal(k[0x202:0x206], []byte("HdrS")) || binary.LittleEndian.Uint16(k[0x206:]) < 0x20C || k[0x211]&1 == 0 {
-		return nil, fmt.Errorf("%w: no kernel that QEMU would change; leave the memory out", ErrBoot)
+		return nil, fmt.Errorf("%w: QEMU would not patch this kernel; leave out the memory size", ErrBoot)
 	}
 	const loader, heap, kernelAt, cmdlineAt = 0xB0, 0x80, 0x10000, 0x20000
 	k[0x210] = loader
@@ -239,7 +239,7 @@ func (b *Boot) inner(image *program, initrd hashedFile) ([]step, error) {
 	}
 	if linux == nil {
 		if b.bootsFromDisk() {
-			return nil, fmt.Errorf("%w: a kernel alone gets its command line from a boot loader, whose events do not follow from the files", ErrBoot)
+			return nil, fmt.Errorf("%w: a kernel alone gets its command line from a boot loader, whose events cannot be predicted from the files", ErrBoot)
 		}
 		cmdline := b.Cmdline
 		if initrd.digest != nil {
@@ -248,7 +248,7 @@ func (b *Boot) inner(image *program, initrd hashedFile) ([]step, error) {
 		return linuxSteps(cmdline, initrd.digest), nil
 	}
 	if initrd.digest != nil {
-		return nil, fmt.Errorf("%w: a unified kernel image has its initial file system inside", ErrBoot)
+		return nil, fmt.Errorf("%w: a unified kernel image already contains its initial file system", ErrBoot)
 	}
 	return b.stub(image, linux)
 }
@@ -297,7 +297,7 @@ func (b *Boot) stub(image *program, linux *io.SectionReader) ([]step, error) {
 			ErrImage, version, lastStub+1, lastStub)
 	}
 	if version < firstStub || b.Kind == RTMR && version < firstStubTDX {
-		return nil, fmt.Errorf("%w: it begins with systemd-stub %d. Known is what the versions %d to %d measure, from %d on in TDX guests. For others take the registers from the log of a first boot",
+		return nil, fmt.Errorf("%w: it begins with systemd-stub %d. Versions %d to %d are supported (%d or later in TDX guests). For other versions, read the measurement registers from the log of a first boot",
 			ErrImage, version, firstStub, lastStub, firstStubTDX)
 	}
 	var steps []step

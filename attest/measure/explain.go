@@ -123,7 +123,7 @@ func (d *Difference) search(l *Log, events []Event) {
 	for i, e := range events {
 		before[i] = value
 		if bytes.Equal(value, d.Want) {
-			d.Event, d.Reason = &events[i], "the expected value is that before this event: it came later, or never reached the register"
+			d.Event, d.Reason = &events[i], "the register had the expected value before this event, so the event came later or was never extended into it"
 			return
 		}
 		value = l.Kind.sum(value, e.Digest)
@@ -137,7 +137,7 @@ func (d *Difference) search(l *Log, events []Event) {
 	if len(events) <= maxSearch {
 		for i := range events {
 			if leads(before[i], events[i+1:]) {
-				d.Event, d.Reason = &events[i], "the expected value is that without this event"
+				d.Event, d.Reason = &events[i], "the register would have the expected value without this event"
 				return
 			}
 		}
@@ -147,8 +147,8 @@ func (d *Difference) search(l *Log, events []Event) {
 		if data == nil || bytes.Equal(l.Kind.sum(data), e.Digest) {
 			continue
 		}
-		d.Event, d.Reason = &events[i], "its data are not what was measured"
+		d.Event, d.Reason = &events[i], "its data does not match the measured digest"
 		return
 	}
-	d.Reason = fmt.Sprintf("none of its %d events explains it alone; a log of a machine that was as expected shows which", len(events))
+	d.Reason = fmt.Sprintf("none of its %d events explains the difference alone; compare with the log of a known-good machine", len(events))
 }

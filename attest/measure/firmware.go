@@ -12,7 +12,7 @@ const MaxFirmware = 64 << 20
 // Errors of firmware.
 var (
 	ErrFirmware    = errors.New("measure: malformed firmware")
-	ErrUnsupported = errors.New("measure: the firmware is not made for this")
+	ErrUnsupported = errors.New("measure: unsuitable firmware")
 )
 
 const (
@@ -57,7 +57,7 @@ type firmware struct {
 func parseFirmware(raw []byte) (*firmware, error) {
 	const after, header = 32, 18 // the reset vector follows the table; each entry ends with its length and GUID
 	if len(raw) > MaxFirmware || len(raw) < pageSize || len(raw)%pageSize != 0 && string(raw[:4]) != igvm {
-		return nil, fmt.Errorf("%w: %d bytes; it has whole pages, up to %d bytes", ErrFirmware, len(raw), MaxFirmware)
+		return nil, fmt.Errorf("%w: %d bytes; want whole pages, up to %d bytes", ErrFirmware, len(raw), MaxFirmware)
 	}
 	if string(raw[:4]) == igvm {
 		return nil, fmt.Errorf("%w: this is an IGVM file, as for an SVSM such as COCONUT. Its measurement follows other rules: take the one that the builder of the file publishes", ErrUnsupported)
@@ -78,7 +78,7 @@ func parseFirmware(raw []byte) (*firmware, error) {
 	}
 	g, table, err := entry()
 	if g != guidTable {
-		return nil, fmt.Errorf("%w: it has no table of EDK2's. Take the image that the machine starts with, such as OVMF.fd", ErrUnsupported)
+		return nil, fmt.Errorf("%w: it has no EDK2 table. Use the firmware image that the machine boots, such as OVMF.fd", ErrUnsupported)
 	}
 	if err != nil {
 		return nil, err
@@ -110,7 +110,7 @@ func (f *firmware) metadata(g guid, magic string, size int) ([][]byte, error) {
 		return nil, fmt.Errorf("%w: it has no %s metadata", ErrUnsupported, magic)
 	}
 	if fromEnd < 16 || uint64(fromEnd) > uint64(len(f.raw)) {
-		return nil, fmt.Errorf("%w: its %s metadata are outside", ErrFirmware, magic)
+		return nil, fmt.Errorf("%w: its %s metadata is out of bounds", ErrFirmware, magic)
 	}
 	data := f.raw[len(f.raw)-int(fromEnd):]
 	version, count := binary.LittleEndian.Uint32(data[8:]), binary.LittleEndian.Uint32(data[12:])

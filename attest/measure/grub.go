@@ -134,7 +134,7 @@ func readProgram(files fs.FS, name string) (*program, error) {
 		return nil, fmt.Errorf("%w: %w", ErrBoot, err)
 	}
 	if !info.Mode().IsRegular() { // a device may have no end
-		return nil, fmt.Errorf("%w: %s is no regular file", ErrBoot, name)
+		return nil, fmt.Errorf("%w: %s is not a regular file", ErrBoot, name)
 	}
 	if info.Size() > MaxImage {
 		return nil, fmt.Errorf("%w: %s has %d bytes", ErrImage, name, info.Size())

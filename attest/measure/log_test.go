@@ -109,7 +109,7 @@ func TestExplainNamesTheEvent(t *testing.T) {
 		{"longer", longer, good, 1000, 0, "ends before it"},
 		{"longer, without another log", longer, nil, 1000, 0, "before this event"},
 		{"shorter", good, longer, 0, 1000, "ends before the event"},
-		{"data that were not measured", lying, nil, good.Events[separator].Number, 0, "not what was measured"},
+		{"data that were not measured", lying, nil, good.Events[separator].Number, 0, "does not match the measured digest"},
 	} {
 		w := want
 		if c.name == "shorter" {

@@ -16,7 +16,7 @@ import (
 const MaxImage = 1 << 30
 
 // ErrImage says that a file is not an EFI program, or none that can be measured.
-var ErrImage = errors.New("measure: not a program for EFI")
+var ErrImage = errors.New("measure: not an EFI binary")
 
 // program is an EFI program: a PE file.
 type program struct {
@@ -71,7 +71,7 @@ func openProgram(in *io.SectionReader) (*program, error) {
 	}
 	p.certificate += pe.IMAGE_DIRECTORY_ENTRY_SECURITY * 8
 	if len(directories) <= pe.IMAGE_DIRECTORY_ENTRY_SECURITY {
-		return nil, fmt.Errorf("%w: it has no place for signatures", ErrImage)
+		return nil, fmt.Errorf("%w: it has no certificate table entry", ErrImage)
 	}
 	p.signatures = int(directories[pe.IMAGE_DIRECTORY_ENTRY_SECURITY].Size)
 	if p.headers < p.certificate+8 || p.headers > size || p.signatures > size-p.headers {
@@ -88,7 +88,7 @@ func (p *program) digest(kind Kind) ([]byte, error) {
 	end := p.headers
 	for _, s := range sections {
 		if uint64(s.Offset)+uint64(s.Size) > uint64(p.file.Size()) || int(s.Offset) < end {
-			return nil, fmt.Errorf("%w: section %q is outside, or overlaps another", ErrImage, s.Name)
+			return nil, fmt.Errorf("%w: section %q is out of bounds, or overlaps another", ErrImage, s.Name)
 		}
 		end = int(s.Offset + s.Size)
 		parts = append(parts, p.part(int(s.Offset), end))

@@ -67,7 +67,7 @@ func (p *Platform) RTMR0() (l *Log, taken []Event, err error) {
 		}
 	}
 	if (separators > 1) != p.OldFirmware {
-		return nil, nil, fmt.Errorf("%w: RTMR0 of the log ends the firmware's part %d times. Firmware of EDK2 does so twice up to 2024.08 and once later, and the log must be as the firmware", ErrLog, separators)
+		return nil, nil, fmt.Errorf("%w: the log has %d separator events in RTMR0. EDK2 writes two up to 2024.08 and one in later versions, and the log must match the firmware", ErrLog, separators)
 	}
 	l = &Log{Kind: RTMR}
 	variables, tables := noKeys(volume), p.ACPI
@@ -92,7 +92,7 @@ func (p *Platform) RTMR0() (l *Log, taken []Event, err error) {
 		return nil, nil, fmt.Errorf("%w: it has fewer events about ACPI tables than there are files", ErrLog)
 	}
 	if p.ACPI != nil {
-		l.Unchecked = append(l.Unchecked, "no log of a TDX guest has confirmed values from ACPI files yet")
+		l.Unchecked = append(l.Unchecked, "values computed from ACPI files have not been confirmed against the log of a TDX guest")
 	}
 	return l, taken, nil
 }
@@ -131,7 +131,7 @@ func (f *firmware) variables(sections [][]byte) ([]byte, error) {
 		}
 		start, size := uint64(binary.LittleEndian.Uint32(s)), uint64(binary.LittleEndian.Uint32(s[4:]))
 		if start+size > uint64(len(f.raw)) {
-			return nil, fmt.Errorf("%w: its configuration volume is outside", ErrFirmware)
+			return nil, fmt.Errorf("%w: its configuration volume is out of bounds", ErrFirmware)
 		}
 		return f.raw[start : start+size], nil
 	}
@@ -164,7 +164,7 @@ func handoff(sections [][]byte, memory uint64) ([]byte, error) {
 		}
 	}
 	if list == 0 {
-		return nil, fmt.Errorf("%w: it has no place for what the host says about memory", ErrUnsupported)
+		return nil, fmt.Errorf("%w: it has no section for the host's memory map (TD HOB)", ErrUnsupported)
 	}
 	slices.SortFunc(used, func(a, b part) int { return cmp.Compare(a.start, b.start) })
 	var entries []byte

@@ -107,7 +107,7 @@ func (g *SNPGuest) Measurement() ([]byte, error) {
 	}
 	reset, ok := f.number(guidReset)
 	if !ok && g.CPUs > 1 {
-		return nil, fmt.Errorf("%w: it does not say where further processors start", ErrUnsupported)
+		return nil, fmt.Errorf("%w: it has no reset vector for additional processors", ErrUnsupported)
 	}
 	first, err := g.processor(0xFFFFFFF0)
 	if err != nil {
@@ -185,7 +185,7 @@ func (g *SNPGuest) sections(l *launch, f *firmware) error {
 		l.add(pageCPUID, address, nil)
 	}
 	if g.Hashes && hashes == nil {
-		return fmt.Errorf("%w: it has no place for the hashes of a kernel, so any kernel could run under this measurement. Take the build for AMD SEV (EDK2's AmdSevX64)", ErrUnsupported)
+		return fmt.Errorf("%w: it has no section for kernel hashes, so any kernel could run under this measurement. Use the build for AMD SEV (EDK2's AmdSevX64)", ErrUnsupported)
 	}
 	return nil
 }
@@ -194,7 +194,7 @@ func (g *SNPGuest) sections(l *launch, f *firmware) error {
 func (g *SNPGuest) hashes(f *firmware) ([]byte, error) {
 	at, ok := f.number(guidHashes)
 	if !ok {
-		return nil, fmt.Errorf("%w: it does not say where the hashes of the kernel go", ErrUnsupported)
+		return nil, fmt.Errorf("%w: it has no address for the kernel hashes", ErrUnsupported)
 	}
 	initrd, err := hashInitrd(PCR, g.Initrd, g.InitrdReader) // SHA-256, as for PCRs
 	if err != nil {
@@ -236,7 +236,7 @@ func (g *SNPGuest) processor(start uint32) ([]byte, error) {
 	case QEMU:
 		signature, ok := signatures[model(g.CPU)]
 		if !ok {
-			return nil, fmt.Errorf("%w: unknown processor %q, take one of %v", ErrBoot, g.CPU, CPUs())
+			return nil, fmt.Errorf("%w: unknown processor %q; use one of %v", ErrBoot, g.CPU, CPUs())
 		}
 		rdx, mxcsr, fcw = uint64(signature), 0x1F80, 0x37F
 	case EC2:

@@ -32,9 +32,9 @@ const (
 
 // Reasons why Parse refuses a document. It also returns ErrSignature, for a signature of the wrong size.
 var (
-	ErrTruncated = errors.New("nitro: the document is cut short")
-	ErrTrailing  = errors.New("nitro: bytes follow the end")
-	ErrAlgorithm = errors.New("nitro: the headers do not name ES384 alone")
+	ErrTruncated = errors.New("nitro: the document is truncated")
+	ErrTrailing  = errors.New("nitro: trailing bytes")
+	ErrAlgorithm = errors.New("nitro: the headers must specify only ES384")
 	ErrPayload   = errors.New("nitro: malformed document")
 
 	// Each of these is an ErrPayload too.
@@ -121,7 +121,7 @@ func Parse(raw []byte) (*Document, error) {
 	}
 	fields, ok := item.(map[any]any)
 	if !ok {
-		return nil, fmt.Errorf("%w: the payload is no map", ErrPayload)
+		return nil, fmt.Errorf("%w: the payload is not a map", ErrPayload)
 	}
 	for _, read := range []func(map[any]any) error{d.readHead, d.readPCRs, d.readChain, d.readOptional} {
 		if err := read(fields); err != nil {
@@ -177,13 +177,13 @@ func isType[E error](err error) bool {
 func readSign1(item any) (*Document, error) {
 	parts, _ := item.([]any)
 	if len(parts) != 4 {
-		return nil, fmt.Errorf("%w: it is no COSE_Sign1 structure", ErrPayload)
+		return nil, fmt.Errorf("%w: it is not a COSE_Sign1 structure", ErrPayload)
 	}
 	if protected, _ := parts[0].([]byte); string(protected) != es384 {
 		return nil, fmt.Errorf("%w: the protected header is %.16x", ErrAlgorithm, protected)
 	}
 	if unprotected, ok := parts[1].(map[any]any); !ok || len(unprotected) > 0 {
-		return nil, fmt.Errorf("%w: the unprotected header is no empty map", ErrAlgorithm)
+		return nil, fmt.Errorf("%w: the unprotected header is not an empty map", ErrAlgorithm)
 	}
 	d := new(Document)
 	d.payload, _ = parts[2].([]byte)
@@ -206,11 +206,11 @@ func (d *Document) readHead(fields map[any]any) error {
 	milliseconds, _ := fields["timestamp"].(uint64)
 	switch {
 	case d.ModuleID == "":
-		return fmt.Errorf("%w: module_id is missing, empty or no text", ErrPayload)
+		return fmt.Errorf("%w: module_id is missing, empty or not a string", ErrPayload)
 	case digest != "SHA384":
 		return fmt.Errorf("%w: digest is %.16q, and not SHA384", ErrPayload, digest)
 	case milliseconds == 0 || milliseconds >= year10000:
-		return fmt.Errorf("%w: timestamp is missing, or no time in milliseconds", ErrPayload)
+		return fmt.Errorf("%w: timestamp is missing, or not a time in milliseconds", ErrPayload)
 	}
 	d.Timestamp = time.UnixMilli(int64(milliseconds)).UTC()
 	return nil
@@ -227,13 +227,13 @@ func (d *Document) readPCRs(fields map[any]any) error {
 	}
 	registers, _ := fields[name].(map[any]any)
 	if len(registers) == 0 {
-		return fmt.Errorf("%w: %s is missing, empty or no map", ErrPayload, name)
+		return fmt.Errorf("%w: %s is missing, empty or not a map", ErrPayload, name)
 	}
 	d.PCRs = make(map[int][]byte, len(registers))
 	for key, item := range registers {
 		index, ok := key.(uint64)
 		if !ok || index >= maxPCRs {
-			return fmt.Errorf("%w: a key of %s is no number from 0 to %d", ErrPayload, name, maxPCRs-1)
+			return fmt.Errorf("%w: a key of %s is not a number from 0 to %d", ErrPayload, name, maxPCRs-1)
 		}
 		value, _ := item.([]byte)
 		if n := len(value); n != 32 && n != 48 && n != 64 {
@@ -250,7 +250,7 @@ func (d *Document) readChain(fields map[any]any) (err error) {
 	}
 	bundle, _ := fields["cabundle"].([]any)
 	if len(bundle) == 0 {
-		return fmt.Errorf("%w: cabundle is missing, empty or no list", ErrPayload)
+		return fmt.Errorf("%w: cabundle is missing, empty or not a list", ErrPayload)
 	}
 	d.Bundle = make([][]byte, len(bundle))
 	for i, item := range bundle {
@@ -282,7 +282,7 @@ func (d *Document) readOptional(fields map[any]any) (err error) {
 func readBytes(name string, item any, least, most int) ([]byte, error) {
 	value, ok := item.([]byte)
 	if !ok || len(value) < least || len(value) > most {
-		return nil, fmt.Errorf("%w: %s is no string of %d to %d bytes", ErrPayload, name, least, most)
+		return nil, fmt.Errorf("%w: %s is not a string of %d to %d bytes", ErrPayload, name, least, most)
 	}
 	return value, nil
 }

@@ -24,8 +24,8 @@ const MaxSkew = 5 * time.Minute
 
 // Reasons why Verify refuses a document.
 var (
-	ErrChain     = errors.New("nitro: the certificates are no chain from the root")
-	ErrExpired   = errors.New("nitro: a certificate has ended")
+	ErrChain     = errors.New("nitro: the certificates do not chain to the root")
+	ErrExpired   = errors.New("nitro: a certificate has expired")
 	ErrEarly     = errors.New("nitro: the document is not valid yet")
 	ErrSignature = errors.New("nitro: the document's signature does not verify")
 )
@@ -48,7 +48,7 @@ type Verifier struct {
 // copy of the root is never read. It fails with ErrChain if root is no authority with a key on an elliptic curve.
 func NewVerifier(root *x509.Certificate, caches Caches) (*Verifier, error) {
 	if root == nil || root.PublicKeyAlgorithm != x509.ECDSA || !signsCertificates(root) {
-		return nil, fmt.Errorf("%w: the root is no authority with an ECDSA key", ErrChain)
+		return nil, fmt.Errorf("%w: the root is not a CA with an ECDSA key", ErrChain)
 	}
 	const largest = 2 * maxCertificate
 	return &Verifier{
@@ -173,7 +173,7 @@ func checkIssuer(c *x509.Certificate, below int) error {
 func checkLeaf(c *x509.Certificate) error {
 	switch {
 	case c.IsCA || limitsPath(c):
-		return fmt.Errorf("%w: the leaf is an authority", ErrChain)
+		return fmt.Errorf("%w: the leaf is a CA certificate", ErrChain)
 	case c.KeyUsage&x509.KeyUsageDigitalSignature == 0:
 		return fmt.Errorf("%w: the leaf may not sign documents", ErrChain)
 	}

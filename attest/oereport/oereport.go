@@ -26,7 +26,7 @@ var ErrMalformed = errors.New("malformed Open Enclave report")
 // count exactly the bytes that follow it; anything else is ErrMalformed.
 func Parse(raw []byte) (quote []byte, err error) {
 	if len(raw) <= HeaderSize {
-		return nil, fmt.Errorf("%w: %d bytes hold no quote behind the header of %d", ErrMalformed, len(raw), HeaderSize)
+		return nil, fmt.Errorf("%w: %d bytes, with no quote after the %d-byte header", ErrMalformed, len(raw), HeaderSize)
 	}
 	if v, kind := binary.LittleEndian.Uint32(raw), binary.LittleEndian.Uint32(raw[4:]); v != version || kind != typeRemote {
 		return nil, fmt.Errorf("%w: version %d and type %d, want %d and %d", ErrMalformed, v, kind, version, typeRemote)

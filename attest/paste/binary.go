@@ -34,7 +34,7 @@ func unarmoured(raw []byte, what string, isBinary func([]byte) bool) ([]byte, er
 			out = fromDecimal(plain)
 		}
 		if out == nil {
-			return nil, refuse("hexadecimal digits that are no whole bytes; some of the text is missing")
+			return nil, refuse("an incomplete byte in the hexadecimal text; some of the text is missing")
 		}
 		return out, nil
 	}

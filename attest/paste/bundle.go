@@ -29,7 +29,7 @@ func Bundle(raw []byte) (*attest.Collateral, error) {
 		if bytes.Contains(plain, []byte(`"tcbInfo"`)) || bytes.Contains(plain, []byte(`"enclaveIdentity"`)) {
 			return nil, refuse("a single signed document and not a bundle; pass it as what it is, with the other four parts")
 		}
-		return nil, refuse("no bundle, as 'claviger collateral fetch' and 'export' write them: %w", err)
+		return nil, refuse("not a bundle as written by 'claviger collateral fetch' or 'export': %w", err)
 	}
 	if b.Version < 1 || b.Version > 3 || (b.Version == 2) != (len(b.AMDCRL) > 0) || (b.Version == 3) != (len(b.Nitro) > 0) {
 		return nil, refuse("version %d of bundles; this program reads versions 1 to 3", b.Version)

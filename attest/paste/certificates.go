@@ -69,7 +69,7 @@ func Authorities(raw []byte) (*x509.CertPool, error) {
 	case usable:
 		return pool, nil
 	case err != nil:
-		return nil, refuse("no certificate that can be used: %w", err)
+		return nil, refuse("no usable certificate: %w", err)
 	}
 	return nil, refuse("no certificate (-----BEGIN CERTIFICATE-----)")
 }
@@ -89,7 +89,7 @@ func certificates(raw []byte) (ders [][]byte, err error) {
 	for rest := cryptobyte.String(raw); len(bytes.Trim(rest, blankBytes)) != 0; {
 		var der cryptobyte.String
 		if !rest.ReadASN1Element(&der, asn1.SEQUENCE) {
-			return nil, refuse("DER of something else than certificates")
+			return nil, refuse("DER data that is not a certificate")
 		}
 		ders = append(ders, der)
 	}

@@ -16,7 +16,7 @@ func CRL(raw []byte) ([]byte, error) {
 			return nil, err
 		}
 		if len(lists) != 1 {
-			return nil, refuse("%d revocation lists; save one alone", len(lists))
+			return nil, refuse("%d revocation lists; save only one", len(lists))
 		}
 		return lists[0], nil
 	}

@@ -59,7 +59,7 @@ func Document(raw []byte) ([]byte, error) {
 	case bytes.HasPrefix(document, []byte("<")):
 		return nil, refuse("a web page; save the answer of the collateral service itself")
 	case !bytes.HasPrefix(document, []byte("{")):
-		return nil, refuse("no JSON document; save the body of the answer alone, without its headers")
+		return nil, refuse("not a JSON document; save only the body of the response, without its headers")
 	}
 	return document, nil
 }

@@ -136,7 +136,7 @@ func TestNoQuote(t *testing.T) {
 		"one byte":          {[]byte{3}, "neither"},
 		"a hex dump":        {[]byte("00000000: 0300 0200 0000 0000  ........\n"), "xxd -p"},
 		"od without -v":     {[]byte(" 03 00 02 00\n*\n 01 02\n"), "od -v"},
-		"half a byte":       {[]byte(hex.EncodeToString(raw)[1:]), "whole bytes"},
+		"half a byte":       {[]byte(hex.EncodeToString(raw)[1:]), "incomplete byte"},
 		"an answer":         {[]byte(`{"quote":"AwACAA"}`), "alone"},
 		"other binary":      {bytes.Repeat([]byte{0xfe}, 100), "neither"},
 		"a report cut off":  {oereport.Append(nil, raw)[:100], "Open Enclave"},
@@ -408,7 +408,7 @@ func TestAuthorities(t *testing.T) {
 	}
 	for name, c := range map[string]struct{ raw, says string }{
 		"a key alone":    {key, "no certificate"},
-		"broken":         {broken, "no certificate that can be used"},
+		"broken":         {broken, "no usable certificate"},
 		"empty":          {"", "empty"},
 		"too large":      {strings.Repeat("x", paste.MaxFile+1), "the limit is"},
 		"cut short":      {string(chain[:len(chain)/4]), "has no end"},

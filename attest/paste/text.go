@@ -13,7 +13,7 @@ import (
 const MaxFile = 1 << 20
 
 // ErrForm says that a file does not hold what it should, in no form that this package knows.
-var ErrForm = errors.New("not in a form that can be read")
+var ErrForm = errors.New("unrecognized format")
 
 func refuse(format string, args ...any) error {
 	return fmt.Errorf("%w: "+format, append([]any{ErrForm}, args...)...)

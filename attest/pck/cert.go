@@ -63,7 +63,7 @@ func parsePEM(raw []byte, n int, known *Store) ([]*certificate, error) {
 		}
 		body, ok := bytes.CutPrefix(rest, []byte(pemBegin))
 		if !ok {
-			return nil, fmt.Errorf("%w: text that is no certificate, after %d of %d", ErrFormat, len(certs), n)
+			return nil, fmt.Errorf("%w: text that is not a certificate, after %d of %d", ErrFormat, len(certs), n)
 		}
 		if len(certs) == n {
 			return nil, fmt.Errorf("%w: more than %d certificates", ErrFormat, n)

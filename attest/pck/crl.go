@@ -55,7 +55,7 @@ func ParseCRL(raw []byte) (*CRL, error) {
 	case list.Number == nil || list.Number.Sign() < 0:
 		return nil, fmt.Errorf("%w: no CRL number", ErrCRL)
 	case list.NextUpdate.IsZero() || list.NextUpdate.Before(list.ThisUpdate):
-		return nil, fmt.Errorf("%w: no end of validity", ErrCRL)
+		return nil, fmt.Errorf("%w: no expiry date", ErrCRL)
 	}
 	// Any other extension narrows what the list covers (delta, partition by reason or scope), so an empty answer would not
 	// mean that nothing is revoked. Intel's lists have exactly these two.

@@ -71,7 +71,7 @@ func parseExtensions(cert *x509.Certificate) (Extensions, error) {
 	for !list.Empty() {
 		part, item, ok := readPart(&list, oidSGX)
 		if !ok {
-			return fail("something that is no part")
+			return fail("unexpected element")
 		}
 		if seen&(1<<part) != 0 {
 			return fail(fmt.Sprintf("part %d twice", part))

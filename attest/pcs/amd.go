@@ -46,9 +46,9 @@ func (c *Client) amdParts(ctx context.Context, r Request) (*attest.Collateral, [
 // and is not behind it. One root key signs both, and neither limits its scope. So each is valid for all issuers. Collateral has room for one.
 func (c *Client) widerList(ctx context.Context, r Request, chips []byte) []byte {
 	log := c.config.Logger.With("product", r.CA)
-	a, failed := c.once(ctx, document{part: "AMD's revocation list for providers' keys", url: c.config.AMDURL + "/vlek/v1/" + r.CA + "/crl", limit: maxHexCRL})
+	a, failed := c.once(ctx, document{part: "AMD's VLEK revocation list", url: c.config.AMDURL + "/vlek/v1/" + r.CA + "/crl", limit: maxHexCRL})
 	if failed != nil { // a mirror may have the chips' list alone
-		log.Info("collateral: AMD's list for providers' keys did not come; the list for chips serves alone", "error", failed)
+		log.Info("collateral: could not fetch AMD's VLEK revocation list; using only the VCEK list", "error", failed)
 		return chips
 	}
 	providers, err := decodeCRL(a.body)
@@ -60,7 +60,7 @@ func (c *Client) widerList(ctx context.Context, r Request, chips []byte) []byte 
 		forProviders, err = x509.ParseRevocationList(providers)
 	}
 	if err != nil {
-		log.Warn("collateral: AMD's list for providers' keys does not verify; the list for chips serves alone", "error", err)
+		log.Warn("collateral: AMD's VLEK revocation list does not verify; using only the VCEK list", "error", err)
 		return chips
 	}
 	forChips, err = x509.ParseRevocationList(chips)
@@ -69,7 +69,7 @@ func (c *Client) widerList(ctx context.Context, r Request, chips []byte) []byte 
 	case revokesAllOf(forProviders, forChips) && !behind(forProviders, forChips):
 		return providers
 	default:
-		log.Warn("collateral: AMD's list for providers' keys revokes an issuer, and cannot replace the list for chips; a revoked issuer of providers' keys (VLEK) still passes")
+		log.Warn("collateral: AMD's VLEK revocation list revokes an issuer, but cannot replace the VCEK list; the revoked VLEK issuer is still accepted")
 	}
 	return chips
 }
@@ -122,7 +122,7 @@ func (e *Endorser) Endorse(ctx context.Context, r *snp.Report) (leaf, issuer []b
 	}
 	if r.CPU == nil || r.ChipID == (snp.ChipID{}) {
 		return nil, nil, fail(fmt.Errorf("%w: the report names no processor or no chip", ErrRequest),
-			"the host must give the guest the certificate with the report, or stop to mask the chip's id")
+			"the host must give the guest the certificate with the report, or stop masking the chip's id")
 	}
 	product, err := r.CPU.Product()
 	if err != nil {
@@ -142,7 +142,7 @@ func (e *Endorser) Endorse(ctx context.Context, r *snp.Report) (leaf, issuer []b
 	}
 	if issuer = firstCertificate(chain); issuer == nil {
 		e.forget(chainName)
-		return nil, nil, fail(fmt.Errorf("%w: %s is no chain in PEM", ErrContent, chainName), "delete the file, then fetch it again")
+		return nil, nil, fail(fmt.Errorf("%w: %s is not a chain in PEM", ErrContent, chainName), "delete the file, then fetch it again")
 	}
 	leaf, err = e.document(ctx, leafName, e.url(product, chipOf(product, r), tcbQuery(product, r)), func(leaf []byte) error {
 		return e.verify(r, leaf, issuer)
@@ -187,7 +187,7 @@ func (e *Endorser) Issuer(ctx context.Context, r *snp.Report, leaf []byte) ([]by
 	}
 	issuer := firstCertificate(chain)
 	if issuer == nil {
-		return nil, fail(fmt.Errorf("%w: %s is no chain in PEM", ErrContent, name), "delete the file, then fetch it again")
+		return nil, fail(fmt.Errorf("%w: %s is not a chain in PEM", ErrContent, name), "delete the file, then fetch it again")
 	}
 	return issuer, nil
 }
@@ -224,12 +224,12 @@ func (e *Endorser) forget(name string) {
 		return
 	}
 	if err := os.Remove(filepath.Join(e.config.Dir, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		e.config.Client.config.Logger.Warn("a certificate that does not do stays on the disk: delete it", "file", name, "error", err)
+		e.config.Client.config.Logger.Warn("could not remove an unusable certificate from the disk; delete it", "file", name, "error", err)
 	}
 }
 
 func late(ctx context.Context) error {
-	return fail(fmt.Errorf("%w: %w", ErrTimeout, ctx.Err()), "AMD's service gives one certificate in ten seconds: allow more time")
+	return fail(fmt.Errorf("%w: %w", ErrTimeout, ctx.Err()), "AMD's service issues one certificate every ten seconds: allow more time")
 }
 
 func (e *Endorser) url(product snp.Product, name string, query url.Values) string {
@@ -283,7 +283,7 @@ func (e *Endorser) document(ctx context.Context, name, from string, check func([
 		}
 	}
 	if e.config.Client == nil {
-		return nil, fail(fmt.Errorf("%w: %s", ErrNoBundle, name), "fetch it where there is a network, and carry it into the directory for collateral")
+		return nil, fail(fmt.Errorf("%w: %s", ErrNoBundle, name), "fetch it on a machine with network access, and copy it into the collateral directory")
 	}
 	return e.fetch(ctx, name, from, check)
 }
@@ -309,7 +309,7 @@ func (e *Endorser) fetch(ctx context.Context, name, from string, check func([]by
 	if e.config.Dir != "" {
 		path := filepath.Join(e.config.Dir, name)
 		if err := durable.Replace(path, raw, readable); err != nil {
-			e.config.Client.config.Logger.Warn("a certificate of AMD's could not be kept: it will have to be fetched again", "file", path, "error", err)
+			e.config.Client.config.Logger.Warn("could not cache an AMD certificate; it will be fetched again", "file", path, "error", err)
 		}
 	}
 	return raw, nil
@@ -331,6 +331,6 @@ func (e *Endorser) ask(ctx context.Context, d document) (*answer, error) {
 			return nil, err
 		}
 		e.next = time.Now().Add(max(amdPace, err.RetryAfter))
-		c.config.Logger.Info("AMD's service wants its pace: waiting", "part", d.part, "until", e.next)
+		c.config.Logger.Info("waiting for the rate limit of AMD's service", "part", d.part, "until", e.next)
 	}
 }

@@ -170,7 +170,7 @@ func serviceURL(raw string, c *Config) (*url.URL, error) {
 	path := strings.TrimRight(u.Path, "/")
 	for _, tee := range []string{"sgx", "tdx"} {
 		if strings.HasSuffix(path, "/"+tee+"/certification/v3") {
-			return nil, fail(fmt.Errorf("%w: version 3 of the API", ErrConfig), "it has ended; name the service without a path, or with version 4")
+			return nil, fail(fmt.Errorf("%w: version 3 of the API", ErrConfig), "that version is discontinued; give the URL without a path, or with version 4")
 		}
 		path = strings.TrimSuffix(path, "/"+tee+"/certification/v4")
 	}
@@ -287,7 +287,7 @@ func verify(v *attest.Verifier, c *attest.Collateral, issuer []byte, r Request, 
 		if report, late = v.VerifyCollateral(c, issuer, now, attest.WithGrace(lastGrace)); late != nil {
 			hint := "if the verifier's root is the service's, someone changed the collateral: fetch it from Intel's service directly"
 			if errors.Is(err, attest.ErrClock) {
-				hint = "set the clock: this machine's is behind that of whoever signed this"
+				hint = "set the clock: this machine's is behind the signer's"
 			}
 			return nil, fail(&refused{ErrVerify, err}, hint)
 		}
@@ -296,7 +296,7 @@ func verify(v *attest.Verifier, c *attest.Collateral, issuer []byte, r Request, 
 	}
 	mismatch := func(format string, args ...any) (*attest.CollateralReport, error) {
 		return nil, fail(fmt.Errorf("%w: "+format, append([]any{ErrMismatch}, args...)...),
-			"the service or file does not hold what its name says; use another")
+			"the service or file returned different collateral than requested; use another source")
 	}
 	switch {
 	case report.TEE != r.TEE:

@@ -37,7 +37,7 @@ func canonicalChain(raw []byte) ([]byte, error) {
 	for rest = bytes.TrimSpace(rest); len(rest) != 0; rest = bytes.TrimSpace(rest) {
 		// pem.Decode skips what stands before a block; nothing may.
 		if !bytes.HasPrefix(rest, []byte("-----BEGIN CERTIFICATE-----")) {
-			return nil, fmt.Errorf("%w: something else than PEM certificates", ErrHeader)
+			return nil, fmt.Errorf("%w: not PEM certificates", ErrHeader)
 		}
 		block, after := pem.Decode(rest)
 		if block == nil || block.Type != "CERTIFICATE" || len(block.Headers) != 0 || len(block.Bytes) == 0 {
@@ -72,7 +72,7 @@ func chainFrom(header http.Header, names ...string) ([]byte, error) {
 		}
 		for _, other := range values[1:] {
 			if other != values[0] {
-				return nil, fmt.Errorf("%w: %s is there twice", ErrHeader, name)
+				return nil, fmt.Errorf("%w: %s appears twice", ErrHeader, name)
 			}
 		}
 		return decodeChain(values[0])

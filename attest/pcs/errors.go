@@ -25,9 +25,9 @@ var (
 	// ErrTLS says that the service's certificate is not trusted.
 	ErrTLS = errors.New("pcs: certificate of the service is not trusted")
 	// ErrTimeout says that the answer did not come in time, or that the caller's context ended.
-	ErrTimeout = errors.New("pcs: no answer in time")
+	ErrTimeout = errors.New("pcs: request timed out")
 	// ErrRedirect says that the service pointed to another host.
-	ErrRedirect = errors.New("pcs: redirected to another place")
+	ErrRedirect = errors.New("pcs: unexpected redirect")
 
 	// ErrRefused says that the service found the request malformed (400).
 	ErrRefused = errors.New("pcs: service refuses the request")
@@ -45,7 +45,7 @@ var (
 	ErrStatus = errors.New("pcs: unexpected status")
 
 	// ErrTruncated says that the connection ended before the answer did.
-	ErrTruncated = errors.New("pcs: answer is cut short")
+	ErrTruncated = errors.New("pcs: response is truncated")
 	// ErrTooLarge says that an answer or a file is larger than its bound.
 	ErrTooLarge = errors.New("pcs: too large")
 	// ErrHeader says that the issuer chain is missing from the headers, or is not one.
@@ -60,9 +60,9 @@ var (
 	// ErrExpired says that collateral is genuine and past its next update.
 	ErrExpired = errors.New("pcs: collateral has expired")
 	// ErrMismatch says that genuine collateral is for something else than was asked for.
-	ErrMismatch = errors.New("pcs: collateral is for something else")
+	ErrMismatch = errors.New("pcs: collateral does not match the request")
 	// ErrRollback says that genuine collateral is older than what was known before. See RollbackError.
-	ErrRollback = errors.New("pcs: collateral is older than what is known")
+	ErrRollback = errors.New("pcs: collateral is older than collateral seen before")
 
 	// ErrNoBundle says that a directory has no file for a request.
 	ErrNoBundle = errors.New("pcs: no collateral on disk")
@@ -71,7 +71,7 @@ var (
 	// ErrCorrupt says that a file is not a bundle.
 	ErrCorrupt = errors.New("pcs: file is corrupt")
 	// ErrDisk says that a file could not be read or written.
-	ErrDisk = errors.New("pcs: cache directory fails")
+	ErrDisk = errors.New("pcs: cannot use the cache directory")
 )
 
 // Error is a failure. Err says what (matchable with errors.Is), Hint what to do about it.

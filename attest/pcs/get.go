@@ -29,7 +29,7 @@ type answer struct {
 
 // fail wraps an error in decoding the answer with where it came from.
 func (a *answer) fail(err error) *Error {
-	hint := "the service does not speak the API, or something between changes its answers: check the base URL and proxies"
+	hint := "the service does not implement the PCS API, or a proxy alters its responses: check the base URL and proxies"
 	if errors.Is(err, ErrHeader) {
 		hint = "a proxy may strip the header; without it the signature cannot be verified: ask the service directly"
 	}
@@ -111,12 +111,12 @@ func (c *Client) once(ctx context.Context, d document) (*answer, *Error) {
 	if response.StatusCode != http.StatusOK {
 		e = e.status(response.Header, c.config.Clock())
 		if errors.Is(e.Err, ErrNotFound) && c.relays() && d.url == "" {
-			e.Hint = "a PCCS answers so also while it cannot reach Intel's service: its log tells. Else " + e.Hint
+			e.Hint = "a PCCS also returns this when it cannot reach Intel's service, so check its log. Otherwise " + e.Hint
 		}
 		return nil, e
 	}
 	if warning := response.Header.Get("Warning"); warning != "" {
-		c.config.Logger.Warn("collateral: the service warns", "part", d.part, "warning", label(warning, 256))
+		c.config.Logger.Warn("collateral: the service sent a warning", "part", d.part, "warning", label(warning, 256))
 	}
 	body, err := io.ReadAll(io.LimitReader(response.Body, int64(d.limit)+1))
 	switch {
@@ -149,7 +149,7 @@ func (e *Error) transport(ctx context.Context, err error) *Error {
 		e.Err, e.Hint = plain(err), "name the host that really serves collateral as base URL"
 	case errors.As(err, &certificate):
 		e.Err = fmt.Errorf("%w: %w", ErrTLS, quoting{certificate})
-		e.Hint = "name a file with the service's certificate or that of its CA, which a PCCS makes for itself: " +
+		e.Hint = "pass the certificate of the service or its CA (a PCCS generates its own): " +
 			"--ca-file for the command, collateral.ca_file for a daemon"
 		if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
 			e.Hint = "have the service's certificate renewed; check this machine's clock"
@@ -198,7 +198,7 @@ func (e *Error) status(header http.Header, now time.Time) *Error {
 	case code == http.StatusTooManyRequests:
 		e.Err, e.Hint = ErrRateLimited, "fetch less often: share one cache between machines, or run a PCCS"
 	case code >= 500:
-		e.Err, e.Hint = ErrServer, "fetch again later; valid collateral from a cache or bundle serves until then"
+		e.Err, e.Hint = ErrServer, "fetch again later; valid collateral from a cache or bundle is used until then"
 	default:
 		e.Err, e.Hint = ErrStatus, "check that the base URL is that of a PCS or PCCS"
 	}

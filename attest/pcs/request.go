@@ -85,7 +85,7 @@ func (r Request) Check() error {
 	}
 	switch {
 	case r.TEE.OnAWS():
-		return fail(fmt.Errorf("%w: AWS publishes no collateral", ErrRequest), "fetch and keep nothing: a document of AWS is verified without it")
+		return fail(fmt.Errorf("%w: AWS publishes no collateral", ErrRequest), "fetch and keep nothing: an AWS attestation document is verified without it")
 	case r.TEE == attest.SNP:
 		if r.FMSPC != [6]byte{} || r.Update != "" || r.Evaluation != 0 || !slices.Contains(amdProducts, r.CA) {
 			return bad("AMD has one revocation list for each of %s: name the product as CA, and nothing else", strings.Join(amdProducts, ", "))
@@ -100,7 +100,7 @@ func (r Request) Check() error {
 	case r.Evaluation < 0 || r.Evaluation > 1<<31-1:
 		return bad("evaluation number %d", r.Evaluation)
 	case r.Evaluation != 0 && r.Update != "":
-		return bad("an evaluation number and update=%s exclude each other", r.Update)
+		return bad("an evaluation number and update=%s are mutually exclusive", r.Update)
 	}
 	return nil
 }

@@ -189,7 +189,7 @@ func (s *Source) Refresh(ctx context.Context, r Request) (*Set, error) {
 // wait returns the outcome of a fetch, or gives up with ctx; the fetch goes on for others and for the cache.
 func (f *flight) wait(ctx context.Context) (*Set, error) {
 	if f == nil {
-		return nil, fail(fmt.Errorf("%w: %d are under way", ErrBusy, maxFlights), "ask again in a moment; fetch what is needed often ahead of time")
+		return nil, fail(fmt.Errorf("%w: %d are in progress", ErrBusy, maxFlights), "try again in a moment, and prefetch collateral that is often needed")
 	}
 	select {
 	case <-f.done:
@@ -228,7 +228,7 @@ func (s *Source) start(r Request) *flight {
 func (s *Source) fetch(r Request) (*Set, error) {
 	set, err := s.config.Fetcher.Fetch(s.ctx, r)
 	if err == nil && (set == nil || set.Request != r || set.Collateral == nil) {
-		err = fail(fmt.Errorf("%w: fetcher returned another set", ErrMismatch), "this is a fault in the program")
+		err = fail(fmt.Errorf("%w: fetcher returned another set", ErrMismatch), "this is a bug; please report it")
 	}
 	if err == nil {
 		set = set.clone()
@@ -256,7 +256,7 @@ func (s *Source) fetch(r Request) (*Set, error) {
 	}
 	if err := s.disk.Save(set); err != nil {
 		// The caller has its collateral; the cache on disk is for the next start.
-		s.config.Logger.Warn("collateral: not kept on disk", "request", r, "error", err)
+		s.config.Logger.Warn("collateral: could not write to the disk cache", "request", r, "error", err)
 		if errors.Is(err, ErrRollback) { // by an import, or another process, whose service is ahead of ours
 			return s.reload(r, set), nil
 		}
@@ -280,7 +280,7 @@ func (s *Source) failed(r Request, err error, now time.Time) {
 		return
 	}
 	e.renew = now.Add(refreshRetry + rand.N(refreshRetry))
-	s.config.Logger.Warn("collateral: not renewed; the old set serves until it expires", "request", r,
+	s.config.Logger.Warn("collateral: not renewed; using the previous set until it expires", "request", r,
 		"expiry", e.set.Report.Set.EarliestExpiry, "next", e.renew, "error", err)
 }
 

@@ -156,7 +156,7 @@ func TestRenewal(t *testing.T) {
 		if n := b.count(pcsserver.TCBInfo) - before; n < 4 || n > 12 || n%4 != 0 {
 			t.Errorf("%d requests in ten minutes", n)
 		}
-		if !strings.Contains(log.String(), "the old set serves until it expires") {
+		if !strings.Contains(log.String(), "using the previous set until it expires") {
 			t.Error("nothing in the log")
 		}
 		time.Sleep(27 * day)
@@ -327,7 +327,7 @@ func TestDiskFails(t *testing.T) {
 	if _, err := source.Get(t.Context(), request()); err != nil {
 		t.Error(err)
 	}
-	if !strings.Contains(log.String(), "not kept on disk") {
+	if !strings.Contains(log.String(), "could not write to the disk cache") {
 		t.Errorf("log: %s", &log)
 	}
 }

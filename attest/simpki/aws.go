@@ -79,7 +79,7 @@ func (a *aws) collateral(at time.Time) (*attest.Collateral, error) {
 
 func (a *aws) signDocument(instance string, d NitroDocument) ([]byte, error) {
 	if d.At.UnixMilli() <= 0 {
-		return nil, fmt.Errorf("%w: a document of AWS needs a time after 1970", ErrTime)
+		return nil, fmt.Errorf("%w: an AWS attestation document needs a time after 1970", ErrTime)
 	}
 	module, registers := instance+"-enc0123456789abcdef", "pcrs"
 	if d.TPM {

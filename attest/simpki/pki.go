@@ -90,7 +90,7 @@ type authority struct {
 // New returns the PKI that the configuration determines. It fails with ErrConfig if Now is zero.
 func New(config Config) (*PKI, error) {
 	if config.Now.IsZero() {
-		return nil, fmt.Errorf("%w: Config.Now is the zero time; give the PKI's birth", ErrConfig)
+		return nil, fmt.Errorf("%w: Config.Now is the zero time; give the PKI's creation time", ErrConfig)
 	}
 	p := &PKI{seed: config.Seed, birth: config.Now.UTC().Truncate(day), ca: map[CA]authority{}}
 	p.ak = sync.OnceValues(func() (*rsa.PrivateKey, error) { return rsa.GenerateKey(rand.Reader, 2048) })

@@ -36,7 +36,7 @@ var amd = asn1.ObjectIdentifier{1, 3, 6, 1, 4, 1, 3704, 1}
 
 func parseCertificate(raw []byte) (*x509.Certificate, error) {
 	if len(raw) > MaxCertificate {
-		return nil, fmt.Errorf("%w: %d bytes are no certificate, the limit is %d", ErrChain, len(raw), MaxCertificate)
+		return nil, fmt.Errorf("%w: invalid certificate size of %d bytes, the limit is %d", ErrChain, len(raw), MaxCertificate)
 	}
 	c, err := x509.ParseCertificate(raw)
 	if err != nil {
@@ -121,7 +121,7 @@ func extensions(c *x509.Certificate) (*fields, error) {
 			if to := small[name]; to != nil {
 				var n int
 				if err = whole(e.Value, &n); err == nil && (n < 0 || n > 255) {
-					err = fmt.Errorf("%d is no security version", n)
+					err = fmt.Errorf("%d is not a security version", n)
 				}
 				*to = uint8(n)
 			}
@@ -173,7 +173,7 @@ func parseIssuer(raw []byte) (*issuer, error) {
 		isRoot = false
 	}
 	if !isRoot || !c.IsCA {
-		return nil, fmt.Errorf("%w: %q, issued by %q, is not between a root and a signing key", ErrChain, c.Subject.CommonName, c.Issuer.CommonName)
+		return nil, fmt.Errorf("%w: %q, issued by %q, is not an intermediate certificate", ErrChain, c.Subject.CommonName, c.Issuer.CommonName)
 	}
 	return i, nil
 }

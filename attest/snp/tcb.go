@@ -72,7 +72,7 @@ func (c Components) Below(least Components) string {
 		{"snp", c.SNP, least.SNP}, {"microcode", c.Microcode, least.Microcode},
 	} {
 		if part.got < part.want {
-			names = append(names, fmt.Sprintf("%s %d, least is %d", part.name, part.got, part.want))
+			names = append(names, fmt.Sprintf("%s %d, minimum is %d", part.name, part.got, part.want))
 		}
 	}
 	return strings.Join(names, "; ")

@@ -24,10 +24,10 @@ var (
 	ErrRevoked    = errors.New("AMD has revoked the intermediate certificate")
 	ErrCRL        = errors.New("the revocation list is not AMD's for this product")
 	ErrCRLExpired = errors.New("the revocation list is out of date")
-	ErrKeyKind    = errors.New("the report was signed by another kind of key than the certificate's")
+	ErrKeyKind    = errors.New("the report's signing key type does not match the certificate")
 	ErrSignature  = errors.New("the signature does not verify")
-	ErrTCB        = errors.New("the certificate is for other firmware than the report")
-	ErrChipID     = errors.New("the certificate is for another chip than the report")
+	ErrTCB        = errors.New("the certificate does not match the report's firmware")
+	ErrChipID     = errors.New("the certificate does not match the report's chip")
 )
 
 // Roots are the keys that are trusted, by product.
@@ -273,7 +273,7 @@ func valid(c *x509.Certificate, now time.Time) error {
 	case now.Before(c.NotBefore):
 		return fmt.Errorf("%w: %s is valid from %s on", ErrEarly, c.Subject.CommonName, c.NotBefore.UTC().Format(time.RFC3339))
 	case now.After(c.NotAfter):
-		return fmt.Errorf("%w: %s ended %s", ErrExpired, c.Subject.CommonName, c.NotAfter.UTC().Format(time.RFC3339))
+		return fmt.Errorf("%w: %s expired at %s", ErrExpired, c.Subject.CommonName, c.NotAfter.UTC().Format(time.RFC3339))
 	}
 	return nil
 }
@@ -313,13 +313,13 @@ func (v *Verifier) list(raw []byte, product Product) (*x509.RevocationList, erro
 		return nil, fmt.Errorf("%w: %w", ErrCRL, err)
 	}
 	if list.Issuer.CommonName != "ARK-"+string(product) {
-		return nil, fmt.Errorf("%w: it is by %q", ErrCRL, list.Issuer.CommonName)
+		return nil, fmt.Errorf("%w: it was issued by %q", ErrCRL, list.Issuer.CommonName)
 	}
 	if err := signed(v.roots[product], list.SignatureAlgorithm, list.RawTBSRevocationList, list.Signature); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrCRL, err)
 	}
 	if list.NextUpdate.IsZero() || list.Number == nil {
-		return nil, fmt.Errorf("%w: it has no end or no number", ErrCRL)
+		return nil, fmt.Errorf("%w: it has no expiry date or no CRL number", ErrCRL)
 	}
 	v.lists.Put(key, list)
 	return list, nil
@@ -328,9 +328,9 @@ func (v *Verifier) list(raw []byte, product Product) (*x509.RevocationList, erro
 func current(list *x509.RevocationList, now time.Time, grace time.Duration) error {
 	switch {
 	case now.Before(list.ThisUpdate):
-		return fmt.Errorf("%w: the revocation list is of %s", ErrEarly, list.ThisUpdate.UTC().Format(time.RFC3339))
+		return fmt.Errorf("%w: the revocation list is dated %s", ErrEarly, list.ThisUpdate.UTC().Format(time.RFC3339))
 	case now.After(list.NextUpdate.Add(max(grace, 0))):
-		return fmt.Errorf("%w: the next was due %s", ErrCRLExpired, list.NextUpdate.UTC().Format(time.RFC3339))
+		return fmt.Errorf("%w: the next update was due %s", ErrCRLExpired, list.NextUpdate.UTC().Format(time.RFC3339))
 	}
 	return nil
 }

@@ -23,7 +23,7 @@ var (
 	ErrFormat      = errors.New("tcb: malformed document")
 	ErrSignature   = errors.New("tcb: document's signature does not verify")
 	ErrUnsupported = errors.New("tcb: unsupported kind of document")
-	ErrValidity    = errors.New("tcb: document is not in force")
+	ErrValidity    = errors.New("tcb: document is outside its validity period")
 	ErrModule      = errors.New("tcb: TDX module does not match its identity")
 	ErrQE          = errors.New("tcb: quoting enclave does not match its identity")
 
@@ -42,7 +42,7 @@ func (d *decoder) envelope(envelope []byte, name string, signer *ecdsa.PublicKey
 		return value{}, err
 	}
 	if len(d.open[0].members) != 2 {
-		return value{}, fmt.Errorf("%w: envelope has keys beside %s and signature", ErrFormat, name)
+		return value{}, fmt.Errorf("%w: envelope has keys other than %s and signature", ErrFormat, name)
 	}
 	if !signed(signer, inner.text, &signature) {
 		if !bytes.Equal(inner.append(nil, true), inner.text) {

@@ -155,7 +155,7 @@ func (info *Info) parseModules(r *reader) {
 		m := ModuleLevel{ID: strings.ToUpper(mr.str("id")), Module: parseModule(&mr), Levels: parseISVLevels(&mr, 255)}
 		slices.SortStableFunc(m.Levels, func(a, b ISVLevel) int { return cmp.Compare(b.ISVSVN, a.ISVSVN) })
 		if info.module(m.ID) != nil {
-			mr.fail("id", "is there twice")
+			mr.fail("id", "appears twice")
 		}
 		if r.err = cmp.Or(r.err, mr.err); r.err != nil {
 			return
@@ -255,7 +255,7 @@ func checkValidity(what string, from, to, now time.Time) error {
 	case now.Before(from):
 		return fmt.Errorf("%w: %s is issued at %s, the time is %s", ErrEarly, what, from.Format(time.RFC3339), now.UTC().Format(time.RFC3339))
 	case now.After(to):
-		return fmt.Errorf("%w: %s was to be replaced by %s, the time is %s", ErrValidity, what, to.Format(time.RFC3339), now.UTC().Format(time.RFC3339))
+		return fmt.Errorf("%w: %s expired at %s, the time is %s", ErrValidity, what, to.Format(time.RFC3339), now.UTC().Format(time.RFC3339))
 	}
 	return nil
 }

@@ -49,7 +49,7 @@ func (d *decoder) reserialized(envelope []byte, name string, signer *ecdsa.Publi
 			return d.decode(form)
 		}
 	}
-	return value{}, fmt.Errorf("%w: %s, in the form received or written again", ErrSignature, name)
+	return value{}, fmt.Errorf("%w: %s, as received or reserialized", ErrSignature, name)
 }
 
 // orders are the keys of each kind of object in Intel's documents, in Intel's order. A TDX module stands before an enclave

@@ -44,7 +44,7 @@ func onlyClients(l net.Listener, networks []netip.Prefix, log *slog.Logger) net.
 		return &clientListener{Listener: l, networks: networks, log: log}
 	}
 	if !addressOf(l.Addr()).IsLoopback() {
-		log.Warn("everybody who reaches this port can take the places for writers; name the nodes' addresses in clients")
+		log.Warn("anyone who can reach this port can use up the writer connections; list the nodes' addresses in clients")
 	}
 	return l
 }

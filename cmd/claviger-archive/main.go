@@ -23,18 +23,18 @@ func main() { cli.Main(run) }
 
 func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	s := &cli.Streams{Env: env, In: stdin, Out: stdout, Err: stderr}
-	cmd := daemon.Command(s, "claviger-archive CONFIG", "Keep the sealed archives of key nodes, outside their enclaves",
-		`Serves key nodes that have 'archive: remote' in their configuration. Each boot of a node writes one archive, which is
-never written again; a recovery reads it back. CONFIG is a YAML file:
+	cmd := daemon.Command(s, "claviger-archive CONFIG", "Store the encrypted archives of key nodes outside their enclaves",
+		`Stores the Raft logs of key nodes that are configured with 'archive: remote'. Each boot of a node writes a new archive,
+which is read only during a recovery. CONFIG is a YAML file:
 
-  listen: 127.0.0.1:7400     # where nodes connect; plain TCP, so loopback or a network of the hosts' own
-  data: /var/lib/claviger    # of one cluster, one directory for each boot; 'claviger cluster prune' deletes old ones
-  archive: bolt              # bolt (the default): a raft-boltdb database each; file: append-only files
+  listen: 127.0.0.1:7400     # plain TCP, so use loopback or a private network
+  data: /var/lib/claviger    # for one cluster, one directory per boot; 'claviger cluster prune' deletes old ones
+  archive: bolt              # bolt (default): one raft-boltdb database per archive; file: append-only files
   log: {level: info}
 
-What it stores is sealed by the nodes, and it is trusted with nothing: it can lose what it was given, as a disk can, and
-neither read nor change it. Who reaches its port can fill its disk. A node whose server goes away stops serving and keeps
-its root secrets in memory: stop the nodes first, and do not let a majority depend on one server.`,
+The nodes encrypt and authenticate the data. Like a disk, this server can lose it, but cannot read or forge it. Anyone who can
+reach its port can fill its disk. A node that loses its archive server stops serving and keeps its root secrets in memory, so
+stop the nodes first, and do not let a quorum depend on one server.`,
 		"  claviger-archive /etc/claviger/archive.yaml\n  claviger-archive list 127.0.0.1:7400",
 		func(ctx context.Context, file string) error { return serve(ctx, s, file) },
 		func(s *cli.Streams, file string) error {
@@ -72,9 +72,9 @@ type listed struct {
 func listCommand(s *cli.Streams) *cobra.Command {
 	timeout := 10 * time.Second
 	cmd := &cobra.Command{
-		Use: "list HOST:PORT", Short: "List the archives that a server says it has",
-		Long: `Prints the server id of each archive, one for each boot of a node. A boot that opened its store again has more than one
-attempt. What the server says is only its word; whether an archive is genuine shows when a recovery opens it.`,
+		Use: "list HOST:PORT", Short: "List the archives on a server",
+		Long: `Prints the server id of each archive, one per boot of a node. A boot that reopened its store has more than one attempt.
+The list is not authenticated: an archive is verified only when a recovery opens it.`,
 		Example: "  claviger-archive list 127.0.0.1:7400\n  claviger-archive list --json 127.0.0.1:7400",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -96,7 +96,7 @@ attempt. What the server says is only its word; whether an archive is genuine sh
 			})
 		},
 	}
-	cmd.Flags().DurationVar(&timeout, "timeout", timeout, "for the connection and for each answer")
+	cmd.Flags().DurationVar(&timeout, "timeout", timeout, "timeout for connecting and for each response")
 	return cmd
 }
 

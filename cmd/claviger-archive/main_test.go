@@ -173,7 +173,7 @@ func TestDamagedDatabaseCrashesItsReaderOnly(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = read(t, address, name(1))
-	if err == nil || !strings.Contains(err.Error(), "the process that reads the database ended") {
+	if err == nil || !strings.Contains(err.Error(), "the database reader exited") {
 		t.Fatalf("reading a damaged database: %v", err)
 	}
 	t.Logf("the recovery is told: %v", err)

@@ -86,9 +86,9 @@ func isolated(ctx context.Context, idle time.Duration, name string, args ...stri
 			return
 		}
 		if late.Load() {
-			err = fmt.Errorf("the process that reads the database has found no record for %s", idle)
+			err = fmt.Errorf("the database reader produced no record for %s", idle)
 		} else if err == nil && exit != nil || errors.Is(err, io.ErrUnexpectedEOF) {
-			err = fmt.Errorf("the process that reads the database ended: %w: %s", exit, said.line())
+			err = fmt.Errorf("the database reader exited: %w: %s", exit, said.line())
 		}
 		if err != nil {
 			yield(nil, err)

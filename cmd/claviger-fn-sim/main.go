@@ -33,7 +33,7 @@ func main() { cli.Main(run) }
 func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	s := &cli.Streams{Env: env, In: stdin, Out: stdout, Err: stderr}
 	var managed fnd.SetupFlags
-	cmd := daemon.Command(s, "claviger-fn-sim CONFIG", "A function runtime on the simulator",
+	cmd := daemon.Command(s, "claviger-fn-sim CONFIG", "Run a function host on the simulator",
 		"Runs functions on a simulated machine, with keys from the cluster in the configuration's cluster file.",
 		"  claviger sim init tour\n  claviger-fn-sim tour/fn.yaml",
 		func(ctx context.Context, file string) error {

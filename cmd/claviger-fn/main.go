@@ -22,11 +22,11 @@ func main() { cli.Main(run) }
 func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	s := &cli.Streams{Env: env, In: stdin, Out: stdout, Err: stderr}
 	var managed fnd.SetupFlags
-	cmd := daemon.Command(s, "claviger-fn CONFIG", "A function runtime in an enclave",
-		`Runs functions inside an SGX enclave or a TDX guest, with keys that the cluster gives only to this very code.
+	cmd := daemon.Command(s, "claviger-fn CONFIG", "Run a function host in an enclave",
+		`Runs functions inside an SGX enclave or a TDX guest, with keys that the cluster releases after attesting this code.
 
-The binary must be built with the id of its cluster in it. Outside an enclave it refuses to start. To try things without
-hardware use claviger-fn-sim or 'claviger dev'.`,
+The cluster id must be compiled into the binary. It refuses to start outside an enclave. To try it without TEE
+hardware, use claviger-fn-sim or 'claviger dev'.`,
 		"  go build -ldflags \"-X main.clusterID=$(jq -r .cluster_id cluster.json)\" ./cmd/claviger-fn\n  claviger-fn /etc/claviger/fn.yaml",
 		func(ctx context.Context, file string) error {
 			if managed.Setup {

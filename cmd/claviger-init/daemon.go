@@ -58,17 +58,17 @@ func runDaemon(ctx context.Context, p profile) error {
 
 // supervise calls run again after each failure that may pass. It returns when ctx has ended, and run has returned.
 func supervise(ctx context.Context, name string, run func() (exitCode int, err error)) {
-	final := map[int]string{0: "it has finished", 2: "its configuration is wrong", 3: "the node is out of the cluster"}
+	final := map[int]string{0: "it has finished", 2: "its configuration is invalid", 3: "the node is no longer a member of the cluster"}
 	for ctx.Err() == nil {
 		log.Printf("starting %s", name)
 		code, err := run()
 		if reason, isFinal := final[code]; ctx.Err() != nil {
 			log.Printf("%s has stopped, with exit code %d", name, code)
 		} else if isFinal {
-			log.Printf("%s has ended with exit code %d: %s. Only a new boot starts it again", name, code, reason)
+			log.Printf("%s exited with code %d: %s. Reboot the machine to start it again", name, code, reason)
 			<-ctx.Done()
 		} else {
-			log.Printf("%s has failed: %v. It starts again in %v", name, err, restartDelay)
+			log.Printf("%s has failed: %v. Restarting it in %v", name, err, restartDelay)
 			_ = pause.For(ctx, restartDelay)
 		}
 	}

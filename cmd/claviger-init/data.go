@@ -58,7 +58,7 @@ func (f *dataFolder) mount(ctx context.Context, chooser *diskChooser) error {
 		return fmt.Errorf("the data disk is damaged or read-only: check it with e2fsck on another machine (%w)", err)
 	}
 	if err := growFileSystem(f.folder, d.size); err != nil {
-		log.Printf("the file system of %s keeps its size: %v", d.path, err)
+		log.Printf("could not resize the file system of %s: %v", d.path, err)
 	}
 	log.Printf("the data is on %s (%d MiB)", d.path, d.size>>20)
 	return nil
@@ -85,7 +85,7 @@ func adoptFiles(folder string, user int) error {
 	}
 	// A host may keep the owners of its shared folder. The daemon can work all the same.
 	if err := errors.Join(unowned, os.Chmod(folder, 0o700)); err != nil {
-		log.Printf("the data keeps its owner or its mode: %q", err)
+		log.Printf("could not change the owner or mode of the data: %q", err)
 	}
 	return nil
 }
@@ -134,7 +134,7 @@ func checkSpace(folder string) error {
 
 func checkFree(stat *unix.Statfs_t) error {
 	if stat.Bavail*uint64(stat.Bsize) < fullBelow || stat.Files > 0 && stat.Ffree == 0 {
-		return errors.New("the data disk is full: make it larger, and boot again. Reboot a key node only after 'claviger cluster may-stop' says yes")
+		return errors.New("the data disk is full: enlarge it and reboot. Reboot a key node only after 'claviger cluster may-stop' says yes")
 	}
 	return nil
 }
@@ -147,7 +147,7 @@ func forNewInboxes(disks, seen []disk, read func(disk) error) []disk {
 		}
 		seen = append(seen, d)
 		if err := read(d); err != nil {
-			log.Printf("the inbox %s was not copied in whole: %v", d.path, err)
+			log.Printf("the inbox %s was not copied completely: %v", d.path, err)
 		} else {
 			log.Printf("the inbox %s is copied: detach it", d.path)
 		}

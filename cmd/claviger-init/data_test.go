@@ -62,7 +62,7 @@ func TestInboxIsReadOnceForEachAttachment(t *testing.T) {
 		t.Errorf("read the attachments %s", got)
 	}
 	wantLine(t, console, "the inbox vdc is copied")
-	wantLine(t, console, "not copied in whole: no space left")
+	wantLine(t, console, "not copied completely: no space left")
 }
 
 func TestFullDisk(t *testing.T) {

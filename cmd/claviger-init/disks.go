@@ -29,7 +29,7 @@ const (
 // espType is the type of an EFI system partition, as a partition table stores it.
 const espType = "\x28\x73\x2a\xc1\x1f\xf8\xd2\x11\xba\x4b\x00\xa0\xc9\x3e\xc9\x3b"
 
-var errNotEmpty = errors.New("is not empty, and has no ext4 file system with the label " + dataLabel + ". It stays as it is")
+var errNotEmpty = errors.New("is not empty, and has no ext4 file system with the label " + dataLabel + ". It was not modified")
 
 // disk is a block device. A disk that is attached again is another value.
 type disk struct {
@@ -135,7 +135,7 @@ func (c *diskChooser) findEmpty(ctx context.Context, disks []disk) (_ disk, err 
 			empty = append(empty, d)
 		}
 		if err == errNotEmpty && d.model == ebsModel {
-			problems += ". A new EBS volume with encryption may read as random bytes: take one without encryption, or make the file system yourself"
+			problems += ". A new EBS volume with encryption may read as random bytes: use an unencrypted volume, or create the file system yourself"
 		}
 	}
 	switch len(empty) {

@@ -76,7 +76,7 @@ func loadModules() error {
 		module.Close()
 		// ENODEV comes from a driver for another kind of machine, and ENOENT from the modules that need this driver.
 		if err != nil && err != unix.ENODEV && err != unix.ENOENT {
-			log.Printf("the kernel refuses the module %s: %v", entry.Name(), err)
+			log.Printf("could not load the kernel module %s: %v", entry.Name(), err)
 		}
 	}
 	return err
@@ -90,7 +90,7 @@ func ignoreInput(terminal int) error {
 		err = unix.IoctlSetTermios(terminal, unix.TCSETS, modes) // also ends an earlier Ctrl-S
 	}
 	if err != nil {
-		return fmt.Errorf("the console still obeys keys: %w", err)
+		return fmt.Errorf("could not disable keyboard input on the console: %w", err)
 	}
 	return nil
 }

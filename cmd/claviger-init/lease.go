@@ -76,19 +76,19 @@ func keepLease(ctx context.Context, name string, card networkCard, online func()
 	for wait := time.Duration(0); pause.For(ctx, wait) == nil; {
 		err := k.renew(ctx)
 		if _, refused := errors.AsType[*nclient4.ErrNak](err); refused {
-			err, k.ends = errors.New("the server refuses"), time.Now()
+			err, k.ends = errors.New("the server rejected the request"), time.Now()
 		}
 		switch wait = leaseRetry; {
 		case err == nil:
 			online()
 			wait = time.Until(k.ends) / 2
 		case k.lease == nil:
-			err = fmt.Errorf("%s has no address from DHCP, and asks again: %w", name, err)
+			err = fmt.Errorf("%s has no address from DHCP, retrying: %w", name, err)
 		case time.Now().Before(k.ends):
 			wait = min(wait, time.Until(k.ends))
-			err = fmt.Errorf("%s cannot renew its lease of %v, and asks again: %w", name, k.applied.address.IP, err)
+			err = fmt.Errorf("%s cannot renew its lease of %v, retrying: %w", name, k.applied.address.IP, err)
 		default:
-			err = errors.Join(fmt.Errorf("the lease of %v has ended, so %s has no address, and asks again: %w", k.applied.address.IP, name, err), card.configure(nil))
+			err = errors.Join(fmt.Errorf("the lease of %v has expired, so %s has no address, retrying: %w", k.applied.address.IP, name, err), card.configure(nil))
 			k.lease, k.applied = nil, nil
 		}
 		problem.report(err)

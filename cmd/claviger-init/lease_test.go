@@ -111,10 +111,10 @@ func TestLifeOfALease(t *testing.T) {
 		line     string
 	}{
 		"renewed":    {changes: []string{"0 10.0.0.2"}, line: "eth0 has the address 10.0.0.2/24"},
-		"no DHCP":    {0, 300, nclient4.ErrNoResponse, []string{"300 10.0.0.2"}, "eth0 has no address from DHCP, and asks again"},
+		"no DHCP":    {0, 300, nclient4.ErrNoResponse, []string{"300 10.0.0.2"}, "eth0 has no address from DHCP, retrying"},
 		"short gap":  {10, 90, nclient4.ErrNoResponse, []string{"0 10.0.0.2"}, "eth0 cannot renew its lease of 10.0.0.2"},
-		"lease ends": {10, 200, nclient4.ErrNoResponse, []string{"0 10.0.0.2", "100 none", "200 10.0.0.2"}, "the lease of 10.0.0.2 has ended"},
-		"refused":    {10, 60, refusal, []string{"0 10.0.0.2", "50 none", "60 10.0.0.2"}, "the server refuses"},
+		"lease ends": {10, 200, nclient4.ErrNoResponse, []string{"0 10.0.0.2", "100 none", "200 10.0.0.2"}, "the lease of 10.0.0.2 has expired"},
+		"refused":    {10, 60, refusal, []string{"0 10.0.0.2", "50 none", "60 10.0.0.2"}, "the server rejected"},
 		"moved":      {100, 9999, nil, []string{"0 10.0.0.2", "100 10.0.0.3"}, "eth0 has the address 10.0.0.3/24"},
 	} {
 		t.Run(name, func(t *testing.T) {

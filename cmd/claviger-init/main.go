@@ -56,7 +56,7 @@ func main() {
 	log.SetFlags(0)
 	log.SetPrefix("claviger-init: ")
 	if os.Getpid() != 1 {
-		fmt.Println("This program is the first process of an image, and no command. See docs/how-to/install.md.\n\nUsage:\n  claviger-init")
+		fmt.Println("This program is the init process of a Claviger image, and is not run by hand. See docs/how-to/images.md.\n\nUsage:\n  claviger-init")
 		if !slices.Contains(os.Args, "--help") {
 			os.Exit(2)
 		}

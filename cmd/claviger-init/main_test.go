@@ -59,7 +59,7 @@ func TestRetryPrintsALastingProblemOnceAMinute(t *testing.T) {
 }
 
 func TestDaemonRestartsAsInTheUnit(t *testing.T) {
-	for final, reason := range map[int]string{0: "it has finished", 2: "its configuration is wrong", 3: "the node is out of the cluster"} {
+	for final, reason := range map[int]string{0: "it has finished", 2: "its configuration is invalid", 3: "the node is no longer a member of the cluster"} {
 		console := captureConsole(t)
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Hour)

@@ -26,19 +26,19 @@ func main() {
 func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	s := &cli.Streams{Env: env, In: stdin, Out: stdout, Err: stderr}
 	var begin kdsd.ModeFlags
-	cmd := daemon.Command(s, "clavigerd CONFIG", "A key node in an enclave",
-		`Runs a key node inside an SGX enclave or a TDX guest. It joins the cluster in the configuration's cluster file; with
---genesis, once, it founds one: it writes `+node.StatementFile+` below data/genesis and waits until the
-operators' signatures lie beside it in `+node.ApprovalsFile+`. Then it writes a share of the recovery key for each operator below
-data/shares, encrypted to the age recipients that they have approved.
+	cmd := daemon.Command(s, "clavigerd CONFIG", "Run a key node in an enclave",
+		`Runs a key node inside a TEE. By default it joins the cluster in the configuration's cluster file. With --genesis it
+bootstraps a new cluster: it writes `+node.StatementFile+` under data/genesis and waits for the
+operators' signatures in `+node.ApprovalsFile+` in the same directory. It then writes each operator's share of the
+recovery key under data/shares, encrypted to the age recipients that they approved.
 
-With --recover it brings back a cluster that has lost its majority, from a node that still lives or from archives and shares, with the
-operators: see the configuration's recovery section and 'claviger cluster recover'. With --rehearse it sees that the shares work,
-changes nothing, and ends.
+With --recover it restores a cluster that has lost its quorum, from a surviving node or from archives and shares. The operators
+must approve: see the configuration's recovery section and 'claviger cluster recover'. With --rehearse it checks that the shares
+work, and exits without changing anything.
 
-With --setup all of this goes over the network, for a machine without login: see 'claviger cluster setup'.
+With --setup the node is managed over the network, for machines without a login: see 'claviger cluster apply'.
 
-Outside an enclave it refuses to start. To try things without hardware use clavigerd-sim or 'claviger dev'.`,
+It refuses to start outside a TEE. To try it without TEE hardware, use clavigerd-sim or 'claviger dev'.`,
 		"  clavigerd /etc/claviger/node.yaml\n  clavigerd --genesis /etc/claviger/node.yaml",
 		func(ctx context.Context, file string) error { return start(ctx, s, file, &begin) },
 		func(s *cli.Streams, file string) error { return check(s, file, &begin) })

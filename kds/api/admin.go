@@ -108,11 +108,11 @@ func (t *Team) Check() error {
 	case !ValidSlot(t.Name):
 		return fmt.Errorf("%w: team %.40q: up to %d of a-z, 0-9 and -", ErrAdmin, t.Name, MaxSlot)
 	case len(t.Keys) > MaxTeamKeys || t.Policies > MaxPolicies:
-		return fmt.Errorf("%w: %d keys and %d policies for a team, there may be %d and %d", ErrAdmin, len(t.Keys), t.Policies, MaxTeamKeys, MaxPolicies)
+		return fmt.Errorf("%w: %d keys and %d policies for a team, the limits are %d and %d", ErrAdmin, len(t.Keys), t.Policies, MaxTeamKeys, MaxPolicies)
 	}
 	for i, k := range t.Keys {
 		if len(k) == 0 || len(k) > maxTeamKey || i > 0 && bytes.Compare(t.Keys[i-1], k) >= 0 {
-			return fmt.Errorf("%w: the keys of a team are sorted, distinct, and have 1 to %d bytes", ErrAdmin, maxTeamKey)
+			return fmt.Errorf("%w: the keys of a team must be sorted and distinct, with 1 to %d bytes each", ErrAdmin, maxTeamKey)
 		}
 	}
 	return nil
@@ -132,7 +132,7 @@ func (c *NodePolicyChange) Check() error {
 // Check returns an error if a field is invalid.
 func (t *Ticket) Check() error {
 	if !ValidSlot(t.Slot) || t.ServerID.IsZero() || t.PlatformID.IsZero() {
-		return fmt.Errorf("%w: a ticket names a slot, the boot and the platform", ErrAdmin)
+		return fmt.Errorf("%w: a ticket must name a slot, the boot and the platform", ErrAdmin)
 	}
 	return nil
 }

@@ -317,7 +317,7 @@ func TestProblem(t *testing.T) {
 	if err := DecodeJSON(raw, MaxReplyBody, &back); err != nil || back.Failures[0].Hint != "update" {
 		t.Fatalf("%+v %v", back, err)
 	}
-	if got := p.Error(); got != "policy denied: d; SEC: want SECURE, got OutOfDate (update)" {
+	if got := p.Error(); got != "policy denied: d (update); SEC: want SECURE, got OutOfDate" {
 		t.Error(got)
 	}
 	if got := (&Problem{Title: "evidence refused", Stage: "tcb"}).Error(); got != "evidence refused at stage tcb" {

@@ -47,11 +47,11 @@ func CheckDNSName(name string) error {
 	labels := strings.Split(name, ".")
 	for _, l := range labels {
 		if len(name) > 253 || l == "" || len(l) > 63 || l[0] == '-' || l[len(l)-1] == '-' || strings.Trim(l, "abcdefghijklmnopqrstuvwxyz0123456789-") != "" {
-			return fmt.Errorf("%.80q is no DNS name; write labels of a-z, 0-9 and '-' with dots between them, and other letters in Punycode", name)
+			return fmt.Errorf("%.80q is not a DNS name; write labels of a-z, 0-9 and '-' with dots between them, and other letters in Punycode", name)
 		}
 	}
 	if strings.Trim(labels[len(labels)-1], "0123456789") == "" {
-		return fmt.Errorf("%.80q is an address, and certificates have only names", name)
+		return fmt.Errorf("%.80q is an IP address, and certificates support only DNS names", name)
 	}
 	return nil
 }

@@ -131,7 +131,7 @@ func (c *Cluster) CheckForm() error {
 		return fmt.Errorf("%w: use of %d quotas", ErrMalformed, len(c.ReleaseUse))
 	}
 	if len(c.NextNodePolicy) > MaxNodePolicy {
-		return fmt.Errorf("%w: %d constraints wait", ErrMalformed, len(c.NextNodePolicy))
+		return fmt.Errorf("%w: %d pending constraints", ErrMalformed, len(c.NextNodePolicy))
 	}
 	if err := errors.Join(c.Firmware.checkForm(), c.Node.checkForm(), c.Moves.checkForm()); err != nil {
 		return err
@@ -185,7 +185,7 @@ func (r *AdminRequest) Check() error {
 	}
 	if r.Then != nil {
 		if len(r.States)+len(r.Recipients) > 0 {
-			return fmt.Errorf("%w: a policy follows a node policy only, which has no states and no recipients", ErrMalformed)
+			return fmt.Errorf("%w: a follow-up policy requires a node policy statement, without states or recipients", ErrMalformed)
 		}
 		if err := (&AdminRequest{Statement: r.Then.Statement, Approvals: r.Then.Approvals}).Check(); err != nil {
 			return err

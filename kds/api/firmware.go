@@ -26,7 +26,7 @@ type FirmwareReport struct {
 
 func (r *FirmwareReport) checkForm() error {
 	if _, err := r.Since.MarshalJSON(); err != nil || min(r.Keys, r.Policies) < 0 {
-		return fmt.Errorf("%w: the report about firmware", ErrMalformed)
+		return fmt.Errorf("%w: invalid firmware report", ErrMalformed)
 	}
 	return nil
 }
@@ -70,7 +70,7 @@ func (r *FirmwareRequest) Verify(operators *Operators, clusterID ID, epoch uint6
 		return fmt.Errorf("%w: key %.64x is not an operator's", ErrApprovals, r.Operator)
 	}
 	if r.Time < now.Unix()-firmwareRequestLife || r.Time > now.Unix()+firmwareRequestLife {
-		return fmt.Errorf("%w: the signature is not of this hour; compare your clock with the node's", ErrApprovals)
+		return fmt.Errorf("%w: the signature is outside its one-hour validity; compare your clock with the node's", ErrApprovals)
 	}
 	message, err := firmwareMessage(clusterID, epoch, r.Time)
 	if err == nil {

@@ -64,7 +64,7 @@ func (h Holder) Check() error {
 	switch h.Kind {
 	case HolderStore, HolderDisk, HolderProgram, HolderNamed, HolderBackup:
 	default:
-		return fmt.Errorf("%w: %.40q is no kind of holder; use store, disk, program, named or backup", ErrMalformed, h.Kind)
+		return fmt.Errorf("%w: %.40q is not a kind of holder; use store, disk, program, named or backup", ErrMalformed, h.Kind)
 	}
 	if h.Name == "" || len(h.Name) > MaxHolderName || strings.ContainsFunc(h.Name, func(r rune) bool { return r <= ' ' || r > '~' }) {
 		return fmt.Errorf("%w: the name of a holder is 1 to %d visible ASCII bytes without spaces", ErrMalformed, MaxHolderName)
@@ -90,7 +90,7 @@ func (h *Hold) Check() error {
 	case len(h.Wrapped) > MaxWrapped:
 		return fmt.Errorf("%w: wrapped keys of %d bytes, limit %d", ErrTooLarge, len(h.Wrapped), MaxWrapped)
 	case (h.Generation == 0) != (h.Counter == 0), h.Counter == 0 && (len(h.Wrapped) > 0 || h.Kept):
-		return fmt.Errorf("%w: a hold has a generation and a counter, or nothing", ErrMalformed)
+		return fmt.Errorf("%w: a hold needs both a generation and a key version, or neither", ErrMalformed)
 	}
 	return nil
 }
@@ -132,13 +132,13 @@ func (r *HoldRequest) Check() error {
 		return err
 	}
 	if r.If != nil && r.Set == nil {
-		return fmt.Errorf("%w: if goes with set", ErrMalformed)
+		return fmt.Errorf("%w: the field if requires set", ErrMalformed)
 	}
 	if r.List && r.Set != nil || len(r.After) > MaxHolderName || len(r.Hashes) > MaxHashes {
-		return fmt.Errorf("%w: a list changes nothing; after has up to %d bytes, and hashes up to %d", ErrMalformed, MaxHolderName, MaxHashes)
+		return fmt.Errorf("%w: list cannot be combined with a change; after is limited to %d bytes, and hashes to %d", ErrMalformed, MaxHolderName, MaxHashes)
 	}
 	if len(r.KeyCheck) > MaxKeyCheck || r.Report != nil && (r.Report.Check() != nil || r.Holder.Kind != HolderProgram || !ValidName(r.Holder.Name)) {
-		return fmt.Errorf("%w: key_check has up to %d bytes, and a report needs a program, a reason and a counter", ErrMalformed, MaxKeyCheck)
+		return fmt.Errorf("%w: key_check has up to %d bytes, and a report needs a program, a reason and a key version", ErrMalformed, MaxKeyCheck)
 	}
 	for _, h := range []*Hold{r.Set, r.If} {
 		if h == nil {

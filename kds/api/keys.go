@@ -106,7 +106,7 @@ func (r *KeyReply) CheckReceipt(identityKey ed25519.PublicKey, clusterID ID) (*R
 		rec.Constraint == r.Constraint && rec.Name == r.Name && rec.Purpose == r.Purpose &&
 		rec.Generation == r.Version.Generation && rec.Counter == r.Version.Counter
 	if !same {
-		return nil, fmt.Errorf("%w: it records another release than this reply", ErrReceipt)
+		return nil, fmt.Errorf("%w: it records a different key release than this reply", ErrReceipt)
 	}
 	return rec, nil
 }
@@ -182,7 +182,7 @@ func (r *PublicKeyReply) Sign(s Signer) error {
 // constraint.
 func (r *PublicKeyReply) Verify(identityKey ed25519.PublicKey, clusterID ID) error {
 	if r.ClusterID != clusterID {
-		return fmt.Errorf("%w: the reply is of cluster %s", ErrSignature, r.ClusterID)
+		return fmt.Errorf("%w: the reply belongs to cluster %s", ErrSignature, r.ClusterID)
 	}
 	hash, err := PolicyHash(r.Constraint)
 	if err != nil {

@@ -21,7 +21,7 @@ func (s *KeyStatement) Verify(clusterID ID, asked PublicKeyRequest) ([]byte, err
 		return nil, err
 	}
 	if id != clusterID {
-		return nil, fmt.Errorf("%w: the statement is of cluster %s, the pinned id is %s", ErrSignature, id, clusterID)
+		return nil, fmt.Errorf("%w: the statement belongs to cluster %s, the pinned id is %s", ErrSignature, id, clusterID)
 	}
 	k := &s.Key
 	if err := k.Verify(s.IdentityKey, clusterID); err != nil {
@@ -31,7 +31,7 @@ func (s *KeyStatement) Verify(clusterID ID, asked PublicKeyRequest) ([]byte, err
 		return nil, fmt.Errorf("%w: the statement is about the key %q %q of generation %d for %q", ErrSignature, k.Name, k.Purpose, k.Version.Generation, k.Constraint)
 	}
 	if strings.HasSuffix(k.Realm, "-debug") {
-		return nil, fmt.Errorf("%w: the key is one of debug enclaves, whose host can read it", ErrSignature)
+		return nil, fmt.Errorf("%w: the key is for debug enclaves, whose host can read it", ErrSignature)
 	}
 	return k.PublicKey, nil
 }

@@ -23,7 +23,7 @@ const (
 )
 
 // ErrLogHead means that a text is not a valid signed head of this cluster's log.
-var ErrLogHead = errors.New("api: head of the log refused")
+var ErrLogHead = errors.New("api: transparency log checkpoint refused")
 
 // LogHead is the head of the log of key releases; GET /v1/log/checkpoint. It is a C2SP checkpoint in a signed note. Witnesses,
 // monitors and other tools for transparency logs read this format.

@@ -26,7 +26,7 @@ func (c *OperatorsChange) Check() error {
 		return fmt.Errorf("%w: %w", ErrAdmin, err)
 	}
 	if n := len(c.Recipients); n > 0 && n != len(c.Operators.Keys) {
-		return fmt.Errorf("%w: %d recipients for %d operators: each has one, or nobody", ErrAdmin, n, len(c.Operators.Keys))
+		return fmt.Errorf("%w: %d recipients for %d operators: give one per operator, or none", ErrAdmin, n, len(c.Operators.Keys))
 	}
 	for i, r := range c.Recipients {
 		if !isVisibleASCII(r, maxRecipient) {
@@ -34,7 +34,7 @@ func (c *OperatorsChange) Check() error {
 		}
 		for _, before := range c.Recipients[:i] {
 			if before == r {
-				return fmt.Errorf("%w: recipient %d is there twice: two shares would be in one hand", ErrAdmin, i+1)
+				return fmt.Errorf("%w: recipient %d appears twice, so one person would hold two shares", ErrAdmin, i+1)
 			}
 		}
 	}
@@ -105,7 +105,7 @@ func ParseMandate(m *Manifest, clusterID ID, signed []byte) (Mandate, error) {
 		case *OperatorsChange:
 			now.Operators = b.Operators
 		default:
-			return Mandate{}, fmt.Errorf("%w: a statement of kind %s is no node policy", ErrAdmin, st.Kind)
+			return Mandate{}, fmt.Errorf("%w: a statement of kind %s is not a node policy", ErrAdmin, st.Kind)
 		}
 	}
 	return now, nil
@@ -142,7 +142,7 @@ func NextMandate(signed []byte, next *SignedAdmin) ([]byte, error) {
 	}
 	raw, err := MarshalCanonical(mandateChain{Statements: kept})
 	if err == nil && len(raw) > MaxSignedAdmin {
-		return nil, fmt.Errorf("%w: the operators have changed too often: %d bytes prove it, the limit is %d", ErrTooLarge, len(raw), MaxSignedAdmin)
+		return nil, fmt.Errorf("%w: the operators have changed too often: the proof has %d bytes, the limit is %d", ErrTooLarge, len(raw), MaxSignedAdmin)
 	}
 	return raw, err
 }

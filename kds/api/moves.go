@@ -24,7 +24,7 @@ func (*MovesAllowance) AdminKind() string { return AdminMoves }
 // Check returns an error if a field is invalid.
 func (a *MovesAllowance) Check() error {
 	if a.Key.IsZero() != (a.Allow == 0) || a.Allow > MaxMoves {
-		return fmt.Errorf("%w: a join key comes with 1 to %d moves, and a withdrawal has neither key nor moves", ErrAdmin, MaxMoves)
+		return fmt.Errorf("%w: a join key must allow 1 to %d moves, and a withdrawal must have neither key nor moves", ErrAdmin, MaxMoves)
 	}
 	return nil
 }
@@ -80,7 +80,7 @@ type MoveRecord struct {
 func (m *Moves) checkForm() error {
 	if m.Left > MaxMoves || len(m.Recent) > MaxMoves || uint64(len(m.Recent)) > m.Count ||
 		slices.ContainsFunc(m.Recent, func(r MoveRecord) bool { return !ValidSlot(r.Slot) }) {
-		return fmt.Errorf("%w: the moves of nodes", ErrMalformed)
+		return fmt.Errorf("%w: invalid record of rescheduled nodes", ErrMalformed)
 	}
 	return nil
 }

@@ -20,7 +20,7 @@ func (s *SignedAdmin) Verify(operators *Operators, clusterID ID) (*AdminStatemen
 		return nil, nil, err
 	}
 	if st.ClusterID != clusterID {
-		return nil, nil, fmt.Errorf("%w: it is of cluster %s, this is %s", ErrAdmin, st.ClusterID, clusterID)
+		return nil, nil, fmt.Errorf("%w: it belongs to cluster %s, this is %s", ErrAdmin, st.ClusterID, clusterID)
 	}
 	body, err := st.Open()
 	if err != nil {

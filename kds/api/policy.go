@@ -28,7 +28,7 @@ type StatementRequest struct {
 func (r *StatementRequest) Check() error {
 	switch {
 	case r.Statement == "" || len(r.Signatures) == 0:
-		return fmt.Errorf("%w: a statement comes with its signatures", ErrMalformed)
+		return fmt.Errorf("%w: a statement and its signatures are required", ErrMalformed)
 	case len(r.Statement) > MaxPolicyStatement:
 		return fmt.Errorf("%w: statement of %d bytes, limit %d", ErrTooLarge, len(r.Statement), MaxPolicyStatement)
 	case len(r.Signatures) > maxSignatures:

@@ -138,8 +138,8 @@ func (p *Problem) For(reader uint64) *Problem {
 	return &older
 }
 
-// Error returns title, detail and every failed clause on one line. It replaces unprintable characters, because the text may come
-// from a peer and end up in logs and terminals.
+// Error returns title, detail, each distinct hint and then every failed clause, on one line. It replaces unprintable characters,
+// because the text may come from a peer and end up in logs and terminals.
 func (p *Problem) Error() string {
 	var b strings.Builder
 	b.WriteString(p.Title)
@@ -150,11 +150,16 @@ func (p *Problem) Error() string {
 		fmt.Fprintf(&b, ": %s", p.Detail)
 	}
 	for _, f := range p.Failures {
-		b.WriteString("; ")
-		if f.Alternative != "" && f.Alternative != f.Clause+":"+f.Want { // name the alternative, unless the clause already does
-			b.WriteString(f.Alternative + ": ")
+		if hint := " (" + f.Hint + ")"; f.Hint != "" && !strings.Contains(b.String(), hint) {
+			b.WriteString(hint)
 		}
-		fmt.Fprintf(&b, "%s: want %s, got %s (%s)", f.Clause, f.Want, f.Got, f.Hint)
+	}
+	for _, f := range p.Failures {
+		b.WriteString("; ")
+		if name := strings.TrimRight(strings.TrimSuffix(f.Alternative, f.Clause+":"+f.Want), ": "); name != "" { // name the alternative, unless the clause already does
+			b.WriteString(name + ": ")
+		}
+		fmt.Fprintf(&b, "%s: want %s, got %s", f.Clause, f.Want, f.Got)
 	}
 	return strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) {

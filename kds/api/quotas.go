@@ -27,7 +27,7 @@ func (*ReleaseQuotas) AdminKind() string { return AdminReleases }
 // Check returns an error if a field is invalid.
 func (q *ReleaseQuotas) Check() error {
 	if q.Machine == 0 || q.Machine > q.Binding || q.Binding > q.Constraints || q.Constraints > maxReleaseQuota {
-		return fmt.Errorf("%w: quotas of %d releases for a machine, %d for a constraint or policy, and %d for all constraints: each is at least 1, at least the one before, and at most %d",
+		return fmt.Errorf("%w: quotas of %d releases for a machine, %d for a constraint or policy, and %d for all constraints: each must be at least 1, at least the previous one, and at most %d",
 			ErrAdmin, q.Machine, q.Binding, q.Constraints, uint64(maxReleaseQuota))
 	}
 	return nil

@@ -101,7 +101,7 @@ func SignCheckpoint(s Signer, clusterID ID, epoch, size uint64, root ID) ([]byte
 // caller must check that the record matches its request.
 func (r *Receipt) Verify(identityKey ed25519.PublicKey, clusterID ID) (*Record, error) {
 	if r.ClusterID != clusterID {
-		return nil, fmt.Errorf("%w: it is of cluster %s", ErrReceipt, r.ClusterID)
+		return nil, fmt.Errorf("%w: it belongs to cluster %s", ErrReceipt, r.ClusterID)
 	}
 	if len(r.Proof) > MaxProof {
 		return nil, fmt.Errorf("%w: %d proof hashes", ErrReceipt, len(r.Proof))
@@ -118,7 +118,7 @@ func (r *Receipt) Verify(identityKey ed25519.PublicKey, clusterID ID) (*Record, 
 		return nil, fmt.Errorf("%w: %w", ErrReceipt, err)
 	}
 	if record.ClusterID != [32]byte(clusterID) || record.Epoch != r.Epoch {
-		return nil, fmt.Errorf("%w: the record is of another cluster or epoch than the checkpoint", ErrReceipt)
+		return nil, fmt.Errorf("%w: the record belongs to another cluster or epoch than the checkpoint", ErrReceipt)
 	}
 	leaf := Commitment(r.Opening, r.Record)
 	proof := make(tlog.RecordProof, len(r.Proof))

@@ -35,7 +35,7 @@ func (c *OperatorsChange) Full(beside []string) (*OperatorsChange, error) {
 		return c, nil
 	}
 	if !abridged || !slices.Equal(c.Recipients, abridgeRecipients(beside)) {
-		return nil, fmt.Errorf("%w: the recipients beside it are not those that the operators signed for", ErrAdmin)
+		return nil, fmt.Errorf("%w: the attached recipients are not those that the operators signed", ErrAdmin)
 	}
 	full := &OperatorsChange{Operators: c.Operators, Recipients: beside}
 	return full, full.Check()

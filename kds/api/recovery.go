@@ -108,9 +108,9 @@ func (s *RecoveryStatement) checkForm() error {
 	case s.Epoch > MaxEpoch:
 		return fmt.Errorf("%w: epoch %d; epochs end at %d, beyond which no archive could be opened again", ErrRecovery, s.Epoch, MaxEpoch)
 	case s.Generation < 2:
-		return fmt.Errorf("%w: a new epoch has a new root generation", ErrRecovery)
+		return fmt.Errorf("%w: a new epoch needs a new root generation", ErrRecovery)
 	case s.Accept != AcceptSentence(s.AcceptsServers(), s.AcceptsEntries()):
-		return fmt.Errorf("%w: a loss is accepted in the fixed words or not at all", ErrRecovery)
+		return fmt.Errorf("%w: data loss must be accepted with the exact predefined text", ErrRecovery)
 	}
 	return s.checkOldServers()
 }
@@ -126,9 +126,9 @@ func (s *RecoveryStatement) checkOldServers() error {
 		case i > 0 && bytes.Compare(s.Old[i-1].ServerID[:], o.ServerID[:]) >= 0:
 			return fmt.Errorf("%w: old servers must be sorted by server id and distinct", ErrRecovery)
 		case o.ServerID == s.Enclave:
-			return fmt.Errorf("%w: the recovering enclave is no server of the old epoch", ErrRecovery)
+			return fmt.Errorf("%w: the recovering enclave is not a server of the old epoch", ErrRecovery)
 		case o.Fate == FateLost && !s.AcceptsServers():
-			return fmt.Errorf("%w: server %s is lost, so the operators must accept in words that it may go on", ErrRecovery, o.ServerID)
+			return fmt.Errorf("%w: server %s is lost, so the operators must explicitly accept that it may still be running", ErrRecovery, o.ServerID)
 		case o.Fate != FateStopped && o.Fate != FateDestroyed && o.Fate != FateLost:
 			return fmt.Errorf("%w: server %s: fate %.20q", ErrRecovery, o.ServerID, o.Fate)
 		}
@@ -168,13 +168,13 @@ func (s *RecoveryStatement) Check(clusterID ID, operators *Operators, approvals 
 		return err
 	}
 	if s.ClusterID != clusterID {
-		return fmt.Errorf("%w: it is of cluster %s, not of %s", ErrRecovery, s.ClusterID, clusterID)
+		return fmt.Errorf("%w: it belongs to cluster %s, not of %s", ErrRecovery, s.ClusterID, clusterID)
 	}
 	if err := operators.Check(raw, approvals); err != nil {
 		return fmt.Errorf("%w: %w", ErrRecovery, err)
 	}
 	if 2*len(approvals) <= len(operators.Keys) {
-		return fmt.Errorf("%w: %d of %d operators have signed; a new epoch needs more than half, whatever the threshold",
+		return fmt.Errorf("%w: %d of %d operators have signed; a new epoch needs a majority of them, regardless of the threshold",
 			ErrRecovery, len(approvals), len(operators.Keys))
 	}
 	return nil
@@ -237,7 +237,7 @@ func (f *SignedFinal) Verify(identityKey ed25519.PublicKey, clusterID ID) error 
 		return err
 	}
 	if f.Checkpoint.ClusterID != clusterID {
-		return fmt.Errorf("%w: the final checkpoint is of cluster %s", ErrRecovery, f.Checkpoint.ClusterID)
+		return fmt.Errorf("%w: the final checkpoint belongs to cluster %s", ErrRecovery, f.Checkpoint.ClusterID)
 	}
 	return verifySignature(identityKey, msg, f.Signature)
 }

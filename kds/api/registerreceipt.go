@@ -56,7 +56,7 @@ func OpenRegisterReceipt(raw []byte, identityKey ed25519.PublicKey, clusterID ID
 		return nil, fmt.Errorf("%w: %w", ErrRegisterReceipt, err)
 	}
 	if r.Word.Label != registerLabel || r.Word.ClusterID != [32]byte(clusterID) {
-		return nil, fmt.Errorf("%w: it is of cluster %s", ErrRegisterReceipt, ID(r.Word.ClusterID))
+		return nil, fmt.Errorf("%w: it belongs to cluster %s", ErrRegisterReceipt, ID(r.Word.ClusterID))
 	}
 	leaf, err := MarshalCanonical(&r.Word)
 	if err != nil {

@@ -80,15 +80,15 @@ func (s *RegisterStep) checkForm() error {
 	case RegisterProve:
 		proves = true
 	default:
-		return fmt.Errorf("%w: a step of kind %.20q; there are read, swap, prove and remove", ErrMalformed, s.Kind)
+		return fmt.Errorf("%w: unknown step kind %.20q; use read, swap, prove or remove", ErrMalformed, s.Kind)
 	}
 	switch {
 	case len(s.Receipt) > MaxRegisterReceipt:
 		return fmt.Errorf("%w: receipt of %d bytes, limit %d", ErrTooLarge, len(s.Receipt), MaxRegisterReceipt)
 	case versioned != (s.Version > 0) || !versioned && !s.Digest.IsZero():
-		return fmt.Errorf("%w: swap and remove name a version from 1 and its digest, the others none", ErrMalformed)
+		return fmt.Errorf("%w: swap and remove need a version of at least 1 and its digest; other steps take neither", ErrMalformed)
 	case proves != (len(s.Receipt) > 0):
-		return fmt.Errorf("%w: a receipt belongs to prove", ErrMalformed)
+		return fmt.Errorf("%w: prove needs a receipt, and other steps take none", ErrMalformed)
 	}
 	return nil
 }
@@ -125,7 +125,7 @@ func (r *RegisterCountRequest) Check() error {
 	case len(r.Constraint) > MaxConstraint:
 		return fmt.Errorf("%w: constraint of %d bytes, limit %d", ErrTooLarge, len(r.Constraint), MaxConstraint)
 	case r.Constraint == "" || r.Name != "" && !ValidName(r.Name):
-		return fmt.Errorf("%w: the constraint is empty, or no register can have the name", ErrMalformed)
+		return fmt.Errorf("%w: the constraint is empty, or the register name is invalid", ErrMalformed)
 	case r.Name == "" && !r.State.IsZero():
 		return fmt.Errorf("%w: a state without the name of its register", ErrMalformed)
 	}
@@ -165,11 +165,11 @@ func (*RegistersConfirmation) AdminKind() string { return AdminRegisters }
 func (c *RegistersConfirmation) Check() error {
 	switch {
 	case len(c.Constraint) > MaxConstraint || c.Name != "" && !ValidName(c.Name):
-		return fmt.Errorf("%w: a constraint of %d bytes, or a name that no register has", ErrAdmin, len(c.Constraint))
+		return fmt.Errorf("%w: a constraint of %d bytes, or an invalid register name", ErrAdmin, len(c.Constraint))
 	case c.Constraint == "" && (c.Name != "" || !c.Accept.IsZero()):
 		return fmt.Errorf("%w: a register without its constraint", ErrAdmin)
 	case !ValidAcceptance(c.Name, c.Accept, c.Version):
-		return fmt.Errorf("%w: a state is accepted for one register, in place of the version that it holds, or a list of states", ErrAdmin)
+		return fmt.Errorf("%w: accept either one register's state, with the version that it replaces, or a list of states", ErrAdmin)
 	}
 	return nil
 }

@@ -43,7 +43,7 @@ func (d *BindingsDrop) Check() error {
 	}
 	for i := 1; i < len(d.IDs); i++ {
 		if bytes.Compare(d.IDs[i-1][:], d.IDs[i][:]) >= 0 {
-			return fmt.Errorf("%w: the ids of bindings are sorted and distinct", ErrAdmin)
+			return fmt.Errorf("%w: the ids of bindings must be sorted and distinct", ErrAdmin)
 		}
 	}
 	return nil

@@ -51,7 +51,7 @@ func (r *NodeReport) checkForm() error {
 	if r.Disk != "" && !ValidName(r.Disk) || len(r.Certificates) > maxCertificates || slices.ContainsFunc(r.Certificates, bad) ||
 		min(r.MachinesAtQuota, r.BindingsAtQuota) < 0 ||
 		len(r.Waiting) > MaxMembers || slices.ContainsFunc(r.Waiting, func(w WaitingNode) bool { return !ValidSlot(w.Slot) }) {
-		return fmt.Errorf("%w: what the node says of itself", ErrMalformed)
+		return fmt.Errorf("%w: invalid node report", ErrMalformed)
 	}
 	return nil
 }

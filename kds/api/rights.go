@@ -30,14 +30,14 @@ func (t *TeamRights) Check() error {
 	case !ValidSlot(t.Name):
 		return fmt.Errorf("%w: team %.40q: up to %d of a-z, 0-9 and -", ErrAdmin, t.Name, MaxSlot)
 	case t.SecretQuota > MaxSecretQuota || len(t.Domains) > MaxTeamDomains:
-		return fmt.Errorf("%w: %d bytes of secrets and %d domains for a team, there may be %d and %d", ErrAdmin, t.SecretQuota, len(t.Domains), MaxSecretQuota, MaxTeamDomains)
+		return fmt.Errorf("%w: %d bytes of secrets and %d domains for a team, the limits are %d and %d", ErrAdmin, t.SecretQuota, len(t.Domains), MaxSecretQuota, MaxTeamDomains)
 	}
 	for i, d := range t.Domains {
 		if err := CheckDNSName(d); err != nil {
 			return fmt.Errorf("%w: %w", ErrAdmin, err)
 		}
 		if i > 0 && t.Domains[i-1] >= d {
-			return fmt.Errorf("%w: the domains of a team are sorted and distinct", ErrAdmin)
+			return fmt.Errorf("%w: the domains of a team must be sorted and distinct", ErrAdmin)
 		}
 	}
 	return nil

@@ -60,7 +60,7 @@ func OpenStates(raw []byte, hash ID) (list []AcceptedState, err error) {
 		return nil, fmt.Errorf("%w: %w", ErrStates, err)
 	}
 	if hashOfStates(raw) != hash {
-		return nil, fmt.Errorf("%w: it is another one than people have signed for", ErrStates)
+		return nil, fmt.Errorf("%w: it is not the list that was signed", ErrStates)
 	}
 	if err := translateCBORError(statesCodec.Unmarshal(raw, &list)); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrStates, err)

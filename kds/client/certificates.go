@@ -51,7 +51,7 @@ func (c *Client) Certificate(ctx context.Context, constraint string, key *ecdsa.
 			return err
 		}
 		if leaf := out.Chain[0]; !key.Equal(leaf.PublicKey) || len(leaf.URIs) != 1 || !leaf.NotAfter.After(out.Issued) {
-			return errors.New("the certificate is for another key, has no SPIFFE id, or has ended")
+			return errors.New("the certificate is for another key, has no SPIFFE id, or has expired")
 		}
 		return out.Chain[0].CheckSignatureFrom(out.Bundle[0])
 	}})
@@ -69,7 +69,7 @@ func (c *Client) Bundle(ctx context.Context) (bundle []*x509.Certificate, err er
 	var reply api.Bundle
 	err = c.runCall(ctx, call{http.MethodGet, "/v1/certificates/bundle", nil, &reply, func(epoch uint64) (err error) {
 		if reply.ClusterID != c.cfg.ClusterID || reply.Epoch < epoch {
-			return fmt.Errorf("it is of cluster %s, epoch %d", reply.ClusterID, reply.Epoch)
+			return fmt.Errorf("it belongs to cluster %s, epoch %d", reply.ClusterID, reply.Epoch)
 		}
 		bundle, err = parseCertificates(reply.Certificates)
 		return err

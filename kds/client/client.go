@@ -173,7 +173,7 @@ func (c *Client) Cluster(ctx context.Context) (api.Cluster, error) {
 			return err
 		}
 		if reply.Epoch < epoch {
-			return fmt.Errorf("it is of epoch %d, %d was seen", reply.Epoch, epoch)
+			return fmt.Errorf("it belongs to epoch %d, but epoch %d was already seen", reply.Epoch, epoch)
 		}
 		return reply.CheckForm()
 	}})
@@ -196,7 +196,7 @@ func (c *Client) Operate(ctx context.Context, req api.AdminRequest) (api.AdminRe
 	var reply api.AdminReply
 	err = c.runCall(ctx, call{http.MethodPost, pathAdmin, req, &reply, func(epoch uint64) error {
 		if reply.ClusterID != c.cfg.ClusterID || reply.Epoch != st.Epoch || reply.Sequence != st.Sequence || reply.Kind != st.Kind {
-			return fmt.Errorf("it answers for statement %d of epoch %d, %.40q", reply.Sequence, reply.Epoch, reply.Kind)
+			return fmt.Errorf("the response is for statement %d of epoch %d, %.40q", reply.Sequence, reply.Epoch, reply.Kind)
 		}
 		return nil
 	}})
@@ -235,7 +235,7 @@ func (c *Client) checkRealmAndEpoch(realm string, got uint64, constraint policy.
 		return fmt.Errorf("key of realm %q, want %q", realm, want)
 	}
 	if got < epoch {
-		return fmt.Errorf("key of epoch %d, %d was seen", got, epoch)
+		return fmt.Errorf("key of epoch %d, but epoch %d was already seen", got, epoch)
 	}
 	return nil
 }
@@ -258,7 +258,7 @@ func checkSameKey(q askedKey, a answeredKey, constraint policy.Constraint) error
 		(q.Version.Counter == 0 || q.Version.Counter == a.version.Counter) &&
 		(q.Version.GenerationID.IsZero() || q.Version.GenerationID == a.version.GenerationID)
 	if a.constraint != constraint.String() || a.name != q.Name || a.purpose != q.Purpose || !sameVersion {
-		return fmt.Errorf("it answers for %q %q %q version %d.%d, id %.16s", a.constraint, a.name, a.purpose, a.version.Generation, a.version.Counter, a.version.GenerationID)
+		return fmt.Errorf("the response is for %q %q %q version %d.%d, id %.16s", a.constraint, a.name, a.purpose, a.version.Generation, a.version.Counter, a.version.GenerationID)
 	}
 	return nil
 }

@@ -91,7 +91,7 @@ type Config struct {
 func (c *Config) check() error {
 	switch {
 	case c.ClusterID == api.ID{}:
-		return fmt.Errorf("%w: ClusterID is zero; pin the id that the cluster's genesis printed", ErrConfig)
+		return fmt.Errorf("%w: ClusterID is zero; pin the id that was printed at bootstrap", ErrConfig)
 	case c.Root.Key == nil:
 		return fmt.Errorf("%w: Root is empty; use attest.IntelRoot()", ErrConfig)
 	case len(c.Endpoints) == 0 || len(c.Endpoints) > MaxEndpoints:

@@ -61,7 +61,7 @@ func (c *Client) Versions(ctx context.Context, req api.VersionsRequest) (api.Ver
 
 func (c *Client) checkLive(cluster api.ID, got, epoch uint64, live api.LiveVersions) error {
 	if cluster != c.cfg.ClusterID || got < epoch || live.Generation == 0 || live.Retired >= live.Counter {
-		return fmt.Errorf("it is of cluster %s, epoch %d, with versions %+v", cluster, got, live)
+		return fmt.Errorf("it belongs to cluster %s, epoch %d, with versions %+v", cluster, got, live)
 	}
 	return nil
 }

@@ -16,7 +16,7 @@ func (c *Client) LogHead(ctx context.Context) (api.LogHead, error) {
 	err := c.runCall(ctx, call{http.MethodGet, "/v1/log/checkpoint", nil, &reply, func(epoch uint64) error {
 		head, err := reply.Open(c.identityKey(), c.cfg.ClusterID)
 		if err == nil && head.Epoch < epoch {
-			err = fmt.Errorf("it is of epoch %d, %d was seen", head.Epoch, epoch)
+			err = fmt.Errorf("it belongs to epoch %d, but epoch %d was already seen", head.Epoch, epoch)
 		}
 		return err
 	}})

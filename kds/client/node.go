@@ -115,7 +115,7 @@ func (c *Client) verifyNode(hello ratls.Hello, ev ratls.Evidence) (*attest.Verif
 		return nil, nil, err
 	}
 	if statement.Membership.Epoch != hello.Epoch {
-		return nil, nil, fmt.Errorf("%w: member of epoch %d, the channel is of epoch %d", api.ErrMembership, statement.Membership.Epoch, hello.Epoch)
+		return nil, nil, fmt.Errorf("%w: member of epoch %d, the channel belongs to epoch %d", api.ErrMembership, statement.Membership.Epoch, hello.Epoch)
 	}
 	if manifest.Root.ID != c.cfg.Root.ID() || manifest.Root.Simulated != c.cfg.Root.Simulated {
 		return nil, nil, fmt.Errorf("%w: the cluster trusts root %x, this client %s", ErrConfig, manifest.Root.ID[:8], c.cfg.Root.Name)

@@ -25,7 +25,7 @@ func Open(file string, cfg Config) (*Client, error) {
 		cfg.Root = attest.IntelRoot()
 	}
 	if m.Root.Simulated && !cfg.Root.Simulated {
-		return nil, fmt.Errorf("%w: %s is that of a simulated cluster, which protects nothing; to use it all the same, set Root to that of its world file (sim.OpenWorld)", ErrConfig, file)
+		return nil, fmt.Errorf("%w: %s describes a simulated cluster, which protects nothing; to use it anyway, set Root to the root in its world file (sim.OpenWorld)", ErrConfig, file)
 	}
 	cfg.ClusterID = f.ClusterID
 	if len(cfg.Endpoints) == 0 {

@@ -22,7 +22,7 @@ func (c *Client) Govern(ctx context.Context, req api.StatementRequest) (api.Stat
 	var reply api.StatementReply
 	err := c.runCall(ctx, call{http.MethodPost, pathPolicies, req, &reply, func(uint64) error {
 		if reply.ClusterID != c.cfg.ClusterID || reply.Policy.IsZero() || reply.Done != (reply.Missing == 0) {
-			return fmt.Errorf("it answers for policy %s of cluster %s", reply.Policy, reply.ClusterID)
+			return fmt.Errorf("the response is for policy %s of cluster %s", reply.Policy, reply.ClusterID)
 		}
 		return nil
 	}})
@@ -47,7 +47,7 @@ func (c *Client) Policy(ctx context.Context, which string) (api.Policy, error) {
 	err = c.runCall(ctx, call{http.MethodGet, pathPolicies + "/" + which, nil, &reply, func(epoch uint64) error {
 		switch {
 		case reply.ClusterID != c.cfg.ClusterID || reply.Epoch < epoch:
-			return fmt.Errorf("it is of cluster %s, epoch %d", reply.ClusterID, reply.Epoch)
+			return fmt.Errorf("it belongs to cluster %s, epoch %d", reply.ClusterID, reply.Epoch)
 		case id.IsZero() && reply.Name != which, !id.IsZero() && reply.ID != id:
 			return fmt.Errorf("it is policy %s, %q", reply.ID, reply.Name)
 		}
@@ -73,7 +73,7 @@ func (c *Client) Usage(ctx context.Context, req api.UsageRequest) (api.Usage, er
 	var reply api.Usage
 	err = c.runCall(ctx, call{http.MethodPost, pathPolicies + "/usage", req, &reply, func(uint64) error {
 		if reply.ClusterID != c.cfg.ClusterID || reply.Policy != cmp.Or(st.Policy, req.Policy) {
-			return fmt.Errorf("it answers for policy %s of cluster %s", reply.Policy, reply.ClusterID)
+			return fmt.Errorf("the response is for policy %s of cluster %s", reply.Policy, reply.ClusterID)
 		}
 		return nil
 	}})
@@ -96,7 +96,7 @@ func (c *Client) Policies(ctx context.Context, req api.ListRequest) (api.PolicyL
 	var reply api.PolicyList
 	err = c.runCall(ctx, call{http.MethodPost, pathPolicies + "/list", req, &reply, func(uint64) error {
 		if reply.ClusterID != c.cfg.ClusterID || reply.Team != st.Name || reply.After != "" && reply.After <= req.After {
-			return fmt.Errorf("it answers for team %.40q of cluster %s", reply.Team, reply.ClusterID)
+			return fmt.Errorf("the response is for team %.40q of cluster %s", reply.Team, reply.ClusterID)
 		}
 		return nil
 	}})

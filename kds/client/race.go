@@ -67,7 +67,7 @@ func (c *Client) raceEndpoints(ctx context.Context, cl call, t *tour, failed fun
 			if ctx.Err() != nil {
 				return contextError(ctx, t.joinErrors())
 			}
-			return fmt.Errorf("kds client: no endpoint proved to be a node of cluster %s that can answer: %w", c.cfg.ClusterID, t.joinErrors())
+			return fmt.Errorf("kds client: no endpoint proved to be an available node of cluster %s: %w", c.cfg.ClusterID, t.joinErrors())
 		}
 		select {
 		case <-late:

@@ -23,7 +23,7 @@ var (
 	ErrRegisterRemoved = register.ErrRemoved
 	// ErrRegisterRoom means that the cluster has no room for another register of the binding, or that the machine has used its daily
 	// quota.
-	ErrRegisterRoom = errors.New("kds client: the cluster has no room for another register of this binding; remove some that are no longer used, " +
+	ErrRegisterRoom = errors.New("kds client: the cluster has no capacity for another register of this binding; remove some that are no longer used, " +
 		"or ask the operators whether this machine has used its daily quota")
 	// ErrOutcome means that the answer to a swap was lost, and that the register has another version. The swap may have
 	// succeeded, or a delayed copy of it may still apply.
@@ -191,7 +191,7 @@ func (r *Register) errorOf(st *api.RegisterStep, a *registerAnswer) error {
 	case api.RegisterDone:
 		return nil
 	case api.RegisterUnconfirmed:
-		return fmt.Errorf("%w: register %s of the cluster, version %d; a newer receipt confirms it, or people with 'claviger cluster registers' or 'claviger policy registers'",
+		return fmt.Errorf("%w: register %s of the cluster, version %d; it must be confirmed by a newer receipt, or with 'claviger cluster registers' or 'claviger policy registers'",
 			register.ErrUnconfirmed, r.name, a.Version)
 	case api.RegisterRemoved:
 		return fmt.Errorf("%w: %s", ErrRegisterRemoved, r.name)
@@ -201,7 +201,7 @@ func (r *Register) errorOf(st *api.RegisterStep, a *registerAnswer) error {
 		if a.maybeDoneEarlier && a.Version != st.Version { // a delayed copy of a swap that came too early can still apply
 			return outcomeError(r.name, st.Version, a.Version)
 		}
-		return fmt.Errorf("%w: register %s is at version %d, and %d was to come", register.ErrConflict, r.name, a.Version, st.Version)
+		return fmt.Errorf("%w: register %s is at version %d, but the update was to version %d", register.ErrConflict, r.name, a.Version, st.Version)
 	}
 	return fmt.Errorf("%w: outcome %.20q", ErrReply, a.Outcome)
 }
@@ -286,7 +286,7 @@ func (c *Client) CountRegisters(ctx context.Context, req api.RegisterCountReques
 	var reply api.RegisterCount
 	err = c.runCall(ctx, call{http.MethodPost, pathRegisters + "/count", req, &reply, func(epoch uint64) error {
 		if reply.ClusterID != c.cfg.ClusterID || reply.Epoch < epoch || reply.Constraint != constraint.String() {
-			return fmt.Errorf("it answers for %.80q in epoch %d of cluster %s", reply.Constraint, reply.Epoch, reply.ClusterID)
+			return fmt.Errorf("the response is for %.80q in epoch %d of cluster %s", reply.Constraint, reply.Epoch, reply.ClusterID)
 		}
 		return nil
 	}})

@@ -125,7 +125,7 @@ func (c *Client) askEndpoints(ctx context.Context, cl call, failed func(error)) 
 		return ErrClosed
 	}
 	if c.cfg.AnyMember && cl.path != pathCluster && cl.path != pathAdmin {
-		return fmt.Errorf("%w: a client of any member may look at the cluster and submit statements, and nothing else", ErrConfig)
+		return fmt.Errorf("%w: a client that accepts any member can only read the cluster's status and submit statements", ErrConfig)
 	}
 	c.renewPoolIfOld()
 	t := newTour(c.endpoints.orderForCall())
@@ -169,7 +169,7 @@ func (c *Client) fetchAnswer(ctx context.Context, endpoint string, cl call) rawA
 	defer res.Body.Close()
 	a := rawAnswer{endpoint: endpoint, server: peer.Key, epoch: peer.Epoch, revision: c.noteRevision(endpoint, res), status: res.StatusCode}
 	if a.revision < request.nodeRevision && res.StatusCode != http.StatusOK {
-		return noAnswer(endpoint, fmt.Errorf("%s: an older node has taken this address, of revision %d after %d: asking it anew", endpoint, a.revision, request.nodeRevision))
+		return noAnswer(endpoint, fmt.Errorf("%s: an older node now has this address (API revision %d, was %d): retrying", endpoint, a.revision, request.nodeRevision))
 	}
 	// The buffer has the announced size, because a growing buffer would leave copies of a key in memory.
 	buf := bytes.NewBuffer(make([]byte, 0, min(max(res.ContentLength, 512), api.MaxReplyBody)+1))
@@ -205,7 +205,7 @@ func (c *Client) sendRequest(ctx context.Context, endpoint, method, path string,
 	epoch := c.Epoch()
 	res, err := c.transport.RoundTrip(req)
 	if err != nil && ctx.Err() != nil && peer.Verified != nil {
-		err = fmt.Errorf("no answer yet (a node holds a request while too few nodes answer it): %w", err)
+		err = fmt.Errorf("no answer yet (a node holds requests while it has no quorum): %w", err)
 	}
 	if err != nil {
 		return nil, ratls.Peer{}, fmt.Errorf("%s: %w", endpoint, err)
@@ -213,7 +213,7 @@ func (c *Client) sendRequest(ctx context.Context, endpoint, method, path string,
 	if peer.Verified == nil || peer.Epoch < epoch {
 		// This pooled connection leads to a node of an earlier epoch, whose answers are no longer accepted.
 		c.transport.Renew()
-		return nil, ratls.Peer{}, errors.Join(fmt.Errorf("%s: the connection is of epoch %d, %d was seen: connecting anew", endpoint, peer.Epoch, epoch), res.Body.Close())
+		return nil, ratls.Peer{}, errors.Join(fmt.Errorf("%s: the connection belongs to epoch %d, but epoch %d was already seen: reconnecting", endpoint, peer.Epoch, epoch), res.Body.Close())
 	}
 	return res, peer, nil
 }

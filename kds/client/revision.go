@@ -12,7 +12,7 @@ import (
 )
 
 // ErrOutdated means that a node is too old for a request. If a call fails with this error, update the cluster first.
-var ErrOutdated = errors.New("kds client: the node is older than the request needs; update the nodes of the cluster first")
+var ErrOutdated = errors.New("kds client: the node is too old for this request; update the nodes of the cluster first")
 
 // pathRevision is requested only for the header of its answer. Every node serves this path, and answers without reading its state.
 const pathRevision = "/v1/openapi.json"

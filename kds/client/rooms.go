@@ -51,7 +51,7 @@ func (c *Client) Team(ctx context.Context, name string) (api.TeamUse, error) {
 	var revision uint64
 	err := c.runCall(withShownRevision(ctx, &revision), call{http.MethodGet, "/v1/teams/" + name, nil, &use, func(uint64) error {
 		if use.Rights.Name != name {
-			return fmt.Errorf("it answers for team %.40q", use.Rights.Name)
+			return fmt.Errorf("the response is for team %.40q", use.Rights.Name)
 		}
 		return use.Rights.Check()
 	}})

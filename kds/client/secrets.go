@@ -47,7 +47,7 @@ func (s *Secret) Fields() (map[string]string, error) {
 	}
 	var fields map[string]string
 	if json.Unmarshal(s.Value, &fields) != nil || fields == nil { // drop the JSON error, because it could contain the value
-		return nil, fmt.Errorf("%w: %s is no JSON object of strings", ErrSecretValue, s.Name)
+		return nil, fmt.Errorf("%w: %s is not a JSON object of strings", ErrSecretValue, s.Name)
 	}
 	return fields, nil
 }
@@ -81,7 +81,7 @@ func (c *Client) Secret(ctx context.Context, constraint, name string) (*Secret, 
 	}
 	value, err := aead.Open([]byte{}, nil, reply.Ciphertext, nil)
 	if err != nil {
-		return nil, fmt.Errorf("%w: version %d of %s does not open", ErrSecretValue, reply.Secret.Version, name)
+		return nil, fmt.Errorf("%w: version %d of %s cannot be decrypted", ErrSecretValue, reply.Secret.Version, name)
 	}
 	return &Secret{SecretInfo: reply.Secret, Value: value, Epoch: reply.Receipt.Epoch, Receipt: reply.Receipt}, nil
 }
@@ -93,7 +93,7 @@ func (c *Client) checkRecord(receipt *api.Receipt, constraint policy.Constraint,
 		return nil, err
 	}
 	if record.Constraint != constraint.String() || record.Purpose != purpose || record.Name != name {
-		return nil, fmt.Errorf("%w: it records another release than this reply", api.ErrReceipt)
+		return nil, fmt.Errorf("%w: it records a different key release than this reply", api.ErrReceipt)
 	}
 	return record, c.checkRealmAndEpoch(record.Realm, record.Epoch, constraint, epoch)
 }
@@ -151,7 +151,7 @@ func (c *Client) requestDraft(ctx context.Context, policyID api.ID, name string,
 	}
 	err := c.runCall(ctx, call{http.MethodPost, "/v1/secrets/draft", req, &draft, func(epoch uint64) error {
 		if draft.ClusterID != c.cfg.ClusterID || draft.Epoch < epoch {
-			return fmt.Errorf("it is of cluster %s, epoch %d", draft.ClusterID, draft.Epoch)
+			return fmt.Errorf("it belongs to cluster %s, epoch %d", draft.ClusterID, draft.Epoch)
 		}
 		return nil
 	}})
@@ -172,7 +172,7 @@ func (c *Client) WriteSecret(ctx context.Context, write api.SecretWrite) (api.Se
 	var info api.SecretInfo
 	err = c.runCall(ctx, call{http.MethodPost, "/v1/secrets/write", write, &info, func(uint64) error {
 		if info.Name != statement.Secret || info.Version != statement.Version {
-			return fmt.Errorf("it answers for version %d of %.128q", info.Version, info.Name)
+			return fmt.Errorf("the response is for version %d of %.128q", info.Version, info.Name)
 		}
 		return nil
 	}})

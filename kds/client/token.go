@@ -132,13 +132,13 @@ func (v *TokenVerifier) checkExpected(r *ear.Result, want Expect, policyID strin
 	before := !a.Verdict.OK && len(a.PolicyIDs) == 0
 	switch e := r.Evidence; {
 	case r.Issuer != api.ClusterURN(v.clusterID):
-		return fmt.Errorf("it is issued as %.100s", r.Issuer)
+		return fmt.Errorf("its issuer is %.100s", r.Issuer)
 	case a.Verdict.Epoch < want.MinEpoch:
-		return fmt.Errorf("it is of epoch %d, %d was seen", a.Verdict.Epoch, want.MinEpoch)
+		return fmt.Errorf("it belongs to epoch %d, but epoch %d was already seen", a.Verdict.Epoch, want.MinEpoch)
 	case policyID != "" && !before && !slices.Equal(a.PolicyIDs, []string{policyID}):
-		return fmt.Errorf("it is by policy %.200q, want %s", a.PolicyIDs, policyID)
+		return fmt.Errorf("it was appraised under policy %.200q, want %s", a.PolicyIDs, policyID)
 	case e != nil && (!attest.TrustCovers(v.root.ID, e.Root) || e.Simulated != v.root.Simulated):
-		return errors.New("the evidence is under another root of trust than the cluster's manifest names")
+		return errors.New("the evidence's root of trust differs from the one in the cluster's manifest")
 	case e != nil && want.ReportData != nil && e.ReportData != [64]byte(*want.ReportData):
 		return errors.New("the evidence carries other report data")
 	}

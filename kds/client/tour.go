@@ -120,7 +120,7 @@ func (t *tour) countRefusal(endpoint, slot string, err error) error {
 func (t *tour) noteFailure(endpoint string, err error) {
 	f := classifyError(err)
 	if f == needsMajority { // do not wrap err, because callers would treat a wrapped refusal as final
-		err = fmt.Errorf("%s refuses, and no majority of the nodes has confirmed that: %v", endpoint, err)
+		err = fmt.Errorf("%s refused the request, but no quorum has confirmed the refusal: %v", endpoint, err)
 	}
 	t.errs[endpoint] = err
 	if f == skipEndpoint || f == needsMajority {

@@ -66,7 +66,7 @@ func (p Params) check() error {
 	case p.Name == "" || len(p.Name) > maxNameSize:
 		return fmt.Errorf("%w: name of %d bytes, want 1 to %d", ErrParams, len(p.Name), maxNameSize)
 	case p.Counter == 0:
-		return fmt.Errorf("%w: counters begin at 1", ErrParams)
+		return fmt.Errorf("%w: key versions begin at 1", ErrParams)
 	}
 	return nil
 }

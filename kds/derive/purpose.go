@@ -12,7 +12,7 @@ var (
 	ErrPurpose = errors.New("derive: unknown purpose")
 	ErrRealm   = errors.New("derive: unknown realm")
 	ErrParams  = errors.New("derive: parameters refused")
-	ErrNoHalf  = errors.New("derive: this purpose has no public half")
+	ErrNoHalf  = errors.New("derive: this purpose has no public key")
 )
 
 // MaxRaw is the largest raw key in bytes.

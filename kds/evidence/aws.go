@@ -11,7 +11,7 @@ import (
 
 var (
 	// ErrAWSOff refuses evidence of AWS, unverified, until the operators allow it.
-	ErrAWSOff = errors.New("evidence: this cluster does not accept evidence of AWS")
+	ErrAWSOff = errors.New("evidence: this cluster does not accept AWS evidence")
 	// ErrClockBehind means that AWS has signed a time which this node's clock has not reached. The evidence is genuine, so another
 	// node may accept it.
 	ErrClockBehind = errors.New("evidence: this node's clock is behind AWS's; ask another node, and correct the clock of this one")
@@ -37,7 +37,7 @@ func (j *Judge) assessAWS(q *attest.Quote, d Demand, now time.Time) (*verificati
 	v, err := j.verifier.Verify(q, nil, now)
 	if errors.Is(err, attest.ErrClock) {
 		if _, forged := j.verifier.Verify(q, nil, made); forged == nil {
-			return nil, fmt.Errorf("%w: it shows %s, and the document is of %s", ErrClockBehind, now.Format(time.RFC3339), made.Format(time.RFC3339))
+			return nil, fmt.Errorf("%w: it shows %s, and the document is dated %s", ErrClockBehind, now.Format(time.RFC3339), made.Format(time.RFC3339))
 		}
 	}
 	if err != nil {

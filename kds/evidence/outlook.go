@@ -158,7 +158,7 @@ func (j *Judge) Foretell(ctx context.Context) {
 		}
 		if err != nil { // keep the previous result
 			kind := newNextEvaluation(key)
-			j.logger.InfoContext(ctx, "nothing is known of the next evaluation", "tee", key.TEE, "fmspc", kind.FMSPC, "product", kind.Product, "reason", err)
+			j.logger.InfoContext(ctx, "could not get the next TCB evaluation", "tee", key.TEE, "fmspc", kind.FMSPC, "product", kind.Product, "reason", err)
 			i := slices.IndexFunc(before, func(e api.NextEvaluation) bool {
 				return e.TEE == key.TEE && e.FMSPC == kind.FMSPC && e.Product == kind.Product
 			})
@@ -180,7 +180,7 @@ func (j *Judge) Foretell(ctx context.Context) {
 				if e.TEE == string(attest.SNP) {
 					cause = "AMD'S NEXT BULLETINS REFUSE"
 				}
-				j.logger.WarnContext(ctx, cause+" MACHINES that get keys today: update their firmware before", "from", e.From.Format(time.DateOnly),
+				j.logger.WarnContext(ctx, cause+" MACHINES that get keys today: update their firmware before it takes effect", "from", e.From.Format(time.DateOnly),
 					"refused", e.Refused, "machines", e.Machines, "nodes", e.Slots, "tee", e.TEE, "fmspc", e.FMSPC, "product", e.Product, "status", e.Status, "advisories", e.Advisories)
 			}
 		}

@@ -43,7 +43,7 @@ func (j *Judge) checkPlatform(q *attest.Quote, known *quoteFacts, raw []byte, no
 	h := j.newVerification(said, now)
 	if tee := said.quote.TEE(); tee != attest.SGX && tee != attest.TDX && j.machine.Level() < state.LevelMakers {
 		h.errUnsupported = &attest.Error{Stage: attest.StageParse, Err: fmt.Errorf("%w: some nodes of this cluster do not know evidence of %s", attest.ErrUnsupported, tee),
-			Hint: "update all nodes; 'claviger cluster status' shows who is behind"}
+			Hint: "update all nodes; 'claviger cluster status' shows which are outdated"}
 	}
 	return h, nil
 }

@@ -136,7 +136,7 @@ func (a *Alternative) check() error {
 	case kinds == 0:
 		return fmt.Errorf("name the code, with sgx, tdx, snp, nitro_tpm or nitro")
 	case kinds > 1:
-		return fmt.Errorf("these are two alternatives: write each of sgx, tdx, snp, nitro_tpm and nitro with a dash of its own")
+		return fmt.Errorf("these are two alternatives: write each of sgx, tdx, snp, nitro_tpm and nitro as a separate list item")
 	}
 	if err := a.checkAWS(); err != nil {
 		return err
@@ -144,7 +144,7 @@ func (a *Alternative) check() error {
 	if x := a.SGX; x != nil {
 		switch {
 		case x.Enclave != "" && (x.Signer != "" || x.Product != nil || x.MinSVN != 0):
-			return fmt.Errorf("sgx: enclave names one build; signer, product and min_svn do not go with it")
+			return fmt.Errorf("sgx: enclave names one build; signer, product and min_svn cannot be combined with it")
 		case x.Signer != "" && x.Product == nil:
 			return fmt.Errorf("sgx: a signer signs many products: add product")
 		case x.Enclave == "" && x.Signer == "":
@@ -169,10 +169,10 @@ func (a *Alternative) check() error {
 func (t *TCB) check() error {
 	for i, s := range t.Accept {
 		if !slices.Contains(policy.Acceptable(), attest.Status(s)) {
-			return fmt.Errorf("accept: %.60q is no status that can be accepted; there are %s", s, joinStatuses(policy.Acceptable()))
+			return fmt.Errorf("accept: %.60q is not an acceptable status; use %s", s, joinStatuses(policy.Acceptable()))
 		}
 		if slices.Contains(t.Accept[:i], s) {
-			return fmt.Errorf("accept: %s stands twice", s)
+			return fmt.Errorf("accept: %s appears twice", s)
 		}
 	}
 	return nil
@@ -239,7 +239,7 @@ func (a *Alternative) toConstraint() (policy.Constraint, error) {
 	// White space separates tokens. A value with white space could let in code that no field of the document names.
 	for _, token := range tokens {
 		if strings.ContainsFunc(token, unicode.IsSpace) {
-			return policy.Constraint{}, fmt.Errorf("%.80q: a value holds no white space", token)
+			return policy.Constraint{}, fmt.Errorf("%.80q: a value must not contain white space", token)
 		}
 	}
 	return policy.ParseConstraint(strings.Join(tokens, " "))

@@ -67,7 +67,7 @@ func (c *Certificates) check() error {
 			return documentError("certificates.dns", "%v", err)
 		}
 		if slices.Contains(c.DNS[:i], name) {
-			return documentError("certificates.dns", "%s stands twice", name)
+			return documentError("certificates.dns", "%s appears twice", name)
 		}
 	}
 	_, err := c.Life()
@@ -90,7 +90,7 @@ func (c *Certificates) inWords() string {
 		text = "name " + strings.Join(names, ", ")
 	}
 	if c == nil || c.Lifetime == "" {
-		return text + ", and last 24h"
+		return text + ", and are valid for 24h"
 	}
-	return text + ", and last " + c.Lifetime
+	return text + ", and are valid for " + c.Lifetime
 }

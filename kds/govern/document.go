@@ -121,7 +121,7 @@ func (d *Document) Check() error {
 		return documentError("policy", "%.80q is not a name; write team/name, each of a-z, 0-9 and -, up to %d", d.Policy, api.MaxSlot)
 	}
 	if len(d.Allow) > MaxAlternatives {
-		return documentError("allow", "%d alternatives, there may be %d", len(d.Allow), MaxAlternatives)
+		return documentError("allow", "%d alternatives, the limit is %d", len(d.Allow), MaxAlternatives)
 	}
 	for i := range d.Allow {
 		if err := d.Allow[i].check(); err != nil {
@@ -140,7 +140,7 @@ func (d *Document) Check() error {
 		return documentError("limits.releases_per_minute", "%d; write 1 to %d, or leave limits out", l.ReleasesPerMinute, maxPerMinute)
 	}
 	if len(d.Keys) > MaxKeyRules {
-		return documentError("keys", "%d rules, there may be %d", len(d.Keys), MaxKeyRules)
+		return documentError("keys", "%d rules, the limit is %d", len(d.Keys), MaxKeyRules)
 	}
 	for i := range d.Keys {
 		if err := d.Keys[i].check(); err != nil {
@@ -148,7 +148,7 @@ func (d *Document) Check() error {
 		}
 	}
 	if len(d.Writers) > MaxApprovers {
-		return documentError("writers", "%d keys, there may be %d", len(d.Writers), MaxApprovers)
+		return documentError("writers", "%d keys, the limit is %d", len(d.Writers), MaxApprovers)
 	}
 	return cmp.Or(d.Approvers.check(), checkKeys("writers", d.Writers), d.Certificates.check())
 }
@@ -167,14 +167,14 @@ func SplitName(s string) (team, name string, ok bool) {
 func (k *KeyRule) check() error {
 	begin, _ := strings.CutSuffix(k.Name, "*")
 	if k.Name != "*" && !api.ValidName(begin) || strings.Contains(begin, "*") {
-		return fmt.Errorf("name %.80q: write the name of a key, or its beginning and a *", k.Name)
+		return fmt.Errorf("name %.80q: write the name of a key, or a prefix followed by *", k.Name)
 	}
 	for i, p := range k.Purposes {
 		if _, err := derive.ParsePurpose(p); err != nil {
-			return fmt.Errorf("purposes: %.40q is none; there are raw/1 to raw/64, aes-256, x25519, ed25519, p256 and age", p)
+			return fmt.Errorf("purposes: %.40q is unknown; the purposes are raw/1 to raw/64, aes-256, x25519, ed25519, p256 and age", p)
 		}
 		if slices.Contains(k.Purposes[:i], p) {
-			return fmt.Errorf("purposes: %s stands twice", p)
+			return fmt.Errorf("purposes: %s appears twice", p)
 		}
 	}
 	return nil
@@ -207,7 +207,7 @@ func checkKeys(place string, list []string) error {
 			return documentError(fmt.Sprintf("%s, entry %d", place, i+1), "write %q", key)
 		}
 		if slices.Contains(seen, string(key.Wire)) {
-			return documentError(place, "%s stands twice; nobody signs for two", key.Fingerprint())
+			return documentError(place, "%s appears twice; each key counts only once", key.Fingerprint())
 		}
 		seen = append(seen, string(key.Wire))
 	}
@@ -253,7 +253,7 @@ func (d *Document) checkFixedRules() error {
 	for i, text := range a.Keys {
 		wire := wireOf(text)
 		if at := slices.IndexFunc(a.Keys, func(other string) bool { return bytes.Equal(wireOf(other), wire) }); len(wire) == 0 || at != i {
-			return documentError("approvers.keys", "entry %d is no key, or stands twice", i+1)
+			return documentError("approvers.keys", "entry %d is not a key, or appears twice", i+1)
 		}
 	}
 	return nil

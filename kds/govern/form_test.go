@@ -273,7 +273,7 @@ func TestSizeOfSignatures(t *testing.T) {
 func TestDescribe(t *testing.T) {
 	t.Parallel()
 	rest := []string{"approver  " + alice.Text(), "approver  " + bob.Text(), "changes   need 1 of 2 approvers"}
-	code := "lets in   " + document().Allow[0].String()
+	code := "allows    " + document().Allow[0].String()
 	keys := func(d *govern.Document) { d.Keys = []govern.KeyRule{{Name: "db"}} }
 	for name, c := range map[string]struct {
 		change func(*govern.Document)

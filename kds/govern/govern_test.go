@@ -97,7 +97,7 @@ func TestDocumentRefusals(t *testing.T) {
 		{"two kinds at once", func(d *govern.Document) { d.Allow[0].TDX = &govern.TDX{} }, "two alternatives"},
 		{"a signer without a product", func(d *govern.Document) { d.Allow[0].SGX.Product = nil }, "add product"},
 		{"an enclave and a signer", func(d *govern.Document) { d.Allow[0].SGX.Enclave = enclave }, "enclave names one build"},
-		{"a short signer", func(d *govern.Document) { d.Allow[0].SGX.Signer = "5a" }, "64 hexadecimal digits"},
+		{"a short signer", func(d *govern.Document) { d.Allow[0].SGX.Signer = "5a" }, "exactly 64 hexadecimal digits"},
 		{"the same twice", func(d *govern.Document) { d.Allow = append(d.Allow, d.Allow[0]) }, "alternatives 1 and 2 are the same"},
 		{"firmware alone", td(func(x *govern.TDX) { x.RTMR2 = "" }), "MRTD measures firmware only"},
 		{"firmware alone, accepted without need", td(func(x *govern.TDX) { x.FirmwareOnly = true }), "pin the kernel already"},

@@ -41,7 +41,7 @@ func (s *Statement) checkHolders() error {
 	moved := strings.Fields(s.Holders)
 	switch {
 	case s.Kind != RetireKeys && s.GivesUpHolders():
-		return errors.New("only a retirement gives holders up")
+		return errors.New("only a retirement can abandon holders")
 	case (s.Kind == MoveHolders) != (len(moved) > 0), s.Kind != MoveHolders && (s.Generation != 0 && s.Kind != RotateKeys || s.Holders != ""):
 		return errors.New("a move names its holders, and no other statement does")
 	case s.Repeats > 0 && (s.Kind != MoveHolders || s.Repeats >= s.Epoch):
@@ -55,7 +55,7 @@ func (s *Statement) checkHolders() error {
 			return err
 		}
 		if i < len(moved) && !slices.Contains([]string{api.HolderProgram, api.HolderNamed, api.HolderAsked, api.HolderBuild}, holder.Kind) {
-			return fmt.Errorf("approvers move holders of the kinds program, named, asked and build; 'claviger key retire --help' says how %s moves", text)
+			return fmt.Errorf("approvers can move only holders of the kinds program, named, asked and build; see 'claviger key retire --help' for %s", text)
 		}
 	}
 	if h := s.Handover; h != nil {

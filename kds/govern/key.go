@@ -54,13 +54,13 @@ func ParseKey(text string) (Key, error) {
 	key, comment, options, _, err := ssh.ParseAuthorizedKey([]byte(text))
 	switch {
 	case err != nil:
-		return Key{}, fmt.Errorf("%.60q is no public SSH key; write one as in a .pub file, which begins with ssh-ed25519 or the like", text)
+		return Key{}, fmt.Errorf("%.60q is not a public SSH key; write one as in a .pub file, which begins with ssh-ed25519 or the like", text)
 	case len(options) > 0:
-		return Key{}, errors.New("options before the key mean nothing here; leave them out")
+		return Key{}, errors.New("options before the key are not supported; leave them out")
 	case !slices.Contains(allowedKeyTypes, key.Type()):
 		return Key{}, fmt.Errorf("a key of type %s; make one with 'ssh-keygen -t ed25519', or ed25519-sk for a security key", key.Type())
 	case len(comment) > maxComment || !isPrintable(comment):
-		return Key{}, fmt.Errorf("the comment %.80q: up to %d bytes that can be printed", comment, maxComment)
+		return Key{}, fmt.Errorf("the comment %.80q must be printable, with at most %d bytes", comment, maxComment)
 	}
 	return Key{key.Marshal(), strings.Join(strings.Fields(comment), " "), key}, nil
 }
@@ -89,7 +89,7 @@ func ParseWire(wire []byte) (Key, error) {
 	}
 	key, err := ssh.ParsePublicKey(wire)
 	if err != nil || !bytes.Equal(key.Marshal(), wire) || !slices.Contains(allowedKeyTypes, key.Type()) {
-		return Key{}, errors.New("no public SSH key that may approve")
+		return Key{}, errors.New("not a supported public SSH key")
 	}
 	return Key{Wire: wire, key: key}, nil
 }
@@ -123,7 +123,7 @@ func decodeSignature(raw []byte) (*sshsig.Signature, error) {
 		return nil, fmt.Errorf("%w: %w", ErrSignature, err)
 	}
 	if !bytes.Equal(sig.Marshal(), raw) {
-		return nil, fmt.Errorf("%w: something is left over", ErrSignature)
+		return nil, fmt.Errorf("%w: trailing data", ErrSignature)
 	}
 	return sig, nil
 }

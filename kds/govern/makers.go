@@ -101,7 +101,7 @@ func (d *Document) FeatureLevel() uint64 {
 	return level
 }
 
-var errNoBuild = errors.New("the constraint names more or less than one build")
+var errNoBuild = errors.New("the constraint must name exactly one build")
 
 // AlternativeOf converts an inline constraint into an alternative. The constraint must name exactly one build, as the result of
 // policy.Recommended does. On Azure, the PCRs name the build. There the constraint may name the paravisor by its signer and a

@@ -130,7 +130,7 @@ func TestDemandsOnAzure(t *testing.T) {
 	t.Parallel()
 	r := strings.Repeat("b2", 32)
 	build := "TD:" + strings.Repeat("a1", 48) + " PCR4:" + r + " PCR8:" + r + " PCR9:" + r + " PCR11:" + r + " PCR12:" + r
-	for token, says := range map[string]string{"STATELESS_TPM": "no state from the host", "BOUND_REPORT": "a new report of the hardware"} {
+	for token, says := range map[string]string{"STATELESS_TPM": "no state from the host", "BOUND_REPORT": "a fresh hardware report"} {
 		a := must(govern.AlternativeOf(must(policy.ParseConstraint(build + " " + token))))
 		d := &govern.Document{Allow: []govern.Alternative{a}}
 		if a.StatelessTPM == a.BoundReport || !strings.Contains(a.String(), says) || d.FeatureLevel() != 13 {
@@ -139,7 +139,7 @@ func TestDemandsOnAzure(t *testing.T) {
 		// Approvers see when a demand is dropped.
 		a.StatelessTPM, a.BoundReport = false, false
 		changes := strings.Join(govern.Differences(d, &govern.Document{Allow: []govern.Alternative{a}}), "\n")
-		if !strings.Contains(changes, "shuts out") || strings.Count(changes, says) != 1 {
+		if !strings.Contains(changes, "revokes") || strings.Count(changes, says) != 1 {
 			t.Errorf("%s is dropped: %s", token, changes)
 		}
 	}

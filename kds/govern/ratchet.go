@@ -12,9 +12,9 @@ const MaxFloors = 256
 
 // Reasons why a document may not follow another.
 var (
-	ErrFrozen  = errors.New("the policy is frozen: its document stays as it is")
-	ErrRatchet = errors.New("min_svn may not fall: a build that was shut out stays out")
-	ErrName    = errors.New("a policy keeps its name")
+	ErrFrozen  = errors.New("the policy is frozen: its document cannot be changed")
+	ErrRatchet = errors.New("min_svn cannot be lowered: a revoked build stays revoked")
+	ErrName    = errors.New("a policy cannot be renamed")
 )
 
 // Floor is the lowest security version that a policy allows for a product. It never falls.
@@ -79,7 +79,7 @@ func (d *Document) Follow(old *Document, floors []Floor) ([]Floor, error) {
 		next[at].MinSVN = f.MinSVN
 	}
 	if len(next) > MaxFloors {
-		return nil, documentError("allow", "the policy has had %d products, which is the limit; go on with a new policy", MaxFloors)
+		return nil, documentError("allow", "the policy has had %d products, which is the limit; create a new policy", MaxFloors)
 	}
 	return next, nil
 }

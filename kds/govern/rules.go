@@ -57,7 +57,7 @@ func (a *Alternative) checkedConstraint() (policy.Constraint, error) {
 func (r *Rules) Admit(v *attest.Verified, now time.Time) error {
 	denied := &policy.Denied{}
 	if len(r.Allow) == 0 {
-		denied.Failures = []policy.Failure{{Clause: "allow", Want: "an alternative", Got: "none", Hint: "the policy lets nobody in yet; its approvers add code to allow"}}
+		denied.Failures = []policy.Failure{{Clause: "allow", Want: "an alternative", Got: "none", Hint: "the policy allows no builds yet; ask its approvers to run 'claviger policy allow'"}}
 	}
 	for i := range r.Allow {
 		failures := r.failedClauses(i, v, now)
@@ -87,7 +87,7 @@ func (r *Rules) Knows(v *attest.Verified, now time.Time) bool {
 func (r *Rules) failedClauses(i int, v *attest.Verified, now time.Time) []policy.Failure {
 	if r.constraints[i].IsZero() {
 		_, err := r.Allow[i].checkedConstraint()
-		return []policy.Failure{{Clause: "allow", Want: "an alternative that can be used", Got: fmt.Sprint(err), Hint: "let the policy's approvers mend it"}}
+		return []policy.Failure{{Clause: "allow", Want: "a valid alternative", Got: fmt.Sprint(err), Hint: "ask the policy's approvers to correct it"}}
 	}
 	var failures []policy.Failure
 	if err := r.constraints[i].Check(v, now); err != nil {
@@ -116,7 +116,7 @@ func (r *Rules) checkFloor(c *attest.SGXClaims) []policy.Failure {
 		return nil
 	}
 	return []policy.Failure{{Clause: "min_svn", Want: fmt.Sprintf("ISVSVN of at least %d", r.floors[at].MinSVN), Got: fmt.Sprintf("ISVSVN %d", c.ISVSVN),
-		Hint: "the policy has shut this build out for good, also by its name; run a newer one"}}
+		Hint: "the policy has revoked this build permanently, even if it is listed by measurement; run a newer one"}}
 }
 
 // checkStatus compares a platform's status with the Accept list. An inline constraint checks only the level of a status.
@@ -126,7 +126,7 @@ func (t *TCB) checkStatus(c attest.TCBClaims) []policy.Failure {
 		return nil
 	}
 	return []policy.Failure{{Clause: "tcb.accept", Want: strings.Join(t.Accept, " or "), Got: status, Advisories: c.Advisories, TCBDate: c.Date,
-		Hint: "update the platform's firmware and microcode, or let the approvers add the status"}}
+		Hint: "the policy does not accept the platform's TCB status; update its firmware and microcode, or ask the approvers to add the status"}}
 }
 
 // Covers decides whether the policy has a key of that name and purpose. It returns nil or a *policy.Denied.
@@ -139,7 +139,7 @@ func (d *Document) Covers(name, purpose string) error {
 		rules[i] = d.Keys[i].String()
 	}
 	return &policy.Denied{Failures: []policy.Failure{{Clause: "keys", Want: strings.Join(rules, ", or "), Got: name + " for " + purpose,
-		Hint: "ask for a key that the policy has, or let its approvers add a rule"}}}
+		Hint: "the policy has no rule for this key; ask for another key, or ask its approvers to add a rule"}}}
 }
 
 // Fresh refuses evidence that is bound to a TLS key instead of its connection, unless the document allows that. It checks no time.
@@ -148,7 +148,7 @@ func (d *Document) Fresh(keyBound bool) error {
 	if !keyBound || d.Freshness == FreshKey {
 		return nil
 	}
-	return NotFresh("let the policy's approvers add 'freshness: key'")
+	return NotFresh("ask the policy's approvers to add 'freshness: key'")
 }
 
 // NotFresh returns the refusal of evidence that is bound to a TLS key. Its hint suggests another client, or the remedy that the

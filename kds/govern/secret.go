@@ -57,7 +57,7 @@ func ParseSecret(text []byte) (*SecretStatement, error) {
 		return nil, err
 	}
 	if !bytes.Equal(text, again) {
-		return nil, fmt.Errorf("%w: it was written in another form; sign the text as 'claviger secret' wrote it", ErrStatement)
+		return nil, fmt.Errorf("%w: it is not in canonical form; sign the text as 'claviger secret' wrote it", ErrStatement)
 	}
 	return &s, nil
 }

@@ -123,7 +123,7 @@ func Parse(text []byte) (*Statement, error) {
 		return nil, err
 	}
 	if !bytes.Equal(text, again) {
-		return nil, fmt.Errorf("%w: it was written in another form; sign the file as 'claviger policy' wrote it", ErrStatement)
+		return nil, fmt.Errorf("%w: it is not in canonical form; sign the file as 'claviger policy' wrote it", ErrStatement)
 	}
 	return s, nil
 }
@@ -162,17 +162,17 @@ func (s *Statement) check() error {
 		}
 	}
 	if s.Register != "" && (s.Kind != ConfirmRegisters || !api.ValidName(s.Register)) {
-		return bad("it names a register, and is not about any, or that is no name")
+		return bad("its register name is invalid, or not allowed in this kind of statement")
 	}
 	if !api.ValidAcceptance(s.Register, s.Accept, s.Version) || !s.Accept.IsZero() && s.Kind != ConfirmRegisters {
-		return bad("a state is accepted for one register, in place of the version that it holds, or a list of states")
+		return bad("accept either one register's state, with the version that it replaces, or a list of states")
 	}
 	if err := s.checkHolders(); err != nil {
 		return bad(err.Error())
 	}
 	if s.Kind == Read {
 		if s.Document != nil || s.Counter != 0 || !s.Proposal.IsZero() || !s.After.IsZero() {
-			return bad("who reads changes nothing")
+			return bad("a read statement cannot contain changes")
 		}
 		if s.Policy.IsZero() && api.ValidSlot(s.Name) { // a team
 			return s.checkTime(bad)
@@ -187,14 +187,14 @@ func (s *Statement) check() error {
 	case documented != (s.Document != nil) || documented != (s.Name == ""):
 		return bad("it needs a document, or else the name of the policy")
 	case counted != (s.Counter > 0) || (s.Kind == Reject) == s.Proposal.IsZero():
-		return bad("it does not say what it is about")
+		return bad("its fields do not match its kind")
 	case s.Kind == Create:
 		if !s.Policy.IsZero() || !s.After.IsZero() || s.Expires != "" {
-			return bad("a first statement follows none, and holds for ever")
+			return bad("a first statement cannot have a predecessor or an expiry date")
 		}
 		return nil
 	case s.After.IsZero():
-		return bad("it names no statement before it")
+		return bad("it does not name the previous statement")
 	}
 	return s.checkPolicyAndTime(bad)
 }

@@ -16,7 +16,7 @@ type Event struct {
 }
 
 // ErrTrace means that a policy's statements do not lead to its reported state.
-var ErrTrace = errors.New("the policy's statements do not hold together")
+var ErrTrace = errors.New("the policy's statements do not form a valid chain")
 
 // Trace parses the policy's past statements, as far as p contains them. It checks that each statement follows the previous one, and
 // that enough approvers of that time signed it. At the start of the list and after a gap, the approvers are unknown. So Trace
@@ -30,7 +30,7 @@ func Trace(p *api.Policy) ([]Event, error) {
 			return nil, err
 		}
 		if e.Kind != Create && e.Policy != p.ID || e.Kind == Create && e.Hash != p.ID || e.Subject() != p.Name {
-			return nil, fmt.Errorf("%w: number %d is of another policy", ErrTrace, s.Number)
+			return nil, fmt.Errorf("%w: number %d belongs to another policy", ErrTrace, s.Number)
 		}
 		if n := len(events); n > 0 {
 			before := events[n-1]
@@ -52,7 +52,7 @@ func Trace(p *api.Policy) ([]Event, error) {
 		events = append(events, e)
 	}
 	if n := len(events); n == 0 || events[n-1].Hash != p.Last || events[n-1].Number != p.Accepted || InForce(events) == nil {
-		return nil, fmt.Errorf("%w: they end with another one than the policy", ErrTrace)
+		return nil, fmt.Errorf("%w: the last statement does not match the policy", ErrTrace)
 	}
 	return events, nil
 }
@@ -83,12 +83,12 @@ func (a *Approvers) checkThreshold(by []Key) error {
 	distinct := map[string]bool{}
 	for _, k := range by {
 		if _, ok := a.Find(k.Wire); !ok {
-			return fmt.Errorf("%s was no approver", k.Fingerprint())
+			return fmt.Errorf("%s was not an approver", k.Fingerprint())
 		}
 		distinct[string(k.Wire)] = true
 	}
 	if uint64(len(distinct)) < a.Threshold {
-		return fmt.Errorf("%d approvers signed, %d had to", len(distinct), a.Threshold)
+		return fmt.Errorf("%d approvers signed, but %d were required", len(distinct), a.Threshold)
 	}
 	return nil
 }

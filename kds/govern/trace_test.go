@@ -95,21 +95,21 @@ func TestDifferences(t *testing.T) {
 		"a threshold": {func(d *govern.Document) { d.Approvers.Threshold = 2 }, []string{"changes   need 2 of 2 approvers, before 1 of 2"}},
 		"an approver": {func(d *govern.Document) { d.Approvers.Keys = d.Approvers.Keys[:1] },
 			[]string{"no longer an approver: " + bob.Text(), "changes   need 1 of 1 approvers, before 1 of 2"}},
-		"nobody": {func(d *govern.Document) { d.Allow = nil }, []string{"shuts out " + old.Allow[0].String(), "lets nobody in"}},
+		"nobody": {func(d *govern.Document) { d.Allow = nil }, []string{"revokes   " + old.Allow[0].String(), "allows no builds"}},
 		"keys": {func(d *govern.Document) {
 			d.Keys = []govern.KeyRule{{Name: "db", Purposes: []string{"age"}}, {Name: "x"}}
 		}, []string{"has keys  db for age, x"}},
-		"a limit": {func(d *govern.Document) { d.Limits = &govern.Limits{ReleasesPerMinute: 6} }, []string{"releases  up to 6 a minute by each node"}},
+		"a limit": {func(d *govern.Document) { d.Limits = &govern.Limits{ReleasesPerMinute: 6} }, []string{"releases  up to 6 per minute on each node"}},
 		"another build": {func(d *govern.Document) {
 			d.Allow = append(d.Allow, govern.Alternative{SGX: &govern.SGX{Enclave: enclave}}, govern.Alternative{TDX: &govern.TDX{MRTD: "aa", RTMR1: "bb", FirmwareOnly: true}})
-		}, []string{"lets in   the SGX enclave " + enclave, "lets in   TDs with MRTD aa RTMR1 bb and ANY kernel under that firmware"}},
+		}, []string{"allows    the SGX enclave " + enclave, "allows    TDs with MRTD aa RTMR1 bb and ANY kernel under that firmware"}},
 		"older evidence": {func(d *govern.Document) { d.Freshness = govern.FreshKey },
-			[]string{"evidence  may be as old as the TLS key of who shows it, as EGo's own helpers make it"}},
-		"the end": {func(d *govern.Document) { d.Frozen = true }, []string{"FREEZES the policy: nothing of this can be changed any more, by nobody"}},
+			[]string{"evidence  may be as old as the client's TLS key, as with EGo's own helpers"}},
+		"the end": {func(d *govern.Document) { d.Frozen = true }, []string{"FREEZES the policy: nobody can change it afterwards"}},
 		"platforms": {func(d *govern.Document) {
 			d.Allow[0].TCB = &govern.TCB{Accept: []string{"UpToDate"}, Advisories: []string{"INTEL-SA-00334"}, MinEvaluation: 17, MaxAge: "P14D"}
-		}, []string{"lets in   " + old.Allow[0].String() + " on platforms that are UpToDate lacking nothing but INTEL-SA-00334 by collateral of evaluation 17 or later no older than P14D",
-			"shuts out " + old.Allow[0].String()}},
+		}, []string{"allows    " + old.Allow[0].String() + " on platforms that are UpToDate with no advisories other than INTEL-SA-00334 by collateral of evaluation 17 or later no older than P14D",
+			"revokes   " + old.Allow[0].String()}},
 	} {
 		if got := govern.Differences(old, document(c.change)); !slices.Equal(got, c.want) {
 			t.Errorf("%s: %q, want %q", name, got, c.want)

@@ -42,14 +42,14 @@ func (a *Alternative) String() string {
 		parts = append(parts, "if its virtual TPM has no state from the host")
 	}
 	if a.BoundReport {
-		parts = append(parts, "with a new report of the hardware for each quote")
+		parts = append(parts, "with a fresh hardware report for each quote")
 	}
 	if t := a.TCB; t != nil {
 		if len(t.Accept) > 0 {
 			parts = append(parts, "on platforms that are "+strings.Join(t.Accept, " or "))
 		}
 		if len(t.Advisories) > 0 {
-			parts = append(parts, "lacking nothing but "+strings.Join(t.Advisories, " "))
+			parts = append(parts, "with no advisories other than "+strings.Join(t.Advisories, " "))
 		}
 		if t.MinEvaluation > 0 {
 			parts = append(parts, fmt.Sprintf("by collateral of evaluation %d or later", t.MinEvaluation))
@@ -109,22 +109,22 @@ func Differences(old, d *Document) []string {
 	}
 	for i := range d.Allow {
 		if !containsAlternative(before.Allow, &d.Allow[i]) {
-			say("lets in   %s", &d.Allow[i])
+			say("allows    %s", &d.Allow[i])
 		}
 	}
 	for i := range before.Allow {
 		if !containsAlternative(d.Allow, &before.Allow[i]) {
-			say("shuts out %s", &before.Allow[i])
+			say("revokes   %s", &before.Allow[i])
 		}
 	}
 	if len(d.Allow) == 0 {
-		say("lets nobody in")
+		say("allows no builds")
 	}
 	if a, b := ruleText(before.Keys), ruleText(d.Keys); old == nil && len(d.Keys) > 0 || old != nil && a != b {
 		say("has keys  %s", b)
 	}
 	if d.Freshness != before.Freshness {
-		say("evidence  %s", map[bool]string{true: "may be as old as the TLS key of who shows it, as EGo's own helpers make it", false: "is made for each connection"}[d.Freshness == FreshKey])
+		say("evidence  %s", map[bool]string{true: "may be as old as the client's TLS key, as with EGo's own helpers", false: "is made for each connection"}[d.Freshness == FreshKey])
 	}
 	for _, key := range d.Approvers.Keys {
 		if !slices.Contains(before.Approvers.Keys, key) {
@@ -156,23 +156,23 @@ func Differences(old, d *Document) []string {
 		say("certificates %s", b)
 	}
 	if d.Frozen {
-		say("FREEZES the policy: nothing of this can be changed any more, by nobody")
+		say("FREEZES the policy: nobody can change it afterwards")
 	}
 	return out
 }
 
 func limitText(l *Limits) string {
 	if l == nil {
-		return "as many as apps ask for"
+		return "unlimited"
 	}
-	return fmt.Sprintf("up to %d a minute by each node", l.ReleasesPerMinute)
+	return fmt.Sprintf("up to %d per minute on each node", l.ReleasesPerMinute)
 }
 
 func formerThresholdText(old *Document) string {
 	if old == nil {
 		return ""
 	}
-	return fmt.Sprintf(", before %d of %d", old.Approvers.Threshold, len(old.Approvers.Keys))
+	return fmt.Sprintf(", previously %d of %d", old.Approvers.Threshold, len(old.Approvers.Keys))
 }
 
 func containsAlternative(list []Alternative, a *Alternative) bool {

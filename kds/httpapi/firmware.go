@@ -15,7 +15,7 @@ type firmwareLister interface {
 func (h *handler) serveFirmware(r *http.Request, body []byte) (any, error) {
 	service, ok := h.service.(firmwareLister)
 	if !ok {
-		return nil, api.NewProblem(api.CodeNotFound, "this node does not list what depends on a firmware")
+		return nil, api.NewProblem(api.CodeNotFound, "this node does not support listing firmware dependencies")
 	}
 	var req api.FirmwareRequest
 	if err := h.decodeRequest(r.Context(), body, api.MaxKeyBody, &req); err != nil {

@@ -13,7 +13,7 @@ type holdService interface {
 	Versions(ctx context.Context, req api.VersionsRequest) (api.VersionsReply, error)
 }
 
-var errNoHolds = api.NewProblem(api.CodeNotFound, "this node has no holds")
+var errNoHolds = api.NewProblem(api.CodeNotFound, "this node does not support holds")
 
 func (h *handler) serveHold(r *http.Request, body []byte) (any, error) {
 	service, ok := h.service.(holdService)

@@ -183,7 +183,7 @@ func (h *handler) newRouter(routes []route) http.Handler {
 		}
 	}
 	router.NotFoundHandler = h.refuseAll(http.StatusNotFound, "no such endpoint; GET /v1/openapi.json lists them")
-	wrongMethod := h.refuseAll(http.StatusMethodNotAllowed, "this endpoint has another method; GET /v1/openapi.json lists them")
+	wrongMethod := h.refuseAll(http.StatusMethodNotAllowed, "this endpoint does not support the method; GET /v1/openapi.json lists the methods")
 	router.MethodNotAllowedHandler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Allow", strings.Join(methodsAtPath(router, r), ", "))
 		wrongMethod.ServeHTTP(w, r)

@@ -13,7 +13,7 @@ import (
 func (h *handler) asLedger() (Ledger, error) {
 	l, ok := h.service.(Ledger)
 	if !ok {
-		return nil, api.NewProblem(api.CodeNotFound, "this node does not show the log")
+		return nil, api.NewProblem(api.CodeNotFound, "this node does not serve the transparency log")
 	}
 	return l, nil
 }
@@ -62,4 +62,4 @@ type encodedReply []byte
 // leafTurns is how many pages of leaves are made at a time.
 const leafTurns = 4
 
-var errLeavesBusy = api.NewProblem(api.CodeBusy, "long answers take the room of this node; try again")
+var errLeavesBusy = api.NewProblem(api.CodeBusy, "this node is at its limit for large responses; try again")

@@ -86,13 +86,13 @@ func (p *plainHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	rt, ok := plainRouteOf(r.URL.Path)
 	switch {
 	case !ok:
-		refusePlain(w, http.StatusNotFound, api.CodeNotFound, "this address has only what is public: "+plainPaths()+". Keys, verdicts and statements need attested TLS, at the node's API address")
+		refusePlain(w, http.StatusNotFound, api.CodeNotFound, "this address serves only the public API: "+plainPaths()+". Keys, verdicts and statements need attested TLS, at the node's API address")
 	case rt.post && r.Method != http.MethodPost:
 		w.Header().Set("Allow", http.MethodPost)
-		refusePlain(w, http.StatusMethodNotAllowed, api.CodeNotFound, "this endpoint takes a POST; GET /v1/openapi.json says what")
+		refusePlain(w, http.StatusMethodNotAllowed, api.CodeNotFound, "this endpoint requires POST; see GET /v1/openapi.json")
 	case !rt.post && r.Method != http.MethodGet && r.Method != http.MethodHead:
 		w.Header().Set("Allow", strings.Join(readMethods(), ", "))
-		refusePlain(w, http.StatusMethodNotAllowed, api.CodeNotFound, "this is for reading: GET or HEAD")
+		refusePlain(w, http.StatusMethodNotAllowed, api.CodeNotFound, "method not allowed: use GET or HEAD")
 	case rt.post:
 		p.servePost(w, r)
 	default:
@@ -121,7 +121,7 @@ func plainPaths() string {
 func (p *plainHandler) serveGet(w http.ResponseWriter, r *http.Request, rt plainRoute) {
 	target := r.URL.RequestURI()
 	if len(target) > 256 {
-		refusePlain(w, http.StatusBadRequest, api.CodeBadRequest, "the address is too long")
+		refusePlain(w, http.StatusBadRequest, api.CodeBadRequest, "the URL is too long")
 		return
 	}
 	a := p.cachedAnswer(target)
@@ -168,7 +168,7 @@ func (p *plainHandler) callAPI(method, target string, body []byte) *recordedAnsw
 	}
 	r, err := http.NewRequest(method, "http://plain"+target, bytes.NewReader(body))
 	if err != nil {
-		return problemAnswer(http.StatusBadRequest, api.CodeBadRequest, "the address cannot be read")
+		return problemAnswer(http.StatusBadRequest, api.CodeBadRequest, "the URL is malformed")
 	}
 	r.Header.Set(api.RevisionHeader, strconv.FormatUint(api.KnownRevision(), 10))
 	a := &recordedAnswer{header: http.Header{}}
@@ -258,7 +258,7 @@ func (a *recordedAnswer) sendTo(w http.ResponseWriter, r *http.Request) {
 }
 
 func busyAnswer() *recordedAnswer {
-	a := problemAnswer(http.StatusServiceUnavailable, api.CodeBusy, "too many ask this node at once; ask again in a moment")
+	a := problemAnswer(http.StatusServiceUnavailable, api.CodeBusy, "this node has too many concurrent requests; try again in a moment")
 	a.header.Set("Retry-After", "1")
 	return a
 }

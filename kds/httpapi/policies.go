@@ -20,7 +20,7 @@ type Governor interface {
 func (h *handler) asGovernor() (Governor, error) {
 	g, ok := h.service.(Governor)
 	if !ok {
-		return nil, api.NewProblem(api.CodeNotFound, "this node has no policies that people change")
+		return nil, api.NewProblem(api.CodeNotFound, "this node does not support policies")
 	}
 	return g, nil
 }

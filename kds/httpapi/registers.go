@@ -13,7 +13,7 @@ type Registrar interface {
 	CountRegisters(ctx context.Context, req api.RegisterCountRequest) (api.RegisterCount, error)
 }
 
-var errNoRegisters = api.NewProblem(api.CodeNotFound, "this node has no registers")
+var errNoRegisters = api.NewProblem(api.CodeNotFound, "this node does not support rollback registers")
 
 func (h *handler) serveRegisters(r *http.Request, body []byte) (any, error) {
 	service, ok := h.service.(Registrar)

@@ -60,7 +60,7 @@ func (h *handler) problemOf(rt route, err error) *api.Problem {
 	}
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
 		// The time ran out while waiting for the cluster. That usually means that too few members answer.
-		return api.NewProblem(api.CodeNoQuorum, "the cluster did not answer in time and no reply was given; try again")
+		return api.NewProblem(api.CodeNoQuorum, "the cluster did not answer in time; try again")
 	}
 	h.log.Error("request failed", "route", rt.methodAndPath(), "error", err)
 	return api.NewProblem(api.CodeInternal, "the service failed to answer; try another node, and see this node's log")
@@ -73,7 +73,7 @@ func (h *handler) writeProblem(w http.ResponseWriter, r *http.Request, p *api.Pr
 	p = p.For(reader)
 	if p.Code == api.CodeNotLeader {
 		if _, channel := ratls.FromContext(r.Context()); !channel || p.Leader == nil || !api.ValidAddress(p.Leader.APIAddr) {
-			p = api.NewProblem(api.CodeNoQuorum, "this node does not lead and knows no leader; try again")
+			p = api.NewProblem(api.CodeNoQuorum, "this node is not the leader and knows no leader; try again")
 		} else {
 			to := url.URL{Scheme: "https", Host: p.Leader.APIAddr, Path: r.URL.Path}
 			w.Header().Set("Location", to.String())

@@ -40,7 +40,7 @@ func (h *handler) readBody(w http.ResponseWriter, r *http.Request, limit int) (b
 	case errors.Is(err, httpserver.ErrTooLarge):
 		err = tooLarge(limit)
 	case errors.Is(err, httpserver.ErrNoRoom):
-		err = api.NewProblem(api.CodeBusy, "other long requests take the room of this node, and nothing has changed; ask another node or try again")
+		err = api.NewProblem(api.CodeBusy, "this node is at its limit for large requests, and nothing has changed; ask another node or try again")
 	case err != nil: // this node's host can delay or cut a body, so the refusal must not end the call
 		err = api.NewProblem(api.CodeBusy, httpserver.ErrCut.Error())
 	case limit > ownBodyBytes && len(body) > api.MaxAdminBody && bytes.Count(body, []byte{','}) > maxCommas:

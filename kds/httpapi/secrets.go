@@ -22,7 +22,7 @@ type secretService interface {
 	Team(ctx context.Context, name string) (api.TeamUse, error)
 }
 
-var errNoSecrets = api.NewProblem(api.CodeNotFound, "this node has no secrets and no certificates")
+var errNoSecrets = api.NewProblem(api.CodeNotFound, "this node does not support secrets or certificates")
 
 // secretServiceRoute serves a POST to a secretService.
 func secretServiceRoute[Request any, Checked interface {

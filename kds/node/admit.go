@@ -178,7 +178,7 @@ func (a *admissions) checkRightToSlot(ctx context.Context, c *ratls.Conn, req jo
 	}
 	if errors.Is(err, state.ErrMove) { // the joiner needs a ticket; it waits, and logs the command that gives it one
 		a.waiting.recordRequest(api.WaitingNode{Slot: req.Slot, ServerID: joiner, PlatformID: platform}, time.Now())
-		err = &frame.Refusal{Retry: true, Text: fmt.Sprintf("slot %s on this machine needs a ticket of the operators (%s); this boot waits for one: "+
+		err = &frame.Refusal{Retry: true, Text: fmt.Sprintf("slot %s on this machine needs a ticket from the operators (%s); to admit it, run: "+
 			"claviger cluster join --slot %[1]s --server %[3]s --platform %s", req.Slot, strings.TrimPrefix(err.Error(), state.ErrMove.Error()+": "), api.ID(joiner), api.ID(platform))}
 	}
 	if err != nil || signature == nil {
@@ -236,7 +236,7 @@ func (a *admissions) assignSlot(ctx context.Context, c *ratls.Conn, req joinRequ
 		return fail(err)
 	}
 	if !a.holdsSlot(member) { // this node lost leadership, and another leader gave the slot away: see raftstore/model
-		return fail(&frame.Refusal{Retry: true, Text: "the slot went to another boot meanwhile; try again"})
+		return fail(&frame.Refusal{Retry: true, Text: "another boot took the slot in the meantime; try again"})
 	}
 	return member, view.NodePolicy, nil
 }
@@ -246,7 +246,7 @@ func (a *admissions) assignSlot(ctx context.Context, c *ratls.Conn, req joinRequ
 func checkJoinRequest(view state.View, req joinRequest) error {
 	switch {
 	case req.Version != 1:
-		return &frame.Refusal{Text: "join version 1 is spoken here"}
+		return &frame.Refusal{Text: "this node supports only version 1 of the join protocol"}
 	case view.Ended:
 		return &frame.Refusal{Text: "the operators have ended this epoch; a recovery opens the next one"}
 	case req.Level == 0 || !api.ValidSlot(req.Slot) || !api.ValidAddress(req.RaftAddr) || !api.ValidAddress(req.APIAddr):
@@ -368,7 +368,7 @@ func (a *admissions) awaitCatchUp(ctx context.Context, c *ratls.Conn, member sta
 		case !a.holdsSlot(member): // only the newest boot of a slot may catch up
 			return errSuperseded
 		case time.Now().After(deadline):
-			return fmt.Errorf("the joiner is at %d of %d after %v", p.Index, index, catchUpLimit)
+			return fmt.Errorf("the joining node is at entry %d of %d after %v", p.Index, index, catchUpLimit)
 		}
 	}
 }
@@ -398,7 +398,7 @@ func (a *admissions) checkOlderBootMayLeave(ctx context.Context, slot string) er
 			continue
 		}
 		if err := a.peers.checkRemoval(ctx, members, nil, pendingRemoval{Member: m, lostSlot: true}); err != nil {
-			return &frame.Refusal{Retry: true, Text: "the older boot of the slot has a vote that the cluster needs now: " + err.Error()}
+			return &frame.Refusal{Retry: true, Text: "the cluster needs the vote of the slot's previous boot for its quorum: " + err.Error()}
 		}
 	}
 	return nil

@@ -52,7 +52,7 @@ func (a *archiveMaker) prepareArchive() error {
 	if a.err != nil {
 		a.closePrepared()
 		a.failedAt = time.Now()
-		a.log.Error("NO ARCHIVE: this boot cannot write its log, and is not admitted before it can", "reason", a.err)
+		a.log.Error("NO ARCHIVE: this node cannot write its log, and cannot be admitted until it can", "reason", a.err)
 	}
 	return a.err
 }

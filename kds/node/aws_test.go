@@ -431,7 +431,7 @@ func TestNodesOnAWSRenewTheirDocumentsWithoutAlarms(t *testing.T) {
 				t.Errorf("the metric says that collateral ends in %v", left)
 			}
 		}
-		for _, alarm := range []string{"COLLATERAL", "UNFIT", "CLOCK", "could not be judged again"} {
+		for _, alarm := range []string{"COLLATERAL", "UNFIT", "CLOCK", "could not verify a member's evidence again"} {
 			if s.warned(alarm) {
 				t.Errorf("a node warns: %s", alarm)
 			}

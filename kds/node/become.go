@@ -20,7 +20,7 @@ import (
 func (n *Node) becomeMember(s *kds.Secrets, m *membership) error {
 	if n.replica.store.Load() != nil {
 		if had := n.replica.member.Load(); had.Membership != m.Membership || had.clusterID != m.clusterID {
-			return fmt.Errorf("%w: this boot has another place already", ErrJoin)
+			return fmt.Errorf("%w: this boot already has another membership", ErrJoin)
 		}
 		return nil
 	}
@@ -68,7 +68,7 @@ func (n *Node) startMember(m *membership) {
 	work.Go(func() { n.life.failIfRunning("peer listener", n.servePeers(l)) })
 	work.Go(func() { // make the quote now, so that the first peer need not wait for it
 		if _, err := n.prover.boot.Evidence(ctx); err != nil && ctx.Err() == nil {
-			n.log.Warn("no evidence of this boot yet", "reason", err)
+			n.log.Warn("this node has no attestation evidence yet", "reason", err)
 		}
 	})
 	work.Go(func() { n.sweeper.run(ctx) })

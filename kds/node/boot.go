@@ -45,10 +45,10 @@ func newBoot() (*boot, error) {
 	return &boot{key: key, id: sha256.Sum256(spki)}, nil
 }
 
-var errOwnEvidence = errors.New("node: no evidence of our own")
+var errOwnEvidence = errors.New("node: cannot produce this node's evidence")
 
 // errOwnCollateral is one cause of errOwnEvidence.
-var errOwnCollateral = errors.New("collateral of our own platform")
+var errOwnCollateral = errors.New("collateral for this node's platform")
 
 // prover makes this node's evidence. Once the boot is a member, the prover attaches its membership statement.
 type prover struct {
@@ -170,7 +170,7 @@ func (p *prover) ownCollateral(ctx context.Context, quote []byte) ([]byte, error
 		err = patience.Err()
 	}
 	if old != nil && ctx.Err() == nil && p.bundleIsValid(old, quote) {
-		p.log.Warn("collateral of our own platform could not be renewed; the bundle in hand serves", "reason", err)
+		p.log.Warn("could not renew the collateral for this node's platform; using the current bundle", "reason", err)
 		return raw, nil
 	}
 	return nil, fmt.Errorf("%w: %w: %w", errOwnEvidence, errOwnCollateral, err)
@@ -191,7 +191,7 @@ func (p *prover) fetchCollateral(ctx context.Context, quote []byte) ([]byte, err
 	p.bundle, p.rawBundle, p.fetchedAt, p.fetchedByClock, p.expiresAt = c, raw, time.Now(), p.now(), until
 	if left := until.Sub(p.now()); !until.IsZero() && left < collateralWarningTime && time.Since(p.warnedAt) > 24*time.Hour {
 		p.warnedAt = time.Now()
-		p.log.Warn("COLLATERAL RUNS OUT: from then on this node gives nobody keys. Its source has nothing newer; see 'claviger collateral show'", "until", until)
+		p.log.Warn("COLLATERAL EXPIRES SOON: this node will then release no keys. Its source has nothing newer; see 'claviger collateral show'", "until", until)
 	}
 	return raw, nil
 }
@@ -236,8 +236,8 @@ func (p *prover) collateralTimeLeft() time.Duration {
 // evidence then.
 func (p *prover) checkCollateralExpiry() error {
 	if left := p.collateralTimeLeft(); left < 0 && -left > p.grace() {
-		return fmt.Errorf("not ready: the collateral with which this node proves itself has run out %d hours ago, so nobody gets keys from it; "+
-			"see whether it reaches its source of collateral, and whether its clock is right", int(-left.Hours()))
+		return fmt.Errorf("not ready: the collateral for this node's own evidence expired %d hours ago, so it releases no keys; "+
+			"check its connection to the collateral source, and its clock", int(-left.Hours()))
 	}
 	return nil
 }

@@ -20,8 +20,8 @@ func newCacheMetrics(r prometheus.Registerer, stats func() attest.Stats) {
 	r.MustRegister(&cacheMetrics{
 		stats:   stats,
 		lookups: desc("lookups_total", "Lookups of verified content, by result: hit or miss.", "result"),
-		evicted: desc("evictions_total", "Entries that made room for others."),
-		stored:  desc("entries", "Entries held now."),
+		evicted: desc("evictions_total", "Entries evicted from the cache."),
+		stored:  desc("entries", "Entries currently in the cache."),
 	})
 }
 

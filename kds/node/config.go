@@ -167,9 +167,9 @@ func (c *Config) check() error {
 	case c.DataDir == "":
 		return missing("DataDir")
 	case (c.Genesis != nil) == !c.ClusterID.IsZero():
-		return fmt.Errorf("%w: give either Genesis, to found a cluster, or ClusterID, to join one", ErrConfig)
+		return fmt.Errorf("%w: give either Genesis, to bootstrap a cluster, or ClusterID, to join one", ErrConfig)
 	case c.Genesis != nil && c.Recovery != nil:
-		return fmt.Errorf("%w: a cluster is founded once; Genesis and Recovery exclude each other", ErrConfig)
+		return fmt.Errorf("%w: Genesis and Recovery are mutually exclusive", ErrConfig)
 	case c.Recovery != nil:
 		if err := c.Recovery.check(c.ClusterID); err != nil {
 			return err
@@ -193,7 +193,7 @@ func (c *Config) checkAddresses() error {
 		}
 	}
 	if c.EGoListen != "" && c.TEE.Kind() != enclave.SGX && c.TEE.Kind() != enclave.Sim {
-		return fmt.Errorf("%w: EGoListen: EGo verifies quotes of SGX only, and this is no SGX enclave; leave it out", ErrConfig)
+		return fmt.Errorf("%w: EGoListen: EGo verifies quotes of SGX only, and this is not an SGX enclave; leave it out", ErrConfig)
 	}
 	all := append([]string{c.PeerListen, c.APIListen, c.AdminListen, c.EGoListen, c.PeerAdvertise, c.APIAdvertise}, c.Join...)
 	for _, a := range all {

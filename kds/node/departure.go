@@ -90,7 +90,7 @@ func (d *departure) logIfMajorityLost(ctx context.Context) bool {
 	if ctx.Err() != nil || answer > len(voters)/2 {
 		return false
 	}
-	d.log.Error("THE MAJORITY IS GONE, or cut off from here: nothing can be committed; "+lostMajorityAdvice, "voters", len(voters), "answer", answer)
+	d.log.Error("QUORUM LOST: most nodes are down or unreachable from here, so nothing can be committed; "+lostMajorityAdvice, "voters", len(voters), "answer", answer)
 	return true
 }
 

@@ -78,7 +78,7 @@ func (d *dataDisk) awaitSpace(bytes int) bool {
 }
 
 func (d *dataDisk) registerMetrics(r prometheus.Registerer, view func() state.View) {
-	registerValue(r, "disk_free_bytes", "Free space on the data disk, beside the reserve.", d.reserve.Free.Load)
+	registerValue(r, "disk_free_bytes", "Free space on the data disk, excluding the reserve.", d.reserve.Free.Load)
 	registerValue(r, "disk_size_bytes", "Size of the data disk; 0 if the node cannot measure the disk, as in SGX.", d.reserve.Total.Load)
 	registerValue(r, "disk_reserve_bytes", "Preallocated space that is left for the archive.", d.reserve.Held.Load)
 	registerValue(r, "leaves", "Size of the transparency log.", func() uint64 { return view().Log.Size })

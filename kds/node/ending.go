@@ -16,8 +16,8 @@ import (
 )
 
 // ErrEnded is the readiness error after the operators have ended the epoch.
-var ErrEnded = errors.New("not ready: the operators have ended this epoch; this node keeps its roots in memory and writes nothing any more. " +
-	"Stop it when its final checkpoint is safe; what comes next is a recovery into a new epoch")
+var ErrEnded = errors.New("not ready: the operators have ended this epoch; this node keeps its roots in memory and accepts no writes. " +
+	"Save its final checkpoint, stop it, and recover the cluster into a new epoch")
 
 const (
 	// finalCheckpointLimit is the longest wait for the state to stop changing. The state can still change after the epoch ends,
@@ -45,7 +45,7 @@ type epochEnd struct {
 // begin is called by the goroutine that applies entries, so it must not wait for replication.
 func (e *epochEnd) begin() {
 	e.once.Do(func() {
-		e.log.Warn("the operators have ended the epoch; nothing is written any more")
+		e.log.Warn("the operators have ended the epoch; no further writes are accepted")
 		close(e.begun)
 		e.life.work.Go(e.writeFinalUntilDone)
 	})
@@ -64,7 +64,7 @@ func (e *epochEnd) writeFinalUntilDone() {
 				"file", filepath.Join(e.dataDir, FinalFile(c.ServerID)), "applied", c.Applied)
 			return
 		}
-		e.log.Error("the epoch has ended, and this server has no final checkpoint to show for it yet; do not stop it", "reason", err)
+		e.log.Error("the epoch has ended, but this server has not written its final checkpoint yet; do not stop it", "reason", err)
 		_ = pause.For(e.life.ctx, finalRetryPause)
 	}
 }
@@ -94,7 +94,7 @@ func (e *epochEnd) takeFinalCheckpoint() (api.FinalCheckpoint, error) {
 		return api.FinalCheckpoint{ClusterID: m.clusterID, Epoch: m.Epoch, ServerID: api.ID(e.replica.id), Applied: v.Applied,
 			Chain: chain, StateSHA256: sha256.Sum256(raw), LogSize: v.Log.Size, LogRoot: v.Log.Root}, nil
 	}
-	return api.FinalCheckpoint{}, errors.New("the machine did not come to rest")
+	return api.FinalCheckpoint{}, errors.New("the state machine is still applying entries")
 }
 
 func (e *epochEnd) signAndWrite(c api.FinalCheckpoint) error {

@@ -69,7 +69,7 @@ func TestLostMajorityIsSaid(t *testing.T) {
 	}
 	poll(t, "the log says so", func() bool {
 		text := said.String()
-		return strings.Contains(text, "THE MAJORITY IS GONE") && strings.Contains(text, "docs/how-to/recovery.md") && strings.Contains(text, "voters=3 answer=1")
+		return strings.Contains(text, "QUORUM LOST") && strings.Contains(text, "docs/how-to/recovery.md") && strings.Contains(text, "voters=3 answer=1")
 	})
 	if code, body := readyz(t, a); code == http.StatusOK || !strings.Contains(body, "docs/how-to/recovery.md") {
 		t.Errorf("readiness: %d %q", code, body)
@@ -95,7 +95,7 @@ func TestAllRestartedIsSaid(t *testing.T) {
 	}
 	for i, n := range again {
 		poll(t, "the log says so", func() bool {
-			return strings.Contains(logs[i].String(), "the majority is gone") && strings.Contains(logs[i].String(), "docs/how-to/recovery.md")
+			return strings.Contains(logs[i].String(), "the quorum is lost") && strings.Contains(logs[i].String(), "docs/how-to/recovery.md")
 		})
 		if code, body := readyz(t, n); code == http.StatusOK || !strings.Contains(body, "docs/how-to/recovery.md") {
 			t.Errorf("readiness: %d %q", code, body)

@@ -11,8 +11,8 @@ import (
 )
 
 // ErrFenced is the readiness error after this node has stopped for a recovery.
-var ErrFenced = errors.New("not ready: the operators have stopped this node for a recovery of the cluster into a later epoch; it takes part in nothing any more and keeps its roots in memory. " +
-	"Stop it when the new epoch serves, and start it again to join that")
+var ErrFenced = errors.New("not ready: the operators have stopped this node for a recovery of the cluster into a later epoch; it no longer serves, but keeps its roots in memory. " +
+	"Restart it once the new epoch is serving, so that it joins")
 
 // recoveryFence permanently stops a survivor (an old node that still runs during a recovery), and remembers the highest
 // epoch that it was stopped for. The fence is only in memory, like the key of the boot that it stops.

@@ -59,7 +59,7 @@ func (g *gate) verifyMemberAsJoiner(ctx context.Context, hello ratls.Hello, ev r
 		return nil, fmt.Errorf("%w: %w", ErrNotMember, err)
 	}
 	if st.Membership.Epoch != hello.Epoch {
-		return nil, fmt.Errorf("%w: its statement is of epoch %d, its channel of epoch %d", ErrNotMember, st.Membership.Epoch, hello.Epoch)
+		return nil, fmt.Errorf("%w: its statement belongs to epoch %d, its channel of epoch %d", ErrNotMember, st.Membership.Epoch, hello.Epoch)
 	}
 	if err := g.checkRoot(manifest); err != nil {
 		return nil, err
@@ -141,7 +141,7 @@ func (g *gate) markIfExpelled(m *membership, peer raftstore.ServerID, err error)
 	if !errors.Is(err, nodepolicy.ErrCode) || g.replica.view().NodePolicy != g.policies.current(m.manifest).Version || g.replica.inConfiguration(peer) {
 		return err
 	}
-	return &ratls.RefusedError{Code: codeExpelled, Message: "the node policy no longer accepts this code, and the server is in the configuration no more"}
+	return &ratls.RefusedError{Code: codeExpelled, Message: "the node policy no longer accepts this code, and the server is no longer in the Raft configuration"}
 }
 
 // verifyInbound verifies each connection to the peer listener, before anything else is read from it.
@@ -166,7 +166,7 @@ func (g *gate) verifyInbound(ctx context.Context, hello ratls.Hello, ev ratls.Ev
 		return nil, &ratls.RefusedError{Code: ratls.CodeInternal, Message: err.Error()}
 	}
 	if errors.Is(err, nodepolicy.ErrFirmware) && hello.Protocol == protocolJoin {
-		return nil, &ratls.RefusedError{Code: codeFirmware, Message: "the node policy does not name this VM's firmware; this boot waits until the operators let it in " +
+		return nil, &ratls.RefusedError{Code: codeFirmware, Message: "the node policy does not name this VM's firmware; this node waits until the operators allow it " +
 			"with 'claviger cluster firmware', or with 'claviger cluster policy --add' and the constraint of 'claviger here': " + err.Error()}
 	}
 	if err != nil {
@@ -184,8 +184,8 @@ func (g *gate) reverifyJoiner(ctx context.Context, m *membership, ev ratls.Evide
 		return nil, refused
 	}
 	if err := s.Read(ctx); err != nil {
-		return nil, &ratls.RefusedError{Code: ratls.CodeInternal, Message: "this member knows no policy and collateral by which it would admit the joiner, " +
-			"and cannot learn from a leader whether it lags behind; try again, or another member. It says: " + refused.Error()}
+		return nil, &ratls.RefusedError{Code: ratls.CodeInternal, Message: "this member's policy and collateral do not admit the joining node, " +
+			"and it cannot reach a leader to check for newer ones; try again, or try another member. Reason: " + refused.Error()}
 	}
 	g.policies.adoptFromState(g.replica.view())
 	return g.verifyNewcomer(ctx, m, ev)
@@ -272,12 +272,12 @@ func refuseFormerMember(view state.View, peer [32]byte, m api.Membership) error 
 	for _, slot := range view.Members {
 		forgotten := len(slot.Former) == state.MaxFormer && m.Incarnation <= slot.Incarnation-state.MaxFormer
 		if slot.Slot == m.Slot && slot.ServerID != peer && (slices.Contains(slot.Former, peer) || forgotten) {
-			return &ratls.RefusedError{Code: codeSuperseded, Message: fmt.Sprintf("%v: incarnation %d of slot %s has been superseded and is in the configuration no more",
+			return &ratls.RefusedError{Code: codeSuperseded, Message: fmt.Sprintf("%v: incarnation %d of slot %s has been superseded and is no longer in the Raft configuration",
 				ErrNotMember, m.Incarnation, slot.Slot)}
 		}
 	}
 	if slices.Contains(view.Removed, peer) {
-		return &ratls.RefusedError{Code: codeRemoved, Message: fmt.Sprintf("%v: the operators have removed slot %s, and this server is in the configuration no more",
+		return &ratls.RefusedError{Code: codeRemoved, Message: fmt.Sprintf("%v: the operators have removed slot %s, and this server is no longer in the Raft configuration",
 			ErrNotMember, m.Slot)}
 	}
 	return nil
@@ -292,7 +292,7 @@ func (g *gate) verifyRootsReceiver(ctx context.Context, c *ratls.Conn, view stat
 		return nil, &frame.Refusal{Retry: errors.Is(err, evidence.ErrStale), Text: err.Error()}
 	}
 	if a.Verified().Claims().ReportData != peer.ReportData {
-		return nil, &frame.Refusal{Text: "the evidence is of another channel"}
+		return nil, &frame.Refusal{Text: "the evidence belongs to another channel"}
 	}
 	if err := nodepolicy.Check(view.NodePolicyText, a.Verified(), a.Now()); err != nil {
 		return nil, &frame.Refusal{Text: err.Error()}

@@ -13,7 +13,7 @@ func checkJoinKey(moves *api.MovesAllowance, operators *api.Operators) error {
 	case moves == nil:
 		return nil
 	case moves.Key.IsZero() || moves.Check() != nil:
-		return fmt.Errorf("a join key comes with 1 to %d moves", api.MaxMoves)
+		return fmt.Errorf("a join key must allow 1 to %d moves", api.MaxMoves)
 	case operators.Has(moves.Key[:]):
 		return fmt.Errorf("the join key %s is an operator's key, and hosts can read a join key; make another one", moves.Key)
 	}

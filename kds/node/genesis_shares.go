@@ -23,7 +23,7 @@ func (g *Genesis) checkRecipients() error {
 	case len(g.Recipients) == 0 && g.ShareFiles == nil:
 		return nil
 	case g.ShareFiles == nil || g.Shares != nil:
-		return fmt.Errorf("%w: Genesis: Recipients go with ShareFiles, and not with Shares", ErrConfig)
+		return fmt.Errorf("%w: Genesis: Recipients requires ShareFiles, and cannot be used with Shares", ErrConfig)
 	}
 	if err := checkRecipients(g.Recipients, len(g.Operators.Keys)); err != nil {
 		return fmt.Errorf("%w: Genesis: %w", ErrConfig, err)
@@ -34,14 +34,14 @@ func (g *Genesis) checkRecipients() error {
 // checkRecipients requires a different recipient for each operator. One person with two shares would count twice.
 func checkRecipients(list []string, operators int) error {
 	if len(list) != operators {
-		return fmt.Errorf("%d recipients of shares for %d operators: each has one", len(list), operators)
+		return fmt.Errorf("%d recipients of shares for %d operators: give one per operator", len(list), operators)
 	}
 	for i, r := range list {
 		if err := kds.CheckRecipient(r); err != nil {
 			return fmt.Errorf("recipient %d: %w", i+1, err)
 		}
 		if slices.Contains(list[:i], r) {
-			return fmt.Errorf("recipient %d is there twice: two shares would be in one hand", i+1)
+			return fmt.Errorf("recipient %d appears twice, so one person would hold two shares", i+1)
 		}
 	}
 	return nil
@@ -63,7 +63,7 @@ func (g *Genesis) recipientsInManifestOrder(m *api.Manifest) (list []string) {
 func (n *Node) createRecoveryKey(s *kds.Secrets, approved *Statement) (public []byte, err error) {
 	g := n.cfg.Genesis
 	if g.Shares == nil && g.ShareFiles == nil {
-		n.log.Warn("this cluster will have NO RECOVERY KEY: once a majority of its nodes is lost at a time, all its keys are lost with it")
+		n.log.Warn("this cluster will have NO RECOVERY KEY: if a quorum of its nodes is lost at once, all its keys are lost")
 		return nil, nil
 	}
 	public, shares, err := kds.NewRecoveryKey(g.Operators.Threshold, uint64(len(g.Operators.Keys)))

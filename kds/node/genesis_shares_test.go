@@ -92,7 +92,7 @@ func TestRecipientsOfOperators(t *testing.T) {
 		"one twice":    {Genesis{Operators: operators, Recipients: []string{one, one}, ShareFiles: files}, "twice"},
 		"none":         {Genesis{Operators: operators, Recipients: []string{one, ""}, ShareFiles: files}, "recipient 2"},
 		"nobody takes": {Genesis{Operators: operators, Recipients: []string{one, two}}, "ShareFiles"},
-		"in the clear": {Genesis{Operators: operators, Recipients: []string{one, two}, ShareFiles: files, Shares: func([]kds.Share) error { return nil }}, "not with Shares"},
+		"in the clear": {Genesis{Operators: operators, Recipients: []string{one, two}, ShareFiles: files, Shares: func([]kds.Share) error { return nil }}, "cannot be used with Shares"},
 	} {
 		if err := c.g.checkRecipients(); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), c.says) {
 			t.Errorf("%s: %v", name, err)

@@ -106,7 +106,7 @@ func (j *joiner) logPlatformID(ctx context.Context) bool {
 	defer cancel()
 	_, verified, err := j.ownEvidence(ctx)
 	if err == nil {
-		j.log.Info("this node waits for its admission", "platform", api.ID(verified.Claims().Platform.ID()))
+		j.log.Info("this node is waiting for admission", "platform", api.ID(verified.Claims().Platform.ID()))
 	}
 	return err == nil
 }
@@ -127,8 +127,8 @@ func (j *joiner) ownEvidence(ctx context.Context) (ratls.Evidence, *attest.Verif
 // setNoMemberAnswers sets the flag, and logs an error when it turns true.
 func (j *joiner) setNoMemberAnswers(alone bool) {
 	if j.noMemberAnswers.Swap(alone) != alone && alone {
-		j.log.Error("NO MEMBER ANSWERS: none of the nodes in join can admit this boot. If most nodes have ended or were restarted at "+
-			"the same time, as after a power cut, the majority is gone: "+lostMajorityAdvice, "join", j.cfg.Join)
+		j.log.Error("NO MEMBER ANSWERS: none of the nodes in join can admit this node. If most nodes stopped or restarted at the same time, "+
+			"as after a power cut, the quorum is lost: "+lostMajorityAdvice, "join", j.cfg.Join)
 	}
 }
 
@@ -315,7 +315,7 @@ func (j *joiner) reportProgress(ctx context.Context, c *ratls.Conn, target uint6
 			return err
 		}
 		if err := j.replica.secrets.Check(j.replica.view().GenerationIDs); err != nil {
-			return fmt.Errorf("%w: what this member handed over is not the cluster's: %w", ErrJoin, err)
+			return fmt.Errorf("%w: the secrets from this member are not the cluster's: %w", ErrJoin, err)
 		}
 		if at >= target || time.Since(last) > time.Second { // report every second, even while the index does not change because a snapshot is being loaded
 			if err := frame.Send(c, kindProgress, joinIndex{Index: at}); err != nil {

@@ -25,7 +25,7 @@ func parseAndVerify(v *attest.Verifier, quote, bundle []byte, now time.Time) (*a
 			return nil, err
 		}
 		if made, _ := q.Timestamp(); now.Sub(made) > nodepolicy.MaxDocumentAge {
-			return nil, fmt.Errorf("node: the document of AWS is of %s, and counts for %d days; restart the node, and use its new files",
+			return nil, fmt.Errorf("node: the AWS attestation document is dated %s, and is accepted for %d days; restart the node, and use its new files",
 				made.Format(time.DateOnly), nodepolicy.MaxDocumentAge/(24*time.Hour))
 		}
 		return v.Verify(q, nil, nodepolicy.TimeToJudge(quote, now))
@@ -39,7 +39,7 @@ func parseAndVerify(v *attest.Verifier, quote, bundle []byte, now time.Time) (*a
 
 // ErrOldCollateral refuses evidence whose collateral is too many days old. The platform may have been revoked since, and
 // its host chooses which revocation list it sends.
-var ErrOldCollateral = errors.New("node: the collateral beside the evidence is too old")
+var ErrOldCollateral = errors.New("node: the collateral supplied with the evidence is too old")
 
 // checkCollateralAge refuses collateral that is older than evidence.RootsAge. Nodes get this check from evidence.ForRoots.
 // Operators need this function, because they verify evidence without a source of collateral.
@@ -49,6 +49,6 @@ func checkCollateralAge(v *attest.Verified, now time.Time) error {
 	if oldest.IsZero() || now.Sub(oldest) <= evidence.RootsAge {
 		return nil
 	}
-	return fmt.Errorf("%w: a part of it was issued on %s, and who is to hold roots is judged by collateral of the last %d days; get it yourself, away from that host: claviger collateral fetch --tee %s --fmspc %x --ca %s",
+	return fmt.Errorf("%w: a part of it was issued on %s, but a node that will hold root secrets needs collateral from the last %d days; fetch it yourself on another machine: claviger collateral fetch --tee %s --fmspc %x --ca %s",
 		ErrOldCollateral, oldest.UTC().Format(time.DateOnly), evidence.RootsAge/(24*time.Hour), state.CollateralTEE(string(claims.TEE)), p.FMSPC, p.CA)
 }

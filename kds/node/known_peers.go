@@ -28,7 +28,7 @@ func (n *Node) rememberPeers(ctx context.Context) {
 		}
 		if len(others) > 0 {
 			if err := book.Save(others); err != nil {
-				n.log.Warn("the peers' addresses are not on this disk; the next start knows only those in join", "reason", err)
+				n.log.Warn("could not save the peers' addresses; the next start will know only those in join", "reason", err)
 			}
 		}
 		select {

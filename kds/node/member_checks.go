@@ -52,10 +52,10 @@ func (s *memberChecks) recordVerdict(peer raftstore.ServerID, ev ratls.Evidence,
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if before := s.byServer[peer].unfit; err != nil && before == nil && peer == s.replica.id {
-		s.log.Error("THIS NODE IS UNFIT: its platform is revoked or it is behind the node policy; replace it", "reason", err)
+		s.log.Error("THIS NODE IS UNFIT: its platform is revoked or it no longer satisfies the node policy; replace it", "reason", err)
 	} else if err != nil && before == nil {
 		s.metrics.unfitAlarms.Inc()
-		s.log.Error("UNFIT MEMBER: its platform is revoked or behind the node policy; replace it", "server", peer, "reason", err)
+		s.log.Error("UNFIT MEMBER: its platform is revoked or no longer satisfies the node policy; replace it", "server", peer, "reason", err)
 	}
 	s.byServer[peer] = memberCheck{ev, err}
 }
@@ -71,11 +71,11 @@ func (s *memberChecks) recordVerdict(peer raftstore.ServerID, ev ratls.Evidence,
 // gets roots unless it satisfies the policy.
 func (s *memberChecks) refuseUnlessNeeded(peer raftstore.ServerID, err error) error {
 	if errors.Is(err, nodepolicy.ErrOutdated) && s.neededForMajority(peer) {
-		s.log.Warn("a member behind the node policy stays connected: there is no majority without it", "server", peer)
+		s.log.Warn("a member that fails the node policy stays connected, because the quorum depends on it", "server", peer)
 		return nil
 	}
 	if errors.Is(err, nodepolicy.ErrCode) && (s.neededForMajority(peer) || s.policies.inExpelGrace() && s.replica.inConfiguration(peer)) {
-		s.log.Warn("a member of code that is not accepted any more stays connected for now", "server", peer)
+		s.log.Warn("a member whose code is no longer accepted stays connected for now", "server", peer)
 		return nil
 	}
 	return err

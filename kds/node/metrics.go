@@ -29,15 +29,15 @@ func newMetrics(r prometheus.Registerer) *metrics {
 		r.MustRegister(c)
 		return c
 	}
-	rejoin := prometheus.NewGauge(prometheus.GaugeOpts{Name: "claviger_node_rejoin_seconds", Help: "From the start of this boot until it was ready; 0 before."})
+	rejoin := prometheus.NewGauge(prometheus.GaugeOpts{Name: "claviger_node_rejoin_seconds", Help: "Seconds from the start of this process until it was ready; 0 until then."})
 	r.MustRegister(rejoin)
 	return &metrics{
 		rejoinSeconds:    rejoin,
-		slowedAdmissions: counter("admissions_slowed_total", "Admissions put off because the slot changed hands too often."),
-		expulsions:       counter("expulsions_total", "Servers that this leader took out of the configuration: removed by the operators, of code that the node policy no longer accepts, or boots without a vote whose slot has a newer one."),
+		slowedAdmissions: counter("admissions_slowed_total", "Admissions delayed because the slot's node was replaced too often."),
+		expulsions:       counter("expulsions_total", "Servers that this leader removed from the Raft configuration: removed by the operators, no longer accepted by the node policy, or superseded non-voters."),
 		admissions:       counter("admissions_total", "Nodes admitted by this leader."),
 		refused:          counter("refused_connections_total", "Connections to the attested listeners refused."),
-		unfitAlarms:      counter("unfit_member_alarms_total", "Members found revoked, or behind the node policy, when they were judged again."),
+		unfitAlarms:      counter("unfit_member_alarms_total", "Members found to be revoked, or to fail the node policy, when their evidence was verified again."),
 		supersededWaits:  counter("superseded_waits_total", "Times a superseded boot heard no leader and no peer could say whether it was removed."),
 		cloneAlarms:      counter("clone_alarms_total", "Admissions to a slot whose older boot was still alive."),
 	}
@@ -46,13 +46,13 @@ func newMetrics(r prometheus.Registerer) *metrics {
 // newCollateralMetric exports the time until this node's own collateral expires.
 func newCollateralMetric(r prometheus.Registerer, kind enclave.Kind, left func() time.Duration) {
 	daily := prometheus.NewGauge(prometheus.GaugeOpts{Name: "claviger_node_collateral_daily",
-		Help: "1 if the maker renews this node's collateral every day, as Intel does. 0 on AMD's machines, whose list serves for weeks, and on AWS."})
+		Help: "1 if the vendor renews this node's collateral daily, as Intel does. 0 on AMD, whose revocation list is valid for weeks, and on AWS."})
 	if kind != enclave.SNP && kind != enclave.AzureSNP && kind != enclave.NitroTPM {
 		daily.Set(1)
 	}
 	r.MustRegister(daily)
 	r.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "claviger_node_collateral_left_seconds",
-		Help: "Until the collateral runs out with which this node proves itself; from then on it gives nobody keys. 0 before there is any, and on AWS."},
+		Help: "Seconds until the collateral for this node's own evidence expires, after which it releases no keys. 0 before it has any, and on AWS."},
 		func() float64 { return left().Seconds() }))
 }
 
@@ -63,8 +63,8 @@ func newStateMetrics(r prometheus.Registerer, view func() state.View) {
 	}
 	gauge("feature_level", "Feature level of the replicated state.", func(v state.View) float64 { return float64(v.Level) })
 	gauge("policy_version", "Version of the node policy in the replicated state.", func(v state.View) float64 { return float64(v.NodePolicy) })
-	gauge("pending_tickets", "Tickets of the operators that no boot has used yet.", func(v state.View) float64 { return float64(len(v.Tickets)) })
-	gauge("moves", "Moves of slots to other machines by a join key, since the cluster was founded.", func(v state.View) float64 { return float64(v.Moves.Count) })
+	gauge("pending_tickets", "Unused join tickets issued by the operators.", func(v state.View) float64 { return float64(len(v.Tickets)) })
+	gauge("moves", "Nodes rescheduled to other machines with a join key since the cluster was bootstrapped.", func(v state.View) float64 { return float64(v.Moves.Count) })
 	gauge("epoch_ended", "1 once the operators have ended the epoch.", func(v state.View) float64 {
 		if v.Ended {
 			return 1
@@ -81,7 +81,7 @@ type movesLeftMetric struct {
 }
 
 var movesLeftDesc = prometheus.NewDesc("claviger_node_moves_left",
-	"Moves to other machines that the cluster allows this node's join key; 0 if the key is not in force or cannot be read.", nil, nil)
+	"How many more times this node's join key can reschedule a node; 0 if the key is not in force or cannot be read.", nil, nil)
 
 // Describe implements prometheus.Collector.
 func (*movesLeftMetric) Describe(out chan<- *prometheus.Desc) { out <- movesLeftDesc }

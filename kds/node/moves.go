@@ -70,8 +70,8 @@ func (m *machineMoves) askForJoinKeySignature(c *ratls.Conn, req joinRequest) ([
 }
 
 var (
-	errOneMove       = &frame.Refusal{Retry: true, Text: "another node is moving, and nodes move one at a time; this boot waits"}
-	errHolderAnswers = &frame.Refusal{Retry: true, Text: "the node that holds the slot still answers, and a join key replaces only a silent node; this boot waits until that node has stopped"}
+	errOneMove       = &frame.Refusal{Retry: true, Text: "another node is being rescheduled, and only one can be at a time; this node waits"}
+	errHolderAnswers = &frame.Refusal{Retry: true, Text: "the node that holds the slot still answers, and a join key replaces only an unresponsive node; this node waits until that one has stopped"}
 )
 
 // beginMove decides whether a slot may move to another machine. If it returns a move, the caller must call endMove after the
@@ -152,7 +152,7 @@ func (c *Config) joinKey() (ed25519.PrivateKey, error) {
 	}
 	key, err := c.JoinKey()
 	if err == nil && len(key) != ed25519.PrivateKeySize {
-		return nil, fmt.Errorf("%w: JoinKey returned %d bytes, which is no ed25519 private key", ErrConfig, len(key))
+		return nil, fmt.Errorf("%w: JoinKey returned %d bytes, which is not an ed25519 private key", ErrConfig, len(key))
 	}
 	return key, err
 }

@@ -98,7 +98,7 @@ func TestJoinKeyMovesASilentNode(t *testing.T) {
 		unreadable := s.mover(slot, "cloud-1", nil)
 		unreadable.JoinKey = func() (ed25519.PrivateKey, error) { return nil, os.ErrNotExist }
 		s.waitsFor("has no join key", unreadable)
-		s.waitsFor("moves only slots that exist", s.mover("d", "cloud-1", testJoinKey))
+		s.waitsFor("works only for existing slots", s.mover("d", "cloud-1", testJoinKey))
 		otherCode := s.mover(slot, "cloud-1", testJoinKey)
 		otherCode.TEE = s.launch("cloud-1", appImage)
 		if err := s.refused(otherCode); !strings.Contains(err.Error(), "node policy") {
@@ -142,7 +142,7 @@ func TestOpenSlotNeedsTheJoinKeyInForce(t *testing.T) {
 		if moves := s.leader().replica.view().Moves; moves.Left != 5 {
 			t.Errorf("a new node has cost a move: %+v", moves)
 		}
-		s.waitsFor("moves only slots that exist", s.mover("d", "machine-d", testJoinKey))
+		s.waitsFor("works only for existing slots", s.mover("d", "machine-d", testJoinKey))
 	})
 }
 
@@ -225,7 +225,7 @@ func TestOneMoveAtATime(t *testing.T) {
 		go func() { broken <- s.knock(n, s.leader()) }()
 		<-granted
 		defer n.replica.store.Load().Shutdown() // Run would do that
-		s.waitsFor("one at a time", s.mover(second, "cloud-2", testJoinKey))
+		s.waitsFor("only one can be at a time", s.mover(second, "cloud-2", testJoinKey))
 
 		close(resume) // the admission breaks off, and the boot asks again
 		if err := <-broken; err != nil {

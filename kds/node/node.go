@@ -25,9 +25,9 @@ var (
 	// ErrClosed is the result of Run after Close.
 	ErrClosed = errors.New("node: closed")
 	// ErrSuperseded means that a newer boot of the slot was admitted, or that this boot was removed.
-	ErrSuperseded = errors.New("node: a newer boot has this slot, or the node was removed; this boot is no member any more")
+	ErrSuperseded = errors.New("node: a newer boot has this slot, or the node was removed; this boot is no longer a member")
 	// ErrRemoved means that the operators have removed this node's slot.
-	ErrRemoved = errors.New("node: the operators have removed this slot; this boot is no member any more")
+	ErrRemoved = errors.New("node: the operators have removed this slot; this boot is no longer a member")
 	// ErrExpelled means that the node policy no longer accepts the code of this node.
 	ErrExpelled = errors.New("node: the node policy no longer accepts this code; start a build that it names, in the same slot")
 )

@@ -484,7 +484,7 @@ func TestOlderBootStaysWhileItsVoteIsNeeded(t *testing.T) {
 	down.Close()
 	newer := s.boot(older.slot, s.config(older.slot, s.launch("machine-"+older.slot, nodeImage)))
 	err := s.knock(newer, leader)
-	if r, ok := errors.AsType[*RefusedError](err); !ok || !r.Retry || !strings.Contains(r.Text, "needs now") {
+	if r, ok := errors.AsType[*RefusedError](err); !ok || !r.Retry || !strings.Contains(r.Text, "needs the vote") {
 		t.Errorf("the newer boot: %v", err)
 	}
 	members, _ := leader.replica.store.Load().Members()

@@ -88,8 +88,8 @@ func (p *peers) countAnswering(ctx context.Context, list []raftstore.Member) int
 }
 
 // errMinority means that too few reachable holders of the roots would remain after a change.
-var errMinority = errors.New("too few of the servers that would stay answer, or satisfy the node policy; " +
-	"let the other nodes become healthy first")
+var errMinority = errors.New("too few of the remaining servers are reachable and satisfy the node policy; " +
+	"wait until the other nodes are healthy")
 
 // pendingRemoval is a server that must leave the configuration.
 type pendingRemoval struct {

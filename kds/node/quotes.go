@@ -41,7 +41,7 @@ type quoteQueue struct {
 func newQuoteQueue(tee enclave.TEE, r prometheus.Registerer) *quoteQueue {
 	q := &quoteQueue{tee: tee,
 		waiting: prometheus.NewGauge(prometheus.GaugeOpts{Name: "claviger_node_quotes_waiting", Help: "Connections and members that wait for a quote of this node."}),
-		refused: prometheus.NewCounter(prometheus.CounterOpts{Name: "claviger_node_quotes_refused_total", Help: "Connections turned away because too many others waited for a quote."}),
+		refused: prometheus.NewCounter(prometheus.CounterOpts{Name: "claviger_node_quotes_refused_total", Help: "Connections rejected because too many others waited for a quote."}),
 	}
 	r.MustRegister(q.waiting, q.refused)
 	return q

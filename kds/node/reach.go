@@ -46,8 +46,8 @@ func checkJoinerReachable(ctx context.Context, cfg *Config, c *ratls.Conn, addr 
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("%w: %w", &frame.Refusal{Retry: true, Text: fmt.Sprintf("the leader asks this node at its peer address, %s, whether it can serve, and gets no answer; "+
-		"look at the advertised address, the way there, and the log of this node", addr)}, err)
+	return fmt.Errorf("%w: %w", &frame.Refusal{Retry: true, Text: fmt.Sprintf("the leader gets no answer from this node at its peer address, %s; "+
+		"check the advertised address, the network path, and this node's log", addr)}, err)
 }
 
 // checkKeyProof makes the other end of conn prove that it has the key. It uses TLS like all connections between nodes,

@@ -14,21 +14,21 @@ import (
 
 var (
 	// ErrNotReady is the readiness error until this boot is a voter.
-	ErrNotReady = errors.New("not ready: this boot is not a voter yet")
+	ErrNotReady = errors.New("not ready: this node is not a voter yet")
 	// ErrStoreFailed is the readiness error after the store has stopped by itself.
-	ErrStoreFailed = errors.New("not ready: the archive cannot be written, or the store broke one of its own rules (see the log); " +
-		"this node serves nothing and keeps its roots. Let the other nodes be a healthy majority, then mend the disk and restart it")
+	ErrStoreFailed = errors.New("not ready: the archive cannot be written, or the store violated an invariant (see the log); " +
+		"this node has stopped serving and keeps its roots in memory. Wait until the other nodes form a healthy quorum, then repair the disk and restart it")
 
-	errNoMemberAnswers = fmt.Errorf("%w, and none of the nodes in join answers as a member. If most nodes have ended or were restarted at the same time, "+
-		"the majority is gone: %s", ErrNotReady, lostMajorityAdvice)
-	errDiskHangs = errors.New("not ready: a write to the archive does not end, so this node takes no entries; look at its disk or its archive server")
+	errNoMemberAnswers = fmt.Errorf("%w, and none of the nodes in join answers as a member. If most nodes stopped or restarted at the same time, "+
+		"the quorum is lost: %s", ErrNotReady, lostMajorityAdvice)
+	errDiskHangs = errors.New("not ready: a write to the archive is stalled, so this node accepts no entries; check its disk or its archive server")
 	errDiskFull  = errors.New("not ready: the data disk is full, so this node refuses new writes; free some space, and it resumes without a restart")
 	errStopping  = errors.New("not ready: the node is stopping")
 	errHalted    = errors.New("not ready: this build does not understand an entry of the log; update it")
-	errNoLeader  = errors.New("not ready: no leader is known. If that lasts, a majority of the nodes is gone or cut off: " + lostMajorityAdvice)
+	errNoLeader  = errors.New("not ready: no leader is known. If this persists, the quorum is lost or unreachable: " + lostMajorityAdvice)
 )
 
-const lostMajorityAdvice = "end no process of a node that still runs, its memory may have the last copy of the roots; see docs/how-to/recovery.md"
+const lostMajorityAdvice = "do not stop any node that is still running, because its memory may hold the last copy of the root secrets; see docs/how-to/recovery.md"
 
 // checkReadiness returns nil if this node can serve requests. Otherwise it returns the first reason why it cannot.
 func (n *Node) checkReadiness(context.Context) error {
@@ -91,9 +91,9 @@ func (n *Node) whyNotVoter() error {
 	}
 	switch {
 	case n.cfg.Genesis != nil:
-		return &httpapi.Lack{Part: httpapi.PartOperators, Err: fmt.Errorf("%w: the cluster is not founded; the log says what that waits for", ErrNotReady)}
+		return &httpapi.Lack{Part: httpapi.PartOperators, Err: fmt.Errorf("%w: the cluster is not bootstrapped yet; see the log for the next step", ErrNotReady)}
 	case n.cfg.Recovery != nil:
-		return &httpapi.Lack{Part: httpapi.PartOperators, Err: fmt.Errorf("%w: the cluster is not recovered; the log says what that waits for", ErrNotReady)}
+		return &httpapi.Lack{Part: httpapi.PartOperators, Err: fmt.Errorf("%w: the cluster is not recovered yet; see the log for the next step", ErrNotReady)}
 	case n.joiner.noMemberAnswers.Load():
 		return &httpapi.Lack{Part: httpapi.PartCluster, Err: errNoMemberAnswers}
 	}
@@ -106,7 +106,7 @@ func (n *Node) whyNotVoter() error {
 
 // noLeaderText is the refusal that a joining node gets while there is no leader. The joining node compares this text, because
 // older versions send no error code for this case.
-const noLeaderText = "no leader is known; try again when a majority of the nodes is up"
+const noLeaderText = "no leader is known; try again when a quorum of nodes is up"
 
 // lackingPart returns the httpapi.Part constant for the reason why a boot is not admitted.
 func lackingPart(why error) string {

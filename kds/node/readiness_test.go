@@ -35,7 +35,7 @@ func TestCollateralThatRunsOutIsSaid(t *testing.T) {
 		t.Errorf("20 days without a source: %d %s, %s left", code, body, a.prover.collateralTimeLeft())
 	}
 	clock.days(20)
-	if code, body := readyz(t, a); code == http.StatusOK || !strings.Contains(body, "has run out 2") || !strings.HasPrefix(body, "not ready: collateral: ") || a.prover.collateralTimeLeft() >= 0 {
+	if code, body := readyz(t, a); code == http.StatusOK || !strings.Contains(body, "expired 2") || !strings.HasPrefix(body, "not ready: collateral: ") || a.prover.collateralTimeLeft() >= 0 {
 		t.Errorf("40 days without a source: %d %s, %s left", code, body, a.prover.collateralTimeLeft())
 	}
 }
@@ -53,7 +53,7 @@ func TestFaultsOfAJoinerAreNoLostMajority(t *testing.T) {
 	b := s.run(cfg)
 	poll(t, "it says what is missing, also after its patience", func() bool {
 		code, body := readyz(t, b)
-		return src.asked.Load() > 4 && code != http.StatusOK && strings.HasPrefix(body, "not ready: collateral: ") && strings.Contains(body, "collateral of our own platform: unreachable")
+		return src.asked.Load() > 4 && code != http.StatusOK && strings.HasPrefix(body, "not ready: collateral: ") && strings.Contains(body, "collateral for this node's platform: unreachable")
 	})
 	cfg = s.config("c", s.launch("machine-c", nodeImage))
 	onDisk(&cfg).Store(true)
@@ -113,7 +113,7 @@ func TestAFollowerWhoseDiskHangsIsNotReady(t *testing.T) {
 	poll(t, "an entry for its disk", func() bool { return s.commits(s.leader())() == nil })
 	poll(t, "it names the disk", func() bool {
 		code, body := readyz(t, c)
-		return code != http.StatusOK && strings.HasPrefix(body, "not ready: disk: a write to the archive does not end")
+		return code != http.StatusOK && strings.HasPrefix(body, "not ready: disk: a write to the archive is stalled")
 	})
 	if r := c.reportForOperators(); r.Disk != api.DiskHangs {
 		t.Errorf("it reports %+v", r)

@@ -44,7 +44,7 @@ func (r *reconciler) handOverInDoubt(ctx context.Context) bool {
 		r.handOverPause = 0
 	}
 	r.handedOverAt, r.handOverPause = time.Now(), min(max(2*r.handOverPause, time.Second/2), longestHandOverPause)
-	r.log.Warn("handed leadership over", "reason", why)
+	r.log.Warn("transferred leadership", "reason", why)
 	return true
 }
 
@@ -69,7 +69,7 @@ func (r *reconciler) run(ctx context.Context) {
 			last = ""
 		} else if text := err.Error(); text != last && ctx.Err() == nil {
 			last = text
-			r.log.Warn("the configuration does not follow the state yet", "reason", err)
+			r.log.Warn("the Raft configuration does not match the membership yet", "reason", err)
 		}
 	}
 }
@@ -114,7 +114,7 @@ func (r *reconciler) reconcile(ctx context.Context) error {
 		return err
 	}
 	r.metrics.expulsions.Inc()
-	r.log.Warn("took a server out of the configuration", "server", who.ID, "reason", who.reason)
+	r.log.Warn("removed a server from the Raft configuration", "server", who.ID, "reason", who.reason)
 	r.wakeup.notify() // there may be more
 	return nil
 }

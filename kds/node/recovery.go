@@ -141,7 +141,7 @@ func (n *Node) recoverIntoNewEpoch(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		n.log.Info("REHEARSED: the shares give back the cluster's roots; nothing was recovered, and nothing has changed", "generations", generations)
+		n.log.Info("REHEARSED: the shares restore the cluster's roots; nothing was recovered, and nothing has changed", "generations", generations)
 		return ErrRehearsed
 	}
 	e, err := recovery.Run(ctx, c)
@@ -172,7 +172,7 @@ func (n *Node) recoverIntoNewEpoch(ctx context.Context) error {
 	}
 	for _, entry := range e.Then {
 		if _, err := n.replica.propose(ctx, entry); err != nil {
-			return fmt.Errorf("node: recovery: epoch %d was begun, and this build could not be let in; start again, with a later epoch: %w", s.Epoch, err)
+			return fmt.Errorf("node: recovery: epoch %d was begun, but this build could not be added to the node policy; start again, with a later epoch: %w", s.Epoch, err)
 		}
 	}
 	n.log.Warn("RECOVERED: a new epoch is open", "epoch", s.Epoch, "generation", s.Generation, "source", s.Source.ServerID,

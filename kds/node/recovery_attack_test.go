@@ -167,13 +167,13 @@ func TestRecoveryRefuses(t *testing.T) {
 			}, ErrRecovery, "not the one that the operators have signed"},
 			"a server that nobody speaks of": {func(r *Recovery) {
 				r.Approve = c.approve(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Old = s.Old[1:] })
-			}, ErrRecovery, "do not say what became"},
+			}, ErrRecovery, "does not declare the fate"},
 			"stopped without proof": {func(r *Recovery) {
 				r.Approve = c.approve(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Old[0].Fate = api.FateStopped })
-			}, ErrRecovery, "final checkpoint has not been shown"},
+			}, ErrRecovery, "final checkpoint is missing"},
 			"a lost server, and no word of a fork": {func(r *Recovery) {
 				r.Approve = c.approveRaw(func(s *api.RecoveryStatement) { s.Old[0].Fate = api.FateLost })
-			}, api.ErrRecovery, "accept in words"},
+			}, api.ErrRecovery, "explicitly accept"},
 			"an old copy beside newer archives": {func(r *Recovery) {
 				newer := slices.DeleteFunc(r.Archives, func(dir string) bool { return filepath.Base(dir) == filepath.Base(c.old) })
 				r.Archives = append(newer, c.old)
@@ -194,7 +194,7 @@ func TestRecoveryRefuses(t *testing.T) {
 					other.Enclave[0] ^= 1
 					return sealShares(&other, c.shares[:2]...)
 				}
-			}, ErrShares, "was not sealed to this enclave"},
+			}, ErrShares, "was not encrypted to this enclave"},
 			"wrapped roots that were tampered with": {func(r *Recovery) {
 				raw, err := os.ReadFile(r.Wrapped[0])
 				if err != nil {
@@ -283,7 +283,7 @@ func TestOneManifestOpensOnce(t *testing.T) {
 				}
 			}
 		})
-		if err := c.refusedRecovery("a", again); !errors.Is(err, ErrRecovery) || !strings.Contains(err.Error(), "epoch 2 has been") {
+		if err := c.refusedRecovery("a", again); !errors.Is(err, ErrRecovery) || !strings.Contains(err.Error(), "epoch 2 was already used") {
 			t.Errorf("epoch 2 a second time: %v", err)
 		}
 	})

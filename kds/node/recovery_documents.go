@@ -70,7 +70,7 @@ func (q *Quoted) verifyQuote(j Judge, m *api.Manifest, want [64]byte) error {
 		return fmt.Errorf("%w: %w", ErrRecovery, err)
 	}
 	if verified.Claims().ReportData != want {
-		return fmt.Errorf("%w: the quote is over something else", ErrRecovery)
+		return fmt.Errorf("%w: the quote does not bind this document", ErrRecovery)
 	}
 	constraints := j.Constraints
 	if constraints == nil {

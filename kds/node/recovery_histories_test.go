@@ -41,13 +41,13 @@ func TestACutArchiveStillSaysThatItsEpochWas(t *testing.T) {
 			change func(*api.RecoveryStatement)
 			say    string
 		}{
-			"the epoch again": {func(s *api.RecoveryStatement) { s.Epoch = 2 }, "epoch 2 has been"},
+			"the epoch again": {func(s *api.RecoveryStatement) { s.Epoch = 2 }, "epoch 2 was already used"},
 			"without accepting that it is lost": {func(s *api.RecoveryStatement) { s.Epoch, s.Accept = 3, api.AcceptSentence(true, false) },
 				"epoch 2 has been opened after that of server"},
 			"without a word on its server": {func(s *api.RecoveryStatement) {
 				s.Epoch = 3
 				s.Old = slices.DeleteFunc(s.Old, func(o api.OldServer) bool { return o.ServerID == api.ID(first.ServerID()) })
-			}, "do not say what became of server " + first.ServerID().String()[:16]},
+			}, "does not declare the fate of server " + first.ServerID().String()[:16]},
 		} {
 			r := c.recovery(c.dead)
 			r.Archives = append(r.Archives, cut)
@@ -190,7 +190,7 @@ func TestReportNamesTheServersOfOlderEpochs(t *testing.T) {
 			if refused != nil {
 				return nil, errors.Join(errOperator, refused)
 			}
-			if a := report.Archives[len(report.Archives)-1]; a.Epoch != 2 || !strings.Contains(a.Problem, "bring the newest roots-") {
+			if a := report.Archives[len(report.Archives)-1]; a.Epoch != 2 || !strings.Contains(a.Problem, "node's newest roots-") {
 				t.Errorf("the newest: %+v", a)
 			}
 			s := l.statement(report)
@@ -276,7 +276,7 @@ func TestPolicyOfAnEpochThatWasLeftBehind(t *testing.T) {
 		shares := l.recovery([]*running{lost, other})
 		both.Shares, both.Wrapped = shares.Shares, shares.Wrapped
 		both.Approve = func(_ context.Context, report *RecoveryReport, _ error) (*RecoveryApprovals, error) {
-			if why := report.Archives[0].Problem; !words("expelled its code", "version 2", "of epoch 2", "do not name its archives")(errors.New(why)) {
+			if why := report.Archives[0].Problem; !words("revoked its code", "version 2", "of epoch 2", "do not name its archives")(errors.New(why)) {
 				t.Errorf("a survivor that a policy of before expels: %q", why)
 			}
 			return nil, errOperator

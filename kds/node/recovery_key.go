@@ -127,7 +127,7 @@ func (s *recoveryKeyRenewer) writeSharesAndRoots(sequence uint64, files [][]byte
 		}
 		written = append(written, file.Written{Path: filepath.Join(dir, name), Size: int64(len(share)), SHA256: sha256.Sum256(share)})
 	}
-	s.log.Info("the operators' shares of the new recovery key are written, encrypted: send each the file with the beginning of their key in its name, and rehearse",
+	s.log.Info("wrote the encrypted shares of the new recovery key: send each operator the file named after their key, and rehearse a recovery",
 		"directory", dir, "shares", len(files))
 	return nil
 }

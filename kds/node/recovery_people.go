@@ -72,7 +72,7 @@ func (p *recoveryCeremony) openShares(sealed []SealedShare) ([]kds.Share, error)
 	for i, s := range sealed {
 		share, err := p.key.Open(s.Sealed, info)
 		if err != nil {
-			return nil, fmt.Errorf("%w: number %d in the file: %w; each restart is another enclave", ErrShares, i+1, err)
+			return nil, fmt.Errorf("%w: number %d in the file: %w; each restart creates a new enclave identity", ErrShares, i+1, err)
 		}
 		shares = append(shares, share)
 	}

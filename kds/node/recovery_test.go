@@ -202,14 +202,14 @@ func TestPlannedStop(t *testing.T) {
 	}
 	r := l.recovery(dead)
 	r.Finals, r.Approve = finals[1:], l.approve(stopped)
-	if err := l.refusedRecovery("a", r); !errors.Is(err, ErrRecovery) || !strings.Contains(err.Error(), "final checkpoint has not been shown") {
+	if err := l.refusedRecovery("a", r); !errors.Is(err, ErrRecovery) || !strings.Contains(err.Error(), "final checkpoint is missing") {
 		t.Errorf("stopped without proof: %v", err)
 	}
 	// An archive that misses an entry which a stopped server had applied, or has another.
 	for say, change := range map[string]func(*api.FinalCheckpoint){
-		"had applied entry":                 func(f *api.FinalCheckpoint) { f.Applied++ },
-		"others than those of this history": func(f *api.FinalCheckpoint) { f.Chain[0] ^= 1 },
-		"another log":                       func(f *api.FinalCheckpoint) { f.LogRoot[0] ^= 1 },
+		"had applied entry":                   func(f *api.FinalCheckpoint) { f.Applied++ },
+		"different entries than this history": func(f *api.FinalCheckpoint) { f.Chain[0] ^= 1 },
+		"log does not match":                  func(f *api.FinalCheckpoint) { f.LogRoot[0] ^= 1 },
 	} {
 		r = l.recovery(dead)
 		r.Finals, r.Approve = []string{l.finalOf(dead[0], change)}, l.approve(nil)

@@ -41,7 +41,7 @@ func (r *rollout) run(ctx context.Context) {
 		case <-tick.C:
 		}
 		if err := r.finishIfAllSatisfy(ctx); err != nil && ctx.Err() == nil {
-			r.log.Info("the node policy that waits is not in force yet", "reason", err)
+			r.log.Info("the pending node policy is not in force yet", "reason", err)
 		}
 	}
 }
@@ -70,7 +70,7 @@ func (r *rollout) finishIfAllSatisfy(ctx context.Context) error {
 		}
 		if err := r.checkMember(ctx, m.ServerID, check.evidence, view.NextNodePolicy); err != nil {
 			r.refused, r.refusedAt = entry, time.Now()
-			r.log.Info("the node policy that waits does not accept a member yet", "member", m.Slot, "reason", err)
+			r.log.Info("a member does not satisfy the pending node policy yet", "member", m.Slot, "reason", err)
 			return nil
 		}
 	}

@@ -82,7 +82,7 @@ func TestRolloutWithoutItsSecondPolicy(t *testing.T) {
 			t.Fatal(err)
 		}
 		request.Then = &api.FollowingPolicy{Statement: then.Statement, Approvals: then.Approvals}
-		if _, err := admin.Operate(t.Context(), request); err == nil || !strings.Contains(err.Error(), "without the policy that follows it") {
+		if _, err := admin.Operate(t.Context(), request); err == nil || !strings.Contains(err.Error(), "without its follow-up policy") {
 			t.Errorf("the whole request afterwards: %v", err)
 		}
 	})

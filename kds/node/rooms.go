@@ -33,7 +33,7 @@ func newRooms(log *slog.Logger) rooms {
 	return rooms{
 		strangers: &httpserver.Room{Name: "clients without evidence", Conns: roomConns, Bytes: roomBytes, Body: api.MaxAttestBody, Log: log},
 		debug:     &httpserver.Room{Name: "debug enclaves", Conns: roomConns, Bytes: roomBytes, Body: api.MaxAttestBody, Log: log},
-		aws:       &httpserver.Room{Name: "machines of AWS without a policy", Conns: roomConns, Bytes: roomBytes, Body: api.MaxAttestBody, Log: log},
+		aws:       &httpserver.Room{Name: "AWS machines without a policy", Conns: roomConns, Bytes: roomBytes, Body: api.MaxAttestBody, Log: log},
 		enclaves:  &httpserver.Room{Name: "enclaves without a policy", Conns: enclaveConns, Bytes: roomBytes, Each: enclaveBytes, Body: api.MaxAttestBody, Log: log},
 		admin:     &httpserver.Room{Name: "clients of the admin listener", Conns: roomConns, Bytes: roomBytes, Log: log},
 	}

@@ -152,7 +152,7 @@ func TestOneGenerationMadeTwice(t *testing.T) {
 			}
 			return l.sign(s, l.keys[:2]...)
 		}
-		if err := l.refusedRecovery("c", r); !words("epoch 3 has been opened", "bring the newest roots-")(err) {
+		if err := l.refusedRecovery("c", r); !words("epoch 3 has been opened", "node's newest roots-")(err) {
 			t.Errorf("the roots of another epoch: %v", err)
 		}
 		last := l.recoverOn("c", third(lost, held))

@@ -64,7 +64,7 @@ func (n *Node) enterCluster(ctx context.Context) (err error) {
 	// Every disk of the cluster gets the wrapped roots, so one disk is enough for a recovery. A failure is only logged,
 	// because the host could delete the file at any time anyway.
 	if err := n.recoveryKeys.writeCurrent(); err != nil {
-		n.log.Error("the wrapped roots are not on this disk; a recovery needs those of another node", "reason", err)
+		n.log.Error("could not save the wrapped roots on this disk; a recovery will need those of another node", "reason", err)
 	}
 	if n.cfg.BeforeAPI != nil {
 		if err := n.cfg.BeforeAPI(); err != nil {
@@ -96,7 +96,7 @@ func (n *Node) waitUntilStop(ctx context.Context) {
 			return
 		case <-lost:
 			lost = nil
-			n.log.Warn("this boot stops when it is out of the configuration", "reason", n.departure.lostReason)
+			n.log.Warn("this node will stop once it is removed from the Raft configuration", "reason", n.departure.lostReason)
 		case <-changed:
 		}
 	}
@@ -115,8 +115,8 @@ func (n *Node) keepRootsUntilStopped(ctx context.Context, cause error) {
 			n.life.cancel(raftstore.ErrStopped) // the store was shut down, and has not failed
 			return
 		}
-		n.log.Error("THE STORE HAS FAILED: this node serves nothing any more and keeps its roots in memory; "+
-			"do not stop it before a majority of the other nodes is healthy", "reason", cause)
+		n.log.Error("THE STORE HAS FAILED: this node no longer serves, and keeps its roots in memory; "+
+			"do not stop it until the other nodes form a healthy quorum", "reason", cause)
 	}
 	select {
 	case <-ctx.Done():
@@ -131,7 +131,7 @@ func (n *Node) handOverLeadership() {
 	ctx, cancel := context.WithTimeout(context.Background(), stopGrace)
 	defer cancel()
 	if err := n.replica.store.Load().TransferLeadership(ctx); err != nil {
-		n.log.Info("leadership was not handed over", "reason", err)
+		n.log.Info("could not transfer leadership", "reason", err)
 	}
 }
 

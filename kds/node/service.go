@@ -133,7 +133,7 @@ func (n *Node) answerClocks(ctx context.Context, service *kds.Service) {
 		}
 		limited, cancel := context.WithTimeout(ctx, httpapi.DefaultTimeout)
 		if err := service.AnswerClock(limited); err != nil {
-			n.log.Debug("this node could not tell its clock", "reason", err)
+			n.log.Debug("this node could not report its clock to the cluster", "reason", err)
 			pause = min(2*pause, httpapi.DefaultTimeout)
 		} else {
 			pause = clockEvery

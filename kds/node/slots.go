@@ -83,11 +83,11 @@ func (s *slots) checkBootRate(m state.Member) error {
 		return nil
 	}
 	s.metrics.slowedAdmissions.Inc()
-	s.log.Warn("a slot changes hands too often; its next boot has to wait", "claimed", m.Slot, "incarnation", m.Incarnation, "wait", wait)
+	s.log.Warn("a slot's node is being replaced too often; its next admission is delayed", "claimed", m.Slot, "incarnation", m.Incarnation, "wait", wait)
 	if m.ServerID != s.replica.id {
 		s.life.work.Go(func() { s.probeForClone(m) })
 	}
-	return &frame.Refusal{Retry: true, Text: fmt.Sprintf("slot %s has changed hands too often; the next boot of it is admitted in %v. "+
+	return &frame.Refusal{Retry: true, Text: fmt.Sprintf("the node in slot %s was replaced too often; the next admission is possible in %v. "+
 		"If you have not restarted it, two machines claim the slot: see the clone alarms", m.Slot, wait.Round(time.Second/10))}
 }
 
@@ -103,7 +103,7 @@ func (s *slots) probeForClone(m state.Member) {
 
 func (s *slots) raiseCloneAlarm(m state.Member) {
 	s.metrics.cloneAlarms.Inc()
-	s.log.Error("CLONE ALARM: a new boot asks for a slot whose older boot is alive; the newest supersedes",
+	s.log.Error("CLONE ALARM: a new boot claims a slot whose previous boot is still running; the new one replaces it",
 		"claimed", m.Slot, "alive_incarnation", m.Incarnation)
 }
 
@@ -112,9 +112,9 @@ func (s *slots) raiseCloneAlarm(m state.Member) {
 func (s *slots) yieldOwnSlot(ctx context.Context, own state.Member) error {
 	s.raiseCloneAlarm(own)
 	if err := s.replica.store.Load().TransferLeadership(ctx); err != nil {
-		return &frame.Refusal{Retry: true, Text: "the slot's present boot leads the cluster and nobody can take over; stop it first"}
+		return &frame.Refusal{Retry: true, Text: "the slot's current boot is the leader, and no other node can take over; stop it first"}
 	}
-	return &frame.Refusal{Retry: true, Text: "the slot's present boot has handed over leadership; try again"}
+	return &frame.Refusal{Retry: true, Text: "the slot's current boot has transferred leadership; try again"}
 }
 
 type slotStatus int

@@ -93,7 +93,7 @@ func (s *Statement) Verify(v *attest.Verifier, now time.Time) (*api.Manifest, er
 		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
 	}
 	if root := v.Root(); m.Root.ID != root.ID() || m.Root.Simulated != root.Simulated {
-		return nil, fmt.Errorf("%w: the manifest names another root of trust than the verifier's", ErrStatement)
+		return nil, fmt.Errorf("%w: the manifest's root of trust differs from the verifier's", ErrStatement)
 	}
 	if len(s.Recipients) > 0 {
 		if err := checkRecipients(s.Recipients, len(m.Operators.Keys)); err != nil {
@@ -112,10 +112,10 @@ func (s *Statement) Verify(v *attest.Verifier, now time.Time) (*api.Manifest, er
 		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
 	}
 	if verified.Claims().ReportData != want {
-		return nil, fmt.Errorf("%w: the quote is over something else", ErrStatement)
+		return nil, fmt.Errorf("%w: the quote does not bind this statement", ErrStatement)
 	}
 	if err := checkCollateralAge(verified, now); err != nil {
-		return nil, fmt.Errorf("%w: %w; then start the founding node again, with that in its collateral directory", ErrStatement, err)
+		return nil, fmt.Errorf("%w: %w; then put it into the bootstrapping node's collateral directory, and restart that node", ErrStatement, err)
 	}
 	if err := nodepolicy.Check(m.NodePolicy, verified, now); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
@@ -179,7 +179,7 @@ func newManifest(g *Genesis, root attest.Root) ([]byte, error) {
 			return nil, fmt.Errorf("%w: node policy: %w", ErrConfig, err)
 		}
 		if c.Insecure() {
-			return nil, fmt.Errorf("%w: a node policy cannot accept debug enclaves: their host reads the roots", ErrConfig)
+			return nil, fmt.Errorf("%w: a node policy cannot accept debug enclaves: their host can read the root secrets", ErrConfig)
 		}
 		if c.AWSKind() == attest.Nitro {
 			return nil, fmt.Errorf("%w: node policy: %w", ErrConfig, nodepolicy.ErrEnclave)

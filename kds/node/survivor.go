@@ -67,7 +67,7 @@ func (s *survivorServer) answerRequest(ctx context.Context, c *ratls.Conn, req *
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		return &frame.Refusal{Retry: true, Text: "another recovery asks this server; try again in a moment"}
+		return &frame.Refusal{Retry: true, Text: "another recovery is querying this server; try again in a moment"}
 	}
 	defer s.turn.unlock()
 	if len(req.Statement) > 0 {
@@ -101,19 +101,19 @@ func (s *survivorServer) openerOf(server raftstore.ServerID) (*raftstore.Opener,
 // checkMayTakePart refuses if the cluster needs no recovery, or if this server cannot be its source.
 func (s *survivorServer) checkMayTakePart(ctx context.Context) error {
 	if !isClosed(s.life.ready) {
-		return &frame.Refusal{Retry: true, Text: "this boot is no member yet"}
+		return &frame.Refusal{Retry: true, Text: "this boot is not a member yet"}
 	}
 	if s.replica.store.Load().Halted() || s.replica.machine.Halted() != nil {
-		return &frame.Refusal{Text: "this server has halted at an entry that its build does not understand: it cannot say what its log comes to. Recover from another, or from archives"}
+		return &frame.Refusal{Text: "this server has halted at an entry that its build does not understand, so it cannot compute its final state. Recover from another server, or from archives"}
 	}
 	if why := s.departure.reasonToLeave(); why != nil && !errors.Is(why, ErrSuperseded) {
-		return &frame.Refusal{Text: "this server has no place any more: " + why.Error()}
+		return &frame.Refusal{Text: "this server is no longer a member: " + why.Error()}
 	}
 	if s.fence.isRaised() || s.replica.view().Ended {
 		return nil
 	}
 	if s.reachesQuorum(ctx) {
-		return &frame.Refusal{Text: "the cluster is alive: this server reaches a majority of its voters, so there is nothing to recover. Start a node that joins it; to move it into a new epoch, end this one first (claviger cluster stop)"}
+		return &frame.Refusal{Text: "the cluster is alive: this server reaches a quorum, so there is nothing to recover. Start a node that joins it; to move it into a new epoch, end this one first (claviger cluster stop)"}
 	}
 	return nil
 }
@@ -159,7 +159,7 @@ func (s *survivorServer) replayOwnLog() (api.RecoverySource, error) {
 		return api.RecoverySource{}, err
 	}
 	if !o.Has(s.replica.id) {
-		return api.RecoverySource{}, &frame.Refusal{Text: "this server is not in the configuration that its log ends with: the cluster went on without it"}
+		return api.RecoverySource{}, &frame.Refusal{Text: "this server is not in the last Raft configuration of its log: the cluster continued without it"}
 	}
 	return o.Source, nil
 }
@@ -207,15 +207,15 @@ func (s *survivorServer) stopAndHandOver(ctx context.Context, c *ratls.Conn, req
 	}
 	answer := survivor.Stopped{Head: head}
 	if source && head != st.Source {
-		return &frame.Refusal{Text: "this server has acknowledged something since the operators looked at it. It is stopped now and stays so: " +
-			"look at the recovering enclave's new report, and sign a statement for a higher epoch"}
+		return &frame.Refusal{Text: "this server has acknowledged new entries since the operators inspected it, and is now stopped: " +
+			"check the recovering enclave's new report, and sign a statement for a higher epoch"}
 	}
 	if source || req.Version == survivor.VersionArchives {
 		if answer.Secrets, err = s.replica.secrets.Reveal(); err != nil {
 			return err
 		}
 		defer clear(answer.Secrets)
-		s.log.Warn("the roots and the history of this server go to a recovering enclave that the operators have named", "enclave", st.Enclave, "epoch", st.Epoch)
+		s.log.Warn("sending this server's roots and history to the recovering enclave that the operators approved", "enclave", st.Enclave, "epoch", st.Epoch)
 	}
 	return answer.Answer(c)
 }
@@ -237,9 +237,9 @@ func (s *survivorServer) checkStatement(peer [32]byte, req *survivor.Request) (*
 	case st.Enclave != peer:
 		return nil, refuse("the operators have signed for enclave %.16s, and this is %.16s", st.Enclave, api.ID(peer))
 	case st.Epoch <= m.Epoch:
-		return nil, refuse("the statement opens epoch %d, and this server is of epoch %d already", st.Epoch, m.Epoch)
+		return nil, refuse("the statement opens epoch %d, and this server belongs to epoch %d already", st.Epoch, m.Epoch)
 	case at < 0 || st.Old[at].Fate != api.FateStopped:
-		return nil, refuse("the operators do not say that this server, %s, is to be stopped; name it with --stopped", api.ID(s.replica.id))
+		return nil, refuse("the statement does not declare this server, %s, as stopped; name it with --stopped", api.ID(s.replica.id))
 	}
 	return st, nil
 }
@@ -264,7 +264,7 @@ func (s *survivorServer) checkSignedSource(st *api.RecoveryStatement) error {
 // afterwards. If the disk hangs, the call waits until ctx ends. The fence then stays raised, and the caller may ask again.
 func (s *survivorServer) fenceAndStopStore(ctx context.Context, statement []byte, st *api.RecoveryStatement) error {
 	if s.fence.raise(statement, st.Epoch) {
-		s.log.Error("STOPPED FOR A RECOVERY: the operators open a new epoch without this server; it serves nothing any more and keeps its roots in memory",
+		s.log.Error("STOPPED FOR A RECOVERY: the operators are opening a new epoch without this server; it no longer serves, and keeps its roots in memory",
 			"epoch", st.Epoch, "enclave", st.Enclave)
 	}
 	done := make(chan error, 1)
@@ -276,6 +276,6 @@ func (s *survivorServer) fenceAndStopStore(ctx context.Context, statement []byte
 		}
 		return nil
 	case <-ctx.Done():
-		return &frame.Refusal{Retry: true, Text: "this server is fenced, and its store does not stop: its disk hangs. Mend that, and try again"}
+		return &frame.Refusal{Retry: true, Text: "this server is fenced, but its store cannot stop because its disk hangs. Repair the disk, and try again"}
 	}
 }

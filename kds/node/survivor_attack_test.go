@@ -138,7 +138,7 @@ func TestExpelledSurvivorThatHidesIt(t *testing.T) {
 			case 1:
 				stopAlive(report, s)
 			case 2: // as if its stop were proof
-				if !words("said to be stopped")(refused) || !strings.Contains(report.Archives[0].Problem, "node policy") {
+				if !words("declared stopped")(refused) || !strings.Contains(report.Archives[0].Problem, "node policy") {
 					t.Errorf("an expelled survivor has handed over: %v; %s", refused, report.Archives[0].Problem)
 				}
 				if a := report.Archive(report.Newest); a == nil || a.Kind != KindArchive || a.NodePolicy != 2 || report.Archive(api.ID(alive.ServerID())) != nil {
@@ -147,7 +147,7 @@ func TestExpelledSurvivorThatHidesIt(t *testing.T) {
 				s.Epoch = 3
 				setFate(s, api.ID(alive.ServerID()), api.FateStopped)
 			case 3:
-				if !words("said to be stopped")(refused) {
+				if !words("declared stopped")(refused) {
 					t.Errorf("the word of an expelled survivor that it has stopped: %v", refused)
 				}
 				s.Epoch = 4
@@ -244,7 +244,7 @@ func TestWordsOfALossAreAboutWhatWasShown(t *testing.T) {
 			s.Source, s.Accept = report.Archive(api.ID(alive.ServerID())).Source(), api.AcceptEntriesSentence
 			stopAlive(report, s)
 			if calls == 2 {
-				if !errors.Is(refused, ErrRecovery) || !strings.Contains(refused.Error(), "more is lost than was to be seen") || !report.Roots {
+				if !errors.Is(refused, ErrRecovery) || !strings.Contains(refused.Error(), "more data would be lost than was known") || !report.Roots {
 					t.Errorf("refused with %v, roots: %v", refused, report.Roots)
 				}
 				s.Epoch = 3 // they have seen it, and mean it
@@ -374,7 +374,7 @@ func TestOpeningArchivesGivesNothingElse(t *testing.T) {
 		dead := l.lose(alive)[0]
 		for words, change := range map[string]func(*api.RecoveryStatement){
 			"have signed for enclave": func(s *api.RecoveryStatement) { s.Enclave[0]++ },
-			"is to be stopped":        func(s *api.RecoveryStatement) { setFate(s, s.Source.ServerID, api.FateDestroyed) },
+			"name it with --stopped":  func(s *api.RecoveryStatement) { setFate(s, s.Source.ServerID, api.FateDestroyed) },
 			"2 are needed":            nil,
 		} {
 			keys := l.keys[:2]

@@ -62,7 +62,7 @@ func TestSurvivorComesFirst(t *testing.T) {
 		old := x.statement(alive, nil)
 		old.Source.ServerID, old.Old[0].ServerID = api.ID(first.ServerID()), api.ID(first.ServerID())
 		old.Old = old.Old[:1]
-		x.wantRefusal("an old statement", x.ask(first, old, l.keys[:2]...), "is of epoch 2 already")
+		x.wantRefusal("an old statement", x.ask(first, old, l.keys[:2]...), "belongs to epoch 2 already")
 
 		alive.stop()
 		if err := <-alive.done; err != nil {
@@ -96,14 +96,14 @@ func TestSurvivorRefuses(t *testing.T) {
 			"one signature of two":                  {nil, l.keys[:1], "1 operators have signed"},
 			"no signature":                          {nil, nil, "operators have signed"},
 			"a stranger's signature":                {nil, []ed25519.PrivateKey{l.keys[0], stranger}, "is not an operator's"},
-			"another cluster":                       {func(s *api.RecoveryStatement) { s.ClusterID[0] ^= 1 }, two, "it is of cluster"},
+			"another cluster":                       {func(s *api.RecoveryStatement) { s.ClusterID[0] ^= 1 }, two, "it belongs to cluster"},
 			"the epoch that is":                     {func(s *api.RecoveryStatement) { s.Epoch = 1 }, two, "does not follow"},
 			"another state":                         {func(s *api.RecoveryStatement) { s.Source.StateSHA256[0] ^= 1 }, two, "another state of this server"},
 			"an older state":                        {func(s *api.RecoveryStatement) { s.Source.Applied--; s.Source.LogSize-- }, two, "another state of this server"},
-			"a server that is said to be destroyed": {func(s *api.RecoveryStatement) { setFate(s, api.ID(alive.ServerID()), api.FateDestroyed) }, two, "is to be stopped"},
+			"a server that is said to be destroyed": {func(s *api.RecoveryStatement) { setFate(s, api.ID(alive.ServerID()), api.FateDestroyed) }, two, "name it with --stopped"},
 			"a server that nobody speaks of": {func(s *api.RecoveryStatement) {
 				s.Old = slices.DeleteFunc(s.Old, func(o api.OldServer) bool { return o.ServerID == api.ID(alive.ServerID()) })
-			}, two, "is to be stopped"},
+			}, two, "name it with --stopped"},
 		} {
 			x.wantRefusal(name, x.ask(alive, x.statement(alive, a.change), a.keys...), a.say)
 		}
@@ -182,7 +182,7 @@ func TestNothingToRecover(t *testing.T) {
 		follower.Close()
 		s := x.statement(leader, nil)
 		leader.departure.markSlotLost(ErrRemoved)
-		x.wantRefusal("a server whose slot was removed", x.ask(leader, s, l.keys[:2]...), "no place any more")
+		x.wantRefusal("a server whose slot was removed", x.ask(leader, s, l.keys[:2]...), "no longer a member")
 		unknown := []byte{0xff}
 		leader.replica.machine.Apply(leader.replica.machine.Applied()+1, unknown)
 		if leader.replica.machine.Halted() == nil {
@@ -342,9 +342,9 @@ func TestSurvivorConnectionsAreCut(t *testing.T) {
 		s := l.statement(report)
 		stopAlive(report, s)
 		s.Source = a.Source()
-		if calls == 2 { // one of the two is said to be destroyed, and answers
+		if calls == 2 { // one of the two is declared destroyed, but answers
 			setFate(s, api.ID(second.ServerID()), api.FateDestroyed)
-		} else if !strings.Contains(refused.Error(), "said to be destroyed, and answers") || source.survivorServer.fence.isRaised() || second.survivorServer.fence.isRaised() {
+		} else if !strings.Contains(refused.Error(), "declared destroyed, but answers") || source.survivorServer.fence.isRaised() || second.survivorServer.fence.isRaised() {
 			t.Errorf("a live server was called destroyed: %v", refused)
 		}
 		return l.sign(s, l.keys[:2]...)
@@ -405,7 +405,7 @@ func TestSurvivorThatWentOn(t *testing.T) {
 				return err == nil && head.Applied > s.Source.Applied
 			})
 		}))
-		x.wantRefusal("a head that moved", x.ask(alive, s, l.keys[:2]...), "has acknowledged something since")
+		x.wantRefusal("a head that moved", x.ask(alive, s, l.keys[:2]...), "has acknowledged new entries since")
 		l.isFenced(alive)
 		x.wantRefusal("the same again", x.ask(alive, s, l.keys[:2]...), "another state of this server")
 		v, err := x.look(alive)

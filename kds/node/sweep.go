@@ -87,7 +87,7 @@ func (s *sweeper) rejudgeMembers(ctx context.Context) {
 		case provesUnfit(err):
 			s.log.Warn("closed the channels of a member", "server", id, "channels", s.channels.closeChannelsTo(id))
 		case err != nil:
-			s.log.Warn("a member could not be judged again", "server", id, "reason", err)
+			s.log.Warn("could not verify a member's evidence again", "server", id, "reason", err)
 		}
 	}
 	if s.replica.isLeader() {
@@ -112,7 +112,7 @@ func (s *sweeper) replicateCollateral(ctx context.Context, epoch uint64) {
 func (s *sweeper) judgeSelf(ctx context.Context, p api.NodePolicy) {
 	ev, err := s.prover.boot.Evidence(ctx)
 	if err != nil {
-		s.log.Info("no evidence of our own to judge", "reason", err)
+		s.log.Info("this node has no evidence of its own to verify", "reason", err)
 		return
 	}
 	_, err = s.gate.verifyNodeEvidence(ctx, p.Constraints, ev, evidence.ForChannel)

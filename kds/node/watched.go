@@ -35,10 +35,10 @@ func (w *observedMachine) Apply(index uint64, entry []byte) any {
 	case state.Admitted:
 		w.observeAdmission(r.Member)
 	case state.Moved:
-		w.logEvent(slog.LevelWarn, "a slot has moved to another machine, by the join key", "member", r.Record.Slot, "from", r.Record.From, "to", r.Record.To, "moves_left", r.Left)
+		w.logEvent(slog.LevelWarn, "a node was rescheduled to another machine with the join key", "member", r.Record.Slot, "from", r.Record.From, "to", r.Record.To, "moves_left", r.Left)
 		w.observeAdmission(r.Member)
 	case state.RolloutFinished:
-		w.logEvent(slog.LevelInfo, "all members satisfy the node policy that waited, and it is in force", "version", r.NodePolicy)
+		w.logEvent(slog.LevelInfo, "all members satisfy the pending node policy, which is now in force", "version", r.NodePolicy)
 		w.followOperators(w.View())
 	case state.Put:
 		w.wakeSweeper.notify()

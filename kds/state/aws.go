@@ -12,7 +12,7 @@ import (
 const LevelAWS = 16
 
 // ErrAWS refuses an entry about evidence of AWS, or a node policy for its instances, while AWS is switched off.
-var ErrAWS = errors.New("state: this cluster refuses evidence of AWS; its operators allow it with 'claviger cluster aws --allow'")
+var ErrAWS = errors.New("state: this cluster refuses AWS evidence; its operators allow it with 'claviger cluster aws --allow'")
 
 // The names of AWS's two kinds, as package attest spells them. Both have their set under the name of enclaves.
 const (
@@ -57,7 +57,7 @@ func (d *data) switchAWS(allow bool) error {
 		return fmt.Errorf("%w: node %s runs on AWS; first move it to another kind of machine, or remove its slot", ErrStatement, d.members[i].Slot)
 	}
 	if NamesAWS(d.nodeConstraints) && !allow {
-		return fmt.Errorf("%w: the node policy names instances of AWS; first remove them with 'claviger cluster policy --remove'", ErrStatement)
+		return fmt.Errorf("%w: the node policy names AWS instances; first remove them with 'claviger cluster policy --remove'", ErrStatement)
 	}
 	d.allowsAWS = allow
 	return nil

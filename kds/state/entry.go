@@ -473,7 +473,7 @@ func (e *Admit) checkWellFormed() error {
 	case CollateralTEE(e.TEE) != e.CollateralKey.TEE || !slices.Contains(measurementLengths[e.TEE], len(e.Measurement)):
 		return fmt.Errorf("%w: a measurement of %d bytes for TEE %.16q", ErrEntry, len(e.Measurement), e.TEE)
 	case e.TEE == teeNitro:
-		return fmt.Errorf("%w: an enclave of AWS cannot be a member", ErrEntry)
+		return fmt.Errorf("%w: a Nitro Enclave cannot be a member", ErrEntry)
 	case e.Level == 0 || len(e.TCBStatus) > 64 || !api.ValidName(e.TCBStatus):
 		return fmt.Errorf("%w: feature level or TCB status", ErrEntry)
 	}
@@ -482,7 +482,7 @@ func (e *Admit) checkWellFormed() error {
 
 func (e *RaiseLevel) checkWellFormed() error {
 	if e.Epoch == 0 || e.Level < 2 {
-		return fmt.Errorf("%w: epochs count from 1, and level 1 is where all begin", ErrEntry)
+		return fmt.Errorf("%w: the epoch must be at least 1, and the feature level at least 2", ErrEntry)
 	}
 	return nil
 }

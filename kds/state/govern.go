@@ -159,7 +159,7 @@ func (d *data) applyPolicyStatement(e *Govern, states []byte) (any, error) {
 	now := time.Unix(e.Time, 0)
 	switch {
 	case s.Kind == govern.Read:
-		return nil, fmt.Errorf("%w: there is nothing to carry out", ErrStatement)
+		return nil, fmt.Errorf("%w: there is nothing to apply", ErrStatement)
 	case s.Document != nil && s.Document.Freshness != "" && d.level < LevelKeyBound: // earlier builds cannot read it
 		return nil, fmt.Errorf("%w: freshness needs level %d, the cluster is at %d; update all nodes first", ErrLevel, LevelKeyBound, d.level)
 	case s.Document != nil && s.Document.OtherMakers() && d.level < LevelMakers: // likewise
@@ -169,7 +169,7 @@ func (d *data) applyPolicyStatement(e *Govern, states []byte) (any, error) {
 	case s.Document != nil && s.Document.NamesAWS() && d.level < LevelAWS: // likewise
 		return nil, fmt.Errorf("%w: nitro_tpm and nitro need level %d, the cluster is at %d; update all nodes first", ErrLevel, LevelAWS, d.level)
 	case s.Document != nil && s.Document.FeatureLevel() >= LevelAzureDemands && d.level < LevelAzureDemands: // likewise
-		return nil, fmt.Errorf("%w: stateless_tpm, bound_report and advisories of AMD's need level %d, the cluster is at %d; update all nodes first", ErrLevel, LevelAzureDemands, d.level)
+		return nil, fmt.Errorf("%w: stateless_tpm, bound_report and AMD advisories need level %d, the cluster is at %d; update all nodes first", ErrLevel, LevelAzureDemands, d.level)
 	case s.Document != nil && s.Document.HasSecretsOrCertificates() && d.level < LevelSecrets: // likewise
 		return nil, fmt.Errorf("%w: writers and certificates need level %d, the cluster is at %d; update all nodes first", ErrLevel, LevelSecrets, d.level)
 	case s.Kind == govern.Create && s.Epoch > 0 && d.level < LevelCreationEpoch: // likewise
@@ -187,7 +187,7 @@ func (d *data) applyPolicyStatement(e *Govern, states []byte) (any, error) {
 	case len(states) > 0 && !s.AcceptsMany():
 		return nil, errUnwantedStates
 	case [32]byte(s.Cluster) != [32]byte(d.clusterID):
-		return nil, fmt.Errorf("%w: it is of cluster %s", ErrStatement, s.Cluster)
+		return nil, fmt.Errorf("%w: it belongs to cluster %s", ErrStatement, s.Cluster)
 	case e.Time < d.timeFloorUnix:
 		return nil, fmt.Errorf("%w: the node's clock is behind", ErrExpired)
 	}
@@ -211,7 +211,7 @@ func (d *data) applyPolicyStatement(e *Govern, states []byte) (any, error) {
 	case s.After != p.Last:
 		return nil, ErrOvertaken
 	case s.Expired(now) || s.TooLong(now):
-		return nil, fmt.Errorf("%w: its last day is %s", ErrExpired, s.Expires)
+		return nil, fmt.Errorf("%w: its expiry date is %s", ErrExpired, s.Expires)
 	}
 	old, err := p.Document()
 	if err != nil {
@@ -219,7 +219,7 @@ func (d *data) applyPolicyStatement(e *Govern, states []byte) (any, error) {
 	}
 	for _, by := range signers {
 		if _, ok := old.Approvers.Find(by.key); !ok {
-			return nil, fmt.Errorf("%w: %s is none of its approvers", ErrApprover, p.Name)
+			return nil, fmt.Errorf("%w: %s is not one of its approvers", ErrApprover, p.Name)
 		}
 	}
 	if s.Kind == govern.RotateKeys {
@@ -311,7 +311,7 @@ func (d *data) createPolicy(e *Govern, s *govern.Statement, signers []approval) 
 	t := d.policies.teams[at]
 	for _, by := range signers {
 		if !containsBytes(t.Team.Keys, by.key) {
-			return nil, fmt.Errorf("%w: the signature is by nobody of team %s", ErrTeam, team)
+			return nil, fmt.Errorf("%w: the signer is not a member of team %s", ErrTeam, team)
 		}
 	}
 	if t.Created >= t.Team.Policies || d.policies.len() >= api.MaxPolicies {
@@ -401,7 +401,7 @@ func (p *Policy) checkStatement(s *govern.Statement, old *govern.Document) ([]go
 		return floors, nil
 	case govern.RetireKeys:
 		if s.Counter <= p.Retired || s.Counter >= p.Counter {
-			return nil, fmt.Errorf("%w: they are at %d, which stays, and those up to %d are retired", ErrCounter, p.Counter, p.Retired)
+			return nil, fmt.Errorf("%w: the current version is %d and cannot be retired, and versions up to %d are already retired", ErrCounter, p.Counter, p.Retired)
 		}
 	case govern.DisableKeys, govern.EnableKeys:
 		return p.Floors, p.checkDisableOrEnable(s)
@@ -419,7 +419,7 @@ func mergeSignatures(o *Proposal, signers []approval) ([][]byte, error) {
 	}
 	for _, by := range signers {
 		if containsBytes(o.Rejected, by.key) {
-			return nil, fmt.Errorf("%w: this approver has rejected the statement; propose it anew", ErrApprover)
+			return nil, fmt.Errorf("%w: this approver has rejected the statement; propose it again", ErrApprover)
 		}
 		at, found := slices.BinarySearchFunc(list, by, func(a, b approval) int { return bytes.Compare(a.key, b.key) })
 		if !found {

@@ -53,7 +53,7 @@ func parseGoverned(raw []byte, level uint64) (*data, error) {
 }
 
 // errExtraData refuses a snapshot with content that Machine.Snapshot never writes.
-var errExtraData = errors.New("it holds more than belongs into it")
+var errExtraData = errors.New("it contains unexpected data")
 
 // restoreState builds the state from the snapshot. It calls next to read each policy.
 func (s *governedSnapshot) restoreState(next func(*Policy) error) (*data, error) {

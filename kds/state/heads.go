@@ -9,12 +9,12 @@ import (
 // Errors of Heads.Check.
 var (
 	// ErrBelow means that the history ends before the given head.
-	ErrBelow = errors.New("state: the history ends below what was shown; somebody holds newer")
+	ErrBelow = errors.New("state: the history ends before the given checkpoint, so a newer history exists")
 	// ErrOtherLog means that the history had a different head at that size. So the log has forked.
-	ErrOtherLog = errors.New("state: the history has another log than what was shown")
+	ErrOtherLog = errors.New("state: the history's log does not match the given checkpoint")
 	// ErrUnseen means that the head is older than the snapshot that the history begins with. Check can neither confirm nor refute
 	// it.
-	ErrUnseen = errors.New("state: what was shown is older than the history reaches back")
+	ErrUnseen = errors.New("state: the given checkpoint predates the history")
 )
 
 // Heads is a machine that remembers every head of the release log. A recovery uses it to check a history against the receipts and
@@ -70,7 +70,7 @@ func (m *Machine) releaseLog() frontier {
 // The caller must verify the signature of that head.
 func (h *Heads) Check(size uint64, root [32]byte) error {
 	if size == 0 || size > maxLeaves {
-		return fmt.Errorf("%w: a log of %d leaves is signed by nobody", ErrOtherLog, size)
+		return fmt.Errorf("%w: a log of %d leaves is never signed", ErrOtherLog, size)
 	}
 	if end := h.lastLogSize(); size > end {
 		return fmt.Errorf("%w: %d leaves, the history has %d", ErrBelow, size, end)

@@ -36,7 +36,7 @@ var (
 	ErrHoldConflict    = errors.New("state: the holder has another version")
 	ErrHoldRetired     = errors.New("state: the version is retired")
 	ErrHoldVersion     = errors.New("state: the version does not exist")
-	ErrHoldRoom        = errors.New("state: there is no room for another hold of this binding")
+	ErrHoldRoom        = errors.New("state: the limit of holds for this binding is reached")
 	ErrHoldUnconfirmed = errors.New("state: a recovery has lost entries, so the name may have had another version")
 )
 
@@ -79,7 +79,7 @@ func (*PutDebugHold) requiredLevel() uint64 { return LevelSecrets }
 
 func (e *PutDebugHold) checkWellFormed() error {
 	if e.PutHold.Basis.Policy != [32]byte{} {
-		return fmt.Errorf("%w: no policy lets debug enclaves in", ErrEntry)
+		return fmt.Errorf("%w: policies never allow debug enclaves", ErrEntry)
 	}
 	return e.PutHold.checkWellFormed()
 }

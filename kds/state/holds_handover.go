@@ -18,7 +18,7 @@ const kindOfferKeys = 65
 
 // Reasons why the hold of a program is not written.
 var (
-	ErrHoldUnsigned = errors.New("state: keys are handed over by an offer, which the approvers sign")
+	ErrHoldUnsigned = errors.New("state: a key handover needs an offer that the approvers sign")
 	ErrHoldOffered  = errors.New("state: a handover of the name waits for the approvers")
 )
 

@@ -80,7 +80,7 @@ func (d *data) checkRetirement(p *Policy, s *govern.Statement) error {
 	gone := strings.Fields(s.Gone)
 	for _, n := range d.listNeeds(p) {
 		if n.Counter > p.Retired && n.Counter <= s.Counter && n.Prevents() && !slices.Contains(gone, n.Holder.String()) {
-			names = append(names, fmt.Sprintf("%s (counter %d)", n.Holder, n.Counter))
+			names = append(names, fmt.Sprintf("%s (version %d)", n.Holder, n.Counter))
 		}
 	}
 	if len(names) > maxHoldersInRefusal {
@@ -90,7 +90,7 @@ func (d *data) checkRetirement(p *Policy, s *govern.Statement) error {
 		return fmt.Errorf("%w by %s. Move them to the newest version; 'claviger key retire --help' says how", ErrNeeded, strings.Join(names, ", "))
 	}
 	if !d.policyConfirmed(p) {
-		return fmt.Errorf("%w, perhaps: a recovery has lost entries, which may have named holders. Start all users of the policy, then confirm with 'claviger policy registers'", ErrNeeded)
+		return fmt.Errorf("%w, possibly: a recovery has lost entries that may have recorded holders. Start all workloads of the policy, then confirm with 'claviger policy registers'", ErrNeeded)
 	}
 	return nil
 }
@@ -195,12 +195,12 @@ func (d *data) setHolderVersions(p *Policy, s *govern.Statement) error {
 			}
 		// Approvers cannot change the version of a key of functions, except after a loss, or to undo an earlier change.
 		case kind == api.HolderProgram && isFunctionsKey(name) && !afterLoss && (old == nil || old.note.MovedFrom != to.Counter):
-			return fmt.Errorf("%w: %s is a key of functions, and cannot move, because their hosts keep copies: delete the project, or give it up with 'key retire --gone'", ErrStatement, text)
+			return fmt.Errorf("%w: %s is a function key, and cannot change its version because function hosts keep copies: delete the project, or abandon the key with 'key retire --gone'", ErrStatement, text)
 		case listed:
 		case kind == api.HolderProgram && afterLoss: // the recovery may have lost its hold
 			old = &holdRow{Owner: p.ID, Governed: true, Kind: kind, Name: name}
 		default:
-			return fmt.Errorf("%w: %s is no holder; see 'claviger key inventory %s'", ErrStatement, text, p.Name)
+			return fmt.Errorf("%w: %s is not a holder; see 'claviger key inventory %s'", ErrStatement, text, p.Name)
 		}
 		if err := d.setHolderVersion(p, old, to, s.Repeats > 0); err != nil {
 			return fmt.Errorf("%w: %s: %w", ErrStatement, text, err)

@@ -17,7 +17,7 @@ const (
 	maxHoldsValue = holdOverhead + maxBuildMarks*buildMarkSize
 )
 
-var errHoldRows = errors.New("the holds do not fit the state")
+var errHoldRows = errors.New("the holds are inconsistent with the state")
 
 // holdsSnapshot is the header of the holds section, which exists from LevelHolds on. The order in a snapshot is: registers, this
 // header, sorted rows, sorted build marks.

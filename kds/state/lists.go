@@ -24,7 +24,7 @@ type PartKept struct{}
 
 // ErrParts means that the state lacks parts of a list. Either other lists have replaced the list, or its statement has been
 // carried out.
-var ErrParts = errors.New("state: the list of accepted states has not arrived whole; send the statement again")
+var ErrParts = errors.New("state: the list of accepted states is incomplete; send the statement again")
 
 const (
 	// maxLists is how many lists the state keeps. A further list replaces the list whose last part is the oldest.

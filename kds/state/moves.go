@@ -10,7 +10,7 @@ import (
 )
 
 // ErrMove means that the join key does not allow a boot to take a slot.
-var ErrMove = errors.New("state: the slot cannot move")
+var ErrMove = errors.New("state: the node cannot be rescheduled")
 
 // Move is like Admit, for a boot that uses the join key to take an existing slot on another machine. The slot's current member
 // must have stopped answering. The leader checks that, because the state machine has no clock and no network.
@@ -63,11 +63,11 @@ func (d *data) checkSlotMovable(slot string, platform [32]byte) error {
 	_, taken := d.findSlot(slot)
 	switch {
 	case !taken:
-		return fmt.Errorf("%w: it is new or was removed, and a join key moves only slots that exist", ErrMove)
+		return fmt.Errorf("%w: the slot is new or was removed, and a join key works only for existing slots", ErrMove)
 	case slices.Contains(d.removedPlatforms, platform):
 		return fmt.Errorf("%w: the operators have removed this machine", ErrMove)
 	case d.machineMoves.Key.IsZero():
-		return fmt.Errorf("%w: no join key is in force. A withdrawal, a change of the operators and a recovery each end it", ErrMove)
+		return fmt.Errorf("%w: no join key is in force. A withdrawal, a change of the operators and a recovery each invalidate it", ErrMove)
 	case d.machineMoves.Left == 0:
 		return fmt.Errorf("%w: the join key is used up", ErrMove)
 	}
@@ -88,7 +88,7 @@ func (d *data) checkMachineMove(e *Move) error {
 		return err
 	}
 	if e.After != d.machineMoves.Count {
-		return fmt.Errorf("%w: another node has moved since the decision", ErrMove)
+		return fmt.Errorf("%w: another node was rescheduled since the decision", ErrMove)
 	}
 	claim := api.MoveClaim{ClusterID: d.clusterID, Epoch: d.epoch, Slot: e.Admit.Slot, ServerID: e.Admit.ServerID}
 	if claim.Verify(d.machineMoves.Key, e.Signature) != nil {

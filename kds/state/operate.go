@@ -20,7 +20,7 @@ func (d *data) applyAdminStatement(e *Operate, with attachments) (any, error) {
 	}
 	switch {
 	case s.ClusterID != d.clusterID:
-		return nil, fmt.Errorf("%w: it is of cluster %s", ErrStatement, s.ClusterID)
+		return nil, fmt.Errorf("%w: it belongs to cluster %s", ErrStatement, s.ClusterID)
 	case s.Epoch != d.epoch:
 		return nil, ErrEpoch
 	case s.Sequence != d.adminSequence+1:

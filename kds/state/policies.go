@@ -234,7 +234,7 @@ func (d *data) putPolicy(p *Policy) error {
 	}
 	old, ok := d.policies.get(p.ID)
 	if !ok || p.size() > max(old.size(), maxSizeInReserve) {
-		return fmt.Errorf("%w; there is more for changes of those that there are, up to %d each", err, maxSizeInReserve)
+		return fmt.Errorf("%w; existing policies can still be changed, up to %d bytes each", err, maxSizeInReserve)
 	}
 	return d.policies.putWithin(p, MaxGoverned+reservedRoom)
 }
@@ -281,7 +281,7 @@ func restorePolicies(teams []Team, n uint64, all int, next func(*Policy) error) 
 		s.usedBytes += p.size()
 	}
 	if s.usedBytes > all {
-		return s, errors.New("there is no room for so many policies")
+		return s, errors.New("too many policies")
 	}
 	if n > 0 {
 		s.byID.endBatch()
@@ -339,15 +339,15 @@ func (p *Policy) checkRestored() error {
 	case p.ID == [32]byte{} || p.Last == [32]byte{} || !named || team == "":
 		return errors.New("a policy without an id, a name or a statement")
 	case p.Accepted == 0 || p.Counter == 0 || p.Retired >= p.Counter || p.Counter-1 > p.Accepted:
-		return fmt.Errorf("policy %s: keys of counter %d, retired up to %d, after %d statements", p.Name, p.Counter, p.Retired, p.Accepted)
+		return fmt.Errorf("policy %s: keys of key version %d, retired up to %d, after %d statements", p.Name, p.Counter, p.Retired, p.Accepted)
 	case len(p.InForce.Statement) == 0 || p.InForce.Number == 0 || p.InForce.Number > p.Accepted || len(p.Open) > govern.MaxApprovers || len(p.Floors) > govern.MaxFloors || len(p.Uses) > MaxUses:
-		return fmt.Errorf("policy %s: its statements do not fit each other", p.Name)
+		return fmt.Errorf("policy %s: its statements are inconsistent", p.Name)
 	case p.Accepted == 1 && (p.ID != p.Last || p.ID != [32]byte(govern.Hash(p.InForce.Statement))):
 		return fmt.Errorf("policy %s: its id is not that of its first statement", p.Name)
 	}
 	for i := range p.Past {
 		if i > 0 && p.Past[i-1].Number >= p.Past[i].Number || p.Past[i].Number > p.Accepted {
-			return fmt.Errorf("policy %s: its past is not in order", p.Name)
+			return fmt.Errorf("policy %s: its history is out of order", p.Name)
 		}
 	}
 	return nil

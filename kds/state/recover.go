@@ -67,7 +67,7 @@ func (e *Recover) verifyApprovals(mandate []byte) (*pendingRecovery, error) {
 		return nil, fmt.Errorf("%w: %w", ErrRecovery, err)
 	}
 	if s.AcceptsEntries() && e.Level < LevelRoots { // earlier builds do not support the acceptance of lost entries
-		return nil, fmt.Errorf("%w: that entries are lost is accepted from level %d on", ErrRecovery, LevelRoots)
+		return nil, fmt.Errorf("%w: accepting lost entries needs feature level %d", ErrRecovery, LevelRoots)
 	}
 	if s.Source.StateSHA256 != e.SHA256 {
 		return nil, fmt.Errorf("%w: the operators signed for another state", ErrRecovery)
@@ -96,7 +96,7 @@ func (d *data) beginRecovery(e *Recover, mandate []byte) (any, error) {
 func (d *data) addRecoveryPart(e *RecoverPart, known uint64) (any, error) {
 	p := d.pendingRecovery
 	if p == nil {
-		return nil, fmt.Errorf("%w: a part, and no recovery has begun", ErrRecovery)
+		return nil, fmt.Errorf("%w: received a snapshot part before a recovery began", ErrRecovery)
 	}
 	have, size := uint64(len(p.received)), p.entry.Size
 	if e.Offset != have || uint64(len(e.Data)) > size-have {
@@ -176,9 +176,9 @@ func (p *pendingRecovery) checkStateMatches(d *data) error {
 	}
 	switch {
 	case d.clusterID != s.ClusterID:
-		return fmt.Errorf("the snapshot is of cluster %s, or of none", d.clusterID)
+		return fmt.Errorf("the snapshot belongs to cluster %s, or of none", d.clusterID)
 	case d.epoch != src.Epoch || d.applied > src.Applied || d.nodePolicyVersion != src.NodePolicy:
-		return fmt.Errorf("the snapshot is of epoch %d, index %d, node policy %d", d.epoch, d.applied, d.nodePolicyVersion)
+		return fmt.Errorf("the snapshot belongs to epoch %d, index %d, node policy %d", d.epoch, d.applied, d.nodePolicyVersion)
 	case d.log.size != src.LogSize || d.log.root() != src.LogRoot:
 		return fmt.Errorf("the snapshot's log has another head")
 	case s.Generation <= d.generation:
@@ -190,7 +190,7 @@ func (p *pendingRecovery) checkStateMatches(d *data) error {
 	}
 	for _, m := range d.members {
 		if !s.Names(m.Slot, m.ServerID) {
-			return fmt.Errorf("the operators do not say what became of server %s in slot %s", api.ID(m.ServerID), m.Slot)
+			return fmt.Errorf("the statement does not declare the fate of server %s in slot %s", api.ID(m.ServerID), m.Slot)
 		}
 		if slices.Contains(m.Former, [32]byte(s.Enclave)) {
 			return ErrSuperseded

@@ -31,11 +31,11 @@ const (
 // Reasons why a step of a register is not made.
 var (
 	ErrRegister     = errors.New("state: the register holds another version")
-	ErrUnconfirmed  = errors.New("state: the register comes from before a recovery that lost entries; it may have been further")
+	ErrUnconfirmed  = errors.New("state: the register predates a recovery that lost entries, so it may be outdated")
 	ErrGone         = errors.New("state: the register was removed; its name cannot be used again")
-	ErrNoRoom       = errors.New("state: there is no room for another register of this binding")
+	ErrNoRoom       = errors.New("state: the limit of registers for this binding is reached")
 	errOrder        = errors.New("records are not in order")
-	errRegisterRows = errors.New("the registers do not fit each other")
+	errRegisterRows = errors.New("the registers are inconsistent")
 )
 
 // Register is the content of a register.
@@ -265,7 +265,7 @@ func (s *registers) addBinding(h *bindingRow) error {
 func (s *registers) removeRegister(h *bindingRow, name [32]byte, now Register) (Register, error) {
 	if u := s.useCountedFor(h.governed); !s.hasRoom(uint64(h.removed), u.removed, MaxRemovedRegisters, h.governed) ||
 		!s.hasDebugRoom(h, h.removed, s.debugUse.removed, MaxRemovedRegisters) {
-		return now, fmt.Errorf("%w: %d names were removed, and the cluster remembers no more", ErrNoRoom, h.removed)
+		return now, fmt.Errorf("%w: %d names were removed, which is the most that the cluster can track", ErrNoRoom, h.removed)
 	}
 	s.live.remove(registerRow{bindingNumber: h.number, name: name}.key())
 	before := s.tombstones.count
@@ -317,7 +317,7 @@ func (s *registers) acceptState(id, name [32]byte, governed bool, epoch uint64, 
 	case now.Removed:
 		return ErrGone
 	case now.Version != w.version || now.Version == math.MaxUint64:
-		return fmt.Errorf("%w: %d, and the statement gives up version %d; look again, and sign what is true now", ErrRegister, now.Version, w.version)
+		return fmt.Errorf("%w: %d, but the statement replaces version %d; check the register, and sign a new statement", ErrRegister, now.Version, w.version)
 	}
 	if !live {
 		if err := s.allocateRegister(&h); err != nil {

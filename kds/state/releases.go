@@ -74,7 +74,7 @@ func Join(e Entry) (j Joining, err error) {
 		j.setRelease(&e.Release)
 		j.decision.Basis.Policy, j.decision.Basis.Last, j.decision.Use = e.Policy, e.Last, e.Use
 	default:
-		return j, fmt.Errorf("%w: %T is no release", ErrEntry, e)
+		return j, fmt.Errorf("%w: %T is not a release", ErrEntry, e)
 	}
 	if j.leaf == [32]byte{} {
 		return j, fmt.Errorf("%w: zero leaf", ErrEntry)

@@ -73,10 +73,10 @@ func (d *data) beginRollout(e *BeginRollout) (any, error) {
 		next.rollout, err = next.verifyRollout(mandate)
 	}
 	if err == nil && next.nodePolicyVersion == d.nodePolicyVersion {
-		err = errors.New("the first statement is no node policy")
+		err = errors.New("the first statement is not a node policy")
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%w: the policy that follows it: %w", ErrStatement, err)
+		return nil, fmt.Errorf("%w: the follow-up policy: %w", ErrStatement, err)
 	}
 	*d = next
 	return result, nil
@@ -114,7 +114,7 @@ func (d *data) finishRollout(e *FinishRollout) (any, error) {
 	case e.NodePolicy != d.nodePolicyVersion:
 		return nil, ErrNodePolicy
 	case d.rollout.mandate == nil:
-		return nil, fmt.Errorf("%w: no policy waits", ErrRollout)
+		return nil, fmt.Errorf("%w: no node policy is pending", ErrRollout)
 	case !slices.EqualFunc(d.members, e.Checked, func(m Member, id [32]byte) bool { return m.ServerID == id }):
 		return nil, fmt.Errorf("%w: the members have changed since the decision", ErrRollout)
 	}

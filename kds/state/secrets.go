@@ -26,7 +26,7 @@ const (
 // Reasons why a secret is not written.
 var (
 	ErrSecretVersion = errors.New("state: another write of the secret came first; write it again")
-	ErrSecretQuota   = errors.New("state: there is no room for the secret")
+	ErrSecretQuota   = errors.New("state: the storage limit for secrets is reached")
 )
 
 // PutSecret stores or deletes a version of a secret. Every node verifies the signatures in Apply.
@@ -106,11 +106,11 @@ func (s *secrets) checkQuota(team *api.TeamRights, old, next *Secret) error {
 	grows := old == nil || len(next.Ciphertext) > len(old.Ciphertext)
 	if used := s.usedBy(team.Name); grows && used+next.size()-old.size() > team.SecretQuota {
 		return fmt.Errorf("%w: team %s uses %d of its %d bytes; delete a secret, which frees its value but not its name, "+
-			"or let the operators raise the quota with 'claviger cluster rights'",
+			"or ask the operators to raise the quota with 'claviger cluster rights'",
 			ErrSecretQuota, team.Name, used, team.SecretQuota)
 	}
 	if s.usedBytes+next.size()-old.size() > secretsRoom {
-		return fmt.Errorf("%w: the secrets of all teams have %d bytes, and the cluster takes %d", ErrSecretQuota, s.usedBytes, secretsRoom)
+		return fmt.Errorf("%w: the secrets of all teams have %d bytes, and the cluster's limit is %d", ErrSecretQuota, s.usedBytes, secretsRoom)
 	}
 	return nil
 }
@@ -157,7 +157,7 @@ func (d *data) verifySecretWrite(e *PutSecret) (*Secret, *Policy, error) {
 	case s.Epoch != d.epoch:
 		return nil, nil, ErrEpoch
 	case e.Signed.Time < d.timeFloorUnix || !s.Open(time.Unix(e.Signed.Time, 0)):
-		return nil, nil, fmt.Errorf("%w: its last day is %s", ErrExpired, s.Expires)
+		return nil, nil, fmt.Errorf("%w: its expiry date is %s", ErrExpired, s.Expires)
 	case s.Delete && len(e.Ciphertext) > 0, !s.Delete && (len(e.Ciphertext) < api.SecretOverhead || sha256.Sum256(e.Ciphertext) != s.Ciphertext):
 		return nil, nil, fmt.Errorf("%w: it was signed for another ciphertext", ErrStatement)
 	}

@@ -18,7 +18,7 @@ const (
 	maxSecretValue = api.MaxSecret + 1<<10
 )
 
-var errSecretRows = errors.New("the secrets, rights or clocks do not fit the state")
+var errSecretRows = errors.New("the secrets, rights or clocks are inconsistent with the state")
 
 // secretsSnapshot is the header of the secrets section, which exists from LevelSecrets on. The order in a snapshot is: holds,
 // this header, sorted rights, sorted secrets.

@@ -34,7 +34,7 @@ func (*ShareOut) requiredLevel() uint64 { return LevelPolicies }
 
 func (e *ShareOut) checkWellFormed() error {
 	if e.Epoch == 0 || e.Sequence == 0 || len(e.RecoveryKey) == 0 || len(e.RecoveryKey) > api.MaxRecoveryKey || len(e.Files) == 0 || len(e.Files) > api.MaxOperators {
-		return fmt.Errorf("%w: shares without a key, or for nobody", ErrEntry)
+		return fmt.Errorf("%w: shares without a key or without recipients", ErrEntry)
 	}
 	for _, f := range e.Files {
 		if len(f) == 0 {

@@ -298,7 +298,7 @@ func (s *snapshot) restoreRecovering(level uint64) (*data, error) {
 		r, mandate = &e.Recover, e.Mandate
 	}
 	if uint64(len(s.Received)) >= r.Size {
-		return nil, errors.New("a recovery that is none, or that is complete")
+		return nil, errors.New("the pending recovery is invalid or already complete")
 	}
 	p, err := r.verifyApprovals(mandate)
 	if err != nil {
@@ -399,7 +399,7 @@ func (s *snapshot) addCollateral(d *data) error {
 			return err
 		}
 		if c.Key.TEE == teeNitro && s.Level < LevelAWS {
-			return fmt.Errorf("a document of AWS at feature level %d", s.Level)
+			return fmt.Errorf("an AWS attestation document at feature level %d", s.Level)
 		}
 		if c.Version == 0 || c.Meta.LatestIssue > s.TimeFloor {
 			return errors.New("collateral without a version or beyond the time floor")
@@ -417,31 +417,31 @@ func (d *data) checkOperated() error {
 	case d.openSlotsTaken > d.openSlots:
 		return errors.New("more open slots were taken than there are")
 	case !d.awaitsFounder && len(d.members) == 0:
-		return errors.New("an epoch goes on without its founder")
+		return errors.New("the epoch has progressed without its first node")
 	case d.nodePolicyVersion-1 > d.adminSequence || uint64(len(d.tickets)) > d.adminSequence || uint64(len(d.removedPlatforms)) > d.adminSequence || d.epochEnded && d.adminSequence == 0:
 		return errors.New("more was changed than operators have signed")
 	}
 	gone := map[[32]byte]bool{}
 	for _, id := range d.removedBoots {
 		if id == [32]byte{} || gone[id] {
-			return errors.New("a removed boot is listed twice, or is none")
+			return errors.New("a removed boot is listed twice, or is invalid")
 		}
 		gone[id] = true
 	}
 	for i, p := range d.removedPlatforms {
 		if p == [32]byte{} || slices.Contains(d.removedPlatforms[:i], p) {
-			return errors.New("a removed platform is listed twice, or is none")
+			return errors.New("a removed platform is listed twice, or is invalid")
 		}
 	}
 	for _, m := range d.members {
 		if gone[m.ServerID] || slices.Contains(d.removedPlatforms, m.PlatformID) {
-			return fmt.Errorf("slot %s is held by who was removed", m.Slot)
+			return fmt.Errorf("slot %s is held by a removed node", m.Slot)
 		}
 		gone[m.ServerID] = true
 	}
 	for _, t := range d.tickets {
 		if gone[t.ServerID] || t.Check() != nil {
-			return errors.New("a ticket for who has, or had, a slot")
+			return errors.New("a ticket for a node that has or had a slot")
 		}
 		gone[t.ServerID] = true
 	}
@@ -481,7 +481,7 @@ func (s *snapshot) checkCluster(d *data) error {
 	}
 	switch {
 	case s.LogSize == 0 || s.Applied == 0:
-		return errors.New("a founded cluster has a log and an entry")
+		return errors.New("a bootstrapped cluster must have a log and an entry")
 	case !d.log.peaksFitSize():
 		return errors.New("log frontier does not belong to its size")
 	}
@@ -508,7 +508,7 @@ func (d *data) checkNodePolicy(list []string) error {
 	d.operators = mandate.Operators
 	p := mandate.Policy
 	if p.Version != d.nodePolicyVersion || p.Epoch > d.epoch || !slices.Equal(p.Constraints, list) {
-		return errors.New("the node policy is another one than the operators have signed")
+		return errors.New("the node policy is not the one that the operators signed")
 	}
 	if (d.adminSequence == 0) != (d.lastStatementHash == [32]byte{}) {
 		return errors.New("the last statement is not that of the sequence")

@@ -64,13 +64,13 @@ type attachments struct {
 var (
 	// ErrOneState refuses a list of states below LevelQuotas.
 	ErrOneState       = fmt.Errorf("%w: one statement accepts the states of many registers from feature level %d on; update all nodes first", ErrStatement, LevelQuotas)
-	errUnwantedStates = fmt.Errorf("%w: there are states beside it, and it accepts none", ErrStatement)
+	errUnwantedStates = fmt.Errorf("%w: states are attached to a statement that accepts none", ErrStatement)
 )
 
 // checkBelongTo refuses attachments that this kind of statement does not use.
 func (b *attachments) checkBelongTo(body api.AdminBody) error {
 	if _, ok := body.(*api.OperatorsChange); !ok && len(b.recipients) > 0 {
-		return fmt.Errorf("%w: recipients beside a statement of kind %s", ErrStatement, body.AdminKind())
+		return fmt.Errorf("%w: recipients attached to a statement of kind %s", ErrStatement, body.AdminKind())
 	}
 	if c, ok := body.(*api.RegistersConfirmation); len(b.states) > 0 && (!ok || c.Name != "" || c.Accept.IsZero()) {
 		return errUnwantedStates

@@ -78,7 +78,7 @@ func (d *data) checkRotation(p *Policy, s *govern.Statement) error {
 	repairs := s.Generation > 0 && s.Counter > p.Retired && s.Counter <= p.Counter
 	switch {
 	case s.Counter != p.Counter+1 && !repairs:
-		return fmt.Errorf("%w: they are at %d, so %d comes next", ErrCounter, p.Counter, p.Counter+1)
+		return fmt.Errorf("%w: the current version is %d, so the next is %d", ErrCounter, p.Counter, p.Counter+1)
 	case s.Generation > d.generation:
 		return fmt.Errorf("%w: %d; the newest is %d", ErrGeneration, s.Generation, d.generation)
 	case len(p.rootsWith(s.Counter, s.Generation)) > maxRoots:
@@ -119,11 +119,11 @@ func (p *Policy) checkDisableOrEnable(s *govern.Statement) error {
 	case s.Counter > p.Counter:
 		return fmt.Errorf("%w: version %d does not exist; the newest is %d", ErrCounter, s.Counter, p.Counter)
 	case s.Counter == p.Counter:
-		return fmt.Errorf("%w: version %d is the newest, which stays; run 'claviger key rotate %s' first", ErrCounter, s.Counter, p.Name)
+		return fmt.Errorf("%w: version %d is the newest, and must stay available; run 'claviger key rotate %s' first", ErrCounter, s.Counter, p.Name)
 	case s.Counter <= p.Retired:
 		return fmt.Errorf("%w: version %d is retired already", ErrCounter, s.Counter)
 	case s.Counter <= disabled:
-		return fmt.Errorf("%w: the versions up to %d are disabled already; 'claviger key enable %s' gives them back", ErrCounter, disabled, p.Name)
+		return fmt.Errorf("%w: the versions up to %d are disabled already; 'claviger key enable %s' enables them again", ErrCounter, disabled, p.Name)
 	}
 	return nil
 }
@@ -138,7 +138,7 @@ func (p *Policy) checkVersions(generation, epoch uint64) error {
 		last = r
 	}
 	if !valid {
-		return fmt.Errorf("policy %s: the versions of its keys do not fit each other", p.Name)
+		return fmt.Errorf("policy %s: the versions of its keys are inconsistent", p.Name)
 	}
 	return nil
 }

@@ -55,7 +55,7 @@ func (p *Publisher) collectCosignatures(ctx context.Context, h verifiedHead, bef
 type witnessSizeError struct{ size int64 }
 
 func (e *witnessSizeError) Error() string {
-	return fmt.Sprintf("it has signed a log of %d leaves last", e.size)
+	return fmt.Sprintf("the last checkpoint that it signed has %d leaves", e.size)
 }
 
 // askWitness asks one witness to sign a head. It first sends the argument before as the witness's last log size. If the witness

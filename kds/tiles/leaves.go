@@ -14,7 +14,7 @@ import (
 )
 
 var (
-	errOtherRoot = fmt.Errorf("%w: those that the nodes remember do not add up to the head that they show", ErrLeaves)
+	errOtherRoot = fmt.Errorf("%w: the nodes' leaves do not match their checkpoint", ErrLeaves)
 	errNoLeaf    = fmt.Errorf("%w: no node has leaf", ErrLeaves)
 )
 

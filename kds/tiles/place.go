@@ -31,7 +31,7 @@ const (
 )
 
 // ErrPlace means that a name is neither a directory nor a valid address.
-var ErrPlace = errors.New("tiles: no place for a log")
+var ErrPlace = errors.New("tiles: invalid log location")
 
 // Place is the location of published logs. It is a local directory, or the URL of a directory.
 type Place struct {

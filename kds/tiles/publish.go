@@ -22,9 +22,9 @@ import (
 
 var (
 	// ErrLeaves means that no node supplies the leaves that a head commits to.
-	ErrLeaves = errors.New("tiles: the leaves are not to be had")
+	ErrLeaves = errors.New("tiles: the leaves are unavailable")
 	// ErrSilent means that no node has returned a valid head of the newest epoch.
-	ErrSilent = errors.New("tiles: no node shows the head of the log")
+	ErrSilent = errors.New("tiles: no node serves the log's checkpoint")
 	// ErrWitnesses means that too few witnesses have signed a head.
 	ErrWitnesses = errors.New("tiles: too few witnesses")
 )
@@ -37,7 +37,7 @@ type ForkError struct {
 
 // Error reports the fork, with advice.
 func (e *ForkError) Error() string {
-	return "tiles: THE LOG HAS FORKED: the cluster has signed two heads that do not belong to one log. Keep both, and find out who runs a copy of the cluster, or has taken it back"
+	return "tiles: THE LOG HAS FORKED: the cluster has signed two inconsistent checkpoints. Keep both, and find out who has cloned the cluster or rolled it back"
 }
 
 // Node is a node of the cluster. A client.Client implements it.
@@ -121,7 +121,7 @@ func (p *Publisher) Publish(ctx context.Context, nodes []Node) (*Published, erro
 			}
 		}
 		if !p.Witnesses.Satisfied([]byte(newest.note.Note)) {
-			return nil, fmt.Errorf("%w: %d have signed the new head, which is not what the policy asks for; what is published stays as it was: %q", ErrWitnesses, out.Witnessed, out.Silent)
+			return nil, fmt.Errorf("%w: %d have signed the new checkpoint, which does not satisfy the witness policy; the published log is unchanged: %q", ErrWitnesses, out.Witnessed, out.Silent)
 		}
 	}
 	if err := place.writeFile(dir+"/"+checkpointFile, []byte(newest.note.Note)); err != nil {
@@ -182,10 +182,10 @@ func (p *Publisher) publishedHead(ctx context.Context, place *Place, epoch uint6
 	}
 	signed, err := note.Open(p.IdentityKey, p.ClusterID)
 	if err == nil && signed.Epoch != epoch {
-		err = fmt.Errorf("it is of epoch %d", signed.Epoch)
+		err = fmt.Errorf("it belongs to epoch %d", signed.Epoch)
 	}
 	if err != nil {
-		return verifiedHead{}, fmt.Errorf("%s/%s/%s is not what was published: %w. Take it from a backup, or move that directory away to build it anew. "+
+		return verifiedHead{}, fmt.Errorf("%s/%s/%s is not what was published: %w. Restore it from a backup, or move that directory away to rebuild it. "+
 			"Do not delete it, because the nodes may have dropped its leaves", p.Dir, epochDir(epoch), checkpointFile, err)
 	}
 	return verifiedHead{signed, note}, nil
@@ -234,10 +234,10 @@ func (p *Publisher) extendOrRebuild(ctx context.Context, place *Place, have, to 
 	if err := p.appendFromAnyNode(ctx, place, fresh, tlog.Tree{}, to.SignedHead, nodes); err != nil {
 		if errors.Is(failed, errOtherRoot) && errors.Is(err, errOtherRoot) { // only the other history's leaves could prove a fork
 			name := fmt.Sprintf("unproven-fork-%d-%d.txt", to.Epoch, have.N)
-			return errors.Join(fmt.Errorf("%w. The log may have forked before the nodes' oldest leaf, or their leaves are damaged. Nothing was published; both heads are in %s",
+			return errors.Join(fmt.Errorf("%w. The log may have forked before the nodes' oldest leaf, or their leaves are damaged. Nothing was published; both checkpoints are in %s",
 				failed, filepath.Join(p.Dir, name)), place.writeFile(name, []byte(have.note.Note+"\n"+to.note.Note)))
 		}
-		return fmt.Errorf("%w. What is published is as it was: where it is damaged, take it from a backup", failed)
+		return fmt.Errorf("%w. The published log is unchanged: restore any damaged files from a backup", failed)
 	}
 	if err := checkSameLog(place.hashReader(ctx, fresh, to.Tree), to, have); err != nil {
 		return err

@@ -16,11 +16,11 @@ import (
 
 var (
 	// ErrBack means that a published log is shorter than it was.
-	ErrBack = errors.New("tiles: THE LOG WENT BACK")
+	ErrBack = errors.New("tiles: THE LOG WAS ROLLED BACK")
 	// ErrUnpublished means that a receipt is newer than the published log.
 	ErrUnpublished = errors.New("tiles: not published yet")
 	// ErrOtherLog means that a receipt does not belong to the published log.
-	ErrOtherLog = errors.New("tiles: THE RECEIPT IS OF ANOTHER LOG than the one that everybody sees")
+	ErrOtherLog = errors.New("tiles: THE RECEIPT DOES NOT MATCH the published log")
 )
 
 // Watcher follows a published log. It trusts only the identity key, and the witnesses if it has a policy for them.
@@ -58,7 +58,7 @@ func (w *Watcher) Look(ctx context.Context, seen api.LogHead) (*Sight, error) {
 	if seen.Note != "" {
 		signed, err := seen.Open(w.IdentityKey, w.ClusterID)
 		if err != nil {
-			return nil, fmt.Errorf("what was remembered: %w", err)
+			return nil, fmt.Errorf("the saved checkpoint: %w", err)
 		}
 		last = verifiedHead{signed, seen}
 	}
@@ -148,7 +148,7 @@ func checkExtends(log tlog.HashReader, now, last verifiedHead) error {
 func (w *Watcher) openWitnessedLog(ctx context.Context, epoch uint64) (verifiedHead, tlog.HashReader, error) {
 	now, log, err := w.openLog(ctx, epoch)
 	if err == nil && w.Witnesses != nil && !w.Witnesses.Satisfied([]byte(now.note.Note)) {
-		err = fmt.Errorf("%w have signed the head of %d leaves", ErrWitnesses, now.N)
+		err = fmt.Errorf("%w have signed the checkpoint of %d leaves", ErrWitnesses, now.N)
 	}
 	return now, log, err
 }
@@ -161,7 +161,7 @@ func (w *Watcher) openLog(ctx context.Context, epoch uint64) (verifiedHead, tlog
 	}
 	signed, err := note.Open(w.IdentityKey, w.ClusterID)
 	if err == nil && signed.Epoch != epoch {
-		err = fmt.Errorf("%w: it is of epoch %d, not %d", api.ErrLogHead, signed.Epoch, epoch)
+		err = fmt.Errorf("%w: it belongs to epoch %d, not %d", api.ErrLogHead, signed.Epoch, epoch)
 	}
 	return verifiedHead{signed, note}, w.Place.hashReader(ctx, epochDir(epoch), signed.Tree), err
 }
@@ -193,7 +193,7 @@ func (w *Watcher) Check(ctx context.Context, r *api.Receipt) error {
 		return err
 	}
 	if r.TreeSize > uint64(now.N) {
-		return fmt.Errorf("%w: its head has %d leaves, what is published %d", ErrUnpublished, r.TreeSize, now.N)
+		return fmt.Errorf("%w: its checkpoint has %d leaves, and the published log has %d", ErrUnpublished, r.TreeSize, now.N)
 	}
 	root, err := tlog.TreeHash(int64(r.TreeSize), log)
 	if err != nil {

@@ -67,7 +67,7 @@ func (a *Auth) parseQE(raw []byte) (err error) {
 func certification(raw []byte) (kind uint16, data []byte, err error) {
 	kind, data = binary.LittleEndian.Uint16(raw), raw[wrapper:]
 	if size := binary.LittleEndian.Uint32(raw[2:]); uint64(size) != uint64(len(data)) {
-		return 0, nil, fmt.Errorf("%w: certification data says %d bytes, %d are there", ErrLength, size, len(data))
+		return 0, nil, fmt.Errorf("%w: certification data declares %d bytes, but %d are present", ErrLength, size, len(data))
 	}
 	return kind, data, nil
 }

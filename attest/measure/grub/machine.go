@@ -13,9 +13,9 @@ import (
 // Errors of Machine.Boot, beside ErrScript.
 var (
 	// ErrUnknown says that the boot depends on something that the files do not decide. Machine.Known can answer it.
-	ErrUnknown = errors.New("grub: not known before the boot")
+	ErrUnknown = errors.New("grub: cannot be predicted before the boot")
 	// ErrUnsupported says that GRUB would measure something that this package does not follow.
-	ErrUnsupported = errors.New("grub: this is not followed")
+	ErrUnsupported = errors.New("grub: unsupported feature")
 	// ErrNoKernel says that the configuration comes to its end without a kernel.
 	ErrNoKernel = errors.New("grub: the default entry starts no kernel")
 )
@@ -148,7 +148,7 @@ func (r *run) openAfter(buffer []byte, name string) ([]byte, error) {
 		return nil, fmt.Errorf("%w: %s is a directory", fs.ErrNotExist, name)
 	}
 	if !info.Mode().IsRegular() { // a device may have no end
-		return nil, fmt.Errorf("%w: %s is no regular file", ErrUnsupported, name)
+		return nil, fmt.Errorf("%w: %s is not a regular file", ErrUnsupported, name)
 	}
 	if r.read += info.Size(); r.read > maxRead {
 		return nil, fmt.Errorf("%w: more than %d bytes of files, with %s", ErrUnsupported, maxRead, name)

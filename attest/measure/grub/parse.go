@@ -174,7 +174,7 @@ func (p *parser) word() error {
 		case '\'':
 			end := strings.IndexByte(p.text[p.pos:], '\'')
 			if end < 0 {
-				return p.errorf(start, "a quote that does not end")
+				return p.errorf(start, "unterminated quote")
 			}
 			text.WriteString(p.text[p.pos : p.pos+end])
 			p.pos, plain = p.pos+end+1, false
@@ -256,14 +256,14 @@ func (p *parser) double(start int) (w word, err error) {
 			text.WriteByte(c)
 		}
 	}
-	return nil, p.errorf(start, "a quote that does not end")
+	return nil, p.errorf(start, "unterminated quote")
 }
 
 // variable reads the name after a dollar.
 func (p *parser) variable(start int) (string, error) {
 	rest := p.text[p.pos:]
 	if strings.HasPrefix(rest, "\"") {
-		return "", p.errorf(start, "text that is translated, whose language is not known before the boot")
+		return "", p.errorf(start, "translated text, whose language is not known before the boot")
 	}
 	braces := strings.HasPrefix(rest, "{")
 	if braces {
@@ -271,7 +271,7 @@ func (p *parser) variable(start int) (string, error) {
 	}
 	n := nameLength(rest)
 	if n == 0 || braces && !strings.HasPrefix(rest[n:], "}") {
-		return "", p.errorf(start, "a dollar without the name of a variable")
+		return "", p.errorf(start, "a $ without a variable name")
 	}
 	p.pos += n
 	if braces {
@@ -305,7 +305,7 @@ var reserved = map[string]bool{"then": true, "elif": true, "else": true, "fi": t
 // list reads statements up to a brace, a reserved word that ends a group, or the end.
 func (p *parser) list() ([]statement, error) {
 	if p.depth++; p.depth > maxDepth {
-		return nil, p.errorf(p.next.at, "more than %d blocks within each other", maxDepth)
+		return nil, p.errorf(p.next.at, "more than %d nested blocks", maxDepth)
 	}
 	defer func() { p.depth-- }()
 	var all []statement
@@ -410,7 +410,7 @@ func (p *parser) group(s *statement) (err error) {
 	case "elif":
 		more := statement{at: p.next.at, kind: "if"}
 		if p.depth++; p.depth > maxDepth {
-			return p.errorf(p.next.at, "more than %d blocks within each other", maxDepth)
+			return p.errorf(p.next.at, "more than %d nested blocks", maxDepth)
 		}
 		defer func() { p.depth-- }()
 		if err := p.advance(); err != nil {

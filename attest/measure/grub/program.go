@@ -12,7 +12,7 @@ import (
 )
 
 // ErrProgram says that a file is not GRUB's program for UEFI.
-var ErrProgram = errors.New("grub: not GRUB's program for UEFI")
+var ErrProgram = errors.New("grub: not a GRUB binary for UEFI")
 
 // Program is what GRUB's own program decides.
 type Program struct {
@@ -64,7 +64,7 @@ func ParseProgram(raw []byte) (*Program, error) {
 	for data = data[start:size]; len(data) > 0; {
 		const object = 8 // type and size
 		if len(data) < object {
-			return nil, fmt.Errorf("%w: half a module", ErrProgram)
+			return nil, fmt.Errorf("%w: truncated module", ErrProgram)
 		}
 		n := binary.LittleEndian.Uint32(data[4:])
 		if n < object || uint64(n) > uint64(len(data)) {
@@ -86,12 +86,12 @@ func (p *Program) add(kind uint32, data []byte) error {
 	case objectPrefix:
 		p.Prefix, _, _ = strings.Cut(string(data), "\x00")
 		if !strings.HasPrefix(p.Prefix, "/") {
-			return fmt.Errorf("%w: its configuration is in %q, which is no directory of its own partition", ErrUnsupported, p.Prefix)
+			return fmt.Errorf("%w: its configuration is in %q, which is not a directory of its own partition", ErrUnsupported, p.Prefix)
 		}
 	case objectDisk:
 		p.Disk = true
 	case objectConfig:
-		return fmt.Errorf("%w: a configuration within GRUB's program", ErrUnsupported)
+		return fmt.Errorf("%w: a configuration embedded in the GRUB binary", ErrUnsupported)
 	case objectELF:
 		file, err := elf.NewFile(bytes.NewReader(data))
 		if err != nil {

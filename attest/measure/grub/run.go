@@ -142,7 +142,7 @@ func (r *run) source(s *script) error {
 // deeper counts calls and menus within each other. The caller takes one from depth at the end.
 func (r *run) deeper() error {
 	if r.depth++; r.depth > maxDepth {
-		return fmt.Errorf("%w: more than %d calls and menus within each other", ErrScript, maxDepth)
+		return fmt.Errorf("%w: more than %d nested calls and menus", ErrScript, maxDepth)
 	}
 	return nil
 }
@@ -268,7 +268,7 @@ func (r *run) command(s *script, c *statement) error {
 	if known, ok := r.machine.Known[strings.Join(args, " ")]; ok && status.unknown != "" {
 		code, err := strconv.ParseUint(known, 10, 31)
 		if err != nil {
-			return r.fail(s, c.at, fmt.Errorf("%w: %s is an exit code, and %q is none", ErrUnknown, status.unknown, known))
+			return r.fail(s, c.at, fmt.Errorf("%w: %s needs an exit code, not %q", ErrUnknown, status.unknown, known))
 		}
 		status = value{text: strconv.FormatUint(code, 10)}
 	}

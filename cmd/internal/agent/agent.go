@@ -157,7 +157,7 @@ func (a *Agent) stop(why error) {
 	defer a.mu.Unlock()
 	before := a.state.Swap(&state{err: why})
 	if before.err == nil || errors.Is(before.err, ErrRefused) != errors.Is(why, ErrRefused) {
-		a.Log.Error("the agent serves nothing, and has emptied its cache", "error", why)
+		a.Log.Error("the agent has stopped serving and cleared its cache", "error", why)
 	}
 }
 
@@ -171,7 +171,7 @@ func (a *Agent) admit(before *state, asked time.Time) {
 	next := &state{until: asked.Add(a.Offline), cache: before.cache}
 	if before.err != nil || asked.After(before.until) {
 		next.cache = newCache()
-		a.Log.Info("the cluster lets this guest in again")
+		a.Log.Info("the cluster allows this guest again")
 	}
 	a.state.Store(next)
 }

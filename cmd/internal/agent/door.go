@@ -51,7 +51,7 @@ func (a *Agent) Run(ctx context.Context, doors []Door, ready func() error) error
 func ListenUnix(path string, mode fs.FileMode) (*net.UnixListener, error) {
 	if info, err := os.Lstat(path); err == nil {
 		if info.Mode().Type() != fs.ModeSocket {
-			return nil, fmt.Errorf("%s exists and is no socket: choose another name", path)
+			return nil, fmt.Errorf("%s exists and is not a socket: choose another name", path)
 		}
 		conn, err := net.Dial("unix", path)
 		if err == nil {

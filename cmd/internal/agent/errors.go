@@ -14,7 +14,7 @@ import (
 var (
 	ErrRefused  = errors.New("the cluster refuses this guest")
 	ErrNotFound = errors.New("there is no such secret")
-	ErrInvalid  = errors.New("the cluster cannot do this")
+	ErrInvalid  = errors.New("the cluster does not support this request")
 	ErrLimit    = errors.New("a limit of the cluster is reached")
 	ErrAway     = errors.New("the cluster is not available")
 )
@@ -24,7 +24,7 @@ var ErrUnconfirmed error = unconfirmed{}
 
 type unconfirmed struct{}
 
-func (unconfirmed) Error() string { return "the cluster waits for the approvers" }
+func (unconfirmed) Error() string { return "the cluster is waiting for the policy's approvers" }
 func (unconfirmed) Unwrap() error { return ErrInvalid }
 
 // classify adds one of the agent's errors to an error of the cluster's client.

@@ -103,7 +103,7 @@ func (a *Agent) noRollback(name string, got edition) error {
 		stored, _ := a.seen.LoadOrStore(name, got)
 		seen := stored.(edition)
 		if cmp.Or(cmp.Compare(got.epoch, seen.epoch), cmp.Compare(got.version, seen.version)) < 0 {
-			a.Log.Error("an old version of a secret was refused", "secret", name, "version", got.version, "seen", seen.version)
+			a.Log.Error("rejected an outdated version of a secret", "secret", name, "version", got.version, "seen", seen.version)
 			return fmt.Errorf("%w: it shows version %d of the secret, which is older than version %d", ErrAway, got.version, seen.version)
 		}
 		if a.seen.CompareAndSwap(name, seen, got) {

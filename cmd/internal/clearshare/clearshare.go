@@ -18,7 +18,7 @@ import (
 const MaxFile = 4 << 10
 
 // errFile does not repeat what is in the file.
-var errFile = errors.New("not a share of a recovery key: want hexadecimal digits, as the genesis wrote them")
+var errFile = errors.New("not a share of a recovery key: want the hexadecimal digits that were written at bootstrap")
 
 // Parse reads one share as Write writes it.
 func Parse(text []byte) (kds.Share, error) {
@@ -49,7 +49,7 @@ func Write(dir string, log *slog.Logger) func([]kds.Share) error {
 				return err
 			}
 		}
-		log.Info("the shares of the recovery key are written, in the clear as on a simulator; each belongs into other hands", "directory", dir, "shares", len(shares))
+		log.Info("wrote the shares of the recovery key unencrypted (simulator only); give each to a different operator", "directory", dir, "shares", len(shares))
 		return nil
 	}
 }

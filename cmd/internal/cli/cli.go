@@ -98,7 +98,7 @@ func Run(ctx context.Context, root *cobra.Command, s *Streams, args []string) in
 		started = true
 		cmd.Flags().Visit(func(f *pflag.Flag) {
 			if v, ok := f.Value.(*overridable); ok && v.overridden {
-				s.Notice("warning: --" + f.Name + " is given more than once, and only its last value counts")
+				s.Notice("warning: --" + f.Name + " is given more than once, and only its last value is used")
 			}
 			if IsStdout(f.Value.String()) { // the file has standard output to itself
 				out.w = s.Err

@@ -12,7 +12,7 @@ import (
 
 // errEmpty is an empty value. A script that forgot to set a variable would otherwise get what no flag at all means, and a check would
 // pass that it has asked for.
-var errEmpty = errors.New("it is empty; leave it out, or see whether a shell variable is not set")
+var errEmpty = errors.New("it is empty; leave it out, or check for an unset shell variable")
 
 // filled is a flag whose value is never empty. Where empty means something, say it with another flag.
 type filled struct{ pflag.Value }
@@ -44,7 +44,7 @@ var checks = strings.Fields(`constraint policy runtime nonce report-data cluster
 	check register batch quote evidence root bundle collateral tcb-info qe-identity tcb-chain pck-crl root-crl amd-crl
 	log good-log machine-log firmware initrd cmdline disk env-file file fetch:data`)
 
-var errTwice = errors.New("the flag is given twice, and only one value can count")
+var errTwice = errors.New("the flag is given twice, but takes only one value")
 
 // once is a flag that refuses a second, different value.
 type once struct {
@@ -173,7 +173,7 @@ func arguments(use string, own cobra.PositionalArgs) cobra.PositionalArgs {
 		}
 		err := own(cmd, args)
 		if _, usage := errors.AsType[*UsageError](err); err != nil && !usage && len(args) > len(names) {
-			return fmt.Errorf("%q is one argument too many; values go with a flag, see the help", args[len(names)])
+			return fmt.Errorf("unexpected argument %q; pass values with a flag, see --help", args[len(names)])
 		}
 		return err
 	}

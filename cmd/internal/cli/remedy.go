@@ -14,6 +14,7 @@ func (f *Failure) lines() string {
 	}
 	text := f.Error
 	for _, clause := range f.Failures {
+		text = strings.ReplaceAll(text, ", got "+clause.Got+"; ", ", got "+clause.Got+"\n")
 		if clause.Hint != "" {
 			said, own := " ("+clause.Hint+")", "\n"+OneLine(clause.Hint)
 			text = strings.NewReplacer(said+"; ", own+"\n", said, own).Replace(text)

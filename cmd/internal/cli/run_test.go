@@ -50,7 +50,7 @@ func TestMistypedCommandLines(t *testing.T) {
 		"group frobnicate":           `unknown command "frobnicate"`,
 		"call":                       "FUNCTION is missing, as in 'tool call FUNCTION [JSON...]'",
 		"group show":                 "FILE is missing",
-		"group show a b":             `"b" is one argument too many`,
+		"group show a b":             `unexpected argument "b"`,
 		"call f --nmae x":            "unknown flag: --nmae; did you mean --name?",
 		"call f --colour":            "unknown flag: --colour",
 		"call f --name _":            `invalid argument "" for "--name" flag: it is empty`,

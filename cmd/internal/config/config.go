@@ -86,7 +86,7 @@ func hint(err error, text []byte) error {
 		n++
 		switch indent := line[:len(line)-len(bytes.TrimLeft(line, " \t"))]; {
 		case bytes.Contains(line, []byte("\u00a0")):
-			return fmt.Errorf("%w; line %d has a non-breaking space, as copied from a page: type a plain one", err, n)
+			return fmt.Errorf("%w; line %d has a non-breaking space: replace it with a plain space", err, n)
 		case bytes.IndexByte(indent, '\t') >= 0 && len(bytes.TrimSpace(line)) > 0:
 			return fmt.Errorf("%w; line %d is indented with a tab: use spaces", err, n)
 		}

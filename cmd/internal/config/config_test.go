@@ -117,7 +117,7 @@ func TestTextForAShell(t *testing.T) {
 		return err
 	}
 	for _, text := range []string{"~/data", "~root/data", "$HOME/data", "/srv/$NAME/data", "${DATA}/c", "0.0.0.0:${PORT}", "$DATA"} {
-		if err := load(text); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), "line 1: text: "+text+" stands there as it is") {
+		if err := load(text); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), "line 1: text: "+text+" would be used literally") {
 			t.Errorf("%s: %v", text, err)
 		}
 	}

@@ -135,7 +135,7 @@ func (f *fitter) mapping(n *yaml.Node, t reflect.Type, key string) error {
 		}
 		below := strings.TrimPrefix(key+"."+name.Value, ".")
 		if before := lines[name.Value]; before != 0 {
-			return wrong(name, below, "the key is in line %d already", before)
+			return wrong(name, below, "the key is already defined in line %d", before)
 		}
 		lines[name.Value] = name.Line
 		valueType := typeOf(t, name.Value)
@@ -210,7 +210,7 @@ func wholeNumber(n *yaml.Node, t reflect.Type, key string) error {
 	digits := strings.TrimLeft(strings.ReplaceAll(n.Value, "_", ""), "+-")
 	octal, err := strconv.ParseInt(digits, 8, 64)
 	if decimal, e := strconv.ParseInt(digits, 10, 64); digits != "" && digits[0] == '0' && err == nil && e == nil && octal != decimal {
-		return wrong(n, key, "%s may mean %d or %d; write it without the zero in front", n.Value, decimal, octal)
+		return wrong(n, key, "%s may mean %d or %d; write it without the leading zero", n.Value, decimal, octal)
 	}
 	if n.Style&(yaml.SingleQuotedStyle|yaml.DoubleQuotedStyle) != 0 {
 		n.Style, n.Tag = 0, "" // "7" is 7 where a number is wanted

@@ -105,7 +105,7 @@ func TestWhatDoesNotFit(t *testing.T) {
 		"sub: x":                              "line 1: sub: want keys and their values, as in text: …",
 		"sub:\n  txt: x":                      `line 2: there is no key "txt"; the keys here are text`,
 		"txt: x":                              "text, list, names, whole, small, on, sub, image",
-		"text: a\ntext: b":                    "line 2: text: the key is in line 1 already",
+		"text: a\ntext: b":                    "line 2: text: the key is already defined in line 1",
 		"text: M\xfcller":                     "line 1: text: M\ufffdller has characters that are not UTF-8",
 		"? [a, b]\n: c":                       "there is no key",
 		"- 1":                                 "line 1: want keys and their values",
@@ -120,7 +120,7 @@ func TestWhatDoesNotFit(t *testing.T) {
 		deep("{", "}"):                        "",
 		deep("- ", "a"):                       "",
 		deep("? ", "a"):                       "",
-		"names: {" + deep("a: b, ", "") + "}": "names.a: the key is in line 1 already",
+		"names: {" + deep("a: b, ", "") + "}": "names.a: the key is already defined in line 1",
 	} {
 		if v, err := Parse[kinds]([]byte(text)); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), says) || len(err.Error()) > 1000 {
 			t.Errorf("%.40q: %+v, %.1000v", text, v, err)

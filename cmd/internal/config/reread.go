@@ -20,7 +20,7 @@ type Reread struct {
 // String says what to write for either meaning.
 func (r Reread) String() string {
 	key := r.Key[strings.LastIndexByte(r.Key, '.')+1:]
-	return fmt.Sprintf("line %d: %s: %s has no quotes, and releases up to 9879491 have read it as %s: write %[2]s: '%[4]s' to go on with what they have made, or %[2]s: '%[3]s' for what it says",
+	return fmt.Sprintf("line %d: %s: %s has no quotes, and software releases up to 9879491 read it as %s: write %[2]s: '%[4]s' to keep their behaviour, or %[2]s: '%[3]s' for the literal value",
 		r.Line, key, r.Text, r.Before)
 }
 

@@ -22,7 +22,7 @@ func literal(values []asShell, dir string) error {
 			name = filepath.Join(dir, name)
 		}
 		if _, err := os.Lstat(name); err != nil {
-			return wrong(v.node, v.key, "%s stands there as it is, since neither ~ nor variables are replaced in this file: write out what you mean", v.node.Value)
+			return wrong(v.node, v.key, "%s would be used literally, because ~ and variables are not expanded in this file: write the full value", v.node.Value)
 		}
 	}
 	return nil

@@ -63,7 +63,7 @@ func (c *Certificate) get(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 // renew is for the caller that has set looking. With none, there was no certificate before.
 func (c *Certificate) renew(none bool) {
 	if err := c.look(); err != nil && !none { // half of it may be there: whoever renews it writes two files
-		c.log.Warn("the renewed certificate cannot be used; the one before still serves", "reason", err)
+		c.log.Warn("the renewed certificate cannot be used; still serving the previous one", "reason", err)
 	}
 }
 
@@ -102,7 +102,7 @@ func (c *Certificate) tell() {
 		c.log.Warn("the certificate for the public address has to be renewed", "file", c.chain, "expires", leaf.NotAfter)
 		return
 	}
-	c.log.Info("the certificate for the public address", "file", c.chain, "names", leaf.DNSNames, "expires", leaf.NotAfter)
+	c.log.Info("loaded the certificate for the public address", "file", c.chain, "names", leaf.DNSNames, "expires", leaf.NotAfter)
 }
 
 // pair reads the files for once.

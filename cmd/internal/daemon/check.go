@@ -102,7 +102,7 @@ func (f *Faults) Directory(key, path string) {
 			if _, missing := os.Lstat(at); missing != nil {
 				continue
 			}
-			add, err = f.AddTolerated, fmt.Errorf("%s is a link that leads nowhere", at) // its disk may be mounted later
+			add, err = f.AddTolerated, fmt.Errorf("%s is a broken symbolic link", at) // its disk may be mounted later
 		case err == nil && !info.IsDir():
 			err = fmt.Errorf("%s is not a directory", at)
 		case err == nil:
@@ -145,7 +145,7 @@ func (f *Faults) listens(key, address string) error {
 	here := listener{key, address, host, strconv.Itoa(number)}
 	for _, l := range f.addresses {
 		if number != 0 && l.port == here.port && overlap(l.host, host) {
-			return fmt.Errorf("%s is the address of %s, too: that is %s", address, l.key, l.address)
+			return fmt.Errorf("%s is also the address of %s, which is %s", address, l.key, l.address)
 		}
 	}
 	f.addresses = append(f.addresses, here)
@@ -178,7 +178,7 @@ func (f *Faults) Certificate(key, chain, private string, now time.Time) {
 	c := &Certificate{chain: chain, key: private}
 	pair, err := c.pair()
 	if err == nil && now.After(pair.Leaf.NotAfter) {
-		err = fmt.Errorf("%s has ended on %s: renew it", chain, pair.Leaf.NotAfter.Format(time.DateOnly))
+		err = fmt.Errorf("%s expired on %s: renew it", chain, pair.Leaf.NotAfter.Format(time.DateOnly))
 	}
 	f.Warn(key, err)
 }
@@ -187,7 +187,7 @@ func (f *Faults) Certificate(key, chain, private string, now time.Time) {
 func (f *Faults) Collateral(c *platform.Collateral, root attest.Root, now time.Time) {
 	f.Add("collateral", c.Check(root))
 	if end := c.AuthoritiesEnd(); !end.IsZero() && now.After(end) {
-		f.Warn("collateral.ca_file", fmt.Errorf("the last certificate in %s has ended on %s, so no newer collateral comes: name the new one of the PCCS, or its CA", c.CAFile, end.Format(time.DateOnly)))
+		f.Warn("collateral.ca_file", fmt.Errorf("the last certificate in %s expired on %s, so collateral cannot be fetched: use the new certificate of the PCCS, or its CA", c.CAFile, end.Format(time.DateOnly)))
 	}
 	if c.Dir != "" && !c.Offline {
 		f.Directory("collateral.dir", c.Dir)

@@ -128,7 +128,7 @@ func Load[T any, P interface {
 		return nil, nil, cli.Usagef("%s: %w", name, err)
 	}
 	for _, r := range reread {
-		log.Warn("a text that looks like a number is read as it stands", "file", name, "value", r.String())
+		log.Warn("a string that looks like a number is read literally", "file", name, "value", r.String())
 	}
 	for _, key := range emptyKeys(name, &c) {
 		log.Warn(ErrEmptyValue.Error(), "file", name, "key", key)
@@ -184,7 +184,7 @@ func Command(s *cli.Streams, use, short, long, example string, start func(ctx co
 			return ended{err}
 		},
 	}
-	cmd.Flags().BoolVar(&checks, "check", false, "say what is wrong with the configuration and the files that it names, and end; opens no port, writes nothing, asks nobody")
+	cmd.Flags().BoolVar(&checks, "check", false, "validate the configuration and the files that it names, then exit; uses no network and writes nothing")
 	return cmd
 }
 
@@ -204,7 +204,7 @@ func blameConfig(err error, check func(*cli.Streams) error) error {
 	if !errors.Is(check(&cli.Streams{Out: &faults, Err: io.Discard}), cli.Ended(cli.ExitUsage)) {
 		return err
 	}
-	return cli.Usagef("%w\n--check says: %s", err, strings.TrimSpace(faults.String()))
+	return cli.Usagef("%w\n--check reports: %s", err, strings.TrimSpace(faults.String()))
 }
 
 // ended is why a daemon ends. In JSON it is a line of the log.

@@ -135,7 +135,7 @@ func TestLoad(t *testing.T) {
 	}
 	// An earlier release has read another name, and may have stored things under it.
 	write("name: 1.10\n")
-	if c, err := load(); err != nil || c.Name != "1.10" || !strings.Contains(logged.String(), "name: '1.1' to go on") {
+	if c, err := load(); err != nil || c.Name != "1.10" || !strings.Contains(logged.String(), "name: '1.1' to keep") {
 		t.Errorf("got %+v, %v, %s", c, err, &logged)
 	}
 }

@@ -98,7 +98,7 @@ func TestRenewedCertificate(t *testing.T) {
 	}
 	b, kb := pair(t, 2, now.AddDate(0, 3, 0))
 	write(t, chain, b)
-	if got := serial(); got != 1 || !strings.Contains(log.String(), "the one before still serves") {
+	if got := serial(); got != 1 || !strings.Contains(log.String(), "still serving the previous one") {
 		t.Errorf("half-way: certificate %d, %s", got, &log)
 	}
 	write(t, key, kb)

@@ -21,7 +21,7 @@ func (f Folder) Path(name string) (string, error) {
 	for part := range strings.SplitSeq(name, "/") {
 		path = filepath.Join(path, part)
 		if at, err := os.Lstat(path); err == nil && !at.IsDir() && !at.Mode().IsRegular() {
-			return "", fmt.Errorf("%s is a link or a special file, which does not belong there", path)
+			return "", fmt.Errorf("%s is a link or a special file, which is not allowed here", path)
 		}
 	}
 	return path, nil

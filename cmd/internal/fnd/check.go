@@ -50,5 +50,5 @@ func (c *Config) Check(f *daemon.Faults, p Platform) {
 }
 
 func errNoCluster(name string) error {
-	return cli.Usagef("%s does not exist; copy the cluster file here, or found a cluster with clavigerd --genesis", name)
+	return cli.Usagef("%s does not exist; copy the cluster file here, or bootstrap a cluster with clavigerd --genesis", name)
 }

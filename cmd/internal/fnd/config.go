@@ -129,7 +129,7 @@ func (l *Limits) check() error {
 		}
 	}
 	if least := min(l.ProjectMiB, 64) + 2*l.SnapshotMiB + 1; l.MemoryMiB < least { // more of a project is on the disk
-		return fmt.Errorf("%w: limits.memory_mib %d does not hold one project: write at least %d, or lower project_mib or snapshot_mib",
+		return fmt.Errorf("%w: limits.memory_mib %d is too small for one project: write at least %d, or lower project_mib or snapshot_mib",
 			daemon.ErrConfig, l.MemoryMiB, least)
 	}
 	return nil
@@ -143,7 +143,7 @@ type Access struct {
 
 func (c *Config) access() (Access, error) {
 	if c.OpenToAnyOwner && len(c.Owners) > 0 {
-		return Access{}, fmt.Errorf("%w: owners goes without open_to_any_owner", daemon.ErrConfig)
+		return Access{}, fmt.Errorf("%w: owners and open_to_any_owner are mutually exclusive", daemon.ErrConfig)
 	}
 	a := Access{Anyone: c.OpenToAnyOwner}
 	for _, text := range c.Owners {

@@ -268,7 +268,7 @@ func Run(ctx context.Context, c *Config, p Platform, log *slog.Logger) error {
 		params.Resolver = egress.FewLookups(net.DefaultResolver)
 	}
 	if params.Mode == engine.Compiler && p.TEE.Kind() == enclave.SGX {
-		log.Warn("the compiler needs an enclave that is signed with an executable heap; in any other, EGo ends this process now: write engine: interpreter")
+		log.Warn("the compiler needs an enclave that is signed with an executable heap; otherwise EGo now terminates this process: write engine: interpreter")
 	}
 	if params.Fetch, err = c.Fetch.Permissions(); err != nil {
 		return &cli.UsageError{Err: err}
@@ -280,11 +280,11 @@ func Run(ctx context.Context, c *Config, p Platform, log *slog.Logger) error {
 		return &cli.UsageError{Err: err}
 	}
 	if c.NoFreshnessUnsafe {
-		log.Warn("no_freshness_unsafe: this machine's host can put back older data of all projects; only callers who have seen newer data notice")
+		log.Warn("no_freshness_unsafe: this machine's host can roll back the data of all projects; only callers who have seen newer data can detect it")
 	}
 	switch {
 	case params.Access.Anyone:
-		log.Warn("open_to_any_owner: whoever reaches this host may deploy, and fill it up to its limits")
+		log.Warn("open_to_any_owner: anyone who can reach this function host may deploy projects, up to its limits")
 	case len(params.Access.Owners) == 0:
 		log.Warn("owners is empty: nobody may deploy; list owners in the configuration")
 	}

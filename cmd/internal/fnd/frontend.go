@@ -124,7 +124,7 @@ func (f *frontend) ready(context.Context) error {
 		return s.reaches()
 	}
 	if f.moving.Load() {
-		return errors.New("the projects move to the policy that operators have named; the log says how far they are")
+		return errors.New("the projects are migrating to the policy that the operators named; see the log for progress")
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -173,7 +173,7 @@ func (f *frontend) serve(ctx context.Context, listener, admin net.Listener, regi
 	}, []string{"method", "code"})
 	registry.MustRegister(requests, readiness.ClockMetric(time.Now), collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 		prometheus.NewCounterFunc(prometheus.CounterOpts{
-			Name: "claviger_fn_instances_ended_total", Help: "Idle instances and modules ended to make room.",
+			Name: "claviger_fn_instances_ended_total", Help: "Idle instances and modules evicted to free capacity.",
 		}, func() float64 {
 			if s := f.open.Load(); s != nil {
 				return float64(s.engine.Ended())

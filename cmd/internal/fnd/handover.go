@@ -48,7 +48,7 @@ func (s *Service) bind(ctx context.Context, configured string) (changed bool) {
 		b.heir, err = stores.Heir(ctx, r)
 	}
 	if err != nil && !tooEarly(err) {
-		s.log.Warn("the cluster does not say whether this build's own projects were handed to a policy: they stay as they are until the next start", "error", err)
+		s.log.Warn("could not learn from the cluster whether this build's projects were handed over to a policy; they are unchanged until the next start", "error", err)
 	}
 	if configured != "" || b.heir == "" {
 		return false
@@ -87,11 +87,11 @@ func (s *Service) handOver(ctx context.Context, p *Params) error {
 		return err
 	}
 	if moved > 0 {
-		s.log.Info("the projects belong to the policy now. Owners and callers pin it: they write it into project.yaml as runtime, and deploy again",
+		s.log.Info("the projects belong to the policy now. Owners and callers must pin it: set runtime in project.yaml, and deploy again",
 			"policy", b.runtime, "moved", moved)
 	}
 	if left > 0 {
-		s.log.Error("projects are left that belong to this very build: see above why, and start this build again before you replace it", "left", left)
+		s.log.Error("some projects are still bound to this build: see the errors above, and restart this build before you replace it", "left", left)
 	}
 	return nil
 }
@@ -150,9 +150,9 @@ func remember(data, constraint string) error {
 func (b *bound) advise(log *slog.Logger) {
 	switch {
 	case b.runtime == b.build:
-		stores.WarnWithoutPolicy(log, b.build, functions.HeirRegister, "functions", "end all hosts of these projects, and start one of them again")
+		stores.WarnWithoutPolicy(log, b.build, functions.HeirRegister, "functions", "stop all function hosts of these projects, then start one of them")
 	case b.heir != "" && b.heir != b.runtime:
-		log.Warn("operators have handed this build's own projects to another policy than the configured runtime: these projects stay closed",
+		log.Warn("the operators handed this build's projects to a policy other than the configured runtime, so these projects stay closed",
 			"runtime", b.runtime, "policy", b.heir)
 	}
 }

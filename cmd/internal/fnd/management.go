@@ -72,11 +72,11 @@ func (h *managedHost) postClaim(w http.ResponseWriter, r *http.Request) (any, er
 	defer h.settings.Unlock()
 	switch key := manage.CallerKey(r.TLS); {
 	case key == "" || o.Start != door.Waiting || len(o.Config)+len(o.Cluster)+len(o.JoinKey) > 0:
-		return nil, errors.New("this is a function host, where an order only makes the caller's key the setup key")
+		return nil, errors.New("this is a function host, where a setup request can only register the caller's key as the setup key")
 	case h.settings.RoleOf(key) == door.Admin:
 		return true, nil
 	case !h.Claimable():
-		return nil, errors.New("this function host has data or a configuration, and does not obey your key. " + manage.ReplaceKeyAdvice)
+		return nil, errors.New("this function host already has data or a configuration, and does not accept your key. " + manage.ReplaceKeyAdvice)
 	case h.settings.Claimed() && !o.TakeOver:
 		return nil, errors.New("another key has claimed this empty function host. Ask the other operators, or take it back with 'claviger cluster apply --take-over'")
 	default:

@@ -43,17 +43,17 @@ func (f *frontend) overTo(ctx context.Context, o *stores.MoveOrder) (*Service, e
 	o.Store = resolveStore(o.Store, c.dir)
 	switch {
 	case ctx.Err() != nil:
-		return nil, errors.New("the function host is ending")
+		return nil, errors.New("the function host is shutting down")
 	case s == nil:
 		return nil, fmt.Errorf("the function host is not ready: %w", f.ready(ctx))
 	case s.table != nil && (o.Store != "" && o.Store != c.Store || o.Address != "" && o.Address != c.Address):
-		return nil, errors.New("the function host has a database already, with another URL or address. Leave both out to go on with that one. To change them, write store and address into its configuration, and restart it")
+		return nil, errors.New("the function host already has a database, with another URL or address. Leave both out to keep using it. To change them, set store and address in its configuration, and restart it")
 	case s.table != nil:
 		return s, nil
 	case o.Store == "":
 		return nil, errors.New("the function host has no database yet: name its URL")
 	case c.NoFreshnessUnsafe:
-		return nil, errors.New("projects move only with registers: delete no_freshness_unsafe from the configuration, and restart the function host")
+		return nil, errors.New("migrating projects requires rollback registers: delete no_freshness_unsafe from the configuration, and restart the function host")
 	}
 	c.Store, c.Address = o.Store, o.Address
 	to, err := c.shared()
@@ -65,7 +65,7 @@ func (f *frontend) overTo(ctx context.Context, o *stores.MoveOrder) (*Service, e
 	}
 	next, err := s.successor(ctx, to, func() error {
 		if err := (stores.Note{Store: o.Store, Address: o.Address}).Write(c.Data); err != nil {
-			return fmt.Errorf("%w. Mend that, and give the command again with the same database. Do not delete that database: hosts of this runtime refuse any other now", err)
+			return fmt.Errorf("%w. Correct that, and run the command again with the same database. Do not delete that database: function hosts of this runtime now refuse any other", err)
 		}
 		return nil
 	})
@@ -74,7 +74,7 @@ func (f *frontend) overTo(ctx context.Context, o *stores.MoveOrder) (*Service, e
 	}
 	f.config = &c
 	f.open.Store(next)
-	f.log.Info("this host has a database now, also after its next start", "file", filepath.Join(c.Data, stores.NoteFile), "address", to.Address)
+	f.log.Info("this function host now uses the database, including after a restart", "file", filepath.Join(c.Data, stores.NoteFile), "address", to.Address)
 	return next, nil
 }
 
@@ -91,7 +91,7 @@ func (s *Service) successor(ctx context.Context, to Shared, decide func() error)
 	if _, err := s.host.MoveTo(joining, table, to.Address, decide); err != nil {
 		table.Close()
 		if errors.Is(err, persist.ErrRolledBack) || errors.Is(err, persist.ErrExists) { // the latter in an empty database
-			err = fmt.Errorf("hosts of this runtime have had another database, or a newer state of this one: %w; name that database", err)
+			err = fmt.Errorf("function hosts of this runtime have used another database, or a newer state of this one: %w; name that database", err)
 		}
 		return nil, err
 	}
@@ -116,7 +116,7 @@ func (s *Service) moveProjects(ctx context.Context, data string, news *stores.Mo
 	for _, id := range ids {
 		switch err := s.host.MoveProject(ctx, id); {
 		case ctx.Err() != nil:
-			return errors.New("the function host is ending")
+			return errors.New("the function host is shutting down")
 		case errors.Is(err, functions.ErrNoTable):
 			return err
 		case err != nil:
@@ -130,7 +130,7 @@ func (s *Service) moveProjects(ctx context.Context, data string, news *stores.Mo
 	}
 	ids, err = projectFiles(data, apartFile) // also those of an earlier command, and of a start
 	for _, id := range ids {
-		leave(id, fmt.Sprintf("another host has brought other data or an older deployment of it, which counts. Ask the project's owner, and then take %s%s.a out of the data directory", apartFile, id))
+		leave(id, fmt.Sprintf("another function host has already migrated different data or an older deployment of it, which takes precedence. Ask the project's owner, and then remove %s%s.a from the data directory", apartFile, id))
 	}
 	return err
 }

@@ -57,7 +57,7 @@ func TestLackOf(t *testing.T) {
 	}{
 		{fmt.Errorf("beat: %w", persist.ErrRegister), "not ready: cluster: calls are refused as busy until the cluster answers"},
 		{fmt.Errorf("beat: %w", persist.ErrNoRoom), "not ready: database: calls that write data are refused until the database has room"},
-		{fmt.Errorf("beat: %w", persist.ErrRolledBack), "not ready: operators: the database was put back to an older state"},
+		{fmt.Errorf("beat: %w", persist.ErrRolledBack), "not ready: operators: the database was rolled back to an older state"},
 		{errors.New("refused"), "not ready: database: calls are refused as busy until the database answers"},
 		{functions.ErrLeaving, "functions: this host is about to end"},
 	} {

@@ -34,7 +34,7 @@ func (s *Service) registers(without bool) func(functions.ProjectID) persist.Regi
 		ctx, cancel := context.WithTimeout(context.Background(), askTime)
 		defer cancel()
 		if _, _, err := r.Read(ctx); tooEarly(err) {
-			s.log.Warn("the cluster has no registers yet: update all of its nodes; until then this machine's host can put back older data", "project", id.String())
+			s.log.Warn("the cluster does not support rollback registers yet: update all of its nodes; until then this machine's host can roll back data", "project", id.String())
 			return nil
 		} else if err == nil {
 			registered.Store(true)

@@ -23,7 +23,7 @@ const (
 	restoredDir = "restored"
 )
 
-var errNotEmpty = errors.New("this function host has projects or uses a database, and a restore replaces no data. Restore to a new host")
+var errNotEmpty = errors.New("this function host has projects or uses a database, and a restore never overwrites data. Restore to a new host")
 
 func (h *managedHost) usesFiles(c *Config) bool {
 	return c.Store == "" && c.Data == h.path(door.DataDir)

@@ -89,7 +89,7 @@ func TestServe(t *testing.T) {
 		}
 	}
 	d.moving.Store(true)
-	if status, body := get(web.Get("http://" + at[1] + "/readyz")); status != http.StatusServiceUnavailable || !strings.Contains(body, "move to the policy") {
+	if status, body := get(web.Get("http://" + at[1] + "/readyz")); status != http.StatusServiceUnavailable || !strings.Contains(body, "migrating to the policy") {
 		t.Errorf("while projects move: %d %s", status, body)
 	}
 	d.moving.Store(false)

@@ -82,7 +82,7 @@ func (h *managedHost) keepStarting(ctx context.Context) error {
 			return errors.New(err.Error()) // exit code 1, after which the init starts another process
 		}
 		if h.problem.Swap(err.Error()) != err.Error() {
-			h.settings.Log.Warn("the function host cannot start, and waits", "reason", err)
+			h.settings.Log.Warn("the function host cannot start, and is waiting", "reason", err)
 		}
 		for end := time.Now().Add(setupRetry); time.Now().Before(end) && !h.settings.ChangedSinceStart(); {
 			if err := pause.For(ctx, time.Second/2); err != nil {
@@ -97,7 +97,7 @@ func (h *managedHost) load() (*SetupConfig, *slog.Logger, error) {
 	defer h.settings.Unlock()
 	h.settings.NoteStart()
 	if !h.folder.Has(h.settings.Config) {
-		return nil, nil, errors.New("this function host has no configuration yet: 'claviger cluster apply' brings one")
+		return nil, nil, errors.New("this function host has no configuration yet: run 'claviger cluster apply'")
 	}
 	file, err := h.folder.Path(h.settings.Config)
 	if err != nil {

@@ -30,7 +30,7 @@ func (f *frontend) withStatus(admin http.Handler) http.Handler {
 	status := httpserver.InTurns(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodGet && r.Method != http.MethodHead {
 			w.Header().Set("Allow", "GET, HEAD")
-			httpserver.Write(w, http.StatusMethodNotAllowed, "text/plain; charset=utf-8", []byte("this is for reading: GET or HEAD\n"))
+			httpserver.Write(w, http.StatusMethodNotAllowed, "text/plain; charset=utf-8", []byte("method not allowed: use GET or HEAD\n"))
 			return
 		}
 		s, err := f.status(r.Context(), r.URL.Query()["project"])

@@ -91,7 +91,7 @@ func (c *Config) tellStore(log *slog.Logger) {
 		return
 	}
 	if gone, _ := projectFiles(c.Data, stores.Departed+"project-"); len(gone) > 0 {
-		log.Error("projects of this directory have moved into a database, and this host does not serve them: write store into the configuration", "projects", len(gone))
+		log.Error("projects of this directory were migrated to a database, and this host does not serve them: write store into the configuration", "projects", len(gone))
 	}
 }
 
@@ -125,7 +125,7 @@ func (c *Config) shared() (s Shared, err error) {
 	}
 	u, err := redact.Parse(s.Address)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.RawQuery != "" || u.User != nil {
-		return s, fmt.Errorf("%w: address %.100q is no URL such as http://10.0.0.7:7401", daemon.ErrConfig, redact.URL(s.Address))
+		return s, fmt.Errorf("%w: address %.100q is not a URL such as http://10.0.0.7:7401", daemon.ErrConfig, redact.URL(s.Address))
 	}
 	return s, nil
 }
@@ -146,11 +146,11 @@ func lackOf(err error) error {
 	case errors.Is(err, functions.ErrLeaving):
 		return err
 	case errors.Is(err, persist.ErrRolledBack):
-		return &readiness.Lack{Part: readiness.PartOperators, Err: fmt.Errorf("%w was put back to an older state: bring the newest one, or accept this one and restart all function hosts: %w", errDatabase, err)}
+		return &readiness.Lack{Part: readiness.PartOperators, Err: fmt.Errorf("%w was rolled back to an older state: restore the newest state, or accept this one and restart all function hosts: %w", errDatabase, err)}
 	case errors.Is(err, persist.ErrRegister):
 		return &readiness.Lack{Part: readiness.PartCluster, Err: fmt.Errorf("calls are refused as busy until the cluster answers: %w", err)}
 	case errors.Is(err, persist.ErrNoRoom):
-		return &readiness.Lack{Part: readiness.PartDatabase, Err: fmt.Errorf("calls that write data are refused until %w has room: %w", errDatabase, err)}
+		return &readiness.Lack{Part: readiness.PartDatabase, Err: fmt.Errorf("calls that write data are refused until %w has free space: %w", errDatabase, err)}
 	}
 	return &readiness.Lack{Part: readiness.PartDatabase, Err: fmt.Errorf("calls are refused as busy until %w answers: %w", errDatabase, err)}
 }

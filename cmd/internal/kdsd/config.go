@@ -207,12 +207,12 @@ func (c *Config) advertise() error {
 			*a.told = a.listen
 		}
 		if everywhere(*a.told) {
-			return fmt.Errorf("%w: listen.%s %s takes calls on all addresses of this machine, which others cannot call: write under advertise.%[2]s the host:port that they reach it at",
+			return fmt.Errorf("%w: listen.%s %s is a wildcard address, which others cannot connect to: set advertise.%[2]s to the host:port at which they reach this node",
 				daemon.ErrConfig, a.name, *a.told)
 		}
 	}
 	if c.Genesis != nil && slices.ContainsFunc(c.Genesis.Endpoints, everywhere) {
-		return fmt.Errorf("%w: genesis.endpoints goes into the cluster file for clients: write addresses that they can call", daemon.ErrConfig)
+		return fmt.Errorf("%w: genesis.endpoints goes into the cluster file for clients: write addresses that they can connect to", daemon.ErrConfig)
 	}
 	return nil
 }
@@ -241,7 +241,7 @@ func (c *Config) checkArchive() error {
 		c.Archive = archiveFile
 	}
 	if (c.Archive == archiveRemote) != (c.ArchiveServer != "") {
-		return fmt.Errorf("%w: archive: remote and archive_server: host:port belong together", daemon.ErrConfig)
+		return fmt.Errorf("%w: archive: remote and archive_server: host:port must be set together", daemon.ErrConfig)
 	}
 	if c.Archive == archiveRemote {
 		return daemon.Address("archive_server", c.ArchiveServer)
@@ -249,9 +249,9 @@ func (c *Config) checkArchive() error {
 	if c.Archive == archiveFile || c.Archives[c.Archive] != nil {
 		return nil
 	}
-	why := "there is no such kind"
+	why := "unknown kind of archive"
 	if c.Archive == "bolt" {
-		why = "a database that maps its file has no place in an enclave, so only simulated nodes have it; write remote and run claviger-archive beside the node"
+		why = "a memory-mapped database is not supported in an enclave, only on simulated nodes; write remote and run claviger-archive next to the node"
 	}
 	return fmt.Errorf("%w: archive %q: %s; write %s", daemon.ErrConfig, c.Archive, why,
 		strings.Join(append([]string{archiveFile, archiveRemote}, slices.Sorted(maps.Keys(c.Archives))...), " or "))

@@ -27,14 +27,14 @@ type order struct {
 }
 
 var (
-	errTaken = errors.New("this node has data or a configuration, and does not obey your setup key. " + manage.ReplaceKeyAdvice)
-	errOther = errors.New("another setup key has begun to set up this node. Ask the other operators. If it was a stranger, take the node back with --take-over")
+	errTaken = errors.New("this node already has data or a configuration, and does not accept your setup key. " + manage.ReplaceKeyAdvice)
+	errOther = errors.New("another setup key has begun to set up this node. Ask the other operators. If it was none of them, reclaim the node with --take-over")
 )
 
 // check refuses an order for its content. A stranger may have sent it.
 func (d *doorServer) check(o *door.Order) error {
 	if _, starts := modes[o.Start]; !starts && o.Start != door.Waiting {
-		return fmt.Errorf("this node knows no start %.40q", o.Start)
+		return fmt.Errorf("unknown start mode %.40q", o.Start)
 	}
 	if len(o.JoinKey) > maxJoinKeyFile {
 		return errors.New("the join key is too long")
@@ -75,9 +75,9 @@ func (d *doorServer) checkConfig(raw []byte) (needs manage.Needs, err error) {
 		{c.ArchiveServer == "", "no archive_server"},
 		{c.Public.Certificate == "" && c.Public.Key == "" || c.Public.Certificate == door.PublicCertFile && c.Public.Key == door.PublicKeyFile,
 			"public: {certificate: public.pem, key: public.key}, or no public section"},
-		{strings.HasSuffix(c.Listen.API, ":"+port), "listen.api with the door's port, " + port},
+		{strings.HasSuffix(c.Listen.API, ":"+port), "listen.api with the port of --door, " + port},
 		{!slices.ContainsFunc(peers, isLinkLocal), "no link-local address of a peer"},
-		{!slices.ContainsFunc(paths, func(p string) bool { return !recoveryPath.MatchString(p) }), "paths of a recovery below data or old"},
+		{!slices.ContainsFunc(paths, func(p string) bool { return !recoveryPath.MatchString(p) }), "recovery paths under data or old"},
 	} {
 		if !rule.holds {
 			return needs, fmt.Errorf("a configuration that comes over the network must have %s", rule.text)
@@ -134,7 +134,7 @@ func (d *doorServer) permit(o order) error {
 		return nil
 	}
 	if o.Start == door.Founding {
-		return errors.New("this node has the data of a cluster, so it founds no other. Keep its disk, and join or recover that cluster. Bootstrap a new cluster on other machines")
+		return errors.New("this node has the data of a cluster, so it cannot bootstrap another. Keep its disk, and join or recover that cluster. Bootstrap a new cluster on other machines")
 	}
 	if len(o.Cluster) > 0 {
 		return d.settings.CheckCluster(o.Cluster)

@@ -24,7 +24,7 @@ const (
 	maxApprovals = 64 << 10 // bytes
 )
 
-var errNotYours = errors.New("this node does not obey your setup key")
+var errNotYours = errors.New("this node does not accept your setup key")
 
 // doorRoutes answers the requests at a door.
 type doorRoutes struct {
@@ -44,14 +44,14 @@ func (d *doorServer) serve(management *manage.Server) (stop func()) {
 		cancel()
 		d.listener.Close() // now, because the API needs the port
 	})
-	d.log.Info("the door is open", "address", d.listener.Addr().String())
+	d.log.Info("the setup endpoint is listening", "address", d.listener.Addr().String())
 	return func() { d.shut(); serving.Wait() }
 }
 
 // sendClientsAway closes the connections of the API's clients without a word, as a node without a door does. They ask another node.
 func sendClientsAway(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	if hello.ServerName != door.ServerName {
-		return nil, errors.Join(errors.New("no visitor of the door"), hello.Conn.Close())
+		return nil, errors.Join(errors.New("not a client of the setup endpoint"), hello.Conn.Close())
 	}
 	return nil, nil
 }
@@ -105,7 +105,7 @@ func (d *doorRoutes) getStatus(_ http.ResponseWriter, r *http.Request) (any, err
 
 func (d *doorRoutes) statement() (*node.Statement, error) {
 	if s := d.current(); s.Awaits != node.ApprovalsFile {
-		return nil, fmt.Errorf("this node is %s, and waits for no approvals of a founding; 'claviger cluster setup' says what comes next", s.State)
+		return nil, fmt.Errorf("this node is %s, and is not waiting for bootstrap approvals; run 'claviger cluster apply' to see the next step", s.State)
 	}
 	raw, err := d.folder.Read(door.GenesisDir + node.StatementFile)
 	if err != nil {
@@ -140,7 +140,7 @@ func (d *doorRoutes) addApprovals(w http.ResponseWriter, r *http.Request) (any, 
 		return nil, err
 	}
 	if len(m.Operators.Collect(messages[0], brought)) == 0 {
-		return nil, errors.New("no operator has signed this node's present statement there; read the statement again")
+		return nil, errors.New("the upload has no operator's signature of this node's current statement; fetch the statement again")
 	}
 	raw, _ := d.folder.Read(door.GenesisDir + node.ApprovalsFile)
 	_ = json.Unmarshal(raw, &before) // there may be none yet
@@ -173,7 +173,7 @@ func (d *doorRoutes) answered(file string) {
 func (d *doorRoutes) takeOrder(w http.ResponseWriter, r *http.Request) (any, error) {
 	o := order{key: manage.CallerKey(r.TLS), done: make(chan error, 1)}
 	if o.key == "" {
-		return nil, errors.New("an order needs a setup key")
+		return nil, errors.New("this request needs a setup key")
 	}
 	if !d.obeys(o.key) && !d.isFree() { // before a stranger's text is parsed
 		return nil, errTaken
@@ -207,7 +207,7 @@ func (d *doorRoutes) release(http.ResponseWriter, *http.Request) (_ any, err err
 func (d *doorRoutes) putFile(w http.ResponseWriter, r *http.Request) (any, error) {
 	name := r.PathValue("name")
 	if !door.Writable.MatchString(name) {
-		return nil, fmt.Errorf("%.100q is no file that a node takes", name)
+		return nil, fmt.Errorf("a node does not accept the file %.100q", name)
 	}
 	if r.ContentLength < 0 || r.ContentLength > door.MaxFile {
 		return nil, httpserver.ErrTooLarge

@@ -83,7 +83,7 @@ func (d *doorServer) ended(problem error) {
 		now.Rehearsed = before.Rehearsed
 	}
 	if d.started(now); now.Problem != "" && now.Problem != before.Problem {
-		d.log.Warn("the node waits at its door", "reason", problem)
+		d.log.Warn("the node is waiting to be set up", "reason", problem)
 	}
 }
 
@@ -111,7 +111,7 @@ func (d *doorServer) closeAfterHold(ctx context.Context, ordered door.State) (er
 		}
 	})
 	if err == nil && ordered == door.Founding {
-		d.log.Info("the cluster serves when its shares are collected: claviger cluster setup")
+		d.log.Info("the cluster starts serving once its recovery shares are collected: run 'claviger cluster apply'")
 	}
 	for holds := true; err == nil && holds && (ordered == door.Founding || ordered == door.Recovering && !d.isQuiet()); {
 		select {
@@ -127,7 +127,7 @@ func (d *doorServer) closeAfterHold(ctx context.Context, ordered door.State) (er
 	}
 	d.locked(func() { d.closed = true })
 	d.shut()
-	d.log.Info("the door is closed")
+	d.log.Info("the setup endpoint is closed")
 	return nil
 }
 

@@ -31,7 +31,7 @@ func (c *Config) joinKey(log *slog.Logger) func() (ed25519.PrivateKey, error) {
 		return nil
 	}
 	if _, err := c.readJoinKey(); err != nil {
-		log.Error("join_key cannot be read, so on another machine this node needs a ticket; mend the file, which needs no restart", "reason", err)
+		log.Error("join_key cannot be read, so on another machine this node needs a ticket; repair the file (no restart is needed)", "reason", err)
 	}
 	return c.readJoinKey
 }

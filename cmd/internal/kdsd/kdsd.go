@@ -57,7 +57,7 @@ func Run(ctx context.Context, c *Config, p Platform, mode Mode, log *slog.Logger
 	public := c.openCertificate(log)
 	nc.Certificates = c.showCertificates(public, nc.Registry)
 	if nc.NoFsyncUnsafe {
-		log.Warn("fsync is relaxed: if a majority of the nodes is lost at once, recovery may miss what clients were told is done")
+		log.Warn("fsync is relaxed: if a quorum of nodes is lost at once, a recovery may lose acknowledged writes")
 	}
 	var err error
 	switch mode {
@@ -129,10 +129,10 @@ func (c *Config) ApproveByFile(log *slog.Logger) func(context.Context, *node.Sta
 func (c *Config) approveByFile(log *slog.Logger, awaits func(string, error)) func(context.Context, *node.Statement) ([]node.Approval, error) {
 	files := node.NewGenesisFiles(filepath.Join(c.Data, "genesis"), func(path string) {
 		awaits(node.ApprovalsFile, nil)
-		log.Info("the genesis waits for the operators: claviger cluster approve", "statement", path, "await", filepath.Join(filepath.Dir(path), node.ApprovalsFile))
+		log.Info("bootstrap is waiting for the operators: claviger cluster approve", "statement", path, "await", filepath.Join(filepath.Dir(path), node.ApprovalsFile))
 	})
 	files.Waiting = func(reason error) {
-		log.Warn("what the operators have brought does not suffice yet; the node waits for more, in the same file", "reason", reason)
+		log.Warn("the operators' approvals are not sufficient yet; the node is waiting for more in the same file", "reason", reason)
 	}
 	return files.Approve
 }
@@ -145,7 +145,7 @@ func (c *Config) found(p Platform, mode Mode, log *slog.Logger) (*node.Genesis, 
 	}
 	draft, err := durable.Begin(c.Cluster, 0o600) // before people come together for it
 	if err != nil {
-		return nil, cli.Usagef("cluster: the cluster file could not be written once the cluster is founded: %w", err)
+		return nil, cli.Usagef("cluster: the cluster file is not writable, and bootstrap must write it: %w", err)
 	}
 	draft.Drop()
 	return g, nil
@@ -157,7 +157,7 @@ func (c *Config) plan(p Platform, mode Mode, log *slog.Logger) (*node.Genesis, e
 		return nil, cli.Usagef("--genesis needs a genesis section in the configuration")
 	}
 	if _, err := clusterfile.Read(c.Cluster); !errors.Is(err, fs.ErrNotExist) {
-		return nil, cli.Usagef("%s exists: this cluster has been founded; start without --genesis to join it, or move the file away", c.Cluster)
+		return nil, cli.Usagef("%s exists: this cluster is already bootstrapped; start without --genesis to join it, or move the file away", c.Cluster)
 	}
 	operators, err := c.Genesis.operators()
 	if err != nil {
@@ -182,7 +182,7 @@ func (c *Config) plan(p Platform, mode Mode, log *slog.Logger) (*node.Genesis, e
 			if err := file.Create(c.Cluster); err != nil {
 				return err
 			}
-			log.Info("founded a cluster; clients pin its id", "cluster", pins.ClusterID, "file", c.Cluster)
+			log.Info("bootstrapped a cluster; clients must pin its id", "cluster", pins.ClusterID, "file", c.Cluster)
 			return nil
 		},
 	}

@@ -97,7 +97,7 @@ func (d *doorServer) getFile(w http.ResponseWriter, r *http.Request) (any, error
 		return d.folder.List()
 	}
 	if !door.Readable.MatchString(name) {
-		return nil, fmt.Errorf("%.100q is no file that leaves a node", name)
+		return nil, fmt.Errorf("the file %.100q cannot be downloaded from a node", name)
 	}
 	return nil, manage.ServeFile(w, r, d.folder, name)
 }
@@ -116,7 +116,7 @@ func (n *runningNode) keepPruning(ctx context.Context, folder door.Folder, log *
 		if deleted, err := own.Prune(ctx); err != nil && ctx.Err() == nil {
 			log.Warn("old archives were not pruned; the node tries again in an hour", "reason", err)
 		} else if deleted > 0 {
-			log.Info("pruned the archives of ended boots", "archives", deleted)
+			log.Info("pruned the archives of earlier boots", "archives", deleted)
 		}
 	}
 }

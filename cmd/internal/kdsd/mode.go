@@ -34,12 +34,12 @@ type ModeFlags struct {
 
 // Register adds the flags.
 func (m *ModeFlags) Register(flags *pflag.FlagSet) {
-	flags.BoolVar(&m.genesis, "genesis", false, "found a new cluster; only ever once")
-	flags.BoolVar(&m.doomed, "without-recovery-key", false, "with --genesis: all keys are lost for ever once a majority of the nodes is lost at a time")
-	flags.BoolVar(&m.recovery, "recover", false, "bring back the cluster whose majority is lost, with the operators")
-	flags.BoolVar(&m.rehearse, "rehearse", false, "try the shares of the recovery key without recovering anything")
+	flags.BoolVar(&m.genesis, "genesis", false, "bootstrap a new cluster; use this only once, on the first node")
+	flags.BoolVar(&m.doomed, "without-recovery-key", false, "with --genesis: create no recovery key, so all keys are lost permanently if a quorum of nodes is lost at once")
+	flags.BoolVar(&m.recovery, "recover", false, "recover a cluster that has lost its quorum; needs the operators' approval")
+	flags.BoolVar(&m.rehearse, "rehearse", false, "test the shares of the recovery key without recovering anything")
 	flags.BoolVar(&m.Setup, "setup", false, "for a machine without login: 'claviger cluster apply' manages the node over the network; CONFIG may be missing")
-	flags.StringVar(&m.Door, "door", ":7201", "with --setup: `address` to wait at, with the port of the node's API")
+	flags.StringVar(&m.Door, "door", ":7201", "with --setup: `address` of the setup endpoint, on the same port as the node's API")
 	flags.StringVar(&m.management, "management", "", "with --setup: `address` of the management API (default: that of --door, 300 ports higher)")
 }
 
@@ -54,13 +54,13 @@ func (m *ModeFlags) managementAddress(doorAddress net.Addr) string {
 func (m *ModeFlags) Mode() (Mode, error) {
 	switch {
 	case m.Setup && (m.genesis || m.recovery || m.rehearse):
-		return Join, cli.Usagef("with --setup the operators say how the node starts, or the files genesis.once and recover.once: give it alone")
+		return Join, cli.Usagef("--setup cannot be combined with another start mode: the operators choose the mode, or the files genesis.once and recover.once do")
 	case m.genesis && m.recovery:
-		return Join, cli.Usagef("--genesis founds a new cluster and --recover brings an old one back: give one of them")
+		return Join, cli.Usagef("--genesis bootstraps a new cluster and --recover restores an existing one: give only one of them")
 	case m.rehearse && (m.genesis || m.recovery):
-		return Join, cli.Usagef("--rehearse changes nothing: give it alone")
+		return Join, cli.Usagef("--rehearse cannot be combined with another start mode")
 	case m.doomed && !m.genesis:
-		return Join, cli.Usagef("--without-recovery-key goes with --genesis: a cluster that runs has its recovery key, or has none for ever")
+		return Join, cli.Usagef("--without-recovery-key requires --genesis: it applies only when a cluster is bootstrapped")
 	case m.doomed:
 		return FoundDoomed, nil
 	case m.genesis:
@@ -85,11 +85,11 @@ func (m Mode) unfinished(ready <-chan struct{}) error {
 	}
 	switch m {
 	case Found, FoundDoomed:
-		return errors.New("stopped before the cluster was founded")
+		return errors.New("stopped before the cluster was bootstrapped")
 	case Recover:
 		return errors.New("stopped before the cluster was recovered")
 	case Rehearse:
-		return errors.New("stopped before the shares were tried: nobody knows whether they work")
+		return errors.New("stopped before the shares were tested, so they are not known to work")
 	}
 	return nil
 }

@@ -30,11 +30,11 @@ func (c *Config) resolvePublic(dir string) error {
 	p := &c.Public
 	switch {
 	case (p.Certificate == "") != (p.Key == ""):
-		return fmt.Errorf("%w: public.certificate and public.key belong together", daemon.ErrConfig)
+		return fmt.Errorf("%w: public.certificate and public.key must be set together", daemon.ErrConfig)
 	case p.Certificate != "" && c.Listen.Public == "":
 		return fmt.Errorf("%w: public has a certificate, and there is no listen.public to use it", daemon.ErrConfig)
 	case p.Certificate == "" && c.Listen.Public != "" && !here(c.Listen.Public):
-		return fmt.Errorf("%w: listen.public %s is reached from other machines and has no certificate: write public: {certificate: FILE, key: FILE}, "+
+		return fmt.Errorf("%w: listen.public %s is reachable from other machines and has no certificate: write public: {certificate: FILE, key: FILE}, "+
 			"or listen on 127.0.0.1 behind a proxy that has one", daemon.ErrConfig, c.Listen.Public)
 	}
 	p.Certificate, p.Key = cli.Below(dir, p.Certificate), cli.Below(dir, p.Key)
@@ -58,7 +58,7 @@ func (c *Config) openCertificate(log *slog.Logger) *daemon.Certificate {
 	}
 	certificate, err := daemon.OpenCertificate(c.Public.Certificate, c.Public.Key, log)
 	if err != nil {
-		log.Error("THE CERTIFICATE IS MISSING: nobody can connect to listen.public until public.certificate and public.key are there; the node goes on", "reason", err)
+		log.Error("THE CERTIFICATE IS MISSING: listen.public accepts no connections until public.certificate and public.key exist; the node keeps running", "reason", err)
 	}
 	return certificate
 }
@@ -99,13 +99,13 @@ func (c *Config) servePublic(ctx context.Context, h http.Handler, certificate *d
 		for ctx.Err() == nil {
 			l, err := net.Listen("tcp", c.Listen.Public)
 			if err == nil {
-				log.Info("serving what is public", "address", l.Addr().String(), "tls", certificate != nil)
+				log.Info("serving the public API", "address", l.Addr().String(), "tls", certificate != nil)
 				err = daemon.ServePublic(ctx, l, h, certificate, log)
 			}
 			if ctx.Err() != nil {
 				return
 			}
-			log.Error("what is public is not served; the node goes on, and tries again", "address", c.Listen.Public, "reason", err, "in", publicPause)
+			log.Error("the public API is unavailable; the node keeps running and will retry", "address", c.Listen.Public, "reason", err, "in", publicPause)
 			_ = pause.For(ctx, publicPause)
 		}
 	}()
@@ -115,7 +115,7 @@ func (c *Config) servePublic(ctx context.Context, h http.Handler, certificate *d
 // showEnd exports how long a certificate lasts, by what it is for. It is 0 where there is none.
 func showEnd(r prometheus.Registerer, use string, end func() time.Time) {
 	r.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "claviger_certificate_left_seconds", Help: "Until a certificate ends; 0 where there is none.", ConstLabels: prometheus.Labels{"use": use},
+		Name: "claviger_certificate_left_seconds", Help: "Seconds until a certificate expires; 0 if it is missing.", ConstLabels: prometheus.Labels{"use": use},
 	}, func() float64 {
 		if at := end(); !at.IsZero() {
 			return time.Until(at).Seconds()

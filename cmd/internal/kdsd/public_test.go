@@ -29,7 +29,7 @@ func TestPublicAddress(t *testing.T) {
 		"for EGo":                   {ego: "0.0.0.0:7203"},
 		"open to all, without one":  {public: ":8080", want: "certificate"},
 		"a name, without one":       {public: "kds.example:8080", want: "certificate"},
-		"half of a pair":            {public: "0.0.0.0:443", certificate: "c.pem", want: "belong together"},
+		"half of a pair":            {public: "0.0.0.0:443", certificate: "c.pem", want: "must be set together"},
 		"a certificate for nothing": {certificate: "c.pem", key: "k.pem", want: "no listen.public"},
 		"no port":                   {public: "127.0.0.1", want: "listen.public"},
 		"no port for EGo":           {ego: "127.0.0.1", want: "listen.ego"},
@@ -63,7 +63,7 @@ func TestPublicServerHoldsNothingUp(t *testing.T) {
 		t.Errorf("the node reports %+v", ends)
 	}
 	stop := c.servePublic(t.Context(), http.NotFoundHandler(), certificate, logger)
-	for _, want := range []string{"THE CERTIFICATE IS MISSING", "the node goes on, and tries again"} {
+	for _, want := range []string{"THE CERTIFICATE IS MISSING", "the node keeps running and will retry"} {
 		if line := <-log; !strings.Contains(line, want) {
 			t.Errorf("%s; want %q", line, want)
 		}

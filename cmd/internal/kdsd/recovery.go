@@ -72,7 +72,7 @@ func (r *Recovery) archiveDirs() ([]string, error) {
 		}
 	}
 	if len(all) > node.MaxArchives {
-		return nil, fmt.Errorf("%w: recovery.archives: %d archives, and a recovery takes %d; name the newest of each slot by itself, data/<server id>, and leave those of earlier boots away",
+		return nil, fmt.Errorf("%w: recovery.archives: %d archives, and the limit is %d; name only the newest of each slot, as data/<server id>",
 			daemon.ErrConfig, len(all), node.MaxArchives)
 	}
 	return all, nil
@@ -155,7 +155,7 @@ func (c *Config) recovery(p Platform, mode Mode) (*node.Recovery, api.ID, error)
 		r.Wrapped = append(wrapped, c.Recovery.Wrapped...)
 	}
 	if shares && len(r.Wrapped) == 0 {
-		return nil, api.ID{}, cli.Usagef("there are no wrapped roots beside the archives (%s): name files in recovery.wrapped. A cluster that was founded without shares of a recovery key has none: only a node that still lives brings it back, in recovery.survivors",
+		return nil, api.ID{}, cli.Usagef("there are no wrapped roots beside the archives (%s): name files in recovery.wrapped. A cluster without a recovery key has none, and can be recovered only from a running node in recovery.survivors",
 			node.WrappedPattern)
 	}
 	if r.Records = c.records(p); r.Records == nil {
@@ -197,7 +197,7 @@ func tell(log *slog.Logger, awaits func(string, error)) func(path, next string, 
 			awaits(next, refused)
 		}
 		if refused != nil {
-			log.Error("what the operators brought does not suffice", "reason", refused)
+			log.Error("the operators' input does not suffice", "reason", refused)
 		}
 		command := "claviger cluster recover return"
 		if next == node.RecoveryApprovalsFile {

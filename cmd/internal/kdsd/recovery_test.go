@@ -112,10 +112,10 @@ func TestWhoGetsShares(t *testing.T) {
 		says       string // of the refusal; empty: none
 		files      bool
 	}{
-		"hardware":                        {nil, Platform{}, Found, "lost for ever", false},
+		"hardware":                        {nil, Platform{}, Found, "lost permanently", false},
 		"hardware, and told so":           {nil, Platform{}, FoundDoomed, "", false},
 		"hardware with recipients":        {[]string{"age1"}, Platform{}, Found, "", true},
-		"recipients, and told otherwise":  {[]string{"age1"}, Platform{}, FoundDoomed, "leave one", false},
+		"recipients, and told otherwise":  {[]string{"age1"}, Platform{}, FoundDoomed, "remove one", false},
 		"simulator":                       {nil, Platform{Shares: clear}, Found, "", false},
 		"simulator with recipients":       {[]string{"age1"}, Platform{Shares: clear}, Found, "", true},
 		"simulator without recovery keys": {nil, Platform{Shares: clear}, FoundDoomed, "", false},

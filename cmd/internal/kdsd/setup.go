@@ -31,7 +31,7 @@ const (
 	retryTime = 30 * time.Second // after a start that has failed
 )
 
-var errOut = errors.New("this node is out of the cluster, and joins again only by an order or after a restart")
+var errOut = errors.New("this node is no longer a member of the cluster, and rejoins only on an operator's request or after a restart")
 
 // SetupConfig is a configuration behind a door. The machine is known before the file, so a sim section is ignored.
 type SetupConfig struct {
@@ -87,7 +87,7 @@ func Setup(ctx context.Context, s *cli.Streams, file string, flags *ModeFlags, o
 
 func (u *setup) load() (*SetupConfig, *slog.Logger, error) {
 	if !u.door.folder.Has(u.door.config) {
-		return nil, nil, errors.New("this node has no configuration yet: 'claviger cluster apply' brings one")
+		return nil, nil, errors.New("this node has no configuration yet: run 'claviger cluster apply'")
 	}
 	if _, err := u.door.folder.Path(u.door.config); err != nil {
 		return nil, nil, err
@@ -218,7 +218,7 @@ func (u *setup) runNode(ctx context.Context, c *Config, log *slog.Logger, state,
 func (u *setup) stateByFiles() (door.State, error) {
 	switch folder := u.door.folder; {
 	case folder.Has(unfinishedFile):
-		return "", errors.New("the founding was cut before the cluster served: 'claviger cluster setup' begins it again")
+		return "", errors.New("bootstrap was interrupted before the cluster started serving: run 'claviger cluster apply' to begin again")
 	case folder.Has("genesis.once"):
 		return door.Founding, folder.Remove("genesis.once")
 	case folder.Has("recover.once"):

@@ -18,7 +18,7 @@ func (c *Config) shareOut(g *node.Genesis, p Platform, mode Mode, log *slog.Logg
 	recipients := c.Genesis.Operators.Recipients
 	switch {
 	case mode == FoundDoomed && len(recipients) > 0:
-		return cli.Usagef("genesis.operators.recipients names who gets shares of a recovery key, and --without-recovery-key wants none: leave one of them away")
+		return cli.Usagef("genesis.operators.recipients asks for shares of a recovery key, which contradicts --without-recovery-key: remove one of them")
 	case mode == FoundDoomed:
 	case len(recipients) > 0:
 		g.Recipients, g.ShareFiles = recipients, WriteShareFiles(filepath.Join(c.Data, "shares"), log)
@@ -26,7 +26,7 @@ func (c *Config) shareOut(g *node.Genesis, p Platform, mode Mode, log *slog.Logg
 		g.Shares = p.Shares
 	default:
 		return cli.Usagef("genesis.operators.recipients is missing: name an age recipient for each operator, who then gets a share of the recovery key. " +
-			"Without shares all keys of the cluster are lost for ever once a majority of its nodes is lost at a time; if you want that, say --without-recovery-key")
+			"Without shares, all keys are lost permanently if a quorum of nodes is lost at once; to accept that, pass --without-recovery-key")
 	}
 	return nil
 }
@@ -46,7 +46,7 @@ func WriteShareFiles(dir string, log *slog.Logger) func([]node.ShareFile) error 
 				return err
 			}
 		}
-		log.Info("the shares of the recovery key are written, encrypted: send each operator the file with the beginning of their key in its name, and rehearse",
+		log.Info("wrote the encrypted shares of the recovery key: send each operator the file named after their key, and rehearse a recovery",
 			"directory", dir, "shares", len(files))
 		return nil
 	}
@@ -64,7 +64,7 @@ func SetAside(dir string, log *slog.Logger) error {
 		if _, err := os.Lstat(aside); err == nil {
 			continue
 		}
-		log.Warn("there are shares of an earlier founding; they are kept", "directory", aside)
+		log.Warn("found shares from an earlier bootstrap; they are kept", "directory", aside)
 		return durable.Rename(dir, aside)
 	}
 }

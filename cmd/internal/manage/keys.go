@@ -18,7 +18,7 @@ import (
 )
 
 // ReplaceKeyAdvice says how operators regain a machine without losing its data.
-const ReplaceKeyAdvice = "Keep its disk. Use another admin key, or put your public key into " + door.SetupKeyFile + " on that disk, as \"A lost management key\" in docs/how-to/install.md describes"
+const ReplaceKeyAdvice = "Keep its disk. Use another admin key, or put your public key into " + door.SetupKeyFile + " on that disk, as docs/how-to/nodes.md describes"
 
 // CallerKey returns the key that the client has proved in the handshake, in hex, or the empty string.
 func CallerKey(c *tls.ConnectionState) string {

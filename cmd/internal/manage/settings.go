@@ -173,7 +173,7 @@ func (s *Settings) CheckCluster(raw []byte) error {
 	}
 	raw, _ = s.Folder.Read(door.ClusterFile)
 	if ours, err := clusterfile.Parse(raw); err == nil && ours.ClusterID != theirs.ClusterID && s.HasData() {
-		return fmt.Errorf("this machine has the data of cluster %s, so it takes no other cluster file. Keep its disk, and check the address and your cluster folder", ours.ClusterID)
+		return fmt.Errorf("this machine has the data of cluster %s, so it accepts no other cluster file. Keep its disk, and check the address and your cluster folder", ours.ClusterID)
 	}
 	return nil
 }

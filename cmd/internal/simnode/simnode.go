@@ -46,17 +46,17 @@ func (c *config) Resolve(dir string) error {
 func Run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	s := &cli.Streams{Env: env, In: stdin, Out: stdout, Err: stderr}
 	var begin kdsd.ModeFlags
-	cmd := daemon.Command(s, "clavigerd-sim CONFIG", "A key node on the simulator",
-		`Runs a key node on a simulated machine. It joins the cluster in the configuration's cluster file; with --genesis, once,
-it founds one and writes that file. The operator's signature is made with the key in the file operator_key; without one
-the node waits for people, who sign with 'claviger cluster approve'. The shares of the recovery key, which belong into the hands
-of as many people, lie below data/shares: in the clear, unless genesis.operators.recipients names whom to encrypt them to.
+	cmd := daemon.Command(s, "clavigerd-sim CONFIG", "Run a key node on the simulator",
+		`Runs a key node on a simulated machine. By default it joins the cluster in the configuration's cluster file. With --genesis
+it bootstraps a new cluster and writes that file. It signs as the operator with the key in the file operator_key; without one,
+it waits for the operators to run 'claviger cluster approve'. It writes one share of the recovery key per operator under
+data/shares. The shares are unencrypted unless genesis.operators.recipients is set.
 
-With --recover it brings the cluster back from what the configuration's recovery section names, nodes that still live and archives,
-with the operators: see 'claviger cluster recover'. With --rehearse it sees that the shares work, changes nothing, and ends.
+With --recover it restores the cluster from the surviving nodes and archives in the configuration's recovery section: see
+'claviger cluster recover'. With --rehearse it checks that the shares work, and exits without changing anything.
 
-With --setup it is set up over the network, as clavigerd is. Its machine then comes from $CLAVIGER_SIM, $CLAVIGER_MACHINE,
-$CLAVIGER_SIM_IMAGE and $CLAVIGER_SIM_KIND, in place of the sim section.`,
+With --setup it is managed over the network, like clavigerd. The simulated machine then comes from $CLAVIGER_SIM,
+$CLAVIGER_MACHINE, $CLAVIGER_SIM_IMAGE and $CLAVIGER_SIM_KIND instead of the sim section.`,
 		"  claviger sim init tour\n  clavigerd-sim --genesis tour/a.yaml\n  clavigerd-sim tour/b.yaml",
 		func(ctx context.Context, file string) error { return start(ctx, s, file, &begin) },
 		func(s *cli.Streams, file string) error { return check(s, file, &begin) })

@@ -153,7 +153,7 @@ func (d *directory) take() error {
 	if _, err := d.root.Lstat(ownDir); err != nil {
 		for _, entry := range []string{secretsDir, tlsLink} {
 			if _, err := d.root.Lstat(entry); err == nil {
-				return fmt.Errorf("%s exists, and no agent has made it: choose another directory", filepath.Join(name, entry))
+				return fmt.Errorf("%s exists and was not created by an agent: choose another directory", filepath.Join(name, entry))
 			}
 		}
 	}

@@ -34,7 +34,7 @@ func NewDoor(certificates *renewal.Source) *Door { return &Door{certificates: ce
 // Register implements agent.Door.
 func (d *Door) Register(flags *pflag.FlagSet) {
 	flags.StringVar(&d.path, "files", "", "keep secrets and a certificate as files in this `directory`, which must be in memory")
-	flags.Var(&d.group, "files-group", "`group` whose members may read --files, beside root and the agent's user")
+	flags.Var(&d.group, "files-group", "`group` whose members may read --files, in addition to root and the agent's user")
 	flags.StringArrayVar(&d.only, "files-only", nil, "write only this `part`: tls, secrets, secrets/NAME or secrets/FOLDER/; may be repeated")
 	flags.StringArrayVar(&d.signals, "files-signal", nil, "`SIGNAL:PIDFILE`: signal a program when files change, as in HUP:/run/nginx.pid; may be repeated")
 }

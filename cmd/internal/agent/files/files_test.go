@@ -154,7 +154,7 @@ func TestFailedReadsKeepTheFile(t *testing.T) {
 			t.Error("a broken version was not read exactly once")
 		}
 		w.Put("a", "3")
-		if w.has("a", "3"); strings.Count(running.Log(), "may be old or missing") != 2 {
+		if w.has("a", "3"); strings.Count(running.Log(), "may be outdated or missing") != 2 {
 			t.Error("the log does not name each problem once")
 		}
 	})
@@ -284,7 +284,7 @@ func TestBadFlagsAndDirectories(t *testing.T) {
 	}
 	doortest.Must(0, os.MkdirAll(w.dir+"2/secrets/theirs", 0o755))(t)
 	_, err := w.open("--files", w.dir+"2")
-	refused(t, "the folder of another program", err, "no agent has made it")
+	refused(t, "the folder of another program", err, "not created by an agent")
 	doortest.Must(os.Stat(w.dir + "2/secrets/theirs"))(t)
 
 	doortest.Must(0, errors.Join(os.MkdirAll(w.dir+"/secrets/of-a-killed-agent", 0o700), os.MkdirAll(w.dir+"/.claviger/tls/1", 0o700)))(t)

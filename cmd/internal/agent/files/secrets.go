@@ -114,7 +114,7 @@ func (s *secrets) report(problems []error) {
 	now := map[string]bool{}
 	for _, p := range problems {
 		if now[p.Error()] = true; !s.reported[p.Error()] {
-			s.agent.Log.Error("--files: secrets may be old or missing", "error", p)
+			s.agent.Log.Error("--files: secrets may be outdated or missing", "error", p)
 		}
 	}
 	s.reported = now
@@ -169,7 +169,7 @@ func (s *secrets) removeIf(gone func(string, *secretFile) bool) error {
 			return err
 		}
 		s.changed = true
-		s.agent.Log.Info("--files: a secret is removed", "secret", name)
+		s.agent.Log.Info("--files: removed a secret", "secret", name)
 	}
 	return nil
 }
@@ -185,7 +185,7 @@ func (s *secrets) update(ctx context.Context, listed api.SecretInfo) (problem, e
 		return nil, nil
 	case listed.Unconfirmed:
 		f.asked = stamp{} // the new epoch can bring back a version that was refused
-		return errors.New("a recovery has lost entries, so it may be old; the approvers confirm it with 'claviger policy registers'"), nil
+		return errors.New("a recovery has lost entries, so it may be outdated; the approvers must confirm it with 'claviger policy registers'"), nil
 	case stampOf(listed) == f.asked:
 		return f.problem, nil
 	case s.dir.inTheWay(listed.Name):
@@ -215,6 +215,6 @@ func (s *secrets) update(ctx context.Context, listed api.SecretInfo) (problem, e
 		return nil, err
 	}
 	f.written, f.epoch, s.changed = stampOf(got.SecretInfo), got.Epoch, true
-	s.agent.Log.Info("--files: a secret is written", "secret", listed.Name, "version", got.Version)
+	s.agent.Log.Info("--files: wrote a secret", "secret", listed.Name, "version", got.Version)
 	return nil, nil
 }

@@ -128,7 +128,7 @@ func (s *signaller) deliver(p *program) {
 		p.pending = 0
 	} else if !p.reported {
 		p.reported = true
-		s.log.Warn("--files: files have changed, and a program got no signal", "pid_file", p.pidFile, "error", err)
+		s.log.Warn("--files: files have changed, but a program could not be signalled", "pid_file", p.pidFile, "error", err)
 	}
 }
 
@@ -185,13 +185,13 @@ func (p *program) findProcess() (*os.Process, time.Duration, error) {
 	passed, _ := os.ReadFile(p.record)
 	switch {
 	case err != nil:
-		err = fmt.Errorf("process %d does not run, or the agent cannot see it: %v", file.pid, err)
+		err = fmt.Errorf("process %d is not running, or the agent cannot see it: %v", file.pid, err)
 	case process.WithHandle(func(uintptr) {}) != nil: // package os would signal by the id, which another process can get
-		err = fmt.Errorf("the agent gets no pidfd for %d: it is a thread, or Linux is older than 5.4", file.pid)
+		err = fmt.Errorf("the agent cannot open a pidfd for %d: it is a thread, or Linux is older than 5.4", file.pid)
 	case file.owner != 0 && strconv.Itoa(int(file.owner)) != user: // the agent sends no signal that the owner could not send
 		err = fmt.Errorf("the pid file belongs to user %d, and process %d to user %s", file.owner, file.pid, user)
 	case !bytes.Equal(passed, identity) && sinceBoot()-started+timeSlack < wallClock()-time.Duration(file.written):
-		err = fmt.Errorf("process %d is younger than the pid file, so it is another program", file.pid)
+		err = fmt.Errorf("process %d started after the pid file was written, so it is another program", file.pid)
 	default:
 		_ = os.WriteFile(p.record, identity, 0o600) // without it, the next agent goes by the clock
 		return process, started, nil

@@ -52,7 +52,7 @@ func TestNoSignalToAnotherProcess(t *testing.T) {
 	other, earlier := child(t, p.pidFile), time.Now().Add(-time.Minute)
 	doortest.Must(0, os.Chtimes(p.pidFile, earlier, earlier))(t)
 	s.first()
-	refused(t, "the id in an old pid file belongs to a new process", p.problem, "younger than the pid file")
+	refused(t, "the id in an old pid file belongs to a new process", p.problem, "started after the pid file")
 	if other.Process.Kill(); endedBy(other) != syscall.SIGKILL {
 		t.Error("it got the signal")
 	}
@@ -73,7 +73,7 @@ func TestNoSignalToTheIDOfAThread(t *testing.T) {
 			p := &program{pidFile: t.TempDir() + "/pid"}
 			doortest.Must(0, os.WriteFile(p.pidFile, []byte(thread.Name()), 0o644))(t)
 			p.look()
-			refused(t, "the pid file names a thread", p.problem, "no pidfd")
+			refused(t, "the pid file names a thread", p.problem, "cannot open a pidfd")
 			return
 		}
 	}
@@ -94,7 +94,7 @@ func TestSignalsOutlastAStepOfTheClock(t *testing.T) {
 		(&signaller{programs: []*program{p}, log: slog.New(slog.DiscardHandler)}).first()
 		return p
 	}
-	refused(t, "the record is of another pid file", restart().problem, "younger than the pid file")
+	refused(t, "the record is of another pid file", restart().problem, "started after the pid file")
 
 	record := strings.Replace(string(doortest.Must(os.ReadFile(first.record))(t)), fmt.Sprint(first.file.written), fmt.Sprint(step.UnixNano()), 1)
 	doortest.Must(0, os.WriteFile(first.record, []byte(record), 0o600))(t)

@@ -153,10 +153,10 @@ func (s *Source) renew(ctx context.Context) error {
 	if err == nil && trusted && !validNow(got.SVID) && time.Until(s.keep) > 0 {
 		if wait := time.Until(got.Chain[0].NotBefore); wait > 0 {
 			s.early, s.due = got, time.Now().Add(min(wait, time.Until(s.keep)))
-			s.agent.Log.Warn("the new certificate is not valid yet, so the old one stays; compare the clocks of the nodes", "for", wait.Round(time.Second))
+			s.agent.Log.Warn("the new certificate is not valid yet, so the previous one remains in use; compare the clocks of the nodes", "for", wait.Round(time.Second))
 			return nil
 		}
-		err = fmt.Errorf("%w: the new certificate has ended already; compare the clocks of the nodes", agent.ErrAway)
+		err = fmt.Errorf("%w: the new certificate has already expired; compare the clocks of the nodes", agent.ErrAway)
 	}
 	if err != nil {
 		s.failed(ctx, err)
@@ -193,7 +193,7 @@ func (s *Source) fetch(ctx context.Context) (*issued, error) {
 		return err
 	})
 	if err == nil && time.Since(got.asked) >= got.Lifetime {
-		err = fmt.Errorf("%w: the certificate arrived after its end", agent.ErrAway)
+		err = fmt.Errorf("%w: the certificate expired before it arrived", agent.ErrAway)
 	}
 	return got, err
 }
@@ -213,7 +213,7 @@ func (s *Source) failed(ctx context.Context, err error) {
 	s.retry = max(firstRetry, min(2*s.retry, longest))
 	s.due = time.Now().Add(jitter(s.retry))
 	if ctx.Err() == nil {
-		s.agent.Log.Warn("no new certificate", "again_in", s.retry, "error", err)
+		s.agent.Log.Warn("could not renew the certificate", "again_in", s.retry, "error", err)
 	}
 }
 
@@ -235,8 +235,8 @@ func (s *Source) set(next *svid.SVID, why error, end time.Time) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if s.state.SVID == next {
-			s.replace(nil, fmt.Errorf("%w: the certificate has ended, and no renewal has worked", agent.ErrAway))
-			s.agent.Log.Error("the certificate has ended, and no renewal has worked")
+			s.replace(nil, fmt.Errorf("%w: the certificate has expired and could not be renewed", agent.ErrAway))
+			s.agent.Log.Error("the certificate has expired and could not be renewed")
 		}
 	})
 }

@@ -42,7 +42,7 @@ func NewDoor(certificates *renewal.Source) *Door {
 // Register implements agent.Door.
 func (d *Door) Register(flags *pflag.FlagSet) {
 	flags.StringVar(&d.socket, "spiffe", "", "serve SPIFFE's Workload API for X.509 at this `socket`")
-	flags.Var(&d.group, "spiffe-group", "`group` whose members may use --spiffe, beside root and the agent's user")
+	flags.Var(&d.group, "spiffe-group", "`group` whose members may use --spiffe, in addition to root and the agent's user")
 }
 
 // Wanted implements agent.Door.

@@ -76,7 +76,7 @@ func (g *gate) admit(conn *net.UnixConn) *caller {
 	user, limit := int(peer.Uid), maxUserConns
 	allowed := user == 0 || user == os.Geteuid() || g.group.Given() && slices.Contains(groups, uint32(g.group.ID()))
 	if !allowed {
-		g.warn("a stranger was refused; --spiffe-group lets a group in", "uid", peer.Uid, "pid", peer.Pid)
+		g.warn("rejected an unauthorized user; use --spiffe-group to allow a group", "uid", peer.Uid, "pid", peer.Pid)
 		user, limit = strangers, maxStrangerConns
 	}
 	g.mu.Lock()

@@ -64,10 +64,10 @@ func (c *call) receive() *status {
 		return &status{resourceExhausted, fmt.Sprintf("the request has %d bytes, and the limit is %d", size, maxRequest)}
 	}
 	if prefix[0] != 0 {
-		return &status{unimplemented, "the agent takes no compressed messages"}
+		return &status{unimplemented, "the agent does not support compressed messages"}
 	}
 	if _, err := io.CopyN(io.Discard, c.r.Body, int64(size)); err != nil {
-		return &status{invalidArgument, "the request's message is cut short"}
+		return &status{invalidArgument, "the request's message is truncated"}
 	}
 	return nil
 }

@@ -136,7 +136,7 @@ func TestBadRequests(t *testing.T) {
 func TestSocketAndFlags(t *testing.T) {
 	for args, text := range map[string]string{
 		"--spiffe @abstract": "give the path", "--spiffe tcp://127.0.0.1:1": "give the path", "--spiffe /" + strings.Repeat("x", 107): "at most 107",
-		"--spiffe= --spiffe-group 1": "needs --spiffe", "--spiffe " + t.TempDir(): "is no socket",
+		"--spiffe= --spiffe-group 1": "needs --spiffe", "--spiffe " + t.TempDir(): "is not a socket",
 	} {
 		if _, err := newWorld(t).open(strings.Fields(args)...); err == nil || !strings.Contains(err.Error(), text) {
 			t.Errorf("%s: %v", args, err)

@@ -36,7 +36,7 @@ func (api *workloadAPI) serve(c *call) *status {
 		return &status{invalidArgument, "the request lacks the metadata workload.spiffe.io: true"}
 	}
 	if !c.r.Context().Value(callerKey{}).(*caller).allowed {
-		return &status{permissionDenied, "this user gets no identity; the agent's --spiffe-group lets a group in"}
+		return &status{permissionDenied, "this user is not authorized; use the agent's --spiffe-group to allow a group"}
 	}
 	if refusal := c.receive(); refusal != nil {
 		return refusal
@@ -49,7 +49,7 @@ func (api *workloadAPI) serve(c *call) *status {
 	case "/SpiffeWorkloadAPI/FetchJWTBundles":
 		return api.stream(c, jwtBundlesResponse)
 	case "/SpiffeWorkloadAPI/FetchJWTSVID", "/SpiffeWorkloadAPI/ValidateJWTSVID":
-		return &status{unimplemented, "the agent has no JWT-SVIDs; use X.509"}
+		return &status{unimplemented, "the agent does not issue JWT-SVIDs; use X.509"}
 	}
 	return &status{unimplemented, "the agent does not know this method"}
 }
@@ -66,7 +66,7 @@ func (api *workloadAPI) stream(c *call, response func(*svid.SVID) []byte) *statu
 		}
 		if message := response(now.SVID); !bytes.Equal(message, sent) {
 			if sent = message; c.send(message) != nil {
-				return &status{unavailable, "the caller does not read"}
+				return &status{unavailable, "the caller is not reading responses"}
 			}
 		}
 		select {

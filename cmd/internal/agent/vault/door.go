@@ -37,7 +37,7 @@ type Door struct {
 // Register implements agent.Door.
 func (d *Door) Register(flags *pflag.FlagSet) {
 	flags.StringVar(&d.address, "vault", "", "serve Vault's KV v2 and transit at this `address`: 127.0.0.1:8200, or unix:///PATH")
-	flags.StringVar(&d.tokenFile, "vault-token-file", "", "`file` that the agent writes the token of its clients to; keep it in memory, such as below /run")
+	flags.StringVar(&d.tokenFile, "vault-token-file", "", "`file` to which the agent writes the client token; keep it in memory, for example under /run")
 	flags.StringArrayVar(&d.keyFlags, "vault-key", nil, "`NAME=TYPE` of a transit key: ecdsa-p256, ed25519, or aes256-gcm96,derived to demand a context; "+
 		"other names are aes256-gcm96; may be repeated")
 	flags.BoolVar(&d.anyAddress, "vault-any-address-unsafe", false, "allow an address that is not loopback; there is no TLS, so the host can read the token and all secrets")
@@ -118,11 +118,11 @@ func openToken(name string) (string, error) {
 		return "", err
 	}
 	if !info.Mode().IsRegular() || !private(info) {
-		return "", fmt.Errorf("%s is no plain file of this user, or everybody may use it: remove it, and the agent writes a new token", name)
+		return "", fmt.Errorf("%s is not a regular file owned by this user, or is accessible to all users: remove it, and the agent writes a new token", name)
 	}
 	token, err := durable.ReadStart(name, 256)
 	if err == nil && !tokenForm.Match(token) {
-		err = fmt.Errorf("%s has something else than a token of the agent: remove it, or name another file", name)
+		err = fmt.Errorf("%s does not contain an agent token: remove it, or name another file", name)
 	}
 	return string(token), err
 }

@@ -76,7 +76,7 @@ func (k *transitKey) open(ctx context.Context, o *options, b binding) ([]byte, e
 	version, text := o.versioned("ciphertext")
 	sealed, err := base64.StdEncoding.DecodeString(text)
 	if err != nil || len(sealed) < saltSize {
-		o.fail("invalid ciphertext: it is cut, or not base64")
+		o.fail("invalid ciphertext: it is truncated, or not base64")
 	}
 	if err := o.done(); err != nil {
 		return nil, err
@@ -90,7 +90,7 @@ func (k *transitKey) open(ctx context.Context, o *options, b binding) ([]byte, e
 	}
 	plaintext, err := aead.Open([]byte{}, zeroNonce[:], sealed[saltSize:], b.associated)
 	if err != nil {
-		return nil, badRequest("cipher: message authentication failed: the ciphertext is damaged, or of another key, context, policy or Vault")
+		return nil, badRequest("cipher: message authentication failed: the ciphertext is damaged, or belongs to another key, context, policy or Vault")
 	}
 	return plaintext, nil
 }

@@ -40,7 +40,7 @@ func parseKeyFlags(values []string) (map[string]keyKind, error) {
 		case !keyName.MatchString(name):
 			return nil, fmt.Errorf("--vault-key %q: %s", value, keyNameRule)
 		case twice:
-			return nil, fmt.Errorf("--vault-key: %s is there twice", name)
+			return nil, fmt.Errorf("--vault-key: %s appears twice", name)
 		case typ != typeAES && (derived || typ != typeP256 && typ != typeEd25519):
 			return nil, fmt.Errorf("--vault-key %q: write NAME=TYPE, with the type %s, %s or %s,derived", value, typeP256, typeEd25519, typeAES)
 		}
@@ -91,7 +91,7 @@ func (k *transitKey) usable(ctx context.Context, version uint64) error {
 		return err
 	case version > span.Newest:
 		return badRequest("invalid key version: %d is too new, the newest is %d. "+
-			"If a recovery has lost a rotation, 'claviger repair' gives the same keys again", version, span.Newest)
+			"If a recovery has lost a rotation, 'claviger repair' restores the same keys", version, span.Newest)
 	}
 	return badRequest("version %d is disallowed by policy (too old): it is retired, or below min_decryption_version %d", version, span.Oldest)
 }

@@ -60,7 +60,7 @@ func (s *server) kv(r *http.Request, path string) (reply, error) {
 	case badList != nil:
 		return reply{}, badRequest("list is neither true nor false")
 	case badVersion != nil:
-		return reply{}, badRequest("version is no number")
+		return reply{}, badRequest("version is not a number")
 	case kind == "metadata" && list:
 		if name != "" && !strings.HasSuffix(name, "/") {
 			name += "/"

@@ -45,7 +45,7 @@ func TestKVRoutes(t *testing.T) {
 		w.want(400, "only the newest", "GET secret/data/db?version=1")
 		w.want(404, `{"errors":[]}`, "GET secret/data/db?version=3")
 		w.want(404, `{"errors":[]}`, "GET secret/data/none")
-		w.want(400, "no number", "GET secret/data/db?version=x")
+		w.want(400, "not a number", "GET secret/data/db?version=x")
 		w.want(400, "depth", "GET secret/data/db?depth=1")
 		for _, name := range []string{"caf%C3%A9", "application,prod", "shop/prod,eu", "my%20app", "db/", "bank/orders"} {
 			w.want(404, `{"errors":[]}`, "GET secret/data/"+name)
@@ -147,7 +147,7 @@ func TestShutOutBetweenTwoReads(t *testing.T) {
 		w.change(func() { w.refusal, w.away = "", false })
 		time.Sleep(11 * time.Second)
 		w.want(200, "hunter2", "GET secret/data/db")
-		if synctest.Wait(); w.reads != 2 || strings.Contains(w.log.String(), "hunter2") || strings.Count(w.log.String(), "serves nothing") != 1 {
+		if synctest.Wait(); w.reads != 2 || strings.Contains(w.log.String(), "hunter2") || strings.Count(w.log.String(), "stopped serving") != 1 {
 			w.t.Errorf("%d reads, and the log\n%s", w.reads, &w.log)
 		}
 	})

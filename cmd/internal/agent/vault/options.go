@@ -49,7 +49,7 @@ func readOptions(w http.ResponseWriter, r *http.Request, limit int64) (*options,
 	}
 	o := new(options)
 	if len(raw) > 0 && json.Unmarshal(raw, &o.members) != nil {
-		return nil, badRequest("failed to parse JSON input: the body is no JSON object")
+		return nil, badRequest("failed to parse JSON input: the body is not a JSON object")
 	}
 	return o, nil
 }
@@ -115,7 +115,7 @@ func (o *options) number(name string) uint64 {
 	text := o.text(name)
 	n, err := strconv.ParseUint(text, 10, 32)
 	if err != nil && text != "" {
-		o.fail("%s is no whole number from 0", name)
+		o.fail("%s must be a non-negative integer", name)
 	}
 	return n
 }
@@ -143,7 +143,7 @@ func (o *options) batch() (items []*options) {
 	shared := 0
 	for name, raw := range o.members {
 		if shared += len(name) + len(raw) + 32; shared*len(list) > 4*maxBody {
-			o.fail("the options beside batch_input are too large for so many items")
+			o.fail("the options outside batch_input are too large for this many items")
 			return nil
 		}
 	}

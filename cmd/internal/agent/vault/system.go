@@ -53,7 +53,7 @@ func (s *server) status(r *http.Request, path string) (reply, error) {
 	}
 	if text := r.URL.Query().Get(option); text != "" {
 		if status, _ = strconv.Atoi(text); status < 200 || status > 599 {
-			return reply{}, badRequest("%s is no HTTP status", option)
+			return reply{}, badRequest("%s is not an HTTP status", option)
 		}
 	}
 	return reply{status, body}, nil

@@ -73,7 +73,7 @@ func (s *server) transit(w http.ResponseWriter, r *http.Request, path string) (r
 func (k *transitKey) each(ctx context.Context, o *options, bad badItem, run operation) (reply, error) {
 	partial := int(o.number("partial_failure_response_code"))
 	if partial != 0 && (partial < 200 || partial > 599) {
-		o.fail("partial_failure_response_code is no HTTP status")
+		o.fail("partial_failure_response_code is not an HTTP status")
 	}
 	items := o.batch()
 	if o.err != nil {

@@ -93,7 +93,7 @@ func DecodeUpTo(k Kind, body []byte, want Kind, v any, limit int) error {
 		return decodeRefusal(body)
 	}
 	if k != want {
-		return fmt.Errorf("%w: message kind %d where %d is due", ErrProtocol, k, want)
+		return fmt.Errorf("%w: message kind %d, expected %d", ErrProtocol, k, want)
 	}
 	if err := api.UnmarshalCanonical(body, limit, v); err != nil {
 		return fmt.Errorf("%w: %w", ErrProtocol, err)

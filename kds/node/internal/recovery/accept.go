@@ -42,7 +42,7 @@ func (r *recovery) acceptApprovals(ctx context.Context, brought *Approvals) (*ac
 	}
 	// A statement names one boot, and a boot ends with its process. So a statement can open an epoch only once.
 	if s.Enclave != r.Self {
-		return nil, fmt.Errorf("%w: the operators have signed for enclave %.16s, this one is %.16s; each restart is another enclave, and needs a statement of its own",
+		return nil, fmt.Errorf("%w: the operators have signed for enclave %.16s, this one is %.16s; each restart creates a new enclave identity, which needs a new statement",
 			ErrRefused, s.Enclave, r.Self)
 	}
 	if err := s.CheckTerms(cmp.Or(brought.Terms, &api.SignedAdmin{}).Statement); err != nil {
@@ -88,7 +88,7 @@ func (r *recovery) checkStatement(ctx context.Context, d *acceptedStatement, sto
 		return fmt.Errorf("%w: the archive of server %.16s is not the one that the operators have signed", ErrRefused, s.Source.ServerID)
 	}
 	if d.secrets = r.roots.secretsFor(h); stopped && d.secrets == nil {
-		return fmt.Errorf("%w: nobody has given back the roots of that history", ErrRefused)
+		return fmt.Errorf("%w: the roots of that history have not been restored", ErrRefused)
 	}
 	if err := r.roots.checkHeldFor(h); err != nil {
 		return err
@@ -110,7 +110,7 @@ func (r *recovery) checkStatement(ctx context.Context, d *acceptedStatement, sto
 	// Some archives could not be decrypted when the operators signed, and are readable now. The operators have accepted only
 	// the loss that they were shown.
 	if stopped && loss != "" && loss != d.loss {
-		return fmt.Errorf("%w: more is lost than was to be seen when this was signed: %s; look at the new report, and sign a statement for a higher epoch", ErrRefused, loss)
+		return fmt.Errorf("%w: more data would be lost than was known when this was signed: %s; check the new report, and sign a statement for a higher epoch", ErrRefused, loss)
 	}
 	d.loss = loss
 	return r.prepareFirstMember(ctx, d, h)
@@ -130,7 +130,7 @@ func (r *recovery) problemsOf(id api.ID) (why string) {
 func (r *recovery) checkEpoch(s *api.RecoveryStatement) error {
 	for _, h := range r.histories {
 		if h.Epoch >= s.Epoch {
-			return fmt.Errorf("%w: epoch %d has been: archive %s is of epoch %d", ErrRefused, s.Epoch, h.Path, h.Epoch)
+			return fmt.Errorf("%w: epoch %d was already used: archive %s belongs to epoch %d", ErrRefused, s.Epoch, h.Path, h.Epoch)
 		}
 	}
 	return nil
@@ -151,14 +151,14 @@ func (r *recovery) checkFates(s *api.RecoveryStatement, source *History, asked b
 		switch {
 		case i < 0 && !server.Alive && source.hasDroppedServer(server.ServerID):
 		case i < 0:
-			return fmt.Errorf("%w: the operators do not say what became of server %.16s of slot %s", ErrRefused, server.ServerID, server.Slot)
+			return fmt.Errorf("%w: the statement does not declare the fate of server %.16s of slot %s", ErrRefused, server.ServerID, server.Slot)
 		case server.ServerID == s.Source.ServerID && server.Alive && s.Old[i].Fate != api.FateStopped:
-			return fmt.Errorf("%w: server %.16s of slot %s lives and is to be the source; it hands nothing over unless the statement says that it is stopped",
+			return fmt.Errorf("%w: server %.16s of slot %s is running and is the source; it hands nothing over unless the statement declares it stopped",
 				ErrRefused, server.ServerID, server.Slot)
 		case s.Old[i].Fate == api.FateStopped && server.Alive && asked && !server.Stopped && !server.Final:
-			return fmt.Errorf("%w: server %.16s of slot %s is said to be stopped, and lives", ErrRefused, server.ServerID, server.Slot)
+			return fmt.Errorf("%w: server %.16s of slot %s is declared stopped, but is still running", ErrRefused, server.ServerID, server.Slot)
 		case s.Old[i].Fate == api.FateStopped && !server.Final && !server.Alive:
-			return fmt.Errorf("%w: server %.16s of slot %s is said to be stopped, and its final checkpoint has not been shown; without one it is destroyed or lost",
+			return fmt.Errorf("%w: server %.16s of slot %s is declared stopped, but its final checkpoint is missing; without one, declare it destroyed or lost",
 				ErrRefused, server.ServerID, server.Slot)
 		}
 	}
@@ -168,7 +168,7 @@ func (r *recovery) checkFates(s *api.RecoveryStatement, source *History, asked b
 // checkLoss refuses to lose entries that another history shows, unless the operators explicitly accept the loss.
 func checkLoss(s *api.RecoveryStatement, loss string) error {
 	if loss != "" && !s.AcceptsEntries() {
-		return fmt.Errorf("%w: %s; recover from another, or accept in words that its entries are lost", ErrRefused, loss)
+		return fmt.Errorf("%w: %s; recover from another history, or explicitly accept that its entries are lost", ErrRefused, loss)
 	}
 	return nil
 }

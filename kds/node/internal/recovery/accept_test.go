@@ -34,8 +34,8 @@ func TestAccept(t *testing.T) {
 		"an older copy, in words": {change: func(r *recovery, s *api.RecoveryStatement) {
 			s.Source, s.Accept = findHistory(r.archives, b).Outcome.Source, api.AcceptEntriesSentence
 		}},
-		"a server that nobody speaks of":            {change: func(_ *recovery, s *api.RecoveryStatement) { s.Old = s.Old[1:] }, say: "do not say what became"},
-		"stopped, without proof":                    {change: func(_ *recovery, s *api.RecoveryStatement) { s.Old[1].Fate = api.FateStopped }, say: "final checkpoint has not been shown"},
+		"a server that nobody speaks of":            {change: func(_ *recovery, s *api.RecoveryStatement) { s.Old = s.Old[1:] }, say: "does not declare the fate"},
+		"stopped, without proof":                    {change: func(_ *recovery, s *api.RecoveryStatement) { s.Old[1].Fate = api.FateStopped }, say: "final checkpoint is missing"},
 		"a slot that is new":                        {prepare: func(r *recovery) { r.Slot = "d" }},
 		"a policy that the operators have replaced": {prepare: func(r *recovery) { r.MinNodePolicy = 2 }, say: "have seen version 2"},
 		"the policy that they know":                 {prepare: func(r *recovery) { r.MinNodePolicy = 1 }},
@@ -132,14 +132,14 @@ func TestFates(t *testing.T) {
 		say     string
 	}{
 		"it may still stop":                       {source: a, alive: b, fate: api.FateStopped},
-		"it was asked, and lives":                 {source: a, alive: b, fate: api.FateStopped, asked: true, say: "is said to be stopped, and lives"},
+		"it was asked, and lives":                 {source: a, alive: b, fate: api.FateStopped, asked: true, say: "is declared stopped, but is still running"},
 		"it was asked, and has stopped":           {source: a, alive: b, fate: api.FateStopped, asked: true, stopped: true},
 		"it was asked, and has a checkpoint":      {source: a, alive: b, fate: api.FateStopped, asked: true, final: true},
 		"the source lives and is to be stopped":   {source: b, alive: b, fate: api.FateStopped},
 		"the source lives and is to be destroyed": {source: b, alive: b, fate: api.FateDestroyed, say: "hands nothing over unless"},
 		"another lives and is to be destroyed":    {source: a, alive: b, fate: api.FateDestroyed},
 		"the dead have a checkpoint":              {source: a, fate: api.FateStopped, final: true},
-		"the dead have none":                      {source: a, fate: api.FateStopped, say: "has not been shown"},
+		"the dead have none":                      {source: a, fate: api.FateStopped, say: "checkpoint is missing"},
 	} {
 		r := w.recover(w.left(a, 1, 1, 1), w.left(b, 1, 1, 1))
 		r.proofs = &proofs{}
@@ -177,7 +177,7 @@ func TestWordsAreAboutTheLossThatWasShown(t *testing.T) {
 		t.Errorf("the same loss, %q: %v", d.loss, err)
 	}
 	d.loss = "less"
-	if err := r.checkStatement(t.Context(), d, true); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "more is lost than was to be seen") {
+	if err := r.checkStatement(t.Context(), d, true); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "more data would be lost than was known") {
 		t.Errorf("another loss: %v", err)
 	}
 	d = &acceptedStatement{statement: newest, approvals: w.sign(newest), loss: "something"}
@@ -185,7 +185,7 @@ func TestWordsAreAboutTheLossThatWasShown(t *testing.T) {
 		t.Errorf("nothing is lost any more: %v", err)
 	}
 	r.roots = nil
-	if err := r.checkStatement(t.Context(), d, true); err == nil || !strings.Contains(err.Error(), "nobody has given back the roots") {
+	if err := r.checkStatement(t.Context(), d, true); err == nil || !strings.Contains(err.Error(), "have not been restored") {
 		t.Errorf("without the roots: %v", err)
 	}
 }

@@ -21,10 +21,10 @@ const maxEpochs = api.MaxEpoch
 
 var (
 	// errNotOpenedYet marks archives while the roots are missing.
-	errNotOpenedYet = errors.New("not opened yet: no shares were asked for, and a survivor has the roots; it is opened, and compared, before the epoch opens")
-	errDoesNotOpen  = errors.New("its first record does not open: it is of another cluster or server, or it has been changed")
-	errLaterRoot    = errors.New("it is sealed under the root of its epoch, which is missing: bring the newest roots-*.wrapped of its node, and shares")
-	errShorterCopy  = errors.New("another archive of the same server has been read, and this one does not go beyond it")
+	errNotOpenedYet = errors.New("not opened yet: a survivor has the roots, so no shares were requested; it will be opened and compared before the new epoch begins")
+	errDoesNotOpen  = errors.New("its first record cannot be decrypted: it belongs to another cluster or server, or was modified")
+	errLaterRoot    = errors.New("it is encrypted under the root of its epoch, which is missing: provide its node's newest roots-*.wrapped, and shares")
+	errShorterCopy  = errors.New("another archive of the same server has been read, and this one has no newer entries")
 )
 
 // openArchives decrypts the archives once this enclave has the roots. Until then, it asks a survivor to decrypt them.
@@ -95,7 +95,7 @@ func (i *inspector) openAndReplay(ctx context.Context, dir string, h *History) e
 		return errors.New("the directory must be named after its server id, as the node made it: 64 hex digits")
 	}
 	if api.ID(id) == i.self {
-		return errors.New("this is the recovering boot's own")
+		return errors.New("this is the recovering node's own archive")
 	}
 	open := i.openAtSurvivor
 	if open == nil {

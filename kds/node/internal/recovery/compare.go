@@ -58,15 +58,15 @@ func (h *History) describeComparison(newest *History) string {
 	case history.Equal:
 		return "equal to the newest"
 	case history.Behind:
-		return fmt.Sprintf("behind by %d entries: an old copy, or it lagged", newest.End.Index-last)
+		return fmt.Sprintf("behind by %d entries: an outdated copy, or the node lagged", newest.End.Index-last)
 	case history.Diverged:
-		return fmt.Sprintf("diverged after %d: entries %d to %d are of a leader that lost", c.divergesAt-1, c.divergesAt, last)
+		return fmt.Sprintf("diverged after %d: entries %d to %d are from a deposed leader", c.divergesAt-1, c.divergesAt, last)
 	case history.Forked:
-		return fmt.Sprintf("FORKED at %d: it holds as committed what the newest has not", c.divergesAt)
+		return fmt.Sprintf("FORKED at %d: it has committed entries that the newest history lacks", c.divergesAt)
 	case history.Unknown:
-		return "cannot be compared: what both held is in snapshots"
+		return "cannot be compared: the common entries were compacted into snapshots"
 	case history.Unrelated:
-		return fmt.Sprintf("of epoch %d, which is over", h.Epoch)
+		return fmt.Sprintf("from epoch %d, which has ended", h.Epoch)
 	}
 	return string(c.relation)
 }
@@ -84,13 +84,13 @@ func (h *History) describeLoss(newest *History, all []*History) string {
 	// fork begins.
 	for _, other := range all {
 		if other.Epoch == h.Epoch && !other.forkedFrom.IsZero() {
-			return fmt.Sprintf("the histories of servers %.16s and %.16s hold different entries as committed: one was rolled back under the others, or is of another world",
+			return fmt.Sprintf("the histories of servers %.16s and %.16s have different committed entries: one was rolled back, or belongs to a fork of the cluster",
 				other.Server, other.forkedFrom)
 		}
 	}
 	for _, other := range all {
 		if other.Epoch == h.Epoch && h.End.isBehind(other.unreplayedEnd) {
-			return fmt.Sprintf("the log of server %.16s goes on to entry %d of term %d, and cannot be used: %s: %s", other.Server, other.unreplayedEnd.Index, other.unreplayedEnd.Term, other.Path, other.Problem)
+			return fmt.Sprintf("the log of server %.16s extends to entry %d of term %d, and cannot be used: %s: %s", other.Server, other.unreplayedEnd.Index, other.unreplayedEnd.Term, other.Path, other.Problem)
 		}
 		if other.Problem != "" && other.Epoch > h.Epoch {
 			return fmt.Sprintf("epoch %d has been opened after that of server %.16s, and nothing of it can be used: %s: %s", other.Epoch, h.Server, other.Path, other.Problem)

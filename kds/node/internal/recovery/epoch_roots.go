@@ -51,7 +51,7 @@ func (rs rootSets) checkSeal(root api.ID, epoch uint64) error {
 		}
 		for _, since := range s.RootEpochs()[at+1:] {
 			if since != 0 && since <= epoch {
-				return fmt.Errorf("it is sealed under root %d, which was replaced in epoch %d: former operators may have forged it. "+
+				return fmt.Errorf("it is encrypted under root %d, which was replaced in epoch %d: former operators may have forged it. "+
 					"If an earlier release has really opened epoch %d, start again without %s", at+1, since, epoch, wrapped.FileOf(s))
 			}
 		}
@@ -66,9 +66,9 @@ func checkMayGetNewestRoot(s *kds.Secrets, h *History) error {
 	switch operators := h.Outcome.Machine.View().Operators; {
 	case epoch == 0:
 	case h.Epoch > epoch || h.Epoch == epoch && !h.sealedUnder.IsZero() && h.sealedUnder != newestRoot(s):
-		return fmt.Errorf("%w: this history of epoch %d is not sealed under the root of %s, which is of epoch %d", ErrRefused, h.Epoch, wrapped.FileOf(s), epoch)
+		return fmt.Errorf("%w: this history of epoch %d is not encrypted under the root of %s, which belongs to epoch %d", ErrRefused, h.Epoch, wrapped.FileOf(s), epoch)
 	case h.Epoch < epoch && !s.OpenedBy(&operators):
-		return fmt.Errorf("%w: other operators than those of this history have opened epoch %d, so it does not get the roots of %s", ErrRefused, epoch, wrapped.FileOf(s))
+		return fmt.Errorf("%w: epoch %d was opened by different operators than this history has, so the history does not get the roots of %s", ErrRefused, epoch, wrapped.FileOf(s))
 	}
 	return nil
 }
@@ -87,7 +87,7 @@ func (r *recovery) checkHandover(s *kds.Secrets, h *History) error {
 func (rs rootSets) hiddenEpoch(shown []*History) (hidden *History) {
 	for _, s := range rs {
 		if epoch := epochOfRoots(s); epoch > 0 && (hidden == nil || epoch > hidden.Epoch) {
-			hidden = &History{Path: wrapped.FileOf(s), Kind: KindArchive, Epoch: epoch, Problem: "these roots were made for that epoch, and no archive of it was shown"}
+			hidden = &History{Path: wrapped.FileOf(s), Kind: KindArchive, Epoch: epoch, Problem: "these roots were made for that epoch, and no archive of it was provided"}
 		}
 	}
 	if hidden == nil || slices.ContainsFunc(shown, func(h *History) bool { return h.Epoch == hidden.Epoch }) {

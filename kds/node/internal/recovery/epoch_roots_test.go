@@ -72,10 +72,10 @@ func TestFormerOperatorsCannotForgeAnArchive(t *testing.T) {
 	}{
 		"the first root, for today's epoch":  {w.secrets, third, 3, "replaced in epoch 2"},
 		"the first root, for a later epoch":  {w.secrets, w.secrets, 4, "replaced in epoch 2"},
-		"a root of their own":                {madeUp, third, 3, "not sealed under the root of"},
-		"a root of their own, a later epoch": {w.nextEpoch(second, 4, nil), third, 4, "not sealed under the root of"},
-		"the first root, for its own epoch":  {w.secrets, third, 1, "other operators"},
-		"the second root, for its own epoch": {second, third, 2, "other operators"},
+		"a root of their own":                {madeUp, third, 3, "not encrypted under the root of"},
+		"a root of their own, a later epoch": {w.nextEpoch(second, 4, nil), third, 4, "not encrypted under the root of"},
+		"the first root, for its own epoch":  {w.secrets, third, 1, "different operators"},
+		"the second root, for its own epoch": {second, third, 2, "different operators"},
 	} {
 		dir := w.archiveOf(x.writer, x.epoch, a, w.epochOf(x.names, x.epoch))
 		r, f := w.open(dir, third, x.writer) // anybody can wrap roots to the public recovery key
@@ -108,8 +108,8 @@ func TestRootsTellOfAHiddenEpoch(t *testing.T) {
 	r, f := w.open(w.archiveOf(w.secrets, 1, a, w.entries(1, 1)), w.nextEpoch(w.secrets, 2, nil))
 	lost := api.AcceptSentence(false, true)
 	for why, change := range map[string]func(*api.RecoveryStatement){
-		"epoch 2 has been opened": func(s *api.RecoveryStatement) { s.Epoch = 3 },
-		"epoch 2 has been: ":      func(s *api.RecoveryStatement) { s.Accept = lost },
+		"epoch 2 has been opened":    func(s *api.RecoveryStatement) { s.Epoch = 3 },
+		"epoch 2 was already used: ": func(s *api.RecoveryStatement) { s.Accept = lost },
 	} {
 		if _, err := w.signNewest(r, f, change); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), why) {
 			t.Errorf("want %q: %v", why, err)

@@ -84,7 +84,7 @@ func (r *recovery) checkMayBeSource(h *History) error {
 		if version+1 == r.MinNodePolicy && len(h.Outcome.Machine.View().NextNodePolicy) > 0 {
 			// The required version is still waiting in this history. Only the operators know whether it came into force
 			// later, because a host could hide the archive that shows this.
-			return fmt.Errorf("%w, which still waits here (--then-remove); if the update never ended, start again with min_node_policy: %d", err, version)
+			return fmt.Errorf("%w, which is still pending here (--then-remove); if the update never finished, start again with min_node_policy: %d", err, version)
 		}
 		return err
 	}

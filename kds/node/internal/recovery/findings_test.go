@@ -44,7 +44,7 @@ func TestFindings(t *testing.T) {
 	if !f.Roots || f.Newest != s.id || len(f.Histories) != 3 || len(f.Finals) != 0 || len(f.Receipts) != 0 {
 		t.Errorf("%+v", f)
 	}
-	if h := f.Histories[2]; !strings.Contains(h.Problem, "its server lives") || shadow.Problem != "" {
+	if h := f.Histories[2]; !strings.Contains(h.Problem, "its server is running") || shadow.Problem != "" {
 		t.Errorf("the disk of the one that lives: %+v", h)
 	}
 	if h := f.Histories[1]; h.Generation != 1 || h.Final || h.Refused != "" || !strings.Contains(h.Leaves, "is not the newest") || f.Histories[0].Leaves != "" {
@@ -88,7 +88,7 @@ func TestExpelledSurvivor(t *testing.T) {
 		t.Fatalf("%+v", r.survivors.List[0].History)
 	}
 	r.archives = append(r.archives, w.leftOf(c, 1, 1, append(w.entries(1, 1), change)))
-	if r.gatherHistories(t.Context()); r.survivors.List[0].hasUsableHistory() || !strings.Contains(r.survivors.List[0].History.Problem, "expelled its code, by version 2") {
+	if r.gatherHistories(t.Context()); r.survivors.List[0].hasUsableHistory() || !strings.Contains(r.survivors.List[0].History.Problem, "revoked its code in version 2") {
 		t.Errorf("%+v", r.survivors.List[0].History)
 	}
 }

@@ -36,7 +36,7 @@ func (r *recovery) gatherHistories(ctx context.Context) {
 	for _, h := range r.archives {
 		if h.Problem == "" && r.survivors.byServerID(h.Server) != nil {
 			shadow := *h
-			shadow.markUnusable(errors.New("its server lives, and its memory is in this report"))
+			shadow.markUnusable(errors.New("its server is running, and this report uses its in-memory state"))
 			h = &shadow
 		}
 		r.histories = append(r.histories, h)
@@ -86,7 +86,7 @@ func (r *recovery) distrustExpelledSurvivors() {
 			continue
 		}
 		if err := nodepolicy.Check(p.Constraints, s.verified, r.Node.Now()); errors.Is(err, nodepolicy.ErrCode) {
-			s.History.markUnusable(fmt.Errorf("the operators have expelled its code, by version %d of the node policy, of epoch %d, which another history shows; "+
+			s.History.markUnusable(fmt.Errorf("the operators have revoked its code in version %d of the node policy, of epoch %d, which another history shows; "+
 				"if a recovery has left that epoch behind, start again and do not name its archives: %w", p.Version, p.Epoch, err))
 		}
 	}

@@ -24,7 +24,7 @@ const (
 )
 
 // ErrBelow means that a history lacks entries that the cluster has acknowledged.
-var ErrBelow = errors.New("the history misses what was acknowledged")
+var ErrBelow = errors.New("the history lacks acknowledged entries")
 
 // proofs are receipts that clients have kept, and final checkpoints of stopped servers. A new epoch must include all entries
 // that they prove.
@@ -48,7 +48,7 @@ type finalFile struct {
 // maxProofs bounds the receipts, and also the checkpoints, that are kept over all readings.
 const maxProofs = 4 * MaxProofFiles
 
-var errTooManyProofs = errors.New("more than 1024 files of receipts or final checkpoints; bring the newest, and start again")
+var errTooManyProofs = errors.New("more than 1024 files of receipts or final checkpoints; keep only the newest, and start again")
 
 // mergeEarlierProofs keeps valid proofs whose files have gone since the last reading. The host must not be able to take
 // back a receipt by deleting its file.
@@ -187,7 +187,7 @@ func (h *History) checkFinal(f *api.SignedFinal, identity ed25519.PublicKey, id 
 		return fmt.Errorf("server %.16s had applied entry %d, this history ends at %d", c.ServerID, c.Applied, applied)
 	}
 	if chain, known := h.Outcome.ChainAt(c.Applied); known && chain != c.Chain {
-		return fmt.Errorf("up to entry %d server %.16s had applied others than those of this history", c.Applied, c.ServerID)
+		return fmt.Errorf("up to entry %d, server %.16s had applied different entries than this history has", c.Applied, c.ServerID)
 	}
 	return nil
 }

@@ -126,7 +126,7 @@ func TestProofs(t *testing.T) {
 		"a checkpoint of the end":        {final: w.final(end, nil), h: end},
 		"an end that it lacks":           {final: w.final(end, nil), h: whole, say: "the end of epoch 1"},
 		"an entry more":                  {final: w.final(end, func(f *api.FinalCheckpoint) { f.Applied++ }), h: end, say: "this history ends at"},
-		"another entry":                  {final: w.final(end, func(f *api.FinalCheckpoint) { f.Chain[0] ^= 1 }), h: end, say: "others than those of this history"},
+		"another entry":                  {final: w.final(end, func(f *api.FinalCheckpoint) { f.Chain[0] ^= 1 }), h: end, say: "different entries than this history"},
 		"an entry more, an epoch before": {final: w.final(end, func(f *api.FinalCheckpoint) { f.Applied++ }), h: &later},
 		"a checkpoint of another's hand": {final: &api.SignedFinal{Checkpoint: w.final(end, nil).Checkpoint}, h: whole},
 	} {

@@ -15,7 +15,7 @@ import (
 )
 
 // ErrShares means that the shares do not decrypt the wrapped roots.
-var ErrShares = errors.New("node: the shares do not give back the roots")
+var ErrShares = errors.New("node: the shares do not restore the roots")
 
 // unwrapRoots asks for shares until they decrypt the wrapped roots.
 func (r *recovery) unwrapRoots(ctx context.Context) error {
@@ -64,7 +64,7 @@ func (r *recovery) rootsFrom(shares []kds.Share) ([]*kds.Secrets, error) {
 		r.Log.Warn("some shares are wrong, and were left out. Their operators need new shares", "shares", wrong)
 	}
 	if failed != nil {
-		r.Log.Warn("some wrapped roots were of no use", "reason", failed)
+		r.Log.Warn("some wrapped roots could not be used", "reason", failed)
 	}
 	return held, nil
 }
@@ -125,7 +125,7 @@ func (rs rootSets) generationFor(h *History) uint64 {
 func (rs rootSets) logLeftBehind(log *slog.Logger, source state.View, carried *kds.Secrets) {
 	for _, s := range rs {
 		if checkRootsFit(s, source) == nil && carried.Check(s.GenerationIDs()) != nil {
-			log.Error("ROOTS ARE LEFT BEHIND: of two epochs that this recovery gives up, the new one carries on the roots of one. Keep the wrapped roots of the other",
+			log.Error("ROOTS ARE LEFT BEHIND: this recovery abandons two epochs, and the new epoch inherits the roots of only one. Keep the wrapped roots of the other",
 				"file", wrapped.FileOf(s))
 		}
 	}
@@ -143,7 +143,7 @@ func checkRootsFit(s *kds.Secrets, v state.View) error {
 		err = fmt.Errorf("they are of generation %d, the history is of generation %d", held, v.Generation)
 	}
 	if err != nil {
-		return fmt.Errorf("%w: the roots that were given back do not belong to this history: %w; bring %s, of a node of its epoch", ErrRefused, err, file)
+		return fmt.Errorf("%w: the restored roots do not belong to this history: %w; copy %s from a node of its epoch", ErrRefused, err, file)
 	}
 	return nil
 }

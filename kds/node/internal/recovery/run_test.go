@@ -126,7 +126,7 @@ func TestRun(t *testing.T) {
 			t.Errorf("asked for signatures, %d: %v", signed, refused)
 			return nil, errors.New("the operators give up")
 		}
-		for i, say := range []string{"", "does not go beyond it", "named after its server id", "the recovering boot's own", "no such file"} {
+		for i, say := range []string{"", "has no newer entries", "named after its server id", "the recovering node's own", "no such file"} {
 			if h := f.Histories[i]; (h.Problem == "") != (say == "") || !strings.Contains(h.Problem, say) {
 				t.Errorf("archive %d: %q, want %q", i, h.Problem, say)
 			}
@@ -140,7 +140,7 @@ func TestRun(t *testing.T) {
 	if e.Statement.Source.ServerID != a || e.Secrets.Generation() != 2 || e.Incarnation != 2 || asked != 2 || signed != 2 {
 		t.Errorf("%+v", e)
 	}
-	if !strings.Contains(said.String(), "some wrapped roots were of no use") {
+	if !strings.Contains(said.String(), "some wrapped roots could not be used") {
 		t.Errorf("nothing is said of the file that is missing: %s", said.String())
 	}
 	for _, dirs := range [][]string{{shorter, disk}, {disk, shorter}} {

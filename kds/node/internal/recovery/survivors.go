@@ -26,7 +26,7 @@ var (
 	// errSurvivor wraps every failure to stop a survivor.
 	errSurvivor = fmt.Errorf("%w: a survivor", ErrRefused)
 	// ErrMoved means that a survivor's state has changed between the report and its stop.
-	ErrMoved = errors.New("it has gone on since the report, and is stopped now; look at a new report, and sign a statement for a higher epoch")
+	ErrMoved = errors.New("its log has advanced since the report, and it is now stopped; get a new report, and sign a statement for a higher epoch")
 )
 
 // Survivors are the addresses at which old servers may still run.
@@ -106,7 +106,7 @@ func (s *Survivors) Visit(ctx context.Context, addr string) (*Survivor, error) {
 		return v, err
 	}
 	if !h.Outcome.Has(raftstore.ServerID(peer.Key)) {
-		return v, errors.New("it is not in the configuration that its log ends with: the cluster went on without it")
+		return v, errors.New("it is not in the last Raft configuration of its log: the cluster continued without it")
 	}
 	if stopped {
 		h.Kind = KindStopped
@@ -123,7 +123,7 @@ func (s *Survivors) checkDestroyed(ctx context.Context, st *api.RecoveryStatemen
 			continue
 		}
 		if again, err := s.Visit(ctx, v.Addr); err == nil && again.History.Server == v.History.Server {
-			return fmt.Errorf("%w: server %.16s is said to be destroyed, and answers at %s; name it as stopped, or end it", ErrRefused, v.History.Server, v.Addr)
+			return fmt.Errorf("%w: server %.16s is declared destroyed, but answers at %s; name it as stopped, or shut it down", ErrRefused, v.History.Server, v.Addr)
 		}
 	}
 	return nil

@@ -133,7 +133,7 @@ func TestVisit(t *testing.T) {
 	w.servers[1] = b // the cluster went on without it
 	out := w.survivors(s.addr)
 	out.survivors.VisitAll(t.Context())
-	if v := out.survivors.List[0]; v.hasUsableHistory() || !strings.Contains(v.History.Problem, "went on without it") || v.History.Server != s.id {
+	if v := out.survivors.List[0]; v.hasUsableHistory() || !strings.Contains(v.History.Problem, "continued without it") || v.History.Server != s.id {
 		t.Errorf("a server that was taken out: %+v", v.History)
 	}
 	ctx, cancel := context.WithCancel(t.Context())

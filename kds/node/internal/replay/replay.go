@@ -16,7 +16,7 @@ import (
 )
 
 // ErrUnread means that a log was decrypted, but this build cannot replay it.
-var ErrUnread = errors.New("its records do not replay")
+var ErrUnread = errors.New("its records cannot be replayed")
 
 // Outcome is the result of a replay.
 type Outcome struct {
@@ -40,10 +40,10 @@ func Of(h *history.History, clusterID api.ID) (*Outcome, error) {
 	}
 	v := machine.View()
 	if v.ClusterID.IsZero() {
-		return nil, errors.New("there is no founded cluster in it")
+		return nil, errors.New("there is no bootstrapped cluster in it")
 	}
 	if v.ClusterID != clusterID || v.Epoch != h.Chain.Epoch {
-		return nil, errors.New("the state in it is of another cluster or epoch than its records")
+		return nil, errors.New("the state in it belongs to another cluster or epoch than its records")
 	}
 	raw, err := Snapshot(machine.Machine)
 	if err != nil {

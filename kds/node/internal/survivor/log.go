@@ -17,7 +17,7 @@ const (
 )
 
 // ErrRecords means that a log is truncated or out of order.
-var ErrRecords = errors.New("the survivor's log is not whole")
+var ErrRecords = errors.New("the survivor's log is incomplete")
 
 type recordsMessage struct {
 	_       struct{} `cbor:",toarray"`
@@ -104,7 +104,7 @@ func receiveBatch(c net.Conn, count uint64) ([]raftstore.Record, error) {
 			return nil, err
 		}
 		if end.Index != count {
-			return nil, fmt.Errorf("%w: %d records have come, and %d were sent", ErrRecords, count, end.Index)
+			return nil, fmt.Errorf("%w: received %d of %d records", ErrRecords, count, end.Index)
 		}
 		return nil, nil
 	}
