@@ -1,7 +1,7 @@
 //go:build linux
 
 // Command claviger-init is the first process in the images of key nodes and function hosts. It prepares the kernel, gets an address,
-// mounts the data, and runs one daemon. docs/how-to/install.md describes the images.
+// mounts the data, and runs one daemon. docs/how-to/images.md describes the images.
 //
 // The owner of the VM is the adversary. So the init takes no arguments, no environment and no input from the console or the firmware.
 // It reads numbers from DHCP and NTP, and disks. It starts no program but the daemon.

@@ -1,5 +1,5 @@
 variable "operators" {
-  description = "The operators' IPv4 networks, such as [\"203.0.113.7/32\"]. The first caller can take an empty node, so name nobody else."
+  description = "The operators' IPv4 networks, such as [\"203.0.113.7/32\"]. The first caller can claim an empty node, so list no other networks."
   type        = set(string)
   nullable    = false
   validation {
@@ -9,7 +9,7 @@ variable "operators" {
 }
 
 variable "clients" {
-  description = "The IPv4 networks of apps and guests. Add them after the founding, because the API and the door share a port."
+  description = "The IPv4 networks of apps and guests. Add them after bootstrap, because the API and the setup endpoint share a port."
   type        = set(string)
   default     = []
   validation {
@@ -29,7 +29,7 @@ variable "monitors" {
 }
 
 variable "name" {
-  description = "The beginning of each resource's name. It cannot change later."
+  description = "The prefix of each resource's name. It cannot change later."
   type        = string
   default     = "claviger"
   validation {
@@ -64,7 +64,7 @@ variable "instance_type" {
   default     = "c7i.large"
   validation {
     condition     = !can(regex("^t[0-9]", var.instance_type))
-    error_message = "The TPM of a t3 has no room for an attestation document, so all T types are refused. Take c7i.large."
+    error_message = "The TPM of a t3 has too little memory for an attestation document, so all T types are refused. Use c7i.large."
   }
 }
 

@@ -17,7 +17,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No node of the cluster has a leader, so nothing is written and no key is released
-          description: Most nodes are gone or cut off, or Prometheus reaches none of them. End no process of a node that still runs, because its memory may have the last copy of the keys. Type 'claviger cluster status', and repair the network, the machines or their disks. If most nodes have ended, read docs/how-to/recovery.md before you start or stop any.
+          description: The cluster has lost its quorum, or Prometheus cannot reach any node. Do not stop a node that is still running, because its memory may hold the last copy of the root secrets. Run 'claviger cluster status', and repair the network, the machines or their disks. If most nodes have stopped, read docs/how-to/recovery.md before you start or stop any.
 
       - alert: ClavigerMemberSilent
         expr: claviger_node_member_answers == 0
@@ -25,7 +25,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The node in slot {{ $labels.slot }} does not answer its leader
-          description: Stop no other node until it is back. Read its log with 'claviger cluster logs', or on its serial console. If its machine or process has stopped, start it again. If it runs, its memory has the keys, so end it only when 'claviger cluster may-stop {{ $labels.slot }}' says yes.
+          description: Do not stop another node until it is back. Read its log with 'claviger cluster logs', or on its serial console. If its machine or process has stopped, start it again. If it is running, its memory holds the root secrets, so stop it only when 'claviger cluster may-stop {{ $labels.slot }}' says yes.
 
       - alert: ClavigerDown
         expr: up{job=~"claviger.*"} == 0
@@ -33,7 +33,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Nothing answers at {{ $labels.instance }}
-          description: The process has ended, a firewall blocks the port, or the machine does not know Prometheus's key. Try 'claviger cluster logs', and then the machine's serial console or journal. Reboot a node only when 'claviger cluster may-stop SLOT' says yes.
+          description: The process has exited, a firewall blocks the port, or the machine does not know Prometheus's key. Try 'claviger cluster logs', and then the machine's serial console or journal. Reboot a node only when 'claviger cluster may-stop SLOT' says yes.
 
       - alert: ClavigerTargetsGone
         # Discovered targets, as in Kubernetes, vanish with their processes and have no up == 0. A job may lose only its nodes, or only its function hosts.
@@ -47,7 +47,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: All nodes, or all function hosts, of {{ $labels.job }} have vanished from Prometheus
-          description: Their processes are gone, or service discovery has lost them. Type 'claviger cluster status'. If you have removed them on purpose, silence this alert for a week.
+          description: Their processes are gone, or service discovery has lost them. Run 'claviger cluster status'. If you have removed them on purpose, silence this alert for a week.
 
       - alert: ClavigerNotReady
         expr: claviger_missing == 1
@@ -55,35 +55,35 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is not ready: {{ $labels.part }}"
-          description: "'claviger cluster logs' and /readyz of {{ $labels.instance }} give the reason. The table of docs/reference/configuration.md says what to look at."
+          description: "'claviger cluster logs' and /readyz of {{ $labels.instance }} give the reason. See docs/how-to/monitoring.md for what to check."
 
       - alert: ClavigerStoreFailed
         expr: claviger_raft_failed == 1
         labels: {severity: critical}
         annotations:
-          summary: The store of {{ $labels.instance }} has stopped by itself
-          description: Its disk is full or broken, or its archive server is away. The keys are in the memory of this process, so do not end it before 'claviger cluster may-stop SLOT' says yes. Then enlarge or repair the disk, keep its data, and reboot the node.
+          summary: The Raft store of {{ $labels.instance }} has failed
+          description: Its disk is full or broken, or its archive server is unreachable. This process holds the root secrets in memory, so do not stop it before 'claviger cluster may-stop SLOT' says yes. Then enlarge or repair the disk, keep its data, and reboot the node.
 
       - alert: ClavigerHalted
         expr: claviger_raft_halted == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} is older than the cluster, and serves nothing"
-          description: It has met a log entry that its build does not know. Give it the image or build of the other nodes, and start it again. 'claviger cluster status' shows the feature level.
+          summary: "{{ $labels.instance }} has halted, because its build is too old for the cluster"
+          description: It received a log entry that its build does not understand. Update it to the image or build of the other nodes, and restart it. 'claviger cluster status' shows the feature level.
 
       - alert: ClavigerCloneAlarm
         expr: increase(claviger_node_clone_alarms_total[15m]) > 0
         labels: {severity: critical}
         annotations:
           summary: Two machines claim one slot of the cluster
-          description: If you did not start a second process, somebody runs a copy of your machine. The log of {{ $labels.instance }} says CLONE ALARM, with the slot. Find the machine, or type 'claviger cluster remove SLOT'.
+          description: If you did not start a second process, somebody is running a clone of your machine. The log of {{ $labels.instance }} says CLONE ALARM, with the slot. Find the machine, or run 'claviger cluster remove SLOT'.
 
       - alert: ClavigerUnfitMember
         expr: increase(claviger_node_unfit_member_alarms_total[1h]) > 0
         labels: {severity: critical}
         annotations:
-          summary: The platform of a node is revoked, or behind the node policy
-          description: The log of {{ $labels.instance }} says UNFIT MEMBER, with the reason. This alert ends after an hour, also if nothing has changed. Update the firmware of that machine, or replace it.
+          summary: The platform of a node is revoked, or no longer satisfies the node policy
+          description: The log of {{ $labels.instance }} says UNFIT MEMBER, with the reason. This alert resolves after an hour, even if nothing has changed. Update the firmware of that machine, or replace it.
 
       - alert: ClavigerCollateralOld
         # Intel issues it for 30 days, and a node is admitted by that of the last three. AMD's list has no such rule.
@@ -91,15 +91,15 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has had no newer collateral for days"
-          description: While that lasts, a node that restarts is not admitted again, so restart none. The log says why the source does not answer. 'claviger collateral fetch' tries it by hand. Offline nodes on the images get theirs from 'claviger cluster apply'.
+          summary: "{{ $labels.instance }} has not renewed its collateral for days"
+          description: Do not restart any node, because it cannot rejoin without fresh collateral. The log says why the source does not answer. 'claviger collateral fetch' tests the source manually. Offline nodes on the images get theirs from 'claviger cluster apply'.
 
       - alert: ClavigerCollateralEnds
         expr: claviger_node_collateral_left_seconds < 7 * 86400 and claviger_node_collateral_left_seconds != 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ if gt $value 0.0 }}The collateral of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}{{ else }}The collateral of {{ $labels.instance }} has ended, and it gives nobody keys{{ end }}"
-          description: A node without collateral in force gives nobody keys. The log says why the source of collateral does not answer. 'claviger collateral fetch' tries it by hand, and 'claviger collateral import' takes a file from elsewhere. Offline nodes on the images get theirs from 'claviger cluster apply'.
+          summary: "{{ if gt $value 0.0 }}The collateral of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}{{ else }}The collateral of {{ $labels.instance }} has expired, so it releases no keys{{ end }}"
+          description: A node without valid collateral releases no keys. The log says why the source of collateral does not answer. 'claviger collateral fetch' tests the source manually, and 'claviger collateral import' takes a file from elsewhere. Offline nodes on the images get theirs from 'claviger cluster apply'.
 
       - alert: ClavigerClockDrift
         expr: abs(claviger_clock_timestamp_seconds - timestamp(claviger_clock_timestamp_seconds)) > 60 or abs(claviger_node_clock_correction_seconds) > 60
@@ -123,29 +123,29 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "Machines that get keys today and get none by Intel's next evaluation or AMD's next bulletins: {{ $value }}"
-          description: "'claviger cluster status' says from when, which updates are missing, and whether nodes of the cluster are among them. Update the firmware of these machines before. The log of {{ $labels.instance }} says the same."
+          summary: "Machines that will be refused keys under Intel's next evaluation or AMD's next bulletins: {{ $value }}"
+          description: "'claviger cluster status' shows the date, which updates are missing, and whether nodes of the cluster are among them. Update the firmware of these machines before that date. The log of {{ $labels.instance }} has the same details."
 
       - alert: ClavigerFirmwareEndsKeys
         expr: max by (job) (claviger_kds_firmware_lost_keys) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Keys that one firmware update ends for good: at least {{ $value }}"
-          description: Their constraints name the firmware of a VM, which its provider can replace at any start. 'claviger cluster status --key OPERATOR_KEY' lists them. Move their data to a policy while the old firmware runs.
+          summary: "Keys that a firmware update would make permanently unavailable: at least {{ $value }}"
+          description: Their constraints pin the firmware of a VM, which its provider can replace at any start. 'claviger cluster status --key OPERATOR_KEY' lists them. Migrate their data to a policy while the old firmware is still running.
 
       - alert: ClavigerFirmwareCountIncomplete
         expr: claviger_kds_firmware_incomplete > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot count all keys that a firmware update would end"
-          description: VMs have asked for more such keys than the node has room for. They may be a stranger's. 'claviger cluster status --key OPERATOR_KEY' lists those that were counted.
+          summary: "{{ $labels.instance }} cannot count all keys that a firmware update would affect"
+          description: VMs have asked for more such keys than the node can track. The VMs may not be yours. 'claviger cluster status --key OPERATOR_KEY' lists those that were counted.
 
       - alert: ClavigerCertificateEnds
         expr: claviger_certificate_left_seconds < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "A certificate ({{ $labels.use }}) of {{ $labels.instance }} {{ if gt $value 0.0 }}ends in {{ $value | humanizeDuration }}{{ else }}has ended, or is missing{{ end }}"
+          summary: "A certificate ({{ $labels.use }}) of {{ $labels.instance }} {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else }}has expired, or is missing{{ end }}"
           description: "On the images, renew the file that cluster.yaml names, and run 'claviger cluster apply'. Elsewhere, public: renew the files of public.certificate; the node reads them again. pccs: name the new certificate of the PCCS in collateral.ca_file, and restart the nodes one by one."
 
       - alert: ClavigerRegistersFull
@@ -153,8 +153,8 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: There is hardly room for more registers of {{ $labels.owner }}
-          description: New stores are refused when it is used up. 'claviger cluster registers' counts those of a policy or a constraint. Delete stores that nobody needs with the app that made them, which removes their registers.
+          summary: The rollback registers for {{ $labels.owner }} are above 90 % of their limit
+          description: New stores are refused at the limit. 'claviger cluster registers' counts those of a policy or a constraint. Delete unused stores with the app that created them, which removes their registers.
 
       - alert: ClavigerFewMovesLeft
         # Only nodes with join_key have the metric.
@@ -162,16 +162,16 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The join key of {{ $labels.instance }} allows {{ $value }} more moves
-          description: Without moves, a node that restarts on another machine waits for the operators. 0 also means that the key is not in force, or that the node cannot read it. Check the last moves with 'claviger cluster moves', and sign for more.
+          summary: The join key of {{ $labels.instance }} can reschedule a node {{ $value }} more times
+          description: Once the key is used up, a node that restarts on another machine waits for the operators. 0 also means that the key is not in force, or that the node cannot read it. Review its recent use with 'claviger cluster moves', and sign for more.
 
       - alert: ClavigerReleaseQuota
         expr: claviger_node_release_quota_used / claviger_node_release_quota > 0.5
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has released {{ $value | humanizePercentage }} of the keys for constraints that its quota has for a day"
-          description: When it is used up, apps with a constraint wait for keys, and those with a policy do not. Look for an app that restarts without end, or for a stranger who fills the log. The log of {{ $labels.instance }} names machines that have used up their own quota. 'claviger cluster quotas' changes the quotas, and a policy for your app gives it a quota of its own.
+          summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its daily quota of key releases for constraints"
+          description: When it is used up, apps with a constraint wait for keys, and those with a policy do not. Look for an app in a restart loop, or for an unknown enclave that floods the log. The log of {{ $labels.instance }} names machines that have used up their own quota. 'claviger cluster quotas' changes the quotas, and a policy for your app gives it a quota of its own.
 
       - alert: ClavigerReleasesRefused
         expr: sum without (operation) (rate(claviger_kds_requests_total{operation=~"release|read_secret|certificate", code="quota_used"}[15m])) > 0
@@ -179,7 +179,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} refuses keys, secrets or certificates, because a quota is used up"
-          description: The log of {{ $labels.instance }} says whose, and which machine asks. If that is an app of yours, see why it asks so often, or raise the quota with 'claviger cluster quotas'. If it is not, nothing is to be done.
+          description: The log of {{ $labels.instance }} names the quota and the machine. If the workload is yours, find out why it asks so often, or raise the quota with 'claviger cluster quotas'. Otherwise no action is needed.
 
       - alert: ClavigerMemberBehind
         expr: claviger_raft_peer_lag > 10000
@@ -187,7 +187,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Server {{ $labels.peer }} is {{ $value }} entries behind
-          description: Its disk or its network is slow. It does not help to survive the loss of another node. 'claviger cluster status' shows its slot.
+          description: Its disk or its network is slow. Until it catches up, the cluster may not tolerate the loss of another node. 'claviger cluster status' shows its slot.
 
       - alert: ClavigerMemberStuck
         # Such a node answers its leader and is ready. A quiet cluster leaves it only a few entries behind.
@@ -195,14 +195,14 @@ groups:
         for: 3m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} takes no entries of the log"
-          description: Its disk or its archive server hangs, or is very slow. Stop no other node until it is back. The keys are in the memory of this process, so end it only when 'claviger cluster may-stop SLOT' says yes. 'claviger cluster status' shows its slot.
+          summary: "{{ $labels.instance }} is not applying Raft log entries"
+          description: Its disk or its archive server hangs, or is very slow. Do not stop another node until it is back. This process holds the root secrets in memory, so stop it only when 'claviger cluster may-stop SLOT' says yes. 'claviger cluster status' shows its slot.
 
       - alert: ClavigerLeaderChanges
         expr: max by (job) (increase(claviger_raft_leader_changes_total[15m])) > 5
         labels: {severity: warning}
         annotations:
-          summary: The cluster changes its leader again and again
+          summary: The cluster changes its leader frequently
           description: The network between the nodes, or the disks of most of them, are slow at times. Compare claviger_raft_archive_write_seconds and claviger_raft_commit_seconds of the nodes.
 
       - alert: ClavigerNoQuorum
@@ -211,16 +211,16 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} refuses requests, because too few nodes answer it"
-          description: It is cut off from the others, or most nodes are gone. Apps that know other nodes go there. 'claviger cluster status' shows which nodes follow a leader. Check the firewall between the peer ports.
+          summary: "{{ $labels.instance }} refuses requests, because it cannot reach a quorum"
+          description: It is cut off from the others, or most nodes are down. Workloads fail over to other nodes that they know. 'claviger cluster status' shows which nodes follow a leader. Check the firewall between the peer ports.
 
       - alert: ClavigerQuotesRefused
         expr: rate(claviger_node_quotes_refused_total[15m]) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} turns connections away, because its TEE makes quotes too slowly"
-          description: Apps of an older build want a quote for each connection, and so do peers whose clock is far off. Update the apps, and compare the clocks with 'claviger cluster status'.
+          summary: "{{ $labels.instance }} rejects connections, because its TEE makes quotes too slowly"
+          description: Apps of an older build need a quote for each connection, and so do peers whose clock is far off. Update the apps, and compare the clocks with 'claviger cluster status'.
 
       - alert: ClavigerFunctionData
         # The first of its kind makes the counter, so it has no increase.
@@ -228,23 +228,23 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Functions of {{ $labels.instance }} cannot use their data: {{ $labels.outcome }}"
-          description: "storage_rolled_back: somebody has put back an older state of the files or of the database. Put the newest one back. If it is lost, read docs/how-to/backups.md. storage_failed: the disk or the database refuses. The log of {{ $labels.instance }} names the project and the reason."
+          description: "storage_rolled_back: the files or the database were rolled back. Restore the newest state. If it is lost, read docs/how-to/backups.md. storage_failed: the disk or the database returned an error. The log of {{ $labels.instance }} names the project and the reason."
 
       - alert: ClavigerFunctionStoreFull
         expr: max by (job) (claviger_fn_store_bytes / (claviger_fn_store_limit_bytes > 0)) > 0.9
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: Projects have taken {{ $value | humanizePercentage }} of their room in the database
-          description: When it is used up, calls that need more room are refused as storage_full. 'claviger console --functions URL' shows the large projects; the images also need --management-key. Let their owners delete data, or raise limits.store_mib on all function hosts.
+          summary: Projects use {{ $value | humanizePercentage }} of their storage limit in the database
+          description: At the limit, calls that need more space are refused as storage_full. 'claviger console --functions URL' shows the large projects; the images also need --management-key. Ask their owners to delete data, or raise limits.store_mib on all function hosts.
 
       - alert: ClavigerUpdateUnfinished
         expr: min by (job) (claviger_node_known_feature_level) > max by (job) (claviger_node_feature_level)
         for: 6h
         labels: {severity: info}
         annotations:
-          summary: The cluster keeps to an older feature level than its nodes know
-          description: A slot is held by a node of an older build, which may be off. 'claviger cluster status' shows the level of each. Update that node, or type 'claviger cluster remove SLOT'.
+          summary: The cluster runs at a lower feature level than its nodes support
+          description: A slot is held by a node of an older build, which may be offline. 'claviger cluster status' shows the level of each. Update that node, or run 'claviger cluster remove SLOT'.
 
       - alert: ClavigerDiskFillsUp
         # An archive shrinks at each snapshot, so the forecast counts only on a disk that is half full.

@@ -74,7 +74,7 @@ tests:
           - exp_labels: {job: claviger, instance: 'a:7301', part: quorum, severity: warning}
             exp_annotations:
               summary: "a:7301 is not ready: quorum"
-              description: "'claviger cluster logs' and /readyz of a:7301 give the reason. The table of docs/reference/configuration.md says what to look at."
+              description: "'claviger cluster logs' and /readyz of a:7301 give the reason. See docs/how-to/monitoring.md for what to check."
 
   - name: Prometheus does not reach the leader, and the others follow it
     interval: 1m
@@ -143,8 +143,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: claviger, instance: 'a:7301', severity: critical}
             exp_annotations:
-              summary: The collateral of a:7301 has ended, and it gives nobody keys
-              description: A node without collateral in force gives nobody keys. The log says why the source of collateral does not answer. 'claviger collateral fetch' tries it by hand, and 'claviger collateral import' takes a file from elsewhere. Offline nodes on the images get theirs from 'claviger cluster apply'.
+              summary: The collateral of a:7301 has expired, so it releases no keys
+              description: A node without valid collateral releases no keys. The log says why the source of collateral does not answer. 'claviger collateral fetch' tests the source manually, and 'claviger collateral import' takes a file from elsewhere. Offline nodes on the images get theirs from 'claviger cluster apply'.
 
   - name: what one number says
     interval: 1m
@@ -253,7 +253,7 @@ tests:
         eval_time: 20m
         exp_samples: [{labels: '{alertname="ClavigerMemberStuck", instance="c:7301"}', value: 1}]
 
-  - name: a firmware update would end keys of one cluster; nodes that would only wait are healthy
+  - name: a firmware update would affect keys of one cluster; nodes that would only wait are healthy
     interval: 1m
     input_series:
       - {series: 'claviger_kds_firmware_lost_keys{job="claviger", instance="a:7301"}', values: 0x10 3x30}

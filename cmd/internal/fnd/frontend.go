@@ -108,7 +108,7 @@ func (f *frontend) waits(err error) {
 			return
 		}
 		if errors.Is(err, backup.ErrNotAccepted) || waitsForApprovers(err) {
-			f.log.Warn("waiting for people", "reason", err)
+			f.log.Warn("waiting for approval", "reason", err)
 			return
 		}
 		f.log.Warn("waiting for the cluster", "at", f.endpoints, "reason", err)
