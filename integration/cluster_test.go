@@ -123,7 +123,7 @@ func TestGenesisOnlyOnce(t *testing.T) {
 	w.node("a", "--genesis")
 	w.nodes["a"].Kill()
 	r = w.run("clavigerd-sim", "--genesis", "a.yaml")
-	if r.code != 2 || !strings.Contains(r.stderr, "has been founded") {
+	if r.code != 2 || !strings.Contains(r.stderr, "is already bootstrapped") {
 		t.Errorf("a second genesis: exit code %d, %s", r.code, r.stderr)
 	}
 }
@@ -151,7 +151,7 @@ func TestDaemonConfigurations(t *testing.T) {
 		{"function host: unknown key", "claviger-fn-sim", "fn.yaml", "data: data/fn", "data: data/fn\ncolour: red", "colour"},
 		{"function host: bad engine", "claviger-fn-sim", "fn.yaml", "data: data/fn", "data: data/fn\nengine: jet", "engine"},
 		{"function host: no cluster file", "claviger-fn-sim", "fn.yaml", "", "", "cluster.json does not exist"},
-		{"production: no bolt", "clavigerd", "b.yaml", "sim: {world: world.json, machine: kds-b}", "", "only simulated nodes"},
+		{"production: no bolt", "clavigerd", "b.yaml", "sim: {world: world.json, machine: kds-b}", "", "only on simulated nodes"},
 		{"production: no simulator", "clavigerd", "b.yaml", "", "", "sim"},
 		{"missing file", "clavigerd", "", "", "", "does not exist"},
 	} {

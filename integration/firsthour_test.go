@@ -98,12 +98,12 @@ func firstCluster(u *newUser) {
 	u.types("claviger here --machine kds-a --image clavigerd --kind tdx >here.txt")
 	u.types(fmt.Sprintf("claviger cluster init production --here here.txt --operator alice.txt --operator bob.txt --operator carol.txt "+
 		"--node 127.0.0.1:%d --node 127.0.0.1:%d --node 127.0.0.1:%d", u.port+1, u.port+2, u.port+3))
-	founder := u.starts("clavigerd-sim --genesis production/a/node.yaml", "the genesis waits")
+	founder := u.starts("clavigerd-sim --genesis production/a/node.yaml", "bootstrap is waiting")
 	const approve = "claviger cluster approve --statement production/a/data/genesis/genesis-statement.json"
 	id := regexp.MustCompile(`--cluster-id [0-9a-f]{64}`).FindString(u.types(approve, `^operators +2 of 3`, `^join key .*\n +lets 2 more nodes join, which get the root secrets`, "^Nothing was signed"))
 	u.types(approve+" "+id+" --key alice.key --out alice.json", "^Wrote 1 of 2")
 	u.types(approve+" "+id+" --key bob.key --with alice.json", "^Wrote 2 approvals")
-	founder("founded a cluster")
+	founder("bootstrapped a cluster")
 	fmt.Fprint(&u.transcript, "(production/a/cluster.json is copied to the other two machines)\n\n")
 	for _, slot := range []string{"b", "c"} {
 		u.write("production/"+slot+"/cluster.json", u.read("production/a/cluster.json"))

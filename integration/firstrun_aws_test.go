@@ -122,7 +122,7 @@ func newAWSUser(t *testing.T) (u *newUser, nodes string) {
 	}...))
 	for i, slot := range []string{"a", "b", "c"} {
 		peer := u.port + 1 + i
-		u.starts(fmt.Sprintf("CLAVIGER_MACHINE=%s CLAVIGER_SIM_KIND=nitro-tpm clavigerd-sim --setup %[1]s/node.yaml --door 127.0.0.1:%d", slot, peer+100), "the door is open")
+		u.starts(fmt.Sprintf("CLAVIGER_MACHINE=%s CLAVIGER_SIM_KIND=nitro-tpm clavigerd-sim --setup %[1]s/node.yaml --door 127.0.0.1:%d", slot, peer+100), "the setup endpoint is listening")
 		nodes += fmt.Sprintf(" --node 127.0.0.1:%d", peer)
 	}
 	return u, nodes

@@ -221,7 +221,7 @@ func TestMajorityComesBackElsewhere(t *testing.T) {
 	c.nodes["c"].Kill()
 
 	c.place("b", "")
-	waiting := c.start("this node waits for its admission", "clavigerd-sim", "b.yaml")
+	waiting := c.start("this node is waiting for admission", "clavigerd-sim", "b.yaml")
 	platform := regexp.MustCompile(`platform=([0-9a-f]{64})`).FindStringSubmatch(waiting.Tail())[1]
 	data := c.place("c", fmt.Sprintf("recovery: {survivors: ['%s'], archives: [%s]}", c.address("a", 0), strings.Join(archives, ", ")))
 	c.start("recovery-report.json", "clavigerd-sim", "--recover", "c.yaml")

@@ -99,7 +99,7 @@ func (n *night) failures(t *testing.T) []failure {
 	}, {
 		name:  "a disk hangs",
 		cause: signal(syscall.SIGSTOP), goesOn: asks, mend: signal(syscall.SIGCONT),
-		alert: "is not ready: disk", console: "The disk of node c hangs", at: "c", readyz: "not ready: disk: a write to the archive does not end",
+		alert: "is not ready: disk", console: "The disk of node c hangs", at: "c", readyz: "not ready: disk: a write to the archive is stalled",
 	}, {
 		name:  "the database is away",
 		cause: func() { n.server.Crash(t) }, mend: func() { n.server.Run(t) },
@@ -107,7 +107,7 @@ func (n *night) failures(t *testing.T) []failure {
 	}, {
 		name:  "the database is full",
 		cause: func() { n.server.Full(t, true, tables...) }, mend: func() { n.server.Full(t, false, tables...) },
-		alert: "is not ready: database", console: "until the database has room", at: "fn-0", readyz: "not ready: database: calls that write data are refused",
+		alert: "is not ready: database", console: "until the database has free space", at: "fn-0", readyz: "not ready: database: calls that write data are refused",
 	}, {
 		name:  "a function host is killed",
 		cause: func() { n.daemon["fn-1"].Kill() }, mend: func() { n.host(t, "fn-1", "", "") },
@@ -115,7 +115,7 @@ func (n *night) failures(t *testing.T) []failure {
 	}, {
 		name:  "a certificate has ended",
 		cause: func() { n.certify(t, -time.Hour) }, mend: func() { n.certify(t, 90*24*time.Hour) },
-		alert: "(public) of " + n.admin["b"] + " has ended", console: "The certificate for browsers has ended",
+		alert: "(public) of " + n.admin["b"] + " has expired", console: "The certificate for browsers has ended",
 	}, {
 		name:  "a machine has used up its quota",
 		cause: quota("1"), goesOn: asks, mend: quota("1000"),
@@ -123,14 +123,14 @@ func (n *night) failures(t *testing.T) []failure {
 	}, {
 		name:  "Intel publishes its next evaluation",
 		cause: func() { n.claviger("sim", "evaluation", "--sim", "world.json") }, goesOn: asks,
-		alert: "get none by Intel's next evaluation", console: "machines get no keys",
+		alert: "refused keys under Intel's next evaluation", console: "machines get no keys",
 	}, {
 		name: "the source of collateral has been away for 25 days",
 		cause: func() {
 			n.write("no-collateral", "")
 			n.claviger("sim", "day", time.Now().AddDate(0, 0, 25).Format(time.DateOnly), "--sim", "world.json")
 		},
-		alert: "The collateral of " + n.admin["a"] + " ends in", console: "wait for collateral",
+		alert: "The collateral of " + n.admin["a"] + " expires in", console: "wait for collateral",
 	}, {
 		name:  "most nodes are killed",
 		cause: func() { n.nodes["b"].Kill(); n.nodes["c"].Kill() },

@@ -142,7 +142,7 @@ func TestBackupOfFunctionHosts(t *testing.T) {
 		s.admin[name] = address(t)
 		s.write(name+".yaml", fmt.Sprintf("listen: {api: %s, admin: %s}\ndata: data/%s\ncluster: cluster.json\nopen_to_any_owner: true\nstore: %q\n"+
 			"log: {level: info, format: text}\nsim: {world: world.json, machine: %s, clock: clock}\n", api, s.admin[name], name, s.store, name))
-		waiting = append(waiting, s.start("waiting for people", "claviger-fn-sim", name+".yaml"))
+		waiting = append(waiting, s.start("waiting for approval", "claviger-fn-sim", name+".yaml"))
 		s.set(name, "http://"+api)
 		if ready, alert := s.missing(name); !acceptsAll.MatchString(ready) || alert != "operators" {
 			t.Errorf("/readyz says %q, and %q is missing", ready, alert)
@@ -244,7 +244,7 @@ func TestBackupOfAppInstances(t *testing.T) {
 	}
 
 	s.restores(t, "monday.backup")
-	s.acceptAll(t, s.instance(t, "app-2", "waiting for people"), s.instance(t, "app-3", "waiting for people"))
+	s.acceptAll(t, s.instance(t, "app-2", "waiting for approval"), s.instance(t, "app-3", "waiting for approval"))
 	s.await(t, "both serve", func() bool { return s.size() == 2 })
 	if _, err := ada.send(t.Context(), atOnce, 1000_000); !errors.Is(err, client.ErrRolledBack) {
 		t.Errorf("a client that has seen more: %v", err)

@@ -91,7 +91,7 @@ func movesUnderCalls(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.server.Exec(t, "create database "+postgrestest.Database+"2 owner "+postgrestest.Role)
-	said += s.moveFails(t, "have had another database", strings.Replace(database, "?", "2?", 1))
+	said += s.moveFails(t, "have used another database", strings.Replace(database, "?", "2?", 1))
 	if len(s.filesOf("store.url.json")) != 0 || len(s.filesOf("project-*.a")) != 3 {
 		t.Fatalf("a refused command has changed the files: %q", s.filesOf("*"))
 	}
@@ -107,7 +107,7 @@ func movesUnderCalls(t *testing.T) {
 	}
 	s.awaitCalls(t, &told[0])
 	said += string(out) + s.claviger("store", "move", "data/fn-0", database)
-	said += s.moveFails(t, "has a database already", database+"&pool_max_conns=5")
+	said += s.moveFails(t, "already has a database", database+"&pool_max_conns=5")
 
 	s.store = database
 	s.host(t, "fn-1", "", "")
@@ -169,7 +169,7 @@ func killedWhileItMoves(t *testing.T) {
 	s.daemon["fn-0"].Kill()
 	end()
 	<-spun
-	if <-command.Done(); command.Cmd.ProcessState.ExitCode() != 1 || !strings.Contains(command.Tail(), "give the command again") {
+	if <-command.Done(); command.Cmd.ProcessState.ExitCode() != 1 || !strings.Contains(command.Tail(), "run the command again") {
 		t.Errorf("the command ends with %v:\n%s", command.Cmd.ProcessState, command.Tail())
 	}
 	s.moveFails(t, "Start the function host")

@@ -29,7 +29,7 @@ type storeUser struct {
 }
 
 const (
-	waitsForPeople = "waiting for people"
+	waitsForPeople = "waiting for approval"
 	storesMoved    = "all stores have moved to the newest version"
 )
 

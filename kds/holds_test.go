@@ -195,7 +195,7 @@ func TestUnheldKeyGetsAHolder(t *testing.T) {
 		t.Errorf("a key that has its holder costs %d entries", entries)
 	}
 	w.rotate()
-	w.retires(w.retirement(1, "", false), "by named:blobs (counter 1), named:of-curl (counter 1).")
+	w.retires(w.retirement(1, "", false), "by named:blobs (version 1), named:of-curl (version 1).")
 }
 
 func TestListsOfRequestsAreBounded(t *testing.T) {

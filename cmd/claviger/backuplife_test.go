@@ -92,9 +92,9 @@ func TestBackupLife(t *testing.T) {
 		}
 	}
 	d.types(0, "sed -i 's/machine: fn-1/machine: fn-2/' fn.yaml")
-	host = d.begins("claviger-fn-sim fn.yaml", "waiting for people")
+	host = d.begins("claviger-fn-sim fn.yaml", "waiting for approval")
 	for line := range strings.Lines(host.Output()) {
-		if strings.Contains(line, "waiting for people") {
+		if strings.Contains(line, "waiting for approval") {
 			d.transcript.WriteString(line)
 		}
 	}

@@ -99,7 +99,7 @@ func TestDisable(t *testing.T) {
 	}
 	s.say("A retirement would lose the archive now. She disables the version instead.")
 	says(s.run(0, append([]string{"key", "retire", "acme/orders", "--counter", "1"}, s.on...)...), "NEVER disabled")
-	says(s.approve(2, "key", "disable", "acme/orders", "--counter", "2"), "which stays")
+	says(s.approve(2, "key", "disable", "acme/orders", "--counter", "2"), "must stay available")
 	s.approve(0, "key", "disable", "acme/orders", "--counter", "1")
 	s.say("The job runs again, and is refused.")
 	says(program(1, "m2", "db=k,format=hex,version=1.1", "read.sh"), "version 1 of the keys is disabled", "claviger key enable acme/orders")

@@ -96,7 +96,7 @@ func TestReportOfACluster(t *testing.T) {
 type doorWatch struct{ opened func() }
 
 func (w doorWatch) Write(line []byte) (int, error) {
-	if strings.Contains(string(line), "the door is open") {
+	if strings.Contains(string(line), "the setup endpoint is listening") {
 		w.opened()
 	}
 	return len(line), nil

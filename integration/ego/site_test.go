@@ -231,7 +231,7 @@ func (s *site) found() *process {
   open_slots: 9
   endpoints: [%s, %s]
 `, nodeImage.Constraint(), operator, holder.Recipient(), s.at(102), s.at(103)))
-	a := s.start("a", nodeImage, 0, "the genesis waits for the operators", "node", "--root", "/data/root.pem", "--genesis", "/data/node.yaml")
+	a := s.start("a", nodeImage, 0, "bootstrap is waiting for the operators", "node", "--root", "/data/root.pem", "--genesis", "/data/node.yaml")
 	approve := []string{"cluster", "approve", "--json", "--root", "root.pem", "--statement", "a/state/genesis/genesis-statement.json"}
 	var view struct {
 		ClusterID string `json:"cluster_id"`

@@ -37,7 +37,7 @@ func TestNodeOnEC2(t *testing.T) {
 	m.monitor("drive_add 0 if=none,format=raw,id=late,file=" + data)
 	m.monitor("device_add nvme,bus=free,drive=late,serial=vol0late")
 	m.waitFor(`/dev/nvme\dn1 was empty, and has a file system now`)
-	m.reaches("the door is open", doorIsOpen)
+	m.reaches("the setup endpoint is listening", doorIsOpen)
 	m.checkCappedMTU(7201)
 	// The daemon has opened /dev/tpm0, and swtpm has refused the size of the index.
 	find(t, s.run("! claviger cluster node node.example"), `(t3.micro.* is too small for a document)`)

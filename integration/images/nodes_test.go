@@ -13,7 +13,7 @@ import (
 
 // Lines of a node's console.
 const (
-	doorIsOpen  = `the door is open`
+	doorIsOpen  = `the setup endpoint is listening`
 	nodeIsReady = `msg=ready`
 )
 
@@ -60,7 +60,7 @@ func TestSharedFolder(t *testing.T) {
 		"-object", "memory-backend-memfd,id=memory,size=1024M,share=on", "-machine", "memory-backend=memory",
 		"-chardev", "socket,id=folder,path=" + socket, "-device", "vhost-user-fs-pci,chardev=folder,tag=claviger",
 	}})
-	m.reaches("the door is open", doorIsOpen)
+	m.reaches("the setup endpoint is listening", doorIsOpen)
 	m.checkRegisters(img)
 
 	s.run("claviger cluster operator-key --out alice.key --share-key alice-share.key >alice.txt")

@@ -64,7 +64,7 @@ func (w *walk) found() {
 		w.nodes[slot] = w.boot(hardware{name: "kds-" + slot, image: w.image.raw, disks: []string{emptyDisk(w.t, dataDiskSize)}})
 	}
 	for _, slot := range slots {
-		w.nodes[slot].reaches("the door is open", doorIsOpen)
+		w.nodes[slot].reaches("the setup endpoint is listening", doorIsOpen)
 	}
 	w.pinSimulatedNode("registers.json", "1")
 	var out string
@@ -194,7 +194,7 @@ func (w *walk) update() {
 
 func (w *walk) bootEmpty(slot, name string) {
 	w.nodes[slot] = w.boot(hardware{name: name, image: w.image.raw, disks: []string{emptyDisk(w.t, dataDiskSize)}})
-	w.nodes[slot].reaches("the door is open", doorIsOpen)
+	w.nodes[slot].reaches("the setup endpoint is listening", doorIsOpen)
 }
 
 // recover cuts the power of all nodes, and brings the cluster back from their disks.
@@ -207,7 +207,7 @@ func (w *walk) recover() {
 		w.bootAgain(slot)
 	}
 	for _, slot := range slots {
-		w.nodes[slot].reaches("the door is open", doorIsOpen)
+		w.nodes[slot].reaches("the setup endpoint is listening", doorIsOpen)
 	}
 	w.recoverWithShares("production", "")
 	w.checkCluster()

@@ -20,5 +20,5 @@ says '^600$' stat -c %a vault-token
 echo "PASSED: a stranger cannot read the token's file: its mode is 600"
 stop "$AGENT"
 chmod 644 vault-token
-refused 'everybody may use it' claviger agent --machine m1 --image shop --policy "$POLICY" --vault 127.0.0.1:8200 --vault-token-file vault-token
+refused 'accessible to all users' claviger agent --machine m1 --image shop --policy "$POLICY" --vault 127.0.0.1:8200 --vault-token-file vault-token
 echo "PASSED: a stranger leaves a token's file that all can read: the agent does not start"

@@ -265,8 +265,8 @@ func TestClusterApproveRefuses(t *testing.T) {
 	}{
 		"a debug enclave":     {image: debug, want: "debug"},
 		"another image":       {image: other, want: "node policy"},
-		"another root":        {change: func(m *api.Manifest) { m.Root.ID[0] ^= 1 }, want: "another root of trust"},
-		"a key of the host's": {spoil: func(s *node.Statement) { s.IdentityKey[0] ^= 1 }, want: "the quote is over something else"},
+		"another root":        {change: func(m *api.Manifest) { m.Root.ID[0] ^= 1 }, want: "root of trust differs"},
+		"a key of the host's": {spoil: func(s *node.Statement) { s.IdentityKey[0] ^= 1 }, want: "the quote does not bind"},
 		"a changed quote":     {spoil: func(s *node.Statement) { s.Quote[100] ^= 1 }, want: "signature"},
 		"a policy line that is no constraint": {
 			change: func(m *api.Manifest) { m.NodePolicy = append(m.NodePolicy, "\x1b[2K\rTD:nothing to see") },
@@ -318,7 +318,7 @@ func TestClusterApproveFiles(t *testing.T) {
 	_, errs = c.claviger(2, "cluster", "approve", "--statement", c.path(node.StatementFile), "--root", c.path("root.pem"), "--key", c.path("op0.key"))
 	c.wants(errs, "--cluster-id")
 	_, errs = c.claviger(1, "cluster", "approve", "--statement", c.path(node.StatementFile), "--key", c.path("op0.key"), "--cluster-id", c.clusterID())
-	c.wants(errs, "another root of trust") // Intel's is the default
+	c.wants(errs, "root of trust differs") // Intel's is the default
 	c.claviger(0, "cluster", "operator-key", "--out", c.path("stranger.key"))
 	_, errs = c.approve(1, "--key", c.path("stranger.key"), "--out", c.path("x.json"))
 	c.wants(errs, "does not name this key")
@@ -338,7 +338,7 @@ func TestClusterApproveFiles(t *testing.T) {
 		t.Fatal("the statements are equal")
 	}
 	_, errs = c.approve(1, "--with", c.path("old.json"), "--key", c.path("op1.key"))
-	c.wants(errs, "over something else")
+	c.wants(errs, "does not bind")
 	_, stranger, err := ed25519.GenerateKey(nil)
 	if err != nil {
 		t.Fatal(err)

@@ -43,7 +43,7 @@ func TestStolenAdminKey(t *testing.T) {
 		}
 		thief.Want(http.StatusConflict, "no event log", "GET "+door.EventLogPath, nil)
 		thief.Want(http.StatusOK, "\nclaviger_ready 1\n", "GET /metrics", nil)
-		thief.Want(http.StatusOK, "the door is open", "GET "+door.LogsPath+"00000001.log", nil)
+		thief.Want(http.StatusOK, "the setup endpoint is listening", "GET "+door.LogsPath+"00000001.log", nil)
 		for _, f := range snapshot.Files {
 			if raw := thief.Want(http.StatusOK, "", "GET "+door.FilesPath+f.Name, nil); sha256.Sum256(raw[:f.Size]) != f.SHA256 {
 				t.Errorf("%s differs from its listing", f.Name)
@@ -95,7 +95,7 @@ func checkThiefCannot(t *testing.T, thief *managetest.Client, m *doorMachine, sn
 	thief.Stage("cannot be staged", door.AccessFile, strings.Repeat("\n", door.MaxStagedFile+1))
 	// It cannot read keys, or have the next start read other files.
 	for _, name := range []string{door.JoinKeyFile, door.PublicKeyFile, "node.yaml", "..%2Fjoin.key"} {
-		thief.Want(http.StatusConflict, "no file that leaves", "GET "+door.FilesPath+name, nil)
+		thief.Want(http.StatusConflict, "cannot be downloaded", "GET "+door.FilesPath+name, nil)
 		thief.Want(http.StatusConflict, "not a log file", "GET "+door.LogsPath+name, nil)
 	}
 	config := clitest.Read(t, filepath.Join(m.disk, "node.yaml"))

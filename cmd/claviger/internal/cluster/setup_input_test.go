@@ -150,14 +150,14 @@ func TestTwoPeopleBeginAFounding(t *testing.T) {
 	if _, err := a.visitor("two").await(t.Context(), doorPatience, false, func(s *door.Status) bool { return s.State == door.Holding }); err != nil {
 		t.Fatal(err)
 	}
-	s.says(1, "does not obey your setup key", "setup @one --take-over")
+	s.says(1, "does not accept your setup key", "setup @one --take-over")
 	s.says(0, "Cluster "+second+" runs", "setup @two")
 	s.says(1, "If another operator has founded", "setup @one")
 
 	// A node with data keeps its key and its cluster.
 	a.boot()
-	s.says(1, "does not obey your setup key", "setup @one --take-over")
-	wantRefusal(t, a.visitor("two").call(t.Context(), door.OrderPath, door.Order{Start: door.Founding}, new(bool)), "founds no other")
+	s.says(1, "does not accept your setup key", "setup @one --take-over")
+	wantRefusal(t, a.visitor("two").call(t.Context(), door.OrderPath, door.Order{Start: door.Founding}, new(bool)), "cannot bootstrap another")
 }
 
 func TestDoorRefusesBadInput(t *testing.T) {
@@ -186,9 +186,9 @@ func TestDoorRefusesBadInput(t *testing.T) {
 		wantRefusal(t, stranger.call(ctx, path, nil, new(any)), "(403)")
 	}
 	wantRefusal(t, stranger.call(ctx, door.ReleasePath, true, new(bool)), "(403)")
-	wantRefusal(t, stranger.call(ctx, door.ApprovalsPath, []any{}, new(int)), "no operator has signed")
+	wantRefusal(t, stranger.call(ctx, door.ApprovalsPath, []any{}, new(int)), "no operator's signature")
 	wantRefusal(t, stranger.call(ctx, door.ApprovalsPath, strings.Repeat("x", 65<<10), new(int)), "large")
-	wantRefusal(t, order(owner, door.Order{Start: "dancing"}), "knows no start")
+	wantRefusal(t, order(owner, door.Order{Start: "dancing"}), "unknown start mode")
 	wantRefusal(t, owner.call(ctx, door.ReleasePath, true, new(bool)), "no cluster to serve")
 	for _, changed := range []string{
 		strings.Replace(config, "data: data", "data: ../elsewhere", 1), strings.Replace(config, "join_key: join.key", "join_key: setup.pub", 1),
@@ -198,8 +198,8 @@ func TestDoorRefusesBadInput(t *testing.T) {
 	}
 	for _, name := range []string{door.JoinKeyFile, nodeFile, "setup.pub", "data/shares/share-1.txt"} {
 		_, err := owner.read(ctx, name)
-		wantRefusal(t, err, "no file that leaves")
-		wantRefusal(t, owner.put(ctx, name, strings.NewReader("x"), 1), "no file that a node takes")
+		wantRefusal(t, err, "cannot be downloaded")
+		wantRefusal(t, owner.put(ctx, name, strings.NewReader("x"), 1), "does not accept the file")
 	}
 
 	// No name leads through a link.

@@ -69,7 +69,7 @@ func TestFilesAreCollectedFromAMemberThatRestarts(t *testing.T) {
 	// A node that was removed waits at its door, and says why.
 	s.cluster(0, "remove c --cluster @production/cluster.json --key @alice.key --key @bob.key")
 	if _, err := c.visitor("production").await(t.Context(), doorPatience, true, func(s *door.Status) bool {
-		return s.State == door.Waiting && strings.Contains(s.Problem, "out of the cluster")
+		return s.State == door.Waiting && strings.Contains(s.Problem, "no longer a member")
 	}); err != nil {
 		t.Fatal(err)
 	}

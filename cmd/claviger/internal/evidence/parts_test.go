@@ -152,7 +152,7 @@ func TestWrongFilesAreNamed(t *testing.T) {
 		`no part "amd_crl"; its parts `: {"amd_crl": {1}},
 	} {
 		code, said := verify(t, "snp", changed)
-		if code == cli.ExitDone || !strings.Contains(strings.ReplaceAll(said, "not in a form that can be read: ", ""), says) {
+		if code == cli.ExitDone || !strings.Contains(strings.ReplaceAll(said, "unrecognized format: ", ""), says) {
 			t.Errorf("%s: %d, %s", says, code, said)
 		}
 	}

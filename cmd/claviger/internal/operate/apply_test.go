@@ -84,7 +84,7 @@ func TestSettingsReachOneNodeAtATime(t *testing.T) {
 	l.wantRestarts("a b c")
 	l.find(l.vms["c"].read("node.yaml"), `(min_epoch: 1)`)
 	l.wantNoPlan("")
-	l.says(0, "founded a cluster", "cluster logs @production a") // from before its restart
+	l.says(0, "bootstrapped a cluster", "cluster logs @production a") // from before its restart
 
 	// A provider that boots the old image again stops the update at the first node.
 	l.onHook = func() {}
@@ -111,7 +111,7 @@ func TestDeadSlowAndForeignNodes(t *testing.T) {
 	rejoin := func() {
 		before := len(c.log.String())
 		c.boot()
-		l.eventually("c to serve", func() bool { return strings.Contains(c.log.String()[before:], "the door is closed") })
+		l.eventually("c to serve", func() bool { return strings.Contains(c.log.String()[before:], "the setup endpoint is closed") })
 		l.says(0, "", "cluster status --cluster @production/cluster.json --wait 3 --timeout 2m")
 	}
 	must(t, clusterspec.Write(c.disk, "setup.pub", []byte(l.newKey("other.key"))))

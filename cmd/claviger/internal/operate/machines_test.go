@@ -201,7 +201,7 @@ func TestLogsAreEscapedAndFollowed(t *testing.T) {
 	go func() {
 		ended <- run(ctx, []string{"cluster", "logs", l.path("production"), "a", "-f"}, nil, nil, &out, &out)
 	}()
-	l.eventually("the first lines", func() bool { return strings.Contains(out.String(), "founded a cluster") })
+	l.eventually("the first lines", func() bool { return strings.Contains(out.String(), "bootstrapped a cluster") })
 	a.stop()
 	logs, _ := filepath.Glob(a.disk + "/log/*.log")
 	name := "log/" + filepath.Base(logs[len(logs)-1])
@@ -209,7 +209,7 @@ func TestLogsAreEscapedAndFollowed(t *testing.T) {
 	a.boot()
 	l.eventually("the lines after the restart", func() bool { return strings.Contains(out.String(), "from the host") })
 	cancel()
-	if text := out.String(); <-ended != 0 || strings.Contains(text, "\x1b") || strings.Count(text, "founded a cluster") != 1 {
+	if text := out.String(); <-ended != 0 || strings.Contains(text, "\x1b") || strings.Count(text, "bootstrapped a cluster") != 1 {
 		t.Errorf("%q", text)
 	}
 }

@@ -78,7 +78,7 @@ func TestOtherMakers(t *testing.T) {
 		{"quote inspect --json azure-tdx.bin", 0, `"pcrs":{"0":`},
 		{"quote verify --root root.pem --quote snp.bin --bundle snp.json", 0, "MEASUREMENT"},
 		{"quote verify --root root.pem --quote snp.bin --amd-crl amd.crl", 0, "AMD's list"},
-		{"quote verify --root root.pem --quote snp.bin --bundle azure-tdx.json", 1, "no list of AMD's"},
+		{"quote verify --root root.pem --quote snp.bin --bundle azure-tdx.json", 1, "no AMD revocation list"},
 		{"quote verify --root root.pem --quote azure-snp.bin --bundle azure-snp.json", 0, "PCR11"},
 		{"quote verify --root root.pem --quote azure-tdx.bin --bundle azure-tdx.json", 0, "PCR11"},
 		{"collateral fetch --tee snp --dir net --amd-url " + service.URL, 2, "Milan, Genoa or Turin"},

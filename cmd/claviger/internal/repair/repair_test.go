@@ -23,7 +23,7 @@ func TestTwoApproversRepairALostPolicy(t *testing.T) {
 	onSite(t, func(s *site) {
 		checkRepaired := s.losePolicy(true)
 		s.output.Reset()
-		s.run("repair acme/shop", "create", "shuts out", "counter 2", "Nothing was signed")
+		s.run("repair acme/shop", "create", "revokes", "counter 2", "Nothing was signed")
 		s.run("repair acme/shop --key bob --out bob.json", "More approvers must sign")
 		if s.key("old", 1) != "" {
 			s.t.Error("the revoked build gets keys while the repair waits for an approver")
