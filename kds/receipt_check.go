@@ -19,7 +19,7 @@ func HoldReceipt(h *state.Heads, r *api.Receipt, identity ed25519.PublicKey, clu
 		return nil, err
 	}
 	if epoch := h.View().Epoch; r.Epoch > epoch {
-		return record, fmt.Errorf("%w: the receipt belongs to epoch %d, the history of epoch %d", state.ErrBelow, r.Epoch, epoch)
+		return record, fmt.Errorf("%w: the receipt belongs to epoch %d, the history to epoch %d", state.ErrBelow, r.Epoch, epoch)
 	}
 	return record, h.Check(r.TreeSize, r.RootHash)
 }
@@ -33,7 +33,7 @@ func HoldFinal(h *state.Heads, f *api.SignedFinal, identity ed25519.PublicKey, c
 	c, v := f.Checkpoint, h.View()
 	switch {
 	case c.Epoch > v.Epoch:
-		return fmt.Errorf("%w: the final checkpoint belongs to epoch %d, the history of epoch %d", state.ErrBelow, c.Epoch, v.Epoch)
+		return fmt.Errorf("%w: the final checkpoint belongs to epoch %d, the history to epoch %d", state.ErrBelow, c.Epoch, v.Epoch)
 	case c.Epoch == v.Epoch && !v.Ended:
 		return fmt.Errorf("%w: server %s has applied the end of epoch %d, which the history does not contain", state.ErrBelow, c.ServerID, c.Epoch)
 	}

@@ -85,7 +85,7 @@ func (r Request) Check() error {
 	}
 	switch {
 	case r.TEE.OnAWS():
-		return fail(fmt.Errorf("%w: AWS publishes no collateral", ErrRequest), "fetch and keep nothing: an AWS attestation document is verified without it")
+		return fail(fmt.Errorf("%w: AWS publishes no collateral", ErrRequest), "leave it out: an AWS attestation document is verified without collateral")
 	case r.TEE == attest.SNP:
 		if r.FMSPC != [6]byte{} || r.Update != "" || r.Evaluation != 0 || !slices.Contains(amdProducts, r.CA) {
 			return bad("AMD has one revocation list for each of %s: name the product as CA, and nothing else", strings.Join(amdProducts, ", "))

@@ -168,7 +168,7 @@ func (s *RecoveryStatement) Check(clusterID ID, operators *Operators, approvals 
 		return err
 	}
 	if s.ClusterID != clusterID {
-		return fmt.Errorf("%w: it belongs to cluster %s, not of %s", ErrRecovery, s.ClusterID, clusterID)
+		return fmt.Errorf("%w: it belongs to cluster %s, not to %s", ErrRecovery, s.ClusterID, clusterID)
 	}
 	if err := operators.Check(raw, approvals); err != nil {
 		return fmt.Errorf("%w: %w", ErrRecovery, err)

@@ -59,7 +59,7 @@ func (g *gate) verifyMemberAsJoiner(ctx context.Context, hello ratls.Hello, ev r
 		return nil, fmt.Errorf("%w: %w", ErrNotMember, err)
 	}
 	if st.Membership.Epoch != hello.Epoch {
-		return nil, fmt.Errorf("%w: its statement belongs to epoch %d, its channel of epoch %d", ErrNotMember, st.Membership.Epoch, hello.Epoch)
+		return nil, fmt.Errorf("%w: its statement belongs to epoch %d, its channel to epoch %d", ErrNotMember, st.Membership.Epoch, hello.Epoch)
 	}
 	if err := g.checkRoot(manifest); err != nil {
 		return nil, err

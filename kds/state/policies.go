@@ -339,7 +339,7 @@ func (p *Policy) checkRestored() error {
 	case p.ID == [32]byte{} || p.Last == [32]byte{} || !named || team == "":
 		return errors.New("a policy without an id, a name or a statement")
 	case p.Accepted == 0 || p.Counter == 0 || p.Retired >= p.Counter || p.Counter-1 > p.Accepted:
-		return fmt.Errorf("policy %s: keys of key version %d, retired up to %d, after %d statements", p.Name, p.Counter, p.Retired, p.Accepted)
+		return fmt.Errorf("policy %s: key version %d, retired up to %d, after %d statements", p.Name, p.Counter, p.Retired, p.Accepted)
 	case len(p.InForce.Statement) == 0 || p.InForce.Number == 0 || p.InForce.Number > p.Accepted || len(p.Open) > govern.MaxApprovers || len(p.Floors) > govern.MaxFloors || len(p.Uses) > MaxUses:
 		return fmt.Errorf("policy %s: its statements are inconsistent", p.Name)
 	case p.Accepted == 1 && (p.ID != p.Last || p.ID != [32]byte(govern.Hash(p.InForce.Statement))):

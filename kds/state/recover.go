@@ -176,7 +176,7 @@ func (p *pendingRecovery) checkStateMatches(d *data) error {
 	}
 	switch {
 	case d.clusterID != s.ClusterID:
-		return fmt.Errorf("the snapshot belongs to cluster %s, or of none", d.clusterID)
+		return fmt.Errorf("the snapshot belongs to cluster %s, or to none", d.clusterID)
 	case d.epoch != src.Epoch || d.applied > src.Applied || d.nodePolicyVersion != src.NodePolicy:
 		return fmt.Errorf("the snapshot belongs to epoch %d, index %d, node policy %d", d.epoch, d.applied, d.nodePolicyVersion)
 	case d.log.size != src.LogSize || d.log.root() != src.LogRoot:
