@@ -155,7 +155,7 @@ func TestConsoleCallsNoNewBuildUnchanged(t *testing.T) {
 		var got string
 		err := b.eval(fmt.Sprintf(`import('/policies.js').then(({ changeList }) => {
 			const lines = (side, builds) => builds.split(' ').filter(Boolean).map((b) => side + ' TDs with' + [...b].map((d, i) => ' RTMR' + i + ' ' + d.repeat(96)).join(''));
-			const items = changeList([...lines('lets in  ', %q), ...lines('shuts out', %q)], true).querySelectorAll('li');
+			const items = changeList([...lines('allows  ', %q), ...lines('revokes', %q)], true).querySelectorAll('li');
 			return [...items].map((li) => (li.textContent.match(/unchanged|differs/g) ?? []).map((word) => word[0]).join('')).join(' ');
 		})`, c.in, c.out), &got)
 		if err != nil || got != c.want {

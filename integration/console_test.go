@@ -148,12 +148,12 @@ func TestConsoleInAnOutage(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	until("All works. Nothing waits.")
+	until("Healthy. No pending actions.")
 	database.Stop(t)
 	until("Function hosts cannot use the database.", "function host "+admin, "pg_isready")
 	w.nodes["b"].Kill()
 	w.nodes["c"].Kill()
-	until("Most nodes of the cluster are gone.", "No answer from b, c.", "function host "+admin, "claviger cluster status")
+	until("The cluster has lost its quorum.", "No answer from b, c.", "function host "+admin, "claviger cluster status")
 	if dir := os.Getenv("CLAVIGER_SCREENSHOTS"); dir != "" {
 		_ = b.picture(filepath.Join(dir, "outage.png"))
 	}
@@ -271,7 +271,7 @@ func lookAtConsole(ctx context.Context, t *testing.T, url, save string) error {
 		}
 		want := []string{"Simulated.", "3 of 3 nodes answer", "Keys, secrets and certificates", "db key, policy acme/orders", "policy_denied", "days left", "passwords", "Team acme",
 			"Waiting: change", "LOSES access", "want ISVSVN of at least 2, got ISVSVN 1",
-			"A change of the policy acme/orders waits for 1 more signature", "It can come from bob", "answered in the last ten minutes"}
+			"A change to the policy acme/orders needs 1 more signature", "It can be signed by bob", "answered in the last ten minutes"}
 		if save == "" {
 			want = append(want, hostile, `says: "reason `+hostile, "missing "+hostile, "outcome "+hostile, "function "+hostile, "id "+hostile, "refusal "+hostile, "1 of 2 hosts are ready", "__proto__")
 		}

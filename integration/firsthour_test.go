@@ -65,7 +65,7 @@ func firstApp(u *newUser) {
 	u.starts("go run .", "msg=listening")
 	u.types("claviger app call notes write 'buy milk'", `^kept$`)
 	u.aside("claviger app call notes read", `^buy milk$`)
-	u.aside("claviger policy allow dev/notes C:"+strings.Repeat("74", 32)+" --key ../claviger-dev/dev-approver", "It has been carried out")
+	u.aside("claviger policy allow dev/notes C:"+strings.Repeat("74", 32)+" --key ../claviger-dev/dev-approver", "The change has been applied")
 
 	// Two clones, far from the simulator, give the same program.
 	build := regexp.MustCompile(`(?m)^GOTOOLCHAIN=.*`).Find(u.read("README.md"))

@@ -115,7 +115,7 @@ func (n *night) failures(t *testing.T) []failure {
 	}, {
 		name:  "a certificate has ended",
 		cause: func() { n.certify(t, -time.Hour) }, mend: func() { n.certify(t, 90*24*time.Hour) },
-		alert: "(public) of " + n.admin["b"] + " has expired", console: "The certificate for browsers has ended",
+		alert: "(public) of " + n.admin["b"] + " has expired", console: "The certificate for browsers has expired",
 	}, {
 		name:  "a machine has used up its quota",
 		cause: quota("1"), goesOn: asks, mend: quota("1000"),
@@ -123,7 +123,7 @@ func (n *night) failures(t *testing.T) []failure {
 	}, {
 		name:  "Intel publishes its next evaluation",
 		cause: func() { n.claviger("sim", "evaluation", "--sim", "world.json") }, goesOn: asks,
-		alert: "refused keys under Intel's next evaluation", console: "machines get no keys",
+		alert: "refused keys under Intel's next evaluation", console: "machines will be refused keys",
 	}, {
 		name: "the source of collateral has been away for 25 days",
 		cause: func() {
@@ -134,7 +134,7 @@ func (n *night) failures(t *testing.T) []failure {
 	}, {
 		name:  "most nodes are killed",
 		cause: func() { n.nodes["b"].Kill(); n.nodes["c"].Kill() },
-		alert: "No node of the cluster has a leader", console: "Most nodes of the cluster are gone", at: "a", readyz: "not ready: quorum",
+		alert: "No node of the cluster has a leader", console: "The cluster has lost its quorum", at: "a", readyz: "not ready: quorum",
 	}}
 }
 

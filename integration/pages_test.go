@@ -206,7 +206,7 @@ func TestPoliciesPage(t *testing.T) {
 	if len(keys) != 2 || keys[0][1] != keys[1][1] {
 		t.Errorf("the key was shown as %q, want the same one twice", keys)
 	}
-	for _, want := range []string{"Nothing was signed", "The policy exists", "allow 1", "refused, and told", "LOSES access", "It has been carried out", "2. change"} {
+	for _, want := range []string{"Nothing was signed", "The policy exists", "allow 1", "refused, and told", "LOSES access", "The change has been applied", "2. change"} {
 		if !strings.Contains(out, want) {
 			t.Errorf("the page does not show %q:\n%s", want, out)
 		}

@@ -127,7 +127,7 @@ func (w *world) refuseToPrune() {
 		code int
 		args []string
 	}{
-		{"of another one", 2, []string{"other"}},
+		{"belongs to this cluster", 2, []string{"other"}},
 		{"no archive in", 2, []string{"nothing"}},
 		{"--idle", 2, []string{"data/a", "--idle=-1s"}},
 		{"epoch", 1, []string{"data/a", "--min-epoch", "9"}},

@@ -86,7 +86,7 @@ func rotateInAMove(t *testing.T, byScript bool) {
 	w.claviger("policy", "submit", "rotate.json", "rotate.sig", "--sim", "world.json")
 
 	if byScript {
-		fn(1, "has only a part of an earlier move", "move", hosts[1], "--from", hosts[0])
+		fn(1, "has only a part of an earlier migration", "move", hosts[1], "--from", hosts[0])
 		fn(0, "", "move", hosts[1], "--from", hosts[0], "--back")
 		fn(0, "", "delete", hosts[1], "passwords")
 	} else {

@@ -50,7 +50,7 @@ func (s *daemonSite) restores(t *testing.T, file string) {
 	if err != nil || bytes.Contains(raw, []byte(databasePassword)) {
 		t.Fatalf("the backup has the password, or is not there: %v", err)
 	}
-	if said := s.types(t, 0, "backup", "check", file, "--cluster", "cluster.json", "--sim", "world.json"); !strings.Contains(said, "People must then accept") {
+	if said := s.types(t, 0, "backup", "check", file, "--cluster", "cluster.json", "--sim", "world.json"); !strings.Contains(said, "must then be approved") {
 		t.Error("it does not say that changes are lost")
 	}
 	s.types(t, 2, "backup", "restore", file, s.store)

@@ -169,7 +169,7 @@ func killedWhileItMoves(t *testing.T) {
 	s.daemon["fn-0"].Kill()
 	end()
 	<-spun
-	if <-command.Done(); command.Cmd.ProcessState.ExitCode() != 1 || !strings.Contains(command.Tail(), "run the command again") {
+	if <-command.Done(); command.Cmd.ProcessState.ExitCode() != 1 || !strings.Contains(command.Tail(), "repeat the command") {
 		t.Errorf("the command ends with %v:\n%s", command.Cmd.ProcessState, command.Tail())
 	}
 	s.moveFails(t, "Start the function host")

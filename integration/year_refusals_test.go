@@ -129,7 +129,7 @@ func backupFromBeforeRotation(y *yearWorld, n *tenant) {
 
 	out := y.retireUpTo(n, 1, false)
 	for _, owner := range []string{appName(false), appName(true), "functions"} {
-		if !strings.Contains(out, "ENDS backup "+owner+"@") {
+		if !strings.Contains(out, "INVALIDATES backup "+owner+"@") {
 			y.t.Errorf("'key retire' does not name the backup of %s:\n%s", owner, out)
 		}
 	}

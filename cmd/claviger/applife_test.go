@@ -145,7 +145,7 @@ func TestAppLife(t *testing.T) {
 	says(read, "buy milk")
 	app.End(syscall.SIGINT)
 
-	d.say("The next build. The app's people let it in, and it has the data.")
+	d.say("The next build. The approvers allow it, and it can read the data.")
 	d.types(0, `sed -i 's/^\tName: .*/&\n\tVersion: "2",/' main.go`)
 	d.approves(d.refused(run))
 	app = d.starts(run)
@@ -158,17 +158,17 @@ func TestAppLife(t *testing.T) {
 	says(strings.Replace(write, "milk", "bread", 1), "kept")
 	app.End(syscall.SIGINT)
 
-	d.say("The disk is lost, and the backup is put back. It is not the newest, so people have to accept it, and so has the client.")
+	d.say("The disk is lost, and the backup is restored. That is a rollback, so the approvers and the client must accept it.")
 	d.types(0, "rm -r data && cp -r backup data")
 	d.approves(d.refused(run))
 	app = d.starts(run)
-	if !strings.Contains(d.types(1, read), "go on with --resume") {
+	if !strings.Contains(d.types(1, read), "continue with --resume") {
 		t.Error("the client is not told how to go on")
 	}
 	says(read+" --resume", "buy milk")
 	app.End(syscall.SIGINT)
 
-	d.say("The disk is lost, and there is no backup. People let the app begin anew.")
+	d.say("The disk is lost, and there is no backup. The approvers let the app start without data.")
 	d.types(0, "rm -r data")
 	d.approves(d.refused(run))
 	app = d.starts(run)

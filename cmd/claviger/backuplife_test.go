@@ -99,15 +99,15 @@ func TestBackupLife(t *testing.T) {
 		}
 	}
 
-	d.say("The approvers read what is lost, and sign. The host goes on by itself.")
+	d.say("The approvers read what is lost, and sign. The host resumes automatically.")
 	d.types(0, accept)
 	for _, step := range []struct { // alice's key is on another machine; she types the same again below, which changes nothing
 		line, says string
 	}{
 		{accept + " --out accept.json", "claviger policy submit accept.json accept.json.sig --accept-all BACKUP"},
 		{"ssh-keygen -Y sign -n claviger-v1 -f alice accept.json", ""},
-		{"claviger policy submit accept.json accept.json.sig", "name the same one with --accept-all"},
-		{"claviger policy submit accept.json accept.json.sig --accept-all data/backup.json", "It waits for 1 more"},
+		{"claviger policy submit accept.json accept.json.sig", "specify the same one with --accept-all"},
+		{"claviger policy submit accept.json accept.json.sig --accept-all data/backup.json", "Approvals still needed: 1"},
 	} {
 		if out, _ := d.shell(step.line).CombinedOutput(); !strings.Contains(string(out), step.says) {
 			t.Errorf("%s: %s", step.line, out)
@@ -162,8 +162,8 @@ func TestOneStatementAcceptsAllStores(t *testing.T) {
 	d.types(0, "claviger sim quote --machine builder --image orders --out build.bin")
 	d.types(0, "claviger policy new acme/orders --approver erin.pub --approver frank.pub --threshold 2 --from-quote build.bin >orders.yaml")
 	d.signsBackup("POLICY:"+policyID.FindStringSubmatch(d.types(0, "claviger policy propose orders.yaml --key erin"+on))[1], api.MaxLongList)
-	says(0, "claviger policy registers acme/orders --accept-all backup.json --key erin", "It waits for 1 more")
-	says(0, "claviger policy registers acme/orders --accept-all backup.json --key frank", "It has been carried out")
+	says(0, "claviger policy registers acme/orders --accept-all backup.json --key erin", "Approvals still needed: 1")
+	says(0, "claviger policy registers acme/orders --accept-all backup.json --key frank", "The change has been applied")
 	says(0, "claviger policy registers acme/orders", fmt.Sprintf("%d of %d", api.MaxLongList, api.MaxLongList))
 }
 

@@ -42,7 +42,7 @@ func TestRecoveryCeremony(t *testing.T) {
 	s.run(0, "key", "derive", "--sim", "world.json", "--machine", "app", "--image", "orders", "--name", "db", "--purpose", "aes-256", "--receipt", "receipt.json")
 	s.kill()
 	s.rollBack("d", "old")
-	s.say("All five nodes die at a time. The disk of node d is an old copy; node %s was cut off before that, and went on writing.", fork)
+	s.say("All five nodes fail at once. The disk of node d is an outdated copy; node %s was cut off before that, and went on writing.", fork)
 
 	home := slices.DeleteFunc([]string{"a", "b", "c"}, func(n string) bool { return n == fork })[0]
 	s.say("Node %s is started to recover: its configuration lists the five data directories and the receipt.", home)
@@ -72,7 +72,7 @@ func TestRecoveryCeremony(t *testing.T) {
 	s.quiet(1, "cluster", "recover", "inspect", "--report", dir+"recovery-report.json")
 	s.quiet(1, "cluster", "recover", "return", "--root", "root.pem", "--request", dir+"recovery-request.json", "--cluster-id", strings.Repeat("ab", 32), "--genesis-policy", "--share", s.share(1), "--out", "x.json")
 
-	s.say("The enclave has opened the archives. Everybody looks.")
+	s.say("The enclave has opened the archives. The operators inspect its report.")
 	shown := s.run(0, "cluster", "recover", "inspect", "--root", "root.pem", "--report", dir+"recovery-report.json")
 	for _, want := range []string{"behind by", "diverged after", "newest", "equal to the newest", "receipt   epoch 1"} {
 		if !strings.Contains(shown, want) {
@@ -82,7 +82,7 @@ func TestRecoveryCeremony(t *testing.T) {
 	approve := func(code int, args ...string) string {
 		return s.run(code, append([]string{"cluster", "recover", "approve", "--root", "root.pem", "--report", dir + "recovery-report.json", "--cluster-id", id}, args...)...)
 	}
-	s.say("The old copy cannot be chosen: the app's receipt is newer.")
+	s.say("The outdated copy cannot be chosen: the app's receipt is newer.")
 	approve(1, "--source", "d", "--destroyed", "all")
 	s.say("Every old server must be accounted for.")
 	approve(2)
@@ -258,7 +258,7 @@ func TestShareCeremony(t *testing.T) {
 	}
 	approve = append(approve, admit...)
 	out := s.quiet(0, approve...)
-	if !strings.Contains(out, "LETS IN") {
+	if !strings.Contains(out, "ALLOWS") {
 		t.Errorf("the operators are not told whom they let in: %s", out)
 	}
 	read := statementIn(t, out)
@@ -362,7 +362,7 @@ func TestSurvivorCeremony(t *testing.T) {
 	report := "data/a/recovery/recovery-report.json"
 	s.await(report)
 	shown := s.run(0, "cluster", "recover", "inspect", "--root", "root.pem", "--report", report)
-	for _, want := range []string{"ALIVE", "with the live servers", "it lives: --stopped", "its archive is above"} {
+	for _, want := range []string{"ALIVE", "held by the surviving servers", "still running: --stopped", "its archive is above"} {
 		if !strings.Contains(shown, want) {
 			t.Errorf("the report lacks %q", want)
 		}

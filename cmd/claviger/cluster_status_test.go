@@ -105,7 +105,7 @@ func TestStatusOfALostMajority(t *testing.T) {
 			t.Errorf("%s", out)
 		}
 	}
-	if out := comesToSay(t, env, 0, "THE MAJORITY IS GONE: only a answers", "cluster", "status"); !strings.Contains(out, "docs/how-to/recovery.md") {
+	if out := comesToSay(t, env, 0, "QUORUM LOST: only a answers", "cluster", "status"); !strings.Contains(out, "docs/how-to/recovery.md") {
 		t.Error(out)
 	}
 	if out := comesToSay(t, env, 1, "docs/how-to/recovery.md", "key", "public", "--timeout", "4s", "--name", "x", "--age", "--constraint", "C:"+strings.Repeat("ab", 32)); !strings.Contains(out, "waiting for the cluster to answer; giving up after 4s") {

@@ -39,7 +39,7 @@ func newGuestSite(t *testing.T) *guestSite {
 		s.recipients = append(s.recipients, id.Recipient().String())
 	}
 	s.foundWith()
-	s.say("Erin says which images have the keys of the policy acme/orders.")
+	s.say("Erin chooses which images obtain the keys of the policy acme/orders.")
 	s.sshKeys("erin")
 	s.quiet(0, append([]string{"cluster", "team", "acme", "--member", "erin.pub", "--key", "alice.key", "--key", "bob.key"}, s.on...)...)
 	s.allow("1")
@@ -105,7 +105,7 @@ func TestDisable(t *testing.T) {
 	says(program(1, "m2", "db=k,format=hex,version=1.1", "read.sh"), "version 1 of the keys is disabled", "claviger key enable acme/orders")
 	says(s.approve(0, "key", "inventory", "acme/orders"), "disabled", "REFUSED to asked:db@", "on machine")
 	says(s.approve(1, "key", "retire", "acme/orders", "--counter", "1", "--gone", "named:db"), "needed by asked:db@")
-	s.say("Erin takes it back, and the job has its data.")
+	s.say("Erin enables the version again, and the job has its data.")
 	s.approve(0, "key", "enable", "acme/orders")
 	says(s.approve(1, "key", "enable", "acme/orders"), "no version of acme/orders is disabled")
 	says(program(0, "m2", "db=k,format=hex,version=1.1", "read.sh"), "4 apples, 2 pears")
@@ -154,11 +154,11 @@ func TestGuest(t *testing.T) {
 	s.reads(data)
 	closeDisk()
 
-	s.say("The host starts another image with the disk. Erin has not let it in.")
+	s.say("The host starts another image with the disk. Erin has not allowed it.")
 	if out := disk(1, "m2", "2", "open"); !strings.Contains(out, "RTMR2") {
 		t.Errorf("the refusal does not say which register differs: %s", out)
 	}
-	s.say("She lets it in: the update has the data, and the old image has them no more.")
+	s.say("She allows it and revokes the old image, so only the update can read the data.")
 	allow("2")
 	disk(0, "m2", "2", "open")
 	s.reads(data)
@@ -178,7 +178,7 @@ func TestGuest(t *testing.T) {
 	disk(0, "m2", "2", "rekey")
 	disk(0, "m2", "2", "test")
 	s.run(0, retire...)
-	s.say("The host puts the old copy back: nobody gets its key any more.")
+	s.say("The host rolls the header back, but its key is no longer released.")
 	after, err := os.ReadFile(s.path("disk.img"))
 	if err != nil {
 		t.Fatal(err)

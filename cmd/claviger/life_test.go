@@ -50,7 +50,7 @@ func TestLife(t *testing.T) {
 			s.recipients = append(s.recipients, id.Recipient().String())
 		}
 	}
-	s.say("Alice, Bob and Carol found a cluster of three nodes, two of them signing; the shares of its recovery key leave the enclave encrypted.")
+	s.say("Alice, Bob and Carol bootstrap a cluster of three nodes, two of them signing; the shares of its recovery key leave the enclave encrypted.")
 	s.foundWith("b", "c")
 	on := []string{"--sim", "world.json", "--cluster", "cluster.json"}
 	run := func(code int, args ...string) string { t.Helper(); return s.run(code, append(args, on...)...) }
@@ -98,7 +98,7 @@ func TestLife(t *testing.T) {
 		s.say("It reads the data.")
 	}
 
-	s.say("Build 2 is let in on the word of both, and build 1 is shut out. First they look who would lose access.")
+	s.say("Both approvers allow build 2 and revoke build 1. First they check who would lose access.")
 	derive(1, "server", "2")
 	policyOf("2")
 	run(0, "policy", "dry-run", "orders.yaml", "--key", "frank")
@@ -131,7 +131,7 @@ func TestLife(t *testing.T) {
 	}
 
 	s.kill()
-	s.say("All nodes are lost at a time. What is left are copies of their disks, and people.")
+	s.say("All nodes are lost at once. Only copies of their disks and the operators' shares remain.")
 	s.config("a", "recovery: {archives: [data/a, data/b, data/c]}\n")
 	s.typed("clavigerd-sim --recover a.yaml")
 	s.start("a", "--recover")
@@ -285,7 +285,7 @@ func TestFunctionHostLife(t *testing.T) {
 	host, _ = d.runsHost()
 	host.End(syscall.SIGINT)
 
-	d.say("The next build. The policy's approvers let it in, and it has the projects.")
+	d.say("The next build. The policy's approvers allow it, and it can read the projects.")
 	d.types(0, `sed -i 's/machine: fn-1/&, image: "2"/' fn.yaml`)
 	allow, _, _ := strings.Cut(d.refused("claviger-fn-sim fn.yaml"), " --key ")
 	d.types(0, allow+" --key alice")

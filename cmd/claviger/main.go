@@ -44,13 +44,13 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 func tree(s *cli.Streams) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "claviger",
-		Short: "Keys, secrets and certificates for enclaves, and functions that run in secret",
-		Long: `claviger gives keys, secrets and certificates to code in enclaves, and runs confidential functions.
+		Short: "Key management and attestation for confidential computing",
+		Long: `Claviger is a key management and attestation service for confidential computing. It releases keys, secrets and
+certificates to attested workloads, and runs confidential functions.
 
-Start with 'claviger demo': it tells the whole story on the simulator in half a minute. 'claviger dev' keeps a
-simulated cluster running for you to try things on.
+Start with 'claviger demo' for a short demonstration, or 'claviger dev' to run a simulated cluster for development.
 
-Exit codes: 0 done, 1 refused or failed, 2 wrong usage.`,
+Exit codes: 0 success, 1 refused or failed, 2 usage error.`,
 		Args: cli.NoCommand,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -71,7 +71,7 @@ Exit codes: 0 done, 1 refused or failed, 2 wrong usage.`,
 	addGroup("For operators of a cluster and of function hosts:",
 		operate.Command(s), console.Command(s), log.Command(s), backup.Command(s), store.Command(s), here.Command(s), measure.Command(s), firmware.Command(s),
 		cluster.ReportCommand(s))
-	addGroup("To judge evidence:",
+	addGroup("To verify attestation evidence:",
 		quote.Command(s), evidence.Command(s), attest.Command(s), collateral.Command(s), quote.BenchCommand(s))
 	const others = "Others:"
 	addGroup(others, versionCommand(s))

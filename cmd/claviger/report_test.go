@@ -89,7 +89,7 @@ func TestReportOfACluster(t *testing.T) {
 	if _, err := fmt.Sscanf(c.File().Endpoints[0], "127.0.0.1:%d", &port); err != nil {
 		t.Fatal(err)
 	}
-	reportOf(t, env, []string{"--node", fmt.Sprint("127.0.0.1:", port-100)}, "name it with --cluster")
+	reportOf(t, env, []string{"--node", fmt.Sprint("127.0.0.1:", port-100)}, "specify it with --cluster")
 }
 
 // doorWatch tells when a node's log says that its door is open.
@@ -122,8 +122,8 @@ func TestReportAfterAFailedFounding(t *testing.T) {
 	})
 	<-starting.Done()
 
-	const waits = `does not serve, and says that it is "waiting"`
-	r := reportOf(t, env, []string{"--node", node, "--node", dead, "--cluster", filepath.Join(dir, "none.json")}, "does not exist", waits, "no door answers")
+	const waits = `is not serving, and reports that it is "waiting"`
+	r := reportOf(t, env, []string{"--node", node, "--node", dead, "--cluster", filepath.Join(dir, "none.json")}, "does not exist", waits, "the management API does not answer")
 	q, err := attest.ParseEvidence(r.Nodes[0].Quote)
 	if err != nil || !r.Nodes[0].Evidence.OK {
 		t.Fatal(err, r.text)

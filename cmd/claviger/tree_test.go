@@ -29,7 +29,7 @@ func TestHelpHasGroups(t *testing.T) {
 		}
 	}
 	for line, wanted := range map[string][]string{
-		"--help":      {"claviger gives keys, secrets and certificates", "\nAvailable Commands:\n\n For developers", "\n For guests", "\n For operators"},
+		"--help":      {"key management and attestation service", "\nAvailable Commands:\n\n For developers", "\n For guests", "\n For operators"},
 		"init --help": {"claviger fn init"},
 	} {
 		var out strings.Builder

@@ -63,11 +63,11 @@ func Demo(ctx context.Context, out io.Writer, asJSON bool, log *slog.Logger) (er
 		t.Step(s.title, details...)
 	}
 	t.Summary(
-		"real Intel evidence verifies offline, with every certificate, list and TCB level checked; a changed bit does not",
-		"keys belong to code and not to a machine: app and functions moved, and read what they had stored",
-		"a crashed leader costs moments, no key and no data; its next boot joins as a new server",
-		"other code, a debug enclave and an old platform get no key, and are told which clause and why",
-		"the machines' host saw sealed bytes only",
+		"real Intel evidence verifies offline, including certificates, revocation lists and TCB level; a modified quote does not",
+		"keys are bound to code, not to a machine: the app and the function read their data on another machine",
+		"a leader crash loses no keys or data, and the restarted node rejoins as a new server",
+		"different code, a debug enclave and an outdated platform are refused, with the clause that failed",
+		"the untrusted host saw only ciphertext",
 	)
 	return t.Err()
 }
@@ -78,9 +78,9 @@ func (d *demo) steps() []step {
 		{"start three key nodes on three simulated machines", d.startCluster},
 		{"on machine A an app enclave gets its key and seals data", d.sealOnA},
 		{"deploy a password manager as a function; store an entry", d.deployFunction},
-		{"kill the leader; the same key again", d.killLeader},
+		{"kill the leader and request the same key again", d.killLeader},
 		{"boot the killed node; it rejoins under a new identity", d.rejoin},
-		{"move app and functions to machine B; read both back", d.moveToB},
+		{"migrate the app and function to machine B; read the data", d.moveToB},
 		{"refuse another measurement", d.refuseOtherCode},
 		{"refuse a debug enclave", d.refuseDebug},
 		{"refuse a platform with an out-of-date TCB", d.refuseOldTCB},

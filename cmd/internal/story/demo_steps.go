@@ -63,7 +63,7 @@ func (d *demo) startCluster(ctx context.Context) ([]string, error) {
 	}
 	return []string{
 		fmt.Sprintf("cluster %s", d.cluster.Pins.ClusterID),
-		fmt.Sprintf("%d voters, %s leads; the roots went from enclave to enclave over attested TLS", len(slots), leaderOf(members)),
+		fmt.Sprintf("%d voters, %s leads; the root secrets were replicated over attested TLS", len(slots), leaderOf(members)),
 	}, nil
 }
 
@@ -124,9 +124,9 @@ func (d *demo) sealOnA(ctx context.Context) ([]string, error) {
 		return nil, err
 	}
 	return []string{
-		fmt.Sprintf("key %s %q, version %d.%d, bound to this very code on an up-to-date platform",
+		fmt.Sprintf("key %s %q, version %d.%d, bound to this exact code on an up-to-date platform",
 			reply.Purpose, reply.Name, reply.Version.Generation, reply.Version.Counter),
-		fmt.Sprintf("recorded as leaf %d before it was released; the receipt verifies", reply.Receipt.Index),
+		fmt.Sprintf("recorded in the transparency log as leaf %d before it was released; the receipt verifies", reply.Receipt.Index),
 		"the sealed file does not contain the plain text",
 	}, nil
 }
@@ -237,7 +237,7 @@ func (d *demo) deployFunction(ctx context.Context) ([]string, error) {
 	}
 	return []string{
 		fmt.Sprintf("code hash %s, sequence %d, signed by the owner", d.client.Target.Code, sequence),
-		fmt.Sprintf("the host carried %d bytes; neither password nor token is among them or on its disk", seen),
+		fmt.Sprintf("the host relayed %d bytes; the password and token appear neither there nor on its disk", seen),
 	}, nil
 }
 
@@ -278,7 +278,7 @@ func (d *demo) killLeader(ctx context.Context) ([]string, error) {
 	took := time.Since(start)
 	return []string{
 		fmt.Sprintf("node %s was killed; the key was served again after %.2f s, recorded as leaf %d", leader, took.Seconds(), reply.Receipt.Index),
-	}, must(key.Equal(d.appKey), "the key is another one")
+	}, must(key.Equal(d.appKey), "the key has changed")
 }
 
 func (d *demo) rejoin(ctx context.Context) ([]string, error) {
@@ -324,8 +324,8 @@ func (d *demo) moveToB(ctx context.Context) ([]string, error) {
 		return nil, err
 	}
 	return []string{
-		"the processor's own sealing key on B is another one: data sealed with it would be lost",
-		"with keys from the cluster both the app's record and the function's entry read back",
+		"machine B has a different hardware sealing key, so data sealed to machine A would be lost",
+		"with keys from the cluster, both the app's record and the function's entry are readable",
 	}, nil
 }
 

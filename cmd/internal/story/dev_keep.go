@@ -38,10 +38,10 @@ func (d *Dev) startCluster(ctx context.Context, o *DevOptions, world *sim.World)
 		kept = nil
 	case errors.Is(err, fs.ErrNotExist):
 		if old, _ := filepath.Glob(filepath.Join(data, "kds-*")); len(old) > 0 {
-			d.Note = "The directory is that of an earlier version, which kept no secrets: this is a new cluster."
+			d.Note = "The directory is from an earlier version that did not save its secrets, so this is a new cluster."
 		}
 	case err != nil:
-		return fmt.Errorf("%w; --fresh begins a new cluster", err)
+		return fmt.Errorf("%w; --fresh starts a new cluster", err)
 	}
 	if kept != nil {
 		start := simcluster.Resume
@@ -51,7 +51,7 @@ func (d *Dev) startCluster(ctx context.Context, o *DevOptions, world *sim.World)
 		}
 		d.cluster, err = start(ctx, world, data, slots, kept, o.Log)
 		if err != nil {
-			return fmt.Errorf("the cluster of the last run does not come back; --fresh begins a new one: %w", err)
+			return fmt.Errorf("cannot restore the cluster of the last run; --fresh starts a new one: %w", err)
 		}
 		d.Restored = true
 		return writeKept(name, d.cluster.Memory())

@@ -16,7 +16,7 @@ func lock(name string) (unlock func() error, err error) {
 	}
 	if err := durable.Lock(f, false); err != nil {
 		if errors.Is(err, durable.ErrLocked) {
-			err = fmt.Errorf("%w: another 'claviger dev' runs in this directory; end it, or use another --dir", ErrStep)
+			err = fmt.Errorf("%w: another 'claviger dev' runs in this directory; stop it, or use another --dir", ErrStep)
 		}
 		return nil, errors.Join(err, f.Close())
 	}

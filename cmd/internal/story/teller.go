@@ -55,7 +55,7 @@ func (t *Teller) Summary(lines ...string) {
 		t.write(Event{Kind: "summary", Details: lines, Millis: total.Milliseconds()})
 		return
 	}
-	t.printf("\nAll %d steps held, in %.1f s:\n", t.step, total.Seconds())
+	t.printf("\nAll %d steps passed in %.1f s:\n", t.step, total.Seconds())
 	for _, l := range lines {
 		t.printf("  - %s\n", l)
 	}

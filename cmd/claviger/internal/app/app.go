@@ -7,8 +7,10 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/http/httptrace"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 
 	"github.com/spf13/cobra"
 
@@ -28,7 +30,7 @@ import (
 
 // Command returns the group with all its commands.
 func Command(s *cli.Streams) *cobra.Command {
-	cmd := &cobra.Command{Use: "app", Short: "Talk to enclave apps", Args: cli.NoCommand, RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() }}
+	cmd := &cobra.Command{Use: "app", Short: "Call enclave apps", Args: cli.NoCommand, RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() }}
 	cmd.AddCommand(appCallCommand(s))
 	return cmd
 }
@@ -44,16 +46,16 @@ type appCallFlags struct {
 func appCallCommand(s *cli.Streams) *cobra.Command {
 	var f appCallFlags
 	cmd := &cobra.Command{
-		Use: "call APP TOPIC [TEXT]", Short: "Send a letter to an enclave app, and print its answer",
-		Long: `Seals a letter to the key of an app that is made with the package enclave/app, and waits for the answer. The cluster says which key that
-is: it gives the other half to nobody but the code that the constraint names. The machine that carries the letter is not believed.
+		Use: "call APP TOPIC [TEXT]", Short: "Send an encrypted message to an enclave app and print the response",
+		Long: `Encrypts a message for an app built with the package enclave/app, and waits for the response. The app's public key comes
+from the cluster, which releases the private key only to code that satisfies the constraint. The app's host is not trusted.
 
-The sender has a key of its own, by which the app knows it again. It is in a file, with what the app has taken from it: so the next call
-notices if the app's data was put back. TEXT may be - for standard input.
+The sender has its own key, which identifies it to the app. The command stores this key and a record of the delivered
+messages, so the next call detects a rollback of the app's data. Use - as TEXT to read standard input.
 
---resume goes on with what the app remembers of this sender, where the two do not fit: the app's people have accepted an older copy of its
-data or begun anew, or the sender's memory was lost or is older. Letters that are missing on either side stay lost. A sender with a key and
-without any memory of a topic, as on a new machine, does so by itself.`,
+Use --resume if the two records disagree, for example after the app was restored from a backup or the sender's state was
+lost. The sender then adopts the app's record, and missing messages stay lost. A sender with no state for a topic resumes
+automatically.`,
 		Example: `  claviger app call notes write 'buy milk'
   claviger app call notes read --url https://notes.example.org --constraint POLICY:4fe6… --cluster cluster.json`,
 		Args: cobra.RangeArgs(2, 3),
@@ -85,9 +87,9 @@ without any memory of a topic, as on a new machine, does so by itself.`,
 	cmd.Flags().StringVar(&f.url, "url", "http://127.0.0.1:8080", "`address` of the app's web host")
 	cmd.Flags().StringVar(&f.constraint, "constraint", "", "`constraint` that the app's data is bound to: its Config.Policy; default, on the simulator, the policy "+policy.DevTeam+"/APP if there is one, else the build called APP")
 	cmd.Flags().StringVar(&f.version, "image-version", sim.App("").Version, "`version` of the simulated build: its Config.Version")
-	cmd.Flags().StringVar(&f.as, "as", "", "`file` with the sender's key and memory, made if there is none; default APP.sender")
-	cmd.Flags().BoolVar(&f.resume, "resume", false, "go on with what the app remembers of this sender")
-	cmd.Flags().Uint64Var(&f.counter, "counter", 0, "`counter` of the app's key; default the newest. An app of a release that does not follow rotations has 1")
+	cmd.Flags().StringVar(&f.as, "as", "", "`file` with the sender's key and state, created if missing; default APP.sender")
+	cmd.Flags().BoolVar(&f.resume, "resume", false, "adopt the app's record of this sender's messages")
+	cmd.Flags().Uint64Var(&f.counter, "counter", 0, "`version` of the app's key; default the newest. Use 1 for apps built before the SDK supported rotation")
 	return cmd
 }
 
@@ -109,7 +111,7 @@ func (f *appCallFlags) call(ctx context.Context, s *cli.Streams, name, topic str
 		return nil, err
 	}
 	if err := cfg.ReadSender(f.as); errors.Is(err, client.ErrConfig) {
-		return nil, cli.Usagef("--as: %w; name another file", err)
+		return nil, cli.Usagef("--as: %w; specify another file", err)
 	} else if err != nil {
 		return nil, err
 	}
@@ -143,7 +145,11 @@ func (f *appCallFlags) call(ctx context.Context, s *cli.Streams, name, topic str
 			return err
 		}
 		f.cluster.WaitsFor(v, "the app at "+redact.URL(f.url)+" to answer")
-		answer, err = f.converse(ctx, to, topic, body)
+		var connected atomic.Bool
+		answer, err = f.converse(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }}), to, topic, body)
+		if dial, ok := errors.AsType[*net.OpError](err); ok && !connected.Load() { // without any connection, the outcome is known
+			err = fmt.Errorf("%w; the message was not sent", dial)
+		}
 		return f.explain(err, guessed)
 	})
 	return answer, err
@@ -155,7 +161,7 @@ func (f *appCallFlags) bound(ctx context.Context, v *connect.View, name string) 
 		return nil
 	}
 	if v.Target.World == nil {
-		return cli.Usagef("--constraint is missing: name what the app's data is bound to, as its Config.Policy does")
+		return cli.Usagef("--constraint is missing: specify the app's Config.Policy")
 	}
 	image := sim.App(name)
 	if f.version == image.Version {
@@ -206,20 +212,20 @@ func (f *appCallFlags) converse(ctx context.Context, to *client.Client, topic st
 // explain says what a sender can do about an error of the app. Guessed is true if nobody has named the constraint.
 func (f *appCallFlags) explain(err error, guessed bool) error {
 	if dial, ok := errors.AsType[*net.OpError](err); ok && dial.Op == "dial" {
-		err = fmt.Errorf("no app answers at %s: %w; start it, or name its address with --url. If it has ended, its log says why", redact.URL(f.url), err)
+		err = fmt.Errorf("no app answers at %s: %w\nStart the app, or specify its address with --url. If it has ended unexpectedly, check its log", redact.URL(f.url), err)
 		if guessed {
-			err = fmt.Errorf("%w\nThis command expects an app that is bound to %s. --constraint or --image-version names another one", err, f.constraint)
+			err = fmt.Errorf("%w\nThis command expects an app that is bound to %s. Use --constraint or --image-version for a different one", err, f.constraint)
 		}
 		return err
 	}
 	if p, ok := errors.AsType[*client.Problem](err); ok && p.Code == "cannot_open" {
-		err = fmt.Errorf("%w\nThe letter was sealed to %s. If the app has another Config.Policy, name it with --constraint. For a simulated app without a policy, name its Config.Version with --image-version", err, f.constraint)
+		err = fmt.Errorf("%w\nThe message was encrypted for %s. If the app has a different Config.Policy, name it with --constraint. For a simulated app without a policy, name its Config.Version with --image-version", err, f.constraint)
 	}
 	if p, ok := errors.AsType[*client.Problem](err); ok && p.Code == "cannot_open" && f.counter == 0 && strings.HasPrefix(f.constraint, "POLICY:") {
-		return fmt.Errorf("%w\n--counter 1 names version 1. Builds that a rotation has shut out can read such a letter", err)
+		return fmt.Errorf("%w\nUse --counter 1 if the app still uses key version 1. Builds that were revoked before the rotation can read such a message", err)
 	}
 	if errors.Is(err, client.ErrRolledBack) || errors.Is(err, client.ErrStale) {
-		return fmt.Errorf("%w\nWhoever runs the app has to put its newest data back. If that was lost, or begun anew on purpose, or if it is %s that was put back, go on with --resume", err, f.as+client.SenderMemory)
+		return fmt.Errorf("%w\nThe app's operator must restore its latest data. If that data was lost or reset on purpose, or if %s was itself rolled back, continue with --resume", err, f.as+client.SenderMemory)
 	}
 	return err
 }

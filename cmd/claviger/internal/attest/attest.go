@@ -42,17 +42,17 @@ type attestFlags struct {
 func Command(s *cli.Streams) *cobra.Command {
 	var f attestFlags
 	cmd := &cobra.Command{
-		Use: "attest", Short: "Have a cluster judge a quote and sign the result",
-		Long: `Sends a quote to a cluster, which must prove to be the pinned one, and prints its verdict. The quote is a raw one or an
-Open Enclave report in a file, or that of a simulated enclave which this command plays. It can also be the document of an EC2
-instance with NitroTPM or of a Nitro Enclave, if the cluster's operators have allowed AWS.
+		Use: "attest", Short: "Have a cluster verify a quote and sign the attestation result",
+		Long: `Sends a quote to the pinned cluster and prints the verdict. The input is a raw quote, an Open Enclave report, or a quote
+from an enclave that this command simulates. NitroTPM and Nitro Enclave attestation documents are accepted if the
+operators have allowed AWS.
 
-The cluster signs the verdict as an EAT Attestation Result, a JWT that others can check later without the cluster:
---token-out writes it to a file, 'claviger attest verify' checks it. Name the code that you want with --constraint: without
-one the result says that the evidence is genuine and never "affirming". The nonce proves that the result is newer than the
-nonce; that the evidence is fresh is proved by --report-data, if the enclave put your challenge there.
+The cluster signs the verdict as an EAT Attestation Result, a JWT that can be verified offline. Save it with --token-out
+and check it with 'claviger attest verify'. Without --constraint, the result only states that the evidence is genuine,
+and is never "affirming". The nonce proves that the result is fresh. To prove that the evidence is fresh, have the
+enclave put your challenge in its report data and pass --report-data.
 
-Exit code 1 means that the evidence was refused; the result is printed and written all the same.`,
+The exit code is 1 if the evidence was refused. The result is still printed and saved.`,
 		Example: `  claviger attest --cluster cluster.json --quote quote.bin --constraint "C:$MRENCLAVE" --token-out result.jwt
   claviger attest --sim tour/world.json --machine laptop --image orders --token-out result.jwt
   claviger attest verify result.jwt --cluster cluster.json --constraint "C:$MRENCLAVE" --nonce "$NONCE"`,
@@ -62,18 +62,18 @@ Exit code 1 means that the evidence was refused; the result is printed and writt
 	flags := cmd.Flags()
 	f.cluster.Register(s, flags)
 	f.image.Register(cmd)
-	flags.StringVar(&f.quote, "quote", "", "`file` with a raw quote, an Open Enclave report or a document of AWS; - is standard input")
+	flags.StringVar(&f.quote, "quote", "", "`file` with a raw quote, an Open Enclave report or an AWS attestation document; - is standard input")
 	flags.StringVar(&f.collateral, "collateral", "", "one-file bundle with the quote's collateral; default the cluster's own")
 	flags.StringVar(&f.constraint, "constraint", "", "`text` of a policy constraint that the evidence must satisfy")
-	flags.StringVar(&f.reportData, "report-data", "", "128 `hex` digits that the evidence must carry; a played enclave puts them there")
-	flags.StringVar(&f.nonce, "nonce", "", "8 to 64 bytes in `base64url` with padding, for the result to answer; default random")
+	flags.StringVar(&f.reportData, "report-data", "", "128 `hex` digits that the evidence must carry; a simulated enclave uses them as its report data")
+	flags.StringVar(&f.nonce, "nonce", "", "nonce to include in the result: 8 to 64 bytes in padded `base64url`; default random")
 	flags.StringVar(&f.tokenAlg, "token-alg", "", algHelp)
 	flags.StringVar(&f.tokenOut, "token-out", "", "write the signed result to this `file`")
 	cmd.AddCommand(attestVerifyCommand(s), attestKeysCommand(s))
 	return cmd
 }
 
-const algHelp = "what the result calls its algorithm: EdDSA, the default, or Ed25519 for readers that insist on this `name`"
+const algHelp = "algorithm `name` in the result: EdDSA (default), or Ed25519 for libraries that require it"
 
 // attested is the verdict with the nonce that its token answers.
 type attested struct {
@@ -84,7 +84,7 @@ type attested struct {
 func (f *attestFlags) run(cmd *cobra.Command, s *cli.Streams) error {
 	req, err := f.request()
 	if err == nil && f.quote != "" {
-		err = cli.Unused(cmd, "with --quote: it describes a simulated enclave. Demand things of a quote with --constraint",
+		err = cli.Unused(cmd, "with --quote: it describes a simulated enclave. Use --constraint to set requirements for a quote",
 			"kind", "image-version", "signer", "prod", "svn", "debug-enclave", "out-of-date-tcb")
 	}
 	if err != nil {
@@ -165,7 +165,7 @@ func (f *attestFlags) request() (api.AttestRequest, error) {
 		return req, cli.Usagef("--token-alg: %w", err)
 	}
 	if (f.quote != "") == (f.image.Machine != "" || f.image.Image.Name != "") {
-		return req, cli.Usagef("name either a quote with --quote, or an enclave to play with --sim, --machine and --image")
+		return req, cli.Usagef("specify either a quote with --quote, or a simulated enclave with --sim, --machine and --image")
 	}
 	if f.constraint != "" {
 		c, err := typed.ParseConstraint("--constraint", f.constraint)
@@ -241,17 +241,17 @@ func meaning(r *ear.Result) string {
 	a := &r.Appraisal
 	switch {
 	case a.Label == ear.LabelUnverified:
-		return "REFUSED: the evidence did not prove to be genuine"
+		return "REFUSED: the evidence could not be verified"
 	case !a.Verdict.OK:
-		return "REFUSED: the evidence is genuine, and not what was asked for"
+		return "REFUSED: the evidence is genuine, but does not meet the requirements"
 	case r.Evidence.Debug:
 		return "DEBUG: genuine, but the host can read and change this enclave"
 	case len(a.PolicyIDs) == 0:
-		return "genuine; no constraint says whether this code is wanted"
+		return "genuine; no constraint was given, so the code's identity was not checked"
 	case a.Status == ear.Affirming:
 		return "affirmed: genuine, and it satisfies the constraint"
 	}
-	return "genuine, and it satisfies the constraint; some claims warn"
+	return "genuine, and it satisfies the constraint; some claims have warnings"
 }
 
 // writeResult prints a verified result for people.
@@ -312,7 +312,7 @@ func writeEvidence(table cli.Rows, e *ear.Evidence) {
 				table.Add(fmt.Sprintf("PCR%d", n), "%x", x.PCRs[n])
 			}
 		}
-		table.Add("document", "made at %s, good until %s", x.Timestamp.Format(time.RFC3339), x.NotAfter.Format(time.RFC3339))
+		table.Add("document", "created at %s, valid until %s", x.Timestamp.Format(time.RFC3339), x.NotAfter.Format(time.RFC3339))
 	}
 	if e.ReportData != [64]byte{} {
 		table.Add("report data", "%s", hex.EncodeToString(e.ReportData[:]))

@@ -20,7 +20,7 @@ import (
 )
 
 // errStatusLow says that a result is genuine and no approval.
-var errStatusLow = errors.New("the result is genuine, and it is no approval")
+var errStatusLow = errors.New("the result is genuine, but gives no approval of the evidence")
 
 // tokenFlags say what a relying party demands of a result.
 type tokenFlags struct {
@@ -36,12 +36,12 @@ func attestVerifyCommand(s *cli.Streams) *cobra.Command {
 	var f tokenFlags
 	cmd := &cobra.Command{
 		Use: "verify TOKEN", Short: "Check a signed result offline against a pinned cluster",
-		Long: `Checks an attestation result, a file or - for standard input, without any network. The cluster file pins the key: the
-cluster id in it is a hash of manifest and identity key. Whoever gave you the result may have chosen its nonce and its
-constraint, so name the ones you want; the flags that take any are for looking, not for deciding.
+		Long: `Verifies an attestation result offline, with the key that the cluster file pins. TOKEN is a file, or - for standard
+input. The sender of a result may have chosen its nonce and constraint, so specify the ones that you expect. Use the
+--any flags only to inspect a result, never to make a trust decision.
 
-Exit code 0 means that the cluster affirms the evidence. 1 means that the result is not genuine, not the one you want, or
-anything else than affirming; --allow-warning lets warnings pass, such as firmware that has missed an update.`,
+The exit code is 0 if the cluster affirms the evidence, and 1 if the result is forged, does not match or is not
+affirming. --allow-warning also accepts warnings, such as outdated firmware.`,
 		Example: `  claviger attest verify result.jwt --cluster cluster.json --constraint "C:$MRENCLAVE" --nonce "$NONCE"
   claviger attest verify result.jwt --cluster cluster.json --any-constraint-unsafe --any-nonce-unsafe --json`,
 		Args: cobra.ExactArgs(1),
@@ -51,13 +51,13 @@ anything else than affirming; --allow-warning lets warnings pass, such as firmwa
 	f.cluster.RegisterOffline(s, flags)
 	flags.Lookup("cluster").Usage = "cluster `file` that pins the cluster; needed unless a simulator is named"
 	flags.StringVar(&f.want.Constraint, "constraint", "", "`text` of the constraint that must have been applied")
-	flags.BoolVar(&f.want.AnyConstraintUnsafe, "any-constraint-unsafe", false, "take a result by any constraint or none")
-	flags.StringVar(&f.nonce, "nonce", "", "nonce that the result must answer, in `base64url` with padding; default: it must answer none")
-	flags.BoolVar(&f.want.AnyNonceUnsafe, "any-nonce-unsafe", false, "take a result for any nonce: it may be shown to you again")
+	flags.BoolVar(&f.want.AnyConstraintUnsafe, "any-constraint-unsafe", false, "accept a result with any constraint, or none")
+	flags.StringVar(&f.nonce, "nonce", "", "expected nonce, in padded `base64url`; by default the result must have none")
+	flags.BoolVar(&f.want.AnyNonceUnsafe, "any-nonce-unsafe", false, "accept any nonce, which allows replayed results")
 	flags.StringVar(&f.reportData, "report-data", "", "128 `hex` digits that the evidence must carry")
 	flags.Uint64Var(&f.want.MinEpoch, "min-epoch", 0, "lowest `epoch` of the cluster to accept")
 	flags.StringVar(&f.at, "at", "", "check as of this `time`, RFC 3339; default now")
-	flags.BoolVar(&f.allowWarning, "allow-warning", false, "exit with 0 for the status warning too")
+	flags.BoolVar(&f.allowWarning, "allow-warning", false, "also exit with 0 if the status is warning")
 	return cmd
 }
 
@@ -79,7 +79,7 @@ type checked struct {
 
 func (f *tokenFlags) run(s *cli.Streams, name string) error {
 	if !f.cluster.Named() { // a cluster file in the working directory may have come with the result
-		return cli.Usagef("--cluster is missing; name the file that pins the cluster whose results you believe")
+		return cli.Usagef("--cluster is missing; specify the cluster file of the cluster that you trust")
 	}
 	v, err := pinnedVerifier(&f.cluster)
 	if err != nil {
@@ -122,7 +122,7 @@ func (f *tokenFlags) expect() (time.Time, error) {
 		}
 	}
 	if (f.want.Constraint != "") == f.want.AnyConstraintUnsafe {
-		return time.Time{}, cli.Usagef("name the code you want with --constraint, or look at any result with --any-constraint-unsafe")
+		return time.Time{}, cli.Usagef("specify the expected code with --constraint, or inspect any result with --any-constraint-unsafe")
 	}
 	if f.want.Constraint != "" {
 		c, err := typed.ParseConstraint("--constraint", f.want.Constraint)
@@ -157,8 +157,8 @@ func attestKeysCommand(s *cli.Streams) *cobra.Command {
 	var alg string
 	cmd := &cobra.Command{
 		Use: "jwks", Short: "Print the pinned cluster's key as a JWKS, for generic JWT libraries",
-		Long: `Prints the key that signs a cluster's attestation results, as a JSON Web Key Set. It comes from the cluster file and is
-proved by the cluster id in it, without any network. The nodes serve the same document at /.well-known/jwks.json.`,
+		Long: `Prints the key that signs the cluster's attestation results, as a JSON Web Key Set. The key is read from the cluster
+file and verified offline against the cluster id. The nodes serve the same document at /.well-known/jwks.json.`,
 		Example: "  claviger attest jwks --cluster cluster.json >jwks.json",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
@@ -177,6 +177,6 @@ proved by the cluster id in it, without any network. The nodes serve the same do
 		},
 	}
 	cluster.RegisterOffline(s, cmd.Flags())
-	cmd.Flags().StringVar(&alg, "alg", "", "what the key calls its algorithm: EdDSA, the default, or Ed25519 for results with this `name`")
+	cmd.Flags().StringVar(&alg, "alg", "", "algorithm `name` in the key: EdDSA (default) or Ed25519, to match the results")
 	return cmd
 }

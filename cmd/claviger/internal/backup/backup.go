@@ -69,7 +69,7 @@ func (v *view) write(w io.Writer) {
 	rows.Add("backup", "%s", v.File)
 	rows.Add("of", "%s, %s", v.Of, v.Constraint)
 	rows.Add("moment", "%s", v.Moment.Format(time.RFC3339))
-	rows.Add("stores", "%d, whole, %d bytes", v.Stores, v.Bytes)
+	rows.Add("stores", "%d, intact, %d bytes", v.Stores, v.Bytes)
 	for _, l := range v.LeftOut {
 		rows.Add("LEFT OUT", "%s: %s", l.Name, l.Reason)
 	}
@@ -79,7 +79,7 @@ func (v *view) write(w io.Writer) {
 	if v.Signed != nil {
 		rows.Add("signature", "by the enclave, which has read every page")
 		if v.common && len(v.Changed) > 0 {
-			rows.Add("changed since", "the hosts' store, which stands for all projects")
+			rows.Add("changed since", "the hosts' shared store, which covers all projects")
 		} else {
 			rows.Add("changed since", "%d stores", len(v.Changed))
 		}
@@ -109,16 +109,16 @@ func createCommand(s *cli.Streams) *cobra.Command {
 	var node nodeFlags
 	cmd := &cobra.Command{
 		Use: "create DIR FILE", Short: "Write all stores of a running app or function host into one file",
-		Long: `Asks the process that has its data in DIR for a backup, on the machine where it runs. DIR is data in the configuration of a function host, and
-CLAVIGER_DATA of an app. Calls go on. All stores are copied as they are at one moment. The file is encrypted like the stores, and the enclave signs
-what is in it. It is read back before it gets its name.
+		Long: `Requests a backup from the running process whose data directory is DIR (the setting data of a function host, or
+CLAVIGER_DATA of an app). Run it on the same machine. The process keeps serving, and copies all stores at a single point in
+time. The backup is encrypted like the stores and signed by the enclave. The command verifies it before it creates FILE.
 
-With --node, the command asks a function host over its management API, and DIR is your cluster folder. It verifies the backup's signature
-with the cluster. The key needs the role backup or admin.
+With --node, the command uses a function host's management API, and DIR is your cluster folder. It verifies the backup's
+signature with the cluster. The management key needs the role backup or admin.
 
-Where several hosts or instances share a database, ask any one of them. The backup has the stores of all.
+If several hosts or instances share a database, a backup from any one of them contains all their stores.
 
-A store that is damaged, or older than the cluster knows, is left out. Then the exit code is 1, and the others can be restored.`,
+Damaged or rolled-back stores are skipped. The exit code is then 1, but the other stores can be restored.`,
 		Example: `  claviger backup create data /backups/2026-12-24.backup
   claviger backup create data /backups/2026-12-24.backup --url http://127.0.0.1:17402
   claviger backup create production 2026-12-24.backup --node fn-a.example`,
@@ -139,19 +139,19 @@ A store that is damaged, or older than the cluster knows, is left out. Then the 
 // create asks host, or else the process that has its data in dir.
 func create(ctx context.Context, s *cli.Streams, dir, file, url string, host *managedHost) error {
 	if isDatabase(dir) || isDatabase(file) || isDatabase(url) {
-		return cli.Usagef("name the data directory of a running host or instance, and not the database: its enclave reads the database")
+		return cli.Usagef("specify the data directory of a running host or instance, not the database: its enclave reads the database")
 	}
 	if info, err := os.Stat(file); file == "-" || err == nil && !info.IsDir() && !info.Mode().IsRegular() {
-		return cli.Usagef("a backup cannot go into a pipe, because it is read back before it counts: name a new file, and upload that")
+		return cli.Usagef("a backup cannot be written to a pipe, because it is read back for verification: write a new file and upload that")
 	}
 	if info, err := os.Stat(file); err == nil && info.IsDir() {
-		return cli.Usagef("%s is a directory: name a new file for the backup, behind the directory of the data", file)
+		return cli.Usagef("%s is a directory: specify the data directory first, then a new file for the backup", file)
 	}
 	if _, err := os.Lstat(file); err == nil {
-		return cli.Usagef("%s exists: name a new file", file)
+		return cli.Usagef("%s exists: specify a new file", file)
 	}
 	if at, err := redact.Parse(url); url != "" && (err != nil || at.Host == "" || at.Scheme != "http" && at.Scheme != "https") {
-		return cli.Usagef("--url %s: write it like http://127.0.0.1:17402", redact.URL(url))
+		return cli.Usagef("--url %s: use the form http://127.0.0.1:17402", redact.URL(url))
 	}
 	names, err := storesIn(dir)
 	if err != nil {
@@ -174,21 +174,21 @@ func create(ctx context.Context, s *cli.Streams, dir, file, url string, host *ma
 		return fmt.Errorf("%w\n%s is not backed up. If nothing runs there, copy the whole directory. If it runs in a container, name its address with --url", err, dir)
 	}
 	if err != nil {
-		return fmt.Errorf("there is no backup: %w", err)
+		return fmt.Errorf("no backup was created: %w", err)
 	}
 	b, err := backup.Scan(draft.Name())
 	if err != nil {
-		return fmt.Errorf("there is no backup: %w", err)
+		return fmt.Errorf("no backup was created: %w", err)
 	}
 	defer b.Close()
 	if err := b.Check(ctx); err != nil {
-		return fmt.Errorf("there is no backup: %w", err)
+		return fmt.Errorf("no backup was created: %w", err)
 	}
 	v := viewOf(file, b)
 	v.Next = []string{"To restore it: " + restoreLine(file, b.Manifest)}
 	if host != nil {
 		if err := host.verify(ctx, b, v); err != nil {
-			return fmt.Errorf("there is no backup: %w", err)
+			return fmt.Errorf("no backup was created: %w", err)
 		}
 		if b.Database == nil {
 			v.Next[0] += " --node NEW-HOST"
@@ -215,7 +215,7 @@ func restoreLine(file string, m *backup.Manifest) string {
 func storesIn(dir string) (names []string, err error) {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, cli.Usagef("%s does not exist: name the data directory of an app or a function host", dir)
+		return nil, cli.Usagef("%s does not exist: specify the data directory of an app or a function host", dir)
 	}
 	for _, e := range entries {
 		if name, ok := strings.CutSuffix(e.Name(), ".a"); ok {
@@ -228,16 +228,16 @@ func storesIn(dir string) (names []string, err error) {
 func checkCommand(s *cli.Streams) *cobra.Command {
 	var f connect.Flags
 	cmd := &cobra.Command{
-		Use: "check FILE", Short: "Find out whether a backup is whole, without touching anything",
-		Long: `Reads the whole backup, and compares it with the hashes in its list of stores. With a cluster it also verifies that the enclave has signed this
-list. The enclave signs only what it could open, so no key is needed to know that every page is genuine. Then the command says how many stores have
-changed since. The exit code is 1 if the backup needs a version of the keys that is disabled or retired.`,
+		Use: "check FILE", Short: "Verify the integrity of a backup",
+		Long: `Reads the whole backup and compares it with the hashes in its manifest. With a cluster, the command also verifies the
+enclave's signature and reports how many stores have changed since. The enclave signs only data that it could decrypt,
+so this check needs no key. The exit code is 1 if the backup needs a disabled or retired key version.`,
 		Example: "  claviger backup check 2026-12-24.backup --cluster cluster.json",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
 			if isDatabase(args[0]) {
-				return cli.Usagef("name the file of a backup, and not a database")
+				return cli.Usagef("specify a backup file, not a database")
 			}
 			verifies := f.Cluster != "" || connect.WorldFile(s, f.Sim) != ""
 			if err := cli.Unused(cmd, "without --cluster: no cluster is asked", "endpoint", "min-epoch"); err != nil && !verifies {
@@ -252,7 +252,7 @@ changed since. The exit code is 1 if the backup needs a version of the keys that
 				return err
 			}
 			v := viewOf(args[0], b)
-			v.Next = []string{"Nobody has verified who made it: name the cluster with --cluster"}
+			v.Next = []string{"The signature was not verified: specify the cluster with --cluster"}
 			if verifies {
 				if err := b.Load(); err != nil {
 					return err
@@ -271,7 +271,7 @@ changed since. The exit code is 1 if the backup needs a version of the keys that
 				if v.Doubt != "" {
 					v.Next = []string{"Do not rely on it: make a new backup."}
 				} else if len(v.Changed) > 0 {
-					v.Next = []string{"It can be restored. People must then accept that the changes since are lost."}
+					v.Next = []string{"It can be restored, but the loss of later changes must then be approved."}
 				}
 			}
 			if err := s.Print(v, v.write); err != nil {
@@ -288,18 +288,18 @@ func restoreCommand(s *cli.Streams) *cobra.Command {
 	var replace bool
 	var node nodeFlags
 	cmd := &cobra.Command{
-		Use: "restore FILE DIR|URL", Short: "Put the stores of a backup into a directory, or into a database",
-		Long: `Checks the backup, and puts its files into DIR, which must be empty or new. No process starts with a part of them. With --replace, a
-directory that is there is kept under another name. Give the command as the user that the process runs as.
+		Use: "restore FILE DIR|URL", Short: "Restore a backup into a directory or a database",
+		Long: `Verifies the backup and restores its files into DIR, which must be empty or new. A process never starts with a partial
+restore. --replace renames an existing directory and keeps it. Run the command as the user that the process runs as.
 
-With --node, the command uploads the files to a function host that has no projects, and DIR is your cluster folder. The host uses them at
-its next start. The command unpacks the backup in the temporary directory first.
+With --node, the command uploads the files to a function host that has no projects, and DIR is your cluster folder. The
+host uses them at its next start. The backup is first unpacked in the temporary directory.
 
-A backup of a database goes into the PostgreSQL database at URL, which must have none of its stores. That is one transaction: if it is interrupted,
-nothing is there. Give the role that the hosts use. Put its password into PGPASSWORD or ~/.pgpass, because all users of a machine can read
-the arguments of a command.
+A database backup is restored into the PostgreSQL database at URL in a single transaction. That database must not
+contain any of the backup's stores. Connect with the role that the hosts use, and put its password in PGPASSWORD or
+~/.pgpass, because other users of the machine can read command arguments.
 
-Stores that have changed since the backup stay closed until people accept that the changes are lost. The command says how.`,
+Stores that have changed since the backup stay closed until the loss is approved. The output shows the command for that.`,
 		Example: `  claviger backup restore 2026-12-24.backup data
   claviger backup restore 2026-12-24.backup production --node fn-b.example
   claviger backup restore 2026-12-24.backup 'postgres://claviger@db.example/claviger?sslmode=verify-full'`,
@@ -307,7 +307,7 @@ Stores that have changed since the backup stay closed until people accept that t
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
 			if isDatabase(args[0]) {
-				return cli.Usagef("name the file of the backup first, and then the database")
+				return cli.Usagef("specify the backup file first, then the database")
 			}
 			b, err := backup.Scan(args[0])
 			if err != nil {
@@ -343,7 +343,7 @@ Stores that have changed since the backup stay closed until people accept that t
 			v := viewOf(args[0], b)
 			v.Directory, v.Next = dir, next(b.Manifest, dir)
 			if old != "" {
-				v.Next = append(v.Next, "What was in "+dir+" is in "+old+".")
+				v.Next = append(v.Next, "The previous content of "+dir+" is in "+old+".")
 			}
 			if err := s.Print(v, v.write); err != nil {
 				return err
@@ -351,7 +351,7 @@ Stores that have changed since the backup stay closed until people accept that t
 			return v.complete()
 		},
 	}
-	cmd.Flags().BoolVar(&replace, "replace", false, "put the backup in the place of a directory that is there, and rename that one")
+	cmd.Flags().BoolVar(&replace, "replace", false, "replace an existing directory, and keep it under another name")
 	node.register(cmd)
 	return cmd
 }
@@ -380,9 +380,9 @@ func look(ctx context.Context, dir string, replace bool) (place, error) {
 		return 0, cli.Usagef("%s is not empty, and is a mount point, which --replace cannot rename: stop the process, move its files to another disk, and restore without --replace", dir)
 	}
 	if !replace {
-		return 0, cli.Usagef("%s is not empty: name a new directory, or keep what is there under another name with --replace", dir)
+		return 0, cli.Usagef("%s is not empty: specify a new directory, or use --replace to rename the existing one", dir)
 	}
-	inUse := cli.Usagef("a process has the stores in %s open: end it first", dir)
+	inUse := cli.Usagef("a process has the stores in %s open: stop it first", dir)
 	if backup.Running(ctx, dir) { // it may have no store open at this moment
 		return 0, inUse
 	}
@@ -451,14 +451,14 @@ func restore(ctx context.Context, b *backup.Backup, dir string, replace bool) (o
 		return "", fill(ctx, b, dir)
 	}
 	if base := filepath.Base(dir); base == "." || base == ".." {
-		return "", cli.Usagef("you are in the directory that would be replaced: go to another one, and name it from there")
+		return "", cli.Usagef("you are in the directory that would be replaced: run the command from another directory")
 	}
 	if err := durable.MkdirAll(filepath.Dir(dir), 0o700); err != nil {
 		return "", err
 	}
 	work, err := os.MkdirTemp(filepath.Dir(dir), restoringPrefix+"*")
 	if err != nil {
-		return "", fmt.Errorf("%s can be made or replaced only with the right to write above it; an empty directory needs no such right: %w", dir, err)
+		return "", fmt.Errorf("creating or replacing %s requires write permission on its parent; restore into an existing empty directory instead: %w", dir, err)
 	}
 	defer os.RemoveAll(work)
 	if err := fill(ctx, b, work); err != nil {

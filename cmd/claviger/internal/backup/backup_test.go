@@ -154,8 +154,8 @@ func TestWrongWaysToAsk(t *testing.T) {
 		{dir + "/none", dir + "/b", "", "does not exist"},
 		{dir, dir + "/none/b", "", "there is no directory"},
 		{dir, dir + "/b", "127.0.0.1:17402", "http://"},
-		{"postgres://role@/db", dir + "/b", "", "and not the database"},
-		{dir, dir + "/b", "postgres://role:hunter2@/db", "and not the database"},
+		{"postgres://role@/db", dir + "/b", "", "instance, not the database"},
+		{dir, dir + "/b", "postgres://role:hunter2@/db", "instance, not the database"},
 		{dir, dir + "/b", "", "no running app or function host"},
 	} {
 		if err := create(t.Context(), &cli.Streams{}, c.dir, c.file, c.url, nil); err == nil || !strings.Contains(err.Error(), c.want) {

@@ -24,11 +24,11 @@ func isDatabase(arg string) bool {
 func restoreDatabase(ctx context.Context, s *cli.Streams, b *backup.Backup, file, to string, replace bool) error {
 	switch {
 	case b.Database == nil:
-		return cli.Usagef("%s has stores in files: restore it into a directory. They move into a database when %s starts with one", file, b.What())
+		return cli.Usagef("%s contains file-based stores: restore it into a directory. They are migrated when %s starts with a database", file, b.What())
 	case !strings.HasPrefix(to, "postgres://") && !strings.HasPrefix(to, "postgresql://"):
-		return cli.Usagef("%s is the backup of a database, and goes into one: %s", file, restoreLine(file, b.Manifest))
+		return cli.Usagef("%s is a database backup and must be restored into a database: %s", file, restoreLine(file, b.Manifest))
 	case replace:
-		return cli.Usagef("--replace is for directories: name a new database, and keep the old one until all is well")
+		return cli.Usagef("--replace is for directories: specify a new database, and keep the old one until you have checked the restore")
 	}
 	config := postgres.Config{URL: to, Schema: b.Database.Schema}
 	if err := config.Check(); err != nil {
@@ -44,9 +44,9 @@ func restoreDatabase(ctx context.Context, s *cli.Streams, b *backup.Backup, file
 	defer table.Close()
 	switch err := b.Fill(ctx, table, file); {
 	case errors.Is(err, persist.ErrExists):
-		return cli.Usagef("the database has stores of %s already, and nothing was changed: name a new database (%v)", kindOf(b.Manifest), err)
+		return cli.Usagef("the database already contains stores of %s, so nothing was changed: specify a new database (%v)", kindOf(b.Manifest), err)
 	case errors.Is(err, postgres.ErrUnknown):
-		return fmt.Errorf("the database has all of the backup, or nothing: %w; give the command again, which is refused if all is there", err)
+		return fmt.Errorf("the restore either completed or changed nothing: %w; repeat the command, which refuses to run if the restore completed", err)
 	case err != nil:
 		return fmt.Errorf("nothing was restored: %w", err)
 	}

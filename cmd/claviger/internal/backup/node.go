@@ -63,7 +63,7 @@ func (f *nodeFlags) open(cmd *cobra.Command, s *cli.Streams, folder, localOnly s
 		h.address = net.JoinHostPort(strings.Trim(h.address, "[]"), strconv.Itoa(door.ManagementPort))
 	}
 	if u, err := url.Parse("https://" + h.address); err != nil || u.Host != h.address || u.Hostname() == "" {
-		return nil, cli.Usagef("--node %q: write HOST or HOST:PORT", redact.URL(f.address))
+		return nil, cli.Usagef("--node %q: use HOST or HOST:PORT", redact.URL(f.address))
 	}
 	if _, err := h.cluster.Open(); err != nil {
 		return nil, err
@@ -124,7 +124,7 @@ func (h *managedHost) verify(ctx context.Context, b *backup.Backup, v *view) err
 // restore unpacks a backup into a temporary directory, and uploads its files.
 func (h *managedHost) restore(ctx context.Context, b *backup.Backup, v *view) error {
 	if b.Database != nil {
-		return cli.Usagef("this backup goes into a database, without --node: %s", restoreLine(v.File, b.Manifest))
+		return cli.Usagef("this backup must be restored into a database, without --node: %s", restoreLine(v.File, b.Manifest))
 	}
 	dir, err := os.MkdirTemp("", "claviger-restore-")
 	if err != nil {

@@ -44,20 +44,19 @@ func clusterApproveCommand(s *cli.Streams) *cobra.Command {
 	var f approveFlags
 	cmd := &cobra.Command{
 		Use: "approve", Short: "Show the genesis statement of a new cluster, and sign it as an operator",
-		Long: `Verifies the statement that a node writes when it founds a cluster, and shows what it says: the name, the root of trust, the
-constraints that nodes must satisfy, the operators, and the enclave that made the cluster's identity key. Its quote must be genuine
-under the root of trust (Intel's unless --root or --sim names another), be over exactly this statement, and satisfy the node policy.
+		Long: `Verifies and shows the genesis statement that the first node writes during bootstrap: the cluster's name, root of trust,
+node policy and operators, and the enclave that generated the identity key. Its quote must verify under the root of
+trust (Intel's, unless you pass --root or --sim), be bound to this statement, and satisfy the node policy.
 
-Without --key nothing is signed: read first. What a signature approves cannot be changed later, so compare every constraint
-with the measurements of a build that you trust, and the operators' keys with those that the operators told you. So with the
-recipients of the recovery key's shares: whoever has enough of them has all keys.
+Without --key, the command changes nothing. The genesis cannot be amended, so review it first: compare each constraint
+with a build that you trust, and confirm the operator keys and share recipients with their owners. A threshold of
+recovery shares gives access to all keys.
 
-Sign with --key and the --cluster-id of what you have read, so that nobody swaps the statement in between. With --node the statement comes
-from the door of the node, and the signature goes there. Compare the id with the other operators.
+To sign, pass --key and the --cluster-id that you reviewed, which prevents the statement from being swapped. Compare
+this id with the other operators. With --node, the statement and signature are exchanged over the node's management API.
 
-With --statement the signature is added to those in the files of --with, and all are written to --out. Once they reach the
-threshold, the default is ` + node.ApprovalsFile + ` beside the statement, which is where the node waits for it. Below the threshold,
-name another file and hand it to the next operator.`,
+With --statement, your signature and those from --with are written to --out. At the threshold, --out defaults to
+` + node.ApprovalsFile + ` next to the statement, where the node expects it. Until then, pass the file to the next operator.`,
 		Example: `  claviger cluster approve --node kds-a.example
   claviger cluster approve --node kds-a.example --cluster-id 4fe6… --key alice.key
   claviger cluster approve --statement genesis-statement.json --cluster-id 4fe6… --key alice.key --out alice.json
@@ -66,9 +65,9 @@ name another file and hand it to the next operator.`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return f.run(cmd.Context(), s) },
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&f.statement, "statement", "", "`file` that the founding node wrote")
-	flags.StringVar(&f.node, "node", "", "`address` of the founding node, as for 'claviger cluster init --node'")
-	flags.StringVar(&f.clusterID, "cluster-id", "", "`id` of the cluster that you read about, as printed without --key; needed to sign")
+	flags.StringVar(&f.statement, "statement", "", "genesis statement `file` written by the first node")
+	flags.StringVar(&f.node, "node", "", "`address` of the first node, as for 'claviger cluster init --node'")
+	flags.StringVar(&f.clusterID, "cluster-id", "", "cluster `id` that you reviewed, as printed without --key; required to sign")
 	flags.StringArrayVar(&f.keys, "key", nil, "`file` with an operator's secret key")
 	flags.StringArrayVar(&f.with, "with", nil, "`file` with approvals of other operators; may be repeated")
 	flags.StringVar(&f.out, "out", "", "`file` to write the approvals to")
@@ -105,7 +104,7 @@ func (f *approveFlags) readStatement(ctx context.Context, s *cli.Streams) (raw j
 		return raw, nil, err
 	}
 	if f.statement != "" || f.out != "" {
-		return nil, nil, cli.Usagef("--node goes without --statement and --out: the node has both files")
+		return nil, nil, cli.Usagef("--node cannot be combined with --statement or --out: the node keeps both files")
 	}
 	f.statement = "the statement of " + f.node
 	if c, err = doorOf(f.node); err == nil {
@@ -116,10 +115,10 @@ func (f *approveFlags) readStatement(ctx context.Context, s *cli.Streams) (raw j
 
 func (f *approveFlags) run(ctx context.Context, s *cli.Streams) error {
 	if f.statement == "" && f.node == "" {
-		return cli.Usagef("--statement is missing; it lies in data/genesis/%s of the founding node. Or name that node with --node", node.StatementFile)
+		return cli.Usagef("--statement is missing; use data/genesis/%s from the first node, or specify that node with --node", node.StatementFile)
 	}
 	if len(f.keys) > 0 && f.clusterID == "" {
-		return cli.Usagef("--key goes with --cluster-id: look first, without --key, and name the cluster that you have read about")
+		return cli.Usagef("--key requires --cluster-id: run the command without --key, review the statement, and pass the id that it prints")
 	}
 	if err := files.Keeps(f.out, f.keys); err != nil {
 		return err
@@ -143,7 +142,7 @@ func (f *approveFlags) run(ctx context.Context, s *cli.Streams) error {
 	if same, err := meant(f.clusterID, id); err != nil {
 		return err
 	} else if !same {
-		return fmt.Errorf("%s is of cluster %s and not of the one you have read about: somebody has put another file here; look again, and ask the other operators", f.statement, view.ClusterID)
+		return fmt.Errorf("%s belongs to cluster %s, not the one that you reviewed: somebody has put another file here. Review it again and check with the other operators", f.statement, view.ClusterID)
 	}
 	t, err := f.trust.OpenFor(s, m)
 	if err != nil {
@@ -297,12 +296,12 @@ func (v *genesisView) writeStatement(w io.Writer) {
 	}
 	switch {
 	case len(v.Recipients) > 0:
-		table.Add("recovery key", "any %d of the %d shares give back all keys", v.Threshold, len(v.Operators))
+		table.Add("recovery key", "any %d of the %d shares can recover all keys", v.Threshold, len(v.Operators))
 		for _, line := range classicalSharesWarning(v.Recipients, v.Threshold) {
 			table.Add("", "%s", line)
 		}
 	case !v.Simulated:
-		table.Add("recovery key", "NONE: all keys are lost for ever once a majority of the nodes is lost at a time")
+		table.Add("recovery key", "NONE: all keys are permanently lost if the cluster loses its quorum of nodes")
 	}
 	writeAdmission(table, v.OpenSlots, v.Moves)
 	writeAWS(table, v.AWS)
@@ -321,15 +320,15 @@ func (v *genesisView) write(w io.Writer) {
 	v.writeStatement(w)
 	switch missing := int(v.Threshold) - len(v.Approved); {
 	case !v.Evidence.OK:
-		fmt.Fprintln(w, "Nothing was signed: this statement must not be.")
+		fmt.Fprintln(w, "Nothing was signed: this statement failed verification. Do not sign it.")
 	case v.Approvals == "" && len(v.Approved) > 0:
-		fmt.Fprintf(w, "Signed. The node says that it has %d of %d approvals. When they suffice, 'claviger cluster apply' or 'setup' goes on.\n", v.AtNode, v.Threshold)
+		fmt.Fprintf(w, "Signed. The node reports %d of %d approvals. Once it has enough, continue with 'claviger cluster apply' or 'setup'.\n", v.AtNode, v.Threshold)
 	case v.Approvals == "":
-		fmt.Fprintln(w, "Nothing was signed, so nothing has changed. If all of this is as you agreed, sign it with --key and --cluster-id "+v.ClusterID+".")
+		fmt.Fprintln(w, "Nothing was signed, so nothing has changed. If the statement is correct, sign it with --key and --cluster-id "+v.ClusterID+".")
 	case missing > 0:
 		fmt.Fprintf(w, "Wrote %d of %d approvals to %s. The next operator adds theirs with --with %s.\n", len(v.Approved), v.Threshold, v.Approvals, remedy.Path(v.Approvals))
 	default:
-		fmt.Fprintf(w, "Wrote %d approvals to %s, which suffice. The node waits for them in %s beside its statement.\n",
+		fmt.Fprintf(w, "Wrote %d approvals to %s, which is enough. The node waits for them in %s next to its statement.\n",
 			len(v.Approved), v.Approvals, node.ApprovalsFile)
 	}
 }

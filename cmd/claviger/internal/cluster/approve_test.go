@@ -289,7 +289,7 @@ func TestClusterApproveRefuses(t *testing.T) {
 				c.write(node.StatementFile, st)
 			}
 			shown, errs := c.approve(1, "--key", c.path("op0.key"), "--key", c.path("op1.key"))
-			c.wants(shown, "REFUSED", "Nothing was signed: this statement must not be.")
+			c.wants(shown, "REFUSED", "Nothing was signed: this statement failed verification. Do not sign it.")
 			c.wants(errs, tc.want)
 			if strings.ContainsAny(shown+errs, "\x1b\r") {
 				t.Errorf("control characters of the host's reach the terminal: %q", shown+errs)
@@ -309,7 +309,7 @@ func TestClusterApproveFiles(t *testing.T) {
 
 	// The host swaps the file after the operator has read it.
 	_, errs := c.approve(1, "--key", c.path("op0.key"), "--cluster-id", strings.Repeat("ab", 32), "--out", c.path("x.json"))
-	c.wants(errs, "not of the one you have read about")
+	c.wants(errs, "not the one that you reviewed")
 	if _, err := os.Stat(c.path("x.json")); err == nil {
 		t.Error("it was signed all the same")
 	}
@@ -338,7 +338,7 @@ func TestClusterApproveFiles(t *testing.T) {
 		t.Fatal("the statements are equal")
 	}
 	_, errs = c.approve(1, "--with", c.path("old.json"), "--key", c.path("op1.key"))
-	c.wants(errs, "does not bind")
+	c.wants(errs, "for a different statement")
 	_, stranger, err := ed25519.GenerateKey(nil)
 	if err != nil {
 		t.Fatal(err)

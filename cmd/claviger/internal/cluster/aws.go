@@ -15,8 +15,8 @@ import (
 
 // awsAllowed is what operators read before they allow AWS, and afterwards.
 var awsAllowed = []string{
-	"instances and enclaves of AWS are accepted. AWS itself is trusted for their evidence",
-	"every customer of AWS can ask for the keys of its own code, within the quotas for constraints",
+	"AWS instances and enclaves are accepted. AWS itself is trusted for their evidence",
+	"any AWS customer can request keys for their own code, within the quotas for constraints",
 }
 
 // writeAWS shows the switch if it is on.
@@ -30,30 +30,30 @@ func clusterAWSCommand(s *cli.Streams) *cobra.Command {
 	var f statementFlags
 	var allow, refuse bool
 	cmd := &cobra.Command{
-		Use: "aws", Short: "Allow or refuse instances and enclaves of AWS, as an operator",
-		Long: `A cluster refuses evidence of AWS until its operators allow it, because every customer of AWS gets such evidence for cents. The switch
-covers instances with NitroTPM, and Nitro Enclaves. It gives nobody the keys of others: constraints and policies must still name the code.
+		Use: "aws", Short: "Allow or refuse AWS instances and enclaves, as an operator",
+		Long: `A cluster refuses AWS evidence by default, because any AWS customer can obtain it cheaply. This setting covers NitroTPM instances
+and Nitro Enclaves. Allowing AWS does not expose existing keys: a workload must still satisfy the key's constraint or policy.
 
---refuse stops all apps on AWS. It is not accepted while a node runs on AWS, or while the node policy names an instance.
-'claviger cluster status' has a row AWS while the switch is on. A recovery keeps the switch.` + howToSign,
+--refuse cuts off all apps on AWS. It fails while a node runs on AWS or the node policy lists an AWS instance.
+'claviger cluster status' shows an AWS row while AWS is allowed. The setting survives a recovery.` + howToSign,
 		Example: `  claviger cluster aws --allow --cluster cluster.json
   claviger cluster aws --allow --cluster cluster.json --key operator.key`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if allow == refuse {
-				return cli.Usagef("give either --allow or --refuse; 'claviger cluster status' shows what is in force")
+				return cli.Usagef("specify either --allow or --refuse; 'claviger cluster status' shows the current setting")
 			}
 			return f.run(cmd, s, func(now api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
 				says := awsAllowed
 				if refuse {
-					says = []string{"instances and enclaves of AWS are refused: apps there get no more keys, secrets or certificates"}
+					says = []string{"AWS instances and enclaves are refused: apps there no longer receive keys, secrets or certificates"}
 				}
 				return &api.AWSSwitch{Allow: allow}, says, checkAWSSwitch(now, allow)
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&allow, "allow", false, "accept evidence of AWS")
-	cmd.Flags().BoolVar(&refuse, "refuse", false, "refuse evidence of AWS")
+	cmd.Flags().BoolVar(&allow, "allow", false, "accept AWS evidence")
+	cmd.Flags().BoolVar(&refuse, "refuse", false, "refuse AWS evidence")
 	f.register(s, cmd.Flags())
 	return cmd
 }
@@ -63,11 +63,11 @@ func checkAWSSwitch(now api.Cluster, allow bool) error {
 	onAWS := slices.IndexFunc(now.Members, func(m api.Member) bool { return attest.TEE(m.TEE).OnAWS() })
 	switch {
 	case now.Level < state.LevelAWS:
-		return fmt.Errorf("AWS needs feature level %d, and the cluster is at %d; update all nodes first", state.LevelAWS, now.Level)
+		return fmt.Errorf("AWS needs feature level %d, but the cluster is at %d; update all nodes first", state.LevelAWS, now.Level)
 	case !allow && onAWS >= 0:
-		return fmt.Errorf("node %s runs on AWS; first move it to another kind of machine, or remove its slot", now.Members[onAWS].Slot)
+		return fmt.Errorf("node %s runs on AWS; first reschedule it to another platform, or remove its slot", now.Members[onAWS].Slot)
 	case !allow && state.NamesAWS(now.NodePolicyNow):
-		return errors.New("the node policy names instances of AWS; first remove them with 'claviger cluster policy --remove'")
+		return errors.New("the node policy lists AWS instances; first remove them with 'claviger cluster policy --remove'")
 	}
 	return nil
 }

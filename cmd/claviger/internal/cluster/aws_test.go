@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	awsRow       = "enclaves of AWS are accepted"
+	awsRow       = "AWS instances and enclaves are accepted"
 	onProduction = " --cluster @production/cluster.json"
 	byTwo        = onProduction + " --key @alice.key --key @bob.key"
 )
@@ -44,7 +44,7 @@ func TestOperatorsOnAWSNeedADayForEachStep(t *testing.T) {
 	s.passADay()
 	s.says(0, "3 nodes vote", "setup @production")
 	status := s.says(0, awsRow, "status"+onProduction)
-	if !strings.Contains(status, "nitro-tpm PCR2 ") || strings.Contains(strings.ToLower(status), "collateral") || !strings.Contains(status, "an update ends none") {
+	if !strings.Contains(status, "nitro-tpm PCR2 ") || strings.Contains(strings.ToLower(status), "collateral") || !strings.Contains(status, "an update affects none") {
 		t.Errorf("the status lacks the registers, or has a false alarm:\n%s", status)
 	}
 	s.says(1, "runs on AWS", "aws --refuse"+byTwo)

@@ -27,12 +27,12 @@ type bindingsFlags struct {
 func clusterBindingsCommand(s *cli.Streams) *cobra.Command {
 	var f bindingsFlags
 	cmd := &cobra.Command{
-		Use: "bindings", Short: "List the constraints that have registers, and free their room, as an operator",
-		Long: fmt.Sprintf(`Anybody with a genuine enclave can invent constraints and fill their room for registers. The cluster knows only a hash of each.
-This command lists these ids, the oldest first. --keep leaves your own constraints out.
+		Use: "bindings", Short: "List or drop the constraints that use rollback registers, as an operator",
+		Long: fmt.Sprintf(`Anyone with a genuine enclave can invent constraints and exhaust the cluster's capacity for rollback registers. This command
+lists the constraints by id (the cluster stores only their hashes), oldest first. Use --keep to exclude your own.
 
-Save the list, delete the lines of all constraints that may belong to a user, and give the file to --drop-unsafe. A statement takes up to
-%d lines. The stores of these constraints never open again.`, api.MaxBindings) + howToSign,
+To free capacity, save the list, delete every line that may belong to a legitimate workload, and pass the file to
+--drop-unsafe. One statement drops up to %d constraints. Their stores can never be opened again.`, api.MaxBindings) + howToSign,
 		Example: `  claviger cluster bindings --keep C:4fe6… --cluster cluster.json > strangers.txt
   claviger cluster bindings --keep C:4fe6… --drop-unsafe strangers.txt --key operator.key --cluster cluster.json`,
 		Args: cobra.NoArgs,
@@ -52,7 +52,7 @@ Save the list, delete the lines of all constraints that may belong to a user, an
 		},
 	}
 	cmd.Flags().StringArrayVar(&f.keep, "keep", nil, "`constraint` that is neither listed nor dropped; may be repeated")
-	cmd.Flags().StringVar(&f.drop, "drop-unsafe", "", "`file` whose lines begin with the ids to drop for good")
+	cmd.Flags().StringVar(&f.drop, "drop-unsafe", "", "`file` whose lines begin with the ids to drop permanently")
 	f.register(s, cmd.Flags())
 	return cmd
 }
@@ -79,7 +79,7 @@ func (f *bindingsFlags) list(cmd *cobra.Command) (list []api.Binding, err error)
 		}
 		at := slices.IndexFunc(list, func(b api.Binding) bool { return b.ID == id })
 		if at < 0 { // a mistake would leave the real one unprotected
-			return nil, cli.Usagef("--keep %s: this constraint has no registers, or stands twice; compare it with the app's", c)
+			return nil, cli.Usagef("--keep %s: this constraint has no registers, or is listed twice; compare it with the app's", c)
 		}
 		list = slices.Delete(list, at, at+1)
 	}
@@ -114,7 +114,7 @@ func (f *bindingsFlags) dropListed(cmd *cobra.Command, s *cli.Streams, list []ap
 		id, err := api.ParseID(strings.ToLower(words[0]))
 		b, listed := known[id]
 		if err != nil || !listed {
-			return cli.Usagef("%s, line %d: %.64q is not in the list, belongs to --keep, or stands twice", f.drop, i+1, words[0])
+			return cli.Usagef("%s, line %d: %.64q is not in the list, belongs to --keep, or is listed twice", f.drop, i+1, words[0])
 		}
 		delete(known, id)
 		drop.IDs, registers = append(drop.IDs, id), registers+b.Registers
@@ -128,8 +128,8 @@ func (f *bindingsFlags) dropListed(cmd *cobra.Command, s *cli.Streams, list []ap
 	}
 	return f.run(cmd, s, func(c api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
 		return &drop, []string{
-			fmt.Sprintf("removes ALL %d registers of %d constraints for good; %d of them are not for debug enclaves", registers, len(drop.IDs), production),
-			"their stores and their backups never open again, and they can make no new ones",
+			fmt.Sprintf("removes ALL %d registers of %d constraints permanently; %d of them are not for debug enclaves", registers, len(drop.IDs), production),
+			"their stores and backups can never be opened again, and they cannot create new ones",
 		}, needsSecrets(c)
 	})
 }

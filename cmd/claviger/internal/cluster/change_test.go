@@ -131,7 +131,7 @@ func TestOperatorsChangeACluster(t *testing.T) {
 	other := slices.Clone(join)
 	other[2] = "c"
 	_, text = g.cluster(1, append(other, "--key", g.key(1), "--with", g.path("join.json"))...)
-	g.wants(text, "another content")
+	g.wants(text, "different content")
 	g.claviger(0, "cluster", "operator-key", "--out", g.path("stranger.key"))
 	_, text = g.cluster(1, append(join, "--key", g.path("stranger.key"), "--with", g.path("join.json"))...)
 	g.wants(text, "does not name this key", "nothing was signed")
@@ -139,7 +139,7 @@ func TestOperatorsChangeACluster(t *testing.T) {
 	g.wants(out, "accepted", "at index")
 	g.ready(b)
 	_, text = g.cluster(1, append(join, "--key", g.key(1), "--with", g.path("join.json"))...)
-	g.wants(text, "another statement has come first")
+	g.wants(text, "another statement was accepted first")
 
 	for _, what := range []string{"status", "policy", "stop"} { // what is of an older epoch than was seen is not looked at
 		_, text = g.cluster(1, what, "--min-epoch", "2")
@@ -220,13 +220,13 @@ func (g *governed) policy() {
 	out, _ = g.cluster(0, "policy", "--add", next.Constraint(), "--key", g.key(0), "--key", g.key(1))
 	g.wants(out, "becomes version 2", "adds", "keeps", "accepted")
 	out, _ = g.cluster(0, "policy")
-	g.wants(out, "version 2, by a statement of epoch 1, whose signatures are good", next.Constraint())
+	g.wants(out, "version 2, by a verified statement of epoch 1", next.Constraint())
 	_, text := g.cluster(2, "policy", "--add", next.Constraint())
-	g.wants(text, "has it already")
+	g.wants(text, "already contains it")
 	_, text = g.cluster(2, "policy", "--add", strings.Replace(next.Constraint(), "SEC:STALE", "SEC:INSECURE", 1))
 	g.wants(text, "debug enclaves")
 	_, text = g.cluster(2, "policy", "--remove", next.Constraint(), "--remove", simworld.NodeImage.Constraint())
-	g.wants(text, "nothing would be left")
+	g.wants(text, "the node policy would be empty")
 	out, _ = g.cluster(0, "policy", "--remove", next.Constraint(), "--key", g.key(0), "--key", g.key(1))
 	g.wants(out, "becomes version 3", "removes")
 }

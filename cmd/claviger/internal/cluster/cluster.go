@@ -9,7 +9,7 @@ import (
 
 // Command returns the group with all its commands.
 func Command(s *cli.Streams) *cobra.Command {
-	return cli.Group("cluster", "Look at a cluster, found one, change it, and recover it",
+	return cli.Group("cluster", "Bootstrap, inspect, change and recover a cluster",
 		clusterStatusCommand(s), clusterMayStopCommand(s), clusterOperatorKeyCommand(s), clusterNodeCommand(s), clusterInitCommand(s), clusterSetupCommand(s), clusterApproveCommand(s), clusterCollectCommand(s),
 		clusterJoinCommand(s), clusterMovesCommand(s), clusterRemoveCommand(s), clusterPolicyCommand(s), clusterTeamCommand(s), clusterQuotasCommand(s), clusterOperatorsCommand(s), clusterRegistersCommand(s), clusterStopCommand(s), clusterPruneCommand(s),
 		clusterRightsCommand(s), clusterClockLeadCommand(s), clusterBindingsCommand(s), clusterFirmwareCommand(s), clusterAWSCommand(s), clusterRecoverCommand(s))

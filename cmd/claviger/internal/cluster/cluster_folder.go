@@ -60,16 +60,16 @@ type folderNode struct {
 // registerOrders adds the flags of commands that configure nodes.
 func (t *clusterFolder) registerOrders(cmd *cobra.Command) {
 	t.register(cmd)
-	cmd.Flags().StringArrayVar(&t.constraints, "constraint", nil, "`constraint` that a node must satisfy before it gets the join key; default the last node policy that DIR knows; may be repeated")
+	cmd.Flags().StringArrayVar(&t.constraints, "constraint", nil, "`constraint` that a node must satisfy before it gets the join key; default the last node policy recorded in DIR; may be repeated")
 	cmd.Flags().StringVar(&t.keyFile, "management-key", "", "`file` with your management key; default DIR/setup.key")
-	cmd.Flags().BoolVar(&t.takeOver, "take-over", false, "take a node without data from another setup key")
+	cmd.Flags().BoolVar(&t.takeOver, "take-over", false, "take over a node that has no data and was configured with another setup key")
 }
 
 func (t *clusterFolder) open(s *cli.Streams, dir string) error {
 	t.streams, t.dir = s, dir
 	key, err := ReadOperator(s, cmp.Or(t.keyFile, filepath.Join(dir, setupKeyFile)))
 	if err != nil {
-		return fmt.Errorf("%w; name the folder that 'claviger cluster init' has written", err)
+		return fmt.Errorf("%w; specify the folder that 'claviger cluster init' has written", err)
 	}
 	if t.key, err = door.Certificate(key); err != nil {
 		return err
@@ -145,9 +145,9 @@ func (t *clusterFolder) verify(ctx context.Context, n *folderNode) error {
 	view, err := t.examine(ctx, t.streams, n.doorClient, false, lines)
 	switch {
 	case errors.Is(err, node.ErrNodePolicy):
-		return fmt.Errorf("%w\nIf the node policy has changed since the genesis, name the constraints in force with --constraint", err)
+		return fmt.Errorf("%w\nIf the node policy has changed since the genesis, specify the current constraints with --constraint", err)
 	case err == nil && view.Simulated != (n.config.Sim != nil):
-		return fmt.Errorf("%s: one of this node and its %s is simulated, and the other is not", n.address, nodeFile)
+		return fmt.Errorf("%s: the node and its %s disagree about whether the cluster is simulated", n.address, nodeFile)
 	}
 	return err
 }
@@ -257,7 +257,7 @@ func (t *clusterFolder) collect(ctx context.Context, n *folderNode, archives int
 	}
 	list, left := lasting(list, nil, archives)
 	if left > 0 && archives > 0 {
-		t.streams.Notice(fmt.Sprintf("node %s has %d older archives, which stay there", n.config.Slot, left))
+		t.streams.Notice(fmt.Sprintf("node %s has %d older archives, which were not copied", n.config.Slot, left))
 	}
 	if err := setAsideOutdated(n.folder, list); err != nil {
 		return nil, err
@@ -290,7 +290,7 @@ func (n *folderNode) download(ctx context.Context, e door.Entry, to door.Folder)
 	return n.exchange(ctx, http.MethodGet, door.FilesPath+e.Name, nil, e.Size, func(r *http.Response) error {
 		// The HTTP client holds the body to ContentLength. The archive of a running node may have grown since the listing.
 		if r.ContentLength < e.Size || r.ContentLength > e.Size && archiveOf(e.Name) == "" {
-			return errors.New("the file has another size than the node has said; repeat the command")
+			return errors.New("the file's size differs from what the node reported; repeat the command")
 		}
 		return to.Write(e.Name, io.LimitReader(r.Body, e.Size))
 	})
@@ -338,13 +338,13 @@ func (n *folderNode) keyFiles(list []door.Entry) (paths []string) {
 func clusterCollectCommand(s *cli.Streams) *cobra.Command {
 	var t clusterFolder
 	cmd := &cobra.Command{
-		Use: "collect DIR SLOT", Short: "Copy shares, wrapped roots and archives from a node without login",
-		Long: `Waits for the door of a node, and copies its encrypted shares, its wrapped roots and its newest archives to DIR/SLOT/data. The door of a
-node that serves is closed: start this command, and then restart the node. It joins again ten seconds after the copy.
+		Use: "collect DIR SLOT", Short: "Copy recovery shares, wrapped root secrets and archives from a node",
+		Long: `Copies a node's encrypted recovery shares, wrapped root secrets and newest archives to DIR/SLOT/data. A node offers these
+files only before it starts serving, so start this command and then restart the node. It rejoins ten seconds after the copy.
 
-The node must satisfy the node policy. 'claviger cluster snapshot' makes a backup without a restart.
+The node must satisfy the node policy. To back up without a restart, use 'claviger cluster snapshot'.
 
-No file in DIR is replaced. Only a rehearsal proves that shares and wrapped roots are the right ones.`,
+Existing files in DIR are never replaced. Rehearse a recovery to verify that the copied files work.`,
 		Example: "  claviger cluster collect production c",
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -371,12 +371,12 @@ No file in DIR is replaced. Only a rehearsal proves that shares and wrapped root
 			if err != nil {
 				return err
 			}
-			return t.print(progress{State: "collected", Files: n.keyFiles(list), text: "The archives are beside these files."})
+			return t.print(progress{State: "collected", Files: n.keyFiles(list), text: "The archives are next to these files."})
 		},
 	}
 	cmd.Flags().StringArrayVar(&t.constraints, "constraint", nil, "`constraint` that the node must satisfy; default the node policy; may be repeated")
 	cmd.Flags().StringVar(&t.sim, "sim", "", connect.WorldHelp+", if the nodes are simulated")
-	cmd.Flags().DurationVar(&t.timeout, "timeout", 10*time.Minute, "wait so long for the node")
+	cmd.Flags().DurationVar(&t.timeout, "timeout", 10*time.Minute, "how long to wait for the node")
 	return cmd
 }
 
@@ -384,7 +384,7 @@ No file in DIR is replaced. Only a rehearsal proves that shares and wrapped root
 func (t *clusterFolder) awaitRestart(ctx context.Context, n *folderNode) (*door.Status, error) {
 	status, err := n.await(ctx, t.timeout, false, anyStatus)
 	if errors.Is(err, errServes) {
-		t.streams.Notice(fmt.Sprintf("node %s serves. Ask 'claviger cluster may-stop', and restart its machine now; this command waits", n.config.Slot))
+		t.streams.Notice(fmt.Sprintf("node %s is serving. Check 'claviger cluster may-stop', then restart its machine; this command waits", n.config.Slot))
 		return n.await(ctx, t.timeout, true, anyStatus)
 	}
 	return status, err

@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-var errOtherCompanion = errors.New("it differs in what is signed with the statement")
+var errOtherCompanion = errors.New("the additional terms signed with the statement differ")
 
 // companion collects signatures of a second message that operators sign together with a statement. Without a message it collects none,
 // and refuses files that have one.

@@ -27,8 +27,8 @@ const (
 )
 
 var (
-	errServes = errors.New("its door is closed, because the node serves")
-	errSilent = errors.New("no door answers")
+	errServes = errors.New("its setup endpoint is closed, because the node is serving")
+	errSilent = errors.New("the management API does not answer")
 )
 
 // doorClient talks to the door of one node. All answers are a stranger's word, until verify or a signature says more.
@@ -50,7 +50,7 @@ func newDoorClient(address string, setupKey ...tls.Certificate) *doorClient {
 		VerifyConnection: func(s tls.ConnectionState) error {
 			c.greeted.Store(true)
 			if pinned := c.pinned.Load(); pinned != nil && *pinned != door.ReportData(s.PeerCertificates[0]) {
-				return errors.New("another process answers now than the one that was verified")
+				return errors.New("the process that answers is no longer the one that was verified")
 			}
 			return nil
 		}}
@@ -134,7 +134,7 @@ func (c *doorClient) call(ctx context.Context, path string, message, answer any)
 
 func decodeAnswer(r *http.Response, v any) error {
 	if err := json.NewDecoder(io.LimitReader(r.Body, door.MaxMessage)).Decode(v); err != nil {
-		return fmt.Errorf("the answer is cut, too large or malformed: %s", quoted(err.Error()))
+		return fmt.Errorf("the response is truncated, too large or malformed: %s", quoted(err.Error()))
 	}
 	return nil
 }
@@ -183,7 +183,7 @@ func needsPeople(s *door.Status) bool {
 func (c *doorClient) problem(s *door.Status) error {
 	text := fmt.Sprintf("%s is %s", c.address, quoted(string(s.State)))
 	if s.Problem != "" {
-		return errors.New(text + ", and says: " + quoted(s.Problem))
+		return errors.New(text + ", and reports: " + quoted(s.Problem))
 	}
 	for _, line := range s.Log[max(0, len(s.Log)-6):] {
 		text += "\n  its log: " + quoted(line)

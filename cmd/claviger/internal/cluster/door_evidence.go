@@ -32,7 +32,7 @@ const doorPatience = 2 * time.Minute
 
 func (f *doorFlags) register(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.sim, "sim", "", connect.WorldHelp+", if the nodes are simulated")
-	cmd.Flags().DurationVar(&f.timeout, "timeout", doorPatience, "wait so long for a node")
+	cmd.Flags().DurationVar(&f.timeout, "timeout", doorPatience, "how long to wait for a node")
 }
 
 // nodeView is what a door has shown.
@@ -51,12 +51,12 @@ func clusterNodeCommand(s *cli.Streams) *cobra.Command {
 	var f doorFlags
 	var kernelHashes bool
 	cmd := &cobra.Command{
-		Use: "node ADDRESS", Short: "Show the evidence of a node that does not serve yet",
-		Long: `Asks a node that runs with 'clavigerd --setup' for its evidence, verifies it, and prints its registers and the constraint that names them.
-The node needs no configuration. On TDX the constraint has RTMR0 too, so it holds only for machines of the same size and kind.
+		Use: "node ADDRESS", Short: "Show the attestation evidence of a node that is not serving yet",
+		Long: `Verifies the evidence of a node that runs 'clavigerd --setup', and prints its measurement registers and the matching constraint.
+The node needs no configuration. On TDX the constraint includes RTMR0, so it matches only machines of the same size and type.
 
-The evidence proves what runs at the address, and not that it is your build. Compare the registers with those of 'claviger measure'.
-ADDRESS is as in 'claviger cluster init --node'.`,
+The evidence shows what runs at the address, not that it is your build. Compare the measurements with 'claviger measure'. Write
+ADDRESS as for 'claviger cluster init --node'.`,
 		Example: "  claviger cluster node kds-a.example",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -96,9 +96,9 @@ func (f *doorFlags) examine(ctx context.Context, s *cli.Streams, c *doorClient, 
 		view.satisfies = func(constraints []string) error { return nodepolicy.Check(constraints, v, now) }
 		switch {
 		case v.Claims().ReportData != binding:
-			return errors.New("the quote is of another process than the one that answers")
+			return errors.New("the quote does not belong to the process that answers")
 		case v.Claims().Debug:
-			return errors.New("the machine is in debug mode, where its host reads its memory")
+			return errors.New("the machine is in debug mode, where its host can read its memory")
 		case nodePolicy == nil:
 			return nil
 		}
@@ -184,5 +184,5 @@ func (v *nodeView) write(w io.Writer) {
 	} else if v.Constraint != "" {
 		table.Add("constraint", "%s", v.Constraint)
 	}
-	table.Add("the node says", "%s; has a setup key: %t", quoted(string(v.Status.State)), v.Status.Claimed)
+	table.Add("node reports", "%s; has a setup key: %t", quoted(string(v.Status.State)), v.Status.Claimed)
 }

@@ -34,8 +34,8 @@ func TestNextEvaluationInTheStatus(t *testing.T) {
 	if out := bare.String(); !strings.Contains(out, "their TCB is SWHardeningNeeded. Update") {
 		t.Error(out)
 	}
-	if out := text.String(); !strings.Contains(out, "From about 13 February 2027, 7 of 22 machines get no keys: by Intel's evaluation 21 their TCB is OutOfDate (INTEL-SA-01314)") ||
-		!strings.Contains(out, "among them the nodes b,") || strings.Count(out, "SOON") != 1 {
+	if out := text.String(); !strings.Contains(out, "From about 13 February 2027, 7 of 22 machines will be refused keys: according to Intel's evaluation 21 their TCB is OutOfDate (INTEL-SA-01314)") ||
+		!strings.Contains(out, "this includes the nodes b,") || strings.Count(out, "SOON") != 1 {
 		t.Error(out)
 	}
 }
@@ -52,7 +52,7 @@ func TestNextBulletinsInTheStatus(t *testing.T) {
 	v.NextEvaluations = mergeEvaluations(v.Health)
 	var text strings.Builder
 	v.write(&text)
-	if out := text.String(); strings.Count(out, "1 March 2027, 1 of 4 machines get no keys: by AMD's bulletins their TCB is OutOfDate (AMD-SB-3020)") != 2 {
+	if out := text.String(); strings.Count(out, "1 March 2027, 1 of 4 machines will be refused keys: according to AMD's bulletins their TCB is OutOfDate (AMD-SB-3020)") != 2 {
 		t.Error(out)
 	}
 }

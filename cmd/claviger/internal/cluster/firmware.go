@@ -17,9 +17,9 @@ func clusterFirmwareCommand(s *cli.Streams) *cobra.Command {
 	var f policyFlags
 	var next firmware.Flags
 	cmd := &cobra.Command{
-		Use: "firmware ENDORSEMENT", Short: "Let nodes in with a firmware that Google has signed, as an operator",
-		Long: `Verifies Google's launch endorsement in a file, and makes a statement that adds this firmware to the node policy. Do it before the firmware
-arrives, and no node is refused for it.
+		Use: "firmware ENDORSEMENT", Short: "Add Google-signed firmware to the node policy, as an operator",
+		Long: `Verifies a Google launch endorsement, and creates a statement that adds its firmware to the node policy. Run this before
+Google rolls out the firmware, so that restarted nodes are not refused.
 
 ` + firmware.HowItExtends + howToSign,
 		Example: `  claviger cluster firmware next.binarypb --cluster cluster.json --key alice.key --out firmware.json
@@ -70,8 +70,8 @@ func (f *policyFlags) checkFirmware(old, next []string) (says []string, err erro
 		says = append(says, fmt.Sprintf("ATTENTION: the new build is refused on firmware %.16s…; if a machine can still get that firmware, also --add %q", e.Firmware, constraintOf(e)))
 	}
 	if len(ending) > 0 {
-		return nil, cli.Usagef("the node policy has another firmware, which the new build does not get, so nodes that restart on it would stay out. Also give %s. "+
-			"If no machine has that firmware or will get it, name its constraints with --remove in place of --then-remove", strings.Join(ending, " "))
+		return nil, cli.Usagef("the new build is not allowed on every firmware in the node policy, so a node that restarts on another firmware could not rejoin. "+
+			"Also give %s. If no machine will run that firmware, use --remove instead of --then-remove for its constraints", strings.Join(ending, " "))
 	}
 	return says, nil
 }

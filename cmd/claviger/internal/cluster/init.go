@@ -33,19 +33,19 @@ type initFlags struct {
 func clusterInitCommand(s *cli.Streams) *cobra.Command {
 	var f initFlags
 	cmd := &cobra.Command{
-		Use: "init DIR", Short: "Write the files of a new cluster's nodes",
-		Long: `Writes cluster.yaml and the management key setup.key for 'claviger cluster apply', and a folder for each node. The first node bootstraps
-the cluster. The command signs nothing and needs no secret: the operators read all of its decisions again in 'claviger cluster approve'.
+		Use: "init DIR", Short: "Generate the configuration for a new cluster",
+		Long: `Writes cluster.yaml, the management key setup.key and a folder for each node, for use with 'claviger cluster apply'. The first node
+bootstraps the cluster. This command signs nothing: the operators review its choices in 'claviger cluster approve'.
 
---from-nodes takes the node policy from the evidence of the nodes, as 'claviger cluster node' shows it. --here is a file with the output of
-'claviger here' on a machine with the nodes' image. Give one for each kind of machine. --operator is a file with the output of
-'claviger cluster operator-key --share-key'. Both may be text or JSON.
+--from-nodes derives the node policy from the nodes' evidence. Alternatively, pass --here with the output of 'claviger here' from each type
+of machine. --operator takes the output of 'claviger cluster operator-key --share-key'. Both files can be text or JSON.
 
-A machine can report any code, so pin the image with --expected, and the firmware with --firmware unless 'claviger measure' has had it.
-The command then refuses other measurements. Without a pin it only warns, and 'claviger cluster apply' refuses to bootstrap.
+A machine could be running any code, so pin the image with --expected, and the firmware with --firmware unless you passed it to
+'claviger measure'. Other measurements are then refused. Without a pin, this command warns and 'claviger cluster apply' refuses to
+bootstrap.
 
-The nodes after the first join with the join key. Check the members before you use the cluster. With --tickets and --moves 0, the operators
-approve each machine. With --moves 0 alone, any machine that satisfies the node policy can take the place of a node that has not joined yet.`,
+The other nodes join with the join key, so check the members before you use the cluster. With --tickets and --moves 0, the operators approve
+each machine. With --moves 0 alone, any machine that satisfies the node policy can take the slot of a node that has not joined yet.`,
 		Example: `  claviger cluster init production --from-nodes --operator alice.txt --operator bob.txt --operator carol.txt \
     --expected registers.json --node kds-a.example --node kds-b.example --node kds-c.example`,
 		Args: cobra.ExactArgs(1),
@@ -67,10 +67,10 @@ approve each machine. With --moves 0 alone, any machine that satisfies the node 
 	flags.StringArrayVar(&f.image.Firmware, "firmware", nil, "`file` with Google's endorsement of the nodes' firmware; may be repeated")
 	flags.StringArrayVar(&f.here, "here", nil, "`file` with the output of 'claviger here'; may be repeated")
 	flags.StringArrayVar(&f.constraints, "constraint", nil, "`constraint` for the node policy, as from 'claviger measure'; may be repeated")
-	flags.StringVar(&f.name, "name", "", "`name` of the cluster; default that of DIR")
-	flags.Uint64Var(&f.threshold, "threshold", 0, "`number` of operators who must sign; default more than half")
-	flags.Uint64Var(&f.moves, "moves", clusterspec.DefaultMoves, "`number` of moves to other machines that the join key allows; 0 makes no join key")
-	flags.BoolVar(&f.tickets, "tickets", false, "let each further node wait for 'claviger cluster join'")
+	flags.StringVar(&f.name, "name", "", "`name` of the cluster; default taken from DIR")
+	flags.Uint64Var(&f.threshold, "threshold", 0, "`number` of operators who must sign; default a majority")
+	flags.Uint64Var(&f.moves, "moves", clusterspec.DefaultMoves, "`number` of times that the join key may reschedule nodes to other machines; 0 creates no join key")
+	flags.BoolVar(&f.tickets, "tickets", false, "require 'claviger cluster join' for each node after the first")
 	flags.BoolVar(&f.aws, "aws", false, "accept apps on AWS from the start, as 'claviger cluster aws --allow' would later; nodes on AWS imply it")
 	flags.StringVar(&f.sim, "sim", "", connect.WorldHelp+", if the machines of --here are simulated")
 	return cmd
@@ -112,7 +112,7 @@ func (f *initFlags) run(ctx context.Context, s *cli.Streams, dir string) error {
 	}
 	list = append(list, copies...)
 	if _, err := files.CreateAll(dir, list); errors.Is(err, fs.ErrExist) {
-		return fmt.Errorf("%w; name another folder", err)
+		return fmt.Errorf("%w; specify another folder", err)
 	} else if err != nil {
 		return err
 	}
@@ -186,14 +186,14 @@ func (f *initFlags) readMachines(ctx context.Context, s *cli.Streams, c *foundin
 			return err
 		}
 		if earlier := answered[m.process]; f.fromNodes && earlier != "" {
-			return cli.Usagef("%s and %s lead to the same machine; name each node once", earlier, name)
+			return cli.Usagef("%s and %s lead to the same machine; specify each node once", earlier, name)
 		}
 		answered[m.process] = name
 		if i == 0 && m.Simulated {
 			simulated, c.kind = true, m.Kind
 		}
 		if m.Simulated != simulated {
-			return cli.Usagef("%s: a cluster cannot have both simulated and real machines; give only one sort, and --sim only with simulated ones", name)
+			return cli.Usagef("%s: a cluster cannot have both simulated and real machines; use only one kind, and pass --sim only with simulated ones", name)
 		}
 		line, err := nodeConstraints(name, []string{m.Constraint})
 		if err != nil {
@@ -227,7 +227,7 @@ func (f *initFlags) readOperators(s *cli.Streams, c *founding) (api.Operators, e
 		return o, cli.Usagef("--operator is missing; ask each operator for the output of 'claviger cluster operator-key --out KEY --share-key SHARE-KEY'")
 	}
 	if c.Threshold < 1 || c.Threshold > uint64(len(f.operators)) {
-		return o, cli.Usagef("--threshold %d: write 1 to %d, which is the number of operators", c.Threshold, len(f.operators))
+		return o, cli.Usagef("--threshold %d: use 1 to %d, which is the number of operators", c.Threshold, len(f.operators))
 	}
 	for _, name := range f.operators {
 		key, recipient, err := readPublicKeys(s, name)
@@ -235,7 +235,7 @@ func (f *initFlags) readOperators(s *cli.Streams, c *founding) (api.Operators, e
 			return o, err
 		}
 		if slices.Contains(c.Operators, key.String()) || slices.Contains(c.Recipients, recipient) {
-			return o, cli.Usagef("%s has a key of an earlier --operator, and that person would count twice; name each operator once", name)
+			return o, cli.Usagef("%s repeats a key from an earlier --operator, so that person would count twice; list each operator once", name)
 		}
 		o.Keys, c.Operators, c.Recipients = append(o.Keys, key[:]), append(c.Operators, key.String()), append(c.Recipients, recipient)
 	}
@@ -260,7 +260,7 @@ func (c *founding) write(w io.Writer) {
 		table.Add("", "NOT PINNED: nothing has checked the firmware (MRTD), which can forge all other registers. Use --expected and --firmware.")
 	}
 	if c.overNetwork && c.image.IsZero() {
-		table.Add("", "This policy names whatever has answered. Compare EACH line with 'claviger measure' before you sign.")
+		table.Add("", "This policy contains whatever the machines reported. Compare EACH line with 'claviger measure' before you sign.")
 	}
 	table.Add("operators", "%d of %d must sign", c.Threshold, len(c.Operators))
 	table.List("", c.Operators)
@@ -276,12 +276,12 @@ func (c *founding) write(w io.Writer) {
 		return remedy.Path(filepath.Join(c.Dir, n.Slot, filepath.Join(name...)))
 	}
 	first := c.Nodes[0]
-	fmt.Fprintf(w, "\nGive each operator a copy of %s. For nodes that run with --setup, go on with:\n\n  claviger cluster %s %s%s\n",
+	fmt.Fprintf(w, "\nGive each operator a copy of %s. For nodes that run with --setup, continue with:\n\n  claviger cluster %s %s%s\n",
 		remedy.Path(filepath.Join(c.Dir, setupKeyFile)), next, remedy.Path(c.Dir), sim)
 	if c.overNetwork {
 		return
 	}
-	fmt.Fprintf(w, "\nOr take each folder to its machine. Start the first node, and let the operators read and sign its statement:\n\n")
+	fmt.Fprintf(w, "\nOr copy each folder to its machine. Start the first node, and let the operators read and sign its statement:\n\n")
 	fmt.Fprintf(w, "  %s --genesis %s\n", daemon, in(first, nodeFile))
 	fmt.Fprintf(w, "  claviger cluster approve --statement %s%s\n", in(first, "data", "genesis", node.StatementFile), sim)
 	if len(c.Nodes) > 1 {
@@ -297,7 +297,7 @@ func writeAdmission(table cli.Rows, open uint64, moves *api.MovesAllowance) {
 	if moves == nil {
 		table.Add("open slots", "%d machines may join without a ticket of the operators", open)
 		if open > 0 {
-			table.Add("", "  anybody's machine that satisfies the node policy and reaches a peer port can take one, and gets the root secrets")
+			table.Add("", "  any machine that satisfies the node policy and can reach a peer port can take one, and receives the root secrets")
 		}
 		return
 	}
@@ -305,5 +305,5 @@ func writeAdmission(table cli.Rows, open uint64, moves *api.MovesAllowance) {
 	if open > 0 {
 		table.Add("", "  lets %d more nodes join, which get the root secrets; check them with 'claviger cluster status' before you use the cluster", open)
 	}
-	table.Add("", "  lets the hosts of the nodes move them to other machines that satisfy the node policy, %d times in all", moves.Allow)
+	table.Add("", "  lets the hosts reschedule nodes to other machines that satisfy the node policy, %d times in total", moves.Allow)
 }

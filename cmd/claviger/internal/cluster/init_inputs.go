@@ -65,11 +65,11 @@ func readMachine(s *cli.Streams, file string) (m machine, err error) {
 	}
 	switch {
 	case !m.Verified:
-		return m, cli.Usagef("%s does not say that the evidence of a machine verifies; run 'claviger here' there until its exit code is 0, and save its output", file)
+		return m, cli.Usagef("%s does not show verified evidence; run 'claviger here' there until its exit code is 0, and save its output", file)
 	case m.NoNodes:
-		return m, cli.Usagef("%s: nodes cannot run on this machine, because its evidence names no chip; choose another place", file)
+		return m, cli.Usagef("%s: nodes cannot run on this machine, because its evidence has no chip id; choose another platform", file)
 	case m.Constraint == "" || strings.HasPrefix(m.Constraint, "none"):
-		return m, cli.Usagef("%s has no constraint that names the code of the machine; see there why, and name one with --constraint instead", file)
+		return m, cli.Usagef("%s has no constraint that identifies the machine's code; the file explains why. Specify one with --constraint instead", file)
 	}
 	return m, nil
 }
@@ -85,7 +85,7 @@ func askMachine(ctx context.Context, s *cli.Streams, address, sim, dir string) (
 		return machine{}, err
 	}
 	if view.Constraint == "" {
-		return machine{}, cli.Usagef("%s has no constraint that names its code: %s. See 'claviger cluster node --help', and name one with --constraint", address, view.Unnamed)
+		return machine{}, cli.Usagef("%s has no constraint that names its code: %s. See 'claviger cluster node --help', and specify one with --constraint", address, view.Unnamed)
 	}
 	return machine{Simulated: view.Simulated, Constraint: view.Constraint, process: *c.pinned.Load()}, nil
 }
@@ -101,7 +101,7 @@ func readPublicKeys(s *cli.Streams, file string) (key api.ID, recipient string, 
 		o.PublicKey, o.Recipient = rows["public key"], rows["recipient"]
 	}
 	if key, err = api.ParseID(o.PublicKey); err != nil {
-		return key, "", cli.Usagef("%s has no line 'public key' with 64 hex digits; name a file with the output of 'claviger cluster operator-key', and never the secret key", file)
+		return key, "", cli.Usagef("%s has no line 'public key' with 64 hex digits; specify a file with the output of 'claviger cluster operator-key', and never the secret key", file)
 	}
 	if o.Recipient == "" {
 		return key, "", cli.Usagef("%s names no key for the operator's share of the recovery key; add the line 'recipient age1…', or make the keys with --share-key", file)

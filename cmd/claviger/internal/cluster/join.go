@@ -13,13 +13,13 @@ func clusterJoinCommand(s *cli.Streams) *cobra.Command {
 	var f statementFlags
 	var slot, server, platform string
 	cmd := &cobra.Command{
-		Use: "join", Short: "Let a waiting node take a slot, as an operator",
-		Long: `Makes a ticket: one boot of a node, on one machine, may take one slot, once. A node that needs one waits, and its log has this
-command with the slot, the server id of the boot and the id of its platform. The leader has verified the evidence of that boot
-before it says so. What it cannot know is whose machine it is: compare the platform with the one that you have set up, on
-the machine's own console. A slot that another machine holds passes to the new one.
+		Use: "join", Short: "Admit a waiting node to a slot, as an operator",
+		Long: `Creates a single-use join ticket for one boot of a node on one machine. A node that needs a ticket logs this command
+with its slot, server id and platform id. The leader has already verified the node's evidence, but cannot know who owns
+the machine. Compare the platform id with the one on your machine's own console. If another machine holds the slot, it
+loses it.
 
-A node that restarts after a ticket was signed is another boot and needs another ticket, unless it had joined.` + howToSign,
+A node that restarts before it has joined needs a new ticket.` + howToSign,
 		Example: `  claviger cluster join --cluster cluster.json --slot d --server 5b1d… --platform 90ac…
   claviger cluster join --cluster cluster.json --slot d --server 5b1d… --platform 90ac… --key alice.key --out d.json
   claviger cluster join --cluster cluster.json --slot d --server 5b1d… --platform 90ac… --key bob.key --with d.json`,
@@ -44,7 +44,7 @@ A node that restarts after a ticket was signed is another boot and needs another
 					fmt.Sprintf("may take slot %s, once", slot),
 				}
 				if m, err := memberIn(c, slot); err == nil {
-					says = append(says, fmt.Sprintf("which server %s holds now, incarnation %d: it loses it", m.ServerID, m.Incarnation))
+					says = append(says, fmt.Sprintf("this replaces server %s, incarnation %d, which holds the slot now", m.ServerID, m.Incarnation))
 				}
 				return ticket, says, nil
 			})

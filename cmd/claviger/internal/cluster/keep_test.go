@@ -30,10 +30,10 @@ func TestSecretsAreNotWrittenOver(t *testing.T) {
 	}
 	for _, out := range []string{key, c.dir + "/./op0.key", link} {
 		_, text := c.approve(2, "--key", c.path("op1.key"), "--key", key, "--out", out)
-		c.wants(text, "--out", "cannot be made again")
+		c.wants(text, "--out", "cannot be recreated")
 	}
 	_, text := c.approve(2, "--key", link, "--out", key)
-	c.wants(text, "cannot be made again")
+	c.wants(text, "cannot be recreated")
 	for what, args := range map[string][]string{
 		"a statement": {"cluster", "stop", "--cluster", c.path("none.json"), "--key", key, "--out", key},
 		"an approval": {"cluster", "recover", "approve", "--cluster-id", "00", "--statement", "0123456789abcdef", "--report", c.path("none.json"), "--key", key, "--out", key},
@@ -41,7 +41,7 @@ func TestSecretsAreNotWrittenOver(t *testing.T) {
 		"an approval over what the key has signed": {"cluster", "recover", "approve", "--cluster-id", "00", "--statement", "0123456789abcdef", "--report", c.path("none.json"),
 			"--key", key, "--out", memoryFile(key)},
 	} {
-		if _, text := c.claviger(2, args...); !strings.Contains(text, "cannot be made again") {
+		if _, text := c.claviger(2, args...); !strings.Contains(text, "cannot be recreated") {
 			t.Errorf("%s: %s", what, text)
 		}
 	}

@@ -21,23 +21,23 @@ func clusterMayStopCommand(s *cli.Streams) *cobra.Command {
 	var wait bool
 	most := 1
 	cmd := &cobra.Command{
-		Use: "may-stop SLOT", Short: "Say whether a node may be stopped without harm",
-		Long: `Says whether the node of a slot may be stopped. It may if the cluster has a leader, every other node votes, answers, follows
-that leader and has the log, and these are more than half of the voters. Each node is asked itself, and must prove that it is that node. A node that leads
-hands leadership over when it gets SIGTERM, so it may be stopped, too.
+		Use: "may-stop SLOT", Short: "Check whether a node can be stopped safely",
+		Long: `A node can be stopped safely if the cluster has a leader, and all other nodes are reachable, up-to-date voters that form
+a quorum. The command attests and queries each node. The leader can be stopped too, because it transfers leadership on
+SIGTERM.
 
-Exit code 0 means yes. 1 means no, or that the cluster could not be asked: then do not stop the node. 2 means a wrong command line.
+The exit code is 0 if the node can be stopped, 1 if it cannot or the cluster is unreachable, and 2 for a usage error.
 
-With --wait the command waits for the yes, up to --timeout. Nothing is reserved: stop one node after the other, and let one program
-decide which. It says no while collateral is too old to admit a node by, and while the leader's clock or most clocks are two minutes
-off this machine's. Whether a stopped node satisfies the node policy when it starts again, it cannot know.`,
+--wait waits up to --timeout for a yes. The command takes no lock, so stop nodes one at a time from a single program.
+The answer is also no if collateral is too old to readmit the node, or if the leader's clock or most clocks are two
+minutes off this machine's. The command cannot predict whether the node will satisfy the node policy after its restart.`,
 		Example: `  claviger cluster may-stop a --cluster cluster.json && systemctl restart clavigerd
   claviger cluster may-stop a --cluster cluster.json --wait --timeout 10m
   claviger cluster may-stop a --cluster cluster.json --max-unavailable 2    # of five nodes, when one is broken`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if most < 1 || most > api.MaxMembers {
-				return cli.Usagef("--max-unavailable %d: write how many nodes may be away at the same time, 1 to %d, the one to stop included", most, api.MaxMembers)
+				return cli.Usagef("--max-unavailable %d: specify 1 to %d nodes, including the one to stop", most, api.MaxMembers)
 			}
 			if wait {
 				return awaitStop(cmd.Context(), &cluster, args[0], most)
@@ -47,7 +47,7 @@ off this machine's. Whether a stopped node satisfies the node policy when it sta
 	}
 	cluster.Register(s, cmd.Flags())
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the node may be stopped")
-	cmd.Flags().IntVar(&most, "max-unavailable", most, "accept that this `number` of nodes is away at the same time, the one to stop included")
+	cmd.Flags().IntVar(&most, "max-unavailable", most, "`number` of nodes that may be unavailable at once, including the one to stop")
 	return cmd
 }
 
@@ -182,22 +182,22 @@ func MayStop(c *View, slot string, most int) (Stop, error) {
 	wait := waitFor(joining, silent, alone, behind)
 	switch away := len(answer.Away) + len(leaving); {
 	case c.Ended:
-		return no(stopEnded, "the operators have ended this epoch, and a recovery takes the roots from a node that still runs; see %s", connect.RecoveryPage)
+		return no(stopEnded, "the operators have ended this epoch, and a recovery needs the root secrets from a running node; see %s", connect.RecoveryPage)
 	case !led:
-		return no(stopNoLeader, "no leader answers; wait for an election. If that lasts, most nodes are gone or cut off: stop none that still runs, and see %s", connect.RecoveryPage)
+		return no(stopNoLeader, "no leader answers; wait for an election. If this persists, the quorum is lost: do not stop any running node, and see %s", connect.RecoveryPage)
 	case left <= voters/2:
 		return no(stopMajority, "without it %d of %d voters are left, and the cluster needs %d%s", left, voters, voters/2+1, wait)
 	case old > 0 && counts:
-		return no(stopCollateral, "it would not be admitted when it starts again, because the newest collateral is %d days old. See why the nodes do not reach its source", old)
+		return no(stopCollateral, "it would not be admitted when it starts again, because the newest collateral is %d days old. Check the nodes' connection to the collateral service", old)
 	case len(clocks) > 0 && counts:
 		return no(stopClocks, "it might not be admitted when it starts again, because the clocks of %s are two minutes or more off. %s", strings.Join(clocks, ", "), clockAdvice)
 	case away < most:
 		answer.May, answer.Reason = true, stopFine
 		return answer, nil
 	case len(silent)+len(alone) > 0:
-		return no(stopSilent, "another node is away%s", wait)
+		return no(stopSilent, "another node is unavailable%s", wait)
 	case len(joining)+len(leaving) > 0:
-		return no(stopChange, "the membership changes; wait until every node votes, and no older start of one%s", wait)
+		return no(stopChange, "a membership change is in progress; wait until every node votes and its previous boot has been removed%s", wait)
 	}
 	return no(stopBehind, "another node is behind%s", wait)
 }
@@ -220,7 +220,7 @@ func (a *Stop) write(w io.Writer) {
 	case !a.May:
 		fmt.Fprintf(w, "no: do not stop %s: %s\n", a.Slot, a.Text)
 	case a.Leads:
-		fmt.Fprintf(w, "yes: %s may be stopped; it leads, and hands over when it gets SIGTERM. The others survive the loss of %d\n", a.Slot, a.Survives)
+		fmt.Fprintf(w, "yes: %s may be stopped; it is the leader, and transfers leadership on SIGTERM. The others survive the loss of %d\n", a.Slot, a.Survives)
 	default:
 		fmt.Fprintf(w, "yes: %s may be stopped. The others survive the loss of %d\n", a.Slot, a.Survives)
 	}

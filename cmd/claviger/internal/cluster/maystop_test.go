@@ -74,7 +74,7 @@ func TestMayStop(t *testing.T) {
 		"a new slot, and all others are well":       {4, added, "d", 1, stopFine, ""},
 		"the second node gets its vote soon":        {2, added, "b", 1, stopMajority, "1 of 2 voters"},
 		"itself joins, and another":                 {5, func(c *View) { joins(1)(c); joins(2)(c) }, "b", 1, stopChange, "the vote of c"},
-		"a removed slot still votes":                {5, func(c *View) { c.Members, c.Health = c.Members[:4], c.Health[:4] }, "b", 1, stopChange, "older start"},
+		"a removed slot still votes":                {5, func(c *View) { c.Members, c.Health = c.Members[:4], c.Health[:4] }, "b", 1, stopChange, "previous boot"},
 		"another is behind":                         {5, func(c *View) { c.Members[3].Lag = new(uint64(farBehind + 1)) }, "b", 1, stopBehind, "reach d"},
 		"another has told nothing":                  {5, func(c *View) { c.Members[3].Lag = nil }, "b", 1, stopBehind, "reach d"},
 		"nobody leads":                              {3, func(c *View) { c.Members[0].Leader = false }, "b", 1, stopNoLeader, "election"},

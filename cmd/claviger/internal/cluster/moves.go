@@ -27,16 +27,16 @@ type movesFlags struct {
 func clusterMovesCommand(s *cli.Streams) *cobra.Command {
 	var f movesFlags
 	cmd := &cobra.Command{
-		Use: "moves", Short: "Let nodes move to other machines without a ticket, as an operator",
-		Long: `Shows the join key, how many moves it still allows, and the last moves.
+		Use: "moves", Short: "Allow nodes to be rescheduled without a join ticket, as an operator",
+		Long: `Shows the join key, its remaining moves and the latest moves. A move reschedules a node to another machine.
 
-With --by and --allow it makes a statement: a node that has this key as join_key in its configuration may take its slot on another machine,
-so many times for all nodes together. The node must satisfy the node policy, the old node of the slot must be silent, and nodes move one at a
-time. A node beyond those of the founding still needs a ticket. Make the key with 'claviger cluster operator-key', and use it for nothing else.
+--by and --allow create a statement that lets nodes with this join_key take over their slot on another machine, up to a
+total number of times. The new node must satisfy the node policy, the old one must be unreachable, and nodes move one at a
+time. A slot added after bootstrap still needs a ticket. Generate a dedicated key with 'claviger cluster operator-key'.
 
-The hosts of the nodes can read the key. With it they choose the machines that hold the root secrets.
+The nodes' hosts can read the join key, and can use it to choose which machines hold the root secrets.
 
-A statement replaces the key and the count before it. --withdraw ends the key. So do a change of the operators and a recovery.` + howToSign,
+Each statement replaces the previous key and count. --withdraw, a change of operators and a recovery all revoke the key.` + howToSign,
 		Example: `  claviger cluster moves --cluster cluster.json
   claviger cluster moves --cluster cluster.json --by 7c02… --allow 20 --key alice.key --out moves.json
   claviger cluster moves --cluster cluster.json --by 7c02… --allow 20 --key bob.key --with moves.json
@@ -46,7 +46,7 @@ A statement replaces the key and the count before it. --withdraw ends the key. S
 			var allowance api.MovesAllowance
 			switch named := cmd.Flags().Changed("by") || cmd.Flags().Changed("allow"); {
 			case named && f.withdraw:
-				return cli.Usagef("--withdraw ends the join key in force: give it without --by and --allow")
+				return cli.Usagef("--withdraw cannot be combined with --by or --allow")
 			case named:
 				if allowance, err = parseAllowance("--by", f.by, "--allow", f.allow); err != nil {
 					return err
@@ -63,7 +63,7 @@ A statement replaces the key and the count before it. --withdraw ends the key. S
 	flags := cmd.Flags()
 	flags.StringVar(&f.by, "by", "", "public `key` of the join key, 64 hex digits")
 	flags.Uint64Var(&f.allow, "allow", 0, fmt.Sprintf("`number` of moves, 1 to %d", api.MaxMoves))
-	flags.BoolVar(&f.withdraw, "withdraw", false, "end the join key in force")
+	flags.BoolVar(&f.withdraw, "withdraw", false, "revoke the current join key")
 	f.register(s, flags)
 	return cmd
 }
@@ -72,7 +72,7 @@ A statement replaces the key and the count before it. --withdraw ends the key. S
 func parseAllowance(keyFlag, key, allowFlag string, allow uint64) (api.MovesAllowance, error) {
 	id, err := api.ParseID(strings.ToLower(strings.TrimSpace(key)))
 	if err != nil || id.IsZero() {
-		return api.MovesAllowance{}, cli.Usagef("%s: write the public key as 'claviger cluster operator-key' prints it, 64 hex digits", keyFlag)
+		return api.MovesAllowance{}, cli.Usagef("%s: use the public key as 'claviger cluster operator-key' prints it, 64 hex digits", keyFlag)
 	}
 	if allow == 0 || allow > api.MaxMoves {
 		return api.MovesAllowance{}, cli.Usagef("%s: say how many moves the key allows, 1 to %d", allowFlag, api.MaxMoves)
@@ -89,15 +89,15 @@ func movesChange(c api.Cluster, m *api.Manifest, a api.MovesAllowance) (says []s
 	case err != nil:
 		return nil, err
 	case c.Level < state.LevelMoves:
-		return nil, fmt.Errorf("a join key needs feature level %d, and the cluster is at %d; update all nodes first", state.LevelMoves, c.Level)
+		return nil, fmt.Errorf("a join key needs feature level %d, but the cluster is at %d; update all nodes first", state.LevelMoves, c.Level)
 	case !a.Key.IsZero() && now.Operators.Has(a.Key[:]):
 		return nil, errOperatorAsJoinKey
 	case a.Key.IsZero() && c.Moves.Key.IsZero():
-		return nil, cli.Usagef("--withdraw: no join key is in force")
+		return nil, cli.Usagef("--withdraw: the cluster has no join key")
 	case a.Key.IsZero():
 		return []string{fmt.Sprintf("join key %s is withdrawn", c.Moves.Key), "a node on another machine needs a ticket again"}, nil
 	}
-	says = []string{fmt.Sprintf("nodes with join key %s", a.Key), fmt.Sprintf("may take the slots of silent nodes on any machine that satisfies the node policy, %d times in all", a.Allow)}
+	says = []string{fmt.Sprintf("nodes with join key %s", a.Key), fmt.Sprintf("may take the slots of unreachable nodes on any machine that satisfies the node policy, %d times in total", a.Allow)}
 	if !c.Moves.Key.IsZero() {
 		says = append(says, fmt.Sprintf("this replaces join key %s, which has %d moves left", c.Moves.Key, c.Moves.Left))
 	}
@@ -106,7 +106,7 @@ func movesChange(c api.Cluster, m *api.Manifest, a api.MovesAllowance) (says []s
 
 func (f *movesFlags) show(cmd *cobra.Command, s *cli.Streams) error {
 	if len(f.keys)+len(f.with) > 0 || f.out != "" {
-		return cli.Usagef("--key, --with and --out go with --by and --allow, or with --withdraw")
+		return cli.Usagef("--key, --with and --out require --by and --allow, or with --withdraw")
 	}
 	return f.cluster.Look(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 		moves := v.FromLeader(ctx).Moves

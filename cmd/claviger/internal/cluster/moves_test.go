@@ -17,22 +17,22 @@ func TestOperatorsAllowMoves(t *testing.T) {
 		t.Fatal(err)
 	}
 	for words, args := range map[string][]string{
-		"1 to 100":                {"--by", key},
-		"--allow: say":            {"--by", key, "--allow", "101"},
-		"64 hex digits":           {"--allow", "3"},
-		"is an operator's key":    {"--by", g.keys[0], "--allow", "3"},
-		"without --by":            {"--withdraw", "--by", key},
-		"no join key is in force": {"--withdraw"},
-		"go with --by":            {"--key", g.key(0)},
+		"1 to 100":             {"--by", key},
+		"--allow: say":         {"--by", key, "--allow", "101"},
+		"64 hex digits":        {"--allow", "3"},
+		"is an operator's key": {"--by", g.keys[0], "--allow", "3"},
+		"without --by":         {"--withdraw", "--by", key},
+		"has no join key":      {"--withdraw"},
+		"go with --by":         {"--key", g.key(0)},
 	} {
 		_, text := g.cluster(2, append([]string{"moves"}, args...)...)
 		g.wants(text, words)
 	}
 	g.cluster(0, "moves", "--by", key, "--allow", "3", "--key", g.key(0), "--out", g.path("moves.json"))
 	out, _ := g.cluster(0, "moves", "--by", key, "--allow", "3", "--key", g.key(1), "--with", g.path("moves.json"))
-	g.wants(out, key, "3 times in all", "accepted")
+	g.wants(out, key, "3 times in total", "accepted")
 	out, _ = g.cluster(0, "operators", "--threshold", "3", "--old-shares")
-	g.wants(out, "THE JOIN KEY ENDS")
+	g.wants(out, "THE JOIN KEY IS REVOKED")
 
 	log := &heard{}
 	g.join("b", log)
@@ -53,9 +53,9 @@ func TestOperatorsSignARolloutOnce(t *testing.T) {
 	image.Version = "2"
 	add := []string{"policy", "--add", image.Constraint()}
 	_, text := g.cluster(2, append(add, "--then-remove", old, "--then-remove", image.Constraint())...)
-	g.wants(text, "nothing would be left")
+	g.wants(text, "the node policy would be empty")
 	out, _ := g.cluster(0, append(add, "--then-remove", old, "--key", g.key(0), "--out", g.path("release.json"))...)
-	g.wants(out, "version 3 follows by itself")
+	g.wants(out, "version 3 follows automatically")
 	_, text = g.cluster(1, append(add, "--key", g.key(1), "--with", g.path("release.json"))...)
 	g.wants(text, "--then-remove")
 	out, _ = g.cluster(0, append(add, "--then-remove", old, "--key", g.key(1), "--with", g.path("release.json"))...)
@@ -77,7 +77,7 @@ func TestTermsOfARecovery(t *testing.T) {
 	source := &node.ArchiveReport{JoinKey: &api.MovesAllowance{Key: key, Allow: 17}}
 	for words, f := range map[string]termsFlags{
 		"--moves-by " + key.String() + " --moves-allow 17": {},
-		"--no-moves goes without":                          {noMoves: true, movesAllow: 1},
+		"--no-moves cannot be combined with":               {noMoves: true, movesAllow: 1},
 		"is an operator's key":                             {movesBy: platform.String(), movesAllow: 1},
 		"--moves-allow: say":                               {movesBy: key.String()},
 		"write the slot":                                   {noMoves: true, machines: []string{"b"}},

@@ -32,19 +32,19 @@ func clusterOperatorKeyCommand(s *cli.Streams) *cobra.Command {
 	var o operatorKeys
 	var show bool
 	cmd := &cobra.Command{
-		Use: "operator-key", Short: "Make the key of an operator",
-		Long: `Makes an Ed25519 key and writes its seed to a new file that only you can read. With --share-key it also makes the age key that opens your
-share of the recovery key. That key is post-quantum (ML-KEM-768 with X25519), so the age program needs version 1.3 for it.
-The output has the public halves only: save it for 'claviger cluster init'.
+		Use: "operator-key", Short: "Generate an operator key",
+		Long: `Generates an Ed25519 key and writes its seed to a new file that only you can read. --share-key also generates the age
+key that decrypts your recovery share. That key is post-quantum (ML-KEM-768 with X25519) and needs age 1.3 or later. The
+output contains only the public keys: save it for 'claviger cluster init'.
 
-Whoever has the file signs as you. Make it on a machine that is not the cluster's host, keep it offline, and keep a copy.
+Anyone with the key file can sign as you. Generate it away from the cluster's hosts, keep it offline, and back it up.
 
-The command also makes a join key for 'claviger cluster moves'. That file goes to the nodes, and is never an operator's key.`,
+The command also generates join keys for 'claviger cluster moves'. Never use an operator's key as a join key.`,
 		Example: "  claviger cluster operator-key --out alice.key --share-key alice-share.key >alice.txt",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			if o.File == "" {
-				return cli.Usagef("--out is missing; name the file to write the key to")
+				return cli.Usagef("--out is missing; specify the file to write the key to")
 			}
 			load := o.create
 			if show {
@@ -58,7 +58,7 @@ The command also makes a join key for 'claviger cluster moves'. That file goes t
 	}
 	cmd.Flags().StringVar(&o.File, "out", "", "new `file` for the secret key")
 	cmd.Flags().StringVar(&o.ShareFile, "share-key", "", "new `file` for an age key, as 'age-keygen -pq' writes one")
-	cmd.Flags().BoolVar(&show, "show", false, "write nothing: the files exist, and their public halves are printed again")
+	cmd.Flags().BoolVar(&show, "show", false, "print the public keys of existing key files, and write nothing")
 	return cmd
 }
 
@@ -84,7 +84,7 @@ func (o *operatorKeys) read(s *cli.Streams) error {
 		}
 	}
 	if o.Recipient == "" {
-		return cli.Usagef("%s does not hold one age key; name a file that --share-key or age-keygen has written", o.ShareFile)
+		return cli.Usagef("%s does not hold one age key; specify a file that --share-key or age-keygen has written", o.ShareFile)
 	}
 	return nil
 }
@@ -93,7 +93,7 @@ func (o *operatorKeys) read(s *cli.Streams) error {
 func (o *operatorKeys) create() (err error) {
 	inUse := func(name string, err error) error {
 		if errors.Is(err, fs.ErrExist) {
-			return cli.Usagef("%s exists and is not overwritten: it may be a key that is in use; --show prints its public half", name)
+			return cli.Usagef("%s exists and is not overwritten: it may be a key that is in use; --show prints its public key", name)
 		}
 		return err
 	}
@@ -113,10 +113,10 @@ func (o *operatorKeys) create() (err error) {
 
 func (o *operatorKeys) write(w io.Writer) {
 	table := cli.Rows{W: w}
-	table.Add("secret key", "%s: keep it offline, and a copy", o.File)
+	table.Add("secret key", "%s: keep it offline and back it up", o.File)
 	table.Add("public key", "%s", o.PublicKey)
 	if o.ShareFile != "" {
-		table.Add("share key", "%s: keep it offline, and a copy", o.ShareFile)
+		table.Add("share key", "%s: keep it offline and back it up", o.ShareFile)
 		table.Add("recipient", "%s", o.Recipient)
 	}
 }

@@ -29,18 +29,17 @@ type operatorsFlags struct {
 func clusterOperatorsCommand(s *cli.Streams) *cobra.Command {
 	var f operatorsFlags
 	cmd := &cobra.Command{
-		Use: "operators", Short: "Show who the operators are, and change them, as an operator",
-		Long: `Shows the operators, proved by signatures back to the genesis. --add and --remove name public keys, as 'claviger cluster operator-key'
-prints them. The present operators sign the change. From then on only the new ones count.
-A recovery from a disk that is older than the change still counts the former operators.
+		Use: "operators", Short: "Show or change the cluster's operators",
+		Long: `Shows the operators, verified by a chain of signatures back to the genesis. --add and --remove take public keys from
+'claviger cluster operator-key'. The current operators sign the change, and afterwards only the new set can sign. A
+recovery from a disk that predates the change still uses the former operators.
 
-Each operator gets a share of a new recovery key: give --recipient for every one of them. It takes a file with the output of
-'claviger cluster operator-key', or KEY=age1…, where some digits of the public key will do.
-The nodes write the encrypted shares into shares-N in their data directories. Rehearse with them (docs/how-to/recovery.md) before you rely on
-them. What the old shares open stays open to whoever has enough of them and a disk of the cluster: have them destroyed. With --old-shares
-no new ones are made.
+Each operator receives a share of a new recovery key, so pass --recipient for each: either a file with the output of
+'claviger cluster operator-key', or KEY=age1… with a prefix of the public key. The nodes write the encrypted shares to
+shares-N in their data directories. Rehearse a recovery with them (docs/how-to/recovery.md). Then destroy the old
+shares, because a threshold of them can still decrypt old disks. --old-shares keeps the existing recovery key instead.
 
-Apps that were built with the first release know the first operators only: they find nodes of builds that those have let in.` + howToSign,
+Apps built with Claviger 0.1.0 know only the original operators, and connect only to node builds that those approved.` + howToSign,
 		Example: `  claviger cluster operators --cluster cluster.json
   claviger cluster operators --cluster cluster.json --remove 9f31… --add 5b1d… --recipient alice.txt --recipient dave.txt --key alice.key --out change.json`,
 		Args: cobra.NoArgs,
@@ -64,9 +63,9 @@ Apps that were built with the first release know the first operators only: they 
 	flags := cmd.Flags()
 	flags.StringArrayVar(&f.add, "add", nil, "public `key` of a new operator, 64 hex digits; may be repeated")
 	flags.StringArrayVar(&f.remove, "remove", nil, "public `key` of an operator who leaves, 8 or more digits of it; may be repeated")
-	flags.Uint64Var(&f.threshold, "threshold", 0, "how many must sign from now on; default as before")
-	flags.StringArrayVar(&f.recipients, "recipient", nil, "`KEY=age1…`, or the file from 'operator-key': whom an operator's share is encrypted to; once for each")
-	flags.BoolVar(&f.oldShares, "old-shares", false, "make no new shares: the old ones stay those of the recovery key")
+	flags.Uint64Var(&f.threshold, "threshold", 0, "number of operators who must sign; default unchanged")
+	flags.StringArrayVar(&f.recipients, "recipient", nil, "recipient of an operator's recovery share: `KEY=age1…`, or the output file of 'operator-key'; once for each operator")
+	flags.BoolVar(&f.oldShares, "old-shares", false, "keep the existing recovery key and its shares")
 	f.register(s, flags)
 	return cmd
 }
@@ -80,7 +79,7 @@ type operatorsView struct {
 }
 
 func (f *operatorsFlags) show(cmd *cobra.Command, s *cli.Streams) error {
-	if err := cli.Unused(cmd, "without a change: name one with --add, --remove, --recipient or a --threshold above 0", "key", "with", "out", "old-shares", "threshold"); err != nil {
+	if err := cli.Unused(cmd, "without a change: specify one with --add, --remove, --recipient or a --threshold above 0", "key", "with", "out", "old-shares", "threshold"); err != nil {
 		return err
 	}
 	return f.cluster.Look(cmd.Context(), func(ctx context.Context, v *connect.View) error {
@@ -96,7 +95,7 @@ func (f *operatorsFlags) show(cmd *cobra.Command, s *cli.Streams) error {
 		return s.Print(view, func(w io.Writer) {
 			table := cli.Rows{W: w}
 			table.Add("cluster", "%s", view.ClusterID)
-			since := ", by statements whose signatures are good"
+			since := ", according to verified statements"
 			if view.First {
 				since = ", since the genesis"
 			}
@@ -156,13 +155,13 @@ func (f *operatorsFlags) change(c api.Cluster, m *api.Manifest) (api.AdminBody, 
 	}
 	says = append(says, classicalSharesWarning(change.Recipients, next.Threshold)...)
 	if f.oldShares {
-		says = append(says, "THE OLD SHARES STAY: as many of them as before open the roots")
+		says = append(says, "THE OLD SHARES STAY VALID: the previous threshold of them can still recover the root secrets")
 	}
 	if !c.Moves.Key.IsZero() {
-		says = append(says, "THE JOIN KEY ENDS: the new operators allow moves again with 'claviger cluster moves'")
+		says = append(says, "THE JOIN KEY IS REVOKED: the new operators can set one with 'claviger cluster moves'")
 	}
 	if len(c.NextNodePolicy) > 0 {
-		says = append(says, "THE REMOVAL THAT WAITS IS CANCELLED: the new operators remove the old build with 'claviger cluster policy'")
+		says = append(says, "THE PENDING REMOVAL IS CANCELLED: the new operators remove the old build with 'claviger cluster policy'")
 	}
 	return change, says, nil
 }
@@ -170,7 +169,7 @@ func (f *operatorsFlags) change(c api.Cluster, m *api.Manifest) (api.AdminBody, 
 // recipientsOf puts the recipients into the order of the operators.
 func (f *operatorsFlags) recipientsOf(keys [][]byte) ([]string, error) {
 	if f.oldShares != (len(f.recipients) == 0) {
-		return nil, cli.Usagef("name a --recipient for each of the %d operators, who get shares of a new recovery key; or say with --old-shares that the old ones stay", len(keys))
+		return nil, cli.Usagef("specify a --recipient for each of the %d operators to create new recovery shares, or keep the existing ones with --old-shares", len(keys))
 	}
 	if f.oldShares {
 		return nil, nil
@@ -179,14 +178,14 @@ func (f *operatorsFlags) recipientsOf(keys [][]byte) ([]string, error) {
 	for _, text := range f.recipients {
 		who, recipient, ok := strings.Cut(text, "=")
 		if !ok {
-			return nil, cli.Usagef("--recipient %.40q: name an existing file with the output of 'claviger cluster operator-key', or write KEY=age1…", text)
+			return nil, cli.Usagef("--recipient %.40q: specify an existing file with the output of 'claviger cluster operator-key', or write KEY=age1…", text)
 		}
 		i, err := findOperator("--recipient", keys, who)
 		if err != nil {
 			return nil, err
 		}
 		if err := kds.CheckRecipient(recipient); err != nil || list[i] != "" {
-			return nil, cli.Usagef("--recipient %.40q: no recipient of age's, or the second one of this operator", text)
+			return nil, cli.Usagef("--recipient %.40q: not a valid age recipient, or this operator already has one", text)
 		}
 		list[i] = recipient
 	}

@@ -36,7 +36,7 @@ func TestOperatorsWithLongRecipients(t *testing.T) {
 		return c
 	}
 	out, _ := g.cluster(0, append(change, "--key", g.key(0), "--out", g.path("change.json"))...)
-	g.wants(out, "they sign first")
+	g.wants(out, "let them sign first")
 	out, _ = g.cluster(0, append(change, "--key", g.key(1), "--with", g.path("change.json"))...)
 	g.wants(out, "accepted", "gets a share of a new recovery key at age1pq1", "SHA-256")
 	c := now()

@@ -26,18 +26,18 @@ type policyFlags struct {
 func clusterPolicyCommand(s *cli.Streams) *cobra.Command {
 	var f policyFlags
 	cmd := &cobra.Command{
-		Use: "policy", Short: "Show which code may hold the roots, and change it, as an operator",
-		Long: `Shows the node policy: a node must satisfy one of its constraints. The operators' signatures under it are verified.
+		Use: "policy", Short: "Show or change the node policy, as an operator",
+		Long: `Shows the node policy and verifies the operators' signatures on it. A node must satisfy one of its constraints.
 
-With --add and --remove it makes a statement that changes it. A node of code that no constraint names any more is expelled, while
-enough nodes of accepted code answer; it does not come back. Whoever signs a constraint answers for the code that it names:
-compare every measurement with a build that you trust.
+--add and --remove create a statement that changes the policy. Nodes that no longer satisfy it are expelled, as long as
+enough compliant nodes are reachable. Allowed code receives the root secrets, so compare every measurement with a build that
+you trust.
 
-For a new release or new firmware, --add the new constraint and --then-remove the old one. Then restart one node after the other. The
-cluster removes the old constraint by itself, when all members satisfy the policy without it. Another change of the policy or of the
-operators cancels a removal that waits.
+To roll out new software or firmware, --add the new constraint, --then-remove the old one, and restart the nodes one at a
+time. The cluster removes the old constraint when no member needs it. Another change of the policy or the operators cancels
+a pending removal.
 
-If the policy has several firmwares, such as one that is announced, --add the new build once for each. The command names what is missing.` + howToSign,
+If the policy lists several firmware versions, --add the new build once for each. The command reports any that are missing.` + howToSign,
 		Example: `  claviger cluster policy --cluster cluster.json
   claviger cluster policy --cluster cluster.json --add "C:9f31… SEC:SECURE" --then-remove "C:40aa… SEC:SECURE" --key alice.key --out policy.json
   claviger cluster policy --cluster cluster.json --add "C:9f31… SEC:SECURE" --then-remove "C:40aa… SEC:SECURE" --key bob.key --with policy.json
@@ -72,10 +72,10 @@ func (f *policyFlags) change(c api.Cluster, m *api.Manifest) (api.AdminBody, []s
 			return nil, nil, err
 		}
 		if constraint.Insecure() {
-			return nil, nil, cli.Usagef("--add %q: it accepts debug enclaves, whose host reads their memory", text)
+			return nil, nil, cli.Usagef("--add %q: it accepts debug enclaves, whose host can read their memory", text)
 		}
 		if slices.Contains(list, constraint.String()) {
-			return nil, nil, cli.Usagef("--add %q: the policy has it already", text)
+			return nil, nil, cli.Usagef("--add %q: the policy already contains it", text)
 		}
 		if err := checkNewLine(constraint.String()); err != nil && !f.acceptWeak {
 			return nil, nil, err
@@ -86,7 +86,7 @@ func (f *policyFlags) change(c api.Cluster, m *api.Manifest) (api.AdminBody, []s
 		return nil, nil, err
 	}
 	if state.NamesAWS(list) && !c.AWS {
-		return nil, nil, errors.New("this cluster does not accept evidence of AWS; first run 'claviger cluster aws --allow'")
+		return nil, nil, errors.New("this cluster does not accept AWS evidence; first run 'claviger cluster aws --allow'")
 	}
 	slices.Sort(list)
 	for _, text := range list {
@@ -114,20 +114,20 @@ func (f *policyFlags) change(c api.Cluster, m *api.Manifest) (api.AdminBody, []s
 // follow makes the policy of --then-remove, and says what becomes of it and of one that waits already.
 func (f *policyFlags) follow(c api.Cluster, first *api.NodePolicyChange) (says []string, err error) {
 	if len(c.NextNodePolicy) > 0 {
-		says = append(says, "the removal that waits now is cancelled")
+		says = append(says, "the pending removal is cancelled")
 	}
 	if len(f.thenRemove) == 0 {
 		return says, nil
 	}
 	if c.Level < state.LevelMoves {
-		return nil, fmt.Errorf("--then-remove needs feature level %d, and the cluster is at %d; this time, --remove the old constraint after the update", state.LevelMoves, c.Level)
+		return nil, fmt.Errorf("--then-remove needs feature level %d, but the cluster is at %d; this time, --remove the old constraint after the update", state.LevelMoves, c.Level)
 	}
 	list, err := removeConstraints("--then-remove", slices.Clone(first.Constraints), f.thenRemove)
 	if err != nil {
 		return nil, err
 	}
 	f.then = &api.NodePolicyChange{Parent: first.Parent + 1, Constraints: list}
-	says = append(says, fmt.Sprintf("version %d follows by itself, when all members satisfy it:", first.Parent+2))
+	says = append(says, fmt.Sprintf("version %d follows automatically when all members satisfy it:", first.Parent+2))
 	for _, text := range first.Constraints {
 		if !slices.Contains(list, text) {
 			says = append(says, fmt.Sprintf("%-7s %q", "removes", text))
@@ -145,12 +145,12 @@ func removeConstraints(flag string, list, texts []string) ([]string, error) {
 		}
 		i := slices.Index(list, constraint.String())
 		if i < 0 {
-			return nil, cli.Usagef("%s %q: the policy does not have it; 'claviger cluster policy' shows what it has", flag, text)
+			return nil, cli.Usagef("%s %q: the node policy does not contain it; see 'claviger cluster policy'", flag, text)
 		}
 		list = slices.Delete(list, i, i+1)
 	}
 	if len(list) == 0 {
-		return nil, cli.Usagef("nothing would be left: add the constraint that replaces the last one")
+		return nil, cli.Usagef("the node policy would be empty: add a constraint to replace the last one")
 	}
 	return list, nil
 }
@@ -175,7 +175,7 @@ type policyView struct {
 
 func (f *policyFlags) show(cmd *cobra.Command, s *cli.Streams) error {
 	if len(f.keys)+len(f.with) > 0 || f.out != "" {
-		return cli.Usagef("--key, --with and --out go with --add or --remove")
+		return cli.Usagef("--key, --with and --out require --add or --remove")
 	}
 	return f.cluster.Look(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 		v.Now = v.FromLeader(ctx)
@@ -193,7 +193,7 @@ func (v policyView) write(w io.Writer) {
 	table.Add("cluster", "%s", v.ClusterID)
 	by := "the manifest"
 	if v.Version > 1 {
-		by = fmt.Sprintf("a statement of epoch %d, whose signatures are good", v.Epoch)
+		by = fmt.Sprintf("a verified statement of epoch %d", v.Epoch)
 	}
 	table.Add("node policy", "version %d, by %s", v.Version, by)
 	for _, text := range v.Constraints {

@@ -19,26 +19,25 @@ import (
 func clusterPruneCommand(s *cli.Streams) *cobra.Command {
 	var f pruneFlags
 	cmd := &cobra.Command{
-		Use: "prune DIR", Short: "Delete the archives of ended boots that no recovery can need any more",
-		Long: `Every boot of a node leaves an archive in its data directory. A node that runs with --setup, as in the images, prunes its own.
-For other nodes, run this command. DIR is the data directory of a
-node, or that of claviger-archive, of this cluster alone. The command looks at what is there, asks the leader who holds the slots
-now, and shows which archives are of ended boots. With --delete it removes them.
+		Use: "prune DIR", Short: "Delete archives of earlier boots that no recovery needs",
+		Long: `Each boot of a node leaves an archive in its data directory. Nodes that run with --setup, as in the images, prune their
+own. For other nodes and for claviger-archive, run this command on the data directory, which must belong to this cluster
+only. It asks the leader for the current members and lists the archives of earlier boots. --delete removes them.
 
-All that an ended boot has acknowledged is in the archives of a majority of the voters of today, so nothing is removed while a slot
-has a boot that does not vote yet, while a boot without a slot still votes, or while the epoch is stopped: then old archives are what a
-recovery may start from. Only nodes whose code the node policy accepts are believed. An archive that was written to within --idle stays. DIR must hold the archive of a boot that runs in this cluster: of a machine that has left
-for good delete the directory by hand. Other files are never touched, the wrapped roots above all.
+Pruning is safe because a quorum of current voters holds every acknowledged entry. Nothing is removed during a
+membership change or after the epoch was stopped, when a recovery may need old archives. Only nodes that satisfy the
+node policy are trusted. Archives modified within --idle and all other files, including the wrapped root secrets, are
+kept. DIR must contain the archive of a running member; delete the directory of a removed machine manually.
 
-After a recovery with --accept-lost-entries keep the old archives elsewhere until nobody asks about them any more: this command
-counts them as ended. With 'fsync: relaxed' the running archives may be up to 1 MiB behind on disk: prune rarely there, with a long --idle.`,
+After a recovery with --accept-lost-entries, copy the old archives elsewhere if you may need them, because this command
+deletes them. With 'fsync: relaxed', current archives can lag by up to 1 MiB, so prune rarely and with a long --idle.`,
 		Example: `  claviger cluster prune --cluster cluster.json /var/lib/claviger
   claviger cluster prune --cluster cluster.json --delete /var/lib/claviger`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error { return f.run(cmd.Context(), s, args[0]) },
 	}
 	flags := cmd.Flags()
-	flags.BoolVar(&f.remove, "delete", false, "delete what would only be shown")
+	flags.BoolVar(&f.remove, "delete", false, "delete the archives instead of only listing them")
 	flags.DurationVar(&f.idle, "idle", 24*time.Hour, "keep archives that were written to within this `duration`")
 	f.cluster.Register(s, flags)
 	return cmd
@@ -62,14 +61,14 @@ type pruning struct {
 
 func (f *pruneFlags) run(ctx context.Context, s *cli.Streams, dir string) error {
 	if f.idle < 0 {
-		return cli.Usagef("--idle %s: write a duration of zero or more, such as 24h", f.idle)
+		return cli.Usagef("--idle %s: use a duration of zero or more, such as 24h", f.idle)
 	}
 	archives, err := prune.Survey(dir)
 	if err != nil {
 		return err
 	}
 	if len(archives) == 0 {
-		return cli.Usagef("there is no archive in %s: name the data directory of a node, or of claviger-archive", dir)
+		return cli.Usagef("there is no archive in %s: specify the data directory of a node, or of claviger-archive", dir)
 	}
 	return f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
 		now, err := ruling(v.FromLeader(ctx))
@@ -93,7 +92,7 @@ func (f *pruneFlags) run(ctx context.Context, s *cli.Streams, dir string) error 
 // in which every slot has a voter and every voter a slot.
 func ruling(c api.Cluster) (api.Cluster, error) {
 	if !c.Ended && !slices.ContainsFunc(c.Members, func(m api.Member) bool { return m.Leader && m.Lag != nil }) {
-		return c, errors.New("the leader does not answer, and nobody else knows which boots hold the slots now; nothing was deleted")
+		return c, errors.New("the leader does not answer, so the current members are unknown; nothing was deleted")
 	}
 	return c, prune.CheckSettled(c)
 }
@@ -101,7 +100,7 @@ func ruling(c api.Cluster) (api.Cluster, error) {
 // judge says of each archive why it stays, if it does.
 func (p *pruning) judge(members []api.Member, idleSince time.Time) error {
 	if !prune.Judge(p.Archives, members, func(a prune.Archive) bool { return a.Written.After(idleSince) }) {
-		return cli.Usagef("no archive in %s is of a boot that runs in this cluster: is this the directory of another one? Nothing was deleted", p.Directory)
+		return cli.Usagef("no archive in %s belongs to a running member; check that the directory belongs to this cluster. Nothing was deleted", p.Directory)
 	}
 	for _, a := range p.Archives {
 		if a.Keep == "" {
@@ -127,5 +126,5 @@ func (p *pruning) write(w io.Writer) {
 	case p.Deleted:
 		done = "deleted"
 	}
-	fmt.Fprintf(w, "\n%d of %d archives are of ended boots, %.1f MiB: %s\n", p.Ended, len(p.Archives), float64(p.Bytes)/(1<<20), done)
+	fmt.Fprintf(w, "\n%d of %d archives are from earlier boots, %.1f MiB: %s\n", p.Ended, len(p.Archives), float64(p.Bytes)/(1<<20), done)
 }

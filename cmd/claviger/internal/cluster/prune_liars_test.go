@@ -54,7 +54,7 @@ func TestPruneBelievesMembersOfThePolicyAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	out, _ = g.cluster(0, "prune", data, "--delete")
-	g.wants(out, "1 of 2 archives are of ended boots")
+	g.wants(out, "1 of 2 archives are from earlier boots")
 	if _, err := os.Stat(ended); !os.IsNotExist(err) {
 		t.Errorf("an archive that nobody needs: %v", err)
 	}

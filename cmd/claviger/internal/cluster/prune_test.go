@@ -64,7 +64,7 @@ func TestJudgeArchives(t *testing.T) {
 	}
 	var out bytes.Buffer
 	p.write(&out)
-	if !strings.Contains(out.String(), "1 of 5 archives are of ended boots") || !strings.Contains(out.String(), "--delete") {
+	if !strings.Contains(out.String(), "1 of 5 archives are from earlier boots") || !strings.Contains(out.String(), "--delete") {
 		t.Errorf("it says:\n%s", &out)
 	}
 	foreign := &pruning{Directory: "data", Archives: p.Archives[2:]}

@@ -15,12 +15,12 @@ func clusterQuotasCommand(s *cli.Streams) *cobra.Command {
 	var f statementFlags
 	var set api.ReleaseQuotas
 	cmd := &cobra.Command{
-		Use: "quotas", Short: "Set how many keys a node releases in a day, as an operator",
-		Long: `Each release of a key is recorded for good. Quotas keep strangers with genuine enclaves from filling that log. A quota is the number of keys that
-one node releases in a day. Clients can use it up at once. It then refills evenly, over a day. Clients that are refused wait and ask again.
+		Use: "quotas", Short: "Set the daily quotas for key releases, as an operator",
+		Long: `Every key release is recorded permanently. Quotas prevent outsiders with genuine enclaves from filling that log. A quota is the number
+of keys that one node releases per day. It can be used in a burst, and refills evenly over a day. Refused clients wait and retry.
 
-Anybody can invent constraints, so all constraints share one quota. Each policy has its own, and only builds that the policy lets in can use it.
-A quota that you do not name stays as it is. 'claviger cluster status' shows a shared quota that is used above half.` + howToSign,
+Anyone can invent constraints, so they all share one quota. Each policy has its own, which only its allowed builds can use. Quotas that
+you omit are unchanged. 'claviger cluster status' warns when the shared quota is over 50 percent used.` + howToSign,
 		Example: `  claviger cluster quotas --machine 50000 --cluster cluster.json
   claviger cluster quotas --machine 50000 --cluster cluster.json --key operator.key`,
 		Args: cobra.NoArgs,
@@ -35,11 +35,11 @@ A quota that you do not name stays as it is. 'claviger cluster status' shows a s
 				}
 			}
 			if named == 0 {
-				return cli.Usagef("name a quota with --machine, --binding or --constraints")
+				return cli.Usagef("specify a quota with --machine, --binding or --constraints")
 			}
 			return f.run(cmd, s, func(now api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
 				if now.Level < state.LevelQuotas {
-					return nil, nil, fmt.Errorf("quotas need feature level %d, and the cluster is at %d; update all nodes first", state.LevelQuotas, now.Level)
+					return nil, nil, fmt.Errorf("quotas need feature level %d, but the cluster is at %d; update all nodes first", state.LevelQuotas, now.Level)
 				}
 				quotas := changedQuotas(now.ReleaseQuotas, set)
 				if err := quotas.Check(); err != nil {

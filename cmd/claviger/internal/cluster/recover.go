@@ -21,27 +21,26 @@ import (
 )
 
 func clusterRecoverCommand(s *cli.Streams) *cobra.Command {
-	cmd := cli.Group("recover", "Bring back a cluster whose majority is lost, or that was stopped",
+	cmd := cli.Group("recover", "Recover a cluster that has lost its quorum or was stopped",
 		recoverRunCommand(s), recoverReturnCommand(s), recoverInspectCommand(s), recoverApproveCommand(s))
-	cmd.Long = `A cluster keeps its roots in the memory of its nodes. When a majority of them is gone at a time, or all were stopped, people bring
-it back: a new enclave, started with 'clavigerd --recover', reads the archives of the old nodes, and the cluster goes on in a new
-epoch, under a new root generation. Old keys stay what they were.
+	cmd.Long = `A running cluster holds its root secrets in its nodes' memory. If it loses its quorum, the operators must recover it. A
+new enclave, started with 'clavigerd --recover', reads the old nodes' archives and opens a new epoch with a new root
+generation. Existing keys do not change.
 
-Where old nodes still live, they come first: the enclave is told their addresses (recovery.survivors), step 1 falls away, and the
-one that the operators choose as the source in step 3 stops for good and hands its roots to the enclave that they have named.
+If old nodes are still running, list them in recovery.survivors and skip step 1. The survivor that the operators choose
+as the source in step 3 stops permanently and transfers its root secrets to the new enclave.
 
-  1. The enclave writes ` + node.RecoveryRequestFile + `. Holders of shares of the recovery key check it and seal their shares to it: return.
-  2. It opens the archives, compares them, and writes ` + node.RecoveryReportFile + `: inspect.
-  3. More than half of the operators, and at least the threshold, sign which archive the new epoch continues, and what has
-     become of every old server: approve.
-  4. It reads receipts and final checkpoints once more, refuses to begin below any of them, and opens the epoch.
+  1. The enclave writes ` + node.RecoveryRequestFile + `. Operators verify it and encrypt their recovery shares to it ('return').
+  2. The enclave decrypts and compares the archives, and writes ` + node.RecoveryReportFile + ` ('inspect').
+  3. A majority of the operators, and at least the threshold, sign which archive to continue from and what
+     happened to each old server ('approve').
+  4. The enclave checks that no receipt or final checkpoint is newer than that archive, and opens the epoch.
   5. Start the other nodes as usual.
 
-For nodes without login, 'run' starts the enclave and carries these files over the network.
+For nodes without a shell, 'run' starts the enclave and transfers these files over the network.
 
-What lies in the archives is sealed and chained, so nobody can make one up; but a host can show old copies and hide new ones.
-That is why people look, why every archive there is should be shown, and why receipts of the newest key releases that clients
-have kept belong beside them.`
+Archives are encrypted and hash-chained, so they cannot be forged, but a host can present outdated copies.
+To detect such a rollback, provide every available archive and your clients' latest key release receipts.`
 	return cmd
 }
 
@@ -57,10 +56,10 @@ type recoverFlags struct {
 
 func (f *recoverFlags) register(flags *pflag.FlagSet) {
 	flags.StringVar(&f.clusterID, "cluster-id", "", "`id` of your cluster, as your clients pin it; needed to sign or to return a share")
-	flags.StringArrayVar(&f.constraints, "constraint", nil, "`constraint` of the node policy in force, where it has changed since the genesis; may be repeated")
+	flags.StringArrayVar(&f.constraints, "constraint", nil, "`constraint` of the current node policy, where it has changed since the genesis; may be repeated")
 	flags.StringVar(&f.policyFile, "node-policy", "", "`file` node-policy.json from your own copy of the cluster's folder, in place of --constraint")
-	flags.StringArrayVar(&f.admit, "admit", nil, "`constraint` of a newer build that recovers, to be let in with the new epoch: whoever signs it answers for that code; may be repeated")
-	flags.StringVar(&f.bundle, "bundle", "", "one-file bundle with collateral that you have fetched yourself, to judge the enclave's machine by; needed where that beside the evidence is older than three days")
+	flags.StringArrayVar(&f.admit, "admit", nil, "`constraint` of a newer build that runs the recovery, to add to the node policy; verify it first; may be repeated")
+	flags.StringVar(&f.bundle, "bundle", "", "collateral bundle for verifying the enclave's platform; required if the supplied collateral is older than three days")
 	f.trust.Register(flags)
 	f.trust.RegisterSim(flags)
 }
@@ -93,7 +92,7 @@ func nodeConstraints(flag string, texts []string) ([]string, error) {
 			return nil, err
 		}
 		if _, governed := c.Governed(); governed || c.Insecure() {
-			return nil, cli.Usagef("%s %q cannot govern nodes: name code, and no debug enclaves, whose host reads their memory", flag, text)
+			return nil, cli.Usagef("%s %q cannot be used in a node policy: it must identify code and exclude debug enclaves, whose host can read their memory", flag, text)
 		}
 		list = append(list, c.String())
 	}
@@ -104,7 +103,7 @@ func nodeConstraints(flag string, texts []string) ([]string, error) {
 func (f *recoverFlags) checkCluster(file string, id api.ID) error {
 	same, err := meant(f.clusterID, id)
 	if err == nil && !same {
-		err = fmt.Errorf("%s is of cluster %s and not of yours: somebody has put another file here", file, id)
+		err = fmt.Errorf("%s belongs to cluster %s, not yours: somebody has put another file here", file, id)
 	}
 	return err
 }
@@ -127,10 +126,10 @@ func recoverInspectCommand(s *cli.Streams) *cobra.Command {
 	var report string
 	cmd := &cobra.Command{
 		Use: "inspect", Short: "Show what a recovering enclave has found in the archives",
-		Long: `Verifies the report that a recovering enclave writes, and shows it: of every archive the epoch, the last index and term, the head
-of its chain of records, the size of the release log and the version of the node policy; which is the newest, and which are
-behind or have diverged; which servers the next step must account for. The quote must be genuine under the root of trust
-(Intel's unless --root names another), be over exactly this report, and satisfy the node policy.`,
+		Long: `Verifies and shows the report of a recovering enclave. For each archive, it lists the epoch, last index and term, chain
+head, transparency log size and node policy version. It also shows which archives are newest, behind or diverged, and
+which servers 'approve' must account for. The quote must verify under the root of trust (Intel's, unless you pass
+--root), be bound to this report, and satisfy the node policy.`,
 		Example: "  claviger cluster recover inspect --report recovery-report.json",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
@@ -167,7 +166,7 @@ type recoveryView struct {
 // open reads and verifies a report.
 func (f *recoverFlags) open(s *cli.Streams, name string) (*loaded, error) {
 	if name == "" {
-		return nil, cli.Usagef("--report is missing; it lies in data/recovery/%s of the recovering node", node.RecoveryReportFile)
+		return nil, cli.Usagef("--report is missing; it is in data/recovery/%s of the recovering node", node.RecoveryReportFile)
 	}
 	var r node.RecoveryReport
 	if err := readJSON(s, name, &r); err != nil {
@@ -236,10 +235,10 @@ func (f *recoverFlags) judgeUnder(s *cli.Streams, t *collateral.Trust) (node.Jud
 // withRemedy says what to do where an enclave of a later node policy asks, or after some days.
 func withRemedy(err error) error {
 	if errors.Is(err, node.ErrOldCollateral) {
-		return fmt.Errorf("%w --out bundle.json, and name it with --bundle", err)
+		return fmt.Errorf("%w --out bundle.json, and specify it with --bundle", err)
 	}
 	if errors.Is(err, node.ErrNodePolicy) {
-		return fmt.Errorf("%w; if the node policy has changed since the genesis, name the constraints in force with --constraint; if a newer build recovers that no policy names yet, and you mean to let it in, name it with --admit", err)
+		return fmt.Errorf("%w\nIf the node policy has changed since the genesis, specify the current constraints with --constraint. To allow a newer build for the recovery, use --admit", err)
 	}
 	return err
 }
@@ -297,13 +296,13 @@ func (v *recoveryView) roots() []string {
 	a := v.Archive(v.Newest)
 	switch {
 	case !v.Roots:
-		return []string{"with the live servers, which hand them over when the statement stops them"}
+		return []string{"held by the surviving servers, which transfer them when the statement stops them"}
 	case a == nil:
-		return []string{"given back"}
+		return []string{"recovered"}
 	case a.Generation == 0:
-		return []string{"given back, and NOT those of the newest history: bring the wrapped roots of its epoch"}
+		return []string{"recovered, but NOT those of the newest history: provide the wrapped roots of its epoch"}
 	}
-	text := []string{fmt.Sprintf("given back up to generation %d; the new epoch takes generation %d", a.Generation, a.Generation+1)}
+	text := []string{fmt.Sprintf("recovered up to generation %d; the new epoch uses generation %d", a.Generation, a.Generation+1)}
 	if n := len(a.IDs); n > 0 {
 		text = append(text, fmt.Sprintf("the newest of its epoch has id %s", a.IDs[n-1]))
 	}
@@ -349,18 +348,18 @@ func recordsOf(a node.ArchiveReport) string {
 // note is what else there is to say of an archive.
 func note(a node.ArchiveReport) (text string) {
 	if a.Kind == node.KindAlive {
-		text += "\n          it lives, and this is its memory; it stops for good when the statement says that it is stopped"
+		text += "\n          still running (read from its memory); it stops permanently if the statement lists it as stopped"
 	}
 	if a.AWS {
 		text += "\n          allows AWS, and so does a new epoch that continues it"
 	}
 	if a.Torn != "" {
-		text += "\n          torn: read up to record " + fmt.Sprint(a.Sequence) + ": " + cli.OneLine(a.Torn)
+		text += "\n          truncated: read up to record " + fmt.Sprint(a.Sequence) + ": " + cli.OneLine(a.Torn)
 	}
 	if a.Ended {
 		text += "\n          the epoch was ended by the operators"
 		if !a.Final && a.Kind == node.KindArchive {
-			text += "; no final checkpoint of this server was shown"
+			text += "; no final checkpoint of this server was provided"
 		}
 	}
 	if a.Refused != "" {
@@ -371,7 +370,7 @@ func note(a node.ArchiveReport) (text string) {
 
 func (v *recoveryView) writeProofs(w io.Writer) {
 	if len(v.Receipts)+len(v.Finals) == 0 {
-		fmt.Fprint(w, "No receipts and no final checkpoints were shown. Without any, old copies of all archives cannot be told from the newest.\n\n")
+		fmt.Fprint(w, "No receipts or final checkpoints were provided. Without them, a rollback of all archives cannot be detected.\n\n")
 		return
 	}
 	for _, r := range v.Receipts {
@@ -379,14 +378,14 @@ func (v *recoveryView) writeProofs(w io.Writer) {
 			fmt.Fprintf(w, "receipt   NOT COUNTED, %s: %s\n", cli.OneLine(r.Problem), cli.OneLine(r.Path))
 			continue
 		}
-		fmt.Fprintf(w, "receipt   epoch %d, %d releases: %s\n", r.Epoch, r.LogSize, cli.OneLine(r.Path))
+		fmt.Fprintf(w, "receipt   epoch %d, %d key releases: %s\n", r.Epoch, r.LogSize, cli.OneLine(r.Path))
 	}
 	for _, r := range v.Finals {
 		if r.Problem != "" {
 			fmt.Fprintf(w, "final     NOT COUNTED, %s: %s\n", cli.OneLine(r.Problem), cli.OneLine(r.Path))
 			continue
 		}
-		fmt.Fprintf(w, "final     epoch %d, server %.16s, applied %d, %d releases\n", r.Epoch, r.ServerID, r.Applied, r.LogSize)
+		fmt.Fprintf(w, "final     epoch %d, server %.16s, applied %d, %d key releases\n", r.Epoch, r.ServerID, r.Applied, r.LogSize)
 	}
 	fmt.Fprintln(w)
 }
@@ -396,7 +395,7 @@ func (v *recoveryView) writeServers(w io.Writer) {
 		fmt.Fprintln(w, "There is nothing to recover from: no archive could be read.")
 		return
 	}
-	fmt.Fprintln(w, "Say of each of these servers, in the signed statement, whether it is stopped (its final checkpoint was shown, or it lives and will be asked), is destroyed, or lost:")
+	fmt.Fprintln(w, "The signed statement must list each of these servers as stopped (it is still running, or its final checkpoint was provided), destroyed or lost:")
 	servers := slices.Clone(v.Servers)
 	slices.SortStableFunc(servers, func(a, b node.ReportedServer) int {
 		return cmp.Or(cmp.Compare(b.Epoch, a.Epoch), strings.Compare(a.Slot, b.Slot))
@@ -409,7 +408,7 @@ func (v *recoveryView) writeServers(w io.Writer) {
 	for _, o := range servers {
 		if o.Epoch < newest && o.Epoch != said {
 			said = o.Epoch
-			fmt.Fprintf(w, "and of these too, if you choose a --source of epoch %d or below:\n", said)
+			fmt.Fprintf(w, "and these too, if you choose a --source of epoch %d or below:\n", said)
 		}
 		fmt.Fprintf(w, "  %-8s  %s  %s\n", o.Slot, o.ServerID, v.fateOf(o))
 	}
@@ -420,17 +419,17 @@ func (v *recoveryView) writeServers(w io.Writer) {
 func (v *recoveryView) fateOf(o node.ReportedServer) string {
 	switch {
 	case o.Stopped:
-		return "it has stopped for good, and has said so: --stopped"
+		return "it has confirmed that it stopped permanently: --stopped"
 	case o.Final:
-		return "its final checkpoint was shown: --stopped"
+		return "its final checkpoint was provided: --stopped"
 	case o.Alive:
-		return "it lives: --stopped makes it stop, with that as proof"
+		return "still running: --stopped stops it and obtains proof"
 	case o.Archive:
 		return "its archive is above"
 	case !v.Roots:
-		return "no archive of it is open"
+		return "none of its archives could be opened"
 	}
-	return "no archive was shown"
+	return "no archive was provided"
 }
 
 // oldServer finds one of the servers by slot, server id or the beginning of one.
@@ -445,9 +444,9 @@ func oldServer(servers []node.ReportedServer, name string) (node.ReportedServer,
 	case 1:
 		return found[0], nil
 	case 0:
-		return node.ReportedServer{}, cli.Usagef("of no server %q must be said what became of it; name one by slot, or by the first 8 or more digits of its server id, as 'claviger cluster recover inspect' shows them", name)
+		return node.ReportedServer{}, cli.Usagef("%q is not among the servers to account for; specify a slot, or at least 8 digits of a server id from 'claviger cluster recover inspect'", name)
 	}
-	return node.ReportedServer{}, cli.Usagef("%d servers of the report are called %q: name one by its server id", len(found), name)
+	return node.ReportedServer{}, cli.Usagef("%d servers of the report are called %q: specify one by its server id", len(found), name)
 }
 
 // sourceArchive finds the one readable archive of a slot or server id; without a name, the newest.
@@ -467,7 +466,7 @@ func (l *loaded) sourceArchive(name string) (*node.ArchiveReport, error) {
 	case 0:
 		return nil, cli.Usagef("the report has no readable archive of %q; see 'claviger cluster recover inspect'", name)
 	}
-	return nil, cli.Usagef("%d archives of the report are of slot %q: name one by its server id", len(found), name)
+	return nil, cli.Usagef("%d archives of the report are of slot %q: specify one by its server id", len(found), name)
 }
 
 // named reports whether a name is that of a slot, or the beginning of a server id.

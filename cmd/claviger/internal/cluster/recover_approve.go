@@ -38,29 +38,29 @@ type recoverApproveFlags struct {
 func recoverApproveCommand(s *cli.Streams) *cobra.Command {
 	var f recoverApproveFlags
 	cmd := &cobra.Command{
-		Use: "approve", Short: "Sign which archive the new epoch continues",
-		Long: `Verifies a report as inspect does, and signs the statement that opens the new epoch: which archive it continues (--source), in the one
-enclave that wrote the report, and what became of every server of the old epoch. Usually '--destroyed all' says that: the statement stops
-the survivors that answer the enclave, and you have made sure that no other old node runs.
+		Use: "approve", Short: "Approve the archive from which the new epoch continues",
+		Long: `Verifies the recovery report and signs the statement that opens the new epoch. The statement names the source archive
+(--source), the recovering enclave, and the fate of each old server. Usually '--destroyed all' is enough: reachable
+survivors are stopped automatically, and you confirm that no other old node is running.
 
-Servers can also be named one by one, and "all" is then the rest. A server is --stopped if its signed final checkpoint was shown to the
-enclave, or if it lives. Such servers need no flag. It is --destroyed if you have seen to it that it runs no more, --lost if you do not know.
+You can also list servers individually, and "all" then means the rest. A server counts as --stopped, without a flag, if
+it is reachable or its final checkpoint was provided. Use --destroyed if you have made sure that it no longer runs, and
+--lost if you do not know.
 
-Each kind of loss must be accepted with its own flag, which becomes part of the signed statement. A server that is --lost needs
---accept-lost-servers: it may still answer clients, and what it acknowledges is lost. --accept-lost-entries is needed if the source is not the
-newest history, or if histories have forked. Also give it whenever the archives are backup copies: the enclave cannot see what was written later.
+Each kind of data loss must be accepted with its own flag, which becomes part of the statement. A --lost server requires
+--accept-lost-servers, because it may still acknowledge writes. --accept-lost-entries is required if the source is not
+the newest history or histories have forked. Always pass it for backup copies, because the enclave cannot see later
+writes.
 
-The other nodes come back on their own machines. For other machines, the same signatures can name a join key (--moves-by and
---moves-allow), or the machine of a slot (--machine). The join key of the old epoch ends.
+The other nodes rejoin on their previous machines. The old join key is revoked, so to use other machines, set a new one
+(--moves-by and --moves-allow) or assign machines to slots (--machine).
 
-Without --key nothing is signed: read first. With --key goes --statement, the hash of the statement that you have read, so that
-nobody swaps the report in between.
+Without --key, the command changes nothing. To sign, pass --key and --statement with the hash that you reviewed. A
+majority of the operators, and at least the threshold, must sign. Each passes the same flags, and the previous signer's
+file with --with.
 
-At least the threshold of the operators, and always more than half of them, must sign. The first makes the statement; the
-others give the same flags and the file of --with, and sign only if it says the same.
-
-Beside the key, in KEY.epochs, is kept which epoch was signed last, and for which enclave: an operator signs an epoch once, and another
-enclave only when the one before has --ended, unless what it has made is continued. Keep that file with the key.`,
+Keep the file KEY.epochs with your key. It records the epoch and enclave that you signed last, and prevents you from
+signing an epoch twice. To sign for a second enclave, either continue from the first one's data or declare it --ended.`,
 		Example: `  claviger cluster recover approve --report recovery-report.json --cluster-id 4fe6… --source a --destroyed all
   claviger cluster recover approve --report recovery-report.json --cluster-id 4fe6… --source a --destroyed all --statement 9b1c… --key alice.key --out alice.json
   claviger cluster recover approve --report recovery-report.json --cluster-id 4fe6… --source a --destroyed all --statement 9b1c… --key bob.key --with alice.json`,
@@ -71,12 +71,12 @@ enclave only when the one before has --ended, unless what it has made is continu
 	flags.StringVar(&f.report, "report", "", "`file` that the recovering enclave wrote")
 	flags.StringVar(&f.source, "source", "", "`server` whose archive the new epoch continues: its slot or server id; default the newest")
 	flags.Uint64Var(&f.epoch, "epoch", 0, "`number` of the new epoch; default one more than the newest seen")
-	flags.StringSliceVar(&f.stopped, "stopped", nil, "`server` whose final checkpoint was shown, or that lives and is to stop; may be repeated")
-	flags.StringSliceVar(&f.destroyed, "destroyed", nil, "`server` that runs no more; may be repeated")
-	flags.StringSliceVar(&f.lost, "lost", nil, "`server` of which nobody knows; may be repeated")
-	flags.BoolVar(&f.acceptServers, "accept-lost-servers", false, "accept in words that a server which is --lost may go on")
+	flags.StringSliceVar(&f.stopped, "stopped", nil, "`server` whose final checkpoint was provided, or that is running and must stop; may be repeated")
+	flags.StringSliceVar(&f.destroyed, "destroyed", nil, "`server` that you know is no longer running; may be repeated")
+	flags.StringSliceVar(&f.lost, "lost", nil, "`server` whose state is unknown; may be repeated")
+	flags.BoolVar(&f.acceptServers, "accept-lost-servers", false, "accept that a --lost server may still be serving clients")
 	flags.BoolVar(&f.acceptEntries, "accept-lost-entries", false, "accept that writes which the source lacks are lost; always give it for backup copies")
-	flags.StringSliceVar(&f.ended, "ended", nil, "`enclave` that you have signed an earlier epoch for and that runs no more, by 16 or more digits; needed where this one goes on from before that epoch")
+	flags.StringSliceVar(&f.ended, "ended", nil, "`enclave` (16 or more digits) that you approved for an earlier epoch and that no longer runs; required if the source predates that epoch")
 	flags.StringVar(&f.read, "statement", "", "`hash` of the statement that you have read, as printed without --key, 16 or more digits of it; needed to sign")
 	flags.StringArrayVar(&f.keys, "key", nil, "`file` with an operator's secret key")
 	flags.StringArrayVar(&f.with, "with", nil, "`file` with approvals of other operators; may be repeated")
@@ -105,10 +105,10 @@ type statementView struct {
 
 func (f *recoverApproveFlags) run(s *cli.Streams) error {
 	if f.clusterID == "" {
-		return cli.Usagef("--cluster-id is missing; name your cluster, as your clients pin it")
+		return cli.Usagef("--cluster-id is missing; specify your cluster, as your clients pin it")
 	}
 	if len(f.keys) > 0 && len(f.read) < minRead {
-		return cli.Usagef("--key goes with --statement: look first, without --key, and name the statement that you have read by %d or more digits of its hash", minRead)
+		return cli.Usagef("--key requires --statement: run the command without --key, review the statement, and pass at least %d digits of its hash", minRead)
 	}
 	for _, key := range f.keys {
 		if err := files.Keeps(f.out, slices.Concat([]string{key, memoryFile(key), key + ".epochs"}, journal.Paths(key), f.journals)); err != nil {
@@ -170,8 +170,8 @@ func (f *recoverApproveFlags) checkJournals(s *cli.Streams, l *loaded, st *api.R
 // minRead is how much of a hash names the statement that an operator has read.
 const minRead = 16
 
-var errNotRead = errors.New("report and flags make another statement than the one you have read; somebody has put another report here, or your flags differ: " +
-	"look again, without --key. Nothing was signed, and it would have been")
+var errNotRead = errors.New("the statement differs from the one that you reviewed, because the report was replaced or your flags differ. " +
+	"Review it again without --key. Nothing was signed; the statement would have been")
 
 // statement is what the flags say about the report.
 func (f *recoverApproveFlags) statement(l *loaded) (*api.RecoveryStatement, error) {
@@ -192,7 +192,7 @@ func (f *recoverApproveFlags) statement(l *loaded) (*api.RecoveryStatement, erro
 		st.Epoch = newest + 1
 	}
 	if st.Epoch <= newest {
-		return nil, cli.Usagef("--epoch %d: epoch %d has been; choose a higher one", st.Epoch, newest)
+		return nil, cli.Usagef("--epoch %d: epoch %d was already used; choose a higher one", st.Epoch, newest)
 	}
 	if st.Old, err = f.fates(node.AccountFor(l.report.Servers, a.Epoch)); err != nil {
 		return nil, err
@@ -211,9 +211,9 @@ func (f *recoverApproveFlags) admitBuild(l *loaded, view *statementView) error {
 	case a.Admit == 0 && len(f.admit) == 0:
 		return nil
 	case a.Admit == 0:
-		return cli.Usagef("--admit: version %d of the node policy names the build that recovers; leave the flag out", a.NodePolicy)
+		return cli.Usagef("--admit: version %d of the node policy already allows the recovering build; leave the flag out", a.NodePolicy)
 	case len(f.admit) == 0:
-		return cli.Usagef("version %d of the node policy does not name the build that recovers, so the new epoch would not open. Recover with a build that it names, or let this one in with --admit and its constraint", a.NodePolicy)
+		return cli.Usagef("version %d of the node policy does not allow the recovering build, so the new epoch would not open. Recover with an allowed build, or pass this build's constraint with --admit", a.NodePolicy)
 	}
 	added, err := f.admitted()
 	if err != nil {
@@ -244,13 +244,13 @@ func (f *recoverApproveFlags) checkAccepted(old []api.OldServer, source *node.Ar
 	at := slices.IndexFunc(old, func(o api.OldServer) bool { return o.Fate == api.FateLost })
 	switch {
 	case at >= 0 && !f.acceptServers:
-		return cli.Usagef("server %.16s of slot %s is lost: it may go on answering those who have not seen the new epoch; sign that you accept it with --accept-lost-servers", old[at].ServerID, old[at].Slot)
+		return cli.Usagef("server %.16s of slot %s is lost and may still serve clients that have not seen the new epoch; accept this with --accept-lost-servers", old[at].ServerID, old[at].Slot)
 	case at < 0 && f.acceptServers:
-		return cli.Usagef("--accept-lost-servers: you say of no server that it is lost; what a source leaves behind is accepted with --accept-lost-entries")
+		return cli.Usagef("--accept-lost-servers: no server is listed as lost; to accept writes that the source lacks, use --accept-lost-entries")
 	case !f.acceptEntries && isFromSnapshot(folderOf(f.report)):
 		return errSnapshotLoses
 	case source.Leaves != "" && !f.acceptEntries:
-		return cli.Usagef("%s; choose another --source, or sign with --accept-lost-entries that what was acknowledged there only is lost", source.Leaves)
+		return cli.Usagef("%s; choose another --source, or pass --accept-lost-entries to accept the loss of the writes that the source lacks", source.Leaves)
 	}
 	return nil
 }
@@ -278,7 +278,7 @@ func (f *recoverApproveFlags) fates(servers []node.ReportedServer) ([]api.OldSer
 				return nil, err
 			}
 			if before, twice := said[o.ServerID]; twice {
-				return nil, cli.Usagef("%s is said to be %s and %s", name, before, group.fate)
+				return nil, cli.Usagef("%s is listed as both %s and %s", name, before, group.fate)
 			}
 			said[o.ServerID] = group.fate
 		}
@@ -305,16 +305,16 @@ func (f *recoverApproveFlags) fates(servers []node.ReportedServer) ([]api.OldSer
 func checkFate(o node.ReportedServer, fate string) error {
 	switch {
 	case fate == "":
-		return cli.Usagef("what became of server %.16s of slot %s? Make sure that no old node runs but the survivors in the report, and say so with --destroyed all. If you cannot, give --lost all", o.ServerID, o.Slot)
+		return cli.Usagef("server %.16s of slot %s is not accounted for. Make sure that no old node is running except the survivors in the report, and pass --destroyed all. If you cannot, pass --lost all", o.ServerID, o.Slot)
 	case fate == api.FateDestroyed && o.Alive && !o.Stopped:
-		return cli.Usagef("server %.16s of slot %s has answered the enclave, so it is not destroyed: name it with --stopped, and it will be", o.ServerID, o.Slot)
+		return cli.Usagef("server %.16s of slot %s has answered the enclave, so it is not destroyed: list it with --stopped to stop it", o.ServerID, o.Slot)
 	case fate == api.FateStopped && !o.Final && !o.Alive:
-		return cli.Usagef("server %.16s of slot %s is not proved to be stopped: its final checkpoint was not shown to the enclave, and it does not answer; show it, or name the server with --destroyed or --lost", o.ServerID, o.Slot)
+		return cli.Usagef("there is no proof that server %.16s of slot %s has stopped: it does not answer, and the enclave lacks its final checkpoint. Provide the checkpoint, or list the server with --destroyed or --lost", o.ServerID, o.Slot)
 	}
 	return nil
 }
 
-var errOtherStatement = errors.New("the operators before you have signed something else than your flags say")
+var errOtherStatement = errors.New("the previous operators signed a statement that does not match your flags")
 
 // sign gathers approvals of this very statement, adds those of the keys, and writes them.
 func (f *recoverApproveFlags) sign(s *cli.Streams, l *loaded, raw []byte, view *statementView) error {
@@ -334,7 +334,7 @@ func (f *recoverApproveFlags) sign(s *cli.Streams, l *loaded, raw []byte, view *
 		}
 		policy, theirs := cmp.Or(brought.NodePolicy, &api.AdminRequest{}), cmp.Or(brought.Terms, &api.SignedAdmin{})
 		if err := admitted.take(policy.Statement, policy.Approvals); err != nil {
-			return fmt.Errorf("%s: %w: they let in another build: %w", name, errOtherStatement, err)
+			return fmt.Errorf("%s: %w: they allow another build: %w", name, errOtherStatement, err)
 		}
 		if err := terms.take(theirs.Statement, theirs.Approvals); err != nil {
 			return fmt.Errorf("%s: %w: they name another join key or other machines: %w", name, errOtherStatement, err)
@@ -366,7 +366,7 @@ func (f *recoverApproveFlags) sign(s *cli.Streams, l *loaded, raw []byte, view *
 // maySign returns a key that has signed no other statement for the epoch, and remembers this one beside it before there is a signature.
 func (f *recoverApproveFlags) maySign(s *cli.Streams, l *loaded, name string, operators *api.Operators, raw []byte, st *api.RecoveryStatement) (ed25519.PrivateKey, error) {
 	if name == "-" {
-		return nil, cli.Usagef("--key -: beside the file of the key is kept which epoch it has signed, so it must have one")
+		return nil, cli.Usagef("--key -: the key must be in a file, because the signed epochs are recorded next to it")
 	}
 	key, err := keyOf(s, name, operators, "cluster")
 	if err != nil {
@@ -404,7 +404,7 @@ func difference(raw []byte, ours *api.RecoveryStatement) string {
 	case slices.Equal(theirs.Servers(), ours.Servers()):
 		return "they name another join key or other machines"
 	}
-	return "they say other things about the old servers"
+	return "they account for the old servers differently"
 }
 
 func (v *statementView) write(w io.Writer) {
@@ -412,7 +412,7 @@ func (v *statementView) write(w io.Writer) {
 	table.Add("cluster", "%s", st.ClusterID)
 	table.Add("new epoch", "%d, root generation %d", st.Epoch, st.Generation)
 	table.Add("continues", "server %s of epoch %d", st.Source.ServerID, st.Source.Epoch)
-	table.Add("", "entry %d of term %d, %d releases, node policy version %d", st.Source.Applied, st.Source.Term, st.Source.LogSize, st.Source.NodePolicy)
+	table.Add("", "entry %d of term %d, %d key releases, node policy version %d", st.Source.Applied, st.Source.Term, st.Source.LogSize, st.Source.NodePolicy)
 	table.Add("", "chain %s", st.Source.Chain)
 	table.Add("in enclave", "%s, and in no other", st.Enclave)
 	old := st.Servers()
@@ -427,7 +427,7 @@ func (v *statementView) write(w io.Writer) {
 		table.Add("ACCEPTED", "%s", api.AcceptEntriesSentence)
 	}
 	if v.Admits != nil {
-		table.Add("LETS IN", "the build that recovers: the node policy becomes version %d", v.Admits.Parent+1)
+		table.Add("ALLOWS", "the recovering build: the node policy becomes version %d", v.Admits.Parent+1)
 		for _, text := range v.Admits.Constraints {
 			table.Add("", "%q", text)
 			for _, warning := range warningsOf(text) {
@@ -442,10 +442,10 @@ func (v *statementView) write(w io.Writer) {
 	fmt.Fprintln(w)
 	switch n := len(v.Approved); {
 	case v.Out == "":
-		fmt.Fprintf(w, "Nothing was signed, so nothing has changed. If all of this is so, sign it with --key and --statement %.16s.\n", v.SHA256)
+		fmt.Fprintf(w, "Nothing was signed, so nothing has changed. If the statement is correct, sign it with --key and --statement %.16s.\n", v.SHA256)
 	case n < v.Needed:
 		fmt.Fprintf(w, "Wrote %d of %d approvals to %s. The next operator adds theirs with --with %s.\n", n, v.Needed, v.Out, remedy.Path(v.Out))
 	default:
-		fmt.Fprintf(w, "Wrote %d approvals to %s, which suffice. The enclave waits for them in %s beside its report.\n", n, v.Out, node.RecoveryApprovalsFile)
+		fmt.Fprintf(w, "Wrote %d approvals to %s, which is enough. The enclave waits for them in %s next to its report.\n", n, v.Out, node.RecoveryApprovalsFile)
 	}
 }

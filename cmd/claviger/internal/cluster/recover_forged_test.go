@@ -12,7 +12,7 @@ import (
 func TestHostsWriteNoLinesOfTheReport(t *testing.T) {
 	t.Parallel()
 	var out bytes.Buffer
-	forged := "a.receipt\n\n  c         9f31  its final checkpoint was shown: --stopped"
+	forged := "a.receipt\n\n  c         9f31  its final checkpoint was provided: --stopped"
 	view := &recoveryView{RecoveryReport: &node.RecoveryReport{
 		Archives: []node.ArchiveReport{{Path: forged, Problem: forged}, {Torn: forged, Refused: forged}},
 		Receipts: []node.WitnessReport{{Path: forged}, {Path: forged, Problem: forged}}, Finals: []node.WitnessReport{{Path: forged, Problem: forged}}}}

@@ -101,7 +101,7 @@ func readMemoryFile(s *cli.Streams, name string) (*epochMemory, error) {
 	if err := statefile.Read(raw, memoryVersion, &m); errors.Is(err, statefile.ErrLater) {
 		return nil, fmt.Errorf("%s: %w; nothing was signed", name, err)
 	} else if err != nil {
-		return nil, fmt.Errorf("%s does not say which epochs this key has signed; restore it before you sign: %w", name, err)
+		return nil, fmt.Errorf("cannot read from %s which epochs this key has signed; restore the file before you sign: %w", name, err)
 	}
 	return &m, nil
 }
@@ -114,13 +114,13 @@ func (m *epochMemory) allow(r rememberedEpoch, source uint64, ended []string) er
 		switch {
 		case old.ClusterID != r.ClusterID:
 		case r.Epoch < old.Epoch, r.Epoch == old.Epoch && r.Statement != old.Statement:
-			return fmt.Errorf("this key has signed epoch %d of this cluster before, in another statement: an epoch is signed once; use --epoch %d or higher, if that one was never opened",
+			return fmt.Errorf("this key has already signed a different statement for epoch %d, and an epoch can be signed only once; if that epoch was never opened, use --epoch %d or higher",
 				old.Epoch, old.Epoch+1)
 		case r.NodePolicy < old.NodePolicy:
-			return fmt.Errorf("this key has seen version %d of the node policy, and that archive has version %d: it is an old copy", old.NodePolicy, r.NodePolicy)
+			return fmt.Errorf("this key has seen version %d of the node policy, but that archive has version %d: it is an outdated copy", old.NodePolicy, r.NodePolicy)
 		case source < old.Epoch && !old.Enclave.IsZero() && old.Enclave != r.Enclave && !namesEnclave(ended, old.Enclave):
-			return fmt.Errorf("this key has signed epoch %d for another enclave, which may have opened it and serve in it, and what you continue is of epoch %d. "+
-				"Recover from what that one has made; or see to it that it runs no more, and say so with --ended %.16s", old.Epoch, source, old.Enclave)
+			return fmt.Errorf("this key has signed epoch %d for another enclave, which may have opened it and still be serving, "+
+				"but your source is from epoch %d. Recover from that enclave's archive, or make sure that it has stopped and pass --ended %.16s", old.Epoch, source, old.Enclave)
 		}
 	}
 	return nil

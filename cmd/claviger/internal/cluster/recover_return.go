@@ -29,14 +29,14 @@ func recoverReturnCommand(s *cli.Streams) *cobra.Command {
 	var f returnFlags
 	cmd := &cobra.Command{
 		Use: "return", Short: "Return a share of the recovery key to a recovering enclave",
-		Long: `Verifies the request that a recovering enclave writes: its quote must be genuine, be over exactly this request, and satisfy the node
-policy, that of the genesis unless --constraint names the one in force. Without --share nothing leaves your hands: look first.
+		Long: `Verifies the request of a recovering enclave. Its quote must be genuine, be bound to this request, and satisfy the node
+policy (by default, the genesis policy). Run the command without --share first to review the request.
 
-With --share say which node policy is in force, by --constraint as 'claviger cluster policy' last showed it, or by --genesis-policy that
-it has never changed: a host may start code that the operators have shut out since, and the genesis names it. With it and the
---cluster-id of your cluster, the share is sealed to that one enclave: neither the host that carries the
-file nor the same machine after a restart can open it. Shares of others, in the files of --with, are kept beside it. Once they
-reach the threshold, the default of --out is ` + node.RecoverySharesFile + ` beside the request, where the enclave waits for it.`,
+To return a share, pass --share, --cluster-id and the current node policy: either --constraint, as
+'claviger cluster policy' last showed it, or --genesis-policy if it never changed. This keeps your share from a revoked
+build that the genesis still lists. The share is encrypted to this one enclave, so neither the host nor a later boot can
+read it. It is written to --out together with the shares from --with.
+At the threshold, --out defaults to ` + node.RecoverySharesFile + ` next to the request, where the enclave expects it.`,
 		Example: `  claviger cluster recover return --request recovery-request.json
   claviger cluster recover return --request recovery-request.json --cluster-id 4fe6… --genesis-policy --share-key alice-share.key --out alice.json
   claviger cluster recover return --request recovery-request.json --cluster-id 4fe6… --genesis-policy --share share-2-9f31c0aa.age --share-key bob-share.key --with alice.json`,
@@ -45,11 +45,11 @@ reach the threshold, the default of --out is ` + node.RecoverySharesFile + ` bes
 	}
 	flags := cmd.Flags()
 	flags.StringVar(&f.request, "request", "", "`file` that the recovering enclave wrote")
-	flags.BoolVar(&f.genesis, "genesis-policy", false, "the node policy in force is that of the genesis: it has never changed")
+	flags.BoolVar(&f.genesis, "genesis-policy", false, "confirm that the node policy has not changed since the genesis")
 	flags.StringArrayVar(&f.shares, "share", nil, "`file` with a share of the recovery key; may be repeated")
 	flags.StringArrayVar(&f.shareKeys, "share-key", nil, "`file` with the age key that decrypts your share in memory; without --share, the share is taken from the cluster's folder; may be repeated")
-	flags.StringArrayVar(&f.with, "with", nil, "`file` with sealed shares of others; may be repeated")
-	flags.StringVar(&f.out, "out", "", "`file` to write the sealed shares to")
+	flags.StringArrayVar(&f.with, "with", nil, "`file` with encrypted shares of others; may be repeated")
+	flags.StringVar(&f.out, "out", "", "`file` to write the encrypted shares to")
 	f.register(flags)
 	return cmd
 }
@@ -71,7 +71,7 @@ type requestView struct {
 
 func (f *returnFlags) run(s *cli.Streams) error {
 	if f.request == "" {
-		return cli.Usagef("--request is missing; it lies in data/recovery/%s of the recovering node", node.RecoveryRequestFile)
+		return cli.Usagef("--request is missing; it is in data/recovery/%s of the recovering node", node.RecoveryRequestFile)
 	}
 	if len(f.shares) == 0 {
 		for _, key := range f.shareKeys {
@@ -84,14 +84,14 @@ func (f *returnFlags) run(s *cli.Streams) error {
 	}
 	named := len(f.constraints) > 0 || f.policyFile != ""
 	if len(f.shares) > 0 && f.clusterID == "" {
-		return cli.Usagef("--share goes with --cluster-id: look first, without --share, and name the cluster whose share you hold")
+		return cli.Usagef("--share requires --cluster-id: review the request without --share first, then specify the cluster that your share belongs to")
 	}
 	if f.genesis && named {
-		return cli.Usagef("--genesis-policy says that the node policy has never changed, and --constraint that it has: give one of them")
+		return cli.Usagef("--genesis-policy and --constraint contradict each other: use only one")
 	}
 	if len(f.shares) > 0 && !f.genesis && !named {
-		return cli.Usagef("--share goes with the node policy in force: name each of its constraints with --constraint, as 'claviger cluster policy' last showed them, " +
-			"or give --node-policy, or say with --genesis-policy that it has never changed. Code that was shut out since must not get your share")
+		return cli.Usagef("--share requires the current node policy, so that a revoked build cannot obtain your share. Pass each constraint with --constraint, " +
+			"as 'claviger cluster policy' last showed them, or use --node-policy, or --genesis-policy if it never changed")
 	}
 	if err := files.Keeps(f.out, slices.Concat(f.shares, f.shareKeys)); err != nil {
 		return err
@@ -106,7 +106,7 @@ func (f *returnFlags) run(s *cli.Streams) error {
 	}
 	m, err := r.Verify(j)
 	if err != nil {
-		return fmt.Errorf("%s: nothing was sealed: %w", f.request, explain(err))
+		return fmt.Errorf("%s: no share was returned: %w", f.request, explain(err))
 	}
 	id, err := r.ClusterID()
 	if err != nil {
@@ -156,7 +156,7 @@ func (f *returnFlags) seal(s *cli.Streams, r *node.RecoveryRequest, view *reques
 		if i == 0 {
 			first, view.Needed, view.certain = share, share.Threshold, true
 		} else if share.Key != first.Key {
-			return cli.Usagef("%s is a share of another recovery key than %s: use those that the operators got together", name, f.shares[0])
+			return cli.Usagef("%s and %s belong to different recovery keys: use shares that were issued together", name, f.shares[0])
 		}
 		sealed, err := share.Seal(r.HPKEKey, info)
 		if err != nil {
@@ -181,26 +181,26 @@ func (v *requestView) write(w io.Writer) {
 	table.Add("cluster", "%q, id %s", v.Name, v.ClusterID)
 	which := "this node policy, which you have named:"
 	if v.Genesis {
-		which = "the node policy of the GENESIS; if it has changed since, name the one in force with --constraint:"
+		which = "the node policy of the GENESIS; if it has changed since, specify the current one with --constraint:"
 	}
 	table.Add("enclave", "%s, which satisfies %s", v.Enclave, which)
 	for _, text := range v.NodePolicy {
 		table.Add("", "%q", text)
 	}
 	if v.certain {
-		table.Add("shares", "%d give back the roots", v.Needed)
+		table.Add("shares", "%d are needed to recover the root secrets", v.Needed)
 	} else {
-		table.Add("shares", "%d give back the roots, if the operators are those of the genesis", v.Needed)
+		table.Add("shares", "%d are needed to recover the root secrets, unless the operators have changed since the genesis", v.Needed)
 	}
 	fmt.Fprintln(w)
 	switch {
 	case v.Out == "":
-		fmt.Fprintln(w, "Nothing was sealed. If this is your cluster, and it is to be recovered, return your share with --share, --cluster-id "+v.ClusterID+" and the node policy in force.")
+		fmt.Fprintln(w, "No share was returned, so nothing has changed. If this is your cluster and you want to recover it, repeat the command with --share, --cluster-id "+v.ClusterID+" and the current node policy.")
 	case !v.certain:
-		fmt.Fprintf(w, "Wrote %d sealed shares to %s. The enclave waits for them in %s beside its request, and says if it takes more.\n", v.Sealed, v.Out, node.RecoverySharesFile)
+		fmt.Fprintf(w, "Wrote %d encrypted shares to %s. The enclave waits for them in %s next to its request, and reports if it needs more.\n", v.Sealed, v.Out, node.RecoverySharesFile)
 	case uint64(v.Sealed) < v.Needed:
-		fmt.Fprintf(w, "Wrote %d of %d sealed shares to %s. The next holder adds theirs with --with %s.\n", v.Sealed, v.Needed, v.Out, remedy.Path(v.Out))
+		fmt.Fprintf(w, "Wrote %d of %d encrypted shares to %s. The next operator adds theirs with --with %s.\n", v.Sealed, v.Needed, v.Out, remedy.Path(v.Out))
 	default:
-		fmt.Fprintf(w, "Wrote %d sealed shares to %s, which suffice. The enclave waits for them in %s beside its request.\n", v.Sealed, v.Out, node.RecoverySharesFile)
+		fmt.Fprintf(w, "Wrote %d encrypted shares to %s, which is enough. The enclave waits for them in %s next to its request.\n", v.Sealed, v.Out, node.RecoverySharesFile)
 	}
 }

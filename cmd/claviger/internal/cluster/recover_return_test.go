@@ -75,10 +75,10 @@ func TestReturnSharesAfterAHandover(t *testing.T) {
 			shares[threshold] = append(shares[threshold], "--share", name)
 		}
 	}
-	if out, _ := c.claviger(0, args...); !strings.Contains(out, "2 give back the roots, if the operators are those of the genesis\n") {
+	if out, _ := c.claviger(0, args...); !strings.Contains(out, "2 are needed to recover the root secrets, unless the operators have changed since the genesis\n") {
 		t.Errorf("without a share: %s", out)
 	}
-	if out, _ := c.claviger(0, slices.Concat(args, shares[1][:2])...); !strings.Contains(out, "Wrote 1 sealed shares") || !strings.Contains(out, "which suffice") {
+	if out, _ := c.claviger(0, slices.Concat(args, shares[1][:2])...); !strings.Contains(out, "Wrote 1 encrypted shares") || !strings.Contains(out, "which is enough") {
 		t.Errorf("one of one: %s", out)
 	}
 	if err := os.Remove(c.path(node.RecoverySharesFile)); err != nil {
@@ -92,10 +92,10 @@ func TestReturnSharesAfterAHandover(t *testing.T) {
 		t.Error("too few shares, or those of two keys, lie where the enclave waits")
 	}
 	c.claviger(0, slices.Concat(args, shares[3][:4], []string{"--out", c.path("two.json")})...)
-	if out, _ := c.claviger(0, slices.Concat(args, shares[3][4:], []string{"--with", c.path("two.json")})...); !strings.Contains(out, "Wrote 3 sealed shares") {
+	if out, _ := c.claviger(0, slices.Concat(args, shares[3][4:], []string{"--with", c.path("two.json")})...); !strings.Contains(out, "Wrote 3 encrypted shares") {
 		t.Errorf("three of three: %s", out)
 	}
-	if out, _ := c.claviger(0, append(args, "--with", c.path("two.json"))...); !strings.Contains(out, "and says if it takes more") {
+	if out, _ := c.claviger(0, append(args, "--with", c.path("two.json"))...); !strings.Contains(out, "and reports if it needs more") {
 		t.Errorf("shares of others alone: %s", out)
 	}
 }

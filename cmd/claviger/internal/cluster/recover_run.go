@@ -42,18 +42,18 @@ type recoveryRun struct {
 func recoverRunCommand(s *cli.Streams) *cobra.Command {
 	var r recoveryRun
 	cmd := &cobra.Command{
-		Use: "run DIR", Short: "Start a recovery on a node without login, and carry its files",
-		Long: `Runs a recovery or a rehearsal on a node that waits at its door. DIR is the folder of 'claviger cluster init', with cluster.json.
+		Use: "run DIR", Short: "Run a recovery or rehearsal over the management API",
+		Long: `Runs a recovery or a rehearsal on a node that is waiting in setup mode. DIR is the cluster folder, with cluster.json.
 
-The first run copies archives and wrapped roots from all nodes to DIR/SLOT/data, brings all that is in these folders to the node of --on, and
-starts the enclave. Each run brings the answer that lies in DIR/recovery, fetches the enclave's next document, and says what people must do.
-Repeat the command until it says RECOVERED or REHEARSED. Flags that choose what the enclave reads count only at its start: see --again.
+The first run copies the archives and wrapped root secrets from all nodes to DIR/SLOT/data, uploads them to the --on
+node, and starts the enclave. Each run then uploads the operators' response from DIR/recovery, fetches the next document
+and prints the next step. Repeat it until it prints RECOVERED or REHEARSED. To change the enclave's inputs, restart it
+with --again.
 
-With --from, DIR is a new folder, into which the command unpacks a file of 'claviger cluster snapshot'. It then reads no node's disk, so all
-later writes are lost. Use it only if the disks are gone.
+--from unpacks a file from 'claviger cluster snapshot' into DIR, which must be new. No node's disk is read, so all
+writes after the snapshot are lost. Use it only if the disks are gone.
 
-A rehearsal uses the wrapped roots and archives in DIR, and no other node. Run it on a spare machine. On a member that you restart for it, it
-tries only the shares.`,
+A rehearsal uses only the files in DIR. Run it on a spare machine: on a restarted member, it tests only the shares.`,
 		Example: "  claviger cluster recover run production --on a\n  claviger cluster recover run production --rehearse --on kds-spare.example",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -79,9 +79,9 @@ tries only the shares.`,
 	r.registerOrders(cmd)
 	flags := cmd.Flags()
 	flags.StringVar(&r.on, "on", "", "`slot` of the node that recovers; for a rehearsal also the address of a spare machine")
-	flags.BoolVar(&r.rehearse, "rehearse", false, "only try the shares and the archives")
+	flags.BoolVar(&r.rehearse, "rehearse", false, "test the shares and archives without recovering")
 	flags.StringVar(&r.from, "from", "", "snapshot `file` to restore from")
-	flags.BoolVar(&r.again, "again", false, "end the enclave that recovers now, and start another one")
+	flags.BoolVar(&r.again, "again", false, "stop the recovering enclave and start a new one")
 	flags.StringSliceVar(&r.survivors, "survivor", nil, "`slot` of an old node that still runs; may be repeated")
 	flags.BoolVar(&r.withShares, "with-shares", false, "ask for shares although there is a survivor")
 	flags.StringSliceVar(&r.without, "without", nil, "`slot` of a node whose disk is out of reach; may be repeated")
@@ -109,7 +109,7 @@ func (r *recoveryRun) run(ctx context.Context) error {
 		}
 		s, err = r.awaitRestart(ctx, n)
 	} else if s, err = n.await(ctx, r.timeout, false, anyStatus); errors.Is(err, errServes) {
-		err = fmt.Errorf("%w. If the cluster is not recovered yet, LEAVE THAT NODE RUNNING: name it with --survivor, and another one with --on", err)
+		err = fmt.Errorf("%w. If the cluster is not recovered yet, LEAVE THAT NODE RUNNING: specify it with --survivor, and another one with --on", err)
 	}
 	switch {
 	case err != nil || s.State == door.Holding:
@@ -133,7 +133,7 @@ func (r *recoveryRun) run(ctx context.Context) error {
 		if s, err = n.await(ctx, r.timeout, false, anyStatus); err != nil || s.Rehearsed != file.ClusterID {
 			return errors.Join(fmt.Errorf("the verified node has not rehearsed cluster %s; repeat this command", file.ClusterID), err)
 		}
-		return r.print(progress{State: "rehearsed", ClusterID: file.ClusterID, text: "REHEARSED: the shares give back the roots. NO ARCHIVE WAS READ, and a recovery needs one.\n" +
+		return r.print(progress{State: "rehearsed", ClusterID: file.ClusterID, text: "REHEARSED: the shares recover the root secrets. NO ARCHIVE WAS READ, and a recovery needs one.\n" +
 			"Take a snapshot, and rehearse with --from on a spare machine."})
 	case s.State == door.Holding && !s.Unfinished && !r.rehearse:
 		return r.finish(ctx, file)
@@ -150,11 +150,11 @@ func (r *recoveryRun) choose() (err error) {
 		if _, err := r.node(slot); err != nil {
 			return err
 		} else if slot == r.on {
-			return cli.Usagef("node %s recovers, so it is no --survivor and no --without", slot)
+			return cli.Usagef("node %s runs the recovery, so it cannot be listed in --survivor or --without", slot)
 		}
 	}
 	if r.on == "" {
-		return cli.Usagef("--on is missing; name the slot of a node that waits at its door")
+		return cli.Usagef("--on is missing; specify the slot of a node that is waiting in setup mode")
 	}
 	if r.target, err = r.node(r.on); err == nil || !r.rehearse {
 		return err
@@ -193,7 +193,7 @@ func (r *recoveryRun) begin(ctx context.Context, start door.State) error {
 			}
 		}
 		if err != nil {
-			return fmt.Errorf("node %s: %w\nIf it still runs, leave it so, and add --survivor %[1]s. If its disk is gone, add --without %[1]s", n.config.Slot, err)
+			return fmt.Errorf("node %s: %w\nIf it still runs, leave it running, and add --survivor %[1]s. If its disk is gone, add --without %[1]s", n.config.Slot, err)
 		}
 	}
 	// The target may have tried to join meanwhile, and a healthy cluster would admit it.
@@ -334,7 +334,7 @@ func (r *recoveryRun) fetchDocument(ctx context.Context, s *door.Status) error {
 		return fmt.Errorf("%w\nIt waits for other %s. Its present document is %s", r.target.problem(s), state, local)
 	}
 	return r.print(progress{State: state, Files: []string{local}, text: fmt.Sprintf(
-		"The enclave waits for %s. Begin with:\n\n  claviger cluster recover %s %s\n\nWhen the answer is beside that file, repeat this command.", state, command, remedy.Path(local)+r.nextFlags(name == node.RecoveryReportFile))})
+		"The enclave waits for %s. Begin with:\n\n  claviger cluster recover %s %s\n\nWhen the response is saved next to that file, repeat this command.", state, command, remedy.Path(local)+r.nextFlags(name == node.RecoveryReportFile))})
 }
 
 // finish collects the roots and the archive of the new epoch, and lets the node serve.
@@ -357,6 +357,6 @@ func (r *recoveryRun) finish(ctx context.Context, file *clusterfile.File) error 
 		return err
 	}
 	return r.print(progress{State: "recovered", ClusterID: file.ClusterID, Files: r.target.keyFiles(list),
-		text: "RECOVERED: a new epoch is open. Nodes that wait at their doors join by themselves. Restart the survivors when they have.\n" +
+		text: "RECOVERED: a new epoch is open. Nodes in setup mode join automatically. After they have joined, restart the survivors.\n" +
 			"Run 'claviger cluster apply', which starts empty nodes and takes a snapshot. Back up that snapshot now.\nEarlier backups lack the new root secret, which later key versions need."})
 }

@@ -94,7 +94,7 @@ func recoverWithCut(t *testing.T, number int64) bool {
 	for range 6 { // the operators do what the command says
 		code, out := s.try(ctx, "recover run @production --on a --timeout 20s")
 		switch {
-		case strings.Contains(out, "RECOVERED"), strings.Contains(out, "because the node serves"): // the cut may come after the release
+		case strings.Contains(out, "RECOVERED"), strings.Contains(out, "because the node is serving"): // the cut may come after the release
 			s.cluster(0, "status --cluster @production/cluster.json --wait 1 --timeout 20s")
 			if roots, _ := filepath.Glob(s.path("production/a/data/roots-2-*.wrapped")); len(roots) != 1 {
 				t.Errorf("the roots of the new epoch were not collected: %q", roots)

@@ -129,7 +129,7 @@ func TestAcceptedLosses(t *testing.T) {
 		"lost entries, accepted":           {api.FateDestroyed, behind, false, true, ""},
 		"lost entries, the other words":    {api.FateLost, behind, true, false, "--accept-lost-entries"},
 		"both":                             {api.FateLost, behind, true, true, ""},
-		"no server is lost, and the words": {api.FateStopped, whole, true, false, "of no server that it is lost"},
+		"no server is lost, and the words": {api.FateStopped, whole, true, false, "no server is listed as lost"},
 		"backup copies":                    {api.FateStopped, whole, false, true, ""},
 		"backup copies, and a lost server": {api.FateLost, whole, true, true, ""},
 	} {

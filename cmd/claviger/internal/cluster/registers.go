@@ -21,15 +21,14 @@ import (
 )
 
 // WhatConfirming is what people have to know before they confirm registers.
-const WhatConfirming = `A register tells a store of an enclave which version of its data is the newest. After a recovery that lost entries
-(--accept-lost-entries), a register may be behind its store, and the cluster takes nothing for the newest until it is confirmed. A store
-whose data is newer does that by itself when it is opened. So sign lost changes again first, such as a rotation or a handover, and
-then let every store open. What is left needs the word of people.
-To confirm means: what the register holds is the newest. Data that is newer than that is refused from then on, and so ask first who wrote any.
+const WhatConfirming = `A rollback register records the latest version of an enclave's store. After a recovery with --accept-lost-entries,
+registers may be outdated, so the cluster does not trust them until they are confirmed. A store with newer data confirms
+its register when it opens. First repeat any lost statements, such as rotations and handovers, then open every store,
+and only then use --confirm for the rest. Confirming declares a register current: any newer data is refused afterwards.
 
-A store that was restored from a backup is refused, because its host could have put old files back. When its disk is lost and the backup is all
-that there is, --accept-all lets the registers of all its stores take their states from the backup, and --accept lets one register take the state
-with the digest that the refusal names. What was stored after it is lost for good.`
+A store restored from a backup is refused, because it looks like a rollback attack. If the backup is the only copy left,
+--accept-all resets the registers of all its stores. --accept resets one register to the digest shown in the refusal.
+Everything written after the backup is permanently lost.`
 
 type registersFlags struct {
 	statementFlags
@@ -43,10 +42,10 @@ type registersFlags struct {
 func clusterRegistersCommand(s *cli.Streams) *cobra.Command {
 	var f registersFlags
 	cmd := &cobra.Command{
-		Use: "registers", Short: "Count the registers of a constraint, and confirm them or accept a restored backup, as an operator",
+		Use: "registers", Short: "Show or confirm a constraint's rollback registers, or accept a restored backup, as an operator",
 		Long: WhatConfirming + `
 
-Operators confirm the registers of constraints. Those of a policy are its approvers' to confirm: 'claviger policy registers'.` + howToSign,
+Operators confirm the registers of constraints. For a policy, its approvers use 'claviger policy registers'.` + howToSign,
 		Example: `  claviger cluster registers --constraint C:4fe6… --cluster cluster.json
   claviger cluster registers --constraint C:4fe6… --name orders --confirm --key alice.key --cluster cluster.json
   claviger cluster registers --every-constraint --confirm --key alice.key --cluster cluster.json
@@ -85,17 +84,17 @@ Operators confirm the registers of constraints. Those of a policy are its approv
 	flags := cmd.Flags()
 	flags.StringVar(&f.constraint, "constraint", "", "`constraint` that the registers belong to, as the app's keys do")
 	flags.StringVar(&f.name, "name", "", "`name` of one register")
-	flags.BoolVar(&f.every, "every-constraint", false, "with --confirm: the registers of all constraints; those of policies that exist are their approvers' to confirm")
-	flags.BoolVar(&f.confirm, "confirm", false, "say that they hold the newest")
+	flags.BoolVar(&f.every, "every-constraint", false, "with --confirm: confirm the registers of all constraints, but not those of existing policies")
+	flags.BoolVar(&f.confirm, "confirm", false, "declare that the registers hold the latest state")
 	flags.Var(&f.accept, "accept", AcceptHelp)
 	flags.StringVar(&f.acceptAll, "accept-all", "", AcceptAllHelp)
-	flags.BoolVar(&f.drop, "drop-unsafe", false, "remove all registers of the constraint for good, to free their room: its stores never open again")
+	flags.BoolVar(&f.drop, "drop-unsafe", false, "permanently remove all of the constraint's registers to free capacity; its stores can never be opened again")
 	f.register(s, flags)
 	return cmd
 }
 
 // AcceptHelp says what the flag is for, in both commands that have it.
-const AcceptHelp = "with --name: let the register take the state with this `digest`, of a restored backup, for the newest"
+const AcceptHelp = "with --name: accept the restored state with this `digest` as the latest"
 
 // StateFlag is the digest of a store's state, as its refusal and 'claviger store stats' name it.
 type StateFlag struct{ ID api.ID }
@@ -113,7 +112,7 @@ func (f *StateFlag) String() string {
 func (f *StateFlag) Set(text string) (err error) {
 	f.ID, err = api.ParseID(strings.ToLower(strings.TrimSpace(text)))
 	if err != nil || !f.Given() {
-		return errors.New("write the whole digest, 64 hexadecimal digits, as the refusal of the store names it")
+		return errors.New("specify all 64 hex digits of the digest from the store's error message")
 	}
 	return nil
 }
@@ -121,7 +120,7 @@ func (f *StateFlag) Set(text string) (err error) {
 // Check wants one register, and one thing to say of it.
 func (f *StateFlag) Check(name string, confirm bool) error {
 	if f.Given() && (name == "" || confirm) {
-		return cli.Usagef("--accept goes with --name, and without --confirm: it is about one register")
+		return cli.Usagef("--accept applies to one register: it requires --name and cannot be combined with --confirm")
 	}
 	return nil
 }
@@ -140,7 +139,7 @@ func (f *registersFlags) body(cmd *cobra.Command) (*api.RegistersConfirmation, e
 // dropAll removes all registers of a constraint.
 func (f *registersFlags) dropAll(cmd *cobra.Command, s *cli.Streams) error {
 	if f.constraint == "" || f.name != "" || f.every || f.signs() || f.acceptAll != "" {
-		return cli.Usagef("--drop-unsafe goes with --constraint alone: it removes all registers of that constraint")
+		return cli.Usagef("--drop-unsafe requires --constraint and no other selection: it removes all registers of that constraint")
 	}
 	c, err := typed.ParseConstraint("--constraint", f.constraint)
 	if err != nil {
@@ -150,15 +149,15 @@ func (f *registersFlags) dropAll(cmd *cobra.Command, s *cli.Streams) error {
 		return cli.Usagef("operators cannot drop the registers of a policy")
 	}
 	return f.run(cmd, s, func(api.Cluster, *api.Manifest) (api.AdminBody, []string, error) {
-		return &api.RegistersDrop{Constraint: c.String()}, []string{"removes ALL registers of " + c.String() + " for good",
-			"its stores and their backups never open again, and it can make no new ones"}, nil
+		return &api.RegistersDrop{Constraint: c.String()}, []string{"removes ALL registers of " + c.String() + " permanently",
+			"its stores and backups can never be opened again, and it cannot create new ones"}, nil
 	})
 }
 
 // acceptBackup lets the registers of all stores in a backup take their states.
 func (f *registersFlags) acceptBackup(cmd *cobra.Command, s *cli.Streams) error {
 	if f.constraint != "" || f.name != "" || f.every || f.signs() {
-		return cli.Usagef("--accept-all goes without --constraint, --name, --accept and --confirm: the backup names its registers")
+		return cli.Usagef("--accept-all cannot be combined with --constraint, --name, --accept or --confirm: the backup lists its registers")
 	}
 	m, err := backup.ReadManifest(f.acceptAll)
 	if err != nil {
@@ -169,7 +168,7 @@ func (f *registersFlags) acceptBackup(cmd *cobra.Command, s *cli.Streams) error 
 		return err
 	}
 	if id, governed := c.Governed(); governed {
-		return cli.Usagef("its registers are for the approvers of a policy: claviger policy registers %x --accept-all %s", id, remedy.Path(f.acceptAll))
+		return cli.Usagef("its registers are managed by the approvers of a policy: claviger policy registers %x --accept-all %s", id, remedy.Path(f.acceptAll))
 	}
 	begun, err := f.begunLists(s)
 	if err != nil {
@@ -218,19 +217,19 @@ func (f *registersFlags) check() error {
 	}
 	if f.every {
 		if f.constraint != "" || f.name != "" || !f.confirm {
-			return cli.Usagef("--every-constraint goes with --confirm, and without --constraint and --name")
+			return cli.Usagef("--every-constraint requires --confirm, and cannot be combined with --constraint or --name")
 		}
 		return nil
 	}
 	if f.constraint == "" {
-		return cli.Usagef("--constraint is missing: name what the app's keys are bound to")
+		return cli.Usagef("--constraint is missing: specify the constraint that the app's keys are bound to")
 	}
 	c, err := typed.ParseConstraint("--constraint", f.constraint)
 	if err != nil {
 		return err
 	}
 	if _, governed := c.Governed(); governed && f.signs() {
-		return cli.Usagef("its registers are for the approvers of a policy: claviger policy registers POLICY, with --confirm or --accept")
+		return cli.Usagef("its registers are managed by the approvers of a policy: claviger policy registers POLICY, with --confirm or --accept")
 	}
 	if !f.signs() && len(f.keys)+len(f.with) > 0 {
 		return cli.Usagef("there is nothing to sign without --confirm or --accept")
@@ -263,23 +262,23 @@ func RegistersText(name, owner string, accept api.ID, version uint64) []string {
 	}
 	switch {
 	case name == "" && !accept.IsZero():
-		return []string{"the registers of " + owner + " take the states of a backup, whose list has hash " + accept.String(),
-			"to see the list and to sign, give the command that made this statement, with the same backup: --accept-all BACKUP"}
+		return []string{"the registers of " + owner + " are reset to the states in a backup whose manifest has hash " + accept.String(),
+			"to review the manifest and sign, run the command that created this statement with the same backup: --accept-all BACKUP"}
 	case hands && !accept.IsZero():
-		return []string{fmt.Sprintf("hands %s, build %s, to policy %s", heir, owner, accept),
-			"EVERY build that this policy lets in can READ all of it: see 'claviger policy show " + accept.String() + "'"}
+		return []string{fmt.Sprintf("migrates %s, build %s, to policy %s", heir, owner, accept),
+			"EVERY build that this policy allows can READ all of it: see 'claviger policy show " + accept.String() + "'"}
 	case !accept.IsZero():
-		now := fmt.Sprintf("it gives up version %d, which it holds now", version)
+		now := fmt.Sprintf("this discards its current version %d", version)
 		if version == 0 {
-			now = "it was never used: if that surprises you, the name or the constraint is another one"
+			now = "it was never used: if that is unexpected, check the name and the constraint"
 		}
-		return []string{fmt.Sprintf("register %s of %s takes state %s for the newest", name, owner, accept), now,
-			"ALL that was stored after this state is lost for good"}
+		return []string{fmt.Sprintf("register %s of %s accepts state %s as the latest", name, owner, accept), now,
+			"ALL data written after this state is permanently lost"}
 	case name != "":
-		return []string{fmt.Sprintf("register %s of %s holds the newest that there is", name, owner), newer}
+		return []string{fmt.Sprintf("register %s of %s is confirmed as current", name, owner), newer}
 	}
-	return []string{fmt.Sprintf("the registers of %s hold the newest that there is, and those that were never used are new", owner), newer,
-		"each key of a program has the version that the cluster knows; a name that it does not know is new"}
+	return []string{fmt.Sprintf("the registers of %s are confirmed as current, and unknown registers count as new", owner), newer,
+		"each program key keeps the version that the cluster has recorded, and unknown key names count as new"}
 }
 
 // registersView is what a cluster says of registers.
@@ -312,14 +311,14 @@ func (v *registersView) write(w io.Writer) {
 	table.Add("registers", "%d of %d", v.Registers, v.Limit)
 	table.Add("unconfirmed", "%d", v.Unconfirmed)
 	table.Add("removed", "%d", v.Removed)
-	which, state := "new ones", "can be made"
+	which, state := "new ones", "can be created"
 	if v.Name != "" {
 		which, state = v.Name, fmt.Sprintf("is confirmed, at version %d", v.Version)
 	}
 	if !v.Confirmed && v.Name != "" {
-		state = "waits: a newer receipt of its store confirms it, or people with --confirm"
+		state = "is unconfirmed: open its store if that has newer data, or use --confirm"
 	} else if !v.Confirmed {
-		state = "wait: nobody knows whether they were there before the loss; people say so with --confirm"
+		state = "are blocked until --confirm, because nobody knows whether they existed before the loss"
 	}
 	table.Add(which, "%s", state)
 }

@@ -16,11 +16,11 @@ func TestHandingOverIsNoBackup(t *testing.T) {
 	id := api.ID{1}
 	for name, what := range map[string]string{app.HeirRegister + "notes": "the app notes", functions.HeirRegister: "all projects of function hosts"} {
 		says := strings.Join(RegistersText(name, "C:4fe6", id, 0), "\n")
-		if !strings.Contains(says, what) || !strings.Contains(says, "can READ all of it") || !strings.Contains(says, "claviger policy show "+id.String()) || strings.Contains(says, "for the newest") {
+		if !strings.Contains(says, what) || !strings.Contains(says, "can READ all of it") || !strings.Contains(says, "claviger policy show "+id.String()) || strings.Contains(says, "as the latest") {
 			t.Errorf("data goes to a policy: %s", says)
 		}
 	}
-	if says := strings.Join(RegistersText("notes/store/", "C:4fe6", id, 3), "\n"); strings.Contains(says, "READ") || !strings.Contains(says, "for the newest") {
+	if says := strings.Join(RegistersText("notes/store/", "C:4fe6", id, 3), "\n"); strings.Contains(says, "READ") || !strings.Contains(says, "as the latest") {
 		t.Errorf("a backup: %s", says)
 	}
 }

@@ -24,8 +24,8 @@ var (
 )
 
 // ErrForeign describes a machine that rejects the operator's management key.
-var ErrForeign = errors.New("it obeys another management key, or none.\n" +
-	"If another operator has that key, ask them to add yours to cluster.yaml. Otherwise add a new machine, remove this one, and keep its disk until then")
+var ErrForeign = errors.New("it does not accept your management key.\nIf another operator has that key, " +
+	"ask them to add yours to cluster.yaml. Otherwise add a new machine, remove this one, and keep its disk until then")
 
 // Site is an operators' folder, for commands outside this package.
 type Site struct {

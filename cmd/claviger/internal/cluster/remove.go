@@ -12,12 +12,12 @@ import (
 func clusterRemoveCommand(s *cli.Streams) *cobra.Command {
 	var f statementFlags
 	cmd := &cobra.Command{
-		Use: "remove SLOT", Short: "Take a node out of the cluster for good, as an operator",
-		Long: `Gives up a slot. The boots that held it can never return, and their machine needs a ticket to come back. The leader takes the
-server out of the configuration as soon as a majority of those who stay answer; a removed node that still runs ends by itself. The
-last slot cannot be removed.
+		Use: "remove SLOT", Short: "Permanently remove a node from the cluster, as an operator",
+		Long: `Removes a slot. Its servers can never rejoin, and the machine needs a ticket to join again. The leader removes the
+server from the Raft configuration once a quorum of the remaining nodes is reachable. A removed node exits by itself.
+The last slot cannot be removed.
 
-To replace a machine, let the new one join first, then remove the old one.` + howToSign,
+To replace a machine, add the new one before you remove the old one.` + howToSign,
 		Example: `  claviger cluster remove a --cluster cluster.json
   claviger cluster remove a --cluster cluster.json --key alice.key --out remove-a.json
   claviger cluster remove a --cluster cluster.json --key bob.key --with remove-a.json`,
@@ -35,14 +35,14 @@ To replace a machine, let the new one join first, then remove the old one.` + ho
 					}
 				}
 				says := []string{
-					fmt.Sprintf("slot %s is given up", m.Slot),
-					fmt.Sprintf("server %s, incarnation %d, leaves for good", m.ServerID, m.Incarnation),
+					fmt.Sprintf("slot %s is removed", m.Slot),
+					fmt.Sprintf("server %s, incarnation %d, leaves permanently", m.ServerID, m.Incarnation),
 				}
 				if m.Voter {
 					says = append(says, fmt.Sprintf("%d of %d voters stay; if all of them answer, they survive the loss of %d", voters-1, voters, max(0, (voters-2)/2)))
 				}
 				if c.Moves.Left > 0 {
-					says = append(says, "the join key stays in force: if the host of this node must not choose machines any more, replace the key with 'claviger cluster moves'")
+					says = append(says, "the join key stays valid: if you no longer trust this node's host with it, replace it with 'claviger cluster moves'")
 				}
 				return &api.RemoveSlot{Slot: m.Slot}, says, nil
 			})

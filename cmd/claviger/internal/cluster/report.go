@@ -62,13 +62,13 @@ type reportFlags struct {
 func ReportCommand(s *cli.Streams) *cobra.Command {
 	var f reportFlags
 	cmd := &cobra.Command{
-		Use: "report", Short: "Write a report of your nodes, without secrets, to send to us",
-		Long: `Asks each node for its evidence, verifies it, and compares its registers with the expected ones. With a cluster file it adds
-the output of 'claviger cluster status'. A node that does not serve yet needs no cluster file. The command changes nothing.
+		Use: "report", Short: "Write a diagnostic report about your nodes, without secrets",
+		Long: `Verifies each node's evidence and compares its measurements with the expected ones. With a cluster file, the report includes
+the output of 'claviger cluster status'. Nodes that are not serving yet need no cluster file. The command changes nothing.
 
-The report has addresses, public keys, quotes, and so the ids of the processors. It has no secret. --json adds the raw quotes,
-and each node's event log in base64. If a register differs, 'claviger measure --log' explains that log.
-The report is always whole. The exit code is 1 if it lists a failure.`,
+The report contains addresses, public keys and processor ids, but no secrets. --json adds the raw quotes and each node's
+event log in base64, which 'claviger measure --log' can explain. Failures do not cut the report short, but set the exit code
+to 1.`,
 		Example: "  claviger report --node kds-a.example --setup-key production/setup.key\n" +
 			"  claviger report --cluster production/cluster.json --expected registers.json --json >report.json",
 		Args: cobra.NoArgs,
@@ -80,7 +80,7 @@ The report is always whole. The exit code is 1 if it lists a failure.`,
 			if err := s.Print(r, r.write); err != nil || len(r.Failed) == 0 {
 				return err
 			}
-			return fmt.Errorf("the report is whole, and lists failures: %d", len(r.Failed))
+			return fmt.Errorf("the report is complete, and lists failures: %d", len(r.Failed))
 		},
 	}
 	f.cluster.Register(s, cmd.Flags())
@@ -199,7 +199,7 @@ func (f *reportFlags) askNode(ctx context.Context, n *nodeReport, setupKey []tls
 	case errors.Is(err, errServes) && target != nil:
 		return n.askAPI(ctx, target)
 	case errors.Is(err, errServes):
-		return errors.New("the node serves, so its evidence needs the cluster file: name it with --cluster")
+		return errors.New("the node serves, so its evidence needs the cluster file: specify it with --cluster")
 	case err != nil:
 		return err
 	}
@@ -250,7 +250,7 @@ func (r *siteReport) addCluster(ctx context.Context, v *connect.View) error {
 		}
 	}
 	if r.Cluster.Majority != nil {
-		return errors.New("nobody leads, so no key is released")
+		return errors.New("there is no leader, so no keys are released")
 	}
 	return nil
 }
@@ -259,7 +259,7 @@ func (r *siteReport) checkNode(n nodeReport) {
 	fail := func(format string, args ...any) { r.noteFailure(n.Address, fmt.Errorf(format, args...)) }
 	r.noteFailure(n.Address, n.err)
 	if n.Door != nil {
-		fail("it does not serve, and says that it is %s", quoted(string(n.Door.State)))
+		fail("it is not serving, and reports that it is %s", quoted(string(n.Door.State)))
 	}
 	if v := n.Evidence; v != nil && (v.Status == attest.StatusRevoked || v.Status == attest.StatusNotSupported) {
 		fail("its TCB status is %s", v.Status)
@@ -313,7 +313,7 @@ func (r *siteReport) write(w io.Writer) {
 			n.Evidence.Write(w)
 		}
 		if n.Door != nil && n.Door.Problem != "" {
-			table.Add("the node says", "%s", quoted(n.Door.Problem))
+			table.Add("node reports", "%s", quoted(n.Door.Problem))
 		}
 		table.List("its log", n.Log)
 	}
@@ -322,7 +322,7 @@ func (r *siteReport) write(w io.Writer) {
 		fmt.Fprintln(w)
 	}
 	if len(r.Expected) == 0 {
-		table.Add("registers", "not compared: name the right ones with --expected")
+		table.Add("registers", "not compared: specify the expected values with --expected")
 	}
 	if len(r.Failed) == 0 {
 		table.Add("failed", "nothing")

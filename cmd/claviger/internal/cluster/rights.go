@@ -25,11 +25,11 @@ func clusterRightsCommand(s *cli.Streams) *cobra.Command {
 	var f rightsFlags
 	cmd := &cobra.Command{
 		Use: "rights TEAM", Short: "Set a team's quota for secrets and its DNS domains, as an operator",
-		Long: `Shows how many bytes of secrets a team may store, and which DNS names its certificates may have. A domain includes all names below it.
-The approvers of each policy choose among these names.
+		Long: `Shows a team's storage quota for secrets, and the DNS domains that its certificates may use. A domain includes its
+subdomains. Each policy's approvers choose names within these domains.
 
-With a flag it makes a statement. Rights that you do not name stay as they are. A policy that names a removed domain gets no certificate
-until its approvers remove the name.` + howToSign,
+The flags create a statement that changes these rights; anything that you omit is unchanged. A policy that uses a
+removed domain receives no certificates until its approvers remove that name.` + howToSign,
 		Example: `  claviger cluster rights acme --cluster cluster.json
   claviger cluster rights acme --domain acme.example --secrets-kib 16384 --key operator.key --cluster cluster.json`,
 		Args: cobra.ExactArgs(1),
@@ -73,7 +73,7 @@ until its approvers remove the name.` + howToSign,
 // changed returns the rights in force with the changes of the flags.
 func (f *rightsFlags) changed(next api.TeamRights, setsQuota bool) (*api.TeamRights, error) {
 	if f.quota > api.MaxSecretQuota>>10 {
-		return nil, cli.Usagef("--secrets-kib %d: the cluster has room for %d KiB", f.quota, api.MaxSecretQuota>>10)
+		return nil, cli.Usagef("--secrets-kib %d: the cluster has a capacity of %d KiB", f.quota, api.MaxSecretQuota>>10)
 	}
 	if setsQuota {
 		next.SecretQuota = f.quota << 10
@@ -116,7 +116,7 @@ func writeRights(w io.Writer, t api.TeamUse) {
 
 func needsSecrets(c api.Cluster) error {
 	if c.Level < state.LevelSecrets {
-		return fmt.Errorf("this needs feature level %d, and the cluster is at %d; update all nodes first", state.LevelSecrets, c.Level)
+		return fmt.Errorf("this needs feature level %d, but the cluster is at %d; update all nodes first", state.LevelSecrets, c.Level)
 	}
 	return nil
 }
@@ -125,9 +125,9 @@ func clusterClockLeadCommand(s *cli.Streams) *cobra.Command {
 	var f statementFlags
 	var lead api.ClockLead
 	cmd := &cobra.Command{
-		Use: "clock-lead", Short: "Let certificates go on with older collateral, as an operator",
-		Long: fmt.Sprintf(`Hosts set the nodes' clocks. So a machine of Intel's gets no certificate that begins more than %d hours after the newest collateral.
-A site that imports collateral by hand needs a longer lead. Hosts that advance the clocks of a majority can get certificates that far ahead.`, api.DefaultClockLead) + howToSign,
+		Use: "clock-lead", Short: "Set how far certificates may be dated after the newest collateral, as an operator",
+		Long: fmt.Sprintf(`Hosts control the nodes' clocks, so an Intel machine receives no certificate that starts more than %d hours after the newest
+collateral. Offline sites need a longer lead. Hosts that advance a quorum's clocks can obtain certificates dated that far ahead.`, api.DefaultClockLead) + howToSign,
 		Example: `  claviger cluster clock-lead --hours 744 --key operator.key --cluster cluster.json`,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -32,18 +32,17 @@ func clusterSetupCommand(s *cli.Streams) *cobra.Command {
 	var t clusterFolder
 	var added, keys []string
 	cmd := &cobra.Command{
-		Use: "setup DIR", Short: "Found a cluster over the network, or let further nodes join",
-		Long: `Brings the files that 'claviger cluster init' has written to nodes that run with 'clavigerd --setup'. A node gets them only if its evidence
-satisfies the node policy. The command does what can be done now, and says what comes next. Repeat it at any time, also after an error.
+		Use: "setup DIR", Short: "Bootstrap a cluster over the network, or add nodes",
+		Long: `Delivers the files from 'claviger cluster init' to nodes that run 'clavigerd --setup' and satisfy the node policy. Each run does
+what it can and prints the next step. It is safe to repeat, even after an error.
 
-The first run configures the first node, which then waits for 'claviger cluster approve --node'. The run after that collects cluster.json, the
-shares, the wrapped roots and an archive into DIR, lets the node serve, and starts the others. Later runs start each node that waits at its door, such as one
-with a new disk. Nodes that serve are left alone. The command reads each node.yaml, and ignores cluster.yaml: 'claviger cluster apply' does more.
+The first run configures the first node, which then waits for 'claviger cluster approve --node'. The second run saves cluster.json,
+the recovery shares, the wrapped root secrets and an archive in DIR, and starts all nodes. Later runs start any node that is in
+setup mode, and leave serving nodes alone. This command reads each node.yaml; to use cluster.yaml, run 'claviger cluster apply'.
 
-An operator who founds a cluster alone does all that in one run, with --key. The command then shows the statement as 'approve' does,
-and signs it after the operator has typed "yes".
+A single operator can bootstrap in one run with --key. The command shows the genesis statement, and signs it when you type "yes".
 
-A node obeys the DIR/setup.key that has configured it. Until it has data, --take-over takes it from another key.`,
+A node accepts only the setup.key that configured it. While it has no data, --take-over switches it to your key.`,
 		Example: "  claviger cluster setup production\n  claviger cluster setup production --add kds-d.example",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -146,7 +145,7 @@ func (t *clusterFolder) beginFounding(ctx context.Context) (waits bool, err erro
 	}
 	s, err := n.await(ctx, t.timeout, false, anyStatus)
 	if errors.Is(err, errServes) {
-		return false, fmt.Errorf("%w, and %s is missing. If another operator has founded the cluster, get their folder. Otherwise use another machine, because this one has the data of a cluster", err, t.clusterFile())
+		return false, fmt.Errorf("%w, and %s is missing. If another operator has bootstrapped the cluster, get their folder. Otherwise use another machine, because this one has the data of a cluster", err, t.clusterFile())
 	}
 	if err == nil && !n.runs(s, door.Founding) && (!s.Yours || s.State != door.Holding) {
 		err = t.order(ctx, n, door.Founding, nil)
@@ -226,10 +225,10 @@ func (t *clusterFolder) approvedCluster(ctx context.Context) (*clusterfile.File,
 	}
 	signers := slices.DeleteFunc(m.Operators.Collect(message, approvals), func(a api.Approval) bool { return !slices.Contains(ours.Keys, hex.EncodeToString(a.Key)) })
 	if uint64(len(signers)) < max(ours.Threshold, 1) {
-		return nil, nil, fmt.Errorf("%s shows a cluster that %d of your operators have signed, and %d must; nothing was collected", n.address, len(signers), ours.Threshold)
+		return nil, nil, fmt.Errorf("%s presents a cluster that only %d of the required %d operators have signed; nothing was collected", n.address, len(signers), ours.Threshold)
 	}
 	if field := t.founder.config.Genesis.FirstDifference(&st, m); field != "" {
-		return nil, nil, fmt.Errorf("%s shows another cluster than its %s describes: genesis.%s differs, and nothing was collected. Restart its machine, and repeat this command",
+		return nil, nil, fmt.Errorf("%s presents a different cluster than its %s describes: genesis.%s differs, and nothing was collected. Restart its machine, and repeat this command",
 			n.address, nodeFile, field)
 	}
 	file := &clusterfile.File{Manifest: st.Manifest, IdentityKey: st.IdentityKey}
@@ -247,7 +246,7 @@ func (n *folderNode) release(ctx context.Context, file *clusterfile.File) error 
 		return err
 	}
 	if theirs, err := clusterfile.Parse(raw); err != nil || theirs.ClusterID != file.ClusterID {
-		return fmt.Errorf("%s has another cluster than %s", n.address, file.ClusterID)
+		return fmt.Errorf("%s belongs to a different cluster than %s", n.address, file.ClusterID)
 	}
 	return n.call(ctx, door.ReleasePath, true, new(bool))
 }
@@ -261,9 +260,9 @@ func (t *clusterFolder) startJoining(ctx context.Context, n *folderNode, file *c
 	case s.State == door.Holding:
 		return n.release(ctx, file)
 	case s.Unfinished:
-		return fmt.Errorf("the founding was cut before its cluster served. Move %s away, and repeat this command to found a new one", t.clusterFile())
+		return fmt.Errorf("the bootstrap was interrupted before the cluster started serving. Move %s away, and repeat this command to bootstrap a new one", t.clusterFile())
 	case s.State == door.Recovering || s.State == door.Rehearsing:
-		return fmt.Errorf("it is %s. Go on with 'claviger cluster recover run', or restart its machine", s.State)
+		return fmt.Errorf("it is %s. Continue with 'claviger cluster recover run', or restart its machine", s.State)
 	}
 	if err := n.addPeers(t.nodes); err != nil {
 		return err

@@ -26,7 +26,7 @@ func (t *clusterFolder) confirmFounding(ctx context.Context, keys []string) (wai
 		return false, fmt.Errorf("%s shows no genesis statement: %w", n.address, err)
 	}
 	if field := n.config.Genesis.FirstDifference(&st, m); field != "" {
-		return false, fmt.Errorf("%s shows another cluster than its %s describes: genesis.%s differs, and nothing was signed. Restart its machine, and repeat this command",
+		return false, fmt.Errorf("%s presents a different cluster than its %s describes: genesis.%s differs, and nothing was signed. Restart its machine, and repeat this command",
 			n.address, nodeFile, field)
 	}
 	verifier, now, err := t.verifier(s, n.config.Sim != nil)

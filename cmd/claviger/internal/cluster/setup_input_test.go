@@ -152,7 +152,7 @@ func TestTwoPeopleBeginAFounding(t *testing.T) {
 	}
 	s.says(1, "does not accept your setup key", "setup @one --take-over")
 	s.says(0, "Cluster "+second+" runs", "setup @two")
-	s.says(1, "If another operator has founded", "setup @one")
+	s.says(1, "If another operator has bootstrapped", "setup @one")
 
 	// A node with data keeps its key and its cluster.
 	a.boot()
@@ -238,7 +238,7 @@ func TestSetupRefusesAnotherClusterOfTheSameOperators(t *testing.T) {
 	for _, name := range []string{door.GenesisDir + node.StatementFile, door.GenesisDir + node.ApprovalsFile, door.ClusterFile} {
 		clitest.Write(t, filepath.Join(a.disk, name), clitest.Read(t, filepath.Join(staging.disk, name)))
 	}
-	if code, out := s.try(t.Context(), "setup @production --timeout 5s"); code != 1 || !strings.Contains(out, "another cluster than its node.yaml describes") {
+	if code, out := s.try(t.Context(), "setup @production --timeout 5s"); code != 1 || !strings.Contains(out, "a different cluster than its node.yaml describes") {
 		t.Errorf("exit code %d:\n%s", code, out)
 	}
 	if raw, err := os.ReadFile(s.path("production/cluster.json")); err == nil {

@@ -37,7 +37,7 @@ func (t *clusterFolder) add(ctx context.Context, address string) error {
 	}
 	last := t.nodes[len(t.nodes)-1]
 	if len(last.config.Slot) != 1 || last.config.Slot < "a" || last.config.Slot >= "z" {
-		return cli.Usagef("no letter follows the slot %q; copy the folder of a node, and edit its %s", last.config.Slot, nodeFile)
+		return cli.Usagef("cannot generate a slot name after %q; copy a node's folder and edit its %s", last.config.Slot, nodeFile)
 	}
 	if _, err := c.await(ctx, t.timeout, false, anyStatus); err != nil {
 		return fmt.Errorf("%s was not added: %w", address, err)
@@ -136,12 +136,12 @@ func (t *clusterFolder) checkMember(ctx context.Context, n *folderNode, now api.
 	if member, _ := memberIn(now, n.config.Slot); node.Status.Role != door.Admin {
 		return ErrForeign
 	} else if member.ServerID != node.Status.ServerID {
-		return fmt.Errorf("another machine than %s holds this slot; see 'claviger cluster status'", n.address)
+		return fmt.Errorf("this slot is held by a machine other than %s; see 'claviger cluster status'", n.address)
 	}
 	if node.Status.SetupKey != fmt.Sprintf("%x", t.key.Leaf.PublicKey) || slices.ContainsFunc(node.Status.Access, func(g door.Grant) bool {
 		return g.Role != door.Metrics && g.Key.String() != node.Status.SetupKey
 	}) {
-		t.streams.Notice(fmt.Sprintf("node %s also obeys other management keys; 'claviger cluster apply --dry-run' names those that cluster.yaml lacks", n.config.Slot))
+		t.streams.Notice(fmt.Sprintf("node %s also accepts other management keys; 'claviger cluster apply --dry-run' names those that cluster.yaml lacks", n.config.Slot))
 	}
 	if node.Status.Started[door.ConfigFile] != sha256.Sum256(n.raw) {
 		t.streams.Notice(fmt.Sprintf("node %s keeps running with another configuration than %s; 'claviger cluster apply' delivers settings and restarts the node",

@@ -31,7 +31,7 @@ func TestClusterIsFoundedAndJoinedOverTheNetwork(t *testing.T) {
 	if err := atA.call(t.Context(), door.FilesPath, nil, new([]door.Entry)); !errors.Is(err, errServes) {
 		t.Fatal(err)
 	}
-	s.says(1, "its door is closed", "node %s", b)
+	s.says(1, "its setup endpoint is closed", "node %s", b)
 
 	// The founder comes back by itself. A node with a new disk needs the command.
 	a.boot()

@@ -26,13 +26,13 @@ import (
 // howToSign ends the help of every command that makes a statement of the operators.
 const howToSign = `
 
-Without --key nothing is signed: read first. With --key the statement is signed, together with the signatures in the files of --with.
-Below the threshold of the operators the file of --out takes it to the next one, who gives the very same command with --with: the
-file must hold the statement that the command line describes, so nobody signs what somebody else has written. At the threshold it is
-submitted to a node. It counts once, in this epoch and at its place in the order of statements; if another one comes first, sign again.`
+Without --key, the command only shows the statement and changes nothing. If more operators must sign, write it to --out.
+The next operator runs the same command with --with, which checks that the file matches the command line. At the
+threshold, the statement is submitted. It is valid only for this epoch and sequence number, so sign again if another
+statement is accepted first.`
 
 // errStatement says that a file does not hold the statement that the command line describes.
-var errStatement = errors.New("not the statement that this command makes")
+var errStatement = errors.New("the statement does not match this command")
 
 // statementFlags are what all commands that change a cluster have in common.
 type statementFlags struct {
@@ -100,7 +100,7 @@ func (f *statementFlags) run(cmd *cobra.Command, s *cli.Streams, make func(api.C
 
 func (f *statementFlags) prepare(now api.Cluster, m *api.Manifest, body api.AdminBody, says []string) (*change, error) {
 	if now.Ended {
-		return nil, api.NewProblem(api.CodeEnded, "the operators have ended this epoch; what comes next is 'claviger cluster recover'")
+		return nil, api.NewProblem(api.CodeEnded, "the operators have ended this epoch; continue with 'claviger cluster recover'")
 	}
 	mandate, err := now.Mandate(m)
 	if err != nil {
@@ -134,7 +134,7 @@ func (f *statementFlags) sign(ctx context.Context, s *cli.Streams, c *client.Cli
 	}
 	enough := uint64(len(ch.request.Approvals)) >= ch.Threshold
 	if !enough && f.out == "" {
-		return cli.Usagef("%d of %d signatures: name a file for the next operator with --out", len(ch.request.Approvals), ch.Threshold)
+		return cli.Usagef("%d of %d signatures: specify a file for the next operator with --out", len(ch.request.Approvals), ch.Threshold)
 	}
 	ch.entry.Operator = ch.request.Statement
 	journal.RecordOperator(s, ch.signers, ch.entry)
@@ -175,7 +175,7 @@ func (f *statementFlags) gather(s *cli.Streams, ch *change) error {
 			signed.Message, ch.request.Statement, ch.request.Recipients = ch.whole, ch.whole, nil
 		}
 		if !bytes.Equal(theirs.Statement, signed.Message) {
-			return fmt.Errorf("%s: %w: %s; look again, and ask the operator who wrote it", name, errStatement, differs(theirs.Statement, signed.Message))
+			return fmt.Errorf("%s: %w: %s; review it, and ask the operator who wrote it", name, errStatement, differs(theirs.Statement, signed.Message))
 		}
 		if err := signed.Add(theirs.Approvals...); err != nil {
 			return fmt.Errorf("%s: %w", name, err)
@@ -247,26 +247,26 @@ func differs(theirs, ours []byte) string {
 	case a.ClusterID != b.ClusterID:
 		return fmt.Sprintf("the file is for cluster %s", a.ClusterID)
 	case a.Epoch != b.Epoch || a.Sequence != b.Sequence:
-		return fmt.Sprintf("the file is for statement %d of epoch %d, the next one is %d of epoch %d: another statement has come first, so begin again without --with",
+		return fmt.Sprintf("the file is for statement %d of epoch %d, but the next one is %d of epoch %d: another statement was accepted first, so start again without --with",
 			a.Sequence, a.Epoch, b.Sequence, b.Epoch)
 	case a.Kind != b.Kind:
 		return fmt.Sprintf("the file is a statement of kind %s, this command makes one of kind %s", a.Kind, b.Kind)
 	}
-	return fmt.Sprintf("the file is a statement of the same kind, %s, with another content", a.Kind)
+	return fmt.Sprintf("the file is a statement of the same kind, %s, with different content", a.Kind)
 }
 
 // next says what to do after the command, for people.
 func (f *statementFlags) next(cmd *cobra.Command, ch *change) string {
 	switch {
 	case ch.Accepted != nil:
-		return "The cluster has accepted it. 'claviger cluster status' shows what has become of it."
+		return "The cluster has accepted it. 'claviger cluster status' shows the result."
 	case len(ch.Signed) == 0:
-		return fmt.Sprintf("Nothing was signed, so nothing has changed. If this is what the operators have agreed on, give the same command with --key; %d of %d must sign.",
+		return fmt.Sprintf("Nothing was signed, so nothing has changed. To sign, repeat the command with --key; %d of %d must sign.",
 			ch.Threshold, len(ch.operators.Keys))
 	}
-	next := fmt.Sprintf("%d of %d signatures are in %s. The next operator gives the same command with --with %s and --key.", len(ch.Signed), ch.Threshold, ch.File, remedy.Path(ch.File))
+	next := fmt.Sprintf("%d of %d signatures are in %s. The next operator runs the same command with --with %s and --key.", len(ch.Signed), ch.Threshold, ch.File, remedy.Path(ch.File))
 	if len(ch.request.Recipients) > 0 {
-		next += " An operator whose command is of an earlier build cannot: they sign first, and you add to their file."
+		next += " Operators with an older claviger cannot read this file: let them sign first, and add your signature to theirs."
 	}
 	return next
 }

@@ -26,7 +26,7 @@ func (s *signatures) Add(list ...api.Approval) error {
 		case !s.Operators.Has(a.Key):
 			return fmt.Errorf("%w: %x is not an operator", errSignature, a.Key)
 		case len(s.Operators.Collect(s.Message, []api.Approval{a})) == 0:
-			return fmt.Errorf("%w: the signature of %x is over something else", errSignature, a.Key)
+			return fmt.Errorf("%w: the signature of %x is for a different statement", errSignature, a.Key)
 		default:
 			s.list = append(s.list, a)
 		}

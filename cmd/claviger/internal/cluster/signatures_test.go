@@ -21,9 +21,9 @@ func TestSignatures(t *testing.T) {
 	operators := &api.Operators{Threshold: 2, Keys: [][]byte{one.Public().(ed25519.PublicKey), two.Public().(ed25519.PublicKey)}}
 	s := signatures{Operators: operators, Message: message}
 	for name, list := range map[string][]api.Approval{
-		"is not an operator":  api.Approve(message, stranger),
-		"over something else": api.Approve([]byte("another"), one),
-		"not an approval":     {{}},
+		"is not an operator":        api.Approve(message, stranger),
+		"for a different statement": api.Approve([]byte("another"), one),
+		"not an approval":           {{}},
 	} {
 		if err := s.Add(list...); !errors.Is(err, errSignature) || !strings.Contains(err.Error(), name) || len(s.List()) != 0 {
 			t.Errorf("%s: %v, %d count", name, err, len(s.List()))

@@ -20,7 +20,7 @@ import (
 )
 
 // AcceptAllHelp says what the flag is for, in both commands that have it.
-const AcceptAllHelp = "accept all stores of a restored backup with one statement: `file` of the backup, or its list backup.json"
+const AcceptAllHelp = "accept all stores of a restored backup with one statement: `file` of the backup, or its manifest backup.json"
 
 // Behind is a store of a backup that has changed since.
 type Behind struct {
@@ -44,13 +44,13 @@ func AllowForStores(cmd *cobra.Command, f *connect.Flags, m *backup.Manifest) {
 // Compare wants the signature of the enclave that made a backup, and returns the stores that have changed since, in the order of their registers.
 func Compare(ctx context.Context, v *connect.View, m *backup.Manifest) ([]Behind, error) {
 	if m.Cluster != v.Now.ClusterID {
-		return nil, fmt.Errorf("the backup belongs to cluster %s, and this is cluster %s", m.Cluster, v.Now.ClusterID)
+		return nil, fmt.Errorf("the backup belongs to cluster %s, but this is cluster %s", m.Cluster, v.Now.ClusterID)
 	}
 	oldest := m.KeyRequest()
 	oldest.Version.Counter = m.OldestKey()
 	key, err := v.Client.PublicKey(ctx, oldest)
 	if errors.Is(err, &api.Problem{Code: api.CodeNotFound}) {
-		return nil, fmt.Errorf("the backup cannot be opened, because the cluster does not give version %d of its keys: %w", m.OldestKey(), err)
+		return nil, fmt.Errorf("the backup cannot be opened, because the cluster does not release key version %d: %w", m.OldestKey(), err)
 	}
 	if err == nil && oldest != m.KeyRequest() {
 		key, err = v.Client.PublicKey(ctx, m.KeyRequest())
@@ -93,7 +93,7 @@ func DoubtAppKeys(ctx context.Context, v *connect.View, m *backup.Manifest) (str
 }
 
 func doubtAt(m *backup.Manifest, live api.LiveVersions) string {
-	version, needs := uint64(1), "its release has not recorded the versions of App.Key and App.Seal, so its data may need"
+	version, needs := uint64(1), "its SDK version did not record the versions of App.Key and App.Seal, so its data may need"
 	if m.AppKeys != nil {
 		version, needs = m.AppKeys.Oldest, "its data of App.Key or App.Seal needs"
 	}
@@ -182,7 +182,7 @@ func accepting(m *backup.Manifest, behind []Behind, most int) (a *Acceptance, er
 	}
 	a = &Acceptance{Says: []string{
 		fmt.Sprintf("accepts the backup of %s from %s, for %d of %d stores%s", m.What(), m.Moment.Format(time.RFC3339), len(taken), len(m.Stores), others),
-		"ALL that was stored there after the backup is lost for good, also what was stored in the restored data since:",
+		"ALL data written after the backup is permanently lost, including later writes to the restored stores:",
 	}}
 	list := make([]api.AcceptedState, len(taken))
 	var lost uint64
@@ -192,13 +192,13 @@ func accepting(m *backup.Manifest, behind []Behind, most int) (a *Acceptance, er
 		a.Says = append(a.Says, b.Register+" "+b.gives())
 	}
 	if len(taken) >= sumFrom {
-		a.Says = append(a.Says, fmt.Sprintf("in all, %d stores go back to %s, and %d changes are lost for good", len(taken), m.Moment.Format(time.RFC3339), lost))
+		a.Says = append(a.Says, fmt.Sprintf("in total, %d stores are rolled back to %s, and %d changes are permanently lost", len(taken), m.Moment.Format(time.RFC3339), lost))
 	}
 	if len(m.Left) > 0 {
-		a.Says = append(a.Says, fmt.Sprintf("%d stores are NOT in this backup, and do not come back with it: 'claviger backup check' names them", len(m.Left)))
+		a.Says = append(a.Says, fmt.Sprintf("%d stores are NOT in this backup, and will not be restored: 'claviger backup check' names them", len(m.Left)))
 	}
 	if more > 0 {
-		a.Says = append(a.Says, fmt.Sprintf("%d stores are left: give the same command again after this one", more))
+		a.Says = append(a.Says, fmt.Sprintf("%d stores are left: repeat the command after this one", more))
 	}
 	a.States, a.Hash, err = api.EncodeStates(list)
 	return a, err
@@ -208,11 +208,11 @@ func accepting(m *backup.Manifest, behind []Behind, most int) (a *Acceptance, er
 func (b *Behind) gives() string {
 	switch {
 	case b.Version == 0:
-		return "holds nothing, and begins with the backup"
+		return "is empty, and starts from the backup"
 	case b.Lost == 0:
-		return fmt.Sprintf("gives up version %d, which is of another history than the backup", b.Version)
+		return fmt.Sprintf("discards version %d, which has diverged from the backup", b.Version)
 	case b.Lost == 1:
-		return "gives up its last change"
+		return "discards its last change"
 	}
-	return fmt.Sprintf("gives up its last %d changes", b.Lost)
+	return fmt.Sprintf("discards its last %d changes", b.Lost)
 }

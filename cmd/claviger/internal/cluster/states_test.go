@@ -57,10 +57,10 @@ func TestRegistersBehindABackup(t *testing.T) {
 	}{
 		{api.RegisterCount{Confirmed: true, Version: 5, Holds: true}, ""},
 		{api.RegisterCount{Version: 4}, ""}, // the store's receipt confirms it
-		{api.RegisterCount{Confirmed: true}, "holds nothing"},
-		{api.RegisterCount{Confirmed: true, Version: 4}, "gives up version 4"},
-		{api.RegisterCount{Confirmed: true, Version: 5}, "gives up version 5"},
-		{api.RegisterCount{Confirmed: true, Version: 6}, "gives up its last change"},
+		{api.RegisterCount{Confirmed: true}, "is empty"},
+		{api.RegisterCount{Confirmed: true, Version: 4}, "discards version 4"},
+		{api.RegisterCount{Confirmed: true, Version: 5}, "discards version 5"},
+		{api.RegisterCount{Confirmed: true, Version: 6}, "discards its last change"},
 	} {
 		s := backup.Store{Register: fmt.Sprint("notes/store/", len(now)), Version: 5, State: api.ID{1}}
 		m.Stores, now = append(m.Stores, s), append(now, c.now)
@@ -101,7 +101,7 @@ func TestOneStatementForAllStores(t *testing.T) {
 		return a.Hash
 	}
 	short := accepts(state.LevelQuotas, api.MaxAcceptedStates, "From level 11 on, after an update of all nodes")
-	long := accepts(state.LevelLongLists, 3000, "6000 changes are lost for good", api.ID{9})
+	long := accepts(state.LevelLongLists, 3000, "6000 changes are permanently lost", api.ID{9})
 	accepts(state.LevelLongLists, api.MaxAcceptedStates, "2488 stores are left", short)
 	accepts(state.LevelLongLists, 3000, "in all, 3000 stores", short, long)
 	if api.MaxLongList < state.MaxRegistersOf {

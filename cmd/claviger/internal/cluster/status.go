@@ -27,13 +27,12 @@ func clusterStatusCommand(s *cli.Streams) *cobra.Command {
 	var keyFile string
 	cmd := &cobra.Command{
 		Use: "status", Short: "Show the cluster's id, epoch, policy, log and members",
-		Long: `Asks a node of the pinned cluster, which must prove to be one. Manifest, identity key, log head and node policy are verified; the
-list of members is what the answering node believes. How far members are behind is what the leader says, which is asked, too. Every
-member is asked whether it answers: only those that do survive the loss of others.
+		Long: `Attests a node of the pinned cluster and shows the cluster's state. The manifest, identity key, log head and node policy are verified.
+The member list comes from that node, and replication lag from the leader. Only members that answer count towards fault tolerance.
 
-It counts the keys that one update of a provider's firmware would end, and the policies that would wait. With --key it shows their names.
+The output also counts the keys that a provider's firmware update would destroy and the policies that it would block. --key lists them.
 
-With --wait it waits until the cluster file is there and so many nodes vote and answer, up to --timeout, and says what is missing.`,
+--wait waits up to --timeout until the cluster file exists and that many voters answer.`,
 		Example: "  claviger cluster status --sim tour/world.json\n  claviger cluster status --sim tour/world.json --wait 3",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -170,10 +169,10 @@ func writeEvaluation(table cli.Rows, e *api.NextEvaluation) {
 	if e.TEE == "snp" {
 		cause = "AMD's bulletins"
 	}
-	table.Add("SOON", "From about %s, %d of %d machines get no keys: by %s their TCB is %s%s. Update their firmware before", e.From.Format("2 January 2006"),
+	table.Add("SOON", "From about %s, %d of %d machines will be refused keys: according to %s their TCB is %s%s. Update their firmware before then", e.From.Format("2 January 2006"),
 		e.Refused, e.Machines, cause, strings.Join(e.Status, ", "), advisories)
 	if len(e.Slots) > 0 {
-		table.Add("", "among them the nodes %s, which then cannot start again", strings.Join(e.Slots, ", "))
+		table.Add("", "this includes the nodes %s, which could then not restart", strings.Join(e.Slots, ", "))
 	}
 }
 
@@ -263,15 +262,15 @@ func (h *MemberHealth) write(table cli.Rows, now time.Time) {
 	case h.Node.Disk == api.DiskFull:
 		table.Add("", "          REFUSES WRITES: its disk is full. It resumes when there is space, without a restart")
 	case h.Node.Disk == api.DiskHangs:
-		table.Add("", "          TAKES NO ENTRIES: a write to its disk or its archive server does not end")
+		table.Add("", "          NOT REPLICATING: a write to its disk or archive server hangs")
 	case h.Node.Disk == api.DiskFailed:
-		table.Add("", "          FOLLOWS NO LEADER: its disk is full or broken, or its archive server is away")
+		table.Add("", "          FOLLOWS NO LEADER: its disk is full or broken, or its archive server is unreachable")
 	case h.Alone:
-		table.Add("", "          FOLLOWS NO LEADER: its disk is full or broken, or the other nodes do not reach it. /readyz on its admin address says which")
+		table.Add("", "          FOLLOWS NO LEADER: its disk is full or broken, or the other nodes cannot reach it. See 'claviger cluster logs', or /readyz on its admin address")
 	case h.Stuck:
-		table.Add("", "          TAKES NO ENTRIES: its disk or its archive server hangs, or is very slow")
+		table.Add("", "          NOT REPLICATING: its disk or its archive server hangs, or is very slow")
 	case h.Collateral != nil && h.Collateral.Sub(now) < collateralSoon:
-		table.Add("", "          COLLATERAL RUNS OUT: %d days left, then it gives nobody keys; see whether it reaches its source of collateral", collateral.DaysLeft(*h.Collateral, now))
+		table.Add("", "          COLLATERAL EXPIRES: %d days left until it stops releasing keys; check its connection to the collateral service", collateral.DaysLeft(*h.Collateral, now))
 	}
 	h.writeClock(table)
 	for _, c := range h.Node.Certificates {
@@ -280,7 +279,7 @@ func (h *MemberHealth) write(table cli.Rows, now time.Time) {
 		}
 	}
 	if r := h.Node; r.MachinesAtQuota+r.BindingsAtQuota > 0 {
-		table.Add("", "          REFUSES KEYS or new registers, because quotas are used up: of machines %d, of constraints or policies %d. Its log says whose", r.MachinesAtQuota, r.BindingsAtQuota)
+		table.Add("", "          REFUSES KEYS or new registers, because quotas are exhausted for %d machines and %d constraints or policies. Its log names them", r.MachinesAtQuota, r.BindingsAtQuota)
 	}
 }
 
@@ -294,9 +293,9 @@ func CertificateEnds(c api.CertificateEnd, now time.Time) string {
 	case c.Until.IsZero():
 		return "is missing"
 	case !c.Until.After(now):
-		return "has ended"
+		return "has expired"
 	case c.Until.Sub(now) < certificateSoon:
-		return "ends on " + c.Until.UTC().Format("2 January 2006 at 15:04 UTC")
+		return "expires on " + c.Until.UTC().Format("2 January 2006 at 15:04 UTC")
 	}
 	return ""
 }
@@ -320,7 +319,7 @@ func (c *View) write(w io.Writer) {
 	table.Add("cluster", "%s", c.ClusterID)
 	ended := ""
 	if c.Ended {
-		ended = "; ENDED by the operators: nothing is written any more"
+		ended = "; ENDED by the operators: the cluster accepts no writes"
 	}
 	table.Add("epoch", "%d, root generation %d, feature level %d%s", c.Epoch, c.Generation, c.Level, ended)
 	if n := len(c.GenerationIDs); n > 0 {
@@ -337,10 +336,10 @@ func (c *View) write(w io.Writer) {
 	if !c.Moves.Key.IsZero() || c.Moves.Count > 0 {
 		writeJoinKey(table, c.Moves)
 	}
-	table.Add("log", "%d releases, head %s", c.LogSize, c.LogRoot)
+	table.Add("log", "%d key releases, head %s", c.LogSize, c.LogRoot)
 	for _, u := range c.ReleaseUse {
 		if quota := c.ReleaseQuotas.Constraints; u.Used > quota/2 {
-			table.Add("quota", "NODE %s HAS RELEASED %d OF %d KEYS for constraints that its quota has for a day. At the end of it, apps with a constraint wait, and those with a policy do not. The node's log says who asks for so many", u.Slot, u.Used, quota)
+			table.Add("quota", "NODE %s HAS RELEASED %d OF %d KEYS of its daily quota for constraints. At the limit, apps that use a constraint are blocked, but apps that use a policy are not. The node's log shows who is requesting them", u.Slot, u.Used, quota)
 		}
 	}
 	voters, lack := 0, "ANSWER"
@@ -360,20 +359,20 @@ func (c *View) write(w io.Writer) {
 	case c.Majority == nil && len(silent) == 0:
 		table.Add("voters", "%d of %d slots, which survive the loss of %d", voters, len(c.Members), c.Survives)
 	case c.Majority == nil && 2*len(silent) >= voters:
-		table.Add("voters", "%d of %d slots. NO %s FROM %s, and yet somebody leads: the cluster works, and their API addresses cannot be reached from here", voters, len(c.Members), lack, strings.Join(silent, ", "))
+		table.Add("voters", "%d of %d slots. NO %s FROM %s, but there is a leader: the cluster works, but their API addresses cannot be reached from here", voters, len(c.Members), lack, strings.Join(silent, ", "))
 	case c.Majority == nil && c.Survives > 0:
 		table.Add("voters", "%d of %d slots. NO %s FROM %s: the others survive the loss of %d", voters, len(c.Members), lack, strings.Join(silent, ", "), c.Survives)
 	case c.Majority == nil:
-		table.Add("voters", "%d of %d slots. NO %s FROM %s: the next loss stops the cluster, and can take its keys", voters, len(c.Members), lack, strings.Join(silent, ", "))
+		table.Add("voters", "%d of %d slots. NO %s FROM %s: the next loss stops the cluster, and puts its keys at risk", voters, len(c.Members), lack, strings.Join(silent, ", "))
 	case *c.Majority:
-		table.Add("voters", "%d of %d slots; nobody leads at the moment, so no key is released: ask again", voters, len(c.Members))
-		table.Add("", "If this lasts, the disks of most nodes are full or broken, or the nodes do not reach each other. /readyz of each says which. End no node")
+		table.Add("voters", "%d of %d slots; there is currently no leader, so no keys are released. Try again", voters, len(c.Members))
+		table.Add("", "If this persists, most nodes have full or broken disks, or cannot reach each other. Check their logs or /readyz. Do not stop any node")
 	default:
-		table.Add("voters", "%d of %d slots. THE MAJORITY IS GONE: only %s answers, so nothing is written and no key is released.", voters, len(c.Members), strings.Join(c.Answering, ", "))
-		table.Add("", "A node that was restarted cannot join without a majority. If the others are not just cut off, go on with %s", connect.RecoveryPage)
+		table.Add("voters", "%d of %d slots. QUORUM LOST: only %s answers, so nothing is written and no key is released.", voters, len(c.Members), strings.Join(c.Answering, ", "))
+		table.Add("", "A restarted node cannot join without a quorum. Unless this is only a network partition, see %s", connect.RecoveryPage)
 	}
 	if days := c.collateralOld(c.now()); days > 0 {
-		table.Add("collateral", "IS %d DAYS OLD, so a node that starts now is not admitted: restart none, and see why the nodes do not reach its source", days)
+		table.Add("collateral", "IS %d DAYS OLD, so a node that starts now is not admitted: do not restart any node, and check their connection to the collateral service", days)
 	}
 	for i := range c.NextEvaluations {
 		writeEvaluation(table, &c.NextEvaluations[i])
@@ -403,7 +402,7 @@ func writeMember(table cli.Rows, m api.Member) {
 	}
 	admitted := fmt.Sprintf("admitted at index %d", m.Admitted)
 	if m.Admitted == 0 {
-		admitted = "of the epoch before"
+		admitted = "from the previous epoch"
 	}
 	table.Add("member "+m.Slot, "%-8s  incarnation %d, lag %s, %s, API %s, server %s", role, m.Incarnation, lag, admitted, m.APIAddr, fmt.Sprintf("%.16s…", m.ServerID))
 	table.Add("", "          %s", BuildText(m.Build()))

@@ -11,7 +11,7 @@ const (
 	clockWrong = 120 // seconds; at five minutes, nodes refuse fresh evidence of AWS
 )
 
-const clockAdvice = "Check this machine's clock first, and then the nodes' time servers: see \"Time\" in docs/how-to/install.md"
+const clockAdvice = "Check this machine's clock first, and then the nodes' time servers: see docs/how-to/troubleshooting.md"
 
 func (h *MemberHealth) clockError() int64 { return max(h.ClockAhead, -h.ClockAhead) }
 

@@ -105,14 +105,14 @@ func (r *FirmwareRisk) list(uses []api.FirmwareUse) {
 
 func (r *FirmwareRisk) write(table cli.Rows) {
 	if r.Since.IsZero() {
-		table.Add("firmware", "not known: no node that answers counts what an update would end")
+		table.Add("firmware", "unknown: no reachable node tracks which keys depend on firmware")
 		return
 	}
 	since := r.Since.UTC().Format(time.RFC3339)
 	if r.Keys == 0 {
-		table.Add("firmware", "an update ends none of the keys that were counted since %s", since)
+		table.Add("firmware", "an update affects none of the keys released since %s", since)
 	} else {
-		table.Add("firmware", "AN UPDATE ENDS KEYS FOR GOOD: at least %d, of constraints that name the firmware of a VM. Move their data to a policy now", r.Keys)
+		table.Add("firmware", "AN UPDATE DESTROYS KEYS: at least %d are bound to constraints that pin a VM's firmware. Migrate their data to a policy now", r.Keys)
 	}
 	for _, line := range r.Lost {
 		table.Add("", "  %s", line)
@@ -124,10 +124,10 @@ func (r *FirmwareRisk) write(table cli.Rows) {
 		table.Add("", "  %s", name)
 	}
 	if r.NodePolicy {
-		table.Add("", "nodes would wait for the operators, because the node policy names firmware by value")
+		table.Add("", "nodes would wait for the operators, because the node policy pins the firmware measurement")
 	}
 	if r.Incomplete {
-		table.Add("", "SOME KEYS OR POLICIES ARE NOT COUNTED, because a node had no room for more")
+		table.Add("", "SOME KEYS OR POLICIES ARE NOT COUNTED, because a node reached its tracking limit")
 	}
 	if len(r.Uncounted) > 0 {
 		table.Add("", "releases by %s are not counted: no answer, or an older build", strings.Join(r.Uncounted, ", "))

@@ -18,8 +18,8 @@ func TestFirmwareRiskSaysWhatItMisses(t *testing.T) {
 		"not known":                     {older},
 		"releases by a are not counted": {older, {Slot: "b", firmware: api.FirmwareReport{Since: since}}},
 		"ARE NOT COUNTED":               {{firmware: api.FirmwareReport{Since: since, Incomplete: true}}, {firmware: api.FirmwareReport{Since: since}}},
-		"counted since 2027-02-14":      {{firmware: api.FirmwareReport{Since: since.AddDate(0, 0, 1)}}, {firmware: api.FirmwareReport{Since: since}}},
-		"FOR GOOD: at least 3,":         {{firmware: api.FirmwareReport{Since: since, Keys: 3}}, {firmware: api.FirmwareReport{Since: since, Keys: 2}}},
+		"released since 2027-02-14":     {{firmware: api.FirmwareReport{Since: since.AddDate(0, 0, 1)}}, {firmware: api.FirmwareReport{Since: since}}},
+		"DESTROYS KEYS: at least 3 ":    {{firmware: api.FirmwareReport{Since: since, Keys: 3}}, {firmware: api.FirmwareReport{Since: since, Keys: 2}}},
 	} {
 		var text strings.Builder
 		r := firmwareRiskOf(health)

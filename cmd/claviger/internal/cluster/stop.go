@@ -11,9 +11,9 @@ func clusterStopCommand(s *cli.Streams) *cobra.Command {
 	var f statementFlags
 	cmd := &cobra.Command{
 		Use: "stop", Short: "End the epoch of a cluster, as an operator",
-		Long: `Ends the epoch: nothing is written after it, no key is released, and no node joins. There is no way back into the epoch; what comes
-next is a recovery into a new one. Every node keeps its process, and the roots in its memory, until it is stopped: a recovery takes them
-from one that still runs, or needs the operators' recovery shares. A cluster without shares is lost with its last process.` + howToSign,
+		Long: `Ends the epoch permanently: the cluster stops accepting writes, releasing keys and admitting nodes. Only a recovery can
+open a new epoch. The nodes keep running with the root secrets in memory. A recovery needs either a running node or the
+operators' recovery shares, so a cluster without shares is lost when its last node exits.` + howToSign,
 		Example: `  claviger cluster stop --cluster cluster.json
   claviger cluster stop --cluster cluster.json --key alice.key --out stop.json
   claviger cluster stop --cluster cluster.json --key bob.key --with stop.json`,

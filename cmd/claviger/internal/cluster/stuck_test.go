@@ -39,7 +39,7 @@ func TestANodeThatStaysBehind(t *testing.T) {
 			}
 			var text strings.Builder
 			v.write(&text)
-			if out := text.String(); strings.Contains(out, "NO VOTE FROM c") != c.stuck || strings.Contains(out, "TAKES NO ENTRIES") != c.stuck {
+			if out := text.String(); strings.Contains(out, "NO VOTE FROM c") != c.stuck || strings.Contains(out, "NOT REPLICATING") != c.stuck {
 				t.Errorf("%s: %s", name, out)
 			}
 		})

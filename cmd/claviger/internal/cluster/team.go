@@ -17,10 +17,10 @@ func clusterTeamCommand(s *cli.Streams) *cobra.Command {
 	var members []string
 	var policies uint64
 	cmd := &cobra.Command{
-		Use: "team NAME", Short: "Let people create policies for keys, as an operator",
-		Long: `Gives a team the right to create policies, which are called NAME/…, up to a number. Each --member is a public SSH key; any one of them
-creates. What a policy says, and who changes it, is then up to its approvers: operators have no part in it, and cannot take a policy
-away. The same command with other members or another number replaces what was said before.` + howToSign,
+		Use: "team NAME", Short: "Allow a team to create policies, as an operator",
+		Long: `Allows a team to create a limited number of policies, named NAME/…. Each --member is a public SSH key that can create
+policies on its own. A policy is then controlled by its approvers; the operators cannot edit or delete it. Running the
+command again replaces the team's members and limit.` + howToSign,
 		Example: `  claviger cluster team acme --cluster cluster.json --member alice.pub --member bob.pub --policies 100
   claviger cluster team acme --cluster cluster.json --member alice.pub --member bob.pub --policies 100 --key operator.key`,
 		Args: cobra.ExactArgs(1),
@@ -33,11 +33,11 @@ away. The same command with other members or another number replaces what was sa
 					return err
 				}
 				team.Keys = append(team.Keys, key.Wire)
-				says = append(says, fmt.Sprintf("which %s creates", key))
+				says = append(says, fmt.Sprintf("which %s can create", key))
 			}
 			slices.SortFunc(team.Keys, bytes.Compare)
 			if len(members) == 0 {
-				says = append(says, "and nobody creates any more: there is no --member")
+				says = append(says, "but nobody can create new ones, because there is no --member")
 			}
 			if err := team.Check(); err != nil {
 				return &cli.UsageError{Err: err}
@@ -48,7 +48,7 @@ away. The same command with other members or another number replaces what was sa
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringArrayVar(&members, "member", nil, "`file` with the public SSH key of one who creates; may be repeated")
+	flags.StringArrayVar(&members, "member", nil, "`file` with the public SSH key of a team member; may be repeated")
 	flags.Uint64Var(&policies, "policies", 100, "how many policies the team may have")
 	f.register(s, flags)
 	return cmd

@@ -23,10 +23,10 @@ const (
 // is up what to do about it.
 func await(ctx context.Context, f *connect.Flags, voters int) error {
 	if voters < 1 || voters > api.MaxMembers {
-		return cli.Usagef("--wait %d: write how many nodes shall vote, 1 to %d", voters, api.MaxMembers)
+		return cli.Usagef("--wait %d: specify the number of voters, 1 to %d", voters, api.MaxMembers)
 	}
 	if f.Timeout <= 0 {
-		return cli.Usagef("--timeout %s: write a duration above zero, such as 30s", f.Timeout)
+		return cli.Usagef("--timeout %s: use a duration above zero, such as 30s", f.Timeout)
 	}
 	ctx, cancel := context.WithTimeout(ctx, f.Timeout)
 	defer cancel()
@@ -64,7 +64,7 @@ func awaited(ctx context.Context, f *connect.Flags, voters int) (missing, err er
 		if _, err := f.World(); err != nil {
 			return nil, err
 		}
-		return fmt.Errorf("%s is not there: the node that founds the cluster writes it. Is one started with --genesis? Its log says what stops it, such as a port that is in use", f.ClusterFile()), nil
+		return fmt.Errorf("%s does not exist yet: the first node writes it during bootstrap. Check that a node was started with --genesis, and look in its log for errors such as a port that is in use", f.ClusterFile()), nil
 	}
 	if err != nil { // the file may have come since
 		if t, err = f.Open(); err != nil {
@@ -96,7 +96,7 @@ func awaited(ctx context.Context, f *connect.Flags, voters int) (missing, err er
 	case have < voters:
 		return fmt.Errorf("%d of %d nodes vote; the logs of the others say what they wait for", have, voters), nil
 	case !leads:
-		return errors.New("nobody leads yet"), nil
+		return errors.New("there is no leader yet"), nil
 	}
 	var silent []string
 	for i, h := range healthOf(ctx, &connect.View{Target: t, Client: c}, now.Members) {

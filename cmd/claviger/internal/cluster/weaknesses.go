@@ -19,7 +19,7 @@ func checkNewLine(text string) error {
 	for _, weakness := range weaknessesOf(text) {
 		switch {
 		case errors.Is(weakness, policy.ErrAnyProcessor):
-			return cli.Usagef("%q: %v. Add AMDCPU:genoa AMDCPU:turin, and AMDCPU:milan only if that owner may have the roots", text, weakness)
+			return cli.Usagef("%q: %v. Add AMDCPU:genoa AMDCPU:turin, and AMDCPU:milan only if you trust that owner with the root secrets", text, weakness)
 		case errors.Is(weakness, policy.ErrAnyFirmware):
 			return cli.Usagef("%q: %v. Write an AMDTCB for each AMDCPU", text, weakness)
 		}

@@ -70,17 +70,17 @@ func collateralExportCommand(s *cli.Streams) *cobra.Command {
 	var t TrustFlags
 	var dir, out string
 	cmd := &cobra.Command{
-		Use: "export", Short: "Write a set from a directory to a one-file bundle",
-		Long: `Verifies a set that 'collateral fetch' or a node keeps in a directory, and writes it as a one-file bundle for a site without
-a network, with the chain of the PCK CA beside it. What has expired is not exported.
+		Use: "export", Short: "Export a collateral set from a directory as a bundle",
+		Long: `Verifies a collateral set in a directory kept by 'collateral fetch' or a node, and writes it as a single-file bundle for
+an offline site. The PCK CA chain is written next to it. Expired collateral is not exported.
 
-A directory with one set needs no further flags. The bundle alone verifies quotes ('quote verify --bundle'), because a quote
-carries the chain; 'collateral import' wants the chain too, or a quote.`,
+If the directory has only one set, you need not select it. 'quote verify --bundle' needs only the bundle, because a
+quote contains the chain. 'collateral import' also needs the chain or a quote.`,
 		Example: "  claviger collateral export --dir collateral --tee tdx --fmspc 50806f000000 --out usb/bundle.json\n  claviger collateral export --dir collateral --quote quote.bin --out bundle.json",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			if dir == "" || out == "" {
-				return cli.Usagef("--dir and --out are needed: the directory to take from and the file to write")
+				return cli.Usagef("--dir and --out are required: the source directory and the file to write")
 			}
 			trust, err := t.Open(s)
 			if err != nil {
@@ -131,7 +131,7 @@ func chooseSet(s *cli.Streams, dir string, which setFlags) (pcs.Request, error) 
 	case 1:
 		return list[0], nil
 	}
-	return pcs.Request{}, cli.Usagef("%s holds %d sets: name one with --quote, or --tee and --fmspc; 'claviger collateral show --dir' lists them", dir, len(list))
+	return pcs.Request{}, cli.Usagef("%s holds %d sets: specify one with --quote, or --tee and --fmspc; 'claviger collateral show --dir' lists them", dir, len(list))
 }
 
 type importFlags struct {
@@ -145,14 +145,14 @@ type importFlags struct {
 func collateralImportCommand(s *cli.Streams) *cobra.Command {
 	var f importFlags
 	cmd := &cobra.Command{
-		Use: "import", Short: "Verify a bundle and keep it in a directory of a site without a network",
-		Long: `Verifies collateral that was carried here, under the root of trust, and keeps it in a directory, which serves nodes
-('collateral: {dir: …, offline: true}') and 'quote verify --collateral-dir'. What is older than the set that lies there, has expired,
-or is not genuine is refused, and the directory stays as it is. The collateral is a one-file bundle, or its five parts in files.
-For machines of AMD's it is one revocation list, and no chain is needed.
+		Use: "import", Short: "Verify a collateral bundle and import it at an offline site",
+		Long: `Verifies collateral under the root of trust and stores it in a directory, for nodes ('collateral: {dir: …, offline:
+true}') and 'quote verify --collateral-dir'. Collateral that is forged, expired or older than the stored set is refused
+without any change. The input is a bundle or its five separate parts. For AMD it is one revocation list, and no chain is
+needed.
 
-The revocation list is verified with the chain of the PCK CA: from --pck-issuer, from a quote of the site, from ` + issuerName("platform") + `
-or ` + issuerName("processor") + ` beside the bundle, or from the directory, in this order. It is untrusted too.`,
+The PCK CA chain, which is verified too, comes from the first of: --pck-issuer, --quote, ` + issuerName("platform") + `
+or ` + issuerName("processor") + ` next to the bundle, or --dir.`,
 		Example: `  claviger collateral import --dir collateral --bundle usb/bundle.json
   claviger collateral import --dir collateral --bundle usb/bundle.json --quote quote.bin
   claviger collateral import --dir collateral --base parts --tcb-info tcb.json --qe-identity qe.json --pck-crl pck.der \
@@ -169,7 +169,7 @@ or ` + issuerName("processor") + ` beside the bundle, or from the directory, in 
 	flags.StringVar(&f.bundle, "bundle", "", "`file` that was exported")
 	flags.StringVar(&f.issuer, "pck-issuer", "", "PEM `file` with the chain of the PCK CA")
 	flags.StringVar(&f.files.Quote, "quote", "", "`file` with a raw quote: take the chain of the PCK CA from it")
-	flags.StringVar(&f.base, "base", "", "`directory` that the names of all files but --dir start from")
+	flags.StringVar(&f.base, "base", "", "`directory` against which relative paths other than --dir are resolved")
 	return cmd
 }
 
@@ -178,9 +178,9 @@ func (f *importFlags) run(s *cli.Streams) error {
 	parts.Quote = ""
 	switch {
 	case f.dir == "" || (f.bundle == "") == (parts == Files{}):
-		return cli.Usagef("--dir, and either --bundle or the five parts of collateral, are needed: where to keep the set and what to read")
+		return cli.Usagef("specify --dir, and either --bundle or the five parts of the collateral")
 	case f.issuer != "" && f.files.Quote != "":
-		return cli.Usagef("--pck-issuer and --quote exclude each other")
+		return cli.Usagef("--pck-issuer and --quote cannot be combined")
 	}
 	t, err := f.trust.Open(s)
 	if err != nil {

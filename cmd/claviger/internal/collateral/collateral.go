@@ -19,7 +19,7 @@ import (
 
 // Command returns the group with all its commands.
 func Command(s *cli.Streams) *cobra.Command {
-	return cli.Group("collateral", "Fetch, carry and look into collateral: TCB info, QE identity, revocation lists",
+	return cli.Group("collateral", "Fetch, transfer and inspect collateral: TCB info, QE identity, revocation lists",
 		collateralFetchCommand(s), collateralExportCommand(s), collateralImportCommand(s), collateralShowCommand(s))
 }
 
@@ -46,12 +46,11 @@ func collateralShowCommand(s *cli.Streams) *cobra.Command {
 	var bundle, dir, base string
 	cmd := &cobra.Command{
 		Use: "show", Short: "Show dates, evaluation numbers and CRL numbers of collateral",
-		Long: `Shows what collateral says: when it was issued, when it runs out and how many days are left, the TCB evaluation data
-numbers and the CRL numbers.
+		Long: `Shows the collateral's issue and expiry dates, TCB evaluation data numbers and CRL numbers.
 
-A bundle or single files are described part by part. Signatures are not verified then; 'claviger quote verify' and
-'collateral import' do that. Of a directory, as 'collateral fetch', 'import' and nodes keep it, every set is verified under the
-root of trust. Exit code 1 means that something has run out, or that a set does not verify.`,
+The signatures of a bundle or of single files are not verified; 'claviger quote verify' and 'collateral import' do that.
+With --dir, every set is verified under the root of trust. The exit code is 1 if anything has expired or fails
+verification.`,
 		Example: `  claviger collateral show --dir collateral
   claviger collateral show --bundle collateral.json --json
   claviger collateral show --tcb-info tcb.json --qe-identity qe.json --pck-crl pck.der`,
@@ -65,7 +64,7 @@ root of trust. Exit code 1 means that something has run out, or that a set does 
 				return Reasoned(showDirectory(s, trust, cli.Below(base, dir)))
 			}
 			if dir != "" || t.root != "" {
-				return cli.Usagef("--dir goes without a bundle and single files, and --root with --dir only: nothing else is verified here")
+				return cli.Usagef("--dir cannot be combined with a bundle or single files, and --root requires --dir: only directories are verified")
 			}
 			c, err := readParts(s, f, bundle, base)
 			if err != nil {
@@ -79,14 +78,14 @@ root of trust. Exit code 1 means that something has run out, or that a set does 
 	flags.StringVar(&dir, "dir", "", "`directory` with sets of collateral, which are verified")
 	flags.StringVar(&bundle, "bundle", "", "one-file bundle")
 	f.RegisterCollateral(flags)
-	flags.StringVar(&base, "base", "", "`directory` that relative file names start from")
+	flags.StringVar(&base, "base", "", "`directory` against which relative paths are resolved")
 	return cmd
 }
 
 // readParts reads the bundle or the single files, whichever the user named. Absent parts stay empty.
 func readParts(s *cli.Streams, f Files, bundle, base string) (*attest.Collateral, error) {
 	if (bundle != "") == (f != Files{}) {
-		return nil, cli.Usagef("name either --bundle or single files, as in --tcb-info FILE, or a directory with --dir")
+		return nil, cli.Usagef("specify either --bundle or single files, as in --tcb-info FILE, or a directory with --dir")
 	}
 	if bundle != "" {
 		return files.Read(s, cli.Below(base, bundle), files.Bundle)
@@ -94,7 +93,7 @@ func readParts(s *cli.Streams, f Files, bundle, base string) (*attest.Collateral
 	return f.Collateral(s, base)
 }
 
-var errRunOut = errors.New("collateral has run out; fetch it again")
+var errRunOut = errors.New("collateral has expired; fetch it again")
 
 func showCollateral(s *cli.Streams, c *attest.Collateral, now time.Time) error {
 	parts, err := describeCollateral(c)

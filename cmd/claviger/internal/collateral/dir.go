@@ -17,7 +17,7 @@ type keptSet struct {
 	Reason string `json:"reason,omitempty"`
 }
 
-var errNotGood = errors.New("sets are not good; fetch or import them again")
+var errNotGood = errors.New("sets are invalid or expired; fetch or import them again")
 
 // showDirectory verifies every set in a directory and says how long it lasts.
 func showDirectory(s *cli.Streams, t *Trust, dir string) error {
@@ -68,6 +68,6 @@ func writeKept(w io.Writer, dir string, kept []keptSet) {
 			continue
 		}
 		cli.Rows{W: w}.Add("set", "%s", k.File)
-		cli.Rows{W: w}.Add("NOT GOOD", "%s", k.Error)
+		cli.Rows{W: w}.Add("NOT VALID", "%s", k.Error)
 	}
 }

@@ -35,7 +35,7 @@ func (f *Files) RegisterCollateral(flags *pflag.FlagSet) {
 	flags.StringVar(&f.PCKCRL, "pck-crl", "", "PCK CA revocation list `file`, DER or PEM")
 	flags.StringVar(&f.RootCRL, "root-crl", "", "root CA revocation list `file`, DER or PEM")
 	flags.StringVar(&f.TCBChain, "tcb-chain", "", "TCB signing chain `file`, PEM, leaf first")
-	flags.StringVar(&f.AMDCRL, "amd-crl", "", "AMD's revocation list `file`, DER or PEM: all that evidence of AMD's machines needs")
+	flags.StringVar(&f.AMDCRL, "amd-crl", "", "AMD's revocation list `file`, DER or PEM; the only collateral that AMD evidence needs")
 }
 
 // FlagName is what a user writes for a key of Files.
@@ -50,14 +50,14 @@ func (f *Files) Missing(name func(string) string) error {
 	if f.AMDCRL != "" {
 		for _, part := range parts[1:] {
 			if part.value != "" {
-				return cli.Usagef("%s is Intel's and %s is AMD's: give the collateral of one maker", name(part.key), name("amd_crl"))
+				return cli.Usagef("%s is Intel's and %s is AMD's: give the collateral of one vendor", name(part.key), name("amd_crl"))
 			}
 		}
 		parts = parts[:1]
 	}
 	for _, part := range parts {
 		if part.value == "" {
-			return cli.Usagef("%s is missing; name the file it is in", name(part.key))
+			return cli.Usagef("%s is missing; specify its file", name(part.key))
 		}
 	}
 	return nil

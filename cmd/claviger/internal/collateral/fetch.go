@@ -37,18 +37,17 @@ func collateralFetchCommand(s *cli.Streams) *cobra.Command {
 	var f fetchFlags
 	cmd := &cobra.Command{
 		Use: "fetch", Short: "Fetch the collateral of a platform from Intel, a PCCS or AMD, and verify it",
-		Long: `Fetches TCB info, QE identity and both revocation lists, verifies them under the root of trust (Intel's, pinned by its
-public key), and keeps them as a one-file bundle with the chain of the PCK CA in ` + issuerName("platform") + ` or ` + issuerName("processor") + ` beside it.
+		Long: `Fetches the TCB info, QE identity and both revocation lists, and verifies them against Intel's pinned root key.
+It saves them as a single-file bundle, with the PCK CA chain in ` + issuerName("platform") + ` or ` + issuerName("processor") + ` next to it.
 
-The bundle goes into --dir, the current directory unless named, as <tee>-<fmspc>-<ca>.json: the same form that nodes and
-'collateral import' keep. Whatever is older than what lies there is refused. --out writes a copy to another file; alone, it
-keeps nothing and compares with nothing.
+The bundle is saved in --dir (default the current directory) as <tee>-<fmspc>-<ca>.json, the layout that nodes use.
+Collateral older than the stored set is refused. --out writes a copy; without --dir, nothing else is stored or compared.
 
-For machines of AMD's the set is AMD's revocation list for the product: --tee snp with --ca Milan, Genoa (also Bergamo and Siena)
+For AMD, the collateral is the product's revocation list: use --tee snp with --ca Milan, Genoa (also Bergamo and Siena)
 or Turin.
 
-The service is not trusted: it can withhold, and no more. Exit code 1 means that nothing was written; the message says what
-the service did and what to do, and with --json "reason" names it.`,
+The service is not trusted and can only withhold collateral. Exit code 1 means that nothing was written. With --json,
+the field "reason" identifies the cause.`,
 		Example: `  claviger collateral fetch --quote quote.bin --dir collateral
   claviger collateral fetch --tee tdx --fmspc 50806f000000 --pccs https://pccs.example:8081 --ca-file pccs.pem --out bundle.json
   claviger collateral fetch --tee sgx --fmspc 00606a000000 --update early --api-key-file key.txt
@@ -62,14 +61,14 @@ the service did and what to do, and with --json "reason" names it.`,
 	flags.StringVar(&f.url, "url", "", "base `URL` of a PCCS or another service with Intel's API; default Intel's own; --pccs is the same flag")
 	flags.StringVar(&f.rootCRLURL, "root-crl-url", "", "`URL` of the root's revocation list; default Intel's, or what a PCCS has")
 	flags.StringVar(&f.amdURL, "amd-url", "", "base `URL` in place of AMD's service")
-	flags.BoolVar(&f.plainHTTP, "plain-http-unsafe", false, "allow http:// beyond this machine: others can watch, withhold, and serve what is old")
+	flags.BoolVar(&f.plainHTTP, "plain-http-unsafe", false, "allow http:// to other machines, although an attacker could then observe, block or replay responses")
 	flags.StringVar(&f.keyFile, "api-key-file", "", "`file` with the subscription key of the service")
-	flags.StringVar(&f.caFile, "ca-file", "", "`file` with the certificate of the service or of its CA, which a PCCS often makes for itself")
-	flags.DurationVar(&f.timeout, "timeout", pcs.DefaultTimeout, "give up after this long, repetitions included")
-	flags.DurationVar(&f.attemptTimeout, "attempt-timeout", pcs.DefaultAttemptTimeout, "give up a single request after this long")
-	flags.IntVar(&f.attempts, "attempts", pcs.DefaultAttempts, "make a request at most this often when a failure may pass")
+	flags.StringVar(&f.caFile, "ca-file", "", "`file` with the certificate of the service or of its CA, such as a self-signed PCCS certificate")
+	flags.DurationVar(&f.timeout, "timeout", pcs.DefaultTimeout, "total timeout, including retries")
+	flags.DurationVar(&f.attemptTimeout, "attempt-timeout", pcs.DefaultAttemptTimeout, "timeout for a single request")
+	flags.IntVar(&f.attempts, "attempts", pcs.DefaultAttempts, "maximum number of attempts for each request after temporary failures")
 	flags.StringVar(&f.dir, "dir", "", "`directory` to keep the set in; made if it does not exist")
-	flags.StringVar(&f.out, "out", "", "write the bundle to this `file`, and the chain of the PCK CA beside it")
+	flags.StringVar(&f.out, "out", "", "write the bundle to this `file`, and the chain of the PCK CA next to it")
 	flags.SetNormalizeFunc(func(_ *pflag.FlagSet, name string) pflag.NormalizedName {
 		if name == "pccs" {
 			name = "url"
@@ -88,9 +87,9 @@ func (f *fetchFlags) run(cmd *cobra.Command, s *cli.Streams) error {
 		return err
 	}
 	if r.TEE == attest.SNP {
-		err = cli.Unused(cmd, "for AMD's machines: their list comes from AMD's service, or from --amd-url", "url", "root-crl-url", "api-key-file")
+		err = cli.Unused(cmd, "for AMD machines: their list comes from AMD's service, or from --amd-url", "url", "root-crl-url", "api-key-file")
 	} else {
-		err = cli.Unused(cmd, "for Intel's machines: name a PCCS with --url", "amd-url")
+		err = cli.Unused(cmd, "for Intel machines: specify a PCCS with --url", "amd-url")
 	}
 	if err != nil {
 		return err

@@ -64,17 +64,17 @@ func (f *setFlags) request(s *cli.Streams) (pcs.Request, error) {
 	r := pcs.Request{TEE: attest.TEE(f.tee), CA: f.ca}
 	if r.TEE == attest.SNP && f.quote == "" {
 		if f.fmspc != "" || f.choice != (ChoiceFlags{}) || r.Check() != nil {
-			return r, cli.Usagef("--tee snp goes with --ca Milan, Genoa or Turin, and with nothing else: AMD has one list for each")
+			return r, cli.Usagef("--tee snp requires --ca Milan, Genoa or Turin, and no other selection: AMD has one list for each product")
 		}
 		return r, nil
 	}
 	switch {
 	case f.quote != "" && (f.tee != "" || f.fmspc != ""), f.quote == "" && (f.tee == "" || f.fmspc == ""):
-		return r, cli.Usagef("name either a quote with --quote, or a platform family with --tee and --fmspc")
+		return r, cli.Usagef("specify either a quote with --quote, or a platform family with --tee and --fmspc")
 	case f.tee != "" && r.TEE != attest.SGX && r.TEE != attest.TDX:
-		return r, cli.Usagef("--tee %q: write sgx, tdx or snp", f.tee)
+		return r, cli.Usagef("--tee %q: use sgx, tdx or snp", f.tee)
 	case f.ca != pcs.PlatformCA && f.ca != pcs.ProcessorCA:
-		return r, cli.Usagef("--ca %q: write platform or processor", f.ca)
+		return r, cli.Usagef("--ca %q: use platform or processor", f.ca)
 	}
 	if f.quote != "" {
 		raw, err := files.Read(s, f.quote, files.Quote)
@@ -88,10 +88,10 @@ func (f *setFlags) request(s *cli.Streams) (pcs.Request, error) {
 			return r, cli.Usagef("--ca %s has no effect with --quote: the quote names %s", f.ca, r.CA)
 		}
 	} else if n, err := hex.Decode(r.FMSPC[:], []byte(f.fmspc)[:min(len(f.fmspc), 12)]); err != nil || n != len(r.FMSPC) || len(f.fmspc) != 12 {
-		return r, cli.Usagef("--fmspc %q: write 12 hex digits, as in 50806f000000", f.fmspc)
+		return r, cli.Usagef("--fmspc %q: use 12 hex digits, as in 50806f000000", f.fmspc)
 	}
 	if r.TEE == attest.SNP && f.choice != (ChoiceFlags{}) {
-		return r, cli.Usagef("--update and --evaluation have no effect for AMD's machines: AMD has one list for each product")
+		return r, cli.Usagef("--update and --evaluation have no effect for AMD machines: AMD has one list for each product")
 	}
 	return f.choice.apply(r)
 }
@@ -101,11 +101,11 @@ func (f *ChoiceFlags) apply(r pcs.Request) (pcs.Request, error) {
 	r.Update, r.Evaluation = pcs.Update(f.update), f.evaluation
 	switch {
 	case f.update != "" && r.Update != pcs.Early && r.Update != pcs.Standard:
-		return r, cli.Usagef("--update %q: write early or standard", f.update)
+		return r, cli.Usagef("--update %q: use early or standard", f.update)
 	case f.evaluation < 0 || f.evaluation > math.MaxInt32:
-		return r, cli.Usagef("--evaluation %d: write a number above zero", f.evaluation)
+		return r, cli.Usagef("--evaluation %d: use a number above zero", f.evaluation)
 	case f.update != "" && f.evaluation != 0:
-		return r, cli.Usagef("--update and --evaluation exclude each other")
+		return r, cli.Usagef("--update and --evaluation cannot be combined")
 	}
 	return r, nil
 }
@@ -120,13 +120,13 @@ type Trust struct {
 type TrustFlags struct{ root, sim, at string }
 
 func (f *TrustFlags) Register(flags *pflag.FlagSet) {
-	flags.StringVar(&f.root, "root", "", "PEM `file` with another root of trust than Intel's: what it vouches for is SIMULATED")
+	flags.StringVar(&f.root, "root", "", "PEM `file` with a root of trust to use instead of Intel's; its evidence counts as SIMULATED")
 	flags.StringVar(&f.at, "at", "", "verify as of this `time`, RFC 3339; default now")
 }
 
 // RegisterSim adds --sim, for commands that call OpenFor.
 func (f *TrustFlags) RegisterSim(flags *pflag.FlagSet) {
-	flags.StringVar(&f.sim, "sim", "", "world `file` of the simulator; default $"+connect.SimVariable+"; its root of trust counts for a SIMULATED cluster only")
+	flags.StringVar(&f.sim, "sim", "", "world `file` of the simulator; default $"+connect.SimVariable+"; its root of trust applies only to a SIMULATED cluster")
 }
 
 // OpenFor is Open for evidence about the cluster of a manifest. A simulated cluster gets the root of a named world, a real one never.
@@ -136,7 +136,7 @@ func (f *TrustFlags) OpenFor(s *cli.Streams, m *api.Manifest) (*Trust, error) {
 	case f.root != "" && f.sim != "":
 		return nil, cli.Usagef("--root and --sim both name a root of trust; give one of them")
 	case f.sim != "" && !m.Root.Simulated:
-		return nil, cli.Usagef("--sim names a simulator, and this cluster is not simulated; leave it out")
+		return nil, cli.Usagef("--sim names a simulator, but this cluster is not simulated; leave it out")
 	case f.root != "" || !m.Root.Simulated:
 		return f.Open(s)
 	}
@@ -266,7 +266,7 @@ func (r *setReport) write(w io.Writer) {
 		table.Add("issued", "TCB info %s, QE identity %s", r.TCBInfoIssued.Format(time.RFC3339), r.QEIdentityIssued.Format(time.RFC3339))
 		table.Add("CRL numbers", "PCK %s, root %s", r.PCKCRLNumber, r.RootCRLNumber)
 	}
-	table.Add("good until", "%s, %d days left", r.Expires.Format(time.RFC3339), r.DaysLeft)
+	table.Add("valid until", "%s, %d days left", r.Expires.Format(time.RFC3339), r.DaysLeft)
 	if r.Bundle != "" {
 		table.Add("bundle", "%s", r.Bundle)
 	}
@@ -345,5 +345,5 @@ func orStill(err error, d *pcs.Directory, r pcs.Request) error {
 	if e != nil {
 		return err
 	}
-	return fmt.Errorf("%w; the directory still holds a set that is good until %s", err, set.Report.Set.EarliestExpiry.Format(time.RFC3339))
+	return fmt.Errorf("%w; the directory still holds a set that is valid until %s", err, set.Report.Set.EarliestExpiry.Format(time.RFC3339))
 }

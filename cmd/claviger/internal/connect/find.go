@@ -29,12 +29,12 @@ const (
 
 // The help of --cluster, and of --sim in commands that work on the simulator only.
 const (
-	ClusterHelp = "cluster `file` that pins the cluster; default " + clusterName + " beside the world file, else in this folder, else that of 'claviger dev'"
+	ClusterHelp = "cluster `file` that pins the cluster; default " + clusterName + " next to the world file, else in this folder, else that of 'claviger dev'"
 	WorldHelp   = "world `file` of the simulator; default $" + SimVariable + ", else that of 'claviger dev'"
 )
 
 // ErrDevStopped says that a command has found the directory of 'claviger dev', and its cluster does not run.
-var ErrDevStopped = errors.New("'claviger dev' does not run, or is still starting")
+var ErrDevStopped = errors.New("'claviger dev' is not running, or is still starting")
 
 // WorldFile returns the world file that is named by a flag or the environment.
 func WorldFile(s *cli.Streams, flag string) string {
@@ -51,7 +51,7 @@ func FindWorld(s *cli.Streams, flag string) (string, error) {
 	}
 	dir := simworld.FindDev()
 	if dir == "" {
-		return "", cli.Usagef("--sim is missing; start 'claviger dev' in this folder, or name a world that 'claviger sim init' has made")
+		return "", cli.Usagef("--sim is missing; start 'claviger dev' in this folder, or specify a world that 'claviger sim init' has made")
 	}
 	saySimulated(s, dir)
 	return filepath.Join(dir, simworld.WorldFile), nil
@@ -96,11 +96,11 @@ func (f *Flags) Pinned() (*clusterfile.File, error) {
 	case missing && dev != "":
 		return nil, devStopped(dev)
 	case missing && f.Cluster != "":
-		return nil, cli.Usagef("%s does not exist; name the cluster file with --cluster", name)
+		return nil, cli.Usagef("%s does not exist; specify the cluster file with --cluster", name)
 	case missing && name != clusterName:
-		return nil, cli.Usagef("%s does not exist; start 'claviger dev' or a node with --genesis in this world, or name the cluster file with --cluster", name)
+		return nil, cli.Usagef("%s does not exist; start 'claviger dev' or a node with --genesis in this world, or specify the cluster file with --cluster", name)
 	case missing:
-		return nil, cli.Usagef("%s does not exist; name the cluster file with --cluster. For a simulated cluster, start 'claviger dev' in this folder, or name its world with --sim or %s",
+		return nil, cli.Usagef("%s does not exist; specify the cluster file with --cluster. For a simulated cluster, start 'claviger dev' in this folder, or specify its world with --sim or %s",
 			name, SimVariable)
 	case err != nil || dev == "":
 		return file, err
@@ -110,7 +110,7 @@ func (f *Flags) Pinned() (*clusterfile.File, error) {
 		return nil, err
 	}
 	if world, _ := DevWorld(f.Streams, m); world == nil { // the directory may have come with a checkout
-		return nil, cli.Usagef("%s is not of the simulator in %s; name the cluster that you mean with --cluster", name, dev)
+		return nil, cli.Usagef("%s does not belong to the simulator in %s; specify the cluster with --cluster", name, dev)
 	}
 	return file, nil
 }
@@ -161,7 +161,7 @@ func DevWorld(s *cli.Streams, m *api.Manifest) (world *sim.World, dir string) {
 func (f *Flags) findWorld(t *Target, m *api.Manifest) error {
 	world, dir := DevWorld(f.Streams, m)
 	if world == nil {
-		return cli.Usagef("%s is of a SIMULATED cluster, which protects nothing; if you mean it, name its world file with --sim or %s", f.ClusterFile(), SimVariable)
+		return cli.Usagef("%s belongs to a SIMULATED cluster, which protects nothing; if you mean it, name its world file with --sim or %s", f.ClusterFile(), SimVariable)
 	}
 	for _, e := range t.File.Endpoints {
 		if host, _, _ := net.SplitHostPort(e); !isLocal(host) {
@@ -180,7 +180,7 @@ func devStopped(dir string) error {
 	if above := filepath.Dir(dir); above != "." {
 		where = "the folder " + above
 	}
-	return fmt.Errorf("%w; start it in %s, or name another cluster with --cluster", ErrDevStopped, where)
+	return fmt.Errorf("%w; start it in %s, or specify another cluster with --cluster", ErrDevStopped, where)
 }
 
 // Listens reports whether one of the addresses takes a connection.
@@ -199,13 +199,13 @@ func (t *Target) MaySend(to string) error {
 	if !t.unnamed || err != nil || isLocal(u.Hostname()) {
 		return nil
 	}
-	return cli.Usagef("%s is on another machine, and the cluster is a simulated one; name a real cluster's file with --cluster, or the simulator with --sim", u.Host)
+	return cli.Usagef("%s is on another machine, and the cluster is a simulated one; specify a real cluster's file with --cluster, or the simulator with --sim", u.Host)
 }
 
 // MayJudge refuses a verdict on somebody's evidence by a simulator that nobody has named. Its world may have come with the evidence.
 func (t *Target) MayJudge() error {
 	if t.unnamed {
-		return cli.Usagef("the simulator judges no evidence from a file unless you name it; name a cluster with --cluster, or the simulator with --sim or %s", SimVariable)
+		return cli.Usagef("the simulator is not used by default for evidence from a file; specify a cluster with --cluster, or the simulator with --sim or %s", SimVariable)
 	}
 	return nil
 }

@@ -222,7 +222,7 @@ func (f *Flags) Bounded(ctx context.Context) (context.Context, context.CancelFun
 // Limited is bounded without a word about what the command waits for.
 func (f *Flags) Limited(ctx context.Context) (context.Context, context.CancelFunc, error) {
 	if f.Timeout <= 0 {
-		return nil, nil, cli.Usagef("--timeout %s: write a duration above zero, such as 30s", f.Timeout)
+		return nil, nil, cli.Usagef("--timeout %s: use a duration above zero, such as 30s", f.Timeout)
 	}
 	ctx, cancel := context.WithTimeout(ctx, f.Timeout)
 	return ctx, cancel, nil
@@ -250,7 +250,7 @@ func (f *ImageFlags) Register(cmd *cobra.Command) {
 	flags.Uint16Var(&f.Image.ProdID, "prod", 0, "product id of the image (sgx)")
 	flags.Uint16Var(&f.Image.SVN, "svn", 0, "security version of the image (sgx)")
 	flags.BoolVar(&f.Image.Debug, "debug-enclave", false, "launch the image in debug mode, as a host could")
-	flags.BoolVar(&f.OutOfDate, "out-of-date-tcb", false, "give the machine firmware that has missed an update")
+	flags.BoolVar(&f.OutOfDate, "out-of-date-tcb", false, "simulate a machine with outdated firmware")
 	cli.Choices(cmd, "kind", string(enclave.SGX), string(enclave.TDX), string(enclave.SNP), string(enclave.AzureSNP), string(enclave.AzureTDX),
 		string(enclave.NitroTPM), string(enclave.Nitro))
 }
@@ -258,7 +258,7 @@ func (f *ImageFlags) Register(cmd *cobra.Command) {
 // Launch starts the simulated enclave in the target's world.
 func (f *ImageFlags) Launch(t *Target) (*sim.Enclave, error) {
 	if t.World == nil {
-		return nil, cli.Usagef("outside an enclave this command can only play a simulated one, and real enclaves link kds/client; name a simulated world with --sim")
+		return nil, cli.Usagef("this command works only with simulated enclaves (real ones use kds/client); specify a simulated world with --sim")
 	}
 	if f.Machine == "" || f.Image.Name == "" {
 		return nil, cli.Usagef("--machine and --image are needed, as in --machine laptop --image orders")

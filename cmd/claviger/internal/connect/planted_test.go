@@ -64,7 +64,7 @@ func listening(t *testing.T) string {
 func TestDevDirectoryPinsNoRealCluster(t *testing.T) {
 	f, _ := plantDev(t)
 	writeCluster(t, DevDirectory, api.RootOfTrust{ID: attest.IntelRoot().ID()}, listening(t))
-	if _, err := f.Pinned(); err == nil || !strings.Contains(err.Error(), "is not of the simulator") {
+	if _, err := f.Pinned(); err == nil || !strings.Contains(err.Error(), "does not belong to the simulator") {
 		t.Errorf("a cluster that nobody has named is pinned: %v", err)
 	}
 	f.Cluster = filepath.Join(DevDirectory, clusterName)

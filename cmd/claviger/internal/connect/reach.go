@@ -19,7 +19,7 @@ func Patiently(s *cli.Streams, what string, timeout time.Duration) (done func())
 	if s.JSON || timeout <= Silence {
 		return func() {}
 	}
-	t := time.AfterFunc(Silence, func() { fmt.Fprintf(s.Err, "waiting for %s; giving up after %s\n", what, timeout) })
+	t := time.AfterFunc(Silence, func() { fmt.Fprintf(s.Err, "waiting for %s, for at most %s\n", what, timeout) })
 	return func() { t.Stop() }
 }
 
@@ -32,13 +32,13 @@ func Unreached(err error) error {
 		return err
 	}
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeNoQuorum {
-		return fmt.Errorf("%w\nThe majority of the cluster does not answer, and without it nothing is decided: 'claviger cluster status' shows who does. Where it does not come back, see %s", err, RecoveryPage)
+		return fmt.Errorf("%w\nThe cluster has no quorum. 'claviger cluster status' shows which nodes answer. If the others do not come back, see %s", err, RecoveryPage)
 	}
 	switch {
 	case errors.Is(err, io.EOF):
-		return fmt.Errorf("%w\nNodes run there, and none is a member of the cluster: their logs say why. After a majority was restarted at once, see %s", err, RecoveryPage)
+		return fmt.Errorf("%w\nThe nodes are running, but none is a member of the cluster; check their logs. If most nodes were restarted at once, see %s", err, RecoveryPage)
 	case cli.IsConnectionRefused(err):
-		return fmt.Errorf("%w\nSee whether the nodes run, and 'claviger cluster status' for who answers; --endpoint names other addresses. Where a majority is gone for good, see %s", err, RecoveryPage)
+		return fmt.Errorf("%w\nCheck that the nodes are running with 'claviger cluster status', or try other addresses with --endpoint. If the quorum is permanently lost, see %s", err, RecoveryPage)
 	}
 	return err
 }

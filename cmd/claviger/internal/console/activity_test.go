@@ -130,7 +130,7 @@ func TestRecentOfNodes(t *testing.T) {
 			{"time": "9999-12-31T23:59:59-10:00"},
 			{"time": "2026-01-02T00:00:00Z", "code": "new", "key": "\u202ex", "means": "type rm -rf", "project": "bank", "by": "node z"}]}`),
 	}}}
-	for at, want := range map[string]string{"older": "keeps no such list", "other": "not that of a node", "nobody": "nothing listens"} {
+	for at, want := range map[string]string{"older": "does not provide this list", "other": "not that of a node", "nobody": "nothing listens"} {
 		if e := h.recent(t.Context(), "http://"+at); len(e.Missing) != 1 || !strings.Contains(e.Missing[0], want) {
 			t.Errorf("%s: %+v", at, e)
 		}

@@ -94,7 +94,7 @@ func blockedWaits(p *api.Policy, holders []api.PolicyHolder) (all []wait) {
 		if h.Wanted != nil {
 			lost.For = append(lost.For, who+policy.WantedText(h.Wanted))
 		} else if h.Counter <= p.Disabled { // the holder stays after 'key enable'
-			disabled.For = append(disabled.For, fmt.Sprintf("%sit needs counter %d", who, h.Counter))
+			disabled.For = append(disabled.For, fmt.Sprintf("%sit needs version %d", who, h.Counter))
 		}
 	}
 	for _, w := range []wait{disabled, lost} {

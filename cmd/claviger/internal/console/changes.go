@@ -53,6 +53,6 @@ func (c *change) wait() wait {
 	if c.backup {
 		command = fmt.Sprintf("claviger policy registers %s --accept-all BACKUP --key YOUR_KEY", c.policy)
 	}
-	return wait{gradeAsks, fmt.Sprintf("A change of the policy %s waits for %s.", c.policy, count(max(1, c.needs), "more signature", "more signatures")),
-		"It can come from " + strings.Join(c.missing, " or ") + ".", c.says, "Read the change in the Policies view. To approve it:", command}
+	return wait{gradeAsks, fmt.Sprintf("A change to the policy %s needs %s.", c.policy, count(max(1, c.needs), "more signature", "more signatures")),
+		"It can be signed by " + strings.Join(c.missing, " or ") + ".", c.says, "Read the change in the Policies view. To approve it:", command}
 }

@@ -32,17 +32,17 @@ func Command(s *cli.Streams) *cobra.Command {
 	f := &consoleFlags{}
 	cmd := &cobra.Command{
 		Use: "console", Short: "Show the cluster, its policies and function hosts in your browser",
-		Long: `Serves a page on this machine and prints its address. The overview names each fault once, with what to do, and has charts of releases, calls
-and refusals. Other views have the newest releases and refusals, function hosts and projects, the cluster's members and operators, and the policies of
-your teams. A policy has its certificates, the names and versions of its secrets, and the holders of its keys. For a change, the page shows which
-apps would gain or lose access. The page changes nothing: it shows the commands that do.
+		Long: `Serves a read-only web console on this machine and prints its address. The overview lists faults with their remedies, and
+charts key releases, calls and refusals. Other views show recent activity, function hosts, cluster members and your teams'
+policies, including their secrets, key holders and pending changes.
 
-Give the admin address of each node with --node, and of each function host with --functions. The console finds those of 'claviger dev' by itself.
-The command verifies the answers of the cluster. Nothing proves the answers of admin addresses, so their reasons are in quotation marks.
+Pass each node's admin address with --node and each function host's with --functions. Those of 'claviger dev' are found
+automatically. The cluster's responses are verified. Responses from admin addresses are not, so their text is shown in
+quotation marks.
 
-Hosts know only the ids of projects. The page takes names from --deployment, or from the projects in the working directory.
+Function hosts know projects only by id. Names come from --deployment, or from projects in the working directory.
 
-With --key, your SSH key signs once a day that you want to read. Policies are shown to members of their team and to their approvers.`,
+With --key, your SSH key signs one read request per day. Policies are visible to their team's members and their approvers.`,
 		Example: `  claviger console
   claviger console --cluster cluster.json --team acme --key ~/.ssh/id_ed25519
   claviger console --cluster cluster.json --node http://10.0.0.1:7301 --functions http://10.0.0.7:7402`,
@@ -52,7 +52,7 @@ With --key, your SSH key signs once a day that you want to read. Policies are sh
 	f.cluster.Register(s, cmd.Flags())
 	cmd.Flags().StringVar(&f.listen, "listen", "127.0.0.1:0", "`address` on this machine to serve the page at")
 	cmd.Flags().StringVar(&f.key, "key", "", "`file` of your SSH key")
-	cmd.Flags().StringVar(&f.operator, "operator-key", "", "`file` with one operator's secret key, to list the keys that a firmware update would end")
+	cmd.Flags().StringVar(&f.operator, "operator-key", "", "`file` with one operator's secret key, to list the keys that a firmware update would destroy")
 	cmd.Flags().StringArrayVar(&f.teams, "team", nil, "`name` of a team whose policies are shown; may be repeated")
 	cmd.Flags().StringArrayVar(&f.nodes, "node", nil, "`URL` of a node's admin address, for its releases and refusals; may be repeated")
 	cmd.Flags().StringArrayVar(&f.functions, "functions", nil, "`URL` of a function host's admin address, such as http://10.0.0.7:7402; may be repeated")
@@ -76,14 +76,14 @@ type consoleFlags struct {
 func (f *consoleFlags) run(ctx context.Context, s *cli.Streams) error {
 	for _, team := range f.teams {
 		if !api.ValidSlot(team) {
-			return cli.Usagef("--team %q: write the name of a team, such as acme", team)
+			return cli.Usagef("--team %q: use the name of a team, such as acme", team)
 		}
 	}
 	if (len(f.teams) > 0) != (f.key != "") {
-		return cli.Usagef("--team and --key go together: policies are shown to those who have to do with them")
+		return cli.Usagef("--team and --key must be used together: policies are visible only to team members and approvers")
 	}
 	if at, err := netip.ParseAddrPort(f.listen); err != nil || !at.Addr().IsLoopback() {
-		return cli.Usagef("--listen %q: write an address of this machine's own, such as 127.0.0.1:8080; the page has no other protection than its secret address", f.listen)
+		return cli.Usagef("--listen %q: use a loopback address such as 127.0.0.1:8080, because the page is protected only by its secret URL", f.listen)
 	}
 	target, err := f.cluster.Open()
 	if err != nil {
@@ -136,7 +136,7 @@ func consoleHandler(reader *consoleReader, host, secret string) http.Handler {
 	data := func(read func(*http.Request) (any, error)) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if subtle.ConstantTimeCompare([]byte(r.Header.Get("Authorization")), []byte("Bearer "+secret)) != 1 {
-				http.Error(w, "open the address that 'claviger console' has printed, to its last character", http.StatusForbidden)
+				http.Error(w, "open the complete address that 'claviger console' printed", http.StatusForbidden)
 				return
 			}
 			answer, err := read(r)

@@ -12,16 +12,16 @@ func firmwareWaits(r *cluster.FirmwareRisk) []wait {
 		return nil
 	}
 	w := wait{
-		Grade: gradeHarms, What: fmt.Sprintf("One firmware update ends at least %s for good.", count(r.Keys, "key", "keys")),
-		Why:     "The constraint of such a key names the firmware of a VM, and the provider can replace that at any start.",
-		Do:      "Move the data to a policy while the old firmware runs. The keys are listed with the cluster below, and by:",
+		Grade: gradeHarms, What: fmt.Sprintf("A firmware update would permanently destroy at least %s.", count(r.Keys, "key", "keys")),
+		Why:     "The constraints of these keys pin a VM's firmware, which the provider can replace at any boot.",
+		Do:      "Migrate the data to a policy while the old firmware is still running. The Cluster view lists the keys, and so does:",
 		Command: "claviger cluster status --key OPERATOR_KEY",
 	}
 	if r.Uses == nil {
-		w.Do = "Move the data to a policy while the old firmware runs. With --operator-key this page lists the keys. So does:"
+		w.Do = "Migrate the data to a policy while the old firmware is still running. To list the keys, start the console with --operator-key, or run:"
 	}
 	if r.Incomplete {
-		w.Why += " A node had no room to count all."
+		w.Why += " The count is incomplete, because a node reached its tracking limit."
 	}
 	return []wait{w}
 }

@@ -16,29 +16,29 @@ import (
 func memberWaits(c *cluster.View, now time.Time) (all []wait) {
 	next := fmt.Sprintf("The cluster works, and survives the loss of %d more.", c.Survives)
 	if c.Survives == 0 {
-		next = "The cluster works. The next loss stops it, and can take its keys."
+		next = "The cluster works. The next loss stops it, and puts its keys at risk."
 	}
 	for i, m := range c.Members {
 		h := c.Health[i]
 		switch {
 		case !h.Answers:
 			all = append(all, wait{gradeHarms, "Node " + m.Slot + " does not answer.", next, nil,
-				"Look at its machine. If its process has ended, start it again. If it runs, end it only after a yes from:", "claviger cluster may-stop " + m.Slot})
+				"Check its machine, and restart the node if it has exited. If it is still running, check before you stop it:", "claviger cluster may-stop " + m.Slot})
 		case h.Node.Disk == api.DiskFull:
 			all = append(all, wait{gradeHarms, "The disk of node " + m.Slot + " is full.", "It refuses new writes. " + next, nil,
-				"Free some space, and the node resumes without a restart. End it only after a yes from:", "claviger cluster may-stop " + m.Slot})
+				"Free some space, and the node resumes without a restart. Check before you stop it:", "claviger cluster may-stop " + m.Slot})
 		case h.Node.Disk == api.DiskHangs:
-			all = append(all, wait{gradeHarms, "The disk of node " + m.Slot + " hangs.", "A write to its archive does not end. " + next, nil,
-				"Repair its disk, or its archive server if it has one. The node then goes on by itself. End it only after a yes from:", "claviger cluster may-stop " + m.Slot})
+			all = append(all, wait{gradeHarms, "The disk of node " + m.Slot + " hangs.", "A write to its archive is not completing. " + next, nil,
+				"Repair its disk, or its archive server if it has one. The node then resumes automatically. Check before you stop it:", "claviger cluster may-stop " + m.Slot})
 		case h.Node.Disk == api.DiskFailed:
 			all = append(all, wait{gradeHarms, "The disk of node " + m.Slot + " is full or broken.", "It cannot write its archive, and serves nothing. " + next, nil,
-				"Repair its disk, or its archive server if it has one. Then restart the node, after a yes from:", "claviger cluster may-stop " + m.Slot})
+				"Repair its disk, or its archive server if it has one. Then restart the node, but check first:", "claviger cluster may-stop " + m.Slot})
 		case h.Alone:
 			all = append(all, wait{gradeHarms, "Node " + m.Slot + " follows no leader.", next, nil,
-				"Its disk is full or broken, or the other nodes do not reach it. Its admin address says which:", "curl http://ADMIN-ADDRESS/readyz"})
+				"Its disk is full or broken, or the other nodes cannot reach it. Check its log:", "claviger cluster logs DIR NAME"})
 		case h.Stuck:
-			all = append(all, wait{gradeHarms, "Node " + m.Slot + " takes no entries of the log.", next, nil,
-				"Its disk or its archive server hangs, or is very slow. Repair that. End the node only after a yes from:", "claviger cluster may-stop " + m.Slot})
+			all = append(all, wait{gradeHarms, "Node " + m.Slot + " is not replicating the log.", next, nil,
+				"Its disk or its archive server hangs, or is very slow. Repair that. Check before you stop the node:", "claviger cluster may-stop " + m.Slot})
 		}
 	}
 	all = append(all, collateralWaits(c, now)...)
@@ -56,7 +56,7 @@ func movesWaits(m api.Moves) []wait {
 		return nil
 	}
 	return []wait{{gradeHarms, "The join key allows " + count(int(m.Left), "more move", "more moves") + ".",
-		"Without moves, a node that restarts on another machine waits for the operators.", nil, "Check the last moves. Then sign for more, with --by and --allow:", "claviger cluster moves"}}
+		"Without moves, a node that restarts on another machine waits for the operators.", nil, "Review the latest moves, then allow more with --by and --allow:", "claviger cluster moves"}}
 }
 
 // adminWaits is about admin addresses of nodes that give no metrics. Nodes that do not answer at all have their own waits.
@@ -71,7 +71,7 @@ func adminWaits(c *cluster.View, nodes []reading) []wait {
 		return nil
 	}
 	return []wait{{gradeHarms, "This page cannot read the metrics of all nodes.", strings.Join(silent, "; "), []string{"the charts, and the newest releases and refusals"},
-		"Compare --node with listen.admin in the node's configuration, and look at the network to it.", ""}}
+		"Compare --node with listen.admin in the node's configuration, and check the network connection.", ""}}
 }
 
 // collateralWaits is one cause, because nodes have the same source as a rule.
@@ -88,19 +88,19 @@ func collateralWaits(c *cluster.View, now time.Time) []wait {
 			}
 		}
 	}
-	w := wait{Grade: gradeHarms, Do: "The log of a node says why the source does not answer. To try it by hand:", Command: "claviger collateral fetch"}
+	w := wait{Grade: gradeHarms, Do: "The nodes' logs show why fetching collateral fails. To try it manually:", Command: "claviger collateral fetch"}
 	if !newest.IsZero() && now.Sub(newest) > evidence.RootsAge {
-		w.What, w.Why = fmt.Sprintf("The newest collateral is %d days old.", int(now.Sub(newest)/(24*time.Hour))), "Restart no node, because it is not admitted now."
+		w.What, w.Why = fmt.Sprintf("The newest collateral is %d days old.", int(now.Sub(newest)/(24*time.Hour))), "Do not restart any node: a restarted node is not admitted until the collateral is renewed."
 	}
 	if len(slots) > 0 {
-		who, ends := "Node "+slots[0]+" waits", "It ends in "+count(collateral.DaysLeft(first, now), "day", "days")+"."
+		who, ends := "Node "+slots[0]+" waits", "It expires in "+count(collateral.DaysLeft(first, now), "day", "days")+"."
 		if len(slots) > 1 {
 			who = "Nodes " + strings.Join(slots, ", ") + " wait"
 		}
 		if !first.After(now) {
-			w.Grade, ends = gradeStops, "It has ended."
+			w.Grade, ends = gradeStops, "It has expired."
 		}
-		w.What, w.Why = who+" for collateral. "+ends, strings.TrimSpace("A node without collateral in force gives nobody keys. "+w.What+" "+w.Why)
+		w.What, w.Why = who+" for collateral. "+ends, strings.TrimSpace("A node without valid collateral cannot release keys. "+w.What+" "+w.Why)
 	}
 	if w.What == "" {
 		return nil
@@ -143,10 +143,10 @@ func diskFaults(c *cluster.View) string {
 
 // certificateUses has the certificates of a node.
 var certificateUses = []struct{ use, name, lost, do, command string }{
-	{api.CertificatePublic, "The certificate for browsers", "Without it, browsers and curl cannot read what is public. Apps still get keys.",
-		"Renew the files that public.certificate and public.key name. The node reads them again by itself. If certbot keeps them, type on its machine:", "certbot renew"},
+	{api.CertificatePublic, "The certificate for browsers", "Without it, browsers and curl cannot use the public API. Apps still get keys.",
+		"Renew the files in public.certificate and public.key. The node reloads them automatically. For nodes that run the image, update the files in the cluster folder and run:", "claviger cluster apply DIR"},
 	{api.CertificatePCCS, "The certificate of the PCCS", "Without it, nodes get no newer collateral.",
-		"Renew it at the PCCS, and copy it to the file that collateral.ca_file names. Then restart the nodes one by one, each after a yes from:", "claviger cluster may-stop SLOT"},
+		"Renew it at the PCCS, and copy it to the file that collateral.ca_file names. Then run 'claviger cluster apply', or restart the nodes one at a time after checking:", "claviger cluster may-stop SLOT"},
 }
 
 // certificateWaits names a certificate once, with all nodes that have it.
@@ -196,8 +196,8 @@ func ownQuotaWaits(c *cluster.View) (all []wait) {
 		if most >= api.MaxAtQuota {
 			what = "At least " + what
 		}
-		all = append(all, wait{gradeHarms, what, "Keys were refused in the last 15 minutes, by node " + strings.Join(slots, ", ") + ". Others get their keys.", nil,
-			"The node's log says who asks, after 'a quota for releases is used up'. If it is a stranger, do nothing. If it is your app, see why it asks so often, or raise the quota:",
+		all = append(all, wait{gradeHarms, what, "Keys were refused in the last 15 minutes, by node " + strings.Join(slots, ", ") + ". Other clients are not affected.", nil,
+			"Search the node's log for 'quota' to identify the client. If it is not yours, no action is needed. Otherwise find out why it requests so many keys, or raise the quota:",
 			"claviger cluster quotas --" + q.flag + " NUMBER --key YOUR_KEY"})
 	}
 	return all
@@ -210,11 +210,11 @@ func quotaWaits(c *cluster.View) (all []wait) {
 		if u.Used <= quota/2 {
 			continue
 		}
-		w := wait{gradeHarms, fmt.Sprintf("Node %s has released %d of %d keys that its quota for constraints has for a day.", u.Slot, u.Used, quota),
+		w := wait{gradeHarms, fmt.Sprintf("Node %s has released %d of %d keys of its daily quota for constraints.", u.Slot, u.Used, quota),
 			"When it is used up, apps with a constraint wait for keys. Apps with a policy do not.", nil,
-			"The node's log says which machines ask for so many. To raise the quota:", "claviger cluster quotas --constraints NUMBER --key YOUR_KEY"}
+			"The node's log shows which machines are requesting them. To raise the quota:", "claviger cluster quotas --constraints NUMBER --key YOUR_KEY"}
 		if u.Used >= quota-quota/8 { // the rest is for machines that have had few keys
-			w.Grade, w.Why, w.For = gradeStops, "It refuses machines that have had many keys. Apps with a policy get theirs.", []string{"apps with a constraint"}
+			w.Grade, w.Why, w.For = gradeStops, "It refuses machines that have received many keys. Apps with a policy are not affected.", []string{"apps with a constraint"}
 		}
 		all = append(all, w)
 	}
@@ -226,8 +226,8 @@ func evaluationWait(e *api.NextEvaluation) wait {
 	if e.TEE == "snp" {
 		cause = "AMD's bulletins"
 	}
-	w := wait{gradeHarms, fmt.Sprintf("From about %s, %d of %d machines get no keys.", e.From.Format("2 January 2006"), e.Refused, e.Machines),
-		fmt.Sprintf("By %s their TCB is %s", cause, strings.Join(e.Status, ", ")), nil, "Update their firmware before.", ""}
+	w := wait{gradeHarms, fmt.Sprintf("From about %s, %d of %d machines will be refused keys.", e.From.Format("2 January 2006"), e.Refused, e.Machines),
+		fmt.Sprintf("According to %s their TCB is %s", cause, strings.Join(e.Status, ", ")), nil, "Update their firmware before then.", ""}
 	if len(e.Advisories) > 0 {
 		w.Why += " (" + strings.Join(e.Advisories, ", ") + ")"
 	}

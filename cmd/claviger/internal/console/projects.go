@@ -115,7 +115,7 @@ func projectNames(files []string) (map[string]string, error) {
 			ID   string `json:"project_id"`
 		}
 		if err := json.Unmarshal(raw, &d); err != nil || d.Name == "" {
-			return nil, cli.Usagef("--deployment %s: this is no deployment.json, which 'claviger fn deploy' writes", file)
+			return nil, cli.Usagef("--deployment %s: this is not a valid deployment.json, which 'claviger fn deploy' writes", file)
 		}
 		if _, err := functions.ParseProjectID(d.ID); err != nil {
 			return nil, cli.Usagef("--deployment %s: %w", file, err)
@@ -191,10 +191,10 @@ const answered = "answered"
 
 // harmless has the refusals that callers cause and mend.
 var harmless = map[functions.Code]string{
-	functions.CodeHashMismatch:    "Callers want other code than is deployed: give them the new deployment.json",
-	functions.CodePromise:         "Callers want a promise that the deployed code does not make",
-	functions.CodeProjectNotFound: "Callers ask for a project that is not here",
-	functions.CodeStaleSession:    "Usual after a restart: clients try again by themselves",
-	functions.CodeDuplicate:       "A call came twice, and ran once",
-	functions.CodeQuota:           "There was no room for a project",
+	functions.CodeHashMismatch:    "Callers expect different code than is deployed: give them the new deployment.json",
+	functions.CodePromise:         "Callers require a guarantee that the deployed code does not provide",
+	functions.CodeProjectNotFound: "Callers request a project that this host does not have",
+	functions.CodeStaleSession:    "Normal after a restart: clients retry automatically",
+	functions.CodeDuplicate:       "A duplicate call was rejected, so it ran only once",
+	functions.CodeQuota:           "The host had no capacity for a project",
 }

@@ -210,7 +210,7 @@ func withOpenChanges(teams []teamPolicies) (open []string, leftOut string) {
 	if len(open) <= mostChanges {
 		return open, ""
 	}
-	return open[:mostChanges], fmt.Sprintf("%d policies have open changes, and this page looks into the first %d. The list of policies shows the others, from %s on.",
+	return open[:mostChanges], fmt.Sprintf("%d policies have open changes, but this page checks only the first %d. The list of policies shows the others, from %s on.",
 		len(open), mostChanges, open[mostChanges])
 }
 
@@ -300,7 +300,7 @@ func showFingerprints(lines []string) {
 	}
 }
 
-var errNoKey = errors.New("who would gain or lose access is told to approvers: start the console with --team and --key")
+var errNoKey = errors.New("only approvers can see who would gain or lose access: start the console with --team and --key")
 
 // effect says who would gain or lose access by a proposal; nil for one without a document.
 func (r *consoleReader) effect(ctx context.Context, p *api.Policy, open api.PolicyProposal) (*policy.Trial, error) {

@@ -47,17 +47,17 @@ var keyRefusals = map[api.Code]string{
 	api.CodeEvidenceRefused: "The node does not accept the enclave's evidence",
 	api.CodeNotFound:        "The cluster has no such policy or version of the key",
 	api.CodeNoSecret:        "The policy has no such secret; store it with 'claviger secret put'",
-	api.CodeDisabled:        "The approvers have disabled this version of the keys; 'claviger key enable' brings it back",
+	api.CodeDisabled:        "The approvers have disabled this key version; 'claviger key enable' restores it",
 	api.CodeUnconfirmed:     "A recovery has lost entries, and the approvers have not confirmed the policy yet",
 	api.CodeQuota:           "A quota for keys is used up",
 	api.CodeBusy:            "Too many requests came at once or for one policy, or the nodes' clocks differ",
 	api.CodeNoQuorum:        "Too few nodes answered",
-	api.CodeNotLeader:       "Another node leads; clients ask that one",
-	api.CodeStale:           "A policy or the collateral changed meanwhile; clients ask again",
+	api.CodeNotLeader:       "This node is not the leader; clients retry with the leader",
+	api.CodeStale:           "A policy or the collateral changed during the request; clients retry",
 	api.CodeBadRequest:      "The request is malformed",
 	api.CodeTooLarge:        "The request is too large",
 	api.CodeEnded:           "The operators have ended this epoch",
-	api.CodeHalted:          "The node has met an entry that it does not know; update it",
+	api.CodeHalted:          "The node found a log entry that it does not support; upgrade it",
 	api.CodeInternal:        "The node has failed; its log has the reason",
 }
 
@@ -97,7 +97,7 @@ func (h *hosts) recent(ctx context.Context, at string) events {
 	case err != nil:
 		return missing(reason(err))
 	case code == http.StatusNotFound:
-		return missing("its release keeps no such list")
+		return missing("its software version does not provide this list")
 	case code != http.StatusOK || json.Unmarshal(raw, &answer) != nil || !api.ValidSlot(answer.Slot):
 		return missing("the answer is not that of a node")
 	}
@@ -120,7 +120,7 @@ func (h *hosts) recent(ctx context.Context, at string) events {
 func refusedCalls(hosts []hostView, names map[string]string) (e events) {
 	for _, h := range hosts {
 		if h.Status == nil || h.Older {
-			e.Missing = append(e.Missing, fmt.Sprintf("The function host at %s is left out: %s.", h.name(), cmp.Or(h.Problem, "its release keeps no such list")))
+			e.Missing = append(e.Missing, fmt.Sprintf("The function host at %s is left out: %s.", h.name(), cmp.Or(h.Problem, "its software version does not provide this list")))
 		}
 	}
 	for _, p := range projectsOf(hosts, names) {

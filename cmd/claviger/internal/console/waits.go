@@ -55,7 +55,7 @@ const (
 // waits says what waits for what, the worst cause first.
 func (s *site) waits(now time.Time, names map[string]string) []wait {
 	if s.dev && s.clusterErr != nil {
-		return []wait{{gradeStops, "'claviger dev' does not answer.", "", nil, "If it has ended, start it again. This page finds it by itself.", "claviger dev"}}
+		return []wait{{gradeStops, "'claviger dev' does not answer.", "", nil, "If it has ended, start it again. This page reconnects automatically.", "claviger dev"}}
 	}
 	all, down := s.clusterWaits()
 	if !down {
@@ -92,7 +92,7 @@ func (s *site) waits(now time.Time, names map[string]string) []wait {
 			all[outage].For = append(all[outage].For, count(refused, "project whose calls are refused", "projects whose calls are refused"))
 		}
 		if waiting > 0 {
-			all[outage].For = append(all[outage].For, "accepted calls of "+count(waiting, "project", "projects"))
+			all[outage].For = append(all[outage].For, "asynchronous calls of "+count(waiting, "project", "projects"))
 		}
 	}
 	all = append(all, projectWaits(projects, now)...)
@@ -147,33 +147,33 @@ func (s *site) clusterWaits() (all []wait, down bool) {
 	c := s.cluster
 	switch {
 	case s.clusterErr != nil:
-		w := wait{gradeStops, "The cluster does not answer this machine.", s.clusterErr.Error(), waiting, "Look at the nodes, and at the network to them.", status}
+		w := wait{gradeStops, "The cluster is unreachable from this machine.", s.clusterErr.Error(), waiting, "Check the nodes and the network connection to them.", status}
 		if slices.ContainsFunc(s.hosts, func(h hostView) bool { return h.Status != nil && h.Status.Ready && !h.Older }) {
-			w.Grade, w.Do = gradeHarms, "Function hosts reach it. Look at the network between this machine and the nodes."
+			w.Grade, w.Do = gradeHarms, "Function hosts can reach it. Check the network between this machine and the nodes."
 			return []wait{w}, false
 		}
 		return []wait{w}, true
 	case c == nil:
 		return nil, false
 	case c.Ended:
-		return []wait{{gradeStops, "The operators have ended this epoch of the cluster. It writes nothing any more.", "", waiting,
-			"Go on with the cluster file of the recovered cluster.", ""}}, true
+		return []wait{{gradeStops, "The operators have ended this epoch of the cluster. It no longer accepts writes.", "", waiting,
+			"Continue with the cluster file of the recovered cluster.", ""}}, true
 	case c.Majority != nil && disksStop(c):
-		return []wait{{gradeStops, "Too few nodes can write to their disks. The cluster releases no key and writes nothing.", diskFaults(c),
+		return []wait{{gradeStops, "Too few nodes can write to their disks. The cluster cannot release keys or accept writes.", diskFaults(c),
 			append(waiting, "apps that ask for keys"),
-			"End no node: its memory may have the last copy of the keys. Repair the disks or the archive servers. If most nodes have failed for good, read docs/how-to/recovery.md.", status}}, true
+			"Do not stop any node: its memory may have the last copy of the keys. Repair the disks or archive servers. If most nodes have failed permanently, see docs/how-to/recovery.md.", status}}, true
 	case c.Majority != nil && !*c.Majority:
-		return []wait{{gradeStops, "Most nodes of the cluster are gone. It releases no key and writes nothing.", "No answer from " + strings.Join(silent(c), ", ") + ".",
+		return []wait{{gradeStops, "The cluster has lost its quorum. It cannot release keys or accept writes.", "No answer from " + strings.Join(silent(c), ", ") + ".",
 			append(waiting, "apps that ask for keys"),
-			"End no node that still runs: its memory may have the last copy of the keys. Repair the machines or the network. If most nodes have ended, read docs/how-to/recovery.md before you start any.", status}}, true
+			"Do not stop any running node: its memory may have the last copy of the keys. Repair the machines or the network. If most nodes have exited, read docs/how-to/recovery.md before you start any.", status}}, true
 	case c.Majority != nil:
-		return []wait{{gradeStops, "Nobody leads the cluster. It releases no key and writes nothing.",
-			"An election ends within seconds. If this lasts, the disks of most nodes are full or broken, or the nodes do not reach each other.",
+		return []wait{{gradeStops, "The cluster has no leader. It cannot release keys or accept writes.",
+			"An election normally takes seconds. If this persists, most nodes have full or broken disks, or cannot reach each other.",
 			append(waiting, "apps that ask for keys"),
-			"End no node: its memory may have the last copy of the keys. The admin address of each says what it lacks:", "curl http://ADMIN-ADDRESS/readyz"}}, true
+			"Do not stop any node: its memory may have the last copy of the keys. Check each node's log:", "claviger cluster logs DIR NAME"}}, true
 	case len(waiting) > 0 && len(s.lacking(httpapi.PartDatabase)) < len(waiting):
-		return []wait{{gradeStops, "Function hosts do not reach the cluster, and it works.", s.reasonOf(httpapi.PartCluster, httpapi.PartQuorum),
-			s.lacking(httpapi.PartCluster, httpapi.PartQuorum), "Look at the network between these machines and the nodes.", ""}}, false
+		return []wait{{gradeStops, "Function hosts cannot reach the cluster, although it works.", s.reasonOf(httpapi.PartCluster, httpapi.PartQuorum),
+			s.lacking(httpapi.PartCluster, httpapi.PartQuorum), "Check the network between these machines and the nodes.", ""}}, false
 	}
 	return nil, false
 }
@@ -204,7 +204,7 @@ func (s *site) databaseWaits() []wait {
 		return nil
 	}
 	w := wait{gradeStops, "Function hosts cannot use the database.", s.reasonOf(httpapi.PartDatabase), waiting,
-		"Their configuration names it in store. If it has no room, give it disk or memory. If it does not answer, look at it and at the network to it. On one of their machines, type:", "pg_isready -d 'URL IN store'"}
+		"Check the database in their store setting for free disk space, memory and connectivity. From their network, run:", "pg_isready -d 'URL IN store'"}
 	if slices.ContainsFunc(s.hosts, func(h hostView) bool { return h.Status != nil && h.Status.Ready && h.Status.Address != "" }) {
 		w.What = "Some function hosts cannot use the database, and others can."
 	}
@@ -222,7 +222,7 @@ func (s *site) hostWaits(down bool, names map[string]string) (all []wait) {
 		st := h.Status
 		if st == nil {
 			all = append(all, wait{gradeStops, "Nothing answers at " + h.name() + ".", h.Problem, nil,
-				"The function host has ended, or its admin address cannot be reached from here. On its machine, type:", "systemctl status claviger-fn"})
+				"The function host has exited, or its admin address is unreachable from here. Check its machine and its log:", "claviger cluster logs DIR NAME"})
 			continue
 		}
 		known[hostname(st.Address)] = true
@@ -232,7 +232,7 @@ func (s *site) hostWaits(down bool, names map[string]string) (all []wait) {
 			}
 		}
 		if !st.Ready && !slices.Contains([]string{httpapi.PartCluster, httpapi.PartQuorum, httpapi.PartDatabase}, st.Missing) {
-			all = append(all, wait{gradeStops, "The function host " + h.name() + " is not ready.", h.said(strings.TrimPrefix(st.Reason, "not ready: ")), nil, "Its log says more:", "journalctl -u claviger-fn -n 50"})
+			all = append(all, wait{gradeStops, "The function host " + h.name() + " is not ready.", h.said(strings.TrimPrefix(st.Reason, "not ready: ")), nil, "Check its log:", "claviger cluster logs DIR NAME"})
 		}
 		if st.Ready && !down {
 			all = append(all, h.load(names)...)
@@ -246,7 +246,7 @@ func (s *site) hostWaits(down bool, names map[string]string) (all []wait) {
 				side = "behind"
 			}
 			all = append(all, wait{gradeHarms, fmt.Sprintf("The clock of %s is %v %s that of this machine.", h.name(), h.ahead.Abs().Round(time.Second), side),
-				"Schedules go by the clock of the host.", nil, "On both machines, type:", "timedatectl"})
+				"Scheduled calls use the host's clock.", nil, "Check the host's time servers and this machine's clock:", "date -u"})
 		}
 	}
 	for _, address := range slices.Sorted(maps.Keys(silentFor)) {
@@ -255,8 +255,8 @@ func (s *site) hostWaits(down bool, names map[string]string) (all []wait) {
 		}
 	}
 	if len(gone) > 0 {
-		all = append(all, wait{gradeHarms, "Function hosts give no sign of life.", strings.Join(gone, "; "), nil,
-			"The others have taken over their work. On their machines, type:", "systemctl status claviger-fn"})
+		all = append(all, wait{gradeHarms, "Function hosts have stopped sending heartbeats.", strings.Join(gone, "; "), nil,
+			"The other hosts have taken over their work. Check their machines and logs:", "claviger cluster logs DIR NAME"})
 	}
 	return all
 }
@@ -273,15 +273,15 @@ func hostname(address string) string {
 func (v *hostView) load(names map[string]string) (all []wait) {
 	c, disk := &v.Status.Calls, v.Status.Disk
 	if busy := c.Outcomes[string(functions.CodeBusy)]; busy > 0 || c.Limit > 0 && c.InFlight >= c.Limit {
-		all = append(all, wait{gradeHarms, "The function host " + v.name() + " has no room for more calls.", fmt.Sprintf("%d of %d calls are in flight.", c.InFlight, c.Limit),
-			[]string{count(busy, "call that was refused as busy lately", "calls that were refused as busy lately")},
-			"The Functions view shows which calls run for long. More hosts, or a higher max_calls in the configuration, make room.", ""})
+		all = append(all, wait{gradeHarms, "The function host " + v.name() + " is at its limit of concurrent calls.", fmt.Sprintf("%d of %d calls are in flight.", c.InFlight, c.Limit),
+			[]string{count(busy, "call recently refused as busy", "calls recently refused as busy")},
+			"The Functions view shows long-running calls. To add capacity, add hosts or raise max_calls.", ""})
 	} else if i := slices.IndexFunc(c.Longest, func(r functions.RunningCall) bool { return r.Waits && r.Millis > longTurn.Milliseconds() }); i >= 0 {
-		all = append(all, wait{gradeHarms, "Calls at " + v.name() + " wait long for their turn.", "All instances of functions are in use. The Functions view shows which calls run for long.",
+		all = append(all, wait{gradeHarms, "Calls at " + v.name() + " are queued for a long time.", "All function instances are busy. The Functions view shows long-running calls.",
 			[]string{fmt.Sprintf("a call of project %s, for %d seconds", projectTitle(names[c.Longest[i].Project], c.Longest[i].Project), c.Longest[i].Millis/1000)}, "", ""})
 	}
 	if disk.Limit > 0 && disk.Used > disk.Limit/20*19 {
-		all = append(all, wait{gradeHarms, "The projects' part of the disk of " + v.name() + " is full.", fmt.Sprintf("They take %d of %d MiB.", disk.Used>>20, disk.Limit>>20), nil,
+		all = append(all, wait{gradeHarms, "The project storage of " + v.name() + " is full.", fmt.Sprintf("Projects use %d of %d MiB.", disk.Used>>20, disk.Limit>>20), nil,
 			"Raise limits.disk_mib in the configuration, or delete projects.", ""})
 	}
 	return all
@@ -296,14 +296,14 @@ const byLimits = "Its owner can ask for more in project.yaml, up to the limits i
 
 // faults has the refusals that are not the caller's own doing.
 var faults = map[functions.Code]fault{
-	functions.CodeStorage:           {gradeStops, "The disk, the database or the cluster did not take a change", "The log of the function host has the reason."},
-	functions.CodeStorageRolledBack: {gradeStops, "Somebody has put back an older state of the data", "Put the newest one back. If it is lost, read docs/how-to/backups.md."},
-	functions.CodeStorageFull:       {gradeHarms, "The data have reached a limit", "Its owner deletes data, or you raise limits.project_mib, disk_mib or store_mib."},
+	functions.CodeStorage:           {gradeStops, "A write to the disk, the database or the cluster failed", "The log of the function host has the reason."},
+	functions.CodeStorageRolledBack: {gradeStops, "The data was rolled back", "Restore the latest data. If it is lost, see docs/how-to/backups.md."},
+	functions.CodeStorageFull:       {gradeHarms, "A storage limit was reached", "Ask the owner to delete data, or raise limits.project_mib, disk_mib or store_mib."},
 	functions.CodeInternal:          {gradeHarms, "The runtime has failed", "The log of the function host has the reason."},
-	functions.CodeBusy:              {gradeHarms, "There was no room for more calls", "See which calls run for long."},
-	functions.CodeDeadline:          {gradeHarms, "Calls took longer than they may", byLimits},
-	functions.CodeMemory:            {gradeHarms, "Calls needed more memory than they may", byLimits},
-	functions.CodeSnapshot:          {gradeHarms, "The code keeps more in memory than it may", byLimits},
+	functions.CodeBusy:              {gradeHarms, "The limit of concurrent calls was reached", "Check for long-running calls."},
+	functions.CodeDeadline:          {gradeHarms, "Calls exceeded their time limit", byLimits},
+	functions.CodeMemory:            {gradeHarms, "Calls exceeded their memory limit", byLimits},
+	functions.CodeSnapshot:          {gradeHarms, "The code exceeds its limit for retained memory", byLimits},
 }
 
 // ofOutage has the refusals that come of a cluster or a database that is away or full.
@@ -320,12 +320,12 @@ func projectWaits(projects []projectView, now time.Time) (all []wait) {
 			by[p.Refusal] = append(by[p.Refusal], fmt.Sprintf("project %s: %d of %d calls", p.title(), p.Refused, p.Calls))
 		}
 		if p.Accepted > 0 && now.Sub(p.Oldest) > patience {
-			all = append(all, wait{gradeHarms, fmt.Sprintf("Accepted calls of project %s wait since %s UTC.", p.title(), p.Oldest.UTC().Format("15:04")), "", []string{fmt.Sprintf("up to %d calls", p.Accepted)},
-				"One runs after the other. The log of its function host says whether they fail.", ""})
+			all = append(all, wait{gradeHarms, fmt.Sprintf("Asynchronous calls of project %s have been queued since %s UTC.", p.title(), p.Oldest.UTC().Format("15:04")), "", []string{fmt.Sprintf("up to %d calls", p.Accepted)},
+				"They run one at a time. Check the function host's log for failures.", ""})
 		}
 		if p.Overtaken > 10 && 4*p.Overtaken > p.Calls {
-			all = append(all, wait{gradeHarms, "Calls of project " + p.title() + " wait for commits of other hosts.", "They change the same data at the same time.", []string{fmt.Sprintf("%d commits that came too late", p.Overtaken)},
-				"Let the load balancer send the calls of a project to one host. Their path has its id.", ""})
+			all = append(all, wait{gradeHarms, "Calls of project " + p.title() + " wait for commits of other hosts.", "They change the same data at the same time.", []string{fmt.Sprintf("%d conflicting commits", p.Overtaken)},
+				"Configure the load balancer to send each project's calls to one host. The request path contains the project id.", ""})
 		}
 	}
 	for _, code := range slices.SortedFunc(maps.Keys(by), func(a, b functions.Code) int { return cmp.Compare(a, b) }) {

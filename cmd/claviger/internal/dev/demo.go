@@ -22,10 +22,10 @@ import (
 func DemoCommand(s *cli.Streams) *cobra.Command {
 	var verbose bool
 	cmd := &cobra.Command{
-		Use: "demo", Short: "Tell the whole story on the simulator in under 30 seconds",
-		Long: `Runs the whole system on the simulator and shows what it is for, step by step: real evidence verified, keys that
-belong to code, sealed functions, a crashed leader, a move to another machine, and refusals with their reasons. Every step is
-checked; the exit code is 1 if one does not hold. With --json every step is one JSON object.`,
+		Use: "demo", Short: "Run a short end-to-end demonstration on the simulator",
+		Long: `Demonstrates the whole system on the simulator: verifying a real quote, binding keys to code, calling a confidential
+function, surviving a leader crash, migrating to another machine, and refusing untrusted enclaves. Each step is checked,
+and the exit code is 1 if one fails. With --json, each step is one JSON object.`,
 		Example: "  claviger demo\n  claviger demo --json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -42,13 +42,13 @@ func DevCommand(s *cli.Streams) *cobra.Command {
 	var verbose, aws bool
 	cmd := &cobra.Command{
 		Use: "dev", Short: "Run a simulated cluster with a function host until interrupted",
-		Long: `Starts three simulated key nodes and a function host in this process, and runs until interrupted. Commands and apps in this
-folder and below find it by themselves, unless a flag, a variable or a cluster.json names another cluster. The next start goes on with the same cluster, its keys,
-CA, policies, registers and functions, however this one ended. Only the simulator can do that. On hardware, a cluster whose nodes have all
-stopped needs a recovery. --recover shows what that does to your programs.
+		Long: `Runs three simulated key nodes and a function host in one process. Commands and apps in this folder and its subfolders
+find the cluster automatically, unless a flag, an environment variable or a cluster.json selects another. Keys, policies
+and functions persist across restarts. On real hardware, a cluster whose nodes have all stopped needs a recovery; use
+--recover to see how that affects your programs.
 
-With --aws the cluster's operator allows AWS, until 'claviger cluster aws --refuse'. Commands then get keys with --kind nitro-tpm or
---kind nitro, and apps with CLAVIGER_SIM_KIND.`,
+--aws allows simulated AWS evidence. Select it with --kind nitro-tpm or --kind nitro in commands, or CLAVIGER_SIM_KIND
+in apps.`,
 		Example: "  claviger dev\n  claviger dev --dir play --functions 127.0.0.1:8080\n  claviger dev --memory 256MiB --time 30s\n  claviger dev --fresh",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
@@ -60,7 +60,7 @@ With --aws the cluster's operator allows AWS, until 'claviger cluster aws --refu
 			o.Waiting = func(err error) {
 				if text := cli.OneLine(err.Error()); text != said && errors.Is(err, backup.ErrNotAccepted) {
 					said = text
-					fmt.Fprintf(s.Err, "The cluster runs. Its function host waits: %s\n", text)
+					fmt.Fprintf(s.Err, "The cluster is running, but its function host is waiting: %s\n", text)
 				}
 			}
 			d, err := story.StartDev(cmd.Context(), o)
@@ -84,11 +84,11 @@ With --aws the cluster's operator allows AWS, until 'claviger cluster aws --refu
 	}
 	cmd.Flags().StringVar(&o.Dir, "dir", connect.DevDirectory, "`directory` for world.json, cluster.json and data")
 	cmd.Flags().StringVar(&o.Functions, "functions", "127.0.0.1:7401", "`address` of the function host")
-	cmd.Flags().StringVar(&o.Public, "public", story.DefaultPublic, "`address` for what is public, over plain HTTP; another port if the default one is taken")
+	cmd.Flags().StringVar(&o.Public, "public", story.DefaultPublic, "`address` of the public API, over plain HTTP; a free port is used if the default is taken")
 	cmd.Flags().StringSliceVar(&o.Fetch, "fetch", nil, "`origin` on this machine or in its network that functions may call, such as http://127.0.0.1:8080")
 	limits.Register(cmd)
-	cmd.Flags().BoolVar(&o.Fresh, "fresh", false, "begin a new cluster, without the keys and data of the last one")
-	cmd.Flags().BoolVar(&o.Recover, "recover", false, "start by a recovery, which adds a root generation and a CA")
+	cmd.Flags().BoolVar(&o.Fresh, "fresh", false, "start a new cluster, and discard the previous one's keys and data")
+	cmd.Flags().BoolVar(&o.Recover, "recover", false, "start with a recovery, which adds a root generation and a CA")
 	cmd.Flags().BoolVar(&aws, "aws", false, "allow simulated instances and enclaves of AWS")
 	cmd.MarkFlagsMutuallyExclusive("fresh", "recover")
 	cmd.Flags().BoolVar(&verbose, "verbose", false, "show the nodes' logs on standard error")

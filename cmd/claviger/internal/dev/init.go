@@ -31,14 +31,14 @@ var appFiles embed.FS
 
 func InitCommand(s *cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "init", Short: "Start an app or a guest; functions start with 'fn init'",
-		Long: `Choose by what you have:
+		Use: "init", Short: "Create an app or a guest (for functions, see 'fn init')",
+		Long: `Choose the command that fits your workload:
 
   claviger init guest NAME   an existing service in any language, which runs in a confidential VM
   claviger init app NAME     a new service in Go, with an encrypted store
   claviger fn init NAME      functions in JavaScript, Python or WebAssembly, which run on a function host
 
-Operators found a cluster with 'claviger cluster init'.`,
+Operators create a cluster with 'claviger cluster init'.`,
 		Args: cli.NoCommand, RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(initAppCommand(s), initGuestCommand(s))
@@ -48,16 +48,15 @@ Operators found a cluster with 'claviger cluster init'.`,
 func initAppCommand(s *cli.Streams) *cobra.Command {
 	var a newApp
 	cmd := &cobra.Command{
-		Use: "app NAME", Short: "Start an enclave app in Go: notes that only its clients read",
-		Long: `Makes the folder NAME with an app that builds, runs on 'claviger dev' and has a test: main.go, main_test.go, the cluster file that it
-pins, a README, and what EGo needs to know. A folder that has anything in it is left alone.
+		Use: "app NAME", Short: "Create an enclave app in Go from a sample note service",
+		Long: `Creates the folder NAME with a sample app that runs on 'claviger dev': main.go, a test, the pinned cluster file, a
+README and the EGo configuration. The folder must be new or empty.
 
-A policy says which builds have the app's data. For the cluster of 'claviger dev' one is created, with a key beside the cluster file that
-approves the next builds. For another cluster create one first, and name it with --policy. Without it, an app for a cluster on
-hardware does not start until you write the policy into main.go.
+A policy determines which builds can read the app's data. On 'claviger dev', the command creates one, with an approver
+key next to the cluster file. For another cluster, create a policy first and pass it with --policy. On real hardware,
+the app does not start until main.go names a policy.
 
-go.mod requires the version of Claviger that this command is of, and 'go mod tidy' completes it. A command that was built in a checkout names
-that checkout instead.`,
+go.mod requires this command's version of Claviger, or refers to your checkout if the command was built from one.`,
 		Example: "  claviger init app notes\n  claviger init app notes --cluster prod/cluster.json",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -90,7 +89,7 @@ type newApp struct {
 
 func (a *newApp) write(ctx context.Context, s *cli.Streams) error {
 	if !fn.ProjectName.MatchString(a.name) {
-		return cli.Usagef("the app is called like its folder, and %q is no name: use up to 64 of a-z, 0-9 and '-'", a.name)
+		return cli.Usagef("the folder name becomes the app's name, and %q is not valid: use up to 64 of a-z, 0-9 and '-'", a.name)
 	}
 	pinned, err := a.pinned(s)
 	if err != nil {
@@ -101,7 +100,7 @@ func (a *newApp) write(ctx context.Context, s *cli.Streams) error {
 		return err
 	}
 	if there, err := os.ReadDir(a.dir); err == nil && len(there) > 0 && !(len(there) == 1 && there[0].Name() == "lost+found") || err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return errors.Join(fmt.Errorf("%s is there already, and nothing in it was changed: name a new folder", a.dir), err)
+		return errors.Join(fmt.Errorf("%s already exists, and nothing in it was changed: specify a new folder", a.dir), err)
 	}
 	if err := a.govern(ctx, s, pinned); err != nil {
 		return err
@@ -138,7 +137,7 @@ func (a *newApp) next(w io.Writer) {
 			sim = "  export " + connect.SimVariable + "=" + remedy.Path(full) + "\n"
 		}
 		if findsWorld(a.dir, world) {
-			sim, elsewhere = "", "\nOnly if you move the app out of this folder, name the simulator:\n\n"+sim
+			sim, elsewhere = "", "\nIf you move the app out of this folder, name the simulator:\n\n"+sim
 		}
 	}
 	if !a.complete {
@@ -151,21 +150,21 @@ func (a *newApp) next(w io.Writer) {
 	switch {
 	case a.document != nil:
 		fmt.Fprintf(w, `
-The cluster does not run, and does not have the app's policy yet. Start 'claviger dev', and create it:
+The cluster is not running, so it does not have the app's policy yet. Start 'claviger dev', and create it:
 
 %s  claviger cluster team %s --member %s.pub --key %s
   claviger policy propose %s --key %s
 `, sim, policy.DevTeam, approver, remedy.Path(filepath.Join(filepath.Dir(a.cluster), devOperator)), file, approver)
 	case a.approver != "":
-		fmt.Fprintf(w, "The policy %s lets this build in. %s approves the next ones: start one to see the command.\n", DevPolicy(a.name), a.approver)
+		fmt.Fprintf(w, "The policy %s allows this build. Approve later builds with the key %s: a new build prints the command when it starts.\n", DevPolicy(a.name), a.approver)
 	case a.policy == "":
-		why := "Only this very build will find the app's data."
+		why := "Only this exact build will be able to read the app's data."
 		if a.hardware {
 			why = "The app does not start without a policy, because a new build or a VM's new firmware would lose its data."
 		}
 		fmt.Fprintf(w, `
 %[4]s
-Before there is any data, create a policy, which lets in the next builds, too:
+Before you store any data, create a policy so that you can allow later builds:
 
   claviger policy new TEAM/%[1]s --approver KEY.pub >%[2]s
   claviger policy propose %[2]s --cluster %[3]s --key KEY
@@ -199,7 +198,7 @@ func (a *newApp) pinned(s *cli.Streams) (*clusterfile.File, error) {
 	a.cluster = a.flags.ClusterFile()
 	var err error
 	if a.pins, err = s.ReadFile(a.cluster, clusterfile.MaxFile); err != nil {
-		return nil, fmt.Errorf("the app needs a cluster to believe: %w; start 'claviger dev' here, or name a cluster file with --cluster", err)
+		return nil, fmt.Errorf("the app needs a cluster to pin: %w; start 'claviger dev' here, or specify a cluster file with --cluster", err)
 	}
 	file, err := clusterfile.Parse(a.pins)
 	if err != nil {

@@ -33,14 +33,14 @@ func initGuestCommand(s *cli.Streams) *cobra.Command {
 	var f connect.Flags
 	var kind string
 	cmd := &cobra.Command{
-		Use: "guest NAME", Short: "Give a simulated guest a policy on 'claviger dev', for secrets and a certificate",
-		Long: `Creates the policy dev/NAME on the cluster of 'claviger dev'. It lets in the simulated guest with the image NAME, and its certificates
-name localhost. A key beside the cluster file approves it and writes its secrets. For another cluster, see 'claviger policy new'.`,
+		Use: "guest NAME", Short: "Create a policy for a simulated guest on 'claviger dev'",
+		Long: `Creates the policy dev/NAME on 'claviger dev'. It allows the simulated guest image NAME and issues certificates for localhost. A
+key next to the cluster file approves changes and writes secrets. For other clusters, see 'claviger policy new'.`,
 		Example: "  claviger init guest shop",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !api.ValidSlot(args[0]) {
-				return cli.Usagef("%q is no name: use up to %d of a-z, 0-9 and '-'", args[0], api.MaxSlot)
+				return cli.Usagef("%q is not a valid name: use up to %d of a-z, 0-9 and '-'", args[0], api.MaxSlot)
 			}
 			if !slices.Contains(guestKinds, kind) {
 				return cli.Usagef("--kind is %.40q; write %s", kind, strings.Join(guestKinds, ", "))
@@ -90,7 +90,7 @@ func (g *newGuest) govern(ctx context.Context, s *cli.Streams, v *connect.View) 
 	}
 	id, err := makeDevPolicy(ctx, v, s, g.operator, approver, text, g.Name)
 	if err == nil && id != govern.Hash(text) {
-		return cli.Usagef("the policy %s exists, and was made for something else: choose another name", g.Name)
+		return cli.Usagef("the policy %s already exists for a different workload: choose another name", g.Name)
 	}
 	g.Policy = "POLICY:" + id.String()
 	return err
@@ -132,7 +132,7 @@ func (g *newGuest) write(w io.Writer) {
 	if g.kind != enclave.TDX {
 		kind = " --kind " + string(g.kind)
 	}
-	fmt.Fprintf(w, `The policy %s lets in the simulated image %s. Store a secret, and start a program with it and a certificate for %s:
+	fmt.Fprintf(w, `The policy %s allows the simulated image %s. Store a secret, and start a program with it and a certificate for %s:
 
   claviger secret put %[1]s/password --file password.txt --key %[4]s
   claviger run --machine vm%[6]s --image %[2]s --policy %[5]s \

@@ -71,7 +71,7 @@ func (a *newApp) moduleOfCheckout(mod string) ([]files.New, error) {
 	}
 	raw, err := durable.Read(filepath.Join(source, "go.mod"), maxModuleFile)
 	if err != nil || modfile.ModulePath(raw) != ownModule {
-		return nil, cli.Usagef("--source: %s is no checkout of Claviger; name the folder that has its go.mod", a.source)
+		return nil, cli.Usagef("--source: %s is not a checkout of Claviger; specify the folder that has its go.mod", a.source)
 	}
 	theirs, err := modfile.ParseLax(filepath.Join(a.source, "go.mod"), raw, nil)
 	if err != nil {

@@ -123,7 +123,7 @@ func makeDevPolicy(ctx context.Context, v *connect.View, s *cli.Streams, operato
 	p, events, err := policy.Inspect(ctx, v, name)
 	if err == nil {
 		if _, ours := govern.InForce(events).Approvers.Find(approver.PublicKey().Marshal()); !ours {
-			return p.ID, cli.Usagef("the cluster has a policy %s, and others approve it: name it with --policy POLICY:%s, or call the app something else", name, p.ID)
+			return p.ID, cli.Usagef("the policy %s already exists with other approvers: use it with --policy POLICY:%s, or choose another app name", name, p.ID)
 		}
 		return p.ID, nil
 	}

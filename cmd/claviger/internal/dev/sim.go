@@ -32,7 +32,7 @@ var nodeTemplate string
 var fnTemplate string
 
 func SimCommand(s *cli.Streams) *cobra.Command {
-	return cli.Group("sim", "Prepare a simulated world to try things in, and play its Intel and its enclaves", simInitCommand(s), simPCSCommand(s), simQuoteCommand(s),
+	return cli.Group("sim", "Create and control a simulated TEE environment (a \"world\")", simInitCommand(s), simPCSCommand(s), simQuoteCommand(s),
 		simEvaluationCommand(s), simUpdateCommand(s), simFirmwareCommand(s), simDayCommand(s))
 }
 
@@ -57,16 +57,16 @@ func simInitCommand(s *cli.Streams) *cobra.Command {
 	port, again, aws := 7100, false, false
 	cmd := &cobra.Command{
 		Use: "init DIR", Short: "Write a simulated world and configurations for three key nodes and a function host",
-		Long: `Creates DIR with world.json (the seed of a simulated Intel), a.yaml, b.yaml and c.yaml for three key nodes on
-three simulated machines, and fn.yaml for a function host. Existing files are never overwritten; with --again a world that is there goes,
-with its cluster file and everything that its nodes and functions have stored. With --aws the four machines are instances of a simulated AWS.
+		Long: `Creates DIR with world.json (the seed of the simulated vendor keys), a.yaml, b.yaml and c.yaml for three key nodes, and
+fn.yaml for a function host. Existing files are never overwritten, but --again deletes an existing world with its
+cluster file and all its data. With --aws, the four machines are simulated AWS instances.
 
-The world protects nothing: whoever has world.json can mint any evidence in it.`,
+The simulator protects nothing: anyone with world.json can forge any evidence.`,
 		Example: "  claviger sim init tour\n  claviger sim init tour --port 9100",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
 			if port < 1 || port > maxBasePort {
-				return cli.Usagef("--port %d: use 1 to %d; the ports up to 499 above it are taken from there", port, maxBasePort)
+				return cli.Usagef("--port %d: use 1 to %d; the 499 ports above it are reserved too", port, maxBasePort)
 			}
 			if again {
 				if err := simRemove(args[0], port); err != nil {
@@ -76,7 +76,7 @@ The world protects nothing: whoever has world.json can mint any evidence in it.`
 			return simInit(s, args[0], port, aws)
 		},
 	}
-	cmd.Flags().BoolVar(&again, "again", false, "begin anew: delete the world in DIR and all that was stored in it")
+	cmd.Flags().BoolVar(&again, "again", false, "delete the world in DIR and all its data, and create a new one")
 	cmd.Flags().BoolVar(&aws, "aws", false, "run the nodes and the function host on NitroTPM; the cluster then allows AWS")
 	cmd.Flags().IntVar(&port, "port", port, "base port: nodes listen 1 to 3, 101 to 103 and 201 to 203 above it, the function host 301 and 302")
 	return cmd
@@ -144,7 +144,7 @@ func simInit(s *cli.Streams, dir string, port int, aws bool) error {
 	fn := simNode{FnAPI: port + 301, FnAdmin: port + 302, Machine: "fn-1", AWS: aws}
 	list = append(list, fill("fn.yaml", fnTemplate, fn))
 	if err := createWorld(dir, list); errors.Is(err, fs.ErrExist) {
-		return fmt.Errorf("%w; choose a directory without a world, or begin anew with --again", err)
+		return fmt.Errorf("%w; choose a directory without a world, or start again with --again", err)
 	} else if err != nil {
 		return err
 	}
@@ -156,7 +156,7 @@ func simInit(s *cli.Streams, dir string, port int, aws bool) error {
 	}{dir, names, portsInUse(port)}
 	return s.Print(out, func(w io.Writer) {
 		in := func(name string) string { return remedy.Path(filepath.Join(dir, name)) }
-		fmt.Fprintf(w, "Wrote %s to %s. Next, each in a terminal of its own:\n\n", strings.Join(names, ", "), dir)
+		fmt.Fprintf(w, "Wrote %s to %s. Next, run each of these in its own terminal:\n\n", strings.Join(names, ", "), dir)
 		fmt.Fprintf(w, "  clavigerd-sim --genesis %s\n", in("a.yaml"))
 		fmt.Fprintf(w, "  clavigerd-sim %s\n", in("b.yaml"))
 		fmt.Fprintf(w, "  clavigerd-sim %s\n", in("c.yaml"))

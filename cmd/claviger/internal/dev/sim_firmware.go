@@ -17,17 +17,17 @@ import (
 func simFirmwareCommand(s *cli.Streams) *cobra.Command {
 	var announce string
 	cmd := historyCommand(s, &cobra.Command{
-		Use: "firmware [MACHINE...]", Short: "Have the simulated provider replace the firmware of VMs",
-		Long: `A VM that starts afterwards has another measurement: MRTD on TDX, MEASUREMENT on SEV-SNP. Azure's paravisor on AMD keeps its signer and
-gets a higher version. SGX enclaves do not change. An instance at AWS gets other values in PCR0, PCR1 and PCR7, which no constraint
-names. The old firmware never comes back.
+		Use: "firmware [MACHINE...]", Short: "Simulate a cloud provider's update of VM firmware",
+		Long: `VMs that start afterwards have a different MRTD (TDX) or MEASUREMENT (SEV-SNP). Azure's paravisor on AMD keeps its signer and gets a
+higher version. AWS instances get new values in PCR0, PCR1 and PCR7, which constraints do not use. SGX enclaves are not affected. An
+update cannot be undone.
 
-Without names, all machines get a new firmware. Named machines get the newest firmware that another machine has, or a new one if one of them
-has the newest already.
+Without arguments, all machines get new firmware. Named machines get the newest existing firmware, or a new one if any of them
+already has it.
 
-With --announce no machine changes. The provider signs its next firmware as Google does, for 'claviger firmware'.
+--announce changes no machine. It writes a signed endorsement of the next firmware, as Google does, for 'claviger firmware'.
 
-Nodes run in TDX guests. A function host runs in a VM with 'sim: {kind: tdx}' in its configuration, and an app with CLAVIGER_SIM_KIND=tdx.`,
+Simulated nodes run in TDX guests. To do the same, set 'sim: {kind: tdx}' for a function host, or CLAVIGER_SIM_KIND=tdx for an app.`,
 		Example: "  claviger sim firmware --sim tour/world.json\n  claviger sim firmware kds-a fn-1\n  claviger sim firmware --announce next.binarypb",
 	}, func(w *sim.World, machines []string) (happened, error) {
 		if announce != "" && len(machines) > 0 {

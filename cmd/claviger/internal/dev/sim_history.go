@@ -49,9 +49,9 @@ func historyCommand(s *cli.Streams, cmd *cobra.Command, happen func(*sim.World, 
 func simEvaluationCommand(s *cli.Streams) *cobra.Command {
 	var from string
 	cmd := historyCommand(s, &cobra.Command{
-		Use: "evaluation", Short: "Have the simulated Intel publish its next TCB evaluation",
-		Long: `Intel publishes each TCB evaluation about a year before it counts. From then on 'claviger cluster status' says which machines will get no
-keys. Give them their firmware with 'claviger sim update', and move the calendar with 'claviger sim day'.`,
+		Use: "evaluation", Short: "Simulate the publication of Intel's next TCB evaluation",
+		Long: `Intel publishes each TCB evaluation about a year before it takes effect. 'claviger cluster status' then shows which
+machines will be refused keys. Update them with 'claviger sim update', and advance the date with 'claviger sim day'.`,
 		Example: "  claviger sim evaluation --sim claviger-dev/world.json\n  claviger sim evaluation --from 2027-12-14",
 		Args:    cobra.NoArgs,
 	}, func(w *sim.World, _ []string) (happened, error) {
@@ -63,17 +63,17 @@ keys. Give them their firmware with 'claviger sim update', and move the calendar
 			}
 		}
 		text := day.UTC().Format(time.DateOnly)
-		return happened{Day: text, says: fmt.Sprintf("Intel's next evaluation counts from %s on. Machines that have had no update until then are out of date.", text)}, w.PublishEvaluation(day)
+		return happened{Day: text, says: fmt.Sprintf("Intel's next evaluation takes effect on %s. Machines that have had no update by then will be out of date.", text)}, w.PublishEvaluation(day)
 	})
-	cmd.Flags().StringVar(&from, "from", "", "`day` from which it counts, such as 2027-12-14; default a year from now")
+	cmd.Flags().StringVar(&from, "from", "", "`day` on which it takes effect, such as 2027-12-14; default a year from now")
 	return cmd
 }
 
 func simUpdateCommand(s *cli.Streams) *cobra.Command {
 	return historyCommand(s, &cobra.Command{
-		Use: "update MACHINE...", Short: "Give simulated machines the firmware that Intel's newest evaluation demands",
-		Long: `Only enclaves that start afterwards have it, because a machine restarts for new firmware. The key nodes of 'claviger dev' run on the machines
-kds-a, kds-b and kds-c, and its function host runs on fn-1. No measurement changes: 'claviger sim firmware' does that.`,
+		Use: "update MACHINE...", Short: "Update simulated machines to the newest TCB level",
+		Long: `The update applies only to enclaves that start afterwards. In 'claviger dev', the key nodes run on the machines kds-a,
+kds-b and kds-c, and the function host on fn-1. Measurements do not change; use 'claviger sim firmware' for that.`,
 		Example: "  claviger sim update laptop server",
 		Args:    cobra.MinimumNArgs(1),
 	}, func(w *sim.World, machines []string) (happened, error) {
@@ -83,8 +83,8 @@ kds-a, kds-b and kds-c, and its function host runs on fn-1. No measurement chang
 
 func simDayCommand(s *cli.Streams) *cobra.Command {
 	return historyCommand(s, &cobra.Command{
-		Use: "day DAY", Short: "Move the calendar of a simulated world to a later day",
-		Long:    `Everything in the world follows within a second: the simulated Intel, key nodes and apps that run, and commands. Time never goes back.`,
+		Use: "day DAY", Short: "Advance the date of a simulated world",
+		Long:    `Running nodes, apps and the simulated vendor adopt the new date within a second. The date cannot be set back.`,
 		Example: "  claviger sim day 2027-12-14",
 		Args:    cobra.ExactArgs(1),
 	}, func(w *sim.World, args []string) (happened, error) {
@@ -99,7 +99,7 @@ func simDayCommand(s *cli.Streams) *cobra.Command {
 func parseDay(what, text string) (time.Time, error) {
 	day, err := time.Parse(time.DateOnly, text)
 	if err != nil {
-		return day, cli.Usagef("%s: %.40q: write it like 2027-12-14", what, text)
+		return day, cli.Usagef("%s: %.40q: use the form 2027-12-14", what, text)
 	}
 	return day, nil
 }

@@ -38,12 +38,12 @@ func simPCSCommand(s *cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "pcs", Short: "Serve the collateral of a simulated world, as Intel or a PCCS does",
 		Long: `Serves TCB info, QE identities and revocation lists of a simulated world on this machine until interrupted, with the API of
-a PCCS, or with Intel's under --intel, for 'claviger collateral fetch' to be tried on.
+a PCCS, or with Intel's under --intel, so that you can test 'claviger collateral fetch'.
 
---fault DOCUMENT=FAULT makes answers faulty; it may be repeated. Documents: tcb-info, qe-identity, pck-crl, root-crl, all.
-Faults: slow or slow:5s; truncated; wrong-signature; expired; older or older:48h (genuine and valid, but from before);
+--fault DOCUMENT=FAULT injects a fault; it may be repeated. Documents: tcb-info, qe-identity, pck-crl, root-crl, all.
+Faults: slow or slow:5s; truncated; wrong-signature; expired; older or older:48h (genuine and valid, but outdated);
 retry-after:60 (429, asking for that many seconds); html (a login page); no-chain (a proxy strips the issuer chain);
-redirect; and any status from 400 to 599, such as 404, 429 or 503. --fault-times heals them after so many answers.`,
+redirect; and any status from 400 to 599, such as 404, 429 or 503. --fault-times limits how often each occurs.`,
 		Example: "  claviger sim pcs --sim tour/world.json --root-out tour/root.pem\n  claviger sim pcs --sim tour/world.json --fault tcb-info=truncated --fault-times 2",
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return f.run(cmd.Context(), s) },
@@ -55,7 +55,7 @@ redirect; and any status from 400 to 599, such as 404, 429 or 503. --fault-times
 	flags.StringVar(&f.keyFile, "api-key-file", "", "`file` with a subscription key that requests must carry")
 	flags.StringVar(&f.rootOut, "root-out", "", "write the world's root key to this `file`, PEM, for --root")
 	flags.StringArrayVar(&f.faults, "fault", nil, "`DOCUMENT=FAULT` to inject")
-	flags.IntVar(&f.times, "fault-times", -1, "inject each fault this often; -1 is for ever")
+	flags.IntVar(&f.times, "fault-times", -1, "number of times to inject each fault; -1 means always")
 	flags.BoolVar(&f.recover, "recover", false, "perform a TCB recovery first: evaluation numbers rise by one, known platforms fall out of date")
 	return cmd
 }
@@ -148,7 +148,7 @@ func parseFault(text string, now time.Time) ([]pcsserver.Document, pcsserver.Fau
 		"all": {pcsserver.TCBInfo, pcsserver.QEIdentity, pcsserver.PCKCRL, pcsserver.RootCRL},
 	}[name]
 	if !ok {
-		return nil, pcsserver.Fault{}, cli.Usagef("--fault %q: write DOCUMENT=FAULT; documents are tcb-info, qe-identity, pck-crl, root-crl and all", text)
+		return nil, pcsserver.Fault{}, cli.Usagef("--fault %q: use DOCUMENT=FAULT; documents are tcb-info, qe-identity, pck-crl, root-crl and all", text)
 	}
 	kind, argument, _ := strings.Cut(kind, ":")
 	if name == "root-crl" && kind == "expired" {

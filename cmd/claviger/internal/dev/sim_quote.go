@@ -20,14 +20,14 @@ func simQuoteCommand(s *cli.Streams) *cobra.Command {
 	var image connect.ImageFlags
 	var world, out, reportData, rootOut string
 	cmd := &cobra.Command{
-		Use: "quote", Short: "Write a quote of a simulated enclave, to try verification on",
-		Long: `Launches a simulated enclave and writes its quote to a file, in the format of its kind and genuine under the world's own root.
-It proves nothing to anybody who does not trust that root.`,
+		Use: "quote", Short: "Write a quote from a simulated enclave",
+		Long: `Launches a simulated enclave and writes its quote to a file, in the real format of that TEE. The quote verifies only
+under the simulated world's root of trust.`,
 		Example: "  claviger sim quote --sim tour/world.json --machine laptop --image orders --out quote.bin --root-out root.pem",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if out == "" {
-				return cli.Usagef("--out is missing; name the file to write")
+				return cli.Usagef("--out is missing; specify the file to write")
 			}
 			world, err := connect.FindWorld(s, world)
 			if err != nil {
@@ -105,7 +105,7 @@ func printQuote(s *cli.Streams, tee *sim.Enclave, quote []byte, name string) err
 		table.Add("quote", "%s, SIMULATED %s", name, out.TEE)
 		switch {
 		case out.TEE.OnAWS():
-			table.Add("platform", "AWS; the quote ends within three hours")
+			table.Add("platform", "AWS; the quote expires within three hours")
 		case p.Product != "":
 			table.Add("platform", "AMD %s", p.Product)
 		default:

@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/attest/nitro"
 )
 
-var errPublicKey = errors.New("the public key is not the one demanded")
+var errPublicKey = errors.New("the public key is not the required one")
 
 var awsDemands = []string{"nonce", "user_data", "report_data", "public_key", "pcrs", "pcr_selection", "allow_debug"}
 
@@ -43,7 +43,7 @@ func (j *job) verifyAWSDocument(want attest.TEE) (map[string]any, error) {
 		return nil, err
 	}
 	if got := map[bool]attest.TEE{false: attest.Nitro, true: attest.NitroTPM}[d.TPM]; got != want {
-		return nil, fmt.Errorf("%w: its kind is %s, and a register means something else there than in %s", nitro.ErrPayload, got, want)
+		return nil, fmt.Errorf("%w: its kind is %s, whose measurement registers have different meanings than in %s", nitro.ErrPayload, got, want)
 	}
 	v, err := j.awsVerifier()
 	if err != nil {
@@ -54,7 +54,7 @@ func (j *job) verifyAWSDocument(want attest.TEE) (map[string]any, error) {
 		return nil, err
 	}
 	if j.stated && j.now.Before(proof.LeafNotBefore) {
-		return nil, fmt.Errorf("%w: its leaf begins at %s", nitro.ErrEarly, proof.LeafNotBefore.UTC().Format(time.RFC3339))
+		return nil, fmt.Errorf("%w: its leaf certificate is not valid before %s", nitro.ErrEarly, proof.LeafNotBefore.UTC().Format(time.RFC3339))
 	}
 	return describeAWS(d, proof), j.demand.checkAWS(d)
 }

@@ -152,7 +152,7 @@ func verifyBatch(ctx context.Context, s *cli.Streams, name string) error {
 func (a *answer) print(w io.Writer) {
 	switch {
 	case a.Valid == nil:
-		fmt.Fprintln(w, "read, not judged")
+		fmt.Fprintln(w, "parsed, but not verified")
 	case *a.Valid:
 		fmt.Fprintln(w, "genuine")
 	default:

@@ -20,16 +20,16 @@ import (
 // Refusals of a demand.
 var (
 	errDebug      = errors.New("the host can read this guest's memory")
-	errReportData = errors.New("the report data are not the ones demanded")
+	errReportData = errors.New("the report data does not match the required value")
 	errNonce      = errors.New("the quote answers another challenge")
-	errUserData   = errors.New("the user data are not the ones demanded")
+	errUserData   = errors.New("the user data does not match the required value")
 	errVMPL       = errors.New("the report is from another privilege level")
-	errMinTCB     = errors.New("the firmware is older than demanded")
-	errPCRs       = errors.New("a PCR has another value than demanded")
-	errNotQuoted  = errors.New("a PCR that is demanded was not quoted")
+	errMinTCB     = errors.New("the firmware is older than required")
+	errPCRs       = errors.New("a PCR does not match the required value")
+	errNotQuoted  = errors.New("a required PCR was not quoted")
 )
 
-var errEmpty = errors.New("it is empty; leave it out, or see whether a shell variable is not set")
+var errEmpty = errors.New("it is empty; omit it, or check for an unset shell variable")
 
 // demand is what the caller insists on. What it does not name is free, but for debug guests, which are refused.
 type demand struct {
@@ -157,7 +157,7 @@ func parseMinTCB(text string) (*minTCB, error) {
 	if !strings.Contains(text, "-") {
 		raw, err := parseHex(text, len(snp.TCB{}))
 		if err != nil {
-			return nil, errors.New("write it as in genoa-snp23-microcode84, or as 8 bytes in hexadecimal as in the report")
+			return nil, errors.New("use the form genoa-snp23-microcode84, or as 8 bytes in hexadecimal as in the report")
 		}
 		return &minTCB{raw: snp.TCB(raw)}, nil
 	}
@@ -208,7 +208,7 @@ func (d *demand) checkSNP(r *snp.Report, p snp.Product) error {
 		return errDebug
 	}
 	if d.vmpl != nil && *d.vmpl != r.VMPL {
-		return fmt.Errorf("%w: %d, demanded is %d", errVMPL, r.VMPL, *d.vmpl)
+		return fmt.Errorf("%w: got %d, want %d", errVMPL, r.VMPL, *d.vmpl)
 	}
 	if d.minTCB != nil {
 		if err := d.minTCB.check(r, p); err != nil {
@@ -253,7 +253,7 @@ func same(refusal error, want, got []byte) error {
 	if want == nil || bytes.Equal(want, got) {
 		return nil
 	}
-	return fmt.Errorf("%w: they are %x", refusal, got)
+	return fmt.Errorf("%w: got %x", refusal, got)
 }
 
 func list(names []string) string {

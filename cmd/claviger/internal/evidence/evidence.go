@@ -14,7 +14,7 @@ import (
 
 // Command returns 'claviger evidence' with its subcommands.
 func Command(s *cli.Streams) *cobra.Command {
-	return cli.Group("evidence", "Judge evidence of machines of AMD, Azure and AWS", verifyCommand(s))
+	return cli.Group("evidence", "Verify AMD, Azure and AWS attestation evidence", verifyCommand(s))
 }
 
 func verifyCommand(s *cli.Streams) *cobra.Command {
@@ -24,22 +24,22 @@ func verifyCommand(s *cli.Streams) *cobra.Command {
 		Use: "verify [KIND [PART=FILE...]]", Short: "Verify evidence from files",
 		Long: `Verifies evidence of one kind from its parts, and prints what it proves. Nothing is fetched.
 
-Kinds, their parts, and what can be demanded of them:
+Each kind of evidence has these parts and accepts these --demand values:
 ` + kindsHelp() + `
 Files are read as snpguest, AMD's service and tpm2-tools write them: DER, PEM, chains, extended reports, binary or text.
 A part may be left out if the file of "report", "leaf" or "tpm_message" has it too. Unknown parts and demands are refused.
 On AWS, nitro-tpm (or nitrotpm) is an EC2 instance, and nitro is a Nitro Enclave. The document is binary, hexadecimal or Base64.
-Its leaf counts 5 minutes before its beginning, for a clock that is behind. At a time that you name, it must have begun.
+Its leaf certificate is accepted up to 5 minutes early to allow for clock skew, unless you specify the time.
 
-Demands are hexadecimal, but for vmpl=0, allow_debug=true, min_tcb=genoa-snp23-microcode84, pcrs={"4":"HEX"} and pcr_selection=[4,11].
+Demands are hexadecimal, except for vmpl=0, allow_debug=true, min_tcb=genoa-snp23-microcode84, pcrs={"4":"HEX"} and pcr_selection=[4,11].
 
-The root of trust is the maker's own, unless the part "root" names a certificate whose key is to be trusted instead.
-Without a revocation list ("crl") nothing is said about revocation.
+The root of trust is the vendor's own, unless the part "root" names a certificate whose key is to be trusted instead.
+Without a revocation list ("crl") revocation is not checked.
 
---batch reads one JSON object a line: {"id", "kind", "files": {PART: FILE}, "at", "demand": {NAME: VALUE}}. It answers each
-with {"id", "valid", "reason", "detail", "claims"}. "valid" is null for kinds that are only read.
+--batch reads one JSON object per line: {"id", "kind", "files": {PART: FILE}, "at", "demand": {NAME: VALUE}}. It answers each
+with {"id", "valid", "reason", "detail", "claims"}. "valid" is null for kinds that are only parsed.
 
-Exit code 1 means that the evidence was refused. A batch ends with 0 if every line was answered.`,
+Exit code 1 means that the evidence was refused. A batch exits with 0 if every line was answered.`,
 		Example: `  claviger evidence verify snp report=report.bin leaf=vcek.pem intermediate=cert_chain.pem crl=Milan.crl
   claviger evidence verify snp report=report.bin leaf=vcek.der intermediate=ask.der --demand "report_data=$CHALLENGE"
   claviger evidence verify nitro document=attestation.cbor --demand "nonce=$CHALLENGE"
@@ -55,15 +55,15 @@ Exit code 1 means that the evidence was refused. A batch ends with 0 if every li
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&batch, "batch", "", "answer the requests in this `file`, one JSON object a line; - is standard input")
-	flags.StringVar(&at, "at", "", "judge at this `time`, as 2026-12-24T10:00:00Z; default now")
-	flags.StringArrayVar(&demands, "demand", nil, "insist on `NAME=VALUE`; may be repeated")
+	flags.StringVar(&batch, "batch", "", "answer the requests in this `file`, one JSON object per line; - is standard input")
+	flags.StringVar(&at, "at", "", "verify as of this `time`, such as 2026-12-24T10:00:00Z; default now")
+	flags.StringArrayVar(&demands, "demand", nil, "require `NAME=VALUE`; may be repeated")
 	return cmd
 }
 
 func verifyOne(s *cli.Streams, args []string, at string, demands []string) error {
 	if len(args) == 0 {
-		return cli.Usagef("name the kind of evidence, one of %s, and its parts as PART=FILE", strings.Join(kindNames(), ", "))
+		return cli.Usagef("specify the kind of evidence, one of %s, and its parts as PART=FILE", strings.Join(kindNames(), ", "))
 	}
 	r := request{Kind: args[0], Files: make(map[string]string)}
 	for _, arg := range args[1:] {

@@ -153,7 +153,7 @@ func (j *job) azureSNP() (map[string]any, error) {
 		return nil, err
 	}
 	if r.SNP == nil {
-		return nil, fmt.Errorf("%w: it is of a TDX machine", azure.ErrVersion)
+		return nil, fmt.Errorf("%w: it is from a TDX machine", azure.ErrVersion)
 	}
 	hardware, err := j.report(r.SNP)
 	if err != nil {
@@ -168,7 +168,7 @@ func (j *job) azureTDX() (map[string]any, error) {
 		return nil, err
 	}
 	if r.TDReport == nil {
-		return nil, fmt.Errorf("%w: it is of an SEV-SNP machine", azure.ErrVersion)
+		return nil, fmt.Errorf("%w: it is from an SEV-SNP machine", azure.ErrVersion)
 	}
 	quote, err := attest.Parse(attest.Unpadded(j.files["td_quote"]))
 	if err != nil {

@@ -44,7 +44,7 @@ func Open(name string) (*Output, error) {
 		return &Output{device: f}, err
 	}
 	if foreignLink(name) {
-		return nil, fmt.Errorf("%s is a link that another user has put into a shared directory: name a file elsewhere", name)
+		return nil, fmt.Errorf("%s is a link that another user has put into a shared directory: specify a file elsewhere", name)
 	}
 	if to, err := filepath.EvalSymlinks(name); err == nil {
 		name = to
@@ -53,7 +53,7 @@ func Open(name string) (*Output, error) {
 	switch at, err := os.Stat(name); {
 	case err != nil: // it will be new, or Begin says why not
 	case at.IsDir():
-		return nil, cli.Usagef("%s is a directory; name a file", name)
+		return nil, cli.Usagef("%s is a directory; specify a file", name)
 	case !at.Mode().IsRegular():
 		f, err := os.OpenFile(name, os.O_WRONLY, 0)
 		return &Output{device: f}, err
@@ -189,7 +189,7 @@ func Keeps(out string, precious []string) error {
 	}
 	for _, name := range precious {
 		if from, err := os.Stat(name); err == nil && os.SameFile(from, to) {
-			return cli.Usagef("--out %s is a file that this command reads and that cannot be made again: name another one", out)
+			return cli.Usagef("--out %s would overwrite an input file that cannot be recreated: choose another name", out)
 		}
 	}
 	return nil

@@ -16,10 +16,9 @@ import (
 )
 
 // HowItExtends is for the help of the commands that use Flags.
-const HowItExtends = `Each build that is let in with another firmware is let in with the new one too, and all else about it stays. That concerns TDX guests, and
-SEV-SNP guests with FIRMWARE_ONLY_UNSAFE. VMs on Azure and measurements with kernel hashes do not run on Google's firmware. Builds on AWS name
-no firmware. The old firmware stays allowed: remove it when no VM has it any more. Everybody who signs verifies the file with
-'claviger firmware'.`
+const HowItExtends = `Each build that is allowed with other firmware is also allowed with the new one. This applies to TDX guests, and to
+SEV-SNP guests with FIRMWARE_ONLY_UNSAFE. Azure VMs, AWS builds and measurements with kernel hashes are not affected.
+The old firmware stays allowed until you remove it. Every signer should verify the file with 'claviger firmware'.`
 
 // Flags say which values of an endorsement are let in, and for which builds.
 type Flags struct {
@@ -85,14 +84,14 @@ func (f *Flags) extend(e *endorsement, entries []Entry) (added []Entry, says []s
 	case len(added) == 0:
 		return nil, nil, errNothingNew
 	case slices.ContainsFunc(added, func(b Entry) bool { return b.RTMR0 }):
-		says = append(says, "RTMR0 stays as it is. It can change with the firmware, and Google does not sign it: then these VMs still wait")
+		says = append(says, "RTMR0 is left unchanged, because Google does not sign it. If the new firmware changes it, these VMs will still be refused")
 	}
 	return added, says, nil
 }
 
 var (
 	errNoBuild    = errors.New("the policy has no build that could run on this firmware; compare the kinds of TEE, and --from")
-	errNothingNew = errors.New("the policy lets all its builds in with this firmware already")
+	errNothingNew = errors.New("the policy already allows all its builds with this firmware")
 )
 
 // builds returns the builds that get the new firmware, without a firmware. A policy may be for Google's machines and for others. So it
@@ -124,7 +123,7 @@ func (f *Flags) builds(e *endorsement, tee attest.TEE, entries []Entry) ([]Entry
 		list := byFirmware[value]
 		slices.SortFunc(list, func(a, b Entry) int { return strings.Compare(a.Build, b.Build) })
 		if list = slices.Compact(list); i > 0 && !slices.Equal(list, builds) {
-			return nil, cli.Usagef("--from is missing: the policy has other builds for each firmware. Name the one that your VMs on Google have now: %s", strings.Join(values, " or "))
+			return nil, cli.Usagef("--from is missing: the policy has different builds for each firmware. Specify the one that your VMs on Google have now: %s", strings.Join(values, " or "))
 		}
 		builds = list
 	}

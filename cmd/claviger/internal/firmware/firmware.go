@@ -30,9 +30,9 @@ func Command(s *cli.Streams) *cobra.Command {
 		Long: `Reads a launch endorsement from a file, and verifies it against Google's root. Nothing is fetched. Google publishes the files in
 gs://gce_tcb_integrity/ovmf_x64_csm/tdx and …/sevsnp, named by their measurements.
 
-An endorsement says that Google has built the firmware. An old one stays valid, so compare its day and its security version.
+An endorsement proves that Google built the firmware. Old endorsements stay valid, so check the date and security version.
 
-'claviger policy firmware' lets the firmware into a policy, and 'claviger cluster firmware' into the node policy.`,
+'claviger policy firmware' adds the firmware to a policy, and 'claviger cluster firmware' to the node policy.`,
 		Example: "  claviger firmware next.binarypb\n  claviger firmware next.binarypb --sim tour/world.json",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
@@ -116,7 +116,7 @@ func (f rootFlag) certificate(s *cli.Streams, world *sim.World) (root *x509.Cert
 		der = block.Bytes
 	}
 	if root, err = x509.ParseCertificate(der); err != nil {
-		return nil, "", cli.Usagef("--root: %s is no certificate in DER or PEM: %w", f, err)
+		return nil, "", cli.Usagef("--root: %s is not a valid certificate in DER or PEM: %w", f, err)
 	}
 	if gcefirmware.IsGoogleRoot(der) {
 		return root, "Google", nil
@@ -140,7 +140,7 @@ func (f rootFlag) verify(s *cli.Streams, name string, world *sim.World) (*endors
 	case errors.Is(err, gcefirmware.ErrRoot):
 		return nil, fmt.Errorf("%s: %w. If Google has a new root, fetch it from pki.goog and name it with --root", name, err)
 	case err != nil && simulated:
-		return nil, fmt.Errorf("%s: %w. In a simulated world, only endorsements of 'claviger sim firmware --announce' count", name, err)
+		return nil, fmt.Errorf("%s: %w. In a simulated world, only endorsements of 'claviger sim firmware --announce' are accepted", name, err)
 	case err != nil:
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}

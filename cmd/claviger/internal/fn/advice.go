@@ -23,7 +23,7 @@ func (f *fnFlags) advise(s *cli.Streams, err error) error {
 	text := ""
 	switch {
 	case errors.Is(err, client.ErrProjectNotFound):
-		text = "Deploy the project there, or name the function host that has it with --host"
+		text = "Deploy the project there, or specify the function host that has it with --host"
 	case errors.Is(err, engine.ErrNoFunction):
 		if here := f.localCode(s); here.code != nil && f.deployed != (client.CodeHash{}) && f.deployed != client.HashCode(here.code) {
 			text = fmt.Sprintf(undeployedCode, f.again())
@@ -35,7 +35,7 @@ func (f *fnFlags) advise(s *cli.Streams, err error) error {
 	case errors.Is(err, client.ErrCaller) && !f.keyed:
 		text = "Call with --key and the file that the project's owner gave you"
 	case errors.Is(err, client.ErrWrongRuntime):
-		text = fmt.Sprintf("If you accept the host's runtime, write it into %s and deploy again. The data is there if the host has moved its projects to that policy; else 'claviger fn move' brings it along", projectFile)
+		text = fmt.Sprintf("If you accept the host's runtime, write it into %s and deploy again. Unless the host has migrated its projects to that policy, transfer the data with 'claviger fn move'", projectFile)
 	}
 	if text == "" {
 		return err
@@ -100,16 +100,16 @@ func hostURL(where, text string) error {
 		return nil
 	}
 	if text = redact.URL(text); !strings.Contains(text, "://") {
-		return cli.Usagef("%s: %.80q is no URL: write http://%s", where, text, strings.TrimLeft(text, "/"))
+		return cli.Usagef("%s: %.80q is not a valid URL: write http://%s", where, text, strings.TrimLeft(text, "/"))
 	}
-	return cli.Usagef("%s: %.80q is no URL of a function host: write it as in %s", where, text, DefaultHost)
+	return cli.Usagef("%s: %.80q is not a valid URL of a function host: use the form %s", where, text, DefaultHost)
 }
 
 // noArguments is for commands about the project in --dir.
 func noArguments(cmd *cobra.Command, args []string) error {
 	if len(args) == 1 {
 		if _, err := os.Stat(filepath.Join(args[0], projectFile)); err == nil {
-			return cli.Usagef("the project's directory goes with a flag: --dir %s", shellWord(args[0]))
+			return cli.Usagef("specify the project's directory with a flag: --dir %s", shellWord(args[0]))
 		}
 	}
 	return cobra.NoArgs(cmd, args)
@@ -126,11 +126,11 @@ func (l *DevLimits) Register(cmd *cobra.Command) {
 		to         *string
 		name, text string
 	}{
-		{&l.Memory, "memory", "the most that projects may ask for as limits.memory, a `size` such as 256MiB"},
-		{&l.Time, "time", "the same for limits.time, a `duration` such as 30s"},
-		{&l.Bundle, "bundle", "the same for limits.bundle, a `size`"},
-		{&l.Arguments, "arguments", "the same for limits.arguments, a `size`"},
-		{&l.Result, "result", "the same for limits.result, a `size`"},
+		{&l.Memory, "memory", "maximum for a project's limits.memory, a `size` such as 256MiB"},
+		{&l.Time, "time", "maximum for a project's limits.time, a `duration` such as 30s"},
+		{&l.Bundle, "bundle", "maximum for a project's limits.bundle, a `size`"},
+		{&l.Arguments, "arguments", "maximum for a project's limits.arguments, a `size`"},
+		{&l.Result, "result", "maximum for a project's limits.result, a `size`"},
 		{&l.snapshot, "snapshot", "`size` that a bundle may leave in memory once it is evaluated; default 24MiB"},
 		{&l.storage, "storage", "`size` of one project's data; default 64MiB"},
 	} {

@@ -24,11 +24,11 @@ func fnBuildCommand(s *cli.Streams) *cobra.Command {
 	var f fnFlags
 	cmd := &cobra.Command{
 		Use: "build", Short: "Build the project's code from TypeScript and npm packages",
-		Long: `Makes one file of JavaScript of the project's entry, with everything that it imports, and writes it to ` + builtBundle + `, with a
-source map beside it. The same sources give the same code hash on every machine. 'claviger fn deploy' does this itself; nothing
-but claviger is needed.
+		Long: `Bundles the project's entry file and all its imports into one JavaScript file, ` + builtBundle + `, with a source map.
+The same sources give the same code hash on every machine. 'claviger fn deploy' runs this step automatically, and needs
+no other tools.
 
-A bundle without imports is finished: it is deployed as it is, and nothing is written. The files of a project in Python go into ` + builtPython + `.`,
+A bundle without imports is deployed as it is. A Python project is packed into ` + builtPython + `.`,
 		Example: "  claviger fn build --dir passwords",
 		Args:    noArguments,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return fnBuild(cmd.Context(), s, &f) },
@@ -98,7 +98,7 @@ var codeName = regexp.MustCompile(`(?i)\.([cm]?[jt]s|[jt]sx|wasm)$`)
 func (f *fnFlags) code(s *cli.Streams, p *fnProject) (*fnCode, error) {
 	file := filepath.Join(f.dir, projectFile)
 	if p.Entry != "" && p.Bundle != "" {
-		return nil, cli.Usagef("%s: a project has an entry, which its code is built from, or a finished bundle: leave one of them out", file)
+		return nil, cli.Usagef("%s: set either entry (sources to build) or bundle (prebuilt code), not both", file)
 	}
 	if p.isPython() || p.Python != "" {
 		return f.buildPython(s, p)
@@ -107,11 +107,11 @@ func (f *fnFlags) code(s *cli.Streams, p *fnProject) (*fnCode, error) {
 		return f.build(s, p, p.Entry)
 	}
 	if p.Bundle == "" {
-		return nil, cli.Usagef("%s: name the file with the project's code, as in entry: src/index.ts", file)
+		return nil, cli.Usagef("%s: specify the file with the project's code, as in entry: src/index.ts", file)
 	}
 	name := cli.Below(f.dir, p.Bundle)
 	if real, yes := files.Outside(f.dir, name); yes && name != "-" && !codeName.MatchString(real) {
-		return nil, cli.Usagef("%s: bundle: %s is outside of the project's folder, and not called like code, as app.js is: copy it into the project if it shall be sent", file, real)
+		return nil, cli.Usagef("%s: bundle: %s is outside of the project's folder and is not named like a code file such as app.js: copy it into the project to deploy it", file, real)
 	}
 	warn(s, f.staleBundle(p))
 	if isModuleFile(name) {
@@ -153,7 +153,7 @@ func (f *fnFlags) build(s *cli.Streams, p *fnProject, entry string) (*fnCode, er
 		if !p.Minify {
 			hint = fmt.Sprintf("; 'minify: true' in %s makes it smaller", projectFile)
 		}
-		return nil, fmt.Errorf("the code has %d bytes, and at most %d can be deployed. Most of it: %s%s\n%s", len(r.Code), most, r.Largest(5), hint, p.roomForCode())
+		return nil, fmt.Errorf("the code has %d bytes, but at most %d can be deployed. Largest parts: %s%s\n%s", len(r.Code), most, r.Largest(5), hint, p.roomForCode())
 	}
 	if worker != nil {
 		r.Exports = workerExports
@@ -249,7 +249,7 @@ func (c *fnCode) keep(s *cli.Streams, dir, name string) {
 		return
 	}
 	if err := c.write(dir, name); err != nil && !s.JSON {
-		fmt.Fprintf(s.Err, "the code is in force; errors will not name its sources, because this failed: %s\n", cli.Plain(err.Error()))
+		fmt.Fprintf(s.Err, "the code is deployed, but errors will not show source locations: %s\n", cli.Plain(err.Error()))
 	}
 }
 

@@ -36,16 +36,16 @@ func fnCallCommand(s *cli.Streams) *cobra.Command {
 	var argsFile, keyFile string
 	var later, deploy bool
 	cmd := &cobra.Command{
-		Use: "call FUNCTION [JSON...]", Short: "Call a function, end to end encrypted",
-		Long: `Seals the arguments to the runtime's key and opens the sealed reply. The call is refused unless exactly the code of
-` + deploymentFile + ` is deployed. Each argument is a JSON value, and a word that is no JSON is a string: ada is "ada", but 42 is a number
-and '"42"' a string. --args reads the arguments as one JSON array from a file, which keeps them out of the shell's history.
+		Use: "call FUNCTION [JSON...]", Short: "Call a function with end-to-end encryption",
+		Long: `Encrypts the arguments for the runtime and decrypts the response. The call is refused unless the deployed code matches
+` + deploymentFile + `. Each argument is a JSON value, and anything else is a string: ada is "ada", 42 is a number and '"42"' is a string.
+--args reads the arguments from a file as one JSON array, which keeps them out of the shell history.
 
-The function's value goes to standard output, what it logged to standard error. With --async the runtime takes the call and runs it
-by itself; what is printed then is the id to ask 'claviger fn result' with.
+The return value goes to standard output and the function's log to standard error. With --async, the runtime queues the
+call, and the command prints an id for 'claviger fn result'.
 
-` + seenFile + ` in the project's directory remembers which state of the project's data was seen last. A call is refused, before anything
-runs, if the host has put back older data since.`,
+` + seenFile + ` in the project's directory records the latest state of the data that you have seen. If the host has rolled the data
+back, the call is refused before it runs.`,
 		Example: `  claviger fn call --dir passwords list 'my long token'
   echo '["my long token","example.org"]' | claviger fn call --dir passwords get --args -`,
 		Args: cobra.MinimumNArgs(1),
@@ -94,7 +94,7 @@ runs, if the host has put back older data since.`,
 	seen.register(cmd)
 	cmd.Flags().StringVar(&argsFile, "args", "", "read the arguments as one JSON array from this `file`; - is standard input")
 	cmd.Flags().StringVar(&keyFile, "key", "", "`file` with the key that the project's owner gave you, if its callers need one")
-	cmd.Flags().BoolVar(&f.registered, "registered", false, "refuse a host that keeps the project without a register in the cluster: it could put back older data")
+	cmd.Flags().BoolVar(&f.registered, "registered", false, "refuse a host that does not protect the project with a rollback register")
 	cmd.Flags().BoolVar(&deploy, "deploy", false, "deploy the project first, as 'claviger fn deploy' does")
 	cmd.Flags().BoolVar(&later, "async", false, "do not wait for the result")
 	return cmd
@@ -248,6 +248,6 @@ func printLogs(w io.Writer, lines []engine.LogLine, truncated bool) {
 		fmt.Fprintf(w, "%s: %s\n", l.Level, strings.ReplaceAll(text, "\n", "\n"+strings.Repeat(" ", len(l.Level)+2)))
 	}
 	if truncated {
-		fmt.Fprintln(w, "the log is cut: a call keeps neither all lines nor the ends of long ones")
+		fmt.Fprintln(w, "the log was truncated, because it has too many lines or overlong lines")
 	}
 }

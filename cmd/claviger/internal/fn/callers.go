@@ -48,9 +48,9 @@ func (c *fnCaller) parse(where string) (out client.Caller, err error) {
 func fnKeyCommand(s *cli.Streams) *cobra.Command {
 	dir := "."
 	cmd := &cobra.Command{
-		Use: "key NAME", Short: "Make a key for somebody who may call a project",
-		Long: `Writes a new key to NAME.key, for the caller, and prints the lines of ` + projectFile + ` that let it in from the next
-deployment on. Once a project lists callers, nobody else can call it.`,
+		Use: "key NAME", Short: "Generate a key for a caller of a project",
+		Long: `Writes a new caller key to NAME.key, and prints the lines to add to ` + projectFile + `. They take effect with the next deployment.
+Once a project lists callers, nobody else can call it.`,
 		Example: "  claviger fn key acme --dir passwords",
 		Args:    cobra.ExactArgs(1),
 		RunE:    func(_ *cobra.Command, args []string) error { return fnKey(s, dir, args[0]) },
@@ -61,7 +61,7 @@ deployment on. Once a project lists callers, nobody else can call it.`,
 
 func fnKey(s *cli.Streams, dir, name string) error {
 	if !ProjectName.MatchString(name) {
-		return cli.Usagef("%q is no name for a key: use up to 64 of a-z, 0-9 and '-'", name)
+		return cli.Usagef("%q is not a valid name for a key: use up to 64 of a-z, 0-9 and '-'", name)
 	}
 	key := make([]byte, client.CallerKeySize)
 	if _, err := rand.Read(key); err != nil {
@@ -88,5 +88,5 @@ func fnKey(s *cli.Streams, dir, name string) error {
 
 // readCallerKey reads what fn key writes.
 func readCallerKey(s *cli.Streams, name string) ([]byte, error) {
-	return files.ReadKey(s, name, "%s is no caller's key: want 64 hex digits, as 'claviger fn key' writes them")
+	return files.ReadKey(s, name, "%s is not a valid caller's key: want 64 hex digits, as 'claviger fn key' writes them")
 }

@@ -31,9 +31,9 @@ func fnDeployCommand(s *cli.Streams) *cobra.Command {
 	var sequence uint64
 	var anew bool
 	cmd := &cobra.Command{
-		Use: "deploy", Short: "Sign the project's code and deploy it, sealed to the runtime",
-		Long: `Builds the project's code as 'claviger fn build' does, signs it with the owner's key, seals it to the runtime's key, which it
-gets from the cluster, and sends it to the function host. What callers pin, the code hash among it, is written to
+		Use: "deploy", Short: "Build, sign, encrypt and deploy the project's code",
+		Long: `Builds the project, signs the code with the owner's key, encrypts it with the runtime's public key from the cluster, and
+sends it to the function host. The code hash and the other values that callers pin are written to
 ` + deploymentFile + `.`,
 		Example: "  claviger fn deploy --dir passwords",
 		Args:    noArguments,
@@ -48,8 +48,8 @@ gets from the cluster, and sends it to the function host. What callers pin, the 
 		},
 	}
 	f.register(s, cmd)
-	cmd.Flags().Uint64Var(&sequence, "sequence", 0, "sequence number, above the one in force; default the next one")
-	cmd.Flags().BoolVar(&anew, "anew", false, "begin the project without data at a function host, although another one has it: see also 'claviger fn move'")
+	cmd.Flags().Uint64Var(&sequence, "sequence", 0, "sequence number, above the current one; default the next one")
+	cmd.Flags().BoolVar(&anew, "anew", false, "start the project without data, although another function host has it; see also 'claviger fn move'")
 	return cmd
 }
 
@@ -99,7 +99,7 @@ func fnDeploy(ctx context.Context, s *cli.Streams, f *fnFlags, sequence uint64, 
 	if err != nil {
 		explained := f.allowance(f.advise(s, failedCall(s, err, source.trace())), settings.Limits)
 		if errors.Is(err, client.ErrRefused) && client.OutcomeOf(err) == client.OutcomeUnknown {
-			explained = fmt.Errorf("%w\nA hostile host can deliver a refused deployment twice, until your next one is in force", explained)
+			explained = fmt.Errorf("%w\nA malicious host can replay a refused deployment until your next one succeeds", explained)
 		}
 		return withOutcome(explained, err)
 	}
@@ -125,7 +125,7 @@ func fnDeploy(ctx context.Context, s *cli.Streams, f *fnFlags, sequence uint64, 
 		return err
 	}
 	if written != nil {
-		return withOutcome(fmt.Errorf("the code is in force, and %s, which callers need, could not be written: keep what is printed here: %w", name, written), nil)
+		return withOutcome(fmt.Errorf("the code is deployed, but %s, which callers need, could not be written; save this output: %w", name, written), nil)
 	}
 	return nil
 }
@@ -168,7 +168,7 @@ func (p *fnProject) checkName(before *fnDeployment, deployment string) error {
 	if p.reread == nil || before == nil || before.Project != p.reread.Before {
 		return nil // read as ever, never deployed from here, or under the name that stands there
 	}
-	return cli.Usagef("%s is of a project called %s. %s, %s", deployment, before.Project, projectFile, p.reread)
+	return cli.Usagef("%s belongs to a project called %s. %s, %s", deployment, before.Project, projectFile, p.reread)
 }
 
 // deployNext deploys under the given number, or under the next one when it is zero: the runtime says, sealed, which number
@@ -185,7 +185,7 @@ func deployNext(ctx context.Context, c *client.Client, owner ed25519.PrivateKey,
 }
 
 func ReadOwner(s *cli.Streams, name string) (ed25519.PrivateKey, error) {
-	seed, err := files.ReadKey(s, name, "%s is no owner key: want 64 hex digits, as 'claviger fn init' writes them")
+	seed, err := files.ReadKey(s, name, "%s is not a valid owner key: want 64 hex digits, as 'claviger fn init' writes them")
 	if err != nil {
 		return nil, err
 	}

@@ -29,11 +29,11 @@ func fnFetchCommand(s *cli.Streams) *cobra.Command {
 	var seen fnSeen
 	var keyFile string
 	cmd := &cobra.Command{
-		Use: "fetch PATH", Short: "Send an HTTP request to a worker, end to end encrypted",
-		Long: `Seals a request as 'claviger fn call' does, and prints the body of the worker's response. The worker's log goes to standard error.
+		Use: "fetch PATH", Short: "Send an HTTP request to a worker with end-to-end encryption",
+		Long: `Encrypts a request as 'claviger fn call' does, and prints the response body. The worker's log goes to standard error.
 
-Standard output has only what the worker has answered, and the exit code is then 0 for every status, unless you give --fail. A refusal
-of the runtime, or an exception that the worker does not catch, is an error. Redirects are not followed.`,
+The exit code is 0 for any HTTP status, unless you pass --fail. A refusal by the runtime or an uncaught exception is an
+error. Redirects are not followed.`,
 		Example: `  claviger fn fetch --dir notes -X PUT -d 'two bottles' /milk
   claviger fn fetch --dir notes -i /milk`,
 		Args: cobra.ExactArgs(1),
@@ -68,12 +68,12 @@ of the runtime, or an exception that the worker does not catch, is an error. Red
 	seen.register(cmd)
 	flags := cmd.Flags()
 	flags.StringVarP(&r.method, "request", "X", "", "the `method`; default GET, or POST with --data")
-	flags.StringVarP(&r.data, "data", "d", "", "the `body`; @FILE reads a file, and @- standard input. Its type is that of a form unless you give Content-Type")
+	flags.StringVarP(&r.data, "data", "d", "", "the `body`; @FILE reads a file, and @- standard input. It is sent as a form unless you set Content-Type")
 	flags.StringArrayVarP(&r.headers, "header", "H", nil, "a `header` such as 'Content-Type: application/json'; may be repeated. @FILE reads one from each line, which keeps secrets off the command line")
 	flags.BoolVarP(&r.include, "include", "i", false, "print the status and the headers before the body")
 	flags.BoolVarP(&r.fail, "fail", "f", false, "end with an error, and print no response, if the status is 400 or above")
 	flags.StringVar(&keyFile, "key", "", "`file` with the key that the project's owner gave you, if its callers need one")
-	flags.BoolVar(&f.registered, "registered", false, "refuse a host that keeps the project without a register in the cluster: it could put back older data")
+	flags.BoolVar(&f.registered, "registered", false, "refuse a host that does not protect the project with a rollback register")
 	return cmd
 }
 

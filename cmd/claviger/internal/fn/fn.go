@@ -28,7 +28,7 @@ import (
 
 // Command returns the group with all its commands.
 func Command(s *cli.Streams) *cobra.Command {
-	return cli.Group("fn", "Confidential functions: start a project, test it, deploy it, call it",
+	return cli.Group("fn", "Create, test, deploy and call confidential functions",
 		fnInitCommand(s), fnBuildCommand(s), fnTestCommand(s), fnHashCommand(s), fnDeployCommand(s), fnMoveCommand(s), fnCallCommand(s), fnFetchCommand(s), fnProxyCommand(s), fnResultCommand(s),
 		fnKeyCommand(s), fnSecretCommand(s), fnListCommand(s), fnLogsCommand(s), fnDeleteCommand(s))
 }
@@ -106,7 +106,7 @@ type fnFlags struct {
 func (f *fnFlags) register(s *cli.Streams, cmd *cobra.Command) {
 	f.cluster.Register(s, cmd.Flags())
 	cmd.Flags().StringVar(&f.dir, "dir", ".", "project `directory`")
-	cmd.Flags().StringVar(&f.host, "host", "", "`URL` of the function host; default that of "+projectFile+", or "+DefaultHost)
+	cmd.Flags().StringVar(&f.host, "host", "", "`URL` of the function host; default taken from "+projectFile+", or "+DefaultHost)
 }
 
 // again returns the flags by which another command means the same project and cluster, with a space in front.
@@ -193,7 +193,7 @@ func (f *fnFlags) runtimeKey(ctx context.Context, host, runtime string) (reply a
 	defer c.Close()
 	defer connect.Patiently(f.cluster.Streams, "the cluster to answer", f.cluster.Timeout)()
 	if reply, err = c.PublicKey(ctx, functions.KeyRequest(runtime)); err != nil {
-		return reply, fmt.Errorf("the cluster did not name the runtime's key: %w", connect.Unreached(err))
+		return reply, fmt.Errorf("the cluster did not return the runtime's key: %w", connect.Unreached(err))
 	}
 	return reply, nil
 }
@@ -202,7 +202,7 @@ func (f *fnFlags) runtimeKey(ctx context.Context, host, runtime string) (reply a
 func (f *fnFlags) client(ctx context.Context, host string, to functions.Target) (*functions.Client, error) {
 	u, err := url.Parse(host)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" {
-		return nil, cli.Usagef("the function host %q is no URL: write http:// or https:// before it, as in %s", redact.URL(host), DefaultHost)
+		return nil, cli.Usagef("the function host %q is not a valid URL: write http:// or https:// before it, as in %s", redact.URL(host), DefaultHost)
 	}
 	key, err := f.runtimeKey(ctx, host, to.Runtime)
 	if err != nil {

@@ -61,7 +61,7 @@ func TestHostURL(t *testing.T) {
 	for text, want := range map[string]string{
 		"http://127.0.0.1:7401": "", "https://fn.example/": "",
 		"127.0.0.1:7401": "write http://127.0.0.1:7401", "localhost:7401": "write http://localhost:7401", "//a": "write http://a",
-		"": "write http://", "ftp://a": "write it as in http://127.0.0.1:7401", "http://": "write it as in",
+		"": "write http://", "ftp://a": "use the form http://127.0.0.1:7401", "http://": "use the form",
 	} {
 		err := hostURL("--host", text)
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
@@ -102,7 +102,7 @@ func TestLimitsOfDev(t *testing.T) {
 		t.Errorf("on hardware the operator decides: %v", got)
 	}
 	for flag, want := range map[string]string{
-		"--memory=1GiB": "512 MiB", "--memory=64": "no size", "--time=10m": "5m0s", "--snapshot=1GiB": "--snapshot: at most 64MiB", "--storage=x": "--storage",
+		"--memory=1GiB": "512 MiB", "--memory=64": "not a valid size", "--time=10m": "5m0s", "--snapshot=1GiB": "--snapshot: at most 64MiB", "--storage=x": "--storage",
 	} {
 		cmd, l := &cobra.Command{}, DevLimits{}
 		l.Register(cmd)

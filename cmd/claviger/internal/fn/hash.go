@@ -13,9 +13,9 @@ import (
 func fnHashCommand(s *cli.Streams) *cobra.Command {
 	f := fnFlags{dir: "."}
 	cmd := &cobra.Command{
-		Use: "hash [BUNDLE]", Short: "Print the code hash of a bundle, by which callers know it",
-		Long: `Prints the code hash of a file, or of the project's code, which is built if need be. Nothing is sent. The function developers'
-guide says how to compute it without this command.`,
+		Use: "hash [BUNDLE]", Short: "Print the code hash that callers pin",
+		Long: `Prints the code hash of a file or of the project, which is built if necessary. Nothing is sent over the network.
+docs/reference/functions.md describes the hash.`,
 		Example: "  claviger fn hash --dir passwords\n  claviger fn hash dist/bundle.js",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {

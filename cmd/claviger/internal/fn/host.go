@@ -27,7 +27,7 @@ func (p patientHost) RoundTrip(r *http.Request) (*http.Response, error) {
 	for {
 		resp, err := p.next.RoundTrip(r)
 		if cli.IsConnectionRefused(err) {
-			err = fmt.Errorf("%w; see whether the function host runs there, or name another one with --host", err)
+			err = fmt.Errorf("%w; check whether the function host runs there, or specify another one with --host", err)
 		}
 		if err != nil || !starting(resp) || r.Body != nil && r.GetBody == nil {
 			return resp, err

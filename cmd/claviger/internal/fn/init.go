@@ -36,12 +36,12 @@ func fnInitCommand(s *cli.Streams) *cobra.Command {
 	p := newProject{}
 	var typescript, worker, inGo, inRust, inPython bool
 	cmd := &cobra.Command{
-		Use: "init DIR", Short: "Start a project: a password manager to change into your own",
+		Use: "init DIR", Short: "Create a project from a sample password manager",
 		Long: `Creates DIR with project.yaml, index.js (a small password manager) with tests, a fresh owner key and a .gitignore that keeps
-the key out of version control. A .gitignore that is there gets more lines. If another of the files is there, nothing is written.
+the key out of version control. An existing .gitignore is extended. If any of the other files exists, nothing is written.
 
-Without --runtime the project is for the runtime of the simulator, an SGX enclave. For a real host name its policy, POLICY:<id>. Under any
-other constraint, the projects of a host in a VM end with the provider's next firmware update.`,
+By default the project uses the simulator's runtime. For a real host, pass its policy as --runtime POLICY:<id>. With any
+other constraint, a host in a VM loses its projects' data at the provider's next firmware update.`,
 		Example: "  claviger fn init passwords\n  claviger fn init orders --runtime \"POLICY:$ID\" --host https://fn.example",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -53,7 +53,7 @@ other constraint, the projects of a host in a VM end with the provider's next fi
 				return err
 			}
 			if p.runtime = c.String(); namesFirmware.MatchString(p.runtime) {
-				fmt.Fprintln(s.Err, "warning: --runtime names the firmware of a VM. The provider's next update loses the project's data for good. Use a host with 'runtime: POLICY:<id>'.")
+				fmt.Fprintln(s.Err, "warning: --runtime names the firmware of a VM. The provider's next update loses the project's data permanently. Use a host with 'runtime: POLICY:<id>'.")
 			}
 			if err := hostURL("--host", p.host); err != nil {
 				return err
@@ -84,13 +84,13 @@ other constraint, the projects of a host in a VM end with the provider's next fi
 	}
 	cmd.Flags().StringVar(&p.runtime, "runtime", simworld.RuntimeImage.Constraint(), "`constraint` of the function runtime that may run the project")
 	cmd.Flags().StringVar(&p.host, "host", DefaultHost, "`URL` of the function host")
-	cmd.Flags().StringVar(&p.data, "data", client.DataProject, "`who` can read what functions store: project, code or sealed")
+	cmd.Flags().StringVar(&p.data, "data", client.DataProject, "`scope` of the code that can read stored data: project, code or sealed")
 	cmd.Flags().StringVar(&p.owner, "owner", "", "use the existing owner key in this `file` instead of creating one; project.yaml refers to it, and it is not copied")
-	cmd.Flags().BoolVar(&typescript, "typescript", false, "begin in TypeScript, with packages from npm if you like")
-	cmd.Flags().BoolVar(&worker, "worker", false, "begin with a worker, which answers HTTP requests as Hono apps do")
-	cmd.Flags().BoolVar(&inGo, "go", false, "begin in Go, compiled to WebAssembly")
-	cmd.Flags().BoolVar(&inRust, "rust", false, "begin in Rust, compiled to WebAssembly")
-	cmd.Flags().BoolVar(&inPython, "python", false, "begin in Python")
+	cmd.Flags().BoolVar(&typescript, "typescript", false, "create a TypeScript project, which can use npm packages")
+	cmd.Flags().BoolVar(&worker, "worker", false, "create a worker, which handles HTTP requests as Hono apps do")
+	cmd.Flags().BoolVar(&inGo, "go", false, "create a Go project, compiled to WebAssembly")
+	cmd.Flags().BoolVar(&inRust, "rust", false, "create a Rust project, compiled to WebAssembly")
+	cmd.Flags().BoolVar(&inPython, "python", false, "create a Python project")
 	return cmd
 }
 
@@ -159,7 +159,7 @@ func fnInit(s *cli.Streams, dir string, p newProject) error {
 	}
 	name := filepath.Base(full)
 	if !ProjectName.MatchString(name) {
-		return cli.Usagef("the project is called like its directory, and %q is no name: use up to 64 of a-z, 0-9 and '-'", name)
+		return cli.Usagef("the directory name becomes the project's name, and %q is not valid: use up to 64 of a-z, 0-9 and '-'", name)
 	}
 	public, owner, keyFile, err := p.chooseOwner(s, full)
 	if err != nil {
@@ -172,13 +172,13 @@ project: %s
 owner: %-25s # whoever has this key can deploy; keep it out of version control
 %-32s # who reads what is stored. project: all code that you deploy; code: only the version that stored it
 runtime: "%s"
-host: %s       # carries sealed messages; not trusted
+host: %s       # relays encrypted messages; not trusted
 `, name, p.code, owner, "data: "+p.data, p.runtime, p.host)},
 	}, keyFile, []files.New{
 		{Name: files.Ignore, Content: "owner.key\n*.key\n.env\n" + seenFile + "\n" + proxyTokenFile + "\nbuild/\nnode_modules/\n" + p.ignored},
 	}, p.files)
 	if _, err := files.CreateAll(dir, list); errors.Is(err, fs.ErrExist) {
-		return fmt.Errorf("%w; name another folder, or move them away", err)
+		return fmt.Errorf("%w; specify another folder, or move them away", err)
 	} else if err != nil {
 		return err
 	}

@@ -41,7 +41,7 @@ func (l *fnLimits) parse(file string) (out client.Limits, err error) {
 	}
 	out.Time, err = time.ParseDuration(strings.ReplaceAll(l.Time, " ", ""))
 	if err != nil || out.Time <= 0 {
-		return out, cli.Usagef("%s: limits.time: %.40q is no time: write it as in 300s or 5m", file, l.Time)
+		return out, cli.Usagef("%s: limits.time: %.40q is not a valid time: use the form 300s or 5m", file, l.Time)
 	}
 	return out, nil
 }
@@ -52,11 +52,11 @@ var size = regexp.MustCompile(`^([0-9]{1,9}) ?([KMG]iB)$`)
 func parseSize(text string) (int64, error) {
 	m := size.FindStringSubmatch(strings.TrimSpace(text))
 	if m == nil {
-		return 0, fmt.Errorf("%.40q is no size: write it as in 512MiB (KiB, MiB and GiB)", text)
+		return 0, fmt.Errorf("%.40q is not a valid size: use the form 512MiB (KiB, MiB and GiB)", text)
 	}
 	n, err := strconv.ParseInt(m[1], 10, 64)
 	if err != nil || n == 0 {
-		return 0, fmt.Errorf("a limit of %s: leave the line out for the default", text)
+		return 0, fmt.Errorf("a limit of %s is not valid: remove the line to use the default", text)
 	}
 	return n << map[string]int{"KiB": 10, "MiB": 20, "GiB": 30}[m[2]], nil
 }

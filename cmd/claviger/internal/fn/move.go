@@ -24,16 +24,17 @@ func fnMoveCommand(s *cli.Streams) *cobra.Command {
 	var from string
 	var back bool
 	cmd := &cobra.Command{
-		Use: "move", Short: "Move a project with its data to another function host, or to a runtime with other keys",
-		Long: `Moves a project with data: project to the runtime and host in ` + projectFile + `, and deploys it there. ` + deploymentFile + ` says which runtime
-has it now, and --from at which host. Entries, secrets and all versions of the project's key go along. Within one runtime, so do accepted
-calls, their results, the owner's log and the keys of getCodeKey.
+		Use: "move", Short: "Migrate a project and its data to another function host or runtime",
+		Long: `Migrates a project that has 'data: project' to the runtime and host in ` + projectFile + `, and deploys it there. ` + deploymentFile + ` names the current
+runtime, and --from the current host. Entries, secrets and all versions of the project key are migrated. Within the same runtime, so are
+asynchronous calls, their results, the owner's log and the keys of getCodeKey.
 
-The data goes through this machine, sealed on both ways. Meanwhile nobody can call the project. If the command ends early nothing is lost:
-give it again to go on, or with --back to let the old host serve again. The old host keeps a frozen copy, and the command prints how to remove it.
+The data passes through this machine, encrypted in transit, and the project cannot be called meanwhile. An interruption loses nothing:
+repeat the command to continue, or use --back to return to the old host. The old host keeps a frozen copy, and the command prints how to
+remove it.
 
-If a host is of an earlier release, a script takes the place of the project's code. It moves only entries, secrets and the key of
-getProjectKey. Entries lose their dates, and a deployment or a rotation ends that move.`,
+If either host runs an older version, a script temporarily replaces the project's code. It migrates only entries (without their dates),
+secrets and the key of getProjectKey, and a deployment or rotation aborts it.`,
 		Example: `  claviger fn move --dir passwords --from http://old.example.org:7401
   claviger fn move --dir passwords --from http://old.example.org:7401 --back`,
 		Args: noArguments,
@@ -58,12 +59,12 @@ getProjectKey. Entries lose their dates, and a deployment or a rotation ends tha
 			if _, early := errors.AsType[notBegun](err); err == nil || refused || early {
 				return err
 			}
-			return fmt.Errorf("%w\nNothing is lost: give the same command again to go on, or with --back to leave the project where it was", err)
+			return fmt.Errorf("%w\nNothing is lost: repeat the command to continue, or with --back to leave the project where it was", err)
 		},
 	}
 	f.register(s, cmd)
 	cmd.Flags().StringVar(&from, "from", "", "`URL` of the function host that has the project now")
-	cmd.Flags().BoolVar(&back, "back", false, "give up: make the data usable again where it was")
+	cmd.Flags().BoolVar(&back, "back", false, "abort the migration, and make the data usable on the old host again")
 	return cmd
 }
 
@@ -80,7 +81,7 @@ type move struct {
 
 func newMove(s *cli.Streams, f *fnFlags, from string, back bool) (*move, error) {
 	if from == "" {
-		return nil, cli.Usagef("--from is missing: name the function host that has the project now")
+		return nil, cli.Usagef("--from is missing: specify the function host that has the project now")
 	}
 	if err := hostURL("--from", from); err != nil {
 		return nil, err
@@ -96,11 +97,11 @@ func newMove(s *cli.Streams, f *fnFlags, from string, back bool) (*move, error) 
 	}
 	switch {
 	case m.before.Project != m.project.Project:
-		return nil, cli.Usagef("%s is of project %s, %s says %s", name, m.before.Project, projectFile, m.project.Project)
+		return nil, cli.Usagef("%s belongs to project %s, but %s says %s", name, m.before.Project, projectFile, m.project.Project)
 	case m.before.Runtime == m.project.Runtime && from == m.project.Host && !back:
-		return nil, cli.Usagef("%s names the runtime and the host that have the project: write there where it shall go", projectFile)
+		return nil, cli.Usagef("%s still names the project's current runtime and host: change it to the destination", projectFile)
 	case m.before.Data != "" && m.before.Data != client.DataProject:
-		return nil, fmt.Errorf("what the functions of %s have stored belongs to their code alone: only they can hand it on", m.before.Project)
+		return nil, fmt.Errorf("the data of %s is bound to its code, so only its own functions can export it", m.before.Project)
 	}
 	m.owner, err = ReadOwner(s, cli.Below(f.dir, m.project.Owner))
 	return m, err
@@ -163,7 +164,7 @@ func (m *move) run(ctx context.Context, s *cli.Streams) error {
 	if err == nil {
 		total, err = m.entries(ctx)
 	}
-	result := fmt.Sprintf("moved %d entries", total)
+	result := fmt.Sprintf("migrated %d entries", total)
 	if errors.Is(err, errArrived) {
 		result = err.Error()
 	} else if err != nil {
@@ -171,7 +172,7 @@ func (m *move) run(ctx context.Context, s *cli.Streams) error {
 	}
 	if !s.JSON {
 		fmt.Fprintln(s.Err, result)
-		fmt.Fprintln(s.Err, "accepted calls, their results and the owner's log stay at the old host, because a host is of an earlier release")
+		fmt.Fprintln(s.Err, "asynchronous calls, their results and the owner's log stay at the old host, because a host runs an older version")
 	}
 	return nil
 }
@@ -272,7 +273,7 @@ func (m *move) back(ctx context.Context, s *cli.Streams) error {
 	state := restored{More: true}
 	for state.More {
 		if state, err = call[restored](ctx, keeper, "restore", pageBytes); err != nil {
-			return fmt.Errorf("%w\nNothing is lost: give the same command again", err)
+			return fmt.Errorf("%w\nNothing is lost: repeat the command", err)
 		}
 	}
 	if state.Part {
@@ -280,6 +281,6 @@ func (m *move) back(ctx context.Context, s *cli.Streams) error {
 	}
 	result := m.wentBack()
 	result.Kept = state.Kept
-	result.Warning = "if the move had ended, the new host may have newer data. This host lacks all that was stored there" // the script does not know
+	result.Warning = "if the migration had completed, the new host may have newer data, which this host lacks" // the script does not know
 	return result.print(s)
 }

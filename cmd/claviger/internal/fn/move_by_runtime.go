@@ -13,7 +13,7 @@ import (
 )
 
 // errNeedsScript says that a host is of a release that moves no projects, or that the script has a move open.
-var errNeedsScript = errors.New("the runtimes do not make this move")
+var errNeedsScript = errors.New("the runtimes do not support this migration")
 
 // Code names these functions in JavaScript, in Python and in the imports of a module.
 var (
@@ -72,14 +72,14 @@ func (m *move) byRuntime(ctx context.Context, s *cli.Streams) error {
 		if err := t.Finish(ctx); err != nil {
 			return err
 		}
-		result = fmt.Sprintf("moved %d entries", t.New.Entries)
+		result = fmt.Sprintf("migrated %d entries", t.New.Entries)
 	}
 	if s.JSON {
 		return nil
 	}
 	fmt.Fprintln(s.Err, result)
 	if m.before.Runtime != m.project.Runtime {
-		fmt.Fprintln(s.Err, "results of accepted calls, the owner's log and keys of code do not go to another runtime")
+		fmt.Fprintln(s.Err, "results of asynchronous calls, the owner's log and code keys are not migrated to another runtime")
 	}
 	fmt.Fprintf(s.Err, "the old host keeps a frozen copy. When the project works here, remove it:\n  %s\n", m.deleteCommand(m.from, m.before.Runtime, t.Old.Name))
 	return nil
@@ -144,11 +144,11 @@ func (m *move) thaw(ctx context.Context, s *cli.Streams) error {
 	}
 	frozen := t.Old
 	if err := t.Back(ctx); err != nil {
-		return fmt.Errorf("%w\nNothing is lost: give the same command again", err)
+		return fmt.Errorf("%w\nNothing is lost: repeat the command", err)
 	}
 	result := m.wentBack()
 	if frozen.Role == client.RoleFrozen && t.New.Role != client.RoleDeleted {
-		result.Warning = fmt.Sprintf("%s may serve the project too, and may have newer data. This host lacks all that was stored there, and runs waiting calls again", cli.Plain(frozen.Host))
+		result.Warning = fmt.Sprintf("%s may serve the project too, and may have newer data. This host lacks all that was stored there, and will run queued calls again", cli.Plain(frozen.Host))
 		if t.New.Role == client.RoleArrived {
 			result.Warning += ". If you need none of that data, remove it:\n  " + m.deleteCommand(m.project.Host, m.project.Runtime, t.New.Name)
 		}
@@ -175,7 +175,7 @@ func (b movedBack) print(s *cli.Streams) error {
 			fmt.Fprintf(s.Err, "warning: %s\n", b.Warning)
 		}
 		if b.Kept != "" {
-			fmt.Fprintf(w, "Some entries were written again after the move began. They keep their new values.\nThe earlier values are under keys that begin with %s\n", b.Kept)
+			fmt.Fprintf(w, "Some entries were written again after the migration began. They keep their new values.\nThe earlier values are under keys that begin with %s\n", b.Kept)
 		}
 		fmt.Fprintf(w, "The data is where it was. Write that runtime and host into %s again, and deploy:\n  runtime: %q\n  host: %s\n", projectFile, b.Runtime, b.Host)
 	})
@@ -184,18 +184,14 @@ func (b movedBack) print(s *cli.Streams) error {
 const (
 	unchanged = "This command has changed nothing"
 
-	errSameCopy  moveRefusal = "--from and " + newHost + " lead to the same data, so there is nothing to move. " + unchanged
-	errDataThere moveRefusal = "the project has data at " + newHost + ", from an earlier move or deployment. " + unchanged + "\n" +
-		"If the project was last in use there, that data is the newest: deploy there, and delete nothing.\n" +
-		"If you need none of that data, remove it, and move again:\n  %s"
-	errFrozenThere moveRefusal = newHost + " has a frozen copy of the project, from a move to %s. " + unchanged + "\n" +
-		"If that move has not ended, this is the only whole copy: name its host with --from, and add --back.\n" +
-		"If you need none of its data, remove it, and move again:\n  %s"
-	errFrozenForOther moveRefusal = "the host of --from is frozen for a move that " + newHost + " does not know. " + unchanged + "\n" +
-		"The move went to %s: go on there, or name that host with --from if it has the project.\n" +
+	errSameCopy  moveRefusal = "--from and " + newHost + " lead to the same data, so there is nothing to migrate. " + unchanged
+	errDataThere moveRefusal = "the project has data at " + newHost + ", from an earlier migration or deployment. " + unchanged + "\nIf the project was last in use there, that data is the newest: deploy there, and delete nothing.\n" +
+		"If you need none of that data, remove it, and migrate again:\n  %s"
+	errFrozenThere moveRefusal = newHost + " has a frozen copy of the project, from a migration to %s. " + unchanged + "\nIf that migration did not complete, this is the only complete copy: " +
+		"specify its host with --from, and add --back.\nIf you need none of its data, remove it, and migrate again:\n  %s"
+	errFrozenForOther moveRefusal = "the --from host is frozen for a migration that " + newHost + " does not know. " + unchanged + "\nThe move went to %s: continue there, or specify that host with --from if it has the project.\n" +
 		"If that host has lost the data, " + moveAgain
-	errCodeKey moveRefusal = "the code names getCodeKey, and that key cannot go along on this move. " + unchanged + "\n" +
+	errCodeKey moveRefusal = "the code uses getCodeKey, and this migration cannot transfer that key. " + unchanged + "\n" +
 		"First deploy code that decrypts its data with that key, and encrypts it with getProjectKey. Then deploy code without it, and move"
-	errKeyVersions moveRefusal = "the code names getProjectKeyAt, and a host of an earlier release cannot move those keys. " + unchanged + "\n" +
-		"Update both function hosts, and move again"
+	errKeyVersions moveRefusal = "the code uses getProjectKeyAt, and a host of an earlier release cannot migrate those keys. " + unchanged + "\nUpdate both function hosts, and migrate again"
 )

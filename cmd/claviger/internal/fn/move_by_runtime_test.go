@@ -199,12 +199,12 @@ func TestFrozenProjectGoesOnlyToItsHost(t *testing.T) {
 	third := m.start("three", "three")
 	defer m.stop(third)
 	m.halfway()
-	m.refuses("The move went to "+m.hosts[1], "--host", third.URL)
+	m.refuses("The migration went to "+m.hosts[1], "--host", third.URL)
 	m.refuses("only a part", "--from", m.hosts[1], "--host", third.URL)
 	m.refuses("only a part", "--from", m.hosts[1], "--back")
 	m.fn(0, "move", "--from", m.hosts[0])
 	m.has(wholeStock)
-	m.refuses("this is the only whole copy", "--from", m.hosts[1], "--host", m.hosts[0])
+	m.refuses("this is the only complete copy", "--from", m.hosts[1], "--host", m.hosts[0])
 }
 
 // The hosts are updated while the script has hidden entries. The runtime would take those for the project's.
@@ -227,7 +227,7 @@ func TestScriptRefusesWhatItCannotMove(t *testing.T) {
 	m.fn(0, "deploy", "--host", m.hosts[0])
 	m.fn(0, "call", "--host", m.hosts[0], "fill")
 	clitest.Write(t, m.file(deploymentFile), before)
-	m.refuses("does not say that the project has data: project")
+	m.refuses("does not confirm that the project has 'data: project'")
 	m.replace("host", "host: "+m.hosts[0])
 	m.has(wholeStock)
 }

@@ -29,39 +29,37 @@ func (r moveRefusal) Error() string { return string(r) }
 
 const (
 	newHost   = "the host of " + projectFile
-	moveAgain = "give the command with --back, and move again"
+	moveAgain = "run the command with --back, and migrate again"
 
-	errNotThere moveRefusal = "the host of --from does not have the project. This command has changed nothing"
-	errOneSite  moveRefusal = "--from and " + newHost + " lead to the same data, so there is nothing to move\n" +
+	errNotThere moveRefusal = "the --from host does not have the project. This command has changed nothing"
+	errOneSite  moveRefusal = "--from and " + newHost + " lead to the same data, so there is nothing to migrate\n" +
 		"The data is untouched, but nobody can call the project now: run 'claviger fn deploy'"
-	errOccupied moveRefusal = "the project has data at " + newHost + ", from an earlier move or deployment\n" +
+	errOccupied moveRefusal = "the project has data at " + newHost + ", from an earlier migration or deployment\n" +
 		"All data is untouched. But nobody can call the project at that host, until you deploy there again.\n" +
 		"If the project was last in use there, that data is the newest: deploy there, and delete nothing.\n" +
-		"If you need none of its data, run 'claviger fn delete' for that host, and move again"
-	errLeaving moveRefusal = "a move away from " + newHost + " has not ended, so that host may have the only whole copy\n" +
-		"All data is untouched. Name that host with --from, and add --back"
-	errAbandoned moveRefusal = newHost + " has only a part of an earlier move, which cannot go on\n" +
+		"If you need none of its data, run 'claviger fn delete' for that host, and migrate again"
+	errLeaving moveRefusal = "a migration away from " + newHost + " did not complete, so that host may have the only complete copy\n" +
+		"All data is untouched. Specify that host with --from, and add --back"
+	errAbandoned moveRefusal = newHost + " has only a part of an earlier migration, which cannot continue\n" +
 		"All data is untouched, but nobody can call the project there now.\n" +
-		"Unless you have given that move up already, name the host that it came from with --from, and add --back.\n" +
-		"If you need nothing that functions have written at " + newHost + " since, run 'claviger fn delete' for it, and move again"
-	errHidden moveRefusal = "an earlier move has hidden entries at the host of --from, and cannot go on\n" +
-		"All data is untouched, but nobody can call the project there now. If another host has the project, name it with --from.\n" +
-		"Otherwise " + moveAgain + ". That keeps what was written since, and shows all hidden entries again.\n" +
+		"Unless you have already aborted it, name the host that it came from with --from, and add --back.\n" +
+		"If you need nothing that functions have written at " + newHost + " since, run 'claviger fn delete' for it, and migrate again"
+	errHidden moveRefusal = "an earlier migration has hidden entries at the --from host, and cannot continue\n" +
+		"All data is untouched, but nobody can call the project there now. " +
+		"If another host has the project, name it with --from.\nOtherwise " + moveAgain + ". That keeps what was written since, and shows all hidden entries again.\n" +
 		"If the project has left that host once and returned, entries that it has deleted since are among them"
-	errPart moveRefusal = "the host of --from has only a part of the project: a move to it has not ended\n" +
+	errPart moveRefusal = "the --from host has only a part of the project: a migration to it did not complete\n" +
 		"All data is untouched, but nobody can call the project there now.\n" +
-		"The host that this move came from has all entries: name it with --from, and add --back"
-	errMovedElsewhere moveRefusal = "a move from the host of --from has begun, and " + newHost + " does not wait for it\n" +
-		"This command has changed nothing. The move went to %s\n" +
-		"If that host is meant, a deployment, a deletion or a rotation there has ended the move: " + moveAgain
-	errEnded moveRefusal = "the project has left the host of --from. This command has changed nothing\n" +
-		"It went to %s: deploy there, or name that host with --from.\n" +
-		"If that host has lost the data, " + moveAgain
-	errLost moveRefusal = newHost + " has lost entries that had arrived. The host of --from has them all:\n" + moveAgain
+		"The host that this migration came from has all entries: specify it with --from, and add --back"
+	errMovedElsewhere moveRefusal = "a migration from the --from host has begun, and " + newHost + " is not expecting it\nThis command has changed nothing. The migration went to %s\n" +
+		"If that is the right host, a deployment, a deletion or a rotation there has aborted the migration: " + moveAgain
+	errEnded moveRefusal = "the project has left the --from host. This command has changed nothing\n" +
+		"It went to %s: deploy there, or specify that host with --from.\nIf that host has lost the data, " + moveAgain
+	errLost moveRefusal = newHost + " has lost entries that had arrived. The --from host has them all:\n" + moveAgain
 )
 
 // errArrived says that an earlier run has done all, and perhaps not heard the last answer.
-var errArrived = errors.New("an earlier run has ended this move, so no entries are copied now")
+var errArrived = errors.New("an earlier run completed this migration, so no entries are copied now")
 
 // check calls a function of the mover that names what is in the way of a move.
 func (v *mover) check(ctx context.Context, function string, args ...any) error {
@@ -133,7 +131,7 @@ func (m *move) begin(ctx context.Context, s *cli.Streams) error {
 type notBegun struct{ error }
 
 func (e notBegun) Error() string {
-	return e.error.Error() + "\nThis command has changed nothing at the host of --from"
+	return e.error.Error() + "\nThis command has changed nothing at the --from host"
 }
 func (e notBegun) Unwrap() error { return e.error }
 

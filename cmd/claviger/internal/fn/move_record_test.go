@@ -234,7 +234,7 @@ func TestMoveGoesOnOnlyAtItsHost(t *testing.T) {
 	m.fn(0, "move", "--from", m.hosts[0], "--back")
 	m.replace("host", "host: "+m.hosts[1])
 	m.halfway()
-	m.refuses("The move went to "+m.hosts[1], "--host", third)
+	m.refuses("The migration went to "+m.hosts[1], "--host", third)
 	m.fn(0, "move", "--from", m.hosts[0])
 	m.has(wholeStock)
 	m.refuses("It went to "+m.hosts[1], "--host", third)
@@ -258,7 +258,7 @@ func TestDeploymentEndsAMove(t *testing.T) {
 	m := newInterrupted(t)
 	m.halfway()
 	m.fn(0, "deploy")
-	m.refuses("a deployment, a deletion or a rotation there has ended the move")
+	m.refuses("a deployment, a deletion or a rotation there has aborted the migration")
 	m.startOver()
 	m.has(wholeStock)
 }

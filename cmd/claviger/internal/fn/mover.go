@@ -112,7 +112,7 @@ func (v *mover) refuseOwnData(ctx context.Context) error {
 		case refused.Code == client.CodePromise && strings.HasSuffix(refused.Message, "data: "+client.DataProject):
 			return nil
 		default:
-			return fmt.Errorf("the host of --from does not say that the project has data: project, and other data cannot move: %w", err)
+			return fmt.Errorf("the --from host does not confirm that the project has 'data: project', and other data cannot be migrated: %w", err)
 		}
 	}
 }

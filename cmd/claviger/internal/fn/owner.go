@@ -71,7 +71,7 @@ func (o *owned) within(ctx context.Context, order func(context.Context) error) e
 func fnListCommand(s *cli.Streams) *cobra.Command {
 	return ownerCommand(s, &cobra.Command{
 		Use: "list", Short: "List the projects that you have on a function host",
-		Long:    "Lists what the host of this project has of the same owner. The order is signed with the owner's key and sealed.",
+		Long:    "Lists the projects on this project's host that have the same owner. The request is signed with the owner's key and encrypted.",
 		Example: "  claviger fn list --dir passwords --sim tour/world.json",
 		Args:    noArguments,
 	}, func(ctx context.Context, o *owned, _ []string) error {
@@ -90,7 +90,7 @@ func fnListCommand(s *cli.Streams) *cobra.Command {
 					when = p.Deployed.Format(time.DateTime) + "Z"
 				}
 				if p.Deleted {
-					state = "  deleted; its place stays taken"
+					state = "  deleted; it still counts against the project limit"
 				}
 				fmt.Fprintf(w, "%-24s sequence %-5d %.16s…  %8.1f KiB  %s%s\n", cli.Plain(p.Name), p.Sequence, p.CodeHash, float64(p.DiskBytes)/(1<<10), when, state)
 			}
@@ -98,9 +98,9 @@ func fnListCommand(s *cli.Streams) *cobra.Command {
 			if len(list.Projects) == 0 {
 				fmt.Fprintf(s.Err, "no projects of this owner at %s\n", cli.Plain(redact.URL(o.project.Host)))
 			}
-			fmt.Fprintf(s.Err, "projects of other keys than %s are not listed: give --dir with a project of theirs\n", name)
+			fmt.Fprintf(s.Err, "projects owned by keys other than %s are not listed: use --dir with one of their projects\n", name)
 			if list.Unread > 0 {
-				fmt.Fprintf(s.Err, "the runtime is still looking at %d projects; ask again for those of yours among them\n", list.Unread)
+				fmt.Fprintf(s.Err, "the runtime is still loading %d projects, which may include yours; try again later\n", list.Unread)
 			}
 		})
 	})
@@ -110,9 +110,9 @@ func fnDeleteCommand(s *cli.Streams) *cobra.Command {
 	var name string
 	cmd := ownerCommand(s, &cobra.Command{
 		Use: "delete PROJECT", Short: "Delete a project with all its data",
-		Long: `Deletes one of the owner's projects on the function host, by its name, with everything that its functions have stored. There is no
-way back. The files here stay. After 'claviger fn move', give the command that it has printed: --copy spares every other copy, wherever the
-host's address leads.`,
+		Long: `Permanently deletes one of your projects from the function host, with all its data. Local files are kept. After
+'claviger fn move', use the command that it printed: its --copy flag ensures that only the old copy is deleted, wherever
+the address leads.`,
 		Example: "  claviger fn delete passwords --dir passwords --sim tour/world.json",
 		Args:    cobra.ExactArgs(1),
 	}, func(ctx context.Context, o *owned, args []string) error {
@@ -142,7 +142,7 @@ host's address leads.`,
 		})
 	})
 	cmd.Flags().StringVar(&name, "copy", "", "delete only the copy of this `name`, which 'claviger fn move' prints")
-	cmd.Flags().String(runtimeFlag, "", "`constraint` of the host's runtime; default that of "+projectFile)
+	cmd.Flags().String(runtimeFlag, "", "`constraint` of the host's runtime; default taken from "+projectFile)
 	return cmd
 }
 
@@ -155,7 +155,7 @@ func (o *owned) delete(ctx context.Context, project, name string) (client.Delete
 	if name == "" && o.project.Host != o.project.written {
 		found, err := c.Copy(ctx, o.key, project)
 		if found.Role == client.RoleArrived || found.Role == client.RoleThawed {
-			err = fmt.Errorf("--host leads to a copy that serves since a move, with sequence %d. It is not the copy that a move has left behind. %s\n"+
+			err = fmt.Errorf("--host leads to the active copy after a migration, with sequence %d. It is not the copy that a migration has left behind. %s\n"+
 				"Check where that address leads. If you do mean this copy, add --copy %s", found.Sequence, unchanged, shellWord(found.Name))
 		}
 		if name = found.Name; err != nil && !errors.Is(err, client.ErrOutdated) {
@@ -172,9 +172,9 @@ func fnLogsCommand(s *cli.Streams) *cobra.Command {
 	var after uint64
 	var follow bool
 	cmd := ownerCommand(s, &cobra.Command{
-		Use: "logs", Short: "Print what a project's calls have logged, as far as its owner may read it",
-		Long: `Prints the calls that schedules made, and with 'logs: owner' in ` + projectFile + ` those of callers who agree: what they logged, how
-long they took and why they failed. The runtime keeps the last thousand, and up to 1 MiB.`,
+		Use: "logs", Short: "Print the logs that are visible to the project's owner",
+		Long: `Prints the log, duration and errors of scheduled calls. With 'logs: owner' in ` + projectFile + `, it also includes calls whose callers
+have consented. The runtime keeps the last thousand calls, up to 1 MiB.`,
 		Example: "  claviger fn logs --dir passwords --sim tour/world.json --follow",
 		Args:    noArguments,
 	}, func(ctx context.Context, o *owned, _ []string) error {
@@ -211,8 +211,8 @@ long they took and why they failed. The runtime keeps the last thousand, and up 
 			}
 		}
 	})
-	cmd.Flags().Uint64Var(&after, "after", 0, "begin behind the entry of this `number`")
-	cmd.Flags().BoolVar(&follow, "follow", false, "go on with what comes, until Ctrl-C")
+	cmd.Flags().Uint64Var(&after, "after", 0, "start after the entry with this `number`")
+	cmd.Flags().BoolVar(&follow, "follow", false, "keep printing new entries until interrupted")
 	return cmd
 }
 
@@ -242,12 +242,12 @@ func (o *owned) noEntries(s *cli.Streams) string {
 	inForce, err := loadDeployment(s, filepath.Join(o.dir, deploymentFile))
 	switch {
 	case o.project.Logs != client.LogsOwner && len(o.project.Schedules) == 0:
-		return fmt.Sprintf("no entries, because the project keeps none for its owner: write 'logs: owner' into %s and deploy it, and later calls are here if their callers agree",
+		return fmt.Sprintf("no entries, because the project keeps none for its owner: write 'logs: owner' into %s and deploy it to record later calls whose callers consent",
 			projectFile)
 	case o.project.Logs == client.LogsOwner && err == nil && inForce.Logs != client.LogsOwner:
 		return fmt.Sprintf("no entries: 'logs: owner' in %s takes effect when you deploy the project", projectFile)
 	}
-	return fmt.Sprintf("no entries yet: schedules make them, and with 'logs: owner' in %s calls whose callers agree", projectFile)
+	return fmt.Sprintf("no entries yet: they come from scheduled calls and, with 'logs: owner' in %s, from calls whose callers consent", projectFile)
 }
 
 func printEntry(w io.Writer, e *client.LogEntry, trace *bundle.Trace) {

@@ -27,14 +27,14 @@ func fnProxyCommand(s *cli.Streams) *cobra.Command {
 	var listen, tokenFile, keyFile string
 	var worker bool
 	cmd := &cobra.Command{
-		Use: "proxy", Short: "Let programs in any language call a project, with plain HTTP on this machine",
-		Long: `Takes plain HTTP requests on this machine, and seals them as 'claviger fn call' does: for the runtime and the code of ` + deploymentFile + `.
+		Use: "proxy", Short: "Run a local HTTP proxy that lets any program call a project",
+		Long: `Accepts plain HTTP requests on this machine, and encrypts them for the runtime and code that are pinned in ` + deploymentFile + `.
 
 POST /call/FUNCTION takes a JSON array of arguments. With --worker, every request goes to the project's worker. Each request needs the
 header Claviger-Token with the content of the token file, which is new after each start. Browsers are refused.
 
-The header Claviger-Outcome says whether the call has happened. A response with Claviger-Error is no answer of the project.
---timeout bounds each call. See docs/how-to/proxy.md.`,
+The header Claviger-Outcome reports whether the call ran. A response with Claviger-Error does not come from the project.
+--timeout limits each call. See docs/how-to/proxy.md.`,
 		Example: `  claviger fn proxy --dir passwords
   claviger fn proxy --dir notes --worker --listen unix:notes/proxy.sock`,
 		Args: noArguments,
@@ -64,7 +64,7 @@ The header Claviger-Outcome says whether the call has happened. A response with 
 	flags.BoolVar(&worker, "worker", false, "the project is a worker: pass every request on to it")
 	flags.BoolVar(&p.logs, "logs", false, "print the log of each successful call to standard error; it may hold secrets")
 	flags.StringVar(&keyFile, "key", "", "`file` with the key that the project's owner gave you, if its callers need one")
-	flags.BoolVar(&p.f.registered, "registered", false, "refuse a host that keeps the project without a register in the cluster: it could put back older data")
+	flags.BoolVar(&p.f.registered, "registered", false, "refuse a host that does not protect the project with a rollback register")
 	return cmd
 }
 
@@ -149,7 +149,7 @@ func (p *proxiedProject) after(logs []client.LogLine, truncated bool, err error)
 	case errors.Is(err, client.ErrCodeHashMismatch):
 		return fmt.Errorf("%w\nIf you trust the new code, get its %s, and start the proxy again", err, deploymentFile)
 	case errors.Is(err, client.ErrOlderState):
-		return fmt.Errorf("%w\nThe function host has to put the newest data back. If that is lost, stop the proxy, and run 'claviger fn call' or 'fetch' once with --%s", err, acceptFlag)
+		return fmt.Errorf("%w\nThe function host must restore the latest data. If that is lost, stop the proxy, and run 'claviger fn call' or 'fetch' once with --%s", err, acceptFlag)
 	case errors.Is(err, engine.ErrNoFunction): // advise would build the project
 		return err
 	}

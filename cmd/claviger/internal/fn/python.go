@@ -95,7 +95,7 @@ func (f *fnFlags) buildPython(s *cli.Streams, p *fnProject) (_ *fnCode, err erro
 	}
 	code := c.Encode()
 	if most := p.mostCode(); int64(len(code)) > most {
-		return nil, fmt.Errorf("the code has %d bytes in %d files, and at most %d can be deployed. Most of it: %s\n%s",
+		return nil, fmt.Errorf("the code has %d bytes in %d files, but at most %d can be deployed. Largest parts: %s\n%s",
 			len(code), len(c.Files), most, pack.Largest(c.Files), p.roomForCode())
 	}
 	return &fnCode{code: code, name: p.Entry, python: c}, nil

@@ -18,7 +18,7 @@ func printStarted(s *cli.Streams, id client.Invocation, err error) error {
 	case client.OutcomeNotHappened:
 		return err
 	case client.OutcomeUnknown:
-		return fmt.Errorf("whether the call was taken is unknown; 'claviger fn result %s' says it: %w", id, err)
+		return fmt.Errorf("it is unknown whether the call was accepted; check with 'claviger fn result %s': %w", id, err)
 	}
 	out := struct {
 		Invocation string         `json:"invocation"`
@@ -32,15 +32,14 @@ func fnResultCommand(s *cli.Streams) *cobra.Command {
 	var seen fnSeen
 	var wait bool
 	cmd := &cobra.Command{
-		Use: "result ID", Short: "Print what came of a call that nobody waited for",
-		Long: `Prints the result of 'claviger fn call --async', as that command would have without --async. Whoever has the id gets it, for a
-day.`,
+		Use: "result ID", Short: "Print the result of an asynchronous call",
+		Long:    `Prints the result of 'claviger fn call --async'. Anyone with the call's id can fetch the result for one day.`,
 		Example: "  claviger fn result --dir passwords --sim tour/world.json 0f3c6a52e1b84d2f9a7745b0c1d2e3f4",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			id, err := client.ParseInvocation(args[0])
 			if err != nil {
-				return cli.Usagef("%.40q is no id: 'claviger fn call --async' prints one, of 32 hex digits", args[0])
+				return cli.Usagef("%.40q is not a valid id: 'claviger fn call --async' prints one, of 32 hex digits", args[0])
 			}
 			ctx, cancel, err := f.cluster.Limited(cmd.Context())
 			if err != nil {
@@ -56,7 +55,7 @@ day.`,
 			for ; wait && errors.Is(err, client.ErrPending); result, err = c.Result(ctx, id) {
 				select {
 				case <-ctx.Done():
-					return withOutcome(fmt.Errorf("the call has not ended after %v; ask again, or give it a longer --timeout", f.cluster.Timeout), err)
+					return withOutcome(fmt.Errorf("the call has not finished after %v; try again, or use a longer --timeout", f.cluster.Timeout), err)
 				case <-time.After(askAgain):
 				}
 			}

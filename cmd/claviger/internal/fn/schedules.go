@@ -25,7 +25,7 @@ func (s *fnSchedule) parse(where string) (out client.Schedule, err error) {
 	out = client.Schedule{Cron: strings.Join(strings.Fields(s.Cron), " "), Function: s.Call, Args: json.RawMessage(s.With)}
 	if s.Every != "" {
 		if out.Every, err = time.ParseDuration(strings.ReplaceAll(s.Every, " ", "")); err != nil || out.Every <= 0 {
-			return out, cli.Usagef("%s: every: %.40q is no interval: write it as in 15m or 24h", where, s.Every)
+			return out, cli.Usagef("%s: every: %.40q is not a valid interval: use the form 15m or 24h", where, s.Every)
 		}
 	}
 	return out, nil
@@ -70,7 +70,7 @@ func writeJSON(out *bytes.Buffer, n *yaml.Node) error {
 		out.Write(text)
 		return err
 	}
-	return fmt.Errorf("line %d: with: no value that JSON has", n.Line)
+	return fmt.Errorf("line %d: with: not a JSON value", n.Line)
 }
 
 // writeList writes a list, or the pairs of an object.

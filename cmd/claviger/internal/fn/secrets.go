@@ -22,7 +22,7 @@ import (
 )
 
 func fnSecretCommand(s *cli.Streams) *cobra.Command {
-	return cli.Group("secret", "Give a project's functions secrets, which they read as env.NAME", secretPutCommand(s), secretListCommand(s), secretDeleteCommand(s))
+	return cli.Group("secret", "Manage the secrets that a project's functions read as env.NAME", secretPutCommand(s), secretListCommand(s), secretDeleteCommand(s))
 }
 
 func secretPutCommand(s *cli.Streams) *cobra.Command {
@@ -31,8 +31,8 @@ func secretPutCommand(s *cli.Streams) *cobra.Command {
 	var notes []string
 	cmd := ownerCommand(s, &cobra.Command{
 		Use: "put [NAME]", Short: "Set one secret from a file or standard input, or all of a .env file",
-		Long: `Signs the secrets with the owner's key, and seals them to the runtime. Functions get them from the next call on, and so does all
-code that you deploy later. A value has up to 64 KiB, and is kept byte for byte. The project's other secrets stay.`,
+		Long: `Signs the secrets with the owner's key and encrypts them for the runtime. They are available from the next call on, also
+to code that you deploy later. A value can have up to 64 KiB and is stored byte for byte. Other secrets are unchanged.`,
 		Example: `  claviger fn secret put API_KEY --file key.txt --dir passwords --sim tour/world.json
   claviger fn secret put --env-file .env --dir passwords --sim tour/world.json`,
 		Args: cobra.ArbitraryArgs, // cobra's errors would quote a value
@@ -131,7 +131,7 @@ func withoutKind(err error) string {
 func oddities(value []byte) []string {
 	notes := files.Oddities(value)
 	if !utf8.Valid(value) {
-		notes = append(notes, "is not UTF-8, so functions get bytes and no string")
+		notes = append(notes, "is not UTF-8, so functions get bytes instead of a string")
 	}
 	return notes
 }

@@ -30,7 +30,7 @@ type fnSeen struct {
 }
 
 func (m *fnSeen) register(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&m.accept, acceptFlag, false, "take the project's data as it is, although newer data was seen: what was stored since then is lost")
+	cmd.Flags().BoolVar(&m.accept, acceptFlag, false, "accept a rollback of the project's data, and the loss of later writes")
 }
 
 // recall shows a client what was seen.
@@ -49,7 +49,7 @@ func (m *fnSeen) recall(s *cli.Streams, dir string, c *client.Client) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("%s does not say which data was seen last; restore it, or call once with --%s: %w", m.name, acceptFlag, err)
+		return fmt.Errorf("cannot read the last seen state from %s; restore the file, or call once with --%s: %w", m.name, acceptFlag, err)
 	}
 	return nil
 }
@@ -71,7 +71,7 @@ func (m *fnSeen) keep(s *cli.Streams, c *client.Client) {
 		}
 	}
 	if err != nil {
-		fmt.Fprintf(s.Err, "%s cannot be written, so the next call will not notice if the function host has put back older data: %v\n", m.name, err)
+		fmt.Fprintf(s.Err, "%s cannot be written, so the next call will not detect a rollback: %v\n", m.name, err)
 	}
 }
 
@@ -79,10 +79,10 @@ func (m *fnSeen) keep(s *cli.Streams, c *client.Client) {
 func (m *fnSeen) explain(err error) error {
 	switch {
 	case errors.Is(err, client.ErrOlderState):
-		return fmt.Errorf("%w\nNothing ran. Whoever runs the function host has to put the newest data back. If it was lost, and you accept that everything stored since is gone, call with --%s",
+		return fmt.Errorf("%w\nNothing ran. The function host's operator must restore the latest data. If it was lost and you accept that, call with --%s",
 			err, acceptFlag)
 	case errors.Is(err, client.ErrOutdated) && m.before != nil:
-		return fmt.Errorf("%w\nA later runtime has answered from here before, and this one cannot say whether its data is older. If you trust it all the same, call with --%s", err, acceptFlag)
+		return fmt.Errorf("%w\nA newer runtime has answered before, and this older one cannot prove that its data is current. To trust it anyway, call with --%s", err, acceptFlag)
 	}
 	return err
 }

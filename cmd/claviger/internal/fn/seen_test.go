@@ -285,7 +285,7 @@ func TestRestoredProject(t *testing.T) {
 	f.copy("backup", "restored")
 	host = f.start("two", "restored")
 	command := acceptance(t, refusal())
-	if code, out, errs := claviger(t, f.env, command...); code != 0 || !strings.Contains(out, "Nothing was signed") || !strings.Contains(out, "gives up version") {
+	if code, out, errs := claviger(t, f.env, command...); code != 0 || !strings.Contains(out, "Nothing was signed") || !strings.Contains(out, "discards its current version") {
 		t.Fatalf("%s%s", out, errs)
 	}
 	refusal() // nobody has signed

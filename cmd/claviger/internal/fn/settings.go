@@ -63,7 +63,7 @@ func codeHashes(where string, texts []string) (list []client.CodeHash, err error
 		var h client.CodeHash
 		if text = strings.ToLower(strings.TrimSpace(text)); text != sharedData {
 			if h, err = client.ParseCodeHash(text); err != nil {
-				return nil, cli.Usagef("%s: %.80q is no code hash: 'claviger fn hash' prints one, and %s has that of the code in force", where, text, deploymentFile)
+				return nil, cli.Usagef("%s: %.80q is not a valid code hash: 'claviger fn hash' prints one, and %s has the hash of the deployed code", where, text, deploymentFile)
 			}
 		}
 		list = append(list, h)

@@ -23,7 +23,7 @@ export async function request(input, init) {
 	const r = new Request(typeof input === 'string' ? new URL(input, 'http://localhost') : input, init);
 	const headers = Array.from(r.headers, (field) => field.map(toWire)), body = btoa(codesOf(await r.bytes()));
 	const answer = await call('fetch', { worker: 1, method: r.method, url: r.url, headers, body });
-	if (answer?.worker !== 1) throw new TypeError("the project is no worker: write 'worker: true' into project.yaml");
+	if (answer?.worker !== 1) throw new TypeError("the project is not a worker: write 'worker: true' into project.yaml");
 	return new Response(answer.body === undefined ? null : bytesOf(atob(answer.body)),
 		{ status: answer.status, statusText: fromWire(answer.statusText), headers: answer.headers.map((field) => field.map(fromWire)) });
 }

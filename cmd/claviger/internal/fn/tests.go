@@ -29,7 +29,7 @@ func fnTestCommand(s *cli.Streams) *cobra.Command {
 	var logs bool
 	cmd := &cobra.Command{
 		Use: "test [FUNCTION [JSON...]]", Short: "Run the project's tests, or one function, on this machine",
-		Long: `Runs the code in the engine of production, with the limits of ` + projectFile + ` and the servers that it lists. It needs neither a
+		Long: `Runs the code in the production engine, with the limits in ` + projectFile + ` and the servers that it lists. It needs neither a
 cluster nor a function host. Each test begins without data, and nothing is kept.
 
 The tests are the functions that files called *.test.js or *.test.ts export; one passes unless it throws. Such a file imports the
@@ -56,7 +56,7 @@ unittest.TestCase. They import call from claviger.testing.`,
 				return fnRun(cmd.Context(), s, &f, args[0], array)
 			}
 			if argsFile != "" {
-				return cli.Usagef("--args goes with the name of a function")
+				return cli.Usagef("--args requires the name of a function")
 			}
 			return fnTest(cmd.Context(), s, &f, logs)
 		},
@@ -64,7 +64,7 @@ unittest.TestCase. They import call from claviger.testing.`,
 	cmd.Flags().StringVar(&f.dir, "dir", ".", "project `directory`")
 	cmd.Flags().StringVar(&argsFile, "args", "", "read the function's arguments as one JSON array from this `file`; - is standard input")
 	cmd.Flags().StringVar(&f.envFile, "env-file", "", "give the functions the secrets of this .env `file`")
-	cmd.Flags().BoolVar(&logs, "logs", false, "print what tests that pass have logged, too")
+	cmd.Flags().BoolVar(&logs, "logs", false, "also print the logs of passing tests")
 	return cmd
 }
 

@@ -57,7 +57,7 @@ func readModule(s *cli.Streams, name string) ([]byte, error) {
 	case err != nil:
 		return nil, err
 	case !bytes.HasPrefix(code, []byte("\x00asm")):
-		return nil, cli.Usagef("%s is no WebAssembly module in the binary format", name)
+		return nil, cli.Usagef("%s is not a WebAssembly module in the binary format", name)
 	case len(code) <= client.MaxCode:
 		return code, nil
 	}
@@ -65,7 +65,7 @@ func readModule(s *cli.Streams, name string) ([]byte, error) {
 	w, _ := gzip.NewWriterLevel(&packed, gzip.BestCompression) // a valid level
 	_, _ = w.Write(code)                                       // a buffer takes everything
 	if _ = w.Close(); packed.Len() > client.MostCode {
-		return nil, fmt.Errorf("%s has %d bytes in gzip, and at most %d can be deployed\n%s", name, packed.Len(), client.MostCode, smaller)
+		return nil, fmt.Errorf("%s has %d bytes in gzip, but at most %d can be deployed\n%s", name, packed.Len(), client.MostCode, smaller)
 	}
 	return packed.Bytes(), nil
 }

@@ -63,7 +63,7 @@ func TestReadModule(t *testing.T) {
 		"small":     {content: header, begins: header},
 		"large":     {content: header + strings.Repeat("x", 4<<20), begins: "\x1f\x8b"},
 		"too large": {content: header + string(noise), fails: "Strip it"},
-		"text":      {content: "(module)", fails: "no WebAssembly module"},
+		"text":      {content: "(module)", fails: "not a WebAssembly module"},
 	} {
 		file := filepath.Join(t.TempDir(), "plugin.wasm")
 		clitest.Write(t, file, tc.content)

@@ -41,7 +41,7 @@ func (v *fnEnvValue) UnmarshalYAML(n *yaml.Node) error {
 	}
 	var out bytes.Buffer
 	if err := writeJSON(&out, n); err != nil {
-		return fmt.Errorf("line %d: env: want kv, or a value that JSON has", n.Line)
+		return fmt.Errorf("line %d: env: want kv, or a JSON value", n.Line)
 	}
 	v.json = out.Bytes()
 	return checkNumbers(n)
@@ -82,7 +82,7 @@ func (w *fnWorker) worker(forTests bool) (*bundle.Worker, error) {
 	for _, name := range slices.Sorted(maps.Keys(w.Env)) {
 		switch v := w.Env[name]; {
 		case client.CheckSecret(name, nil) != nil:
-			return nil, cli.Usagef(`%s: env: %.40q is no name: use ASCII letters, digits and "_", and begin with no digit`, projectFile, name)
+			return nil, cli.Usagef(`%s: env: %.40q is not a valid name: use ASCII letters, digits and "_", and begin with no digit`, projectFile, name)
 		case v.namespace:
 			out.Namespaces = append(out.Namespaces, name)
 		case v.json == nil:

@@ -288,7 +288,7 @@ func TestEnvIsPartOfTheCode(t *testing.T) {
 		t.Errorf("a worker has exports of cloudflare:workers that it does not import, or %v", err)
 	}
 	for lines, want := range map[string]string{
-		"env: {A: }": "has no value", "env: {a-b: x}": "is no name", "env: {V: 1.10}": "in quotes", "env: {ID: 12345678901234567890}": "in quotes",
+		"env: {A: }": "has no value", "env: {a-b: x}": "is not a valid name", "env: {V: 1.10}": "in quotes", "env: {ID: 12345678901234567890}": "in quotes",
 		"env: {A: [1, {v: 1.10}]}": "1.10 would change", "env: {A: {id: [12345678901234567890]}}": "in quotes", "env: {COMMIT: 123e456}": "in quotes",
 		"env: {A: x}\nworker: false": "env is for workers", "env: [A]": "env", "env: {A: x, A: y}": "A",
 	} {

@@ -96,7 +96,7 @@ func (e *endorsement) verify(root *x509.Certificate, now time.Time) error {
 		return fmt.Errorf("the signer's certificate: %w", err)
 	}
 	if signer.Subject.CommonName != SignerName || signer.IsCA {
-		return fmt.Errorf("its signer %.64q is not one for firmware", signer.Subject.CommonName)
+		return fmt.Errorf("its signer %.64q is not a firmware signing key", signer.Subject.CommonName)
 	}
 	roots := x509.NewCertPool()
 	roots.AddCert(root)

@@ -60,19 +60,19 @@ type simGuest struct {
 func (g *simGuest) Register(cmd *cobra.Command) {
 	g.cluster.Streams = g.s
 	flags := cmd.Flags()
-	flags.StringVar(&g.cluster.Sim, "sim", "", connect.WorldHelp+", if --machine is given; without both "+guestProgram+" takes over, for a real TDX guest")
+	flags.StringVar(&g.cluster.Sim, "sim", "", connect.WorldHelp+", if --machine is given; without both "+guestProgram+" handles the command, for a real TDX guest")
 	flags.StringVar(&g.cluster.Cluster, "cluster", "", connect.ClusterHelp)
 	flags.StringVar(&g.image.Machine, "machine", "", "`name` of the simulated machine that the guest runs on")
 	flags.StringVar(&g.image.Kind, "kind", "tdx", "`kind` of the simulated guest: tdx, snp, azure-snp, azure-tdx, nitro-tpm or nitro")
 	flags.StringVar(&g.image.Image.Name, "image", "", "`name` of the guest's image")
-	flags.StringVar(&g.image.Image.Version, "image-version", "1", "`version` of the image: another one has another measurement")
-	flags.BoolVar(&g.image.OutOfDate, "out-of-date-tcb", false, "give the machine firmware that has missed an update")
+	flags.StringVar(&g.image.Image.Version, "image-version", "1", "`version` of the image; each version has a different measurement")
+	flags.BoolVar(&g.image.OutOfDate, "out-of-date-tcb", false, "simulate a machine with outdated firmware")
 }
 
 // Open implements guest.Source.
 func (g *simGuest) Open(context.Context) (*platform.Place, string, error) {
 	if connect.WorldFile(g.s, g.cluster.Sim) == "" && g.image.Machine == "" {
-		return nil, "", cli.Usagef("in a TDX guest, install %s beside this program: it has no simulator and does this; elsewhere, play a guest with --sim, --machine and --image", guestProgram)
+		return nil, "", cli.Usagef("in a real guest, install %s next to this program to run this command; elsewhere, simulate a guest with --sim, --machine and --image", guestProgram)
 	}
 	t, err := g.cluster.Open()
 	if err != nil {

@@ -24,13 +24,13 @@ func assurancesOf(q *attest.Quote) *assurances {
 
 func (a *assurances) write(table *cli.Rows) {
 	if a.StatelessTPM {
-		table.Add("virtual TPM", "is made anew at each start")
+		table.Add("virtual TPM", "is recreated at each boot")
 	} else {
 		table.Add("virtual TPM", "may have its state from the host, which can then sign any PCRs")
 	}
 	if a.BoundReport {
-		table.Add("report", "is new for each quote. The lines below demand that, so start your programs with %s=1 too", platform.BoundReportVariable)
+		table.Add("report", "is new for each quote. The lines below require that, so start your programs with %s=1 too", platform.BoundReportVariable)
 	} else {
-		table.Add("report", "is used again. With %s=1 each quote has a new one", platform.BoundReportVariable)
+		table.Add("report", "is reused. With %s=1 each quote has a new one", platform.BoundReportVariable)
 	}
 }

@@ -80,20 +80,20 @@ func Command(s *cli.Streams) *cobra.Command {
 func CommandOn(s *cli.Streams, machine platform.Options) *cobra.Command {
 	f := flags{machine: machine}
 	cmd := &cobra.Command{
-		Use: "here", Short: "Say what this machine offers, what is missing, and which policy lets it in",
-		Long: `Looks for a TEE on this machine: an Intel TDX or AMD SEV-SNP guest, a confidential VM on Azure, an EC2 instance with NitroTPM, a Nitro
-Enclave, or a processor with SGX. It asks for evidence, and verifies that with what the makers publish now. Where something is missing,
-it names the step that mends it.
+		Use: "here", Short: "Detect this machine's TEE, verify its evidence and print its constraint",
+		Long: `Detects an Intel TDX or AMD SEV-SNP guest, an Azure confidential VM, an EC2 instance with NitroTPM, a Nitro Enclave or
+an SGX processor. The command requests evidence, verifies it against the vendor's current collateral, and explains how
+to fix anything that is missing.
 
-It prints the constraint that exactly the code satisfies which runs here, and the lines for a policy. Run it on a machine that you trust for
-the moment: the constraint lets in what runs there. Restart a new VM once before, because its first boot can change what is measured.
-On Azure's AMD machines it also prints both with the signer of the paravisor in place of its measurement.
+It prints the constraint and the policy entry that match the running code, so run it on a machine that you currently
+trust. Reboot a new VM once beforehand, because the first boot can change its measurements. On Azure's AMD machines, it
+also prints variants that pin the paravisor's signer instead of its measurement.
 
-With --machine it plays a machine of the simulator.
+With --machine, it uses a simulated machine.
 
-Exit code 0 means that evidence comes and verifies, 1 that it does not.`,
+The exit code is 0 if evidence is available and verifies, and 1 otherwise.`,
 		Example: `  claviger here
-  claviger here --report here.json  # for somebody who helps
+  claviger here --report here.json  # to attach to a support request
   claviger here --machine laptop --image orders --kind snp`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -111,13 +111,13 @@ Exit code 0 means that evidence comes and verifies, 1 that it does not.`,
 	set := cmd.Flags()
 	set.StringVar(&f.cluster.Sim, "sim", "", connect.WorldHelp+", if --machine is given")
 	f.image.Register(cmd)
-	set.StringVar(&f.collateral.Dir, "collateral", "", "`directory` that keeps what the makers publish; default one in your cache")
-	set.BoolVar(&f.collateral.Offline, "offline", false, "use that directory alone")
+	set.StringVar(&f.collateral.Dir, "collateral", "", "`directory` for the vendors' collateral; default one in your cache directory")
+	set.BoolVar(&f.collateral.Offline, "offline", false, "use only the collateral in that directory")
 	set.StringVar(&f.collateral.URL, "url", "", "base `URL` of a PCCS, in place of Intel's service")
-	set.StringVar(&f.collateral.CAFile, "ca-file", "", "`file` with the certificate that vouches for the PCCS")
+	set.StringVar(&f.collateral.CAFile, "ca-file", "", "`file` with the certificate of the PCCS or its CA")
 	set.StringVar(&f.collateral.AMDURL, "amd-url", "", "base `URL` in place of AMD's service")
 	set.BoolVar(&f.kernelHashes, "kernel-hashes", false, "the host adds the hashes of kernel, initial file system and command line to the measurements of SEV-SNP guests (QEMU: kernel-hashes=on)")
-	set.StringVar(&f.report, "report", "", "write all that was found to this `file`, with the evidence; it identifies the machine, and holds no secret")
+	set.StringVar(&f.report, "report", "", "write the findings to this `file`, with the evidence; it identifies the machine, and holds no secret")
 	set.DurationVar(&f.timeout, "timeout", 2*time.Minute, "give up after this long")
 	return cmd
 }
@@ -159,9 +159,9 @@ func (f *flags) run(ctx context.Context, s *cli.Streams) error {
 	}
 	switch {
 	case !v.Ready:
-		return errors.New("no evidence comes on this machine")
+		return errors.New("this machine produces no attestation evidence")
 	case !v.Verified:
-		return errors.New("evidence comes, and others would refuse it now")
+		return errors.New("this machine produces evidence, but it fails verification")
 	}
 	return nil
 }
@@ -270,8 +270,8 @@ func (v *view) judge(ctx context.Context, r *platform.Report, root attest.Root, 
 	}
 }
 
-const firmwareTrust = `If QEMU adds the kernel to the measurement, run this command with --kernel-hashes. Else this machine proves its firmware only.
-Everybody who can start such a machine then gets the keys, so use what follows for a first look, and for no secret.`
+const firmwareTrust = `If QEMU measures the kernel, run this command with --kernel-hashes. Otherwise this machine proves its firmware only.
+Anyone who can start such a machine would get the keys, so use the following only for testing.`
 
 // nameFirmware says how a policy names an SEV-SNP guest whose kernel is unknown.
 func (v *view) nameFirmware(q *attest.Quote) {
@@ -307,7 +307,7 @@ func (v *view) verify(ctx context.Context, q *attest.Quote, quote []byte, root a
 	}
 	collateral, err := source(ctx, quote)
 	if err != nil {
-		return fmt.Errorf("what the makers publish about this machine cannot be had: %w", err)
+		return fmt.Errorf("cannot obtain the vendor's collateral for this machine: %w", err)
 	}
 	verified, err := verifier.Verify(q, collateral, time.Now())
 	if err != nil {
@@ -316,7 +316,7 @@ func (v *view) verify(ctx context.Context, q *attest.Quote, quote []byte, root a
 	claims := verified.Claims()
 	v.TCB, v.Advisories = claims.TCB.Status, claims.TCB.Advisories
 	if claims.Debug {
-		return errors.New("the machine is in debug mode, where its host reads its memory: start it without")
+		return errors.New("the machine is in debug mode, where its host can read its memory: restart it without debug mode")
 	}
 	v.Verified = true
 	return nil
@@ -330,7 +330,7 @@ func (v *view) write(w io.Writer) {
 		return
 	}
 	table.Add("machine", "%s", v.Title)
-	table.Add("evidence", "came after %.2f s", v.Seconds)
+	table.Add("evidence", "obtained in %.2f s", v.Seconds)
 	switch {
 	case v.Verified && v.tee.OnAWS():
 		table.Add("verified", "yes")
@@ -350,7 +350,7 @@ func (v *view) write(w io.Writer) {
 	if v.tee.OnAWS() {
 		v.writeAWS(&table)
 	} else if v.NoNodes {
-		table.Add("nodes", "cannot run here, because the evidence names no chip. Found the cluster in another place")
+		table.Add("nodes", "cannot run here, because the evidence has no chip id. Bootstrap the cluster on another platform")
 	}
 	if v.Unnamed != "" {
 		table.Add("constraint", "none: %s", v.Unnamed)
@@ -367,7 +367,7 @@ func (v *view) write(w io.Writer) {
 		fmt.Fprint(w, "\nBind keys to a policy, never to this constraint. The provider's next firmware changes it, and such keys are then lost.\n")
 	}
 	if v.BySigner != nil {
-		v.BySigner.write(w, "Or name the paravisor by its signer. Then nobody waits when Azure updates it.\n", !v.NoNodes)
+		v.BySigner.write(w, "Alternatively, pin the paravisor by its signer, so that Azure's updates need no approval.\n", !v.NoNodes)
 	}
 }
 

@@ -161,7 +161,7 @@ func Read(s *cli.Streams, path string) (entries []Entry, damage []error, err err
 		switch {
 		case len(bytes.TrimSpace(text)) == 0:
 		case json.Unmarshal(text, &l) != nil || l.Version == 0:
-			damage = append(damage, fmt.Errorf("%s is truncated, or is no journal entry", e.Origin))
+			damage = append(damage, fmt.Errorf("%s is truncated, or is not a valid journal entry", e.Origin))
 		case l.Version != formatVersion:
 			damage = append(damage, fmt.Errorf("%s needs a later release of claviger", e.Origin))
 		case sha256.Sum256(l.Entry) != l.SHA256 || json.Unmarshal(l.Entry, &e) != nil:

@@ -23,11 +23,11 @@ func keyMovedCommand(s *cli.Streams) *cobra.Command {
 	var allAsked bool
 	var asked []string
 	cmd := stepCommand(s, &f, govern.MoveHolders, &cobra.Command{
-		Use: "moved POLICY [HOLDER...]", Short: "Say that the data of holders has moved to another version",
-		Long: `Encrypt the data again first. The holders then no longer prevent the retirement of earlier versions, and a holder of the kind program
-gets the key of this version. The same command with the earlier counter takes that back.
+		Use: "moved POLICY [HOLDER...]", Short: "Record that holders have re-encrypted their data with another key version",
+		Long: `Re-encrypt the data first. These holders then no longer block the retirement of earlier versions, and a holder of the
+kind program receives this version of its key. To undo this, run the command with the earlier version.
 
-HOLDER is of the kind program, named, asked or build, as 'claviger key inventory' shows it.`,
+HOLDER is a program, named, asked or build entry from 'claviger key inventory'.`,
 		Example: `  claviger key moved acme/orders program:db --counter 2 --cluster cluster.json --key ~/.ssh/id_ed25519
   claviger key moved acme/orders --all-asked --counter 2 --cluster cluster.json --key ~/.ssh/id_ed25519`,
 		Args: cobra.MinimumNArgs(1),
@@ -50,16 +50,16 @@ HOLDER is of the kind program, named, asked or build, as 'claviger key inventory
 		case to.Counter == 0:
 			return cli.Usagef("--counter is missing: write the version that the data has now, from %d to %d", p.Retired+1, p.Counter)
 		case to.Counter > p.Counter:
-			return cli.Usagef("--counter %d: write the version that the data has now, from %d to %d", to.Counter, p.Retired+1, p.Counter)
+			return cli.Usagef("--counter %d: use the version that the data has now, from %d to %d", to.Counter, p.Retired+1, p.Counter)
 		case st.Holders == "":
-			return cli.Usagef("there is no holder to move: name one as 'claviger key inventory %s' shows it", p.Name)
+			return cli.Usagef("there is no holder to move: specify one as 'claviger key inventory %s --key YOUR_KEY' shows it", p.Name)
 		case programs && to.Generation == 0 && p.RootOf(to.Counter) < st.newestRoot:
-			return cli.Usagef("--generation is missing: since a recovery, counter %d has several keys. For version 2.%[1]d of 'claviger run', write --generation 2. "+
-				"For apps and transit, write --generation 1", to.Counter)
+			return cli.Usagef("--generation is missing: since a recovery, version %d has several keys. "+
+				"For version 2.%[1]d of 'claviger run', write --generation 2. For apps and transit, write --generation 1", to.Counter)
 		}
 		return nil
 	})
-	cmd.Flags().Uint64Var(&to.Counter, "counter", 0, "`counter` of the version that the data has now")
+	cmd.Flags().Uint64Var(&to.Counter, "counter", 0, "key `version` with which the data is now encrypted")
 	cmd.Flags().Uint64Var(&to.Generation, "generation", 0, "root `generation` of that version; the command says when it is needed")
 	cmd.Flags().BoolVar(&allAsked, "all-asked", false, "also move all holders that were refused an earlier version")
 	return cmd
@@ -102,18 +102,18 @@ func keyHandOverCommand(s *cli.Streams) *cobra.Command {
 	var reject bool
 	var offers []offer
 	cmd := stepCommand(s, &f, govern.SettleHandover, &cobra.Command{
-		Use: "handover POLICY [NAME...]", Short: "Accept keys that a build without a policy offers",
-		Long: `A build that has data under its own keys offers these keys to a policy. All builds of the policy get them when the approvers have
-signed. Accept only offers that you expect: the offering build knows these keys for ever, also after you shut it out.
+		Use: "handover POLICY [NAME...]", Short: "Migrate keys to a policy by accepting a build's offer",
+		Long: `A build whose data is encrypted with its own keys can offer these keys to a policy. Once the approvers sign, every build that the
+policy allows can obtain them. Accept only offers that you expect: the offering build still knows the keys after it is revoked.
 
-Without --offer, the command lists the offers and signs none. Only approvers are told, so it needs --key. NAME limits it to these keys.`,
+Without --offer, the command lists the offers and changes nothing. Listing requires an approver's --key. NAME selects specific keys.`,
 		Example: `  claviger key handover acme/orders --cluster cluster.json --key ~/.ssh/id_ed25519
   claviger key handover acme/orders --offer 4fe6… --cluster cluster.json --key ~/.ssh/id_ed25519`,
 		Args: cobra.MinimumNArgs(1),
 	}, func(st *keyStep, _ []string) error {
 		at := slices.IndexFunc(offers, func(o offer) bool { return o.Hash == chosen })
 		if at < 0 {
-			return fmt.Errorf("no such offer waits: it was signed, rejected or changed; look again without --offer")
+			return fmt.Errorf("no such offer is pending: it was accepted, rejected or changed; list the offers again without --offer")
 		}
 		st.Handover = offers[at].Handover
 		st.Handover.Reject = reject
@@ -131,7 +131,7 @@ Without --offer, the command lists the offers and signs none. Only approvers are
 		return s.Print(map[string]any{"offers": offers}, func(w io.Writer) { writeOffers(w, offers, args, reject) })
 	}
 	cmd.Flags().StringVar(&chosen, "offer", "", "`hash` of the offer to sign, as shown without this flag")
-	cmd.Flags().BoolVar(&reject, "reject", false, "end the offer, so that programs get the policy's own keys")
+	cmd.Flags().BoolVar(&reject, "reject", false, "reject the offer, so that programs get the policy's own keys")
 	return cmd
 }
 
@@ -149,6 +149,6 @@ func writeOffers(w io.Writer, offers []offer, args []string, reject bool) {
 		fmt.Fprintf(w, "\nNothing was signed, so nothing has changed. To sign: %s --offer %s --key …\n\n", command, o.Hash)
 	}
 	if len(offers) == 0 {
-		fmt.Fprintln(w, "No offer waits. A build offers its keys with 'claviger run-key handover', and an app does it at its start.")
+		fmt.Fprintln(w, "No offer is pending. A build offers its keys with 'claviger run-key handover', and an app does it at its start.")
 	}
 }

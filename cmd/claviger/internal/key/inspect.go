@@ -21,9 +21,9 @@ type blobHeader struct {
 func keyInspectCommand(s *cli.Streams) *cobra.Command {
 	return &cobra.Command{
 		Use: "inspect FILE", Short: "Show which key a sealed blob needs",
-		Long: `Shows the header of a blob that an app has sealed with the Go package enclave/seal: the cluster, the constraint or
-policy, and the name and version of the key that opens it. Look before you retire a version of a policy's keys, or give up
-a cluster. It needs no network and verifies nothing: whoever wrote the file chose every value.`,
+		Long: `Shows the header of a blob sealed with the Go package enclave/seal: its cluster, constraint or policy, and key name and
+version. Check this before you retire a key version or decommission a cluster. The command works offline and does not
+verify the header.`,
 		Example: "  claviger key inspect orders.sealed\n  claviger key inspect --json - <orders.sealed | jq -r .constraint",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {

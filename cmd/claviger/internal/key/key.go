@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -25,7 +26,7 @@ import (
 
 // Command returns the group with all its commands.
 func Command(s *cli.Streams) *cobra.Command {
-	return cli.Group("key", "Ask a cluster for keys, rotate and disable those of a policy, see what a sealed blob needs", keyDeriveCommand(s), keyPublicCommand(s), policy.KeyVersionsCommand(s), policy.KeyInventoryCommand(s),
+	return cli.Group("key", "Request keys, and rotate, disable or retire key versions", keyDeriveCommand(s), keyPublicCommand(s), policy.KeyVersionsCommand(s), policy.KeyInventoryCommand(s),
 		keyRotateCommand(s), keyMovedCommand(s), keyDisableCommand(s), keyEnableCommand(s), keyRetireCommand(s), keyHandOverCommand(s), keyInspectCommand(s))
 }
 
@@ -42,9 +43,9 @@ func (f *Flags) Register(cmd *cobra.Command, constraint string) {
 	flags.StringVar(&f.Purpose, "purpose", "", "purpose: raw/1 to raw/64, aes-256, x25519, ed25519, p256 or age")
 	cli.Choices(cmd, "purpose", "aes-256", "x25519", "ed25519", "p256", "age", "raw/16", "raw/32", "raw/64")
 	flags.Uint64Var(&f.version.Generation, "generation", 0, "root generation; 0 is the current one")
-	flags.TextVar(&f.version.GenerationID, "generation-id", api.ID{}, "`id` of the root generation, as printed with a key: refused if the cluster holds another root, whatever its number")
+	flags.TextVar(&f.version.GenerationID, "generation-id", api.ID{}, "expected `id` of the root generation, as printed with a key; the request fails if the cluster's root differs")
 	flags.Lookup("generation-id").DefValue = "" // 64 zeros would tell nobody anything
-	flags.Uint64Var(&f.version.Counter, "counter", 0, "counter of the version; 0 is the current one")
+	flags.Uint64Var(&f.version.Counter, "counter", 0, "key version; 0 is the current one")
 }
 
 // Check finds mistakes before anything is sent.
@@ -69,7 +70,7 @@ func (f *Flags) checkPublic(asAge bool) error {
 		return cli.Usagef("--age needs purpose age, not %s", f.Purpose)
 	}
 	if f.Constraint == "" {
-		return cli.Usagef("--constraint is missing: say which code shall hold the private half")
+		return cli.Usagef("--constraint is missing: specify which code may obtain the private key")
 	}
 	return f.Check()
 }
@@ -101,10 +102,10 @@ func keyDeriveCommand(s *cli.Streams) *cobra.Command {
 	var key Flags
 	var receipt string
 	cmd := &cobra.Command{
-		Use: "derive", Short: "Play a simulated enclave and get its key",
-		Long: `Launches a simulated enclave on a simulated machine, attests it to the cluster over TLS and prints the key it gets.
-Without --constraint the key is bound to exactly the image, so that the same image gets the same key on every machine
-and nothing else gets it. Real enclaves do the same through the Go package kds/client; a key never leaves them.`,
+		Use: "derive", Short: "Request a key as a simulated enclave",
+		Long: `Launches a simulated enclave, attests it to the cluster over TLS, and prints the key that it receives. By default the key is bound to
+this exact image, which gets the same key on every machine, while other code is refused. SEC:STALE in the constraint is the default TCB
+requirement, not an error: it also accepts platforms that await a security update. Real enclaves use the Go package kds/client.`,
 		Example: `  claviger key derive --sim tour/world.json --machine laptop --image orders --name db --purpose aes-256
   claviger key derive --sim tour/world.json --machine laptop --image other --name db --purpose aes-256 \
     --constraint "$(claviger key derive … --json | jq -r .constraint)"    # refused: another measurement`,
@@ -139,8 +140,8 @@ and nothing else gets it. Real enclaves do the same through the Go package kds/c
 	}
 	cluster.Register(s, cmd.Flags())
 	image.Register(cmd)
-	key.Register(cmd, "`text` of the constraint the key is bound to; default exactly the image")
-	cmd.Flags().StringVar(&receipt, "receipt", "", "write the receipt of the release to this `file`; a recovery of the cluster never begins below it")
+	key.Register(cmd, "`text` of the constraint the key is bound to; default this exact image")
+	cmd.Flags().StringVar(&receipt, "receipt", "", "write the key release receipt to this `file`; a recovery can use it to detect a rollback")
 	return cmd
 }
 
@@ -170,6 +171,9 @@ func printDerived(s *cli.Streams, k secret.Key, reply api.KeyReply) error {
 		table.Add("key", "%s", out.Key)
 		table.Add("purpose, name", "%s, %s", out.Purpose, out.Name)
 		table.Add("bound to", "%s", out.Constraint)
+		if strings.Contains(out.Constraint, "SEC:STALE") {
+			table.Add("", "SEC:STALE is the default: it also accepts platforms that await a security update")
+		}
 		table.Add("realm", "%s", out.Realm)
 		addVersion(table, out.Version)
 		table.Add("recorded", "leaf %d of cluster %s, epoch %d; receipt verified", out.LogIndex, out.ClusterID, out.Epoch)
@@ -196,13 +200,13 @@ func keyPublicCommand(s *cli.Streams) *cobra.Command {
 	var asAge, asPEM bool
 	var app string
 	cmd := &cobra.Command{
-		Use: "public", Short: "Get the public half of an asymmetric key, before anyone holds the private one",
-		Long: `Prints the public half of the key that an enclave satisfying the constraint would get. No evidence is needed and no
-such enclave need exist yet: encrypt to whatever code the constraint allows. The reply is signed by the cluster's
-identity key and verified here. With --age it is an ordinary age recipient.
+		Use: "public", Short: "Get the public key of a key pair, without attestation",
+		Long: `Prints the public key whose private key is released to enclaves that satisfy the constraint. No such enclave has to
+exist yet, so you can encrypt data for it in advance. The command verifies the cluster's signature on the response.
+--age prints an age recipient.
 
-Without --generation and --counter it is the version that programs get for the name, so that their data opens after a rotation or a
-recovery. If no program has asked for the name yet, it is the newest version. A key of App.Key needs --app.`,
+By default you get the version that programs receive for this name, even after a rotation or recovery, or the newest
+version if no program has requested it. For a key from App.Key, pass --app.`,
 		Example: `  claviger key public --sim tour/world.json --constraint "C:$MRENCLAVE" --name mail --purpose x25519
   age -r "$(claviger key public --sim tour/world.json --constraint "C:$MRENCLAVE" --name inbox --age)" <plain >sealed.age`,
 		Args: cobra.NoArgs,
@@ -243,7 +247,7 @@ recovery. If no program has asked for the name yet, it is the newest version. A 
 		},
 	}
 	cluster.Register(s, cmd.Flags())
-	key.Register(cmd, "`text` of the constraint that the private half is bound to")
+	key.Register(cmd, "`text` of the constraint that the private key is bound to")
 	cmd.Flags().StringVar(&app, "app", "", "`name` of the app whose code gets the key with App.Key")
 	cmd.Flags().BoolVar(&asPEM, "pem", false, "print the key as PEM and nothing else, as OpenSSL reads it")
 	cmd.Flags().BoolVar(&asAge, "age", false, "print an age recipient and nothing else; implies --purpose age")

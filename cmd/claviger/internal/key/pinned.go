@@ -17,7 +17,7 @@ func versionInUse(ctx context.Context, c *client.Client, req *api.PublicKeyReque
 		return v, "", err
 	}
 	if now.HandedOver {
-		return v, "", fmt.Errorf("programs get the key that an image has handed over as %s: ask with --constraint of that image", req.Name)
+		return v, "", fmt.Errorf("programs get the key that an image has handed over as %s: use that image's --constraint", req.Name)
 	}
 	switch live := now.Live; {
 	case ofApp && !strings.HasPrefix(req.Constraint, "POLICY:"):
@@ -27,7 +27,7 @@ func versionInUse(ctx context.Context, c *client.Client, req *api.PublicKeyReque
 	case now.Loss.To > 0:
 		v, err = keylife.FirstVersion(&keylife.Workload{NewestGeneration: !ofApp}, &keylife.HoldView{Live: live, First: now.First, Loss: now.Loss})
 		if err != nil {
-			return api.Version{}, "", fmt.Errorf("key %s: %w. Start the program first, or name the version", req.Name, err)
+			return api.Version{}, "", fmt.Errorf("key %s: %w. Start the program first, or specify the version", req.Name, err)
 		}
 		note = "No program has this key now. It would get this version, which was the newest before a recovery lost entries."
 	case ofApp:

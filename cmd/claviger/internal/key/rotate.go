@@ -40,7 +40,7 @@ func stepCommand(s *cli.Streams, f *policy.StepFlags, kind govern.Kind, cmd *cob
 				return nil, nil, err
 			}
 			if st.Name = p.Name; st.NeedsDisabling() && v.Now.Level < state.LevelDisabling {
-				return nil, nil, fmt.Errorf("this needs feature level %d, and the cluster is at %d: update all of its nodes first", state.LevelDisabling, v.Now.Level)
+				return nil, nil, fmt.Errorf("this needs feature level %d, but the cluster is at %d: update all of its nodes first", state.LevelDisabling, v.Now.Level)
 			}
 			if err := fill(st, args[1:]); err != nil {
 				return nil, nil, err
@@ -58,17 +58,17 @@ func keyRotateCommand(s *cli.Streams) *cobra.Command {
 	var holders []api.PolicyHolder
 	var changeKeys bool
 	cmd := stepCommand(s, &f, govern.RotateKeys, &cobra.Command{
-		Use: "rotate POLICY", Short: "Give a policy's keys a new version",
-		Long: `Adds a version of the policy's keys. The old versions stay until 'claviger key disable' switches them off.
+		Use: "rotate POLICY", Short: "Create a new version of a policy's keys",
+		Long: `Adds a key version to the policy. Earlier versions remain available until you run 'claviger key disable'.
 
-Apps and function hosts move their stores to the new version by themselves. A disk moves with 'claviger disk rekey'. A key that a program
-was given keeps its version, until 'claviger key moved'. 'claviger key inventory' shows who is still on an old version.
+Apps and function hosts re-encrypt their stores automatically. For a disk, run 'claviger disk rekey'. A program keeps
+receiving its old version until 'claviger key moved'. 'claviger key inventory' shows which workloads still use old versions.
 
-The new version comes from the root of the last recovery, and the statement names that root. If a recovery has lost a rotation, use
-'claviger repair', which knows its root.
+The new version is derived from the root secret of the last recovery, which the statement names. If a recovery has lost a
+rotation, use 'claviger repair', which finds the original root in your journal.
 
-Without a journal, --counter and --generation give an existing version another root. That changes its keys, so stop its workloads first.
-'claviger key inventory' shows which root a refused workload needs.`,
+Without a journal, --counter and --generation assign a different root to an existing version. This changes its keys, so stop
+its workloads first. 'claviger key inventory' shows which root a refused workload needs.`,
 		Example: "  claviger key rotate acme/orders --cluster cluster.json --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(1),
 		PreRunE: func(cmd *cobra.Command, args []string) (err error) {
@@ -99,7 +99,7 @@ Without a journal, --counter and --generation give an existing version another r
 	})
 	cmd.Flags().BoolVar(&changeKeys, "change-keys-unsafe", false, "give an existing version a newer root, although holders use its keys")
 	cmd.Flags().Uint64Var(&version.Generation, "generation", 0, "root `generation` of the new version; by default the cluster chooses")
-	cmd.Flags().Uint64Var(&version.Counter, "counter", 0, "with --generation: the `counter` of a lost rotation that was repeated with the wrong root")
+	cmd.Flags().Uint64Var(&version.Counter, "counter", 0, "with --generation: the `version` of a lost rotation that was repeated with the wrong root")
 	return cmd
 }
 
@@ -116,7 +116,7 @@ func (st *keyStep) checkRootChange(holders []api.PolicyHolder, accepted bool) er
 		}
 	}
 	if len(names) > 0 && st.Generation > root && !accepted {
-		return fmt.Errorf("nothing was signed: this changes the keys of counter %d, which these holders may use: %s.\n"+
+		return fmt.Errorf("nothing was signed: this changes the keys of version %d, which these holders may use: %s.\n"+
 			"To move to a new root, rotate without --counter. If their data needs root %d, add --change-keys-unsafe", st.Counter, strings.Join(names, ", "), st.Generation)
 	}
 	return nil
@@ -126,11 +126,11 @@ func (st *keyStep) checkRootChange(holders []api.PolicyHolder, accepted bool) er
 func (st *keyStep) checkOld(counter uint64) error {
 	switch p := st.policy; {
 	case counter == 0:
-		return cli.Usagef("--counter is missing: name the newest of the old versions, from 1 on; 'claviger key versions %s' lists them", p.Name)
+		return cli.Usagef("--counter is missing: specify the newest of the old versions, from 1 on; 'claviger key versions %s' lists them", p.Name)
 	case counter >= p.Counter:
-		return cli.Usagef("--counter %d: the keys are at %d, which stays; write a lower one, or rotate them first", counter, p.Counter)
+		return cli.Usagef("--counter %d: the current version is %d and must stay available; choose a lower one, or rotate first", counter, p.Counter)
 	case counter <= p.Retired && st.Kind == govern.DisableKeys:
-		return fmt.Errorf("version %d is retired already, and nothing brings it back", counter)
+		return fmt.Errorf("version %d is already retired, which cannot be undone", counter)
 	}
 	st.Counter = counter
 	return nil
@@ -141,11 +141,11 @@ func keyDisableCommand(s *cli.Streams) *cobra.Command {
 	var counter uint64
 	var holders []api.PolicyHolder
 	cmd := stepCommand(s, &f, govern.DisableKeys, &cobra.Command{
-		Use: "disable POLICY", Short: "Switch a policy's old keys off, until 'key enable'",
-		Long: `Keys of the counter, and of all before it, are refused. Nothing is lost: 'claviger key enable' gives the same keys back.
+		Use: "disable POLICY", Short: "Disable old key versions (reversible with 'key enable')",
+		Long: `Makes the cluster refuse the given key version and all earlier ones. Nothing is lost: 'claviger key enable' restores the same keys.
 
-The cluster remembers who asks for a disabled version, and 'claviger key inventory' shows it. So wait until each user of the policy has
-started once. A process keeps a key that it already has in memory.`,
+'claviger key inventory' lists workloads that request a disabled version. A running process keeps the keys in its memory, so the
+list is complete only after every workload has restarted.`,
 		Example: "  claviger key disable acme/orders --counter 1 --cluster cluster.json --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(1),
 		PreRunE: func(cmd *cobra.Command, args []string) (err error) {
@@ -159,23 +159,23 @@ started once. A process keeps a key that it already has in memory.`,
 			return err
 		}
 		if counter <= st.policy.Disabled {
-			return fmt.Errorf("the versions up to %d are disabled already; 'claviger key enable %s' gives them back", st.policy.Disabled, st.Name)
+			return fmt.Errorf("the versions up to %d are already disabled; 'claviger key enable %s' restores them", st.policy.Disabled, st.Name)
 		}
 		for _, h := range holders {
 			if h.Counter > st.policy.Retired && h.Counter <= counter && h.Kind != api.HolderBackup {
-				st.remarks = append(st.remarks, fmt.Sprintf("STOPS %s:%s, which may need counter %d", h.Kind, h.Name, h.Counter))
+				st.remarks = append(st.remarks, fmt.Sprintf("STOPS %s:%s, which may need version %d", h.Kind, h.Name, h.Counter))
 			}
 		}
 		return nil
 	})
-	cmd.Flags().Uint64Var(&counter, "counter", 0, "last `counter` to disable")
+	cmd.Flags().Uint64Var(&counter, "counter", 0, "last `version` to disable")
 	return cmd
 }
 
 func keyEnableCommand(s *cli.Streams) *cobra.Command {
 	return stepCommand(s, new(policy.StepFlags), govern.EnableKeys, &cobra.Command{
-		Use: "enable POLICY", Short: "Switch a policy's disabled keys on again",
-		Long:    "All disabled versions give the same keys as before. Their users go on by themselves. Retired versions do not come back.",
+		Use: "enable POLICY", Short: "Re-enable a policy's disabled key versions",
+		Long:    "Makes all disabled versions available again. Blocked workloads resume automatically. Retired versions cannot be restored.",
 		Example: "  claviger key enable acme/orders --cluster cluster.json --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(1),
 	}, func(st *keyStep, _ []string) error {
@@ -191,21 +191,21 @@ func keyRetireCommand(s *cli.Streams) *cobra.Command {
 	var gone []string
 	var loseData bool
 	cmd := stepCommand(s, new(policy.StepFlags), govern.RetireKeys, &cobra.Command{
-		Use: "retire POLICY", Short: "End a policy's old keys for good",
-		Long: `Keys of the counter, and of all before it, are never released again. Data and backups that are still encrypted with them are lost. This
-cannot be taken back, so use 'claviger key disable' first, and wait. Most sites never need this step.
+		Use: "retire POLICY", Short: "Permanently retire old key versions",
+		Long: `The given key version and all earlier ones are never released again, so data and backups that use them become
+unreadable. This cannot be undone: run 'claviger key disable' first, and wait. Most sites never need to retire keys.
 
-The cluster refuses while a holder needs these keys, and names it. 'claviger key inventory' lists all holders:
+The cluster refuses while a holder still needs these keys. 'claviger key inventory' lists holders of these kinds:
 
-  store     of an app or function host. It moves by itself while it runs
-  disk      moves with 'claviger disk rekey'
-  program   a key of 'run', 'credentials' or users' code. Encrypt its data again, then use 'claviger key moved'
-  named     a version that a program has asked for by itself. The same
-  asked     was refused a disabled version. Enable the version, and move the data. Then the same
-  handover  a key that waits for 'claviger key handover'
-  build     users that the cluster cannot list. Update and restart all users, and check the inventory. Then 'claviger key moved'
+  store     a store of an app or function host, which is re-encrypted automatically while it runs
+  disk      an encrypted disk: run 'claviger disk rekey'
+  program   a key from 'run', 'credentials' or your code: re-encrypt its data, then run 'claviger key moved'
+  named     a version that a program requested explicitly: proceed as for program
+  asked     a workload that was refused a disabled version: enable the version, then proceed as for program
+  handover  a key that awaits 'claviger key handover'
+  build     workloads that the cluster cannot list: update and restart all, check the inventory, then run 'claviger key moved'
 
-Name a holder that is gone for good with --gone.`,
+Use --gone for a holder that no longer exists.`,
 		Example: `  claviger key retire acme/orders --counter 1 --cluster cluster.json --key ~/.ssh/id_ed25519
   claviger key retire acme/orders --counter 1 --gone store:old-app --cluster cluster.json --key ~/.ssh/id_ed25519`,
 		Args:    cobra.ExactArgs(1),
@@ -221,12 +221,12 @@ Name a holder that is gone for good with --gone.`,
 				was = "is NOT disabled now"
 			}
 		}
-		st.remarks = append(st.remarks, fmt.Sprintf("counter %d %s, so the cluster may not know all its users. 'claviger key disable' finds them, and can be taken back", counter, was))
+		st.remarks = append(st.remarks, fmt.Sprintf("version %d %s, so the cluster may not know all workloads that use it. 'claviger key disable' finds them, and can be undone", counter, was))
 		return nil
 	})
-	cmd.Flags().Uint64Var(&counter, "counter", 0, "last `counter` to retire")
-	cmd.Flags().StringArrayVar(&gone, "gone", nil, "`KIND:NAME` of a holder that is gone for good, so that it does not prevent the retirement; may be repeated")
-	cmd.Flags().BoolVar(&loseData, "lose-data-unsafe", false, "retire the keys though holders need them: their data is lost")
+	cmd.Flags().Uint64Var(&counter, "counter", 0, "last `version` to retire")
+	cmd.Flags().StringArrayVar(&gone, "gone", nil, "`KIND:NAME` of a holder that no longer exists, so that it does not prevent the retirement; may be repeated")
+	cmd.Flags().BoolVar(&loseData, "lose-data-unsafe", false, "retire the keys even though holders need them: their data is lost")
 	return cmd
 }
 

@@ -18,7 +18,7 @@ import (
 // Max bounds one line of input, in bytes.
 const Max = 64 << 10
 
-var errUnjudged = errors.New("lines could not be judged; their output lines have stage \"input\" and say why")
+var errUnjudged = errors.New("lines could not be processed; their output lines have stage \"input\" and say why")
 
 // Line is a line of input.
 type Line struct {

@@ -15,9 +15,9 @@ func logKeyCommand(s *cli.Streams) *cobra.Command {
 	var cluster connect.Flags
 	var epoch uint64
 	cmd := &cobra.Command{
-		Use: "key", Short: "Print the key of the log, for witnesses and other tools",
-		Long: `Prints the key that signs the log of key releases, in the form that tools for signed notes take. It comes from the cluster file, without any
-network. Each epoch has a log with a name of its own: witnesses need the new key after a recovery.`,
+		Use: "key", Short: "Print the transparency log's public key, for witnesses and other tools",
+		Long: `Prints the key that signs the transparency log, in signed-note format. It is read offline from the cluster file. Each
+epoch's log has its own name, so witnesses need the new key after a recovery.`,
 		Example: "  claviger log key --cluster cluster.json",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {

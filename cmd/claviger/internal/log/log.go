@@ -19,7 +19,7 @@ const maxReceiptFile = 64 << 10
 
 // Command returns the group with all its commands.
 func Command(s *cli.Streams) *cobra.Command {
-	cmd := cli.Group("log", "The log of key releases")
+	cmd := cli.Group("log", "Publish, monitor and verify the transparency log of key releases")
 	cmd.AddCommand(logVerifyCommand(s), logPublishCommand(s), logWatchCommand(s), logKeyCommand(s))
 	return cmd
 }
@@ -29,15 +29,15 @@ func logVerifyCommand(s *cli.Streams) *cobra.Command {
 	var log, witnesses string
 	cmd := &cobra.Command{
 		Use: "verify RECEIPT", Short: "Check the receipt of a key release offline, and show what it records",
-		Long: `Checks a receipt, a file or - for standard input, without any network: the pinned cluster has signed the head of its log, the
-release stands in that log, and the record is what the log commits to. Then it shows who got which key, and when.
+		Long: `Verifies a receipt offline: the pinned cluster signed the log head, the key release is included in that log, and the
+record matches its commitment. The command then shows who obtained which key, and when. RECEIPT is a file, or - for
+standard input.
 
-Apps keep a receipt with each key ('claviger key derive --receipt', or Receipt in the reply of the Go client). The log itself shows
-nothing of a record to who has no receipt for it.
+Each key comes with a receipt ('claviger key derive --receipt', or Receipt in the Go client). Without its receipt, the
+log reveals nothing about a record.
 
-With --log the receipt must also be of the log that everybody sees, as 'claviger log publish' publishes it: somebody who runs a copy of the
-cluster can give receipts, too, but not into that log. With --witnesses, witnesses have signed that log: without them, who runs the copy
-could show its log to you alone.`,
+--log also checks the receipt against the published log, which detects receipts from a forked cluster. --witnesses
+requires cosignatures on that log, so that the operator of a fork cannot show you a log of its own.`,
 		Example: `  claviger log verify receipt.json --cluster cluster.json
   claviger log verify receipt.json --cluster cluster.json --log https://log.example.com --witnesses witnesses.txt
   claviger log verify - --cluster cluster.json --json <receipt.json`,
@@ -48,7 +48,7 @@ could show its log to you alone.`,
 	}
 	cluster.RegisterOffline(s, cmd.Flags())
 	cmd.Flags().StringVar(&log, "log", "", "directory or `address` of the published log")
-	cmd.Flags().StringVar(&witnesses, "witnesses", "", "`file` with the witnesses of that log, and how many it takes")
+	cmd.Flags().StringVar(&witnesses, "witnesses", "", "`file` with the log's witnesses and their quorum")
 	return cmd
 }
 
@@ -77,7 +77,7 @@ type release struct {
 
 func verifyReceipt(ctx context.Context, s *cli.Streams, cluster *connect.Flags, name, log, witnesses string) error {
 	if log == "" && witnesses != "" {
-		return cli.Usagef("--witnesses names who signs the published log: give --log as well")
+		return cli.Usagef("--witnesses requires --log, the published log that they cosign")
 	}
 	file, err := cluster.PinnedOffline()
 	if err != nil {
@@ -116,7 +116,7 @@ func verifyReceipt(ctx context.Context, s *cli.Streams, cluster *connect.Flags, 
 
 func (r release) write(w io.Writer) {
 	table := cli.Rows{W: w}
-	table.Add("receipt", "genuine: release %d of %d in the log of cluster %s, epoch %d", r.Index, r.LogSize, r.ClusterID, r.Epoch)
+	table.Add("receipt", "genuine: key release %d of %d in the log of cluster %s, epoch %d", r.Index, r.LogSize, r.ClusterID, r.Epoch)
 	if r.Published != "" {
 		table.Add("published", "in the log at %s", r.Published)
 	}
@@ -130,6 +130,6 @@ func (r release) write(w io.Writer) {
 		table.Add("key", "%q for %s, generation %d, realm %s", r.Name, r.Purpose, r.Generation, r.Realm)
 	}
 	table.Add("bound to", "%s", r.Constraint)
-	table.Add("went to", "%s enclave %s", r.TEE, r.Measurement)
+	table.Add("released to", "%s enclave %s", r.TEE, r.Measurement)
 	table.Add("on platform", "%s, TCB %s", r.Platform, r.TCBStatus)
 }

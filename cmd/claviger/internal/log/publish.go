@@ -26,22 +26,22 @@ const (
 func logPublishCommand(s *cli.Streams) *cobra.Command {
 	f := &publishFlags{}
 	cmd := &cobra.Command{
-		Use: "publish DIR", Short: "Publish the log of key releases, for any web server to serve",
-		Long: `Brings the log below DIR up to what the nodes show. Let any web server serve DIR: the log has the form of C2SP (tlog-tiles), which others have
-tools for, and nobody needs to trust who serves it. What it has are commitments, which reveal how many keys were released and nothing else.
+		Use: "publish DIR", Short: "Publish the transparency log as static files",
+		Long: `Updates the log in DIR from the nodes. Any web server can serve DIR, and need not be trusted. The log uses the C2SP
+tlog-tiles format and contains only commitments, which reveal nothing but the number of key releases.
 
-All nodes must show one log. Where the cluster has signed two that do not belong together, the proof is kept in DIR, and the command fails.
+If the cluster has signed two inconsistent logs, the command saves the proof in DIR and fails.
 
---witnesses names witnesses who cosign the head, and how many it takes, in the policy format of C2SP. A head that too few have signed is not
-published. They need the key of the log: 'claviger log key' prints it, a new one after each recovery.`,
+--witnesses takes a C2SP witness policy. A log head is then published only after a quorum of witnesses has cosigned it.
+Witnesses need the key from 'claviger log key', which changes after each recovery.`,
 		Example: `  claviger log publish /srv/log --cluster cluster.json --every 10s
   claviger log publish /srv/log --cluster cluster.json --witnesses witnesses.txt`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error { return f.run(cmd.Context(), s, args[0]) },
 	}
 	f.cluster.Register(s, cmd.Flags())
-	cmd.Flags().StringVar(&f.witnesses, "witnesses", "", "`file` with the witnesses, and how many it takes")
-	cmd.Flags().DurationVar(&f.every, "every", 0, "go on, and publish what is new at this `interval`")
+	cmd.Flags().StringVar(&f.witnesses, "witnesses", "", "`file` with the witnesses and their quorum")
+	cmd.Flags().DurationVar(&f.every, "every", 0, "keep running, and publish new entries at this `interval`")
 	return cmd
 }
 

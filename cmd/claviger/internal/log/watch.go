@@ -26,21 +26,21 @@ var errRecovered = errors.New("THE CLUSTER WAS RECOVERED")
 func logWatchCommand(s *cli.Streams) *cobra.Command {
 	f := &watchFlags{}
 	cmd := &cobra.Command{
-		Use: "watch LOG", Short: "Watch a published log: it must only ever grow",
-		Long: `Checks the log that 'claviger log publish' publishes, LOG being a directory or an address: the pinned cluster has signed its head, and it goes on
-from what was seen last. The command fails when the log was rewritten or went back, when too few witnesses have signed, and once after a
-recovery, saying how many releases were lost. Run it where neither the cluster's hosts nor its operators can change what it remembers.
+		Use: "watch LOG", Short: "Check that a published transparency log is append-only",
+		Long: `Checks that the published log (a directory or URL) is signed by the pinned cluster and extends the last head that was seen. The
+command fails if the log was rewritten or rolled back, or has too few cosignatures. After a recovery it fails once, and reports
+how many key releases were lost. Run it where neither the cluster's hosts nor its operators can modify the --seen file.
 
---seen is the file that it remembers the last head in. --every goes on watching, and writes what is wrong to standard error.`,
+With --every, it keeps watching and reports problems on standard error.`,
 		Example: `  claviger log watch https://log.example.com --cluster cluster.json --seen head.txt
   claviger log watch https://log.example.com --cluster cluster.json --seen head.txt --witnesses witnesses.txt --every 1m`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error { return f.run(cmd.Context(), s, args[0]) },
 	}
 	f.cluster.RegisterOffline(s, cmd.Flags())
-	cmd.Flags().StringVar(&f.seen, "seen", "", "`file` with the last head that was seen; it is made at the first look")
-	cmd.Flags().StringVar(&f.witnesses, "witnesses", "", "`file` with the witnesses, and how many it takes")
-	cmd.Flags().DurationVar(&f.every, "every", 0, "go on, and look at this `interval`")
+	cmd.Flags().StringVar(&f.seen, "seen", "", "`file` that stores the last seen log head; created on the first run")
+	cmd.Flags().StringVar(&f.witnesses, "witnesses", "", "`file` with the witnesses and their quorum")
+	cmd.Flags().DurationVar(&f.every, "every", 0, "keep running, and check at this `interval`")
 	return cmd
 }
 
@@ -95,9 +95,9 @@ func (f *watchFlags) run(ctx context.Context, s *cli.Streams, log string) error 
 			}
 		}
 		if r := sight.Recovered; r != nil {
-			err := fmt.Errorf("%w: epoch %d goes on from epoch %d without its newest %d releases, of %d", errRecovered, sight.Epoch, r.From, r.Lost, r.Kept+r.Lost)
+			err := fmt.Errorf("%w: epoch %d continues from epoch %d without its newest %d key releases, of %d", errRecovered, sight.Epoch, r.From, r.Lost, r.Kept+r.Lost)
 			if r.LostBetween > 0 {
-				err = fmt.Errorf("%w, and without %d releases of the epochs between them", err, r.LostBetween)
+				err = fmt.Errorf("%w, and without %d key releases of the epochs between them", err, r.LostBetween)
 			}
 			return err
 		}

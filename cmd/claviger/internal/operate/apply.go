@@ -81,7 +81,7 @@ For a folder of an earlier release, the first run writes cluster.yaml.`,
 	flags.BoolVar(&a.dryRun, "dry-run", false, "print the plan, and change nothing")
 	flags.BoolVar(&a.yes, "yes", false, "apply the plan and sign its statements without asking")
 	flags.BoolVar(&a.newJoinKey, "new-join-key", false, "replace the join key")
-	flags.BoolVar(&a.TakeOver, "take-over", false, "take a machine without data from another management key")
+	flags.BoolVar(&a.TakeOver, "take-over", false, "take over a machine that has no data and was configured with another management key")
 	flags.DurationVar(&a.hookTimeout, "hook-timeout", 30*time.Minute, "interrupt a hook after this long")
 	return cmd
 }
@@ -209,7 +209,7 @@ func (a *applier) bootstrap(ctx context.Context) error {
 	nodes, err := a.inspectAll(ctx, a.spec.KeyNodes(), door.Admin)
 	for _, m := range nodes {
 		if m.serves() {
-			m.problem = fmt.Errorf("it serves a cluster already. Get %s from the operator who has bootstrapped it, or from a snapshot", door.ClusterFile)
+			m.problem = fmt.Errorf("it already serves a cluster. Get %s from the operator who has bootstrapped it, or from a snapshot", door.ClusterFile)
 		} else if m.problem == nil {
 			m.problem = m.runs(genesis.NodePolicy)
 		}

@@ -48,7 +48,7 @@ func TestBootstrapNeedsPinnedFirmwareAndEachOperator(t *testing.T) {
 		t.Error("the node lacks the new join key")
 	}
 	l.edit(func(s *clusterspec.Spec) { s.Settings = clusterspec.Settings{"min_epoch": 1} })
-	l.says(1, "would end the quorum", apply)
+	l.says(1, "would break the quorum", apply)
 	l.wantRestarts("")
 }
 
@@ -119,10 +119,10 @@ func TestDeadSlowAndForeignNodes(t *testing.T) {
 	l.says(0, "revoke the admin key", apply+" --dry-run")
 	must(t, os.Remove(c.disk+"/access"))
 	rejoin()
-	l.says(1, "obeys another management key", signed)
-	l.says(1, "obeys another management key", "cluster setup @production")
+	l.says(1, "does not accept your management key", signed)
+	l.says(1, "does not accept your management key", "cluster setup @production")
 	c.stop()
-	l.says(1, "gone for good", signed)
+	l.says(1, "permanently gone", signed)
 	silent, err := net.Listen("tcp", c.at(400))
 	must(t, err)
 	l.says(1, "node c: ", "cluster apply @production --yes --timeout 8s")

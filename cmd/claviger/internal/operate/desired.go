@@ -60,7 +60,7 @@ func (d *desired) load(dir string) (err error) {
 		return err
 	}
 	if own := publicKey(d.keys[0]); d.access.RoleOf(own) != door.Admin {
-		return cli.Usagef("%s does not list %s as an admin, so applying it would lock you out.\nAdd %s to access, or name a listed key with --management-key", clusterspec.File, d.keyFiles[0], own)
+		return cli.Usagef("%s does not list %s as an admin, so applying it would lock you out.\nAdd %s to access, or specify a listed key with --management-key", clusterspec.File, d.keyFiles[0], own)
 	}
 	var scraper api.ID
 	if d.scrape, scraper, err = scrapeFiles(&d.site); err != nil {

@@ -108,7 +108,7 @@ func (p *plan) choosePolicy() (err error) {
 		}
 	}
 	if p.policy, err = p.pins.NodePolicy(p.view.NodePolicyNow, seen); err != nil {
-		return fmt.Errorf("the section image of %s does not fit the node policy: %w\nAdd the missing measurement or endorsement", clusterspec.File, err)
+		return fmt.Errorf("the image section of %s does not match the node policy: %w\nAdd the missing measurement or endorsement", clusterspec.File, err)
 	}
 	return nil
 }
@@ -270,7 +270,7 @@ func (p *plan) planRestarts() (err error) {
 		case !m.Functions && degraded, m.Functions && problemsOf(p.machines[len(p.nodes):]) != nil:
 			p.Streams.Notice(fmt.Sprintf("%s needs a restart, which must wait until the other machines are healthy", m))
 		case !m.Functions && len(p.nodes) < 3:
-			m.problem = errors.New("it needs a restart, which would end the quorum. Add nodes until there are three")
+			m.problem = errors.New("it needs a restart, which would break the quorum. Add nodes until there are three")
 		default:
 			p.add(func(ctx context.Context) error { return p.restart(ctx, m, hook) }, reason+", by %s", m, cmp.Or(hook, "hand"))
 		}

@@ -67,7 +67,7 @@ func (s *site) open(dir string) (err error) {
 	for _, name := range s.keyFiles {
 		key, err := cluster.ReadOperator(s.Streams, name)
 		if err != nil {
-			return fmt.Errorf("%w\nName the folder of 'claviger cluster init', and your key with --management-key. If all admin keys are lost, see docs/how-to/bootstrap.md", err)
+			return fmt.Errorf("%w\nSpecify the folder of 'claviger cluster init', and your key with --management-key. If all admin keys are lost, see docs/how-to/nodes.md", err)
 		}
 		certificate, err := door.Certificate(key)
 		if err != nil {
@@ -170,7 +170,7 @@ func (s *site) connectUnclaimed(ctx context.Context, m *machine, cause error) er
 	case errors.Is(cause, cluster.ErrSilent) && errors.Is(err, cluster.ErrRejected):
 		return fmt.Errorf("%s: %w", m.Management(), errUnmanaged)
 	case errors.Is(cause, cluster.ErrSilent):
-		return fmt.Errorf("%w\nCheck its address, the firewall and its serial console. If it is gone for good, replace it in %s", cause, clusterspec.File)
+		return fmt.Errorf("%w\nCheck its address, the firewall and its serial console. If it is permanently gone, replace it in %s", cause, clusterspec.File)
 	case err != nil:
 		return cause
 	case status.Claimed && !status.Yours && !s.TakeOver:

@@ -94,7 +94,7 @@ func (m *machine) checkServing(ctx context.Context) error {
 		return m.problem
 	}
 	if !m.serves() {
-		return fmt.Errorf("%s is %+.20q, and says %+.1000q; see 'claviger cluster logs'", m, m.Status.State, m.Status.Problem)
+		return fmt.Errorf("%s is %+.20q, and reports %+.1000q; see 'claviger cluster logs'", m, m.Status.State, m.Status.Problem)
 	}
 	return m.remote.Read(ctx, "/readyz", 0, 0, func(io.Reader) error { return nil })
 }
@@ -151,7 +151,7 @@ func (p *plan) remove(ctx context.Context, slot string) error {
 		}
 	}
 	if 2*healthy <= len(p.nodes) {
-		return fmt.Errorf("only %d of the %d remaining nodes are healthy, which is no quorum", healthy, len(p.nodes))
+		return fmt.Errorf("only %d of the %d remaining nodes are healthy, which is not a quorum", healthy, len(p.nodes))
 	}
 	leaving := memberOf(p.view, slot).ServerID
 	if err := p.sign(ctx, "remove", slot); err != nil {

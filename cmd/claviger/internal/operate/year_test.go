@@ -72,7 +72,7 @@ func (l *lab) returnShares(folder string, operators ...string) {
 	for _, name := range operators {
 		line += " --share-key @" + name + "-share.key"
 	}
-	l.says(0, "which suffice", line)
+	l.says(0, "which is enough", line)
 }
 
 // restore recovers the cluster from a snapshot into the folder restored.

@@ -17,12 +17,12 @@ import (
 func policyAllowCommand(s *cli.Streams) *cobra.Command {
 	var f StepFlags
 	cmd := &cobra.Command{
-		Use: "allow POLICY BUILD", Short: "Let one more build in",
-		Long: `Proposes the policy in force with one more build: C:<mrenclave> for SGX, or TD:<mrtd> RTMR1:<…> RTMR2:<…> for TDX, as the refusal of an app
-names them. On AWS, an instance is NITROTPM:<pcr4> with NITROTPM_PCR2, _PCR8, _PCR9, _PCR11 and _PCR12. A Nitro Enclave is NITRO:<pcr0> with
-NITRO_PCR1 and NITRO_PCR2; NITRO_PCR3 also demands its parent's IAM role.
-Compare the measurements with a build that you trust. Builds that are let in already stay: to shut one out, see
-'claviger policy show --document' and 'claviger policy propose'.
+		Use: "allow POLICY BUILD", Short: "Allow a build to obtain the policy's keys",
+		Long: `Proposes to add a build to the policy. BUILD is its measurements, as a refused workload logs them: C:<mrenclave> for SGX, or
+TD:<mrtd> RTMR1:<…> RTMR2:<…> for TDX. An AWS instance is NITROTPM:<pcr4> with NITROTPM_PCR2, _PCR8, _PCR9, _PCR11 and
+_PCR12. A Nitro Enclave is NITRO:<pcr0> with NITRO_PCR1 and NITRO_PCR2; add NITRO_PCR3 to pin its parent's IAM role.
+
+Compare the measurements with a build that you trust. Other builds stay allowed until you run 'claviger policy revoke'.
 ` + processorsHelp + HowToApprove,
 		Example: `  claviger policy allow acme/orders C:4fe6… --cluster cluster.json
   claviger policy allow acme/orders C:4fe6… --cluster cluster.json --key ~/.ssh/id_ed25519`,
@@ -48,14 +48,14 @@ func buildOf(s *cli.Streams, where, text string) (a govern.Alternative, err erro
 		return a, err
 	}
 	if a, err = govern.AlternativeOf(c); err != nil {
-		return a, cli.Usagef("%.80q is more or less than one build: write what the build's log or 'claviger here' says, such as C:<mrenclave>, and what else you want with 'claviger policy propose'", text)
+		return a, cli.Usagef("%.80q does not identify exactly one build: use the measurements from its log or from 'claviger here', such as C:<mrenclave>. For other rules, use 'claviger policy propose'", text)
 	}
 	if a.SNP != nil && a.SNP.Processors == nil {
 		a.SNP.Processors = []string{"genoa", "turin"}
 		fmt.Fprintf(s.Err, "%s names no processor, so the policy accepts Genoa and Turin, and NOT Milan. %s To accept it, add AMDCPU:milan.\n", where, MilanTrust)
 	}
 	for _, weakness := range a.Weaknesses() {
-		fmt.Fprintf(s.Err, "%s is weak: %v. Take the constraint that 'claviger here' or 'claviger measure' prints.\n", where, weakness)
+		fmt.Fprintf(s.Err, "%s is weak: %v. Use the constraint that 'claviger here' or 'claviger measure' prints.\n", where, weakness)
 	}
 	return a, nil
 }

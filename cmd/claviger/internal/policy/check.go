@@ -41,10 +41,10 @@ func (v *documentView) write(w io.Writer) {
 func policyCheckCommand(s *cli.Streams) *cobra.Command {
 	var f quote.VerifyFlags
 	cmd := &cobra.Command{
-		Use: "check FILE", Short: "Check a policy offline, and whether a quote satisfies it",
-		Long: `Reads a policy, says in words what it allows, and reports the first mistake with its place. With --quote and collateral, as in
-'claviger quote verify', it verifies the quote and judges it as a node would: a refusal lists, for each alternative, every clause
-that failed, with what was wanted, what was there and what to do. A document of AWS needs no collateral.`,
+		Use: "check FILE", Short: "Validate a policy offline, and optionally test a quote against it",
+		Long: `Validates a policy file and describes what it allows. With --quote and collateral, as for 'claviger quote verify', it
+also evaluates the quote as a node would. A refusal lists each failed clause with the expected value, the actual value
+and a remedy. AWS attestation documents need no collateral.`,
 		Example: `  claviger policy check orders.yaml
   claviger policy check orders.yaml --quote quote.bin --collateral-dir collateral`,
 		Args: cobra.ExactArgs(1),
@@ -72,11 +72,11 @@ that failed, with what was wanted, what was there and what to do. A document of 
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&f.Files.Quote, "quote", "", "raw quote `file` to judge")
+	flags.StringVar(&f.Files.Quote, "quote", "", "raw quote `file` to evaluate")
 	flags.StringVar(&f.Bundle, "bundle", "", "one-file bundle with the collateral")
 	flags.StringVar(&f.Dir, "collateral-dir", "", "`directory` with sets of collateral, one of them for the quote")
-	flags.StringVar(&f.At, "at", "", "judge as of this `time`, RFC 3339; default now")
-	flags.StringVar(&f.Root, "root", "", "PEM `file` with another root of trust than Intel's")
+	flags.StringVar(&f.At, "at", "", "verify as of this `time`, RFC 3339; default now")
+	flags.StringVar(&f.Root, "root", "", "PEM `file` with a root of trust to use instead of Intel's")
 	return cmd
 }
 
@@ -110,7 +110,7 @@ func satisfies(ctx context.Context, s *cli.Streams, f *quote.VerifyFlags, d *gov
 
 func policyDiffCommand(s *cli.Streams) *cobra.Command {
 	return &cobra.Command{
-		Use: "diff OLD NEW", Short: "Say in words who gains and who loses by a change",
+		Use: "diff OLD NEW", Short: "Describe the differences between two policy files",
 		Example: "  claviger policy diff orders-before.yaml orders.yaml",
 		Args:    cobra.ExactArgs(2),
 		RunE: func(_ *cobra.Command, args []string) error {

@@ -19,9 +19,9 @@ func policyFirmwareCommand(s *cli.Streams) *cobra.Command {
 	var f StepFlags
 	var next firmware.Flags
 	cmd := &cobra.Command{
-		Use: "firmware POLICY ENDORSEMENT", Short: "Let the builds in with a firmware that Google has signed",
-		Long: `Verifies Google's launch endorsement in a file, and proposes the policy in force with that firmware. Do it before the firmware arrives, and
-no VM waits.
+		Use: "firmware POLICY ENDORSEMENT", Short: "Allow a policy's builds to run on new Google-signed firmware",
+		Long: `Verifies a Google launch endorsement, and proposes to add its firmware to the policy. Run this before Google rolls out
+the firmware, so that restarted VMs are not refused.
 
 ` + firmware.HowItExtends + HowToApprove,
 		Example: "  claviger policy firmware acme/orders next.binarypb --cluster cluster.json --key ~/.ssh/id_ed25519",

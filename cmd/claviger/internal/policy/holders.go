@@ -14,14 +14,14 @@ import (
 
 // explainRetirement says in words what the text of a retirement does.
 func explainRetirement(st *govern.Statement) []string {
-	says := []string{fmt.Sprintf("NOBODY gets keys of counter %d or before any more: what they protect is lost", st.Counter)}
+	says := []string{fmt.Sprintf("PERMANENTLY retires key versions up to %d: data encrypted with them is lost", st.Counter)}
 	if st.LoseDataUnsafe {
 		says = append(says, "LOSES THE DATA of every store, disk and program that still needs these keys")
 	}
 	for _, holder := range strings.Fields(st.Gone) {
-		says = append(says, holder+" is gone for good: if it still has data, that is LOST")
+		says = append(says, holder+" no longer exists: any data that it still has is LOST")
 		if holder == api.HolderBuild+":"+api.LostHolders {
-			says = append(says, "the inventory lists ALL users of the keys again, also for later counters")
+			says = append(says, "confirms that the inventory lists ALL workloads again, also for later versions")
 		}
 	}
 	return says
@@ -29,9 +29,9 @@ func explainRetirement(st *govern.Statement) []string {
 
 func explainMove(st *govern.Statement) (says []string) {
 	for holder := range strings.FieldsSeq(st.Holders) {
-		line := fmt.Sprintf("%s has NO data under a counter before %d", holder, st.Counter)
+		line := fmt.Sprintf("%s has NO data under a version before %d", holder, st.Counter)
 		if holder == api.HolderBuild+":"+api.LostHolders {
-			line = "the inventory lists ALL users of the keys again, for all counters"
+			line = "confirms that the inventory lists ALL workloads again, for all versions"
 		}
 		if strings.HasPrefix(holder, api.HolderProgram+":") {
 			line += fmt.Sprintf(", and gets the key of version %d.%d from now on", max(st.Generation, api.FirstGeneration), st.Counter)
@@ -80,7 +80,7 @@ func effectsOnHolders(ctx context.Context, v *connect.View, st *govern.Statement
 	if st.Kind == govern.RotateKeys && st.Generation > 0 {
 		p, err := v.Client.Policy(ctx, st.Policy.String())
 		if root := p.RootOf(st.Counter); st.Counter <= p.Counter && root != st.Generation {
-			says = []string{fmt.Sprintf("WARNING: counter %d exists with root %d, so its keys CHANGE; 'claviger key inventory %s' lists its holders", st.Counter, root, st.Name)}
+			says = []string{fmt.Sprintf("WARNING: version %d exists with root %d, so its keys CHANGE; 'claviger key inventory %s --key YOUR_KEY' lists its holders", st.Counter, root, st.Name)}
 		}
 		return says, err
 	}
@@ -95,7 +95,7 @@ func effectsOnHolders(ctx context.Context, v *connect.View, st *govern.Statement
 	if r == nil {
 		return []string{"the cluster does NOT KNOW who needs these keys: it records that once all of its nodes are updated"}, nil
 	}
-	inventory := "see 'claviger key inventory " + st.Name + "'"
+	inventory := "see 'claviger key inventory " + st.Name + " --key YOUR_KEY'"
 	switch {
 	case st.Kind == govern.DisableKeys:
 		return []string{fmt.Sprintf("holders that still need these keys: %d, and backups: %d; %s", r.Holders, uint64(len(r.Backups))+r.MoreBackups, inventory)}, nil
@@ -105,12 +105,12 @@ func effectsOnHolders(ctx context.Context, v *connect.View, st *govern.Statement
 		says = append(says, fmt.Sprintf("holders that still need these keys: %d, so the cluster REFUSES this; %s", r.Holders, inventory))
 	}
 	for _, name := range r.Backups {
-		says = append(says, "ENDS backup "+name)
+		says = append(says, "INVALIDATES backup "+name)
 	}
 	if r.MoreBackups > 0 {
-		says = append(says, fmt.Sprintf("ENDS %d more backups", r.MoreBackups))
+		says = append(says, fmt.Sprintf("INVALIDATES %d more backups", r.MoreBackups))
 	}
-	return append(says, fmt.Sprintf("every other backup or copy of a disk under counter %d or before ends, too", st.Counter)), nil
+	return append(says, fmt.Sprintf("any other backup or disk copy that uses version %d or earlier also becomes unreadable", st.Counter)), nil
 }
 
 // WantedText says which version a refused workload needs, and why it did not get it.
@@ -121,7 +121,7 @@ func WantedText(w *api.Wanted) string {
 	}
 	return text + map[string]string{
 		api.WantedMissing:  ", which the cluster does not have",
-		api.WantedRoot:     ", but the counter has another root now",
+		api.WantedRoot:     ", but the version has another root now",
 		api.WantedConflict: ", but the cluster has another version for this name, or none",
 	}[w.Reason]
 }
@@ -131,11 +131,11 @@ func holderText(h *api.PolicyHolder) string {
 	name := api.Holder{Kind: h.Kind, Name: h.Name}
 	switch {
 	case h.Kind == api.HolderBuild && h.Name == api.EarlierBuilds:
-		return fmt.Sprintf("may be needed by %s: users of keys from before the cluster's records", name)
+		return fmt.Sprintf("may be needed by %s: workloads that predate the cluster's records", name)
 	case h.Kind == api.HolderBuild && h.Name == api.LostHolders:
 		return fmt.Sprintf("may be needed by %s: disks and programs whose records a recovery has lost", name)
 	case h.Kind == api.HolderBuild && h.Name == api.OtherHolders:
-		return fmt.Sprintf("may be needed by %s: more users of keys than the list has room for", name)
+		return fmt.Sprintf("may be needed by %s: further workloads that exceed the inventory's capacity", name)
 	case h.Build != nil && h.Wanted != nil:
 		return fmt.Sprintf("REFUSED to %s: %s on machine %s, last at %s; %s; see 'claviger repair'", name, cluster.BuildText(*h.Build), h.Platform, h.Time.Format(time.RFC3339), WantedText(h.Wanted))
 	case h.Build != nil && h.Kind == api.HolderAsked:
@@ -143,11 +143,11 @@ func holderText(h *api.PolicyHolder) string {
 	case h.Build != nil && h.Kind == api.HolderHandover:
 		return fmt.Sprintf("needed by %s, which WAITS for 'claviger key handover': offered by %s at %s", name, cluster.BuildText(*h.Build), h.Time.Format(time.RFC3339))
 	case h.Build != nil && h.Signed:
-		return fmt.Sprintf("needed by %s, a signed handover of %s, which knows the key for ever", name, cluster.BuildText(*h.Build))
+		return fmt.Sprintf("needed by %s, a signed handover of %s, which knows the key forever", name, cluster.BuildText(*h.Build))
 	case h.HandedOver:
-		return fmt.Sprintf("needed by %s, an UNSIGNED handover: the build that made it knows the key for ever", name)
+		return fmt.Sprintf("needed by %s, an UNSIGNED handover: the build that made it knows the key forever", name)
 	case h.Build != nil:
-		return fmt.Sprintf("may be needed by %s, %s, which does not say what it needs", name, cluster.BuildText(*h.Build))
+		return fmt.Sprintf("may be needed by %s, %s, which does not report which version it needs", name, cluster.BuildText(*h.Build))
 	case h.Kind == api.HolderBackup:
 		return fmt.Sprintf("opens %s", name)
 	}

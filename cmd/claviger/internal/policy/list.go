@@ -14,8 +14,8 @@ func policyListCommand(s *cli.Streams) *cobra.Command {
 	var r Reader
 	cmd := &cobra.Command{
 		Use: "list TEAM", Short: "List a team's policies",
-		Long: `Lists the policies of a team, with how many statements wait for approvals. Members of the team see all of them, others those that they are
-approvers of: --key is your SSH key, which signs that you want to read.`,
+		Long: `Lists a team's policies and their pending statements. Team members see all policies, and approvers see their own. --key
+is your SSH key, which signs the read request.`,
 		Example: "  claviger policy list acme --cluster cluster.json --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -39,9 +39,9 @@ func writePolicies(w io.Writer, list []api.PolicyLine) {
 		if p.Open > 0 {
 			waiting = fmt.Sprintf(", %d WAITING for approvals", p.Open)
 		}
-		fmt.Fprintf(w, "%-40s  POLICY:%s  keys of counter %d%s\n", p.Name, p.ID, p.Counter, waiting)
+		fmt.Fprintf(w, "%-40s  POLICY:%s  key version %d%s\n", p.Name, p.ID, p.Counter, waiting)
 	}
 	if len(list) == 0 {
-		fmt.Fprintln(w, "There is none that you have to do with.")
+		fmt.Fprintln(w, "The team has no policy that your key may read.")
 	}
 }

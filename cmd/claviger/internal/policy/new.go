@@ -29,26 +29,26 @@ type policyNewFlags struct {
 func policyNewCommand(s *cli.Streams) *cobra.Command {
 	var f policyNewFlags
 	cmd := &cobra.Command{
-		Use: "new TEAM/NAME", Short: "Write a policy, with the code that a quote shows",
-		Long: `Prints a policy in YAML. Each --from-quote adds the code that made the quote: an SGX enclave by MRENCLAVE, or with --signer every build
-that its signer signs as the same product, from its security version on; a TD by MRTD, RTMR1 and RTMR2; an EC2 instance with NitroTPM
-by PCR 2, 4, 8, 9, 11 and 12; a Nitro Enclave by PCR 0, 1 and 2, under any IAM role unless you add pcr3. The quote is not verified here:
-compare the measurements with a build that you trust. --allow names a build by its measurements, as logs and refusals do.
+		Use: "new TEAM/NAME", Short: "Generate a policy file",
+		Long: `Prints a policy in YAML. Each --from-quote allows the code that produced the quote: an SGX enclave by MRENCLAVE (with
+--signer, by signer, product and minimum security version); a TD by MRTD, RTMR1 and RTMR2; a NitroTPM instance by PCR 2, 4,
+8, 9, 11 and 12; a Nitro Enclave by PCR 0, 1 and 2, under any IAM role unless you add pcr3. The quote is not verified, so
+compare the measurements with a build that you trust. --allow takes measurements as logs and refusals print them.
 ` + processorsHelp + `
 
-With --firmware-signer a VM on Azure's AMD machines is named by its PCRs and by the signer of its paravisor, from the paravisor's version on.
-It then does not wait for approvers when Azure updates the paravisor.
+--firmware-signer identifies a VM on Azure's AMD machines by its PCRs and by its paravisor's signer and minimum version.
+Paravisor updates then need no approval.
 ` + SignerTrust + `
 
-A policy may begin without any code. Its id is known once the cluster has it, and an app that has the id in its measured bytes can
-only be measured then.`,
+A policy can start without any builds. An app that embeds the policy id can be measured only after the policy has been
+created.`,
 		Example: `  claviger policy new acme/orders --approver alice.pub --approver bob.pub --threshold 2 >orders.yaml
   claviger policy new acme/orders --approver alice.pub --from-quote quote.bin >orders.yaml`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
 			d := &govern.Document{Policy: args[0], Approvers: govern.Approvers{Threshold: f.threshold}}
 			if len(f.approvers) == 0 {
-				return cli.Usagef("--approver is missing: name the public SSH keys of those who shall change the policy")
+				return cli.Usagef("--approver is missing: specify the public SSH key of each person who approves changes")
 			}
 			for _, name := range f.approvers {
 				key, err := cluster.ReadSSHKey(s, name)
@@ -106,16 +106,16 @@ only be measured then.`,
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringArrayVar(&f.approvers, "approver", nil, "`file` with the public SSH key of one who may change the policy; may be repeated")
+	flags.StringArrayVar(&f.approvers, "approver", nil, "`file` with the public SSH key of an approver; may be repeated")
 	flags.Uint64Var(&f.threshold, "threshold", 1, "how many approvers must sign a change")
 	flags.StringArrayVar(&f.writers, "writer", nil, "`file` with a public SSH key that may put and delete secrets alone; may be repeated")
 	flags.StringArrayVar(&f.certificates.DNS, "dns", nil, "DNS `name` in the policy's certificates; may be repeated")
 	flags.StringVar(&f.certificates.Lifetime, "certificate-lifetime", "", "`duration` of the policy's certificates, from 5s to 168h; default 24h")
-	flags.StringArrayVar(&f.quotes, "from-quote", nil, "`file` with a quote of code that shall get keys; may be repeated")
-	flags.StringArrayVar(&f.builds, "allow", nil, "`build` that shall get keys: C:<mrenclave>, TD:<mrtd> RTMR1:<…> RTMR2:<…>, or what 'claviger here' prints, such as NITROTPM:<pcr4> …; may be repeated")
+	flags.StringArrayVar(&f.quotes, "from-quote", nil, "`file` with a quote of code to allow; may be repeated")
+	flags.StringArrayVar(&f.builds, "allow", nil, "`build` to allow: C:<mrenclave>, TD:<mrtd> RTMR1:<…> RTMR2:<…>, or what 'claviger here' prints, such as NITROTPM:<pcr4> …; may be repeated")
 	flags.BoolVar(&f.kernelHashes, "kernel-hashes", false, "the host adds the hashes of kernel, initial file system and command line to the measurements of SEV-SNP guests (QEMU: kernel-hashes=on)")
-	flags.BoolVar(&f.signer, "signer", false, "name SGX enclaves by signer, product and security version")
-	flags.BoolVar(&f.firmwareSigner, "firmware-signer", false, "name the paravisor of VMs on Azure's AMD machines by its signer and least version")
+	flags.BoolVar(&f.signer, "signer", false, "identify SGX enclaves by signer, product and security version")
+	flags.BoolVar(&f.firmwareSigner, "firmware-signer", false, "identify the paravisor of VMs on Azure's AMD machines by its signer and minimum version")
 	return cmd
 }
 
@@ -129,7 +129,7 @@ func (f *policyNewFlags) alternative(s *cli.Streams, name string) (a govern.Alte
 		return a, fmt.Errorf("%s: %w", name, err)
 	}
 	if q.Debug() {
-		return a, fmt.Errorf("%s: in debug mode, where the host reads the memory; a policy has keys for production builds", name)
+		return a, fmt.Errorf("%s: the quote is from debug mode, where the host can read the memory; policies allow only production builds", name)
 	}
 	if x := q.SGX(); x != nil && f.signer {
 		product := x.Report.ISVProdID
@@ -142,7 +142,7 @@ func (f *policyNewFlags) alternative(s *cli.Streams, name string) (a govern.Alte
 	}
 	switch bySigner, signed := BySigner(q); {
 	case f.firmwareSigner && !signed:
-		return a, cli.Usagef("--firmware-signer: %s shows no signed firmware; only VMs on Azure's AMD machines have one. Name this build with --allow", name)
+		return a, cli.Usagef("--firmware-signer: %s shows no signed firmware; only VMs on Azure's AMD machines have one. Specify this build with --allow", name)
 	case f.firmwareSigner:
 		c = bySigner
 		fmt.Fprintf(s.Err, "%s: the policy names the paravisor by its signer.\n%s\n", name, SignerTrust)

@@ -11,7 +11,7 @@ import (
 
 // Command returns the group with all its commands.
 func Command(s *cli.Streams) *cobra.Command {
-	return cli.Group("policy", "Say which builds get the same keys, and change it together",
+	return cli.Group("policy", "Manage the policies that decide which builds obtain keys",
 		policyNewCommand(s), policyCheckCommand(s), policyDiffCommand(s), policyDryRunCommand(s), policyProposeCommand(s), policyAllowCommand(s), policyRevokeCommand(s), policyFirmwareCommand(s), policyShowCommand(s), policyHistoryCommand(s), policyListCommand(s),
 		policyApproveCommand(s), policyRejectCommand(s), policySubmitCommand(s), policyRegistersCommand(s))
 }

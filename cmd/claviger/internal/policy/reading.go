@@ -28,13 +28,13 @@ type Reader struct {
 func (r *Reader) register(s *cli.Streams, cmd *cobra.Command) {
 	r.Streams = s
 	r.Cluster.Register(s, cmd.Flags())
-	cmd.Flags().StringVar(&r.Key, "key", "", "`file` of your SSH key: only approvers of the policy are told")
+	cmd.Flags().StringVar(&r.Key, "key", "", "`file` of your SSH key; you must be an approver of the policy")
 }
 
 // Session returns a statement and its signature that are good for today.
 func (r *Reader) Session(ctx context.Context, team string) (statement string, signature []byte, err error) {
 	if r.Key == "" {
-		return "", nil, cli.Usagef("--key is missing: name your SSH key; policies are shown to those who have to do with them")
+		return "", nil, cli.Usagef("--key is missing: specify your SSH key; policies are visible only to team members and approvers")
 	}
 	var c api.Cluster
 	if err := r.Cluster.Believe(ctx, func(_ context.Context, v *connect.View) error { c = v.Now; return nil }); err != nil {
@@ -104,7 +104,7 @@ func (r *Reader) Usage(ctx context.Context, p *api.Policy, d *govern.Document) (
 			return connect.Unreached(err)
 		}
 		if err != nil && !r.Cluster.Streams.JSON {
-			fmt.Fprintf(r.Cluster.Streams.Err, "what this node has seen is missing: %s\n", cli.Plain(err.Error()))
+			fmt.Fprintf(r.Cluster.Streams.Err, "the result lacks one node's data: %s\n", cli.Plain(err.Error()))
 		}
 		return nil
 	})
@@ -132,7 +132,7 @@ func askAll(members []api.Member, ask func(api.Member) (api.Usage, error)) (*see
 // usageOf is usage, of a policy that is looked up.
 func (r *Reader) usageOf(ctx context.Context, which string, d *govern.Document) (*api.Policy, *seenUsage, error) {
 	if r.Key == "" {
-		return nil, nil, cli.Usagef("--key is missing: name your SSH key; only approvers of the policy are told")
+		return nil, nil, cli.Usagef("--key is missing: specify your SSH key; only approvers of the policy can see this")
 	}
 	var p api.Policy
 	err := r.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {

@@ -22,13 +22,13 @@ func policyRegistersCommand(s *cli.Streams) *cobra.Command {
 	var confirm bool
 	var accept clustercmd.StateFlag
 	cmd := &cobra.Command{
-		Use: "registers POLICY", Short: "Count the registers of a policy, and confirm them or accept a restored backup",
+		Use: "registers POLICY", Short: "Show or confirm a policy's rollback registers, or accept a restored backup",
 		Long: clustercmd.WhatConfirming + `
 
---confirm without --name also opens the policy's stored secrets and certificates. Do it last. First sign the lost statements again with
-'claviger repair'. Then let the writers repeat lost writes of secrets, and open every store.
+--confirm without --name also unblocks the policy's secrets and certificates, so do it last. First run
+'claviger repair', store any lost secrets again, and open every store.
 
-It takes as many approvers as a change of the policy, which stays as it is.` + HowToApprove,
+Confirming needs as many approvers as a policy change.` + HowToApprove,
 		Example: `  claviger policy registers acme/orders --cluster cluster.json
   claviger policy registers acme/orders --confirm --key ~/.ssh/id_ed25519 --cluster cluster.json
   claviger policy registers acme/orders --accept-all data/backup.json --key ~/.ssh/id_ed25519 --cluster cluster.json
@@ -40,7 +40,7 @@ It takes as many approvers as a change of the policy, which stays as it is.` + H
 			}
 			if acceptAll != "" {
 				if name != "" || confirm || accept.Given() {
-					return cli.Usagef("--accept-all goes without --name, --accept and --confirm: the backup names its registers")
+					return cli.Usagef("--accept-all cannot be combined with --name, --accept or --confirm: the backup lists its registers")
 				}
 				return f.acceptBackup(cmd, s, args[0], acceptAll)
 			}
@@ -61,7 +61,7 @@ It takes as many approvers as a change of the policy, which stays as it is.` + H
 	}
 	flags := cmd.Flags()
 	flags.StringVar(&name, "name", "", "`name` of one register")
-	flags.BoolVar(&confirm, "confirm", false, "say that they hold the newest")
+	flags.BoolVar(&confirm, "confirm", false, "declare that the registers hold the latest state")
 	flags.Var(&accept, "accept", clustercmd.AcceptHelp)
 	flags.StringVar(&acceptAll, "accept-all", "", clustercmd.AcceptAllHelp)
 	f.Register(s, flags)
@@ -134,7 +134,7 @@ func (f *StepFlags) addStates(cmd *cobra.Command, st *govern.Statement, file str
 	case !st.AcceptsMany():
 		return nil, cli.Usagef("--accept-all is for a statement that accepts a backup, and this one does not")
 	case file == "":
-		return nil, cli.Usagef("the statement accepts a backup: name the same one with --accept-all")
+		return nil, cli.Usagef("the statement accepts a backup: specify the same one with --accept-all")
 	}
 	m, err := backup.ReadManifest(file)
 	if err != nil {
@@ -150,7 +150,7 @@ func (f *StepFlags) addStates(cmd *cobra.Command, st *govern.Statement, file str
 	case err != nil:
 		return nil, err
 	case a.Hash != st.Accept:
-		return nil, fmt.Errorf("%s is another backup than the statement accepts, or a store has changed since: look again, and sign a new statement", file)
+		return nil, fmt.Errorf("%s is not the backup that the statement accepts, or a store has changed since: review it and sign a new statement", file)
 	}
 	f.states = a.States
 	return a.Says, nil

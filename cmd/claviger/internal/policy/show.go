@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -41,6 +42,14 @@ type lifeEvent struct {
 	Backup    bool       `json:"accepts_backup,omitempty"` // of one that waits: it is signed with --accept-all
 }
 
+// releasedWording restores the phrases of a policy's JSON history that the compatibility suite holds to their released form.
+var releasedWording = strings.NewReplacer(
+	"allows    ", "lets in   ", "revokes   ", "shuts out ", ", and are valid for ", ", and last ",
+	"creates key version ", "keys get counter ", "; earlier versions remain available", "; those of before can still be asked for by their counter",
+	"disables key versions up to ", "nobody gets keys of counter ", ", until 'claviger key enable", " or before, until 'claviger key enable",
+	"PERMANENTLY retires key versions up to ", "NOBODY gets keys of counter ", ": data encrypted with them is lost", " or before any more: what they protect is lost",
+	" no longer exists: any data that it still has is LOST", " is gone for good: if it still has data, that is LOST")
+
 func policyHistoryCommand(s *cli.Streams) *cobra.Command {
 	cmd := policyShowCommand(s)
 	cmd.Use, cmd.Short = "history POLICY", "List who changed a policy, and when: 'policy show --history'"
@@ -53,9 +62,9 @@ func policyShowCommand(s *cli.Streams) *cobra.Command {
 	var cluster connect.Flags
 	var history, document, constraint bool
 	cmd := &cobra.Command{
-		Use: "show POLICY", Short: "Show a policy: who gets keys, what waits for approvals, and its history",
-		Long: `Shows a policy by its name or id. --history lists who changed what, and when: that each step follows the one before it and was signed by
-enough of the approvers of its time has been checked. --document prints the policy in force in YAML, to change it and propose it again.`,
+		Use: "show POLICY", Short: "Show a policy's allowed builds, pending statements and history",
+		Long: `Shows a policy by name or id. --history lists who changed what and when, and verifies that each change was signed by enough
+approvers. --document prints the current policy as YAML, which you can edit and pass to 'claviger policy propose'.`,
 		Example: `  claviger policy show acme/orders --cluster cluster.json --history
   claviger policy show acme/orders --cluster cluster.json --document >orders.yaml`,
 		Args: cobra.ExactArgs(1),
@@ -80,14 +89,19 @@ enough of the approvers of its time has been checked. --document prints the poli
 				if err != nil {
 					return err
 				}
+				for _, event := range life.History {
+					for i := 0; s.JSON && i < len(event.Says); i++ {
+						event.Says[i] = releasedWording.Replace(event.Says[i])
+					}
+				}
 				return s.Print(life, func(w io.Writer) { life.write(w, history) })
 			})
 		},
 	}
 	cluster.Register(s, cmd.Flags())
 	cmd.Flags().BoolVar(&history, "history", false, "also list what was changed, when and by whom")
-	cmd.Flags().BoolVar(&constraint, "constraint", false, "print the constraint that stands for the policy, and nothing else")
-	cmd.Flags().BoolVar(&document, "document", false, "print the policy in force, in YAML, and nothing else")
+	cmd.Flags().BoolVar(&constraint, "constraint", false, "print only the policy's constraint")
+	cmd.Flags().BoolVar(&document, "document", false, "print only the current policy, as YAML")
 	return cmd
 }
 
@@ -152,7 +166,7 @@ func keyNames(keys []govern.Key, documents ...*govern.Document) []string {
 func (l *Life) write(w io.Writer, history bool) {
 	table := cli.Rows{W: w}
 	table.Add("policy", "%s, id %s", l.Name, l.ID)
-	table.Add("keys", "counter %d%s; ask for them with the constraint %s", l.Counter, upTo("retired", l.Retired)+upTo("DISABLED", l.Disabled), l.Constraint)
+	table.Add("keys", "version %d%s; request them with the constraint %s", l.Counter, upTo("retired", l.Retired)+upTo("DISABLED", l.Disabled), l.Constraint)
 	table.List("says", l.Says)
 	for _, o := range l.Open {
 		fmt.Fprintln(w)
@@ -165,7 +179,7 @@ func (l *Life) write(w io.Writer, history bool) {
 		return
 	}
 	if l.Forgotten > 0 {
-		fmt.Fprintf(w, "\n%d older statements are forgotten\n", l.Forgotten)
+		fmt.Fprintf(w, "\n%d older statements are no longer stored\n", l.Forgotten)
 	}
 	for _, e := range l.History {
 		fmt.Fprintln(w)

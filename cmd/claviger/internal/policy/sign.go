@@ -33,9 +33,9 @@ import (
 // HowToApprove ends the help of every command that makes a statement about a policy.
 const HowToApprove = `
 
-Without --key nothing is signed: read first. --key names your SSH key. A key with a passphrase, a security key, or a .pub file that stands
-for the key in your agent needs ssh-keygen. The cluster keeps the statement until enough approvers have signed, and then
-carries it out. To sign on another machine, write the statement to a file with --out.`
+Without --key, the command only shows the statement and changes nothing. --key is your SSH key; passphrases, security
+keys and ssh-agent (pass the .pub file) require ssh-keygen. The cluster applies the statement once enough approvers have
+signed. To sign on another machine, write it to a file with --out.`
 
 // approveBy says what the flag is for, in every command that has it.
 const approveBy = "`file` of your SSH key, to sign with; may be repeated"
@@ -87,7 +87,7 @@ func (f *StepFlags) lastDay() (string, error) {
 }
 
 // ExpiresHelp is the help of --expires.
-const ExpiresHelp = "last `day` on which it may be carried out, as in 2027-01-15; default in two weeks"
+const ExpiresHelp = "last `day` on which the statement is valid, such as 2027-01-15; default in two weeks"
 
 // LastDay reads the value of --expires, which may be empty.
 func LastDay(now time.Time, expires string) (time.Time, error) {
@@ -96,7 +96,7 @@ func LastDay(now time.Time, expires string) (time.Time, error) {
 	}
 	day, err := time.Parse(time.DateOnly, expires)
 	if err != nil || day.Before(now.Add(-24*time.Hour)) || day.After(now.Add(govern.MaxOpen)) {
-		return time.Time{}, cli.Usagef("--expires %q: write a day within the next %d, as in 2027-01-15", expires, int(govern.MaxOpen.Hours()/24))
+		return time.Time{}, cli.Usagef("--expires %q: use a date within the next %d days, such as 2027-01-15", expires, int(govern.MaxOpen.Hours()/24))
 	}
 	return day, nil
 }
@@ -236,7 +236,7 @@ func (f *StepFlags) nameStrangers(ctx context.Context, c *connect.View, v *step,
 			if len(f.keys) == len(signatures) {
 				name = f.keys[i] + " (" + name + ")"
 			}
-			lines += "\nThe key " + name + " is no approver of the policy in force. Sign without it"
+			lines += "\nThe key " + name + " is not an approver of the current policy. Sign without it"
 		}
 	}
 	return lines
@@ -247,11 +247,11 @@ func (v *step) next(key string) string {
 	case v.Done && v.Kind == string(govern.Create):
 		return fmt.Sprintf("The policy exists. Keys are bound to it by the constraint POLICY:%s", v.Policy)
 	case v.Done:
-		return "It has been carried out."
+		return "The change has been applied."
 	case v.Missing > 0 && v.backup:
-		return fmt.Sprintf("It waits for %d more. They give the same command with the same backup, and with their --key.", v.Missing)
+		return fmt.Sprintf("Approvals still needed: %d. The other approvers run the same command with the same backup and their --key.", v.Missing)
 	case v.Missing > 0:
-		return fmt.Sprintf("It waits for %d more: claviger policy approve %s --proposal %s --key %s", v.Missing, cmp.Or(v.reference, v.Name), v.Statement, key)
+		return fmt.Sprintf("Approvals still needed: %d. To approve: claviger policy approve %s --proposal %s --key %s", v.Missing, cmp.Or(v.reference, v.Name), v.Statement, key)
 	case v.File != "":
 		file, with := remedy.Path(v.File), ""
 		if v.backup {
@@ -281,7 +281,7 @@ func (v *step) write(w io.Writer) {
 }
 
 // errSSHKeygen says that the program which signs is missing.
-var errSSHKeygen = errors.New("this key needs ssh-keygen, which is not installed here: install OpenSSH, or write the statement to a file with --out and sign it where it is")
+var errSSHKeygen = errors.New("this key needs ssh-keygen, which is not installed here: install OpenSSH, or write the statement to a file with --out and sign it on another machine")
 
 // maxSSHKey bounds a file with an SSH key, in bytes.
 const maxSSHKey = 32 << 10

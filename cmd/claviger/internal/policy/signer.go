@@ -10,9 +10,9 @@ import (
 )
 
 // SignerTrust says whom one trusts by the constraint of BySigner.
-const SignerTrust = `By that you trust the owner of this key, on Azure Microsoft, with your keys: every paravisor that it signs with this version or a later one
-is let in, and nobody of yours approves it. A policy can never lower the version, so take the lowest that your VMs have.
-Use it in policies and in the node policy. Never use it as a key's own constraint: that key ends when Microsoft changes its signer.`
+const SignerTrust = `This trusts the signer (Microsoft, on Azure) with your keys: any paravisor that it signs with this version or later is
+allowed without your approval. A policy can never lower the version, so use the lowest that your VMs have. Use it only in
+policies and the node policy. A key that is bound directly to this constraint is lost when Microsoft changes its signer.`
 
 // BySigner returns policy.Recommended for a VM on Azure's AMD machines, with the paravisor's signer and its least version in place of its measurement.
 // It is false for other evidence, and for a paravisor that nobody has signed.

@@ -24,10 +24,10 @@ func policyProposeCommand(s *cli.Streams) *cobra.Command {
 	var fresh bool
 	var id string
 	cmd := &cobra.Command{
-		Use: "propose FILE", Short: "Create a policy, or propose a change of it",
-		Long: `Reads a policy, compares it with what the cluster has under its name, and says in words what changes. A policy that does not exist yet is
-created: that takes the key of one of the team, to which operators gave the right with 'claviger cluster team'. A change takes as many of
-the approvers as the policy in force asks for.` + HowToApprove,
+		Use: "propose FILE", Short: "Create a policy or propose a change to it",
+		Long: `Compares a policy file with the cluster's policy of the same name, and describes the changes. Creating a policy requires
+the signature of one team member (see 'claviger cluster team'). Changing it requires the current policy's threshold of
+approvers.` + HowToApprove,
 		Example: `  claviger policy propose orders.yaml --cluster cluster.json
   claviger policy propose orders.yaml --cluster cluster.json --key ~/.ssh/id_ed25519`,
 		Args: cobra.ExactArgs(1),
@@ -43,7 +43,7 @@ the approvers as the policy in force asks for.` + HowToApprove,
 	}
 	f.Register(s, cmd.Flags())
 	cmd.Flags().StringVar(&id, "id", "", "`id` of the policy to change, if another policy took its name after a recovery")
-	cmd.Flags().BoolVar(&fresh, "new", false, "create a policy that was never there: it gets an id of its own, and after a recovery its registers can be used at once. Commands of builds that know feature level 6 only cannot read it")
+	cmd.Flags().BoolVar(&fresh, "new", false, "declare that the policy never existed before: it gets a fresh id, and its registers are usable immediately after a recovery. Commands that support only feature level 6 cannot read it")
 	return cmd
 }
 
@@ -68,7 +68,7 @@ func (f *StepFlags) propose(ctx context.Context, v *connect.View, d *govern.Docu
 		return nil, nil, err
 	}
 	if fresh {
-		return nil, nil, cli.Usagef("%s is there already: propose its change without --new", d.Policy)
+		return nil, nil, cli.Usagef("%s already exists: propose its change without --new", d.Policy)
 	}
 	events, err := govern.Trace(&p)
 	if err != nil {
@@ -77,7 +77,7 @@ func (f *StepFlags) propose(ctx context.Context, v *connect.View, d *govern.Docu
 	old := govern.InForce(events)
 	says := govern.Differences(old, d)
 	if len(says) == 0 {
-		return nil, nil, cli.Usagef("%s says what is in force: there is nothing to propose", d.Policy)
+		return nil, nil, cli.Usagef("%s matches the current policy: there is nothing to propose", d.Policy)
 	}
 	if err := checkNewBuilds(old.Allow, d.Allow); err != nil {
 		return nil, nil, err
@@ -115,11 +115,11 @@ func findProposal(p *api.Policy, events []govern.Event, level uint64, hash strin
 	}
 	switch {
 	case len(p.Open) == 0:
-		return nil, fmt.Errorf("%s has no statement that waits for approvals", p.Name)
+		return nil, fmt.Errorf("%s has no pending statement", p.Name)
 	case hash == "":
-		return nil, cli.Usagef("%d statements wait for approvals: see 'claviger policy show %s', and name one with --proposal", len(p.Open), p.Name)
+		return nil, cli.Usagef("%d statements are pending: see 'claviger policy show %s', and specify one with --proposal", len(p.Open), p.Name)
 	}
-	return nil, fmt.Errorf("no such statement waits for approvals: it has been carried out, rejected or overtaken; see 'claviger policy show %s'", p.Name)
+	return nil, fmt.Errorf("no such statement is pending: it was applied, rejected or superseded; see 'claviger policy show %s'", p.Name)
 }
 
 // ExplainStep says in words what a statement does to a policy whose document in force is old.
@@ -131,22 +131,22 @@ func ExplainStep(st *govern.Statement, old *govern.Document) []string {
 		return govern.Differences(old, st.Document)
 	case govern.RotateKeys:
 		if st.Generation > 0 {
-			return []string{fmt.Sprintf("keys of counter %d come from the root of generation %d, in place of any other root that it has", st.Counter, st.Generation)}
+			return []string{fmt.Sprintf("key version %d is derived from the root of generation %d, replacing any other root", st.Counter, st.Generation)}
 		}
-		return []string{fmt.Sprintf("keys get counter %d; those of before can still be asked for by their counter", st.Counter)}
+		return []string{fmt.Sprintf("creates key version %d; earlier versions remain available", st.Counter)}
 	case govern.ConfirmRegisters:
 		says := cluster.RegistersText(st.Register, st.Name, st.Accept, st.Version)
 		if st.Register == "" && st.Accept.IsZero() {
-			says = append(says, "builds get certificates and its stored SECRETS again, also a build whose shut-out was lost, and secrets that a lost write had replaced or deleted",
+			says = append(says, "certificates and stored SECRETS are released again, even to a build whose revocation was lost, and including secrets whose replacement or deletion was lost",
 				"CONFIRM LAST: first sign the lost statements again with 'claviger repair', repeat lost writes of secrets, and open every store")
 		}
 		return says
 	case govern.RetireKeys:
 		return explainRetirement(st)
 	case govern.DisableKeys:
-		return []string{fmt.Sprintf("nobody gets keys of counter %d or before, until 'claviger key enable %s'. Nothing is lost", st.Counter, st.Name)}
+		return []string{fmt.Sprintf("disables key versions up to %d, until 'claviger key enable %s'. Nothing is lost", st.Counter, st.Name)}
 	case govern.EnableKeys:
-		return []string{"all disabled counters give their keys again"}
+		return []string{"enables all disabled key versions"}
 	case govern.MoveHolders:
 		return explainMove(st)
 	case govern.SettleHandover:
@@ -180,9 +180,9 @@ func aboutNamed(old, d *govern.Document, level uint64) []string {
 		return nil
 	}
 	if level < state.LevelNamedBuilds {
-		return []string{"min_svn   does not hold for enclaves that are named here: an older one gets keys, too"}
+		return []string{"min_svn   does not apply to enclaves listed by measurement: an older one gets keys too"}
 	}
-	return []string{"min_svn   holds for enclaves that are named here, too: an older one gets NO key. To keep one for a while, raise min_svn later"}
+	return []string{"min_svn   also applies to enclaves listed by measurement: an older one gets NO key. To keep one for a while, raise min_svn later"}
 }
 
 // Inspect asks the cluster for a policy, and for its life as far as it remembers.
@@ -209,15 +209,15 @@ func policyApproveCommand(s *cli.Streams) *cobra.Command {
 	var f StepFlags
 	var proposal string
 	cmd := &cobra.Command{
-		Use: "approve POLICY", Short: "Read what others propose, and sign it",
-		Long: `Shows in words what a statement does that waits for approvals. With --key and --proposal, the hash of what you have read, it is signed:
-nobody can swap it in between.` + HowToApprove,
+		Use: "approve POLICY", Short: "Review and sign a pending statement",
+		Long: `Describes a statement that awaits approval. To sign it, pass --key and --proposal with the hash that you reviewed, which
+prevents the statement from being swapped.` + HowToApprove,
 		Example: `  claviger policy approve acme/orders --cluster cluster.json
   claviger policy approve acme/orders --cluster cluster.json --proposal 4fe6… --key ~/.ssh/id_ed25519`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(f.keys) > 0 && proposal == "" {
-				return cli.Usagef("--key goes with --proposal: look first, without --key, and name the statement that you have read")
+				return cli.Usagef("--key requires --proposal: run the command without --key, review the statement, and pass the hash that it prints")
 			}
 			return f.Run(cmd, s, func(ctx context.Context, v *connect.View) (*govern.Statement, []string, error) {
 				_, o, err := waiting(ctx, v, args[0], proposal)
@@ -239,9 +239,9 @@ func policyRejectCommand(s *cli.Streams) *cobra.Command {
 	var f StepFlags
 	var proposal string
 	cmd := &cobra.Command{
-		Use: "reject POLICY", Short: "Turn down what waits for approvals, or take it back",
-		Long: `Whoever proposed a statement takes it back. Others turn it down: it is gone when too few approvers are left who could sign it, and who has
-rejected it cannot sign it any more.` + HowToApprove,
+		Use: "reject POLICY", Short: "Reject or withdraw a pending statement",
+		Long: `The proposer can withdraw a statement alone. Otherwise it is discarded when too few approvers remain to reach the
+threshold. An approver who has rejected a statement can no longer sign it.` + HowToApprove,
 		Example: "  claviger policy reject acme/orders --cluster cluster.json --proposal 4fe6… --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -260,7 +260,7 @@ rejected it cannot sign it any more.` + HowToApprove,
 		},
 	}
 	f.Register(s, cmd.Flags())
-	cmd.Flags().StringVar(&proposal, "proposal", "", "`hash` of the statement; needed if several wait")
+	cmd.Flags().StringVar(&proposal, "proposal", "", "`hash` of the statement; needed if several are pending")
 	return cmd
 }
 
@@ -268,9 +268,9 @@ func policySubmitCommand(s *cli.Streams) *cobra.Command {
 	var f StepFlags
 	var acceptAll string
 	cmd := &cobra.Command{
-		Use: "submit STATEMENT SIGNATURE...", Short: "Take signatures that were made elsewhere to the cluster",
-		Long: `Takes a statement, as --out wrote it, and files that 'ssh-keygen -Y sign -n claviger-v1 -f KEY STATEMENT' made. Everybody may submit: what
-counts is the signatures.`,
+		Use: "submit STATEMENT SIGNATURE...", Short: "Submit signatures that were created on another machine",
+		Long: `Submits a statement written by --out, with signatures from 'ssh-keygen -Y sign -n claviger-v1 -f KEY STATEMENT'. Anyone
+can submit them, because the signatures authorise the change.`,
 		Example: "  claviger policy submit change.json alice.sig bob.sig --cluster cluster.json",
 		Args:    cobra.MinimumNArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -314,6 +314,6 @@ counts is the signatures.`,
 	}
 	f.cluster.Register(s, cmd.Flags())
 	cmd.Flags().StringArrayVar(&f.journals, "journal", nil, "`file` of a journal that records the statement for 'claviger repair'; may be repeated")
-	cmd.Flags().StringVar(&acceptAll, "accept-all", "", "`file` of the backup, or its list backup.json, for a statement that accepts it")
+	cmd.Flags().StringVar(&acceptAll, "accept-all", "", "`file` of the backup, or its manifest backup.json, for a statement that accepts it")
 	return cmd
 }

@@ -67,9 +67,9 @@ type Trial struct {
 func policyDryRunCommand(s *cli.Streams) *cobra.Command {
 	var r Reader
 	cmd := &cobra.Command{
-		Use: "dry-run FILE", Short: "See who would lose access by a change, before anybody signs it",
-		Long: `Judges the evidence that got keys of the policy lately by the document in the file. Every node remembers what it has seen since it started,
-so an app that has not asked for keys since then is not in the list: see 'claviger key inventory'.`,
+		Use: "dry-run FILE", Short: "Show which workloads would lose access under a changed policy",
+		Long: `Evaluates the policy file against the evidence of workloads that recently obtained keys. Nodes remember only the
+requests since they started, so also check 'claviger key inventory'.`,
 		Example: "  claviger policy dry-run orders.yaml --cluster cluster.json --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -112,20 +112,20 @@ func (t *Trial) write(w io.Writer) {
 		list []api.PolicyWitness
 	}{{"LOSES access", t.Lose}, {"gains access", t.Gain}, {"keeps access", t.Keep}} {
 		for _, x := range part.list {
-			table.Add(part.name, "%s, TCB %s, %d releases, the last at %s", cluster.BuildText(x.Build), x.Status, x.Releases, x.Last.Format(time.RFC3339))
+			table.Add(part.name, "%s, TCB %s, %d key releases, the last at %s", cluster.BuildText(x.Build), x.Status, x.Releases, x.Last.Format(time.RFC3339))
 			for _, f := range x.Failures {
 				table.Add("", "%s %s: want %s, got %s", f.Alternative, f.Clause, f.Want, f.Got)
 			}
 		}
 	}
 	if len(t.Missing) > 0 {
-		table.Add("NO ANSWER", "from %s: whoever got keys there may lose access, too", strings.Join(t.Missing, ", "))
+		table.Add("NO ANSWER", "from %s: workloads that obtained keys there may also lose access", strings.Join(t.Missing, ", "))
 	}
 	if len(t.Lose)+len(t.Gain)+len(t.Keep)+len(t.Missing) == 0 {
-		fmt.Fprintln(w, "\nNobody has got keys of this policy since the nodes started.")
+		fmt.Fprintln(w, "\nNo workload has obtained this policy's keys since the nodes started.")
 	}
 	if t.More > 0 {
-		fmt.Fprintf(w, "\n%d more kinds of evidence are not shown; whom the change concerns comes first.\n", t.More)
+		fmt.Fprintf(w, "\n%d more kinds of evidence are not shown; affected workloads are listed first.\n", t.More)
 	}
 }
 
@@ -163,10 +163,10 @@ func KeyVersionsCommand(s *cli.Streams) *cobra.Command {
 func KeyInventoryCommand(s *cli.Streams) *cobra.Command {
 	var r Reader
 	cmd := &cobra.Command{
-		Use: "inventory POLICY", Short: "See who still needs which version of a policy's keys",
-		Long: `Lists, for each version of the keys, the stores, disks, programs and backups that need it, and who was refused it while it was disabled.
-It also lists the builds that got keys of it, with the day on which they last did, and those that got secrets or certificates.
-'claviger key retire --help' says how each kind of holder moves to the newest version.`,
+		Use: "inventory POLICY", Short: "Show which workloads need each key version",
+		Long: `For each key version, lists the stores, disks, programs and backups that need it, and the workloads that were refused it
+while it was disabled. It also lists the builds that obtained keys, secrets or certificates, with the date of their last
+request. 'claviger key retire --help' explains how to update each kind of holder.`,
 		Example: "  claviger key inventory acme/orders --cluster cluster.json --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -275,7 +275,7 @@ func printVersions(s *cli.Streams, list []keyVersion, usage *api.Usage) error {
 			if v.Root > 0 {
 				since += fmt.Sprintf(", from the root of generation %d", v.Root)
 			}
-			table.Add(fmt.Sprintf("counter %d", v.Counter), "%s", v.State+since)
+			table.Add(fmt.Sprintf("version %d", v.Counter), "%s", v.State+since)
 			for i := range v.Holders {
 				table.Add("", "%s", holderText(&v.Holders[i]))
 			}
@@ -284,7 +284,7 @@ func printVersions(s *cli.Streams, list []keyVersion, usage *api.Usage) error {
 			}
 		}
 		if len(readers) > 0 {
-			table.Add("no counter", "secrets or certificates, which prevent no retirement")
+			table.Add("no version", "secrets or certificates, which do not block a retirement")
 		}
 		for _, u := range readers {
 			table.Add("", "%s, last on %s", cluster.BuildText(u.Build), u.Day)

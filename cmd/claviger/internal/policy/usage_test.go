@@ -28,7 +28,7 @@ func TestTrialNamesNodesThatDidNotAnswer(t *testing.T) {
 	trial := TrialOf("acme/orders", u)
 	var text bytes.Buffer
 	trial.write(&text)
-	if !strings.Contains(text.String(), "from b:") || strings.Contains(text.String(), "Nobody") {
+	if !strings.Contains(text.String(), "from b:") || strings.Contains(text.String(), "No workload") {
 		t.Errorf("for people:\n%s", &text)
 	}
 	raw, err := json.Marshal(trial)

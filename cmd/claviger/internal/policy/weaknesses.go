@@ -15,7 +15,7 @@ import (
 // MilanTrust says why people have to spell Milan out.
 const MilanTrust = "The owner of any Milan machine can forge reports of any code, and then gets the keys."
 
-const processorsHelp = `A build for AMD's machines without AMDCPU:<processor> is let in on Genoa and Turin. Milan needs AMDCPU:milan.`
+const processorsHelp = `An AMD build without AMDCPU:<processor> is allowed on Genoa and Turin. Milan requires AMDCPU:milan.`
 
 // OnMilan reports whether a constraint names Milan.
 func OnMilan(c policy.Constraint) bool {

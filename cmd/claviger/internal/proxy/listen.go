@@ -51,7 +51,7 @@ func Listen(address, tokenFile string) (*Listener, error) {
 
 func listenLoopback(address string) (net.Listener, error) {
 	if at, err := netip.ParseAddrPort(address); err != nil || !at.Addr().IsLoopback() {
-		return nil, cli.Usagef("--listen %.80q: the proxy speaks in the clear, so write a loopback address such as 127.0.0.1:7410, or unix:PATH", address)
+		return nil, cli.Usagef("--listen %.80q: the proxy accepts unencrypted requests, so use a loopback address such as 127.0.0.1:7410, or unix:PATH", address)
 	}
 	return net.Listen("tcp", address)
 }
@@ -102,14 +102,14 @@ const tokenPrefix = "claviger-proxy-"
 func (l *Listener) writeToken() error {
 	if at, err := os.Lstat(l.tokenFile); err == nil {
 		if !at.Mode().IsRegular() || !strings.HasPrefix(l.storedToken(), tokenPrefix) {
-			return cli.Usagef("%s exists and is no token of a proxy: name another file with --token-file", l.tokenFile)
+			return cli.Usagef("%s exists and is not a proxy token file: specify another file with --token-file", l.tokenFile)
 		}
 		if err := os.Remove(l.tokenFile); err != nil {
 			return err
 		}
 	}
 	if err := durable.Create(l.tokenFile, []byte(l.guard.token), 0o600); err != nil {
-		return fmt.Errorf("the token cannot be written; name another file with --token-file: %w", err)
+		return fmt.Errorf("the token cannot be written; specify another file with --token-file: %w", err)
 	}
 	return nil
 }

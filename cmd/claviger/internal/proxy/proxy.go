@@ -108,7 +108,7 @@ func (h *handler) serve(w http.ResponseWriter, r *http.Request) *problem {
 	case h.turns <- struct{}{}:
 		defer func() { <-h.turns }()
 	case <-time.After(h.Timeout):
-		return refusal(http.StatusServiceUnavailable, "proxy_busy", "the proxy makes %d calls at once, and this one found no turn in %s", maxCalls, h.Timeout)
+		return refusal(http.StatusServiceUnavailable, "proxy_busy", "the proxy is at its limit of %d concurrent calls, and this one timed out after %s in the queue", maxCalls, h.Timeout)
 	}
 	body, err := httpserver.ReadBody(w, r, h.MaxBody, nil)
 	switch {
@@ -151,11 +151,11 @@ func (h *handler) call(ctx context.Context, w http.ResponseWriter, r *http.Reque
 
 func (h *handler) fetch(ctx context.Context, w http.ResponseWriter, r *http.Request, body []byte) *problem {
 	if !strings.HasPrefix(r.RequestURI, "/") {
-		return badRequest("ask for a path: this is no proxy for other servers")
+		return badRequest("request a path: this proxy does not forward to other servers")
 	}
 	req, err := http.NewRequestWithContext(ctx, r.Method, "http://localhost"+r.RequestURI, bytes.NewReader(body))
 	if err != nil {
-		return badRequest("the path is no part of a URL")
+		return badRequest("the path is not a valid URL path")
 	}
 	if h.guard.overTCP { // the worker's absolute links lead back to the proxy
 		req.Host = r.Host

@@ -13,7 +13,7 @@ import (
 )
 
 func BenchCommand(s *cli.Streams) *cobra.Command {
-	return cli.Group("bench", "Measure on this machine, as ratios to what cannot be avoided", benchVerifyCommand(s))
+	return cli.Group("bench", "Run benchmarks on this machine", benchVerifyCommand(s))
 }
 
 // scene is one thing to measure. Each call of run does it once, on one core.

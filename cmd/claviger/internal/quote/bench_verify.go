@@ -42,21 +42,21 @@ func benchVerifyCommand(s *cli.Streams) *cobra.Command {
 	budget := 10 * time.Second
 	cmd := &cobra.Command{
 		Use: "verify", Short: "Measure the verification of quotes against raw signature checks",
-		Long: `Verifies simulated SGX and TDX quotes, whose formats and sizes are Intel's, and shows how long that takes in units of the
-signature checks that cannot be avoided: one ecdsa.VerifyASN1 on P-256, measured in the same rounds.
+		Long: `Verifies simulated SGX and TDX quotes in Intel's format, and reports the time relative to the unavoidable signature
+checks (ecdsa.VerifyASN1 on P-256, measured in the same rounds).
 
-  cold             a verifier that has seen nothing: nine checks
-  warm-collateral  the collateral is known and the platform is new: three
-  warm-platform    a further quote of a known platform: one
+  cold             nothing is cached: nine checks
+  warm-collateral  the collateral is cached and the platform is new: three checks
+  warm-platform    the platform is cached too: one check
 
-The scenes take turns in many short rounds; shown are the medians of the rounds' ratios with their quartiles, so that other load
-on the machine matters little. "reach" is what the design wants at most. Times alone say more about the machine than about
-the verifier. Scaling needs idle cores: compare it with that of the raw check. A comparison with go-tdx-guest is in the benchmarks of package attest: go test -bench Ratios ./attest`,
+The cases alternate in many short rounds, and the output shows the median ratios with quartiles, so background load has
+little effect. "reach" is the design target. Scaling needs idle cores, so compare it with that of the raw check. For a
+comparison with go-tdx-guest, run: go test -bench Ratios ./attest`,
 		Example: "  claviger bench verify\n  claviger bench verify --budget 60s --json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if budget <= 0 {
-				return cli.Usagef("--budget %s: write a duration above zero, such as 10s", budget)
+				return cli.Usagef("--budget %s: use a duration above zero, such as 10s", budget)
 			}
 			b, err := benchVerify(cmd.Context(), budget)
 			if err != nil {

@@ -69,11 +69,10 @@ type pckPlatform struct {
 
 func quoteInspectCommand(s *cli.Streams) *cobra.Command {
 	return &cobra.Command{
-		Use: "inspect FILE", Short: "Show what a quote says, without verifying anything",
-		Long: `Shows the fields of a raw SGX or TDX quote, or of the evidence of an SEV-SNP guest or a VM on Azure,
-or of the document of an EC2 instance with NitroTPM or a Nitro Enclave.
-Nothing is verified: whoever wrote the file chose every value.
-Use the FMSPC and CA it prints to find the right collateral, then 'claviger quote verify'. AWS's documents need none.`,
+		Use: "inspect FILE", Short: "Show the fields of a quote without verifying it",
+		Long: `Shows the fields of an SGX or TDX quote, of SEV-SNP or Azure evidence, or of a NitroTPM or Nitro Enclave attestation
+document. Nothing is verified, so any value could be forged. Use the printed FMSPC and CA to find the collateral for
+'claviger quote verify'. AWS documents need none.`,
 		Example: "  claviger quote inspect quote.bin\n  claviger quote inspect --json - <quote.bin",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {

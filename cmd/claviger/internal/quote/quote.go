@@ -9,5 +9,5 @@ import (
 
 // Command returns the group with all its commands.
 func Command(s *cli.Streams) *cobra.Command {
-	return cli.Group("quote", "Look into quotes and verify them offline", quoteInspectCommand(s), quoteVerifyCommand(s))
+	return cli.Group("quote", "Inspect quotes and verify them offline", quoteInspectCommand(s), quoteVerifyCommand(s))
 }

@@ -66,23 +66,23 @@ func quoteVerifyCommand(s *cli.Streams) *cobra.Command {
 	var f VerifyFlags
 	cmd := &cobra.Command{
 		Use: "verify", Short: "Verify a quote offline against collateral files",
-		Long: `Verifies a quote exactly as the service does, from files and at a given time, without any network. It takes the evidence
-of every kind of machine that has keys here; 'claviger evidence verify' takes its parts as other tools write them.
+		Long: `Verifies a quote exactly as the service does, from files and at a given time, without any network. It accepts evidence
+from every supported platform. For separate files written by other tools, use 'claviger evidence verify'.
 
 The collateral is a one-file bundle (--bundle), a directory that 'claviger collateral fetch' or 'import' keeps
 (--collateral-dir: the quote says which set), or its five parts in single files. The document of an EC2 instance with
-NitroTPM or of a Nitro Enclave needs no collateral. It ends within three hours, so verify an older one with --at.
+NitroTPM or of a Nitro Enclave needs no collateral. It expires within three hours, so verify an older one with --at.
 
-The root of trust is the maker's, pinned by its public key; --root names another one (a PEM certificate or public key), whose
+The root of trust is the vendor's, pinned by its public key; --root names another one (a PEM certificate or public key), whose
 evidence counts as simulated. Without --constraint every genuine quote passes whose TCB status is not Revoked or
 NotSupported; with it, the claims must satisfy the constraint as well. A Nitro Enclave in debug mode never passes.
 
 --batch - reads JSON lines {"id", "quote", "tcb_info", "qe_identity", "pck_crl", "root_crl", "tcb_chain", "at"} from
-standard input ("amd_crl" in place of the other five for machines of AMD's, and none of them for AWS),
-each value but id and at a file name, and writes one JSON line {"id", "ok", "stage", "error", "status",
-"advisories", "tcb_date", "claims"} for each, in the same order. All cores work, and each file of collateral is read once
-unless it changes. A refused quote is an answer: the exit code is 1 only if a line could not
-be judged at all.`,
+standard input ("amd_crl" in place of the other five for AMD machines, and none of them for AWS),
+where all values except id and at are file names, and writes one JSON line {"id", "ok", "stage", "error", "status",
+"advisories", "tcb_date", "claims"} for each, in the same order. It uses all cores, and each file of collateral is read once
+unless it changes. A refused quote is not an error: the exit code is 1 only if a line could not
+be processed.`,
 		Example: `  claviger quote verify --quote q.bin --bundle bundle.json
   claviger quote verify --quote q.bin --collateral-dir collateral --constraint "TD:91eb… SEC:STALE"
   claviger quote verify --quote q.bin --tcb-info tcb.json --qe-identity qe.json --pck-crl pck.der \
@@ -98,8 +98,8 @@ be judged at all.`,
 	flags.StringVar(&f.Dir, "collateral-dir", "", "`directory` with sets of collateral, one of them for the quote")
 	f.Files.RegisterCollateral(flags)
 	flags.StringVar(&f.At, "at", "", "verify as of this `time`, RFC 3339; default now")
-	flags.StringVar(&f.base, "base", "", "`directory` that relative file names start from")
-	flags.StringVar(&f.Root, "root", "", "PEM `file` with another root of trust than Intel's")
+	flags.StringVar(&f.base, "base", "", "`directory` against which relative paths are resolved")
+	flags.StringVar(&f.Root, "root", "", "PEM `file` with a root of trust to use instead of Intel's")
 	flags.StringVar(&f.constraint, "constraint", "", "`text` of a policy constraint that the claims must satisfy")
 	flags.StringVar(&f.batch, "batch", "", "read JSON lines from this `file`; - is standard input")
 	return cmd
@@ -147,7 +147,7 @@ func (f *VerifyFlags) Evidence(ctx context.Context, j *Judge, at time.Time) ([]b
 		return quote, c, err
 	}
 	if single := (collateralcmd.Files{Quote: f.Files.Quote}); f.Files != single || f.Files.Quote == "" || f.Bundle != "" && f.Dir != "" {
-		return nil, nil, cli.Usagef("--quote goes with one of --bundle, --collateral-dir and the five single files")
+		return nil, nil, cli.Usagef("--quote requires exactly one source of collateral: --bundle, --collateral-dir or the five separate files")
 	}
 	quote, err := files.Read(j.s, cli.Below(f.base, f.Files.Quote), files.Quote)
 	if err != nil {
@@ -251,7 +251,7 @@ func (v *Verdict) Write(w io.Writer) {
 	table.Add("TEE", "%s, quote version %d", c.TEE, c.QuoteVersion)
 	if x := c.Nitro; x != nil {
 		fieldsOfClaims(x).write(table, c.TEE, c.Debug)
-		table.Add("good until", "%s", x.NotAfter.Format(time.RFC3339))
+		table.Add("valid until", "%s", x.NotAfter.Format(time.RFC3339))
 		return
 	}
 	table.Add("TCB status", "%v", v.Status)
@@ -295,10 +295,10 @@ func (v *Verdict) Write(w io.Writer) {
 			key = "key of the provider " + c.SNP.Provider
 		}
 		table.Add("platform", "AMD %s, %s", c.SNP.Product, key)
-		table.Add("collateral", "AMD's list %s, good until %s", c.Collateral.AMDCRLNumber, c.Collateral.EarliestExpiry.Format(time.RFC3339))
+		table.Add("collateral", "AMD's list %s, valid until %s", c.Collateral.AMDCRLNumber, c.Collateral.EarliestExpiry.Format(time.RFC3339))
 		return
 	}
 	table.Add("platform", "FMSPC %x, %s CA", c.Platform.FMSPC, c.Platform.CA)
-	table.Add("collateral", "evaluation %d, good until %s", c.Collateral.TCBEvaluation,
+	table.Add("collateral", "evaluation %d, valid until %s", c.Collateral.TCBEvaluation,
 		c.Collateral.EarliestExpiry.Format(time.RFC3339))
 }

@@ -50,9 +50,9 @@ func TestBadJournalSignsNothing(t *testing.T) {
 		withoutJournals(func() { s.expect(1, "repair acme/shop"+both, "found no journal") })
 		s.expect(2, "repair acme/shop --journal none", "does not exist")
 		s.expect(1, "repair acme/other"+both, "no journal has a statement of the policy")
-		s.expect(1, "repair acme/shop --journal bob.journal --key mallory --out out", "no approver")
+		s.expect(1, "repair acme/shop --journal bob.journal --key mallory --out out", "not an approver")
 		s.expect(2, "repair acme/shop --key bob", "--out")
-		s.expect(2, "repair acme/shop --key bob --out bob.journal", "name another one")
+		s.expect(2, "repair acme/shop --key bob --out bob.journal", "choose another name")
 		s.expect(2, "repair acme/shop --skip 0123456789abcdef"+both, "no journal has a statement")
 		s.expect(2, "repair acme/shop --move program:db=2"+both, "program:db=1.2")
 		s.expect(1, "policy show acme/shop")
@@ -81,7 +81,7 @@ func TestForgedJournalAllowsNoBuild(t *testing.T) {
 			s.t.Errorf("want only questions: %+v", r)
 		}
 		clitest.Write(s.t, "forged", forge(document("evil"), 3))
-		s.expect(1, "repair acme/shop --with forged"+both, "signed by no approver")
+		s.expect(1, "repair acme/shop --with forged"+both, "not signed by an approver")
 		if s.key("evil", 1) != "" {
 			s.t.Error("the forged build gets keys")
 		}
@@ -94,8 +94,8 @@ func TestUnusableJournalOnlyWarns(t *testing.T) {
 		s.lose(true, func() {})
 		clitest.Write(s.t, "alice.journal", "garbage")
 		check(os.Mkdir("bob.journal", 0o700))
-		s.run(s.allow("new")+both, "warning: the journal was not written", "warning: the journal is incomplete", "carried out")
-		s.run("key rotate acme/shop"+both, "carried out")
+		s.run(s.allow("new")+both, "warning: the journal was not written", "warning: the journal is incomplete", "applied")
+		s.run("key rotate acme/shop"+both, "applied")
 	})
 }
 

@@ -111,7 +111,7 @@ func (c *command) completeChain(p *plan.Plan) ([]plan.Step, error) {
 		st := govern.Statement{Kind: govern.MoveHolders, Holders: move[:max(at, 0)]}
 		_, badHolder := api.ParseHolder(st.Holders)
 		if _, err := fmt.Sscanf(move[at+1:]+"\n", "%d.%d\n", &st.Generation, &st.Counter); err != nil || badHolder != nil || min(st.Generation, st.Counter) == 0 {
-			return nil, cli.Usagef("--move %q: write the holder and the version of its data, as in program:db=1.2", move)
+			return nil, cli.Usagef("--move %q: use the holder and the version of its data, as in program:db=1.2", move)
 		}
 		steps = append(steps, plan.Step{Statement: st, Before: p.Document})
 		c.report.Tasks = slices.DeleteFunc(c.report.Tasks, func(t plan.Task) bool { return t.Kind == "conflict" && t.Name == st.Holders })
@@ -157,10 +157,10 @@ func (c *command) sign(ctx context.Context, h *plan.History, steps []plan.Step) 
 		}
 	}
 	if waits && !approves {
-		return fmt.Errorf("nothing was changed: your key is no approver of %s", h.Policy.Name)
+		return fmt.Errorf("nothing was changed: your key is not an approver of %s", h.Policy.Name)
 	}
 	if waits && c.out == "" {
-		return cli.Usagef("nothing was changed: more approvers must sign these statements.\nName a file for the next approver with --out")
+		return cli.Usagef("nothing was changed: more approvers must sign these statements.\nSpecify a file for the next approver with --out")
 	}
 	if journal.Append(c.s, journal.PathsToWrite(c.s, c.keys...), signed...); c.out == "" {
 		return nil
@@ -192,7 +192,7 @@ func (c *command) submit(ctx context.Context, steps []plan.Step) error {
 				if step.Kind == govern.Create {
 					advice += ". If the team is lost too, its operators run 'claviger repair' first. If the policy's creator has left the team, they add that key for this step"
 				} else if journal.IsRefusal(err) && !step.ID.IsZero() {
-					advice += fmt.Sprintf(". If the refusal stays, --skip %.*s gives this step up", idDigits, step.ID)
+					advice += fmt.Sprintf(". If it is still refused, skip this step with --skip %.*s", idDigits, step.ID)
 				}
 				failed = fmt.Errorf("step %d of %d (%s) failed: %w\n%s", i+1, len(steps), step.Kind, connect.Unreached(err), advice)
 				break

@@ -46,7 +46,7 @@ func (c *command) reportedRefusals(p *api.Policy, repaired *plan.Plan) (tasks []
 			continue
 		default:
 			if w.Counter <= p.Counter {
-				task.Says = append(task.Says, fmt.Sprintf("WARNING: the counter has root %d now, so this command CHANGES its keys for all workloads", p.RootOf(w.Counter)))
+				task.Says = append(task.Says, fmt.Sprintf("WARNING: the version has root %d now, so this command CHANGES its keys for all workloads", p.RootOf(w.Counter)))
 			}
 			task.Says = append(task.Says, unverified, "add a --journal that has this rotation, or repeat it by hand:")
 			if task.Command = []string{"key", "rotate", p.ID.String(), "--counter", fmt.Sprint(w.Counter)}; !w.Root.IsZero() {

@@ -45,9 +45,9 @@ type command struct {
 func Command(s *cli.Streams) *cobra.Command {
 	c := &command{s: s, report: report{Steps: []stepReport{}, Questions: []stepReport{}, Tasks: []plan.Task{}}}
 	cmd := &cobra.Command{
-		Use: "repair [POLICY]", Short: "Sign again the statements that a recovery has lost",
-		Long: `Every signing command records its statement in KEY.journal, beside the key. This command verifies the journals, compares them with the
-cluster, and shows what is missing. With --key it signs the lost creation, document, handovers, rotations, moves and disables again.
+		Use: "repair [POLICY]", Short: "Re-sign the statements that were lost in a recovery",
+		Long: `Every signing command records its statement in KEY.journal, next to the key. This command verifies the journals, compares them with the
+cluster, and shows what is missing. With --key it re-signs lost policy changes, handovers and changes of key versions.
 Each approver signs all of them at once, and passes the file of --out to the next one.
 
 Then start the workloads, store the lost secrets again, and run the command with --confirm.
@@ -70,8 +70,8 @@ Without --key and --journal, it reads the journals in the current folder and in 
 	flags.StringArrayVar(&c.journals, "journal", nil, "`file` of another journal to read; may be repeated")
 	flags.StringArrayVar(&c.with, "with", nil, "`file` that another approver wrote with --out; may be repeated")
 	flags.StringVar(&c.out, "out", "", "`file` for the statements and signatures, if more approvers must sign")
-	flags.StringArrayVar(&c.repeat, "repeat", nil, "`id` of a statement in a question, to repeat it; may be repeated")
-	flags.StringArrayVar(&c.skip, "skip", nil, "`id` of a lost statement to give up, which your journal remembers; may be repeated")
+	flags.StringArrayVar(&c.repeat, "repeat", nil, "`id` of a lost statement to repeat without being asked; may be repeated")
+	flags.StringArrayVar(&c.skip, "skip", nil, "`id` of a lost statement to skip, which is recorded in your journal; may be repeated")
 	flags.StringArrayVar(&c.moves, "move", nil, "`HOLDER=VERSION` to resolve a conflict, as in program:db=1.2; may be repeated")
 	flags.BoolVar(&c.confirm, "confirm", false, "confirm the policy's registers, keys and secrets, after the workloads have started")
 	flags.BoolVar(&c.handoverUnsafe, "handover-unsafe", false, "repeat a lost handover although that allows a revoked build for a while, or replaces a key")
@@ -127,8 +127,8 @@ func (c *command) readJournals() error {
 		paths = append(paths, atHome...)
 	}
 	if len(paths) == 0 {
-		return errors.New("found no journal: signing commands write it to KEY.journal, beside the key.\n" +
-			"Check --key, or name another signer's journal with --journal")
+		return errors.New("found no journal: signing commands write it to KEY.journal, next to the key.\n" +
+			"Check --key, or specify another signer's journal with --journal")
 	}
 	for _, path := range paths {
 		entries, damage, err := journal.Read(c.s, path)
@@ -149,7 +149,7 @@ func (c *command) readJournals() error {
 		if len(c.entries) > before {
 			c.report.Journals = append(c.report.Journals, path)
 		} else if len(paths) == 1 || slices.Contains(c.journals, path) || slices.Contains(c.with, path) {
-			return fmt.Errorf("%s has no entry of cluster %.16s: it is empty, or from another cluster.\nCheck --cluster, or name another journal", path, c.now.ClusterID)
+			return fmt.Errorf("%s has no entry of cluster %.16s: it is empty, or from another cluster.\nCheck --cluster, or specify another journal", path, c.now.ClusterID)
 		}
 	}
 	for _, e := range c.entries {
@@ -158,7 +158,7 @@ func (c *command) readJournals() error {
 		}
 	}
 	if len(c.entries) == 0 {
-		return fmt.Errorf("no journal has an entry of cluster %.16s.\nCheck --cluster, or name a journal with --journal", c.now.ClusterID)
+		return fmt.Errorf("no journal has an entry of cluster %.16s.\nCheck --cluster, or specify a journal with --journal", c.now.ClusterID)
 	}
 	return nil
 }
@@ -218,7 +218,7 @@ func (c *command) findHistory(ctx context.Context, v *connect.View, which string
 		return nil, fmt.Errorf("no journal has a statement of the policy %q.\nCheck the name, or add an approver's journal with --journal", which)
 	}
 	if len(ids) > 1 {
-		return nil, cli.Usagef("several policies were called %s; name the one that your workloads pin by its id: %v", which, ids)
+		return nil, cli.Usagef("several policies were called %s; specify the one that your workloads pin by its id: %v", which, ids)
 	}
 	p, err := policy.Find(ctx, v, ids[0].String())
 	if err != nil {

@@ -23,7 +23,7 @@ func TestTwoApproversRepairALostPolicy(t *testing.T) {
 	onSite(t, func(s *site) {
 		checkRepaired := s.losePolicy(true)
 		s.output.Reset()
-		s.run("repair acme/shop", "create", "revokes", "counter 2", "Nothing was signed")
+		s.run("repair acme/shop", "create", "revokes", "key version 2", "Nothing was signed")
 		s.run("repair acme/shop --key bob --out bob.json", "More approvers must sign")
 		if s.key("old", 1) != "" {
 			s.t.Error("the revoked build gets keys while the repair waits for an approver")
@@ -137,7 +137,7 @@ func TestRotationByHandTakesTheLostRoot(t *testing.T) {
 		if s.agree("key rotate acme/shop"); s.key("new", 2) != before {
 			s.t.Error("version 1.2 has other bytes")
 		}
-		s.run("key rotate acme/shop"+both, "counter 3 come from the root of generation 2")
+		s.run("key rotate acme/shop"+both, "key version 3 is derived from the root of generation 2")
 		s.expect(1, "key rotate acme/shop --counter 2 --generation 2"+both, "named:db", "--change-keys-unsafe")
 		s.run("key rotate acme/shop --counter 2 --generation 2 --change-keys-unsafe"+both, "named:db", "WARNING")
 		s.expect(2, "key disable acme/shop", "--counter is missing")

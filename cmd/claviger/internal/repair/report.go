@@ -136,7 +136,7 @@ func (r *report) waitsForPeople() bool {
 func (r *report) conclude(signed, sawHolders bool) {
 	done := slices.IndexFunc(append(slices.Clone(r.Steps), stepReport{}), func(s stepReport) bool { return !s.Done })
 	if done > 0 {
-		r.Next = fmt.Sprintf("The cluster has carried out %d of %d steps. ", done, len(r.Steps))
+		r.Next = fmt.Sprintf("The cluster has applied %d of %d steps. ", done, len(r.Steps))
 	}
 	switch {
 	case done < len(r.Steps) && !signed:
@@ -144,14 +144,14 @@ func (r *report) conclude(signed, sawHolders bool) {
 	case done < len(r.Steps):
 		r.Next += fmt.Sprintf("More approvers must sign. The next one runs the same command with their --key and --with %s.", remedy.Path(r.File))
 	case r.waitsForPeople() && r.Unconfirmed:
-		r.Next += "Settle the items above and start the workloads. Then run the command again, with --confirm once no step is left."
+		r.Next += "Resolve the items above and start the workloads. Then run the command again, with --confirm once no step is left."
 	case r.Unconfirmed:
 		r.Next += "Start the workloads, so that every store opens once. Then run the command with --confirm."
 	case len(r.Questions)+len(r.Tasks) > 0:
-		r.Next += "Settle the items above, and run the command again."
+		r.Next += "Resolve the items above, and run the command again."
 	case !sawHolders:
 		r.Next += "No statement is missing. With an approver's --key and --dry-run, the command also checks secrets and refusals."
 	default:
-		r.Complete, r.Next = true, r.Next+"The cluster has everything that these journals know."
+		r.Complete, r.Next = true, r.Next+"The cluster has everything that these journals record."
 	}
 }

@@ -16,16 +16,16 @@ import (
 
 // CertificateCommand returns the group for the cluster's CA.
 func CertificateCommand(s *cli.Streams) *cobra.Command {
-	return cli.Group("certificate", "Trust the certificates that the cluster gives to guests", bundleCommand(s))
+	return cli.Group("certificate", "Get the CA certificates that verify guests' TLS certificates", bundleCommand(s))
 }
 
 func bundleCommand(s *cli.Streams) *cobra.Command {
 	var cluster connect.Flags
 	var file string
 	cmd := &cobra.Command{
-		Use: "bundle", Short: "Print the cluster's CA certificates as PEM, for clients outside",
-		Long: `Gets the CA certificates from a node that has proved its code. The CA signs for all teams of the cluster, so a client must also check
-the server's DNS name or SPIFFE id. Give the bundle to single programs, and do not add it to the roots of a whole system.`,
+		Use: "bundle", Short: "Print the cluster's CA certificates as PEM, for external clients",
+		Long: `Fetches the CA certificates from an attested node. The CA signs for all teams of the cluster, so clients must also check the
+server's DNS name or SPIFFE id. Configure the bundle for individual programs; do not add it to the system trust store.`,
 		Example: `  claviger certificate bundle --out ca.pem
   curl --cacert ca.pem https://shop.acme.example/`,
 		Args: cobra.NoArgs,

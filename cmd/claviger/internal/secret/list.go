@@ -22,14 +22,14 @@ type listFlags struct{ policy.Reader }
 func (f *listFlags) register(s *cli.Streams, cmd *cobra.Command) {
 	f.Streams = s
 	f.Cluster.Register(s, cmd.Flags())
-	cmd.Flags().StringVar(&f.Key, "key", "", "`file` of your SSH key: only writers and approvers of the policy are told")
+	cmd.Flags().StringVar(&f.Key, "key", "", "`file` of your SSH key; you must be a writer or approver of the policy")
 }
 
 // listSecrets returns the secrets of a policy, and its document.
 func listSecrets(ctx context.Context, f *policy.Reader, name string) (list api.SecretList, d *govern.Document, err error) {
 	team, _, valid := govern.SplitName(name)
 	if !valid {
-		return list, nil, cli.Usagef("name the policy as TEAM/POLICY, as in acme/shop")
+		return list, nil, cli.Usagef("specify the policy as TEAM/POLICY, as in acme/shop")
 	}
 	if f.Key == "" {
 		return list, nil, cli.Usagef("--key is missing: only writers and approvers of %s see its secrets' names; add --key %s", name, policy.ApproverOfDev(&f.Cluster, name))

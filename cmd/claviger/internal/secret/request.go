@@ -58,7 +58,7 @@ func readRequest(s *cli.Streams, file string) (*request, error) {
 	}
 	var write api.SecretWrite
 	if strictjson.Decode(raw, 3, &write) != nil || write.Statement == "" { // the cause could quote a secret's file
-		return nil, cli.Usagef("%s is no request; 'claviger secret put --out' and 'claviger secret delete --out' write one", file)
+		return nil, cli.Usagef("%s is not a valid request; 'claviger secret put --out' and 'claviger secret delete --out' write one", file)
 	}
 	r, err := newRequest(write)
 	if err != nil {
@@ -96,7 +96,7 @@ func inForce(ctx context.Context, v *connect.View, which string) (api.ID, *gover
 func (r *request) compare(ctx context.Context, v *connect.View, policyID string) (err error) {
 	st := r.statement
 	if st.Cluster != v.Now.ClusterID {
-		return fmt.Errorf("the request is for cluster %s, and this is cluster %s; name the right one with --cluster", st.Cluster, v.Now.ClusterID)
+		return fmt.Errorf("the request is for cluster %s, but this is cluster %s; specify the right one with --cluster", st.Cluster, v.Now.ClusterID)
 	}
 	var id api.ID
 	if id, r.document, err = inForce(ctx, v, cmp.Or(policyID, st.PolicyName)); err != nil {
@@ -113,11 +113,11 @@ func (r *request) compare(ctx context.Context, v *connect.View, policyID string)
 	case st.Policy != id:
 		return fmt.Errorf("the request names %s, but has the id of another policy; do not sign it", st.PolicyName)
 	case st.Epoch != next.Epoch:
-		return fmt.Errorf("the request is of epoch %d, and a recovery has begun epoch %d; make a new request", st.Epoch, next.Epoch)
+		return fmt.Errorf("the request is from epoch %d, but a recovery has begun epoch %d; make a new request", st.Epoch, next.Epoch)
 	case st.Version != next.Version && st.Version != next.Version-1:
 		return fmt.Errorf("the request is for version %d, and %s is at version %d; make a new request", st.Version, r.path(), next.Version-1)
 	case !st.Open(v.Target.Now()):
-		return fmt.Errorf("the request's last day is %s, which is over or too far away; make a new request", st.Expires)
+		return fmt.Errorf("the request's expiry date %s has passed or is too far away; make a new request", st.Expires)
 	}
 	r.taken = st.Version < next.Version
 	return nil
@@ -246,17 +246,17 @@ func (r *request) report(file string, missing uint64, done bool) *report {
 	}
 	switch {
 	case done && r.taken:
-		out.Next = "The cluster has carried this request out before. Nothing was changed."
+		out.Next = "The cluster has already applied this request. Nothing was changed."
 	case done && st.Delete:
 		out.Next = "The secret is deleted. Programs that have read it still know it."
 	case done:
 		out.Next = "The secret is stored."
 	case missing > 0:
-		out.Next = fmt.Sprintf("Nothing is changed yet. It waits for %d more: claviger secret approve %s --proposal %s --key …", missing, remedy.Path(file), out.Statement)
+		out.Next = fmt.Sprintf("Nothing has changed yet. Approvals still needed: %d. To approve: claviger secret approve %s --proposal %s --key …", missing, remedy.Path(file), out.Statement)
 	case r.taken:
 		out.Next = fmt.Sprintf("It has all signatures, and the cluster has a version %d already.", st.Version)
 	default:
-		out.Next = fmt.Sprintf("It has all signatures, and was not sent: claviger secret approve %s --send", remedy.Path(file))
+		out.Next = fmt.Sprintf("It has all signatures, but was not sent: claviger secret approve %s --send", remedy.Path(file))
 	}
 	return out
 }
@@ -271,7 +271,7 @@ func (r *report) write(w, notes io.Writer) {
 	}
 	if !r.Done {
 		table.Add("statement", "%s", r.Statement)
-		table.Add("last day", "%s", r.Expires)
+		table.Add("valid until", "%s", r.Expires)
 	}
 	for _, fingerprint := range r.Signed {
 		table.Add("signed by", "%s", signerText(r.document, fingerprint))

@@ -13,7 +13,7 @@ import (
 
 // Command returns the group with all its commands.
 func Command(s *cli.Streams) *cobra.Command {
-	return cli.Group("secret", "Store passwords and other values that only the builds of a policy read",
+	return cli.Group("secret", "Store secrets that only a policy's builds can read",
 		putCommand(s), deleteCommand(s), approveCommand(s), listCommand(s), showCommand(s))
 }
 
@@ -28,12 +28,12 @@ func (p path) String() string { return p.policy + "/" + p.name }
 // parsePath reads the only argument of a command. Its errors do not quote an argument that may be a value.
 func parsePath(args []string) (path, error) {
 	if len(args) > 1 || len(args) == 1 && strings.Contains(args[0], "=") {
-		return path{}, cli.Usagef("give one name, as in acme/shop/payments. A value never goes on the command line, where other programs and " +
-			"the shell's history see it: 'claviger secret put' reads it from --file or standard input")
+		return path{}, cli.Usagef("give one name, as in acme/shop/payments. A value never goes on the command line, " +
+			"where other programs and the shell's history see it: 'claviger secret put' reads it from --file or standard input")
 	}
 	parts := strings.SplitN(strings.Join(args, ""), "/", 3)
 	if len(parts) < 3 {
-		return path{}, cli.Usagef("name the secret as TEAM/POLICY/NAME, as in acme/shop/payments")
+		return path{}, cli.Usagef("specify the secret as TEAM/POLICY/NAME, as in acme/shop/payments")
 	}
 	p := path{parts[0] + "/" + parts[1], parts[2]}
 	if _, _, valid := govern.SplitName(p.policy); !valid {

@@ -28,7 +28,7 @@ type valueFlags struct {
 func (f *valueFlags) register(flags *pflag.FlagSet) {
 	flags.StringVar(&f.file, "file", "", "read the value from this `file`; default standard input. A file named .env, X.env or .env.X is read as by --env-file")
 	flags.StringVar(&f.envFile, "env-file", "", "read the lines NAME=value of this `file` as the fields of one secret; - is standard input")
-	flags.BoolVar(&f.raw, "raw", false, "keep the bytes of a .env file, and make no fields")
+	flags.BoolVar(&f.raw, "raw", false, "store a .env file as one value instead of separate fields")
 }
 
 // value is the content of a secret. Its notes quote nothing of it.
@@ -47,7 +47,7 @@ func (f *valueFlags) read(s *cli.Streams) (*value, error) {
 	}
 	switch {
 	case f.envFile != "" && (f.file != "" || f.raw):
-		return nil, cli.Usagef("--env-file goes without --file and --raw")
+		return nil, cli.Usagef("--env-file cannot be combined with --file or --raw")
 	case f.envFile != "":
 		return readFields(s, file)
 	case namedEnv(file) && !f.raw:

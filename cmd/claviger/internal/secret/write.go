@@ -23,8 +23,8 @@ import (
 
 const howToSign = `
 
-One of the policy's writers signs, or as many approvers as a change of the policy needs. --key names your SSH key, as in 'claviger policy'.
-If other approvers must sign too, --out writes a request file, which they give to 'claviger secret approve'.`
+The request must be signed by one of the policy's writers or by its threshold of approvers. --key is your SSH key. If
+other approvers must sign too, write a request file with --out, which they pass to 'claviger secret approve'.`
 
 // writeFlags are those of the commands that sign.
 type writeFlags struct {
@@ -110,7 +110,7 @@ func (f *writeFlags) checkFolders(ctx context.Context, p path, v *value) error {
 		return err
 	}
 	if other := inTheWay(p.name, list.Secrets); other != "" {
-		v.notes = append(v.notes, fmt.Sprintf("%s has the secret %s, and 'claviger agent --files' DOES NOT START with %s beside it; "+
+		v.notes = append(v.notes, fmt.Sprintf("%s has the secret %s, and 'claviger agent --files' DOES NOT START with %s next to it; "+
 			"if a guest needs both as files, delete one and choose another name", p.policy, other, p.name))
 	}
 	return nil
@@ -141,7 +141,7 @@ func putCommand(s *cli.Streams) *cobra.Command {
 	var withoutFiles bool
 	cmd := &cobra.Command{
 		Use: "put TEAM/POLICY/NAME", Short: "Store a value, or a whole .env file, as the next version of a secret",
-		Long: `Encrypts a value on this machine, and stores it in the cluster. Only builds that the policy lets in can read it. A value has up to
+		Long: `Encrypts a value on this machine, and stores it in the cluster. Only builds that the policy allows can read it. A value has up to
 64 KiB, and is kept byte for byte. NAME has A-Z, a-z, 0-9, '_', '-', '.' and '/'.` + howToSign,
 		Example: `  claviger secret put acme/shop/payments --file key.txt --key ~/.ssh/id_ed25519
   claviger secret put acme/shop/env --env-file .env --key ~/.ssh/id_ed25519
@@ -171,7 +171,7 @@ func putCommand(s *cli.Streams) *cobra.Command {
 		},
 	}
 	from.register(cmd.Flags())
-	cmd.Flags().BoolVar(&withoutFiles, "no-files", false, "do not look for names such as db beside db/password, which 'claviger agent --files' cannot both write; it saves one signature")
+	cmd.Flags().BoolVar(&withoutFiles, "no-files", false, "skip the check for names that conflict as files in 'claviger agent --files', such as db and db/password; saves one signature")
 	f.registerNew(s, cmd)
 	return cmd
 }
@@ -180,7 +180,7 @@ func deleteCommand(s *cli.Streams) *cobra.Command {
 	var f writeFlags
 	cmd := &cobra.Command{
 		Use: "delete TEAM/POLICY/NAME", Short: "Delete a secret",
-		Long:    `The cluster releases the secret no more. Programs that have read it still know it, so also change the password where it is used.` + howToSign,
+		Long:    `The cluster stops releasing the secret. Programs that have read it still know it, so also change the password where it is used.` + howToSign,
 		Example: "  claviger secret delete acme/shop/payments --key ~/.ssh/id_ed25519",
 		Args:    cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -205,7 +205,7 @@ func approveCommand(s *cli.Streams) *cobra.Command {
 	var send bool
 	var proposal string
 	cmd := &cobra.Command{
-		Use: "approve REQUEST", Short: "Read a request file of another approver, and sign it",
+		Use: "approve REQUEST", Short: "Review and sign another approver's request file",
 		Long: `Shows what a request of 'claviger secret put --out' or 'delete --out' does, and who has signed it. With --key and --proposal, the hash of
 the statement that you have read, it adds your signature to the file. The last signature that is needed also sends the request.
 
@@ -215,17 +215,17 @@ You cannot see the value. Ask the first signer what it is, and compare the state
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if f.out = args[0]; cli.IsStdout(f.out) {
-				return cli.Usagef("name the request's file, because signatures are added to it")
+				return cli.Usagef("specify the request's file, because signatures are added to it")
 			}
 			if len(f.keys) > 0 && proposal == "" {
-				return cli.Usagef("--key goes with --proposal: look first, without --key, and name the statement that you have read")
+				return cli.Usagef("--key requires --proposal: run the command without --key, review the statement, and pass the hash that it prints")
 			}
 			r, err := readRequest(s, f.out)
 			if err != nil {
 				return err
 			}
 			if proposal != "" && proposal != r.hash().String() {
-				return fmt.Errorf("nothing was signed: %s has another statement than --proposal names; read it again, without --key and --proposal", f.out)
+				return fmt.Errorf("nothing was signed: %s does not match --proposal; read it again, without --key and --proposal", f.out)
 			}
 			if err := f.cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) error { return r.compare(ctx, v, f.id) }); err != nil {
 				return err

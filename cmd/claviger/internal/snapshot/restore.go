@@ -40,7 +40,7 @@ func Restore(s *cli.Streams, name, dir string, newKey func() (public, secret str
 		return writeNodes(dir)
 	}
 	if entries, err := os.ReadDir(dir); len(entries) > 0 || err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return cli.Usagef("--from unpacks the snapshot into a new folder, but %s is in use. Name another folder", dir)
+		return cli.Usagef("--from unpacks the snapshot into a new folder, but %s is in use. Specify another folder", dir)
 	}
 	dir = filepath.Clean(dir)
 	draft, err := os.MkdirTemp(filepath.Dir(dir), ".restore-")

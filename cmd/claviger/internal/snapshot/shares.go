@@ -41,7 +41,7 @@ func FindShare(s *cli.Streams, dir, keyFile string) (found string, err error) {
 		}
 	}
 	if found == "" {
-		return "", cli.Usagef("%s decrypts none of the shares in %s; name your encrypted share with --share", keyFile, dir)
+		return "", cli.Usagef("%s decrypts none of the shares in %s; specify your encrypted share with --share", keyFile, dir)
 	}
 	return found, nil
 }

@@ -26,24 +26,24 @@ func moveCommand(s *cli.Streams) *cobra.Command {
 	var order stores.MoveOrder
 	var url string
 	cmd := &cobra.Command{
-		Use: "move DIR [DATABASE]", Short: "Move a running app or function host from its files into PostgreSQL",
-		Long: `Moves all projects of the function host, or all maps of the app, that has its data in DIR into a database, while it serves. Give the command on
-its machine. DATABASE is a URL, like store in the host's configuration. With - in its place, the URL is read from standard input, so that no list of
-processes shows its password. The host makes the connection: PGPASSWORD is that of the host's process, and paths in the URL are read like those in store.
+		Use: "move DIR [DATABASE]", Short: "Migrate a running app or function host from files to PostgreSQL",
+		Long: `Migrates all projects of a function host, or all maps of an app, from the data directory DIR to a database while it keeps serving. Run
+the command on the same machine. DATABASE is a URL like the host's store setting; use - to read it from standard input and keep the
+password out of the process list. The host opens the connection, so its own PGPASSWORD and paths apply.
 
-The host tries the database first, and stays as it is if that fails. Then it notes the URL in DIR/store.url.json for its next start, and moves one
-project after the other. Calls of a project wait while it is copied. An app does the same with its maps, unless it uses App.Files. There is no way back to files.
+The host tests the database first, and changes nothing if that fails. It then saves the URL in DIR/store.url.json and migrates one
+project at a time, pausing that project's calls. Apps that use App.Files cannot be migrated. A migration cannot be reversed.
 
-The exit code is 0 when all projects are in the database. After an interruption or an error, give the command again. It needs no DATABASE then.`,
+The exit code is 0 when everything is in the database. After an interruption or error, repeat the command; DATABASE is then optional.`,
 		Example: `  claviger store move data - --address http://10.0.0.7:7401 <database.url
   claviger store move data 'postgres://claviger@db.example/claviger?sslmode=verify-full&passfile=/var/lib/claviger-fn/pgpass'`,
 		Args: cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if at, err := redact.Parse(url); url != "" && (err != nil || at.Host == "" || at.Scheme != "http" && at.Scheme != "https") {
-				return cli.Usagef("--url: write it like http://127.0.0.1:17402. It is the function host's, not the database's")
+				return cli.Usagef("--url: use the form http://127.0.0.1:17402. It is the function host's, not the database's")
 			}
 			if isDatabase(args[0]) {
-				return cli.Usagef("name the host's data directory first, and then the database")
+				return cli.Usagef("specify the host's data directory first, and then the database")
 			}
 			if len(args) > 1 {
 				if order.Store, err = databaseURL(s, args[1]); err != nil {
@@ -54,7 +54,7 @@ The exit code is 0 when all projects are in the database. After an interruption 
 		},
 	}
 	cmd.Flags().StringVar(&order.Address, "address", "", "`URL` at which other function hosts reach this one; default its listen.api, if that names one address")
-	cmd.Flags().BoolVar(&order.WithoutPolicy, "without-policy", false, "let a function host of release 0.7.0 or earlier move projects that only its build can open")
+	cmd.Flags().BoolVar(&order.WithoutPolicy, "without-policy", false, "let a function host of release 0.7.0 or earlier migrate projects that only its build can open")
 	cmd.Flags().StringVar(&url, "url", "", "`URL` of the function host's listen.admin, if you reach it at another address, as in a container")
 	return cmd
 }
@@ -105,7 +105,7 @@ func unit(news *stores.MoveNews) string {
 // hear takes a line of the host.
 func (m *moved) hear(progress io.Writer, news stores.MoveNews) {
 	if news.Begun && !m.last.Begun {
-		fmt.Fprintf(progress, "the %s has the database, also after its next start; %s in files: %d\n", owner(&news), unit(&news), news.Of)
+		fmt.Fprintf(progress, "the %s now uses the database, also after a restart; %s still in files: %d\n", owner(&news), unit(&news), news.Of)
 		m.said = time.Now()
 	}
 	m.last, m.Moved = news, news.Moved
@@ -115,7 +115,7 @@ func (m *moved) hear(progress io.Writer, news stores.MoveNews) {
 		}
 	}
 	if news.Begun && time.Since(m.said) >= sayEvery {
-		fmt.Fprintf(progress, "%d of %d %s have moved\n", news.Moved, news.Of, unit(&news))
+		fmt.Fprintf(progress, "%d of %d %s migrated\n", news.Moved, news.Of, unit(&news))
 		m.said = time.Now()
 	}
 }
@@ -124,7 +124,7 @@ func (m *moved) write(w io.Writer) {
 	rows := cli.Rows{W: w}
 	rows.Add("moved", "%d of %d %s", m.Moved, m.last.Of, unit(&m.last))
 	for _, l := range m.Left {
-		rows.Add("NOT MOVED", "%s: %s", cli.OneLine(l.Name), cli.OneLine(l.Reason))
+		rows.Add("NOT MIGRATED", "%s: %s", cli.OneLine(l.Name), cli.OneLine(l.Reason))
 	}
 	switch {
 	case m.last.Reason != "" || m.left > 0:
@@ -153,13 +153,13 @@ func move(ctx context.Context, s *cli.Streams, dir, url string, order *stores.Mo
 	}
 	switch {
 	case errors.Is(err, backup.ErrNotRunning) && url == "" && backup.Running(ctx, dir):
-		return fmt.Errorf("the process with its data in %s cannot move while it serves. Update it if it is a function host up to release 0.5.0, or an app up to 0.7.0. Otherwise its log says why", dir)
+		return fmt.Errorf("the process with its data in %s cannot be migrated while it is serving. Update it if it is a function host up to release 0.5.0, or an app up to 0.7.0. Otherwise its log says why", dir)
 	case errors.Is(err, backup.ErrNotRunning):
-		return fmt.Errorf("%w\nStart the function host or app of %s. If it runs, check that this is its data directory, or name its listen.admin with --url", err, dir)
+		return fmt.Errorf("%w\nStart the function host or app of %s. If it runs, check that this is its data directory, or specify its listen.admin with --url", err, dir)
 	case !m.last.Ended && ctx.Err() != nil:
-		return errors.New("interrupted. The host goes on with a move that it has begun: give the command again to see its end")
+		return errors.New("interrupted. The host continues a migration that it has started: repeat the command to see the result")
 	case !m.last.Ended && (err == nil || m.last.Begun):
-		return errors.New("the function host or app has stopped answering. Start it if it has ended, and give the command again")
+		return errors.New("the function host or app has stopped answering. Start it if it has ended, and repeat the command")
 	case !m.last.Ended:
 		return err
 	case !m.last.Begun:
@@ -169,10 +169,10 @@ func move(ctx context.Context, s *cli.Streams, dir, url string, order *stores.Mo
 		return err
 	}
 	if m.last.Reason != "" {
-		return fmt.Errorf("the move has stopped; give the command again when this is mended: %s", m.last.Reason)
+		return fmt.Errorf("the migration has stopped; fix this and repeat the command: %s", m.last.Reason)
 	}
 	if m.left > 0 {
-		return fmt.Errorf("%s that are not in the database: %d. Mend the cause, and give the command again", unit(&m.last), m.left)
+		return fmt.Errorf("%s that are not in the database: %d. Fix the cause, and repeat the command", unit(&m.last), m.left)
 	}
 	return nil
 }

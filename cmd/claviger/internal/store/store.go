@@ -26,16 +26,16 @@ import (
 
 // Command returns the group with all its commands.
 func Command(s *cli.Streams) *cobra.Command {
-	return cli.Group("store", "Look into stores of simulated enclaves; move an app or a function host into a database",
+	return cli.Group("store", "Inspect simulated enclaves' stores, or migrate stores to a database",
 		storeCheckCommand(s), storeStatsCommand(s), storeExportCommand(s), moveCommand(s))
 }
 
 const storeHelp = `
 
-PATH is the store's file, such as data/orders.a, or with --postgres the store's name. A simulated enclave is attested
-to the cluster and gets the store's key, which --name names. The stores of real enclaves open inside them only: there,
-package enclave/persist does the same. Nothing is changed. A program that has the store open keeps it to itself: stop
-it first. A copy of the file that is made while the program writes is no whole store.`
+PATH is the store's file, such as data/orders.a, or its name with --postgres. The command attests a simulated enclave to
+obtain the store's key (--name), and changes nothing. A real enclave's store can be opened only inside it, with the
+package enclave/persist. Stop any program that has the store open: the store is locked, and a copy made during writes
+may be inconsistent.`
 
 // storeFlags say whose store it is.
 type storeFlags struct {
@@ -53,12 +53,12 @@ func (f *storeFlags) register(s *cli.Streams, cmd *cobra.Command) {
 	f.s = s
 	f.cluster.Register(s, cmd.Flags())
 	f.image.Register(cmd)
-	f.key.Register(cmd, "`text` of the constraint that the store's key is bound to; default exactly the image")
+	f.key.Register(cmd, "`text` of the constraint that the store's key is bound to; default this exact image")
 	purpose := cmd.Flags().Lookup("purpose")
 	purpose.DefValue, f.key.Purpose = "aes-256", "aes-256"
-	cmd.Flags().StringVar(&f.registerName, "register", "", "`name` of the store's register in the cluster: an older copy is refused")
+	cmd.Flags().StringVar(&f.registerName, "register", "", "`name` of the store's rollback register, to refuse an outdated copy")
 	cmd.Flags().StringVar(&f.database, "postgres", "", "`URL` of the database that has the store")
-	cmd.Flags().StringVar(&f.schema, "schema", "", "schema there, if it is not claviger")
+	cmd.Flags().StringVar(&f.schema, "schema", "", "database schema; default claviger")
 }
 
 // look opens the store at a path for reading, and gives it to do.
@@ -129,11 +129,11 @@ func (f *storeFlags) open(ctx context.Context, c *client.Client, path string, re
 	m, err := persist.Open(limit, o)
 	switch {
 	case errors.Is(err, persist.ErrWrongKey):
-		return nil, fmt.Errorf("%w; --name, --constraint, --image and --generation say which one this is", err)
+		return nil, fmt.Errorf("%w; check --name, --constraint, --image and --generation, which select the key", err)
 	case errors.Is(err, persist.ErrLocked):
-		return nil, fmt.Errorf("%w; stop the program that has it open first: a copy that is made meanwhile may not be whole", err)
+		return nil, fmt.Errorf("%w; stop the program that has it open first: a copy that is made meanwhile may be inconsistent", err)
 	case errors.Is(err, persist.ErrNotFound):
-		return nil, cli.Usagef("%s: there is no store; name its file, as in data/orders.a", path)
+		return nil, cli.Usagef("%s: there is no store; specify its file, as in data/orders.a", path)
 	}
 	return m, err
 }
@@ -154,8 +154,8 @@ func (f *storeFlags) command(s *cli.Streams, use, short, long, example string, d
 }
 
 func storeStatsCommand(s *cli.Streams) *cobra.Command {
-	return new(storeFlags).command(s, "stats", "Say how large a store is", `Prints how many entries a store has and how much of its file they take, and the digest of its state. By that, people accept a restored
-backup: see 'claviger cluster registers'.`,
+	return new(storeFlags).command(s, "stats", "Show the size and digest of a store", `Prints the number of entries, the space that they use, and the digest of the store's state. 'claviger cluster registers'
+needs this digest to accept a restored backup.`,
 		`  claviger store stats data/orders.a --sim tour/world.json --machine laptop --image orders --name db`,
 		func(_ context.Context, m *persist.Map) error {
 			stats, err := m.Stats()
@@ -173,7 +173,7 @@ func printStats(s *cli.Streams, st persist.Stats) error {
 		table.Add("size", "%s, with the overhead of each entry", inUnits(st.Bytes))
 		table.Add("file", "%s, of which %s are in use", inUnits(st.FileBytes), inUnits(st.UsedBytes))
 		table.Add("version", "%d", st.Version)
-		register := "none: its host can put back an older state unnoticed"
+		register := "none: the store has no rollback protection"
 		if st.Registered > 0 {
 			register = fmt.Sprintf("version %d", st.Registered)
 		}
@@ -195,7 +195,7 @@ func inUnits(n int64) string {
 }
 
 func storeCheckCommand(s *cli.Streams) *cobra.Command {
-	return new(storeFlags).command(s, "check", "Read a whole store and find damage", `Reads every page of a store, which has to be as it was written.`,
+	return new(storeFlags).command(s, "check", "Check a store for corruption", `Reads and authenticates every page of a store.`,
 		`  claviger store check data/orders.a --sim tour/world.json --machine laptop --image orders --name db`,
 		func(ctx context.Context, m *persist.Map) error {
 			start := time.Now()
@@ -207,7 +207,7 @@ func storeCheckCommand(s *cli.Streams) *cobra.Command {
 				return err
 			}
 			return s.Print(stats, func(w io.Writer) {
-				fmt.Fprintf(w, "whole: %d entries, %s in %s\n", stats.Entries, inUnits(stats.Bytes), time.Since(start).Round(time.Millisecond))
+				fmt.Fprintf(w, "intact: %d entries, %s in %s\n", stats.Entries, inUnits(stats.Bytes), time.Since(start).Round(time.Millisecond))
 			})
 		})
 }
@@ -239,7 +239,7 @@ func entryOf(key, value []byte) exported {
 func storeExportCommand(s *cli.Streams) *cobra.Command {
 	var prefix string
 	cmd := new(storeFlags).command(s, "export", "Write the entries of a store as JSON", `Writes one line of JSON for each entry, in the order of the keys: {"key": …, "value": …} as text, or key_base64 and
-value_base64 where bytes are no text.`,
+value_base64 for binary data.`,
 		`  claviger store export data/orders.a --sim tour/world.json --machine laptop --image orders --name db >orders.jsonl`,
 		func(ctx context.Context, m *persist.Map) error {
 			out := bufio.NewWriterSize(s.Out, 1<<16)

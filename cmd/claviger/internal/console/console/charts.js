@@ -81,10 +81,10 @@ export async function showCharts() {
 	if (asked !== chosen) return; // a later answer counts
 	const refused = a.nodes && a.hosts ? 'Refusals' : a.nodes ? 'Refusals by nodes' : 'Refused calls';
 	fill('charts', el('div', 'charts',
-		a.nodes ? chart(a, 'releases', 'Keys, secrets and certificates', 'released since the nodes started') : chart(a, 'releases', 'Entries in the log of releases', 'in this epoch'),
+		a.nodes ? chart(a, 'releases', 'Keys, secrets and certificates', 'released since the nodes started') : chart(a, 'releases', 'Transparency log entries', 'in this epoch'),
 		a.hosts ? chart(a, 'calls', 'Calls answered', 'since the hosts started') : unknown('Calls answered', '--functions URL'),
 		a.nodes || a.hosts ? chart(a, 'refusals', refused, `since the ${a.nodes && a.hosts ? 'daemons' : a.nodes ? 'nodes' : 'hosts'} started`) : unknown('Refusals', '--node URL')),
-	el('p', 'quiet legend', el('span', '', 'no data'), el('span', 'partial', 'some data are missing')), el('p', 'quiet', 'The charts begin when the console starts.'));
+	el('p', 'quiet legend', el('span', '', 'no data'), el('span', 'partial', 'incomplete data')), el('p', 'quiet', 'The charts begin when the console starts.'));
 }
 
 /** @param {() => unknown} refresh */

@@ -27,7 +27,7 @@ export const code = (b) => el('span', 'build', b.tee.startsWith('nitro') ? el('s
 function daysLeft(until, today) {
 	if (!until) return 'unknown';
 	const days = Math.floor((Date.parse(until) - Date.parse(today)) / day);
-	return el('span', days < 7 ? 'bad' : '', days < 0 ? 'has run out' : `${days} days left`);
+	return el('span', days < 7 ? 'bad' : '', days < 0 ? 'expired' : `${days} days left`);
 }
 
 /**
@@ -38,26 +38,26 @@ function role(m, h) {
 	if (!h?.answers) return el('span', 'bad', 'does not answer');
 	if (h.node?.disk) return el('span', 'bad', h.node.disk === 'hangs' ? 'its disk hangs' : 'its disk has failed');
 	if (m.leader) return el('span', 'good', 'leader');
-	const fault = !m.voter ? 'does not vote' : h.alone ? 'follows no leader' : h.stuck ? 'takes no entries' : '';
+	const fault = !m.voter ? 'does not vote' : h.alone ? 'follows no leader' : h.stuck ? 'not replicating' : '';
 	return fault ? el('span', 'bad', fault) : el('span', 'good', 'voter');
 }
 
 /** @param {Moves} m */
 const moves = ({ key, left = 0, count: made = 0 }) => el('div', 'card',
-	key && left ? '' : el('p', key ? 'bad' : '', `${key ? 'The join key is used up' : 'No join key is in force'}. A node that restarts on another machine needs a ticket of the operators.`),
+	key && left ? '' : el('p', key ? 'bad' : '', `${key ? 'The join key is used up' : 'There is no join key'}. A node that restarts on another machine needs a ticket from the operators.`),
 	facts({ ...(key ? { 'Join key': short(key), 'Moves left': String(left) } : {}), 'Moves so far': String(made) }));
 
 /** @param {FirmwareRisk | undefined} r */
 function firmware(r) {
 	const title = el('h2', '', 'After a firmware update');
-	if (!r?.since) return [title, el('p', '', 'Not known: no node that answers counts what an update would end.')];
+	if (!r?.since) return [title, el('p', '', 'Unknown: no reachable node tracks which keys depend on firmware.')];
 	return [title,
-		r.keys ? el('p', 'bad', `Keys that are lost for good: at least ${r.keys}.`) : el('p', '', `No key is lost, of those that were released since ${r.since.slice(0, 10)}.`),
+		r.keys ? el('p', 'bad', `Keys that would be permanently lost: at least ${r.keys}.`) : el('p', '', `An update affects none of the keys released since ${r.since.slice(0, 10)}.`),
 		r.lost && list(r.lost),
-		r.policies && el('p', '', `Policies whose VMs wait for approvers, and lose nothing: at least ${r.policies}.`),
+		r.policies && el('p', '', `Policies whose VMs would wait for approval, without data loss: at least ${r.policies}.`),
 		r.waiting && list(r.waiting),
-		r.node_policy && el('p', '', 'Nodes wait for the operators, because the node policy names firmware by value.'),
-		r.incomplete && el('p', 'bad', 'Some keys or policies are not counted, because a node had no room for more.'),
+		r.node_policy && el('p', '', 'Nodes would wait for the operators, because the node policy pins the firmware measurement.'),
+		r.incomplete && el('p', 'bad', 'Some keys or policies are not counted, because a node reached its tracking limit.'),
 		r.uncounted && el('p', '', `Releases by ${r.uncounted.join(', ')} are not counted: no answer, or an older build.`),
 		r.unlisted && el('p', 'bad', `Names are missing: ${r.unlisted}`),
 	].flatMap((shown) => (shown ? [shown] : []));
@@ -69,10 +69,10 @@ function firmware(r) {
  */
 function state(c, health) {
 	if (c.ended) return el('p', 'figure bad', 'Ended by the operators');
-	if (c.majority === false) return el('p', 'figure bad', 'The majority is gone');
+	if (c.majority === false) return el('p', 'figure bad', 'Quorum lost');
 	if (c.majority || !c.members.some((m) => m.leader)) return el('p', 'figure bad', 'No leader');
 	const well = health.every((h) => h.answers && !h.alone && !h.stuck && !h.node?.disk);
-	return el('p', well ? 'figure good' : 'figure care', well ? 'Serving' : 'Serving, without some nodes');
+	return el('p', well ? 'figure good' : 'figure care', well ? 'Serving' : 'Serving, degraded');
 }
 
 /** @param {...(Node | string)} children */
@@ -90,12 +90,12 @@ export async function showCluster() {
 	fill('cluster',
 		el('div', 'card', state(c, health), el('p', '', `${answering} ${spare}`), facts(figures)),
 		el('h2', '', 'Nodes'),
-		table('', ['node', 'state', 'behind by', 'collateral', 'TCB at admission', 'code'], c.members.map((m) => {
+		table('', ['node', 'state', 'replication lag', 'collateral', 'TCB at admission', 'code'], c.members.map((m) => {
 			const h = health.find(({ slot }) => slot === m.slot);
 			return [`Node ${m.slot}`, role(m, h), m.lag === undefined || !h?.answers ? 'unknown' : count(m.lag, 'entry', 'entries'), daysLeft(h?.collateral_until, today),
 				el('span', m.tcb_status === 'UpToDate' ? '' : 'bad', m.tcb_status), code(m)];
 		})),
 		el('h2', '', 'Operators'), el('div', 'card', el('p', '', `${threshold} of ${operators.length} must sign a change of the cluster.`), list(operators.map((key) => el('code', '', key)))),
-		el('h2', '', 'Moves to other machines'), moves(c.moves ?? {}),
+		el('h2', '', 'Rescheduling to other machines'), moves(c.moves ?? {}),
 		el('h2', '', `Node policy, version ${c.node_policy_version}`), el('div', 'card', list(c.node_policy.map(prose))), ...firmware(c.firmware_risk));
 }

@@ -55,7 +55,7 @@ async function summarize() {
 		await showWaits(judged.every((id) => part(id).dataset['at'] && !part(id).dataset['old']));
 		part('time').textContent = `As of ${now()}`;
 	} catch { // guarded has said why
-		const summary = part('summary'), text = 'No answer. What follows is old.';
+		const summary = part('summary'), text = 'No answer. The data below is outdated.';
 		if (summary.textContent !== text) summary.textContent = text;
 		summary.className = 'bad';
 	}

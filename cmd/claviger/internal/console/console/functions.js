@@ -27,11 +27,11 @@ function showHosts(hosts) {
 	const ready = hosts.filter((h) => h.status?.ready).length;
 	const said = `${ready} of ${count(hosts.length, 'host is', 'hosts are')} ready`, calls = hosts.reduce((n, h) => n + (h.status?.calls.in_flight ?? 0), 0);
 	tile(el('p', `figure ${ready === hosts.length ? 'good' : ready ? 'care' : 'bad'}`, ready === hosts.length ? 'Ready' : ready ? 'Partly ready' : 'Not ready'),
-		el('p', 'quiet', `${said}.${ready ? ` ${count(calls, 'call runs', 'calls run')} now.` : ''}`));
-	fill('hosts', el('p', '', `${said}. `, el('span', 'quiet', 'The hosts report all of this view themselves. Nothing proves it.')),
+		el('p', 'quiet', `${said}.${ready ? ` ${count(calls, 'call', 'calls')} in progress.` : ''}`));
+	fill('hosts', el('p', '', `${said}. `, el('span', 'quiet', 'This view is reported by the hosts and is not attested.')),
 		table('', ['admin address', 'state', 'calls now', 'p50, p99', 'memory', 'disk', 'release', 'started'], hosts.map((h) => {
 			const s = h.status;
-			if (!s || h.older) return [nameOf(h.at), state(h), '', '', '', '', s ? 'an earlier one, which says no more' : '', ''];
+			if (!s || h.older) return [nameOf(h.at), state(h), '', '', '', '', s ? 'an older version that reports no details' : '', ''];
 			const { calls: c } = s;
 			return [nameOf(h.at), state(h), el('span', c.limit && c.in_flight >= c.limit ? 'bad' : '', `${c.in_flight} of ${c.limit}`), c.p99_ms ? `${span(c.p50_ms)}, ${span(c.p99_ms)}` : '',
 				s.memory.limit ? `${bytes(s.memory.used)} of ${bytes(s.memory.limit)}` : '', s.disk.limit ? `${bytes(s.disk.used)} of ${bytes(s.disk.limit)}` : '',
@@ -41,7 +41,7 @@ function showHosts(hosts) {
 
 /** @param {Project} p */
 function byItself({ due, accepted_waiting: waiting, waiting_since: since }) {
-	return [due ? `next ${ago(due)}` : '', waiting ? `${waiting > 1 ? `up to ${waiting} accepted calls wait, the first` : '1 accepted call waits,'} ${ago(since)}` : ''].filter(Boolean).join('; ');
+	return [due ? `next ${ago(due)}` : '', waiting ? `${waiting > 1 ? `up to ${waiting} asynchronous calls queued, the first` : '1 asynchronous call queued,'} ${ago(since)}` : ''].filter(Boolean).join('; ');
 }
 
 /**
@@ -76,13 +76,13 @@ function showCalls(hosts, refusals, projects) {
 	const half = Math.max(0, ...all.map(({ calls: c }) => c.p50_ms));
 	const running = all.flatMap(({ at, calls: c }) => (c.longest ?? []).map((r) => ({ ...r, at }))).sort((a, b) => b.milliseconds - a.milliseconds);
 	const names = new Map(projects.map((p) => [p.project_id, p.name]));
-	if (!all.length) return fill('calls', el('h2', '', 'Calls'), el('p', '', 'Not known: no host tells its calls.'));
+	if (!all.length) return fill('calls', el('h2', '', 'Calls'), el('p', '', 'Unknown: no host reports its calls.'));
 	fill('calls', el('h2', '', 'Calls'),
 		all.length < hosts.length ? el('p', 'care', 'The calls of some hosts are missing.') : '',
-		el('p', '', `${count(answered, 'call was', 'calls were')} answered in the last ten minutes, ${rate.toFixed(1)} a second.${half && answered > 1 ? ` Half of them took up to ${span(half)}.` : ''} A host does not see whether a function returns a result or an error.`),
+		el('p', '', `${count(answered, 'call was', 'calls were')} answered in the last ten minutes, ${rate.toFixed(1)} per second.${half && answered > 1 ? ` Half of them took up to ${span(half)}.` : ''} A host does not see whether a function returns a result or an error.`),
 		refusals.length ? table('Refused in the last ten minutes', ['reason', 'calls', 'meaning'], refusals.map((r) => [el('code', '', r.code), r.calls.toLocaleString('en'), r.means ?? ''])) : el('p', '', 'No call was refused.'),
-		running.length ? table('Running for longest', ['project', 'function', 'for', 'at'], running.slice(0, 5).map((r) => [
-			names.get(r.project_id) ?? short(r.project_id), r.function ?? 'called by the project itself', `${span(r.milliseconds)}${r.waits ? ', waits for its turn' : ''}`, r.at,
+		running.length ? table('Longest-running calls', ['project', 'function', 'for', 'at'], running.slice(0, 5).map((r) => [
+			names.get(r.project_id) ?? short(r.project_id), r.function ?? 'called by the project itself', `${span(r.milliseconds)}${r.waits ? ', queued' : ''}`, r.at,
 		])) : el('p', '', 'No call is running.'));
 }
 
@@ -100,7 +100,7 @@ export async function showFunctions() {
 	const { hosts, projects, refusals } = await ask('/data/functions');
 	part('projects').hidden = !hosts.length;
 	if (!hosts.length) {
-		tile(el('p', 'quiet', 'The console knows no function host.'));
+		tile(el('p', 'quiet', 'No function host is configured.'));
 		fill('hosts', el('p', 'card', 'To see function hosts, their projects and calls, start the command with ', el('code', '', '--functions http://ADMIN-ADDRESS'), ' for each.'));
 		return;
 	}
@@ -108,7 +108,7 @@ export async function showFunctions() {
 	showCalls(hosts, refusals, projects);
 	part('total').textContent = totalOf(hosts, projects.length);
 	if (find.value.trim()) await look();
-	else showProjects(projects, hosts.every((h) => h.status && !h.older) ? 'There is no project.' : 'No project is known, because not every host tells its projects.');
+	else showProjects(projects, hosts.every((h) => h.status && !h.older) ? 'There is no project.' : 'No project is known, because not every host reports its projects.');
 }
 
 /**
@@ -119,7 +119,7 @@ export async function showFunctions() {
 function totalOf(hosts, shown) {
 	const counts = hosts.flatMap(({ status: s }) => s ? [{ n: s.project_count, shared: !!s.address }] : []);
 	const total = Math.max(0, ...counts.filter((c) => c.shared).map((c) => c.n)) + counts.reduce((sum, c) => sum + (c.shared ? 0 : c.n), 0); // hosts of one database have the same ones
-	return total > shown ? `There are ${total.toLocaleString('en')}. Here are those with trouble, then the busy ones, then the large ones.` : '';
+	return total > shown ? `There are ${total.toLocaleString('en')}. Projects with problems are listed first, then the busiest and the largest.` : '';
 }
 
 /** @param {(show: () => Promise<void>) => unknown} guarded */

@@ -35,7 +35,7 @@ export async function showPolicies() {
 	...teams.flatMap((t) => [
 		el('h2', '', `Team ${t.team}`),
 		t.problem ? el('p', 'bad', t.problem) : !t.policies?.length ? el('p', 'card quiet', 'The team has no policy that your key may read.')
-			: table('', ['policy', 'open changes', 'statements', 'key counter'], t.policies.map((p) => [
+			: table('', ['policy', 'open changes', 'statements', 'key version'], t.policies.map((p) => [
 				link(`policies/${p.name}`, p.name), p.open ? el('span', 'care', String(p.open)) : 'none', String(p.accepted), String(p.counter)])),
 	]));
 }
@@ -74,7 +74,7 @@ const measurementsOf = (line) => [...line.match(measurement) ?? []];
  * @param {string[]} says
  */
 function nearestBuild(line, says) {
-	const opposite = line.startsWith('lets in ') ? 'shuts out ' : line.startsWith('shuts out ') ? 'lets in ' : '', own = measurementsOf(line);
+	const opposite = line.startsWith('allows ') ? 'revokes ' : line.startsWith('revokes ') ? 'allows ' : '', own = measurementsOf(line);
 	const registers = (/** @type {string[]} */ build) => build.map((m) => m.split(' ')[0]).join();
 	const common = (/** @type {string[]} */ build) => build.filter((m) => own.includes(m)).length;
 	return says.filter((other) => opposite && other.startsWith(opposite)).map(measurementsOf)
@@ -113,7 +113,7 @@ function builds(inventory, counter) {
 /** @param {Inventory} inventory */
 const versionTable = (inventory) => [
 	table('', ['version', 'state', 'holders', 'builds that got keys'], inventory.versions.toReversed().map((v) => [
-		`Version ${v.counter}`, el('span', v.state === 'disabled' ? 'care' : '', v.state), v.holders.length ? list(v.holders.map(prose)) : 'none', builds(inventory, v.counter)])),
+		`Version ${v.counter}`, el('span', v.state === 'disabled' ? 'word care' : 'word', v.state), v.holders.length ? list(v.holders.map(prose)) : 'none', builds(inventory, v.counter)])),
 	inventory.more_holders ? el('p', 'care', `${inventory.more_holders} more holders are not shown.`) : ''];
 
 /** @param {Secrets} secrets */
@@ -133,15 +133,15 @@ async function showPolicy(name) {
 		return el('div', 'card waiting', el('h3', '', `Waiting: ${o.kind}, until ${o.expires ?? ''}`), changeList(o.says, true),
 			el('p', '', prose(`Signed by ${o.signed.join(', ') || 'nobody'}.${o.rejected?.length ? ` Rejected by ${o.rejected.join(', ')}.` : ''}`)),
 			...(effect ? [affected('LOSES access', 'bad', effect.lose), affected('Gains access', 'good', effect.gain), affected('Keeps access', '', effect.keep),
-				effect.missing ? el('p', 'bad', `No answer from ${effect.missing.join(', ')}: whoever got keys there may lose access, too.`)
-					: effect.lose.length + effect.gain.length + effect.keep.length ? '' : 'Nobody has got keys of this policy since the nodes started.'] : []),
+				effect.missing ? el('p', 'bad', `No answer from ${effect.missing.join(', ')}: workloads that obtained keys there may also lose access.`)
+					: effect.lose.length + effect.gain.length + effect.keep.length ? '' : 'No workload has obtained keys of this policy since the nodes started.'] : []),
 			el('p', 'label', 'To approve it'), el('pre', '', el('code', '', o.accepts_backup ? `claviger policy registers ${p.name} --accept-all BACKUP --key YOUR_KEY`
 				: `claviger policy approve ${p.name} --proposal ${o.statement} --key YOUR_KEY`)));
 	});
 	fill('policy',
-		el('h2', '', p.name), el('div', 'card', list(p.says.map(prose)), el('p', 'label', 'Apps ask for its keys with'), el('pre', '', el('code', '', p.constraint))),
+		el('h2', '', p.name), el('div', 'card', list(p.says.map(prose)), el('p', 'label', 'Constraint for requesting its keys'), el('pre', '', el('code', '', p.constraint))),
 		...(problem ? [el('p', 'bad', problem)] : []), ...waiting,
-		el('h2', '', 'Versions of its keys'), ...(inventory ? versionTable(inventory) : [el('p', 'card quiet', `The holders are not shown: ${noInventory ?? ''}`)]),
+		el('h2', '', 'Key versions'), ...(inventory ? versionTable(inventory) : [el('p', 'card quiet', `The holders are not shown: ${noInventory ?? ''}`)]),
 		el('h2', '', 'Secrets'), ...(secrets ? secretTable(secrets) : [el('p', 'card quiet', `The secrets are not shown: ${noSecrets ?? ''}`)]),
 		el('h2', '', 'Certificates'), el('div', 'card', facts({ 'DNS names': p.document.certificates?.dns?.join(', ') ?? 'none', Lifetime: p.document.certificates?.lifetime ?? '24h' }),
 			...(inventory ? [el('p', 'label', 'Builds that got certificates or secrets'), builds(inventory, 0)] : []),

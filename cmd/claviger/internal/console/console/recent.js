@@ -3,7 +3,7 @@
 import { ago, ask, el, fill, keep, link, prose, short } from './page.js';
 import { policyNames } from './policies.js';
 
-/** @typedef {{time: string, by: string, from?: string, kind?: string, calls?: number, key?: string, constraint?: string, project?: string, code?: string, stage?: string, means?: string, reason?: string}} Event */
+/** @typedef {{time: string, by: string, from?: string, kind?: string, calls?: number, key?: string, constraint?: string, project?: string, code?: string, stage?: string, means?: string, reason?: string, repeats?: number}} Event */
 
 /** @param {Event} e */
 function subject(e) {
@@ -21,9 +21,9 @@ function item(e, whole) {
 	const time = el('time', 'quiet', ago(e.time));
 	time.title = e.time;
 	time.setAttribute('datetime', e.time);
-	return el('li', '', el('span', '', ...subject(e)), time,
+	return el('li', '', el('span', '', ...subject(e), e.repeats ? ` (${e.repeats + 1} times)` : ''), time,
 		e.code ? el('p', '', el('code', 'bad', e.code), e.stage ? ` at ${e.stage}` : '', e.means ? ` ${e.means}.` : '') : '',
-		whole && e.reason ? el('p', '', el('q', '', prose(e.reason.replace(/^policy denied: the evidence is genuine.*? says what to do; /, '')))) : '',
+		whole && e.reason ? el('p', '', el('q', '', prose(e.reason.replace(/^policy denied: the evidence is genuine(.*? says what to do;|, but not allowed;?) /, '')))) : '',
 		whole ? el('p', 'quiet', `${e.from ? `from ${e.from}, ` : ''}by ${e.by}`) : '');
 }
 
@@ -38,16 +38,25 @@ function eventList(key, events, none) {
 		more.length ? keep(key, el('details', '', el('summary', '', `${more.length} older`), el('ol', 'events', ...more))) : ''];
 }
 
+/**
+ * Merges equal refusals into the newest one, so that a workload that retries does not fill the list.
+ * @param {Event[]} events
+ */
+function mergeRepeats(events) {
+	const keys = events.map((e) => JSON.stringify({ ...e, time: '', by: '', from: e.from?.replace(/:\d+$/, '') }));
+	return events.flatMap((e, i) => keys.indexOf(keys[i] ?? '') === i ? [{ ...e, repeats: keys.filter((key) => key === keys[i]).length - 1 }] : []);
+}
+
 export async function showRecent() {
 	/** @type {{releases: Event[], refusals: Event[], missing: string[], nodes: number}} */
 	const { releases, refusals, missing, nodes } = await ask('/data/recent');
 	const none = missing.length || !nodes ? 'None is known.' : 'None since the daemons started.';
 	fill('recent', ...missing.map((text) => el('p', 'care', text)),
 		nodes ? '' : el('p', '', 'To see releases and refusals of the nodes, start the console with ', el('code', '', '--node http://ADMIN-ADDRESS'), ' for each node.'),
-		el('h2', '', 'Newest refusals'), ...eventList('refusals', refusals, none),
-		el('h2', '', 'Newest releases'), ...eventList('releases', releases, none),
-		el('p', 'quiet', 'Each list has the newest 30, and the overview counts all. A function host tells only the last refusal of each project. A node tells names and failed clauses only on the simulator. ',
-			'On hardware they are hidden from its host, and the app gets them in its error. Nothing proves these lists.'));
-	fill('last-refusals', ...(refusals.length ? [el('h2', '', 'Newest refusals'), el('ol', 'events', ...refusals.slice(0, 3).map((e) => item(e, false))),
+		el('h2', '', 'Newest refusals'), ...eventList('refusals', mergeRepeats(refusals), none),
+		el('h2', '', 'Newest key releases'), ...eventList('releases', releases, none),
+		el('p', 'quiet', 'Each list covers the newest 30 events; the overview counts all. A function host reports only the last refusal of each project. A node reports names and failed clauses only on the simulator. ',
+			'On hardware they are hidden from its host, and the app gets them in its error. These lists are not attested.'));
+	fill('last-refusals', ...(refusals.length ? [el('h2', '', 'Newest refusals'), el('ol', 'events', ...mergeRepeats(refusals).slice(0, 3).map((e) => item(e, false))),
 		link('activity', 'All refusals and releases', 'more')] : []));
 }

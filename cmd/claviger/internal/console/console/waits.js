@@ -27,7 +27,7 @@ export async function showWaits(whole) {
 		of('harms') ? count(of('harms'), 'risk', 'risks') : '',
 		of('asks') ? count(of('asks'), 'open approval', 'open approvals') : '',
 	].filter(Boolean).join(', ');
-	const summary = part('summary'), text = says ? `${says}.` : whole ? 'All works. Nothing waits.' : 'Asking…';
+	const summary = part('summary'), text = says ? `${says}.` : whole ? 'Healthy. No pending actions.' : 'Loading…';
 	if (summary.textContent !== text) summary.textContent = text; // a screen reader says it only then
 	summary.className = of('stops') ? 'bad' : of('harms') ? 'care' : says || !whole ? '' : 'good';
 	fill('waits', ...waits.map(card));

@@ -141,7 +141,7 @@ func (h *History) selectRecords(from uint64) {
 				return o != r && o.After == r.After && (o.inCluster && o.Epoch <= r.Epoch || o.Epoch == r.Epoch && h.wasCarriedOut(o, r.before))
 			})
 			if approvals == 0 && r.entry.Done {
-				h.Damage = append(h.Damage, fmt.Errorf("%s is signed by no approver of %s", r.entry.Origin, h.Policy.Name))
+				h.Damage = append(h.Damage, fmt.Errorf("%s is not signed by an approver of %s", r.entry.Origin, h.Policy.Name))
 			}
 			if approvals == 0 || overtaken && !r.entry.Done {
 				continue

@@ -129,8 +129,8 @@ func (p *planner) checkRoot(r *record, counter uint64) bool {
 	if generation == 0 || r.entry.RootID.IsZero() || generation <= uint64(len(ids)) && ids[generation-1] == r.entry.RootID {
 		return true
 	}
-	p.addTask(r, "root", "", "counter %d needs root %.16s of generation %d, which the cluster does not have\n"+
-		"recover again with the newest roots-*.wrapped; --skip gives up the data of this counter", counter, r.entry.RootID, generation)
+	p.addTask(r, "root", "", "version %d needs root %.16s of generation %d, which the cluster does not have\n"+
+		"recover again with the newest roots-*.wrapped; --skip abandons the data of this version", counter, r.entry.RootID, generation)
 	return false
 }
 
@@ -140,7 +140,7 @@ func (p *planner) checkAgreement(r *record, counter uint64) bool {
 		return true
 	}
 	p.Questions = append(p.Questions, Step{Statement: govern.Statement{Kind: govern.RotateKeys, Counter: counter, Generation: r.root()}, ID: r.id,
-		Note: fmt.Sprintf("%s names this root, and another journal names root %d; leave out the wrong journal, because a skip gives up this counter", r.entry.Origin, r.otherRoot)})
+		Note: fmt.Sprintf("%s names this root, and another journal names root %d; leave out the wrong journal, because a skip gives up this version", r.entry.Origin, r.otherRoot)})
 	return false
 }
 
@@ -186,7 +186,7 @@ func (p *planner) restoreChange(r *record) {
 	}
 	d, err := d.Normal()
 	if err != nil {
-		p.addTask(r, "document", "", "the lost change does not fit the changes after the loss: %v\npropose the right document, and --skip this one", err)
+		p.addTask(r, "document", "", "the lost change conflicts with the changes after the loss: %v\npropose the right document, and --skip this one", err)
 		return
 	}
 	// A change after the loss may have left a build out on purpose. So only the revocations of earlier changes need no answer.
@@ -225,14 +225,14 @@ func (p *planner) restoreRoots() bool {
 		case !p.checkRoot(r, counter), counter > p.counter && !p.checkAgreement(r, counter):
 			return false
 		case counter > p.counter+1:
-			p.addTask(r, "root", "", "counter %d waits for the rotation to counter %d; add a --journal that has it", counter, p.counter+1)
+			p.addTask(r, "root", "", "version %d waits for the rotation to version %d; add a --journal that has it", counter, p.counter+1)
 			return false
 		case counter > p.counter:
 			p.addStep(r, st, "")
 			p.counter = counter
 		case st.Generation == 0 || st.Generation == now.RootOf(counter):
 		default:
-			note := fmt.Sprintf("the counter has root %d now, so its keys CHANGE: data that was written since the loss needs version %[1]d.%d", now.RootOf(counter), counter)
+			note := fmt.Sprintf("the version has root %d now, so its keys CHANGE: data that was written since the loss needs version %[1]d.%d", now.RootOf(counter), counter)
 			if p.Repeat[r.id] {
 				p.addStep(r, st, note)
 			} else {

@@ -36,7 +36,7 @@ func (h *History) LostSecrets(stored []api.SecretInfo) (tasks []Task) {
 		e, info := last[name], now[name]
 		st, _ := govern.ParseSecret([]byte(e.Secret))
 		if signers, err := e.Signers(); err != nil || !slices.ContainsFunc(signers, h.hasWriter) {
-			h.Damage = append(h.Damage, cmp.Or(err, fmt.Errorf("%s is signed by no writer of %s", e.Origin, h.Policy.Name)))
+			h.Damage = append(h.Damage, cmp.Or(err, fmt.Errorf("%s is not signed by a writer of %s", e.Origin, h.Policy.Name)))
 			continue
 		}
 		// A repeated write can have a lower version than the lost one, so its time counts too.
@@ -106,7 +106,7 @@ func LostOperatorStatements(c *api.Cluster, operators *api.Operators, entries []
 			continue
 		}
 		says := append([]string{fmt.Sprintf("statement %d of epoch %d is lost, signed on %s:", r.Sequence, r.Epoch, r.entry.Time.Format(time.DateOnly))}, r.entry.Says...)
-		says = append(says, fmt.Sprintf("this is only the word of operator %.4x: run the command without --key first, and read the statement", r.entry.Proof[0].Key))
+		says = append(says, fmt.Sprintf("only operator %.4x vouches for this: run the command without --key first, and read the statement", r.entry.Proof[0].Key))
 		if !r.entry.Done {
 			says = append(says, "no journal shows that it reached its threshold")
 		}
