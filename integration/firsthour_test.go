@@ -254,7 +254,7 @@ kill $dev
 `)
 	out = strings.ReplaceAll(out, "using the simulator in claviger-dev, which protects nothing\n", "")
 	for _, want := range []string{
-		"\nkept\nbuy milk\nbuy milk\n", "\n{\"user\":\"ada\",\"password\":\"hunter2\"}\n", "its approvers let it in: claviger policy allow ", "other code: refused",
+		"\nkept\nbuy milk\nbuy milk\n", "\n{\"user\":\"ada\",\"password\":\"hunter2\"}\n", "its approvers can allow it: claviger policy allow ", "other code: refused",
 		"\nwant UpToDate, got OutOfDate\n", "\nage1", "\nverdict         genuine under a SIMULATED root",
 		"\ntoken           result.jwt", "hello ada, for the 1. time",
 	} {

@@ -30,7 +30,7 @@ type storeUser struct {
 
 const (
 	waitsForPeople = "waiting for approval"
-	storesMoved    = "all stores have moved to the newest version"
+	storesMoved    = "all stores have moved to the newest key version"
 )
 
 func newStoreUser(c *column, serving string, inDatabase bool) storeUser {

@@ -114,7 +114,7 @@ func TestWrongAnswers(t *testing.T) {
 		good := newKernel(t, world, kind).Answer
 		whole := good(encodeRequest(data))
 		for want, answer := range map[string][]byte{
-			"other report data":            good(encodeRequest([64]byte{2})),
+			"requested report data":        good(encodeRequest([64]byte{2})),
 			"its kind is":                  newKernel(t, world, bothKinds[1-i]).Answer(encodeRequest(data)),
 			`"InvalidOperation"`:           good(nil),
 			"has no document":              encodeRequest(data),

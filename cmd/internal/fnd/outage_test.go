@@ -59,7 +59,7 @@ func TestLackOf(t *testing.T) {
 		{fmt.Errorf("beat: %w", persist.ErrNoRoom), "not ready: database: calls that write data are refused until the database has room"},
 		{fmt.Errorf("beat: %w", persist.ErrRolledBack), "not ready: operators: the database was rolled back to an older state"},
 		{errors.New("refused"), "not ready: database: calls are refused as busy until the database answers"},
-		{functions.ErrLeaving, "functions: this host is about to end"},
+		{functions.ErrLeaving, "functions: this host is shutting down"},
 	} {
 		if got := lackOf(c.err); got == nil || !strings.HasPrefix(got.Error(), c.want) {
 			t.Errorf("%v: %v, want %q", c.err, got, c.want)
