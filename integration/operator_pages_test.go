@@ -1,0 +1,89 @@
+package integration
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/internal/testing/atlength"
+)
+
+// TestClusterTutorial runs docs/tutorials/cluster.md in an empty folder, and expects the output that the page shows, in its order.
+// It changes only ports and timeouts, and copies values from earlier output where the reader is told to.
+func TestClusterTutorial(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	page, base, spare := readPage(t, "docs/tutorials/cluster.md"), freePorts(t), freePorts(t)
+	script := regexp.MustCompile(`\b7[12]0[1-4]\b`).ReplaceAllStringFunc(shellOf(page), func(text string) string {
+		port, _ := strconv.Atoi(text)
+		if port%10 == 4 { // one set of ports serves three nodes
+			return strconv.Itoa(spare + port - 7103)
+		}
+		return strconv.Itoa(base + port - 7100)
+	})
+	script = regexp.MustCompile(`claviger (key derive|cluster status)`).ReplaceAllString(script, "$0 --timeout 2m")
+	printedAfter := func(word string) string {
+		return `$(grep -oE -e '` + word + ` [0-9a-f]{16,}' transcript | tail -1 | cut -d' ' -f2)`
+	}
+	script = replaceOnce(t, script, "CLUSTER_ID", printedAfter("Cluster"), "JOIN_KEY", printedAfter("--moves-by"), "HASH", printedAfter("--statement"))
+	out := runShell(t, t.TempDir(), "exec 3>&1 >transcript 2>&1\ntrap 'cat transcript >&3' EXIT\n"+script)
+	t.Log(out)
+
+	keys := regexp.MustCompile(`(?m)^key +[0-9a-f]{64}$`).FindAllString(out, -1)
+	if len(keys) != 3 || keys[0] != keys[1] || keys[0] != keys[2] {
+		t.Errorf("got %q, want the same key three times", keys)
+	}
+	shown := regexp.MustCompile("(?s)```text\n(.*?)\n```").FindAllStringSubmatch(page, -1)
+	if len(shown) == 0 {
+		t.Fatal("the page shows no output")
+	}
+	elided := regexp.MustCompile(`[0-9a-f]*…`)
+	for _, block := range shown {
+		for line := range strings.SplitSeq(block[1], "\n") {
+			at := regexp.MustCompile("(?m)^" + elided.ReplaceAllString(regexp.QuoteMeta(line), ".*") + "$").FindStringIndex(out)
+			if at == nil {
+				t.Errorf("the commands do not print %q at that point", line)
+				continue
+			}
+			out = out[at[1]:]
+		}
+	}
+}
+
+// TestTroubleshootingQuotesTheSource checks that each message in the first column of the page occurs in the product's code, outside comments.
+func TestTroubleshootingQuotesTheSource(t *testing.T) {
+	t.Parallel()
+	var source strings.Builder
+	for _, dir := range []string{"attest", "cmd", "enclave", "internal", "kds", "policy", "raftstore"} {
+		err := filepath.WalkDir(filepath.Join("..", dir), func(path string, _ fs.DirEntry, err error) error {
+			if err != nil || filepath.Ext(path) != ".go" || strings.HasSuffix(path, "_test.go") {
+				return err
+			}
+			text, err := os.ReadFile(path)
+			for line := range strings.Lines(string(text)) {
+				code, _, _ := strings.Cut(line, "// ")
+				source.WriteString(code)
+			}
+			return err
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	messages := 0
+	for _, cell := range regexp.MustCompile(`(?m)^\|[^|]*`).FindAllString(readPage(t, "docs/how-to/troubleshooting.md"), -1) {
+		parts := strings.Split(cell, "`")
+		for i := 1; i < len(parts); i += 2 {
+			if messages++; !strings.Contains(source.String(), parts[i]) {
+				t.Errorf("the page quotes %q, which is not in the source", parts[i])
+			}
+		}
+	}
+	if messages < 50 {
+		t.Errorf("found only %d messages on the page", messages)
+	}
+}
