@@ -34,9 +34,9 @@ func TestUnitsStartTheDaemons(t *testing.T) {
 	}
 	defer taken.Close()
 	configs := daemonConfigurations(t)
-	archive := configurations(t, "docs/how-to/install.md")
+	archive := configurations(t, "docs/reference/configuration.md")[5:]
 	if len(archive) != 1 {
-		t.Fatalf("docs/how-to/install.md has %d configurations", len(archive))
+		t.Fatalf("docs/reference/configuration.md has %d configurations of the archive server", len(archive))
 	}
 	configs["claviger-archive"] = replaceOnce(t, archive[0], "127.0.0.1:7400", taken.Addr().String())
 	units, err := filepath.Glob("../deploy/systemd/*.service")

@@ -347,7 +347,7 @@ func TestAFunctionHostAmongStrangers(t *testing.T) {
 	atlength.Release(t)
 	w := newWorld(t)
 	w.node("a", "--genesis")
-	const most = (80 + 128 + 500) << 20 // at rest; garbage, and requests under way, as docs/reference/configuration.md says
+	const most = (80 + 128 + 500) << 20 // at rest; garbage, and requests under way, as docs/reference/sizing.md says
 	host, file := w.start("msg=ready", "claviger-fn-sim", "fn.yaml"), filepath.Join(w.dir, "fn.yaml")
 	w.functions(t)
 	call := func() error {
@@ -368,7 +368,7 @@ func TestAFunctionHostAmongStrangers(t *testing.T) {
 	checkPeak(t, host, most)
 }
 
-// BenchmarkHostAmongStrangers measures the resident memory of a new function host, before and beside 2,000 strangers. docs/reference/sizing.md has the result.
+// BenchmarkHostAmongStrangers measures the resident memory of a new function host, before and beside 2,000 strangers. docs/reference/benchmarks.md has the result.
 func BenchmarkHostAmongStrangers(b *testing.B) {
 	for _, kind := range []struct {
 		name  string

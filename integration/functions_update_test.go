@@ -82,7 +82,7 @@ func (w *world) buildOf(version string) string {
 	return regexp.MustCompile(`(?m)^  - sgx: .*`).FindString(out)
 }
 
-// TestFunctionHostUpdate rehearses what docs/how-to/bootstrap.md says under "Update the function host": a project moves from a host whose
+// TestFunctionHostUpdate rehearses what docs/how-to/upgrading.md says under "Upgrade function hosts": a project moves from a host whose
 // keys belong to one build to one whose keys belong to a policy, and from then on builds follow each other over the same files.
 func TestFunctionHostUpdate(t *testing.T) {
 	atlength.Only(t)

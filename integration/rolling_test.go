@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/atlength"
 )
 
-// TestRollingUpdate rehearses what docs/how-to/bootstrap.md says under "Update the nodes", with processes and commands:
+// TestRollingUpdate rehearses what docs/how-to/upgrading.md says under "Upgrade the nodes", with processes and commands:
 // three nodes move from one measurement to the next, one of them forgotten at first, while an app asks for its key.
 func TestRollingUpdate(t *testing.T) {
 	atlength.Only(t)

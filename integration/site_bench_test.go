@@ -192,7 +192,7 @@ var callKinds = []struct {
 const sizesCallers = 16
 
 // BenchmarkSizes measures what calls cost a site in each of its parts with one, two and four function hosts, makes a model of it, and lets that
-// predict a mix on three hosts. docs/reference/sizing.md has the result.
+// predict a mix on three hosts. docs/reference/benchmarks.md has the result.
 //
 //	go test -v ./integration -run '^$' -bench Sizes -benchtime 1x -args -hosts.time=3s
 func BenchmarkSizes(t *testing.B) {

@@ -49,7 +49,7 @@ func (y *yearWorld) wantTablesOfAWS(t *testing.T, rows []yearRow) {
 	}
 }
 
-// TestYearEventsOnAWS measures the first table of docs/explanation/durability.md on instances.
+// TestYearEventsOnAWS measures the first table of integration/year.md on instances.
 func TestYearEventsOnAWS(t *testing.T) {
 	atlength.Release(t)
 	t.Parallel()

@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 )
 
-// yearEvent is a row of docs/explanation/durability.md. It is played as the other pages prescribe. With interrupt, processes are killed in the middle of it.
+// yearEvent is a row of integration/year.md. It is played as the other pages prescribe. With interrupt, processes are killed in the middle of it.
 type yearEvent struct {
 	name string
 	play func(y *yearWorld, interrupt bool)

@@ -20,7 +20,7 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-const yearPage = "docs/explanation/durability.md"
+const yearPage = "integration/year.md"
 
 // What happens to the data of a user.
 const (
@@ -165,7 +165,7 @@ func (y *yearWorld) playAll(events []yearEvent, interrupt bool) (rows []yearRow)
 	return rows
 }
 
-// TestYearEvents measures the first table of docs/explanation/durability.md.
+// TestYearEvents measures the first table of integration/year.md.
 func TestYearEvents(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
@@ -192,7 +192,7 @@ func TestYearReleaseBeforeFirmwareArrives(t *testing.T) {
 // otherKey matches what users say when their image has other keys than their data.
 var otherKey = regexp.MustCompile(`sealed under another key|signed for another runtime|belongs to exactly one image|has got another key|identity did not match`)
 
-// TestYearWithoutPolicy measures the second table of docs/explanation/durability.md.
+// TestYearWithoutPolicy measures the second table of integration/year.md.
 func TestYearWithoutPolicy(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()

@@ -35,7 +35,7 @@ type keyUser interface {
 	reencrypt(interrupt bool) error
 }
 
-// userKind is a column of docs/explanation/durability.md.
+// userKind is a column of integration/year.md.
 type userKind struct {
 	title, id string
 	source    string // the package or file of the product that gets the keys
@@ -163,7 +163,7 @@ func TestYearHasEveryUserOfKeys(t *testing.T) {
 	}
 	for _, name := range found {
 		if known[name] == "" {
-			t.Errorf("%s gets keys from a cluster: add it to userKinds and docs/explanation/durability.md, or say in withoutColumn why it needs no column", name)
+			t.Errorf("%s gets keys from a cluster: add it to userKinds and integration/year.md, or say in withoutColumn why it needs no column", name)
 		}
 	}
 	for name := range known {

@@ -23,7 +23,7 @@ var (
 	toldCluster    = regexp.MustCompile(`(?m)^cluster.*\b([0-9a-f]{64})\b`)
 )
 
-// TestFirstKeyInEachPlace types the steps of docs/reference/platforms.md on a fake of each place. The programs run their code for real
+// TestFirstKeyInEachPlace types the steps of docs/how-to/other-platforms.md on a fake of each place. The programs run their code for real
 // hardware. Only the root of trust and the addresses differ from the page. With -v the test prints what people see.
 func TestFirstKeyInEachPlace(t *testing.T) {
 	atlength.Only(t)
@@ -31,7 +31,7 @@ func TestFirstKeyInEachPlace(t *testing.T) {
 	if _, err := exec.LookPath("ssh-keygen"); err != nil {
 		t.Skip("SKIPPED: ssh-keygen is not installed")
 	}
-	page, err := os.ReadFile("../../docs/reference/platforms.md")
+	page, err := os.ReadFile("../../docs/how-to/other-platforms.md")
 	if err != nil {
 		t.Fatal(err)
 	}

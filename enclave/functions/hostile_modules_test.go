@@ -103,7 +103,7 @@ const (
 	hostBudget     = 512 << 20
 	hostProcessors = 2
 	mostOfOneKind  = hostBudget * 13 / 10
-	// Some kinds fill the budget, while others hold the large calls beside it. docs/reference/configuration.md tells operators to plan for that:
+	// Some kinds fill the budget, while others hold the large calls beside it. docs/reference/sizing.md tells operators to plan for that:
 	// a quarter for garbage, and three times call_memory_mib for each processor. The peaks are near 1.5 times the budget.
 	mostOfAllKinds = hostBudget + hostBudget/4 + hostProcessors*3*(64<<20)
 )

@@ -200,7 +200,7 @@ func (g *guest) plainDisk() {
 }
 
 // failedEarlyUnit boots with a good disk, but without the sysctl settings. No service may start.
-// QEMU starts the image with -kernel here, as docs/reference/platforms.md advises for a Xeon.
+// QEMU starts the image with -kernel here, as docs/how-to/other-platforms.md advises for a Xeon.
 func (g *guest) failedEarlyUnit() {
 	m := g.boot(hardware{name: "shop", image: g.image.raw, disks: []string{g.disk}, args: []string{"-kernel", g.image.efi, "-smbios", "type=1,product=failed-sysctl"}})
 	defer m.cutPower()

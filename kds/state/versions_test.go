@@ -161,7 +161,7 @@ func TestRotationThatIsLostWithoutNoticeCanBeRepaired(t *testing.T) {
 	}
 }
 
-// recovery.md, step 7: sign lost handovers again, and confirm last.
+// recovery.md, "Repair after lost entries": sign lost handovers again, and confirm last.
 func TestLostOfferCanBeMadeAgainBeforeTheConfirmation(t *testing.T) {
 	m := after(t, governed(t), api.AcceptEntriesSentence)
 	got := putsHold(t, m, "db", &Hold{Generation: 2, Counter: 1, Wrapped: wrappedKeys("raw/32")}, &Hold{}) // as Name.HandOver

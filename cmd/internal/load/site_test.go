@@ -1,6 +1,6 @@
 //go:build linux
 
-// Package load runs many simulated workloads against three processes of clavigerd-sim on loopback. docs/reference/sizing.md has the results.
+// Package load runs many simulated workloads against three processes of clavigerd-sim on loopback. docs/reference/benchmarks.md has the results.
 package load
 
 import (

@@ -60,7 +60,7 @@ func TestMistakesAreNamed(t *testing.T) {
 }
 
 func TestExamplesOfTheGuidesAreValid(t *testing.T) {
-	for page, prefix := range map[string]string{"how-to/bootstrap.md": minimal, "reference/cluster-yaml.md": ""} {
+	for page, prefix := range map[string]string{"how-to/nodes.md": minimal, "how-to/function-hosts.md": minimal, "reference/cluster-yaml.md": ""} {
 		raw, err := os.ReadFile("../../../../docs/" + page)
 		blocks := regexp.MustCompile("(?s)```yaml\r?\n(.*?)```").FindAllStringSubmatch(string(raw), -1)
 		if len(blocks) == 0 {
