@@ -72,7 +72,7 @@ func TestConsole(t *testing.T) {
 		}
 	}
 	binary(t, "claviger-fn-sim")
-	save := os.Getenv("CLAVIGER_SCREENSHOT") // for docs/how-to/bootstrap.md
+	save := os.Getenv("CLAVIGER_SCREENSHOT") // for docs/how-to/monitoring.md
 	other := httptest.NewServer(http.HandlerFunc(hostileHost))
 	defer other.Close()
 	looked := false

@@ -50,18 +50,11 @@ func shellOf(page string) string {
 	return script.String()
 }
 
-// TestTour runs every command of docs/tutorials/cluster.md, as written but for the ports, which other tests may be using, and the build,
-// which has happened.
+// TestTour runs the daemons as 'claviger sim init' configures them, and uses keys and functions while a node fails.
 func TestTour(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
-	port := freePorts(t)
-	checkTour(t, runShell(t, t.TempDir(), replaceOnce(t, shellOf(readPage(t, "docs/tutorials/cluster.md")),
-		"go build -o bin/ ./cmd/...\n", "", `PATH="$PWD/bin:$PATH" `, "",
-		"claviger sim init --again tour\n", fmt.Sprintf("claviger sim init --again tour --port %d\n", port),
-		"claviger fn init passwords\n", fmt.Sprintf("claviger fn init passwords --host http://127.0.0.1:%d\n", port+301),
-		"--wait 1\n", "--wait 1 --timeout 2m\n", "--wait 3\n", "--wait 3 --timeout 2m\n", // other tests run beside it
-	)))
+	checkTour(t, runShell(t, t.TempDir(), fmt.Sprintf("port=%d\n", freePorts(t))+readPage(t, "integration/testdata/tour.sh")))
 }
 
 // runShell runs a script of a page in a directory, with the project's commands on its path, and returns what it printed.
@@ -103,7 +96,7 @@ func replaceOnce(t *testing.T, text string, pairs ...string) string {
 	return text
 }
 
-// checkTour compares what the reader sees with what the page says about it.
+// checkTour checks the output of testdata/tour.sh.
 func checkTour(t *testing.T, out string) {
 	t.Helper()
 	keys := regexp.MustCompile(`(?m)^key +([0-9a-f]{64})$`).FindAllStringSubmatch(out, -1)
@@ -244,7 +237,7 @@ func configurations(t *testing.T, page string) (blocks []string) {
 func daemonConfigurations(t *testing.T) map[string]string {
 	t.Helper()
 	all := configurations(t, "docs/reference/configuration.md")
-	if len(all) != 5 {
+	if len(all) != 6 {
 		t.Fatalf("%d configurations", len(all))
 	}
 	recovery := all[3:]
@@ -384,11 +377,11 @@ func cells(t testing.TB, page, section string) (rows [][2]string) {
 
 var quoted = regexp.MustCompile("`([a-z_]+)`")
 
-// documentedMetrics are those in docs/reference/configuration.md, where `_x` has the subsystem of the name before it.
+// documentedMetrics are those in docs/reference/metrics.md, where `_x` has the subsystem of the name before it.
 func documentedMetrics(t testing.TB) map[string]bool {
 	t.Helper()
 	names := map[string]bool{}
-	for _, row := range cells(t, "reference/configuration.md", "Looking") {
+	for _, row := range cells(t, "reference/metrics.md", "Node metrics") {
 		prefix := ""
 		for _, m := range quoted.FindAllStringSubmatch(row[0], -1) {
 			if words := strings.SplitN(m[1], "_", 3); words[0] == "claviger" {
@@ -425,12 +418,12 @@ func (w *world) metricsAreDocumented() {
 	documented := documentedMetrics(w.t)
 	for name := range documented {
 		if !have[name] {
-			w.t.Errorf("docs/reference/configuration.md describes %s, which no node exports", name)
+			w.t.Errorf("docs/reference/metrics.md describes %s, which no node exports", name)
 		}
 	}
 	for name := range have {
 		if !documented[name] {
-			w.t.Errorf("docs/reference/configuration.md does not describe %s", name)
+			w.t.Errorf("docs/reference/metrics.md does not describe %s", name)
 		}
 	}
 	for name := range watchedMetrics(w.t) {
@@ -448,7 +441,7 @@ func (w *world) metricsAreDocumented() {
 func TestRefusalsAreDocumented(t *testing.T) {
 	t.Parallel()
 	documented := map[api.Code]string{}
-	for _, row := range cells(t, "reference/configuration.md", "What clients see") {
+	for _, row := range cells(t, "reference/http-api.md", "Error codes") {
 		codes, statuses := quoted.FindAllStringSubmatch(row[0], -1), strings.Split(row[1], ",")
 		if _, err := strconv.Atoi(strings.TrimSpace(statuses[0])); err != nil {
 			continue // the heading
@@ -460,7 +453,7 @@ func TestRefusalsAreDocumented(t *testing.T) {
 	codes := 0
 	for _, code := range problemCodes(t) {
 		if codes++; documented[code] != strconv.Itoa(code.Status()) {
-			t.Errorf("docs/reference/configuration.md gives status %q to %s, which has %d", documented[code], code, code.Status())
+			t.Errorf("docs/reference/http-api.md gives status %q to %s, which has %d", documented[code], code, code.Status())
 		}
 	}
 	if codes < 10 || len(documented) != codes {

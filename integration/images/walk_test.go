@@ -68,7 +68,7 @@ func (w *walk) found() {
 	}
 	w.pinSimulatedNode("registers.json", "1")
 	var out string
-	for _, command := range commandsOf(w.t, "how-to/bootstrap.md", "Found a cluster") {
+	for _, command := range commandsOf(w.t, "how-to/bootstrap.md", "Create the cluster") {
 		if strings.Contains(command, "operator-key") {
 			w.mustTry(strings.ReplaceAll(command, "alice", "bob") + "\n" + strings.ReplaceAll(command, "alice", "carol"))
 		}
@@ -168,10 +168,10 @@ func (w *walk) update() {
 	prometheus := w.background("exec prometheus --config.file production/prometheus/scrape.yaml --storage.tsdb.path metrics --web.listen-address 127.0.0.1:9090")
 	w.eventually(`curl --silent 'http://127.0.0.1:9090/api/v1/query?query=sum(claviger_ready)' | grep -F ',"3"]'`)
 	prometheus.stop()
-	w.run(commandsOf(w.t, "how-to/bootstrap.md", "Back up")[0])
+	w.run(commandsOf(w.t, "how-to/recovery.md", "Take a snapshot")[0])
 
 	w.pinSimulatedNode("production/registers.json", "2")
-	commands := commandsOf(w.t, "how-to/bootstrap.md", "Update the nodes")
+	commands := commandsOf(w.t, "how-to/upgrading.md", "Upgrade the nodes")
 	w.runAfter(typesYes, commands[0])
 	apply := w.background(typesYes + "\n" + commands[1])
 	for _, slot := range slots {
