@@ -99,7 +99,7 @@ jobs:
       - uses: actions/attest-build-provenance@v2
         with:
           subject-path: downloads/*
-      - run: gh release create "$GITHUB_REF_NAME" downloads/* --verify-tag --notes 'CHANGELOG.md has the changes, and docs/how-to/install.md explains the files.'
+      - run: gh release create "$GITHUB_REF_NAME" downloads/* --verify-tag --notes 'CHANGELOG.md has the changes, and deploy/README.md explains the files.'
         env:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
