@@ -76,7 +76,7 @@ func TestHospitals(t *testing.T) {
 	as["insurer"].refused("has begun", "begin", []string{"insurer", "north", "south"})
 	as["insurer"].refused("does not take part", "contribute", study, records("north", 100))
 	north.refused("100 to 1000 records", "contribute", study, records("north", 1))
-	north.refused("age is a number", "contribute", study, json.RawMessage(bytes.Replace(records("north", 100), []byte(`"age":`), []byte(`"age":99`), 1)))
+	north.refused("age must be a number", "contribute", study, json.RawMessage(bytes.Replace(records("north", 100), []byte(`"age":`), []byte(`"age":99`), 1)))
 	north.want(`{"north":true,"south":false,"west":false}`, "contribute", study, records("north", 1000))
 	south.want(`{"north":true,"south":true,"west":false}`, "contribute", study, records("south", 1000))
 

@@ -28,20 +28,20 @@ func TestMetricsTellTheHostLittle(t *testing.T) {
 		}
 	}
 	want := `
-# HELP claviger_fn_calls_total Calls that opened, by outcome; answered includes what the function itself threw.
+# HELP claviger_fn_calls_total Calls that were decrypted, by outcome. The outcome answered includes exceptions thrown by the function.
 # TYPE claviger_fn_calls_total counter
 claviger_fn_calls_total{outcome="answered"} 4
 claviger_fn_calls_total{outcome="code_hash_mismatch"} 1
 claviger_fn_calls_total{outcome="project_not_found"} 1
-# HELP claviger_fn_deployments_total Deployments that opened, by outcome.
+# HELP claviger_fn_deployments_total Deployments that were decrypted, by outcome.
 # TYPE claviger_fn_deployments_total counter
 claviger_fn_deployments_total{outcome="deployed"} 1
 claviger_fn_deployments_total{outcome="quota_exceeded"} 1
 claviger_fn_deployments_total{outcome="stale_sequence"} 1
-# HELP claviger_fn_projects Projects with files here.
+# HELP claviger_fn_projects Projects stored in files on this host.
 # TYPE claviger_fn_projects gauge
 claviger_fn_projects 1
-# HELP claviger_fn_projects_closed_total Idle projects closed to make room.
+# HELP claviger_fn_projects_closed_total Idle projects that were closed to free capacity.
 # TYPE claviger_fn_projects_closed_total counter
 claviger_fn_projects_closed_total 0
 `

@@ -70,7 +70,7 @@ func Example_letters() {
 	// Output:
 	// the host sees "shop 7"
 	// orders 1: two chairs, from ada: true
-	// mail: the letter has been accepted before: letter 1 on "orders" came, 2 is next
+	// mail: the message was already accepted: received message 1 on "orders", expected 2
 	// ada reads: they are on their way
 }
 

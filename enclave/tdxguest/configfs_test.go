@@ -23,7 +23,7 @@ func TestOpenSaysWhatIsMissing(t *testing.T) {
 		words  []string
 	}{
 		"no driver":      {&fake{}, syscall.ENXIO, []string{"load the module tdx_guest"}},
-		"another TEE":    {&fake{provider: "sev_guest"}, tsm.ErrProvider, []string{"no Intel TDX guest", "sev_guest"}},
+		"another TEE":    {&fake{provider: "sev_guest"}, tsm.ErrProvider, []string{"not an Intel TDX guest", "sev_guest"}},
 		"no configfs":    {refuses{guest(), syscall.ENOENT}, syscall.ENOENT, []string{"Linux 6.7", "modprobe tdx_guest"}},
 		"not root":       {refuses{guest(), syscall.EACCES}, syscall.EACCES, []string{"only root"}},
 		"no device":      {&fake{provider: provider.Name, reportErr: &fs.PathError{Path: device, Err: syscall.ENOENT}}, syscall.ENOENT, []string{device, "DeviceAllow="}},

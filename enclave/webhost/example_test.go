@@ -107,5 +107,5 @@ func Example() {
 	// Output:
 	// two chairs: order I
 	// a table: order II
-	// the enclave refuses the letter (refused): say what you want
+	// the enclave refused the message (refused): say what you want
 }

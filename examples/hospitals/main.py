@@ -40,7 +40,7 @@ def _scaled(patient: dict[str, Any]) -> Row:
     for name, (low, high) in FEATURES.items():
         value = patient.get(name)
         if not isinstance(value, (int, float)) or not low <= value <= high:
-            raise ValueError(f"{name} is a number from {low} to {high}")
+            raise ValueError(f"{name} must be a number from {low} to {high}")
         row.append(2 * (value - low) / (high - low) - 1)
     return row
 
@@ -84,7 +84,7 @@ def begin(hospitals: list[str]) -> str:
     if not isinstance(hospitals, list) or not all(isinstance(name, str) for name in hospitals):
         raise TypeError("give a list of the hospitals' names")
     if not FEWEST_HOSPITALS <= len(set(hospitals)) <= MOST_HOSPITALS or _hospital() not in hospitals:
-        raise ValueError(f"a study has {FEWEST_HOSPITALS} to {MOST_HOSPITALS} hospitals, and yours is among them")
+        raise ValueError(f"a study must have {FEWEST_HOSPITALS} to {MOST_HOSPITALS} hospitals, including yours")
     if not kv.put_json("hospitals", sorted(set(hospitals)), if_absent=True):
         raise PermissionError("the study has begun")
     study = os.urandom(16).hex()
@@ -103,11 +103,11 @@ def contribute(study: str, records: list[dict[str, Any]]) -> dict[str, bool]:
     if study != kv.get_json("study"):
         raise PermissionError("this is another study: its owner may have begun again")
     if _given()[name]:
-        raise PermissionError("a hospital gives its records once")
+        raise PermissionError("a hospital can submit its records only once")
     if not isinstance(records, list) or not FEWEST_RECORDS <= len(records) <= MOST_RECORDS:
         raise ValueError(f"give {FEWEST_RECORDS} to {MOST_RECORDS} records")
     if not all(isinstance(record, dict) and isinstance(record.get("came_back"), bool) for record in records):
-        raise ValueError("each record has came_back, which is true or false")
+        raise ValueError("each record must have came_back set to true or false")
     kv.put_json(f"records/{name}", [[*_scaled(record), float(record["came_back"])] for record in records])
     return _given()
 

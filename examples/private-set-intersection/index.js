@@ -5,22 +5,22 @@ const largest = 20_000; // entries of a list
 
 // One entry, written in two ways, is one: by Unicode's composed form and without white space around it.
 const normal = (entry) => {
-	if (typeof entry !== 'string') throw new TypeError('a list has strings only');
+	if (typeof entry !== 'string') throw new TypeError('a list must have strings only');
 	const text = entry.normalize('NFC').trim();
-	if (text === '') throw new TypeError('a list has an empty entry');
+	if (text === '') throw new TypeError('a list must not have an empty entry');
 	return text;
 };
 
 // check takes a list as it is: each party gets the common entries back as it wrote them itself.
 function check(list, most) {
-	if (!Array.isArray(list) || list.length === 0) throw new TypeError('a list has at least one entry');
+	if (!Array.isArray(list) || list.length === 0) throw new TypeError('a list must have at least one entry');
 	if (list.length > most) throw new RangeError(`this session takes lists of up to ${most} entries`);
 	list.forEach(normal);
 	return list;
 }
 
 async function digest(secret) {
-	if (typeof secret !== 'string') throw new TypeError('a secret is a string');
+	if (typeof secret !== 'string') throw new TypeError('a secret must be a string');
 	return btoa(String.fromCharCode(...new Uint8Array(await crypto.subtle.digest('SHA-256', new TextEncoder().encode(secret)))));
 }
 

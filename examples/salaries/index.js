@@ -5,7 +5,7 @@ const smallest = 3, largest = 500; // people in a round
 
 // badge lets people recognise each other: everybody sees it beside a name, and only the person with the secret has it.
 async function badge(round, secret) {
-	if (typeof secret !== 'string') throw new TypeError('a secret is a string');
+	if (typeof secret !== 'string') throw new TypeError('a secret must be a string');
 	const digest = new Uint8Array(await crypto.subtle.digest('SHA-256', new TextEncoder().encode(`salaries/${round}/${secret}`)));
 	return Array.from(digest.slice(0, 8), (b) => b.toString(16).padStart(2, '0')).join('');
 }
@@ -28,7 +28,7 @@ async function find(id, round, secret) {
 // open starts a round for so many people. What is compared is part of it, so that everybody gives the same thing.
 export async function open(what, size) {
 	if (typeof what !== 'string' || what === '' || what.length > 200) throw new TypeError('say what is compared, such as "gross, EUR a year"');
-	if (!Number.isInteger(size) || size < smallest || size > largest) throw new RangeError(`a round has ${smallest} to ${largest} people`);
+	if (!Number.isInteger(size) || size < smallest || size > largest) throw new RangeError(`a round must have ${smallest} to ${largest} people`);
 	const id = crypto.randomUUID();
 	await save(id, { what, size, people: [] });
 	return { round: id };
@@ -43,7 +43,7 @@ export async function look(id) {
 // join takes a place. The secret is for the person alone; the badge is to be told to the others.
 export async function join(id, name) {
 	const round = await load(id);
-	if (typeof name !== 'string' || name.trim() === '' || name.length > 100) throw new TypeError('a name has 1 to 100 characters');
+	if (typeof name !== 'string' || name.trim() === '' || name.length > 100) throw new TypeError('a name must have 1 to 100 characters');
 	if (round.people.length >= round.size) throw new Error('the round is full');
 	if (round.people.some((p) => p.name === name)) throw new Error('somebody has joined under this name; ask who');
 	const secret = crypto.randomUUID(), person = { name, badge: await badge(id, secret), salary: null };
@@ -56,8 +56,8 @@ export async function join(id, name) {
 export async function submit(id, secret, salary) {
 	const round = await load(id), person = await find(id, round, secret);
 	if (round.people.length < round.size) throw new Error(`${round.size - round.people.length} places are free; see who takes them first`);
-	if (person.salary !== null) throw new Error('a salary is given once');
-	if (!Number.isSafeInteger(salary) || salary < 0) throw new TypeError('a salary is a whole number');
+	if (person.salary !== null) throw new Error('a salary can only be given once');
+	if (!Number.isSafeInteger(salary) || salary < 0) throw new TypeError('a salary must be a whole number');
 	person.salary = salary;
 	await save(id, round);
 	return { waiting: round.people.filter((p) => p.salary === null).length };

@@ -117,7 +117,7 @@ func TestLookSaysWhatIsMissing(t *testing.T) {
 	}{
 		"nothing":              {guest{}, "", ""},
 		"a laptop":             {guest{foreign: true, mkdir: syscall.ENOENT}, tsm.NeedGuest, "use a machine of that type"},
-		"an AMD guest":         {guest{provider: "sev_guest"}, tsm.NeedGuest, "no Intel TDX guest"},
+		"an AMD guest":         {guest{provider: "sev_guest"}, tsm.NeedGuest, "not an Intel TDX guest"},
 		"configfs":             {guest{unmounted: true, mkdir: syscall.ENOENT}, tsm.NeedConfigfs, "mount -t configfs configfs /sys/kernel/config"},
 		"the module, or Linux": {guest{mkdir: syscall.ENOENT}, tsm.NeedConfigfs, `modprobe tdx_guest'; if there is none, install it (Ubuntu: linux-modules-extra), or boot Linux 6.7 or later; this is "6.1.0-test"`},
 		"the capability":       {guest{mkdir: syscall.EACCES}, tsm.NeedRights, "CAP_DAC_OVERRIDE"},

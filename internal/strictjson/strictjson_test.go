@@ -96,7 +96,7 @@ func TestErrorsNameTheCause(t *testing.T) {
 		"{\"parts\":\n[{\"size\": \"77\"}]}": "line 2: parts.size: want a whole number without quotes",
 		"{\"parts\": [{\"size\": 1.5}]}":     "line 1: parts.size: want a whole number without quotes",
 		"{\"parts\": {}}":                    "line 1: parts: want a list",
-		"{\"name\": \"a\",\n\"name\": 1}":    "line 2: key \"name\" stands twice",
+		"{\"name\": \"a\",\n\"name\": 1}":    "line 2: key \"name\" appears twice",
 	} {
 		var v whole
 		if err := Decode([]byte(text), 4, &v); err == nil || err.Error() != ErrForm.Error()+": "+want {

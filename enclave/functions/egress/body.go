@@ -120,7 +120,7 @@ func undo(coding string, r io.Reader) (io.Reader, error) {
 		return gzip.NewReader(r)
 	case "deflate":
 	default: // nobody has asked for it: the server keeps it so
-		return nil, refuse("the server compressed the body with " + coding + ", but fetch supports only gzip and deflate")
+		return nil, refuse("the response body is compressed with " + coding + ", but fetch supports only gzip and deflate")
 	}
 	b := bufio.NewReader(r)
 	if head, err := b.Peek(2); err == nil && head[0]&0x0f == 8 && (int(head[0])<<8+int(head[1]))%31 == 0 {

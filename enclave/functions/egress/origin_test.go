@@ -41,7 +41,7 @@ func TestParseList(t *testing.T) {
 		"https://ada:pw@a.example": "user name", "https://a.example:0": "port", "https://a.example:65536": "port", "https://a.example:": "port",
 		"https://a.example:x": "port", "https://": "invalid host name", "https:///a.example": "more than an origin", "https://a..example": "invalid host name", "https://a.example.": "invalid host name",
 		"https://a b.example": "invalid host name", "https://a.example,https://b.example": "more than an origin", "https://%61.example": "invalid host name",
-		"https://*": "star", "https://*.org": "two labels", "https://*.127.0.0.1": "two labels", "https://a*.example.org": "star", "https://*.*.example.org": "star",
+		"https://*": "wildcard", "https://*.org": "two labels", "https://*.127.0.0.1": "two labels", "https://a*.example.org": "wildcard", "https://*.*.example.org": "wildcard",
 		"http://*.example.org": "list each name", "https://127.1": "invalid host name", "https://0x7f.0x1": "invalid host name", "https://2130706433": "invalid host name",
 		"https://010.0.0.1": "invalid host name", "https://[127.0.0.1]": "brackets", "https://[::1": "brackets", "https://[fe80::1%eth0]": "brackets",
 		"https://" + strings.Repeat("a", 64) + ".example": "invalid host name", "https://" + strings.Repeat("a.", 130) + "example": "invalid host name",

@@ -165,7 +165,7 @@ func TestHostFailure(t *testing.T) {
 			t.Errorf("%s: %v", fn, err)
 		}
 	}
-	if got := call(t, p, "caught", "[]", h); got != `"OperationError: the host operation failed"` {
+	if got := call(t, p, "caught", "[]", h); got != `"OperationError: the host could not do it"` {
 		t.Error(got)
 	}
 }

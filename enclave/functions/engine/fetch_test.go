@@ -93,7 +93,7 @@ func TestFetchFails(t *testing.T) {
 	if _, err := p.Call(t.Context(), "f", []byte("[]"), host); !errors.Is(err, ErrHost) || !errors.Is(err, errBroken) {
 		t.Errorf("%v, want the host's error beside ErrHost", err)
 	}
-	if got := eval(t, `return fetch("https://a").catch((e) => e.message)`, newHost()); !strings.Contains(got, "no outbound network access") {
+	if got := eval(t, `return fetch("https://a").catch((e) => e.message)`, newHost()); !strings.Contains(got, "no way out") {
 		t.Errorf("a host without a way out: %s", got)
 	}
 	if _, err := engineFor(t).Load(t.Context(), Bundle{Code: []byte(`await fetch("https://a"); export const f = 1`)}); err == nil || !strings.Contains(err.Error(), "from inside a function") {

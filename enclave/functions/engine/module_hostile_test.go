@@ -52,7 +52,7 @@ func hostileModules() map[string]hostileModule {
 		"reads no block":      {exportsF("\x42\x7f\x10\x00\x1a", extismImport("load_u64", w.I64, w.I64)).Bytes(), "out of bounds"},
 		"unknown import":      {exportsF("", w.Function{Module: "env", Name: "system"}).Bytes(), `imports "system" from "env"`},
 		"wrong import":        {exportsF("", extismImport("alloc", w.I32, w.I32)).Bytes(), "(param i64) (result i64)"},
-		"kv while it starts":  {early.Bytes(), "host calls are unavailable"},
+		"kv while it starts":  {early.Bytes(), "host calls are off"},
 		"compiles for long":   {slow.Bytes(), "to compile"},
 		"exports nothing":     {w.Module{}.Bytes(), "exports no function"},
 		"unpacks without end": {gzipped(make([]byte, 17<<20)), "at most 16 MiB"},

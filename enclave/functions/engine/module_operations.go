@@ -127,10 +127,10 @@ func (o *operands) give(data []byte) value {
 }
 
 var refusalTexts = map[refusal]string{
-	refuseLoading: "host calls are unavailable while a module starts: call this from inside a function",
+	refuseLoading: "host calls are off while a module starts: call this from inside a function",
 	refuseLarge:   "too large",
-	refuseHost:    "the host operation failed",
-	refuseNoFetch: "fetch failed: this function host has no outbound network access",
+	refuseHost:    "the host could not do it",
+	refuseNoFetch: "fetch failed: this function host has no way out",
 }
 
 // perform runs an operation, which answers with a number or with data. A refusal ends the call, unless the module handles refusals.

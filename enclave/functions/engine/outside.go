@@ -312,7 +312,7 @@ func (c *hostCall) result() value {
 		return c.answer(a.piece)
 	}
 	a.drop()
-	reason := "the host operation failed"
+	reason := "the host could not do it"
 	if refusal, ok := errors.AsType[*FetchError](a.err); ok {
 		reason = refusal.Reason
 	} else if c.st.hostErr == nil && c.st.ctx.Err() == nil {
