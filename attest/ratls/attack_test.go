@@ -202,7 +202,7 @@ func attackReflection(t *testing.T, b *bed) []refusal {
 	if err := writeFrame(conn, kindClientEvidence, evidenceFrame{Quote: ev.Quote, Collateral: ev.Collateral}); err != nil {
 		t.Fatal(err)
 	}
-	err = readFrame(conn, kindAccept, &accept{})
+	err = readFrame(conn, kindAccept, &acceptFrame{})
 	return both("server", "host", <-server, outcome{err: err}, ErrUnbound, CodeUnbound)
 }
 
@@ -248,7 +248,7 @@ func attestBy(t *testing.T, b *bed, change func(*binding)) (client, server outco
 	if err := writeFrame(conn, kindClientEvidence, evidenceFrame{Quote: ev.Quote, Collateral: ev.Collateral}); err != nil {
 		t.Fatal(err)
 	}
-	client.err = readFrame(conn, kindAccept, &accept{})
+	client.err = readFrame(conn, kindAccept, &acceptFrame{})
 	server = <-out
 	if server.conn != nil {
 		server.conn.Close()

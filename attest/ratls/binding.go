@@ -7,10 +7,10 @@ import (
 )
 
 const (
-	// The labels version the report data, by the ALPN name of the channel.
+	// These labels version the report data. The channel's ALPN protocol selects one.
 	bindingLabel  = "claviger/ratls/v1"
 	bindingLabel2 = "claviger/ratls/v2"
-	// exporterLabel is registered by use alone, as RFC 5705 section 4 allows for "EXPORTER-" labels.
+	// exporterLabel is the label of the TLS exporter (RFC 5705 section 4). It is not registered with IANA.
 	exporterLabel = "EXPORTER-claviger-ratls-1"
 	exporterSize  = 32
 )
@@ -33,10 +33,10 @@ func (b binding) reportData() [64]byte {
 	if b.Label == "" {
 		b.Label = bindingLabel
 	}
-	return sha512.Sum512(encode(b))
+	return sha512.Sum512(encodeCBOR(b))
 }
 
-// exporterOf takes the channel's own 32 bytes (RFC 8446 section 7.5).
+// exporterOf returns the exported keying material that identifies this TLS connection (RFC 8446 section 7.5).
 func exporterOf(cs tls.ConnectionState) ([exporterSize]byte, error) {
 	out, err := cs.ExportKeyingMaterial(exporterLabel, nil, exporterSize)
 	if err != nil {

@@ -15,65 +15,66 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// How old the quote of a boot may be. What it says of a platform is judged anew for every channel, by the collateral of the
-// day. What it cannot say is what was loaded since, which a TD's RTMRs would show, and whether its enclave still lives: so
-// its age adds as much as channels live anyway before they are made anew.
+// Age limits for a boot quote. Each channel verifies the quote again with current collateral. But an old quote shows
+// neither what was loaded since (which a TD's RTMRs would), nor whether its enclave is still running. An open channel
+// has the same blind spot, so the limits are of the same order as a channel's lifetime.
 const (
-	// MaxBootAge is the age at which no peer takes a boot's quote any more.
+	// MaxBootAge is the age beyond which peers reject a boot quote.
 	MaxBootAge = 30 * time.Minute
-	// BootSkew is how far the clock that dated it may be ahead.
+	// BootSkew is how far the clock that dated the quote may be ahead of the verifier's.
 	BootSkew = 5 * time.Minute
 
-	renewAfter = 10 * time.Minute // in the background
-	useUntil   = 25 * time.Minute // then channels wait for the next one; the rest is for clocks that differ
-	renewLimit = time.Minute      // of one attempt
-	renewPause = 10 * time.Second // after one that failed, while the quote in hand serves
+	renewAfter   = 10 * time.Minute // renewal then starts in the background
+	maxReuseAge  = 25 * time.Minute // channels then wait for a new quote; the margin to MaxBootAge allows for clock skew
+	renewTimeout = time.Minute      // for one attempt
+	renewBackoff = 10 * time.Second // after a failed attempt, while the cached quote is still usable
 )
 
 // bootLabel versions the report data of a boot's quote.
 const bootLabel = "claviger/boot/v1"
 
-// Boot is the evidence of this process for as long as it runs: a quote over a key that was made here and never leaves, which
-// signs for each channel what a quote over that channel would say. One quote so serves all channels, and its peers verify it
-// once; it is renewed in the background while channels are opened. Set Attest, and do not copy or change a Boot after its
-// first use. It is safe for concurrent use.
+// Boot is reusable evidence for this process. It holds a quote over a key that was generated in the process and never
+// leaves it. For each channel, that key signs the report data that a per-channel quote would carry. One quote therefore
+// serves all channels, and peers verify it once. It is renewed in the background as channels are opened.
+//
+// Set Attest, and do not copy or change a Boot after its first use. It is safe for concurrent use.
 type Boot struct {
 	// Attest is like Config.Attest. Required.
 	Attest func(ctx context.Context, reportData [64]byte) (Evidence, error)
-	// Complete, where set, is given the evidence for each channel and returns what to send: the same quote, with collateral
-	// and attachment of this moment.
+	// Complete, if set, is called for each channel and returns the evidence to send: the same quote, with the current
+	// collateral and attachment.
 	Complete func(ctx context.Context, ev Evidence) (Evidence, error)
 	// Clock dates the quotes; nil means time.Now.
 	Clock func() time.Time
 
 	renewals singleflight.Group
 	mu       sync.Mutex
-	key      ed25519.PrivateKey // guarded by mu until it is made, which is before shown is set
-	shown    *dated             // guarded by mu
-	failed   time.Time          // when the last renewal failed; guarded by mu
+	key      ed25519.PrivateKey // set once under mu, before cached is set, and read-only afterwards
+	cached   *bootEvidence      // guarded by mu
+	failedAt time.Time          // when the last renewal failed; guarded by mu
 }
 
-// dated is evidence over the key of a boot.
-type dated struct {
+// bootEvidence is a quote over the boot key, with its creation time.
+type bootEvidence struct {
 	Evidence
-	made time.Time     // whole seconds
-	life time.Duration // how long it is shown
+	made     time.Time     // whole seconds
+	lifetime time.Duration // how long the quote may be reused
 }
 
-// shownFor returns how long a new quote may be shown. A document of AWS may have little of its three hours left when it is made.
-// Both of its times are by AWS's clock, so this host's clock does not matter.
-func shownFor(quote []byte) time.Duration {
+// reuseLifetime returns how long a new quote may be reused. An AWS attestation document may have little of its three-hour
+// validity left when it is issued. Both of its timestamps come from AWS, so this host's clock does not matter.
+func reuseLifetime(quote []byte) time.Duration {
 	q, err := attest.ParseEvidence(quote)
 	if err != nil || !q.TEE().OnAWS() {
-		return useUntil
+		return maxReuseAge
 	}
 	d := q.Nitro()
 	life := max(0, d.NotAfter().Sub(d.Timestamp))
-	return min(useUntil, life/2, life-BootSkew) // the second half is for open channels
+	return min(maxReuseAge, life/2, life-BootSkew) // leave half of the validity for channels that stay open
 }
 
-// statement is what the quote of a boot vouches for.
-type statement struct {
+// bootStatement is what the quote of a boot vouches for.
+type bootStatement struct {
 	_     struct{} `cbor:",toarray"`
 	Label string
 	Key   []byte // Ed25519
@@ -81,7 +82,7 @@ type statement struct {
 }
 
 func bootReportData(key []byte, made uint64) [64]byte {
-	return sha512.Sum512(encode(statement{Label: bootLabel, Key: key, Made: made}))
+	return sha512.Sum512(encodeCBOR(bootStatement{Label: bootLabel, Key: key, Made: made}))
 }
 
 func (b *Boot) now() time.Time {
@@ -91,30 +92,31 @@ func (b *Boot) now() time.Time {
 	return time.Now()
 }
 
-// show returns evidence that signs digest, which names a channel. It is not ok for a peer whose clock says that the quote is
-// too old, or not made yet: that peer needs evidence without a date.
-func (b *Boot) show(ctx context.Context, digest [64]byte, peerClock time.Time) (f datedFrame, ok bool, err error) {
-	d, err := b.current(ctx)
+// signForChannel returns the boot evidence with a signature over digest, which identifies a channel. It returns ok == false if,
+// by the peer's clock, the quote is too old or dated in the future. Such a peer needs a per-channel quote, which has no
+// date.
+func (b *Boot) signForChannel(ctx context.Context, digest [64]byte, peerClock time.Time) (f evidenceFrame2, ok bool, err error) {
+	d, err := b.currentEvidence(ctx)
 	if err != nil {
-		return datedFrame{}, false, err
+		return evidenceFrame2{}, false, err
 	}
-	if age := peerClock.Sub(d.made); age > useUntil || age < time.Minute-BootSkew {
-		return datedFrame{}, false, nil
+	if age := peerClock.Sub(d.made); age > maxReuseAge || age < time.Minute-BootSkew {
+		return evidenceFrame2{}, false, nil
 	}
-	ev, err := b.complete(ctx, d)
+	ev, err := b.completeEvidence(ctx, d)
 	if err != nil {
-		return datedFrame{}, false, err
+		return evidenceFrame2{}, false, err
 	}
 	plain, err := frameOf(ev)
 	if err != nil {
-		return datedFrame{}, false, err
+		return evidenceFrame2{}, false, err
 	}
-	return datedFrame{Quote: plain.Quote, Collateral: plain.Collateral, Attachment: plain.Attachment,
+	return evidenceFrame2{Quote: plain.Quote, Collateral: plain.Collateral, Attachment: plain.Attachment,
 		Key: b.key.Public().(ed25519.PublicKey), Made: uint64(d.made.Unix()), Signature: ed25519.Sign(b.key, digest[:])}, true, nil
 }
 
-// forChannel makes evidence over one channel, which serves for no other.
-func (b *Boot) forChannel(ctx context.Context, digest [64]byte) (Evidence, error) {
+// attestChannel produces evidence that is valid for one channel only.
+func (b *Boot) attestChannel(ctx context.Context, digest [64]byte) (Evidence, error) {
 	ev, err := b.Attest(ctx, digest)
 	if err != nil || b.Complete == nil {
 		return ev, err
@@ -122,37 +124,39 @@ func (b *Boot) forChannel(ctx context.Context, digest [64]byte) (Evidence, error
 	return b.Complete(ctx, ev)
 }
 
-// Evidence returns what is shown to peers now, for a program that judges itself. It is bound to no channel.
+// Evidence returns the evidence that peers currently receive, so that a program can verify itself. It is not bound to a
+// channel.
 func (b *Boot) Evidence(ctx context.Context) (Evidence, error) {
-	d, err := b.current(ctx)
+	d, err := b.currentEvidence(ctx)
 	if err != nil {
 		return Evidence{}, err
 	}
-	return b.complete(ctx, d)
+	return b.completeEvidence(ctx, d)
 }
 
-func (b *Boot) complete(ctx context.Context, d *dated) (Evidence, error) {
+func (b *Boot) completeEvidence(ctx context.Context, d *bootEvidence) (Evidence, error) {
 	if b.Complete == nil {
 		return d.Evidence, nil
 	}
 	return b.Complete(ctx, d.Evidence)
 }
 
-// current returns a quote that is young enough, and has it renewed in time. Only where there is none does anybody wait.
-func (b *Boot) current(ctx context.Context) (*dated, error) {
+// currentEvidence returns a sufficiently recent quote, and starts a renewal when one is due. It blocks only if there is no
+// usable quote.
+func (b *Boot) currentEvidence(ctx context.Context) (*bootEvidence, error) {
 	now := b.now()
 	b.mu.Lock()
-	d, failed := b.shown, b.failed
+	d, failed := b.cached, b.failedAt
 	b.mu.Unlock()
 	usable := false
 	if d != nil {
 		age := now.Sub(d.made)
-		usable = age > -time.Minute && age < d.life // else this clock was set back, or nothing was asked for long
-		if usable && (age < min(renewAfter, d.life/2) || now.Sub(failed).Abs() < renewPause) {
+		usable = age > -time.Minute && age < d.lifetime // false if the clock was set back, or after a long idle period
+		if usable && (age < min(renewAfter, d.lifetime/2) || now.Sub(failed).Abs() < renewBackoff) {
 			return d, nil
 		}
 	}
-	renewal := b.renewals.DoChan("", func() (any, error) { return b.renew(context.WithoutCancel(ctx)) })
+	renewal := b.renewals.DoChan("", func() (any, error) { return b.renewEvidence(context.WithoutCancel(ctx)) })
 	if usable {
 		return d, nil
 	}
@@ -161,14 +165,14 @@ func (b *Boot) current(ctx context.Context) (*dated, error) {
 		if r.Err != nil {
 			return nil, r.Err
 		}
-		return r.Val.(*dated), nil
+		return r.Val.(*bootEvidence), nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 }
 
-func (b *Boot) renew(ctx context.Context) (*dated, error) {
-	ctx, cancel := context.WithTimeout(ctx, renewLimit)
+func (b *Boot) renewEvidence(ctx context.Context) (*bootEvidence, error) {
+	ctx, cancel := context.WithTimeout(ctx, renewTimeout)
 	defer cancel()
 	key, err := b.publicKey()
 	if err != nil {
@@ -182,14 +186,14 @@ func (b *Boot) renew(ctx context.Context) (*dated, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if err != nil {
-		b.failed = b.now()
+		b.failedAt = b.now()
 		return nil, err
 	}
-	b.shown, b.failed = &dated{ev.clone(), made, shownFor(ev.Quote)}, time.Time{}
-	return b.shown, nil
+	b.cached, b.failedAt = &bootEvidence{ev.clone(), made, reuseLifetime(ev.Quote)}, time.Time{}
+	return b.cached, nil
 }
 
-// publicKey makes the key when it is first asked for.
+// publicKey returns the public boot key, and generates the key on first use.
 func (b *Boot) publicKey() (ed25519.PublicKey, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -203,9 +207,9 @@ func (b *Boot) publicKey() (ed25519.PublicKey, error) {
 	return b.key.Public().(ed25519.PublicKey), nil
 }
 
-// checkBoot returns the report data that the quote in f must carry, if its key signed digest and its date is one that a peer
-// may show now. The date is the enclave's own word.
-func (f *datedFrame) checkBoot(digest [64]byte, now time.Time) ([64]byte, error) {
+// checkBoot checks that the boot key in f signed digest and that the quote's date is acceptable at now. It returns the
+// report data that the quote must carry. The date is only the enclave's own claim.
+func (f *evidenceFrame2) checkBoot(digest [64]byte, now time.Time) ([64]byte, error) {
 	if len(f.Key) != ed25519.PublicKeySize || f.Made > 1<<40 {
 		return [64]byte{}, fmt.Errorf("%w: key or date of a boot", ErrFrame)
 	}

@@ -106,7 +106,7 @@ func TestBootIsRenewed(t *testing.T) {
 			var wg sync.WaitGroup
 			for range 5 {
 				wg.Go(func() {
-					if _, ok, err := boot.show(t.Context(), [64]byte{}, time.Now()); err != nil || !ok {
+					if _, ok, err := boot.signForChannel(t.Context(), [64]byte{}, time.Now()); err != nil || !ok {
 						t.Error(ok, err)
 					}
 				})
@@ -129,19 +129,19 @@ func TestBootIsRenewed(t *testing.T) {
 		time.Sleep(renewAfter)
 		show(0, 3)
 		show(0, 3) // not at every channel
-		time.Sleep(renewPause)
+		time.Sleep(renewBackoff)
 		show(0, 4)
 		fails.Store(false)
-		time.Sleep(useUntil)
+		time.Sleep(maxReuseAge)
 		show(time.Second, 5)
 		fails.Store(true)
-		time.Sleep(useUntil)
-		if _, _, err := boot.show(t.Context(), [64]byte{}, time.Now()); err == nil {
+		time.Sleep(maxReuseAge)
+		if _, _, err := boot.signForChannel(t.Context(), [64]byte{}, time.Now()); err == nil {
 			t.Error("shown without a quote")
 		}
 		hurried, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		defer cancel()
-		if _, _, err := boot.show(hurried, [64]byte{}, time.Now()); !errors.Is(err, context.DeadlineExceeded) {
+		if _, _, err := boot.signForChannel(hurried, [64]byte{}, time.Now()); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("waits for longer than it may: %v", err)
 		}
 		time.Sleep(time.Minute) // what has begun ends
@@ -157,27 +157,27 @@ func TestAgeOfABootsQuote(t *testing.T) {
 		-BootSkew - s: {false, false, false}, -BootSkew: {false, false, true},
 		time.Minute - BootSkew - s: {false, false, true}, time.Minute - BootSkew: {false, true, true},
 		-time.Minute: {false, true, true}, -time.Minute + s: {true, true, true},
-		useUntil - s: {true, true, true}, useUntil: {false, true, true}, useUntil + s: {false, false, true},
+		maxReuseAge - s: {true, true, true}, maxReuseAge: {false, true, true}, maxReuseAge + s: {false, false, true},
 		MaxBootAge: {false, false, true}, MaxBootAge + s: {false, false, false},
 	} {
 		now := instant
 		boot := &Boot{Attest: b.attester("app"), Clock: func() time.Time { return now }}
 		digest := [64]byte{1}
-		f, ok, err := boot.show(t.Context(), digest, now)
+		f, ok, err := boot.signForChannel(t.Context(), digest, now)
 		if err != nil || !ok {
 			t.Fatal(ok, err)
 		}
 		if _, err := f.checkBoot(digest, instant.Add(age)); (err == nil) != want.taken {
 			t.Errorf("age %v: a peer says %v", age, err)
 		}
-		if _, ok, err := boot.show(t.Context(), digest, instant.Add(age)); err != nil || ok != want.shown {
+		if _, ok, err := boot.signForChannel(t.Context(), digest, instant.Add(age)); err != nil || ok != want.shown {
 			t.Errorf("age %v by the peer's clock: shown %t, %v", age, ok, err)
 		}
 		if age > renewAfter { // then the next quote is made in the background, too
-			boot.failed = instant.Add(age)
+			boot.failedAt = instant.Add(age)
 		}
 		now = instant.Add(age)
-		d, err := boot.current(t.Context())
+		d, err := boot.currentEvidence(t.Context())
 		if err != nil || d.made.Equal(instant) != want.kept {
 			t.Errorf("age %v by its own clock: the quote of %v, %v", age, d.made, err)
 		}
@@ -191,7 +191,7 @@ func TestEvidenceForTheChannelIsCompleted(t *testing.T) {
 	for _, fails := range []error{nil, gone} {
 		boot := &Boot{Attest: func(context.Context, [64]byte) (Evidence, error) { return Evidence{Quote: []byte{1}}, fails },
 			Complete: func(_ context.Context, ev Evidence) (Evidence, error) { ev.Attachment = []byte{2}; return ev, nil }}
-		if ev, err := boot.forChannel(t.Context(), [64]byte{}); !errors.Is(err, fails) || err == nil && len(ev.Attachment) != 1 {
+		if ev, err := boot.attestChannel(t.Context(), [64]byte{}); !errors.Is(err, fails) || err == nil && len(ev.Attachment) != 1 {
 			t.Errorf("%+v, %v", ev, err)
 		}
 	}
@@ -201,10 +201,10 @@ func TestEvidenceForTheChannelIsCompleted(t *testing.T) {
 func TestBootsSignatureNeedsAQuote(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		frame datedFrame
+		frame evidenceFrame2
 		want  error
-	}{"nothing": {datedFrame{}, nil}, "key": {datedFrame{Key: []byte{1}}, ErrFrame}, "date": {datedFrame{Made: 1}, ErrFrame}, "signature": {datedFrame{Signature: []byte{1}}, ErrFrame}} {
-		if _, err := new(handshake).judge(t.Context(), c.frame, false, false); !errors.Is(err, c.want) {
+	}{"nothing": {evidenceFrame2{}, nil}, "key": {evidenceFrame2{Key: []byte{1}}, ErrFrame}, "date": {evidenceFrame2{Made: 1}, ErrFrame}, "signature": {evidenceFrame2{Signature: []byte{1}}, ErrFrame}} {
+		if _, err := new(handshake).verifyPeerEvidence(t.Context(), c.frame, false, false); !errors.Is(err, c.want) {
 			t.Errorf("%s: %v, want %v", name, err, c.want)
 		}
 	}
@@ -241,16 +241,16 @@ var bootAttacks = []attack{
 	{"proxy in the middle", "ends both TLS sessions with keys of its own and passes on the frames, evidence included", attackMiddle2},
 	{"relay of a server", "poses as a server, with what a genuine one has signed for the host's own connection", attackPosing},
 	{"relay of a client", "lures a client to its own genuine enclave, and takes what it signed to a node to get its keys", byClient(lured)},
-	{"reflection", "sends a server's evidence back to it as the client's", byClient(func(_ *testing.T, _ *bed, _ *handshake, s serverHello2) datedFrame { return s.Evidence })},
-	{"another boot's quote", "has a key of its own sign, beside the quote of a genuine boot", byClient(signing(func(f *datedFrame, digest [64]byte) {
+	{"reflection", "sends a server's evidence back to it as the client's", byClient(func(_ *testing.T, _ *bed, _ *handshake, s serverHello2) evidenceFrame2 { return s.Evidence })},
+	{"another boot's quote", "has a key of its own sign, beside the quote of a genuine boot", byClient(signing(func(f *evidenceFrame2, digest [64]byte) {
 		own := ed25519.NewKeyFromSeed(make([]byte, 32))
 		f.Key, f.Signature = own.Public().(ed25519.PublicKey), ed25519.Sign(own, digest[:])
 	}))},
-	{"a key of the host's own", "signs with another key than the one that the quote names", byClient(signing(func(f *datedFrame, digest [64]byte) {
+	{"a key of the host's own", "signs with another key than the one that the quote names", byClient(signing(func(f *evidenceFrame2, digest [64]byte) {
 		f.Signature = ed25519.Sign(ed25519.NewKeyFromSeed(make([]byte, 32)), digest[:])
 	}))},
-	{"a newer date", "gives the quote of a boot another date", byClient(signing(func(f *datedFrame, _ [64]byte) { f.Made++ }))},
-	{"no signature", "shows the quote of a boot as if it had been made for the channel", byClient(signing(func(f *datedFrame, _ [64]byte) { f.Key, f.Made, f.Signature = nil, 0, nil }))},
+	{"a newer date", "gives the quote of a boot another date", byClient(signing(func(f *evidenceFrame2, _ [64]byte) { f.Made++ }))},
+	{"no signature", "shows the quote of a boot as if it had been made for the channel", byClient(signing(func(f *evidenceFrame2, _ [64]byte) { f.Key, f.Made, f.Signature = nil, 0, nil }))},
 	{"a signature for claviger/1", "has a boot's key sign what a quote says over claviger/1", attackBoot(func(x *binding) { x.Label = bindingLabel })},
 	{"swapped role", "presents what a boot signed for the other end of this very connection", attackBoot(func(x *binding) { x.Role = RoleServer })},
 	{"swapped keys", "presents what a boot signed for the two ends the wrong way round", attackBoot(func(x *binding) { x.ClientKey, x.ServerKey = x.ServerKey, x.ClientKey })},
@@ -285,13 +285,13 @@ func byHand(t *testing.T, conn *tls.Conn, own [32]byte, cfg *Config, role Role) 
 	if cs.NegotiatedProtocol != alpn2 {
 		t.Fatalf("negotiated %q", cs.NegotiatedProtocol)
 	}
-	return &handshake{cfg: cfg, role: role, tls: conn, own: own, second: true, peer: must(peerKeyHash(cs.PeerCertificates)), exporter: must(exporterOf(cs)), clock: instant}
+	return &handshake{cfg: cfg, role: role, tls: conn, ownKey: own, isV2: true, peerKey: must(peerKeyHash(cs.PeerCertificates)), exporter: must(exporterOf(cs)), peerClock: instant}
 }
 
 func second(c *tls.Config) { c.NextProtos = []string{alpn2} }
 
 // forging speaks the client's part, with evidence of the host's making.
-func forging(t *testing.T, b *bed, forge func(*handshake, serverHello2) datedFrame) (client, server outcome) {
+func forging(t *testing.T, b *bed, forge func(*handshake, serverHello2) evidenceFrame2) (client, server outcome) {
 	t.Helper()
 	addr, out := serve(t, booted(b, serverConfig(b, "node"), "node"))
 	conn, own := rawTLS(t, addr, second)
@@ -303,11 +303,11 @@ func forging(t *testing.T, b *bed, forge func(*handshake, serverHello2) datedFra
 	if err != nil {
 		t.Fatal(err)
 	}
-	h.meet(RoleServer, "app/1", hello.Epoch)
+	h.setPeerHello(RoleServer, "app/1", hello.Epoch)
 	if err := h.sendEvidence(forge(h, hello)); err != nil {
 		t.Fatal(err)
 	}
-	client.err = readFrame(conn, kindAccept, &accept{})
+	client.err = readFrame(conn, kindAccept, &acceptFrame{})
 	server = <-out
 	if server.conn != nil {
 		server.conn.Close()
@@ -315,18 +315,18 @@ func forging(t *testing.T, b *bed, forge func(*handshake, serverHello2) datedFra
 	return client, server
 }
 
-func byClient(forge func(*testing.T, *bed, *handshake, serverHello2) datedFrame) func(*testing.T, *bed) []refusal {
+func byClient(forge func(*testing.T, *bed, *handshake, serverHello2) evidenceFrame2) func(*testing.T, *bed) []refusal {
 	return func(t *testing.T, b *bed) []refusal {
-		c, s := forging(t, b, func(h *handshake, hello serverHello2) datedFrame { return forge(t, b, h, hello) })
+		c, s := forging(t, b, func(h *handshake, hello serverHello2) evidenceFrame2 { return forge(t, b, h, hello) })
 		return both("server", "host", s, c, ErrUnbound, CodeUnbound)
 	}
 }
 
 // signing changes what a genuine boot shows for this very channel.
-func signing(change func(f *datedFrame, digest [64]byte)) func(*testing.T, *bed, *handshake, serverHello2) datedFrame {
-	return func(t *testing.T, _ *bed, h *handshake, _ serverHello2) datedFrame {
+func signing(change func(f *evidenceFrame2, digest [64]byte)) func(*testing.T, *bed, *handshake, serverHello2) evidenceFrame2 {
+	return func(t *testing.T, _ *bed, h *handshake, _ serverHello2) evidenceFrame2 {
 		digest := h.reportData(RoleClient)
-		f, ok, err := h.cfg.Boot.show(t.Context(), digest, instant)
+		f, ok, err := h.cfg.Boot.signForChannel(t.Context(), digest, instant)
 		if err != nil || !ok {
 			t.Fatal(ok, err)
 		}
@@ -337,14 +337,14 @@ func signing(change func(f *datedFrame, digest [64]byte)) func(*testing.T, *bed,
 
 // attackBoot has a genuine boot sign a binding in which one field is not that of the connection.
 func attackBoot(change func(*binding)) func(*testing.T, *bed) []refusal {
-	return byClient(func(t *testing.T, _ *bed, h *handshake, hello serverHello2) datedFrame {
+	return byClient(func(t *testing.T, _ *bed, h *handshake, hello serverHello2) evidenceFrame2 {
 		bound := binding{Label: bindingLabel2, Protocol: "app/1", Role: RoleClient, ClusterID: cluster, Epoch: hello.Epoch,
-			Exporter: h.exporter, ClientKey: h.own, ServerKey: h.peer}
+			Exporter: h.exporter, ClientKey: h.ownKey, ServerKey: h.peerKey}
 		if bound.reportData() != h.reportData(RoleClient) {
 			t.Fatal("the attack would prove nothing: unchanged, the binding is not that of the channel")
 		}
 		change(&bound)
-		f, _, err := h.cfg.Boot.show(t.Context(), bound.reportData(), instant)
+		f, _, err := h.cfg.Boot.signForChannel(t.Context(), bound.reportData(), instant)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -370,12 +370,12 @@ func hosting(t *testing.T, b *bed, speak func(*handshake)) string {
 }
 
 // lured is what a client showed to a genuine enclave of the host.
-func lured(t *testing.T, b *bed, _ *handshake, _ serverHello2) datedFrame {
-	seen := make(chan datedFrame, 1)
+func lured(t *testing.T, b *bed, _ *handshake, _ serverHello2) evidenceFrame2 {
+	seen := make(chan evidenceFrame2, 1)
 	addr := hosting(t, b, func(h *handshake) {
 		h.readClientHello()
-		h.meet(RoleClient, "app/1", 3)
-		ev, _ := h.evidence(context.Background(), true)
+		h.setPeerHello(RoleClient, "app/1", 3)
+		ev, _ := h.ownEvidence(context.Background(), true)
 		h.sendServerHello(serverHello2{ClusterID: cluster, Epoch: 3, Want: wantRequired, Clock: instant.Unix(), Evidence: ev})
 		f, _ := h.readEvidence()
 		seen <- f
@@ -424,10 +424,10 @@ func attackDated(age time.Duration, want error, code Code) func(*testing.T, *bed
 
 func dated2(t *testing.T, b *bed, age time.Duration) (client, server outcome) {
 	t.Helper()
-	return forging(t, b, func(h *handshake, _ serverHello2) datedFrame {
+	return forging(t, b, func(h *handshake, _ serverHello2) evidenceFrame2 {
 		old := b.boot("app")
 		old.Clock = func() time.Time { return instant.Add(-age) }
-		f, ok, err := old.show(t.Context(), h.reportData(RoleClient), old.Clock())
+		f, ok, err := old.signForChannel(t.Context(), h.reportData(RoleClient), old.Clock())
 		if err != nil || !ok {
 			t.Fatal(ok, err)
 		}

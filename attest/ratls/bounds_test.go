@@ -18,14 +18,14 @@ func TestDatedFrameBounds(t *testing.T) {
 	const latest = 1 << 40
 	key := make([]byte, ed25519.PublicKeySize)
 	for name, c := range map[string]struct {
-		frame datedFrame
+		frame evidenceFrame2
 		want  error
 	}{
-		"no key":             {datedFrame{Made: 1}, ErrFrame},
-		"a short key":        {datedFrame{Key: key[1:], Made: 1}, ErrFrame},
-		"a long key":         {datedFrame{Key: append(key[:len(key):len(key)], 0), Made: 1}, ErrFrame},
-		"no date there is":   {datedFrame{Key: key, Made: latest + 1}, ErrFrame},
-		"the latest, forged": {datedFrame{Key: key, Made: latest}, ErrUnbound},
+		"no key":             {evidenceFrame2{Made: 1}, ErrFrame},
+		"a short key":        {evidenceFrame2{Key: key[1:], Made: 1}, ErrFrame},
+		"a long key":         {evidenceFrame2{Key: append(key[:len(key):len(key)], 0), Made: 1}, ErrFrame},
+		"no date there is":   {evidenceFrame2{Key: key, Made: latest + 1}, ErrFrame},
+		"the latest, forged": {evidenceFrame2{Key: key, Made: latest}, ErrUnbound},
 	} {
 		if got, err := c.frame.checkBoot([64]byte{1}, instant); !errors.Is(err, c.want) || got != [64]byte{} {
 			t.Errorf("%s: %x, %v", name, got, err)
@@ -55,7 +55,7 @@ func TestKeyBoundTimeOverAtTheLastByte(t *testing.T) {
 				io.Copy(io.Discard, tls.Client(slow, &tls.Config{InsecureSkipVerify: true}))
 				far.Close()
 			}()
-			conn, err := server.handshake(context.Background(), &deaf{Conn: near})
+			conn, err := server.runHandshake(context.Background(), &deaf{Conn: near})
 			if late && (!errors.Is(err, ErrTimeout) || conn != nil) || !late && err != nil {
 				t.Errorf("late %t: %v, %v", late, conn, err)
 			}

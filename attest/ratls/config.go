@@ -11,18 +11,18 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// Limits. Every number a peer can influence has its bound here.
+// Limits on everything that a peer can influence.
 const (
 	// MaxEvidence bounds quote, collateral and attachment of one side together, in bytes.
 	MaxEvidence = 256 << 10
 	// MaxProtocol bounds the name of a protocol, in bytes.
 	MaxProtocol = 64
-	// DefaultHandshakeTimeout bounds a whole handshake, TLS and evidence, where Config does not.
+	// DefaultHandshakeTimeout is the default timeout for a whole handshake, including TLS and evidence.
 	DefaultHandshakeTimeout = 10 * time.Second
-	// DefaultTLSTimeout bounds TLS alone on the server's side, from the first byte of the client on, where Config does not.
-	// Nothing in it waits for anything but the network and the peer.
+	// DefaultTLSTimeout is the server's default timeout for the TLS part of the handshake. It can be short, because that
+	// part waits only for the network and the peer.
 	DefaultTLSTimeout = 2 * time.Second
-	// DefaultMaxHandshakes bounds the handshakes a Listener runs at once where Config does not.
+	// DefaultMaxHandshakes is the default limit on a Listener's concurrent handshakes.
 	DefaultMaxHandshakes = 64
 )
 
@@ -48,7 +48,7 @@ func (e Evidence) clone() Evidence {
 	return Evidence{slices.Clone(e.Quote), slices.Clone(e.Collateral), slices.Clone(e.Attachment)}
 }
 
-// Hello is what is known of a peer when its evidence is judged.
+// Hello is what is known about a peer when its evidence is verified.
 type Hello struct {
 	Role       Role     // the peer's role
 	Protocol   string   // what will run over the channel
@@ -64,30 +64,30 @@ type Config struct {
 	Protocols []string
 	// ClusterID of the server; the client's must be equal.
 	ClusterID [32]byte
-	// Epoch is, for a server, the epoch that it serves; for a client, the lowest that it accepts.
+	// Epoch is a server's current epoch, or the lowest epoch that a client accepts.
 	Epoch uint64
-	// Key of this side's leaf, P-256. Nil means a fresh one: per Client and Server call, and one for the life of a Listener
-	// or Dialer.
+	// Key is the P-256 key of this side's certificate. If it is nil, a key is generated for each call of Client or Server,
+	// and once for each Listener or Dialer.
 	Key *ecdsa.PrivateKey
 	// PeerKey, where set, is SHA-256 of the SubjectPublicKeyInfo that the peer must present.
 	PeerKey *[32]byte
 
-	// Attest produces this side's evidence, a quote over exactly reportData. Nil: this side has none.
+	// Attest produces this side's evidence, a quote over exactly reportData. It is nil if this side has no evidence.
 	Attest func(ctx context.Context, reportData [64]byte) (Evidence, error)
-	// Boot, where set, is shown in the place of evidence by Attest to every peer that takes it: one quote serves all channels.
-	// Attest may be nil then.
+	// Boot, if set, replaces Attest for every peer that supports it, so that one quote serves all channels. Attest may then be nil.
 	Boot *Boot
-	// Fresh lists those of Protocols over which both sides must make evidence for the very channel, because of what is handed
-	// over there. Such channels are claviger/1.
+	// Fresh lists those of Protocols that carry data so sensitive that both sides must produce a new quote for the
+	// channel. Such channels use claviger/1.
 	Fresh []string
-	// Clock tells how old the evidence of a peer's boot is; nil means time.Now.
+	// Clock is used to check the age of a peer's boot evidence; nil means time.Now.
 	Clock func() time.Time
-	// Verify judges the peer's evidence, which it must not change, and returns the proof. It need not compare report data: this
-	// package does, on the proof's claims. An error refuses the peer, which is told the error's text; a *RefusedError chooses text and code.
-	// Nil: no evidence is asked of the peer; a client then must set PeerKey, since it would trust anyone.
+	// Verify verifies the peer's evidence, which it must not modify. It need not check the report data, because this
+	// package checks it in the returned claims. An error rejects the peer, and its text is sent to the peer. Return a
+	// *RefusedError to choose the code and the text. If Verify is nil, no evidence is requested. A client must then set
+	// PeerKey, or it would trust any server.
 	Verify func(ctx context.Context, hello Hello, ev Evidence) (*attest.Verified, error)
-	// PeerOptional lets a server accept a client that sends no evidence: Peer.Verified is nil then. Evidence that is sent must
-	// verify all the same. A client ignores it.
+	// PeerOptional lets a server accept a client that sends no evidence, in which case Peer.Verified is nil. Evidence that
+	// is sent must still verify. Clients ignore this field.
 	PeerOptional bool
 	// AttestedOnly lists those of Protocols that a server with PeerOptional offers to clients with evidence only. Other clients get
 	// CodeProtocol, so that they try another protocol.
@@ -98,22 +98,22 @@ type Config struct {
 
 	// HandshakeTimeout bounds TLS, evidence and verification together. Zero means DefaultHandshakeTimeout.
 	HandshakeTimeout time.Duration
-	// TLSTimeout bounds TLS alone, on a server: a client that connects and is silent is let go after it. Zero means
-	// DefaultTLSTimeout. HandshakeTimeout, where it is shorter, comes first.
+	// TLSTimeout limits the TLS part of a server's handshake, so that a silent client is disconnected early. Zero means
+	// DefaultTLSTimeout. HandshakeTimeout applies instead if it is shorter.
 	TLSTimeout time.Duration
 	// MaxHandshakes bounds the handshakes that a Listener runs at once. Zero means DefaultMaxHandshakes.
 	MaxHandshakes int
-	// MaxPerAddress bounds, of those, the ones with one remote address (for IPv6: one /64). Zero means a quarter of
+	// MaxPerAddress limits the concurrent handshakes of one remote address (a /64 for IPv6). Zero means a quarter of
 	// MaxHandshakes, and at least one.
 	MaxPerAddress int
-	// OnRefused, where set, is told of each inbound connection that a Listener turned away. It must not block.
+	// OnRefused, if set, is called for each inbound connection that a Listener rejects. It must not block.
 	OnRefused func(remote net.Addr, err error)
 }
 
-// attest is what makes evidence for one channel; nil if this side has none.
-func (c *Config) attest() func(ctx context.Context, reportData [64]byte) (Evidence, error) {
+// channelAttester returns the function that produces per-channel evidence, or nil if this side has no evidence.
+func (c *Config) channelAttester() func(ctx context.Context, reportData [64]byte) (Evidence, error) {
 	if c.Attest == nil && c.Boot != nil {
-		return c.Boot.forChannel
+		return c.Boot.attestChannel
 	}
 	return c.Attest
 }
@@ -125,7 +125,7 @@ func (c *Config) now() time.Time {
 	return time.Now()
 }
 
-func (c *Config) timeout() time.Duration {
+func (c *Config) handshakeTimeout() time.Duration {
 	if c.HandshakeTimeout > 0 {
 		return c.HandshakeTimeout
 	}
@@ -139,8 +139,8 @@ func orDefault(d, otherwise time.Duration) time.Duration {
 	return otherwise
 }
 
-// check refuses a configuration that cannot mean anything, or that would accept anyone by omission.
-func (c *Config) check(role Role) error {
+// checkForRole rejects a configuration that is invalid, or that would accept any peer because a field is missing.
+func (c *Config) checkForRole(role Role) error {
 	if c == nil {
 		return fmt.Errorf("%w: nil Config", ErrConfig)
 	}

@@ -16,11 +16,11 @@ type Peer struct {
 	Evidence   Evidence         // as received and verified; zero where there was none
 	ReportData [64]byte         // what Evidence is bound to; meaningless without Evidence
 	Verified   *attest.Verified // proof; nil where no evidence was asked for or sent
-	Clock      time.Time        // what the peer's clock showed, by its own word; zero over claviger/1
+	Clock      time.Time        // the time that the peer claimed; zero over claviger/1
 }
 
-// Conn is an attested channel. Its reads and writes are those of the TLS connection below. It has no method ConnectionState:
-// with one, net/http would not serve HTTP/2 on it; see ConfigureServer.
+// Conn is an attested channel. It reads from and writes to the underlying TLS connection. It must not have a
+// ConnectionState method, or net/http would not serve HTTP/2 on it; see ConfigureServer.
 type Conn struct {
 	net.Conn
 	peer Peer
@@ -29,7 +29,7 @@ type Conn struct {
 // Peer says who is at the other end. The byte slices are shared: do not change them.
 func (c *Conn) Peer() Peer { return c.peer }
 
-// NetConn returns the TLS connection below c.
+// NetConn returns the underlying TLS connection.
 func (c *Conn) NetConn() net.Conn { return c.Conn }
 
 type peerContextKey struct{}
@@ -43,8 +43,8 @@ func ConnContext(ctx context.Context, c net.Conn) context.Context {
 	return ctx
 }
 
-// NewContext returns a context that carries peer. Only code that terminated the channel may call it: FromContext's
-// callers believe it.
+// NewContext returns a context that carries peer. Only the code that terminated the channel may call it, because
+// callers of FromContext trust the value.
 func NewContext(ctx context.Context, peer Peer) context.Context {
 	return context.WithValue(ctx, peerContextKey{}, peer)
 }

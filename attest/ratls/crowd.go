@@ -7,74 +7,74 @@ import (
 	"time"
 )
 
-// limits is what a listener lets strangers take.
-type limits struct {
-	handshakes int           // that run at once
-	perAddress int           // of those, with one remote address
-	patience   time.Duration // of a connection that waits for its turn
+// handshakeLimits bounds the resources that unauthenticated clients can take from a listener.
+type handshakeLimits struct {
+	handshakes   int           // concurrent handshakes
+	perAddress   int           // concurrent handshakes of one remote address
+	queueTimeout time.Duration // how long a connection may wait for a handshake slot
 }
 
-// newLimits fills in the defaults.
-func newLimits(handshakes, perAddress int, patience time.Duration) limits {
+// newHandshakeLimits fills in the defaults.
+func newHandshakeLimits(handshakes, perAddress int, queueTimeout time.Duration) handshakeLimits {
 	if handshakes <= 0 {
 		handshakes = DefaultMaxHandshakes
 	}
 	if perAddress <= 0 {
 		perAddress = handshakes / 4
 	}
-	return limits{handshakes: handshakes, perAddress: min(max(perAddress, 1), handshakes), patience: patience}
+	return handshakeLimits{handshakes: handshakes, perAddress: min(max(perAddress, 1), handshakes), queueTimeout: queueTimeout}
 }
 
-// places is how many connections may be accepted and not finished, those that
-// wait for their turn included; one address may have half of them.
-func (l limits) places() int { return 8 * l.handshakes }
+// maxPending returns how many accepted connections may be in their handshake or queued for it. One address may use half of them.
+func (l handshakeLimits) maxPending() int { return 8 * l.handshakes }
 
-// crowd knows the connections of a listener that are not finished, by address:
-// one that comes with many, silent or not, waits for itself and not others for it.
-type crowd struct {
-	limits limits
-	mu     sync.Mutex
-	from   map[string]*visitors
+// sourceLimiter tracks a listener's pending connections by source address, so that an address with many connections delays only itself.
+type sourceLimiter struct {
+	limits  handshakeLimits
+	mu      sync.Mutex
+	sources map[string]*sourceState
 }
 
-// visitors are the connections from one address.
-type visitors struct {
-	here int           // guarded by crowd.mu
-	turn chan struct{} // one token per handshake that runs
+// sourceState counts the pending connections of one address.
+type sourceState struct {
+	pending int           // guarded by sourceLimiter.mu
+	slots   chan struct{} // one token per handshake that runs
 }
 
-func newCrowd(l limits) *crowd { return &crowd{limits: l, from: map[string]*visitors{}} }
+func newSourceLimiter(l handshakeLimits) *sourceLimiter {
+	return &sourceLimiter{limits: l, sources: map[string]*sourceState{}}
+}
 
-// enter counts a connection in, or says that its address has too many.
-func (c *crowd) enter(key string) (*visitors, bool) {
+// addConn counts a new connection. It returns false if the address already has too many.
+func (c *sourceLimiter) addConn(key string) (*sourceState, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	v := c.from[key]
+	v := c.sources[key]
 	if v == nil {
-		v = &visitors{turn: make(chan struct{}, c.limits.perAddress)}
-		c.from[key] = v
+		v = &sourceState{slots: make(chan struct{}, c.limits.perAddress)}
+		c.sources[key] = v
 	}
-	if v.here >= max(c.limits.places()/2, 1) {
+	if v.pending >= max(c.limits.maxPending()/2, 1) {
 		return nil, false
 	}
-	v.here++
+	v.pending++
 	return v, true
 }
 
-// leave counts it out again; an address without connections is forgotten.
-func (c *crowd) leave(key string) {
+// removeConn undoes addConn, and forgets an address that has no connections left.
+func (c *sourceLimiter) removeConn(key string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if v := c.from[key]; v != nil {
-		if v.here--; v.here == 0 {
-			delete(c.from, key)
+	if v := c.sources[key]; v != nil {
+		if v.pending--; v.pending == 0 {
+			delete(c.sources, key)
 		}
 	}
 }
 
-// origin is what counts as one address: for IPv6 the /64, of which whoever has
-// one address has all; without port and zone.
-func origin(a net.Addr) string {
+// sourceKey returns the address without port and zone. For IPv6 it returns the /64, because one client usually controls
+// that whole prefix.
+func sourceKey(a net.Addr) string {
 	if a == nil {
 		return ""
 	}

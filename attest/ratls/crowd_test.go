@@ -107,7 +107,7 @@ func TestOneAddressCannotTakeAllHandshakes(t *testing.T) {
 			if mode == "channel-bound" {
 				_, err = Client(context.Background(), far, clientConfig(b, "app"))
 			} else {
-				_, err = must(newKeyBound(context.Background(), inTime(keyConfig(b, "app")), RoleClient)).handshake(context.Background(), far)
+				_, err = must(newKeyBound(context.Background(), inTime(keyConfig(b, "app")), RoleClient)).runHandshake(context.Background(), far)
 			}
 			if err != nil || time.Since(begin) != 0 {
 				t.Errorf("%s: an honest peer at another address, after %v: %v", mode, time.Since(begin), err)
@@ -190,7 +190,7 @@ func TestVerifyMayTakeLongerThanTLS(t *testing.T) {
 			}
 			accepted <- err
 		}()
-		c, err := must(newKeyBound(context.Background(), inTime(keyConfig(b, "app")), RoleClient)).handshake(context.Background(), inner.connect())
+		c, err := must(newKeyBound(context.Background(), inTime(keyConfig(b, "app")), RoleClient)).runHandshake(context.Background(), inner.connect())
 		if err != nil {
 			t.Error("key-bound:", err)
 		} else {
@@ -221,34 +221,34 @@ func TestOrigin(t *testing.T) {
 		"host.example:443":            "host.example:443",
 		"[2001:db8:1:2:3:4:5:6%x]:77": "2001:db8:1:2::/64",
 	} {
-		if got := origin(textAddr(in)); got != want {
+		if got := sourceKey(textAddr(in)); got != want {
 			t.Errorf("%q: %q, want %q", in, got, want)
 		}
 	}
-	if got := origin(nil); got != "" {
+	if got := sourceKey(nil); got != "" {
 		t.Errorf("no address: %q", got)
 	}
 }
 
 func TestCrowdForgets(t *testing.T) {
 	t.Parallel()
-	c := newCrowd(newLimits(1, 0, time.Second))
+	c := newSourceLimiter(newHandshakeLimits(1, 0, time.Second))
 	for range 4 {
-		if _, ok := c.enter("a"); !ok {
+		if _, ok := c.addConn("a"); !ok {
 			t.Fatal("turned away too early")
 		}
 	}
-	if _, ok := c.enter("a"); ok {
+	if _, ok := c.addConn("a"); ok {
 		t.Fatal("one address has all places")
 	}
-	if _, ok := c.enter("b"); !ok {
+	if _, ok := c.addConn("b"); !ok {
 		t.Fatal("another address is turned away")
 	}
 	for range 4 {
-		c.leave("a")
+		c.removeConn("a")
 	}
-	c.leave("b")
-	if len(c.from) != 0 {
-		t.Fatalf("%d addresses are remembered", len(c.from))
+	c.removeConn("b")
+	if len(c.sources) != 0 {
+		t.Fatalf("%d addresses are remembered", len(c.sources))
 	}
 }

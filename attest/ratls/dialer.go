@@ -12,9 +12,9 @@ import (
 // used, so URLs name the scheme http with DialContext or https with DialTLSContext. HTTP1Transport and HTTP2Transport put one
 // together.
 type Dialer struct {
-	// Config of every channel. With a nil Key one leaf key serves the life of the Dialer.
+	// Config applies to every channel. If its Key is nil, the Dialer generates one key for its lifetime.
 	Config *Config
-	// Net opens the connection below; nil means a plain net.Dialer.
+	// Net opens the underlying connection; nil means a plain net.Dialer.
 	Net func(ctx context.Context, network, addr string) (net.Conn, error)
 
 	once sync.Once
@@ -24,13 +24,13 @@ type Dialer struct {
 
 // DialContext connects to addr and attests. The returned connection is a *Conn.
 func (d *Dialer) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
-	return DialFunc(d.dial).dial(ctx, network, addr)
+	return DialFunc(d.dialChannel).dialNetConn(ctx, network, addr)
 }
 
-func (d *Dialer) dial(ctx context.Context, network, addr string) (*Conn, error) {
+func (d *Dialer) dialChannel(ctx context.Context, network, addr string) (*Conn, error) {
 	threads.GrowStack[handshakeStack]()
 	d.once.Do(func() {
-		if d.err = d.Config.check(RoleClient); d.err == nil {
+		if d.err = d.Config.checkForRole(RoleClient); d.err == nil {
 			d.leaf, d.err = newClientLeaf(d.Config.Key)
 		}
 	})
@@ -41,7 +41,7 @@ func (d *Dialer) dial(ctx context.Context, network, addr string) (*Conn, error) 
 	if err != nil {
 		return nil, err
 	}
-	return run(ctx, conn, d.Config, RoleClient, d.leaf)
+	return runHandshake(ctx, conn, d.Config, RoleClient, d.leaf)
 }
 
 func dialNet(ctx context.Context, dial func(ctx context.Context, network, addr string) (net.Conn, error), network, addr string) (net.Conn, error) {

@@ -1,9 +1,9 @@
-// Package ratls joins remote attestation to TLS 1.3: a channel whose ends prove, before the first byte of application
-// data, which enclave holds the key of this very connection.
+// Package ratls combines remote attestation with TLS 1.3. Before any application data is sent, the ends of a channel
+// prove which enclave holds the keys of that connection.
 //
-// The TLS layer authenticates nothing but keys. Both sides present one leaf (P-256 or Ed25519); of the
-// certificate only the public key is believed. ALPN is "claviger/2" or "claviger/1", the version is exactly 1.3, and
-// session tickets are off, so every connection attests anew. After the TLS handshake the two sides exchange four frames:
+// The TLS layer authenticates only keys. Each side presents one leaf certificate (P-256 or Ed25519), of which only the
+// public key is used. ALPN is "claviger/2" or "claviger/1", the version is exactly 1.3, and session tickets are
+// disabled, so every connection is attested. After the TLS handshake the two sides exchange four frames:
 //
 //  1. client → server: the protocol that will run over the channel, and whether the client wants evidence
 //  2. server → client: cluster id, epoch, whether evidence is wanted, the server's evidence
@@ -16,30 +16,36 @@
 //
 //	SHA-512(CBOR["claviger/ratls/v1", protocol, role, cluster id, epoch, exporter, client key, server key])
 //
-// where exporter is the 32 bytes that RFC 8446 section 7.5 exports for "EXPORTER-claviger-ratls-1" and the keys are SHA-256
-// of the two SubjectPublicKeyInfo structures. Each field answers an attack: the exporter stops replay and relay into another
-// connection; the keys name both ends (the exporter does not cover the client's certificate); the role stops reflection; the
-// protocol, cluster id and epoch stop diversion of genuine evidence to another purpose, cluster or time. Keys of the two
-// sides must differ. The collateral and the attachment that travel with a quote are not covered by its report data: they are
-// protected by TLS under the key that the quote vouches for, and judged by whoever reads them.
+// where exporter is the 32 bytes that RFC 8446 section 7.5 exports for "EXPORTER-claviger-ratls-1", and the keys are
+// the SHA-256 hashes of the two SubjectPublicKeyInfo structures. Each field prevents an attack:
 //
-// Over "claviger/2" a side may show the quote of its [Boot], which is made once and signs for each channel the bytes above.
+//   - The exporter prevents replay, and relaying into another connection.
+//   - The keys identify both ends, because the exporter does not cover the client's certificate. They must differ.
+//   - The role prevents reflection.
+//   - The protocol, cluster id and epoch prevent genuine evidence from being used for another purpose, cluster or
+//     epoch.
 //
-// What is not checked here: which enclave the evidence shows. [Config].Verify answers that, and returns the proof.
-// Where Verify is nil the peer is known by its key alone.
+// The report data does not cover the collateral and the attachment. TLS protects them under the attested key, and the
+// code that uses them must verify them.
+//
+// Over "claviger/2" a side may instead present the reusable quote of its [Boot], whose key signs the bytes above for
+// each channel.
+//
+// This package does not decide which enclaves are acceptable. [Config].Verify does. If Verify is nil, the peer is
+// identified only by its key.
 //
 // # Key-bound TLS
 //
-// For peers that cannot speak the above, plain EGo and Open Enclave programs, [KeyBoundConfig] puts the evidence into the
-// certificate as those do, with report data that is the hash of its public key. Such evidence says that a genuine enclave
-// made the key, at some time: the same certificate serves any connection, role and peer for as long as the key lives. It has
-// types of its own, [KeyBoundPeer] and [KeyBoundFromContext], so that it never passes for channel-bound evidence, and there
-// is no fall-back from one to the other.
+// Plain EGo and Open Enclave programs do not implement this protocol. For them, [KeyBoundConfig] embeds the evidence in
+// the certificate, with the hash of the public key as report data. Such evidence proves only that a genuine enclave
+// generated the key at some time. The certificate is valid for any connection, role and peer as long as the key exists.
+// This mode has its own API, [KeyBoundPeer] and [KeyBoundFromContext], so that its evidence cannot be mistaken for
+// channel-bound evidence. Neither mode falls back to the other.
 //
 // # HTTP
 //
-// [ConfigureServer] prepares an http.Server for the listeners of both modes, in HTTP/1.1 and HTTP/2; [Dialer] and
-// [KeyBoundDialer] have a [Transport] each. [RequireChannelBound] keeps handlers for proved channels.
+// [ConfigureServer] prepares an http.Server to serve HTTP/1.1 and HTTP/2 on listeners of both modes. [Dialer] and
+// [KeyBoundDialer] each provide a [Transport]. [RequireChannelBound] restricts a handler to attested channels.
 //
-// DESIGN.md has the formats, their sources, and what each mode does not stop.
+// DESIGN.md describes the formats, their sources, and the limits of each mode.
 package ratls

@@ -18,7 +18,7 @@ func TestClean(t *testing.T) {
 		{"abc", 3, "abc"}, {"abcd", 3, "abc"}, {"", 0, ""}, {"a", 0, ""}, {"aé", 3, "aé"}, {"aéb", 2, "a"}, {"éé", 1, ""},
 		{"a\x1b[2Jb\nc\xff", 20, "a [2Jb c "},
 	} {
-		if got := clean(tc.text, tc.n); got != tc.want {
+		if got := sanitizeText(tc.text, tc.n); got != tc.want {
 			t.Errorf("%q in %d bytes: %q, want %q", tc.text, tc.n, got, tc.want)
 		}
 	}
@@ -31,7 +31,7 @@ func TestCleanCode(t *testing.T) {
 	for code, ok := range map[string]bool{
 		"a": true, "z_0_9_a": true, longest: true, longest + "z": false, "": false, "A": false, "a-b": false, "a b": false, "`": false, "{": false, "/": false, ":": false, "é": false,
 	} {
-		if got := cleanCode(Code(code)); (got == Code(code)) != ok || !ok && got != CodeInternal {
+		if got := sanitizeCode(Code(code)); (got == Code(code)) != ok || !ok && got != CodeInternal {
 			t.Errorf("%q: %q", code, got)
 		}
 	}
@@ -41,16 +41,16 @@ func TestCleanCode(t *testing.T) {
 func TestLargestFrame(t *testing.T) {
 	t.Parallel()
 	bound := int(frameBounds[kindRefuse])
-	message := func(size int) refuse {
-		f := refuse{Code: "frame", Message: strings.Repeat("x", bound-100)}
-		f.Message += strings.Repeat("x", size-len(encode(f)))
+	message := func(size int) refusalFrame {
+		f := refusalFrame{Code: "frame", Message: strings.Repeat("x", bound-100)}
+		f.Message += strings.Repeat("x", size-len(encodeCBOR(f)))
 		return f
 	}
 	var wire bytes.Buffer
 	if err := writeFrame(&wire, kindRefuse, message(bound)); err != nil {
 		t.Fatal(err)
 	}
-	err := readFrame(&wire, kindAccept, &accept{})
+	err := readFrame(&wire, kindAccept, &acceptFrame{})
 	if _, refused := errors.AsType[*RefusedError](err); !refused {
 		t.Errorf("read: %v", err)
 	}
@@ -63,7 +63,7 @@ func TestLargestFrame(t *testing.T) {
 func TestProtocolNames(t *testing.T) {
 	t.Parallel()
 	for size, want := range map[int]error{0: ErrConfig, 1: nil, MaxProtocol: nil, MaxProtocol + 1: ErrConfig} {
-		if err := (&Config{Protocols: []string{strings.Repeat("p", size)}}).check(RoleServer); !errors.Is(err, want) {
+		if err := (&Config{Protocols: []string{strings.Repeat("p", size)}}).checkForRole(RoleServer); !errors.Is(err, want) {
 			t.Errorf("%d bytes: %v", size, err)
 		}
 	}

@@ -88,7 +88,7 @@ func TestRefusalEndsTheConversation(t *testing.T) {
 		answers bool
 	}{
 		"our refusal": {frame(9, 0, nil), true},
-		"the peer's":  {frame(kindRefuse, uint32(len(encode(refuse{Code: "x", Message: "y"}))), encode(refuse{Code: "x", Message: "y"})), false},
+		"the peer's":  {frame(kindRefuse, uint32(len(encodeCBOR(refusalFrame{Code: "x", Message: "y"}))), encodeCBOR(refusalFrame{Code: "x", Message: "y"})), false},
 	} {
 		addr, out := serve(t, serverConfig(newBed(t), "node"))
 		conn, _ := rawTLS(t, addr, nil)

@@ -16,10 +16,10 @@ var (
 	ErrTLS = errors.New("ratls: TLS handshake failed")
 	// ErrALPN says that the peer negotiated neither "claviger/1" nor "claviger/2", or did so on a key-bound connection.
 	ErrALPN = errors.New("ratls: peer does not speak claviger/1")
-	// ErrLeaf says that the peer's certificate is not one leaf with a P-256 or Ed25519 key in canonical form, or, where it is
-	// key-bound, that it is out of its own dates.
+	// ErrLeaf says that the peer's certificate is not a single leaf with a canonical P-256 or Ed25519 key, or that a
+	// key-bound certificate is outside its validity period.
 	ErrLeaf = errors.New("ratls: unacceptable peer certificate")
-	// ErrSameKey says that both ends use one key, as in a connection reflected to its maker.
+	// ErrSameKey says that both ends use the same key, as happens when a connection is reflected to its initiator.
 	ErrSameKey = errors.New("ratls: both sides present the same key")
 	// ErrPeerKey says that the peer's key is not the one that was asked for.
 	ErrPeerKey = errors.New("ratls: peer has another key than expected")
@@ -43,9 +43,9 @@ var (
 	ErrFrameSize = errors.New("ratls: frame too large")
 	// ErrTimeout says that the peer did not finish the handshake in time, or that the caller's context ended.
 	ErrTimeout = errors.New("ratls: handshake not finished in time")
-	// ErrCrowded says that a listener has too many unfinished connections, from the peer's address or at all.
+	// ErrCrowded says that a listener has too many pending handshakes, from the peer's address or in total.
 	ErrCrowded = errors.New("ratls: too many connections in their handshake")
-	// ErrBusy is for Config.Attest to say that too many others wait for evidence. The peer is told so, and to come again.
+	// ErrBusy is returned by Config.Attest if too many callers are waiting for evidence. The peer is told to retry.
 	ErrBusy = errors.New("ratls: too many connections wait for evidence")
 	// ErrAttest says that this side could not produce its own evidence.
 	ErrAttest = errors.New("ratls: cannot produce evidence")
@@ -60,16 +60,16 @@ const (
 	CodeCluster    Code = "cluster"          // another cluster id is pinned
 	CodeEpoch      Code = "epoch"            // the epoch is too low
 	CodeNoEvidence Code = "no_evidence"      // evidence is required
-	CodeEvidence   Code = "evidence_refused" // evidence was judged and refused
+	CodeEvidence   Code = "evidence_refused" // the verifier rejected the evidence
 	CodeUnbound    Code = "evidence_unbound" // evidence belongs to another connection
-	CodeStale      Code = "evidence_stale"   // evidence of a boot is too old, or of the future
+	CodeStale      Code = "evidence_stale"   // boot evidence is too old, or dated in the future
 	CodeFrame      Code = "malformed"        // a frame did not parse
 	CodeFrameSize  Code = "too_large"        // a frame exceeds its bound
 	CodeInternal   Code = "unavailable"      // this side failed; nothing is wrong with the peer
 )
 
-// RefusedError is a refusal that the peer sent: its reason, in its words. Both fields are the peer's claim; Message is
-// bounded and stripped of control characters, so it may be printed.
+// RefusedError is a refusal that the peer sent. Both fields are unverified. Message is truncated and stripped of
+// control characters, so it is safe to print.
 //
 // A Config.Verify that returns a *RefusedError chooses the code and message that its peer receives.
 type RefusedError struct {
@@ -87,8 +87,8 @@ const (
 	maxMessage = 2048
 )
 
-// refusalCodes maps what this side found to what the peer is told. Errors outside this table are this side's own trouble
-// and are reported without detail.
+// refusalCodes maps local errors to the codes that the peer receives. Any other error is a local failure, and is
+// reported without detail.
 var refusalCodes = []struct {
 	err  error
 	code Code
@@ -107,11 +107,11 @@ var refusalCodes = []struct {
 // refusalFor chooses what the peer is told about err.
 func refusalFor(err error) RefusedError {
 	if r, ok := errors.AsType[*RefusedError](err); ok && errors.Is(err, ErrEvidence) {
-		return RefusedError{Code: cleanCode(r.Code), Message: clean(r.Message, maxMessage)}
+		return RefusedError{Code: sanitizeCode(r.Code), Message: sanitizeText(r.Message, maxMessage)}
 	}
 	for _, e := range refusalCodes {
 		if errors.Is(err, e.err) {
-			return RefusedError{Code: e.code, Message: clean(strings.TrimPrefix(err.Error(), "ratls: "), maxMessage)}
+			return RefusedError{Code: e.code, Message: sanitizeText(strings.TrimPrefix(err.Error(), "ratls: "), maxMessage)}
 		}
 	}
 	if errors.Is(err, ErrBusy) {
@@ -120,8 +120,8 @@ func refusalFor(err error) RefusedError {
 	return RefusedError{Code: CodeInternal, Message: "the peer could not complete the handshake; try again"}
 }
 
-// clean bounds s to n bytes of printable text: a peer's words end up in logs and terminals.
-func clean(s string, n int) string {
+// sanitizeText reduces s to at most n bytes of printable text, because a peer's messages end up in logs and terminals.
+func sanitizeText(s string, n int) string {
 	s = strings.Map(func(r rune) rune {
 		if r == utf8.RuneError || !unicode.IsPrint(r) {
 			return ' '
@@ -137,8 +137,8 @@ func clean(s string, n int) string {
 	return s[:n]
 }
 
-// cleanCode keeps a code that is a short lower-case word and replaces anything else.
-func cleanCode(c Code) Code {
+// sanitizeCode keeps a code that is a short lower-case word and replaces anything else.
+func sanitizeCode(c Code) Code {
 	if len(c) == 0 || len(c) > maxCode {
 		return CodeInternal
 	}

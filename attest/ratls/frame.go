@@ -12,21 +12,22 @@ import (
 	"github.com/claviger/claviger/internal/canonical"
 )
 
-// kind is the first byte of a frame. A frame is kind(1) ‖ length(4, big endian) ‖ canonical CBOR array.
-type kind byte
+// frameKind is the first byte of a frame. A frame is kind(1) ‖ length(4, big endian) ‖ canonical CBOR array.
+type frameKind byte
 
 const (
-	kindClientHello    kind = 1
-	kindServerHello    kind = 2
-	kindClientEvidence kind = 3
-	kindAccept         kind = 4
-	kindRefuse         kind = 5
+	kindClientHello    frameKind = 1
+	kindServerHello    frameKind = 2
+	kindClientEvidence frameKind = 3
+	kindAccept         frameKind = 4
+	kindRefuse         frameKind = 5
 )
 
 const frameHeader = 5
 
-// bounds of frame bodies in bytes, by kind. 1 KiB is room for what travels beside the evidence.
-var frameBounds = map[kind]uint32{
+// frameBounds gives the maximum body size of each kind of frame, in bytes. The extra 1 KiB is for the fields other than
+// evidence.
+var frameBounds = map[frameKind]uint32{
 	kindClientHello:    1 << 10,
 	kindServerHello:    MaxEvidence + 1<<10,
 	kindClientEvidence: MaxEvidence + 1<<10,
@@ -34,13 +35,13 @@ var frameBounds = map[kind]uint32{
 	kindRefuse:         4 << 10,
 }
 
-// want says what a server asks of the client.
-type want uint8
+// evidenceRequest says what a server asks of the client.
+type evidenceRequest uint8
 
 const (
-	wantNothing  want = 0
-	wantOptional want = 1
-	wantRequired want = 2
+	wantNothing  evidenceRequest = 0
+	wantOptional evidenceRequest = 1
+	wantRequired evidenceRequest = 2
 )
 
 type evidenceFrame struct {
@@ -50,9 +51,9 @@ type evidenceFrame struct {
 	Attachment []byte
 }
 
-// datedFrame is evidenceFrame over claviger/2. Key, Made and Signature are those of a Boot, or empty where the quote was made
+// evidenceFrame2 is evidenceFrame over claviger/2. Key, Made and Signature are those of a Boot, or empty where the quote was made
 // for the channel.
-type datedFrame struct {
+type evidenceFrame2 struct {
 	_          struct{} `cbor:",toarray"`
 	Quote      []byte
 	Collateral []byte
@@ -62,7 +63,7 @@ type datedFrame struct {
 	Signature  []byte // of the report data that a quote for this channel would carry
 }
 
-// clientHello2 and serverHello2 say the time, by which the other side chooses its evidence.
+// clientHello2 and serverHello2 carry the sender's time, from which the receiver decides whether it can use its boot evidence.
 type clientHello2 struct {
 	_            struct{} `cbor:",toarray"`
 	Protocol     string
@@ -74,9 +75,9 @@ type serverHello2 struct {
 	_         struct{} `cbor:",toarray"`
 	ClusterID [32]byte
 	Epoch     uint64
-	Want      want
+	Want      evidenceRequest
 	Clock     int64
-	Evidence  datedFrame
+	Evidence  evidenceFrame2
 }
 
 type clientHello struct {
@@ -89,15 +90,15 @@ type serverHello struct {
 	_         struct{} `cbor:",toarray"`
 	ClusterID [32]byte
 	Epoch     uint64
-	Want      want
+	Want      evidenceRequest
 	Evidence  evidenceFrame
 }
 
-type accept struct {
+type acceptFrame struct {
 	_ struct{} `cbor:",toarray"`
 }
 
-type refuse struct {
+type refusalFrame struct {
 	_       struct{} `cbor:",toarray"`
 	Code    string
 	Message string
@@ -107,33 +108,33 @@ var codec = canonical.New(16)
 
 func must[T any](v T, err error) T {
 	if err != nil {
-		panic(err) // the types are those above
+		panic(err) // the frame types above always encode
 	}
 	return v
 }
 
-// encode is the one encoding of v.
-func encode(v any) []byte { return must(codec.Marshal(v)) }
+// encodeCBOR returns the canonical encoding of v.
+func encodeCBOR(v any) []byte { return must(codec.Marshal(v)) }
 
-// decode reads exactly one v from raw.
-func decode(raw []byte, v any) error {
+// decodeCBOR reads exactly one v from raw.
+func decodeCBOR(raw []byte, v any) error {
 	if err := codec.Unmarshal(raw, v); err != nil {
 		return fmt.Errorf("%w: %w", ErrFrame, err)
 	}
 	return nil
 }
 
-// buffers are for frames on their way. Evidence has some 20 KiB, and every handshake sends and receives some.
-var buffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
+// frameBuffers holds reusable buffers, because every handshake sends and receives about 20 KiB of evidence.
+var frameBuffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
 
 // writeFrame sends v in one Write.
-func writeFrame(w io.Writer, k kind, v any) error {
-	b := buffers.Get().(*bytes.Buffer)
-	defer buffers.Put(b)
+func writeFrame(w io.Writer, k frameKind, v any) error {
+	b := frameBuffers.Get().(*bytes.Buffer)
+	defer frameBuffers.Put(b)
 	b.Reset()
 	b.Write(make([]byte, frameHeader))
 	if err := codec.MarshalToBuffer(v, b); err != nil {
-		panic(err) // the types are those above
+		panic(err) // the frame types above always encode
 	}
 	frame := b.Bytes()
 	size := len(frame) - frameHeader
@@ -147,40 +148,41 @@ func writeFrame(w io.Writer, k kind, v any) error {
 }
 
 // readFrame reads a frame of kind k into v. A refusal in its place is returned as a *RefusedError.
-func readFrame(r io.Reader, k kind, v any) error {
+func readFrame(r io.Reader, k frameKind, v any) error {
 	var head [frameHeader]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
-		return fmt.Errorf("ratls: waiting for the peer: %w", alerted(err))
+		return fmt.Errorf("ratls: waiting for the peer: %w", wrapTLSAlert(err))
 	}
-	got, n := kind(head[0]), binary.BigEndian.Uint32(head[1:])
+	got, n := frameKind(head[0]), binary.BigEndian.Uint32(head[1:])
 	if got != k && got != kindRefuse {
 		return fmt.Errorf("%w: kind %d where %d belongs", ErrFrame, got, k)
 	}
 	if n > frameBounds[got] {
 		return fmt.Errorf("%w: %d bytes, at most %d", ErrFrameSize, n, frameBounds[got])
 	}
-	b := buffers.Get().(*bytes.Buffer)
-	defer buffers.Put(b) // what is decoded shares no memory with it
+	b := frameBuffers.Get().(*bytes.Buffer)
+	defer frameBuffers.Put(b) // the decoded value does not alias the buffer
 	b.Reset()
-	if _, err := io.CopyN(b, r, int64(n)); err == io.EOF { // the buffer grows with what arrives: a claimed length alone costs nothing
+	if _, err := io.CopyN(b, r, int64(n)); err == io.EOF { // the buffer grows as data arrives, so a claimed length allocates nothing
 		return fmt.Errorf("ratls: reading a frame: %w", io.ErrUnexpectedEOF)
 	} else if err != nil {
 		return fmt.Errorf("ratls: reading a frame: %w", err)
 	}
 	body := b.Bytes()
 	if got == kindRefuse {
-		var f refuse
-		if err := decode(body, &f); err != nil {
+		var f refusalFrame
+		if err := decodeCBOR(body, &f); err != nil {
 			return err
 		}
-		return &RefusedError{Code: cleanCode(Code(f.Code)), Message: clean(f.Message, maxMessage)}
+		return &RefusedError{Code: sanitizeCode(Code(f.Code)), Message: sanitizeText(f.Message, maxMessage)}
 	}
-	return decode(body, v)
+	return decodeCBOR(body, v)
 }
 
-// alerted marks a TLS alert of the peer, which in TLS 1.3 reaches a client only after its own handshake is done: the server
-// refused its certificate. crypto/tls has no type for it but the operation's name.
-func alerted(err error) error {
+// wrapTLSAlert wraps a TLS alert from the peer in ErrTLS. In TLS 1.3, a client learns that the server rejected its
+// certificate only after its own handshake has finished. crypto/tls has no error type for this, so the operation name
+// identifies it.
+func wrapTLSAlert(err error) error {
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "remote error" {
 		return fmt.Errorf("%w: %w", ErrTLS, err)
 	}

@@ -11,28 +11,29 @@ import (
 	"github.com/claviger/claviger/internal/exchange"
 )
 
-// FramesTransport sends requests in frames over channels that f opens, as Claviger's own nodes take them: they cost less than HTTP/2. To
-// servers that refuse the protocol of f it sends HTTP/2 over channels of h, until Renew. Requests to one address share a connection.
+// FramesTransport sends requests over channels that f opens, in the framed protocol of Claviger's nodes, which is
+// cheaper than HTTP/2. If a server refuses f's protocol, the transport uses HTTP/2 over channels from h until the next
+// Renew. Requests to one address share a connection.
 func (f DialFunc) FramesTransport(h DialFunc) *Transport {
-	return newTransport(func() connections {
-		return &framesPool{frames: exchange.NewPool(f.dial), http: newHTTPPool(h.dial, onlyHTTP2)}
+	return newTransport(func() connPool {
+		return &framesPool{frames: exchange.NewPool(f.dialNetConn), http: newHTTPPool(h.dialNetConn, onlyHTTP2)}
 	})
 }
 
-// framesPool has connections of both kinds.
+// framesPool holds both framed and HTTP/2 connections.
 type framesPool struct {
-	frames *exchange.Pool
-	http   httpPool
-	older  sync.Map // addresses whose servers know no frames
+	frames   *exchange.Pool
+	http     httpPool
+	httpOnly sync.Map // addresses of servers that do not support frames
 }
 
 // RoundTrip implements http.RoundTripper.
 func (p *framesPool) RoundTrip(req *http.Request) (*http.Response, error) {
 	streamed := req.ContentLength < 0 || req.ContentLength == 0 && req.Body != nil && req.Body != http.NoBody
-	if req.URL.Scheme != "https" || streamed || req.ContentLength > exchange.MaxBody || p.isOlder(req.URL.Host) {
+	if req.URL.Scheme != "https" || streamed || req.ContentLength > exchange.MaxBody || p.isHTTPOnly(req.URL.Host) {
 		return p.http.RoundTrip(req)
 	}
-	body, err := bodyOf(req)
+	body, err := readRequestBody(req)
 	if err != nil {
 		return nil, err
 	}
@@ -41,22 +42,22 @@ func (p *framesPool) RoundTrip(req *http.Request) (*http.Response, error) {
 		if r, ok := errors.AsType[*RefusedError](err); !ok || r.Code != CodeProtocol {
 			return res, err
 		}
-		p.older.Store(req.URL.Host, true)
+		p.httpOnly.Store(req.URL.Host, true)
 	}
 	again := *req
-	if len(body) > 0 { // otherwise it would look like one of unknown length
+	if len(body) > 0 { // an empty reader would look like a body of unknown length
 		again.Body = io.NopCloser(bytes.NewReader(body))
 	}
 	return p.http.RoundTrip(&again)
 }
 
-func (p *framesPool) isOlder(host string) bool {
-	_, older := p.older.Load(host)
+func (p *framesPool) isHTTPOnly(host string) bool {
+	_, older := p.httpOnly.Load(host)
 	return older
 }
 
-// bodyOf reads and closes the body of a request.
-func bodyOf(req *http.Request) ([]byte, error) {
+// readRequestBody reads and closes the body of a request.
+func readRequestBody(req *http.Request) ([]byte, error) {
 	if req.Body == nil {
 		return nil, nil
 	}
@@ -74,7 +75,7 @@ func (p *framesPool) CloseIdleConnections() {
 	p.http.CloseIdleConnections()
 }
 
-func (p *framesPool) retire() {
+func (p *framesPool) closeWhenIdle() {
 	p.frames.Retire()
-	p.http.retire()
+	p.http.closeWhenIdle()
 }

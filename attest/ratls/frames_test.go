@@ -46,7 +46,7 @@ func TestFramesTransport(t *testing.T) {
 				cfg.Protocols = []string{protocol}
 				return func(ctx context.Context, network, addr string) (*Conn, error) {
 					conns++
-					return (&Dialer{Config: cfg}).dial(ctx, network, addr)
+					return (&Dialer{Config: cfg}).dialChannel(ctx, network, addr)
 				}
 			}
 			transport := dialer("frames/1").FramesTransport(dialer("app/1"))
@@ -101,7 +101,7 @@ func TestFramesTransport(t *testing.T) {
 func TestFramesTransportRefuses(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
-	dial := (&Dialer{Config: clientConfig(b, "app")}).dial
+	dial := (&Dialer{Config: clientConfig(b, "app")}).dialChannel
 	transport := DialFunc(dial).FramesTransport(dial)
 	plain := loopback(t)
 	r := must(http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+plain.Addr().String(), nil))

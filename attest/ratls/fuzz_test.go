@@ -15,12 +15,12 @@ import (
 // FuzzFrame feeds hostile bytes to every frame. What is accepted has one encoding and is within its bound, and refusals
 // come out printable.
 func FuzzFrame(f *testing.F) {
-	frames := map[kind]any{
+	frames := map[frameKind]any{
 		kindClientHello:    clientHello{Protocol: "app/1", WantEvidence: true},
 		kindServerHello:    serverHello{ClusterID: cluster, Epoch: 3, Want: wantRequired, Evidence: evidenceFrame{Quote: []byte{1, 2}}},
 		kindClientEvidence: evidenceFrame{Quote: []byte{1}, Collateral: []byte{2}, Attachment: []byte{3}},
-		kindAccept:         accept{},
-		kindRefuse:         refuse{Code: "protocol", Message: "not offered"},
+		kindAccept:         acceptFrame{},
+		kindRefuse:         refusalFrame{Code: "protocol", Message: "not offered"},
 	}
 	for k, v := range frames {
 		var wire bytes.Buffer
@@ -31,13 +31,13 @@ func FuzzFrame(f *testing.F) {
 		f.Add(wire.Bytes()[:wire.Len()-1])
 	}
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		for k, v := range map[kind]any{
-			kindClientHello: new(clientHello), kindServerHello: new(serverHello), kindClientEvidence: new(evidenceFrame), kindAccept: new(accept),
+		for k, v := range map[frameKind]any{
+			kindClientHello: new(clientHello), kindServerHello: new(serverHello), kindClientEvidence: new(evidenceFrame), kindAccept: new(acceptFrame),
 		} {
 			r := bytes.NewReader(raw)
 			err := readFrame(r, k, v)
 			if refused, ok := errors.AsType[*RefusedError](err); ok {
-				if clean(refused.Message, maxMessage) != refused.Message || cleanCode(refused.Code) != refused.Code {
+				if sanitizeText(refused.Message, maxMessage) != refused.Message || sanitizeCode(refused.Code) != refused.Code {
 					t.Fatalf("a refusal came through raw: %q", refused)
 				}
 			}
@@ -66,7 +66,7 @@ func FuzzKeyBoundCertificate(f *testing.F) {
 		f.Fatal(err)
 	}
 	der := genuine.leaf.cert.Certificate[0]
-	quote := must(ParseOEReport(must(reportIn(must(x509.ParseCertificate(der))))))
+	quote := must(ParseOEReport(must(extractReport(must(x509.ParseCertificate(der))))))
 	f.Add(der)
 	f.Add(must(newLeaf(nil)).cert.Certificate[0])
 	f.Add(must(newLeaf(nil, oeExtension(oereport.Append(nil, quote)))).cert.Certificate[0])
@@ -77,7 +77,7 @@ func FuzzKeyBoundCertificate(f *testing.F) {
 		if err != nil {
 			return
 		}
-		peer, err := client.verify(t.Context(), tls.ConnectionState{Version: tls.VersionTLS13, PeerCertificates: []*x509.Certificate{cert}})
+		peer, err := client.verifyConnection(t.Context(), tls.ConnectionState{Version: tls.VersionTLS13, PeerCertificates: []*x509.Certificate{cert}})
 		if err != nil {
 			if peer.Verified != nil {
 				t.Fatal("a proof beside an error")

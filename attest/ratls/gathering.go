@@ -7,53 +7,53 @@ import (
 	"slices"
 )
 
-// gatheringConn lies below TLS, which writes each record alone. It joins the records of one step of the handshake, so that the step
-// takes one system call and wakes the peer once.
-type gatheringConn struct {
+// coalescingConn sits below TLS, which writes each record separately. It combines the records of one handshake step, so
+// that the step takes one system call and wakes the peer once.
+type coalescingConn struct {
 	net.Conn
-	held *bytes.Buffer // nil outside of gather
-	lost error         // of held writes; TLS took them for sent, and would write on after the gap
+	buffered *bytes.Buffer // nil outside coalesceWrites
+	flushErr error         // sticky, because TLS considers buffered records sent and would continue after the gap
 }
 
-// gather runs step, and holds its writes back until it reads or ends. A failed step's writes go out too, because they may be an
-// alert. No other goroutine may read or write meanwhile.
-func (c *gatheringConn) gather(step func() error) error {
-	c.held = buffers.Get().(*bytes.Buffer)
-	c.held.Reset()
-	defer func() { buffers.Put(c.held); c.held = nil }()
+// coalesceWrites runs step, and buffers its writes until it reads or returns. The writes of a failed step are sent too, because
+// they may contain an alert. No other goroutine may use the connection meanwhile.
+func (c *coalescingConn) coalesceWrites(step func() error) error {
+	c.buffered = frameBuffers.Get().(*bytes.Buffer)
+	c.buffered.Reset()
+	defer func() { frameBuffers.Put(c.buffered); c.buffered = nil }()
 	err := step()
 	return cmp.Or(err, c.flush())
 }
 
 // Write implements net.Conn.
-func (c *gatheringConn) Write(b []byte) (int, error) {
-	if c.lost != nil {
-		return 0, c.lost
+func (c *coalescingConn) Write(b []byte) (int, error) {
+	if c.flushErr != nil {
+		return 0, c.flushErr
 	}
-	if c.held != nil {
-		return c.held.Write(b)
+	if c.buffered != nil {
+		return c.buffered.Write(b)
 	}
 	return c.Conn.Write(b)
 }
 
 // Read implements net.Conn.
-func (c *gatheringConn) Read(b []byte) (int, error) {
+func (c *coalescingConn) Read(b []byte) (int, error) {
 	if err := c.flush(); err != nil {
 		return 0, err
 	}
 	return c.Conn.Read(b)
 }
 
-// NetConn returns the connection below c. A server finds its limits there.
-func (c *gatheringConn) NetConn() net.Conn { return c.Conn }
+// NetConn returns the underlying connection, which a server needs to enforce its connection limits.
+func (c *coalescingConn) NetConn() net.Conn { return c.Conn }
 
-func (c *gatheringConn) flush() error {
-	if c.held == nil || c.held.Len() == 0 {
+func (c *coalescingConn) flush() error {
+	if c.buffered == nil || c.buffered.Len() == 0 {
 		return nil
 	}
-	defer c.held.Reset()
-	_, c.lost = c.Conn.Write(c.held.Bytes())
-	return c.lost
+	defer c.buffered.Reset()
+	_, c.flushErr = c.Conn.Write(c.buffered.Bytes())
+	return c.flushErr
 }
 
 // smallRecords splits a write into short TLS records. A server keeps a buffer for the longest record as long as the channel lasts.

@@ -24,20 +24,20 @@ type handshakeStack [32 << 10]byte
 // aLongTimeAgo as a deadline makes blocked reads and writes return at once.
 var aLongTimeAgo = time.Unix(1, 0)
 
-// Client opens an attested channel over conn as the client. On error conn is closed; a refusal by the server is a
-// *RefusedError, this side's own findings are the sentinels of this package.
+// Client opens an attested channel over conn as the client. On error it closes conn. A refusal by the server is a
+// *RefusedError. A failed local check wraps one of this package's sentinel errors.
 func Client(ctx context.Context, conn net.Conn, cfg *Config) (*Conn, error) {
-	return runFresh(ctx, conn, cfg, RoleClient)
+	return runWithNewLeaf(ctx, conn, cfg, RoleClient)
 }
 
 // Server accepts an attested channel over conn. On error conn is closed and, where the peer got that far, it has been told
 // the reason.
 func Server(ctx context.Context, conn net.Conn, cfg *Config) (*Conn, error) {
-	return runFresh(ctx, conn, cfg, RoleServer)
+	return runWithNewLeaf(ctx, conn, cfg, RoleServer)
 }
 
-func runFresh(ctx context.Context, conn net.Conn, cfg *Config, role Role) (*Conn, error) {
-	if err := cfg.check(role); err != nil {
+func runWithNewLeaf(ctx context.Context, conn net.Conn, cfg *Config, role Role) (*Conn, error) {
+	if err := cfg.checkForRole(role); err != nil {
 		conn.Close()
 		return nil, err
 	}
@@ -46,47 +46,47 @@ func runFresh(ctx context.Context, conn net.Conn, cfg *Config, role Role) (*Conn
 		conn.Close()
 		return nil, err
 	}
-	return run(ctx, conn, cfg, role, l)
+	return runHandshake(ctx, conn, cfg, role, l)
 }
 
-// handshake is one side's view while it lasts.
+// handshake is one side's state during a handshake.
 type handshake struct {
-	cfg      *Config
-	role     Role
-	below    *gatheringConn
-	tls      *tls.Conn
-	own      [32]byte
-	peer     [32]byte
-	exporter [exporterSize]byte
-	second   bool      // this channel is claviger/2
-	clock    time.Time // the peer's, over claviger/2
-	hello    Hello     // of the peer; filled as it becomes known
+	cfg       *Config
+	role      Role
+	raw       *coalescingConn
+	tls       *tls.Conn
+	ownKey    [32]byte
+	peerKey   [32]byte
+	exporter  [exporterSize]byte
+	isV2      bool      // this channel is claviger/2
+	peerClock time.Time // only over claviger/2
+	hello     Hello     // describes the peer; set by setPeerHello
 }
 
-// run bounds the handshake in time, runs it, and leaves conn without deadlines.
-func run(ctx context.Context, conn net.Conn, cfg *Config, role Role, l *leaf) (*Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, cfg.timeout())
+// runHandshake runs a handshake within the configured timeout. On success conn has no deadline.
+func runHandshake(ctx context.Context, conn net.Conn, cfg *Config, role Role, l *leaf) (*Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, cfg.handshakeTimeout())
 	defer cancel()
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(aLongTimeAgo) })
 
-	h := &handshake{cfg: cfg, role: role, below: &gatheringConn{Conn: conn}, own: l.hash}
-	peer, err := h.run(ctx, l)
+	h := &handshake{cfg: cfg, role: role, raw: &coalescingConn{Conn: conn}, ownKey: l.hash}
+	peer, err := h.runRole(ctx, l)
 	if !stop() && err == nil {
-		err = ctx.Err() // the deadline may already sit on conn: it is of no use any more
+		err = ctx.Err() // conn may already have an expired deadline, so it is unusable
 	}
 	if err != nil {
-		err = timely(ctx, err)
-		h.refuse(conn, err)
+		err = wrapTimeout(ctx, err)
+		h.refuseAndClose(conn, err)
 		return nil, err
 	}
-	if h.second {
-		peer.Clock = h.clock
+	if h.isV2 {
+		peer.Clock = h.peerClock
 	}
 	return &Conn{Conn: h.tls, peer: peer}, nil
 }
 
-// timely marks errors that the end of ctx caused.
-func timely(ctx context.Context, err error) error {
+// wrapTimeout wraps err in ErrTimeout if ctx has ended or a deadline has expired.
+func wrapTimeout(ctx context.Context, err error) error {
 	if ctx.Err() == nil && !errors.Is(err, os.ErrDeadlineExceeded) {
 		return err
 	}
@@ -96,8 +96,8 @@ func timely(ctx context.Context, err error) error {
 	return fmt.Errorf("%w: %w", ErrTimeout, err)
 }
 
-// refuse tells the peer why, as far as it will listen, and closes.
-func (h *handshake) refuse(conn net.Conn, err error) {
+// refuseAndClose tries to send the peer the reason for err, and closes conn.
+func (h *handshake) refuseAndClose(conn net.Conn, err error) {
 	defer conn.Close()
 	_, refused := errors.AsType[*RefusedError](err)
 	refusedByPeer := refused && !errors.Is(err, ErrEvidence)
@@ -106,33 +106,33 @@ func (h *handshake) refuse(conn net.Conn, err error) {
 	}
 	conn.SetDeadline(time.Now().Add(refusalGrace))
 	r := refusalFor(err)
-	if writeFrame(h.tls, kindRefuse, refuse{Code: string(r.Code), Message: r.Message}) == nil {
-		h.tls.CloseWrite() // an orderly end of what was sent; the refusal stands without it
+	if writeFrame(h.tls, kindRefuse, refusalFrame{Code: string(r.Code), Message: r.Message}) == nil {
+		h.tls.CloseWrite() // best effort: the refusal is valid without close_notify
 	}
 }
 
-func (h *handshake) run(ctx context.Context, l *leaf) (Peer, error) {
+func (h *handshake) runRole(ctx context.Context, l *leaf) (Peer, error) {
 	if h.role == RoleClient {
-		if err := h.below.gather(func() error { return h.greetServer(ctx, l) }); err != nil {
+		if err := h.raw.coalesceWrites(func() error { return h.greetServer(ctx, l) }); err != nil {
 			return Peer{}, err
 		}
 		return h.runClient(ctx)
 	}
-	if err := h.handshakeTLS(ctx, h.below, l); err != nil {
+	if err := h.handshakeTLS(ctx, h.raw, l); err != nil {
 		return Peer{}, err
 	}
 	return h.runServer(ctx)
 }
 
-// greetServer runs TLS and sends the first frame, which needs no answer to the end of TLS.
+// greetServer runs the TLS handshake and sends the first frame, which can directly follow the client's last TLS message.
 func (h *handshake) greetServer(ctx context.Context, l *leaf) error {
-	if err := h.handshakeTLS(ctx, h.below, l); err != nil {
+	if err := h.handshakeTLS(ctx, h.raw, l); err != nil {
 		return err
 	}
 	if err := h.sendClientHello(clientHello2{Protocol: h.cfg.Protocols[0], WantEvidence: h.cfg.Verify != nil, Clock: h.cfg.now().Unix()}); err != nil {
 		return err
 	}
-	if err := h.below.flush(); err != nil { // the end of TLS is in this write
+	if err := h.raw.flush(); err != nil { // this write includes the end of the TLS handshake
 		return fmt.Errorf("%w: %w", ErrTLS, err)
 	}
 	return nil
@@ -140,16 +140,16 @@ func (h *handshake) greetServer(ctx context.Context, l *leaf) error {
 
 func (h *handshake) handshakeTLS(ctx context.Context, conn net.Conn, l *leaf) error {
 	config := l.tlsConfig(h.cfg)
-	config.NextProtos = h.offers()
+	config.NextProtos = h.offeredALPN()
 	if h.role == RoleClient {
 		h.tls = tls.Client(conn, config)
 	} else {
 		h.tls = tls.Server(conn, config)
 	}
-	quick := h.hurry(conn)
+	stopTimeout := h.startTLSTimeout(conn)
 	err := h.tls.HandshakeContext(ctx)
-	if !quick() && err == nil {
-		err = os.ErrDeadlineExceeded // it sits on conn already
+	if !stopTimeout() && err == nil {
+		err = os.ErrDeadlineExceeded // the timer has already set an expired deadline on conn
 	}
 	if err != nil && strings.Contains(os.Getenv("GODEBUG"), "tlsmlkem=0") {
 		err = fmt.Errorf("%w (attested channels need a hybrid key exchange: remove tlsmlkem=0 from GODEBUG)", err)
@@ -159,19 +159,20 @@ func (h *handshake) handshakeTLS(ctx context.Context, conn net.Conn, l *leaf) er
 	}
 	cs := h.tls.ConnectionState()
 	// VerifyConnection has run; running it again costs little and does not depend on crypto/tls calling it.
-	if err := l.verify(cs, h.cfg.PeerKey); err != nil {
+	if err := l.verifyConnection(cs, h.cfg.PeerKey); err != nil {
 		return err
 	}
-	if h.peer, err = peerKeyHash(cs.PeerCertificates); err != nil {
+	if h.peerKey, err = peerKeyHash(cs.PeerCertificates); err != nil {
 		return err
 	}
-	h.second = cs.NegotiatedProtocol == alpn2
+	h.isV2 = cs.NegotiatedProtocol == alpn2
 	h.exporter, err = exporterOf(cs)
 	return err
 }
 
-// hurry gives a client little time for TLS, since connecting costs it nothing; stop is false if that is over.
-func (h *handshake) hurry(conn net.Conn) (stop func() bool) {
+// startTLSTimeout starts a server's short timeout for TLS, because opening a connection costs a client nothing. The stop function
+// returns false if the timeout has already fired.
+func (h *handshake) startTLSTimeout(conn net.Conn) (stop func() bool) {
 	if h.role == RoleClient {
 		return func() bool { return true }
 	}
@@ -184,26 +185,26 @@ func (h *handshake) runClient(ctx context.Context) (Peer, error) {
 	if err != nil {
 		return Peer{}, err
 	}
-	h.clock = time.Unix(server.Clock, 0)
+	h.peerClock = time.Unix(server.Clock, 0)
 	if server.ClusterID != h.cfg.ClusterID {
 		return Peer{}, fmt.Errorf("%w: want %x, got %x", ErrClusterID, h.cfg.ClusterID, server.ClusterID)
 	}
 	if server.Epoch < h.cfg.Epoch {
 		return Peer{}, fmt.Errorf("%w: the cluster was recovered into epoch %d, and this server is still of epoch %d, which has ended", ErrEpoch, h.cfg.Epoch, server.Epoch)
 	}
-	h.meet(RoleServer, protocol, server.Epoch)
-	peer, err := h.judge(ctx, server.Evidence, h.cfg.Verify != nil, true)
+	h.setPeerHello(RoleServer, protocol, server.Epoch)
+	peer, err := h.verifyPeerEvidence(ctx, server.Evidence, h.cfg.Verify != nil, true)
 	if err != nil {
 		return Peer{}, err
 	}
-	own, err := h.evidence(ctx, server.Want != wantNothing)
+	own, err := h.ownEvidence(ctx, server.Want != wantNothing)
 	if err != nil {
 		return Peer{}, err
 	}
-	if err := h.below.gather(func() error { return h.sendEvidence(own) }); err != nil {
+	if err := h.raw.coalesceWrites(func() error { return h.sendEvidence(own) }); err != nil {
 		return Peer{}, err
 	}
-	if err := readFrame(h.tls, kindAccept, &accept{}); err != nil {
+	if err := readFrame(h.tls, kindAccept, &acceptFrame{}); err != nil {
 		return Peer{}, err
 	}
 	return peer, nil
@@ -215,14 +216,14 @@ func (h *handshake) runServer(ctx context.Context) (Peer, error) {
 		return Peer{}, err
 	}
 	if !slices.Contains(h.cfg.Protocols, client.Protocol) {
-		return Peer{}, fmt.Errorf("%w: asked for %q, offered: %q", ErrProtocol, clean(client.Protocol, MaxProtocol), h.cfg.Protocols)
+		return Peer{}, fmt.Errorf("%w: asked for %q, offered: %q", ErrProtocol, sanitizeText(client.Protocol, MaxProtocol), h.cfg.Protocols)
 	}
-	if h.second && slices.Contains(h.cfg.Fresh, client.Protocol) {
+	if h.isV2 && slices.Contains(h.cfg.Fresh, client.Protocol) {
 		return Peer{}, fmt.Errorf("%w: %q wants evidence for the channel itself, over %s", ErrProtocol, client.Protocol, alpn)
 	}
-	h.clock = time.Unix(client.Clock, 0)
-	h.meet(RoleClient, client.Protocol, h.cfg.Epoch)
-	own, err := h.evidence(ctx, client.WantEvidence)
+	h.peerClock = time.Unix(client.Clock, 0)
+	h.setPeerHello(RoleClient, client.Protocol, h.cfg.Epoch)
+	own, err := h.ownEvidence(ctx, client.WantEvidence)
 	if err != nil {
 		return Peer{}, err
 	}
@@ -234,55 +235,55 @@ func (h *handshake) runServer(ctx context.Context) (Peer, error) {
 		wants = wantRequired
 	}
 	hello := serverHello2{ClusterID: h.cfg.ClusterID, Epoch: h.cfg.Epoch, Want: wants, Clock: h.cfg.now().Unix(), Evidence: own}
-	if err := h.below.gather(func() error { return h.sendServerHello(hello) }); err != nil {
+	if err := h.raw.coalesceWrites(func() error { return h.sendServerHello(hello) }); err != nil {
 		return Peer{}, err
 	}
 	theirs, err := h.readEvidence()
 	if err != nil {
 		return Peer{}, err
 	}
-	peer, err := h.judge(ctx, theirs, wants != wantNothing, wants == wantRequired)
+	peer, err := h.verifyPeerEvidence(ctx, theirs, wants != wantNothing, wants == wantRequired)
 	if err != nil {
 		return Peer{}, err
 	}
 	if peer.Verified == nil && slices.Contains(h.cfg.AttestedOnly, client.Protocol) {
 		return Peer{}, fmt.Errorf("%w: %q: %w", ErrProtocol, client.Protocol, ErrNoEvidence)
 	}
-	if err := writeFrame(h.tls, kindAccept, accept{}); err != nil {
+	if err := writeFrame(h.tls, kindAccept, acceptFrame{}); err != nil {
 		return Peer{}, err
 	}
 	return peer, nil
 }
 
-// meet fills in what both sides' report data is made of.
-func (h *handshake) meet(role Role, protocol string, epoch uint64) {
-	h.hello = Hello{Role: role, Protocol: protocol, ClusterID: h.cfg.ClusterID, Epoch: epoch, PeerKey: h.peer}
+// setPeerHello records the values from which both sides' report data is computed.
+func (h *handshake) setPeerHello(role Role, protocol string, epoch uint64) {
+	h.hello = Hello{Role: role, Protocol: protocol, ClusterID: h.cfg.ClusterID, Epoch: epoch, PeerKey: h.peerKey}
 	h.hello.ReportData = h.reportData(role)
 }
 
 // reportData is what the evidence of the side named by role must carry on this channel.
 func (h *handshake) reportData(role Role) [64]byte {
 	b := binding{
-		Label: h.label(), Protocol: h.hello.Protocol, Role: role, ClusterID: h.hello.ClusterID, Epoch: h.hello.Epoch,
-		Exporter: h.exporter, ClientKey: h.own, ServerKey: h.peer,
+		Label: h.reportDataLabel(), Protocol: h.hello.Protocol, Role: role, ClusterID: h.hello.ClusterID, Epoch: h.hello.Epoch,
+		Exporter: h.exporter, ClientKey: h.ownKey, ServerKey: h.peerKey,
 	}
 	if h.role == RoleServer {
-		b.ClientKey, b.ServerKey = h.peer, h.own
+		b.ClientKey, b.ServerKey = h.peerKey, h.ownKey
 	}
 	return b.reportData()
 }
 
-// evidence produces this side's own, where the peer wants it and there is any.
-func (h *handshake) evidence(ctx context.Context, wanted bool) (datedFrame, error) {
-	produce := h.cfg.attest()
+// ownEvidence produces this side's evidence, if it has any and the peer asked for it.
+func (h *handshake) ownEvidence(ctx context.Context, wanted bool) (evidenceFrame2, error) {
+	produce := h.cfg.channelAttester()
 	if !wanted || produce == nil {
-		return datedFrame{}, nil
+		return evidenceFrame2{}, nil
 	}
 	digest := h.reportData(h.role)
-	if h.second && h.cfg.Boot != nil {
-		f, ok, err := h.cfg.Boot.show(ctx, digest, h.clock)
+	if h.isV2 && h.cfg.Boot != nil {
+		f, ok, err := h.cfg.Boot.signForChannel(ctx, digest, h.peerClock)
 		if err != nil {
-			return datedFrame{}, fmt.Errorf("%w: %w", ErrAttest, err)
+			return evidenceFrame2{}, fmt.Errorf("%w: %w", ErrAttest, err)
 		}
 		if ok {
 			return f, nil
@@ -290,16 +291,16 @@ func (h *handshake) evidence(ctx context.Context, wanted bool) (datedFrame, erro
 	}
 	ev, err := produce(ctx, digest)
 	if err != nil {
-		return datedFrame{}, fmt.Errorf("%w: %w", ErrAttest, err)
+		return evidenceFrame2{}, fmt.Errorf("%w: %w", ErrAttest, err)
 	}
 	f, err := frameOf(ev)
-	return f.undated(), err
+	return f.toV2(), err
 }
 
-// judge turns the peer's frame into a Peer: nothing unverified comes out of it.
-func (h *handshake) judge(ctx context.Context, f datedFrame, asked, required bool) (Peer, error) {
-	peer := Peer{Key: h.peer, Protocol: h.hello.Protocol, Epoch: h.hello.Epoch}
-	ev, err := evidenceOf(f.plain())
+// verifyPeerEvidence verifies the peer's frame and returns the Peer. The result never contains unverified evidence.
+func (h *handshake) verifyPeerEvidence(ctx context.Context, f evidenceFrame2, asked, required bool) (Peer, error) {
+	peer := Peer{Key: h.peerKey, Protocol: h.hello.Protocol, Epoch: h.hello.Epoch}
+	ev, err := evidenceOf(f.toV1())
 	if err != nil {
 		return Peer{}, err
 	}
@@ -316,7 +317,7 @@ func (h *handshake) judge(ctx context.Context, f datedFrame, asked, required boo
 	if !asked {
 		return Peer{}, fmt.Errorf("%w: evidence that nobody asked for", ErrFrame)
 	}
-	if dated { // the boot's key binds the channel, and the quote the key
+	if dated { // the boot key signs for the channel, and the quote covers the boot key
 		if h.hello.ReportData, err = f.checkBoot(h.hello.ReportData, h.cfg.now()); err != nil {
 			return Peer{}, err
 		}

@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
-// HTTP limits that ConfigureServer and the transports set. What a peer can make us hold is bounded here, not by its good
-// will: attested peers are enclaves, and enclaves have faults.
+// HTTP limits that ConfigureServer and the transports set. They bound the memory that a peer can take, because even an
+// attested enclave can have bugs.
 const (
 	// MaxHTTPHeader bounds the header of a request or response, in bytes.
 	MaxHTTPHeader = 16 << 10
@@ -21,24 +21,24 @@ const (
 	MaxHTTPStreams = 64
 
 	httpStreamWindow     = 64 << 10  // bytes of one request body that may wait for its handler
-	httpConnectionWindow = 512 << 10 // and of all bodies on a connection
+	httpConnectionWindow = 512 << 10 // the same for all bodies on a connection
 	httpFrame            = 16 << 10  // the smallest bound that HTTP/2 allows
 	httpHeaderTimeout    = 5 * time.Second
 	httpIdleTimeout      = 2 * time.Minute
-	httpWriteTimeout     = 10 * time.Second // without a byte taken by the peer
-	httpPing             = 30 * time.Second // of silence before a connection's life is checked
+	httpWriteTimeout     = 10 * time.Second // how long a write may make no progress
+	httpPing             = 30 * time.Second // idle time before a health check
 )
 
 // ErrPlainHTTP says that a transport was given a URL whose scheme is not https: it would name a connection without evidence.
 var ErrPlainHTTP = errors.New("ratls: attested transports take https URLs only")
 
-// ConfigureServer prepares s to serve connections of a Listener, a KeyBoundListener, or both, in HTTP/1.1 and HTTP/2; serve
-// with s.Serve, not ServeTLS. Handlers find the peer with FromContext or KeyBoundFromContext: one never answers for the other.
-// Fields that are set already stay as they are, but ConnContext, which is called in addition.
+// ConfigureServer prepares s to serve HTTP/1.1 and HTTP/2 on a Listener, a KeyBoundListener, or both. Use s.Serve, not
+// ServeTLS. Handlers get the peer from FromContext or KeyBoundFromContext, each of which reports only its own mode.
+// Fields that are already set are kept, and an existing ConnContext is still called.
 //
-// ALPN stays claviger/1 on a channel, whatever runs over it: the HTTP version is not negotiated in TLS. A client that speaks
-// HTTP/2 begins with its connection preface (RFC 9113 section 3.4), as with prior knowledge, and net/http tells the two apart
-// by it. Handlers see Request.TLS nil. On a key-bound connection ALPN decides, as everywhere else.
+// On a channel, ALPN names the attestation protocol and does not negotiate the HTTP version. An HTTP/2 client starts
+// with the connection preface (prior knowledge, RFC 9113 section 3.4), by which net/http recognises it. Request.TLS is
+// nil. On a key-bound connection, ALPN selects the version as usual.
 func ConfigureServer(s *http.Server) {
 	if s.Protocols == nil {
 		s.Protocols = new(http.Protocols)
@@ -79,8 +79,8 @@ func http2Config() *http.HTTP2Config {
 	}
 }
 
-// RequireChannelBound lets only requests through whose connection is channel-bound and whose peer is proved. Key-bound
-// connections, plain ones, and channels of clients without evidence get 403.
+// RequireChannelBound passes on only requests from a verified peer on a channel-bound connection. Key-bound
+// connections, plain connections and clients without evidence get status 403.
 func RequireChannelBound(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if peer, ok := FromContext(r.Context()); !ok || peer.Verified == nil {
@@ -91,23 +91,23 @@ func RequireChannelBound(h http.Handler) http.Handler {
 	})
 }
 
-// Transport is an http.RoundTripper over attested connections, for https URLs. The server is proved by the dialer's
-// configuration alone: the URL's host name is where to connect, and proves nothing. A connection is proved once, when it is
-// opened; see Renew. It is safe for concurrent use.
+// Transport is an http.RoundTripper for https URLs over attested connections. Only the dialer's configuration
+// authenticates the server; the URL's host name merely says where to connect. A connection is verified once, when it is
+// opened; see Renew. A Transport is safe for concurrent use.
 type Transport struct {
-	make    func() connections
-	current atomic.Pointer[connections]
+	newPool func() connPool
+	current atomic.Pointer[connPool]
 }
 
-// connections are those that a transport has made since it was renewed.
-type connections interface {
+// connPool holds the connections that a Transport has opened since its last Renew.
+type connPool interface {
 	http.RoundTripper
 	CloseIdleConnections()
-	retire() // no new requests come
+	closeWhenIdle() // called when the pool will get no more requests
 }
 
-func newTransport(make func() connections) *Transport {
-	t := &Transport{make: make}
+func newTransport(make func() connPool) *Transport {
+	t := &Transport{newPool: make}
 	first := make()
 	t.current.Store(&first)
 	return t
@@ -119,13 +119,13 @@ type httpPool struct{ *http.Transport }
 func newHTTPPool(dial func(ctx context.Context, network, addr string) (net.Conn, error), set func(*http.Protocols)) httpPool {
 	protocols := new(http.Protocols)
 	set(protocols)
-	return httpPool{pool(dial, protocols)}
+	return httpPool{attestedTransport(dial, protocols)}
 }
 
-func (p httpPool) retire() { p.CloseIdleConnections() }
+func (p httpPool) closeWhenIdle() { p.CloseIdleConnections() }
 
 func newHTTPTransport(dial func(ctx context.Context, network, addr string) (net.Conn, error), set func(*http.Protocols)) *Transport {
-	return newTransport(func() connections { return newHTTPPool(dial, set) })
+	return newTransport(func() connPool { return newHTTPPool(dial, set) })
 }
 
 // RoundTrip sends a request; see http.RoundTripper.
@@ -133,22 +133,22 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 	return (*t.current.Load()).RoundTrip(req)
 }
 
-// Renew gives up every connection: requests that begin after it returns go over connections that are proved after it was
-// called. Requests under way finish. CloseIdleConnections would not do: it leaves busy connections in the pool, and one
-// HTTP/2 connection can stay busy for ever.
+// Renew stops using all existing connections. Requests that start after it returns use connections that were verified
+// after it was called. Requests in progress finish. CloseIdleConnections is not enough, because it leaves busy
+// connections in the pool, and an HTTP/2 connection can stay busy forever.
 func (t *Transport) Renew() {
-	next := t.make()
-	(*t.current.Swap(&next)).retire()
+	next := t.newPool()
+	(*t.current.Swap(&next)).closeWhenIdle()
 }
 
 // CloseIdleConnections is for http.Client's method of that name: it frees what is not in use.
 func (t *Transport) CloseIdleConnections() { (*t.current.Load()).CloseIdleConnections() }
 
-// DialFunc opens a channel. It is for callers that configure each one anew, as a client does that learns of its servers
-// as it goes; a Dialer is for one configuration. That it returns a *Conn keeps other connections out.
+// DialFunc opens a channel. Use it instead of a Dialer if each channel needs its own configuration, as in a client that
+// discovers its servers. The result type *Conn rules out unattested connections.
 type DialFunc func(ctx context.Context, network, addr string) (*Conn, error)
 
-func (f DialFunc) dial(ctx context.Context, network, addr string) (net.Conn, error) {
+func (f DialFunc) dialNetConn(ctx context.Context, network, addr string) (net.Conn, error) {
 	c, err := f(ctx, network, addr)
 	if err != nil {
 		return nil, err // not c: a nil *Conn in the interface would look like a connection
@@ -158,23 +158,23 @@ func (f DialFunc) dial(ctx context.Context, network, addr string) (net.Conn, err
 
 // HTTP1Transport sends HTTP/1.1 over channels that f opens, one request at a time on each.
 func (f DialFunc) HTTP1Transport() *Transport {
-	return newHTTPTransport(f.dial, func(p *http.Protocols) { p.SetHTTP1(true) })
+	return newHTTPTransport(f.dialNetConn, func(p *http.Protocols) { p.SetHTTP1(true) })
 }
 
 // HTTP2Transport sends HTTP/2 over channels that f opens: all requests to one address share a connection. The server must be
 // prepared as ConfigureServer does it; there is no fallback to HTTP/1.1.
 func (f DialFunc) HTTP2Transport() *Transport {
 	// Unencrypted to net/http, which does not know that there is TLS below.
-	return newHTTPTransport(f.dial, onlyHTTP2)
+	return newHTTPTransport(f.dialNetConn, onlyHTTP2)
 }
 
 func onlyHTTP2(p *http.Protocols) { p.SetUnencryptedHTTP2(true) }
 
-// HTTP1Transport is DialFunc's, over channels of d.Config.
-func (d *Dialer) HTTP1Transport() *Transport { return DialFunc(d.dial).HTTP1Transport() }
+// HTTP1Transport is like DialFunc.HTTP1Transport, for channels that d opens.
+func (d *Dialer) HTTP1Transport() *Transport { return DialFunc(d.dialChannel).HTTP1Transport() }
 
-// HTTP2Transport is DialFunc's, over channels of d.Config.
-func (d *Dialer) HTTP2Transport() *Transport { return DialFunc(d.dial).HTTP2Transport() }
+// HTTP2Transport is like DialFunc.HTTP2Transport, for channels that d opens.
+func (d *Dialer) HTTP2Transport() *Transport { return DialFunc(d.dialChannel).HTTP2Transport() }
 
 // HTTPTransport sends HTTP over key-bound connections: HTTP/2 where the server and the configuration's NextProtos agree on
 // it, HTTP/1.1 else.
@@ -182,8 +182,8 @@ func (d *KeyBoundDialer) HTTPTransport() *Transport {
 	return newHTTPTransport(d.DialContext, func(p *http.Protocols) { p.SetHTTP1(true); p.SetHTTP2(true) })
 }
 
-// pool is a transport whose connections are attested, whatever the URL says.
-func pool(dial func(ctx context.Context, network, addr string) (net.Conn, error), protocols *http.Protocols) *http.Transport {
+// attestedTransport returns an http.Transport that opens only attested connections, whatever the URL's scheme.
+func attestedTransport(dial func(ctx context.Context, network, addr string) (net.Conn, error), protocols *http.Protocols) *http.Transport {
 	return &http.Transport{
 		// No Proxy: the host's environment must not choose one.
 		DialTLSContext: dial,
@@ -192,7 +192,7 @@ func pool(dial func(ctx context.Context, network, addr string) (net.Conn, error)
 		},
 		Protocols:              protocols,
 		HTTP2:                  http2Config(),
-		DisableCompression:     true, // sizes of compressed secrets speak
+		DisableCompression:     true, // compressed sizes would leak information about secrets
 		MaxIdleConns:           64,
 		MaxIdleConnsPerHost:    16,
 		IdleConnTimeout:        time.Minute,

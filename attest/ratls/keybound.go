@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// KeyBoundHello is what is known of a peer when its key-bound evidence is judged.
+// KeyBoundHello is what is known about a peer when its key-bound evidence is verified.
 type KeyBoundHello struct {
 	Role       Role      // the peer's role; its evidence does not say it
 	PeerKey    [32]byte  // SHA-256 of the peer's SubjectPublicKeyInfo; its possession is proved
@@ -32,12 +32,12 @@ type KeyBoundConfig struct {
 	// PeerKey, where set, is SHA-256 of the SubjectPublicKeyInfo that the peer must present.
 	PeerKey *[32]byte
 
-	// Attest produces an SGX quote over exactly reportData; enclave.TEE's Quote fits. It is called once for a key. Nil: this
-	// side has no evidence, which a client may lack, and a server only if it asks clients for theirs.
+	// Attest produces an SGX quote over exactly reportData, as enclave.TEE's Quote does. It is called once per key. If it
+	// is nil, this side has no evidence. A server may omit it only if it verifies its clients.
 	Attest func(ctx context.Context, reportData [64]byte) (quote []byte, err error)
-	// Verify judges the peer's quote and returns the proof; collateral is the verifier's own affair, since none travels in
-	// the certificate. Its report data is compared by this package, before and after, on the proof's claims. Nil: no evidence
-	// is asked of the peer; a client then must set PeerKey.
+	// Verify verifies the peer's quote. It must obtain the collateral itself, because the certificate has none. This
+	// package checks the report data, both before the call and in the returned claims. If Verify is nil, no evidence is
+	// requested, and a client must set PeerKey.
 	Verify func(ctx context.Context, hello KeyBoundHello, quote []byte) (*attest.Verified, error)
 	// PeerOptional lets a server accept a client without a certificate, or with one that holds no evidence:
 	// KeyBoundPeer.Verified is nil then. Evidence that is sent must verify all the same. A client ignores it.
@@ -46,13 +46,12 @@ type KeyBoundConfig struct {
 	// NextProtos are the application protocols for ALPN, as in tls.Config; nil negotiates none, as EGo does. HTTP needs "h2",
 	// "http/1.1" here to speak HTTP/2. The channel-bound protocol's name is refused.
 	NextProtos []string
-	// Time is the clock for the dates of the peer's certificate, as in tls.Config; nil means time.Now. The dates are the
-	// peer's own word: they can end the use of a key, and prove nothing about its age.
+	// Time is the clock for checking the validity period of the peer's certificate, as in tls.Config; nil means time.Now.
+	// The peer chooses that period, so it can limit the use of a key but proves nothing about the key's age.
 	Time func() time.Time
 	// HandshakeTimeout bounds TLS and verification together. Zero means DefaultHandshakeTimeout.
 	HandshakeTimeout time.Duration
-	// TLSTimeout bounds, on a server, TLS up to the client's certificate, which Verify then judges. Zero means
-	// DefaultTLSTimeout.
+	// TLSTimeout limits a server's TLS handshake up to the point where Verify is called. Zero means DefaultTLSTimeout.
 	TLSTimeout time.Duration
 	// MaxHandshakes, MaxPerAddress and OnRefused are for a listener, as in Config.
 	MaxHandshakes int
@@ -70,7 +69,7 @@ type KeyBoundPeer struct {
 	Verified   *attest.Verified // proof; nil where no evidence was asked for or sent
 }
 
-func (c *KeyBoundConfig) timeout() time.Duration {
+func (c *KeyBoundConfig) handshakeTimeout() time.Duration {
 	if c.HandshakeTimeout > 0 {
 		return c.HandshakeTimeout
 	}
@@ -84,15 +83,15 @@ func (c *KeyBoundConfig) now() time.Time {
 	return time.Now()
 }
 
-func (c *KeyBoundConfig) format() KeyFormat {
+func (c *KeyBoundConfig) keyFormat() KeyFormat {
 	if c.Format == "" {
 		return FormatEGo
 	}
 	return c.Format
 }
 
-// check refuses a configuration that cannot mean anything, or that would accept anyone by omission.
-func (c *KeyBoundConfig) check(role Role) error {
+// checkForRole rejects a configuration that is invalid, or that would accept any peer because a field is missing.
+func (c *KeyBoundConfig) checkForRole(role Role) error {
 	if c == nil {
 		return fmt.Errorf("%w: nil KeyBoundConfig", ErrConfig)
 	}
@@ -101,7 +100,7 @@ func (c *KeyBoundConfig) check(role Role) error {
 			return fmt.Errorf("%w: ALPN %q names the channel-bound protocol, which this is not", ErrConfig, channel)
 		}
 	}
-	if f := c.format(); f != FormatEGo && f != FormatOpenEnclave {
+	if f := c.keyFormat(); f != FormatEGo && f != FormatOpenEnclave {
 		return fmt.Errorf("%w: key format %q, want %q or %q", ErrConfig, f, FormatEGo, FormatOpenEnclave)
 	}
 	if role == RoleClient && c.Verify == nil && c.PeerKey == nil {

@@ -63,7 +63,7 @@ func genuineReport(t *testing.T, b *bed) []byte {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	return must(reportIn(conn.ConnectionState().PeerCertificates[0]))
+	return must(extractReport(conn.ConnectionState().PeerCertificates[0]))
 }
 
 // hostServer is a TLS server that presents cert.
@@ -125,7 +125,7 @@ func attackKeyMiddle(t *testing.T, b *bed) []refusal {
 		if err != nil {
 			return
 		}
-		report, _ := reportIn(out.ConnectionState().PeerCertificates[0])
+		report, _ := extractReport(out.ConnectionState().PeerCertificates[0])
 		in := tls.Server(victim, &tls.Config{Certificates: []tls.Certificate{must(newLeaf(nil, oeExtension(report))).cert}})
 		go func() { io.Copy(in, out); in.Close() }()
 		io.Copy(out, in)
@@ -272,7 +272,7 @@ func attackCertificateOnly(t *testing.T, b *bed) []refusal {
 	if err := writeFrame(conn, kindClientEvidence, evidenceFrame{}); err != nil {
 		t.Fatal(err)
 	}
-	err := readFrame(conn, kindAccept, &accept{})
+	err := readFrame(conn, kindAccept, &acceptFrame{})
 	return both("server", "host", <-out, outcome{err: err}, ErrNoEvidence, CodeNoEvidence)
 }
 

@@ -378,7 +378,7 @@ func TestKeyBoundSilentPeer(t *testing.T) {
 		go io.Copy(io.Discard, far)
 		start = time.Now()
 		client.cfg.HandshakeTimeout = time.Second
-		if c, err := client.handshake(context.Background(), near); c != nil || !errors.Is(err, ErrTimeout) || time.Since(start) != time.Second {
+		if c, err := client.runHandshake(context.Background(), near); c != nil || !errors.Is(err, ErrTimeout) || time.Since(start) != time.Second {
 			t.Errorf("client, after %v: %v", time.Since(start), err)
 		}
 		far.Close()
@@ -423,7 +423,7 @@ func TestKeyBoundForeignCertificates(t *testing.T) {
 		t.Errorf("no format: %v", err)
 	}
 	twice := &x509.Certificate{Extensions: []pkix.Extension{oeExtension([]byte{1}), oeExtension([]byte{1})}}
-	if _, err := reportIn(twice); !errors.Is(err, ErrOEReport) {
+	if _, err := extractReport(twice); !errors.Is(err, ErrOEReport) {
 		t.Errorf("two extensions: %v", err)
 	}
 	// Ed25519 is as good as P-256.

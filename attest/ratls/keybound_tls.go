@@ -22,7 +22,7 @@ type keyBound struct {
 
 // newKeyBound makes the key and attests it. A quote that peers would refuse is refused here, as ErrAttest.
 func newKeyBound(ctx context.Context, cfg *KeyBoundConfig, role Role) (*keyBound, error) {
-	if err := cfg.check(role); err != nil {
+	if err := cfg.checkForRole(role); err != nil {
 		return nil, err
 	}
 	k := &keyBound{cfg: cfg, role: role}
@@ -41,7 +41,7 @@ func newKeyBound(ctx context.Context, cfg *KeyBoundConfig, role Role) (*keyBound
 		k.leaf, err = newLeaf(key)
 		return k, err
 	}
-	reportData, err := KeyBoundReportData(key.Public(), cfg.format())
+	reportData, err := KeyBoundReportData(key.Public(), cfg.keyFormat())
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
@@ -50,15 +50,16 @@ func newKeyBound(ctx context.Context, cfg *KeyBoundConfig, role Role) (*keyBound
 		return nil, fmt.Errorf("%w: %w", ErrAttest, err)
 	}
 	report := oereport.Append(nil, quote)
-	if _, _, err := quoteIn(report, key.Public()); err != nil {
+	if _, _, err := parseReportQuote(report, key.Public()); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrAttest, err)
 	}
 	k.leaf, err = newLeaf(key, oeExtension(report))
 	return k, err
 }
 
-// tlsConfig is for one connection, or for many where the caller wants no peer: done is told what VerifyConnection proved.
-// TLS 1.3 only; no tickets are issued, and none is offered since there is no session cache.
+// tlsConfig returns a configuration that passes the verified peer to done. Connections can share it only if done
+// ignores the peer. It allows only TLS 1.3. It issues no session tickets, and offers none because it has no session
+// cache.
 func (k *keyBound) tlsConfig(ctx context.Context, done func(KeyBoundPeer)) *tls.Config {
 	c := &tls.Config{
 		MinVersion:             tls.VersionTLS13,
@@ -69,9 +70,9 @@ func (k *keyBound) tlsConfig(ctx context.Context, done func(KeyBoundPeer)) *tls.
 		Time:                   k.cfg.Time,
 		ClientAuth:             k.clientAuth(),
 		VerifyConnection: func(cs tls.ConnectionState) error {
-			ctx, cancel := context.WithTimeout(ctx, k.cfg.timeout())
+			ctx, cancel := context.WithTimeout(ctx, k.cfg.handshakeTimeout())
 			defer cancel()
-			peer, err := k.verify(ctx, cs)
+			peer, err := k.verifyConnection(ctx, cs)
 			if err == nil {
 				done(peer)
 			}
@@ -94,9 +95,10 @@ func (k *keyBound) clientAuth() tls.ClientAuthType {
 	return tls.RequireAnyClientCert
 }
 
-// verify is the whole check of a key-bound connection: version, no resumption, another ALPN than the channel-bound one, a
-// key that is not ours and is the expected one, dates, evidence.
-func (k *keyBound) verify(ctx context.Context, cs tls.ConnectionState) (KeyBoundPeer, error) {
+// verifyConnection makes all checks of a key-bound connection. It must use TLS 1.3 without resumption, and not a channel-bound
+// ALPN protocol. The peer's key must differ from ours and match PeerKey. Its certificate's dates and evidence must be
+// valid.
+func (k *keyBound) verifyConnection(ctx context.Context, cs tls.ConnectionState) (KeyBoundPeer, error) {
 	if cs.Version != tls.VersionTLS13 || cs.DidResume {
 		return KeyBoundPeer{}, fmt.Errorf("%w: version %#x, resumed %t", ErrTLS, cs.Version, cs.DidResume)
 	}
@@ -119,20 +121,20 @@ func (k *keyBound) verify(ctx context.Context, cs tls.ConnectionState) (KeyBound
 	cert := cs.PeerCertificates[0]
 	if now := k.cfg.now(); now.Before(cert.NotBefore) || now.After(cert.NotAfter) {
 		return KeyBoundPeer{}, fmt.Errorf("%w: valid from %s to %s by its own dates, and the clock here says %s: one of them is wrong, "+
-			"or the peer needs a new certificate", ErrLeaf, stamp(cert.NotBefore), stamp(cert.NotAfter), stamp(now))
+			"or the peer needs a new certificate", ErrLeaf, formatTime(cert.NotBefore), formatTime(cert.NotAfter), formatTime(now))
 	}
-	return k.judge(ctx, key, cert)
+	return k.verifyPeerEvidence(ctx, key, cert)
 }
 
-func stamp(t time.Time) string { return t.UTC().Format(time.RFC3339) }
+func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
-// judge turns the evidence in cert into a KeyBoundPeer: nothing unverified comes out of it.
-func (k *keyBound) judge(ctx context.Context, key [32]byte, cert *x509.Certificate) (KeyBoundPeer, error) {
+// verifyPeerEvidence verifies the evidence in cert. The result never contains unverified evidence.
+func (k *keyBound) verifyPeerEvidence(ctx context.Context, key [32]byte, cert *x509.Certificate) (KeyBoundPeer, error) {
 	peer := KeyBoundPeer{Key: key}
 	if k.cfg.Verify == nil {
 		return peer, nil
 	}
-	report, err := reportIn(cert)
+	report, err := extractReport(cert)
 	if err != nil {
 		return KeyBoundPeer{}, err
 	}
@@ -142,7 +144,7 @@ func (k *keyBound) judge(ctx context.Context, key [32]byte, cert *x509.Certifica
 		}
 		return KeyBoundPeer{}, fmt.Errorf("%w: the certificate has no extension %s", ErrNoEvidence, oidOEReport)
 	}
-	quote, format, err := quoteIn(report, cert.PublicKey)
+	quote, format, err := parseReportQuote(report, cert.PublicKey)
 	if err != nil {
 		return KeyBoundPeer{}, err
 	}
@@ -157,7 +159,7 @@ func (k *keyBound) judge(ctx context.Context, key [32]byte, cert *x509.Certifica
 	if verified == nil {
 		return KeyBoundPeer{}, fmt.Errorf("%w: no proof", ErrEvidence)
 	}
-	// The claims decide: what was read above came from a quote that nobody had verified yet.
+	// Check again with the verified claims, because the report data above came from a quote that was not yet verified.
 	if err := checkBound(verified.Claims().ReportData, hello.ReportData); err != nil {
 		return KeyBoundPeer{}, err
 	}
@@ -165,8 +167,8 @@ func (k *keyBound) judge(ctx context.Context, key [32]byte, cert *x509.Certifica
 	return peer, nil
 }
 
-// quoteIn parses a report's quote and refuses early, without any signature check, what cannot be about pub.
-func quoteIn(report []byte, pub any) (*attest.Quote, KeyFormat, error) {
+// parseReportQuote parses the quote in a report, and rejects it early if it is not bound to pub. It verifies no signature.
+func parseReportQuote(report []byte, pub any) (*attest.Quote, KeyFormat, error) {
 	raw, err := ParseOEReport(report)
 	if err != nil {
 		return nil, "", err
@@ -185,10 +187,10 @@ func quoteIn(report []byte, pub any) (*attest.Quote, KeyFormat, error) {
 	return quote, format, nil
 }
 
-// KeyBoundServerTLS returns a configuration for crypto/tls and for http.Server's ServeTLS: a certificate that holds this
-// enclave's evidence, as EGo's CreateAttestationServerTLSConfig makes it, and with cfg.Verify the check of clients' ones. ctx
-// bounds Attest. Every connection that completes has passed cfg.Verify, but who the peer is cannot be asked afterwards; where
-// that matters, use NewKeyBoundListener. Fields may be added to the result, not changed.
+// KeyBoundServerTLS returns a configuration for crypto/tls and http.Server's ServeTLS. Its certificate holds this
+// enclave's evidence, like that of EGo's CreateAttestationServerTLSConfig. ctx applies to Attest. If cfg.Verify is set,
+// it checks every connection, but the peer's identity is not available afterwards; use NewKeyBoundListener if you need
+// it. You may set further fields of the result, but must not change those that are set.
 func KeyBoundServerTLS(ctx context.Context, cfg *KeyBoundConfig) (*tls.Config, error) {
 	return keyBoundTLS(ctx, cfg, RoleServer)
 }
@@ -209,23 +211,23 @@ func keyBoundTLS(ctx context.Context, cfg *KeyBoundConfig, role Role) (*tls.Conf
 	return k.tlsConfig(context.Background(), func(KeyBoundPeer) {}), nil
 }
 
-// keyBoundNet lies below a *tls.Conn and knows who is at its other end. The *tls.Conn stays what it is, because net/http
-// serves HTTP/2 by ALPN on that type alone.
+// keyBoundNet sits below a *tls.Conn and records the verified peer. It cannot wrap the *tls.Conn instead, because
+// net/http negotiates HTTP/2 by ALPN only on that exact type.
 type keyBoundNet struct {
 	net.Conn
-	peer KeyBoundPeer
-	done bool // set before the connection is handed out, never after
+	peer     KeyBoundPeer
+	verified bool // set before the connection is handed out, never after
 }
 
-// hurry gives a client little time for what it sends before its certificate, if it needs one, is judged, and as much again
-// for what it sends after that. What Verify takes does not count. stop is false if the time is over.
-func (k *keyBound) hurry(cfg *tls.Config, conn net.Conn) (stop func() bool) {
+// startTLSTimeout applies the TLS timeout twice: once until the client's certificate is verified, and again afterwards. The time
+// spent in Verify does not count. The stop function returns false if the timeout has already fired.
+func (k *keyBound) startTLSTimeout(cfg *tls.Config, conn net.Conn) (stop func() bool) {
 	limit := orDefault(k.cfg.TLSTimeout, DefaultTLSTimeout)
 	slow := time.AfterFunc(limit, func() { conn.SetDeadline(aLongTimeAgo) })
 	verify := cfg.VerifyConnection
 	cfg.VerifyConnection = func(cs tls.ConnectionState) error {
 		if !slow.Stop() {
-			return os.ErrDeadlineExceeded // it sits on conn already
+			return os.ErrDeadlineExceeded // the timer has already set an expired deadline on conn
 		}
 		defer slow.Reset(limit)
 		return verify(cs)
@@ -233,26 +235,26 @@ func (k *keyBound) hurry(cfg *tls.Config, conn net.Conn) (stop func() bool) {
 	return slow.Stop
 }
 
-// handshake bounds the handshake in time, runs it, and leaves conn without deadlines. It closes conn on error.
-func (k *keyBound) handshake(ctx context.Context, conn net.Conn) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, k.cfg.timeout())
+// runHandshake runs a handshake within the configured timeout. On success conn has no deadline, and on error it is closed.
+func (k *keyBound) runHandshake(ctx context.Context, conn net.Conn) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, k.cfg.handshakeTimeout())
 	defer cancel()
 	below := &keyBoundNet{Conn: conn}
-	cfg := k.tlsConfig(ctx, func(p KeyBoundPeer) { below.peer, below.done = p, true })
-	c, quick := tls.Client(below, cfg), func() bool { return true }
+	cfg := k.tlsConfig(ctx, func(p KeyBoundPeer) { below.peer, below.verified = p, true })
+	c, stopTimeout := tls.Client(below, cfg), func() bool { return true }
 	if k.role == RoleServer {
-		c, quick = tls.Server(below, cfg), k.hurry(cfg, conn)
+		c, stopTimeout = tls.Server(below, cfg), k.startTLSTimeout(cfg, conn)
 	}
 	err := c.HandshakeContext(ctx)
-	if !quick() && err == nil {
+	if !stopTimeout() && err == nil {
 		err = os.ErrDeadlineExceeded
 	}
-	if err == nil && !below.done {
+	if err == nil && !below.verified {
 		err = fmt.Errorf("%w: the connection was not verified", ErrTLS) // does not depend on crypto/tls calling us
 	}
 	if err != nil {
 		conn.Close()
-		return nil, timely(ctx, fmt.Errorf("%w: %w", ErrTLS, err))
+		return nil, wrapTimeout(ctx, fmt.Errorf("%w: %w", ErrTLS, err))
 	}
 	return c, nil
 }
@@ -265,7 +267,7 @@ func KeyBoundPeerOf(c net.Conn) (KeyBoundPeer, bool) {
 		return KeyBoundPeer{}, false
 	}
 	below, ok := t.NetConn().(*keyBoundNet)
-	if !ok || !below.done {
+	if !ok || !below.verified {
 		return KeyBoundPeer{}, false
 	}
 	return below.peer, true
@@ -288,8 +290,8 @@ func KeyBoundFromContext(ctx context.Context) (KeyBoundPeer, bool) {
 	return p, ok
 }
 
-// KeyBoundListener accepts key-bound connections as Listener does channels: handshakes bounded in number and time, Accept
-// returning finished connections only. They are of type *tls.Conn, for KeyBoundPeerOf.
+// KeyBoundListener accepts key-bound connections. Like Listener, it limits the number and duration of handshakes, and
+// Accept returns only established connections. They have type *tls.Conn; see KeyBoundPeerOf.
 type KeyBoundListener struct{ acceptor }
 
 // NewKeyBoundListener attests this side's key within ctx and starts accepting on inner, which it owns from then on; on error
@@ -301,14 +303,14 @@ func NewKeyBoundListener(ctx context.Context, inner net.Listener, cfg *KeyBoundC
 	}
 	l := &KeyBoundListener{}
 	l.init(inner)
-	l.start(newLimits(cfg.MaxHandshakes, cfg.MaxPerAddress, cfg.timeout()), cfg.OnRefused, k.handshake)
+	l.startAccepting(newHandshakeLimits(cfg.MaxHandshakes, cfg.MaxPerAddress, cfg.handshakeTimeout()), cfg.OnRefused, k.runHandshake)
 	return l, nil
 }
 
 // KeyBoundDialer opens key-bound connections. Like any TLS 1.3 client it learns only from its first Read that the server
 // refused its certificate.
 type KeyBoundDialer struct {
-	// Net opens the connection below; nil means a plain net.Dialer. It must not change while in use.
+	// Net opens the underlying connection; nil means a plain net.Dialer. It must not change while in use.
 	Net func(ctx context.Context, network, addr string) (net.Conn, error)
 
 	side *keyBound
@@ -333,5 +335,5 @@ func (d *KeyBoundDialer) DialContext(ctx context.Context, network, addr string) 
 	if err != nil {
 		return nil, err
 	}
-	return d.side.handshake(ctx, conn)
+	return d.side.runHandshake(ctx, conn)
 }

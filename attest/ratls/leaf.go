@@ -17,8 +17,7 @@ import (
 	"golang.org/x/crypto/cryptobyte/asn1"
 )
 
-// The application protocols; a peer that offers none of them is not one of ours. Over the second, a side may show the
-// evidence of its boot.
+// The ALPN protocols of a channel. A peer must offer one of them. Only claviger/2 supports boot evidence.
 const (
 	alpn  = "claviger/1"
 	alpn2 = "claviger/2"
@@ -70,8 +69,8 @@ func marshalKey(pub crypto.PublicKey) ([]byte, error) {
 	return nil, fmt.Errorf("%w: key of type %T, want P-256 or Ed25519", ErrLeaf, pub)
 }
 
-// peerKeyHash names the key of a peer's single leaf. Nothing else in the certificate is believed, not even its signature:
-// possession of the key is proved by TLS 1.3's CertificateVerify, and the identity by evidence.
+// peerKeyHash returns the hash of the key in a peer's only certificate. Nothing else in the certificate is trusted, not
+// even its signature: TLS 1.3's CertificateVerify proves possession of the key, and the evidence proves the identity.
 func peerKeyHash(certs []*x509.Certificate) ([32]byte, error) {
 	if len(certs) != 1 {
 		return [32]byte{}, fmt.Errorf("%w: %d certificates, want one leaf", ErrLeaf, len(certs))
@@ -80,7 +79,7 @@ func peerKeyHash(certs []*x509.Certificate) ([32]byte, error) {
 	if err != nil {
 		return [32]byte{}, err
 	}
-	// One key, one hash: an alternative encoding of a key must not give it a second name.
+	// Reject alternative encodings, so that each key has exactly one hash.
 	if raw := sha256.Sum256(certs[0].RawSubjectPublicKeyInfo); !bytes.Equal(raw[:], sum[:]) {
 		return [32]byte{}, fmt.Errorf("%w: public key is not in canonical form", ErrLeaf)
 	}
@@ -93,13 +92,13 @@ type leaf struct {
 	hash [32]byte
 }
 
-// newLeaf signs a certificate for key, or for a fresh key. Its fixed dates say nothing: no clock is read.
+// newLeaf creates a self-signed certificate for key, or for a new key if key is nil. Its dates are fixed, so it needs no clock.
 func newLeaf(key *ecdsa.PrivateKey, extensions ...pkix.Extension) (*leaf, error) {
 	return makeLeaf(key, extensions, true)
 }
 
-// newClientLeaf is like newLeaf, but it leaves the signature empty. Only servers of this package see such a leaf, and no release of
-// them reads the signature: see peerKeyHash.
+// newClientLeaf is like newLeaf, but leaves the signature empty. Only this package's servers see such a certificate,
+// and no released version of them checks the signature; see peerKeyHash.
 func newClientLeaf(key *ecdsa.PrivateKey) (*leaf, error) { return makeLeaf(key, nil, false) }
 
 func makeLeaf(key *ecdsa.PrivateKey, extensions []pkix.Extension, signed bool) (*leaf, error) {
@@ -126,7 +125,7 @@ func makeLeaf(key *ecdsa.PrivateKey, extensions []pkix.Extension, signed bool) (
 
 // halvesMatch reports whether the public half of a P-256 key is that of its private half.
 func halvesMatch(key *ecdsa.PrivateKey) bool {
-	private, err := key.ECDH() // it computes the public half anew
+	private, err := key.ECDH() // recomputes the public key
 	if err != nil {
 		return false
 	}
@@ -165,8 +164,8 @@ func encodeLeaf(key *ecdsa.PrivateKey, spki []byte, extensions []pkix.Extension,
 	return certificate.Bytes()
 }
 
-// tlsConfig is the same for both roles but for who checks whom: TLS 1.3 only, our ALPN only, no tickets, one
-// leaf each. The usual chain building is switched off because there is no authority; verify takes its place.
+// tlsConfig returns the configuration for both roles: only TLS 1.3 and our ALPN protocol, no session tickets, and one
+// certificate per side. There is no certificate authority, so verifyConnection replaces chain verification.
 func (l *leaf) tlsConfig(cfg *Config) *tls.Config {
 	groups := []tls.CurveID{tls.X25519MLKEM768, tls.SecP256r1MLKEM768, tls.SecP384r1MLKEM1024}
 	if cfg.AllowClassicalUnsafe {
@@ -181,15 +180,15 @@ func (l *leaf) tlsConfig(cfg *Config) *tls.Config {
 		ClientAuth:             tls.RequireAnyClientCert,
 		InsecureSkipVerify:     true,
 		SessionTicketsDisabled: true,
-		// Evidence is of use only when all of it has arrived. It would take five small records instead of two large ones.
+		// Evidence is useful only when it is complete. Dynamic sizing would split it into five small records instead of two large ones.
 		DynamicRecordSizingDisabled: true,
-		VerifyConnection:            func(cs tls.ConnectionState) error { return l.verify(cs, cfg.PeerKey) },
+		VerifyConnection:            func(cs tls.ConnectionState) error { return l.verifyConnection(cs, cfg.PeerKey) },
 	}
 }
 
-// verify is the whole of our trust in TLS: version, ALPN, a fresh session, and a peer key that is not ours and is the one
-// expected.
-func (l *leaf) verify(cs tls.ConnectionState, expected *[32]byte) error {
+// verifyConnection checks everything that a channel needs from TLS: the version, ALPN, no resumption, and a peer key that differs
+// from ours and is the expected one.
+func (l *leaf) verifyConnection(cs tls.ConnectionState, expected *[32]byte) error {
 	if cs.Version != tls.VersionTLS13 || cs.DidResume {
 		return fmt.Errorf("%w: version %#x, resumed %t", ErrTLS, cs.Version, cs.DidResume)
 	}

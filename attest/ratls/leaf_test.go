@@ -77,7 +77,7 @@ func TestBorrowedClientLeaf(t *testing.T) {
 		server := serverConfig(b, "node")
 		server.PeerKey = &shown.hash
 		addr, served := serve(t, server)
-		conn, err := run(t.Context(), dial(t, addr), clientConfig(b, "app"), RoleClient, shown)
+		conn, err := runHandshake(t.Context(), dial(t, addr), clientConfig(b, "app"), RoleClient, shown)
 		s := <-served
 		if holder == victim && (err != nil || s.err != nil) || holder != victim && (conn != nil || !errors.Is(s.err, ErrTLS)) {
 			t.Errorf("%s: client %v, server %v", name, err, s.err)

@@ -12,28 +12,28 @@ import (
 	"github.com/claviger/claviger/internal/threads"
 )
 
-// Listener accepts attested channels. A bounded number of handshakes runs at once, and of those a smaller number with one
-// remote address, so that an address full of silent peers delays itself and not the others. Connections beyond the bounds
-// wait for their turn, beyond a further bound in the kernel.
+// Listener accepts attested channels. It limits concurrent handshakes, in total and per remote address, so that an
+// address with many silent connections delays only itself. Further connections wait in a bounded queue, and then in the
+// kernel's backlog.
 //
-// Accept returns finished *Conn values only. Close stops everything and waits for it.
+// Accept returns only established channels, of type *Conn. Close stops all handshakes and waits for them.
 type Listener struct{ acceptor }
 
-// NewListener starts accepting on inner, which it owns from now on. A Config that cannot be used shows in the first Accept.
+// NewListener takes ownership of inner and starts accepting on it. The first Accept reports an invalid Config.
 func NewListener(inner net.Listener, cfg *Config) *Listener {
 	l := &Listener{}
 	l.init(inner)
-	if err := cfg.check(RoleServer); err != nil {
-		l.fail(err)
+	if err := cfg.checkForRole(RoleServer); err != nil {
+		l.failAccept(err)
 		return l
 	}
 	own, err := newLeaf(cfg.Key)
 	if err != nil {
-		l.fail(err)
+		l.failAccept(err)
 		return l
 	}
-	l.start(newLimits(cfg.MaxHandshakes, cfg.MaxPerAddress, cfg.timeout()), cfg.OnRefused, func(ctx context.Context, conn net.Conn) (net.Conn, error) {
-		c, err := run(ctx, conn, cfg, RoleServer, own)
+	l.startAccepting(newHandshakeLimits(cfg.MaxHandshakes, cfg.MaxPerAddress, cfg.handshakeTimeout()), cfg.OnRefused, func(ctx context.Context, conn net.Conn) (net.Conn, error) {
+		c, err := runHandshake(ctx, conn, cfg, RoleServer, own)
 		if err != nil {
 			return nil, err // not c: a nil *Conn in the interface would look like a connection
 		}
@@ -42,20 +42,20 @@ func NewListener(inner net.Listener, cfg *Config) *Listener {
 	return l
 }
 
-// acceptor is what listeners of both modes have in common: a bounded number of handshakes in goroutines that it owns.
+// acceptor implements the listeners of both modes. It runs a bounded number of handshakes, in goroutines that it owns.
 type acceptor struct {
-	inner     net.Listener
-	handshake func(ctx context.Context, conn net.Conn) (net.Conn, error) // closes conn on error
-	refused   func(remote net.Addr, err error)                           // may be nil
-	ctx       context.Context
-	cancel    context.CancelFunc
-	places    chan struct{} // one token per connection that is accepted and not finished
-	permits   chan struct{} // one token per handshake that runs
-	crowd     *crowd
-	done      chan net.Conn  // finished handshakes, unbuffered: a channel nobody accepts keeps its permit
-	failed    chan struct{}  // closed when accepting ended by itself
-	cause     error          // why; read after failed is closed
-	wg        sync.WaitGroup // the accepting goroutine and all handshakes
+	inner          net.Listener
+	handshake      func(ctx context.Context, conn net.Conn) (net.Conn, error) // closes conn on error
+	refused        func(remote net.Addr, err error)                           // may be nil
+	ctx            context.Context
+	cancel         context.CancelFunc
+	pendingSlots   chan struct{} // one token per connection that is accepted and not finished
+	handshakeSlots chan struct{} // one token per handshake that runs
+	limiter        *sourceLimiter
+	done           chan net.Conn  // unbuffered, so an established channel keeps its slot until Accept takes it
+	failed         chan struct{}  // closed when accepting has failed
+	cause          error          // the failure; read only after failed is closed
+	wg             sync.WaitGroup // the accepting goroutine and all handshakes
 }
 
 func (l *acceptor) init(inner net.Listener) {
@@ -64,36 +64,36 @@ func (l *acceptor) init(inner net.Listener) {
 	l.done, l.failed = make(chan net.Conn), make(chan struct{})
 }
 
-// fail makes every Accept return err.
-func (l *acceptor) fail(err error) {
+// failAccept makes every Accept return err.
+func (l *acceptor) failAccept(err error) {
 	l.cause = err
 	close(l.failed)
 }
 
-func (l *acceptor) start(lim limits, refused func(net.Addr, error), handshake func(context.Context, net.Conn) (net.Conn, error)) {
-	l.places, l.permits = make(chan struct{}, lim.places()), make(chan struct{}, lim.handshakes)
-	l.crowd, l.refused, l.handshake = newCrowd(lim), refused, handshake
-	l.wg.Go(l.accept)
+func (l *acceptor) startAccepting(lim handshakeLimits, refused func(net.Addr, error), handshake func(context.Context, net.Conn) (net.Conn, error)) {
+	l.pendingSlots, l.handshakeSlots = make(chan struct{}, lim.maxPending()), make(chan struct{}, lim.handshakes)
+	l.limiter, l.refused, l.handshake = newSourceLimiter(lim), refused, handshake
+	l.wg.Go(l.acceptLoop)
 }
 
-// accept owns the loop; the place is taken before the connection, so that the backlog stays bounded by the kernel.
-func (l *acceptor) accept() {
+// acceptLoop acquires a slot before it accepts each connection, so that excess connections stay in the kernel's bounded backlog.
+func (l *acceptor) acceptLoop() {
 	backoff := time.Duration(0)
 	for {
 		select {
-		case l.places <- struct{}{}:
+		case l.pendingSlots <- struct{}{}:
 		case <-l.ctx.Done():
 			return
 		}
 		conn, err := l.inner.Accept()
 		if err == nil {
 			backoff = 0
-			l.wg.Go(func() { l.attend(conn) })
+			l.wg.Go(func() { l.handleConn(conn) })
 			continue
 		}
-		<-l.places
-		if !transient(err) {
-			l.fail(err)
+		<-l.pendingSlots
+		if !isTemporary(err) {
+			l.failAccept(err)
 			return
 		}
 		backoff = min(max(2*backoff, 5*time.Millisecond), time.Second)
@@ -105,9 +105,9 @@ func (l *acceptor) accept() {
 	}
 }
 
-// transient tells a lack of descriptors, which passes, from a listener that is gone.
-func transient(err error) bool {
-	// net/http draws the same line; there is no other.
+// isTemporary distinguishes temporary errors, such as running out of file descriptors, from a closed listener.
+func isTemporary(err error) bool {
+	// net/http uses the same test. There is no replacement for Temporary.
 	ne, ok := errors.AsType[interface {
 		error
 		Temporary() bool
@@ -115,25 +115,25 @@ func transient(err error) bool {
 	return ok && ne.Temporary() && !errors.Is(err, net.ErrClosed)
 }
 
-// attend owns conn until it is delivered or closed, and its place to the end.
-func (l *acceptor) attend(conn net.Conn) {
-	defer func() { <-l.places }()
-	key := origin(conn.RemoteAddr())
-	from, ok := l.crowd.enter(key)
+// handleConn owns conn until it is delivered or closed, and then releases its pending slot.
+func (l *acceptor) handleConn(conn net.Conn) {
+	defer func() { <-l.pendingSlots }()
+	key := sourceKey(conn.RemoteAddr())
+	from, ok := l.limiter.addConn(key)
 	if !ok {
-		l.turnAway(conn, fmt.Errorf("%w: %s", ErrCrowded, key))
+		l.rejectConn(conn, fmt.Errorf("%w: %s", ErrCrowded, key))
 		return
 	}
-	defer l.crowd.leave(key)
-	release, err := l.turn(from)
+	defer l.limiter.removeConn(key)
+	release, err := l.acquireHandshakeSlot(from)
 	if err != nil {
-		l.turnAway(conn, err)
+		l.rejectConn(conn, err)
 		return
 	}
 	defer release()
-	c, err := l.serve(conn)
+	c, err := l.handshakeWithRecover(conn)
 	if err != nil {
-		l.turnAway(conn, err)
+		l.rejectConn(conn, err)
 		return
 	}
 	select {
@@ -143,37 +143,39 @@ func (l *acceptor) attend(conn net.Conn) {
 	}
 }
 
-// turn waits until a handshake may run: first for the address's own turn, so that what waits for that holds no permit.
-func (l *acceptor) turn(from *visitors) (release func(), err error) {
-	patience := time.NewTimer(l.crowd.limits.patience)
-	defer patience.Stop()
-	for i, gate := range []chan struct{}{from.turn, l.permits} {
+// acquireHandshakeSlot waits until a handshake may run. It takes the per-address slot first, so that a connection that waits for it
+// holds no global slot.
+func (l *acceptor) acquireHandshakeSlot(from *sourceState) (release func(), err error) {
+	queueTimeout := time.NewTimer(l.limiter.limits.queueTimeout)
+	defer queueTimeout.Stop()
+	for i, gate := range []chan struct{}{from.slots, l.handshakeSlots} {
 		select {
 		case gate <- struct{}{}:
 			continue
-		case <-patience.C:
+		case <-queueTimeout.C:
 			err = fmt.Errorf("%w: %w", ErrTimeout, ErrCrowded)
 		case <-l.ctx.Done():
 			err = net.ErrClosed
 		}
 		if i > 0 {
-			<-from.turn
+			<-from.slots
 		}
 		return nil, err
 	}
-	return func() { <-l.permits; <-from.turn }, nil
+	return func() { <-l.handshakeSlots; <-from.slots }, nil
 }
 
-// turnAway closes conn and reports why, unless the listener is closing.
-func (l *acceptor) turnAway(conn net.Conn, err error) {
+// rejectConn closes conn and reports why, unless the listener is closing.
+func (l *acceptor) rejectConn(conn net.Conn, err error) {
 	conn.Close()
 	if l.refused != nil && l.ctx.Err() == nil {
 		l.refused(conn.RemoteAddr(), err)
 	}
 }
 
-// serve runs the handshake. A panic over a peer's bytes must cost that peer its connection, not the enclave its roots.
-func (l *acceptor) serve(conn net.Conn) (c net.Conn, err error) {
+// handshakeWithRecover runs the handshake and recovers from a panic. Malformed input must end only that connection: a crash would lose
+// the root secrets in the enclave's memory.
+func (l *acceptor) handshakeWithRecover(conn net.Conn) (c net.Conn, err error) {
 	defer func() {
 		if r := recover(); r != nil {
 			conn.Close()
@@ -213,5 +215,5 @@ func (l *acceptor) Close() error {
 	return err
 }
 
-// Addr is the address of the listener below.
+// Addr returns the address of the underlying listener.
 func (l *acceptor) Addr() net.Addr { return l.inner.Addr() }

@@ -73,8 +73,9 @@ func KeyBoundReportData(pub crypto.PublicKey, format KeyFormat) (reportData [64]
 	return reportData, nil
 }
 
-// formatOf says in which format reportData stands for pub. All 64 bytes count: what EGo leaves unread must be zero, as EGo
-// makes it, so that a quote that was made to say something else cannot be read as one that names a key.
+// formatOf returns the format in which reportData identifies pub. It compares all 64 bytes. EGo writes zeros in the
+// upper half and does not check them. Requiring the zeros prevents a quote made for another purpose from being read as
+// one that identifies a key.
 func formatOf(reportData [64]byte, pub crypto.PublicKey) (KeyFormat, error) {
 	for _, format := range []KeyFormat{FormatEGo, FormatOpenEnclave} {
 		want, err := KeyBoundReportData(pub, format)
@@ -93,8 +94,8 @@ func oeExtension(report []byte) pkix.Extension {
 	return pkix.Extension{Id: oidOEReport, Value: report}
 }
 
-// reportIn returns the report in a certificate, nil where there is none.
-func reportIn(cert *x509.Certificate) ([]byte, error) {
+// extractReport returns the report in a certificate, nil where there is none.
+func extractReport(cert *x509.Certificate) ([]byte, error) {
 	var report []byte
 	for _, e := range cert.Extensions {
 		if !e.Id.Equal(oidOEReport) {
@@ -103,7 +104,7 @@ func reportIn(cert *x509.Certificate) ([]byte, error) {
 		if report != nil {
 			return nil, fmt.Errorf("%w: two attestation extensions in one certificate", ErrOEReport)
 		}
-		report = append([]byte{}, e.Value...) // not nil, though it be empty
+		report = append([]byte{}, e.Value...) // non-nil even if the value is empty
 	}
 	return report, nil
 }

@@ -295,7 +295,7 @@ func TestVerifyRefuses(t *testing.T) {
 	server.Verify = refusing(denied)
 	c, s := meet(t, client, server)
 	wantRefusal(t, s, c, denied, CodeEvidence)
-	if r, _ := errors.AsType[*RefusedError](c.err); r != nil && clean(r.Message, maxMessage) != r.Message {
+	if r, _ := errors.AsType[*RefusedError](c.err); r != nil && sanitizeText(r.Message, maxMessage) != r.Message {
 		t.Errorf("refusal carries control characters: %q", r.Message)
 	}
 

@@ -2,42 +2,42 @@ package ratls
 
 import "slices"
 
-// The handshake works with the frames of claviger/2. Those of claviger/1 say less: neither side's time, and no evidence of a
-// boot.
+// The handshake uses the frame types of claviger/2 internally. This file converts to and from those of claviger/1,
+// which carry neither timestamps nor boot evidence.
 
-// offers is what this side speaks, the best first. Over claviger/1 all evidence is made for the channel.
-func (h *handshake) offers() []string {
+// offeredALPN returns this side's protocols in order of preference. Offering only claviger/1 forces per-channel quotes.
+func (h *handshake) offeredALPN() []string {
 	if h.role == RoleClient && slices.Contains(h.cfg.Fresh, h.cfg.Protocols[0]) {
 		return []string{alpn}
 	}
 	return []string{alpn2, alpn}
 }
 
-// label is that of the report data on this channel.
-func (h *handshake) label() string {
-	if h.second {
+// reportDataLabel returns the binding label for the negotiated protocol.
+func (h *handshake) reportDataLabel() string {
+	if h.isV2 {
 		return bindingLabel2
 	}
 	return bindingLabel
 }
 
-func (f datedFrame) plain() evidenceFrame {
+func (f evidenceFrame2) toV1() evidenceFrame {
 	return evidenceFrame{Quote: f.Quote, Collateral: f.Collateral, Attachment: f.Attachment}
 }
 
-func (f evidenceFrame) undated() datedFrame {
-	return datedFrame{Quote: f.Quote, Collateral: f.Collateral, Attachment: f.Attachment}
+func (f evidenceFrame) toV2() evidenceFrame2 {
+	return evidenceFrame2{Quote: f.Quote, Collateral: f.Collateral, Attachment: f.Attachment}
 }
 
 func (h *handshake) sendClientHello(c clientHello2) error {
-	if h.second {
+	if h.isV2 {
 		return writeFrame(h.tls, kindClientHello, c)
 	}
 	return writeFrame(h.tls, kindClientHello, clientHello{Protocol: c.Protocol, WantEvidence: c.WantEvidence})
 }
 
 func (h *handshake) readClientHello() (c clientHello2, err error) {
-	if h.second {
+	if h.isV2 {
 		err = readFrame(h.tls, kindClientHello, &c)
 		return c, err
 	}
@@ -47,35 +47,35 @@ func (h *handshake) readClientHello() (c clientHello2, err error) {
 }
 
 func (h *handshake) sendServerHello(s serverHello2) error {
-	if h.second {
+	if h.isV2 {
 		return writeFrame(h.tls, kindServerHello, s)
 	}
-	return writeFrame(h.tls, kindServerHello, serverHello{ClusterID: s.ClusterID, Epoch: s.Epoch, Want: s.Want, Evidence: s.Evidence.plain()})
+	return writeFrame(h.tls, kindServerHello, serverHello{ClusterID: s.ClusterID, Epoch: s.Epoch, Want: s.Want, Evidence: s.Evidence.toV1()})
 }
 
 func (h *handshake) readServerHello() (s serverHello2, err error) {
-	if h.second {
+	if h.isV2 {
 		err = readFrame(h.tls, kindServerHello, &s)
 		return s, err
 	}
 	var old serverHello
 	err = readFrame(h.tls, kindServerHello, &old)
-	return serverHello2{ClusterID: old.ClusterID, Epoch: old.Epoch, Want: old.Want, Evidence: old.Evidence.undated()}, err
+	return serverHello2{ClusterID: old.ClusterID, Epoch: old.Epoch, Want: old.Want, Evidence: old.Evidence.toV2()}, err
 }
 
-func (h *handshake) sendEvidence(f datedFrame) error {
-	if h.second {
+func (h *handshake) sendEvidence(f evidenceFrame2) error {
+	if h.isV2 {
 		return writeFrame(smallRecords{h.tls}, kindClientEvidence, f)
 	}
-	return writeFrame(smallRecords{h.tls}, kindClientEvidence, f.plain())
+	return writeFrame(smallRecords{h.tls}, kindClientEvidence, f.toV1())
 }
 
-func (h *handshake) readEvidence() (f datedFrame, err error) {
-	if h.second {
+func (h *handshake) readEvidence() (f evidenceFrame2, err error) {
+	if h.isV2 {
 		err = readFrame(h.tls, kindClientEvidence, &f)
 		return f, err
 	}
 	var old evidenceFrame
 	err = readFrame(h.tls, kindClientEvidence, &old)
-	return old.undated(), err
+	return old.toV2(), err
 }

@@ -103,7 +103,7 @@ func TestEd25519Leaf(t *testing.T) {
 	if err := writeFrame(conn, kindClientEvidence, evidenceFrame{}); err != nil {
 		t.Fatal(err)
 	}
-	if err := readFrame(conn, kindAccept, &accept{}); err != nil {
+	if err := readFrame(conn, kindAccept, &acceptFrame{}); err != nil {
 		t.Fatal(err)
 	}
 	s := <-out
@@ -152,14 +152,14 @@ func TestForeignServers(t *testing.T) {
 }
 
 // frame makes raw frames, good and bad.
-func frame(k kind, length uint32, body []byte) []byte {
+func frame(k frameKind, length uint32, body []byte) []byte {
 	out := binary.BigEndian.AppendUint32([]byte{byte(k)}, length)
 	return append(out, body...)
 }
 
 func TestHostileFrames(t *testing.T) {
 	t.Parallel()
-	good := encode(clientHello{Protocol: "app/1", WantEvidence: true})
+	good := encodeCBOR(clientHello{Protocol: "app/1", WantEvidence: true})
 	n := uint32(len(good))
 	tests := map[string]struct {
 		raw   []byte
@@ -171,7 +171,7 @@ func TestHostileFrames(t *testing.T) {
 		"oversized refusal":  {frame(kindRefuse, 1<<20, nil), ErrFrameSize, CodeFrameSize},
 		"trailing garbage":   {frame(kindClientHello, n+1, append(bytes.Clone(good), 0)), ErrFrame, CodeFrame},
 		"unknown kind":       {frame(9, n, good), ErrFrame, CodeFrame},
-		"frame out of turn":  {frame(kindAccept, 1, encode(accept{})), ErrFrame, CodeFrame},
+		"frame out of turn":  {frame(kindAccept, 1, encodeCBOR(acceptFrame{})), ErrFrame, CodeFrame},
 		"empty body":         {frame(kindClientHello, 0, nil), ErrFrame, CodeFrame},
 		"map":                {frame(kindClientHello, 1, []byte{0xa0}), ErrFrame, CodeFrame},
 		"one element more":   {frame(kindClientHello, 9, hexed("836561 70702f31 f5 f5")), ErrFrame, CodeFrame},
@@ -201,8 +201,8 @@ func hexed(s string) []byte { return must(hex.DecodeString(strings.ReplaceAll(s,
 // The second frame of a client is hostile input as much as the first.
 func TestHostileClientEvidence(t *testing.T) {
 	t.Parallel()
-	huge := encode(evidenceFrame{Quote: make([]byte, MaxEvidence+1)})
-	noQuote := encode(evidenceFrame{Attachment: []byte{1}})
+	huge := encodeCBOR(evidenceFrame{Quote: make([]byte, MaxEvidence+1)})
+	noQuote := encodeCBOR(evidenceFrame{Attachment: []byte{1}})
 	tests := map[string]struct {
 		body  []byte
 		cause error
@@ -210,8 +210,8 @@ func TestHostileClientEvidence(t *testing.T) {
 	}{
 		"over the bound":           {huge, ErrFrameSize, CodeFrameSize},
 		"attachment, no quote":     {noQuote, ErrFrame, CodeFrame},
-		"quote of four bytes":      {encode(evidenceFrame{Quote: []byte{1, 2, 3, 4}}), ErrEvidence, CodeEvidence},
-		"no evidence though asked": {encode(evidenceFrame{}), ErrNoEvidence, CodeNoEvidence},
+		"quote of four bytes":      {encodeCBOR(evidenceFrame{Quote: []byte{1, 2, 3, 4}}), ErrEvidence, CodeEvidence},
+		"no evidence though asked": {encodeCBOR(evidenceFrame{}), ErrNoEvidence, CodeNoEvidence},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -224,7 +224,7 @@ func TestHostileClientEvidence(t *testing.T) {
 			if _, err := conn.Write(frame(kindClientEvidence, uint32(len(tt.body)), tt.body)); err != nil {
 				t.Fatal(err)
 			}
-			err := readFrame(conn, kindAccept, &accept{})
+			err := readFrame(conn, kindAccept, &acceptFrame{})
 			wantRefusal(t, <-out, outcome{err: err}, tt.cause, tt.code)
 		})
 	}
@@ -243,7 +243,7 @@ func TestUnaskedEvidence(t *testing.T) {
 	if err := writeFrame(conn, kindClientEvidence, evidenceFrame{Quote: []byte{1}}); err != nil {
 		t.Fatal(err)
 	}
-	err := readFrame(conn, kindAccept, &accept{})
+	err := readFrame(conn, kindAccept, &acceptFrame{})
 	wantRefusal(t, <-out, outcome{err: err}, ErrFrame, CodeFrame)
 }
 
@@ -252,15 +252,15 @@ func TestRefusalIsCleaned(t *testing.T) {
 	t.Parallel()
 	var wire bytes.Buffer
 	message := "no\x1b]0;title\a\n" + strings.Repeat("x", 3000)
-	if err := writeFrame(&wire, kindRefuse, refuse{Code: "Bad Code!", Message: message}); err != nil {
+	if err := writeFrame(&wire, kindRefuse, refusalFrame{Code: "Bad Code!", Message: message}); err != nil {
 		t.Fatal(err)
 	}
-	err := readFrame(&wire, kindAccept, &accept{})
+	err := readFrame(&wire, kindAccept, &acceptFrame{})
 	r, ok := errors.AsType[*RefusedError](err)
 	if !ok || r.Code != CodeInternal || len(r.Message) != maxMessage || strings.ContainsAny(r.Message, "\x1b\a\n") {
 		t.Fatalf("got %#v", err)
 	}
-	if got := clean(strings.Repeat("é", 10), 5); got != "éé" {
+	if got := sanitizeText(strings.Repeat("é", 10), 5); got != "éé" {
 		t.Errorf("a bounded message is cut inside a character: %q", got)
 	}
 }
@@ -306,7 +306,7 @@ func TestSilentPeer(t *testing.T) {
 				want = DefaultTLSTimeout
 			}
 			start := time.Now()
-			_, err := runFresh(context.Background(), near, cfg, role)
+			_, err := runWithNewLeaf(context.Background(), near, cfg, role)
 			if !errors.Is(err, ErrTimeout) {
 				t.Errorf("%s: got %v, want ErrTimeout", role, err)
 			}
