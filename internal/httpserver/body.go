@@ -9,63 +9,63 @@ import (
 	"time"
 )
 
-// Pace is how slow a client may be: it has Grace, and a second more for each Rate bytes.
+// Pace is the minimum transfer speed of a client. A transfer may take Grace, plus one second for every Rate bytes.
 type Pace struct {
 	Grace time.Duration
 	Rate  int64 // bytes per second
 }
 
-// Time returns how long so many bytes may take.
+// Time returns the time allowed for transferring the given number of bytes.
 func (p Pace) Time(bytes int64) time.Duration {
 	return p.Grace + time.Duration(float64(bytes)/float64(p.Rate)*float64(time.Second))
 }
 
-// Body returns the body of a request, which ends with os.ErrDeadlineExceeded if it comes more slowly.
+// Body returns the request's body. Reading it fails with os.ErrDeadlineExceeded if the client is slower than p.
 func (p Pace) Body(w http.ResponseWriter, r *http.Request) io.ReadCloser {
 	start := time.Now()
 	until := func(bytes int64) time.Time { return start.Add(p.Time(bytes)) }
-	if b, ok := r.Body.(*body); ok { // it has one deadline, and this is the stricter one
-		b.until = until
+	if b, ok := r.Body.(*deadlineBody); ok { // a connection has one read deadline, so replace the stall timeout with this stricter one
+		b.deadlineFor = until
 		return b
 	}
-	return &body{ReadCloser: r.Body, deadline: http.NewResponseController(w).SetReadDeadline, until: until}
+	return &deadlineBody{ReadCloser: r.Body, setDeadline: http.NewResponseController(w).SetReadDeadline, deadlineFor: until}
 }
 
-// moving bounds the time in which a body does not go on.
-func moving(h http.Handler) http.Handler {
+// withBodyStallTimeout makes reading a request's body fail if it makes no progress for Stall.
+func withBodyStallTimeout(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.ContentLength != 0 {
-			b := &body{
-				ReadCloser: r.Body, deadline: http.NewResponseController(w).SetReadDeadline,
-				until: func(int64) time.Time { return time.Now().Add(Stall) },
+			b := &deadlineBody{
+				ReadCloser: r.Body, setDeadline: http.NewResponseController(w).SetReadDeadline,
+				deadlineFor: func(int64) time.Time { return time.Now().Add(Stall) },
 			}
-			_ = b.deadline(b.until(0)) // for a handler that does not read it: the server does
-			r.Body = b                 // the request stays the same one, whose files the server removes
+			_ = b.setDeadline(b.deadlineFor(0)) // if the handler does not read the body, the server drains it
+			r.Body = b                          // do not clone r: the server removes the temporary files of the original request
 		}
 		h.ServeHTTP(w, r)
 	})
 }
 
-// body is a request's body with a deadline that each read moves.
-type body struct {
+// deadlineBody is a request body that extends its read deadline before each read.
+type deadlineBody struct {
 	io.ReadCloser
-	deadline func(time.Time) error
-	until    func(bytes int64) time.Time // from what was read, with what is to come
-	read     int64
-	ended    bool
+	setDeadline func(time.Time) error
+	deadlineFor func(bytes int64) time.Time // takes the bytes read so far, plus the size of the next read
+	read        int64
+	sawEOF      bool
 }
 
-func (b *body) Read(p []byte) (int, error) {
-	if b.ended {
+func (b *deadlineBody) Read(p []byte) (int, error) {
+	if b.sawEOF {
 		return 0, io.EOF
 	}
-	_ = b.deadline(b.until(b.read + int64(len(p)))) // writers without deadlines are those of tests
+	_ = b.setDeadline(b.deadlineFor(b.read + int64(len(p)))) // only the ResponseWriters of tests lack deadlines
 	n, err := b.ReadCloser.Read(p)
 	b.read += int64(n)
 	if errors.Is(err, io.EOF) {
-		// The connection is now watched for the client going away, which must not end with the body's deadline.
-		b.ended = true
-		_ = b.deadline(time.Time{})
+		// net/http now reads in the background to detect a disconnect. The body's deadline must not apply to that read.
+		b.sawEOF = true
+		_ = b.setDeadline(time.Time{})
 	}
 	return n, err
 }
@@ -78,25 +78,25 @@ var (
 	ErrNoRoom   = errors.New("the bodies of other requests take the room")
 )
 
-// Own is how many bytes of a body ReadBody reads before it asks for room.
+// Own is how many bytes of a body ReadBody reads without reserving memory.
 const Own = 64 << 10
 
-// ReadBody reads a body of up to so many bytes. Memory is taken as the bytes arrive: that a client announces them takes nothing. If
-// reserve is there, it is asked for all that exceeds Own.
-func ReadBody(w http.ResponseWriter, r *http.Request, most int64, reserve func(more int64) bool) ([]byte, error) {
-	return ReadBounded(http.MaxBytesReader(w, r.Body, most), r.ContentLength, most, reserve)
+// ReadBody reads a body of at most limit bytes. It allocates memory as the data arrives, so a large Content-Length
+// alone reserves nothing. If reserve is not nil, it must approve all memory beyond Own.
+func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, reserve func(more int64) bool) ([]byte, error) {
+	return ReadBounded(http.MaxBytesReader(w, r.Body, limit), r.ContentLength, limit, reserve)
 }
 
-// ReadBounded is ReadBody for a reader that ends with the body. A negative length is not known.
-func ReadBounded(from io.Reader, length, most int64, reserve func(more int64) bool) ([]byte, error) {
-	if length > most {
-		return nil, fmt.Errorf("%w: it has %d bytes of %d", ErrTooLarge, length, most)
+// ReadBounded is like ReadBody, for a reader that ends where the body ends. A negative length means that the length is unknown.
+func ReadBounded(from io.Reader, length, limit int64, reserve func(more int64) bool) ([]byte, error) {
+	if length > limit {
+		return nil, fmt.Errorf("%w: it has %d bytes of %d", ErrTooLarge, length, limit)
 	}
-	expected := most
+	expected := limit
 	if length >= 0 {
 		expected = length
 	}
-	raw := make([]byte, 0, min(expected+1, Own)) // one more than there is shows the end
+	raw := make([]byte, 0, min(expected+1, Own)) // the extra byte lets Read report EOF without growing the buffer
 	for {
 		if len(raw) == cap(raw) {
 			size := min(max(expected, int64(len(raw))+1), 2*int64(cap(raw)))
@@ -113,7 +113,7 @@ func ReadBounded(from io.Reader, length, most int64, reserve func(more int64) bo
 		case errors.Is(err, io.EOF):
 			return raw, nil
 		case large:
-			return nil, fmt.Errorf("%w: it has more than %d bytes", ErrTooLarge, most)
+			return nil, fmt.Errorf("%w: it has more than %d bytes", ErrTooLarge, limit)
 		case errors.Is(err, os.ErrDeadlineExceeded):
 			return nil, ErrSlow
 		default:

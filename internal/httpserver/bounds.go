@@ -9,25 +9,25 @@ import (
 	"time"
 )
 
-// Bounds is what clients may take of a listener. Zero fields have the defaults in brackets. A source is an address, or a /64 network of
-// IPv6, which is what one machine gets.
+// Bounds limits the clients of a listener. Zero fields have the defaults in brackets. A source is an IPv4 address, or
+// an IPv6 /64, which is what one machine usually gets.
 type Bounds struct {
 	Conns     int // connections at once [1024]
 	PerSource int // connections of one source at once; a load balancer is one source [no bound]
-	// Rate bounds the new connections of a source in a second, and its requests, and Burst those at a time. Programs on this machine have no
-	// such bound, because a proxy is one. [none]
+	// Rate limits the new connections and requests of one source per second, and Burst is the burst size. Loopback clients
+	// are exempt, because they may be a proxy. [no limit]
 	Rate, Burst int
 }
 
 const defaultConns = 1024
 
-// tellAgain is the time between two lines of the log about refused connections.
-const tellAgain = time.Minute
+// logInterval is the minimum time between two log lines about refused or evicted connections.
+const logInterval = time.Minute
 
-// Listen bounds the connections of a listener. Clients have to take what is written to them; see Stall.
-func (b Bounds) Listen(l net.Listener, log *slog.Logger) net.Listener { return b.listen(l, log) }
+// Listen applies the limits to a listener. Writes to a client that stops reading time out; see Stall.
+func (b Bounds) Listen(l net.Listener, log *slog.Logger) net.Listener { return b.newListener(l, log) }
 
-// Use is how much of a listener's Bounds is taken.
+// Use reports a listener's usage of its Bounds.
 type Use struct {
 	Open, BusiestSource int // connections now
 	Refused             int // since the start
@@ -35,7 +35,7 @@ type Use struct {
 
 // ListenCounted is like Listen, and also returns a function that reports the listener's use.
 func (b Bounds) ListenCounted(inner net.Listener, log *slog.Logger) (net.Listener, func() Use) {
-	l := b.listen(inner, log)
+	l := b.newListener(inner, log)
 	return l, func() Use {
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -47,47 +47,47 @@ func (b Bounds) ListenCounted(inner net.Listener, log *slog.Logger) (net.Listene
 	}
 }
 
-func (b Bounds) listen(l net.Listener, log *slog.Logger) *listener {
+func (b Bounds) newListener(l net.Listener, log *slog.Logger) *limitedListener {
 	b.Conns = cmp.Or(b.Conns, defaultConns)
 	b.PerSource = cmp.Or(b.PerSource, b.Conns)
-	bounded := &listener{Listener: l, bounds: b, log: log, sources: map[netip.Addr]int{}}
+	bounded := &limitedListener{Listener: l, bounds: b, log: log, sources: map[netip.Addr]int{}}
 	if b.Rate > 0 {
-		bounded.paces = &paces{bounds: b}
+		bounded.rateLimiter = &sourceRateLimiter{bounds: b}
 	}
 	return bounded
 }
 
-type listener struct {
+type limitedListener struct {
 	net.Listener
-	bounds Bounds
-	paces  *paces // nil: however often somebody comes
-	log    *slog.Logger
+	bounds      Bounds
+	rateLimiter *sourceRateLimiter // nil if there is no rate limit
+	log         *slog.Logger
 
-	mu      sync.Mutex
-	open    int
-	sources map[netip.Addr]int
-	refused int // since told
-	logged  int // refused before that
-	told    time.Time
+	mu       sync.Mutex
+	open     int
+	sources  map[netip.Addr]int
+	refused  int // connections refused since loggedAt
+	logged   int // refused before that
+	loggedAt time.Time
 }
 
 // Accept implements net.Listener.
-func (l *listener) Accept() (net.Conn, error) {
+func (l *limitedListener) Accept() (net.Conn, error) {
 	for {
 		accepted, err := l.Listener.Accept()
 		if err != nil {
 			return nil, err
 		}
 		from := sourceOf(accepted.RemoteAddr().String())
-		if (l.paces == nil || l.paces.allow(from)) && l.enter(from) {
-			return &conn{Conn: accepted, leave: sync.OnceFunc(func() { l.leave(from) })}, nil
+		if (l.rateLimiter == nil || l.rateLimiter.allowSource(from)) && l.acquireSlot(from) {
+			return &limitedConn{Conn: accepted, releaseSlot: sync.OnceFunc(func() { l.releaseSlot(from) })}, nil
 		}
 		_ = accepted.Close()
-		l.tell(from)
+		l.logRefusal(from)
 	}
 }
 
-// sourceOf reads an address with a port. All that have none count as one.
+// sourceOf returns the source of an IP address with a port. All other addresses count as one source.
 func sourceOf(address string) netip.Addr {
 	at, err := netip.ParseAddrPort(address)
 	if err != nil {
@@ -102,7 +102,7 @@ func sourceOf(address string) netip.Addr {
 	return from
 }
 
-func (l *listener) enter(from netip.Addr) bool {
+func (l *limitedListener) acquireSlot(from netip.Addr) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.open >= l.bounds.Conns || l.sources[from] >= l.bounds.PerSource {
@@ -113,7 +113,7 @@ func (l *listener) enter(from netip.Addr) bool {
 	return true
 }
 
-func (l *listener) leave(from netip.Addr) {
+func (l *limitedListener) releaseSlot(from netip.Addr) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.open--
@@ -122,48 +122,48 @@ func (l *listener) leave(from netip.Addr) {
 	}
 }
 
-// tell writes one line for all connections that were refused within a minute.
-func (l *listener) tell(from netip.Addr) {
+// logRefusal counts a refused connection, and logs a summary at most once per logInterval.
+func (l *limitedListener) logRefusal(from netip.Addr) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.refused++
-	if now := time.Now(); now.Sub(l.told) >= tellAgain {
+	if now := time.Now(); now.Sub(l.loggedAt) >= logInterval {
 		l.log.Warn("connections are refused: there are too many", "refused", l.refused, "open", l.open, "last_from", from.String(), "open_from_there", l.sources[from])
-		l.logged, l.refused, l.told = l.logged+l.refused, 0, now
+		l.logged, l.refused, l.loggedAt = l.logged+l.refused, 0, now
 	}
 }
 
-// Stall is how long a client may take nothing of what is written to it, and send nothing of a body that is read.
+// Stall is how long a client may make no progress in reading a response or sending a body.
 const Stall = 30 * time.Second
 
-// part is how much a client has to take within Stall.
-const part = 64 << 10
+// writeChunkSize is how many bytes a client must read within Stall.
+const writeChunkSize = 64 << 10
 
-// conn gives its place back when it is closed, and ends with clients who do not read.
-type conn struct {
+// limitedConn releases its slot in the listener when it is closed. Its writes time out if the client stops reading.
+type limitedConn struct {
 	net.Conn
-	leave  func()
-	header *headerMeter // set by Guard before the first read; may be nil
+	releaseSlot func()
+	header      *headerMeter // set by Guard before the first read; may be nil
 
-	mu    sync.Mutex
-	until time.Time // what the server has set
+	mu            sync.Mutex
+	writeDeadline time.Time // as set by the server
 }
 
 // Read implements net.Conn.
-func (c *conn) Read(p []byte) (int, error) {
+func (c *limitedConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	c.header.count(p[:n])
+	c.header.countRead(p[:n])
 	return n, err
 }
 
 // Close implements net.Conn.
-func (c *conn) Close() error {
-	defer c.leave()
+func (c *limitedConn) Close() error {
+	defer c.releaseSlot()
 	return c.Conn.Close()
 }
 
-// CloseWrite lets a client read the last answer although the server does not read on. See net.TCPConn.
-func (c *conn) CloseWrite() error {
+// CloseWrite lets a client read the last response even if the server has not read the whole request. See net.TCPConn.
+func (c *limitedConn) CloseWrite() error {
 	if tcp, ok := c.Conn.(interface{ CloseWrite() error }); ok {
 		return tcp.CloseWrite()
 	}
@@ -171,26 +171,26 @@ func (c *conn) CloseWrite() error {
 }
 
 // SetDeadline implements net.Conn.
-func (c *conn) SetDeadline(t time.Time) error {
+func (c *limitedConn) SetDeadline(t time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.until = t
+	c.writeDeadline = t
 	return c.Conn.SetDeadline(t)
 }
 
 // SetWriteDeadline implements net.Conn.
-func (c *conn) SetWriteDeadline(t time.Time) error {
+func (c *limitedConn) SetWriteDeadline(t time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.until = t
+	c.writeDeadline = t
 	return c.Conn.SetWriteDeadline(t)
 }
 
 // Write implements net.Conn.
-func (c *conn) Write(p []byte) (written int, err error) {
+func (c *limitedConn) Write(p []byte) (written int, err error) {
 	for {
-		n := min(len(p)-written, part)
-		if err := c.hurry(); err != nil {
+		n := min(len(p)-written, writeChunkSize)
+		if err := c.setChunkDeadline(); err != nil {
 			return written, err
 		}
 		n, err = c.Conn.Write(p[written : written+n])
@@ -200,13 +200,13 @@ func (c *conn) Write(p []byte) (written int, err error) {
 	}
 }
 
-// hurry sets the deadline for a part: the server's own one, if that is earlier.
-func (c *conn) hurry() error {
+// setChunkDeadline sets the deadline for writing one chunk: Stall from now, or the server's own deadline if that is earlier.
+func (c *limitedConn) setChunkDeadline() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	until := time.Now().Add(Stall)
-	if !c.until.IsZero() && c.until.Before(until) {
-		until = c.until
+	if !c.writeDeadline.IsZero() && c.writeDeadline.Before(until) {
+		until = c.writeDeadline
 	}
 	return c.Conn.SetWriteDeadline(until)
 }

@@ -2,17 +2,18 @@
 //
 //	err := httpserver.Server{Handler: h, Log: log}.Serve(ctx, listener)
 //
-// The server runs until ctx ends. Then it takes no more requests, and those in progress have a moment to finish. What clients can take
-// is bounded without any setting:
+// The server runs until ctx ends. It then stops accepting requests, and gives those in progress a grace period. These
+// limits apply without any configuration:
 //
-//   - All clients share a [Room], which bounds their connections and the memory of their requests and answers. A full room closes a
-//     connection of the source that has most of it, so a newcomer is always let in. The log says once a minute how many were closed.
-//   - A header has a size, and 10 seconds.
-//   - Each part of a body has to come, and each part of an answer has to be taken, within [Stall]. So a call or a stream may last for
-//     hours, and a client that has stopped may not. [Pace] is stricter, and [Server.Read] and [Server.Write] bound whole requests.
-//   - A connection without a request ends after a while.
+//   - All clients share a [Room], a capacity limit on their connections and on the memory of their requests and
+//     responses. At the limit, the server evicts a connection of the source that uses the most, so a new client is
+//     always accepted. Evictions are logged once a minute.
+//   - A request header has a maximum size, and must arrive within 10 seconds.
+//   - Request bodies and responses must make progress within [Stall]. A stream may therefore last for hours, while a
+//     stalled client is disconnected. [Pace] is stricter, and [Server.Read] and [Server.Write] limit whole requests.
+//   - Idle connections time out.
 //
-// [Refuse] writes a refusal as RFC 9457 wants it, and [ReadBody] reads a body that has a bound.
+// [Refuse] writes an RFC 9457 error response, and [ReadBody] reads a body with a size limit.
 //
-// Connections wait without a thread, so all of this works in an EGo enclave, which has 30 threads and no signals.
+// Waiting connections occupy no thread, so all of this works in an EGo enclave, which has 30 threads and no signals.
 package httpserver

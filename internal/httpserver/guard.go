@@ -22,15 +22,16 @@ func GuestOf(ctx context.Context) *Guest {
 
 const (
 	requestBytes = 32 << 10 // for the stack and the buffers of a request
-	lineBytes    = 128      // what a line of a header takes in its map, beside its text
-	readAhead    = 4 << 10  // net/http reads so much beyond the end of a request
+	lineBytes    = 128      // map overhead of one header line
+	readAhead    = 4 << 10  // how far net/http may read beyond the end of a request
 )
 
-// Guard puts each connection of s into the room that roomOf chooses by the connection's context, or into none for nil. Requests count with
-// their headers and bodies, and answers until they are sent. It returns s.
+// Guard charges each connection of s to the Room that roomOf selects from the connection's context. If that is nil, the
+// connection is not limited. Request headers and bodies count against the memory limit, and so do responses until they
+// are sent. Guard returns s.
 //
-// Unfinished headers count only on plain connections of Bounds.Listen. Above TLS, keep s.MaxHeaderBytes small: a header of short lines
-// takes 15 times its size.
+// Incomplete headers are counted only on plain connections from Bounds.Listen. With TLS, keep s.MaxHeaderBytes small,
+// because a header of short lines takes 15 times its size in memory.
 func Guard(s *http.Server, roomOf func(context.Context) *Room) *http.Server {
 	var guests sync.Map // by net.Conn
 	connContext, connState, handler := s.ConnContext, s.ConnState, s.Handler
@@ -44,7 +45,7 @@ func Guard(s *http.Server, roomOf func(context.Context) *Room) *http.Server {
 		}
 		g := room.Enter(c)
 		guests.Store(c, g)
-		if plain, ok := c.(*conn); ok {
+		if plain, ok := c.(*limitedConn); ok {
 			plain.header = &headerMeter{guest: g, waiting: true}
 		}
 		return context.WithValue(ctx, guestKey{}, g)
@@ -52,8 +53,8 @@ func Guard(s *http.Server, roomOf func(context.Context) *Room) *http.Server {
 	s.ConnState = func(c net.Conn, state http.ConnState) {
 		if g, ok := guests.Load(c); ok {
 			g.(*Guest).idle.Store(state == http.StateIdle)
-			if plain, ok := c.(*conn); ok && state != http.StateNew {
-				plain.header.await(state == http.StateIdle)
+			if plain, ok := c.(*limitedConn); ok && state != http.StateNew {
+				plain.header.setAwaitingHeader(state == http.StateIdle)
 			}
 			if state == http.StateClosed || state == http.StateHijacked {
 				guests.Delete(c)
@@ -66,7 +67,7 @@ func Guard(s *http.Server, roomOf func(context.Context) *Room) *http.Server {
 	}
 	s.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if g := GuestOf(r.Context()); g.Bounded() {
-			g.serve(handler, w, r)
+			g.serveMetered(handler, w, r)
 			return
 		}
 		handler.ServeHTTP(w, r)
@@ -74,18 +75,19 @@ func Guard(s *http.Server, roomOf func(context.Context) *Room) *http.Server {
 	return s
 }
 
-// headerMeter counts a header of HTTP/1 while it arrives. net/http parses it line by line, before any handler runs.
+// headerMeter accounts for the memory of an HTTP/1 header while it arrives. net/http parses it line by line, before any
+// handler runs.
 type headerMeter struct {
 	guest *Guest
 
-	mu      sync.Mutex
-	waiting bool // for the end of a header
-	taken   int
-	last    int // the cost of the last read, whose end may be the start of the next header
+	mu           sync.Mutex
+	waiting      bool // for the end of a header
+	reserved     int
+	lastReadCost int // the cost of the last read, whose end may be the start of the next header
 }
 
-// count is told all bytes that were read. A nil meter counts nothing.
-func (m *headerMeter) count(read []byte) {
+// countRead must be called with all bytes read from the connection. It does nothing on a nil meter.
+func (m *headerMeter) countRead(read []byte) {
 	if m == nil {
 		return
 	}
@@ -94,26 +96,26 @@ func (m *headerMeter) count(read []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if len(read) > 1 { // net/http reads one byte to notice the end of a connection
-		m.last = cost
+		m.lastReadCost = cost
 	}
 	if m.waiting {
-		m.taken += cost
+		m.reserved += cost
 		m.guest.Take(cost)
 	}
 }
 
-// await begins or ends the wait for a header.
-func (m *headerMeter) await(waiting bool) {
+// setAwaitingHeader releases the memory of the previous header, and starts or stops counting the next one.
+func (m *headerMeter) setAwaitingHeader(waiting bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.guest.Give(m.taken)
-	if m.waiting, m.taken = waiting, 0; waiting {
-		m.taken = m.last
-		m.guest.Take(m.taken)
+	m.guest.Give(m.reserved)
+	if m.waiting, m.reserved = waiting, 0; waiting {
+		m.reserved = m.lastReadCost
+		m.guest.Take(m.reserved)
 	}
 }
 
-// requestSize is the memory that a request takes before its answer.
+// requestSize estimates the memory of a request, excluding its response.
 func (g *Guest) requestSize(r *http.Request) int {
 	body := int64(cmp.Or(g.room.Body, Own))
 	if r.ContentLength >= 0 {
@@ -128,60 +130,63 @@ func (g *Guest) requestSize(r *http.Request) int {
 	return n
 }
 
-func (g *Guest) serve(h http.Handler, w http.ResponseWriter, r *http.Request) {
+func (g *Guest) serveMetered(h http.Handler, w http.ResponseWriter, r *http.Request) {
 	n := g.requestSize(r)
 	if !g.Take(n) {
 		panic(http.ErrAbortHandler)
 	}
 	defer g.Give(n)
-	counted := &guestWriter{ResponseWriter: w, guest: g}
-	if h.ServeHTTP(counted, r); counted.lost {
-		panic(http.ErrAbortHandler) // a part must not look like the whole answer
+	counted := &meteredWriter{ResponseWriter: w, guest: g}
+	if h.ServeHTTP(counted, r); counted.evicted {
+		panic(http.ErrAbortHandler) // a truncated response must not look complete
 	}
-	if r.ProtoMajor == 2 { // else the stream would wait for its client uncounted
+	if r.ProtoMajor == 2 { // otherwise the stream could wait for its client after its memory was released
 		counted.Flush()
 	}
 }
 
-// guestWriter counts an answer while the client is slow to read it. It has the optional methods that apps' handlers look for.
-type guestWriter struct {
+// meteredWriter counts a response against the memory limit while it is being written. It has the optional methods that
+// application handlers expect.
+type meteredWriter struct {
 	http.ResponseWriter
-	guest *Guest
-	lost  bool // the connection has lost its place
+	guest   *Guest
+	evicted bool // a write failed with errEvicted
 }
 
 // Write implements http.ResponseWriter.
-func (w *guestWriter) Write(b []byte) (int, error) {
-	n, err := w.guest.write(w.ResponseWriter, b)
-	w.lost = w.lost || err == errLostPlace
+func (w *meteredWriter) Write(b []byte) (int, error) {
+	n, err := w.guest.writeMetered(w.ResponseWriter, b)
+	w.evicted = w.evicted || err == errEvicted
 	return n, err
 }
 
-var errLostPlace = fmt.Errorf("%w: the room is full", net.ErrClosed)
+var errEvicted = fmt.Errorf("%w: the room is full", net.ErrClosed)
 
-// write counts an answer until it is written.
-func (g *Guest) write(w io.Writer, b []byte) (int, error) {
-	n := int(min(int64(len(b)), g.room.Bytes/4)) // an answer may be larger than the room
+// writeMetered counts b against the memory limit until it has been written.
+func (g *Guest) writeMetered(w io.Writer, b []byte) (int, error) {
+	n := int(min(int64(len(b)), g.room.Bytes/4)) // capped, because a response may exceed the whole limit
 	if !g.Take(n) {
-		return 0, errLostPlace
+		return 0, errEvicted
 	}
 	defer g.Give(n)
 	return w.Write(b)
 }
 
 // Flush implements http.Flusher.
-func (w *guestWriter) Flush() { _ = w.FlushError() }
+func (w *meteredWriter) Flush() { _ = w.FlushError() }
 
 // FlushError is for http.ResponseController.
-func (w *guestWriter) FlushError() error { return http.NewResponseController(w.ResponseWriter).Flush() }
+func (w *meteredWriter) FlushError() error {
+	return http.NewResponseController(w.ResponseWriter).Flush()
+}
 
-// Hijack implements http.Hijacker. The connection leaves the room.
-func (w *guestWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
+// Hijack implements http.Hijacker. A hijacked connection no longer counts against its Room.
+func (w *meteredWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	return http.NewResponseController(w.ResponseWriter).Hijack()
 }
 
 // CloseNotify is deprecated in net/http, but routers still demand it for streams.
-func (w *guestWriter) CloseNotify() <-chan bool {
+func (w *meteredWriter) CloseNotify() <-chan bool {
 	if n, ok := w.ResponseWriter.(interface{ CloseNotify() <-chan bool }); ok {
 		return n.CloseNotify()
 	}
@@ -189,4 +194,4 @@ func (w *guestWriter) CloseNotify() <-chan bool {
 }
 
 // Unwrap is for http.ResponseController.
-func (w *guestWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+func (w *meteredWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

@@ -8,7 +8,7 @@ import (
 // ProblemType is the media type of a refusal (RFC 9457).
 const ProblemType = "application/problem+json"
 
-// Problem is the form of a refusal. Code says in one word, for programs, what Detail says to people.
+// Problem is the body of an error response. Code is for programs, and Detail is for people.
 type Problem struct {
 	Type   string `json:"type"`
 	Title  string `json:"title"`
@@ -17,22 +17,22 @@ type Problem struct {
 	Code   string `json:"code"`
 }
 
-// Refuse answers with a problem. Its type is the HTTP status.
+// Refuse writes an error response. Its type is "about:blank", which means that the HTTP status describes it.
 func Refuse[Code ~string](w http.ResponseWriter, status int, code Code, detail string) {
 	raw, err := json.Marshal(Problem{"about:blank", http.StatusText(status), status, detail, string(code)})
-	if err != nil { // cannot happen: it is a struct of texts
+	if err != nil { // cannot happen: the struct has only strings and an int
 		raw = []byte("{}")
 	}
 	Write(w, status, ProblemType, append(raw, '\n'))
 }
 
-// Values of headers that never change. All answers share them, so nobody writes to them.
+// Constant header values. All responses share these slices, so they must not be modified.
 var (
 	noStore = []string{"no-store"}
 	noSniff = []string{"nosniff"}
 )
 
-// Write answers with a document that nobody keeps, nor takes for another kind.
+// Write sends a response with caching and content sniffing disabled.
 func Write(w http.ResponseWriter, status int, kind string, body []byte) {
 	h := w.Header()
 	h.Set("Content-Type", kind)

@@ -9,18 +9,19 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// maxPaces is how many sources are remembered, twice.
-const maxPaces = 4096
+// maxTrackedSources is the number of sources in each of a sourceRateLimiter's two generations.
+const maxTrackedSources = 4096
 
-// paces knows how often each source came of late. There are two halves: when the newer one is full, the older one is forgotten.
-type paces struct {
+// sourceRateLimiter keeps a token bucket for each recent source. To bound memory it has two generations, and drops the old one when
+// the new one is full.
+type sourceRateLimiter struct {
 	bounds   Bounds
 	mu       sync.Mutex
 	new, old map[netip.Addr]*rate.Limiter
 }
 
-// allow counts one more time. A program on this machine is the proxy, or the operator.
-func (p *paces) allow(from netip.Addr) bool {
+// allowSource takes a token from the source's bucket. Loopback clients are exempt, because they are a proxy or the operator.
+func (p *sourceRateLimiter) allowSource(from netip.Addr) bool {
 	if from.IsLoopback() {
 		return true
 	}
@@ -30,7 +31,7 @@ func (p *paces) allow(from netip.Addr) bool {
 		if pace = p.old[from]; pace == nil {
 			pace = rate.NewLimiter(rate.Limit(p.bounds.Rate), p.bounds.Burst)
 		}
-		if p.new == nil || len(p.new) >= maxPaces {
+		if p.new == nil || len(p.new) >= maxTrackedSources {
 			p.old, p.new = p.new, map[netip.Addr]*rate.Limiter{}
 		}
 		p.new[from] = pace
@@ -39,9 +40,9 @@ func (p *paces) allow(from netip.Addr) bool {
 	return pace.Allow()
 }
 
-func (p *paces) handler(h http.Handler) http.Handler {
+func (p *sourceRateLimiter) limitRequests(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !p.allow(sourceOf(r.RemoteAddr)) {
+		if !p.allowSource(sourceOf(r.RemoteAddr)) {
 			w.Header().Set("Retry-After", strconv.Itoa(max(p.bounds.Burst/p.bounds.Rate, 1)))
 			Refuse(w, http.StatusTooManyRequests, "busy", "too many requests from your address; ask again in some seconds")
 			return

@@ -14,8 +14,8 @@ func TestTooManyRequests(t *testing.T) {
 	t.Parallel()
 	const burst = 100
 	synctest.Test(t, func(t *testing.T) {
-		p := &paces{bounds: Bounds{Rate: 20, Burst: burst}}
-		h := p.handler(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+		p := &sourceRateLimiter{bounds: Bounds{Rate: 20, Burst: burst}}
+		h := p.limitRequests(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 		ask := func(from string) int {
 			r := httptest.NewRequest("GET", "/", nil)
 			r.RemoteAddr = from
@@ -56,10 +56,10 @@ func TestTooManyRequests(t *testing.T) {
 		if ask("192.0.2.1:1") != 200 {
 			t.Error("a client that has waited is not served")
 		}
-		for i := range 3 * maxPaces {
-			p.allow(netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)}))
+		for i := range 3 * maxTrackedSources {
+			p.allowSource(netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)}))
 		}
-		if n := len(p.new) + len(p.old); n > 2*maxPaces {
+		if n := len(p.new) + len(p.old); n > 2*maxTrackedSources {
 			t.Errorf("%d addresses are remembered", n)
 		}
 	})

@@ -11,12 +11,13 @@ import (
 // privateZones are reserved names: nobody can register a name in them.
 var privateZones = []string{".localhost", ".internal", ".local", ".home.arpa"}
 
-// RefuseRebinding protects a plain listener without a login from DNS rebinding: a web page points its own name at the listener's address,
-// and then reads the answers. Browsers must name the listener by its address, or by a name that strangers cannot have. Other programs,
-// such as Prometheus, may use any name. The paths in open answer everybody.
+// RefuseRebinding protects an unauthenticated plain HTTP listener from DNS rebinding, in which a web page points its
+// own name at the listener's address and then reads the responses. Browsers must use the listener's IP address, or a
+// name that an attacker cannot register. Other programs, such as Prometheus, may use any name. The paths in open are
+// exempt.
 func RefuseRebinding(next http.Handler, open ...string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if plainBrowser(r.Header) && publicName(r.Host) && !slices.Contains(open, r.URL.Path) {
+		if isPlainHTTPBrowser(r.Header) && isPublicName(r.Host) && !slices.Contains(open, r.URL.Path) {
 			Write(w, http.StatusMisdirectedRequest, "text/plain; charset=utf-8",
 				[]byte("in a browser, open this page by the server's IP address: a public name could be that of a hostile page\n"))
 			return
@@ -25,14 +26,14 @@ func RefuseRebinding(next http.Handler, open ...string) http.Handler {
 	})
 }
 
-// plainBrowser reports whether a browser has sent a request to a name without TLS. Browsers add Accept-Language to every request, and a
+// isPlainHTTPBrowser reports whether a browser has sent a request to a name without TLS. Browsers add Accept-Language to every request, and a
 // page can change it but not remove it. They send Sec-Fetch-Mode only over TLS or to loopback, and a page cannot add it. Node.js sends both.
-func plainBrowser(h http.Header) bool {
+func isPlainHTTPBrowser(h http.Header) bool {
 	return len(h.Values("Accept-Language")) > 0 && len(h.Values("Sec-Fetch-Mode")) == 0
 }
 
-// publicName reports whether a stranger could own the name in a Host header.
-func publicName(host string) bool {
+// isPublicName reports whether an attacker could own the name in a Host header.
+func isPublicName(host string) bool {
 	name := strings.ToLower((&url.URL{Host: host}).Hostname())
 	if _, err := netip.ParseAddr(name); err == nil {
 		return false

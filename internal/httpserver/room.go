@@ -9,41 +9,41 @@ import (
 	"time"
 )
 
-// Room bounds the connections of a class of clients, and the memory of their requests and answers, for all of them together. Several
-// servers may share it; see Guard.
+// Room is a capacity limit that a class of clients shares. It bounds their connections, and the memory of their
+// requests and responses. Several servers may share one Room; see Guard.
 //
-// A full room closes a connection of the source that has most of it. So a flood from a few addresses ends its own connections, and a
-// newcomer is always let in.
+// At the limit, it evicts a connection of the source that uses the most. A flood from a few addresses therefore closes
+// its own connections, and a new client is always accepted.
 type Room struct {
-	Name  string // of the clients, for the log
+	Name  string // describes the clients in the log
 	Conns int
 	Bytes int64
-	Each  int64 // more bytes for each connection, so that all of them can wait for an answer at one time
-	Body  int   // how much of each request's body counts; a handler that keeps more bounds the rest itself [Own]
+	Each  int64 // extra bytes per connection, so that all connections can wait for a response at once
+	Body  int   // bytes of each request body that count; a handler must limit any more itself [Own]
 	Log   *slog.Logger
 
-	mu      sync.Mutex
-	guests  map[*Guest]struct{}
-	taken   int64
-	entered uint64
-	evicted []net.Conn // until mu is unlocked
-	closed  int        // since told
-	told    time.Time
+	mu       sync.Mutex
+	guests   map[*Guest]struct{}
+	reserved int64
+	entered  uint64
+	evicted  []net.Conn // to be closed by unlockAndClose
+	closed   int        // evictions since loggedAt
+	loggedAt time.Time
 }
 
-// Guest is a connection in a Room. A nil Guest has no bounds.
+// Guest is one connection's account in a Room. A nil Guest has no limits.
 type Guest struct {
-	room   *Room
-	conn   net.Conn
-	source netip.Addr
-	number uint64      // in the order of arrival
-	taken  int64       // guarded by room.mu
-	gone   bool        // guarded by room.mu
-	idle   atomic.Bool // between two requests
-	known  atomic.Bool // see Exempt
+	room     *Room
+	conn     net.Conn
+	source   netip.Addr
+	sequence uint64      // in the order of arrival
+	reserved int64       // guarded by room.mu
+	removed  bool        // guarded by room.mu
+	idle     atomic.Bool // between two requests
+	exempt   atomic.Bool // see Exempt
 }
 
-// Enter lets a connection in, until Leave. If there are too many, one of the source with most connections is closed.
+// Enter counts a connection until Leave. At the limit, it evicts a connection of the source that has the most.
 func (r *Room) Enter(c net.Conn) *Guest {
 	g := &Guest{room: r, conn: c, source: sourceOf(c.RemoteAddr().String())}
 	r.mu.Lock()
@@ -55,25 +55,25 @@ func (r *Room) Enter(c net.Conn) *Guest {
 		r.evictHeaviest(func(*Guest) int64 { return 1 })
 	}
 	r.entered++
-	g.number, r.guests[g] = r.entered, struct{}{}
+	g.sequence, r.guests[g] = r.entered, struct{}{}
 	return g
 }
 
-// unlockAndClose closes the evicted connections before its caller goes on. Otherwise a flood could fill the listener with connections
-// that wait to be closed, and the listener would refuse newcomers.
+// unlockAndClose unlocks mu and closes the evicted connections synchronously. Otherwise a flood could fill the listener
+// with connections that are waiting to be closed, and the listener would refuse new clients.
 func (r *Room) unlockAndClose() {
 	evicted := r.evicted
 	r.evicted = nil
 	r.mu.Unlock()
 	for _, c := range evicted {
-		_ = belowTLS(c).Close()
+		_ = unwrapTLS(c).Close()
 	}
 }
 
-// belowTLS returns the connection below TLS or attested TLS. Their Close waits for a peer that does not read.
-func belowTLS(c net.Conn) net.Conn {
+// unwrapTLS returns the connection underneath TLS or attested TLS. Closing the TLS layer would block if the peer does not read.
+func unwrapTLS(c net.Conn) net.Conn {
 	if secure, ok := c.(interface{ NetConn() net.Conn }); ok {
-		return belowTLS(secure.NetConn())
+		return unwrapTLS(secure.NetConn())
 	}
 	return c
 }
@@ -95,7 +95,7 @@ func (r *Room) evictHeaviest(weight func(*Guest) int64) {
 		if x, y := a.idle.Load(), b.idle.Load(); x != y {
 			return x
 		}
-		return a.number < b.number
+		return a.sequence < b.sequence
 	}
 	var worst *Guest
 	for g := range r.guests {
@@ -106,44 +106,45 @@ func (r *Room) evictHeaviest(weight func(*Guest) int64) {
 	if worst == nil {
 		return
 	}
-	r.remove(worst)
+	r.removeGuest(worst)
 	r.evicted = append(r.evicted, worst.conn)
 	r.closed++
-	if now := time.Now(); now.Sub(r.told) >= tellAgain {
+	if now := time.Now(); now.Sub(r.loggedAt) >= logInterval {
 		r.Log.Warn("connections are closed: their room is full", "of", r.Name, "closed", r.closed, "last_from", worst.source.String())
-		r.closed, r.told = 0, now
+		r.closed, r.loggedAt = 0, now
 	}
 }
 
-// remove frees all that a guest has. The caller holds mu.
-func (r *Room) remove(g *Guest) {
+// removeGuest releases g's slot and memory. The caller holds mu.
+func (r *Room) removeGuest(g *Guest) {
 	delete(r.guests, g)
-	r.taken -= g.taken
-	g.taken, g.gone = 0, true
+	r.reserved -= g.reserved
+	g.reserved, g.removed = 0, true
 }
 
-// Leave frees the place and the bytes of a connection. It does not close it.
+// Leave releases the connection's slot and memory. It does not close the connection.
 func (g *Guest) Leave() {
 	if g == nil {
 		return
 	}
 	g.room.mu.Lock()
 	defer g.room.mu.Unlock()
-	g.room.remove(g)
+	g.room.removeGuest(g)
 }
 
-// Exempt takes a connection out of its room, for a client that has proved to be no stranger. It then has no bounds.
+// Exempt removes the Room's limits from a connection whose client has proved that it is authorised.
 func (g *Guest) Exempt() {
 	if g.Bounded() {
-		g.known.Store(true)
+		g.exempt.Store(true)
 		g.Leave()
 	}
 }
 
-// Bounded reports whether a room counts what the connection takes.
-func (g *Guest) Bounded() bool { return g != nil && !g.known.Load() }
+// Bounded reports whether the connection counts against a Room.
+func (g *Guest) Bounded() bool { return g != nil && !g.exempt.Load() }
 
-// Take counts n bytes until Give, or until the connection ends. False means that the connection has lost its place and is closed.
+// Take reserves n bytes until Give is called or the connection ends. It returns false if the connection has been
+// evicted and closed.
 func (g *Guest) Take(n int) bool {
 	if !g.Bounded() {
 		return true
@@ -151,26 +152,26 @@ func (g *Guest) Take(n int) bool {
 	r := g.room
 	r.mu.Lock()
 	defer r.unlockAndClose()
-	if g.gone {
-		return g.known.Load()
+	if g.removed {
+		return g.exempt.Load()
 	}
-	g.taken += int64(n)
-	r.taken += int64(n)
-	for r.taken > r.Bytes+r.Each*int64(len(r.guests)) {
-		r.evictHeaviest(func(g *Guest) int64 { return g.taken })
+	g.reserved += int64(n)
+	r.reserved += int64(n)
+	for r.reserved > r.Bytes+r.Each*int64(len(r.guests)) {
+		r.evictHeaviest(func(g *Guest) int64 { return g.reserved })
 	}
-	return !g.gone
+	return !g.removed
 }
 
-// Give returns bytes that were taken.
+// Give releases bytes that Take reserved.
 func (g *Guest) Give(n int) {
 	if !g.Bounded() {
 		return
 	}
 	g.room.mu.Lock()
 	defer g.room.mu.Unlock()
-	if !g.gone {
-		g.taken -= int64(n)
-		g.room.taken -= int64(n)
+	if !g.removed {
+		g.reserved -= int64(n)
+		g.room.reserved -= int64(n)
 	}
 }

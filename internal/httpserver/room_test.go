@@ -60,18 +60,18 @@ func TestAFullRoomClosesAtOnce(t *testing.T) {
 func TestAFullRoomClosesTheSourceWithMostBytes(t *testing.T) {
 	r := &Room{Conns: 9, Bytes: 100, Log: slog.New(slog.DiscardHandler)}
 	operator, small, large := r.Enter(visitorFrom("192.0.2.1")), r.Enter(visitorFrom("192.0.2.2")), r.Enter(visitorFrom("192.0.2.2"))
-	if !small.Take(30) || !large.Take(35) || !operator.Take(35) || r.taken != 100 {
-		t.Fatalf("the room has %d bytes taken, want 100", r.taken)
+	if !small.Take(30) || !large.Take(35) || !operator.Take(35) || r.reserved != 100 {
+		t.Fatalf("the room has %d bytes taken, want 100", r.reserved)
 	}
 	if !operator.Take(5) || large.Take(0) || !small.Take(0) {
 		t.Fatal("the wrong connection has lost its place")
 	}
 	large.Give(35) // they were freed with the connection
-	if r.taken != 70 {
-		t.Errorf("%d bytes are taken, want 70", r.taken)
+	if r.reserved != 70 {
+		t.Errorf("%d bytes are taken, want 70", r.reserved)
 	}
-	if operator.Take(101) || r.taken != 30 {
-		t.Errorf("after a request that is larger than the room, %d bytes are taken, want 30", r.taken)
+	if operator.Take(101) || r.reserved != 30 {
+		t.Errorf("after a request that is larger than the room, %d bytes are taken, want 30", r.reserved)
 	}
 }
 
@@ -81,8 +81,8 @@ func TestAnExemptGuestTakesNothing(t *testing.T) {
 	app.Take(60)
 	app.Exempt()
 	stranger := r.Enter(visitorFrom("192.0.2.1"))
-	if app.Give(60); !stranger.Take(100) || !app.Take(1000) || r.taken != 100 || r.closed != 0 || !r.told.IsZero() {
-		t.Errorf("%d bytes are taken, want 100; or a connection was closed", r.taken)
+	if app.Give(60); !stranger.Take(100) || !app.Take(1000) || r.reserved != 100 || r.closed != 0 || !r.loggedAt.IsZero() {
+		t.Errorf("%d bytes are taken, want 100; or a connection was closed", r.reserved)
 	}
 }
 
@@ -92,7 +92,7 @@ func TestARoomGrowsWithItsGuests(t *testing.T) {
 		r.Enter(visitorFrom("192.0.2.1")).Take(10)
 	}
 	if greedy := r.Enter(visitorFrom("192.0.2.1")); !greedy.Take(110) || greedy.Take(1) || len(r.guests) != 50 {
-		t.Errorf("%d guests have %d bytes", len(r.guests), r.taken)
+		t.Errorf("%d guests have %d bytes", len(r.guests), r.reserved)
 	}
 }
 
@@ -100,7 +100,7 @@ func TestGuardCountsRequestsUntilTheirEnd(t *testing.T) {
 	r := &Room{Conns: 9, Bytes: 1 << 20, Log: slog.New(slog.DiscardHandler)}
 	var during int64
 	s := Guard(&http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		during = r.taken
+		during = r.reserved
 		_, _ = w.Write([]byte("answer"))
 	})}, func(context.Context) *Room { return r })
 	c := visitorFrom("192.0.2.1")
@@ -108,8 +108,8 @@ func TestGuardCountsRequestsUntilTheirEnd(t *testing.T) {
 	for length, want := range map[int64]int64{0: requestBytes, 7: requestBytes + 7, -1: requestBytes + Own, 1 << 40: requestBytes + Own} {
 		req := httptest.NewRequestWithContext(ctx, http.MethodPost, "/", nil)
 		req.ContentLength = length
-		if s.Handler.ServeHTTP(httptest.NewRecorder(), req); during != want+int64(len("/")) || r.taken != 0 {
-			t.Errorf("a body of %d bytes took %d and left %d, want %d and 0", length, during, r.taken, want)
+		if s.Handler.ServeHTTP(httptest.NewRecorder(), req); during != want+int64(len("/")) || r.reserved != 0 {
+			t.Errorf("a body of %d bytes took %d and left %d, want %d and 0", length, during, r.reserved, want)
 		}
 	}
 	if s.ConnState(c, http.StateClosed); len(r.guests) != 0 {

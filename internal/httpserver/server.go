@@ -12,48 +12,48 @@ import (
 )
 
 const (
-	headerTime = 10 * time.Second // for a header, and for a TLS handshake
-	idleTime   = 2 * time.Minute  // longer than the 60 s of usual load balancers, whose request would cross the close
-	endTime    = 10 * time.Second // a confidential function may run for five
-	maxHeader  = 32 << 10         // bytes, as common proxies pass them on
+	headerTimeout   = 10 * time.Second // for a header, and for a TLS handshake
+	idleTimeout     = 2 * time.Minute  // longer than the usual 60 s of load balancers, so that their requests do not race with the close
+	shutdownTimeout = 10 * time.Second // a confidential function may run for five seconds
+	maxHeader       = 32 << 10         // bytes; what common proxies allow
 )
 
-// Server says what is served, and to whom. Handler and Log are required.
+// Server configures an HTTP server. Handler and Log are required.
 type Server struct {
 	Handler http.Handler
 	Log     *slog.Logger
-	// Quiet writes what clients do wrong on the level Debug: strangers shall not fill the log.
+	// Quiet logs client errors at level Debug, so that unauthenticated clients cannot fill the log.
 	Quiet  bool
 	Bounds Bounds
-	// Memory is the bytes of the server's Room [32 MiB, and 32 KiB for each of Bounds.Conns].
+	// Memory is the memory limit of the server's Room, in bytes [32 MiB, plus 32 KiB for each of Bounds.Conns].
 	Memory int64
 	Header int         // bytes of a request's header [32 KiB]
 	TLS    *tls.Config // nil: plain HTTP
-	// Read bounds a request from its first byte to the end of its body, and Write from the end of its header to that of the answer. Zero
-	// means that both may last as long as they go on; see Stall.
+	// Read limits the time from a request's first byte to the end of its body. Write limits the time from the end of its
+	// header to the end of the response. Zero means no limit as long as the transfer makes progress; see Stall.
 	Read, Write time.Duration
-	Idle        time.Duration // of a connection between two requests [2 min]
-	// Ending is called when no more requests are taken. It ends those that wait for something.
+	Idle        time.Duration // timeout between two requests on a connection [2 min]
+	// Ending is called when shutdown begins. It should end requests that are waiting for something.
 	Ending func()
-	// AtOnce gives requests in progress no time at the end: nobody needs them any more.
+	// AtOnce cancels requests in progress at shutdown, without a grace period.
 	AtOnce bool
 	// Upgrades lets handlers call Upgrade. Bounds.Rate does not count the requests of an upgraded connection.
 	Upgrades *Upgrades
 }
 
-// NewWithoutRoom returns the server for attested connections, whose room depends on their evidence. Give it to Guard, and wrap the
-// listener below with Bounds.Listen. All other servers use Serve.
+// NewWithoutRoom returns a server for attested connections, whose Room depends on their evidence. Pass it to Guard, and
+// wrap the underlying listener with Bounds.Listen. All other servers use Serve.
 func (s Server) NewWithoutRoom() *http.Server {
 	faults := slog.LevelWarn
 	if s.Quiet {
 		faults = slog.LevelDebug
 	}
 	server := &http.Server{
-		Handler: s.Handler, ReadHeaderTimeout: headerTime, ReadTimeout: s.Read, WriteTimeout: s.Write, IdleTimeout: cmp.Or(s.Idle, idleTime),
+		Handler: s.Handler, ReadHeaderTimeout: headerTimeout, ReadTimeout: s.Read, WriteTimeout: s.Write, IdleTimeout: cmp.Or(s.Idle, idleTimeout),
 		MaxHeaderBytes: cmp.Or(s.Header, maxHeader), ErrorLog: slog.NewLogLogger(s.Log.Handler(), faults),
 	}
 	if s.Read == 0 {
-		server.Handler = moving(s.Handler)
+		server.Handler = withBodyStallTimeout(s.Handler)
 	}
 	if s.Ending != nil {
 		server.RegisterOnShutdown(s.Ending)
@@ -65,15 +65,15 @@ func (s Server) NewWithoutRoom() *http.Server {
 func (s Server) Serve(ctx context.Context, l net.Listener) error {
 	room := &Room{Name: "clients of " + l.Addr().String(), Conns: cmp.Or(s.Bounds.Conns, defaultConns), Log: s.Log}
 	room.Bytes = cmp.Or(s.Memory, 32<<20+int64(room.Conns)*requestBytes)
-	s.Bounds.Conns = 2 * room.Conns // the room makes place for newcomers; this bounds connections that are hijacked or closing
-	bounded := s.Bounds.listen(l, s.Log)
-	if bounded.paces != nil {
-		s.Handler = bounded.paces.handler(s.Handler)
+	s.Bounds.Conns = 2 * room.Conns // the Room evicts to admit new clients; this limit covers hijacked and closing connections
+	bounded := s.Bounds.newListener(l, s.Log)
+	if bounded.rateLimiter != nil {
+		s.Handler = bounded.rateLimiter.limitRequests(s.Handler)
 	}
 	if l = bounded; s.TLS != nil {
 		l = tls.NewListener(l, s.TLS)
 	}
-	server, within := Guard(s.NewWithoutRoom(), func(context.Context) *Room { return room }), endTime
+	server, within := Guard(s.NewWithoutRoom(), func(context.Context) *Room { return room }), shutdownTimeout
 	if s.AtOnce {
 		server.BaseContext, within = func(net.Listener) context.Context { return ctx }, 0
 	}
@@ -84,7 +84,7 @@ func (s Server) Serve(ctx context.Context, l net.Listener) error {
 	}
 	stop := context.AfterFunc(ctx, func() { ended <- End(all, within) })
 	err := server.Serve(l)
-	if stop() { // it failed by itself
+	if stop() { // Serve failed before ctx ended
 		return errors.Join(err, all.Close())
 	}
 	if err := <-ended; err != nil {
@@ -99,7 +99,7 @@ type stoppable interface {
 	Close() error
 }
 
-// End takes no more requests, lets those in progress finish for a while, and then cuts them off.
+// End shuts s down gracefully, and closes the connections that are still active after the given time.
 func End(s stoppable, within time.Duration) error {
 	grace, cancel := context.WithTimeout(context.Background(), within)
 	defer cancel()

@@ -135,7 +135,7 @@ func TestThousandIdleConnections(t *testing.T) {
 		if lines := strings.Count(log.String(), "\n"); lines != 1 {
 			t.Errorf("the log has %d lines, want 1:\n%s", lines, &log)
 		}
-		time.Sleep(headerTime)
+		time.Sleep(headerTimeout)
 		if synctest.Wait(); ended.Load() != defaultConns+99 {
 			t.Error("silent connections keep their places")
 		}
@@ -213,7 +213,7 @@ func TestEveryServerHasARoom(t *testing.T) {
 			synctest.Wait()
 			heavy := 0
 			for g := range room.Load().guests {
-				if g.taken >= 64_000 {
+				if g.reserved >= 64_000 {
 					heavy++
 				}
 			}
@@ -290,14 +290,14 @@ func TestSlowClientsEnd(t *testing.T) {
 		from, to  time.Duration
 		read, all time.Duration
 	}{
-		"silence":                 {from: headerTime, to: headerTime},
-		"half a header":           {say: "GET / HTTP/1.1\r\nHo", from: headerTime, to: headerTime},
+		"silence":                 {from: headerTimeout, to: headerTimeout},
+		"half a header":           {say: "GET / HTTP/1.1\r\nHo", from: headerTimeout, to: headerTimeout},
 		"half a body":             {say: fmt.Sprintf(post, ""), from: Stall, to: Stall + time.Second},
 		"half a body nobody read": {say: fmt.Sprintf(post, "short"), from: Stall, to: Stall + time.Second},
 		"half a body, a bound":    {say: fmt.Sprintf(post, ""), read: 5 * time.Second, from: 5 * time.Second, to: 6 * time.Second},
 		"a deaf client":           {say: "GET /large HTTP/1.1\r\nHost: a\r\n\r\n", deaf: true, from: Stall, to: Stall},
 		"a deaf client, a bound":  {say: "GET /large HTTP/1.1\r\nHost: a\r\n\r\n", deaf: true, all: 5 * time.Second, from: 5 * time.Second, to: 5 * time.Second},
-		"nothing more":            {say: get, from: idleTime, to: idleTime},
+		"nothing more":            {say: get, from: idleTimeout, to: idleTimeout},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -373,7 +373,7 @@ func TestLongCalls(t *testing.T) {
 // TestEnd: at the end a request in progress may finish, one that does not is cut off, and one that waits is woken.
 func TestEnd(t *testing.T) {
 	t.Parallel()
-	for path, want := range map[string]time.Duration{"/quick": time.Second, "/wakes": 0, "/stuck": endTime, "/stuck?at=once": 0} {
+	for path, want := range map[string]time.Duration{"/quick": time.Second, "/wakes": 0, "/stuck": shutdownTimeout, "/stuck?at=once": 0} {
 		synctest.Test(t, func(t *testing.T) {
 			ending := make(chan struct{})
 			l, stop := start(t, Server{Ending: func() { close(ending) }, AtOnce: path == "/stuck?at=once", Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

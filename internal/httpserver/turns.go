@@ -6,13 +6,14 @@ import (
 	"net/http"
 )
 
-// turns is how many answers InTurns makes at a time.
-const turns = 4
+// maxConcurrentResponses is how many responses InTurns generates at once.
+const maxConcurrentResponses = 4
 
-// InTurns is for a handler that takes much memory for a short request without a body, such as that of metrics. Few answers are made at a time.
-// Each is whole before it is written, so a room counts it, and a client that does not read holds no turn.
+// InTurns limits the concurrency of a handler that needs much memory for a small request without a body, such as the
+// metrics handler. Each response is buffered, and written after the handler's slot is released. It then counts against
+// the Room's memory limit, and a client that stops reading cannot block other requests.
 func InTurns(h http.Handler) http.Handler {
-	taken := make(chan struct{}, turns)
+	taken := make(chan struct{}, maxConcurrentResponses)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		select {
 		case taken <- struct{}{}:
@@ -20,7 +21,7 @@ func InTurns(h http.Handler) http.Handler {
 			Refuse(w, http.StatusServiceUnavailable, "busy", "the request ended before its turn")
 			return
 		}
-		answer := &bufferedAnswer{header: w.Header()}
+		answer := &bufferedResponse{header: w.Header()}
 		func() {
 			defer func() { <-taken }()
 			h.ServeHTTP(answer, r)
@@ -30,15 +31,15 @@ func InTurns(h http.Handler) http.Handler {
 	})
 }
 
-// bufferedAnswer is an http.ResponseWriter in memory.
-type bufferedAnswer struct {
+// bufferedResponse is an http.ResponseWriter in memory.
+type bufferedResponse struct {
 	bytes.Buffer
 	header http.Header
 	status int
 }
 
 // Header implements http.ResponseWriter.
-func (a *bufferedAnswer) Header() http.Header { return a.header }
+func (a *bufferedResponse) Header() http.Header { return a.header }
 
 // WriteHeader implements http.ResponseWriter.
-func (a *bufferedAnswer) WriteHeader(status int) { a.status = cmp.Or(a.status, status) }
+func (a *bufferedResponse) WriteHeader(status int) { a.status = cmp.Or(a.status, status) }

@@ -19,16 +19,16 @@ func TestFewAnswersAreMadeAtATime(t *testing.T) {
 			_, _ = w.Write(make([]byte, 64<<10))
 		}))})
 		defer stop()
-		for range 3 * turns {
+		for range 3 * maxConcurrentResponses {
 			c := l.dial(attacker)
 			defer c.Close()
 			go io.WriteString(c, get)
 		}
-		if synctest.Wait(); begun.Load() != turns {
-			t.Errorf("%d answers are made at a time, want %d", begun.Load(), turns)
+		if synctest.Wait(); begun.Load() != maxConcurrentResponses {
+			t.Errorf("%d answers are made at a time, want %d", begun.Load(), maxConcurrentResponses)
 		}
 		close(gate)
-		if synctest.Wait(); begun.Load() != 3*turns || !served(t, l, other) {
+		if synctest.Wait(); begun.Load() != 3*maxConcurrentResponses || !served(t, l, other) {
 			t.Error("clients that do not read keep their turns")
 		}
 	})

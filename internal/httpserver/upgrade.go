@@ -13,65 +13,68 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// Upgrades connects a server with the requests of its upgraded connections, which no handler sees. Both functions are required.
+// Upgrades holds the server's hooks for requests on upgraded connections, which bypass its handler. Both functions are
+// required.
 type Upgrades struct {
-	// Ready is asked for each request. A server that is not ready sends its clients back to HTTP, where a load balancer can move them.
+	// Ready is called for each request. A server that is not ready sends its clients back to HTTP, where a load balancer
+	// can reroute them.
 	Ready func() bool
-	// Answered counts a request, by the status that HTTP would have.
+	// Answered records a completed request, with the equivalent HTTP status.
 	Answered func(status int)
 }
 
-// upgrading is an http.Server whose end includes its upgraded connections.
-type upgrading struct {
+// upgradeServer is an http.Server whose Shutdown and Close also cover upgraded connections.
+type upgradeServer struct {
 	*http.Server
 	Upgrades
-	ending, life context.Context
-	end, cut     context.CancelFunc
-	open         *semaphore.Weighted // 1 for each connection
+	shutdownCtx, closeCtx       context.Context
+	signalShutdown, signalClose context.CancelFunc
+	open                        *semaphore.Weighted // 1 for each connection
 }
 
-type upgradingKey struct{}
+type upgradeServerKey struct{}
 
-func withUpgrades(s *http.Server, u Upgrades) *upgrading {
-	all := &upgrading{Server: s, Upgrades: u, open: semaphore.NewWeighted(math.MaxInt32)}
-	all.life, all.cut = context.WithCancel(context.Background())
-	all.ending, all.end = context.WithCancel(all.life)
+func withUpgrades(s *http.Server, u Upgrades) *upgradeServer {
+	all := &upgradeServer{Server: s, Upgrades: u, open: semaphore.NewWeighted(math.MaxInt32)}
+	all.closeCtx, all.signalClose = context.WithCancel(context.Background())
+	all.shutdownCtx, all.signalShutdown = context.WithCancel(all.closeCtx)
 	connContext := s.ConnContext
 	s.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
-		return context.WithValue(connContext(ctx, c), upgradingKey{}, all)
+		return context.WithValue(connContext(ctx, c), upgradeServerKey{}, all)
 	}
 	return all
 }
 
-// Shutdown is that of http.Server.
-func (s *upgrading) Shutdown(ctx context.Context) error {
-	s.end()
+// Shutdown is like http.Server.Shutdown, and also waits for upgraded connections.
+func (s *upgradeServer) Shutdown(ctx context.Context) error {
+	s.signalShutdown()
 	if err := s.Server.Shutdown(ctx); err != nil {
 		return err
 	}
 	return s.open.Acquire(ctx, math.MaxInt32)
 }
 
-// Close is that of http.Server.
-func (s *upgrading) Close() error {
-	s.cut()
+// Close is like http.Server.Close, and also closes upgraded connections.
+func (s *upgradeServer) Close() error {
+	s.signalClose()
 	return s.Server.Close()
 }
 
-// Upgraded is a connection that has left HTTP, and has a place in the room.
+// Upgraded is a connection that has switched from HTTP to another protocol. It still counts against the server's Room.
 type Upgraded struct {
 	net.Conn
 	Upgrades
-	Ending context.Context // ends when the server takes no more requests
-	Idle   time.Duration   // that may pass between two requests
-	guest  *Guest
-	early  []byte // that net/http has read beyond the request
+	Ending   context.Context // done when shutdown begins
+	Idle     time.Duration   // timeout between two requests
+	guest    *Guest
+	buffered []byte // bytes that net/http read beyond the upgrade request
 }
 
-// Upgrade switches a connection to a protocol, and runs serve in a new goroutine. The connection ends with serve, and the context ends when the
-// server cuts it off. False means that nothing was written: the request or the server does not allow the upgrade.
+// Upgrade switches a connection to protocol, and runs serve in a new goroutine. The connection is closed when serve
+// returns, and serve's context ends when the server is closed. If the request or the server does not allow the upgrade,
+// Upgrade writes nothing and returns false.
 func Upgrade(w http.ResponseWriter, r *http.Request, protocol string, serve func(context.Context, *Upgraded)) bool {
-	s, _ := r.Context().Value(upgradingKey{}).(*upgrading)
+	s, _ := r.Context().Value(upgradeServerKey{}).(*upgradeServer)
 	if s == nil || !asksForUpgrade(r, protocol) || !s.Ready() || !s.open.TryAcquire(1) {
 		return false
 	}
@@ -83,23 +86,23 @@ func Upgrade(w http.ResponseWriter, r *http.Request, protocol string, serve func
 		s.open.Release(1)
 		return true
 	}
-	if plain, ok := c.(*conn); ok {
+	if plain, ok := c.(*limitedConn); ok {
 		plain.header = nil
 	}
 	early, _ := buffers.Peek(buffers.Reader.Buffered()) // net/http sends the status before it stops reading
-	u := &Upgraded{c, s.Upgrades, s.ending, s.IdleTimeout, GuestOf(r.Context()).room.Enter(c), bytes.Clone(early)}
-	go func() { // the handler returns, and that frees the buffers of HTTP
+	u := &Upgraded{c, s.Upgrades, s.shutdownCtx, s.IdleTimeout, GuestOf(r.Context()).room.Enter(c), bytes.Clone(early)}
+	go func() { // let the handler return, which frees net/http's buffers
 		defer s.open.Release(1)
 		defer u.guest.Leave()
 		defer c.Close()
-		defer context.AfterFunc(s.life, func() { _ = belowTLS(c).Close() })()
+		defer context.AfterFunc(s.closeCtx, func() { _ = unwrapTLS(c).Close() })()
 		defer func() {
 			if v := recover(); v != nil {
 				s.ErrorLog.Printf("panic serving %s: %T\n%s", c.RemoteAddr(), v, debug.Stack()) // its value may hold a secret
 			}
 		}()
 		u.guest.idle.Store(true)
-		serve(s.life, u)
+		serve(s.closeCtx, u)
 	}()
 	return true
 }
@@ -110,13 +113,14 @@ func asksForUpgrade(r *http.Request, protocol string) bool {
 	return r.Proto == "HTTP/1.1" && r.ContentLength == 0 && r.Header.Get("Upgrade") == protocol && strings.EqualFold(r.Header.Get("Connection"), "upgrade")
 }
 
-// Begin counts a request with a body of that length, until End. False means that the connection has lost its place.
+// Begin reserves memory for a request with a body of the given length, until End. It returns false if the connection
+// has been evicted.
 func (u *Upgraded) Begin(length int64) bool {
 	u.guest.idle.Store(false)
 	return u.guest.Take(requestBytes + int(min(length, Own)))
 }
 
-// End follows Begin, with the same length.
+// End releases the memory that Begin reserved for the same length.
 func (u *Upgraded) End(length int64) {
 	u.guest.Give(requestBytes + int(min(length, Own)))
 	u.guest.idle.Store(true)
@@ -124,13 +128,13 @@ func (u *Upgraded) End(length int64) {
 
 // Read implements net.Conn.
 func (u *Upgraded) Read(b []byte) (int, error) {
-	if len(u.early) == 0 {
+	if len(u.buffered) == 0 {
 		return u.Conn.Read(b)
 	}
-	n := copy(b, u.early)
-	u.early = u.early[n:]
+	n := copy(b, u.buffered)
+	u.buffered = u.buffered[n:]
 	return n, nil
 }
 
-// Write counts an answer while the client is slow to read it.
-func (u *Upgraded) Write(b []byte) (int, error) { return u.guest.write(u.Conn, b) }
+// Write counts b against the memory limit until it has been written.
+func (u *Upgraded) Write(b []byte) (int, error) { return u.guest.writeMetered(u.Conn, b) }
